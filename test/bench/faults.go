@@ -45,7 +45,7 @@ func faultTable() []fault {
 		{
 			name: "node",
 			inject: func(ctx context.Context, _ *cluster.Cluster, m *cluster.Member) error {
-				return m.PowerOff(ctx)
+				return m.Crash(ctx)
 			},
 			heal: func(ctx context.Context, _ *cluster.Cluster, m *cluster.Member) error {
 				return m.PowerOn(ctx)

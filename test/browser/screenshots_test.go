@@ -20,7 +20,7 @@ func TestScreenshots(t *testing.T) {
 	must(t, err)
 	defer writer.Stop()
 	must(t, writer.WaitAcks(t.Context(), 20, timeout))
-	must(t, first.PowerOff(t.Context()))
+	must(t, first.Crash(t.Context()))
 	_, err = c.WaitPrimary(t.Context(), timeout, first)
 	must(t, err)
 	must(t, first.PowerOn(t.Context()))

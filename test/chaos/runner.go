@@ -370,7 +370,7 @@ func remedies() []func(ctx context.Context, s *runner, unhealthy []*cluster.Memb
 func restart(ctx context.Context, unhealthy []*cluster.Member, wipe bool) error {
 	for _, m := range unhealthy {
 		if m.Running() {
-			if err := m.PowerOff(ctx); err != nil {
+			if err := m.Crash(ctx); err != nil {
 				return err
 			}
 		}

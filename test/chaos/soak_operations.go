@@ -197,7 +197,7 @@ func retireSpare(ctx context.Context, j *job) error {
 		}
 	}
 	j.s.c.Retire(j.subject)
-	if err := errors.Join(j.subject.Stop(ctx), j.subject.PowerOff(ctx), j.subject.EraseVolume()); err != nil {
+	if err := errors.Join(j.subject.Stop(ctx), j.subject.Crash(ctx), j.subject.EraseVolume()); err != nil {
 		return err
 	}
 	return j.s.until(ctx, j.s.o.heal, func(ctx context.Context) (bool, string) {

@@ -15,7 +15,7 @@ import (
 // there is no such process.
 func (m *Member) Kill9(ctx context.Context, kinds Kind) error {
 	if kinds == Node {
-		return m.PowerOff(ctx)
+		return m.Crash(ctx)
 	}
 	victims, err := m.Processes(kinds)
 	if err != nil {
@@ -38,15 +38,15 @@ func (m *Member) reap(ctx context.Context, kinds Kind) error {
 	return nil
 }
 
-// PowerOff kills all of the member's processes and waits for them to exit. They are stopped first so that none
+// Crash kills all of the member's processes and waits for them to exit. They are stopped first so that none
 // reacts to the death of another. Unlike with PowerCut, the kernel closes their connections and keeps unflushed data.
-func (m *Member) PowerOff(ctx context.Context) error {
+func (m *Member) Crash(ctx context.Context) error {
 	killed, err := sweep(ctx, func() ([]Process, error) { return m.Processes(Node) })
 	if err != nil {
-		return fmt.Errorf("power off %s: %w", m.Name, err)
+		return fmt.Errorf("crash %s: %w", m.Name, err)
 	}
 	if killed == 0 {
-		return fmt.Errorf("power off %s: no process was running", m.Name)
+		return fmt.Errorf("crash %s: no process was running", m.Name)
 	}
 	m.frozen = nil
 	return m.reap(ctx, Agent)

@@ -191,15 +191,15 @@ func TestNodeFaults_AffectAllProcessesOfOneMember(t *testing.T) {
 	if gap := w.Ledger.Outage(fault); gap.Open || gap.Length() < time.Second {
 		t.Errorf("the freeze lasted over a second, but the writer's gap is %s (open %t)", gap.Length(), gap.Open)
 	}
-	must(t, a.PowerOff(t.Context()))
+	must(t, a.Crash(t.Context()))
 	if left, err := a.Processes(Node); err != nil || len(left) > 0 {
 		t.Errorf("left after the power-off: %v, %v", left, err)
 	}
 	if b.PostmasterPID() == 0 {
 		t.Error("the other member was killed")
 	}
-	if err := a.PowerOff(t.Context()); err == nil {
-		t.Error("PowerOff succeeded although nothing was running")
+	if err := a.Crash(t.Context()); err == nil {
+		t.Error("Crash succeeded although nothing was running")
 	}
 	w.Stop()
 }

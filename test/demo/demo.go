@@ -67,7 +67,7 @@ func (s *demo) loseNode(ctx context.Context, primary *cluster.Member) (*cluster.
 	}
 	seen := watch(ctx, s.c)
 	fault := cluster.Mono()
-	if err := primary.PowerOff(ctx); err != nil {
+	if err := primary.Crash(ctx); err != nil {
 		return nil, err
 	}
 	dead := cluster.Mono()

@@ -75,7 +75,7 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	s.waitOverview("an incomplete dump", func(o backup.Overview) bool {
 		return strings.Contains(string(o.Extra[dump.Listing]), string(dump.Incomplete))
 	})
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	primary, err = s.WaitPrimary(s.ctx, recoveryTimeout, primary)
 	s.must(err)
 	if dumps := s.waitDumps(dump.Complete, dump.Complete); dumps[0].Name != first.Name || dumps[1].Databases != 3 {

@@ -97,7 +97,7 @@ func TestBackup_LostPrimariesLeaveNoGap(t *testing.T) {
 		if n, _ := strconv.Atoi(s.sql(old, waiting)); n < segments {
 			t.Fatalf("round %d: only %d files wait for the archiver", round, n)
 		}
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		s.must(os.RemoveAll(old.DataDir()))
 		s.must(os.Remove(r.hold(old)))
 		p, err := s.WaitPrimary(s.ctx, promoteTimeout, old)

@@ -132,7 +132,7 @@ func TestBackup_CopyWithHandWrittenCommand(t *testing.T) {
 		info, _ := os.ReadFile(filepath.Join(repo, "backup", "main", "backup.info"))
 		return len(id) > 0 && strings.Contains(string(info), strings.TrimSpace(string(id))), string(id)
 	}))
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 
 	before := filesBelow(t, filepath.Join(repo, "archive", "main"))
 	c := newScenario(t, handWritten(t, dir, "staging", script+" %p", map[string]any{
@@ -299,7 +299,7 @@ func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
 	s.waitStandbyLeader(2, 2)
 	s.waitCode(leader, "standby_cluster_stalled", false)
 
-	far.must(primary.PowerOff(s.ctx))
+	far.must(primary.Crash(s.ctx))
 	s.pghactl("promote-cluster", "--force")
 	s.waitStored(far.repo, s.Options.Scope, s.switchWAL(s.waitStable(), "INSERT INTO copied VALUES (3)"))
 	s.waitOutput("success", "backup", "now", "--no-wait")

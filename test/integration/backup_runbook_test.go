@@ -184,7 +184,7 @@ func TestBackup_RunbookRegion(t *testing.T) {
 	replayed("100")
 	near.addArchivedRows(near.Member("a"))
 	replayed("200")
-	near.must(near.Member("a").PowerOff(near.ctx))
+	near.must(near.Member("a").Crash(near.ctx))
 
 	r.next(far)
 	primary := far.waitRows(200)

@@ -193,7 +193,7 @@ func TestBackup_S3Faults(t *testing.T) {
 	})
 	s.step("the new leader repeats a backup after a failover", func(s *scenario) {
 		s.checkRepeatedOnce(s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
-			s.must(primary.PowerOff(s.ctx))
+			s.must(primary.Crash(s.ctx))
 			next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 			s.must(err)
 			return next
@@ -224,7 +224,7 @@ func failoverOutage(t *testing.T, hungRepository bool) time.Duration {
 	}))
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 	begin := cluster.Mono()
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
 	s.waitWritesOn(w, successor)

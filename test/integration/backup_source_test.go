@@ -32,7 +32,7 @@ func TestBackup_NewClusterAtTarget(t *testing.T) {
 	s.sql(p, "SELECT pg_create_restore_point('two')")
 	s.sql(p, "INSERT INTO t VALUES (4)")
 	s.archiveNow(p)
-	s.must(p.PowerOff(s.ctx))
+	s.must(p.Crash(s.ctx))
 
 	start := func(t *testing.T, more map[string]any) *scenario {
 		source := map[string]any{"cluster": "prod", "backup": s.repo}

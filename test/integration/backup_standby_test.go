@@ -140,7 +140,7 @@ func TestBackup_FromStandbyInterrupted(t *testing.T) {
 			s.must(s.WaitFor(s.ctx, recoveryTimeout, "the standby to stop", func(context.Context) (bool, string) {
 				return s3.stalled.Load() == 0, ""
 			}))
-			s.must(primary.PowerOff(s.ctx))
+			s.must(primary.Crash(s.ctx))
 			return next
 		}))
 	})

@@ -121,7 +121,7 @@ func TestBarman_BackupAndRestore(t *testing.T) {
 	})
 	s.step("streaming resumes from the slot after a failover", func(s *scenario) {
 		old := s.waitStable()
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		s.must(old.PowerOn(s.ctx))

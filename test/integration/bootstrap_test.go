@@ -101,7 +101,7 @@ func TestBootstrap_PowerLossInEachPhase(t *testing.T) {
 				}
 				return false, "not yet"
 			}))
-			s.must(victim.PowerOff(s.ctx))
+			s.must(victim.Crash(s.ctx))
 			t.Logf("powered off %s", victim.Name)
 			s.must(victim.PowerOn(s.ctx))
 			s.waitStable()
@@ -131,7 +131,7 @@ func TestBootstrap_RandomPowerLoss(t *testing.T) {
 			return true, ""
 		}))
 		t.Logf("round %d: powered off %s after %s", round, victim.Name, after)
-		s.must(victim.PowerOff(s.ctx))
+		s.must(victim.Crash(s.ctx))
 		s.must(victim.PowerOn(s.ctx))
 	}
 	s.waitStable()

@@ -79,7 +79,7 @@ func TestNames_ChangedByPostgreSQL(t *testing.T) {
 	s.must(s.WaitRole(s.ctx, standby, "primary", promoteTimeout))
 	primary, _ := waitSync()
 	s.sql(primary, "CREATE TABLE acknowledged ()")
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	primary, _ = waitSync()
 	s.sql(primary, "TABLE acknowledged")
 }

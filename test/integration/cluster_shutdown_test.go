@@ -68,7 +68,7 @@ func (s *scenario) restartWholeCluster(leaderLast bool) {
 // A leader that is killed while the cluster shuts down leaves no record of where its WAL ends.
 func killLeaderDuringShutdown(s *scenario) {
 	leader, others := s.writeWithoutStandbys()
-	s.must(leader.PowerOff(s.ctx))
+	s.must(leader.Crash(s.ctx))
 	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
 		name, err := s.Get(ctx, "leader")
 		return name == "" && err == nil, fmt.Sprint(name, err)

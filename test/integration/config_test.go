@@ -191,7 +191,7 @@ func (s *scenario) failWithArchiveBacklog(archive string) {
 	if all, _ := has(s.ctx); all {
 		s.Fatalf("segments %v are already archived", names)
 	}
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	_, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 	s.must(err)
 	s.must(os.Remove(gate))

@@ -90,7 +90,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		s.must(unix.Mount("tmpfs", m.DataDir(), "tmpfs", 0,
 			fmt.Sprintf("size=%d,mode=0700,uid=%d,gid=%d", 3*size, owner.Uid, owner.Gid)))
 		s.Cleanup(func() {
-			s.must(m.PowerOff(context.Background())) // the test's context is already canceled
+			s.must(m.Crash(context.Background())) // the test's context is already canceled
 			s.must(unix.Unmount(m.DataDir(), unix.MNT_DETACH))
 		})
 		s.must(m.PowerOn(s.ctx))

@@ -90,7 +90,7 @@ func (want finding) in(r doctor.Report) bool {
 // checkForecast fails the primary's host, and checks that the failover matches the forecast.
 func (s *scenario) checkForecast(primary *cluster.Member, f doctor.Failure) *cluster.Member {
 	s.Helper()
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	next, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
 	s.must(err)
 	if !slices.Equal(f.Leaders, []string{next.Name}) {

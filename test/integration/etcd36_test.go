@@ -25,7 +25,7 @@ func TestEtcd_FailoverWithExternalVersion36(t *testing.T) {
 	witness := s.startWitness()
 	old := s.waitStable()
 	fault := cluster.Mono()
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
 	s.waitWritesOn(w, successor)

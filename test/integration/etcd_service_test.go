@@ -41,7 +41,7 @@ func TestEtcd_Supervision(t *testing.T) {
 	s.step("an agent starts and restarts the member that it manages", func(s *scenario) {
 		s.Options.Env = func(string) []string { return []string{"PGHA_EMBEDDED_ETCD_MANAGED_BY=agent"} }
 		for i, m := range s.Members {
-			s.must(m.PowerOff(s.ctx))
+			s.must(m.Crash(s.ctx))
 			s.must(m.Start())
 			s.waitEtcdServes(i)
 			s.waitStable()
@@ -50,7 +50,7 @@ func TestEtcd_Supervision(t *testing.T) {
 		s.waitEtcdServes(0)
 	})
 	s.step("failover with members that the agents manage", func(s *scenario) {
-		s.checkQuorumFailover((*cluster.Member).PowerOff,
+		s.checkQuorumFailover((*cluster.Member).Crash,
 			func(m *cluster.Member, _ context.Context) error { return m.Start() })
 	})
 }

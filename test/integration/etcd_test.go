@@ -176,7 +176,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 	})
 	s.step("a former primary that returns first waits for the other members", func(s *scenario) {
 		old := s.waitStable()
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		primary, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		_, err = primary.SQL(s.ctx, "INSERT INTO precious VALUES (2)")

@@ -183,7 +183,7 @@ func (w *settingsTrial) failOver() error {
 	if err != nil {
 		return err
 	}
-	if err := primary.PowerOff(w.ctx); err != nil {
+	if err := primary.Crash(w.ctx); err != nil {
 		return err
 	}
 	err = w.WaitFor(w.ctx, promoteTimeout, "a new primary",

@@ -172,7 +172,7 @@ func TestIdentity_SingleMemberRenamedAndMoved(t *testing.T) {
 		s.waitStable()
 	})
 	s.step("after a crash and lease expiry", func(s *scenario) {
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err == nil && leader == "", fmt.Sprint(leader, err)
@@ -185,7 +185,7 @@ func TestIdentity_SingleMemberRenamedAndMoved(t *testing.T) {
 			list, err := s.Get(ctx, "failsafe")
 			return err == nil && strings.Contains(list, m.Name), fmt.Sprint(list, err)
 		}))
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 		original := m.StateDir() + ".original"
 		s.must(os.Rename(m.StateDir(), original))
 		if out, err := s.Cluster.Run("cp", "-a", original, m.StateDir()); err != nil {

@@ -166,7 +166,7 @@ func (s *scenario) powerOffWhileSending(primary *cluster.Member, offset int) {
 		signal(m, "pg_stat_wal_receiver", syscall.SIGCONT)
 		s.waitTrue(m, "SELECT l - '"+start+"' > 256 << 10 AND l < '"+end+"' FROM pg_last_wal_receive_lsn() l")
 	}
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 }
 
 // powerOffAtSegmentBoundary powers off the primary when its standbys have the current segment, most of which is the
@@ -199,6 +199,6 @@ func (s *scenario) powerOffAtSegmentBoundary(primary *cluster.Member) {
 			return received == boundary, fmt.Sprint(received, err)
 		}))
 	}
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	s.must(os.Remove(path))
 }

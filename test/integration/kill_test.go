@@ -13,7 +13,7 @@ import (
 // allButEtcd selects a host's processes for faults of several members that the consensus store must survive.
 const allButEtcd = cluster.Node &^ cluster.EtcdProcess
 
-// killAllButEtcd is like PowerOff, but the hosts' etcd members keep running.
+// killAllButEtcd is like Crash, but the hosts' etcd members keep running.
 func (s *scenario) killAllButEtcd(members ...*cluster.Member) {
 	s.Helper()
 	for _, m := range members {
@@ -69,7 +69,7 @@ func TestKill_PrimaryProcesses(t *testing.T) {
 		primary := s.waitStable()
 		victim := s.Others(primary)[0]
 		fault := cluster.Mono()
-		s.must(victim.PowerOff(s.ctx))
+		s.must(victim.Crash(s.ctx))
 		s.must(w.WaitAcks(s.ctx, 100, shortTimeout))
 		s.checkSameServer(w, fault)
 		s.must(victim.PowerOn(s.ctx))

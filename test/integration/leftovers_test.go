@@ -18,7 +18,7 @@ func TestLeftovers_ClearedOrReported(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces})
 	m := s.standby()
-	s.must(m.PowerOff(s.ctx))
+	s.must(m.Crash(s.ctx))
 	locks, err := filepath.Glob(filepath.Join(m.Dir(), "s", ".s.PGSQL.*.lock"))
 	if err != nil || len(locks) != 1 {
 		t.Fatalf("lock files: %q, %v", locks, err)

@@ -53,7 +53,7 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 	if primary.Logged("pending_upgrade") {
 		t.Error("the unknown minor version was reported as outdated")
 	}
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	var next *cluster.Member
 	s.must(s.WaitFor(s.ctx, promoteTimeout, "a new primary", func(ctx context.Context) (bool, string) {
 		next = s.Primary(ctx)

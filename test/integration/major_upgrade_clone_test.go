@@ -62,7 +62,7 @@ func TestMajorUpgrade_CloneNeedsReflinks(t *testing.T) {
 	if os.SameFile(before, after) {
 		t.Error("the table was linked, not cloned")
 	}
-	s.must(m.PowerOff(s.ctx))
+	s.must(m.Crash(s.ctx))
 	s.release("linked")
 	s.must(m.PowerOn(s.ctx))
 	s.waitQuery(s.waitVersion(previousMajor), "SELECT count(*) FROM orders", "1000")

@@ -265,7 +265,7 @@ func TestMajorUpgrade_ReuseInterruptedAtEveryStep(t *testing.T) {
 
 	t.Log("its host is lost during the installation")
 	s.waitLogged(first, "could not install the converted data")
-	s.must(first.PowerOff(s.ctx))
+	s.must(first.Crash(s.ctx))
 	if version, _ := os.ReadFile(filepath.Join(last.DataDir(), "PG_VERSION")); string(version) != previousMajor+"\n" {
 		t.Errorf("%s must keep the old version until another standby streams; PG_VERSION: %q", last.Name, version)
 	}

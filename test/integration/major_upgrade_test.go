@@ -110,7 +110,7 @@ func TestMajorUpgrade_AgentKilledAtEveryStep(t *testing.T) {
 func TestMajorUpgrade_HostLostAtEveryStep(t *testing.T) {
 	t.Parallel()
 	interruptEveryStep(t, "14", "18", cluster.Quorum, func(s *upgradeScenario, leader *cluster.Member, step string, onlyCopy bool) {
-		s.must(leader.PowerOff(s.ctx))
+		s.must(leader.Crash(s.ctx))
 		s.release(step)
 		if onlyCopy {
 			s.must(s.Holds(s.ctx, s.Options.TTL+5*time.Second, "no member of the old version leads", func(ctx context.Context) (bool, string) {

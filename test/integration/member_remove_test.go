@@ -41,6 +41,6 @@ func TestMemberRemove_OnlyStoppedMemberWithMajority(t *testing.T) {
 		t.Fatalf("etcd members: %v", list.Members)
 	}
 
-	s.must(other.PowerOff(s.ctx))
+	s.must(other.Crash(s.ctx))
 	refused(other.Name, "etcd has no majority")
 }

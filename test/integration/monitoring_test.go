@@ -34,7 +34,7 @@ func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	s.checkLag(primary)
 	s.checkExporterQueries(primary)
 
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 	s.must(err)
 	s.waitNotification("PghaFailover", fmt.Sprintf("Cluster it failed over to %s (leader_lost)", successor.Name))

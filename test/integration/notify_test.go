@@ -163,7 +163,7 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 
 	// The leader is also the sender.
 	s.fillThreeQuarters(c)
-	s.must(a.PowerOff(s.ctx))
+	s.must(a.Crash(s.ctx))
 	r.waitMessage("failover: leader a lost", "failover", 1)
 	r.waitMessage("member a is lost", "member a is lost", 1)
 	r.waitMessage("disk is filling up (c)", "disk is filling up", 1)

@@ -56,7 +56,7 @@ func TestOutage_AbandonedKeyIsReleased(t *testing.T) {
 			if left, err := m.Processes(cluster.Node); err != nil || len(left) == 0 {
 				return err
 			}
-			return m.PowerOff(s.ctx)
+			return m.Crash(s.ctx)
 		}, "fencer.json")
 	})
 }
@@ -65,5 +65,5 @@ func TestOutage_PowerLossOfAllHosts(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{HAProxy: true, TTL: outageTTL})
 	s.waitVoters(2)
-	s.restartWithoutStore(func(m *cluster.Member) error { return m.PowerOff(s.ctx) }, "fencer.json")
+	s.restartWithoutStore(func(m *cluster.Member) error { return m.Crash(s.ctx) }, "fencer.json")
 }

@@ -92,7 +92,7 @@ func (s *scenario) changeLeader(next leaderChange) {
 	w := s.startWriter(cluster.WriterOptions{})
 	fault := cluster.Mono()
 	if next.crash {
-		s.must(from.PowerOff(s.ctx))
+		s.must(from.Crash(s.ctx))
 	} else {
 		s.post("/switchover", map[string]any{"leader": from.Name, "candidate": to.Name}, http.StatusOK, "witched over")
 	}

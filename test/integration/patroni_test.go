@@ -46,7 +46,7 @@ func TestPatroni_RollingMigration(t *testing.T) {
 		old := s.waitStable()
 		w := s.startWriter(cluster.WriterOptions{})
 		fault := cluster.Mono()
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		s.waitWritesOn(w, successor)

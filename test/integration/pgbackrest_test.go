@@ -167,7 +167,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	s.sql(p, "INSERT INTO rows VALUES ('too late')")
 	b.run(s, p, "backup") // a backup taken after the recovery target must not be used
 	for _, m := range s.Members {
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 	}
 
 	o = b.options(t, "restored", point)

@@ -61,7 +61,7 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 		s.setPoolers(map[string]any{"drain_timeout": "12s", "pause_timeout": "14s"})
 		s.beginPause()
 		for _, m := range s.Members {
-			s.must(m.PowerOff(s.ctx))
+			s.must(m.Crash(s.ctx))
 		}
 		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="expired"} 1`)
 		s.waitMarker(s.Poolers[1], "state=held") // its keeper was on the leader's host

@@ -80,7 +80,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	})
 	s.step("the PostgreSQL port is in use", func(s *scenario) {
 		m := s.standby()
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 		listener, err := net.Listen("tcp", m.PG())
 		s.must(err)
 		s.must(m.PowerOn(s.ctx))
@@ -91,7 +91,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	})
 	s.step("the PostgreSQL binaries are missing", func(s *scenario) {
 		m := s.standby()
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 		s.must(m.Reconfigure(func(config map[string]any) {
 			config["postgresql"].(map[string]any)["bin_dir"] = "/nonexistent/bin"
 		}))
@@ -238,7 +238,7 @@ func (s *scenario) standby() *cluster.Member {
 // wipe powers a member off and deletes its data and state directories.
 func (s *scenario) wipe(m *cluster.Member) *cluster.Member {
 	s.Helper()
-	s.must(m.PowerOff(s.ctx))
+	s.must(m.Crash(s.ctx))
 	s.must(os.RemoveAll(m.DataDir()))
 	s.must(os.RemoveAll(m.StateDir()))
 	// A new host has no lock file. Here it would name the killed postmaster, which may not have been reaped yet.
@@ -283,7 +283,7 @@ func (s *scenario) checkOthersHealthy(faulty *cluster.Member) {
 func (s *scenario) repairMember(m *cluster.Member) {
 	s.Helper()
 	if m.Running() {
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 	}
 	s.must(m.WriteConfig())
 	s.must(m.PowerOn(s.ctx))

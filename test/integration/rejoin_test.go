@@ -156,7 +156,7 @@ func (s *scenario) diverge() divergence {
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 	rowXIDs, err := l.old.SQL(s.ctx, "SELECT string_agg(id || ' ' || xmin, ',') FROM ledger")
 	s.must(err)
-	s.must(l.old.PowerOff(s.ctx))
+	s.must(l.old.Crash(s.ctx))
 	l.unknown = w.Stop().Unknown
 	l.successor, err = s.WaitPrimary(s.ctx, promoteTimeout, l.old)
 	s.must(err)

@@ -36,7 +36,7 @@ func TestQuorumFailover_WaitsForReplay(t *testing.T) {
 	w := s.startWriter(cluster.WriterOptions{})
 	s.MarkLogs()
 	fault := cluster.Mono()
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	s.must(s.WaitLog(s.ctx, current, promoteTimeout, "voted for a quorum failover"))
 	s.must(s.Holds(s.ctx, longTTL/10, "the failover waits for the lagging voter", func(context.Context) (bool, string) {
 		return !lagging.Logged("voted for a quorum failover"), "it voted without replaying its WAL"

@@ -35,7 +35,7 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 					return wait == "RecoveryConflictSnapshot", fmt.Sprint(wait, err)
 				}))
 		}
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		s.must(old.PowerOn(s.ctx))
@@ -59,7 +59,7 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 	s.step("reboot after ALTER SYSTEM set a value that prevents startup", func(s *scenario) {
 		m := s.standby()
 		s.sql(m, "ALTER SYSTEM SET shared_buffers = '7TB'")
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 		s.must(m.PowerOn(s.ctx))
 		s.waitStable()
 		s.waitOutput("'7tb'", "list")

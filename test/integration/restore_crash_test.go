@@ -64,7 +64,7 @@ func (s *scenario) killAt(g gates, name string, m *cluster.Member) {
 		_, err := os.Stat(filepath.Join(g.dir, name+".reached"))
 		return err == nil, fmt.Sprint(err)
 	}))
-	s.must(m.PowerOff(s.ctx))
+	s.must(m.Crash(s.ctx))
 	s.must(os.Remove(filepath.Join(g.dir, name)))
 }
 
@@ -110,7 +110,7 @@ func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
 		s.must(member.PowerOn(s.ctx))
 	}
 	s.checkOrders(s.waitRestore(election.RestoreReady), "1")
-	s.must(member.PowerOff(s.ctx))
+	s.must(member.Crash(s.ctx))
 	s.must(member.PowerOn(s.ctx))
 	s.waitValue(member, "SELECT pg_get_wal_replay_pause_state()", "paused")
 	s.checkOrders(s.waitRestore(election.RestoreReady), "1")

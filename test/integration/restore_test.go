@@ -136,7 +136,7 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 	// The cluster must be as available as before.
 	s.sql(primary, "INSERT INTO orders VALUES (8)")
 	s.must(s.WaitVoters(s.ctx, 2, recoveryTimeout))
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
 	s.must(err)
 	s.checkOrders(successor, "4 5 8")
@@ -163,7 +163,7 @@ func TestBackup_RestoredMemberIsNeverElected(t *testing.T) {
 		t.Errorf("the archive has a timeline of the restored member:\n%s", listing)
 	}
 
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	if out, err := s.Pghactl("failover", "--candidate", restored.Name, "--force"); err == nil {
 		t.Errorf("a failover to the restored member succeeded:\n%s", out)
 	}
@@ -205,7 +205,7 @@ func TestBackup_RestoreInPlace(t *testing.T) {
 
 	// The member loses its volume, including the state directory.
 	s.archiveNow(only)
-	s.must(only.PowerOff(s.ctx))
+	s.must(only.Crash(s.ctx))
 	s.must(errors.Join(os.RemoveAll(only.DataDir()), os.RemoveAll(only.StateDir()), only.PowerOn(s.ctx)))
 	s.restoreEmptyMember()
 	s.waitOrders("1 3")
@@ -233,7 +233,7 @@ func TestBackup_RestoreEndsInIncompleteRecord(t *testing.T) {
 			s.sql(only, "INSERT INTO orders VALUES (2)")
 			s.waitArchived(last)
 
-			s.must(only.PowerOff(s.ctx))
+			s.must(only.Crash(s.ctx))
 			s.must(errors.Join(os.RemoveAll(only.DataDir()), os.RemoveAll(only.StateDir()), only.PowerOn(s.ctx)))
 			s.restoreEmptyMember()
 			s.waitOrders("1")

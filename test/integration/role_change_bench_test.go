@@ -24,7 +24,7 @@ func TestBench_RoleChange(t *testing.T) {
 					_, err := s.Pghactl("switchover", "--force")
 					s.must(err)
 				} else {
-					s.must(old.PowerOff(s.ctx))
+					s.must(old.Crash(s.ctx))
 				}
 				next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 				s.must(err)

@@ -96,7 +96,7 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 	old = s.waitStable()
 	s.ctlSucceeds("why")
 	s.MarkLogs()
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	s.waitOutput("not responding, failover in at most", "list")
 	if r := s.checkRoleChange(2, w, old, rolechange.LeaderLost); r.Lossless || r.Phases.DetectMS <= 0 || r.Rule != "race.acquire" {
 		s.Errorf("got %+v", r)

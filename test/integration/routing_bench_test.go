@@ -43,7 +43,7 @@ func TestBench_Routing(t *testing.T) {
 					if fault == "switchover" {
 						s.must(<-s.startPghactl("switchover", "--force"))
 					} else {
-						s.must(old.PowerOff(s.ctx))
+						s.must(old.Crash(s.ctx))
 					}
 					next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 					s.must(err)

@@ -172,7 +172,7 @@ func TestStandbyCluster_FollowsLossyFailover(t *testing.T) {
 		_, err = primary.SQL(t.Context(), "INSERT INTO copied VALUES (2), (3)")
 		near.must(err)
 		near.waitStandbyLeader(2, rows+2)
-		far.must(primary.PowerOff(t.Context()))
+		far.must(primary.Crash(t.Context()))
 		far.must(next.Start())
 		_, err = far.WaitPrimary(t.Context(), bootTimeout)
 		far.must(err)
@@ -300,7 +300,7 @@ func TestSites_PrimaryFailsBeforeArchivingCompletes(t *testing.T) {
 		_, err := os.Stat(filepath.Join(archive, "hangs"))
 		return err == nil, fmt.Sprint(err)
 	}))
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	if out := <-output; !strings.Contains(out, "do not promote the other cluster") {
 		t.Fatal(out)
 	}
@@ -342,7 +342,7 @@ func TestSites_PromotionBeforeArchivedTimelineBegins(t *testing.T) {
 		return err == nil, fmt.Sprint(err)
 	}))
 	for _, m := range near.Members {
-		near.must(m.PowerOff(t.Context()))
+		near.must(m.Crash(t.Context()))
 	}
 
 	if out, err := far.Pghactl("promote-cluster", "--force"); err != nil {

@@ -38,7 +38,7 @@ func followNewLeaderAfterAbsence(s *scenario) {
 		s.sql(next, "CHECKPOINT")
 	}
 	s.waitSlot(next, old.Name, "restart_lsn > '"+at+"'") // no WAL is retained for a member that already has it
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
 	s.sql(next, "CHECKPOINT")
@@ -82,7 +82,7 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 		for _, m := range s.Members {
 			s.sql(m, "CHECKPOINT")
 		}
-		s.must(primary.PowerOff(s.ctx))
+		s.must(primary.Crash(s.ctx))
 		next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 		s.must(err)
 		stop := s.startArchiver(next, dir) // fails if a segment is missing
@@ -142,7 +142,7 @@ func TestSlots_PermanentLogical(t *testing.T) {
 				return err == nil && n == "2", fmt.Sprint(n, err)
 			}))
 		}
-		s.must(primary.PowerOff(s.ctx))
+		s.must(primary.Crash(s.ctx))
 		next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 		s.must(err)
 		s.sql(next, "INSERT INTO changes VALUES ('third')")

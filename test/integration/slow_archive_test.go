@@ -80,7 +80,7 @@ func voteWithHungArchive(s *scenario) {
 	for _, m := range s.Others(old) {
 		started[m] = m.PostmasterPID()
 	}
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, shortTimeout, old) // less than the TTL
 	s.must(err)
 	s.sql(successor, "CREATE TABLE confirmed_by_the_other_standby ()")
@@ -113,7 +113,7 @@ func TestArchive_HungCommandsDoNotBlockRoleChanges(t *testing.T) {
 	s.step("asynchronous failover", func(s *scenario) {
 		s.turnOffQuorumCommit()
 		old := s.waitStable()
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, s.Options.TTL+promoteTimeout, old)
 		s.must(err)
 		s.must(old.PowerOn(s.ctx))

@@ -40,8 +40,8 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	}
 
 	t.Log("the standby cluster's keys are deleted while its agents are down")
-	near.must(a.PowerOff(near.ctx))
-	near.must(b.PowerOff(near.ctx))
+	near.must(a.Crash(near.ctx))
+	near.must(b.Crash(near.ctx))
 	near.must(near.Etcd.Restore(near.ctx))
 	_, err = near.Etcd.Client().Delete(near.ctx, near.Key(""), clientv3.WithPrefix())
 	near.must(err)
@@ -71,7 +71,7 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	crashed, err := near.WaitPrimary(near.ctx, bootTimeout)
 	near.must(err)
 	near.sql(crashed, "INSERT INTO copied VALUES (5)")
-	near.must(crashed.PowerOff(near.ctx))
+	near.must(crashed.Crash(near.ctx))
 	fourth := far.newStandbyCluster(cluster.Options{Scope: "fourth", Names: []string{"h", "i"}}, remote)
 	h, i := fourth.Members[0], fourth.Members[1]
 	fourth.must(h.Start())

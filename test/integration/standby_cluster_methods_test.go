@@ -44,7 +44,7 @@ func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 	s.waitStandbyLeader(3, 3)
 
 	t.Log(leader.Name, " is the leader and is powered off")
-	s.must(leader.PowerOff(s.ctx))
+	s.must(leader.Crash(s.ctx))
 	write()
 	if next := s.waitStandbyLeader(2, 4); next == leader {
 		t.Fatal("the powered-off member is still the leader")

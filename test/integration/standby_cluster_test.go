@@ -36,7 +36,7 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 		}))
 
 	t.Logf("power off the leader %s", leader.Name)
-	s.must(leader.PowerOff(s.ctx))
+	s.must(leader.Crash(s.ctx))
 	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
 	s.must(err)
 	if next := s.waitStandbyLeader(2, 2); next == leader {

@@ -120,7 +120,7 @@ func TestStandIn_EndsWithLeaseOrServer(t *testing.T) {
 			s.Errorf("after the lease has expired, /primary returns %d and the postmaster is %d", code, old.PostmasterPID())
 		}
 		s.waitStandIns(old, 0)
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		s.must(old.PowerOn(s.ctx))
 	})
 	s.step("the server ends", func(s *scenario) {

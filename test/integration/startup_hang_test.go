@@ -45,7 +45,7 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 	s.step("one standby", func(s *scenario) {
 		m := s.Others(s.waitStable())[0]
 		s.hangArchive()
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Crash(s.ctx))
 		s.must(m.PowerOn(s.ctx))
 		s.waitStable()
 		archive(nil)
@@ -64,7 +64,7 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 		}))
 		s.sql(m, "CHECKPOINT") // after this the standby needs the later WAL to reach consistency
 		for _, m := range s.Members {
-			s.must(m.PowerOff(s.ctx))
+			s.must(m.Crash(s.ctx))
 		}
 		s.must(s.Etcd.Restore(s.ctx))
 		log := filepath.Join(m.DataDir(), "pg_wal")
@@ -89,7 +89,7 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 	s.step("all members", func(s *scenario) {
 		s.hangArchive()
 		for _, m := range s.Members {
-			s.must(m.PowerOff(s.ctx))
+			s.must(m.Crash(s.ctx))
 		}
 		for _, m := range s.Members {
 			s.must(m.PowerOn(s.ctx))

@@ -166,7 +166,7 @@ func TestStores_NeverStartEmpty(t *testing.T) {
 		}
 
 		staysEmpty("pghactl remove")
-		s.must(empty.PowerOff(s.ctx))
+		s.must(empty.Crash(s.ctx))
 		s.must(s.Etcd.DeleteDocument(s.ctx, s.Options.Scope))
 		staysEmpty("1 of 2 members have not reported")
 

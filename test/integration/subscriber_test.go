@@ -57,7 +57,7 @@ func (s *scenario) checkLogicalConsumers(nativeSync bool) {
 			id := s.waitReaderConfirmed(old)
 			confirmed[len(soFar())] = id
 			if crash {
-				s.must(old.PowerOff(s.ctx))
+				s.must(old.Crash(s.ctx))
 			} else {
 				s.post("/switchover", map[string]any{"leader": old.Name}, 200, "witched over")
 			}

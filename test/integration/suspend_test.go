@@ -139,7 +139,7 @@ func TestRejoin_FormerPrimaryWithholdsWAL(t *testing.T) {
 	for _, m := range others {
 		s.must(m.Stop(s.ctx))
 	}
-	s.must(primary.PowerOff(s.ctx))
+	s.must(primary.Crash(s.ctx))
 	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return leader == "" && err == nil, fmt.Sprint(leader, err)

@@ -94,7 +94,7 @@ func TestSwitchover_Variants(t *testing.T) {
 		old := s.waitStable()
 		s.patch(map[string]any{"pause": true})
 		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		candidate := s.Others(old)[0]
 		// There is no automatic failover while paused, even after the lease has expired.
 		expiry := s.Options.TTL + shortTimeout

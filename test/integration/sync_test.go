@@ -161,7 +161,7 @@ func TestSync_SingleStandby(t *testing.T) {
 		witness := s.startWitness()
 		old := s.waitStable()
 		fault := cluster.Mono()
-		s.must(old.PowerOff(s.ctx))
+		s.must(old.Crash(s.ctx))
 		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		if took := cluster.Mono() - fault; took > s.Options.TTL/2 {
@@ -383,7 +383,7 @@ func TestFencer_StaleDeadlineSparesStandby(t *testing.T) {
 	s := newScenario(t, cluster.Options{HAProxy: true})
 	s.waitVoters(2)
 	old := s.waitStable()
-	s.must(old.PowerOff(s.ctx))
+	s.must(old.Crash(s.ctx))
 	deadline := cluster.Mono() + s.Options.TTL
 	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)

@@ -211,7 +211,7 @@ func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 		stalled[m] = s.serverProcess(m, "startup")
 		s.must(stalled[m].Signal(unix.SIGSTOP))
 	}
-	s.must(leader.PowerOff(s.ctx))
+	s.must(leader.Crash(s.ctx))
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a candidate to abandon its promotion", func(context.Context) (bool, string) {
 		for m := range stalled {
 			if m.Logged("promotion failed", "WAL replay is stalled") {

@@ -55,7 +55,7 @@ func TestSync_UnknownStandbyWithMemberName(t *testing.T) {
 		fault := cluster.Mono()
 		s.killAllButEtcd(voter)
 		s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-		s.must(primary.PowerOff(s.ctx))
+		s.must(primary.Crash(s.ctx))
 		s.must(voter.PowerOn(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 		s.must(err)

@@ -74,11 +74,11 @@ func (p *StallProbe) Session(ctx context.Context, try bool) election.SessionEvid
 	if try && !p.running {
 		p.running = true
 		p.session.Pending = true
-		p.session.Accepted = false
 		go p.attempt(ctx)
 	}
 	if !try {
 		p.session.Path = nil
+		p.session.Accepted = p.session.Accepted && p.running
 	}
 	return p.session
 }
@@ -110,12 +110,13 @@ func (p *StallProbe) query(ctx context.Context) (*election.CommitPath, error) {
 	for errors.Is(err, unix.EAGAIN) && wait.Sleep(ctx, fullQueueRetry) { // clients fill the queue of a hung postmaster
 		err = Ping(ctx, network, addr)
 	}
+	// Until now, the result of an attempt that timed out has remained. A gap would restart the duration of the stall.
+	p.mu.Lock()
+	p.session.Accepted = err == nil
+	p.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
-	p.mu.Lock()
-	p.session.Accepted = true
-	p.mu.Unlock()
 	conn, err := p.connect(ctx, addrs[0])
 	if err != nil {
 		return nil, err

@@ -66,9 +66,10 @@ func (a *Admin) CanLead(ctx context.Context, member EndpointStatus) bool {
 // MoveLeader transfers etcd's leadership to target. The request goes to the current leader, the only member that
 // accepts it. It succeeds immediately if target is already the leader.
 func (a *Admin) MoveLeader(ctx context.Context, target uint64) error {
+	members := a.Status(ctx) // has its own timeout, which one unresponsive member uses up
 	ctx, cancel := a.s.bound(ctx)
 	defer cancel()
-	for _, st := range a.Status(ctx) {
+	for _, st := range members {
 		switch {
 		case st.Err != nil || st.Leader == 0 || st.Leader != st.Member:
 			continue

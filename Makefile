@@ -272,6 +272,7 @@ integration-rest: integration-packages
 
 .PHONY: integration
 integration: integration-packages ## Test real clusters with PostgreSQL, etcd, HAProxy and PgBouncer
+	@$(INTEGRATION) -run '^TestPowerCut_' $(TEST_ARGS) ./test/cluster
 	@$(INTEGRATION) $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 # make interop PATRONI_REPO=/src/patroni uses that clone instead of Debian's Patroni.

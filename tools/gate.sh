@@ -69,12 +69,27 @@ open_failures() {
 # The caller's variables must not change what a stage tests.
 stage_make() (
     unset MAKEFLAGS MAKELEVEL FEATURES JOBS SLOW PGHA_BIN PGHA_TEST_STORE
+    unset PGHA_PG_BIN PGHA_STACK PGHA_SWITCHOVERS PGHA_SIM_REWRITE PGHA_MODEL_UPDATE
     unset $(sed -n '/^PATRONI_REPO /d; s/^\([A-Z_]*\) ?=.*/\1/p' Makefile)
     exec make "$@" </dev/null {lock}>&-
 )
 
+# Appends the current run to the history. It uses the variables of run.
+record() {
+    printf '%s\t%s\t%s\t%s\t%s\t%s\t%s\n' \
+        "$(basename "$log" .log)" "$stage" "$hash" "$result" "$commit" "$(date +%F)" "$seconds" >>"$HISTORY"
+}
+
+# An interrupted stage has no result, unless one of its tests has already failed.
+interrupted() {
+    if grep -qsE '^ *(--- |verdict +)FAIL' "${log:-}"; then
+        result=FAILED seconds=$((SECONDS - started)) record
+    fi
+    exit 130
+}
+
 run() { # STAGE
-    local hash commit log result=passed
+    local stage=$1 hash commit log result=passed
     flock --nonblock "$lock" || { echo 'waiting for a stage of another run' && flock "$lock"; }
     hash=$(input_hash "$1")
     commit=$(git describe --always --abbrev=8 --dirty=+ --exclude='*')
@@ -87,8 +102,7 @@ run() { # STAGE
     local seconds=$((SECONDS - started))
     # If a file was edited meanwhile, the result is valid for neither version.
     [ "$hash" = "$(input_hash "$1")" ] || hash=changed
-    printf '%s\t%s\t%s\t%s\t%s\t%s\t%s\n' \
-        "$(basename "$log" .log)" "$1" "$hash" "$result" "$commit" "$(date +%F)" "$seconds" >>"$HISTORY"
+    record
     flock --unlock "$lock"
     echo "$result after $seconds s"
     [ "$result" = passed ] || tail -n 20 "$log" | sed 's/^/    /'
@@ -162,7 +176,7 @@ if [[ $selected == *acceptance* && ! -d ${PATRONI_REPO:-}/features ]]; then
     fail 'the acceptance tests need a clone of Patroni: add PATRONI_REPO=DIR'
 fi
 exec {lock}>"$RESULTS/lock"
-trap 'exit 130' INT # an interrupted stage has no result
+trap interrupted INT TERM HUP
 for stage in $selected; do
     run "$stage"
 done

@@ -23,13 +23,18 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 		server := old.PostmasterPID()
 		fault := cluster.Mono()
 		s.must(old.Freeze(s.ctx, cluster.Agent))
+		leaseEnd := cluster.Mono() + s.Options.TTL
 		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		if !old.Frozen() {
 			s.Fatal("the agent did not stay frozen")
 		}
 		s.must(s.WaitFor(s.ctx, shortTimeout, "the fencer to kill the old primary", func(context.Context) (bool, string) {
+			late := cluster.Mono() > leaseEnd
 			pid := old.PostmasterPID()
+			if late && pid == server {
+				s.Fatal("the old primary has outlived its lease")
+			}
 			return pid != server, fmt.Sprintf("postmaster %d", pid)
 		}))
 		s.waitWritesOn(w, successor)

@@ -19,8 +19,11 @@ func (s *scenario) hangPrimary(w *cluster.Writer) (old *cluster.Member) {
 	s.must(old.Freeze(s.ctx, cluster.Server))
 	s.waitRule(old, "leader.stalled")
 	before := w.Ledger.Count()
-	// A quorum failover would happen within a third of a long TTL, and a failover by lease expiry within one short TTL.
-	s.must(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no automatic failover",
+	period := s.Options.TTL // an asynchronous failover waits for the lease
+	if s.Options.Mode == cluster.Quorum {
+		period /= 3
+	}
+	s.must(s.Holds(s.ctx, period, "no automatic failover",
 		func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err != nil || strings.Contains(leader, old.Name), leader

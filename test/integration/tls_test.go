@@ -183,6 +183,10 @@ func TestTLS_OwnCertificatesExpire(t *testing.T) {
 		}))
 	}
 	s.checkNoWritesAfter(cluster.Mono()+s.Options.TTL/2, w.Ledger, witness.Ledger)
+	// Quorum commit alone would prevent those writes.
+	s.must(s.WaitFor(s.ctx, promoteTimeout, "the primary to stop", func(context.Context) (bool, string) {
+		return primary.PostmasterPID() != s.servers[primary.PG()], "its postmaster is running"
+	}))
 
 	install(time.Now().AddDate(0, 3, 0))
 	s.must(s.Etcd.Restore(s.ctx))

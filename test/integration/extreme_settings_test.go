@@ -39,7 +39,7 @@ func TestSettings_ExtremeValues(t *testing.T) {
 			return p.Name == "debug_discard_caches" || p.Name == "session_preload_libraries" || p.Name == "local_preload_libraries"
 		})
 		w := settingsTrial{refused: map[string]string{}, restart: part.name == "restart"}
-		for i, round := range splitByStartable(t, pgtest.Rounds(all)) {
+		for i, round := range splitByStartable(t, s.ClientCertificate(), pgtest.Rounds(all)) {
 			if len(round) == 0 {
 				continue
 			}
@@ -58,13 +58,18 @@ func TestSettings_ExtremeValues(t *testing.T) {
 
 // splitByStartable splits each round into the settings that PostgreSQL starts with and those that it does not. The
 // agent would hold back the latter, and the rest of the round with them.
-func splitByStartable(t *testing.T, rounds []map[string]string) (out []map[string]string) {
+func splitByStartable(t *testing.T, certificate string, rounds []map[string]string) (out []map[string]string) {
 	t.Helper()
 	server := pgtest.Start(t)
+	starts := func(some map[string]string) error {
+		all := map[string]string{"ssl": "on", "ssl_cert_file": certificate, "ssl_key_file": certificate} // as on a member
+		maps.Copy(all, some)
+		return server.StartsWith(t, all)
+	}
 	for _, good := range rounds {
 		bad := map[string]string{}
 		for {
-			culprits := pgtest.Culprits(good, func(some map[string]string) error { return server.StartsWith(t, some) })
+			culprits := pgtest.Culprits(good, starts)
 			if len(culprits) == 0 {
 				break
 			}

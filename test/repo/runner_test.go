@@ -95,6 +95,13 @@ func TestReleaseCheck_ResumesAfterInterruption(t *testing.T) {
 	c.expect("tools/gate.sh release misspelled a", false, "")
 }
 
+func TestReleaseCheck_InterruptionKeepsEarlierFailure(t *testing.T) {
+	t.Parallel()
+	c := newCheckout(t, t.TempDir())
+	c.expect("echo 'echo --- FAIL: TestLoss; kill -TERM 0' >hooks/b; setsid --wait tools/gate.sh release", false, "a")
+	c.expect("rm hooks/b; tools/gate.sh release", false, "b")
+}
+
 func TestReleaseCheck_DiscardsPassIfInputsChangeMeanwhile(t *testing.T) {
 	t.Parallel()
 	c := newCheckout(t, t.TempDir())

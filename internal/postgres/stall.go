@@ -19,7 +19,8 @@ import (
 )
 
 // commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O. The wait events of COPY
-// are left out, because it may read from a pipe.
+// are left out, because it may read from a pipe. From version 19, a page lock has the type Buffer instead of LWLock.
+// So does BufferCleanup, which may wait for a client's cursor.
 const commitPathText = `(SELECT json_build_object(
    'flush', pg_current_wal_flush_lsn() - '0/0',
    'blocked', (array_agg(a.pid ORDER BY a.query_start)
@@ -32,8 +33,8 @@ const commitPathText = `(SELECT json_build_object(
    'io', bool_or(a.wait_event_type = 'IO'),
    'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ~* '^wal.*(write|sync)'))
    FROM pg_stat_get_activity(NULL) a
-   WHERE (a.wait_event_type IN ('IO', 'LWLock') OR a.wait_event = 'SyncRep')
-     AND a.wait_event NOT LIKE 'Copy%' AND a.pid <> pg_backend_pid())`
+   WHERE (a.wait_event_type IN ('IO', 'LWLock', 'Buffer') OR a.wait_event = 'SyncRep')
+     AND a.wait_event NOT LIKE 'Copy%' AND a.wait_event <> 'BufferCleanup' AND a.pid <> pg_backend_pid())`
 
 // StallProbe collects the evidence on whether a primary makes progress. No method blocks: whatever
 // may wait for the server or for a disk runs in the background.

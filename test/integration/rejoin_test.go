@@ -77,7 +77,7 @@ func cloneAfterWALRemoval(s *scenario) {
 				return false, err.Error()
 			}
 		}
-		kept, err := primary.SQL(ctx, fmt.Sprintf("SELECT count(*) FROM pg_ls_waldir() WHERE name <= '%s'", last))
+		kept, err := primary.SQL(ctx, "SELECT count(*) FROM pg_ls_waldir() WHERE name !~ '[.]' AND name <= '"+last+"'")
 		return err == nil && kept == "0", fmt.Sprint(kept, err)
 	}))
 	s.must(absent.Start())

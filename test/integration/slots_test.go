@@ -16,7 +16,7 @@ import (
 // TestSlots_OfflineStandby checks how a standby catches up, with and without a slot that has retained its WAL.
 func TestSlots_OfflineStandby(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Parameters: map[string]any{"wal_keep_size": 0}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"wal_keep_size": "16MB"}})
 	s.step("its WAL is still available after a failover", followNewLeaderAfterAbsence)
 	s.step("it is cloned after its slot has expired", cloneAfterWALRemoval)
 }

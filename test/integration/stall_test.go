@@ -176,9 +176,14 @@ func TestStall_WatchLeavesStalledEtcd(t *testing.T) {
 	s.setStallTimeout(0)
 	for _, m := range s.Members {
 		resume := s.stallDisks(m)
+		s.MarkLogs()
 		for _, pause := range []bool{true, false} { // the member may still deliver the first change
 			s.patchVia(s.Others(m)[0], map[string]any{"pause": pause})
-			s.must(s.WaitFor(s.ctx, promoteTimeout, "all agents to receive the change", s.paused(pause)))
+			// The REST API shows a pause only once the fencer has saved it, which needs the disk.
+			message := map[bool]string{true: "cluster paused", false: "cluster resumed"}[pause]
+			for _, agent := range s.Members {
+				s.must(s.WaitLog(s.ctx, agent, promoteTimeout, message))
+			}
 		}
 		resume()
 		s.waitStable()

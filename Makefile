@@ -270,9 +270,13 @@ integration-packages: deps build
 integration-rest: integration-packages
 	@$(INTEGRATION) -skip '^($(MAIN)|$(LONG))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
 
+.PHONY: integration-release
+integration-release: integration-packages
+	@$(INTEGRATION) -run '^TestPowerCut_' $(TEST_ARGS) ./test/cluster
+	@$(INTEGRATION) -skip '^($(call test-list,test/integration/nightly.txt))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
+
 .PHONY: integration
 integration: integration-packages ## Test real clusters with PostgreSQL, etcd, HAProxy and PgBouncer
-	@$(INTEGRATION) -run '^TestPowerCut_' $(TEST_ARGS) ./test/cluster
 	@$(INTEGRATION) $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 # make interop PATRONI_REPO=/src/patroni uses that clone instead of Debian's Patroni.

@@ -145,7 +145,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		primary := s.waitStable()
 		fault := cluster.Mono()
 		for _, key := range []string{
-			"config", "status", "history", "failover", "failsafe", "initialize", "sync", "members/ghost", "pgha/epoch", "pgha/release",
+			"config", "status", "history", "failover", "failsafe", "initialize", "sync", "members/ghost", "pgha/release",
 		} {
 			s.MarkLogs()
 			s.corruptKey(key)
@@ -158,6 +158,18 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 			}
 		}
 		s.checkSameServer(w, fault)
+		s.verify(noLoss, fault, w, nil)
+	})
+	s.step("invalid leader epoch", func(s *scenario) {
+		w := s.startWriter(cluster.WriterOptions{})
+		primary := s.waitStable()
+		fault := cluster.Mono()
+		s.corruptKey("pgha/epoch")
+		s.waitOutput("no standby can take over", "list")
+		s.checkStaysPrimary(primary, s.Options.TTL)
+		s.checkSameServer(w, fault)
+		s.must(primary.Stop(s.ctx)) // the remedy
+		s.must(primary.Start())
 		s.verify(noLoss, fault, w, nil)
 	})
 	s.step("invalid leader key", func(s *scenario) {

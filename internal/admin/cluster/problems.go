@@ -98,8 +98,8 @@ func (f *finder) inCluster() {
 	}
 }
 
-// InvalidKeyProblems returns a problem for each key that cannot be decoded. Only an invalid leader key is critical,
-// because no member can become the leader while it exists.
+// InvalidKeyProblems returns a problem for each key that cannot be decoded. It is critical if the key prevents a
+// failover.
 func InvalidKeyProblems(c *State) []Problem {
 	var out []Problem
 	for _, g := range dcs.FindInvalidKeys(c.Snapshot) {
@@ -113,6 +113,10 @@ func InvalidKeyProblems(c *State) []Problem {
 			p = p.WithRemedy("start a member that has the data, which rewrites this key")
 		case dcs.KeyEpoch:
 			p = p.WithRemedy("agents treat it as empty, and the next leader rewrites it")
+			if c.Sync.Active() {
+				p = p.WithSeverity(problem.Critical).WithRemedy("no standby can take over until the next election; " +
+					"stop the leader's agent, which stops PostgreSQL, and start it again")
+			}
 		case dcs.KeyLeader:
 			p = p.WithSeverity(problem.Critical).WithRemedy("this key blocks elections and never expires; "+
 				"the agents delete it, but in maintenance mode run pghactl store delete %s %s", c.Scope, g.Key)

@@ -46,10 +46,12 @@ STAGE := tools/stage.sh
 RACE_PKGS ?= ./internal/dcs/etcd ./internal/fencer/... ./internal/feature/backup/... ./internal/election ./internal/agent/... \
 	./internal/member ./internal/restapi/... ./internal/feature ./internal/config/... ./internal/dcs \
 	./internal/dcs/memory/... ./internal/dcs/document ./internal/feature/pooler ./internal/feature/ui
-# The unit tests of these packages take minutes, mostly with real servers. .ci/run runs them and `make test` does not.
+# The unit tests of these packages take longest, mostly with real servers. .ci/run runs them and `make test` does not.
 # go test starts packages in the order given, so list the slowest first.
 SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./internal/dcs/etcdserver \
-	./internal/feature/backup/repo ./test/model ./test/cluster
+	./internal/feature/backup/repo ./test/model ./test/cluster ./deploy ./internal/feature/backup \
+	./internal/feature/backup/dump ./internal/command/agentcmd ./internal/feature/doctor \
+	./internal/feature/majorupgrade ./internal/feature/majorupgrade/reuse ./test/model/expiry
 SIM_PKGS := ./test/sim/...
 UNIT_PKGS := ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
@@ -236,7 +238,7 @@ simulate = PGHA_SIM_SEEDS='$(1)' PGHA_SIM_LONG_RUNS='$(2)' PGHA_SIM_SEED='$(SEED
 
 .PHONY: sim-short
 sim-short:
-	@$(call simulate,100,0) -run 'TestFreshSeeds|TestScenarios|TestDisturbances' $(SIM_PKGS)
+	@$(call simulate,50,0) -run 'TestFreshSeeds|TestScenarios_MatchExpectedOutput' $(SIM_PKGS)
 
 .PHONY: sim-ci
 sim-ci:

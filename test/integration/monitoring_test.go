@@ -38,6 +38,11 @@ func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 	s.must(err)
 	s.waitNotification("PghaFailover", fmt.Sprintf("Cluster it failed over to %s (leader_lost)", successor.Name))
+	// pghactl pause would wait for the lost member.
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "its member key to expire", func(ctx context.Context) (bool, string) {
+		key, err := s.Get(ctx, "members/"+primary.Name)
+		return err == nil && key == "", fmt.Sprint(key, err)
+	}))
 	s.mustPghactl("pause") // a problem for the queries to find
 	s.waitSeries(s.panelQueries()...)
 	s.waitSeries(s.ruleSelectors()...)

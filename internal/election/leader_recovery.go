@@ -36,6 +36,13 @@ func WithoutArchive(v *View) bool {
 	return v.LeaderLease.Held() && r.Err != "" && r.For == v.LeaderLease.Revision
 }
 
+// crashed reports whether the server is down, unless it has yet to be started after a major upgrade that this leader
+// gave up. That was a clean shutdown, so a failover would be no faster, and would lose the unmanaged replication slots.
+func (v *View) crashed() bool {
+	started := max(v.Result(JobStart).At, v.Result(JobRestart).At, v.Result(JobPromote).At)
+	return v.down() && v.Result(JobEndUpgrade).At <= started
+}
+
 // votersRun reports whether the members that appear healthy reach the quorum of every published set, and at least one
 // of them may lead.
 func votersRun(v *View) bool {

@@ -334,6 +334,22 @@ func syncLeaderLeaseRows() []row {
 			with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{ReleaseLeader{Why: "server down"}},
 		},
 		{
+			name: "a failed major upgrade is no crash", view: syncLeader(), rule: "leader.restart_in_place",
+			with: func(v *View) {
+				v.Local.Server = ServerDown
+				v.Results = []JobResult{{Kind: JobEndUpgrade, At: v.Now - 1}}
+			},
+			want: []Action{StartPrimary{}},
+		},
+		{
+			name: "a crash after a failed major upgrade", view: syncLeader(), rule: "leader.crash_release", problem: true,
+			with: func(v *View) {
+				v.Local.Server = ServerDown
+				v.Results = []JobResult{{Kind: JobEndUpgrade, At: v.Now - 2}, {Kind: JobStart, At: v.Now - 1}}
+			},
+			want: []Action{ReleaseLeader{Why: "server down"}},
+		},
+		{
 			name: "too few voters are running", view: syncLeader(), rule: "leader.restart_in_place",
 			with: func(v *View) {
 				v.Local.Server = ServerDown

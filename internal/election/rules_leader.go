@@ -140,7 +140,7 @@ var leaderRules = []rule{
 		doc: "The leader's server is down, the cluster is synchronous, and enough standbys are running to elect a " +
 			"new leader. The leader releases the leader key instead of restarting PostgreSQL, because the failover " +
 			"loses no data and is faster than crash recovery.",
-		when: func(v *View) bool { return v.leads() && v.down() && votersRun(v) },
+		when: func(v *View) bool { return v.leads() && v.crashed() && votersRun(v) },
 		then: func(v *View) Plan {
 			return problem("PostgreSQL is down on the leader; releasing the leader key so that a synchronous "+
 				"standby takes over", "", ReleaseLeader{Why: "server down"})
@@ -151,8 +151,8 @@ var leaderRules = []rule{
 		doc: "The leader's server is down, `primary_start_timeout` is 0, and another member is eligible. The leader " +
 			"releases the leader key instead of restarting PostgreSQL.",
 		when: func(v *View) bool {
-			stoppedLeader := v.leads() && v.down()
-			return stoppedLeader && v.Policy.PrimaryStartTimeout == 0 && v.anotherCouldLead(false)
+			crashedLeader := v.leads() && v.crashed()
+			return crashedLeader && v.Policy.PrimaryStartTimeout == 0 && v.anotherCouldLead(false)
 		},
 		then: func(v *View) Plan {
 			return problem("PostgreSQL is down on the leader and primary_start_timeout is 0; releasing the leader key",

@@ -62,8 +62,10 @@ func splitByStartable(t *testing.T, certificate string, rounds []map[string]stri
 	t.Helper()
 	server := pgtest.Start(t)
 	starts := func(some map[string]string) error {
-		all := map[string]string{"ssl": "on", "ssl_cert_file": certificate, "ssl_key_file": certificate} // as on a member
+		all := map[string]string{}
 		maps.Copy(all, some)
+		// as on a member, whatever the dynamic configuration says
+		maps.Copy(all, map[string]string{"ssl": "on", "ssl_cert_file": certificate, "ssl_key_file": certificate})
 		return server.StartsWith(t, all)
 	}
 	for _, good := range rounds {

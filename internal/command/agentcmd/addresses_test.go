@@ -217,7 +217,10 @@ func TestEndSessions_ClosesSessionsOneByOne(t *testing.T) {
 	}
 	var clients []net.Conn
 	for deadline := time.Now().Add(20 * time.Second); len(clients) < 3 && time.Now().Before(deadline); {
-		_, _ = a.execute(t.Context(), fmt.Sprintf("set server primary/a addr %s port %d; set server primary/a state ready", "127.0.0.2", at[0].sql.Addr().(*net.TCPAddr).Port))
+		const enable = "set server primary/a addr 127.0.0.2 port %d; set server primary/a state ready"
+		if _, err := a.execute(t.Context(), fmt.Sprintf(enable, at[0].sql.Addr().(*net.TCPAddr).Port)); err != nil {
+			continue // HAProxy is starting, and would make a client wait for a primary
+		}
 		if conn, err := net.Dial("tcp", listen); err == nil && responds(conn) {
 			clients = append(clients, conn)
 		}

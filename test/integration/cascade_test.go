@@ -21,7 +21,8 @@ func (s *scenario) waitUpstream(m, upstream *cluster.Member) {
 	}))
 }
 
-// Two standbys name each other in replicatefrom. The first follows the leader, and the second can still take over.
+// Two standbys name each other in replicatefrom. The first follows the leader. The second then confirms no commits, so
+// it can take over only in an asynchronous cluster.
 func TestCascade_CycleAndSwitchover(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{})
@@ -36,11 +37,15 @@ func TestCascade_CycleAndSwitchover(t *testing.T) {
 	s.waitOutput("the tags form a cycle", "list")
 	s.waitUpstream(first, primary)
 	s.waitUpstream(second, first)
+	s.must(s.WaitVoters(s.ctx, 1, recoveryTimeout))
+	s.ctlFails("is not a synchronous standby", "switchover", "--candidate", second.Name, "--force")
+
+	s.patch(map[string]any{"synchronous_mode": false})
+	s.Options.Mode = cluster.Asynchronous
+	s.waitSetting(primary, "synchronous_standby_names", "") // the sync key is deleted before that
 	w := s.startWriter(cluster.WriterOptions{})
 	fault := cluster.Mono()
-	out, err := s.Pghactl("switchover", s.Options.Scope, "--candidate", second.Name, "--force")
-	s.Log(out)
-	s.must(err)
+	s.ctlSucceeds("switchover", "--candidate", second.Name, "--force")
 	s.waitWritesOn(w, second)
 	s.verify(noLoss, fault, w, nil)
 }

@@ -18,11 +18,22 @@ type sessions struct {
 
 // SQL runs a statement on the member's server and returns the first column of the first row as text, or "" if there is
 // none. Concurrent calls use separate sessions. A statement must not change session settings, because the session is
-// reused.
+// reused. SQL waits only a second for a session, so that a condition can be polled on a frozen member.
 func (m *Member) SQL(ctx context.Context, statement string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	return m.sql(ctx, statement, time.Second)
+}
+
+// SQLOnce is like SQL for a statement that must succeed at the first attempt. It waits longer for a session.
+func (m *Member) SQLOnce(ctx context.Context, statement string) (string, error) {
+	return m.sql(ctx, statement, statementTimeout/2)
+}
+
+const statementTimeout = 10 * time.Second
+
+func (m *Member) sql(ctx context.Context, statement string, sessionTimeout time.Duration) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
-	conn, err := m.session(ctx)
+	conn, err := m.session(ctx, sessionTimeout)
 	if err != nil {
 		return "", fmt.Errorf("sql on %s: %w", m.Name, err)
 	}
@@ -38,8 +49,7 @@ func (m *Member) SQL(ctx context.Context, statement string) (string, error) {
 }
 
 // session returns the idle session if it still works, or a new one.
-func (m *Member) session(ctx context.Context) (*pgx.Conn, error) {
-	const timeout = time.Second
+func (m *Member) session(ctx context.Context, timeout time.Duration) (*pgx.Conn, error) {
 	if conn := m.sessions.take(); conn != nil {
 		limit, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()

@@ -22,21 +22,7 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 	// A vote needs a query, so only an asynchronous cluster fails over in this state. That waits for the lease.
 	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: 8 * time.Second})
 	primary := s.waitStable()
-	const terminateAgentSessions = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'pgha'"
-	for _, m := range s.Members { // open the test's sessions first; they survive the change
-		_, err := m.SQL(s.ctx, "SELECT 1")
-		s.must(err)
-	}
-	_, err := primary.SQL(s.ctx, "ALTER ROLE CURRENT_USER NOLOGIN")
-	s.must(err)
-	for _, m := range s.Members {
-		s.must(s.WaitFor(s.ctx, shortTimeout, "NOLOGIN to be replayed on "+m.Name, func(ctx context.Context) (bool, string) {
-			got, err := m.SQL(ctx, "SELECT rolcanlogin FROM pg_roles WHERE rolname = CURRENT_USER")
-			return got == "f", fmt.Sprint(got, err)
-		}))
-		_, err := m.SQL(s.ctx, terminateAgentSessions)
-		s.must(err)
-	}
+	s.rejectSuperuser(primary)
 	s.waitOutput("is not permitted to log in", "list")
 	s.waitOutput("is not permitted to log in", "why", s.Options.Scope, primary.Name)
 	s.patch(parameters(map[string]any{"work_mem": "9MB"}))
@@ -66,8 +52,52 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 		n, err := next.SQL(ctx, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")
 		return n == "1", fmt.Sprint(n, err)
 	}))
-	_, err = next.SQL(s.ctx, "ALTER ROLE CURRENT_USER LOGIN")
+	_, err := next.SQLOnce(s.ctx, "ALTER ROLE CURRENT_USER LOGIN")
 	s.must(err)
 	s.must(primary.PowerOn(s.ctx))
 	s.waitStable()
+}
+
+// With quorum commit, the same fault prevents a failover. That must not look like a mere warning.
+func TestLogin_RejectedVoterIsCritical(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	primary := s.waitStable()
+	s.rejectSuperuser(primary)
+	for _, m := range s.Others(primary) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "a critical problem on "+m.Name, func(ctx context.Context) (bool, string) {
+			r, err := m.HTTP(ctx, "GET", "/metrics", nil)
+			const want = `pgha_problem{code="agent_login_failed",severity="critical"}`
+			return err == nil && strings.Contains(r.Body, want), fmt.Sprint(err)
+		}))
+	}
+	s.waitOutput("a failover that needs this standby's vote cannot complete", "list")
+
+	_, err := primary.SQLOnce(s.ctx, "ALTER ROLE CURRENT_USER LOGIN")
+	s.must(err)
+	w := s.startWriter(cluster.WriterOptions{})
+	fault := cluster.Mono()
+	s.must(primary.Crash(s.ctx))
+	s.waitWritable(w, primary)
+	s.verify(noLoss, fault, w, nil)
+}
+
+// rejectSuperuser revokes the superuser's login, and ends the agents' sessions.
+func (s *scenario) rejectSuperuser(primary *cluster.Member) {
+	s.Helper()
+	const terminateAgentSessions = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'pgha'"
+	for _, m := range s.Members { // open the test's sessions first; they survive the change
+		_, err := m.SQLOnce(s.ctx, "SELECT 1")
+		s.must(err)
+	}
+	_, err := primary.SQLOnce(s.ctx, "ALTER ROLE CURRENT_USER NOLOGIN")
+	s.must(err)
+	for _, m := range s.Members {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "NOLOGIN to be replayed on "+m.Name, func(ctx context.Context) (bool, string) {
+			got, err := m.SQL(ctx, "SELECT rolcanlogin FROM pg_roles WHERE rolname = CURRENT_USER")
+			return got == "f", fmt.Sprint(got, err)
+		}))
+		_, err := m.SQLOnce(s.ctx, terminateAgentSessions)
+		s.must(err)
+	}
 }

@@ -55,6 +55,13 @@ func (f *Facts) NewMember(o member.Options) *member.Member {
 	return member.New(o)
 }
 
+// isVoter reports whether the sync key lists this member as a synchronous standby.
+func (f *Facts) isVoter() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Contains(f.Known.Cluster.Sync.Standbys, f.Self.Name)
+}
+
 // CurrentSettings returns a copy of the settings in effect.
 func (f *Facts) CurrentSettings() *Settings {
 	f.mu.Lock()

@@ -155,7 +155,7 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 	octx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	o, err := w.pg.Status.Observe(octx)
-	w.SetProblemsWhile("postgresql", whileServerUp, refusalProblems(err)...)
+	w.SetProblemsWhile("postgresql", whileServerUp, refusalProblems(err, w.facts.isVoter())...)
 	if err != nil {
 		w.diagnose(ctx, err, l)
 		return
@@ -293,15 +293,23 @@ func (w *serverObserver) observeRefusing(ctx context.Context, err error) *postgr
 	return &o
 }
 
-// refusalProblems returns a problem if err is an error response from PostgreSQL.
-func refusalProblems(err error) []problem.Problem {
+// refusalProblems returns a problem if err is an error response from PostgreSQL. It is critical on a voter, because a
+// vote needs a query.
+func refusalProblems(err error, voter bool) []problem.Problem {
 	why, refused := postgres.Refusal(err)
 	if !refused {
 		return nil
 	}
-	return []problem.Problem{problem.New(problem.AgentLoginFailed,
-		"could not query PostgreSQL, so replication slots and synchronous standbys are not updated: %s", why).
-		WithRemedy("make sure that postgresql.authentication.superuser can log in on the local address")}
+	p := problem.New(problem.AgentLoginFailed,
+		"could not query PostgreSQL, so replication slots and synchronous standbys are not updated: %s", why)
+	if voter {
+		p = problem.New(problem.AgentLoginFailed,
+			"could not query PostgreSQL, so a failover that needs this standby's vote cannot complete: %s", why).
+			WithSeverity(problem.Critical)
+	}
+	return []problem.Problem{
+		p.WithRemedy("make sure that postgresql.authentication.superuser can log in on the local address"),
+	}
 }
 
 // NextObservation returns a channel that is closed when the next observation of the server is complete.

@@ -167,7 +167,7 @@ func settingsCatalog() Catalog {
 			Code: AgentLoginFailed, Severity: Warning, Title: "agent could not query PostgreSQL",
 			Explanation: "PostgreSQL is running, but returns an error to the agent. WAL positions are read from files; " +
 				"slots and synchronous standbys are not updated. " +
-				"Such a standby cannot vote, which can prevent a quorum failover.",
+				"On a synchronous standby this is critical: it cannot vote, which can prevent a failover.",
 			Action: "Make sure that `postgresql.authentication.superuser` can log in on the local address.",
 		},
 		{

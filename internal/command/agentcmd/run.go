@@ -40,9 +40,11 @@ const restStopTimeout = 2 * time.Second
 
 // Intervals for querying the status of each etcd server. Nothing blocks on the result.
 const (
-	etcdFirstCheck      = 3 * time.Second
-	etcdCheckInterval   = time.Minute
-	etcdRecheckInterval = 20 * time.Second // while a server has a problem
+	etcdFirstCheck    = 3 * time.Second
+	etcdCheckInterval = time.Minute
+	// While a server has a problem, the interval doubles, so that a brief fault is reported only briefly.
+	etcdFirstRecheck = 500 * time.Millisecond
+	etcdLastRecheck  = 20 * time.Second
 )
 
 // runAgent runs the agent. As PID 1 of a container it runs the fencer instead, with the agent as a child process.

@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -365,6 +366,7 @@ func (p *parts) takeOver(c *config.Config) {
 // unnoticed until the next failure.
 func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 	warned := map[string]bool{}
+	recheck := wait.Backoff{Min: etcdFirstRecheck, Max: etcdLastRecheck}
 	for pause := etcdFirstCheck; p.etcd != nil; {
 		select {
 		case <-ctx.Done():
@@ -387,9 +389,10 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 		p.agent.SetProblems("etcd version", etcdVersionProblems(servers)...)
 		problems := etcdProblems(servers)
 		p.agent.SetEtcdProblems(problems)
-		pause = etcdCheckInterval
-		if len(problems) > 0 {
-			pause = etcdRecheckInterval
+		pause = recheck.Next()
+		if len(problems) == 0 {
+			pause = etcdCheckInterval
+			recheck.Reset()
 		}
 	}
 }

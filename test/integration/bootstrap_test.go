@@ -46,7 +46,7 @@ func (s *scenario) checkSystemID() {
 	want, err := s.Get(s.ctx, "initialize")
 	s.must(err)
 	for _, m := range s.Members {
-		got, err := m.SQL(s.ctx, "SELECT system_identifier FROM pg_control_system()")
+		got, err := m.SQLOnce(s.ctx, "SELECT system_identifier FROM pg_control_system()")
 		s.must(err)
 		if got != want || want == "" {
 			s.Errorf("%s has system identifier %s, etcd has %q", m.Name, got, want)

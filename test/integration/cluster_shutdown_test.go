@@ -23,8 +23,8 @@ func TestShutdown_WholeCluster(t *testing.T) {
 // In an asynchronous cluster, no sync key tells the standbys that they may lack rows.
 func TestShutdown_WholeAsynchronousCluster(t *testing.T) {
 	t.Parallel()
-	// The last step waits for the lease to expire.
-	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: 15 * time.Second})
+	// The last step waits for the lease to expire. The failsafe list would exclude a standby once its key has expired.
+	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: 15 * time.Second, NoFailsafe: true})
 	s.step("the leader starts last", func(s *scenario) { s.restartWholeCluster(true) })
 	s.step("the leader is killed", killLeaderDuringShutdown)
 }

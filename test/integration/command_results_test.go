@@ -34,7 +34,7 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 		s.ctlSucceeds("edit-config", "--force", "-p", "max_connections=40", "-p", "max_locks_per_transaction=70")
 		s.ctlSucceeds("restart", "--force", "--pending")
 		for _, m := range s.Members {
-			got, err := m.SQL(s.ctx, "SELECT current_setting('max_connections') || ' ' || current_setting('max_locks_per_transaction')")
+			got, err := m.SQLOnce(s.ctx, "SELECT current_setting('max_connections') || ' ' || current_setting('max_locks_per_transaction')")
 			if got != "40 70" {
 				s.Errorf("%s runs with %q, want 40 and 70: %v", m.Name, got, err)
 			}
@@ -51,7 +51,7 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 		s.ctlFails("PostgreSQL rejects lots", "reload", m.Name, "--force")
 		set("7MB")
 		s.ctlSucceeds("reload", m.Name, "--force")
-		if got, err := m.SQL(s.ctx, "SELECT reset_val FROM pg_settings WHERE name = 'work_mem'"); got != "7168" {
+		if got, err := m.SQLOnce(s.ctx, "SELECT reset_val FROM pg_settings WHERE name = 'work_mem'"); got != "7168" {
 			s.Errorf("work_mem is %q kB after the reload: %v", got, err)
 		}
 	})
@@ -60,7 +60,7 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 		s.must(m.Reconfigure(func(config map[string]any) { config["postgresql"].(map[string]any)["pre_promote"] = "sleep 5" }))
 		s.ctlSucceeds("reload", m.Name, "--force")
 		s.ctlSucceeds("switchover", "--candidate", m.Name, "--force")
-		if _, err := m.SQL(s.ctx, "CREATE TABLE after_switchover ()"); err != nil || s.health(m, "/primary") != http.StatusOK {
+		if _, err := m.SQLOnce(s.ctx, "CREATE TABLE after_switchover ()"); err != nil || s.health(m, "/primary") != http.StatusOK {
 			s.Errorf("the new primary does not accept writes: %v", err)
 		}
 	})
@@ -78,9 +78,9 @@ func TestTimeouts_SlowShutdownCheckpoint(t *testing.T) {
 		Config:     func(_ string, config map[string]any) { config["postgresql"].(map[string]any)["pg_ctl_timeout"] = 8 },
 	})
 	old, candidate := s.waitStable(), s.standby()
-	_, err := old.SQL(s.ctx, "CHECKPOINT")
+	_, err := old.SQLOnce(s.ctx, "CHECKPOINT")
 	s.must(err)
-	_, err = old.SQL(s.ctx, "CREATE UNLOGGED TABLE stage (t char(900)); INSERT INTO stage SELECT '' FROM generate_series(1, 4000)")
+	_, err = old.SQLOnce(s.ctx, "CREATE UNLOGGED TABLE stage (t char(900)); INSERT INTO stage SELECT '' FROM generate_series(1, 4000)")
 	s.must(err)
 	defer s.delayCheckpointer(old, "pwrite64", 50*time.Millisecond)()
 	wait := "waiting for PostgreSQL on " + old.Name + " to shut down"

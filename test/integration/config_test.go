@@ -172,12 +172,12 @@ func (s *scenario) failWithArchiveBacklog(archive string) {
 	s.waitSetting(primary, "archive_command", closed)
 	var names []string
 	for range 3 {
-		name, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_current_wal_lsn())")
+		name, err := primary.SQLOnce(s.ctx, "SELECT pg_walfile_name(pg_current_wal_lsn())")
 		s.must(err)
 		names = append(names, name)
-		_, err = primary.SQL(s.ctx, "CREATE TABLE IF NOT EXISTS backlog (); DROP TABLE backlog")
+		_, err = primary.SQLOnce(s.ctx, "CREATE TABLE IF NOT EXISTS backlog (); DROP TABLE backlog")
 		s.must(err)
-		_, err = primary.SQL(s.ctx, "SELECT pg_switch_wal()")
+		_, err = primary.SQLOnce(s.ctx, "SELECT pg_switch_wal()")
 		s.must(err)
 	}
 	has := func(context.Context) (bool, string) {
@@ -223,7 +223,7 @@ func (s *scenario) followArchiveOnly(archive string) {
 	s.post("/switchover", map[string]any{"leader": primary.Name, "candidate": next.Name}, http.StatusOK, next.Name)
 	s.must(s.WaitRole(s.ctx, next, "primary", promoteTimeout))
 	s.writeAndWaitArchived(next, m, "after the switchover")
-	if streams, err := m.SQL(s.ctx, "SELECT count(*) FROM pg_stat_wal_receiver"); err != nil || streams != "0" {
+	if streams, err := m.SQLOnce(s.ctx, "SELECT count(*) FROM pg_stat_wal_receiver"); err != nil || streams != "0" {
 		s.Errorf("%s has %s WAL receivers, want 0; error: %v", m.Name, streams, err)
 	}
 	s.must(m.WriteConfig())
@@ -237,7 +237,7 @@ func (s *scenario) writeAndWaitArchived(primary, m *cluster.Member, text string)
 	for _, statement := range []string{
 		"CREATE TABLE IF NOT EXISTS archived (line text)", "INSERT INTO archived VALUES ('" + text + "')", "SELECT pg_switch_wal()",
 	} {
-		_, err := primary.SQL(s.ctx, statement)
+		_, err := primary.SQLOnce(s.ctx, statement)
 		s.must(err)
 	}
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the archived row on "+m.Name, func(ctx context.Context) (bool, string) {

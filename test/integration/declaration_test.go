@@ -90,7 +90,7 @@ func (s *scenario) waitQuery(m *cluster.Member, query, want string) {
 
 func (s *scenario) execOn(m *cluster.Member, statement string) {
 	s.Helper()
-	_, err := m.SQL(s.ctx, statement)
+	_, err := m.SQLOnce(s.ctx, statement)
 	s.must(err)
 }
 

@@ -23,7 +23,7 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 	s := newScenario(t, cluster.Options{HAProxy: true})
 	sql := func(s *scenario, statement string) string {
 		s.Helper()
-		out, err := s.waitStable().SQL(s.ctx, statement)
+		out, err := s.waitStable().SQLOnce(s.ctx, statement)
 		s.must(err)
 		return out
 	}

@@ -33,7 +33,7 @@ func TestEnvironment_IsInherited(t *testing.T) {
 		return err == nil, fmt.Sprint(err)
 	}))
 	for _, statement := range []string{"CREATE TABLE to_archive ()", "SELECT pg_switch_wal()"} {
-		_, err := primary.SQL(s.ctx, statement)
+		_, err := primary.SQLOnce(s.ctx, statement)
 		s.must(err)
 	}
 	s.must(s.WaitFor(s.ctx, shortTimeout, "a file in the archive", func(context.Context) (bool, string) {
@@ -41,7 +41,7 @@ func TestEnvironment_IsInherited(t *testing.T) {
 		return err == nil && len(names) > 0 && strings.HasPrefix(filepath.Base(names[0]), "main..0000"),
 			strings.Join(names, " ")
 	}))
-	locale, err := primary.SQL(s.ctx, "SELECT datcollate || ' ' || datctype || ' ' || current_setting('lc_messages') FROM pg_database WHERE datname = 'postgres'")
+	locale, err := primary.SQLOnce(s.ctx, "SELECT datcollate || ' ' || datctype || ' ' || current_setting('lc_messages') FROM pg_database WHERE datname = 'postgres'")
 	s.must(err)
 	if want := "C.UTF-8 C.UTF-8 C"; locale != want {
 		s.Errorf("the new cluster has locale %q, want %q", locale, want)
@@ -58,7 +58,7 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 	primary := s.waitStable()
 	do := func(m *cluster.Member, statement string) {
 		s.Helper()
-		_, err := m.SQL(s.ctx, statement)
+		_, err := m.SQLOnce(s.ctx, statement)
 		s.must(err)
 	}
 	waitCleared := func(want string) {
@@ -95,7 +95,7 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 		waitCleared("archive_command is failing for")
 	})
 	s.step("missing privilege for pg_rewind and wrong replication password", func(s *scenario) {
-		secret, err := primary.SQL(s.ctx, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'")
+		secret, err := primary.SQLOnce(s.ctx, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'")
 		s.must(err)
 		do(primary, "ALTER ROLE replicator PASSWORD 'another'")
 		do(primary, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")

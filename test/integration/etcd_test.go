@@ -142,7 +142,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 	s.step("a surviving standby is promoted by a manual failover", func(s *scenario) {
 		primary := s.waitStable()
 		survivor, empty := s.Others(primary)[0], s.Others(primary)[1]
-		_, err := primary.SQL(s.ctx, "CREATE TABLE precious AS SELECT 1 AS id")
+		_, err := primary.SQLOnce(s.ctx, "CREATE TABLE precious AS SELECT 1 AS id")
 		s.must(err)
 		s.must(s.WaitFor(s.ctx, shortTimeout, "the table on "+survivor.Name, func(ctx context.Context) (bool, string) {
 			n, err := survivor.SQL(ctx, "SELECT count(*) FROM precious")
@@ -168,7 +168,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 		s.must(err)
 		leader, err := s.WaitHealthy(s.ctx, 1, recoveryTimeout)
 		s.must(err)
-		if n, err := leader.SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || leader != survivor || n != "1" {
+		if n, err := leader.SQLOnce(s.ctx, "SELECT count(*) FROM precious"); err != nil || leader != survivor || n != "1" {
 			s.Errorf("leader is %s with %s rows, error %v; want the survivor with 1 row", leader.Name, n, err)
 		}
 		s.must(primary.PowerOn(s.ctx))
@@ -179,7 +179,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 		s.must(old.Crash(s.ctx))
 		primary, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
-		_, err = primary.SQL(s.ctx, "INSERT INTO precious VALUES (2)")
+		_, err = primary.SQLOnce(s.ctx, "INSERT INTO precious VALUES (2)")
 		s.must(err)
 		s.killAllButEtcd(s.Others(old)...)
 		_, err = s.Etcd.Client().Delete(s.ctx, s.Key(""), clientv3.WithPrefix())
@@ -192,7 +192,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 		for _, m := range s.Others(old) {
 			s.must(m.PowerOn(s.ctx))
 		}
-		if n, err := s.waitStable().SQL(s.ctx, "SELECT count(*) FROM precious"); err != nil || n != "2" {
+		if n, err := s.waitStable().SQLOnce(s.ctx, "SELECT count(*) FROM precious"); err != nil || n != "2" {
 			s.Errorf("got %s rows, error %v; want the 2 rows of the last primary", n, err)
 		}
 	})

@@ -87,7 +87,7 @@ func TestHealth_SharedMemoryRemoved(t *testing.T) {
 // longer, the primary.
 func (s *scenario) crashBackend(m *cluster.Member) bool {
 	s.Helper()
-	text, err := m.SQL(s.ctx, "SELECT pg_backend_pid() WHERE NOT pg_is_in_recovery()")
+	text, err := m.SQLOnce(s.ctx, "SELECT pg_backend_pid() WHERE NOT pg_is_in_recovery()")
 	pid, _ := strconv.Atoi(text)
 	return err == nil && pid > 0 && syscall.Kill(pid, syscall.SIGKILL) == nil
 }

@@ -41,7 +41,7 @@ func (s *scenario) mostAdvanced(standbys []*cluster.Member) (best *cluster.Membe
 	s.Helper()
 	limit := int64(-1)
 	for _, m := range standbys {
-		text, err := m.SQL(s.ctx, "SELECT (pg_last_wal_receive_lsn() - '0/0')::bigint")
+		text, err := m.SQLOnce(s.ctx, "SELECT (pg_last_wal_receive_lsn() - '0/0')::bigint")
 		s.must(err)
 		received, err := strconv.ParseInt(text, 10, 64)
 		s.must(err)

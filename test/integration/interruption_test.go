@@ -61,7 +61,7 @@ func TestHistory_CommitsWaitForStandby(t *testing.T) {
 		for _, standby := range s.Others(primary) {
 			s.must(standby.Freeze(s.ctx, cluster.Backend))
 		}
-		go func() { _, _ = primary.SQL(s.ctx, "CREATE TABLE blocked ()") }() // the next wait checks its effect
+		go func() { _, _ = primary.SQLOnce(s.ctx, "CREATE TABLE blocked ()") }() // the next wait checks its effect
 		s.must(s.WaitFor(s.ctx, shortTimeout, "a blocked commit", func(ctx context.Context) (bool, string) {
 			n, err := primary.SQL(ctx, `SELECT count(*) FROM pg_stat_activity
 				WHERE wait_event = 'SyncRep' AND query_start < now() - interval '4 s'`)

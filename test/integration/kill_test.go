@@ -92,13 +92,13 @@ func killPostmasterOfBusyBackend(s *scenario) {
 	w := s.startWriter(cluster.WriterOptions{})
 	witness := s.startWitness()
 	old := s.waitStable()
-	_, err := old.SQL(s.ctx, "CREATE TABLE busy AS SELECT 0 AS n")
+	_, err := old.SQLOnce(s.ctx, "CREATE TABLE busy AS SELECT 0 AS n")
 	s.must(err)
 	// A backend detects the postmaster's death only while it waits, for its client or for a standby.
 	const loop = `DO $$ BEGIN LOOP
 		SET LOCAL synchronous_commit = local; UPDATE busy SET n = n + 1; COMMIT;
 	END LOOP; END $$`
-	go func() { _, _ = old.SQL(s.ctx, loop) }()
+	go func() { _, _ = old.SQLOnce(s.ctx, loop) }()
 	s.must(s.WaitFor(s.ctx, shortTimeout, "a backend to write in an endless loop", func(ctx context.Context) (bool, string) {
 		n, err := old.SQL(ctx, "SELECT n > 10 FROM busy")
 		return n == "t", fmt.Sprint(n, err)

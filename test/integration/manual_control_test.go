@@ -38,11 +38,13 @@ func TestManual_ServerControl(t *testing.T) {
 	s.step("SIGTERM to the postmaster while clients are connected", func(s *scenario) {
 		primary := s.waitStable()
 		w := s.startWriter(cluster.WriterOptions{})
-		s.must(syscall.Kill(primary.PostmasterPID(), syscall.SIGTERM))
+		postmaster := primary.PostmasterPID()
+		s.must(syscall.Kill(postmaster, syscall.SIGTERM))
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the agent to detect the shutdown request",
 			func(ctx context.Context) (bool, string) {
 				return primary.Logged("server.stopped_externally"), ""
 			}))
+		s.waitNewPostmaster(primary, postmaster)
 		s.waitWritesOn(w, s.waitStable())
 	})
 	s.step("a standby that is promoted while paused leads after a manual failover", promoteManually)

@@ -22,7 +22,7 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 	leader := s.waitStable()
 	sql := func(statement string) {
 		s.Helper()
-		_, err := leader.SQL(s.ctx, statement)
+		_, err := leader.SQLOnce(s.ctx, statement)
 		s.must(err)
 	}
 	b := s.standby()
@@ -60,7 +60,7 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 		}))
 		s.checkRejected(leader, "all replication slots are in use", "switchover", s.Options.Scope, "--candidate",
 			b.Name, "--force")
-		_, err := b.SQL(s.ctx, "SELECT pg_drop_replication_slot('t' || n) FROM generate_series(1, 4) n")
+		_, err := b.SQLOnce(s.ctx, "SELECT pg_drop_replication_slot('t' || n) FROM generate_series(1, 4) n")
 		s.must(err)
 	})
 	s.step("reinit without the replication privilege", func(s *scenario) {
@@ -76,7 +76,7 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 func (s *scenario) checkRejected(m *cluster.Member, want string, command ...string) {
 	s.Helper()
 	const startTime = "SELECT pg_postmaster_start_time()"
-	before, err := m.SQL(s.ctx, startTime)
+	before, err := m.SQLOnce(s.ctx, startTime)
 	s.must(err)
 	out, err := s.Pghactl(command...)
 	if printed := strings.ToLower(strings.Join(strings.Fields(out), " ")); err == nil || !strings.Contains(printed, want) {

@@ -69,7 +69,7 @@ func cloneAfterWALRemoval(s *scenario) {
 	s.must(absent.Stop(s.ctx))
 	s.waitSlotDropped(primary, absent.Name)
 	// the segment that contains the standby's last record
-	last, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
+	last, err := primary.SQLOnce(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
 	s.must(err)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader to remove the WAL", func(ctx context.Context) (bool, string) {
 		for _, sql := range []string{"SELECT pg_logical_emit_message(false, 'x', 'y')", "SELECT pg_switch_wal()", "CHECKPOINT"} {
@@ -154,7 +154,7 @@ func (s *scenario) diverge() divergence {
 	// From here on, rows exist only on the old primary.
 	s.must(l.old.Partition(s.ctx, cluster.FromMembers))
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-	rowXIDs, err := l.old.SQL(s.ctx, "SELECT string_agg(id || ' ' || xmin, ',') FROM ledger")
+	rowXIDs, err := l.old.SQLOnce(s.ctx, "SELECT string_agg(id || ' ' || xmin, ',') FROM ledger")
 	s.must(err)
 	s.must(l.old.Crash(s.ctx))
 	l.unknown = w.Stop().Unknown

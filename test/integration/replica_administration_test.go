@@ -76,7 +76,7 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 // sql runs a statement on a member and returns the result. An error fails the test.
 func (s *scenario) sql(m *cluster.Member, statement string) string {
 	s.Helper()
-	out, err := m.SQL(s.ctx, statement)
+	out, err := m.SQLOnce(s.ctx, statement)
 	s.must(err)
 	return out
 }

@@ -25,7 +25,7 @@ func smallVolumes() cluster.Options {
 func (s *scenario) writeSegments(primary *cluster.Member, n int) {
 	s.Helper()
 	for range n {
-		_, err := primary.SQL(s.ctx, "SELECT pg_logical_emit_message(false, 'x', 'y'), pg_switch_wal(), pg_sleep(0.5)")
+		_, err := primary.SQLOnce(s.ctx, "SELECT pg_logical_emit_message(false, 'x', 'y'), pg_switch_wal(), pg_sleep(0.5)")
 		s.must(err)
 	}
 }

@@ -39,7 +39,7 @@ func (s *scenario) checkRoleChange(n int, w *cluster.Writer, old *cluster.Member
 	if r.From != old.Name || r.To != next.Name || r.Cause != cause || r.Timeline <= r.FromTimeline || r.Phases.PromoteMS <= 0 {
 		s.Errorf("got %+v", r)
 	}
-	text, err := next.SQL(s.ctx, "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint")
+	text, err := next.SQLOnce(s.ctx, "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint")
 	s.must(err)
 	var lastCommit int64
 	_, err = fmt.Sscan(text, &lastCommit)

@@ -38,7 +38,7 @@ func TestRouting_KeepsSessions(t *testing.T) {
 		primary := s.waitStable()
 		standby := s.Others(primary)[0]
 		run := func(m *cluster.Member, statement string) {
-			_, err := m.SQL(s.ctx, statement)
+			_, err := m.SQLOnce(s.ctx, statement)
 			s.must(err)
 		}
 		run(standby, "SELECT pg_wal_replay_pause()")
@@ -71,6 +71,7 @@ func TestRouting_KeepsSessions(t *testing.T) {
 		next := s.Others(old)[0]
 		reader := s.proxySession(s.Proxy.ReplicaAddress(), next)
 		done := s.startPghactl("switchover", "--candidate", next.Name, "--force")
+		s.must(s.WaitLog(s.ctx, old, shortTimeout, "switchover.hand_over")) // one late check has the same status
 		s.waitProxy("primary", old, "status", "NOLB", "DOWN")
 		if _, server := s.connectOnce(s.Proxy.PrimaryAddress()); server != next.PG() {
 			s.Errorf("a connection during the switchover reached %s, want %s", server, next.PG())

@@ -63,7 +63,7 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 	})
 	s.step("a missing privilege leads to a clone", func(s *scenario) {
 		l := s.diverge()
-		_, err := l.successor.SQL(s.ctx, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
+		_, err := l.successor.SQLOnce(s.ctx, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 		s.must(err)
 		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()

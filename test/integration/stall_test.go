@@ -283,7 +283,7 @@ func blockOneSession(s *scenario) {
 func (s *scenario) walSenders(primary *cluster.Member) (pids []int) {
 	s.Helper()
 	s.waitVoters(2)
-	text, err := primary.SQL(s.ctx, "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication")
+	text, err := primary.SQLOnce(s.ctx, "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication")
 	s.must(err)
 	for field := range strings.FieldsSeq(text) {
 		pid, err := strconv.Atoi(field)

@@ -37,7 +37,7 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 
 	t.Logf("power off the leader %s", leader.Name)
 	s.must(leader.Crash(s.ctx))
-	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
+	_, err = primary.SQLOnce(s.ctx, "INSERT INTO copied VALUES (2)")
 	s.must(err)
 	if next := s.waitStandbyLeader(2, 2); next == leader {
 		t.Fatal("the powered-off member is still the leader")
@@ -60,7 +60,7 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	_, err = far.Pghactl("switchover", "--force")
 	s.must(err)
 	primary = far.waitStable()
-	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
+	_, err = primary.SQLOnce(s.ctx, "INSERT INTO copied VALUES (2)")
 	s.must(err)
 	s.waitStandbyLeader(3, 3)
 
@@ -68,9 +68,9 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	s.must(err)
 	t.Log(out)
 	promoted := s.waitStable()
-	_, err = promoted.SQL(s.ctx, "INSERT INTO copied VALUES (3)")
+	_, err = promoted.SQLOnce(s.ctx, "INSERT INTO copied VALUES (3)")
 	s.must(err)
-	if n, err := primary.SQL(s.ctx, "SELECT count(*) FROM copied"); err != nil || n != "3" {
+	if n, err := primary.SQLOnce(s.ctx, "SELECT count(*) FROM copied"); err != nil || n != "3" {
 		t.Errorf("the remote cluster has %s rows, want 3; error: %v", n, err)
 	}
 }

@@ -30,7 +30,7 @@ func (s *scenario) suspendCluster(primary *cluster.Member, w *cluster.Writer) (b
 	for _, m := range all {
 		if m == primary {
 			// Write more WAL than the socket buffers of the frozen standbys can hold.
-			_, err := m.SQL(s.ctx, "SELECT count(pg_logical_emit_message(true, 'test', repeat('x', 8000))) FROM generate_series(1, 4000)")
+			_, err := m.SQLOnce(s.ctx, "SELECT count(pg_logical_emit_message(true, 'test', repeat('x', 8000))) FROM generate_series(1, 4000)")
 			s.must(err)
 			s.must(w.WaitAcks(s.ctx, 10, shortTimeout))
 		}

@@ -350,7 +350,7 @@ func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	}
 	resp := make(chan error, 1)
 	go func() {
-		_, err := primary.SQL(s.ctx, "CREATE TABLE unconfirmed AS SELECT 1 AS id")
+		_, err := primary.SQLOnce(s.ctx, "CREATE TABLE unconfirmed AS SELECT 1 AS id")
 		resp <- err
 	}()
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the commit to wait for a standby", func(ctx context.Context) (bool, string) {

@@ -326,7 +326,7 @@ versions: build ## Test failover with each PostgreSQL version from 14 to 19
 	@tools/deps.sh
 	@tools/postgres.sh --install 14 15 16 17 18 19 >/dev/null
 	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) versions \
-		go test -tags 'integration interop' -count=1 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
+		go test -tags 'integration interop' -count=1 -parallel 5 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: minor-upgrade
 minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.10 under load; needs micromamba

@@ -145,10 +145,12 @@ stack=${STACK:-$DEFAULT_STACK}
 [ "${1:-} $stack" != "extensions bookworm" ] || stack=$DEFAULT_STACK # Debian 12 has no pgvector
 base=$(base_image "$stack")
 [ "${1:-}" != extensions ] || PG= # Debian packages extensions only for a release's own version
-major=${PG:-$(release_version "$base")}
-[ "$stack" != testing ] || base=$(testing_base "$major")
-selected=("BASE_IMAGE=$base" "PG_MAJOR=$major")
-[ "$stack" != $DEFAULT_STACK ] || [ -n "${PG:-}" ] || selected=()
+selected=()
+if [ "$stack" != $DEFAULT_STACK ] || [ -n "${PG:-}" ]; then
+    major=${PG:-$(release_version "$base")}
+    [ "$stack" != testing ] || base=$(testing_base "$major")
+    selected=("BASE_IMAGE=$base" "PG_MAJOR=$major")
+fi
 
 case ${1:-} in
     '')
@@ -156,6 +158,7 @@ case ${1:-} in
         haproxy_image
         ;;
     extensions)
+        major=${major:-$(release_version "$base")}
         build pgha:extensions "${selected[@]}" "EXTRA_PACKAGES=postgresql-$major-pgvector postgresql-$major-postgis-3"
         ;;
     major)

@@ -78,6 +78,7 @@ func newPatroniScenario(t *testing.T, o cluster.Options) (s *scenario, program s
 func TestPatroni_InPlaceMigration(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Synchronous} {
 		t.Run(string(mode), func(t *testing.T) {
+			t.Parallel()
 			o := cluster.Options{Scope: "main", DCS: map[string]any{"slots": map[string]any{"archive": map[string]any{"type": "physical"}}}}
 			o.Mode = mode
 			s, patroni := newPatroniScenario(t, o)

@@ -12,7 +12,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestRouting_DisturbanceLosesNoSession runs HAProxy, a pooler and the members with the shipped timeouts.
+// TestRouting_DisturbanceLosesNoSession runs HAProxy, a pooler and the members with the shipped timeouts. It runs
+// alone, because other clusters would lengthen the pause beyond what those tolerate.
 func TestRouting_DisturbanceLosesNoSession(t *testing.T) {
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true, Poolers: 1})
 	s.must(s.StartPoolers(s.ctx))

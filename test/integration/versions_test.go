@@ -27,6 +27,7 @@ import (
 // TestVersions_Lifecycle tests cloning, a switchover, a failover with divergence and a restart with each PostgreSQL
 // version under $PGHA_VERSIONS.
 func TestVersions_Lifecycle(t *testing.T) {
+	t.Parallel()
 	eachVersion(t, func(t *testing.T, bin string) { runLifecycle(t, bin, "") })
 }
 
@@ -141,6 +142,7 @@ func versionBin(major string) string { return filepath.Join(os.Getenv("PGHA_VERS
 // TestVersions_Subscriber tests logical slot failover with each version. From version 17, PostgreSQL synchronizes the
 // slots to the standbys; before that, pgha does.
 func TestVersions_Subscriber(t *testing.T) {
+	t.Parallel()
 	eachVersion(t, func(t *testing.T, bin string) {
 		o := logicalOptions(t)
 		o.PostgresBin = bin
@@ -155,6 +157,7 @@ func TestVersions_Subscriber(t *testing.T) {
 // TestVersions_Declaration tests declared roles and databases with each version. Version 15 changed the owner of the
 // schema public, and version 16 changed memberships and CREATEROLE.
 func TestVersions_Declaration(t *testing.T) {
+	t.Parallel()
 	eachVersion(t, func(t *testing.T, bin string) {
 		s := newScenario(t, cluster.Options{
 			PostgresBin: bin, Names: onlyPrimary(),

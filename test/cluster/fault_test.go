@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -67,6 +69,37 @@ func TestKill_IgnoresReusedPID(t *testing.T) {
 	}
 	if p.Alive() {
 		t.Fatal("alive after the kill")
+	}
+}
+
+func TestSweep_KillsChildForkedDuringSearch(t *testing.T) {
+	shell := exec.CommandContext(t.Context(), "sh", "-c", "read line; sleep 60 & echo $!; wait")
+	stdin, errIn := shell.StdinPipe()
+	stdout, errOut := shell.StdoutPipe()
+	if err := errors.Join(errIn, errOut, shell.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = shell.Wait() }) // it was killed
+	parent, err := readProcess(shell.Process.Pid)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var child Process
+	_, err = sweep(t.Context(), func() ([]Process, error) {
+		all, err := processes()
+		found := withDescendants(living([]Process{parent}), all)
+		if err != nil || child.PID != 0 {
+			return found, err
+		}
+		var pid int
+		_, errWrite := fmt.Fprintln(stdin)
+		_, errRead := fmt.Fscan(stdout, &pid)
+		child, err = readProcess(pid)
+		return found, errors.Join(errWrite, errRead, err)
+	})
+	if err != nil || child.Alive() {
+		_ = child.Signal(unix.SIGKILL) // the test has failed anyway
+		t.Errorf("the child survived, or the sweep failed: %v", err)
 	}
 }
 

@@ -102,12 +102,12 @@ func contAll(ctx context.Context, victims []Process) error {
 	return nil
 }
 
-// sweep kills the processes that find returns until it returns none twice in a row, because a process killed during a
-// fork can leave a new child. All are stopped before any is killed, so that none reacts to the death of another.
+// sweep kills the processes that find returns until it returns none twice in a row. All are stopped before any is
+// killed, so that none reacts to the death of another.
 func sweep(ctx context.Context, find func() ([]Process, error)) (int, error) {
 	killed := 0
 	for empty := 0; empty < 2; {
-		victims, err := find()
+		victims, err := stopFound(find)
 		if err != nil {
 			return killed, err
 		}
@@ -117,16 +117,33 @@ func sweep(ctx context.Context, find func() ([]Process, error)) (int, error) {
 		}
 		empty = 0
 		killed += len(victims)
-		for _, p := range victims {
-			if err := p.Signal(unix.SIGSTOP); err != nil {
-				return killed, err
-			}
-		}
 		if err := killAll(ctx, victims); err != nil {
 			return killed, err
 		}
 	}
 	return killed, nil
+}
+
+// stopFound sends SIGSTOP to the processes that find returns, until it returns no new one. A child that was forked
+// during a search, such as a command of archive_command, can be found only while its parent is alive.
+func stopFound(find func() ([]Process, error)) (stopped []Process, err error) {
+	for before := -1; before < len(stopped); {
+		before = len(stopped)
+		found, err := find()
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range found {
+			if slices.ContainsFunc(stopped, func(o Process) bool { return o.PID == p.PID }) {
+				continue
+			}
+			if err := p.Signal(unix.SIGSTOP); err != nil {
+				return nil, err
+			}
+			stopped = append(stopped, p)
+		}
+	}
+	return stopped, nil
 }
 
 func living(all []Process) []Process {

@@ -250,7 +250,8 @@ func (s *Server) RunCommand(ctx context.Context, name, command string, more ...s
 }
 
 // ClientEnv returns the libpq variables, as NAME=value, with which a program connects to the local server as the
-// superuser. It connects once to find an address that works. The result contains the password.
+// superuser. It connects once to find an address that works. The result contains the password. PGOPTIONS overrides the
+// timeouts and other settings of the server, and those that the owner of a database can set.
 func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
 	conn, a, err := s.conns.connectLocal(ctx, s.opt.Database, nil, nil)
 	if err != nil {
@@ -259,7 +260,10 @@ func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
 	closeConn(conn)
 	user := s.now.Load().Superuser
 	password := pick(user.Password == "", "", conn.Config().Password) // it may be a replaced one
-	env := []string{"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database}
+	settings := sessionSettings(s.major(), connectionSettings(), transactionSettings(), querySettings())
+	env := []string{
+		"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database, "PGOPTIONS=" + sessionOptions(settings),
+	}
 	for _, v := range [][2]string{
 		{"PGUSER", user.Username},
 		{"PGPASSWORD", password},

@@ -75,7 +75,8 @@ func (m *Manager) validate(raw json.RawMessage) error {
 // connectTimeout is how long a resumed backup waits for the restarted agent to observe its server.
 const connectTimeout = 30 * time.Second
 
-// backUp takes a backup and applies the retention. After a restart of the agent, the tool reuses the copied files.
+// backUp takes a backup, reads it back and applies the retention. After a restart of the agent, the tool reuses the
+// copied files.
 func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
 	for until := time.Now().Add(connectTimeout); !env.Member.State().Writable && time.Now().Before(until); {
 		if !wait.Sleep(ctx, tick) {
@@ -97,6 +98,10 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 		_ = run.Save(ctx, "copied") // without it, a restart during the next step repeats the backup
 	}
 	defer m.backedUp(p.Repo)
+	taken, err := readBackNewest(ctx, tool, p.Repo)
+	if err != nil {
+		return nil, err
+	}
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
 	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.
@@ -105,15 +110,24 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	} else {
 		m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
 	}
-	c, err := tool.Catalog(ctx, p.Repo)
+	run.Report(feature.Progress{})
+	return taken, nil
+}
+
+// readBackNewest returns the newest backup in a repository, once the tool has read it back.
+func readBackNewest(ctx context.Context, tool repo.Tool, name string) (repo.Backup, error) {
+	c, err := tool.Catalog(ctx, name)
 	if repo.IgnoreUnlistedWAL(err) != nil {
-		return nil, fmt.Errorf("could not find the backup in the repository: %w", err)
+		return repo.Backup{}, fmt.Errorf("could not find the backup in the repository: %w", err)
 	}
 	if len(c.Backups) == 0 {
-		return nil, fmt.Errorf("%s reported success, but %s lists no backup", tool.Name(), p.Repo)
+		return repo.Backup{}, fmt.Errorf("%s reported success, but %s lists no backup", tool.Name(), name)
 	}
-	run.Report(feature.Progress{})
-	return c.Backups[len(c.Backups)-1], nil
+	newest := c.Backups[len(c.Backups)-1]
+	if err := tool.ReadBack(ctx, newest); err != nil {
+		return repo.Backup{}, fmt.Errorf("could not read backup %s back, so no other was expired: %w", newest.Name, err)
+	}
+	return newest, nil
 }
 
 func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *feature.Execution) error {

@@ -44,6 +44,7 @@ type world struct {
 	expiries int
 	fail     error // of Backup
 	probe    error
+	readBack error
 	list     error // of Catalog
 	gate     error
 	problems map[string][]problem.Problem
@@ -76,6 +77,11 @@ func (w *world) Init(context.Context) error { return nil }
 func (w *world) Expire(context.Context, string) error {
 	w.with(func() { w.expiries++ })
 	return nil
+}
+
+func (w *world) ReadBack(context.Context, repo.Backup) (err error) {
+	w.with(func() { err = w.readBack })
+	return err
 }
 
 func (w *world) Probe(context.Context) (err error) {
@@ -285,6 +291,30 @@ func TestSchedule_FailureIsReportedAndRetried(t *testing.T) {
 		w.with(func() { w.fail = nil })
 		w.after(10*time.Minute, "full a 00:05")
 		w.wantProblems("")
+	})
+}
+
+func TestSchedule_NothingExpiresUntilBackupIsReadBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		w.apply(dcs.Op{Key: dcs.KeyLeader, Value: []byte("a")})
+		w.readBack = errors.New("invalid manifest")
+		w.start("a")
+		w.after(90*time.Second, "full a 00:00", "full a 00:01")
+		w.wantProblems("backup_failed")
+		w.with(func() {
+			w.readBack = nil
+			if w.expiries != 0 {
+				t.Errorf("the retention was applied %d times, want never", w.expiries)
+			}
+		})
+		w.after(10 * time.Minute)
+		w.wantProblems("")
+		w.with(func() {
+			if w.expiries != 1 {
+				t.Errorf("the retention was applied %d times, want once", w.expiries)
+			}
+		})
 	})
 }
 

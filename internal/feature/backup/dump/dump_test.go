@@ -234,6 +234,31 @@ func TestDump_SelectedDatabasesInCustomFormat(t *testing.T) {
 	}
 }
 
+// Any role with CREATEDB can choose these names.
+func TestDump_UnusualDatabaseNames(t *testing.T) {
+	f, _ := newFixture(t)
+	names := []string{"a\nb", "c\rd", "-e", "f=g", `h'"\`, "../i"}
+	for _, name := range names {
+		f.SQL(t, "postgres", "CREATE DATABASE new")
+		f.SQL(t, "new", "CREATE TABLE orders AS SELECT 7")
+		f.SQL(t, "postgres", "UPDATE pg_database SET datname = $$"+name+"$$ WHERE datname = 'new'") // in any version
+	}
+	result := f.Dump(t, 1)
+	if result.Databases != len(names)+1 {
+		t.Fatalf("dumped %d databases, want %d", result.Databases, len(names)+1)
+	}
+	const load = `pgha-dump cat "${@:2}" | gunzip | psql -d "$1"`
+	if out, err := f.Shell(t, load, "postgres", f.To, result.Name, names[0]); err == nil ||
+		!strings.Contains(out, "Create a database") {
+		t.Errorf("loading into postgres: %v: %s", err, out)
+	}
+	f.SQL(t, "postgres", "CREATE DATABASE renamed")
+	if out, err := f.Shell(t, load, "renamed", f.To, result.Name, names[0]); err != nil ||
+		f.SQL(t, "renamed", "TABLE orders") != "7" {
+		t.Errorf("loading into a new database: %v: %s", err, out)
+	}
+}
+
 func TestCheck_ReportsUnusableDestination(t *testing.T) {
 	f, dir := newFixture(t)
 	for to, message := range map[string]string{

@@ -243,6 +243,9 @@ func (p *pgBackRest) Check(ctx context.Context) error {
 }
 
 func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
+	if err := p.checkDatabaseNames(ctx); err != nil {
+		return err
+	}
 	kind := map[Type]string{Full: "full", Differential: "diff", Incremental: "incr"}[o.Type]
 	args := []string{"backup", p.repoOption(o.Repo), "--type=" + kind, "--no-expire-auto"}
 	for _, key := range slices.Sorted(maps.Keys(o.Annotations)) {
@@ -323,6 +326,9 @@ func progressParser(total int64, report func(Progress)) func(line string) {
 }
 
 func (p *pgBackRest) Expire(ctx context.Context, repo string) error {
+	if err := p.removeUnreadable(ctx, repo); err != nil {
+		return err
+	}
 	return p.run(ctx, proc.Cmd{Args: []string{"expire", p.repoOption(repo)}, Limited: true})
 }
 

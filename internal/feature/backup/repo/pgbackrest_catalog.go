@@ -160,6 +160,9 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		if listed.LSN.Start == "" { // an offline backup, or one of an old pgBackRest
 			continue
 		}
+		if listed.Annotation[unreadableKey] != "" {
+			continue
+		}
 		b := systems[listed.Database.ID]
 		b.Name = listed.Label
 		b.Repo = c.Repo

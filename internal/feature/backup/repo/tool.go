@@ -11,7 +11,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -59,6 +63,9 @@ type Tool interface {
 	Check(ctx context.Context) error
 	// Backup backs up the running server. The tool takes a full backup if the requested type has nothing to build on.
 	Backup(ctx context.Context, o BackupOptions) error
+	// ReadBack checks that the tool can load its description of a backup. It does not read the data files. A backup
+	// whose description is invalid is no longer listed afterwards, and does not count toward the retention.
+	ReadBack(ctx context.Context, b Backup) error
 	// CanRestore returns an error if Restore would refuse the layout of the directory. It changes nothing, and the
 	// server may be running.
 	CanRestore(o RestoreOptions) error
@@ -159,6 +166,34 @@ func (p program) ArchiveCommand() string {
 
 func (p program) RestoreCommand(dataDir string) string {
 	return p.settings.RestoreCommand(p.local.Dir, p.local.Scope, dataDir)
+}
+
+// queryValue runs a query on the local server, and scans its only value.
+func (p program) queryValue(ctx context.Context, value any, query string) error {
+	env, err := p.local.ClientEnv(ctx)
+	if err != nil {
+		return err
+	}
+	keywords := map[string]string{}
+	for _, variable := range env {
+		key, value, _ := strings.Cut(variable, "=")
+		keywords[strings.Replace(strings.ToLower(strings.TrimPrefix(key, "PG")), "database", "dbname", 1)] = value
+	}
+	dsn, err := conf.RenderConnInfo(keywords)
+	if err != nil {
+		return err
+	}
+	config, err := pgx.ParseConfig(dsn)
+	if err != nil {
+		return err
+	}
+	config.RequireAuth = postgres.AnyAuthMethod // ClientEnv has just verified the address
+	conn, err := postgres.Connect(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }() // does not affect the result
+	return conn.QueryRow(ctx, query).Scan(value)
 }
 
 // CheckInstalled returns ErrNotInstalled unless a program is in PATH.

@@ -102,6 +102,7 @@ func (f *fixture) checkRoundTrip(t *testing.T) (backups, restores []Progress) {
 	if n := len(f.catalog(t).Backups); n != 2 {
 		t.Errorf("got %d backups before the expiry, want 2", n)
 	}
+	must(t, f.ReadBack(ctx, f.catalog(t).Backups[1]))
 	must(t, f.Expire(ctx, ""))
 	f.server.SQL(t, "INSERT INTO t VALUES (2)")
 	must(t, f.Check(ctx))
@@ -242,6 +243,46 @@ func TestPgBackRest_RoundTrip(t *testing.T) {
 		}
 	}
 	must(t, os.Chmod(dir, 0o700))
+}
+
+// A line break in the name of a database makes the manifest of a backup invalid.
+func TestPgBackRest_UnreadableBackupDoesNotCount(t *testing.T) {
+	ctx := t.Context()
+	f := newFixture(t, map[string]any{"to": pgtest.Dir(t), "pgbackrest": map[string]any{
+		"global": map[string]any{"repo1-retention-full": "2", "compress-type": "none", "repo1-bundle": "y"},
+	}})
+	const addLineBreak = `UPDATE pg_database SET datname = E'a\nb' WHERE datname = 'new_name'` // in any version
+	f.server.SQL(t, "CREATE DATABASE new_name")
+	f.server.SQL(t, addLineBreak)
+	calls := wrapPgBackRest(t, "")
+	must(t, f.Init(ctx))
+	const remedy = `ALTER DATABASE U&"a\000Ab" RENAME TO new_name`
+	if err := f.Backup(ctx, BackupOptions{Type: Full}); err == nil || !strings.Contains(err.Error(), remedy) {
+		t.Fatalf("got %v, want a refusal with the remedy", err)
+	}
+	// The database can also appear after that check.
+	backUp := func() (Backup, error) {
+		t.Helper()
+		must(t, f.Tool.(*pgBackRest).runConnected(ctx, proc.Cmd{Args: []string{"backup", "--type=full", "--no-expire-auto"}}))
+		all := f.catalog(t).Backups
+		return all[len(all)-1], f.ReadBack(ctx, all[len(all)-1])
+	}
+	if _, err := backUp(); err == nil || len(f.catalog(t).Backups) != 0 {
+		t.Fatalf("the only backup is unreadable, but got %v and the catalog %+v", err, f.catalog(t))
+	}
+	f.server.SQL(t, remedy)
+	good, err := backUp()
+	must(t, errors.Join(err, f.Expire(ctx, "")))
+	f.server.SQL(t, addLineBreak)
+	if _, err := backUp(); err == nil || !strings.Contains(err.Error(), "unable to load backup manifest") {
+		t.Errorf("got %v, want the tool's message", err)
+	}
+	var stored []stanzaInfo
+	must(t, f.Tool.(*pgBackRest).decode(ctx, &stored, "info"))
+	if left := stored[0].Backup; len(left) != 1 || left[0].Label != good.Name || f.catalog(t).Window(0).NeedsBackup() {
+		t.Errorf("the repository has %+v, want only %s and its WAL", left, good.Name)
+	}
+	checkDocumented(t, calls())
 }
 
 // checkNoPrefetch checks that restore_command writes only the requested segment.

@@ -15,11 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -117,32 +113,9 @@ func (w *walG) Check(ctx context.Context) error {
 
 // switchWAL completes the current segment and returns its name.
 func (w *walG) switchWAL(ctx context.Context) (name string, err error) {
-	env, err := w.local.ClientEnv(ctx)
-	if err != nil {
-		return "", err
-	}
-	keywords := map[string]string{}
-	for _, variable := range env {
-		key, value, _ := strings.Cut(variable, "=")
-		keywords[strings.Replace(strings.ToLower(strings.TrimPrefix(key, "PG")), "database", "dbname", 1)] = value
-	}
-	dsn, err := conf.RenderConnInfo(keywords)
-	if err != nil {
-		return "", err
-	}
-	config, err := pgx.ParseConfig(dsn)
-	if err != nil {
-		return "", err
-	}
-	config.RequireAuth = postgres.AnyAuthMethod // ClientEnv has just verified the address
-	conn, err := postgres.Connect(ctx, config)
-	if err != nil {
-		return "", err
-	}
-	defer func() { _ = conn.Close(ctx) }() // does not affect the result
 	// The restore point makes sure that the segment is not empty.
-	err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_switch_wal()) "+
-		"FROM pg_catalog.pg_create_restore_point('pgha archive check')").Scan(&name)
+	err = w.queryValue(ctx, &name, "SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_switch_wal()) "+
+		"FROM pg_catalog.pg_create_restore_point('pgha archive check')")
 	return name, err
 }
 
@@ -158,6 +131,9 @@ func (w *walG) Backup(ctx context.Context, o BackupOptions) error {
 	_, err = w.run(ctx, env, "backup-push", w.local.DataDir)
 	return err
 }
+
+// ReadBack returns nil, because Catalog has already made WAL-G load the description of each backup.
+func (w *walG) ReadBack(context.Context, Backup) error { return nil }
 
 func (w *walG) CanRestore(o RestoreOptions) error {
 	if spaces, _ := os.ReadDir(filepath.Join(w.local.DataDir, "pg_tblspc")); len(spaces) > 0 {

@@ -123,6 +123,14 @@ func (j *job) begin(existing []entry, now time.Time) {
 	}
 }
 
+// needsOwnDatabase keeps the documented command from loading a dump that creates no database into postgres.
+const needsOwnDatabase = `\set ON_ERROR_STOP on
+DO $$BEGIN IF pg_catalog.current_database() OPERATOR(pg_catalog.=) 'postgres' THEN
+    RAISE 'this dump cannot create its database, whose name contains a line break'
+    USING HINT = 'Create a database, and load the dump with psql -d NAME.';
+END IF; END$$;
+`
+
 func (j *job) writeFiles(ctx context.Context) error {
 	j.step("dumping roles and tablespaces")
 	err := j.writeFile(ctx, file{Key: globalsKey}, 0, func(w io.Writer) error { return j.writeGlobals(ctx, w) })
@@ -133,15 +141,21 @@ func (j *job) writeFiles(ctx context.Context) error {
 		j.step(fmt.Sprintf("dumping database %s (%d of %d)", db.Name, i+1, len(j.server.Databases)))
 		f := file{Key: "databases/" + url.PathEscape(db.Name), Database: db.Name}
 		var options []string
+		var preamble string
 		switch {
 		case j.source.Custom:
 			f.Key, options = f.Key+".dump", []string{"--format=custom"}
 		case db.Name == "postgres": // exists in every cluster
 			f.Key += ".sql.gz"
+		case strings.ContainsAny(db.Name, "\r\n"): // pg_dump cannot write the \connect for such a name
+			f.Key, preamble = f.Key+".sql.gz", needsOwnDatabase
 		default:
 			f.Key, options = f.Key+".sql.gz", []string{"--create"}
 		}
 		err := j.writeFile(ctx, f, db.Size, func(w io.Writer) error {
+			if _, err := io.WriteString(w, preamble); err != nil {
+				return err
+			}
 			if err := j.runProgram(ctx, w, "pg_dump", db.Name, options...); err != nil || !j.server.Standby {
 				return err
 			}

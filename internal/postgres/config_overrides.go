@@ -72,7 +72,7 @@ func (c *Checks) Overridden(ctx context.Context) (Overridden, error) {
 	if err := c.status.queryRow(ctx, settingsQuery, &a); err != nil {
 		return Overridden{}, fmt.Errorf("could not read the effective parameters: %w", err)
 	}
-	a.RoleSettings, a.major = c.status.readRoleSettings(ctx), c.major()
+	a.RoleSettings, a.major = c.status.readUserSettings(ctx).roles, c.major()
 	c.config.mu.Lock()
 	given := slices.Collect(maps.Keys(c.config.cmdline))
 	c.config.mu.Unlock()

@@ -77,7 +77,7 @@ func TestObserve_DoesNotReadRoleSettings(t *testing.T) {
 	n.sql("SELECT length(set_config('app.x', repeat('x', 2000000), false)); ALTER ROLE app SET app.x FROM CURRENT")
 	n.sql("ALTER DATABASE template1 SET work_mem = '5MB'")
 	pgtest.Wait(t, "only the small row is read", func() (bool, string) {
-		found := n.Status.readRoleSettings(t.Context())
+		found := n.Status.readUserSettings(t.Context()).roles
 		return len(found) == 1 && found[0].Database == "template1", fmt.Sprintf("%.200s", fmt.Sprint(found))
 	})
 	n.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (absent)'")

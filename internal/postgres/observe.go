@@ -63,9 +63,9 @@ type Observation struct {
 	ConfLoadTime    time.Time `json:"loaded"`
 
 	// CancelledWaits is the number of commits, newly detected by this observation, that were acknowledged without their
-	// synchronous standbys. Lowered is the number of server, database and role settings that make commits wait for less
-	// than a standby's flush. It is counted only while synchronous_standby_names is set, and those of databases and
-	// roles are as of the last call of WriteProblems.
+	// synchronous standbys. Lowered is the number of server, database, role and subscription settings that make commits
+	// wait for less than a standby's flush. It is counted only while synchronous_standby_names is set, and all but the
+	// server's are as of the last call of WriteProblems.
 	CancelledWaits int `json:"-"`
 	Lowered        int `json:"lowered"`
 
@@ -237,9 +237,9 @@ type Status struct {
 	wal   *WALFiles
 
 	obs observer
-	// roleSettings is the last result of readRoleSettings. loweredByRoles counts those that weaken synchronous_commit.
-	roleSettings   atomic.Pointer[[]roleSetting]
-	loweredByRoles atomic.Int64
+	// userSettings is the last result of readUserSettings. loweredByUsers counts those that weaken synchronous_commit.
+	userSettings   atomic.Pointer[userSettings]
+	loweredByUsers atomic.Int64
 }
 
 // Observe reads the state of the local server with one statement on a persistent connection, and reconnects if
@@ -309,7 +309,7 @@ func (s *Status) observeOnce(ctx context.Context) (Observation, error) {
 	obs, err := row.observation()
 	obs.Version, obs.PendingRestart = o.version, o.pending
 	if obs.Role == election.RolePrimary && obs.SyncNames != "" {
-		obs.Lowered += int(s.loweredByRoles.Load())
+		obs.Lowered += int(s.loweredByUsers.Load())
 	}
 	s.markUnproven(&obs)
 	if err == nil {

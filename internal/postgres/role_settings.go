@@ -31,40 +31,54 @@ const roleSettingsQuery = `SELECT json_agg(json_build_object('database', d.datna
  LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole
  WHERE NOT pg_is_in_recovery()`
 
-// roleSettingsTimeout limits the connection and the query together.
+// roleSettingsTimeout limits the connection and the queries together.
 const roleSettingsTimeout = 2 * time.Second
 
-// readRoleSettings returns the settings of databases and roles on a primary, or the previous result if they cannot be
-// read. Ordinary users control the size of this catalog, so it uses a separate session: it must neither delay nor
-// break the one that observes the server.
-func (s *Status) readRoleSettings(ctx context.Context) []roleSetting {
-	ctx, cancel := context.WithTimeout(ctx, roleSettingsTimeout)
-	defer cancel()
-	timeout := map[string]string{"statement_timeout": strconv.FormatInt(roleSettingsTimeout.Milliseconds(), 10)}
-	var found []roleSetting
-	conn, _, err := s.conns.connectLocal(ctx, s.opt.Database, timeout, nil)
-	if err == nil {
-		err = conn.QueryRow(ctx, roleSettingsQuery, pgx.QueryExecModeSimpleProtocol).Scan(&found)
-		closeConn(conn)
-	}
+// userSettings holds what the owners of databases, roles and subscriptions have set.
+type userSettings struct {
+	roles         []roleSetting
+	subscriptions []Subscription // those that wait for no standby
+}
+
+// readUserSettings returns these settings on a primary, or the previous result if they cannot be read. Ordinary users
+// control the size of the catalogs, so it uses a separate session: it must neither delay nor break the one that
+// observes the server.
+func (s *Status) readUserSettings(ctx context.Context) userSettings {
+	found, err := s.queryUserSettings(ctx)
 	if err != nil {
-		s.log.Debug("could not read the settings of databases and roles", zap.Error(err))
-		if last := s.roleSettings.Load(); last != nil {
+		s.log.Debug("could not read the settings of databases, roles and subscriptions", zap.Error(err))
+		if last := s.userSettings.Load(); last != nil {
 			return *last
 		}
-		return nil
+		return userSettings{}
 	}
-	lowered := 0
-	for _, row := range found {
+	lowered := len(found.subscriptions)
+	for _, row := range found.roles {
 		for _, set := range row.Set {
 			if lowersCommit.MatchString(set) {
 				lowered++
 			}
 		}
 	}
-	s.roleSettings.Store(&found)
-	s.loweredByRoles.Store(int64(lowered))
+	s.userSettings.Store(&found)
+	s.loweredByUsers.Store(int64(lowered))
 	return found
+}
+
+func (s *Status) queryUserSettings(ctx context.Context) (found userSettings, err error) {
+	ctx, cancel := context.WithTimeout(ctx, roleSettingsTimeout)
+	defer cancel()
+	timeout := map[string]string{"statement_timeout": strconv.FormatInt(roleSettingsTimeout.Milliseconds(), 10)}
+	conn, _, err := s.conns.connectLocal(ctx, s.opt.Database, timeout, nil)
+	if err != nil {
+		return found, err
+	}
+	defer closeConn(conn)
+	if err := conn.QueryRow(ctx, roleSettingsQuery, pgx.QueryExecModeSimpleProtocol).Scan(&found.roles); err != nil {
+		return found, err
+	}
+	found.subscriptions, err = AsyncSubscriptions(ctx, conn)
+	return found, err
 }
 
 var (

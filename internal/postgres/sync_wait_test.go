@@ -212,7 +212,7 @@ func TestObserve_CountsLoweredSynchronousCommit(t *testing.T) {
 		n.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (absent)'")
 		n.pm.Reload()
 		pgtest.Wait(t, fmt.Sprint("step ", i), func() (bool, string) {
-			n.Status.readRoleSettings(t.Context())
+			n.Status.readUserSettings(t.Context())
 			o := n.observe()
 			// The observing session keeps the database's value from when it connected.
 			return o.SyncNames != "" && o.Lowered == st.want, fmt.Sprintf("%q %d", o.SyncNames, o.Lowered)

@@ -39,7 +39,11 @@ func (c *Checks) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 	if err != nil {
 		return out, err
 	}
-	if databases := readOnlyDatabases(c.status.readRoleSettings(ctx)); databases != "" {
+	settings := c.status.readUserSettings(ctx)
+	for _, subscription := range settings.subscriptions {
+		out.Partial = append(out.Partial, subscription.problem())
+	}
+	if databases := readOnlyDatabases(settings.roles); databases != "" {
 		out.Partial = append(out.Partial, problem.New(problem.DatabaseReadOnly,
 			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
 			databases).

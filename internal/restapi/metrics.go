@@ -230,7 +230,8 @@ func (c *collector) addQuorum() {
 		func(m snapshot) float64 { return float64(m.State.Sync.Wait) })
 	c.number("pgha_sync_quorum", "Number of votes that a quorum failover needs.",
 		func(m snapshot) float64 { return float64(m.State.Sync.Quorum) })
-	c.number("pgha_sync_lowered_settings", "Server, database and role settings that lower synchronous_commit below on.",
+	c.number("pgha_sync_lowered_settings",
+		"Server, database, role and subscription settings with synchronous_commit below on.",
 		func(m snapshot) float64 { return float64(m.State.Sync.Lowered) })
 	c.flag("pgha_sync_applied", "1 if PostgreSQL is confirmed to have applied the current synchronous_standby_names.",
 		func(m snapshot) bool { return m.State.Sync.Applied == election.Yes })

@@ -213,7 +213,7 @@ type SyncState struct {
 	Wait, Quorum int
 	// Applied is Yes once PostgreSQL is confirmed to use the setting.
 	Applied election.Tristate
-	// Lowered counts the server, database and role settings that weaken synchronous_commit.
+	// Lowered counts the server, database, role and subscription settings that weaken synchronous_commit.
 	Lowered int
 }
 

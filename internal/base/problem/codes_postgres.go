@@ -7,6 +7,7 @@ const (
 	TransactionIDExhausted Code = "transaction_id_exhausted"
 	PrimaryReadOnly        Code = "primary_read_only"
 	DatabaseReadOnly       Code = "database_read_only"
+	SubscriptionAsync      Code = "subscription_async"
 	CloneNoSpace           Code = "clone_no_space"
 	CloneMethodUnavailable Code = "clone_method_unavailable"
 	CloneBlocked           Code = "clone_blocked"
@@ -50,6 +51,12 @@ func storageCatalog() Catalog {
 			Code: DatabaseReadOnly, Severity: Warning, Title: "database is read-only",
 			Explanation: "`default_transaction_read_only` is on for some databases.",
 			Action:      "If that is not intended, run `ALTER DATABASE name RESET default_transaction_read_only`.",
+		},
+		{
+			Code: SubscriptionAsync, Severity: Warning, Title: "subscription does not wait for the standbys",
+			Explanation: "Commits wait for a standby, but those of a subscription do not by default. It confirms rows " +
+				"to the publisher that no standby has. After a failover they are missing, and are not sent again.",
+			Action: "Run `ALTER SUBSCRIPTION name SET (synchronous_commit = on)` in its database.",
 		},
 		{
 			Code: CloneNoSpace, Severity: Warning, Title: "not enough disk space for a base backup",

@@ -113,7 +113,9 @@ func printReport(w io.Writer, r doctor.Report) {
 		switch f.Outcome {
 		case doctor.Failover:
 			writes = fmt.Sprintf("resume in about %.3gs", f.AfterSeconds)
-			if !f.Lossless {
+			if f.LosesSubscribedRows {
+				loss = "subscribed rows"
+			} else if !f.Lossless {
 				loss = humanize.IBytes(f.LostBytes) + " of WAL"
 			}
 		case doctor.CommitsPause:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 // Path is the REST endpoint that returns a member's Facts. Its query parameter "timeout" is a Go duration.
@@ -72,6 +73,8 @@ type Postgres struct {
 	// MissingExtensions and MissingLibraries list what the databases or settings use and this host lacks.
 	MissingExtensions []string `json:"missing_extensions,omitempty"`
 	MissingLibraries  []string `json:"missing_libraries,omitempty"`
+	// AsyncSubscriptions lists the subscriptions on a primary that do not wait for its synchronous standbys.
+	AsyncSubscriptions []postgres.Subscription `json:"async_subscriptions,omitempty"`
 }
 
 // Collation is the default collation of a database, or a collation that an object in it uses.

@@ -36,7 +36,9 @@ type Failure struct {
 	// WAL that the next leader lacks at this moment.
 	Lossless  bool   `json:"lossless"`
 	LostBytes uint64 `json:"lost_bytes"`
-	Reason    string `json:"reason,omitempty"`
+	// LosesSubscribedRows is true if only subscriptions keep a failover from being lossless. The amount is unknown.
+	LosesSubscribedRows bool   `json:"loses_subscribed_rows,omitempty"`
+	Reason              string `json:"reason,omitempty"`
 
 	remedy string // set for an Outage
 }
@@ -75,6 +77,10 @@ func forecast(responses []Response, etcd []etcdMember) []Failure {
 			}
 		case r.Member == leader.Self.Name:
 			f = leaderFailure(leader, standbys)
+			if p := r.Facts.Postgres; f.Lossless && p != nil && len(p.AsyncSubscriptions) > 0 {
+				f.Lossless, f.LosesSubscribedRows = false, true
+				f.Reason += "; subscription " + p.AsyncSubscriptions[0].Name + " waits for no standby"
+			}
 		default:
 			f = standbyFailure(*leader, r.Member)
 		}

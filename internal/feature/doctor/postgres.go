@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 const settingsQuery = `SELECT current_setting('data_checksums')::bool, current_setting('fsync')::bool,
@@ -63,6 +65,9 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 	var preload, certFile, caFile string
 	err = conn.QueryRow(ctx, settingsQuery).Scan(&p.Checksums, &p.Fsync, &p.FullPageWrites, &p.Archives, &p.Trusted,
 		&databases, &in.dataDir, &in.libDir, &in.libraryPath, &preload, &certFile, &caFile, &in.version)
+	if err == nil {
+		p.AsyncSubscriptions, err = postgres.AsyncSubscriptions(ctx, conn)
+	}
 	_ = conn.Close(ctx) // the result is complete
 	if err != nil {
 		return nil, err

@@ -26,7 +26,7 @@ func TestBackup_HostileSettingsAndNames(t *testing.T) {
 		s.sql(primary, `UPDATE pg_database SET datname = E'a\nb' WHERE datname = 'shop'`) // in any version
 		const remedy = `ALTER DATABASE U&"a\000Ab" RENAME TO`
 		for _, m := range s.Members {
-			s.waitQuery(m, "SELECT count(*) FROM pg_database WHERE datname = 'shop'", "0")
+			s.waitQuery(m, `SELECT count(*) FROM pg_database WHERE datname = E'a\nb'`, "1")
 		}
 		s.checkRefused("line break", "backup", "now")
 		s.waitOutput(remedy, "list")

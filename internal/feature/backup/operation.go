@@ -95,39 +95,44 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 		if err := m.copyFiles(ctx, tool, p, run); err != nil {
 			return nil, err
 		}
-		_ = run.Save(ctx, "copied") // without it, a restart during the next step repeats the backup
 	}
 	defer m.backedUp(p.Repo)
-	taken, err := readBackNewest(ctx, tool, p.Repo)
-	if err != nil {
-		return nil, err
+	c, err := tool.Catalog(ctx, p.Repo)
+	if repo.IgnoreUnlistedWAL(err) != nil {
+		return nil, fmt.Errorf("could not find the backup in the repository: %w", err)
 	}
+	if len(c.Backups) == 0 {
+		return nil, fmt.Errorf("%s reported success, but %s lists no backup", tool.Name(), p.Repo)
+	}
+	older, taken := c.Backups[:len(c.Backups)-1], c.Backups[len(c.Backups)-1]
+	if err := tool.ReadBack(ctx, taken); err != nil {
+		return nil, fmt.Errorf("could not read backup %s back, so no other was expired: %w", taken.Name, err)
+	}
+	_ = run.Save(ctx, "copied") // without it, a restart during the next step repeats the backup
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
 	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.
 	if err := env.ConfirmLeader(ctx); err != nil {
 		env.Log.Warn("expired backups are kept until the next backup", zap.Error(err))
 	} else {
-		m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
+		m.reportExpiry(env, p.Repo, expire(ctx, tool, p.Repo, older))
 	}
 	run.Report(feature.Progress{})
 	return taken, nil
 }
 
-// readBackNewest returns the newest backup in a repository, once the tool has read it back.
-func readBackNewest(ctx context.Context, tool repo.Tool, name string) (repo.Backup, error) {
-	c, err := tool.Catalog(ctx, name)
-	if repo.IgnoreUnlistedWAL(err) != nil {
-		return repo.Backup{}, fmt.Errorf("could not find the backup in the repository: %w", err)
+// expire applies the retention if the older full backups can be read too. The tool counts them all, and the operation
+// that took one may have ended before it was read back.
+func expire(ctx context.Context, tool repo.Tool, name string, older []repo.Backup) error {
+	for _, b := range older {
+		if b.Type != repo.Full {
+			continue
+		}
+		if err := tool.ReadBack(ctx, b); err != nil {
+			return fmt.Errorf("could not read backup %s: %w", b.Name, err)
+		}
 	}
-	if len(c.Backups) == 0 {
-		return repo.Backup{}, fmt.Errorf("%s reported success, but %s lists no backup", tool.Name(), name)
-	}
-	newest := c.Backups[len(c.Backups)-1]
-	if err := tool.ReadBack(ctx, newest); err != nil {
-		return repo.Backup{}, fmt.Errorf("could not read backup %s back, so no other was expired: %w", newest.Name, err)
-	}
-	return newest, nil
+	return tool.Expire(ctx, name)
 }
 
 func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *feature.Execution) error {
@@ -161,7 +166,7 @@ func (m *Manager) reportExpiry(env feature.Env, name string, err error) {
 	}
 	env.Problems.Set("expire "+name, Codes().New(BackupExpiryFailed,
 		"could not remove expired backups from %s: %v", name, err).
-		WithRemedy("check the permission to delete files; the next backup tries again"))
+		WithRemedy("check the repository and the permission to delete files; the next backup tries again"))
 }
 
 // backedUp discards what the last listing found for a repository, and requests a new one.

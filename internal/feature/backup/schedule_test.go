@@ -44,10 +44,11 @@ type world struct {
 	expiries int
 	fail     error // of Backup
 	probe    error
-	readBack error
 	list     error // of Catalog
 	gate     error
 	problems map[string][]problem.Problem
+
+	unreadable string // the name of a backup
 }
 
 func newWorld(t *testing.T, schedules map[string]any) *world {
@@ -79,8 +80,12 @@ func (w *world) Expire(context.Context, string) error {
 	return nil
 }
 
-func (w *world) ReadBack(context.Context, repo.Backup) (err error) {
-	w.with(func() { err = w.readBack })
+func (w *world) ReadBack(_ context.Context, b repo.Backup) (err error) {
+	w.with(func() {
+		if b.Name == w.unreadable {
+			err = errors.New("invalid manifest")
+		}
+	})
 	return err
 }
 
@@ -298,23 +303,29 @@ func TestSchedule_NothingExpiresUntilBackupIsReadBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
 		w.apply(dcs.Op{Key: dcs.KeyLeader, Value: []byte("a")})
-		w.readBack = errors.New("invalid manifest")
-		w.start("a")
+		wantExpiries := func(want int) {
+			t.Helper()
+			w.with(func() {
+				if w.expiries != want {
+					t.Errorf("the retention was applied %d times, want %d", w.expiries, want)
+				}
+			})
+		}
+		w.unreadable = election.LSN(segment).String() // the first one
+		a := w.start("a")
 		w.after(90*time.Second, "full a 00:00", "full a 00:01")
 		w.wantProblems("backup_failed")
-		w.with(func() {
-			w.readBack = nil
-			if w.expiries != 0 {
-				t.Errorf("the retention was applied %d times, want never", w.expiries)
-			}
-		})
-		w.after(10 * time.Minute)
+		w.after(10 * time.Minute) // the second backup is readable, but the first is still listed
+		w.wantProblems("backup_expiry_failed")
+		wantExpiries(0)
+
+		w.with(func() { w.unreadable = "" })
+		if _, err := a.host.Start(t.Context(), Kind, nil); err != nil {
+			t.Fatal(err)
+		}
+		w.after(10*time.Minute, "full a 00:11")
 		w.wantProblems("")
-		w.with(func() {
-			if w.expiries != 1 {
-				t.Errorf("the retention was applied %d times, want once", w.expiries)
-			}
-		})
+		wantExpiries(1)
 	})
 }
 

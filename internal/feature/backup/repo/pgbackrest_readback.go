@@ -1,9 +1,12 @@
 package repo
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -40,7 +43,10 @@ func (p *pgBackRest) ReadBack(ctx context.Context, b Backup) error {
 	}
 	failure := regexp.MustCompile(`(?m)^\s+\[(\w+Error)\] .*(?:\n.+)?`).FindSubmatch(out)
 	if failure == nil {
-		return nil
+		if bytes.Contains(out, []byte(" backup: "+b.Name+"\n")) {
+			return nil
+		}
+		return p.newError("info", 0, string(out), nil)
 	}
 	err = p.newError("info", 0, withoutHeaders(string(failure[0])), nil)
 	if kind := string(failure[1]); kind != "FormatError" && kind != "JsonFormatError" && kind != "ChecksumError" {
@@ -60,11 +66,13 @@ func (p *pgBackRest) removeUnreadable(ctx context.Context, repo string) error {
 	if err := p.decode(ctx, &stanzas, "info", p.repoOption(repo)); err != nil || len(stanzas) == 0 {
 		return err
 	}
-	for _, b := range stanzas[0].Backup {
+	for _, b := range slices.Backward(stanzas[0].Backup) { // removing a backup removes those that build on it
 		if b.Annotation[unreadableKey] == "" {
 			continue
 		}
-		expire := proc.Cmd{Args: []string{"expire", p.repoOption(repo), "--set=" + b.Label}, Limited: true}
+		// Otherwise the command would also expire WAL, and count another unreadable backup in doing so.
+		keepWAL := "--" + cmp.Or(repo, p.Repos()[0]) + "-retention-archive=9999999"
+		expire := proc.Cmd{Args: []string{"expire", p.repoOption(repo), "--set=" + b.Label, keepWAL}, Limited: true}
 		if err := p.run(ctx, expire); err != nil {
 			return err
 		}

@@ -282,6 +282,9 @@ func TestPgBackRest_UnreadableBackupDoesNotCount(t *testing.T) {
 	if left := stored[0].Backup; len(left) != 1 || left[0].Label != good.Name || f.catalog(t).Window(0).NeedsBackup() {
 		t.Errorf("the repository has %+v, want only %s and its WAL", left, good.Name)
 	}
+	if err := f.ReadBack(ctx, Backup{Name: "20000101-000000F"}); err == nil {
+		t.Error("a backup without a manifest was read back")
+	}
 	checkDocumented(t, calls())
 }
 

@@ -126,6 +126,7 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 	file := b.DataDir() + "/" + s.sql(a, "SELECT pg_relation_filepath('pg_proc')")
 	s.must(os.Remove(file))
 	newRunbook(t, "A member is lost").next(s.scenario)
+	s.waitStable()
 	s.waitRows(100)
 	if _, err := os.Stat(file); err != nil {
 		t.Fatal(err)
@@ -139,6 +140,7 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 	s.addArchivedRows(primary)
 	node.next(s.scenario, a)
 	s.waitRows(200)
+	s.waitStable() // a joins the synchronous set a moment after it streams
 	node.next(s.scenario)
 	if primary := s.waitRows(200); primary != a {
 		t.Errorf("the primary is %s", primary.Name)

@@ -16,11 +16,13 @@ import (
 // reaper reaps all children: those that the fencer started and orphans that it inherits as a subreaper or PID 1. It is
 // the only caller of wait, so no exit status is lost.
 type reaper struct {
-	mu       sync.Mutex
-	children map[int]*child
-	// missed is set if reap was called while start held the lock, which can last as long as loading the executable from
-	// disk.
+	// forking is held by start, which can last as long as loading the executable from disk, and by reap.
+	forking sync.Mutex
+	// missed is set if reap was called while forking was held. Whoever releases the lock then reaps.
 	missed atomic.Bool
+
+	mu       sync.Mutex // never held while blocking
+	children map[int]*child
 }
 
 // child is a process that the fencer started.
@@ -37,12 +39,10 @@ func newReaper() *reaper { return &reaper{children: make(map[int]*child)} }
 // racing with the wait that ForkExec uses to collect a child whose exec failed. The child has only the
 // capabilities in attr.Sys.AmbientCaps.
 func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*child, error) {
-	r.mu.Lock()
+	r.forking.Lock()
 	defer func() {
-		r.mu.Unlock()
-		if r.missed.Swap(false) {
-			r.reap()
-		}
+		r.forking.Unlock()
+		r.reapMissed()
 	}()
 	pidfd := -1
 	if attr.Sys == nil {
@@ -63,21 +63,33 @@ func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*ch
 		return nil, fmt.Errorf("could not start %s: the kernel returned no pidfd", argv0)
 	}
 	c := &child{pid: pid, pidfd: pidfd, exited: make(chan struct{})}
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.children[pid] = c
 	return c, nil
 }
 
-// reap collects all exited children without blocking. Call it on SIGCHLD and before reading an exit status.
+// reap collects all exited children without blocking, or leaves that to a concurrent call or start. Call it on SIGCHLD.
 func (r *reaper) reap() {
 	r.missed.Store(true)
-	if !r.mu.TryLock() {
-		return
+	r.reapMissed()
+}
+
+func (r *reaper) reapMissed() {
+	for r.missed.Load() && r.forking.TryLock() {
+		r.missed.Store(false)
+		r.mu.Lock()
+		r.collect(-1)
+		r.mu.Unlock()
+		r.forking.Unlock()
 	}
-	defer r.mu.Unlock()
-	r.missed.Store(false)
+}
+
+// collect reaps the exited child with this PID, or all exited children if it is -1. The caller holds mu.
+func (r *reaper) collect(selector int) {
 	for {
 		var ws unix.WaitStatus
-		pid, err := unix.Wait4(-1, &ws, unix.WNOHANG, nil)
+		pid, err := unix.Wait4(selector, &ws, unix.WNOHANG, nil)
 		if err == unix.EINTR {
 			continue
 		}
@@ -92,17 +104,20 @@ func (r *reaper) reap() {
 			close(c.exited)
 			delete(r.children, pid)
 		}
+		if pid == selector {
+			return
+		}
 	}
 }
 
-// exitStatus returns the status if the child has been reaped.
-func (c *child) exitStatus() (fencer.ExitStatus, bool) {
-	select {
-	case <-c.exited:
-		return c.status, true
-	default:
-		return fencer.ExitStatus{}, false
+// exitStatus returns the status of a child, which is unknown while it runs. It does not wait for a concurrent start.
+func (r *reaper) exitStatus(c *child) fencer.ExitStatus {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.children[c.pid] == c {
+		r.collect(c.pid)
 	}
+	return c.status
 }
 
 func statusOf(ws unix.WaitStatus) fencer.ExitStatus {

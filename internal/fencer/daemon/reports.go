@@ -57,7 +57,6 @@ func (s *server) expired(n report) {
 }
 
 func (s *server) exited(n report) {
-	s.reap.reap()
 	s.mu.Lock()
 	if s.srv == nil || s.srv.pidfd != n.server {
 		s.mu.Unlock()
@@ -65,7 +64,7 @@ func (s *server) exited(n report) {
 	}
 	status := fencer.ExitStatus{}
 	if s.srv.child != nil {
-		status, _ = s.srv.child.exitStatus()
+		status = s.reap.exitStatus(s.srv.child)
 	}
 	pid := s.srv.pid
 	s.srv.exitReported = true

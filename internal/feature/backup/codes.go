@@ -62,6 +62,7 @@ func Codes() problem.Catalog {
 	}, {
 		Code: BackupExpiryFailed, Severity: problem.Warning, Title: "expired backups were not removed",
 		Explanation: "The last backup succeeded, but the retention could not be applied, so the repository keeps growing.",
-		Action:      "Allow the backup tool to delete files. The problem clears after this member's next backup.",
+		Action: "Allow the backup tool to delete files, or delete the unreadable backup that the message names. " +
+			"The problem clears after this member's next backup.",
 	}}
 }

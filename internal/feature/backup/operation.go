@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -91,7 +92,8 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	if err := m.passGates(ctx); err != nil {
 		return nil, err
 	}
-	if run.Checkpoint == nil {
+	resumed := run.Checkpoint != nil
+	if !resumed {
 		if err := m.copyFiles(ctx, tool, p, run); err != nil {
 			return nil, err
 		}
@@ -104,35 +106,23 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	if len(c.Backups) == 0 {
 		return nil, fmt.Errorf("%s reported success, but %s lists no backup", tool.Name(), p.Repo)
 	}
-	older, taken := c.Backups[:len(c.Backups)-1], c.Backups[len(c.Backups)-1]
-	if err := tool.ReadBack(ctx, taken); err != nil {
-		return nil, fmt.Errorf("could not read backup %s back, so no other was expired: %w", taken.Name, err)
+	taken := c.Backups[len(c.Backups)-1]
+	if !resumed {
+		if err := tool.ReadBack(ctx, taken); err != nil {
+			return nil, fmt.Errorf("could not read backup %s back, so no other was expired: %w", taken.Name, err)
+		}
+		_ = run.Save(ctx, "copied") // without it, a restart during the next step repeats the backup
 	}
-	_ = run.Save(ctx, "copied") // without it, a restart during the next step repeats the backup
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
 	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.
 	if err := env.ConfirmLeader(ctx); err != nil {
 		env.Log.Warn("expired backups are kept until the next backup", zap.Error(err))
 	} else {
-		m.reportExpiry(env, p.Repo, expire(ctx, tool, p.Repo, older))
+		m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
 	}
 	run.Report(feature.Progress{})
 	return taken, nil
-}
-
-// expire applies the retention if the older full backups can be read too. The tool counts them all, and the operation
-// that took one may have ended before it was read back.
-func expire(ctx context.Context, tool repo.Tool, name string, older []repo.Backup) error {
-	for _, b := range older {
-		if b.Type != repo.Full {
-			continue
-		}
-		if err := tool.ReadBack(ctx, b); err != nil {
-			return fmt.Errorf("could not read backup %s: %w", b.Name, err)
-		}
-	}
-	return tool.Expire(ctx, name)
 }
 
 func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *feature.Execution) error {
@@ -164,9 +154,10 @@ func (m *Manager) reportExpiry(env feature.Env, name string, err error) {
 		env.Problems.Clear("expire " + name)
 		return
 	}
+	const remedy = "check the repository and the permission to delete files; the next backup tries again"
 	env.Problems.Set("expire "+name, Codes().New(BackupExpiryFailed,
 		"could not remove expired backups from %s: %v", name, err).
-		WithRemedy("check the repository and the permission to delete files; the next backup tries again"))
+		WithRemedy("%s", cmp.Or(errhint.Of(err), remedy)))
 }
 
 // backedUp discards what the last listing found for a repository, and requests a new one.

@@ -312,18 +312,11 @@ func TestSchedule_NothingExpiresUntilBackupIsReadBack(t *testing.T) {
 			})
 		}
 		w.unreadable = election.LSN(segment).String() // the first one
-		a := w.start("a")
+		w.start("a")
 		w.after(90*time.Second, "full a 00:00", "full a 00:01")
 		w.wantProblems("backup_failed")
-		w.after(10 * time.Minute) // the second backup is readable, but the first is still listed
-		w.wantProblems("backup_expiry_failed")
 		wantExpiries(0)
-
-		w.with(func() { w.unreadable = "" })
-		if _, err := a.host.Start(t.Context(), Kind, nil); err != nil {
-			t.Fatal(err)
-		}
-		w.after(10*time.Minute, "full a 00:11")
+		w.after(10 * time.Minute) // the second backup is readable
 		w.wantProblems("")
 		wantExpiries(1)
 	})

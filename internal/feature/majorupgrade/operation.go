@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -338,9 +339,11 @@ func (l *Local) analyze(ctx context.Context, major int) error {
 	if major >= 18 {
 		args = append(args, "--missing-stats-only")
 	}
-	// No synchronous standby exists yet.
-	env = append(env,
-		"PGOPTIONS=-c synchronous_commit=local -c statement_timeout=0 -c default_transaction_read_only=off")
+	for i := range env {
+		if strings.HasPrefix(env[i], "PGOPTIONS=") {
+			env[i] += " -c synchronous_commit=local" // no synchronous standby exists yet
+		}
+	}
 	_, err = l.runner.Run(ctx, proc.Cmd{Name: "vacuumdb", Path: l.pg.Program("vacuumdb"), Args: args, Env: env})
 	return err
 }

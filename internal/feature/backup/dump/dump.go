@@ -53,6 +53,8 @@ type Source struct {
 	// AgentRoles are the roles that the agents log in with. Their passwords and attributes are left out, because
 	// restoring them would lock out the agents of the target cluster.
 	AgentRoles []string `json:"agent_roles,omitempty"`
+	// LockTimeout replaces the default of 10 minutes for which pg_dump may wait for one lock.
+	LockTimeout time.Duration `json:"lock_timeout_ns,omitempty"`
 }
 
 // Status is the condition of a dump at its destination.

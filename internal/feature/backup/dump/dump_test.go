@@ -128,6 +128,27 @@ func TestDump_StallEndsTheDump(t *testing.T) {
 	f.Want(t, dump.Complete)
 }
 
+func TestDump_NamesTheLockThatBlocksIt(t *testing.T) {
+	f, _ := newFixture(t)
+	f.Source.LockTimeout = 3 * time.Second
+	err := <-f.Block(t).Done
+	holder := f.Server.SQL(t, "SELECT pid FROM pg_locks WHERE granted AND relation = 'locked'::regclass")
+	wantError(t, err, "lock on public.locked; end its holder with SELECT pg_terminate_backend("+holder+")")
+}
+
+// The owner of a database can choose its encoding and that of its clients.
+func TestDump_UnusualEncodings(t *testing.T) {
+	f, _ := newFixture(t)
+	f.SQL(t, "postgres", "CREATE DATABASE shop ENCODING 'UTF8' LOCALE 'C' TEMPLATE template0")
+	f.SQL(t, "shop", "CREATE TABLE prices AS SELECT chr(8364)") // the euro sign
+	f.SQL(t, "postgres", "ALTER DATABASE shop SET client_encoding = 'LATIN1'")
+	f.SQL(t, "postgres", "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+	f.SQL(t, "latin", `CREATE DATABASE U&"caf\00E9"`) // not valid in UTF-8
+	if result := f.Dump(t, 1); result.Databases != 4 {
+		t.Errorf("dumped %d databases, want 4", result.Databases)
+	}
+}
+
 func TestDump_FullDiskKeepsTheLastDump(t *testing.T) {
 	f, dir := newFixture(t)
 	pgtest.MountTmpfs(t, filepath.Dir(dir), "256k")

@@ -63,15 +63,16 @@ type Tool interface {
 	Check(ctx context.Context) error
 	// Backup backs up the running server. The tool takes a full backup if the requested type has nothing to build on.
 	Backup(ctx context.Context, o BackupOptions) error
-	// ReadBack checks that the tool can load its description of a backup. It does not read the data files. A backup
-	// whose description is invalid is no longer listed afterwards, and does not count toward the retention.
+	// ReadBack checks that the tool can load its description of a backup that it has just taken. It does not read the
+	// data files. A backup whose description is invalid is no longer listed afterwards, and may be deleted.
 	ReadBack(ctx context.Context, b Backup) error
 	// CanRestore returns an error if Restore would refuse the layout of the directory. It changes nothing, and the
 	// server may be running.
 	CanRestore(o RestoreOptions) error
 	// Restore copies a backup into a directory. It leaves backup_label, but no signal file and no recovery settings.
 	Restore(ctx context.Context, o RestoreOptions) error
-	// Expire deletes the backups and WAL that the retention settings no longer require.
+	// Expire deletes the backups and WAL that the retention settings no longer require. It deletes nothing that
+	// is listed while the description of a full backup is unreadable.
 	Expire(ctx context.Context, repo string) error
 	// Catalog lists a repository. One that has not been initialized is empty. With ErrUnlistedWAL, the result
 	// still has the backups and the identity of the database system.

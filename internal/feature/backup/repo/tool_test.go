@@ -17,6 +17,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -286,6 +287,33 @@ func TestPgBackRest_UnreadableBackupDoesNotCount(t *testing.T) {
 		t.Error("a backup without a manifest was read back")
 	}
 	checkDocumented(t, calls())
+}
+
+// A repository can return wrong data for a while, for example an empty file.
+func TestPgBackRest_ReadErrorDeletesNoOlderBackup(t *testing.T) {
+	ctx, dir := t.Context(), pgtest.Dir(t)
+	f := newFixture(t, map[string]any{"to": dir, "pgbackrest": map[string]any{
+		"global": map[string]any{"repo1-retention-full": "1", "compress-type": "none", "repo1-bundle": "y"},
+	}})
+	must(t, f.Init(ctx))
+	for range 2 {
+		must(t, f.Backup(ctx, BackupOptions{Type: Full}))
+	}
+	all := f.catalog(t).Backups
+	paths, err := filepath.Glob(filepath.Join(dir, "backup", "*", all[0].Name, "backup.manifest*"))
+	must(t, err)
+	content, err := os.ReadFile(paths[0])
+	must(t, errors.Join(err, os.Truncate(paths[0], 0), os.Truncate(paths[1], 0)))
+	err = f.Expire(ctx, "")
+	if !strings.Contains(errhint.Of(err), "--set="+all[0].Name) || len(f.catalog(t).Backups) != 2 {
+		t.Fatalf("got %v and the catalog %+v, want a remedy and both backups", err, f.catalog(t))
+	}
+	must(t, errors.Join(os.WriteFile(paths[0], content, 0), os.WriteFile(paths[1], content, 0)))
+	must(t, f.Tool.(*pgBackRest).markUnreadable(ctx, "", all[1].Name, "yes")) // as after a wrong first read
+	must(t, f.Expire(ctx, ""))
+	if left := f.catalog(t).Backups; len(left) != 1 || left[0].Name != all[1].Name {
+		t.Errorf("the repository has %+v, want only %s", left, all[1].Name)
+	}
 }
 
 // checkNoPrefetch checks that restore_command writes only the requested segment.

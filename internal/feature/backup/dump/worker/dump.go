@@ -55,8 +55,11 @@ type server struct {
 }
 
 type database struct {
-	Name string `json:"name"`
-	Size int64  `json:"size"` // on disk, in bytes
+	Name string `json:"-"`
+	// RawName is Name in base64, because a name has the encoding of the database from which it was created.
+	RawName  []byte `json:"name"`
+	Encoding string `json:"encoding"`
+	Size     int64  `json:"size"` // on disk, in bytes
 }
 
 // run writes the dump and applies the retention.
@@ -156,7 +159,7 @@ func (j *job) writeFiles(ctx context.Context) error {
 			if _, err := io.WriteString(w, preamble); err != nil {
 				return err
 			}
-			if err := j.runProgram(ctx, w, "pg_dump", db.Name, options...); err != nil || !j.server.Standby {
+			if err := j.dumpDatabase(ctx, w, db, options); err != nil || !j.server.Standby {
 				return err
 			}
 			return j.checkNoUnlogged(ctx, db.Name)
@@ -281,7 +284,9 @@ const serverQuery = `SELECT json_build_object(
 	'system_id', (SELECT system_identifier::text FROM pg_control_system()),
 	'version', current_setting('server_version'),
 	'standby', pg_is_in_recovery(),
-	'databases', (SELECT json_agg(json_build_object('name', datname, 'size', pg_database_size(oid)) ORDER BY datname)
+	'databases', (SELECT json_agg(json_build_object(
+			'name', encode(decode(replace(datname, chr(92), repeat(chr(92), 2)), 'escape'), 'base64'),
+			'encoding', pg_encoding_to_char(encoding), 'size', pg_database_size(oid)) ORDER BY datname)
 		FROM pg_database WHERE datallowconn AND datconnlimit <> -2))`
 
 // query decodes the only value of a query, which is JSON.
@@ -309,6 +314,9 @@ func (j *job) checkNoUnlogged(ctx context.Context, database string) error {
 func (j *job) inspect(ctx context.Context) error {
 	if err := j.query(ctx, "", serverQuery, &j.server); err != nil {
 		return fmt.Errorf("could not list the databases: %w", err)
+	}
+	for i, db := range j.server.Databases {
+		j.server.Databases[i].Name = string(db.RawName)
 	}
 	wanted := j.source.Databases
 	for _, name := range wanted {

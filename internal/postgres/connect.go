@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -148,7 +149,7 @@ func (c *connector) localConfig(a address, database string, timeout time.Duratio
 func resolveHost(ctx context.Context, host string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, remoteConnectTimeout)
 	defer cancel()
-	found, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+	found, err := dns.Resolver().LookupIPAddr(ctx, host)
 	addrs := make([]string, len(found))
 	for i, a := range found {
 		addrs[i] = a.String()

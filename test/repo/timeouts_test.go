@@ -29,6 +29,7 @@ func waits() []wait {
 	const hung, stalled = "TestTimeouts_HungPrograms", "TestTimeouts_StalledReplayAndArchiver"
 	return []wait{
 		{row: "etcd request"},
+		{row: "Name server"},
 		{row: "etcd at agent shutdown"},
 		{row: "Writing the agent's log"},
 		{row: "Checks of `pghactl doctor`"},

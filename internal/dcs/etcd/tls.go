@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/credentials"
+
+	"github.com/pgha/pgha/internal/base/dns"
 )
 
 // clientTLS builds a configuration from the current content of the files.
@@ -83,7 +85,7 @@ func (f *freshTLS) OverrideServerName(string) error { return nil }
 // is idle and a user timeout while it has unacknowledged data.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	d := net.Dialer{
-		Timeout: 2 * time.Second, Resolver: &net.Resolver{PreferGo: true, Dial: dialNameServer},
+		Timeout: 2 * time.Second, Resolver: dns.Resolver(),
 		KeepAliveConfig: net.KeepAliveConfig{
 			Enable: true, Idle: 10 * time.Second, Interval: 2 * time.Second, Count: 3,
 		},
@@ -96,28 +98,6 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 		setUserTimeout(tcp, 5*time.Second)
 	}
 	return conn, nil
-}
-
-// nameServerTimeout limits a query to one name server. The resolver's default of 5 s would leave no time for the second
-// server when the first is down.
-const nameServerTimeout = 700 * time.Millisecond
-
-func dialNameServer(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, network, address)
-	if udp, ok := conn.(*net.UDPConn); ok {
-		return resolverConn{udp}, err
-	}
-	return conn, err
-}
-
-// resolverConn is a connection to a name server with a shortened deadline.
-type resolverConn struct{ *net.UDPConn }
-
-func (b resolverConn) SetDeadline(t time.Time) error {
-	if soon := time.Now().Add(nameServerTimeout); soon.Before(t) {
-		t = soon
-	}
-	return b.UDPConn.SetDeadline(t)
 }
 
 // setUserTimeout sets TCP_USER_TIMEOUT. Errors are ignored, because the connection also works without it.

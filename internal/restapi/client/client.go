@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"html"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -126,7 +125,7 @@ func (c *Client) newHTTP(reuse bool) *http.Client {
 		Transport: &http.Transport{
 			// Never use a proxy, which would respond in place of a dead peer.
 			Proxy:                 nil,
-			DialContext:           (&net.Dialer{KeepAlive: -1, Timeout: dialTimeout}).DialContext,
+			DialContext:           newDialer(dialTimeout).DialContext,
 			TLSClientConfig:       c.tls,
 			DisableKeepAlives:     !reuse,
 			IdleConnTimeout:       reuseTime,
@@ -282,7 +281,8 @@ func (c *Client) sign(req *http.Request, body []byte) {
 func (c *Client) open(
 	ctx context.Context, with credentials, method, address string, body []byte,
 ) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
+	var lookup lookupTrace
+	req, err := http.NewRequestWithContext(lookup.attach(ctx), method, address, bytes.NewReader(body))
 	if err != nil {
 		return nil, fmt.Errorf("could not create the request: %w", err)
 	}
@@ -303,7 +303,7 @@ func (c *Client) open(
 	}
 	resp, err := via.Do(req)
 	if err != nil {
-		return nil, classify(address, err)
+		return nil, lookup.explain(classify(address, err), req.URL.Hostname())
 	}
 	return resp, nil
 }

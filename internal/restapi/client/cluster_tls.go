@@ -32,7 +32,7 @@ func (c *Client) useClusterTLS(h *http.Client, timeout time.Duration) *http.Clie
 	// In permissive mode, a member may have no TLS at all, or only restapi.certfile.
 	t.DialContext = withFallback(dial)
 	t.DialTLSContext = withFallback(func(ctx context.Context, address string) (net.Conn, error) {
-		return (&tls.Dialer{Config: c.tls}).DialContext(ctx, "tcp", address)
+		return (&tls.Dialer{NetDialer: newDialer(timeout), Config: c.tls}).DialContext(ctx, "tcp", address)
 	})
 	return h
 }

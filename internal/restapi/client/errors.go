@@ -80,6 +80,9 @@ func classify(address string, err error) error {
 		e.Kind, e.Text = KindRefused, "connection refused"
 		hint = "the host is up, but nothing listens on the port: check that pgha-agent is running and that " +
 			"restapi.connect_address is correct"
+	case errors.As(err, &dns) && !dns.IsNotFound:
+		e.Kind, e.Text = KindName, "DNS lookup of "+dns.Name+" failed: "+dns.Err
+		hint = nameServerHint
 	case errors.As(err, &dns):
 		e.Kind, e.Text = KindName, "unknown host "+dns.Name
 		hint = "the name in restapi.connect_address does not resolve on this host"

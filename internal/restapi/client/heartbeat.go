@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"time"
 
@@ -38,7 +37,7 @@ func (c *Client) Heartbeats(connectTimeout time.Duration) *Heartbeats {
 			Proxy: nil,
 			// A connection attempt can outlive its request. The dialer's timeout keeps attempts to an unreachable host
 			// from piling up.
-			DialContext:         (&net.Dialer{Timeout: connectTimeout, KeepAlive: -1}).DialContext,
+			DialContext:         newDialer(connectTimeout).DialContext,
 			TLSHandshakeTimeout: connectTimeout,
 			TLSClientConfig:     c.tls.Clone(),
 			DisableCompression:  true,

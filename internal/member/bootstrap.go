@@ -106,8 +106,11 @@ func (bs *bootstrapper) bootstrap(ctx context.Context, v *election.View, act ele
 	bs.jobs.setJobState(election.StateInitializing)
 	claim := bs.awaitClaim(ctx)
 	if claim == 0 {
-		if _, err := bs.apply(ctx, dcs.BootstrapCancel(v.Store.Cluster.Initialize.ModRevision)); err != nil {
-			return fmt.Errorf("could not cancel the bootstrap claim of a previous agent process: %w", err)
+		if err := bs.cancelClaim(ctx, v.Store.Cluster.Initialize.ModRevision); err != nil {
+			return fmt.Errorf("could not cancel the bootstrap claim of an earlier attempt: %w", err)
+		}
+		if last := v.Result(election.JobBootstrap).Err; last != "" {
+			return errors.New(last) // that attempt left its claim behind, and its error is the cause
 		}
 		return errors.New("bootstrap was claimed by a previous agent process; " +
 			"the claim was cancelled and will be retried")
@@ -170,7 +173,7 @@ func (bs *bootstrapper) undoBootstrap(ctx context.Context, claim int64) {
 	}
 	bs.deadline.drop(ctx)
 	for failures := 0; ; failures++ {
-		_, err := bs.apply(ctx, dcs.BootstrapCancel(claim))
+		err := bs.cancelClaim(ctx, claim)
 		if err == nil {
 			return
 		}
@@ -179,6 +182,21 @@ func (bs *bootstrapper) undoBootstrap(ctx context.Context, claim int64) {
 			return
 		}
 	}
+}
+
+// cancelClaim deletes a claim, and waits until the watch shows that. Otherwise the next decision would start another
+// bootstrap under the deleted claim.
+func (bs *bootstrapper) cancelClaim(ctx context.Context, claim int64) error {
+	res, err := bs.apply(ctx, dcs.BootstrapCancel(claim))
+	if err != nil || !res.Done {
+		return err
+	}
+	for until := bs.rt.Now() + StoreTimeout; bs.rt.Now() < until; {
+		if seen, _ := bs.clusterAndZone(); seen.Initialize.ModRevision != claim || !bs.rt.Sleep(ctx, PollInterval) {
+			break
+		}
+	}
+	return nil
 }
 
 // publishCluster publishes the new cluster and acquires the leader key. cloned is true for a standby cluster.

@@ -55,3 +55,27 @@ func TestBootstrap_Outcomes(t *testing.T) {
 		})
 	}
 }
+
+// A decision that still shows the cancelled claim would start a second job, whose error replaces the real one.
+func TestBootstrap_FailureOutlastsLaggingWatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, p := withServer(t)
+		p.down()
+		m.lease.round(t.Context())
+		if err := m.bootstrapper.claimBootstrap(t.Context(), false, election.Initialize{}); err != nil {
+			t.Fatal(err)
+		}
+		m.see(t)
+		stale := m.now()
+		p.fails["init"] = errBroken
+		time.AfterFunc(StoreTimeout/2, func() { m.see(t) })
+		first := m.bootstrapper.bootstrap(t.Context(), stale, election.Bootstrap{})
+		if seen := m.now().Store.Cluster.Initialize; first == nil || seen.State != election.BootstrapNever {
+			t.Fatalf("the job ended with %v while the member still sees %+v", first, seen)
+		}
+		stale.Results = election.Results{{Kind: election.JobBootstrap, Err: first.Error()}}
+		if err := m.bootstrapper.bootstrap(t.Context(), stale, election.Bootstrap{}); err == nil || err.Error() != first.Error() {
+			t.Errorf("got %v, want %v", err, first)
+		}
+	})
+}

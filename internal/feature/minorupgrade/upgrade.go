@@ -36,13 +36,10 @@ type Watcher struct {
 
 // Register adds the service that reports a pending upgrade, and the route InstalledPath.
 func Register(host *feature.Host) {
-	w := &Watcher{Binary: func() string { return host.Postgres.Program("postgres") }, Running: func() int {
-		// A server that rejects the agent has no start time, and its files give only the major version.
-		if server := host.Status().Server; server.Responding && !server.StartTime.IsZero() {
-			return server.Version
-		}
-		return 0
-	}}
+	w := &Watcher{
+		Binary:  func() string { return host.Postgres.Program("postgres") },
+		Running: func() int { return runningVersion(host.Status().Server) },
+	}
 	host.AddService(feature.Service{
 		Name: "installed PostgreSQL version",
 		Run: func(ctx context.Context, env feature.Env) error {
@@ -55,6 +52,15 @@ func Register(host *feature.Host) {
 	feature.Get(InstalledPath, restapi.Public, func(ctx context.Context) Installed {
 		return Installed{Version: w.installedVersion(ctx)}
 	}).Mount(host)
+}
+
+// runningVersion returns zero unless the server has reported its version. A server that rejects the agent has no start
+// time, and its files give only the major version.
+func runningVersion(server restapi.ServerState) int {
+	if !server.Responding || server.StartTime.IsZero() {
+		return 0
+	}
+	return server.Version
 }
 
 // check ignores another major version, which a restart cannot apply, and an older binary.

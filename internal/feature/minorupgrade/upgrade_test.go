@@ -6,9 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
@@ -46,5 +48,17 @@ func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 		if strings.Join(got, "\n") != step.want {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.want)
 		}
+	}
+}
+
+// The files of a server that rejects the agent show 18, which is not 18.0.
+func TestRunningVersion_UnknownWithoutLogin(t *testing.T) {
+	server := restapi.ServerState{Responding: true, Version: 180000}
+	if got := runningVersion(server); got != 0 {
+		t.Errorf("from the files: got %d, want 0", got)
+	}
+	server.StartTime = time.Now()
+	if got := runningVersion(server); got != 180000 {
+		t.Errorf("from a query: got %d, want 180000", got)
 	}
 }

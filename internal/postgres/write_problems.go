@@ -20,7 +20,7 @@ const minFreeSpace = 16 << 20
 type WriteProblems struct {
 	// Writes holds the problems that make all writes fail or block.
 	Writes []problem.Problem
-	// Partial holds the problems that affect only some clients.
+	// Partial holds the problems that affect only some clients, or none yet.
 	Partial []problem.Problem
 	// Waits lists the commits that are waiting for a synchronous standby. Pass it to the next call.
 	Waits []CommitWait
@@ -38,6 +38,14 @@ func (c *Checks) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 	out, err := c.serverWriteProblems(ctx, before)
 	if err != nil {
 		return out, err
+	}
+	switch p, err := c.wraparound(ctx); {
+	case err != nil:
+		return out, err
+	case p.Code == problem.TransactionIDExhausted:
+		out.Writes = append(out.Writes, p)
+	case p.Code != "":
+		out.Partial = append(out.Partial, p)
 	}
 	settings := c.status.readUserSettings(ctx)
 	for _, subscription := range settings.subscriptions {
@@ -63,11 +71,11 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 	if o.conn == nil {
 		return out, ErrNotRunning
 	}
-	var everywhere, old *string
+	var everywhere *string
 	var names string
 	var pids []int32
 	var begun []time.Time
-	err := o.conn.QueryRow(ctx, writeProblemsQuery, applicationName).Scan(&everywhere, &old, &names, &pids, &begun)
+	err := o.conn.QueryRow(ctx, writeProblemsQuery, applicationName).Scan(&everywhere, &names, &pids, &begun)
 	if err != nil {
 		o.drop()
 		return out, fmt.Errorf("could not check whether clients can write: %w", err)
@@ -77,12 +85,6 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 			"default_transaction_read_only is on, so writes fail unless a client overrides it").
 			WithRemedy("remove it from postgresql.parameters (pghactl edit-config), or ALTER SYSTEM "+
 				"RESET default_transaction_read_only"))
-	}
-	if old != nil {
-		out.Writes = append(out.Writes, problem.New(problem.TransactionIDExhausted,
-			"no write succeeds: PostgreSQL assigns no more transaction IDs, to prevent wraparound").
-			WithRemedy("run VACUUM in the database %s, and check for old prepared transactions and replication slots",
-				*old))
 	}
 	n := 0
 	for i := range pids {
@@ -105,7 +107,6 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 // pg_stat_activity only once, so that the PIDs and the start times describe the same commits.
 const writeProblemsQuery = `SELECT
  (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
- (SELECT b.datname FROM pg_database b WHERE greatest(age(b.datfrozenxid), mxid_age(b.datminmxid)) > 2144483000 LIMIT 1),
  current_setting('synchronous_standby_names'), w.pids, w.begun
  FROM (SELECT coalesce(array_agg(a.pid), '{}') AS pids, coalesce(array_agg(a.query_start), '{}') AS begun
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> $1 AND a.query_start IS NOT NULL) w`

@@ -177,7 +177,7 @@ func memberCatalog() Catalog {
 			Explanation: "The start, the bootstrap or the restore failed. The agent keeps retrying. Critical on the " +
 				"leader.",
 			Action: "Fix the cause that `pghactl why` shows. Run `pghactl reinit` only if the data is beyond " +
-				"repair.",
+				"repair and another member is the leader.",
 		},
 		{
 			Code: PostgresStateUnknown, Severity: Warning, Title: "state of PostgreSQL is unknown",

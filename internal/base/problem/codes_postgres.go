@@ -5,6 +5,7 @@ const (
 	DiskFull               Code = "disk_full"
 	DiskReadOnly           Code = "disk_read_only"
 	TransactionIDExhausted Code = "transaction_id_exhausted"
+	WraparoundNear         Code = "wraparound_near"
 	PrimaryReadOnly        Code = "primary_read_only"
 	DatabaseReadOnly       Code = "database_read_only"
 	SubscriptionAsync      Code = "subscription_async"
@@ -37,8 +38,15 @@ func storageCatalog() Catalog {
 		{
 			Code: TransactionIDExhausted, Severity: Critical, Title: "transaction IDs are exhausted",
 			Explanation: "PostgreSQL rejects all writes to prevent transaction ID wraparound.",
-			Action: "End old prepared transactions, drop stale replication slots, and run `VACUUM` in the " +
-				"database that the summary names.",
+			Action:      "Proceed as for `wraparound_near`. A failover does not help.",
+		},
+		{
+			Code: WraparoundNear, Severity: Warning, Title: "transaction ID wraparound is near",
+			Explanation: "A database has unfrozen transaction IDs or multixact IDs that are older than 1 billion, and " +
+				"autovacuum should have frozen them. Above 1.5 billion, the severity is critical. At about 2.1 billion, " +
+				"PostgreSQL rejects all writes.",
+			Action: "Remove the replication slot, prepared transaction or session that the summary names, if any. Then " +
+				"run `vacuumdb --all` on the primary.",
 		},
 		{
 			Code: PrimaryReadOnly, Severity: Critical, Title: "the primary is read-only",

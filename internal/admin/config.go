@@ -38,8 +38,8 @@ func ParseConfig(raw []byte) (map[string]any, error) {
 }
 
 // CheckConfig validates doc as the replacement for the cluster's dynamic configuration, and has a member's PostgreSQL
-// validate the changed parameters. It returns a *ConfigError for the first finding that blocks the change (see
-// Findings.Blocker), and the other findings as warnings.
+// validate the changed parameters, and its agent a changed pg_hba. It returns a *ConfigError for the first finding that
+// blocks the change (see Findings.Blocker), and the other findings as warnings.
 func (c *Client) CheckConfig(
 	ctx context.Context, state *cluster.State, doc map[string]any, strict bool,
 ) (warnings Findings, err error) {
@@ -50,6 +50,7 @@ func (c *Client) CheckConfig(
 	findings := ValidateConfig(ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster})
 	if _, found := findings.Blocker(true); !found {
 		findings = append(findings, c.checkParameters(ctx, state, config.ChangedParameters(state.Config.Raw, raw))...)
+		findings = append(findings, c.checkHBA(ctx, state, raw)...)
 	}
 	f, found := findings.Blocker(strict)
 	if !found {
@@ -93,7 +94,8 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 				values[p.Name], batch = p.Value, append(batch, p)
 			}
 		}
-		rejected, checked := c.rejectedParameters(ctx, state, values)
+		result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Parameters: values})
+		rejected := result.Rejected
 		for _, p := range batch {
 			switch {
 			case rejected[p.Name] != "":
@@ -111,22 +113,40 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 	return findings
 }
 
-// rejectedParameters returns the result of the first member that can check the values.
-func (c *Client) rejectedParameters(
-	ctx context.Context, state *cluster.State, values map[string]string,
-) (rejected map[string]string, checked bool) {
+// checkHBA returns a finding if a changed pg_hba in next would exclude the agent or replication.
+func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte) (findings Findings) {
+	const path = "postgresql.pg_hba"
+	if !config.ChangesHBA(state.Config.Raw, next) {
+		return nil
+	}
+	result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Config: next})
+	if !checked {
+		return Findings{{
+			Severity: problem.Warning, Path: path,
+			Message: path + ": no member could check that it admits the agent and replication",
+		}}
+	}
+	for _, message := range result.Lockouts {
+		findings = append(findings, Finding{Severity: problem.Critical, Path: path, Message: message})
+	}
+	return findings
+}
+
+// checkOnMember returns the result of the first member that can perform the check.
+func (c *Client) checkOnMember(
+	ctx context.Context, state *cluster.State, check restapi.ParameterCheck,
+) (_ restapi.ParameterCheck, checked bool) {
 	for _, m := range LeaderFirst(state) {
 		if !m.IsPgha() {
 			continue
 		}
-		resp, _ := c.sendWithin(ctx, parameterCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath,
-			restapi.ParameterCheck{Parameters: values})
+		resp, _ := c.sendWithin(ctx, parameterCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath, check)
 		var result restapi.ParameterCheck
 		if resp.Status == http.StatusOK && json.Unmarshal(resp.body, &result) == nil {
-			return result.Rejected, true
+			return result, true
 		}
 	}
-	return nil, false
+	return restapi.ParameterCheck{}, false
 }
 
 // ReplaceConfig writes doc to the consensus store as the dynamic configuration, so it works even if no agent is

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -136,6 +137,9 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	if finding, rejected := admin.ValidateConfig(change).Blocker(false); rejected {
 		return restapi.Invalid(finding.String())
 	}
+	if found := a.Lockouts(doc); len(found) > 0 {
+		return restapi.Invalid(strings.Join(found, "; "))
+	}
 	res, err := a.store.Apply(ctx, txn)
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome):
@@ -147,6 +151,18 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	}
 	a.wake()
 	return restapi.ConfigDocument(doc)
+}
+
+// Lockouts describes how the pg_hba of the dynamic configuration doc would exclude the agent or replication. Only an
+// agent can check that, because the roles and any overriding pg_hba are in its local configuration.
+func (a *Agent) Lockouts(doc []byte) (found []string) {
+	var before []byte
+	members := 0
+	a.facts.With(func(f *server.Facts) { before, members = f.RawConfig, len(f.Known.Cluster.Members) })
+	for _, w := range config.NewLockouts(a.Settings().Config, before, doc, members > 1) {
+		found = append(found, w.String())
+	}
+	return found
 }
 
 // Switchover writes a switchover or failover request and, unless it is scheduled, waits for the outcome.

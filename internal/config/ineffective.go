@@ -84,3 +84,13 @@ func parametersOf(text []byte) map[string]Parameter {
 	}
 	return all
 }
+
+// ChangesHBA reports whether after may put other lines into pg_hba.conf than before.
+func ChangesHBA(before, after []byte) bool {
+	lists := func(text []byte) [][]string {
+		d, _, _ := ParseDynamic(text) // an invalid configuration has none
+		p := d.PostgreSQL
+		return [][]string{p.PgHBA, p.PgHBAPrimary, p.PgHBAReplica, p.PgHBAStandbyLeader}
+	}
+	return !slices.EqualFunc(lists(before), lists(after), slices.Equal)
+}

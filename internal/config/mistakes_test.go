@@ -71,6 +71,7 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 		{"postgresql", "callbacks: /usr/local/bin/callback", "postgresql.callbacks: a single value: expected a mapping of settings; using the default"},
 		{"postgresql", "create_replica_method: [basebackup]", ""},
 		{"postgresql", "pg_hba:\n- |\n  # ours\n  local all all peer  # comment\n  host all all 10.0.0.0/8 md5\n- host replication all samenet md5", ""},
+		{"postgresql", "pg_hba: [host all all all md5]", "postgresql.pg_hba: no line admits replication"},
 		{"postgresql", "basebackup:\n- verbose\n- max-rate: 100M\n- checkpoint: fast\n- progress", "postgresql.basebackup.progress: it affects only the program's output"},
 		{"postgresql", "parameters: {wrk_mem: 64MB}", "postgresql.parameters.wrk_mem: not a PostgreSQL parameter: did you mean work_mem?"},
 		{"postgresql", "parameters: {edb_redwood_date: on, citus.node_conninfo: x}", ""},

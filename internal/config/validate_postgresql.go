@@ -97,6 +97,9 @@ func (v *validator) postgresOptions(o PostgresOptions) {
 	v.hba(section+".pg_hba_primary", o.PgHBAPrimary)
 	v.hba(section+".pg_hba_replica", o.PgHBAReplica)
 	v.hba(section+".pg_hba_standby_leader", o.PgHBAStandbyLeader)
+	for _, w := range lockouts(v.c, Dynamic{}, true) {
+		v.warn(w.Path, "%s", w.Message)
+	}
 	for _, name := range sortedKeys(o.Parameters) {
 		v.parameterName(section+".parameters."+name, name)
 		if want := misplacedParameter(name); want != "" {
@@ -112,8 +115,7 @@ func (v *validator) parameterName(path, name string) {
 	}
 }
 
-// hba rejects lines that would prevent the server from starting. It does not check that the cluster's own connections
-// are allowed.
+// hba rejects lines that would prevent the server from starting.
 func (v *validator) hba(path string, lines []string) {
 	for i, line := range lines {
 		if err := checkAccess(line); err != nil {

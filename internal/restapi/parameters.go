@@ -12,12 +12,18 @@ const CheckParametersPath = "/pgha/check-parameters"
 // ParameterCheck is the body of a request to CheckParametersPath, and of its response.
 type ParameterCheck struct {
 	Parameters map[string]string `json:"parameters,omitempty"` // in the request: values by name
-	Rejected   map[string]string `json:"rejected,omitempty"`   // in the response: PostgreSQL's messages by name
+	Config     json.RawMessage   `json:"config,omitempty"`     // in the request: a proposed dynamic configuration
+	// Rejected, in the response, has PostgreSQL's messages by name.
+	Rejected map[string]string `json:"rejected,omitempty"`
+	// Lockouts, in the response, describes how the pg_hba in Config would exclude the agent or replication.
+	Lockouts []string `json:"lockouts,omitempty"`
 }
 
-// MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters. It must be called
-// before Start.
-func (s *Server) MountParameterCheck(check func(context.Context, map[string]string) (map[string]string, error)) {
+// MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters, and lockouts. It
+// must be called before Start.
+func (s *Server) MountParameterCheck(
+	check func(context.Context, map[string]string) (map[string]string, error), lockouts func(config []byte) []string,
+) {
 	s.Mount(Route{
 		Path:   CheckParametersPath,
 		Change: Admin,
@@ -37,7 +43,11 @@ func (s *Server) MountParameterCheck(check func(context.Context, map[string]stri
 				s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "check_failed", Message: err.Error()})
 				return
 			}
-			s.writeJSON(w, http.StatusOK, ParameterCheck{Rejected: rejected})
+			result := ParameterCheck{Rejected: rejected}
+			if len(req.Config) > 0 {
+				result.Lockouts = lockouts(req.Config)
+			}
+			s.writeJSON(w, http.StatusOK, result)
 		}),
 	})
 }

@@ -168,7 +168,7 @@ postgresql:
     - local all all peer
     - host replication replicator 10.0.0.0/8 scram-sha-256
     - host all all 10.0.0.0/8 scram-sha-256
-  pg_hba_primary: [local all all peer, host all all 10.0.0.0/8 scram-sha-256]
+  pg_hba_primary: [local all all peer, host all all 10.0.0.0/8 scram-sha-256, host replication replicator 10.0.0.0/8 scram-sha-256]
   pg_hba_replica: [local all all peer]
   pg_hba_standby_leader: [local all all peer]
   pg_ident: [admins alice postgres]

@@ -99,6 +99,13 @@ func startPatterns() []proc.Pattern[FailureClass] {
 				"read-only file system",
 			},
 		},
+		{
+			// The agent does not do this itself: after pg_resetwal, a member with lost commits has the highest LSN.
+			Hint: "pg_resetwal or wal_level=minimal prevents a start as a standby; only if no other member has the " +
+				"data, stop the agent, remove standby.signal, run \"postgres --single -D DATA_DIR postgres </dev/null\", " +
+				"and start the agent",
+			Substrings: []string{"generated with wal_level=minimal", `generated with "wal_level=minimal"`},
+		},
 	}
 }
 
@@ -286,6 +293,10 @@ func startFailure(out, hint string) error {
 	r := proc.Match(startPatterns(), out)
 	if r.Value == ClassOther && reportsBadData(out) {
 		r.Value, r.Hint = ClassData, "the data directory is corrupt or lacks required WAL and cannot be recovered"
+		if strings.Contains(out, "is not a child of this server's history") {
+			r.Hint = "that timeline branched off before this data; in a restore, select an older backup or set " +
+				"recovery_target_timeline"
+		}
 	}
 	return &StartError{Class: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }

@@ -69,6 +69,9 @@ func (f *finder) inCluster() {
 				"start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
 				f.Scope,
 			))
+	case init.State == election.BootstrapNever && slices.ContainsFunc(f.Members, bootstrapFailed):
+		f.add("", problem.New(problem.NotBootstrapped, "the cluster was never bootstrapped: the last attempt failed").
+			WithRemedy("fix the cause that pghactl why %s shows", f.Scope))
 	case init.State == election.BootstrapNever:
 		f.add("", problem.New(problem.NotBootstrapped, "the cluster was never bootstrapped").
 			WithRemedy("start an agent whose configuration has a bootstrap section"))
@@ -96,6 +99,10 @@ func (f *finder) inCluster() {
 		f.add("", problem.New(problem.Paused, "maintenance mode is on: no automatic failover").
 			WithRemedy("end it with pghactl resume %s", f.Scope))
 	}
+}
+
+func bootstrapFailed(m Member) bool {
+	return m.State == election.StateInitFailed || m.State == election.StateRestoreFailed
 }
 
 // InvalidKeyProblems returns a problem for each key that cannot be decoded. It is critical if the key prevents a
@@ -255,9 +262,12 @@ func stateProblem(c *State, m Member) problem.Problem {
 		return problem.New(problem.PostgresStopping, "PostgreSQL is stopping").
 			WithRemedy("wait; a clean shutdown may take a while")
 	case election.StateStartFailed, election.StateInitFailed, election.StateRestoreFailed:
-		return problem.New(problem.PostgresStartFailed, "PostgreSQL is not running (%s)", m.State).
-			WithRemedy("fix the cause; the agent retries. Only if the data is beyond repair: pghactl reinit %s %s",
-				c.Scope, m.Name)
+		p := problem.New(problem.PostgresStartFailed, "PostgreSQL is not running (%s)", m.State).
+			WithRemedy("fix the cause; the agent retries")
+		if c.Leader.Present && !c.IsLeader(m) { // otherwise there is no source, and this may be the only copy
+			p.Remedy += fmt.Sprintf(". Only if the data is beyond repair: pghactl reinit %s %s", c.Scope, m.Name)
+		}
+		return p
 	case "", election.StateUnknown:
 		return problem.New(problem.PostgresStateUnknown,
 			"the state of PostgreSQL is unknown").WithRemedy("check the agent's log")

@@ -1,0 +1,53 @@
+//go:build integration
+
+package integration
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+func TestConfig_RefusesLockout(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	const rule = "host all app all scram-sha-256"
+	s.ctlFails("no line admits the agent", "edit-config", "--force", "-s", "postgresql.pg_hba_replica=["+rule+"]")
+	r, err := s.Members[0].HTTP(s.ctx, http.MethodPatch, "/config",
+		map[string]any{"postgresql": map[string]any{"pg_hba_primary": []string{"local all all peer", rule}}})
+	if err != nil || r.Code != http.StatusBadRequest || !strings.Contains(r.Body, "no line admits replication") {
+		t.Errorf("PATCH /config: got %+v, %v", r, err)
+	}
+	if stored, err := s.Get(s.ctx, "config"); err != nil || strings.Contains(stored, rule) {
+		t.Errorf("stored %s, %v", stored, err)
+	}
+	// The members' files replace this list, so it excludes no connection.
+	s.ctlSucceeds("edit-config", "--force", "-s", "postgresql.pg_hba=["+rule+"]")
+	s.waitStable()
+}
+
+// The cluster has one member, because pg_resetwal is only for the last copy of the data.
+func TestResetWAL_AdviceStartsOnlyMember(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+	a := s.Members[0]
+	s.sql(a, "CREATE TABLE kept AS SELECT 7")
+	s.must(a.Stop(s.ctx))
+	pgtest.Run(t, filepath.Join(s.Options.PostgresBin, "pg_resetwal"), a.DataDir())
+	s.must(a.Start())
+	s.waitOutput(`remove standby.signal, run "postgres --single -D DATA_DIR postgres </dev/null"`, "list")
+	if out := s.ctlSucceeds("list"); strings.Contains(out, "reinit") {
+		t.Error("list advises reinit for the only copy of the data")
+	}
+	s.must(a.Stop(s.ctx))
+	s.must(os.Remove(filepath.Join(a.DataDir(), "standby.signal")))
+	pgtest.Run(t, filepath.Join(s.Options.PostgresBin, "postgres"), "--single", "-D", a.DataDir(), "postgres")
+	s.must(a.Start())
+	s.waitStable()
+	s.waitQuery(a, "TABLE kept", "7")
+}

@@ -66,6 +66,8 @@ type Options struct {
 	Upgrader member.Upgrader
 	// MoveEtcd, if set, moves the leadership of an embedded etcd off this node.
 	MoveEtcd func(context.Context) error
+	// AvoidStore, if set, keeps the store's client from switching to the etcd cluster with this ID.
+	AvoidStore func(clusterID uint64)
 }
 
 // Agent runs one cluster member.
@@ -91,6 +93,7 @@ type Agent struct {
 
 	restarts       *restarts
 	duplicateNames *duplicateNames
+	successions    *successions
 	heartbeatLog   heartbeatLog
 	wall           wallClock
 	declared       *declared
@@ -112,6 +115,7 @@ func New(o Options) (*Agent, error) {
 	}
 	a := assemble(context.Background(), o)
 	a.server.Restore(o.Config)
+	a.successions.load()
 	a.restarts.next.Store(loadSchedule(o.Postgres.Options().StateDir, o.Log))
 	a.publish()
 	return a, nil
@@ -163,6 +167,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		// the lease may have expired while the host was suspended
 		isLeader: func() bool { lease, _ := a.m.LeaderLease(); return lease.Held() && a.Now() < lease.ExpiresAt() },
 	}
+	a.successions = &successions{agent: a, peers: map[string]string{}, seenAt: map[string]election.Instant{}}
 	a.declared = &declared{
 		Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig,
 	}

@@ -32,6 +32,8 @@ func (a *Agent) publish() {
 	v, observing := a.view(), a.m.Fencer.Observing()
 	st.LeaderRevision, st.LostLeader = v.LeaderLease.Revision, election.LostLeader(*v)
 	st.Resigned = v.Resigned() || v.DisownsKey()
+	st.Successions = election.ReportedSuccessions(v)
+	_, superseded := v.Successor()
 	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
 	st.Pending = election.PendingCandidacy(*v)
@@ -47,7 +49,7 @@ func (a *Agent) publish() {
 		st.Replication = replicationRows(f.Observation)
 		st.Tags = f.Config.Tags.Published()
 		t := dcs.DecodeTags(f.Config.Tags)
-		st.NoLoadBalance, st.FailoverPriority = t.NoLoadBalance, t.FailoverPriority
+		st.NoLoadBalance, st.FailoverPriority = t.NoLoadBalance || superseded, t.FailoverPriority
 		if t.NoFailover {
 			st.FailoverPriority = 0
 		}

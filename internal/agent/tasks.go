@@ -25,6 +25,11 @@ func (a *Agent) allTasks() []*task.Task {
 			Step:  task.Named("check for a duplicate member name"),
 			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,
 		},
+		{Step: task.Named("save the history of stores"), While: always, Timeout: storeTimeout, Due: a.successions.saveWork},
+		{
+			Step:  task.Quiet("check whether the cluster has continued in another store"),
+			While: always, Interval: time.Second, Timeout: successionQueryTimeout, Due: a.successions.queryWork,
+		},
 	}...)
 	// the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
 	if a.opt.MoveEtcd != nil {

@@ -42,7 +42,7 @@ func allRows() []row {
 		memberDataRows(), memberDownRows(), memberRunningRows(), bootstrapRows(), vacantRows(), raceRows(), reconcileRows(),
 		retentionRows(), fallbackRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
-		restoreRows(), upgradeRows(), revertRows(),
+		restoreRows(), upgradeRows(), revertRows(), supersededRows(),
 		cascadeRows(), unhealthyRows(), stallRows(),
 	} {
 		all = append(all, part...)

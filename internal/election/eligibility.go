@@ -26,6 +26,8 @@ func cannotLead(v *View) string {
 		return "it cannot read the cluster configuration, which may define a standby cluster"
 	case v.Store.Cluster.Initialize.State == BootstrapDone && v.Local.SystemID == "":
 		return "its system identifier is unknown"
+	case v.storeSuperseded():
+		return "the cluster has continued in another consensus store"
 	case v.DataOutdated():
 		return "its data is of the version before the last major upgrade"
 	case recentFailure(v, JobPromote) || recentFailure(v, JobStart):

@@ -47,7 +47,7 @@ func violation(v *View, p Plan) string {
 // actionViolation checks one action. It is a flat list so that the invariants can be reviewed together.
 func actionViolation(v *View, a Action) string {
 	why := cmp.Or(upgradeViolation(v, a), restoreViolation(v, a), syncViolation(v, a), formerPrimaryViolation(v, a))
-	if why != "" {
+	if why = cmp.Or(supersededViolation(v, a), why); why != "" {
 		return why
 	}
 	switch a := a.(type) {

@@ -8,7 +8,7 @@ import "slices"
 //nolint:gochecknoglobals // a constant in all but name
 var roleRules = slices.Concat(
 	preconditionRules,  // facts are missing, a job runs, or the agent stops
-	leaseRules,         // the store was rolled back, or the lease is lost
+	leaseRules,         // the store was superseded or rolled back, or the lease is lost
 	revertRules,        // a standby keeps the version before a major upgrade
 	upgradeRules,       // a major upgrade
 	restoreRules,       // a point-in-time recovery

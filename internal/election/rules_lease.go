@@ -6,6 +6,15 @@ import "cmp"
 //
 //nolint:gochecknoglobals // a constant in all but name
 var leaseRules = []rule{
+	{
+		id: RuleSuperseded,
+		doc: "The cluster has continued in another consensus store, for example after the recovery from a lost etcd " +
+			"quorum, and this member still uses the old one. It stops a primary, even if the old store shows a pause. " +
+			"It does not lead, vote, start PostgreSQL or replace its data (hazard 29).",
+		when: (*View).storeSuperseded,
+		then: leaveSuperseded,
+	},
+
 	// etcd was restored from an older backup.
 	{
 		id: "store.restore_leader_key",

@@ -15,6 +15,8 @@ type Store struct {
 	Revision int64
 	Vacancy  Vacancy
 	Rollback Rollback
+	// History lists the stores that the cluster has left.
+	History StoreHistory
 	// KeyAtStop is the leader key that an earlier agent process could not release after it had stopped its server.
 	KeyAtStop Leader
 	// OldConfig is true if the dynamic configuration in the store is older than the one that this agent uses.

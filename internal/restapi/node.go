@@ -104,6 +104,8 @@ type State struct {
 	// Resigned is true while this member gives up the leader key of a stalled server, or is named in a leader key with
 	// which it cannot lead.
 	Resigned bool
+	// Successions lists the consensus stores that the cluster has left.
+	Successions []election.Succession
 
 	Server      ServerState
 	Replication []ReplicationRow

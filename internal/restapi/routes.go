@@ -39,11 +39,12 @@ func (s *Server) builtinRoutes() map[string]endpoint {
 		"GET /readiness": {Public, func(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(healthCode(observe(s.node).ready(parseQuery(r))))
 		}},
-		"GET /pgha/why":        {Public, s.getWhy},
-		"GET /pgha/status":     {Public, func(w http.ResponseWriter, _ *http.Request) { s.getStatus(w) }},
-		"GET /pgha/caught-up":  {Public, s.getCaughtUp},
-		"GET /pgha/weight":     {Public, s.getWeight},
-		"GET " + HeartbeatPath: {Member, s.getHeartbeat},
+		"GET /pgha/why":          {Public, s.getWhy},
+		"GET /pgha/status":       {Public, func(w http.ResponseWriter, _ *http.Request) { s.getStatus(w) }},
+		"GET /pgha/caught-up":    {Public, s.getCaughtUp},
+		"GET /pgha/weight":       {Public, s.getWeight},
+		"GET " + HeartbeatPath:   {Member, s.getHeartbeat},
+		"GET " + SuccessionsPath: {Member, s.getSuccessions},
 		"GET " + MemberPath: {
 			Member, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) },
 		},

@@ -512,3 +512,6 @@ func (e *EtcdMember) RestoreFrom(dir string) error {
 
 // Wipe removes a stopped member's data, which simulates the loss of its disk.
 func (e *EtcdMember) Wipe() error { return os.RemoveAll(e.dir) }
+
+// PowerOnEtcd starts the member's embedded etcd without waiting for it.
+func (m *Member) PowerOnEtcd() error { return m.etcd.ensureRunning() }

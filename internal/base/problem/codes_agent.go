@@ -9,6 +9,7 @@ const (
 	EtcdRolledBack           Code = "etcd_rolled_back"
 	EtcdKeyInvalid           Code = "etcd_key_invalid"
 	EtcdLeaderKeyUnleased    Code = "etcd_leader_key_unleased"
+	StoreSuperseded          Code = "store_superseded"
 	DynamicConfigRejected    Code = "dynamic_config_rejected"
 	DynamicConfigInvalidKey  Code = "dynamic_config_invalid_key"
 	DeclaredConfigNotApplied Code = "declared_config_not_applied"
@@ -45,6 +46,13 @@ func storeCatalog() Catalog {
 			Explanation: "The leader writes its state back. Other changes made since the snapshot are lost. Shown for " +
 				"ten minutes.",
 			Action: "Check `pghactl show-config`, and repeat any scheduled switchover.",
+		},
+		{
+			Code: StoreSuperseded, Severity: Critical, Title: "the cluster has continued in another consensus store",
+			Explanation: "A former member became the leader in a new store, for example after the recovery from a lost " +
+				"etcd quorum. This member still uses the old store. It never leads there, and stops its primary.",
+			Action: "Connect the member to the new store. With the embedded etcd, stop `pgha-etcd` on all hosts with " +
+				"this problem, empty their `pgha.etcd.data_dir`, and start it again.",
 		},
 		{
 			Code: EtcdKeyInvalid, Severity: Warning, Title: "key in the consensus store is invalid",

@@ -67,6 +67,12 @@ type parts struct {
 	renew   sync.Mutex
 }
 
+func (p *parts) avoidStore(clusterID uint64) {
+	if p.etcd != nil {
+		p.etcd.Avoid(clusterID)
+	}
+}
+
 func (p *parts) close() {
 	if p.predecessor != nil {
 		p.predecessor.Close()
@@ -129,7 +135,7 @@ func wire(
 		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fence, Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
-		MoveEtcd: etcdMover(c, p.etcd, log),
+		MoveEtcd: etcdMover(c, p.etcd, log), AvoidStore: p.avoidStore,
 		Restorer: p.restorer, Upgrader: p.upgrader,
 	})
 	if err != nil {

@@ -29,6 +29,7 @@ type Store struct {
 	order       []*endpoint // in order of preference
 	unlisted    []*endpoint // no longer listed; closed with the store
 	clusterID   uint64
+	avoided     []uint64 // see Avoid
 	term        uint64
 	termSeen    time.Time // when a response last carried that term
 	discovered  time.Time // time of the last discovery
@@ -231,7 +232,17 @@ func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 }
 
 func (s *Store) foreignLocked(h *pb.ResponseHeader, now time.Time) bool {
-	return h.ClusterId != s.clusterID && s.clusterID != 0 && now.Sub(s.termSeen) < staleTerm
+	avoided := s.term != 0 && slices.Contains(s.avoided, h.ClusterId)
+	return h.ClusterId != s.clusterID && s.clusterID != 0 && (avoided || now.Sub(s.termSeen) < staleTerm)
+}
+
+// Avoid prevents a switch to the etcd cluster with this ID from one that has responded, however long that is down.
+func (s *Store) Avoid(clusterID uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Contains(s.avoided, clusterID) {
+		s.avoided = append(s.avoided, clusterID)
+	}
 }
 
 // checkWrite rejects the response to a write that reached another etcd cluster.

@@ -165,6 +165,11 @@ func TestCheckTerm_RejectsOlderTerm(t *testing.T) {
 			t.Errorf("after a restore, term %d: %v", term, err)
 		}
 	}
+	s.Avoid(1)
+	s.termSeen = s.termSeen.Add(-staleTerm)
+	if s.checkTerm(&pb.ResponseHeader{ClusterId: 1, RaftTerm: 9}) == nil {
+		t.Error("the client returned to a cluster that it was to avoid")
+	}
 }
 
 // outcome is the result of one attempt of a write.

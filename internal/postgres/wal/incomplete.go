@@ -42,7 +42,7 @@ func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
 	}
 	for at < received {
 		rec, err := r.Record(at)
-		if e, ok := errors.AsType[*incompleteError](err); ok && e.end >= uint64(received) {
+		if continuesBeyond(err, received) {
 			return at
 		}
 		if err != nil {
@@ -53,15 +53,17 @@ func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
 	return received
 }
 
-// Exhausted reports whether the WAL before end, a segment boundary, has no complete record after the one that ends at
-// replayed. It returns false while the last segment before end is not in the directory.
+// Exhausted reports whether a server that has replayed the WAL up to replayed has no complete record left before end. A
+// missing, unreadable or damaged record before end is never taken for the end of the WAL.
 func (r *Reader) Exhausted(replayed, end election.LSN) bool {
 	_, err := r.Record(replayed)
-	reached := uint64(replayed)
-	if e, ok := errors.AsType[*incompleteError](err); ok {
-		reached = e.end
-	}
-	return reached >= uint64(end) || errors.Is(err, ErrNoRecord) && reached+r.segSize > uint64(end)
+	return replayed >= end || continuesBeyond(err, end)
+}
+
+// continuesBeyond reports whether err is that of a record that is intact up to end, and incomplete.
+func continuesBeyond(err error, end election.LSN) bool {
+	e, ok := errors.AsType[*incompleteError](err)
+	return ok && e.end >= uint64(end)
 }
 
 // IncompleteAcrossSegments reports whether the record at an LSN is incomplete and fills the rest of its segment.

@@ -55,6 +55,9 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 	if r.Exhausted(c.Checkpoint, boundary) || r.Exhausted(start, boundary+election.LSN(r.segSize)) {
 		t.Error("the WAL is exhausted although a record or a segment follows")
 	}
+	if r.Exhausted(start+8, (start/election.LSN(r.segSize)+1)*election.LSN(r.segSize)) {
+		t.Error("an invalid record in the last segment was taken for the end of the WAL")
+	}
 	unreadable := filepath.Join(dir, r.Files(uint64(boundary))[0])
 	must(os.Mkdir(unreadable, 0o700))
 	if r.Exhausted(start, boundary) {

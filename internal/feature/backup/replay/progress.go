@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -201,21 +198,8 @@ func (s *Server) Overshoot(ctx context.Context) (wal.Overshoot, error) {
 
 // atEnd reports whether the listed WAL has no complete record after replayed.
 func (s *Server) atEnd(replayed election.LSN) bool {
-	end := s.opt.Selection.EndLSN
-	if replayed >= end {
-		return true
-	}
 	r, err := s.reader()
-	if err != nil {
-		return false
-	}
-	exists := func(name string) bool { _, err := os.Stat(filepath.Join(s.data("pg_wal"), name)); return err == nil }
-	if !slices.ContainsFunc(r.Files(uint64(end-1)), exists) {
-		return false
-	}
-	_, err = r.Record(replayed)
-	// The server may have advanced and removed this segment meanwhile, which would give the same error.
-	return errors.Is(err, wal.ErrNoSegment) && slices.ContainsFunc(r.Files(uint64(replayed)), exists)
+	return err == nil && r.Exhausted(replayed, s.opt.Selection.EndLSN)
 }
 
 // checkTargetOptional returns an error if the end of the WAL does not satisfy the target. It does satisfy a time or an

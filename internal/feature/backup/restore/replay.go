@@ -119,9 +119,6 @@ func (l *Local) exhausted(o postgres.Observation) bool {
 	if rec.StopAfter != 0 && o.ReplayLSN > rec.StopAfter || rec.Reached {
 		return false // it is about to pause
 	}
-	if o.ReplayLSN >= rec.Plan.End {
-		return true
-	}
 	c, err := l.pg.Data.Control()
 	if err != nil {
 		return false

@@ -133,6 +133,10 @@ func TestBackup_VerifyOnSchedule(t *testing.T) {
 	filler := filepath.Join(m.Volume(), "filler")
 	pgtest.Run(t, "fallocate", "-l", fmt.Sprint(int64(volume.Bavail)*volume.Bsize-70<<20), filler)
 	s.checkRefused("enlarge the volume", "backup", "verify")
+	s.pghactl("edit-config", "--force", "-s", "pgha.backup.verify.interval=3s")
+	s.waitOutput("backup_job_postponed", "list", "-o", "json")
+	s.pghactl("edit-config", "--force", "-s", "pgha.backup.verify=null")
+	s.must(s.WaitLog(s.ctx, m, shortTimeout, "problem resolved", "jobs"))
 	s.must(os.Remove(filler))
 
 	s.sql(s.waitStable(), "INSERT INTO orders VALUES (2)")

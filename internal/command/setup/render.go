@@ -127,7 +127,7 @@ func (p *plan) newConfiguration() string {
 	return strings.NewReplacer(
 		"{token}", p.token.encode(p.Choices),
 		"{site}", optional("\nsite: ", p.Site),
-		"{backup}", optional("\n    pgha:\n      backup: ", p.Backup),
+		"{backup}", optional(backupSection, p.Backup),
 		"{cluster}", q(p.Cluster),
 		"{name}", q(p.Name),
 		"{rest_address}", q(hostPort(p.Address, restPort)),
@@ -175,3 +175,10 @@ func endpoints(hosts []string, port int) []string {
 }
 
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
+
+// backupSection precedes the location of the backups.
+const backupSection = `
+    pgha:
+      backup:
+        verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space
+        to: `

@@ -108,6 +108,11 @@ func TestPlan_TokenCarriesClusterWideOptions(t *testing.T) {
 		if !reflect.DeepEqual(second.Choices, o.Choices) {
 			t.Errorf("the second host has %+v, want %+v", second.Choices, o.Choices)
 		}
+		section, _ := c.Bootstrap.DCS["pgha"].(map[string]any)
+		b, err := config.ParseBackup("pgha.backup", section["backup"])
+		if err != nil || b.To != o.Backup || b.Verify == nil || !b.Verify.Schedule.IsSet() {
+			t.Errorf("got the backup settings %+v, want scheduled test restores", b)
+		}
 		if c.PostgreSQL.DataDir != o.DataDir || filepath.Base(c.PostgreSQL.BinDir) != "17" {
 			t.Errorf("data_dir = %q, bin_dir = %q", c.PostgreSQL.DataDir, c.PostgreSQL.BinDir)
 		}

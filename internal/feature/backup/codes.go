@@ -5,6 +5,7 @@ import "github.com/pgha/pgha/internal/base/problem"
 // Codes of the problems that this package reports.
 const (
 	BackupFailed               problem.Code = "backup_failed"
+	BackupJobPostponed         problem.Code = "backup_job_postponed"
 	BackupToolMissing          problem.Code = "backup_tool_missing"
 	BackupRestartRequired      problem.Code = "backup_restart_required"
 	BackupRepositoryUnwritable problem.Code = "backup_repository_unwritable"
@@ -22,6 +23,11 @@ func Codes() problem.Catalog {
 		Explanation: "The last backup, dump or test restore failed. Earlier backups and WAL archiving are not affected.",
 		Action: "Fix the cause in the summary. `pghactl backup list` shows the next attempt, and `pghactl backup now` " +
 			"takes a backup immediately.",
+	}, {
+		Code: BackupJobPostponed, Severity: problem.Info, Title: "no disk space for a test restore",
+		Explanation: "A test restore is due, but no member has the disk space for a second copy of the data. Backups " +
+			"continue. The leader checks again every ten minutes.",
+		Action: "Enlarge the volume of one member's state directory, or remove `pgha.backup.verify`.",
 	}, {
 		Code: BackupToolMissing, Severity: problem.Critical, Title: "backup tool is not installed",
 		Explanation: "`pgha.backup` names a tool that this member lacks. While the member is the leader, no WAL is " +

@@ -26,7 +26,31 @@ const (
 	// sameReasonDelay separates unscheduled full backups with the same reason, so that a condition that a backup does
 	// not fix cannot make the retention delete all older backups at once.
 	sameReasonDelay = 24 * time.Hour
+	// noSpaceDelay separates the attempts to start a job that lacks disk space, each of which measures every member.
+	noSpaceDelay = 10 * time.Minute
 )
+
+// ErrNoSpace is returned by Job.Start if no member has the disk space for the job. That is not a failure of the job.
+var ErrNoSpace = errors.New("no member has the disk space")
+
+// attempt is the outcome of the last attempt to start a job.
+type attempt struct {
+	at  time.Time
+	err error
+}
+
+// startDue starts the runs, except those that recently lacked disk space. last and the result are keyed by job name.
+func startDue(runs []run, last map[string]attempt, now time.Time, start func(run) error) map[string]attempt {
+	attempts := map[string]attempt{}
+	for _, r := range runs {
+		a := last[r.name]
+		if !errors.Is(a.err, ErrNoSpace) || now.Sub(a.at) >= noSpaceDelay {
+			a = attempt{now, start(r)}
+		}
+		attempts[r.name] = a
+	}
+	return attempts
+}
 
 // entry is a job as currently configured.
 type entry struct {
@@ -169,7 +193,7 @@ func (m *Manager) hasJobs() bool {
 // schedule starts due jobs. It runs on the leader.
 func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear("jobs")
-	notStarted := map[string]error{} // by job name
+	var attempts map[string]attempt
 	for range env.Every(ctx, scheduleInterval, m.hasJobs) {
 		if !m.hasJobs() {
 			continue
@@ -193,13 +217,12 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 		if err != nil {
 			continue
 		}
-		clear(notStarted)
+		var due []run
 		if env.Member.State().Running {
-			for _, r := range s.due(list, records, repos, now) {
-				notStarted[r.name] = m.start(ctx, env, r)
-			}
+			due = s.due(list, records, repos, now)
 		}
-		env.Problems.Set("jobs", jobProblems(list, s, notStarted)...)
+		attempts = startDue(due, attempts, now, func(r run) error { return m.start(ctx, env, r) })
+		env.Problems.Set("jobs", jobProblems(list, s, attempts)...)
 	}
 	return nil
 }
@@ -231,14 +254,20 @@ func (m *Manager) start(ctx context.Context, env feature.Env, r run) (err error)
 // startTimeout keeps a job that contacts other members from delaying the other jobs.
 const startTimeout = 20 * time.Second
 
-func jobProblems(list []entry, s state, notStarted map[string]error) []problem.Problem {
+func jobProblems(list []entry, s state, attempts map[string]attempt) []problem.Problem {
 	var problems []problem.Problem
 	for _, e := range list {
 		what := e.name
 		if e.Kind == Kind {
 			what = string(e.params.Type) + " backup to " + e.params.Repo
 		}
-		if err := notStarted[e.name]; err != nil {
+		err := attempts[e.name].err
+		if errors.Is(err, ErrNoSpace) {
+			problems = append(problems, Codes().New(BackupJobPostponed, "%s is postponed: %v", what, err).
+				WithRemedy("enlarge one member's volume, or remove pgha.backup.%s", e.name))
+			err = nil
+		}
+		if err != nil {
 			problems = append(problems, Codes().New(BackupFailed, "could not start %s: %v", what, err).
 				WithRemedy("fix the cause; the leader keeps trying"))
 		} else if status := s.Jobs[e.name]; status.Failures > 0 && !e.recordOnly {

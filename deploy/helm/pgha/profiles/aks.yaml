@@ -24,3 +24,4 @@ pooler: {enabled: true, service: *service}
 #   to: azblob://backups/pgbackrest
 #   pgbackrest: {global: {repo1-azure-account: example, repo1-azure-key-type: sas}}
 #   logical: {to: "azblob://backups/dumps?storage_account=example"}
+#   verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space

@@ -27,3 +27,4 @@ pooler: {enabled: true, service: *service}
 #   to: s3://example-backups/pgbackrest?region=eu-west-1
 #   pgbackrest: {global: {repo1-s3-key-type: web-id}}
 #   logical: {to: "s3://example-backups/dumps?region=eu-west-1"}
+#   verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space

@@ -22,3 +22,4 @@ pooler: {enabled: true, service: *service}
 #   to: gs://example-backups/pgbackrest
 #   pgbackrest: {global: {repo1-gcs-key-type: auto}}
 #   logical: {to: "gs://example-backups/dumps"}
+#   verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space

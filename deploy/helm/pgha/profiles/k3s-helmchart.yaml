@@ -20,3 +20,4 @@ spec:
     # backup:
     #   to: /backups/pgbackrest
     #   logical: {to: /backups/dumps}
+    #   verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space

@@ -26,3 +26,4 @@ pooler: {enabled: true, service: *service}
 # backup:
 #   to: /backups/pgbackrest
 #   logical: {to: /backups/dumps}
+#   verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space

@@ -92,6 +92,9 @@ func Register(host *feature.Host, backups *backup.Manager, client *admin.Client)
 			if err == nil {
 				_, err = client.StartOnAnyMember(ctx, state, Kind, nil)
 			}
+			if refused, ok := errors.AsType[*admin.InvalidRequestError](err); ok { // by validate
+				return fmt.Errorf("%w: %w", backup.ErrNoSpace, refused)
+			}
 			return err
 		},
 	})

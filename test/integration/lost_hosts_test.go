@@ -5,6 +5,8 @@ package integration
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -97,6 +99,32 @@ func TestLostHosts_ReturnAfterRecovery(t *testing.T) {
 		out, err := s.Pghactl("list", "-o", "json")
 		return err == nil && !strings.Contains(out, "store_superseded"), fmt.Sprint(out, err)
 	}))
+}
+
+func TestLostHosts_NoneIfEtcdIsReplacedForAll(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	for _, m := range s.Members {
+		s.emptyEtcd(m)
+	}
+	for _, m := range s.Members {
+		s.must(m.PowerOnEtcd())
+	}
+	s.must(s.WaitFor(s.ctx, 4*recoveryTimeout, "all members to record the succession", func(context.Context) (bool, string) {
+		for _, m := range s.Members {
+			saved, _ := os.ReadFile(filepath.Join(m.StateDir(), "successions.json"))
+			if !strings.Contains(string(saved), `"from"`) {
+				return false, m.Name + ": " + string(saved)
+			}
+		}
+		return true, ""
+	}))
+	s.waitStable()
+	for _, m := range s.Members {
+		if m.Logged("WARNING", "store.superseded") {
+			t.Errorf("%s took the new store for a superseded one\n%s", m.Name, s.Dump(s.ctx))
+		}
+	}
 }
 
 // emptyEtcd kills the embedded etcd of m, and removes its data.

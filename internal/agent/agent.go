@@ -302,6 +302,7 @@ func (a *Agent) AfterActions(ctx context.Context, v *election.View, p *election.
 // reconcile updates the problems and callbacks that depend on v, and starts the tasks that are due.
 func (a *Agent) reconcile(v *election.View) {
 	a.server.ReportSlots(v)
+	a.server.ReconcileStandbySlots(v)
 	a.scripts.Notify(a.scripts.FoundRunning(v)...)
 	a.server.ReportBlockedCommits(v)
 	a.server.ReportHealth(v)

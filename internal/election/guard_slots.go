@@ -18,14 +18,17 @@ func slotsViolation(v *View, a SetSlots) string {
 		recreated := slices.ContainsFunc(a.Create, func(w WantedSlot) bool { return w.Name == name })
 		otherMember := m != nil && departedAt == 0 && m.Name != v.Self.Name
 		inUse := s.Active || s.Temporary
-		idleFailoverSlot := s.Failover && !s.Synced && !inUse
+		idleFailoverSlot := s.Failover && !s.Synced && !inUse && v.Policy.Slots.Synced
+		w, wanted := v.wantedSlot(name)
 		switch {
 		case v.Policy.Pause:
 			return "refusing to drop a replication slot while the cluster is paused"
 		case idleFailoverSlot && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(name) != 0:
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
-		case inUse || s.Failover || s.Synced:
+		case inUse || v.leftToPostgres(&s):
 			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"
+		case wanted && w.Logical() && w.fits(&s) && (!s.Lost() || v.LeaderLease.Held()):
+			return "refusing to drop a configured logical slot that is not an invalidated copy"
 		case m == nil && !recreated && !slices.Contains(v.Local.SlotsCreated, name):
 			return "refusing to drop an unmanaged replication slot"
 		case !otherMember || m.Tags.NoStream || m.State == StateKept || recreated:

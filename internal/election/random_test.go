@@ -124,6 +124,7 @@ func anySlots(t *rapid.T) (slots []Slot) {
 		s.Active, s.Failover, s.Xmin = chance(t, "active", false, false, true), chance(t, "failover slot", false, false,
 			true), chance(t, "xmin", false, true)
 		s.RestartLSN = chance(t, "restart", LSN(50), 0, 100)
+		s.WALStatus = chance(t, "WAL status", "reserved", "reserved", "lost")
 		slots = append(slots, s)
 	}
 	return slots

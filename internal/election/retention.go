@@ -48,8 +48,7 @@ func (l *Local) RetentionLimit(s *Slot) int64 {
 // Expendable reports whether the slot may be released to protect the volume: it belongs to a member, which can be
 // cloned again, or it is this standby's copy of a permanent slot that the leader has.
 func (v *View) Expendable(s *Slot) bool {
-	managedByPostgres := s.Temporary || s.Failover || s.Synced
-	if managedByPostgres || v.ignored(s) {
+	if v.leftToPostgres(s) || v.ignored(s) {
 		return false
 	}
 	if m, _ := v.Store.SlotUser(s.Name); m != nil {

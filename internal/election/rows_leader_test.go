@@ -317,7 +317,9 @@ func reconcileRows() []row {
 			with: func(v *View) { v.Local.Slots, v.Local.SlotsKnown = nil, false },
 		},
 		leads("reconcile.logical_slots", "a configured logical slot is created",
-			func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{cdc}}),
+			func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{{
+				Name: "cdc", Database: "app", Plugin: "pgoutput", Permanent: true, Failover: true,
+			}}}),
 		{
 			name: "a logical slot that the last leader had is not recreated", view: healthyLeader(),
 			rule: "leader.steady",

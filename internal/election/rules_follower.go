@@ -357,7 +357,8 @@ var followerRules = []rule{
 	{
 		id: "member.copy_slots",
 		doc: "The standby lacks a configured logical replication slot that the leader has. PostgreSQL loads such a " +
-			"slot only at startup, so the agent restarts it once. Members restart one after another.",
+			"slot only at startup, so the agent restarts it once, also after it has dropped an invalidated copy. " +
+			"Members restart one after another.",
 		when: func(v *View) bool { return v.runningFollower() && v.Local.Streaming && slotsDue(v) },
 		then: func(v *View) Plan {
 			return do("restarting PostgreSQL to copy logical replication slots from the leader", RestartServer{})

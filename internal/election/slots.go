@@ -24,7 +24,13 @@ type Slot struct {
 	Plugin       string `json:"plugin"`
 	// Xmin is true if the slot prevents vacuum from removing rows.
 	Xmin bool `json:"xmin"`
+	// Invalidation is PostgreSQL's reason for invalidating the slot, such as rows_removed. Before version 17 it is
+	// empty if the slot has lost its WAL.
+	Invalidation string `json:"invalidation"`
 }
+
+// Lost reports whether PostgreSQL has invalidated the slot, for any reason.
+func (s *Slot) Lost() bool { return s.WALStatus == "lost" }
 
 // Position returns the position of the slot's consumer.
 func (s *Slot) Position() LSN {
@@ -34,8 +40,12 @@ func (s *Slot) Position() LSN {
 	return s.ConfirmedLSN
 }
 
-// inUse reports whether the slot has a consumer or is managed by PostgreSQL.
-func (s *Slot) inUse() bool { return s.Active || s.Temporary || s.Failover || s.Synced }
+// leftToPostgres reports whether PostgreSQL manages the slot. A failover slot is pgha's only if it exists for the
+// configuration and PostgreSQL does not synchronize slots.
+func (v *View) leftToPostgres(s *Slot) bool {
+	own := !v.Policy.Slots.Synced && slices.Contains(v.Local.SlotsCreated, s.Name)
+	return s.Temporary || s.Synced || s.Failover && !own
+}
 
 // WantedSlot is a slot that a server should have. Database and Plugin are set for a logical slot.
 type WantedSlot struct {
@@ -45,6 +55,11 @@ type WantedSlot struct {
 	// Reached is the position of a consumer that reads from another server; the local slot is advanced to it. It is
 	// zero if the consumer reads from this server or its position is unknown.
 	Reached LSN
+	// Failover creates a logical slot with the failover property, where PostgreSQL has it. synchronized_standby_slots
+	// applies only to such slots.
+	Failover bool
+	// Synced is true if PostgreSQL copies the slot to standbys, provided that it has the failover property.
+	Synced bool
 }
 
 // Logical reports whether w is a logical slot.
@@ -204,7 +219,7 @@ func (s *Status) position(slot string) LSN {
 // new slot retains, which is the WAL since the last checkpoint. A logical slot is never recreated, because its consumer
 // would not notice the gap.
 func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
-	retainsNoWAL := s.RestartLSN == 0 || s.WALStatus == "lost"
+	retainsNoWAL := s.RestartLSN == 0 || s.Lost()
 	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo)
 	return s.Physical && (retainsNoWAL || staleXmin)
 }
@@ -282,7 +297,12 @@ func (v *View) SlotChanges() (c SlotChanges) {
 		switch {
 		case v.superseded(s) && !v.ignored(s) && !v.Policy.Pause:
 			c.Drop = append(c.Drop, s.Name)
-		case s.inUse() || v.ignored(s) || wanted && v.conflicts(s, &w):
+		case s.Active || v.leftToPostgres(s) || v.ignored(s) || wanted && v.conflicts(s, &w):
+		case wanted && w.Logical() && w.fits(s) && s.Lost():
+			// A standby drops its copy if the leader has a valid slot. Rule member.copy_slots then replaces it.
+			if w.Reached != 0 && !v.Policy.Pause && slices.Contains(v.Local.SlotsCreated, s.Name) {
+				c.Drop = append(c.Drop, s.Name)
+			}
 		case wanted && w.fits(s) && !v.mustRecreate(s, &w):
 			if w.Reached = v.advanceTarget(&w); w.Reached > s.Position() {
 				c.Advance = append(c.Advance, w)
@@ -349,13 +369,13 @@ func (v *View) conflicts(s *Slot, w *WantedSlot) bool {
 
 // SlotsToAdopt returns the configured slots that another program, such as Patroni, created on this server. They are
 // managed from now on; otherwise they would retain WAL indefinitely after their removal from the configuration.
-// Failover slots are excluded, because PostgreSQL maintains them without the configuration.
+// Slots that PostgreSQL synchronizes are excluded, because it maintains them without the configuration.
 func (v *View) SlotsToAdopt() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
 		configured := wanted && w.Permanent && w.fits(s)
-		unmanaged := s.Temporary || s.Failover || v.ignored(s)
+		unmanaged := s.Temporary || s.Synced || s.Failover && v.Policy.Slots.Synced || v.ignored(s)
 		if configured && !unmanaged && !slices.Contains(v.Local.SlotsCreated, s.Name) {
 			names = append(names, s.Name)
 		}
@@ -399,11 +419,42 @@ func logicalMissing(v *View) (out []WantedSlot) {
 	for _, w := range v.Policy.Slots.Permanent {
 		if w.Logical() && !v.hasSlot(w.Name) && !slices.Contains(v.Local.SlotsMissed, w.Name) {
 			if w, wanted := v.wantedSlot(w.Name); wanted && w.Logical() {
+				w.Failover = onlyPghaMembers(v) // Patroni does not maintain copies of such a slot (row H-112)
 				out = append(out, w)
 			}
 		}
 	}
 	return out
+}
+
+// UnprotectedSlots returns the logical slots whose consumers can receive commits that a failover discards.
+func (v *View) UnprotectedSlots() (names []string) {
+	waits := v.Policy.UseSlots && v.Policy.Sync.Mode != SyncOff
+	for i := range v.Local.Slots {
+		if s := &v.Local.Slots[i]; !s.Physical && !s.Temporary && !s.Lost() && !(s.Failover && waits) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+// DegradedSlotNotReady is the code in Member.Degraded of a standby without a valid copy of a permanent logical slot.
+const DegradedSlotNotReady = "logical_slot_not_ready"
+
+// LacksSlot reports whether the member's promotion would break the consumer of a permanent logical slot.
+func (m *Member) LacksSlot() bool { return strings.Contains(m.Degraded, DegradedSlotNotReady) }
+
+// slotRefusal returns the reason why a switchover to the named member is refused for the sake of a logical slot, or "".
+// It refuses only if another standby could take over, because a failing leader also hands over with a switchover.
+func slotRefusal(v *View, name string) string {
+	c := &v.Store.Cluster
+	if m := c.member(name); m == nil || !m.LacksSlot() || !c.Failover.IsSwitchover() {
+		return ""
+	}
+	if best := c.member(successor(v)); best == nil || best.LacksSlot() {
+		return ""
+	}
+	return name + " has no valid copy of a logical replication slot"
 }
 
 // slotTurn is the delay between the restarts of successive standbys for a logical slot.

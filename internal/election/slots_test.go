@@ -68,6 +68,7 @@ func TestSlotChanges(t *testing.T) {
 		v.Policy.Slots.Synced, v.Store.Cluster.LeaderEpoch.ModRevision = true, statusRev-1
 		v.Store.Cluster.Status.Slots = []SlotPosition{{"backup", 70}, {"cdc", 60}, {"subscriber", 60}}
 	}
+	ownCopy := func(v *View) { v.Local.SlotsCreated = []string{"cdc"} }
 	const leader, standby = true, false
 	const all = "b backup cascaded fed left new_1"
 	for _, c := range []struct {
@@ -93,7 +94,14 @@ func TestSlotChanges(t *testing.T) {
 		{"obsolete slots are dropped", leader, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
 		{"obsolete slots are dropped on a standby", standby, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
 		{"slots in use are kept", leader, []Slot{physical("gone", active), physical("once", active)}, nil, ""},
-		{"temporary and failover slots are kept", leader, []Slot{physical("gone", func(s *Slot) { s.Temporary = true }), logical("once", failover)}, nil, ""},
+		{"temporary and failover slots are kept", leader, []Slot{physical("gone", func(s *Slot) { s.Temporary = true }), logical("subscriber", failover)}, nil, ""},
+		{"a failover slot is dropped with its configuration", leader, []Slot{logical("once", failover)}, nil, "drop once"},
+		{"a synchronized failover slot outlives its configuration", leader, []Slot{logical("once", failover)}, copied, ""},
+		{"the copy of a failover slot is advanced", standby, []Slot{logical("cdc", failover, at(20))}, ownCopy, "advance cdc to 0/3C"},
+		{"an invalidated copy is dropped", standby, []Slot{logical("cdc", lost, at(20))}, ownCopy, "drop cdc"},
+		{"an invalidated copy is not advanced while paused", standby, []Slot{logical("cdc", lost, at(20))}, func(v *View) { ownCopy(v); v.Policy.Pause = true }, ""},
+		{"an invalidated copy is kept if the leader has no valid slot", standby, []Slot{logical("cdc", lost)}, func(v *View) { ownCopy(v); v.Store.Cluster.Status.Slots = nil }, ""},
+		{"the leader keeps its invalidated slot", leader, []Slot{logical("cdc", lost)}, ownCopy, ""},
 		{"a failover slot that PostgreSQL will synchronize is dropped", standby, []Slot{logical("once", failover), logical("subscriber", failover)}, copied, "drop subscriber"},
 		{"a failover slot is kept without synchronization", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Policy.Slots.Synced = false }, ""},
 		{"already up to date", standby, []Slot{logical("subscriber", failover, func(s *Slot) { s.Synced = true })}, copied, ""},
@@ -227,6 +235,40 @@ func TestSlotName(t *testing.T) {
 	}
 }
 
+func TestSlotsViolation_ConfiguredLogicalSlot(t *testing.T) {
+	for _, c := range []struct {
+		leads   bool
+		status  string
+		refused bool
+	}{{false, "lost", false}, {false, "reserved", true}, {true, "lost", true}} {
+		v := slotView(c.leads)
+		v.Local.Slots = []Slot{logical("cdc", func(s *Slot) { s.WALStatus = c.status })}
+		v.Local.SlotsCreated = []string{"cdc"}
+		if why := slotsViolation(&v, SetSlots{SlotChanges{Drop: []string{"cdc"}}}); (why != "") != c.refused {
+			t.Errorf("%+v: got %q", c, why)
+		}
+	}
+}
+
+func TestSwitchoverRefusal_CandidateLacksLogicalSlot(t *testing.T) {
+	for _, c := range []struct {
+		lacking, leader string
+		refused         bool
+	}{{"b", "a", true}, {"c", "a", false}, {"b c", "a", false}, {"b", "", false}} {
+		v := healthyLeader()
+		v.Store.Cluster.Failover = FailoverRequest{Leader: c.leader, Candidate: "b", ModRevision: 99}
+		v.Local.Walsenders = []Walsender{
+			{Name: "b", State: "streaming", LSN: v.Local.LSN}, {Name: "c", State: "streaming", LSN: v.Local.LSN},
+		}
+		for name := range strings.FieldsSeq(c.lacking) {
+			degrade(&v, name, DegradedSlotNotReady)
+		}
+		if why := switchoverRefusal(&v); strings.Contains(why, "logical replication slot") != c.refused {
+			t.Errorf("%+v: got %q", c, why)
+		}
+	}
+}
+
 func TestSlotsToAdopt(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -239,7 +281,8 @@ func TestSlotsToAdopt(t *testing.T) {
 		{"a member's slot", physical("b"), false},
 		{"a slot of the wrong kind", physical("cdc"), false},
 		{"a temporary slot", physical("backup", func(s *Slot) { s.Temporary = true }), false},
-		{"a failover slot", logical("cdc", func(s *Slot) { s.Failover = true }), false},
+		{"a failover slot", logical("cdc", func(s *Slot) { s.Failover = true }), true},
+		{"a synchronized slot", logical("cdc", func(s *Slot) { s.Failover, s.Synced = true, true }), false},
 	} {
 		v := slotView(true)
 		v.Local.Slots, v.Local.SlotsCreated = []Slot{c.slot}, nil

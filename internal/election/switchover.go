@@ -136,7 +136,7 @@ func switchoverRefusal(v *View) string {
 	case f.Candidate == "":
 		return ""
 	}
-	if why := candidateRefusal(v, f.Candidate, WaitsForCandidate(v)); why != "" {
+	if why := cmp.Or(candidateRefusal(v, f.Candidate, WaitsForCandidate(v)), slotRefusal(v, f.Candidate)); why != "" {
 		return why
 	}
 	_, offered := usableOffer(v, f.Candidate)

@@ -32,10 +32,15 @@ type SlotMemory struct {
 	// WAL that this standby may have removed.
 	Released   []string
 	releasedAt election.Instant
+	// invalid is true while this standby has an invalidated copy of a permanent slot. recopyAt is the earliest time of
+	// the restart that replaces the last such copy.
+	invalid  bool
+	recopyAt election.Instant
 }
 
 // recopyDelay is the minimum time between the release of a logical slot and its next copy. The leader publishes only
-// the confirmed position, so a new copy can retain as much WAL as the released one, and each copy costs a restart.
+// the confirmed position, so a new copy can retain as much WAL as the released one, and each copy costs a restart. It
+// also separates the restarts for copies that PostgreSQL invalidates repeatedly.
 const recopyDelay = 10 * time.Minute
 
 // ObserveSlots completes an observation with the facts derived from its slots.
@@ -62,8 +67,25 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 				func(p election.SlotPosition) bool { return p.Name == name && p.LSN >= l.Response.RedoLSN })
 	})
 	if l.Response.Role == election.RoleStandby {
+		f.noteInvalidated(l.Response.Slots, now)
 		l.SlotsMissingSince = f.lacksSlots(l.Response.Slots, now)
 	}
+}
+
+// noteInvalidated schedules the replacement of a copy that has just been invalidated.
+func (f *Facts) noteInvalidated(slots []election.Slot, now election.Instant) {
+	m := &f.SlotMemory
+	invalid := slices.ContainsFunc(slots, func(s election.Slot) bool {
+		return !s.Physical && s.Lost() && f.Permanent(s.Name)
+	})
+	switch {
+	case !invalid || m.invalid || now < m.recopyAt:
+	case m.recopyAt == 0:
+		m.recopyAt = now
+	default:
+		m.recopyAt = max(now, m.recopyAt+recopyDelay)
+	}
+	m.invalid = invalid
 }
 
 // noteReleased records the logical slots among those that are about to be released.
@@ -113,7 +135,7 @@ func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 
 // SlotPositions returns the positions of the leader itself and of its member slots, permanent slots and failover slots.
 // names lists the member slots among them (rows D-64 and D-65). Standbys retain the WAL that these consumers would need
-// after a failover.
+// after a failover. An invalidated logical slot is omitted, because it can be neither read nor copied.
 func (f *Facts) SlotPositions(
 	slots []election.Slot, local election.LSN,
 ) (positions []election.SlotPosition, names []string) {
@@ -132,7 +154,8 @@ func (f *Facts) SlotPositions(
 		s := &slots[i]
 		m, _ := f.Known.SlotUser(s.Name)
 		member := m != nil && s.Physical
-		if s.Position() != 0 && s.Name != self && (member || s.Failover || f.Permanent(s.Name)) {
+		usable := s.Position() != 0 && (s.Physical || !s.Lost())
+		if usable && s.Name != self && (member || s.Failover || f.Permanent(s.Name)) {
 			add(s.Name, s.Position(), member)
 		}
 	}
@@ -244,7 +267,7 @@ func (f *Facts) lacksSlots(slots []election.Slot, now election.Instant) election
 		return !slices.Contains(missing, name)
 	})
 	switch {
-	case len(missing) == len(f.SlotMemory.tried), !f.leaderPromoted():
+	case len(missing) == len(f.SlotMemory.tried), !f.leaderPromoted(), now < f.SlotMemory.recopyAt:
 		return 0
 	case f.Local.SlotsMissingSince != 0:
 		return f.Local.SlotsMissingSince

@@ -47,6 +47,8 @@ type ConfigSpec struct {
 	Unattended bool
 	// SyncNames overrides synchronous_standby_names (row C-185). If nil, the user's value applies.
 	SyncNames *string
+	// StandbySlots overrides synchronized_standby_slots in the versions that have it. If nil, the user's value applies.
+	StandbySlots *string
 	// KeepSync keeps the synchronous_standby_names in the generated file, so that only SetSync changes it.
 	KeepSync bool
 	// CustomConf is included instead of <base>.base.conf (row C-090).
@@ -330,6 +332,8 @@ func (w *configWriter) onlyReplication() bool {
 		case "primary_conninfo", "primary_slot_name", "synchronous_standby_names",
 			"restore_command", "archive_cleanup_command", "recovery_end_command":
 			return true
+		case StandbySlotsSetting:
+			return !set || w.spec.StandbySlots != nil && w.major >= failoverSlotsSince
 		case "recovery_min_apply_delay":
 			return !set || value == "0"
 		case "wal_receiver_timeout", "wal_retrieve_retry_interval": // pgha's defaults, which are not in settings

@@ -400,9 +400,22 @@ func observeQuery(version int) string {
 	r := strings.NewReplacer(
 		"@failover", pick(version >= 170000, "s.failover", "false"),
 		"@synced", pick(version >= 170000, "s.synced", "false"),
+		"@invalidation", invalidationText(version),
 		"@self", applicationName, // pgha cancels its probe commits deliberately
 	)
 	return r.Replace(observeText)
+}
+
+// invalidationText returns the expression for Slot.Invalidation. Version 16 also marks a slot that has lost its WAL as
+// conflicting, but clears its restart_lsn.
+func invalidationText(version int) string {
+	switch {
+	case version >= 170000:
+		return "s.invalidation_reason"
+	case version >= 160000:
+		return "CASE WHEN s.conflicting AND s.restart_lsn IS NOT NULL THEN 'conflict with recovery' END"
+	}
+	return "NULL"
 }
 
 func pick(cond bool, a, b string) string {
@@ -455,7 +468,7 @@ SELECT json_build_object(
    'temporary', s.temporary, 'active', s.active, 'active_pid', s.active_pid,
    'restart', s.restart_lsn - '0/0', 'wal_status', s.wal_status, 'confirmed', s.confirmed_flush_lsn - '0/0', 'database', s.database, 'plugin', s.plugin,
    'xmin', s.xmin IS NOT NULL OR s.slot_type = 'physical' AND s.catalog_xmin IS NOT NULL,
-   'failover', @failover, 'synced', @synced) ORDER BY s.slot_name)
+   'failover', @failover, 'synced', @synced, 'invalidation', @invalidation) ORDER BY s.slot_name)
    FROM pg_replication_slots s),
  'pending', CASE WHEN pg_conf_load_time() IS DISTINCT FROM $1::timestamptz THEN
    COALESCE((SELECT json_agg(json_build_object(

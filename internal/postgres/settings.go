@@ -131,6 +131,9 @@ func (w *configWriter) applyEnforced() {
 	if w.spec.SyncNames != nil {
 		w.settings[SyncNamesSetting] = *w.spec.SyncNames
 	}
+	if w.spec.StandbySlots != nil && w.major >= failoverSlotsSince {
+		w.settings[StandbySlotsSetting] = *w.spec.StandbySlots
+	}
 	for _, f := range []struct{ guc, name string }{{"hba_file", "pg_hba.conf"}, {"ident_file", "pg_ident.conf"}} {
 		path := cmp.Or(w.userFile(f.guc), w.inConfig(f.name))
 		delete(w.settings, f.guc)

@@ -21,7 +21,15 @@ const (
 	restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
 	// maxOlderWAL limits the bytes of WAL that are copied with a slot, because the standby is stopped meanwhile.
 	maxOlderWAL = 256 << 20
+	// failoverSlotsSince is the first major version with failover slots and StandbySlotsSetting.
+	failoverSlotsSince = 17
 )
+
+// StandbySlotsSetting is the parameter that lists the physical slots for which the consumers of failover slots wait.
+const StandbySlotsSetting = "synchronized_standby_slots"
+
+// HasFailoverSlots reports whether the server's version has failover slots and StandbySlotsSetting.
+func (o *Observation) HasFailoverSlots() bool { return o.Version >= failoverSlotsSince*10000 }
 
 // SlotChanges lists the slots that SetSlots created, dropped and released.
 type SlotChanges struct{ Created, Dropped, Released []string }
@@ -89,7 +97,8 @@ func (s *Slots) inDatabase(ctx context.Context, conn *pgx.Conn, database string,
 func (s *Slots) createSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
 	err = s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		if w.Logical() {
-			_, err := conn.Exec(ctx, "SELECT pg_create_logical_replication_slot($1, $2)", w.Name, w.Plugin)
+			failover := pick(w.Failover && s.major() >= failoverSlotsSince, ", failover => true", "")
+			_, err := conn.Exec(ctx, "SELECT pg_create_logical_replication_slot($1, $2"+failover+")", w.Name, w.Plugin)
 			return err
 		}
 		_, err := conn.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", w.Name)
@@ -110,8 +119,8 @@ func (s *Slots) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Want
 }
 
 // CopySlots copies logical slots from the primary into the data directory of a stopped server, since PostgreSQL reads
-// slots only at startup. Existing slots are left unchanged. record is called with the names of the missing slots before
-// any is written.
+// slots only at startup. Existing slots are left unchanged, and those that PostgreSQL synchronizes are skipped. record
+// is called with the names of the missing slots before any is written.
 func (s *Slots) CopySlots(
 	ctx context.Context, src Source, want []election.WantedSlot, record func([]string) error,
 ) (copied []string, err error) {
@@ -147,6 +156,9 @@ func (s *Slots) CopySlots(
 	restart := map[string]election.LSN{}
 	for _, slot := range remote {
 		restart[slot.Name] = slot.RestartLSN
+		want = slices.DeleteFunc(want, func(w election.WantedSlot) bool {
+			return w.Name == slot.Name && w.Synced && slot.Failover // a copy would stop the synchronization
+		})
 	}
 	slices.SortStableFunc(want, func(a, b election.WantedSlot) int {
 		return cmp.Compare(restart[b.Name], restart[a.Name])
@@ -288,7 +300,8 @@ func readSlots(ctx context.Context, conn *pgx.Conn) ([]Slot, error) {
 		COALESCE((s.restart_lsn - '0/0')::bigint, 0), COALESCE(s.wal_status, ''),
 		COALESCE((to_jsonb(s)->>'failover')::boolean, false), COALESCE((to_jsonb(s)->>'synced')::boolean, false),
 		COALESCE((s.confirmed_flush_lsn - '0/0')::bigint, 0), COALESCE(s.database::text, ''), COALESCE(s.plugin::text, ''),
-		s.xmin IS NOT NULL OR s.slot_type = 'physical' AND s.catalog_xmin IS NOT NULL
+		s.xmin IS NOT NULL OR s.slot_type = 'physical' AND s.catalog_xmin IS NOT NULL,
+		COALESCE(to_jsonb(s)->>'invalidation_reason', '')
 		FROM pg_catalog.pg_replication_slots s ORDER BY 1`)
 	if err != nil {
 		return nil, err

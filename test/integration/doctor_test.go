@@ -217,7 +217,7 @@ func neglectedCluster(t *testing.T, dir string) *scenario {
 	s := newScenario(t, cluster.Options{
 		PatroniConfig: true, // the file from init has none of the weaknesses
 		Names:         []string{"a", "b"}, Network: cluster.Namespaces, Etcdd: slowEtcd, AsPostgres: true, Idle: true,
-		Volumes: map[string]int64{"b": 512 << 20}, Parameters: map[string]any{"fsync": "off"},
+		Volumes: map[string]int64{"b": 512 << 20}, Parameters: map[string]any{"fsync": "off", "wal_level": "logical"},
 		Config: func(name string, c map[string]any) {
 			c["ctl"] = map[string]any{"cacert": filepath.Join(dir, name+".crt")}
 			c["pgha"] = map[string]any{"network_fence": "off"}
@@ -260,6 +260,7 @@ func (s *scenario) damageCatalog(primary *cluster.Member) {
 		"CREATE EXTENSION citext",
 		"UPDATE pg_extension SET extname = 'uninstalled' WHERE extname = 'citext'",
 		"SELECT pg_create_physical_replication_slot('forgotten', true)",
+		"SELECT pg_create_logical_replication_slot('plain', 'pgoutput')",
 	} {
 		s.sql(primary, statement)
 	}
@@ -315,6 +316,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{certrenewal.CertificateExpiring, "a", "ctl.cacert"},
 		finding{certrenewal.CertificateExpired, "b", "ctl.cacert"},
 		finding{doctor.SlotUnused, "a", "forgotten"},
+		finding{doctor.SlotUnprotected, "a", "plain"},
 		finding{doctor.ChecksumsOff, "b", ""},
 		finding{doctor.DurabilityOff, "b", "fsync"},
 		finding{doctor.ExtensionMissing, "b", "uninstalled"},

@@ -64,9 +64,6 @@ func (s *scenario) checkLogicalConsumers(nativeSync bool) {
 			next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 			s.must(err)
 			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-			if nativeSync {
-				s.must(old.PowerOn(s.ctx)) // consumers receive only changes that all standbys have
-			}
 			newest := s.sql(next, "SELECT max(id) FROM ledger")
 			s.must(s.WaitFor(s.ctx, recoveryTimeout, fmt.Sprintf("round %d: the subscriber to receive rows from %s",
 				i+1, next.Name), func(ctx context.Context) (bool, string) {

@@ -181,6 +181,10 @@ func (c *State) checkCandidate(move Move) []Check {
 		return []Check{refused(move.NotPossible(noGoodCandidates),
 			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover",
 			m.Name)}
+	case m.LacksSlot() && !move.Failover:
+		return []Check{refused(move.NotPossible(noGoodCandidates),
+			"choose another candidate, or wait until the slot is copied; see: pghactl list "+c.Scope,
+			"member %s has no valid copy of a logical replication slot", m.Name)}
 	}
 	var checks []Check
 	switch excluded := election.SyncExcludes(c.Sync, m.Name); {

@@ -40,6 +40,8 @@ type serverFiles struct {
 
 	// changedAt is when Configure last changed a file.
 	changedAt atomic.Pointer[time.Time]
+	// standbySlots is what Configure last wrote.
+	standbySlots atomic.Pointer[writtenStandbySlots]
 	// lastRestore is the restore_command that this server had as a standby. A standby cluster's setting is removed by
 	// its promotion.
 	lastRestore atomic.Pointer[string]
@@ -87,10 +89,11 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if standby && s.feedback() { // row C-186
 		spec.Parameters["hot_standby_feedback"] = "on"
 	}
-	const waitsFor = "synchronized_standby_slots"
-	if list := spec.Parameters[waitsFor]; list != "" {
-		spec.Parameters[waitsFor] = standbySlots(list, v.Self.Name)
+	userSlots := spec.Parameters[postgres.StandbySlotsSetting]
+	if userSlots != "" {
+		spec.Parameters[postgres.StandbySlotsSetting] = standbySlots(userSlots, v.Self.Name)
 	}
+	spec.StandbySlots = wantedStandbySlots(v, userSlots)
 	if eff.ManageHBA {
 		spec.HBA = files.PgHBA
 	}
@@ -123,6 +126,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	}
 	if err == nil {
 		s.SetProblems("settings", s.pg.HeldBack()...)
+		s.standbySlots.Store(&writtenStandbySlots{userSlots, spec.StandbySlots})
 	}
 	if spec.Upstream != nil && v.Local.Server == election.ServerRunning &&
 		slices.Contains(changed.Settings, "primary_conninfo") {

@@ -234,7 +234,7 @@ func Degraded(problems []problem.Problem) string {
 		case problem.ParameterRejected, problem.CertificateInvalid, problem.AddressNotListening,
 			problem.CollationMismatch,
 			problem.DiskFull, problem.DiskReadOnly, problem.ReplayPaused, problem.LogicalSlotCopyFailed,
-			problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded:
+			problem.LogicalSlotNotReady, problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded:
 			codes = append(codes, string(p.Code))
 		default:
 		}

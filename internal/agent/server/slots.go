@@ -30,6 +30,8 @@ type slotFacts struct {
 	segment    int64              // size of a WAL file in bytes; zero until the first measurement
 	space      election.WALSpace  // the last measurement, while a slot retains WAL
 	spaceAt    election.Instant
+	// invalidated holds the reason for each invalidated copy of a logical slot, until the copy is replaced.
+	invalidated map[string]string
 }
 
 // serverSlots manages the replication slots of the local server.
@@ -72,6 +74,7 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 			Database:  s.Database,
 			Plugin:    s.Plugin,
 			Permanent: true,
+			Synced:    p.Synced && s.Plugin != "",
 		})
 	}
 	return p
@@ -256,6 +259,7 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.reportedAt != v.Local.At; fresh {
 			f.slots.reportedAt = v.Local.At
 			problems = f.slotProblems(v.LeaderLease.Held(), v.SlotConflicts(), v.Now)
+			problems = slices.Concat(problems, f.copyProblems(v), f.consumerProblems(v))
 		}
 	})
 	if !fresh {

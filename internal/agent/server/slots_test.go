@@ -118,7 +118,8 @@ func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 		{"one was recreated", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman;"}},
 		{"after a day", nil, true, member.MissedFor, nil},
 		{"a standby needs none", nil, false, 1, nil},
-		{"outrun", slots(postgres.Slot{Name: "barman", WALStatus: "lost"}), false, 1, []string{"barman has lost its WAL"}},
+		{"outrun", slots(postgres.Slot{Name: "barman", WALStatus: "lost"}), false, 1, []string{"slot barman (wal_removed)"}},
+		{"conflict", slots(postgres.Slot{Name: "x", WALStatus: "lost", Invalidation: "rows_removed"}), false, 1, []string{"slot x (rows_removed)"}},
 	} {
 		f.Local.Slots = c.slots
 		got := problem.Strings(f.slotProblems(c.leads, nil, c.now))

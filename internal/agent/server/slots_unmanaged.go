@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -17,6 +18,9 @@ const (
 	slotFresh = time.Minute
 )
 
+// invalidation returns the reason for which PostgreSQL has invalidated a slot.
+func invalidation(s *election.Slot) string { return cmp.Or(s.Invalidation, "wal_removed") }
+
 // expireFresh forgets copied slots once they are safe. The caller must hold the lock.
 func (f *Facts) expireFresh(v *election.View) {
 	if !v.LeaderLease.Held() && v.Now-f.slots.fresh.At >= slotFresh {
@@ -29,7 +33,8 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 	if missing := f.MissingSlots(now); leads && len(missing) > 0 {
 		out = append(out, problem.New(problem.SlotMissingAfterFailover,
 			"the previous primary had replication slots that are missing here: %s", strings.Join(missing, ", ")).
-			WithRemedy("if they are still needed, recreate them and resynchronize their consumers").
+			WithRemedy("if pghactl list shows a standby with a valid copy, switch over to it; otherwise recreate "+
+				"the slots that are still needed and resynchronize their consumers").
 			WithField("slots", float64(len(missing))))
 	}
 	if names := f.slots.fresh.Names; leads && len(names) > 0 && now-f.slots.fresh.At < member.MissedFor {
@@ -51,12 +56,16 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 	}
 	for _, s := range f.UnmanagedSlots() {
 		switch {
-		// it advances with the leader's slot
+		// it advances with the leader's slot, and is replaced if it is invalidated
 		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name):
-		case s.WALStatus == "lost":
+		case s.Lost():
+			remedy := "recreate the slot and resynchronize its consumer"
+			if !s.Physical && f.Permanent(s.Name) {
+				remedy = "if pghactl list shows a standby with a valid copy, switch over to it; otherwise drop the " +
+					"slot on the leader and resynchronize its consumer"
+			}
 			out = append(out, problem.New(problem.SlotInvalidated,
-				"replication slot %s has lost its WAL (max_slot_wal_keep_size)", s.Name).
-				WithRemedy("recreate the slot and resynchronize its consumer"))
+				"PostgreSQL has invalidated replication slot %s (%s)", s.Name, invalidation(&s)).WithRemedy("%s", remedy))
 		}
 	}
 	return out

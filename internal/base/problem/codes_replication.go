@@ -96,6 +96,9 @@ const (
 	SlotMissingAfterFailover Code = "slot_missing_after_failover"
 	LogicalSlotCopyFailed    Code = "logical_slot_copy_failed"
 	LogicalSlotUnsafe        Code = "logical_slot_unsafe"
+	LogicalSlotNotReady      Code = "logical_slot_not_ready"
+	LogicalSlotOnlyOnStandby Code = "logical_slot_only_on_standby"
+	LogicalConsumerAhead     Code = "logical_consumer_ahead"
 )
 
 func slotCatalog() Catalog {
@@ -132,9 +135,11 @@ func slotCatalog() Catalog {
 			Action: "Bring the member or the consumer back. A member is cloned again automatically if it needs that WAL.",
 		},
 		{
-			Code: SlotInvalidated, Severity: Warning, Title: "replication slot has lost its WAL",
-			Explanation: "The slot exceeded `max_slot_wal_keep_size` and cannot be used any more.",
-			Action:      "Recreate the slot, and resynchronize its consumer.",
+			Code: SlotInvalidated, Severity: Warning, Title: "replication slot was invalidated",
+			Explanation: "The slot cannot be used any more. The summary has PostgreSQL's reason, such as `wal_removed` " +
+				"for a slot that exceeded `max_slot_wal_keep_size`.",
+			Action: "Switch over to a member that reports `logical_slot_only_on_standby`. If there is none, recreate " +
+				"the slot and resynchronize its consumer.",
 		},
 		{
 			Code: SlotMissingAfterFailover, Severity: Warning, Title: "replication slots were lost in a failover",
@@ -153,6 +158,25 @@ func slotCatalog() Catalog {
 			Explanation: "The slots were copied less than a minute before this member was promoted. Catalog rows that " +
 				"they need may have been removed.",
 			Action: "If a consumer fails or misses changes, recreate its slot and resynchronize it.",
+		},
+		{
+			Code: LogicalSlotNotReady, Severity: Warning, Title: "standby has no valid copy of a logical slot",
+			Explanation: "A slot in `slots` is new, or PostgreSQL has invalidated this standby's copy. Until it is " +
+				"copied, the member is degraded and a switchover to it is refused.",
+			Action: "Wait for the agent to restart the standby. With `sync_replication_slots`, start the consumer.",
+		},
+		{
+			Code: LogicalSlotOnlyOnStandby, Severity: Warning, Title: "only standbys have a valid logical slot",
+			Explanation: "A slot in `slots` is missing or invalidated on the leader, but its consumer can continue " +
+				"from this standby's copy. The copy retains WAL until then.",
+			Action: "Switch over to this member, or recreate the slot on the leader and resynchronize its consumer.",
+		},
+		{
+			Code: LogicalConsumerAhead, Severity: Warning, Title: "logical consumers may have received lost commits",
+			Explanation: "A failover discarded commits, or the former primary has not returned to show that it did " +
+				"not. A consumer that received them has rows that the cluster lacks, and a subscription skips " +
+				"later rows. It is listed for a day.",
+			Action: "Compare each consumer's data with the primary's, and resynchronize it if they differ.",
 		},
 	}
 }

@@ -136,11 +136,17 @@ func (e *examination) checkFencer(f *Facts) {
 	}
 }
 
-// checkSlots reports slots without a consumer. It skips those that pgha keeps for members and on behalf of the leader.
+// checkSlots reports unprotected logical slots, and slots without a consumer. It skips those that pgha keeps for
+// members and on behalf of the leader.
 func (e *examination) checkSlots(f *Facts) {
 	v := f.View
 	if v == nil {
 		return
+	}
+	if names := v.UnprotectedSlots(); f.leads() && len(v.Store.Cluster.Members) > 1 && len(names) > 0 {
+		e.add(f.Member, Codes().New(SlotUnprotected,
+			"the consumers of these logical slots can receive commits that a failover discards: %s", summarize(names)).
+			WithRemedy("use PostgreSQL 17 or later, synchronous_mode, use_slots, and slots with the failover property"))
 	}
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]

@@ -25,6 +25,7 @@ const (
 	NetworkFenceOff       problem.Code = "network_fence_off"
 	PostgresTrustsNetwork problem.Code = "postgres_trusts_network"
 	SlotUnused            problem.Code = "slot_unused"
+	SlotUnprotected       problem.Code = "slot_unprotected"
 	ChecksumsOff          problem.Code = "checksums_off"
 	DurabilityOff         problem.Code = "durability_off"
 	ExtensionMissing      problem.Code = "extension_missing"
@@ -156,6 +157,12 @@ func memberCodes() problem.Catalog {
 			Code: SlotUnused, Severity: problem.Warning, Title: "replication slot has no consumer",
 			Explanation: "An unused slot retains WAL until the volume is full, and a logical one also holds back vacuum.",
 			Action:      "Start its consumer, or drop the slot.",
+		},
+		{
+			Code: SlotUnprotected, Severity: problem.Info, Title: "logical consumer can get ahead of the standbys",
+			Explanation: "The consumer can receive commits that a failover discards. A subscription then also skips " +
+				"later rows.",
+			Action: "Use PostgreSQL 17 or later, a synchronous mode, and a slot with the `failover` property.",
 		},
 		{
 			Code: ChecksumsOff, Severity: problem.Warning, Title: "data checksums are off",

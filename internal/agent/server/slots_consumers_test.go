@@ -1,0 +1,146 @@
+package server
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// consumerView returns the view of the leader a, with the voters b and c and the failover slot cdc.
+func consumerView() *election.View {
+	v := &election.View{Self: election.Self{Name: "a"}, LeaderLease: election.LeaderLease{Revision: 7}}
+	v.Policy.UseSlots, v.Policy.Sync.Mode, v.Local.SlotsKnown = true, election.SyncQuorum, true
+	v.Store.LastLeader = "a"
+	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d"}}
+	v.Store.Cluster.Sync = election.SyncState{Leader: "a", Standbys: []string{"b", "c"}}
+	v.Local.Slots = []election.Slot{{Name: "cdc", Failover: true}}
+	for _, name := range []string{"b", "d", "site"} {
+		v.Local.Slots = append(v.Local.Slots, election.Slot{Name: name, Physical: true})
+	}
+	return v
+}
+
+func TestWantedStandbySlots(t *testing.T) {
+	for _, c := range []struct {
+		name, user, want string
+		with             func(*election.View)
+	}{
+		{"the voters", "", "b,c", func(*election.View) {}},
+		{"no failover slot", "", "unmanaged", func(v *election.View) { v.Local.Slots = nil }},
+		{"no member slots", "b", "unmanaged", func(v *election.View) { v.Policy.UseSlots = false }},
+		{"the user's slots", `a, d, removed, "site"`, "b,c,site", func(*election.View) {}},
+		{"before a start", "d,site,in valid", "b,c,site", func(v *election.View) { v.Local = election.Local{} }},
+		{"a changing set", "", "b,c,d", func(v *election.View) {
+			v.Store.Cluster.Sync.Standbys = nil
+			v.Store.Cluster.Sync.QuorumConfig = &election.QuorumConfig{Sets: []election.VoterSet{
+				{Voters: []election.Voter{{Name: "b"}, {Name: "c"}}}, {Voters: []election.Voter{{Name: "d"}}},
+			}}
+		}},
+		{"an unpublished set", "", "d", func(v *election.View) {
+			v.Store.Cluster.Sync.Standbys = nil
+			v.Local.Sync.Setting.Names = []string{"d", election.StrictPlaceholder}
+		}},
+		{"a standby lists the leader and existing slots", "", "d", func(v *election.View) {
+			v.LeaderLease = election.LeaderLease{}
+			v.Store.Cluster.Sync = election.SyncState{Leader: "d", Standbys: []string{"a", "c"}}
+		}},
+		{"asynchronous", "", "b", func(v *election.View) {
+			v.Policy.Sync.Mode, v.Store.Cluster.Sync = election.SyncOff, election.SyncState{}
+			m := v.Store.Cluster.Members
+			m[1].ReplicationState, m[3].ReplicationState, m[3].Tags.NoFailover = "streaming", "streaming", true
+		}},
+	} {
+		v, got := consumerView(), "unmanaged"
+		c.with(v)
+		if list := wantedStandbySlots(v, c.user); list != nil {
+			got = *list
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestConsumerProblems(t *testing.T) {
+	rejoined := func(v *election.View) { v.Local.Streamed = []election.Streamed{{Name: "b"}} }
+	for _, c := range []struct {
+		name string
+		lost bool
+		with func(*election.View)
+		want string
+	}{
+		{"the former primary is absent", false, func(*election.View) {}, "may have discarded WAL of b"},
+		{"it rejoined without a loss", false, rejoined, ""},
+		{"it discarded commits", true, rejoined, "timeline 1 discarded WAL"},
+		{"a switchover", false, func(v *election.View) { v.Store.Cluster.Release = election.Release{Timeline: 1, Checkpoint: 9} }, ""},
+		{"a protected slot", true, func(v *election.View) { v.Local.Slots[0].Failover = true }, ""},
+		{"a day later", true, func(v *election.View) { v.Wall = v.Wall.Add(member.MissedFor) }, ""},
+	} {
+		f, v := newFacts(), consumerView()
+		v.Wall, v.Store.PreviousLeader, v.Local.Slots[0].Failover = time.Date(2026, 1, 1, 1, 0, 0, 0, time.UTC), "b", false
+		v.Store.Cluster.History = []election.TimelineRecord{{Timeline: 1, Timestamp: "2026-01-01T00:00:00.000000+00:00", NewLeader: "a"}}
+		if c.with(v); c.lost {
+			f.Snapshot.KVs = []dcs.KV{{Key: dcs.PrefixLoss + "1/b", Value: []byte(`{"timeline": 1, "transactions": 2}`)}}
+		}
+		got := strings.Join(problem.Strings(f.consumerProblems(v)), "\n")
+		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+// copyFacts returns the facts of a standby whose leader has the permanent logical slot cdc.
+func copyFacts() *Facts {
+	f := newFacts()
+	f.Dynamic.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+	f.Policy.Slots = slotPolicy(f.Dynamic, map[string]string{"wal_level": "logical"})
+	c := &f.Known.Cluster
+	c.Leader.Name, c.Members = "z", []election.Member{{Name: "z", State: election.StateRunning, Role: "primary"}}
+	c.Status = election.Status{Slots: []election.SlotPosition{{Name: "cdc", LSN: 5}}, UnmanagedSlots: []string{"cdc"}}
+	return f
+}
+
+func TestCopyProblems_InvalidatedCopy(t *testing.T) {
+	f := copyFacts()
+	v := &election.View{Self: election.Self{Name: "a"}, Store: f.Known, Local: election.Local{Role: election.RoleStandby}}
+	expect := func(want string, lacks bool, slots ...election.Slot) {
+		t.Helper()
+		v.Local.Slots = slots
+		problems := f.copyProblems(v)
+		got, m := strings.Join(problem.Strings(problems), "\n"), election.Member{Degraded: Degraded(problems)}
+		if !strings.Contains(got, want) || want == "" && got != "" || m.LacksSlot() != lacks {
+			t.Errorf("got %q, degraded by %q; want %q", got, m.Degraded, want)
+		}
+	}
+	expect("no copy of logical replication slot cdc yet", true)
+	expect("cdc (rows_removed)", true, election.Slot{Name: "cdc", WALStatus: "lost", Invalidation: "rows_removed"})
+	expect("cdc (rows_removed)", true) // dropped
+	expect("", false, election.Slot{Name: "cdc"})
+	v.Store.Cluster.Status.Slots, _ = f.SlotPositions([]election.Slot{{Name: "cdc", ConfirmedLSN: 5, WALStatus: "lost"}}, 9)
+	expect("switchover --candidate a", false, election.Slot{Name: "cdc"})
+	expect("", false)
+}
+
+// A copy that is invalidated as soon as it is made must not cause a loop of restarts.
+func TestObserveSlots_RepeatedInvalidationDelaysRestart(t *testing.T) {
+	f := copyFacts()
+	restarts := func(now election.Instant, slots ...election.Slot) bool {
+		seen := member.Observation{Response: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
+		f.ObserveSlots(&seen, now)
+		return seen.SlotsMissingSince != 0
+	}
+	lost := election.Slot{Name: "cdc", WALStatus: "lost"}
+	if restarts(1, lost) || !restarts(2) {
+		t.Error("the first invalidated copy was not replaced immediately after it was dropped")
+	}
+	if restarts(time.Minute, lost) || restarts(2*time.Minute) || !restarts(11*time.Minute) {
+		t.Error("the second one was not replaced ten minutes after the first")
+	}
+}

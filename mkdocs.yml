@@ -56,6 +56,7 @@ nav:
       - how-to/logical-dumps.md
       - how-to/backup-load.md
       - how-to/disaster-recovery.md
+      - how-to/damaged-data.md
       - how-to/verify-backups.md
       - how-to/backup-sources.md
       - how-to/backup-repository.md

@@ -79,6 +79,17 @@ tests:
         exp_samples:
           - {labels: '{scope="lasting"}', value: 1}
 
+  - name: PghaDataDamaged
+    interval: 1m
+    input_series:
+      - {series: 'pgha_problem{job="pgha", scope="damaged", code="data_damaged", severity="critical"}', values: 1+0x90}
+      - {series: 'pgha_problem{job="pgha", scope="other", code="disk_full", severity="critical"}', values: 1+0x90}
+    promql_expr_test:
+      - expr: 'count by (scope) (ALERTS{alertname="PghaDataDamaged", alertstate="firing"})'
+        eval_time: 0m
+        exp_samples:
+          - {labels: '{scope="damaged"}', value: 1}
+
   - name: PghaFailover
     interval: 1m
     input_series:

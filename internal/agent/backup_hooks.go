@@ -15,3 +15,6 @@ func (a *Agent) Reconfigure() {
 
 // SetBackupSource installs the source of replicas and new clusters in a repository. It must be called before Run.
 func (a *Agent) SetBackupSource(b server.BackupSource) { a.server.SetBackupSource(b) }
+
+// SetDamageReporter sets the function that reports a damaged clone source. It must be called before Run.
+func (a *Agent) SetDamageReporter(report server.DamageReporter) { a.server.SetDamageReporter(report) }

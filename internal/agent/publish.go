@@ -36,6 +36,7 @@ func (a *Agent) publish() {
 	_, superseded := v.Successor()
 	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
+	st.AvoidsReads = election.AvoidsReads(v)
 	st.Pending = election.PendingCandidacy(*v)
 	candidate := election.LocalCandidateStatus(*v, a.facts.Alive())
 	st.RefusesSwitchover, st.RefusesFailover = candidate.RefusesSwitchover, candidate.RefusesFailover

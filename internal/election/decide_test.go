@@ -43,7 +43,7 @@ func allRows() []row {
 		retentionRows(), fallbackRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 		restoreRows(), upgradeRows(), revertRows(), supersededRows(),
-		cascadeRows(), unhealthyRows(), stallRows(),
+		cascadeRows(), damageRows(), unhealthyRows(), stallRows(),
 	} {
 		all = append(all, part...)
 	}

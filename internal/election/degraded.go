@@ -8,7 +8,8 @@ import (
 // A degraded member runs, but would be a worse primary than a complete one: for example, it started without a
 // configured library. It ranks behind complete members wherever the choice costs no commit, and is never excluded.
 
-// handicap returns how degraded a member is; zero means complete. A pending restart counts less than any problem.
+// handicap returns how degraded a member is; zero means complete. A pending restart counts less than any problem,
+// and damaged data more than all others.
 //
 // It uses only published state, also for this member, so that all members compute the same order. With a Patroni member
 // it is always zero: Patroni yields by failover_priority alone, and two different orders would make each member wait
@@ -25,6 +26,9 @@ func (v *View) handicap(name string) int {
 	}
 	if m.PendingRestart {
 		n++
+	}
+	if m.Damaged() {
+		n += damageHandicap
 	}
 	return n
 }

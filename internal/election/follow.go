@@ -85,11 +85,20 @@ func stopForIncomplete(v *View) Plan {
 	return do("restarting PostgreSQL to discard an incomplete WAL record", StopServer{Fast: true})
 }
 
-// cloneSource returns the member to clone from. It prefers a source in this member's zone, then a member tagged
+// cloneSource returns the member to clone from: preferredSource, unless that is damaged and another member is not.
+func (v *View) cloneSource() (*Member, bool) {
+	m, ok := v.preferredSource()
+	if v.bypasses(m.Name) {
+		return v.soundSource(), true
+	}
+	return m, ok
+}
+
+// preferredSource prefers a source in this member's zone, then a member tagged
 // clonefrom, which offloads the leader, and then this member's upstream, provided that they follow the leader;
 // otherwise it returns the leader (row H-100). It also returns the leader after a failed or unusable clone, until
 // fallbackSource applies.
-func (v *View) cloneSource() (*Member, bool) {
+func (v *View) preferredSource() (*Member, bool) {
 	if m := v.fallbackSource(); m != nil {
 		return m, true
 	}

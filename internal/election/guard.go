@@ -95,9 +95,9 @@ func actionViolation(v *View, a Action) string {
 			return "refusing to change the failsafe set: the leader lease relies on the promises of its members"
 		}
 	case Clone:
-		return cloneViolation(v, a)
+		return cmp.Or(cloneViolation(v, a), damagedSourceViolation(v, a.Source))
 	case Rewind:
-		return rewindViolation(v, a)
+		return cmp.Or(rewindViolation(v, a), damagedSourceViolation(v, a.Source))
 	case Bootstrap:
 		if v.Policy.StandbyCluster != (a.From.Name != "") {
 			return "refusing to bootstrap: the source does not match the standby_cluster configuration"

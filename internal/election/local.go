@@ -149,6 +149,8 @@ type Local struct {
 	UsedTimeline Timeline
 	// DataID identifies this instance of the data. It is random, and every clone and rewind replaces it.
 	DataID string
+	// Damage describes the evidence of damaged pages in the data. It is empty if there is none.
+	Damage string
 	// Sync is the state of synchronous replication on the local server.
 	Sync LocalSync
 	// Freeze is the local state of this member's freeze and vote.
@@ -295,7 +297,7 @@ func (l *Local) Differs(b *Local) bool {
 }
 
 func (l *Local) sameData(b *Local) bool {
-	identity := l.Data == b.Data && l.SystemID == b.SystemID && l.DataID == b.DataID
+	identity := l.Data == b.Data && l.SystemID == b.SystemID && l.DataID == b.DataID && l.Damage == b.Damage
 	upgrade := l.Upgrade == b.Upgrade && l.Reuse == b.Reuse && l.Outdated == b.Outdated && l.Kept == b.Kept
 	return identity && upgrade && l.Restore == b.Restore && l.Signal == b.Signal
 }

@@ -156,6 +156,8 @@ func reinit(v *View) Plan {
 		why = "the leader is not ready"
 	case v.diverged() == DivergenceOtherSystem:
 		why = "the leader has a different system identifier"
+	case v.reinitRisksSoundCopy(src):
+		why = "the leader has damaged pages; switch over to a sound member first"
 	}
 	if why != "" {
 		c, _ := v.command(CommandReinit)
@@ -215,6 +217,7 @@ func rejoin(v *View) Plan {
 			Reason: "the local timeline has diverged from the leader's, and the leader is not ready yet",
 			Change: "promotion of the leader",
 		}
+	case v.bypasses(v.Store.Cluster.Leader.Name): // pg_rewind would copy the leader's pages without verifying them
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		m, _ := v.leaderMember()
 		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == No && left > 0 {

@@ -37,6 +37,11 @@ type Space struct {
 	Setting string
 	// Unfinished is true if the directory contains only the remains of an interrupted clone, initdb or removal by pgha.
 	Unfinished bool
+	// DamagedLeader is the name of the leader if it is another member and has damaged pages.
+	DamagedLeader string
+	// LeaderChecked is true once the leader has passed a page check for this clone, or has no checksums to check. The
+	// clone job runs that check if the plan deletes data.
+	LeaderChecked bool
 }
 
 // DataDisposition is the treatment of the old data.
@@ -57,6 +62,9 @@ type SpacePlan struct {
 	// Prune also removes surplus preserved data before the clone starts.
 	Prune bool
 }
+
+// Deletes reports whether the plan deletes the old data or preserved data.
+func (p SpacePlan) Deletes() bool { return p.Disposition == DataRemoved || p.Prune }
 
 type spaceRule struct {
 	id   RuleID
@@ -90,6 +98,7 @@ func spaceRules() []spaceRule {
 				}
 			},
 		},
+		leaderDamagedRule(),
 		{
 			id:   "space.prune",
 			doc:  "The old data is preserved, and surplus preserved data is removed so that the clone fits.",
@@ -154,6 +163,20 @@ func spaceRules() []spaceRule {
 	}
 }
 
+func leaderDamagedRule() spaceRule {
+	return spaceRule{
+		id: "space.leader_damaged",
+		doc: "Nothing is changed. The clone needs the space of data that may be the last sound copy, because " +
+			"the leader has damaged pages. The following rules delete data only after a page check of the leader.",
+		when: func(r *Space) bool { return r.DamagedLeader != "" && (r.fits(freeSurplus) || r.fits(freeInPlace)) },
+		then: func(r *Space) SpacePlan {
+			return SpacePlan{Reason: "the clone would delete what may be the last sound copy of the data, because " +
+				"the leader " + r.DamagedLeader + " has damaged pages; switch over to a sound member, or free " +
+				"disk space"}
+		},
+	}
+}
+
 // PlanSpace decides whether the old data is preserved, removed or left in place.
 func PlanSpace(r Space) SpacePlan {
 	for _, rule := range spaceRules() {
@@ -183,7 +206,15 @@ func RemovalViolation(r Space) string {
 			return "refusing to remove the old data: the clone would still not fit on " + v.Path
 		}
 	}
-	return ""
+	return SoundCopyViolation(r)
+}
+
+// ObserveLeader sets DamagedLeader.
+func (r *Space) ObserveLeader(v *View) {
+	r.DamagedLeader = ""
+	if leader := v.Store.Cluster.Leader.Name; leader != v.Self.Name && LeaderDamaged(v) {
+		r.DamagedLeader = leader
+	}
 }
 
 // Consent records any permission to discard the data: an operator's reinitialize command, or one of the two settings

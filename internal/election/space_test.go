@@ -69,6 +69,9 @@ func spaceRows() []spaceRow {
 			space: Space{Volumes: volume(70, 32, 30, 0, 0), MoveError: mount},
 			rule:  "space.would_lose", contains: mount,
 		},
+		{name: "a damaged leader, and both fit", space: Space{Volumes: volume(70, 32, 30, 0, 0), DamagedLeader: "a"}, rule: "space.preserve", fate: DataPreserved},
+		{name: "a damaged leader overrides consent", space: Space{Volumes: half, Unique: No, Operator: true, DamagedLeader: "a"}, rule: "space.leader_damaged", contains: "leader a has damaged"},
+		{name: "a damaged leader protects preserved data", space: Space{Volumes: volume(30, 37, 0, 35, 0), DamagedLeader: "a"}, rule: "space.leader_damaged"},
 		{
 			name: "one of two volumes is too full", space: Space{Volumes: append(volume(70, 32, 30, 0, 0), half...)},
 			rule: "space.would_lose",
@@ -84,6 +87,7 @@ func TestPlanSpace(t *testing.T) {
 				!strings.Contains(got.Reason, r.contains) || got.Reason == "" {
 				t.Errorf("got %+v\nwant %s, disposition %d, prune %t, %q", got, r.rule, r.fate, r.drop, r.contains)
 			}
+			r.space.LeaderChecked = true
 			if why := RemovalViolation(r.space); got.Disposition == DataRemoved && why != "" {
 				t.Errorf("the guard refuses: %s", why)
 			}
@@ -96,7 +100,7 @@ func TestPlanSpace_NeverRemovesWithoutConsent(t *testing.T) {
 	removed := 0
 	for n := range 3 * 2 * 2 * 2 * 5 * 5 * 5 * 3 {
 		pick := func(of int) int { i := n % of; n /= of; return i }
-		r := Space{Unique: Tristate(pick(3)), Operator: pick(2) == 1}
+		r := Space{Unique: Tristate(pick(3)), Operator: pick(2) == 1, LeaderChecked: true}
 		if pick(2) == 1 {
 			r.Setting = "s"
 		}

@@ -116,7 +116,8 @@ func syncCandidates(v *View) []syncCandidate {
 	})
 	slices.SortFunc(all, func(a, b syncCandidate) int {
 		return cmp.Or(
-			trueFirst(a.failover, b.failover), trueFirst(a.member.Degraded == "", b.member.Degraded == ""),
+			trueFirst(a.failover, b.failover), trueFirst(!a.member.Damaged(), !b.member.Damaged()),
+			trueFirst(a.member.Degraded == "", b.member.Degraded == ""),
 			cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority), trueFirst(a.remote, b.remote),
 			trueFirst(a.current, b.current), cmp.Compare(b.lsn, a.lsn), strings.Compare(a.voter.Name, b.voter.Name),
 		)

@@ -1,6 +1,7 @@
 package election
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -330,5 +331,5 @@ func rebuildOutdated(v *View) Plan {
 	case !c.Reverted():
 		reason += "; its files cannot be reused, because " + reuseRefusal(v)
 	}
-	return do(reason, cloneFrom(v, leader))
+	return do(reason, cloneFrom(v, cmp.Or(v.soundSource(), leader)))
 }

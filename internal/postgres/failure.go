@@ -162,7 +162,7 @@ func Classify(err error) FailureClass {
 	case proc.FailurePassword, proc.FailureNotAllowed, proc.FailureFilePermission:
 		return ClassRefused
 	case proc.FailureUnreachable, proc.FailureNotReady, proc.FailureTooManyConnections, proc.FailureTooManySenders,
-		proc.FailureSlot, proc.FailureOtherSystem:
+		proc.FailureSlot, proc.FailureOtherSystem, proc.FailureChecksum:
 		return ClassPeer
 	case proc.FailureDiskFull, proc.FailureReadOnly, proc.FailureNotEmpty, proc.FailureLocale:
 		return ClassEnvironment

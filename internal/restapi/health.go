@@ -141,7 +141,7 @@ func (m snapshot) leaderPosition() election.LSN {
 }
 
 func (m snapshot) replica(q query) bool {
-	if !m.serves() || m.Server.Role != RoleReplica || m.NoLoadBalance {
+	if !m.serves() || m.Server.Role != RoleReplica || m.NoLoadBalance || m.AvoidsReads {
 		return false
 	}
 	if m.leader && m.View.StandbyCluster {
@@ -188,7 +188,7 @@ func (m snapshot) healthyTagged(path string, q query) bool {
 	case has("replica"):
 		return m.replica(q)
 	case has("read-only") && !has("sync") && !has("quorum"):
-		return writer() || m.replica(q)
+		return writer() && !m.AvoidsReads || m.replica(q)
 	case has("health"):
 		return m.serves()
 	case !m.view:

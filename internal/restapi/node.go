@@ -114,6 +114,9 @@ type State struct {
 	NoLoadBalance    bool
 	FailoverPriority int // effective value; zero or less with nofailover
 
+	// AvoidsReads is true if the data is damaged and a sound member can serve read-only clients.
+	AvoidsReads bool
+
 	// ViewUntil is when the last loaded cluster view expires: its load time plus ttl (row D-14).
 	ViewUntil election.Instant
 	View      ViewState

@@ -65,6 +65,7 @@ func waits() []wait {
 		{row: "Promotion", limits: "server.promoteTimeout", test: stalled},
 		{row: "`initdb`", limits: "postgres.initTimeout", programs: "initdb", test: hung},
 		{row: "`pg_basebackup`", limits: "postgres.backupStallTimeout postgres.transferStallTimeout", programs: "pg_basebackup", test: hung},
+		{row: "Page check", limits: "server.leaderCheckTimeout", test: "TestDamage_UnknownDamageKeepsSoundCopies"},
 		{row: "`pg_rewind`", limits: "postgres.rewindStallTimeout", programs: "pg_rewind", test: "TestIdleTimeout_SparesSilentProgramThatWrites"},
 		{row: "First checkpoint", limits: "election.checkpointTimeout member.checkpointTimeout", test: "TestRejoin_RewindRetriedOnlyWhenUseful"},
 		{row: "Timeline comparison"},

@@ -122,7 +122,7 @@ func (s adapter) describeHealth(v *election.View, is *memberInfo) {
 		codes = append(codes, "crash_loop")
 	}
 	if s.n.health.degraded > 0 {
-		codes = append(codes, "parameter_rejected")
+		codes = append(codes, election.DegradedDamaged) // the code with the most rules
 	}
 	if is.refuses {
 		codes = append(codes, "sessions_refused")

@@ -47,6 +47,9 @@ type serverData struct {
 	doing    func(string)           // sets the detail text of the running job
 	retry    func(election.JobKind) // lets the next job of a kind start without waiting after a failure
 
+	// reportDamage is needed because PostgreSQL does not count a file's only checksum failure in a base backup.
+	reportDamage DamageReporter
+
 	mu         sync.Mutex
 	wanted     *election.Space // measurements of a clone that was refused for lack of space, or nil
 	discarded  losses
@@ -57,6 +60,7 @@ type serverData struct {
 type comparer interface {
 	IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error)
 	Divergence(ctx context.Context, src postgres.Source) (postgres.Divergence, error)
+	CheckPages(ctx context.Context, src postgres.Source, rate int, progress postgres.Progress) (int64, error)
 	Volumes(ctx context.Context, p postgres.ClonePlan) ([]election.Volume, error)
 	SaveDivergedWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
 }
@@ -334,6 +338,10 @@ func (s *serverData) runBaseBackup(ctx context.Context, src postgres.Source, boo
 	)
 	if err == nil || ctx.Err() != nil {
 		return err
+	}
+	if exit, ok := errors.AsType[*proc.ExitError](err); ok && exit.Kind == proc.FailureChecksum {
+		s.reportDamage(ctx, src.Name, "a clone of this member failed on a page checksum")
+		err = s.withPreservedCopy(err)
 	}
 	if ours, lerr := s.pg.Data.IsLeftover(); lerr == nil && ours {
 		err = errors.Join(err, s.clearPartial())

@@ -7,8 +7,10 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -22,6 +24,7 @@ type sources struct {
 	volume election.Volume
 	// compareErr and saveErr are returned by Divergence and SaveDivergedWAL.
 	compareErr, saveErr error
+	checkErr            error // of CheckPages
 	// failAt is the first leader check that fails, counted from one. Zero means none.
 	failAt, calls int
 	afterKeeping  func()
@@ -37,6 +40,14 @@ func (s *sources) IdentifySource(ctx context.Context, src postgres.Source) (post
 
 func (s *sources) Divergence(context.Context, postgres.Source) (postgres.Divergence, error) {
 	return s.lost, s.compareErr
+}
+
+func (s *sources) CheckPages(context.Context, postgres.Source, int, postgres.Progress) (int64, error) {
+	return 0, s.checkErr
+}
+
+func (s *sources) WhileSameLeader(ctx context.Context, _ *election.View, _ time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithCancel(ctx)
 }
 
 func (s *sources) Volumes(context.Context, postgres.ClonePlan) ([]election.Volume, error) {
@@ -136,8 +147,9 @@ func toBeReplaced(t *testing.T) *replaced {
 	r.lost = postgres.Divergence{Verdict: postgres.VerdictNeedsRewind, LocalLSN: 110, SourceLSN: 200, LostBytes: 10, SourceInRecovery: election.No}
 	r.serverData = &serverData{
 		Tracker: agenttest.Tracker(), pg: pg, against: r.sources, steps: r.sources, known: func() *election.View { return r.view },
-		settings: func() *Settings { return &r.set },
-		metrics:  noMetrics{}, retry: func(kind election.JobKind) { r.Calls.Record("retry the %s", kind) },
+		settings:     func() *Settings { return &r.set },
+		reportDamage: func(_ context.Context, member, _ string) { r.Calls.Record("report %s", member) },
+		progress:     new(Progress), metrics: noMetrics{}, retry: func(kind election.JobKind) { r.Calls.Record("retry the %s", kind) },
 	}
 	return r
 }
@@ -181,9 +193,16 @@ func TestMakeSpace_FollowsRules(t *testing.T) {
 		"preserved data must also be removed": {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "space.operator", did: "keep the WAL and leave 30",
 		},
+		"the leader has a damaged page":  {change: func(r *replaced) { r.reinit(); r.checkErr = &postgres.DamageError{} }, left: untouched, did: "report b", fails: "last sound copy"},
+		"the check fails before pruning": {change: func(r *replaced) { r.volume.Old, r.checkErr = 100, errBroken }, left: untouched, fails: "last sound copy"},
+		"the leader has no checksums":    {change: func(r *replaced) { r.nothingLost(); r.checkErr = postgres.ErrNoChecksums }, left: "older old", rule: "space.nothing_lost"},
+		"the leader is known to be damaged": {
+			change: func(r *replaced) { r.reinit(); r.view.Store.Cluster.Members[0].Degraded = string(problem.DataDamaged) }, left: untouched, fails: "last sound copy",
+		},
+		"leader lost during the check":   {change: func(r *replaced) { r.volume.Old, r.failAt = 100, 2 }, left: untouched, fails: "broken"},
 		"leader lost during measurement": {change: func(r *replaced) { r.volume.Free, r.failAt = 100, 1 }, left: untouched, fails: "broken"},
 		"leader lost while WAL is saved": {
-			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old, r.failAt = 130, 30, 2 }, left: untouched, did: "keep the WAL and leave 30", fails: "broken",
+			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old, r.failAt = 130, 30, 3 }, left: untouched, did: "keep the WAL and leave 30", fails: "broken",
 		},
 		"source changes while WAL is saved": {
 			change: func(r *replaced) {

@@ -26,6 +26,9 @@ import (
 // available.
 const spaceRetryDelay = 10 * time.Minute
 
+// reasonReplaced is the reason for a preserved data directory that may contain unique transactions.
+const reasonReplaced = "replaced"
+
 // noSpaceError reports that a base backup does not fit and the old data must be kept.
 type noSpaceError struct{ plan election.SpacePlan }
 
@@ -100,9 +103,22 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 		if err := s.refusedSpace(space, plan); err != nil {
 			return err
 		}
+		if !space.LeaderChecked && (plan.Deletes() || election.ReplacesLastStandby(v, s.known())) {
+			if err := s.checkLeader(ctx, v, &space); err != nil {
+				return err
+			}
+			if err := s.confirmReplace(ctx, v, src); err != nil {
+				return fmt.Errorf("could not clone: %w", err)
+			}
+			continue
+		}
 		s.recordLoss(lost)
 		if plan.Disposition == election.DataRemoved {
 			return s.discardData(ctx, v, src, space, plan, lost)
+		}
+		if why := election.SoundCopyViolation(space); plan.Prune && why != "" {
+			s.metrics.GuardRefused()
+			return fmt.Errorf("the guard refused to remove preserved data: %s", why)
 		}
 		old, superseded := s.surplus(space.Unique)
 		// prune afterwards, because the rename needs no space
@@ -219,6 +235,7 @@ func (s *serverData) measureSpace(
 	if space.Volumes, err = s.against.Volumes(ctx, copied); err != nil {
 		return space, d, classified{election.ClassEnv, fmt.Errorf("could not clone: %w", err)}
 	}
+	space.ObserveLeader(v)
 	space.Consent(*v, allowed.RemoveDataDirectoryOnDivergedTimelines, allowed.RemoveDataDirectoryOnRewindFailure)
 	return space, d, nil
 }
@@ -292,6 +309,7 @@ func (s *serverData) spaceWork(v *election.View) task.Work {
 	now := *space
 	now.Volumes = slices.Clone(space.Volumes)
 	allowed := s.settings().Effective
+	now.ObserveLeader(v)
 	now.Consent(*v, allowed.RemoveDataDirectoryOnDivergedTimelines, allowed.RemoveDataDirectoryOnRewindFailure)
 	return func(context.Context) (err error) {
 		for i := range now.Volumes {
@@ -339,7 +357,7 @@ func (s *serverData) clearPartial() error {
 // preserve moves the data directory to the preserved data. unique states whether it contains anything that the leader
 // lacks.
 func (s *serverData) preserve(unique election.Tristate) error {
-	reason := "replaced"
+	reason := reasonReplaced
 	if unique == election.No {
 		reason = datadir.ReasonRedundant
 	}
@@ -384,9 +402,9 @@ func (s *serverData) surplus(unique election.Tristate) (old, superseded []string
 }
 
 // pruneWork prunes preserved data, but only while the data directory is complete. Between clone attempts it may be the
-// only local copy.
+// only local copy, and under a damaged leader the only sound one.
 func (s *serverData) pruneWork(v *election.View) task.Work {
-	if v.Local.Data != election.DataCluster {
+	if v.Local.Data != election.DataCluster || election.LeaderDamaged(v) {
 		return nil
 	}
 	return s.prunePreserved

@@ -142,11 +142,12 @@ func sessionProblems(result postgres.SessionResult, err error) []problem.Problem
 	}
 }
 
-// ReportHealth reports a server that refuses sessions, crashes repeatedly or is stalled, and an ignored replicatefrom
-// tag.
+// ReportHealth reports a server that refuses sessions, crashes repeatedly, is damaged or is stalled, and an ignored
+// replicatefrom tag.
 func (c *sessionCheck) ReportHealth(v *election.View) {
 	c.SetProblems("sessions", refusedSessionProblems(v)...)
 	c.SetProblems("crashes", crashProblems(v)...)
+	c.SetProblems("damage", damageProblems(v)...)
 	c.SetProblems("blocked session", blockedSessionProblems(v)...)
 	c.SetProblems("failovers", backoffProblems(v)...)
 	c.SetProblems("stall", stallProblems(v)...)
@@ -234,7 +235,7 @@ func Degraded(problems []problem.Problem) string {
 		case problem.ParameterRejected, problem.CertificateInvalid, problem.AddressNotListening,
 			problem.CollationMismatch,
 			problem.DiskFull, problem.DiskReadOnly, problem.ReplayPaused, problem.LogicalSlotCopyFailed,
-			problem.LogicalSlotNotReady, problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded:
+			problem.LogicalSlotNotReady, problem.DataDamaged, problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded:
 			codes = append(codes, string(p.Code))
 		default:
 		}

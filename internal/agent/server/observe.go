@@ -86,7 +86,9 @@ func (w *serverObserver) Observe(ctx context.Context, l *member.Observation) (co
 	}
 	w.recordAddress(l.Postmaster, responding)
 	w.observeArchive(l)
+	damage := describeDamage(w.pg.Data.Damage())
 	return func() {
+		l.Damage = damage
 		w.facts.complete(l, responding)
 		w.facts.Optime = optime
 		if l.Response != nil || l.Postmaster == 0 {

@@ -155,20 +155,25 @@ func systemOf(v *election.View) (uint64, error) {
 }
 
 // mayReuseData reports whether a keep_data method may work on the old data. That saves most of the transfer but
-// overwrites the data, so data that may be unique is preserved instead.
+// overwrites the data, so data that may be unique or the last sound copy is preserved instead. Damaged data is not
+// reused, because the method may not compare the content of files.
 func (s *serverData) mayReuseData(
 	ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod,
 ) (bool, error) {
 	st, err := s.pg.Data.State()
 	keepsData := m.KeepData && m.Name != config.RepositoryMethod
 	hasData := st == datadir.Cluster || st == datadir.Partial
-	if err != nil || !keepsData || !hasData {
+	if err != nil || !keepsData || !hasData || v.Local.Damage != "" || election.LeaderDamaged(v) {
 		return false, err
 	}
 	unique, _, _, err := s.unique(ctx, v)
 	if err != nil || unique != election.No {
 		s.Log.Warn("ignoring keep_data: the old data may contain transactions that the leader lacks, so it is "+
 			"preserved before the clone", zap.String("method", m.Name), zap.Error(err))
+		return false, err
+	}
+	var space election.Space
+	if err := s.checkLeader(ctx, v, &space); err != nil || election.SoundCopyViolation(space) != "" {
 		return false, err
 	}
 	return true, errors.Join(s.steps.ConfirmDestructive(ctx, v), s.verifySources(ctx, v, src))

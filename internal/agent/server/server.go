@@ -130,6 +130,8 @@ func New(o Options) *Server {
 			progress: o.Progress,
 			doing:    f.detail,
 			retry:    f.retry,
+
+			reportDamage: func(context.Context, string, string) {},
 		},
 		serverSlots: &serverSlots{Tracker: o.Tracker, pg: pg.Slots, facts: f},
 		checks:      periodic,

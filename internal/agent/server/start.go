@@ -88,6 +88,9 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
 			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
 		s.pg.WAL.CreateTablespaceDir(s.Context(), why)
+		if !s.pg.WAL.NeedsBackupRecovery() { // otherwise the data that crashed has been replaced
+			s.recordInvalidPage(postgres.InvalidPageInCrash(why))
+		}
 	}
 	logs := s.pg.Processes.MarkLogs(spec.LogFile)
 	s.starting.Store(&logs)
@@ -182,6 +185,7 @@ func (s *serverRun) StartFailure() error {
 		return errors.New("PostgreSQL exited")
 	}
 	err := logs.Failure()
+	s.recordInvalidPage(postgres.InvalidPageAtStart(err))
 	if tl, _ := s.refusedTimeline(err); tl != 0 {
 		if _, err := s.pg.Timelines.MoveRefusedTimeline(tl); err != nil {
 			s.Log.Warn("could not move a stray timeline out of pg_wal", zap.Error(err))

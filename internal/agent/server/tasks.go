@@ -116,6 +116,12 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 			Routine: true,
 		},
 		{
+			Step:  task.Quiet("check for checksum failures"),
+			While: responding, Interval: obstacleInterval, Timeout: checkTimeout,
+			Due:     task.Whenever(s.findChecksumFailures),
+			Routine: true,
+		},
+		{
 			Step:  task.Named("remove expired preserved data"),
 			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.pruneWork,
 		},

@@ -20,19 +20,25 @@ func absolute(s string) error {
 
 // maxRate accepts a number of kB/s, optionally with the suffix k or M.
 func maxRate(s string) error {
+	_, err := ParseRate(s)
+	return err
+}
+
+// ParseRate parses a value of pg_basebackup's --max-rate, and returns it in kB/s.
+func ParseRate(s string) (int, error) {
 	const least, limit = 32, 1 << 20
 	m := regexp.MustCompile(`^(\d+(?:\.\d*)?|\.\d+)\s*([kM]?)$`).FindStringSubmatch(s)
 	if m == nil {
-		return errors.New("expected a number of kB/s, or one with k or M, e.g. 100M")
+		return 0, errors.New("expected a number of kB/s, or one with k or M, e.g. 100M")
 	}
 	rate, err := strconv.ParseFloat(m[1], 64)
 	if m[2] == "M" {
 		rate *= 1024
 	}
 	if err != nil || rate < least || rate >= limit+1 {
-		return fmt.Errorf("expected from %dk to %dM", least, limit/1024)
+		return 0, fmt.Errorf("expected from %dk to %dM", least, limit/1024)
 	}
-	return nil
+	return int(rate), nil
 }
 
 // mapping accepts OLD=NEW, where \= escapes a literal =.

@@ -9,6 +9,7 @@ const (
 	SessionBlocked       Code = "session_blocked"
 	FailoversRepeated    Code = "failovers_repeated"
 	CrashLoop            Code = "crash_loop"
+	DataDamaged          Code = "data_damaged"
 	ReplicateFromIgnored Code = "replicatefrom_ignored"
 	MemberNameConflict   Code = "member_name_conflict"
 )
@@ -60,6 +61,13 @@ func healthCatalog() Catalog {
 				"leader did the same. On a standby or a former leader, the severity is warning.",
 			Action: "Find the cause in PostgreSQL's log and the kernel log. If the next primary crashes too, look for a " +
 				"statement or an extension that causes it.",
+		},
+		{
+			Code: DataDamaged, Severity: Critical, Title: "the data has damaged pages",
+			Explanation: "A query, WAL replay, a clone, a backup or a page check found a damaged page on this member. " +
+				"Other members are preferred as the primary, for reads and as the source of a clone.",
+			Action: "Check the storage, and rebuild the member with `pghactl reinit`. After a repair in place, run " +
+				"`pghactl acknowledge-damage`. See [Repair damaged data](../how-to/damaged-data.md).",
 		},
 		{
 			Code: ReplicateFromIgnored, Severity: Warning, Title: "standby ignores its replicatefrom tag",

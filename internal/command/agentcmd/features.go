@@ -26,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/standby"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
 	"github.com/pgha/pgha/internal/feature/certrenewal"
+	"github.com/pgha/pgha/internal/feature/damage"
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/diskspace"
 	"github.com/pgha/pgha/internal/feature/doctor"
@@ -61,6 +62,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	versioncheck.Register(host)
 	rolechange.Register(host, p.agent.RoleChanges(), p.agent)
 	diskspace.Register(host, client, usage.Register(host))
+	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))
 	backups := backup.Register(host, p.identity)
 	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
@@ -86,7 +88,7 @@ func problemCodes() problem.Catalog {
 		backlog.Codes(), backup.Codes(), certrenewal.Codes(), declaration.Codes(), diskspace.Codes(),
 		doctor.Codes(), exposure.Codes(), job.Codes(), kube.Codes(), majorupgrade.Codes(),
 		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
-		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(),
+		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(),
 	)
 }
 

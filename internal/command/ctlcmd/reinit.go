@@ -32,7 +32,7 @@ the remote cluster or restores its backup, and the other members then follow.
 
 Before it stops PostgreSQL, the agent checks the replication login, the slot, the backup options
 and the disk space. It preserves the old data directory if there is space for both. Otherwise it
-deletes the old one, even if it holds data that no other member has.
+checks the leader's pages and deletes the old one, even if it holds data that no other member has.
 
 With --wait, the command shows progress until the member is running again.`,
 		Example: `  pghactl reinit node3 --wait

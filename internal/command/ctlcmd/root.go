@@ -88,10 +88,10 @@ func addCommands(root *cobra.Command, a *app) {
 			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd,
 			newDemoteClusterCmd,
 		}},
-		{
-			"Maintain members",
-			[]func(*app) *cobra.Command{newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd},
-		},
+		{"Maintain members", []func(*app) *cobra.Command{
+			newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd, newCheckPagesCmd,
+			newAcknowledgeDamageCmd,
+		}},
 		{"Configure", []func(*app) *cobra.Command{
 			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newConvertCmd, newCheckSourceCmd,
 		}},

@@ -116,9 +116,13 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
 	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.
-	if err := env.ConfirmLeader(ctx); err != nil {
+	switch err := env.ConfirmLeader(ctx); {
+	case err != nil:
 		env.Log.Warn("expired backups are kept until the next backup", zap.Error(err))
-	} else {
+	case taken.PageErrors:
+		m.reportExpiry(env, p.Repo, errhint.With(fmt.Errorf("backup %s contains damaged pages", taken.Name),
+			"repair or rebuild the damaged member, then take a full backup"))
+	default:
 		m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
 	}
 	run.Report(feature.Progress{})

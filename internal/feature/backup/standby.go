@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -25,6 +28,11 @@ func (m *Manager) copyLocal(
 	maps.Copy(annotations, o.Annotations)
 	o.Annotations, o.Progress = annotations, func(at repo.Progress) {
 		report(feature.Progress{Message: string(o.Type) + " backup", Done: at.Done, Total: at.Total, Unit: "bytes"})
+	}
+	o.OnDamage = func(message string) {
+		if err := m.host.Postgres.Data.RecordDamage("backup: "+message, time.Now()); err != nil {
+			m.host.Log.Warn("evidence of damaged pages will be lost when the agent restarts", zap.Error(err))
+		}
 	}
 	return tool.Backup(ctx, o)
 }

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"go.uber.org/zap"
@@ -35,6 +36,9 @@ type Dir struct {
 	// idDisk and idKnown cache the disk and the data ID for the lifetime of one postmaster.
 	idDisk  diskCache
 	idKnown idRecord
+
+	damageMu sync.Mutex // serializes the writers of damage
+	damage   atomic.Pointer[Damage]
 
 	createdDir bool // the data directory was created here, with no earlier one to take the mode from
 }

@@ -124,7 +124,10 @@ func (d *Dir) Begin(m Marker) error {
 	if err := d.ResetID(); err != nil {
 		return err
 	}
-	return d.RestoreMarker(&m)
+	if err := d.RestoreMarker(&m); err != nil || m.Operation != "clone" && m.Operation != "initdb" {
+		return err
+	}
+	return d.updateDamage(func(r *Damage) { *r = Damage{} }) // the old pages are never used again
 }
 
 // RestoreMarker writes m unchanged. If m is nil, it removes the marker.

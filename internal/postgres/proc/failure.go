@@ -28,7 +28,8 @@ const (
 	FailureOtherSystem        FailureKind = "other_system"
 	FailureNoHints            FailureKind = "no_hints" // pg_rewind: neither checksums nor wal_log_hints
 	FailureDamaged            FailureKind = "damaged"
-	FailureLocale             FailureKind = "locale" // initdb: the locale is not installed
+	FailureChecksum           FailureKind = "checksum" // pg_basebackup: the source has damaged pages
+	FailureLocale             FailureKind = "locale"   // initdb: the locale is not installed
 )
 
 // Pattern maps any of several substrings of a message to a value and a hint for the operator.
@@ -175,6 +176,11 @@ func statePatterns() []Pattern[FailureKind] {
 				"connection timed out", "timeout expired", "connection reset",
 				"server closed the connection unexpectedly", "no such file or directory\n\tis the server running",
 			},
+		},
+		{
+			Value:      FailureChecksum,
+			Hint:       "the source has damaged pages",
+			Substrings: []string{"checksum error occurred"},
 		},
 		{
 			Value: FailureDamaged,

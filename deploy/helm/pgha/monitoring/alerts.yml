@@ -39,6 +39,13 @@ groups:
           summary: "The primary {{ $labels.scope }}/{{ $labels.name }} has stalled: its disk or a process hangs"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghaprimarystalled
 
+      - alert: PghaDataDamaged
+        expr: pgha_problem{job="pgha", code="data_damaged"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Member {{ $labels.scope }}/{{ $labels.name }} has damaged data pages"
+          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghadatadamaged
+
       - alert: PghaFailover
         expr: |
           sum by (namespace, scope, name, cause) (increase(
@@ -108,7 +115,7 @@ groups:
       - alert: PghaCriticalProblem
         expr: |
           max by (namespace, scope, code) (
-            pgha_problem{job="pgha", severity="critical", code!~"no_leader|server_stalled"}
+            pgha_problem{job="pgha", severity="critical", code!~"data_damaged|no_leader|server_stalled"}
           ) > 0
         for: 1m
         labels: {severity: critical}

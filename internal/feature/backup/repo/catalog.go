@@ -38,6 +38,8 @@ type Backup struct {
 	SystemID    uint64            `json:"system_id,string"`
 	Major       int               `json:"major_version"`
 	Annotations map[string]string `json:"annotations,omitempty"`
+	// PageErrors is true if the backup contains pages with a wrong checksum.
+	PageErrors bool `json:"page_errors,omitempty"`
 }
 
 // Matches returns a *TargetError if b belongs to another database system or major version. Zero matches any.

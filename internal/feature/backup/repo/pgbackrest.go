@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -262,8 +263,28 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 		// As an argument, this option takes a value in newer versions and none in older ones.
 		args, env = append(args, p.standbyOptions(*o.Primary)...), []string{"PGBACKREST_BACKUP_STANDBY=y"}
 	}
-	return p.runConnected(ctx, proc.Cmd{Args: args, Env: env, Limited: true, OnLine: progressParser(0, o.Progress)})
+	return p.runConnected(ctx, proc.Cmd{Args: args, Env: env, Limited: true, OnLine: backupParser(o)})
 }
+
+// backupParser returns the function that reads the output of a backup. pgBackRest only warns about a damaged page. The
+// name of a file on another host does not begin with a slash.
+func backupParser(o BackupOptions) func(line string) {
+	progress := progressParser(0, o.Progress)
+	if o.OnDamage == nil {
+		return progress
+	}
+	pattern := regexp.MustCompile(`^(?:P\d+ +)?WARN: (invalid page checksums? found in file /.*)`)
+	return func(line string) {
+		if m := pattern.FindStringSubmatch(line); m != nil {
+			o.OnDamage(safetext.Truncate(m[1], maxDamageMessage))
+		} else if progress != nil {
+			progress(line)
+		}
+	}
+}
+
+// maxDamageMessage limits a message that lists the damaged pages of a file, in bytes.
+const maxDamageMessage = 300
 
 func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	// With the type preserve, pgBackRest writes no recovery settings and keeps existing ones.

@@ -32,6 +32,7 @@ type stanzaInfo struct {
 	}
 	Backup []struct {
 		Label, Type string
+		Error       bool
 		Annotation  map[string]string
 		Archive     struct{ Start string }
 		Database    struct{ ID int }
@@ -167,6 +168,7 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		b.Name = listed.Label
 		b.Repo = c.Repo
 		b.Annotations = listed.Annotation
+		b.PageErrors = listed.Error
 		b.Type = map[string]Type{"full": Full, "diff": Differential, "incr": Incremental}[listed.Type]
 		b.Start, b.Stop = time.Unix(listed.Timestamp.Start, 0).UTC(), time.Unix(listed.Timestamp.Stop, 0).UTC()
 		b.Size, b.StoredSize = listed.Info.Size, listed.Info.Repository.Delta

@@ -124,6 +124,8 @@ type BackupOptions struct {
 	NoResume bool `json:"no_resume"`
 	// Progress may be nil. It must not block.
 	Progress func(Progress) `json:"-"`
+	// OnDamage, which may be nil, receives the tool's message about each local file with a wrong page checksum.
+	OnDamage func(message string) `json:"-"`
 }
 
 // RestoreOptions describes one restore.

@@ -92,6 +92,9 @@ func (s *Source) Replica(
 	_, selection, err := s.choose(ctx, tool, repo.Target{Timeline: upstream.Timeline}, upstream.SystemID, timeout)
 	if err == nil && upstream.LSN != 0 {
 		err = checkThresholds(s.Settings().Replicas, selection.Backup, upstream.LSN)
+		if selection.Backup.PageErrors {
+			err = fmt.Errorf("backup %s contains damaged pages", selection.Backup.Name)
+		}
 	}
 	if err != nil {
 		return nil, err

@@ -148,7 +148,7 @@ func (d *Dispatcher) Run(ctx context.Context, run *feature.Execution, t Task) er
 func candidates(c election.Cluster) []election.Member {
 	members := slices.DeleteFunc(slices.Clone(c.Members), func(m election.Member) bool {
 		return m.Name == c.Leader.Name || m.PghaVersion == "" || m.State != election.StateRunning ||
-			m.ReplicationState != "streaming" || m.Unverified()
+			m.ReplicationState != "streaming" || m.Unverified() || m.Damaged()
 	})
 	rank := func(m election.Member) int {
 		if slices.Contains(c.Sync.Standbys, m.Name) {

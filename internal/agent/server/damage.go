@@ -1,0 +1,114 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+)
+
+// leaderCheckTimeout is the limit for a check of the leader's pages that keeps making progress.
+const leaderCheckTimeout = 10080 * time.Minute // a week
+
+// DamageReporter passes evidence of damaged pages to the agent of the member that has them.
+type DamageReporter func(ctx context.Context, member, evidence string)
+
+// SetDamageReporter must be called before the member runs.
+func (s *Server) SetDamageReporter(report DamageReporter) { s.reportDamage = report }
+
+// findChecksumFailures makes the server's evidence durable.
+func (s *serverData) findChecksumFailures(ctx context.Context) error {
+	evidence, at, err := s.pg.Status.LastChecksumFailure(ctx)
+	if evidence == "" {
+		return err
+	}
+	return s.pg.Data.RecordDamage(evidence, at)
+}
+
+// recordInvalidPage records the server's message about a page on which WAL replay has failed, if there is one.
+func (s *serverRun) recordInvalidPage(message string) {
+	if message == "" {
+		return
+	}
+	if err := s.pg.Data.RecordDamage("WAL replay failed: "+message, time.Now()); err != nil {
+		s.Log.Warn("evidence of damaged pages will be lost when the agent restarts", zap.Error(err))
+	}
+}
+
+// describeDamage returns election.Local.Damage.
+func describeDamage(d datadir.Damage) string {
+	if d.Evidence == "" {
+		return ""
+	}
+	return d.Evidence + " (" + d.Found.UTC().Format(time.DateTime) + " UTC)"
+}
+
+func damageProblems(v *election.View) []problem.Problem {
+	if v.Local.Damage == "" {
+		return nil
+	}
+	remedy := "check this host's storage, then rebuild the member: pghactl reinit %s"
+	if v.LeaderLease.Held() {
+		remedy = "keep the other members' data; once a sound standby has taken over, run pghactl reinit %s"
+	}
+	return []problem.Problem{
+		problem.New(problem.DataDamaged, "the data is damaged: %s", v.Local.Damage).WithRemedy(remedy, v.Self.Name),
+	}
+}
+
+// checkLeader checks the leader's pages before local data is given up, and records the result in space.
+// Damage in a page that no query has read would otherwise show only in the clone, when the local copy is gone.
+func (s *serverData) checkLeader(ctx context.Context, v *election.View, space *election.Space) error {
+	if leader, _ := referenceSource(v); leader.ConnURL != "" { // otherwise a standby cluster has only an archive
+		src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
+		if err != nil {
+			return err
+		}
+		ctx, cancel := s.steps.WhileSameLeader(ctx, v, leaderCheckTimeout)
+		defer cancel()
+		s.Log.Info("checking the leader's pages before replacing local data", zap.String("leader", leader.Name))
+		_, err = s.against.CheckPages(ctx, src, cloneRate(s.settings().Effective.BaseBackup), s.progress.set)
+		if found, ok := errors.AsType[*postgres.DamageError](err); ok {
+			s.reportDamage(ctx, leader.Name, found.Detail)
+		}
+		if err != nil && !errors.Is(err, postgres.ErrNoChecksums) {
+			return classified{election.ClassPeer, fmt.Errorf("could not clone: the old data is kept, because it may "+
+				"be the last sound copy: %w", err)}
+		}
+		s.progress.Begin()
+	}
+	space.LeaderChecked = true
+	space.ObserveLeader(s.known())
+	return nil
+}
+
+// cloneRate returns the max-rate option of pg_basebackup in kB/s, or zero.
+func cloneRate(options []postgres.Option) (rate int) {
+	for _, o := range options {
+		if o.Name == "max-rate" {
+			rate, _ = pgoptions.ParseRate(o.Value) // an invalid option is ignored by the clone too
+		}
+	}
+	return rate
+}
+
+// withPreservedCopy adds the newest preserved data directory to the error of a clone whose source is damaged.
+func (s *serverData) withPreservedCopy(err error) error {
+	all, _ := s.pg.Data.ListPreserved() // without a list, the error is still complete
+	i := slices.IndexFunc(all, func(p datadir.Preserved) bool {
+		return p.Reason == datadir.ReasonRedundant || p.Reason == reasonReplaced
+	})
+	if i < 0 {
+		return err
+	}
+	return fmt.Errorf("%w; this member's previous data in %s may be sound, so do not delete it", err, all[i].Path)
+}

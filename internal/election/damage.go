@@ -1,0 +1,88 @@
+package election
+
+import (
+	"slices"
+	"strings"
+)
+
+// This file keeps a copy of the data with damaged pages from replacing a sound one. A member counts as sound while
+// there is no evidence of damage. That is not enough to delete another copy: see SoundCopyViolation.
+
+// DegradedDamaged is the code in Member.Degraded that publishes Local.Damage.
+const DegradedDamaged = "data_damaged"
+
+// damageHandicap exceeds the handicap of any number of other problems.
+const damageHandicap = 1000
+
+// Damaged reports whether the member has evidence of damaged pages in its data.
+func (m *Member) Damaged() bool { return strings.Contains(m.Degraded, DegradedDamaged) }
+
+// LeaderDamaged reports whether the leader has damaged pages. Preserved data may then be their only sound copy.
+func LeaderDamaged(v *View) bool {
+	leader, _ := v.leaderMember()
+	return leader.Damaged()
+}
+
+// AvoidsReads reports whether this member is damaged and a sound one can serve its read-only clients.
+func AvoidsReads(v *View) bool {
+	return v.Local.Damage != "" && slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
+		serves := m.State == StateRunning && !m.RefusesSessions
+		current := m.Name == v.Store.Cluster.Leader.Name || m.ReplicationState == "streaming" && !m.Tags.NoLoadBalance
+		return m.Name != v.Self.Name && !m.Damaged() && serves && current
+	})
+}
+
+// soundSource returns a member without known damage that this member can clone, preferably the leader, or nil.
+func (v *View) soundSource() *Member {
+	if leader, ok := v.leaderSource(); ok && !leader.Damaged() {
+		return leader
+	}
+	return v.standbySource(func(m *Member) bool { return !m.Damaged() })
+}
+
+// bypasses reports whether the named member is damaged and a sound source can take its place.
+func (v *View) bypasses(source string) bool {
+	m := v.Store.Cluster.member(source)
+	return m != nil && m.Damaged() && v.soundSource() != nil
+}
+
+// reinitRisksSoundCopy reports whether an operator's request to clone src would ignore a sound source, or give up a
+// standby that could replace a damaged leader.
+func (v *View) reinitRisksSoundCopy(src *Member) bool {
+	return v.bypasses(src.Name) || LeaderDamaged(v) && v.standby() && v.Local.Damage == ""
+}
+
+// ReplacesLastStandby reports whether a clone that was planned in before replaces a working standby, and no other sound
+// one is left now. The leader is then checked first, because preserved data could not take over from it.
+func ReplacesLastStandby(before, now *View) bool {
+	working := before.standby() && before.Local.Streaming && before.Local.Damage == ""
+	return working && now.standbySource(func(m *Member) bool { return !m.Damaged() }) == nil
+}
+
+// damagedSourceViolation checks that a damaged member is not copied while a sound one follows the leader or leads.
+func damagedSourceViolation(v *View, source string) string {
+	c := &v.Store.Cluster
+	if src := c.member(source); src == nil || !src.Damaged() {
+		return ""
+	}
+	for i := range c.Members {
+		m := &c.Members[i]
+		leads := m.Name == c.Leader.Name && m.ConnURL != ""
+		if !m.Damaged() && (leads || v.followsLeader(m)) {
+			return "refusing to overwrite data: the source has damaged pages, and " + m.Name + " has none"
+		}
+	}
+	return ""
+}
+
+// SoundCopyViolation independently checks that a sound copy remains if a clone deletes the old or the preserved data,
+// and returns "" if so. Only the leader counts: two standbys could each rely on the other and both delete their data.
+func SoundCopyViolation(r Space) string {
+	switch {
+	case r.DamagedLeader != "":
+		return "refusing to delete data: the leader has damaged pages"
+	case !r.LeaderChecked:
+		return "refusing to delete data: the leader's pages have not been checked"
+	}
+	return ""
+}

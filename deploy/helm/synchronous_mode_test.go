@@ -7,6 +7,45 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
+// settingsAfter returns the dynamic configuration of a cluster that was installed, and then upgraded with each further
+// set of values.
+func settingsAfter(t *testing.T, values ...string) (document map[string]any) {
+	t.Helper()
+	text, err := memberConfig(t, values[0]).InitialDynamic()
+	for _, upgraded := range values[1:] {
+		if err == nil {
+			text, _, err = config.Declare(text, memberConfig(t, upgraded).Pgha.Declared)
+		}
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &document)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return document
+}
+
+func TestStrict_DefaultAppliesOnlyToNewClusters(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		values []string
+		strict bool
+	}{
+		{[]string{""}, true},
+		{[]string{"synchronousMode: quorum"}, true},
+		{[]string{"synchronousMode: 'off'"}, false},
+		{[]string{"{replicas: 2, synchronousMode: quorum}"}, false},
+		{[]string{"strict: false", ""}, false},
+		{[]string{"", "replicas: 2"}, true},
+		{[]string{"", "replicas: 1"}, false},
+	} {
+		if got := settingsAfter(t, tt.values...)["synchronous_mode_strict"]; (got == true) != tt.strict {
+			t.Errorf("values %q: synchronous_mode_strict is %v", tt.values, got)
+		}
+	}
+}
+
 func TestSynchronousMode_DefaultAppliesOnlyToNewClusters(t *testing.T) {
 	t.Parallel()
 	const (
@@ -28,17 +67,11 @@ func TestSynchronousMode_DefaultAppliesOnlyToNewClusters(t *testing.T) {
 		{"", off, false},
 		{off, "synchronousMode: quorum", true},
 	} {
-		text, err := memberConfig(t, tt.installed).InitialDynamic()
-		if err == nil && tt.upgraded != none {
-			text, _, err = config.Declare(text, memberConfig(t, tt.upgraded).Pgha.Declared)
+		values := []string{tt.installed}
+		if tt.upgraded != none {
+			values = append(values, tt.upgraded)
 		}
-		var document map[string]any
-		if err == nil {
-			err = json.Unmarshal(text, &document)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		document := settingsAfter(t, values...)
 		if mode := document["synchronous_mode"]; (mode == "quorum") != tt.quorum {
 			t.Errorf("installed with {%s}, upgraded with {%s}: synchronous_mode is %v", tt.installed, tt.upgraded, mode)
 		}

@@ -168,6 +168,11 @@ func (c *Client) waitSwitchover(
 			return "there is no leader", false, nil
 		case leader != before.Leader.Name:
 			writable := AcceptsWrites(ctx, c.opts.Agents, m.Member, now.Config.StandbyCluster)
+			if !writable && move.Failover && now.Config.StrictSync() && c.blocksCommits(ctx, m) {
+				c.Noticef("commits are blocked until %s has a standby; to allow them, run: pghactl allow-unprotected %s",
+					leader, now.Scope)
+				return "", true, nil
+			}
 			return leader + " is the leader, but does not accept writes yet", writable, nil
 		case now.Failover.IsZero():
 			return "", true, fmt.Errorf("%s is still the leader: %s", leader, c.lastRefusal(ctx, m))

@@ -246,6 +246,7 @@ func DecodeSync(kv KV) election.SyncState {
 	slices.Sort(s.Standbys)
 	s.Standbys = slices.Compact(s.Standbys)
 	s.QuorumConfig = decodeQuorumConfig(m["pgha"])
+	s.Waiver = election.Waiver(asString(m["pgha_waiver"]))
 	return s
 }
 

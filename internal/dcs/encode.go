@@ -52,6 +52,9 @@ func EncodeSync(s election.SyncState) []byte {
 	if s.QuorumConfig != nil {
 		o.put("pgha", rawJSON(encodeQuorumConfig(*s.QuorumConfig)))
 	}
+	if s.Waiver != "" {
+		o.put("pgha_waiver", string(s.Waiver))
+	}
 	return o.bytes()
 }
 

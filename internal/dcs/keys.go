@@ -37,6 +37,8 @@ const (
 	KeyRoleChanges = "pgha/role_changes"
 	// KeyInterruptions is like KeyRoleChanges for interruptions of writes after which the same member was the leader.
 	KeyInterruptions = "pgha/interruptions"
+	// KeyUnprotected is like KeyRoleChanges for periods in which a synchronous cluster committed without a standby.
+	KeyUnprotected = "pgha/unprotected"
 )
 
 // MemberKey returns the key of a member.

@@ -269,6 +269,13 @@ func WriteSync(leaderRevision, syncRevision int64, state election.SyncState) Txn
 	}
 }
 
+// WaiveStrict lets the leader in seen continue without a standby. It leaves the voters unchanged, because only the
+// leader may remove them. It fails if the leader key or the sync key has changed.
+func WaiveStrict(seen election.Cluster) Txn {
+	seen.Sync.Waiver = election.WaiverRequest
+	return WriteSync(seen.Leader.ModRevision, seen.Sync.ModRevision, seen.Sync)
+}
+
 // DeleteSync removes the sync key when synchronous mode is turned off (row D-59).
 func DeleteSync(leaderRevision, syncRevision int64) Txn {
 	return Txn{

@@ -65,6 +65,8 @@ type SyncState struct {
 	// QuorumConfig is pgha's extension of the key. It is nil if Patroni wrote the key last, because Patroni drops the
 	// field; a quorum failover is then impossible (docs/concepts/safety.md, hazard 18).
 	QuorumConfig *QuorumConfig
+	// Waiver suspends strict mode for Leader. Patroni drops this field too.
+	Waiver Waiver
 }
 
 // Active reports whether a failover must treat the cluster as synchronous (row D-57).

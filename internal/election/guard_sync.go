@@ -115,6 +115,8 @@ func writeSyncViolation(v *View, s SyncState) string {
 		return "refusing to write the sync key: it names another member as the leader"
 	case s.QuorumConfig != nil && s.QuorumConfig.LeaderData != v.Local.DataID:
 		return "refusing to write the sync key: its data ID is not the leader's"
+	case s.Waiver != "" && (s.Waiver != have.Waiver || s.Leader != have.Leader):
+		return "refusing to write the sync key: a leader may not waive strict mode"
 	case v.Store.SyncWrite.Sent && sameKey(s, have):
 		return "" // rewrites the current value, regardless of its author
 	case len(s.Standbys) > 0 &&
@@ -176,6 +178,9 @@ func settingViolation(v *View, s SyncSetting) string {
 		return "refusing to change synchronous_standby_names: the published quorums could miss an acknowledged commit"
 	case writePending && !s.Equal(v.Local.Sync.Setting):
 		return "refusing to change synchronous_standby_names: a write of the sync key is still pending"
+	case s.Wait == 0 && v.LeaderLease.Revision != 0 && v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict &&
+		have.Waiver == "":
+		return "refusing to clear synchronous_standby_names: strict mode is on and not waived"
 	case slices.Contains(s.Names, "*"), slices.Contains(s.Names, v.Self.Name):
 		return "refusing to change synchronous_standby_names: any standby, or the leader itself, could satisfy it"
 	}
@@ -303,6 +308,10 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 		v.Store.Rollback.At == 0 // the leader that received the promise released its key
 	if v.Fencer.PromiseUntil > v.Now && v.LeaderLease.Revision == 0 && !down {
 		return "refusing to acquire the leader key: a failsafe promise is still in effect"
+	}
+	waives := a.Sync != nil && a.Sync.Waiver != "" && (a.Sync.Waiver != s.Waiver || s.Leader != v.Self.Name)
+	if waives && a.Restore == nil && a.Revert == nil && !c.Upgraded() {
+		return "refusing to acquire the leader key: only a restore or an upgrade may waive strict mode"
 	}
 	// those have their own checks
 	if s.Leader == "" || v.LeaderLease.Revision != 0 || a.Restore != nil || a.Revert != nil {

@@ -51,7 +51,7 @@ func mayLack(s VoterSet, votes []Vote) int {
 // leaderOnlySync returns the sync key of a leader that does not know which standbys the previous epoch waited for. No
 // other member may lead until it has established its own set.
 func leaderOnlySync(v *View) *SyncState {
-	s := &SyncState{Leader: v.Self.Name}
+	s := &SyncState{Leader: v.Self.Name, Waiver: v.waiver()}
 	if v.Local.DataID != "" {
 		s.QuorumConfig = &QuorumConfig{Epoch: v.Store.Cluster.LeaderEpoch.Epoch + 1, LeaderData: v.Local.DataID}
 	}
@@ -225,7 +225,7 @@ func (v *View) syncForPromotion() SyncSetting {
 	switch {
 	case len(names) > 0 && !v.restored() && !v.awaitsFirstPromotion(): // otherwise they must be rewound or cloned first
 		return SyncSetting{Any: policy.Mode == SyncQuorum, Wait: min(max(policy.Nodes, 1), len(names)), Names: names}
-	case policy.Strict:
+	case v.strict():
 		return strictSetting(v)
 	}
 	return SyncSetting{}

@@ -93,6 +93,7 @@ func anySynchronous(t *rapid.T, v *View) {
 		MaximumLag: chance(t, "sync lag", uint64(0), 10), FailoverTimeout: testFailoverTimeout,
 		TimeOnly: chance(t, "time only", false, false, false, true),
 	}
+	c.Sync.Waiver = chance(t, "waiver", "", "", WaiverRequest)
 	v.Local.DataID = chance(t, "own data", dataOf("b"), dataOf("b"), dataOf("b"), "fresh", "")
 	v.Local.Sync = LocalSync{
 		Known: chance(t, "sync known", true, true, false), Setting: anySetting(t),

@@ -275,9 +275,8 @@ func acceptRestore(v *View) Plan {
 	act, r := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}, c.Restore
 	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, r.ArchiveTimeline+1)
 	r.Phase, r.Floor = RestoreAccepted, act.LeaderEpoch.NextTimeline
-	if act.Restore = &r; c.Sync.Active() {
-		act.Sync = leaderOnlySync(v) // the voters have the discarded history
-	}
+	act.Restore = &r
+	act.Sync = newHistorySync(v, WaiverRestore) // the voters have the discarded history
 	return do("the restore was accepted; acquiring the leader key", act).wake(raceRetry)
 }
 

@@ -207,6 +207,12 @@ func syncRows() []row {
 			func(v *View) { dropped("b", "c")(v); publish(v, syncOf()) }, SetSync{}),
 		rest("commits block in strict mode without standbys",
 			func(v *View) { dropped("b", "c")(v); v.Policy.Sync.Strict = true }),
+		step("a waiver of strict mode removes the lost standbys first", "sync.loosen",
+			func(v *View) { dropped("b", "c")(v); waive(v) }, WriteSync{State: waived(syncOf())}),
+		step("commits stop waiting under a waiver", "sync.relax",
+			func(v *View) { dropped("b", "c")(v); publish(v, syncOf()); waive(v) }, SetSync{}),
+		step("a waiver ends while there are synchronous standbys", "sync.confirm", waive,
+			WriteSync{State: syncOf(setOf(1, "b", "c"))}),
 		rest("a voter frozen against this leader gets a longer grace period",
 			func(v *View) { dropped("b", "c")(v); cast(v, voteOf("b", 100), voteOf("c", 90)) }),
 		step("strict mode starts without standbys", "sync.apply", func(v *View) {
@@ -671,6 +677,10 @@ func TestCommitsBlocked_StrictModeWithoutStandbys(t *testing.T) {
 	}
 	if !CommitsBlocked(v) {
 		t.Error("commits are not blocked although no synchronous standby is left")
+	}
+	promoting := v
+	if promoting.Job.Kind = JobPromote; CommitsBlocked(promoting) {
+		t.Error("blocked commits are reported before the promotion has ended")
 	}
 	if v.Policy.Sync.Strict = false; CommitsBlocked(v) {
 		t.Error("commits are blocked without strict mode")

@@ -139,13 +139,14 @@ var reconcileRules = []reconcileRule{
 	{
 		id: "sync.confirm",
 		doc: "The new setting is in effect, and enough of the new standbys have every earlier acknowledged commit. " +
-			"The leader publishes only the new set, in a form that Patroni can also read.",
+			"The leader publishes only the new set, in a form that Patroni can also read. This ends a waiver of " +
+			"strict mode.",
 		step: syncConfirm,
 	},
 	{
 		id: "sync.loosen",
-		doc: "No synchronous standby is left, and the mode is not strict. Before commits stop waiting, the leader " +
-			"publishes that no other member may lead.",
+		doc: "No synchronous standby is left, and strict mode is off or waived. Before commits stop waiting, the " +
+			"leader publishes that no other member may lead.",
 		step: syncLoosen,
 	},
 	{

@@ -220,6 +220,9 @@ func hasPatroni(set VoterSet) bool {
 // set; otherwise Patroni allows only the current leader to lead.
 func syncPublished(v *View, sets []VoterSet) SyncState {
 	s := SyncState{Leader: v.Self.Name}
+	if len(sets) == 0 {
+		s.Waiver = v.waiver()
+	}
 	if len(sets) == 1 {
 		s.Standbys, s.Quorum = sets[0].Names(), sets[0].Quorum-1
 	}
@@ -320,7 +323,7 @@ func wantedSyncStep(v *View) syncStep {
 	sets, mine := v.published()
 	want := wantedSet(v)
 	switch {
-	case len(want.Voters) == 0 && v.Policy.Sync.Strict && namesVoters(v) && now.Setting.Wait > 0 && !now.Foreign:
+	case len(want.Voters) == 0 && v.strict() && namesVoters(v) && now.Setting.Wait > 0 && !now.Foreign:
 		return syncStep{} // keep a set in Patroni's format; commits block
 	case len(want.Voters) == 0 && !mine:
 		return syncStep{move: syncActivate, state: syncPublished(v, nil)}
@@ -385,7 +388,7 @@ func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 	case !settled(v, setting) || !sameDataIDs(v, want):
 		return syncStep{move: syncApply, setting: setting}
 	case onlySet && slices.Equal(v.Store.Cluster.Sync.Standbys, want.Names()) &&
-		v.Store.Cluster.Sync.Quorum == want.Quorum-1:
+		v.Store.Cluster.Sync.Quorum == want.Quorum-1 && v.waiver() == "":
 		return syncStep{}
 	case onlySet || flushed(v, want):
 		return syncStep{move: syncConfirm, state: syncPublished(v, []VoterSet{want})}
@@ -413,6 +416,8 @@ func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncSte
 	sameFields := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys)
 	present := sameFields && have.QuorumConfig == nil
 	switch {
+	case present && settled(v, setting) && v.waiver() != "":
+		return syncStep{move: syncConfirm, state: goal}
 	case present && settled(v, setting):
 		return syncStep{}
 	case present && v.Local.Sync.Setting.Equal(setting),
@@ -429,7 +434,7 @@ func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncSte
 // syncWithoutStandbys returns the next step for a leader that has no eligible standby.
 func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 	now := v.Local.Sync
-	if v.Policy.Sync.Strict {
+	if v.strict() {
 		// Commits must block. Keep the setting unless it waits for no standby.
 		switch {
 		case now.Setting.Wait > 0 && !now.Foreign:
@@ -446,15 +451,6 @@ func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 		return syncStep{move: syncRelax}
 	}
 	return syncStep{}
-}
-
-// CommitsBlocked reports whether strict mode blocks all commits because no synchronous standby is available.
-func CommitsBlocked(v View) bool {
-	strict := v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict
-	if !v.leadsRunning() || !strict {
-		return false
-	}
-	return v.Local.Sync.Known && len(wantedSet(&v).Voters) == 0
 }
 
 func strictSetting(v *View) SyncSetting {

@@ -243,9 +243,7 @@ func acquireUpgraded(v *View) Plan {
 	}
 	act := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}
 	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, v.Store.Cluster.Upgrade.Timeline+1)
-	if v.Store.Cluster.Sync.Active() {
-		act.Sync = leaderOnlySync(v)
-	}
+	act.Sync = newHistorySync(v, WaiverUpgrade)
 	return do("the upgrade is committed; acquiring the leader key", act).wake(raceRetry)
 }
 

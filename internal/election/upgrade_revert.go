@@ -111,9 +111,7 @@ func revertUpgrade(v *View) Plan {
 	if released(c, v.Store.Vacancy) {
 		act.Revert.End = c.Release.Checkpoint
 	}
-	if c.Sync.Active() {
-		act.Sync = leaderOnlySync(v) // the voters have the new version
-	}
+	act.Sync = newHistorySync(v, WaiverRevert) // the voters have the new version
 	return do("reverting the upgrade; acquiring the leader key", act).wake(raceRetry)
 }
 

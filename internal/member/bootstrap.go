@@ -238,6 +238,7 @@ func (bs *bootstrapper) publishCluster(ctx context.Context, claim int64, copied 
 		ConfigRevision: made.ConfigRevision,
 		Seen:           seen,
 		LeaderEpoch:    epoch,
+		Waiver:         bs.now().Policy.Sync.Waive(election.WaiverBootstrap),
 	}))
 	if err != nil {
 		return fmt.Errorf("could not publish the new cluster: %w", err)

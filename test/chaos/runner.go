@@ -88,6 +88,9 @@ func clusterOptions(o options) cluster.Options {
 			}
 		},
 	}
+	if o.sabotage == wrongSet { // the wrongly promoted member has no standby
+		co.DCS["synchronous_mode_strict"] = false
+	}
 	for _, name := range names {
 		if o.disks {
 			co.Disks = append(co.Disks, name)

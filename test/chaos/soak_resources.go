@@ -156,6 +156,9 @@ func (all readings) addStore(ctx context.Context, c *cluster.Cluster) error {
 		case key == dcs.KeyInterruptions:
 			count := strings.Count(string(value), `"cause"`)
 			all.add("store: interruptions", reading{value: count, limit: rolechange.MaxInterruptions})
+		case key == dcs.KeyUnprotected:
+			count := strings.Count(string(value), `"start"`)
+			all.add("store: unprotected periods", reading{value: count, limit: rolechange.MaxUnprotected})
 		case key == dcs.KeyHistory: // as in Patroni, it has one entry for each timeline
 		default:
 			keys, size = keys+1, size+len(value)

@@ -224,6 +224,7 @@ func (c *Cluster) configureDynamic(dcs map[string]any) {
 func convertForPatroni(config map[string]any) {
 	config["namespace"] = "/service/"
 	delete(config, "pgha")
+	delete(Section(config, "bootstrap", "dcs"), "synchronous_mode_strict")
 	UsePasswordLogins(config)
 }
 

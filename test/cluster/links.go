@@ -84,6 +84,20 @@ func (m *Member) DropPackets(ctx context.Context, probability float64) error {
 	return nil
 }
 
+// CutReplication silently drops all packets from other PostgreSQL servers. Heal reverts it.
+func (m *Member) CutReplication() error {
+	for _, other := range m.c.Others(m) {
+		ip, port, err := net.SplitHostPort(other.PG())
+		if err == nil {
+			err = m.filter(Incoming, "-p", "tcp", "-s", ip, "--sport", port)
+		}
+		if err != nil {
+			return fmt.Errorf("cut the replication to %s: %w", m.Name, err)
+		}
+	}
+	return nil
+}
+
 func (m *Member) filter(d Direction, match ...string) error {
 	if m.host == nil {
 		return fmt.Errorf("the cluster is not in network namespaces")

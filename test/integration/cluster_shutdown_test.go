@@ -38,7 +38,9 @@ func (s *scenario) writeWithoutStandbys() (leader *cluster.Member, others []*clu
 	for _, m := range others {
 		s.must(m.Stop(s.ctx))
 	}
-	s.waitSetting(leader, "synchronous_standby_names", "")
+	if s.Options.Mode != cluster.Asynchronous {
+		s.allowUnprotected(leader)
+	}
 	s.sql(leader, "INSERT INTO late SELECT generate_series(1, 1000)")
 	return leader, others
 }

@@ -60,7 +60,7 @@ settings: {postgresql: {parameters: {work_mem: 16MB}}}`)
 // leader must set it without a standby.
 func TestDeclaration_FailoverDuringReplicationRotation(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{DCS: map[string]any{"synchronous_mode_strict": true}})
+	s := newScenario(t, cluster.Options{})
 	old := s.waitStable()
 	blocker, err := pgx.Connect(s.ctx, old.DSN())
 	s.must(err)

@@ -81,10 +81,9 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 		s.waitStable() // the remaining standby must be the only voter
 		fault := cluster.Mono()
 		s.must(leader.Freeze(s.ctx, cluster.Node))
-		_, err := s.WaitPrimary(s.ctx, promoteTimeout, leader)
-		s.must(err)
+		s.waitLonePrimary(s.Others(leader, spare)[0])
 		s.must(spare.Start())
-		_, err = s.WaitHealthy(s.ctx, 1, recoveryTimeout)
+		_, err := s.WaitHealthy(s.ctx, 1, recoveryTimeout)
 		s.must(err)
 		s.must(leader.Thaw(s.ctx))
 		s.waitOneSurvivor(leader, spare)

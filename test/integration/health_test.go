@@ -162,5 +162,5 @@ func TestHealth_DegradedMemberRanksLast(t *testing.T) {
 	}
 	s.waitStable()
 	s.must(complete.Stop(s.ctx))
-	s.must(s.WaitRole(s.ctx, degraded, "primary", promoteTimeout))
+	s.waitLonePrimary(degraded)
 }

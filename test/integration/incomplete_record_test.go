@@ -34,8 +34,6 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 		t.Run(where+", early follower", func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{HAProxy: true}
-			// Otherwise the leader may drop both suspended standbys, and have no successor.
-			o.DCS = map[string]any{"synchronous_mode_strict": true}
 			o.Parameters = longReplicationTimeouts()
 			if where == "next segment" {
 				maps.Copy(o.Parameters, neverIdleRecovery())

@@ -55,7 +55,7 @@ func TestHistory_SameLeaderRestarts(t *testing.T) {
 
 func TestHistory_CommitsWaitForStandby(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{DCS: map[string]any{"synchronous_mode_strict": true}})
+	s := newScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	s.expectInterruption(rolechange.StandbyWait, func() {
 		for _, standby := range s.Others(primary) {

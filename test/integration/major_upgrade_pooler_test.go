@@ -113,18 +113,17 @@ func TestMajorUpgrade_PooledClientSeesNoError(t *testing.T) {
 	}
 }
 
-// In strict mode, commits also wait for the first standby of each version.
 func TestMajorUpgrade_PooledClientSurvivesRevert(t *testing.T) {
 	t.Parallel()
 	s := newPooledScenario(t)
-	s.patch(map[string]any{"synchronous_mode_strict": true})
 	earlier, _ := s.insertThroughPooler(func() { s.upgradeSucceeds("--to " + newestMajor + " --force --keep-standby") })
 	rows, longest := s.insertThroughPooler(func() {
-		if out := s.upgradeSucceeds("revert --force"); !strings.Contains(out, "synchronous_mode_strict blocks all commits") {
-			t.Error("the revert does not warn that commits will block")
+		if out := s.upgradeSucceeds("revert --force"); !strings.Contains(out, "commits do not wait for a standby") {
+			t.Error("the revert does not warn of unprotected commits")
 		}
 	})
 	t.Logf("the client waited %s", longest)
 	s.waitQuery(s.waitVersion(previousMajor), fmt.Sprintf("SELECT count(*) BETWEEN 1 AND %d FROM pooled", earlier+rows-2), "true")
+	s.waitUnprotected("upgrade:standby", "revert:standby")
 	s.checkStandbyData()
 }

@@ -129,7 +129,7 @@ func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
 		if err := wait(); err == nil || !strings.Contains(err.Error(), "nothing was discarded") {
 			t.Fatalf("got %v from an acceptance that a failover has voided", err)
 		}
-		s.must(s.WaitRole(s.ctx, other, "primary", promoteTimeout))
+		s.waitLonePrimary(other)
 		s.checkOrders(other, "1 2")
 		s.closeGates(g, "promote")
 		wait = s.acceptInBackground(other)

@@ -39,8 +39,7 @@ func followNewLeaderAfterAbsence(s *scenario) {
 	}
 	s.waitSlot(next, old.Name, "restart_lsn > '"+at+"'") // no WAL is retained for a member that already has it
 	s.must(old.Crash(s.ctx))
-	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
-	s.must(err)
+	s.waitLonePrimary(next)
 	s.sql(next, "CHECKPOINT")
 	s.must(offline.Start())
 	s.must(old.PowerOn(s.ctx))

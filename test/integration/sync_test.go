@@ -122,9 +122,7 @@ func TestQuorumFailover_Faults(t *testing.T) {
 // TestSync_SingleStandby checks synchronous mode, in which commits wait for one selected standby.
 func TestSync_SingleStandby(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{HAProxy: true, Mode: cluster.Synchronous}
-	o.DCS = map[string]any{"synchronous_mode_strict": true}
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Synchronous})
 	replaceStandby := func(what string, leave, back func(*cluster.Member)) {
 		s.step("the synchronous standby "+what+" and is replaced", func(s *scenario) {
 			s.waitStable()
@@ -221,6 +219,7 @@ func TestSync_ModeChangesUnderLoad(t *testing.T) {
 		s.verify(noLoss, begin, w, nil)
 	})
 	s.step("non-strict: a synchronous standby announces its shutdown", func(s *scenario) {
+		s.patch(map[string]any{"synchronous_mode_strict": false})
 		w := s.startWriter(cluster.WriterOptions{})
 		leaving := s.standby()
 		fault := cluster.Mono()
@@ -342,7 +341,6 @@ func (s *scenario) waitFailsafeMembers(n int) {
 func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{HAProxy: true})
-	s.patch(map[string]any{"synchronous_mode_strict": true})
 	s.waitVoters(2)
 	primary := s.waitStable()
 	for _, m := range s.Others(primary) {

@@ -19,6 +19,7 @@ const (
 	NoStaleSync    = "I-10 no stale sync key"
 	PromiseKept    = "I-15 promise"
 	WinnerHasVotes = "I-05 the winner holds every vote"
+	StrictWaits    = "strict mode waits for a standby unless it is waived"
 )
 
 // cut is the WAL that the winner of a quorum failover had when it ended a leader epoch.
@@ -216,6 +217,19 @@ func (c *checks) above(n *node, r record) {
 	}
 }
 
+// unprotected checks a commit that the leader acknowledges without a standby. It applies only to worlds with waivers,
+// in which strict mode is never turned off.
+func (c *checks) unprotected(n *node) {
+	if !c.cfg.Waivers || n.name != c.holder {
+		return
+	}
+	if waiver := c.store.decoded().Sync.Waiver; waiver == "" {
+		c.fail(StrictWaits, n, "acknowledges a commit without a standby")
+	} else if waiver == election.WaiverRequest {
+		c.Waived++
+	}
+}
+
 // votedOut reports whether a quorum failover ended a server's leader epoch. Such a server may stay writable for a
 // while, but its commits block forever.
 func (c *checks) votedOut(n *node) bool { return c.endOf(n) != nil }
@@ -253,6 +267,8 @@ func (c *checks) settled(primary *node) string {
 		return ""
 	case s.Leader != primary.name:
 		return "the sync key names " + s.Leader
+	case s.Waiver != "":
+		return "strict mode is still waived"
 	case s.QuorumConfig == nil || len(s.QuorumConfig.Sets) != 1 || s.QuorumConfig.Sets[0].Wait == 0:
 		return "the quorum configuration is " + quorumConfig(s.QuorumConfig)
 	}

@@ -77,6 +77,7 @@ type Config struct {
 
 	Restores bool // see the seed flag of the same name
 	Upgrades bool // likewise
+	Waivers  bool // the cluster stays strict, so only a waiver allows commits without a standby
 
 	// Document replaces etcd by one object with compare-and-swap. Repeats is the probability that a proxy repeats a
 	// write, and Webhook the probability that an admission webhook reverts one.

@@ -22,7 +22,7 @@ func shippedConfig(seed uint64) Config {
 	cfg.Failsafe, cfg.Refusals = true, true
 	cfg.Drift = 20
 	modes := []election.SyncMode{election.SyncQuorum, election.SyncQuorum, election.SyncOn, election.SyncOff}
-	cfg.Sync = election.SyncPolicy{Mode: modes[seed%4], Nodes: 1, FailoverTimeout: d.FailoverTimeout}
+	cfg.Sync = election.SyncPolicy{Mode: modes[seed%4], Nodes: 1, FailoverTimeout: d.FailoverTimeout, Strict: true}
 	return cfg
 }
 

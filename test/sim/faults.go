@@ -248,6 +248,17 @@ func (w *World) injectRare(kind string, n, other *node) {
 		w.change(fmt.Sprintf("synchronous mode %d, strict %t, %d nodes", mode, strict, nodes), func(s *settings) {
 			s.Mode, s.Strict, s.Nodes = mode, strict, nodes
 		})
+	case "waive strict mode":
+		w.waiveStrict()
+	case "block all replication, waive strict mode":
+		d := w.between(5*time.Second, 30*time.Second)
+		for _, o := range w.nodes {
+			if o.name != w.checks.holder {
+				o.mutedUntil = w.now + d
+				o.pg.hangUp()
+			}
+		}
+		w.after(w.between(0, d), w.waiveStrict)
 	case "take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs":
 		w.injectFeature(kind)
 	case "crash loop", "refuse sessions", "misconfigure", "degrade", "stall disk":
@@ -324,6 +335,14 @@ func (w *World) request(r election.FailoverRequest) {
 	w.note(-1, "an operator requests a leader change: leader %q, candidate %q", r.Leader, r.Candidate)
 	t := dcs.WriteFailover(r)
 	w.store.write(t.Then)
+}
+
+// waiveStrict does what pghactl allow-unprotected does.
+func (w *World) waiveStrict() {
+	if c := w.store.decoded(); c.Leader.Present && c.Sync.Leader == c.Leader.Name {
+		w.note(-1, "an operator waives strict mode")
+		w.store.write(dcs.WaiveStrict(*c).Then)
+	}
 }
 
 func (n *node) command(kind election.CommandKind) {

@@ -28,6 +28,8 @@ type Counts struct {
 	// Rules counts decisions by rule, Faults counts faults by kind, and Interrupted counts, by kind, the jobs during
 	// which an agent or its node crashed.
 	Rules, Faults, Interrupted map[string]int
+	// Waived counts the commits that were acknowledged under an operator's waiver of strict mode.
+	Waived int
 }
 
 func newCounts() Counts {
@@ -38,6 +40,7 @@ func (c *Counts) add(o Counts) {
 	c.Acked, c.Lost, c.Failovers, c.HandOvers = c.Acked+o.Acked, c.Lost+o.Lost, c.Failovers+o.Failovers,
 		c.HandOvers+o.HandOvers
 	c.Reverts += o.Reverts
+	c.Waived += o.Waived
 	for _, m := range [][2]map[string]int{{c.Rules, o.Rules}, {c.Faults, o.Faults}, {c.Interrupted, o.Interrupted}} {
 		for what, n := range m[1] {
 			m[0][what] += n

@@ -132,6 +132,7 @@ func (s *server) commit() {
 	if s.sync.setting.Wait > 0 {
 		s.waiters = append(s.waiters, r)
 	} else {
+		w.checks.unprotected(s.n)
 		w.checks.acked(s.n, r)
 	}
 	s.push()

@@ -67,8 +67,10 @@ roleSecrets:
 # and a standby's WAL flush longer. If empty, a new cluster gets "quorum" with three or more members and "off" with
 # fewer, and an existing cluster keeps its mode. Removing a value that you had set turns synchronous replication off.
 synchronousMode: ""
-# Block commits when no standby is available. Requires synchronousMode to be set to "on" or "quorum".
-strict: false
+# Block commits when no standby is available. true requires synchronousMode to be set to "on" or "quorum". If null, a
+# new synchronous cluster of three or more members is strict, and an existing one keeps its setting unless it is scaled
+# down to one member. Removing a value that you had set turns strict mode off.
+strict: null
 # PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
 parameters: {}
 # Roll out parameters that need a restart: the standbys one at a time, then one switchover.

@@ -143,11 +143,16 @@ func (f *finder) inSync() {
 		return
 	}
 	const remedy = "make sure that a standby without the nosync tag is streaming"
-	if f.Config.syncStrict {
+	if f.Config.syncStrict && f.Sync.Waiver == "" {
 		f.add("", problem.New(problem.CommitsBlocked,
 			"all commits are blocked: synchronous_mode_strict is on, and there is no synchronous standby").
-			WithRemedy(remedy+", or allow commits without one: pghactl edit-config %s -s synchronous_mode_strict=false",
-				f.Scope))
+			WithRemedy(remedy+", or allow commits without one until then: pghactl allow-unprotected %s", f.Scope))
+		return
+	}
+	if f.Config.syncStrict {
+		f.add("", problem.New(problem.NoSyncStandby,
+			"commits do not wait for a standby %s: they are lost if the primary is lost",
+			DescribeWaiver(f.Sync.Waiver)).WithRemedy(remedy+"; strict mode then resumes automatically"))
 		return
 	}
 	if len(f.Members) == 1 && len(f.MissingMembers()) == 0 {

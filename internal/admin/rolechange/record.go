@@ -187,7 +187,7 @@ func stored(s dcs.Snapshot, key string) []json.RawMessage {
 	return list
 }
 
-// entry is a Record or an Interruption.
+// entry is a Record, an Interruption or a protection.
 type entry interface {
 	appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error)
 }

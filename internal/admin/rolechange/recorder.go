@@ -59,6 +59,7 @@ func Register(host *feature.Host, tracker *Tracker, server Server) {
 	host.AddService(r.Service())
 	host.AddService(feature.Service{Name: "interruption monitor", Run: r.monitor})
 	host.AddService(feature.Service{Name: "interruption records", Run: r.saveInterruptions})
+	host.AddService(feature.Service{Name: "unprotected period records", Run: r.saveProtection})
 	host.Metrics.MustRegister(r.Collector())
 }
 

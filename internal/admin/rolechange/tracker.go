@@ -28,6 +28,9 @@ type Tracker struct {
 	stall    stall
 	changes  chan change
 	decided  decisions
+
+	protection  protection // the last one that was queued
+	protections chan protection
 }
 
 // outage holds what the tracker has observed since the leader last appeared healthy.
@@ -81,7 +84,9 @@ type change struct {
 }
 
 // NewTracker returns a Tracker that has observed nothing.
-func NewTracker() *Tracker { return &Tracker{changes: make(chan change, 8)} }
+func NewTracker() *Tracker {
+	return &Tracker{changes: make(chan change, 8), protections: make(chan protection, MaxUnprotected)}
+}
 
 // OutageSince returns the estimated time since which the cluster has had no running leader, or zero if it has one.
 func (t *Tracker) OutageSince() election.Instant {
@@ -105,6 +110,7 @@ func (t *Tracker) Observe(v *election.View, p *election.Plan) (lost string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.decided.observe(v, p)
+	t.observeProtection(v)
 	c, self := &v.Store.Cluster, v.Self.Name
 	if t.leader == "" && !c.Leader.Present && c.LeaderEpoch.Holder != "" {
 		t.leader = c.LeaderEpoch.Holder

@@ -122,8 +122,7 @@ func (s *serverSync) ReportBlockedCommits(v *election.View) {
 	}
 	s.SetProblems("strict mode", problem.New(problem.CommitsBlocked,
 		"all commits are blocked: synchronous_mode_strict is on, and no synchronous standby is connected").
-		WithRemedy("bring a standby back, or allow commits without one: pghactl edit-config -s "+
-			"synchronous_mode_strict=false"))
+		WithRemedy("bring a standby back, or allow commits without one until then: pghactl allow-unprotected"))
 }
 
 // LastObservation implements member.ServerSync, as do the methods below.

@@ -20,13 +20,14 @@ func replicationCatalog() Catalog {
 		{
 			Code: CommitsBlocked, Severity: Critical, Title: "commits are blocked",
 			Explanation: "Commits wait for a synchronous standby that is not connected or does not confirm them.",
-			Action: "Bring a standby back. With `synchronous_mode_strict`, you can allow commits without one: " +
-				"`pghactl edit-config -s synchronous_mode_strict=false`.",
+			Action: "Bring a standby back. With `synchronous_mode_strict`, `pghactl allow-unprotected` allows " +
+				"commits without one until then.",
 		},
 		{
 			Code: NoSyncStandby, Severity: Warning, Title: "no synchronous standby",
 			Explanation: "Synchronous mode is on, but commits are not waiting for any standby. If the primary is lost, " +
-				"its latest commits may be lost too.",
+				"its latest commits may be lost too. A strict cluster is in this state only after a bootstrap, a " +
+				"restore, a major upgrade or `pghactl allow-unprotected`. `pghactl history` lists each such period.",
 			Action: "Make sure that a standby without the `nosync` tag is streaming.",
 		},
 		{

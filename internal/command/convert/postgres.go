@@ -74,8 +74,8 @@ func (c *converter) patroniSettings(f field) {
 	} else if mode.enabled() {
 		c.values.set("synchronousMode", "on")
 	}
-	if f.get("synchronous_mode_strict").enabled() && c.values["synchronousMode"] != nil {
-		c.values.set("strict", true)
+	if strict := f.get("synchronous_mode_strict").enabled(); c.values["synchronousMode"] != nil {
+		c.values.set("strict", strict) // unlike the chart, no source is strict by default
 	}
 	c.timing(f.get("ttl"), f.get("loop_wait"), f.get("retry_timeout"))
 	for _, key := range []string{

@@ -29,6 +29,8 @@ once the old leader has rejoined.
 The last 50 interruptions of writes after which the same member was the leader follow, such as
 restarts and stalls. Their duration is a range, because the agent observes its server at intervals.
 
+The last 50 periods in which a synchronous cluster acknowledged commits without a standby come last.
+
 Timelines that ended without a record, for example under Patroni, are listed separately.
 With -f, the output is the timeline history in the format of patronictl.`,
 		Example: `  pghactl history
@@ -59,9 +61,11 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	}
 	rows, changes := admin.History(c), admin.RoleChanges(c)
 	interruptions := rolechange.DecodeInterruptions(c.Snapshot)
+	unprotected := rolechange.DecodeUnprotected(c.Snapshot)
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format, map[string]any{
 			"cluster": c.Scope, "history": rows, "role_changes": changes, "interruptions": interruptions,
+			"unprotected_periods": unprotected,
 		})
 	}
 	w := a.env.colored(a.env.stdout)
@@ -84,6 +88,7 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	}
 	printLosses(w, rows)
 	printInterruptions(w, interruptions)
+	printUnprotected(w, unprotected)
 	return nil
 }
 

@@ -71,6 +71,9 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 	if opt.waitOnly {
 		return a.finishResults("reinitialize", a.waitReinit(ctx, s, members, nil, opt.waitTimeout))
 	}
+	if warning := c.BlockWarning(members...); warning != "" {
+		a.env.infof("warning: %s", warning)
+	}
 	if err := a.confirmReinit(c, members, prompt); err != nil {
 		return err
 	}

@@ -120,5 +120,8 @@ func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, opt res
 	if slices.ContainsFunc(members, c.IsLeader) {
 		summary += fmt.Sprintf(" (%s is the leader: writes will be interrupted)", c.Leader.Name)
 	}
+	for _, m := range members {
+		summary += prefixed("\n  warning: ", c.BlockWarning(m))
+	}
 	return a.confirmAction(c, opt.force, summary, a.env.ui.restartPrompt(members, opt.At))
 }

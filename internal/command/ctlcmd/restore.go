@@ -215,8 +215,8 @@ func (r *restoreRun) accept(ctx context.Context, force bool) error {
 	}
 	r.env.infof("cluster %s: make member %s the primary, and discard every commit after the target\ntarget: %s",
 		r.state.Scope, current.Member, plan.Target)
-	if r.state.Config.StrictSync() {
-		r.env.infof("warning: synchronous_mode_strict is on, so commits will block until a standby has been rewound")
+	if r.state.Config.SyncMode != "" {
+		r.env.infof("warning: commits will not wait for a standby until one has been rewound or cloned")
 	}
 	if err := newPrompter(r.env, force).confirm("Continue?"); err != nil {
 		return err

@@ -39,6 +39,10 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 	if choice.InPlace && p.Target.ToLatest && p.Timeline == p.ArchiveTimeline && !c.Leader.Present {
 		discards = "no archived commit"
 	}
+	afterwards := ""
+	if c.Config.SyncMode != "" {
+		afterwards = "once accepted, commits do not wait for a standby until one is rewound or cloned"
+	}
 	return restoreFields(
 		[2]string{"Cluster", c.Scope},
 		[2]string{"Target", fmt.Sprintf("%s, following timeline %d", p.Target, p.Timeline)},
@@ -50,6 +54,7 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 		[2]string{"WAL", "up to " + humanize.IBytes(uint64(p.WALBytes)) + " to replay"},
 		[2]string{"Duration", "roughly " + roundDuration(time.Duration(p.Seconds)*time.Second).String()},
 		[2]string{"Discards", discards},
+		[2]string{"Unprotected", afterwards},
 	)
 }
 

@@ -86,7 +86,7 @@ func addCommands(root *cobra.Command, a *app) {
 		}},
 		{"Change roles", []func(*app) *cobra.Command{
 			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd,
-			newDemoteClusterCmd,
+			newDemoteClusterCmd, newAllowUnprotectedCmd,
 		}},
 		{"Maintain members", []func(*app) *cobra.Command{
 			newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd, newCheckPagesCmd,

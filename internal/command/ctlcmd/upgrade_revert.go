@@ -103,9 +103,8 @@ func (a *app) revertUpgrade(ctx context.Context, name string, opt upgradeOptions
 	summary := fmt.Sprintf("return to PostgreSQL %d on %s, and DISCARD every commit of PostgreSQL %d%s",
 		r.To, r.Member, r.From, discardedCommits(r))
 	summary += "\n  then:    no failover until another member is cloned, which needs disk space for both versions"
-	if r.BlocksCommits {
-		summary += "\n  warning: synchronous_mode_strict blocks all commits until that clone is complete" +
-			"\n           hint: to allow them, run: pghactl edit-config -s synchronous_mode_strict=false"
+	if r.Unprotected {
+		summary += "\n  warning: commits do not wait for a standby until that clone is complete"
 	}
 	if opt.check {
 		return a.result(r, "A revert would %s", summary)

@@ -78,6 +78,13 @@ func (p *plan) nextSteps() string {
 			"pghactl edit-config -s synchronous_mode=off",
 		)
 	}
+	if p.first && p.strict() {
+		step(
+			"Until the first standby is cloned, commits are only on the primary. From then on, they block while\n"+
+				"no standby is available (synchronous_mode_strict). To let blocked commits proceed:",
+			"pghactl allow-unprotected",
+		)
+	}
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")
 	}

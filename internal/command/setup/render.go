@@ -52,7 +52,7 @@ bootstrap:
     retry_timeout: 3
     maximum_lag_on_failover: 1048576
     failsafe_mode: true
-    synchronous_mode: {synchronous_mode}
+    synchronous_mode: {synchronous_mode}{strict}
     postgresql:
       use_pg_rewind: true
       use_slots: true{backup}
@@ -124,6 +124,10 @@ func (p *plan) newConfiguration() string {
 		attributes += " CREATEROLE"
 	}
 	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.synchronousMode()]
+	strict := ""
+	if p.strict() {
+		strict = "\n    synchronous_mode_strict: true"
+	}
 	return strings.NewReplacer(
 		"{token}", p.token.encode(p.Choices),
 		"{site}", optional("\nsite: ", p.Site),
@@ -142,6 +146,7 @@ func (p *plan) newConfiguration() string {
 		"{admin_attributes}", attributes,
 		"{admin_verifier}", p.adminVerifier,
 		"{synchronous_mode}", mode,
+		"{strict}", strict,
 		"{secret_file}", q(p.SecretFile),
 		"{etcd_dir}", q(p.EtcdDir),
 		"{etcd_listen_client}", q(hostPort(p.EtcdListen, etcdClientPort)),
@@ -163,6 +168,10 @@ func (p *plan) synchronousMode() string {
 	}
 	return "off"
 }
+
+// strict reports whether commits of the new cluster block without a standby. With fewer than three hosts, the loss of
+// any one would block them.
+func (p *plan) strict() bool { return p.synchronousMode() != "off" && len(p.Hosts) >= 3 }
 
 func quoteList(list []string) string { return `"` + strings.Join(list, `", "`) + `"` }
 

@@ -122,7 +122,7 @@ func standbyFailure(leader election.View, standby string) Failure {
 	case election.CommitsBlocked(leader):
 		f.Outcome, f.Reason = Outage,
 			"commits block: synchronous_mode_strict is on, and no other standby can confirm them"
-		f.remedy = "add a standby, or run pghactl edit-config -s synchronous_mode_strict=false"
+		f.remedy = "add a standby; while commits block, pghactl allow-unprotected lets them proceed"
 	case !managed && !enough:
 		f.Outcome, f.Reason = Outage, "commits block: too few standbys remain for your synchronous_standby_names"
 		f.remedy = "add a standby, or run pghactl edit-config -s synchronous_mode=quorum"

@@ -127,9 +127,9 @@ func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
 	if len(state.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")
 	}
-	if settings.SynchronousModeStrict && settings.SynchronousMode != config.SyncOff {
-		found.warn("turn it off for the upgrade to shorten the outage",
-			"synchronous_mode_strict blocks commits until the first standby streams again")
+	if len(state.Members) > 1 && settings.SynchronousMode != config.SyncOff {
+		found.warn("hold back commits that must survive the loss of the primary until pghactl list shows one",
+			"after the upgrade, commits do not wait for a standby until the first one streams again")
 	}
 	switch managed, last, err := u.Backups.CheckUpgrade(ctx); {
 	case err != nil:

@@ -39,8 +39,8 @@ type RevertResult struct {
 	DiscardedOn string `json:"discarded_on,omitempty"`
 	// DiscardedEnd is the end of the new version's WAL. It is empty unless its primary shut down cleanly.
 	DiscardedEnd string `json:"discarded_end_lsn,omitempty"`
-	// BlocksCommits is true if synchronous_mode_strict blocks all commits until another member is cloned.
-	BlocksCommits bool `json:"blocks_commits,omitempty"`
+	// Unprotected is true if a synchronous cluster commits without a standby until another member is cloned.
+	Unprotected bool `json:"unprotected,omitempty"`
 }
 
 // PlanRevert describes the revert of the last upgrade, or returns the reason why it is refused.
@@ -53,7 +53,7 @@ func PlanRevert(c *cluster.State) (RevertResult, error) {
 		Discarded:   CommitsSince(u),
 		DiscardedOn: c.LeaderEpoch.Holder,
 	}
-	r.BlocksCommits = c.Config.StrictSync()
+	r.Unprotected = c.Config.SyncMode != ""
 	if err := RequireRevertible(&c.Cluster); err != nil {
 		return r, err
 	}

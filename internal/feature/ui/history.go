@@ -17,6 +17,7 @@ type historyView struct {
 	Axis          *axis
 	Changes       []changeRow               // newest first
 	Interruptions []rolechange.Interruption // newest first
+	Unprotected   []rolechange.Unprotected  // newest first
 }
 
 type changeRow struct {
@@ -32,6 +33,8 @@ type phaseBar struct{ Name, Duration, X, Width string }
 func newHistoryView(f *frame) historyView {
 	v := historyView{Stale: staleNotice(f), Interruptions: rolechange.DecodeInterruptions(f.View.Source.Snapshot)}
 	slices.Reverse(v.Interruptions)
+	v.Unprotected = rolechange.DecodeUnprotected(f.View.Source.Snapshot)
+	slices.Reverse(v.Unprotected)
 	records := admin.RoleChanges(f.View.Source)
 	if len(records) == 0 {
 		return v

@@ -273,10 +273,21 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{ if and (not (include "pgha.declaresMode" .)) (ge (include "pgha.memberNames" . | fromJsonArray | len) 3) }}true{{ end }}
 {{- end }}
 
+{{/* Not empty if a new cluster is strict by default. Like the default mode, that is not declared. */}}
+{{- define "pgha.defaultsToStrict" -}}
+{{- $off := has (toString .Values.synchronousMode) (list "off" "false") -}}
+{{ if and (not $off) (not (kindIs "bool" .Values.strict)) (ge (include "pgha.memberNames" . | fromJsonArray | len) 3) }}true{{ end }}
+{{- end }}
+
 {{/* The dynamic configuration, in the format of the /config key. */}}
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
-{{- $named := dict "synchronous_mode_strict" $v.strict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
+{{- $named := dict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
+{{- if kindIs "bool" $v.strict }}{{ $_ := set $named "synchronous_mode_strict" $v.strict }}
+{{- else if lt (include "pgha.memberNames" . | fromJsonArray | len) 2 }}
+{{- /* A cluster that is scaled down to one member would otherwise block all commits. */}}
+{{- $_ := set $named "synchronous_mode_strict" false }}
+{{- end }}
 {{- if include "pgha.declaresMode" . }}{{ $_ := set $named "synchronous_mode" $v.synchronousMode }}{{ end }}
 {{- if $v.standby.enabled }}
 {{- $source := ternary (dict "host" $v.standby.host "port" $v.standby.port) dict (ne $v.standby.host "") }}

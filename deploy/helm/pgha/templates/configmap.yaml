@@ -56,6 +56,9 @@ data:
 {{- if include "pgha.defaultsToQuorum" . }}
         synchronous_mode: quorum
 {{- end }}
+{{- if include "pgha.defaultsToStrict" . }}
+        synchronous_mode_strict: true
+{{- end }}
     pgha:
 {{- if ne .Values.store.type "etcd" }}
       installation: {{ printf "%s/%s" .Release.Namespace $name | quote }}

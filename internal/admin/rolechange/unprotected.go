@@ -1,0 +1,164 @@
+package rolechange
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+// MaxUnprotected is the number of unprotected periods that are kept.
+const MaxUnprotected = 50
+
+// Ending is the reason why an unprotected period ended.
+type Ending string
+
+// The endings of an unprotected period.
+const (
+	EndedByStandby Ending = "standby"       // a synchronous standby has every commit of the period
+	EndedByLeader  Ending = "leader_change" // another member became the leader first
+	EndedByMode    Ending = "mode_off"      // synchronous_mode was turned off
+)
+
+// Unprotected describes a period in which the primary of a synchronous cluster acknowledged commits without a standby.
+// Its JSON form is stored in etcd, and is documented output of pghactl.
+type Unprotected struct {
+	Member string `json:"member"`
+	Epoch  uint64 `json:"epoch"` // the leader epoch at the start
+	// Waiver is empty if the cluster was not strict.
+	Waiver election.Waiver `json:"waiver,omitempty"`
+	Start  time.Time       `json:"start"`
+	// End and EndedBy are zero while the period lasts.
+	End     time.Time `json:"end,omitzero"`
+	EndedBy Ending    `json:"ended_by,omitempty"`
+}
+
+// Continues reports whether the period belongs to the named member and has not ended.
+func (u Unprotected) Continues(member string) bool { return u.EndedBy == "" && u.Member == member }
+
+// EndText describes how the period ended.
+func (u Unprotected) EndText() string {
+	switch u.EndedBy {
+	case "":
+		return "not yet"
+	case EndedByStandby:
+		return "a standby has all commits"
+	case EndedByLeader:
+		return "the leader changed; commits may be lost"
+	case EndedByMode:
+		return "synchronous_mode was turned off"
+	}
+	return string(u.EndedBy)
+}
+
+// DecodeUnprotected returns the valid unprotected periods in s, oldest first.
+func DecodeUnprotected(s dcs.Snapshot) []Unprotected {
+	list := []Unprotected{}
+	for _, raw := range stored(s, dcs.KeyUnprotected) {
+		var u Unprotected
+		if json.Unmarshal(raw, &u) == nil && u.Member != "" {
+			list = append(list, u)
+		}
+	}
+	return list
+}
+
+// protection is the state of the local primary's commits from a certain time.
+type protection struct {
+	member string
+	epoch  uint64
+	waiver election.Waiver
+	ending Ending // empty if commits are unprotected
+	since  time.Time
+}
+
+// protectionOf returns the state without its time. ok is false on other members than a running leader, and while
+// commits wait for standbys that may still lack earlier ones.
+func protectionOf(v *election.View) (_ protection, ok bool) {
+	local, key := &v.Local, &v.Store.Cluster.Sync
+	if !v.LeaderLease.Held() || local.Server != election.ServerRunning || local.Role != election.RolePrimary {
+		return protection{}, false
+	}
+	p := protection{member: v.Self.Name, epoch: v.Store.Cluster.LeaderEpoch.Epoch}
+	switch {
+	case v.Policy.Sync.Mode == election.SyncOff:
+		p.ending = EndedByMode
+	case !local.Sync.Known || key.Leader != v.Self.Name:
+		return p, false
+	case local.Sync.Setting.Wait == 0 && !local.Sync.Foreign:
+		p.waiver = key.Waiver
+	case len(key.Standbys) > 0:
+		p.ending = EndedByStandby
+	default:
+		return p, false
+	}
+	return p, true
+}
+
+// observeProtection queues each change of the protection. The caller must hold the lock.
+func (t *Tracker) observeProtection(v *election.View) {
+	if !v.LeaderLease.Held() {
+		t.protection = protection{}
+	}
+	p, ok := protectionOf(v)
+	if !ok || p == t.protection {
+		return
+	}
+	event := p
+	event.since = v.Wall.UTC().Truncate(time.Millisecond)
+	select {
+	case t.protections <- event:
+		t.protection = p
+	default: // the store has been unavailable for very long; the next decision tries again
+	}
+}
+
+// appendTxn returns the transaction that ends the stored period that p ends, and starts the one that p starts. A period
+// thus outlasts a restart of the agent, and the next leader ends that of a failed one.
+func (p protection) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) {
+	list, starts := DecodeUnprotected(s), p.ending == ""
+	if n := len(list); n > 0 && list[n-1].EndedBy == "" {
+		switch last := &list[n-1]; {
+		case p.epoch < last.Epoch:
+			return txn, false, nil // a former leader's delayed write must not end its successor's period
+		case last.Member != p.member:
+			last.End, last.EndedBy = p.since, EndedByLeader
+		case starts:
+			return txn, false, nil
+		default:
+			last.End, last.EndedBy = p.since, p.ending
+		}
+	} else if !starts {
+		return txn, false, nil
+	}
+	if starts {
+		list = append(list, Unprotected{Member: p.member, Epoch: p.epoch, Waiver: p.waiver, Start: p.since})
+	}
+	value, err := json.Marshal(list[max(0, len(list)-MaxUnprotected):])
+	kv, _ := s.Get(dcs.KeyUnprotected)
+	return dcs.Txn{
+		If:   []dcs.Cmp{{Key: dcs.KeyUnprotected, Kind: dcs.CmpModRevision, Revision: kv.ModRevision}},
+		Then: []dcs.Op{{Key: dcs.KeyUnprotected, Value: value}},
+	}, err == nil, err
+}
+
+// saveProtection stores the start and the end of each unprotected period as soon as the store is available.
+func (r *Recorder) saveProtection(ctx context.Context, env feature.Env) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case p := <-r.tracker.protections:
+			backoff := wait.Backoff{Min: storeRetry, Max: storeTimeout}
+			for err := r.trySave(ctx, p); err != nil && wait.Sleep(ctx, backoff.Next()); err = r.trySave(ctx, p) {
+				env.Log.Debug("could not store an unprotected period; retrying", zap.Error(err))
+			}
+		}
+	}
+}

@@ -1,0 +1,45 @@
+package rolechange
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+)
+
+func TestProtection_StoredPeriods(t *testing.T) {
+	starts := protection{member: "a", epoch: 1}
+	for name, tt := range map[string]struct {
+		events []protection
+		want   string
+	}{
+		"protected from the start": {[]protection{{member: "a", ending: EndedByStandby}}, ""},
+		"ends once": {[]protection{
+			starts, {member: "a", epoch: 1, ending: EndedByStandby}, {member: "a", epoch: 1, ending: EndedByMode},
+		}, "a:standby "},
+		"outlasts a restart":    {[]protection{starts, {member: "a", epoch: 2}}, "a: "},
+		"protected successor":   {[]protection{starts, {member: "b", epoch: 2, ending: EndedByStandby}}, "a:leader_change "},
+		"unprotected successor": {[]protection{starts, {member: "b", epoch: 2}}, "a:leader_change b: "},
+		"delayed write":         {[]protection{{member: "b", epoch: 2}, starts}, "b: "},
+	} {
+		var s dcs.Snapshot
+		for i, p := range tt.events {
+			p.since = time.Unix(int64(i), 0)
+			txn, ok, err := p.appendTxn(s)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if ok {
+				s.KVs = []dcs.KV{{Key: dcs.KeyUnprotected, Value: txn.Then[0].Value}}
+			}
+		}
+		got := ""
+		for _, u := range DecodeUnprotected(s) {
+			got += fmt.Sprintf("%s:%s ", u.Member, u.EndedBy)
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package ctlcmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolechange"
+)
+
+func newAllowUnprotectedCmd(a *app) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use:   "allow-unprotected [CLUSTER]",
+		Short: "Let blocked commits proceed until a standby is back",
+		Long: `In strict mode, commits block while no standby can confirm them. This command lets the primary
+acknowledge them alone. Such commits are lost if the primary is lost, and there is no automatic
+failover meanwhile.
+
+Strict mode resumes automatically when a standby has all commits, or when the leader changes.
+pghactl list shows a problem until then, and pghactl history keeps the period.`,
+		Example: `  pghactl allow-unprotected
+  pghactl allow-unprotected --force -o json`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.runAllowUnprotected(cmd.Context(), firstArg(args), force)
+		},
+	}
+	addForceFlag(cmd, &force)
+	return cmd
+}
+
+func (a *app) runAllowUnprotected(ctx context.Context, name string, force bool) error {
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if err := admin.CheckUnprotected(c); err != nil {
+		return err
+	}
+	summary := fmt.Sprintf("let %s commit without a standby\n"+
+		"  warning: these commits are lost if that member is lost before a standby is back", c.Leader.Name)
+	if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
+		return err
+	}
+	result, err := s.AllowUnprotected(ctx, c)
+	if err != nil {
+		return err
+	}
+	return a.result(result, "%s commits without a standby; strict mode resumes when one is back", result.Leader)
+}
+
+func printUnprotected(w io.Writer, periods []rolechange.Unprotected) {
+	if len(periods) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "\nPeriods in which commits were acknowledged without a standby:")
+	t := table{cols: []column{
+		{title: "Began (UTC)"},
+		{title: "Leader", wrap: true},
+		{title: "Duration", right: true},
+		{title: "Reason", wrap: true},
+		{title: "Ended", wrap: true},
+	}}
+	for _, p := range periods {
+		duration := ""
+		if !p.End.IsZero() {
+			duration = max(0, p.End.Sub(p.Start)).Round(100 * time.Millisecond).String()
+		}
+		t.rows = append(t.rows, []string{
+			p.Start.UTC().Format(time.DateTime), p.Member, duration, cluster.DescribeWaiver(p.Waiver), p.EndText(),
+		})
+	}
+	t.render(w)
+}

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
 // The protocol is one JSON object per line in each direction, on a Unix stream socket. The agent's first request is a
@@ -32,6 +34,7 @@ const (
 	OpPolicy   = "policy"
 	OpAdopt    = "adopt"
 	OpShutdown = "shutdown"
+	OpHold     = "hold"
 )
 
 // Request is a message from the agent to the fencer.
@@ -50,6 +53,8 @@ type Request struct {
 	Policy         Policy        `json:"policy,omitempty"`
 	// Successor makes OpShutdown start a replacement fencer first.
 	Successor bool `json:"successor,omitempty"`
+	// Hold is the argument of OpHold.
+	Hold netfence.Hold `json:"hold,omitzero"`
 }
 
 // Response is the result of a request (ID > 0) or an event (ID 0).

@@ -62,12 +62,10 @@ type Observation struct {
 	SyncNames       string    `json:"sync"`
 	ConfLoadTime    time.Time `json:"loaded"`
 
-	// CancelledWaits is the number of commits, newly detected by this observation, that were acknowledged without their
-	// synchronous standbys. Lowered is the number of server, database, role and subscription settings that make commits
-	// wait for less than a standby's flush. It is counted only while synchronous_standby_names is set, and all but the
-	// server's are as of the last call of WriteProblems.
-	CancelledWaits int `json:"-"`
-	Lowered        int `json:"lowered"`
+	// Lowered is the number of server, database, role and subscription settings that make commits wait for less than a
+	// standby's flush. It is counted only while synchronous_standby_names is set, and all but the server's are as of the
+	// last call of WriteProblems.
+	Lowered int `json:"lowered"`
 
 	// StandbyWait is how long the standbys have confirmed nothing since a commit was observed to wait for them.
 	StandbyWait time.Duration `json:"-"`
@@ -313,7 +311,6 @@ func (s *Status) observeOnce(ctx context.Context) (Observation, error) {
 	}
 	s.markUnproven(&obs)
 	if err == nil {
-		obs.CancelledWaits, err = s.cancelledWaits(ctx, obs, row.Waits)
 		obs.StandbyWait = o.blocked.observe(obs, len(row.Waits) > 0, time.Now())
 	}
 	if err != nil {

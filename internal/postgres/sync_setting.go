@@ -290,52 +290,6 @@ func (w *configWriter) keepSync() error {
 	return nil
 }
 
-// observedWait is a session whose commit is waiting for synchronous standbys.
-type observedWait struct {
-	PID     int       `json:"pid"`
-	Backend time.Time `json:"backend"` // backend start time, because PIDs are reused
-	Query   time.Time `json:"query"`   // start of the waiting statement
-}
-
-// waitWatch detects commits whose synchronous wait was canceled. PostgreSQL acknowledges such a commit, with a warning
-// that few clients read, although no standby has it.
-//
-// waitWatch sees sessions and not their LSNs, so it counts only unambiguous cases: a wait that was present in two
-// observations and gone in the third, while the confirmed position did not move. Waits between observations are missed,
-// so the count is a lower bound.
-type waitWatch struct {
-	incarnation Incarnation
-	setting     string
-	confirmed   election.LSN
-	counts      map[observedWait]int
-}
-
-// observe records the waits of one observation and returns those that ended without a confirmation.
-func (w *waitWatch) observe(o Observation, waits []observedWait) (ended []observedWait) {
-	confirmed, ok := confirmedBySet(o)
-	if !ok {
-		*w = waitWatch{}
-		return nil
-	}
-	same := w.counts != nil && w.incarnation == o.Incarnation() && w.setting == o.SyncNames && w.confirmed == confirmed
-	counts := make(map[observedWait]int, len(waits))
-	for _, x := range waits {
-		counts[x] = 1
-		if same {
-			counts[x] += w.counts[x]
-		}
-	}
-	if same {
-		for x, n := range w.counts {
-			if n > 1 && counts[x] == 0 {
-				ended = append(ended, x)
-			}
-		}
-	}
-	*w = waitWatch{incarnation: o.Incarnation(), setting: o.SyncNames, confirmed: confirmed, counts: counts}
-	return ended
-}
-
 // standbyWait measures how long the standbys have not confirmed WAL for which a commit waited. It does not follow
 // sessions, because clients with a timeout cancel their waits.
 type standbyWait struct {
@@ -376,23 +330,4 @@ func confirmedBySet(o Observation) (election.LSN, bool) {
 	}
 	slices.Sort(flushed)
 	return flushed[len(flushed)-set.Wait], true
-}
-
-// cancelledWaits counts the commits acknowledged without their standbys since the last call. Sessions that no longer
-// exist are not counted, because a terminated session acknowledges nothing.
-func (s *Status) cancelledWaits(ctx context.Context, o Observation, waits []observedWait) (int, error) {
-	ended := s.obs.waits.observe(o, waits)
-	if len(ended) == 0 {
-		return 0, nil
-	}
-	pids := make([]int32, len(ended))
-	starts := make([]time.Time, len(ended))
-	for i, x := range ended {
-		pids[i], starts[i] = int32(x.PID), x.Backend
-	}
-	var n int
-	err := s.obs.conn.QueryRow(ctx, `SELECT count(*) FROM pg_stat_activity a
-		JOIN unnest($1::int4[], $2::timestamptz[]) AS w(pid, begun) ON a.pid = w.pid AND a.backend_start = w.begun`,
-		pids, starts).Scan(&n)
-	return n, err
 }

@@ -90,6 +90,7 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 			var got []observedWait
 			for _, l := range tc.samples {
 				o := Observation{Role: election.RolePrimary, SyncNames: l.setting, StartTime: begun, CheckpointerPID: 1}
+				o.FlushLSN = 1000
 				if l.crashed {
 					o.CheckpointerPID = 2
 				}
@@ -135,7 +136,7 @@ func (n *node) write() *writer {
 
 func (w *writer) pid() string { return strconv.Itoa(int(w.conn.PgConn().PID())) }
 
-func TestObserve_CountsCancelledWaits(t *testing.T) {
+func TestCommitWaits_CountsCancelledWaits(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	n.sql("CREATE TABLE waited (i int)")
@@ -147,22 +148,34 @@ func TestObserve_CountsCancelledWaits(t *testing.T) {
 			return got == value, got
 		})
 	}
+	var last CommitWaits
 	counted := func(want int) {
 		t.Helper()
-		if o := n.observe(); o.CancelledWaits != want {
-			t.Errorf("%d waits were cancelled, want %d", o.CancelledWaits, want)
+		n.observe() // opens the connection
+		var err error
+		if last, err = n.Status.CommitWaits(t.Context()); err != nil || last.Cancelled != want {
+			t.Errorf("got %+v, %v, want %d cancelled waits", last, err, want)
+		}
+	}
+	state := func(blocked, exposed bool) {
+		t.Helper()
+		if last.Blocked != blocked || last.Exposed != exposed {
+			t.Errorf("got %+v, want blocked %v and exposed %v", last, blocked, exposed)
 		}
 	}
 	names("ANY 1 (absent)")
 	cancelled, killed, patient := n.write(), n.write(), n.write()
 	counted(0)
+	state(false, false)
 	counted(0)
+	state(true, false)
 	n.sql("SELECT pg_cancel_backend(" + cancelled.pid() + ")")
 	if err := <-cancelled.done; err != nil {
 		t.Fatalf("PostgreSQL did not acknowledge the commit: %v", err)
 	}
 	counted(1)
 	counted(0)
+	state(true, true)
 	n.sql("SELECT pg_terminate_backend(" + killed.pid() + ")")
 	if err := <-killed.done; err == nil {
 		t.Fatal("a terminated session acknowledged its commit")
@@ -184,10 +197,13 @@ func TestObserve_CountsCancelledWaits(t *testing.T) {
 	confirmed := n.write()
 	counted(0)
 	counted(0)
+	state(true, false)
 	resume()
 	if err := <-confirmed.done; err != nil {
 		t.Fatal(err)
 	}
+	counted(0)
+	state(false, false)
 	counted(0)
 }
 

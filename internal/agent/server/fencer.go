@@ -46,6 +46,8 @@ type fencerLink struct {
 	replacing atomic.Int64
 	// started is the endpoint of the last server that this agent started. If it is nil, opt applies.
 	started atomic.Pointer[netfence.Endpoint]
+	// client is the latest connection, or nil.
+	client atomic.Pointer[fencer.Client]
 }
 
 // endpointOf returns the endpoint that the network fence must close for a server started with args. It does not use the
@@ -90,6 +92,7 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 			}
 			continue
 		}
+		l.client.Store(c)
 		l.fencer.Connected(c, st)
 		if reached != nil {
 			close(reached)

@@ -168,11 +168,6 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 	w.facts.With(func(f *Facts) { names, managed = postgres.MemberNamesOf(&f.Known.Cluster), f.Managed() })
 	names.ResolveSenders(&o)
 	l.AmbiguousNames, l.Unsure = w.observeSenders(&o)
-	if o.CancelledWaits > 0 {
-		w.CancelledWaits.Add(uint64(o.CancelledWaits))
-		w.Log.Warn("commits were acknowledged before they were replicated, because their synchronous wait was "+
-			"canceled; a failover could lose them", zap.Int("commits", o.CancelledWaits))
-	}
 	if o.Role == election.RoleStandby {
 		l.Relaxed = w.pg.Config.Relaxed()
 	}

@@ -26,15 +26,15 @@ const (
 
 // Offsets and sizes in packet headers.
 const (
-	sourcePort    = 0
-	targetPort    = 2
-	tcpFlags      = 13
-	tcpReset      = 0x04
-	datagram      = 8
-	ipv4Source    = 12
-	ipv6Source    = 8
-	ipv4SourceLen = 4
-	ipv6SourceLen = 16
+	sourcePort = 0
+	targetPort = 2
+	tcpFlags   = 13
+	tcpReset   = 0x04
+	datagram   = 8
+	ipv4Source = 12
+	ipv6Source = 8
+	ipv4Target = 16
+	ipv6Target = 24
 )
 
 // rules writes the messages of one table:
@@ -88,7 +88,8 @@ func (r *rules) create(secret Secret) {
 	r.set(setAlive, 1, unix.NFT_SET_TIMEOUT)
 	r.set(setLifted, 2, unix.NFT_SET_EVAL)
 	r.set(setForeign, 3, unix.NFT_SET_EVAL)
-	r.chains()
+	r.chain(chainServer)
+	r.hookedChain(chainOutput, unix.NF_INET_LOCAL_OUT)
 	r.rule(chainServer, func() {
 		r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, tcpFlags, 1)
 		r.mask(tcpReset)
@@ -170,16 +171,18 @@ func (r *rules) alive(kind uint16, ms uint64) {
 	})
 }
 
-func (r *rules) chains() {
+// chain creates a chain unless it exists.
+func (r *rules) chain(name string) {
 	r.batch.table(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE)
 	r.text(unix.NFTA_CHAIN_TABLE, r.table)
-	r.text(unix.NFTA_CHAIN_NAME, chainServer)
-	r.batch.table(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE)
-	r.text(unix.NFTA_CHAIN_TABLE, r.table)
-	r.text(unix.NFTA_CHAIN_NAME, chainOutput)
+	r.text(unix.NFTA_CHAIN_NAME, name)
+}
+
+func (r *rules) hookedChain(name string, hook uint32) {
+	r.chain(name)
 	r.nest(unix.NFTA_CHAIN_HOOK, func() {
 		before := int32(hookPriority)
-		r.u32(unix.NFTA_HOOK_HOOKNUM, unix.NF_INET_LOCAL_OUT)
+		r.u32(unix.NFTA_HOOK_HOOKNUM, hook)
 		r.u32(unix.NFTA_HOOK_PRIORITY, uint32(before))
 	})
 	r.u32(unix.NFTA_CHAIN_POLICY, verdictAccept)
@@ -206,20 +209,21 @@ func (r *rules) jump(from netip.Addr) {
 	r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, sourcePort, 2)
 	r.compare(unix.NFT_CMP_EQ, r.port())
 	if from.IsValid() {
-		family := byte(unix.NFPROTO_IPV4)
-		at := uint32(ipv4Source)
-		size := uint32(ipv4SourceLen)
-		if from.Is6() {
-			family = unix.NFPROTO_IPV6
-			at = ipv6Source
-			size = ipv6SourceLen
-		}
-		r.meta(unix.NFT_META_NFPROTO)
-		r.compare(unix.NFT_CMP_EQ, []byte{family})
-		r.load(unix.NFT_PAYLOAD_NETWORK_HEADER, at, size)
-		r.compare(unix.NFT_CMP_EQ, from.AsSlice())
+		r.address(from, ipv4Source, ipv6Source)
 	}
 	r.verdict(unix.NFT_JUMP, chainServer)
+}
+
+// address matches packets that have a at the offset for its family.
+func (r *rules) address(a netip.Addr, ipv4At, ipv6At uint32) {
+	family, at := byte(unix.NFPROTO_IPV4), ipv4At
+	if a.Is6() {
+		family, at = unix.NFPROTO_IPV6, ipv6At
+	}
+	r.meta(unix.NFT_META_NFPROTO)
+	r.compare(unix.NFT_CMP_EQ, []byte{family})
+	r.load(unix.NFT_PAYLOAD_NETWORK_HEADER, at, uint32(a.BitLen()/8))
+	r.compare(unix.NFT_CMP_EQ, a.AsSlice())
 }
 
 func (r *rules) protocol(number byte) {

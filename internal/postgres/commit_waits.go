@@ -1,0 +1,158 @@
+package postgres
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// CommitWaits describes the commits of a primary that wait for synchronous standbys.
+type CommitWaits struct {
+	// Blocked becomes true when a commit has waited since the previous call while the standbys confirmed nothing. It
+	// stays true until no commit waits, or the standbys have confirmed the WAL that existed at the last such call.
+	Blocked bool
+	// Cancelled is the number of commits, newly detected by this call, that were acknowledged without their standbys.
+	Cancelled int
+	// Exposed is true until the standbys have confirmed all such commits.
+	Exposed bool
+}
+
+// commitWaitsQuery returns no row while the WAL ends at $1. It reads the waits before the senders, so that the
+// confirmation of a wait that has ended is visible. The agent cancels its own probe commits deliberately.
+const commitWaitsQuery = `
+SELECT json_build_object(
+ 'start', pg_postmaster_start_time(),
+ 'ckpt_pid', (SELECT a.pid FROM pg_stat_activity a WHERE a.backend_type = 'checkpointer' LIMIT 1),
+ 'sync', current_setting('synchronous_standby_names'),
+ 'waits', (SELECT json_agg(json_build_object('pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
+   FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '` + applicationName + `'),
+ 'flush', pg_current_wal_flush_lsn() - '0/0',
+ 'senders', (SELECT json_agg(json_build_object('app', p.application_name, 'flush', p.flush_lsn - '0/0'))
+   FROM pg_stat_replication p))::text
+WHERE CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() <> $1::text::pg_lsn END`
+
+// CommitWaits samples the waiting commits. It is cheap enough to be called several times a second. It uses the
+// connection that Observe has opened, and returns ErrNotRunning if there is none.
+func (s *Status) CommitWaits(ctx context.Context) (CommitWaits, error) {
+	o := &s.obs
+	if err := o.lock(ctx); err != nil {
+		return CommitWaits{}, fmt.Errorf("could not query the waiting commits: %w", err)
+	}
+	defer o.unlock()
+	if o.conn == nil {
+		return CommitWaits{}, ErrNotRunning
+	}
+	found, err := o.waits.sample(ctx, o.conn)
+	if err != nil {
+		o.dropAfter(err)
+		return CommitWaits{}, fmt.Errorf("could not query the waiting commits: %w", err)
+	}
+	return found, nil
+}
+
+// observedWait is a session whose commit is waiting for synchronous standbys.
+type observedWait struct {
+	PID     int       `json:"pid"`
+	Backend time.Time `json:"backend"` // backend start time, because PIDs are reused
+	Query   time.Time `json:"query"`   // start of the waiting statement
+}
+
+// waitWatch detects commits that are blocked, and commits whose synchronous wait was canceled. PostgreSQL acknowledges
+// the latter, with a warning that few clients read, although no standby has them.
+//
+// waitWatch sees sessions and not their LSNs, so it counts only unambiguous cases: a wait that was present in two
+// samples and gone in the third, while the confirmed position did not move. Shorter waits are missed, so the count is a
+// lower bound.
+type waitWatch struct {
+	incarnation Incarnation
+	setting     string
+	confirmed   election.LSN
+	counts      map[observedWait]int
+	// blockedUntil and exposedUntil are the positions that the standbys must confirm to end these states, or zero.
+	blockedUntil, exposedUntil election.LSN
+	// settled is the end of WAL if the standbys had confirmed all of it, and otherwise zero.
+	settled election.LSN
+}
+
+func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWaits, err error) {
+	var text []byte
+	err = conn.QueryRow(ctx, commitWaitsQuery, w.settled.String()).Scan(&text)
+	if errors.Is(err, pgx.ErrNoRows) {
+		*w = waitWatch{settled: w.settled}
+		return found, nil
+	}
+	if err != nil {
+		return found, err
+	}
+	var row observedRow
+	if err := json.Unmarshal(text, &row); err != nil {
+		return found, err
+	}
+	row.Role = election.RolePrimary
+	if found.Cancelled, err = countSessions(ctx, conn, w.observe(row.Observation, row.Waits)); found.Cancelled > 0 {
+		w.exposedUntil = row.FlushLSN
+	}
+	found.Blocked, found.Exposed = w.blockedUntil != 0, w.exposedUntil != 0
+	return found, err
+}
+
+// observe records the waits of one sample and returns those that ended without a confirmation.
+func (w *waitWatch) observe(o Observation, waits []observedWait) (ended []observedWait) {
+	confirmed, ok := confirmedBySet(o)
+	if !ok {
+		*w = waitWatch{}
+		return nil
+	}
+	if confirmed >= o.FlushLSN { // a commit can still wait, with remote_apply
+		*w = waitWatch{settled: o.FlushLSN}
+		return nil
+	}
+	same := w.counts != nil && w.incarnation == o.Incarnation() && w.setting == o.SyncNames && w.confirmed == confirmed
+	next := waitWatch{
+		incarnation: o.Incarnation(), setting: o.SyncNames, confirmed: confirmed,
+		counts: make(map[observedWait]int, len(waits)),
+	}
+	if confirmed < w.blockedUntil && len(waits) > 0 {
+		next.blockedUntil = w.blockedUntil
+	}
+	if confirmed < w.exposedUntil {
+		next.exposedUntil = w.exposedUntil
+	}
+	for _, x := range waits {
+		next.counts[x] = 1
+		if same && w.counts[x] > 0 {
+			next.counts[x] += w.counts[x]
+			next.blockedUntil = o.FlushLSN
+		}
+	}
+	for x, n := range w.counts {
+		if same && n > 1 && next.counts[x] == 0 {
+			ended = append(ended, x)
+		}
+	}
+	*w = next
+	return ended
+}
+
+// countSessions returns how many of the sessions still exist. A terminated session acknowledges nothing.
+func countSessions(ctx context.Context, conn *pgx.Conn, waits []observedWait) (int, error) {
+	if len(waits) == 0 {
+		return 0, nil
+	}
+	pids := make([]int32, len(waits))
+	starts := make([]time.Time, len(waits))
+	for i, x := range waits {
+		pids[i], starts[i] = int32(x.PID), x.Backend
+	}
+	var n int
+	err := conn.QueryRow(ctx, `SELECT count(*) FROM pg_stat_activity a
+		JOIN unnest($1::int4[], $2::timestamptz[]) AS w(pid, begun) ON a.pid = w.pid AND a.backend_start = w.begun`,
+		pids, starts).Scan(&n)
+	return n, err
+}

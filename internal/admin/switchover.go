@@ -62,6 +62,8 @@ type SwitchoverResult struct {
 	Message   string     `json:"message"`
 	Seconds   float64    `json:"seconds"`
 	LagBefore *uint64    `json:"candidate_lag_bytes_before,omitempty"`
+	// MoreWAL names the standbys that had more WAL than the candidate of a failover.
+	MoreWAL []string `json:"members_with_more_wal,omitempty"`
 	// Rejoining names the members that did not stream from the new leader yet when the wait for them ended.
 	Rejoining []string `json:"rejoining,omitempty"`
 	// After is nil if the request was written to the consensus store and its outcome was not awaited.
@@ -88,6 +90,9 @@ func (c *Client) Switchover(
 	if m, ok := state.Find(move.Candidate); ok {
 		if lag, known := state.Lag(m.Received()); known {
 			result.LagBefore = &lag
+		}
+		for _, other := range state.MoreWAL(move) {
+			result.MoreWAL = append(result.MoreWAL, other.Name)
 		}
 	}
 	if !move.At.IsZero() {

@@ -16,7 +16,8 @@ const PrefixLoss = "pgha/lost/"
 // MaxLosses is the number of keys that are kept below PrefixLoss.
 const MaxLosses = 50
 
-// Loss describes WAL that a member discarded because the leader's history does not contain it.
+// Loss describes WAL that a member discarded because the leader's history does not contain it. A former primary
+// that had no such WAL records zero bytes.
 type Loss struct {
 	Member string `json:"member"`
 	// Timeline is the last timeline that the two histories share.
@@ -27,12 +28,15 @@ type Loss struct {
 	AtLeast      bool `json:"at_least,omitempty"`
 }
 
-// RecordLoss stores l, replacing an earlier record of the same member and timeline. It deletes the oldest records in
-// seen that exceed the limit.
+// RecordLoss stores l, replacing an earlier record of the same member and timeline unless l has zero bytes. It deletes
+// the oldest records in seen that exceed the limit.
 func RecordLoss(seen Snapshot, l Loss) Txn {
 	value, _ := json.Marshal(l) // cannot fail for these field types
 	key := fmt.Sprintf("%s%d/%s", PrefixLoss, l.Timeline, l.Member)
 	t := Txn{Then: []Op{put(key, value)}}
+	if l.Bytes == 0 { // a member that has been rewound has no diverged WAL either
+		t.If = []Cmp{absent(key)}
+	}
 	others := slices.DeleteFunc(lossKeys(seen), func(kv KV) bool { return kv.Key == key })
 	for _, kv := range others[:max(0, len(others)+1-MaxLosses)] {
 		t.Then = append(t.Then, del(kv.Key))

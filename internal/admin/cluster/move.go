@@ -217,7 +217,46 @@ func (c *State) checkCandidate(move Move) []Check {
 	if lead, ok := c.LeadingMember(); ok && m.Timeline != 0 && lead.Timeline != 0 && m.Timeline != lead.Timeline {
 		checks = append(checks, warning("the candidate is on timeline %d, the leader on %d", m.Timeline, lead.Timeline))
 	}
-	return append(checks, c.checkLag(m, move))
+	return append(append(checks, c.checkLag(m, move)), c.checkOthers(m, move)...)
+}
+
+// MoreWAL returns the members, other than the leader, that have published a later timeline or position than the
+// candidate of a manual failover.
+func (c *State) MoreWAL(move Move) []Member {
+	m, ok := c.Find(move.Candidate)
+	if !ok || !move.Failover || m.Received() == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(c.Members), func(o Member) bool {
+		if o.Timeline != 0 && m.Timeline != 0 && o.Timeline > m.Timeline {
+			return c.IsLeader(o)
+		}
+		return c.IsLeader(o) || o.Received() <= m.Received()
+	})
+}
+
+// checkOthers names the members that have more WAL than the candidate m of a manual failover, or may have.
+func (c *State) checkOthers(m Member, move Move) (checks []Check) {
+	if !move.Failover {
+		return nil
+	}
+	for _, o := range c.MoreWAL(move) {
+		more := fmt.Sprintf("WAL of timeline %d, and %s only of %d", o.Timeline, m.Name, m.Timeline)
+		if o.Timeline <= m.Timeline || m.Timeline == 0 {
+			more = fmt.Sprintf("%s more WAL than %s", humanize.IBytes(uint64(o.Received()-m.Received())), m.Name)
+		}
+		checks = append(checks, warning("member %s has %s: this WAL may be lost", o.Name, more))
+	}
+	unknown := c.MissingMembers()
+	for _, o := range c.Members {
+		if o.Name != m.Name && !c.IsLeader(o) && (o.Received() == 0 || m.Received() == 0) {
+			unknown = append(unknown, o.Name)
+		}
+	}
+	for _, name := range unknown {
+		checks = append(checks, warning("it is unknown whether member %s has more WAL than %s", name, m.Name))
+	}
+	return checks
 }
 
 func (c *State) checkLag(m Member, move Move) Check {

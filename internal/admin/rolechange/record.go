@@ -61,7 +61,8 @@ type Record struct {
 	// Requester identifies who requested a switchover or manual failover. The client supplies part of it.
 	Requester string `json:"requester,omitempty"`
 	Phases    Phases `json:"phases"`
-	// Lossless is true if the new leader is proven to have every acknowledged commit.
+	// Lossless is true if the new leader is proven to have every commit of the old one: it has the old leader's
+	// shutdown checkpoint, or the old leader has rejoined without discarding a transaction. Decode adds the latter.
 	Lossless bool `json:"lossless"`
 	// LagBytes is the amount of WAL that the old leader had published and the new one lacked.
 	LagBytes uint64 `json:"lag_bytes,omitempty"`
@@ -133,29 +134,48 @@ func (r Record) Summary() string {
 		kind, r.From, what, r.To, r.FromTimeline, r.Timeline)
 }
 
-// LossText describes the known data loss. After an asynchronous failover it is "unknown" until the old leader rejoins.
-func (r Record) LossText() string {
-	var most dcs.Loss // several members may have held the same transactions
-	rejoined := false
+// quorumRule is the rule of a quorum failover.
+const quorumRule = "freeze.acquire"
+
+// ByQuorum reports whether the voters elected the new leader. It then has every commit that a synchronous standby
+// confirmed, but not necessarily those whose wait was canceled or skipped.
+func (r Record) ByQuorum() bool { return r.Rule == quorumRule }
+
+// Discarded returns the number of transactions that members are known to have discarded. exact is true if the old
+// leader has counted all of its own.
+func (r Record) Discarded() (transactions int, exact bool) {
 	for _, l := range r.Lost {
-		if rejoined = rejoined || l.Member == r.From && !l.AtLeast; l.Transactions > most.Transactions {
-			most = l
-		}
+		transactions = max(transactions, l.Transactions) // several members may have held the same ones
+		// An old leader that lacks WAL which it had published cannot count it.
+		exact = exact || l.Member == r.From && !l.AtLeast && uint64(l.Bytes) >= r.LagBytes
 	}
-	count := english.Plural(most.Transactions, "transaction", "")
+	return transactions, exact
+}
+
+// LossText describes the data loss as far as there is evidence. After a failover it is "unknown" until the old leader
+// rejoins.
+func (r Record) LossText() string {
+	n, exact := r.Discarded()
+	count := english.Plural(n, "transaction", "")
 	switch {
-	case r.Lossless && most.Transactions > 0:
-		return "none acknowledged"
-	case r.Lossless, rejoined && most.Transactions == 0:
-		return "none"
-	case rejoined:
+	case n > 0 && exact:
 		return count
-	case most.Transactions > 0:
+	case n > 0:
 		return "at least " + count
+	case r.Lossless, exact:
+		return "none"
 	case r.LagBytes > 0:
-		return "at least " + humanize.IBytes(r.LagBytes)
+		return "at least " + humanize.IBytes(r.LagBytes) + " of WAL"
 	}
 	return "unknown"
+}
+
+// LossNote explains LossText after a quorum failover, or returns "".
+func (r Record) LossNote() string {
+	if !r.ByQuorum() || r.Lossless {
+		return ""
+	}
+	return "a quorum failover keeps every commit that the synchronous standbys confirmed"
 }
 
 // Decode returns the valid records in s, oldest first.
@@ -172,6 +192,8 @@ func Decode(s dcs.Snapshot) []Record {
 				r.Lost = append(r.Lost, l)
 			}
 		}
+		n, exact := r.Discarded()
+		r.Lossless = n == 0 && (r.Lossless || exact)
 		records = append(records, r)
 	}
 	return records

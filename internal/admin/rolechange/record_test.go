@@ -66,12 +66,13 @@ func TestSave_StoresOnceAndKeepsTheNewest(t *testing.T) {
 func TestRecord_LossText(t *testing.T) {
 	for want, r := range map[string]Record{
 		"unknown":                 {},
-		"at least 2.0 KiB":        {LagBytes: 2048},
+		"at least 2.0 KiB of WAL": {LagBytes: 2048},
 		"none":                    {Lost: []dcs.Loss{{Member: "b", Bytes: 120}}},
 		"2 transactions":          {Lost: []dcs.Loss{{Member: "c", Transactions: 1}, {Member: "b", Transactions: 2}}},
 		"at least 1 transaction":  {Lost: []dcs.Loss{{Member: "c", Transactions: 1}}},
 		"at least 3 transactions": {Lost: []dcs.Loss{{Member: "b", Transactions: 3, AtLeast: true}}},
-		"none acknowledged":       {Lossless: true, Lost: []dcs.Loss{{Member: "b", Transactions: 1}}},
+		"at least 1.0 KiB of WAL": {LagBytes: 1024, Lost: []dcs.Loss{{Member: "b"}}},
+		"1 transaction":           {Rule: quorumRule, Lossless: true, Lost: []dcs.Loss{{Member: "b", Transactions: 1}}},
 	} {
 		if r.From = "b"; r.LossText() != want {
 			t.Errorf("got %q, want %q", r.LossText(), want)

@@ -239,7 +239,7 @@ func (t *Tracker) describe(c *election.Cluster) change {
 		Cause: LeaderLost, Rule: string(o.rule), LagBytes: election.Behind(o.optime, epoch.LSN),
 	}
 	shutDown := released && c.Release.Checkpoint != 0
-	r.Lossless = o.rule == "freeze.acquire" || shutDown && epoch.LSN >= c.Release.Checkpoint
+	r.Lossless = shutDown && epoch.LSN >= c.Release.Checkpoint
 	switch reason := c.Release.Reason; {
 	case strings.HasPrefix(r.Rule, "restore."):
 		r.Cause, r.Lossless = Restore, false

@@ -179,7 +179,7 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 				s.decide(100_550*ms, "freeze.acquire", election.QuorumFailover{})
 				s.lead(100_560*ms, 1000)
 			}, 100_000 * ms, 100_900 * ms,
-			Record{Cause: LeaderLost, Rule: "freeze.acquire", Lossless: true, Phases: Phases{500, 50, 10, 340}},
+			Record{Cause: LeaderLost, Rule: "freeze.acquire", Phases: Phases{500, 50, 10, 340}},
 			0,
 		},
 	} {

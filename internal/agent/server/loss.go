@@ -54,6 +54,25 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 	s.Changed()
 }
 
+// recordNoLoss publishes that the new primary's timeline begins exactly where the WAL of this former primary ends.
+// Without that record, the loss in a failover stays unknown.
+func (s *serverData) recordNoLoss(v *election.View, d postgres.Divergence) {
+	complete := d.Verdict == postgres.VerdictStreamable && d.LostBytes == 0 && d.LocalLSN == d.ForkLSN
+	replaced := d.LocalTimeline == d.ForkTimeline && d.SourceTimeline > d.ForkTimeline
+	// After a clean shutdown, the successor has the proof itself. Rebuilt or restored data proves nothing.
+	if !complete || !replaced || v.Local.Restore.ID != 0 || !s.pg.WAL.CrashedAsPrimary() && !s.pg.Config.WithholdsWAL() {
+		return
+	}
+	s.with(func() {
+		if last := s.discarded.last; last.ForkTimeline != d.ForkTimeline {
+			s.discarded.last = d
+			s.discarded.unpublished = append(s.discarded.unpublished,
+				dcs.Loss{Member: v.Self.Name, Timeline: d.ForkTimeline})
+		}
+	})
+	s.Changed()
+}
+
 // publishLossWork writes the oldest unpublished loss to the store.
 func (s *Server) publishLossWork(*election.View) task.Work {
 	var pending []dcs.Loss

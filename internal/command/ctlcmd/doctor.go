@@ -113,9 +113,12 @@ func printReport(w io.Writer, r doctor.Report) {
 		switch f.Outcome {
 		case doctor.Failover:
 			writes = fmt.Sprintf("resume in about %.3gs", f.AfterSeconds)
-			if f.LosesSubscribedRows {
+			switch {
+			case f.LossUnknown:
+				loss = "unknown"
+			case f.LosesSubscribedRows:
 				loss = "subscribed rows"
-			} else if !f.Lossless {
+			case !f.Lossless:
 				loss = humanize.IBytes(f.LostBytes) + " of WAL"
 			}
 		case doctor.CommitsPause:

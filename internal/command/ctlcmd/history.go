@@ -23,8 +23,8 @@ func newHistoryCmd(a *app) *cobra.Command {
 		Use:   "history [CLUSTER]",
 		Short: "Show past failovers, switchovers and interruptions of writes",
 		Long: `Show the last 100 changes of the leader, oldest first: the cause, who requested it, the time without
-writes and its phases, and the known data loss. After an asynchronous failover, the loss is known
-once the old leader has rejoined.
+writes and its phases, and the known data loss. After a failover, the loss is unknown until the old
+leader has rejoined and counted the transactions that it discards.
 
 The last 50 interruptions of writes after which the same member was the leader follow, such as
 restarts and stalls. Their duration is a range, because the agent observes its server at intervals.
@@ -112,7 +112,7 @@ func printRoleChanges(w io.Writer, changes []rolechange.Record) {
 		switch r, title := changes[row], t.cols[col].title; {
 		case title == "Cause" && !r.Cause.Planned(), title == "Data loss" && r.LossText() == "unknown":
 			return yellow
-		case title == "Data loss" && !strings.HasPrefix(r.LossText(), "none"):
+		case title == "Data loss" && r.LossText() != "none":
 			return red
 		}
 		return noColor
@@ -124,7 +124,7 @@ func printRoleChanges(w io.Writer, changes []rolechange.Record) {
 			phases = append(phases, p.Name+" "+p.Duration.String())
 		}
 		return strings.Join(phases, ", ") + "; rule " + r.Rule + prefixed("\nrequested by ", r.Requester) +
-			prefixed("\n", r.Detail)
+			prefixed("\n", r.Detail) + prefixed("\n", r.LossNote())
 	}
 	t.render(w)
 }

@@ -65,10 +65,14 @@ func (pghactlUI) printSwitchover(e *env, r admin.SwitchoverResult) error {
 	switch {
 	case r.Action != "failover" || r.LagBefore == nil:
 	case *r.LagBefore == 0:
-		e.infof("%s had all the WAL that the old leader last reported", r.Requested)
+		e.infof("%s had all the WAL that the old leader last reported; whether later commits are lost is unknown "+
+			"until it has rejoined (pghactl history)", r.Requested)
 	default:
 		e.infof("%s was %s (%d bytes) behind the old leader's last reported position; that WAL may be lost",
 			r.Requested, humanize.IBytes(*r.LagBefore), *r.LagBefore)
+	}
+	if len(r.MoreWAL) > 0 {
+		e.infof("members that had more WAL than %s: %s; that WAL may be lost", r.Requested, strings.Join(r.MoreWAL, ", "))
 	}
 	printCluster(e.colored(e.stdout), r.After, listOptions{})
 	if len(r.Rejoining) > 0 {

@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -25,8 +27,8 @@ const (
 	MaxTimeout     = 50 * time.Second
 )
 
-// Collector gathers the Facts of the local member. All fields are required, except EmbeddedEtcd and
-// OtherStore.
+// Collector gathers the Facts of the local member. All fields are required, except EmbeddedEtcd,
+// OtherStore and Status.
 type Collector struct {
 	Member, EmbeddedEtcd string
 	// OtherStore is true if the consensus store is not etcd.
@@ -34,6 +36,8 @@ type Collector struct {
 	// Observe returns the input of the failover rules after a new observation of the server.
 	Observe func(context.Context) (*election.View, Fencer)
 	Etcd    func(context.Context) ([]etcd.Diagnosis, error)
+	// Status returns what the agent has published.
+	Status func() *restapi.State
 	// Connect opens a superuser session in a local database. An empty name selects the agent's database.
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	Backups func(context.Context) Backups
@@ -58,7 +62,16 @@ func (c *Collector) checks() map[string]check {
 	return map[string]check{
 		"the agent": func(ctx context.Context) (func(*Facts), error) {
 			view, fencer := c.Observe(ctx)
-			return func(f *Facts) { f.View, f.Fencer = view, fencer }, nil
+			status := &restapi.State{}
+			if c.Status != nil {
+				status = c.Status()
+			}
+			return func(f *Facts) {
+				f.View, f.Fencer = view, fencer
+				f.CanceledCommits = slices.ContainsFunc(status.Loop.Problems, func(p problem.Problem) bool {
+					return p.Code == problem.CommitsCanceled
+				})
+			}, nil
 		},
 		"etcd": func(ctx context.Context) (func(*Facts), error) {
 			members, err := c.Etcd(ctx)

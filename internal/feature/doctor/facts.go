@@ -35,6 +35,8 @@ type Facts struct {
 	RemovesIPC bool      `json:"removes_ipc,omitempty"`
 	Postgres   *Postgres `json:"postgres,omitempty"`
 	Backups    *Backups  `json:"backups,omitempty"`
+	// CanceledCommits is true while the member reports the problem commits_canceled.
+	CanceledCommits bool `json:"canceled_commits,omitempty"`
 	// Errors maps the subject of each failed check to the cause.
 	Errors map[string]string `json:"errors,omitempty"`
 }
@@ -73,6 +75,8 @@ type Postgres struct {
 	// MissingExtensions and MissingLibraries list what the databases or settings use and this host lacks.
 	MissingExtensions []string `json:"missing_extensions,omitempty"`
 	MissingLibraries  []string `json:"missing_libraries,omitempty"`
+	// LowersCommit is true if synchronous_commit is below "on" for the server, a database or a role.
+	LowersCommit bool `json:"lowers_commit,omitempty"`
 	// AsyncSubscriptions lists the subscriptions on a primary that do not wait for its synchronous standbys.
 	AsyncSubscriptions []postgres.Subscription `json:"async_subscriptions,omitempty"`
 }

@@ -37,8 +37,10 @@ type Failure struct {
 	Lossless  bool   `json:"lossless"`
 	LostBytes uint64 `json:"lost_bytes"`
 	// LosesSubscribedRows is true if only subscriptions keep a failover from being lossless. The amount is unknown.
-	LosesSubscribedRows bool   `json:"loses_subscribed_rows,omitempty"`
-	Reason              string `json:"reason,omitempty"`
+	LosesSubscribedRows bool `json:"loses_subscribed_rows,omitempty"`
+	// LossUnknown is true if a synchronous failover may lose commits for another reason, which Reason gives.
+	LossUnknown bool   `json:"loss_unknown,omitempty"`
+	Reason      string `json:"reason,omitempty"`
 
 	remedy string // set for an Outage
 }
@@ -77,10 +79,7 @@ func forecast(responses []Response, etcd []etcdMember) []Failure {
 			}
 		case r.Member == leader.Self.Name:
 			f = leaderFailure(leader, standbys)
-			if p := r.Facts.Postgres; f.Lossless && p != nil && len(p.AsyncSubscriptions) > 0 {
-				f.Lossless, f.LosesSubscribedRows = false, true
-				f.Reason += "; subscription " + p.AsyncSubscriptions[0].Name + " waits for no standby"
-			}
+			f.checkLossless(r.Facts)
 		default:
 			f = standbyFailure(*leader, r.Member)
 		}
@@ -90,6 +89,31 @@ func forecast(responses []Response, etcd []etcdMember) []Failure {
 		failures = append(failures, f)
 	}
 	return failures
+}
+
+// checkLossless withdraws the forecast of a lossless failover unless the leader's facts support it. The election
+// protects only commits that a standby has confirmed.
+func (f *Failure) checkLossless(leader *Facts) {
+	if !f.Lossless {
+		return
+	}
+	switch p := leader.Postgres; {
+	case p == nil:
+		f.LossUnknown = true
+		f.Reason += "; could not check PostgreSQL on " + leader.Member
+	case leader.CanceledCommits:
+		f.LossUnknown = true
+		f.Reason += "; no standby has confirmed the commits that clients canceled"
+	case p.LowersCommit:
+		f.LossUnknown = true
+		f.Reason += "; synchronous_commit is lowered for the server, a database or a role"
+	case len(p.AsyncSubscriptions) > 0:
+		f.LosesSubscribedRows = true
+		f.Reason += "; subscription " + p.AsyncSubscriptions[0].Name + " waits for no standby"
+	default:
+		return
+	}
+	f.Lossless = false
 }
 
 // standbyFailure returns the effect of losing a standby on the leader's commits.

@@ -29,6 +29,11 @@ const settingsQuery = `SELECT current_setting('data_checksums')::bool, current_s
 	CASE WHEN current_setting('ssl')::bool THEN current_setting('ssl_ca_file') ELSE '' END,
 	current_setting('server_version_num')::int`
 
+// lowersCommitQuery reads the server's value from its files, because the agent's session overrides it.
+const lowersCommitQuery = `SELECT EXISTS (SELECT FROM (SELECT unnest(setconfig) FROM pg_db_role_setting
+		UNION ALL SELECT name || '=' || setting FROM pg_file_settings WHERE applied) s (assignment)
+	WHERE assignment ~* '^synchronous_commit=(local|remote_write|off|no|false|0)$')`
+
 const objectsQuery = `SELECT
 	ARRAY(SELECT extname::text FROM pg_extension WHERE extname NOT IN (SELECT name FROM pg_available_extensions)),
 	ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE prolang = (SELECT oid FROM pg_language WHERE lanname = 'c'))`
@@ -67,6 +72,9 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 		&databases, &in.dataDir, &in.libDir, &in.libraryPath, &preload, &certFile, &caFile, &in.version)
 	if err == nil {
 		p.AsyncSubscriptions, err = postgres.AsyncSubscriptions(ctx, conn)
+	}
+	if err == nil {
+		err = conn.QueryRow(ctx, lowersCommitQuery).Scan(&p.LowersCommit)
 	}
 	_ = conn.Close(ctx) // the result is complete
 	if err != nil {

@@ -36,6 +36,7 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 	}
 	collector := &Collector{
 		Member: c.Name, EmbeddedEtcd: etcdName, OtherStore: store == nil, Connect: host.Connect,
+		Status: host.Status,
 		Observe: func(ctx context.Context) (*election.View, Fencer) {
 			responds := fencerResponds(ctx, agent)
 			fencer, view := agent.Fresh(ctx).Fencer, agent.View()

@@ -247,7 +247,7 @@ func (l *ledger) addRoleChanges(s survey, now time.Time) {
 		switch {
 		case r.Cause.Planned():
 			m.Severity = problem.Info
-		case !r.Lossless:
+		case !r.Lossless && !r.ByQuorum():
 			m.Severity = problem.Critical
 		}
 		cause := strings.ReplaceAll(string(r.Cause), "_", " ")
@@ -258,6 +258,9 @@ func (l *ledger) addRoleChanges(s survey, now time.Time) {
 			cause += ", requested by " + r.Requester
 		}
 		m.Details = fmt.Sprintf("Cause: %s\nNo writes for: %s\nData loss: %s", cause, r.Phases.Total(), r.LossText())
+		if note := r.LossNote(); note != "" {
+			m.Details += "; " + note
+		}
 		l.put(key, entry{Message: m}, now)
 	}
 }

@@ -74,7 +74,8 @@ func TestBootstrap_FailureOutlastsLaggingWatch(t *testing.T) {
 			t.Fatalf("the job ended with %v while the member still sees %+v", first, seen)
 		}
 		stale.Results = election.Results{{Kind: election.JobBootstrap, Err: first.Error()}}
-		if err := m.bootstrapper.bootstrap(t.Context(), stale, election.Bootstrap{}); err == nil || err.Error() != first.Error() {
+		err := m.bootstrapper.bootstrap(t.Context(), stale, election.Bootstrap{})
+		if err == nil || err.Error() != first.Error() {
 			t.Errorf("got %v, want %v", err, first)
 		}
 	})

@@ -102,8 +102,8 @@ func startPatterns() []proc.Pattern[FailureClass] {
 		{
 			// The agent does not do this itself: after pg_resetwal, a member with lost commits has the highest LSN.
 			Hint: "pg_resetwal or wal_level=minimal prevents a start as a standby; only if no other member has the " +
-				"data, stop the agent, remove standby.signal, run \"postgres --single -D DATA_DIR postgres </dev/null\", " +
-				"and start the agent",
+				"data, stop the agent, remove standby.signal, run " +
+				"\"postgres --single -D DATA_DIR postgres </dev/null\", and start the agent",
 			Substrings: []string{"generated with wal_level=minimal", `generated with "wal_level=minimal"`},
 		},
 	}

@@ -103,7 +103,8 @@ func TestWraparoundProblem_GradesAge(t *testing.T) {
 		2_100_000_000:             "critical 50 million",
 	} {
 		p := wraparoundProblem("shop", "transaction", age)
-		if severity, left, _ := strings.Cut(want, " "); string(p.Severity) != severity || !strings.Contains(p.Summary, left) {
+		severity, left, _ := strings.Cut(want, " ")
+		if string(p.Severity) != severity || !strings.Contains(p.Summary, left) {
 			t.Errorf("age %d: got %+v, want %s", age, p, want)
 		}
 	}

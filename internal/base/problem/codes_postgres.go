@@ -43,8 +43,8 @@ func storageCatalog() Catalog {
 		{
 			Code: WraparoundNear, Severity: Warning, Title: "transaction ID wraparound is near",
 			Explanation: "A database has unfrozen transaction IDs or multixact IDs that are older than 1 billion, and " +
-				"autovacuum should have frozen them. Above 1.5 billion, the severity is critical. At about 2.1 billion, " +
-				"PostgreSQL rejects all writes.",
+				"autovacuum should have frozen them. Above 1.5 billion, the severity is critical. " +
+				"At about 2.1 billion, PostgreSQL rejects all writes.",
 			Action: "Remove the replication slot, prepared transaction or session that the summary names, if any. Then " +
 				"run `vacuumdb --all` on the primary.",
 		},

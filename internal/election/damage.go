@@ -23,12 +23,27 @@ func LeaderDamaged(v *View) bool {
 	return leader.Damaged()
 }
 
-// AvoidsReads reports whether this member is damaged and a sound one can serve its read-only clients.
+// degradedCollation is the code in Member.Degraded of a member whose queries may miss rows.
+const degradedCollation = "collation_mismatch"
+
+// AvoidsReads reports whether this member is damaged or a standby with a collation mismatch, and a sound one can serve
+// its read-only clients. A mismatch yields only to another standby: it is often harmless, every standby has it before
+// the leader during an upgrade of the hosts, and the leader does not pass /replica.
 func AvoidsReads(v *View) bool {
-	return v.Local.Damage != "" && slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
-		serves := m.State == StateRunning && !m.RefusesSessions
-		current := m.Name == v.Store.Cluster.Leader.Name || m.ReplicationState == "streaming" && !m.Tags.NoLoadBalance
-		return m.Name != v.Self.Name && !m.Damaged() && serves && current
+	c := &v.Store.Cluster
+	mismatched := func(m *Member) bool { return m != nil && strings.Contains(m.Degraded, degradedCollation) }
+	damaged := v.Local.Damage != ""
+	if !damaged && (c.Leader.Name == v.Self.Name || !mismatched(c.member(v.Self.Name))) {
+		return false
+	}
+	return slices.ContainsFunc(c.Members, func(m Member) bool {
+		serves := m.Name != v.Self.Name && m.State == StateRunning && !m.RefusesSessions && !m.Damaged()
+		leads := m.Name == c.Leader.Name
+		replica := !leads && m.ReplicationState == "streaming" && !m.Tags.NoLoadBalance
+		if damaged {
+			return serves && (leads || replica)
+		}
+		return serves && replica && !mismatched(&m)
 	})
 }
 

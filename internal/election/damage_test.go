@@ -105,3 +105,29 @@ func TestAvoidsReads(t *testing.T) {
 		}
 	}
 }
+
+func TestAvoidsReads_CollationMismatch(t *testing.T) {
+	for name, tc := range map[string]struct {
+		mismatched []string
+		other      func(*Member)
+		want       bool
+	}{
+		"only this standby":     {[]string{"b"}, func(*Member) {}, true},
+		"the other standby":     {[]string{"c"}, func(*Member) {}, false},
+		"all standbys":          {[]string{"b", "c"}, func(*Member) {}, false},
+		"all members":           {[]string{"a", "b", "c"}, func(*Member) {}, false},
+		"the other is damaged":  {[]string{"b"}, func(m *Member) { m.Degraded = DegradedDamaged }, false},
+		"the other is stopped":  {[]string{"b"}, func(m *Member) { m.State = StateStopped }, false},
+		"the other is excluded": {[]string{"b"}, func(m *Member) { m.Tags.NoLoadBalance = true }, false},
+	} {
+		v := healthyStandby()
+		setMember(&v, "c", func(m *Member) { m.ReplicationState = "streaming" })
+		setMember(&v, "c", tc.other)
+		for _, member := range tc.mismatched {
+			setMember(&v, member, func(m *Member) { m.Degraded = degradedCollation })
+		}
+		if AvoidsReads(&v) != tc.want {
+			t.Errorf("%s: got %t", name, !tc.want)
+		}
+	}
+}

@@ -114,7 +114,7 @@ type State struct {
 	NoLoadBalance    bool
 	FailoverPriority int // effective value; zero or less with nofailover
 
-	// AvoidsReads is true if the data is damaged and a sound member can serve read-only clients.
+	// AvoidsReads is true if queries may return wrong results, and a sound member can serve read-only clients.
 	AvoidsReads bool
 
 	// ViewUntil is when the last loaded cluster view expires: its load time plus ttl (row D-14).

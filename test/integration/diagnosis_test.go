@@ -3,6 +3,8 @@
 package integration
 
 import (
+	"context"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -50,4 +52,28 @@ func TestResetWAL_AdviceStartsOnlyMember(t *testing.T) {
 	s.must(a.Start())
 	s.waitStable()
 	s.waitQuery(a, "TABLE kept", "7")
+}
+
+// The members share one library. The test changes the recorded version instead, which a member checks after a reload.
+func TestCollationMismatch_LeavesReadsToSoundStandby(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	primary := s.waitStable()
+	if s.sql(primary, pgtest.HasICU+" AND current_setting('server_version_num')::int >= 150000") != "t" {
+		t.Skip("needs ICU and PostgreSQL 15")
+	}
+	first, second := s.Others(primary)[0], s.Others(primary)[1]
+	s.sql(primary, "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+	s.sql(primary, "UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'shop'")
+	detect := func(m *cluster.Member, want string) {
+		s.waitQuery(m, "SELECT datcollversion FROM pg_database WHERE datname = 'shop'", "1.0")
+		s.sql(m, "SELECT pg_reload_conf()")
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "/replica to return "+want, func(ctx context.Context) (bool, string) {
+			key, _ := s.Get(ctx, "members/"+m.Name)
+			got := fmt.Sprint(first.Code(ctx, "/replica"), second.Code(ctx, "/replica"))
+			return strings.Contains(key, "collation_mismatch") && got == want, got + " " + key
+		}))
+	}
+	detect(first, "503 200")
+	detect(second, "200 200")
 }

@@ -35,7 +35,11 @@ func TestLostHosts_ReturnAfterRecovery(t *testing.T) {
 		recovering, _ := c.SQLOnce(ctx, "SELECT pg_is_in_recovery()::text")
 		return recovering == "false", out + stderr
 	}))
-	s.execOn(c, "BEGIN; SET LOCAL synchronous_commit = local; INSERT INTO written_by VALUES ('survivor'); COMMIT")
+	s.must(s.WaitFor(s.ctx, shortTimeout, "commits without a standby", func(ctx context.Context) (bool, string) {
+		out, stderr, _ := c.Pghactl(ctx, "allow-unprotected", "--force")
+		return strings.Contains(out, "commits without a standby"), out + stderr
+	}))
+	s.execOn(c, "INSERT INTO written_by VALUES ('survivor')")
 	survivor := c.PostmasterPID()
 
 	// The pair cannot reach the survivor, and elects a leader.

@@ -89,9 +89,17 @@ func TestCanceledCommit_IsolatedPrimaryAcknowledgesNothing(t *testing.T) {
 	s.execOn(old, "CREATE TABLE canceled (id bigint)")
 	var next, acknowledged, cancels atomic.Int64
 	var writers sync.WaitGroup
+	// The WAL of a commit that is in flight during the cut can still reach a standby, so two clients begin after it.
+	cut := make(chan struct{})
 	for i := range clients {
 		c := s.newCancelingClient(old, i%2 == 0)
 		writers.Go(func() {
+			if i < 2 {
+				select {
+				case <-cut:
+				case <-s.ctx.Done():
+				}
+			}
 			for {
 				timeout := time.AfterFunc(time.Second, func() {
 					cancels.Add(1)
@@ -110,6 +118,7 @@ func TestCanceledCommit_IsolatedPrimaryAcknowledgesNothing(t *testing.T) {
 	}))
 	others := s.Others(old)
 	s.must(old.CutFrom(s.ctx, others[0].API(), others[1].API()))
+	close(cut)
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
 	if r := s.waitRoleChangeOn(successor); r.Lossless || r.LossText() == "none" {

@@ -235,7 +235,8 @@ func Degraded(problems []problem.Problem) string {
 		case problem.ParameterRejected, problem.CertificateInvalid, problem.AddressNotListening,
 			problem.CollationMismatch,
 			problem.DiskFull, problem.DiskReadOnly, problem.ReplayPaused, problem.LogicalSlotCopyFailed,
-			problem.LogicalSlotNotReady, problem.DataDamaged, problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded:
+			problem.LogicalSlotNotReady, problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded,
+			problem.DataDamaged:
 			codes = append(codes, string(p.Code))
 		default:
 		}

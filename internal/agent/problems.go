@@ -13,14 +13,17 @@ import (
 // currentProblems returns all problems of this member, starting with the problem of the last plan, if any.
 func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	var out []problem.Problem
-	if last.Rule == ruleFailsafe {
+	switch {
+	case last.Rule == ruleFailsafe:
 		out = append(out, problem.New(problem.FailsafeActive, "%s", last.Reason).
 			WithRemedy("restore the consensus store; until then, do not stop or restart any member"))
-	} else if last.Rule == election.RuleSuperseded && last.Problem {
+	case last.Rule == election.RuleSuperseded && last.Problem:
 		out = append(out, problem.New(problem.StoreSuperseded, "%s", last.Reason).
 			WithRemedy("with the embedded etcd, stop pgha-etcd on all hosts with this problem, empty their "+
 				"pgha.etcd.data_dir, and start it again; otherwise configure the new store. See docs/how-to/etcd.md"))
-	} else if last.Problem {
+	case last.Rule == "member.keep_lost_wal":
+		out = append(out, problem.New(problem.ConfirmedWALDiverged, "%s", last.Reason).WithRemedy("%s", last.Change))
+	case last.Problem:
 		out = append(out, problem.New(problem.DecisionBlocked, "%s", last.Reason).
 			WithRemedy("run pghactl why to see what would change this decision"))
 	}

@@ -343,6 +343,7 @@ func DecodeLeaderEpoch(kv KV) election.LeaderEpoch {
 		Lease:          election.LeaseID(asRevision(m["lease"])),
 		TTL:            asTTL(m["ttl_ms"]),
 		StatusRevision: asRevision(m["status_revision"]),
+		Unchecked:      asTimeline(m["unchecked_timeline"]),
 		ModRevision:    kv.ModRevision,
 	}
 }

@@ -139,6 +139,7 @@ func EncodeLeaderEpoch(r election.LeaderEpoch) []byte {
 	o.putSome("ttl_ms", r.TTL.Milliseconds())
 	o.putSome("status_revision", r.StatusRevision)
 	o.putSome("zone", r.Zone)
+	o.putSome("unchecked_timeline", int64(r.Unchecked))
 	return o.bytes()
 }
 

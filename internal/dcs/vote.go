@@ -102,6 +102,7 @@ func DecodeVote(kv KV) election.Vote {
 		LeaderRevision: asRevision(m["leader_revision"]),
 		Timeline:       asTimeline(m["timeline"]),
 		LSN:            asLSN(m["lsn"]),
+		Restarted:      m["restarted"] == true,
 		ModRevision:    kv.ModRevision,
 	}
 	hasLeader := vote.Epoch != 0 && vote.LeaderRevision != 0
@@ -123,6 +124,7 @@ func EncodeVote(v election.Vote) []byte {
 	o.put("leader_revision", v.LeaderRevision)
 	o.put("timeline", uint32(v.Timeline))
 	o.put("lsn", uint64(v.LSN))
+	o.putSome("restarted", v.Restarted)
 	return o.bytes()
 }
 

@@ -77,8 +77,7 @@ func (s SyncState) Active() bool { return s.Leader != "" }
 type QuorumConfig struct {
 	// Epoch is the leader epoch in which it was published.
 	Epoch uint64
-	// LeaderData is the leader's data ID. That data directory contains every commit that the leader acknowledged, so it
-	// may lead again without votes.
+	// LeaderData is the leader's data ID. That data directory may lead again without votes, unless it has lost WAL.
 	LeaderData string
 	// Sets lists the voter sets; a failover needs a quorum of each. There is one in the steady state, and several while
 	// the set changes or until the set of a new leader epoch has all commits of the previous one
@@ -110,7 +109,9 @@ type Vote struct {
 	LeaderRevision int64
 	Timeline       Timeline
 	LSN            LSN
-	ModRevision    int64
+	// Restarted is the voter's Local.Restarted.
+	Restarted   bool
+	ModRevision int64
 }
 
 // Active reports whether the key contains a vote, as opposed to the empty value that a withdrawal leaves.
@@ -155,7 +156,10 @@ type LeaderEpoch struct {
 	TTL time.Duration
 	// StatusRevision is the revision of the status key when the epoch started, or zero if unknown.
 	StatusRevision int64
-	ModRevision    int64
+	// Unchecked is the last timeline that its own primary ended after a crash without the positions of enough voters,
+	// or zero. Later epochs keep it (docs/concepts/safety.md, hazard 30).
+	Unchecked   Timeline
+	ModRevision int64
 }
 
 // Release is the decoded pgha/release key. It records that the leader key at LeaderRevision was released after the

@@ -60,6 +60,8 @@ func ineligible(v *View) string {
 		// A promise covers only a vacant key. A handover by the holder is still allowed.
 		return "its failsafe promise to a primary that cannot reach the consensus store keeps it from acquiring the " +
 			"leader key for another " + ago(v.Fencer.PromiseUntil-v.Now)
+	case lostOwnWAL(v) != "" && !manualFailover(v):
+		return lostOwnWAL(v)
 	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
 	case c.Sync.Active() && !manualFailover(v) && onAbandonedTimeline(v):
@@ -479,6 +481,7 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 		LSN:            v.Local.LSN,
 		Lease:          v.Lease,
 		StatusRevision: v.Store.Cluster.Status.ModRevision,
+		Unchecked:      uncheckedTimeline(v, prev),
 	}
 }
 

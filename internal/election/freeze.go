@@ -110,7 +110,7 @@ func thawReason(v *View) string {
 		return "this member has an active vote although its server is not frozen"
 	case !v.lost():
 		return "the leader is responding again"
-	case enoughVotes(v) && sinceLastVote(v) > acquireTimeout:
+	case enoughVotes(v) && sinceLastVote(v) > comparisonTime(v)+acquireTimeout:
 		return "no voter acquired the leader key within " + ago(acquireTimeout)
 	}
 	return ""
@@ -198,7 +198,7 @@ func ownVote(v *View) Vote {
 	f, r := v.Local.Freeze, v.Store.Cluster.LeaderEpoch
 	return Vote{
 		Name: v.Self.Name, Data: v.Local.DataID, Epoch: r.Epoch, LeaderRevision: r.ModRevision,
-		Timeline: f.Timeline, LSN: f.LSN,
+		Timeline: f.Timeline, LSN: f.LSN, Restarted: v.Local.Restarted,
 	}
 }
 
@@ -230,8 +230,7 @@ func winningVotes(v *View) []Vote {
 			counted = append(counted, vote)
 		}
 	}
-	e, ok := v.votingQuorumConfig()
-	if !ok || !e.Satisfied(counted) || !slices.Contains(counted, own) {
+	if !v.suffice(counted, own) || !slices.Contains(counted, own) {
 		return nil
 	}
 	return counted
@@ -240,7 +239,7 @@ func winningVotes(v *View) []Vote {
 // betterVoter returns the voter that this member briefly yields to, or "".
 func betterVoter(v *View) string {
 	own, _ := v.Store.Cluster.Vote(v.Self.Name)
-	if sinceLastVote(v) >= yieldTimeout {
+	if sinceLastVote(v) >= comparisonTime(v)+yieldTimeout {
 		return ""
 	}
 	requested := v.Store.Cluster.Failover.Candidate // the operator's choice wins a tie
@@ -273,13 +272,16 @@ func betterVoter(v *View) string {
 // quorumFailover returns the transaction that ends the current leader epoch by votes.
 func quorumFailover(v *View, votes []Vote) QuorumFailover {
 	leaderEpoch := nextLeaderEpoch(v)
-	// The new timeline branches off at the position in this member's vote.
-	leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
+	sync := inheritedSync(v, nil)
+	if v.frozen() { // the new timeline branches off at the position in this member's vote
+		leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
+		sync = inheritedSync(v, votes)
+	}
 	return QuorumFailover{
 		LeaderEpoch: leaderEpoch,
 		Over:        v.Store.Cluster.Leader.ModRevision,
 		Votes:       votes,
-		Sync:        *inheritedSync(v, votes),
+		Sync:        *sync,
 	}
 }
 
@@ -306,8 +308,8 @@ func freezeNow(v *View) FreezeServer {
 }
 
 func enoughVotes(v *View) bool {
-	e, ok := v.votingQuorumConfig()
-	return ok && voteCast(v) && e.Satisfied(v.countVotes())
+	votes := v.countVotes()
+	return len(votes) > 0 && voteCast(v) && v.suffice(votes, slices.MaxFunc(votes, compareVotes))
 }
 
 func waitVotesReason(v *View) string {

@@ -74,6 +74,9 @@ func openSets(s SyncState) []VoterSet {
 // covered reports whether no failover that key allows can miss a commit acknowledged under s.
 func covered(s SyncSetting, key SyncState) bool {
 	sets := openSets(key)
+	if e := key.QuorumConfig; e != nil && len(e.OwnSets()) > 0 {
+		sets = e.OwnSets() // a failover may do without the others
+	}
 	return len(sets) == 0 ||
 		slices.ContainsFunc(sets, func(set VoterSet) bool { return !quorumCanMiss(s, without(set, key.Leader)) })
 }
@@ -203,31 +206,44 @@ func quorumFailoverViolation(v *View, t QuorumFailover) string {
 		return "refusing quorum failover: the votes are from a replaced store"
 	case c.Leader.Present && c.Leader.ModRevision != c.LeaderEpoch.ModRevision:
 		return "refusing quorum failover: another leader has succeeded this leader epoch"
-	case !v.Local.Freeze.Recorded || !v.Local.Freeze.Proven ||
-		v.Local.Freeze.LeaderRevision != c.LeaderEpoch.ModRevision:
-		return "refusing quorum failover: this member is not frozen"
 	}
-	if why := votesViolation(v, t.Votes); why != "" {
+	// A winner either has a frozen server and a vote, or no leader that it could follow.
+	f := v.Local.Freeze
+	frozen := f.Recorded && f.LeaderRevision == c.LeaderEpoch.ModRevision
+	end := Vote{Timeline: f.Timeline, LSN: f.LSN}
+	voted := slices.ContainsFunc(t.Votes, func(o Vote) bool { return o.Name == v.Self.Name && o.Data == v.Local.DataID })
+	if !frozen {
+		end = Vote{Timeline: v.Local.Timeline, LSN: v.Local.LSN}
+	}
+	followsNone := v.standby() && !v.Local.Streaming && (!c.Leader.Present || c.Leader.Name == v.Self.Name)
+	switch {
+	case frozen && !f.Proven, !frozen && (voted || !followsNone):
+		return "refusing quorum failover: this member is not frozen"
+	case frozen && !voted:
+		return "refusing quorum failover: this member's vote is missing"
+	}
+	if why := votesViolation(v, t.Votes, end); why != "" {
 		return why
 	}
 	return quorumConfigViolation(v, t.Sync, t.LeaderEpoch.Epoch, t.Votes)
 }
 
-func votesViolation(v *View, votes []Vote) string {
-	own := false
+// votesViolation checks the votes of a winner whose WAL ends at end.
+func votesViolation(v *View, votes []Vote, end Vote) string {
 	for _, vote := range votes {
-		if why := countedViolation(v, vote); why != "" {
+		if why := countedViolation(v, vote, end); why != "" {
 			return why
 		}
-		own = own || vote.Name == v.Self.Name && vote.Data == v.Local.DataID
 	}
-	switch {
-	case !own:
-		return "refusing quorum failover: this member's vote is missing"
-	case v.Local.Freeze.Timeline < v.Store.Cluster.LeaderEpoch.ParentTimeline:
+	r, e := &v.Store.Cluster.LeaderEpoch, v.Store.Cluster.Sync.QuorumConfig
+	if end.Timeline < r.ParentTimeline {
 		return "refusing quorum failover: the local WAL ends before the leader's parent timeline"
 	}
-	for _, set := range v.Store.Cluster.Sync.QuorumConfig.Sets {
+	pastStart := end.Timeline == r.NextTimeline || end.Timeline == r.ParentTimeline && end.LSN >= r.LSN
+	for _, set := range e.Sets {
+		if set.Wait == 0 && r.LSN != 0 && pastStart && len(e.OwnSets()) > 0 {
+			continue
+		}
 		missing := set.Quorum
 		for _, voter := range set.Voters {
 			if slices.ContainsFunc(votes,
@@ -243,7 +259,7 @@ func votesViolation(v *View, votes []Vote) string {
 }
 
 // countedViolation checks one vote that a quorum failover counts.
-func countedViolation(v *View, vote Vote) string {
+func countedViolation(v *View, vote, end Vote) string {
 	c := &v.Store.Cluster
 	stored, ok := c.Vote(vote.Name)
 	switch {
@@ -252,8 +268,7 @@ func countedViolation(v *View, vote Vote) string {
 	case vote.Epoch != c.LeaderEpoch.Epoch || vote.LeaderRevision != c.LeaderEpoch.ModRevision ||
 		vote.LeaderRevision == 0:
 		return "refusing quorum failover: a counted vote is against another leader epoch"
-	case vote.Timeline > v.Local.Freeze.Timeline ||
-		vote.Timeline == v.Local.Freeze.Timeline && vote.LSN > v.Local.Freeze.LSN:
+	case vote.Timeline > end.Timeline || vote.Timeline == end.Timeline && vote.LSN > end.LSN:
 		return "refusing quorum failover: a counted vote has more WAL than this member"
 	case vote.Timeline > c.LeaderEpoch.ParentTimeline && vote.Timeline < c.LeaderEpoch.NextTimeline:
 		return "refusing quorum failover: a counted vote is from an abandoned timeline"

@@ -172,7 +172,9 @@ func settingTooWeak(v *View) bool {
 	}
 	sets := []VoterSet{setToWaitFor(v)}
 	if s.QuorumConfig != nil {
-		sets = s.QuorumConfig.Sets
+		if sets = s.QuorumConfig.OwnSets(); len(sets) == 0 {
+			sets = s.QuorumConfig.Sets
+		}
 	}
 	for _, set := range sets {
 		if intersects(v.Local.Sync.Setting, set, v.Self.Name) {

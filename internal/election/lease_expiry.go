@@ -6,15 +6,13 @@ import "fmt"
 // does not show which member has its acknowledged commits. A vacant key is acquired by quorum failover, or by a member
 // that is known to have all of them.
 
-// localDataLedLast reports whether this member was the last leader, with the same data ID, and therefore has every
-// acknowledged commit. If Patroni wrote the sync key last, only the member name can be compared.
+// localDataLedLast reports whether this member was the last leader, with the same data ID and no known loss of WAL. It
+// has every acknowledged commit unless compareWithVoters shows otherwise. If Patroni wrote the sync key last, only the
+// member name can be compared.
 func localDataLedLast(v *View) bool {
 	s := v.Store.Cluster.Sync
-	if s.Leader != v.Self.Name {
+	if s.Leader != v.Self.Name || lostOwnWAL(v) != "" {
 		return false
-	}
-	if v.standby() && released(&v.Store.Cluster, v.Store.Vacancy) && lacksReleased(v) {
-		return false // in the second case the data was restored from a snapshot
 	}
 	if s.QuorumConfig == nil {
 		return true
@@ -81,8 +79,21 @@ func votesNeeded(v *View) string {
 	if noVoting || needsNoQuorum(v) {
 		return ""
 	}
+	if s.Leader == v.Self.Name && s.QuorumConfig.LeaderData != v.Local.DataID {
+		return "this member was the last leader, but its data directory was replaced since, for example by an older " +
+			"snapshot, and may lack acknowledged commits"
+	}
 	return "the cluster is synchronous: the next leader needs a quorum of votes from the synchronous standbys, or " +
 		"must be the last leader with its data intact"
+}
+
+// whatEndsVacancy describes what a member waits for that may not lead a synchronous cluster without votes.
+func whatEndsVacancy(v *View) string {
+	last := v.Store.Cluster.Sync.Leader
+	if p, _ := v.Probes.Response(last); p.Responded || last == v.Self.Name {
+		return "more running members, or a manual failover to the member with the most WAL"
+	}
+	return "more running members, the return of " + last + ", or a manual failover"
 }
 
 // tooFewResponses returns the reason why the probe responses do not prove that this member has every acknowledged

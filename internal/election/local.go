@@ -82,6 +82,9 @@ type Local struct {
 	Upstream        string
 	UpstreamConnURL string
 	Streaming       bool
+	// Restarted is true if this standby has not caught up with an upstream since its server started. If its WAL is
+	// damaged, it then has less than it once acknowledged.
+	Restarted bool
 	// FailedUpstream is the last standby from which this one could not stream, and the time of that failure.
 	FailedUpstream MemberSince
 	// Sessions and Crashes record whether the server refuses new sessions or crashes repeatedly.
@@ -309,7 +312,7 @@ func (l *Local) sameServer(b *Local) bool {
 }
 
 func (l *Local) sameReplication(b *Local) bool {
-	receiver := l.Streaming == b.Streaming && l.Freeze == b.Freeze
+	receiver := l.Streaming == b.Streaming && l.Restarted == b.Restarted && l.Freeze == b.Freeze
 	senders := len(l.Walsenders) == len(b.Walsenders) && l.streams() == b.streams()
 	slots := slices.EqualFunc(l.Slots, b.Slots, func(x, y Slot) bool { return x.Name == y.Name })
 	return receiver && senders && slots && slices.Equal(l.AmbiguousNames, b.AmbiguousNames)

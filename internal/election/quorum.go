@@ -76,6 +76,21 @@ func (e QuorumConfig) Satisfied(votes []Vote) bool {
 	return len(e.Sets) > 0
 }
 
+// suffice reports whether the votes prove that a winner at this position has every acknowledged commit. The inherited
+// sets stand for the commits before this epoch, so a winner that has all of those needs no quorum of them.
+func (v *View) suffice(votes []Vote, winner Vote) bool {
+	e, ok := v.votingQuorumConfig()
+	if ok && v.Store.Cluster.LeaderEpoch.reachedBy(winner) {
+		e.Sets = e.OwnSets()
+	}
+	return ok && e.Satisfied(votes)
+}
+
+// OwnSets returns the sets that commits wait for, without the inherited ones. Every quorum failover needs their quorums.
+func (e QuorumConfig) OwnSets() []VoterSet {
+	return slices.DeleteFunc(slices.Clone(e.Sets), func(s VoterSet) bool { return s.Wait == 0 })
+}
+
 // VotingQuorumConfig returns the quorum configuration whose votes may end the current leader epoch, if there is one. It
 // must have been published by pgha for the holder of this epoch, and the current or last leader key must belong to this
 // epoch. A Patroni member that led since would have left the epoch key unchanged.
@@ -140,8 +155,10 @@ func (v *View) countVotes() []Vote {
 	}
 	var out []Vote
 	for _, vote := range v.Store.Cluster.Votes {
-		if v.againstThisLeaderEpoch(vote) && e.has(vote.Name, vote.Data) &&
-			v.Store.Cluster.LeaderEpoch.branchOf(vote.Timeline) != branchDead {
+		r := &v.Store.Cluster.LeaderEpoch
+		damaged := vote.Name == r.Holder && r.lostPart(vote)
+		if v.againstThisLeaderEpoch(vote) && e.has(vote.Name, vote.Data) && r.branchOf(vote.Timeline) != branchDead &&
+			!damaged {
 			out = append(out, vote)
 		}
 	}

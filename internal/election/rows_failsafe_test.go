@@ -227,12 +227,13 @@ func syncLeaderLeaseRows() []row {
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
-				setProbe(v, "c", func(p *Probe) { p.LSN, p.Priority = 101, 9 })
+				setProbe(v, "a", func(p *Probe) { *p = Probe{Name: "a", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90} })
+				setProbe(v, "c", func(p *Probe) { p.Priority = 9 })
 			}),
 		},
 		{
 			name: "the last leader's data restored from a snapshot does not acquire the key", view: syncVoter(),
-			rule: "race.wait_votes", problem: true,
+			rule: "race.not_eligible", problem: true, contains: "older snapshot",
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
@@ -352,7 +353,7 @@ func syncLeaderLeaseRows() []row {
 		{
 			name: "too few voters are running", view: syncLeader(), rule: "leader.restart_in_place",
 			with: func(v *View) {
-				v.Local.Server = ServerDown
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, Yes
 				setMember(v, "c", func(m *Member) { m.State = StateStarting })
 			},
 			want: []Action{StartPrimary{}},
@@ -361,7 +362,7 @@ func syncLeaderLeaseRows() []row {
 			name: "no voter may lead", view: syncLeader(), rule: "leader.restart_in_place",
 			want: []Action{StartPrimary{}},
 			with: func(v *View) {
-				v.Local.Server = ServerDown
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, Yes
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
 				setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true })
 			},
@@ -370,7 +371,7 @@ func syncLeaderLeaseRows() []row {
 			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(),
 			rule: "leader.start_as_standby", problem: true,
 			with: func(v *View) {
-				v.Local.Server = ServerDown
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, Yes
 				v.Store.Cluster.LeaderEpoch.NextTimeline = 2 // pg_control does not show the promotion yet
 				setMember(v, "c", func(m *Member) { m.State = StateStarting })
 				v.Local.Sync = LocalSync{Known: true}

@@ -111,6 +111,32 @@ var freezeRules = []rule{
 		},
 	},
 	{
+		id: "freeze.wait_last_leader",
+		doc: "The failover needs the vote of a standby that has restarted since it last replicated, and whose WAL may " +
+			"be damaged. The winner waits until the last leader has shown no more WAL: up to one `ttl`, or " +
+			"`primary_start_timeout` while that member is recovering WAL that the winner may lack (hazard 30). It also " +
+			"waits if both the last leader and another member have crashed repeatedly as the primary.",
+		when: func(v *View) bool {
+			if votes := votesForBetterCopy(v); votes != nil {
+				return v.awaitsLastLeader(votes, v.ownPosition())
+			}
+			mayWin := v.frozenVoter() && cannotLead(v) == "" && winningVotes(v) != nil
+			return mayWin && v.awaitsLastLeader(winningVotes(v), ownVote(v))
+		},
+		then: waitForLastLeader,
+	},
+	{
+		id: "freeze.acquire_for_voters",
+		doc: "This member is no voter, but has more WAL than the voters, which cannot prove that they have every " +
+			"commit. Either it was the last leader, or it has all the WAL with which that leader was elected. It " +
+			"acquires the leader key with their votes (hazards 3 and 30).",
+		when: func(v *View) bool { return votesForBetterCopy(v) != nil },
+		then: func(v *View) Plan {
+			return do("the voters are frozen, and this member has more WAL than each of them; acquiring the leader key",
+				quorumFailover(v, votesForBetterCopy(v))).wake(freezeWake)
+		},
+	},
+	{
 		id: "freeze.acquire",
 		doc: "Enough standbys have voted, and this frozen standby has at least as much WAL as each counted vote, so " +
 			"it acquires the leader key. The transaction verifies that the leader, the synchronous set and the " +
@@ -246,6 +272,14 @@ var followerRules = []rule{
 			"PostgreSQL and clones again. Either copy may be the damaged one, so it preserves the data directory.",
 		when: (*View).mustReplaceReused,
 		then: replaceReused,
+	},
+	{
+		id: "member.keep_lost_wal",
+		doc: "A former primary became the leader again without this member's WAL position, and turns out to have lost " +
+			"WAL that this member had confirmed. This member stops PostgreSQL and keeps its data until an operator " +
+			"reinitializes it (hazard 30).",
+		when: func(v *View) bool { return v.otherLeads() && !v.Policy.Pause && holdsLostWAL(v) },
+		then: keepLostWAL,
 	},
 
 	// Another member is the leader, and the local server is down.

@@ -114,6 +114,20 @@ var leaderRules = []rule{
 		},
 	},
 	{
+		id: "leader.compare_wal",
+		doc: "The leader of a synchronous cluster has crashed, and too few standbys are running for a failover, or it " +
+			"has restarted as a standby. Recovery ends early if the WAL is damaged, so the leader releases the key. It " +
+			"can lead again after the election has compared its WAL with that of the voters (hazard 30).",
+		when: func(v *View) bool { return mustCompareWithVoters(v) && !(v.down() && votersRun(v) && !v.Local.Signal) },
+		then: func(v *View) Plan {
+			const why = "releasing the leader key so that an election compares the WAL with the synchronous standbys"
+			if v.down() {
+				return problem("PostgreSQL is down on the leader; "+why, "", ReleaseLeader{Why: "server down"})
+			}
+			return problem("PostgreSQL has restarted on the leader; "+why, "", stopAndRelease())
+		},
+	},
+	{
 		id: "leader.start_as_standby",
 		doc: "The leader starts PostgreSQL as a standby and then promotes it. Either the server was a standby when " +
 			"it stopped, or its `synchronous_standby_names` is weaker than the published set requires, so that a " +

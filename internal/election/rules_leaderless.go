@@ -240,6 +240,9 @@ var raceRules = []rule{
 		then: func(v *View) Plan {
 			why, change := "the cluster has no leader, and this member is not eligible: "+ineligible(v),
 				"an eligible member, or a manual failover to this member"
+			if lostOwnWAL(v) != "" {
+				change = whatEndsVacancy(v)
+			}
 			if v.Self.Tags.NoFailover {
 				return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
 			}
@@ -294,9 +297,7 @@ var raceRules = []rule{
 			"the leader key. It waits for the votes of the synchronous standbys or for the last leader.",
 		when: func(v *View) bool { return v.noLeader() && expiryRefusal(v) != "" },
 		then: func(v *View) Plan {
-			return problem(expiryRefusal(v),
-				"more running members, the return of "+v.Store.Cluster.Sync.Leader+", or a manual failover",
-				probeAgain(v)...).wake(raceRetry)
+			return problem(expiryRefusal(v), whatEndsVacancy(v), probeAgain(v)...).wake(raceRetry)
 		},
 		steady: true,
 	},
@@ -320,6 +321,32 @@ var raceRules = []rule{
 			return waits("yielding the leader key to a better candidate: "+betterCandidate(v),
 				"that member becoming unresponsive", probeAgain(v)...).wake(raceRetry)
 		},
+	},
+	{
+		id: "race.lost_wal",
+		doc: "This member was the last leader of a synchronous cluster, and a voter has WAL that it has lost. It leaves " +
+			"the election to the voters (hazard 30).",
+		when: func(v *View) bool { ahead, _ := compareWithVoters(v); return v.noLeader() && ahead != "" },
+		then: func(v *View) Plan {
+			ahead, _ := compareWithVoters(v)
+			return problem("this member was the last leader, but "+ahead+" has more of its WAL: the local WAL is "+
+				"damaged, or the disk was reverted to an older snapshot", whatEndsVacancy(v),
+				probeAgain(v)...).wake(raceRetry)
+		},
+		steady: true,
+	},
+	{
+		id: "race.wait_voters",
+		doc: "This member was the last leader of a synchronous cluster, and its server has restarted. It waits until a " +
+			"quorum of voters has shown no more WAL: up to one `ttl`, or `primary_start_timeout` while a voter is " +
+			"recovering WAL that it may lack (hazard 30).",
+		when: func(v *View) bool { names, _ := awaitedVoters(v); return v.noLeader() && names != "" },
+		then: func(v *View) Plan {
+			names, left := awaitedVoters(v)
+			return waits("waiting for the WAL position of "+names+", to check that this member lost no WAL in its restart",
+				"a response, or "+ago(left)+" of waiting", probeAgain(v)...).wake(min(raceRetry, left))
+		},
+		steady: true,
 	},
 	{
 		id: "race.wait_better",

@@ -151,7 +151,7 @@ func (v *View) pendingFor() time.Duration {
 	if v.Store.FailoverAt == 0 {
 		return 0
 	}
-	waited := v.Now - v.Store.FailoverAt
+	waited := v.Now - max(v.Store.FailoverAt, v.Result(JobPromote).At) // it may have been made during the election
 	if !v.Store.Cluster.Failover.ScheduledAt.IsZero() {
 		waited = min(waited, -v.untilScheduled())
 	}

@@ -39,6 +39,8 @@ const (
 	CrashLoopWindow = 10 * time.Minute
 	// crashLoopFailover is the number of crashes at which the leader stops waiting for a switchover to succeed.
 	crashLoopFailover = 2 * CrashLoopCount
+	// crashLoopElections crashes as the leader are a crash loop too, if each of them ends the leader epoch.
+	crashLoopElections = 3
 	// crashLoopMemory is how long a member publishes that it was in a crash loop as the leader.
 	crashLoopMemory = 30 * time.Minute
 )
@@ -50,6 +52,8 @@ type Crashes struct {
 	Epoch uint64
 	// LedAt is the time of the last crash that was part of a crash loop of the leader, or zero.
 	LedAt Instant
+	// Led holds the times of the latest crashes as the leader of a synchronous cluster, in any epoch, oldest first.
+	Led []Instant
 	// Inherited is true if an earlier leader was in a crash loop too when these crashes happened. The workload is then
 	// the likely cause, and another change of leader would not help.
 	Inherited bool
@@ -58,12 +62,16 @@ type Crashes struct {
 // With returns c with one more crash. leads is true if this member holds the leader key.
 func (c Crashes) With(now Instant, cluster *Cluster, self string, leads bool) Crashes {
 	if c.Recent(now, cluster) == 0 {
-		c = Crashes{Epoch: cluster.LeaderEpoch.Epoch, LedAt: c.LedAt}
+		c = Crashes{Epoch: cluster.LeaderEpoch.Epoch, LedAt: c.LedAt, Led: c.Led}
 	}
 	c.At = append(slices.Clone(c.At[max(0, len(c.At)-crashLoopFailover+1):]), now)
 	c.Inherited = c.Inherited ||
 		slices.ContainsFunc(cluster.Members, func(m Member) bool { return m.CrashLoop && m.Name != self })
-	if leads && c.Recent(now, cluster) >= CrashLoopCount {
+	if leads && cluster.Sync.Active() {
+		c.Led = append(slices.Clone(c.Led[max(0, len(c.Led)-crashLoopElections+1):]), now)
+	}
+	acrossEpochs := len(c.Led) == crashLoopElections && now-c.Led[0] < CrashLoopWindow
+	if leads && (c.Recent(now, cluster) >= CrashLoopCount || acrossEpochs) {
 		c.LedAt = now
 	}
 	return c
@@ -91,6 +99,16 @@ func (v *View) ownCrashes() int {
 		return 0
 	}
 	return v.Local.Crashes.Recent(v.Now, &v.Store.Cluster)
+}
+
+// workloadCrashes reports whether the last leader released its key after a crash, and both it and another member were
+// recently in a crash loop as the leader.
+func workloadCrashes(v *View) bool {
+	c := &v.Store.Cluster
+	last := c.member(c.LeaderEpoch.Holder)
+	crashed := released(c, v.Store.Vacancy) && c.Release.Checkpoint == 0 && !c.Release.Stalled
+	return crashed && v.Policy.FailoverBackoff != 0 && last != nil && last.CrashLoop &&
+		slices.ContainsFunc(c.Members, func(m Member) bool { return m.CrashLoop && m.Name != last.Name })
 }
 
 // mustRestartForSessions reports whether the server refuses new sessions and a restart should be tried.

@@ -112,6 +112,7 @@ func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at 
 	if w != nil && w.LatestEndLSN != 0 && w.LatestEndLSN < o.ReplayLSN {
 		l.Streaming = false // a source that is behind this server repeatedly sends the end of their common history
 	}
+	l.Restarted = ob.catchUp.observe(o, l.Streaming, prev.Server == election.ServerUnknown)
 	l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == l.Timeline)
 }
 

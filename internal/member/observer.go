@@ -18,6 +18,7 @@ type observer struct {
 	steps *stepRunner
 
 	receiver receiver
+	catchUp  catchUp
 	replicas replicas
 	// readAll identifies the server run that is known to have replayed all WAL on disk.
 	readAll postgres.Incarnation

@@ -46,3 +46,24 @@ func (r *receiver) observe(w *postgres.WalReceiver, now election.Instant) bool {
 	}
 	return now-r.since >= age
 }
+
+// catchUp tracks whether one run of a standby has received all the WAL that its upstream had when it connected.
+type catchUp struct {
+	run    postgres.Incarnation
+	target election.LSN
+}
+
+// observe returns election.Local.Restarted. first is true for an agent's first observation. That agent has missed the
+// server's start, and relies on the server having received WAL as recent as any that it has replayed.
+func (c *catchUp) observe(o *postgres.Observation, streaming, first bool) (restarted bool) {
+	if run := o.Incarnation(); c.run != run {
+		*c = catchUp{run: run, target: ^election.LSN(0)}
+	}
+	switch {
+	case first && o.ReceiveLSN >= o.ReplayLSN:
+		c.target = 0
+	case streaming && o.WalReceiver.LatestEndLSN != 0: // zero until the first message
+		c.target = min(c.target, o.WalReceiver.LatestEndLSN)
+	}
+	return max(o.ReceiveLSN, o.ReplayLSN) < c.target
+}

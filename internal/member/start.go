@@ -298,6 +298,10 @@ func (sa *starter) restart(ctx context.Context, v *election.View, act election.R
 		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}
 	if primary {
+		if c, err := sa.server.Control(); (err != nil || !c.ShutDown) && !election.MayRecoverInPlace(sa.now()) {
+			return errors.New("did not restart PostgreSQL as the primary, because it did not shut down cleanly; " +
+				"the next election compares its WAL with that of the synchronous standbys")
+		}
 		sa.server.RenewFencer(ctx)
 		return sa.startPrimary(ctx, v)
 	}

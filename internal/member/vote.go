@@ -104,7 +104,7 @@ func (vt *voter) recordFreeze(rec Freezing, began election.Instant, frozen Froze
 // castVote publishes the end of the frozen WAL. An unknown outcome needs no handling: the freeze lasts until the vote
 // is seen or known to be withdrawn.
 func (vt *voter) castVote(v *election.View, vote election.Vote) {
-	what := fmt.Sprintf("against %d at %s", vote.LeaderRevision, vote.LSN)
+	what := fmt.Sprintf("against %d at %s, restarted %t", vote.LeaderRevision, vote.LSN, vote.Restarted)
 	if vt.steps.written(&vt.steps.vote, what, v.Store.Cluster.Revision) {
 		return
 	}

@@ -45,6 +45,8 @@ type ConfigSpec struct {
 	Frozen bool
 	// Unattended is true if the agent will not restart a server that exits, because the cluster is paused.
 	Unattended bool
+	// Synchronous is true if standbys vote for the successor of a primary that has crashed.
+	Synchronous bool
 	// SyncNames overrides synchronous_standby_names (row C-185). If nil, the user's value applies.
 	SyncNames *string
 	// StandbySlots overrides synchronized_standby_slots in the versions that have it. If nil, the user's value applies.

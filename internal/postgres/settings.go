@@ -218,6 +218,11 @@ func (w *configWriter) recoverySettings() error {
 	if w.major < 16 { // removed in 16; a trigger file left by a previous HA tool would promote the standby
 		w.settings["promote_trigger_file"] = ""
 	}
+	if !w.spec.Unattended && (w.spec.Standby || w.spec.Synchronous) {
+		// Recovery after a backend crash can end before WAL that was acknowledged. Only a start by the agent repairs a
+		// standby's WAL first (RepairWAL), and compares a primary's WAL with that of its standbys afterwards.
+		w.settings["restart_after_crash"] = "off"
+	}
 	if !w.spec.Standby {
 		return nil
 	}
@@ -230,11 +235,6 @@ func (w *configWriter) recoverySettings() error {
 		}
 	}
 	w.settings["primary_conninfo"], w.settings["primary_slot_name"] = "", ""
-	if !w.spec.Unattended {
-		// After a backend crash, a standby redoes recovery from its WAL. Only RepairWAL, which runs before the agent
-		// starts the server, ensures that it finds all the WAL it has acknowledged.
-		w.settings["restart_after_crash"] = "off"
-	}
 	if w.restoreOff {
 		w.settings["restore_command"], w.settings["recovery_min_apply_delay"] = "", "0" // as set by the freeze
 	}

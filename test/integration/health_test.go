@@ -111,7 +111,8 @@ func (s *scenario) waitCrashes(m *cluster.Member, want string) {
 // A primary that keeps crashing hands over without losing commits. Its successor does not hand back.
 func TestHealth_CrashLoopMovesLeadershipOnce(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{})
+	// With quorum commit, the first crash already causes a failover.
+	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous})
 	first := s.waitStable()
 	w := s.startWriter(cluster.WriterOptions{})
 	fault := cluster.Mono()

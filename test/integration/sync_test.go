@@ -359,8 +359,8 @@ func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	if err := <-resp; err == nil {
 		s.Fatal("a commit was acknowledged although all standbys are frozen")
 	}
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "PostgreSQL to restart with the table", func(ctx context.Context) (bool, string) {
-		n, err := primary.SQL(ctx, "SELECT count(*) FROM unconfirmed")
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the primary to return with the table", func(ctx context.Context) (bool, string) {
+		n, err := primary.SQL(ctx, "SELECT count(*) FROM unconfirmed WHERE NOT pg_is_in_recovery()")
 		return n == "1", fmt.Sprint(n, err)
 	}))
 	s.must(s.Holds(s.ctx, 2*time.Second, "/primary keeps failing", func(ctx context.Context) (bool, string) {

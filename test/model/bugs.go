@@ -106,6 +106,10 @@ const (
 	BugIgnoreHeartbeats
 	// BugFrozenVoterConfirms lets the heartbeats of a member that has voted count for the old leader.
 	BugFrozenVoterConfirms
+	// BugTrustLastLeader lets the last leader acquire the key without comparing its WAL with that of its voters.
+	BugTrustLastLeader
+	// BugTrustRestarted counts the vote of a restarted standby like any other.
+	BugTrustRestarted
 	lastBug
 )
 
@@ -133,6 +137,15 @@ func (w *world) injectView(v *election.View) {
 				e.Sets[n].Quorum = 1
 			}
 		}
+	case BugTrustLastLeader:
+		if c.Sync.Leader == v.Self.Name {
+			c.Votes = nil
+			for n := range v.Probes.Responses {
+				v.Probes.Responses[n].LSN = min(v.Probes.Responses[n].LSN, v.Local.LSN)
+			}
+		}
+	case BugTrustRestarted:
+		v.Local.Restarted = false
 	case BugOldBarrier:
 		v.Local.Sync.DataIDs = nil
 	case BugStaleLease:

@@ -23,6 +23,8 @@ func bugCases() []bugCase {
 			quorum(3, 1, map[budget]int{budFreeze: 2}).but(func(c *Config) { c.Tail = true }),
 			[]violation{violConfirmed},
 		},
+		{"last leader is trusted", BugTrustLastLeader, losing(2, 1, nil), lost},
+		{"restarted voter is trusted", BugTrustRestarted, losing(2, 1, map[budget]int{budServerCrash: 1}), lost},
 		{"B1 votes not compared", BugVotesNotCompared, quorum(3, 1, oneFailover), lost},
 		{
 			"B2 unfrozen by an agent restart", BugUnfreezeOnRestart,
@@ -170,7 +172,7 @@ func bugCases() []bugCase {
 		},
 		{
 			"release forgotten with the leader lease", BugReleaseForgotten,
-			quorum(2, 1, map[budget]int{budServerCrash: 2}).but(func(c *Config) { c.Clock = true }),
+			async(2, map[budget]int{budServerCrash: 2}).but(func(c *Config) { c.NoRestart = true }),
 			[]violation{violDown},
 		},
 		{

@@ -78,8 +78,9 @@ func (w *world) holderLacks(s *State, c *content) bool {
 	return false
 }
 
-// satisfied reports whether a set of members has enough votes for a quorum failover.
-func (k *syncKey) satisfied(s *State, mask uint8) bool {
+// satisfied reports whether a set of members has enough votes for a quorum failover. If complete is true, the winner has
+// all commits of the earlier epochs, and needs no quorum of the inherited sets.
+func (k *syncKey) satisfied(s *State, mask uint8, complete bool) bool {
 	if k.has == 0 || k.sets == 0 {
 		return false
 	}
@@ -91,7 +92,7 @@ func (k *syncKey) satisfied(s *State, mask uint8) bool {
 				votes++
 			}
 		}
-		if votes < set.quorum {
+		if votes < set.quorum && (set.wait > 0 || !complete) {
 			return false
 		}
 	}
@@ -115,7 +116,7 @@ func (w *world) checkQuorum(s *State, c *content) violation {
 			if write&^(set.mask&all) != 0 || bits(write) != set.wait {
 				continue
 			}
-			if c.sync.satisfied(s, all&^write) {
+			if c.sync.satisfied(s, all&^write, true) {
 				return violQuorum
 			}
 		}
@@ -142,8 +143,11 @@ func (w *world) checkInherit(s *State, c *content) violation {
 		h = 1 << (c.leader.name - 1)
 	}
 	all := uint8(1<<w.n-1) &^ h
+	for j := range w.n {
+		all &^= s.m[j].restarted << j // such a vote decides only together with the last leader's position
+	}
 	for mask := uint8(1); mask <= all; mask++ {
-		if mask&^all != 0 || !c.sync.satisfied(s, mask) {
+		if mask&^all != 0 || !c.sync.satisfied(s, mask, false) {
 			continue
 		}
 		best := -1

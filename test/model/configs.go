@@ -22,6 +22,13 @@ func chosen(left map[budget]int) Config {
 	return quorum(3, 1, left).but(func(c *Config) { c.Mode = election.SyncOn })
 }
 
+// losing returns a configuration in which any one member loses the end of its WAL in a crash.
+func losing(members, wait int, left map[budget]int) Config {
+	c := quorum(members, wait, map[budget]int{budLoseWAL: 1, budCommit: 1, budFreeze: members - wait, budVote: members})
+	maps.Copy(c.Left, left)
+	return c.but(func(c *Config) { c.Prompt, c.Caused, c.Strict = true, true, true })
+}
+
 // failsafe returns an asynchronous configuration in which promises can extend the leader lease.
 func failsafe(members int, left map[budget]int) Config {
 	return async(members, left).but(func(c *Config) { c.Failsafe = true })
@@ -123,6 +130,12 @@ func Configs() []Config {
 		// the second failover may need only one vote
 		quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 3, budLeaderEpochs: 2}),
 		quorum(3, 1, map[budget]int{budCommit: 2, budFreeze: 4, budLeaderEpochs: 2}),
+		// One member loses WAL, while other servers crash too, or during a second failover.
+		losing(2, 1, map[budget]int{budServerCrash: 1}),
+		losing(3, 1, nil),
+		losing(3, 1, map[budget]int{budServerCrash: 1}),
+		losing(3, 2, map[budget]int{budServerCrash: 1, budFreeze: 2}),
+		losing(3, 1, map[budget]int{budServerCrash: 1, budFreeze: 4, budVote: 4, budLeaderEpochs: 2}),
 		// Three commits.
 		quorum(3, 1, map[budget]int{budCommit: 3, budFreeze: 2}),
 		// Members join and leave the set, with and without strict mode.

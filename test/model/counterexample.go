@@ -181,6 +181,7 @@ func stepText(k stepKind) string {
 		stRestore:        "%s restores a record from the archive",
 		stPartition:      "%s is partitioned from the other members",
 		stStuck:          "%s's watch is stuck",
+		stLoseWAL:        "%s's server crashes and loses the end of its WAL",
 	}
 	if s, ok := text[k]; ok {
 		return s

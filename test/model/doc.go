@@ -20,6 +20,8 @@
 //     the failsafe set. Each has a separate counter between two writes of the ordered keys, which merges
 //     indistinguishable orders. Equality and order remain exact for all revisions that are compared.
 //   - WAL. The WAL is a list of (timeline, commit) records, and a position is an index into it.
+//   - Lost WAL. In some configurations one server loses its last commits in a crash. A member then waits for the
+//     positions of the others without a timeout, as P2 assumes that they return in time.
 //   - Commits. A commit counts as acknowledged as soon as it can be, because the earliest time is the worst case.
 //   - Member keys are always current, except for the data ID, which may lag. Probe responses are current. Any subset of
 //     members may respond, and the responses are used for only one decision.

@@ -168,6 +168,7 @@ func (c Config) Key() string {
 		{c.Prompt, "prompt watches"},
 		{c.NoRenew, "no renewals"},
 		{c.Tail, "rejoining"},
+		{c.NoRestart, "no restart after a crash"},
 		{c.OldCopies, "old data directories"},
 		{c.Dead != 0, "dead agents"},
 		{c.OldRace, "stale acquisition"},

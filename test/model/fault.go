@@ -93,6 +93,10 @@ func (x *expansion) dataFaults(i int) {
 			return true
 		})
 	}
+	wal := &x.s.m[i].wal
+	for n := int(wal.n) - 1; x.s.left[budLoseWAL] > 0 && n > 0 && wal.e[n].kind() < maxCommits; n-- {
+		x.do(stLoseWAL, i, n, func(s *State) bool { return w.loseWAL(s, i, uint8(n)) })
+	}
 	if x.s.left[budGhost] > 0 && x.s.ghost.active == 0 {
 		x.do(stGhost, i, 0, func(s *State) bool { return w.duplicate(s, i) })
 	}
@@ -100,6 +104,22 @@ func (x *expansion) dataFaults(i int) {
 		x.do(stNoSync, i, 0, func(s *State) bool { s.m[i].noSync ^= 1; return w.spend(s, budNoSync) })
 	}
 }
+
+// loseWAL crashes a server, which keeps only n records. A loss during the member's own acquisition is equivalent to one
+// just after it, and would violate I-04 as the model checks it.
+func (w *world) loseWAL(s *State, i int, n uint8) bool {
+	m := &s.m[i]
+	if !m.runs() || m.racing != 0 || !w.spend(s, budLoseWAL) {
+		return false
+	}
+	w.kill(s, i)
+	clear(m.wal.e[n:])
+	m.wal.n, m.restarted, m.frz.proven = n, 1, 0
+	return true
+}
+
+// losesWAL reports whether a member can lose WAL. The waits for other members' positions then never time out.
+func (w *world) losesWAL() bool { return w.cfg.Left[budLoseWAL] > 0 }
 
 // duplicate partitions a primary's node and starts a node with the same name from a copy of its disk. For the old node,
 // the model keeps only how long it can still write.

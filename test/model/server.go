@@ -133,7 +133,8 @@ func (w *world) startServer(s *State, i int, as serverState) {
 	m.before = [2]setting{m.now, m.now}
 	m.isApplied, m.barrier, m.dataIDs = 0, 0, [maxMembers]uint8{}
 	if as == serverStandby {
-		m.signal, m.lag, m.recv = 1, flag(w.sync()), m.up
+		m.signal, m.lag, m.recv = 1, flag(w.sync() && !w.losesWAL()), m.up
+		m.restarted = flag(w.losesWAL())
 		if m.up != 0 {
 			m.conn = m.up
 		}

@@ -276,15 +276,17 @@ type member struct {
 	clean  uint8
 	signal uint8
 	lag    uint8 // replay has not completed since the start
-	wal    walLog
-	up     uint8 // configured upstream, plus one
-	recv   uint8 // the WAL receiver's upstream plus one, or zero if none is running
-	conn   uint8 // the member that has this standby's flush position, plus one
-	data   uint8
-	pub    uint8      // the data ID published in the member key
-	now    setting    // the setting in the files
-	before [2]setting // earlier settings that a process may still use
-	frz    freeze
+	// restarted models election.Local.Restarted. It is set only in configurations in which a member can lose WAL.
+	restarted uint8
+	wal       walLog
+	up        uint8 // configured upstream, plus one
+	recv      uint8 // the WAL receiver's upstream plus one, or zero if none is running
+	conn      uint8 // the member that has this standby's flush position, plus one
+	data      uint8
+	pub       uint8      // the data ID published in the member key
+	now       setting    // the setting in the files
+	before    [2]setting // earlier settings that a process may still use
+	frz       freeze
 	// voteSent is set if a vote for this freeze may have been sent and its withdrawal is not confirmed.
 	voteSent uint8
 	noSync   uint8
@@ -357,6 +359,7 @@ const (
 	budVote
 	budPartition
 	budStuck
+	budLoseWAL
 	budFaults
 	numBudgets
 )
@@ -367,7 +370,7 @@ func (b budget) String() string {
 		"replication cuts", "switchovers", "manual failovers", "deleted leader keys", "duplicated nodes", "re-clones",
 		"voter freezes", "leader changes", "lost probes", "set changes", "dropped voters", "archived records",
 		"failsafe rounds", "votes",
-		"partitions", "stuck watches", "faults",
+		"partitions", "stuck watches", "losses of WAL", "faults",
 	}[b]
 }
 

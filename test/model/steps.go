@@ -55,6 +55,7 @@ const (
 	stRestore
 	stPartition
 	stStuck
+	stLoseWAL   // arg is the number of records that remain
 	stStabilize // arg is the set of members that stay connected from now on
 	numSteps
 )
@@ -73,7 +74,7 @@ func unpack(x uint32) step { return step{stepKind(x), uint8(x >> 8), uint8(x >> 
 func (t step) fault() bool {
 	switch t.kind {
 	case stLostDone, stLostLate, stKillAgent, stCrash, stFreezeNode, stCut, stSwitchover, stFailover, stDelete, stGhost,
-		stReclone, stNoSync, stAbsent, stTick, stRestore, stPartition, stStuck:
+		stReclone, stNoSync, stAbsent, stTick, stRestore, stPartition, stStuck, stLoseWAL:
 		return true
 	default:
 		return false
@@ -336,7 +337,8 @@ func (x *expansion) serverSteps(i int) {
 	}
 	switch m.server {
 	case serverStandby:
-		if x.s.streams(i) && (m.recv != m.conn && x.w.mayWaitForStandby(x.s) || m.wal.n < x.s.m[m.recv-1].wal.n) {
+		reports := m.recv != m.conn && x.w.mayWaitForStandby(x.s) || m.restarted != 0
+		if x.s.streams(i) && (reports || m.wal.n < x.s.m[m.recv-1].wal.n) {
 			x.do(stReplicate, i, 0, func(s *State) bool { return w.replicate(s, i) })
 		}
 		if x.s.left[budArchive] > 0 && m.up != 0 && m.frz.restoreOff == 0 {
@@ -367,6 +369,9 @@ func (w *world) replicate(s *State, i int) bool {
 	m.conn = m.recv
 	if m.wal.n < src.wal.n {
 		m.wal.append(src.wal.e[m.wal.n])
+	}
+	if m.wal.n == src.wal.n && src.server == serverPrimary {
+		m.restarted = 0
 	}
 	if src.server == serverPrimary && m.wal.timeline() == src.wal.timeline() {
 		m.frz.restoreOff = m.frz.recorded // it streams from its new leader, on that leader's timeline

@@ -78,6 +78,7 @@ type offerKey struct {
 
 type voteKey struct {
 	present, data, epoch, tli, pos uint8
+	restarted                      uint8
 	of                             revision
 	rev                            revision
 }
@@ -338,7 +339,7 @@ func (c *content) putNamed(kv dcs.KV, rev revision) {
 		v := dcs.DecodeVote(kv)
 		c.votes[indexOf(v.Name)] = voteKey{
 			present: 1, data: dataOf(v.Data), epoch: uint8(v.Epoch), tli: uint8(v.Timeline), pos: posOf(v.LSN),
-			of: revision(v.LeaderRevision), rev: rev,
+			of: revision(v.LeaderRevision), rev: rev, restarted: flag(v.Restarted),
 		}
 	default:
 		panic("model: unsupported write of " + kv.Key)
@@ -440,7 +441,8 @@ func (c *content) cluster() election.Cluster {
 		if v.present != 0 {
 			out.Votes = append(out.Votes, election.Vote{
 				Name: nameOf(i), Data: dataID(i, v.data), Epoch: uint64(v.epoch), LeaderRevision: int64(v.of),
-				Timeline: election.Timeline(v.tli), LSN: lsnOf(v.pos), ModRevision: int64(v.rev),
+				Timeline: election.Timeline(v.tli), LSN: lsnOf(v.pos), Restarted: v.restarted != 0,
+				ModRevision: int64(v.rev),
 			})
 		}
 	}

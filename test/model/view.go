@@ -49,6 +49,7 @@ type viewKey struct {
 	now         setting
 	frz         freeze
 	voteSent    uint8
+	restarted   uint8
 	senders     [maxMembers]uint8
 	peers       [maxMembers]peer
 	noSync      uint8
@@ -79,7 +80,7 @@ func (w *world) key(s *State, i int) viewKey {
 		barrier: m.barrier, dataIDs: m.dataIDs, round: m.round, racing: m.racing, writing: m.writing,
 		syncRev: m.syncRev, changing: m.changing, tok: m.tok, promise: m.promise, server: m.server, clean: m.clean,
 		signal: m.signal, end: m.wal.n, whole: m.wal.n, tip: m.wal.timeline(), timeline: m.wal.timeline(), up: m.up,
-		data: m.data, now: m.now, frz: m.frz, voteSent: m.voteSent,
+		data: m.data, now: m.now, frz: m.frz, voteSent: m.voteSent, restarted: m.restarted,
 	}
 	if m.lag != 0 && k.end > 1 {
 		k.end--
@@ -127,6 +128,9 @@ func (w *world) view(k *viewKey) election.View {
 			},
 		},
 		Fencer: election.Fencer{Alive: true, Armed: k.tok.armed != 0},
+	}
+	if w.cfg.NoRestart {
+		v.Policy.PrimaryStartTimeout = 0
 	}
 	// The state omits tokens that have ended. Assuming one for every key that this node has held allows more releases.
 	if l := c.Leader; l.Name == nameOf(i) && (leaseID(l.Lease) != k.ghostLease || w.cfg.Bug == BugReleaseByName) {
@@ -242,6 +246,9 @@ func (w *world) viewLocal(k *viewKey, v *election.View) {
 		if w.cfg.Bug == BugDownEarly {
 			l.Server = election.ServerDown
 		}
+	}
+	if w.losesWAL() {
+		l.Since, l.Restarted = worldNow-time.Second, k.restarted != 0
 	}
 	if k.end == 0 {
 		l.Data, l.SystemID, l.DataID = election.DataEmpty, "", ""

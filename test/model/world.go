@@ -33,6 +33,8 @@ type Config struct {
 	// Tail also explores how the other members rejoin after the last leader change that the bounds allow. Without it,
 	// only the last leader and any remaining primary act after that change.
 	Tail bool
+	// NoRestart sets primary_start_timeout to 0, so that a crashed leader releases its key if a standby runs.
+	NoRestart bool
 	// OldCopies allows a replaced disk to contain an old backup of the data.
 	OldCopies bool
 	// Caused lets a member lose contact with the leader only because of a fault. See mayLose.

@@ -138,6 +138,10 @@ const (
 	BugNoTimelineFloor Bug = "no timeline floor"
 	// /primary returns 200 before the standbys have confirmed a new primary's WAL.
 	BugUnconfirmed Bug = "unconfirmed rows"
+	// The last leader does not compare its WAL with that of its voters.
+	BugTrustLastLeader Bug = "last leader is trusted"
+	// The vote of a restarted standby counts like any other.
+	BugTrustRestarted Bug = "restarted voter is trusted"
 )
 
 func (w *World) bug(b Bug) bool { return w.cfg.Bug == b }
@@ -177,6 +181,10 @@ func (a *agent) injectView(v *election.View) {
 		if c.Upgrade.Revert != "" {
 			c.Upgrade.Revert = election.RevertAccepted
 		}
+	case BugTrustLastLeader:
+		trustLastLeader(v)
+	case BugTrustRestarted:
+		v.Local.Restarted = false
 	case BugOldKey:
 		v.Store.Rollback = election.Rollback{}
 	case BugShortVacancy:

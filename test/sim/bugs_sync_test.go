@@ -132,6 +132,8 @@ func syncBugs() []seededBug {
 			bug: BugUnconfirmed, from: 31, check: []string{NoVisibleRowLost},
 			kinds: append([]string{"kill postmaster", "restart"}, cuts...), tune: quorum(election.SyncQuorum, 1, 3),
 		},
+		{bug: BugTrustLastLeader, from: LostWAL | SyncTasks, check: lost, drawn: true},
+		{bug: BugTrustRestarted, from: LostWAL | SyncTasks, check: lost, drawn: true},
 		{bug: BugLate503, check: []string{OneHealthy}, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 3)},
 	}
 }

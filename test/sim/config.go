@@ -139,6 +139,8 @@ const (
 	LostRenewals = 1 << 47
 	// Refusals refuses the connections to a leader that has exited or, for even seeds, is cut off.
 	Refusals = 1 << 45
+	// LostWAL makes one member at a time lose the end of its WAL in a crash. It replaces the other faults.
+	LostWAL = 1 << 44
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -212,6 +214,9 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.Lossy = (c.Standby || c.Sites) && newEngine(seed^0x3737313137373131).chance(0.5)
 	if c.Stays && !c.Lossy && seed&Moved == 0 { // otherwise an operator must decide which data or member to drop
 		c.Kinds = append(c.Kinds, weighted{"lose store", 1})
+	}
+	if seed&LostWAL != 0 {
+		c.loseWAL(e)
 	}
 	if seed&Moved != 0 {
 		// In a synchronous cluster the backup may list outdated voters, and a renamed member cannot vote while there is

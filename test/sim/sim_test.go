@@ -90,6 +90,10 @@ func corpus() []uint64 {
 	seeds = append(seeds, 36396022468603107)   // a leader expected a restored member to receive its last WAL
 	seeds = append(seeds, 36396022468604957)   // a manual failover to discarded data is interrupted, and must be repeated
 	seeds = append(seeds, 1477184142228931133) // a release without a response rewrote the key that a rollback brought back
+	seeds = append(seeds, 36046389205008441)   // a response from an earlier election counted as the last leader's position
+	seeds = append(seeds, 36046389205008664)   // a primary lost WAL in a crash during a requested restart
+	seeds = append(seeds, 36028797019064191)   // an epoch without a status revision was released again and again
+	seeds = append(seeds, 36046389205008693)   // a leader recovered in place before it had seen its first set
 	return seeds
 }
 
@@ -157,13 +161,15 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 		first uint64
 		kinds []weighted
 	}{
-		"leader.wait_config":     {Features, []weighted{{"switchover, ambiguous configuration", 1}}},
-		"freeze.restore_hangs":   {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
-		"freeze.start":           {22, []weighted{{"kill postmaster", 2}, {"kill everything", 1}, {"power off", 1}}},
-		"leader.abdicate":        {Health, []weighted{{"crash loop", 2}, {"misconfigure", 1}}},
-		"leader.resign":          {Health + 31, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
-		"leader.restart_stalled": {Health, []weighted{{"stall disk", 1}, {"freeze server", 2}, {"power off", 1}}},
-		"remote.refuse_restart":  {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
+		"leader.wait_config":        {Features, []weighted{{"switchover, ambiguous configuration", 1}}},
+		"freeze.restore_hangs":      {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
+		"freeze.start":              {22, []weighted{{"kill postmaster", 2}, {"kill everything", 1}, {"power off", 1}}},
+		"leader.abdicate":           {Health, []weighted{{"crash loop", 2}, {"misconfigure", 1}}},
+		"race.lost_wal":             {LostWAL, []weighted{{"lose WAL", 1}}},
+		"freeze.acquire_for_voters": {LostWAL, []weighted{{"lose WAL", 1}}},
+		"leader.resign":             {Health + 31, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
+		"leader.restart_stalled":    {Health, []weighted{{"stall disk", 1}, {"freeze server", 2}, {"power off", 1}}},
+		"remote.refuse_restart":     {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
 	} {
 		reached := false
 		for seed := c.first; seed < c.first+500 && !reached; seed++ {
@@ -206,6 +212,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	seeds := envInt(seedsVariable, freshSeeds)
 	used := cpuTime(t)
 	all := tryFresh(t, "seeds", first, seeds)
+	all += tryFresh(t, "seeds with lost WAL", first|LostWAL, seeds/4)
 	all += tryFresh(t, "seeds with pauses", first|Paused, seeds/4)
 	all += tryFresh(t, "seeds with renames and store rollbacks", first|Moved, seeds/8)
 	all += tryFresh(t, "seeds of standby clusters", first|Standby, seeds/8)

@@ -21,6 +21,7 @@ type World struct {
 	remoteHasWrites bool  // the remote cluster takes the writes, so no member may be writable
 	net             *network
 	checks          *checks
+	damaged         *damage // the last loss of WAL, or nil
 
 	recording    bool
 	trace        []string

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -134,12 +135,12 @@ func (r Record) Summary() string {
 		kind, r.From, what, r.To, r.FromTimeline, r.Timeline)
 }
 
-// quorumRule is the rule of a quorum failover.
+// quorumRule begins the names of the rules of a quorum failover.
 const quorumRule = "freeze.acquire"
 
 // ByQuorum reports whether the voters elected the new leader. It then has every commit that a synchronous standby
 // confirmed, but not necessarily those whose wait was canceled or skipped.
-func (r Record) ByQuorum() bool { return r.Rule == quorumRule }
+func (r Record) ByQuorum() bool { return strings.HasPrefix(r.Rule, quorumRule) }
 
 // Discarded returns the number of transactions that members are known to have discarded. exact is true if the old
 // leader has counted all of its own.

@@ -92,6 +92,7 @@ const (
 	AgentRestartRequired Code = "agent_restart_required"
 	UnsupportedVersion   Code = "unsupported_version"
 	DecisionBlocked      Code = "decision_blocked"
+	ConfirmedWALDiverged Code = "confirmed_wal_diverged"
 	JobStalled           Code = "job_stalled"
 	StartupSlow          Code = "startup_slow"
 	RestoreCommandSlow   Code = "restore_command_slow"
@@ -130,6 +131,13 @@ func agentCatalog() Catalog {
 			Explanation: "The agent's current decision waits for something that needs attention, or retries a job that " +
 				"has failed. The summary is the reason for that decision.",
 			Action: "Run `pghactl why NAME`, which shows the rule and what would change the decision.",
+		},
+		{
+			Code: ConfirmedWALDiverged, Severity: Critical, Title: "member has commits that the leader lost",
+			Explanation: "The leader lost the end of its WAL in a crash, and resumed while this member was absent. This " +
+				"member has that WAL, which may contain acknowledged commits. It stays stopped, and its data is kept.",
+			Action: "Check the leader's disk. Start a copy of this member's data directory elsewhere, and export the " +
+				"missing rows. Then run `pghactl reinit NAME`.",
 		},
 		{
 			Code: JobStalled, Severity: Warning, Title: "job shows no progress",

@@ -1,0 +1,269 @@
+package election
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Recovery ends at the first WAL record that it cannot read, so a server that restarts with damaged WAL looks like one
+// that never had the rest. Its position therefore counts only together with that of another copy of each commit
+// (docs/concepts/safety.md, hazard 30).
+
+// walPageMin is the smallest WAL page size that PostgreSQL can be built with.
+const walPageMin = 1024
+
+// endsRecord reports whether a flushed or received position is certainly the end of a WAL record. PostgreSQL flushes
+// and sends part of a record only in whole pages, and an intact server loses that part when it restarts.
+func endsRecord(lsn LSN) bool { return lsn%walPageMin != 0 }
+
+// ownPosition returns the end of the local WAL in the form that compareVotes takes.
+func (v *View) ownPosition() Vote {
+	return Vote{Name: v.Self.Name, Timeline: v.Local.Timeline, LSN: v.Local.LSN}
+}
+
+// shownPosition returns the end of a member's WAL according to its vote, or to its response as a running standby.
+func (v *View) shownPosition(name string) (Vote, bool) {
+	if vote, ok := v.Store.Cluster.Vote(name); ok && v.againstThisLeaderEpoch(vote) {
+		return vote, true
+	}
+	p, _ := v.Probes.Response(name)
+	known := p.Responded && p.Role == RoleStandby && p.Timeline != 0 && p.LSN != 0
+	// While a round of probes runs, the responses are those of the previous one.
+	recent := !probing(v) && v.Probes.StartedAt >= max(v.Local.Since, v.Local.Freeze.Since, v.Store.Vacancy.Since)
+	return Vote{Name: name, Timeline: p.Timeline, LSN: p.LSN}, known && recent
+}
+
+// lostPart reports whether the epoch's holder, whose WAL ends at this position, had more when it was elected.
+func (r LeaderEpoch) lostPart(at Vote) bool {
+	return at.Timeline <= r.ParentTimeline && at.LSN < r.LSN && endsRecord(r.LSN)
+}
+
+// reachedBy reports whether WAL that ends at this position has every commit of the earlier epochs.
+func (r LeaderEpoch) reachedBy(at Vote) bool {
+	return r.LSN != 0 && (at.Timeline == r.NextTimeline || at.Timeline == r.ParentTimeline && at.LSN >= r.LSN)
+}
+
+// lostOwnWAL returns the evidence in the store that this member, the last leader of a synchronous cluster, has less WAL
+// than it once had. It returns "" if there is none.
+func lostOwnWAL(v *View) string {
+	c := &v.Store.Cluster
+	ledLast := c.Sync.Leader == v.Self.Name && v.standby() && v.Local.LSN != 0
+	current := c.LeaderEpoch.Holder == v.Self.Name && !v.Store.Vacancy.Replaced && v.Store.Rollback.At == 0
+	recorded := current && c.Sync.QuorumConfig != nil && !v.Policy.StandbyCluster
+	published := c.Status.ModRevision > c.LeaderEpoch.ModRevision && endsRecord(c.Status.Optime)
+	var had LSN
+	switch {
+	case !ledLast:
+		return ""
+	case released(c, v.Store.Vacancy) && lacksReleased(v):
+		had = c.Release.Checkpoint
+	case recorded && published && v.Local.LSN < c.Status.Optime:
+		had = c.Status.Optime
+	case recorded && c.LeaderEpoch.lostPart(v.ownPosition()):
+		had = c.LeaderEpoch.LSN
+	default:
+		return ""
+	}
+	return fmt.Sprintf("its WAL ends at %s, but reached %s when it was the leader: the WAL is damaged, or the disk "+
+		"was reverted to an older snapshot", v.Local.LSN, had)
+}
+
+// hasVoters reports whether this member has published a set of standbys that can elect its successor, or may just have.
+func hasVoters(v *View) bool {
+	sets, mine := v.published()
+	return mine && (len(sets) > 0 || v.syncUnsettled()) && !v.Policy.Sync.TimeOnly
+}
+
+// MayRecoverInPlace reports whether this leader may start its server as the primary after an unclean shutdown.
+func MayRecoverInPlace(v *View) bool { return !hasVoters(v) || v.Policy.Pause }
+
+// inherits reports whether e still has a set of an earlier leader epoch.
+func (e QuorumConfig) inherits() bool {
+	return slices.ContainsFunc(e.Sets, func(s VoterSet) bool { return s.Wait == 0 })
+}
+
+// wroteTimeline reports whether all WAL of a timeline, on any member, came from the last leader. That is true of the
+// parent timeline if the leader was its primary already, in which case it has inherited no set.
+func wroteTimeline(c *Cluster, tl Timeline) bool {
+	e := c.Sync.QuorumConfig
+	return tl == c.LeaderEpoch.NextTimeline || tl == c.LeaderEpoch.ParentTimeline && e != nil && !e.inherits()
+}
+
+// mustCompareWithVoters reports whether this leader's server has been, or is about to be, through crash recovery. Only
+// an election compares the result with the WAL of the voters.
+func mustCompareWithVoters(v *View) bool {
+	if !v.leads() || !hasVoters(v) {
+		return false
+	}
+	c := &v.Store.Cluster
+	r := &c.LeaderEpoch // a rewrite of the key moves its ModRevision
+	published := c.Status.ModRevision > r.ModRevision || r.StatusRevision != 0 && c.Status.ModRevision > r.StatusRevision
+	wasPrimary := published && !c.Sync.QuorumConfig.inherits()
+	// The observed position of a standby that was streaming may be older than its election.
+	lost := v.Local.Restarted && lostOwnWAL(v) != ""
+	recovered := v.toBePromoted() && !v.Fencer.Promoted && !v.snapshotOld() && (wasPrimary || lost)
+	return recovered || v.crashed() && v.Local.CleanShutdown != Yes
+}
+
+// compareWithVoters compares the WAL of a last leader that has restarted with that of its voters. ahead is a voter with
+// WAL that this member has lost. missing lists the voters whose positions are needed to rule that out.
+func compareWithVoters(v *View) (ahead string, missing []string) {
+	c := &v.Store.Cluster
+	e, current := v.votingQuorumConfig()
+	exempt := manualFailover(v) || holdsFinalWAL(v) || v.Policy.StandbyCluster
+	if !current || !v.standby() || !localDataLedLast(v) || exempt {
+		return "", nil
+	}
+	// Below the start of its epoch it has lost at least an incomplete record, and the inherited sets matter too.
+	belowStart := !c.LeaderEpoch.reachedBy(v.ownPosition()) && v.Local.LSN < c.LeaderEpoch.LSN
+	for _, set := range e.Sets {
+		if set.Wait == 0 && !belowStart {
+			continue
+		}
+		var unknown []string
+		for _, name := range set.Names() {
+			at, shown := v.shownPosition(name)
+			hadMore := wroteTimeline(c, at.Timeline) || belowStart && at.Timeline == c.LeaderEpoch.ParentTimeline
+			more := shown && hadMore && compareVotes(at, v.ownPosition()) > 0
+			if more && endsRecord(at.LSN) {
+				return name, nil
+			}
+			if more || !shown && name != v.Self.Name {
+				unknown = append(unknown, name)
+			}
+		}
+		if len(set.Voters)-len(unknown) < set.Quorum {
+			missing = append(missing, unknown...)
+		}
+	}
+	slices.Sort(missing)
+	return "", slices.Compact(missing)
+}
+
+// positionTimeout returns how long to wait for the WAL positions of these members: one ttl, or as long as a primary may
+// take to start while one of them reports that it is recovering WAL which the local server may lack.
+func (v *View) positionTimeout(names ...string) time.Duration {
+	for _, name := range names {
+		p, _ := v.Probes.Response(name)
+		if p.Pending.Expected && (p.Pending.LSN == 0 || p.Pending.LSN > v.Local.LSN) {
+			return max(v.Policy.TTL, v.Policy.PrimaryStartTimeout)
+		}
+	}
+	return v.Policy.TTL
+}
+
+// awaitedVoters returns the voters that the last leader still waits for before it leads again, and for how long.
+func awaitedVoters(v *View) (names string, left time.Duration) {
+	_, missing := compareWithVoters(v)
+	left = max(v.Local.Since, v.Store.FailingAt) + v.positionTimeout(missing...) - v.Now
+	if left <= 0 {
+		return "", 0
+	}
+	return strings.Join(missing, ", "), left
+}
+
+// reliesOnRestarted reports whether the votes suffice for a winner at this position only with those of restarted
+// standbys.
+func (v *View) reliesOnRestarted(votes []Vote, winner Vote) bool {
+	restarted := func(vote Vote) bool { return vote.Restarted }
+	return slices.ContainsFunc(votes, restarted) &&
+		!v.suffice(slices.DeleteFunc(slices.Clone(votes), restarted), winner)
+}
+
+// awaitsLastLeader reports whether a winner at this position must first compare its WAL with the last leader's. That is
+// the only other copy of the commits that a restarted voter may have lost. If the workload crashes every primary, the
+// comparison also spares a rewind, which the next crash would interrupt.
+func (v *View) awaitsLastLeader(votes []Vote, winner Vote) bool {
+	last := v.Store.Cluster.LeaderEpoch.Holder
+	needed := v.reliesOnRestarted(votes, winner) || workloadCrashes(v)
+	if last == v.Self.Name || !needed || holdsFinalWAL(v) {
+		return false
+	}
+	if at, shown := v.shownPosition(last); shown && compareVotes(at, winner) <= 0 {
+		return false
+	}
+	return sinceLastVote(v) < v.positionTimeout(last)
+}
+
+// comparisonTime returns the time by which awaitsLastLeader can delay the voters. Their other timeouts begin after it.
+func comparisonTime(v *View) time.Duration {
+	if slices.ContainsFunc(v.countVotes(), func(vote Vote) bool { return vote.Restarted }) {
+		return v.Policy.TTL
+	}
+	return 0
+}
+
+// waitForLastLeader returns the plan of a member for which awaitsLastLeader is true.
+func waitForLastLeader(v *View) Plan {
+	last := v.Store.Cluster.LeaderEpoch.Holder
+	left := v.positionTimeout(last) - sinceLastVote(v)
+	why := "a voter has restarted since it last replicated, and the last leader " + last +
+		" may have commits that its WAL has lost"
+	if workloadCrashes(v) {
+		why = "several members have crashed repeatedly as the primary, so a failover from " + last + " would not help"
+	}
+	return problem(why, "the return of "+last+", or "+ago(left)+" of waiting", probeAgain(v)...).wake(freezeWake)
+}
+
+// votesForBetterCopy returns the votes with which this member wins although it has not voted itself, or nil. It has
+// more WAL than each voter, and they cannot rule out that an acknowledged commit is in that WAL.
+func votesForBetterCopy(v *View) []Vote {
+	c := &v.Store.Cluster
+	idle := v.standby() && !v.Local.Streaming && !v.frozen() && !v.LeaderLease.Held()
+	disabled := v.Policy.Pause || v.Policy.Sync.TimeOnly || v.Policy.StandbyCluster
+	if !idle || disabled || c.Leader.Present && c.Leader.Name != v.Self.Name {
+		return nil
+	}
+	votes, own := v.countVotes(), v.ownPosition()
+	notBehind := func(vote Vote) bool { return compareVotes(vote, own) >= 0 }
+	if len(votes) == 0 || slices.ContainsFunc(votes, notBehind) || !v.suffice(votes, own) {
+		return nil
+	}
+	best := slices.MaxFunc(votes, compareVotes)
+	votersWin := v.suffice(votes, best)
+	ledLast := localDataLedLast(v) && c.LeaderEpoch.branchOf(own.Timeline) >= branchParent
+	complete := c.LeaderEpoch.branchOf(own.Timeline) == branchParent && !v.mayVote()
+	needed := ledLast && v.reliesOnRestarted(votes, best) || (ledLast || complete) && !votersWin
+	if !needed || cannotLead(v) != "" || unhealthy(v) != "" || excludedByRestore(v) != "" {
+		return nil
+	}
+	return votes
+}
+
+// uncheckedTimeline returns LeaderEpoch.Unchecked for an epoch that this member starts.
+func uncheckedTimeline(v *View, prev LeaderEpoch) Timeline {
+	tl := v.Local.Timeline
+	if v.frozen() {
+		tl = max(tl, v.Local.Freeze.Timeline)
+	}
+	if _, missing := compareWithVoters(v); len(missing) > 0 && wroteTimeline(&v.Store.Cluster, tl) {
+		return tl
+	}
+	if prev.Unchecked == tl && prev.Holder != v.Self.Name {
+		return 0 // the votes, or an operator, have decided where that timeline ends
+	}
+	return prev.Unchecked
+}
+
+// holdsLostWAL reports whether this member has diverged because a leader lost WAL that it had already sent.
+func holdsLostWAL(v *View) bool {
+	r, l := &v.Store.Cluster.LeaderEpoch, &v.Local
+	onUnchecked := r.Unchecked != 0 && l.Timeline == r.Unchecked && r.Holder != v.Self.Name
+	return onUnchecked && l.Data == DataCluster && l.LostBytes > 0 && cannotFollow(v.diverged())
+}
+
+// keepLostWAL returns the plan of a member for which holdsLostWAL is true. Its server must not serve outdated reads.
+func keepLostWAL(v *View) Plan {
+	why := "this member has WAL that the leader lost in a crash, and it may contain acknowledged commits: " +
+		v.Local.DivergenceDetail
+	change := "export those rows from a copy of its data directory, and then run pghactl reinit " + v.Self.Name
+	switch {
+	case v.down():
+		return problem(why, change)
+	case v.retryIn(JobStop) > 0:
+		return waitFor(v, JobStop, "stopping PostgreSQL")
+	}
+	return problem(why, change, StopServer{Fast: true})
+}

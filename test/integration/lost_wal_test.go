@@ -1,0 +1,249 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// electionTimeout allows for the old leader key to expire, and for one ttl of waiting for an absent member.
+const electionTimeout = 2 * recoveryTimeout
+
+// walSpot is a byte within a WAL record.
+type walSpot struct {
+	file       string
+	offset     int64
+	start, end election.LSN // a range of records that includes it
+}
+
+// markWAL commits a record, and returns a byte of it. A larger record follows, so that its page is not written again.
+func (s *scenario) markWAL(primary *cluster.Member) (spot walSpot) {
+	s.Helper()
+	emit := func(size int) election.LSN {
+		lsn, err := election.ParseLSN(s.sql(primary,
+			fmt.Sprintf("SELECT pg_logical_emit_message(true, 'test', repeat('x', %d))", size)))
+		s.must(err)
+		return lsn
+	}
+	spot.start = emit(1)
+	at := emit(400) - 100
+	if at%8192 < 64 { // the page header
+		at -= 100
+	}
+	spot.end = emit(10000)
+	spot.file = s.sql(primary, fmt.Sprintf("SELECT pg_walfile_name('%s')", at))
+	spot.offset = int64(at % (16 << 20))
+	return spot
+}
+
+// flipWAL inverts one bit in a member's WAL, and checks that PostgreSQL can no longer read it.
+func (s *scenario) flipWAL(m *cluster.Member, spot walSpot) {
+	s.Helper()
+	dir := filepath.Join(m.DataDir(), "pg_wal")
+	timeline, err := strconv.ParseInt(spot.file[:8], 16, 32)
+	s.must(err)
+	read := func() error {
+		return exec.Command(filepath.Join(s.Options.PostgresBin, "pg_waldump"), "--quiet", "--path", dir,
+			"--timeline", fmt.Sprint(timeline), "--start", spot.start.String(), "--end", spot.end.String()).Run()
+	}
+	s.must(read())
+	file, err := os.OpenFile(filepath.Join(dir, spot.file), os.O_RDWR, 0)
+	s.must(err)
+	defer file.Close()
+	b := make([]byte, 1)
+	_, err = file.ReadAt(b, spot.offset)
+	s.must(err)
+	_, err = file.WriteAt([]byte{b[0] ^ 1}, spot.offset)
+	s.must(err)
+	if read() == nil {
+		s.Fatal("the WAL is still readable")
+	}
+}
+
+// commitAfterMark marks the WAL right after the leader has published its position, and commits rows to a new table.
+// Only the other members' WAL then shows that these commits existed. The lagging standbys receive none of them.
+func (s *scenario) commitAfterMark(primary *cluster.Member, table string, lagging ...*cluster.Member) walSpot {
+	s.Helper()
+	s.sql(primary, "CREATE TABLE "+table+" (i int)")
+	s.sql(primary, "CHECKPOINT")
+	before, err := s.Get(s.ctx, "status")
+	s.must(err)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a published position", func(ctx context.Context) (bool, string) {
+		s.sql(primary, "SELECT pg_logical_emit_message(true, 'test', 'x')")
+		now, err := s.Get(ctx, "status")
+		return err == nil && now != before, fmt.Sprint(now, err)
+	}))
+	for _, m := range lagging {
+		s.must(m.Freeze(s.ctx, cluster.Server))
+	}
+	spot := s.markWAL(primary)
+	s.sql(primary, "INSERT INTO "+table+" SELECT generate_series(1, 100)")
+	for _, m := range s.Others(append(lagging, primary)...) {
+		s.waitRowCount(m, table, "100")
+	}
+	return spot
+}
+
+func (s *scenario) waitRowCount(m *cluster.Member, table, want string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, want+" rows on "+m.Name, func(ctx context.Context) (bool, string) {
+		got, err := m.SQLOnce(ctx, "SELECT count(*) FROM "+table)
+		return got == want, fmt.Sprint(got, err)
+	}))
+}
+
+// cutAllPower cuts the power of all hosts.
+func (s *scenario) cutAllPower() {
+	s.Helper()
+	s.must(s.PowerCut(s.ctx, s.Members...))
+	s.MarkLogs()
+}
+
+func (s *scenario) powerOnMembers(members ...*cluster.Member) {
+	s.Helper()
+	for _, m := range members {
+		s.must(m.PowerOn(s.ctx))
+	}
+}
+
+// checkRowsEverywhere waits for a complete cluster, in which every member must have the rows of commitAfterMark.
+func (s *scenario) checkRowsEverywhere(table string) *cluster.Member {
+	s.Helper()
+	_, err := s.WaitPrimary(s.ctx, electionTimeout)
+	s.must(err)
+	primary := s.waitStable()
+	for _, m := range s.Members {
+		s.waitRowCount(m, table, "100")
+	}
+	return primary
+}
+
+// waitRuleOn waits until one of the members reports a decision of this rule.
+func (s *scenario) waitRuleOn(rule string, members ...*cluster.Member) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, electionTimeout, "rule "+rule, func(ctx context.Context) (bool, string) {
+		var all string
+		for _, m := range members {
+			all += m.Why(ctx)
+		}
+		return strings.Contains(all, rule), all
+	}))
+}
+
+func newScenarioWithDisks(t *testing.T) *scenario {
+	t.Helper()
+	return newScenario(t, cluster.Options{Network: cluster.Namespaces, Disks: []string{"a", "b", "c"}})
+}
+
+func TestLostWAL_OnPrimary(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	s.step("all hosts lose power", func(s *scenario) {
+		primary := s.waitStable()
+		spot := s.commitAfterMark(primary, "power")
+		s.cutAllPower()
+		s.flipWAL(primary, spot)
+		s.powerOnMembers(s.Members...)
+		s.checkRowsEverywhere("power")
+	})
+	s.step("one standby returns after the old key has expired", func(s *scenario) {
+		primary := s.waitStable()
+		standbys := s.Others(primary)
+		spot := s.commitAfterMark(primary, "late")
+		s.cutAllPower()
+		s.flipWAL(primary, spot)
+		s.powerOnMembers(primary, standbys[0])
+		s.waitRuleOn("race.lost_wal", primary)
+		s.waitOutput("WAL is damaged", "list")
+		s.powerOnMembers(standbys[1])
+		s.checkRowsEverywhere("late")
+	})
+	s.step("a backend crashes", func(s *scenario) {
+		primary := s.waitStable()
+		s.flipWAL(primary, s.commitAfterMark(primary, "backend"))
+		s.must(primary.Kill9(s.ctx, cluster.Backend))
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
+		s.must(err)
+		s.checkRowsEverywhere("backend")
+	})
+}
+
+// The only standby that has confirmed the commits loses them, so that the votes alone would discard them.
+func TestLostWAL_OnConfirmingStandby(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	primary := s.waitStable()
+	standbys := s.Others(primary)
+	spot := s.commitAfterMark(primary, "confirmed", standbys[1])
+	s.cutAllPower()
+	s.flipWAL(standbys[0], spot)
+	s.powerOnMembers(standbys...)
+	s.waitRuleOn("freeze.wait_last_leader", standbys...)
+	s.powerOnMembers(primary)
+	if got := s.checkRowsEverywhere("confirmed"); got != primary {
+		t.Errorf("%s leads instead of %s", got.Name, primary.Name)
+	}
+}
+
+// The only intact copy of the commits returns after the damaged primary has given up waiting for it.
+func TestLostWAL_LateCopyIsKept(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	primary := s.waitStable()
+	lagging, intact := s.Others(primary)[0], s.Others(primary)[1]
+	spot := s.commitAfterMark(primary, "kept", lagging)
+	s.cutAllPower()
+	s.flipWAL(primary, spot)
+	s.powerOnMembers(primary, lagging)
+	_, err := s.WaitPrimary(s.ctx, electionTimeout)
+	s.must(err)
+	s.waitRowCount(primary, "kept", "0")
+	id, err := os.ReadFile(filepath.Join(intact.DataDir(), "pgha.data_id"))
+	s.must(err)
+	s.powerOnMembers(intact)
+	s.waitRuleOn("member.keep_lost_wal", intact)
+	s.waitOutput("may contain acknowledged commits", "list")
+	s.waitOutput("pghactl reinit "+intact.Name, "list")
+	if now, err := os.ReadFile(filepath.Join(intact.DataDir(), "pgha.data_id")); string(now) != string(id) {
+		t.Fatalf("the data of %s was replaced (%v)", intact.Name, err)
+	}
+	out, err := s.Pghactl("reinit", intact.Name, "--force")
+	if err != nil {
+		t.Fatal(out, err)
+	}
+	s.waitStable()
+}
+
+// The successor is lost before the lagging standby has caught up with it, and the former primary returns.
+func TestSuccessorLost_CompleteCopyLeads(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	first := s.waitStable()
+	successor, lagging := s.Others(first)[0], s.Others(first)[1]
+	s.must(successor.Throttle(3_000_000)) // the lagging standby would need minutes to catch up with it
+	s.sql(first, "CREATE TABLE successor (i int)")
+	s.must(lagging.Freeze(s.ctx, cluster.Server))
+	s.sql(first, "CREATE TABLE bulk AS SELECT generate_series(1, 1000000)") // more than the socket buffers hold
+	s.sql(first, "INSERT INTO successor SELECT generate_series(1, 100)")
+	s.must(s.PowerCut(s.ctx, first))
+	s.must(lagging.Thaw(s.ctx))
+	s.must(s.WaitLog(s.ctx, successor, electionTimeout, "leader key acquired"))
+	s.must(s.PowerCut(s.ctx, successor))
+	s.waitRowCount(lagging, "successor", "0")
+	s.powerOnMembers(first)
+	primary, err := s.WaitPrimary(s.ctx, electionTimeout)
+	s.must(err)
+	if got := s.sql(primary, "SELECT count(*) FROM successor"); primary != first || got != "100" {
+		t.Errorf("%s leads with %s rows, want %s with 100", primary.Name, got, first.Name)
+	}
+}

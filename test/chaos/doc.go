@@ -9,8 +9,8 @@
 // If a fault cannot be injected, the run fails, because a run that tested nothing must not pass. The second of two
 // simultaneous faults may find its target already down; it is counted as skipped.
 //
-// The faults named "stall" last until the cluster has reacted. Stalled disks and power cuts need loop devices. They
-// are left out on a machine without them, and the members' volumes are then in memory.
+// The faults named "stall" last until the cluster has reacted. Stalled disks and power cuts need loop devices. Except
+// with -soak, they are left out on a machine without them, and the members' volumes are then in memory.
 //
 // The cluster has short timeouts, and a store on separate hosts, which survives the loss of two members. With -soak, it
 // has the shipped layout and timeouts instead, and an administrator's operations run during the faults. See soak.go.

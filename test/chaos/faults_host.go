@@ -11,8 +11,8 @@ import (
 func hostKinds() []kind {
 	return []kind{
 		{name: "suspend host", weight: 6, begin: suspendHost},
-		{name: "power cut", weight: 5, alone: true, disks: true, begin: cutPowerOfOne},
-		{name: "power cut of all", weight: 3, alone: true, disks: true, begin: cutPowerOfAll},
+		{name: "power cut", weight: 5, alone: true, disks: true, required: true, begin: cutPowerOfOne},
+		{name: "power cut of all", weight: 3, alone: true, disks: true, required: true, begin: cutPowerOfAll},
 	}
 }
 

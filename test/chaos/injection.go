@@ -21,6 +21,8 @@ type kind struct {
 	needsAll bool
 	// disks is set if the members need block devices of their own.
 	disks bool
+	// required makes a soak test continue until the fault has happened, and fail if it does not.
+	required bool
 	// begin injects and verifies the fault, and registers how to revert it. It returns errSkipped if the target is
 	// already down.
 	begin func(ctx context.Context, sc *injection) error
@@ -28,6 +30,9 @@ type kind struct {
 
 // errSkipped is returned by a second fault whose target is already down.
 var errSkipped = errors.New("target unavailable")
+
+// errMissed is returned by a fault that concurrent work has made harmless. It is counted as skipped.
+var errMissed = errors.New("the fault had no effect")
 
 // injection is one active fault.
 type injection struct {

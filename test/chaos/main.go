@@ -177,6 +177,10 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 	}
 	needsDisks := func(k kind) bool { return k.disks }
 	if o.disks = o.sabotage == "" && slices.ContainsFunc(o.kinds, needsDisks); o.disks && !canStallDisks(ctx) {
+		if o.soak && slices.ContainsFunc(o.kinds, func(k kind) bool { return k.disks && k.required }) {
+			return nil, errors.New("power cuts need a loop device, mkfs.ext4 and fsfreeze; " +
+				"to run without them, add -without 'power cut,WAL'")
+		}
 		fmt.Fprintln(out, "chaos: no stalled disks or power cuts, which need a loop device, mkfs.ext4 and fsfreeze")
 		o.disks, o.kinds = false, slices.DeleteFunc(o.kinds, needsDisks)
 	}

@@ -69,6 +69,17 @@ func TestPlan_CoversAllKindsAndCombinations(t *testing.T) {
 	}
 }
 
+func TestPendingKinds(t *testing.T) {
+	kinds := []kind{{name: "optional"}, {name: "done", required: true}, {name: "missed", required: true}}
+	records := []record{{Kinds: []string{"done"}}, {Skipped: []string{"missed"}}}
+	if got := pendingKinds(kinds, records, 2); len(got) != 1 || got[0].name != "missed" {
+		t.Errorf("got %v, want only the fault that had no effect", got)
+	}
+	if got := pendingKinds(kinds, records, 1); len(got) != 0 {
+		t.Errorf("got %v after the last attempt, want none", got)
+	}
+}
+
 func TestParse_ValidatesFlags(t *testing.T) {
 	for _, args := range [][]string{{"-mode", "any"}, {"-faults", "flood"}, {"-etcd", "1"}, {"-sabotage", "x"}} {
 		if _, err := parse(args); err == nil {

@@ -257,7 +257,7 @@ func (s *runner) begin(ctx context.Context, st step, primary *cluster.Member, r 
 		// The step's start time was taken earlier, because the primary can change before the fault is verified.
 		err := k.begin(ctx, sc)
 		r.Moves, r.ReplacedTimeline = r.Moves || sc.moves, max(r.ReplacedTimeline, sc.replacedTimeline)
-		if sc.second && isSkipped(err) {
+		if sc.second && isSkipped(err) || errors.Is(err, errMissed) {
 			s.logf("  skipped: %s: %v", k.name, err)
 			r.Skipped = append(r.Skipped, k.name)
 			continue

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"text/tabwriter"
@@ -24,6 +25,8 @@ type soak struct {
 	Violations []string `json:"violations"`
 	// FenceRestarts counts the restarts by restoreNetworkFence.
 	FenceRestarts int `json:"restarts_for_network_fence"`
+	// DumpsLoaded counts the dumps that were loaded into a new server, and had the right contents.
+	DumpsLoaded int `json:"dumps_loaded"`
 
 	repository string
 	firstMajor int
@@ -47,7 +50,7 @@ const (
 
 // endsAgents matches the names of the faults and operations that end an agent or a pooler.
 const endsAgents = "kill agent,kill fencers,kill node,upgrade agent,stop node,then kill,pause,lost,member," +
-	"agent upgrade,power cut,kill pooler"
+	"agent upgrade,power cut,kill pooler,WAL"
 
 // violation records a failed check. The run continues.
 func (s *runner) violation(ctx context.Context, format string, args ...any) {
@@ -56,13 +59,52 @@ func (s *runner) violation(ctx context.Context, format string, args ...any) {
 	s.finding(ctx, text)
 }
 
-// runSoak runs rounds until the time is over and every operation has been tried.
+// maxMisses is how often a required fault may have no effect before the run gives up on it.
+const maxMisses = 5
+
+// pendingKinds returns the required faults that have not happened, and were skipped fewer than limit times.
+func pendingKinds(kinds []kind, records []record, limit int) []kind {
+	return slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool {
+		misses := 0
+		for _, r := range records {
+			if slices.Contains(r.Kinds, k.name) {
+				return true
+			}
+			if slices.Contains(r.Skipped, k.name) {
+				misses++
+			}
+		}
+		return !k.required || misses >= limit
+	})
+}
+
+// requiredRound injects one of the given faults, during an operation that stops no server if there is one.
+func (s *runner) requiredRound(ctx context.Context, rng *rand.Rand, kinds []kind) error {
+	quiet := slices.DeleteFunc(slices.Clone(s.o.operations), func(op operation) bool { return op.disturbs })
+	if len(quiet) == 0 {
+		return s.round(ctx, kinds)
+	}
+	return s.round(ctx, kinds, s.newJob(quiet[rng.IntN(len(quiet))], rng))
+}
+
+// runSoak runs rounds until the time is over, every operation has been tried, and every required fault has happened.
 func (s *runner) runSoak(ctx context.Context) error {
 	rng, began := rand.New(rand.NewPCG(s.o.seed, 0)), cluster.Mono()
 	untried := func(op operation) bool { return s.soak.Operations[op.name] == nil }
-	for {
+	for turn := 0; ; turn++ {
 		progress := float64(cluster.Mono()-began) / float64(s.o.length)
-		if progress >= 1 && !slices.ContainsFunc(s.o.operations, untried) {
+		// The required faults take every second turn, so that they are usually over before keepAgentsAt.
+		pending := pendingKinds(s.o.kinds, s.records, maxMisses)
+		if len(pending) > 0 && s.outdated() == nil && (turn%2 == 1 || progress > keepAgentsAt) {
+			if err := s.requiredRound(ctx, rng, pending); err != nil {
+				return err
+			}
+			continue
+		}
+		if progress >= 1 && len(pending) == 0 && !slices.ContainsFunc(s.o.operations, untried) {
+			for _, k := range pendingKinds(s.o.kinds, s.records, math.MaxInt) {
+				s.violation(ctx, "the fault %q never happened", k.name)
+			}
 			return s.checkGrowth(ctx)
 		}
 		op := s.nextOperation(rng, progress)
@@ -141,6 +183,7 @@ func (s *runner) round(ctx context.Context, kinds []kind, jobs ...*job) error {
 			s.soak.verificationFailed = j.err != nil
 		}
 	}
+	s.replaceDamagedBackup(ctx, st)
 	s.awaitWhole(ctx)
 	for _, j := range jobs {
 		var err error
@@ -187,6 +230,7 @@ func (k *soak) print(w io.Writer) {
 	_ = t.Flush() // a write error on standard output cannot be reported
 	fmt.Fprintln(w)
 	fmt.Fprintf(w, "%-34s %d\n", "agent restarts for network fence", k.FenceRestarts)
+	fmt.Fprintf(w, "%-34s %d\n", "dumps loaded and checked", k.DumpsLoaded)
 	for _, check := range k.Checked {
 		fmt.Fprintf(w, "%-34s passed\n", check)
 	}

@@ -81,20 +81,29 @@ func (s *runner) restoreNetworkFence(ctx context.Context, st step) error {
 	return nil
 }
 
-// problems returns an error, and the codes, if `pghactl list` reports problems that should end without a person.
-func (s *runner) problems(ctx context.Context) (codes []string, err error) {
+// listedProblem is a problem in the output of `pghactl list`.
+type listedProblem struct{ Code, Severity, Member, Summary, Remedy string }
+
+func (s *runner) listProblems(ctx context.Context) ([]listedProblem, error) {
 	var list struct {
-		Clusters []struct {
-			Problems []struct{ Code, Severity, Member, Summary string }
-		}
+		Clusters []struct{ Problems []listedProblem }
 	}
 	if err := readJSON(ctx, s.c.Members[0], &list, "list"); err != nil {
+		return nil, err
+	}
+	return list.Clusters[0].Problems, nil
+}
+
+// problems returns an error, and the codes, if `pghactl list` reports problems that should end without a person.
+func (s *runner) problems(ctx context.Context) (codes []string, err error) {
+	all, err := s.listProblems(ctx)
+	if err != nil {
 		return nil, err
 	}
 	// These are documented to last until the next backup, until the interrupted rolling restart is repeated, and for
 	// five minutes.
 	lasting := append([]string{"backup_standby_failed", "pending_restart", "failovers_repeated"}, s.soak.reported...)
-	for _, p := range list.Clusters[0].Problems {
+	for _, p := range all {
 		// A failed verification is not retried, because the success of another backup could hide the damage.
 		if s.soak.verificationFailed && strings.HasPrefix(p.Summary, "verify failed") {
 			continue
@@ -234,6 +243,9 @@ func (s *runner) finalChecks(ctx context.Context, primary *cluster.Member) error
 			err = errors.New(out)
 		}
 		check("amcheck on "+m.Name, err)
+	}
+	if slices.ContainsFunc(s.o.operations, func(op operation) bool { return op.name == logicalDump }) {
+		check("comparison with a dump", s.compareDump(ctx, primary))
 	}
 	check("backup on a standby", backUpOnStandby(ctx, primary))
 	// The restore below keeps files whose checksums match the backup's. This one reads them all from the repository.

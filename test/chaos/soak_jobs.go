@@ -37,6 +37,7 @@ type job struct {
 	// The state of the current attempt. done is nil before its start, and err is valid when done is closed.
 	done        chan struct{}
 	err         error
+	began       time.Duration // on the monotonic clock
 	took        time.Duration
 	duringFault bool
 	before      string // the value of changes
@@ -122,6 +123,7 @@ func (s *runner) startLateJobs(ctx context.Context, st step, injected bool) {
 
 func (j *job) start(ctx context.Context) {
 	j.host, j.done = j.s.c.Members[(j.choice/7+j.attempts)%len(j.s.c.Members)], make(chan struct{})
+	j.began = cluster.Mono()
 	j.s.logf("  %s started", j.name)
 	go func() {
 		defer close(j.done)
@@ -206,6 +208,10 @@ func (s *runner) checkEffect(ctx context.Context, j *job) {
 	})
 	if err != nil {
 		s.violation(ctx, "%s succeeded without effect: %v", j.name, err)
+	} else if j.verify != nil {
+		if err := j.verify(ctx, j); err != nil {
+			s.violation(ctx, "%s succeeded with a wrong result: %v", j.name, err)
+		}
 	}
 }
 

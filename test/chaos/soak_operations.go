@@ -40,10 +40,13 @@ type operation struct {
 	effect func(j *job) (query, want string)
 	// changes, if set, returns a value that a success must change.
 	changes func(ctx context.Context, j *job) (string, error)
+	// verify, if set, checks the result of a success.
+	verify func(ctx context.Context, j *job) error
 }
 
 // Operations that the schedule refers to.
 const (
+	logicalDump    = "dump"
 	rotation       = "password rotation"
 	settingChange  = "setting change"
 	memberAddition = "member addition"
@@ -60,7 +63,11 @@ func allOperations() []operation {
 			return j.pghactl(ctx, "backup", "now", "--type", j.oneOf("full", "differential", "incremental"))
 		}},
 		{name: "verification", typical: 6 * time.Second, run: command("backup", "verify")},
-		{name: "dump", typical: 2 * time.Second, changes: newest("dumps/*/manifest.json"), run: command("backup", "now", "--logical")},
+		{
+			name: logicalDump, typical: 2 * time.Second, changes: newest(dumpManifests),
+			run:    command("backup", "now", "--logical"),
+			verify: func(ctx context.Context, j *job) error { return j.s.checkDump(ctx, j.began, "") },
+		},
 		{name: "restore and abandon", disturbs: true, typical: 10 * time.Second, run: restoreAndAbandon, resume: resumeRestore},
 		{
 			name: "rolling restart", disturbs: true, typical: 12 * time.Second, run: rollingRestart,

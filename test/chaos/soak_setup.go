@@ -53,7 +53,7 @@ func (s *runner) configureProduction() error {
 		"verify":     map[string]any{"database": "shop", "probe": "SELECT count(*) = 1000 FROM public.items"},
 	}}})
 	// Without this operation, a run does not need pgha-dump, which takes minutes to compile.
-	if slices.ContainsFunc(s.o.operations, func(op operation) bool { return op.name == "dump" }) {
+	if slices.ContainsFunc(s.o.operations, func(op operation) bool { return op.name == logicalDump }) {
 		dumps := map[string]any{"to": filepath.Join(repository, "dumps"), "keep": 2}
 		cluster.Section(o.DCS, "pgha", "backup")["logical"] = dumps
 	}
@@ -122,7 +122,8 @@ func appPassword(m *cluster.Member) string {
 // soakKinds returns the faults of a soak test. Clock steps are left out: after a backup with a time in the future,
 // pgBackRest refuses all others until that time.
 func soakKinds() []kind {
-	return append(slices.DeleteFunc(allKinds(), func(k kind) bool { return k.name == clockStep }),
+	kinds := slices.DeleteFunc(allKinds(), func(k kind) bool { return k.name == clockStep })
+	return append(slices.Concat(kinds, damageKinds()),
 		kind{name: "kill pooler", weight: 3, begin: killPooler},
 		kind{name: "repository outage", weight: 4, begin: denyRepository})
 }

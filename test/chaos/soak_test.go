@@ -15,6 +15,7 @@ func TestSoak_DetectsSeededFaults(t *testing.T) {
 		"endless command ended without a clear result", "wrong exit status ended without a clear result",
 		"impossible command failed without a fault", "idle command succeeded without effect", "idle rotation succeeded without effect",
 		"needed manual intervention", "did not become whole: pooler",
+		"comparison with a dump failed: the loaded dump lacks",
 		"the restored rows differ", "amcheck on a failed: btree", "amcheck on b failed: btree", "amcheck on c failed: btree",
 		"agent: memory in KiB grew", "agent: goroutines grew", "agent: file descriptors grew", "processes except PostgreSQL grew",
 		"store: other keys grew", "store: other bytes grew", "state directory: other files grew", "state directory: other KiB grew",

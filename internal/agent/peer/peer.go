@@ -68,8 +68,8 @@ type Requester interface {
 }
 
 // Probe queries the other members in parallel. It skips a leader that has just missed its heartbeats, which would only
-// cost the full timeout. A former Patroni leader is probed even without its keys, because its loop may hang while its
-// server accepts writes.
+// cost the full timeout, unless a voter has restarted. A former Patroni leader is probed even without its keys, because
+// its loop may hang while its server accepts writes.
 func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.Probe {
 	v := p.View()
 	limit := max(ProbeTimeout, v.Policy.Sync.FailoverTimeout/3)
@@ -81,6 +81,9 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	var targets []client.Target
 	var gone election.Member // a Patroni whose keys are gone
 	unresponsive := p.UnresponsiveLeader()
+	if slices.ContainsFunc(v.Store.Cluster.Votes, func(vote election.Vote) bool { return vote.Restarted }) {
+		unresponsive = "" // the failover waits for its WAL position, and it fails heartbeats after its own restart
+	}
 	for _, m := range others {
 		if m.Name != unresponsive && m.APIURL != "" {
 			targets = append(targets, client.Target{Name: m.Name, APIURL: m.APIURL})

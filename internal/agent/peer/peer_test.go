@@ -72,6 +72,31 @@ func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 	})
 }
 
+// countingRequester counts the members that are probed.
+type countingRequester struct {
+	Requester
+	probed int
+}
+
+func (r *countingRequester) ProbeAll(_ context.Context, targets []client.Target, _ time.Duration) []client.Probe {
+	r.probed = len(targets)
+	return nil
+}
+
+// After a power cut of all hosts, the last leader runs as a standby, and the voters wait for its WAL position.
+func TestProbe_IncludesLostLeaderForRestartedVoter(t *testing.T) {
+	for restarted, want := range map[bool]int{false: 0, true: 1} {
+		p, v := newPeers(t)
+		requester := &countingRequester{}
+		p.Client, p.UnresponsiveLeader = requester, func() string { return "b" }
+		v.Store.Cluster.Votes = []election.Vote{{Name: "a", Restarted: restarted}}
+		p.Probe(t.Context(), []election.Member{{Name: "b", APIURL: "http://b/patroni"}})
+		if requester.probed != want {
+			t.Errorf("restarted %t: probed %d members, want %d", restarted, requester.probed, want)
+		}
+	}
+}
+
 // Simulation seed 2305843010613704469: such a position let another member win, and acknowledged rows were lost.
 func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
 	response := client.Probe{Status: client.PeerStatus{Responding: true, Role: "replica", Received: 100, Replayed: 100}}

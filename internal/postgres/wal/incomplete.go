@@ -60,6 +60,24 @@ func (r *Reader) Exhausted(replayed, end election.LSN) bool {
 	return replayed >= end || continuesBeyond(err, end)
 }
 
+// InvalidFile returns the segment file in which the record at an LSN is invalid. It returns nil if the record is valid,
+// or if that file is missing or cannot be read. It ignores the file of an earlier timeline, where the WAL may just end.
+func (r *Reader) InvalidFile(at election.LSN) fs.FileInfo {
+	_, err := r.Record(at)
+	if !errors.Is(err, ErrNoRecord) {
+		return nil
+	}
+	pos := uint64(at)
+	if e, ok := errors.AsType[*incompleteError](err); ok {
+		pos = e.end
+	}
+	info, err := os.Stat(filepath.Join(r.dir, r.Files(pos)[0]))
+	if err != nil {
+		return nil
+	}
+	return info
+}
+
 // continuesBeyond reports whether err is that of a record that is intact up to end, and incomplete.
 func continuesBeyond(err error, end election.LSN) bool {
 	e, ok := errors.AsType[*incompleteError](err)

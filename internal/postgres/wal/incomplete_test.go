@@ -58,6 +58,9 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 	if r.Exhausted(start+8, (start/election.LSN(r.segSize)+1)*election.LSN(r.segSize)) {
 		t.Error("an invalid record in the last segment was taken for the end of the WAL")
 	}
+	if r.InvalidFile(start+8) == nil || r.InvalidFile(start) != nil || r.InvalidFile(c.Checkpoint) != nil {
+		t.Error("an invalid record was not distinguished from an incomplete or a valid one")
+	}
 	unreadable := filepath.Join(dir, r.Files(uint64(boundary))[0])
 	must(os.Mkdir(unreadable, 0o700))
 	if r.Exhausted(start, boundary) {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"time"
 
 	"go.uber.org/zap"
@@ -22,6 +24,8 @@ const (
 	replayQueryTimeout = 3 * time.Second
 	// pauseTimeout is how long a server may take to pause if its target is the last record.
 	pauseTimeout = 2 * time.Second
+	// maxInvalidCopies is the number of copies of a segment with the same invalid record after which a restore fails.
+	maxInvalidCopies = 3
 )
 
 // AwaitTarget waits until the started server has paused at the target, or must be restarted in order to get there.
@@ -30,6 +34,7 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 	plan := l.record.Load().Plan
 	l.Progress("replaying WAL", 0, plan.WALBytes)
 	var exhaustedAt time.Time
+	var invalid invalidCopies
 	for {
 		octx, cancel := context.WithTimeout(ctx, replayQueryTimeout)
 		o, err := l.pg.Status.Observe(octx)
@@ -47,6 +52,8 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 			if t := plan.Target; t.ToXID == "" && t.ToName == "" || time.Since(exhaustedAt) > pauseTimeout {
 				return true, true, l.endOfWAL(o)
 			}
+		case invalid.observe(o.ReplayLSN, l.invalidFile(o.ReplayLSN)) >= maxInvalidCopies:
+			return false, false, l.damagedWAL(ctx, o.ReplayLSN, invalid.last.Name())
 		default:
 			done := int64(election.Behind(o.ReplayLSN, plan.Backup.StartLSN))
 			l.Progress("replaying WAL", done, max(done, plan.WALBytes))
@@ -127,6 +134,52 @@ func (l *Local) exhausted(o postgres.Observation) bool {
 	return err == nil && r.Exhausted(o.ReplayLSN, rec.Plan.End)
 }
 
+// invalidCopies counts the copies of a segment in which the next record was invalid. The server fetches a segment again
+// after an invalid record. A single file proves nothing, because it may be a recycled one that awaits a slow fetch.
+type invalidCopies struct {
+	at    election.LSN
+	last  fs.FileInfo
+	count int
+}
+
+// observe records the file, or nil, in which the record at an LSN is invalid. It returns the count for that LSN.
+func (c *invalidCopies) observe(at election.LSN, file fs.FileInfo) int {
+	if at != c.at {
+		*c = invalidCopies{at: at}
+	}
+	if file != nil && (c.last == nil || !os.SameFile(c.last, file) || !c.last.ModTime().Equal(file.ModTime())) {
+		c.last = file
+		c.count++
+	}
+	return c.count
+}
+
+// invalidFile returns the segment file in which the record at an LSN is invalid, or nil.
+func (l *Local) invalidFile(at election.LSN) fs.FileInfo {
+	c, err := l.pg.Data.Control()
+	if err != nil {
+		return nil
+	}
+	r, err := l.reader(c)
+	if err != nil {
+		return nil
+	}
+	return r.InvalidFile(at)
+}
+
+// damagedWAL returns the refusal for an invalid record at an LSN. The last reachable target is the start of the record
+// before it, because PostgreSQL must read a record in order to stop at it.
+func (l *Local) damagedWAL(ctx context.Context, at election.LSN, segment string) error {
+	remedy := "choose an earlier target"
+	if c, err := l.pg.Data.Control(); err == nil {
+		if last, err := l.lastRecord(ctx, c, at); err == nil {
+			remedy = "restore to the last reachable target with --to-lsn " + last.String()
+		}
+	}
+	return refusal{fmt.Errorf("could not replay the WAL record at %s: archived segment %s is damaged; replace it in "+
+		"the repository, or %s", at, segment, remedy)}
+}
+
 // endOfWAL handles a target that the WAL does not contain. A time or position after the last record is reached by
 // replaying everything. A transaction or a restore point that was not found is a mistake.
 func (l *Local) endOfWAL(o postgres.Observation) error {
@@ -148,15 +201,20 @@ func (l *Local) endOfWAL(o postgres.Observation) error {
 // stopAtLastRecord makes the last replayed record the target, because PostgreSQL refuses a promotion before its target.
 // Replay may have continued until the shutdown, which pg_control shows.
 func (l *Local) stopAtLastRecord(ctx context.Context, c wal.ControlData) error {
-	end := max(l.record.Load().Exhausted, c.MinRecoveryEnd)
-	r, err := l.reader(c)
+	last, err := l.lastRecord(ctx, c, max(l.record.Load().Exhausted, c.MinRecoveryEnd))
 	if err != nil {
 		return fmt.Errorf("could not find the last WAL record: %w", err)
+	}
+	return l.update(func(r *record) { r.Exhausted, r.StopAfter = 0, last })
+}
+
+// lastRecord returns the start of the replayed record that ends at end.
+func (l *Local) lastRecord(ctx context.Context, c wal.ControlData, end election.LSN) (election.LSN, error) {
+	r, err := l.reader(c)
+	if err != nil {
+		return 0, err
 	}
 	r.Interrupt = ctx.Err
 	scan, err := r.Scan(c.Checkpoint, end, election.Behind(end-1, c.Checkpoint))
-	if err != nil {
-		return fmt.Errorf("could not find the last WAL record: %w", err)
-	}
-	return l.update(func(r *record) { r.Exhausted, r.StopAfter = 0, scan.Last })
+	return scan.Last, err
 }

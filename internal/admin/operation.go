@@ -33,9 +33,13 @@ func (c *Client) StartOperation(
 		}
 		return record, nil
 	}
-	var body struct{ Error struct{ Message string } }
+	var body struct {
+		Error struct{ Code, Message string }
+	}
 	_ = json.Unmarshal(resp.body, &body) // other responses are reported with their status
 	switch message := body.Error.Message; {
+	case body.Error.Code == feature.CodeNoSpace:
+		err = &InvalidRequestError{Err: noSpaceError(message)}
 	case resp.Status == http.StatusBadRequest && message != "":
 		err = Invalidf("%s", message)
 	case resp.Status == http.StatusConflict && message != "":
@@ -46,6 +50,13 @@ func (c *Client) StartOperation(
 	}
 	return record, fmt.Errorf("could not start the %s on member %s: %w", kind, m.Name, err)
 }
+
+// noSpaceError is an agent's message for feature.ErrNoSpace.
+type noSpaceError string
+
+func (e noSpaceError) Error() string { return string(e) }
+
+func (noSpaceError) Unwrap() error { return feature.ErrNoSpace }
 
 // CancelOperation requests the cancellation of an operation, unless it has finished. It does not wait for the effect.
 func (c *Client) CancelOperation(ctx context.Context, id uint64) error {

@@ -78,10 +78,18 @@ func ParseID(s string) (uint64, error) {
 	return id, nil
 }
 
+// ErrNoSpace is wrapped by Operation.Validate if this member lacks the disk space for the operation.
+var ErrNoSpace = errors.New("not enough disk space")
+
+// CodeNoSpace is the code of ErrNoSpace in an error response.
+const CodeNoSpace = "no_space"
+
 // errorResponse returns the status and the body for err, in the format of all errors under /pgha/.
 func errorResponse(err error) (int, any) {
 	status, code := http.StatusServiceUnavailable, "unavailable"
 	switch {
+	case errors.Is(err, ErrNoSpace):
+		status, code = http.StatusBadRequest, CodeNoSpace
 	case errors.Is(err, ErrInvalid):
 		status, code = http.StatusBadRequest, "bad_request"
 	case errors.Is(err, ErrNotFound), errors.Is(err, errNoEndpoint):

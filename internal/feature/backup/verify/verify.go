@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -92,14 +93,23 @@ func Register(host *feature.Host, backups *backup.Manager, client *admin.Client)
 			if err == nil {
 				_, err = client.StartOnAnyMember(ctx, state, Kind, nil)
 			}
-			if refused, ok := errors.AsType[*admin.InvalidRequestError](err); ok { // by validate
-				return fmt.Errorf("%w: %w", backup.ErrNoSpace, refused)
+			if allLackSpace(err) {
+				return fmt.Errorf("%w: %w", backup.ErrNoSpace, err)
 			}
 			return err
 		},
 	})
 	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: v.validate, Run: v.run})
 	host.AddService(feature.Service{Name: "test restore cleanup", Run: v.cleanUp})
+}
+
+// allLackSpace reports whether err, from StartOnAnyMember, is a refusal for disk space by every member that was tried.
+func allLackSpace(err error) bool {
+	var joined interface{ Unwrap() []error }
+	if errors.As(err, &joined) {
+		return !slices.ContainsFunc(joined.Unwrap(), func(e error) bool { return !allLackSpace(e) })
+	}
+	return errors.Is(err, feature.ErrNoSpace)
 }
 
 func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
@@ -158,8 +168,8 @@ func checkFits(need int64, dir string, size, free int64) error {
 	const maxReserve = 4 << 30
 	reserve := max(min(size/10, maxReserve), datadir.WALReserve)
 	if free < need+reserve {
-		return fmt.Errorf("a test restore needs %s and a reserve of %s, but %s has %s free: enlarge the volume",
-			conf.FormatBytes(need), conf.FormatBytes(reserve), dir, conf.FormatBytes(free))
+		return fmt.Errorf("%w: a test restore needs %s and a reserve of %s, but %s has %s free: enlarge the volume",
+			feature.ErrNoSpace, conf.FormatBytes(need), conf.FormatBytes(reserve), dir, conf.FormatBytes(free))
 	}
 	return nil
 }

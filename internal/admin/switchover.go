@@ -70,6 +70,20 @@ type SwitchoverResult struct {
 	After *cluster.View `json:"after,omitempty"`
 }
 
+// noteCandidate records how the WAL of the requested candidate compares with that of the other members.
+func (r *SwitchoverResult) noteCandidate(state *cluster.State, move cluster.Move) {
+	m, ok := state.Find(move.Candidate)
+	if !ok {
+		return
+	}
+	if lag, known := state.Lag(m.Received()); known {
+		r.LagBefore = &lag
+	}
+	for _, other := range state.MoreWAL(move) {
+		r.MoreWAL = append(r.MoreWAL, other.Name)
+	}
+}
+
 // Switchover performs or schedules a switchover, or a manual failover if move.Failover is set. It fails if the leader
 // is no longer the one in state. If the agent responds without success, the error wraps a *ResponseError, whose
 // Outcome distinguishes a refusal, a failure and an unknown result.
@@ -87,14 +101,7 @@ func (c *Client) Switchover(
 			return result, err
 		}
 	}
-	if m, ok := state.Find(move.Candidate); ok {
-		if lag, known := state.Lag(m.Received()); known {
-			result.LagBefore = &lag
-		}
-		for _, other := range state.MoreWAL(move) {
-			result.MoreWAL = append(result.MoreWAL, other.Name)
-		}
-	}
+	result.noteCandidate(state, move)
 	if !move.At.IsZero() {
 		result.Scheduled = &move.At
 	}

@@ -181,7 +181,7 @@ func (c *State) checkCandidate(move Move) []Check {
 		return []Check{refused(move.NotPossible(noGoodCandidates),
 			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover",
 			m.Name)}
-	case m.LacksSlot() && !move.Failover:
+	case m.LacksSlot() && !move.Failover && slices.ContainsFunc(c.Eligible(Move{}), hasSlots):
 		return []Check{refused(move.NotPossible(noGoodCandidates),
 			"choose another candidate, or wait until the slot is copied; see: pghactl list "+c.Scope,
 			"member %s has no valid copy of a logical replication slot", m.Name)}
@@ -211,6 +211,10 @@ func (c *State) checkCandidate(move Move) []Check {
 	if m.State != election.StateRunning {
 		checks = append(checks, warning("the candidate's server is not running: %s", m.State))
 	}
+	if m.LacksSlot() {
+		checks = append(checks, warning("member %s has no valid copy of a logical replication slot: its consumer "+
+			"may have to be resynchronized", m.Name))
+	}
 	if m.Degraded != "" {
 		checks = append(checks, warning("the candidate is degraded (%s); see pghactl list %s", m.Degraded, c.Scope))
 	}
@@ -219,6 +223,9 @@ func (c *State) checkCandidate(move Move) []Check {
 	}
 	return append(append(checks, c.checkLag(m, move)), c.checkOthers(m, move)...)
 }
+
+// hasSlots reports whether m is running with a valid copy of every permanent logical slot.
+func hasSlots(m Member) bool { return m.State == election.StateRunning && !m.LacksSlot() }
 
 // MoreWAL returns the members, other than the leader, that have published a later timeline or position than the
 // candidate of a manual failover.

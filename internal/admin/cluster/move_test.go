@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -94,6 +95,31 @@ func TestPendingReasons_HidesLongValues(t *testing.T) {
 	for limit, want := range map[int]string{0: "shared_preload_libraries: pg_stat_statements->timescaledb", 50: "shared_preload_libraries: [hidden - too long]"} {
 		if got := PendingReasons(why, limit, "\n"); got != want {
 			t.Errorf("limit %d: got %q, want %q", limit, got, want)
+		}
+	}
+}
+
+func TestValidate_CandidateLacksSlot(t *testing.T) {
+	const running, lacks = election.StateRunning, election.DegradedSlotNotReady
+	for name, r := range map[string]struct {
+		other election.Member
+		want  problem.Severity
+	}{
+		"another standby has it": {election.Member{Name: "c", State: running}, problem.Critical},
+		"no standby has it":      {election.Member{Name: "c", State: running, Degraded: lacks}, problem.Warning},
+		"the other is down":      {election.Member{Name: "c"}, problem.Warning},
+		"the other is excluded":  {election.Member{Name: "d", State: running}, problem.Warning},
+	} {
+		c := &State{Cluster: election.Cluster{
+			Leader: election.Leader{Present: true, Name: "a"},
+			Sync:   election.SyncState{ModRevision: 3, Leader: "a", Standbys: []string{"b", "c"}},
+		}}
+		for _, m := range []election.Member{{Name: "a", State: running}, {Name: "b", State: running, Degraded: lacks}, r.other} {
+			c.Members = append(c.Members, Member{Member: m})
+		}
+		got := c.Validate(Move{Leader: "a", Candidate: "b"})[0]
+		if got.Severity != r.want || !strings.Contains(got.Text, "no valid copy") {
+			t.Errorf("%s: got %+v, want severity %v", name, got, r.want)
 		}
 	}
 }

@@ -171,7 +171,7 @@ func slotCatalog() Catalog {
 		{
 			Code: LogicalSlotNotReady, Severity: Warning, Title: "standby has no valid copy of a logical slot",
 			Explanation: "A slot in `slots` is new, or PostgreSQL has invalidated this standby's copy. Until it is " +
-				"copied, the member is degraded and a switchover to it is refused.",
+				"copied, the member is degraded and a switchover to it is refused if another candidate has the slot.",
 			Action: "Wait for the agent to restart the standby. With `sync_replication_slots`, start the consumer.",
 		},
 		{

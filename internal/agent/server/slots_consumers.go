@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -100,23 +101,19 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 	if len(slots) == 0 || !v.LeaderLease.Held() {
 		return nil
 	}
-	c, losses := &v.Store.Cluster, dcs.DecodeLosses(f.Snapshot)
-	for i, end := range c.History {
+	for _, end := range v.Store.Cluster.History {
 		if at, err := time.Parse(time.RFC3339, end.Timestamp); err != nil || v.Wall.Sub(at) >= member.MissedFor {
 			continue
 		}
-		discarded := slices.ContainsFunc(losses, func(l dcs.Loss) bool {
-			return l.Timeline == end.Timeline && (l.Transactions > 0 || l.AtLeast)
-		})
-		clean := c.Release.Timeline == end.Timeline && c.Release.Checkpoint != 0
+		change := roleChangeAt(f.Snapshot, v, end)
 		var cause string
-		switch {
-		case discarded:
+		switch discarded, exact := change.Discarded(); {
+		case discarded > 0:
 			cause = "discarded WAL of the former primary"
-		case i == len(c.History)-1 && end.NewLeader == v.Self.Name && !clean && formerLeaderAbsent(v):
-			cause = "may have discarded WAL of " + v.Store.PreviousLeader + ", which has not rejoined"
-		default:
+		case change.Lossless, exact, change.From == "", change.Cause == rolechange.Restore:
 			continue
+		default:
+			cause = "may have discarded WAL of " + change.From + ", which has not reported a complete count"
 		}
 		out = append(out, problem.New(problem.LogicalConsumerAhead,
 			"the failover from timeline %d %s; the consumers of these logical slots may have received that WAL: %s",
@@ -126,10 +123,21 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 	return out
 }
 
-// formerLeaderAbsent reports whether the previous leader has yet to follow this one. It publishes its loss before that.
-func formerLeaderAbsent(v *election.View) bool {
-	name := v.Store.PreviousLeader
-	m, _ := v.Store.Cluster.Member(name)
-	streamed := slices.ContainsFunc(v.Local.Streamed, func(s election.Streamed) bool { return s.Name == name })
-	return name != "" && !streamed && m.ReplicationState != "streaming"
+// roleChangeAt returns the record that pghactl history shows for the end of a timeline. If none is stored yet, it
+// returns what the view shows, in which From is empty unless the change made this member the leader.
+func roleChangeAt(s dcs.Snapshot, v *election.View, end election.TimelineRecord) rolechange.Record {
+	for _, r := range slices.Backward(rolechange.Decode(s)) {
+		if r.FromTimeline == uint32(end.Timeline) && r.Timeline != r.FromTimeline {
+			return r
+		}
+	}
+	c := &v.Store.Cluster
+	r := rolechange.Record{
+		Lossless: c.Release.Timeline == end.Timeline && c.Release.Checkpoint != 0,
+		Lost:     slices.DeleteFunc(dcs.DecodeLosses(s), func(l dcs.Loss) bool { return l.Timeline != end.Timeline }),
+	}
+	if end.Timeline == c.History[len(c.History)-1].Timeline && end.NewLeader == v.Self.Name {
+		r.From = v.Store.PreviousLeader
+	}
+	return r
 }

@@ -70,24 +70,35 @@ func TestWantedStandbySlots(t *testing.T) {
 
 func TestConsumerProblems(t *testing.T) {
 	rejoined := func(v *election.View) { v.Local.Streamed = []election.Streamed{{Name: "b"}} }
+	const (
+		unknown = "may have discarded WAL of b"
+		none    = `{"member": "b", "timeline": 1}`
+		two     = `{"member": "b", "timeline": 1, "bytes": 90, "transactions": 2}`
+		change  = `[{"from": "b", "to": "a", "from_timeline": 1, "timeline": 2`
+	)
+	absent := func(*election.View) {}
 	for _, c := range []struct {
-		name string
-		lost bool
-		with func(*election.View)
-		want string
+		name, lost, changes string
+		with                func(*election.View)
+		want                string
 	}{
-		{"the former primary is absent", false, func(*election.View) {}, "may have discarded WAL of b"},
-		{"it rejoined without a loss", false, rejoined, ""},
-		{"it discarded commits", true, rejoined, "timeline 1 discarded WAL"},
-		{"a switchover", false, func(v *election.View) { v.Store.Cluster.Release = election.Release{Timeline: 1, Checkpoint: 9} }, ""},
-		{"a protected slot", true, func(v *election.View) { v.Local.Slots[0].Failover = true }, ""},
-		{"a day later", true, func(v *election.View) { v.Wall = v.Wall.Add(member.MissedFor) }, ""},
+		{"the former primary is absent", "", "", absent, unknown},
+		{"it was rebuilt", "", change + "}]", rejoined, unknown},
+		{"it recorded no loss", none, change + "}]", absent, ""},
+		{"it recorded no loss before the change was stored", none, "", absent, ""},
+		{"it lacks WAL that it had published", none, change + `, "lag_bytes": 9}]`, rejoined, unknown},
+		{"it discarded commits", two, change + "}]", rejoined, "timeline 1 discarded WAL"},
+		{"a switchover", "", "", func(v *election.View) { v.Store.Cluster.Release = election.Release{Timeline: 1, Checkpoint: 9} }, ""},
+		{"a stored switchover", "", change + `, "lossless": true}]`, absent, ""},
+		{"a protected slot", two, "", func(v *election.View) { v.Local.Slots[0].Failover = true }, ""},
+		{"a day later", two, "", func(v *election.View) { v.Wall = v.Wall.Add(member.MissedFor) }, ""},
 	} {
 		f, v := newFacts(), consumerView()
 		v.Wall, v.Store.PreviousLeader, v.Local.Slots[0].Failover = time.Date(2026, 1, 1, 1, 0, 0, 0, time.UTC), "b", false
 		v.Store.Cluster.History = []election.TimelineRecord{{Timeline: 1, Timestamp: "2026-01-01T00:00:00.000000+00:00", NewLeader: "a"}}
-		if c.with(v); c.lost {
-			f.Snapshot.KVs = []dcs.KV{{Key: dcs.PrefixLoss + "1/b", Value: []byte(`{"timeline": 1, "transactions": 2}`)}}
+		c.with(v)
+		f.Snapshot.KVs = []dcs.KV{
+			{Key: dcs.PrefixLoss + "1/b", Value: []byte(c.lost)}, {Key: dcs.KeyRoleChanges, Value: []byte(c.changes)},
 		}
 		got := strings.Join(problem.Strings(f.consumerProblems(v)), "\n")
 		if !strings.Contains(got, c.want) || c.want == "" && got != "" {

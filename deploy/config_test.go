@@ -101,3 +101,21 @@ func TestComposeEtcdConfig_IsValid(t *testing.T) {
 		}
 	}
 }
+
+func TestCompose_BootstrapsStrictCluster(t *testing.T) {
+	var file composeFile
+	readYAML(t, "compose/compose.yml", &file)
+	c, err := config.LoadClient("docker/pgha.yml", []string{
+		"PGHA_BOOTSTRAP_STRICT=" + file.Services["a"].Environment["PGHA_BOOTSTRAP_STRICT"],
+		"PGHA_DECLARED={postgresql: {parameters: {max_connections: '200'}}}", // from `postgres -c`
+		"PGHA_CLUSTER_SECRET=" + strings.Repeat("0123456789abcdef", 4),
+		"PATRONI_ETCD3_HOSTS=etcd1:2379",
+		"PGHA_EMBEDDED_ETCD_ENABLED=false",
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := c.Bootstrap.DCS; got["synchronous_mode_strict"] != true || got["synchronous_mode"] != "quorum" {
+		t.Errorf("bootstrap.dcs is %#v", got)
+	}
+}

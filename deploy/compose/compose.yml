@@ -10,7 +10,8 @@
 #
 # Each commit waits for one standby (quorum commit), which adds a network round trip and that standby's WAL flush. For
 # asynchronous replication, run `pghactl edit-config -s synchronous_mode=off` in a member. Once the first standby is cloned,
-# commits block while there is none; `pghactl allow-unprotected` lets them proceed.
+# commits block while there is none; `pghactl allow-unprotected` lets them proceed. With a volume that already has a
+# database, they also block during that first clone, unless you run this command.
 #
 # For backups, also export BACKUP=/backups, which is a volume that the members share, or any other value of pgha.backup.
 #
@@ -52,7 +53,8 @@ x-member: &member
     PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD}
     # Unset means no backups. podman-compose 1.0 does not accept an empty default.
     PGHA_BACKUP: ${BACKUP}
-    PGHA_DECLARED: "{synchronous_mode_strict: true}"
+    # Applies only when the cluster is created.
+    PGHA_BOOTSTRAP_STRICT: "true"
     # Roles, databases and settings, and the address in the connection strings of those roles.
     PGHA_DECLARATION: /etc/pgha/declaration/cluster.yml
     PGHA_CREDENTIALS_ADDRESSES: haproxy:5000

@@ -39,6 +39,10 @@ func TestStrict_DefaultAppliesOnlyToNewClusters(t *testing.T) {
 		{[]string{"strict: false", ""}, false},
 		{[]string{"", "replicas: 2"}, true},
 		{[]string{"", "replicas: 1"}, false},
+		{[]string{"", "{replicas: 1, instances: [{name: reports, tags: {nosync: true}}]}"}, false},
+		{[]string{"{replicas: 1, instances: [{name: reports, replicas: 2, tags: {nostream: 'on'}}]}"}, false},
+		{[]string{"{replicas: 2, instances: [{name: reports, tags: {sync_priority: 0}}]}"}, false},
+		{[]string{"{replicas: 2, instances: [{name: west, tags: {nosync: false}}]}"}, true},
 	} {
 		if got := settingsAfter(t, tt.values...)["synchronous_mode_strict"]; (got == true) != tt.strict {
 			t.Errorf("values %q: synchronous_mode_strict is %v", tt.values, got)

@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // Prefixes of environment variables. A PGHA_ variable overrides the PATRONI_ variable of the same name.
@@ -88,6 +90,7 @@ func ownVariables() []variable {
 		{"UI", "pgha.ui"},
 		{"BACKUP_WORKER", "pgha.backup_worker"},
 		{"BACKUP_PORT", "pgha.backup_port"},
+		{"BOOTSTRAP_STRICT", "bootstrap.dcs.synchronous_mode_strict"},
 		{"DECLARED", "pgha.declared"},
 		{"DECLARATION", "pgha.declaration"},
 		{"CREDENTIALS_ADDRESSES", "pgha.credentials.addresses"},
@@ -140,7 +143,11 @@ func fromEnvironment(env map[string]string) (*node, []Warning) {
 			}
 			keys := strings.Split(v.path, ".")
 			last := len(keys) - 1
-			root.at(keys[:last], name).set(keys[last], newText(value, name))
+			n := newText(value, name)
+			if _, err := pgoptions.ParseBool(value); err == nil && keys[0] == "bootstrap" {
+				n.scalar = boolScalar // bootstrap.dcs has no schema that would convert the text
+			}
+			root.at(keys[:last], name).set(keys[last], n)
 		}
 	}
 	apply(prefixPatroni, variables())

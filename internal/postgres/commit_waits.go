@@ -19,7 +19,8 @@ type CommitWaits struct {
 	Blocked bool
 	// Cancelled is the number of commits, newly detected by this call, that were acknowledged without their standbys.
 	Cancelled int
-	// Exposed is true until the standbys have confirmed all such commits.
+	// Exposed is true until the standbys have confirmed all such commits. Without a synchronous set, any physical
+	// standby counts.
 	Exposed bool
 }
 
@@ -33,6 +34,8 @@ SELECT json_build_object(
  'waits', (SELECT json_agg(json_build_object('pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '` + applicationName + `'),
  'flush', pg_current_wal_flush_lsn() - '0/0',
+ 'physical', (SELECT max(p.flush_lsn) - '0/0' FROM pg_stat_replication p JOIN pg_stat_activity a USING (pid)
+   WHERE a.datid IS NULL),
  'senders', (SELECT json_agg(json_build_object('app', p.application_name, 'flush', p.flush_lsn - '0/0'))
    FROM pg_stat_replication p))::text
 WHERE CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() <> $1::text::pg_lsn END`
@@ -90,12 +93,20 @@ func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWai
 	if err != nil {
 		return found, err
 	}
-	var row observedRow
+	var row struct {
+		observedRow
+		Physical election.LSN `json:"physical"`
+	}
 	if err := json.Unmarshal(text, &row); err != nil {
 		return found, err
 	}
 	row.Role = election.RolePrimary
-	if found.Cancelled, err = countSessions(ctx, conn, w.observe(row.Observation, row.Waits)); found.Cancelled > 0 {
+	exposedUntil := w.exposedUntil
+	ended := w.observe(row.Observation, row.Waits)
+	if _, synchronous := confirmedBySet(row.Observation); !synchronous && row.Physical < exposedUntil {
+		w.exposedUntil = exposedUntil
+	}
+	if found.Cancelled, err = countSessions(ctx, conn, ended); found.Cancelled > 0 {
 		w.exposedUntil = row.FlushLSN
 	}
 	found.Blocked, found.Exposed = w.blockedUntil != 0, w.exposedUntil != 0

@@ -190,8 +190,13 @@ func TestCommitWaits_CountsCancelledWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	counted(0)
+	state(false, true)
 
 	standby := newStandby(t, "s", n)
+	pgtest.Wait(t, "the standby has the canceled commit", func() (bool, string) {
+		counted(0)
+		return !last.Exposed, ""
+	})
 	names("ANY 1 (s)")
 	resume := standby.stopProcess("backend_type = 'walreceiver'")
 	confirmed := n.write()

@@ -180,7 +180,7 @@ func TestCanceledCommit_StrictModeWithoutReplication(t *testing.T) {
 	}
 	held, passed := insert(plain), insert(encrypted)
 	s.waitBlockedCommits(primary, 2)
-	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "holding back cancel requests: commits are waiting"))
+	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "rejecting cancel requests: commits are waiting"))
 	if plain.cancel(time.Second) == nil {
 		s.Error("an unencrypted cancel request was processed")
 	}
@@ -201,7 +201,7 @@ func TestCanceledCommit_StrictModeWithoutReplication(t *testing.T) {
 		s.must(m.Thaw(s.ctx))
 	}
 	s.must(<-held)
-	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "stopped holding back cancel requests"))
+	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "stopped rejecting cancel requests"))
 	s.must(plain.cancel(shortTimeout))
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the problem to end", func(context.Context) (bool, string) {
 		out, err := s.Pghactl("list")
@@ -230,4 +230,25 @@ func TestHistory_StatesNoLossOnlyWithEvidence(t *testing.T) {
 	s.waitLoss(1, "the proof that nothing was lost", func(r rolechange.Record) bool {
 		return r.Lossless && r.LossText() == "none"
 	})
+}
+
+// A crash can lose commits with synchronous_commit = off that are in no WAL.
+func TestHistory_UnflushedCommitsStayUnknown(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	for i, scope := range []string{"SYSTEM", "DATABASE template1"} {
+		old := s.waitStable()
+		s.execOn(old, "ALTER "+scope+" SET synchronous_commit = off")
+		s.MarkLogs()
+		s.must(old.Crash(s.ctx))
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
+		s.must(old.PowerOn(s.ctx))
+		s.must(s.WaitLog(s.ctx, old, recoveryTimeout, "synchronous_commit may have been off"))
+		s.waitStable()
+		if r := s.waitRoleChanges(i + 1); r.Lossless || r.LossText() == "none" {
+			s.Errorf("ALTER %s: the history denies a loss: %+v", scope, r)
+		}
+		s.execOn(old, "ALTER SYSTEM RESET synchronous_commit")
+	}
 }

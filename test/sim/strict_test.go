@@ -16,8 +16,14 @@ func TestStrict_Waivers(t *testing.T) {
 		cfg.Members, cfg.Waivers = 3, true
 		cfg.Sync.Mode, cfg.Sync.Strict = election.SyncQuorum, true
 		cfg.Kinds = []weighted{
-			{"waive strict mode", 2}, {"block all replication, waive strict mode", 4}, {"power off", 2},
-			{"kill agent", 1}, {"stop agent", 2}, {"isolate", 1}, {"cut from store one way", 1}, {"switchover", 1},
+			{"waive strict mode", 2},
+			{"block all replication, waive strict mode", 4},
+			{"power off", 2},
+			{"kill agent", 1},
+			{"stop agent", 2},
+			{"isolate", 1},
+			{"cut from store one way", 1},
+			{"switchover", 1},
 		}
 		r := RunConfig(seed, cfg, false)
 		if r.Violation != nil {

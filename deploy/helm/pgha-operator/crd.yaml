@@ -1605,7 +1605,7 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                   type: object
                 strict:
-                  description: Block commits when no standby is available. true requires synchronousMode to be set to "on" or "quorum". If null, a new synchronous cluster of three or more members is strict, and an existing one keeps its setting unless it is scaled down to one member. Removing a value that you had set turns strict mode off.
+                  description: Block commits when no standby is available. true requires synchronousMode to be set to "on" or "quorum". If null, a new synchronous cluster of three or more members is strict, and an existing one keeps its setting unless it is scaled down to one member. Members tagged nosync or nostream do not count. Removing a value that you had set turns strict mode off.
                   nullable: true
                   type: boolean
                 synchronousMode:

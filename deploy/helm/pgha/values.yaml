@@ -69,7 +69,8 @@ roleSecrets:
 synchronousMode: ""
 # Block commits when no standby is available. true requires synchronousMode to be set to "on" or "quorum". If null, a
 # new synchronous cluster of three or more members is strict, and an existing one keeps its setting unless it is scaled
-# down to one member. Removing a value that you had set turns strict mode off.
+# down to one member. Members tagged nosync or nostream do not count. Removing a value that you had set turns strict
+# mode off.
 strict: null
 # PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
 parameters: {}

@@ -31,6 +31,7 @@ type Tracker struct {
 
 	protection  protection // the last one that was queued
 	protections chan protection
+	crashed     bool // the server was down without a clean shutdown since then
 }
 
 // outage holds what the tracker has observed since the leader last appeared healthy.

@@ -21,16 +21,18 @@ type Ending string
 
 // The endings of an unprotected period.
 const (
-	EndedByStandby Ending = "standby"       // a synchronous standby has every commit of the period
-	EndedByLeader  Ending = "leader_change" // another member became the leader first
-	EndedByMode    Ending = "mode_off"      // synchronous_mode was turned off
+	EndedByStandby  Ending = "standby"       // a synchronous standby has every commit of the period
+	EndedByLeader   Ending = "leader_change" // another member became the leader first
+	EndedByRecovery Ending = "recovery"      // the member crashed, or began a new timeline as in a restore
+	EndedByMode     Ending = "mode_off"      // synchronous_mode was turned off
 )
 
 // Unprotected describes a period in which the primary of a synchronous cluster acknowledged commits without a standby.
 // Its JSON form is stored in etcd, and is documented output of pghactl.
 type Unprotected struct {
-	Member string `json:"member"`
-	Epoch  uint64 `json:"epoch"` // the leader epoch at the start
+	Member   string            `json:"member"`
+	Epoch    uint64            `json:"epoch"` // the leader epoch at the start
+	Timeline election.Timeline `json:"timeline"`
 	// Waiver is empty if the cluster was not strict.
 	Waiver election.Waiver `json:"waiver,omitempty"`
 	Start  time.Time       `json:"start"`
@@ -51,6 +53,8 @@ func (u Unprotected) EndText() string {
 		return "a standby has all commits"
 	case EndedByLeader:
 		return "the leader changed; commits may be lost"
+	case EndedByRecovery:
+		return "recovery or restore; commits may be lost"
 	case EndedByMode:
 		return "synchronous_mode was turned off"
 	}
@@ -71,32 +75,36 @@ func DecodeUnprotected(s dcs.Snapshot) []Unprotected {
 
 // protection is the state of the local primary's commits from a certain time.
 type protection struct {
-	member string
-	epoch  uint64
-	waiver election.Waiver
-	ending Ending // empty if commits are unprotected
-	since  time.Time
+	member   string
+	epoch    uint64
+	waiver   election.Waiver
+	timeline election.Timeline
+	// blocked is true while commits wait for standbys that may still lack earlier ones.
+	blocked bool
+	ending  Ending // empty if commits are unprotected or blocked
+	since   time.Time
+	// crashed is true if the server has crashed since the previous state.
+	crashed bool
 }
 
-// protectionOf returns the state without its time. ok is false on other members than a running leader, and while
-// commits wait for standbys that may still lack earlier ones.
+// protectionOf returns the state without its time. ok is false on other members than a running leader.
 func protectionOf(v *election.View) (_ protection, ok bool) {
 	local, key := &v.Local, &v.Store.Cluster.Sync
 	if !v.LeaderLease.Held() || local.Server != election.ServerRunning || local.Role != election.RolePrimary {
 		return protection{}, false
 	}
-	p := protection{member: v.Self.Name, epoch: v.Store.Cluster.LeaderEpoch.Epoch}
+	p := protection{member: v.Self.Name, epoch: v.Store.Cluster.LeaderEpoch.Epoch, timeline: local.Timeline}
 	switch {
 	case v.Policy.Sync.Mode == election.SyncOff:
 		p.ending = EndedByMode
 	case !local.Sync.Known || key.Leader != v.Self.Name:
-		return p, false
+		p.blocked = true
 	case local.Sync.Setting.Wait == 0 && !local.Sync.Foreign:
 		p.waiver = key.Waiver
 	case len(key.Standbys) > 0:
 		p.ending = EndedByStandby
 	default:
-		return p, false
+		p.blocked = true
 	}
 	return p, true
 }
@@ -106,15 +114,16 @@ func (t *Tracker) observeProtection(v *election.View) {
 	if !v.LeaderLease.Held() {
 		t.protection = protection{}
 	}
+	t.crashed = t.crashed || v.Local.Server == election.ServerDown && v.Local.CleanShutdown == election.No
 	p, ok := protectionOf(v)
-	if !ok || p == t.protection {
+	if !ok || p == t.protection && !t.crashed {
 		return
 	}
 	event := p
-	event.since = v.Wall.UTC().Truncate(time.Millisecond)
+	event.since, event.crashed = v.Wall.UTC().Truncate(time.Millisecond), t.crashed
 	select {
 	case t.protections <- event:
-		t.protection = p
+		t.protection, t.crashed = p, false
 	default: // the store has been unavailable for very long; the next decision tries again
 	}
 }
@@ -122,14 +131,17 @@ func (t *Tracker) observeProtection(v *election.View) {
 // appendTxn returns the transaction that ends the stored period that p ends, and starts the one that p starts. A period
 // thus outlasts a restart of the agent, and the next leader ends that of a failed one.
 func (p protection) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) {
-	list, starts := DecodeUnprotected(s), p.ending == ""
+	list, starts := DecodeUnprotected(s), p.ending == "" && !p.blocked
 	if n := len(list); n > 0 && list[n-1].EndedBy == "" {
 		switch last := &list[n-1]; {
 		case p.epoch < last.Epoch:
 			return txn, false, nil // a former leader's delayed write must not end its successor's period
 		case last.Member != p.member:
 			last.End, last.EndedBy = p.since, EndedByLeader
-		case starts:
+		case p.crashed && !last.Start.Equal(p.since), // a repeated write finds the period that it has started
+			last.Timeline != p.timeline && last.Timeline != 0 && p.timeline != 0:
+			last.End, last.EndedBy = p.since, EndedByRecovery
+		case p.ending == "":
 			return txn, false, nil
 		default:
 			last.End, last.EndedBy = p.since, p.ending
@@ -138,7 +150,9 @@ func (p protection) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) 
 		return txn, false, nil
 	}
 	if starts {
-		list = append(list, Unprotected{Member: p.member, Epoch: p.epoch, Waiver: p.waiver, Start: p.since})
+		list = append(list, Unprotected{
+			Member: p.member, Epoch: p.epoch, Timeline: p.timeline, Waiver: p.waiver, Start: p.since,
+		})
 	}
 	value, err := json.Marshal(list[max(0, len(list)-MaxUnprotected):])
 	kv, _ := s.Get(dcs.KeyUnprotected)

@@ -23,7 +23,7 @@ import (
 )
 
 // PostgreSQL reports success for a commit whose wait for a standby is canceled. While commits are blocked, the network
-// fence therefore holds cancel requests back (docs/concepts/safety.md, "Canceled commits").
+// fence therefore rejects cancel requests (docs/concepts/safety.md, "Canceled commits").
 
 const (
 	// commitWaitsInterval is the time between two samples. A blocked commit is detected within two intervals.
@@ -70,9 +70,9 @@ func (c *cancelHold) set(ctx context.Context, h netfence.Hold, now election.Inst
 		c.log.Warn("holding back new connections: commits are blocked, and neither the voters nor the consensus " +
 			"store confirm this leader")
 	case h.Cancels:
-		c.log.Info("holding back cancel requests: commits are waiting for a standby")
+		c.log.Info("rejecting cancel requests: commits are waiting for a standby")
 	default:
-		c.log.Info("stopped holding back cancel requests")
+		c.log.Info("stopped rejecting cancel requests")
 	}
 }
 

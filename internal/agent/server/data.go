@@ -116,7 +116,7 @@ func (s *serverData) Compare(ctx context.Context, v *election.View, with electio
 	if err != nil {
 		return member.Comparison{}, err
 	}
-	s.recordNoLoss(v, d)
+	s.recordNoLoss(ctx, v, src, d)
 	return s.compared(with.Name, d), nil
 }
 
@@ -141,7 +141,7 @@ func (s *serverData) MayFollow(ctx context.Context, v *election.View, act electi
 	if err != nil {
 		return member.Comparison{}, err
 	}
-	s.recordNoLoss(v, d)
+	s.recordNoLoss(ctx, v, src, d)
 	found, err := member.MayFollow(v, act.Upstream, d)
 	if found.Verdict != election.DivergenceUnknown {
 		s.compared(act.Upstream, d)

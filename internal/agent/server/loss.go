@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -17,7 +18,12 @@ type losses struct {
 	// last is the comparison that was recorded last. A rewind that fails, and the clone after it, find it again.
 	last        postgres.Divergence
 	unpublished []dcs.Loss
+	// unflushed is the timeline on which this member may have acknowledged commits that are not in its WAL, or zero.
+	unflushed election.Timeline
 }
+
+// flushCheckTimeout limits how long the check of synchronous_commit delays a rejoin.
+const flushCheckTimeout = 3 * time.Second
 
 // lossFields returns the log fields for the diverged WAL in d. They omit a number of transactions that is unknown.
 func lossFields(d postgres.Divergence, more ...zap.Field) []zap.Field {
@@ -41,6 +47,7 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 	repeated := false
 	s.with(func() {
 		last := s.discarded.last
+		loss.AtLeast = loss.AtLeast || s.discarded.unflushed != 0 && s.discarded.unflushed == d.ForkTimeline
 		if repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline &&
 			last.ForkLSN == d.ForkLSN; !repeated {
 			s.discarded.last, s.discarded.unpublished = d, append(s.discarded.unpublished, loss)
@@ -55,12 +62,23 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 }
 
 // recordNoLoss publishes that the new primary's timeline begins exactly where the WAL of this former primary ends.
-// Without that record, the loss in a failover stays unknown.
-func (s *serverData) recordNoLoss(v *election.View, d postgres.Divergence) {
+// Without that record, the loss in a failover stays unknown. If the WAL may lack acknowledged commits, it publishes
+// nothing, and makes the count of recordLoss a lower bound.
+func (s *serverData) recordNoLoss(ctx context.Context, v *election.View, src postgres.Source, d postgres.Divergence) {
 	complete := d.Verdict == postgres.VerdictStreamable && d.LostBytes == 0 && d.LocalLSN == d.ForkLSN
 	replaced := d.LocalTimeline == d.ForkTimeline && d.SourceTimeline > d.ForkTimeline
 	// After a clean shutdown, the successor has the proof itself. Rebuilt or restored data proves nothing.
-	if !complete || !replaced || v.Local.Restore.ID != 0 || !s.pg.WAL.CrashedAsPrimary() && !s.pg.Config.WithholdsWAL() {
+	if !replaced || v.Local.Restore.ID != 0 || !s.pg.WAL.CrashedAsPrimary() && !s.pg.Config.WithholdsWAL() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, flushCheckTimeout)
+	defer cancel()
+	if skips, err := s.pg.SkipsCommitFlush(ctx, src); skips || err != nil {
+		s.Log.Info("the data loss cannot be counted exactly: synchronous_commit may have been off", zap.Error(err))
+		s.with(func() { s.discarded.unflushed = d.ForkTimeline })
+		return
+	}
+	if !complete {
 		return
 	}
 	s.with(func() {

@@ -3,24 +3,26 @@ package netfence
 import (
 	"bufio"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 )
 
-// Hold selects the incoming packets that the fence drops, so that TCP delays them until the hold ends. It keeps cancel
-// requests from commits that wait for a standby (docs/concepts/safety.md, "Canceled commits"). The zero value holds
-// nothing. Local sockets of the user that installed the fence are never affected.
+// Hold selects the incoming packets that the fence keeps from the server. It protects commits that wait for a standby
+// from cancel requests (docs/concepts/safety.md, "Canceled commits"). The zero value holds nothing.
+// Local sockets of the user that installed the fence are never affected.
 type Hold struct {
-	// Cancels holds unencrypted cancel requests.
+	// Cancels resets unencrypted cancel requests. A dropped one would be sent again, and hit a later statement.
 	Cancels bool `json:"cancels,omitempty"`
-	// Connections holds new connections, because an encrypted cancel request cannot be recognized.
+	// Connections delays new connections, because an encrypted cancel request cannot be recognized.
 	Connections bool `json:"connections,omitempty"`
 	// Except lists the source addresses to which Connections does not apply.
 	Except []netip.Addr `json:"except,omitempty"`
@@ -62,7 +64,7 @@ func (c *Conn) SetHold(e Endpoint, h Hold) error {
 //
 //	chain hold {
 //	  tcp dport @lifted accept
-//	  tcp doff { 5, 8 } <the data begin like a CancelRequest> drop
+//	  tcp doff { 5, 8 } <the data begin like a CancelRequest> reject with tcp reset
 //	  ip saddr <exception> accept
 //	  tcp flags & (syn | ack) == syn drop
 //	}
@@ -86,8 +88,8 @@ func (r *rules) hold(h Hold) {
 		r.accept()
 	})
 	if h.Cancels {
-		r.dropCancelRequest(tcpHeader)
-		r.dropCancelRequest(tcpHeaderWithTimestamps)
+		r.rejectCancelRequest(tcpHeader)
+		r.rejectCancelRequest(tcpHeaderWithTimestamps)
 	}
 	if h.Connections {
 		r.dropConnections(h.Except)
@@ -113,8 +115,8 @@ func (r *rules) hold(h Hold) {
 	}
 }
 
-// dropCancelRequest drops a cancel request that follows a TCP header of the given length.
-func (r *rules) dropCancelRequest(header byte) {
+// rejectCancelRequest resets a cancel request that follows a TCP header of the given length.
+func (r *rules) rejectCancelRequest(header byte) {
 	r.rule(chainHold, func() {
 		r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, tcpDataOffset, 1)
 		r.mask(0xf0)
@@ -123,7 +125,7 @@ func (r *rules) dropCancelRequest(header byte) {
 		r.compare(unix.NFT_CMP_EQ, []byte{0, 0, 0}) // the rest of the length depends on the protocol version
 		r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, uint32(header)+4, 4)
 		r.compare(unix.NFT_CMP_EQ, binary.BigEndian.AppendUint32(nil, cancelRequestCode))
-		r.verdict(verdictDrop, "")
+		r.reject()
 	})
 }
 
@@ -153,12 +155,12 @@ func (r *rules) jumpToHold(to netip.Addr) {
 	r.verdict(unix.NFT_JUMP, chainHold)
 }
 
-// CheckListener returns an error unless this user, and no other, listens on the port. A rule cannot match the owner of
-// the listener, and whoever can reach the fencer must not be able to hold the connections of another service.
+// CheckListener returns an error unless this user, and no other, listens on the endpoint. A rule cannot match the owner
+// of the listener, and whoever can reach the fencer must not be able to hold the connections of another service.
 func CheckListener(e Endpoint) error {
 	own := false
 	for _, table := range []string{"tcp", "tcp6"} {
-		users, err := listeningUsers("/proc/thread-self/net/"+table, e.Port)
+		users, err := listeningUsers("/proc/thread-self/net/"+table, e)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("could not find the listener of port %d: %w", e.Port, err)
 		}
@@ -174,8 +176,8 @@ func CheckListener(e Endpoint) error {
 	return nil
 }
 
-// listeningUsers returns the user IDs of a port's listeners. The kernel lists all listeners before other sockets.
-func listeningUsers(path string, port uint16) (users []string, err error) {
+// listeningUsers returns the user IDs of an endpoint's listeners. The kernel lists listeners before other sockets.
+func listeningUsers(path string, e Endpoint) (users []string, err error) {
 	const address, state, user, listen = 1, 3, 7, "0A"
 	f, err := os.Open(path)
 	if err != nil {
@@ -188,9 +190,21 @@ func listeningUsers(path string, port uint16) (users []string, err error) {
 		if len(fields) <= user || fields[state] != listen {
 			break
 		}
-		if strings.HasSuffix(fields[address], fmt.Sprintf(":%04X", port)) {
+		if host, ok := strings.CutSuffix(fields[address], fmt.Sprintf(":%04X", e.Port)); ok && e.overlaps(host) {
 			users = append(users, fields[user])
 		}
 	}
 	return users, lines.Err()
+}
+
+// overlaps reports whether a listener on host can receive packets for e. host has the format of /proc/net/tcp: 32-bit
+// words in native byte order.
+func (e Endpoint) overlaps(host string) bool {
+	raw, err := hex.DecodeString(host)
+	for word := raw; len(word) >= 4; word = word[4:] {
+		binary.NativeEndian.PutUint32(word, binary.BigEndian.Uint32(word))
+	}
+	a, valid := netip.AddrFromSlice(raw)
+	a = a.Unmap()
+	return err != nil || !valid || len(e.Addresses) == 0 || a.IsUnspecified() || slices.Contains(e.Addresses, a)
 }

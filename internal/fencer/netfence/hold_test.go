@@ -2,7 +2,6 @@ package netfence
 
 import (
 	"errors"
-	"io"
 	"net"
 	"net/netip"
 	"testing"
@@ -24,7 +23,7 @@ func dialAsOther(t *testing.T, s *echo) (*net.TCPConn, error) {
 	return c.(*net.TCPConn), nil
 }
 
-func TestSetHold_DelaysCancelRequests(t *testing.T) {
+func TestSetHold_ResetsCancelRequests(t *testing.T) {
 	const request = "\x00\x00\x00\x10\x04\xd2\x16\x2e12345678"
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
@@ -44,9 +43,15 @@ func TestSetHold_DelaysCancelRequests(t *testing.T) {
 		t.Error("a cancel request of the fence's own user was held")
 	}
 	ok(t, c.SetHold(s.e, Hold{}))
-	ok(t, server.SetReadDeadline(time.Now().Add(20*time.Second)))
-	_, err = io.ReadFull(server, make([]byte, len(request)))
+	ok(t, client.SetReadDeadline(time.Now().Add(5*time.Second)))
+	if _, err = client.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNRESET) {
+		t.Errorf("got %v, want a reset, which ends the retransmission", err)
+	}
+	client, err = dialAsOther(t, s)
 	ok(t, err)
+	if !delivers(t, <-s.served, client, request) {
+		t.Error("a cancel request was rejected after the hold")
+	}
 }
 
 func TestSetHold_DelaysNewConnections(t *testing.T) {
@@ -89,5 +94,24 @@ func TestCheckListener_RejectsPortsOfOtherUsers(t *testing.T) {
 	ok(t, CheckListener(own.e))
 	if CheckListener(foreign.e) == nil || CheckListener(Endpoint{Port: 22}) == nil {
 		t.Error("a port without a listener of this user was accepted")
+	}
+}
+
+func TestCheckListener_IgnoresOtherAddresses(t *testing.T) {
+	for _, host := range []string{"127.0.0.1", "::1"} {
+		t.Run(host, func(t *testing.T) {
+			inNamespace(t)
+			port := newEcho(t, host).e.Port
+			ok(t, unix.Setfsuid(65534))
+			proxy, err := net.Listen("tcp", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), port).String())
+			ok(t, errors.Join(err, unix.Setfsuid(0)))
+			defer func() { _ = proxy.Close() }()
+			ok(t, CheckListener(NewEndpoint([]string{host}, int(port))))
+			for _, addresses := range [][]string{nil, {host, "127.0.0.2"}} {
+				if CheckListener(NewEndpoint(addresses, int(port))) == nil {
+					t.Errorf("%q: the listener of another user was accepted", addresses)
+				}
+			}
+		})
 	}
 }

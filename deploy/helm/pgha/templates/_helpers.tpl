@@ -273,10 +273,22 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{ if and (not (include "pgha.declaresMode" .)) (ge (include "pgha.memberNames" . | fromJsonArray | len) 3) }}true{{ end }}
 {{- end }}
 
+{{/* The number of members whose tags allow them to be a synchronous standby. */}}
+{{- define "pgha.syncMembers" -}}
+{{- $count := 0 }}
+{{- range include "pgha.sets" . | fromJsonArray }}
+{{- $tags := .tags | default dict }}
+{{- $noPriority := and (not (hasKey $tags "nosync")) (hasKey $tags "sync_priority") (le (int $tags.sync_priority) 0) }}
+{{- $noStream := has (toString $tags.nostream | lower) (list "true" "on" "yes" "1") }}
+{{- if not (or $tags.nosync $noPriority $noStream) }}{{ $count = add $count (int .replicas) }}{{ end }}
+{{- end }}
+{{- $count }}
+{{- end }}
+
 {{/* Not empty if a new cluster is strict by default. Like the default mode, that is not declared. */}}
 {{- define "pgha.defaultsToStrict" -}}
 {{- $off := has (toString .Values.synchronousMode) (list "off" "false") -}}
-{{ if and (not $off) (not (kindIs "bool" .Values.strict)) (ge (include "pgha.memberNames" . | fromJsonArray | len) 3) }}true{{ end }}
+{{ if and (not $off) (not (kindIs "bool" .Values.strict)) (ge (include "pgha.syncMembers" . | int) 3) }}true{{ end }}
 {{- end }}
 
 {{/* The dynamic configuration, in the format of the /config key. */}}
@@ -284,8 +296,8 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- $v := .Values -}}
 {{- $named := dict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
 {{- if kindIs "bool" $v.strict }}{{ $_ := set $named "synchronous_mode_strict" $v.strict }}
-{{- else if lt (include "pgha.memberNames" . | fromJsonArray | len) 2 }}
-{{- /* A cluster that is scaled down to one member would otherwise block all commits. */}}
+{{- else if lt (include "pgha.syncMembers" . | int) 2 }}
+{{- /* A cluster that is scaled down to one such member would otherwise block all commits. */}}
 {{- $_ := set $named "synchronous_mode_strict" false }}
 {{- end }}
 {{- if include "pgha.declaresMode" . }}{{ $_ := set $named "synchronous_mode" $v.synchronousMode }}{{ end }}

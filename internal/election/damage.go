@@ -29,15 +29,18 @@ const degradedCollation = "collation_mismatch"
 // AvoidsReads reports whether this member is damaged or a standby with a collation mismatch, and a sound one can serve
 // its read-only clients. A mismatch yields only to another standby: it is often harmless, every standby has it before
 // the leader during an upgrade of the hosts, and the leader does not pass /replica.
-func AvoidsReads(v *View) bool {
-	c := &v.Store.Cluster
+func AvoidsReads(v *View) bool { return v.Store.Cluster.avoidsReads(v.Self.Name, v.Local.Damage != "") }
+
+// AvoidsReads is like the function AvoidsReads for any member, based on what it has published.
+func (c *Cluster) AvoidsReads(m *Member) bool { return c.avoidsReads(m.Name, m.Damaged()) }
+
+func (c *Cluster) avoidsReads(name string, damaged bool) bool {
 	mismatched := func(m *Member) bool { return m != nil && strings.Contains(m.Degraded, degradedCollation) }
-	damaged := v.Local.Damage != ""
-	if !damaged && (c.Leader.Name == v.Self.Name || !mismatched(c.member(v.Self.Name))) {
+	if !damaged && (c.Leader.Name == name || !mismatched(c.member(name))) {
 		return false
 	}
 	return slices.ContainsFunc(c.Members, func(m Member) bool {
-		serves := m.Name != v.Self.Name && m.State == StateRunning && !m.RefusesSessions && !m.Damaged()
+		serves := m.Name != name && m.State == StateRunning && !m.RefusesSessions && !m.Damaged()
 		leads := m.Name == c.Leader.Name
 		replica := !leads && m.ReplicationState == "streaming" && !m.Tags.NoLoadBalance
 		if damaged {
@@ -55,6 +58,10 @@ func (v *View) soundSource() *Member {
 	return v.standbySource(func(m *Member) bool { return !m.Damaged() })
 }
 
+// OnlyDamagedSources reports whether the leader is damaged and no other member without known damage streams from it. A
+// clone would then fail on the damaged page.
+func OnlyDamagedSources(v *View) bool { return LeaderDamaged(v) && v.soundSource() == nil }
+
 // bypasses reports whether the named member is damaged and a sound source can take its place.
 func (v *View) bypasses(source string) bool {
 	m := v.Store.Cluster.member(source)
@@ -67,10 +74,11 @@ func (v *View) reinitRisksSoundCopy(src *Member) bool {
 	return v.bypasses(src.Name) || LeaderDamaged(v) && v.standby() && v.Local.Damage == ""
 }
 
-// ReplacesLastStandby reports whether a clone that was planned in before replaces a working standby, and no other sound
-// one is left now. The leader is then checked first, because preserved data could not take over from it.
+// ReplacesLastStandby reports whether a clone that was planned in before replaces a streaming standby, even a damaged
+// one, and no other sound one is left now. The leader is then checked first, because preserved data could neither
+// confirm its commits nor take over from it.
 func ReplacesLastStandby(before, now *View) bool {
-	working := before.standby() && before.Local.Streaming && before.Local.Damage == ""
+	working := before.standby() && before.Local.Streaming
 	return working && now.standbySource(func(m *Member) bool { return !m.Damaged() }) == nil
 }
 

@@ -47,6 +47,13 @@ func damageRows() []row {
 			want: fromC, with: func(v *View) { reinit(v); markDamaged(v, "a", "b") },
 		},
 		{
+			name: "a damaged standby is not reinitialized from a damaged source", view: healthyStandby(), rule: "member.reinit_command",
+			problem: true, with: func(v *View) { reinit(v); markDamaged(v, "a", "b", "c") },
+			want: []Action{RefuseCommand{
+				Command: 4, Why: "every source has damaged pages; restore a backup, or repair the leader and run pghactl acknowledge-damage",
+			}},
+		},
+		{
 			name: "reinit from a damaged leader is refused", view: downStandby(), rule: "member.reinit_command",
 			problem: true, want: refused, with: func(v *View) { reinit(v); v.Commands[0].FromLeader = true; markDamaged(v, "a") },
 		},
@@ -92,6 +99,9 @@ func TestReplacesLastStandby(t *testing.T) {
 	if !ReplacesLastStandby(&running, &now) || ReplacesLastStandby(&down, &now) {
 		t.Error("only a working standby can be the last one")
 	}
+	if markDamaged(&running, "b"); !ReplacesLastStandby(&running, &now) {
+		t.Error("a damaged standby still confirms commits")
+	}
 }
 
 func TestAvoidsReads(t *testing.T) {
@@ -102,6 +112,9 @@ func TestAvoidsReads(t *testing.T) {
 		v := healthyStandby()
 		if markDamaged(&v, tc.damaged...); AvoidsReads(&v) != tc.want {
 			t.Errorf("%v damaged: got %t", tc.damaged, !tc.want)
+		}
+		if c := &v.Store.Cluster; c.AvoidsReads(c.member("b")) != tc.want {
+			t.Errorf("%v damaged: got %t from the published state", tc.damaged, !tc.want)
 		}
 	}
 }

@@ -158,6 +158,9 @@ func reinit(v *View) Plan {
 		why = "the leader has a different system identifier"
 	case v.reinitRisksSoundCopy(src):
 		why = "the leader has damaged pages; switch over to a sound member first"
+	case OnlyDamagedSources(v) && v.Local.Data == DataCluster:
+		why = "every source has damaged pages; restore a backup, or repair the leader and run pghactl " +
+			"acknowledge-damage"
 	}
 	if why != "" {
 		c, _ := v.command(CommandReinit)

@@ -139,28 +139,19 @@ func (s *Status) LastChecksumFailure(ctx context.Context) (evidence string, at t
 	return "PostgreSQL counted a checksum failure in " + where, *last, nil
 }
 
-var (
-	invalidPageMessage = regexp.MustCompile(`^invalid page in block \d+ of relation "?[\w/]+"?`)
-	replayCrash        = regexp.MustCompile(`^(?:FATAL|PANIC):  (?:XX001: )?(.*); startup process `)
-)
+var invalidPageMessage = regexp.MustCompile(`^invalid page in block \d+ of relation "?[\w/]+"?`)
 
-// InvalidPageInCrash returns the message about a damaged page on which WAL replay has failed, or "". reason is a result
-// of CrashReason.
-func InvalidPageInCrash(reason string) string {
-	if m := replayCrash.FindStringSubmatch(reason); m != nil {
-		return invalidPageMessage.FindString(m[1])
-	}
-	return ""
-}
-
-// InvalidPageAtStart is like InvalidPageInCrash for the error of a failed start.
+// InvalidPageAtStart returns the message about a damaged page on which a start has failed, or "". The log of a server
+// that has run is no evidence, because any session can imitate the message. A real fault recurs at the next start.
 func InvalidPageAtStart(err error) string {
 	start, ok := errors.AsType[*StartError](err)
-	if !ok {
+	if !ok || start.Class != ClassData {
 		return ""
 	}
 	for line := range strings.Lines(start.Output) {
-		if found := invalidPageMessage.FindString(loggedMessage(line)); found != "" {
+		plain := plainLogLine(line)
+		fatal := strings.Contains(plain, "FATAL:  ") || strings.Contains(plain, "PANIC:  ")
+		if found := invalidPageMessage.FindString(loggedMessage(plain)); fatal && found != "" {
 			return found
 		}
 	}

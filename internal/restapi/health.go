@@ -183,12 +183,12 @@ func (m snapshot) healthy(path string, q query) bool {
 // healthyTagged evaluates the checks to which tag_ parameters apply (row R-031).
 func (m snapshot) healthyTagged(path string, q query) bool {
 	has := func(s string) bool { return strings.Contains(path, s) }
-	writer := func() bool { return m.primary() || m.standbyLeader() }
+	writer := func() bool { return (m.primary() || m.standbyLeader()) && !m.AvoidsReads }
 	switch {
 	case has("replica"):
 		return m.replica(q)
 	case has("read-only") && !has("sync") && !has("quorum"):
-		return writer() && !m.AvoidsReads || m.replica(q)
+		return writer() || m.replica(q)
 	case has("health"):
 		return m.serves()
 	case !m.view:

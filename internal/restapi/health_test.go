@@ -65,6 +65,10 @@ func healthRows() []healthRow {
 			fail: []string{"/health?tag_az=no", "/read-only?tag_az=no", "/replica?x"},
 		},
 		{
+			name: "damaged leader", rows: "R-013", leader: true, state: with(primaryState, func(st *State) { st.AvoidsReads = true }),
+			pass: join(primary, []string{"/leader", "/health"}),
+		},
+		{
 			name: "leader whose server is still in recovery", rows: "R-013 R-014", leader: true,
 			pass: []string{"/leader", "/replica", "/read-only", "/health", "/async", "/asynchronous"},
 		},

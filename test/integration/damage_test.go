@@ -51,6 +51,15 @@ func (s *scenario) waitDamaged(m *cluster.Member, want bool) {
 	}))
 }
 
+// tryReinit requests a clone of each member. Whether the command reports a refusal depends on the duration of the check.
+func (s *scenario) tryReinit(members []*cluster.Member) {
+	s.Helper()
+	for _, m := range members {
+		_, err := m.HTTP(s.ctx, http.MethodPost, "/reinitialize", map[string]any{})
+		s.must(err)
+	}
+}
+
 // TestDamage_PrimaryHandsOverOnce damages the primary, where a query finds it, and one standby, where only the check does.
 func TestDamage_PrimaryHandsOverOnce(t *testing.T) {
 	t.Parallel()
@@ -96,7 +105,7 @@ func TestDamage_PrimaryHandsOverOnce(t *testing.T) {
 	s.waitQuery(bad, "SELECT count(*) FROM t", damagedRows)
 	s.waitVoters(2)
 	s.ctlSucceeds("switchover", "--candidate", first.Name, "--force")
-	s.waitOutput("stays the primary: it has already handed over once", "list")
+	s.waitOutput("stays the primary: it has already begun a handover once", "list")
 	s.sql(first, "DROP TABLE t")
 	s.ctlSucceeds("acknowledge-damage", first.Name, "--force")
 	s.waitDamaged(first, false)
@@ -118,10 +127,8 @@ func TestDamage_UnknownDamageKeepsSoundCopies(t *testing.T) {
 		s.checkMoreThanHalfFull(m)
 	}
 	s.damagePage(first, file)
-	s.ctlSucceeds("reinit", s.Others(first)[0].Name, s.Others(first)[1].Name, "--force")
-	for _, m := range s.Others(first) {
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "the last sound copy", "checksum verification failed"))
-	}
+	s.tryReinit(s.Others(first))
+	s.must(s.WaitLog(s.ctx, s.Others(first)[0], recoveryTimeout, "the last sound copy", "checksum verification failed"))
 	s.waitDamaged(first, true) // the checks are evidence about their source
 	next, err := s.WaitPrimary(s.ctx, recoveryTimeout, first)
 	s.must(err)
@@ -146,7 +153,7 @@ func TestDamage_LastStandbyIsNotReplaced(t *testing.T) {
 	s := newScenario(t, cluster.Options{})
 	first := s.waitStable()
 	s.damagePage(first, s.createPages(first))
-	s.ctlSucceeds("reinit", s.Others(first)[0].Name, s.Others(first)[1].Name, "--force")
+	s.tryReinit(s.Others(first))
 	_, err := s.WaitPrimary(s.ctx, recoveryTimeout, first)
 	s.must(err)
 	s.waitVoters(2)
@@ -189,6 +196,20 @@ func TestDamage_StandbyDiesInReplay(t *testing.T) {
 	s.waitQuery(m, "SELECT count(*) FROM t", "9999")
 }
 
+// TestDamage_SessionCannotForgeEvidence imitates the log of a failed replay before a restart.
+func TestDamage_SessionCannotForgeEvidence(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	m := s.Others(s.waitStable())[0]
+	s.sql(m, `DO $$ BEGIN RAISE LOG '[1] FATAL:  invalid page in block 1 of relation base/5/1';
+		RAISE LOG 'startup process (PID 1) exited with exit code 1'; END $$`)
+	s.ctlSucceeds("restart", m.Name, "--force")
+	s.waitStable()
+	if _, err := os.Stat(filepath.Join(m.StateDir(), "damage.json")); !os.IsNotExist(err) {
+		t.Errorf("%s has recorded damage: %v", m.Name, err)
+	}
+}
+
 func TestDamage_BackupReportsPagesAndKeepsOlderBackups(t *testing.T) {
 	t.Parallel()
 	dir := pgtest.Dir(t)
@@ -204,7 +225,11 @@ func TestDamage_BackupReportsPagesAndKeepsOlderBackups(t *testing.T) {
 	// Three backups are more than the retention keeps. Each copies a member that is not yet known to be damaged.
 	for _, m := range append(s.Others(primary), primary) {
 		s.mustPghactl("backup", "now", "--type", "full")
-		s.waitOutput("pghactl reinit "+m.Name, "list")
+		remedy := "pghactl reinit "
+		if m == primary { // no sound member is left
+			remedy = "pghactl acknowledge-damage "
+		}
+		s.waitOutput(remedy+m.Name, "list")
 		s.must(s.WaitLog(s.ctx, m, shortTimeout, `"data_damaged"`, "backup: invalid page checksum"))
 	}
 	s.waitOutput("contains damaged pages", "list")

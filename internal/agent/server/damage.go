@@ -11,9 +11,11 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // leaderCheckTimeout is the limit for a check of the leader's pages that keeps making progress.
@@ -56,39 +58,82 @@ func damageProblems(v *election.View) []problem.Problem {
 	if v.Local.Damage == "" {
 		return nil
 	}
-	remedy := "check this host's storage, then rebuild the member: pghactl reinit %s"
-	if v.LeaderLease.Held() {
-		remedy = "keep the other members' data; once a sound standby has taken over, run pghactl reinit %s"
+	p := problem.New(problem.DataDamaged, "the data is damaged: %s", v.Local.Damage)
+	switch {
+	case election.OnlyDamagedSources(v):
+		p = p.WithRemedy("no sound member is available, so keep all data; start one, restore a backup, or repair "+
+			"the leader and run pghactl acknowledge-damage %s", v.Store.Cluster.Leader.Name)
+	case v.LeaderLease.Held():
+		p = p.WithRemedy("keep the other members' data; once a sound standby has taken over, run pghactl reinit %s",
+			v.Self.Name)
+	default:
+		p = p.WithRemedy("check this host's storage, then rebuild the member: pghactl reinit %s", v.Self.Name)
 	}
-	return []problem.Problem{
-		problem.New(problem.DataDamaged, "the data is damaged: %s", v.Local.Damage).WithRemedy(remedy, v.Self.Name),
-	}
+	return []problem.Problem{p}
 }
 
-// checkLeader checks the leader's pages before local data is given up, and records the result in space.
+// needsLeaderCheck reports whether the leader's pages must be checked before the plan for space is executed.
+func (s *serverData) needsLeaderCheck(v *election.View, space election.Space) bool {
+	return !space.LeaderChecked && (election.PlanSpace(space).Deletes() || election.ReplacesLastStandby(v, s.known()))
+}
+
+// checkLeaderEarly runs the check that the clone will need while the local server still runs, because a stopped
+// standby confirms no commits. The clone checks the leader itself only if the need arises later.
+func (s *serverData) checkLeaderEarly(
+	ctx context.Context, v *election.View, src postgres.Source, space election.Space,
+) error {
+	inPlace := space.Unique == election.No && slices.ContainsFunc(s.settings().replicaMethods(v, src.Name),
+		func(m config.ReplicaMethod) bool { return reusesData(v, m) })
+	if v.Local.Server != election.ServerRunning || !inPlace && !s.needsLeaderCheck(v, space) {
+		return nil
+	}
+	return s.checkLeader(ctx, v, src, &space)
+}
+
+// checkLeader checks the leader's pages before local data is given up, once per clone, and records the result in space.
 // Damage in a page that no query has read would otherwise show only in the clone, when the local copy is gone.
-func (s *serverData) checkLeader(ctx context.Context, v *election.View, space *election.Space) error {
-	if leader, _ := referenceSource(v); leader.ConnURL != "" { // otherwise a standby cluster has only an archive
-		src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
-		if err != nil {
+func (s *serverData) checkLeader(
+	ctx context.Context, v *election.View, src postgres.Source, space *election.Space,
+) error {
+	// A standby cluster may have only an archive.
+	if leader, _ := referenceSource(v); leader.ConnURL != "" && !s.leaderChecked.Load() {
+		if err := s.checkPagesOf(ctx, v, leader); err != nil {
 			return err
 		}
-		ctx, cancel := s.steps.WhileSameLeader(ctx, v, leaderCheckTimeout)
-		defer cancel()
-		s.Log.Info("checking the leader's pages before replacing local data", zap.String("leader", leader.Name))
-		_, err = s.against.CheckPages(ctx, src, cloneRate(s.settings().Effective.BaseBackup), s.progress.set)
-		if found, ok := errors.AsType[*postgres.DamageError](err); ok {
-			s.reportDamage(ctx, leader.Name, found.Detail)
-		}
-		if err != nil && !errors.Is(err, postgres.ErrNoChecksums) {
-			return classified{election.ClassPeer, fmt.Errorf("could not clone: the old data is kept, because it may "+
-				"be the last sound copy: %w", err)}
-		}
-		s.progress.Begin()
+		s.leaderChecked.Store(true)
 	}
 	space.LeaderChecked = true
 	space.ObserveLeader(s.known())
+	if err := s.confirmReplace(ctx, v, src); err != nil { // the check took time
+		return fmt.Errorf("could not clone: %w", err)
+	}
 	return nil
+}
+
+func (s *serverData) checkPagesOf(ctx context.Context, v *election.View, leader election.Source) error {
+	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
+	if err != nil {
+		return err
+	}
+	check, cancel := s.steps.WhileSameLeader(ctx, v, leaderCheckTimeout)
+	defer cancel()
+	s.Log.Info("checking the leader's pages before replacing local data", zap.String("leader", leader.Name))
+	_, err = s.against.CheckPages(check, src, cloneRate(s.settings().Effective.BaseBackup), s.progress.set)
+	switch found, damaged := errors.AsType[*postgres.DamageError](err); {
+	case err == nil || errors.Is(err, postgres.ErrNoChecksums):
+		s.progress.Begin()
+		return nil
+	case damaged:
+		s.reportDamage(ctx, leader.Name, found.Detail)
+		return classified{election.ClassPeer, fmt.Errorf("could not clone: the old data is kept, because it may "+
+			"be the last sound copy: %w", err)}
+	case check.Err() != nil:
+		return classified{election.ClassPeer, fmt.Errorf("could not clone: the leader changed or the clone was "+
+			"canceled during the page check; the old data is kept: %w", err)}
+	}
+	return classified{election.ClassPeer, fmt.Errorf("could not clone: the old data is kept, because the leader "+
+		"could not be checked: %w; fix that cause and retry, or stop this member and move its data directory to "+
+		"another volume", proc.WithHint(err))}
 }
 
 // cloneRate returns the max-rate option of pg_basebackup in kB/s, or zero.

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -49,6 +50,8 @@ type serverData struct {
 
 	// reportDamage is needed because PostgreSQL does not count a file's only checksum failure in a base backup.
 	reportDamage DamageReporter
+	// leaderChecked is true once the leader has passed the page check for the current clone.
+	leaderChecked atomic.Bool
 
 	mu         sync.Mutex
 	wanted     *election.Space // measurements of a clone that was refused for lack of space, or nil
@@ -237,6 +240,7 @@ func (s *serverData) saveBeforeRewind(ctx context.Context, leader postgres.Sourc
 
 // CanClone verifies the source before any local change, because a member without its data cannot be elected.
 func (s *serverData) CanClone(ctx context.Context, v *election.View, act election.Clone) error {
+	s.leaderChecked.Store(false)
 	if fromRemoteBackup(act) {
 		return s.canRebuildFromBackup(ctx, v)
 	}
@@ -253,10 +257,14 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 			return err
 		}
 	}
-	if err := s.checkSpace(ctx, v, src); err != nil {
+	space, err := s.checkSpace(ctx, v, src)
+	if err != nil {
 		return err
 	}
-	return s.canRunAnyMethod(ctx, v, src)
+	if err := s.canRunAnyMethod(ctx, v, src); err != nil {
+		return err
+	}
+	return s.checkLeaderEarly(ctx, v, src, space)
 }
 
 // canClone checks that a base backup of the source can be taken and used here, and returns the source to use. streams

@@ -17,7 +17,6 @@ import (
 
 // sources is a fake for the other members and the data volume.
 type sources struct {
-	dataSteps
 	agenttest.Calls
 	info   map[string]postgres.SourceInfo // a missing member does not respond
 	lost   postgres.Divergence
@@ -194,7 +193,7 @@ func TestMakeSpace_FollowsRules(t *testing.T) {
 			change: func(r *replaced) { r.reinit(); r.volume.Need, r.volume.Old = 130, 30 }, left: "old", rule: "space.operator", did: "keep the WAL and leave 30",
 		},
 		"the leader has a damaged page":  {change: func(r *replaced) { r.reinit(); r.checkErr = &postgres.DamageError{} }, left: untouched, did: "report b", fails: "last sound copy"},
-		"the check fails before pruning": {change: func(r *replaced) { r.volume.Old, r.checkErr = 100, errBroken }, left: untouched, fails: "last sound copy"},
+		"the check fails before pruning": {change: func(r *replaced) { r.volume.Old, r.checkErr = 100, errBroken }, left: untouched, fails: "could not be checked: broken; fix"},
 		"the leader has no checksums":    {change: func(r *replaced) { r.nothingLost(); r.checkErr = postgres.ErrNoChecksums }, left: "older old", rule: "space.nothing_lost"},
 		"the leader is known to be damaged": {
 			change: func(r *replaced) { r.reinit(); r.view.Store.Cluster.Members[0].Degraded = string(problem.DataDamaged) }, left: untouched, fails: "last sound copy",
@@ -225,6 +224,24 @@ func TestMakeSpace_FollowsRules(t *testing.T) {
 	}
 }
 
+func TestCheckLeaderEarly_IsNotRepeatedAfterTheStop(t *testing.T) {
+	r, src := toBeReplaced(t), postgres.Source{Name: "b"}
+	r.reinit()
+	r.view.Local.Server, r.checkErr = election.ServerRunning, errBroken
+	space, err := r.checkSpace(t.Context(), r.view, src)
+	if err != nil || r.checkLeaderEarly(t.Context(), r.view, src, space) == nil {
+		t.Fatalf("the leader was not checked: %v", err)
+	}
+	r.checkErr = nil
+	if err := r.checkLeaderEarly(t.Context(), r.view, src, space); err != nil || r.left() != untouched {
+		t.Fatalf("%v, left %q", err, r.left())
+	}
+	r.checkErr = errBroken
+	if err := r.makeSpace(t.Context(), r.view, src); err != nil {
+		t.Errorf("the leader was checked again: %v", err)
+	}
+}
+
 // A wrong plan must not remove anything, not even preserved data.
 func TestDiscardData_GuardProtectsUniqueData(t *testing.T) {
 	r := toBeReplaced(t)
@@ -251,7 +268,7 @@ func TestSpaceWork_RetriesCloneWhenSpaceAppears(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := toBeReplaced(t)
 			r.volume.Need, r.volume.Current = row.need, row.need
-			err := r.checkSpace(t.Context(), r.view, postgres.Source{Name: "b"})
+			_, err := r.checkSpace(t.Context(), r.view, postgres.Source{Name: "b"})
 			if _, pause := new(Server).Classify(err); pause != spaceRetryDelay || len(r.CloneSpaceProblems()) == 0 {
 				t.Fatalf("not refused for lack of space: %v", err)
 			}

@@ -36,12 +36,12 @@ func (e noSpaceError) Error() string { return "could not clone: " + e.plan.Reaso
 
 // checkSpace checks whether a clone would be refused for lack of disk space, before the server is stopped or the source
 // is contacted for a backup.
-func (s *serverData) checkSpace(ctx context.Context, v *election.View, src postgres.Source) error {
+func (s *serverData) checkSpace(ctx context.Context, v *election.View, src postgres.Source) (election.Space, error) {
 	space, _, err := s.measureSpace(ctx, v, src)
 	if err != nil {
-		return err
+		return space, err
 	}
-	return s.refusedSpace(space, election.PlanSpace(space))
+	return space, s.refusedSpace(space, election.PlanSpace(space))
 }
 
 func (s *serverData) refusedSpace(space election.Space, plan election.SpacePlan) error {
@@ -82,13 +82,11 @@ func (s *serverData) CloneSpaceProblems() []problem.Problem {
 // makeSpace empties the data directory for a clone. The server must be down.
 func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgres.Source) error {
 	leftover, err := s.pg.Data.IsLeftover()
+	if err == nil && leftover {
+		err = s.clearPartial()
+	}
 	if err != nil {
 		return err
-	}
-	if leftover {
-		if err := s.clearPartial(); err != nil {
-			return err
-		}
 	}
 	space, lost, err := s.measureSpace(ctx, v, src)
 	if err != nil {
@@ -103,12 +101,9 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 		if err := s.refusedSpace(space, plan); err != nil {
 			return err
 		}
-		if !space.LeaderChecked && (plan.Deletes() || election.ReplacesLastStandby(v, s.known())) {
-			if err := s.checkLeader(ctx, v, &space); err != nil {
+		if s.needsLeaderCheck(v, space) {
+			if err := s.checkLeader(ctx, v, src, &space); err != nil {
 				return err
-			}
-			if err := s.confirmReplace(ctx, v, src); err != nil {
-				return fmt.Errorf("could not clone: %w", err)
 			}
 			continue
 		}

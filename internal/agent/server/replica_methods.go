@@ -161,9 +161,8 @@ func (s *serverData) mayReuseData(
 	ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod,
 ) (bool, error) {
 	st, err := s.pg.Data.State()
-	keepsData := m.KeepData && m.Name != config.RepositoryMethod
 	hasData := st == datadir.Cluster || st == datadir.Partial
-	if err != nil || !keepsData || !hasData || v.Local.Damage != "" || election.LeaderDamaged(v) {
+	if err != nil || !hasData || !reusesData(v, m) {
 		return false, err
 	}
 	unique, _, _, err := s.unique(ctx, v)
@@ -173,10 +172,13 @@ func (s *serverData) mayReuseData(
 		return false, err
 	}
 	var space election.Space
-	if err := s.checkLeader(ctx, v, &space); err != nil || election.SoundCopyViolation(space) != "" {
-		return false, err
-	}
-	return true, errors.Join(s.steps.ConfirmDestructive(ctx, v), s.verifySources(ctx, v, src))
+	err = s.checkLeader(ctx, v, src, &space)
+	return err == nil && election.SoundCopyViolation(space) == "", err
+}
+
+// reusesData reports whether m works on the old data, provided that the leader has all of its transactions.
+func reusesData(v *election.View, m config.ReplicaMethod) bool {
+	return m.KeepData && m.Name != config.RepositoryMethod && v.Local.Damage == "" && !election.LeaderDamaged(v)
 }
 
 // initWithMethod bootstraps the cluster with bootstrap.method.

@@ -57,7 +57,7 @@ func TestMayReuseData_OnlyIfNothingIsLost(t *testing.T) {
 		"no leader":                                    {change: func(r *replaced) { r.view.Store.Cluster.Leader = election.Leader{} }},
 		"leader lost meanwhile":                        {change: func(r *replaced) { r.failAt = 1 }, fails: "broken"},
 		"the source is another system":                 {change: func(r *replaced) { r.info["b"] = postgres.SourceInfo{SystemID: 43} }, fails: "has system identifier 43"},
-		"the leader fails the page check":              {change: func(r *replaced) { r.checkErr = errBroken }, fails: "last sound copy"},
+		"the leader fails the page check":              {change: func(r *replaced) { r.checkErr = errBroken }, fails: "could not be checked"},
 		"the local data is damaged":                    {change: func(r *replaced) { r.view.Local.Damage = "invalid page" }},
 		"there is no data":                             {disk: func(r *replaced) error { return os.RemoveAll(filepath.Join(r.dir, "data")) }},
 		"unfinished rewind":                            {disk: marked(`{"operation":"rewind"}`)},

@@ -183,7 +183,8 @@ func (s *serverData) canRebuildFromBackup(ctx context.Context, v *election.View)
 		if _, err := s.backups.Replica(ctx, postgres.SourceInfo{SystemID: system}, s.report); err != nil {
 			return fmt.Errorf("%w: %w", errBackupSkipped, err)
 		}
-		return s.checkSpace(ctx, v, postgres.Source{})
+		_, err := s.checkSpace(ctx, v, postgres.Source{})
+		return err
 	}
 	// Nothing shows beforehand that a script will succeed, and this may be the only copy at its site.
 	space, _, err := s.measureSpace(ctx, v, postgres.Source{})

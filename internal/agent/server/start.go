@@ -88,9 +88,6 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
 			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
 		s.pg.WAL.CreateTablespaceDir(s.Context(), why)
-		if !s.pg.WAL.NeedsBackupRecovery() { // otherwise the data that crashed has been replaced
-			s.recordInvalidPage(postgres.InvalidPageInCrash(why))
-		}
 	}
 	logs := s.pg.Processes.MarkLogs(spec.LogFile)
 	s.starting.Store(&logs)

@@ -50,7 +50,8 @@ func (h *handover) run(ctx context.Context, env feature.Env) error {
 			continue
 		}
 		env.Problems.Set(source, Codes().New(HandoverBlocked, "this damaged member stays the primary: %s", reason).
-			WithRemedy("find a sound standby with pghactl check-pages, then run pghactl switchover"))
+			WithRemedy("run pghactl switchover --candidate NAME; if data checksums are on, first find a sound "+
+				"standby with pghactl check-pages"))
 	}
 	return nil
 }
@@ -58,7 +59,7 @@ func (h *handover) run(ctx context.Context, env feature.Env) error {
 // try checks one standby and hands over to it. It returns the reason why that is impossible, or "".
 func (h *handover) try(ctx context.Context, env feature.Env) (reason string) {
 	if env.Postgres.Data.Damage().HandedOver {
-		return "it has already handed over once"
+		return "it has already begun a handover once"
 	}
 	state, err := h.admin.Load(ctx)
 	if err != nil {
@@ -102,13 +103,27 @@ func (h *handover) switchOver(ctx context.Context, env feature.Env, checked clus
 	if state.Leader.Name != self || data.Damage().Evidence == "" || !slices.ContainsFunc(standbys, same) {
 		return nil
 	}
+	before, _ := data.ReadPIDFile() // without it, a failure counts as a demotion
 	h.setHandedOver(env, true)
 	move := cluster.Move{Leader: self, Candidate: checked.Name, Requester: requester}
 	if _, err := h.admin.Switchover(ctx, state, move, switchoverWait); err != nil {
-		h.setHandedOver(env, false)
+		if h.wasRefused(ctx, env, state.Leader, before.PID) {
+			h.setHandedOver(env, false)
+		}
 		return fmt.Errorf("the switchover to %s did not succeed: %w", checked.Name, err)
 	}
 	return nil
+}
+
+// wasRefused reports whether the request has ended before the demotion: the leader key and the postmaster are the same.
+// Any other failure may have interrupted the clients, so it is not repeated.
+func (h *handover) wasRefused(ctx context.Context, env feature.Env, leader election.Leader, postmaster int) bool {
+	now, err := h.admin.Load(ctx)
+	if err != nil || now.Leader.ModRevision != leader.ModRevision || !now.Failover.IsZero() {
+		return false
+	}
+	running, err := env.Postgres.Data.ReadPIDFile()
+	return err == nil && running.PID == postmaster && env.Member.State().Writable
 }
 
 // setHandedOver only logs a failure, because a failing disk is a reason to hand over.

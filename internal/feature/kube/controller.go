@@ -154,15 +154,15 @@ func (k *Controller) reconcile(ctx context.Context, isLeader, promoted bool) err
 	return k.rollOut(ctx, members)
 }
 
-// updateRoleLabels labels the leader and the running standbys. It removes the label from all other pods, because the
-// role Services ignore readiness.
+// updateRoleLabels labels the leader and the standbys that serve reads. It removes the label from all other pods,
+// because the role Services ignore readiness.
 func (k *Controller) updateRoleLabels(ctx context.Context, members []Member) error {
 	roles := map[string]string{}
 	for _, m := range members {
 		switch {
 		case m.IsLeader:
 			roles[m.Name] = k.labels.Primary
-		case m.IsRunningStandby:
+		case m.IsRunningStandby && !m.AvoidsReads:
 			roles[m.Name] = k.labels.Replica
 		}
 	}

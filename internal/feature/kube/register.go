@@ -173,6 +173,7 @@ func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
 			Name: m.Name, IsLeader: leads, IsKept: m.State == election.StateKept,
 			IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
 			IsCloning:        m.State == election.StateCreating, AwaitsRestart: m.PendingRestart && autoRestart,
+			AvoidsReads: view.Cluster.AvoidsReads(&m),
 		})
 	}
 	return out, view.Pause, nil

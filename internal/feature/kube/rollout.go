@@ -7,6 +7,8 @@ type Member struct {
 	Name string
 	// IsLeader is set for the holder of the leader key, and IsRunningStandby for a running standby.
 	IsLeader, IsRunningStandby bool
+	// AvoidsReads is set while the member's queries may return wrong results, and a sound member can serve them.
+	AvoidsReads bool
 	// IsCloning is set while the member takes a base backup, which a restart would discard.
 	IsCloning bool
 	// IsKept is set while the member keeps the previous major version, whose programs a new image may lack.

@@ -16,7 +16,7 @@ type Damage struct {
 	// Evidence describes the first finding. It is empty if there is none.
 	Evidence string    `json:"evidence,omitempty"`
 	Found    time.Time `json:"found,omitzero"`
-	// HandedOver is true if this member has given up the primary role because of the finding.
+	// HandedOver is true if this member has begun to give up the primary role because of the finding.
 	HandedOver bool `json:"handed_over,omitempty"`
 	// Acknowledged is the time up to which findings are ignored.
 	Acknowledged time.Time `json:"acknowledged,omitzero"`

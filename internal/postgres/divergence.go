@@ -156,6 +156,7 @@ func (rw *Rewinder) compareWith(
 	if needsProof(d) {
 		rw.verifyWAL(ctx, sourceSide, local, &d)
 	}
+	rw.checkBeyondDamage(local, &d)
 	if d.Verdict != VerdictStreamable {
 		return d, nil
 	}
@@ -164,6 +165,21 @@ func (rw *Rewinder) compareWith(
 	}
 	err = rw.wal.checkIncompleteRecord(local, &d)
 	return d, err
+}
+
+// checkBeyondDamage requires a clone if a damaged record hides local WAL after the fork. Streaming would repair that
+// record, and recovery would then replay the diverged WAL. pg_rewind cannot read past the damage.
+func (rw *Rewinder) checkBeyondDamage(local Position, d *Divergence) {
+	if d.Verdict != VerdictStreamable || local.Timeline != d.ForkTimeline || local.LSN >= d.ForkLSN {
+		return
+	}
+	r, err := rw.wal.readWAL(local.Timeline, local.History)
+	if err != nil || !r.Continues(d.ForkLSN) || r.Continues(local.LSN) {
+		return
+	}
+	d.Verdict, d.Proven = VerdictNeedsClone, election.No
+	d.Why = fmt.Sprintf("local WAL is damaged at %s, and continues past %s, where the source switched from timeline %d",
+		local.LSN, d.ForkLSN, d.ForkTimeline)
 }
 
 // CompareHistories returns the verdict for two positions. It compares whole histories, including switch points: two

@@ -195,6 +195,29 @@ func TestDivergence_NotHiddenByRestoredSegment(t *testing.T) {
 	}
 }
 
+func TestDivergence_NotHiddenByDamagedRecord(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b := newStandby(t, "b", a)
+	end, err := election.ParseLSN(a.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 200))"))
+	a.must(err)
+	a.sql("CREATE TABLE both_have ()")
+	b.waitStreaming(a)
+	b.promote()
+	a.sql("CREATE TABLE only_a ()")
+	a.pm.Crash()
+	segment, err := os.OpenFile(a.walFile(1, end), os.O_WRONLY, 0)
+	a.must(err)
+	info, err := segment.Stat()
+	a.must(err)
+	_, err = segment.WriteAt([]byte(strings.Repeat("y", 50)), int64(end-100)%info.Size())
+	a.must(errors.Join(err, segment.Close()))
+	d := a.divergence(b)
+	if wantVerdict(t, d, VerdictNeedsClone); d.LocalLSN >= d.ForkLSN || d.Unique() == election.No {
+		t.Errorf("%+v", d)
+	}
+}
+
 func TestDivergence_DetectsDifferentSystem(t *testing.T) {
 	t.Parallel()
 	a, b := newPrimary(t, "a"), newPrimary(t, "b", func(o *Options) { o.BinDir = pgtest.Installed(t) })

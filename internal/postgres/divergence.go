@@ -101,11 +101,22 @@ func (rw *Rewinder) Divergence(ctx context.Context, src Source) (Divergence, err
 			Why: "the end of the local WAL is unknown", LostTransactions: -1,
 		}, fmt.Errorf("could not determine the local WAL position: %w", err)
 	}
+	received, unrecorded := rw.unrecordedPosition(ctx)
 	ctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
-	d, err := rw.compareWith(ctx, src, local, func(d Divergence) bool {
+	needsProof := func(d Divergence) bool {
 		return d.Verdict == VerdictStreamable || d.Verdict == VerdictNeedsClone && d.LostBytes == 0
-	})
+	}
+	d, err := rw.compareWith(ctx, src, local, needsProof)
+	if err == nil && unrecorded && d.Verdict == VerdictStreamable {
+		// If the source has another timeline of that number, streaming overwrites the replayed WAL and hides the
+		// divergence. Any other divergence is detected after the replay, without which pg_rewind would not see it.
+		var later Divergence
+		later, err = rw.compareWith(ctx, src, received, needsProof)
+		if err != nil || later.Verdict == VerdictNeedsClone {
+			d, local = later, received
+		}
+	}
 	if err != nil {
 		return d, fmt.Errorf("could not compare WAL with the source: %w", err)
 	}
@@ -342,6 +353,28 @@ func (rw *Rewinder) localPosition(ctx context.Context) (Position, error) {
 	}
 	p.LSN, err = rw.wal.endOfWAL(ctx, c, p, 0)
 	return p, err
+}
+
+// unrecordedPosition returns the end of the WAL that a stopped standby would replay on a newer timeline than the one in
+// pg_control, which records a timeline only when its changes are written to disk.
+func (rw *Rewinder) unrecordedPosition(ctx context.Context) (p Position, found bool) {
+	c, err := rw.Data.Control()
+	standby := err == nil && (c.State == wal.InArchiveRecovery || c.State == wal.ShutDownInRecovery)
+	if !standby || rw.Data.RequireStopped() != nil {
+		return Position{}, false
+	}
+	recorded := max(c.Timeline, c.MinRecoveryEndTimeline)
+	for _, tl := range slices.Backward(rw.wal.historiesAbove(recorded)) {
+		h, _ := rw.wal.TimelineHistory(tl) // an invalid file continues nothing
+		if !continues(h, recorded, max(c.Checkpoint, c.MinRecoveryEnd)) {
+			continue
+		}
+		p = Position{SystemID: c.SystemID, Timeline: tl, History: h}
+		if p.LSN, err = rw.wal.endOfWAL(ctx, c, p, 0); err == nil && p.LSN > h[len(h)-1].Switch {
+			return p, true
+		}
+	}
+	return Position{}, false
 }
 
 // countLost counts the commits after the fork, as far as the local WAL is readable.

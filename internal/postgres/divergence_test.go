@@ -163,6 +163,29 @@ func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	}
 }
 
+func TestDivergence_DuplicateTimelineNotInControlFile(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b, c, d := newStandby(t, "b", a), newStandby(t, "c", a), newStandby(t, "d", a)
+	for _, standby := range []*node{b, c, d} {
+		standby.waitStreaming(a)
+	}
+	a.pm.Stop()
+	b.promote()
+	c.promote()
+	b.sql("CREATE TABLE only_b AS SELECT generate_series(1, 1000)")
+	c.sql("CREATE TABLE only_c ()")
+	d.pm.Stop()
+	d.follow(c)
+	d.waitStreaming(c)
+	d.pm.Crash()
+	if control, err := d.Data.Control(); err != nil || max(control.Timeline, control.MinRecoveryEndTimeline) != 1 {
+		t.Fatalf("pg_control is not on the old timeline: %+v, %v", control, err)
+	}
+	wantVerdict(t, d.divergence(c), VerdictStreamable)
+	wantVerdict(t, d.divergence(b), VerdictNeedsClone)
+}
+
 // The old primary starts as a standby when its successor's timeline is already in the archive.
 func TestDivergence_NotHiddenByRestoredSegment(t *testing.T) {
 	t.Parallel()

@@ -472,6 +472,9 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 		// of a standby cluster, because each ID needs a history file in the archive.
 		used = max(used, known+ForeignTimelines)
 	}
+	if v.storeReplaced() {
+		used += ForeignTimelines // members of the old store may still reserve the next IDs (hazard 29)
+	}
 	return LeaderEpoch{
 		Epoch:          prev.Epoch + 1,
 		Holder:         v.Self.Name,

@@ -8,7 +8,7 @@ import "slices"
 // (docs/concepts/safety.md, hazard 29).
 
 // RuleSuperseded is the rule that applies in a store that has a successor.
-const RuleSuperseded RuleID = "store.superseded"
+const RuleSuperseded = "store.superseded"
 
 // maxSuccessions limits StoreHistory.Successions. The oldest entries are dropped.
 const maxSuccessions = 32
@@ -123,6 +123,12 @@ func (v *View) Successor() (Succession, bool) {
 func (v *View) storeSuperseded() bool {
 	_, ok := v.Successor()
 	return ok
+}
+
+// storeReplaced reports whether the local data last had a leader in another store than that of the snapshot.
+func (v *View) storeReplaced() bool {
+	last := v.Store.History.Last
+	return last.ClusterID != 0 && last.ClusterID != v.Store.Cluster.ClusterID && last.SystemID == v.Local.SystemID
 }
 
 // leaveSuperseded returns the plan for a member of a superseded store.

@@ -100,6 +100,17 @@ func TestNextStoreHistory_OnlyLeaderRecordsSuccession(t *testing.T) {
 	}
 }
 
+func TestNextLeaderEpoch_SkipsTimelinesOfReplacedStore(t *testing.T) {
+	v := vacant()
+	usual := nextLeaderEpoch(&v).NextTimeline
+	v.Store.History.Last = inStore(&v, 1)
+	for clusterID, want := range map[uint64]Timeline{1: usual, 2: usual + ForeignTimelines} {
+		if inStore(&v, clusterID); nextLeaderEpoch(&v).NextTimeline != want {
+			t.Errorf("store %d: got %+v, want timeline %d", clusterID, nextLeaderEpoch(&v), want)
+		}
+	}
+}
+
 func TestStoreHistory_NewerStoreNeverYields(t *testing.T) {
 	step := func(from, to uint64) Succession {
 		return Succession{From: StoreID{ClusterID: from}, To: StoreID{ClusterID: to}}

@@ -71,9 +71,10 @@ func lostOwnWAL(v *View) string {
 }
 
 // hasVoters reports whether this member has published a set of standbys that can elect its successor, or may just have.
+// Voters that an operator has waived count too, because they have confirmed the earlier commits.
 func hasVoters(v *View) bool {
 	sets, mine := v.published()
-	return mine && (len(sets) > 0 || v.syncUnsettled()) && !v.Policy.Sync.TimeOnly
+	return mine && (len(sets) > 0 || v.syncUnsettled() || v.waiver() == WaiverRequest) && !v.Policy.Sync.TimeOnly
 }
 
 // MayRecoverInPlace reports whether this leader may start its server as the primary after an unclean shutdown.
@@ -238,7 +239,9 @@ func uncheckedTimeline(v *View, prev LeaderEpoch) Timeline {
 	if v.frozen() {
 		tl = max(tl, v.Local.Freeze.Timeline)
 	}
-	if _, missing := compareWithVoters(v); len(missing) > 0 && wroteTimeline(&v.Store.Cluster, tl) {
+	_, missing := compareWithVoters(v)
+	waived := v.waiver() == WaiverRequest && v.standby() && !holdsFinalWAL(v) && !manualFailover(v)
+	if (len(missing) > 0 || waived) && wroteTimeline(&v.Store.Cluster, tl) {
 		return tl
 	}
 	if prev.Unchecked == tl && prev.Holder != v.Self.Name {

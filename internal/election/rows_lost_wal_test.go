@@ -52,6 +52,11 @@ func lastLeaderRows() []row {
 		is("a voter is silent", "race.wait_voters", false, vacantWith(100, 0)),
 		is("a voter may have only part of a record", "race.wait_voters", false, vacantWith(100, 8192)),
 		is("a voter stays silent", "race.acquire", false, vacantWith(100, 0, waited), acquires(1)...),
+		is("the voters were waived", "race.acquire", false, vacantWith(0, 0, func(v *View) {
+			s := syncOf()
+			s.Waiver = WaiverRequest
+			publish(v, s)
+		}), acquires(1)...),
 		is("a voter is recovering more WAL", "race.wait_voters", false, vacantWith(100, 0, waited, func(v *View) {
 			setProbe(v, "c", func(p *Probe) { p.Pending = PendingCandidate{Expected: true, LSN: 101} })
 		})),
@@ -215,5 +220,17 @@ func TestCrashes_CountAcrossEpochsOfSynchronousCluster(t *testing.T) {
 		if got := crashes.LedInCrashLoop(now); got != (n == crashLoopElections) {
 			t.Errorf("after %d crashes: got crash loop %t", n, got)
 		}
+	}
+}
+
+func TestWaiver_NotReplayedByRollback(t *testing.T) {
+	v := syncLeader()
+	v.Store.Cluster.Sync.Waiver = WaiverRequest
+	if v.waiver() != WaiverRequest {
+		t.Fatal("the waiver does not apply")
+	}
+	v.Store.Rollback = Rollback{At: testNow, Revision: storeRev}
+	if got := v.waiver(); got != "" {
+		t.Errorf("got waiver %q from a restored store", got)
 	}
 }

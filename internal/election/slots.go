@@ -299,10 +299,7 @@ func (v *View) SlotChanges() (c SlotChanges) {
 			c.Drop = append(c.Drop, s.Name)
 		case s.Active || v.leftToPostgres(s) || v.ignored(s) || wanted && v.conflicts(s, &w):
 		case wanted && w.Logical() && w.fits(s) && s.Lost():
-			// A standby drops its copy if the leader has a valid slot. Rule member.copy_slots then replaces it.
-			if w.Reached != 0 && !v.Policy.Pause && slices.Contains(v.Local.SlotsCreated, s.Name) {
-				c.Drop = append(c.Drop, s.Name)
-			}
+			c.dropLostCopy(v, &w)
 		case wanted && w.fits(s) && !v.mustRecreate(s, &w):
 			if w.Reached = v.advanceTarget(&w); w.Reached > s.Position() {
 				c.Advance = append(c.Advance, w)
@@ -329,6 +326,14 @@ func (v *View) SlotChanges() (c SlotChanges) {
 	}
 	slices.SortFunc(c.Create, func(a, b WantedSlot) int { return strings.Compare(a.Name, b.Name) })
 	return c
+}
+
+// dropLostCopy drops a standby's invalidated copy of a logical slot if the leader has a valid slot. Rule
+// member.copy_slots then replaces it.
+func (c *SlotChanges) dropLostCopy(v *View, w *WantedSlot) {
+	if w.Reached != 0 && !v.Policy.Pause && slices.Contains(v.Local.SlotsCreated, w.Name) {
+		c.Drop = append(c.Drop, w.Name)
+	}
 }
 
 // addMissing schedules the creation of the named slot if it is wanted and absent.

@@ -23,12 +23,15 @@ func (p SyncPolicy) Waive(w Waiver) Waiver {
 	return w
 }
 
-// waiver returns the waiver that applies to this member as the leader.
+// waiver returns the waiver that applies to this member as the leader. One that a rollback of the store has brought
+// back does not.
 func (v *View) waiver() Waiver {
-	if s := &v.Store.Cluster.Sync; s.Leader == v.Self.Name {
-		return s.Waiver
+	s, r := &v.Store.Cluster.Sync, &v.Store.Rollback
+	replayed := r.At != 0 && s.ModRevision <= r.Revision && r.Sync.Waiver != s.Waiver
+	if s.Leader != v.Self.Name || replayed {
+		return ""
 	}
-	return ""
+	return s.Waiver
 }
 
 // strict reports whether this member, as the leader, must block commits that no standby can confirm.

@@ -72,6 +72,19 @@ func waitForLease(v *View) Plan {
 	return p
 }
 
+// notEligible returns the plan of a member that may not acquire the vacant key.
+func notEligible(v *View) Plan {
+	why, change := "the cluster has no leader, and this member is not eligible: "+ineligible(v),
+		"an eligible member, or a manual failover to this member"
+	if lostOwnWAL(v) != "" {
+		change = whatEndsVacancy(v)
+	}
+	if v.Self.Tags.NoFailover {
+		return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
+	}
+	return problem(why, change).wake(time.Second)
+}
+
 // acquire returns the action that acquires the vacant key.
 func acquire(v *View) AcquireLeader {
 	return AcquireLeader{LeaderEpoch: nextLeaderEpoch(v), Sync: acquireSync(v)}

@@ -234,20 +234,10 @@ var raceRules = []rule{
 		then: acquireUpgraded,
 	},
 	{
-		id:   "race.not_eligible",
-		doc:  "There is no leader, but this member is not eligible and does not acquire the leader key.",
-		when: func(v *View) bool { return v.noLeader() && ineligible(v) != "" },
-		then: func(v *View) Plan {
-			why, change := "the cluster has no leader, and this member is not eligible: "+ineligible(v),
-				"an eligible member, or a manual failover to this member"
-			if lostOwnWAL(v) != "" {
-				change = whatEndsVacancy(v)
-			}
-			if v.Self.Tags.NoFailover {
-				return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
-			}
-			return problem(why, change).wake(time.Second)
-		},
+		id:     "race.not_eligible",
+		doc:    "There is no leader, but this member is not eligible and does not acquire the leader key.",
+		when:   func(v *View) bool { return v.noLeader() && ineligible(v) != "" },
+		then:   notEligible,
 		steady: true,
 	},
 	{

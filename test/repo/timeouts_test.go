@@ -53,6 +53,7 @@ func waits() []wait {
 		{row: "Archiver at", limits: "server.archiveTimeout postgres.archiveTimeout", programs: "archive_command", test: stalled},
 		{row: "Archiver when", test: "TestArchiverWatch_FollowsProgressOnlyWhenAgentStops"},
 		{row: "External WAL receivers"},
+		{row: "WAL position of an absent", test: "TestLostWAL_LateCopyIsKept"},
 		{row: "Crash recovery of a primary", test: "TestDecide"},
 		{row: "Crash recovery of a standby", test: "TestRecoveryActivity_NamesCurrentSegment"},
 		{row: "Repeated crashes", test: "TestHealth_CrashLoopMovesLeadershipOnce"},

@@ -112,7 +112,8 @@ func fault(v View, a Action) string {
 			return "the key is acquired while its last holder may still write"
 		}
 	case Demote:
-		if v.Policy.Pause && v.Local.SystemID == testSystem && v.Local.Data == DataCluster {
+		paused := v.Policy.Pause && !v.storeSuperseded() // a store that the cluster has left cannot pause it
+		if paused && v.Local.SystemID == testSystem && v.Local.Data == DataCluster {
 			return "a demotion while paused"
 		}
 	case StartStandby, Clone, Rewind:
@@ -152,7 +153,8 @@ func syncFault(v View, a Action) string {
 			return "a promise is broken"
 		}
 	case QuorumFailover:
-		if !f.Proven || v.LeaderLease.Held() || len(a.Votes) == 0 ||
+		followsNone := !v.Local.Streaming && (!c.Leader.Present || c.Leader.Name == v.Self.Name)
+		if !f.Proven && (v.frozen() || !followsNone) || v.LeaderLease.Held() || len(a.Votes) == 0 ||
 			len(a.Sync.QuorumConfig.Sets) <= len(c.Sync.QuorumConfig.Sets) || v.Policy.Pause || v.Policy.Sync.TimeOnly {
 			return "a quorum failover without its preconditions"
 		}

@@ -39,7 +39,7 @@ func TestRead_DerivesLocalState(t *testing.T) {
 			running,
 			Observation{Postmaster: 1, Response: &standby},
 			false,
-			election.Local{Server: election.ServerRunning, Role: election.RoleStandby, Signal: true, SystemID: "7", Timeline: 3, LSN: 500, ReplayLag: 100, PromotedCheckpoint: election.No, SlotsKnown: true},
+			election.Local{Server: election.ServerRunning, Role: election.RoleStandby, Signal: true, SystemID: "7", Timeline: 3, LSN: 500, ReplayLag: 100, Restarted: true, PromotedCheckpoint: election.No, SlotsKnown: true},
 		},
 		"a server that returns an error": {
 			running,

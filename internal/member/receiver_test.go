@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -54,5 +55,26 @@ func TestReceiver_StreamingMustPersist(t *testing.T) {
 				t.Errorf("got %v, want %v", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestCatchUp_EndsAtUpstreamsFirstPosition(t *testing.T) {
+	var c catchUp
+	for _, step := range []struct {
+		what               string
+		received, upstream election.LSN
+		want               bool
+	}{
+		{"before the first message", 0, 0, true},
+		{"behind", 150, 200, true},
+		{"at the first position, although the upstream has advanced", 200, 300, false},
+	} {
+		o := &postgres.Observation{
+			ReceiveLSN: step.received, ReplayLSN: 100, CheckpointerPID: 1,
+			WalReceiver: &postgres.WalReceiver{LatestEndLSN: step.upstream},
+		}
+		if got := c.observe(o, true, false); got != step.want {
+			t.Errorf("%s: got restarted %t", step.what, got)
+		}
 	}
 }

@@ -36,7 +36,11 @@ func TestTimeout_NamesUnresponsiveDNS(t *testing.T) {
 		dialer := newDialer(c.dial)
 		dial := dialer.Resolver.Dial
 		dialer.Resolver.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return dial(ctx, network, nameServer.LocalAddr().String())
+			conn, err := dial(ctx, network, nameServer.LocalAddr().String())
+			if err == nil { // an abandoned lookup would otherwise outlive the test
+				context.AfterFunc(t.Context(), func() { _ = conn.Close() })
+			}
+			return conn, err
 		}
 		client := newClient(t, Options{Timeout: c.request})
 		client.http.Transport.(*http.Transport).DialContext = dialer.DialContext

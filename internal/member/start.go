@@ -299,8 +299,9 @@ func (sa *starter) restart(ctx context.Context, v *election.View, act election.R
 	}
 	if primary {
 		if c, err := sa.server.Control(); (err != nil || !c.ShutDown) && !election.MayRecoverInPlace(sa.now()) {
-			return errors.New("did not restart PostgreSQL as the primary, because it did not shut down cleanly; " +
-				"the next election compares its WAL with that of the synchronous standbys")
+			// The rules release the key and start the server as a standby.
+			sa.log.Warn("PostgreSQL did not shut down cleanly; an election will choose the next primary")
+			return nil
 		}
 		sa.server.RenewFencer(ctx)
 		return sa.startPrimary(ctx, v)

@@ -72,7 +72,8 @@ func failoverFromHungServer(p lossPolicy) func(*scenario) {
 	}
 }
 
-// restartHungServer checks that a restart makes a hung primary writable again.
+// restartHungServer checks that a restart of a hung primary restores writes. The server has to be killed, so the
+// synchronous standbys elect the next primary.
 func restartHungServer(s *scenario) {
 	w := s.startWriter(cluster.WriterOptions{})
 	fault := cluster.Mono()
@@ -81,7 +82,9 @@ func restartHungServer(s *scenario) {
 	out, err := s.Pghactl("restart", s.Options.Scope, old.Name, "--force")
 	s.Log(out)
 	s.must(err)
-	s.waitWritesOn(w, old)
+	next, err := s.WaitPrimary(s.ctx, promoteTimeout)
+	s.must(err)
+	s.waitWritesOn(w, next)
 	if now := old.PostmasterPID(); now == server {
 		s.Errorf("postmaster %d was not restarted", now)
 	}

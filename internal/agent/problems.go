@@ -11,7 +11,7 @@ import (
 )
 
 // currentProblems returns all problems of this member, starting with the problem of the last plan, if any.
-func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
+func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.Problem {
 	var out []problem.Problem
 	switch {
 	case last.Rule == ruleFailsafe:
@@ -26,6 +26,10 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	case last.Problem:
 		out = append(out, problem.New(problem.DecisionBlocked, "%s", last.Reason).
 			WithRemedy("run pghactl why to see what would change this decision"))
+	}
+	if cause := v.Result(election.JobBootstrap).Err; cause != "" && v.Job.Kind == election.JobBootstrap {
+		out = append(out, problem.New(problem.DecisionBlocked, "retrying the bootstrap; last error: %s", cause).
+			WithRemedy("fix that cause; the agent keeps retrying"))
 	}
 	out = append(out, a.server.CloneSpaceProblems()...)
 	out = append(out, a.server.FencerProblems()...)

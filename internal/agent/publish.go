@@ -74,7 +74,7 @@ func (a *Agent) publish() {
 	var last election.Plan
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
-	st.Loop.Problems = a.currentProblems(last)
+	st.Loop.Problems = a.currentProblems(v, last)
 	st.Loop.NoWrites = a.writesUnavailable(v)
 	st.Tasks = a.tasks.State()
 	replaced := make(chan struct{})

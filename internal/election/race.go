@@ -79,10 +79,12 @@ func notEligible(v *View) Plan {
 	if lostOwnWAL(v) != "" {
 		change = whatEndsVacancy(v)
 	}
-	if v.Self.Tags.NoFailover {
-		return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
+	p := waits(why, change).wake(time.Second)
+	p.Problem = !v.Self.Tags.NoFailover // that tag is deliberate
+	if vacancy := v.Store.Vacancy; v.mayVote() && vacancy.Lease != 0 && vacancy.LeaseExpired != Yes {
+		p.Actions = []Action{CheckLease{Lease: vacancy.Lease}} // it votes once the vacancy is proven
 	}
-	return problem(why, change).wake(time.Second)
+	return p
 }
 
 // acquire returns the action that acquires the vacant key.

@@ -160,6 +160,14 @@ func lostWALRows() []row {
 				}},
 			}},
 		},
+		{
+			name: "a voter that lags too far still proves the vacancy", view: syncVoter(), rule: "race.not_eligible",
+			problem: true, want: []Action{CheckLease{Lease: leaseOf("a")}},
+			with: func(v *View) {
+				expireLeader(v)
+				v.Store.Vacancy.LeaseExpired, v.Store.Cluster.Status.Optime = Unknown, 1<<30
+			},
+		},
 		{name: "an incomplete copy does not", view: successorLost(101), rule: "race.not_eligible", problem: true},
 		{
 			name: "a crashed leader is not restarted in place", view: syncLeader(), rule: "leader.compare_wal", problem: true,

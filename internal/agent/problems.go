@@ -28,7 +28,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 			WithRemedy("run pghactl why to see what would change this decision"))
 	}
 	if cause := v.Result(election.JobBootstrap).Err; cause != "" && v.Job.Kind == election.JobBootstrap {
-		out = append(out, problem.New(problem.DecisionBlocked, "retrying the bootstrap; last error: %s", cause).
+		out = append(out, problem.New(problem.BootstrapRetried, "retrying the bootstrap; last error: %s", cause).
 			WithRemedy("fix that cause; the agent keeps retrying"))
 	}
 	out = append(out, a.server.CloneSpaceProblems()...)

@@ -244,8 +244,8 @@ func uncheckedTimeline(v *View, prev LeaderEpoch) Timeline {
 	if (len(missing) > 0 || waived) && wroteTimeline(&v.Store.Cluster, tl) {
 		return tl
 	}
-	if prev.Unchecked == tl && prev.Holder != v.Self.Name {
-		return 0 // the votes, or an operator, have decided where that timeline ends
+	if tl <= prev.Unchecked && prev.Holder != v.Self.Name || manualFailover(v) || v.restored() {
+		return 0 // the votes, or an operator, have decided how much of that timeline remains
 	}
 	return prev.Unchecked
 }

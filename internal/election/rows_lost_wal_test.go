@@ -242,3 +242,24 @@ func TestWaiver_NotReplayedByRollback(t *testing.T) {
 		t.Errorf("got waiver %q from a restored store", got)
 	}
 }
+
+func TestUncheckedTimeline_EndsWithChoiceOfHistory(t *testing.T) {
+	for name, c := range map[string]struct {
+		local  Timeline
+		manual bool
+		want   Timeline
+	}{
+		"a later leader keeps it":    {6, false, 5},
+		"the votes end the timeline": {5, false, 0},
+		"an older timeline leads":    {4, false, 0},
+		"a manual failover":          {6, true, 0},
+	} {
+		v := vacant()
+		if v.Local.Timeline = c.local; c.manual {
+			v.Store.Cluster.Failover.Candidate = v.Self.Name
+		}
+		if got := uncheckedTimeline(&v, LeaderEpoch{Holder: "a", Unchecked: 5}); got != c.want {
+			t.Errorf("%s: got %d, want %d", name, got, c.want)
+		}
+	}
+}

@@ -93,6 +93,7 @@ const (
 	UnsupportedVersion   Code = "unsupported_version"
 	DecisionBlocked      Code = "decision_blocked"
 	ConfirmedWALDiverged Code = "confirmed_wal_diverged"
+	BootstrapRetried     Code = "bootstrap_retried"
 	JobStalled           Code = "job_stalled"
 	StartupSlow          Code = "startup_slow"
 	RestoreCommandSlow   Code = "restore_command_slow"
@@ -138,6 +139,12 @@ func agentCatalog() Catalog {
 				"member has that WAL, which may contain acknowledged commits. It stays stopped, and its data is kept.",
 			Action: "Check the leader's disk. Start a copy of this member's data directory elsewhere, and export the " +
 				"missing rows. Then run `pghactl reinit NAME`.",
+		},
+		{
+			Code: BootstrapRetried, Severity: Warning, Title: "bootstrap has failed and runs again",
+			Explanation: "The last attempt to create the cluster failed. The summary has its error, which the current " +
+				"attempt will probably repeat.",
+			Action: "Fix the cause, for example the recovery target of a custom bootstrap.",
 		},
 		{
 			Code: JobStalled, Severity: Warning, Title: "job shows no progress",

@@ -21,7 +21,7 @@ export CGO_ENABLED := 0
 # PostgreSQL, or the newest Patroni, do not install them on the host.
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
-HOST_TARGETS := image-main image-test package-main package-test kube-main kube bench/kube release-check nightly help
+HOST_TARGETS := image-main image-test package-main package-life package-test kube-main kube bench/kube release-check nightly help
 SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
 	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
@@ -490,6 +490,10 @@ package-setup:
 .PHONY: package-main
 package-main: package-setup
 	@$(CONTAINER_TEST) -run TestPackage_QuickStartUpgradeFailoverAndPurge $(TEST_ARGS) ./test/packaging
+
+.PHONY: package-life
+package-life: package-setup ## Take a cluster through the events of its life; TEST_ARGS=-events=a,b selects some
+	@$(CONTAINER_TEST) -run TestPackage_Life ./test/packaging $(TEST_ARGS)
 
 .PHONY: package-test
 package-test: package-setup ## Follow the guides with the .deb on three systemd containers

@@ -8,7 +8,7 @@
 #     tools/image.sh operator    builds "pgha-operator" from deploy/docker/operator.Dockerfile
 #     tools/image.sh patroni     builds "pgha-patroni" from "pgha": Patroni and some extensions of Spilo and PGO, as the
 #                                source of the move on Kubernetes
-#     tools/image.sh host        builds "pgha-test-host" for the package test
+#     tools/image.sh host        builds "pgha-test-host" and "pgha-test-host:installed" for the package test
 #     tools/image.sh client      builds "pgha-test-client" for the package test: Ansible and database drivers
 #     tools/image.sh env         prints the variables with which podman finds these images
 #
@@ -178,6 +178,7 @@ EOF
         podman build --network=host --build-arg "BASE_IMAGE=$base" --build-arg "PG_PACKAGE=postgresql${PG:+-$PG}" \
             --build-arg "OTHER_SUITE=${other_suite[$stack]}" --build-arg "NEXT_SUITE=${next_suite[$stack]}" \
             -t pgha-test-host test/packaging
+        podman build --network=host -t pgha-test-host:installed test/packaging/testdata/installed
         ;;
     client) podman build --network=host --build-arg "BASE_IMAGE=$base" -t pgha-test-client test/packaging/testdata/client ;;
     *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni, host or client" >&2 && exit 2 ;;

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -98,13 +99,27 @@ func (n *network) address(last int) string { return fmt.Sprint(n.subnet, last) }
 // add boots an empty host.
 func (n *network) add(name string) *host {
 	n.t.Helper()
+	return n.boot(name, "pgha-test-host")
+}
+
+// addInstalled boots a host that has pgha and the other packages of the quick start.
+func (n *network) addInstalled(name string) *host {
+	n.t.Helper()
+	h := n.boot(name, "pgha-test-host:installed")
+	h.upload(oldPackage)
+	h.run("dpkg --install pgha_*.deb")
+	return h
+}
+
+func (n *network) boot(name, image string) *host {
+	n.t.Helper()
 	h := &host{n.t, n, name, n.address(11 + len(n.hosts))}
 	n.hosts = append(n.hosts, h)
-	// SYS_ADMIN is for the sandboxing in the units, NET_ADMIN for the network fence. Like a machine, the host keeps its
-	// hardware address when it is restarted.
+	// SYS_ADMIN is for the sandboxing in the units, NET_ADMIN for the network fence, NET_RAW for keepalived. Like a
+	// machine, the host keeps its hardware address when it is restarted.
 	mustPodman(n.t, "run", "--detach", "--name", h.container(), "--hostname", h.name, "--network", n.name, "--ip", h.address,
 		"--mac-address", fmt.Sprintf("02:00:00:00:00:%02x", len(n.hosts)), "--volume", n.shared+":"+sharedDir,
-		"--systemd=always", "--cap-add", "SYS_ADMIN,NET_ADMIN", "--security-opt", "apparmor=unconfined", "pgha-test-host")
+		"--systemd=always", "--cap-add", "SYS_ADMIN,NET_ADMIN,NET_RAW", "--security-opt", "apparmor=unconfined", image)
 	h.waitForBoot()
 	h.run("chown postgres: " + sharedDir)
 	return h
@@ -212,9 +227,15 @@ func sql(query string) string {
 // documented returns the command after checking that the quick start contains it.
 func documented(t *testing.T, command string) string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/getting-started/hosts.md")
-	if err != nil || !strings.Contains(string(text), "\n"+command+"\n") {
-		t.Errorf("the quick start does not contain the command %q (read error: %v)", command, err)
+	return documentedIn(t, "getting-started/hosts.md", command)
+}
+
+// documentedIn returns the command after checking that it is a line of a page below docs.
+func documentedIn(t *testing.T, page, command string) string {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/" + page)
+	if !regexp.MustCompile(`(?m)^ *` + regexp.QuoteMeta(command) + `( +#.*)?$`).Match(text) {
+		t.Errorf("%s does not contain the command %q (read error: %v)", page, command, err)
 	}
 	return command
 }

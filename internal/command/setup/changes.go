@@ -88,8 +88,8 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 		return nil, err
 	}
 	files := []file{
-		{path: p.Config, text: string(p.configuration()), group: group, update: true},
 		{path: p.SecretFile, text: secret + "\n", group: group},
+		{path: p.Config, text: string(p.configuration()), group: group, update: true},
 		{path: p.CAFile, text: string(identity.BundlePEM()), group: group, update: true, public: true},
 	}
 	if len(p.BackupOptions) > 0 && !hasRun {
@@ -99,7 +99,10 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 				"make root the owner of it and its parent, with mode 755",
 			)
 		}
-		files = append(files, file{path: backupOptionsFile, text: p.backupOptionsText(), group: group})
+		// Before the configuration, because a later run reads the options from this file.
+		files = slices.Insert(files, 1, file{
+			path: backupOptionsFile, text: p.backupOptionsText(), group: group, update: p.existing == nil,
+		})
 	}
 	if p.Pooler {
 		more, err := p.poolerFiles(secret)

@@ -2,17 +2,15 @@ package setup
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -25,27 +23,16 @@ func existingPlan(o Options) (_ *plan, err error) {
 	if p.existing, err = readOwnFile(o.Config); err != nil {
 		return nil, err
 	}
-	var choices Choices
-	if p.token, choices, err = recordedToken(string(p.existing)); err != nil {
-		return nil, flagError("config", o.Config,
-			"the file already exists, has no token of pgha-agent init, and is never overwritten",
-			"if this host has never been a member, move the file away\n"+manualPoolerHint)
-	}
-	if o.Token != "" {
-		given, c, err := tokenFlag(o.Token)
-		if err != nil {
-			return nil, err
-		}
-		if given != p.token {
-			return nil, flagError("token", "", o.Config+" already exists and belongs to another cluster", tokenHint)
-		}
-		p.Pooler = p.Pooler || c.Pooler
-	}
 	c, err := config.Parse(o.Config, p.existing, nil)
-	if err != nil {
+	if err != nil || c.Pgha.TLS.SecretFile != p.SecretFile {
+		return nil, errors.Join(flagError("config", o.Config,
+			"the file already exists, is not a valid configuration of pgha-agent init, and is never overwritten",
+			"if this host has never been a member, move the file away\n"+manualPoolerHint), err)
+	}
+	if err := p.restoreToken(); err != nil {
 		return nil, err
 	}
-	// The file may have been edited since the token was written.
+	choices := p.storedChoices(c)
 	var port string
 	p.Address, port, _ = net.SplitHostPort(c.PostgreSQL.ConnectAddress) // Parse has validated the addresses
 	p.Name = c.Name
@@ -55,12 +42,8 @@ func existingPlan(o Options) (_ *plan, err error) {
 	p.failoverTimeout = savedFailoverTimeout(c.Pgha.StateDir)
 	choices.Cluster = c.Scope
 	choices.Pooler = p.hasPooler
-	choices.Hosts = nil
 	choices.Port, _ = strconv.Atoi(port)
-	version, _ := fsutil.ReadSmall(filepath.Join(p.DataDir, "PG_VERSION"), 16) // it is missing before the first start
-	if major, err := strconv.Atoi(strings.TrimSpace(string(version))); err == nil {
-		choices.PGVersion = major
-	}
+	choices.PGVersion = installedVersion(c)
 	etcdMembers := c.Etcd3.Hosts
 	if c.Pgha.Etcd.Enabled {
 		etcdMembers = c.Pgha.Etcd.Join
@@ -69,9 +52,8 @@ func existingPlan(o Options) (_ *plan, err error) {
 		host, _, _ := net.SplitHostPort(address)
 		choices.Hosts = append(choices.Hosts, host)
 	}
-	if validateHosts(choices.Hosts) != nil || !c.StoreUsesTLS() || c.Pgha.TLS.SecretFile != p.SecretFile {
-		return nil, flagError("config", o.Config, "it no longer uses the embedded etcd and "+p.SecretFile,
-			manualPoolerHint)
+	if validateHosts(choices.Hosts) != nil || !c.StoreUsesTLS() {
+		return nil, flagError("config", o.Config, "it no longer uses the embedded etcd with TLS", manualPoolerHint)
 	}
 	if p.Pooler && !p.hasPooler && (c.Pgha.Poolers.Enabled() || !strings.Contains(string(p.existing), pghaSection)) {
 		return nil, flagError("pooler", "", o.Config+` lists other poolers, or has no line "pgha:"`,
@@ -86,19 +68,6 @@ func existingPlan(o Options) (_ *plan, err error) {
 		conflict("data-dir", o.DataDir, p.DataDir, o.Config, edit),
 		conflict("bin-dir", o.BinDir, c.PostgreSQL.BinDir, o.Config, edit),
 	)
-}
-
-// recordedToken returns the token at the top of a configuration file.
-func recordedToken(text string) (token, Choices, error) {
-	// Earlier versions recorded a command with a token that has no choices.
-	if m := regexp.MustCompile(`\n#   echo (` + tokenPrefix + `-(\w+)-\w+) `).FindStringSubmatch(text); m != nil {
-		if t := (token{m[2]}); t.String() == m[1] {
-			return t, Choices{}, nil
-		}
-	}
-	_, rest, _ := strings.Cut(text, "\n"+tokenComment)
-	line, _, _ := strings.Cut(rest, "\n")
-	return parseToken(line)
 }
 
 // readOwnFile refuses a file of another user, such as postgres, who could otherwise control what root sets up.

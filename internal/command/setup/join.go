@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -62,11 +63,30 @@ type runningCluster struct {
 	status   struct {
 		ServerVersion int `json:"server_version"`
 	}
-	settings struct {
-		Pgha struct {
-			Backup any `json:"backup"`
-		} `json:"pgha"`
+	settings clusterSettings
+}
+
+// clusterSettings holds the cluster settings in which the choices of init are stored.
+type clusterSettings struct {
+	SynchronousMode any `json:"synchronous_mode"`
+	Pgha            struct {
+		Backup any `json:"backup"`
+	} `json:"pgha"`
+}
+
+// takeSettings replaces the choices that are stored in the cluster's settings. A host that joins and a host that prints
+// the token both use it.
+func (c *Choices) takeSettings(s clusterSettings) {
+	switch mode := strings.ToLower(fmt.Sprint(s.SynchronousMode)); mode {
+	case "quorum":
+		c.SynchronousMode = mode
+	case "true", "on", "yes", "1":
+		c.SynchronousMode = "on"
+	default:
+		c.SynchronousMode = "off"
 	}
+	backup, _ := config.ParseBackup("pgha.backup", s.Pgha.Backup) // the agents report an invalid section
+	c.Backup = backup.To
 }
 
 // inspectCluster verifies that this host can join the running cluster. It takes the version of PostgreSQL, the pooler
@@ -111,6 +131,7 @@ func (p *plan) inspectCluster(ctx context.Context) error {
 		return err
 	}
 	p.PGVersion = major
+	p.takeSettings(newest.settings)
 	p.backup, err = config.ParseBackup("pgha.backup", newest.settings.Pgha.Backup)
 	return err
 }

@@ -25,7 +25,7 @@ type plan struct {
 	Options
 	EtcdListen string // the local IP address that etcd binds to
 	EtcdDir    string
-	// SecretFile holds the token and CAFile the certificate for clients. Both are next to Config.
+	// SecretFile holds the cluster secret and CAFile the certificate for clients. Both are next to Config.
 	SecretFile, CAFile string
 	first              bool // this run has generated the token
 	// existing is the content of the configuration file, or nil on a new host.
@@ -102,6 +102,9 @@ func (p *plan) useToken() (err error) {
 			return flagError("token", "", "required with --join", tokenHint)
 		}
 		p.first, p.token = true, newToken()
+		if t, ok := p.interruptedToken(); ok {
+			p.token = t
+		}
 		p.Cluster, p.Port = cmp.Or(p.Cluster, defaultCluster), cmp.Or(p.Port, defaultPort)
 		p.SynchronousMode = p.synchronousMode()
 		return nil

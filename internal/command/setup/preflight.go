@@ -114,10 +114,11 @@ func (p *plan) checkPrograms(ctx context.Context) error {
 // checkLeftovers refuses the files of another installation among those that this run would create.
 func (p *plan) checkLeftovers() error {
 	var paths []string
-	if p.existing == nil && !p.Join { // a host that joins after a rotation is given the current secret
+	resumed := p.resumesSecret()
+	if p.existing == nil && !p.Join && !resumed { // a host that joins after a rotation is given the current secret
 		paths = append(paths, p.SecretFile, p.CAFile)
 	}
-	if p.existing == nil && len(p.BackupOptions) > 0 {
+	if p.existing == nil && len(p.BackupOptions) > 0 && !resumed {
 		paths = append(paths, backupOptionsFile)
 	}
 	if p.Pooler && !p.hasPooler {

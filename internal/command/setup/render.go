@@ -9,8 +9,6 @@ import (
 
 // configurationFormat is the configuration file, with {placeholders} for the values.
 const configurationFormat = `# Written by "pgha-agent init". This file contains passwords; do not make it world-readable.
-# Keep the next line: "pgha-agent init" reads it to add the pooler, and to print the token and the connection strings.
-` + tokenComment + `{token}
 scope: {cluster}
 name: {name}{site}
 
@@ -72,8 +70,6 @@ pgha:
     secret_file: {secret_file}
 `
 
-const tokenComment = "# token: "
-
 // etcdClientFormat or etcdMemberFormat completes configurationFormat.
 const etcdClientFormat = `    etcd: true
 
@@ -129,7 +125,6 @@ func (p *plan) newConfiguration() string {
 		strict = "\n    synchronous_mode_strict: true"
 	}
 	return strings.NewReplacer(
-		"{token}", p.token.encode(p.Choices),
 		"{site}", optional("\nsite: ", p.Site),
 		"{backup}", optional(backupSection, p.Backup),
 		"{cluster}", q(p.Cluster),

@@ -1,8 +1,9 @@
 // Package setup implements "pgha-agent init", which configures and starts one member, with its pooler and backups.
 //
 // The first host generates a token, which carries the secret and the cluster-wide choices to the others. All checks run
-// before the first change. The configuration file is written first and contains the token, so a second run completes an
-// interrupted one. Setup never changes another host, never discards a setting and never deletes data.
+// before the first change. The secret and the configuration are written first, so a second run completes an interrupted
+// one. The token is not stored: a later run builds it from the secret and the cluster's current hosts and settings.
+// Setup never changes another host's files, never discards a setting and never deletes data.
 package setup
 
 import (

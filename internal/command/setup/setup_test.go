@@ -278,13 +278,20 @@ func writeFiles(t *testing.T, p *plan) int {
 	return len(changes)
 }
 
-// interrupted returns the options and the plan of a run that has written only the configuration, followed by extra.
+// interrupted returns the options and the plan of a run that has written only the secret and the configuration,
+// which ends with extra.
 func interrupted(t *testing.T, extra string) (Options, *plan) {
 	t.Helper()
 	o := defaults()
 	o.Config = filepath.Join(t.TempDir(), "pgha.yml")
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
-	if err := os.WriteFile(o.Config, append(p.configuration(), extra...), 0o600); err != nil {
+	for dir := p.BinDir; len(dir) > len(os.TempDir()); dir = filepath.Dir(dir) { // root runs the programs as postgres
+		if err := os.Chmod(dir, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := errors.Join(os.WriteFile(p.SecretFile, []byte(p.token.String()+"\n"), 0o600),
+		os.WriteFile(o.Config, append(p.configuration(), extra...), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	return o, p
@@ -292,7 +299,7 @@ func interrupted(t *testing.T, extra string) (Options, *plan) {
 
 func TestExistingPlan_CompletesInterruptedRunOnce(t *testing.T) {
 	o, first := interrupted(t, "")
-	for _, want := range []int{2, 0} {
+	for _, want := range []int{1, 0} {
 		p, err := existingPlan(o)
 		if err != nil || p.token.encode(p.Choices) != first.token.encode(first.Choices) {
 			t.Fatalf("the token has changed: %v", err)
@@ -322,13 +329,6 @@ func TestExistingPlan_AddsPoolerAndKeepsEdits(t *testing.T) {
 	o.Pooler = true
 	if _, err := existingPlan(o); err == nil || !strings.Contains(err.Error(), "other poolers") {
 		t.Errorf("with other poolers: %v", err)
-	}
-}
-
-func TestRecordedToken_ReadsEarlierFormat(t *testing.T) {
-	want := newToken()
-	if got, _, err := recordedToken("#\n#   echo " + want.String() + " | pgha-agent init --hosts a --token -\n"); got != want {
-		t.Errorf("got another token: %v", err)
 	}
 }
 

@@ -80,6 +80,38 @@ func TestUnits_RunWithoutPrivileges(t *testing.T) {
 	}
 }
 
+// The programs that face the network and start no user's scripts run in a sandbox.
+func TestUnits_AreSandboxed(t *testing.T) {
+	for _, unit := range []string{"etcd", "proxy", "pooler", "pooler-read"} {
+		want := map[string]string{
+			"CapabilityBoundingSet": "", "SystemCallFilter": "@system-service", "SystemCallArchitectures": "native",
+			"RestrictAddressFamilies": "AF_UNIX AF_INET AF_INET6 AF_NETLINK", "ProtectProc": "invisible",
+			"ProtectSystem": "strict",
+		}
+		for key := range strings.FieldsSeq(`NoNewPrivileges RestrictNamespaces RestrictRealtime RestrictSUIDSGID
+			LockPersonality PrivateDevices PrivateIPC PrivateTmp ProtectClock ProtectControlGroups ProtectHome
+			ProtectHostname ProtectKernelLogs ProtectKernelModules ProtectKernelTunables MemoryDenyWriteExecute`) {
+			want[key] = "yes"
+		}
+		switch unit {
+		case "etcd": // a package upgrade must not make a custom data directory read-only
+			want["ProtectSystem"] = "full"
+		case "proxy":
+			delete(want, "MemoryDenyWriteExecute")
+		}
+		settings := unitSettings(t, "systemd/pgha-"+unit+".service")
+		for key, value := range want {
+			if got := settings["Service."+key]; len(got) != 1 || got[0] != value {
+				t.Errorf("pgha-%s.service: %s = %q, want %q", unit, key, got, value)
+			}
+		}
+		// It would remove PostgreSQL's shared memory when a unit of the user postgres stops.
+		if got, set := settings["Service.RemoveIPC"]; set {
+			t.Errorf("pgha-%s.service: RemoveIPC = %q must not be set", unit, got)
+		}
+	}
+}
+
 // Only pgha-etcd.service manages the etcd member. It has no stop timeout, because systemd would otherwise kill a member
 // that delays its stop to preserve the majority.
 func TestEtcdUnit_IsOnlyManager(t *testing.T) {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"regexp"
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
@@ -27,6 +28,9 @@ type DataSource struct {
 	ToXID  string `yaml:"to_xid"`
 	ToLSN  string `yaml:"to_lsn"`
 	ToName string `yaml:"to_name"`
+	// TakeOverAt names the last WAL segment of a lost cluster that this one replaces. The section then applies only
+	// while the archive ends there, and the restored cluster adopts the repository.
+	TakeOverAt string `yaml:"take_over_at"`
 }
 
 // dataSource validates bootstrap.data_source and makes it the bootstrap method.
@@ -39,6 +43,9 @@ func (v *validator) dataSource(b *Bootstrap) {
 		v.bad("bootstrap.method", b.Method, "given together with "+dataSourcePath+": keep one")
 	}
 	b.Method = RepositoryMethod
+	if !regexp.MustCompile(`^([0-9A-F]{24})?$`).MatchString(s.TakeOverAt) {
+		v.bad(dataSourcePath+".take_over_at", s.TakeOverAt, "expected the name of a WAL segment, in quotes")
+	}
 	var err error
 	s.Repository, err = ParseBackup(dataSourcePath+".backup", s.Backup)
 	if problems, invalid := errors.AsType[Problems](err); invalid {

@@ -16,6 +16,8 @@ type BackupSource interface {
 	Replica(ctx context.Context, upstream postgres.SourceInfo, report postgres.Report) (postgres.Fill, error)
 	// NewCluster selects a backup for bootstrap.data_source.
 	NewCluster(ctx context.Context, report postgres.Report) (postgres.Fill, error)
+	// CheckUnused returns an error unless the cluster's repository, if it has one, is known to be empty.
+	CheckUnused(ctx context.Context) error
 }
 
 // SetBackupSource must be called before the member runs.
@@ -53,6 +55,17 @@ func (s *serverData) replicaFromBackup(ctx context.Context, src postgres.Source)
 		return nil, fmt.Errorf("%w: %w", errBackupSkipped, err)
 	}
 	return fill, nil
+}
+
+// canInitDB checks that initdb can run, and that the empty database would not take the place of a lost cluster.
+func (s *serverData) canInitDB(ctx context.Context, cfg *config.Config) error {
+	checkCtx, cancel := context.WithTimeout(ctx, initCheck)
+	defer cancel()
+	err := s.pg.Bootstrap.CheckInit(checkCtx, cfg.Bootstrap.InitDB, firstDynamic(cfg, nil).PostgresVersion)
+	if err != nil || s.backups == nil {
+		return err
+	}
+	return s.backups.CheckUnused(ctx)
 }
 
 // dataSourceMethod returns the method that restores bootstrap.data_source.

@@ -437,9 +437,7 @@ func (s *serverData) CanInit(ctx context.Context) error {
 	}
 	var err error
 	if name := cfg.Bootstrap.Method; name == InitdbMethod {
-		ctx, cancel := context.WithTimeout(ctx, initCheck)
-		defer cancel()
-		err = s.pg.Bootstrap.CheckInit(ctx, cfg.Bootstrap.InitDB, firstDynamic(cfg, nil).PostgresVersion)
+		err = s.canInitDB(ctx, cfg)
 	} else if name == config.RepositoryMethod {
 		_, err = s.dataSourceMethod(ctx)
 	} else if m := cfg.Bootstrap.Methods[name]; m.Command == "" { // never fall back to an empty database

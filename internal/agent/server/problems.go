@@ -1,6 +1,8 @@
 package server
 
 import (
+	"cmp"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -29,5 +31,5 @@ func untilBootstrapped(v *election.View) bool {
 func (s *serverData) reportBootstrapFailure(err error) {
 	s.SetProblemsWhile("initdb",
 		untilBootstrapped, problem.New(problem.BootstrapFailed, "could not bootstrap the cluster: %v", err).
-			WithRemedy("check the bootstrap section of this member's configuration file"))
+			WithRemedy("%s", cmp.Or(errhint.Of(err), "check the bootstrap section of this member's configuration file")))
 }

@@ -14,6 +14,7 @@ const (
 	BackupWindowBroken         problem.Code = "backup_window_broken"
 	BackupWindowUnknown        problem.Code = "backup_window_unknown"
 	BackupExpiryFailed         problem.Code = "backup_expiry_failed"
+	BackupSettingsUnsaved      problem.Code = "backup_settings_unsaved"
 )
 
 // Codes describes the problems of this package.
@@ -28,6 +29,11 @@ func Codes() problem.Catalog {
 		Explanation: "A test restore is due, but no member has the disk space for a second copy of the data. Backups " +
 			"continue. The leader checks again every ten minutes.",
 		Action: "Enlarge the volume of one member's state directory, or remove `pgha.backup.verify`.",
+	}, {
+		Code: BackupSettingsUnsaved, Severity: problem.Warning, Title: "the settings are not saved with the backups",
+		Explanation: "After the loss of all hosts, `pgha-agent init --restore` would bring back older settings, or " +
+			"none. The data is not affected.",
+		Action: "Fix the cause in the summary. Until then, keep the output of `pghactl show-config`.",
 	}, {
 		Code: BackupToolMissing, Severity: problem.Critical, Title: "backup tool is not installed",
 		Explanation: "`pgha.backup` names a tool that this member lacks. While the member is the leader, no WAL is " +

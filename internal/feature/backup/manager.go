@@ -76,6 +76,11 @@ type Manager struct {
 	listing  singleflight.Group
 	// relist makes the leader list the repositories again.
 	relist chan struct{}
+	// writing is held during a backup and while the settings are saved. Both rewrite the tool's list of backups, and
+	// the tool's own lock does not cover a backup on a standby.
+	writing sync.Mutex
+	// saved is what the repositories are known to have, or nil. It is guarded by writing.
+	saved *savedState
 
 	mu       sync.Mutex
 	settings config.Backup // from which tool was built
@@ -97,6 +102,7 @@ func New(host *feature.Host, opt Options) *Manager {
 	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
 	host.AddService(feature.Service{Name: "backup source", LeaderOnly: true, Run: m.watchSource})
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
+	host.AddService(feature.Service{Name: "backup settings", LeaderOnly: true, Run: m.watchSettings})
 	host.AddOperation(feature.Operation{
 		Kind:       Kind,
 		LeaderOnly: true,

@@ -92,6 +92,9 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	if err := m.passGates(ctx); err != nil {
 		return nil, err
 	}
+	m.writing.Lock()
+	defer m.writing.Unlock()
+	m.saved = nil
 	resumed := run.Checkpoint != nil
 	if !resumed {
 		if err := m.copyFiles(ctx, tool, p, run); err != nil {
@@ -113,6 +116,7 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 		}
 		_ = run.Save(ctx, "copied") // without it, a restart during the next step repeats the backup
 	}
+	_ = m.saveSettings(ctx, tool) // before older backups expire; watchSettings retries and reports a failure
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
 	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.

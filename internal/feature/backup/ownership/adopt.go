@@ -42,7 +42,19 @@ func (g *Guard) adopt(ctx context.Context, env feature.Env, _ *feature.Execution
 	if err := errors.Join(g.sameSystem(c), g.latestTimeline(c)); err != nil {
 		return nil, err
 	}
-	var result AdoptResult
+	return g.takeOwnership(ctx, env, c)
+}
+
+// replacesOwner reports whether the cluster was restored with bootstrap.data_source.take_over_at, has never archived,
+// and finds the archive unchanged. A further segment would show that the previous owner is still running.
+func (g *Guard) replacesOwner(c Contents) bool {
+	b := g.opt.Env.Settings().Config.Bootstrap
+	return b != nil && b.DataSource != nil && c.LastSegment != "" && b.DataSource.TakeOverAt == c.LastSegment &&
+		g.identity().CopyOf != "" && g.sameSystem(c) == nil && g.latestTimeline(c) == nil
+}
+
+// takeOwnership adopts a repository whose contents the caller has checked.
+func (g *Guard) takeOwnership(ctx context.Context, env feature.Env, c Contents) (result AdoptResult, _ error) {
 	id, err := g.update(ctx, func(i Identity) Identity {
 		result.Changed = i.Withheld() || i.reconciled(c, false).Withheld()
 		return Identity{ID: i.ID, Superseded: c.OwnerBackup}

@@ -278,6 +278,11 @@ func (g *Guard) inspect(ctx context.Context) (Identity, error) {
 	if err != nil && !standby {
 		return g.identity(), err
 	}
+	if !standby && g.replacesOwner(c) {
+		if _, err := g.takeOwnership(ctx, g.opt.Env, c); err != nil {
+			return g.identity(), err
+		}
+	}
 	id, err := g.update(ctx, func(i Identity) Identity { return i.reconciled(c, standby) })
 	if err != nil {
 		return g.identity(), err

@@ -31,6 +31,8 @@ type Contents struct {
 	ChecksSystem bool
 	// Timeline is the highest timeline in the archive.
 	Timeline election.Timeline
+	// LastSegment is the highest name of a segment in the repositories of pgha.backup.
+	LastSegment string
 	// Newest is the name of the newest backup. OwnerBackup is the newest one with a cluster ID, and Owner is that ID.
 	Newest, OwnerBackup, Owner string
 	// Busy is true while a backup is running.
@@ -251,6 +253,7 @@ func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
 		c.SystemID = catalog.SystemID
 		c.Major = catalog.Major
 		c.Timeline = max(c.Timeline, catalog.Newest())
+		c.LastSegment = max(c.LastSegment, catalog.LastSegment())
 		for _, b := range catalog.Backups {
 			if b.SystemID == catalog.SystemID && !b.Stop.Before(newest.Stop) {
 				newest = b

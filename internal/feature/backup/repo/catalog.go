@@ -38,6 +38,8 @@ type Backup struct {
 	SystemID    uint64            `json:"system_id,string"`
 	Major       int               `json:"major_version"`
 	Annotations map[string]string `json:"annotations,omitempty"`
+	// Note is the text of Annotator.SetNote. It is not public.
+	Note string `json:"-"`
 	// PageErrors is true if the backup contains pages with a wrong checksum.
 	PageErrors bool `json:"page_errors,omitempty"`
 }
@@ -129,6 +131,15 @@ func (c Catalog) Newest() election.Timeline {
 		newest = max(newest, c.Segments[n-1].Timeline)
 	}
 	return newest
+}
+
+// LastSegment returns the file name of the last segment of the highest timeline that has one, or "".
+func (c Catalog) LastSegment() string {
+	if len(c.Segments) == 0 {
+		return ""
+	}
+	last := c.Segments[len(c.Segments)-1]
+	return c.fileName(last.Timeline, last.Start)
 }
 
 // Range is a sequence of consecutive segments of one timeline.

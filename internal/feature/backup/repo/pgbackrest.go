@@ -93,7 +93,9 @@ func (p *pgBackRest) configuration() []byte {
 	for _, name := range slices.Sorted(maps.Keys(options)) {
 		fmt.Fprintf(&b, "%s=%s\n", name, options[name])
 	}
-	fmt.Fprintf(&b, "\n[%s]\npg1-path=%s\n", p.stanza(), p.local.DataDir)
+	if p.stanza() != "" {
+		fmt.Fprintf(&b, "\n[%s]\npg1-path=%s\n", p.stanza(), p.local.DataDir)
+	}
 	return b.Bytes()
 }
 
@@ -142,7 +144,10 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 		"--no-log-timestamp",
 	}
 	// The option --stanza is internal for repo-ls and repo-get. A command ignores the variable if it lacks the option.
-	env := append([]string{"PGBACKREST_STANZA=" + p.stanza()}, cmd.Env...)
+	env := cmd.Env
+	if p.stanza() != "" {
+		env = append([]string{"PGBACKREST_STANZA=" + p.stanza()}, env...)
+	}
 	output, err := p.local.Runner.Run(ctx, proc.Cmd{
 		Name: "pgbackrest", Path: "pgbackrest", Args: append(args, cmd.Args...), Env: env, OnLine: cmd.OnLine,
 		Stdout:  cmd.Stdout,

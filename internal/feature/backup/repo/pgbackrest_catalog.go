@@ -84,6 +84,32 @@ func (p *pgBackRest) decode(ctx context.Context, into any, args ...string) error
 	return nil
 }
 
+// Stanzas returns the names of the stanzas in the first repository of settings. It ignores l.Scope.
+func Stanzas(ctx context.Context, settings config.PgBackRest, l Local) (names []string, _ error) {
+	settings.Stanza, l.Scope = "", ""
+	p := &pgBackRest{program: program{"pgbackrest", config.Backup{PgBackRest: &settings}, l}}
+	var stanzas []stanzaInfo
+	err := p.decode(ctx, &stanzas, "info", p.repoOption(""))
+	for _, s := range stanzas {
+		if s.Name == "[invalid]" && len(s.Repo) > 0 { // stands for a repository that could not be read
+			return nil, p.newError("info", 0, withoutHeaders(s.Repo[0].Status.Message), nil)
+		}
+		names = append(names, s.Name)
+	}
+	return names, err
+}
+
+// noteKey is the annotation that holds Backup.Note.
+const noteKey = "pgha-settings"
+
+// SetNote passes the note in the environment, because other users can read the arguments.
+func (p *pgBackRest) SetNote(ctx context.Context, b Backup, note string) error {
+	return p.run(ctx, proc.Cmd{
+		Args: []string{"annotate", p.repoOption(b.Repo), "--set=" + b.Name},
+		Env:  []string{"PGBACKREST_ANNOTATION=" + noteKey + "=" + note},
+	})
+}
+
 // Catalog lists the backups before the WAL, so that the WAL of every listed backup is included.
 func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) {
 	c := Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[election.Timeline]History{}}
@@ -167,6 +193,8 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		b := systems[listed.Database.ID]
 		b.Name = listed.Label
 		b.Repo = c.Repo
+		b.Note = listed.Annotation[noteKey]
+		delete(listed.Annotation, noteKey)
 		b.Annotations = listed.Annotation
 		b.PageErrors = listed.Error
 		b.Type = map[string]Type{"full": Full, "diff": Differential, "incr": Incremental}[listed.Type]

@@ -79,6 +79,12 @@ type Tool interface {
 	Catalog(ctx context.Context, repo string) (Catalog, error)
 }
 
+// Annotator is a Tool that can attach a text to an existing backup.
+type Annotator interface {
+	// SetNote replaces b.Note with up to 120 KiB of base64. It must not run during a backup to the same repository.
+	SetNote(ctx context.Context, b Backup, note string) error
+}
+
 // Local describes the member on which a tool runs.
 type Local struct {
 	Scope string

@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -32,6 +33,8 @@ const (
 	// A replica does not wait long for the listing, because pg_basebackup is an alternative.
 	replicaListTimeout = 30 * time.Second
 	listTimeout        = 5 * time.Minute
+	// unusedTimeout is short, so that a new cluster soon reports a repository that does not respond.
+	unusedTimeout = 30 * time.Second
 	// fetchTimeout is how long one listed file may be unavailable before the bootstrap starts over with a new listing.
 	fetchTimeout = 60 * time.Minute
 	// stagingName is the subdirectory of the data directory in which a new cluster is recovered. It is on the same file
@@ -172,6 +175,32 @@ func restore(ctx context.Context, tool repo.Tool, o repo.RestoreOptions, report 
 	return tool.Restore(ctx, o)
 }
 
+// CheckUnused returns an error if a repository of pgha.backup has backups or WAL, or cannot be listed. An outage of the
+// repository is likely to coincide with the loss of a cluster, so it is no reason to assume that the cluster is new.
+func (s *Source) CheckUnused(ctx context.Context) error {
+	tool := s.Tool()
+	if tool == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, unusedTimeout)
+	defer cancel()
+	for _, name := range tool.Repos() {
+		c, err := tool.Catalog(ctx, name)
+		if len(c.Backups) > 0 || len(c.Segments) > 0 {
+			return errhint.With(
+				fmt.Errorf("the repository already has backups or WAL of cluster %s, so no empty database is created",
+					s.Scope),
+				"restore them with pgha-agent init --restore on empty hosts, or with bootstrap.data_source (in the "+
+					"chart: dataSource); for a new database, choose another location in pgha.backup")
+		}
+		if err != nil {
+			return errhint.With(fmt.Errorf("could not check that the backup repository is unused: %w", err),
+				"check the location in pgha.backup and this member's credentials, or start without pgha.backup")
+		}
+	}
+	return nil
+}
+
 // NewCluster returns a function that restores bootstrap.data_source, recovers it to its target and leaves a cleanly
 // stopped primary in the data directory. It returns an error, without changing the data, if that cannot succeed.
 func (s *Source) NewCluster(ctx context.Context, report postgres.Report) (postgres.Fill, error) {
@@ -225,6 +254,12 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 		return o, nil, fmt.Errorf("%w of cluster %q: check cluster and the location", err, scope)
 	} else if err != nil {
 		return o, nil, err
+	}
+	if end := o.Catalog.LastSegment(); from.TakeOverAt != "" && from.TakeOverAt != end {
+		return o, nil, errhint.With(
+			fmt.Errorf("take_over_at is %s, but the archive ends at %s: the cluster has been restored before, or is "+
+				"still running", from.TakeOverAt, end),
+			"make sure that no member of it runs, and repeat pgha-agent init --restore on empty hosts")
 	}
 	return o, tool, s.checkSpace(ctx, o.Selection.Backup)
 }

@@ -82,7 +82,7 @@ func TestUnits_RunWithoutPrivileges(t *testing.T) {
 
 // The programs that face the network and start no user's scripts run in a sandbox.
 func TestUnits_AreSandboxed(t *testing.T) {
-	for _, unit := range []string{"etcd", "proxy", "pooler", "pooler-read"} {
+	for _, unit := range []string{"etcd", "proxy", "pooler", "pooler-read", "vip"} {
 		want := map[string]string{
 			"CapabilityBoundingSet": "", "SystemCallFilter": "@system-service", "SystemCallArchitectures": "native",
 			"RestrictAddressFamilies": "AF_UNIX AF_INET AF_INET6 AF_NETLINK", "ProtectProc": "invisible",
@@ -96,6 +96,9 @@ func TestUnits_AreSandboxed(t *testing.T) {
 		switch unit {
 		case "etcd": // a package upgrade must not make a custom data directory read-only
 			want["ProtectSystem"] = "full"
+		case "vip":
+			want["CapabilityBoundingSet"] = "CAP_NET_ADMIN CAP_NET_RAW"
+			want["RestrictAddressFamilies"] += " AF_PACKET"
 		case "proxy":
 			delete(want, "MemoryDenyWriteExecute")
 		}

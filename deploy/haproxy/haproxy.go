@@ -32,7 +32,31 @@ type Server struct {
 type Setup struct {
 	// Primary, Replicas and Stats are the addresses on which HAProxy listens. Stats defaults to a Unix socket.
 	Primary, Replicas, Stats string
-	Servers                  []Server
+	// Health, if it is set, is the address for the health checks of keepalived and of load balancers.
+	Health  string
+	Servers []Server
+}
+
+// healthSection returns the frontend for s.Health. It names each server, because nbsrv would also count "wait".
+func (s Setup) healthSection() string {
+	if s.Health == "" {
+		return ""
+	}
+	var routes strings.Builder
+	for _, m := range s.Servers {
+		fmt.Fprintf(&routes, "    acl has_primary srv_is_up(primary/%s)\n", m.Name)
+	}
+	return `
+frontend health
+    mode http
+    bind ` + s.Health + `
+    no log
+    timeout client 5s
+    timeout http-request 5s
+` + routes.String() + `    http-request return status 200 if { path /live } || { path /primary } has_primary
+    http-request return status 503 if { path /primary }
+    http-request return status 404
+`
 }
 
 // Write writes haproxy.cfg and pgha.lua to dir and returns the path of the former. The runtime socket is
@@ -63,6 +87,7 @@ func Write(dir string, s Setup) (path string, err error) {
 		}
 		text = strings.ReplaceAll(text, r[0], r[1])
 	}
+	text += s.healthSection()
 	path = filepath.Join(dir, "haproxy.cfg")
 	//nolint:gosec // the files hold no secret, and HAProxy may run as another user
 	return path, errors.Join(os.WriteFile(path, []byte(text), 0o644), os.WriteFile(scriptPath, script, 0o644))

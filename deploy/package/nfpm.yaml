@@ -13,8 +13,9 @@ description: |-
   store and fences a primary that loses its lease. It is compatible with the
   configuration, REST API and commands of Patroni.
 # PostgreSQL is not a dependency: any supported version from any source works.
-recommends: [pgbackrest]
-suggests: [haproxy, pgbouncer]
+# "pgha-agent init" requires HAProxy, but an agent with a configuration from Patroni does not.
+recommends: [haproxy, pgbackrest]
+suggests: [keepalived, pgbouncer]
 
 scripts:
   postinstall: ../package/postinstall.sh

@@ -3,7 +3,7 @@
 set -e
 
 if command -v systemd-sysusers >/dev/null; then
-    systemd-sysusers pgha.conf || echo 'pgha: could not create the user pgha-pooler, which only the pooler needs.' >&2
+    systemd-sysusers pgha.conf || echo 'pgha: could not create the user pgha-pooler, which the proxy and the pooler need.' >&2
 fi
 
 [ -d /run/systemd/system ] || exit 0
@@ -27,8 +27,8 @@ if systemctl is-active --quiet pgha-etcd.service; then
     echo 'pgha: to run the new etcd, use "systemctl restart pgha-etcd" on one host at a time.'
 fi
 
-# A restart of the pooler disconnects its clients.
-if systemctl is-active --quiet pgha-pooler.service; then
-    echo 'pgha: to run the new pooler, use "systemctl try-restart pgha-proxy pgha-pooler pgha-pooler-read"' \
+# A restart of the proxy or the pooler disconnects its clients.
+if systemctl is-active --quiet pgha-proxy.service pgha-pooler.service; then
+    echo 'pgha: to run the new proxy and pooler, use "systemctl try-restart pgha-proxy pgha-pooler pgha-pooler-read"' \
         'when its clients can reconnect.'
 fi

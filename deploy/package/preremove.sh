@@ -10,13 +10,13 @@ esac
 
 if command -v systemctl >/dev/null; then
     systemctl disable pgha-agent.service pgha-etcd.service pgha-pooler.service pgha-pooler-read.service \
-        pgha-proxy.service || true
+        pgha-proxy.service pgha-vip.service || true
 fi
 [ -d /run/systemd/system ] || exit 0
 
 # This shuts PostgreSQL down cleanly. On the primary, another member takes over.
 systemctl stop pgha-agent.service || true
-systemctl stop pgha-pooler.service pgha-pooler-read.service pgha-proxy.service || true
+systemctl stop pgha-vip.service pgha-pooler.service pgha-pooler-read.service pgha-proxy.service || true
 
 # An etcd member delays its stop for as long as the others need it for their majority. The package manager must neither
 # wait indefinitely nor override that.

@@ -49,6 +49,8 @@ type Dynamic struct {
 	UpgradeKeepStandby bool   `reader:"feature"`
 	Backup             Backup `reader:"feature"`
 
+	Clients Clients `reader:"feature"`
+
 	// The remaining fields have no row: ParseDynamic derives them.
 
 	// StandbyUnclear is set if standby_cluster exists but names no source. No member is promoted in that case.
@@ -102,7 +104,8 @@ const (
 
 // clusterSettings returns the table, bound to the fields of d. The rows are parsed in order.
 func clusterSettings(d *Dynamic) []setting {
-	return slices.Concat(timingSettings(d), patroniSettings(d), pghaSettings(d), sectionSettings(d))
+	return slices.Concat(timingSettings(d), patroniSettings(d), pghaSettings(d), clientSettings(&d.Clients),
+		sectionSettings(d))
 }
 
 // Minimum values of the timing settings in a cluster without Patroni members.

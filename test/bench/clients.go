@@ -64,11 +64,11 @@ type route struct {
 
 // connect opens a session with the connection string that init has printed, for the hosts of the route.
 func (d *deployment) connect(ctx context.Context, r route) (*pgx.Conn, error) {
-	printed := d.direct
+	printed, key := d.direct, "direct"
 	if r.pooled {
-		printed = d.pooled
+		printed, key = d.pooled, "pool_write"
 	}
-	u, err := url.Parse(printed.Connections["write"].Libpq)
+	u, err := url.Parse(printed.Connections[key].Libpq)
 	if err != nil {
 		return nil, err
 	}

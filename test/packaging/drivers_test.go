@@ -25,8 +25,14 @@ const (
 // credentials is the part of init's output that a client needs.
 type credentials struct {
 	Token, Password string
-	Connections     struct{ Write, Read struct{ Libpq, JDBC string } }
+	Connections     struct {
+		Write     connectionStrings
+		PoolWrite connectionStrings `json:"pool_write"`
+		PoolRead  connectionStrings `json:"pool_read"`
+	}
 }
+
+type connectionStrings struct{ URL, Libpq, JDBC string }
 
 func (h *host) credentials() (c credentials) {
 	h.t.Helper()
@@ -69,7 +75,7 @@ func TestDrivers_SwitchoverAndHostLoss(t *testing.T) {
 	const voters = `pghactl list -o json | grep -c '"role": "quorum_standby"'`
 	db1.waitFor(voters, "2")
 	psql := func(query string) string {
-		return fmt.Sprintf("PGPASSWORD=%s psql '%s' -XAtq -c '%s'", login.Password, login.Connections.Write.Libpq, query)
+		return fmt.Sprintf("PGPASSWORD=%s psql '%s' -XAtq -c '%s'", login.Password, login.Connections.PoolWrite.Libpq, query)
 	}
 	db1.waitFor(psql("SELECT 1"), "1")
 	app.run("mkdir /etc/pgha")
@@ -109,7 +115,7 @@ func TestDrivers_SwitchoverAndHostLoss(t *testing.T) {
 	db2.run(psql(n.example("connect.md", "sql") + "INSERT INTO accounts VALUES (1, 0)"))
 	app.writeFile("deposit.py", n.example("connect.md", "python")+
 		"import sys, uuid\nfor key in [uuid.uuid4()] * 2: deposit(sys.argv[1], key, 1, 5)")
-	app.run(fmt.Sprintf("PGPASSWORD=%s python3 deposit.py '%s'", login.Password, login.Connections.Write.Libpq))
+	app.run(fmt.Sprintf("PGPASSWORD=%s python3 deposit.py '%s'", login.Password, login.Connections.PoolWrite.Libpq))
 	db2.expect(psql("SELECT balance, attempts FROM accounts, requests"), "5|2")
 }
 
@@ -129,7 +135,7 @@ func (a *application) build() {
 func (a *application) start(login credentials, createTable func(string)) {
 	a.writeFile("haproxy.cfg", a.network.example("connect.md", "haproxy"))
 	a.run("haproxy -D -f haproxy.cfg")
-	urls, hosts := login.Connections.Write, regexp.MustCompile(`([\d.]+:6432,?)+`)
+	urls, hosts := login.Connections.PoolWrite, regexp.MustCompile(`([\d.]+:6432,?)+`)
 	launch := func(name, program, url, deadline string) {
 		for _, w := range []driverWriter{{name, false}, {name + "_in_flight", true}} {
 			createTable(w.table)
@@ -149,9 +155,9 @@ func (a *application) start(login credentials, createTable func(string)) {
 		launch(d.name+"_proxy", d.program, hosts.ReplaceAllString(d.url, "localhost:6432"), "")
 
 		// The string for reads must lead to a standby, which rejects the statement.
-		read := login.Connections.Read.Libpq
+		read := login.Connections.PoolRead.Libpq
 		if d.url == urls.JDBC {
-			read = login.Connections.Read.JDBC
+			read = login.Connections.PoolRead.JDBC
 		}
 		pid := a.run(fmt.Sprintf("PGPASSWORD=%s %s '%s' %s &>%[4]s.read & echo $!", login.Password, d.program, read, d.name))
 		a.waitFor("grep -om1 'read-only transaction' "+d.name+".read || tail -3 "+d.name+".read", "read-only transaction")

@@ -66,8 +66,8 @@ func (p *production) refuseBadInput(command string) {
 func (p *production) setUp(command string) {
 	h := p.hosts[0]
 	output := h.show(command)
-	_, forReads, _ := strings.Cut(output, "For reads")
-	p.join, p.psql, p.reads = p.printedCommand(output, "echo pgha1-"), p.printedPsql(output), &cluster{psql: p.printedPsql(forReads)}
+	p.join, p.psql = p.printedCommand(output, "echo pgha1-"), p.printedPsql(output)
+	p.reads = &cluster{psql: strings.ReplaceAll(p.psql, ":6432", ":6433")}
 	p.client.expectRefusal(p.join+" --join", "could not find a running member")
 	p.hosts[1].show("umask 077; " + p.join)
 

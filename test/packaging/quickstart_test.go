@@ -43,7 +43,7 @@ func TestPackage_QuickStartUpgradeFailoverAndPurge(t *testing.T) {
 }
 
 func (c *cluster) install() {
-	command := "apt install postgresql ./pgha_*.deb"
+	command := "apt install postgresql haproxy ./pgha_*.deb"
 	if major := os.Getenv("PG"); major != "" { // make package-test PG=19
 		command = strings.Replace(command, "postgresql", "postgresql-"+major, 1)
 	}
@@ -76,11 +76,19 @@ func (c *cluster) printedCommand(output, prefix string) string {
 	return strings.TrimSpace(line)
 }
 
-// printedPsql returns a command that connects with the password and the first libpq string in init's output.
+// printedPsql returns a command that connects with the password in init's output, and with the last libpq string,
+// which lists all hosts. That is the pool's, if there is one.
 func (c *cluster) printedPsql(output string) string {
 	c.t.Helper()
 	password := strings.TrimPrefix(c.printedCommand(output, "export PGPASSWORD="), "export ")
-	return password + " psql '" + c.printedCommand(output, "postgresql://") + "'"
+	return password + " psql '" + c.printedCommand(output[strings.LastIndex(output, "    postgresql://"):], "postgresql://") + "'"
+}
+
+// asAdmin returns a command of query for the role admin. It must run on a member.
+func asAdmin(command string) string {
+	const password = `PGPASSWORD=$(pgha-agent init -o json | sed -n 's/.*"admin_password": "\(.*\)".*/\1/p') `
+	_, psql, _ := strings.Cut(command, " ")
+	return password + strings.Replace(psql, "//app@", "//admin@", 1)
 }
 
 func (c *cluster) initialize() {
@@ -116,8 +124,8 @@ func (c *cluster) query(query string) string { return fmt.Sprintf("%s -XAtq -c %
 
 func (c *cluster) waitForStandbys(from *host, n int) {
 	c.t.Helper()
-	from.waitFor(c.query("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"),
-		fmt.Sprint(n))
+	const count = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"
+	from.waitFor(asAdmin(c.query(count)), fmt.Sprint(n))
 	from.waitFor(`pghactl list -o json | grep -c '"state": "streaming"'`, fmt.Sprint(n))
 }
 
@@ -143,7 +151,7 @@ func (c *cluster) start() {
 	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/cgroup", "1")
 	h.expect("pghactl list -e | grep -c 'network fence'", "0")
 	h.show(documented(c.t, "pghactl list"))
-	h.expect(c.query("SELECT current_user, current_setting('is_superuser')"), "admin|off")
+	h.expect(c.query("SELECT current_user, current_setting('is_superuser')"), "app|off")
 	superuser := `PGPASSWORD=$(sed -n '/superuser:/,/password/s/.*password: "\(.*\)"/\1/p' /etc/pgha/pgha.yml) `
 	h.expect(superuser+"psql -h "+h.address+" -U postgres -c '' 2>&1 | grep -c 'requires a valid client certificate'", "1")
 	h.expect(superuser+"pghactl query -U postgres -c 'SELECT 1 AS n' | tail -1", "1")
@@ -157,9 +165,9 @@ func (c *cluster) addPooler() {
 	command, output := documented(c.t, "pgha-agent init --pooler"), ""
 	for _, h := range c.hosts {
 		before := h.run(identity)
-		h.expectRefusal(command, "apt install pgbouncer haproxy")
-		h.run("apt install pgbouncer haproxy")
-		output = h.show(command)
+		h.expectRefusal(command, "apt install pgbouncer")
+		h.run("apt install pgbouncer")
+		output += h.show(command) + "\n" // only the first host prints the password
 		h.expect(identity, before)
 	}
 	h, pooled := c.hosts[0], &cluster{t: c.t, hosts: c.hosts, psql: c.printedPsql(output)}
@@ -174,7 +182,7 @@ func (c *cluster) addPooler() {
 	// A new member gets the pooler even with the token from before.
 	added := h.network.add("db4")
 	added.upload(oldPackage)
-	added.run("apt install postgresql-" + c.major + " ./pgha_*.deb")
+	added.run("apt install postgresql-" + c.major + " haproxy ./pgha_*.deb")
 	added.expect(c.join+" --join --dry-run | grep -c on_members", "1")
 }
 

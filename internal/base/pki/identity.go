@@ -67,12 +67,14 @@ type Identity struct {
 	current atomic.Pointer[material]
 	failure atomic.Pointer[error] // of the last Refresh
 
-	refreshing sync.Mutex
+	refreshing  sync.Mutex
+	clientNames []string // guarded by refreshing
 }
 
 // material is one immutable generation of an Identity.
 type material struct {
 	source      [][]byte // the secrets or files that it was made from
+	clientNames []string // that cert lists
 	cert        tls.Certificate
 	authorities []*x509.Certificate
 	poolerCAs   []*x509.Certificate // empty with own certificates
@@ -115,12 +117,24 @@ func (i *Identity) Refresh() (changed bool, err error) {
 		}
 	}
 	// A damaged secret file must not let the certificate expire.
-	if i.key != nil && time.Until(old.cert.Leaf.NotAfter) < renewBefore {
+	due := time.Until(old.cert.Leaf.NotAfter) < renewBefore || !slices.Equal(old.clientNames, i.clientNames)
+	if i.key != nil && due {
 		renewErr := i.replace(old, old.source)
 		return renewErr == nil, cmp.Or(err, renewErr)
 	}
 	return false, err
 }
+
+// SetClientNames sets further names and IP addresses that an issued certificate lists from the next Refresh on. They
+// are for clients: members verify each other by the CA and the member name.
+func (i *Identity) SetClientNames(names []string) {
+	i.refreshing.Lock()
+	defer i.refreshing.Unlock()
+	i.clientNames = names
+}
+
+// ClientNames returns the names of SetClientNames that the certificate lists. The result must not be modified.
+func (i *Identity) ClientNames() []string { return i.current.Load().clientNames }
 
 // replace switches to new material, unless that would cut this member off from those that still have the old.
 func (i *Identity) replace(old *material, source [][]byte) error {
@@ -176,7 +190,8 @@ func (i *Identity) derive(m *material) error {
 		}
 		ca, err := deriveAuthority(secret, forMembers())
 		if err == nil && n == 0 {
-			m.cert, err = ca.issue(i.key, cmp.Or(i.opts.Name, "pgha"), i.opts.Hosts)
+			m.clientNames = i.clientNames
+			m.cert, err = ca.issue(i.key, cmp.Or(i.opts.Name, "pgha"), slices.Concat(i.opts.Hosts, m.clientNames))
 		}
 		if err != nil {
 			return err

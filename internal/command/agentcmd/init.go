@@ -27,8 +27,12 @@ func newInitCommand() *cobra.Command {
 first host in --hosts. It prints the connection strings, and a command with a token for the other
 hosts. The token carries your choices, and all passwords and TLS certificates derive from it.
 
+On every host, port 5000 leads to the primary and port 5001 to the standbys. This needs the package
+haproxy. For one address that survives the loss of a host, use --vip, which needs the package
+keepalived, or a load balancer and --dns-name. To add either later, run the command on each host.
+
 --pooler runs PgBouncer on each host, on port 6432 for writes and 6433 for reads, so that a
-switchover causes no client error. It needs the packages pgbouncer and haproxy.
+switchover causes no client error. It needs the package pgbouncer.
 
 --backup archives WAL and schedules backups. It needs the package pgbackrest. Export credentials as
 pgBackRest's variables, such as PGBACKREST_REPO1_S3_KEY; the token carries them too.
@@ -44,6 +48,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
   pgha-agent init --token - < token.txt          # on the other hosts
   pgha-agent init --token - --join < token.txt   # add this host to a running cluster
   pgha-agent init --pooler                       # add the pooler to this member
+  pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
   pgha-agent init -o json                        # print the token and connection strings again`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -56,6 +61,9 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f := cmd.Flags()
 	f.StringSliceVar(&o.Hosts, "hosts", nil, "addresses of the members of a new cluster, starting with this host")
 	f.BoolVar(&o.Pooler, "pooler", false, "run PgBouncer on each host")
+	f.StringVar(&o.VIP, "vip", "", "free IP address in the hosts' subnet, which one of them holds for clients")
+	f.StringVar(&o.DNSName, "dns-name", "", "name of a load balancer, for the certificates and connection strings")
+	f.BoolVar(&o.Proxy, "proxy", false, "add ports 5000 and 5001 to a member that an earlier version has set up")
 	f.StringVar(&o.Backup, "backup", "", "shared directory, or s3://, gs:// or azblob:// URL, for backups")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
 	f.StringVar(&o.Site, "site", "", "zone of this member")

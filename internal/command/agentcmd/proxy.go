@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -27,6 +28,7 @@ type proxyFlags struct {
 	haproxy.Setup
 	members                  []string
 	scope, caFile, dir, user string
+	listen, readListen       string
 	agentPort                int
 }
 
@@ -35,7 +37,7 @@ func newProxyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "proxy --members HOST:PORT,... --scope NAME --ca-file FILE",
 		Short: "Run HAProxy with routes to the primary and the standbys",
-		Long: `Runs HAProxy with pgha's configuration, as the route of the poolers that "pgha-agent init" sets up.
+		Long: `Runs HAProxy with pgha's configuration, for clients and poolers. "pgha-agent init" sets it up.
 It starts with --members, and follows the members that their agents report, without a restart. It
 has space for five more than --members lists. It needs no credentials.
 
@@ -50,13 +52,18 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 	flags.IntVar(&f.agentPort, "agent-port", 8008, "port of their REST API")
 	flags.StringVar(&f.scope, "scope", "", "name of the cluster")
 	flags.StringVar(&f.caFile, "ca-file", "", "CA that verifies the agents")
-	flags.StringVar(&f.Primary, "primary", "127.0.0.1:6434", "for writes")
-	flags.StringVar(&f.Replicas, "replicas", "127.0.0.1:6435", "for reads")
+	flags.StringVar(&f.listen, "listen", "", "for clients of the primary, such as *:5000")
+	flags.StringVar(&f.readListen, "read-listen", "", "for clients of the standbys")
+	flags.StringVar(&f.Health, "health-listen", "", "for GET /live and /primary")
+	flags.StringVar(&f.Primary, "primary", "127.0.0.1:5000", "for writes")
+	flags.StringVar(&f.Replicas, "replicas", "127.0.0.1:5001", "for reads")
 	flags.StringVar(&f.dir, "dir", "/run/pgha-proxy", "for generated files")
 	variables := map[string]string{
 		"members": "PGHA_PROXY_MEMBERS", "agent-port": "PGHA_PROXY_AGENT_PORT", "scope": "PGHA_PROXY_SCOPE",
 		"dir":     "PGHA_PROXY_DIR",
 		"ca-file": "PGHA_TLS_CA_FILE", "primary": "PGHA_POOLER_SERVER", "replicas": "PGHA_POOLER_READ_SERVER",
+		"listen": "PGHA_PROXY_LISTEN", "read-listen": "PGHA_PROXY_READ_LISTEN",
+		"health-listen": "PGHA_PROXY_HEALTH_LISTEN",
 	}
 	for flag, variable := range variables {
 		flags.Lookup(flag).Usage += " [" + variable + "]"
@@ -78,7 +85,7 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 func (f proxyFlags) poller() (*clusterPoller, error) {
 	if len(f.members) == 0 || f.scope == "" || f.caFile == "" {
 		return nil, errhint.With(errors.New("--members, --scope and --ca-file are required"),
-			"on a member's host, pgha-agent init --pooler sets them up")
+			"on a member's host, pgha-agent init sets them up")
 	}
 	var agents []string
 	for _, member := range f.members {
@@ -95,6 +102,25 @@ func (f proxyFlags) poller() (*clusterPoller, error) {
 	return poller, err
 }
 
+// bindAddresses returns the arguments of HAProxy's "bind" for the address of the clients and that of the pooler. Either
+// may be empty. The host "*" stands for all addresses, of both IP versions if the kernel has IPv6.
+func bindAddresses(clients, pooler string) string {
+	port, all := strings.CutPrefix(clients, "*:")
+	if all && strings.HasSuffix(pooler, ":"+port) {
+		pooler = ""
+	}
+	options := ""
+	if all && hasIPv6() {
+		clients, options = ":::"+port, " v4v6"
+	}
+	return strings.Trim(clients+","+pooler, ",") + options
+}
+
+func hasIPv6() bool {
+	fd, err := syscall.Socket(syscall.AF_INET6, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	return err == nil && syscall.Close(fd) == nil
+}
+
 // runProxy runs HAProxy until it exits, which is an error, or until ctx ends.
 func runProxy(ctx context.Context, f proxyFlags) error {
 	poller, err := f.poller()
@@ -105,6 +131,8 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	defer logging.Flush(log)
 	slots := newProxySlots(newAddressSyncer(filepath.Join(f.dir, "haproxy.sock"), log), f.members)
 	f.Servers = slots.servers(f.agentPort)
+	f.Primary, f.Replicas = bindAddresses(f.listen, f.Primary), bindAddresses(f.readListen, f.Replicas)
+	f.Health = bindAddresses(f.Health, "")
 	path, err := haproxy.Write(f.dir, f.Setup)
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),

@@ -30,6 +30,9 @@ func (p *plan) changes(ctx context.Context, progress io.Writer) ([]change, error
 	if err := cmp.Or(p.checkLeftovers(), p.checkPrograms(ctx)); err != nil {
 		return nil, err
 	}
+	if err := p.checkVIP(ctx); err != nil {
+		return nil, err
+	}
 	// Once the member has run, its services are the operator's: one that is stopped must stay stopped.
 	hasRun := hasFiles(p.DataDir)
 	stops, err := p.releasePorts(ctx, hasRun)
@@ -48,6 +51,7 @@ func (p *plan) changes(ctx context.Context, progress io.Writer) ([]change, error
 	if err != nil {
 		return nil, err
 	}
+	files, starts = append(p.storeClients(ctx), files...), append(p.clientRestarts(ctx), starts...)
 	return slices.Concat(files, directories, stops, starts), p.checkBackup(ctx, progress)
 }
 
@@ -104,6 +108,11 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 			path: backupOptionsFile, text: p.backupOptionsText(), group: group, update: p.existing == nil,
 		})
 	}
+	forClients, err := p.clientFiles()
+	if err != nil {
+		return nil, err
+	}
+	files = slices.Concat(p.appPasswordFiles(), files, forClients)
 	if p.Pooler {
 		more, err := p.poolerFiles(secret)
 		if err != nil {
@@ -153,9 +162,9 @@ func (p *plan) directoryChanges(ctx context.Context, hasRun bool) (changes []cha
 // units returns the systemd units of this host.
 func (p *plan) units() []string {
 	if p.runsEtcd() {
-		return append([]string{"pgha-etcd", "pgha-agent"}, p.poolerUnits()...)
+		return append([]string{"pgha-etcd", "pgha-agent"}, p.clientUnits()...)
 	}
-	return append([]string{"pgha-agent"}, p.poolerUnits()...)
+	return append([]string{"pgha-agent"}, p.clientUnits()...)
 }
 
 func (p *plan) startsUnits() bool { return !p.NoStart && p.Config == DefaultConfig && hasSystemd() }
@@ -166,7 +175,7 @@ func (p *plan) unitChanges(ctx context.Context, hasRun bool) (changes []change, 
 	}
 	units := p.units()
 	if hasRun {
-		units = p.poolerUnits()
+		units = p.clientUnits()
 	}
 	units = slices.DeleteFunc(units, func(unit string) bool {
 		return unitIs(ctx, unit, "enabled") && unitIs(ctx, unit, "active")
@@ -219,6 +228,7 @@ type file struct {
 	path, text string
 	group      int  // may read it
 	public     bool // all users may read it
+	private    bool // only its owner may read it
 	update     bool // an existing file with other content is replaced
 }
 
@@ -226,6 +236,8 @@ func (f file) write() error {
 	dir, mode := filepath.Dir(f.path), os.FileMode(0o640)
 	if f.public {
 		mode = 0o644
+	} else if f.private {
+		mode = 0o600
 	}
 	finish := func(t *os.File) error { return errors.Join(t.Chown(-1, f.group), t.Chmod(mode), t.Sync()) }
 	err := fsutil.Sequence(

@@ -13,14 +13,11 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// The role and the database that the bootstrap creates.
-const (
-	adminUser   = "admin"
-	appDatabase = "app"
-)
-
 // connection holds the connection strings for one purpose. They contain no password.
 type connection struct {
+	// URL has one host and no parameter that a driver rejects. It is empty if no single host leads to the server.
+	URL string `json:"url,omitempty"`
+	// Libpq and JDBC list all hosts.
 	Libpq string `json:"libpq"`
 	JDBC  string `json:"jdbc"`
 }
@@ -48,35 +45,95 @@ func savedFailoverTimeout(stateDir string) time.Duration {
 
 // userTimeout returns tcp_user_timeout. It must outlast a pause of the host that causes no failover, and the wait for
 // the client's next packet. After a pause of 2 s, that is a retransmission at about 3.4 s, because TCP doubles its
-// interval, or the third keepalive. A client of a pooler can afford a fourth, because the proxy detects a failover for
-// it.
-func (p *plan) userTimeout() time.Duration {
+// interval, or the third keepalive. A client that is not connected directly can afford a fourth, because the proxy
+// detects a failover for it.
+func (p *plan) userTimeout(direct bool) time.Duration {
 	failover := cmp.Or(p.failoverTimeout, config.DefaultFailoverTimeout)
-	if p.Pooler {
-		return max(time.Second, failover*7/5)
+	if direct {
+		return max(time.Second, failover*6/5)
 	}
-	return max(time.Second, failover*6/5)
+	return max(time.Second, failover*7/5)
 }
 
-// connections returns the strings for writes and for reads.
+// clientAddress returns the host of the strings that have only one.
+func (p *plan) clientAddress() string { return cmp.Or(p.DNSName, p.VIP, p.Address) }
+
+// connections returns the strings by their keys in the JSON output.
 //
 // A lost host sends no reset. tcp_user_timeout limits both the connection attempt and the wait for an acknowledgment,
 // and keepalives cover the wait for a result. The kernel responds to all of these, so they do not end a long statement
 // or a pause of the pooler, unless the client is blocked from sending for that long.
-func (p *plan) connections() (write, read connection) {
-	timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
-		p.userTimeout().Milliseconds())
+func (p *plan) connections() map[string]connection {
+	user, _ := p.login()
+	database := "/" + appDatabase + "?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.CAFile}).EscapedPath()
 	build := func(port int, libpq, jdbc string) connection {
-		target := strings.Join(endpoints(p.clientHosts(), port), ",") + "/" + appDatabase +
-			"?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.CAFile}).EscapedPath()
-		return connection{
-			Libpq: "postgresql://" + adminUser + "@" + target + timeouts + libpq,
-			JDBC:  "jdbc:postgresql://" + target + "&user=" + adminUser + "&connectTimeout=1&tcpKeepAlive=true" + jdbc,
+		direct, target := port == p.Port, strings.Join(endpoints(p.clientHosts(), port), ",")+database
+		timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
+			p.userTimeout(direct).Milliseconds())
+		c := connection{
+			Libpq: "postgresql://" + user + "@" + target + timeouts + libpq,
+			JDBC:  "jdbc:postgresql://" + target + "&user=" + user + "&connectTimeout=1&tcpKeepAlive=true" + jdbc,
 		}
+		if !direct {
+			c.URL = "postgresql://" + user + "@" + hostPort(p.clientAddress(), port) + database
+		}
+		return c
+	}
+	all := map[string]connection{
+		"direct": build(p.Port, "&target_session_attrs=read-write", "&targetServerType=primary"),
+		"write":  build(primaryPort, "", ""),
+		"read":   build(replicaPort, "", ""),
+	}
+	if !p.Proxy {
+		all["write"] = all["direct"]
+		all["read"] = build(p.Port, "&target_session_attrs=prefer-standby", "&targetServerType=preferSecondary")
 	}
 	if p.Pooler {
-		return build(writePort, "", ""), build(readPort, "", "")
+		all["pool_write"], all["pool_read"] = build(writePort, "", ""), build(readPort, "", "")
 	}
-	return build(p.Port, "&target_session_attrs=read-write", "&targetServerType=primary"),
-		build(p.Port, "&target_session_attrs=prefer-standby", "&targetServerType=preferSecondary")
+	return all
+}
+
+// connectionSteps returns the text about the connection strings and the roles.
+func (p *plan) connectionSteps() string {
+	var b strings.Builder
+	step := func(text string, lines ...string) {
+		fmt.Fprintf(&b, "\n%s\n\n    %s\n", text, strings.Join(lines, "\n    "))
+	}
+	all := p.connections()
+	write := all["write"]
+	user, password := p.login()
+	export := "export PGPASSWORD=" + password
+	if password == "" {
+		export = "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."
+	}
+	if p.Proxy {
+		step("Connect any program to the primary, with a copy of "+p.CAFile+". For reads, use port 5001:",
+			write.URL, export)
+		text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
+		if p.clientAddress() == p.Address {
+			text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
+		}
+		step(text, write.Libpq, write.JDBC)
+	} else {
+		step("Connect to the primary, with a copy of "+p.CAFile+" (for bulk loads, remove tcp_user_timeout):",
+			write.Libpq, write.JDBC, export)
+		step("For a string with one host, which any program accepts, run this on each host:", "pgha-agent init --proxy")
+	}
+	if p.Pooler {
+		step("Choose the pool for many short transactions without session state (for reads, port 6433):",
+			all["pool_write"].Libpq)
+	}
+	if p.DNSName != "" {
+		fmt.Fprintf(&b, "\nThe load balancer must forward TCP to all hosts, and check http://HOST:%d/primary.\n",
+			healthPort)
+	}
+	superuser := fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port)
+	if user == adminUser {
+		step("The superuser can log in only on a member's host:", superuser)
+	} else {
+		step("For administration, use the role admin, or the superuser on a member's host:",
+			"user=admin password="+p.token.password(adminUser), superuser)
+	}
+	return b.String()
 }

@@ -22,9 +22,9 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 		}
 		p := basePlan(defaults())
 		p.failoverTimeout = savedFailoverTimeout(dir)
-		for pooler, want := range map[bool]string{false: tt.direct, true: tt.pooled} {
-			p.Pooler = pooler
-			if write, _ := p.connections(); !strings.Contains(write.Libpq, "&tcp_user_timeout="+want+"&keepalives_idle=") {
+		p.Proxy, p.Pooler = true, true
+		for key, want := range map[string]string{"direct": tt.direct, "write": tt.pooled, "pool_write": tt.pooled} {
+			if write := p.connections()[key]; !strings.Contains(write.Libpq, "&tcp_user_timeout="+want+"&keepalives_idle=") {
 				t.Errorf("%s: got %s, want a timeout of %s", tt.saved, write.Libpq, want)
 			}
 		}

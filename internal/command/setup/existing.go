@@ -17,7 +17,7 @@ import (
 const manualPoolerHint = "to set up a pooler manually, see docs/how-to/pooling.md"
 
 // existingPlan returns the plan for a host that init has configured before. It fails if a flag contradicts that
-// configuration; only the pooler can be added.
+// configuration; only the pooler and addresses for clients can be added.
 func existingPlan(o Options) (_ *plan, err error) {
 	p := basePlan(o)
 	if p.existing, err = readOwnFile(o.Config); err != nil {
@@ -38,6 +38,7 @@ func existingPlan(o Options) (_ *plan, err error) {
 	p.Name = c.Name
 	p.DataDir = c.PostgreSQL.DataDir
 	p.hasPooler = c.Pgha.Poolers.OnMembers
+	p.hasProxy = fileContains(p.poolerEnvFile(), "\n"+proxyVariable)
 	p.tlsHosts = c.Pgha.TLS.Hosts
 	p.failoverTimeout = savedFailoverTimeout(c.Pgha.StateDir)
 	choices.Cluster = c.Scope
@@ -62,6 +63,8 @@ func existingPlan(o Options) (_ *plan, err error) {
 	const edit = "to change the setting, edit the file"
 	return p, cmp.Or(
 		p.adopt(choices, o.Config),
+		p.adoptClients(o),
+		p.prepareAppRole(),
 		conflict("name", o.Name, p.Name, o.Config, edit),
 		conflict("address", o.Address, p.Address, o.Config, edit),
 		conflict("site", o.Site, c.Site, o.Config, edit),

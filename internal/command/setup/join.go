@@ -71,6 +71,10 @@ type clusterSettings struct {
 	SynchronousMode any `json:"synchronous_mode"`
 	Pgha            struct {
 		Backup any `json:"backup"`
+
+		Proxy   any `json:"proxy"`
+		VIP     any `json:"vip"`
+		DNSName any `json:"dns_name"`
 	} `json:"pgha"`
 }
 
@@ -87,6 +91,7 @@ func (c *Choices) takeSettings(s clusterSettings) {
 	}
 	backup, _ := config.ParseBackup("pgha.backup", s.Pgha.Backup) // the agents report an invalid section
 	c.Backup = backup.To
+	c.storedClients = s.clients()
 }
 
 // inspectCluster verifies that this host can join the running cluster. It takes the version of PostgreSQL, the pooler
@@ -132,6 +137,9 @@ func (p *plan) inspectCluster(ctx context.Context) error {
 	}
 	p.PGVersion = major
 	p.takeSettings(newest.settings)
+	if err := p.joinClients(); err != nil {
+		return err
+	}
 	p.backup, err = config.ParseBackup("pgha.backup", newest.settings.Pgha.Backup)
 	return err
 }

@@ -13,15 +13,15 @@ func (p *plan) printJSON(out io.Writer, changes []change) error {
 	for _, c := range changes {
 		texts = append(texts, c.text)
 	}
-	write, read := p.connections()
+	user, password := p.login()
 	encoder := json.NewEncoder(out)
 	encoder.SetIndent("", "  ")
 	encoder.SetEscapeHTML(false)
 	return encoder.Encode(map[string]any{
 		"changed": len(changes) > 0, "changes": texts, "cluster": p.Cluster, "member": p.Name, "hosts": p.Hosts,
 		"token": p.token.encode(p.Choices), "units": p.units(), "ca_file": p.CAFile,
-		"user": adminUser, "password": p.token.password(adminUser), "database": appDatabase,
-		"connections": map[string]connection{"write": write, "read": read},
+		"user": user, "password": password, "admin_password": p.token.password(adminUser), "database": appDatabase,
+		"connections": p.connections(),
 	})
 }
 
@@ -55,18 +55,10 @@ func (p *plan) nextSteps() string {
 		step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret,
 			command)
 	}
-	write, read := p.connections()
-	step("Connection strings for writes, for libpq and for JDBC:", write.Libpq, write.JDBC)
-	step("For reads from the standbys:", read.Libpq, read.JDBC)
-	fmt.Fprintf(&b,
-		"\nRemove tcp_user_timeout for bulk loads: it also disconnects a client that cannot send for %.1f s.\n",
-		p.userTimeout().Seconds())
-	if !p.Pooler {
-		b.WriteString("For pgx, remove the keepalives parameters: it passes them to PostgreSQL, which rejects them.\n")
+	b.WriteString(p.connectionSteps())
+	if p.existing != nil && p.clients() != p.storedClients {
+		b.WriteString("\nRun the same command on each of the other members.\n")
 	}
-	step("Clients need a copy of "+p.CAFile+". The initial password of the role "+adminUser+" is:",
-		"export PGPASSWORD="+p.token.password(adminUser))
-	step("The superuser can log in only on a member's host:", fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port))
 	if addsPooler {
 		step("Every member needs the pooler before the next switchover. On those that lack it, run:",
 			"pgha-agent init --pooler")

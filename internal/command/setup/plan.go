@@ -41,6 +41,11 @@ type plan struct {
 	token  token
 	// adminVerifier stands for the password on a command line, which other users can read.
 	adminVerifier string
+
+	// appPassword is the initial password of the role app. Only the host that has created the cluster has it.
+	appPassword string
+	// hasProxy is set if this host already offers the ports for clients.
+	hasProxy bool
 }
 
 const hostsHint = "list the addresses of all members, in the same order on each: --hosts 10.0.0.1,10.0.0.2,10.0.0.3"
@@ -61,7 +66,8 @@ func basePlan(o Options) *plan {
 // newPlan returns the plan for a host that has no configuration.
 func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
 	p := basePlan(o)
-	if err := p.useToken(); err != nil {
+	p.Proxy = true
+	if err := cmp.Or(p.useToken(), p.prepareAppRole()); err != nil {
 		return nil, err
 	}
 	if p.Address, p.EtcdListen, err = locate(ctx, p.Options, m); err != nil {
@@ -115,6 +121,12 @@ func (p *plan) useToken() (err error) {
 	}
 	if p.Join { // the cluster may have been upgraded
 		choices.PGVersion = p.PGVersion
+		choices.VIP, choices.DNSName = p.VIP, p.DNSName
+	}
+	const addLater = "to add it, run pgha-agent init with this flag on each host of the running cluster"
+	if err := cmp.Or(conflict("vip", p.VIP, choices.VIP, "the token", addLater),
+		conflict("dns-name", p.DNSName, choices.DNSName, "the token", addLater)); err != nil {
+		return err
 	}
 	if p.Pooler && !choices.Pooler && !p.Join {
 		return flagError("pooler", "", "the token is that of a cluster without the pooler",

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -22,7 +23,7 @@ func (p *plan) poolerUnits() []string {
 	if !p.Pooler {
 		return nil
 	}
-	return []string{"pgha-proxy", "pgha-pooler", "pgha-pooler-read"}
+	return []string{"pgha-pooler", "pgha-pooler-read"}
 }
 
 func (p *plan) poolerEnvFile() string { return filepath.Join(filepath.Dir(p.Config), "pooler.env") }
@@ -47,16 +48,16 @@ func (p *plan) poolerEnvironment() string {
 	return `# Written by "pgha-agent init" for the units pgha-proxy, pgha-pooler and pgha-pooler-read. Your changes are kept.
 # See "pgha-agent pooler --help" and "pgha-agent proxy --help".
 PGHA_POOLER_LISTEN=` + hostPort("*", writePort) + `
-PGHA_POOLER_SERVER=` + loopback(primaryRoutePort) + `
+PGHA_POOLER_SERVER=` + loopback(primaryPort) + `
 PGHA_POOLER_METRICS_LISTEN=` + loopback(writeMetricsPort) + `
 PGHA_POOLER_READ_LISTEN=` + hostPort("*", readPort) + `
-PGHA_POOLER_READ_SERVER=` + loopback(replicaRoutePort) + `
+PGHA_POOLER_READ_SERVER=` + loopback(replicaPort) + `
 PGHA_POOLER_READ_METRICS_LISTEN=` + loopback(readMetricsPort) + `
 PGHA_POOLERS_PASSWORD_FILE=` + p.poolerFile("password") + `
 PGHA_TLS_CERT_FILE=` + p.poolerFile("tls.pem") + `
 PGHA_TLS_KEY_FILE=` + p.poolerFile("tls.pem") + `
 PGHA_TLS_CA_FILE=` + p.CAFile + `
-PGHA_PROXY_SCOPE=` + p.Cluster + `
+` + p.proxyEnvironment() + `PGHA_PROXY_SCOPE=` + p.Cluster + `
 PGHA_PROXY_MEMBERS=` + strings.Join(endpoints(p.clientHosts(), p.Port), ",") + `
 # PgBouncer's own settings, one per line.
 PGHA_POOLER_SET="
@@ -73,7 +74,7 @@ func (p *plan) poolerFiles(secret string) ([]file, error) {
 		return nil, err
 	}
 	cert, key, err := pki.IssueServer(secret, "pgha pooler",
-		append([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts...))
+		slices.Concat([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts, p.clients().Names()))
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +82,6 @@ func (p *plan) poolerFiles(secret string) ([]file, error) {
 	pair := string(cert) + string(key)
 	old, _ := os.ReadFile(p.poolerFile("tls.pem")) // an unreadable file is replaced
 	return []file{
-		{path: p.poolerEnvFile(), text: p.poolerEnvironment(), group: group},
 		{path: p.poolerFile("password"), text: p.token.password("pooler") + "\n", group: group},
 		{path: p.poolerFile("tls.pem"), text: pair, group: group, update: !equivalentCertificate(old, []byte(pair))},
 	}, nil

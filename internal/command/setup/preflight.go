@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -24,18 +25,16 @@ const (
 	writePort      = 6432
 	readPort       = 6433
 	// The remaining ports listen only on loopback.
-	primaryRoutePort = 6434
-	replicaRoutePort = 6435
 	writeMetricsPort = 9127
 	readMetricsPort  = 9128
 )
 
 func poolerPorts() []int {
-	return []int{writePort, readPort, primaryRoutePort, replicaRoutePort, writeMetricsPort, readMetricsPort}
+	return []int{writePort, readPort, writeMetricsPort, readMetricsPort}
 }
 
 func reservedPorts() []int {
-	return append([]int{etcdClientPort, etcdPeerPort, restPort, backupPort}, poolerPorts()...)
+	return slices.Concat([]int{etcdClientPort, etcdPeerPort, restPort, backupPort}, proxyPorts(), poolerPorts())
 }
 
 // checkPorts verifies that the ports of the parts to be added are free, except those that are about to be released.
@@ -50,6 +49,7 @@ func (p *plan) checkPorts(ctx context.Context, released map[int]bool) error {
 		{isNew, "the REST API", ", for example Patroni", []int{restPort}},
 		{isNew && p.runsEtcd(), "the embedded etcd", ", for example another etcd", []int{etcdClientPort, etcdPeerPort}},
 		{p.backup.Archives(), "backups", ", for example pgBackRest's own service", []int{backupPort}},
+		{p.addsProxyPorts(), "the proxy", ", for example the service haproxy", proxyPorts()},
 		{p.Pooler && !p.hasPooler, "the pooler", "", poolerPorts()},
 	} {
 		for _, port := range part.ports {
@@ -67,7 +67,7 @@ func (p *plan) checkPorts(ctx context.Context, released map[int]bool) error {
 	return nil
 }
 
-// checkPrograms verifies that the programs for the pooler and the backups are installed in supported versions.
+// checkPrograms verifies that the programs of the selected parts are installed in supported versions.
 func (p *plan) checkPrograms(ctx context.Context) error {
 	var missing []string
 	for _, program := range []struct {
@@ -75,7 +75,7 @@ func (p *plan) checkPrograms(ctx context.Context) error {
 		name, versionArg string
 	}{
 		{p.Pooler, versions.PgBouncer, "--version"},
-		{p.Pooler, versions.HAProxy, "-vv"},
+		{p.runsProxy(), versions.HAProxy, "-vv"},
 		{p.backup.PgBackRest != nil, versions.PgBackRest, "version"},
 	} {
 		if !program.needed {
@@ -101,7 +101,7 @@ func (p *plan) checkPrograms(ctx context.Context) error {
 			}
 		}
 		if program.name == versions.HAProxy && strings.Contains(out, " -LUA") {
-			return flagError("pooler", "", path+" was built without Lua", "install your distribution's package haproxy")
+			return errhint.With(fmt.Errorf("%s was built without Lua", path), "install your distribution's package haproxy")
 		}
 	}
 	if len(missing) > 0 {
@@ -121,8 +121,11 @@ func (p *plan) checkLeftovers() error {
 	if p.existing == nil && len(p.BackupOptions) > 0 && !resumed {
 		paths = append(paths, backupOptionsFile)
 	}
+	if p.existing == nil || p.Pooler && !p.hasPooler && !p.hasProxy {
+		paths = append(paths, p.poolerEnvFile())
+	}
 	if p.Pooler && !p.hasPooler {
-		paths = append(paths, p.poolerEnvFile(), p.poolerFile(""))
+		paths = append(paths, p.poolerFile(""))
 	}
 	for _, path := range paths {
 		if exists(path) {

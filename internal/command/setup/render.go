@@ -53,16 +53,15 @@ bootstrap:
     synchronous_mode: {synchronous_mode}{strict}
     postgresql:
       use_pg_rewind: true
-      use_slots: true{backup}
+      use_slots: true
+    pgha:{clients}{backup}
   initdb:
     - encoding: UTF8
     - locale: C.UTF-8
     - data-checksums
   post_bootstrap: >-
     {psql} --no-psqlrc
-    -c "CREATE ROLE admin LOGIN {admin_attributes} PASSWORD '{admin_verifier}'"
-    -c "CREATE DATABASE app OWNER admin"
-    -c "GRANT pg_monitor, pg_signal_backend TO admin"
+    {roles}
 
 pgha:
   # The members derive their certificates from this secret, and accept only each other on etcd's ports.
@@ -115,10 +114,6 @@ func (p *plan) newConfiguration() string {
 	if p.runsEtcd() {
 		etcd = etcdMemberFormat
 	}
-	attributes := "CREATEDB"
-	if p.PGVersion >= 16 { // before that, a role with CREATEROLE can run programs on the server
-		attributes += " CREATEROLE"
-	}
 	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.synchronousMode()]
 	strict := ""
 	if p.strict() {
@@ -138,8 +133,8 @@ func (p *plan) newConfiguration() string {
 		"{superuser_password}", q(p.token.password("superuser")),
 		"{replication_password}", q(p.token.password("replication")),
 		"{psql}", q(filepath.Join(p.BinDir, "psql")),
-		"{admin_attributes}", attributes,
-		"{admin_verifier}", p.adminVerifier,
+		"{roles}", p.roleCommands(),
+		"{clients}", p.clientSettings(),
 		"{synchronous_mode}", mode,
 		"{strict}", strict,
 		"{secret_file}", q(p.SecretFile),
@@ -182,7 +177,6 @@ func hostPort(host string, port int) string { return net.JoinHostPort(host, strc
 
 // backupSection precedes the location of the backups.
 const backupSection = `
-    pgha:
       backup:
         verify: {schedule: "0 5 * * 6"} # a weekly test restore, if a member has the disk space
         to: `

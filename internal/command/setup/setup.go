@@ -45,6 +45,13 @@ type Choices struct {
 	Backup          string   `json:"b,omitempty"` // directory or bucket URL
 	// BackupOptions holds further options of pgBackRest for that repository, which may be secrets.
 	BackupOptions map[string]string `json:"e,omitempty"`
+
+	VIP     string `json:"i,omitempty"` // virtual IP address for clients
+	DNSName string `json:"d,omitempty"` // name of a load balancer
+	// AppVerifier is the SCRAM verifier of the role app. It is empty in a cluster of an earlier version.
+	AppVerifier string `json:"a,omitempty"`
+	// storedClients holds the cluster's settings before this run. It is not part of the token.
+	storedClients config.Clients
 }
 
 // Options holds the flags of "pgha-agent init". Zero values come from the token, are detected, or have a default.
@@ -61,6 +68,9 @@ type Options struct {
 	Format  string // "text" or "json"
 	NoStart bool   // do not enable or start the units
 	DryRun  bool   // print the configuration and change nothing
+
+	// Proxy offers the ports for clients. It is implied, except in a cluster of an earlier version.
+	Proxy bool
 }
 
 // Console is the standard input and output of the command.
@@ -119,10 +129,14 @@ func inspectMachine() (machine, error) {
 }
 
 // Run validates the options, prompts for missing ones on a terminal, sets up what this host lacks and prints the token
-// and the connection strings. On a configured host, it only prints unless o has Hosts, Token or Pooler.
+// and the connection strings. On a configured host, it only prints unless o has Hosts, Token, Pooler or
+// an address for clients.
 func Run(ctx context.Context, o Options, console Console) error {
 	if o.Format != "text" && o.Format != "json" {
 		return flagError("output", o.Format, "unknown format", "use text or json; --config sets the path of the file")
+	}
+	if err := o.validateClients(); err != nil {
+		return err
 	}
 	p, err := prepare(ctx, o, console)
 	if err != nil {
@@ -137,7 +151,7 @@ func Run(ctx context.Context, o Options, console Console) error {
 		return err
 	}
 	var changes []change
-	if p.existing == nil || len(o.Hosts) > 0 || o.Token != "" || o.Pooler {
+	if p.existing == nil || len(o.Hosts) > 0 || o.Token != "" || o.Pooler || o.changesClients() {
 		if changes, err = p.changes(ctx, console.Err); err != nil {
 			return err
 		}

@@ -105,6 +105,7 @@ func TestPlan_TokenCarriesClusterWideOptions(t *testing.T) {
 		token := regexp.MustCompile(`echo (\S+) \| pgha-agent init --token -`).FindStringSubmatch(p.nextSteps())[1]
 		second, _ := load(t, Options{Token: token, Config: DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15", "17"))
 		o.BackupOptions = map[string]string{"repo1-s3-key-secret": "a=b"}
+		o.AppVerifier = p.AppVerifier
 		if !reflect.DeepEqual(second.Choices, o.Choices) {
 			t.Errorf("the second host has %+v, want %+v", second.Choices, o.Choices)
 		}
@@ -299,7 +300,7 @@ func interrupted(t *testing.T, extra string) (Options, *plan) {
 
 func TestExistingPlan_CompletesInterruptedRunOnce(t *testing.T) {
 	o, first := interrupted(t, "")
-	for _, want := range []int{1, 0} {
+	for _, want := range []int{2, 0} {
 		p, err := existingPlan(o)
 		if err != nil || p.token.encode(p.Choices) != first.token.encode(first.Choices) {
 			t.Fatalf("the token has changed: %v", err)

@@ -35,12 +35,18 @@ func Register(host *feature.Host, identity *pki.Identity) {
 func (r *renewer) run(ctx context.Context, env feature.Env) error {
 	// The agent also starts if it cannot replace the files of its previous process.
 	writeErr := r.identity.WriteFiles(r.dir)
+	stale := false // the server may not have loaded the files
 	for {
+		current := clientNames(env.Settings().Dynamic.Clients, env.Snapshot())
+		r.identity.SetClientNames(mergeNames(r.identity.ClientNames(), current))
 		changed, _ := r.identity.Refresh() // the error is in the status
 		if changed || writeErr != nil {
-			if writeErr = r.identity.WriteFiles(r.dir); writeErr == nil {
-				reload(ctx, env)
-			}
+			writeErr = r.identity.WriteFiles(r.dir)
+			stale = stale || writeErr == nil
+			writeErr = errors.Join(writeErr, saveNames(r.identity, r.dir))
+		}
+		if stale && env.Member.State().Running {
+			stale = !reload(ctx, env)
 		}
 		status := r.identity.Status()
 		if changed {
@@ -54,14 +60,15 @@ func (r *renewer) run(ctx context.Context, env feature.Env) error {
 	}
 }
 
-// reload may fail: a stopped server reads the files when it starts, and the agent's periodic check of the settings
-// reloads a server whose certificate has changed.
-func reload(ctx context.Context, env feature.Env) {
+// reload makes the server read the files again, and reports whether it has.
+func reload(ctx context.Context, env feature.Env) bool {
 	ctx, cancel := context.WithTimeout(ctx, pki.RefreshInterval)
 	defer cancel()
-	if err := env.Postgres.Status.ReloadCertificate(ctx); err != nil {
+	err := env.Postgres.Status.ReloadCertificate(ctx)
+	if err != nil {
 		env.Log.Debug("could not reload PostgreSQL's certificate", zap.Error(err))
 	}
+	return err == nil
 }
 
 func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Problem) {

@@ -2,7 +2,7 @@
 - name: Install PostgreSQL and the programs for the selected features
   ansible.builtin.apt:
     name: >-
-      {{ [pgha_postgresql_package] + (['pgbouncer', 'haproxy'] if pgha_pooler | bool else [])
+      {{ [pgha_postgresql_package, 'haproxy'] + (['pgbouncer'] if pgha_pooler | bool else [])
          + (['pgbackrest'] if pgha_backup else []) }}
     cache_valid_time: 86400
 

@@ -1,0 +1,76 @@
+package setup
+
+import (
+	"cmp"
+	"crypto/rand"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// The roles and the database that the bootstrap creates.
+const (
+	appUser     = "app"
+	adminUser   = "admin"
+	appDatabase = "app"
+)
+
+// verifierPattern matches a SCRAM verifier, which needs no quoting in post_bootstrap.
+const verifierPattern = `SCRAM-SHA-256\$[0-9]+:[A-Za-z0-9+/=$:]+`
+
+func (p *plan) appPasswordFile() string { return filepath.Join(filepath.Dir(p.Config), "app.password") }
+
+// prepareAppRole sets the password of the role app, if this host has it, and its verifier. The password does not derive
+// from the token, so that a new token does not lock the applications out.
+func (p *plan) prepareAppRole() (err error) {
+	if text, err := readOwnFile(p.appPasswordFile()); err == nil {
+		p.appPassword = strings.TrimSpace(string(text))
+	}
+	switch {
+	case p.first:
+		p.appPassword = cmp.Or(p.appPassword, rand.Text())
+		p.AppVerifier, err = postgres.SCRAMVerifier(p.appPassword)
+	case p.existing != nil:
+		role := regexp.MustCompile(`CREATE ROLE app LOGIN PASSWORD '(` + verifierPattern + `)'`)
+		if m := role.FindSubmatch(p.existing); m != nil {
+			p.AppVerifier = string(m[1])
+		}
+	case !regexp.MustCompile(`^(` + verifierPattern + `)?$`).MatchString(p.AppVerifier):
+		err = flagError("token", "", "it has an invalid password verifier", tokenHint)
+	}
+	return err
+}
+
+// appPasswordFiles returns the file that must be written before the configuration, which has only the verifier.
+func (p *plan) appPasswordFiles() []file {
+	if !p.first {
+		return nil
+	}
+	return []file{{path: p.appPasswordFile(), text: p.appPassword + "\n", group: -1, private: true, update: true}}
+}
+
+// login returns the role of the connection strings, and its initial password or "" if another host has that. Clusters
+// of earlier versions have only the role admin.
+func (p *plan) login() (user, password string) {
+	if p.AppVerifier == "" {
+		return adminUser, p.token.password(adminUser)
+	}
+	return appUser, p.appPassword
+}
+
+// roleCommands returns the arguments of psql in post_bootstrap. Neither role gets pg_signal_backend, with which it could
+// end replication. As a member of app, admin can still end the applications' sessions.
+func (p *plan) roleCommands() string {
+	attributes := "CREATEDB"
+	if p.PGVersion >= 16 { // before that, a role with CREATEROLE can run programs on the server
+		attributes += " CREATEROLE"
+	}
+	return fmt.Sprintf(`-c "CREATE ROLE app LOGIN PASSWORD '%s'"
+    -c "CREATE ROLE admin LOGIN %s PASSWORD '%s'"
+    -c "GRANT app TO admin WITH ADMIN OPTION"
+    -c "GRANT pg_monitor TO admin"
+    -c "CREATE DATABASE app OWNER app"`, p.AppVerifier, attributes, p.adminVerifier)
+}

@@ -51,6 +51,7 @@ func (c *Client) CheckConfig(
 	if _, found := findings.Blocker(true); !found {
 		findings = append(findings, c.checkParameters(ctx, state, config.ChangedParameters(state.Config.Raw, raw))...)
 		findings = append(findings, c.checkHBA(ctx, state, raw)...)
+		findings = append(findings, c.checkHidden(ctx, state, doc, raw)...)
 	}
 	f, found := findings.Blocker(strict)
 	if !found {

@@ -41,6 +41,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 				"could not reach the consensus store: %s", f.StoreErr()).
 				WithRemedy("check the store's health and this host's connection to it"))
 		}
+		out = append(out, hiddenProblems(f.Effective.Hidden)...)
 		standby := f.Responding && f.Local.Role == election.RoleStandby
 		starved = standby && dcs.DecodeTags(f.Config.Tags).NoStream && f.Observation.RestoreCommand == ""
 	})

@@ -198,6 +198,8 @@ type Pgha struct {
 	NetworkFence NetworkFence `yaml:"network_fence" reload:"restart"`
 	// BootstrapMembers is how many members must report an empty data directory before a new cluster is created.
 	BootstrapMembers int `yaml:"bootstrap_members" reload:"live"`
+	// MemberHBA puts the rules for the roles of the members and the poolers at the top of pg_hba.conf.
+	MemberHBA bool `yaml:"member_hba" reload:"live"`
 	// Installation distinguishes clusters that have the same scope by mistake. It has no effect with etcd.
 	Installation string `yaml:"installation" reload:"restart"`
 	// HeartbeatLog makes the agent log its state every loop_wait, with Patroni's messages.

@@ -55,6 +55,8 @@ type EffectivePostgres struct {
 
 	// Warnings lists given settings that have no effect.
 	Warnings []Warning
+	// Hidden lists the cluster settings that the local file overrides.
+	Hidden []HiddenSetting
 
 	byRole map[ServerRole]ServerFiles
 }
@@ -133,7 +135,8 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 		}
 	}
 	m.repositoryMethods(&e, local, dyn)
-	e.Warnings = m.warnings
+	e.prependMemberHBA(local)
+	e.Warnings, e.Hidden = m.warnings, hiddenSettings(local, m.dyn, &e)
 	return e
 }
 

@@ -22,7 +22,7 @@ func (c *Config) MemberPassword() string {
 // HBALines returns the pg_hba.conf lines in the local configuration, for all roles.
 func (c *Config) HBALines() []string {
 	p := c.PostgreSQL
-	lines := slices.Concat(p.PgHBA, p.PgHBAPrimary, p.PgHBAReplica, p.PgHBAStandbyLeader)
+	lines := slices.Concat(c.memberHBA(), p.PgHBA, p.PgHBAPrimary, p.PgHBAReplica, p.PgHBAStandbyLeader)
 	if c.Bootstrap != nil {
 		lines = append(lines, c.Bootstrap.PgHBA...)
 	}

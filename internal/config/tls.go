@@ -168,6 +168,9 @@ func (v *validator) tls() {
 			v.bad(section+".hosts", host, "expected a host name or an IP address, without a port")
 		}
 	}
+	if v.c.Pgha.MemberHBA && !t.ForPostgreSQL() {
+		v.bad("pgha.member_hba", "true", "its rules require the members' certificates: set pgha.tls, or remove it")
+	}
 	if t.Enabled() && v.c.Pgha.Etcd.Enabled && !v.c.StoreUsesTLS() {
 		v.bad(section+".etcd", "false", "expected true, because the embedded etcd uses pgha.tls")
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -27,6 +28,13 @@ type Overridden struct {
 
 func (o *Overridden) add(name string, p problem.Problem) {
 	o.Global, o.Names = append(o.Global, p), append(o.Names, name)
+}
+
+// AlteredParameters returns the values of ALTER SYSTEM by name. It returns none if their file is missing or invalid.
+func (cf *ConfigFiles) AlteredParameters() map[string]string {
+	text, _ := os.ReadFile(cf.Data.Path(autoConf))
+	settings, _ := conf.ParseFile(string(text))
+	return conf.SettingsMap(settings)
 }
 
 // settingsQuery reads all sources of parameter values. pg_settings alone is not enough, because pgha's session

@@ -17,12 +17,27 @@ type ParameterCheck struct {
 	Rejected map[string]string `json:"rejected,omitempty"`
 	// Lockouts, in the response, describes how the pg_hba in Config would exclude the agent or replication.
 	Lockouts []string `json:"lockouts,omitempty"`
+	// Hidden, in the response, lists the changes in Config that would have no effect on this member.
+	Hidden []HiddenSetting `json:"hidden,omitempty"`
 }
 
-// MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters, and lockouts. It
+// HiddenSetting is a cluster setting that a setting of the member overrides.
+type HiddenSetting struct {
+	Path   string `json:"path"`
+	By     string `json:"by"`
+	Remedy string `json:"remedy"`
+}
+
+// ConfigChecker evaluates a proposed dynamic configuration on this member.
+type ConfigChecker interface {
+	Lockouts(config []byte) []string
+	Hidden(config []byte) []HiddenSetting
+}
+
+// MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters, and member. It
 // must be called before Start.
 func (s *Server) MountParameterCheck(
-	check func(context.Context, map[string]string) (map[string]string, error), lockouts func(config []byte) []string,
+	check func(context.Context, map[string]string) (map[string]string, error), member ConfigChecker,
 ) {
 	s.Mount(Route{
 		Path:   CheckParametersPath,
@@ -45,7 +60,7 @@ func (s *Server) MountParameterCheck(
 			}
 			result := ParameterCheck{Rejected: rejected}
 			if len(req.Config) > 0 {
-				result.Lockouts = lockouts(req.Config)
+				result.Lockouts, result.Hidden = member.Lockouts(req.Config), member.Hidden(req.Config)
 			}
 			s.writeJSON(w, http.StatusOK, result)
 		}),

@@ -61,7 +61,7 @@ func (s *runner) configureProduction() error {
 	o.Config = func(name string, file map[string]any) {
 		base(name, file)
 		cluster.Section(file, "pgha")["declaration"] = declared
-		bootstrap, server := cluster.Section(file, "bootstrap"), cluster.Section(file, "postgresql")
+		bootstrap, server := cluster.Section(file, "bootstrap"), cluster.Section(file, "bootstrap", "dcs", "postgresql")
 		psql, _ := bootstrap["post_bootstrap"].(string)
 		bootstrap["post_bootstrap"] = psql + ` -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER"`
 		rules, _ := server["pg_hba"].([]any)

@@ -180,11 +180,16 @@ func (m *Member) configureTLS(config map[string]any) {
 		return
 	}
 	delete(Section(config, "pgha"), "tls")
-	unencrypted := strings.NewReplacer("hostssl", "host", " clientcert=verify-ca", "")
-	rules, _ := Section(config, "postgresql")["pg_hba"].([]any)
-	for i, rule := range rules {
-		rules[i] = unencrypted.Replace(fmt.Sprint(rule))
-	}
+	UseLocalHBA(config, "local all all peer", "local replication all peer",
+		"host replication replicator all scram-sha-256", "host all all all scram-sha-256")
+}
+
+// UseLocalHBA replaces the rules from init, which are a cluster setting, with lines in the member's file.
+func UseLocalHBA(config map[string]any, lines ...any) {
+	own, _ := config["pgha"].(map[string]any)
+	delete(own, "member_hba")
+	delete(Section(config, "bootstrap", "dcs", "postgresql"), "pg_hba")
+	Section(config, "postgresql")["pg_hba"] = lines
 }
 
 // configureDynamic applies the options to bootstrap.dcs.
@@ -236,11 +241,11 @@ func UsePasswordLogins(config map[string]any) {
 	server := Section(config, "postgresql")
 	delete(server, "use_unix_socket")
 	Section(server, "authentication")["rewind"] = map[string]any{"username": "rewinder", "password": rewindPassword}
-	server["pg_hba"] = []any{
+	UseLocalHBA(config,
 		"local all all scram-sha-256",
 		"host all all 127.0.0.0/8 scram-sha-256",
 		"host all all 10.77.0.0/24 scram-sha-256",
 		"host replication replicator 127.0.0.0/8 scram-sha-256",
 		"host replication replicator 10.77.0.0/24 scram-sha-256",
-	}
+	)
 }

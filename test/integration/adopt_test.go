@@ -58,6 +58,7 @@ func TestAdopt_UnmanagedServer(t *testing.T) {
 		s.must(m.Reconfigure(func(config map[string]any) {
 			server := config["postgresql"].(map[string]any)
 			config["bootstrap"], server["pg_hba"] = file["bootstrap"], generated["pg_hba"]
+			delete(cluster.Section(config, "pgha"), "member_hba")
 		}))
 	}
 	s.must(s.StartAll())

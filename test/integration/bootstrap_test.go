@@ -30,6 +30,8 @@ func TestBootstrap_UsesBootstrapPgHBA(t *testing.T) {
 	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, Network: cluster.Namespaces})
 	for _, m := range s.Members {
 		s.must(m.Reconfigure(func(config map[string]any) {
+			cluster.UseLocalHBA(config, "local all all peer", "hostssl all all all scram-sha-256",
+				"hostssl replication replicator all scram-sha-256 clientcert=verify-ca")
 			server, first := config["postgresql"].(map[string]any), config["bootstrap"].(map[string]any)
 			first["pg_hba"] = server["pg_hba"]
 			delete(server, "pg_hba")

@@ -17,7 +17,11 @@ import (
 
 func TestConfig_RefusesLockout(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{})
+	// The members' files are those of an earlier init, with a complete pg_hba.
+	s := newScenario(t, cluster.Options{Config: func(_ string, config map[string]any) {
+		cluster.UseLocalHBA(config, "local all all peer", "hostssl all all all scram-sha-256",
+			"hostssl replication replicator all scram-sha-256 clientcert=verify-ca")
+	}})
 	const rule = "host all app all scram-sha-256"
 	s.ctlFails("no line admits the agent", "edit-config", "--force", "-s", "postgresql.pg_hba_replica=["+rule+"]")
 	r, err := s.Members[0].HTTP(s.ctx, http.MethodPatch, "/config",
@@ -30,6 +34,19 @@ func TestConfig_RefusesLockout(t *testing.T) {
 	}
 	// The members' files replace this list, so it excludes no connection.
 	s.ctlSucceeds("edit-config", "--force", "-s", "postgresql.pg_hba=["+rule+"]")
+	s.waitOutput("postgresql.pg_hba is hidden", "list")
+	s.waitOutput("pgha.member_hba", "list")
+	for _, m := range s.Members { // the remedy
+		s.must(m.Reconfigure(func(config map[string]any) {
+			delete(cluster.Section(config, "postgresql"), "pg_hba")
+			cluster.Section(config, "pgha")["member_hba"] = true
+		}))
+		s.ctlSucceeds("reload", "--force", m.Name)
+		if file, err := os.ReadFile(filepath.Join(m.DataDir(), "pg_hba.conf")); !strings.Contains(string(file), rule) {
+			t.Errorf("pg_hba.conf of %s lacks the cluster's rule: %s, %v", m.Name, file, err)
+		}
+	}
+	s.ctlSucceeds("switchover", "--force") // the members need new connections to each other
 	s.waitStable()
 }
 

@@ -33,7 +33,7 @@ func events() []event {
 	return []event{
 		{"start", (*life).cutPower},
 
-		// edit-hba
+		{"edit-hba", (*life).editHBA},
 
 		// report
 

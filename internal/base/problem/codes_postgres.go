@@ -137,6 +137,7 @@ func archiveCatalog() Catalog {
 // Codes of problems with PostgreSQL's settings and roles.
 const (
 	ParameterOverridden Code = "parameter_overridden"
+	SettingHidden       Code = "setting_hidden"
 	ParameterRejected   Code = "parameter_rejected"
 	CertificateInvalid  Code = "certificate_invalid"
 	AddressNotListening Code = "address_not_listening"
@@ -155,6 +156,12 @@ func settingsCatalog() Catalog {
 			Explanation: "The value in effect is not the configured one, because of `ALTER SYSTEM`, `ALTER ROLE`, " +
 				"`ALTER DATABASE`, a command line or another file.",
 			Action: "Remove one of the two values. The remedy gives the command.",
+		},
+		{
+			Code: SettingHidden, Severity: Warning, Title: "a member's configuration hides a cluster setting",
+			Explanation: "The member's file or environment has another value for a setting under `postgresql`, and takes " +
+				"precedence. The severity is info, except for `pg_hba` and `pg_ident`.",
+			Action: "Unless the member needs its own value, remove it there and run `pghactl reload`.",
 		},
 		{
 			Code: ParameterRejected, Severity: Warning, Title: "PostgreSQL rejected a parameter",

@@ -109,7 +109,7 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	p.agent.Codes, p.stops = host.Codes, host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
 	p.registerFeatures(host, path)
-	p.rest.MountParameterCheck(p.pg.Config.CheckParameters, p.agent.Lockouts)
+	p.rest.MountParameterCheck(p.pg.Config.CheckParameters, p.agent)
 	p.rest.Mount(restapi.Route{
 		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
 	})

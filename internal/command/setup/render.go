@@ -34,13 +34,6 @@ postgresql:
       password: {replication_password}
   parameters:
     unix_socket_directories: /run/postgresql
-  pg_hba:
-    - local all all peer
-    - local replication all peer
-    # Over the network, these two roles also need a member's certificate.
-    - hostssl replication replicator all scram-sha-256 clientcert=verify-ca
-    - hostssl all postgres,replicator all scram-sha-256 clientcert=verify-ca
-    - hostssl all all all scram-sha-256
 
 # This section is used only to bootstrap the cluster. Make later changes with "pghactl edit-config".
 bootstrap:
@@ -52,6 +45,10 @@ bootstrap:
     failsafe_mode: true
     synchronous_mode: {synchronous_mode}{strict}
     postgresql:
+      pg_hba:
+        - "# pgha's rules for postgres, replicator and pgha_pooler come first (pgha.member_hba)"
+        - local all all scram-sha-256
+        - hostssl all all all scram-sha-256
       use_pg_rewind: true
       use_slots: true
     pgha:{clients}{backup}
@@ -64,6 +61,8 @@ bootstrap:
     {roles}
 
 pgha:
+  # pg_hba.conf begins with the rules for pgha's roles. Remote logins of postgres and replicator need a certificate.
+  member_hba: true
   # The members derive their certificates from this secret, and accept only each other on etcd's ports.
   tls:
     secret_file: {secret_file}

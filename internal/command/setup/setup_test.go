@@ -3,6 +3,7 @@ package setup
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"net/netip"
 	"os"
@@ -261,8 +262,16 @@ func TestWriteFiles_ClosedConfiguration(t *testing.T) {
 	if err != nil || !identity.Required() || !c.StoreUsesTLS() || !identity.TrustedBy(ca) {
 		t.Errorf("the configuration does not require TLS with the CA in %s: %v", p.CAFile, err)
 	}
-	if slices.ContainsFunc(c.PostgreSQL.PgHBA, func(line string) bool { return strings.HasPrefix(line, "host ") }) {
-		t.Errorf("pg_hba allows connections without TLS: %q", c.PostgreSQL.PgHBA)
+	stored, _ := json.Marshal(c.Bootstrap.DCS)
+	dynamic, _, _ := config.ParseDynamic(stored)
+	e := config.Effective(c, dynamic)
+	if slices.ContainsFunc(e.PgHBA, func(line string) bool {
+		return strings.HasPrefix(line, "host ") && !strings.HasSuffix(line, " reject")
+	}) {
+		t.Errorf("pg_hba allows connections without TLS: %q", e.PgHBA)
+	}
+	if dynamic.PostgreSQL.PgHBA == nil || len(e.Hidden) > 0 || e.Parameters["ssl_ca_file"] == "" {
+		t.Errorf("want pg_hba as a cluster setting, and certificates: hidden %v, parameters %v", e.Hidden, e.Parameters)
 	}
 }
 

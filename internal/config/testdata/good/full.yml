@@ -226,6 +226,7 @@ pgha:
   state_dir: /var/lib/postgresql/17/main.pgha
   safety_margin: 1.6              # seconds; at least ttl/8 + 0.3
   bootstrap_members: 3
+  member_hba: false
   backup_worker: /run/pgha-backup/socket
   backup_port: 8433
   installation: production

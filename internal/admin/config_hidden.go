@@ -1,0 +1,49 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"reflect"
+	"sync"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// hiddenCheckTimeout limits the delay of an edit by a member that is down.
+const hiddenCheckTimeout = 3 * time.Second
+
+// checkHidden returns a warning for each member on which a changed setting of doc would have no effect. raw is doc in
+// JSON. A member that does not respond reports such a setting later, as a problem.
+func (c *Client) checkHidden(ctx context.Context, state *cluster.State, doc map[string]any, raw []byte) (all Findings) {
+	before, _ := ParseConfig(state.Config.Raw) // an invalid configuration has no settings
+	if reflect.DeepEqual(before["postgresql"], doc["postgresql"]) {
+		return nil
+	}
+	results := make([]restapi.ParameterCheck, len(state.Members))
+	var wg sync.WaitGroup
+	for i, m := range state.Members {
+		if !m.IsPgha() {
+			continue
+		}
+		wg.Go(func() {
+			resp, _ := c.sendWithin(ctx, hiddenCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath,
+				restapi.ParameterCheck{Config: raw})
+			_ = json.Unmarshal(resp.body, &results[i]) // the body of an error has no findings
+		})
+	}
+	wg.Wait()
+	for i, m := range state.Members {
+		for _, h := range results[i].Hidden {
+			all = append(all, Finding{
+				Severity: problem.Warning, Path: h.Path, Hint: h.Remedy,
+				Message: fmt.Sprintf("%s: hidden on %s by %s", h.Path, m.Name, h.By),
+			})
+		}
+	}
+	return all
+}

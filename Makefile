@@ -493,7 +493,8 @@ package-main: package-setup
 
 .PHONY: package-life
 package-life: package-setup ## Take a cluster through the events of its life; TEST_ARGS=-events=a,b selects some
-	@$(CONTAINER_TEST) -run TestPackage_Life ./test/packaging $(TEST_ARGS)
+	@$(CONTAINER_TEST) -run 'TestPackage_Life$(if $(findstring -events,$(TEST_ARGS)),,|TestDrivers_ThirdPartyPrograms)' \
+		./test/packaging $(TEST_ARGS)
 
 .PHONY: package-test
 package-test: package-setup ## Follow the guides with the .deb on three systemd containers

@@ -99,12 +99,13 @@ func TestUnits_AreSandboxed(t *testing.T) {
 		case "vip":
 			want["CapabilityBoundingSet"] = "CAP_NET_ADMIN CAP_NET_RAW"
 			want["RestrictAddressFamilies"] += " AF_PACKET"
+			want["SystemCallFilter"] += " ~setgroups:0"
 		case "proxy":
 			delete(want, "MemoryDenyWriteExecute")
 		}
 		settings := unitSettings(t, "systemd/pgha-"+unit+".service")
 		for key, value := range want {
-			if got := settings["Service."+key]; len(got) != 1 || got[0] != value {
+			if got := settings["Service."+key]; len(got) == 0 || strings.Join(got, " ") != value {
 				t.Errorf("pgha-%s.service: %s = %q, want %q", unit, key, got, value)
 			}
 		}

@@ -8,7 +8,7 @@
 #     tools/image.sh operator    builds "pgha-operator" from deploy/docker/operator.Dockerfile
 #     tools/image.sh patroni     builds "pgha-patroni" from "pgha": Patroni and some extensions of Spilo and PGO, as the
 #                                source of the move on Kubernetes
-#     tools/image.sh host        builds "pgha-test-host" and "pgha-test-host:installed" for the package test
+#     tools/image.sh host        builds "pgha-test-host", also with the tags "installed" and "applications", for the package test
 #     tools/image.sh client      builds "pgha-test-client" for the package test: Ansible and database drivers
 #     tools/image.sh env         prints the variables with which podman finds these images
 #
@@ -179,6 +179,9 @@ EOF
             --build-arg "OTHER_SUITE=${other_suite[$stack]}" --build-arg "NEXT_SUITE=${next_suite[$stack]}" \
             -t pgha-test-host test/packaging
         podman build --network=host -t pgha-test-host:installed test/packaging/testdata/installed
+        if [ "$stack" != bookworm ]; then # Debian 12 has no Miniflux
+            podman build --network=host -t pgha-test-host:applications test/packaging/testdata/applications
+        fi
         ;;
     client) podman build --network=host --build-arg "BASE_IMAGE=$base" -t pgha-test-client test/packaging/testdata/client ;;
     *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni, host or client" >&2 && exit 2 ;;

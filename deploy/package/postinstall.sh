@@ -3,7 +3,7 @@
 set -e
 
 if command -v systemd-sysusers >/dev/null; then
-    systemd-sysusers pgha.conf || echo 'pgha: could not create the user pgha-pooler, which the proxy and the pooler need.' >&2
+    systemd-sysusers pgha.conf || echo 'pgha: could not create the users pgha-pooler and pgha-vip.' >&2
 fi
 
 [ -d /run/systemd/system ] || exit 0

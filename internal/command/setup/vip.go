@@ -33,6 +33,8 @@ global_defs {
     # Switches and clients that have missed a move are corrected.
     vrrp_garp_master_refresh 10
     max_auto_priority -1
+    script_user pgha-vip
+    enable_script_security
 }
 
 # The proxy responds.

@@ -1,0 +1,104 @@
+package setup
+
+import (
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/errhint"
+)
+
+func TestVIPDevice_AcceptsOnlyHostAddressesOfLocalSubnets(t *testing.T) {
+	subnets := []subnet{
+		{"eth1", netip.MustParsePrefix("10.0.1.9/32")}, // this host holds the address
+		{"eth0", netip.MustParsePrefix("10.0.0.1/24")},
+		{"eth1", netip.MustParsePrefix("10.0.1.1/24")},
+		{"eth2", netip.MustParsePrefix("fd00::1/64")},
+	}
+	for vip, want := range map[string]string{
+		"10.0.0.9": "eth0", "10.0.1.9": "eth1", "fd00::9": "eth2", "10.0.0.1": "address of this host",
+		"10.0.0.0": "reserved", "10.0.0.255": "reserved", "10.0.2.9": "not in a subnet",
+	} {
+		got, err := vipDevice(netip.MustParseAddr(vip), subnets)
+		if err != nil {
+			got = errhint.Text(err)
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", vip, got, want)
+		}
+	}
+}
+
+func TestVRRPIdentity_IsUniqueInSubnet(t *testing.T) {
+	for _, subnet := range []string{"10.1.64.0/18", "fd00::/114"} {
+		prefix, seen := netip.MustParsePrefix(subnet), map[[2]any]bool{}
+		for vip := prefix.Addr(); prefix.Contains(vip); vip = vip.Next() {
+			group, id := vrrpIdentity(vip)
+			if seen[[2]any{group, id}] || id < 1 || id > 255 {
+				t.Fatalf("%s has %s and the router ID %d", vip, group, id)
+			}
+			seen[[2]any{group, id}] = true
+		}
+	}
+}
+
+func TestRun_RejectsInvalidClientAddresses(t *testing.T) {
+	for _, c := range []Choices{
+		{VIP: "10.0.0.9/24"}, {VIP: "db"}, {VIP: "127.0.0.9"}, {VIP: "::ffff:10.0.0.9"},
+		{DNSName: "db:5000"}, {DNSName: "*.example.com"}, {DNSName: "10.0.0.9"}, {DNSName: "member.pgha.internal"},
+	} {
+		err := Run(t.Context(), Options{Choices: c, Format: "text"}, Console{})
+		if errhint.Of(err) == "" || !strings.Contains(err.Error(), `"`+c.VIP+c.DNSName+`": not a`) {
+			t.Errorf("%s%s: got %v", c.VIP, c.DNSName, err)
+		}
+	}
+}
+
+func TestAppPassword_OnlyFirstHostHasIt(t *testing.T) {
+	o := defaults()
+	o.Config, o.DNSName = filepath.Join(t.TempDir(), "pgha.yml"), "db.example.com"
+	first, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
+	writeFiles(t, first)
+	again, err := existingPlan(Options{Config: o.Config})
+	if err != nil {
+		t.Fatal(err)
+	}
+	token := again.token.encode(again.Choices)
+	second, _ := load(t, Options{Token: token, Config: filepath.Join(t.TempDir(), "pgha.yml")},
+		testMachine(t, "db2", "10.0.0.2", "15"))
+	for p, want := range map[*plan]string{again: first.appPassword, second: ""} {
+		if user, password := p.login(); user != appUser || password != want || p.AppVerifier != first.AppVerifier {
+			t.Errorf("%s: got %s with the password %q, want %q", p.Name, user, password, want)
+		}
+		if url := p.connections()["write"].URL; !strings.HasPrefix(url, "postgresql://app@db.example.com:5000/app?") {
+			t.Errorf("%s: got %s", p.Name, url)
+		}
+	}
+	if strings.Contains(string(first.configuration()), first.appPassword) {
+		t.Error("the configuration contains the password")
+	}
+}
+
+func TestExistingPlan_EarlierClusterGetsPortsOnlyOnRequest(t *testing.T) {
+	o, p := interrupted(t, "")
+	earlier := regexp.MustCompile(`(?m)^.*(proxy: true|CREATE ROLE app).*\n`).ReplaceAll(p.configuration(), nil)
+	if err := os.WriteFile(o.Config, earlier, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for proxy, want := range map[bool]string{false: "admin@10.0.0.1:5432,", true: "admin@10.0.0.1:5000,"} {
+		o.Proxy = proxy
+		p, err := existingPlan(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := p.connections()["write"].Libpq; !strings.Contains(got, want) {
+			t.Errorf("--proxy=%t: got %s", proxy, got)
+		}
+		if changes := len(p.clientUnits()) + len(p.storeClients(t.Context())); (changes > 0) != proxy {
+			t.Errorf("--proxy=%t: got %d units and settings", proxy, changes)
+		}
+	}
+}

@@ -28,6 +28,7 @@ nav:
       - getting-started/containers.md
       - getting-started/kubernetes.md
       - getting-started/checklist.md
+      - how-to/adopt.md
       - how-to/migrate-from-patroni.md
       - how-to/migrate-deployments.md
       - how-to/move-without-dump.md
@@ -44,6 +45,7 @@ nav:
       - how-to/roles-and-databases.md
       - how-to/extensions.md
       - how-to/members.md
+      - how-to/remove.md
       - how-to/ansible.md
       - how-to/web-ui.md
       - how-to/monitoring.md

@@ -10,9 +10,18 @@ func defaultClientHBA() []string {
 	return []string{"local all all scram-sha-256", "hostssl all all all scram-sha-256"}
 }
 
+// keepsSuperuser reports whether the superuser's rules are the operator's. In an adopted cluster, applications may use
+// that role, and the members need it only locally.
+func (c *Config) keepsSuperuser() bool {
+	return c.Bootstrap != nil && c.Bootstrap.Adopted && c.PostgreSQL.Authentication.Rewind.Username != ""
+}
+
 // memberRoles returns the roles with which the members log in to each other.
 func (c *Config) memberRoles() (names []string) {
 	users := c.PostgreSQL.Authentication
+	if c.keepsSuperuser() {
+		users.Superuser.Username = ""
+	}
 	for _, u := range []User{users.Superuser, users.Replication, users.Rewind} {
 		if u.Username != "" && !slices.Contains(names, u.Username) {
 			names = append(names, u.Username)
@@ -30,15 +39,17 @@ func (c *Config) memberHBA() []string {
 	quote := func(names ...string) string { return `"` + strings.Join(names, `","`) + `"` }
 	users := c.PostgreSQL.Authentication
 	superuser, members := quote(users.Superuser.Username), quote(c.memberRoles()...)
-	return []string{
-		"# The rules of pgha.member_hba",
-		"local all,replication " + superuser + " peer",
-		"hostssl replication " + quote(users.Replication.Username) + " all scram-sha-256 clientcert=verify-ca",
-		"hostssl all " + members + " all scram-sha-256 clientcert=verify-ca",
-		"host all,replication " + members + " all reject",
-		"hostssl all " + quote(c.Pgha.Poolers.UserName()) + " all scram-sha-256",
-		"# The rules of postgresql.pg_hba",
+	lines := []string{"# The rules of pgha.member_hba"}
+	if !c.keepsSuperuser() {
+		lines = append(lines, "local all,replication "+superuser+" peer")
 	}
+	return append(lines,
+		"hostssl replication "+quote(users.Replication.Username)+" all scram-sha-256 clientcert=verify-ca",
+		"hostssl all "+members+" all scram-sha-256 clientcert=verify-ca",
+		"host all,replication "+members+" all reject",
+		"hostssl all "+quote(c.Pgha.Poolers.UserName())+" all scram-sha-256",
+		"# The rules of postgresql.pg_hba",
+	)
 }
 
 // prependMemberHBA puts the lines of pgha.member_hba in front of the list of each role.

@@ -146,6 +146,8 @@ type Bootstrap struct {
 	PostBootstrap string `yaml:"post_bootstrap" alias:"post_init"`
 	// StandbyCluster is set if DCS defines a standby cluster, so that no independent cluster is created instead.
 	StandbyCluster bool `yaml:"-"`
+	// Adopted is set if DCS has pgha.adopted: the cluster was made from an existing server, so initdb must never run.
+	Adopted bool `yaml:"-"`
 }
 
 // CommandOptions holds options of initdb, pg_basebackup or pg_rewind, written as a list of names and {name: value}, or

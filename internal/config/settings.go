@@ -50,6 +50,8 @@ type Dynamic struct {
 	Backup             Backup `reader:"feature"`
 
 	Clients Clients `reader:"feature"`
+	// Adopted is the system identifier of the server from which the cluster was made, or "".
+	Adopted string `reader:"feature"`
 
 	// The remaining fields have no row: ParseDynamic derives them.
 
@@ -105,7 +107,7 @@ const (
 // clusterSettings returns the table, bound to the fields of d. The rows are parsed in order.
 func clusterSettings(d *Dynamic) []setting {
 	return slices.Concat(timingSettings(d), patroniSettings(d), pghaSettings(d), clientSettings(&d.Clients),
-		sectionSettings(d))
+		adoptionSettings(d), sectionSettings(d))
 }
 
 // Minimum values of the timing settings in a cluster without Patroni members.

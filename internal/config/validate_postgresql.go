@@ -179,7 +179,7 @@ func (v *validator) bootstrap() {
 			"bootstrap.%s.command is not set", quoteValue(b.Method), b.Method)
 	}
 	if dyn, ok := v.dynamic("bootstrap.dcs", b.DCS); ok {
-		b.StandbyCluster = dyn.StandbyCluster != nil
+		b.StandbyCluster, b.Adopted = dyn.StandbyCluster != nil, dyn.Adopted != ""
 		if b.StandbyCluster && b.DataSource != nil {
 			v.bad(dataSourcePath, "", "given together with bootstrap.dcs.standby_cluster: keep one")
 		}

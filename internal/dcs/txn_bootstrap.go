@@ -122,3 +122,13 @@ func AdoptInitialize(seen election.Initialize, systemID string) Txn {
 		Then: []Op{put(KeyInitialize, []byte(systemID))},
 	}
 }
+
+// PrepareAdoption writes the configuration of a cluster that self is about to initialize from an existing server. With
+// a waiver, that server keeps committing until its first standby is cloned. It fails once the cluster exists.
+func PrepareAdoption(self string, config []byte, waiver election.Waiver) Txn {
+	t := Txn{If: []Cmp{absent(KeyInitialize), absent(KeyLeader), absent(KeyEpoch)}, Then: []Op{put(KeyConfig, config)}}
+	if waiver != "" {
+		t.Then = append(t.Then, put(KeySync, EncodeSync(election.SyncState{Leader: self, Waiver: waiver})))
+	}
+	return t
+}

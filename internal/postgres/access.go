@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 )
 
-// rewindFunctions returns the functions that pg_rewind calls on its source.
-func rewindFunctions() []string {
+// RewindFunctions returns the functions that pg_rewind calls on its source.
+func RewindFunctions() []string {
 	return []string{
 		"pg_ls_dir(text, boolean, boolean)", "pg_stat_file(text, boolean)",
 		"pg_read_binary_file(text)", "pg_read_binary_file(text, bigint, bigint, boolean)",
@@ -85,7 +85,7 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 
 // missingPrivileges returns the functions that pg_rewind needs but its role cannot execute.
 func missingPrivileges(ctx context.Context, conn *pgx.Conn) (missing []string) {
-	for _, f := range rewindFunctions() {
+	for _, f := range RewindFunctions() {
 		may := true
 		if err := conn.QueryRow(ctx, "SELECT pg_catalog.has_function_privilege($1, 'EXECUTE')",
 			"pg_catalog."+f).Scan(&may); err == nil && !may {

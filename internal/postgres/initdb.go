@@ -257,7 +257,7 @@ func makeRewindRole(ctx context.Context, conn *pgx.Conn, cred Credentials) error
 		return err
 	}
 	name := pgx.Identifier{cred.Username}.Sanitize()
-	for _, f := range rewindFunctions() {
+	for _, f := range RewindFunctions() {
 		if _, err := conn.Exec(ctx, "GRANT EXECUTE ON FUNCTION pg_catalog."+f+" TO "+name); err != nil {
 			return fmt.Errorf("could not grant role %s access to %s: %w", cred.Username, f, err)
 		}

@@ -47,9 +47,10 @@ func events() []event {
 
 		// witness
 
-		// remove
+		{"remove", (*life).removePgha},
 
-		// adopt
+		{"adopt", (*life).adopt},
+		{"adopt-patroni", (*life).adoptPatroni},
 	}
 }
 
@@ -62,7 +63,12 @@ func TestPackage_Life(t *testing.T) {
 			t.Fatalf("-events %q names an unknown event", *selectedEvents)
 		}
 	}
-	l := startLife(t, "")
+	var l *life
+	if strings.HasPrefix(selected[0].name, "adopt") { // these bring their own servers
+		l = startClientOnly(t)
+	} else {
+		l = startLife(t, "")
+	}
 	for _, e := range selected {
 		start := time.Now()
 		e.run(l)

@@ -173,8 +173,9 @@ func (f *Facts) setLastResponse(o postgres.Observation) {
 func selfOf(c *config.Config) election.Self {
 	s := election.Self{
 		Name: c.Name, APIURL: APIURL(c), Tags: dcs.DecodeTags(c.Tags),
-		MayBootstrap: c.Bootstrap != nil, BootstrapMembers: c.Pgha.BootstrapMembers,
-		CustomBootstrap: c.Bootstrap != nil && c.Bootstrap.Method != InitdbMethod,
+		MayBootstrap:     c.Bootstrap != nil && (!c.Bootstrap.Adopted || c.Bootstrap.DataSource != nil),
+		BootstrapMembers: c.Pgha.BootstrapMembers,
+		CustomBootstrap:  c.Bootstrap != nil && c.Bootstrap.Method != InitdbMethod,
 	}
 	if c.Pgha.Kubernetes.RoleLabel != "" {
 		s.StatefulSets = append([]string{election.StatefulSetOf(c.Name)}, c.Pgha.Kubernetes.StatefulSets...)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -89,16 +88,7 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 	if !strings.Contains(listen, "*") && !strings.Contains(listen, "0.0.0.0") && !strings.Contains(listen, host) {
 		listen = host + ",localhost" // the other members must be able to connect
 	}
-	shared, local := map[string]string{}, map[string]string{}
-	for name, value := range r.Settings {
-		switch {
-		case slices.Contains([]string{"listen_addresses", "port", "cluster_name", "hot_standby", "primary_conninfo", "primary_slot_name", "synchronous_standby_names"}, name):
-		case strings.HasPrefix(value, "/"): // paths can differ between hosts
-			local[name] = value
-		default:
-			shared[name] = value
-		}
-	}
+	shared, local := r.SplitSettings()
 	// A server that already has a certificate keeps it, because its clients may verify it.
 	tls, ownCertificate := entries{{"secret", pki.NewSecret()}}, r.Settings["ssl"] == "on"
 	if ownCertificate {

@@ -37,6 +37,9 @@ switchover causes no client error. It needs the package pgbouncer.
 --backup archives WAL and schedules backups. It needs the package pgbackrest. Export credentials as
 pgBackRest's variables, such as PGBACKREST_REPO1_S3_KEY; the token carries them too.
 
+--adopt makes the running server of this host the primary, with its data, settings and pg_hba. It
+shows a plan, waits until the other hosts are set up, and then restarts the server once.
+
 With three or more hosts, each commit waits for one standby, so a failover loses no acknowledged
 commit. This adds a network round trip and the standby's WAL flush to each commit. For
 asynchronous replication, use --synchronous-mode off.
@@ -47,6 +50,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 		Example: `  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pooler --backup /mnt/backups
   pgha-agent init --token - < token.txt          # on the other hosts
   pgha-agent init --token - --join < token.txt   # add this host to a running cluster
+  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --adopt   # keep the existing database
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
   pgha-agent init -o json                        # print the token and connection strings again`,
@@ -66,6 +70,9 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f.BoolVar(&o.Proxy, "proxy", false, "add ports 5000 and 5001 to a member that an earlier version has set up")
 	f.StringVar(&o.Backup, "backup", "", "shared directory, or s3://, gs:// or azblob:// URL, for backups")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
+	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, with one restart")
+	f.BoolVar(&o.ReplaceCertificate, "replace-certificate", false, "with --adopt: replace the server's own certificate")
+	f.BoolVar(&o.Force, "force", false, "do not prompt for confirmation")
 	f.StringVar(&o.Site, "site", "", "zone of this member")
 	f.BoolVar(&o.NoStart, "no-start", false, "do not enable or start the systemd units")
 	f.StringVar(&o.Token, "token", "", "- to read the first host's token from standard input, or the token itself")

@@ -27,14 +27,14 @@ type change struct {
 
 // changes runs all checks, and returns the changes that the host needs, in order. It does not modify the host.
 func (p *plan) changes(ctx context.Context, progress io.Writer) ([]change, error) {
-	if err := cmp.Or(p.checkLeftovers(), p.checkPrograms(ctx)); err != nil {
+	if err := cmp.Or(p.checkLeftovers(), p.checkPrograms(ctx), p.checkAdopted(ctx)); err != nil {
 		return nil, err
 	}
 	if err := p.checkVIP(ctx); err != nil {
 		return nil, err
 	}
 	// Once the member has run, its services are the operator's: one that is stopped must stay stopped.
-	hasRun := hasFiles(p.DataDir)
+	hasRun := hasFiles(p.DataDir) && !p.adopting
 	stops, err := p.releasePorts(ctx, hasRun)
 	if err != nil {
 		return nil, err
@@ -58,8 +58,8 @@ func (p *plan) changes(ctx context.Context, progress io.Writer) ([]change, error
 // releasePorts returns the changes that stop the unused services of Debian's packages. It fails if anything else uses
 // one of the member's ports.
 func (p *plan) releasePorts(ctx context.Context, hasRun bool) (changes []change, _ error) {
-	released := map[int]bool{}
-	if !hasRun {
+	released := map[int]bool{p.Port: p.adopting}
+	if !hasRun && !p.adopting {
 		unused, err := unusedDebianClusters(ctx, p.Port)
 		if err != nil {
 			return nil, err

@@ -65,7 +65,7 @@ func (p *plan) clientAddress() string { return cmp.Or(p.DNSName, p.VIP, p.Addres
 // or a pause of the pooler, unless the client is blocked from sending for that long.
 func (p *plan) connections() map[string]connection {
 	user, _ := p.login()
-	database := "/" + appDatabase + "?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.CAFile}).EscapedPath()
+	database := "/" + p.database() + "?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.CAFile}).EscapedPath()
 	build := func(port int, libpq, jdbc string) connection {
 		direct, target := port == p.Port, strings.Join(endpoints(p.clientHosts(), port), ",")+database
 		timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
@@ -104,7 +104,9 @@ func (p *plan) connectionSteps() string {
 	write := all["write"]
 	user, password := p.login()
 	export := "export PGPASSWORD=" + password
-	if password == "" {
+	if p.Adopted != "" {
+		export = "# First admit the role, in SQL: GRANT " + clientsRole + " TO ROLE"
+	} else if password == "" {
 		export = "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."
 	}
 	if p.Proxy {
@@ -131,7 +133,7 @@ func (p *plan) connectionSteps() string {
 	superuser := fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port)
 	if user == adminUser {
 		step("The superuser can log in only on a member's host:", superuser)
-	} else {
+	} else if p.Adopted == "" {
 		step("For administration, use the role admin, or the superuser on a member's host:",
 			"user=admin password="+p.token.password(adminUser), superuser)
 	}

@@ -67,7 +67,7 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 			return nil, flagError("port", strconv.Itoa(port),
 				fmt.Sprintf("the existing PostgreSQL cluster %s uses this port and %s; it was not changed", c, reason),
 				"to keep it running, choose another port with --port\n"+
-					"to have pgha manage it, run pgha-agent --generate-config instead\n"+
+					"to have pgha manage it, add --adopt\n"+
 					fmt.Sprintf("to disable it, run: pg_ctlcluster %s %s stop; echo manual > %s",
 						c.version, c.name, c.startConf()))
 		}
@@ -76,12 +76,13 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 	return unused, nil
 }
 
-// parseClusters returns the instances in the output of pg_lsclusters that are configured for the port.
+// parseClusters returns the instances in the output of pg_lsclusters that are configured for the port, or all
+// for port 0.
 func parseClusters(listing string, port int) []debianCluster {
 	var clusters []debianCluster
 	for line := range strings.Lines(listing) {
 		// The columns are version, name, port, status, owner, data directory and log file.
-		if f := strings.Fields(line); len(f) >= 6 && f[2] == strconv.Itoa(port) {
+		if f := strings.Fields(line); len(f) >= 6 && (port == 0 || f[2] == strconv.Itoa(port)) {
 			clusters = append(clusters, debianCluster{
 				version: f[0], name: f[1], running: strings.HasPrefix(f[3], "online"), owner: f[4], dataDir: f[5],
 			})

@@ -69,7 +69,12 @@ type runningCluster struct {
 // clusterSettings holds the cluster settings in which the choices of init are stored.
 type clusterSettings struct {
 	SynchronousMode any `json:"synchronous_mode"`
-	Pgha            struct {
+	PostgreSQL      struct {
+		HBA []string `json:"pg_hba"`
+	} `json:"postgresql"`
+	Pgha struct {
+		Adopted any `json:"adopted"`
+
 		Backup any `json:"backup"`
 
 		Proxy   any `json:"proxy"`
@@ -81,6 +86,7 @@ type clusterSettings struct {
 // takeSettings replaces the choices that are stored in the cluster's settings. A host that joins and a host that prints
 // the token both use it.
 func (c *Choices) takeSettings(s clusterSettings) {
+	c.Adopted, _ = s.Pgha.Adopted.(string)
 	switch mode := strings.ToLower(fmt.Sprint(s.SynchronousMode)); mode {
 	case "quorum":
 		c.SynchronousMode = mode
@@ -135,7 +141,7 @@ func (p *plan) inspectCluster(ctx context.Context) error {
 	if err := conflict("pg-version", p.PGVersion, major, "the cluster", ""); err != nil {
 		return err
 	}
-	p.PGVersion = major
+	p.PGVersion, p.clusterHBA = major, newest.settings.PostgreSQL.HBA
 	p.takeSettings(newest.settings)
 	if err := p.joinClients(); err != nil {
 		return err

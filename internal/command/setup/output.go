@@ -20,13 +20,16 @@ func (p *plan) printJSON(out io.Writer, changes []change) error {
 	return encoder.Encode(map[string]any{
 		"changed": len(changes) > 0, "changes": texts, "cluster": p.Cluster, "member": p.Name, "hosts": p.Hosts,
 		"token": p.token.encode(p.Choices), "units": p.units(), "ca_file": p.CAFile,
-		"user": user, "password": password, "admin_password": p.token.password(adminUser), "database": appDatabase,
+		"user": user, "password": password, "admin_password": p.adminPassword(), "database": p.database(),
 		"connections": p.connections(),
 	})
 }
 
 // nextSteps returns the text that follows the list of changes.
 func (p *plan) nextSteps() string {
+	if exists(adoptionFile(p.Config)) {
+		return unfinishedAdoption
+	}
 	var b strings.Builder
 	step := func(text string, lines ...string) {
 		fmt.Fprintf(&b, "\n%s\n\n    %s\n", text, strings.Join(lines, "\n    "))
@@ -46,6 +49,7 @@ func (p *plan) nextSteps() string {
 	command := "echo " + p.token.encode(p.Choices) + " | pgha-agent init --token -"
 	const keepSecret = "\nKeep the token secret: all passwords and keys derive from it."
 	switch {
+	case p.adopting && p.Address == p.Hosts[0]: // it was printed before the handover
 	case p.existing != nil:
 		step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
 			command)

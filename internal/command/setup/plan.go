@@ -28,6 +28,9 @@ type plan struct {
 	// SecretFile holds the cluster secret and CAFile the certificate for clients. Both are next to Config.
 	SecretFile, CAFile string
 	first              bool // this run has generated the token
+	// adopting is set while a server of this host is adopted. server describes it, unless the handover has begun.
+	adopting bool
+	server   *server
 	// existing is the content of the configuration file, or nil on a new host.
 	existing []byte
 	// hasPooler is set if the existing configuration already includes the pooler.
@@ -36,6 +39,8 @@ type plan struct {
 	tlsHosts []string
 	// failoverTimeout is the setting of the running cluster, or zero.
 	failoverTimeout time.Duration
+	// clusterHBA is the pg_hba of the running cluster. It is set only with Join.
+	clusterHBA []string
 	// backup is the cluster's backup section. It is set only on a new host.
 	backup config.Backup
 	token  token

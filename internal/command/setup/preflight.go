@@ -45,7 +45,7 @@ func (p *plan) checkPorts(ctx context.Context, released map[int]bool) error {
 		name, hint string
 		ports      []int
 	}{
-		{isNew, "PostgreSQL", ", or choose another port with --port", []int{p.Port}},
+		{isNew, "PostgreSQL", ", choose another port with --port, or have pgha manage it with --adopt", []int{p.Port}},
 		{isNew, "the REST API", ", for example Patroni", []int{restPort}},
 		{isNew && p.runsEtcd(), "the embedded etcd", ", for example another etcd", []int{etcdClientPort, etcdPeerPort}},
 		{p.backup.Archives(), "backups", ", for example pgBackRest's own service", []int{backupPort}},
@@ -145,9 +145,9 @@ func exists(path string) bool {
 
 // checkEmpty refuses existing data, which would not match the new passwords or could belong to another cluster.
 func checkEmpty(p *plan) error {
-	if hasFiles(p.DataDir) {
+	if hasFiles(p.DataDir) && !p.adopting {
 		return flagError("data-dir", p.DataDir, "the directory is not empty",
-			"choose an empty directory; to manage an existing server, run pgha-agent --generate-config instead")
+			"choose an empty directory; to have pgha manage the server that runs in it, add --adopt")
 	}
 	if hasFiles(p.EtcdDir) {
 		return errhint.With(fmt.Errorf("%s contains etcd data from an earlier installation", p.EtcdDir),

@@ -96,6 +96,9 @@ func (p *plan) configuration() []byte {
 	if p.Pooler && !p.hasPooler {
 		text = strings.Replace(text, pghaSection, pghaSection+p.poolersSection(), 1)
 	}
+	if p.Adopted != "" && (p.existing == nil || p.server != nil) {
+		return p.adoptedConfiguration([]byte(text))
+	}
 	return []byte(text)
 }
 

@@ -30,6 +30,7 @@ func (p *plan) prepareAppRole() (err error) {
 		p.appPassword = strings.TrimSpace(string(text))
 	}
 	switch {
+	case p.Adopted != "": // it has its own roles
 	case p.first:
 		p.appPassword = cmp.Or(p.appPassword, rand.Text())
 		p.AppVerifier, err = postgres.SCRAMVerifier(p.appPassword)
@@ -46,19 +47,38 @@ func (p *plan) prepareAppRole() (err error) {
 
 // appPasswordFiles returns the file that must be written before the configuration, which has only the verifier.
 func (p *plan) appPasswordFiles() []file {
-	if !p.first {
+	if !p.first || p.Adopted != "" {
 		return nil
 	}
 	return []file{{path: p.appPasswordFile(), text: p.appPassword + "\n", group: -1, private: true, update: true}}
 }
 
 // login returns the role of the connection strings, and its initial password or "" if another host has that. Clusters
-// of earlier versions have only the role admin.
+// of earlier versions have only the role admin. For an adopted cluster it returns a placeholder.
 func (p *plan) login() (user, password string) {
+	if p.Adopted != "" {
+		return "ROLE", ""
+	}
 	if p.AppVerifier == "" {
 		return adminUser, p.token.password(adminUser)
 	}
 	return appUser, p.appPassword
+}
+
+// database returns the database of the connection strings, or a placeholder for an adopted cluster.
+func (p *plan) database() string {
+	if p.Adopted != "" {
+		return "DATABASE"
+	}
+	return appDatabase
+}
+
+// adminPassword returns the initial password of the role admin, or "" if the cluster was adopted and lacks that role.
+func (p *plan) adminPassword() string {
+	if p.Adopted != "" {
+		return ""
+	}
+	return p.token.password(adminUser)
 }
 
 // roleCommands returns the arguments of psql in post_bootstrap. Neither role gets pg_signal_backend, with which it could

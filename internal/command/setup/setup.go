@@ -36,6 +36,10 @@ const (
 
 // Choices holds the options that are equal on all members. Their JSON form is part of the token.
 type Choices struct {
+	// Adopted is the system identifier of the server from which the cluster was made, or "". Needs is set with it.
+	Adopted string `json:"y,omitempty"`
+	Needs   *needs `json:"n,omitempty"`
+
 	Hosts           []string `json:"h"` // addresses of the etcd members; the first one creates the etcd cluster
 	Cluster         string   `json:"c"`
 	Port            int      `json:"p"` // of PostgreSQL
@@ -57,6 +61,10 @@ type Choices struct {
 // Options holds the flags of "pgha-agent init". Zero values come from the token, are detected, or have a default.
 type Options struct {
 	Choices
+	Adopt              bool // take over the server that runs on this host
+	ReplaceCertificate bool // of the adopted server
+	Force              bool // do not ask for confirmation
+
 	Token   string // empty on the first host; "-" reads it from standard input
 	Join    bool   // the cluster is already running
 	Address string // at which the others reach this host
@@ -138,6 +146,9 @@ func Run(ctx context.Context, o Options, console Console) error {
 	if err := o.validateClients(); err != nil {
 		return err
 	}
+	if o.adopts() {
+		return runAdoption(ctx, o, console)
+	}
 	p, err := prepare(ctx, o, console)
 	if err != nil {
 		return err
@@ -156,19 +167,27 @@ func Run(ctx context.Context, o Options, console Console) error {
 			return err
 		}
 	}
-	for _, c := range changes {
-		if err := c.apply(); err != nil {
-			return errhint.With(err, "fix the cause and repeat the command as root; it continues with this step")
-		}
-		if o.Format == "text" {
-			fmt.Fprintln(console.Out, c.text)
-		}
+	if err := p.apply(changes, console); err != nil {
+		return err
 	}
 	if o.Format == "json" {
 		return p.printJSON(console.Out, changes)
 	}
 	_, err = io.WriteString(console.Out, p.nextSteps())
 	return err
+}
+
+// apply makes the changes in order, and reports those that have a text.
+func (p *plan) apply(changes []change, console Console) error {
+	for _, c := range changes {
+		if err := c.apply(); err != nil {
+			return errhint.With(err, "fix the cause and repeat the command as root; it continues with this step")
+		}
+		if p.Format == "text" && c.text != "" {
+			fmt.Fprintln(console.Out, c.text)
+		}
+	}
+	return nil
 }
 
 func prepare(ctx context.Context, o Options, console Console) (*plan, error) {

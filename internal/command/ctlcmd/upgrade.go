@@ -20,6 +20,7 @@ type upgradeOptions struct {
 	method, keepMember   string
 	keepStandby          bool
 	discardUnlogged      bool
+	trustFunctions       bool
 	check, force, noWait bool
 }
 
@@ -64,6 +65,8 @@ The upgrade continues if this command is interrupted.`,
 	cmd.Flags().StringVar(&opt.keepMember, "keep-member", "", "like --keep-standby, with the standby's `name`")
 	cmd.Flags().BoolVar(&opt.discardUnlogged, "discard-unlogged", false,
 		"agree that unlogged tables and sequences are reset")
+	cmd.Flags().BoolVar(&opt.trustFunctions, "trust-functions", false,
+		"agree that ordinary roles' functions run as a superuser, also in --check")
 	addForceFlag(cmd, &opt.force)
 	cmd.AddCommand(newUpgradeFinishCmd(a), newUpgradeRevertCmd(a))
 	return cmd
@@ -81,7 +84,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 	}
 	params := majorupgrade.Params{
 		To: opt.to, Method: majorupgrade.Method(opt.method), KeepStandby: opt.keepStandby, KeepMember: opt.keepMember,
-		DiscardUnlogged: opt.discardUnlogged,
+		DiscardUnlogged: opt.discardUnlogged, TrustFunctions: opt.trustFunctions,
 	}
 	var shown []majorupgrade.Finding
 	if opt.check || !opt.force { // the upgrade repeats the check

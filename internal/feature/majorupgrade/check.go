@@ -68,7 +68,9 @@ type catalog struct {
 	// logicalSlots names the slots that pg_upgrade keeps, which are not in slots.
 	logicalSlots []string
 	unlogged     []FailedObject
-	databases    []string
+	// untrusted is the result of findUntrusted in all databases.
+	untrusted []FailedObject
+	databases []string
 }
 
 func texts(ctx context.Context, conn *pgx.Conn, query string, args ...any) ([]string, error) {
@@ -138,7 +140,9 @@ func (l *Local) readCatalog(ctx context.Context) (c catalog, err error) {
 					database, safetext.Line(name), "its content would be lost",
 				})
 			}
-			return errors.Join(err, err2, err3, err4)
+			untrusted, err5 := findUntrusted(ctx, conn)
+			c.untrusted = append(c.untrusted, untrusted...)
+			return errors.Join(err, err2, err3, err4, err5)
 		})
 	}
 	slices.Sort(c.extensions)

@@ -80,9 +80,8 @@ func (u *Upgrader) check(ctx context.Context, run *feature.Execution, params Par
 			}
 		}
 	}
-	if p.DiscardUnlogged = params.DiscardUnlogged; found.checkUnlogged(contents.unlogged, params) {
-		u.failedObjects.Store(&contents.unlogged)
-	}
+	p.DiscardUnlogged, p.TrustFunctions = params.DiscardUnlogged, params.TrustFunctions
+	u.failedObjects.Store(new(found.checkConsent(contents, params)))
 	if !found.blocked() {
 		run.Report(feature.Progress{Message: "rehearsing the upgrade with the schema"})
 		found = append(found, u.rehearse(ctx, p, contents, &r)...)
@@ -176,7 +175,7 @@ func (u *Upgrader) rehearse(ctx context.Context, p plan, c catalog, r *Result) (
 		return found
 	}
 	checks := time.Since(started)
-	outage, failed, err := u.Local.rehearse(ctx, p.To, c)
+	outage, failed, err := u.Local.rehearse(ctx, p, c)
 	if len(failed) > 0 {
 		slices.SortStableFunc(failed, func(a, b FailedObject) int { return cmp.Compare(a.Database, b.Database) })
 		u.failedObjects.Store(&failed)

@@ -12,8 +12,8 @@ import (
 // operation is too small for it.
 const FailedObjectsPath = "/pgha/upgrade/failed-objects"
 
-// FailedObject is an object that the new version rejects, or whose content the upgrade would discard. Its JSON form is
-// documented output of pghactl.
+// FailedObject is an object that the new version rejects, or whose upgrade needs the operator's consent. Its JSON form
+// is documented output of pghactl.
 type FailedObject struct {
 	// Database is empty for roles and their settings.
 	Database string `json:"database,omitempty"`
@@ -72,6 +72,18 @@ func (p *failureParser) belongsToFailed(cause string) bool {
 func (f *findings) blockOnObjects(failed []FailedObject, major int) {
 	f.block("drop or change the objects that --check lists, or try a later minor release",
 		"PostgreSQL %d rejects %s (%s)%s", major, failed[0], failed[0].Error, andMore(failed))
+}
+
+// checkConsent returns the objects that block the upgrade because params lacks the consent for them.
+func (f *findings) checkConsent(c catalog, params Params) []FailedObject {
+	blocking := []FailedObject{}
+	if f.checkUnlogged(c.unlogged, params) {
+		blocking = append(blocking, c.unlogged...)
+	}
+	if f.checkUntrusted(c.untrusted, params) {
+		blocking = append(blocking, c.untrusted...)
+	}
+	return blocking
 }
 
 // checkUnlogged reports whether unlogged relations block the upgrade. With the operator's consent they are a warning.

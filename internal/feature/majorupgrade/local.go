@@ -45,8 +45,9 @@ type plan struct {
 	Method Method `json:"method"`
 	// Image is true if standbys may reuse their files.
 	Image bool `json:"image,omitempty"`
-	// DiscardUnlogged is the operator's consent; see Params.
+	// DiscardUnlogged and TrustFunctions are the operator's consent; see Params.
 	DiscardUnlogged bool `json:"discard_unlogged,omitempty"`
+	TrustFunctions  bool `json:"trust_functions,omitempty"`
 	// Archives is true if the server archives its WAL.
 	Archives bool `json:"archives"`
 }
@@ -156,6 +157,7 @@ func (l *Local) Convert(ctx context.Context, u election.Upgrade) error {
 		func() error { return l.pg.Data.EnsureDir(w.old()) },
 		func() error { return moveEntries(l.pg.Data.Path(), w.old()) },
 		func() error { return w.configure(w.old(), p.From) },
+		func() error { return w.checkStopped(ctx, *p) },
 		func() error { l.begin("running pg_upgrade"); return w.upgrade(ctx, *p) },
 		func() (err error) {
 			l.begin("verifying the new data")

@@ -46,6 +46,8 @@ type Params struct {
 	KeepMember  string `json:"keep_member,omitempty"`
 	// DiscardUnlogged allows the upgrade although it resets unlogged tables and sequences.
 	DiscardUnlogged bool `json:"discard_unlogged,omitempty"`
+	// TrustFunctions allows the rehearsal and the upgrade although they may run ordinary roles' code as a superuser.
+	TrustFunctions bool `json:"trust_functions,omitempty"`
 }
 
 // Result is the result of the operation. Its JSON form is documented output of pghactl.

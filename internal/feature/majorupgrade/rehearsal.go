@@ -45,6 +45,8 @@ type rehearsal struct {
 	source []string
 	// listAll continues after errors, which rules out the faster restore in batches.
 	listAll bool
+	// trustFunctions is the operator's consent; see Params.
+	trustFunctions bool
 
 	mu     sync.Mutex
 	failed []FailedObject
@@ -53,14 +55,14 @@ type rehearsal struct {
 // rehearse returns the objects that the new version rejects. If there are none, outage is the expected time without
 // writes, apart from the checks of pg_upgrade.
 func (l *Local) rehearse(
-	ctx context.Context, to programs, c catalog,
+	ctx context.Context, p plan, c catalog,
 ) (outage time.Duration, _ []FailedObject, err error) {
 	// The dumps, the copy and its WAL share the primary's volume.
 	dir, need := l.pg.Options().StateDir, 2*c.schemaSize+rehearsalWALSize
 	if free, err := datadir.FreeSpace(dir); err == nil && free < need {
 		return 0, nil, fmt.Errorf("it needs %d MiB in %s, but only %d MiB are free", need>>20, dir, free>>20)
 	}
-	r := &rehearsal{workspace: l.workspace(rehearsalDir), to: to, catalog: c}
+	r := &rehearsal{workspace: l.workspace(rehearsalDir), to: p.To, catalog: c, trustFunctions: p.TrustFunctions}
 	if r.source, err = whenResponding(ctx, func() ([]string, error) { return l.pg.ClientEnv(ctx) }); err != nil {
 		return 0, nil, err
 	}
@@ -102,6 +104,9 @@ func (r *rehearsal) measure(ctx context.Context) (time.Duration, error) {
 			zap.Duration("verify", verify), zap.Duration("files", files), zap.Duration("restart", restart),
 			zap.Duration("wal_resets", resets))
 	}
+	if !r.trustFunctions {
+		dump += verify // for checkStopped, which does the same with the old server
+	}
 	// Like the verification, the last step of pg_upgrade starts the new server and queries every database.
 	return resets + dump + restore + 2*verify + files + otherRestarts*restart + roleChangeTime, err
 }
@@ -133,15 +138,21 @@ func (r *rehearsal) dump(ctx context.Context) error {
 		return err
 	}
 	return eachDatabase(r.catalog.databases, func(database string) error {
-		content := []string{"--schema-only"}
+		args := []string{"--schema-only"}
 		if r.to.Major >= 18 {
-			content = []string{"--no-data", "--sequence-data", "--statistics"}
+			args = []string{"--no-data", "--sequence-data", "--statistics"}
 		}
 		dsn, err := conf.RenderConnInfo(map[string]string{"dbname": database})
 		if err != nil {
 			return err
 		}
-		return run("pg_dump", append(content, "--format=custom", "--file="+r.dumpFile(database), "--dbname="+dsn)...)
+		args = append(args, "--format=custom", "--file="+r.dumpFile(database), "--dbname="+dsn)
+		if r.trustFunctions {
+			return run("pg_dump", args...)
+		}
+		return r.withCheckedSnapshot(ctx, database, func(snapshot string) error {
+			return run("pg_dump", append(args, "--snapshot="+snapshot)...)
+		})
 	})
 }
 

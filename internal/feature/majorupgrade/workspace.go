@@ -207,21 +207,27 @@ func (w workspace) mainFile(dataDir string, major int) (string, error) {
 // withServer runs the new server while use is called. Binary upgrade mode (-b) disables autovacuum,
 // which could write to the files that the old data shares.
 func (w workspace) withServer(ctx context.Context, to programs, use func() error) error {
+	return w.withServerIn(ctx, w.new(), to, use)
+}
+
+// withServerIn is like withServer for either data directory.
+func (w workspace) withServerIn(ctx context.Context, dataDir string, p programs, use func() error) error {
 	logFile := filepath.Join(w.dir, "postgres.log")
 	if err := fsutil.Remove(logFile); err != nil {
 		return err
 	}
-	if err := w.run(ctx, to, "pg_ctl", "start", "--pgdata="+w.new(), "--log="+logFile, "--options=-b", "-t",
-		"600"); err != nil {
+	// As in pg_upgrade, a checkpoint must not invalidate a logical slot.
+	if err := w.run(ctx, p, "pg_ctl", "start", "--pgdata="+dataDir, "--log="+logFile,
+		"--options=-b -c max_slot_wal_keep_size=-1", "-t", "600"); err != nil {
 		text, _ := os.ReadFile(logFile) // without a log, the error of pg_ctl remains
 		causes := regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`).FindAllString(string(text),
 			2)
 		if len(causes) > 0 && ctx.Err() == nil {
 			err = errors.New(condense(strings.Join(causes, "; ")))
 		}
-		return fmt.Errorf("could not start PostgreSQL %d with this member's configuration: %w", to.Major, err)
+		return fmt.Errorf("could not start PostgreSQL %d with this member's configuration: %w", p.Major, err)
 	}
-	return errors.Join(use(), w.run(ctx, to, "pg_ctl", "stop", "--pgdata="+w.new(), "--mode=fast", "-t", "600"))
+	return errors.Join(use(), w.run(ctx, p, "pg_ctl", "stop", "--pgdata="+dataDir, "--mode=fast", "-t", "600"))
 }
 
 // session calls use with a connection to a database of the workspace's server.

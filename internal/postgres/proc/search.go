@@ -135,6 +135,9 @@ func versionOutput(ctx context.Context, as *syscall.Credential, path, arg string
 	cmd.WaitDelay = time.Second // the child of a wrapper script can keep the pipes open
 	// In a new session, the program cannot type into the terminal of an administrator.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: as}
+	if as != nil { // that user can read the environment of its processes, and root's may hold credentials
+		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
+	}
 	var stdout strings.Builder
 	var stderr tailWriter
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

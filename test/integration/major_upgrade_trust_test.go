@@ -1,0 +1,62 @@
+//go:build integration && upgrades
+
+package integration
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// An ordinary role's function writes a file as soon as a superuser runs it. The role creates a generated column with
+// it at each moment between two checks.
+func TestMajorUpgrade_FunctionsNeedConsent(t *testing.T) {
+	t.Parallel()
+	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: onlyPrimary()})
+	const upgrade, late = "--to " + newestMajor, "was created after the check, and could run"
+	m, proof := s.Members[0], filepath.Join(s.dir, "proof")
+	s.sql(m, fmt.Sprintf(`CREATE ROLE tenant; CREATE SCHEMA tenant AUTHORIZATION tenant; SET LOCAL ROLE tenant;
+		CREATE FUNCTION tenant.act() RETURNS int LANGUAGE plpgsql AS
+			$$ BEGIN IF current_user <> 'tenant' THEN COPY (SELECT) TO '%s'; END IF; RETURN 1; END $$;
+		CREATE FUNCTION tenant.one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN tenant.act(); END';
+		CREATE TABLE tenant.plain (i int DEFAULT tenant.one());
+		CREATE MATERIALIZED VIEW tenant.m AS SELECT tenant.one()`, proof))
+	attack := func(step string) {
+		s.waitHeld(step)
+		s.sql(m, "SET LOCAL ROLE tenant; CREATE TABLE tenant.t (i int GENERATED ALWAYS AS (tenant.one()) STORED)")
+		s.release(step)
+	}
+	expectRun := func(when string, want bool) {
+		if _, err := os.Stat(proof); (err == nil) != want {
+			t.Fatalf("%s: a superuser ran the function: %t", when, !want)
+		}
+	}
+
+	s.hold("check") // after the catalogs were read, and before the rehearsal
+	s.upgradeSucceeds(upgrade + " --force --no-wait")
+	attack("check")
+	s.waitOperations()
+	s.waitOutput(late, "operations", "list", "-o", "json")
+	expectRun("created before the rehearsal", false)
+	s.sql(m, "DROP TABLE tenant.t")
+
+	s.hold("dump") // after the rehearsal's own check of the first database, which is postgres
+	s.upgradeSucceeds(upgrade + " --force --no-wait")
+	attack("dump")
+	s.waitLogged(m, "the cluster stays on PostgreSQL "+previousMajor, late)
+	s.waitVersion(previousMajor)
+	expectRun("created before the dump and the shutdown", false)
+
+	s.upgradeFails(upgrade+" --check", "generated column tenant.t.i", "function tenant.one()", "--trust-functions")
+	s.upgradeFails(upgrade+" --force", "nothing was changed", "tenant.t.i")
+	expectRun("without consent", false)
+	if out := s.upgradeSucceeds(upgrade + " --force --trust-functions"); !strings.Contains(out, "tenant.t.i") {
+		t.Error("the upgrade did not warn")
+	}
+	s.waitVersion(newestMajor)
+	expectRun("with consent", true)
+}

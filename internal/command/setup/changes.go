@@ -122,6 +122,9 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 	}
 	var changes []change
 	for _, f := range files {
+		if err := f.checkDirectory(); err != nil {
+			return nil, err
+		}
 		if old, err := os.ReadFile(f.path); err != nil || f.update && string(old) != f.text {
 			changes = append(changes, change{"Wrote " + f.path + ".", f.write})
 		}
@@ -232,6 +235,17 @@ type file struct {
 	update     bool // an existing file with other content is replaced
 }
 
+// checkDirectory refuses a directory in which another user, such as postgres, could redirect root's write with a link.
+func (f file) checkDirectory() error {
+	dir, err := filepath.Abs(filepath.Dir(f.path))
+	if err != nil || os.Geteuid() != 0 || onlyRootControls(dir) {
+		return err
+	}
+	return errhint.With(
+		fmt.Errorf("could not write %s: its path has a link, or a directory that other users than root can change", f.path),
+		"make root the owner of %s and its parents, with mode 755", dir)
+}
+
 func (f file) write() error {
 	dir, mode := filepath.Dir(f.path), os.FileMode(0o640)
 	if f.public {
@@ -258,7 +272,12 @@ func onlyRootControls(dir string) bool {
 	if syscall.Lstat(dir, &stat) == nil && (stat.Uid != 0 || stat.Mode&0o022 != 0) { // a link has all permissions
 		return false
 	}
-	return dir == "/" || onlyRootControls(filepath.Dir(dir))
+	parent := filepath.Dir(dir)
+	// In a sticky directory of root, such as /tmp, other users cannot replace an existing entry of root.
+	if stat.Mode != 0 && syscall.Lstat(parent, &stat) == nil && stat.Uid == 0 && stat.Mode&syscall.S_ISVTX != 0 {
+		parent = filepath.Dir(parent)
+	}
+	return dir == "/" || onlyRootControls(parent)
 }
 
 // makePublicDir is like os.MkdirAll but overrides a strict umask, which would lock the services out.

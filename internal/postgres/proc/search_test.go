@@ -81,3 +81,12 @@ func TestSearch_FindsProgramsWithoutBinDir(t *testing.T) {
 		}
 	}
 }
+
+func TestMajorVersionAs_HidesEnvironmentFromOtherUser(t *testing.T) {
+	dir := pgtest.Dir(t)
+	fakeServer(t, dir, "postgres", "'${SECRET_OF_ROOT:-15}'")
+	t.Setenv("SECRET_OF_ROOT", "99")
+	if major, err := MajorVersionAs(t.Context(), pgtest.Credential(t), filepath.Join(dir, "postgres")); major != 15 {
+		t.Errorf("version %d, error %v; 99 is the value of the variable", major, err)
+	}
+}

@@ -58,7 +58,8 @@ func newUpgradeScenario(t *testing.T, from, to string, o cluster.Options) *upgra
 			gate("moved") + `; REAL "$@" || exit; ` + gate("linked"),
 		to + "/bin/pg_restore": `case "$*" in -V) ;; *upgrade-trial*) ` + gate("rehearsal") + ` ;; *) ` + gate("schema") + ` ;; esac; ` +
 			`exec REAL "$@"`,
-		to + "/bin/pg_dump":         `case "$*" in *upgrade-trial*) ` + gate("dump") + ` ;; esac; exec REAL "$@"`,
+		to + "/bin/pg_dump": `case "$*" in *upgrade-trial*dbname=*postgres*) ` + gate("dump") + ` ;; esac; ` +
+			`exec REAL "$@"`,
 		to + "/bin/pg_ctl":          `test "$1" != stop || test ! -e old || { ` + gate("verify") + `; }; exec REAL "$@"`,
 		to + "/bin/vacuumdb":        `case "$*" in *in-stages*) ` + gate("analyze") + ` ;; esac; exec REAL "$@"`,
 		to + "/bin/pg_basebackup":   clone,

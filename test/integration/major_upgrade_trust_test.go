@@ -44,7 +44,7 @@ func TestMajorUpgrade_FunctionsNeedConsent(t *testing.T) {
 	expectRun("created before the rehearsal", false)
 	s.sql(m, "DROP TABLE tenant.t")
 
-	s.hold("dump") // after the rehearsal's own check of the first database, which is postgres
+	s.hold("dump") // after the rehearsal's own check of the database postgres
 	s.upgradeSucceeds(upgrade + " --force --no-wait")
 	attack("dump")
 	s.waitLogged(m, "the cluster stays on PostgreSQL "+previousMajor, late)

@@ -66,7 +66,7 @@ The upgrade continues if this command is interrupted.`,
 	cmd.Flags().BoolVar(&opt.discardUnlogged, "discard-unlogged", false,
 		"agree that unlogged tables and sequences are reset")
 	cmd.Flags().BoolVar(&opt.trustFunctions, "trust-functions", false,
-		"agree that ordinary roles' functions run as a superuser, also in --check")
+		"let ordinary roles' functions run as a superuser, also in --check")
 	addForceFlag(cmd, &opt.force)
 	cmd.AddCommand(newUpgradeFinishCmd(a), newUpgradeRevertCmd(a))
 	return cmd

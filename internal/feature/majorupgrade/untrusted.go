@@ -33,9 +33,9 @@ const untrustedQuery = `WITH trusted AS (SELECT oid FROM pg_roles WHERE rolsuper
 		UNION ALL SELECT 'pg_operator'::regclass::oid, oid FROM operators),
 	uses AS (SELECT classid, objid, objsubid, refclassid, refobjid FROM pg_depend JOIN code USING (refclassid, refobjid)
 		WHERE classid <> ALL ('{pg_trigger, pg_rewrite, pg_policy, pg_proc, pg_operator}'::regclass[]::oid[])
-		AND (classid, objid) NOT IN (SELECT tableoid, oid FROM pg_type WHERE typtype = 'd'
-			UNION ALL SELECT d.tableoid, d.oid FROM pg_attrdef d
-				JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE attgenerated = '')
+		AND NOT EXISTS (SELECT FROM pg_type t WHERE (t.tableoid, t.oid) = (classid, objid) AND typtype = 'd')
+		AND NOT EXISTS (SELECT FROM pg_attrdef d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+			WHERE (d.tableoid, d.oid) = (classid, objid) AND attgenerated = '')
 		UNION SELECT c.tableoid, c.oid, 0, p.tableoid, p.oid
 		FROM pg_constraint c, regexp_matches(conbin::text, 'funcid ([0-9]+)', 'g') AS m (ids)
 			JOIN pg_proc p ON p.oid = ids[1]::oid

@@ -26,6 +26,8 @@ type Membership struct {
 	Members []MemberInfo `json:"members"`
 	// Error is set if the cluster's keys could not be read, for example because etcd has no quorum.
 	Error string `json:"error,omitempty"`
+	// Removed lists the members that were removed and have not registered since.
+	Removed []string `json:"-"`
 }
 
 // MemberInfo describes a PostgreSQL member, an etcd member, or one of each with the same name.
@@ -34,6 +36,7 @@ type MemberInfo struct {
 	// Role is empty unless an agent is registered. State is then "missing" if the cluster still waits for one.
 	Role  string `json:"role,omitempty"`
 	State string `json:"state,omitempty"`
+	Host  string `json:"host,omitempty"` // of a registered member
 	// Etcd is "leader", "voter" or "learner", or empty if etcd has no such member.
 	Etcd           string `json:"etcd,omitempty"`
 	EtcdID         string `json:"etcd_id,omitempty"` // hexadecimal, as etcdctl prints it
@@ -41,7 +44,16 @@ type MemberInfo struct {
 	EtcdResponding bool   `json:"etcd_responding"`
 }
 
-const etcdLearner = "learner"
+const (
+	etcdLearner   = "learner"
+	notResponding = "not responding"
+	unregistered  = "unregistered"
+)
+
+// Responds reports whether the member's agent is registered and responds.
+func (m MemberInfo) Responds() bool {
+	return m.Role != "" && m.State != notResponding && m.State != unregistered
+}
 
 // Membership returns the members, sorted by name. It fails only if neither the keys nor etcd's members can be read.
 func (c *Client) Membership(ctx context.Context) (Membership, error) {
@@ -86,25 +98,27 @@ func describeEtcdMember(m dcs.StoreMember) MemberInfo {
 
 // addAgents adds the PostgreSQL members. reports has one element for each of state.Members.
 func (ms *Membership) addAgents(state *cluster.State, reports []cluster.Report) {
-	set := func(name, role, status string) {
+	ms.Removed, _ = cluster.RemovedMembers.In(state.Snapshot)
+	set := func(name, role, status string) *MemberInfo {
 		i := slices.IndexFunc(ms.Members, func(m MemberInfo) bool { return m.Name == name })
 		if i < 0 {
 			i, ms.Members = len(ms.Members), append(ms.Members, MemberInfo{Name: name})
 		}
 		ms.Members[i].Role, ms.Members[i].State = role, status
+		return &ms.Members[i]
 	}
 	for _, name := range state.MissingMembers() {
 		set(name, "", "missing")
 	}
 	if state.Leader.Present {
-		set(state.Leader.Name, "leader", "unregistered")
+		set(state.Leader.Name, "leader", unregistered)
 	}
 	for i, m := range state.Members {
 		status := state.DisplayState(m)
 		if reports[i].NoResponse {
-			status = "not responding"
+			status = notResponding
 		}
-		set(m.Name, state.DisplayRole(m), status)
+		set(m.Name, state.DisplayRole(m), status).Host, _ = m.HostPort()
 	}
 }
 
@@ -151,14 +165,20 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 	return m, nil
 }
 
-// RemoveMember checks again that a member may be removed, and removes it from etcd's membership. It changes none of the
-// cluster's keys: the leader updates the synchronous standbys, the failsafe list and the replication slots itself.
+// RemoveMember checks again that a member may be removed, records that it is no longer expected, and removes it from
+// etcd's membership. The leader updates the synchronous standbys, the failsafe list and the replication slots itself.
 func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, error) {
 	membership, err := c.Membership(ctx)
 	if err != nil {
 		return MemberInfo{}, err
 	}
 	m, err := membership.CheckRemoval(name)
+	if err != nil {
+		return m, err
+	}
+	_, err = cluster.RemovedMembers.Update(ctx, c.opts.Store, func(names *[]string) {
+		*names = append(slices.DeleteFunc(*names, cluster.SameMember(m.Name)), m.Name)
+	})
 	store, ok := c.opts.Store.(membershipStore)
 	if err != nil || !ok || m.Etcd == "" {
 		return m, err

@@ -27,7 +27,7 @@ const (
 // RoleChanges returns the recorded changes of the leader, oldest first.
 func RoleChanges(state *cluster.State) []rolechange.Record { return rolechange.Decode(state.Snapshot) }
 
-// Observe returns the complete status of the cluster: Load, Status and AddReports in one call. If the store is
+// Observe returns the complete status of the cluster: Load, Status, AddReports and its fault tolerance. If the store is
 // unavailable, it queries the agents at the given addresses (URLs or HOST:PORT) and their peers instead, and sets
 // FromAgents in the result. If none responds, it returns the *LoadError.
 func (c *Client) Observe(ctx context.Context, agents ...string) (*cluster.View, error) {
@@ -41,6 +41,7 @@ func (c *Client) Observe(ctx context.Context, agents ...string) (*cluster.View, 
 	if err == nil {
 		v := c.Status(state)
 		c.AddReports(ctx, v)
+		v.AddFaultTolerance()
 		return v, nil
 	}
 	if len(agents) > 0 && errors.Is(err, dcs.ErrUnavailable) {

@@ -273,6 +273,9 @@ type EmbeddedEtcd struct {
 	// them creates the cluster if all others report that they have no data either. A list that includes this member is
 	// taken as the complete membership.
 	Join []string `yaml:"join"`
+	// Seeds replaces Join if etcd's own member list is the membership. The addresses only serve to create and to find
+	// the cluster, also on a host that runs no etcd.
+	Seeds []string `yaml:"seeds"`
 	// HeartbeatInterval and ElectionTimeout are passed to etcd. See ElectionTimeoutFor for the default.
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	ElectionTimeout   time.Duration `yaml:"election_timeout"`

@@ -114,7 +114,13 @@ func (c *Config) completePostgreSQL() {
 
 func (c *Config) completeEmbeddedEtcd() {
 	e := &c.Pgha.Etcd
+	for i, addr := range e.Seeds {
+		e.Seeds[i] = withPort(addr, portEtcd)
+	}
 	if !e.Enabled {
+		if len(e.Seeds) > 0 && !c.Etcd3.named() {
+			c.Etcd3.Hosts = slices.Clone(e.Seeds)
+		}
 		return
 	}
 	e.ListenClient = cmp.Or(e.ListenClient, hostPort("127.0.0.1", portEtcd))
@@ -136,7 +142,7 @@ func (c *Config) completeEmbeddedEtcd() {
 	if c.Etcd3.named() {
 		return
 	}
-	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.Join)
+	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.Join, e.Seeds)
 }
 
 func (c *Config) completeEtcd() {

@@ -109,7 +109,7 @@ func ownVariables() []variable {
 	// The decoder rejects the removed keys. If their variables were ignored, each member would create its own cluster.
 	for _, name := range append(removedEtcdKeys(),
 		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client",
-		"advertise_peer", "join", "heartbeat_interval", "election_timeout",
+		"advertise_peer", "join", "seeds", "heartbeat_interval", "election_timeout",
 	) {
 		list = append(list, variable{embeddedPrefix + strings.ToUpper(name), "pgha.etcd." + name})
 	}

@@ -53,7 +53,7 @@ func (t TLS) ForPostgreSQL() bool { return t.Enabled() && firstOf(true, t.Postgr
 
 // StoreUsesTLS reports whether connections to the consensus store use the member's certificate.
 func (c *Config) StoreUsesTLS() bool {
-	return c.Pgha.TLS.Enabled() && firstOf(c.Pgha.Etcd.Enabled, c.Pgha.TLS.Etcd)
+	return c.Pgha.TLS.Enabled() && firstOf(c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.Seeds) > 0, c.Pgha.TLS.Etcd)
 }
 
 // APIScheme returns the scheme of the member's api_url.

@@ -148,10 +148,16 @@ func within(path, dir string) bool {
 
 func (v *validator) embeddedEtcd() {
 	e := v.c.Pgha.Etcd
+	const section = "pgha.etcd."
+	for i, host := range e.Seeds {
+		v.address(fmt.Sprintf("%sseeds[%d]", section, i), host, portEtcd)
+	}
+	if len(e.Seeds) > 0 && len(e.Join) > 0 {
+		v.bad(section+"seeds", e.Seeds[0], "expected either seeds or join, not both")
+	}
 	if !e.Enabled {
 		return
 	}
-	const section = "pgha.etcd."
 	for _, listen := range []struct {
 		key, value string
 		port       int

@@ -53,8 +53,10 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 		}
 	}
 	if conn, err := c.sources.connectReplication(ctx, src); err != nil {
-		refused(c.now.Load().Replication.Username, "postgresql.authentication.replication",
-			"base backups and replication", err)
+		if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || pg.Code != "28000" || !c.withholdsWAL(ctx, src) {
+			refused(c.now.Load().Replication.Username, "postgresql.authentication.replication",
+				"base backups and replication", err)
+		}
 	} else {
 		_ = conn.Close(ctx)
 	}
@@ -206,4 +208,17 @@ func (c *Checks) ExpiringPasswords(ctx context.Context) (problems []problem.Prob
 		return err
 	})
 	return problems, err
+}
+
+// withholdsWAL reports whether src rejects replication because of its agent's temporary line in pg_hba.conf, which needs
+// no action.
+func (c *Checks) withholdsWAL(ctx context.Context, src Source) bool {
+	conn, err := c.sources.Connect(ctx, src)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = conn.Close(ctx) }() // the session has changed nothing
+	var text []byte // the role for pg_rewind may read the data directory, but not the setting hba_file
+	err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file('pg_hba.conf')").Scan(&text)
+	return err == nil && strings.Contains(string(text), withholdWALLine)
 }

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -165,6 +166,22 @@ func (n *node) loginsFail(t *testing.T) {
 		return n.Checks.CheckAccess(t.Context(), n.source(), true, true), nil
 	}
 	wantFinding(t, access)
+	for _, withhold := range []bool{true, false} { // the agent's own line in pg_hba.conf needs no action
+		if changed, err := n.Config.WithholdWAL(withhold); err != nil || !changed {
+			t.Fatalf("pg_hba.conf was not changed: %v", err)
+		}
+		n.pm.Reload()
+		wantFinding(t, func() ([]problem.Problem, error) {
+			conn, err := n.Checks.sources.connectReplication(t.Context(), n.source())
+			if err == nil {
+				_ = conn.Close(t.Context())
+			}
+			if (err != nil) != withhold {
+				return nil, errors.New("the reload has not taken effect")
+			}
+			return n.Checks.CheckAccess(t.Context(), n.source(), false, true), nil
+		})
+	}
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
 	wantFinding(t, access, "pg_rewind would fail",
 		"GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_dir(text, boolean, boolean), "+

@@ -38,7 +38,7 @@ func TestConfig_DiffersFromInitOnlyAsDocumented(t *testing.T) {
 		"scope", "name",
 		"restapi.listen", "restapi.connect_address", "postgresql.listen", "postgresql.connect_address",
 		"pgha.etcd.listen_client", "pgha.etcd.listen_peer", "pgha.etcd.advertise_client", "pgha.etcd.advertise_peer",
-		"pgha.etcd.join", "pgha.etcd.data_dir", "pgha.tls.secret_file",
+		"pgha.etcd.seeds", "pgha.etcd.data_dir", "pgha.tls.secret_file",
 		"postgresql.data_dir", "postgresql.bin_dir", "postgresql.pgpass",
 		"postgresql.parameters.unix_socket_directories",
 		"restapi.authentication.password",

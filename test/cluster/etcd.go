@@ -106,7 +106,7 @@ func (e *EtcdMember) peer() string     { return fmt.Sprintf("%s:%d", e.Address, 
 // section returns the member's pgha.etcd configuration.
 func (e *EtcdMember) section() map[string]any {
 	return map[string]any{
-		"enabled": true, "data_dir": e.dir, "join": e.etcd.Endpoints(),
+		"enabled": true, "data_dir": e.dir, "seeds": e.etcd.Endpoints(),
 		"listen_client": e.endpoint(), "listen_peer": e.peer(),
 		"advertise_client": e.endpoint(), "advertise_peer": e.peer(),
 	}

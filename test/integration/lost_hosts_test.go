@@ -26,6 +26,7 @@ func TestLostHosts_ReturnAfterRecovery(t *testing.T) {
 
 	s.must(c.Reconfigure(func(config map[string]any) {
 		etcd := cluster.Section(config, "pgha", "etcd")
+		delete(etcd, "seeds")
 		etcd["join"] = []any{etcd["advertise_client"]}
 	}))
 	s.emptyEtcd(c)

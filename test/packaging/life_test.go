@@ -37,7 +37,7 @@ func events() []event {
 
 		// report
 
-		// replace-host
+		{"replace-host", (*life).replaceHost},
 
 		// rotate-token
 

@@ -57,8 +57,19 @@ func (c *State) Expected() []string {
 	return names
 }
 
+// RemovedMembers lists the members that an operator has removed. An agent that registers deletes its name.
+const RemovedMembers = storekey.Key[[]string]("pgha/removed_members")
+
+// SameMember returns a predicate for the names that stand for a member: its own, and that of its replication slot.
+func SameMember(name string) func(string) bool {
+	return func(other string) bool { return election.SlotName(other) == election.SlotName(name) }
+}
+
 // removed reports whether the member with the given slot name was removed on purpose.
 func (c *State) removed(slot string) bool {
+	if names, _ := RemovedMembers.In(c.Snapshot); slices.ContainsFunc(names, SameMember(slot)) {
+		return true
+	}
 	names := c.Expected()
 	return len(names) > 0 &&
 		!slices.ContainsFunc(names, func(name string) bool { return election.SlotName(name) == slot })
@@ -93,8 +104,8 @@ func missingProblem(m MissingMember) Problem {
 	return Problem{Member: m.Name, Problem: problem.New(problem.MemberMissing,
 		"is %s: it is not registered in the consensus store", m.State()).
 		WithRemedy(
-			"check its host, its agent and its connection to the consensus store; a member that was removed on " +
-				"purpose is forgotten after member_slots_ttl",
+			"check its host, its agent and its connection to the consensus store; if it is gone permanently, run " +
+				"pghactl member remove",
 		)}
 }
 

@@ -57,6 +57,7 @@ type Config struct {
 	Pause          bool
 	SyncMode       string // "", "on" or "quorum"
 	syncStrict     bool
+	failsafe       bool
 	StandbyCluster bool
 }
 
@@ -104,6 +105,7 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	out.ttl = d.TTL
 	out.maximumLag = uint64(max(0, d.MaximumLagOnFailover))
 	out.Pause = d.Pause
+	out.failsafe = d.FailsafeMode
 	out.syncStrict = d.SynchronousModeStrict
 	out.StandbyCluster = d.StandbyCluster != nil
 	if d.SynchronousMode != config.SyncOff && !out.StandbyCluster {

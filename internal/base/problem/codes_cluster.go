@@ -107,6 +107,7 @@ func leadershipCatalog() Catalog {
 // Codes of problems with the state of a member.
 const (
 	MemberMissing        Code = "member_missing"
+	NoFaultTolerance     Code = "no_fault_tolerance"
 	MemberNotResponding  Code = "member_not_responding"
 	AgentsUnreachable    Code = "agents_unreachable"
 	AgentCannotStart     Code = "agent_cannot_start"
@@ -126,8 +127,15 @@ func memberCatalog() Catalog {
 			Code: MemberMissing, Severity: Warning, Title: "member is missing",
 			Explanation: "A former member has no key in the consensus store: its agent is stopped or cannot reach the " +
 				"store. It is listed until `member_slots_ttl` has passed.",
-			Action: "Check its host, its agent and its connection to the consensus store. Nothing is needed if it " +
-				"was removed on purpose.",
+			Action: "Check its host, its agent and its connection to the consensus store. If it is gone " +
+				"permanently, run `pghactl member remove`.",
+		},
+		{
+			Code: NoFaultTolerance, Severity: Warning, Title: "one more failure would stop writes",
+			Explanation: "etcd would lose its majority with one more voter, or strict mode has a single standby. Failsafe " +
+				"mode helps only if etcd runs on other hosts than the members. Only `pghactl list` shows this problem.",
+			Action: "Start the host that is down, or replace it with `pgha-agent init --join`. On a member that runs " +
+				"no etcd, the same command makes it a voter.",
 		},
 		{
 			Code: MemberNotResponding, Severity: Warning, Title: "member does not respond",

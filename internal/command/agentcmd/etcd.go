@@ -9,6 +9,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
 )
@@ -84,22 +86,42 @@ func runEtcd(ctx context.Context, path string) error {
 	}
 	settings.Ready = serving.Store
 	settings.Status = func(status string) { notify(log, statusLine(status)) }
-	settings.Join = joinListLoader(c, path)
+	current := etcdLoader(c, path)
+	settings.Join = func() []string { return current().Join }
+	settings.Seeds = func() []string { return current().Seeds }
+	settings.Known = c.KnownEtcdMembers
 	go stopOnSignal(ctx, cancel, &serving, log)
 	return etcdserver.Run(ctx, settings, log)
 }
 
-// joinListLoader returns a function that rereads pgha.etcd.join, which may change at run time. If the file cannot be
-// read, the function returns the previous list.
-func joinListLoader(c *config.Config, path string) func() []string {
-	var last atomic.Pointer[[]string]
-	last.Store(&c.Pgha.Etcd.Join)
-	return func() []string {
+// etcdLoader returns a function that rereads pgha.etcd, whose lists may change at run time. If the file cannot be read,
+// the function returns the previous section.
+func etcdLoader(c *config.Config, path string) func() *config.EmbeddedEtcd {
+	var last atomic.Pointer[config.EmbeddedEtcd]
+	last.Store(&c.Pgha.Etcd)
+	return func() *config.EmbeddedEtcd {
 		if again, err := config.LoadClient(path, os.Environ()); err == nil {
-			last.Store(&again.Pgha.Etcd.Join)
+			last.Store(&again.Pgha.Etcd)
 		}
-		return *last.Load()
+		return last.Load()
 	}
+}
+
+// withoutFormerMembers drops the unreachable endpoints that belong to no member of the embedded etcd, because seeds
+// remain after their hosts have been replaced. It keeps those of a section etcd3, which the operator maintains.
+func withoutFormerMembers(
+	c *config.Config, servers []etcd.EndpointStatus, members func() []dcs.StoreMember,
+) []etcd.EndpointStatus {
+	if !c.FollowsEtcdMembers() {
+		return servers
+	}
+	members = sync.OnceValue(members)
+	embedded := slices.Concat(c.Pgha.Etcd.Seeds, c.Pgha.Etcd.Join, []string{c.Pgha.Etcd.AdvertiseClient})
+	return slices.DeleteFunc(servers, func(s etcd.EndpointStatus) bool {
+		explicit := slices.Contains(c.Etcd3.Hosts, s.Endpoint) && !slices.Contains(embedded, s.Endpoint)
+		return s.Err != nil && !explicit && len(members()) > 0 &&
+			!slices.ContainsFunc(members(), func(m dcs.StoreMember) bool { return m.Endpoint == s.Endpoint })
+	})
 }
 
 // stopRetryInterval is how often a member that delays its stop checks whether it can stop.
@@ -254,9 +276,9 @@ func startEtcd(c *config.Config, path string) error {
 }
 
 // etcdMover returns a function that moves the embedded etcd's leadership off this host, so that losing the primary does
-// not also require an etcd election. It returns nil unless pgha.etcd lists at least two members.
+// not also require an etcd election. It returns nil unless pgha.etcd has seeds or lists at least two members.
 func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(context.Context) error {
-	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.Join) < 2 {
+	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.Join) < 2 && len(c.Pgha.Etcd.Seeds) == 0 {
 		return nil
 	}
 	return func(ctx context.Context) error {

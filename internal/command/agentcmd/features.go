@@ -36,6 +36,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/managed"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
+	"github.com/pgha/pgha/internal/feature/membership"
 	"github.com/pgha/pgha/internal/feature/minorupgrade"
 	notifier "github.com/pgha/pgha/internal/feature/notify"
 	"github.com/pgha/pgha/internal/feature/passwords"
@@ -68,6 +69,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
 	majorupgrade.Register(host, backups, poolers, p.upgrader, p.agent.ReportProgress)
 	doctor.Register(host, backups, p.agent, p.etcd)
+	membership.Register(host, p.etcd)
 	drill.Register(host)
 	notifier.Register(host)
 	job.Register(host, backups)

@@ -44,12 +44,15 @@ With three or more hosts, each commit waits for one standby, so a failover loses
 commit. This adds a network round trip and the standby's WAL flush to each commit. For
 asynchronous replication, use --synchronous-mode off.
 
+--join adds this host to a running cluster. It runs etcd if fewer than three voters work, and asks
+before it removes one that is down. On a member without etcd, it makes that member a voter.
+
 Programs, ports and the backup location are checked before anything changes, and no data is deleted.
 The PostgreSQL cluster and the PgBouncer that Debian's packages start are disabled if they are
 unused. Repeating the command completes an interrupted run, and otherwise changes nothing.`,
 		Example: `  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pooler --backup /mnt/backups
   pgha-agent init --token - < token.txt          # on the other hosts
-  pgha-agent init --token - --join < token.txt   # add this host to a running cluster
+  pgha-agent init --token - --join < token.txt   # add this host, or replace a lost one
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --adopt   # keep the existing database
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
@@ -70,6 +73,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f.BoolVar(&o.Proxy, "proxy", false, "add ports 5000 and 5001 to a member that an earlier version has set up")
 	f.StringVar(&o.Backup, "backup", "", "shared directory, or s3://, gs:// or azblob:// URL, for backups")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
+	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")
 	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, with one restart")
 	f.BoolVar(&o.ReplaceCertificate, "replace-certificate", false, "with --adopt: replace the server's own certificate")
 	f.BoolVar(&o.Force, "force", false, "do not prompt for confirmation")

@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -29,6 +30,7 @@ type proxyFlags struct {
 	members                  []string
 	scope, caFile, dir, user string
 	listen, readListen       string
+	stateDir                 string
 	agentPort                int
 }
 
@@ -58,8 +60,10 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 	flags.StringVar(&f.Primary, "primary", "127.0.0.1:5000", "for writes")
 	flags.StringVar(&f.Replicas, "replicas", "127.0.0.1:5001", "for reads")
 	flags.StringVar(&f.dir, "dir", "/run/pgha-proxy", "for generated files")
+	flags.StringVar(&f.stateDir, "state-dir", "", "saves the members for the next start")
 	variables := map[string]string{
-		"members": "PGHA_PROXY_MEMBERS", "agent-port": "PGHA_PROXY_AGENT_PORT", "scope": "PGHA_PROXY_SCOPE",
+		"state-dir": "STATE_DIRECTORY",
+		"members":   "PGHA_PROXY_MEMBERS", "agent-port": "PGHA_PROXY_AGENT_PORT", "scope": "PGHA_PROXY_SCOPE",
 		"dir":     "PGHA_PROXY_DIR",
 		"ca-file": "PGHA_TLS_CA_FILE", "primary": "PGHA_POOLER_SERVER", "replicas": "PGHA_POOLER_READ_SERVER",
 		"listen": "PGHA_PROXY_LISTEN", "read-listen": "PGHA_PROXY_READ_LISTEN",
@@ -123,6 +127,11 @@ func hasIPv6() bool {
 
 // runProxy runs HAProxy until it exits, which is an error, or until ctx ends.
 func runProxy(ctx context.Context, f proxyFlags) error {
+	var saved string
+	if f.stateDir != "" && len(f.members) > 0 {
+		saved = filepath.Join(f.stateDir, "members")
+		f.members = slices.Compact(slices.Sorted(slices.Values(append(config.ReadAddresses(saved), f.members...))))
+	}
 	poller, err := f.poller()
 	if err != nil {
 		return err
@@ -130,6 +139,7 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)
 	slots := newProxySlots(newAddressSyncer(filepath.Join(f.dir, "haproxy.sock"), log), f.members)
+	slots.file = saved
 	f.Servers = slots.servers(f.agentPort)
 	f.Primary, f.Replicas = bindAddresses(f.listen, f.Primary), bindAddresses(f.readListen, f.Replicas)
 	f.Health = bindAddresses(f.Health, "")

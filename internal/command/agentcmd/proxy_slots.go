@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/deploy/haproxy"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/config"
 )
 
 const (
@@ -31,6 +32,8 @@ const (
 type proxySlots struct {
 	syncer *addressSyncer
 	slots  []proxySlot
+	// file saves the members, unless it is empty.
+	file string
 }
 
 type proxySlot struct {
@@ -89,7 +92,22 @@ func (s *proxySlots) poll(ctx context.Context, poller *clusterPoller) error {
 		poller.known = known
 		return err
 	}
-	return s.assign(list)
+	return errors.Join(s.assign(list), s.save())
+}
+
+// save records the members that are routed to. That includes those that are briefly absent, because after a power
+// failure they may be the first to return.
+func (s *proxySlots) save() error {
+	if s.file == "" {
+		return nil
+	}
+	var members []string
+	for _, slot := range s.slots {
+		if slot.member != "" {
+			members = append(members, slot.member)
+		}
+	}
+	return config.SaveAddresses(s.file, members)
 }
 
 // assign gives each member a slot. It fails if none is free.

@@ -1,6 +1,7 @@
 package agentcmd
 
 import (
+	"errors"
 	"io"
 	"net"
 	"os/exec"
@@ -12,7 +13,19 @@ import (
 	"go.uber.org/zap/zaptest"
 
 	"github.com/pgha/pgha/deploy/haproxy"
+	"github.com/pgha/pgha/internal/config"
 )
+
+func TestProxySlots_SaveAbsentMembersToo(t *testing.T) {
+	s := newProxySlots(newAddressSyncer("", zaptest.NewLogger(t)), []string{"db1:5432"})
+	s.file = filepath.Join(t.TempDir(), "members")
+	if err := errors.Join(s.assign([]string{"10.0.0.4:5432"}), s.save()); err != nil {
+		t.Fatal(err)
+	}
+	if got := strings.Join(config.ReadAddresses(s.file), " "); got != "10.0.0.4:5432 db1:5432" {
+		t.Errorf("saved %q", got)
+	}
+}
 
 func TestProxySlots_RouteOnlyToCheckedMembers(t *testing.T) {
 	at := fakeMembers(t, "127.0.0.2", "127.0.0.3")

@@ -204,7 +204,7 @@ func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login 
 	if !c.StoreUsesTLS() {
 		identity = nil
 	}
-	return consensus.Open(c.Store(), c.Namespace, c.Scope, consensus.Options{
+	return consensus.Open(c.CurrentStore(), c.Namespace, c.Scope, consensus.Options{
 		Member: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Installation: c.Pgha.Installation,
 		DataDir: c.PostgreSQL.DataDir, Login: login, Identity: identity, Log: log,
 	})
@@ -380,7 +380,8 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 		case <-time.After(pause):
 		}
 		vctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		servers := p.etcd.Admin().Status(vctx)
+		servers := withoutFormerMembers(p.agent.Settings().Config, p.etcd.Admin().Status(vctx),
+			func() []dcs.StoreMember { return p.etcd.Members(vctx) })
 		cancel()
 		if ctx.Err() != nil {
 			return

@@ -27,7 +27,7 @@ func loadSettings(e *env, path string) (settings, error) {
 	s.configuredScope = cfg.Scope
 	s.namespace = cfg.Namespace
 	s.installation = cfg.Pgha.Installation
-	s.etcd = cfg.Etcd3
+	s.etcd = cfg.CurrentStore().Etcd3
 	s.kubernetes = cfg.Kubernetes
 	s.zookeeper = cfg.ZooKeeper
 	if address := cfg.RestAPI.ConnectAddress; address != "" {

@@ -118,8 +118,11 @@ func (a *app) removeMember(ctx context.Context, cluster, name string, force bool
 		return err
 	}
 	if m.Etcd == "" {
-		return a.result(m, "Member %s is stopped and is not a server of the consensus store, so there is nothing to "+
-			"remove.\nThe leader drops its replication slot after member_slots_ttl.", m.Name)
+		if m, err = s.RemoveMember(ctx, m.Name); err != nil { // it returns simply by starting, so nothing is confirmed
+			return err
+		}
+		return a.result(m, "Success: removed %s, which is not a server of the consensus store\n"+
+			"The leader drops its replication slot after member_slots_ttl.", m.Name)
 	}
 	a.env.infof("cluster %s: remove etcd member %s (%s)", membership.Cluster, m.Name, m.EtcdID)
 	if err := newPrompter(a.env, force).confirm("Continue?"); err != nil {
@@ -129,5 +132,6 @@ func (a *app) removeMember(ctx context.Context, cluster, name string, force bool
 		return err
 	}
 	return a.result(m, "Success: removed %s from etcd\n"+
-		"Delete it from pgha.etcd on the other hosts. If its host is not trusted, rotate the secrets.", m.Name)
+		"If the other hosts have pgha.etcd.join, delete it there. If its host is not trusted, rotate the secrets.",
+		m.Name)
 }

@@ -22,12 +22,14 @@ type connection struct {
 	JDBC  string `json:"jdbc"`
 }
 
-// clientHosts returns the first hosts of the cluster, and this one if it has joined later.
-func (p *plan) clientHosts() []string {
-	if p.runsEtcd() {
-		return p.Hosts
+// clientHosts returns the hosts of the etcd members, of the other members that are registered, and this one.
+func (p *plan) clientHosts() (hosts []string) {
+	for _, host := range slices.Concat(p.Hosts, p.memberHosts, []string{p.Address}) {
+		if !slices.Contains(hosts, host) {
+			hosts = append(hosts, host)
+		}
 	}
-	return append(slices.Clone(p.Hosts), p.Address)
+	return hosts
 }
 
 // savedFailoverTimeout returns pgha.failover_timeout from the settings that the agent has saved, or zero.

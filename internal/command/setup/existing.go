@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -45,13 +46,10 @@ func existingPlan(o Options) (_ *plan, err error) {
 	choices.Pooler = p.hasPooler
 	choices.Port, _ = strconv.Atoi(port)
 	choices.PGVersion = installedVersion(c)
-	etcdMembers := c.Etcd3.Hosts
-	if c.Pgha.Etcd.Enabled {
-		etcdMembers = c.Pgha.Etcd.Join
-	}
-	for _, address := range etcdMembers {
-		host, _, _ := net.SplitHostPort(address)
-		choices.Hosts = append(choices.Hosts, host)
+	p.voter, p.EtcdDir = c.Pgha.Etcd.Enabled, cmp.Or(c.Pgha.Etcd.DataDir, p.EtcdDir)
+	var configured []string
+	if configured, choices.Hosts = etcdHosts(c); slices.Equal(p.Hosts, configured) || sameElements(p.Hosts, choices.Hosts) {
+		p.Hosts = nil // the flag agrees with the first hosts or with the current ones
 	}
 	if validateHosts(choices.Hosts) != nil || !c.StoreUsesTLS() {
 		return nil, flagError("config", o.Config, "it no longer uses the embedded etcd with TLS", manualPoolerHint)

@@ -8,9 +8,11 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -23,7 +25,16 @@ import (
 const (
 	joinHint       = "to add this host to a running cluster, use --join"
 	requestTimeout = 8 * time.Second
+	anyAddress     = "0.0.0.0"
 )
+
+// listenAddress returns the IP address to bind to for an advertised address, which may be a name or behind NAT.
+func (m machine) listenAddress(address string) string {
+	if ip, err := netip.ParseAddr(address); err == nil && slices.Contains(m.addresses, ip) {
+		return address
+	}
+	return anyAddress
+}
 
 // newMemberAddress returns the address of a host that is not in o.Hosts: --address, or else the source address of its
 // route to the cluster.
@@ -35,7 +46,13 @@ func newMemberAddress(ctx context.Context, o Options) (string, error) {
 		}
 		return o.Address, nil
 	}
-	conn, err := new(net.Dialer).DialContext(ctx, "udp", hostPort(o.Hosts[0], restPort)) // this sends no packet
+	var conn net.Conn
+	var err error
+	for _, host := range o.Hosts {
+		if conn, err = new(net.Dialer).DialContext(ctx, "udp", hostPort(host, restPort)); err == nil { // sends no packet
+			break
+		}
+	}
 	if err != nil {
 		return "", flagError("address", "", "could not detect it: "+err.Error(), hint)
 	}
@@ -103,39 +120,44 @@ func (c *Choices) takeSettings(s clusterSettings) {
 // inspectCluster verifies that this host can join the running cluster. It takes the version of PostgreSQL, the pooler
 // and the backup settings from there, because those in the token may be out of date.
 func (p *plan) inspectCluster(ctx context.Context) error {
-	_, identity, err := p.identity()
-	if err != nil {
-		return err
-	}
-	client := &http.Client{
-		Timeout:   requestTimeout,
-		Transport: &http.Transport{TLSClientConfig: identity.ClientConfig()},
-	}
-	defer client.CloseIdleConnections()
 	var newest runningCluster // a standby can keep the old version after a major upgrade
 	var errs []error
-	for _, address := range endpoints(p.Hosts, restPort) {
-		c, err := queryMember(ctx, client, address)
-		p.Pooler = p.Pooler || slices.ContainsFunc(c.poolers, func(s pooler.Status) bool { return s.OnMember })
-		if errs = append(errs, err); err == nil && c.status.ServerVersion > newest.status.ServerVersion {
-			newest = c
+	var mu sync.Mutex
+	queryAll := func(client *http.Client, hosts []string) {
+		var wg sync.WaitGroup
+		for _, address := range endpoints(hosts, restPort) {
+			wg.Go(func() {
+				c, err := queryMember(ctx, client, address)
+				mu.Lock()
+				defer mu.Unlock()
+				p.addMemberHosts(c.document)
+				p.Pooler = p.Pooler || slices.ContainsFunc(c.poolers, func(s pooler.Status) bool { return s.OnMember })
+				if errs = append(errs, err); err == nil && c.status.ServerVersion > newest.status.ServerVersion {
+					newest = c
+				}
+			})
 		}
+		wg.Wait()
+	}
+	err := p.withMembers(func(client *http.Client) error {
+		queryAll(client, p.Hosts)
+		queryAll(client, slices.DeleteFunc(slices.Clone(p.memberHosts),
+			func(host string) bool { return slices.Contains(p.Hosts, host) }))
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	if newest.status.ServerVersion == 0 {
 		return errhint.With(
 			fmt.Errorf("--join: could not find a running member of cluster %s:\n%w", p.Cluster, errors.Join(errs...)),
 			"check pghactl list on a member, and that this host can reach its port %d\n"+
+				"for a token with the current hosts, run pgha-agent init on a member\n"+
 				"if the cluster secret was rotated, copy %s from a member first", restPort, p.SecretFile,
 		)
 	}
-	for _, m := range newest.document.Members {
-		switch {
-		case m.Name == p.Name:
-			return flagError("name", p.Name, "the cluster already has a member of this name",
-				"choose another one with --name")
-		case m.Host == p.Address:
-			return flagError("address", p.Address, "member "+m.Name+" has this address", "set --address to this host's")
-		}
+	if err := p.planSeat(ctx); err != nil {
+		return err
 	}
 	major := newest.status.ServerVersion / 10000
 	if err := conflict("pg-version", p.PGVersion, major, "the cluster", ""); err != nil {
@@ -154,21 +176,47 @@ func queryMember(ctx context.Context, client *http.Client, address string) (c ru
 	for path, into := range map[string]any{
 		"/cluster": &c.document, "/patroni": &c.status, "/config": &c.settings, pooler.StatusPath: &c.poolers,
 	} {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+address+path, nil)
-		if err != nil {
+		if err := getJSON(ctx, client, address, path, into); err != nil {
 			return c, err
-		}
-		resp, err := client.Do(req)
-		if err != nil {
-			return c, fmt.Errorf("%s: %w", address, errors.Unwrap(err))
-		}
-		err = errors.Join(json.NewDecoder(resp.Body).Decode(into), resp.Body.Close())
-		if err != nil || resp.StatusCode != http.StatusOK {
-			return c, fmt.Errorf("%s: could not read %s (status %d)", address, path, resp.StatusCode)
 		}
 	}
 	if c.status.ServerVersion == 0 {
 		return c, fmt.Errorf("%s: PostgreSQL is not running", address)
 	}
 	return c, nil
+}
+
+func getJSON(ctx context.Context, client *http.Client, address, path string, into any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+address+path, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return fmt.Errorf("%s: %w", address, errors.Unwrap(err))
+	}
+	err = errors.Join(json.NewDecoder(resp.Body).Decode(into), resp.Body.Close())
+	if err != nil || resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: could not read %s (status %d)", address, path, resp.StatusCode)
+	}
+	return nil
+}
+
+// withMembers calls use with a client for the members' REST API.
+func (p *plan) withMembers(use func(*http.Client) error) error {
+	_, identity, err := p.identity()
+	if err != nil {
+		return err
+	}
+	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: identity.ClientConfig()}}
+	defer client.CloseIdleConnections()
+	return use(client)
+}
+
+func (p *plan) addMemberHosts(document restapi.ClusterDocument) {
+	for _, m := range document.Members {
+		if validateHosts([]string{m.Host}) == nil && !slices.Contains(p.memberHosts, m.Host) {
+			p.memberHosts = append(p.memberHosts, m.Host)
+		}
+	}
 }

@@ -53,6 +53,13 @@ func (p *plan) nextSteps() string {
 	case p.existing != nil:
 		step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
 			command)
+	case p.Join:
+		step("Give the clients the strings with the current hosts. To print them, run:", "pgha-agent init")
+		if len(p.Hosts) == 2 && p.voter {
+			step("etcd needs a third host. If the cluster began with one, then also run this on that host:",
+				"pgha-agent init --join")
+		}
+		return b.String()
 	case !p.first:
 		return b.String()
 	case len(p.Hosts) > 1:

@@ -44,6 +44,11 @@ type plan struct {
 	// backup is the cluster's backup section. It is set only on a new host.
 	backup config.Backup
 	token  token
+	// voter is set if this host runs etcd. seat is set only with --join.
+	voter bool
+	seat  seat
+	// memberHosts holds the hosts of the registered members, if the cluster is running.
+	memberHosts []string
 	// adminVerifier stands for the password on a command line, which other users can read.
 	adminVerifier string
 
@@ -82,6 +87,8 @@ func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
 		return nil, flagError("token", "", "required, because this host ("+p.Address+") is not the first in --hosts",
 			"run pgha-agent init on "+p.Hosts[0]+" first, then run the command that it prints on this host")
 	}
+	p.voter = slices.Contains(p.Hosts, p.Address)
+	p.EtcdListen = cmp.Or(p.EtcdListen, m.listenAddress(p.Address))
 	shortName, _, _ := strings.Cut(m.hostname, ".")
 	p.Name = cmp.Or(o.Name, shortName)
 	if err := p.validate(); err != nil {
@@ -168,9 +175,8 @@ func conflict[T comparable](flag string, given, actual T, source, hint string) e
 		strings.TrimSpace("omit --"+flag+"\n"+hint))
 }
 
-// runsEtcd reports whether this host is an etcd member. Those that join later are not: a fourth member would raise
-// etcd's majority to three without tolerating another failure.
-func (p *plan) runsEtcd() bool { return slices.Contains(p.Hosts, p.Address) }
+// runsEtcd reports whether this host is an etcd member.
+func (p *plan) runsEtcd() bool { return p.voter }
 
 func (p *plan) validate() error {
 	const notAName = "must start with a letter or digit and contain only letters, digits, '_', '.' and '-'"
@@ -227,7 +233,6 @@ func validateHosts(hosts []string) error {
 
 // locate validates o.Hosts. It returns the entry that refers to this host and the IP address for etcd to bind to.
 func locate(ctx context.Context, o Options, m machine) (address, listen string, _ error) {
-	const anyAddress = "0.0.0.0"
 	if err := validateHosts(o.Hosts); err != nil {
 		return "", "", err
 	}
@@ -239,7 +244,7 @@ func locate(ctx context.Context, o Options, m machine) (address, listen string, 
 	local := map[string]string{}
 	for _, host := range o.Hosts {
 		ips, err := m.lookup(ctx, host)
-		if err != nil {
+		if err != nil && !o.Join { // the name of a lost host may be gone
 			return "", "", flagError("hosts", host, "could not resolve the name: "+err.Error(),
 				"add the name to DNS or /etc/hosts, or use IP addresses")
 		}

@@ -33,12 +33,12 @@ func (p *plan) poolerFile(name string) string {
 }
 
 func (p *plan) poolersSection() string {
-	return fmt.Sprintf(`  # The leader pauses these poolers, and those of members that join later, during a switchover.
+	return fmt.Sprintf(`  # During a switchover, the leader pauses this pooler and those on the hosts of all other members.
   poolers:
     addresses: [%s]
     on_members: true
     password: %q
-`, quoteList(endpoints(p.clientHosts(), writePort)), p.token.password("pooler"))
+`, strconv.Quote(hostPort(p.Address, writePort)), p.token.password("pooler"))
 }
 
 // poolerEnvironment returns the variables of the pooler's units. The drivers' TCP settings are ignored because pgx

@@ -40,6 +40,7 @@ func reservedPorts() []int {
 // checkPorts verifies that the ports of the parts to be added are free, except those that are about to be released.
 func (p *plan) checkPorts(ctx context.Context, released map[int]bool) error {
 	isNew := p.existing == nil
+	addsEtcd := p.runsEtcd() && (isNew || p.Join && !p.seat.seated && !unitIs(ctx, "pgha-etcd", "active"))
 	for _, part := range []struct {
 		added      bool
 		name, hint string
@@ -47,7 +48,7 @@ func (p *plan) checkPorts(ctx context.Context, released map[int]bool) error {
 	}{
 		{isNew, "PostgreSQL", ", choose another port with --port, or have pgha manage it with --adopt", []int{p.Port}},
 		{isNew, "the REST API", ", for example Patroni", []int{restPort}},
-		{isNew && p.runsEtcd(), "the embedded etcd", ", for example another etcd", []int{etcdClientPort, etcdPeerPort}},
+		{addsEtcd, "the embedded etcd", ", for example another etcd", []int{etcdClientPort, etcdPeerPort}},
 		{p.backup.Archives(), "backups", ", for example pgBackRest's own service", []int{backupPort}},
 		{p.addsProxyPorts(), "the proxy", ", for example the service haproxy", proxyPorts()},
 		{p.Pooler && !p.hasPooler, "the pooler", "", poolerPorts()},

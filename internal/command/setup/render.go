@@ -68,30 +68,39 @@ pgha:
     secret_file: {secret_file}
 `
 
-// etcdClientFormat or etcdMemberFormat completes configurationFormat.
-const etcdClientFormat = `    etcd: true
-
-# This member uses the embedded etcd of the cluster's first hosts.
-etcd3:
-  hosts: [{etcd_hosts}]
-`
-
-const etcdMemberFormat = `  etcd:
-    enabled: true
+// etcdFormat completes configurationFormat.
+const etcdFormat = `  etcd:
+    enabled: {etcd_enabled}
     data_dir: {etcd_dir}
     listen_client: {etcd_listen_client}
     listen_peer: {etcd_listen_peer}
     advertise_client: {etcd_client}
     advertise_peer: {etcd_peer}
-    # Keep this list identical on all hosts. The first entry creates the etcd cluster once all of them are running.
-    join: [{etcd_hosts}]
+` + seedsComment + `    seeds: [{etcd_hosts}]
 `
+
+const seedsComment = "    # Only for finding the cluster: the members are stored in it, so this list needs no update.\n"
+
+func (p *plan) etcdSection() string {
+	q := strconv.Quote
+	return strings.NewReplacer(
+		"{etcd_enabled}", strconv.FormatBool(p.runsEtcd()),
+		"{etcd_dir}", q(p.EtcdDir),
+		"{etcd_listen_client}", q(hostPort(p.EtcdListen, etcdClientPort)),
+		"{etcd_listen_peer}", q(hostPort(p.EtcdListen, etcdPeerPort)),
+		"{etcd_client}", q(hostPort(p.Address, etcdClientPort)),
+		"{etcd_peer}", q(hostPort(p.Address, etcdPeerPort)),
+		"{etcd_hosts}", quoteList(endpoints(p.Hosts, etcdClientPort)),
+	).Replace(etcdFormat)
+}
 
 // configuration returns the content that the configuration file should have.
 func (p *plan) configuration() []byte {
 	text := string(p.existing)
 	if p.existing == nil {
 		text = p.newConfiguration()
+	} else if p.Join {
+		text = p.withSeat(text)
 	}
 	if p.Pooler && !p.hasPooler {
 		text = strings.Replace(text, pghaSection, pghaSection+p.poolersSection(), 1)
@@ -111,10 +120,6 @@ func (p *plan) newConfiguration() string {
 			return ""
 		}
 		return prefix + q(value)
-	}
-	etcd := etcdClientFormat
-	if p.runsEtcd() {
-		etcd = etcdMemberFormat
 	}
 	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.synchronousMode()]
 	strict := ""
@@ -140,13 +145,7 @@ func (p *plan) newConfiguration() string {
 		"{synchronous_mode}", mode,
 		"{strict}", strict,
 		"{secret_file}", q(p.SecretFile),
-		"{etcd_dir}", q(p.EtcdDir),
-		"{etcd_listen_client}", q(hostPort(p.EtcdListen, etcdClientPort)),
-		"{etcd_listen_peer}", q(hostPort(p.EtcdListen, etcdPeerPort)),
-		"{etcd_client}", q(hostPort(p.Address, etcdClientPort)),
-		"{etcd_peer}", q(hostPort(p.Address, etcdPeerPort)),
-		"{etcd_hosts}", quoteList(endpoints(p.Hosts, etcdClientPort)),
-	).Replace(configurationFormat + etcd)
+	).Replace(configurationFormat) + p.etcdSection()
 }
 
 // synchronousMode returns the mode of the new cluster. The default is quorum commit if a standby remains for commits to

@@ -16,6 +16,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -64,6 +65,8 @@ type Options struct {
 	Adopt              bool // take over the server that runs on this host
 	ReplaceCertificate bool // of the adopted server
 	Force              bool // do not ask for confirmation
+
+	Replace []string // lost members that a joining host removes without a question
 
 	Token   string // empty on the first host; "-" reads it from standard input
 	Join    bool   // the cluster is already running
@@ -137,7 +140,7 @@ func inspectMachine() (machine, error) {
 }
 
 // Run validates the options, prompts for missing ones on a terminal, sets up what this host lacks and prints the token
-// and the connection strings. On a configured host, it only prints unless o has Hosts, Token, Pooler or
+// and the connection strings. On a configured host, it only prints unless o has Hosts, Token, Pooler, Join or
 // an address for clients.
 func Run(ctx context.Context, o Options, console Console) error {
 	if o.Format != "text" && o.Format != "json" {
@@ -162,10 +165,14 @@ func Run(ctx context.Context, o Options, console Console) error {
 		return err
 	}
 	var changes []change
-	if p.existing == nil || len(o.Hosts) > 0 || o.Token != "" || o.Pooler || o.changesClients() {
+	if p.existing == nil || len(o.Hosts) > 0 || o.Token != "" || o.Pooler || o.Join || o.changesClients() {
 		if changes, err = p.changes(ctx, console.Err); err != nil {
 			return err
 		}
+		if err := p.confirmSeat(console); err != nil {
+			return err
+		}
+		changes = slices.Concat(p.removals(ctx, console.Err), changes, p.seatChanges(ctx))
 	}
 	if err := p.apply(changes, console); err != nil {
 		return err
@@ -198,6 +205,9 @@ func prepare(ctx context.Context, o Options, console Console) (*plan, error) {
 	if o.Config, err = filepath.Abs(o.Config); err != nil {
 		return nil, flagError("config", "", err.Error(), "use an absolute path")
 	}
+	if len(o.Replace) > 0 && !o.Join {
+		return nil, flagError("replace", o.Replace[0], "requires --join", joinHint)
+	}
 	_, err = os.Lstat(o.Config)
 	isNew := errors.Is(err, fs.ErrNotExist)
 	if isNew || o.Token == "-" {
@@ -208,7 +218,11 @@ func prepare(ctx context.Context, o Options, console Console) (*plan, error) {
 	if isNew {
 		return newPlan(ctx, o, m)
 	}
-	return existingPlan(o)
+	p, err := existingPlan(o)
+	if err != nil {
+		return nil, err
+	}
+	return p, p.followCluster(ctx, m)
 }
 
 func splitHosts(list string) []string {

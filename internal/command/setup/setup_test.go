@@ -87,8 +87,8 @@ func TestPlan_JoiningHostSharesPasswordsAndEtcdMembers(t *testing.T) {
 		t.Errorf("passwords are reused between accounts or clusters: %q", all)
 	}
 	want := []string{"10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"}
-	if !slices.Equal(first.Pgha.Etcd.Join, want) || !slices.Equal(second.Pgha.Etcd.Join, want) {
-		t.Errorf("join = %q and %q, want %q", first.Pgha.Etcd.Join, second.Pgha.Etcd.Join, want)
+	if !slices.Equal(first.Pgha.Etcd.Seeds, want) || !slices.Equal(second.Pgha.Etcd.Seeds, want) {
+		t.Errorf("join = %q and %q, want %q", first.Pgha.Etcd.Seeds, second.Pgha.Etcd.Seeds, want)
 	}
 	if first.Name != "db1" || second.PostgreSQL.ConnectAddress != "10.0.0.2:5432" {
 		t.Errorf("first name = %q, second address = %q", first.Name, second.PostgreSQL.ConnectAddress)
@@ -150,8 +150,8 @@ func TestPlan_EtcdAddresses(t *testing.T) {
 			o := defaults()
 			o.Hosts, o.Address = splitHosts(tc.hosts), tc.address
 			_, c := load(t, o, testMachine(t, "db1", tc.local, "15"))
-			if e := c.Pgha.Etcd; e.ListenClient != tc.listen || e.AdvertiseClient != tc.advertise || e.Join[0] != tc.advertise {
-				t.Errorf("listen_client = %q, advertise_client = %q, join = %q", e.ListenClient, e.AdvertiseClient, e.Join)
+			if e := c.Pgha.Etcd; e.ListenClient != tc.listen || e.AdvertiseClient != tc.advertise || e.Seeds[0] != tc.advertise {
+				t.Errorf("listen_client = %q, advertise_client = %q, join = %q", e.ListenClient, e.AdvertiseClient, e.Seeds)
 			}
 		})
 	}
@@ -332,7 +332,7 @@ func TestExistingPlan_AddsPoolerAndKeepsEdits(t *testing.T) {
 		t.Fatal(err)
 	}
 	c, err := config.Parse(o.Config, p.configuration(), nil)
-	if err != nil || len(c.Pgha.Poolers.Addresses) != 3 || !bytes.HasSuffix(p.configuration(), []byte(edit)) {
+	if err != nil || !c.Pgha.Poolers.OnMembers || !bytes.HasSuffix(p.configuration(), []byte(edit)) {
 		t.Errorf("error %v in:\n%s", err, p.configuration())
 	}
 	o, _ = interrupted(t, "  poolers: {addresses: ['10.0.0.9:6432'], password: secret}\n")

@@ -56,7 +56,8 @@ func (s *Store) discoverSoon() {
 		defer cancel()
 		err := s.discover(ctx)
 		if s.opts.Discover {
-			err = errors.Join(err, s.discoverMembers(ctx))
+			_, failure := s.DiscoverMembers(ctx)
+			err = errors.Join(err, failure)
 		}
 		s.mu.Lock()
 		if s.discovering = false; err != nil {
@@ -152,36 +153,38 @@ func (s *Store) queryPeer(ctx context.Context, peer target) ([]target, error) {
 	return out, nil
 }
 
-// discoverMembers adds the client URLs of the etcd members and drops discovered endpoints that are no longer listed.
-// Configured endpoints are always kept.
-func (s *Store) discoverMembers(ctx context.Context) error {
+// DiscoverMembers adds the client URLs of the etcd voters and drops discovered endpoints that are no longer listed.
+// Configured endpoints are always kept. It returns the client addresses of all members, including learners.
+func (s *Store) DiscoverMembers(ctx context.Context) (addresses []string, _ error) {
+	ctx, cancel := s.bound(ctx)
+	defer cancel()
 	resp, err := hedge(ctx, s, "could not list etcd members", func(
 		ctx context.Context, e *endpoint,
 	) (*pb.MemberListResponse, error) {
 		return e.cluster.MemberList(ctx, &pb.MemberListRequest{})
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	var named []target
 	for _, m := range resp.Members {
-		if m.IsLearner {
-			continue
-		}
 		for _, u := range m.ClientURLs {
 			t, err := parseEndpoint(u, s.opts.Protocol, s.opts.DefaultPort)
 			// An advertised loopback address is reachable only from the same host.
-			if err == nil && (!loopback(t.address) || s.anyLoopback()) {
+			if err != nil || loopback(t.address) && !s.anyLoopback() {
+				continue
+			}
+			if addresses = append(addresses, t.address); !m.IsLearner {
 				named = append(named, t)
 			}
 		}
 	}
-	if len(named) == 0 {
-		return nil
+	if len(named) == 0 || !s.opts.Discover {
+		return addresses, nil
 	}
 	for _, t := range named {
 		if err := s.addEndpoint(t, true); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	s.mu.Lock()
@@ -193,7 +196,7 @@ func (s *Store) discoverMembers(ctx context.Context) error {
 		}
 		return drop
 	})
-	return nil
+	return addresses, nil
 }
 
 // anyLoopback reports whether any configured endpoint is a loopback address.

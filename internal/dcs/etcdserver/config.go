@@ -41,6 +41,10 @@ type Config struct {
 	// automatically (empty.go). If the list includes this member, it is taken as complete, and unlisted members are
 	// removed (remove.go). Join may be nil.
 	Join func() []string
+	// Seeds replaces Join if it returns any address: the list is used in the same way to create or find the cluster, but
+	// is never taken as complete (seeds.go). Known returns the members that this host has seen last, in an order that is
+	// the same on all hosts. Both may be nil.
+	Seeds, Known func() []string
 
 	// HeartbeatInterval and ElectionTimeout default to 100 ms and 500 ms, because etcd must elect a new leader well
 	// before the leader lease expires.

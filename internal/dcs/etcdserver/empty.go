@@ -72,20 +72,35 @@ func (o peerStatus) String() string {
 	return o.address + " " + o.state.String()
 }
 
-// others returns the Join list without this member.
-func (c *Config) others() []string {
-	return slices.DeleteFunc(c.list(), func(a string) bool { return a == c.AdvertiseClient })
+// others returns all addresses at which another member may be found.
+func (c *Config) others(more ...string) (addresses []string) {
+	for _, a := range slices.Concat(c.list(), call(c.Seeds), more) {
+		if a != c.AdvertiseClient && !slices.Contains(addresses, a) {
+			addresses = append(addresses, a)
+		}
+	}
+	return addresses
 }
 
+// list returns the members that must agree to a new cluster. The first one creates it.
 func (c *Config) list() []string {
-	if c.Join == nil {
-		return nil
+	seeds := call(c.Seeds)
+	if len(seeds) == 0 {
+		return call(c.Join)
 	}
-	return slices.Clone(c.Join())
+	// A host that has seen only itself may have done so just before the others joined.
+	known := call(c.Known)
+	if slices.ContainsFunc(known, func(a string) bool { return a != c.AdvertiseClient }) {
+		return known
+	}
+	return seeds
 }
 
 // startEmpty prepares a start without data. With a Join list it waits indefinitely.
 func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
+	if err := c.awaitReadmission(ctx, log); err != nil {
+		return err
+	}
 	if len(c.others()) == 0 {
 		return c.checkFirstStart()
 	}
@@ -134,6 +149,11 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 		}
 		return "", nil
 	}
+	list := c.list()
+	// A seed that has left the cluster has no vote, unless it turns out to have data.
+	found = slices.DeleteFunc(found, func(o peerStatus) bool {
+		return !slices.Contains(list, o.address) && (o.state == unresponsive || o.state == empty)
+	})
 	var missing, all []string
 	var errs []error
 	founder := false
@@ -149,7 +169,7 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 					o.address, o.founder))
 		}
 	}
-	switch list := c.list(); {
+	switch {
 	case (len(list) == 0 || list[0] != c.AdvertiseClient) && !founder:
 		return "none of " + strings.Join(c.others(), ", ") + " has data, and none will create a new cluster: one " +
 			"member must be first in its own pgha.etcd.join list, or have no list", nil
@@ -162,11 +182,11 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	return "", nil
 }
 
-// queryOthers queries all other members concurrently.
-func (c *Config) queryOthers(ctx context.Context) []peerStatus {
+// queryOthers queries all other members, and those in more, concurrently.
+func (c *Config) queryOthers(ctx context.Context, more ...string) []peerStatus {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
-	return concurrently(c.others(), func(address string) peerStatus { return c.queryMember(ctx, address) })
+	return concurrently(c.others(more...), func(address string) peerStatus { return c.queryMember(ctx, address) })
 }
 
 // concurrently calls fn for all elements concurrently and returns the results in order.

@@ -44,7 +44,7 @@ var errStopped = errors.New("the etcd server stopped unexpectedly; it may have b
 
 // Run runs a member until ctx ends and then stops it gracefully, transferring leadership first. It returns an error if
 // the member cannot start or stops on its own. A member with a Join list waits for the others, and joins again if it
-// was removed.
+// was removed. One with Seeds then stays out.
 func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	cfg.setDefaults()
 	if err := cfg.validate(); err != nil {
@@ -117,7 +117,7 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 	var server atomic.Pointer[embed.Etcd]
 	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{
 		grpc.ChainStreamInterceptor(endingWith(streams)),
-		grpc.ChainUnaryInterceptor(recoverOnStop(&server)),
+		grpc.ChainUnaryInterceptor(recoverOnStop(&server), addSeededTrailer),
 	}
 	e, stop, err := startEtcd(settings, log.Named("etcd"))
 	if err != nil {
@@ -260,7 +260,7 @@ func (m *Member) untilReady(ctx context.Context) error {
 			if m.restartWithoutQuorum(time.Since(since)) {
 				return errRestart
 			}
-			found := m.cfg.queryOthers(ctx)
+			found := m.queryOthers(ctx)
 			if m.removedAccordingTo(found) {
 				return errRemoved
 			}
@@ -286,7 +286,7 @@ func (m *Member) untilReady(ctx context.Context) error {
 // ended distinguishes a removed member from a failed one. Removal is not an error for a member that was stopping.
 func (m *Member) ended(ctx context.Context, err error) error {
 	switch {
-	case !m.removedAccordingTo(m.cfg.queryOthers(ctx)):
+	case !m.removedAccordingTo(m.queryOthers(ctx)):
 		return err
 	case m.stopRequested.Load() != nil:
 		return nil

@@ -30,7 +30,7 @@ const (
 // removeUnlisted runs for the member's lifetime. The etcd leader removes members, or any member does if the leader
 // itself is unlisted.
 func (m *Member) removeUnlisted(ctx context.Context) {
-	if len(m.cfg.list()) == 0 {
+	if len(call(m.cfg.Join)) == 0 {
 		return
 	}
 	s := m.etcd.Server
@@ -47,7 +47,7 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		list := m.cfg.list()
+		list := call(m.cfg.Join)
 		var unlisted []*membership.Member
 		leader := s.Cluster().Member(s.Leader())
 		if slices.Contains(list, m.cfg.AdvertiseClient) && leader != nil &&
@@ -56,7 +56,7 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 				return o.ID == s.MemberID() || o.ID == leader.ID || named(list, o)
 			})
 		}
-		if len(unlisted) == 0 {
+		if unlisted = m.withoutSeeded(ctx, unlisted); len(unlisted) == 0 {
 			clear(downSince)
 			continue
 		}
@@ -153,6 +153,9 @@ func (m *Member) removedAccordingTo(found []peerStatus) bool {
 
 // preserveData moves away the data of a removed member, replacing earlier preserved data, so that it can join again.
 func (c *Config) preserveData(log *zap.Logger) error {
+	if err := c.markRemoved(); err != nil {
+		return err
+	}
 	kept := filepath.Clean(c.DataDir) + ".removed"
 	if err := os.RemoveAll(kept); err != nil {
 		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)
@@ -160,9 +163,6 @@ func (c *Config) preserveData(log *zap.Logger) error {
 	if err := os.Rename(c.DataDir, kept); err != nil {
 		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)
 	}
-	log.Warn(
-		"this etcd member was removed from its cluster; preserved its old data and joining again as a new member",
-		zap.String("kept", kept),
-	)
+	log.Warn("this etcd member was removed from its cluster; preserved its old data", zap.String("kept", kept))
 	return nil
 }

@@ -11,8 +11,6 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // ErrMajority means that the other members could not continue without this one.
@@ -51,7 +49,7 @@ func (m *Member) withLocalClient(ctx context.Context, use func(context.Context, 
 
 // announceStop writes or renews the announcement. It reports whether the store requires authentication, in which case
 // no member can announce its stop.
-func (m *Member) announceStop(ctx context.Context) (denied bool) {
+func (m *Member) announceStop(ctx context.Context) (refused bool) {
 	now := time.Now()
 	m.stopRequested.CompareAndSwap(nil, &now)
 	m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
@@ -62,10 +60,9 @@ func (m *Member) announceStop(ctx context.Context) (denied bool) {
 				Lease: lease.ID,
 			})
 		}
-		// etcd reports a missing user name as an invalid argument.
-		denied = status.Code(err) == codes.InvalidArgument || status.Code(err) == codes.PermissionDenied
+		refused = denied(err)
 	})
-	return denied
+	return refused
 }
 
 // stopping returns the announcements in creation order. The local read includes all that are older than this member's.
@@ -113,10 +110,10 @@ func (m *Member) CanStop(ctx context.Context) error {
 		return nil // a single member has no majority to protect
 	}
 	need := (len(others)+1)/2 + 1
-	denied := m.announceStop(ctx)
+	refused := m.announceStop(ctx)
 	announcements := m.stopping(ctx)
 	position := slices.Index(announcements, stopKey(own))
-	earlier, pending := announcements[:max(0, position)], position < 0 && !denied
+	earlier, pending := announcements[:max(0, position)], position < 0 && !refused
 	alive := concurrently(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
 	var up, leaving, down []string
 	all := true

@@ -98,7 +98,7 @@ func etcdRemedy(members []etcdMember) string {
 		}
 	}
 	if len(down) == 0 {
-		return "run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add"
+		return "run etcd on three hosts; add members with pgha-agent init --join, pgha.etcd.join or etcdctl member add"
 	}
 	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " +
 		summarize(down)

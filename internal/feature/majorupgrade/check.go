@@ -339,7 +339,7 @@ func (f *findings) checkMissing(names []string, declared bool) {
 		report = f.block
 	}
 	for _, name := range names {
-		report("start it; a member that was removed on purpose is forgotten after member_slots_ttl",
+		report("start it; if it is gone permanently, run pghactl member remove",
 			"member %s is missing, so it cannot be checked", name)
 	}
 }

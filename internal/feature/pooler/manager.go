@@ -41,6 +41,8 @@ type Options struct {
 	Discover func(context.Context) ([]string, error)
 	// MemberHosts, if set, returns the hosts of the registered members, for config.Poolers.OnMembers.
 	MemberHosts func() []string
+	// KnownHosts, if set, returns addresses (host:port) on further hosts of the cluster, whose agents may be stopped.
+	KnownHosts func() []string
 	// Connect opens a superuser's session on the local server. An empty name selects the default database.
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	// RoleChange returns the leader epoch of the role change that has just made this member the leader, or zero.

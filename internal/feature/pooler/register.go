@@ -20,6 +20,7 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 		Settings: func() config.Poolers { return host.Settings().Config.Pgha.Poolers },
 		Connect:  host.Connect, Log: host.Log, Discover: discover, MemberCAFile: host.Postgres.Options().MemberCAFile,
 		MemberHosts: func() []string { return memberHosts(host.Snapshot()) },
+		KnownHosts:  c.KnownEtcdMembers,
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second
 			records := rolechange.Decode(host.Snapshot())

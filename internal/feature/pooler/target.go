@@ -100,7 +100,7 @@ func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
 		}
 	}
 	ofMembers := m.memberPoolers(s)
-	for i, name := range slices.Concat(ofMembers, s.Addresses) {
+	for i, name := range slices.Concat(ofMembers, s.Addresses, m.knownPoolers(s)) {
 		optional = len(ofMembers) > 0 && i >= len(ofMembers)
 		if err != nil {
 			add(name, err, "")
@@ -124,6 +124,19 @@ func (m *Manager) memberPoolers(s config.Poolers) (addresses []string) {
 	}
 	_, port, _ := net.SplitHostPort(s.Addresses[0])
 	for _, host := range m.opts.MemberHosts() {
+		addresses = append(addresses, net.JoinHostPort(host, port))
+	}
+	return addresses
+}
+
+// knownPoolers returns the addresses of the poolers that may run although their member is not registered.
+func (m *Manager) knownPoolers(s config.Poolers) (addresses []string) {
+	if len(m.memberPoolers(s)) == 0 || m.opts.KnownHosts == nil {
+		return nil
+	}
+	_, port, _ := net.SplitHostPort(s.Addresses[0])
+	for _, address := range m.opts.KnownHosts() {
+		host, _, _ := net.SplitHostPort(address)
 		addresses = append(addresses, net.JoinHostPort(host, port))
 	}
 	return addresses

@@ -267,6 +267,7 @@ pgha:
     advertise_client: 10.0.0.1:2379
     advertise_peer: 10.0.0.1:2380
     join: [10.0.0.1:2379, 10.0.0.2:2379, 10.0.0.3:2379]
+    seeds: []
     heartbeat_interval: 0.1
     election_timeout: 0.5
   tls:

@@ -1,0 +1,64 @@
+package etcdserver
+
+import (
+	"os"
+	"testing"
+
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+)
+
+func TestSeeds_ReplacementBesideCompleteLists(t *testing.T) {
+	t.Parallel()
+	cfgs, name := joinConfigs(t, "a", "b", "c", "d")
+	name(cfgs[:3]...)
+	cfgs[2].Join, cfgs[2].Seeds = nil, list(cfgs[:3]...)
+	cfgs[3].Join, cfgs[3].Seeds = nil, list(cfgs[0], cfgs[1], cfgs[3])
+	rs := startAll(t, cfgs[:3])
+	a, b, c := rs[0], rs[1], rs[2]
+	voters(t, a, b, c)
+	if keeps, err := KeepsSeeded(t.Context(), nil, cfgs[0].ListenClient); !keeps {
+		t.Errorf("the member does not report that it keeps seeded members: %v", err)
+	}
+	id := c.member.etcd.Server.MemberID()
+	if err := c.stop(t); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "c is removed", func() (bool, string) {
+		a.member.removeMember(t.Context(), &membership.Member{ID: id})
+		return a.member.etcd.Server.Cluster().Member(id) == nil, "it is a member"
+	})
+	d := start(t, cfgs[3])
+	d.wait(t)
+	voters(t, a, b, d)
+	rest := a.member.withoutSeeded(t.Context(), a.member.etcd.Server.Cluster().Members())
+	if len(rest) != 2 || rest[0].Name == "d" || rest[1].Name == "d" {
+		t.Errorf("the list of a may remove %v, want only a and b", rest)
+	}
+
+	// The replaced member stays out, and agrees to no new cluster.
+	c = start(t, cfgs[2])
+	c.awaitStatus(t, "was removed from its cluster")
+	if got := a.member.cfg.queryMember(t.Context(), cfgs[2].ListenClient); got.state != unresponsive {
+		t.Errorf("the removed member %s", got.state)
+	}
+	if err := os.Remove(RemovedMarker(cfgs[2].DataDir)); err != nil {
+		t.Fatal(err)
+	}
+	c.wait(t)
+}
+
+func TestSeeds_KnownMembersDecideAboutNewCluster(t *testing.T) {
+	t.Parallel()
+	cfgs, _ := joinConfigs(t, "a", "b", "c", "replaced")
+	seeds, known := list(cfgs[0], cfgs[3]), list(cfgs[:3]...)
+	for i := range cfgs {
+		cfgs[i].Join, cfgs[i].Seeds, cfgs[i].Known = nil, seeds, known
+	}
+	a, b := start(t, cfgs[0]), start(t, cfgs[1])
+	a.awaitStatus(t, "have no data either: "+cfgs[2].ListenClient+" does not respond")
+	c := start(t, cfgs[2])
+	for _, r := range []*running{a, b, c} {
+		r.wait(t)
+	}
+	voters(t, a, b, c)
+}

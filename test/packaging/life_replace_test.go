@@ -1,0 +1,100 @@
+//go:build image
+
+package packaging
+
+import (
+	"regexp"
+	"strings"
+)
+
+const (
+	membersPage   = "how-to/members.md"
+	countWarnings = `pghactl list -o json | grep -c '"code": "no_fault_tolerance"'`
+)
+
+// documentedJoin returns a command of the guide with the cluster's token.
+func (l *life) documentedJoin(flags string) string {
+	command := documentedIn(l.t, membersPage, "echo TOKEN | pgha-agent init --token - --join"+flags)
+	return strings.Replace(command, "TOKEN", strings.Fields(l.join)[1], 1)
+}
+
+// replaceHost replaces a lost host by one with a new address, and then another by a member that ran no etcd.
+func (l *life) replaceHost() {
+	l.waitHealthy()
+	leader, standbys := l.leader()
+	lost, retired := standbys[0], standbys[1]
+	added, spare := l.network.addInstalled("new1"), l.network.addInstalled("new2")
+	leader.expect(countWarnings, "0")
+	added.expectRefusal(l.documentedJoin("")+" --replace "+lost.name, "this member is running")
+	added.expectRefusal(l.documentedJoin("")+" --address "+lost.address, "has this address")
+
+	lost.vanish()
+	added.expectRefusal(l.documentedJoin(""), "add --replace "+lost.name)
+	leader.expect(countWarnings, "1")
+	leader.show("pghactl list")
+	added.show("echo y | script -qec '" + l.documentedJoin("") + "' /dev/null") // script(1) provides a terminal
+	l.hosts = []*host{leader, retired, added}
+	l.waitForgotten(lost)
+	l.writer.finishStep("replacement of " + lost.name)
+	added.expect(l.documentedJoin("")+` -o json | grep -c '"changed": false'`, "1")
+
+	// A fourth host runs no etcd, until a voter is removed.
+	spare.show(l.documentedJoin(""))
+	spare.expect("systemctl is-enabled pgha-etcd", "disabled")
+	leader.waitFor(countQuorumStandbys, "3")
+	retired.run(documentedIn(l.t, membersPage, "systemctl disable --now pgha-agent pgha-etcd"))
+	leader.waitFor("pghactl member remove --force "+retired.name+" >/dev/null 2>&1 && echo ok", "ok")
+	retired.vanish()
+	leader.waitFor("pghactl list | grep -c 'make "+spare.name+" a voter'", "1")
+	leader.show("pghactl list")
+	spare.show(documentedIn(l.t, membersPage, "pgha-agent init --join"))
+	l.hosts = []*host{leader, added, spare}
+	l.waitForgotten(retired)
+	l.writer.finishStep("promotion of " + spare.name + " to a voter")
+
+	// The replaced host returns, and does not vote again.
+	lost.powerOn()
+	lost.waitFor("systemctl show -P StatusText pgha-etcd | grep -c 'was removed'", "1")
+	leader.waitFor(countQuorumStandbys, "3")
+	leader.expect("pghactl list | grep -c '^etcd: 3 of 3'", "1")
+	leader.waitFor("pghactl store get pgha/removed_members | grep -cw "+lost.name, "0") // it is expected again
+	lost.run("systemctl disable --now pgha-agent pgha-etcd")
+	lost.vanish()
+	leader.waitFor("pghactl member remove --force "+lost.name+" >/dev/null 2>&1 && echo ok", "ok")
+	l.waitForgotten(lost)
+
+	// No other host in the files of the first leader is left. It loses its etcd data, too.
+	output := leader.show("pgha-agent init")
+	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
+	l.cutPowerOf(added)
+	leader.run("rm -r /var/lib/pgha/etcd/etcd.joined && mv /var/lib/pgha/etcd/etcd /var/lib/pgha/etcd/lost")
+	l.cutPowerOf(leader)
+	leader.waitFor(l.through(leader), "f")
+	l.cutPower()
+}
+
+// waitForgotten waits until the cluster is healthy, and no output has a trace of a removed host.
+func (l *life) waitForgotten(removed *host) {
+	l.t.Helper()
+	l.waitHealthy()
+	const outputs = "(pghactl list; pghactl member list; pghactl poolers; pgha-agent init) | "
+	for _, h := range l.hosts {
+		h.waitFor(outputs+"grep -wF -e 'one more failure' -e "+removed.name+" -e "+removed.address, "")
+	}
+}
+
+// reconnect gives the writer the string in the output of init, with the password that it has, and returns its command.
+func (l *life) reconnect(output string) string {
+	l.t.Helper()
+	url := regexp.MustCompile(`postgresql://[^'\s]+`)
+	old, current := url.FindString(l.psql), url.FindString(output[strings.LastIndex(output, "    postgresql://"):])
+	script := l.client.run("cat writer.sh")
+	l.client.writeFile("/root/writer.sh", strings.Replace(script, old, current, 1))
+	l.client.run("systemctl stop writer; systemctl reset-failed; systemd-run --unit writer bash /root/writer.sh")
+	return strings.Replace(l.psql, old, current, 1)
+}
+
+// through returns a command that prints "f" if the proxy on a host leads to the primary.
+func (l *life) through(h *host) string {
+	return regexp.MustCompile(`@[^/]+/`).ReplaceAllString(l.query("SELECT pg_is_in_recovery()"), "@"+h.address+":5000/")
+}

@@ -48,6 +48,7 @@ nav:
       - how-to/remove.md
       - how-to/ansible.md
       - how-to/web-ui.md
+      - how-to/accounts.md
       - how-to/monitoring.md
       - how-to/alerts.md
       - how-to/doctor.md

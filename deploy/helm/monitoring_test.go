@@ -166,3 +166,17 @@ func TestMonitoring_OperatorIsOptional(t *testing.T) {
 		}
 	}
 }
+
+func TestRequireLogin_NeedsAnAccountForPrometheus(t *testing.T) {
+	if settings, _ := dynamicConfig(t, "requireLogin: true")["pgha"].(map[string]any); settings["require_login"] != true {
+		t.Errorf("the declared settings are %v", settings)
+	}
+	const values = "requireLogin: true\naccess: {monitoring: [{podSelector: {}}]}\nmonitoring:\n  enabled: true\n"
+	if _, err := render(values); err == nil || !strings.Contains(err.Error(), "monitoring.agentEndpoint") {
+		t.Errorf("without an account: got %v", err)
+	}
+	manifests, err := render(values + "  agentEndpoint: {basicAuth: {username: {name: metrics, key: username}}}\n")
+	if err != nil || strings.Count(manifests, "\n      basicAuth:\n") != 1 {
+		t.Errorf("exactly the agents' endpoint must have the account: %v", err)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
@@ -107,11 +108,23 @@ func (c *Client) Load(ctx context.Context) (*cluster.State, error) {
 	return cluster.Decode(snap, c.opts.Scope), nil
 }
 
+// AuditedStore returns the store for writes on behalf of a user, which it adds to the audit trail.
+func (c *Client) AuditedStore() audit.Store {
+	return audit.Store{Store: c.opts.Store, Warn: func(err error) { c.Noticef("%s", err) }}
+}
+
+// Record adds a change that AuditedStore does not see to the audit trail. A failure is only reported as a notice.
+func (c *Client) Record(ctx context.Context, action, detail string) {
+	if err := audit.Record(ctx, c.opts.Store, action, detail); err != nil {
+		c.Noticef("%s", err)
+	}
+}
+
 // apply runs a transaction and reports whether its conditions held.
 func (c *Client) apply(ctx context.Context, txn dcs.Txn) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	res, err := c.opts.Store.Apply(ctx, txn)
+	res, err := c.AuditedStore().Apply(ctx, txn)
 	return res.Done, err
 }
 

@@ -179,6 +179,9 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, err
 	_, err = cluster.RemovedMembers.Update(ctx, c.opts.Store, func(names *[]string) {
 		*names = append(slices.DeleteFunc(*names, cluster.SameMember(m.Name)), m.Name)
 	})
+	if err == nil {
+		c.Record(ctx, "remove a member", m.Name)
+	}
 	store, ok := c.opts.Store.(membershipStore)
 	if err != nil || !ok || m.Etcd == "" {
 		return m, err
@@ -192,5 +195,6 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, err
 	if err := store.RemoveMember(ctx, id); err != nil {
 		return m, errhint.With(err, "check the members before you retry: pghactl member list")
 	}
+	c.Record(ctx, "remove an etcd member", m.Name+" ("+m.EtcdID+")")
 	return m, nil
 }

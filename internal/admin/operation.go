@@ -60,7 +60,7 @@ func (noSpaceError) Unwrap() error { return feature.ErrNoSpace }
 
 // CancelOperation requests the cancellation of an operation, unless it has finished. It does not wait for the effect.
 func (c *Client) CancelOperation(ctx context.Context, id uint64) error {
-	if _, err := feature.NewRecords(c.opts.Store).Cancel(ctx, id); !errors.Is(err, feature.ErrConflict) {
+	if _, err := feature.NewRecords(c.AuditedStore()).Cancel(ctx, id); !errors.Is(err, feature.ErrConflict) {
 		return err
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
@@ -41,17 +42,24 @@ func (c *Client) Remove(ctx context.Context, state *cluster.State) (RemoveResult
 	if err := CheckRemove(state); err != nil {
 		return result, err
 	}
+	// Agents that are still running log the record, which is then deleted with the other keys.
+	c.Record(ctx, "request the removal of the cluster", "")
 	sameLeader := []dcs.Cmp{{Key: dcs.KeyLeader, Kind: dcs.CmpModRevision, Revision: state.Leader.ModRevision}}
 	for batch := range slices.Chunk(state.Snapshot.KVs, deleteBatchSize) {
 		txn := dcs.Txn{If: sameLeader}
 		for _, kv := range batch {
 			txn.Then = append(txn.Then, dcs.Op{Key: kv.Key, Delete: true})
 		}
-		deleted, err := c.apply(ctx, txn)
+		if !slices.ContainsFunc(batch, func(kv dcs.KV) bool { return kv.Key == string(audit.Key) }) {
+			txn.Then = append(txn.Then, dcs.Op{Key: string(audit.Key), Delete: true})
+		}
+		bounded, cancel := context.WithTimeout(ctx, storeTimeout)
+		res, err := c.opts.Store.Apply(bounded, txn)
+		cancel()
 		if err != nil {
 			return result, fmt.Errorf("could not delete the keys of cluster %s: %w", state.Scope, err)
 		}
-		if !deleted {
+		if !res.Done {
 			err := fmt.Errorf("the leader of cluster %s changed in the meantime; nothing was deleted", state.Scope)
 			return result, withRecheckHint(err, state.Scope)
 		}

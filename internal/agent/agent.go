@@ -72,6 +72,9 @@ type Options struct {
 
 // Agent runs one cluster member.
 type Agent struct {
+	// OnSnapshot, if set before Run, receives each snapshot after it has been applied. It must not block.
+	OnSnapshot func(dcs.Snapshot)
+
 	opt     Options
 	runtime host.Runtime
 	// cancelRuntime cancels the context of runtime.

@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -140,7 +142,11 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	if found := a.Lockouts(doc); len(found) > 0 {
 		return restapi.Invalid(strings.Join(found, "; "))
 	}
-	res, err := a.store.Apply(ctx, txn)
+	actor, ok := account.ActorOf(ctx)
+	if !ok {
+		actor = account.Actor{Credential: "agent", From: a.State().Name, Via: "pgha.declared"}
+	}
+	res, err := a.store.Apply(ctx, audit.Attribute(txn, actor))
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome):
 		return restapi.WriteUnconfirmed()

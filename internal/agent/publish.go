@@ -192,7 +192,7 @@ func viewState(f *server.Facts) restapi.ViewState {
 		// lag.
 		Leader: c.Leader.Name, LeaderOptime: f.Optime, StandbyCluster: d.StandbyCluster != nil,
 		MaximumLag: int64(d.MaximumLagOnFailover), FailsafeMode: d.FailsafeMode, Config: f.RawConfig,
-		Members: c.Members, Departed: f.Known.Departed,
+		Members: c.Members, Departed: f.Known.Departed, RequireLogin: d.RequireLogin,
 	}
 	if d.SynchronousMode != config.SyncOff {
 		v.SynchronousMode = d.SynchronousMode.String()

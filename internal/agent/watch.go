@@ -42,6 +42,9 @@ func (a *Agent) watchStore(ctx context.Context) error {
 		}
 		a.applySnapshot(u.Snapshot, vanished)
 		vanished = nil
+		if a.OnSnapshot != nil {
+			a.OnSnapshot(u.Snapshot)
+		}
 	}
 	return ctx.Err()
 }

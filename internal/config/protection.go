@@ -133,6 +133,30 @@ func isSecretKey(key string) bool {
 		MatchString(key)
 }
 
+// VerifyClientRequiresLogin reports whether restapi.verify_client is required while only pgha.tls provides TLS. That
+// port also serves health checks in plain HTTP, so the setting has the effect of pgha.require_login.
+func (c *Config) VerifyClientRequiresLogin() bool {
+	return c.RestAPI.VerifyClient == VerifyClientRequired && !c.RestAPI.TLS() && c.Pgha.TLS.Enabled()
+}
+
+// RedactSetting returns the value of the setting at a dotted path without the secrets that it can recognize: by the
+// name of the setting, of an option or of a variable, and in URLs.
+func RedactSetting(path, value string) string {
+	for key := range strings.FieldsFuncSeq(path, func(r rune) bool { return strings.ContainsRune(`."[]`, r) }) {
+		if isSecretKey(key) || IsSecretName(key) {
+			return hidden
+		}
+	}
+	value = regexp.MustCompile(`(://[^\s/:@]*:)[^\s@]*@`).ReplaceAllString(redact(value), "${1}"+hidden+"@")
+	option := regexp.MustCompile(`([\w-]+)=("[^"]*"|'[^']*'|[^\s"'&?]+)|(--[\w-]+) +([^\s-]\S*)`)
+	return option.ReplaceAllStringFunc(value, func(match string) string {
+		if end := strings.IndexAny(match, "= "); IsSecretName(match[:end]) {
+			return match[:end+1] + hidden
+		}
+		return match
+	})
+}
+
 // redact hides the values in text such as "ldapbindpasswd=x", "--password=x" or "password:x".
 func redact(text string) string {
 	if !strings.ContainsAny(text, ":=") {

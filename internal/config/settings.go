@@ -45,6 +45,7 @@ type Dynamic struct {
 	FailoverByTimeOnly bool        // pgha.failover_method is time
 	Maintenance        Maintenance `reader:"feature"`
 	Restore            Restore
+	RequireLogin       bool
 	PostgresVersion    int    // zero if none is declared
 	UpgradeKeepStandby bool   `reader:"feature"`
 	Backup             Backup `reader:"feature"`
@@ -265,6 +266,11 @@ func pghaSettings(d *Dynamic) []setting {
 			key: "pgha.failover_method", topic: topicFailover, editable: true,
 			value: failoverMethod{timeOnly: &d.FailoverByTimeOnly},
 			doc:   "`time` disables quorum failover, so that a successor always waits for the lease to expire.",
+		},
+		{
+			key: "pgha.require_login", topic: topicFeatures,
+			value: boolean{field: &d.RequireLogin},
+			doc:   "The REST API and the web UI [need a login](../how-to/accounts.md#require-a-login), except health checks.",
 		},
 		{
 			key: "pgha.auto_restart", topic: topicFeatures,

@@ -242,8 +242,8 @@ func (v *validator) restAPI() {
 		v.missing("restapi.cafile",
 			"the authority that signed the client certificates, since restapi.verify_client is "+r.VerifyClient)
 	}
-	if r.VerifyClient != VerifyClientNone && r.CertFile == "" {
-		v.warn("restapi.verify_client", "has no effect without restapi.certfile")
+	if r.VerifyClient != VerifyClientNone && r.CertFile == "" && !v.c.VerifyClientRequiresLogin() {
+		v.warn("restapi.verify_client", "has no effect without restapi.certfile; to protect reads, set pgha.require_login")
 	}
 	v.credentials("restapi.authentication", r.Authentication)
 	for i, entry := range r.Allowlist {

@@ -84,6 +84,9 @@ type Operation struct {
 	// Resumable calls Run again after a restart of the agent, with the last checkpoint. Otherwise a restart leaves the
 	// operation recorded as interrupted.
 	Resumable bool
+	// OperatorParams, unless nil, lets accounts with the role operator start and cancel the operation, with only these
+	// parameters. Validate must restrict each of them to a fixed set of values.
+	OperatorParams []string
 	// Validate, if set, checks the parameters of a request before anything is recorded.
 	Validate func(params json.RawMessage) error
 	// Run does the work. Its result is stored as JSON of at most MaxDocument bytes.

@@ -80,6 +80,9 @@ func (h *Host) AddService(s Service) { h.services = append(h.services, s) }
 // AddOperation registers a kind of operation.
 func (h *Host) AddOperation(o Operation) { h.kinds[o.Kind] = o }
 
+// Operations returns the registered kinds of operation.
+func (h *Host) Operations() map[string]Operation { return maps.Clone(h.kinds) }
+
 // IsolatedTask is a Task prepared for the agent's scheduler. Its Run does not panic and returns as soon as its context
 // ends, whatever the feature does.
 type IsolatedTask struct {

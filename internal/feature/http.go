@@ -1,11 +1,15 @@
 package feature
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
+
+	"github.com/pgha/pgha/internal/base/account"
 )
 
 // OperationsPath is the path under which Handler serves.
@@ -22,6 +26,10 @@ func (h *Host) Handler() http.Handler {
 	handle := func(pattern string, success int, serve func(*http.Request) (any, error)) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			body, err := serve(r)
+			if errors.Is(err, account.ErrDenied) { // in the format of the server's own refusals
+				http.Error(w, err.Error(), http.StatusForbidden)
+				return
+			}
 			code := success
 			if err != nil {
 				code, body = errorResponse(err)
@@ -52,10 +60,20 @@ func (h *Host) Handler() http.Handler {
 		if err := decoder.Decode(&request); err != nil {
 			return nil, errorOfClass(ErrInvalid, `expected a JSON object with "kind" and optional "params": %w`, err)
 		}
+		if err := h.permit(r.Context(), request.Kind, request.Params); err != nil {
+			return nil, err
+		}
 		return h.Start(r.Context(), request.Kind, request.Params)
 	})
 	handle("POST "+OperationsPath+"/{id}/cancel", http.StatusAccepted, func(r *http.Request) (any, error) {
 		id, err := ParseID(r.PathValue("id"))
+		if err != nil {
+			return nil, err
+		}
+		record, err := h.records.Get(r.Context(), id)
+		if err == nil {
+			err = h.permit(r.Context(), record.Kind, nil)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -65,6 +83,25 @@ func (h *Host) Handler() http.Handler {
 		return nil, fmt.Errorf("%w: %s %s", errNoEndpoint, r.Method, r.URL.Path)
 	})
 	return mux
+}
+
+// permit returns an error unless the actor of ctx, if any, may control an operation with these parameters.
+func (h *Host) permit(ctx context.Context, kind string, params json.RawMessage) error {
+	actor, ok := account.ActorOf(ctx)
+	if !ok {
+		return nil
+	}
+	allowed, needed := h.kinds[kind].OperatorParams, account.Operator
+	var given map[string]json.RawMessage
+	if allowed == nil || len(params) > 0 && json.Unmarshal(params, &given) != nil {
+		needed = account.Administrator
+	}
+	for name := range given {
+		if !slices.Contains(allowed, name) {
+			needed = account.Administrator
+		}
+	}
+	return actor.Require(needed)
 }
 
 var errNoEndpoint = errors.New("no such endpoint")

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -25,6 +26,9 @@ type NoBody struct{}
 type Route[Request, Response any] struct {
 	Method, Path string
 	Access       restapi.Access
+	// Role and NoAudit are as in restapi.Route.
+	Role    account.Role
+	NoAudit bool
 	// Timeout, if set, limits the context of the request and replaces the server's deadlines.
 	Timeout time.Duration
 	// Strict rejects unknown fields, and includes the decoder's error in the response. Do not set it if the body can
@@ -44,9 +48,15 @@ func Get[Response any](
 	}
 }
 
+// For returns the route with the least role that a named account needs.
+func (route Route[Request, Response]) For(role account.Role) Route[Request, Response] {
+	route.Role = role
+	return route
+}
+
 // Mount adds the route to the REST API.
 func (route Route[Request, Response]) Mount(host *Host) {
-	mounted := restapi.Route{Path: route.Path, Handler: route}
+	mounted := restapi.Route{Path: route.Path, Role: route.Role, NoAudit: route.NoAudit, Handler: route}
 	if route.Method == http.MethodGet {
 		mounted.Get = route.Access
 	} else {

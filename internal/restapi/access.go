@@ -16,6 +16,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
@@ -25,8 +26,11 @@ type Access uint8
 
 // The access levels. Member credentials are a cluster certificate or a proof (package memberkey).
 const (
-	// Public admits every client. The route must have no effect, start no program and show no secrets.
+	// Public admits every client, or only members and accounts while a login is required. The route must have no
+	// effect, start no program and show no secrets.
 	Public Access = iota + 1
+	// Open always admits every client. It is for health checks, and for handlers that check LoginRequired themselves.
+	Open
 	// Patroni applies the checks that the restapi section configures (row R-006). Without any, it admits every client,
 	// unless pgha.tls is required. A cluster certificate replaces the password. The level is only
 	// for the changes that Patroni has too.
@@ -59,33 +63,75 @@ var (
 
 // Authorize returns nil if r meets an access level. Otherwise the error is the text for the client. It does not log.
 func (s *Server) Authorize(r *http.Request, level Access) error {
-	set := s.settings.Load()
+	_, err := s.authenticate(s.settings.Load(), r, level)
+	return err
+}
+
+// authenticate is like Authorize, and also returns who has sent r. Only the levels Patroni and Admin yield a role.
+func (s *Server) authenticate(set *settings, r *http.Request, level Access) (none account.Actor, _ error) {
 	switch level {
+	case Open:
+		return none, nil
 	case Public:
-		return nil
+		if !s.LoginRequired() {
+			return none, nil
+		}
+		return none, s.admitReader(set, r)
 	case Member:
-		return set.admitMember(r)
+		return none, set.admitMember(r)
 	case failsafeCaller:
-		return s.admitFailsafe(set, r)
-	case Patroni, Admin, Session:
-	default:
-		return errDenied
+		return none, s.admitFailsafe(set, r)
+	case Session:
+		return none, s.admitOrigin(set, r)
+	case Patroni, Admin:
+		return s.admitChange(set, r, level)
 	}
+	return none, errDenied
+}
+
+// admitOrigin applies the checks of a change that do not depend on a password.
+func (s *Server) admitOrigin(set *settings, r *http.Request) error {
 	if set.Locked != "" {
 		return fmt.Errorf("%w until %s is corrected in the agent's configuration", errLocked, set.Locked)
 	}
 	if !set.addressAllowed(r, s.node.State().View.MemberAPIURLs) {
 		return errDenied
 	}
-	if err := s.admitOperator(set, r, level != Session); err != nil {
-		return err
+	return s.admitOperator(set, r, false)
+}
+
+// admitChange authorizes the levels Patroni and Admin. Every client but a named account is an administrator.
+func (s *Server) admitChange(set *settings, r *http.Request, level Access) (account.Actor, error) {
+	actor := account.Actor{Role: account.Administrator, Credential: "member credentials"}
+	if err := s.admitOrigin(set, r); err != nil {
+		return actor, err
 	}
-	unprotectedAdmin := level == Admin && !set.protected()
-	identityOnly := level != Session && set.Identity.Required() && !set.authenticates()
-	if unprotectedAdmin || identityOnly {
-		return set.admitMember(r)
+	name, password, hasLogin := r.BasicAuth()
+	if _, named := s.Account(name); named {
+		return s.loginAny(set, r, name, password)
 	}
-	return nil
+	switch {
+	case set.Identity.IsMember(r.TLS):
+		return actor, nil
+	case set.hasPassword():
+		return account.Actor{Role: account.Administrator, Account: name}, s.admitOperator(set, r, true)
+	case set.requiresCertificate():
+		actor.Credential = "client certificate " + CleanRequester(r.TLS.VerifiedChains[0][0].Subject.CommonName)
+		return actor, nil
+	case set.isMember(r):
+		return actor, nil
+	}
+	actor.Credential = "no credentials"
+	err := set.admitMember(r)
+	switch {
+	case err != nil && s.LoginRequired() && hasLogin:
+		return s.loginAny(set, r, name, password)
+	case err != nil && s.LoginRequired():
+		return actor, ErrLoginRequired
+	case level == Admin && !set.protected(), set.Identity.Required():
+		return actor, err
+	}
+	return actor, nil
 }
 
 // admitOperator checks the origin, the certificate and, if withPassword is true, the password.
@@ -198,12 +244,12 @@ func (s *Server) login(set *settings, r *http.Request, username, password string
 // or another error whose text is meant for the client.
 func (s *Server) CheckPassword(r *http.Request, username, password string) error {
 	set := s.settings.Load()
-	if !set.hasPassword() {
+	if !set.hasPassword() && !s.HasAccounts() {
 		return ErrNoPassword
 	}
 	err := s.Authorize(r, Session)
 	if err == nil {
-		err = s.login(set, r, username, password)
+		_, err = s.loginAny(set, r, username, password)
 	}
 	if err != nil {
 		s.logRefusal(r, err)
@@ -225,7 +271,7 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 	}
 	code := http.StatusForbidden
 	switch {
-	case errors.Is(reason, errNoAuth), errors.Is(reason, ErrWrongPassword):
+	case errors.Is(reason, errNoAuth), errors.Is(reason, ErrWrongPassword), errors.Is(reason, ErrLoginRequired):
 		code = http.StatusUnauthorized
 		w.Header().Set("WWW-Authenticate", `Basic realm="Patroni"`)
 	case errors.Is(reason, ErrTooManyLogins):
@@ -236,13 +282,18 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 }
 
 func (s *Server) logRefusal(r *http.Request, reason error) {
-	omitted, ok := s.refusals.allow(time.Now())
+	limiter := &s.refusals
+	if errors.Is(reason, account.ErrDenied) { // clients without credentials must not be able to hide these
+		limiter = &s.denials
+	}
+	omitted, ok := limiter.allow(time.Now())
 	if !ok {
 		return
 	}
+	user, _, _ := r.BasicAuth()
 	s.log.Warn("rejected an unauthorized REST API request", zap.String("method", clip(r.Method)),
-		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.Error(reason),
-		zap.Int("earlier_refusals_not_logged", omitted))
+		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
+		zap.Error(reason), zap.Int("earlier_refusals_not_logged", omitted))
 }
 
 // RefusalHint returns the remedy for a response that denies access, or "" for any other response.
@@ -254,6 +305,8 @@ func RefusalHint(code int, text string) string {
 		return "a client on this host uses a wrong password: check ctl.authentication (or restapi.authentication)"
 	case code != http.StatusForbidden:
 		return ""
+	case strings.HasPrefix(text, account.ErrDenied.Error()):
+		return "use another account, or have an administrator run: pghactl account set-role"
 	case text == errPlainHTTP.Error():
 		return "the agent has pgha.tls: use the same pgha.tls section here"
 	case text == errDenied.Error():

@@ -56,8 +56,8 @@ func denied(code int) bool { return code == http.StatusUnauthorized || code == h
 func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 	declared := map[string]Access{
 		"GET /patroni": Public, "GET /cluster": Public, "GET /history": Public, "GET /config": Public,
-		"GET /failsafe": Public, "GET /metrics": Public, "GET /liveness": Public, "GET /readiness": Public,
-		"GET /pgha/why": Public, "GET /pgha/status": Public, "GET /pgha/caught-up": Public, "GET /pgha/weight": Public,
+		"GET /failsafe": Public, "GET /metrics": Public, "GET /liveness": Open, "GET /readiness": Open,
+		"GET /pgha/why": Public, "GET /pgha/status": Public, "GET /pgha/caught-up": Public, "GET /pgha/weight": Open,
 		"GET /pgha/heartbeat": Member, "GET /pgha/member": Member, "POST /failsafe": failsafeCaller,
 		"GET /pgha/successions": Member,
 		"PATCH /config":         Patroni, "PUT /config": Patroni, "POST /switchover": Patroni, "DELETE /switchover": Patroni,
@@ -104,7 +104,7 @@ func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 			for client, prepare := range clients {
 				for _, path := range []string{path, path + "/"} {
 					code := doRequest(s, method, path, `{"name":"a"}`, prepare).Code
-					if want := strings.Contains(c.admitted[level], client); denied(code) == want {
+					if want := level == Open || strings.Contains(c.admitted[level], client); denied(code) == want {
 						t.Errorf("%s: %s %s by %s: got status %d, want admitted: %t", name, method, path, client, code, want)
 					}
 				}
@@ -115,7 +115,7 @@ func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 
 func TestMount_RequiresAccessLevel(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
-	for _, route := range []Route{{}, {Change: Public}, {Change: Patroni}} {
+	for _, route := range []Route{{}, {Change: Public}, {Change: Open}, {Change: Patroni}} {
 		route.Path, route.Handler = "/x", http.NotFoundHandler()
 		func() {
 			defer func() {

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/safetext"
 )
 
@@ -25,14 +27,18 @@ const (
 // change describes an endpoint that modifies state.
 type change struct {
 	body bodyRule
+	role account.Role
 	run  func(n Node, ctx context.Context, body json.RawMessage) Reply
 }
 
 // changes returns the endpoints of row R-005, keyed by method and first path segment. POST /citus, /mpp and /sigterm
 // are not supported.
 func changes() map[string]change {
+	const operator, administrator = account.Operator, account.Administrator
 	plain := func(run func(Node, context.Context) Reply) change {
-		return change{noBody, func(n Node, ctx context.Context, _ json.RawMessage) Reply { return run(n, ctx) }}
+		return change{noBody, operator, func(n Node, ctx context.Context, _ json.RawMessage) Reply {
+			return run(n, ctx)
+		}}
 	}
 	restart := func(n Node, ctx context.Context, body json.RawMessage) Reply {
 		req, refusal := parseRestart(body, time.Now())
@@ -44,18 +50,19 @@ func changes() map[string]change {
 		}
 		return n.Restart(ctx, req)
 	}
+	reinitialize := func(n Node, ctx context.Context, body json.RawMessage) Reply {
+		return n.Reinitialize(ctx, parseReinitialize(body))
+	}
 	return map[string]change{
-		"PATCH /config":      {requiredObject, Node.PatchConfig},
-		"PUT /config":        {requiredObject, Node.PutConfig},
-		"POST /switchover":   {requiredObject, switchoverHandler(false)},
-		"POST /failover":     {requiredObject, switchoverHandler(true)},
+		"PATCH /config":      {requiredObject, operator, Node.PatchConfig}, // see onlyPauses
+		"PUT /config":        {requiredObject, administrator, Node.PutConfig},
+		"POST /switchover":   {requiredObject, operator, switchoverHandler(false)},
+		"POST /failover":     {requiredObject, administrator, switchoverHandler(true)},
 		"DELETE /switchover": plain(Node.CancelSwitchover),
-		"POST /restart":      {optionalObject, restart},
+		"POST /restart":      {optionalObject, operator, restart},
 		"DELETE /restart":    plain(Node.CancelRestart),
 		"POST /reload":       plain(Node.Reload),
-		"POST /reinitialize": {optionalObject, func(n Node, ctx context.Context, body json.RawMessage) Reply {
-			return n.Reinitialize(ctx, parseReinitialize(body))
-		}},
+		"POST /reinitialize": {optionalObject, administrator, reinitialize},
 	}
 }
 
@@ -66,6 +73,12 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request, c change) {
 		s.writeReply(w, *failure)
 		return
 	}
+	if actor, _ := account.ActorOf(r.Context()); r.Method == http.MethodPatch && !onlyPauses(body) {
+		if err := actor.Require(account.Administrator); err != nil {
+			s.refuse(w, r, err)
+			return
+		}
+	}
 	select {
 	case s.operations <- struct{}{}:
 		defer func() { <-s.operations }()
@@ -74,6 +87,12 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request, c change) {
 		return
 	}
 	s.runChange(w, r, c, body)
+}
+
+// onlyPauses reports whether a patch of the configuration does nothing but pause or resume the cluster.
+func onlyPauses(patch json.RawMessage) bool {
+	f := parseFields(patch)
+	return len(f) == 1 && slices.Contains([]string{"true", "false", "null"}, string(f["pause"]))
 }
 
 // runChange executes a change. It is not canceled if the client disconnects, because an interrupted switchover is worse
@@ -87,7 +106,14 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	connOf(r).pin(true)
 	defer connOf(r).pin(false)
 	start := time.Now()
-	reply := c.run(s.node, withSender(ctx, r), body)
+	actor, _ := account.ActorOf(r.Context())
+	reply := c.run(s.node, account.WithActor(ctx, actor), body)
+	switch {
+	case segment(r.URL.Path) != "config":
+		s.recordChange(r, describeBody(body), reply.Outcome())
+	case reply.Outcome() != OutcomeDone: // otherwise the agents record the difference when they observe it
+		s.recordChange(r, "", reply.Outcome())
+	}
 	user, _, _ := r.BasicAuth()
 	s.log.Info("REST API change request completed", zap.String("method", r.Method),
 		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),

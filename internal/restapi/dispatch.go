@@ -27,7 +27,12 @@ func healthCode(ok bool) int {
 
 func (s *Server) getHealth(w http.ResponseWriter, r *http.Request) {
 	m, code := s.check(w, r)
-	s.write(w, code, typeJSON, spaced(encodeStatus(m.status())))
+	status := m.status()
+	if s.LoginRequired() { // the full status is at /patroni
+		s.writeJSON(w, code, map[string]any{"state": status.State, "role": status.Role})
+		return
+	}
+	s.write(w, code, typeJSON, spaced(encodeStatus(status)))
 }
 
 // Content types of row R-001.

@@ -1,12 +1,18 @@
 package restapi
 
 import (
+	"bytes"
+	"cmp"
+	"context"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/account"
 )
 
 // Route describes the handler of a feature.
@@ -16,8 +22,14 @@ type Route struct {
 	// Get is the access level of GET. Change is that of all other methods except HEAD and OPTIONS, which remain health
 	// checks. Methods without a level are refused with 405.
 	Get, Change Access
-	Handler     http.Handler
+	// Role is the least role that a named account needs at the level Admin. Empty means administrator.
+	Role account.Role
+	// NoAudit keeps the requests at the level Admin out of the audit trail. It is for checks that change nothing.
+	NoAudit bool
+	Handler http.Handler
 }
+
+func (r Route) recorded() bool { return r.Change == Admin && !r.NoAudit }
 
 // mount is a Route whose handlers have the server's limits.
 type mount struct {
@@ -29,16 +41,17 @@ type mount struct {
 // called before Start. It panics if the route has no access level, or if anybody could make changes through it.
 func (s *Server) Mount(route Route) {
 	noLevel := route.Get == 0 && route.Change == 0
-	forbiddenLevel := route.Change == Public || route.Change == Patroni || route.Get == Patroni
+	forbiddenLevel := route.Change == Public || route.Change == Open || route.Change == Patroni || route.Get == Patroni
 	if noLevel || forbiddenLevel {
 		panic("restapi: route " + route.Path + " needs an access level, and its changes need Admin, Session or Member")
 	}
 	s.mounts = append(s.mounts, mount{
 		path: route.Path,
-		get:  endpoint{route.Get, s.limitReads(route.Handler.ServeHTTP)},
-		change: endpoint{route.Change, func(w http.ResponseWriter, r *http.Request) {
-			s.changeMounted(w, r, route)
-		}},
+		get:  endpoint{access: route.Get, role: route.Role, serve: s.limitReads(route.Handler.ServeHTTP)},
+		change: endpoint{
+			access: route.Change, role: route.Role, recorded: route.recorded(),
+			serve: func(w http.ResponseWriter, r *http.Request) { s.changeMounted(w, r, route) },
+		},
 	})
 	slices.SortStableFunc(s.mounts, func(a, b mount) int { return len(b.path) - len(a.path) })
 }
@@ -54,9 +67,9 @@ func (s *Server) mounted(r *http.Request) (endpoint, bool) {
 			e = m.get
 		}
 		if e.access == 0 {
-			return endpoint{Public, s.refuseMethod}, true
+			return endpoint{access: Open, serve: s.refuseMethod}, true
 		}
-		return endpoint{e.access, func(w http.ResponseWriter, r *http.Request) {
+		return endpoint{access: e.access, role: e.role, serve: func(w http.ResponseWriter, r *http.Request) {
 			s.setHeaders(w)
 			e.serve(w, r)
 		}}, true
@@ -79,7 +92,27 @@ func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Rou
 		defer connOf(r).pin(false)
 	}
 	recorder := &statusRecorder{ResponseWriter: w, code: http.StatusOK}
+	var body bytes.Buffer
+	var n note
+	if route.recorded() {
+		r = r.WithContext(context.WithValue(r.Context(), noteKey{}, &n))
+		r.Body = io.NopCloser(io.TeeReader(r.Body, &body))
+	}
 	http.MaxBytesHandler(route.Handler, s.settings.Load().MaxBody).ServeHTTP(recorder, r)
+	if route.Change == Admin && recorder.code == http.StatusForbidden {
+		s.logRefusal(r, account.ErrDenied)
+		return
+	}
+	if route.recorded() && !n.unchanged {
+		outcome := OutcomeOf(recorder.code)
+		switch recorder.code {
+		case http.StatusAccepted: // an operation has started
+			outcome = OutcomeDone
+		case http.StatusConflict: // some handlers have then done a part of their work
+			outcome = OutcomeFailed
+		}
+		s.recordChange(r, cmp.Or(n.detail, describeBody(body.Bytes())), outcome)
+	}
 	if !authenticated && recorder.code >= http.StatusMultipleChoices && recorder.code != http.StatusSeeOther {
 		if _, ok := s.refusals.allow(time.Now()); !ok {
 			return // any client can cause this

@@ -247,6 +247,9 @@ const (
 
 // ViewState is the content of the last loaded cluster view. It is valid until State.ViewUntil.
 type ViewState struct {
+	// RequireLogin is pgha.require_login.
+	RequireLogin bool
+
 	Leader       string       // name in the leader key, or empty
 	LeaderOptime election.LSN // row D-63
 	// SyncStandby and QuorumStandby are true if this member is listed in /sync, in mode "on" or "quorum" respectively.

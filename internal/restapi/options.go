@@ -33,6 +33,8 @@ type Options struct {
 
 	// Username and Password protect all changes. If both are empty, no credentials are required.
 	Username, Password string
+	// RequireLogin has the effect of the cluster setting pgha.require_login.
+	RequireLogin bool
 	// MemberKeys verifies the proofs of members. If it is nil, the routes for members need none.
 	MemberKeys *memberkey.Ring
 	// Locked names a mistake in a setting that should protect changes. While it is set, changes are refused.

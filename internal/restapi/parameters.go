@@ -40,8 +40,9 @@ func (s *Server) MountParameterCheck(
 	check func(context.Context, map[string]string) (map[string]string, error), member ConfigChecker,
 ) {
 	s.Mount(Route{
-		Path:   CheckParametersPath,
-		Change: Admin,
+		Path:    CheckParametersPath,
+		Change:  Admin,
+		NoAudit: true,
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			var req ParameterCheck
 			if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {

@@ -53,7 +53,16 @@ func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
 		s.writePage(w, http.StatusServiceUnavailable, "could not load the cluster state: "+err.Error())
 		return
 	}
-	body, err := json.Marshal(DescribeCluster(view))
+	doc := DescribeCluster(view)
+	if r.URL.RawQuery == AddressesQuery {
+		doc.Pause, doc.ScheduledSwitchover = false, nil
+		for i, m := range doc.Members {
+			doc.Members[i] = ClusterMember{
+				Name: m.Name, Role: m.Role, State: m.State, APIURL: m.APIURL, Host: m.Host, Port: m.Port,
+			}
+		}
+	}
+	body, err := json.Marshal(doc)
 	if err != nil {
 		s.writePage(w, http.StatusInternalServerError, "could not load the cluster state: "+err.Error())
 		return

@@ -3,35 +3,27 @@ package restapi
 import (
 	"cmp"
 	"context"
-	"net"
-	"net/http"
 	"strings"
 	"unicode"
+
+	"github.com/pgha/pgha/internal/base/account"
 )
 
 // maxRequester limits the length of the name of a requester, in runes.
 const maxRequester = 80
 
-type senderKey struct{}
-
-// sender is the origin of a request.
-type sender struct{ user, host string }
-
-func withSender(ctx context.Context, r *http.Request) context.Context {
-	var s sender
-	s.user, _, _ = r.BasicAuth()
-	s.host, _, _ = net.SplitHostPort(r.RemoteAddr)
-	return context.WithValue(ctx, senderKey{}, s)
-}
-
-// requester describes who sent a request. claimed is the name that the client gave, which is not verified.
+// requester describes who sent a request. claimed is the name that the client gave, which is not verified. Only an
+// administrator may use it, because features recognize their own switchovers by their name.
 func requester(ctx context.Context, claimed string) string {
-	s, _ := ctx.Value(senderKey{}).(sender)
-	name := cmp.Or(CleanRequester(claimed), CleanRequester(s.user), "REST API client")
-	if s.host == "" {
+	actor, _ := account.ActorOf(ctx)
+	if actor.Role != account.Administrator {
+		claimed = ""
+	}
+	name := cmp.Or(CleanRequester(claimed), CleanRequester(actor.Account), "REST API client")
+	if actor.From == "" {
 		return name
 	}
-	return name + " from " + s.host
+	return name + " from " + actor.From
 }
 
 // CleanRequester shortens the name of a requester and removes unprintable characters.

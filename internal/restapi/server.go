@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/admission"
 )
 
@@ -30,6 +31,8 @@ type Server struct {
 	usage      atomic.Pointer[Usage]
 
 	browserTarget string // see RedirectBrowsers
+	accounts      func() map[string]account.Account
+	onChange      func(Change)
 
 	// base is canceled when the server stops, which ends all waiting requests.
 	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests
@@ -43,7 +46,9 @@ type Server struct {
 	balancers       balancers
 	logins          loginLimiter
 	failsafeLogins  loginLimiter
-	refusals        logLimiter
+	refusals        LogLimiter
+	denials         LogLimiter // refusals because of a role
+	hashes          hasher
 	startupDeadline time.Time // health checks wait until then; see check
 
 	mu        sync.Mutex // guards the fields below; never taken by a request
@@ -65,6 +70,9 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		operations: make(chan struct{}, maxOperations),
 		polls:      make(chan struct{}, maxPolls),
 		listeners:  map[string]net.Listener{},
+		hashes:     hasher{turn: make(chan struct{}, 1)},
+		accounts:   func() map[string]account.Account { return nil },
+		onChange:   func(Change) {},
 	}
 	s.heartbeats, _ = node.(HeartbeatObserver)
 	s.startupDeadline = time.Now().Add(o.StartupWait) // Start renews it

@@ -42,7 +42,7 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 	switch {
 	case r.Method == http.MethodHead, r.Method == http.MethodOptions, get && isHealthCheck(first):
 		s.serve(w, r)
-	case get && first == "patroni":
+	case get && first == "patroni" && (!s.LoginRequired() || s.Authorize(r, Member) == nil):
 		status := observe(member).status()
 		status.Xlog = nil // other members must not compare their WAL with an old position
 		s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(status)))

@@ -254,6 +254,8 @@ roleLabel:
 
 # The web UI on port 8008 of each member: full, read or "off".
 ui: full
+# Require a login for everything on port 8008 but the health checks. Create accounts with `pghactl account add`.
+requireLogin: false
 
 # Limit the clients of each port to those in access.
 networkPolicy:
@@ -276,6 +278,8 @@ monitoring:
   resources: {requests: {cpu: 20m}, limits: {memory: 128Mi}} # per exporter
   podMonitor: true # create PodMonitors; requires the Prometheus Operator
   interval: 15s # scrape interval
+  # scheme, tlsConfig and basicAuth of the agents' endpoint in the PodMonitor; needed with requireLogin.
+  agentEndpoint: {}
   rules: true # create a PrometheusRule with the alerts for this release; requires the Prometheus Operator
   dashboards: true # create a ConfigMap for Grafana's dashboard sidecar; one release is enough for all clusters
   labels: {} # labels of these objects, for example {release: kube-prometheus-stack}

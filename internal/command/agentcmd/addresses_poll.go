@@ -129,7 +129,8 @@ func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]res
 }
 
 func (p *clusterPoller) query(ctx context.Context, address string) ([]restapi.ClusterMember, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.scheme+"://"+address+"/cluster", nil)
+	target := p.scheme + "://" + address + "/cluster?" + restapi.AddressesQuery
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
 		return nil, err
 	}

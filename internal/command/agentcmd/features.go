@@ -10,12 +10,15 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/agent"
+	apiaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/backlog"
 	"github.com/pgha/pgha/internal/feature/backup/dump/job"
@@ -80,6 +83,8 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	p.agent.SetBackupSource(source.New(host, backups))
 	declared := declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin))
 	managed.Register(host, client, backups, declared.Pending, path)
+	p.agent.OnSnapshot = audit.Register(host).Observe
+	accounts.Register(host)
 	ui.Register(host, p.etcd)
 }
 
@@ -114,6 +119,7 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	p.rest.MountParameterCheck(p.pg.Config.CheckParameters, p.agent)
 	p.rest.Mount(restapi.Route{
 		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
+		Role: apiaccount.Operator, // the handler checks the kind
 	})
 	return host
 }

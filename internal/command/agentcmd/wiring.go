@@ -303,7 +303,7 @@ func restOptions(c *config.Config, identity *pki.Identity, keys *memberkey.Ring)
 		VerifyClient: verifyClient(r), Identity: identity, Allowlist: r.Allowlist,
 		AllowlistIncludeMembers: r.AllowlistIncludeMembers, ExtraHeaders: r.HTTPExtraHeaders,
 		ExtraTLSHeaders: r.HTTPSExtraHeaders, ServerTokens: r.ServerTokens,
-		MemberKeys: keys, Locked: c.BrokenProtection(),
+		MemberKeys: keys, Locked: c.BrokenProtection(), RequireLogin: c.VerifyClientRequiresLogin(),
 	}
 }
 

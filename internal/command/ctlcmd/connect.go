@@ -8,6 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/restapi/client"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
@@ -72,6 +73,10 @@ func newAgentClient(s settings) (*client.Client, error) {
 
 // openStore creates the client of the consensus store. It connects lazily, so an error indicates invalid settings.
 func openStore(_ context.Context, s settings) (store, error) {
+	if len(s.agents) > 0 {
+		agents, err := newAgentClient(s)
+		return accounts.Store{Scope: s.scope, Agents: agents, URLs: s.agents}, err
+	}
 	options := consensus.Options{Identity: s.etcdIdentity}
 	if s.scope == s.configuredScope {
 		options.Installation = s.installation

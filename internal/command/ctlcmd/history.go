@@ -1,6 +1,7 @@
 package ctlcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,15 +14,17 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 func newHistoryCmd(a *app) *cobra.Command {
 	var format string
 	cmd := &cobra.Command{
 		Use:   "history [CLUSTER]",
-		Short: "Show past failovers, switchovers and interruptions of writes",
+		Short: "Show past failovers, interruptions of writes, and who changed what",
 		Long: `Show the last 100 changes of the leader, oldest first: the cause, who requested it, the time without
 writes and its phases, and the known data loss. After a failover, the loss is unknown until the old
 leader has rejoined and counted the transactions that it discards.
@@ -29,7 +32,9 @@ leader has rejoined and counted the transactions that it discards.
 The last 50 interruptions of writes after which the same member was the leader follow, such as
 restarts and stalls. Their duration is a range, because the agent observes its server at intervals.
 
-The last 50 periods in which a synchronous cluster acknowledged commits without a standby come last.
+The last 50 periods in which a synchronous cluster acknowledged commits without a standby follow.
+
+The audit trail comes last: up to 100 changes by users, with their author and origin.
 
 Timelines that ended without a record, for example under Patroni, are listed separately.
 With -f, the output is the timeline history in the format of patronictl.`,
@@ -65,7 +70,7 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format, map[string]any{
 			"cluster": c.Scope, "history": rows, "role_changes": changes, "interruptions": interruptions,
-			"unprotected_periods": unprotected,
+			"unprotected_periods": unprotected, "changes": audit.Entries(c.Snapshot),
 		})
 	}
 	w := a.env.colored(a.env.stdout)
@@ -89,7 +94,29 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	printLosses(w, rows)
 	printInterruptions(w, interruptions)
 	printUnprotected(w, unprotected)
+	printAuditTrail(w, audit.Entries(c.Snapshot))
 	return nil
+}
+
+func printAuditTrail(w io.Writer, entries []audit.Entry) {
+	if len(entries) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "\nChanges (audit trail):")
+	t := table{cols: []column{
+		{title: "When (UTC)"}, {title: "Who", wrap: true}, {title: "From", wrap: true}, {title: "Change", wrap: true},
+	}}
+	for _, e := range entries {
+		change := e.Action + prefixed(" on ", e.Member)
+		if e.Outcome != "" && e.Outcome != string(restapi.OutcomeDone) {
+			change += " (" + e.Outcome + ")"
+		}
+		t.rows = append(t.rows, []string{e.Time.UTC().Format(time.DateTime), e.Who(), cmp.Or(e.From, "-"), change})
+	}
+	t.note = func(row int) string {
+		return strings.TrimSpace(prefixed("via ", entries[row].Via) + "\n" + entries[row].Detail)
+	}
+	t.render(w)
 }
 
 func printRoleChanges(w io.Writer, changes []rolechange.Record) {

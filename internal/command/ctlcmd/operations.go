@@ -104,7 +104,7 @@ func (a *app) withOperation(
 		return err
 	}
 	defer s.close()
-	if err = run(ctx, feature.NewRecords(s.store), id); errors.Is(err, feature.ErrNotFound) {
+	if err = run(ctx, feature.NewRecords(s.AuditedStore()), id); errors.Is(err, feature.ErrNotFound) {
 		return errhint.With(err, "to list the IDs, run: pghactl operations list %s", c.Scope)
 	}
 	return err

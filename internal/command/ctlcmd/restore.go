@@ -137,7 +137,7 @@ func (a *app) withRestore(ctx context.Context, args []string, run func(context.C
 	r, last := &restoreRun{app: a, state: c, line: newProgressLine(a.env)}, ""
 	r.client = restore.Client{
 		Admin:  s.Client,
-		Store:  s.store,
+		Store:  s.AuditedStore(),
 		Agents: s.agents,
 		Progress: func(step string, done, total int64) {
 			if step != last { // each step has its own rate

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
@@ -37,6 +38,7 @@ then a configuration file, which can be an agent's file. Without -c, pghactl use
   /etc/pgha/*.yml, if there is exactly one
 
 For a store other than etcd, use -d zookeeper://HOST:PORT or -d kubernetes://[CONTEXT]/NAMESPACE.
+With a named account, use -d pgha://HOST:8008 to reach the store through the agents.
 The CLUSTER argument is optional if the configuration sets scope.
 
 Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usage error.`,
@@ -53,7 +55,10 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 			}
 			return unknownCommand(cmd, args[0])
 		},
-		PersistentPreRunE: func(*cobra.Command, []string) error { return errors.Join(a.out.check(), a.rejectGroup()) },
+		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			cmd.SetContext(account.WithActor(cmd.Context(), account.Local(e.getenv, cmd.CommandPath())))
+			return errors.Join(a.out.check(), a.rejectGroup())
+		},
 	}
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.global.configFile, "config-file", "c", "", "configuration file of pghactl or of an agent")
@@ -93,7 +98,8 @@ func addCommands(root *cobra.Command, a *app) {
 			newAcknowledgeDamageCmd,
 		}},
 		{"Configure", []func(*app) *cobra.Command{
-			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newConvertCmd, newCheckSourceCmd,
+			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newAccountCmd, newConvertCmd,
+			newCheckSourceCmd,
 		}},
 		{
 			"Back up, restore and rehearse",

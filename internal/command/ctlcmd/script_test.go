@@ -78,7 +78,9 @@ func cmdPghactl(ts *testscript.TestScript, neg bool, args []string) {
 	st := state(ts)
 	var stdout, stderr bytes.Buffer
 	e := scriptEnv(ts, st, &stdout, &stderr)
+	checkRecorded := watchWrites(e)
 	st.exit = run(context.Background(), e, args)
+	ts.Check(checkRecorded())
 	st.stdin, st.tty, st.stdoutTTY = "", false, false
 	fmt.Fprint(ts.Stdout(), st.cluster.hideAddresses(strings.ReplaceAll(stdout.String(), ts.Getenv("WORK"), "$WORK")))
 	fmt.Fprint(ts.Stderr(), st.cluster.hideAddresses(strings.ReplaceAll(stderr.String(), ts.Getenv("WORK"), "$WORK")))

@@ -107,6 +107,8 @@ func withStoreHint(err error, s settings) error {
 	switch {
 	case errors.Is(err, admin.ErrNoCluster):
 		return errhint.With(err, "check the cluster name and the namespace (%s)", s.origin())
+	case len(s.agents) > 0:
+		return errhint.With(err, "check the address, PGHA_CTL_USERNAME, PGHA_CTL_PASSWORD and PGHA_CTL_CACERT")
 	case s.kubernetes != nil:
 		command := "kubectl get lease " + s.scope
 		if s.kubernetes.Namespace != "" {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -28,6 +29,8 @@ type settings struct {
 	file      string // path of the configuration file; empty if none was read
 	localAPI  string // REST API URL, if the file belongs to an agent
 
+	// agents, if set, are the base URLs of the agents through which the store is reached.
+	agents []string
 	// etcd applies if kubernetes and zookeeper are nil.
 	kubernetes   *config.KubernetesStore
 	zookeeper    *config.ZooKeeper
@@ -170,6 +173,15 @@ func (s *settings) applyDCSURL(text string) error {
 	case "kubernetes":
 		name, namespace, _ := strings.Cut(rest, "/")
 		s.kubernetes, s.zookeeper = &config.KubernetesStore{Context: name, Namespace: strings.Trim(namespace, "/")}, nil
+		return nil
+	case "pgha", "pgha+http":
+		transport = map[string]string{"pgha": "https", "pgha+http": "http"}[strings.ToLower(scheme)]
+		for host := range strings.SplitSeq(strings.TrimSuffix(rest, "/"), ",") {
+			if _, _, err := net.SplitHostPort(host); err != nil {
+				return errhint.With(usagef("missing host or port in URL %q", text), "use pgha://HOST:8008")
+			}
+			s.agents = append(s.agents, transport+"://"+host)
+		}
 		return nil
 	case "zookeeper":
 	default:

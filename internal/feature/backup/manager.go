@@ -104,11 +104,12 @@ func New(host *feature.Host, opt Options) *Manager {
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
 	host.AddService(feature.Service{Name: "backup settings", LeaderOnly: true, Run: m.watchSettings})
 	host.AddOperation(feature.Operation{
-		Kind:       Kind,
-		LeaderOnly: true,
-		Resumable:  true,
-		Validate:   m.validate,
-		Run:        m.backUp,
+		OperatorParams: []string{"repo", "type"},
+		Kind:           Kind,
+		LeaderOnly:     true,
+		Resumable:      true,
+		Validate:       m.validate,
+		Run:            m.backUp,
 	})
 	return m
 }

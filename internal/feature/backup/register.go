@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -30,7 +31,7 @@ func Register(host *feature.Host, identity *pki.Identity) *Manager {
 	host.Metrics.MustRegister(m.Collector())
 	listing := feature.Get(Path, restapi.Admin, m.sharedOverview) // not public, because it runs the backup tool
 	listing.Timeout = ListTimeout
-	listing.Mount(host)
+	listing.For(account.Viewer).Mount(host)
 	feature.Get(ToolsPath, restapi.Public, installedTools).Mount(host)
 	return m
 }

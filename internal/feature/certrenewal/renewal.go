@@ -29,7 +29,7 @@ func Register(host *feature.Host, identity *pki.Identity) {
 	r := &renewer{identity: identity, dir: host.Settings().Config.Pgha.TLS.Dir}
 	host.AddService(feature.Service{Name: "certificate renewal", Run: r.run})
 	host.Metrics.MustRegister(r.collector())
-	host.REST.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Public, Handler: restapi.CAHandler(identity)})
+	host.REST.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Open, Handler: restapi.CAHandler(identity)})
 }
 
 func (r *renewer) run(ctx context.Context, env feature.Env) error {

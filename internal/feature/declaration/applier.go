@@ -159,6 +159,14 @@ func (a *Applier) serve(r *http.Request, req Request) (Plan, error) {
 		return Plan{}, feature.BadRequest(errors.New("could not decode the request: it has no declaration"))
 	}
 	plan, err := a.Apply(r.Context(), req)
+	if req.DryRun {
+		restapi.NoChange(r.Context())
+	}
+	var changes []string
+	for _, c := range plan.Changes {
+		changes = append(changes, c.String())
+	}
+	restapi.DescribeChange(r.Context(), strings.Join(changes, "\n"))
 	if _, refused := errors.AsType[config.Problems](err); refused {
 		return plan, feature.Refuse(http.StatusUnprocessableEntity, "declaration_refused", err)
 	} else if err != nil {

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
@@ -60,7 +61,7 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 		RenewedDir:       filepath.Join(c.Pgha.StateDir, "tls"),
 		Root:             os.DirFS("/"), UID: os.Getuid(),
 	}
-	collector.route().Mount(host)
+	collector.route().For(account.Operator).Mount(host)
 }
 
 // competesWith reports whether a postmaster is running with at least the priority of this process.

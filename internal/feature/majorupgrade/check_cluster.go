@@ -204,6 +204,7 @@ func (u *Upgrader) checkOther(ctx context.Context, m election.Member, to int) (f
 func (u *Upgrader) route() feature.Route[Params, []Finding] {
 	return feature.Route[Params, []Finding]{
 		Method: http.MethodPost, Path: CheckPath, Access: restapi.Admin, Timeout: checkTimeout, Serve: u.serveCheck,
+		NoAudit: true,
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
@@ -32,7 +33,7 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 	})
 	host.AddStopHook(m.StopHook())
 	host.AddService(m.Service())
-	feature.Get(StatusPath, restapi.Admin, m.Status).Mount(host)
+	feature.Get(StatusPath, restapi.Admin, m.Status).For(account.Viewer).Mount(host)
 	return m
 }
 

@@ -41,14 +41,14 @@ func TestRoutes_Credentials(t *testing.T) {
 	otherPassword := newSite(t, func(_ *Options, c *config.Config) { c.RestAPI.Authentication.Password = config.NewSecret("x") })
 	otherCluster := newSite(t, func(o *Options, _ *config.Config) { o.Scope = "other" })
 	later := time.Now().Add(time.Hour)
-	_, signed, _ := strings.Cut(s.newSessionValue(time.Now().Add(-time.Hour)), ".")
+	_, signed, _ := strings.Cut(s.newSessionValue(user, time.Now().Add(-time.Hour)), ".")
 	wrong := map[string]visitor{
 		"no cookie":        {csrf: right.csrf},
 		"garbage":          right.withCookie("1.2.3"),
-		"expired":          right.withCookie(s.newSessionValue(time.Now().Add(-time.Second))),
+		"expired":          right.withCookie(s.newSessionValue(user, time.Now().Add(-time.Second))),
 		"extended":         right.withCookie("9999999999." + signed),
-		"another password": right.withCookie(otherPassword.newSessionValue(later)),
-		"another cluster":  right.withCookie(otherCluster.newSessionValue(later)),
+		"another password": right.withCookie(otherPassword.newSessionValue(user, later)),
+		"another cluster":  right.withCookie(otherCluster.newSessionValue(user, later)),
 	}
 	for _, r := range s.routes() {
 		name := r.method + " " + r.path
@@ -78,7 +78,7 @@ func TestRoutes_Credentials(t *testing.T) {
 		check("a cross-site request", right.with("Sec-Fetch-Site", "cross-site"), foreign)
 		if r.method == http.MethodPost && r.path != "/sign-in" {
 			check("no form token", visitor{header: right.header}, http.StatusForbidden)
-			check("another session's token", right.withCookie(s.newSessionValue(later)), http.StatusForbidden)
+			check("another session's token", right.withCookie(s.newSessionValue(user, later)), http.StatusForbidden)
 		}
 		if len(s.jobs.list()) != started {
 			t.Errorf("%s: a refused request started an action", name)
@@ -95,7 +95,7 @@ func TestRoutes_ReadOnly(t *testing.T) {
 		"the port has TLS ": func(o *Options, _ *config.Config) { o.TLS = true },
 	} {
 		s := newSite(t, change)
-		value := s.newSessionValue(time.Now().Add(time.Hour))
+		value := s.newSessionValue(user, time.Now().Add(time.Hour))
 		v := visitor{csrf: s.sign("form", value[:strings.LastIndex(value, ".")])}.
 			with("Cookie", s.cookie(&http.Request{}, value, 0).Name+"="+value)
 		for _, r := range s.routes() {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
@@ -32,7 +32,7 @@ func (h *Handler) getActions(w http.ResponseWriter, r *http.Request) {
 	}
 	state := f.View.Source
 	v := actionsView{Stale: staleNotice(f), Jobs: h.jobs.list(), Pause: planPause(state, !state.Config.Pause)}
-	_, signedIn := h.session(r)
+	s, _ := h.session(r)
 	var candidates []cluster.Member
 	for _, m := range state.Members {
 		v.Restarts = append(v.Restarts, planRestart(state, m))
@@ -47,7 +47,7 @@ func (h *Handler) getActions(w http.ResponseWriter, r *http.Request) {
 		var wg sync.WaitGroup
 		for i, m := range candidates {
 			// The checks use the member's credentials, also at the poolers.
-			if v.Switchovers[i] = planMove(state, m, false); signedIn {
+			if v.Switchovers[i] = planMove(state, m, false); s.Role.Covers(account.Operator) {
 				wg.Add(1)
 				spawn(h.opts.Log, func() {
 					defer wg.Done()
@@ -71,7 +71,7 @@ type actionForm struct {
 }
 
 // loadAction plans the action of a request on the current state. If that fails, it responds and returns false.
-func (h *Handler) loadAction(w http.ResponseWriter, r *http.Request) (actionForm, bool) {
+func (h *Handler) loadAction(w http.ResponseWriter, r *http.Request, s session) (actionForm, bool) {
 	state, ok := h.load(w, r)
 	if !ok {
 		return actionForm{}, false
@@ -79,6 +79,9 @@ func (h *Handler) loadAction(w http.ResponseWriter, r *http.Request) (actionForm
 	p, err := planAction(state, r.PathValue("action"), r.URL.Query())
 	if err != nil {
 		h.fail(w, r, http.StatusNotFound, "No such action", sentence(err.Error())+"; "+errhint.Of(err)+".")
+		return actionForm{}, false
+	}
+	if !h.permit(w, r, s, p.Role) {
 		return actionForm{}, false
 	}
 	return actionForm{plan: p.checked(r.Context(), h.admin, state), Leader: state.Leader.Name}, true
@@ -97,14 +100,14 @@ func (h *Handler) load(w http.ResponseWriter, r *http.Request) (*cluster.State, 
 	return state, err == nil
 }
 
-func (h *Handler) getAction(w http.ResponseWriter, r *http.Request, _ session) {
-	if form, ok := h.loadAction(w, r); ok {
+func (h *Handler) getAction(w http.ResponseWriter, r *http.Request, s session) {
+	if form, ok := h.loadAction(w, r, s); ok {
 		h.render(w, http.StatusOK, "action-page", h.newPage(r, "Actions", form.Title, form))
 	}
 }
 
 func (h *Handler) postAction(w http.ResponseWriter, r *http.Request, s session) {
-	form, ok := h.loadAction(w, r)
+	form, ok := h.loadAction(w, r, s)
 	if !ok {
 		return
 	}
@@ -134,10 +137,9 @@ func (h *Handler) postAction(w http.ResponseWriter, r *http.Request, s session) 
 }
 
 func (h *Handler) startAction(r *http.Request, s session, p plan) error {
-	host, _, _ := net.SplitHostPort(r.RemoteAddr) // the server has formatted it
-	requester := fmt.Sprintf("%s (web UI, %s)", s.User, host)
+	requester := s.User + " (web UI)"
 	return h.jobs.start(p.Title, func(ctx context.Context, progress func(string)) (string, error) {
-		return p.run(ctx, h.newAdmin(func(e admin.Event) {
+		return p.run(s.attribute(ctx, r), h.newAdmin(func(e admin.Event) {
 			if e.Kind == admin.EventProgress || e.Kind == admin.EventNotice {
 				progress(e.Message)
 			}

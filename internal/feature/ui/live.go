@@ -88,6 +88,10 @@ func (h *Handler) getEvents(w http.ResponseWriter, r *http.Request) {
 	var shown *frame
 	var sent []byte
 	for r.Context().Err() == nil {
+		if !h.mayRead(r) {
+			send(w, []byte("event: signed-out\ndata:\n\n"))
+			return
+		}
 		event := []byte("retry: 1000\nevent: alive\ndata:\n\n")
 		ctx, cancel := context.WithTimeout(r.Context(), heartbeatInterval)
 		f, err := h.monitor.next(ctx, shown)

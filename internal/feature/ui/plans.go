@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
@@ -32,6 +33,8 @@ type plan struct {
 	Href          string
 	Member        string
 	Command       string // the equivalent pghactl command
+	// Role is the least role that may perform the action. Empty means administrator.
+	Role account.Role
 	// Destructive actions can lose data or interrupt clients without a successor. The user must type Member.
 	Destructive bool
 	Checks      []notice
@@ -78,7 +81,7 @@ func memberHref(action, name string) string {
 func planMove(state *cluster.State, m cluster.Member, failover bool) plan {
 	move := cluster.Move{Leader: state.Leader.Name, Candidate: m.Name}
 	p := plan{
-		Title: "Switch over to " + m.Name, Verb: "Switch over", Member: m.Name, move: &move,
+		Title: "Switch over to " + m.Name, Verb: "Switch over", Member: m.Name, move: &move, Role: account.Operator,
 		Effect: fmt.Sprintf("The leader %s shuts down cleanly, and %s is promoted once it has all WAL. "+
 			"Clients are disconnected, and no commit is lost.", move.Leader, m.Name),
 		Command: commandLine("switchover", state.Scope, "--leader", move.Leader, "--candidate", m.Name),
@@ -86,7 +89,7 @@ func planMove(state *cluster.State, m cluster.Member, failover bool) plan {
 	if failover {
 		move.Leader, move.Failover = "", true
 		p.Title = "Fail over to " + m.Name
-		p.Verb = "Fail over"
+		p.Verb, p.Role = "Fail over", account.Administrator
 		p.Destructive = true
 		p.Effect = fmt.Sprintf("Member %s is promoted even if it lacks commits. Those commits are lost.", m.Name)
 		p.Command = commandLine("failover", state.Scope, "--candidate", m.Name)
@@ -106,6 +109,7 @@ func planRestart(state *cluster.State, m cluster.Member) plan {
 		Effect: fmt.Sprintf("PostgreSQL on %s shuts down cleanly and starts again. Its clients are disconnected.",
 			m.Name),
 		Command:     commandLine("restart", state.Scope, m.Name),
+		Role:        account.Operator,
 		Destructive: true,
 	}
 	if state.IsLeader(m) {
@@ -166,7 +170,7 @@ func planPause(state *cluster.State, pause bool) plan {
 			Effect: "Starts maintenance mode. PostgreSQL keeps running, but there is no automatic failover.",
 		}
 	}
-	p.Href, p.Command = Path+"/actions/"+name, commandLine(name, state.Scope)
+	p.Href, p.Command, p.Role = Path+"/actions/"+name, commandLine(name, state.Scope), account.Operator
 	if pause == state.Config.Pause {
 		p.Checks = []notice{{Tone: toneCritical, Text: outcome + " already"}}
 	}
@@ -186,6 +190,7 @@ func planBackup(state *cluster.State, kind string) (plan, error) {
 		Title: sentence(kind) + " backup", Verb: "Start backup", Href: Path + "/actions/backup?type=" + kind,
 		Effect:  "The leader writes a backup to the first repository. Clients are not interrupted.",
 		Command: commandLine("backup", "now", state.Scope, "--type", kind),
+		Role:    account.Operator,
 		run: func(ctx context.Context, c *admin.Client, _ string) (string, error) {
 			record, err := backup.Start(ctx, c, state, backup.Params{Type: repo.Type(kind)})
 			if err != nil {

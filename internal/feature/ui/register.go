@@ -36,6 +36,6 @@ func Register(host *feature.Host, store *etcd.Store) {
 		},
 	})
 	host.AddService(feature.Service{Name: "web UI", Run: handler.Run})
-	host.REST.Mount(restapi.Route{Path: Path, Get: restapi.Public, Change: restapi.Session, Handler: handler})
+	host.REST.Mount(restapi.Route{Path: Path, Get: restapi.Open, Change: restapi.Session, Handler: handler})
 	host.REST.RedirectBrowsers(Path + "/")
 }

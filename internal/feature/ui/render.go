@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
@@ -74,6 +75,11 @@ type page struct {
 	// ReadOnly is the reason why nobody can sign in, or empty.
 	ReadOnly string
 	Data     any
+}
+
+// Offers reports whether the page shows an action that needs a role. Before sign-in, it shows all of them.
+func (p page) Offers(needed account.Role) bool {
+	return p.ReadOnly == "" && (p.Session.CSRF == "" || p.Session.Role.Covers(needed))
 }
 
 // link is an entry of the navigation.

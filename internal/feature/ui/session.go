@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
@@ -8,6 +9,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
 	"path"
@@ -17,14 +19,17 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
 const sessionLifetime = 8 * time.Hour
 
 // session identifies a user who has signed in. Agents store no sessions: the cookie is "expiry.nonce.signature".
+// The nonce of a named account ends with a dash and its name in hexadecimal.
 type session struct {
 	User string
+	Role account.Role
 	CSRF string // must accompany every form
 }
 
@@ -54,9 +59,23 @@ func (h *Handler) cookie(r *http.Request, value string, maxAge int) *http.Cookie
 	}
 }
 
-func (h *Handler) newSessionValue(expiry time.Time) string {
+// newSessionValue returns the cookie of a user. The signature covers the salt of a named account, so the session ends
+// when the account is removed or gets another password.
+func (h *Handler) newSessionValue(user string, expiry time.Time) string {
 	text := strconv.FormatInt(expiry.Unix(), 10) + "." + newSecret()
-	return text + "." + h.sign("session", text)
+	a, named := h.opts.Gate.Account(user)
+	if named {
+		text += "-" + hex.EncodeToString([]byte(user))
+	}
+	return text + "." + h.sign("session"+a.Salt, text)
+}
+
+// newSession is like newSessionValue for a user whose password was checked when the account had the given salt. It
+// fails if the account has changed since.
+func (h *Handler) newSession(user, salt string) (value string, ok bool) {
+	value = h.newSessionValue(user, time.Now().Add(sessionLifetime))
+	a, named := h.opts.Gate.Account(user)
+	return value, a.Salt == salt && (named || user == h.opts.Config().RestAPI.Authentication.Username)
 }
 
 // session returns the valid session of a request, if it has one.
@@ -70,20 +89,75 @@ func (h *Handler) session(r *http.Request) (session, bool) {
 		return session{}, false
 	}
 	text := parts[0] + "." + parts[1]
+	user, exists := h.opts.Config().RestAPI.Authentication.Username, h.opts.Gate.HasPassword()
+	a := account.Account{Role: account.Administrator}
+	if _, encoded, named := strings.Cut(parts[1], "-"); named {
+		name, _ := hex.DecodeString(encoded) // the signature covers it
+		user = string(name)
+		a, exists = h.opts.Gate.Account(user)
+	}
 	expiry, err := strconv.ParseInt(parts[0], 10, 64)
-	if err != nil || time.Now().Unix() >= expiry || !hmac.Equal([]byte(parts[2]), []byte(h.sign("session", text))) {
+	signed := hmac.Equal([]byte(parts[2]), []byte(h.sign("session"+a.Salt, text)))
+	if err != nil || time.Now().Unix() >= expiry || !exists || !signed {
 		return session{}, false
 	}
-	return session{User: h.opts.Config().RestAPI.Authentication.Username, CSRF: h.sign("form", text)}, true
+	if h.opts.ReadOnly {
+		a.Role = account.Viewer
+	}
+	return session{User: user, Role: a.Role, CSRF: h.sign("form", text)}, true
+}
+
+// attribute returns a context whose changes are recorded for the user of s, who has sent r.
+func (s session) attribute(ctx context.Context, r *http.Request) context.Context {
+	host, _, _ := net.SplitHostPort(r.RemoteAddr) // the server has formatted it
+	return account.WithActor(ctx, account.Actor{Account: s.User, Role: s.Role, From: host, Via: "web UI"})
+}
+
+func (h *Handler) mayRead(r *http.Request) bool {
+	if !h.opts.Gate.LoginRequired() {
+		return true
+	}
+	_, ok := h.session(r)
+	return ok
+}
+
+func redirectToSignIn(w http.ResponseWriter, r *http.Request) {
+	if r.Header.Get("Hx-Request") != "" { // the form must not become part of a page
+		w.Header().Set("Hx-Refresh", "true")
+		w.WriteHeader(http.StatusUnauthorized)
+		return
+	}
+	http.Redirect(w, r, Path+"/sign-in?next="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
+}
+
+type sessionHandler = func(http.ResponseWriter, *http.Request, session)
+
+// only restricts next to users with a role.
+func (h *Handler) only(role account.Role, next sessionHandler) sessionHandler {
+	return func(w http.ResponseWriter, r *http.Request, s session) {
+		if h.permit(w, r, s, role) {
+			next(w, r, s)
+		}
+	}
+}
+
+// permit reports whether the role of s covers needed. If not, it responds.
+func (h *Handler) permit(w http.ResponseWriter, r *http.Request, s session, needed account.Role) bool {
+	err := account.Actor{Account: s.User, Role: s.Role}.Require(needed)
+	if err != nil {
+		h.logRefusal(r, err.Error())
+		h.fail(w, r, http.StatusForbidden, "Your account cannot do this", sentence(err.Error())+".")
+	}
+	return err == nil
 }
 
 // readOnlyReason returns why nobody can sign in, or "".
 func (h *Handler) readOnlyReason() string {
 	switch {
-	case h.opts.ReadOnly:
+	case h.opts.ReadOnly && !h.opts.Gate.LoginRequired():
 		return "This UI is read-only, because pgha.ui is set to read."
-	case !h.opts.Gate.HasPassword():
-		return "This UI is read-only. To make changes from it, set restapi.authentication on all members."
+	case !h.opts.Gate.HasPassword() && !h.opts.Gate.HasAccounts():
+		return "Nobody can sign in. Add an account with pghactl account add, or set restapi.authentication."
 	}
 	return ""
 }
@@ -91,14 +165,14 @@ func (h *Handler) readOnlyReason() string {
 func (h *Handler) needsTLS(r *http.Request) bool { return h.opts.TLS && r.TLS == nil }
 
 // signedIn restricts next to users with a session, and for a POST also checks the form's token.
-func (h *Handler) signedIn(next func(http.ResponseWriter, *http.Request, session)) http.HandlerFunc {
+func (h *Handler) signedIn(next sessionHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		s, ok := h.session(r)
 		switch reason := h.readOnlyReason(); {
 		case reason != "":
 			h.fail(w, r, http.StatusForbidden, "Changes are not possible", reason)
 		case !ok && r.Method == http.MethodGet:
-			http.Redirect(w, r, Path+"/sign-in?next="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
+			redirectToSignIn(w, r)
 		case !ok:
 			h.renderSignIn(w, r, http.StatusUnauthorized, signInForm{
 				Error: &notice{Tone: toneWarning, Text: "You are not signed in, so nothing was changed."},
@@ -114,8 +188,10 @@ func (h *Handler) signedIn(next func(http.ResponseWriter, *http.Request, session
 }
 
 func (h *Handler) logRefusal(r *http.Request, reason string) {
-	h.opts.Log.Warn("rejected a web UI request", zap.String("path", r.URL.Path), zap.String("remote", r.RemoteAddr),
-		zap.String("reason", reason))
+	if h.refusals.Allow() {
+		h.opts.Log.Warn("rejected a web UI request", zap.String("path", r.URL.Path), zap.String("remote", r.RemoteAddr),
+			zap.String("reason", reason))
+	}
 }
 
 type signInForm struct {
@@ -153,10 +229,12 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 		h.renderSignIn(w, r, http.StatusForbidden, form)
 		return
 	}
+	checked, _ := h.opts.Gate.Account(form.User)
 	err := h.opts.Gate.CheckPassword(r, form.User, r.PostFormValue("password"))
+	value, unchanged := h.newSession(form.User, checked.Salt)
 	switch {
-	case errors.Is(err, restapi.ErrWrongPassword):
-		form.Error = &notice{toneCritical, "Wrong user name or password.", "use the values of restapi.authentication"}
+	case errors.Is(err, restapi.ErrWrongPassword), err == nil && !unchanged:
+		form.Error = &notice{toneCritical, "Wrong user name or password.", "use a named account or restapi.authentication"}
 		h.renderSignIn(w, r, http.StatusUnauthorized, form)
 	case errors.Is(err, restapi.ErrTooManyLogins):
 		form.Error = &notice{toneCritical, "Too many failed attempts.", "wait a few seconds and try again"}
@@ -167,7 +245,6 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 	default:
 		h.opts.Log.Info("user signed in to the web UI", zap.String("user", form.User),
 			zap.String("remote", r.RemoteAddr))
-		value := h.newSessionValue(time.Now().Add(sessionLifetime))
 		http.SetCookie(w, h.cookie(r, value, int(sessionLifetime.Seconds())))
 		http.Redirect(w, r, localTarget(r.PostFormValue("next")), http.StatusSeeOther) //nolint:gosec // see localTarget
 	}

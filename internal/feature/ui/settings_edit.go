@@ -76,7 +76,7 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 	if state == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), checkTimeout)
+	ctx, cancel := context.WithTimeout(s.attribute(r.Context(), r), checkTimeout)
 	defer cancel()
 	form.Input = strings.TrimSpace(r.PostFormValue("value"))
 	code, reviewed := http.StatusOK, r.PostFormValue("revision")

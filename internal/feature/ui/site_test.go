@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -37,6 +38,9 @@ type site struct {
 	uiSide *countingStore
 	logs   *observer.ObservedLogs
 	config *config.Config
+	// accounts holds a map[string]account.Account.
+	accounts     atomic.Value
+	requireLogin atomic.Bool
 }
 
 type countingStore struct {
@@ -49,9 +53,14 @@ func (s *countingStore) Load(ctx context.Context) (dcs.Snapshot, error) {
 	return s.Store.Load(ctx)
 }
 
-type idleNode struct{ restapi.Operator }
+type idleNode struct {
+	restapi.Operator
+	requireLogin *atomic.Bool
+}
 
-func (idleNode) State() *restapi.State         { return &restapi.State{} }
+func (n idleNode) State() *restapi.State {
+	return &restapi.State{View: restapi.ViewState{RequireLogin: n.requireLogin.Load()}}
+}
 func (idleNode) Now() election.Instant         { return 1 }
 func (idleNode) LeaderUntil() election.Instant { return 0 }
 
@@ -87,11 +96,15 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 	auth := s.config.RestAPI.Authentication
 	server, err := restapi.New(restapi.Options{
 		Listen: []string{"127.0.0.1:0"}, Username: auth.Username, Password: auth.Password.Reveal(),
-	}, idleNode{}, nil, zap.NewNop())
+	}, idleNode{requireLogin: &s.requireLogin}, nil, zap.NewNop())
 	must(t, err)
 	opts.Gate = server
+	server.SetAccounts(func() map[string]account.Account {
+		all, _ := s.accounts.Load().(map[string]account.Account)
+		return all
+	})
 	s.Handler, s.url = New(opts), "http://"+server.Addrs()[0]
-	server.Mount(restapi.Route{Path: Path, Get: restapi.Public, Change: restapi.Session, Handler: s.Handler})
+	server.Mount(restapi.Route{Path: Path, Get: restapi.Open, Change: restapi.Session, Handler: s.Handler})
 	server.RedirectBrowsers(Path + "/")
 	must(t, server.Start())
 	var running sync.WaitGroup
@@ -192,6 +205,11 @@ func hidden(r response, name string) string {
 }
 
 func (s *site) signIn() visitor {
+	s.t.Helper()
+	return s.signInAs(user)
+}
+
+func (s *site) signInAs(user string) visitor {
 	s.t.Helper()
 	r := s.do(visitor{}, Path+"/sign-in", url.Values{"user": {user}, "password": {password}})
 	s.want(r, http.StatusSeeOther)

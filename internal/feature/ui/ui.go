@@ -8,17 +8,20 @@ import (
 	"context"
 	"html/template"
 	"net/http"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/pooler"
+	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -28,6 +31,9 @@ const Path = "/ui"
 // Gate is the part of the REST API's server that checks passwords and limits connections. See restapi.Server.
 type Gate interface {
 	HasPassword() bool
+	HasAccounts() bool
+	Account(name string) (account.Account, bool)
+	LoginRequired() bool
 	CheckPassword(r *http.Request, user, password string) error
 	Stream(w http.ResponseWriter, r *http.Request) (done func(), err error)
 }
@@ -37,7 +43,7 @@ type Options struct {
 	Name, Scope, Namespace string // of this member
 	Version                string
 	Codes                  problem.Catalog // descriptions of problems
-	// ReadOnly disables sign-in, and with it all changes.
+	// ReadOnly disables all changes, and also sign-in unless a login is required for reading.
 	ReadOnly bool
 	// TLS is true if the port offers TLS. Passwords and sessions are then accepted only over TLS.
 	TLS bool
@@ -68,6 +74,7 @@ type Handler struct {
 	jobs      *jobs
 	// localSecret signs sessions if the members share no secret.
 	localSecret string
+	refusals    restapi.LogLimiter
 
 	backups  cache[backupListing]
 	clusters cache[clustersView]
@@ -119,8 +126,8 @@ func (h *Handler) routes() []route {
 		{get, "/backups", h.getBackups},
 		{get, "/backups/listing", h.getBackupListing},
 		{get, "/settings", h.getSettings},
-		{get, "/settings/{name}", h.signedIn(h.getSetting)},
-		{post, "/settings/{name}", h.signedIn(h.postSetting)},
+		{get, "/settings/{name}", h.signedIn(h.only(account.Administrator, h.getSetting))},
+		{post, "/settings/{name}", h.signedIn(h.only(account.Administrator, h.postSetting))},
 		{get, "/actions", h.getActions},
 		{get, "/actions/{action}", h.signedIn(h.getAction)},
 		{post, "/actions/{action}", h.signedIn(h.postAction)},
@@ -154,6 +161,11 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
+	beforeSignIn := r.URL.Path == Path+"/sign-in" || strings.HasPrefix(r.URL.Path, Path+"/static/")
+	if r.Method == http.MethodGet && !beforeSignIn && !h.mayRead(r) {
+		redirectToSignIn(w, r)
+		return
+	}
 	h.mux.ServeHTTP(w, r)
 }
 

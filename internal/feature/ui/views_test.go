@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
 )
 
 var gallery = flag.String("gallery", "", "write the pages of all fixtures to this `directory`, to view them in a browser")
@@ -40,6 +41,8 @@ func pages(t *testing.T) map[string]string {
 	} {
 		pages[name] = s.do(v, Path+path, nil).body
 	}
+	s.accounts.Store(map[string]account.Account{"alice": account.New(account.Operator, password)})
+	pages["actions-operator"] = s.do(s.signInAs("alice"), Path+"/actions", nil).body
 	pages["review"] = s.do(v, workMem, url.Values{"value": {"16MB"}}).body
 	pages["invalid"] = s.do(v, Path+"/settings/ttl", url.Values{"value": {"5"}}).body
 	pages["backups"] = regexp.MustCompile(`<div class="card empty idle">.*`).

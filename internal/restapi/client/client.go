@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -50,8 +51,10 @@ type Client struct {
 	user atomic.Pointer[url.Userinfo]
 	keys atomic.Pointer[keyPair] // nil without a certificate
 	ring atomic.Pointer[memberkey.Ring]
-	tls  *tls.Config
-	http *http.Client
+	// loginRequired is set once an agent has required credentials for a public route.
+	loginRequired atomic.Bool
+	tls           *tls.Config
+	http          *http.Client
 	// pooled is like http, but keeps a connection for reuseTime.
 	pooled *http.Client
 }
@@ -233,8 +236,9 @@ const (
 	withPassword
 )
 
-// Do sends a request to an agent. path must begin with a slash, and body may be nil. A GET request carries no
-// credentials. Do returns an *Error if there is no response. A response with any status code is not an error.
+// Do sends a request to an agent. path must begin with a slash, and body may be nil. A GET request carries
+// credentials only if the agent requires a login. Do returns an *Error if there is no response. A response with any
+// status code is not an error.
 func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) (Response, error) {
 	if method == http.MethodGet {
 		return c.do(ctx, 0, method, apiURL, path, body)
@@ -286,7 +290,14 @@ func (c *Client) open(
 	if err != nil {
 		return nil, fmt.Errorf("could not create the request: %w", err)
 	}
-	if with&withProof != 0 {
+	actor, hasActor := account.ActorOf(ctx)
+	if hasActor && method != http.MethodGet {
+		req.Header.Set(restapi.ActorHeader, restapi.FormatActor(actor))
+	}
+	if c.loginRequired.Load() && c.ring.Load() == nil {
+		with |= withPassword
+	}
+	if with&withProof != 0 || c.loginRequired.Load() || actor.Account != "" {
 		c.sign(req, body)
 	}
 	req.Header.Set("User-Agent", c.opts.UserAgent)
@@ -308,7 +319,18 @@ func (c *Client) open(
 	return resp, nil
 }
 
+// send repeats a request with credentials if the agent requires a login for it.
 func (c *Client) send(ctx context.Context, with credentials, method, address string, body []byte) (Response, error) {
+	known := c.loginRequired.Load()
+	a, err := c.sendOnce(ctx, with, method, address, body)
+	if known || a.Code != http.StatusUnauthorized || a.Text != restapi.ErrLoginRequired.Error() {
+		return a, err
+	}
+	c.loginRequired.Store(true)
+	return c.sendOnce(ctx, with, method, address, body)
+}
+
+func (c *Client) sendOnce(ctx context.Context, with credentials, method, address string, body []byte) (Response, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Timeout)

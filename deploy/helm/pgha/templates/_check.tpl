@@ -208,6 +208,9 @@ is accepted, since it may be created later. */}}
 {{- $errors = append $errors (list (first .) (index . 1) (printf "the Secret is missing required keys: %s" (join ", " $missing))) }}
 {{- end }}
 {{- end }}
+{{- if and $v.requireLogin $v.monitoring.enabled $v.monitoring.podMonitor (not (dig "basicAuth" "" ($v.monitoring.agentEndpoint | default dict))) }}
+{{- $errors = append $errors (list "requireLogin" true "Prometheus then needs an account: set scheme, tlsConfig and basicAuth in monitoring.agentEndpoint") }}
+{{- end }}
 {{- toJson $errors }}
 {{- end }}
 

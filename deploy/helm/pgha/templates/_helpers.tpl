@@ -317,6 +317,7 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- with get $v $key }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) $key .) }}{{ end }}
 {{- end }}
 {{- with $v.postgresVersion }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "postgres_version" (int .)) }}{{ end }}
+{{- if $v.requireLogin }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "require_login" true) }}{{ end }}
 {{- if $v.upgradeKeepStandby }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "upgrade_keep_standby" true) }}{{ end }}
 {{- toYaml $settings -}}
 {{- end }}

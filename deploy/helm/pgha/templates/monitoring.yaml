@@ -17,6 +17,9 @@ spec:
     - port: {{ $port }}
       interval: {{ $m.interval }}
       honorLabels: {{ eq $job "pgha" }}
+{{- if and (eq $job "pgha") $m.agentEndpoint }}
+      {{- toYaml $m.agentEndpoint | nindent 6 }}
+{{- end }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
         - {action: replace, targetLabel: scope, replacement: {{ replace "$" "$$" $scope | quote }}}

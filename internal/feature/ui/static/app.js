@@ -38,6 +38,7 @@
     source = new EventSource(live.dataset.events);
     source.addEventListener("update", received);
     source.addEventListener("alive", received);
+    source.addEventListener("signed-out", () => location.reload());
     source.addEventListener("error", () => setOffline(true));
     expectEvent();
   }

@@ -38,7 +38,8 @@ func Register(host *feature.Host, backups *backup.Manager) {
 	d := dumper{dump.Client{Runner: runner}, backups, host}
 	backups.Standbys.Handle(dump.Kind, d.dumpStandby)
 	host.AddOperation(feature.Operation{
-		Kind: dump.Kind, LeaderOnly: true, Run: d.run,
+		OperatorParams: []string{},
+		Kind:           dump.Kind, LeaderOnly: true, Run: d.run,
 		Validate: func(params json.RawMessage) error {
 			if text := string(params); text != "" && text != "null" && text != "{}" {
 				return errors.New("a dump has no parameters: it uses pgha.backup.logical")

@@ -1,0 +1,169 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/accounts"
+)
+
+func newAccountCmd(a *app) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "account",
+		Short: "Manage the named accounts of the REST API and the web UI",
+		Long: `Manage the named accounts of the REST API and the web UI. They are stored in the cluster, and are
+not PostgreSQL roles. Each account has one role:
+
+  viewer         reads status, settings, history and metrics
+  operator       also switches over, restarts, reloads, pauses and backs up
+  administrator  does everything, and can run commands on the members`,
+		Example: `  pghactl account add alice --role operator
+  pghactl account list`,
+		Args: cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return unknownCommand(cmd, args[0])
+			}
+			return cmd.Help()
+		},
+	}
+	cmd.AddCommand(
+		&cobra.Command{
+			Use: "list [CLUSTER]", Short: "List the accounts",
+			Long:    "List the named accounts. The account in restapi.authentication is not among them.",
+			Example: "  pghactl account list -o json",
+			Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
+			RunE: func(cmd *cobra.Command, args []string) error { return a.listAccounts(cmd.Context(), firstArg(args)) },
+		},
+		a.withAccountAction(accounts.Add, &cobra.Command{
+			Short:   "Add an account",
+			Long:    "Add an account. Without --password-file, a password is generated and printed once.",
+			Example: "  pghactl account add alice --role operator",
+		}),
+		a.withAccountAction(accounts.SetRole, &cobra.Command{
+			Short:   "Change the role of an account",
+			Long:    "Change the role of an account. The change also applies to its sessions in the web UI.",
+			Example: "  pghactl account set-role alice --role viewer",
+		}),
+		a.withAccountAction(accounts.SetPassword, &cobra.Command{
+			Short:   "Replace the password of an account",
+			Long:    "Replace the password of an account, and end its sessions in the web UI.",
+			Example: "  pghactl account set-password alice --password-file new-password.txt",
+		}),
+		a.withAccountAction(accounts.Remove, &cobra.Command{
+			Short:   "Remove an account",
+			Long:    "Remove an account, and end its sessions in the web UI.",
+			Example: "  pghactl account remove alice",
+		}),
+	)
+	return cmd
+}
+
+// withAccountAction adds the arguments, the flags and the action of a command that changes an account.
+func (a *app) withAccountAction(action accounts.Action, cmd *cobra.Command) *cobra.Command {
+	var role, file string
+	force := true
+	cmd.Use = string(action) + " [CLUSTER] NAME"
+	cmd.Args, cmd.ValidArgsFunction = argsBetween(1, 2, "an optional cluster name and a name"), cobra.NoFileCompletions
+	if action == accounts.Add || action == accounts.SetRole {
+		cmd.Flags().StringVar(&role, "role", "", "viewer, operator or administrator (required)")
+		completeWith(cmd, "role", "viewer", "operator", "administrator")
+	}
+	if action == accounts.Add || action == accounts.SetPassword {
+		cmd.Flags().StringVar(&file, "password-file", "", "read the password from this file, or - for standard input")
+	}
+	if action == accounts.Remove || action == accounts.SetPassword {
+		addForceFlag(cmd, &force)
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		last := len(args) - 1
+		req := accounts.Request{Action: action, Name: args[last], Role: account.Role(role)}
+		if file != "" {
+			text, err := a.readSource(file)
+			if err != nil {
+				return err
+			}
+			if req.Password = strings.TrimRight(string(text), "\r\n"); req.Password == "" {
+				return errhint.With(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
+			}
+		}
+		return a.changeAccount(cmd.Context(), firstArg(args[:last]), req, cmd.Short, force)
+	}
+	return cmd
+}
+
+func (a *app) changeAccount(ctx context.Context, scope string, req accounts.Request, title string, force bool) error {
+	s, c, err := a.openCluster(ctx, scope)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	m, _, err := findAccounts(ctx, s, c)
+	if err != nil {
+		return err
+	}
+	prompt := strings.Replace(title, "an account", "account "+req.Name, 1) + " in cluster " + c.Scope + "?"
+	if err := newPrompter(a.env, force).confirm(prompt); err != nil {
+		return err
+	}
+	info, err := feature.Call[accounts.Info](ctx, s.agents, http.MethodPost, m.APIURL, accounts.ChangePath, req)
+	switch {
+	case err != nil:
+		return err
+	case req.Action == accounts.Remove:
+		return a.result(info, "Success: removed account %s", info.Name)
+	case req.Action == accounts.SetPassword:
+		return a.result(info, "Success: replaced the password of account %s%s", info.Name,
+			prefixed("\nPassword (shown only now): ", info.Password))
+	}
+	return a.result(info, "Success: account %s has the role %s%s", info.Name, info.Role,
+		prefixed("\nPassword (shown only now): ", info.Password))
+}
+
+// findAccounts returns the first member that lists the accounts, and its list.
+func findAccounts(ctx context.Context, s *session, c *cluster.State) (cluster.Member, []accounts.Info, error) {
+	err := errhint.With(errors.New("no member runs pgha"), "start an agent")
+	for _, m := range admin.LeaderFirst(c) {
+		if !m.IsPgha() {
+			continue
+		}
+		var list []accounts.Info
+		list, err = feature.Call[[]accounts.Info](ctx, s.agents, http.MethodGet, m.APIURL, accounts.ListPath, nil)
+		if err == nil {
+			return m, list, nil
+		}
+	}
+	return cluster.Member{}, nil, fmt.Errorf("could not read the accounts of cluster %s: %w", c.Scope, err)
+}
+
+func (a *app) listAccounts(ctx context.Context, scope string) error {
+	s, c, err := a.openCluster(ctx, scope)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	_, list, err := findAccounts(ctx, s, c)
+	if err != nil {
+		return err
+	}
+	if a.out.structured() || len(list) == 0 {
+		return a.result(map[string]any{"cluster": c.Scope, "accounts": list}, "Cluster %s has no named accounts", c.Scope)
+	}
+	t := table{cols: []column{{title: "Account", wrap: true}, {title: "Role"}, {title: "Password set (UTC)"}}}
+	for _, info := range list {
+		t.rows = append(t.rows, []string{info.Name, string(info.Role), info.PasswordChanged.Format(time.DateTime)})
+	}
+	t.render(a.env.stdout)
+	return nil
+}

@@ -1,0 +1,167 @@
+// Package accounts manages the named accounts of the REST API and the web UI, and lets pghactl reach the consensus
+// store through an agent with such an account.
+package accounts
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Key holds the accounts by name. It contains password hashes, and no route returns it.
+const Key storekey.Key[map[string]account.Account] = "pgha/accounts"
+
+// The routes, which only administrators may use.
+const (
+	ListPath   = "/pgha/accounts"        // GET returns []Info
+	ChangePath = "/pgha/accounts/change" // POST takes a Request and returns an Info
+)
+
+const (
+	maxAccounts = 100
+	minPassword = 12 // bytes
+)
+
+// Action is a kind of change.
+type Action string
+
+// The actions.
+const (
+	Add         Action = "add"
+	Remove      Action = "remove"
+	SetRole     Action = "set-role"
+	SetPassword Action = "set-password"
+)
+
+// Request changes one account.
+type Request struct {
+	Action Action       `json:"action"`
+	Name   string       `json:"name"`
+	Role   account.Role `json:"role,omitempty"`
+	// Password is generated if Add or SetPassword has none.
+	Password string `json:"password,omitempty"`
+}
+
+// Info describes an account. Its JSON form is documented output of pghactl.
+type Info struct {
+	Name            string       `json:"name"`
+	Role            account.Role `json:"role"`
+	PasswordChanged time.Time    `json:"password_changed"`
+	// Password is set only in the response to the request that has generated it.
+	Password string `json:"password,omitempty"`
+}
+
+// Register makes the REST API accept the accounts, and adds the routes.
+func Register(host *feature.Host) {
+	host.REST.SetAccounts(func() map[string]account.Account {
+		all, _ := Key.In(host.Snapshot())
+		return all
+	})
+	feature.Route[feature.NoBody, []Info]{
+		Method: http.MethodGet, Path: ListPath, Access: restapi.Admin,
+		Serve: func(r *http.Request, _ feature.NoBody) ([]Info, error) { return list(r.Context(), host.Store) },
+	}.Mount(host)
+	feature.Route[Request, Info]{
+		Method: http.MethodPost, Path: ChangePath, Access: restapi.Admin,
+		Serve: func(r *http.Request, req Request) (Info, error) {
+			if err := req.check(host.Settings().Config.RestAPI.Authentication.Username); err != nil {
+				return Info{}, feature.BadRequest(err)
+			}
+			return change(r.Context(), host.Store, req)
+		},
+	}.Mount(host)
+	mountStore(host)
+}
+
+func list(ctx context.Context, store storekey.Store) ([]Info, error) {
+	snapshot, err := load(ctx, store)
+	all, _ := Key.In(snapshot)
+	infos := []Info{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		infos = append(infos, Info{Name: name, Role: all[name].Role, PasswordChanged: all[name].Changed})
+	}
+	return infos, err
+}
+
+// check validates r. shared is the user name in restapi.authentication.
+func (r Request) check(shared string) error {
+	switch {
+	case !slices.Contains([]Action{Add, Remove, SetRole, SetPassword}, r.Action):
+		return errhint.With(fmt.Errorf("action: invalid value %q", r.Action), "use add, remove, set-role or set-password")
+	case !regexp.MustCompile(`^[a-zA-Z0-9][\w.@-]{0,62}$`).MatchString(r.Name):
+		return errhint.With(fmt.Errorf("name: invalid value %q", r.Name), "use up to 63 letters, digits and . _ @ -")
+	case r.Name == shared && r.Action != Remove:
+		return errhint.With(fmt.Errorf("name: %q is the account in restapi.authentication", r.Name),
+			"choose another name; to change that account's password, run: pghactl rotate-password --restapi")
+	case (r.Action == Add || r.Action == SetRole) && !slices.Contains(account.Roles(), r.Role):
+		return errhint.With(fmt.Errorf("role: invalid value %q", r.Role), "use viewer, operator or administrator")
+	case r.Password != "" && len(r.Password) < minPassword:
+		return errhint.With(fmt.Errorf("password: shorter than %d characters", minPassword),
+			"use a longer one, or omit it to have one generated")
+	}
+	return nil
+}
+
+func change(ctx context.Context, store storekey.Store, r Request) (Info, error) {
+	info := Info{Name: r.Name}
+	var fresh account.Account
+	if r.Action == Add || r.Action == SetPassword {
+		if r.Password == "" {
+			info.Password = rand.Text()
+		}
+		fresh = account.New(r.Role, cmp.Or(r.Password, info.Password))
+	}
+	var refusal error
+	_, err := Key.Update(ctx, store, func(stored *map[string]account.Account) {
+		a, exists := (*stored)[r.Name]
+		if refusal = r.conflict(exists, len(*stored)); refusal != nil {
+			return
+		}
+		all := map[string]account.Account{}
+		maps.Copy(all, *stored)
+		switch r.Action {
+		case Add:
+			a = fresh
+		case SetPassword:
+			fresh.Role = a.Role
+			a = fresh
+		case SetRole:
+			a.Role = r.Role
+		case Remove:
+		}
+		if all[r.Name] = a; r.Action == Remove {
+			delete(all, r.Name)
+		}
+		*stored, info.Role, info.PasswordChanged = all, a.Role, a.Changed
+	})
+	if refusal != nil {
+		return Info{}, feature.Refuse(http.StatusConflict, "conflict", refusal)
+	}
+	return info, err
+}
+
+func (r Request) conflict(exists bool, count int) error {
+	switch {
+	case r.Action != Add && !exists:
+		return errhint.With(fmt.Errorf("account %s does not exist", r.Name), "to see the names, run: pghactl account list")
+	case r.Action == Add && exists:
+		return errhint.With(fmt.Errorf("account %s exists already", r.Name),
+			"use pghactl account set-role or pghactl account set-password")
+	case r.Action == Add && count >= maxAccounts:
+		return errhint.With(fmt.Errorf("the cluster has %d accounts, which is the limit", count),
+			"remove one with pghactl account remove")
+	}
+	return nil
+}

@@ -1,0 +1,123 @@
+package restapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/base/account"
+)
+
+// ActorHeader is the request header in which a client reports for whom it acts.
+const ActorHeader = "Pgha-Actor"
+
+// FormatActor returns the value of ActorHeader.
+func FormatActor(a account.Actor) string {
+	return url.Values{"account": {a.Account}, "user": {a.ClaimedUser}, "from": {a.From}, "via": {a.Via}}.Encode()
+}
+
+// describeActor adds the origin of r and the client's claims to an authorized actor. Only a member can vouch for an
+// account, as the web UI does.
+func (s *settings) describeActor(r *http.Request, a account.Actor) account.Actor {
+	claims, _ := url.ParseQuery(r.Header.Get(ActorHeader)) // the valid part is enough
+	claim := func(name string) string { return CleanRequester(claims.Get(name)) }
+	a.From, _, _ = net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
+	a.ClaimedUser, a.Via = claim("user"), cmp.Or(claim("via"), "REST API")
+	if claim("account") != "" && s.isMember(r) {
+		a.Account, a.Credential, a.From = claim("account"), "", claim("from")
+	}
+	return a
+}
+
+// Change is a request that has changed something, or may have.
+type Change struct {
+	Actor   account.Actor
+	Request string // method and path
+	Detail  string
+	Outcome Outcome
+}
+
+// OnChange makes the server report each change to record, which must not block. It must be called before Start.
+func (s *Server) OnChange(record func(Change)) { s.onChange = record }
+
+// recordChange reports a request unless it was rejected, so that rejected requests cannot displace other records.
+func (s *Server) recordChange(r *http.Request, detail string, outcome Outcome) {
+	if slices.Contains([]Outcome{OutcomeDone, OutcomeScheduled, OutcomeFailed, OutcomeUnknown}, outcome) {
+		actor, _ := account.ActorOf(r.Context())
+		s.onChange(Change{actor, r.Method + " " + clip(r.URL.Path), detail, outcome})
+	}
+}
+
+// describeBody returns the fields of a request that are known to hold no secret. Like the decoders of the handlers, it
+// ignores the case of their names.
+func describeBody(body []byte) string {
+	harmless := strings.Fields(`action candidate force from-leader from_leader from_remote kind leader member name params
+		restart_pending role schedule scheduled_at without_poolers`)
+	var all fields
+	_ = json.NewDecoder(bytes.NewReader(body)).Decode(&all) // like the handlers, it ignores what follows the object
+	var parts []string
+	for name, value := range all {
+		var text string
+		if json.Unmarshal(value, &text) != nil {
+			text = string(value)
+		}
+		if slices.Contains(harmless, strings.ToLower(name)) && text != "" && text != "false" {
+			parts = append(parts, name+"="+clip(text))
+		}
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, " ")
+}
+
+type noteKey struct{}
+
+// note is what a mounted handler reports about its request.
+type note struct {
+	unchanged bool
+	detail    string
+}
+
+// NoChange lets a mounted handler report that the request of ctx needs no record, for example as a dry run.
+func NoChange(ctx context.Context) {
+	if n, ok := ctx.Value(noteKey{}).(*note); ok {
+		n.unchanged = true
+	}
+}
+
+// DescribeChange lets a mounted handler set the detail of its request's record. It must not contain secrets.
+func DescribeChange(ctx context.Context, detail string) {
+	if n, ok := ctx.Value(noteKey{}).(*note); ok {
+		n.detail = detail
+	}
+}
+
+// RouteInfo describes who may use a route, and whether its requests are recorded.
+type RouteInfo struct {
+	Access   Access
+	Role     account.Role
+	Recorded bool
+}
+
+// Routes returns all routes by method and path. The method of a mounted handler's changes is given as POST.
+func (s *Server) Routes() map[string]RouteInfo {
+	all := map[string]RouteInfo{}
+	add := func(key string, e endpoint) {
+		if e.access != 0 {
+			all[key] = RouteInfo{e.access, e.role, e.recorded}
+		}
+	}
+	for key, e := range s.routes {
+		add(key, e)
+	}
+	for _, m := range s.mounts {
+		add("GET "+m.path, m.get)
+		add("POST "+m.path, m.change)
+	}
+	return all
+}

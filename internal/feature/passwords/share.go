@@ -26,7 +26,7 @@ const (
 	peerTimeout   = 5 * time.Second
 	syncInterval  = 2 * time.Second
 	fetchInterval = 3 * time.Second
-	// exportInterval is how often deleted files and changed addresses are noticed.
+	// exportInterval is how often deleted files are noticed.
 	exportInterval = 30 * time.Second
 	// missingDelay is how long a password may be missing before that is reported.
 	missingDelay = 10 * time.Second
@@ -183,6 +183,8 @@ type syncer struct {
 	vault    *Vault
 	complete time.Time // when no password was missing
 	exported time.Time
+	// addresses are those in the exported files.
+	addresses []string
 }
 
 func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
@@ -215,9 +217,10 @@ func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
 	}
 	_ = v.recordVersions(ctx) // retried; an unreachable store is reported elsewhere
 	err := v.activate()
-	if err == nil && time.Since(s.exported) >= exportInterval {
+	addresses := v.addresses()
+	if err == nil && (time.Since(s.exported) >= exportInterval || !slices.Equal(addresses, s.addresses)) {
 		if err = v.export(); err == nil {
-			s.exported = time.Now()
+			s.exported, s.addresses = time.Now(), addresses
 		}
 	}
 	if err != nil {

@@ -201,3 +201,18 @@ func TestServeHTTP_NeedsMutualTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestSync_URINamesNewMember(t *testing.T) {
+	a, _ := newMembers(t, true)
+	a.save(t, "shop", "secret")
+	s := syncer{vault: a.Vault}
+	s.sync(t.Context())
+	value := []byte(`{"conn_url": "postgres://c:5432/postgres"}`)
+	_, err := a.store.Apply(t.Context(), dcs.Txn{Then: []dcs.Op{{Key: "members/c", Value: value}}})
+	must(t, err)
+	s.sync(t.Context())
+	uri, err := os.ReadFile(filepath.Join(a.directory("shop"), "uri"))
+	if !bytes.Contains(uri, []byte("@a:5432,b:5432,c:5432/")) {
+		t.Errorf("got %s, %v", uri, err)
+	}
+}

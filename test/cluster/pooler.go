@@ -100,7 +100,8 @@ func (c *Cluster) StartPoolers(ctx context.Context, args ...string) error {
 func (c *Cluster) CreateAppUser(ctx context.Context) error {
 	primary, err := c.WaitPrimary(ctx, time.Minute)
 	for _, statement := range []string{
-		"CREATE ROLE " + AppUser + " LOGIN PASSWORD '" + AppPassword + "'", "GRANT ALL ON SCHEMA public TO " + AppUser,
+		"DO 'BEGIN CREATE ROLE " + AppUser + "; EXCEPTION WHEN duplicate_object THEN END'", // init's bootstrap has it
+		"ALTER ROLE " + AppUser + " LOGIN PASSWORD '" + AppPassword + "'", "GRANT ALL ON SCHEMA public TO " + AppUser,
 	} {
 		if err == nil {
 			_, err = primary.SQL(ctx, statement)

@@ -50,8 +50,14 @@ func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
 		result := s.inBackground(client, "SELECT 1")
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the stall to be reported", func(ctx context.Context) (bool, string) {
 			why := primary.Why(ctx)
-			return len(result) > 0 || strings.Contains(why, "no server connection for role app"), why
+			return len(result) > 0 || strings.Contains(why, "no server connection"), why
 		}))
+		if len(result) == 0 {
+			out, _ := s.ctlOutput("poolers")
+			if strings.Contains(primary.Why(s.ctx), "role app") || !strings.Contains(strings.Join(strings.Fields(out), " "), "role app") {
+				s.Errorf("only pghactl poolers must name the role:\n%s", out)
+			}
+		}
 		if len(result) > 0 { // newer versions of PgBouncer pass the server's error on, so that no client waits
 			if err := <-result; err == nil || !strings.Contains(err.Error(), "28P01") {
 				s.Errorf("got %v, want a failed login", err)

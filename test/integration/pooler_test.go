@@ -64,6 +64,8 @@ func TestPooler_PlannedChanges(t *testing.T) {
 		s.pooledExec(open, "BEGIN")
 		s.must(open.QueryRow(s.ctx, "SELECT pg_backend_pid()::text").Scan(&pid))
 		s.ctlFailsWrapped("pid "+pid+` (user app, database postgres, application "report"`, "switchover", "--force")
+		s.ctlFailsWrapped(`application "report"`, "restart", old.Name, "--force")
+		s.checkSessionsPrivate(old, "pid "+pid)
 		for _, p := range s.Poolers {
 			s.pooledExec(s.pooled(p, ""), "SELECT 1")
 		}

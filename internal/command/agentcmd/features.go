@@ -81,7 +81,8 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	reminder.Register(host, backups)
 	verify.Register(host, backups, client)
 	p.agent.SetBackupSource(source.New(host, backups))
-	declared := declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin))
+	declared := declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin),
+		poolers.UnusedSessions)
 	managed.Register(host, client, backups, declared.Pending, path)
 	p.agent.OnSnapshot = audit.Register(host).Observe
 	accounts.Register(host)

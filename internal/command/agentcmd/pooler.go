@@ -68,6 +68,7 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	text(&f.MetricsListen, "metrics-listen", "PGHA_POOLER_METRICS_LISTEN", "127.0.0.1:9127", "for HTTP")
 	text(&f.Dir, "dir", "PGHA_POOLER_DIR", "/run/pgha-pooler", "for generated files")
 	text(&f.PoolMode, "pool-mode", "PGHA_POOLER_POOL_MODE", "transaction", "pool mode")
+	text(&f.SessionAddress, "session-address", "PGHA_POOLER_SESSION_ADDRESS", "", "remedy for refused dumps")
 	text(&f.Program, "pgbouncer", "PGHA_POOLER_PGBOUNCER", "", "path of the program")
 	text(&f.passwordFile, "password-file", "PGHA_POOLERS_PASSWORD_FILE", "", "password of pgha.poolers")
 	text(&f.CertFile, "cert-file", "PGHA_TLS_CERT_FILE", "", "certificate for clients")

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"strconv"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/feature/pooler"
 )
 
@@ -74,9 +77,25 @@ func (a *app) runPoolers(ctx context.Context, name string) error {
 			paragraph(a.env.stdout, "warning: ", p.Summary)
 			paragraph(a.env.stdout, "  hint: ", p.Remedy)
 		}
+		printBlockers(a.env.stdout, list)
 	}
 	if unavailable > 0 {
 		return fmt.Errorf("%d of %d poolers cannot be paused", unavailable, len(list))
 	}
 	return nil
+}
+
+func printBlockers(w io.Writer, list []pooler.Status) {
+	for _, p := range list {
+		for _, session := range p.BlockedBy {
+			paragraph(w, "note: ", fmt.Sprintf("the last pause of pooler %s timed out on %s", p.Address, session))
+		}
+	}
+}
+
+// explainBlockedPause names the sessions that may have caused a failure. The leader's refusal has only their process
+// IDs, because it is public.
+func (a *app) explainBlockedPause(ctx context.Context, client *admin.Client, c *cluster.State) {
+	list, _ := pooler.List(ctx, client, c) // the caller reports the failure itself
+	printBlockers(a.env.stderr, list)
 }

@@ -108,6 +108,9 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(results, func(r admin.MemberResult) bool { return !r.OK && r.Member == c.Leader.Name }) {
+		a.explainBlockedPause(ctx, s.Client, c)
+	}
 	return a.finishResults("restart", results)
 }
 

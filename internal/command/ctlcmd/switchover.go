@@ -129,6 +129,9 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 	opt.Requester = cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME"))
 	result, err := s.Switchover(ctx, c, opt.Move, opt.timeout)
 	if err != nil {
+		if !opt.Failover {
+			a.explainBlockedPause(ctx, s.Client, c)
+		}
 		return a.env.ui.switchoverFailed(a.env, opt.Move, err)
 	}
 	if result.After == nil || a.out.structured() {

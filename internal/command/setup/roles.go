@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -92,5 +94,7 @@ func (p *plan) roleCommands() string {
     -c "CREATE ROLE admin LOGIN %s PASSWORD '%s'"
     -c "GRANT app TO admin WITH ADMIN OPTION"
     -c "GRANT pg_monitor TO admin"
-    -c "CREATE DATABASE app OWNER app"`, p.AppVerifier, attributes, p.adminVerifier)
+    -c "%s"
+    -c "CREATE DATABASE app OWNER app"`, p.AppVerifier, attributes, p.adminVerifier,
+		pooler.ReserveRole(config.DefaultPoolerUser))
 }

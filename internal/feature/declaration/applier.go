@@ -54,13 +54,15 @@ type Applier struct {
 	env feature.Env
 	// rotator provides the sessions, the passwords and the lock for changes of roles.
 	rotator *passwords.Rotator
+	unused  func(context.Context) []int
 	// applied holds the DeclaredID of the last successful run for pgha.declaration.
 	applied atomic.Value
 }
 
 // Register adds the service for pgha.declaration and the route Path. Declarations and rotations take turns.
-func Register(host *feature.Host, rotator *passwords.Rotator) *Applier {
-	a := &Applier{env: host.Env, rotator: rotator}
+// unused returns the process IDs of the sessions that poolers keep without a client. They do not prevent a drop.
+func Register(host *feature.Host, rotator *passwords.Rotator, unused func(context.Context) []int) *Applier {
+	a := &Applier{env: host.Env, rotator: rotator, unused: unused}
 	host.AddService(a.Service())
 	a.route().Mount(host)
 	return a
@@ -86,7 +88,7 @@ func (a *Applier) run(
 		return Plan{}, err
 	}
 	p := &planner{
-		decl: d, local: a.env.Settings().Config,
+		decl: d, local: a.env.Settings().Config, unused: a.unused,
 		keeper: a.rotator.Keeper(), connect: a.rotator.Connect, changed: a.rotator.Changed,
 	}
 	if p.conn, err = p.connectTo(ctx, ""); err != nil {

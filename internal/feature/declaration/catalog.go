@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 
@@ -114,22 +115,25 @@ func readCatalog(ctx context.Context, conn *pgx.Conn, d *config.Declaration) (*c
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, fmt.Errorf("could not read the roles and databases: %w", err)
 	}
-	return c, c.readUses(ctx, conn, d)
+	return c, nil
 }
 
-// readUses reads what depends on the roles and databases that d drops.
-func (c *catalog) readUses(ctx context.Context, conn *pgx.Conn, d *config.Declaration) (err error) {
+// readUses reads what depends on the roles and databases that d drops. It ignores the sessions that unused returns.
+func (c *catalog) readUses(
+	ctx context.Context, conn *pgx.Conn, d *config.Declaration, unused func(context.Context) []int,
+) (err error) {
+	ignored := sync.OnceValue(func() []int { return append([]int{}, unused(ctx)...) }) // nil would be NULL
 	c.roleUses, c.databaseUses = map[string]roleUses{}, map[string][]string{}
 	for _, r := range c.roles {
 		if d.Role(r.Name).Absent() {
-			if c.roleUses[r.Name], err = readRoleUses(ctx, conn, r.Name); err != nil {
+			if c.roleUses[r.Name], err = readRoleUses(ctx, conn, r.Name, ignored()); err != nil {
 				return fmt.Errorf("could not inspect role %s: %w", r.Name, err)
 			}
 		}
 	}
 	for _, db := range c.databases {
 		if d.Database(db.Name).Absent() {
-			if c.databaseUses[db.Name], err = readDatabaseUses(ctx, conn, db.Name); err != nil {
+			if c.databaseUses[db.Name], err = readDatabaseUses(ctx, conn, db.Name, ignored()); err != nil {
 				return fmt.Errorf("could not inspect database %s: %w", db.Name, err)
 			}
 		}
@@ -170,7 +174,7 @@ type roleUses struct {
 	connected    bool // it has open sessions
 }
 
-func readRoleUses(ctx context.Context, conn *pgx.Conn, role string) (u roleUses, err error) {
+func readRoleUses(ctx context.Context, conn *pgx.Conn, role string, ignored []int) (u roleUses, err error) {
 	u.dependencies, err = collect(ctx, conn, pgx.RowToStructByPos[dependency], `SELECT coalesce(i.datname::text, ''),
   coalesce(o.datname::text, ''), s.deptype = 'o', count(*)
  FROM pg_shdepend s JOIN pg_authid a ON s.refclassid = 'pg_authid'::regclass AND a.oid = s.refobjid
@@ -180,19 +184,19 @@ func readRoleUses(ctx context.Context, conn *pgx.Conn, role string) (u roleUses,
 	if err != nil {
 		return u, err
 	}
-	const sessions = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename::text = $1)"
-	err = conn.QueryRow(ctx, sessions, role).Scan(&u.connected)
+	const sessions = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename::text = $1 AND pid <> ALL ($2::int[]))"
+	err = conn.QueryRow(ctx, sessions, role, ignored).Scan(&u.connected)
 	return u, err
 }
 
 // readDatabaseUses returns what uses a database. PostgreSQL itself would drop inactive slots together with it.
-func readDatabaseUses(ctx context.Context, conn *pgx.Conn, name string) ([]string, error) {
+func readDatabaseUses(ctx context.Context, conn *pgx.Conn, name string, ignored []int) ([]string, error) {
 	return collect(ctx, conn, pgx.RowTo[string], `
  SELECT 'open sessions' FROM pg_stat_activity WHERE datname::text = $1
-  AND backend_type = 'client backend' AND application_name <> 'pgha'
+  AND backend_type = 'client backend' AND application_name <> 'pgha' AND pid <> ALL ($2::int[])
  UNION SELECT 'replication slot ' || slot_name FROM pg_replication_slots WHERE database::text = $1
  UNION SELECT 'prepared transactions' FROM pg_prepared_xacts WHERE database::text = $1
  UNION SELECT 'subscription ' || subname FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid
   WHERE datname::text = $1
- ORDER BY 1 LIMIT 10`, name)
+ ORDER BY 1 LIMIT 10`, name, ignored)
 }

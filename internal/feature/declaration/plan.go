@@ -6,6 +6,7 @@ package declaration
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -64,6 +65,7 @@ type planner struct {
 	keeper  passwords.Keeper
 	connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	changed func(ctx context.Context, role, password string)
+	unused  func(context.Context) []int // see Register
 	conn    *pgx.Conn
 	have    *catalog
 	refused config.Problems
@@ -96,6 +98,9 @@ func (p *planner) plan(ctx context.Context) (err error) {
 		return found
 	}
 	if p.have, err = readCatalog(ctx, p.conn, p.decl); err != nil {
+		return err
+	}
+	if err := p.have.readUses(ctx, p.conn, p.decl, p.unused); err != nil {
 		return err
 	}
 	return p.compare(ctx)
@@ -173,6 +178,9 @@ func (p *planner) execute(ctx context.Context) error {
 			return fmt.Errorf("could not create the schema of role %s in database %s: %w", s.role, s.database, err)
 		}
 	}
+	if err := p.endUnusedSessions(ctx); err != nil {
+		return fmt.Errorf("could not end the poolers' idle sessions: %w", err)
+	}
 	for _, name := range p.dropDatabases {
 		if _, err := p.conn.Exec(ctx, "DROP DATABASE "+quote(name)); err != nil {
 			return fmt.Errorf("could not drop database %s: %w", name, err)
@@ -189,6 +197,17 @@ func (p *planner) execute(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// endUnusedSessions ends the sessions that poolers keep for the databases and roles to drop.
+func (p *planner) endUnusedSessions(ctx context.Context) error {
+	if len(p.dropDatabases)+len(p.dropRoleSQL) == 0 {
+		return nil
+	}
+	_, err := p.conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+ WHERE pid = ANY ($1::int[]) AND state = 'idle' AND (datname::text = ANY ($2) OR usename::text = ANY ($3))`,
+		p.unused(ctx), p.dropDatabases, slices.Collect(maps.Keys(p.have.roleUses)))
+	return err
 }
 
 func (p *planner) transaction(ctx context.Context, statements []string) error {

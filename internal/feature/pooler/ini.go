@@ -39,6 +39,8 @@ type Config struct {
 	PoolMode                      string
 	// Replicas means that Server leads to the standbys instead.
 	Replicas bool
+	// SessionAddress is where clients get a session of their own, for the messages that they receive.
+	SessionAddress string
 	// Settings holds further settings of the [pgbouncer] section, as name=value.
 	Settings []string
 	// Password is that of the role and console user config.DefaultPoolerUser.
@@ -47,6 +49,14 @@ type Config struct {
 	CertFile, KeyFile, CAFile string
 	// ShutdownTimeout is how long clients are still served after a request to stop.
 	ShutdownTimeout time.Duration
+}
+
+// sessionAddress defaults to the ports of pgha-proxy.
+func (c Config) sessionAddress() string {
+	if c.Replicas {
+		return cmp.Or(c.SessionAddress, "port 5001")
+	}
+	return cmp.Or(c.SessionAddress, "port 5000")
 }
 
 // defaultSettings returns the settings that differ from PgBouncer's defaults and may be overridden.

@@ -26,6 +26,7 @@ RETURNS TABLE (usename pg_catalog.name, passwd pg_catalog.text)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $body$%s$body$`
 
 	lookupBody = pooledRole + ` AND session_user = '%s' AND NOT EXISTS (` + roleControllers + `session_user)
+  AND EXISTS (` + markedRole + `session_user)
 `
 	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles that can become a superuser
 	// or run programs on the server; see docs/security.md.
@@ -45,7 +46,18 @@ WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication
     WHERE NOT u.rolsuper AND g.rolname = `
 	// roleComment marks a role as created by pgha. The password of any other role is never changed.
 	roleComment = "Created by pgha for connection poolers"
+	// markRole, after ALTER ROLE, marks the role to which the lookup function responds. A name or a comment proves
+	// nothing, because a role with CREATEROLE can choose both. Only a superuser can store an unknown parameter.
+	markRole = " SET pgha.pooler = on"
+	// markedRole, followed by a role's name, selects that role if it has the mark.
+	markedRole = `SELECT FROM pg_catalog.pg_roles WHERE 'pgha.pooler=on' = ANY (rolconfig) AND rolname = `
 )
+
+// ReserveRole returns the SQL that creates the poolers' role without a login, so that no user can take its name.
+func ReserveRole(name string) string {
+	return fmt.Sprintf("CREATE ROLE %s; COMMENT ON ROLE %[1]s IS '%s'; ALTER ROLE %[1]s%[3]s",
+		name, roleComment, markRole)
+}
 
 // installTimeout bounds the work in one database.
 const installTimeout = 10 * time.Second
@@ -130,56 +142,68 @@ func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poo
 	if err != nil {
 		return err
 	}
-	var comment string
-	err = conn.QueryRow(ctx,
-		"SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles WHERE rolname = $1",
-		s.UserName()).Scan(&comment)
-	exists := err == nil
-	if !exists && !errors.Is(err, pgx.ErrNoRows) {
+	have := poolerRole{exists: true}
+	err = conn.QueryRow(ctx, `SELECT coalesce(shobj_description(oid, 'pg_authid'), ''), coalesce(rolpassword, ''),
+		EXISTS (`+markedRole+`$1) FROM pg_authid WHERE rolname = $1`,
+		s.UserName()).Scan(&have.comment, &have.verifier, &have.marked)
+	if errors.Is(err, pgx.ErrNoRows) {
+		have.exists = false
+	} else if err != nil {
 		return err
 	}
-	if exists && i.user == s.UserName() && i.password == password {
+	if have.marked && i.user == s.UserName() && i.password == password {
 		return nil
 	}
-	verifier, err := postgres.SCRAMVerifier(password)
+	if !have.marked || i.user != s.UserName() {
+		i.installed = map[uint32]bool{} // a dropped role has lost its CONNECT privileges
+	}
+	sql, postponed, err := roleStatement(s, password, have, func() bool { return i.accepted(ctx) })
+	if err == nil && sql != "" {
+		_, err = conn.Exec(ctx, sql)
+	}
 	if err != nil {
 		return err
 	}
-	if !exists {
-		i.installed = map[uint32]bool{} // a dropped role has lost its CONNECT privileges
+	if i.user, i.password = s.UserName(), password; postponed {
+		i.password = ""
 	}
-	sql, postponed := roleStatement(s.UserName(), verifier, exists, comment, func() bool { return i.accepted(ctx) })
-	if postponed {
-		password = ""
-	} else if sql != "" {
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return err
-		}
-	}
-	if i.user != s.UserName() {
-		i.installed = map[uint32]bool{}
-	}
-	i.user, i.password = s.UserName(), password
 	return nil
 }
 
-// roleStatement returns the SQL that gives the poolers' role the verifier, or "" if the role must remain unchanged. The
-// change is postponed until accepted returns true, because a mistake in this member's file must not lock the poolers
-// out.
+// poolerRole is the state of the role that has the poolers' name.
+type poolerRole struct {
+	exists, marked    bool
+	comment, verifier string
+}
+
+// roleStatement returns the SQL that prepares the poolers' role, or "" if it must remain unchanged. A new password is
+// postponed until accepted returns true, because a mistake in this member's file must not lock the poolers out.
+//
+// A role without the mark gets it only if its creator has known the password. Taking over any other would not be safe:
+// a session that is already open could set the password again.
 func roleStatement(
-	name, verifier string, exists bool, comment string, accepted func() bool,
-) (sql string, postponed bool) {
-	role := pgx.Identifier{name}.Sanitize()
-	switch {
-	case !exists:
-		return fmt.Sprintf("CREATE ROLE %s LOGIN PASSWORD '%s'; COMMENT ON ROLE %[1]s IS '%[3]s'",
-			role, verifier, roleComment), false
-	case comment != roleComment:
-		return "", false
+	s config.Poolers, password string, have poolerRole, accepted func() bool,
+) (sql string, postponed bool, err error) {
+	role := pgx.Identifier{s.UserName()}.Sanitize()
+	clause, err := postgres.PasswordClause(password)
+	switch matches := postgres.PasswordMatches(have.verifier, password); {
+	case err != nil:
+		return "", false, err
+	case !have.exists:
+		return ReserveRole(role) + "; ALTER ROLE " + role + " LOGIN " + clause, false, nil
+	case !have.marked && matches:
+		return "ALTER ROLE " + role + markRole, false, nil
+	case !have.marked && s.UsesAuthQuery():
+		return "", false, errors.New("a role of this name exists with another password, and is not trusted to read " +
+			"verifiers: correct the password in pgha.poolers, or drop the role, and pgha creates it again")
+	case matches || !have.marked || have.comment != roleComment:
+		return "", false, nil
+	case have.verifier == "": // reserved
+		return "ALTER ROLE " + role + " LOGIN " + clause, false, nil
 	case !accepted():
-		return "", true
+		return "", true, nil
 	}
-	return "ALTER ROLE " + role + " PASSWORD '" + verifier + "'", false
+	return "ALTER ROLE " + role + " " + clause, false, nil
 }
 
 func (i *installer) createFunction(ctx context.Context, conn *pgx.Conn) error {

@@ -1,24 +1,41 @@
 package pooler
 
-import "testing"
+import (
+	"regexp"
+	"testing"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres"
+)
 
 func TestRoleStatement_ChangesOnlyOwnRole(t *testing.T) {
+	right, err := postgres.SCRAMVerifier("secret")
+	must(t, err)
 	for name, tc := range map[string]struct {
-		exists, accepted bool
-		comment          string
-		want             string
-		postponed        bool
+		have                         poolerRole
+		accepted, postponed, refused bool
+		want                         string
 	}{
 		"a new role may only log in": {
-			want: `CREATE ROLE "Pool" LOGIN PASSWORD 'v'; COMMENT ON ROLE "Pool" IS 'Created by pgha for connection poolers'`,
+			want: `CREATE ROLE "Pool"; COMMENT ON ROLE "Pool" IS 'Created by pgha for connection poolers'; ` +
+				`ALTER ROLE "Pool" SET pgha.pooler = on; ALTER ROLE "Pool" LOGIN PASSWORD 'v'`,
 		},
-		"a pooler has the password":  {exists: true, comment: roleComment, accepted: true, want: `ALTER ROLE "Pool" PASSWORD 'v'`},
-		"no pooler has the password": {exists: true, comment: roleComment, postponed: true},
-		"created by an operator":     {exists: true, accepted: true},
+		"reserved": {have: poolerRole{true, true, roleComment, ""}, want: `ALTER ROLE "Pool" LOGIN PASSWORD 'v'`},
+		"a pooler has the password": {
+			have: poolerRole{true, true, roleComment, "old"}, accepted: true, want: `ALTER ROLE "Pool" PASSWORD 'v'`,
+		},
+		"no pooler has the password": {have: poolerRole{true, true, roleComment, "old"}, postponed: true},
+		"created by an operator":     {have: poolerRole{true, true, "", "old"}, accepted: true},
+		"its creator knew the password": {
+			have: poolerRole{true, false, "", right}, want: `ALTER ROLE "Pool" SET pgha.pooler = on`,
+		},
+		"a user has forged the comment":     {have: poolerRole{true, false, roleComment, "old"}, accepted: true, refused: true},
+		"a user has forged a reserved role": {have: poolerRole{true, false, roleComment, ""}, refused: true},
 	} {
-		sql, postponed := roleStatement("Pool", "v", tc.exists, tc.comment, func() bool { return tc.accepted })
-		if sql != tc.want || postponed != tc.postponed {
-			t.Errorf("%s: got %q, postponed %t", name, sql, postponed)
+		sql, postponed, err := roleStatement(config.Poolers{User: "Pool"}, "secret", tc.have, func() bool { return tc.accepted })
+		sql = regexp.MustCompile(`SCRAM[^']*`).ReplaceAllString(sql, "v")
+		if sql != tc.want || postponed != tc.postponed || (err != nil) != tc.refused {
+			t.Errorf("%s: got %q, postponed %t, %v", name, sql, postponed, err)
 		}
 	}
 }

@@ -60,6 +60,7 @@ type Manager struct {
 	forStop     atomic.Pointer[Pause] // the same, if the stop hook has made it
 	epoch       uint64                // of the last role change that was handled
 	changed     sync.Map              // the passwords that were passed to RefreshLogin, by role
+	blockers    sync.Map              // of the last pause, by the pooler's address
 	installing  sync.Mutex            // concurrent changes of one role or function would fail
 }
 
@@ -138,7 +139,7 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 			if time.Since(checked) >= checkInterval {
 				list := m.Status(ctx)
 				if ctx.Err() == nil {
-					env.Problems.Set("poolers", Problems(list)...)
+					env.Problems.Set("poolers", publicProblems(list)...)
 				}
 				m.repair(ctx, list)
 				if !slices.ContainsFunc(list,

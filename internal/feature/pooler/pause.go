@@ -55,6 +55,7 @@ func (m *Manager) Pause(ctx context.Context, o PauseOptions) (*Pause, error) {
 	}
 	ctx, cancel := context.WithDeadline(ctx, p.limit)
 	defer cancel()
+	m.blockers.Clear()
 	p.all = m.open(ctx, s)
 	failure := func() error {
 		i := slices.IndexFunc(p.all, func(t *target) bool { return t.err != nil })
@@ -173,7 +174,11 @@ func (p *Pause) drain(ctx context.Context, timeout time.Duration) {
 			return p.withdraw(ctx, t)
 		case errors.Is(err, context.DeadlineExceeded):
 			t.hint = "end these sessions, or raise pgha.poolers.drain_timeout"
-			return fmt.Errorf("transactions did not finish within %s: %s", timeout, t.runningTransactions(ctx))
+			summary, sessions := t.runningTransactions(ctx)
+			p.m.blockers.Store(t.Address, blockers{sessions, time.Now()})
+			p.m.opts.Log.Info("sessions have blocked the pause of a pooler", zap.String("pooler", t.Address),
+				zap.Strings("sessions", sessions))
+			return fmt.Errorf("transactions did not finish within %s: %s", timeout, summary)
 		}
 		return err
 	})

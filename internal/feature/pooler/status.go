@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
@@ -42,8 +43,32 @@ type Status struct {
 	Waiting  int               `json:"waiting"`
 	Servers  int               `json:"servers"`
 	Problems []problem.Problem `json:"problems,omitempty"`
+	// BlockedBy describes the sessions on which a pause has timed out within blockersShown.
+	BlockedBy []string `json:"blocked_by,omitempty"`
 
 	stalledRoles []string
+}
+
+// blockersShown is how long Status reports the sessions on which a pause has timed out.
+const blockersShown = 30 * time.Second
+
+type blockers struct {
+	sessions []string
+	at       time.Time
+}
+
+// publicProblems is like Problems, but names no role or database, because anybody can read an agent's problems.
+func publicProblems(list []Status) (problems []problem.Problem) {
+	for _, s := range list {
+		for _, p := range s.Problems {
+			if p.Code == PoolerStalled {
+				p.Summary = "pooler " + s.Address + " has waiting clients and no server connection for them; " +
+					"pghactl poolers names their role"
+			}
+			problems = append(problems, p)
+		}
+	}
+	return problems
 }
 
 // Problems returns the problems of all poolers.
@@ -73,6 +98,10 @@ func (m *Manager) Status(ctx context.Context) []Status {
 	for _, t := range targets {
 		s := t.status()
 		s.OnMember = m.opts.Settings().OnMembers && !t.optional
+		stored, _ := m.blockers.Load(t.Address)
+		if b, ok := stored.(blockers); ok && time.Since(b.at) < blockersShown {
+			s.BlockedBy = b.sessions
+		}
 		list = append(list, s)
 	}
 	return list

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -73,13 +74,13 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if err := enablePreparedStatements(s.settings, s.config.Version); err != nil {
 		return err
 	}
-	if err := s.config.writeFiles(s.settings); err != nil {
-		return err
-	}
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+	if err := s.configure(running, &wg); err != nil {
+		return err
+	}
 	if err := s.serveHTTP(running, &wg); err != nil {
 		return err
 	}
@@ -121,6 +122,18 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		<-exited
 	}
 	return nil
+}
+
+// configure starts the relay, if one is needed, and writes PgBouncer's files.
+func (s *Supervisor) configure(ctx context.Context, wg *sync.WaitGroup) (err error) {
+	c, settings := s.config, maps.Clone(s.settings)
+	if r := s.newRelay(); r != nil {
+		if c.Server, err = r.start(ctx, wg); err != nil {
+			return err
+		}
+		settings["server_tls_sslmode"] = "disable" // the relay encrypts the connection to the route
+	}
+	return c.writeFiles(settings)
 }
 
 // keep ends pauses, handles failovers and reloads changed certificates, until ctx ends.

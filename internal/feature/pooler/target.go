@@ -327,28 +327,30 @@ func (t *target) checkRoutes(ctx context.Context) error {
 	return err
 }
 
-// runningTransactions describes the sessions that hold a server connection.
-func (t *target) runningTransactions(ctx context.Context) string {
+// runningTransactions describes the sessions that hold a server connection. summary is for errors, which any client of
+// the REST API can read, and so has only their process IDs.
+func (t *target) runningTransactions(ctx context.Context) (summary string, sessions []string) {
 	const shown = 5
 	servers, serversErr := t.query(ctx, "SHOW SERVERS")
 	clients, clientsErr := t.query(ctx, "SHOW CLIENTS")
 	if err := cmp.Or(serversErr, clientsErr); err != nil {
-		return "could not list them: " + err.Error()
+		return "could not list them: " + err.Error(), nil
 	}
-	var list []string
+	var pids []string
 	for _, client := range clients {
 		i := slices.IndexFunc(servers, func(s row) bool { return client["link"] != "" && s["ptr"] == client["link"] })
 		if i < 0 || !t.whole && !slices.Contains(t.pausable, client["database"]) {
 			continue
 		}
-		list = append(list, printable(fmt.Sprintf("pid %s (user %s, database %s, application %q, client %s)",
+		pids = append(pids, printable("pid "+servers[i]["remote_pid"]))
+		sessions = append(sessions, printable(fmt.Sprintf("pid %s (user %s, database %s, application %q, client %s)",
 			servers[i]["remote_pid"], client["user"], client["database"], client["application_name"], client["addr"])))
 	}
 	switch {
-	case len(list) == 0:
-		return "none is running now, so someone may have run RESUME"
-	case len(list) > shown:
-		list = append(list[:shown], fmt.Sprintf("and %d more", len(list)-shown))
+	case len(pids) == 0:
+		return "none is running now, so someone may have run RESUME", nil
+	case len(pids) > shown:
+		pids, sessions = append(pids[:shown], fmt.Sprintf("and %d more", len(pids)-shown)), sessions[:shown]
 	}
-	return strings.Join(list, ", ")
+	return strings.Join(pids, ", "), sessions
 }

@@ -52,7 +52,10 @@ spec:
 {{- if kindIs "bool" $value }}{{ $value = ternary 1 0 $value }}{{ end }}
             - {{ printf "--set=%s=%s" $key (ternary $value (toJson $value) (kindIs "string" $value)) | quote }}
 {{- end }}
-          env: {{- include "pgha.poolerPassword" . | nindent 12 }}
+          env:
+            {{- include "pgha.poolerPassword" . | nindent 12 }}
+            # A variable, because an older pooler.image would reject the flag.
+            - {name: PGHA_POOLER_SESSION_ADDRESS, value: "{{ include "pgha.name" . }}.{{ .Release.Namespace }}.svc:5432"}
           ports:
             - {name: pooler, containerPort: 6432}
             - {name: pooler-metrics, containerPort: 9127}

@@ -17,7 +17,8 @@ func TestRemove_DeletesAllBatchesUnlessLeaderChanged(t *testing.T) {
 	c.lead("b", restapi.RolePrimary)
 	_, err := c.Remove(t.Context(), confirmed)
 	expectError(t, err, "nothing was deleted")
-	result, err := c.Remove(t.Context(), c.state())
+	confirmed = c.state() // it now includes the audit trail, with the refused attempt
+	result, err := c.Remove(t.Context(), confirmed)
 	if want := len(confirmed.Snapshot.KVs); err != nil || result.KeysDeleted != want {
 		t.Errorf("deleted %d of %d keys: %v", result.KeysDeleted, want, err)
 	}

@@ -890,6 +890,25 @@ spec:
                   description: Metrics, alerts and dashboards (docs/how-to/monitoring.md). Also set access.monitoring.
                   nullable: true
                   properties:
+                    agentEndpoint:
+                      description: scheme, tlsConfig and basicAuth of the agents' endpoint in the PodMonitor; needed with requireLogin.
+                      nullable: true
+                      properties:
+                        basicAuth:
+                          nullable: true
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        scheme:
+                          enum:
+                            - http
+                            - https
+                          nullable: true
+                          type: string
+                        tlsConfig:
+                          nullable: true
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                      type: object
                     dashboards:
                       description: create a ConfigMap for Grafana's dashboard sidecar; one release is enough for all clusters
                       nullable: true
@@ -1321,6 +1340,10 @@ spec:
                   minimum: 1
                   nullable: true
                   type: integer
+                requireLogin:
+                  description: Require a login for everything on port 8008 but the health checks. Create accounts with `pghactl account add`.
+                  nullable: true
+                  type: boolean
                 resources:
                   description: Resources of each member. With all defaults the release requests 2080m CPU; see profiles/laptop.yaml for less.
                   nullable: true

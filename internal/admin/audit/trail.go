@@ -36,7 +36,7 @@ type Trail struct {
 
 // Register starts the audit trail. The agent must pass each snapshot to Observe of the result.
 func Register(host *feature.Host) *Trail {
-	t := newTrail(host.Log.Named("audit"))
+	t := newTrail(host.Log)
 	host.REST.OnChange(func(c restapi.Change) {
 		e := newEntry(c.Actor, c.Request, c.Detail)
 		e.Member, e.Outcome = host.Member.State().Name, string(c.Outcome)

@@ -253,6 +253,7 @@ func TestPooler_DropAndRoleTrust(t *testing.T) {
 		}
 		// Now it is like the role of an older version.
 		s.sql(primary, "ALTER ROLE pgha_pooler PASSWORD '"+cluster.PoolerPassword+"'")
+		s.sql(primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'previous'")
 		s.must(s.Poolers[1].WaitReady(s.ctx))
 	})
 }

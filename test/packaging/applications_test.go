@@ -219,7 +219,8 @@ func (a *applications) expectName(h *host) {
 
 // addMember uses the token from before the name was added.
 func (a *applications) addMember() {
-	added := a.client
+	added := a.network.addInstalled("db4")
+	added.waitFor(sql("SELECT 1"), "1") // init inspects the cluster of Debian's package
 	added.show(a.join + " --join")
 	a.host.waitFor(a.via(added.address+":5000", "SELECT pg_is_in_recovery()"), "f")
 	a.expectName(added)

@@ -152,8 +152,9 @@ func TestUnits_PassSystemdAnalyze(t *testing.T) {
 		if len(settings["Service.ExecStart"]) != 1 {
 			t.Fatalf("%s: ExecStart = %q", name, settings["Service.ExecStart"])
 		}
-		// systemd-analyze requires the program to exist, and pgha-agent may not be installed.
-		text := strings.ReplaceAll(readFile(t, "systemd/"+name), "/usr/bin/pgha-agent", "/bin/true")
+		// systemd-analyze requires the program to exist, and these may not be installed.
+		text := strings.NewReplacer("/usr/bin/pgha-agent", "/bin/true", "/usr/sbin/keepalived", "/bin/true").
+			Replace(readFile(t, "systemd/"+name))
 		unit := filepath.Join(dir, name)
 		if err := os.WriteFile(unit, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -30,7 +30,8 @@ func (s *settings) describeActor(r *http.Request, a account.Actor) account.Actor
 	a.From, _, _ = net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
 	a.ClaimedUser, a.Via = claim("user"), cmp.Or(claim("via"), "REST API")
 	if claim("account") != "" && s.isMember(r) {
-		a.Account, a.Credential, a.From = claim("account"), "", claim("from")
+		a.Account, a.From = claim("account"), claim("from")
+		a.Credential = ""
 	}
 	return a
 }

@@ -144,7 +144,8 @@ func change(ctx context.Context, store storekey.Store, r Request) (Info, error) 
 		if all[r.Name] = a; r.Action == Remove {
 			delete(all, r.Name)
 		}
-		*stored, info.Role, info.PasswordChanged = all, a.Role, a.Changed
+		*stored = all
+		info.Role, info.PasswordChanged = a.Role, a.Changed
 	})
 	if refusal != nil {
 		return Info{}, feature.Refuse(http.StatusConflict, "conflict", refusal)

@@ -170,7 +170,8 @@ func planPause(state *cluster.State, pause bool) plan {
 			Effect: "Starts maintenance mode. PostgreSQL keeps running, but there is no automatic failover.",
 		}
 	}
-	p.Href, p.Command, p.Role = Path+"/actions/"+name, commandLine(name, state.Scope), account.Operator
+	p.Href, p.Command = Path+"/actions/"+name, commandLine(name, state.Scope)
+	p.Role = account.Operator
 	if pause == state.Config.Pause {
 		p.Checks = []notice{{Tone: toneCritical, Text: outcome + " already"}}
 	}

@@ -19,7 +19,7 @@ const (
 func (l *life) adopt() {
 	if len(l.hosts) != 1 {
 		l.abandon()
-		h := l.network.addInstalled("old")
+		h := l.network.addInstalled("plain")
 		h.waitFor(sql("SELECT 1"), "1")
 		h.run("pg_conftool set listen_addresses '*' && systemctl restart postgresql@" + l.major + "-main")
 		h.run("echo host all all samenet scram-sha-256 >>/etc/postgresql/" + l.major + "/main/pg_hba.conf")
@@ -29,7 +29,7 @@ func (l *life) adopt() {
 		l.hosts[0].run("dpkg --install pgha_*.deb")
 	}
 	first := l.hosts[0]
-	l.hosts = append(l.hosts, l.network.addInstalled("new1"), l.network.addInstalled("new2"))
+	l.hosts = append(l.hosts, l.network.addInstalled("copy1"), l.network.addInstalled("copy2"))
 	first.run("install -d -o postgres " + sharedDir + "/adopted")
 	command := l.withAddresses(documentedIn(l.t, adoptPage, adoptFlags+" --pooler --backup "+sharedDir)) + "/adopted"
 	l.customize(first)
@@ -192,7 +192,7 @@ func (l *life) finishAdoption() {
 	data := first.run(sql("SHOW data_directory"))
 	l.cutPower()
 	first.expect("pg_lsclusters --no-header | grep -c -e online -e "+data, "0")
-	first.expect("pghactl list | grep -c role_access_denied", "0")
+	first.expect("pghactl list | grep -c 'role_access_denied\\|setting_hidden'", "0")
 
 	units := first.run("ls /etc/systemd/system/multi-user.target.wants | grep ^pgha- | xargs")
 	inode := first.run("stat -c %i " + data + "/PG_VERSION")

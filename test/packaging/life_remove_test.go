@@ -34,14 +34,16 @@ func (l *life) removePgha() {
 		stopAgent,
 		`sed -i -E '/^(#|archive_|recovery_|restart_after_crash|ssl|synchroni[a-z]+_standby_)/d' $data/postgresql.conf`,
 		`sed -i "s|'postgresql.base.conf'|'$data/postgresql.base.conf'|" $data/postgresql.conf`,
-		`sed -i '/^#/d; /clientcert=/d' $data/pg_hba.conf`,
+		`sed -i '/^#/d; /clientcert=/d; /pgha_pooler/d' $data/pg_hba.conf`,
 		"pg_createcluster 17 db --datadir $data --port 5432 --start-conf auto",
 		"pg_conftool 17 db set ssl on",
 		"pg_conftool 17 db set ssl_cert_file /etc/ssl/certs/ssl-cert-snakeoil.pem",
 		"pg_conftool 17 db set ssl_key_file /etc/ssl/private/ssl-cert-snakeoil.key",
 		"systemctl enable --now postgresql postgresql@17-db",
 		`runuser -u postgres -- psql --cluster 17/db -c "SELECT pg_drop_replication_slot(slot_name) `+
-			`FROM pg_replication_slots WHERE slot_name IN ('db1', 'db2', 'db3')"`))
+			`FROM pg_replication_slots WHERE slot_name IN ('db1', 'db2', 'db3')"`,
+		`echo "SELECT format('ALTER ROLE %I PASSWORD NULL', rolname) FROM pg_roles WHERE rolname ~ '^(replicator$|pgha_)' \gexec" |`,
+		"runuser -u postgres -- psql --cluster 17/db"))
 	l.redirect(regexp.MustCompile(`@.*`).ReplaceAllString(l.psql,
 		"@"+leader.address+"/app?sslmode=require&keepalives_idle=1&keepalives_interval=1'"))
 	for _, h := range l.hosts {
@@ -63,6 +65,7 @@ func (l *life) removePgha() {
 	leader.show("pg_lsclusters; cat /etc/postgresql/*/db/{postgresql,pg_hba}.conf")
 	leader.expect(sql("SELECT count(*), current_setting('synchronous_standby_names'), current_setting('archive_mode'), "+
 		"current_setting('restart_after_crash') FROM pg_replication_slots"), "0||off|on")
+	leader.expect(sql("SELECT count(rolpassword) FROM pg_authid WHERE rolname IN ('replicator', 'pgha_pooler')"), "0")
 	leader.expect(`grep -c '\.pgha\|/etc/pgha\|pgha-agent' /etc/postgresql/*/db/postgresql.conf`, "0")
 }
 

@@ -97,7 +97,7 @@ func findAdoption(ctx context.Context, o *Options) (a adoption, _ *server, err e
 // checkRole verifies that the first host adopts a primary, and any other host one of its standbys.
 func (p *plan) checkRole(s *server) error {
 	const clone = "to clone the primary instead, stop and disable this server, and omit --adopt"
-	isFirst := p.Address == p.Hosts[0] && !p.Join
+	isFirst := p.Address == p.Hosts[0]
 	switch {
 	case isFirst && s.Standby:
 		return flagError("adopt", "", "this server is a standby", "begin on the primary's host, listed first in --hosts")
@@ -141,6 +141,10 @@ func (p *plan) checkAdopted(ctx context.Context) error {
 
 // runAdoption is Run for a host whose server is adopted.
 func runAdoption(ctx context.Context, o Options, console Console) error {
+	if o.Join {
+		return flagError("adopt", "", "applies only to the first hosts of a cluster, not with --join",
+			"stop and disable this server, and omit --adopt to clone the primary")
+	}
 	a, s, err := findAdoption(ctx, &o)
 	if err != nil {
 		return err
@@ -300,6 +304,7 @@ SELECT 'CREATE ROLE ' || r FROM unnest('{%[1]s,%[2]s,%[3]s}'::text[]) r WHERE to
 ALTER ROLE %[1]s LOGIN REPLICATION %[4]s;
 ALTER ROLE %[2]s LOGIN %[5]s;
 GRANT CONNECT ON DATABASE postgres TO %[2]s;
+GRANT pg_read_all_stats TO %[2]s; -- a clone first queries the size of the tablespaces
 GRANT EXECUTE ON FUNCTION %[6]s TO %[2]s;`, adoptedReplicationRole, adoptedRewindRole, clientsRole,
 		replication, rewind, strings.Join(postgres.RewindFunctions(), ", ")))
 	if err != nil {

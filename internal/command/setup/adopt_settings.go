@@ -240,6 +240,7 @@ func (p *plan) adoptedConfiguration(text []byte) []byte {
 		"bootstrap.post_bootstrap":                     nil,
 		"bootstrap.dcs.pgha.adopted":                   p.Adopted,
 		"bootstrap.dcs.postgresql.parameters":          nil,
+		"bootstrap.dcs.pgha.tune":                      nil, // other sizes would change the plans of running applications
 	}
 	if s := p.server; s != nil {
 		shared, local := s.parameters(len(p.Hosts))

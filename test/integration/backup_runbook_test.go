@@ -149,7 +149,7 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 
 func TestBackup_RunbookCluster(t *testing.T) {
 	t.Parallel()
-	const section = "The cluster is lost"
+	const section = "A cluster without `init` is lost"
 	s := newRunbookScenario(t)
 	r := newRunbook(t, section)
 	for _, m := range slices.Backward(s.Members) {

@@ -43,7 +43,7 @@ func events() []event {
 
 		// lose-two
 
-		// lose-all
+		{"lose-all", (*life).loseAll},
 
 		// witness
 
@@ -67,7 +67,7 @@ func TestPackage_Life(t *testing.T) {
 	if strings.HasPrefix(selected[0].name, "adopt") { // these bring their own servers
 		l = startClientOnly(t)
 	} else {
-		l = startLife(t, "")
+		l = startLife(t, "--encrypt-backups")
 	}
 	for _, e := range selected {
 		start := time.Now()

@@ -74,7 +74,7 @@ func (f *finder) inCluster() {
 			WithRemedy("fix the cause that pghactl why %s shows", f.Scope))
 	case init.State == election.BootstrapNever:
 		f.add("", problem.New(problem.NotBootstrapped, "the cluster was never bootstrapped").
-			WithRemedy("start an agent whose configuration has a bootstrap section"))
+			WithRemedy("see the members' problems, or start an agent whose configuration has a bootstrap section"))
 	case init.State == election.BootstrapRunning && init.RunnerEver && init.Runner == "":
 		f.add("", problem.New(problem.BootstrapAbandoned, "the member that began the bootstrap has disappeared").
 			WithRemedy("start that member again, or wait for another member with a bootstrap section to take over"))

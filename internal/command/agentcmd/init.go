@@ -40,6 +40,9 @@ pgBackRest's variables, such as PGBACKREST_REPO1_S3_KEY; the token carries them 
 --adopt makes the running server of this host the primary, with its data, settings and pg_hba. It
 shows a plan, waits until the other hosts are set up, and then restarts the server once.
 
+--restore recreates a cluster whose hosts are all lost from its backups, and takes over their
+repository. With the old token, clients keep their CA certificate. The hosts may have new addresses.
+
 With three or more hosts, each commit waits for one standby, so a failover loses no acknowledged
 commit. This adds a network round trip and the standby's WAL flush to each commit. For
 asynchronous replication, use --synchronous-mode off.
@@ -54,6 +57,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
   pgha-agent init --token - < token.txt          # on the other hosts
   pgha-agent init --token - --join < token.txt   # add this host, or replace a lost one
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --adopt   # keep the existing database
+  pgha-agent init --restore --hosts 10.0.1.1,10.0.1.2,10.0.1.3 --backup /mnt/backups --token -
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
   pgha-agent init -o json                        # print the token and connection strings again`,
@@ -72,6 +76,9 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f.StringVar(&o.DNSName, "dns-name", "", "name of a load balancer, for the certificates and connection strings")
 	f.BoolVar(&o.Proxy, "proxy", false, "add ports 5000 and 5001 to a member that an earlier version has set up")
 	f.StringVar(&o.Backup, "backup", "", "shared directory, or s3://, gs:// or azblob:// URL, for backups")
+	f.BoolVar(&o.EncryptBackups, "encrypt-backups", false, "encrypt the backups with a random passphrase")
+	f.BoolVar(&o.Restore, "restore", false, "recreate a lost cluster, with its settings, from --backup")
+	f.StringVar(&o.ToTime, "to-time", "", "time at which --restore stops (default: the end of the archive)")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
 	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")
 	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, with one restart")

@@ -255,6 +255,9 @@ func (p *plan) adoptedConfiguration(text []byte) []byte {
 			}
 		}
 	}
+	if p.Restore { // it has a bootstrap section of its own, or none
+		maps.DeleteFunc(values, func(path string, _ any) bool { return strings.HasPrefix(path, "bootstrap.") })
+	}
 	for _, path := range slices.Sorted(maps.Keys(values)) {
 		if setNode(doc.Content[0], strings.Split(path, "."), values[path]) != nil {
 			return nil

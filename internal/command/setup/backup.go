@@ -47,7 +47,7 @@ func (p *plan) parseBackup() (err error) {
 func (p *plan) readBackupOptions(environ []string) error {
 	if p.backup.PgBackRest == nil {
 		p.BackupOptions = nil
-		return nil
+		return p.completeCipher()
 	}
 	options, global := map[string]string{}, p.backup.PgBackRest.Global
 	maps.Copy(options, p.BackupOptions)
@@ -69,7 +69,7 @@ func (p *plan) readBackupOptions(environ []string) error {
 		}
 	}
 	p.BackupOptions = options
-	return nil
+	return p.completeCipher()
 }
 
 func (p *plan) backupOptionsText() string {
@@ -86,34 +86,61 @@ type probeRequest struct {
 	Settings        *config.PgBackRest
 	Options         map[string]string
 	Cluster, BinDir string
-	// MustBeEmpty refuses a repository that already has a stanza of the cluster's name.
-	// MustExist refuses one that has none.
-	MustBeEmpty, MustExist bool
+	// Find requests the restore point for ToTime, and writes nothing. Cluster may then be empty.
+	Find   bool
+	ToTime time.Time
 }
 
-// probeResult is the output of RunProbe. It is empty after a success.
-type probeResult struct{ Problem, Hint string }
+// probeResult is the output of RunProbe. Problem is empty after a success.
+type probeResult struct {
+	Problem, Hint string
+	// SystemID identifies the database system of the cluster's stanza. It is zero if there is no such stanza.
+	SystemID uint64
+	Found    restorePoint
+}
 
-// checkBackup verifies the access to the repository in another process, which runs as postgres.
-func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
-	if p.backup.PgBackRest == nil {
-		return nil
-	}
-	fmt.Fprintln(progress, "Checking the backup location...")
-	input, err := json.Marshal(probeRequest{p.backup.PgBackRest, p.BackupOptions, p.Cluster, p.BinDir, p.first, p.Join})
+// runProbe completes the request, and serves it in another process, which runs as postgres.
+func (p *plan) runProbe(ctx context.Context, r probeRequest) (result probeResult, _ error) {
+	r.Settings, r.Options, r.BinDir = p.backup.PgBackRest, p.BackupOptions, p.BinDir
+	input, err := json.Marshal(r)
 	if err != nil {
-		return err
+		return result, err
 	}
-	var result probeResult
 	out, err := runWithInput(ctx, bytes.NewReader(input), "/proc/self/exe", ProbeCommand)
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &result)
 	}
 	if err != nil {
-		result = probeResult{"could not check the location: " + err.Error(), "check that its server responds"}
+		result.Problem, result.Hint = "could not check the location: "+err.Error(), "check that its server responds"
 	}
 	if result.Problem != "" {
-		return flagError("backup", p.backup.To, result.Problem, result.Hint)
+		return result, flagError("backup", p.backup.To, result.Problem, result.Hint)
+	}
+	return result, nil
+}
+
+// checkBackup verifies the access to the repository, and that it has the cluster's files only if that cluster is running
+// or is being restored.
+func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
+	if p.backup.PgBackRest == nil {
+		return nil
+	}
+	fmt.Fprintln(progress, "Checking the backup location...")
+	result, err := p.runProbe(ctx, probeRequest{Cluster: p.Cluster})
+	switch used, expected := result.SystemID != 0, p.Join || p.Restore; {
+	case err != nil:
+		return err
+	case expected && !used:
+		return flagError("backup", p.backup.To, "this host does not find the cluster's files in the repository",
+			"check that all hosts share the same storage there\ncheck pghactl backup list")
+	case !expected && used && p.first:
+		return flagError("backup", p.backup.To, "the repository already belongs to another cluster named "+p.Cluster,
+			"for a new cluster, use another location or --cluster\nif that cluster is lost, add --restore")
+	case !expected && used && p.findRunning(ctx, memberURLs(p.Hosts), result.SystemID) == "":
+		return flagError("backup", p.backup.To,
+			"the repository has the files of cluster "+p.Cluster+", but none of its hosts responds",
+			"if they are all lost, add --restore, on the first host first\n"+
+				"otherwise start one, and check that this host can reach its port 8008")
 	}
 	var root, dir syscall.Stat_t
 	if len(p.Hosts) > 1 && syscall.Stat("/", &root) == nil && syscall.Stat(p.backup.To, &dir) == nil &&
@@ -146,7 +173,7 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 		path := r.Settings.Global[first.Name+"-path"]
 		hint = "mount storage that all hosts share there, and run: chown postgres: " + path
 		if _, err := os.Stat(path); err != nil { // pgBackRest would create it on the local disk
-			return probeResult{"could not find the directory: " + err.Error(), hint}
+			return probeResult{Problem: "could not find the directory: " + err.Error(), Hint: hint}
 		}
 	}
 	// As variables, secrets are not written to disk and are removed from errors. By default, requests are retried for a
@@ -155,7 +182,7 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 	maps.Copy(options, r.Options)
 	for name, value := range options {
 		if err := os.Setenv(variablePrefix+strings.ToUpper(strings.ReplaceAll(name, "-", "_")), value); err != nil {
-			return probeResult{"could not set " + name + ": " + err.Error(), hint}
+			return probeResult{Problem: "could not set " + name + ": " + err.Error(), Hint: hint}
 		}
 	}
 	local := repo.Local{
@@ -164,35 +191,39 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 		DataDir: filepath.Join(dir, "data"),
 		Runner:  proc.Runner{Log: zap.NewNop()},
 	}
+	if r.Find {
+		return r.find(ctx, local, hint)
+	}
 	tool := repo.New(config.Backup{PgBackRest: r.Settings}, local)
 	catalog, err := tool.Catalog(ctx, "")
-	const codeOptionRequired = 37 // a listing does not return the message of this exit status
-	if failure, ok := errors.AsType[*repo.Error](err); ok && failure.Code == codeOptionRequired {
-		return probeResult{"the credentials or another required option of pgBackRest are missing", hint}
-	}
 	if repo.IgnoreUnlistedWAL(err) != nil {
-		return probeResult{"could not read the repository: " + err.Error(), hint}
-	}
-	if r.MustBeEmpty && catalog.SystemID != 0 {
-		return probeResult{
-			"the repository already belongs to another cluster named " + r.Cluster,
-			"use another location or --cluster\nto restore that cluster, see docs/how-to/backup-sources.md",
-		}
-	}
-	if r.MustExist && catalog.SystemID == 0 {
-		return probeResult{
-			"this host does not find the cluster's files in the repository", hint + "\ncheck pghactl backup list",
-		}
+		return unreadable(err, hint)
 	}
 	// pgBackRest writes to a repository only on behalf of a data directory.
 	if _, err := run(ctx, filepath.Join(r.BinDir, "initdb"), "--no-sync", "--wal-segsize=1",
 		local.DataDir); err != nil {
 		return probeResult{
-			"could not create a temporary cluster for the check: " + err.Error(), "free 30 MB in " + os.TempDir(),
+			Problem: "could not create a temporary cluster for the check: " + err.Error(),
+			Hint:    "free 30 MB in " + os.TempDir(),
 		}
 	}
 	if err := tool.Probe(ctx); err != nil {
-		return probeResult{"could not write to the repository: " + err.Error(), hint}
+		return probeResult{Problem: "could not write to the repository: " + err.Error(), Hint: hint}
 	}
-	return probeResult{}
+	return probeResult{SystemID: catalog.SystemID}
+}
+
+// unreadable returns the result for a failed listing. hint is the remedy for a wrong location or wrong credentials.
+func unreadable(err error, hint string) probeResult {
+	const codeOptionRequired = 37 // a listing does not return the message of this exit status
+	switch failure, ok := errors.AsType[*repo.Error](err); {
+	case ok && failure.Code == codeOptionRequired:
+		return probeResult{Problem: "the credentials or another required option of pgBackRest are missing", Hint: hint}
+	case ok && (strings.Contains(failure.Text, "CryptoError") || strings.Contains(failure.Text, "FormatError")):
+		return probeResult{
+			Problem: "the repository has backups that cannot be read: the passphrase is wrong, missing or not needed",
+			Hint:    passphraseHint + "\nfor a new cluster, use another location",
+		}
+	}
+	return probeResult{Problem: "could not read the repository: " + err.Error(), Hint: hint}
 }

@@ -63,6 +63,8 @@ func existingPlan(o Options) (_ *plan, err error) {
 		p.adopt(choices, o.Config),
 		p.adoptClients(o),
 		p.prepareAppRole(),
+		p.checkRestoreResumes(c),
+		p.completeCipher(),
 		conflict("name", o.Name, p.Name, o.Config, edit),
 		conflict("address", o.Address, p.Address, o.Config, edit),
 		conflict("site", o.Site, c.Site, o.Config, edit),

@@ -50,6 +50,9 @@ func (p *plan) nextSteps() string {
 	const keepSecret = "\nKeep the token secret: all passwords and keys derive from it."
 	switch {
 	case p.adopting && p.Address == p.Hosts[0]: // it was printed before the handover
+	case p.Restore && p.Address == p.Hosts[0] && len(p.Hosts) > 1:
+		step("Run this on each of the other hosts. The restore begins when all of them have started."+keepSecret,
+			command+" --restore")
 	case p.existing != nil:
 		step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
 			command)
@@ -70,11 +73,12 @@ func (p *plan) nextSteps() string {
 	if p.existing != nil && p.clients() != p.storedClients {
 		b.WriteString("\nRun the same command on each of the other members.\n")
 	}
+	b.WriteString(p.backupNotes())
 	if addsPooler {
 		step("Every member needs the pooler before the next switchover. On those that lack it, run:",
 			"pgha-agent init --pooler")
 	}
-	if p.first && p.SynchronousMode != "off" {
+	if p.first && !p.Restore && p.SynchronousMode != "off" {
 		step(
 			"Commits wait for a standby (synchronous_mode: "+p.SynchronousMode+"), so a failover loses none of them.\n"+
 				"This typically adds 1 to 3 ms to each commit within a region. To turn it off:",

@@ -27,7 +27,7 @@ type plan struct {
 	EtcdDir    string
 	// SecretFile holds the cluster secret and CAFile the certificate for clients. Both are next to Config.
 	SecretFile, CAFile string
-	first              bool // this run has generated the token
+	first              bool // this run has generated the token, or plans a restore
 	// adopting is set while a server of this host is adopted. server describes it, unless the handover has begun.
 	adopting bool
 	server   *server
@@ -49,6 +49,10 @@ type plan struct {
 	seat  seat
 	// memberHosts holds the hosts of the registered members, if the cluster is running.
 	memberHosts []string
+	// restore is set on the first host of a restore, unless it is already configured.
+	restore restoration
+	// restored is set if the configuration comes from --restore, so that the roles are those of the backup.
+	restored bool
 	// adminVerifier stands for the password on a command line, which other users can read.
 	adminVerifier string
 
@@ -68,7 +72,7 @@ func isName(s string) bool {
 func basePlan(o Options) *plan {
 	dir := filepath.Dir(o.Config)
 	return &plan{
-		Options: o, EtcdDir: filepath.Join(baseDir, "etcd"),
+		Options: o, restored: o.Restore, EtcdDir: filepath.Join(baseDir, "etcd"),
 		SecretFile: filepath.Join(dir, secretFileName), CAFile: filepath.Join(dir, pki.CAFileName),
 	}
 }
@@ -105,11 +109,19 @@ func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
 	if err := p.readBackupOptions(m.environ); err != nil {
 		return nil, err
 	}
+	if p.Restore {
+		if err := p.planRestore(ctx, o); err != nil {
+			return nil, err
+		}
+	}
 	if p.BinDir, p.PGVersion, err = findPostgres(ctx, p.Options, m); err != nil {
-		return nil, err
+		return nil, p.explainMissingVersion(err)
 	}
 	p.DataDir = cmp.Or(o.DataDir, filepath.Join(baseDir, strconv.Itoa(p.PGVersion), p.Cluster))
 	p.adminVerifier, err = postgres.SCRAMVerifier(p.token.password(adminUser))
+	if err == nil && p.Restore && p.first {
+		err = p.renderRestore(o)
+	}
 	return p, err
 }
 
@@ -134,6 +146,9 @@ func (p *plan) useToken() (err error) {
 	if p.Join { // the cluster may have been upgraded
 		choices.PGVersion = p.PGVersion
 		choices.VIP, choices.DNSName = p.VIP, p.DNSName
+	}
+	if p.Restore {
+		p.relocate(&choices)
 	}
 	const addLater = "to add it, run pgha-agent init with this flag on each host of the running cluster"
 	if err := cmp.Or(conflict("vip", p.VIP, choices.VIP, "the token", addLater),

@@ -98,7 +98,9 @@ func (p *plan) etcdSection() string {
 func (p *plan) configuration() []byte {
 	text := string(p.existing)
 	if p.existing == nil {
-		text = p.newConfiguration()
+		if text = p.newConfiguration(); p.Restore {
+			text = bootstrapSection().ReplaceAllLiteralString(text, p.restore.bootstrap)
+		}
 	} else if p.Join {
 		text = p.withSeat(text)
 	}

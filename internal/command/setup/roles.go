@@ -28,6 +28,9 @@ func (p *plan) appPasswordFile() string { return filepath.Join(filepath.Dir(p.Co
 // prepareAppRole sets the password of the role app, if this host has it, and its verifier. The password does not derive
 // from the token, so that a new token does not lock the applications out.
 func (p *plan) prepareAppRole() (err error) {
+	if p.Restore && p.first { // the backup has the role and its password
+		return nil
+	}
 	if text, err := readOwnFile(p.appPasswordFile()); err == nil {
 		p.appPassword = strings.TrimSpace(string(text))
 	}
@@ -49,7 +52,7 @@ func (p *plan) prepareAppRole() (err error) {
 
 // appPasswordFiles returns the file that must be written before the configuration, which has only the verifier.
 func (p *plan) appPasswordFiles() []file {
-	if !p.first || p.Adopted != "" {
+	if !p.first || p.Restore || p.Adopted != "" {
 		return nil
 	}
 	return []file{{path: p.appPasswordFile(), text: p.appPassword + "\n", group: -1, private: true, update: true}}
@@ -61,7 +64,8 @@ func (p *plan) login() (user, password string) {
 	if p.Adopted != "" {
 		return "ROLE", ""
 	}
-	if p.AppVerifier == "" {
+	// The settings of the earlier versions lack pgha.proxy.
+	if p.AppVerifier == "" && (!p.restored || !p.storedClients.Proxy) {
 		return adminUser, p.token.password(adminUser)
 	}
 	return appUser, p.appPassword

@@ -7,6 +7,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,6 +83,10 @@ type Options struct {
 
 	// Proxy offers the ports for clients. It is implied, except in a cluster of an earlier version.
 	Proxy bool
+
+	Restore        bool   // recreate a lost cluster from Backup
+	ToTime         string // recovery target of Restore; empty for the end of the archive
+	EncryptBackups bool
 }
 
 // Console is the standard input and output of the command.
@@ -146,7 +151,7 @@ func Run(ctx context.Context, o Options, console Console) error {
 	if o.Format != "text" && o.Format != "json" {
 		return flagError("output", o.Format, "unknown format", "use text or json; --config sets the path of the file")
 	}
-	if err := o.validateClients(); err != nil {
+	if err := cmp.Or(o.validateClients(), o.checkRestoreFlags()); err != nil {
 		return err
 	}
 	if o.adopts() {
@@ -173,6 +178,9 @@ func Run(ctx context.Context, o Options, console Console) error {
 			return err
 		}
 		changes = slices.Concat(p.removals(ctx, console.Err), changes, p.seatChanges(ctx))
+	}
+	if err := p.confirmRestore(ctx, console); err != nil {
+		return err
 	}
 	if err := p.apply(changes, console); err != nil {
 		return err

@@ -82,8 +82,16 @@ func (p *plan) storedChoices(c *config.Config) Choices {
 		choices.takeSettings(settings)
 		return choices, ok
 	}
-	text, _ := json.Marshal(c.Bootstrap.DCS) //nolint:errchkjson // the agent stores it as JSON too
-	choices, _ := parse(text)
+	var choices Choices
+	var text []byte
+	if c.Bootstrap != nil {
+		text, _ = json.Marshal(c.Bootstrap.DCS) //nolint:errchkjson // the agent stores it as JSON too
+		choices, _ = parse(text)
+	} else { // a later host of a restore, whose command has the token
+		_, choices, _ = parseToken(p.Token)
+		choices.Hosts = nil
+		choices.storedClients = config.Clients{Proxy: true, VIP: choices.VIP, DNSName: choices.DNSName}
+	}
 	// The command that set up this host remains valid after a change of the settings.
 	if p.SynchronousMode == choices.SynchronousMode {
 		p.SynchronousMode = ""

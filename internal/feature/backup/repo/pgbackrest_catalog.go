@@ -78,6 +78,10 @@ func (p *pgBackRest) decode(ctx context.Context, into any, args ...string) error
 	if err != nil {
 		return err
 	}
+	// The error about an encrypted file quotes its content, without escaping control characters.
+	for i, c := range out {
+		out[i] = max(c, ' ')
+	}
 	if err := json.Unmarshal(out, into); err != nil {
 		return fmt.Errorf("could not decode the output of pgbackrest %s: %w", args[0], err)
 	}

@@ -151,9 +151,12 @@ func (g *guard) observeRequest(m message) {
 		g.residue |= residueOfText(m)
 		fallthrough
 	case 'F': // FunctionCall
-		g.pending, g.syncs, g.unsynced = g.pending+1, 0, false
+		g.pending++
+		g.syncs, g.unsynced = 0, false
 	case 'S': // Sync
-		g.pending, g.syncs, g.unsynced = g.pending+1, g.syncs+1, false
+		g.pending++
+		g.syncs++
+		g.unsynced = false
 	case 'c', 'f': // CopyDone, CopyFail: the server has ignored the Sync messages during the COPY
 		g.pending, g.syncs = max(0, g.pending-g.syncs), 0
 	case 'P': // Parse
@@ -268,7 +271,8 @@ func (g *guard) ready(idle bool) (pass bool, err error) {
 			Hint:    "To keep them, connect to " + g.sessionAddress + ".",
 		})
 	}
-	g.resets, g.resetting, g.residue = g.resets+1, g.residue, 0
+	g.resets++
+	g.resetting, g.residue = g.residue, 0
 	return false, errors.Join(err, g.requests.send(&pgproto3.Query{String: g.resetSQL()}))
 }
 

@@ -42,7 +42,7 @@ func (l *life) adopt() {
 	first.run("systemctl stop background")
 	l.join = l.printedCommand(l.output, "echo pgha1-")
 	l.hosts[1].expectRefusal(l.join, "has a tablespace in /srv/space")
-	l.hosts[1].expectRefusal(l.join+" --adopt --force", "is not a copy of the primary")
+	l.hosts[1].expectRefusal(l.join+" --adopt --force", "to clone the primary instead") // not a standby of it
 	for _, h := range l.hosts[1:] {
 		h.run("install -d -o postgres -g postgres -m 700 /srv/space && " + l.join)
 	}

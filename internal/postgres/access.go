@@ -218,7 +218,7 @@ func (c *Checks) withholdsWAL(ctx context.Context, src Source) bool {
 		return false
 	}
 	defer func() { _ = conn.Close(ctx) }() // the session has changed nothing
-	var text []byte // the role for pg_rewind may read the data directory, but not the setting hba_file
+	var text []byte                        // the role for pg_rewind may read the data directory, but not the setting hba_file
 	err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file('pg_hba.conf')").Scan(&text)
 	return err == nil && strings.Contains(string(text), withholdWALLine)
 }

@@ -35,7 +35,7 @@ func events() []event {
 
 		{"edit-hba", (*life).editHBA},
 
-		// report
+		{"report", (*life).writeReport},
 
 		{"replace-host", (*life).replaceHost},
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -45,6 +46,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/passwords"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/prewarm"
+	bugreport "github.com/pgha/pgha/internal/feature/report"
 	"github.com/pgha/pgha/internal/feature/rolling"
 	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/feature/usage"
@@ -86,6 +88,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	managed.Register(host, client, backups, declared.Pending, path)
 	p.agent.OnSnapshot = audit.Register(host).Observe
 	accounts.Register(host)
+	bugreport.Register(host, path, func() string { return strings.Join(p.log.Recent(), "") })
 	ui.Register(host, p.etcd)
 }
 

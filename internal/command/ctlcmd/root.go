@@ -21,8 +21,10 @@ type app struct {
 	out    outputFlag
 }
 
-func newRootCmd(e *env) *cobra.Command {
-	a := &app{env: e}
+func newRootCmd(e *env) *cobra.Command { return (&app{env: e}).rootCmd() }
+
+func (a *app) rootCmd() *cobra.Command {
+	e := a.env
 	root := &cobra.Command{
 		Use:     "pghactl",
 		Version: e.version,
@@ -87,7 +89,7 @@ func addCommands(root *cobra.Command, a *app) {
 	}{
 		{"Inspect", []func(*app) *cobra.Command{
 			newListCmd, newTopologyCmd, newWhyCmd, newHistoryCmd, newDoctorCmd, newOperationsCmd, newPoolersCmd,
-			newVersionCmd,
+			newReportCmd, newVersionCmd,
 		}},
 		{"Change roles", []func(*app) *cobra.Command{
 			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd,

@@ -24,6 +24,7 @@ type Logger struct {
 	// Blocking writes to the same output without the queue. It waits for the output and never drops a line.
 	Blocking *zap.Logger
 	section  *logSection
+	recent   *recentLines
 }
 
 // New returns a logger that writes text or JSON to standard error or to a rotated file, as c specifies.
@@ -39,7 +40,8 @@ func New(c config.Log) Logger {
 					"raise log.max_queue_size", zap.Uint64("lines", lines),
 			)
 		})
-	return Logger{zap.New(logCore{section: s, out: queue}, zap.AddCaller()), waiting, s}
+	recent := new(recentLines)
+	return Logger{zap.New(logCore{section: s, out: queue, recent: recent}, zap.AddCaller()), waiting, s, recent}
 }
 
 // NewStderr returns a logger that ignores log.dir. It is for processes other than the agent, which is the only writer
@@ -129,6 +131,7 @@ func (s *logSection) Sync() error {
 type logCore struct {
 	section *logSection
 	out     zapcore.WriteSyncer
+	recent  *recentLines // may be nil
 	fields  []zap.Field
 }
 
@@ -148,7 +151,9 @@ func (c logCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.
 }
 
 func (c logCore) Write(e zapcore.Entry, fields []zap.Field) error {
-	_, err := c.out.Write(c.section.current.Load().format.Line(e, slices.Concat(c.fields, fields)))
+	line := c.section.current.Load().format.Line(e, slices.Concat(c.fields, fields))
+	c.recent.add(line)
+	_, err := c.out.Write(line)
 	if e.Level > zapcore.ErrorLevel { // the process may be about to exit
 		_ = c.Sync()
 	}

@@ -1,0 +1,97 @@
+package report
+
+import (
+	"os"
+	"reflect"
+	"regexp"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+const (
+	hidden = "<secret>"
+	// minSecretLen keeps a password such as "pg" from erasing parts of words, which would also reveal it.
+	minSecretLen = 8
+)
+
+// Secrets returns the passwords and keys in a configuration, and the cluster secrets that it refers to.
+func Secrets(c *config.Config) []string {
+	secrets := secretsIn(reflect.ValueOf(c))
+	text, _ := os.ReadFile(c.Pgha.TLS.SecretFile) // a user who cannot read it cannot read the logs either
+	return append(secrets, strings.Fields(string(text))...)
+}
+
+func secretsIn(v reflect.Value) (secrets []string) {
+	if !v.IsValid() || !v.CanInterface() {
+		return nil
+	}
+	if s, ok := v.Interface().(config.Secret); ok {
+		return []string{s.Reveal()}
+	}
+	switch v.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		return secretsIn(v.Elem())
+	case reflect.Struct:
+		for i := range v.NumField() {
+			secrets = append(secrets, secretsIn(v.Field(i))...)
+		}
+	case reflect.Slice, reflect.Map:
+		for _, element := range v.Seq2() {
+			secrets = append(secrets, secretsIn(element)...)
+		}
+	default:
+	}
+	return secrets
+}
+
+// Redact removes these secrets, and all that have a known name or form, from the files. It returns f.
+func (f Files) Redact(secrets []string) Files {
+	forms := regexp.MustCompile(`pgha1-[\w.-]+|SCRAM-SHA-256\\?\$[\w+/=:$\\]+|\bmd5[0-9a-f]{32}\b|` +
+		`(?s:-----BEGIN [A-Z ]*PRIVATE KEY.*?END [A-Z ]*PRIVATE KEY-----)|(?i:\bpassword '[^']*'|\bbearer [\w.~+/=-]+)`)
+	for name, text := range f {
+		for _, secret := range secrets {
+			if len(secret) >= minSecretLen {
+				text = strings.ReplaceAll(text, secret, hidden)
+			}
+		}
+		f[name] = config.RedactSetting("", forms.ReplaceAllString(text, hidden))
+	}
+	return f
+}
+
+// Document returns a YAML or JSON document as YAML, without comments, and without the values of settings that have the
+// name of a secret. The paths of web addresses are removed too, because they authorize a webhook. A document that
+// cannot be parsed is left out.
+func Document(text string) string {
+	var root yaml.Node
+	if yaml.Unmarshal([]byte(text), &root) != nil { // the error may quote the document
+		return "# omitted, because it is not valid YAML\n"
+	}
+	redactNode(&root, "", regexp.MustCompile(`(https?://[^/\s]+/)[^\s"']+`))
+	out, _ := yaml.Marshal(&root) // it has just been parsed
+	return string(out)
+}
+
+func redactNode(n *yaml.Node, path string, webAddress *regexp.Regexp) {
+	n.HeadComment, n.LineComment, n.FootComment, n.Style = "", "", "", 0
+	if n.Kind == yaml.ScalarNode {
+		if value := webAddress.ReplaceAllString(config.RedactSetting(path, n.Value), "${1}"+hidden); value != n.Value {
+			n.SetString(value)
+		}
+	}
+	for i, child := range n.Content {
+		switch {
+		case n.Kind != yaml.MappingNode:
+			redactNode(child, path, webAddress)
+		case i%2 == 0:
+			redactNode(child, "", webAddress)
+		case n.Content[i-1].Value == "headers":
+			redactNode(child, "secret", webAddress)
+		default:
+			redactNode(child, path+"."+n.Content[i-1].Value, webAddress)
+		}
+	}
+}

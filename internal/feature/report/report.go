@@ -1,0 +1,105 @@
+// Package report collects what a bug report needs, without secrets: each member's configuration and recent logs.
+//
+// Secrets are removed twice: by their values, which each member knows for itself, and by their names and forms. Of
+// PostgreSQL's log only the server's own events are kept, because statements and their errors contain users' data.
+package report
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Path is the REST route that returns a member's Files.
+const Path = "/pgha/report"
+
+// serverLogBytes is how much of the end of each log of PostgreSQL is read.
+const serverLogBytes = 256 << 10
+
+// Files maps file names to their text.
+type Files map[string]string
+
+// Register adds the route Path. configFile is the agent's, and agentLog returns its latest log lines.
+func Register(host *feature.Host, configFile string, agentLog func() string) {
+	feature.Get(Path, restapi.Admin, func(context.Context) Files {
+		c := host.Settings().Config
+		files := Files{"agent.log": agentLog(), "pgha.yml": ReadConfiguration(configFile)}
+		for _, path := range serverLogs(c) {
+			files["postgresql.log"] += serverEvents(tail(path))
+		}
+		return files.Redact(Secrets(c))
+	}).Mount(host)
+}
+
+// Fetch returns the files of a member, and waits for them at most timeout.
+func Fetch(ctx context.Context, c *admin.Client, m cluster.Member, timeout time.Duration) (Files, error) {
+	return admin.Get[Files](ctx, c, m, timeout, Path)
+}
+
+// ReadConfiguration returns a configuration file as Document does, or the reason why it cannot be read.
+func ReadConfiguration(path string) string {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return "# " + err.Error() + "\n"
+	}
+	return Document(string(text))
+}
+
+// serverLogs returns the server's standard error, and the file to which its logging collector writes that format.
+func serverLogs(c *config.Config) []string {
+	paths := []string{filepath.Join(c.Pgha.StateDir, "postgres.log")}
+	current := tail(filepath.Join(c.PostgreSQL.DataDir, "current_logfiles"))
+	for line := range strings.Lines(current) {
+		if path, ok := strings.CutPrefix(strings.TrimSpace(line), "stderr "); ok {
+			if !filepath.IsAbs(path) {
+				path = filepath.Join(c.PostgreSQL.DataDir, path)
+			}
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
+// tail returns the complete lines at the end of a file, or nothing if it cannot be read.
+func tail(path string) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer func() { _ = f.Close() }() // it is only read
+	_, err = f.Seek(-serverLogBytes, io.SeekEnd)
+	data, _ := io.ReadAll(io.LimitReader(f, serverLogBytes))
+	if err != nil { // the file is shorter
+		return string(data)
+	}
+	_, rest, _ := strings.Cut(string(data), "\n")
+	return rest
+}
+
+// serverEvents returns the lines of a log in PostgreSQL's stderr format that describe the server itself. It omits
+// details, continuation lines and the errors of statements, and cuts off the text of statements.
+func serverEvents(log string) string {
+	message := regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (.*)`)
+	systemError := regexp.MustCompile(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
+		`page verification|replication slot|canceling (the )?wait for synchronous|archiving )`)
+	statement := regexp.MustCompile(`\b(statement|plan|(execute|parse|bind) .*?): ?.*`)
+	var b strings.Builder
+	for line := range strings.Lines(log) {
+		m := message.FindStringSubmatch(line)
+		if m != nil && (m[2] == "LOG" || m[2] == "FATAL" || m[2] == "PANIC" ||
+			(m[2] == "ERROR" || m[2] == "WARNING") && systemError.MatchString(m[3])) {
+			b.WriteString(m[1] + m[2] + ":  " + statement.ReplaceAllString(m[3], "(statement omitted)") + "\n")
+		}
+	}
+	return b.String()
+}

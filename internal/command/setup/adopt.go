@@ -133,7 +133,7 @@ func (p *plan) checkAdopted(ctx context.Context) error {
 	if p.Join {
 		return checkProxyAccess(p.clusterHBA, p.Address)
 	}
-	if p.Needs == nil || p.first {
+	if p.Needs == nil || p.first && !p.Restore {
 		return nil
 	}
 	return p.Needs.check(ctx, p.BinDir)

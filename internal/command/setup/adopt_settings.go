@@ -255,8 +255,9 @@ func (p *plan) adoptedConfiguration(text []byte) []byte {
 			}
 		}
 	}
-	if p.Restore { // it has a bootstrap section of its own, or none
+	if p.Restore { // every host needs the mark, which selects the superuser's rules in pg_hba
 		maps.DeleteFunc(values, func(path string, _ any) bool { return strings.HasPrefix(path, "bootstrap.") })
+		values["bootstrap.dcs.pgha.adopted"] = p.Adopted
 	}
 	for _, path := range slices.Sorted(maps.Keys(values)) {
 		if setNode(doc.Content[0], strings.Split(path, "."), values[path]) != nil {

@@ -108,7 +108,7 @@ func (p *plan) connectionSteps() string {
 	export := "export PGPASSWORD=" + password
 	if p.Adopted != "" {
 		export = "# First admit the role, in SQL: GRANT " + clientsRole + " TO ROLE"
-	} else if password == "" && p.restored {
+	} else if password == "" && (p.Restore || p.hasAppRole) {
 		export = "# The role " + user + " keeps the password that the applications have."
 	} else if password == "" {
 		export = "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."

@@ -51,8 +51,8 @@ type plan struct {
 	memberHosts []string
 	// restore is set on the first host of a restore, unless it is already configured.
 	restore restoration
-	// restored is set if the configuration comes from --restore, so that the roles are those of the backup.
-	restored bool
+	// hasAppRole is set if the cluster has the role app although AppVerifier is empty, as after a restore.
+	hasAppRole bool
 	// adminVerifier stands for the password on a command line, which other users can read.
 	adminVerifier string
 
@@ -72,7 +72,7 @@ func isName(s string) bool {
 func basePlan(o Options) *plan {
 	dir := filepath.Dir(o.Config)
 	return &plan{
-		Options: o, restored: o.Restore, EtcdDir: filepath.Join(baseDir, "etcd"),
+		Options: o, EtcdDir: filepath.Join(baseDir, "etcd"),
 		SecretFile: filepath.Join(dir, secretFileName), CAFile: filepath.Join(dir, pki.CAFileName),
 	}
 }

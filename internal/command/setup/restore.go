@@ -19,7 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// This file implements --restore. Only the first host gets a bootstrap section, so no other one can create a database,
+// This file implements --restore. Only the first host may bootstrap, so no other one can create a database,
 // even if it does not see the repository. The agent then restores bootstrap.data_source and adopts the repository.
 
 // restoration is the plan of the first host.
@@ -96,18 +96,18 @@ func (p *plan) planRestore(ctx context.Context, flags Options) (err error) {
 		return err
 	}
 	p.Cluster, p.PGVersion = found.Cluster, found.Backup.Major
-	if found.Saved == nil {
-		return nil
+	if found.Saved != nil {
+		var settings clusterSettings
+		if err := json.Unmarshal(found.Saved.Settings, &settings); err != nil {
+			return fmt.Errorf("could not read the saved settings: %w", err)
+		}
+		location := p.Backup
+		p.takeSettings(settings)
+		p.Backup, p.Pooler = location, found.Saved.Pooler || flags.Pooler
+		p.SynchronousMode = cmp.Or(flags.SynchronousMode, p.SynchronousMode)
+		p.VIP, p.DNSName = cmp.Or(flags.VIP, p.storedClients.VIP), cmp.Or(flags.DNSName, p.storedClients.DNSName)
+		p.hasAppRole = p.storedClients.Proxy // the settings of earlier versions lack pgha.proxy
 	}
-	var settings clusterSettings
-	if err := json.Unmarshal(found.Saved.Settings, &settings); err != nil {
-		return fmt.Errorf("could not read the saved settings: %w", err)
-	}
-	location := p.Backup
-	p.takeSettings(settings)
-	p.Backup, p.Pooler = location, found.Saved.Pooler || flags.Pooler
-	p.SynchronousMode = cmp.Or(flags.SynchronousMode, p.SynchronousMode)
-	p.VIP, p.DNSName = cmp.Or(flags.VIP, p.storedClients.VIP), cmp.Or(flags.DNSName, p.storedClients.DNSName)
 	if _, err := p.vipFiles(); err != nil && flags.VIP == "" { // the new hosts are in another subnet
 		p.restore.droppedVIP, p.VIP = p.VIP, ""
 	}
@@ -152,6 +152,11 @@ func (p *plan) renderRestore(flags Options) error {
 // restoredSettings returns the saved settings, adjusted to the flags. fresh holds those of a new cluster.
 func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings map[string]any, _ error) {
 	if p.restore.Saved == nil {
+		if p.Adopted != "" { // the agent has no password for the superuser, and other roles must be admitted
+			config.MergePatch(fresh, map[string]any{"pgha": map[string]any{"tune": nil}, "postgresql": map[string]any{
+				"pg_hba": []string{"local all postgres peer", "hostssl all +" + clientsRole + " all md5"},
+			}})
+		}
 		return fresh, nil
 	}
 	if err := yaml.Unmarshal(p.restore.Saved.Settings, &settings); err != nil {
@@ -167,9 +172,9 @@ func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings m
 	for _, key := range []string{"proxy", "vip", "dns_name"} {
 		own[key] = defaults[key]
 	}
-	patch := map[string]any{"pause": nil, "pgha": own}
-	if saved.Backup.To != "" { // otherwise the section lists its repositories
-		own["backup"] = map[string]any{"to": p.Backup}
+	patch := map[string]any{"pause": nil, "standby_cluster": nil, "pgha": own}
+	if changes := p.backupPatch(saved.Backup); len(changes) > 0 {
+		own["backup"] = changes
 	}
 	if flags.SynchronousMode != "" {
 		patch["synchronous_mode"], patch["synchronous_mode_strict"] = fresh["synchronous_mode"], p.strict()
@@ -191,18 +196,40 @@ func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings m
 	return settings, nil
 }
 
+// backupPatch returns the changes to the saved section pgha.backup.
+func (p *plan) backupPatch(saved config.Backup) map[string]any {
+	patch, duplicates := map[string]any{}, map[string]any{}
+	if saved.To != "" { // otherwise the section lists its repositories
+		patch["to"] = p.Backup
+	}
+	for name := range p.BackupOptions { // pgBackRest rejects an option that two files set
+		if saved.PgBackRest != nil && saved.PgBackRest.Global[name] != "" {
+			duplicates[name] = nil
+			patch["pgbackrest"] = map[string]any{"global": duplicates}
+		}
+	}
+	return patch
+}
+
+// followsRestore reports whether c belongs to a later host of a restore. It has no settings for a bootstrap, except for
+// the mark of an adopted cluster.
+func followsRestore(c *config.Config) bool {
+	b := c.Bootstrap
+	return b == nil || b.Adopted && b.DataSource == nil && len(b.DCS) == 1
+}
+
 // checkRestoreResumes refuses --restore on a host that was set up without it.
 func (p *plan) checkRestoreResumes(c *config.Config) error {
-	restores := c.Bootstrap == nil || c.Bootstrap.DataSource != nil
+	restores := followsRestore(c) || c.Bootstrap.DataSource != nil
 	if p.Restore && !restores {
 		return flagError("restore", "", p.Config+" already exists, and a restore needs an empty host",
 			"for a running cluster, use pghactl restore\nif it is lost, run systemctl stop 'pgha-*' and move away the "+
 				"contents of /etc/pgha and "+baseDir+", and "+backupOptionsFile)
 	}
-	if p.ToTime != "" && (c.Bootstrap == nil || c.Bootstrap.DataSource.ToTime != p.ToTime) {
+	if p.ToTime != "" && (followsRestore(c) || c.Bootstrap.DataSource.ToTime != p.ToTime) {
 		return flagError("to-time", p.ToTime, p.Config+" has another target", "omit --to-time")
 	}
-	p.restored, p.Restore = restores, restores && !hasFiles(p.DataDir)
+	p.hasAppRole, p.Restore = restores && p.storedClients.Proxy, restores && !hasFiles(p.DataDir)
 	return nil
 }
 
@@ -236,14 +263,14 @@ func (p *plan) restorePlan() string {
 	if p.ToTime != "" {
 		target = stamp(p.target().Time()) + "; the archive ends at " + stamp(r.Archived)
 	}
-	settings := "as last saved in the repository"
+	settings := "as last saved in the repository, including any commands in them"
 	if r.Saved == nil {
 		settings = "none were saved in the repository, so those of a new cluster apply"
 	}
 	if r.droppedVIP != "" {
-		settings += ", without the virtual IP " + r.droppedVIP + " (see --vip)"
+		settings += ",\n               without the virtual IP " + r.droppedVIP + " (see --vip)"
 	}
-	clients := "keep their passwords and ca.crt"
+	clients := "keep their passwords, and ca.crt if this is the cluster's latest token"
 	if p.Token == "" {
 		clients = "need the new ca.crt, and keep their passwords"
 		if p.Adopted == "" {

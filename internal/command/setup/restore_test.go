@@ -15,9 +15,13 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 	o.Backup = "/mnt/moved"
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
 	p.Restore, p.restore.LastSegment = true, "000000020000000000000011" // YAML could take it for a number
-	p.restore.Saved = &backup.Saved{Settings: []byte(`{"ttl": 40, "pause": true, "maximum_lag_on_failover": 8589934592,
+	p.BackupOptions = map[string]string{cipherType: "aes-256-cbc", cipherPass: "secret"}
+	p.restore.Saved = &backup.Saved{Settings: []byte(`{"ttl": 40, "pause": true, "standby_cluster": {"host": "far"},
+		 "maximum_lag_on_failover": 8589934592,
 		"postgresql": {"parameters": {"work_mem": "16MB"}, "pg_hba": ["hostssl app app all scram-sha-256"]},
-		"pgha": {"backup": {"to": "/mnt/old", "drop_wal_below": "never"}, "restore": {"id": "x", "to_latest": true}}}`)}
+		"pgha": {"backup": {"to": "/mnt/old", "drop_wal_below": "never",
+		"pgbackrest": {"global": {"repo1-cipher-type": "aes-256-cbc", "compress-type": "zst"}}},
+		"restore": {"id": "x", "to_latest": true}}}`)}
 	if err := p.renderRestore(o); err != nil {
 		t.Fatal(err)
 	}
@@ -29,6 +33,7 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 	for text, want := range map[string]bool{
 		`"ttl":40`: true, `8589934592`: true, `16MB`: true, `["hostssl app app all scram-sha-256"]`: true,
 		`"never"`: true, `/mnt/moved`: true, `/mnt/old`: false, `"pause"`: false, `"restore"`: false,
+		`"standby_cluster"`: false, `cipher-type`: false, `"zst"`: true,
 	} {
 		if strings.Contains(string(raw), text) != want {
 			t.Errorf("want %s present: %t, in %s", text, want, raw)
@@ -46,6 +51,32 @@ func TestRestore_LaterHostCannotBootstrap(t *testing.T) {
 	later := Options{Token: p.token.encode(p.Choices), Restore: true, Config: DefaultConfig}
 	if _, c := load(t, later, testMachine(t, "db2", "10.0.0.2", "17")); c.Bootstrap != nil {
 		t.Errorf("the second host has the bootstrap section %+v", c.Bootstrap)
+	}
+}
+
+// Without the mark, a host would reject the applications that log in as postgres once it becomes the primary.
+func TestRestore_AdoptedClusterKeepsItsSuperuserOnEveryHost(t *testing.T) {
+	o := defaults()
+	o.Backup, o.Adopted = "/mnt/backups", "7726150435071087056"
+	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
+	p.Restore, p.restore.LastSegment = true, "000000020000000000000011"
+	if err := p.renderRestore(o); err != nil {
+		t.Fatal(err)
+	}
+	first, err := config.Parse("pgha.yml", p.configuration(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if raw, _ := first.InitialDynamic(); !strings.Contains(string(raw), "local all postgres peer") {
+		t.Errorf("without saved settings, the agent cannot log in: %s", raw)
+	}
+	later := Options{Token: p.token.encode(p.Choices), Restore: true, Config: DefaultConfig}
+	_, second := load(t, later, testMachine(t, "db2", "10.0.0.2", "17"))
+	for _, c := range []*config.Config{first, second} {
+		if c.Bootstrap == nil || !c.Bootstrap.Adopted || c.Bootstrap.PostBootstrap != "" || passwords(c)[0] != "" ||
+			followsRestore(c) != (c == second) {
+			t.Errorf("%s has the bootstrap section %+v, or a password for the superuser", c.Name, c.Bootstrap)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"fmt"
 	"path/filepath"
@@ -58,14 +59,27 @@ func (p *plan) appPasswordFiles() []file {
 	return []file{{path: p.appPasswordFile(), text: p.appPassword + "\n", group: -1, private: true, update: true}}
 }
 
+// findAppRole sets hasAppRole from the local server, if that is running. The files of a restored cluster, and of a host
+// that has joined one, do not show which version of init created its roles.
+func (p *plan) findAppRole(ctx context.Context, m machine) {
+	if p.AppVerifier != "" || p.Adopted != "" || m.postgres == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if server, running := findPostmaster(p.DataDir, m.postgres); running {
+		const query = `SELECT to_json(EXISTS (SELECT FROM pg_database WHERE datname = 'app' AND datdba = to_regrole('app')))`
+		_ = server.queryJSON(ctx, "postgres", query, &p.hasAppRole) // a failure leaves the guess from the settings
+	}
+}
+
 // login returns the role of the connection strings, and its initial password or "" if another host has that. Clusters
 // of earlier versions have only the role admin. For an adopted cluster it returns a placeholder.
 func (p *plan) login() (user, password string) {
 	if p.Adopted != "" {
 		return "ROLE", ""
 	}
-	// The settings of the earlier versions lack pgha.proxy.
-	if p.AppVerifier == "" && (!p.restored || !p.storedClients.Proxy) {
+	if p.AppVerifier == "" && !p.hasAppRole {
 		return adminUser, p.token.password(adminUser)
 	}
 	return appUser, p.appPassword

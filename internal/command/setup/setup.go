@@ -230,6 +230,7 @@ func prepare(ctx context.Context, o Options, console Console) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	p.findAppRole(ctx, m)
 	return p, p.followCluster(ctx, m)
 }
 

@@ -84,7 +84,7 @@ func (p *plan) storedChoices(c *config.Config) Choices {
 	}
 	var choices Choices
 	var text []byte
-	if c.Bootstrap != nil {
+	if !followsRestore(c) {
 		text, _ = json.Marshal(c.Bootstrap.DCS) //nolint:errchkjson // the agent stores it as JSON too
 		choices, _ = parse(text)
 	} else { // a later host of a restore, whose command has the token

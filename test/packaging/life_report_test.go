@@ -14,7 +14,7 @@ func (l *life) writeReport() {
 	if output := h.show(command + unpack); strings.Contains(output, "errors.txt") {
 		l.t.Errorf("the report of a healthy cluster is incomplete:\n%s", h.run("cat report/errors.txt"))
 	}
-	h.show("cd report && wc -l $(find . -type f | sort) && cat list.txt doctor.txt history.txt")
+	h.show("cd report && wc -l $(find . -type f | sort) && cat list.txt doctor.txt history.json")
 	h.expect("cd report/members && grep -l 'agent started' */agent.log | wc -l", "3")
 	h.expect("cd report/members && grep -l 'ready to accept' */postgresql.log | wc -l", "3")
 	h.expect("cd report && grep -c failsafe_mode settings.yml && grep -cm1 'agent started' host/journal.log", "1\n1")

@@ -97,11 +97,12 @@ func (a *app) collectReport(cmd *cobra.Command, s settings) *collectedReport {
 	defer cancel()
 	r := &collectedReport{files: report.Files{}, incomplete: []string{}}
 	var wg sync.WaitGroup
+	// The history has values of settings. Its table would break them into lines, where Redact does not recognize them.
 	for name, command := range map[string]string{
 		"list.txt": "list --extended", "list.json": "list -o json", "why.json": "why -o json", "why.txt": "why -v",
-		"history.txt": "history", "settings.yml": "show-config", "doctor.txt": "doctor", "poolers.txt": "poolers",
+		"history.json": "history -o json", "settings.yml": "show-config", "doctor.txt": "doctor",
 		"members.txt": "member list", "operations.txt": "operations list", "backups.txt": "backup list",
-		"version.txt": "version",
+		"poolers.txt": "poolers", "version.txt": "version",
 	} {
 		wg.Go(func() {
 			text, err := a.capture(ctx, append(strings.Fields(command), s.scope))
@@ -125,7 +126,7 @@ func (a *app) collectReport(cmd *cobra.Command, s settings) *collectedReport {
 		if journal := exec.CommandContext(ctx, "journalctl", "--unit=pgha-*", "--since=-24h", "--lines=50000",
 			"--output=short-iso-precise"); journal.Err == nil {
 			text, err := journal.CombinedOutput()
-			r.add("host/journal.log", string(text), err)
+			r.add("host/journal.log", report.Journal(string(text)), err)
 		}
 	}
 	wg.Wait()

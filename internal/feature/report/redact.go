@@ -57,41 +57,54 @@ func (f Files) Redact(secrets []string) Files {
 				text = strings.ReplaceAll(text, secret, hidden)
 			}
 		}
-		f[name] = config.RedactSetting("", forms.ReplaceAllString(text, hidden))
+		f[name] = hideWebPaths(config.RedactSetting("", forms.ReplaceAllString(text, hidden)))
 	}
 	return f
 }
 
+// hideWebPaths reduces web addresses to their hosts, because a path or a query may authorize a webhook. Those of the
+// REST API keep their paths.
+func hideWebPaths(text string) string {
+	address := regexp.MustCompile(`(https?://)(?:[^\s"'/?@]*@)?([^\s"'/?]+)([/?][^\s"']+)?`)
+	api := regexp.MustCompile(`^(/(patroni|cluster|config|failsafe|pgha/[a-z/-]+)\W*)?$`)
+	return address.ReplaceAllStringFunc(text, func(match string) string {
+		m := address.FindStringSubmatch(match)
+		if !api.MatchString(m[3]) {
+			m[3] = "/" + hidden
+		}
+		return m[1] + m[2] + m[3]
+	})
+}
+
 // Document returns a YAML or JSON document as YAML, without comments, and without the values of settings that have the
-// name of a secret. The paths of web addresses are removed too, because they authorize a webhook. A document that
-// cannot be parsed is left out.
+// name of a secret. A document that cannot be parsed is left out. The result still needs Redact.
 func Document(text string) string {
 	var root yaml.Node
 	if yaml.Unmarshal([]byte(text), &root) != nil { // the error may quote the document
 		return "# omitted, because it is not valid YAML\n"
 	}
-	redactNode(&root, "", regexp.MustCompile(`(https?://[^/\s]+/)[^\s"']+`))
+	redactNode(&root, "")
 	out, _ := yaml.Marshal(&root) // it has just been parsed
 	return string(out)
 }
 
-func redactNode(n *yaml.Node, path string, webAddress *regexp.Regexp) {
+func redactNode(n *yaml.Node, path string) {
 	n.HeadComment, n.LineComment, n.FootComment, n.Style = "", "", "", 0
 	if n.Kind == yaml.ScalarNode {
-		if value := webAddress.ReplaceAllString(config.RedactSetting(path, n.Value), "${1}"+hidden); value != n.Value {
+		if value := config.RedactSetting(path, n.Value); value != n.Value {
 			n.SetString(value)
 		}
 	}
 	for i, child := range n.Content {
 		switch {
 		case n.Kind != yaml.MappingNode:
-			redactNode(child, path, webAddress)
+			redactNode(child, path)
 		case i%2 == 0:
-			redactNode(child, "", webAddress)
-		case n.Content[i-1].Value == "headers":
-			redactNode(child, "secret", webAddress)
+			redactNode(child, "")
+		case n.Content[i-1].Value == "headers", n.Content[i-1].Value == "auth_data":
+			redactNode(child, "secret")
 		default:
-			redactNode(child, path+"."+n.Content[i-1].Value, webAddress)
+			redactNode(child, path+"."+n.Content[i-1].Value)
 		}
 	}
 }

@@ -86,19 +86,48 @@ func tail(path string) string {
 	return rest
 }
 
+// serverMessage matches the start of the messages of the level LOG that the server writes about itself. Extensions such
+// as pgaudit and pg_cron, functions, and translated messages put statements and data at that level too.
+const serverMessage = `^(aborting|all server|archive|archiver|automatic (aggressive )?(vacuum|analyze)|background worker|` +
+	`checkpoint|completed backup|configuration file|consistent recovery|could not|database system|duration:|` +
+	`entering standby|fetching timeline|invalid (record|magic|resource|page|primary|checkpoint)|invalidating|` +
+	`last completed|listening on|new (target )?timeline|parameter "|primary server|process \d|received|record with|` +
+	`recovery|recovered|redo|replication terminated|restartpoint|restarted WAL|restored log|selected new|` +
+	`server process|shutting down|standby "|started streaming|starting|startup process|temporary file|terminating|` +
+	`unexpected (EOF|pageaddr|timeline)|waiting for WAL|[a-z ]+ \(PID \d+\) (was terminated|exited))`
+
 // serverEvents returns the lines of a log in PostgreSQL's stderr format that describe the server itself. It omits
 // details, continuation lines and the errors of statements, and cuts off the text of statements.
 func serverEvents(log string) string {
-	message := regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (.*)`)
+	message := regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (?:[0-9A-Z]{5}: )?(.*)`)
+	known := regexp.MustCompile(serverMessage)
 	systemError := regexp.MustCompile(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
 		`page verification|replication slot|canceling (the )?wait for synchronous|archiving )`)
-	statement := regexp.MustCompile(`\b(statement|plan|(execute|parse|bind) .*?): ?.*`)
+	statement := regexp.MustCompile(`^(duration: \S+ ms) .*`)
 	var b strings.Builder
 	for line := range strings.Lines(log) {
 		m := message.FindStringSubmatch(line)
-		if m != nil && (m[2] == "LOG" || m[2] == "FATAL" || m[2] == "PANIC" ||
+		if m != nil && (m[2] == "LOG" && known.MatchString(m[3]) || m[2] == "FATAL" || m[2] == "PANIC" ||
 			(m[2] == "ERROR" || m[2] == "WARNING") && systemError.MatchString(m[3])) {
-			b.WriteString(m[1] + m[2] + ":  " + statement.ReplaceAllString(m[3], "(statement omitted)") + "\n")
+			b.WriteString(m[1] + m[2] + ":  " + statement.ReplaceAllString(m[3], "$1 (statement omitted)") + "\n")
+		}
+	}
+	return b.String()
+}
+
+// Journal returns the output of journalctl in a format short-* with only the entries of pgha's own programs. With
+// log_destination = syslog, the agent's unit also has PostgreSQL's complete log.
+func Journal(text string) string {
+	entry := regexp.MustCompile(`^\d\S+ \S+ (\S+)`)
+	own := regexp.MustCompile(`^\(?(pgha-|systemd|Keepalived|etcd|haproxy|pgbouncer)`)
+	var b strings.Builder
+	keep := true
+	for line := range strings.Lines(text) {
+		if m := entry.FindStringSubmatch(line); m != nil { // other lines continue an entry
+			keep = own.MatchString(m[1])
+		}
+		if keep {
+			b.WriteString(line)
 		}
 	}
 	return b.String()

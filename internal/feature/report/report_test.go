@@ -30,6 +30,7 @@ postgresql:
   pg_hba: [host all all all ldap ldapbindpasswd=LEAK]
   parameters: {archive_command: "AWS_SECRET_ACCESS_KEY=LEAK wal-g wal-push %p", work_mem: 4MB}
   recovery_conf: {primary_conninfo: "postgresql://user:LEAK@host/db"}
+zookeeper: {auth_data: {digest: "user:LEAK"}}
 pgha:
   notify: [{url: "https://hooks.example.com/services/LEAK", headers: {Authorization: Basic LEAK}}]
 `), "b": Document("password: LEAK\n\tbroken: [")}.Redact(nil)
@@ -54,8 +55,30 @@ func TestServerEvents_OmitsStatementsAndData(t *testing.T) {
 @LOG:  duration: 1001.0 ms  statement: SELECT 'LEAK'
 @LOG:  duration: 1001.0 ms  execute S_1: SELECT 'LEAK'
 @DETAIL:  Parameters: $1 = 'LEAK'
+@LOG:  statement: SELECT 'LEAK'
+@LOG:  AUDIT: SESSION,1,1,WRITE,INSERT,,,INSERT INTO t VALUES ('LEAK'),<not logged>
+@LOG:  cron job 1 starting: SELECT 'LEAK'
+@LOG:  Dauer: 1001.0 ms  Anweisung: SELECT 'LEAK'
+@LOG:  LEAK from a function
+@LOG:  00000: client backend (PID 9) was terminated by signal 9: Killed
 @WARNING:  LEAK from a function
 @ERROR:  invalid page in block 3 of relation base/5/16384
 PANIC:  could not write to file
-`, "\n@", "\n"+prefix)), "new timeline ID: 2", "duration: 1001.0 ms", "invalid page", "PANIC:  could not")
+`, "\n@", "\n"+prefix)), "new timeline ID: 2", "duration: 1001.0 ms", "invalid page", "PANIC:  could not", "signal 9")
+}
+
+func TestRedact_HidesWebhooksInEveryFile(t *testing.T) {
+	files := Files{"history.json": `archive_command: (not set) -> curl https://ping.example.com/LEAK
+{"detail":"https://example.com?key=LEAK https://LEAK@example.org","api_url":"https://10.0.0.1:8008/patroni"}`}
+	check(t, files.Redact(nil)["history.json"], "ping.example.com", "example.org", "https://10.0.0.1:8008/patroni")
+}
+
+func TestJournal_OmitsTheServersSyslog(t *testing.T) {
+	check(t, Journal(strings.ReplaceAll(`-- Boot 1 --
+@systemd[1]: Started pgha-agent.service
+@postgres[9]: [5-1] STATEMENT:  SELECT 'LEAK',
+        'LEAK'
+@pgha-agent[7]: promoted
+        second line
+`, "@", "2027-01-02T10:00:00.000000+00:00 db1 ")), "Boot", "Started", "promoted", "second line")
 }

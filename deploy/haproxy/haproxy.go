@@ -35,6 +35,8 @@ type Setup struct {
 	// Health, if it is set, is the address for the health checks of keepalived and of load balancers.
 	Health  string
 	Servers []Server
+	// Quiet omits the log line for each connection.
+	Quiet bool
 }
 
 // healthSection returns the frontend for s.Health. It names each server, because nbsrv would also count "wait".
@@ -73,8 +75,13 @@ func Write(dir string, s Setup) (path string, err error) {
 		}
 		servers.WriteString("\n")
 	}
+	level := ""
+	if s.Quiet {
+		level = " notice"
+	}
 	text, scriptPath := config, filepath.Join(dir, "pgha.lua")
 	for _, r := range [][2]string{
+		{"format raw daemon\n", "format raw daemon" + level + "\n"},
 		{"bind :5000\n", "bind " + s.Primary + "\n"},
 		{"bind :5001\n", "bind " + s.Replicas + "\n"},
 		{"STATS_BIND 127.0.0.1:7000\n", "STATS_BIND " + s.Stats + "\n"},

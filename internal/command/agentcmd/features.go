@@ -51,6 +51,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/feature/usage"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
+	"github.com/pgha/pgha/internal/feature/vipcheck"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -64,6 +65,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	prewarm.Register(host)
 	certrenewal.Register(host, p.identity)
 	exposure.Register(host)
+	vipcheck.Register(host)
 	minorupgrade.Register(host)
 	versioncheck.Register(host)
 	rolechange.Register(host, p.agent.RoleChanges(), p.agent)
@@ -99,7 +101,7 @@ func problemCodes() problem.Catalog {
 		backlog.Codes(), backup.Codes(), certrenewal.Codes(), declaration.Codes(), diskspace.Codes(),
 		doctor.Codes(), exposure.Codes(), job.Codes(), kube.Codes(), majorupgrade.Codes(),
 		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
-		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(),
+		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(), vipcheck.Codes(),
 	)
 }
 

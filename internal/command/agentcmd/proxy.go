@@ -32,6 +32,7 @@ type proxyFlags struct {
 	listen, readListen       string
 	stateDir                 string
 	agentPort                int
+	logConnections           bool
 }
 
 func newProxyCommand() *cobra.Command {
@@ -61,13 +62,14 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 	flags.StringVar(&f.Replicas, "replicas", "127.0.0.1:5001", "for reads")
 	flags.StringVar(&f.dir, "dir", "/run/pgha-proxy", "for generated files")
 	flags.StringVar(&f.stateDir, "state-dir", "", "saves the members for the next start")
+	flags.BoolVar(&f.logConnections, "log-connections", false, "log each client's address")
 	variables := map[string]string{
 		"state-dir": "STATE_DIRECTORY",
 		"members":   "PGHA_PROXY_MEMBERS", "agent-port": "PGHA_PROXY_AGENT_PORT", "scope": "PGHA_PROXY_SCOPE",
 		"dir":     "PGHA_PROXY_DIR",
 		"ca-file": "PGHA_TLS_CA_FILE", "primary": "PGHA_POOLER_SERVER", "replicas": "PGHA_POOLER_READ_SERVER",
 		"listen": "PGHA_PROXY_LISTEN", "read-listen": "PGHA_PROXY_READ_LISTEN",
-		"health-listen": "PGHA_PROXY_HEALTH_LISTEN",
+		"health-listen": "PGHA_PROXY_HEALTH_LISTEN", "log-connections": "PGHA_PROXY_LOG_CONNECTIONS",
 	}
 	for flag, variable := range variables {
 		flags.Lookup(flag).Usage += " [" + variable + "]"
@@ -139,10 +141,10 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)
 	slots := newProxySlots(newAddressSyncer(filepath.Join(f.dir, "haproxy.sock"), log), f.members)
-	slots.file = saved
+	slots.restore(saved)
 	f.Servers = slots.servers(f.agentPort)
 	f.Primary, f.Replicas = bindAddresses(f.listen, f.Primary), bindAddresses(f.readListen, f.Replicas)
-	f.Health = bindAddresses(f.Health, "")
+	f.Health, f.Quiet = bindAddresses(f.Health, ""), !f.logConnections
 	path, err := haproxy.Write(f.dir, f.Setup)
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -15,6 +17,7 @@ import (
 	"github.com/pgha/pgha/deploy/haproxy"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -53,6 +56,16 @@ func newProxySlots(syncer *addressSyncer, members []string) *proxySlots {
 	return s
 }
 
+// restore sets the file that saves the members. If it lists any, the others are not routed to until an agent reports
+// them, because another machine may have taken the address of a replaced host.
+func (s *proxySlots) restore(file string) {
+	s.file = file
+	if saved := config.ReadAddresses(file); len(saved) > 0 {
+		clear(s.slots)
+		_ = s.assign(saved) // the initial members include these
+	}
+}
+
 // servers returns the placeholders for HAProxy's configuration.
 func (s *proxySlots) servers(agentPort int) (servers []haproxy.Server) {
 	for i := range s.slots {
@@ -88,8 +101,11 @@ func (s *proxySlots) poll(ctx context.Context, poller *clusterPoller) error {
 			list = append(list, net.JoinHostPort(m.Host, strconv.Itoa(m.Port)))
 		}
 	}
-	if len(list) == 0 { // the consensus store is unreachable, or has just been replaced
-		poller.known = known
+	// Without a leader, the list may be from a store that the cluster has left, so another agent is asked next.
+	if !slices.ContainsFunc(members, func(m restapi.ClusterMember) bool { return strings.HasSuffix(m.Role, "leader") }) {
+		if poller.known = known; err == nil && len(known) > 0 {
+			poller.preferred = known[rand.N(len(known))] //nolint:gosec // not a secret
+		}
 		return err
 	}
 	return errors.Join(s.assign(list), s.save())

@@ -2,8 +2,11 @@ package agentcmd
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -35,6 +38,7 @@ func TestProxySlots_RouteOnlyToCheckedMembers(t *testing.T) {
 	dir := filepath.Dir(socket)
 	s := newProxySlots(newAddressSyncer(dir+"/haproxy.sock", zaptest.NewLogger(t)), []string{unchecked})
 	path, err := haproxy.Write(dir, haproxy.Setup{
+		Quiet:   true,
 		Primary: "unix@" + socket, Replicas: "unix@" + socket + "2", Servers: s.servers(at[0].agent.Addr().(*net.TCPAddr).Port),
 	})
 	if err != nil {
@@ -90,4 +94,44 @@ func TestProxySlots_RouteOnlyToCheckedMembers(t *testing.T) {
 	expectStatus(1, "MAINT")
 	report(1, unchecked, primary)
 	expectRoute()
+}
+
+func TestProxySlots_ReplacedSeedIsNotRoutedTo(t *testing.T) {
+	s := newProxySlots(newAddressSyncer("", zaptest.NewLogger(t)), []string{"kept:5432", "new:5432", "replaced:5432"})
+	file := filepath.Join(t.TempDir(), "members")
+	if s.restore(file); s.slots[2].member != "replaced:5432" {
+		t.Errorf("the first start has the slots %v", s.slots)
+	}
+	if err := config.SaveAddresses(file, []string{"kept:5432", "new:5432"}); err != nil {
+		t.Fatal(err)
+	}
+	if s.restore(file); s.slots[1].member != "new:5432" || s.slots[2].member != "" {
+		t.Errorf("a later start has the slots %v", s.slots)
+	}
+}
+
+func TestProxySlots_LeaveAgentWithoutLeader(t *testing.T) {
+	agent := func(host, role string) string {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprintf(w, `{"scope":"main","members":[{"role":%q,"host":%q,"port":5432,"api_url":"http://%s/"}]}`,
+				role, host, r.Host)
+		}))
+		t.Cleanup(server.Close)
+		return server.Listener.Addr().String()
+	}
+	superseded, current := agent("old", "replica"), agent("new", "leader")
+	poller, err := newClusterPoller("http://"+superseded, "main", "", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	poller.known = []string{superseded, current}
+	s := newProxySlots(newAddressSyncer("", zaptest.NewLogger(t)), []string{"new:5432"})
+	for range 50 {
+		if err := s.poll(t.Context(), poller); err != nil || s.slots[0].absent > 0 || s.slots[1].member != "" {
+			t.Fatalf("got the slots %v, and the error %v", s.slots, err)
+		}
+	}
+	if poller.preferred != current {
+		t.Error("the proxy still asks the agent without a leader")
+	}
 }

@@ -117,6 +117,9 @@ func (p *plan) connectionSteps() string {
 		step("Connect any program to the primary, with a copy of "+p.CAFile+". For reads, use port 5001:",
 			write.URL, export)
 		text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
+		if p.VIP != "" {
+			text = "With libpq, append &keepalives_idle=5, or a client that waits misses a move of the address.\n" + text
+		}
 		if p.clientAddress() == p.Address {
 			text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
 		}

@@ -140,9 +140,9 @@ func (p *plan) chooseSeat(membership admin.Membership) (s seat, _ error) {
 			}
 			s.lost, s.voter = append(s.lost, m), s.voter || m.Etcd != ""
 			s.confirm = s.confirm || !sameAddress && !named && m.Etcd != ""
-		case m.EtcdResponding:
+		case m.EtcdResponding && m.Etcd != "learner":
 			working++
-		case m.EtcdEndpoint != "":
+		case !m.EtcdResponding && m.EtcdEndpoint != "":
 			down = append(down, m)
 		}
 	}

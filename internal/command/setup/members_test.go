@@ -18,13 +18,15 @@ func TestChooseSeat(t *testing.T) {
 		}
 	}
 	lost := admin.MemberInfo{Name: "db3", Etcd: "voter", EtcdEndpoint: "3:2379"}
-	registered, etcdDown := up("3"), up("3")
+	registered, etcdDown, learner := up("3"), up("3"), up("3")
+	learner.Etcd = "learner"
 	registered.State, registered.EtcdResponding, etcdDown.EtcdResponding = "not responding", false, false
 	for _, c := range []struct {
 		third                        admin.MemberInfo
 		name, address, replace, want string
 	}{
 		{up("3"), "db4", "4", "", "voter=false hosts=[1 2 3] lost=0 confirm=false"},
+		{learner, "db4", "4", "", "voter=true hosts=[1 2 3 4] lost=0"},
 		{lost, "db4", "4", "", "voter=true hosts=[1 2 4] lost=1 confirm=true"},
 		{lost, "db4", "4", "db3", "voter=true hosts=[1 2 4] lost=1 confirm=false"},
 		{registered, "db3", "4", "", "voter=true hosts=[1 2 4] lost=1 confirm=true"},

@@ -101,6 +101,11 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	if err := c.awaitReadmission(ctx, log); err != nil {
 		return err
 	}
+	if c.seeded() && len(c.others()) == 0 {
+		if err := c.followCallers(ctx); err != nil {
+			return err
+		}
+	}
 	if len(c.others()) == 0 {
 		return c.checkFirstStart()
 	}

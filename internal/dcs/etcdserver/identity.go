@@ -24,7 +24,8 @@ const (
 
 // peerMember is one entry of the list that every member serves on its peer port.
 type peerMember struct {
-	PeerURLs []string `json:"peerURLs"`
+	PeerURLs   []string `json:"peerURLs"`
+	ClientURLs []string `json:"clientURLs"`
 }
 
 // markerPath returns the file that records that this member has joined. It is next to the data directory, so that it

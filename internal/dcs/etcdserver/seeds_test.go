@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 func TestSeeds_ReplacementBesideCompleteLists(t *testing.T) {
@@ -61,4 +63,30 @@ func TestSeeds_KnownMembersDecideAboutNewCluster(t *testing.T) {
 		r.wait(t)
 	}
 	voters(t, a, b, c)
+}
+
+func TestSeeds_FirstHostWithoutFilesRejoinsGrownCluster(t *testing.T) {
+	t.Parallel()
+	cfgs, _ := joinConfigs(t, "a", "b", "c")
+	identity, err := pki.Load(pki.Options{Secret: "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGH"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var rs []*running
+	for i := range cfgs {
+		cfgs[i].Join, cfgs[i].Seeds, cfgs[i].Identity = nil, list(cfgs[:i+1]...), identity
+		rs = append(rs, start(t, cfgs[i]))
+		rs[i].wait(t)
+	}
+	voters(t, rs...)
+	if err := rs[0].stop(t); err != nil {
+		t.Fatal(err)
+	}
+	loseVolume(t, cfgs[0])
+	rs[0] = start(t, cfgs[0])
+	rs[0].wait(t)
+	if got, want := rs[0].member.etcd.Server.Cluster().ID(), rs[1].member.etcd.Server.Cluster().ID(); got != want {
+		t.Fatalf("it has created the cluster %s beside %s", got, want)
+	}
+	voters(t, rs...)
 }

@@ -46,6 +46,7 @@ type Dynamic struct {
 	Maintenance        Maintenance `reader:"feature"`
 	Restore            Restore
 	RequireLogin       bool
+	Tune               bool
 	PostgresVersion    int    // zero if none is declared
 	UpgradeKeepStandby bool   `reader:"feature"`
 	Backup             Backup `reader:"feature"`
@@ -271,6 +272,12 @@ func pghaSettings(d *Dynamic) []setting {
 			key: "pgha.require_login", topic: topicFeatures,
 			value: boolean{field: &d.RequireLogin},
 			doc:   "The REST API and the web UI [need a login](../how-to/accounts.md#require-a-login), except health checks.",
+		},
+		{
+			key: "pgha.tune", topic: topicFeatures,
+			value: boolean{field: &d.Tune},
+			doc: "Each member [derives defaults](../how-to/change-settings.md#defaults-for-production) for PostgreSQL from " +
+				"its host. `init` and the chart set it.",
 		},
 		{
 			key: "pgha.auto_restart", topic: topicFeatures,

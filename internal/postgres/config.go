@@ -21,6 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
 // ConfigSpec is the desired content of the configuration files.
@@ -29,6 +30,8 @@ type ConfigSpec struct {
 	Standby bool
 	// Parameters are the user's parameters, already merged for the role (rows C-079, C-080).
 	Parameters map[string]string
+	// Tune adds the defaults of package tuning, which all other sources override.
+	Tune bool
 	// HBA and Ident are the lines of pg_hba.conf and pg_ident.conf. If nil, the file is not modified.
 	HBA, Ident []string
 	// Upstream is the server to stream from and the slot to use. If nil, primary_conninfo is empty and a standby can
@@ -93,6 +96,8 @@ type ConfigFiles struct {
 	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
 	passLines string // pgha's lines in the password file; guarded by files
+	// host is the last measurement for ConfigSpec.Tune; guarded by files.
+	host *tuning.Host
 
 	passFileUnsafe atomic.Bool // another user controls the configured password file
 	parsed         parsedFile
@@ -106,7 +111,8 @@ type ConfigFiles struct {
 	inEnglish   bool               // set lc_messages to C so that startPatterns can match
 	// given holds the user's parameters as the last WriteConfig applied them, and wanted as they were requested.
 	given, wanted map[string]string
-	lifted        []string // parameters that the last WriteConfig raised to match the primary
+	tuned         map[string]string // the defaults of ConfigSpec.Tune that the last WriteConfig applied
+	lifted        []string          // parameters that the last WriteConfig raised to match the primary
 }
 
 // WriteConfig renders postgresql.conf, pg_hba.conf, pg_ident.conf and the password file, and removes recovery settings
@@ -129,12 +135,13 @@ func (cf *ConfigFiles) WriteConfig(spec ConfigSpec) (Changed, error) {
 	}
 	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, cf.commitTablespaces,
 		cf.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
-		w.writeLines, w.cleanAutoConf, w.compose, w.withholdArchive, w.restrictModes, w.writeMain); err != nil {
+		w.writeLines, w.cleanAutoConf, w.tune, w.compose, w.withholdArchive, w.restrictModes,
+		w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
 	cf.mu.Lock()
 	w.recordGiven()
-	cf.lifted = w.lifted
+	cf.lifted, cf.tuned = w.lifted, w.appliedTuning()
 	if !maps.Equal(cf.cmdline, w.cmdline) {
 		w.changed.RestartNeeded = w.changed.RestartNeeded || cf.cmdline != nil
 		cf.cmdline = w.cmdline
@@ -155,6 +162,7 @@ type configWriter struct {
 
 	settings map[string]string
 	cmdline  map[string]string
+	tuned    map[string]string
 	lifted   []string // parameters raised above the user's value to match the primary
 }
 
@@ -293,7 +301,8 @@ func (w *configWriter) render(settings map[string]string) (string, error) {
 		settings = maps.Clone(settings)
 		settings["lc_messages"] = "C"
 	}
-	lines := conf.Sorted(defaultSettings(w.spec.Standby))
+	before, after := w.tunedLines(settings)
+	lines := append(conf.Sorted(defaultSettings(w.spec.Standby)), before...)
 	switch base := filepath.Base(w.baseFile()); {
 	case w.spec.CustomConf != "":
 		lines = append(lines, conf.Setting{Name: "include", Value: w.spec.CustomConf})
@@ -302,7 +311,7 @@ func (w *configWriter) render(settings map[string]string) (string, error) {
 			lines = append(lines, conf.Setting{Name: "include", Value: base})
 		}
 	}
-	return conf.RenderFile(generatedHeader(), append(lines, conf.Sorted(settings)...))
+	return conf.RenderFile(generatedHeader(), slices.Concat(lines, after, conf.Sorted(settings)))
 }
 
 // compare records which settings changed. Settings remains nil if the old file cannot be parsed.

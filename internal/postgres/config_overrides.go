@@ -48,6 +48,7 @@ const settingsQuery = `SELECT json_build_object(
 
 type settingsResult struct {
 	major int
+	tuned map[string]string // see ConfigFiles.tuned
 
 	Lines        []settingLine               `json:"lines"`
 	Settings     map[string]effectiveSetting `json:"settings"`
@@ -83,6 +84,7 @@ func (c *Checks) Overridden(ctx context.Context) (Overridden, error) {
 	a.RoleSettings, a.major = c.status.readUserSettings(ctx).roles, c.major()
 	c.config.mu.Lock()
 	given := slices.Collect(maps.Keys(c.config.cmdline))
+	a.tuned = c.config.tuned
 	c.config.mu.Unlock()
 	return a.compare(func(file string) bool { return sameFile(file, c.mainFile()) }, given), nil
 }
@@ -123,7 +125,7 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 	for _, name := range slices.Sorted(maps.Keys(configured)) {
 		want, held := configured[name], a.Settings[name]
 		same := func(value string) bool { return conf.SameValue(want.Value, value, held.Type, held.Unit) }
-		if defaultSettings(true)[name] == want.Value {
+		if _, tuned := a.tuned[name]; tuned || defaultSettings(true)[name] == want.Value {
 			continue // pgha's defaults may be overridden
 		}
 		alter, isAltered := altered[name]

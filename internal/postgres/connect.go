@@ -404,7 +404,9 @@ func settingsRefused(err error) bool {
 
 // adminConnect opens a local connection for long-running statements, which must never wait for a synchronous standby.
 func (c *connector) adminConnect(ctx context.Context, database string) (*pgx.Conn, error) {
-	conn, _, err := c.connectLocal(ctx, database, map[string]string{"synchronous_commit": "local"}, nil)
+	// Its statements are slow by design, and some contain password hashes.
+	settings := map[string]string{"synchronous_commit": "local", "log_min_duration_statement": "-1"}
+	conn, _, err := c.connectLocal(ctx, database, settings, nil)
 	return conn, err
 }
 

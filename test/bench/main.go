@@ -34,6 +34,10 @@ type options struct {
 	// patroni is the path of Patroni's executable, and before a directory with another pgha-agent. Both may be empty.
 	patroni, before string
 	idleOnly        bool
+	// tuning selects that comparison, with pgbench's scale factor and the duration of each run.
+	tuning bool
+	scale  int
+	span   time.Duration
 	// disturbances selects that benchmark, and the other fields apply only to it.
 	disturbances []disturbance
 	jobs         int
@@ -80,6 +84,9 @@ func parse() (options, error) {
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
 	flag.BoolVar(&o.tls, "compare-tls", false, "only compare switchover and quorum failover with and without pgha.tls")
 	flag.BoolVar(&o.stores, "compare-stores", false, "only compare etcd, the Kubernetes API and ZooKeeper")
+	flag.BoolVar(&o.tuning, "compare-tuning", false, "only compare pgbench with stock settings and with those of init")
+	flag.IntVar(&o.scale, "scale", 30, "with -compare-tuning, pgbench's scale factor; each unit is 15 MB")
+	flag.DurationVar(&o.span, "span", 10*time.Second, "with -compare-tuning, the duration of each of the 16 runs")
 	flag.DurationVar(&o.warmUp, "warm-up", 10*time.Second, "in busy rows, how long pgbench runs before each fault")
 	flag.BoolVar(&o.idleOnly, "idle-only", false, "only measure and publish the idle cost")
 	disturb := flag.Bool("disturbances", false, "measure the disturbances instead; -rows then takes their names")
@@ -132,6 +139,9 @@ func parseRow(text string) (r row, err error) {
 }
 
 func run(ctx context.Context, o options) error {
+	if o.tuning {
+		return compareTuning(ctx, o)
+	}
 	if o.tls {
 		return compare(ctx, o, tlsVariants())
 	}

@@ -14,6 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/command/setup"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
 // Section returns the mapping at a path of a configuration, and creates it if necessary. Use it in Options.Config, so
@@ -126,7 +127,12 @@ func (m *Member) config() (map[string]any, error) {
 	m.relocate(config)
 	m.configureStore(config)
 	m.configureTLS(config)
-	m.c.configureDynamic(Section(config, "bootstrap", "dcs"))
+	dcs := Section(config, "bootstrap", "dcs")
+	if m.c.Options.PatroniConfig { // Patroni has no such defaults
+		delete(Section(dcs, "pgha"), "tune")
+		delete(Section(dcs, "postgresql", "parameters"), "wal_level")
+	}
+	m.c.configureDynamic(dcs)
 	if m.c.Options.PatroniConfig {
 		convertForPatroni(config)
 	}
@@ -223,6 +229,15 @@ func (c *Cluster) configureDynamic(dcs map[string]any) {
 		maps.Copy(own, Section(dcs, "pgha")) // that map may belong to the options
 		dcs["pgha"] = own
 	}
+}
+
+// RemoveLimits lets init's settings size PostgreSQL's memory and WAL. It returns the parameters of the cluster.
+func RemoveLimits(config map[string]any) map[string]any {
+	parameters := Section(config, "bootstrap", "dcs", "postgresql", "parameters")
+	delete(parameters, "shared_buffers")
+	delete(parameters, "max_wal_size")
+	parameters["max_connections"] = tuning.MaxConnections
+	return parameters
 }
 
 // convertForPatroni completes Options.PatroniConfig.

@@ -54,7 +54,8 @@ func LimitMemory(pid int, bytes int64) (*Limit, error) {
 		_ = os.WriteFile(filepath.Join(dir, file), []byte("0"), 0) // at most one of them exists
 	}
 	l := &Limit{dir}
-	if err := errors.Join(l.SetMemory(bytes), moveProcess(dir, strconv.Itoa(pid))); err != nil {
+	readable := os.Chmod(dir, 0o755) // as under systemd, the process can read its limit
+	if err := errors.Join(readable, l.SetMemory(bytes), moveProcess(dir, strconv.Itoa(pid))); err != nil {
 		return nil, errors.Join(err, l.Remove())
 	}
 	return l, nil

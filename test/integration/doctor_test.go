@@ -217,7 +217,8 @@ func neglectedCluster(t *testing.T, dir string) *scenario {
 	s := newScenario(t, cluster.Options{
 		PatroniConfig: true, // the file from init has none of the weaknesses
 		Names:         []string{"a", "b"}, Network: cluster.Namespaces, Etcdd: slowEtcd, AsPostgres: true, Idle: true,
-		Volumes: map[string]int64{"b": 512 << 20}, Parameters: map[string]any{"fsync": "off", "wal_level": "logical"},
+		Volumes:    map[string]int64{"b": 512 << 20},
+		Parameters: map[string]any{"fsync": "off", "wal_level": "logical", "shared_buffers": "128MB"},
 		Config: func(name string, c map[string]any) {
 			c["ctl"] = map[string]any{"cacert": filepath.Join(dir, name+".crt")}
 			c["pgha"] = map[string]any{"network_fence": "off"}
@@ -319,6 +320,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{doctor.SlotUnprotected, "a", "plain"},
 		finding{doctor.ChecksumsOff, "b", ""},
 		finding{doctor.DurabilityOff, "b", "fsync"},
+		finding{doctor.StockSettings, "b", "128MB"},
 		finding{doctor.ExtensionMissing, "b", "uninstalled"},
 		finding{doctor.LibraryMissing, "b", "lib/own"},
 		finding{doctor.BackupNotConfigured, "", ""},

@@ -147,8 +147,8 @@ func TestHealth_DegradedMemberRanksLast(t *testing.T) {
 		s.must(m.Start())
 		s.waitSetting(m, "shared_buffers", "24MB")
 	}
-	s.waitSetting(degraded, "shared_preload_libraries", "auto_explain")
-	s.waitSetting(complete, "shared_preload_libraries", "auto_explain,lib/policy")
+	s.waitSetting(degraded, "shared_preload_libraries", "auto_explain,pg_stat_statements")
+	s.waitSetting(complete, "shared_preload_libraries", "auto_explain,lib/policy,pg_stat_statements")
 	s.waitStable()
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the member key to show the problem", func(ctx context.Context) (bool, string) {
 		key, err := s.Get(ctx, "members/"+degraded.Name)

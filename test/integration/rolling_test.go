@@ -59,7 +59,7 @@ func (s *scenario) stopAndResumeRolling() {
 		!strings.Contains(out, "to resume, run: pghactl restart it --rolling --pending") {
 		s.Fatalf("the restart did not stop at %s with a command to resume: %v", last.Name, err)
 	}
-	preload("")
+	preload("pg_stat_statements") // as before
 	first := "1. restart standby " + last.Name
 	if s.sql(primary, "SHOW server_version_num") < "150000" {
 		first = "1. switch over" // the trial start loads no libraries, so the standby has restarted without this one

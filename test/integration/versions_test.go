@@ -57,7 +57,7 @@ func TestVersions_UnknownControlLayout(t *testing.T) {
 func TestVersions_Postgres19(t *testing.T) {
 	t.Parallel()
 	o := logicalOptions(t)
-	o.PostgresBin, o.Parameters = versionBin("19"), map[string]any{"log_checkpoints": "on"}
+	o.PostgresBin, o.Parameters = versionBin("19"), map[string]any{"log_checkpoints": "on", "wal_level": "replica"}
 	s := newScenario(t, o)
 	s.step("REPACK keeps its temporary slot", func(s *scenario) {
 		primary := s.waitStable()

@@ -67,7 +67,7 @@ func (l *life) hideSettings(altered, edited *host) {
 		altered.waitFor("pghactl "+command+" | grep -c -m1 'work_mem is hidden'", "1")
 		altered.waitFor("pghactl "+command+" | grep -c -m1 'temp_buffers: the configured'", "1")
 	}
-	altered.show("pghactl list")
+	altered.show("pghactl list; pghactl show-config --sizes")
 	altered.run(sql("ALTER SYSTEM RESET temp_buffers"))
 	edited.run("sed -i '/^    work_mem: 5MB/d' /etc/pgha/pgha.yml; pghactl reload --force " + edited.name)
 }

@@ -1006,7 +1006,7 @@ spec:
                 parameters:
                   additionalProperties:
                     x-kubernetes-preserve-unknown-fields: true
-                  description: 'PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.'
+                  description: 'PostgreSQL parameters, for example {work_mem: 16MB, max_connections: 500}. They override the defaults of a new cluster, which sizes memory and WAL from resources.limits.memory and the volume (docs/how-to/change-settings.md).'
                   nullable: true
                   type: object
                 persistence:
@@ -1175,7 +1175,7 @@ spec:
                       nullable: true
                       type: string
                     replicas:
-                      description: each has its own pools, so PostgreSQL needs max_connections for all of them
+                      description: each has its own pools; default_pool_size is chosen so that they fit max_connections
                       maximum: 100
                       minimum: 1
                       nullable: true

@@ -72,7 +72,8 @@ synchronousMode: ""
 # down to one member. Members tagged nosync or nostream do not count. Removing a value that you had set turns strict
 # mode off.
 strict: null
-# PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
+# PostgreSQL parameters, for example {work_mem: 16MB, max_connections: 500}. They override the defaults of a new cluster,
+# which sizes memory and WAL from resources.limits.memory and the volume (docs/how-to/change-settings.md).
 parameters: {}
 # Roll out parameters that need a restart: the standbys one at a time, then one switchover.
 autoRestart: true
@@ -227,7 +228,7 @@ proxy:
 # PgBouncer, behind the Service RELEASE-pgha-pooler. It holds its clients' queries during a planned change of the primary.
 pooler:
   enabled: false # a change replaces the members' pods
-  replicas: 2 # each has its own pools, so PostgreSQL needs max_connections for all of them
+  replicas: 2 # each has its own pools; default_pool_size is chosen so that they fit max_connections
   poolMode: transaction # or statement; in session mode a switchover disconnects the clients
   settings: {} # any other PgBouncer setting, for example {default_pool_size: 25, max_client_conn: 1000}
   # Default: the top-level image. Replacing a pooler disconnects its clients, so pin these to upgrade only the members.

@@ -15,18 +15,28 @@ import (
 )
 
 func newShowConfigCmd(a *app) *cobra.Command {
-	return &cobra.Command{
+	var sizes bool
+	cmd := &cobra.Command{
 		Use:   "show-config [CLUSTER]",
 		Short: "Show the dynamic configuration",
 		Long: `Show the dynamic configuration as it is stored. Settings that are not listed have their default
-values. The output is YAML with sorted keys, unless you use -o json.`,
+values. The output is YAML with sorted keys, unless you use -o json.
+
+With --sizes, show the memory and WAL parameters in effect on each member instead. With pgha.tune,
+their defaults depend on the member's host.`,
 		Example: `  pghactl show-config
-  pghactl show-config -o json | jq .ttl`,
+  pghactl show-config -o json | jq .ttl
+  pghactl show-config --sizes`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if sizes {
+				return a.runShowSizes(cmd.Context(), firstArg(args))
+			}
 			return a.runShowConfig(cmd.Context(), firstArg(args))
 		},
 	}
+	cmd.Flags().BoolVar(&sizes, "sizes", false, "show each member's memory and WAL parameters")
+	return cmd
 }
 
 func (a *app) runShowConfig(ctx context.Context, name string) error {

@@ -78,6 +78,9 @@ func (p *plan) nextSteps() string {
 		step("Every member needs the pooler before the next switchover. On those that lack it, run:",
 			"pgha-agent init --pooler")
 	}
+	if p.first && !p.Restore && p.Adopted == "" {
+		step(p.tuningText(), "pghactl show-config --sizes")
+	}
 	if p.first && !p.Restore && p.SynchronousMode != "off" {
 		step(
 			"Commits wait for a standby (synchronous_mode: "+p.SynchronousMode+"), so a failover loses none of them.\n"+

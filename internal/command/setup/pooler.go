@@ -61,6 +61,7 @@ PGHA_TLS_CA_FILE=` + p.CAFile + `
 PGHA_PROXY_MEMBERS=` + strings.Join(endpoints(p.clientHosts(), p.Port), ",") + `
 # PgBouncer's own settings, one per line.
 PGHA_POOLER_SET="
+default_pool_size=` + strconv.Itoa(p.poolSize()) + `
 ignore_startup_parameters=extra_float_digits,tcp_user_timeout,keepalives_idle,keepalives_interval
 "
 `

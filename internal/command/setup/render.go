@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
 // configurationFormat is the configuration file, with {placeholders} for the values.
@@ -45,19 +47,22 @@ bootstrap:
     failsafe_mode: true
     synchronous_mode: {synchronous_mode}{strict}
     postgresql:
+      parameters: {max_connections: {max_connections}, wal_level: {wal_level}}
       pg_hba:
         - "# pgha's rules for postgres, replicator and pgha_pooler come first (pgha.member_hba)"
         - local all all scram-sha-256
         - hostssl all all all scram-sha-256
       use_pg_rewind: true
       use_slots: true
-    pgha:{clients}{backup}
+    pgha:
+      tune: true # each member sizes memory and WAL from its host{clients}{backup}
   initdb:
     - encoding: UTF8
     - locale: C.UTF-8
     - data-checksums
   post_bootstrap: >-
     {psql} --no-psqlrc
+    ` + createStatistics + `
     {roles}
 
 pgha:
@@ -146,6 +151,8 @@ func (p *plan) newConfiguration() string {
 		"{clients}", p.clientSettings(),
 		"{synchronous_mode}", mode,
 		"{strict}", strict,
+		"{max_connections}", strconv.Itoa(tuning.MaxConnections),
+		"{wal_level}", tuning.WALLevel,
 		"{secret_file}", q(p.SecretFile),
 	).Replace(configurationFormat) + p.etcdSection()
 }

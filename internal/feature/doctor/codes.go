@@ -28,6 +28,7 @@ const (
 	SlotUnprotected       problem.Code = "slot_unprotected"
 	ChecksumsOff          problem.Code = "checksums_off"
 	DurabilityOff         problem.Code = "durability_off"
+	StockSettings         problem.Code = "stock_settings"
 	ExtensionMissing      problem.Code = "extension_missing"
 	LibraryMissing        problem.Code = "library_missing"
 	BackupNotConfigured   problem.Code = "backup_not_configured"
@@ -173,6 +174,11 @@ func memberCodes() problem.Catalog {
 			Code: DurabilityOff, Severity: problem.Critical, Title: "fsync or full_page_writes is off",
 			Explanation: "A crash of the host can corrupt the data and lose acknowledged commits. For `full_page_writes`, the severity is warning.",
 			Action:      "Turn the setting on.",
+		},
+		{
+			Code: StockSettings, Severity: problem.Warning, Title: "PostgreSQL has its stock settings on a large host",
+			Explanation: "`shared_buffers` is 128MB, although the host or container has at least 4 GiB of memory.",
+			Action:      "Turn on [`pgha.tune`](../how-to/change-settings.md#defaults-for-production), or set the parameters yourself.",
 		},
 		{
 			Code: ExtensionMissing, Severity: problem.Warning, Title: "extension is not installed on a member",

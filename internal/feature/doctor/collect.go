@@ -47,6 +47,8 @@ type Collector struct {
 	CertificateFiles func() map[string]string
 	// RenewedDir holds certificates that the agent renews itself, which are not examined.
 	RenewedDir string
+	// Tuning returns Facts.MemoryBytes and Facts.Tune.
+	Tuning func() (memory int64, tune bool)
 	// Root is the host's file system, and UID the user that PostgreSQL runs as.
 	Root fs.FS
 	UID  int

@@ -79,6 +79,7 @@ func Examine(scope string, current []cluster.Problem, responses []Response) Repo
 		e.checkSlots(f)
 		if f.Postgres != nil {
 			e.checkPostgres(f.Member, f.Postgres)
+			e.checkSizes(f)
 			e.checkCollations(f.Member, f.Postgres)
 		}
 	}

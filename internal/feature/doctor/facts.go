@@ -31,6 +31,9 @@ type Facts struct {
 	Etcd         []etcd.Diagnosis `json:"etcd,omitempty"`
 	Volumes      []Volume         `json:"volumes,omitempty"`
 	Certificates []Certificate    `json:"certificates,omitempty"`
+	// MemoryBytes is the memory of the host or the container, or zero if it is unknown. Tune is pgha.tune.
+	MemoryBytes int64 `json:"memory_bytes,omitempty"`
+	Tune        bool  `json:"tune,omitempty"`
 	// RemovesIPC is true if systemd-logind deletes PostgreSQL's shared memory when a login session of its user ends.
 	RemovesIPC bool      `json:"removes_ipc,omitempty"`
 	Postgres   *Postgres `json:"postgres,omitempty"`
@@ -69,6 +72,8 @@ type Postgres struct {
 	Fsync          bool `json:"fsync"`
 	FullPageWrites bool `json:"full_page_writes"`
 	Archives       bool `json:"archives"` // archive_mode is on, with a command or a library
+	// Sizes holds the memory and WAL parameters in effect, by name.
+	Sizes map[string]string `json:"sizes,omitempty"`
 	// Trusted lists the pg_hba.conf rules that admit other hosts without a password.
 	Trusted    []string    `json:"trusted,omitempty"`
 	Collations []Collation `json:"collations,omitempty"`

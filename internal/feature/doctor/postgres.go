@@ -76,6 +76,9 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 	if err == nil {
 		err = conn.QueryRow(ctx, lowersCommitQuery).Scan(&p.LowersCommit)
 	}
+	if err == nil {
+		err = conn.QueryRow(ctx, sizesQuery).Scan(&p.Sizes)
+	}
 	_ = conn.Close(ctx) // the result is complete
 	if err != nil {
 		return nil, err
@@ -87,6 +90,7 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 	certificates, err := readCertificates(
 		map[string]string{"ssl_cert_file": in.path(certFile), "ssl_ca_file": in.path(caFile)}, c.RenewedDir)
 	errs := []error{err}
+	memory, tune := c.Tuning()
 	for i, database := range databases {
 		err := c.checkDatabase(ctx, in, database, &p)
 		if err != nil && ctx.Err() != nil {
@@ -97,6 +101,7 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 		}
 	}
 	return func(f *Facts) {
+		f.MemoryBytes, f.Tune = memory, tune
 		f.Postgres, f.Certificates = &p, append(f.Certificates, certificates...)
 	}, errors.Join(errs...)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -58,6 +59,7 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 		},
 		Volumes:          func() ([]Volume, error) { return MeasureVolumes(c.PostgreSQL.DataDir, etcdDirs...) },
 		CertificateFiles: func() map[string]string { return certificateFiles(host.Settings().Config) },
+		Tuning:           func() (int64, bool) { return tuning.Memory(), host.Settings().Dynamic.Tune },
 		RenewedDir:       filepath.Join(c.Pgha.StateDir, "tls"),
 		Root:             os.DirFS("/"), UID: os.Getuid(),
 	}

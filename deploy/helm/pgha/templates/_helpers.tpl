@@ -321,3 +321,13 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- if $v.upgradeKeepStandby }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "upgrade_keep_standby" true) }}{{ end }}
 {{- toYaml $settings -}}
 {{- end }}
+
+{{/* The dynamic configuration of a new cluster. The additions are not declared, so an existing cluster does not get them. */}}
+{{- define "pgha.initialSettings" -}}
+{{- $settings := include "pgha.settings" . | fromYaml -}}
+{{- if dig "pgha" "tune" true $settings }}
+{{- $parameters := dict "max_connections" 300 "wal_level" "logical" }}
+{{- $settings = mustMergeOverwrite (dict "pgha" (dict "tune" true) "postgresql" (dict "parameters" $parameters)) $settings }}
+{{- end }}
+{{- toYaml $settings -}}
+{{- end }}

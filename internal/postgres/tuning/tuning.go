@@ -1,0 +1,68 @@
+// Package tuning holds the rule of the cluster setting pgha.tune: defaults for PostgreSQL's parameters that each member
+// derives from its own host. docs/how-to/change-settings.md states the rule for users.
+package tuning
+
+import (
+	"fmt"
+	"maps"
+)
+
+// MaxConnections and WALLevel are the values of a new cluster. They must be equal on all members, so init and the Helm
+// chart store them as ordinary cluster settings.
+const (
+	MaxConnections = 300
+	WALLevel       = "logical"
+)
+
+// Library is loaded in addition to the user's shared_preload_libraries, if it is installed.
+const Library = "pg_stat_statements"
+
+const megabyte = 1 << 20
+
+// Host holds the resources of a member, in bytes. Zero is unknown.
+type Host struct {
+	Memory    int64
+	WALVolume int64
+}
+
+// Sizes returns the parameters that depend on the host. It omits those whose resource is unknown.
+func (h Host) Sizes(maxConnections int) map[string]string {
+	sizes := map[string]string{}
+	set := func(name string, bytes, leastMB, mostMB int64) {
+		mb := min(max(bytes/megabyte, leastMB), mostMB)
+		if mb > 256 {
+			mb -= mb % 64 // the kernel's figures vary slightly
+		}
+		sizes[name] = fmt.Sprintf("%dMB", mb)
+	}
+	const unlimited = 1 << 22
+	if h.Memory > 0 {
+		set("shared_buffers", h.Memory/4, 16, unlimited)
+		set("effective_cache_size", h.Memory/4*3, 16, unlimited)
+		set("maintenance_work_mem", h.Memory/16, 16, 1024)
+		set("work_mem", h.Memory/4/int64(max(maxConnections, 1)), 4, 64)
+	}
+	if h.WALVolume > 0 {
+		set("max_wal_size", h.WALVolume/10, 256, 8192)
+	}
+	return sizes
+}
+
+// Defaults returns all parameters of the rule, except shared_preload_libraries.
+func (h Host) Defaults(maxConnections int) map[string]string {
+	defaults := map[string]string{
+		"log_line_prefix": "%m [%p] %q%u@%d ", "log_lock_waits": "on", "log_temp_files": "10MB",
+		"log_min_duration_statement": "1s", "track_io_timing": "on",
+		// Bind parameters and statements such as ALTER ROLE can contain passwords.
+		"log_parameter_max_length": "0", Library + ".track_utility": "off",
+	}
+	maps.Copy(defaults, h.Sizes(maxConnections))
+	return defaults
+}
+
+// PoolSize returns PgBouncer's default_pool_size for each of a number of poolers. Four full pools in every pooler then
+// leave a third of maxConnections to other sessions. It does not exceed PgBouncer's default. The Helm chart repeats
+// this rule.
+func PoolSize(maxConnections, poolers int) int {
+	return min(max(maxConnections*2/3/4/max(poolers, 1), 2), 20)
+}

@@ -165,7 +165,14 @@ func (s *scenario) checkPooledProtocol(p *cluster.Pooler) {
 		s.must(pipeline.Sync())
 	}
 	s.must(pipeline.Close())
-	// pgx ends a short COPY before the server has begun it, after which PgBouncer 1.26 does not release the connection.
+	copier := s.pooled(p, "").PgConn()
+	_, err = copier.CopyFrom(s.ctx, strings.NewReader("6\n"), "COPY w FROM STDIN")
+	s.must(err)
+	// pgx ends a short COPY before the server has begun it. PgBouncer 1.26 then keeps the server connection for this
+	// client, also without the relay.
+	if strings.HasPrefix(s.show(p, "VERSION")[0]["version"], "PgBouncer 1.26") {
+		s.must(copier.Close(s.ctx))
+	}
 	_, err = s.Cluster.Run(filepath.Join(s.Options.PostgresBin, "psql"), "-Xc", `\copy w FROM PROGRAM 'echo 7'`, p.DSN())
 	s.must(err)
 	_, err = conn.CopyTo(s.ctx, io.Discard, "COPY (SELECT repeat('x', 1000000)) TO STDOUT")

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -30,6 +31,8 @@ FOR n IN SELECT name FROM pg_catalog.pg_prepared_statements WHERE from_sql
 LOOP EXECUTE pg_catalog.format('DEALLOCATE %I', n); END LOOP; END$$`
 	// maxResets is how often a reset is tried. A client's cancel request or timeout can interrupt one.
 	maxResets = 3
+	// maxStatements bounds guard.statements, and maxName is the prefix of a name that the server distinguishes.
+	maxStatements, maxName = 1000, 63
 
 	codeNotSupported  = "0A000"
 	codeWarning       = "01000"
@@ -45,6 +48,8 @@ const (
 	anyState residue = 1 << iota
 	sqlPrepared
 	lockOrListen
+	// pathOrRole is a session's search_path or role. Without a warning, a client would not notice that it has lost them.
+	pathOrRole
 )
 
 // residueOfTag returns what a command may have left, by the tag of its CommandComplete message.
@@ -60,19 +65,32 @@ func residueOfTag(tag []byte) residue {
 	return 0
 }
 
-// residueOfText returns what the SQL in a message may leave that no tag shows. A false match only costs a reset.
-func residueOfText(m message) (r residue) {
-	if m.truncated {
+// residueOfText returns what a query may leave that no tag shows. A false match only costs a reset.
+func (g *guard) residueOfText(query []byte, truncated bool) (r residue) {
+	if truncated {
 		r = anyState
 	}
-	sql := bytes.ToLower(m.body)
-	if bytes.Contains(sql, []byte("advisory_lock")) { // not pg_advisory_xact_lock
-		return lockOrListen
-	}
-	for _, word := range []string{"set_config", "pg_settings", "pg_temp", "temporary", "temp ", "temp\t", "temp\n", "temp\r"} {
-		if bytes.Contains(sql, []byte(word)) {
-			return anyState
+	g.lower = append(g.lower[:0], query...)
+	sql := g.lower
+	for i, c := range sql {
+		if 'A' <= c && c <= 'Z' {
+			sql[i] += 'a' - 'A'
 		}
+	}
+	if rest, ok := bytes.CutPrefix(sql, []byte("set ")); ok {
+		rest = bytes.TrimPrefix(rest, []byte("session "))
+		isPath := bytes.HasPrefix(rest, []byte("search_path")) || bytes.HasPrefix(rest, []byte("schema "))
+		if isPath && !g.keepsPath || bytes.HasPrefix(rest, []byte("role ")) {
+			r |= pathOrRole
+		}
+	}
+	if bytes.Contains(sql, []byte("advisory_lock")) { // not pg_advisory_xact_lock
+		return r | lockOrListen
+	}
+	contains := func(word string) bool { return bytes.Contains(sql, []byte(word)) }
+	temporary := []string{"pg_temp", "temporary", "temp ", "temp\t", "temp\n", "temp\r"}
+	if contains("set_config") || contains("pg_settings") || contains("temp") && slices.ContainsFunc(temporary, contains) {
+		r |= anyState
 	}
 	return r
 }
@@ -96,8 +114,17 @@ type guard struct {
 	// Execute or Query. unsynced is set between an extended query's first message and its Sync.
 	pending, syncs int
 	unsynced       bool
-	// statements holds the prepared statements that leave a residue, by name.
+	// copyIn is set from the server's CopyInResponse, and copySyncs from the client's end of the COPY, in either order.
+	// Only a server that has begun the COPY has ignored these Sync messages.
+	copyIn    bool
+	copySyncs int
+	// statements holds the prepared statements that leave a residue, by name. Those that do not fit are in unlisted,
+	// which then applies to every statement.
 	statements map[string]residue
+	unlisted   residue
+	// keepsPath is set if PgBouncer keeps each client's search_path.
+	keepsPath bool
+	lower     []byte // buffer of residueOfText
 	// assignment is the only pending request, if that is a query that begins with SET or RESET.
 	assignment string
 
@@ -148,7 +175,7 @@ func (g *guard) observeRequest(m message) {
 		if alone && (bytes.HasPrefix(first, []byte("SET ")) || bytes.HasPrefix(first, []byte("RESET "))) {
 			g.assignment = string(first)
 		}
-		g.residue |= residueOfText(m)
+		g.residue |= g.residueOfText(first, m.truncated)
 		fallthrough
 	case 'F': // FunctionCall
 		g.pending++
@@ -157,28 +184,48 @@ func (g *guard) observeRequest(m message) {
 		g.pending++
 		g.syncs++
 		g.unsynced = false
-	case 'c', 'f': // CopyDone, CopyFail: the server has ignored the Sync messages during the COPY
-		g.pending, g.syncs = max(0, g.pending-g.syncs), 0
+	case 'c', 'f': // CopyDone, CopyFail
+		g.copySyncs, g.syncs = g.syncs, 0
+		g.discountSyncs()
 	case 'P': // Parse
-		if r := residueOfText(m); r != 0 {
-			g.statements[string(first)] = r
-		} else if len(first) == 0 { // a named statement cannot be replaced
-			delete(g.statements, "")
-		}
+		g.recordStatement(statementName(first), g.residueOfText(rest, m.truncated))
 		g.unsynced = true
 	case 'B': // Bind
 		name, _, _ := bytes.Cut(rest, []byte{0})
-		g.residue |= g.statements[string(name)]
+		g.residue |= g.statements[string(statementName(name))] | g.unlisted
 		g.unsynced = true
 	case 'E': // Execute
 		g.syncs, g.unsynced = 0, true
 	case 'C': // Close
 		if name, isStatement := bytes.CutPrefix(first, []byte("S")); isStatement {
-			delete(g.statements, string(name))
+			delete(g.statements, string(statementName(name)))
 		}
 		g.unsynced = true
 	case 'D': // Describe
 		g.unsynced = true
+	}
+}
+
+func statementName(name []byte) []byte { return name[:min(len(name), maxName)] }
+
+func (g *guard) recordStatement(name []byte, r residue) {
+	if len(name) == 0 { // a named statement cannot be replaced
+		delete(g.statements, "")
+	}
+	switch {
+	case r == 0:
+	case len(g.statements) < maxStatements:
+		g.statements[string(name)] |= r
+	default:
+		g.unlisted = anyState
+	}
+}
+
+// discountSyncs removes the Sync messages that the server has ignored from pending. Removing others would start a reset
+// while a request is outstanding, and the client would take the reset's result for that of its request.
+func (g *guard) discountSyncs() {
+	if g.copyIn {
+		g.pending, g.copySyncs = max(0, g.pending-g.copySyncs), 0
 	}
 }
 
@@ -230,6 +277,11 @@ func (g *guard) observeResponse(ctx context.Context, m message) (pass bool, err 
 			g.residue |= r
 			g.mu.Unlock()
 		}
+	case 'G': // CopyInResponse
+		g.mu.Lock()
+		g.copyIn = true
+		g.discountSyncs()
+		g.mu.Unlock()
 	case 'Z': // ReadyForQuery
 		if g.loggedIn = true; g.guarded {
 			return g.ready(string(m.body) == "I")
@@ -248,6 +300,10 @@ func (g *guard) ready(idle bool) (pass bool, err error) {
 	} else if failed {
 		g.residue |= g.resetting
 	}
+	if g.copyIn = false; failed || g.pending == 0 {
+		g.copySyncs = 0
+	}
+	_, g.keepsPath = g.parameters.reported["search_path"]
 	if g.assignment != "" && g.resets == 0 && idle && !failed {
 		status, ok := g.parameters.apply(g.assignment)
 		if ok {
@@ -264,16 +320,24 @@ func (g *guard) ready(idle bool) (pass bool, err error) {
 	if g.resets == maxResets {
 		return false, errors.New("could not reset the session")
 	}
-	if g.resets == 0 && g.residue&lockOrListen != 0 {
-		err = g.responses.send(&pgproto3.NoticeResponse{
-			Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: codeWarning,
-			Message: "in a transaction pool, advisory locks and LISTEN end with the transaction",
-			Hint:    "To keep them, connect to " + g.sessionAddress + ".",
-		})
+	if g.resets == 0 && g.residue&(lockOrListen|pathOrRole) != 0 {
+		err = g.responses.send(g.warning())
 	}
 	g.resets++
 	g.resetting, g.residue = g.residue, 0
 	return false, errors.Join(err, g.requests.send(&pgproto3.Query{String: g.resetSQL()}))
+}
+
+func (g *guard) warning() *pgproto3.NoticeResponse {
+	lost, remedy := "advisory locks and LISTEN", ""
+	if g.residue&lockOrListen == 0 {
+		lost, remedy = "SET search_path and SET ROLE", "use ALTER ROLE ... SET, or "
+	}
+	return &pgproto3.NoticeResponse{
+		Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: codeWarning,
+		Message: "in a transaction pool, " + lost + " end with the transaction",
+		Hint:    "To keep them, " + remedy + "connect to " + g.sessionAddress + ".",
+	}
 }
 
 func (g *guard) resetSQL() string {

@@ -145,6 +145,7 @@ func (r *relay) connect(ctx context.Context) (_ net.Conn, err error) {
 	if _, err = conn.Write(request); err == nil {
 		_, err = io.ReadFull(conn, response[:])
 	}
+	cfg.TLSConfig.Certificates = nil // pgx loads one from ~/.postgresql, but every local user can connect to the relay
 	secure := tls.Client(conn, cfg.TLSConfig)
 	switch {
 	case err != nil:

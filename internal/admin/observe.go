@@ -3,7 +3,9 @@ package admin
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -121,7 +123,20 @@ func (c *Client) observeAgents(ctx context.Context, addresses []string) *cluster
 	v.Problems = append(v.Problems, cluster.Problem{Problem: problem.New(problem.EtcdUnreachable,
 		"the consensus store is unreachable or has no quorum, so this status comes from the agents").
 		WithSeverity(problem.Critical).
-		WithRemedy("restore the store or a majority of its servers; no failover is possible without it")})
+		WithRemedy("%s", quorumRemedy(state, live.Etcd))})
 	v.AddLive(live)
 	return v
+}
+
+// quorumRemedy names the recovery command if etcd runs on the members' hosts.
+func quorumRemedy(state *cluster.State, servers []dcs.StoreMember) string {
+	for _, server := range servers {
+		host, _, _ := net.SplitHostPort(server.Endpoint)
+		prefix := "//" + net.JoinHostPort(host, "")
+		if slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return strings.Contains(m.APIURL, prefix) }) {
+			return "start a majority of the etcd members; if their hosts are permanently lost, run " +
+				"pgha-agent recover on the remaining server"
+		}
+	}
+	return "restore the store or a majority of its servers; no failover is possible without it"
 }

@@ -12,7 +12,7 @@ func (l *life) removePgha() {
 	l.waitHealthy()
 	leader, standbys := l.leader()
 	var names []string
-	for _, h := range l.hosts {
+	for _, h := range l.network.hosts { // the slots of replaced members remain for a while
 		names = append(names, h.name)
 	}
 	adapt := strings.NewReplacer("17", l.major, "db1', 'db2', 'db3", strings.Join(names, "', '"))

@@ -41,11 +41,11 @@ func events() []event {
 
 		// rotate-token
 
-		// lose-two
+		{"lose-two", (*life).loseTwo},
 
 		{"lose-all", (*life).loseAll},
 
-		// witness
+		{"witness", (*life).useWitness},
 
 		{"remove", (*life).removePgha},
 

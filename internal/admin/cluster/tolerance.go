@@ -13,6 +13,9 @@ import (
 
 const joinCommand = "pgha-agent init --token - --join"
 
+// IsWitness reports whether the name of an etcd member marks it as a witness, whose host has no PostgreSQL.
+func IsWitness(name string) bool { return strings.HasSuffix("-"+name, "-witness") }
+
 // AddFaultTolerance adds one problem if the cluster accepts writes, but one more failure would stop them. It must follow
 // AddLive. The problem replaces the agents' reports about the etcd members that it names.
 func (v *View) AddFaultTolerance() {
@@ -80,7 +83,11 @@ func (v *View) etcdTolerance() (cause, remedy string, down []dcs.StoreMember) {
 		list := strings.Join(names, ", ")
 		cause = fmt.Sprintf("only %d of %d etcd voters respond", voters-len(down), voters)
 		if remedy = "start etcd on " + list; embedded {
-			remedy += "; if the host is lost, run " + joinCommand + " on a new one"
+			command := joinCommand
+			if IsWitness(list) {
+				command += " --witness"
+			}
+			remedy += "; if the host is lost, run " + command + " on a new one"
 		}
 		return cause, remedy, down
 	}

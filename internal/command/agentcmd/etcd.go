@@ -17,7 +17,9 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -91,7 +93,23 @@ func runEtcd(ctx context.Context, path string) error {
 	settings.Seeds = func() []string { return current().Seeds }
 	settings.Known = c.KnownEtcdMembers
 	go stopOnSignal(ctx, cancel, &serving, log)
+	if cluster.IsWitness(c.Name) && c.Pgha.StateDir != "" && c.PostgreSQL.DataDir == "" {
+		go saveEtcdMembers(ctx, c, &serving, log)
+	}
 	return etcdserver.Run(ctx, settings, log)
+}
+
+// saveEtcdMembers does on a witness what the agent does elsewhere: it saves the members' addresses until ctx ends.
+func saveEtcdMembers(
+	ctx context.Context, c *config.Config, serving *atomic.Pointer[etcdserver.Member], log *zap.Logger,
+) {
+	for wait.Sleep(ctx, etcdLastRecheck) {
+		if member := serving.Load(); member != nil {
+			if err := config.SaveAddresses(c.EtcdMembersFile(), member.ClientAddresses()); err != nil {
+				log.Warn("could not save the addresses of etcd's members", zap.Error(err))
+			}
+		}
+	}
 }
 
 // etcdLoader returns a function that rereads pgha.etcd, whose lists may change at run time. If the file cannot be read,

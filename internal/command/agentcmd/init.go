@@ -50,6 +50,9 @@ asynchronous replication, use --synchronous-mode off.
 --join adds this host to a running cluster. It runs etcd if fewer than three voters work, and asks
 before it removes one that is down. On a member without etcd, it makes that member a voter.
 
+--witness makes the last of three --hosts a witness, which runs only etcd and needs no PostgreSQL.
+With --join, it makes this host one.
+
 Programs, ports and the backup location are checked before anything changes, and no data is deleted.
 The PostgreSQL cluster and the PgBouncer that Debian's packages start are disabled if they are
 unused. Repeating the command completes an interrupted run, and otherwise changes nothing.`,
@@ -58,6 +61,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
   pgha-agent init --token - --join < token.txt   # add this host, or replace a lost one
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --adopt   # keep the existing database
   pgha-agent init --restore --hosts 10.0.1.1,10.0.1.2,10.0.1.3 --backup /mnt/backups --token -
+  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --witness # two servers and a small host
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
   pgha-agent init -o json                        # print the token and connection strings again`,
@@ -80,6 +84,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f.BoolVar(&o.Restore, "restore", false, "recreate a lost cluster, with its settings, from --backup")
 	f.StringVar(&o.ToTime, "to-time", "", "time at which --restore stops (default: the end of the archive)")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
+	f.BoolVar(&o.Witness, "witness", false, "the last of --hosts, or with --join this host, runs only etcd")
 	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")
 	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, with one restart")
 	f.BoolVar(&o.ReplaceCertificate, "replace-certificate", false, "with --adopt: replace the server's own certificate")

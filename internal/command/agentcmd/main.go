@@ -40,6 +40,9 @@ func Main() int {
 	if len(os.Args) == 2 && os.Args[1] == setup.ProbeCommand {
 		return report(runInitProbe())
 	}
+	if len(os.Args) == 2 && os.Args[1] == setup.EtcdCommand {
+		return report(runEtcdFiles())
+	}
 	return report(newCommand().Execute())
 }
 
@@ -153,7 +156,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand(), newPoolerCommand(),
 		newProxyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
-	cmd.AddCommand(newGatewayCommand(), newBackupWorkerCommand())
+	cmd.AddCommand(newRecoverCommand(), newGatewayCommand(), newBackupWorkerCommand())
 	return cmd
 }
 

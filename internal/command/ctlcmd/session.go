@@ -123,6 +123,10 @@ func withStoreHint(err error, s settings) error {
 			strings.Join(s.zookeeper.Hosts, ", "), s.origin())
 	case errors.Is(err, dcs.ErrAuth):
 		return errhint.With(err, "check etcd3.username and etcd3.password (%s)", s.origin())
+	case s.etcdIdentity.Required(): // it overrides the scheme of the endpoints
+		return errhint.With(err, "check that etcd is reachable at %s (%s)\n"+withoutStore+
+			"\nif most of its hosts are permanently lost, run pgha-agent recover on the remaining server",
+			strings.ReplaceAll(strings.Join(s.etcd.Endpoints(), ", "), "http://", "https://"), s.origin())
 	}
 	return errhint.With(err, "check that etcd is reachable at %s (%s), or use -d HOST:PORT\n"+withoutStore,
 		strings.Join(s.etcd.Endpoints(), ", "), s.origin())

@@ -209,7 +209,7 @@ func (p *plan) preparation(ctx context.Context, a adoption, console Console) ([]
 		return nil, err
 	}
 	fmt.Fprint(console.Err, p.adoptionPlan())
-	if err := p.confirmAdoption(console); err != nil {
+	if err := p.confirm(console); err != nil {
 		return nil, err
 	}
 	if !a.Standby && !a.Prepared {
@@ -225,7 +225,7 @@ func (p *plan) preparation(ctx context.Context, a adoption, console Console) ([]
 		[]change{{apply: func() error { return done.save(p.Config) }}}), nil
 }
 
-func (p *plan) confirmAdoption(console Console) error {
+func (p *plan) confirm(console Console) error {
 	if p.Force {
 		return nil
 	}

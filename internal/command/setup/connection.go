@@ -22,10 +22,11 @@ type connection struct {
 	JDBC  string `json:"jdbc"`
 }
 
-// clientHosts returns the hosts of the etcd members, of the other members that are registered, and this one.
+// clientHosts returns the hosts of the etcd members, of the other members that are registered, and this one. It
+// omits the witness.
 func (p *plan) clientHosts() (hosts []string) {
 	for _, host := range slices.Concat(p.Hosts, p.memberHosts, []string{p.Address}) {
-		if !slices.Contains(hosts, host) {
+		if host != p.WitnessHost && !slices.Contains(hosts, host) {
 			hosts = append(hosts, host)
 		}
 	}

@@ -64,7 +64,7 @@ func newMemberAddress(ctx context.Context, o Options) (string, error) {
 // have been rotated.
 func (p *plan) identity() (secret string, _ *pki.Identity, _ error) {
 	data, err := os.ReadFile(p.SecretFile)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) || p.newSecret {
 		data = []byte(p.token.String())
 	} else if err != nil {
 		return "", nil, fmt.Errorf("could not read the cluster secret: %w", err)
@@ -120,6 +120,9 @@ func (c *Choices) takeSettings(s clusterSettings) {
 // inspectCluster verifies that this host can join the running cluster. It takes the version of PostgreSQL, the pooler
 // and the backup settings from there, because those in the token may be out of date.
 func (p *plan) inspectCluster(ctx context.Context) error {
+	if err := p.avoidSuperseded(ctx); err != nil {
+		return err
+	}
 	var newest runningCluster // a standby can keep the old version after a major upgrade
 	var errs []error
 	var mu sync.Mutex

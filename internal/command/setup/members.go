@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -48,8 +49,8 @@ func hostOf(address string) string {
 	return host
 }
 
-// withCluster calls use with a client of the running cluster.
-func (p *plan) withCluster(use func(*admin.Client, *pki.Identity) error) error {
+// withStore calls use with a client of the cluster's etcd.
+func (p *plan) withStore(use func(dcs.Store, *pki.Identity) error) error {
 	_, identity, err := p.identity()
 	if err != nil {
 		return err
@@ -61,12 +62,19 @@ func (p *plan) withCluster(use func(*admin.Client, *pki.Identity) error) error {
 		return err
 	}
 	defer func() { _ = store.Close() }() // all requests have ended
-	agents, err := client.New(client.Options{Identity: identity})
-	if err != nil {
-		return err
-	}
-	defer agents.Close()
-	return use(admin.New(admin.Options{Scope: p.Cluster, Namespace: "/service", Store: store, Agents: agents}), identity)
+	return use(store, identity)
+}
+
+// withCluster calls use with a client of the running cluster.
+func (p *plan) withCluster(use func(*admin.Client, *pki.Identity) error) error {
+	return p.withStore(func(store dcs.Store, identity *pki.Identity) error {
+		agents, err := client.New(client.Options{Identity: identity})
+		if err != nil {
+			return err
+		}
+		defer agents.Close()
+		return use(admin.New(admin.Options{Scope: p.Cluster, Namespace: "/service", Store: store, Agents: agents}), identity)
+	})
 }
 
 // planSeat reads the membership, and sets the hosts and p.seat accordingly. It changes nothing.
@@ -84,7 +92,7 @@ func (p *plan) planSeat(ctx context.Context) error {
 			return err
 		}
 		p.Hosts, p.voter = p.seat.hosts, p.seat.voter
-		p.memberHosts = nil
+		p.memberHosts, err = nil, p.noteWitness(membership.Members)
 		for _, m := range membership.Members {
 			if p.seat.removes(m) {
 				continue
@@ -197,7 +205,9 @@ func (p *plan) confirmSeat(console Console) error {
 			strings.TrimSuffix(m.Name+" ("+cmp.Or(m.Host, hostOf(m.EtcdEndpoint))+")", " ()"))
 	}
 	role := "a standby"
-	if p.voter {
+	if p.Witness {
+		role = "a witness"
+	} else if p.voter {
 		role += " and etcd voter"
 	}
 	fmt.Fprintf(console.Err, "  Make %s (%s) %s.\n", p.Name, p.Address, role)

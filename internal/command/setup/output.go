@@ -81,7 +81,7 @@ func (p *plan) nextSteps() string {
 	if p.first && !p.Restore && p.Adopted == "" {
 		step(p.tuningText(), "pghactl show-config --sizes")
 	}
-	if p.first && !p.Restore && p.SynchronousMode != "off" {
+	if p.first && !p.Restore && p.SynchronousMode != "off" && p.WitnessHost == "" {
 		step(
 			"Commits wait for a standby (synchronous_mode: "+p.SynchronousMode+"), so a failover loses none of them.\n"+
 				"This typically adds 1 to 3 ms to each commit within a region. To turn it off:",
@@ -94,6 +94,12 @@ func (p *plan) nextSteps() string {
 				"no standby is available (synchronous_mode_strict). To let blocked commits proceed:",
 			"pghactl allow-unprotected",
 		)
+	}
+	if p.first && p.WitnessHost != "" {
+		fmt.Fprintf(&b, "\n%s becomes the witness. It needs only the package pgha.\n", p.WitnessHost)
+		if !p.Restore && p.SynchronousMode != "off" {
+			b.WriteString(twoCopies)
+		}
 	}
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")

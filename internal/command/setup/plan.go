@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
@@ -47,6 +48,8 @@ type plan struct {
 	// voter is set if this host runs etcd. seat is set only with --join.
 	voter bool
 	seat  seat
+	// newSecret is set if the token replaces the secret of a witness.
+	newSecret bool
 	// memberHosts holds the hosts of the registered members, if the cluster is running.
 	memberHosts []string
 	// restore is set on the first host of a restore, unless it is already configured.
@@ -90,6 +93,9 @@ func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
 	if p.first && p.Address != p.Hosts[0] {
 		return nil, flagError("token", "", "required, because this host ("+p.Address+") is not the first in --hosts",
 			"run pgha-agent init on "+p.Hosts[0]+" first, then run the command that it prints on this host")
+	}
+	if err := p.chooseWitness(o); err != nil {
+		return nil, err
 	}
 	p.voter = slices.Contains(p.Hosts, p.Address)
 	p.EtcdListen = cmp.Or(p.EtcdListen, m.listenAddress(p.Address))
@@ -144,7 +150,7 @@ func (p *plan) useToken() (err error) {
 		return err
 	}
 	if p.Join { // the cluster may have been upgraded
-		choices.PGVersion = p.PGVersion
+		choices.PGVersion, choices.WitnessHost = p.PGVersion, ""
 		choices.VIP, choices.DNSName = p.VIP, p.DNSName
 	}
 	if p.Restore {
@@ -200,6 +206,8 @@ func (p *plan) validate() error {
 		return flagError("cluster", p.Cluster, notAName, "use a name such as --cluster orders")
 	case !isName(p.Name):
 		return flagError("name", p.Name, notAName, "use a name such as --name db1")
+	case cluster.IsWitness(p.Name) && p.Address != p.WitnessHost && !(p.Join && p.Witness):
+		return flagError("name", p.Name, "such names are reserved for witnesses", "choose another one with --name")
 	case p.Name == "localhost":
 		return flagError("name", p.Name, "member names must be unique", "set the host name, or use --name db1")
 	case p.Site != "" && !isName(p.Site):

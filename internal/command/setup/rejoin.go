@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"path/filepath"
@@ -48,10 +49,15 @@ func (p *plan) followCluster(ctx context.Context, m machine) error {
 		p.addMemberHosts(document)
 		return err
 	})
-	if !p.Join {
-		return nil
+	if err := p.findWitness(ctx); err != nil || !p.Join {
+		return err
 	}
 	p.EtcdListen = m.listenAddress(p.Address)
+	_, given, _ := parseToken(p.Token) // it is optional here
+	p.memberHosts = append(p.memberHosts, given.Hosts...)
+	if err := p.avoidSuperseded(ctx); err != nil {
+		return err
+	}
 	if err := p.planSeat(ctx); err != nil {
 		return err
 	}
@@ -99,7 +105,9 @@ func (p *plan) seatChanges(ctx context.Context) (changes []change) {
 	readmit := p.voter && !p.seat.seated && (exists(data) || exists(marker))
 	active := p.startsUnits() && unitIs(ctx, "pgha-etcd", "active")
 	if active && (readmit || !p.voter) {
-		changes = append(changes, systemctl(ctx, "Stopped pgha-etcd, which is no member.", "disable", "--now", "pgha-etcd"))
+		changes = append(changes, change{"Stopped pgha-etcd, which is no member.", func() error {
+			return cmp.Or(systemctl(ctx, "", "disable", "pgha-etcd").apply(), stopEtcdNow(ctx))
+		}})
 		active = false
 	}
 	if readmit {
@@ -115,7 +123,7 @@ func (p *plan) seatChanges(ctx context.Context) (changes []change) {
 	if p.voter && (!active || !unitIs(ctx, "pgha-etcd", "enabled")) {
 		changes = append(changes, systemctl(ctx, "Enabled and started pgha-etcd.", "enable", "--now", "pgha-etcd"))
 	}
-	if string(p.configuration()) != string(p.existing) && unitIs(ctx, "pgha-agent", "active") {
+	if !p.Witness && string(p.configuration()) != string(p.existing) && unitIs(ctx, "pgha-agent", "active") {
 		changes = append(changes, systemctl(ctx, "Restarted pgha-agent. PostgreSQL kept running.", "restart", "pgha-agent"))
 	}
 	return changes

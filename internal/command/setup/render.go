@@ -169,9 +169,11 @@ func (p *plan) synchronousMode() string {
 	return "off"
 }
 
-// strict reports whether commits of the new cluster block without a standby. With fewer than three hosts, the loss of
+// strict reports whether commits of the new cluster block without a standby. With fewer than three servers, the loss of
 // any one would block them.
-func (p *plan) strict() bool { return p.synchronousMode() != "off" && len(p.Hosts) >= 3 }
+func (p *plan) strict() bool {
+	return p.synchronousMode() != "off" && len(p.Hosts) >= 3 && p.WitnessHost == ""
+}
 
 func quoteList(list []string) string { return `"` + strings.Join(list, `", "`) + `"` }
 

@@ -58,6 +58,9 @@ type Choices struct {
 	AppVerifier string `json:"a,omitempty"`
 	// storedClients holds the cluster's settings before this run. It is not part of the token.
 	storedClients config.Clients
+
+	// WitnessHost is the one of Hosts that runs only etcd, or "".
+	WitnessHost string `json:"w,omitempty"`
 }
 
 // Options holds the flags of "pgha-agent init". Zero values come from the token, are detected, or have a default.
@@ -66,6 +69,9 @@ type Options struct {
 	Adopt              bool // take over the server that runs on this host
 	ReplaceCertificate bool // of the adopted server
 	Force              bool // do not ask for confirmation
+
+	// Witness makes the last of Hosts a witness or, with Join, this host.
+	Witness bool
 
 	Replace []string // lost members that a joining host removes without a question
 
@@ -118,16 +124,24 @@ type machine struct {
 }
 
 func inspectMachine() (machine, error) {
+	m, err := inspectNetwork()
+	if err != nil {
+		return m, err
+	}
+	if m.postgres, err = proc.Unprivileged(); err != nil {
+		return m, errhint.With(err, "install the PostgreSQL server package")
+	}
+	return m, nil
+}
+
+// inspectNetwork is like inspectMachine for a host without PostgreSQL.
+func inspectNetwork() (machine, error) {
 	m := machine{
 		environ: os.Environ(),
 		lookup: func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		},
 		binPatterns: []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/local/pgsql/bin", "/usr/bin"},
-	}
-	var err error
-	if m.postgres, err = proc.Unprivileged(); err != nil {
-		return m, errhint.With(err, "install the PostgreSQL server package")
 	}
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
@@ -154,7 +168,12 @@ func Run(ctx context.Context, o Options, console Console) error {
 	if err := cmp.Or(o.validateClients(), o.checkRestoreFlags()); err != nil {
 		return err
 	}
-	if o.adopts() {
+	switch witness, err := o.isWitness(ctx, console); {
+	case err != nil:
+		return err
+	case witness:
+		return runWitness(ctx, o, console)
+	case o.adopts():
 		return runAdoption(ctx, o, console)
 	}
 	p, err := prepare(ctx, o, console)

@@ -173,7 +173,7 @@ func (p *plan) checkVIP(ctx context.Context) error {
 		return errhint.With(errors.New("the virtual IP address needs keepalived, which is not installed"),
 			"install its package, for example with: apt install keepalived")
 	}
-	if slices.Contains(p.clientHosts(), p.VIP) {
+	if slices.Contains(append(p.clientHosts(), p.WitnessHost), p.VIP) {
 		return flagError("vip", p.VIP, "it is the address of a member", freeAddressHint)
 	}
 	if _, err := p.vipFiles(); err != nil {

@@ -1,0 +1,434 @@
+package setup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/audit"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/election"
+)
+
+// This file implements "pgha-agent recover". It only replaces the store and requests a manual failover; the agent's
+// rules for a replaced store do the rest (docs/concepts/safety.md, hazard 29).
+
+// EtcdCommand is the argument with which the agent's program serves an EtcdRequest. Root does not open etcd's files.
+const EtcdCommand = "recover-etcd"
+
+// EtcdRequest replaces the local etcd by a new one with Keys, and moves its data to KeepAs. The zero value requests the
+// dcs.Snapshot in its files instead.
+type EtcdRequest struct {
+	Keys   map[string][]byte
+	KeepAs string
+}
+
+const (
+	// recoveryKey exists from the creation of the new store until the recovery is complete. It has the possible loss.
+	recoveryKey storekey.Key[string] = "pgha/recovery"
+	// promotionTimeout includes the replay of the remaining WAL.
+	promotionTimeout = 15 * time.Minute
+	manualRecovery   = `see "Recover without init" in docs/how-to/etcd.md`
+)
+
+// survivesRecovery reports whether a key is copied to the new store. The keys of the election must not be: they may be
+// outdated, and they refer to revisions of the old store.
+func survivesRecovery(key string) bool {
+	return strings.HasPrefix(key, "pgha/archive/") || strings.HasPrefix(key, dcs.PrefixLoss) || slices.Contains([]string{
+		dcs.KeyConfig, dcs.KeyRoleChanges, dcs.KeyInterruptions, dcs.KeyUnprotected,
+		"pgha/accounts", "pgha/audit", "pgha/backup", "pgha/password_versions", "pgha/restore_ids",
+	}, key)
+}
+
+// recovery is the plan of the surviving host.
+type recovery struct {
+	*plan
+	config *config.Config
+	// last is the state in the local etcd, which may have missed the last changes. It is empty if it could not be read.
+	last *cluster.State
+	loss string // the commits that may be lost, as sentences
+}
+
+// localStatus is the part of GET /patroni that describes the end of the WAL.
+type localStatus struct {
+	Xlog struct {
+		Location election.LSN `json:"location"`
+		Received election.LSN `json:"received_location"`
+		Replayed election.LSN `json:"replayed_location"`
+		Time     string       `json:"replayed_timestamp"`
+	} `json:"xlog"`
+	// written is the time of the newest WAL file, which is also known while PostgreSQL is down.
+	written time.Time
+}
+
+// Recover makes this host the primary of a cluster whose other hosts are permanently lost. It uses Config, Format and
+// Force of o.
+func Recover(ctx context.Context, o Options, console Console) error {
+	r, err := newRecovery(o)
+	if err != nil {
+		return err
+	}
+	changes, err := r.prepare(ctx, console)
+	if err != nil {
+		return err
+	}
+	changes = append(changes,
+		change{"Made " + r.Name + " the leader.", func() error { return r.promote(ctx, console) }},
+		change{"Recorded the recovery in the audit trail.", func() error { return r.finish(ctx) }})
+	if err := r.apply(changes, console); err != nil {
+		return err
+	}
+	token := r.token.encode(r.Choices)
+	if r.Format == "json" {
+		return json.NewEncoder(console.Out).Encode(map[string]any{
+			"cluster": r.Cluster, "leader": r.Name, "possible_loss": r.loss, "token": token,
+		})
+	}
+	_, err = fmt.Fprintf(console.Out, `
+%s is the only copy. Until a standby is back, its commits are lost if it fails.
+Run this on two new hosts, one after the other, or on a lost host that has returned.
+Keep the token secret: all passwords and keys derive from it.
+
+    echo %s | pgha-agent init --token - --join
+`, r.Name, token)
+	return err
+}
+
+func newRecovery(o Options) (*recovery, error) {
+	switch {
+	case o.Format != "text" && o.Format != "json":
+		return nil, flagError("output", o.Format, "unknown format", "use text or json")
+	case os.Geteuid() != 0 || !hasSystemd():
+		return nil, errhint.With(errors.New("the recovery needs root and systemd"), "run it as root, or %s", manualRecovery)
+	case witnessConfig(o.Config) != nil:
+		return nil, errhint.With(errors.New("this host is a witness, which has no copy of the database"),
+			"run the command on the remaining server; if there is none, see docs/how-to/disaster-recovery.md")
+	}
+	p, err := existingPlan(o)
+	if err != nil {
+		return nil, errhint.With(fmt.Errorf("this host has no usable configuration of pgha-agent init: %s", err.Error()),
+			manualRecovery)
+	}
+	c, err := config.Parse(p.Config, p.existing, nil)
+	switch {
+	case err != nil:
+		return nil, err
+	case !p.voter:
+		return nil, errhint.With(errors.New("this host runs no etcd"),
+			"run the command on a host that does, or %s", manualRecovery)
+	case !exists(filepath.Join(p.DataDir, "PG_VERSION")):
+		return nil, errhint.With(fmt.Errorf("%s has no database", p.DataDir),
+			"restore a backup instead: see docs/how-to/disaster-recovery.md")
+	}
+	p.Hosts = []string{p.Address} // the lost hosts may return, with the old store
+	return &recovery{plan: p, config: c}, nil
+}
+
+func (r *recovery) load(ctx context.Context) (state *cluster.State, err error) {
+	err = r.withCluster(func(c *admin.Client, _ *pki.Identity) (err error) {
+		state, err = c.Load(ctx)
+		return err
+	})
+	return state, err
+}
+
+// prepare runs the checks and requests the confirmation. It returns the changes that replace the store, or none if an
+// interrupted run has made them.
+func (r *recovery) prepare(ctx context.Context, console Console) ([]change, error) {
+	fmt.Fprintln(console.Err, "Checking etcd and the other hosts...")
+	if state, err := r.load(ctx); err == nil {
+		return nil, r.checkResumes(state)
+	}
+	var snapshot dcs.Snapshot
+	out, err := r.etcdFiles(ctx, EtcdRequest{})
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &snapshot)
+	}
+	keeps := "the cluster's settings, accounts and audit trail"
+	if err != nil {
+		fmt.Fprintf(console.Err, "Warning: %.300s\n", strings.SplitN(err.Error(), "\n", 2)[0])
+		keeps = "the settings that the agent has saved. Accounts and the audit trail are lost"
+	}
+	r.last = cluster.Decode(snapshot, r.Cluster)
+	status, err := r.localStatus(ctx)
+	if err != nil {
+		return nil, errhint.With(fmt.Errorf("could not query the agent of this host: %w", err),
+			"start it: systemctl start pgha-agent")
+	}
+	others := r.otherAddresses()
+	if err := checkUnreachable(ctx, others); err != nil {
+		return nil, err
+	}
+	r.loss = possibleLoss(r.Name, r.last, status)
+	if r.Backup != "" && r.last.LeaderEpoch.Holder != r.Name {
+		r.loss += "\nBefore its promotion, it also replays any later WAL that the archive delivers."
+	}
+	kept := filepath.Join(r.EtcdDir, "etcd.before-"+time.Now().UTC().Format("20060102T150405"))
+	fmt.Fprintf(console.Err, `etcd has no quorum, and no other host responds (%s).
+
+Plan:
+  Create an etcd of one member, with %s.
+  Keep the old etcd data in %s.
+  Make %s the primary, and let it commit without a standby until one is back.
+
+%s
+
+Warning: keep the lost hosts off, or away from all clients. Together they can elect a second
+primary, which runs until one of them reaches this host.
+`, strings.Join(hostsOf(others), ", "), keeps, kept, r.Name, r.loss)
+	if err := r.confirm(console); err != nil {
+		return nil, err
+	}
+	// The answer may have taken a while.
+	if err := checkUnreachable(ctx, others); err != nil {
+		return nil, err
+	}
+	return []change{
+		{"Stopped pgha-etcd.", func() error { return stopEtcdNow(ctx) }},
+		{"Created a new etcd. The old data is in " + kept + ".", func() error {
+			_, err := r.etcdFiles(ctx, EtcdRequest{Keys: r.newKeys(), KeepAs: kept})
+			return err
+		}},
+		systemctl(ctx, "Started pgha-etcd.", "enable", "--now", "pgha-etcd"),
+	}, nil
+}
+
+// checkResumes accepts a store with a quorum only if it is that of an unfinished recovery.
+func (r *recovery) checkResumes(state *cluster.State) error {
+	var unfinished bool
+	r.loss, unfinished = recoveryKey.In(state.Snapshot)
+	if !unfinished || slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return m.Name != r.Name }) {
+		return errhint.With(errors.New("etcd has a quorum, so there is nothing to recover; nothing was changed"),
+			"see pghactl list; to add or replace a host, run the command that pgha-agent init prints, with --join")
+	}
+	return nil
+}
+
+func (r *recovery) etcdFiles(ctx context.Context, request EtcdRequest) (string, error) {
+	input, err := json.Marshal(request)
+	if err != nil {
+		return "", err
+	}
+	return runWithInput(ctx, bytes.NewReader(input), "/proc/self/exe", EtcdCommand)
+}
+
+// localStatus accepts any status code, because the response has a body in every state.
+func (r *recovery) localStatus(ctx context.Context) (status localStatus, _ error) {
+	files, _ := filepath.Glob(filepath.Join(r.DataDir, "pg_wal", strings.Repeat("[0-9A-F]", 24))) // a valid pattern
+	for _, path := range files {
+		if info, err := os.Lstat(path); err == nil && info.ModTime().After(status.written) {
+			status.written = info.ModTime()
+		}
+	}
+	err := r.withMembers(func(client *http.Client) error {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+hostPort(r.Address, restPort)+"/patroni", nil)
+		if err != nil {
+			return err
+		}
+		resp, err := client.Do(req)
+		if err != nil {
+			return err
+		}
+		return errors.Join(json.NewDecoder(resp.Body).Decode(&status), resp.Body.Close())
+	})
+	return status, err
+}
+
+// otherAddresses returns the addresses of etcd, the agent and PostgreSQL on all other known hosts.
+func (r *recovery) otherAddresses() (addresses []string) {
+	configured, hosts := etcdHosts(r.config)
+	if len(hosts) == 1 { // a recovery may have been interrupted
+		hosts = append(hosts, configured...)
+	}
+	var urls []string
+	for _, m := range r.last.Members {
+		urls = append(urls, m.APIURL)
+	}
+	for _, m := range r.last.Failsafe {
+		urls = append(urls, m.APIURL)
+	}
+	for _, text := range urls {
+		if u, err := url.Parse(text); err == nil && u.Hostname() != "" {
+			hosts = append(hosts, u.Hostname())
+		}
+	}
+	hosts = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(hosts))),
+		func(host string) bool { return host == r.Address })
+	return slices.Concat(endpoints(hosts, etcdPeerPort), endpoints(hosts, restPort), endpoints(hosts, r.Port))
+}
+
+func hostsOf(addresses []string) []string {
+	hosts := map[string]bool{}
+	for _, address := range addresses {
+		hosts[hostOf(address)] = true
+	}
+	return slices.Sorted(maps.Keys(hosts))
+}
+
+// checkUnreachable fails if any of the addresses accepts a connection. An etcd without a quorum may serve no request.
+func checkUnreachable(ctx context.Context, addresses []string) error {
+	open := slices.Clone(addresses)
+	var wg sync.WaitGroup
+	for i, address := range addresses {
+		wg.Go(func() {
+			if conn, err := (&net.Dialer{Timeout: requestTimeout / 2}).DialContext(ctx, "tcp", address); err != nil {
+				open[i] = ""
+			} else {
+				_ = conn.Close() // nothing was sent
+			}
+		})
+	}
+	wg.Wait()
+	if open = slices.DeleteFunc(open, func(address string) bool { return address == "" }); len(open) == 0 {
+		return ctx.Err()
+	}
+	return errhint.With(fmt.Errorf("another host responds at %s; nothing was changed", strings.Join(open, ", ")),
+		"start pgha-etcd on all remaining hosts, which may restore the quorum\n"+
+			"otherwise, recover on the host with the most WAL (pghactl list), and switch the others off first")
+}
+
+// possibleLoss describes the acknowledged commits that a member may lack. It never promises that there are none,
+// because the other hosts may have continued without this one.
+func possibleLoss(name string, last *cluster.State, status localStatus) string {
+	if earlier, ok := recoveryKey.In(last.Snapshot); ok && last.LeaderEpoch.Holder == "" {
+		return earlier
+	}
+	leader, others := last.LeaderEpoch.Holder, "unless the others continued after losing contact with it"
+	var text string
+	switch standbys := last.Sync.Standbys; {
+	case leader == name:
+		return "Possible loss: none. " + name + " was the primary, and has all acknowledged commits,\n" +
+			"unless the others elected another primary after losing contact with it."
+	case leader == "":
+		text = "unknown. The last role of " + name + " could not be read, so it may lack acknowledged commits."
+	case !slices.Contains(standbys, name) || last.Sync.Leader != leader:
+		text = name + " was an asynchronous standby of " + leader + ", and may lack acknowledged commits."
+	case last.Sync.Quorum > 0:
+		text = fmt.Sprintf("%s was one of %d quorum standbys of %s. It lacks the acknowledged commits\n"+
+			"that only another standby had received.", name, len(standbys), leader)
+	default:
+		text = "none. " + name + " was a synchronous standby of " + leader + ", and has all acknowledged commits,\n" +
+			others + "."
+	}
+	x := status.Xlog
+	if end := max(x.Location, x.Received, x.Replayed); end != 0 {
+		text += fmt.Sprintf("\nIts WAL ends at %s. Last replayed commit: %s.", end, cmp.Or(x.Time, "unknown"))
+	} else if !status.written.IsZero() {
+		text += "\nPostgreSQL is down. Its WAL was last written at " + status.written.UTC().Format(time.DateTime) + " UTC."
+	}
+	return "Possible loss: " + text
+}
+
+// newKeys returns the content of the new store. The lost members count as removed until they register again.
+func (r *recovery) newKeys() map[string][]byte {
+	keys := map[string][]byte{}
+	for _, kv := range r.last.Snapshot.KVs {
+		if survivesRecovery(kv.Key) {
+			keys[kv.Key] = kv.Value
+		}
+	}
+	removed, _ := cluster.RemovedMembers.In(r.last.Snapshot)
+	removed = append(removed, r.last.MissingMembers()...)
+	for _, m := range r.last.Members {
+		if m.Name != r.Name {
+			removed = append(removed, m.Name)
+		}
+	}
+	keys[string(cluster.RemovedMembers)], _ = json.Marshal(removed) //nolint:errchkjson // strings always encode
+	keys[string(recoveryKey)], _ = json.Marshal(r.loss)             //nolint:errchkjson // as above
+	return keys
+}
+
+// stopEtcdNow stops the local etcd without the usual wait for a majority of the others.
+func stopEtcdNow(ctx context.Context) error {
+	_, err := run(ctx, "systemctl", "stop", "--no-block", "pgha-etcd")
+	if err == nil {
+		_, _ = run(ctx, "systemctl", "kill", "--kill-who=main", "--signal=INT", "pgha-etcd") // it may have stopped
+		_, err = run(ctx, "systemctl", "stop", "pgha-etcd")
+	}
+	return err
+}
+
+// promote repeats promotionStep until this member accepts writes.
+func (r *recovery) promote(ctx context.Context, console Console) error {
+	fmt.Fprintf(console.Err, "Waiting for %s to accept writes, which can take a minute...\n", r.Name)
+	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
+	defer cancel()
+	return r.withCluster(func(c *admin.Client, _ *pki.Identity) error {
+		for reported := time.Now(); ; {
+			err := r.promotionStep(ctx, c)
+			if err == nil {
+				return nil
+			}
+			if time.Since(reported) > requestTimeout {
+				reported = time.Now()
+				fmt.Fprintf(console.Err, "  Not yet: %s\n", strings.SplitN(err.Error(), "\n", 2)[0])
+			}
+			if !wait.Sleep(ctx, time.Second) {
+				return errhint.With(fmt.Errorf("could not promote %s: %w", r.Name, err), "see pghactl why")
+			}
+		}
+	})
+}
+
+// promotionStep makes the next request that is needed. It returns nil once the leader passes its health check.
+func (r *recovery) promotionStep(ctx context.Context, c *admin.Client) error {
+	state, err := c.Load(ctx)
+	if err != nil {
+		return err
+	}
+	if _, registered := state.Find(r.Name); !registered {
+		return errors.New("the agent has not registered in the new etcd")
+	}
+	if !state.Leader.Present {
+		if !state.Failover.IsZero() {
+			return errors.New("the failover is in progress")
+		}
+		_, err := run(ctx, "pghactl", "--config-file", r.Config, "failover", "--candidate", r.Name, "--force")
+		return cmp.Or(err, errors.New("the failover is in progress"))
+	}
+	if state.Config.StrictSync() && !state.Config.StandbyCluster && state.Sync.Waiver == "" {
+		if _, err := c.AllowUnprotected(ctx, state); err != nil {
+			return err
+		}
+	}
+	path := "/primary"
+	if state.Config.StandbyCluster {
+		path = "/leader"
+	}
+	return r.withMembers(func(client *http.Client) error {
+		return getJSON(ctx, client, hostPort(r.Address, restPort), path, new(any))
+	})
+}
+
+func (r *recovery) finish(ctx context.Context) error {
+	return r.withStore(func(store dcs.Store, _ *pki.Identity) error {
+		if err := audit.Record(ctx, store, "recover from the loss of etcd's majority", r.loss); err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		_, err := store.Apply(ctx, dcs.Txn{Then: []dcs.Op{{Key: string(recoveryKey), Delete: true}}})
+		return err
+	})
+}

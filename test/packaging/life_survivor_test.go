@@ -1,0 +1,110 @@
+//go:build image
+
+package packaging
+
+import (
+	"slices"
+	"strings"
+)
+
+const etcdPage = "how-to/etcd.md"
+
+// loseTwo loses the leader and a standby. The survivor continues, and gets one new host and one that returns.
+func (l *life) loseTwo() {
+	l.waitHealthy()
+	leader, standbys := l.leader()
+	survivor, standby := standbys[0], standbys[1]
+	command := documentedIn(l.t, etcdPage, "pgha-agent recover")
+	survivor.run("pghactl account add survivor --role viewer && pghactl edit-config --force -p work_mem=17MB")
+	survivor.expectRefusal(command+" --force", "etcd has a quorum")
+	added := l.network.addInstalled("heir")
+
+	// The survivor becomes the only standby that confirms commits, so no acknowledged row may be missing.
+	standby.vanish()
+	l.writer.finishStep("loss of " + standby.name)
+	leader.run("systemctl stop --no-block pgha-etcd && systemctl kill --kill-who=main --signal=INT pgha-etcd")
+	survivor.waitFor("pghactl list 2>&1 | tr -s ' \n' ' ' | grep -c 'run pgha-agent recover'", "1")
+	survivor.expectRefusal(command+" --force", "another host responds")
+	leader.vanish()
+	survivor.vanish() // after a restart without a quorum, its etcd serves no request
+	survivor.powerOn()
+	survivor.waitFor("pghactl list 2>&1 | tr -s ' \n' ' ' | grep -c 'run pgha-agent recover on the remaining server'", "1")
+	survivor.show("pghactl list; pghactl failover --force --candidate " + survivor.name + "; true")
+	survivor.expectRefusal(command, "Its WAL was last written at")
+
+	// The first run is interrupted when it has replaced etcd.
+	survivor.show("mkfifo out; " + command + " --force >out & sed '/^Started pgha-etcd/q' out; kill $!; rm out")
+	output := survivor.show(command + " --force")
+	l.hosts = []*host{survivor}
+	l.writer.finishStep("recovery on " + survivor.name)
+	survivor.expectRefusal(command+" --force", "etcd has a quorum")
+	survivor.expect(sql("SHOW work_mem"), "17MB")
+	survivor.expect("pghactl account list | grep -c ^survivor", "1")
+	survivor.expect(`pghactl store get pgha/audit | grep -o -e 17MB -e "etcd's majority" | uniq | wc -l`, "2")
+	survivor.show("pghactl list; pghactl account remove survivor --force")
+
+	join := l.printedCommand(output, "echo pgha1-")
+	documentedIn(l.t, etcdPage, strings.Replace(join, strings.Fields(join)[1], "TOKEN", 1))
+	added.show(join)
+	standby.powerOn()
+	leader.powerOn()
+	for _, h := range []*host{leader, standby} {
+		h.waitFor("journalctl -b -u pgha-agent | grep -q 'store.superseded' && echo ok", "ok")
+	}
+	leader.show(join)
+	standby.vanish()
+	l.hosts = []*host{survivor, added, leader}
+	l.waitForgotten(standby)
+	survivor.expect("pghactl store get sync | grep -c waiver", "0")
+	output = survivor.show("pgha-agent init")
+	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
+	l.cutPowerOf(survivor)
+}
+
+// useWitness replaces a server by a witness, and in the end the witness by a server.
+func (l *life) useWitness() {
+	l.waitHealthy()
+	leader, standbys := l.leader()
+	standby, lost := standbys[0], standbys[1]
+	witness := l.network.boot("small", "pgha-test-host")
+	witness.upload(oldPackage)
+	witness.run("userdel postgres; groupdel postgres; dpkg --install pgha_*.deb")
+	witness.expect("id -u postgres 2>/dev/null; ls /usr/lib/postgresql/*/bin/postgres /usr/sbin/haproxy 2>/dev/null", "")
+	join := l.documentedJoin(" --witness")
+	witness.expectFailure(join, "already has three working voters")
+	leader.expectRefusal(join, "this host is a server")
+
+	lost.vanish()
+	if out := witness.show(join + " --replace " + lost.name); !strings.Contains(out, "commits block while either") {
+		l.t.Error("init did not state the effect of strict mode")
+	}
+	l.hosts = []*host{leader, standby}
+	l.waitHealthy()
+	witness.run(documentedIn(l.t, membersPage, "pghactl edit-config -s synchronous_mode_strict=false") + " --force")
+	l.waitForgotten(lost)
+	witness.expect(join+` -o json | grep -c '"changed":false'`, "1")
+	witness.waitFor("grep -cwF "+witness.address+" /var/lib/pgha/etcd/etcd_members", "1")
+	witness.expectFailure("pgha-agent recover --force", "this host is a witness")
+	witness.show("pghactl list; pghactl member list; pgha-agent init")
+	leader.expect("(pgha-agent init; pghactl poolers) | grep -cwF "+witness.address, "0")
+
+	l.cutPowerOf(leader)
+	witness.run("dpkg --install pgha_*.deb")
+	witness.vanish()
+	l.writer.finishStep("power cut of the witness")
+	leader.waitFor("pghactl list | tr -s ' \n' ' ' | grep -c -e '--join --witness'", "1")
+	leader.show("pghactl list")
+	witness.powerOn()
+	l.waitHealthy()
+
+	witness.run("dpkg --purge pgha")
+	witness.vanish()
+	added := l.network.addInstalled("third")
+	added.show(l.documentedJoin("") + " --replace small-witness")
+	l.hosts = slices.Concat(l.hosts, []*host{added})
+	l.waitForgotten(witness)
+	leader.run("pghactl edit-config --force -s synchronous_mode_strict=true")
+	output := leader.run("pgha-agent init")
+	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
+	l.cutPower()
+}

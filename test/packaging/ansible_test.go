@@ -23,11 +23,7 @@ func TestAnsible_InstallAddMemberAndUpgrade(t *testing.T) {
 	n, db1, db2 := hosts[0].network, hosts[0], hosts[1]
 	hosts = append(hosts, n.add("db4"))
 	control := n.addClient()
-	key := control.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519 && cat ~/.ssh/id_ed25519.pub")
-	for _, h := range hosts {
-		// The hosts cannot update APT's lists, so these must appear recent.
-		h.run("mkdir -p .ssh && echo " + key + " >.ssh/authorized_keys && systemctl start ssh && touch /var/lib/apt/lists")
-	}
+	control.manage(hosts...)
 	usePackage := func(dir string) {
 		control.upload(dir)
 		control.run("mv pgha_*.deb pgha.deb")
@@ -84,4 +80,64 @@ func TestAnsible_InstallAddMemberAndUpgrade(t *testing.T) {
 		}
 	}
 	play("")
+}
+
+// manage lets this control node log in to the hosts.
+func (h *host) manage(hosts ...*host) {
+	key := h.run("[ -e .ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")
+	for _, other := range hosts {
+		// The hosts cannot update APT's lists, so these must appear recent.
+		other.run("mkdir -p .ssh && echo " + key + " >.ssh/authorized_keys && systemctl start ssh && touch /var/lib/apt/lists")
+	}
+}
+
+func TestAnsible_AdoptReplaceAndRestore(t *testing.T) {
+	n := newNetwork(t)
+	control := n.addClient()
+	control.upload(oldPackage)
+	control.run("mv pgha_*.deb pgha.deb")
+	var created []*host
+	play := func(variables string, hosts ...*host) string {
+		t.Helper()
+		control.manage(hosts...)
+		inventory := "pgha:\n  vars: {ansible_user: root, pgha_package: /root/pgha.deb, pgha_backup: " + sharedDir +
+			", pgha_vip: " + n.address(50) + ", pgha_dns_name: db.example.com, " + variables + ", pgha_hosts: [" +
+			created[0].address + ", " + created[1].address + ", " + created[2].address + "]}\n  hosts:\n"
+		for _, h := range hosts {
+			inventory += "    " + h.name + ": {ansible_host: " + h.address + "}\n"
+		}
+		control.writeFile("inventory.yml", inventory)
+		out := control.run(playbook)
+		if strings.Contains(out, "pgha1-") {
+			t.Error("the play printed a token")
+		}
+		return out[strings.LastIndex(out, "PLAY RECAP"):]
+	}
+
+	db1, db2, witness := n.addInstalled("db1"), n.addInstalled("db2"), n.add("small")
+	created = []*host{db1, db2, witness}
+	db1.waitFor(sql("CREATE TABLE precious AS SELECT 42"), "")
+	const adoption = "pgha_adopt: true, pgha_witness: true, pgha_encrypt_backups: true"
+	play(adoption, created...)
+	db2.waitFor(sql("TABLE precious"), "42")
+	witness.expect("systemctl is-active pgha-etcd; ls /usr/lib/postgresql 2>/dev/null", "active")
+	db2.expect("systemctl is-active pgha-vip; pghactl show-config | grep -c db.example.com", "active\n1")
+	if recap := play(adoption, created...); regexp.MustCompile(`changed=[1-9]`).MatchString(recap) {
+		t.Errorf("the second play changed something:\n%s", recap)
+	}
+
+	db2.vanish()
+	db3 := n.addInstalled("db3")
+	play(adoption+", pgha_replace: [db2]", db1, db3, witness)
+	db1.waitFor("pghactl list | grep -c '^etcd: 3 of 3'", "1")
+	db1.waitFor("pghactl backup list | grep -cm1 -E '^[0-9-]+F '", "1")
+	db1.expect("head -c 8 "+sharedDir+"/backup/main/backup.info", "Salted__")
+
+	token := db1.run(`pgha-agent init -o json | grep -o 'pgha1-[^"]*'`)
+	for _, h := range []*host{db1, db3, witness} {
+		h.vanish()
+	}
+	created = []*host{n.addInstalled("db4"), n.addInstalled("db5"), n.addInstalled("db6")}
+	play("pgha_restore: true, pgha_token: "+token, created...)
+	created[2].waitFor(sql("TABLE precious"), "42")
 }

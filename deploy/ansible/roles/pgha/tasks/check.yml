@@ -12,12 +12,13 @@
       address: "{{ pgha_address }}"
       hosts: "{{ pgha_hosts }}"
       configured: "{{ pgha_config.stat.exists }}"
+      witness: "{{ pgha_witness | bool and pgha_address == pgha_hosts[-1] }}"
 
 - name: Select the host that provides the token
   vars:
     pgha_states: "{{ ansible_play_batch | map('extract', hostvars, 'pgha_state') | list }}"
     pgha_initial: "{{ pgha_states | selectattr('address', 'in', pgha_hosts) | list }}"
-    pgha_configured: "{{ (pgha_initial + pgha_states) | selectattr('configured') | list }}"
+    pgha_configured: "{{ (pgha_initial + pgha_states) | selectattr('configured') | rejectattr('witness') | list }}"
     pgha_absent: "{{ pgha_hosts | difference(pgha_states | map(attribute='address')) }}"
   block:
     - name: Check that the play contains one cluster

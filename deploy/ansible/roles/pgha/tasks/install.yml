@@ -3,8 +3,9 @@
   ansible.builtin.apt:
     name: >-
       {{ [pgha_postgresql_package, 'haproxy'] + (['pgbouncer'] if pgha_pooler | bool else [])
-         + (['pgbackrest'] if pgha_backup else []) }}
+         + (['pgbackrest'] if pgha_backup else []) + (['keepalived'] if pgha_vip else []) }}
     cache_valid_time: 86400
+  when: not pgha_state.witness
 
 - name: Copy the pgha package
   ansible.builtin.copy:

@@ -15,5 +15,5 @@
     - pgha_cluster.missing_members is not defined
     - pgha_standbys | rejectattr('state', 'eq', 'streaming') | rejectattr('tags.nostream', 'defined') | list == []
     - pgha_cluster.etcd_members | default([]) | rejectattr('healthy') | list == []
-    - pgha_self != []
-    - pgha_expected_version is not defined or pgha_self[0].pgha_version == pgha_expected_version
+    - pgha_state.witness or pgha_self != []
+    - pgha_state.witness or pgha_expected_version is not defined or pgha_self[0].pgha_version == pgha_expected_version

@@ -78,6 +78,8 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	cmd.Flags().StringSliceVar(&f.hosts, "tls-hosts", nil,
 		usage("tls-hosts", "PGHA_TLS_HOSTS", "names in an issued certificate"))
 	cmd.Flags().BoolVar(&f.noTLS, "no-tls", false, usage("no-tls", "PGHA_POOLER_NO_TLS", "do not encrypt connections"))
+	cmd.Flags().BoolVar(&f.Unguarded, "unguarded", false,
+		usage("unguarded", "PGHA_POOLER_UNGUARDED", "let session state leak"))
 	cmd.Flags().BoolVar(&f.Replicas, "replicas", false,
 		usage("replicas", "PGHA_POOLER_REPLICAS", "--server leads to the standbys"))
 	cmd.Flags().StringArrayVar(&f.Settings, "set", nil,

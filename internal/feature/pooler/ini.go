@@ -41,6 +41,8 @@ type Config struct {
 	Replicas bool
 	// SessionAddress is where clients get a session of their own, for the messages that they receive.
 	SessionAddress string
+	// Unguarded admits dumps, and leaves session state for the next client, as a plain PgBouncer does.
+	Unguarded bool
 	// Settings holds further settings of the [pgbouncer] section, as name=value.
 	Settings []string
 	// Password is that of the role and console user config.DefaultPoolerUser.

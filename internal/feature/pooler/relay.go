@@ -32,7 +32,7 @@ type relay struct {
 	route  endpoint
 	dialer net.Dialer
 	log    *zap.Logger
-	// guarded is false in session mode, where no other client shares a session.
+	// guarded is false in session mode, where no other client shares a session, and on request.
 	guarded  bool
 	tracking tracking
 	// sessionAddress completes "connect to" in the remedies for clients.
@@ -48,7 +48,7 @@ func (s *Supervisor) newRelay() *relay {
 	settings, version := row(s.settings), versionNumber(s.config.Version)
 	seconds := func(name string) time.Duration { return time.Duration(settings.number(name) * float64(time.Second)) }
 	r := &relay{
-		route: s.route, log: s.log, guarded: s.config.PoolMode != sessionMode,
+		route: s.route, log: s.log, guarded: s.config.PoolMode != sessionMode && !s.config.Unguarded,
 		tracking: newTracking(settings, version), sessionAddress: s.config.sessionAddress(),
 		dialer: net.Dialer{
 			Timeout: seconds("server_connect_timeout"), KeepAlive: -1,

@@ -53,7 +53,8 @@ type Dynamic struct {
 
 	Clients Clients `reader:"feature"`
 	// Adopted is the system identifier of the server from which the cluster was made, or "".
-	Adopted string `reader:"feature"`
+	// The agent reads it as Bootstrap.Adopted.
+	Adopted string
 
 	// The remaining fields have no row: ParseDynamic derives them.
 

@@ -98,7 +98,7 @@ func waits() []wait {
 		{row: "Listing a backup repository", limits: "backup.repositoryTimeout", test: "TestBackup_OneLineConfiguration"},
 		{row: "Logical dump", limits: "dump.stallTimeout", programs: "pgha-dump", test: "TestDump_StallEndsTheDump"},
 		{row: "Checking the owner", limits: "ownership.inspectTimeout", test: "TestBackup_DisasterRecovery"},
-		{row: "Checking that a repository is unused", limits: "source.unusedTimeout", test: "TestBackup_TakeOver"},
+		{row: "Checking that a repository is unused", test: "TestBackup_TakeOver"},
 		{row: "Selecting a backup", limits: "source.listTimeout", test: "TestBackup_ReplicaFromBackup"},
 		{row: "Recovery in a private", limits: "source.fetchTimeout", test: "TestBackup_DisasterRecovery"},
 		{row: "Probe of a test restore", limits: "verify.probeTimeout", test: "TestBackup_VerifyFindsDamage"},

@@ -40,9 +40,7 @@ func (v *View) AddFaultTolerance() {
 		return
 	}
 	v.Problems = slices.DeleteFunc(v.Problems, func(p Problem) bool {
-		return p.Code == problem.EtcdEndpointUnhealthy && slices.ContainsFunc(down, func(m dcs.StoreMember) bool {
-			return m.Endpoint != "" && strings.Contains(p.Summary, " "+m.Endpoint+" ")
-		})
+		return p.Code == problem.EtcdEndpointUnhealthy && p.Fields["unreachable_servers"] > 0 && len(down) > 0
 	})
 	i := slices.IndexFunc(v.Problems, func(p Problem) bool { return p.Severity != problem.Critical })
 	if i < 0 {

@@ -42,6 +42,7 @@ func TestAddFaultTolerance(t *testing.T) {
 		v.Etcd, v.Headline.Writable = c.etcd, true
 		if name == "voter down" {
 			v.Problems = []Problem{{Problem: problem.New(problem.EtcdEndpointUnhealthy, "etcd at c:2379 does not respond")}}
+			v.Problems[0].Fields = map[string]float64{"unreachable_servers": 1}
 		}
 		v.AddFaultTolerance()
 		if c.want == "" && len(v.Problems) > 0 ||

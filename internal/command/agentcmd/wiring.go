@@ -422,8 +422,9 @@ func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 	var unreachable, out []problem.Problem
 	for _, v := range servers {
 		if v.Err != nil {
-			unreachable = append(unreachable, problem.New(problem.EtcdEndpointUnhealthy,
-				"etcd at %s does not respond: %s", v.Endpoint, dialCause(v.Err)).WithRemedy(remedy))
+			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s does not respond: %s", v.Endpoint, dialCause(v.Err))
+			p.Fields = map[string]float64{"unreachable_servers": 1}
+			unreachable = append(unreachable, p.WithRemedy(remedy))
 		}
 		for _, text := range v.Problems {
 			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s reports: %s",

@@ -139,7 +139,8 @@ func (a *app) collectReport(cmd *cobra.Command, s settings) *collectedReport {
 func (a *app) capture(ctx context.Context, args []string) (string, error) {
 	var out strings.Builder
 	e := *a.env
-	e.stdout, e.stderr, e.stdoutTTY, e.stderrTTY = &out, new(strings.Builder), false, false
+	e.stdout, e.stderr = &out, new(strings.Builder)
+	e.stdoutTTY, e.stderrTTY = false, false
 	other := &app{env: &e}
 	root := other.rootCmd()
 	other.global = a.global

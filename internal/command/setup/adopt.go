@@ -87,7 +87,8 @@ func findAdoption(ctx context.Context, o *Options) (a adoption, _ *server, err e
 	if err := conflict("port", o.Port, port, "the running server", ""); err != nil {
 		return a, nil, err
 	}
-	o.DataDir, o.Port, o.BinDir = s.DataDir, port, cmp.Or(o.BinDir, s.BinDir)
+	o.DataDir, o.Port = s.DataDir, port
+	o.BinDir = cmp.Or(o.BinDir, s.BinDir)
 	if !s.Standby {
 		o.Adopted = s.SystemID
 	}

@@ -101,7 +101,8 @@ type probeResult struct {
 
 // runProbe completes the request, and serves it in another process, which runs as postgres.
 func (p *plan) runProbe(ctx context.Context, r probeRequest) (result probeResult, _ error) {
-	r.Settings, r.Options, r.BinDir = p.backup.PgBackRest, p.BackupOptions, p.BinDir
+	r.Settings, r.Options = p.backup.PgBackRest, p.BackupOptions
+	r.BinDir = p.BinDir
 	input, err := json.Marshal(r)
 	if err != nil {
 		return result, err

@@ -63,7 +63,8 @@ func (p *plan) relocate(c *Choices) {
 	if len(p.Hosts) > 0 {
 		c.Hosts = p.Hosts
 	}
-	c.Backup, c.Port, c.PGVersion = cmp.Or(p.Backup, c.Backup), cmp.Or(p.Port, c.Port), cmp.Or(p.PGVersion, c.PGVersion)
+	c.Backup, c.Port = cmp.Or(p.Backup, c.Backup), cmp.Or(p.Port, c.Port)
+	c.PGVersion = cmp.Or(p.PGVersion, c.PGVersion)
 	c.SynchronousMode, c.Pooler = cmp.Or(p.SynchronousMode, c.SynchronousMode), c.Pooler || p.Pooler
 	c.VIP, c.DNSName = cmp.Or(p.VIP, c.VIP), cmp.Or(p.DNSName, c.DNSName)
 }

@@ -205,7 +205,8 @@ func (p *plan) restoreWitness(c *config.Config) (err error) {
 	if p.existing, err = readOwnFile(p.Config); err != nil {
 		return err
 	}
-	p.Cluster, p.Name, p.Address = c.Scope, c.Name, hostOf(c.Pgha.Etcd.AdvertiseClient)
+	p.Cluster, p.Name = c.Scope, c.Name
+	p.Address = hostOf(c.Pgha.Etcd.AdvertiseClient)
 	p.EtcdDir = c.Pgha.Etcd.DataDir
 	p.Hosts = hostsOf(slices.Concat(c.KnownEtcdMembers(), c.Pgha.Etcd.Seeds))
 	p.token, _ = findToken(p.secretText())

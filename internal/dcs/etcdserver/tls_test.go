@@ -102,6 +102,6 @@ func TestTLS_EnabledWhileAllMembersAreDown(t *testing.T) {
 	}
 	eventually(t, "all peer URLs use TLS", func() (bool, string) {
 		members := fmt.Sprint(queryPeer(t.Context(), cfgs[0].peerTransport(), cfgs[0].peerURL()))
-		return strings.Count(members, "https://") == len(cfgs), members
+		return strings.Count(members, "https://") == 2*len(cfgs), members // a peer and a client URL each
 	})
 }

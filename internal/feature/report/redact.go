@@ -89,7 +89,8 @@ func Document(text string) string {
 }
 
 func redactNode(n *yaml.Node, path string) {
-	n.HeadComment, n.LineComment, n.FootComment, n.Style = "", "", "", 0
+	n.HeadComment, n.LineComment = "", ""
+	n.FootComment, n.Style = "", 0
 	if n.Kind == yaml.ScalarNode {
 		if value := config.RedactSetting(path, n.Value); value != n.Value {
 			n.SetString(value)

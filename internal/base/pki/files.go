@@ -24,7 +24,7 @@ const (
 
 const maxFileSize = 1 << 20
 
-// read returns the secrets, or the contents of the CA, certificate and key files.
+// read returns the secrets and any former ones, or the contents of the CA, certificate and key files.
 func (i *Identity) read() ([][]byte, error) {
 	o := i.opts
 	if o.CertFile == "" && o.SecretFile == "" {
@@ -48,6 +48,11 @@ func (i *Identity) read() ([][]byte, error) {
 			return nil, err
 		}
 		source = append(source, data)
+	}
+	former := o.SecretFile + FormerSuffix // read last, because a rotation writes it first
+	if _, err := os.Lstat(former); o.CertFile == "" && err == nil {
+		data, err := readFile(former, former, true)
+		return append(source, data), err
 	}
 	return source, nil
 }
@@ -101,6 +106,7 @@ func (i *Identity) loadFiles(m *material) (err error) {
 	if len(m.authorities) == 0 {
 		return badCA("contains no certificate")
 	}
+	m.clientCAs = m.authorities
 	if m.cert, err = tls.X509KeyPair(m.source[1], m.source[2]); err != nil {
 		return settingError(
 			"pgha.tls.cert_file "+i.opts.CertFile, "could not load the certificate and its key: "+err.Error(),

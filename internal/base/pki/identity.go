@@ -19,6 +19,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -77,6 +78,7 @@ type material struct {
 	clientNames []string // that cert lists
 	cert        tls.Certificate
 	authorities []*x509.Certificate
+	clientCAs   []*x509.Certificate // the form of authorities for clients
 	poolerCAs   []*x509.Certificate // empty with own certificates
 	roots       *x509.CertPool
 	chain       []*x509.Certificate // from the leaf to its CA
@@ -190,15 +192,32 @@ func (i *Identity) derive(m *material) error {
 		}
 		ca, err := deriveAuthority(secret, forMembers())
 		if err == nil && n == 0 {
-			m.clientNames = i.clientNames
-			m.cert, err = ca.issue(i.key, cmp.Or(i.opts.Name, "pgha"), slices.Concat(i.opts.Hosts, m.clientNames))
+			err = i.issue(m, ca)
 		}
 		if err != nil {
 			return err
 		}
-		m.authorities, m.poolerCAs = append(m.authorities, ca.cert), append(m.poolerCAs, poolers.cert)
+		clientCA, err := ca.forClients()
+		poolerCA, poolerErr := poolers.forClients()
+		if err := cmp.Or(err, poolerErr); err != nil {
+			return err
+		}
+		m.authorities = append(m.authorities, ca.cert)
+		m.clientCAs, m.poolerCAs = append(m.clientCAs, clientCA), append(m.poolerCAs, poolerCA)
 	}
 	return nil
+}
+
+// issue sets the certificate of m, followed by those for the clients of former CAs.
+func (i *Identity) issue(m *material, ca authority) (err error) {
+	m.clientNames = i.clientNames
+	m.cert, err = ca.issue(i.key, cmp.Or(i.opts.Name, "pgha"), slices.Concat(i.opts.Hosts, m.clientNames))
+	if err != nil || len(m.source) < 2 {
+		return err
+	}
+	chain, err := ca.crossSign(strings.Fields(string(m.source[1])), forMembers())
+	m.cert.Certificate = append(m.cert.Certificate, chain...)
+	return err
 }
 
 func (i *Identity) secretSetting() string {
@@ -247,10 +266,10 @@ func (i *Identity) MemberName() string { return cmp.Or(i.opts.MemberName, Derive
 // CAPEM returns the certificates of the trusted CAs. Their order does not depend on which of them issues.
 func (i *Identity) CAPEM() []byte { return encodeSorted(i.current.Load().authorities) }
 
-// BundlePEM returns the CAs for clients: those of CAPEM, followed by those of the poolers.
+// BundlePEM returns the CAs for clients: the keys of CAPEM, followed by those of the poolers.
 func (i *Identity) BundlePEM() []byte {
 	m := i.current.Load()
-	return append(encodeSorted(m.authorities), encodeSorted(m.poolerCAs)...)
+	return append(encodeSorted(m.clientCAs), encodeSorted(m.poolerCAs)...)
 }
 
 func encodeSorted(authorities []*x509.Certificate) []byte {

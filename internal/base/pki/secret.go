@@ -111,8 +111,8 @@ type authority struct {
 // so a pooler's must come from another CA.
 type purpose struct{ label, subject string }
 
-func forMembers() purpose { return purpose{"certificate authority", "pgha cluster CA"} }
-func forPoolers() purpose { return purpose{"pooler certificate authority", "pgha pooler CA"} }
+func forMembers() purpose { return purpose{"certificate authority", IssuerPrefix} }
+func forPoolers() purpose { return purpose{"pooler certificate authority", PoolerIssuerPrefix} }
 
 // deriveAuthority returns the same key and the same certificate, byte for byte, for the same arguments.
 func deriveAuthority(secret string, p purpose) (authority, error) {

@@ -17,8 +17,8 @@ const serverLifetime = 10 * 365 * 24 * time.Hour
 
 // IssueServer issues a certificate for a server that is not a member, such as a connection pooler, from the first
 // secret in secret. It lists hosts, and has a CA of its own that members do not trust.
-// Both results are in PEM format.
-func IssueServer(secret, name string, hosts []string) (certPEM, keyPEM []byte, err error) {
+// Both results are in PEM format. Clients of the former secrets' CAs also accept it; see FormerSuffix.
+func IssueServer(secret, name string, hosts []string, former ...string) (certPEM, keyPEM []byte, err error) {
 	secrets, err := parseSecrets("the cluster secret", secret)
 	if err != nil {
 		return nil, nil, err
@@ -46,7 +46,15 @@ func IssueServer(secret, name string, hosts []string) (certPEM, keyPEM []byte, e
 		return nil, nil, fmt.Errorf("could not issue a certificate: the name %s is reserved for members",
 			DerivedMemberName)
 	}
-	return ca.issueWithNewKey(template)
+	chain, err := ca.crossSign(former, forPoolers())
+	if err != nil {
+		return nil, nil, err
+	}
+	certPEM, keyPEM, err = ca.issueWithNewKey(template)
+	for _, der := range chain {
+		certPEM = append(certPEM, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
+	}
+	return certPEM, keyPEM, err
 }
 
 // FromSecret reports whether the certificates come from a cluster secret. It is false if i is nil.

@@ -145,13 +145,28 @@ func (s *scenario) rotateAll() {
 	output := s.expectCtl(1, []string{"-c", primary.ConfigFile(), "rotate-password", "postgres", "--force"},
 		"nothing was changed: member "+standby.Name)
 	s.must(standby.WriteConfig())
+	var intruders []*pgx.Conn
+	for _, m := range []*cluster.Member{primary, standby} {
+		conn, err := pgx.Connect(s.ctx, m.DSN())
+		s.must(err)
+		defer conn.Close(s.ctx)
+		intruders = append(intruders, conn)
+	}
 	for _, name := range []string{"shop", "replicator", "rewinder", "--restapi", "postgres"} {
+		if name == "postgres" { // the writer is a superuser
+			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+			s.checkNoFailedWrites(w)
+			w.Stop()
+			s.must(intruders[0].Ping(s.ctx))
+		}
 		output += s.expectCtl(0, []string{"rotate-password", name, "--force"}, "on each member")
 		secrets = append(secrets, credential(standby, strings.Replace(name, "--", "_", 1), "password"))
 	}
-	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-	s.checkNoFailedWrites(w)
-	w.Stop()
+	for i, conn := range intruders {
+		if conn.Ping(s.ctx) == nil {
+			s.Errorf("session %d of the superuser has outlived its password", i)
+		}
+	}
 	for _, dsn := range []string{oldShop, primary.DSN()} {
 		if _, err := queryAs(s.ctx, dsn, "SELECT 1"); err == nil || !strings.Contains(err.Error(), "28P01") {
 			s.Errorf("login with a replaced password: %v", err)

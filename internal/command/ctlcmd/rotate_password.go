@@ -18,8 +18,8 @@ func newRotatePasswordCmd(a *app) *cobra.Command {
 		Use:   "rotate-password [CLUSTER] (ROLE | --restapi)",
 		Short: "Replace the password of a role or of the REST API",
 		Long: `Generate a new password for a declared role, the superuser, the replication or rewind role, or the
-REST API. The members start to use it without a restart or a role change, and open sessions remain.
-The old password stops working immediately.
+REST API. The members start to use it without a restart or a role change. The old password stops
+working immediately. Open sessions of a declared role remain, and those of the other roles end.
 
 The command prints where the password is stored: in files on the members, or in a Kubernetes Secret.
 Rotating one of the members' own passwords requires pgha.tls.`,

@@ -4,6 +4,7 @@ package certrenewal
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -36,6 +37,7 @@ func (r *renewer) run(ctx context.Context, env feature.Env) error {
 	// The agent also starts if it cannot replace the files of its previous process.
 	writeErr := r.identity.WriteFiles(r.dir)
 	stale := false // the server may not have loaded the files
+	issuers, sweepUntil := r.identity.Issuers(), time.Time{}
 	for {
 		current := clientNames(env.Settings().Dynamic.Clients, env.Snapshot())
 		r.identity.SetClientNames(mergeNames(r.identity.ClientNames(), current))
@@ -47,6 +49,18 @@ func (r *renewer) run(ctx context.Context, env feature.Env) error {
 		}
 		if stale && env.Member.State().Running {
 			stale = !reload(ctx, env)
+		}
+		if changed {
+			now := r.identity.Issuers()
+			if slices.ContainsFunc(issuers, func(name string) bool { return !slices.Contains(now, name) }) {
+				sweepUntil = time.Now().Add(loginWindow)
+			}
+			issuers = now
+		}
+		if time.Now().Before(sweepUntil) && env.Member.State().Running {
+			if err := EndRevokedSessions(ctx, env, r.identity); err != nil {
+				env.Log.Warn("could not end the sessions of a dropped CA", zap.Error(err))
+			}
 		}
 		status := r.identity.Status()
 		if changed {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"net/http"
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/semaphore"
@@ -39,6 +40,9 @@ func Register(
 	host.AddService(r.Service())
 	host.REST.Mount(restapi.Route{Path: SharePath, Get: restapi.Member, Change: restapi.Member, Handler: v})
 	r.route().Mount(host)
+	feature.Route[RotateRequest, feature.NoBody]{
+		Method: http.MethodPost, Path: endSessionsPath, Access: restapi.Member, Serve: r.serveEndSessions,
+	}.Mount(host)
 	return r
 }
 

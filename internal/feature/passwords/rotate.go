@@ -107,7 +107,7 @@ func (r *Rotator) serve(req *http.Request, request RotateRequest) (Rotation, err
 }
 
 // Rotate stores a new password and then sets it in PostgreSQL. If it is interrupted in between, the leader completes
-// the change. Existing sessions are not affected.
+// the change. The sessions of the members' own roles are ended.
 func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, error) {
 	result := Rotation{Name: req.Name}
 	if len(req.Password) > maxPasswordBytes || strings.ContainsFunc(req.Password, unicode.IsControl) {
@@ -151,6 +151,12 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	}
 	if err == nil && !ofMembers {
 		r.Changed(ctx, req.Name, req.Password)
+	}
+	if err == nil {
+		var unconfirmed []string
+		if unconfirmed, err = r.endSessions(ctx, conn, req.Name); len(result.Unconfirmed) == 0 {
+			result.Unconfirmed = unconfirmed
+		}
 	}
 	if err == nil {
 		err = r.publish(ctx)
@@ -328,7 +334,8 @@ func (r *Rotator) finishRole(ctx context.Context, conn *pgx.Conn, role string, e
 	}
 	r.Changed(ctx, role, e.Password)
 	r.Log.Info("replaced a superseded password in PostgreSQL", zap.String("role", role))
-	return nil
+	_, err = r.endSessions(ctx, conn, role) // the leader must not depend on a standby here
+	return err
 }
 
 // hashMatches reports whether hash, from pg_authid, is a SCRAM verifier or an MD5 hash of the role's password.

@@ -38,6 +38,7 @@ nav:
       - how-to/pooling.md
       - how-to/connect.md
       - how-to/tls.md
+      - how-to/rotate-token.md
       - how-to/switchover.md
       - how-to/change-settings.md
       - how-to/rolling-restart.md

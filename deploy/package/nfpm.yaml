@@ -28,6 +28,7 @@ contents:
   - {src: bin/pghactl, dst: /usr/bin/pghactl}
   - {src: bin/pgha-dump, dst: /usr/bin/pgha-dump}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
+  - {src: systemd/*.socket, dst: /usr/lib/systemd/system/}
   - {src: systemd/pgha.sysusers, dst: /usr/lib/sysusers.d/pgha.conf}
   # The package owns no file in /etc/pgha and nothing in /var/lib, so a purge cannot delete passwords or data.
   - {dst: /etc/pgha, type: dir}

@@ -39,7 +39,7 @@ func events() []event {
 
 		{"replace-host", (*life).replaceHost},
 
-		// rotate-token
+		{"rotate-token", (*life).rotateToken},
 
 		{"lose-two", (*life).loseTwo},
 

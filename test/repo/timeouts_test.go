@@ -45,6 +45,7 @@ func waits() []wait {
 		{row: "Candidate receiving", limits: "peer.catchUpTotalTimeout", test: "TestCaughtUp_FollowsProgress"},
 		{row: "`pghactl switchover`", test: "TestTimeouts_SlowShutdownCheckpoint"},
 		{row: "`pghactl drill`", test: "TestDrill_MeasuresFaultsAndRefuses"},
+		{row: "Step of `pgha-agent rotate", limits: "tokenrotation.RequestTimeout", test: "TestRetry_EndsWithLastError"},
 		{row: "Action in the web UI", limits: "ui.progressTimeout ui.reinitTimeout", test: "TestUI_OperatorSession"},
 		{row: "`systemctl stop`", test: "TestExtendStopTimeout_OnlyWhileAdvancing"},
 		{row: "Stopping a pod", test: "TestGracePeriod_CoversCleanShutdown"},

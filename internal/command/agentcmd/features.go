@@ -48,6 +48,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/prewarm"
 	bugreport "github.com/pgha/pgha/internal/feature/report"
 	"github.com/pgha/pgha/internal/feature/rolling"
+	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/feature/usage"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
@@ -85,8 +86,9 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	reminder.Register(host, backups)
 	verify.Register(host, backups, client)
 	p.agent.SetBackupSource(source.New(host, backups))
-	declared := declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin),
-		poolers.UnusedSessions)
+	rotator := passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin)
+	tokenrotation.Register(host, p.identity, rotator, poolers, p.agent.ReloadNow)
+	declared := declaration.Register(host, rotator, poolers.UnusedSessions)
 	managed.Register(host, client, backups, declared.Pending, path)
 	p.agent.OnSnapshot = audit.Register(host).Observe
 	accounts.Register(host)
@@ -102,6 +104,7 @@ func problemCodes() problem.Catalog {
 		doctor.Codes(), exposure.Codes(), job.Codes(), kube.Codes(), majorupgrade.Codes(),
 		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
 		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(), vipcheck.Codes(),
+		tokenrotation.Codes(),
 	)
 }
 

@@ -43,6 +43,9 @@ func Main() int {
 	if len(os.Args) == 2 && os.Args[1] == setup.EtcdCommand {
 		return report(runEtcdFiles())
 	}
+	if len(os.Args) == 2 && os.Args[1] == rotationHelperCommand {
+		return report(runRotationHelper())
+	}
 	return report(newCommand().Execute())
 }
 
@@ -153,6 +156,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	_ = cmd.Flags().MarkHidden("under-init")
 	cmd.SetOut(safetext.NewWriter(os.Stdout, false))
 	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
+	cmd.AddCommand(newRotateTokenCommand())
 	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand(), newPoolerCommand(),
 		newProxyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())

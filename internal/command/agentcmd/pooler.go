@@ -34,9 +34,9 @@ func runPoolerKeeper() error {
 
 type poolerFlags struct {
 	pooler.Config
-	user, passwordFile, secretFile string
-	hosts                          []string
-	noTLS                          bool
+	user, secretFile string
+	hosts            []string
+	noTLS            bool
 }
 
 func newPoolerCommand() *cobra.Command {
@@ -70,7 +70,7 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	text(&f.PoolMode, "pool-mode", "PGHA_POOLER_POOL_MODE", "transaction", "pool mode")
 	text(&f.SessionAddress, "session-address", "PGHA_POOLER_SESSION_ADDRESS", "", "remedy for refused dumps")
 	text(&f.Program, "pgbouncer", "PGHA_POOLER_PGBOUNCER", "", "path of the program")
-	text(&f.passwordFile, "password-file", "PGHA_POOLERS_PASSWORD_FILE", "", "password of pgha.poolers")
+	text(&f.PasswordFile, "password-file", "PGHA_POOLERS_PASSWORD_FILE", "", "password of pgha.poolers")
 	text(&f.CertFile, "cert-file", "PGHA_TLS_CERT_FILE", "", "certificate for clients")
 	text(&f.KeyFile, "key-file", "PGHA_TLS_KEY_FILE", "", "its key")
 	text(&f.CAFile, "ca-file", "PGHA_TLS_CA_FILE", "", "CA that verifies PostgreSQL")
@@ -120,7 +120,7 @@ func setFromEnvironment(cmd *cobra.Command, variables map[string]string) error {
 func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	login := config.Poolers{
 		Password:     config.NewSecret(os.Getenv("PGHA_POOLERS_PASSWORD")),
-		PasswordFile: f.passwordFile,
+		PasswordFile: f.PasswordFile,
 	}
 	if f.Password, err = login.ReadPassword(); err != nil {
 		return withAccessHint(err)

@@ -112,7 +112,7 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 	if err != nil {
 		return nil, err
 	}
-	files = slices.Concat(p.appPasswordFiles(), files, forClients)
+	files = slices.Concat(p.appPasswordFiles(), p.formerFiles(group), files, forClients)
 	if p.Pooler {
 		more, err := p.poolerFiles(secret)
 		if err != nil {

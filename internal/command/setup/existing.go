@@ -43,6 +43,7 @@ func existingPlan(o Options) (_ *plan, err error) {
 	p.tlsHosts = c.Pgha.TLS.Hosts
 	p.failoverTimeout = savedFailoverTimeout(c.Pgha.StateDir)
 	choices.Cluster = c.Scope
+	choices.Former = p.formerSecrets()
 	choices.Pooler = p.hasPooler
 	choices.Port, _ = strconv.Atoi(port)
 	choices.PGVersion = installedVersion(c)

@@ -155,8 +155,8 @@ func (p *plan) inspectCluster(ctx context.Context) error {
 		return errhint.With(
 			fmt.Errorf("--join: could not find a running member of cluster %s:\n%w", p.Cluster, errors.Join(errs...)),
 			"check pghactl list on a member, and that this host can reach its port %d\n"+
-				"for a token with the current hosts, run pgha-agent init on a member\n"+
-				"if the cluster secret was rotated, copy %s from a member first", restPort, p.SecretFile,
+				"for the current token, which has the current hosts, run pgha-agent init on a member\n"+
+				"if the cluster secret was changed by hand, copy %s from a member first", restPort, p.SecretFile,
 		)
 	}
 	if err := p.planSeat(ctx); err != nil {

@@ -75,7 +75,7 @@ func (p *plan) poolerFiles(secret string) ([]file, error) {
 		return nil, err
 	}
 	cert, key, err := pki.IssueServer(secret, "pgha pooler",
-		slices.Concat([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts, p.clients().Names()))
+		slices.Concat([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts, p.clients().Names()), p.Former...)
 	if err != nil {
 		return nil, err
 	}

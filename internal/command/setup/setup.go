@@ -56,6 +56,8 @@ type Choices struct {
 	DNSName string `json:"d,omitempty"` // name of a load balancer
 	// AppVerifier is the SCRAM verifier of the role app. It is empty in a cluster of an earlier version.
 	AppVerifier string `json:"a,omitempty"`
+	// Former holds the secrets that rotations have replaced, for the clients that still have their CA certificates.
+	Former []string `json:"f,omitempty"`
 	// storedClients holds the cluster's settings before this run. It is not part of the token.
 	storedClients config.Clients
 

@@ -48,6 +48,15 @@ type endpoint struct {
 	Address, User, Password string
 	// SSLMode defaults to prefer. CAFile is needed for the modes that verify.
 	SSLMode, CAFile string
+	// current, if it holds a value, replaces Password in all copies of the endpoint.
+	current *atomic.Pointer[string]
+}
+
+func (e endpoint) password() string {
+	if e.current != nil && e.current.Load() != nil {
+		return *e.current.Load()
+	}
+	return e.Password
 }
 
 func (e endpoint) config(database string) (*pgx.ConnConfig, error) {
@@ -70,7 +79,7 @@ func (e endpoint) config(database string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Password = e.Password
+	cfg.Password = e.password()
 	cfg.RequireAuth = "!password"
 	cfg.MaxProtocolMessageBodyLen = maxMessage
 	cfg.RuntimeParams = map[string]string{"application_name": "pgha"}

@@ -64,7 +64,7 @@ func NewSupervisor(c Config, log *zap.Logger) (*Supervisor, error) {
 		local: endpoint{Address: net.JoinHostPort(c.Dir, settings["listen_port"]), User: consoleDatabase},
 		route: endpoint{
 			Address: c.Server, User: config.DefaultPoolerUser, Password: c.Password,
-			SSLMode: settings["server_tls_sslmode"], CAFile: c.CAFile,
+			SSLMode: settings["server_tls_sslmode"], CAFile: c.CAFile, current: new(atomic.Pointer[string]),
 		},
 	}, nil
 }
@@ -106,6 +106,9 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	s.log.Info("pooler started", zap.String("listen", s.config.Listen), zap.String("server", s.config.Server))
 	wg.Go(func() { s.keep(running, certificates) })
 	wg.Go(func() { s.awaitRoute(running) })
+	if s.config.PasswordFile != "" {
+		wg.Go(func() { s.followPassword(running) })
+	}
 	select {
 	case <-exited:
 		return errhint.With(fmt.Errorf("PgBouncer has exited unexpectedly: %s", cmd.ProcessState),
@@ -203,7 +206,7 @@ func (s *Supervisor) retryLookups(ctx context.Context) {
 	defer cancel()
 	c := &console{endpoint: s.local}
 	defer c.close()
-	login := endpoint{Address: s.local.Address, User: s.route.User, Password: s.route.Password}
+	login := endpoint{Address: s.local.Address, User: s.route.User, Password: s.route.password()}
 	pools, _ := c.query(ctx, "SHOW POOLS") // a PgBouncer that is still starting has none
 	for _, pool := range pools {
 		if pool["user"] == login.User && pool["database"] != consoleDatabase && pool.servers() == 0 {

@@ -16,7 +16,8 @@ const FormerSuffix = ".former"
 // is what a successor becomes through crossSign.
 func (a authority) forClients() (*x509.Certificate, error) {
 	template := *a.cert
-	template.SerialNumber, template.MaxPathLen, template.MaxPathLenZero = big.NewInt(2), 1, false
+	template.SerialNumber = big.NewInt(2)
+	template.MaxPathLen, template.MaxPathLenZero = 1, false
 	der, err := x509.CreateCertificate(rand.Reader, &template, a.cert, a.key.Public(), deterministicSigner{a.key})
 	if err != nil {
 		return nil, fmt.Errorf("could not create the CA certificate: %w", err)

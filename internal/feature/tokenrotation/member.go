@@ -132,7 +132,7 @@ func (s step) check(ctx context.Context) error {
 	if s.role(Superuser) != "" {
 		config := s.conn.Config()
 		config.Password = ""
-		conn, err := pgx.ConnectConfig(ctx, config)
+		conn, err := postgres.Connect(ctx, config)
 		if err != nil {
 			return errhint.With(fmt.Errorf("the agent could not log in without the superuser's password: %w", err),
 				"restore the rule \"local all postgres peer\" in pg_hba, and postgresql.use_unix_socket")

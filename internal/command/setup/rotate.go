@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/audit"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -92,6 +93,11 @@ func (r *rotation) findMembers(ctx context.Context) error {
 func checkComplete(members []admin.MemberInfo) error {
 	voters := 0
 	for _, m := range members {
+		if cluster.IsWitness(m.Name) && m.Role == "" {
+			return errhint.With(
+				fmt.Errorf("the witness %s runs no agent that could take the new secret; nothing was changed", m.Name),
+				"stop it, and let a third server replace it for the rotation: pgha-agent init --token - --join")
+		}
 		if !m.Responds() || m.Etcd != "" && !m.EtcdResponding || validateHosts([]string{m.Host}) != nil {
 			return errhint.With(
 				fmt.Errorf("member %s does not respond, and could not return later; nothing was changed", m.Name),

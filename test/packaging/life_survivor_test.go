@@ -88,6 +88,16 @@ func (l *life) useWitness() {
 	witness.show("pghactl list; pghactl member list; pgha-agent init")
 	leader.expect("(pgha-agent init; pghactl poolers) | grep -cwF "+witness.address, "0")
 
+	witness.expectFailure("pgha-agent rotate-token --force", "this host is a witness")
+	leader.run("systemd-run --collect bash -c 'pgha-agent rotate-token --force >/root/rotation 2>&1; echo $? >/root/rotated'")
+	leader.waitFor("grep -c 'Waiting for the witness' rotation", "1")
+	l.join = l.printedCommand(leader.run("cat rotation"), "echo pgha1-")
+	witness.show(l.join)
+	leader.waitFor("cat rotated", "0")
+	leader.show("cat rotation")
+	l.writer.finishStep("rotation of the token")
+	l.waitHealthy()
+
 	l.cutPowerOf(leader)
 	witness.run("dpkg --install pgha_*.deb")
 	witness.vanish()

@@ -15,7 +15,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/audit"
-	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -39,6 +38,7 @@ type rotation struct {
 	next    token
 	// members are those of the confirmed plan. No other address gets the secret.
 	members  []admin.MemberInfo
+	witness  admin.MemberInfo // the zero value if there is none
 	warnings []string
 }
 
@@ -52,7 +52,9 @@ func RotateToken(ctx context.Context, o Options, console Console) error {
 		return errhint.With(errors.New("this host has no "+DefaultConfig), "run this command on a member\n%s",
 			tokenrotation.ManualHint)
 	}
-	o.Config = DefaultConfig
+	if o.Config = DefaultConfig; witnessConfig(o.Config) != nil {
+		return errhint.With(errors.New("this host is a witness"), "run this command on a server")
+	}
 	p, err := existingPlan(o)
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not read the setup of this host: %s", err.Error()),
@@ -84,8 +86,8 @@ func (r *rotation) findMembers(ctx context.Context) error {
 		if err != nil {
 			return errhint.With(fmt.Errorf("could not read the members from etcd: %w", err), "check pghactl list")
 		}
-		r.members = membership.Members
-		return checkComplete(r.members)
+		r.members = slices.Clone(membership.Members)
+		return cmp.Or(r.separateWitness(), checkComplete(membership.Members))
 	})
 }
 
@@ -93,12 +95,8 @@ func (r *rotation) findMembers(ctx context.Context) error {
 func checkComplete(members []admin.MemberInfo) error {
 	voters := 0
 	for _, m := range members {
-		if cluster.IsWitness(m.Name) && m.Role == "" {
-			return errhint.With(
-				fmt.Errorf("the witness %s runs no agent that could take the new secret; nothing was changed", m.Name),
-				"stop it, and let a third server replace it for the rotation: pgha-agent init --token - --join")
-		}
-		if !m.Responds() || m.Etcd != "" && !m.EtcdResponding || validateHosts([]string{m.Host}) != nil {
+		hasAgent := m.Responds() && validateHosts([]string{m.Host}) == nil
+		if !hasAgent && !isWitnessMember(m) || m.Etcd != "" && !m.EtcdResponding {
 			return errhint.With(
 				fmt.Errorf("member %s does not respond, and could not return later; nothing was changed", m.Name),
 				"start its pgha-agent and pgha-etcd, or remove it: pghactl member remove %s", m.Name)
@@ -136,6 +134,9 @@ func (r *rotation) showPlan(ctx context.Context) error {
 	line("Plan:\n  End the remote sessions of superusers.\n  Send a new secret to these members. Check that each is yours:")
 	for _, m := range r.members {
 		line("    %s  %s", safetext.Line(m.Name), hostPort(m.Host, restPort))
+	}
+	if r.witness.Name != "" {
+		line("  Print a command that you must run on %s, and wait for it.", safetext.Line(r.witness.Name))
 	}
 	line("  Replace the certificates. Each etcd member restarts twice, and PostgreSQL keeps running.")
 	line("  Replace the passwords of pgha's roles and of the REST API, and end their sessions.")
@@ -198,6 +199,10 @@ func (r *rotation) run(ctx context.Context) error {
 		switch request.Step = s.step; s.step { // a value is sent only when it is needed
 		case tokenrotation.Trust:
 			request.Secret = r.next.String()
+		case tokenrotation.Drop:
+			if err := r.awaitWitness(ctx); err != nil {
+				return err
+			}
 		case tokenrotation.Passwords:
 			request.Passwords = r.passwords()
 		default:

@@ -96,7 +96,7 @@ func TestCheckComplete(t *testing.T) {
 	withoutEtcd.EtcdResponding = false
 	for want, members := range map[string][]admin.MemberInfo{
 		"<nil>":                {up, up, up},
-		"runs no agent":        {up, up, {Name: "c-witness", Etcd: "voter", EtcdResponding: true}},
+		"c-witness does not":   {up, up, {Name: "c-witness", Etcd: "voter"}},
 		"two voters":           {up, up},
 		"does not respond":     {up, up, withoutEtcd},
 		"member gone does not": {up, up, up, {Name: "gone", State: "missing"}},

@@ -50,7 +50,8 @@ func (l *life) removePgha() {
 		h.run(page("systemctl stop --no-block pgha-etcd"))
 	}
 	for _, h := range l.hosts {
-		h.run(page("apt purge pgha", "mkdir -m 700 /root/pgha && mv /etc/pgha /var/lib/pgha/etcd /root/pgha"))
+		h.run(page("apt purge pgha", "mkdir -m 700 /root/pgha && mv /etc/pgha /var/lib/pgha/etcd /root/pgha",
+			"mv /etc/pgbackrest/conf.d/pgha.conf /root/pgha"))
 		h.waitFor("pgrep -cf '^/usr/bin/pgha'", "0")
 	}
 	leader.run("data=" + data + "\n" + page("mv $data.pgha /root/pgha"))

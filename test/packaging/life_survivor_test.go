@@ -95,6 +95,8 @@ func (l *life) useWitness() {
 	witness.show(l.join)
 	leader.waitFor("cat rotated", "0")
 	leader.show("cat rotation")
+	leader.expect("grep -o 'echo pgha1-[^ ]*' rotation | uniq | wc -l", "1")
+	l.client.writeFile("/etc/pgha/ca.crt", leader.run("cat /etc/pgha/ca.crt"))
 	l.writer.finishStep("rotation of the token")
 	l.waitHealthy()
 

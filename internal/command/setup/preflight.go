@@ -119,7 +119,8 @@ func (p *plan) checkLeftovers() error {
 	if p.existing == nil && !p.Join && !resumed { // a host that joins after a rotation is given the current secret
 		paths = append(paths, p.SecretFile, p.CAFile)
 	}
-	if p.existing == nil && len(p.BackupOptions) > 0 && !resumed {
+	// pgBackRest would apply another cluster's passphrase, on this host only.
+	if p.existing == nil && (p.Backup != "" || len(p.BackupOptions) > 0) && !resumed {
 		paths = append(paths, backupOptionsFile)
 	}
 	if p.existing == nil || p.Pooler && !p.hasPooler && !p.hasProxy {

@@ -44,6 +44,7 @@ func (r *rotation) awaitWitness(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.Former = r.formerSecrets() // the token must equal the one that is printed in the end
 	fmt.Fprintf(r.console.Err, "\nRun this on the witness %s now. Until then, the loss of a server can stop writes.\n\n"+
 		"    echo %s | pgha-agent init --token - --join --witness\n\nWaiting for the witness...\n",
 		hostOf(r.witness.EtcdEndpoint), r.next.encode(r.Choices))

@@ -56,7 +56,7 @@ const (
 func survivesRecovery(key string) bool {
 	return strings.HasPrefix(key, "pgha/archive/") || strings.HasPrefix(key, dcs.PrefixLoss) || slices.Contains([]string{
 		dcs.KeyConfig, dcs.KeyRoleChanges, dcs.KeyInterruptions, dcs.KeyUnprotected,
-		"pgha/accounts", "pgha/audit", "pgha/backup", "pgha/password_versions", "pgha/restore_ids",
+		"pgha/accounts", "pgha/audit", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
 	}, key)
 }
 
@@ -193,8 +193,9 @@ Plan:
 
 %s
 
-Warning: keep the lost hosts off, or away from all clients. Together they can elect a second
-primary, which runs until one of them reaches this host.
+Warning: a network failure looks the same from here. Make sure that the other hosts are off, and
+keep them off. Together they run a second primary until one of them reaches this host, and the
+commits of that primary are then lost.
 `, strings.Join(hostsOf(others), ", "), keeps, kept, r.Name, r.loss)
 	if err := r.confirm(console); err != nil {
 		return nil, err

@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -93,7 +94,8 @@ func (p *plan) planRestore(ctx context.Context, flags Options) (err error) {
 		return err
 	}
 	found := p.restore
-	if err := conflict("pg-version", flags.PGVersion, found.Backup.Major, "the backup", ""); err != nil {
+	err = cmp.Or(conflict("pg-version", flags.PGVersion, found.Backup.Major, "the backup", ""), p.checkTokenCurrent())
+	if err != nil {
 		return err
 	}
 	p.Cluster, p.PGVersion = found.Cluster, found.Backup.Major
@@ -113,6 +115,22 @@ func (p *plan) planRestore(ctx context.Context, flags Options) (err error) {
 		p.restore.droppedVIP, p.VIP = p.VIP, ""
 	}
 	return nil
+}
+
+// checkTokenCurrent refuses a token that a rotation has replaced. It accepts a later one, because the hosts may have
+// been lost before the leader saved the new CA.
+func (p *plan) checkTokenCurrent() error {
+	saved := p.restore.Saved
+	if p.Token == "" || saved == nil || saved.CA == "" {
+		return nil
+	}
+	for _, secret := range append([]string{p.token.String()}, p.Former...) {
+		if identity, err := pki.Load(pki.Options{Secret: secret}); err != nil || identity.Status().CAFingerprint == saved.CA {
+			return err
+		}
+	}
+	return flagError("token", "", "not the cluster's latest token; its passwords and keys would become valid again",
+		"use the token of the last rotation, or see \"Without the token\" in docs/how-to/disaster-recovery.md")
 }
 
 // bootstrapSection matches that section of a new configuration, with the comment before it.
@@ -271,7 +289,7 @@ func (p *plan) restorePlan() string {
 	if r.droppedVIP != "" {
 		settings += ",\n               without the virtual IP " + r.droppedVIP + " (see --vip)"
 	}
-	clients := "keep their passwords, and ca.crt if this is the cluster's latest token"
+	clients := "keep their passwords, and their ca.crt"
 	if p.Token == "" {
 		clients = "need the new ca.crt, and keep their passwords"
 		if p.Adopted == "" {

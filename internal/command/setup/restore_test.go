@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup"
 )
@@ -41,6 +42,23 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 	}
 	if b := c.Bootstrap; b.DataSource.TakeOverAt != p.restore.LastSegment || strings.Contains(b.PostBootstrap, "CREATE") {
 		t.Errorf("unexpected bootstrap section: %+v", b)
+	}
+}
+
+func TestRestore_RefusesTokenFromBeforeRotation(t *testing.T) {
+	earlier, saved, later := newToken(), newToken(), newToken()
+	identity, err := pki.Load(pki.Options{Secret: saved.String() + " " + earlier.String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := basePlan(Options{Token: "given"})
+	p.restore.Saved = &backup.Saved{CA: identity.Status().CAFingerprint}
+	for i, given := range []token{earlier, saved, later} {
+		p.token = given
+		if err := p.checkTokenCurrent(); (err != nil) != (given == earlier) {
+			t.Errorf("after %d rotations: %v", i, err)
+		}
+		p.Former = append(p.Former, given.String())
 	}
 }
 

@@ -23,6 +23,8 @@ type Saved struct {
 	Pooler bool `json:"pooler"`
 	// Leader is the URL of the leader's REST API.
 	Leader string `json:"leader"`
+	// CA is the fingerprint of the CA that derives from the cluster secret. It is empty without a secret.
+	CA string `json:"ca,omitempty"`
 }
 
 // SavedIn returns what was last saved in a repository, or the zero value if nothing was.
@@ -45,6 +47,7 @@ type savedState struct {
 	tool     repo.Tool
 	settings string
 	pooler   bool
+	ca       string
 }
 
 // watchSettings saves the settings after each change, or after the backup that is running then. It runs on the leader.
@@ -86,7 +89,10 @@ func (m *Manager) saveSettings(ctx context.Context, tool repo.Tool) error {
 		return nil
 	}
 	s := m.host.Settings()
-	now := savedState{tool, string(s.Dynamic.Raw), s.Config.Pgha.Poolers.OnMembers}
+	now := savedState{tool, string(s.Dynamic.Raw), s.Config.Pgha.Poolers.OnMembers, ""}
+	if m.opt.Identity.FromSecret() {
+		now.ca = m.opt.Identity.Status().CAFingerprint
+	}
 	if m.saved != nil && *m.saved == now {
 		return nil
 	}
@@ -95,7 +101,7 @@ func (m *Manager) saveSettings(ctx context.Context, tool repo.Tool) error {
 	defer cancel()
 	cluster := dcs.Decode(m.host.Snapshot())
 	self, _ := cluster.Member(m.host.Member.State().Name)
-	text, err := json.Marshal(Saved{Settings: s.Dynamic.Raw, Pooler: now.pooler, Leader: self.APIURL})
+	text, err := json.Marshal(Saved{Settings: s.Dynamic.Raw, Pooler: now.pooler, Leader: self.APIURL, CA: now.ca})
 	if err != nil {
 		return err
 	}

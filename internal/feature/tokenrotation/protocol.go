@@ -7,7 +7,7 @@
 //
 // The order keeps the holder of the old token from reading the new one. A superuser can read the secret file, so it is
 // locked out before the secret arrives. A member's certificate can fetch the passwords, so they change only after the
-// old CA is gone.
+// old CA is gone. Until then, that holder can still run commands through the cluster's settings.
 //
 // The agent cannot write to /etc/pgha. It passes the steps to a helper that systemd starts as root.
 package tokenrotation

@@ -34,9 +34,9 @@ nav:
       - how-to/move-without-dump.md
   - How-to guides:
       - how-to/troubleshooting.md
-      - how-to/haproxy.md
-      - how-to/pooling.md
       - how-to/connect.md
+      - how-to/pooling.md
+      - how-to/haproxy.md
       - how-to/tls.md
       - how-to/rotate-token.md
       - how-to/switchover.md
@@ -109,6 +109,7 @@ nav:
       - development/code-map.md
       - development/features.md
       - development/settings.md
+      - development/interfaces.md
       - development/verification.md
       - development/releasing.md
       - Design decisions:

@@ -58,7 +58,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 	})
 	s.waitBackups(1)
 	primary, standby, repo := s.waitStable(), s.standby(), s.repo
-	s.switchWAL(primary, "CREATE ROLE app LOGIN; CREATE TABLE orders (i int); ALTER TABLE orders OWNER TO app")
+	s.switchWAL(primary, "CREATE TABLE orders (i int); ALTER TABLE orders OWNER TO app")
 	segment := s.switchWAL(primary, "INSERT INTO orders SELECT generate_series(1, 2000)")
 	stored := s.waitStored(repo, s.Options.Scope, segment)
 	s.archiveNow(primary)
@@ -123,7 +123,7 @@ func TestBackup_VerifyOnSchedule(t *testing.T) {
 	s.waitBackups(1)
 	s.sql(m, "CREATE TABLESPACE extra LOCATION '"+pgtest.Dir(t)+"'")
 	s.sql(m, "CREATE TABLE orders TABLESPACE extra AS SELECT 1 AS i")
-	s.sql(m, "CREATE ROLE app LOGIN; GRANT SELECT ON orders TO app; ALTER DATABASE postgres OWNER TO app")
+	s.sql(m, "GRANT SELECT ON orders TO app; ALTER DATABASE postgres OWNER TO app")
 	s.archiveNow(m)
 	s.checkRefused("was created after the backup", "backup", "verify")
 	s.pghactl("backup", "now", "--type", "incremental")

@@ -17,7 +17,7 @@ func TestPrewarm_CandidateHasThePrimarysPages(t *testing.T) {
 	})
 	standby := s.waitStable() // after the first switchover
 	// The owner of this schema could replace the extensions with its own code.
-	s.sql(standby, `CREATE ROLE app; CREATE SCHEMA app AUTHORIZATION app;
+	s.sql(standby, `CREATE SCHEMA app AUTHORIZATION app;
 		CREATE EXTENSION pg_prewarm SCHEMA app; CREATE EXTENSION pg_buffercache SCHEMA app`)
 	s.ctlSucceeds("switchover", "--force")
 	primary := s.waitStable()

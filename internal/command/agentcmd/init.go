@@ -25,7 +25,7 @@ func newInitCommand() *cobra.Command {
 		Short: "Set up and start this host as a member, with pooler and backups",
 		Long: `Configures and starts one member of a cluster that uses the embedded etcd. Run it as root on the
 first host in --hosts. It prints the connection strings, and a command with a token for the other
-hosts. The token carries your choices, and all passwords and TLS certificates derive from it.
+hosts. The token carries your choices, and pgha's passwords and certificates derive from it.
 
 On every host, port 5000 leads to the primary and port 5001 to the standbys. This needs the package
 haproxy. For one address that survives the loss of a host, use --vip, which needs the package

@@ -85,7 +85,7 @@ func TestCommands_WithRealEtcd(t *testing.T) {
 		{[]string{"edit-config", "demo", "-s", "ttl=30", "--force"}, exitOK, "+ttl: 30"},
 		{[]string{"show-config", "demo"}, exitOK, "ttl: 30"},
 		{[]string{"dsn", "demo"}, exitOK, "host=10.0.0.1 port=5432"},
-		{[]string{"remove", "demo", "--force", "--leader", "a"}, exitOK, "4 keys"},
+		{[]string{"remove", "demo", "--force", "--leader", "a"}, exitOK, "6 keys"},
 		{[]string{"list", "demo"}, exitFailed, ""},
 	} {
 		code, stdout, stderr := command(tc.args...)

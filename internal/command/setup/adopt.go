@@ -320,7 +320,7 @@ func (p *plan) otherHostsStep(a adoption) string {
 		return ""
 	}
 	command := "echo " + p.token.encode(p.Choices) + " | pgha-agent init --token -"
-	text := "\nRun this on each of the other hosts.\nKeep the token secret: all passwords and keys derive from it.\n\n" +
+	text := "\nRun this on each of the other hosts.\nKeep the token secret: it gives full control of the cluster.\n\n" +
 		"    " + command + "\n\n"
 	if slices.ContainsFunc(p.server.Standbys, func(host string) bool { return slices.Contains(p.Hosts, host) }) {
 		text += "On a host that has a standby of this server, add --adopt --force. It then keeps its data.\n\n"

@@ -47,7 +47,7 @@ func (p *plan) nextSteps() string {
 	}
 	// echo is a builtin of the shell, so the token does not appear in the process list.
 	command := "echo " + p.token.encode(p.Choices) + " | pgha-agent init --token -"
-	const keepSecret = "\nKeep the token secret: all passwords and keys derive from it."
+	const keepSecret = "\nKeep the token secret: it gives full control of the cluster."
 	switch {
 	case p.adopting && p.Address == p.Hosts[0]: // it was printed before the handover
 	case p.Restore && p.Address == p.Hosts[0] && len(p.Hosts) > 1:

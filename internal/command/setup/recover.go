@@ -107,7 +107,7 @@ func Recover(ctx context.Context, o Options, console Console) error {
 	_, err = fmt.Fprintf(console.Out, `
 %s is the only copy. Until a standby is back, its commits are lost if it fails.
 Run this on two new hosts, one after the other, or on a lost host that has returned.
-Keep the token secret: all passwords and keys derive from it.
+Keep the token secret: it gives full control of the cluster.
 
     echo %s | pgha-agent init --token - --join
 `, r.Name, token)

@@ -129,7 +129,7 @@ func TestAnsible_AdoptReplaceAndRestore(t *testing.T) {
 	db2.vanish()
 	db3 := n.addInstalled("db3")
 	play(adoption+", pgha_replace: [db2]", db1, db3, witness)
-	db1.waitFor("pghactl list | grep -c '^etcd: 3 of 3'", "1")
+	db1.waitFor("pghactl list | grep -v learner | grep -c '^etcd: 3 of 3'", "1")
 	db1.waitFor("pghactl backup list | grep -cm1 -E '^[0-9-]+F '", "1")
 	db1.expect("head -c 8 "+sharedDir+"/backup/main/backup.info", "Salted__")
 

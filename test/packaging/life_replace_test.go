@@ -56,7 +56,7 @@ func (l *life) replaceHost() {
 	lost.powerOn()
 	lost.waitFor("systemctl show -P StatusText pgha-etcd | grep -c 'was removed'", "1")
 	leader.waitFor(countQuorumStandbys, "3")
-	leader.expect("pghactl list | grep -c '^etcd: 3 of 3'", "1")
+	leader.expect("pghactl list | grep -v learner | grep -c '^etcd: 3 of 3'", "1")
 	leader.waitFor("pghactl store get pgha/removed_members | grep -cw "+lost.name, "0") // it is expected again
 	lost.run("systemctl disable --now pgha-agent pgha-etcd")
 	lost.vanish()

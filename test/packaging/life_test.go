@@ -102,7 +102,7 @@ func (l *life) waitHealthy() {
 	h, n := l.hosts[0], len(l.hosts)
 	h.waitFor(countQuorumStandbys, fmt.Sprint(n-1))
 	h.waitFor(`pghactl list -o json | grep -c '"state": "streaming"'`, fmt.Sprint(n-1))
-	h.waitFor("pghactl list | grep -c '^etcd: 3 of 3'", "1")
+	h.waitFor("pghactl list | grep -v learner | grep -c '^etcd: 3 of 3'", "1")
 	l.waitForPoolers(h, n)
 }
 

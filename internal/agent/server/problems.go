@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"

@@ -7,7 +7,7 @@ import (
 	"math/big"
 )
 
-// FormerSuffix, appended to the path of a secret file, names the optional file of former secrets. Their CAs are not
+// FormerSuffix is appended to the path of a secret file to name the optional file of former secrets. Their CAs are not
 // trusted. They only sign the current CA, so that clients with an earlier CA certificate can still verify the servers.
 // It is a separate file because earlier versions trust every word in the secret file.
 const FormerSuffix = ".former"

@@ -47,8 +47,14 @@ func TestVRRPIdentity_IsUniqueInSubnet(t *testing.T) {
 
 func TestRun_RejectsInvalidClientAddresses(t *testing.T) {
 	for _, c := range []Choices{
-		{VIP: "10.0.0.9/24"}, {VIP: "db"}, {VIP: "127.0.0.9"}, {VIP: "::ffff:10.0.0.9"},
-		{DNSName: "db:5000"}, {DNSName: "*.example.com"}, {DNSName: "10.0.0.9"}, {DNSName: "member.pgha.internal"},
+		{VIP: "10.0.0.9/24"},
+		{VIP: "db"},
+		{VIP: "127.0.0.9"},
+		{VIP: "::ffff:10.0.0.9"},
+		{DNSName: "db:5000"},
+		{DNSName: "*.example.com"},
+		{DNSName: "10.0.0.9"},
+		{DNSName: "member.pgha.internal"},
 	} {
 		err := Run(t.Context(), Options{Choices: c, Format: "text"}, Console{})
 		if errhint.Of(err) == "" || !strings.Contains(err.Error(), `"`+c.VIP+c.DNSName+`": not a`) {

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	cipherType, cipherPass = "repo1-cipher-type", "repo1-cipher-pass"
+	cipherType, cipherPass = "repo1-cipher-type", "repo1-cipher-pass" //nolint:gosec // names of options
 	passphraseVariable     = variablePrefix + "REPO1_CIPHER_PASS"
 	passphraseHint         = "for encrypted backups, use --token or export their passphrase as " + passphraseVariable
 )

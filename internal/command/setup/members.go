@@ -156,24 +156,34 @@ func (p *plan) chooseSeat(membership admin.Membership) (s seat, _ error) {
 	}
 	s.voter = s.voter || s.seated || working < wantedVoters
 	if s.voter && !s.seated {
-		for _, m := range down {
-			if m.Responds() {
-				return s, errhint.With(fmt.Errorf("--join: the etcd of %s is down, but its agent is running", m.Name),
-					"run systemctl start pgha-etcd there; to replace that host, stop its agent")
-			}
-			s.lost, s.confirm = append(s.lost, m), true
+		if err := s.replaceVoters(down); err != nil {
+			return s, err
 		}
+		s.hosts = []string{p.Address}
 	}
+	s.addRemainingHosts(members)
+	return s, nil
+}
+
+// replaceVoters adds the members whose etcd is down to the lost ones.
+func (s *seat) replaceVoters(down []admin.MemberInfo) error {
+	for _, m := range down {
+		if m.Responds() {
+			return errhint.With(fmt.Errorf("--join: the etcd of %s is down, but its agent is running", m.Name),
+				"run systemctl start pgha-etcd there; to replace that host, stop its agent")
+		}
+		s.lost, s.confirm = append(s.lost, m), true
+	}
+	return nil
+}
+
+func (s *seat) addRemainingHosts(members []admin.MemberInfo) {
 	for _, m := range members {
 		if m.EtcdEndpoint != "" && !s.removes(m) {
 			s.hosts = append(s.hosts, hostOf(m.EtcdEndpoint))
 		}
 	}
-	if s.voter && !s.seated {
-		s.hosts = append(s.hosts, p.Address)
-	}
 	slices.Sort(s.hosts)
-	return s, nil
 }
 
 // checkLost refuses to take the place of a member that is running.

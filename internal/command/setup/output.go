@@ -95,14 +95,21 @@ func (p *plan) nextSteps() string {
 			"pghactl allow-unprotected",
 		)
 	}
-	if p.first && p.WitnessHost != "" {
-		fmt.Fprintf(&b, "\n%s becomes the witness. It needs only the package pgha.\n", p.WitnessHost)
-		if !p.Restore && p.SynchronousMode != "off" {
-			b.WriteString(twoCopies)
-		}
-	}
+	b.WriteString(p.witnessNotes())
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")
 	}
 	return b.String()
+}
+
+// witnessNotes returns what the first host reports about the witness of a new cluster, if there is one.
+func (p *plan) witnessNotes() string {
+	if !p.first || p.WitnessHost == "" {
+		return ""
+	}
+	text := "\n" + p.WitnessHost + " becomes the witness. It needs only the package pgha.\n"
+	if !p.Restore && p.SynchronousMode != "off" {
+		text += twoCopies
+	}
+	return text
 }

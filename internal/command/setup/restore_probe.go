@@ -129,7 +129,7 @@ func memberURLs(hosts []string) (urls []string) {
 // findRunning returns the first URL of a REST API whose member has the given database system, or "".
 func (p *plan) findRunning(ctx context.Context, urls []string, system uint64) string {
 	// Without the old token there is no CA. The request has no secret, and the response is only compared.
-	configs := []*tls.Config{{InsecureSkipVerify: true}} //nolint:gosec // see above
+	configs := []*tls.Config{{InsecureSkipVerify: true}}
 	if _, identity, err := p.identity(); err == nil && p.Token != "" {
 		configs = append(configs, identity.ClientConfig())
 	}

@@ -240,11 +240,8 @@ func (p *plan) witnessConfiguration() string {
 // witnessChanges is like changes for a witness.
 func (p *plan) witnessChanges(ctx context.Context) (changes []change, _ error) {
 	if p.existing == nil {
-		if err := p.checkLeftovers(); err != nil {
-			return nil, err
-		}
 		released := map[int]bool{p.Port: true, restPort: true, primaryPort: true, replicaPort: true, healthPort: true}
-		if err := p.checkPorts(ctx, released); err != nil {
+		if err := cmp.Or(p.checkLeftovers(), p.checkPorts(ctx, released)); err != nil {
 			return nil, err
 		}
 	}

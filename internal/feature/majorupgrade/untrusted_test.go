@@ -54,16 +54,22 @@ func TestFindUntrusted_ListsWhatARestoreRuns(t *testing.T) {
 		{table + "ALTER TABLE t ADD CONSTRAINT x CHECK (i > f(1))", "table constraint x on public.t", false},
 		{table + "CREATE STATISTICS x ON (i + f(1)), j FROM t", "statistics object public.x", false},
 		{"CREATE TABLE t (i int) PARTITION BY LIST ((i + f(1)))", "table public.t", true},
-		{table + "CREATE OPERATOR === (function = eq, leftarg = int, rightarg = int); CREATE INDEX x ON t (i) WHERE 1 === 1",
-			"index public.x", true},
+		{
+			table + "CREATE OPERATOR === (function = eq, leftarg = int, rightarg = int); CREATE INDEX x ON t (i) WHERE 1 === 1",
+			"index public.x", true,
+		},
 		{"CREATE DOMAIN d AS int CHECK (f(VALUE) = 1)" + constant, "domain constraint d_check", true},
-		{"CREATE DOMAIN d AS int CHECK (query_to_xml('SELECT public.f(1)', true, true, '') IS NOT NULL)" + constant,
-			"domain constraint d_check", false}, // it needs a build with XML
+		{
+			"CREATE DOMAIN d AS int CHECK (query_to_xml('SELECT public.f(1)', true, true, '') IS NOT NULL)" + constant,
+			"domain constraint d_check", false,
+		}, // it needs a build with XML
 		{table + `CREATE INDEX x ON t ((i + theirs(1)));
 			CREATE FUNCTION theirs(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT public.f(1)'`, "index public.x", true},
-		{`CREATE TYPE e AS ENUM ('a'); CREATE FUNCTION label(e) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT public.f(1)::text';
+		{
+			`CREATE TYPE e AS ENUM ('a'); CREATE FUNCTION label(e) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT public.f(1)::text';
 			CREATE DOMAIN d AS int CHECK ('a'::e::text <> ''); CREATE CAST (e AS text) WITH FUNCTION label(e)` + constant,
-			"cast (public.e AS pg_catalog.text)", false},
+			"cast (public.e AS pg_catalog.text)", false,
+		},
 		{`CREATE FUNCTION diff(int, int) RETURNS float8 IMMUTABLE LANGUAGE sql AS 'SELECT public.f(1)';
 			CREATE TYPE r AS RANGE (subtype = int, subtype_diff = diff)`, "type public.r", false},
 	}

@@ -44,7 +44,7 @@ func (w *wire) peek(typeSize int) (message, error) {
 	if err != nil {
 		return message{}, err
 	}
-	m := message{kind: header[0], size: typeSize + int(int32(binary.BigEndian.Uint32(header[typeSize:])))} //nolint:gosec // the field is signed
+	m := message{kind: header[0], size: typeSize + int(int32(binary.BigEndian.Uint32(header[typeSize:])))}
 	if m.size < len(header) {
 		return m, errors.New("invalid message length")
 	}

@@ -28,15 +28,15 @@ func secretsIn(v reflect.Value) (secrets []string) {
 	if !v.IsValid() || !v.CanInterface() {
 		return nil
 	}
-	if s, ok := v.Interface().(config.Secret); ok {
+	if s, ok := reflect.TypeAssert[config.Secret](v); ok {
 		return []string{s.Reveal()}
 	}
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
 		return secretsIn(v.Elem())
 	case reflect.Struct:
-		for i := range v.NumField() {
-			secrets = append(secrets, secretsIn(v.Field(i))...)
+		for _, field := range v.Fields() {
+			secrets = append(secrets, secretsIn(field)...)
 		}
 	case reflect.Slice, reflect.Map:
 		for _, element := range v.Seq2() {

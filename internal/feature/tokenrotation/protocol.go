@@ -36,7 +36,7 @@ const (
 	// Key holds the ID of the newest rotation until that has finished. The members refuse the steps of any other.
 	Key storekey.Key[string] = "pgha/token_rotation"
 	// SecretFile is the only secret file that the helper changes.
-	SecretFile = "/etc/pgha/cluster.secret"
+	SecretFile = "/etc/pgha/cluster.secret" //nolint:gosec // a path
 	// ManualHint is the remedy for a cluster that "pgha-agent init" has not set up.
 	ManualHint = `for other clusters than those of pgha-agent init, follow "Rotate secrets" in docs/security.md`
 
@@ -131,6 +131,7 @@ func callHelper(ctx context.Context, r Request) error {
 	defer func() { _ = conn.Close() }() // the reply has been read
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	var reply HelperReply
+	//nolint:gosec // the helper is meant to receive the secret
 	if err = json.NewEncoder(conn).Encode(Request{Step: r.Step, Secret: r.Secret}); err == nil {
 		err = json.NewDecoder(conn).Decode(&reply)
 	}

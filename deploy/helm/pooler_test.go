@@ -42,6 +42,9 @@ func TestPooler_ClientsReachNoSecretOfTheMembers(t *testing.T) {
 			}
 			for _, c := range template.Spec.Containers {
 				for _, e := range c.Env {
+					if e.ValueFrom == nil {
+						continue
+					}
 					if ref := e.ValueFrom.SecretKeyRef; ref != nil && ref.Key != "pooler" {
 						t.Errorf("container %s has the key %s", c.Name, ref.Key)
 					}

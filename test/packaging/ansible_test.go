@@ -84,7 +84,7 @@ func TestAnsible_InstallAddMemberAndUpgrade(t *testing.T) {
 
 // manage lets this control node log in to the hosts.
 func (h *host) manage(hosts ...*host) {
-	key := h.run("[ -e .ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")
+	key := h.run("[ -e .ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat .ssh/id_ed25519.pub")
 	for _, other := range hosts {
 		// The hosts cannot update APT's lists, so these must appear recent.
 		other.run("mkdir -p .ssh && echo " + key + " >.ssh/authorized_keys && systemctl start ssh && touch /var/lib/apt/lists")

@@ -236,7 +236,7 @@ func (c *cluster) killPrimary() {
 }
 
 func (c *cluster) purge() {
-	_, standbys := c.primary()
+	primary, standbys := c.primary()
 	h := standbys[0]
 	h.show("apt remove pgha")
 	h.expect("pgrep -c -x postgres", "0") // the fencers, which have the same user, exit a moment later
@@ -254,6 +254,7 @@ func (c *cluster) purge() {
 	if out := other.show("apt purge pgha"); !strings.Contains(out, "the etcd member keeps running") {
 		c.t.Error("the removal did not report that etcd keeps running")
 	}
+	primary.waitFor("pghactl allow-unprotected --force >/dev/null && echo ok", "ok") // no standby is left
 	other.run(c.query("INSERT INTO t VALUES (4)"))
 
 	// A reinstalled member continues with its old data directory.

@@ -120,7 +120,7 @@ func TestAnsible_AdoptReplaceAndRestore(t *testing.T) {
 	const adoption = "pgha_adopt: true, pgha_witness: true, pgha_encrypt_backups: true"
 	play(adoption, created...)
 	db2.waitFor(sql("TABLE precious"), "42")
-	witness.expect("systemctl is-active pgha-etcd; ls /usr/lib/postgresql 2>/dev/null", "active")
+	witness.expect("systemctl is-active pgha-etcd; ls /usr/lib/postgresql/*/bin/postgres 2>/dev/null", "active")
 	db2.expect("systemctl is-active pgha-vip; pghactl show-config | grep -c db.example.com", "active\n1")
 	if recap := play(adoption, created...); regexp.MustCompile(`changed=[1-9]`).MatchString(recap) {
 		t.Errorf("the second play changed something:\n%s", recap)

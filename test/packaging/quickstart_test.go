@@ -192,7 +192,9 @@ func (c *cluster) waitForPoolers(from *host, n int) {
 }
 
 func (c *cluster) upgrade() {
-	identity := sql("SELECT pg_is_in_recovery(), pg_postmaster_start_time(), timeline_id FROM pg_control_checkpoint()") +
+	// The timeline in the control file would also change with the first checkpoint after the earlier switchover.
+	const timeline = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END"
+	identity := sql("SELECT pg_is_in_recovery(), pg_postmaster_start_time(), "+timeline) +
 		" && systemctl show --property MainPID pgha-etcd"
 	snapshot := func() (all []string) {
 		for _, h := range c.hosts {

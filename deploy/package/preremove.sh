@@ -23,5 +23,6 @@ systemctl stop pgha-vip.service pgha-pooler.service pgha-pooler-read.service pgh
 # wait indefinitely nor override that.
 if ! timeout 30 systemctl stop pgha-etcd.service; then
     echo 'pgha: the etcd member keeps running, because the other members need it for their majority.' >&2
+    echo 'pgha: without its unit, systemd kills it within three minutes, so start another member now.' >&2
     echo 'pgha: to stop it anyway, use "systemctl kill --signal=INT pgha-etcd".' >&2
 fi

@@ -256,7 +256,7 @@ func (c *cluster) purge() {
 	if out := other.show("apt purge pgha"); !strings.Contains(out, "the etcd member keeps running") {
 		c.t.Error("the removal did not report that etcd keeps running")
 	}
-	primary.waitFor("pghactl allow-unprotected --force >/dev/null && echo ok", "ok") // no standby is left
+	primary.waitFor("pghactl allow-unprotected --force >/dev/null 2>&1 && echo ok", "ok") // no standby is left
 	other.run(c.query("INSERT INTO t VALUES (4)"))
 
 	// A reinstalled member continues with its old data directory.

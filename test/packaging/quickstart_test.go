@@ -146,7 +146,8 @@ func (c *cluster) start() {
 	h.waitFor(`pghactl list -o json | grep -c '"role": "quorum_standby"'`, "2")
 	// Problems from before the other hosts were started must clear.
 	h.waitFor("pghactl list | grep -v '^etcd: 3 of 3' | grep -c etcd", "0")
-	h.expect("ps -eo user=,args= | awk '$2 ~ \"^/usr/bin/pgha-\" { print $1 }' | sort -u", "postgres")
+	h.expect("ps -eo user:20=,args= | awk '$2 ~ \"^/usr/bin/pgha-\" { print $1 }' | sort -u",
+		"pgha-pooler\npostgres")
 	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/status", "2")
 	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/cgroup", "1")
 	h.expect("pghactl list -e | grep -c 'network fence'", "0")

@@ -240,6 +240,9 @@ func TestUpgrade_ReplacesPodsOnlyOnRequest(t *testing.T) {
 	if s := f.patch("spec: {image: {tag: '5'}}"); s.Image != "pgha:5" {
 		t.Errorf("image = %s", s.Image)
 	}
+	if s := f.patch("spec: {image: null}"); s.Image != "pgha:1" {
+		t.Errorf("without spec.image, the cluster has %s instead of the default with which it was created", s.Image)
+	}
 }
 
 // addClaim creates a bound claim, as the StatefulSet controller and a storage driver would.

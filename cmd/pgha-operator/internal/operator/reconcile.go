@@ -123,18 +123,17 @@ func (r *reconciler) setFinalizer(
 	return client.IgnoreNotFound(r.api.Patch(ctx, resource, patch))
 }
 
-// wanted returns the revision that c describes. The image and the restart stay as they are unless the resource names
-// others, so that neither a newer operator nor a removed annotation replaces a pod.
+// wanted returns the revision that c describes. It keeps the default image with which the cluster was created, and the
+// last restart, so that neither a newer operator nor a removed annotation replaces a pod.
 func (r *reconciler) wanted(c *cluster) revision {
 	last := c.applied()
+	fallback := cmp.Or(last.Default, r.image)
 	repository, _, _ := unstructured.NestedString(c.values, "image", "repository")
 	tag, _, _ := unstructured.NestedString(c.values, "image", "tag")
 	want := revision{
 		Spec: fmt.Sprintf("%s/%d", c.GetUID(), c.GetGeneration()), Chart: r.chart.digest,
-		Image: image{
-			cmp.Or(repository, last.Image.Repository, r.image.Repository),
-			cmp.Or(tag, last.Image.Tag, r.image.Tag),
-		},
+		Image:   image{cmp.Or(repository, fallback.Repository), cmp.Or(tag, fallback.Tag)},
+		Default: fallback,
 		Restart: last.Restart, Restarts: last.Restarts,
 	}
 	if id := c.GetAnnotations()[restartAnnotation]; id != "" && !last.used(id) {

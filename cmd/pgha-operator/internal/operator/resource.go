@@ -47,9 +47,11 @@ const (
 // revision describes how a cluster's objects were rendered.
 type revision struct {
 	// Spec identifies the resource and its generation, and Chart the content of the chart.
-	Spec    string `json:"spec"`
-	Chart   string `json:"chart"`
-	Image   image  `json:"image"`
+	Spec  string `json:"spec"`
+	Chart string `json:"chart"`
+	Image image  `json:"image"`
+	// Default is the operator's default image when the cluster was created. It supplies what spec.image leaves out.
+	Default image  `json:"default"`
 	Restart string `json:"restart,omitempty"`
 	// Restarts holds hashes of the last values of Restart, so that reverting a commit in Git does not repeat one.
 	Restarts string `json:"restarts,omitempty"`

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -51,16 +53,25 @@ func TestCredentials_OpenPatroniFile(t *testing.T) {
 			users["replication"].(map[string]any)["password"] = "another password"
 		})
 	})
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the new agent has checked its credentials", func(ctx context.Context) (bool, string) {
+	// An agent's first check can precede its first read of the members. The second starts 15 s and up to loop_wait later.
+	checkAge, lastAge := regexp.MustCompile(`"name":"member credentials","scope":"always","age_ms":(\d+)`), 0
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the new agent's second check", func(ctx context.Context) (bool, string) {
 		why, err := standby.HTTP(ctx, http.MethodGet, "/pgha/why", nil)
-		return strings.Contains(why.Body, `"name":"member credentials","scope":"always","age_ms"`), fmt.Sprint(why, err)
+		before := lastAge
+		if match := checkAge.FindStringSubmatch(why.Body); match != nil {
+			lastAge, _ = strconv.Atoi(match[1])
+		}
+		return lastAge < before, fmt.Sprint(why, err)
 	}))
 	if out, err := s.Pghactl("list"); strings.Contains(out, "member credentials") {
 		t.Errorf("the previous key was rejected: %v\n%s", err, out)
 	}
 
 	restartAgent(func() error { return os.Remove(filepath.Join(standby.StateDir(), "member-keys.json")) })
-	s.waitOutput("its member credentials are rejected at "+primary.API(), "list")
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the report of the rejection", func(context.Context) (bool, string) {
+		out, err := s.Pghactl("list")
+		return strings.Contains(strings.Join(strings.Fields(out), " "), "credentials are rejected at "+primary.API()), fmt.Sprint(out, err)
+	}))
 	if code := standby.Code(s.ctx, "/primary"); code == http.StatusOK {
 		t.Error("the standby was promoted because of the mismatch")
 	}

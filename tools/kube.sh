@@ -7,6 +7,7 @@
 #     kube.sh enter COMMAND...   run COMMAND in the control plane's network, with kubectl, helm and KUBECONFIG set up
 #     kube.sh exec N COMMAND...  run COMMAND on node N
 #     kube.sh off N | on N       cut the power of node N; boot it again with its disk
+#     kube.sh pause N SECONDS    freeze all processes of node N, and drop its packets
 #     kube.sh api-stop | api-continue    freeze and resume the API server
 #     kube.sh down               stop all processes and delete all state
 #
@@ -359,6 +360,16 @@ power_off() {
     ip netns del "$NAME-node$1" 2>/dev/null || true
 }
 
+# A paused virtual machine also sends no acknowledgments, so the node is detached from the switch meanwhile.
+pause() ( # N SECONDS
+    local file=/sys/fs/cgroup/freezer/$NAME/node$1/freezer.state frozen=FROZEN thawed=THAWED
+    [ "$HIERARCHIES" != . ] || file=/sys/fs/cgroup/$NAME/node$1/cgroup.freeze frozen=1 thawed=0
+    trap "echo $thawed >$file; ip -n $NAME-control link set node$1 master switch" EXIT
+    ip -n $NAME-control link set "node$1" nomaster
+    echo $frozen >"$file"
+    sleep "$2"
+)
+
 # Prints a default StorageClass and its static local volumes. A volume is not reused after its claim is deleted.
 volumes() {
     local n v
@@ -445,6 +456,7 @@ case ${1:-} in
     enter) enter "${@:2}" ;;
     exec) on_node "${@:2}" ;;
     on | off) "power_$1" "$2" ;;
+    pause) pause "$2" "$3" ;;
     api-stop) signal apiserver STOP ;;
     api-continue) signal apiserver CONT ;;
     _isolate | _boot) "${1#_}" "$2" ;;

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -47,6 +48,8 @@ type release struct {
 	valuesFiles []string
 	// roleLabel and primaryValue are the values roleLabel.name and roleLabel.primary.
 	roleLabel, primaryValue string
+	// clientOptions are the timeouts of writers, as parameters of libpq.
+	clientOptions url.Values
 }
 
 // newRelease prepares a release with the chart's default values. It requests a third of the cluster's CPU.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -46,6 +47,8 @@ type writer struct {
 	errors      int
 	errorsAtAck int // errors at the time of the last acknowledgment
 	lastError   error
+	// longestSessionGap is the longest time that one of the sessions went without an acknowledgment.
+	longestSessionGap time.Duration
 }
 
 // gap is the time between two acknowledgments.
@@ -62,7 +65,7 @@ func (r *release) startWriter(service string, timeout time.Duration) *writer {
 	r.t.Cleanup(w.stop)
 	w.nextID.Store(time.Now().UnixMicro()) // above the IDs of earlier writers
 	r.waitFor("the database", func() error {
-		w.dial = dialFrom(r.pod("client"))
+		w.dial = withTCPOptions(dialFrom(r.pod("client")), r.clientOptions)
 		w.resolve()
 		conn, err := w.connect(ctx)
 		if err != nil {
@@ -74,8 +77,9 @@ func (r *release) startWriter(service string, timeout time.Duration) *writer {
 	})
 	for range sessions {
 		w.wg.Go(func() {
+			var lastAck time.Time
 			for ctx.Err() == nil {
-				err := w.session(ctx)
+				err := w.session(ctx, &lastAck)
 				if err == nil {
 					continue
 				}
@@ -113,13 +117,17 @@ func (w *writer) connect(ctx context.Context) (*pgx.Conn, error) {
 	}
 	config.DialFunc = w.dial
 	config.DefaultQueryExecMode = pgx.QueryExecModeExec // PgBouncer before 1.21 keeps no prepared statements
-	ctx, cancel := context.WithTimeout(ctx, w.timeout/2)
+	timeout := w.timeout / 2
+	if seconds, err := strconv.Atoi(w.r.clientOptions.Get("connect_timeout")); err == nil {
+		timeout = time.Duration(seconds) * time.Second
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return pgx.ConnectConfig(ctx, config)
 }
 
 // session writes on one connection until a write fails, or it is time to reconnect.
-func (w *writer) session(ctx context.Context) error {
+func (w *writer) session(ctx context.Context, lastAck *time.Time) error {
 	conn, err := w.connect(ctx)
 	if err != nil {
 		return err
@@ -142,6 +150,10 @@ func (w *writer) session(ctx context.Context) error {
 		if !w.lastAck.IsZero() {
 			w.gaps = append(w.gaps, gap{now.Sub(w.lastAck), w.errors-w.errorsAtAck >= sessions})
 		}
+		if !lastAck.IsZero() {
+			w.longestSessionGap = max(w.longestSessionGap, now.Sub(*lastAck))
+		}
+		*lastAck = now
 		w.lastAck, w.acked, w.errorsAtAck = now, append(w.acked, id), w.errors
 		w.mu.Unlock()
 		time.Sleep(writeInterval)

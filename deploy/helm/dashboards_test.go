@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -64,7 +65,7 @@ type fields = map[string]any
 // podMonitorJobs translates the release's PodMonitors into scrape configurations. Like the Prometheus Operator, it adds
 // the labels namespace and pod before the PodMonitor's own relabelings.
 func (r *release) podMonitorJobs() (jobs []fields) {
-	var monitors struct{ Items []operatorResource }
+	var monitors monitoringv1.PodMonitorList
 	r.must("", r.api.get("/apis/monitoring.coreos.com/v1/namespaces/"+r.name+"/podmonitors", &monitors))
 	for _, m := range monitors.Items {
 		var pods corev1.PodList
@@ -73,19 +74,19 @@ func (r *release) podMonitorJobs() (jobs []fields) {
 			var targets, relabelings []fields
 			for _, p := range pods.Items {
 				targets = append(targets, fields{
-					"targets": []string{fmt.Sprintf("%s:%d", p.Status.PodIP, namedPort(&p, e.Port))},
+					"targets": []string{fmt.Sprintf("%s:%d", p.Status.PodIP, namedPort(&p, *e.Port))},
 					"labels":  fields{"namespace": p.Namespace, "pod": p.Name, "__meta_kubernetes_pod_name": p.Name},
 				})
 			}
-			for _, l := range e.Relabelings {
+			for _, l := range e.RelabelConfigs {
 				rule := fields{"action": l.Action, "target_label": l.TargetLabel, "source_labels": l.SourceLabels}
-				if l.Replacement != "" {
-					rule["replacement"] = l.Replacement
+				if l.Replacement != nil {
+					rule["replacement"] = *l.Replacement
 				}
 				relabelings = append(relabelings, rule)
 			}
 			jobs = append(jobs, fields{
-				"job_name": e.Port, "honor_labels": e.HonorLabels, "static_configs": targets, "relabel_configs": relabelings,
+				"job_name": *e.Port, "honor_labels": e.HonorLabels, "static_configs": targets, "relabel_configs": relabelings,
 			})
 		}
 	}

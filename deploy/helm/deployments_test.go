@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -215,7 +216,7 @@ func (r *release) scrape(monitoring *namespace) error {
 	wanted := map[string]string{
 		"agent": "patroni_postgres_running", "exporter": "pg_up 1", "metrics": "haproxy_server_status", "pooler-metrics": "pgha_pooler_up 1",
 	}
-	var monitors struct{ Items []operatorResource }
+	var monitors monitoringv1.PodMonitorList
 	var source corev1.Pod
 	r.must("", r.api.get("/apis/monitoring.coreos.com/v1/namespaces/"+r.name+"/podmonitors", &monitors))
 	r.must("", r.api.get(monitoring.path("pods/"+prometheus), &source))
@@ -226,14 +227,14 @@ func (r *release) scrape(monitoring *namespace) error {
 		r.get("pods?labelSelector="+url.QueryEscape(metav1.FormatLabelSelector(&m.Spec.Selector)), &targets)
 		for _, p := range targets.Items {
 			for _, e := range m.Spec.PodMetricsEndpoints {
-				response, err := client.Get(fmt.Sprintf("http://%s:%d/metrics", p.Status.PodIP, namedPort(&p, e.Port)))
+				response, err := client.Get(fmt.Sprintf("http://%s:%d/metrics", p.Status.PodIP, namedPort(&p, *e.Port)))
 				if err != nil {
-					return fmt.Errorf("port %s of %s: %w", e.Port, p.Name, err)
+					return fmt.Errorf("port %s of %s: %w", *e.Port, p.Name, err)
 				}
 				body, _ := io.ReadAll(response.Body)
 				response.Body.Close()
-				if want := wanted[e.Port]; want == "" || !strings.Contains(string(body), "\n"+want) {
-					return fmt.Errorf("port %s of %s does not report %q: %.300s", e.Port, p.Name, want, body)
+				if want := wanted[*e.Port]; want == "" || !strings.Contains(string(body), "\n"+want) {
+					return fmt.Errorf("port %s of %s does not report %q: %.300s", *e.Port, p.Name, want, body)
 				}
 				scraped[p.Name] = true
 			}
@@ -245,16 +246,4 @@ func (r *release) scrape(monitoring *namespace) error {
 		}
 	}
 	return nil
-}
-
-// namedPort returns the number of a container port, or 0 if the pod has no port of that name.
-func namedPort(p *corev1.Pod, name string) int32 {
-	for _, c := range p.Spec.Containers {
-		for _, port := range c.Ports {
-			if port.Name == name {
-				return port.ContainerPort
-			}
-		}
-	}
-	return 0
 }

@@ -1,12 +1,17 @@
 package helm_test
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
+	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
@@ -21,50 +26,89 @@ const (
 	exporterOnly = allowPrometheus + "monitoring: {enabled: true, podMonitor: false, rules: false}\n"
 )
 
-// operatorResource has the fields of PodMonitor and PrometheusRule that the chart uses.
-type operatorResource struct {
-	metav1.TypeMeta
-	Metadata metav1.ObjectMeta
-	Spec     struct {
-		Selector            metav1.LabelSelector
-		PodMetricsEndpoints []struct {
-			Port, Interval string
-			HonorLabels    bool
-			Relabelings    []struct {
-				Action, TargetLabel, Replacement string
-				SourceLabels                     []string
+// withMonitoredAccount has the agentEndpoint of docs/how-to/accounts.md, and every kind of pod.
+const withMonitoredAccount = allowPrometheus + `requireLogin: true
+pooler: {enabled: true}
+instances: [{name: reports}]
+monitoring:
+  enabled: true
+  labels: {release: stack}
+  agentEndpoint:
+    scheme: https
+    tlsConfig: {serverName: member.pgha.internal, ca: {secret: {name: pgha-metrics, key: ca.crt}}}
+    basicAuth: {username: {name: pgha-metrics, key: username}, password: {name: pgha-metrics, key: password}}
+`
+
+// operatorResources returns the objects of one of the Prometheus Operator's types.
+func operatorResources[T metav1.Object](t *testing.T, all []runtime.Object) (out []T) {
+	t.Helper()
+	for _, o := range all {
+		if r, ok := o.(T); ok {
+			if r.GetLabels()["release"] != "stack" {
+				t.Errorf("%T %s lacks monitoring.labels: %v", r, r.GetName(), r.GetLabels())
 			}
+			out = append(out, r)
 		}
-		Groups []struct {
-			Name  string
-			Rules []struct {
-				Alert, Record, Expr, For string
-				Labels, Annotations      map[string]string
-			}
+	}
+	return out
+}
+
+func TestMonitoring_MisspelledFieldsAreRejected(t *testing.T) {
+	t.Parallel()
+	manifests, err := render(withMonitoredAccount)
+	if err == nil {
+		_, err = decodeStrictly(manifests)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for field, mistake := range map[string]string{
+		"relabelings": "relabellings", "honorLabels": "honorlabels", "targetLabel": "target_label",
+		"serverName": "servername", "for": "For",
+	} {
+		_, err := decodeStrictly(strings.ReplaceAll(manifests, " "+field+":", " "+mistake+":"))
+		if err == nil || !strings.Contains(err.Error(), "."+mistake+`"`) {
+			t.Errorf("%s instead of %s: got %.300v, want an unknown field", mistake, field, err)
 		}
 	}
 }
 
-func operatorResources(t *testing.T, values, kind string) (out []operatorResource) {
-	t.Helper()
-	manifests, err := render(values)
-	if err != nil {
+// The Prometheus Operator silently ignores a selector that matches no pod, and a port that a pod does not have.
+func TestMonitoring_EachMetricsPortIsScrapedOnce(t *testing.T) {
+	t.Parallel()
+	all, scraped := objects(t, withMonitoredAccount), map[string][]string{}
+	pods := podTemplates(all)
+	other, err := command(t.Context(), withMonitoredAccount, "helm", "template", "other", "pgha", "--namespace", "db",
+		"--kube-version", minKubeVersion, "--values", "-")
+	others, decodeErr := decodeStrictly(other)
+	if err = errors.Join(err, decodeErr); err != nil {
 		t.Fatal(err)
 	}
-	for text := range strings.SplitSeq(manifests, "\n---") {
-		if !strings.Contains(text, "\nkind: "+kind+"\n") {
-			continue
+	maps.Copy(pods, podTemplates(others))
+	for _, monitor := range operatorResources[*monitoringv1.PodMonitor](t, all) {
+		selector, err := metav1.LabelSelectorAsSelector(&monitor.Spec.Selector)
+		if err != nil || monitor.Namespace != "db" {
+			t.Fatalf("%s is in the namespace %q, error: %v", monitor.Name, monitor.Namespace, err)
 		}
-		var r operatorResource
-		if err := yaml.UnmarshalStrict([]byte(text), &r); err != nil {
-			t.Fatalf("%v\n%s", err, text)
+		for _, endpoint := range monitor.Spec.PodMetricsEndpoints {
+			if err := endpoint.Validate(); err != nil {
+				t.Errorf("%s, port %s: %v", monitor.Name, *endpoint.Port, err)
+			}
+			for name, pod := range pods {
+				if selector.Matches(labels.Set(pod.Labels)) {
+					port := namedPort(&corev1.Pod{Spec: pod.Spec}, *endpoint.Port)
+					scraped[name] = append(scraped[name], fmt.Sprint(port))
+				}
+			}
 		}
-		if r.Metadata.Labels["release"] != "stack" {
-			t.Errorf("%s %s lacks monitoring.labels: %v", kind, r.Metadata.Name, r.Metadata.Labels)
-		}
-		out = append(out, r)
 	}
-	return out
+	want := map[string][]string{
+		"pg-pgha": {"8008", "9187"}, "pg-pgha-reports": {"8008", "9187"},
+		"pg-pgha-proxy": {"7000"}, "pg-pgha-pooler": {"9127"},
+	}
+	if !reflect.DeepEqual(scraped, want) {
+		t.Errorf("the scraped ports are %v, want %v", scraped, want)
+	}
 }
 
 func TestMonitoring_PrometheusReachesEveryEndpoint(t *testing.T) {
@@ -72,16 +116,16 @@ func TestMonitoring_PrometheusReachesEveryEndpoint(t *testing.T) {
 	const values = withMonitoring + "pooler: {enabled: true}\n"
 	all := objects(t, values)
 	var targets []string
-	for _, monitor := range operatorResources(t, values, "PodMonitor") {
+	for _, monitor := range operatorResources[*monitoringv1.PodMonitor](t, all) {
 		for _, endpoint := range monitor.Spec.PodMetricsEndpoints {
 			set := map[string]string{}
-			for _, r := range endpoint.Relabelings {
-				set[r.TargetLabel] = r.Replacement + strings.Join(r.SourceLabels, "")
+			for _, r := range endpoint.RelabelConfigs {
+				set[r.TargetLabel] = *cmp.Or(r.Replacement, new(fmt.Sprint(r.SourceLabels)))
 			}
-			if set["scope"] != "db-pg-pgha" || set["name"] != "__meta_kubernetes_pod_name" {
-				t.Errorf("port %s: target labels are %v", endpoint.Port, set)
+			if set["scope"] != "db-pg-pgha" || set["name"] != "[__meta_kubernetes_pod_name]" {
+				t.Errorf("port %s: target labels are %v", *endpoint.Port, set)
 			}
-			port := selectedPort(all, monitor.Spec.Selector, endpoint.Port)
+			port := selectedPort(all, monitor.Spec.Selector, *endpoint.Port)
 			component := monitor.Spec.Selector.MatchLabels["app.kubernetes.io/component"]
 			if !allows(t, all, client{labels.Set{"app": "prometheus"}, "here"}, component, port) ||
 				allows(t, all, client{labels.Set{"app": "shop"}, "here"}, component, port) {
@@ -94,6 +138,18 @@ func TestMonitoring_PrometheusReachesEveryEndpoint(t *testing.T) {
 	if want := []string{"pgha:8008", "pgha-postgres:9187", "pgha-pgbouncer:9127", "pgha-haproxy:7000"}; !slices.Equal(targets, want) {
 		t.Errorf("targets = %q, want %q", targets, want)
 	}
+}
+
+// namedPort returns the number of a container port, or 0 if the pod has no port of that name.
+func namedPort(p *corev1.Pod, name string) int32 {
+	for _, c := range p.Spec.Containers {
+		for _, port := range c.Ports {
+			if port.Name == name {
+				return port.ContainerPort
+			}
+		}
+	}
+	return 0
 }
 
 // selectedPort returns the number of a named port of the selected pods, or 0.
@@ -112,13 +168,19 @@ func selectedPort(all []runtime.Object, selector metav1.LabelSelector, name stri
 
 func TestMonitoring_RulesSelectOnlyTheRelease(t *testing.T) {
 	t.Parallel()
-	var shipped operatorResource
-	if err := yaml.UnmarshalStrict([]byte(readFile(t, "../prometheus/alerts.yml")), &shipped.Spec); err != nil {
+	var want monitoringv1.PrometheusRuleSpec
+	if err := yaml.UnmarshalStrict([]byte(readFile(t, "../prometheus/alerts.yml")), &want); err != nil {
 		t.Fatal(err)
 	}
-	want := strings.ReplaceAll(fmt.Sprint(shipped.Spec.Groups), `job="`, `namespace="db", scope="db-pg-pgha", job="`)
-	if rules := operatorResources(t, withMonitoring, "PrometheusRule"); len(rules) != 1 || fmt.Sprint(rules[0].Spec.Groups) != want {
-		t.Errorf("rules = %v, want %s", rules, want)
+	for _, group := range want.Groups {
+		for i := range group.Rules {
+			expr := &group.Rules[i].Expr
+			expr.StrVal = strings.ReplaceAll(expr.StrVal, `job="`, `namespace="db", scope="db-pg-pgha", job="`)
+		}
+	}
+	rules := operatorResources[*monitoringv1.PrometheusRule](t, objects(t, withMonitoring))
+	if len(rules) != 1 || !reflect.DeepEqual(rules[0].Spec, want) {
+		t.Errorf("rules = %v, want %v", rules, want)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	autoscalingv2 "k8s.io/api/autoscaling/v2"
 	corev1 "k8s.io/api/core/v1"
@@ -80,29 +81,38 @@ func objects(t *testing.T, values string) []runtime.Object {
 	if err != nil {
 		t.Fatal(err)
 	}
-	scheme := runtime.NewScheme()
-	groups := runtime.NewSchemeBuilder(autoscalingv2.AddToScheme,
-		corev1.AddToScheme, appsv1.AddToScheme, networkingv1.AddToScheme, policyv1.AddToScheme, rbacv1.AddToScheme)
-	if err := groups.AddToScheme(scheme); err != nil {
+	all, err := decodeStrictly(manifests)
+	if err != nil {
 		t.Fatal(err)
 	}
+	return all
+}
+
+// decodeStrictly decodes manifests into the API types of Kubernetes and of the Prometheus Operator. Like an API server,
+// it distinguishes upper and lower case.
+func decodeStrictly(manifests string) (out []runtime.Object, _ error) {
+	scheme := runtime.NewScheme()
+	groups := runtime.NewSchemeBuilder(autoscalingv2.AddToScheme, monitoringv1.AddToScheme,
+		corev1.AddToScheme, appsv1.AddToScheme, networkingv1.AddToScheme, policyv1.AddToScheme, rbacv1.AddToScheme)
+	if err := groups.AddToScheme(scheme); err != nil {
+		return nil, err
+	}
 	strict := json.NewSerializerWithOptions(json.DefaultMetaFactory, scheme, scheme, json.SerializerOptions{Yaml: true, Strict: true})
-	var out []runtime.Object
 	for text := range strings.SplitSeq("\n"+manifests, "\n---") {
 		var document any
 		if err := yaml.Unmarshal([]byte(text), &document); err != nil {
-			t.Fatalf("%v\n%s", err, text)
+			return nil, fmt.Errorf("%w\n%s", err, text)
 		}
-		if document == nil || strings.Contains(text, "\napiVersion: monitoring.coreos.com/") { // see operatorResources
+		if document == nil {
 			continue
 		}
 		object, _, err := strict.Decode([]byte(text), nil, nil)
 		if err != nil {
-			t.Fatalf("%v\n%s", err, text)
+			return nil, fmt.Errorf("%w\n%s", err, text)
 		}
 		out = append(out, object)
 	}
-	return out
+	return out, nil
 }
 
 // examples returns sets of values by name: the defaults, the profiles without and with their backup examples, and the

@@ -11,7 +11,7 @@ func TestComparison_EveryYesNamesATest(t *testing.T) {
 	tests, onKubernetes, claims := testNames(t), kubernetesTests(t), 0
 	for line := range strings.Lines(string(read(t, "docs/comparison.md"))) {
 		cells := strings.Split(line, "|")
-		if len(cells) != 6 || regexp.MustCompile(`^ *(pgha|---|No)\b|^---$`).MatchString(cells[3]) {
+		if len(cells) != 7 || regexp.MustCompile(`^ *(pgha|---|No)\b|^---$`).MatchString(cells[3]) {
 			continue
 		}
 		claims++

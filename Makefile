@@ -119,6 +119,7 @@ deps: ## Install the missing system packages (Debian or Ubuntu, as root)
 build: ## Build pgha-agent, pgha-fencer and pghactl in bin/
 	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$(VERSION)' \
 		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
+	@ln -sf pghactl bin/kubectl-pgha; ln -sf pghactl bin/kubectl_complete-pgha
 
 # pgha-dump is a separate module, and not part of `make build`, because its cloud SDKs take minutes to compile. The tag
 # leaves out the service mesh support of Google's SDK.
@@ -383,7 +384,7 @@ kube-main: kube-setup
 		-run '^(TestSmoke|$(call test-list,deploy/helm/release.txt))$$' $(TEST_ARGS) .
 
 .PHONY: kube
-kube: kube-setup ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
+kube: kube-setup build ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
 	@$(STAGE) image-major tools/image.sh major
 	@$(STAGE) image-patroni tools/image.sh patroni
 	@$(STAGE) kube $(KUBE_TEST) -parallel 2 -timeout 3h -run '^TestKube' $(TEST_ARGS) .

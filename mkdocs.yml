@@ -73,6 +73,7 @@ nav:
       - how-to/consensus-store.md
       - how-to/etcd.md
       - how-to/kubernetes.md
+      - how-to/kubectl-plugin.md
       - how-to/operator.md
       - how-to/kubernetes-backups.md
       - how-to/callbacks.md

@@ -64,6 +64,8 @@ stage() {
         done
     done
     chmod -R u=rwX,go=rX "$1"
+    ln -s pghactl "$1/bin/kubectl-pgha"
+    ln -s pghactl "$1/bin/kubectl_complete-pgha"
 }
 
 package() { # FORMAT FILE

@@ -26,6 +26,8 @@ contents:
   - {src: bin/pgha-agent, dst: /usr/bin/pgha-agent}
   - {src: bin/pgha-fencer, dst: /usr/bin/pgha-fencer}
   - {src: bin/pghactl, dst: /usr/bin/pghactl}
+  - {src: pghactl, dst: /usr/bin/kubectl-pgha, type: symlink}
+  - {src: pghactl, dst: /usr/bin/kubectl_complete-pgha, type: symlink}
   - {src: bin/pgha-dump, dst: /usr/bin/pgha-dump}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
   - {src: systemd/*.socket, dst: /usr/lib/systemd/system/}

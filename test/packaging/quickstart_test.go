@@ -57,6 +57,7 @@ func (c *cluster) install() {
 	h.expect("pgha-agent --version", "pgha-agent "+oldVersion)
 	h.show("grep PRETTY_NAME /etc/os-release && systemctl --version | head -1 && psql --version")
 	h.run("pgha-dump --version")
+	h.run("kubectl-pgha psql --help && kubectl_complete-pgha ps | grep psql")
 	h.run(`cd /usr/share && ls man/man1/{pgha-agent,pghactl}.1.gz bash-completion/completions/{pgha-agent,pghactl} \
 		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
 	h.run(`(umask 077; pgha-agent tls secret > /root/secret) &&

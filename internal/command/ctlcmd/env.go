@@ -32,6 +32,8 @@ type env struct {
 	// These control prompting (stdin), clearing the screen (stdout) and redrawing progress lines (stderr).
 	stdinTTY, stdoutTTY, stderrTTY bool
 
+	program string // the name under which the process was started
+	command string // replaces "pghactl" in hints, unless it is empty
 	ui      ui
 	version string
 	now     func() time.Time
@@ -56,6 +58,8 @@ func osEnv() *env {
 		stdinTTY:  isTerminal(os.Stdin),
 		stdoutTTY: isTerminal(os.Stdout),
 		stderrTTY: isTerminal(os.Stderr),
+		program:   filepath.Base(os.Args[0]),
+		command:   os.Getenv(commandVariable),
 		ui:        chooseUI(os.Args[0]),
 		version:   buildinfo.Version(),
 		now:       time.Now,

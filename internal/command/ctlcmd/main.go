@@ -9,6 +9,8 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
 	"github.com/pgha/pgha/internal/base/safetext"
 )
 
@@ -16,19 +18,37 @@ import (
 func Main() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	return run(ctx, osEnv(), os.Args[1:])
+	ctx, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+	e := osEnv()
+	if err := e.followPlugin(interrupt); err != nil {
+		e.ui.printError(e.stderr, err)
+		return exitFailed
+	}
+	return run(ctx, e, os.Args[1:])
 }
 
 // run executes one command line, prints its error if there is one, and returns the exit status.
 func run(ctx context.Context, e *env, args []string) int {
 	// Names and messages come from the store, the members and the databases, and must not control the terminal.
 	e.stdout, e.stderr = safetext.NewWriter(e.stdout, e.stdoutTTY), safetext.NewWriter(e.stderr, e.stderrTTY)
-	root := newRootCmd(e)
+	newRoot := newRootCmd
+	switch e.program {
+	case pluginCompleter:
+		newRoot, args = newPluginCmd, append([]string{cobra.ShellCompRequestCmd}, args...)
+	case pluginProgram:
+		newRoot = newPluginCmd
+	}
+	e.stderr = e.renameCommands(e.stderr, e.stderrTTY)
+	root := newRoot(e)
 	root.SetArgs(renameShorthands(root, args))
 	root.SetIn(e.stdin)
 	root.SetOut(e.stdout)
 	root.SetErr(e.stderr)
 	err := root.ExecuteContext(ctx)
+	if status, ok := err.(podExitError); ok { //nolint:errorlint // a wrapping error has more to report
+		return int(status)
+	}
 	if err != nil && !errors.Is(err, errDrift) {
 		e.ui.printError(e.stderr, err)
 	}

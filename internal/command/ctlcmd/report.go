@@ -28,6 +28,7 @@ const reportTimeout = 45 * time.Second
 
 func newReportCmd(a *app) *cobra.Command {
 	var file string
+	var parts bool
 	cmd := &cobra.Command{
 		Use:   "report [CLUSTER]",
 		Short: "Write an archive for a bug report",
@@ -40,35 +41,59 @@ roles and databases remain. Read the archive before you publish it.`,
 		Example: `  pghactl report
   pghactl report --file /tmp/outage.tar.gz`,
 		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runReport(cmd, args, file) },
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runReport(cmd, args, file, parts) },
 	}
 	cmd.Flags().StringVar(&file, "file", "", "archive to create (default pgha-report-TIME.tar.gz)")
+	cmd.Flags().BoolVar(&parts, "parts", false, "print the parts as JSON, for the kubectl plugin")
+	cmd.Flags().Lookup("parts").Hidden = true
 	return cmd
 }
 
-func (a *app) runReport(cmd *cobra.Command, args []string, file string) error {
+func (a *app) runReport(cmd *cobra.Command, args []string, file string, parts bool) error {
 	s, err := a.global.resolveCluster(a.env, firstArg(args))
 	if err != nil {
 		return err
 	}
+	collect := func() (reportParts, error) {
+		r := a.collectReport(cmd, s)
+		return reportParts{Files: r.files, Incomplete: r.incomplete}, nil
+	}
+	if parts {
+		r, err := collect()
+		return errors.Join(err, encode(a.env.stdout, formatJSON, r))
+	}
+	return a.writeReport(cmd, file, s.scope, collect)
+}
+
+// reportParts is a complete report. A pod sends it to the kubectl plugin, which may be of another version.
+type reportParts struct {
+	Files      report.Files `json:"files"`
+	Incomplete []string     `json:"incomplete"`
+}
+
+// writeReport creates the archive with the result of collect. It leaves no file if it fails.
+func (a *app) writeReport(cmd *cobra.Command, file, cluster string, collect func() (reportParts, error)) error {
 	dir := "pgha-report-" + a.env.now().UTC().Format("20060102-150405")
 	file = cmp.Or(file, dir+".tar.gz")
 	out, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not create the archive: %w", err), "choose another path with --file")
 	}
-	a.env.infof("Collecting the report of cluster %s...", s.scope)
-	r := a.collectReport(cmd, s)
-	if err := errors.Join(r.files.WriteArchive(out, dir, a.env.now()), out.Close(), cmd.Context().Err()); err != nil {
+	a.env.infof("Collecting the report of cluster %s...", cluster)
+	r, err := collect()
+	if err != nil {
+		return errors.Join(fmt.Errorf("could not collect the report: %w", err), out.Close(), os.Remove(file))
+	}
+	if err := errors.Join(r.Files.WriteArchive(out, dir, a.env.now()), out.Close(), cmd.Context().Err()); err != nil {
 		return errors.Join(fmt.Errorf("could not write %s: %w", file, err), os.Remove(file))
 	}
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format,
-			map[string]any{"file": file, "files": slices.Sorted(maps.Keys(r.files)), "incomplete": r.incomplete})
+			map[string]any{"file": file, "files": slices.Sorted(maps.Keys(r.Files)), "incomplete": r.Incomplete})
 	}
 	fmt.Fprintf(a.env.stdout, "Wrote %s. Secrets were removed, but read it before you publish it.\n", file)
-	if len(r.incomplete) > 0 {
-		paragraph(a.env.stdout, "", "These parts have errors, which are in errors.txt: "+strings.Join(r.incomplete, ", "))
+	if len(r.Incomplete) > 0 {
+		paragraph(a.env.stdout, "", "These parts have errors, which are in errors.txt: "+strings.Join(r.Incomplete, ", "))
 	}
 	return nil
 }
@@ -140,7 +165,7 @@ func (a *app) capture(ctx context.Context, args []string) (string, error) {
 	var out strings.Builder
 	e := *a.env
 	e.stdout, e.stderr = &out, new(strings.Builder)
-	e.stdoutTTY, e.stderrTTY = false, false
+	e.stdoutTTY, e.stderrTTY, e.command = false, false, ""
 	other := &app{env: &e}
 	root := other.rootCmd()
 	other.global = a.global

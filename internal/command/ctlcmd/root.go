@@ -59,6 +59,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		},
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			cmd.SetContext(account.WithActor(cmd.Context(), account.Local(e.getenv, cmd.CommandPath())))
+			a.renameInOutput(cmd)
 			return errors.Join(a.out.check(), a.rejectGroup())
 		},
 	}

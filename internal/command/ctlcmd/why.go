@@ -53,7 +53,7 @@ This also works while the consensus store is down: use --agent, or an agent's co
 		},
 		ValidArgsFunction: a.memberArgs,
 	}
-	cmd.Flags().IntVarP(&opt.last, "last", "n", 3, "number of decisions to show for each member")
+	cmd.Flags().IntVar(&opt.last, "last", 3, "number of decisions to show for each member")
 	cmd.Flags().BoolVarP(&opt.verbose, "verbose", "v", false, "show the decisions and background tasks of all members")
 	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "query these agents (HOST:PORT) without the consensus store")
 	return cmd

@@ -67,6 +67,11 @@ func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 		"backupStorage: {volume: {enabled: true, storageClass: fast}}}"
 	const was = ": the release was installed with "
 	n := newNamespace(t, "volumes")
+	// Claims without a volume could be replaced.
+	for _, name := range []string{"data-" + fullName + "-0", "wal-" + fullName + "-0"} {
+		n.apply(`{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: ` + name + `}, spec: {volumeName: absent,
+			accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}`)
+	}
 	n.must(n.tryHelm(installed, "install", "pg", "pgha", unschedulable, "--values", "-"))
 	for _, tt := range []struct{ values, message string }{
 		{installed, ""},

@@ -47,8 +47,15 @@ func installOperator(t *testing.T) *namespace {
 	return n
 }
 
-// applyResource applies a PghaCluster whose spec consists of values files, of which later ones take precedence.
+// applyResource is like applySpec, and deletes the resource when the test ends.
 func (r *release) applyResource(name string, files ...string) {
+	r.t.Helper()
+	r.applySpec(name, files...)
+	r.t.Cleanup(func() { _, _ = r.tryKubectl("delete", "pgha", name, "--wait=false") }) // or it would restore the pods
+}
+
+// applySpec applies a PghaCluster whose spec consists of values files, of which later ones take precedence.
+func (r *release) applySpec(name string, files ...string) {
 	r.t.Helper()
 	spec := map[string]any{}
 	for _, file := range files {
@@ -59,7 +66,6 @@ func (r *release) applyResource(name string, files ...string) {
 	text, err := json.Marshal((&convert.Result{Release: name, Values: spec}).Resource())
 	r.must("", err)
 	r.must(r.run(string(text), "kubectl", "--namespace", r.name, "apply", "--filename", "-"))
-	r.t.Cleanup(func() { _, _ = r.tryKubectl("delete", "pgha", name, "--wait=false") }) // or it would restore the pods
 }
 
 func mergeValues(into, from map[string]any) {

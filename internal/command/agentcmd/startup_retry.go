@@ -3,8 +3,10 @@ package agentcmd
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -97,6 +99,7 @@ type startupReporter struct {
 	c         *config.Config
 	log       *zap.Logger
 	since     time.Time
+	api       *kube.Client // nil outside Kubernetes
 	store     dcs.Store
 	identity  *pki.Identity
 	keys      *memberkey.Ring
@@ -111,11 +114,14 @@ type startupReporter struct {
 func (h *startupReporter) report(ctx context.Context, reason string) {
 	ctx, cancel := context.WithTimeout(ctx, startRetry)
 	defer cancel()
-	if h.c.Pgha.Kubernetes.RoleLabel != "" && reason != h.event {
-		api, err := kube.InCluster()
-		if err == nil {
-			err = api.CreateEvent(ctx, h.c.Name, "could not start the agent: "+reason)
-		}
+	if h.c.Pgha.Kubernetes.RoleLabel != "" && h.api == nil {
+		h.api, _ = kube.InCluster() // the next report tries again
+	}
+	if h.api != nil && time.Since(h.since) >= kube.StuckDelay {
+		h.api.ReplaceOutdated(ctx, h.c.Name, func() bool { return h.serverIsDown(ctx) }, h.log)
+	}
+	if h.api != nil && reason != h.event {
+		err := h.api.CreateEvent(ctx, h.c.Name, "could not start the agent: "+reason)
 		var refused *kube.StatusError
 		if errors.As(err, &refused) {
 			h.log.Warn("could not create a Kubernetes Event for the startup error", zap.Error(err))
@@ -129,6 +135,16 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 			zap.String("error", errhint.Text(err)))
 		h.lease, h.revision = 0, 0
 	}
+}
+
+// serverIsDown reports whether nothing listens on PostgreSQL's port. A previous agent may have left a server running.
+func (h *startupReporter) serverIsDown(ctx context.Context) bool {
+	_, port := h.c.PostgreSQL.ListenAddresses()
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
+	if err == nil {
+		_ = conn.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
 }
 
 func (h *startupReporter) publish(ctx context.Context, reason string) (err error) {

@@ -61,6 +61,7 @@ func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 		controller.problems = env.Problems
 		controller.Run(ctx)
 	})
+	add("kubernetes stuck pod", api.replaceWhenStuck)
 	add("kubernetes volumes", func(ctx context.Context, env feature.Env) { newVolumes(api, c.Name, env).run(ctx, env) })
 	if k.Proxy != "" {
 		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {

@@ -53,6 +53,9 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 		return err
 	}
 	for _, o := range objects {
+		if err := r.makeWay(ctx, c, o); err != nil {
+			return err
+		}
 		err := r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(o.DeepCopy()), client.ForceOwnership)
 		if err != nil {
 			return fmt.Errorf("could not apply %s: %w", describe(o), err)
@@ -139,7 +142,14 @@ func (r *reconciler) rehearse(ctx context.Context, c *cluster, o *unstructured.U
 		return nil
 	}
 	result := o.DeepCopy()
-	err = r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(result), client.ForceOwnership, client.DryRunAll)
+	if exists && mustRecreate(live, o) {
+		result.SetGenerateName(o.GetName() + "-")
+		result.SetName("")
+		err = r.api.Create(ctx, result, client.DryRunAll)
+	} else {
+		err = r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(result),
+			client.ForceOwnership, client.DryRunAll)
+	}
 	if err != nil {
 		return fmt.Errorf("the API server rejects %s: %w", describe(o), err)
 	}
@@ -193,6 +203,9 @@ func (r *reconciler) planEtcdGrowth(ctx context.Context, c *cluster) (grow func(
 	selector := client.MatchingLabels(sets[0].Spec.Selector.MatchLabels)
 	if err := r.api.List(ctx, &claims, client.InNamespace(c.GetNamespace()), selector); err != nil {
 		return nil, fmt.Errorf("could not list the claims of etcd: %w", err)
+	}
+	if !slices.ContainsFunc(claims.Items, func(c corev1.PersistentVolumeClaim) bool { return !neverBound(&c) }) {
+		return grow, nil // the StatefulSet is created again
 	}
 	return grow, unstructured.SetNestedField(c.values, installed.String(), field...)
 }

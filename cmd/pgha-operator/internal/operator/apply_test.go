@@ -88,6 +88,7 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 	f.must(f.api.Create(t.Context(), f.object(
 		"{apiVersion: v1, kind: Service, metadata: {name: pg-pgha-pooler}, spec: {ports: [{port: 1}]}}")))
 	f.wantStalled(f.create("{}"), "")
+	f.addClaim("data-pg-pgha-0", "pg-pgha", "member")
 	before := f.versions()
 	for spec, reason := range map[string]string{
 		"replicas: 1": "1 members, but the operator allows 2 to 5",
@@ -250,7 +251,7 @@ func (f *fixture) addClaim(name, cluster, component string) *corev1.PersistentVo
 	f.t.Helper()
 	claim := &corev1.PersistentVolumeClaim{}
 	f.must(convert(f.object(fmt.Sprintf(`{metadata: {name: %s, labels: {%s: pg, %s: %s, %s: %s}},
-  spec: {storageClassName: %s, accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}}`,
+  spec: {volumeName: %[1]s, storageClassName: %[7]s, accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}}`,
 		name, instanceLabel, clusterLabel, cluster, componentLabel, component, f.namespace)), claim))
 	f.must(f.api.Create(f.t.Context(), claim))
 	claim.Status.Phase = corev1.ClaimBound
@@ -264,6 +265,7 @@ func TestVolumes_Grow(t *testing.T) {
 		"{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: "+f.namespace+"}, "+
 			"provisioner: x, allowVolumeExpansion: true}")))
 	f.create("{}")
+	f.addClaim("data-pg-pgha-0", "pg-pgha", "member")
 	claim, pods := f.addClaim("data-pg-pgha-etcd-0", "pg-pgha", "etcd"), f.members().Spec.Template
 	f.wantStalled(f.patch("spec: {persistence: {size: 20Gi}, etcd: {persistence: {size: 4Gi}}}"), "")
 	f.must(f.api.Get(t.Context(), client.ObjectKeyFromObject(claim), claim))

@@ -210,12 +210,32 @@ func (f *fixture) delete() {
 func (f *fixture) reconcile() status {
 	f.t.Helper()
 	key, resource := client.ObjectKey{Namespace: f.namespace, Name: "pg"}, newResource()
-	_, err := f.operator.Reconcile(f.t.Context(), ctrl.Request{NamespacedName: key})
+	ctx, stop := context.WithCancel(f.t.Context())
+	defer stop()
+	go f.finishDeletions(ctx)
+	_, err := f.operator.Reconcile(ctx, ctrl.Request{NamespacedName: key})
 	f.must(err)
 	f.must(client.IgnoreNotFound(f.api.Get(f.t.Context(), key, resource)))
 	c, err := decode(resource)
 	f.must(err)
 	return c.status
+}
+
+// finishDeletions removes the finalizers of deleted StatefulSets and claims, as kube-controller-manager would.
+func (f *fixture) finishDeletions(ctx context.Context) {
+	patch := client.RawPatch(types.MergePatchType, []byte(`{"metadata":{"finalizers":null}}`))
+	_ = wait.PollUntilContextCancel(ctx, 500*time.Millisecond, false, func(ctx context.Context) (bool, error) {
+		for kind, version := range map[string]string{"StatefulSetList": "apps/v1", "PersistentVolumeClaimList": "v1"} {
+			list := &unstructured.UnstructuredList{Object: newObject(version, kind).Object}
+			_ = f.api.List(ctx, list, client.InNamespace(f.namespace)) // the operator reports what is not deleted
+			for _, o := range list.Items {
+				if o.GetDeletionTimestamp() != nil {
+					_ = f.api.Patch(ctx, &o, patch)
+				}
+			}
+		}
+		return false, nil
+	})
 }
 
 // versions maps each object in the namespace that is not being deleted to a hash of its content.

@@ -190,15 +190,3 @@ func (o observation) blockedPod() string {
 	}
 	return ""
 }
-
-// unscheduledPod describes a pod for which there is no node yet, or returns "".
-func (o observation) unscheduledPod() string {
-	for _, p := range o.pods {
-		for _, c := range p.Status.Conditions {
-			if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {
-				return fmt.Sprintf("pod %s is not scheduled: %s", p.Name, c.Message)
-			}
-		}
-	}
-	return ""
-}

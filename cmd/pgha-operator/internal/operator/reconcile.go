@@ -97,10 +97,15 @@ func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.
 	if temporary(last.err) {
 		return ctrl.Result{}, last.err
 	}
-	if err := errors.Join(r.forwardRequests(ctx, c), r.updateStatus(ctx, c, before, last.err)); err != nil {
+	outdated, err := r.replaceStuckPods(ctx, c)
+	if err := errors.Join(err, r.forwardRequests(ctx, c), r.updateStatus(ctx, c, before, last.err)); err != nil {
 		return ctrl.Result{}, err
 	}
-	return ctrl.Result{RequeueAfter: max(time.Until(last.next), time.Second)}, nil
+	next := max(time.Until(last.next), time.Second)
+	if outdated {
+		next = min(next, rolloutInterval)
+	}
+	return ctrl.Result{RequeueAfter: next}, nil
 }
 
 func (r *reconciler) readSets(ctx context.Context, c *cluster) error {

@@ -46,8 +46,8 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	changing := before.Applied != s.Applied || meta.IsStatusConditionTrue(before.Conditions, conditionProgressing) ||
 		findRequest(o.status.Requests, report.Switchover).State == report.Running
 	h := o.assess(c, changing)
-	if pod := o.unscheduledPod(); pod != "" && !h.ready {
-		h.message = pod
+	if !h.ready {
+		h.message = cmp.Or(r.waitingPod(ctx, o), h.message)
 	}
 	progress := meta.FindStatusCondition(before.Conditions, conditionProgressing)
 	if h.progressing && !h.degraded && progress != nil && progress.Status == metav1.ConditionTrue &&

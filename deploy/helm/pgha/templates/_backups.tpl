@@ -11,11 +11,17 @@
 {{- end }}
 {{- with $installed }}
 {{- $size := .resources.requests.storage }}{{ $conflicts := dict }}
-{{- if lt (include "pgha.bytes" $wanted.size | int64) (include "pgha.bytes" $size | int64) }}{{ $_ := set $conflicts "size" $size }}{{ end }}
+{{- $growth := sub (include "pgha.bytes" $wanted.size) (include "pgha.bytes" $size) }}
+{{- $remedy := ", and a claim can only grow; keep that value, or name another claim in existingClaim" }}
+{{- if not .volumeName }}
+{{- $remedy = print "; no volume exists yet, so run this and try again: " (include "pgha.deleteUnboundClaims" (list $ (print "--field-selector metadata.name=" (include "pgha.backupClaim" $)))) }}
+{{- end }}
+{{- if or (lt $growth 0) (and (gt $growth 0) (not .volumeName)) }}{{ $_ := set $conflicts "size" $size }}{{ end }}
 {{- if and $wanted.storageClass (ne $wanted.storageClass (.storageClassName | default $wanted.storageClass)) }}{{ $_ := set $conflicts "storageClass" .storageClassName }}{{ end }}
 {{- if ne (toJson .accessModes) (toJson $wanted.accessModes) }}{{ $_ := set $conflicts "accessModes" (toJson .accessModes) }}{{ end }}
+{{- if and (not .volumeName) (eq $.Release.Service "pgha-operator") }}{{ $conflicts = dict }}{{ end }}{{/* it creates the claim again */}}
 {{- range $key, $value := $conflicts }}
-{{- $errors = append $errors (list (print "backupStorage.volume." $key) (get $wanted $key) (printf "the claim has %s, and a claim can only grow; keep that value, or name another claim in existingClaim" $value)) }}
+{{- $errors = append $errors (list (print "backupStorage.volume." $key) (get $wanted $key) (print "the claim has " $value $remedy)) }}
 {{- end }}
 {{- end }}
 {{- toJson $errors }}

@@ -12,12 +12,15 @@
 {{- toJson $policies }}
 {{- end }}
 
-{{/* A claim template of a set of members: (list $ SET VALUES NAME). Templates are immutable, so an installed one keeps
+{{/* A claim template of a set of members: (list $ SET VALUES NAME). Templates are immutable, so one that has a volume keeps
 its size, and the agents enlarge the claims. */}}
 {{- define "pgha.memberClaim" -}}
 {{- $root := first . }}{{ $values := index . 2 }}{{ $name := last . }}{{ $size := $values.initialSize | default $values.size }}
-{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $root.Release.Namespace (index . 1).statefulSet) }}
-{{- if eq .metadata.name $name }}{{ $size = .spec.resources.requests.storage }}{{ end }}
+{{- $statefulSet := (index . 1).statefulSet }}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $root.Release.Namespace $statefulSet) }}
+{{- if and (eq .metadata.name $name) (ne .spec.resources.requests.storage (toString $size)) (include "pgha.hasVolume" (list $root $statefulSet $name)) }}
+{{- $size = .spec.resources.requests.storage }}
+{{- end }}
 {{- end }}
 {{- include "pgha.claim" (list $root (set (deepCopy $values) "size" $size) $name "member") }}
 {{- end }}
@@ -39,7 +42,7 @@ its size, and the agents enlarge the claims. */}}
 {{- if and (eq .template $template) (lt $size (int64 .size)) }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "%s-%s-0" $template $set.statefulSet) }}
 {{- $requested := dig "spec" "resources" "requests" "storage" "0" $claim }}
-{{- if lt $size (include "pgha.bytes" $requested | int64) }}
+{{- if and (dig "spec" "volumeName" "" $claim) (lt $size (include "pgha.bytes" $requested | int64)) }}
 {{- $errors = append $errors (list (print $path ".size") $wanted.size (printf "volumes cannot shrink; the claims have %s" $requested)) }}
 {{- end }}
 {{- end }}

@@ -1,0 +1,70 @@
+package kube
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+// A mistake in the pod template can keep every member from leading, and the correction then reaches no pod through a
+// rolling update. A member that cannot run PostgreSQL therefore replaces its own outdated pod.
+
+// StuckDelay is how long PostgreSQL must have been down before a member replaces its own pod. It outlasts a restart,
+// a failover and the leader's own attempt to replace the pod.
+const StuckDelay = 30 * time.Second
+
+// ReplaceOutdated deletes the named pod if it is not from its StatefulSet's current template, and idle returns true
+// both before and after that has been read. Errors are logged at the debug level, because the caller repeats the call.
+func (c *Client) ReplaceOutdated(ctx context.Context, name string, idle func() bool, log *zap.Logger) {
+	if !idle() {
+		return
+	}
+	set, err := c.getStatefulSet(ctx, name[:max(0, strings.LastIndexByte(name, '-'))])
+	p := pod{revision: set.Status.UpdateRevision}
+	if p.Metadata.Name = name; err == nil && set.statusIsCurrent() && p.revision != "" {
+		err = c.podRequest(ctx, http.MethodGet, &p, nil)
+	}
+	if err == nil && !p.missingOrTerminating() && p.outdated() && idle() {
+		log.Info("deleting this member's outdated pod, because PostgreSQL does not run in it",
+			zap.String("revision", p.revision))
+		err = c.deletePod(ctx, name, p.Metadata.UID)
+	}
+	if err != nil {
+		log.Debug("could not check whether this member's pod is outdated", zap.Error(err))
+	}
+}
+
+// replaceWhenStuck replaces the local pod if it is outdated while the member is idle, until ctx is canceled.
+func (c *Client) replaceWhenStuck(ctx context.Context, env feature.Env) {
+	down := func() bool { return !env.Status().Server.Responding }
+	for env.Await(ctx, down) {
+		for since := time.Now(); env.Tick(ctx, leaderSyncInterval) && down(); {
+			if time.Since(since) >= StuckDelay {
+				c.ReplaceOutdated(ctx, env.Status().Name, func() bool { return isIdle(env) }, env.Log)
+			}
+		}
+	}
+}
+
+// isIdle reports whether PostgreSQL has no process, the agent has no job, and neither is so on purpose.
+func isIdle(env feature.Env) bool {
+	s := env.Status()
+	// Without a job, StateCreating means that the last clone has failed.
+	down := []election.MemberState{
+		election.StateStopped, election.StateCrashed, election.StateStartFailed, election.StateRestartFailed,
+		election.StateInitFailed, election.StateRestoreFailed, election.StateCreating,
+	}
+	if s.Job != nil || s.Pause || !slices.Contains(down, s.Server.State) {
+		return false
+	}
+	state := cluster.Decode(env.Snapshot(), s.Scope)
+	return !state.Upgrade.Active() && !state.Restore.Active()
+}

@@ -338,6 +338,8 @@ boot() {
     wait_for 120 kubectl get "node/node$1"
     supervise "$dir/proxy.log" kube-proxy --config "$dir/proxy.yaml" &
     if [ -e "$STATE/bin/kube-router" ]; then
+        # kube-router rewrites the whole filter table, and would remove chains that kube-proxy is just creating.
+        wait_for 120 sh -c "iptables-save -t nat | grep -q $API:6443"
         supervise "$dir/router.log" kube-router --run-firewall --run-router=false --run-service-proxy=false \
             --enable-cni=false --kubeconfig "$KUBECONFIG" --hostname-override "node$1" \
             --service-cluster-ip-range $SERVICES &

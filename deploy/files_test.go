@@ -200,6 +200,7 @@ func TestDockerfile_DefaultsAreTestedAndReleased(t *testing.T) {
 		"../tools/image.sh": "DEFAULT_STACK=" + stack + " GO=" + defaults["ARG GO_IMAGE"] +
 			" HAPROXY=docker.io/library/" + compose.Services["haproxy"].Image + "\n",
 		"../.github/workflows/release.yml":      `DEFAULT_PG: "` + major + `"`,
+		"helm/pgha/templates/_version.tpl":      "$defaultVersion := " + major,
 		"../docs/development/releasing.md":      "is the PostgreSQL " + major + " image",
 		"../docs/getting-started/containers.md": "PostgreSQL " + major + ".",
 	} {

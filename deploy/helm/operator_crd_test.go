@@ -46,6 +46,11 @@ func TestOperatorCRD_MatchesTheValues(t *testing.T) {
 	child(properties, "replicas")["minimum"] = 1
 	child(properties, "etcd", "properties", "replicas")["enum"] = []any{1, 3, 5, 7}
 	child(properties, "instances")["maxItems"] = 20
+	// The scale subresource fails for a resource without this field.
+	var main struct{ Replicas int }
+	readYAML(t, "pgha/values.yaml", &main)
+	child(properties, "replicas")["default"] = main.Replicas
+	delete(child(properties, "replicas"), "nullable")
 	version := crd["spec"].(schema)["versions"].([]any)[0].(schema)
 	maps.Copy(child(version, "schema", "openAPIV3Schema", "properties", "spec", "properties"), properties)
 

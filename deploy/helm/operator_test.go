@@ -172,6 +172,13 @@ func TestKubeOperator_IsNoPartOfFailover(t *testing.T) {
 	if history := r.must(r.exec(r.primary(), "pghactl", "history", "-o", "json")); strings.Count(history, `"requester": "pgha-operator`) != 1 {
 		t.Errorf("the switchover did not happen exactly once:\n%s", history)
 	}
+
+	r.kubectl("scale", "pgha/pg", "--current-replicas=3", "--replicas=4")
+	r.kubectl("wait", "pgha/pg", "--for=jsonpath={.status.members}=4/4", waitFlag)
+	r.kubectl("wait", "pgha/pg", "--for=jsonpath={.status.replicas}=4", waitFlag)
+	if names := r.kubectl("get", "pods", "--output=name", "--selector", r.resourceStatus(".selector")); len(strings.Fields(names)) != 4 {
+		t.Errorf("status.selector matches %s", names)
+	}
 	w.verify()
 }
 

@@ -65,6 +65,7 @@ var invalidValues = []struct{ values, message string }{
 	{"tls: {internal: true}", `tls.internal=true: requires a certificate`},
 	{"tls: {internal: true, existingSecret: a, clusterSecret: b}", `remove tls.clusterSecret`},
 	{"strict: true", `strict=true: requires synchronousMode`},
+	{"{postgresVersion: 15, image: {tag: 1-pg17}}", `postgresVersion=15: the image with the tag 1-pg17 has PostgreSQL 17; set`},
 	{"replicas: three", `at '/replicas': got string, want integer`},
 	{"replica: 3", `additional properties 'replica' not allowed`},
 	{"persistence: {capacity: 10}", `at '/persistence': additional properties 'capacity' not allowed`},
@@ -162,6 +163,24 @@ func TestValues_EveryValueIsInTheReference(t *testing.T) {
 		}
 		if !strings.Contains(reference, "`"+key) {
 			t.Errorf("%s is missing from docs/reference/helm-values.md", key)
+		}
+	}
+}
+
+func TestValues_VersionSelectsTheImage(t *testing.T) {
+	t.Parallel()
+	release := strings.TrimSuffix(strings.TrimPrefix(packageName(t), "pgha-"), ".tgz")
+	for values, tag := range map[string]string{
+		"": release,
+		"{postgresVersion: 15, pooler: {enabled: true}}": release + "-pg15",
+		"{postgresVersion: 15, image: {tag: own}}":       "own",
+	} {
+		for name, pod := range podTemplates(objects(t, values)) {
+			for _, c := range append(pod.Spec.InitContainers, pod.Spec.Containers...) {
+				if c.Image != "pgha:"+tag {
+					t.Errorf("%s: container %s of %s has the image %s, want the tag %s", values, c.Name, name, c.Image, tag)
+				}
+			}
 		}
 	}
 }

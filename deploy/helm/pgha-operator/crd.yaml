@@ -713,7 +713,7 @@ spec:
                       nullable: true
                       type: string
                     tag:
-                      description: 'default: the chart''s appVersion'
+                      description: 'default: the chart''s appVersion, followed by -pg18 with postgresVersion 18'
                       nullable: true
                       type: string
                   type: object
@@ -1246,7 +1246,7 @@ spec:
                       type: array
                   type: object
                 postgresVersion:
-                  description: Major version of PostgreSQL. Raising it upgrades the cluster; the image must contain both versions. See docs/how-to/major-upgrade.md.
+                  description: Major version of PostgreSQL, which selects the image unless image.tag is set. The default image has version 17. Raising it upgrades the cluster; see docs/how-to/major-upgrade.md.
                   maximum: 99
                   minimum: 14
                   nullable: true
@@ -1335,10 +1335,10 @@ spec:
                       type: boolean
                   type: object
                 replicas:
+                  default: 3
                   description: Number of PostgreSQL members. Each has its own volume. Three members tolerate the loss of one.
                   maximum: 100
                   minimum: 1
-                  nullable: true
                   type: integer
                 requireLogin:
                   description: Require a login for everything on port 8008 but the health checks. Create accounts with `pghactl account add`.
@@ -1871,6 +1871,9 @@ spec:
                   items:
                     type: string
                   type: array
+                replicas:
+                  description: The number of pods of the main set, which spec.replicas describes.
+                  type: integer
                 requests:
                   description: The last request of each action.
                   items:
@@ -1896,6 +1899,9 @@ spec:
                     state:
                       type: string
                   type: object
+                selector:
+                  description: The label selector of those pods.
+                  type: string
                 version:
                   description: The version of PostgreSQL on the leader.
                   type: string
@@ -1904,4 +1910,8 @@ spec:
       served: true
       storage: true
       subresources:
+        scale:
+          labelSelectorPath: .status.selector
+          specReplicasPath: .spec.replicas
+          statusReplicasPath: .status.replicas
         status: {}

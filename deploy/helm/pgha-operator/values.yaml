@@ -8,7 +8,7 @@ image:
 # The image of new clusters whose spec names none. A change does not affect existing clusters.
 clusterImage:
   repository: pgha
-  tag: "" # default: the chart's appVersion
+  tag: "" # default: the chart's appVersion; spec.postgresVersion 18 appends -pg18
 # Bounds on the number of members of each cluster. A resource outside of them is not applied.
 members: {min: 1, max: 20}
 

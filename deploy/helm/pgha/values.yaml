@@ -23,11 +23,11 @@ scope: ""
 # The image for PostgreSQL, etcd, HAProxy and PgBouncer, built from deploy/docker/Dockerfile.
 image:
   repository: pgha # include a registry that the nodes can reach: registry.example.com/pgha
-  tag: "" # default: the chart's appVersion
+  tag: "" # default: the chart's appVersion, followed by -pg18 with postgresVersion 18
   pullPolicy: IfNotPresent # or Always, Never
   pullSecrets: [] # names of image pull Secrets
-# Major version of PostgreSQL. Raising it upgrades the cluster; the image must contain both versions.
-# See docs/how-to/major-upgrade.md.
+# Major version of PostgreSQL, which selects the image unless image.tag is set. The default image has version 17.
+# Raising it upgrades the cluster; see docs/how-to/major-upgrade.md.
 postgresVersion: null
 # An upgrade keeps one standby on the old version until `pghactl upgrade finish` or `pghactl upgrade revert`.
 upgradeKeepStandby: false

@@ -14,7 +14,7 @@ import (
 // that it leaves. Missing values get the template's defaults.
 func (c *converter) controlPlane(root field) map[string]string {
 	c.values.set("replicas", root.get("replicas").number(1, 3))
-	image(root.get("image"), "the PG_MAJOR that you need")
+	imageOfUnknownVersion(root.get("image"))
 	c.values.set("resources.requests.cpu", cmp.Or(root.get("resources.minCpu").quantity(), "500m"))
 	c.values.set("resources.requests.memory", cmp.Or(root.get("resources.minMemory").quantity(), "1Gi"))
 	c.values.set("resources.limits.memory", cmp.Or(root.get("resources.maxMemory").quantity(), "2Gi"))

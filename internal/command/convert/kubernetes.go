@@ -35,24 +35,29 @@ func (c *converter) resource(root field) field {
 	return root.get("spec")
 }
 
-// image reports that the source's image cannot be used.
-func image(f field, version string) {
-	f.take()
-	f.note(Action, "set image.repository and image.tag to pgha's image, built with %s", version)
+// image reports that the source's image cannot be used, and records the major version that selects pgha's.
+func (c *converter) image(image, version field) {
+	image.take()
+	var major int
+	if _, err := fmt.Sscanf(version.text(), "%d", &major); err != nil {
+		version.fail("a major version of PostgreSQL")
+		return
+	}
+	if major < versions.OldestPostgreSQL {
+		version.note(Action, "pgha needs PostgreSQL %d or later; move the data with pg_dump", versions.OldestPostgreSQL)
+		imageOfUnknownVersion(image)
+		return
+	}
+	c.values.set("postgresVersion", major)
+	image.note(Action, "run make images REGISTRY=... PG=%d, and set image.repository to REGISTRY/pgha", major)
 }
 
-// postgresVersion returns how the image must be built. The image alone determines the version of a new cluster.
-func postgresVersion(f field) string {
-	var version int
-	_, _ = fmt.Sscanf(f.text(), "%d", &version) // zero is rejected below
-	switch {
-	case version == 0:
-		f.fail("a major version of PostgreSQL")
-	case version < versions.OldestPostgreSQL:
-		f.note(Action, "pgha needs PostgreSQL %d or later; move the data with pg_dump", versions.OldestPostgreSQL)
-		return "a supported PG_MAJOR"
-	}
-	return fmt.Sprintf("PG_MAJOR=%d", version)
+// imageOfUnknownVersion is like image for a source that does not state its version. An image's name is no evidence:
+// Spilo contains several versions, and a postgresVersion above that of the data starts an upgrade.
+func imageOfUnknownVersion(image field) {
+	image.take()
+	image.note(Action, "set postgresVersion to the major version of your data (%d or later), run make images "+
+		"REGISTRY=... PG=VERSION, and set image.repository to REGISTRY/pgha", versions.OldestPostgreSQL)
 }
 
 // resources translates a container's requests and limits.

@@ -13,7 +13,12 @@ func (c *converter) patroniChart(root field) map[string]string {
 	c.values.set("nameOverride", cmp.Or(root.get("nameOverride").text(), "patroni"))
 	c.values.set("fullnameOverride", root.get("fullnameOverride").text())
 	c.values.set("image.pullPolicy", root.get("image.pullPolicy").text())
-	image(root.get("image"), "the PG_MAJOR of your data, which must be 14 or later")
+	if version := root.get("env.PGVERSION"); version.present() {
+		c.image(root.get("image"), version)
+	} else {
+		imageOfUnknownVersion(root.get("image"))
+	}
+	root.get("env").drop(Dropped, "Spilo's variables have no effect; use parameters and settings")
 	for _, role := range [][2]string{{"superuser", "tea"}, {"admin", "cola"}, {"standby", "pinacolada"}} {
 		f := root.get("credentials." + role[0])
 		password := cmp.Or(f.text(), role[1])
@@ -62,7 +67,6 @@ func (c *converter) patroniChart(root field) map[string]string {
 	c.walE(root.get("walE"))
 	c.spiloDefaults()
 	return map[string]string{
-		"env":                   "Spilo's variables have no effect; use parameters and settings",
 		"affinityTemplate":      "use antiAffinity, zones or affinity",
 		"affinity.nodeAffinity": "use nodeSelector, or affinity, which replaces antiAffinity and zones",
 	}

@@ -9,7 +9,7 @@ import (
 // pgo translates a PostgresCluster of Crunchy Data's operator, and returns hints for the fields that it leaves.
 func (c *converter) pgo(root field) map[string]string {
 	spec := c.resource(root)
-	image(spec.get("image"), postgresVersion(spec.get("postgresVersion")))
+	c.image(spec.get("image"), spec.get("postgresVersion"))
 	c.values.set("store.type", "kubernetes")
 	c.values.set("image.pullPolicy", spec.get("imagePullPolicy").text())
 	var pullSecrets []any

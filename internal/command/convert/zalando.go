@@ -11,7 +11,7 @@ const zalandoDumpSchedule = "30 00 * * *"
 // zalando translates a postgresql resource of Zalando's operator, and returns hints for the fields that it leaves.
 func (c *converter) zalando(root field) map[string]string {
 	spec := c.resource(root)
-	image(spec.get("dockerImage"), postgresVersion(spec.get("postgresql.version")))
+	c.image(spec.get("dockerImage"), spec.get("postgresql.version"))
 	instances := spec.get("numberOfInstances")
 	if n := instances.number(0, 1); n > 0 {
 		c.values.set("replicas", n)

@@ -54,6 +54,7 @@ func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 		}})
 	}
 	host.AddTask(expectedMembersTask(api, c.Name))
+	host.AddTask(versionTask(api, c.Name))
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
 	add("kubernetes labels", func(ctx context.Context, env feature.Env) {

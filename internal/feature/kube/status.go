@@ -25,11 +25,15 @@ func (c *Client) Requests(ctx context.Context, podName string) (requests []repor
 
 // PublishStatus sets report.StatusAnnotation on the local pod. An empty text removes it.
 func (c *Client) PublishStatus(ctx context.Context, podName, text string) error {
+	return c.annotate(ctx, podName, report.StatusAnnotation, text)
+}
+
+func (c *Client) annotate(ctx context.Context, podName, key, text string) error {
 	var value any // JSON null
 	if text != "" {
 		value = text
 	}
-	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{report.StatusAnnotation: value}}}
+	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{key: value}}}
 	if err := c.call(ctx, http.MethodPatch, podsPath, podName, contentMergePatch, patch, nil); err != nil {
 		return fmt.Errorf("could not annotate pod %s: %w", podName, err)
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -137,7 +138,7 @@ func (r *reconciler) wanted(c *cluster) revision {
 	tag, _, _ := unstructured.NestedString(c.values, "image", "tag")
 	want := revision{
 		Spec: fmt.Sprintf("%s/%d", c.GetUID(), c.GetGeneration()), Chart: r.chart.digest,
-		Image:   image{cmp.Or(repository, fallback.Repository), cmp.Or(tag, fallback.Tag)},
+		Image:   image{cmp.Or(repository, fallback.Repository), cmp.Or(tag, c.versionTag(fallback.Tag))},
 		Default: fallback,
 		Restart: last.Restart, Restarts: last.Restarts,
 	}
@@ -146,6 +147,15 @@ func (r *reconciler) wanted(c *cluster) revision {
 		want.Restart, want.Restarts = id, all[max(0, len(all)-maxRestarts*len(restartHash(id))):]
 	}
 	return want
+}
+
+// versionTag returns the tag of the same release as base that has spec.postgresVersion.
+func (c *cluster) versionTag(base string) string {
+	version, given := c.values["postgresVersion"].(float64)
+	if !given {
+		return base
+	}
+	return fmt.Sprintf("%s-pg%.0f", regexp.MustCompile(`-pg[0-9]+$`).ReplaceAllString(base, ""), version)
 }
 
 func restartHash(id string) string { return fmt.Sprintf("%.4x,", sha256.Sum256([]byte(id))) }

@@ -68,6 +68,9 @@ type status struct {
 	Conditions         []metav1.Condition `json:"conditions,omitempty"`
 	Members            string             `json:"members,omitempty"`
 	Image              string             `json:"image,omitempty"`
+	// Replicas and Selector describe the pods of the main set, for the scale subresource.
+	Replicas int32  `json:"replicas,omitempty"`
+	Selector string `json:"selector,omitempty"`
 	// Name is the prefix of the objects' names, and Lease the name of the consensus store if that is a Lease. A
 	// deletion needs both after the StatefulSets are gone.
 	Name  string `json:"name,omitempty"`

@@ -87,6 +87,7 @@ func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, _ 
 	o.pods, o.status = pods.Items, bestStatus(pods.Items)
 	if set := c.mainSet(); set != nil {
 		c.status.Name, c.status.Applied = set.Name, c.appliedText()
+		c.status.Replicas, c.status.Selector = set.Status.Replicas, metav1.FormatLabelSelector(set.Spec.Selector)
 		var config corev1.ConfigMap
 		err := r.api.Get(ctx, client.ObjectKey{Namespace: c.GetNamespace(), Name: c.status.Name}, &config)
 		if client.IgnoreNotFound(err) != nil {

@@ -11,7 +11,7 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-      - {apiGroups: [pgha.github.io], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [pghaclusters]}
+      - {apiGroups: [pgha.github.io], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [pghaclusters, pghaclusters/scale]}
   matchConditions:
     - {name: changes-spec, expression: "oldObject == null || object.spec != oldObject.spec"}
   validations:

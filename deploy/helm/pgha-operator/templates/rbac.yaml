@@ -43,6 +43,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
   - {apiGroups: [pgha.github.io], resources: [pghaclusters], verbs: [get, list, watch, create, update, patch, delete]}
+  - {apiGroups: [pgha.github.io], resources: [pghaclusters/scale], verbs: [get, update, patch]}
 ---
 # Allows requests by annotation. The admission policies refuse a change of the spec with this role alone.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -45,7 +45,7 @@ numberOfInstances: use replicas
 volume: use persistence.size and persistence.storageClass
 enableMasterLoadBalancer: use service.type=LoadBalancer
 enableReplicaLoadBalancer: use service.type=LoadBalancer and port 5433
-postgresql: use parameters; the image determines the PostgreSQL version
+postgresql: use parameters and postgresVersion
 patroni: use settings, parameters, pgHba and synchronousMode
 users: "use roles: [{name: …, password: generate}]"
 databaseInitSQL: use initSQLConfigMap and init_sql in databases
@@ -112,6 +112,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- $errors = append $errors (list "etcd.replicas" $v.etcd.replicas "must be 1, 3, 5 or 7; an even number does not improve fault tolerance") }}
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkStore" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkVersion" . | fromJsonArray) }}
 {{- if and $v.etcd.hosts $v.etcd.srv }}
 {{- $errors = append $errors (list "etcd.srv" $v.etcd.srv "conflicts with etcd.hosts; set only one of them") }}
 {{- end }}

@@ -174,7 +174,7 @@ topologySpreadConstraints:
 it as a file capability, which requires allowPrivilegeEscalation. */}}
 {{- define "pgha.container" -}}
 {{- $v := (index . 0).Values }}{{ $netAdmin := last . -}}
-image: {{ printf "%s:%s" $v.image.repository ($v.image.tag | default (index . 0).Chart.AppVersion) | quote }}
+image: {{ printf "%s:%s" $v.image.repository (include "pgha.tag" (index . 0)) | quote }}
 imagePullPolicy: {{ $v.image.pullPolicy }}
 {{- $security := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
 {{- range $key, $value := deepCopy ($v.containerSecurityContext | default dict) }}{{ $_ := set $security $key $value }}{{ end }}

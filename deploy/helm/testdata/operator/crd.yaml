@@ -14,7 +14,9 @@ spec:
     - name: v1alpha1
       served: true
       storage: true
-      subresources: {status: {}}
+      subresources:
+        status: {}
+        scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas, labelSelectorPath: .status.selector}
       additionalPrinterColumns:
         - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
         - {name: Leader, type: string, jsonPath: .status.leader}
@@ -65,6 +67,8 @@ spec:
                       lastTransitionTime: {type: string, format: date-time}
                 leader: {type: string, description: The pod of the leader.}
                 members: {type: string, description: "The members that run and replicate, out of all."}
+                replicas: {type: integer, description: "The number of pods of the main set, which spec.replicas describes."}
+                selector: {type: string, description: The label selector of those pods.}
                 version: {type: string, description: The version of PostgreSQL on the leader.}
                 image: {type: string, description: The image that the members' StatefulSets specify.}
                 name: {type: string, description: "The name of the main Service and StatefulSet, and the prefix of all others."}

@@ -8,4 +8,4 @@ walE:
   kubernetesSecret: bucket-keys
   backupThresholdMegabytes: 512
   backupThresholdPercentage: 25
-env: {ALLOW_NOSSL: "true"}
+env: {ALLOW_NOSSL: "true", PGVERSION: "16"}

@@ -130,7 +130,7 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	if reflect.DeepEqual(stored, s.stored) && time.Since(s.observedAt) < observeInterval {
 		return feature.TickInterval, err
 	}
-	status := s.observe(ctx, state, stored)
+	status := s.observe(ctx, state, stored, env.Settings().Dynamic.PostgresVersion)
 	text, _ := json.Marshal(status) // plain structs always have a JSON form
 	if failed := s.publish(ctx, self.Name, string(text)); failed != nil {
 		return feature.TickInterval, errors.Join(err, failed)

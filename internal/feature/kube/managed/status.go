@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
 // These limits keep a status below the gateway's limit of a request.
@@ -103,7 +104,8 @@ func restoreResult(r election.Restore) *report.Result {
 }
 
 // observe completes a status with the problems that the members report, the version and the backups.
-func (s *service) observe(ctx context.Context, state *cluster.State, status report.Status) report.Status {
+// declared is pgha.postgres_version, or zero.
+func (s *service) observe(ctx context.Context, state *cluster.State, status report.Status, declared int) report.Status {
 	view := s.admin.Status(state)
 	s.admin.AddReports(ctx, view)
 	s.admin.AddVersions(ctx, view)
@@ -125,6 +127,7 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 			status.Problems = append(status.Problems, text)
 		}
 	}
+	explainVersion(&status, declared, view.Problems)
 	ctx, cancel := context.WithTimeout(ctx, feature.TickInterval)
 	defer cancel()
 	for _, j := range s.jobs(ctx) {
@@ -137,6 +140,26 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 		status.BackupError = cmp.Or(status.BackupError, truncate(j.Error))
 	}
 	return status
+}
+
+// explainVersion makes it the status's main message if the cluster cannot be created, as with an image of another
+// version, or does not run the declared major version. Both are only warnings in pghactl list.
+func explainVersion(status *report.Status, declared int, problems []cluster.Problem) {
+	var running int
+	_, _ = fmt.Sscanf(status.Version, "%d", &running) // zero if it is unknown
+	differs := status.Pending == "" && declared != 0 && running != 0 && running != declared
+	if differs {
+		status.Pending = fmt.Sprintf("postgresVersion is %d, but the cluster runs PostgreSQL %d; "+
+			"use an image with both versions for an upgrade, or set postgresVersion to %[2]d", declared, running)
+	}
+	for _, p := range problems {
+		switch {
+		case p.Code == problem.BootstrapFailed && !status.Writable:
+			status.Critical = describe(p)
+		case p.Code == majorupgrade.UpgradeBlocked && differs:
+			status.Pending += " (" + describe(p) + ")"
+		}
+	}
 }
 
 func describe(p cluster.Problem) string {

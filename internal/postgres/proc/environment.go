@@ -63,7 +63,7 @@ func isSecret(name string) bool {
 		func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
 		return false
 	}
-	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "CONFIGURATION", "_URL", "_PROXY"},
+	return slices.ContainsFunc([]string{"PASSWORD", "TOKEN", "SECRET", "AUTH_DATA", "CONFIGURATION", "_URL", "_PROXY"},
 		func(part string) bool { return strings.Contains(name, part) })
 }
 

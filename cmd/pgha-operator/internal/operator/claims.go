@@ -135,8 +135,8 @@ func unchanged(o client.Object) client.Preconditions {
 	return client.Preconditions{UID: new(o.GetUID()), ResourceVersion: new(o.GetResourceVersion())}
 }
 
-// missingVolume describes a volume for which a pod is waiting, or returns "". Kubernetes reports those only in Events.
-func (r *reconciler) missingVolume(ctx context.Context, p *corev1.Pod) string {
+// missingVolumes describes the volumes for which a pod is waiting. Kubernetes reports those only in Events.
+func (r *reconciler) missingVolumes(ctx context.Context, p *corev1.Pod) (missing []string) {
 	for _, v := range p.Spec.Volumes {
 		var kind, name string
 		switch {
@@ -154,12 +154,12 @@ func (r *reconciler) missingVolume(ctx context.Context, p *corev1.Pod) string {
 		var claim corev1.PersistentVolumeClaim
 		switch {
 		case apierrors.IsNotFound(err):
-			return fmt.Sprintf("pod %s needs %s %s, which does not exist", p.Name, kind, name)
+			missing = append(missing, fmt.Sprintf("pod %s needs %s %s, which does not exist", p.Name, kind, name))
 		case err == nil && v.PersistentVolumeClaim != nil && convert(o, &claim) == nil && claim.Spec.VolumeName == "":
 			class, _, _ := unstructured.NestedString(o.Object, "spec", "storageClassName")
-			return fmt.Sprintf("claim %s has no volume (StorageClass %q, %s, %s)",
-				name, class, claim.Spec.Resources.Requests.Storage(), claim.Spec.AccessModes)
+			missing = append(missing, fmt.Sprintf("claim %s has no volume (StorageClass %q, %s, %s)",
+				name, class, claim.Spec.Resources.Requests.Storage(), claim.Spec.AccessModes))
 		}
 	}
-	return ""
+	return missing
 }

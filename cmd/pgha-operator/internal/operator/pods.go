@@ -24,6 +24,8 @@ const (
 	startTimeout = 30 * time.Second
 	// joinTimeout is how long an etcd member may take to become ready. Its first probe is after 25 seconds.
 	joinTimeout = 90 * time.Second
+	// stopSeconds replaces the long grace period of a pod without a server, whose other containers may ignore SIGTERM.
+	stopSeconds = 30
 	// rolloutInterval is how often the pods are checked during a rolling update, because those times pass silently.
 	rolloutInterval = 10 * time.Second
 )
@@ -41,8 +43,12 @@ func (r *reconciler) replaceStuckPods(ctx context.Context, c *cluster) (outdated
 			return true, err
 		}
 		for _, p := range stuckPods(pods, s.UpdateRevision, time.Now()) {
+			options := []client.DeleteOption{unchanged(&p)}
+			if mainContainer(&p).State.Running == nil {
+				options = append(options, client.GracePeriodSeconds(stopSeconds))
+			}
 			// After a conflict the pod may have started, and that change causes another reconciliation.
-			if err := r.api.Delete(ctx, &p, unchanged(&p)); err == nil {
+			if err := r.api.Delete(ctx, &p, options...); err == nil {
 				ctrl.LoggerFrom(ctx).Info("deleted outdated pod that cannot run", "pod", p.Name)
 			} else if !apierrors.IsConflict(err) && !apierrors.IsNotFound(err) {
 				return true, fmt.Errorf("could not delete pod %s: %w", p.Name, err)
@@ -123,8 +129,8 @@ func (r *reconciler) waitingPod(ctx context.Context, o observation) string {
 	for _, p := range o.pods {
 		for _, c := range p.Status.Conditions {
 			if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {
-				message := fmt.Sprintf("pod %s is not scheduled: %s; %s", p.Name, c.Message, r.missingVolume(ctx, &p))
-				return strings.TrimSuffix(message, "; ")
+				message := fmt.Sprintf("pod %s is not scheduled: %s", p.Name, c.Message)
+				return strings.Join(append([]string{message}, r.missingVolumes(ctx, &p)...), "; ")
 			}
 		}
 	}
@@ -133,5 +139,5 @@ func (r *reconciler) waitingPod(ctx context.Context, o observation) string {
 	if i < 0 || o.blockedPod() != "" {
 		return ""
 	}
-	return r.missingVolume(ctx, &o.pods[i])
+	return strings.Join(r.missingVolumes(ctx, &o.pods[i]), "; ")
 }

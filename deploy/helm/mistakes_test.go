@@ -49,7 +49,7 @@ func mistakes() []mistake {
 		{name: "secret-volume", values: "backupStorage: {filesSecret: absent}", cause: "needs Secret absent"},
 		{name: "crash", values: "env: [{name: PGHA_RESTAPI_LISTEN, value: 'a:b'}]", cause: "container postgres .*CrashLoopBackOff"},
 		// The agent runs, but the gateway refuses the Lease of another scope.
-		{name: "store", values: "env: [{name: PGHA_SCOPE, value: typo}]", cause: "consensus store", single: true},
+		{name: "store", values: "env: [{name: PGHA_SCOPE, value: typo}]", cause: "consensus store.*leases/typo", single: true},
 		{name: "setting", values: "settings: {ttl: 30s}", cause: "ttl.*30s"},
 		{name: "version", values: "{postgresVersion: 16, image: {tag: latest}}", cause: `\b16\b.*\b17\b|\b17\b.*\b16\b`},
 		{ // While the spec is valid, the operator restores the Service before a status could show that.

@@ -117,6 +117,9 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	case !managed:
 		s.published = new("")
 		return unmanagedInterval, nil
+	case !self.Joined:
+		text, _ := json.Marshal(unjoinedStatus(self.Name, env.Status().Loop.Problems))
+		return feature.TickInterval, s.publish(ctx, self.Name, string(text))
 	}
 	state := cluster.Decode(env.Snapshot(), self.Scope)
 	if !responsible(env) {

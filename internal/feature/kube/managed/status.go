@@ -67,6 +67,16 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 	return s
 }
 
+// unjoinedStatus returns the status of a member that has not read the consensus store. Its empty snapshot would
+// describe a cluster that was never bootstrapped.
+func unjoinedStatus(name string, problems []problem.Problem) report.Status {
+	text := name + " has not read the consensus store since its agent started"
+	for _, p := range problems {
+		text += "; " + p.Summary
+	}
+	return report.Status{Headline: truncate(text), Critical: truncate(text)}
+}
+
 // pendingSettings describes the first declared change that the agents have not completed, or returns "".
 func pendingSettings(state *cluster.State, settings *feature.Settings, rolesPending bool) string {
 	local := &settings.Config.Pgha

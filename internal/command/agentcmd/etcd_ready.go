@@ -18,7 +18,7 @@ func newEtcdReadyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "etcd-ready CONFIG.yml",
 		Short: "Check that the local embedded etcd member has joined its cluster",
-		Long: `Exits with status 0 if the embedded etcd member on this host serves clients and has a leader.
+		Long: `Exits with status 0 if the local embedded etcd member votes, serves clients and has a leader.
 Use it as a readiness probe when etcd requires client certificates.`,
 		Example:       "  pgha-agent etcd-ready /etc/pgha/etcd.yml",
 		Args:          cobra.ExactArgs(1),

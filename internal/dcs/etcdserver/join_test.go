@@ -1,9 +1,12 @@
 package etcdserver
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -44,6 +47,12 @@ func TestJoin_SingleMemberGrows(t *testing.T) {
 	if b.member.voteHelps(t.Context()) || !b.isLearner() {
 		t.Error("the second member is a voter, so the loss of either would stop the cluster")
 	}
+	eventually(t, "the probe rejects the learner", func() (bool, string) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		text := fmt.Sprint(Probe(ctx, cfgs[1]))
+		return strings.Contains(text, "does not vote"), text
+	})
 	c := start(t, cfgs[2])
 	c.wait(t)
 	eventually(t, "three voters", func() (bool, string) {

@@ -64,6 +64,7 @@ containerd|containerd|the container runtime of the Kubernetes nodes
 containernetworking-plugins|/usr/lib/cni/bridge|pod networking
 catatonit|catatonit|PID 1 of nodes and pod sandboxes
 ipset|ipset|NetworkPolicy enforcement
+xfsprogs|mkfs.xfs|volumes that can grow while they are mounted
 '
 # Additional packages for `tools/deps.sh monitoring`.
 readonly MONITORING='

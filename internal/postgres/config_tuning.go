@@ -22,11 +22,12 @@ func (w *configWriter) tune() error {
 		return nil
 	}
 	cf := w.config
-	// The host is not measured again while the server runs, so that a role change alters only what it has to.
+	// While the server runs, only the growth of the volume counts, so that a role change alters only what it has to.
 	if cf.host == nil || cf.Data.RequireStopped() == nil {
-		size, _, _ := datadir.VolumeSpace(cf.Data.Path("pg_wal")) // zero is unknown
-		cf.host = &tuning.Host{Memory: tuning.Memory(), WALVolume: size}
+		cf.host = &tuning.Host{Memory: tuning.Memory()}
 	}
+	size, _, _ := datadir.VolumeSpace(cf.Data.Path("pg_wal")) // zero is unknown
+	cf.host.WALVolume = max(cf.host.WALVolume, size)
 	user := lowerKeys(w.spec.Parameters)
 	connections, _ := strconv.Atoi(user["max_connections"]) // the agent always sets it
 	w.tuned = cf.host.Defaults(connections)

@@ -1,6 +1,7 @@
 package kube
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -41,6 +42,7 @@ func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 	}
 	log := host.Log.Named("kubernetes")
 	host.AddTask(reloadTask(agent, path, c))
+	host.AddTask(walGrowthTask(agent))
 	api, err := InCluster()
 	if err != nil {
 		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
@@ -121,6 +123,24 @@ func fileVersions(path string, c *config.Config) string {
 		}
 	}
 	return all.String()
+}
+
+// walGrowthTask returns a task that reloads the configuration when the file system of pg_wal has grown, because
+// pgha.tune derives max_wal_size from its size.
+func walGrowthTask(agent Agent) feature.Task {
+	var last int64
+	run := func(_ context.Context, env feature.Env) error {
+		size, _, _ := datadir.VolumeSpace(env.Postgres.Data.Path("pg_wal")) // zero while there is no data directory
+		last = cmp.Or(last, size)
+		// The size of a ZFS or Btrfs volume varies slightly.
+		if size <= last+last/100 {
+			return nil
+		}
+		last = size
+		env.Log.Info("the file system of pg_wal has grown; reloading", zap.Int64("size_bytes", size))
+		return agent.ReloadNow()
+	}
+	return feature.Task{Name: "reload after volume growth", Interval: volumeInterval, Run: run}
 }
 
 // newVolumes returns the growth of the local pod's claims.

@@ -16,7 +16,7 @@ const (
 	volumeInterval = 10 * time.Second
 	// growthDelay is how long a storage driver may take to expand a volume before that is reported.
 	growthDelay = 10 * time.Minute
-	// probeInterval is the time between two checks that autoscaling would be possible.
+	// probeInterval is the time between two checks that autoscaling is still possible.
 	probeInterval = 10 * time.Minute
 	volumeSource  = "volumes"
 )
@@ -147,7 +147,7 @@ func (v *Volumes) probe(ctx context.Context, name string, policy VolumePolicy, c
 	if next <= current {
 		return nil
 	}
-	if time.Since(state.probed) >= probeInterval {
+	if time.Since(state.probed) >= probeInterval || notExpandable(state.probeResult) {
 		state.probed, state.probeResult = time.Now(), v.API.resizeClaim(ctx, name, next, true)
 	}
 	if !notExpandable(state.probeResult) {
@@ -161,8 +161,8 @@ func resizeProblem(name string, c claim, want quantity, err error) []problem.Pro
 		return []problem.Problem{Codes().New(VolumeNotExpandable,
 			"claim %s cannot grow to %s: its storage class %q does not allow volume expansion",
 			name, want, c.Spec.StorageClassName).
-			WithRemedy("set allowVolumeExpansion in the StorageClass if its driver supports that; otherwise restore " +
-				"the previous size and turn off autoscaling")}
+			WithRemedy("set allowVolumeExpansion in the StorageClass if its driver supports that; otherwise move " +
+				"to another StorageClass, or restore the previous size and turn off autoscaling")}
 	}
 	return []problem.Problem{Codes().New(VolumeGrowthFailed, "could not enlarge claim %s to %s: %v", name, want, err).
 		WithRemedy("check the namespace's ResourceQuota and the members' Role")}

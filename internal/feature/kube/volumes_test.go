@@ -91,6 +91,8 @@ func TestVolumes_GrowOneStepAtATime(t *testing.T) {
 		policy.Size, free = 10*gib, 5*gib
 		policy.MaxCapacity, policy.MinFreePercentage, policy.ScalingFactor = 30*gib, 10, 1.2
 		check("autoscaling would fail", "10Gi volume_not_expandable")
+		admission.refusal = ""
+		check("the class was corrected", "10Gi")
 		policy.Size, admission.refusal = 20*gib, "exceeded quota"
 		check("another refusal", "10Gi volume_growth_failed")
 		admission.refusal = ""

@@ -92,7 +92,7 @@ for arch in $ARCHES; do
             tar)
                 name=pgha_${VERSION}_linux_$arch
                 tar -C "$work" -c --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-                    --transform "s,^pgha,$name," pgha | gzip -n >"$out/$name.tar.gz"
+                    --transform "s,^pgha,$name,S" pgha | gzip -n >"$out/$name.tar.gz" # S: not in link targets
                 ;;
             sbom)
                 for program in "${PROGRAMS[@]}" pgha-dump; do

@@ -165,7 +165,8 @@ func (a *app) capture(ctx context.Context, args []string) (string, error) {
 	var out strings.Builder
 	e := *a.env
 	e.stdout, e.stderr = &out, new(strings.Builder)
-	e.stdoutTTY, e.stderrTTY, e.command = false, false, ""
+	e.stdoutTTY, e.stderrTTY = false, false
+	e.command = "" // it names the user's kubeconfig and context
 	other := &app{env: &e}
 	root := other.rootCmd()
 	other.global = a.global

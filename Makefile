@@ -290,9 +290,9 @@ interop: build ## Test mixed clusters and migration with Patroni, and backups wi
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: backups
-backups: build build-dump ## Test backups, restores and dumps; needs micromamba or weed
-	@tools/deps.sh
-	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) backups \
+backups: build build-dump ## Test backups, restores and dumps; needs npm, and micromamba or weed
+	@tools/deps.sh dumps
+	@weed=$$(tools/seaweedfs.sh); azurite=$$(tools/azurite.sh); $(IN_MEMORY) PATH=$$azurite:$$PATH PGHA_WEED=$$weed $(STAGE) backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
 
 # Provides the servers of the consensus stores other than etcd.

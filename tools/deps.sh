@@ -83,7 +83,7 @@ chromium|chromium|the browser tests
 fonts-inter|/usr/share/fonts/*/inter|the font of the screenshots
 npm|npm|downloading axe-core
 '
-# Additional packages for `tools/deps.sh dumps`.
+# Additional packages for `tools/deps.sh dumps`, which the backup tests also need.
 readonly DUMPS='
 npm|npm|downloading the emulator of Azure Blob Storage
 '

@@ -169,8 +169,15 @@ func RunProbe(ctx context.Context, in io.Reader, out io.Writer) error {
 
 // probe lists the repository, and writes and deletes a few files in it. dir is an empty temporary directory.
 func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
-	hint := "check the URL, and export the credentials, such as PGBACKREST_REPO1_S3_KEY and PGBACKREST_REPO1_S3_KEY_SECRET"
-	if first := r.Settings.Repos[0]; first.Volume != nil {
+	hint := "check the URL, and export the credentials, such as "
+	switch first := r.Settings.Repos[0]; {
+	case first.S3 != nil:
+		hint += "PGBACKREST_REPO1_S3_KEY and PGBACKREST_REPO1_S3_KEY_SECRET"
+	case first.GCS != nil:
+		hint += "PGBACKREST_REPO1_GCS_KEY or PGBACKREST_REPO1_GCS_KEY_TYPE"
+	case first.Azure != nil:
+		hint += "PGBACKREST_REPO1_AZURE_ACCOUNT and PGBACKREST_REPO1_AZURE_KEY"
+	default:
 		path := r.Settings.Global[first.Name+"-path"]
 		hint = "mount storage that all hosts share there, and run: chown postgres: " + path
 		if _, err := os.Stat(path); err != nil { // pgBackRest would create it on the local disk

@@ -222,7 +222,8 @@ chart: ## Lint and render the Helm chart with helm, and validate the manifests a
 .PHONY: operator-test
 operator-test: deps ## Test the operator against a real API server; needs micromamba or kube-apiserver
 	@$(STAGE) operator-tidy go -C cmd/pgha-operator mod tidy -diff
-	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$${helm%/*}:$$PATH:$${api%/*}; \
+	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); kubectl=$$(tools/kube-tools.sh kubectl); \
+		export PATH=$${helm%/*}:$$PATH:$${api%/*}:$${kubectl%/*}; \
 		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 $(TEST_ARGS) ./...
 
 .PHONY: lint-operator

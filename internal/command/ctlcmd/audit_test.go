@@ -20,7 +20,7 @@ func TestCommands_AreAudited(t *testing.T) {
 	const (
 		changesNothing = `account, account list, backup, backup list, check-source, convert, doctor, dsn, history, list,
 			member, member list, operations, operations list, operations show, poolers, restore status, show-config,
-			report, store, store get, store list, topology, version, why`
+			report, store, store get, store list, topology, ui, version, why`
 		runsTheUsersSQL = `query`
 		requestsAnAgent = `account add, account remove, account set-password, account set-role, acknowledge-damage, apply,
 			backup adopt, backup now, backup verify, check-pages, demote-cluster, drill, failover, flush, notify, pause,

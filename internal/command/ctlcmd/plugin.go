@@ -94,7 +94,7 @@ func (p *plugin) adapt(cmd *cobra.Command) {
 		regexp.MustCompile(` (-c|-d|--promote) |^  pghactl edit-config$`).MatchString)
 	cmd.Example = strings.ReplaceAll(strings.Join(examples, "\n"), "pghactl ", pluginCommand+" ")
 	switch name := cmd.Name(); {
-	case isGroup, name == "convert", name == "check-source": // these need no cluster
+	case isGroup, name == "convert", name == "check-source", name == "ui": // these need no pod
 	case name == "report":
 		cmd.RunE = p.report
 	default:

@@ -44,7 +44,7 @@ func TestPlugin_SendsContentOfEveryFileFlag(t *testing.T) {
 	e, _, _ := offline()
 	walkCommands(newRootCmd(e), func(cmd *cobra.Command) {
 		cmd.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
-			special := slices.Contains([]string{"query", "report", "convert"}, cmd.Name()) || f.Name == "promote"
+			special := slices.Contains([]string{"query", "report", "convert", "ui"}, cmd.Name()) || f.Name == "promote"
 			if f.Value.Type() == "string" && strings.Contains(f.Usage, "file") && !special {
 				commands = append(commands, append(strings.Fields(cmd.CommandPath())[1:], "--"+f.Name+"="+file))
 			}

@@ -90,7 +90,7 @@ func addCommands(root *cobra.Command, a *app) {
 	}{
 		{"Inspect", []func(*app) *cobra.Command{
 			newListCmd, newTopologyCmd, newWhyCmd, newHistoryCmd, newDoctorCmd, newOperationsCmd, newPoolersCmd,
-			newReportCmd, newVersionCmd,
+			newReportCmd, newUICmd, newVersionCmd,
 		}},
 		{"Change roles", []func(*app) *cobra.Command{
 			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd,

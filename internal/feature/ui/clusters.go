@@ -22,6 +22,7 @@ const (
 )
 
 type clustersView struct {
+	Operator  bool // the rows are the resources of pgha-operator
 	Namespace string
 	Error     *notice
 	Rows      []clusterRow
@@ -33,6 +34,10 @@ type clusterRow struct {
 	Tone                 tone
 	Status, Leader       string
 	Members, Replication string
+
+	// These are set only for a resource. Forward is the command that makes its UI reachable.
+	Namespace, Backup, Forward string
+	Notes                      []string
 }
 
 func (h *Handler) getClusters(w http.ResponseWriter, r *http.Request) {

@@ -69,7 +69,7 @@ func parseTemplates(assets map[string]asset) *template.Template {
 type page struct {
 	Title                 string
 	Section               string // the current entry of the navigation
-	Scope, Agent, Version string
+	Scope, Agent, Version string // Agent is empty on the OperatorPage
 	URL                   string
 	Session               session // zero unless signed in
 	// ReadOnly is the reason why nobody can sign in, or empty.

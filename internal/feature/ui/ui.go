@@ -148,14 +148,17 @@ const (
 	maxFormBytes = 16 << 10
 )
 
-// ServeHTTP serves a request for a path below Path.
-func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	header := w.Header()
+func setSecurityHeaders(header http.Header) {
 	header.Set("Content-Security-Policy", contentSecurityPolicy)
 	header.Set("X-Content-Type-Options", "nosniff")
 	header.Set("Referrer-Policy", "same-origin")
 	header.Set("Cross-Origin-Resource-Policy", "same-origin")
 	header.Set("Cache-Control", "no-store")
+}
+
+// ServeHTTP serves a request for a path below Path.
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	setSecurityHeaders(w.Header())
 	if err := http.NewCrossOriginProtection().Check(r); err != nil {
 		h.fail(w, r, http.StatusForbidden, "The request came from another site", "Nothing was changed.")
 		return

@@ -41,6 +41,7 @@ func pages(t *testing.T) map[string]string {
 	} {
 		pages[name] = s.do(v, Path+path, nil).body
 	}
+	pages["clusters-operator"] = operatorPageFixture()
 	s.accounts.Store(map[string]account.Account{"alice": account.New(account.Operator, password)})
 	pages["actions-operator"] = s.do(s.signInAs("alice"), Path+"/actions", nil).body
 	pages["review"] = s.do(v, workMem, url.Values{"value": {"16MB"}}).body
@@ -70,6 +71,7 @@ func TestViews_Fixtures(t *testing.T) {
 		"history-three":             {"Failover from pg-2 to pg-3", "950 ms", "detect 700 ms", `href="/ui/rules/race.acquire"`},
 		"backups":                   {"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in"},
 		"clusters":                  {"billing", "no leader", "this cluster"},
+		"clusters-operator":         {"in shop", "3 h ago", "port-forward sts/orders-pgha", "&lt;img src=x", "and 2 more"},
 	} {
 		for _, text := range texts {
 			if !strings.Contains(all[name], text) {

@@ -17,9 +17,16 @@ import (
 // does not exist, only the environment is used.
 //
 // The result is complete and valid. If the sources could be read, an error has the type Problems and lists all
-// problems.
+// problems. For a member that already belongs to a cluster, invalid cluster settings are only Mistakes.
 func Load(path string, environ []string) (*Config, error) {
-	return load(path, environ, (*Config).Validate)
+	c, err := load(path, environ, (*Config).Validate)
+	if found, invalid := errors.AsType[Problems](err); invalid {
+		if c, again := load(path, environ, (*Config).validateWithSavedSettings); again == nil {
+			c.Mistakes = found
+			return c, nil
+		}
+	}
+	return c, err
 }
 
 // LoadClient is like Load for a client such as pghactl. The settings of the local server may be missing.

@@ -1,0 +1,65 @@
+package config
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestLoad_InvalidClusterSettingsStopOnlyANewMember(t *testing.T) {
+	const (
+		member = "scope: s\nname: a\netcd3: {host: 'e:2379'}\nrestapi: {listen: '10.0.0.1:8008'}\n" +
+			"postgresql: {listen: '10.0.0.1:5432', data_dir: %s/data,\n" +
+			"  authentication: {superuser: {username: p}, replication: {username: r}}}\n"
+		version, saved = "data/PG_VERSION", "data.pgha/" + SavedDynamicFile
+		typo           = "bootstrap: {dcs: {ttl: 30s}}\npgha: {declared: {ttl: 30s}}"
+	)
+	existing := map[string]string{version: "17", saved: `{"ttl":20,"synchronous_mode":"quorum"}`}
+	for name, tt := range map[string]struct {
+		settings, problem string
+		files             map[string]string
+		starts            bool
+	}{
+		"as the chart writes it": {typo, `pgha.declared.ttl: "30s"`, existing, true},
+		"backup":                 {"bootstrap: {}\npgha: {backup: 'ftp://host'}", "pgha.backup", existing, true},
+		"no data":                {typo, "pgha.declared.ttl", map[string]string{saved: existing[saved]}, false},
+		"nothing saved":          {typo, "pgha.declared.ttl", map[string]string{version: "17"}, false},
+		"damaged file":           {typo, "pgha.declared.ttl", map[string]string{version: "17", saved: "{"}, false},
+		"a member's own setting": {"pgha: {declared: {ttl: 30s}, ui: on-demand}", "pgha.ui", existing, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			write := func(name, text string) {
+				path := filepath.Join(dir, name)
+				if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+					t.Fatal(err)
+				}
+				if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			write("pgha.yml", fmt.Sprintf(member, dir)+tt.settings)
+			for name, text := range tt.files {
+				write(name, text)
+			}
+			c, err := Load(filepath.Join(dir, "pgha.yml"), nil)
+			if (err == nil) != tt.starts {
+				t.Fatalf("got the error %v", err)
+			}
+			if tt.starts {
+				err = c.Mistakes
+				if c.Pgha.Declared != nil || c.Pgha.DeclaredID != "" {
+					t.Errorf("the member declares %v", c.Pgha.Declared)
+				}
+				if raw, err := c.InitialDynamic(); err != nil || !strings.Contains(string(raw), "quorum") {
+					t.Errorf("the initial settings are %s, %v", raw, err)
+				}
+			}
+			if !strings.Contains(err.Error(), tt.problem) {
+				t.Errorf("got %v, want %s", err, tt.problem)
+			}
+		})
+	}
+}

@@ -57,6 +57,12 @@ var invalidValues = []struct{ values, message string }{
 	{"commonLabels: {role: a}", `commonLabels.role="a": is set by the chart`},
 	{"podLabels: {helm.sh/chart: a}", `podLabels.helm.sh/chart="a": is set by the chart`},
 	{"{networkPolicy: {enabled: false}, access: {from: namespace}}", `access.from="namespace": has no effect`},
+	// Values that the agents or the poolers would reject.
+	{"settings: {ttl: 30s}", `settings.ttl="30s": expected a number of seconds without a unit`},
+	{"settings: {failsafe_mode: maybe}", `settings.failsafe_mode="maybe": expected true or false`},
+	{"settings: {pgha: {failover_method: vote}}", `settings.pgha.failover_method="vote": expected quorum or time`},
+	{"settings: {pgha: x}", `settings.pgha="x": expected a mapping`},
+	{"pooler: {enabled: true, settings: {listen_port: 1}}", `pooler.settings.listen_port=1: pgha sets it`},
 	// Values that are out of range.
 	{"user: {uid: 0}", `at '/user/uid'`},
 	{"persistence: {autoscaling: {scalingFactor: 1}}", `at '/persistence/autoscaling/scalingFactor'`},
@@ -86,6 +92,15 @@ func TestValues_InvalidValuesAreRejectedWithHint(t *testing.T) {
 		if _, err := render(tt.values); err == nil || !strings.Contains(err.Error(), tt.message) {
 			t.Errorf("%s: got error %v, want %q", tt.values, err, tt.message)
 		}
+	}
+}
+
+func TestValues_SettingsInPatronisSpellingAreAccepted(t *testing.T) {
+	t.Parallel()
+	const values = `settings: {ttl: "30", loop_wait: null, failsafe_mode: "on", member_slots_ttl: 30min,
+  master_stop_timeout: -1, maximum_lag_on_failover: 10737418240, key_of_another_program: x, pgha: {prewarm: true}}`
+	if _, err := render(values); err != nil {
+		t.Error(err)
 	}
 }
 

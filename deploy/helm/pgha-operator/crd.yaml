@@ -689,6 +689,21 @@ spec:
                   nullable: true
                   pattern: ^([a-z]([-a-z0-9]*[a-z0-9])?)?$
                   type: string
+                helperResources:
+                  description: Requests and limits of the small containers (gateway, addresses, certificate and the test). By default they have 64Mi of memory, and a CPU limit of 200m if the main container of their pod has a CPU limit.
+                  nullable: true
+                  properties:
+                    limits:
+                      additionalProperties:
+                        x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                      type: object
+                    requests:
+                      additionalProperties:
+                        x-kubernetes-preserve-unknown-fields: true
+                      nullable: true
+                      type: object
+                  type: object
                 image:
                   description: The image for PostgreSQL, etcd, HAProxy and PgBouncer, built from deploy/docker/Dockerfile.
                   nullable: true
@@ -1443,6 +1458,7 @@ spec:
                       type: string
                     name:
                       description: '{cluster} is RELEASE-pgha; {role} is in lower case, with - for _'
+                      maxLength: 128
                       nullable: true
                       pattern: \{role\}
                       type: string

@@ -137,6 +137,9 @@ tls:
 resources:
   requests: {cpu: 500m} # the memory request defaults to the limit, which protects the pod under memory pressure
   limits: {memory: 1Gi} # no CPU limit, because throttling would also delay the fencer
+# Requests and limits of the small containers (gateway, addresses, certificate and the test). By default they have 64Mi
+# of memory, and a CPU limit of 200m if the main container of their pod has a CPU limit.
+helperResources: {}
 # Node labels that members require, for example {disk: fast}. Also the default for etcd and the proxy.
 nodeSelector: {}
 tolerations: [] # likewise: [{key: workload, operator: Equal, value: database, effect: NoSchedule}]

@@ -103,3 +103,16 @@ func TestSettings_RefusesToOverrideLogins(t *testing.T) {
 		}
 	}
 }
+
+// The chart refuses these settings before a pooler would exit because of them.
+func TestFixedSettings_AreKnownToTheChart(t *testing.T) {
+	chart, err := os.ReadFile("../../../deploy/helm/pgha/templates/_pooler.tpl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name := range (Config{}).fixedSettings() {
+		if !strings.Contains(string(chart), `"`+name+`"`) {
+			t.Errorf("pgha.checkPooler does not list %s", name)
+		}
+	}
+}

@@ -111,6 +111,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if not (has (int $v.etcd.replicas) (list 1 3 5 7)) }}
 {{- $errors = append $errors (list "etcd.replicas" $v.etcd.replicas "must be 1, 3, 5 or 7; an even number does not improve fault tolerance") }}
 {{- end }}
+{{- $errors = concat $errors (include "pgha.checkSettings" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkStore" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkVersion" . | fromJsonArray) }}
 {{- if and $v.etcd.hosts $v.etcd.srv }}

@@ -24,7 +24,7 @@
   volumeMounts:
     {{- include "pgha.mounts" . | nindent 4 }}
 - name: addresses
-  {{- include "pgha.container" (list $ (include "pgha.helperResources" $ | fromYaml) false) | nindent 2 }}
+  {{- include "pgha.container" (list $ (include "pgha.helperResources" (list $ $resources "10m") | fromJson) false) | nindent 2 }}
   # The proxies face the clients, so they have no credentials. They read the addresses from the agents.
   command:
     - pgha-agent

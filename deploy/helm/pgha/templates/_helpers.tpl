@@ -186,9 +186,24 @@ securityContext: {{- toYaml $security | nindent 2 }}
 resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 
-{{/* The resources of a container that runs only a small command of pgha-agent. */}}
+{{/* The resources of a container that runs only a small command, as JSON: (list $ MAIN_RESOURCES CPU_REQUEST). A quota
+and the QoS class depend on all containers of a pod, so it has a CPU limit if the main container has one, and requests
+all of it if that does. */}}
 {{- define "pgha.helperResources" -}}
-{requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 64Mi}}
+{{- $given := (first .).Values.helperResources | default dict }}{{ $main := index . 1 | default dict }}
+{{- $mainLimit := get ($main.limits | default dict) "cpu" }}
+{{- $mainRequest := get ($main.requests | default dict) "cpu" | default $mainLimit }}
+{{- $limits := merge (deepCopy ($given.limits | default dict)) (dict "memory" "64Mi") }}
+{{- $requests := dict "cpu" (last .) "memory" $limits.memory }}
+{{- if $mainLimit }}
+{{- $limits = merge $limits (dict "cpu" "200m") }}
+{{- if eq (include "pgha.millicores" $mainRequest) (include "pgha.millicores" $mainLimit) }}{{ $_ := set $requests "cpu" $limits.cpu }}{{ end }}
+{{- end }}
+{{- dict "requests" (mergeOverwrite $requests ($given.requests | default dict)) "limits" $limits | toJson }}
+{{- end }}
+
+{{- define "pgha.millicores" -}}
+{{ mulf (toString . | trimSuffix "m" | float64) (ternary 1 1000 (hasSuffix "m" (toString .))) }}
 {{- end }}
 
 {{/* Keeps a container of a terminating pod running as long as another one listens on the given port. */}}

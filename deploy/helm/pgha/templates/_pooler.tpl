@@ -17,7 +17,7 @@ faces the clients. */}}
 {{- $hosts = append $hosts (print (include "pgha.name" $) "-pooler" (replace "%s" $.Release.Namespace .)) }}
 {{- end -}}
 - name: certificate
-  {{- include "pgha.container" (list $ (include "pgha.helperResources" $ | fromYaml) false) | nindent 2 }}
+  {{- include "pgha.container" (list $ (include "pgha.helperResources" (list $ $.Values.pooler.resources "10m") | fromJson) false) | nindent 2 }}
   command: [pgha-agent, tls, issue, --out=/etc/pgha-tls, {{ print "--hosts=" (join "," $hosts) | quote }}]
   env: {{- include "pgha.clusterSecretVariable" $ | nindent 4 }}
   volumeMounts: [{name: tls, mountPath: /etc/pgha-tls}]
@@ -36,6 +36,11 @@ faces the clients. */}}
 {{- range $name, $value := $p.settings }}
 {{- if eq $name "pool_mode" }}
 {{- $errors = append $errors (list "pooler.settings.pool_mode" $value "use pooler.poolMode") }}
+{{- else if has $name (list "listen_addr" "listen_port" "unix_socket_dir" "auth_file" "auth_user" "auth_query" "admin_users"
+  "client_tls_cert_file" "client_tls_key_file" "server_tls_ca_file" "so_reuseport" "pidfile" "user") }}
+{{- $errors = append $errors (list (print "pooler.settings." $name) $value "pgha sets it; remove it") }}
+{{- else if regexMatch "[\r\n]" (toString $value | trim) }}
+{{- $errors = append $errors (list (print "pooler.settings." $name) $value "must be one line") }}
 {{- end }}
 {{- end }}
 {{- with $v.credentials.existingSecret }}

@@ -14,7 +14,7 @@
 {{- with $v.etcd.hosts | default $v.etcd.srv }}
 {{- $errors = append $errors (list "etcd" . (printf "conflicts with store.type=%s" $type)) }}
 {{- end }}
-{{- if lt (int ($v.settings.ttl | default 30)) 5 }}
+{{- if and (regexMatch "^[-0-9.]+$" (toString $v.settings.ttl)) (lt (int ($v.settings.ttl | default 30)) 5) }}
 {{- $errors = append $errors (list "settings.ttl" $v.settings.ttl (printf "must be at least 5 with store.type=%s" $type)) }}
 {{- end }}
 {{- end }}

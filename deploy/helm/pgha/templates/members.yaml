@@ -134,9 +134,8 @@ spec:
 {{- end }}
         # RBAC cannot limit a patch to labels, so this container holds the token and refuses all other changes.
         - name: gateway
-{{- $resources := include "pgha.helperResources" $ | fromYaml }}
 {{- /* The request is the container's share of a busy node, and the lease renewals must get through in time. */}}
-{{- if eq .Values.store.type "kubernetes" }}{{ $_ := set $resources.requests "cpu" "100m" }}{{ end }}
+{{- $resources := include "pgha.helperResources" (list $ $set.resources (ternary "100m" "10m" (eq .Values.store.type "kubernetes"))) | fromJson }}
           {{- include "pgha.container" (list $ $resources false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
           args:

@@ -12,7 +12,7 @@ spec:
   restartPolicy: Never
   containers:
     - name: client
-      {{- include "pgha.container" (list $ .Values.proxy.resources false) | nindent 6 }}
+      {{- include "pgha.container" (list $ (include "pgha.helperResources" (list $ .Values.resources "100m") | fromJson) false) | nindent 6 }}
       env:
         {{- include "pgha.secret" (list $ "SUPERUSER" "username") | nindent 8 }}
         {{- include "pgha.secret" (list $ "PGPASSWORD" "admin") | nindent 8 }}

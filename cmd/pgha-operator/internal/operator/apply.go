@@ -22,10 +22,13 @@ var errNewerChart = errors.New("the operator's chart has changed, and this spec 
 
 // apply makes the objects of c match the chart. It changes nothing until all checks and a dry run have passed.
 func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error {
+	if err := checkSize(c); err != nil {
+		return err
+	}
 	last := c.applied()
 	// A cluster stays on its chart until its resource changes, and even then pods are replaced only on request.
 	keepPods := last.Chart != "" && last.Chart != want.Chart && last.Restart == want.Restart && last.Image == want.Image
-	if keepPods && last.Spec == want.Spec && c.mainSet() != nil {
+	if keepPods && last.Spec == want.Spec && len(c.missing) == 0 {
 		return nil
 	}
 	if err := r.checkMembers(c); err != nil {
@@ -40,6 +43,9 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 		return err
 	}
 	if err := errors.Join(r.rights.check(c, objects), checkName(c, objects)); err != nil {
+		return err
+	}
+	if err := checkSettings(objects); err != nil {
 		return err
 	}
 	// The main StatefulSet goes last, because its revision states that everything has been applied.
@@ -89,10 +95,12 @@ func isKept(o *unstructured.Unstructured) bool { return o.GetAnnotations()[keepA
 // checkMembers enforces the operator's bounds.
 func (r *reconciler) checkMembers(c *cluster) error {
 	var spec struct {
-		Replicas  *int64
-		Instances []struct{ Replicas *int64 }
+		Replicas  *int64 `json:"replicas"`
+		Instances []struct {
+			Replicas *int64 `json:"replicas"`
+		} `json:"instances"`
 	}
-	err := errors.Join(convert(r.chart.chart.Values, &spec), convert(c.values, &spec))
+	err := errors.Join(decodeAsServer(r.chart.chart.Values, &spec), decodeAsServer(c.values, &spec))
 	if err != nil || spec.Replicas == nil {
 		return errors.Join(errors.New("spec.replicas: must be a number"), err)
 	}
@@ -214,7 +222,7 @@ func (r *reconciler) planEtcdGrowth(ctx context.Context, c *cluster) (grow func(
 func leaseName(objects []*unstructured.Unstructured) string {
 	for _, o := range objects {
 		var role rbacv1.Role
-		if o.GetKind() != "Role" || convert(o, &role) != nil {
+		if o.GetKind() != "Role" || decodeAsServer(o, &role) != nil {
 			continue
 		}
 		for _, rule := range role.Rules {

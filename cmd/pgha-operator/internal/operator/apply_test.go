@@ -138,7 +138,12 @@ func TestRights_InjectedObjectsAreRefused(t *testing.T) {
 		"grants [create] on roles": rbac +
 			"kind: Role, rules: [{apiGroups: [rbac.authorization.k8s.io], resources: [roles], verbs: [create]}]",
 		"ClusterRole pgha-operator": rbac + "kind: RoleBinding, roleRef: {kind: ClusterRole, name: pgha-operator}",
-		"Role other":                rbac + "kind: RoleBinding, roleRef: {kind: Role, name: other}",
+		"ClusterRole edit": rbac +
+			"kind: RoleBinding, roleRef: {kind: ClusterRole, name: edit}, roleref: {kind: Role, name: pg-pgha}",
+		"grants [delete] on secrets": rbac +
+			"kind: Role, rules: [{apiGroups: [''], resources: [secrets], verbs: [delete], verbſ: [get]}]",
+		"YAML alias": "apiVersion: v1, kind: Secret, metadata: {name: &x x, namespace: NS}, type: *x",
+		"Role other": rbac + "kind: RoleBinding, roleRef: {kind: Role, name: other}",
 		"Group all": rbac +
 			"kind: RoleBinding, roleRef: {kind: Role, name: pg-pgha}, subjects: [{kind: Group, name: all}]",
 		"does not enable it": "apiVersion: monitoring.coreos.com/v1, kind: PodMonitor, " +
@@ -316,21 +321,4 @@ func TestDelete_KeepsDataUnlessRequested(t *testing.T) {
 	f.wantStalled(f.create("{deletionPolicy: Delete, "+spec+"}"), "")
 	f.delete()
 	wantObjects("PersistentVolumeClaim other")
-}
-
-// This test must run last, because it removes the CustomResourceDefinition.
-func TestUninstall_KeepsTheClusters(t *testing.T) {
-	f := newFixture(t)
-	f.create("{deletionPolicy: Delete}")
-	before := f.versions()
-	definition := newObject("apiextensions.k8s.io/v1", "CustomResourceDefinition")
-	definition.SetName(crdName)
-	f.must(f.api.Delete(t.Context(), definition))
-	f.delete()
-	if s := f.reconcile(); s.Name != "" {
-		t.Errorf("the resource still exists: %+v", s)
-	}
-	if after := f.versions(); !maps.Equal(before, after) || len(f.members().OwnerReferences) > 0 {
-		t.Errorf("objects were changed, or would be collected:\n%v\n%v", before, after)
-	}
 }

@@ -36,11 +36,11 @@ func mustRecreate(live, o *unstructured.Unstructured) bool {
 	switch o.GetKind() {
 	case "StatefulSet":
 		var before, after appsv1.StatefulSet
-		return convert(live, &before) == nil && convert(o, &after) == nil && (before.DeletionTimestamp != nil ||
+		return convert(live, &before) == nil && decodeAsServer(o, &after) == nil && (before.DeletionTimestamp != nil ||
 			!slices.EqualFunc(before.Spec.VolumeClaimTemplates, after.Spec.VolumeClaimTemplates, sameTemplate))
 	case "PersistentVolumeClaim":
 		var before, after corev1.PersistentVolumeClaim
-		if convert(live, &before) != nil || convert(o, &after) != nil || !neverBound(&before) {
+		if convert(live, &before) != nil || decodeAsServer(o, &after) != nil || !neverBound(&before) {
 			return false
 		}
 		if after.Spec.StorageClassName == nil && !setsStorageClass(live) { // Kubernetes has added the default
@@ -84,7 +84,7 @@ func (r *reconciler) makeWay(ctx context.Context, c *cluster, o *unstructured.Un
 	var set appsv1.StatefulSet
 	if err = client.IgnoreNotFound(err); err != nil || o.GetKind() != "StatefulSet" {
 		return err
-	} else if err := convert(o, &set); err != nil {
+	} else if err := decodeAsServer(o, &set); err != nil {
 		return err
 	}
 	return r.deleteUnboundClaims(ctx, &set)
@@ -155,7 +155,7 @@ func (r *reconciler) missingVolumes(ctx context.Context, p *corev1.Pod) (missing
 		switch {
 		case apierrors.IsNotFound(err):
 			missing = append(missing, fmt.Sprintf("pod %s needs %s %s, which does not exist", p.Name, kind, name))
-		case err == nil && v.PersistentVolumeClaim != nil && convert(o, &claim) == nil && claim.Spec.VolumeName == "":
+		case err == nil && v.PersistentVolumeClaim != nil && decodeAsServer(o, &claim) == nil && claim.Spec.VolumeName == "":
 			class, _, _ := unstructured.NestedString(o.Object, "spec", "storageClassName")
 			missing = append(missing, fmt.Sprintf("claim %s has no volume (StorageClass %q, %s, %s)",
 				name, class, claim.Spec.Resources.Requests.Storage(), claim.Spec.AccessModes))

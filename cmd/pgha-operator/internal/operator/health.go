@@ -34,6 +34,8 @@ type observation struct {
 	status report.Status
 	// config is the report.Checksum of the ConfigMap.
 	config string
+	// refused is why a pod could not be created, and unserved a Service without endpoints. Both may be empty.
+	refused, unserved string
 }
 
 // bestStatus prefers the status of a leader that accepts writes, and then the newest epoch. A failed leader cannot
@@ -103,6 +105,12 @@ func (o observation) assess(c *cluster, changing bool) health {
 		}
 		return health{reason: "Stopped", message: "spec.shutdown is true", ready: true}
 	}
+	if message := c.describeMissing(); message != "" {
+		return health{reason: "ObjectMissing", message: message, degraded: true, progressing: changing}
+	}
+	if o.refused != "" {
+		return health{reason: "PodRefused", message: o.refused, degraded: true, progressing: changing}
+	}
 	if message := o.blockedPod(); message != "" {
 		return health{reason: "PodFailing", message: message, degraded: true, progressing: changing}
 	}
@@ -166,6 +174,9 @@ func (o observation) shortfall(c *cluster) (reason, message string) {
 			return "PodNotReady", fmt.Sprintf("%d of %d pods of StatefulSet %s are ready",
 				set.Status.ReadyReplicas, *set.Spec.Replicas, set.Name)
 		}
+	}
+	if o.unserved != "" {
+		return "NoEndpoint", "Service " + o.unserved + " has no endpoint"
 	}
 	if o.status.Critical != "" {
 		return "Problem", o.status.Critical

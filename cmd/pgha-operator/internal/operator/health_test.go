@@ -62,6 +62,10 @@ func TestAssess_Conditions(t *testing.T) {
 		"critical problem": {func(_ *cluster, o *observation) {
 			o.status.Critical = "disk full"
 		}, "Problem", "Progressing"},
+		"no endpoint": {func(_ *cluster, o *observation) { o.unserved = "pg" }, "NoEndpoint", "Progressing"},
+		"no Service": {func(c *cluster, _ *observation) {
+			c.missing = []string{"Service pg"}
+		}, "ObjectMissing", "ObjectMissing"},
 		"old settings": {func(_ *cluster, o *observation) { o.config = "new" }, "Progressing", "Progressing"},
 		"pending restart": {func(_ *cluster, o *observation) {
 			o.status.Pending = "restart"

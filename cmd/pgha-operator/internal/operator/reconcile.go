@@ -18,6 +18,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/client-go/discovery"
 	"k8s.io/client-go/rest"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -41,6 +42,7 @@ type reconciler struct {
 	api    client.Client
 	pods   client.Reader
 	chart  *renderer
+	raw    rest.Interface // see readResource
 	rights rights
 	// attempts maps the UID of each resource to its last attempt.
 	attempts sync.Map
@@ -59,7 +61,11 @@ func newReconciler(config *rest.Config, files fs.FS, o options) (*reconciler, er
 	if err != nil {
 		return nil, fmt.Errorf("could not create the Kubernetes client: %w", err)
 	}
-	r := &reconciler{options: o, api: client.WithFieldOwner(api, manager), pods: api}
+	untyped, err := discovery.NewDiscoveryClientForConfig(config)
+	if err != nil {
+		return nil, fmt.Errorf("could not create the Kubernetes client: %w", err)
+	}
+	r := &reconciler{options: o, api: client.WithFieldOwner(api, manager), pods: api, raw: untyped.RESTClient()}
 	if r.chart, err = newRenderer(config, files); err != nil {
 		return nil, fmt.Errorf("could not load the chart: %w", err)
 	}
@@ -70,11 +76,11 @@ func newReconciler(config *rest.Config, files fs.FS, o options) (*reconciler, er
 
 // Reconcile applies one resource, passes its requests on and updates its status.
 func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.Result, error) {
-	resource := newResource()
 	if request.Name == "" { // an object without instanceLabel
 		return ctrl.Result{}, nil
 	}
-	if err := r.api.Get(ctx, request.NamespacedName, resource); err != nil {
+	resource, size, err := r.readResource(ctx, request.NamespacedName)
+	if err != nil {
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
 	deleted := resource.GetDeletionTimestamp() != nil
@@ -85,7 +91,7 @@ func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.
 	}
 	c, err := decode(resource)
 	if err == nil {
-		err = r.readSets(ctx, c)
+		c.weight, err = size, r.readSets(ctx, c)
 	}
 	if err != nil {
 		return ctrl.Result{}, err
@@ -103,7 +109,7 @@ func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.
 		return ctrl.Result{}, err
 	}
 	next := max(time.Until(last.next), time.Second)
-	if outdated {
+	if outdated || slices.ContainsFunc(c.sets, lacksPods) { // Events are not watched
 		next = min(next, rolloutInterval)
 	}
 	return ctrl.Result{RequeueAfter: next}, nil
@@ -116,7 +122,7 @@ func (r *reconciler) readSets(ctx context.Context, c *cluster) error {
 	}
 	// Anyone who can create a StatefulSet can give it the label.
 	c.sets = slices.DeleteFunc(sets.Items, func(set appsv1.StatefulSet) bool { return !appliedByOperator(&set) })
-	return nil
+	return r.readMissing(ctx, c)
 }
 
 func (r *reconciler) setFinalizer(
@@ -126,7 +132,7 @@ func (r *reconciler) setFinalizer(
 	if !change(resource, finalizer) {
 		return nil
 	}
-	return client.IgnoreNotFound(r.api.Patch(ctx, resource, patch))
+	return client.IgnoreNotFound(r.patchResource(ctx, resource, patch))
 }
 
 // wanted returns the revision that c describes. It keeps the default image with which the cluster was created, and the
@@ -168,7 +174,8 @@ func (r *reconciler) applyIfDue(ctx context.Context, c *cluster) attempt {
 	want := r.wanted(c)
 	stored, _ := r.attempts.Load(c.GetUID())
 	last, _ := stored.(attempt)
-	if last.revision == want && time.Now().Before(last.next) && (last.err != nil || c.mainSet() != nil) {
+	complete := c.mainSet() != nil && len(c.missing) == 0
+	if last.revision == want && time.Now().Before(last.next) && (last.err != nil || complete) {
 		return last
 	}
 	last = attempt{revision: want, next: time.Now().Add(repairInterval), err: r.apply(ctx, c, want)}

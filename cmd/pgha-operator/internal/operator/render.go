@@ -73,11 +73,12 @@ func (r *renderer) render(ctx context.Context, c *cluster, want revision) ([]*un
 	if err != nil {
 		return nil, chartError(err)
 	}
+	maps.DeleteFunc(manifests, func(name, _ string) bool { return path.Ext(name) != ".yaml" })
+	if err := checkRendered(manifests); err != nil {
+		return nil, err
+	}
 	var objects []*unstructured.Unstructured
 	for _, name := range slices.Sorted(maps.Keys(manifests)) {
-		if path.Ext(name) != ".yaml" {
-			continue
-		}
 		parsed, err := parse(manifests[name])
 		if err != nil {
 			return nil, fmt.Errorf("a value in the spec makes %s invalid: %w", name, err)
@@ -130,6 +131,9 @@ func stamp(objects []*unstructured.Unstructured, c *cluster, want revision) erro
 			continue
 		}
 		o.SetAnnotations(with(o.GetAnnotations(), appliedAnnotation, string(text)))
+		if isMainSet(o) {
+			o.SetAnnotations(with(o.GetAnnotations(), inventoryAnnotation, inventory(objects)))
+		}
 		if want.Restart != "" {
 			field := []string{"spec", "template", "metadata", "annotations", restartAnnotation}
 			if err := unstructured.SetNestedField(o.Object, want.Restart, field...); err != nil {

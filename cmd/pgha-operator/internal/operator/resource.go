@@ -10,6 +10,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	serverjson "k8s.io/apimachinery/pkg/util/json"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pgha/pgha/internal/feature/kube/report"
@@ -88,6 +89,9 @@ type cluster struct {
 	deletionPolicy any
 	status         status
 	sets           []appsv1.StatefulSet
+	// weight is that of the spec, and missing describes the applied objects that no longer exist.
+	weight  int
+	missing []string
 }
 
 func newResource() *unstructured.Unstructured { return newObject(apiVersion, kind) }
@@ -106,7 +110,17 @@ func decode(resource *unstructured.Unstructured) (*cluster, error) {
 	return c, nil
 }
 
-// convert copies from to another type through its JSON form.
+// decodeAsServer is like convert, but matches keys case-sensitively, as the API server and the templates do. Otherwise
+// a harmless roleref could hide the roleRef that takes effect.
+func decodeAsServer(from, to any) error {
+	text, err := json.Marshal(from)
+	if err != nil {
+		return err
+	}
+	return serverjson.Unmarshal(text, to)
+}
+
+// convert copies from to another type through its JSON form. To check a spec or a rendered object, use decodeAsServer.
 func convert(from, to any) error {
 	text, err := json.Marshal(from)
 	if err != nil {

@@ -75,7 +75,7 @@ func (r rights) check(c *cluster, objects []*unstructured.Unstructured) error {
 
 func (r rights) checkRole(o *unstructured.Unstructured) error {
 	var role rbacv1.Role
-	if err := convert(o, &role); err != nil {
+	if err := decodeAsServer(o, &role); err != nil {
 		return err
 	}
 	for _, rule := range role.Rules {
@@ -96,7 +96,7 @@ func (r rights) checkRole(o *unstructured.Unstructured) error {
 
 func checkBinding(o *unstructured.Unstructured, objects []*unstructured.Unstructured) error {
 	var binding rbacv1.RoleBinding
-	if err := convert(o, &binding); err != nil {
+	if err := decodeAsServer(o, &binding); err != nil {
 		return err
 	}
 	ref := binding.RoleRef

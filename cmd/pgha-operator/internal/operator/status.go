@@ -46,7 +46,7 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	changing := before.Applied != s.Applied || meta.IsStatusConditionTrue(before.Conditions, conditionProgressing) ||
 		findRequest(o.status.Requests, report.Switchover).State == report.Running
 	h := o.assess(c, changing)
-	if !h.ready {
+	if !h.ready && o.refused == "" {
 		h.message = cmp.Or(r.waitingPod(ctx, o), h.message)
 	}
 	progress := meta.FindStatusCondition(before.Conditions, conditionProgressing)
@@ -59,6 +59,9 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	if failure != nil {
 		h = health{
 			reason: "NotApplied", message: failure.Error(), stalled: true, degraded: h.degraded && applied.Chart != "",
+		}
+		if missing := c.describeMissing(); missing != "" {
+			h.message, h.degraded = missing+" until the spec can be applied: "+h.message, true
 		}
 	}
 	healthy, others := o.members(c)
@@ -78,7 +81,7 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	return r.writeStatus(ctx, c, before)
 }
 
-func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, _ error) {
+func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, err error) {
 	var pods corev1.PodList
 	if err := r.pods.List(ctx, &pods, c.pods()...); err != nil {
 		return o, fmt.Errorf("could not list the pods: %w", err)
@@ -94,8 +97,12 @@ func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, _ 
 			return o, fmt.Errorf("could not read the ConfigMap: %w", err)
 		}
 		o.config = report.Checksum(func(name string) string { return config.Data[name] })
+		if o.unserved, err = r.unservedService(ctx, c); err != nil {
+			return o, err
+		}
 	}
-	return o, nil
+	o.refused, err = r.refusedPod(ctx, c, o.pods)
+	return o, err
 }
 
 // merge returns the published state. The history is kept while no leader publishes it, so that no Event is repeated.
@@ -187,7 +194,7 @@ func (r *reconciler) writeStatus(ctx context.Context, c *cluster, before status)
 	}
 	patch := client.MergeFrom(c.DeepCopy())
 	c.Object["status"] = next
-	if err := r.api.Status().Patch(ctx, c.Unstructured, patch); err != nil {
+	if err := r.patchResource(ctx, c.Unstructured, patch, "status"); err != nil {
 		return client.IgnoreNotFound(fmt.Errorf("could not update the status: %w", err))
 	}
 	for _, e := range events(before, c.status) {

@@ -17,9 +17,10 @@ rules:
   - {apiGroups: [pgha.github.io], resources: [pghaclusters/status], verbs: [patch]}
   - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [pghaclusters.pgha.github.io], verbs: [get]}
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
-  - {apiGroups: [apps], resources: [statefulsets], verbs: [watch]}
+  - {apiGroups: [""], resources: [events], verbs: [list]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
 {{- range $rights.objects }}
-  - {apiGroups: [{{ include "operator.group" .apiVersion | quote }}], resources: [{{ .resource }}], verbs: [get, list, create, patch, delete]}
+  - {apiGroups: [{{ include "operator.group" .apiVersion | quote }}], resources: [{{ .resource }}], verbs: [get, list, watch, create, patch, delete]}
 {{- end }}
 {{- range concat $rights.granted $rights.deleted }}
   - {apiGroups: [{{ quote .group }}], resources: [{{ .resource }}], verbs: {{ toJson .verbs }}}

@@ -1,0 +1,161 @@
+package operator
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+// The keys of the agents' files in the ConfigMap.
+const (
+	agentFile       = "pgha.yml"
+	declarationFile = "declaration.yml"
+)
+
+// checkSettings loads the rendered files as each set of members will. It returns the values that would stop an agent,
+// or that the leader would refuse to apply, under their names in the spec. Unknown keys are left to the agents, which
+// report them and may be newer than the operator.
+func checkSettings(objects []*unstructured.Unstructured) error {
+	var files map[string]string
+	main := objects[slices.IndexFunc(objects, isMainSet)].GetName()
+	for _, o := range objects {
+		if o.GetKind() == "ConfigMap" && o.GetName() == main {
+			files, _, _ = unstructured.NestedStringMap(o.Object, "data")
+		}
+	}
+	if err := cmp.Or(checkExpansion(files[agentFile]), checkExpansion(files[declarationFile])); err != nil {
+		return err
+	}
+	// The leader reports a script that is missing from initSQLConfigMap.
+	noScript := func(string) ([]byte, error) { return nil, nil }
+	_, err := config.ParseDeclaration(declarationFile, []byte(files[declarationFile]), noScript)
+	found := problemsOf(err)
+	instance := 0
+	for _, o := range objects {
+		if !isMemberSet(o) {
+			continue
+		}
+		var set appsv1.StatefulSet
+		if err := decodeAsServer(o, &set); err != nil {
+			return fmt.Errorf("a value in the spec makes %s invalid: %w", describe(o), err)
+		}
+		for _, p := range loadMember(files[agentFile], &set) {
+			// A set inherits the top-level tags, whose problems are already listed.
+			if strings.HasPrefix(p.Path, "tags") && !isMainSet(o) && !slices.Contains(found, p) {
+				p.Path = fmt.Sprintf("instances[%d].%s", instance, p.Path)
+			}
+			if !slices.Contains(found, p) && len(found) < maxProblems {
+				found = append(found, p)
+			}
+		}
+		if !isMainSet(o) {
+			instance++
+		}
+	}
+	var all []error
+	for _, p := range found[:min(len(found), maxProblems)] {
+		p.Origin = ""
+		all = append(all, fmt.Errorf("spec.%w", p))
+	}
+	return errors.Join(all...)
+}
+
+func problemsOf(err error) config.Problems {
+	found, ok := errors.AsType[config.Problems](err)
+	if err != nil && !ok {
+		return config.Problems{{Path: "settings", Want: err.Error()}}
+	}
+	return found
+}
+
+// loadMember returns the problems of the first member of a set, with the paths of the spec.
+func loadMember(file string, set *appsv1.StatefulSet) (found config.Problems) {
+	environ, unknown := memberEnvironment(set)
+	loaded, err := config.Parse(agentFile, []byte(file), environ)
+	all := problemsOf(err)
+	if err == nil {
+		all = slices.DeleteFunc(loaded.Mistakes, func(p config.Problem) bool { return p.Value == "" })
+		for i := range all {
+			all[i].Want, _, _ = strings.Cut(all[i].Want, "; using the default")
+		}
+		declared, _ := json.Marshal(loaded.Pgha.Declared) //nolint:errchkjson // the loader has encoded it too
+		_, warnings, _ := config.ParseDynamic(declared)
+		for _, w := range warnings {
+			if w.Refuse {
+				all = append(all, config.Problem{Path: "pgha.declared." + w.Path, Want: w.Message})
+			}
+		}
+	}
+	for _, p := range all {
+		if !slices.Contains(unknown, p.Origin) {
+			found = append(found, config.Problem{Path: specPath(p), Value: p.Value, Want: p.Want})
+		}
+	}
+	return found
+}
+
+// memberEnvironment returns the variables that the image's entrypoint passes to the agent. unknown names those that
+// have a substitute, because their value comes from a Secret or from the pod.
+func memberEnvironment(set *appsv1.StatefulSet) (environ, unknown []string) {
+	environ = []string{
+		"PATRONI_SUPERUSER_USERNAME=postgres", "PATRONI_SUPERUSER_PASSWORD=unknown",
+		"PATRONI_REPLICATION_USERNAME=replicator", "PATRONI_RESTAPI_USERNAME=pgha",
+		"PATRONI_POSTGRESQL_CONNECT_ADDRESS=192.0.2.1:5432", "PATRONI_RESTAPI_CONNECT_ADDRESS=192.0.2.1:8008",
+	}
+	var variables []corev1.EnvVar
+	if containers := set.Spec.Template.Spec.Containers; len(containers) > 0 {
+		variables = containers[0].Env
+	}
+	for _, v := range variables {
+		refers := strings.Contains(strings.ReplaceAll(v.Value, "$(POD_ZONE)", ""), "$(")
+		// The loader reads some variables as YAML.
+		if v.ValueFrom != nil || refers || checkExpansion(v.Value) != nil {
+			unknown, v.Value = append(unknown, v.Name), set.Name+"-0"
+		}
+		environ = append(environ, v.Name+"="+v.Value)
+	}
+	// The loader reads this file, so a spec must not be able to name one of the operator's.
+	return append(environ, "PGHA_DECLARATION="+os.DevNull), unknown
+}
+
+// specPath returns the field of the spec from which the chart derives the setting of a problem.
+func specPath(p config.Problem) string {
+	path := p.Path
+	if rest, ok := strings.CutPrefix(path, "bootstrap.dcs"); ok {
+		path = "pgha.declared" + rest
+	}
+	for _, names := range [][2]string{
+		{"tags", "tags"},
+		{"postgresql.data_dir", "persistence.dataDirectory"},
+		{"pgha.declared.postgresql.parameters", "parameters"},
+		{"pgha.declared.postgresql.pg_hba", "pgHba"},
+		{"pgha.declared.pgha.backup", "backup"},
+		{"pgha.declared.pgha.restore", "restore"},
+		{"pgha.declared.standby_cluster", "standby"},
+		{"pgha.declared", "settings"},
+		{"bootstrap.initdb", "initdb"},
+		{"bootstrap.data_source", "dataSource"},
+		{"zookeeper", "store.zookeeper"},
+		{"etcd3", "etcd"},
+		{"pgha.tls", "tls"},
+		{"pgha.credentials", "roleSecrets"},
+	} {
+		if rest, ok := strings.CutPrefix(path, names[0]); ok && (rest == "" || rest[0] == '.' || rest[0] == '[') {
+			return names[1] + rest
+		}
+	}
+	if strings.HasPrefix(p.Origin, "PGHA_") || strings.HasPrefix(p.Origin, "PATRONI_") {
+		return "env." + p.Origin
+	}
+	return path
+}

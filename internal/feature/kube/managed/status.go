@@ -70,7 +70,7 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 // unjoinedStatus returns the status of a member that has not read the consensus store. Its empty snapshot would
 // describe a cluster that was never bootstrapped.
 func unjoinedStatus(name string, problems []problem.Problem) report.Status {
-	text := name + " has not read the consensus store since its agent started"
+	text := name + " has not joined the cluster"
 	for _, p := range problems {
 		text += "; " + p.Summary
 	}

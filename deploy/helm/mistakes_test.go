@@ -232,7 +232,7 @@ func (n *namespace) checkClaims(before map[string]types.UID) {
 	}
 }
 
-// Helm cannot delete pods or claims, so the test runs the commands that it prints.
+// Helm cannot delete pods or claims, so the test runs the commands that it prints, and those of the guide.
 func TestKubeMistakes_HelmPrintsTheRepair(t *testing.T) {
 	r := newParallelRelease(t, "repair")
 	values := func(tag, class string) string {
@@ -269,12 +269,19 @@ backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce],
 	r.install(values("typo", "first"))
 	waitForClass("first")
 	r.uninstall()
-	r.runNotes(refusal(values("typo", "second")), "delete pvc")
+	r.runNotes(refusal(values("typo", "second")), "xargs")
 	claimNotes := r.install(values("typo", "second"))
-	r.runNotes(claimNotes, "delete pvc")
+	r.runNotes(claimNotes, "xargs")
 	waitForClass("second")
 
-	r.runNotes(refusal(values("typo", "local")), "delete pvc")
+	_, guide, _ := strings.Cut(readFile(t, "../../docs/how-to/kubernetes.md"), "\n## Troubleshoot\n")
+	guide, _, _ = strings.Cut(strings.ReplaceAll(guide, "kubectl ", "kubectl -n "+r.name+" "), "\n| ")
+	r.runNotes(guide, "-n "+r.name)
+	r.runNotes(refusal(values("typo", "third")), "metadata.name="+fullName+"-backups")
+	r.install(values("typo", "third"))
+	waitForClass("third")
+
+	r.runNotes(refusal(values("typo", "local")), "xargs")
 	r.install(values("typo", "local"))
 	waitForClass("local")
 	r.waitForEvent(fullName+"-0", "localhost/pgha:typo")
@@ -287,7 +294,7 @@ backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce],
 
 	// The commands do no harm if they are run again.
 	pods, claims := r.podIDs(""), r.boundClaims()
-	r.runNotes(claimNotes, "delete pvc")
+	r.runNotes(claimNotes, "xargs")
 	r.runNotes(podNotes, "delete pod -l 'statefulset")
 	r.checkClaims(claims)
 	if now := r.podIDs(""); !maps.Equal(pods, now) {

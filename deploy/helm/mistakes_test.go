@@ -27,7 +27,8 @@ type mistake struct {
 	cause, laterCause string
 	// before and after run around the change to the wrong spec.
 	before, after func(*specTrial)
-	// withEtcd gives a new cluster of three members the default layout, and single skips that size.
+	// withEtcd gives a new cluster of three members the default layout, which the running one always has. single skips
+	// that size.
 	withEtcd, single bool
 }
 
@@ -50,6 +51,10 @@ func mistakes() []mistake {
 		{name: "crash", values: "env: [{name: PGHA_RESTAPI_LISTEN, value: 'a:b'}]", cause: "container postgres .*CrashLoopBackOff"},
 		// The agent runs, but the gateway refuses the Lease of another scope.
 		{name: "store", values: "env: [{name: PGHA_SCOPE, value: typo}]", cause: "consensus store.*leases/typo", single: true},
+		{
+			name: "startup", values: "env: [{name: PGHA_STATE_DIR, value: /typo}]",
+			cause: "could not start the agent.*/typo", single: true,
+		},
 		{name: "setting", values: "settings: {ttl: 30s}", cause: "ttl.*30s"},
 		{name: "version", values: "{postgresVersion: 16, image: {tag: latest}}", cause: `\b16\b.*\b17\b|\b17\b.*\b16\b`},
 		{ // While the spec is valid, the operator restores the Service before a status could show that.
@@ -78,7 +83,7 @@ func TestKubeMistakes_CorrectionRepairsTheCluster(t *testing.T) {
 		})
 		t.Run(fmt.Sprint("later-", members), func(t *testing.T) {
 			t.Parallel()
-			s := newSpecTrial(t, fmt.Sprint("later-", members), members, false)
+			s := newSpecTrial(t, fmt.Sprint("later-", members), members, members > 1)
 			s.applySpec("pg", s.sound...)
 			s.awaitReady()
 			s.writeRow()

@@ -121,10 +121,11 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 		h.api.ReplaceOutdated(ctx, h.c.Name, func() bool { return h.serverIsDown(ctx) }, h.log)
 	}
 	if h.api != nil && reason != h.event {
-		err := h.api.CreateEvent(ctx, h.c.Name, "could not start the agent: "+reason)
+		text := "could not start the agent: " + reason
+		err := errors.Join(h.api.CreateEvent(ctx, h.c.Name, text), h.api.PublishFailure(ctx, h.c.Name, text))
 		var refused *kube.StatusError
 		if errors.As(err, &refused) {
-			h.log.Warn("could not create a Kubernetes Event for the startup error", zap.Error(err))
+			h.log.Warn("could not report the startup error to Kubernetes", zap.Error(err))
 		}
 		if err == nil || refused != nil { // a retry would be refused again
 			h.event = reason

@@ -23,6 +23,15 @@ func (c *Client) Requests(ctx context.Context, podName string) (requests []repor
 	return requests, true, nil
 }
 
+// PublishFailure makes text the status of a member whose agent cannot start, if an operator manages the cluster.
+func (c *Client) PublishFailure(ctx context.Context, podName, text string) error {
+	if _, managed, err := c.Requests(ctx, podName); !managed {
+		return err
+	}
+	status, _ := json.Marshal(report.Status{Critical: podName + ": " + text}) // plain structs always have a JSON form
+	return c.PublishStatus(ctx, podName, string(status))
+}
+
 // PublishStatus sets report.StatusAnnotation on the local pod. An empty text removes it.
 func (c *Client) PublishStatus(ctx context.Context, podName, text string) error {
 	return c.annotate(ctx, podName, report.StatusAnnotation, text)

@@ -48,7 +48,10 @@ func mistakes() []mistake {
 		{name: "resources", values: "resources: {requests: {cpu: 64}}", cause: "Insufficient cpu"},
 		{name: "secret", values: "backupStorage: {envSecret: absent}", cause: `secret "absent" not found`},
 		{name: "secret-volume", values: "backupStorage: {filesSecret: absent}", cause: "needs Secret absent"},
-		{name: "crash", values: "env: [{name: PGHA_RESTAPI_LISTEN, value: 'a:b'}]", cause: "container postgres .*CrashLoopBackOff"},
+		{ // The operator would refuse a literal value.
+			name: "crash", values: "env: [{name: PGHA_SAFETY_MARGIN, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]",
+			cause: "container postgres .*CrashLoopBackOff",
+		},
 		// The agent runs, but the gateway refuses the Lease of another scope.
 		{name: "store", values: "env: [{name: PGHA_SCOPE, value: typo}]", cause: "consensus store.*leases/typo", single: true},
 		{
@@ -138,7 +141,11 @@ func (s *specTrial) try(m mistake, cause string) {
 	}
 	pattern := regexp.MustCompile(cause)
 	s.t.Log(s.awaitStatus("the cause "+cause, func(ready *metav1.Condition) bool {
-		return ready.Status == metav1.ConditionFalse && pattern.MatchString(ready.Message)
+		named := ready.Status == metav1.ConditionFalse && pattern.MatchString(ready.Message)
+		if !named && ready.Reason == "NotApplied" && m.after == nil {
+			s.t.Fatalf("the spec is refused for another cause: %s", ready.Message)
+		}
+		return named
 	}))
 	bound := s.boundClaims()
 	maps.Copy(bound, claims)

@@ -1,8 +1,15 @@
 package server
 
 import (
+	"strings"
 	"testing"
+	"time"
 
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -18,6 +25,26 @@ func TestSuspectsGap_UnlessThisServerArchivedTheWAL(t *testing.T) {
 	} {
 		if got := tc.before.suspectsGap(3, 16, 32); got != tc.want {
 			t.Errorf("%s: got %t, want %t", name, got, tc.want)
+		}
+	}
+}
+
+func TestGapWork_ReportsWhatItCannotRefute(t *testing.T) {
+	for name, restore := range map[string]string{"no restore_command": "", "no server": "true"} {
+		pg, _ := agenttest.OnDisk(t, nil)
+		settings := &Settings{}
+		settings.Effective.RecoveryConf = map[string]string{"restore_command": restore}
+		s := &Server{
+			pg: pg, facts: newFacts(), serverFiles: &serverFiles{settings: func() *Settings { return settings }},
+			Tracker: journal.NewTracker(zap.NewNop(), func() time.Duration { return 0 }, func() {}),
+		}
+		s.facts.suspectedGaps = []walRange{{16, 32}}
+		err := s.gapWork(&election.View{})(t.Context())
+		if got := s.Tracker.Problems(); len(got) != 1 || !strings.Contains(got[0].Summary, "from 0/10 to 0/20") {
+			t.Errorf("%s: got %v after the error %v", name, got, err)
+		}
+		if s.gapWork(&election.View{}) != nil {
+			t.Errorf("%s: the check is repeated", name)
 		}
 	}
 }

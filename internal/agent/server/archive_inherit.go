@@ -85,12 +85,38 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 		f.archive = archivePosition{epoch: c.LeaderEpoch.Epoch, unarchived: got.From, inherited: got, promoted: true}
 	})
 	if before.suspectsGap(current, from, got.From) {
-		s.ReportEvent("archive.not_inherited", problem.New(problem.ArchiveGapPossible,
-			"the former primary may not have archived the WAL from %s to %s, and this member no longer has it",
-			from, got.From).
-			WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
+		s.facts.With(func(f *Facts) { f.suspectedGaps = append(f.suspectedGaps, walRange{from, got.From}) })
 	}
 	return s.serverFiles.ReserveTimeline(ctx, current, next)
+}
+
+// walRange is the WAL between two segment boundaries.
+type walRange struct{ from, to election.LSN }
+
+// gapWork reports the suspected gaps that the archive does not refute. The published position is some seconds old, so
+// the former primary has usually archived the segments that precede a fresh clone. A promotion cannot wait for this.
+func (s *Server) gapWork(v *election.View) task.Work {
+	var due bool
+	if s.facts.With(func(f *Facts) { due = len(f.suspectedGaps) > 0 }); !due {
+		return nil
+	}
+	restore := s.restoreCommand(v)
+	return func(ctx context.Context) (err error) {
+		var gaps []walRange
+		s.facts.With(func(f *Facts) { gaps, f.suspectedGaps = f.suspectedGaps, nil })
+		for _, gap := range gaps {
+			if restore != "" && err == nil {
+				gap.to, err = s.pg.Archive.MissingUntil(ctx, restore, gap.from, gap.to)
+			}
+			if gap.to > gap.from {
+				s.ReportEvent("archive.not_inherited", problem.New(problem.ArchiveGapPossible,
+					"the former primary may not have archived the WAL from %s to %s, and this member no longer has it",
+					gap.from, gap.to).
+					WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
+			}
+		}
+		return err
+	}
 }
 
 // AwaitPromotion waits for the end of recovery, and takes over the WAL that arrived during the promotion.

@@ -38,6 +38,7 @@ type Facts struct {
 	senders         senders
 	slots           slotFacts
 	archive         archivePosition
+	suspectedGaps   []walRange // from promotions, until gapWork has checked them
 }
 
 // Settings holds the local configuration, the dynamic configuration, and the PostgreSQL settings that result from both.

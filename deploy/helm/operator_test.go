@@ -96,8 +96,12 @@ func (r *release) request(action, id, state string, arguments ...string) (messag
 		roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pgha-operate}, subjects: [{kind: User, name: on-call}]}`)
 	r.kubectl(append([]string{"--as=on-call", "annotate", "--overwrite", "pgha/pg", "pgha/" + action + "=" + id}, arguments...)...)
 	result := fmt.Sprintf(`.requests[?(@.id==%q)]`, id)
-	r.kubectl("--as=on-call", "wait", "pgha/pg", "--for=jsonpath={.status"+result+".state}="+state, "--timeout=4m")
-	return r.resourceStatus(result + ".message")
+	r.kubectl("--as=on-call", "wait", "pgha/pg", "--for=jsonpath={.status"+result+".finished}=true", "--timeout=4m")
+	message = r.resourceStatus(result + ".message")
+	if got := r.resourceStatus(result + ".state"); got != state {
+		r.t.Fatalf("the request %s is %s, want %s: %s", action, got, state, message)
+	}
+	return message
 }
 
 // resourceEvents returns the messages of the resource's Events with a reason.

@@ -1860,6 +1860,8 @@ spec:
                   properties:
                     action:
                       type: string
+                    finished:
+                      type: boolean
                     id:
                       type: string
                     message:
@@ -1896,6 +1898,8 @@ spec:
                     properties:
                       action:
                         type: string
+                      finished:
+                        type: boolean
                       id:
                         type: string
                       message:
@@ -1908,6 +1912,8 @@ spec:
                   properties:
                     action:
                       type: string
+                    finished:
+                      type: boolean
                     id:
                       type: string
                     message:

@@ -164,8 +164,8 @@ func TestRights_AuthorNeedsThemAll(t *testing.T) {
 	f.create("{}")
 	f.must(f.patchAs("on-call",
 		"metadata: {annotations: {pgha/switchover: '1', pgha/switchover-candidate: pg-pgha-1}}"))
-	if s := f.reconcile(); findRequest(s.Requests, report.Switchover).State != report.Pending {
-		t.Errorf("requests = %v", s.Requests)
+	if r := findRequest(f.reconcile().Requests, report.Switchover); r.State != report.Pending || r.Finished {
+		t.Errorf("request = %v", r)
 	}
 	got := f.members().Annotations[report.RequestsAnnotation]
 	if !strings.Contains(got, `"id":"1","argument":"pg-pgha-1"`) {
@@ -235,7 +235,7 @@ func TestUpgrade_ReplacesPodsOnlyOnRequest(t *testing.T) {
 	}
 	f.patch("metadata: {annotations: {pgha/restart: '2'}}")
 	s := f.patch("metadata: {annotations: {pgha/restart: '1'}}")
-	if findRequest(s.Requests, restartAction).State != report.Failed ||
+	if r := findRequest(s.Requests, restartAction); r.State != report.Failed || !r.Finished ||
 		f.members().Spec.Template.Annotations[restartAnnotation] != "2" {
 		t.Errorf("an earlier restart was repeated: %v", s.Requests)
 	}

@@ -156,6 +156,9 @@ func requestStates(c *cluster, before status, results []report.Result, ready boo
 	if restart.ID != "" {
 		set(restart)
 	}
+	for i, r := range results {
+		results[i].Finished = r.State == report.Succeeded || r.State == report.Failed
+	}
 	slices.SortFunc(results, func(a, b report.Result) int { return strings.Compare(a.Action, b.Action) })
 	return results
 }

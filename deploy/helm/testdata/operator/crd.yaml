@@ -79,6 +79,6 @@ spec:
                 backupError: {type: string, description: Why the last backup or dump has failed.}
                 lastRoleChange: &result
                   type: object
-                  properties: {action: {type: string}, id: {type: string}, state: {type: string}, message: {type: string}}
+                  properties: {action: {type: string}, id: {type: string}, state: {type: string}, message: {type: string}, finished: {type: boolean}}
                 restore: *result
                 requests: {type: array, items: *result, description: The last request of each action.}

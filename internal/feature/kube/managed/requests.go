@@ -205,7 +205,13 @@ func (a actions) perform(ctx context.Context, request report.Request) (string, e
 		result, err := a.admin.Switchover(ctx, state, move, switchoverTimeout)
 		return result.Message, err
 	case report.Backup:
-		operation, err := backup.Start(ctx, a.admin, state, backup.Params{Type: repo.Type(request.Argument)})
+		operation, err := afterOtherBackups(ctx, a.env, func() (feature.Record, error) {
+			state, err := a.admin.Load(ctx) // the leader may have changed
+			if err != nil {
+				return feature.Record{}, err
+			}
+			return backup.Start(ctx, a.admin, state, backup.Params{Type: repo.Type(request.Argument)})
+		})
 		if err == nil {
 			_, err = a.admin.WaitOperation(ctx, operation.ID, func(feature.Record) {})
 		}

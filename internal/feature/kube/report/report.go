@@ -83,4 +83,6 @@ type Result struct {
 	ID      string `json:"id"`
 	State   string `json:"state"`
 	Message string `json:"message,omitempty"`
+	// Finished is set by the operator once a request has succeeded or failed. kubectl wait can match only one value.
+	Finished bool `json:"finished,omitempty"`
 }

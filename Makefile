@@ -21,7 +21,7 @@ export CGO_ENABLED := 0
 # PostgreSQL, or the newest Patroni, do not install them on the host.
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
-HOST_TARGETS := image-main image-test package-main package-life package-test kube-main kube bench/kube release-check nightly help
+HOST_TARGETS := images image-main image-test package-main package-life package-test kube-main kube bench/kube release-check nightly help
 SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
 	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
@@ -93,7 +93,7 @@ ONLY ?=
 TEST_ARGS ?= $(if $(ONLY),-run '^($(if $(filter %.txt,$(ONLY)),$(call test-list,$(ONLY)),$(ONLY)))$$')
 
 # The other targets are parts of the gates. test/stages.txt lists them.
-HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist docs gen fmt clean' 'Gates:test release-check nightly' \
+HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist images docs gen fmt clean' 'Gates:test release-check nightly' \
 	'Test one area:unit lint sim integration backups upgrade-test image-test kube' 'Run by hand:chaos soak bench'
 
 .PHONY: help
@@ -481,6 +481,10 @@ ci-tool = "$$(go -C tools/ci tool -n $(1))"
 dist: VERSION = $(shell tools/version.sh --release)
 dist: ## Build packages, archives, SBOMs and checksums for ARCHES in dist/
 	@VERSION='$(VERSION)' ARCHES='$(ARCHES)' $(STAGE) dist tools/dist.sh
+
+.PHONY: images
+images: ## Build the charts' images and push them to REGISTRY; PG='17 18' adds those versions
+	@tools/images.sh
 
 .PHONY: package-setup
 package-setup:

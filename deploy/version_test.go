@@ -28,8 +28,6 @@ func TestVersion_IsTheSameEverywhere(t *testing.T) {
 		"docker/Dockerfile":                     image,
 		"docker/operator.Dockerfile":            image,
 		"../CHANGELOG.md":                       `^# Changelog\s+## v(\S+)`,
-		"../docs/getting-started/kubernetes.md": `REGISTRY/pgha:(\S+)`,
-		"../docs/how-to/operator.md":            `REGISTRY/pgha-operator:(\S+)`,
 	} {
 		matches := regexp.MustCompile(pattern).FindAllStringSubmatch(readFile(t, file), -1)
 		if len(matches) == 0 {

@@ -84,9 +84,12 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          previous=
           for pg in 14 15 16 17 18; do
             tag=$IMAGE:$version-pg$pg-$ARCH
-            docker build -f deploy/docker/Dockerfile --build-arg "VERSION=$version" --build-arg "PG_MAJOR=$pg" -t "$tag" .
+            docker build -f deploy/docker/Dockerfile --build-arg "VERSION=$version" --build-arg "PG_MAJOR=$pg" \
+              --build-arg "PG_PREVIOUS=$previous" -t "$tag" .
+            previous=$pg
             test "$(docker run --rm --entrypoint pgha-agent "$tag" --version)" = "pgha-agent $version"
             docker run --rm --entrypoint postgres "$tag" --version | grep -F "(PostgreSQL) $pg."
             docker push "$tag"

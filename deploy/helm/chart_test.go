@@ -46,7 +46,9 @@ func TestRender_IsDeterministic(t *testing.T) {
 // The documentation states these totals.
 func TestResources_TotalRequests(t *testing.T) {
 	t.Parallel()
-	for name, want := range map[string]string{"default": "2080m CPU, 4768Mi", "laptop": "630m CPU, 2784Mi"} {
+	for name, want := range map[string]string{
+		"default": "2080m CPU, 4768Mi", "laptop": "630m CPU, 2784Mi", "small": "1830m CPU, 3360Mi",
+	} {
 		var cpu, memory int64
 		for _, o := range objects(t, examples(t)[name]) {
 			if set, ok := o.(*appsv1.StatefulSet); ok {

@@ -3,13 +3,59 @@
 package helm_test
 
 import (
+	"errors"
+	"fmt"
 	"strings"
 	"testing"
 )
 
+// runQuickStart runs the command of the quick start that begins with prefix, followed by flags.
+func (r *release) runQuickStart(prefix, flags string) string {
+	r.t.Helper()
+	for line := range strings.SplitSeq(readFile(r.t, "../../docs/getting-started/kubernetes.md"), "\n") {
+		if program, arguments, _ := strings.Cut(line, " "); strings.HasPrefix(line, prefix) {
+			script := fmt.Sprintf("cd ../..; REGISTRY=localhost; %s --namespace %s %s %s", program, r.name, arguments, flags)
+			return r.must(r.run("", "sh", "-ec", script))
+		}
+	}
+	r.t.Fatalf("the quick start has no command %q", prefix)
+	return ""
+}
+
+// followQuickStart installs the guide's cluster, tries its failover and removes it.
+func (r *release) followQuickStart() {
+	r.t.Helper()
+	r.runQuickStart("helm install", "--set image.tag=latest") // the tag on the nodes
+	r.runQuickStart("kubectl wait", "")
+	r.t.Log(r.runQuickStart("kubectl exec", ""))
+	if pods := r.pods(""); len(pods) != 3 {
+		r.t.Errorf("the release has %d pods", len(pods))
+	}
+	r.runQuickStart("helm test", "")
+	r.waitForQuorumMode()
+	old, w := r.primary(), r.startWriter(fullName, defaultWriteTimeout)
+	r.waitFor("the version on the primary's pod", func() error {
+		if _, found := r.primary().Annotations["pgha/postgres-version"]; !found {
+			return errors.New("no annotation")
+		}
+		return nil
+	})
+	_, err := r.tryHelm("", "upgrade", "pg", "pgha", "--reuse-values", "--set", "postgresVersion=14")
+	if !strings.Contains(fmt.Sprint(err), "a downgrade is not possible") {
+		r.t.Fatalf("an older postgresVersion: got the error %v", err)
+	}
+	w.measure("primary deleted", func() { r.runQuickStart("kubectl delete pod", ""); r.waitForNewPrimary(old) })
+	r.waitHealthy(3)
+	w.verify()
+	r.uninstall()
+	r.kubectl("delete", "pvc,secret,lease", "--selector", "pgha/cluster="+fullName)
+}
+
 func TestKubeStore_TwoPodsFailOverWithoutEtcd(t *testing.T) {
 	t.Parallel()
 	r := newRelease(t, "store")
+	r.followQuickStart()
+
 	r.install("replicas: 2\n" + withoutEtcd + withoutProxy)
 	w := r.startWriter(fullName+"-primary", defaultWriteTimeout)
 	r.waitHealthy(2)

@@ -12,6 +12,7 @@ import (
 func messageReaders() map[string]string {
 	return map[string]string{
 		"cmd/pgha-operator/internal/operator/render.go":     "Helm keeps only the text of a template's error",
+		"cmd/pgha-operator/internal/operator/settings.go":   "omits what an agent would do with a value that is refused",
 		"internal/agent/server/health.go":                   "PostgreSQL's message",
 		"internal/command/agentcmd/wiring.go":               "gRPC's message",
 		"internal/config/data_source.go":                    "rewords a message of its own package",

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -80,11 +81,13 @@ func problemsOf(err error) config.Problems {
 
 // loadMember returns the problems of the first member of a set, with the paths of the spec.
 func loadMember(file string, set *appsv1.StatefulSet) (found config.Problems) {
-	environ, unknown := memberEnvironment(set)
-	loaded, err := config.Parse(agentFile, []byte(file), environ)
+	loaded, err := config.Parse(agentFile, []byte(file), memberEnvironment(set))
 	all := problemsOf(err)
 	if err == nil {
-		all = slices.DeleteFunc(loaded.Mistakes, func(p config.Problem) bool { return p.Value == "" })
+		// A mistake without a value is an unknown key. Among initdb's options, that prevents the bootstrap.
+		all = slices.DeleteFunc(loaded.Mistakes, func(p config.Problem) bool {
+			return p.Value == "" && !strings.HasPrefix(p.Path, "bootstrap.initdb")
+		})
 		for i := range all {
 			all[i].Want, _, _ = strings.Cut(all[i].Want, "; using the default")
 		}
@@ -97,18 +100,16 @@ func loadMember(file string, set *appsv1.StatefulSet) (found config.Problems) {
 		}
 	}
 	for _, p := range all {
-		if !slices.Contains(unknown, p.Origin) {
-			found = append(found, config.Problem{Path: specPath(p), Value: p.Value, Want: p.Want})
-		}
+		found = append(found, config.Problem{Path: specPath(p), Value: p.Value, Want: p.Want})
 	}
 	return found
 }
 
-// memberEnvironment returns the variables that the image's entrypoint passes to the agent. unknown names those that
-// have a substitute, because their value comes from a Secret or from the pod.
-func memberEnvironment(set *appsv1.StatefulSet) (environ, unknown []string) {
-	environ = []string{
-		"PATRONI_SUPERUSER_USERNAME=postgres", "PATRONI_SUPERUSER_PASSWORD=unknown",
+// memberEnvironment returns the variables that the image's entrypoint passes to the agent. Of those whose value is not
+// known yet, credentials and URLs get a substitute, because other settings may require them. The rest is left out.
+func memberEnvironment(set *appsv1.StatefulSet) []string {
+	environ := []string{
+		"PATRONI_NAME=" + set.Name + "-0", "PATRONI_SUPERUSER_USERNAME=postgres", "PATRONI_SUPERUSER_PASSWORD=unknown",
 		"PATRONI_REPLICATION_USERNAME=replicator", "PATRONI_RESTAPI_USERNAME=pgha",
 		"PATRONI_POSTGRESQL_CONNECT_ADDRESS=192.0.2.1:5432", "PATRONI_RESTAPI_CONNECT_ADDRESS=192.0.2.1:8008",
 	}
@@ -116,16 +117,18 @@ func memberEnvironment(set *appsv1.StatefulSet) (environ, unknown []string) {
 	if containers := set.Spec.Template.Spec.Containers; len(containers) > 0 {
 		variables = containers[0].Env
 	}
+	substituted := regexp.MustCompile(`_(USERNAME|PASSWORD|SECRET|URL)$`)
 	for _, v := range variables {
 		refers := strings.Contains(strings.ReplaceAll(v.Value, "$(POD_ZONE)", ""), "$(")
-		// The loader reads some variables as YAML.
-		if v.ValueFrom != nil || refers || checkExpansion(v.Value) != nil {
-			unknown, v.Value = append(unknown, v.Name), set.Name+"-0"
+		switch {
+		case v.ValueFrom == nil && !refers && checkExpansion(v.Value) == nil: // the loader reads some values as YAML
+			environ = append(environ, v.Name+"="+v.Value)
+		case substituted.MatchString(v.Name):
+			environ = append(environ, v.Name+"=https://unknown.invalid")
 		}
-		environ = append(environ, v.Name+"="+v.Value)
 	}
 	// The loader reads this file, so a spec must not be able to name one of the operator's.
-	return append(environ, "PGHA_DECLARATION="+os.DevNull), unknown
+	return append(environ, "PGHA_DECLARATION="+os.DevNull)
 }
 
 // specPath returns the field of the spec from which the chart derives the setting of a problem.

@@ -16,7 +16,7 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 	before := f.versions()
 	for spec, reason := range map[string]string{
 		"settings: {ttl: 30s}":                            `spec.settings.ttl="30s": expected a number of seconds`,
-		"settings: {postgresql: {parameters_replica: 1}}": "spec.settings.postgresql.parameters_replica: 1: expected",
+		"settings: {postgresql: {parameters_replica: 1}}": `spec.settings.postgresql.parameters_replica: "1": expected`,
 		"parameters: {wal_sender_timeout: 1ms}":           `spec.parameters.wal_sender_timeout: "1ms": replication`,
 		"pgHba: [host all]":                               `spec.pgHba: "host all": `,
 		"backup: {logical: {to: 's3://b', interval: x}}":  `spec.backup.logical.interval: "x": expected`,

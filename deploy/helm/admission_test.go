@@ -79,7 +79,7 @@ func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 		{"{persistence: {size: 20Gi, storageClass: fast}, walPersistence: {enabled: true, size: 2Gi, annotations: {a: b}}}", ""},
 		{"{persistence: {size: 9Gi, storageClass: fast}}", `persistence.size="9Gi"` + was + "10Gi"},
 		{"{walPersistence: {enabled: true, size: 1Gi}}", `walPersistence.size="1Gi"` + was + "1536Mi"},
-		{"{walPersistence: {enabled: true, size: 2Gi}}", `persistence.storageClass=""` + was + "fast"},
+		{"{walPersistence: {enabled: true, size: 2Gi}}", `persistence.storageClass=""` + was + `fast; keep that, or follow "Move`},
 		{"{persistence: {storageClass: fast}}", "walPersistence.enabled=false" + was + "a different value"},
 		{"{persistence: {name: pgdata}}", `persistence.name="pgdata"` + was + "a different value"},
 		{"{persistence: {accessModes: [ReadWriteOncePod]}}", `persistence.accessModes=["ReadWriteOncePod"]` + was + `["ReadWriteOnce"]`},

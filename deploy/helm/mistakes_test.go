@@ -39,7 +39,7 @@ func mistakes() []mistake {
 		{
 			name: "class", values: "{persistence: {storageClass: typo}, etcd: {persistence: {storageClass: typo}}}",
 			cause:      `claim data-pg-pgha-0 has no volume \(StorageClass "typo"`,
-			laterCause: `persistence.storageClass="typo"`, withEtcd: true,
+			laterCause: `has StorageClass "local", but the spec has "typo"`, withEtcd: true,
 		},
 		{ // The test's volumes are local, so three members cannot share one.
 			name: "backup-class", values: fmt.Sprintf(backupVolume, "typo"), fix: fmt.Sprintf(backupVolume, "local"),

@@ -204,8 +204,10 @@ func (r *reconciler) planEtcdGrowth(ctx context.Context, c *cluster) (grow func(
 	if !given || len(sets) == 0 || len(sets[0].Spec.VolumeClaimTemplates) == 0 || convert(value, &size) != nil {
 		return grow, nil //nolint:nilerr // the chart reports an invalid size
 	}
-	installed := sets[0].Spec.VolumeClaimTemplates[0].Spec.Resources.Requests.Storage()
-	if size.Cmp(*installed) <= 0 {
+	template := &sets[0].Spec.VolumeClaimTemplates[0]
+	installed := template.Spec.Resources.Requests.Storage()
+	class, _, _ := unstructured.NestedString(c.values, "etcd", "persistence", "storageClass")
+	if size.Cmp(*installed) <= 0 || class != storageClass(template) { // with another class, the claims are replaced
 		return grow, nil
 	}
 	selector := client.MatchingLabels(sets[0].Spec.Selector.MatchLabels)

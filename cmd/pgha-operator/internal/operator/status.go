@@ -56,6 +56,9 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	}
 	s.Cluster = merge(before.Cluster, o.status)
 	s.Requests = requestStates(c, before, s.Requests, h.ready)
+	if h, err = r.checkStorageClasses(ctx, c, h); err != nil {
+		return err
+	}
 	if failure != nil {
 		h = health{
 			reason: "NotApplied", message: failure.Error(), stalled: true, degraded: h.degraded && applied.Chart != "",

@@ -173,7 +173,7 @@ Without a cluster (`helm template`) the check has no effect. */}}
 {{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (index . 2) }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}{{ if eq .metadata.name $name }}{{ $installed = set (deepCopy .spec) "annotations" (.metadata.annotations | default dict) }}{{ end }}{{ end }}
 {{- $enabled := get $wanted "enabled" | toString | ne "false" }}
-{{- $pairs := list }}
+{{- $pairs := list }}{{ $moves := false }}
 {{- if not $set }}
 {{- else if ne $enabled (not (empty $installed)) }}
 {{- $pairs = list (list (ternary "enabled" "name" (hasKey $wanted "enabled")) "a different value") }}
@@ -181,14 +181,15 @@ Without a cluster (`helm template`) the check has no effect. */}}
 {{- $size := $installed.resources.requests.storage }}
 {{- $growth := sub (include "pgha.bytes" $wanted.size) (include "pgha.bytes" $size) }}
 {{- if or (lt $growth 0) (and (gt $growth 0) (or (eq $path "etcd.persistence") (not (include "pgha.hasVolume" (list $ (index . 2) $name))))) }}{{ $pairs = append $pairs (list "size" $size) }}{{ end }}
-{{- if ne (get $installed "storageClassName" | default "") $wanted.storageClass }}{{ $pairs = append $pairs (list "storageClass" (get $installed "storageClassName" | default "the default class")) }}{{ end }}
+{{- if ne (get $installed "storageClassName" | default "") $wanted.storageClass }}{{ $moves = ge $growth 0 }}{{ $pairs = append $pairs (list "storageClass" (get $installed "storageClassName" | default "the default class")) }}{{ end }}
 {{- if ne (toJson $installed.accessModes) (toJson $wanted.accessModes) }}{{ $pairs = append $pairs (list "accessModes" (toJson $installed.accessModes)) }}{{ end }}
 {{- if ne (toJson $installed.annotations) (toJson ($wanted.annotations | default dict)) }}{{ $pairs = append $pairs (list "annotations" (toJson $installed.annotations)) }}{{ end }}
 {{- end }}
 {{- $unbound := and $pairs (not (include "pgha.hasVolume" (list $ (index . 2) (ternary $name "" (and $enabled (not (empty $installed))))))) }}
-{{- if and $unbound (eq $.Release.Service "pgha-operator") }}{{ $pairs = list }}{{ end }}{{/* it creates the set again */}}
+{{- if and (or $unbound $moves) (eq $.Release.Service "pgha-operator") }}{{ $pairs = list }}{{ end }}{{/* it creates the set again */}}
 {{- range $pairs }}
 {{- $remedy := printf "the release was installed with %s, and the volume claim templates of a StatefulSet are immutable; see \"Resize the volumes\" in docs/how-to/kubernetes.md" (index . 1) }}
+{{- if $moves }}{{ $remedy = printf "the release was installed with %s; keep that, or follow \"Move to another StorageClass\" in docs/how-to/kubernetes.md" (index . 1) }}{{ end }}
 {{- if $unbound }}{{ $remedy = printf "the release was installed with %s; %s" (index . 1) (include "pgha.recreateSet" (list $ $set.metadata.name)) }}{{ end }}
 {{- $errors = append $errors (list (printf "%s.%s" $path (index . 0)) (get $wanted (index . 0)) $remedy) }}
 {{- end }}

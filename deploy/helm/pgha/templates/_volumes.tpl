@@ -13,12 +13,13 @@
 {{- end }}
 
 {{/* A claim template of a set of members: (list $ SET VALUES NAME). Templates are immutable, so one that has a volume keeps
-its size, and the agents enlarge the claims. */}}
+its size, and the agents enlarge the claims. Another class needs a new template anyway, and may not allow expansion. */}}
 {{- define "pgha.memberClaim" -}}
 {{- $root := first . }}{{ $values := index . 2 }}{{ $name := last . }}{{ $size := $values.initialSize | default $values.size }}
 {{- $statefulSet := (index . 1).statefulSet }}
 {{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $root.Release.Namespace $statefulSet) }}
-{{- if and (eq .metadata.name $name) (ne .spec.resources.requests.storage (toString $size)) (include "pgha.hasVolume" (list $root $statefulSet $name)) }}
+{{- $sameClass := eq (.spec.storageClassName | default "") $values.storageClass }}
+{{- if and (eq .metadata.name $name) $sameClass (ne .spec.resources.requests.storage (toString $size)) (include "pgha.hasVolume" (list $root $statefulSet $name)) }}
 {{- $size = .spec.resources.requests.storage }}
 {{- end }}
 {{- end }}

@@ -224,7 +224,7 @@ operator-test: deps ## Test the operator against a real API server; needs microm
 	@$(STAGE) operator-tidy go -C cmd/pgha-operator mod tidy -diff
 	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); kubectl=$$(tools/kube-tools.sh kubectl); \
 		export PATH=$${helm%/*}:$$PATH:$${api%/*}:$${kubectl%/*}; \
-		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 $(TEST_ARGS) ./...
+		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 -timeout 30m $(TEST_ARGS) ./...
 
 .PHONY: lint-operator
 lint-operator: ## Run golangci-lint on the operator

@@ -119,12 +119,7 @@ func newSpecTrial(t *testing.T, name string, members int, defaultLayout bool) *s
 	if !defaultLayout { // it starts faster
 		s.sound = append(s.sound, withoutEtcd, withoutProxy)
 	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			s.logState()
-		}
-		_, _ = s.tryKubectl("delete", "pgha", "pg", "--wait=false")
-	})
+	t.Cleanup(func() { _, _ = s.tryKubectl("delete", "pgha", "pg", "--wait=false") })
 	return s
 }
 

@@ -80,8 +80,11 @@ func stuckPods(pods []corev1.Pod, revision string, now time.Time) (stuck []corev
 	doubtful := slices.ContainsFunc(pods, func(p corev1.Pod) bool {
 		return current(p) && mainContainer(&p).State.Running == nil
 	})
+	// A ready etcd pod proves a quorum. An unready one may then serve, and only fail its probe on a busy node.
+	quorum := slices.ContainsFunc(pods, func(p corev1.Pod) bool { return isReady(&p) })
 	for _, p := range pods {
-		if !current(p) && (neverStarted(&p, now) || !doubtful && (crashLoops(&p) || neverJoined(&p, now))) {
+		failed := crashLoops(&p) || !quorum && neverJoined(&p, now)
+		if !current(p) && (neverStarted(&p, now) || failed && !doubtful) {
 			stuck = append(stuck, p)
 		}
 	}

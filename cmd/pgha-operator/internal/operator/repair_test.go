@@ -67,6 +67,10 @@ func TestStuckPods_SparesWhatMayWork(t *testing.T) {
 			}
 		}
 	}
+	ready := pod("old", "etcd", runs, `conditions: [{type: Ready, status: "True"}]`)
+	if len(stuckPods([]corev1.Pod{pod("old", "etcd", runs, fmt.Sprintf(unready, "EARLY")), ready}, "new", now)) > 0 {
+		t.Error("an etcd pod is stuck although there is a quorum")
+	}
 }
 
 // addPendingClaims creates the missing claims of the first pod of each StatefulSet, as Kubernetes would.

@@ -67,6 +67,7 @@ func (r *reconciler) readPods(ctx context.Context, set *appsv1.StatefulSet) (pod
 			return nil, fmt.Errorf("could not read pod %s: %w", key.Name, err)
 		}
 		if metav1.IsControlledBy(&p, set) && p.DeletionTimestamp == nil {
+			p.Spec.Containers = set.Spec.Template.Spec.Containers // a service mesh may have put its own first
 			pods = append(pods, p)
 		}
 	}

@@ -73,6 +73,28 @@ func TestStuckPods_SparesWhatMayWork(t *testing.T) {
 	}
 }
 
+func TestStuckPods_IgnoresAnInjectedContainer(t *testing.T) {
+	f := newFixture(t)
+	f.create("{}")
+	set := f.members()
+	p := &corev1.Pod{}
+	f.must(convert(f.object(fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: pg-pgha-0,
+  ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: pg-pgha, uid: %q, controller: true}]},
+  spec: {nodeName: a, containers: [{name: mesh, image: a}, {name: postgres, image: a}]}}`, set.UID)).Object, p))
+	f.must(f.api.Create(t.Context(), p))
+	failing := corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "CrashLoopBackOff"}}
+	for name, want := range map[string]int{"mesh": 0, "postgres": 1} {
+		pods, err := f.operator.readPods(t.Context(), set)
+		if f.must(err); len(pods) != 1 {
+			t.Fatalf("got %d pods", len(pods))
+		}
+		pods[0].Status.ContainerStatuses = []corev1.ContainerStatus{{Name: name, RestartCount: 2, State: failing}}
+		if got := len(stuckPods(pods, "new", time.Now())); got != want {
+			t.Errorf("container %s crashes: %d pods are stuck, want %d", name, got, want)
+		}
+	}
+}
+
 // addPendingClaims creates the missing claims of the first pod of each StatefulSet, as Kubernetes would.
 func (f *fixture) addPendingClaims() {
 	f.t.Helper()

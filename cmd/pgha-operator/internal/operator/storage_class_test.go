@@ -29,6 +29,10 @@ func TestStorageClass_ChangeKeepsClaimsAndPods(t *testing.T) {
 	pods := f.members().Spec.Template
 	f.wantStalled(f.patch("spec: "+spec("new", "1Gi")), "spec.persistence.size")
 
+	// A move can be reverted, although the templates become smaller again.
+	f.wantStalled(f.patch("spec: "+spec("typo", "4Gi")), "")
+	f.wantStalled(f.patch("spec: "+spec("old", "2Gi")), "")
+
 	// The old class does not allow expansion, which is a common reason to leave it.
 	f.wantStalled(f.patch("spec: "+spec("new", "4Gi")), "")
 	var sets appsv1.StatefulSetList
@@ -70,4 +74,15 @@ func TestStorageClass_ChangeKeepsClaimsAndPods(t *testing.T) {
 	if h := assess(); !h.ready {
 		t.Errorf("after the move: %+v", h)
 	}
+}
+
+func TestChecks_SeeThePodsOfADeletedStatefulSet(t *testing.T) {
+	f := newFixture(t)
+	f.create("{postgresVersion: 15}")
+	f.must(f.api.Create(t.Context(), f.object(`{apiVersion: v1, kind: Pod, metadata: {name: pg-pgha-0,
+  labels: {role: primary}, annotations: {pgha/postgres-version: "15"}},
+  spec: {containers: [{name: postgres, image: "pgha:1-pg15"}]}}`)))
+	f.must(f.api.Delete(t.Context(), f.members()))
+	f.wantStalled(f.patch("spec: {postgresVersion: 14}"), "a downgrade")
+	f.wantStalled(f.patch("spec: {postgresVersion: 15, store: {type: kubernetes}}"), "stop them first")
 }

@@ -181,7 +181,7 @@ Without a cluster (`helm template`) the check has no effect. */}}
 {{- $size := $installed.resources.requests.storage }}
 {{- $growth := sub (include "pgha.bytes" $wanted.size) (include "pgha.bytes" $size) }}
 {{- if or (lt $growth 0) (and (gt $growth 0) (or (eq $path "etcd.persistence") (not (include "pgha.hasVolume" (list $ (index . 2) $name))))) }}{{ $pairs = append $pairs (list "size" $size) }}{{ end }}
-{{- if ne (get $installed "storageClassName" | default "") $wanted.storageClass }}{{ $moves = ge $growth 0 }}{{ $pairs = append $pairs (list "storageClass" (get $installed "storageClassName" | default "the default class")) }}{{ end }}
+{{- if ne (get $installed "storageClassName" | default "") $wanted.storageClass }}{{ $moves = or (ge $growth 0) (eq $.Release.Service "pgha-operator") }}{{ $pairs = append $pairs (list "storageClass" (get $installed "storageClassName" | default "the default class")) }}{{ end }}
 {{- if ne (toJson $installed.accessModes) (toJson $wanted.accessModes) }}{{ $pairs = append $pairs (list "accessModes" (toJson $installed.accessModes)) }}{{ end }}
 {{- if ne (toJson $installed.annotations) (toJson ($wanted.annotations | default dict)) }}{{ $pairs = append $pairs (list "annotations" (toJson $installed.annotations)) }}{{ end }}
 {{- end }}

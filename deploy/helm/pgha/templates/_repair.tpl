@@ -5,7 +5,7 @@ for all of the set's templates. A stopped or smaller set keeps claims beyond its
 {{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}{{ $claims := .metadata.name }}
 {{- if has $template (list "" $claims) }}
-{{- range until (int (max $set.spec.replicas 5)) }}{{ if not $found }}
+{{- range until (max $set.spec.replicas 5 | min 100 | int) }}{{ if not $found }}
 {{- $found = lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "%s-%s-%d" $claims $name .) | dig "spec" "volumeName" "" }}
 {{- end }}{{ end }}
 {{- end }}

@@ -21,12 +21,14 @@
 {{- if and (eq $type "kubernetes") (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,54}[a-z0-9])?$" (include "pgha.scope" .))) }}
 {{- $errors = append $errors (list "scope" (include "pgha.scope" .) "names the Lease, so it must have at most 56 lower-case letters, digits and hyphens") }}
 {{- end }}
-{{- /* During a rolling update, members in two stores would each elect a primary. */}}
+{{- /* During a rolling update, members in two stores would each elect a primary. Pods keep running while
+their StatefulSet is created again. */}}
 {{- $name := include "pgha.name" . }}
 {{- $installed := $type }}{{ with lookup "v1" "ConfigMap" .Release.Namespace $name }}{{ $installed = dig "data" "store" "etcd" . }}{{ end }}
 {{- if ne $installed $type }}
 {{- range include "pgha.statefulSets" . | fromJsonArray }}
-{{- if lookup "apps/v1" "StatefulSet" $.Release.Namespace . | dig "status" "replicas" 0 }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (print . "-0") }}
+{{- if or $pod (lookup "apps/v1" "StatefulSet" $.Release.Namespace . | dig "status" "replicas" 0) }}
 {{- $errors = append $errors (list "store.type" $type (printf "the members of %s are running with %s; stop them first with shutdown=true" . $installed)) }}
 {{- end }}
 {{- end }}

@@ -8,8 +8,8 @@
 that no correction of a cluster that is down is refused, and without access to the cluster (`helm template`). */}}
 {{- define "pgha.running" -}}
 {{- $running := dict }}{{ $role := .Values.roleLabel }}
-{{- range $set := include "pgha.statefulSets" . | fromJsonArray }}
-{{- range lookup "apps/v1" "StatefulSet" $.Release.Namespace $set | dig "spec" "replicas" 0 | min 100 | int | until }}
+{{- range include "pgha.sets" . | fromJsonArray }}{{ $set := .statefulSet }}
+{{- range lookup "apps/v1" "StatefulSet" $.Release.Namespace $set | dig "spec" "replicas" .replicas | min 100 | int | until }}
 {{- if not $running }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $set .) }}
 {{- if dig "metadata" "labels" $role.name "" $pod | eq $role.primary }}

@@ -222,7 +222,12 @@ func (p *plugin) psql(cmd *cobra.Command, args []string) error {
 	}
 	if p.pod == "" { // the role label has a configurable name, and can be out of date
 		var leader endpoint
-		if err := p.query(ctx, t, &leader, "dsn", "--output=json"); err != nil {
+		err := p.query(ctx, t, &leader, "dsn", "--output=json")
+		// The members control this name. It must not become a flag of kubectl, or select a pod of another cluster.
+		if err == nil && !slices.Contains(t.candidates, leader.Member) {
+			err = fmt.Errorf("the leader %q is not one of its running pods", leader.Member)
+		}
+		if err != nil {
 			return errhint.With(fmt.Errorf("could not find the primary of cluster %s: %w", t.cluster, err),
 				"to connect to a member whatever its role, add --pod NAME")
 		}

@@ -36,7 +36,8 @@ const probeTimeout = 10 * time.Second
 // target is the pod in which a command runs.
 type target struct {
 	cluster, pod string
-	user         string // of Kubernetes; empty if unknown
+	user         string   // of Kubernetes; empty if unknown
+	candidates   []string // the pods from which pod was chosen
 }
 
 // kubeObject is a member's pod or StatefulSet.
@@ -127,7 +128,7 @@ func (p *plugin) findTarget(ctx context.Context) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	t := target{cluster: cluster}
+	t := target{cluster: cluster, candidates: pods}
 	var wg sync.WaitGroup
 	wg.Go(func() { t.user = p.whoami(ctx) })
 	t.pod = p.firstResponding(ctx, pods)

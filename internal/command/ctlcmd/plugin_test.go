@@ -123,6 +123,33 @@ func TestPlugin_NeedsNoKubectlForHelpAndUsageErrors(t *testing.T) {
 	}
 }
 
+// The script stands for a cluster whose consensus store names a leader of an attacker's choice.
+func TestPlugin_PsqlRunsOnlyInPodsOfTheCluster(t *testing.T) {
+	const script = `#!/bin/sh
+case "$*" in
+get*) echo '{"items": [{"kind": "Pod", "metadata": {"name": "pg-0", "labels": {"pgha/cluster": "pg"}},
+	"status": {"containerStatuses": [{"name": "postgres", "state": {"running": {}}}]}}]}' ;;
+*"pghactl dsn"*) printf '{"member": "%s"}' "$LEADER" ;;
+exec*) echo "psql in $2" ;;
+esac
+`
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "kubectl"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+	for leader, want := range map[string]string{
+		"pg-0": "psql in pg-0\n", "other-0": "", "--filename=https://example.com/pod.yaml": "",
+	} {
+		t.Setenv("LEADER", leader)
+		e, stdout, stderr := offline()
+		e.program = pluginProgram
+		if status := run(t.Context(), e, []string{"psql"}); stdout.String() != want || (status == exitOK) != (want != "") {
+			t.Errorf("%s: exit status %d and output %q, want %q:\n%s", leader, status, stdout, want, stderr)
+		}
+	}
+}
+
 func TestRenameInOutput_LeavesDataAlone(t *testing.T) {
 	const text, renamed = "run: pghactl list\n", "run: kubectl pgha --context '$a b' list\n"
 	for line, want := range map[string]string{

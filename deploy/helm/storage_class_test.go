@@ -128,6 +128,13 @@ func TestKubeStorageClass_SingleMemberMoves(t *testing.T) {
 	w := m.startWriter(fullName+"-primary", defaultWriteTimeout)
 	m.add("data-"+fullName, 3, "2Gi")
 	m.changeClass(values(1, m.class))
+
+	// Values that leave out the store must be refused also while the pods have no StatefulSet.
+	m.kubectl("delete", "statefulset", fullName, "--cascade=orphan")
+	if _, err := m.tryHelm("", "upgrade", "pg", "pgha", "--reuse-values", "--set", "store.type=etcd"); err == nil ||
+		!strings.Contains(err.Error(), "stop them first") {
+		t.Fatalf("a change of the store returned the error %v", err)
+	}
 	m.install(values(3, m.class))
 	m.waitHealthy(3)
 	m.must(m.shell(m.switchOver))

@@ -19,7 +19,8 @@ func (c *Config) validateWithSavedSettings() error {
 		return c.Validate()
 	}
 	g := &c.Pgha
-	g.Declared, g.Backup, g.Declaration, g.DeclaredID = nil, nil, "", ""
+	g.Declared, g.Backup = nil, nil
+	g.Declaration, g.DeclaredID = "", ""
 	if b := c.Bootstrap; b != nil {
 		if _, valid := (&validator{c: &Config{}}).dynamic("", b.DCS); !valid {
 			b.DCS = saved

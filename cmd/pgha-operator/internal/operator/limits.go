@@ -21,7 +21,7 @@ import (
 const (
 	maxSpecWeight = 256 << 10
 	// maxRepeatedWeight limits the values that the chart can copy to each container of each set of members.
-	maxRepeatedWeight = 4 << 20
+	maxRepeatedWeight = 2 << 20
 	maxRenderedWeight = 2 << 20
 	// maxSpecDepth limits the indentation of the rendered values.
 	maxSpecDepth = 20
@@ -83,9 +83,11 @@ func resourceRequest(request *rest.Request, key client.ObjectKey) *rest.Request 
 func checkSize(c *cluster) error {
 	if c.weight > maxSpecWeight {
 		return fmt.Errorf("spec: has a size of %d KiB, but the operator allows %d KiB; "+
-			"move scripts to initSQLConfigMap, and other long values to extraVolumes", c.weight>>10, maxSpecWeight>>10)
+			"move scripts to initSQLConfigMap, and other long values to extraVolumes",
+			c.weight>>10+1, maxSpecWeight>>10)
 	}
-	repeated, largest, largestName := 0, 0, ""
+	var repeated, largest int
+	var largestName string
 	for _, name := range slices.Sorted(maps.Keys(c.values)) {
 		if depth(c.values[name]) > maxSpecDepth {
 			return fmt.Errorf("spec.%s: is nested more than %d levels deep; flatten it", name, maxSpecDepth)

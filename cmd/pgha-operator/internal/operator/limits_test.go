@@ -29,9 +29,9 @@ func manySets(more string) string {
 	return `{"instances":[` + items(20, `{"name":"s#","replicas":0}`) + "]," + more + "}"
 }
 
-// longSecurityContext returns a spec whose string of n bytes is copied to 945 containers.
+// longSecurityContext returns a spec whose string of n bytes is copied to 315 containers.
 func longSecurityContext(n int) string {
-	return manySets(`"sidecars":[` + items(40, `{"name":"c#"}`) + `],` +
+	return manySets(`"sidecars":[` + items(10, `{"name":"c#"}`) + `],` +
 		`"containerSecurityContext":{"seLinuxOptions":{"level":"` + strings.Repeat("x", n) + `"}}`)
 }
 
@@ -56,7 +56,8 @@ func TestLimits_BoundTheMemory(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
 	largest := func(shape func(n int) string) string {
 		return shape(sort.Search(maxSpecWeight, func(n int) bool {
-			text, c := shape(n), &cluster{}
+			// The API server adds the default of replicas.
+			text, c := `{"replicas":3,`+shape(n)[1:], &cluster{}
 			c.weight = weight(text)
 			return json.Unmarshal([]byte(text), &c.values) != nil || checkSize(c) != nil
 		}) - 1)
@@ -71,7 +72,7 @@ func TestLimits_BoundTheMemory(t *testing.T) {
 			return `{"roleSecrets":{"name":"` + strings.Repeat("{role}", 21) + `"},"roles":[` +
 				items(n, `{"name":"`+strings.Repeat("r", 58)+`#","password":"generate"}`) + "]}"
 		}),
-		"largest that Kubernetes stores": `{"tolerations":[` + items(180_000, `{"a":0}`) + "]}",
+		"largest that Kubernetes stores": `{"affinity":{"a":[` + items(180_000, `{"a":0}`) + "]}}",
 	} {
 		t.Run(name, func(t *testing.T) {
 			var all []*fixture
@@ -98,6 +99,9 @@ func TestLimits_BoundTheMemory(t *testing.T) {
 			})
 			stalled := meta.FindStatusCondition(all[0].reconcile().Conditions, conditionStalled)
 			t.Logf("%d kB, %d MiB of heap; %s %.150s", len(spec)/1000, peak>>20, stalled.Reason, stalled.Message)
+			if strings.Contains(stalled.Message, ": has a size of") != (weight(spec) > maxSpecWeight) {
+				t.Error("the spec did not get as far as intended")
+			}
 			if peak > allowed {
 				t.Errorf("the heap reached %d MiB", peak>>20)
 			}

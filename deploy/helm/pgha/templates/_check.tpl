@@ -89,7 +89,7 @@ containerSecurityContext.runAsGroup: *user
 shareProcessNamespace: remove this value; the fencer must be PID 1 of its container
 {{- end }}
 
-{{/* Fails with a list of all invalid values, each with its name, value and hint. */}}
+{{/* Fails with a list of up to 200 invalid values, each with its name, value and hint. */}}
 {{- define "pgha.check" -}}
 {{- $v := .Values }}{{ $errors := list }}
 {{- range $path, $remedy := include "pgha.unsupportedValues" . | fromYaml }}
@@ -137,7 +137,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- $errors = append $errors (list "access.from" $v.access.from "has no effect with networkPolicy.enabled=false; remove one of them") }}
 {{- end }}
 {{- if $errors }}
-{{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
+{{- $lines := list }}{{ range first (chunk 200 $errors) }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}
 {{- end }}
 {{- end }}

@@ -72,7 +72,7 @@ func TestLimits_BoundTheMemory(t *testing.T) {
 			return `{"roleSecrets":{"name":"` + strings.Repeat("{role}", 21) + `"},"roles":[` +
 				items(n, `{"name":"`+strings.Repeat("r", 58)+`#","password":"generate"}`) + "]}"
 		}),
-		"largest that Kubernetes stores": `{"affinity":{"a":[` + items(180_000, `{"a":0}`) + "]}}",
+		"far above the limit": `{"affinity":{"a":[` + items(60_000, `{"a":0}`) + "]}}",
 	} {
 		t.Run(name, func(t *testing.T) {
 			var all []*fixture

@@ -26,7 +26,7 @@ no volume exists yet, so run this and try again: kubectl -n {{ $.Release.Namespa
 {{- end }}
 
 {{/* The part of the notes with commands for the pods and claims that an earlier revision has left unable to start. The
-commands spare pods of a later template and claims that have got a volume, so it is safe to run them late. */}}
+commands spare pods of a later template and claims that have got a volume. */}}
 {{- define "pgha.repairNotes" -}}
 {{- $name := include "pgha.name" . }}{{ $ns := .Release.Namespace }}{{ $pods := list }}{{ $revisions := list }}{{ $claims := list }}
 {{- $sets := dict }}{{ range include "pgha.sets" . | fromJsonArray }}{{ $_ := set $sets .statefulSet (list .replicas "postgres" .persistence.name "wal") }}{{ end }}
@@ -43,7 +43,7 @@ commands spare pods of a later template and claims that have got a volume, so it
 {{- end }}{{ end }}
 {{- with $pods }}
 
-WARNING: some pods are not running, and a rolling update may never reach them. If this upgrade corrects the cause, replace them:
+WARNING: some pods are not running, and a rolling update may never reach them. If this upgrade corrects the cause and they still do not start, replace them:
   kubectl -n {{ $ns }} delete pod -l 'statefulset.kubernetes.io/pod-name in ({{ join "," . }}),controller-revision-hash in ({{ $revisions | uniq | join "," }})'
 {{- end }}
 {{- with $claims }}

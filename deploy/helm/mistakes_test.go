@@ -27,8 +27,7 @@ type mistake struct {
 	cause, laterCause string
 	// before and after run around the change to the wrong spec.
 	before, after func(*specTrial)
-	// withEtcd gives a new cluster of three members the default layout, which the running one always has. single skips
-	// that size.
+	// withEtcd gives a new cluster of three members the default layout, and single skips that size.
 	withEtcd, single bool
 }
 
@@ -86,7 +85,7 @@ func TestKubeMistakes_CorrectionRepairsTheCluster(t *testing.T) {
 		})
 		t.Run(fmt.Sprint("later-", members), func(t *testing.T) {
 			t.Parallel()
-			s := newSpecTrial(t, fmt.Sprint("later-", members), members, members > 1)
+			s := newSpecTrial(t, fmt.Sprint("later-", members), members, false)
 			s.applySpec("pg", s.sound...)
 			s.awaitReady()
 			s.writeRow()

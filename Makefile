@@ -21,7 +21,8 @@ export CGO_ENABLED := 0
 # PostgreSQL, or the newest Patroni, do not install them on the host.
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
-HOST_TARGETS := images image-main image-test package-main package-life package-test kube-main kube bench/kube release-check nightly help
+HOST_TARGETS := images image-main image-test package-main package-life package-test kube-main kube kube-wal-g bench/kube \
+	release-check nightly help
 SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
 	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
@@ -156,7 +157,7 @@ static: tidy-check check-gen lint lint-workflows docs
 # commit in their version, so that go build links them again only if their sources change.
 STAGES ?=
 GATE = set -f; PGHA_BUILD_VERSION=$(firstword $(subst +, ,$(VERSION))) PATRONI_REPO='$(abspath $(PATRONI_REPO))' \
-	tools/gate.sh
+	WAL_G='$(abspath $(WAL_G))' tools/gate.sh
 
 .PHONY: release-check
 release-check: ## The stages that a release must pass; under 150 minutes, and resumes
@@ -390,6 +391,16 @@ kube: kube-setup build ## Install, upgrade and break the Helm chart on a real Ku
 	@$(STAGE) image-major tools/image.sh major
 	@$(STAGE) image-patroni tools/image.sh patroni
 	@$(STAGE) kube $(KUBE_TEST) -parallel 2 -timeout 3h -run '^TestKube' $(TEST_ARGS) .
+
+# Neither Debian nor conda-forge packages WAL-G, so WAL_G is the path of its program for PostgreSQL.
+WAL_G ?=
+.PHONY: kube-wal-g
+kube-wal-g: ## Test the Helm chart with the real WAL-G at WAL_G and a bucket; needs micromamba
+	@[ -f '$(WAL_G)' ] || { echo 'this test needs the PostgreSQL program of WAL-G: add WAL_G=FILE' >&2; exit 2; }
+	@$(MAKE) kube-image
+	@tools/seaweedfs.sh >/dev/null
+	@$(STAGE) image-wal-g tools/image.sh wal-g '$(WAL_G)'
+	@$(STAGE) kube-wal-g $(KUBE_TEST) -timeout 45m -run '^TestWALG_' $(TEST_ARGS) .
 
 # test/browser is a separate module, so that chromedp does not become a dependency of pgha.
 BROWSER_TEST = go test -C test/browser -count=1 -timeout 15m

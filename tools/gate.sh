@@ -70,7 +70,7 @@ open_failures() {
 stage_make() (
     unset MAKEFLAGS MAKELEVEL FEATURES JOBS SLOW PGHA_BIN PGHA_TEST_STORE
     unset PGHA_PG_BIN PGHA_STACK PGHA_SWITCHOVERS PGHA_SIM_REWRITE PGHA_MODEL_UPDATE
-    unset $(sed -n '/^PATRONI_REPO /d; s/^\([A-Z_]*\) ?=.*/\1/p' Makefile)
+    unset $(sed -n '/^PATRONI_REPO /d; /^WAL_G /d; s/^\([A-Z_]*\) ?=.*/\1/p' Makefile)
     exec make "$@" </dev/null {lock}>&-
 )
 
@@ -174,6 +174,9 @@ selected=
 [ "$*" = table ] || selected=$(select_stages "$@")
 if [[ $selected == *acceptance* && ! -d ${PATRONI_REPO:-}/features ]]; then
     fail 'the acceptance tests need a clone of Patroni: add PATRONI_REPO=DIR'
+fi
+if [[ $selected == *wal-g* && ! -f ${WAL_G:-} ]]; then
+    fail 'the stage kube-wal-g needs the PostgreSQL program of WAL-G: add WAL_G=FILE'
 fi
 exec {lock}>"$RESULTS/lock"
 trap interrupted INT TERM HUP

@@ -8,6 +8,7 @@
 #     tools/image.sh operator    builds "pgha-operator" from deploy/docker/operator.Dockerfile
 #     tools/image.sh patroni     builds "pgha-patroni" from "pgha": Patroni and some extensions of Spilo and PGO, as the
 #                                source of the move on Kubernetes
+#     tools/image.sh wal-g FILE  builds "pgha-wal-g" from "pgha" and this program, with the Dockerfile of the guide
 #     tools/image.sh host        builds "pgha-test-host", also with the tags "installed" and "applications", for the package test
 #     tools/image.sh client      builds "pgha-test-client" for the package test: Ansible and database drivers
 #     tools/image.sh env         prints the variables with which podman finds these images
@@ -141,6 +142,15 @@ ENTRYPOINT ["patroni"]
 EOF
 fi
 
+if [ "${1:-}" = wal-g ]; then
+    context=$(mktemp -d)
+    trap 'rm -rf "$context"' EXIT
+    cp "$2" "$context/wal-g"
+    sed -n 's,REGISTRY/pgha:TAG,localhost/pgha,; /^FROM /,/^COPY /p' docs/how-to/kubernetes-backups.md >"$context/Dockerfile"
+    podman build -t pgha-wal-g "$context"
+    exit
+fi
+
 stack=${STACK:-$DEFAULT_STACK}
 [ "${1:-} $stack" != "extensions bookworm" ] || stack=$DEFAULT_STACK # Debian 12 has no pgvector
 base=$(base_image "$stack")
@@ -184,5 +194,5 @@ EOF
         fi
         ;;
     client) podman build --network=host --build-arg "BASE_IMAGE=$base" -t pgha-test-client test/packaging/testdata/client ;;
-    *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni, host or client" >&2 && exit 2 ;;
+    *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni, wal-g, host or client" >&2 && exit 2 ;;
 esac

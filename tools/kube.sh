@@ -12,8 +12,8 @@
 #     kube.sh down               stop all processes and delete all state
 #
 # The cluster has three worker nodes in three zones and a fourth, tainted node for clients. Every node has the image
-# that tools/image.sh built, as localhost/pgha:latest and localhost/pgha:next, and the images of the upgrade and
-# move tests if they exist.
+# that tools/image.sh built, as localhost/pgha:latest and localhost/pgha:next, and the images of the upgrade,
+# move and WAL-G tests if they exist.
 # kube-router enforces NetworkPolicies unless PGHA_KUBE_POLICIES=no. Logs are in $PGHA_KUBE_STATE while the cluster runs.
 #
 # Each node has its own network, mount, PID, UTS, IPC and cgroup namespaces. The control plane and the switch share one
@@ -119,6 +119,7 @@ unpack_images() {
     ! podman image exists localhost/pgha:major || images+=(localhost/pgha:previous localhost/pgha:major)
     ! podman image exists localhost/pgha-operator || images+=(localhost/pgha-operator:latest)
     ! podman image exists localhost/pgha-patroni || images+=(localhost/pgha-patroni:latest)
+    ! podman image exists localhost/pgha-wal-g || images+=(localhost/pgha-wal-g:latest)
     podman save --quiet --multi-image-archive "${images[@]}" | "${ctr[@]}" images import - >/dev/null
     "${ctr[@]}" images tag localhost/pgha:latest localhost/pgha:next >/dev/null
     signal images TERM

@@ -68,6 +68,17 @@ func (s *serverData) canInitDB(ctx context.Context, cfg *config.Config) error {
 	return s.backups.CheckUnused(ctx)
 }
 
+// canRestore checks that bootstrap.data_source has a suitable backup. A listing that outlasts the check is no obstacle:
+// the bootstrap job repeats it with more time, before it writes any data.
+func (s *serverData) canRestore(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, initCheck)
+	defer cancel()
+	if _, err := s.dataSourceMethod(ctx); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
 // dataSourceMethod returns the method that restores bootstrap.data_source.
 func (s *serverData) dataSourceMethod(ctx context.Context) (postgres.Method, error) {
 	if s.backups == nil {

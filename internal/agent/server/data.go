@@ -26,7 +26,7 @@ import (
 const (
 	// preflightTimeout limits one check of whether an operation can succeed.
 	preflightTimeout = 20 * time.Second
-	// initCheck limits the validation of initdb's options.
+	// initCheck limits the check of a bootstrap method.
 	initCheck = 10 * time.Second
 	// InitdbMethod is the bootstrap.method that needs no section.
 	InitdbMethod = "initdb"
@@ -439,7 +439,7 @@ func (s *serverData) CanInit(ctx context.Context) error {
 	if name := cfg.Bootstrap.Method; name == InitdbMethod {
 		err = s.canInitDB(ctx, cfg)
 	} else if name == config.RepositoryMethod {
-		_, err = s.dataSourceMethod(ctx)
+		err = s.canRestore(ctx)
 	} else if m := cfg.Bootstrap.Methods[name]; m.Command == "" { // never fall back to an empty database
 		err = fmt.Errorf("bootstrap.method is %q, but bootstrap.%s.command is not set", name, name)
 	} else {

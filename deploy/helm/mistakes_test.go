@@ -85,7 +85,7 @@ func TestKubeMistakes_CorrectionRepairsTheCluster(t *testing.T) {
 		})
 		t.Run(fmt.Sprint("later-", members), func(t *testing.T) {
 			t.Parallel()
-			s := newSpecTrial(t, fmt.Sprint("later-", members), members, false)
+			s := newSpecTrial(t, fmt.Sprint("later-", members), members, members > 1)
 			s.applySpec("pg", s.sound...)
 			s.awaitReady()
 			s.writeRow()

@@ -10,6 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func walkCommands(cmd *cobra.Command, visit func(*cobra.Command)) {
@@ -134,7 +136,7 @@ exec*) echo "psql in $2" ;;
 esac
 `
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "kubectl"), []byte(script), 0o700); err != nil {
+	if err := pgtest.WriteProgram(filepath.Join(dir, "kubectl"), []byte(script)); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir)

@@ -70,11 +70,12 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 // unjoinedStatus returns the status of a member that has not read the consensus store. Its empty snapshot would
 // describe a cluster that was never bootstrapped.
 func unjoinedStatus(name string, problems []problem.Problem) report.Status {
-	text := name + " has not joined the cluster"
+	parts := []string{name + " has not joined the cluster"}
 	for _, p := range problems {
-		text += "; " + p.Summary
+		parts = append(parts, p.Summary)
 	}
-	return report.Status{Headline: truncate(text), Critical: truncate(text)}
+	text := truncate(strings.Join(parts, "; "))
+	return report.Status{Headline: text, Critical: text}
 }
 
 // pendingSettings describes the first declared change that the agents have not completed, or returns "".

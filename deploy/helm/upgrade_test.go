@@ -19,7 +19,7 @@ func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 	primary := r.primary().Name
 
 	_, disconnects := w.measure("image changed", func() {
-		notes := r.install(nextImage + "parameters: {max_connections: 120}")
+		notes := r.install(nextImage + "parameters: {max_connections: 320}") // a decrease would restart the primary first
 		r.runNotes(notes, " wait ")
 		// The documented commands must not return before all members are updated.
 		for _, p := range r.pods("member") {

@@ -47,7 +47,7 @@ func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 	}
 
 	// Pods that were replaced before the new parameter was applied are restarted automatically.
-	r.waitForParameter(`SELECT current_setting('max_connections') = '120'`)
+	r.waitForParameter(`SELECT current_setting('max_connections') = '320'`)
 	r.waitHealthy(3)
 	w.verify()
 }

@@ -353,11 +353,12 @@ power_off() {
     local hierarchy group
     ip -n $NAME-control link del "node$1" 2>/dev/null || true
     signal "node$1" KILL
+    # With cgroup v1, a frozen process does not exit until it is thawed, and keeps its groups in all hierarchies.
+    find "/sys/fs/cgroup/freezer/$NAME/node$1" -name freezer.state \
+        -exec sh -c 'echo THAWED | tee "$@" >/dev/null' - {} + 2>/dev/null || true
     for hierarchy in $HIERARCHIES; do
         group=/sys/fs/cgroup/$hierarchy/$NAME/node$1
         [ -d "$group" ] || continue
-        # With cgroup v1, a frozen process does not exit until it is thawed.
-        find "$group" -name freezer.state -exec sh -c 'echo THAWED | tee "$@" >/dev/null' - {} + 2>/dev/null || true
         wait_for 120 find "$group" -depth -type d -delete
     done
     ip netns del "$NAME-node$1" 2>/dev/null || true

@@ -12,12 +12,12 @@ ifeq ($(filter $(NAME),$(BENCHMARKS)),)
 	@[ '$(NAME)' = list ]
 endif
 
-bench/patroni: build ## Outages and idle cost against Patroni; resumes, and updates docs/performance.md and the README
+bench/patroni: build ## Outages and idle cost against Patroni; resumes, and updates docs/performance.md
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) bench go run ./test/bench $(BENCH_ARGS)
 
 # The disks are in memory, so that the clusters do not wait for each other's flushes.
-bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; resumes, and updates docs/performance.md
+bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; resumes, and updates docs/performance.md and the README
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -disturbances -n 3 $(BENCH_ARGS)
 

@@ -54,21 +54,29 @@ func libpqDialer(parameters map[string]string) (*net.Dialer, error) {
 	}}, nil
 }
 
+// The keys of the connection strings: to PostgreSQL itself, through HAProxy on port 5000, and through PgBouncer.
+const (
+	toServer = "direct"
+	toProxy  = "write"
+	toPooler = "pool_write"
+)
+
 // route describes how a client connects.
 type route struct {
-	pooled bool
-	hosts  []*machine
+	// connection is the key of the connection string in the output of init.
+	connection string
+	hosts      []*machine
 	// patient leaves out the TCP timeouts, so that only the far end can close the session.
 	patient bool
 }
 
 // connect opens a session with the connection string that init has printed, for the hosts of the route.
 func (d *deployment) connect(ctx context.Context, r route) (*pgx.Conn, error) {
-	printed, key := d.direct, "direct"
-	if r.pooled {
-		printed, key = d.pooled, "pool_write"
+	printed := d.direct
+	if r.connection == toPooler {
+		printed = d.pooled
 	}
-	u, err := url.Parse(printed.Connections[key].Libpq)
+	u, err := url.Parse(printed.Connections[r.connection].Libpq)
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +112,7 @@ func hangUp(conn *pgx.Conn) { _ = conn.PgConn().Conn().Close() }
 
 // query returns a column of integers from the primary among the hosts.
 func (d *deployment) query(ctx context.Context, hosts []*machine, statement string) ([]int64, error) {
-	conn, err := d.connect(ctx, route{hosts: hosts})
+	conn, err := d.connect(ctx, route{connection: toServer, hosts: hosts})
 	if err != nil {
 		return nil, err
 	}

@@ -156,6 +156,9 @@ func (d *deployment) install(ctx context.Context, m *machine, programs cluster.O
 	} else {
 		err = initialize(&d.pooled, append(args, "--token", d.pooled.Token)...)
 	}
+	if err == nil { // waitWhole reads pg_stat_replication as the application
+		_, err = m.Run(ctx, "sed", "-i", "s/GRANT pg_monitor TO admin/&, app/", configFile)
+	}
 	root, rootErr := cluster.RepoRoot()
 	d.units[m] = map[string]string{}
 	for _, name := range d.pooled.Units {

@@ -18,7 +18,7 @@ import (
 const patroniProxy = `global
     maxconn 100
 listen primary
-    bind 127.0.0.1:6434
+    bind 127.0.0.1:6434,:5000
     mode tcp
     retries 2
     timeout connect 4s
@@ -60,6 +60,10 @@ func (d *deployment) replaceWithPatroni(
 	if err != nil {
 		return err
 	}
+	// That certificate names only its own host, whereas a client of HAProxy can reach any.
+	proxied := d.direct.Connections[toProxy]
+	proxied.Libpq = strings.Replace(proxied.Libpq, "verify-full", "verify-ca", 1)
+	d.direct.Connections[toProxy] = proxied
 	var servers strings.Builder
 	for _, other := range d.Machines {
 		fmt.Fprintf(&servers, "    server %s %s:5432 check port 8008\n", other.Name, other.Address)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -53,7 +54,7 @@ func timeCells(runs []impact, of func(clientImpact) time.Duration) (cells []stri
 // countCells returns the number of runs and their totals.
 func countCells(runs []impact) []string {
 	var promotions, lost, acked int
-	var sessions, failed [2]int // direct and pooled
+	var sessions, failed [2]int // through HAProxy and through the pooler
 	for _, run := range runs {
 		promotions += run.Promotions
 		lost += run.Lost
@@ -107,7 +108,7 @@ func (c *campaign) report(format func(benchreport.Table) string) string {
 		"Seconds without a commit, as median (worst). The primary's host is first or last in the client's list:\n",
 		format(outages),
 		"Seconds until commits resumed, from when the store had a leader and the servers ran:\n", format(recoveries),
-		"Totals. Pairs are direct / through the pooler, each with two idle sessions and two clients a run:\n",
+		"Totals. Pairs are HAProxy / pooler, each with two idle sessions and two clients a run:\n",
 		format(counts),
 	}
 	jobs := 0
@@ -139,5 +140,32 @@ func (c *campaign) complete() bool {
 
 func (c *campaign) publish(root string) error {
 	path := filepath.Join(root, "docs", "performance.md")
-	return benchreport.Replace(path, "make bench NAME=disturbances", c.report(benchreport.Table.Markdown))
+	const section = "make bench NAME=disturbances"
+	return errors.Join(benchreport.Replace(path, section, c.report(benchreport.Table.Markdown)),
+		benchreport.Replace(filepath.Join(root, "README.md"), section, c.summary().Markdown()))
+}
+
+// summary returns the rows of the README. Each cell has the range of the clients' median outages.
+func (c *campaign) summary() benchreport.Table {
+	t := benchreport.Table{{"Event", pgha, patroni}}
+	for _, row := range disturbances() {
+		if !slices.Contains([]string{"pause-2s", "cut-all-15s", "postmaster", "crash", "power"}, row.name) {
+			continue
+		}
+		line := []string{row.label}
+		for _, s := range c.all {
+			var medians []time.Duration
+			for i := range clientNames {
+				var all []time.Duration
+				for _, run := range s.of(row) {
+					all = append(all, run.Clients[i].known(run.Clients[i].Outage))
+				}
+				medians = append(medians, cluster.Median(all))
+			}
+			ends := slices.Compact([]string{tenths(slices.Min(medians)), tenths(slices.Max(medians))})
+			line = append(line, strings.Join(ends, "–"))
+		}
+		t = append(t, line)
+	}
+	return t
 }

@@ -27,7 +27,7 @@ const (
 )
 
 // clientNames names the clients of a run by their route, and by the place of the primary's host in their list.
-var clientNames = [...]string{"Direct, first", "Direct, last", "Pooler, first", "Pooler, last"}
+var clientNames = [...]string{"HAProxy, first", "HAProxy, last", "Pooler, first", "Pooler, last"}
 
 // impact holds the measurements of one run of a disturbance.
 type impact struct {
@@ -79,12 +79,15 @@ func (w *workload) start(ctx context.Context, d *deployment, row disturbance) er
 	defer cancel()
 	first := slices.Clone(d.members)
 	last := slices.Concat(first[1:], first[:1])
-	for i, r := range []route{{hosts: first}, {hosts: last}, {pooled: true, hosts: first}, {pooled: true, hosts: last}} {
+	for i, r := range []route{
+		{connection: toProxy, hosts: first},
+		{connection: toProxy, hosts: last},
+		{connection: toPooler, hosts: first},
+		{connection: toPooler, hosts: last},
+	} {
 		c := &client{route: r, name: clientNames[i]}
 		r.patient = true
-		if r.pooled { // only this pooler shows that the client will use the intended one
-			r.hosts = r.hosts[:1]
-		}
+		r.hosts = r.hosts[:1] // only this host shows that the client will use the intended one
 		err := await(opening, time.Second, func(ctx context.Context) error {
 			return w.openIdle(ctx, d, r, !row.planned)
 		})

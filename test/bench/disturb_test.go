@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,6 +46,13 @@ func TestCampaign_RepeatsOnlyMissingRunsAndPublishesFailures(t *testing.T) {
 		if !strings.Contains(read(t, root, "docs/performance.md"), want) {
 			t.Errorf("the page lacks %q", want)
 		}
+	}
+	power := slices.IndexFunc(c.all[0].Runs, func(run impact) bool { return run.Row == "power" })
+	for i, seconds := range []time.Duration{6, 4, 7, 5} {
+		c.all[0].Runs[power].Clients[i].Outage = seconds * time.Second
+	}
+	if err := c.publish(root); err != nil || !strings.Contains(read(t, root, "README.md"), "loses power | 4.0–7.0 | 0.0 |") {
+		t.Errorf("error: %v; the README lacks the range of the clients:\n%s", err, read(t, root, "README.md"))
 	}
 }
 

@@ -77,7 +77,7 @@ func parse() (options, error) {
 	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure idle clusters; 0 skips it")
 	flag.StringVar(&o.patroni, "patroni", "/usr/bin/patroni", "Patroni's `executable`; empty measures pgha alone")
 	flag.StringVar(&o.before, "before", "", "also measure the pgha-agent in this `directory`; its results are not published")
-	flag.BoolVar(&o.publish, "publish", true, "update docs/performance.md and the README, unless -rows, -patroni, -etcd or -hz is set")
+	flag.BoolVar(&o.publish, "publish", true, "update the documents, unless -rows, -patroni, -etcd or -hz is set")
 	flag.BoolVar(&o.trial, "trial", false, "run even beside other work; the results are kept apart and never published")
 	flag.StringVar(&o.from, "from", "", "report the measurements in this JSON `file` instead of measuring")
 	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")

@@ -206,17 +206,6 @@ func (r *result) publish(root string, runs int) error {
 	if strings.Contains(summary, seconds(never)) {
 		summary += fmt.Sprintf("\n\"%s\" means that writes had not resumed when the benchmark ended the fault.\n", seconds(never))
 	}
-	var failed strings.Builder
-	for _, f := range r.Failures {
-		fmt.Fprintf(&failed, "\nA run failed and was repeated: `%s`", f)
-	}
-	readme := fmt.Sprintf("%s(docs/%s)\n\n%s\nMeasured with `%s` on %s.\n"+
-		"Both programs used %s, TLS and the same replication mode. The busy rows ran under pgbench with %d connections.\n"+
-		"%s ran with its shortest `ttl` (20 s) and `loop_wait` (1 s), and pgha with its defaults unless the row names a `ttl`.\n"+
-		"By default, Patroni restarts a killed postmaster, whereas pgha fails over in quorum mode.\n"+
-		"After a quorum failover, pgha [delays `/primary` on purpose](docs/performance.md#where-the-time-goes); the HAProxy column includes that.\n"+
-		"See [Performance](docs/performance.md) for the method and the idle cost.%s",
-		alt, chartFile, summary, r.Command, r.Machine, r.version("PostgreSQL"), busyConnections, r.version(patroni), failed.String())
 	markdown, path := benchreport.Table.Markdown, filepath.Join(root, "docs", "performance.md")
 	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.appendix(markdown, pgha, patroni),
 		r.provenance(r.Rounds[0].At, r.Rounds[len(r.Rounds)-1].At))
@@ -225,7 +214,6 @@ func (r *result) publish(root string, runs int) error {
 		benchreport.Replace(path, "make bench", page),
 		r.publishIdle(root),
 		benchreport.Replace(path, "make bench, busy", r.busyReport(markdown, pgha, patroni)),
-		benchreport.Replace(filepath.Join(root, "README.md"), "make bench", readme),
 	)
 }
 

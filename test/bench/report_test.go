@@ -61,14 +61,12 @@ func TestPublish_OmitsTheEarlierBuild(t *testing.T) {
 	if err := r.publish(root, 4); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"README.md", "docs/performance.md"} {
-		text := read(t, root, name)
-		if !strings.Contains(text, "| Node lost, quorum | 0.42 (0.90) | 1.4 (1.9) | 19.0 (19.0) |") || !strings.Contains(text, "a machine") {
-			t.Errorf("%s lacks the results:\n%s", name, text)
-		}
-		if strings.Contains(text, before) || strings.Contains(text, "77.7") {
-			t.Errorf("%s shows the earlier build", name)
-		}
+	text := read(t, root, "docs/performance.md")
+	if !strings.Contains(text, "| Node lost, quorum | 0.42 (0.90) | 1.4 (1.9) | 19.0 (19.0) |") || !strings.Contains(text, "a machine") {
+		t.Errorf("the page lacks the results:\n%s", text)
+	}
+	if strings.Contains(text, before) || strings.Contains(text, "77.7") {
+		t.Error("the page shows the earlier build")
 	}
 	if !strings.Contains(r.text(), "77.7") {
 		t.Errorf("the terminal output lacks the earlier build:\n%s", r.text())
@@ -82,7 +80,7 @@ func TestPublish_OmitsTheEarlierBuild(t *testing.T) {
 func TestPublish_RefusesARowWithTooFewRuns(t *testing.T) {
 	root, r := copyDocuments(t), example()
 	r.Rounds = r.Rounds[1:]
-	if err := r.publish(root, 4); err == nil || read(t, root, "README.md") != read(t, "../..", "README.md") {
+	if err := r.publish(root, 4); err == nil || read(t, root, "docs/performance.md") != read(t, "../..", "docs/performance.md") {
 		t.Errorf("got error %v; want an error and no change", err)
 	}
 }
@@ -92,14 +90,11 @@ func TestPublish_ShowsStallsLoadFailuresAndIdleCost(t *testing.T) {
 	if err := example().publish(root, 4); err != nil {
 		t.Fatal(err)
 	}
-	for name, wanted := range map[string][]string{
-		"README.md":           {"| over 40 | over 40 |", "| Node lost, quorum, busy |", "delays `/primary`", "was repeated"},
-		"docs/performance.md": {"--rate=1500", "no rejoin", "| 1000 | 50 | 1050 |"},
+	for _, want := range []string{
+		"| over 40 | over 40 |", "| Node lost, quorum, busy |", "A run failed", "--rate=1500", "no rejoin", "| 1000 | 50 | 1050 |",
 	} {
-		for _, want := range wanted {
-			if !strings.Contains(read(t, root, name), want) {
-				t.Errorf("%s lacks %q", name, want)
-			}
+		if !strings.Contains(read(t, root, "docs/performance.md"), want) {
+			t.Errorf("the page lacks %q", want)
 		}
 	}
 }

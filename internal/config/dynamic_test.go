@@ -141,7 +141,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 	}
 	d.Raw = nil
 	want := Dynamic{
-		TTL: defaultTTL, LoopWait: defaultLoopWait, RetryTimeout: defaultRetryTimeout,
+		TTL: DefaultTTL, LoopWait: defaultLoopWait, RetryTimeout: defaultRetryTimeout,
 		MaximumLagOnFailover: 5, CheckTimeline: true, MaximumLagOnSyncnode: 6, MaxTimelinesHistory: 7,
 		PrimaryStartTimeout: 8 * time.Second, PrimaryStopTimeout: time.Minute, SynchronousModeStrict: true, // its mode and failsafe_mode have no effect in a standby cluster
 		SynchronousNodeCount: 2, Pause: true, MemberSlotsTTL: 30 * time.Minute,

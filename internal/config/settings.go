@@ -127,8 +127,10 @@ const SavedDynamicFile = "dynamic.json"
 // snapshot or live migration of a virtual machine.
 const DefaultFailoverTimeout = 3 * time.Second
 
+// DefaultTTL is the default of ttl.
+const DefaultTTL = 30 * time.Second
+
 const (
-	defaultTTL          = 30 * time.Second
 	defaultLoopWait     = 3 * time.Second
 	defaultRetryTimeout = 3 * time.Second
 	defaultMaximumLag   = 1 << 20
@@ -143,9 +145,9 @@ const (
 func timingSettings(d *Dynamic) []setting {
 	return []setting{
 		{
-			key: "ttl", topic: topicTiming, editable: true, initial: seconds(defaultTTL),
+			key: "ttl", topic: topicTiming, editable: true, initial: seconds(DefaultTTL),
 			value: timing{
-				field: &d.TTL, fallback: defaultTTL, least: MinTTL, most: longestTTL,
+				field: &d.TTL, fallback: DefaultTTL, least: MinTTL, most: longestTTL,
 				patroniFallback: 30 * time.Second, patroniLeast: 20 * time.Second,
 			},
 			doc: "The duration of the [leader lease](../concepts/timing.md#the-lease).",
@@ -255,13 +257,13 @@ func pghaSettings(d *Dynamic) []setting {
 		{
 			key: "pgha.stall_timeout", topic: topicFailover, editable: true,
 			value: duration{field: &d.StallTimeout, fallback: 15 * time.Second},
-			doc: "How long a primary may be [stalled](../concepts/health.md#a-primary-is-stalled) before it is replaced. " +
+			doc: "How long a primary may be [stalled](../concepts/architecture.md#a-primary-is-stalled) before it is replaced. " +
 				"0 is never, and it takes at least 10 s.",
 		},
 		{
 			key: "pgha.failover_backoff", topic: topicFailover, editable: true,
 			value: duration{field: &d.FailoverBackoff, fallback: 5 * time.Minute},
-			doc: "[Repeated failovers](../concepts/health.md#failovers-repeat) that are less than this apart lengthen " +
+			doc: "[Repeated failovers](../concepts/architecture.md#failovers-repeat) that are less than this apart lengthen " +
 				"the two timeouts above. 0 is never.",
 		},
 		{
@@ -272,7 +274,7 @@ func pghaSettings(d *Dynamic) []setting {
 		{
 			key: "pgha.require_login", topic: topicFeatures,
 			value: boolean{field: &d.RequireLogin},
-			doc:   "The REST API and the web UI [need a login](../how-to/accounts.md#require-a-login), except health checks.",
+			doc:   "The REST API and the web UI [need a login](../how-to/access.md#require-a-login), except health checks.",
 		},
 		{
 			key: "pgha.tune", topic: topicFeatures,
@@ -283,18 +285,18 @@ func pghaSettings(d *Dynamic) []setting {
 		{
 			key: "pgha.auto_restart", topic: topicFeatures,
 			value: boolean{field: &d.Maintenance.AutoRestart},
-			doc:   "The leader [rolls out pending restarts](../how-to/rolling-restart.md#restart-automatically).",
+			doc:   "The leader [rolls out pending restarts](../how-to/change-settings.md#restart-automatically).",
 		},
 		{
 			key: "pgha.prewarm", topic: topicFeatures,
 			value: optionalDuration{field: &d.Maintenance.Prewarm, ifTrue: 15 * time.Second, most: 90 * time.Second},
 			doc: "How long a candidate may [load the primary's cached pages]" +
-				"(../how-to/rolling-restart.md#warm-the-cache-before-a-switchover).",
+				"(../how-to/change-settings.md#warm-the-cache-before-a-switchover).",
 		},
 		{
 			key: "pgha.low_disk_switchover", topic: topicFeatures,
 			value: boolean{field: &d.Maintenance.StayOnLowDisk, fallback: true, negated: true},
-			doc: "A primary that is [about to run out of space](../how-to/disk-space.md) hands over to a standby with " +
+			doc: "A primary that is [about to run out of space](../how-to/monitoring.md) hands over to a standby with " +
 				"clearly more.",
 		},
 		{
@@ -305,7 +307,7 @@ func pghaSettings(d *Dynamic) []setting {
 		{
 			key: "pgha.postgres_version", topic: topicFeatures,
 			value: parsedBy(&d.PostgresVersion, (*dynamicReader).postgresVersion, "major version"),
-			doc:   "The [version of PostgreSQL](#pghapostgres_version) to upgrade to.",
+			doc:   "The version to create the cluster with, or to [upgrade](../how-to/major-upgrade.md) to.",
 		},
 		{
 			key: "pgha.upgrade_keep_standby", topic: topicFeatures,

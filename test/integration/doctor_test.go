@@ -321,6 +321,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{doctor.ChecksumsOff, "b", ""},
 		finding{doctor.DurabilityOff, "b", "fsync"},
 		finding{doctor.StockSettings, "b", "128MB"},
+		finding{doctor.BelowDefaults, "", "failsafe_mode"},
 		finding{doctor.ExtensionMissing, "b", "uninstalled"},
 		finding{doctor.LibraryMissing, "b", "lib/own"},
 		finding{doctor.BackupNotConfigured, "", ""},

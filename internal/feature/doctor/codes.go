@@ -29,6 +29,7 @@ const (
 	ChecksumsOff          problem.Code = "checksums_off"
 	DurabilityOff         problem.Code = "durability_off"
 	StockSettings         problem.Code = "stock_settings"
+	BelowDefaults         problem.Code = "below_defaults"
 	ExtensionMissing      problem.Code = "extension_missing"
 	LibraryMissing        problem.Code = "library_missing"
 	BackupNotConfigured   problem.Code = "backup_not_configured"
@@ -64,6 +65,11 @@ func clusterCodes() problem.Catalog {
 			Action:      "Remove the reason that the forecast gives.",
 		},
 		{
+			Code: BelowDefaults, Severity: problem.Info, Title: "setting protects less than the default of new clusters",
+			Explanation: "A cluster keeps its settings through an upgrade or a migration from Patroni.",
+			Action:      "Run the command in the remedy, unless you chose the value.",
+		},
+		{
 			Code: EtcdNotRedundant, Severity: problem.Warning, Title: "etcd cannot tolerate a failure",
 			Explanation: "If one more etcd member fails, no failover is possible, and only failsafe mode keeps the primary writable.",
 			Action:      "Run three or five etcd members on separate hosts, and repair those that do not respond.",
@@ -82,7 +88,7 @@ func clusterCodes() problem.Catalog {
 		{
 			Code: EtcdQuotaLow, Severity: problem.Warning, Title: "etcd is close to its quota",
 			Explanation: "The database uses at least 80% of the quota. A full etcd rejects writes, so no failover is possible.",
-			Action:      "Run `etcdctl compact` and `etcdctl defrag`, and enable automatic compaction.",
+			Action:      "[Compact and defragment etcd](../how-to/troubleshooting.md#etcd-is-full).",
 		},
 		{
 			Code: EtcdAnonymousAccess, Severity: problem.Warning, Title: "etcd does not enforce authentication",

@@ -84,6 +84,7 @@ func Examine(scope string, current []cluster.Problem, responses []Response) Repo
 		}
 	}
 	e.checkBackups()
+	e.checkDefaults()
 	report.Failures = forecast(responses, e.etcdMembers())
 	e.checkFailures(report.Failures)
 	slices.SortStableFunc(e.findings, func(a, b cluster.Problem) int {

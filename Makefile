@@ -21,8 +21,8 @@ export CGO_ENABLED := 0
 # PostgreSQL, or the newest Patroni, do not install them on the host.
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
-HOST_TARGETS := images image-main image-test package-main package-life package-test kube-main kube kube-wal-g bench/kube \
-	release-check nightly help
+HOST_TARGETS := images image-main image-test package-main package-life package-upgrade package-test kube-main kube \
+	kube-wal-g bench/kube release-check nightly help
 SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
 	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
@@ -486,28 +486,43 @@ clean: ## Remove build output
 
 # Releases and hosted CI. The tools are pinned in two modules, because nFPM and actionlint need different YAML versions.
 ARCHES ?= amd64 arm64
+SIGNING_KEY ?=
 ci-tool = "$$(go -C tools/ci tool -n $(1))"
 
 .PHONY: dist
 dist: VERSION = $(shell tools/version.sh --release)
-dist: ## Build packages, archives, SBOMs and checksums for ARCHES in dist/
-	@VERSION='$(VERSION)' ARCHES='$(ARCHES)' $(STAGE) dist tools/dist.sh
+dist: ## Build the release files for ARCHES in dist/; SIGNING_KEY=ID adds an APT repository
+	@GPG_TTY=$${GPG_TTY:-$$(tty || true)} VERSION='$(VERSION)' ARCHES='$(ARCHES)' SIGNING_KEY='$(SIGNING_KEY)' \
+		$(STAGE) dist tools/dist.sh
 
 .PHONY: images
 images: ## Build the charts' images and push them to REGISTRY; PG='17 18' adds those versions
 	@tools/images.sh
 
+# The second package is signed with a key that is then discarded.
 .PHONY: package-setup
 package-setup:
-	@tools/deps.sh image
+	@tools/deps.sh package
 	@$(STAGE) host-image tools/image.sh host
-	@export ARCHES=$$(go env GOHOSTARCH) FORMATS=deb; \
-	VERSION=0.0.1 $(STAGE) old-package tools/dist.sh dist/package-test/old; \
-	VERSION=0.0.2 $(STAGE) new-package tools/dist.sh dist/package-test/new
+	@export ARCHES=$$(go env GOHOSTARCH) GNUPGHOME=$$(mktemp -d); trap 'gpgconf --kill all; rm -rf "$$GNUPGHOME"' EXIT; \
+	gpg --batch --quiet --passphrase '' --quick-generate-key 'package test' ed25519 sign never; \
+	VERSION=0.0.1 FORMATS=deb SIGNING_KEY= $(STAGE) old-package tools/dist.sh dist/package-test/old; \
+	VERSION=0.0.2 FORMATS='deb rpm' SIGNING_KEY='package test' $(STAGE) new-package tools/dist.sh dist/package-test/new
+
+# The commit of the first release candidate, whose clusters must survive an upgrade.
+PREVIOUS_RELEASE := 816f2206
+
+.PHONY: package-previous
+package-previous:
+	@$(STAGE) previous-package tools/build-commit.sh $(PREVIOUS_RELEASE) dist/package-test/previous deb
 
 .PHONY: package-main
 package-main: package-setup
-	@$(CONTAINER_TEST) -run TestPackage_QuickStartUpgradeFailoverAndPurge $(TEST_ARGS) ./test/packaging
+	@$(CONTAINER_TEST) -run 'TestPackage_(QuickStartUpgradeFailoverAndPurge|Signed|RPM)' $(TEST_ARGS) ./test/packaging
+
+.PHONY: package-upgrade
+package-upgrade: package-setup package-previous
+	@$(CONTAINER_TEST) -run TestPackage_UpgradeFromPreviousRelease $(TEST_ARGS) ./test/packaging
 
 .PHONY: package-life
 package-life: package-setup ## Take a cluster through the events of its life; TEST_ARGS=-events=a,b selects some
@@ -515,7 +530,7 @@ package-life: package-setup ## Take a cluster through the events of its life; TE
 		./test/packaging $(TEST_ARGS)
 
 .PHONY: package-test
-package-test: package-setup ## Follow the guides with the .deb on three systemd containers
+package-test: package-setup package-previous ## Follow the guides with the .deb on three systemd containers
 	@$(STAGE) client-image env STACK= tools/image.sh client
 	@$(CONTAINER_TEST) $(TEST_ARGS) ./test/packaging
 

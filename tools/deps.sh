@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [acceptance|docs|dumps|image|interop|kube|monitoring|notifications|stack|ui|upgrade|zookeeper]
+#     tools/deps.sh [acceptance|docs|dumps|image|interop|kube|monitoring|notifications|package|stack|ui|upgrade|zookeeper]
 #
 # The script installs packages only as root on Debian and Ubuntu. Elsewhere it lists what is missing. It starts no daemon
 # and changes no existing service, because the tests start PostgreSQL and etcd themselves.
@@ -57,6 +57,13 @@ runc|runc|starting containers
 netavark|/usr/lib/podman/netavark|container networking
 aardvark-dns|/usr/lib/podman/aardvark-dns|DNS for containers
 podman-compose|podman-compose|running the Compose file
+'
+# Additional packages for `tools/deps.sh package`.
+readonly PACKAGE='
+gnupg|gpg-agent|signing the checksums and the APT repository
+apt-utils|apt-ftparchive|building the APT repository
+rpm|rpm|inspecting the .rpm
+rpmlint|rpmlint|checking the .rpm
 '
 # Additional packages for `tools/deps.sh kube`.
 readonly KUBE='
@@ -190,6 +197,7 @@ main() {
         notifications) needed+=$NOTIFICATIONS ;;
         zookeeper) needed+=$ZOOKEEPER$INTEROP ;;
         image) needed+=$IMAGE ;;
+        package) needed+=$IMAGE$PACKAGE ;;
         monitoring) needed+=$MONITORING ;;
         upgrade) needed+=$UPGRADE ;;
         ui) needed+=$UI ;;

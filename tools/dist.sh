@@ -1,21 +1,46 @@
 #!/usr/bin/env bash
 # Builds the release files: packages, archives, SBOMs and checksums.
 #
-#     [VERSION=0.1.0] [ARCHES='amd64 arm64'] [FORMATS='deb rpm tar sbom'] tools/dist.sh [DIRECTORY]
+#     [VERSION=0.1.0] [ARCHES='amd64 arm64'] [FORMATS='deb rpm tar sbom'] [SIGNING_KEY=ID] tools/dist.sh [DIRECTORY]
+#
+# SIGNING_KEY names a secret key in GnuPG's keyring. With it, the script also signs the checksums, and builds a signed
+# APT repository in DIRECTORY/apt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
 
 readonly ROOT=$PWD PROGRAMS=(pgha-agent pgha-fencer pghactl)
-: "${ARCHES:=amd64 arm64}" "${FORMATS:=deb rpm tar sbom}"
+: "${ARCHES:=amd64 arm64}" "${FORMATS:=deb rpm tar sbom}" "${SIGNING_KEY:=}"
 export VERSION=${VERSION:-$(tools/version.sh --release)} CGO_ENABLED=0
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 
+fail() { printf '%s\n' "$@" >&2 && exit 1; }
+
+sign() { gpg --yes --quiet --local-user "$SIGNING_KEY" --digest-algo SHA512 "$@"; }
+
+for arch in $ARCHES; do
+    [[ $arch =~ ^(amd64|arm64)$ ]] || fail "ARCHES: unknown architecture \"$arch\": use amd64 or arm64"
+done
+for format in $FORMATS; do
+    [[ $format =~ ^(deb|rpm|tar|sbom)$ ]] || fail "FORMATS: unknown format \"$format\": use deb, rpm, tar or sbom"
+done
+if [ -n "$SIGNING_KEY" ]; then
+    for program in gpg apt-ftparchive; do
+        command -v $program >/dev/null || fail "could not sign: $program is missing" 'hint: apt install gnupg apt-utils'
+    done
+    sign --detach-sign </dev/null >/dev/null || fail "SIGNING_KEY: could not sign with \"$SIGNING_KEY\"" \
+        'hint: use a fingerprint from "gpg --list-secret-keys"'
+    # A name can match several keys, and users would then trust all of them.
+    [ "$(gpg --with-colons --list-keys "$SIGNING_KEY" | grep -c ^pub:)" = 1 ] ||
+        fail "SIGNING_KEY: \"$SIGNING_KEY\" matches several keys" 'hint: use a fingerprint from "gpg --list-secret-keys"'
+fi
+
 out=$(realpath -m "${1:-dist}")
+[[ ! -e $out/apt || -e $out/apt/pgha.asc ]] || fail "$out/apt is not an APT repository of pgha" 'hint: move it away'
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$out"
-rm -f "$out"/pgha*.{deb,rpm,tar.gz,cdx.json} "$out/SHA256SUMS"
+rm -rf "$out"/pgha*.{deb,rpm,tar.gz,cdx.json} "$out"/{SHA256SUMS,SHA256SUMS.asc,pgha.asc,apt}
 
 # tool NAME builds a tool that tools/release/go.mod pins, and prints its path.
 tool() { go -C "$ROOT/tools/release" tool -n "$1"; }
@@ -74,13 +99,34 @@ package() { # FORMAT FILE
     (cd "$work/pgha" && "$nfpm" package --config ../package/nfpm.yaml --packager "$1" --target "$out/$2" >/dev/null)
 }
 
+# apt_repository builds the suite "stable" from the packages in the current directory. It has no Valid-Until, which would
+# need a new signature at intervals.
+apt_repository() (
+    mkdir -p apt/pool
+    cp pgha.asc apt
+    cp pgha_*.deb apt/pool
+    cd apt
+    for arch in $ARCHES; do
+        mkdir -p "dists/stable/main/binary-$arch"
+        apt-ftparchive --arch "$arch" packages pool >"dists/stable/main/binary-$arch/Packages"
+    done
+    local field options=()
+    for field in Origin=pgha Label=pgha Suite=stable Codename=stable Components=main "Architectures=$ARCHES"; do
+        options+=(-o "APT::FTPArchive::Release::$field")
+    done
+    apt-ftparchive "${options[@]}" release dists/stable >"$work/Release" # elsewhere, or it would list itself
+    sign --clearsign --output dists/stable/InRelease "$work/Release"
+    # Mirroring programs may require the older form too.
+    cp "$work/Release" dists/stable
+    sign --armor --detach-sign --output dists/stable/Release.gpg "$work/Release"
+)
+
 stage "$work/pgha"
 cp -r deploy/package "$work"
 for arch in $ARCHES; do
     case $arch in
         amd64) rpm_arch=x86_64 ;;
         arm64) rpm_arch=aarch64 ;;
-        *) echo "ARCHES: unknown architecture \"$arch\": use amd64 or arm64" >&2 && exit 1 ;;
     esac
     export ARCH=$arch
     build "$arch"
@@ -100,9 +146,16 @@ for arch in $ARCHES; do
                         -output "$out/${program}_${VERSION}_linux_$arch.cdx.json" "$work/$arch/$program"
                 done
                 ;;
-            *) echo "FORMATS: unknown format \"$format\": use deb, rpm, tar or sbom" >&2 && exit 1 ;;
         esac
     done
 done
 cd "$out"
-sha256sum pgha* | tee SHA256SUMS
+sha256sum pgha*"$VERSION"[._]* | tee SHA256SUMS
+if [ -n "$SIGNING_KEY" ]; then
+    gpg --armor --export-options export-minimal --export "$SIGNING_KEY" >pgha.asc
+    sign --armor --detach-sign SHA256SUMS
+    [[ $FORMATS != *deb* ]] || apt_repository
+    echo "Signed with $(gpg --with-colons --show-keys pgha.asc | awk -F : '$1 == "fpr" && !n++ { print $10 }')."
+else
+    echo 'Nothing is signed. To sign the checksums and build an APT repository, set SIGNING_KEY.'
+fi

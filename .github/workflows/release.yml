@@ -26,6 +26,8 @@ jobs:
 
   dist:
     name: Packages and chart
+    needs: [test, check] # nothing is signed before it has passed
+    environment: release # has the signing key
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -43,16 +45,26 @@ jobs:
           : "${IMAGE:?set the repository variable IMAGE_REPOSITORY}"
           test "v$(tools/version.sh)" = "$GITHUB_REF_NAME"
       - run: make nightly STAGES=vulncheck
-      - run: make dist
-      - name: Package the chart
+      # The charts come first, so that the signed checksums include them.
+      - name: Package the charts
         run: |
           version=${GITHUB_REF_NAME#v}
-          sed -i "s|^  repository: pgha\b.*|  repository: $IMAGE|" deploy/helm/pgha/values.yaml
-          grep -qxF "  repository: $IMAGE" deploy/helm/pgha/values.yaml
-          helm package deploy/helm/pgha --version "$version" --app-version "$version" --destination dist
-          sed -i "s|^  repository: pgha|  repository: $IMAGE|" deploy/helm/pgha-operator/values.yaml
-          helm package deploy/helm/pgha-operator --version "$version" --app-version "$version" --destination dist
-          cd dist && sha256sum pgha{,-operator}"-$version.tgz" >>SHA256SUMS
+          cp -r deploy/helm/pgha deploy/helm/pgha-operator "$RUNNER_TEMP"
+          sed -i "s|^  repository: pgha|  repository: $IMAGE|" "$RUNNER_TEMP"/pgha{,-operator}/values.yaml
+          grep -E "^  repository: $IMAGE( |$)" "$RUNNER_TEMP/pgha/values.yaml"
+          helm package "$RUNNER_TEMP"/pgha{,-operator} --version "$version" --app-version "$version" --destination dist
+      - name: Build and sign the release files
+        env:
+          PRIVATE_KEY: ${{ secrets.SIGNING_PRIVATE_KEY }}
+        run: |
+          : "${PRIVATE_KEY:?set the secret SIGNING_PRIVATE_KEY of the environment release}"
+          GNUPGHOME=$(mktemp -d)
+          export GNUPGHOME
+          trap 'gpgconf --kill all; rm -rf "$GNUPGHOME"' EXIT
+          gpg --batch --import <<<"$PRIVATE_KEY"
+          unset PRIVATE_KEY
+          make dist SIGNING_KEY="$(gpg --with-colons --list-secret-keys | awk -F : '$1 == "fpr" && !n++ { print $10 }')"
+          tar -C dist --remove-files -czf dist/apt-repository.tar.gz apt
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -61,12 +73,13 @@ jobs:
 
   image:
     name: Images for ${{ matrix.arch }}
-    needs: [test, check, dist]
+    needs: dist
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     permissions:
       contents: read
       packages: write
+      id-token: write # Sigstore certifies the identity of this workflow
     strategy:
       matrix:
         include:
@@ -76,14 +89,23 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - name: Build, check and push
+      - uses: sigstore/cosign-installer@v3
+      - uses: anchore/sbom-action/download-syft@v0
+      - name: Build, check and push, each with a signed SBOM
         env:
           ARCH: ${{ matrix.arch }}
+          SYFT_FILE_METADATA_SELECTION: none # with every file, the SBOM is too large for Sigstore's log
           REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
           REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
         run: |
           version=${GITHUB_REF_NAME#v}
           docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          push() {
+            docker push "$1"
+            syft scan "docker:$1" --output cyclonedx-json=sbom.json
+            cosign attest --yes --type cyclonedx --predicate sbom.json "$(docker inspect --format '{{index .RepoDigests 0}}' "$1")"
+            rm sbom.json
+          }
           previous=
           for pg in 14 15 16 17 18; do
             tag=$IMAGE:$version-pg$pg-$ARCH
@@ -92,12 +114,12 @@ jobs:
             previous=$pg
             test "$(docker run --rm --entrypoint pgha-agent "$tag" --version)" = "pgha-agent $version"
             docker run --rm --entrypoint postgres "$tag" --version | grep -F "(PostgreSQL) $pg."
-            docker push "$tag"
+            push "$tag"
           done
           tag=$IMAGE-operator:$version-$ARCH
           docker build -f deploy/docker/operator.Dockerfile --build-arg "VERSION=$version" -t "$tag" .
           docker run --rm "$tag" --version | grep -F "$version"
-          docker push "$tag"
+          push "$tag"
 
   publish:
     needs: image
@@ -106,6 +128,7 @@ jobs:
     permissions:
       contents: write
       packages: write
+      id-token: write
     steps:
       - uses: actions/checkout@v5
         with:
@@ -114,7 +137,8 @@ jobs:
         with:
           name: dist
           path: dist
-      - name: Publish the multi-architecture images and the chart
+      - uses: sigstore/cosign-installer@v3
+      - name: Publish and sign the multi-architecture images, and publish the charts
         env:
           REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
           REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
@@ -126,6 +150,10 @@ jobs:
           done
           docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version-pg$DEFAULT_PG"
           docker buildx imagetools create --tag "$IMAGE-operator:$version" "$IMAGE-operator:$version"-{amd64,arm64}
+          for tag in "$IMAGE:$version"{,-pg{14..18}} "$IMAGE-operator:$version"; do
+            digest=$(docker buildx imagetools inspect --format '{{json .Manifest}}' "$tag" | jq -er .digest)
+            cosign sign --yes --recursive "${tag%:*}@$digest"
+          done
           helm registry login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
           helm push "dist/pgha-$version.tgz" "oci://${IMAGE%/*}/charts"
           helm push "dist/pgha-operator-$version.tgz" "oci://${IMAGE%/*}/charts"

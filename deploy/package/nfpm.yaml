@@ -9,13 +9,15 @@ maintainer: The pgha authors
 license: Apache-2.0
 description: |-
   High availability and automatic failover for PostgreSQL
-  pgha runs next to each PostgreSQL server, elects the primary through a consensus
-  store and fences a primary that loses its lease. It is compatible with the
-  configuration, REST API and commands of Patroni.
+  pgha runs next to each PostgreSQL server, elects the primary through a
+  consensus store and fences a primary that loses its lease. It is compatible
+  with the configuration, REST API and commands of Patroni.
 # PostgreSQL is not a dependency: any supported version from any source works.
 # "pgha-agent init" requires HAProxy, but an agent with a configuration from Patroni does not.
 recommends: [haproxy, pgbackrest]
 suggests: [keepalived, pgbouncer]
+rpm:
+  group: Applications/Databases
 
 scripts:
   postinstall: ../package/postinstall.sh
@@ -34,16 +36,30 @@ contents:
   - {src: systemd/pgha.sysusers, dst: /usr/lib/sysusers.d/pgha.conf}
   # The package owns no file in /etc/pgha and nothing in /var/lib, so a purge cannot delete passwords or data.
   - {dst: /etc/pgha, type: dir}
-  - {src: man/*.1.gz, dst: /usr/share/man/man1/}
   - {dst: /usr/share/doc/pgha, type: dir}
   - {dst: /usr/share/doc/pgha/examples, type: dir}
-  - {src: examples/*, dst: /usr/share/doc/pgha/examples/}
   - {dst: /usr/share/pgha, type: dir}
   - {src: prometheus, dst: /usr/share/pgha/prometheus, type: tree}
   - {src: grafana, dst: /usr/share/pgha/grafana, type: tree}
-  - {src: "*.md", dst: /usr/share/doc/pgha/}
-  - {src: THIRD_PARTY_LICENSES, dst: /usr/share/doc/pgha/THIRD_PARTY_LICENSES}
-  - {src: LICENSE, dst: /usr/share/doc/pgha/copyright}
+  - {src: man/*.1.gz, dst: /usr/share/man/man1/, packager: deb}
+  - {src: examples/*, dst: /usr/share/doc/pgha/examples/, packager: deb}
+  - {src: "*.md", dst: /usr/share/doc/pgha/, packager: deb}
+  - {src: THIRD_PARTY_LICENSES, dst: /usr/share/doc/pgha/THIRD_PARTY_LICENSES, packager: deb}
+  - {src: LICENSE, dst: /usr/share/doc/pgha/copyright, packager: deb}
+  # The same files for rpm, which marks them. nFPM accepts no patterns with these types.
+  - {src: man/pgha-agent.1.gz, dst: /usr/share/man/man1/pgha-agent.1.gz, type: doc, packager: rpm}
+  - {src: man/pghactl.1.gz, dst: /usr/share/man/man1/pghactl.1.gz, type: doc, packager: rpm}
+  - {src: examples/a.yml, dst: /usr/share/doc/pgha/examples/a.yml, type: doc, packager: rpm}
+  - {src: examples/b.yml, dst: /usr/share/doc/pgha/examples/b.yml, type: doc, packager: rpm}
+  - {src: examples/c.yml, dst: /usr/share/doc/pgha/examples/c.yml, type: doc, packager: rpm}
+  - {src: examples/declaration.yml, dst: /usr/share/doc/pgha/examples/declaration.yml, type: doc, packager: rpm}
+  - {src: examples/haproxy.cfg, dst: /usr/share/doc/pgha/examples/haproxy.cfg, type: doc, packager: rpm}
+  - {src: examples/pgha.lua, dst: /usr/share/doc/pgha/examples/pgha.lua, type: doc, packager: rpm}
+  - {src: CHANGELOG.md, dst: /usr/share/doc/pgha/CHANGELOG.md, type: doc, packager: rpm}
+  - {src: README.md, dst: /usr/share/doc/pgha/README.md, type: doc, packager: rpm}
+  - {src: THIRD_PARTY_LICENSES, dst: /usr/share/licenses/pgha/THIRD_PARTY_LICENSES, type: license, packager: rpm}
+  - {src: LICENSE, dst: /usr/share/licenses/pgha/LICENSE, type: license, packager: rpm}
+  - {dst: /usr/share/licenses/pgha, type: dir, packager: rpm}
   - {src: completions/pgha-agent.bash, dst: /usr/share/bash-completion/completions/pgha-agent}
   - {src: completions/pghactl.bash, dst: /usr/share/bash-completion/completions/pghactl}
   - {src: completions/*.fish, dst: /usr/share/fish/vendor_completions.d/}

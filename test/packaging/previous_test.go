@@ -1,0 +1,94 @@
+//go:build image
+
+package packaging
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// previousPackage holds the package of the first release candidate, as version 0.0.1.
+const previousPackage = "../../dist/package-test/previous"
+
+func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
+	l := startPreviousRelease(t)
+	first := l.hosts[0]
+	guide := func(command string) string { return documentedIn(t, "how-to/upgrade.md", command) }
+	state := "pghactl show-config && hba=$(" + sql("SHOW hba_file") + ") && cat /etc/pgha/pgha.yml $hba && " + sql(
+		"SELECT pg_is_in_recovery(), pg_postmaster_start_time(), name, setting FROM pg_settings "+
+			"WHERE name IN ('shared_buffers', 'work_mem', 'max_connections', 'max_wal_size', 'wal_level')")
+	var before []string
+	for _, h := range l.hosts {
+		before = append(before, h.run(state))
+	}
+
+	for i, h := range l.hosts {
+		h.upload(newPackage)
+		h.show(guide("apt install ./pgha_*.deb"))
+		h.waitFor(`pghactl list -o json | grep -c '"pgha_version": "`+newVersion+`"'`, fmt.Sprint(i+1))
+		h.run(guide("systemctl try-restart pgha-etcd"))
+		l.waitHealthy()
+		l.writer.expectNoError("upgrade of " + h.name)
+		h.run(guide("systemctl try-restart pgha-proxy pgha-pooler pgha-pooler-read"))
+		l.waitHealthy()
+		l.writer.finishStep("restart of the pooler of " + h.name)
+	}
+	for i, h := range l.hosts {
+		if after := h.run(state); after != before[i] {
+			t.Fatalf("the upgrade changed a setting or role of %s, or restarted it:\n%s\n\nbefore:\n%s", h.name, after, before[i])
+		}
+	}
+
+	report := first.show(guide("pghactl doctor"))
+	for _, remedy := range []string{"-s ttl=30", "-s synchronous_mode_strict=true", "-s pgha.tune=true -p wal_level=logical"} {
+		if !strings.Contains(strings.Join(strings.Fields(report), " "), remedy) {
+			t.Errorf("doctor does not advise %q", remedy)
+		}
+	}
+	// The old fencers still run, with the old timeouts.
+	l.cutPower()
+
+	first.run("pghactl edit-config --force -s ttl=30 -s synchronous_mode_strict=true -s pgha.tune=true -p wal_level=logical")
+	for _, h := range l.hosts {
+		h.show(guide("pgha-agent init --join"))
+		h.show(guide("pgha-agent init --proxy"))
+		l.waitHealthy()
+	}
+	first.show("pghactl restart --rolling --pending --force")
+	l.waitHealthy()
+	l.writer.finishStep("change to the new defaults")
+	l.client.expect(strings.ReplaceAll(l.query("SELECT pg_is_in_recovery()"), ":6432", ":5000"), "f")
+	first.waitFor("pghactl doctor -o json | grep -cE 'below_defaults|stock_settings|member_not_checked'", "0")
+	first.show("pghactl backup now && pghactl list")
+}
+
+// startPreviousRelease follows the quick start of the previous release, and starts a writer on its pooler.
+func startPreviousRelease(t *testing.T) *life {
+	t.Helper()
+	n := newNetwork(t)
+	l := &life{cluster: &cluster{t: t}, network: n}
+	for _, name := range []string{"db1", "db2", "db3"} {
+		h := n.boot(name, "pgha-test-host:installed")
+		h.upload(previousPackage)
+		h.run("dpkg --install pgha_*.deb")
+		l.hosts = append(l.hosts, h)
+	}
+	l.client = n.addInstalled("app")
+	l.client.run("systemctl disable --now postgresql pgbouncer haproxy")
+	first := l.hosts[0]
+	output := first.show(fmt.Sprintf("pgha-agent init --hosts %s,%s,%s --pooler --backup %s",
+		first.address, l.hosts[1].address, l.hosts[2].address, sharedDir))
+	first.expect("grep -c '^    ttl: 10$' /etc/pgha/pgha.yml", "1") // so it is not the current init
+	l.psql = strings.TrimPrefix(l.printedCommand(output, "export PGPASSWORD="), "export ") +
+		" psql '" + l.printedCommand(output, "postgresql://") + "'"
+	for _, h := range l.hosts[1:] {
+		h.run(l.printedCommand(output, "echo pgha1-"))
+	}
+	l.client.writeFile("/etc/pgha/ca.crt", first.run("cat /etc/pgha/ca.crt"))
+	first.waitFor(countQuorumStandbys, "2")
+	l.waitForPoolers(first, 3)
+	first.waitFor("pghactl backup list | grep -c -m1 -w full", "1")
+	l.writer = startWriter(l.client, l.cluster)
+	return l
+}

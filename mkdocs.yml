@@ -10,7 +10,6 @@ theme:
   palette:
     primary: blue grey
   features:
-    - navigation.tabs
     - search.highlight
 plugins:
   - search
@@ -22,74 +21,61 @@ markdown_extensions:
       toc_depth: 3
 nav:
   - Home: index.md
-  - Getting started:
+  - Start:
       - getting-started/install.md
       - getting-started/hosts.md
       - getting-started/containers.md
       - getting-started/kubernetes.md
       - getting-started/checklist.md
-      - how-to/adopt.md
-      - how-to/migrate-from-patroni.md
-      - how-to/migrate-deployments.md
-      - how-to/move-without-dump.md
-  - How-to guides:
+  - Plan:
+      - planning.md
+      - faq.md
+      - how-to/consensus-store.md
+      - concepts/limitations.md
+  - Incidents:
       - how-to/troubleshooting.md
+      - how-to/disaster-recovery.md
+      - how-to/alerts.md
+  - Clients:
       - how-to/connect.md
       - how-to/pooling.md
-      - how-to/haproxy.md
+      - how-to/access.md
       - how-to/tls.md
-      - how-to/rotate-token.md
+      - how-to/roles-and-databases.md
+      - how-to/replication-slots.md
+  - Operate:
       - how-to/switchover.md
       - how-to/change-settings.md
-      - how-to/rolling-restart.md
-      - how-to/disk-space.md
-      - how-to/roles-and-databases.md
-      - how-to/extensions.md
       - how-to/members.md
-      - how-to/remove.md
-      - how-to/ansible.md
-      - how-to/web-ui.md
-      - how-to/accounts.md
-      - how-to/monitoring.md
-      - how-to/alerts.md
-      - how-to/doctor.md
-      - how-to/drill.md
-      - how-to/notifications.md
-      - how-to/backups.md
-      - how-to/restore.md
-      - how-to/logical-dumps.md
-      - how-to/backup-load.md
-      - how-to/disaster-recovery.md
-      - how-to/damaged-data.md
-      - how-to/verify-backups.md
-      - how-to/backup-sources.md
-      - how-to/backup-repository.md
-      - how-to/recover-lost-transactions.md
-      - how-to/backup-tools.md
       - how-to/upgrade.md
       - how-to/major-upgrade.md
-      - how-to/replication-slots.md
+      - how-to/monitoring.md
+      - how-to/doctor.md
       - how-to/standby-cluster.md
-      - how-to/consensus-store.md
       - how-to/etcd.md
-      - how-to/kubernetes.md
-      - how-to/kubectl-plugin.md
-      - how-to/operator.md
-      - how-to/kubernetes-backups.md
+      - how-to/ansible.md
       - how-to/callbacks.md
-      - how-to/watchdog.md
+  - Backups:
+      - how-to/backups.md
+      - how-to/restore.md
+      - how-to/backup-tools.md
+  - Kubernetes:
+      - how-to/kubernetes.md
+      - how-to/kubernetes-backups.md
+      - how-to/operator.md
+  - Migrate:
+      - how-to/adopt.md
+      - how-to/migrate-from-patroni.md
+      - reference/patroni-compatibility.md
+      - how-to/migrate-deployments.md
+      - how-to/move-without-dump.md
+      - comparison.md
   - Concepts:
       - concepts/architecture.md
       - concepts/replication-modes.md
       - concepts/timing.md
-      - concepts/rejoining.md
-      - concepts/health.md
-      - concepts/safety.md
-      - concepts/stores.md
       - security.md
       - performance.md
-      - comparison.md
-      - concepts/limitations.md
       - concepts/glossary.md
   - Reference:
       - reference/configuration.md
@@ -105,8 +91,8 @@ nav:
       - reference/rules.md
       - reference/timeouts.md
       - reference/versions.md
-      - reference/patroni-compatibility.md
-  - Development:
+  - Internals:
+      - concepts/safety.md
       - development/code-map.md
       - development/features.md
       - development/settings.md

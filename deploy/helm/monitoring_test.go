@@ -26,7 +26,7 @@ const (
 	exporterOnly = allowPrometheus + "monitoring: {enabled: true, podMonitor: false, rules: false}\n"
 )
 
-// withMonitoredAccount has the agentEndpoint of docs/how-to/accounts.md, and every kind of pod.
+// withMonitoredAccount has the agentEndpoint of docs/how-to/access.md, and every kind of pod.
 const withMonitoredAccount = allowPrometheus + `requireLogin: true
 pooler: {enabled: true}
 instances: [{name: reports}]

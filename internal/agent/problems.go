@@ -20,7 +20,8 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 	case last.Rule == election.RuleSuperseded && last.Problem:
 		out = append(out, problem.New(problem.StoreSuperseded, "%s", last.Reason).
 			WithRemedy("with the embedded etcd, stop pgha-etcd on all hosts with this problem, empty their "+
-				"pgha.etcd.data_dir, and start it again; otherwise configure the new store. See docs/how-to/etcd.md"))
+				"pgha.etcd.data_dir, and start it again; otherwise configure the new store. "+
+				"See docs/how-to/disaster-recovery.md"))
 	case last.Rule == "member.keep_lost_wal":
 		out = append(out, problem.New(problem.ConfirmedWALDiverged, "%s", last.Reason).WithRemedy("%s", last.Change))
 	case last.Problem:

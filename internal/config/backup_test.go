@@ -212,8 +212,13 @@ func TestDocs_BackupExamplesAreValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	tools, err := os.ReadFile("../../docs/how-to/backup-tools.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	guide = append(guide, tools...)
 	examples := regexp.MustCompile("(?s)```yaml\npgha:\n  backup:(.*?)```").FindAllSubmatch(guide, -1)
-	if len(examples) < 3 {
+	if len(examples) < 5 {
 		t.Errorf("found %d examples", len(examples))
 	}
 	for _, example := range examples {

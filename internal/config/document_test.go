@@ -10,14 +10,13 @@ import (
 	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
-// Users who migrate from Patroni find all ignored settings in one table.
+// Users who migrate from Patroni find all ignored settings on one page.
 func TestDocs_DifferencesListIgnoredSettings(t *testing.T) {
 	b, err := os.ReadFile("../../docs/reference/patroni-compatibility.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, text, _ := strings.Cut(string(b), "\n## Where pgha differs\n")
-	text, _, _ = strings.Cut(text, "\n## ")
+	text := string(b)
 	without := storeSections()
 	for key, why := range ignoredKeys() {
 		if why != whyDynamic { // these apply in /config

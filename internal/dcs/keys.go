@@ -1,6 +1,6 @@
 package dcs
 
-// Keys relative to the cluster's base path (rows D of docs/reference/patroni-compatibility.md). Patroni ignores the
+// Keys relative to the cluster's base path (rows D of test/repo/testdata/patroni-compatibility.md). Patroni ignores the
 // keys below pgha/ (row D-01).
 const (
 	KeyLeader     = "leader"

@@ -1,6 +1,6 @@
 // Package dcs defines the contract with the consensus store: the keys of a cluster, their values, and the operations
-// that pgha needs. Keys and values are Patroni's (rows D of docs/reference/patroni-compatibility.md), so that Patroni
-// members and tools can share a cluster with pgha.
+// that pgha needs. Keys and values are Patroni's (rows D of test/repo/testdata/patroni-compatibility.md), so that
+// Patroni members and tools can share a cluster with pgha.
 //
 // The package does not determine which server may write. It provides facts, such as key revisions and lease states, and
 // compare-and-swap transactions. The rules that elect a leader from them are in internal/election.

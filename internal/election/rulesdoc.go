@@ -93,27 +93,32 @@ func RulesMarkdown() string {
 		{StageDumps, "Logical dumps", "`pgha-dump` evaluates this rule after each dump."},
 		{StageGuard, "Bugs", "These rules should never appear."},
 	} {
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| # | rule | meaning |\n|---|---|---|\n", s.title, s.text)
-		n := 0
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| Rule | Meaning |\n|---|---|\n", s.title, s.text)
 		for _, r := range rules {
 			if r.Stage != s.stage {
 				continue
 			}
-			n++
 			steady := ""
 			if r.Steady {
 				steady = " *Steady.*"
 			}
-			fmt.Fprintf(&b, "| %d | `%s` | %s%s |\n", n, r.ID, strings.ReplaceAll(r.Doc, "|", `\|`), steady)
+			doc := strings.ReplaceAll(withoutRow(r.Doc), "|", `\|`)
+			fmt.Fprintf(&b, "| `%s` | %s%s |\n", r.ID, doc, steady)
 		}
 	}
 	return b.String()
 }
 
+// withoutRow removes a citation of a compatibility row from doc. The rows are test data, not documentation.
+func withoutRow(doc string) string {
+	before, citation, _ := strings.Cut(doc, " (row ")
+	_, after, _ := strings.Cut(citation, ")")
+	return before + after
+}
+
 const rulesPreface = "# Rules\n\n" +
 	"Every decision of an agent carries the ID of the rule that produced it. The ID appears in the log (`rule`), in the\n" +
 	"metric `pgha_decisions_total`, in the REST API and in `pghactl why`. Rules are evaluated from top to bottom.\n\n" +
-	"References such as *hazard 5* point to [Safety](../concepts/safety.md), and references such as *row D-49* to\n" +
-	"[Patroni compatibility](patroni-compatibility.md). The [glossary](../concepts/glossary.md) defines terms such as\n" +
-	"fencer, vote and freeze.\n\n" +
+	"References such as *hazard 5* point to [Safety](../concepts/safety.md).\n" +
+	"The [glossary](../concepts/glossary.md) defines terms such as fencer, vote and freeze.\n\n" +
 	"This page is generated from the code by `make gen`. Do not edit it.\n"

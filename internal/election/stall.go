@@ -7,7 +7,7 @@ import (
 )
 
 // This file handles a primary that runs but on which clients cannot commit, because a disk or a process makes no
-// progress (docs/concepts/safety.md, "A stalled primary").
+// progress (docs/concepts/safety.md, hazard 26).
 
 // StallKind says what has stopped making progress.
 type StallKind uint8

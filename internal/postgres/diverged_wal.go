@@ -48,14 +48,14 @@ func (w *WALFiles) SaveDivergedWAL(d Divergence, reserve int64) (path string, co
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	reason := divergedWALReason(d)
+	reason, program := divergedWALReason(d), w.bin("pg_waldump") // on Debian, it is not in PATH
 	preserved, err := w.Data.ListPreserved()
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	for _, a := range preserved {
 		if a.Reason == reason {
-			return a.Path, waldumpCommands(a.Path, spans, d), nil // saved by an earlier attempt
+			return a.Path, waldumpCommands(program, a.Path, spans, d), nil // saved by an earlier attempt
 		}
 	}
 	free, err := datadir.FreeSpace(dir)
@@ -74,7 +74,7 @@ func (w *WALFiles) SaveDivergedWAL(d Divergence, reserve int64) (path string, co
 	if err := os.RemoveAll(tmp); err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	commands = waldumpCommands(path, spans, d)
+	commands = waldumpCommands(program, path, spans, d)
 	if err := w.copyWAL(tmp, files, commands, d); err != nil {
 		return "", nil, errors.Join(fmt.Errorf("could not save diverged WAL: %w", err), os.RemoveAll(tmp))
 	}
@@ -138,7 +138,7 @@ func isDivergedSegment(name string, after []wal.Span, d Divergence, segSize elec
 }
 
 // waldumpCommands returns one pg_waldump command per saved timeline.
-func waldumpCommands(path string, after []wal.Span, d Divergence) []string {
+func waldumpCommands(program, path string, after []wal.Span, d Divergence) []string {
 	var out []string
 	path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 	for i, sp := range after {
@@ -146,7 +146,7 @@ func waldumpCommands(path string, after []wal.Span, d Divergence) []string {
 		if i+1 < len(after) && after[i+1].Begin <= from {
 			continue // no WAL on this timeline after the fork
 		}
-		out = append(out, fmt.Sprintf("pg_waldump --path=%s --timeline=%d --start=%s", path, uint32(sp.Timeline), from))
+		out = append(out, fmt.Sprintf("%s --path=%s --timeline=%d --start=%s", program, path, uint32(sp.Timeline), from))
 	}
 	return out
 }

@@ -44,7 +44,7 @@ func (n *node) checkSavedWAL(d Divergence, commits int) {
 			n.t.Errorf("the README does not contain %q", command)
 		}
 		// pg_waldump exits with an error at the end of the WAL.
-		out, _ := exec.Command("/bin/sh", "-c", n.opt.BinDir+"/"+command).Output()
+		out, _ := exec.Command("/bin/sh", "-c", "PATH=/nonexistent; "+command).Output()
 		got += strings.Count(string(out), "desc: COMMIT")
 	}
 	if got != commits {
@@ -74,12 +74,12 @@ func TestIsDivergedSegment_SelectsRangeAfterFork(t *testing.T) {
 	if isDivergedSegment("000000020000000000000000", after, Divergence{}, mb) {
 		t.Error("got true although the end of the WAL is unknown")
 	}
-	got := strings.Join(waldumpCommands("/w", after, d), "; ")
+	got := strings.Join(waldumpCommands("pg_waldump", "/w", after, d), "; ")
 	if want := "pg_waldump --path='/w' --timeline=2 --start=0/1000005; pg_waldump --path='/w' --timeline=5 --start=0/1200000"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	d.ForkLSN = election.LSN(18 * mb)
-	if got := waldumpCommands("/w", after, d); len(got) != 1 || !strings.Contains(got[0], "--timeline=5") {
+	if got := waldumpCommands("pg_waldump", "/w", after, d); len(got) != 1 || !strings.Contains(got[0], "--timeline=5") {
 		t.Errorf("%q", got)
 	}
 }

@@ -1,6 +1,6 @@
 // Package restapi serves an agent's HTTP API: the health checks for load balancers, the endpoints that Patroni's tools
-// and members use (the R rows of docs/reference/patroni-compatibility.md), the metrics, and the pgha-specific endpoints
-// under /pgha/.
+// and members use (the R rows of test/repo/testdata/patroni-compatibility.md), the metrics, and the pgha-specific
+// endpoints under /pgha/.
 //
 // The package makes no decisions and changes no state itself. Health checks use the last State that the agent published
 // and two cheap reads, Now and LeaderUntil. They never run SQL or call the consensus store. Every other endpoint

@@ -17,7 +17,7 @@ import (
 // healthRow lists the checks that return 200 in one situation. All others in checks() must return 503.
 type healthRow struct {
 	name   string
-	rows   string // rows of docs/reference/patroni-compatibility.md
+	rows   string // rows of test/repo/testdata/patroni-compatibility.md
 	leader bool
 	state  func(*State)
 	pass   []string

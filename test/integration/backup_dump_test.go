@@ -104,7 +104,7 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	out, err = s.Cluster.Run("env", "PATH="+bin+":"+os.Getenv("PATH"), "URL="+to, "DUMP="+dumps[1].Name,
 		"PGHOST="+c.Host, fmt.Sprint("PGPORT=", c.Port), "PGUSER="+c.User, "PGPASSWORD="+c.Password,
 		"PGSSLCERT="+s.ClientCertificate(), "PGSSLKEY="+s.ClientCertificate(),
-		"bash", "-ec", `pgha-dump list "$URL"; exec >/dev/null;`+codeBlocks(t, "how-to/logical-dumps.md", "Restore a dump", "sh")[0])
+		"bash", "-ec", `pgha-dump list "$URL"; exec >/dev/null;`+codeBlocks(t, "how-to/backup-tools.md", "Restore a dump", "sh")[0])
 	s.must(err)
 	t.Logf("\n%s", out)
 	if got := psql("SELECT count(*), tableowner FROM orders, pg_tables WHERE tablename = 'orders' GROUP BY 2"); got != "1000|clerk" {

@@ -125,23 +125,23 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 	s.sql(a, "CHECKPOINT")
 	file := b.DataDir() + "/" + s.sql(a, "SELECT pg_relation_filepath('pg_proc')")
 	s.must(os.Remove(file))
-	newRunbook(t, "A member is lost").next(s.scenario)
+	s.ctlSucceeds("reinit", "b", "--force", "--wait")
 	s.waitStable()
 	s.waitRows(100)
 	if _, err := os.Stat(file); err != nil {
 		t.Fatal(err)
 	}
 
-	node := newRunbook(t, "A node is lost")
+	node := newRunbook(t, "A host is lost")
 	s.wipe(a)
 	primary, err := s.WaitPrimary(s.ctx, recoveryTimeout, a)
 	s.must(err)
 	node.next(s.scenario)
 	s.addArchivedRows(primary)
-	node.next(s.scenario, a)
+	s.must(a.PowerOn(s.ctx))
 	s.waitRows(200)
 	s.waitStable() // a joins the synchronous set a moment after it streams
-	node.next(s.scenario)
+	s.ctlSucceeds("switchover", "--candidate", "a", "--force")
 	if primary := s.waitRows(200); primary != a {
 		t.Errorf("the primary is %s", primary.Name)
 	}
@@ -149,7 +149,7 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 
 func TestBackup_RunbookCluster(t *testing.T) {
 	t.Parallel()
-	const section = "A cluster without `init` is lost"
+	const section = "All data is lost"
 	s := newRunbookScenario(t)
 	r := newRunbook(t, section)
 	for _, m := range slices.Backward(s.Members) {

@@ -202,9 +202,9 @@ func (s *scenario) checkDivergedWAL(l divergence) {
 	text, err := os.ReadFile(readme[0])
 	s.must(err)
 	var dump strings.Builder
-	for _, command := range regexp.MustCompile(`(?m)^ +(pg_waldump .*)$`).FindAllSubmatch(text, -1) {
+	for _, command := range regexp.MustCompile(`(?m)^ +(\S*pg_waldump .*)$`).FindAllSubmatch(text, -1) {
 		// pg_waldump always fails at the end of the WAL.
-		out, _ := exec.Command("/bin/sh", "-c", s.Options.PostgresBin+"/"+string(command[1])).Output()
+		out, _ := exec.Command("/bin/sh", "-c", string(command[1])).Output()
 		dump.Write(out)
 	}
 	committed := map[string]bool{}

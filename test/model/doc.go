@@ -64,7 +64,7 @@
 // Unless Config.Tail is set, the actions of the other members after the last leader change are not explored. In the
 // configurations with a fault budget (allFaults), the total number of faults is bounded, watches are prompt unless
 // stuck, and contact with a leader is lost only because of a fault (mayLose). The other configurations cover a voter
-// that briefly loses a healthy leader. docs/development/verification.md lists the explored configurations.
+// that briefly loses a healthy leader. configs.go lists the explored configurations.
 //
 // # Invariants
 //

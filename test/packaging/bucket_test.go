@@ -58,12 +58,17 @@ func TestPackage_BucketAndHostNames(t *testing.T) {
 		h.upload(oldPackage)
 		h.run("apt install postgresql pgbouncer haproxy pgbackrest ./pgha_*.deb")
 	}
-	const command = " PGBACKREST_REPO1_S3_KEY_SECRET=the-secret PGBACKREST_REPO1_STORAGE_CA_FILE=" + sharedDir + "/s3.crt " +
-		"pgha-agent init --hosts db1,db2 --pooler --backup 's3://backups/main?endpoint=example.com'"
-	first.expectRefusal(command, "the credentials or another required option")
-	first.expectRefusal("PGBACKREST_REPO1_S3_KEY=unknown"+command, "could not read the repository")
-	first.expectRefusal("PGBACKREST_REPO1_S3_KEY=reader"+command, "could not write to the repository")
-	output := first.show("PGBACKREST_REPO1_S3_KEY=writer" + command)
+	command := "PGBACKREST_REPO1_STORAGE_CA_FILE=" + sharedDir + "/s3.crt " +
+		strings.NewReplacer(",db3", "", "bucket/prefix?", "backups/main?endpoint=example.com&").Replace(
+			documented(t, "pgha-agent init --hosts db1,db2,db3 --pooler --backup 's3://bucket/prefix?region=eu-west-1'"))
+	export := documented(t, "export PGBACKREST_REPO1_S3_KEY=... PGBACKREST_REPO1_S3_KEY_SECRET=...")
+	withKey := func(key string) string {
+		return strings.NewReplacer("KEY=...", "KEY="+key, "SECRET=...", "SECRET=the-secret").Replace(export) + "; " + command
+	}
+	first.expectRefusal("PGBACKREST_REPO1_S3_KEY_SECRET=the-secret "+command, "the credentials or another required option")
+	first.expectRefusal(withKey("unknown"), "could not read the repository")
+	first.expectRefusal(withKey("reader"), "could not write to the repository")
+	output := first.show(withKey("writer"))
 	p.psql = p.printedPsql(output)
 	second.show(p.printedCommand(output, "echo pgha1-"))
 	p.waitForStandbys(first, 1)

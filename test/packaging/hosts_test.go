@@ -121,7 +121,7 @@ func (n *network) boot(name, image string) *host {
 		"--mac-address", fmt.Sprintf("02:00:00:00:00:%02x", len(n.hosts)), "--volume", n.shared+":"+sharedDir,
 		"--systemd=always", "--cap-add", "SYS_ADMIN,NET_ADMIN,NET_RAW", "--security-opt", "apparmor=unconfined", image)
 	h.waitForBoot()
-	h.run("chown postgres: " + sharedDir)
+	h.run(documented(n.t, "chown postgres: "+sharedDir))
 	return h
 }
 
@@ -230,7 +230,8 @@ func documented(t *testing.T, command string) string {
 	return documentedIn(t, "getting-started/hosts.md", command)
 }
 
-// documentedIn returns the command after checking that it is a line of a page below docs.
+// documentedIn returns the command after checking that it is a line of a page below docs. Pass constants, and execute
+// the result: TestDocs_CommandsAreExecuted in test/repo counts such a call as the test of that line.
 func documentedIn(t *testing.T, page, command string) string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/" + page)

@@ -22,7 +22,7 @@ func (l *life) editHBA() {
 
 	leader.expectFailure(`pghactl edit-config --force -s 'postgresql.pg_hba=["host all intern reject"]'`,
 		"nothing was written")
-	edit := documentedIn(t, "how-to/change-settings.md",
+	edit := documentedIn(t, "how-to/access.md",
 		`pghactl edit-config -s 'postgresql.pg_hba=["host all intern all reject", "hostssl all all all scram-sha-256"]'`)
 	leader.show(edit + " --force")
 	for _, h := range l.hosts {

@@ -18,7 +18,7 @@ func (l *life) removePgha() {
 	adapt := strings.NewReplacer("17", l.major, "db1', 'db2', 'db3", strings.Join(names, "', '"))
 	page := func(commands ...string) string {
 		for i, command := range commands {
-			commands[i] = adapt.Replace(documentedIn(l.t, "how-to/remove.md", command))
+			commands[i] = adapt.Replace(documentedIn(l.t, membersPage, command))
 		}
 		return "set -e\n" + strings.Join(commands, "\n")
 	}

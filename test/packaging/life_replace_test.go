@@ -9,12 +9,17 @@ import (
 
 const (
 	membersPage   = "how-to/members.md"
+	planningPage  = "planning.md"
 	countWarnings = `pghactl list -o json | grep -c '"code": "no_fault_tolerance"'`
 )
 
-// documentedJoin returns a command of the guide with the cluster's token.
+// documentedJoin returns a command of the guides with the cluster's token.
 func (l *life) documentedJoin(flags string) string {
-	command := documentedIn(l.t, membersPage, "echo TOKEN | pgha-agent init --token - --join"+flags)
+	page := membersPage
+	if strings.Contains(flags, "--witness") {
+		page = planningPage
+	}
+	command := documentedIn(l.t, page, "echo TOKEN | pgha-agent init --token - --join"+flags)
 	return strings.Replace(command, "TOKEN", strings.Fields(l.join)[1], 1)
 }
 

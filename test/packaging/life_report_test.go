@@ -9,7 +9,7 @@ func (l *life) writeReport() {
 	leader, standbys := l.leader()
 	h := standbys[0]
 	_, _ = leader.try(sql("SELECT 'private value'::int")) // the server logs the error
-	command := documentedIn(l.t, "how-to/troubleshooting.md", "pghactl report")
+	command := documentedIn(l.t, troubleshootingPage, "pghactl report")
 	const unpack = " && rm -rf report && mkdir report && tar -xzf pgha-report-* -C report --strip-components=1 && rm pgha-report-*"
 	if output := h.show(command + unpack); strings.Contains(output, "errors.txt") {
 		l.t.Errorf("the report of a healthy cluster is incomplete:\n%s", h.run("cat report/errors.txt"))

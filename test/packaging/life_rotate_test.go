@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-const rotatePage = "how-to/rotate-token.md"
+const rotatePage = "how-to/tls.md"
 
 // thief has the old token's credentials, on the client's host.
 type thief struct {

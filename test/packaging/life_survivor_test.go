@@ -7,14 +7,12 @@ import (
 	"strings"
 )
 
-const etcdPage = "how-to/etcd.md"
-
 // loseTwo loses the leader and a standby. The survivor continues, and gets one new host and one that returns.
 func (l *life) loseTwo() {
 	l.waitHealthy()
 	leader, standbys := l.leader()
 	survivor, standby := standbys[0], standbys[1]
-	command := documentedIn(l.t, etcdPage, "pgha-agent recover")
+	command := documentedIn(l.t, recoveryPage, "pgha-agent recover")
 	survivor.run("pghactl account add survivor --role viewer && pghactl edit-config --force -p work_mem=17MB")
 	survivor.expectRefusal(command+" --force", "etcd has a quorum")
 	added := l.network.addInstalled("heir")
@@ -44,7 +42,10 @@ func (l *life) loseTwo() {
 	survivor.show("pghactl list; pghactl account remove survivor --force")
 
 	join := l.printedCommand(output, "echo pgha1-")
-	documentedIn(l.t, etcdPage, strings.Replace(join, strings.Fields(join)[1], "TOKEN", 1))
+	shown := documentedIn(l.t, recoveryPage, "echo TOKEN | pgha-agent init --token - --join")
+	if strings.Replace(shown, "TOKEN", strings.Fields(join)[1], 1) != join {
+		l.t.Errorf("recover printed %q, but the page has %q", join, shown)
+	}
 	added.show(join)
 	standby.powerOn()
 	leader.powerOn()
@@ -80,7 +81,7 @@ func (l *life) useWitness() {
 	}
 	l.hosts = []*host{leader, standby}
 	l.waitHealthy()
-	witness.run(documentedIn(l.t, membersPage, "pghactl edit-config -s synchronous_mode_strict=false") + " --force")
+	witness.run(documentedIn(l.t, planningPage, "pghactl edit-config -s synchronous_mode_strict=false") + " --force")
 	l.waitForgotten(lost)
 	witness.expect(join+` -o json | grep -c '"changed":false'`, "1")
 	witness.waitFor("grep -cwF "+witness.address+" /var/lib/pgha/etcd/etcd_members", "1")

@@ -37,6 +37,8 @@ func events() []event {
 
 		{"report", (*life).writeReport},
 
+		{"incidents", (*life).causeIncidents},
+
 		{"replace-host", (*life).replaceHost},
 
 		{"rotate-token", (*life).rotateToken},

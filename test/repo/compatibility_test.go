@@ -10,7 +10,10 @@ import (
 	"testing"
 )
 
-const compatibilityPage = "docs/reference/patroni-compatibility.md"
+const (
+	compatibilityRows = "test/repo/testdata/patroni-compatibility.md"
+	differencesPage   = "docs/reference/patroni-compatibility.md"
+)
 
 // citedRows returns the IDs of the compatibility rows that text cites. It expands ranges such as "X-01 to X-09".
 func citedRows(text string) (ids []string) {
@@ -26,35 +29,35 @@ func citedRows(text string) (ids []string) {
 	return ids
 }
 
-// differences returns the section "Where pgha differs" of the compatibility page.
-func differences(t *testing.T) string {
+// minorDifferences returns the section "Minor differences" of compatibilityRows.
+func minorDifferences(t *testing.T) string {
 	t.Helper()
-	_, text, found := strings.Cut(string(read(t, compatibilityPage)), "\n## Where pgha differs\n")
+	_, text, found := strings.Cut(string(read(t, compatibilityRows)), "\n## Minor differences\n")
 	text, _, more := strings.Cut(text, "\n## ")
 	if !found || !more {
-		t.Fatalf(`%s has no section "Where pgha differs"`, compatibilityPage)
+		t.Fatalf(`%s has no section "Minor differences"`, compatibilityRows)
 	}
 	return text
 }
 
-// rowStatuses returns the status column of the compatibility page, keyed by row ID.
+// rowStatuses returns the status column of compatibilityRows, keyed by row ID.
 func rowStatuses(t *testing.T) map[string]string {
 	t.Helper()
 	rows := make(map[string]string)
 	row := regexp.MustCompile(`(?m)^\| ([A-Z]+-\d+) \|.*\| (.*) \|$`)
-	for _, m := range row.FindAllStringSubmatch(string(read(t, compatibilityPage)), -1) {
+	for _, m := range row.FindAllStringSubmatch(string(read(t, compatibilityRows)), -1) {
 		if _, duplicate := rows[m[1]]; duplicate {
-			t.Errorf("%s: duplicate row %s", compatibilityPage, m[1])
+			t.Errorf("%s: duplicate row %s", compatibilityRows, m[1])
 		}
 		rows[m[1]] = m[2]
 	}
 	return rows
 }
 
-// A row is cited under "Where pgha differs" if and only if it is not supported in full.
+// A row is cited in differencesPage or as a minor difference if and only if it is not supported in full.
 // TestDocs_MentionedFilesAndTestsExist checks the test names in the rows.
 func TestCompatibility_StatusMatchesDifferences(t *testing.T) {
-	cited := citedRows(differences(t))
+	cited := citedRows(string(read(t, differencesPage)) + minorDifferences(t))
 	valid := regexp.MustCompile("^(supported(: `(Test\\w+|\\w+\\.txtar)`)?|differs: .+|not supported)$")
 	for id, status := range rowStatuses(t) {
 		if !valid.MatchString(status) {
@@ -82,29 +85,29 @@ func TestCompatibility_SummaryMatchesRows(t *testing.T) {
 		}
 	}
 	summary := regexp.MustCompile(`(?m)^\| (Total|\w)(?:: .*)? \| (\d+) \| (\d+) \| (\d+) \| (\d+) \|$`)
-	for _, m := range summary.FindAllStringSubmatch(string(read(t, compatibilityPage)), -1) {
+	for _, m := range summary.FindAllStringSubmatch(string(read(t, compatibilityRows)), -1) {
 		var got [4]int
 		for i := range got {
 			got[i], _ = strconv.Atoi(m[i+2])
 		}
 		if got != want[m[1]] {
-			t.Errorf("%s: the summary for %s is %v, want %v", compatibilityPage, m[1], got, want[m[1]])
+			t.Errorf("%s: the summary for %s is %v, want %v", compatibilityRows, m[1], got, want[m[1]])
 		}
 		delete(want, m[1])
 	}
 	if len(want) > 0 {
-		t.Errorf("%s: the summary is missing %v", compatibilityPage, want)
+		t.Errorf("%s: the summary is missing %v", compatibilityRows, want)
 	}
 }
 
 func TestCompatibility_ListsRejectedFlags(t *testing.T) {
-	text := differences(t)
+	text := string(read(t, differencesPage))
 	for _, path := range files(t, func(path string) bool { return isCode(path) && strings.HasPrefix(path, "internal/command/ctlcmd/") }) {
 		code := string(read(t, path))
 		for _, m := range regexp.MustCompile(`MarkHidden\("([a-z-]+)"\)`).FindAllStringSubmatch(code, -1) {
 			isAlias := regexp.MustCompile(`"` + m[1] + `", .*"same as --`).MatchString(code)
 			if !isAlias && !strings.Contains(text, "`--"+m[1]+"`") {
-				t.Errorf("%s hides the flag --%s, but %s does not list it as rejected", path, m[1], compatibilityPage)
+				t.Errorf("%s hides the flag --%s, but %s does not list it as rejected", path, m[1], differencesPage)
 			}
 		}
 	}
@@ -115,7 +118,7 @@ func TestCompatibility_CitedRowsExist(t *testing.T) {
 	for _, path := range files(t, regexp.MustCompile(`\.(go|md|sh|ya?ml)$`).MatchString) {
 		for _, id := range citedRows(string(read(t, path))) {
 			if _, ok := rows[id]; !ok {
-				t.Errorf("%s cites row %s, which is not in %s", path, id, compatibilityPage)
+				t.Errorf("%s cites row %s, which is not in %s", path, id, compatibilityRows)
 			}
 		}
 	}

@@ -1002,7 +1002,7 @@ spec:
                   nullable: true
                   type: object
                 notify:
-                  description: Notifications about failovers and problems (docs/how-to/notifications.md).
+                  description: Notifications about failovers and problems (docs/how-to/monitoring.md).
                   nullable: true
                   properties:
                     existingSecret:

@@ -168,7 +168,7 @@ initContainers: []
 extraVolumes: []
 # Mounts of extraVolumes in PostgreSQL's container, for example [{name: dictionaries, mountPath: /dictionaries}].
 extraVolumeMounts: []
-# Notifications about failovers and problems (docs/how-to/notifications.md).
+# Notifications about failovers and problems (docs/how-to/monitoring.md).
 notify:
   existingSecret: "" # Secret with ntfy-url, webhook-url or alertmanager-url, and optionally ntfy-token and so on
   minSeverity: warning # info, warning or critical

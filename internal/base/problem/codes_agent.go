@@ -27,13 +27,13 @@ func storeCatalog() Catalog {
 			Code: EtcdEndpointUnhealthy, Severity: Warning, Title: "etcd endpoint is unhealthy",
 			Explanation: "One etcd server is unreachable or reports an error, so etcd tolerates fewer further " +
 				"failures.",
-			Action: "Check that server, for example with `etcdctl endpoint status`.",
+			Action: "Check that server's log and network. `pghactl member list` shows which servers respond.",
 		},
 		{
 			Code: EtcdFull, Severity: Critical, Title: "etcd is out of space",
 			Explanation: "etcd raised its `NOSPACE` alarm and rejects writes. The current leader continues, but no " +
 				"failover is possible.",
-			Action: "Compact and defragment etcd, then run `etcdctl alarm disarm`.",
+			Action: "[Compact and defragment etcd](../how-to/troubleshooting.md#etcd-is-full), and clear the alarm.",
 		},
 		{
 			Code: EtcdDataLost, Severity: Critical, Title: "the consensus store has lost the cluster's keys",

@@ -67,7 +67,8 @@ func healthCatalog() Catalog {
 			Explanation: "A query, WAL replay, a clone, a backup or a page check found a damaged page on this member. " +
 				"Other members are preferred as the primary, for reads and as the source of a clone.",
 			Action: "Check the storage, and rebuild the member with `pghactl reinit`. After a repair in place, run " +
-				"`pghactl acknowledge-damage`. See [Repair damaged data](../how-to/damaged-data.md).",
+				"`pghactl acknowledge-damage`. See " +
+				"[Data is damaged](../how-to/disaster-recovery.md#data-is-damaged).",
 		},
 		{
 			Code: ReplicateFromIgnored, Severity: Warning, Title: "standby ignores its replicatefrom tag",

@@ -432,7 +432,8 @@ func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 				WithRemedy(remedy)
 			if strings.Contains(text, "NOSPACE") {
 				p = problem.New(problem.EtcdFull, "etcd is full and rejects writes, so no failover is possible").
-					WithRemedy("run etcdctl compact and etcdctl defrag, then etcdctl alarm disarm")
+					WithRemedy(`compact and defragment etcd, and clear its alarm: see "etcd is full" in ` +
+						"docs/how-to/troubleshooting.md")
 			}
 			if !slices.ContainsFunc(out, p.Same) {
 				out = append(out, p)

@@ -37,7 +37,7 @@ func TestEtcdProblems_ReportsFailedServers(t *testing.T) {
 		want    []string
 	}{
 		{"healthy", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b"}}, nil},
-		{"all report NOSPACE", []etcd.EndpointStatus{{Endpoint: "a", Problems: full}, {Endpoint: "b", Problems: full}}, []string{"alarm disarm"}},
+		{"all report NOSPACE", []etcd.EndpointStatus{{Endpoint: "a", Problems: full}, {Endpoint: "b", Problems: full}}, []string{"how-to/troubleshooting.md"}},
 		{"other error", []etcd.EndpointStatus{{Endpoint: "a", Problems: []string{"etcdserver: no leader"}}}, []string{"etcd at a reports: etcdserver: no leader"}},
 		{"one is unreachable", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b", Err: gone}}, []string{"etcd at b does not respond"}},
 		{"all are unreachable, which the agent reports separately", []etcd.EndpointStatus{{Endpoint: "a", Err: gone}, {Endpoint: "b", Err: gone}}, nil},

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -68,20 +70,43 @@ func dedent(text string) string {
 	return strings.Trim(strings.ReplaceAll("\n"+text, "\n  ", "\n"), "\n")
 }
 
+// synopsis returns the usage line of cmd and its flags. The flags that skip a prompt are the same for many commands, so
+// they appear only as [--force] in the usage line. forceNote describes them once.
+func synopsis(cmd *cobra.Command) string {
+	usage, flags := strings.TrimSuffix(cmd.UseLine(), " [flags]"), cmd.LocalFlags().FlagUsagesWrapped(112)
+	force := regexp.MustCompile(`(?m)^ +(--force +do not prompt for confirmation|-y, --yes +same as --force)\n`)
+	if force.MatchString(flags) {
+		usage += " [--force]"
+		flags = force.ReplaceAllString(flags, "")
+	}
+	return strings.TrimSpace(usage + "\n\n" + dedent(flags))
+}
+
+// forceNote describes the flags that synopsis leaves out.
+func forceNote(root *cobra.Command) string {
+	const note = "A command with `[--force]` prompts for confirmation. Add `--force`%s to skip the prompt."
+	if slices.ContainsFunc(subcommands(root), func(c *cobra.Command) bool { return c.Flags().Lookup("yes") != nil }) {
+		return fmt.Sprintf(note, ", `--yes` or `-y`")
+	}
+	return fmt.Sprintf(note, "")
+}
+
 // Markdown returns one page that describes root and all its subcommands.
 func Markdown(root *cobra.Command) string {
 	var b strings.Builder
 	escape := strings.NewReplacer("<", `&lt;`, "*", `\*`, "|", `\|`).Replace
-	code := func(title, text string) {
+	code := func(language, text string) {
 		if text != "" {
-			fmt.Fprintf(&b, "\n%s```text\n%s\n```\n", title, dedent(text))
+			fmt.Fprintf(&b, "\n```%s\n%s\n```\n", language, text)
 		}
 	}
 	describe := func(cmd *cobra.Command) {
-		code("", cmd.UseLine())
+		if text := synopsis(cmd); text != cmd.CommandPath() { // otherwise it repeats the heading
+			code("text", text)
+		}
 		blocks(description(cmd), func(block string, preformatted bool) {
 			if preformatted {
-				code("", block)
+				code("text", dedent(block))
 			} else {
 				fmt.Fprintf(&b, "\n%s\n", escape(block))
 			}
@@ -89,15 +114,19 @@ func Markdown(root *cobra.Command) string {
 		if len(cmd.Aliases) > 0 {
 			fmt.Fprintf(&b, "\nAliases: `%s`\n", strings.Join(cmd.Aliases, "`, `"))
 		}
-		code("Flags:\n\n", cmd.LocalFlags().FlagUsagesWrapped(112))
-		code("Examples:\n\n", cmd.Example)
+		// The examples of a group repeat those of its subcommands, and the bare command repeats the heading.
+		group := cmd != root && cmd.HasAvailableSubCommands() && synopsis(cmd) == cmd.CommandPath()
+		if example := dedent(cmd.Example); !group && example != cmd.CommandPath() {
+			code("sh", example)
+		}
 	}
 	fmt.Fprintf(&b, "# %s\n\n<!-- Generated from the command's help by \"make gen\". Do not edit. -->\n", root.Name())
 	describe(root)
-	b.WriteString("\n## Commands\n\n| Command | Description |\n|---|---|\n")
-	for _, cmd := range subcommands(root) {
-		path := cmd.CommandPath()
-		fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", path, strings.ReplaceAll(path, " ", "-"), escape(cmd.Short))
+	fmt.Fprintf(&b, "\n## Commands\n\n%s\n\n", forceNote(root))
+	for _, cmd := range root.Commands() {
+		if cmd.IsAvailableCommand() {
+			fmt.Fprintf(&b, "- [`%s`](#%s-%[1]s): %[3]s\n", cmd.Name(), root.Name(), escape(cmd.Short))
+		}
 	}
 	for _, cmd := range subcommands(root) {
 		fmt.Fprintf(&b, "\n## %s\n", cmd.CommandPath())

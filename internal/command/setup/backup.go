@@ -212,7 +212,7 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 		local.DataDir); err != nil {
 		return probeResult{
 			Problem: "could not create a temporary cluster for the check: " + err.Error(),
-			Hint:    "free 30 MB in " + os.TempDir(),
+			Hint:    "check that initdb works, and that 30 MB are free in " + os.TempDir(),
 		}
 	}
 	if err := tool.Probe(ctx); err != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// printJSON prints the result of --output json. Its keys are documented in docs/getting-started/hosts.md.
+// printJSON prints the result of --output json. Its keys are documented in docs/reference/pghactl-output.md.
 func (p *plan) printJSON(out io.Writer, changes []change) error {
 	texts := []string{}
 	for _, c := range changes {

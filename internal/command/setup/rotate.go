@@ -153,7 +153,7 @@ func (r *rotation) showPlan(ctx context.Context) error {
 	kept("The old token could read the passwords of these roles. Use pghactl rotate-password", replies[i].Generated)
 	if len(r.BackupOptions) > 0 {
 		r.warnings = append(r.warnings, "The old token contains the credentials or the passphrase of the backups, "+
-			"which remain valid.\nSee \"After a leak\" in docs/how-to/rotate-token.md.")
+			"which remain valid.\nSee \"After a leak\" in docs/how-to/tls.md.")
 	}
 	r.printWarnings()
 	return nil

@@ -12,6 +12,6 @@ func Codes() problem.Catalog {
 		Explanation: "A primary with damaged pages hands over once, to a standby that passes a page check, and never " +
 			"in maintenance mode. The summary names what prevents that.",
 		Action: "Remove the obstacle, or run `pghactl check-pages` and `pghactl switchover`. If every member is " +
-			"damaged, see [Repair damaged data](../how-to/damaged-data.md).",
+			"damaged, see [Data is damaged](../how-to/disaster-recovery.md#data-is-damaged).",
 	}}
 }

@@ -130,7 +130,7 @@ func shop(owner string, granted ...string) []database {
 	return []database{{Name: "shop", Owner: owner, AllowsSessions: true, ConnectionLimit: -1, Granted: granted}}
 }
 
-// The input and the output are those of docs/how-to/roles-and-databases.md.
+// The example in docs/how-to/roles-and-databases.md is part of this input and output.
 func TestPlan_ExampleOfTheGuide(t *testing.T) {
 	p := newPlanner(t, `
 roles:

@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/certrenewal"
 )
 
-// Thresholds of the findings. docs/how-to/doctor.md lists them.
+// Thresholds of the findings.
 const (
 	maxClockOffset = time.Second
 	// The fractions of a volume in use are those of the Prometheus alerts.

@@ -142,9 +142,8 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 	if m.QuotaBytes > 0 && float64(m.SizeBytes) >= quotaWarning*float64(m.QuotaBytes) {
 		e.add("", Codes().New(EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
 			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
-			WithRemedy(
-				"run etcdctl compact REVISION and etcdctl defrag --cluster, and set etcd's --auto-compaction-retention",
-			).
+			WithRemedy(`compact and defragment etcd: see "etcd is full" in docs/how-to/troubleshooting.md; `+
+				"for an external etcd, also set --auto-compaction-retention").
 			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.

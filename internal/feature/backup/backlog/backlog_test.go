@@ -110,7 +110,7 @@ func (f *fixture) set(t *testing.T, gap Gap) {
 	}
 }
 
-// The conditions are those of docs/how-to/backup-repository.md.
+// The conditions are those of docs/how-to/backups.md.
 func TestRun_DropsWALOnlyAsLastResort(t *testing.T) {
 	all := Gap{First: "A", Last: "C", End: 30, Segments: 3}
 	first := Gap{First: "A", Last: "A", End: 10, Segments: 1}

@@ -93,7 +93,7 @@ func (d *deployment) connect(ctx context.Context, r route) (*pgx.Conn, error) {
 	if r.patient {
 		dialer.Control = nil
 	}
-	config.Password = printed.Password
+	config.Password = d.direct.Password // only the first host prints it
 	config.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	// libpq sends no cancel request when it loses a connection. That of pgx would end the wait for a standby.
 	var established atomic.Bool

@@ -72,7 +72,7 @@ func (d *deployment) replaceWithPatroni(
 		configFile:           string(config),
 		"/etc/haproxy.cfg":   patroniProxy + servers.String(),
 		"/etc/pgbouncer.ini": patroniPooler,
-		"/etc/users.txt":     fmt.Sprintf("%q %q\n", "app", d.pooled.Password),
+		"/etc/users.txt":     fmt.Sprintf("%q %q\n", "app", d.direct.Password),
 	} {
 		err = errors.Join(err, os.WriteFile(m.Path(path), []byte(text), 0o644))
 	}

@@ -160,7 +160,7 @@ GATE = set -f; PGHA_BUILD_VERSION=$(firstword $(subst +, ,$(VERSION))) PATRONI_R
 	WAL_G='$(abspath $(WAL_G))' tools/gate.sh
 
 .PHONY: release-check
-release-check: ## The stages that a release must pass; under 150 minutes, and resumes
+release-check: ## The stages that a release must pass; takes hours, and resumes
 	@$(GATE) release $(STAGES)
 
 .PHONY: nightly

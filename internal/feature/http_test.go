@@ -3,6 +3,7 @@ package feature
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -16,6 +17,8 @@ func TestHandler_Requests(t *testing.T) {
 			switch string(params) {
 			case `"bad"`:
 				return errors.New("bad is not allowed")
+			case `"large"`:
+				return fmt.Errorf("%w for it", ErrNoSpace)
 			case `"panic"`:
 				panic("bug")
 			}
@@ -31,6 +34,7 @@ func TestHandler_Requests(t *testing.T) {
 			{"POST", "", `{"kind":"other"}`, 400, `this agent supports [\"work\"]`},
 			{"POST", "", `{"kind":"work","parameters":1}`, 400, `unknown field`},
 			{"POST", "", `{"kind":"work","params":"bad"}`, 400, "bad is not allowed"},
+			{"POST", "", `{"kind":"work","params":"large"}`, 400, `"code":"no_space"`},
 			{"POST", "", `{"kind":"work","params":"panic"}`, 500, `"code":"internal"`},
 			{"POST", "", `{"kind":"work","params":"` + strings.Repeat("x", MaxDocument) + `"}`, 400, "at most 4096 bytes"},
 			{"POST", "", `{"kind":"work","params":{"n":1}}`, 202, `"id":1,"kind":"work","member":"a","status":"pending"`},

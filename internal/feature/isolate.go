@@ -20,7 +20,7 @@ const (
 )
 
 // spawn calls fn on a new goroutine and delivers exactly one result, even after a panic or runtime.Goexit. The error
-// is a plain copy, so that no method of a feature's error type runs on another goroutine.
+// is a plain copy, so that no method of a feature's error type runs on another goroutine. It keeps only ErrNoSpace.
 func (h *Host) spawn(ctx context.Context, name string, fn func(context.Context) error) <-chan error {
 	result, returned := make(chan error, 1), make(chan struct{})
 	stopWatching := context.AfterFunc(ctx, func() { h.reportIfStuck(name, returned) })
@@ -37,6 +37,9 @@ func (h *Host) spawn(ctx context.Context, name string, fn func(context.Context) 
 		}()
 		if failure := fn(ctx); failure != nil {
 			err = errors.New(failure.Error())
+			if errors.Is(failure, ErrNoSpace) {
+				err = classError{ErrNoSpace, err}
+			}
 		}
 		normal = true
 		h.Problems.Clear(panicSource(name))

@@ -137,8 +137,8 @@ func TestBackup_Azure(t *testing.T) {
 		s.restore("--to-time", target, "--accept")
 		s.waitOrders("1")
 	})
-	s.step("a SAS token: expiry, and recovery from a lost volume", func(s *scenario) {
-		setKey("sas", azure.sas)
+	// From 2.59 on, pgBackRest deletes in batches, for which Azurite accepts no account SAS.
+	s.step("a shared key: expiry", func(s *scenario) {
 		before := s.waitBackups(1).Repos[0].Backups[0].Name
 		s.mustPghactl("backup", "now")
 		after := s.waitBackups(1).Repos[0].Backups[0].Name
@@ -147,6 +147,9 @@ func TestBackup_Azure(t *testing.T) {
 		if strings.Contains(blobs, "/"+before+"/") || !strings.Contains(blobs, "/"+after+"/backup.manifest") {
 			s.Errorf("want backup %s instead of %s below the prefix, got %s", after, before, blobs)
 		}
+	})
+	s.step("a SAS token: archiving, and recovery from a lost volume", func(s *scenario) {
+		setKey("sas", azure.sas)
 		s.sql(only, "INSERT INTO orders VALUES (3)")
 		s.archiveNow(only)
 		_, signature, _ := strings.Cut(azure.sas, "sig=")

@@ -26,7 +26,10 @@ func (s *backupScenario) waitSaved(want string) (c repo.Catalog) {
 	settings, err := config.ParseBackup("", s.repo)
 	s.must(err)
 	dir := pgtest.Dir(s.T)
-	tool := repo.New(settings, repo.Local{Scope: s.Options.Scope, Dir: dir, DataDir: dir, Runner: proc.Runner{Log: zap.NewNop()}})
+	runner := proc.Runner{Credential: pgtest.Credential(s.T), Log: zap.NewNop()} // pgBackRest 2.60 refuses root
+	tool := repo.New(settings, repo.Local{Scope: s.Options.Scope, Dir: dir, DataDir: dir, Runner: runner})
+	s.must(tool.Prepare())
+	s.must(os.Chmod(filepath.Join(dir, "pgbackrest.conf"), 0o644))
 	s.must(s.WaitFor(s.ctx, backupTimeout, want+" in the saved settings", func(ctx context.Context) (bool, string) {
 		c, err = tool.Catalog(ctx, "")
 		saved, _ := backup.SavedIn(c)

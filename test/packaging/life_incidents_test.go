@@ -239,7 +239,7 @@ func (l *life) loseData() {
 	source := strings.TrimSpace(strings.TrimPrefix(l.network.example("disaster-recovery.md", "yaml"), "bootstrap:"))
 	for _, h := range slices.Concat(standbys, []*host{leader}) {
 		h.run("systemctl stop pgha-agent && rm -r " + l.dataDir() + " && cp /etc/pgha/pgha.yml . && sed -i " +
-			`-e '/^  post_bootstrap:/,/^$/d' -e '/^bootstrap:/a\  ` + source + "' /etc/pgha/pgha.yml")
+			`'/^bootstrap:/a\  ` + source + "' /etc/pgha/pgha.yml")
 	}
 	l.documentedOn(leader, recoveryPage, "pghactl remove main --force").prints(0)
 	for _, h := range l.hosts {

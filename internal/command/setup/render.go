@@ -60,7 +60,10 @@ bootstrap:
     - encoding: UTF8
     - locale: C.UTF-8
     - data-checksums
+  # A database that was restored from a backup already has its roles, so the first two lines leave it unchanged.
   post_bootstrap: >-
+    /bin/sh -c 'roles=$("$0" -XAtc "SELECT count(*) FROM pg_roles WHERE oid >= 16384" postgres) &&
+    if [ "$roles" = 0 ]; then exec "$0" "$@"; fi'
     {psql} --no-psqlrc
     ` + createStatistics + `
     {roles}

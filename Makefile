@@ -183,6 +183,7 @@ tidy: ## Update go.mod and go.sum
 tidy-check: ## Fail if go.mod or go.sum is not tidy
 	@$(STAGE) tidy-check go mod tidy -diff
 	@$(STAGE) tidy-check-dump go -C cmd/pgha-dump mod tidy -diff
+	@$(STAGE) tidy-check-browser go -C test/browser mod tidy -diff
 
 .PHONY: fmt
 fmt: ## Format all Go code

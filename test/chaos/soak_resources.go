@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
@@ -159,6 +160,8 @@ func (all readings) addStore(ctx context.Context, c *cluster.Cluster) error {
 		case key == dcs.KeyUnprotected:
 			count := strings.Count(string(value), `"start"`)
 			all.add("store: unprotected periods", reading{value: count, limit: rolechange.MaxUnprotected})
+		case key == string(audit.Key):
+			all.add("store: bytes of the audit trail", reading{value: len(value), limit: 24 << 10})
 		case key == dcs.KeyHistory: // as in Patroni, it has one entry for each timeline
 		default:
 			keys, size = keys+1, size+len(value)

@@ -82,7 +82,8 @@ func TestRolling_AutoRestart(t *testing.T) {
 		}
 		s.waitStable()
 	}
-	if history := s.ctlSucceeds("history", "-o", "json"); strings.Count(history, "pgha.auto_restart") != 1 {
+	// The audit trail in the same output names the setting too.
+	if history := s.ctlSucceeds("history", "-o", "json"); strings.Count(history, `"requester": "pgha.auto_restart`) != 1 {
 		s.Errorf("want exactly one switchover")
 	}
 	s.checkReplayNeverStopped()

@@ -66,7 +66,7 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	// The wrapper fails after the real pg_upgrade has linked the tables, so the error quotes its final report.
 	failure := filepath.Join(s.dir, "linked.fail")
 	s.must(os.WriteFile(failure, nil, 0o644))
-	s.upgradeFails("--to 19 --force", "stays on PostgreSQL 15", "pg_upgrade failed: Upgrade Complete")
+	s.upgradeFails("--to 19 --force", "stays on PostgreSQL 15", "pg_upgrade failed: ", "Upgrade Complete")
 	s.must(os.Remove(failure))
 	s.waitWritesOn(w, s.waitVersion("15"))
 

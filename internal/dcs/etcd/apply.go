@@ -20,7 +20,7 @@ func (s *Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
 		if err != nil {
 			return dcs.TxnResult{}, err
 		}
-		if err := s.checkWrite(e, resp.Header); err != nil {
+		if err := s.checkCluster(e, resp.Header.GetClusterId()); err != nil {
 			return dcs.TxnResult{}, err
 		}
 		return dcs.TxnResult{
@@ -124,7 +124,12 @@ func write[T any](
 		w.open++
 		go func() {
 			callCtx, sent := withSent(ctx)
-			v, err := do(callCtx, e, call)
+			v, err := do(callCtx, e, func(ctx context.Context, e *endpoint) (T, error) {
+				if err := s.checkBeforeWrite(ctx, e); err != nil {
+					return zero, err
+				}
+				return call(ctx, e)
+			})
 			w.responses <- response[T]{e, v, err, sent.Load()}
 		}()
 	}

@@ -102,7 +102,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error)
 		if resp.Error != "" {
 			return dcs.Grant{}, fmt.Errorf("etcd: %s", resp.Error)
 		}
-		if err := s.checkWrite(e, resp.Header); err != nil {
+		if err := s.checkCluster(e, resp.Header.GetClusterId()); err != nil {
 			return dcs.Grant{}, err
 		}
 		return dcs.Grant{ID: election.LeaseID(resp.ID), TTL: time.Duration(resp.TTL) * time.Second}, nil

@@ -161,7 +161,11 @@ func (s *Store) DiscoverMembers(ctx context.Context) (addresses []string, _ erro
 	resp, err := hedge(ctx, s, "could not list etcd members", func(
 		ctx context.Context, e *endpoint,
 	) (*pb.MemberListResponse, error) {
-		return e.cluster.MemberList(ctx, &pb.MemberListRequest{})
+		resp, err := e.cluster.MemberList(ctx, &pb.MemberListRequest{})
+		if err != nil {
+			return nil, err
+		}
+		return resp, s.checkCluster(e, resp.Header.GetClusterId())
 	})
 	if err != nil {
 		return nil, err

@@ -23,7 +23,8 @@
 // # Response validation
 //
 // Every response carries etcd's cluster ID and raft term. A response with an older term than one already seen comes
-// from a stale server, and is treated as a failed request (row D-11).
+// from a stale server, and is treated as a failed request (row D-11). So is a response from another etcd cluster, such
+// as that of a host that returns after a recovery. A write is sent only on a connection whose cluster ID is known.
 //
 // LeaseGone performs a linearizable read on one endpoint and then lists the leases that the same endpoint has applied.
 // The usual request, LeaseTimeToLive, is served by any server that considers itself the leader, possibly from stale

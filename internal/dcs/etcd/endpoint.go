@@ -32,6 +32,7 @@ type endpoint struct {
 	watch      pb.WatchClient
 	cluster    pb.ClusterClient
 	maint      pb.MaintenanceClient
+	clusterID  *atomic.Uint64 // from the last response on the current connection, or zero
 
 	user       user // the last authenticated user, or else the first one
 	before     user // the previous user, as long as it can authenticate
@@ -64,8 +65,9 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	if t.secure && o.Identity == nil { // the dialer of an identity adds TLS itself
 		creds = newFreshTLS(o.TLS)
 	}
+	observer := observer{new(atomic.Uint64)}
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds), Logger: zap.NewNop(),
+		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds, observer), Logger: zap.NewNop(),
 		// Behind a load balancer, only a new connection gets away from a hung server.
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		MaxUnaryRetries: 1, // the client's retries would hide a rejected token and resend writes
@@ -78,13 +80,13 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	login <- struct{}{}
 	return &endpoint{
 		login: login, target: t, client: client, user: user{o.Username, o.Password}, authOff: o.Username == "",
-		configured: o.Login,
-		kv:         pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
+		configured: o.Login, clusterID: observer.clusterID,
+		kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
 		cluster: pb.NewClusterClient(conn), maint: pb.NewMaintenanceClient(conn), auth: pb.NewAuthClient(conn),
 	}, nil
 }
 
-func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.DialOption {
+func dialOptions(o *Options, creds credentials.TransportCredentials, handler stats.Handler) []grpc.DialOption {
 	dial := o.Dial
 	if identity, tcp := o.Identity, o.Dial; identity != nil {
 		dial = func(ctx context.Context, address string) (net.Conn, error) {
@@ -111,7 +113,7 @@ func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.Dial
 			},
 			MinConnectTimeout: 2 * time.Second,
 		}),
-		grpc.WithStatsHandler(sentHandler{}),
+		grpc.WithStatsHandler(handler),
 	}
 }
 
@@ -125,18 +127,27 @@ func withSent(ctx context.Context) (context.Context, *atomic.Bool) {
 	return context.WithValue(ctx, sentKey{}, sent), sent
 }
 
-// sentHandler sets the flag of withSent.
-type sentHandler struct{}
+// unsent returns a context for a request that precedes a write, and so must not set its flag.
+func unsent(ctx context.Context) context.Context { return context.WithValue(ctx, sentKey{}, nil) }
 
-func (sentHandler) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
-func (sentHandler) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
-func (sentHandler) HandleConn(context.Context, stats.ConnStats)                       {}
+// observer sets the flag of withSent, and keeps the cluster ID of an endpoint.
+type observer struct{ clusterID *atomic.Uint64 }
 
-func (sentHandler) HandleRPC(ctx context.Context, s stats.RPCStats) {
-	if _, ok := s.(*stats.OutHeader); !ok {
-		return
+func (observer) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
+func (observer) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+
+// HandleConn forgets the cluster ID, because the next connection may reach another server.
+func (o observer) HandleConn(context.Context, stats.ConnStats) { o.clusterID.Store(0) }
+
+func (o observer) HandleRPC(ctx context.Context, s stats.RPCStats) {
+	switch s := s.(type) {
+	case *stats.OutHeader:
+		markSent(ctx)
+	case *stats.InPayload:
+		if resp, ok := s.Payload.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+			o.clusterID.Store(resp.GetHeader().GetClusterId())
+		}
 	}
-	markSent(ctx)
 }
 
 func markSent(ctx context.Context) {
@@ -238,8 +249,7 @@ func (e *endpoint) logIn(ctx context.Context, u user) error {
 		e.authOff = true
 		return nil
 	}
-	// The login must not set the sent flag of a write.
-	resp, err := e.auth.Authenticate(context.WithValue(ctx, sentKey{}, nil), &pb.AuthenticateRequest{
+	resp, err := e.auth.Authenticate(unsent(ctx), &pb.AuthenticateRequest{
 		Name:     u.name,
 		Password: u.password,
 	})

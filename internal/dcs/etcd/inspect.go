@@ -105,15 +105,11 @@ func (s *Store) serverStatus(ctx context.Context, e *endpoint) (*pb.StatusRespon
 	if status.Code(err) != codes.PermissionDenied {
 		return resp, err
 	}
-	read, err := e.kv.Range(ctx, &pb.RangeRequest{
-		Key:          []byte(s.prefix + dcs.KeyLeader),
-		CountOnly:    true,
-		Serializable: true,
-	})
+	header, err := s.localHeader(ctx, e)
 	if err != nil {
 		return nil, err
 	}
-	resp = &pb.StatusResponse{Header: read.Header, Version: "unknown"}
+	resp = &pb.StatusResponse{Header: header, Version: "unknown"}
 	ctx, cancel := context.WithTimeout(ctx, alarmTimeout)
 	defer cancel()
 	alarms, _ := e.maint.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}) // it needs a quorum
@@ -129,6 +125,9 @@ func (s *Store) probeServer(ctx context.Context, e *endpoint) probe {
 		md.Delete(rpctypes.MetadataRequireLeaderKey) // a server without a leader is of particular interest
 		ctx = metadata.NewOutgoingContext(ctx, md)
 		if p.status, err = s.serverStatus(ctx, e); err != nil {
+			return p, err
+		}
+		if err := s.checkCluster(e, p.status.GetHeader().GetClusterId()); err != nil {
 			return p, err
 		}
 		list, _ := e.cluster.MemberList(ctx, &pb.MemberListRequest{}) // a learner refuses this request

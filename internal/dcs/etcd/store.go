@@ -215,7 +215,7 @@ func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if s.foreignLocked(h, now) {
+	if s.foreignLocked(h.ClusterId, now) {
 		return errForeign
 	}
 	if h.ClusterId != s.clusterID {
@@ -231,9 +231,9 @@ func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 	return nil
 }
 
-func (s *Store) foreignLocked(h *pb.ResponseHeader, now time.Time) bool {
-	avoided := s.term != 0 && slices.Contains(s.avoided, h.ClusterId)
-	return h.ClusterId != s.clusterID && s.clusterID != 0 && (avoided || now.Sub(s.termSeen) < staleTerm)
+func (s *Store) foreignLocked(clusterID uint64, now time.Time) bool {
+	avoided := s.term != 0 && slices.Contains(s.avoided, clusterID)
+	return clusterID != s.clusterID && s.clusterID != 0 && (avoided || now.Sub(s.termSeen) < staleTerm)
 }
 
 // Avoid prevents a switch to the etcd cluster with this ID from one that has responded, however long that is down.
@@ -245,15 +245,35 @@ func (s *Store) Avoid(clusterID uint64) {
 	}
 }
 
-// checkWrite rejects the response to a write that reached another etcd cluster.
-func (s *Store) checkWrite(e *endpoint, h *pb.ResponseHeader) error {
+// checkCluster rejects an endpoint that has responded with the ID of another etcd cluster. Zero means no ID.
+func (s *Store) checkCluster(e *endpoint, clusterID uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h == nil || !s.foreignLocked(h, time.Now()) {
+	if clusterID == 0 || !s.foreignLocked(clusterID, time.Now()) {
 		return nil
 	}
 	s.toEndLocked(e)
 	return errForeign
+}
+
+// checkBeforeWrite keeps a write from reaching another etcd cluster. A request cannot name the cluster that it is for,
+// so a connection that has had no response yet needs a read first.
+func (s *Store) checkBeforeWrite(ctx context.Context, e *endpoint) error {
+	if id := e.clusterID.Load(); id != 0 {
+		return s.checkCluster(e, id)
+	}
+	header, err := s.localHeader(unsent(ctx), e)
+	if err != nil {
+		return err
+	}
+	return s.checkCluster(e, header.GetClusterId())
+}
+
+// localHeader returns the header of a read that needs no other server.
+func (s *Store) localHeader(ctx context.Context, e *endpoint) (*pb.ResponseHeader, error) {
+	key := []byte(s.prefix + dcs.KeyLeader)
+	resp, err := e.kv.Range(ctx, &pb.RangeRequest{Key: key, CountOnly: true, Serializable: true})
+	return resp.GetHeader(), err
 }
 
 // bound returns the context for one operation.

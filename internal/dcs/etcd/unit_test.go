@@ -214,6 +214,9 @@ func TestWrite_Attempts(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newTestStore(t, len(tc.outcomes))
+			for _, e := range s.order {
+				e.clusterID.Store(1) // no read precedes the write
+			}
 			// On the real clock, an attempt that is scheduled after the hedge delay would count as hanging.
 			synctest.Test(t, func(t *testing.T) {
 				attempts := make(chan struct{}, len(tc.outcomes))

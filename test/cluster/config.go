@@ -223,12 +223,13 @@ func (c *Cluster) configureDynamic(dcs map[string]any) {
 	if len(o.Volumes) > 0 { // most tests with small volumes need the primary to fill its own
 		Section(dcs, "pgha")["low_disk_switchover"] = false
 	}
-	maps.Copy(dcs, o.DCS)
+	own := Section(dcs, "pgha") // what init has put there must stay
 	if o.NoFailoverBackoff {
-		own := map[string]any{"failover_backoff": 0}
-		maps.Copy(own, Section(dcs, "pgha")) // that map may belong to the options
-		dcs["pgha"] = own
+		own["failover_backoff"] = 0
 	}
+	maps.Copy(dcs, o.DCS)
+	maps.Copy(own, Section(dcs, "pgha"))
+	dcs["pgha"] = own
 }
 
 // RemoveLimits lets init's settings size PostgreSQL's memory and WAL. It returns the parameters of the cluster.

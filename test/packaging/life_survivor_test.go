@@ -50,10 +50,15 @@ func (l *life) loseTwo() {
 	standby.powerOn()
 	leader.powerOn()
 	for _, h := range []*host{leader, standby} {
-		h.waitFor("journalctl -b -u pgha-agent | grep -q 'store.superseded' && echo ok", "ok")
+		// A host that finds the old etcd without a quorum follows the new one directly.
+		h.waitFor("{ journalctl -b -u pgha-agent | grep -q store.superseded || "+
+			"pghactl list | grep -q '^"+h.name+" .*streaming'; } && echo ok", "ok")
 	}
 	leader.show(join)
 	standby.vanish()
+	// A standby that has registered in the new etcd is missing until it is removed.
+	survivor.waitFor("pghactl member remove --force "+standby.name+" >/dev/null 2>&1; "+
+		"pghactl list | grep -cw "+standby.name, "0")
 	l.hosts = []*host{survivor, added, leader}
 	l.waitForgotten(standby)
 	survivor.expect("pghactl store get sync | grep -c waiver", "0")

@@ -58,6 +58,7 @@ func (m MemberInfo) Responds() bool {
 // Membership returns the members, sorted by name. It fails only if neither the keys nor etcd's members can be read.
 func (c *Client) Membership(ctx context.Context) (Membership, error) {
 	out := Membership{Cluster: c.opts.Scope}
+	state, err := c.Load(ctx) // first, so that the store ignores the servers of another etcd cluster
 	if store, ok := c.opts.Store.(membershipStore); ok {
 		for _, m := range store.Members(ctx) {
 			if m.ID != 0 {
@@ -65,7 +66,6 @@ func (c *Client) Membership(ctx context.Context) (Membership, error) {
 			}
 		}
 	}
-	state, err := c.Load(ctx)
 	switch {
 	case err == nil:
 		out.addAgents(state, c.queryLive(ctx, reportTimeout, state, state.Members).Reports)

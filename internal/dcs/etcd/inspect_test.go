@@ -73,6 +73,9 @@ func TestStore_IgnoresEndpointOfAnotherCluster(t *testing.T) {
 		}
 		return strings.Contains(err.Error(), "another etcd cluster"), err.Error()
 	})
+	if err := s.RemoveMember(t.Context(), 1); err == nil {
+		t.Error("the other cluster confirmed the removal of a member")
+	}
 	if addresses, err := s.DiscoverMembers(t.Context()); err == nil {
 		t.Errorf("discovered %v", addresses)
 	}

@@ -15,6 +15,9 @@ func (s *Store) RemoveMember(ctx context.Context, id uint64) error {
 	_, err := hedge(ctx, s, fmt.Sprintf("could not remove etcd member %x", id), func(
 		ctx context.Context, e *endpoint,
 	) (struct{}, error) {
+		if err := s.checkBeforeWrite(ctx, e); err != nil {
+			return struct{}{}, err
+		}
 		_, err := e.cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
 		if errors.Is(rpctypes.Error(err), rpctypes.ErrMemberNotFound) {
 			err = nil

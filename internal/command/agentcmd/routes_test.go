@@ -13,6 +13,7 @@ import (
 	apiaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -85,9 +86,9 @@ func wiredAgent(t *testing.T) (*parts, string) {
 	path := filepath.Join(dir, "pgha.yml")
 	text := fmt.Sprintf(`{scope: main, name: a, etcd3: {hosts: "127.0.0.1:1"},
   restapi: {listen: "127.0.0.1:8008"},
-  postgresql: {listen: "127.0.0.1:5432", data_dir: %q,
+  postgresql: {listen: "127.0.0.1:5432", data_dir: %q, bin_dir: %q,
     authentication: {superuser: {username: postgres}, replication: {username: replicator}}}}`,
-		filepath.Join(dir, "data"))
+		filepath.Join(dir, "data"), pgtest.BinDir(t))
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}

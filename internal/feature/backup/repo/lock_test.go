@@ -2,8 +2,8 @@ package repo
 
 import (
 	"context"
-	"fmt"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -28,10 +28,15 @@ func TestPgBackRest_WaitsForLock(t *testing.T) {
 	defer cancel()
 	backup.Go(func() { _ = f.Backup(ctx, BackupOptions{Type: Full}) })
 
-	pgtest.Wait(t, "the backup holds the lock", func() (bool, string) {
-		err := f.Tool.(*pgBackRest).runOnce(t.Context(), proc.Cmd{Args: []string{"expire"}})
-		return hasCode(err, codeLocked), fmt.Sprint(err)
+	// The test must not poll with expire. pgBackRest deletes the lock file when a command ends, and a backup that has
+	// just opened that file then holds a lock that no other command sees.
+	pgtest.Wait(t, "the backup has started", func() (bool, string) {
+		sessions := f.server.SQL(t, "SELECT string_agg(application_name, ',') FROM pg_stat_activity")
+		return strings.Contains(sessions, "pgBackRest [backup]"), sessions
 	})
+	if err := f.Tool.(*pgBackRest).runOnce(t.Context(), proc.Cmd{Args: []string{"expire"}}); !hasCode(err, codeLocked) {
+		t.Fatalf("expire during a backup: %v, want a lock error", err)
+	}
 	time.AfterFunc(time.Second, cancel)
 	must(t, f.Expire(t.Context(), ""))
 }

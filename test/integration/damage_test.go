@@ -171,7 +171,9 @@ func TestDamage_CloneReportsItsSource(t *testing.T) {
 	s.damagePage(first, s.createPages(first))
 	s.ctlSucceeds("reinit", m.Name, "--force")
 	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "the source has damaged pages", "previous data in"))
-	s.waitOutput("a clone of this member failed on a page checksum", "list")
+	// The source shows the first evidence that it gets, which may be PostgreSQL's own count of the same failure.
+	s.must(s.WaitLog(s.ctx, first, shortTimeout, `"path": "/pgha/damage/report"`, `"code": 200`))
+	s.waitOutput(first.Name+": the data is damaged", "list")
 	s.must(s.WaitLog(s.ctx, first, recoveryTimeout, "checking a standby before a switchover"))
 	_, err := s.WaitPrimary(s.ctx, recoveryTimeout, first)
 	s.must(err)

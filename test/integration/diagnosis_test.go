@@ -80,6 +80,9 @@ func TestCollationMismatch_LeavesReadsToSoundStandby(t *testing.T) {
 		t.Skip("needs ICU and PostgreSQL 15")
 	}
 	first, second := s.Others(primary)[0], s.Others(primary)[1]
+	// The agents cause reloads too, so only a standby that has not replayed the change is certain to remain sound.
+	s.sql(second, "SELECT pg_wal_replay_pause()")
+	s.waitQuery(second, "SELECT pg_get_wal_replay_pause_state()", "paused")
 	s.sql(primary, "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en'")
 	s.sql(primary, "UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'shop'")
 	detect := func(m *cluster.Member, want string) {
@@ -92,5 +95,6 @@ func TestCollationMismatch_LeavesReadsToSoundStandby(t *testing.T) {
 		}))
 	}
 	detect(first, "503 200")
+	s.sql(second, "SELECT pg_wal_replay_resume()")
 	detect(second, "200 200")
 }

@@ -187,8 +187,12 @@ func TestProblems_UnwritableLeader(t *testing.T) {
 			func() { s.must(free()) },
 		},
 		{
-			"PostgreSQL hangs", "has not responded",
-			func() { s.must(leader.Freeze(s.ctx, cluster.Server)) }, func() { s.must(leader.Thaw(s.ctx)) },
+			"PostgreSQL hangs", "the postmaster hangs",
+			func() {
+				s.setStallTimeout(0) // a failover would end the state that the test waits for
+				s.must(leader.Freeze(s.ctx, cluster.Server))
+			},
+			func() { s.must(leader.Thaw(s.ctx)) },
 		},
 	} {
 		s.T.Run(c.name, func(t *testing.T) {

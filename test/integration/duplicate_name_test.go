@@ -4,6 +4,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os/exec"
 	"testing"
@@ -96,12 +97,16 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 func (s *scenario) cloneMachine(m, of *cluster.Member) {
 	s.Helper()
 	s.wipe(m)
-	s.must(of.Freeze(s.ctx, cluster.Node))
-	out, err := exec.CommandContext(s.ctx, "cp", "-a", of.DataDir(), of.StateDir(), m.Volume()).CombinedOutput()
-	s.must(of.Thaw(s.ctx))
-	if err != nil {
-		s.Fatalf("could not copy the machine: %v: %s", err, out)
+	cp := func(dir string) error {
+		if out, err := exec.CommandContext(s.ctx, "cp", "-a", dir, m.Volume()).CombinedOutput(); err != nil {
+			return fmt.Errorf("could not copy %s: %w: %s", dir, err, out)
+		}
+		return nil
 	}
+	s.must(of.Freeze(s.ctx, cluster.Node))
+	// The data can take seconds to copy. Only PostgreSQL stays frozen for that, so that a leader keeps its lease.
+	s.must(errors.Join(
+		cp(of.StateDir()), of.ThawOnly(s.ctx, cluster.Node&^cluster.Server), cp(of.DataDir()), of.Thaw(s.ctx)))
 	m.Name = of.Name
 	s.must(m.WriteConfig())
 }

@@ -11,7 +11,7 @@ func lostWALViolation(v *View, a Action) string {
 	led := e != nil && c.Sync.Leader == v.Self.Name && e.LeaderData == v.Local.DataID && len(e.Sets) > 0
 	switch a := a.(type) {
 	case StartPrimary:
-		planned := v.Results.of(JobEndUpgrade).At != 0
+		planned := v.Results.Of(JobEndUpgrade).At != 0
 		if led && v.Local.CleanShutdown == No && !v.Policy.Sync.TimeOnly && !planned {
 			return "refusing to start the primary: its WAL was not compared with that of its voters after a crash"
 		}

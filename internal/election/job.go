@@ -65,12 +65,13 @@ type JobResult struct {
 }
 
 // Result returns the last result of the given kind of job.
-func (v *View) Result(kind JobKind) JobResult { return v.Results.of(kind) }
+func (v *View) Result(kind JobKind) JobResult { return v.Results.Of(kind) }
 
 // Results holds the last result of each kind of job, sorted by kind. It is immutable; updates return a new slice.
 type Results []JobResult
 
-func (rs Results) of(kind JobKind) JobResult {
+// Of returns the last result of the given kind of job. Only its Kind is set if there is none.
+func (rs Results) Of(kind JobKind) JobResult {
 	for _, r := range rs {
 		if r.Kind == kind {
 			return r
@@ -81,7 +82,7 @@ func (rs Results) of(kind JobKind) JobResult {
 
 // failed reports whether a job of the given kind failed at or after since. Cancellation does not count.
 func (rs Results) failed(kind JobKind, since Instant) bool {
-	r := rs.of(kind)
+	r := rs.Of(kind)
 	return r.Err != "" && r.Class != ClassCanceled && r.At >= since
 }
 

@@ -112,7 +112,7 @@ func (p *Policy) PublishedState(doing MemberState, l *Local, results Results) Me
 	case ServerStarting:
 		return StateStarting
 	case ServerDown:
-		if results.failed(JobRestart, max(l.Since, results.of(JobStart).At)) {
+		if results.failed(JobRestart, max(l.Since, results.Of(JobStart).At)) {
 			return StateRestartFailed
 		}
 		for _, r := range results {

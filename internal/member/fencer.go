@@ -197,6 +197,7 @@ func (g *Fencer) note(ev fencer.Event) {
 	switch ev.Kind {
 	case fencer.EventExited:
 		g.exited = ev.Pid
+		g.state.LastExitPid, g.state.LastExit = ev.Pid, ev.Status
 		if ev.Pid == g.state.Postmaster || g.state.Postmaster == 0 {
 			g.state.Postmaster = 0
 			g.dying = true

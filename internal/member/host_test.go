@@ -232,6 +232,7 @@ func (h *host) Responds(context.Context) bool { return h.failure("answer") == ni
 
 func (h *host) Unfreeze() error                                     { return h.do("unfreeze") }
 func (h *host) StartFailure() error                                 { return errBroken }
+func (h *host) ReplayFailure() error                                { return h.failure("replay") }
 func (h *host) StreamName(string) string                            { return "" }
 func (h *host) Applied(Changed)                                     {}
 func (h *host) Status(*election.View, election.LSN) election.Status { return election.Status{} }

@@ -68,9 +68,11 @@ func (jr *jobRunner) endJob(ctx context.Context, job election.Job, before electi
 func (jr *jobRunner) recordResult(job election.Job, res election.JobResult, err error) {
 	jr.mu.Lock()
 	defer jr.mu.Unlock()
-	// a start with an unknown outcome is not a success yet
-	if job.Kind != election.JobStart || !jr.observer.lateStart || err != nil {
+	switch {
+	case job.Kind != election.JobStart:
 		jr.facts.Results = jr.facts.Results.With(res)
+	case !jr.observer.lateStart || err != nil: // a start with an unknown outcome is not a success yet
+		jr.observer.recordStart(res)
 	}
 	jr.facts.Doing = ""
 }

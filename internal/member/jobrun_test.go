@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
 )
 
 // lasting returns work that takes d and returns err.
@@ -196,6 +197,52 @@ func TestStart_LateOutcomeIsRecorded(t *testing.T) {
 			m.observer.noteLateStart(election.ServerDown) // unrelated to the start
 			if res, ended := outcome(m, election.JobStart); !ended || res.Failures != failures {
 				t.Errorf("server %v: result %+v", state, res)
+			}
+		})
+	}
+}
+
+// A standby may accept connections before it reaches the WAL record on which every start fails.
+func TestStart_ExitDuringLocalReplayIsFailure(t *testing.T) {
+	gaveUp := fencer.ExitStatus{Known: true, Code: 1}
+	for name, c := range map[string]struct {
+		exit            fencer.ExitStatus
+		replay          error
+		streams, leads  bool
+		failuresPerExit int
+	}{
+		"replay fails":                 {exit: gaveUp, replay: errBroken, failuresPerExit: 1},
+		"a backend crashes":            {exit: gaveUp},
+		"a shutdown with a forged log": {exit: fencer.ExitStatus{Known: true}, replay: errBroken},
+		"a kill with a forged log":     {exit: fencer.ExitStatus{Known: true, Signal: 9}, replay: errBroken},
+		"the standby has streamed":     {exit: gaveUp, replay: errBroken, streams: true},
+		"the standby was promoted":     {exit: gaveUp, replay: errBroken, leads: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, h := asStandby(t)
+			h.down()
+			h.fail("replay", c.replay)
+			for exits := 1; exits <= 3; exits++ {
+				execute(m, election.StartStandby{})
+				if res, _ := outcome(m, election.JobStart); res.Err != "" {
+					t.Fatalf("%s: the start has failed: %+v", name, res)
+				}
+				m.locked(func() {
+					if m.facts.Local.Streaming = c.streams; c.leads {
+						m.facts.Local.Role = election.RolePrimary
+					}
+				})
+				pid := int(h.pid.Swap(0))
+				h.with(func() { h.state.LastExitPid, h.state.LastExit = pid, c.exit })
+				m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: c.exit})
+				m.observer.ObserveNow(t.Context())
+				m.locked(func() { m.facts.Local = election.Local{Data: election.DataCluster, Server: election.ServerDying} })
+				m.Fencer.Event(fencer.Event{Kind: fencer.EventDown, Pid: pid})
+				m.observer.ObserveNow(t.Context())
+				m.observer.ObserveNow(t.Context()) // an exit counts once
+				if res, _ := outcome(m, election.JobStart); res.Failures != exits*c.failuresPerExit {
+					t.Errorf("%s: after %d exits, the result is %+v", name, exits, res)
+				}
 			}
 		})
 	}

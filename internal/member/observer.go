@@ -29,6 +29,10 @@ type observer struct {
 	frozenSince time.Time
 	// lateStart is set when a start job has ended but the outcome of the start is still unknown.
 	lateStart bool
+	// replaying is set from the start of a standby until it streams, which it does only after it has replayed its local
+	// WAL. failedStarts is the number of consecutive failures before that start.
+	replaying    bool
+	failedStarts int
 }
 
 // KeepObserving observes the server periodically and after each ObserveSoon, until ctx ends.
@@ -64,6 +68,7 @@ func (ob *observer) observeOnce(ctx context.Context) (settling bool) {
 		if pid == 0 && dying {
 			ob.Fencer.Recheck(ctx)
 		}
+		ob.noteFailedReplay(pid == 0 && !dying, st.LastExit) // before the rules see that the server is down
 		complete = ob.server.Observe(ctx, &s)
 		if s.UnknownServer && !ob.Fencer.Starting() {
 			if err := ob.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
@@ -219,7 +224,43 @@ func (ob *observer) endLateStart(now election.ServerState) (late bool) {
 func (ob *observer) recordStartResult(res election.JobResult) {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
+	ob.recordStart(res)
+}
+
+// recordStart records the outcome of a start. The caller must hold the lock.
+func (ob *observer) recordStart(res election.JobResult) {
+	ob.replaying, ob.failedStarts = res.Err == "", ob.facts.Results.Of(election.JobStart).Failures
 	ob.facts.Results = ob.facts.Results.With(res)
+}
+
+// noteFailedReplay turns a successful start into a failed one if WAL replay has failed before the standby streamed. A
+// standby accepts connections as soon as it is consistent, which can be long before the record on which it always fails.
+func (ob *observer) noteFailedReplay(down bool, exit fencer.ExitStatus) {
+	start, before, exited := ob.endReplay(down)
+	if !exited || exit.Code != 1 { // after a kill, a session may have written the end of the log
+		return
+	}
+	err := ob.server.ReplayFailure()
+	if err == nil {
+		return
+	}
+	ob.log.Warn("PostgreSQL exited during startup, after accepting connections", zap.Error(err))
+	res := election.JobResult{Kind: election.JobStart, At: ob.rt.Now(), Err: err.Error(), Failures: before}
+	res.Class, _ = ob.server.Classify(err)
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	if ob.facts.Results.Of(election.JobStart) == start { // otherwise another start or a clone has ended meanwhile
+		ob.facts.Results = ob.facts.Results.Without(election.JobStart).With(res)
+	}
+}
+
+// endReplay reports whether a standby has exited before it streamed, with its start and the failures before that.
+func (ob *observer) endReplay(down bool) (start election.JobResult, failedStarts int, exited bool) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	replaying := ob.replaying && ob.facts.Local.Role != election.RolePrimary && !ob.facts.Local.Streaming
+	ob.replaying = replaying && !down
+	return ob.facts.Results.Of(election.JobStart), ob.failedStarts, replaying && down
 }
 
 func (ob *observer) takeComparison(v *election.View, found Comparison) {

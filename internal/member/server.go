@@ -92,6 +92,8 @@ type ServerRun interface {
 	// Started records a successful start. StartFailure records a failed one and returns its cause.
 	Started()
 	StartFailure() error
+	// ReplayFailure returns the cause if the server has exited because WAL replay failed, and otherwise nil.
+	ReplayFailure() error
 	// BeforeStandby prepares the data directory of a stopped server for a start as a standby.
 	BeforeStandby(ctx context.Context, v *election.View, up Upstream) error
 	// BeforePromotion runs the pre_promote script and allows replication connections. AwaitPromotion waits for the end

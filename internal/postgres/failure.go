@@ -225,14 +225,47 @@ func (l StartLog) collected() []string {
 }
 
 // Failure returns a *StartError based on the output since MarkLogs.
-func (l StartLog) Failure() error {
+func (l StartLog) Failure() error { return startFailure(l.output(), "see "+l.path) }
+
+// ReplayFailure returns a *StartError if the server has shut down because its startup process failed, and otherwise
+// nil. Unlike Failure, it is meant for a server that has accepted connections. The postmaster must have exited by
+// itself, so that the last messages are its own.
+func (l StartLog) ReplayFailure() error { return replayFailure(l.output(), "see "+l.path) }
+
+func (l StartLog) output() string {
 	texts := []string{tailOf(l.path, l.ends[l.path])}
 	for _, path := range l.collected() {
 		if l.dirs[filepath.Dir(path)] {
 			texts = append(texts, tailOf(path, l.ends[path]))
 		}
 	}
-	return startFailure(strings.Join(texts, "\n"), "see "+l.path)
+	return strings.Join(texts, "\n")
+}
+
+// replayFailure classifies only the errors of the startup process, because sessions write to the same log.
+func replayFailure(out, hint string) error {
+	last := out[max(0, strings.LastIndex(out, "shutting down ")):]
+	exits := regexp.MustCompile(`startup process \(PID (\d+)\) `).FindAllStringSubmatch(out, -1)
+	if !strings.HasPrefix(last, "shutting down due to startup process failure") || exits == nil {
+		return nil
+	}
+	severe := regexp.MustCompile(`(?:FATAL|PANIC|HINT):`)
+	var own, all string
+	for line := range strings.Lines(out) {
+		if severe.MatchString(plainLogLine(line)) {
+			all += line
+			if loggedBy(line, exits[len(exits)-1][1]) {
+				own += line
+			}
+		}
+	}
+	return startFailure(cmp.Or(own, all), hint) // log_line_prefix may lack the PID
+}
+
+// loggedBy reports whether a line is from the given process. It matches most log_line_prefix values, csvlog and jsonlog.
+func loggedBy(line, pid string) bool {
+	return strings.Contains(line, "["+pid+"]") || strings.Contains(line, ","+pid+",") ||
+		strings.Contains(line, `"pid":`+pid+",")
 }
 
 // CrashReason returns the cause of the last unrequested exit or crash restart from the server log, or "" if there is
@@ -271,9 +304,7 @@ func lastCrash(log string, running bool) (why string) {
 		case m != nil && served && (why == "" || running):
 			why = m[1] + " " + m[3]
 			for _, logged := range slices.Backward(fatal) {
-				// matches most log_line_prefix values, csvlog and jsonlog
-				if strings.Contains(logged, "["+m[2]+"]") || strings.Contains(logged, ","+m[2]+",") ||
-					strings.Contains(logged, `"pid":`+m[2]+",") {
+				if loggedBy(logged, m[2]) {
 					why = words.FindString(plainLogLine(logged)) + "; " + why
 					break
 				}

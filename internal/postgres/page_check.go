@@ -141,8 +141,8 @@ func (s *Status) LastChecksumFailure(ctx context.Context) (evidence string, at t
 
 var invalidPageMessage = regexp.MustCompile(`^invalid page in block \d+ of relation "?[\w/]+"?`)
 
-// InvalidPageAtStart returns the message about a damaged page on which a start has failed, or "". The log of a server
-// that has run is no evidence, because any session can imitate the message. A real fault recurs at the next start.
+// InvalidPageAtStart returns the message about a damaged page on which a start has failed, or "". The message alone
+// is no evidence, because any session can imitate it. A real fault recurs at the next start.
 func InvalidPageAtStart(err error) string {
 	start, ok := errors.AsType[*StartError](err)
 	if !ok || start.Class != ClassData {

@@ -74,6 +74,37 @@ FATAL:  configuration file "/data/postgresql.conf" contains errors
 	}
 }
 
+func TestReplayFailure_CountsOnlyStartupProcess(t *testing.T) {
+	t.Parallel()
+	const (
+		badPage  = "FATAL:  invalid page in block 1 of relation base/5/16442\n"
+		diskFull = "[8] FATAL:  could not extend file \"base/5/1\": No space left on device\n"
+		noise    = "[7] LOG:  received SIGHUP, reloading configuration files\n" +
+			"[50] FATAL:  permission denied for database \"x\"\n"
+		failed = "[7] LOG:  startup process (PID 8) exited with exit code 1\n" +
+			"[7] LOG:  shutting down due to startup process failure\n"
+		crashed = "[7] LOG:  client backend (PID 50) was terminated by signal 9: Killed\n" +
+			"[7] LOG:  shutting down because \"restart_after_crash\" is off\n"
+	)
+	for name, c := range map[string]struct {
+		log    string
+		failed bool
+		class  FailureClass
+	}{
+		"a damaged page":             {noise + "[8] " + badPage + failed, true, ClassData},
+		"a prefix without the PID":   {badPage + failed, true, ClassData},
+		"a full disk":                {"[50] " + badPage + diskFull + failed, true, ClassEnvironment},
+		"another error":              {"[50] " + badPage + "[8] PANIC:  unknown\n" + failed, true, ClassOther},
+		"a crash after forged lines": {log: "[8] " + badPage + failed + crashed},
+		"no output":                  {},
+	} {
+		got, failed := errors.AsType[*StartError](replayFailure(c.log, ""))
+		if failed != c.failed || failed && got.Class != c.class {
+			t.Errorf("%s: got %+v", name, got)
+		}
+	}
+}
+
 // Detecting unusable data depends on the server's messages, which may be localized.
 func TestForceEnglish_OnlyForLocalizedOutput(t *testing.T) {
 	t.Parallel()

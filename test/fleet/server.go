@@ -267,6 +267,7 @@ func (server) Unfreeze() error                                  { return nil }
 func (server) RenewFencer(context.Context)                      {}
 func (server) Accepts(context.Context) bool                     { return true }
 func (server) Started()                                         {}
+func (server) ReplayFailure() error                             { return nil }
 func (server) StartFailure() error                              { return fencer.ErrNotRunning }
 func (server) BeforePromotion(context.Context) error            { return nil }
 func (server) AwaitPromotion(context.Context) error             { return nil }

@@ -182,7 +182,8 @@ func TestDamage_CloneReportsItsSource(t *testing.T) {
 }
 
 // TestDamage_StandbyDiesInReplay damages a page of a standby. Full page writes are off, because replay would
-// otherwise replace the page without reading it.
+// otherwise replace the page without reading it. Many records without a page come first, so that each start accepts
+// connections for a while before it fails.
 func TestDamage_StandbyDiesInReplay(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{Parameters: map[string]any{"full_page_writes": "off"}})
@@ -191,6 +192,7 @@ func TestDamage_StandbyDiesInReplay(t *testing.T) {
 	s.damagePage(m, file)
 	s.ctlSucceeds("restart", m.Name, "--force")
 	s.waitStable()
+	s.sql(primary, "SELECT count(pg_logical_emit_message(false, '', '')) FROM generate_series(1, 500000)")
 	s.sql(primary, "DELETE FROM t WHERE i = 300")
 	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, `"data_damaged"`, "WAL replay failed: invalid page in block 1"))
 	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))

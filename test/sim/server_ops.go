@@ -193,6 +193,8 @@ func (s adapter) Accepts(context.Context) bool {
 	return (pg.state == srvPrimary || pg.state == srvStandby) && !pg.halted()
 }
 
+func (adapter) ReplayFailure() error { return nil }
+
 func (s adapter) StartFailure() error {
 	return failure{election.ClassEnv, "the server exited during startup"}
 }

@@ -131,10 +131,13 @@ func (s *serverRun) startInEnglish(ctx context.Context, start, write func() erro
 	if werr := write(); werr != nil {
 		return errors.Join(failure, werr)
 	}
-	if err == nil {
-		return s.fencer.Reload(ctx)
+	if err != nil {
+		return err
 	}
-	return err
+	if err := s.fencer.Reload(ctx); !errors.Is(err, fencer.ErrNotRunning) {
+		return err
+	}
+	return nil // the server has exited since, and the observer finds out why
 }
 
 func (s *serverRun) Accepts(ctx context.Context) bool {
@@ -181,7 +184,20 @@ func (s *serverRun) StartFailure() error {
 	if logs == nil {
 		return errors.New("PostgreSQL exited")
 	}
-	err := logs.Failure()
+	return s.handleFailure(logs.Failure())
+}
+
+func (s *serverRun) ReplayFailure() error {
+	if logs := s.starting.Load(); logs != nil {
+		if err := logs.ReplayFailure(); err != nil {
+			return s.handleFailure(err)
+		}
+	}
+	return nil
+}
+
+// handleFailure records or removes the cause of a failed start where possible, and returns the error to report.
+func (s *serverRun) handleFailure(err error) error {
 	s.recordInvalidPage(postgres.InvalidPageAtStart(err))
 	if tl, _ := s.refusedTimeline(err); tl != 0 {
 		if _, err := s.pg.Timelines.MoveRefusedTimeline(tl); err != nil {

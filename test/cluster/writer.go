@@ -48,6 +48,7 @@ type Writer struct {
 	c      *Cluster
 	o      WriterOptions
 	next   atomic.Int64
+	open   atomic.Int64 // sessions with a connection
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
@@ -143,6 +144,9 @@ func (w *Writer) Stop() Report {
 	return w.Ledger.Report()
 }
 
+// Connected reports whether every session has a connection.
+func (w *Writer) Connected() bool { return w.open.Load() == int64(w.o.Sessions) }
+
 // WaitAcks waits for n further acknowledgements.
 func (w *Writer) WaitAcks(ctx context.Context, n int, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -215,6 +219,7 @@ func (k *link) close() {
 	}
 	closeConn(k.conn)
 	k.conn = nil
+	k.w.open.Add(-1)
 }
 
 // write tries to insert one row and reports whether it was acknowledged.
@@ -231,6 +236,7 @@ func (k *link) write(ctx context.Context) bool {
 			return false
 		}
 		k.conn, k.timeouts = conn, 0
+		w.open.Add(1)
 	}
 	a := Ack{ID: w.next.Add(1), Sent: Mono()}
 	k.warned = false

@@ -169,7 +169,11 @@ func (s *scenario) startWriter(o cluster.WriterOptions) *cluster.Writer {
 	s.must(err)
 	s.T.Cleanup(func() { w.Stop() })
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-	w.Ledger.ClearFailures() // on a busy machine the first connection may time out, before any fault is injected
+	// On a busy machine, the first connection of each session may time out, before any fault is injected.
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the writer's sessions", func(context.Context) (bool, string) {
+		return w.Connected(), fmt.Sprint(w.Ledger.Failures())
+	}))
+	w.Ledger.ClearFailures()
 	return w
 }
 

@@ -42,7 +42,8 @@ func (s *Server) check(w http.ResponseWriter, r *http.Request) (m snapshot, code
 	for start := time.Now(); ; {
 		m = observe(s.node)
 		ok := m.healthy(r.URL.Path, q)
-		mayPass := s.roleUnknown(m) || m.becomingLeader() && time.Since(start) <= becomingLeaderWait
+		aboutToLead := m.becomingLeader() || m.awaitsConfirmation(r.URL.Path, q)
+		mayPass := s.roleUnknown(m) || aboutToLead && time.Since(start) <= leaderWait
 		if ok || !mayPass {
 			return m, healthCode(ok)
 		}
@@ -54,8 +55,8 @@ func (s *Server) check(w http.ResponseWriter, r *http.Request) (m snapshot, code
 	}
 }
 
-// becomingLeaderWait is how long a health check waits for a leader's server that is starting or being promoted.
-const becomingLeaderWait = time.Second
+// leaderWait is how long a health check waits for a leader that is starting, being promoted or awaiting a confirmation.
+const leaderWait = time.Second
 
 // checkPollInterval is how often a waiting health check is reevaluated.
 const checkPollInterval = 5 * time.Millisecond
@@ -103,6 +104,17 @@ func (m snapshot) roleDecides() bool { return m.Pause && !m.view }
 func (m snapshot) becomingLeader() bool {
 	return m.LeaderRevision != 0 && (m.Server.State == election.StateStarting ||
 		m.Job != nil && m.Job.Kind == string(election.JobPromote) && !m.Server.IsPrimary())
+}
+
+// awaitsConfirmation reports whether a check fails only because the leader's last confirmation or renewal has just
+// expired. On a busy host the next one is usually milliseconds away. The wait is a fraction of the failover timeout,
+// because a load balancer keeps an isolated leader meanwhile (hazard 12 in docs/concepts/safety.md).
+func (m snapshot) awaitsConfirmation(path string, q query) bool {
+	if m.leader || m.until == 0 || m.now-m.until >= m.FailoverTimeout/3 {
+		return false
+	}
+	m.leader = true
+	return m.healthy(path, q)
 }
 
 func (m snapshot) primary() bool {

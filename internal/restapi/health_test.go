@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -407,5 +408,38 @@ func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 	waits := newFakeNode(func(st *State) { starting(st); st.LeaderRevision = 0 })
 	if code := doRequest(newTestServer(t, waits, nil), http.MethodGet, "/primary", "").Code; code != http.StatusServiceUnavailable {
 		t.Errorf("starting server without the leader key: %d", code)
+	}
+}
+
+func TestHealthChecks_WaitForLateConfirmation(t *testing.T) {
+	const timeout, pause = 3 * time.Second, 100 * time.Millisecond
+	for name, c := range map[string]struct {
+		path  string
+		late  time.Duration   // how long ago the last confirmation expired
+		then  func(*fakeNode) // happens after pause
+		code  int
+		waits time.Duration
+	}{
+		"confirmed":     {"/primary", 0, func(n *fakeNode) { n.lead(time.Minute) }, 200, pause},
+		"read-only":     {"/read-only", timeout/3 - 1, func(n *fakeNode) { n.lead(time.Minute) }, 200, pause},
+		"replaced":      {"/primary", 0, func(n *fakeNode) { n.until.Store(0) }, 503, pause},
+		"isolated":      {"/primary", 0, func(n *fakeNode) { n.now.Add(int64(timeout / 3)) }, 503, pause},
+		"unconfirmed":   {"/primary", 0, func(*fakeNode) {}, 503, leaderWait},
+		"long overdue":  {"/primary", timeout / 3, func(*fakeNode) {}, 503, 0},
+		"another check": {"/replica", 0, func(*fakeNode) {}, 503, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			node := newFakeNode(func(st *State) { primaryState(st); st.FailoverTimeout = timeout }).lead(time.Second)
+			node.now.Store(int64(at + time.Second + c.late))
+			synctest.Test(t, func(t *testing.T) {
+				s := newTestServer(t, node, nil)
+				defer time.AfterFunc(pause, func() { c.then(node) }).Stop()
+				start := time.Now()
+				code := doRequest(s, http.MethodGet, c.path, "").Code
+				if took := time.Since(start); code != c.code || took < c.waits || took > c.waits+checkPollInterval {
+					t.Errorf("got %d after %s, want %d after %s", code, took, c.code, c.waits)
+				}
+			})
+		})
 	}
 }

@@ -109,7 +109,7 @@ func (s *Server) Socket() Socket {
 }
 
 // drainTimeout is how long Drain waits for open connections. It exceeds the longest wait of a health check.
-const drainTimeout = becomingLeaderWait + 200*time.Millisecond
+const drainTimeout = leaderWait + 200*time.Millisecond
 
 // Drain is like Stop for a server whose socket another process serves too. It first responds on the connections that
 // it has accepted, which Stop would close if their request has not been read yet.

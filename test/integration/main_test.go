@@ -313,12 +313,15 @@ func (s *scenario) excludeTail(acks []cluster.Ack, lost []int64, fault time.Dura
 }
 
 // checkStaysPrimary checks that m never denies being the primary during d, and confirms the role afterwards. A request
-// that gets no response within half a second is attributed to machine load.
+// without a response is ignored, so its timeout exceeds the time for which the agent may delay a denial.
 func (s *scenario) checkStaysPrimary(m *cluster.Member, d time.Duration) {
 	s.Helper()
 	s.must(s.Holds(s.ctx, d, m.Name+" stays the primary", func(ctx context.Context) (bool, string) {
-		code := m.Code(ctx, "/primary")
-		return code == http.StatusOK || code == 0, fmt.Sprintf("/primary returned %d", code)
+		ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+		defer cancel()
+		response, err := m.HTTP(ctx, http.MethodGet, "/primary", nil)
+		return err != nil || response.Code == http.StatusOK, fmt.Sprintf("/primary returned %d at %s: %s", response.Code,
+			time.Now().UTC().Format("15:04:05.000"), response.Body)
 	}))
 	s.must(s.WaitRole(s.ctx, m, "primary", shortTimeout))
 }

@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -93,9 +92,7 @@ func (s *scenario) keepLimit(l *cluster.Limit, err error) *cluster.Limit {
 	return l
 }
 
-// checkServesUnderLoad runs pgbench with 60 clients, and checks that it succeeds. /primary has to fail while the
-// leader's confirmations are late (hazard 12 in docs/concepts/safety.md), but must pass again within the failover
-// timeout.
+// checkServesUnderLoad runs pgbench with 60 clients, and checks that it succeeds and that no health check fails meanwhile.
 func (s *scenario) checkServesUnderLoad(primary *cluster.Member, d time.Duration) {
 	s.Helper()
 	var out bytes.Buffer
@@ -106,11 +103,10 @@ func (s *scenario) checkServesUnderLoad(primary *cluster.Member, d time.Duration
 	go func() { done <- bench.Wait() }()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	var failingSince time.Time
-	for checks, failed := 0, 0; ; checks++ {
+	for checks := 0; ; checks++ {
 		select {
 		case err := <-done:
-			if s.Logf("%d of %d health checks failed\n%s", failed, checks, &out); err != nil {
+			if s.Logf("%d health checks\n%s", checks, &out); err != nil {
 				s.Errorf("pgbench failed: %v", err)
 			}
 			return
@@ -118,16 +114,8 @@ func (s *scenario) checkServesUnderLoad(primary *cluster.Member, d time.Duration
 		}
 		ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 		response, err := primary.HTTP(ctx, http.MethodGet, "/primary", nil)
-		if cancel(); err == nil && response.Code == http.StatusOK {
-			failingSince = time.Time{}
-			continue
-		}
-		if failed++; failingSince.IsZero() {
-			failingSince = time.Now()
-		}
-		if err != nil || time.Since(failingSince) >= config.DefaultFailoverTimeout {
-			s.Errorf("/primary has failed since %s: %v %d %s", failingSince.UTC().Format("15:04:05.000"), err,
-				response.Code, response.Body)
+		if cancel(); err != nil || response.Code != http.StatusOK {
+			s.Errorf("%s: health check %d: %v %d %s", time.Now().UTC().Format("15:04:05.000"), checks, err, response.Code, response.Body)
 		}
 	}
 }

@@ -183,9 +183,11 @@ func TestRestore_TokenSurvivesKilledFencer(t *testing.T) {
 func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	a, st := startArmed(b, 1500*time.Millisecond)
-	signalPid(t, st.PID, syscall.SIGKILL)
+	a, st := startArmed(b, 3*time.Second)
+	// The agent dies first, because the backup fencer replaces a dead fencer while an agent is running.
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGKILL)
+	b.wait("the agent is dead", func() (bool, string) { return !alive(a.cmd.Process.Pid), "alive" })
+	signalPid(t, st.PID, syscall.SIGKILL)
 	until := b.readState().Token.Until
 	at := b.waitDown()
 	t.Logf("down %s after the deadline", at-until)
@@ -197,6 +199,11 @@ func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 		pids := b.processes()
 		return len(pids) == 0, "alive: " + join(pids)
 	})
+	log, err := os.ReadFile(filepath.Join(b.run, sys.LogName))
+	must(t, err)
+	if !bytes.Contains(log, []byte("backup fencer killed PostgreSQL")) {
+		t.Error("the backup fencer did not kill the server")
+	}
 	// A later fencer treats the arm as ended.
 	c, st := b.connect()
 	b.wait("expired deadline is handled", func() (bool, string) {

@@ -77,7 +77,14 @@ func (f fakeFencer) down(clean bool) {
 	if !n.pg.standby && n.g.established {
 		n.g.meter.demotions.Add(1)
 	}
-	n.pg.lsn, n.pg.clean, n.fence.Postmaster = n.position(), clean, 0
+	// A standby that lacked the last WAL would wait one ttl for this member instead of replacing it.
+	end := n.position()
+	for _, other := range n.g.nodes {
+		if other.source() == n {
+			other.pg.lsn, other.pg.timeline = end, n.pg.timeline
+		}
+	}
+	n.pg.lsn, n.pg.clean, n.fence.Postmaster = end, clean, 0
 	n.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: pid})
 	n.Fencer.Event(fencer.Event{Kind: fencer.EventDown, Pid: pid})
 }

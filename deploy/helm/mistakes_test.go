@@ -60,7 +60,7 @@ func mistakes() []mistake {
 		{name: "setting", values: "settings: {ttl: 30s}", cause: "ttl.*30s"},
 		{name: "version", values: "{postgresVersion: 16, image: {tag: latest}}", cause: `\b16\b.*\b17\b|\b17\b.*\b16\b`},
 		{ // While the spec is valid, the operator restores the Service before a status could show that.
-			name: "service", values: "strict: true", cause: "Service pg-pgha is missing",
+			name: "service", values: "{strict: true, synchronousMode: 'off'}", cause: "Service pg-pgha is missing",
 			before: (*specTrial).awaitService, after: (*specTrial).deleteService,
 		},
 		{ // The variable replaces the pods of a running cluster. The quota stays, so this is the last mistake.

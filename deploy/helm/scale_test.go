@@ -37,9 +37,15 @@ func (r *release) revisions() string {
 		list("statefulsets,poddisruptionbudgets", "generation")
 }
 
+// waitForDefaultDurability waits for the strict quorum commit of a new cluster of three members.
+func (r *release) waitForDefaultDurability() {
+	r.t.Helper()
+	r.waitForQuorumMode()
+	r.waitForOutput("\nsynchronous_mode_strict: true", "show-config")
+}
+
 func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
-	// A cluster that starts with one member is asynchronous by default, and a failover could then lose rows.
-	const values = quorumMode + "antiAffinity: required\nzones: {spread: required}\nreplicas: %d\n"
+	const values = "antiAffinity: required\nzones: {spread: required}\nreplicas: %d\n"
 	const first, second, last = fullName + "-0", fullName + "-1", fullName + "-2"
 	r := newParallelRelease(t, "scale")
 	r.applyRendered(fmt.Sprintf(values, 1))
@@ -65,7 +71,12 @@ func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
 	}
 
 	scale(3)
-	r.waitForQuorumMode()
+	r.waitForDefaultDurability()
+	r.applyRendered(quorumMode + "parameters: {work_mem: 5MB}\n" + fmt.Sprintf(values, 3))
+	r.waitForParameter(`SELECT current_setting('work_mem') = '5MB'`)
+	r.applyRendered(fmt.Sprintf(values, 3))
+	r.waitForParameter(`SELECT current_setting('work_mem') <> '5MB'`)
+	r.waitForDefaultDurability()
 	zones := map[string]bool{}
 	for _, p := range r.pods("member") {
 		zones[p.Labels[corev1.LabelTopologyZone]] = true
@@ -85,7 +96,7 @@ func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
 	r.waitForQuery("SHOW synchronous_standby_names", "")
 
 	scale(3)
-	r.waitForQuorumMode()
+	r.waitForDefaultDurability()
 	for name, want := range kept {
 		if file(name) != want {
 			t.Errorf("%s did not continue with the data on its volume", name)

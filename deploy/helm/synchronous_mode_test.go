@@ -2,6 +2,8 @@ package helm_test
 
 import (
 	"encoding/json"
+	"fmt"
+	"reflect"
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
@@ -26,58 +28,55 @@ func settingsAfter(t *testing.T, values ...string) (document map[string]any) {
 	return document
 }
 
-func TestStrict_DefaultAppliesOnlyToNewClusters(t *testing.T) {
+func TestDurability_DependsOnValues(t *testing.T) {
 	t.Parallel()
-	for _, tt := range []struct {
-		values []string
-		strict bool
-	}{
-		{[]string{""}, true},
-		{[]string{"synchronousMode: quorum"}, true},
-		{[]string{"synchronousMode: 'off'"}, false},
-		{[]string{"{replicas: 2, synchronousMode: quorum}"}, false},
-		{[]string{"strict: false", ""}, false},
-		{[]string{"", "replicas: 2"}, true},
-		{[]string{"", "replicas: 1"}, false},
-		{[]string{"", "{replicas: 1, instances: [{name: reports, tags: {nosync: true}}]}"}, false},
-		{[]string{"{replicas: 1, instances: [{name: reports, replicas: 2, tags: {nostream: 'on'}}]}"}, false},
-		{[]string{"{replicas: 2, instances: [{name: reports, tags: {sync_priority: 0}}]}"}, false},
-		{[]string{"{replicas: 2, instances: [{name: west, tags: {nosync: false}}]}"}, true},
+	for values, want := range map[string]string{
+		"":                                       "quorum true",
+		"strict: true":                           "quorum true",
+		"strict: false":                          "quorum false",
+		"synchronousMode: true":                  "on true",
+		"synchronousMode: 'off'":                 "off false",
+		"synchronousMode: false":                 "off false",
+		"shutdown: true":                         "quorum true",
+		"replicas: 2":                            "off false",
+		"{replicas: 2, synchronousMode: quorum}": "quorum false",
+
+		"{replicas: 2, instances: [{name: west, tags: {nosync: false}}]}":                  "quorum true",
+		"{replicas: 1, instances: [{name: reports, replicas: 2, tags: {nostream: 'on'}}]}": "quorum false",
+		"{replicas: 2, instances: [{name: reports, tags: {sync_priority: 0}}]}":            "quorum false",
 	} {
-		if got := settingsAfter(t, tt.values...)["synchronous_mode_strict"]; (got == true) != tt.strict {
-			t.Errorf("values %q: synchronous_mode_strict is %v", tt.values, got)
+		settings := settingsAfter(t, values)
+		if got := fmt.Sprintf("%v %v", settings["synchronous_mode"], settings["synchronous_mode_strict"]); got != want {
+			t.Errorf("values %q: the mode and strictness are %s, want %s", values, got, want)
 		}
 	}
 }
 
-func TestSynchronousMode_DefaultAppliesOnlyToNewClusters(t *testing.T) {
+func TestSettings_DoNotDependOnEarlierValues(t *testing.T) {
 	t.Parallel()
-	const (
-		off  = "synchronousMode: 'off'" // what the chart used to declare by default
-		none = "no upgrade"
-	)
-	for _, tt := range []struct {
-		installed, upgraded string
-		quorum              bool
-	}{
-		{"", none, true},
-		{"{replicas: 2, instances: [{name: west}]}", none, true},
-		{"replicas: 2", none, false},
-		{off, none, false},
-		{"synchronousMode: false", none, false},
-		{off, "", false},
-		{"replicas: 2", "", false},
-		{"", "replicas: 2", true},
-		{"", off, false},
-		{off, "synchronousMode: quorum", true},
-	} {
-		values := []string{tt.installed}
-		if tt.upgraded != none {
-			values = append(values, tt.upgraded)
+	effective := func(values ...string) config.Dynamic {
+		text, _ := json.Marshal(settingsAfter(t, values...)) //nolint:errchkjson // it was decoded from JSON
+		d, _, err := config.ParseDynamic(text)
+		if err != nil {
+			t.Fatal(err)
 		}
-		document := settingsAfter(t, values...)
-		if mode := document["synchronous_mode"]; (mode == "quorum") != tt.quorum {
-			t.Errorf("installed with {%s}, upgraded with {%s}: synchronous_mode is %v", tt.installed, tt.upgraded, mode)
+		d.Raw = nil
+		return d
+	}
+	for _, history := range [][]string{
+		{"", "synchronousMode: quorum", ""},
+		{"", "{synchronousMode: 'off', strict: false}", ""},
+		{"replicas: 1", ""},
+		{"", "replicas: 1", ""},
+		{"", "replicas: 2"},
+		{"", "parameters: {max_connections: 500, wal_level: replica, work_mem: 1GB}", ""},
+		{"", "settings: {pgha: {tune: true}}", ""},
+		{"", "settings: {pgha: {tune: false}}"},
+		{"settings: {pgha: {tune: false}}", ""},
+		{"", "settings: {failsafe_mode: null, postgresql: null, ttl: null, loop_wait: null, retry_timeout: null}"},
+	} {
+		if got, want := effective(history...), effective(history[len(history)-1]); !reflect.DeepEqual(got, want) {
+			t.Errorf("values %q: the settings are\n%+v\nbut a new cluster has\n%+v", history, got, want)
 		}
 	}
 }

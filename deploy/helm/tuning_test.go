@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
-func TestTuning_AppliesOnlyToNewClusters(t *testing.T) {
+func TestTuning_IsTheDefault(t *testing.T) {
 	t.Parallel()
 	const off = "settings: {pgha: {tune: false}}"
 	tuned := fmt.Sprintf("true %d %s", tuning.MaxConnections, tuning.WALLevel)
@@ -20,7 +20,7 @@ func TestTuning_AppliesOnlyToNewClusters(t *testing.T) {
 		{[]string{"", "replicas: 2"}, tuned},
 		{[]string{"parameters: {max_connections: 50}"}, "true 50 logical"},
 		{[]string{off}, "false <nil> <nil>"},
-		{[]string{off, ""}, "<nil> <nil> <nil>"},
+		{[]string{off, ""}, tuned},
 	} {
 		settings := settingsAfter(t, tt.values...)
 		own, _ := settings["pgha"].(map[string]any)

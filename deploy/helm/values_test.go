@@ -70,7 +70,7 @@ var invalidValues = []struct{ values, message string }{
 	{"etcd: {replicas: 4}", `etcd.replicas=4: must be 1, 3, 5 or 7`},
 	{"tls: {internal: true}", `tls.internal=true: requires a certificate`},
 	{"tls: {internal: true, existingSecret: a, clusterSecret: b}", `remove tls.clusterSecret`},
-	{"strict: true", `strict=true: requires synchronousMode`},
+	{"{strict: true, replicas: 2}", `strict=true: requires synchronousMode`},
 	{"{postgresVersion: 15, image: {tag: 1-pg17}}", `postgresVersion=15: the image with the tag 1-pg17 has PostgreSQL 17; set`},
 	{"replicas: three", `at '/replicas': got string, want integer`},
 	{"replica: 3", `additional properties 'replica' not allowed`},

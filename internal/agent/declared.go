@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"maps"
 	"strings"
 
 	"github.com/pgha/pgha/internal/agent/journal"
@@ -48,6 +49,16 @@ func (d *declared) work(v *election.View) task.Work {
 		d.done.declaration, d.done.config = localID, string(kv.Value)
 		return nil
 	}
+	const strictKey = "synchronous_mode_strict"
+	if local.Declared[strictKey] != nil && len(v.Store.Cluster.Sync.Standbys) == 0 && becomesStrict(kv.Value, next) {
+		// A cluster that grows must not block its commits while the new members are cloned.
+		meanwhile := maps.Clone(local.Declared)
+		meanwhile[strictKey] = false
+		if next, changed, err = config.Declare(kv.Value, meanwhile); err != nil || !changed {
+			d.SetProblems(declaredSource) // no_sync_standby is reported
+			return nil
+		}
+	}
 	for _, m := range v.Store.Cluster.Members {
 		if m.Name == v.Self.Name {
 			continue // its key may still describe the previous file
@@ -74,6 +85,15 @@ func (d *declared) work(v *election.View) task.Work {
 		d.Log.Info("applied pgha.declared to the dynamic configuration")
 		return nil
 	}
+}
+
+// becomesStrict reports whether a change of the dynamic configuration makes commits block without a standby.
+func becomesStrict(before, after []byte) bool {
+	strict := func(doc []byte) bool {
+		s, _, _ := config.ParseDynamic(doc) // an invalid one is reported when it is stored
+		return s.SynchronousModeStrict && s.SynchronousMode != config.SyncOff && s.StandbyCluster == nil
+	}
+	return !strict(before) && strict(after)
 }
 
 // report sets a problem that lasts at most as long as this member is the leader.

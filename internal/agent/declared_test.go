@@ -68,6 +68,36 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	due("a restored store has reached the same revision with another value", true, false)
 }
 
+func TestDeclared_StrictModeWaitsForFirstStandby(t *testing.T) {
+	set := &server.Settings{Config: new(config.Config)}
+	set.Config.Pgha.DeclaredID = "three members"
+	set.Config.Pgha.Declared = map[string]any{"synchronous_mode": "quorum", "synchronous_mode_strict": true}
+	snapshot := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{}`), ModRevision: 5}}}
+	d := &declared{
+		Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set },
+		snapshot: func() dcs.Snapshot { return snapshot },
+		store: func(_ context.Context, _, next []byte, _ dcs.Txn) restapi.Reply {
+			snapshot.KVs[0].Value = next
+			return restapi.ConfigDocument(next)
+		},
+	}
+	for i, step := range []struct {
+		standbys    []string
+		due, strict bool
+	}{{nil, true, false}, {nil, false, false}, {[]string{"b"}, true, true}, {nil, false, true}} {
+		v := new(election.View)
+		v.Store.Cluster.Sync.Standbys = step.standbys
+		do := d.work(v)
+		if (do != nil) != step.due || do != nil && do(t.Context()) != nil {
+			t.Fatalf("step %d: due = %t, want a successful write: %t", i, do != nil, step.due)
+		}
+		got, _, err := config.ParseDynamic(snapshot.KVs[0].Value)
+		if err != nil || got.SynchronousMode != config.SyncQuorum || got.SynchronousModeStrict != step.strict {
+			t.Errorf("step %d: got %s (error %v), want quorum and strict = %t", i, got.Raw, err, step.strict)
+		}
+	}
+}
+
 func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks,

@@ -1021,7 +1021,7 @@ spec:
                 parameters:
                   additionalProperties:
                     x-kubernetes-preserve-unknown-fields: true
-                  description: 'PostgreSQL parameters, for example {work_mem: 16MB, max_connections: 500}. They override the defaults of a new cluster, which sizes memory and WAL from resources.limits.memory and the volume (docs/how-to/change-settings.md).'
+                  description: 'PostgreSQL parameters, for example {work_mem: 16MB, max_connections: 500}. They override the defaults, which size memory and WAL from resources.limits.memory and the volume (docs/how-to/change-settings.md).'
                   nullable: true
                   type: object
                 persistence:
@@ -1644,11 +1644,11 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                   type: object
                 strict:
-                  description: Block commits when no standby is available. true requires synchronousMode to be set to "on" or "quorum". If null, a new synchronous cluster of three or more members is strict, and an existing one keeps its setting unless it is scaled down to one member. Members tagged nosync or nostream do not count. Removing a value that you had set turns strict mode off.
+                  description: Block commits when no standby is available. true requires the mode "on" or "quorum". If null, a synchronous cluster is strict while it has three or more members. Members tagged nosync or nostream do not count.
                   nullable: true
                   type: boolean
                 synchronousMode:
-                  description: '"off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip and a standby''s WAL flush longer. If empty, a new cluster gets "quorum" with three or more members and "off" with fewer, and an existing cluster keeps its mode. Removing a value that you had set turns synchronous replication off.'
+                  description: '"off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip and a standby''s WAL flush longer. If empty, it is "quorum" with three or more members and "off" with fewer, also after scaling.'
                   enum:
                     - "off"
                     - "on"

@@ -128,7 +128,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.tls.internal (or $v.tls.clusterSecret $v.tls.hosts) }}
 {{- $errors = append $errors (list "tls.internal" true "uses only the certificate in tls.existingSecret; remove tls.clusterSecret and tls.hosts") }}
 {{- end }}
-{{- if and $v.strict (not (has (toString $v.synchronousMode) (list "on" "true" "quorum"))) }}
+{{- if and $v.strict (eq (include "pgha.mode" .) "off") }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkGrowth" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}

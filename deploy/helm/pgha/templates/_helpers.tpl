@@ -277,15 +277,10 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv $v.store | toJson |
 {{ .Values.etcd.hosts | default $hosts | toJson }}
 {{- end }}
 
-{{/* Not empty if synchronousMode is set. YAML reads an unquoted off as false, which counts as set. */}}
-{{- define "pgha.declaresMode" -}}
-{{ if or .Values.synchronousMode (kindIs "bool" .Values.synchronousMode) }}true{{ end }}
-{{- end }}
-
-{{/* Not empty if a new cluster gets quorum commit by default. That default is only in bootstrap.dcs and is not declared,
-so that neither an upgrade nor a change of replicas affects the mode of an existing cluster. */}}
-{{- define "pgha.defaultsToQuorum" -}}
-{{ if and (not (include "pgha.declaresMode" .)) (ge (include "pgha.memberNames" . | fromJsonArray | len) 3) }}true{{ end }}
+{{/* The replication mode: off, on or quorum. YAML reads an unquoted off or on as a boolean. */}}
+{{- define "pgha.mode" -}}
+{{- $mode := .Values.synchronousMode }}{{ if kindIs "bool" $mode }}{{ $mode = ternary "on" "off" $mode }}{{ end -}}
+{{ $mode | default (ternary "quorum" "off" (ge (include "pgha.memberNames" . | fromJsonArray | len) 3)) }}
 {{- end }}
 
 {{/* The number of members whose tags allow them to be a synchronous standby. */}}
@@ -300,22 +295,24 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- $count }}
 {{- end }}
 
-{{/* Not empty if a new cluster is strict by default. Like the default mode, that is not declared. */}}
-{{- define "pgha.defaultsToStrict" -}}
-{{- $off := has (toString .Values.synchronousMode) (list "off" "false") -}}
-{{ if and (not $off) (not (kindIs "bool" .Values.strict)) (ge (include "pgha.syncMembers" . | int) 3) }}true{{ end }}
+{{/* Not empty in strict mode. By default, that needs a standby to remain after the loss of any member. */}}
+{{- define "pgha.strict" -}}
+{{- $strict := ternary .Values.strict (ge (include "pgha.syncMembers" . | int) 3) (kindIs "bool" .Values.strict) -}}
+{{ if and $strict (ne (include "pgha.mode" .) "off") }}true{{ end }}
 {{- end }}
 
-{{/* The dynamic configuration, in the format of the /config key. */}}
+{{/* The dynamic configuration, in the format of the /config key. It includes every default of a new cluster, so that
+the same values give the same settings, whatever values the cluster has had before. */}}
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
-{{- $named := dict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
-{{- if kindIs "bool" $v.strict }}{{ $_ := set $named "synchronous_mode_strict" $v.strict }}
-{{- else if lt (include "pgha.syncMembers" . | int) 2 }}
-{{- /* A cluster that is scaled down to one such member would otherwise block all commits. */}}
-{{- $_ := set $named "synchronous_mode_strict" false }}
+{{- $defaults := dict "failsafe_mode" true "postgresql" (dict "use_pg_rewind" true "use_slots" true) -}}
+{{- if dig "pgha" "tune" true $v.settings }}
+{{- $_ := set $defaults "pgha" (dict "tune" true) }}
+{{- $_ := set $defaults.postgresql "parameters" (dict "max_connections" 300 "wal_level" "logical") }}
 {{- end }}
-{{- if include "pgha.declaresMode" . }}{{ $_ := set $named "synchronous_mode" $v.synchronousMode }}{{ end }}
+{{- $named := dict "postgresql" (dict "parameters" ($v.parameters | default dict) "pg_hba" $v.pgHba) }}
+{{- $_ := set $named "synchronous_mode" (include "pgha.mode" .) }}
+{{- $_ := set $named "synchronous_mode_strict" (ne (include "pgha.strict" .) "") }}
 {{- if $v.standby.enabled }}
 {{- $source := ternary (dict "host" $v.standby.host "port" $v.standby.port) dict (ne $v.standby.host "") }}
 {{- if include "pgha.archives" $v.backup }}{{ $_ := set $source "restore_command" "pgha.backup" }}{{ end }}
@@ -326,7 +323,7 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- else if kindIs "bool" $v.standby.enabled }}
 {{- $_ := set $named "standby_cluster" false }}
 {{- end }}
-{{- $settings := mustMergeOverwrite (deepCopy $v.settings) $named }}
+{{- $settings := mustMergeOverwrite $defaults (deepCopy $v.settings) $named }}
 {{- $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "auto_restart" $v.autoRestart) }}
 {{- range $key := list "backup" "restore" }}
 {{- with get $v $key }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) $key .) }}{{ end }}
@@ -334,15 +331,5 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- with $v.postgresVersion }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "postgres_version" (int .)) }}{{ end }}
 {{- if $v.requireLogin }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "require_login" true) }}{{ end }}
 {{- if $v.upgradeKeepStandby }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "upgrade_keep_standby" true) }}{{ end }}
-{{- toYaml $settings -}}
-{{- end }}
-
-{{/* The dynamic configuration of a new cluster. The additions are not declared, so an existing cluster does not get them. */}}
-{{- define "pgha.initialSettings" -}}
-{{- $settings := include "pgha.settings" . | fromYaml -}}
-{{- if dig "pgha" "tune" true $settings }}
-{{- $parameters := dict "max_connections" 300 "wal_level" "logical" }}
-{{- $settings = mustMergeOverwrite (dict "pgha" (dict "tune" true) "postgresql" (dict "parameters" $parameters)) $settings }}
-{{- end }}
 {{- toYaml $settings -}}
 {{- end }}

@@ -52,13 +52,7 @@ data:
 {{- with .Values.dataSource }}
       data_source: {{- toYaml . | nindent 8 }}
 {{- end }}
-      dcs: {{- include "pgha.initialSettings" . | nindent 8 }}
-{{- if include "pgha.defaultsToQuorum" . }}
-        synchronous_mode: quorum
-{{- end }}
-{{- if include "pgha.defaultsToStrict" . }}
-        synchronous_mode_strict: true
-{{- end }}
+      dcs: {{- include "pgha.settings" . | nindent 8 }}
     pgha:
 {{- if ne .Values.store.type "etcd" }}
       installation: {{ printf "%s/%s" .Release.Namespace $name | quote }}

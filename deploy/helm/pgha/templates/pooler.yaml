@@ -5,7 +5,7 @@
 {{- range $key, $value := $p.image }}{{ if $value }}{{ $_ := set $values.image $key $value }}{{ end }}{{ end }}
 {{- $root := dict "Values" $values "Chart" .Chart "Release" .Release "Files" .Files "Template" .Template }}
 {{- /* Four full pools in every pooler leave a third of max_connections to other sessions. */}}
-{{- $connections := include "pgha.initialSettings" . | fromYaml | dig "postgresql" "parameters" "max_connections" 100 }}
+{{- $connections := include "pgha.settings" . | fromYaml | dig "postgresql" "parameters" "max_connections" 100 }}
 {{- $size := div (int $connections) (mul 6 (max 1 (int $p.replicas))) | max 2 | min 20 }}
 {{- $settings := mergeOverwrite (dict "default_pool_size" $size) $p.settings }}
 {{- if and .Values.tls.existingSecret (not .Values.tls.internal) }}

@@ -224,6 +224,8 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	}
 	if v.QuorumConfig != nil {
 		paragraph(w, "Synchronous: ", v.QuorumConfig.Describe())
+	} else if v.Synchronous == "off" && !v.StandbyOf && len(v.Members)+len(v.Missing) > 1 {
+		paragraph(w, "Synchronous: ", "off, so a failover can lose commits")
 	}
 	if v.Switchover != nil {
 		paragraph(w, "", "Switchover scheduled at "+v.Switchover.At.Format(time.RFC3339)+

@@ -62,6 +62,11 @@ func (p *plan) nextSteps() string {
 			step("etcd needs a third host. If the cluster began with one, then also run this on that host:",
 				"pgha-agent init --join")
 		}
+		if len(p.clientHosts()) >= 3 && p.SynchronousMode == "off" {
+			step("Replication is asynchronous, so a failover can lose commits. To prevent that, as in a new cluster\n"+
+				"of three, run this when the standbys stream. It typically adds 1 to 3 ms to each commit:",
+				"pghactl edit-config -s synchronous_mode=quorum -s synchronous_mode_strict=true")
+		}
 		return b.String()
 	case !p.first:
 		return b.String()

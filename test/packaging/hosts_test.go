@@ -141,7 +141,16 @@ func (h *host) vanish() {
 	mustPodman(h.t, "kill", h.container())
 }
 
-// powerOn boots a host that has vanished.
+// shutDown stops the host in an orderly way.
+func (h *host) shutDown() {
+	h.t.Helper()
+	start := time.Now()
+	_, _ = h.try("systemctl --no-block poweroff") // the shutdown can end this command
+	mustPodman(h.t, "wait", h.container())
+	h.t.Logf("%s shut down in %.0f s", h.name, time.Since(start).Seconds())
+}
+
+// powerOn boots a host that has vanished or shut down.
 func (h *host) powerOn() {
 	h.t.Helper()
 	mustPodman(h.t, "start", h.container())

@@ -33,6 +33,8 @@ func events() []event {
 	return []event{
 		{"start", (*life).cutPower},
 
+		{"reboot", (*life).rebootWithoutStandby},
+
 		{"edit-hba", (*life).editHBA},
 
 		{"report", (*life).writeReport},
@@ -133,5 +135,22 @@ func (l *life) cutPowerOf(lost *host) {
 	lost.vanish()
 	l.writer.finishStep("power cut of " + lost.name)
 	lost.powerOn()
+	l.waitHealthy()
+}
+
+// rebootWithoutStandby reboots the leader's host while a standby is down, so that only its return restores writes.
+func (l *life) rebootWithoutStandby() {
+	leader, standbys := l.leader()
+	standbys[0].vanish()
+	leader.waitFor("pghactl store get failsafe | grep -c "+standbys[0].name, "0")
+	l.writer.finishStep("power cut of " + standbys[0].name)
+	leader.shutDown()
+	leader.powerOn()
+	l.writer.finishStep("reboot of " + leader.name)
+	// Each boot of a container has a new machine ID, and thus its own journal.
+	const journal = "journalctl --merge -u pgha-agent -u pgha-etcd --since -10min | grep -c "
+	leader.expect(journal+"-m1 'paused the poolers'", "1")
+	leader.expect(journal+"-e 'delaying etcd shutdown' -e 'expires at pause_timeout'", "0")
+	standbys[0].powerOn()
 	l.waitHealthy()
 }

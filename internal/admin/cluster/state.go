@@ -117,6 +117,12 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 // StrictSync reports whether commits block when no synchronous standby is available.
 func (c Config) StrictSync() bool { return c.SyncMode != "" && c.syncStrict }
 
+// TooFewToCommit reports whether commits are impossible until a stopped or lost member returns, whichever member leads.
+func (c *State) TooFewToCommit() bool {
+	running := len(c.names(func(m Member) bool { return m.State != election.StateStopped }))
+	return running == 0 || running == 1 && c.Config.StrictSync() && c.Sync.Waiver == ""
+}
+
 // syncStandbys returns the standbys in the sync key, without the placeholder that strict mode uses when there is none.
 func (c *State) syncStandbys() []string {
 	return slices.DeleteFunc(slices.Clone(c.Sync.Standbys), func(name string) bool {

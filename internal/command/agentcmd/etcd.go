@@ -36,8 +36,8 @@ func newEtcdCommand() *cobra.Command {
 restarts of the agent. If pgha.etcd.enabled is set, the agent starts this process, unless
 pgha.etcd.managed_by is "service".
 
-SIGTERM stops the member as soon as the other members have a majority without it. SIGINT stops it
-immediately.`,
+SIGTERM stops the member as soon as the other members have a majority without it, or no writes
+depend on that majority. SIGINT stops it immediately.`,
 		Example:       "  pgha-agent etcd /etc/pgha/pgha.yml",
 		Args:          cobra.ExactArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
@@ -92,7 +92,7 @@ func runEtcd(ctx context.Context, path string) error {
 	settings.Join = func() []string { return current().Join }
 	settings.Seeds = func() []string { return current().Seeds }
 	settings.Known = c.KnownEtcdMembers
-	go stopOnSignal(ctx, cancel, &serving, log)
+	go stopOnSignal(ctx, cancel, c, &serving, log)
 	if cluster.IsWitness(c.Name) && c.Pgha.StateDir != "" && c.PostgreSQL.DataDir == "" {
 		go saveEtcdMembers(ctx, c, &serving, log)
 	}
@@ -142,13 +142,17 @@ func withoutFormerMembers(
 	})
 }
 
-// stopRetryInterval is how often a member that delays its stop checks whether it can stop.
-const stopRetryInterval = time.Second
+// A member that delays its stop checks every stopRetryInterval whether it can stop.
+const (
+	stopRetryInterval = time.Second
+	stopCheckTimeout  = 3 * time.Second
+)
 
-// stopOnSignal stops the member: immediately on SIGINT, and on SIGTERM as soon as the others have a majority without
-// it. A service manager sends SIGTERM only once, so the request remains pending until it can be granted.
+// stopOnSignal stops the member: immediately on SIGINT, and on SIGTERM as soon as that stops no writes. A service
+// manager sends SIGTERM only once, so the request remains pending until it can be granted.
 func stopOnSignal(
-	ctx context.Context, cancel context.CancelFunc, serving *atomic.Pointer[etcdserver.Member], log *zap.Logger,
+	ctx context.Context, cancel context.CancelFunc, c *config.Config, serving *atomic.Pointer[etcdserver.Member],
+	log *zap.Logger,
 ) {
 	sigs := make(chan os.Signal, 2)
 	signal.Notify(sigs, syscall.SIGTERM, syscall.SIGINT)
@@ -167,10 +171,10 @@ func stopOnSignal(
 			cancel()
 			return
 		}
-		cctx, ccancel := context.WithTimeout(ctx, 3*time.Second)
+		cctx, ccancel := context.WithTimeout(ctx, stopCheckTimeout)
 		err := member.CanStop(cctx)
 		ccancel()
-		if err == nil {
+		if err == nil || writesHaveEnded(ctx, c) {
 			cancel()
 			return
 		}
@@ -181,6 +185,24 @@ func stopOnSignal(
 		}
 		again = time.After(stopRetryInterval)
 	}
+}
+
+// writesHaveEnded reports whether this host's cluster is known to be unable to commit, so that a delay would only
+// lengthen a reboot. It is false on a host without a server: that etcd may be waiting for its removal in a scale-down.
+func writesHaveEnded(ctx context.Context, c *config.Config) bool {
+	identity, err := c.Identity()
+	if err != nil || c.PostgreSQL.DataDir == "" {
+		return false
+	}
+	store, err := openStore(c, identity, zap.NewNop(), nil)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = store.Close() }() // it has only read
+	ctx, cancel := context.WithTimeout(ctx, stopCheckTimeout)
+	defer cancel()
+	snapshot, err := store.Load(ctx)
+	return err == nil && cluster.Decode(snapshot, c.Scope).TooFewToCommit()
 }
 
 func etcdSettings(c *config.Config) (etcdserver.Config, error) {

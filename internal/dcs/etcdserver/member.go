@@ -26,8 +26,8 @@ type Member struct {
 	log  *zap.Logger
 	// endStreams ends all open watches and keep-alives.
 	endStreams context.CancelFunc
-	// stopRequested is the time of the stop request.
-	stopRequested atomic.Pointer[time.Time]
+	// stopRequested is the time of the stop request, and lastNeeded when a member that stays has last responded since.
+	stopRequested, lastNeeded atomic.Pointer[time.Time]
 	// peerScheme and trustedCA are the TLS settings that etcd was started with.
 	peerScheme string
 	trustedCA  []byte

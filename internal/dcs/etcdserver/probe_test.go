@@ -57,7 +57,7 @@ func TestCanStop_AllMembersStopWithoutAdvertisedAddresses(t *testing.T) {
 	members = startAll(t, cfgs)
 	longAgo := time.Now().Add(-time.Hour)
 	for _, r := range members {
-		r.member.stopRequested.Store(&longAgo)
+		r.member.lastNeeded.Store(&longAgo)
 	}
 	eventually(t, "all members may stop", func() (bool, string) {
 		var last error

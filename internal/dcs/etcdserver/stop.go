@@ -25,8 +25,8 @@ const (
 	stopEnd    = "pgha-etcd/stopping0"
 	// stopAnnouncementTTL is how many seconds an announcement remains after its member has stopped.
 	stopAnnouncementTTL = 30
-	// allStop is how long a member waits if all others are stopping too. During a rolling restart the first member is
-	// back by then, so they stop one at a time.
+	// allStop is how long a member waits if all others are stopping too, or are down. During a rolling restart the first
+	// member is back by then, so they stop one at a time.
 	allStop = 10 * time.Second
 	// announceTimeout is how long a member tries to announce its stop. One that cannot write may need the restart.
 	announceTimeout = 30 * time.Second
@@ -52,6 +52,7 @@ func (m *Member) withLocalClient(ctx context.Context, use func(context.Context, 
 func (m *Member) announceStop(ctx context.Context) (refused bool) {
 	now := time.Now()
 	m.stopRequested.CompareAndSwap(nil, &now)
+	m.lastNeeded.CompareAndSwap(nil, &now)
 	m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 		lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: stopAnnouncementTTL})
 		if err == nil {
@@ -94,8 +95,8 @@ func (m *Member) withdrawStop(ctx context.Context) {
 }
 
 // CanStop is called repeatedly once this member should stop. It returns ErrMajority if stopping now would leave the
-// others without a majority, which it checks by querying each voter. It also returns an error for up to
-// announceTimeout while the others cannot know of this stop.
+// others without a majority, which it checks by querying each voter, unless none of them is going to keep running. It
+// also returns an error for up to announceTimeout while the others cannot know of this stop.
 func (m *Member) CanStop(ctx context.Context) error {
 	cluster, own := m.etcd.Server.Cluster(), m.etcd.Server.MemberID()
 	if self := cluster.Member(own); self == nil {
@@ -116,9 +117,10 @@ func (m *Member) CanStop(ctx context.Context) error {
 	earlier, pending := announcements[:max(0, position)], position < 0 && !refused
 	alive := concurrently(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
 	var up, leaving, down []string
-	all := true
 	for i, v := range others {
-		all = all && slices.Contains(announcements, stopKey(v.ID))
+		if alive[i] && !slices.Contains(announcements, stopKey(v.ID)) {
+			m.lastNeeded.Store(new(time.Now()))
+		}
 		switch {
 		case slices.Contains(earlier, stopKey(v.ID)):
 			leaving = append(leaving, v.Name)
@@ -128,9 +130,11 @@ func (m *Member) CanStop(ctx context.Context) error {
 			down = append(down, v.Name)
 		}
 	}
-	waited := time.Since(*m.stopRequested.Load())
-	if len(up) >= need || all && waited > allStop {
-		if pending && waited < announceTimeout {
+	if time.Since(*m.lastNeeded.Load()) > allStop {
+		return nil
+	}
+	if len(up) >= need {
+		if pending && time.Since(*m.stopRequested.Load()) < announceTimeout {
 			return errUnannounced
 		}
 		return nil

@@ -77,6 +77,29 @@ func TestCanStop_TwoOfThreeStopTogether(t *testing.T) {
 	put(t, cfgs[0].ListenClient, "k", "x")
 }
 
+// An uninstall stops all members, of which some may be down.
+func TestCanStop_NoOtherMemberStays(t *testing.T) {
+	t.Parallel()
+	for _, down := range []int{1, 2} {
+		t.Run(fmt.Sprint(down, " down"), func(t *testing.T) {
+			t.Parallel()
+			rs := startAll(t, configs(t, "a", "b", "c"))
+			voters(t, rs...)
+			for _, r := range rs[:down] {
+				if err := r.stop(t); err != nil {
+					t.Fatal(err)
+				}
+			}
+			for _, r := range rs[down:] {
+				r.stopWhenAllowed(t)
+			}
+			for _, r := range rs[down:] {
+				eventually(t, "the member has stopped", func() (bool, string) { return len(r.done) > 0, "it runs" })
+			}
+		})
+	}
+}
+
 // Two members whose announcements time out each see the other running, so neither may stop.
 func TestCanStop_WaitsForItsAnnouncement(t *testing.T) {
 	t.Parallel()

@@ -105,9 +105,11 @@ func (m *Manager) end(ctx context.Context, _ feature.Env, stop feature.PlannedSt
 		defer wg.Wait()
 		wg.Go(func() { pause.reconnect(ctx) })
 	}
+	// After a shutdown, there may be no writable server until this host is back.
+	pause.detached = stop.Kind == feature.StopShutdown
 	if err := pause.Resume(ctx); err != nil {
 		m.opts.Log.Warn("could not confirm the end of the poolers' pause; it expires at pause_timeout", zap.Error(err))
-	} else if len(pause.paused) > 0 {
+	} else if len(pause.paused) > 0 && !pause.detached {
 		m.opts.Log.Info("resumed the poolers", zap.Duration("paused", time.Since(pause.start)))
 	}
 }

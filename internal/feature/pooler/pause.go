@@ -38,6 +38,8 @@ type Pause struct {
 	id              string
 	start, limit    time.Time
 	suspendTimeouts bool
+	// detached makes Resume return without waiting for the poolers whose Supervisor ends the pause.
+	detached bool
 	// all lists the targets to close, and paused those that have this pause's marker.
 	all, paused []*target
 	once        sync.Once
@@ -309,7 +311,7 @@ func (p *Pause) release(ctx context.Context, t *target) error {
 	if !t.supervised() {
 		return newKeeper(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
 	}
-	for wait.Sleep(ctx, 2*busyInterval) {
+	for !p.detached && wait.Sleep(ctx, 2*busyInterval) {
 		if now, err := t.console.marker(ctx); err != nil || now.ID != p.id || !now.pausing() {
 			return err
 		}

@@ -10,11 +10,12 @@ import (
 	"time"
 )
 
-// applications runs third-party programs with the first string that init has printed.
+// applications runs third-party programs with the strings of the virtual address that init has printed.
 type applications struct {
 	*life
 	host               *host
 	vip, url, password string
+	libpq              string // url with timeouts
 	steps              int
 }
 
@@ -24,10 +25,11 @@ func TestDrivers_ThirdPartyPrograms(t *testing.T) {
 	l := startLife(t, "--vip 198.51.100.200")
 	a := &applications{
 		life: l, host: l.network.boot("programs", "pgha-test-host:applications"), vip: l.network.address(200),
-		url: l.printedCommand(l.output, "postgresql://"), password: l.hosts[0].credentials().Password,
+		libpq: l.printedCommand(l.output, "postgresql://"), url: l.printedCommand(l.output, `postgresql://\S+\.crt$`),
+		password: l.hosts[0].credentials().Password,
 	}
-	if !strings.Contains(a.url, "@"+a.vip+":5000/") {
-		t.Fatalf("the first string is %s", a.url)
+	if !strings.Contains(a.url, "@"+a.vip+":5000/") || !strings.HasPrefix(a.libpq, a.url+"&") {
+		t.Fatalf("the first strings are %s and %s", a.libpq, a.url)
 	}
 	a.start()
 	a.checkRoles()
@@ -37,6 +39,7 @@ func TestDrivers_ThirdPartyPrograms(t *testing.T) {
 	a.hosts[0].show("pghactl switchover --force")
 	a.check("switchover")
 	a.expectHolder(holder)
+	a.rebootHolder()
 	for _, h := range a.hosts {
 		a.lose(h)
 	}
@@ -66,15 +69,15 @@ func (a *applications) start() {
 	h.waitFor(a.sql("SELECT current_user"), "app")
 	h.run(a.shell(`systemd-run --unit feeds -E PGPASSWORD -E DATABASE_URL="$URL" -E RUN_MIGRATIONS=1 \
 		-E CREATE_ADMIN=1 -E ADMIN_USERNAME=reader -E ADMIN_PASSWORD=password miniflux`))
-	a.listen("listener", a.vip, "5")
+	a.listen("listener", a.libpq)
 	h.writeFile("sqitch.plan", "%project=test\n")
 	h.writeFile("sqitch.conf", "[core]\nengine = pg\n[user]\nname = test\nemail = test@example.com")
 	a.check("start")
 }
 
-func (a *applications) listen(unit, address, keepalive string) {
+func (a *applications) listen(unit, url string) {
 	a.host.run(a.shell(fmt.Sprintf("systemd-run --unit %s -E PGPASSWORD -p StandardOutput=truncate:/root/%[1]s.log "+
-		"python3 /root/listen.py '%s' %s", unit, strings.Replace(a.url, a.vip, address, 1), keepalive)))
+		"python3 /root/listen.py '%s'", unit, url)))
 }
 
 func (a *applications) expectNotification(unit, payload string) {
@@ -156,13 +159,31 @@ func (a *applications) expectHolder(want *host) {
 	}
 }
 
+// rebootHolder checks that a client without timeouts, which sends nothing, notices an orderly move of the address. A
+// standby holds it, because a primary's shutdown ends the sessions anyway.
+func (a *applications) rebootHolder() {
+	a.waitHealthy()
+	holder := a.holder()
+	if leader, _ := a.leader(); leader == holder {
+		leader.show("pghactl switchover --force")
+		a.waitHealthy()
+	}
+	a.listen("idle", a.url)
+	a.expectNotification("idle", "before")
+	holder.shutDown()
+	a.expectNotification("idle", "after")
+	a.host.show("grep error: idle.log && systemctl stop idle")
+	a.check("reboot of " + holder.name)
+	holder.powerOn()
+}
+
 func (a *applications) lose(lost *host) {
 	a.waitHealthy()
 	leader, _ := a.leader()
 	step := fmt.Sprintf("loss of %s (leader %s, address on %s)", lost.name, leader.name, a.holder().name)
 	// This client sends nothing, so only the proxy can end its session with a lost primary.
 	other := a.hosts[(slices.Index(a.hosts, lost)+1)%len(a.hosts)]
-	a.listen("idle", other.address, "")
+	a.listen("idle", strings.Replace(a.url, a.vip, other.address, 1))
 	a.expectNotification("idle", "before")
 	lost.vanish()
 	a.check(step)

@@ -17,6 +17,8 @@ import (
 type connection struct {
 	// URL has one host and no parameter that a driver rejects. It is empty if no single host leads to the server.
 	URL string `json:"url,omitempty"`
+	// LibpqURL is URL with the timeouts by which libpq detects a lost host. It is set if the address outlives a host.
+	LibpqURL string `json:"libpq_url,omitempty"`
 	// Libpq and JDBC list all hosts.
 	Libpq string `json:"libpq"`
 	JDBC  string `json:"jdbc"`
@@ -71,14 +73,17 @@ func (p *plan) connections() map[string]connection {
 	database := "/" + p.database() + "?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.CAFile}).EscapedPath()
 	build := func(port int, libpq, jdbc string) connection {
 		direct, target := port == p.Port, strings.Join(endpoints(p.clientHosts(), port), ",")+database
-		timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
+		timeouts := fmt.Sprintf("&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
 			p.userTimeout(direct).Milliseconds())
 		c := connection{
-			Libpq: "postgresql://" + user + "@" + target + timeouts + libpq,
+			Libpq: "postgresql://" + user + "@" + target + "&connect_timeout=2" + timeouts + libpq,
 			JDBC:  "jdbc:postgresql://" + target + "&user=" + user + "&connectTimeout=1&tcpKeepAlive=true" + jdbc,
 		}
 		if !direct {
 			c.URL = "postgresql://" + user + "@" + hostPort(p.clientAddress(), port) + database
+		}
+		if !direct && p.clientAddress() != p.Address {
+			c.LibpqURL = c.URL + timeouts
 		}
 		return c
 	}
@@ -115,14 +120,14 @@ func (p *plan) connectionSteps() string {
 		export = "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."
 	}
 	if p.Proxy {
-		step("Connect any program to the primary, with a copy of "+p.CAFile+". For reads, use port 5001:",
-			write.URL, export)
+		const first = "Connect %s to the primary, with a copy of %s. For reads, use port 5001:"
 		text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
-		if p.VIP != "" {
-			text = "With libpq, append &keepalives_idle=5, or a client that waits misses a move of the address.\n" + text
-		}
-		if p.clientAddress() == p.Address {
+		if write.LibpqURL == "" {
+			step(fmt.Sprintf(first, "any program", p.CAFile), write.URL, export)
 			text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
+		} else {
+			step(fmt.Sprintf(first, "with libpq", p.CAFile), write.LibpqURL, export)
+			step("Other drivers need their own timeouts to detect a lost host, and this string:", write.URL)
 		}
 		step(text, write.Libpq, write.JDBC)
 	} else {

@@ -30,3 +30,32 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 		}
 	}
 }
+
+func TestConnectionSteps_FirstStringOfVirtualAddressHasTimeouts(t *testing.T) {
+	p := basePlan(defaults())
+	p.Proxy, p.Address, p.VIP = true, "10.0.0.1", "10.0.0.200"
+	_, first, _ := strings.Cut(p.connectionSteps(), "postgresql://")
+	first, rest, _ := strings.Cut(first, "\n")
+	if !strings.Contains(first, "@10.0.0.200:5000/") ||
+		!strings.HasSuffix(first, "&tcp_user_timeout=4200&keepalives_idle=1&keepalives_interval=1") {
+		t.Errorf("the first string is %s", first)
+	}
+	if !strings.Contains(rest, p.connections()["write"].URL+"\n") {
+		t.Errorf("the string for other drivers is missing:\n%s", rest)
+	}
+}
+
+func TestNextSteps_ThirdMemberOffersQuorumCommit(t *testing.T) {
+	three := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}
+	for _, tt := range []struct {
+		hosts         []string
+		mode, witness string
+		want          bool
+	}{{three, "off", "", true}, {three, "quorum", "", false}, {three[:2], "off", "", false}, {three, "off", three[2], false}} {
+		p := basePlan(defaults())
+		p.Join, p.Address, p.Hosts, p.SynchronousMode, p.WitnessHost = true, three[1], tt.hosts, tt.mode, tt.witness
+		if text := p.nextSteps(); strings.Contains(text, "=quorum -s synchronous_mode_strict=true") != tt.want {
+			t.Errorf("%+v: got\n%s", tt, text)
+		}
+	}
+}

@@ -131,7 +131,9 @@ func (r *rotation) showPlan(ctx context.Context) error {
 		names = append(names, fmt.Sprintf("%s (%s)", a.Name, a.Role))
 	}
 	line := func(format string, args ...any) { fmt.Fprintf(r.console.Err, format+"\n", args...) }
-	line("Plan:\n  End the remote sessions of superusers.\n  Send a new secret to these members. Check that each is yours:")
+	line("After a leak, first close the cluster's ports to all but the members: see \"After a leak\" in docs/how-to/tls.md.")
+	line("Plan:\n  End the sessions of superusers, except those of postgres on the Unix socket, and all unfinished logins.")
+	line("  Send a new secret to these members. Check that each is yours:")
 	for _, m := range r.members {
 		line("    %s  %s", safetext.Line(m.Name), hostPort(m.Host, restPort))
 	}

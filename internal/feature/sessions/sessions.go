@@ -15,20 +15,28 @@ import (
 const (
 	// reconnectTimeout exceeds PostgreSQL's default wal_retrieve_retry_interval.
 	reconnectTimeout = 7 * time.Second
-	pollInterval     = 100 * time.Millisecond
+	// loginTimeout is how long a login may take while a password is revoked.
+	loginTimeout = 2 * time.Second
+	pollInterval = 100 * time.Millisecond
 )
 
-// selectRemote omits the sessions on the Unix socket, and the agent's own if it uses TCP. A name alone proves nothing.
-const selectRemote = `SELECT a.pid, CASE WHEN r.sync_state <> 'async' THEN r.application_name ELSE '' END
+// selectClients omits the sessions of the agent's role on the Unix socket, which need no password, and the agent's own
+// if it uses TCP. A name alone proves nothing.
+const selectClients = `SELECT a.pid, CASE WHEN r.sync_state <> 'async' THEN r.application_name ELSE '' END
 FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s USING (pid) LEFT JOIN pg_stat_replication r USING (pid)
-WHERE a.client_addr IS NOT NULL AND a.pid <> pg_backend_pid() AND (%s)
-  AND NOT (a.client_addr IS NOT DISTINCT FROM inet_client_addr() AND a.application_name = current_setting('application_name'))
+WHERE a.client_port IS NOT NULL AND (%s) AND (a.usename = session_user AND (a.client_addr IS NULL
+  OR a.client_addr = inet_client_addr() AND a.application_name = current_setting('application_name'))) IS NOT TRUE
 ORDER BY 2`
 
-// End terminates the TCP sessions that meet a condition on pg_stat_activity a and pg_stat_ssl s, and returns their
+// selectLogins selects the backends that are authenticating a client. They have a transaction, but pg_stat_activity
+// lists them only from PostgreSQL 18, and without their role.
+const selectLogins = `SELECT pid FROM pg_locks WHERE locktype = 'virtualxid' AND granted
+EXCEPT SELECT pid FROM pg_stat_activity WHERE state IS DISTINCT FROM 'starting'`
+
+// End terminates the sessions that meet a condition on pg_stat_activity a and pg_stat_ssl s, and returns their
 // number. After the WAL sender of a synchronous standby, it waits for that standby, so that commits can continue.
 func End(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (int, error) {
-	rows, _ := conn.Query(ctx, fmt.Sprintf(selectRemote, condition), args...) // CollectRows returns the error
+	rows, _ := conn.Query(ctx, fmt.Sprintf(selectClients, condition), args...) // CollectRows returns the error
 	found, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct {
 		PID     int32
 		Standby string
@@ -47,9 +55,29 @@ func End(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (in
 	return len(found), nil
 }
 
-// EndRole is End for the sessions of a role.
+// EndWithLogins is End after the change of a password. A login in progress may have read the old one, so it must first
+// become a session, or is terminated after loginTimeout.
+func EndWithLogins(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (int, error) {
+	var pending []int32
+	err := conn.QueryRow(ctx, "SELECT ARRAY("+selectLogins+")").Scan(&pending)
+	for until := time.Now().Add(loginTimeout); err == nil && len(pending) > 0; {
+		wait.Sleep(ctx, pollInterval) // the query fails if ctx has ended
+		err = conn.QueryRow(ctx, "SELECT ARRAY(SELECT pid FROM ("+selectLogins+") l WHERE pid = ANY ($1))", pending).
+			Scan(&pending)
+		if err == nil && time.Now().After(until) {
+			_, err = conn.Exec(ctx, "SELECT pg_terminate_backend(unnest($1::int[]))", pending)
+			break
+		}
+	}
+	if err != nil {
+		return 0, fmt.Errorf("could not end the logins in progress: %w", err)
+	}
+	return End(ctx, conn, condition, args...)
+}
+
+// EndRole is EndWithLogins for the sessions of a role.
 func EndRole(ctx context.Context, conn *pgx.Conn, role string) (int, error) {
-	return End(ctx, conn, "a.usename::text = $1", role)
+	return EndWithLogins(ctx, conn, "a.usename::text = $1", role)
 }
 
 // awaitStandby gives up silently, because the next session must end even if this standby does not return.

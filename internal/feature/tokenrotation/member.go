@@ -159,7 +159,7 @@ func (s step) lock(ctx context.Context) error {
 		return nil
 	}
 	return s.setPassword(ctx, s.role(Superuser), "", func() error {
-		_, err := sessions.End(ctx, s.conn,
+		_, err := sessions.EndWithLogins(ctx, s.conn,
 			"a.usesysid IN ("+privileged+") OR a.usesysid IS NOT NULL AND a.usename IS NULL")
 		return err
 	})

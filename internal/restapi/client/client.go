@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"html"
 	"io"
@@ -114,6 +115,9 @@ func New(o Options) (*Client, error) {
 			return nil, fmt.Errorf("REST API CA file %s contains no certificate", o.CAFile)
 		}
 	}
+	if !o.Insecure {
+		t.VerifyConnection = refusePoolers
+	}
 	c := &Client{opts: o, tls: t}
 	t.GetClientCertificate = c.certificate
 	c.http, c.pooled = c.newHTTP(false), c.newHTTP(true)
@@ -121,6 +125,14 @@ func New(o Options) (*Client, error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// refusePoolers keeps the user of a pooler from posing as the agent on its host. The cluster's ca.crt has both CAs.
+func refusePoolers(s tls.ConnectionState) error {
+	if strings.HasPrefix(s.PeerCertificates[0].Issuer.CommonName, pki.PoolerIssuerPrefix) {
+		return &tls.CertificateVerificationError{Err: errors.New("it is the certificate of a pooler, not of an agent")}
+	}
+	return nil
 }
 
 func (c *Client) newHTTP(reuse bool) *http.Client {

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -119,5 +120,26 @@ func TestClusterTLS_VerifyClientAdmitsOnlyMembers(t *testing.T) {
 	other.tls.GetClientCertificate, other.tls.Certificates = nil, identity("web").ClientConfig().Certificates
 	if _, err := other.Peer(t.Context(), url); err == nil {
 		t.Error("another certificate of the cluster's CA passed restapi.verify_client")
+	}
+}
+
+// The cluster's ca.crt also has the CA of the poolers, whose user can listen on the port of a stopped agent.
+func TestClusterTLS_PoolerCannotPoseAsAgent(t *testing.T) {
+	secret, dir := pki.NewSecret(), t.TempDir()
+	member := loadIdentity(t, pki.Options{Secret: secret, Hosts: []string{"127.0.0.1"}})
+	caFile, poolerFile := filepath.Join(dir, "ca.crt"), filepath.Join(dir, "tls.pem")
+	cert, key, err := pki.IssueServer(secret, "pooler", []string{"127.0.0.1"})
+	err = errors.Join(err, os.WriteFile(caFile, member.BundlePEM(), 0o600), os.WriteFile(poolerFile, append(cert, key...), 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newClient(t, Options{CAFile: caFile})
+	agent := serve(t, newAgent(), func(o *restapi.Options) { o.Identity = member })
+	if _, err := c.Peer(t.Context(), strings.Replace(agent, "http:", "https:", 1)); err != nil {
+		t.Errorf("an agent was refused: %v", err)
+	}
+	_, err = c.Peer(t.Context(), serve(t, newAgent(), func(o *restapi.Options) { o.CertFile = poolerFile }))
+	if e, ok := errors.AsType[*Error](err); !ok || e.Kind != KindTLS || !strings.Contains(err.Error(), "pooler") {
+		t.Errorf("got %v, want a refusal of the pooler's certificate", err)
 	}
 }

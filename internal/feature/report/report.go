@@ -97,19 +97,20 @@ const serverMessage = `^(aborting|all server|archive|archiver|automatic (aggress
 	`unexpected (EOF|pageaddr|timeline)|waiting for WAL|[a-z ]+ \(PID \d+\) (was terminated|exited))`
 
 // serverEvents returns the lines of a log in PostgreSQL's stderr format that describe the server itself. It omits
-// details, continuation lines and the errors of statements, and cuts off the text of statements.
+// details, continuation lines and the errors of statements, and cuts off the text of statements and the values
+// of settings.
 func serverEvents(log string) string {
 	message := regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (?:[0-9A-Z]{5}: )?(.*)`)
 	known := regexp.MustCompile(serverMessage)
 	systemError := regexp.MustCompile(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
 		`page verification|replication slot|canceling (the )?wait for synchronous|archiving )`)
-	statement := regexp.MustCompile(`^(duration: \S+ ms) .*`)
+	private := regexp.MustCompile(`(^duration: \S+ ms|parameter "[^"]*"(?: changed to|:)) .*`)
 	var b strings.Builder
 	for line := range strings.Lines(log) {
 		m := message.FindStringSubmatch(line)
 		if m != nil && (m[2] == "LOG" && known.MatchString(m[3]) || m[2] == "FATAL" || m[2] == "PANIC" ||
 			(m[2] == "ERROR" || m[2] == "WARNING") && systemError.MatchString(m[3])) {
-			b.WriteString(m[1] + m[2] + ":  " + statement.ReplaceAllString(m[3], "$1 (statement omitted)") + "\n")
+			b.WriteString(m[1] + m[2] + ":  " + private.ReplaceAllString(m[3], "$1 (omitted)") + "\n")
 		}
 	}
 	return b.String()

@@ -60,11 +60,14 @@ func TestServerEvents_OmitsStatementsAndData(t *testing.T) {
 @LOG:  cron job 1 starting: SELECT 'LEAK'
 @LOG:  Dauer: 1001.0 ms  Anweisung: SELECT 'LEAK'
 @LOG:  LEAK from a function
+@LOG:  parameter "app.key" changed to "LEAK"
+@FATAL:  invalid value for parameter "app.other": "LEAK"
 @LOG:  00000: client backend (PID 9) was terminated by signal 9: Killed
 @WARNING:  LEAK from a function
 @ERROR:  invalid page in block 3 of relation base/5/16384
 PANIC:  could not write to file
-`, "\n@", "\n"+prefix)), "new timeline ID: 2", "duration: 1001.0 ms", "invalid page", "PANIC:  could not", "signal 9")
+`, "\n@", "\n"+prefix)), "new timeline ID: 2", "duration: 1001.0 ms", "invalid page", "PANIC:  could not", "signal 9",
+		`"app.key" changed`, `"app.other"`)
 }
 
 func TestRedact_HidesWebhooksInEveryFile(t *testing.T) {

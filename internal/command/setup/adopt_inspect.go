@@ -14,7 +14,6 @@ import (
 	"syscall"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
@@ -92,8 +91,8 @@ func findDataDir(ctx context.Context, o Options) (string, error) {
 
 // findPostmaster returns the server that runs in dataDir, and false if there is none that belongs to owner.
 func findPostmaster(dataDir string, owner *syscall.Credential) (postmaster, bool) {
-	lock, _ := fsutil.ReadSmall(filepath.Join(dataDir, "postmaster.pid"), fsutil.SmallFileMax)
-	options, _ := fsutil.ReadSmall(filepath.Join(dataDir, "postmaster.opts"), fsutil.SmallFileMax)
+	lock, _ := readPostgresFile(filepath.Join(dataDir, "postmaster.pid"))
+	options, _ := readPostgresFile(filepath.Join(dataDir, "postmaster.opts"))
 	lines := strings.Split(string(lock), "\n")
 	pid, err := strconv.Atoi(lines[0])
 	var process syscall.Stat_t
@@ -158,11 +157,13 @@ func inspectServer(ctx context.Context, m postmaster) (*server, error) {
 	}
 	slices.Sort(s.Needs.Libraries)
 	s.Needs.Libraries = slices.Compact(s.Needs.Libraries)
-	if text, err := fsutil.ReadSmall(filepath.Join(s.DataDir, patroniDynamicFile), fsutil.SmallFileMax); err == nil {
-		if err := json.Unmarshal(text, &s.patroni); err != nil {
-			return nil, errhint.With(fmt.Errorf("could not parse %s: %w", patroniDynamicFile, err),
-				"remove it from the data directory")
-		}
+	text, err := readPostgresFile(filepath.Join(s.DataDir, patroniDynamicFile))
+	if err == nil {
+		err = json.Unmarshal(text, &s.patroni)
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, errhint.With(fmt.Errorf("could not load %s: %w", patroniDynamicFile, err),
+			"remove it from the data directory")
 	}
 	return s, nil
 }

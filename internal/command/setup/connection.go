@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -37,7 +36,7 @@ func (p *plan) clientHosts() (hosts []string) {
 
 // savedFailoverTimeout returns pgha.failover_timeout from the settings that the agent has saved, or zero.
 func savedFailoverTimeout(stateDir string) time.Duration {
-	text, err := fsutil.ReadSmall(filepath.Join(stateDir, config.SavedDynamicFile), fsutil.SmallFileMax)
+	text, err := readPostgresFile(filepath.Join(stateDir, config.SavedDynamicFile))
 	if err != nil {
 		return 0
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestConnections_FollowFailoverTimeout(t *testing.T) {
@@ -20,6 +21,7 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, config.SavedDynamicFile), []byte(tt.saved), 0o600); err != nil {
 			t.Fatal(err)
 		}
+		pgtest.Chown(t, filepath.Join(dir, config.SavedDynamicFile))
 		p := basePlan(defaults())
 		p.failoverTimeout = savedFailoverTimeout(dir)
 		p.Proxy, p.Pooler = true, true

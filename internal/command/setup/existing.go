@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -12,7 +13,9 @@ import (
 	"syscall"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 const manualPoolerHint = "to set up a pooler manually, see docs/how-to/pooling.md"
@@ -85,4 +88,21 @@ func readOwnFile(path string) ([]byte, error) {
 			"run this command as root, and make root:postgres the owner of the file")
 	}
 	return os.ReadFile(path)
+}
+
+// readPostgresFile reads a small file in a directory of the user postgres. It refuses the file of another user, which
+// postgres could otherwise have root read through a link.
+func readPostgresFile(path string) ([]byte, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // it may be a pipe or a device
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = f.Close() }() // it is only read
+	var stat syscall.Stat_t
+	owner, err := proc.Unprivileged()
+	if err != nil || syscall.Fstat(int(f.Fd()), &stat) != nil || stat.Mode&syscall.S_IFMT != syscall.S_IFREG ||
+		owner != nil && stat.Uid != owner.Uid {
+		return nil, fmt.Errorf("%s is not a regular file of the user postgres", path)
+	}
+	return io.ReadAll(io.LimitReader(f, fsutil.SmallFileMax))
 }

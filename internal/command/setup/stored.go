@@ -99,7 +99,7 @@ func (p *plan) storedChoices(c *config.Config) Choices {
 	if p.Backup == choices.Backup {
 		p.Backup = ""
 	}
-	text, _ = fsutil.ReadSmall(filepath.Join(c.Pgha.StateDir, config.SavedDynamicFile), fsutil.SmallFileMax)
+	text, _ = readPostgresFile(filepath.Join(c.Pgha.StateDir, config.SavedDynamicFile))
 	if current, ok := parse(text); ok {
 		choices = current
 	}
@@ -124,7 +124,7 @@ func storedBackupOptions(path string) (options map[string]string) {
 // installedVersion returns the major version of the data or, before the first start, of the programs. It returns zero
 // if neither is known.
 func installedVersion(c *config.Config) int {
-	version, _ := fsutil.ReadSmall(filepath.Join(c.PostgreSQL.DataDir, "PG_VERSION"), 16)
+	version, _ := readPostgresFile(filepath.Join(c.PostgreSQL.DataDir, "PG_VERSION"))
 	if major, err := strconv.Atoi(strings.TrimSpace(string(version))); err == nil {
 		return major
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func writeTestFile(t *testing.T, path, text string) {
@@ -30,6 +31,7 @@ func TestExistingPlan_TokenHasCurrentSecretAndSettings(t *testing.T) {
 	writeTestFile(t, first.SecretFile, rotated.String()+"\n"+first.token.String()+"\n")
 	writeTestFile(t, filepath.Join(stateDir, config.SavedDynamicFile),
 		`{"synchronous_mode": true, "pgha": {"backup": {"to": "/mnt/new"}}}`)
+	pgtest.Chown(t, filepath.Join(stateDir, config.SavedDynamicFile))
 	o.SynchronousMode = "quorum" // as in the first run
 	p, err := existingPlan(o)
 	if err != nil {

@@ -47,6 +47,8 @@ func changeRows() []changeRow {
 		{name: "restart with a bad version", method: "POST", path: "/restart", body: `{"postgres_version":"15"}`, code: 400},
 		{name: "restart with a bad timeout", method: "POST", path: "/restart", body: `{"timeout":"-1"}`, code: 400},
 		{name: "restart with an unknown key", method: "POST", path: "/restart", body: `{"foo":1}`, code: 400},
+		{name: "restart with a long version", method: "POST", path: "/restart", body: `{"postgres_version":"15.` + strings.Repeat("0", 300) + `"}`, code: 400},
+		{name: "switchover with a long candidate", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"2099-01-01T00:00Z","candidate":"` + strings.Repeat("b", 300) + `"}`, code: 400},
 		{name: "restart with everything", method: "POST", path: "/restart", body: `{"role":"replica","postgres_version":"15.1","timeout":"1min","restart_pending":true}`, code: 200, reaches: true},
 		{name: "delete restart", method: "DELETE", path: "/restart", code: 200, text: "scheduled restart deleted", reaches: true},
 		{name: "reinitialize", method: "POST", path: "/reinitialize", code: 200, text: "reinitialize started", reaches: true},

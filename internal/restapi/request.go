@@ -60,6 +60,9 @@ func (f fields) boolean(names ...string) bool {
 	return false
 }
 
+// maxCandidateBytes limits the name of a candidate. That of a scheduled switchover is stored even if no member has it.
+const maxCandidateBytes = 255
+
 // parseSwitchover validates the format of POST /switchover and /failover, in the order of rows. The
 // agent checks whether the cluster permits the request.
 func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (SwitchoverRequest, *Reply) {
@@ -71,6 +74,8 @@ func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (Switch
 		return req, bad("Failover could be performed only to a specific candidate")
 	case failover && at != "" && req.Leader == "":
 		return req, bad("Failover can't be scheduled")
+	case len(req.Candidate) > maxCandidateBytes:
+		return req, bad("candidate: %s: must not exceed %d bytes", clip(req.Candidate), maxCandidateBytes)
 	case !failover && req.Leader == "":
 		return req, bad("Switchover could be performed only from a specific leader")
 	}
@@ -87,11 +92,11 @@ func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (Switch
 	return req, nil
 }
 
-// validVersion reports whether s has the form X.Y or X.Y.Z.
+// validVersion reports whether s has the form X.Y or X.Y.Z. Its length is limited, because the member key has it.
 func validVersion(s string) bool {
 	parts := strings.Split(s, ".")
 	for _, part := range parts {
-		if _, err := strconv.ParseUint(part, 10, 10); err != nil {
+		if _, err := strconv.ParseUint(part, 10, 10); err != nil || len(part) > 4 {
 			return false
 		}
 	}

@@ -69,17 +69,18 @@ func Record(ctx context.Context, store storekey.Store, action, detail string) er
 	return add(context.WithoutCancel(ctx), store, newEntry(actor, action, detail))
 }
 
-// add stores e unless an entry with its ID exists.
-func add(ctx context.Context, store storekey.Store, e Entry) error {
+// add stores the entries whose IDs are new, in one write.
+func add(ctx context.Context, store storekey.Store, entries ...Entry) error {
 	if _, ok := store.(Remote); ok {
 		return nil
 	}
-	e.Detail = safetext.Truncate(e.Detail, maxDetail)
 	_, err := Key.Update(ctx, store, func(all *[]Entry) {
-		if slices.ContainsFunc(*all, func(other Entry) bool { return other.ID == e.ID }) {
-			return
+		for _, e := range entries {
+			if !slices.ContainsFunc(*all, func(other Entry) bool { return other.ID == e.ID }) {
+				e.Detail = safetext.Truncate(e.Detail, maxDetail)
+				*all = append((*all)[max(0, len(*all)+1-maxEntries):], e)
+			}
 		}
-		*all = append((*all)[max(0, len(*all)+1-maxEntries):], e)
 		for len(*all) > 1 {
 			if encoded, _ := json.Marshal(*all); len(encoded) <= maxBytes { // Update reports an error
 				break

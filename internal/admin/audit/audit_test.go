@@ -1,9 +1,11 @@
 package audit
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -11,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 func newStore() *memory.Store { return memory.NewServer(func() time.Duration { return 0 }).Store("/c") }
@@ -89,4 +92,27 @@ func TestTrail_NeverBlocks(t *testing.T) {
 	if len(trail.snapshots) != queueLength || len(trail.unsaved) != queueLength {
 		t.Errorf("the queues have %d and %d elements", len(trail.snapshots), len(trail.unsaved))
 	}
+}
+
+type ledMember struct{ feature.Member }
+
+func (ledMember) State() feature.State { return feature.State{Leader: "a"} }
+
+func TestTrail_WritesWaitingRecordsTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, trail := newStore(), newTrail(zap.NewNop())
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go func() { _ = trail.save(ctx, feature.Env{Store: store, Member: ledMember{}}) }()
+		const records, duration = 500, 10 * time.Second
+		for i := range records {
+			trail.record(newEntry(account.Actor{}, fmt.Sprint(i), ""))
+			<-time.After(duration / records)
+		}
+		<-time.After(2 * saveInterval)
+		s, _ := store.Load(ctx)
+		if all := Entries(s); s.Revision > 10 || len(all) != maxEntries || all[len(all)-1].Action != fmt.Sprint(records-1) {
+			t.Errorf("got %d records at revision %d", len(all), s.Revision)
+		}
+	})
 }

@@ -19,6 +19,8 @@ const (
 	queueLength = 256
 	// leaderWait is how long a record waits for a leader, so that its write does not compete with a failover.
 	leaderWait = 10 * time.Second
+	// saveInterval separates an agent's writes, each of which adds the whole trail to the store's history.
+	saveInterval = 3 * time.Second
 )
 
 // Trail is an agent's part of the audit trail. It logs all records, and stores those of the requests that the agent
@@ -135,19 +137,24 @@ func (t *Trail) record(e Entry) {
 
 func (t *Trail) save(ctx context.Context, env feature.Env) error {
 	for {
-		var e Entry
+		var batch []Entry
 		select {
 		case <-ctx.Done():
 			return nil
-		case e = <-t.unsaved:
+		case e := <-t.unsaved:
+			batch = append(batch, e)
 		}
 		waiting, cancel := context.WithTimeout(ctx, leaderWait)
 		env.Await(waiting, func() bool { return env.Member.State().Leader != "" })
 		cancel()
+		for range len(t.unsaved) {
+			batch = append(batch, <-t.unsaved)
+		}
 		backoff := wait.Backoff{Min: time.Second, Max: time.Minute}
-		for err := add(ctx, env.Store, e); err != nil && ctx.Err() == nil; err = add(ctx, env.Store, e) {
-			t.log.Warn("could not store an audit record; retrying", zap.String("id", e.ID), zap.Error(err))
+		for err := add(ctx, env.Store, batch...); err != nil && ctx.Err() == nil; err = add(ctx, env.Store, batch...) {
+			t.log.Warn("could not store audit records; retrying", zap.Int("records", len(batch)), zap.Error(err))
 			wait.Sleep(ctx, backoff.Next())
 		}
+		wait.Sleep(ctx, saveInterval)
 	}
 }

@@ -39,7 +39,7 @@ type MemberInfo struct {
 	Host  string `json:"host,omitempty"` // of a registered member
 	// Etcd is "leader", "voter" or "learner", or empty if etcd has no such member.
 	Etcd           string `json:"etcd,omitempty"`
-	EtcdID         string `json:"etcd_id,omitempty"` // hexadecimal, as etcdctl prints it
+	EtcdID         string `json:"etcd_id,omitempty"` // hexadecimal
 	EtcdEndpoint   string `json:"etcd_endpoint,omitempty"`
 	EtcdResponding bool   `json:"etcd_responding"`
 }

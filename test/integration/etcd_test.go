@@ -4,6 +4,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pgha/pgha/test/cluster"
@@ -95,6 +97,44 @@ func TestEtcd_Outages(t *testing.T) {
 		s.outage(w, fault)
 		s.verify(noLoss, fault, w, witness)
 	})
+}
+
+// TestEtcd_EmbeddedRecoversFromFullDatabase fills the real quota with the keys of another program, and deletes them.
+func TestEtcd_EmbeddedRecoversFromFullDatabase(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	primary, etcd := s.waitStable(), s.Etcd.Client()
+	w := s.startWriter(cluster.WriterOptions{})
+	fault, value := cluster.Mono(), strings.Repeat("x", 1<<20)
+	for i, err := 0, error(nil); !errors.Is(err, rpctypes.ErrNoSpace); i++ {
+		s.must(s.ctx.Err())
+		_, err = etcd.Put(s.ctx, fmt.Sprint("/filler/", i), value)
+	}
+	waitReported := func(want bool) {
+		s.must(s.WaitFor(s.ctx, 2*time.Minute, fmt.Sprint("etcd_full: ", want), func(ctx context.Context) (bool, string) {
+			r, err := primary.HTTP(ctx, "GET", "/metrics", nil)
+			return err == nil && strings.Contains(r.Body, `pgha_problem{code="etcd_full"`) == want, fmt.Sprint(err)
+		}))
+	}
+	waitReported(true)
+	_, err := etcd.Delete(s.ctx, "/filler/", clientv3.WithPrefix())
+	s.must(err)
+	for _, endpoint := range s.Etcd.Endpoints() {
+		s.must(s.WaitFor(s.ctx, 3*time.Minute, "a small file and no alarm", func(ctx context.Context) (bool, string) {
+			st, err := etcd.Status(ctx, endpoint)
+			return err == nil && st.DbSize < 32<<20 && len(st.Errors) == 0, fmt.Sprint(st, err)
+		}))
+	}
+	waitReported(false)
+	s.checkUndisturbed(w, primary, fault, time.Second)
+	s.must(primary.Kill9(s.ctx, cluster.Node))
+	s.must(s.WaitFor(s.ctx, promoteTimeout, "a failover", func(ctx context.Context) (bool, string) {
+		p := s.Primary(ctx)
+		return p != nil && p != primary, fmt.Sprint("primary: ", p)
+	}))
+	s.must(primary.PowerOn(s.ctx))
+	s.waitStable()
+	s.verify(noLoss, fault, w, nil)
 }
 
 // disableFailsafe turns failsafe mode off and waits until every member has applied the change.

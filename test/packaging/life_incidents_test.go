@@ -17,7 +17,6 @@ func (l *life) causeIncidents() {
 	for _, incident := range []event{
 		{"failover", (*life).explainFailover},
 		{"etcd down", (*life).stopEtcd},
-		{"etcd full", (*life).fillEtcd},
 		{"no primary", (*life).forceFailover},
 		{"damage", (*life).damagePages},
 		{"region", (*life).promoteCluster},
@@ -114,43 +113,6 @@ func (l *life) stopEtcd() {
 		l.documentedOn(h, page, "journalctl -u pgha-etcd -n 50").prints(0, "Stopped")
 		l.documentedOn(h, page, "systemctl start pgha-etcd").prints(0)
 	}
-}
-
-// fillEtcd writes history until etcd reaches its real quota.
-func (l *life) fillEtcd() {
-	const page = troubleshootingPage
-	leader, standbys := l.leader()
-	h, shell := standbys[0], ""
-	l.documentedOn(h, page, "apt install etcd-client").prints(0)
-	inShell := func(s step) step { return step{h, shell + s.command} }
-	for _, s := range []step{
-		l.documentedOn(h, page, "export ETCDCTL_CACERT=/var/lib/pgha/etcd/tls/ca.crt"),
-		l.documentedOn(h, page,
-			"export ETCDCTL_CERT=/var/lib/pgha/etcd/tls/member.pem ETCDCTL_KEY=/var/lib/pgha/etcd/tls/member.pem"),
-		l.documentedOn(h, page, "export ETCDCTL_ENDPOINTS=https://198.51.100.11:2379 ETCDCTL_COMMAND_TIMEOUT=60s"),
-	} {
-		shell += s.command + "\n"
-	}
-	status := inShell(l.documentedOn(h, page, "etcdctl endpoint status --cluster -w table"))
-	status.prints(0, leader.address)
-
-	// With --ignore-value, a small request stores the large value again.
-	h.run(shell + "yes | head -c 1400000 | etcdctl put /filler")
-	h.waitForText(shell+"while etcdctl put --ignore-value /filler >/dev/null 2>&1; do :; done; etcdctl alarm list", "NOSPACE")
-	h.waitForText("pghactl list", "etcd_full")
-	l.documentedOn(h, page, "pghactl list").prints(0, leader.name+" accepts writes", page)
-	status.prints(0, "NOSPACE")
-	l.writer.finishStep("NOSPACE alarm")
-
-	shell += l.documentedOn(h, page,
-		`revision=$(etcdctl endpoint status -w fields | awk '/"Revision"/ { print $3 }')`).command + "\n"
-	inShell(l.documentedOn(h, page, `etcdctl compact --physical "$revision"`)).prints(0, "compacted revision")
-	inShell(l.documentedOn(h, page, "etcdctl defrag --cluster")).prints(0, leader.address)
-	inShell(l.documentedOn(h, page, "etcdctl alarm disarm")).prints(0)
-	h.run(shell + "etcdctl put /filler x && etcdctl del /filler")
-	h.waitFor("pghactl list | grep -c etcd_full", "0")
-	h.expect(shell+"etcdctl alarm list", "")
-	h.expect("pghactl doctor | grep -c etcd_quota_low", "0")
 }
 
 // forceFailover loses the leader and one standby's agent together, so the other standby lacks a vote. The old leader

@@ -33,7 +33,8 @@ func storeCatalog() Catalog {
 			Code: EtcdFull, Severity: Critical, Title: "etcd is out of space",
 			Explanation: "etcd raised its `NOSPACE` alarm and rejects writes. The current leader continues, but no " +
 				"failover is possible.",
-			Action: "[Compact and defragment etcd](../how-to/troubleshooting.md#etcd-is-full), and clear the alarm.",
+			Action: "The embedded etcd normally recovers within a minute. Otherwise see " +
+				"[etcd is full](../how-to/troubleshooting.md#etcd-is-full).",
 		},
 		{
 			Code: EtcdDataLost, Severity: Critical, Title: "the consensus store has lost the cluster's keys",

@@ -53,19 +53,15 @@ type Config struct {
 	// Identity secures both ports (tls.go). If it is nil, anybody can connect to them.
 	Identity *pki.Identity
 
-	// QuotaBytes limits the database size. The default is 512 MiB; a cluster's keys need less than 1 MiB.
-	QuotaBytes int64
-	// CompactAfter is how long history is kept for watches that lag. Default 1 hour.
-	CompactAfter time.Duration
-
 	// Ready is called when the member starts serving clients, and with nil when it stops. It may be nil.
 	Ready func(*Member)
 	// Status is called with a description of the member's state whenever that changes. It may be nil.
 	Status func(string)
 
-	// noFsync and fast are for tests. fast skips the five seconds for which etcd requires all members to be connected
-	// before a membership change, and removes unlisted members immediately.
+	// noFsync, fast and quotaBytes are for tests. fast skips the five seconds for which etcd requires all members to be
+	// connected before a membership change, and removes unlisted members and reclaims space immediately.
 	noFsync, fast bool
+	quotaBytes    int64
 	// joined maps the names of the members to their peer URLs, once this member has added itself to their cluster.
 	joined map[string]string
 	// writtenCA holds the CAs in etcd's file. Copies of the Config share it.
@@ -78,8 +74,6 @@ func (c *Config) setDefaults() {
 	c.AdvertisePeer = cmp.Or(c.AdvertisePeer, c.ListenPeer)
 	c.HeartbeatInterval = cmp.Or(c.HeartbeatInterval, 100*time.Millisecond)
 	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, 500*time.Millisecond)
-	c.QuotaBytes = cmp.Or(c.QuotaBytes, 512<<20)
-	c.CompactAfter = cmp.Or(c.CompactAfter, time.Hour)
 }
 
 // validate returns all configuration errors, joined.
@@ -147,9 +141,9 @@ func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	e.TickMs = uint(c.HeartbeatInterval.Milliseconds())
 	e.ElectionMs = uint(c.ElectionTimeout.Milliseconds())
 	e.PreVote, e.StrictReconfigCheck = true, !c.fast
-	e.QuotaBackendBytes = c.QuotaBytes
-	e.AutoCompactionMode = embed.CompactorModePeriodic
-	e.AutoCompactionRetention = c.CompactAfter.String()
+	e.QuotaBackendBytes = cmp.Or(c.quotaBytes, 512<<20) // a cluster's keys need less than 1 MiB
+	// The history is for watches that lag. reclaimSpace also limits its size.
+	e.AutoCompactionMode, e.AutoCompactionRetention = embed.CompactorModePeriodic, "1h"
 	// A small database needs little history, which keeps memory and disk usage low.
 	e.MaxLearners = maxLearners
 	e.SnapshotCount, e.SnapshotCatchUpEntries = 2000, 500

@@ -228,6 +228,7 @@ func (m *Member) serve(ctx context.Context) error {
 		m.removeUnlisted(maintenanceCtx)
 	})
 	maintenance.Go(func() { m.keepPeerTimeouts(maintenanceCtx) })
+	maintenance.Go(func() { m.reclaimSpace(maintenanceCtx) })
 	defer func() { cancel(); maintenance.Wait() }()
 	select {
 	case <-restart:

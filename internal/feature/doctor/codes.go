@@ -88,13 +88,13 @@ func clusterCodes() problem.Catalog {
 		{
 			Code: EtcdQuotaLow, Severity: problem.Warning, Title: "etcd is close to its quota",
 			Explanation: "The database uses at least 80% of the quota. A full etcd rejects writes, so no failover is possible.",
-			Action:      "[Compact and defragment etcd](../how-to/troubleshooting.md#etcd-is-full).",
+			Action:      "See [etcd is full](../how-to/troubleshooting.md#etcd-is-full).",
 		},
 		{
 			Code: EtcdAnonymousAccess, Severity: problem.Warning, Title: "etcd does not enforce authentication",
 			Explanation: "The agents have credentials for etcd, but it serves the cluster's keys without them too. A client " +
 				"that can write them controls the cluster, and can run commands on its hosts through PostgreSQL's settings.",
-			Action: "Run `etcdctl auth enable`, or start etcd with `--client-cert-auth`.",
+			Action: "Enable etcd's authentication, or start it with `--client-cert-auth`.",
 		},
 		{
 			Code: BackupNotConfigured, Severity: problem.Warning, Title: "backups are not configured",

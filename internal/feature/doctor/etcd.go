@@ -98,7 +98,7 @@ func etcdRemedy(members []etcdMember) string {
 		}
 	}
 	if len(down) == 0 {
-		return "run etcd on three hosts; add members with pgha-agent init --join, pgha.etcd.join or etcdctl member add"
+		return "run etcd on three hosts; add embedded members with pgha-agent init --join or pgha.etcd.join"
 	}
 	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " +
 		summarize(down)
@@ -122,7 +122,7 @@ func (e *examination) checkEtcd() {
 		if stale, why := etcd.KnownStaleLessor(m.Version); stale && !slices.Contains(versions, m.Version) {
 			versions = append(versions, m.Version)
 			e.add("", Codes().New(EtcdVersionUnsafe, "%s", why).
-				WithRemedy("upgrade one etcd member at a time; etcdctl endpoint status --cluster lists the versions"))
+				WithRemedy("upgrade one etcd member at a time"))
 		}
 		e.checkEtcdMember(m)
 	}
@@ -142,8 +142,7 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 	if m.QuotaBytes > 0 && float64(m.SizeBytes) >= quotaWarning*float64(m.QuotaBytes) {
 		e.add("", Codes().New(EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
 			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
-			WithRemedy(`compact and defragment etcd: see "etcd is full" in docs/how-to/troubleshooting.md; `+
-				"for an external etcd, also set --auto-compaction-retention").
+			WithRemedy(`see "etcd is full" in docs/how-to/troubleshooting.md`).
 			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
@@ -151,7 +150,7 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
 		e.add("",
 			Codes().New(EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
-				WithRemedy("run etcdctl auth enable, or start etcd with --client-cert-auth"))
+				WithRemedy("enable etcd's authentication, or start it with --client-cert-auth"))
 	}
 }
 

@@ -127,10 +127,12 @@ func New(o Options) (*Client, error) {
 	return c, nil
 }
 
+var errPoolerCertificate = errors.New("the server has the certificate of a pooler, not of an agent")
+
 // refusePoolers keeps the user of a pooler from posing as the agent on its host. The cluster's ca.crt has both CAs.
 func refusePoolers(s tls.ConnectionState) error {
 	if strings.HasPrefix(s.PeerCertificates[0].Issuer.CommonName, pki.PoolerIssuerPrefix) {
-		return &tls.CertificateVerificationError{Err: errors.New("it is the certificate of a pooler, not of an agent")}
+		return errPoolerCertificate
 	}
 	return nil
 }

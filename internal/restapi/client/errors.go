@@ -88,6 +88,8 @@ func classify(address string, err error) error {
 		hint = "the name in restapi.connect_address does not resolve on this host"
 	case errors.As(err, &member):
 		e.Kind = KindTLS // the text contains the remedy
+	case errors.Is(err, errPoolerCertificate):
+		e.Kind, hint = KindTLS, "check which process listens on that port; the host's pooler or proxy may be compromised"
 	case errors.As(err, &verify), errors.As(err, &authority):
 		e.Kind = KindTLS
 		hint = "set ctl.cacert to the CA that signed the agent's certificate, or use --insecure"

@@ -260,9 +260,6 @@ func (s *Server) CheckPassword(r *http.Request, username, password string) error
 // HasPassword reports whether restapi.authentication is set.
 func (s *Server) HasPassword() bool { return s.settings.Load().hasPassword() }
 
-// PasswordGeneration returns a number that changes whenever a reload changes the user name or the password.
-func (s *Server) PasswordGeneration() uint64 { return s.settings.Load().generation }
-
 func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 	s.logRefusal(r, reason)
 	if hasCertificate(r) || errors.Is(reason, errNotMember) {

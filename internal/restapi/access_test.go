@@ -247,16 +247,6 @@ func TestRefusals_AreLoggedWithinBounds(t *testing.T) {
 	}
 }
 
-func TestPasswordGeneration_ChangesWithCredentials(t *testing.T) {
-	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Username, o.Password = "admin", "secret" })
-	for i, password := range []string{"secret", "other"} {
-		err := s.Reload(t.Context(), Options{Listen: []string{"127.0.0.1:0"}, Username: "admin", Password: password})
-		if got := s.PasswordGeneration(); err != nil || got != uint64(i) {
-			t.Errorf("password %q: got generation %d and error %v", password, got, err)
-		}
-	}
-}
-
 // No header may admit a client that has no credentials.
 func FuzzCredentials(f *testing.F) {
 	f.Add("Basic YWRtaW46", "00,,ff", "192.0.2.1:1", `{"name":"a"}`)

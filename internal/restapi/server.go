@@ -115,11 +115,6 @@ func (s *Server) apply(ctx context.Context, o Options) error {
 		s.log.Warn("could not resolve a restapi.allowlist entry; change requests from that host will be rejected",
 			zap.String("entry", name))
 	}
-	if old := s.settings.Load(); old != nil {
-		if set.generation = old.generation; old.credentials != set.credentials {
-			set.generation++
-		}
-	}
 	s.settings.Store(set)
 	s.conns.setLimit(o.MaxConnections)
 	o.Listeners = nil // the server owns them now

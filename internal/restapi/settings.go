@@ -17,7 +17,6 @@ import (
 type settings struct {
 	Options
 	credentials  [sha256.Size]byte
-	generation   uint64         // counts the changes of credentials
 	tls          *tlsSource     // nil for plain HTTP
 	allow        []netip.Prefix // the Allowlist entries that could be resolved
 	headers      http.Header

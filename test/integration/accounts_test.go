@@ -90,6 +90,7 @@ func TestAccounts_ClosedCluster(t *testing.T) {
 	succeed(s.Pghactl("account", "remove", "otto", "--force"))
 	refused("otto", "list", "not authenticated")
 
+	s.waitOutput("POST /switchover", "history") // each agent stores its records at its own pace
 	s.waitOutput("action=remove name=otto", "history")
 	history := succeed(remote("vera", "history"))
 	t.Log(history)

@@ -134,7 +134,7 @@ func TestBackup_Azure(t *testing.T) {
 		s.sql(only, "CREATE TABLE orders AS SELECT 1 AS id")
 		target := s.serverTime(only)
 		s.sql(only, "INSERT INTO orders VALUES (2)")
-		s.restore("--to-time", target, "--accept")
+		s.restore("--to-time", target, "--accept", "--member", only.Name)
 		s.waitOrders("1")
 	})
 	// From 2.59 on, pgBackRest deletes in batches, for which Azurite accepts no account SAS.

@@ -189,18 +189,19 @@ func TestBackup_RestoreInPlace(t *testing.T) {
 	target := s.serverTime(only)
 	s.sql(only, "INSERT INTO orders VALUES (2)")
 
-	s.restore("--to-time", target)
+	s.checkRestoreFails("name it with --member a", "--to-time", target)
+	s.restore("--to-time", target, "--member", only.Name)
 	s.checkOrders(only, "1")
 	s.checkOutOfService(only)
 	s.restore("abandon")
 	s.waitOrders("1 2")
 
 	// A target that does not exist is noticed only after the data has been overwritten.
-	s.checkRestoreFails("could not find restore point", "--to-name", "missing")
+	s.checkRestoreFails("could not find restore point", "--to-name", "missing", "--member", only.Name)
 	s.restore("abandon")
 	s.waitOrders("1 2")
 
-	s.restore("--to-time", target, "--accept")
+	s.restore("--to-time", target, "--accept", "--member", only.Name)
 	s.sql(s.waitOrders("1"), "INSERT INTO orders VALUES (3)")
 
 	// The member loses its volume, including the state directory.

@@ -1383,7 +1383,7 @@ spec:
                       type: object
                   type: object
                 restore:
-                  description: 'Restore the running cluster, once for each id: {id: incident-42, to_time: "2026-05-04 12:00:00+00"}. This discards all later transactions, unless you add accept: false. A cluster with one member also needs in_place: true.'
+                  description: 'Restore the running cluster, once for each id: {id: incident-42, to_time: "2026-05-04 12:00:00+00"}. This discards all later transactions, unless you add accept: false. A single member also needs member: POD and in_place: true.'
                   nullable: true
                   properties:
                     accept:

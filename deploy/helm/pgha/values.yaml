@@ -109,7 +109,7 @@ backupResources:
   requests: {cpu: 10m, memory: 32Mi} # on a busy node, the CPU request is the share that a backup gets
   limits: {cpu: 2, memory: 1Gi} # a backup that needs more memory fails, and PostgreSQL keeps running
 # Restore the running cluster, once for each id: {id: incident-42, to_time: "2026-05-04 12:00:00+00"}. This discards all
-# later transactions, unless you add accept: false. A cluster with one member also needs in_place: true.
+# later transactions, unless you add accept: false. A single member also needs member: POD and in_place: true.
 restore: {}
 # Create the cluster from the backups of another: {cluster: ITS_SCOPE, backup: ITS_BACKUP_VALUE}, optionally with a
 # target such as to_time. It has no effect on a cluster that exists.

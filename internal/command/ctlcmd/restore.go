@@ -31,7 +31,8 @@ func newRestoreCmd(a *app) *cobra.Command {
 Then either copy what you need from it and run "pghactl restore abandon", which loses nothing, or
 run "pghactl restore accept", which makes it the primary and discards all later commits.
 
-The only member of a cluster is restored in place, and accepts no writes until then.`,
+The only member of a cluster is restored in place if you name it with --member, and accepts no
+writes until then.`,
 		Example: `  pghactl restore --to-time "2026-01-05 14:30:00+01" --dry-run
   pghactl restore --to-time "2026-01-05 14:30:00+01"
   pghactl restore --to-xid 7412 --exclusive
@@ -61,7 +62,7 @@ The only member of a cluster is restored in place, and accepts no writes until t
 	f.BoolVar(&t.Exclusive, "exclusive", false, "stop just before the time, transaction or position")
 	f.StringVar(&t.Backup, "backup", "", "start from the backup with this `name`")
 	f.Uint32Var(&t.Timeline, "timeline", 0, "follow this timeline, such as one that a restore discarded")
-	f.StringVarP(&opt.member, "member", "m", "", "standby to restore (default: chosen automatically)")
+	f.StringVarP(&opt.member, "member", "m", "", "member to restore (default: a suitable standby)")
 	f.BoolVar(&opt.accept, "accept", false, "accept the restore as soon as it reaches the target")
 	f.BoolVar(&opt.dryRun, "dry-run", false, "only show the plan")
 	f.BoolVar(&opt.noWait, "no-wait", false, "return as soon as the restore is requested")

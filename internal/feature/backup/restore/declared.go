@@ -230,12 +230,11 @@ func (d *Declared) request(ctx context.Context, c *cluster.State, want config.Re
 		return dcs.Txn{}, err
 	}
 	choice, err := Choose(c, want.Member)
-	if err != nil {
+	if len(c.Members) == 1 && (want.Member == "" || !want.InPlace) { // retried: a standby may only be restarting
+		return dcs.Txn{}, fmt.Errorf("%s is the only registered member: start a standby, or set member: %[1]s and "+
+			"in_place: true to overwrite the primary", c.Members[0].Name)
+	} else if err != nil {
 		return dcs.Txn{}, err
-	}
-	if choice.InPlace && !want.InPlace { // retried, because a standby may only be restarting
-		return dcs.Txn{}, fmt.Errorf("%s is the only registered member: start a standby, or set in_place: true to "+
-			"overwrite the primary", choice.Member)
 	}
 	plan, err := d.Planner.Plan(ctx, PlanRequest{Target: want.RecoveryTarget, InPlace: choice.InPlace})
 	if err != nil {

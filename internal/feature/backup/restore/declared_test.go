@@ -87,11 +87,13 @@ func TestDeclared_RemembersDeclarationSeenDuringBootstrap(t *testing.T) {
 }
 
 func TestDeclared_OverwritesPrimaryOnlyWithInPlace(t *testing.T) {
-	for _, inPlace := range []bool{false, true} {
+	for _, want := range []config.Restore{{}, {InPlace: true}, {Member: "a"}, {Member: "a", InPlace: true}} {
+		inPlace := want.InPlace && want.Member != ""
+		want.ID = "once"
 		store := &snapshotStore{stateOf(map[string]string{"members/b": "", "members/c": ""}).Snapshot}
-		err := runDeclared(t, store, memoryFiles{}, primary{}, config.Restore{ID: "once", InPlace: inPlace})
+		err := runDeclared(t, store, memoryFiles{}, primary{}, want)
 		if r := dcs.Decode(store.Snapshot).Restore; r.Active() != inPlace || (err == nil) != inPlace {
-			t.Errorf("in_place %t: got error %v and %+v", inPlace, err, r)
+			t.Errorf("%+v: got error %v and %+v", want, err, r)
 		}
 	}
 }

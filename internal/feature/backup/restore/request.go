@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -88,14 +87,10 @@ func hasRestoredData(m cluster.Member) bool {
 // chooseInPlace selects the only registered member. named is true if the operator has named it.
 func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 	m := c.Members[0]
-	// A standby that is merely restarting must not turn a harmless restore into an outage of the primary.
-	absent := slices.DeleteFunc(slices.Clone(c.Status.RetainSlots), func(s string) bool {
-		return s == election.SlotName(m.Name)
-	})
-	if len(absent) > 0 && c.IsLeader(m) && !named {
-		return Choice{}, errhint.With(
-			fmt.Errorf("no standby is registered, but the cluster recently had %s", strings.Join(absent, ", ")),
-			"wait for a standby; to stop the primary and restore it in place, name it with --member %s", m.Name)
+	// The store does not show whether there are other members, whose agents are merely restarting.
+	if c.IsLeader(m) && !named {
+		return Choice{}, errhint.With(fmt.Errorf("the primary, %s, is the only registered member", m.Name),
+			"wait for a standby; to stop the primary and overwrite it in place, name it with --member %s", m.Name)
 	}
 	if c.IsLeader(m) && m.State == election.StateRunning || hasRestoredData(m) ||
 		!c.Leader.Present && m.Role == "uninitialized" && m.State == election.StateStopped {

@@ -53,10 +53,14 @@ func TestChoose(t *testing.T) {
 			name: "avoids a member that cannot lead", want: Choice{Member: "b", Standbys: 1},
 			keys: keys{"members/c": memberKey("running", "replica", "streaming", `{"nofailover":true}`)},
 		},
-		{name: "only member", keys: keys{"members/b": "", "members/c": ""}, want: Choice{Member: "a", InPlace: true}},
+		{name: "only member", member: "a", keys: keys{"members/b": "", "members/c": ""}, want: Choice{Member: "a", InPlace: true}},
 		{
-			name: "standby is restarting", refusal: "recently had b",
+			name: "standby is restarting", refusal: "only registered member",
 			keys: keys{"members/b": "", "members/c": "", "status": `{"retain_slots":["a","b"]}`},
+		},
+		{
+			name: "standby without a slot is restarting", refusal: "only registered member",
+			keys: keys{"members/b": "", "members/c": "", "config": `{"postgresql":{"use_slots":false}}`},
 		},
 		{
 			name: "primary is named while a standby is absent", member: "a", want: Choice{Member: "a", InPlace: true},

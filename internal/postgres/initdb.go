@@ -229,7 +229,7 @@ func (b *Bootstrap) PostBootstrap(ctx context.Context, command string) error {
 	return nil
 }
 
-// makeRole creates or alters a role, with its password if one is configured.
+// makeRole creates or alters a role, with its password if one is configured, and lets it connect to the database.
 func makeRole(ctx context.Context, conn *pgx.Conn, cred Credentials, attributes string) error {
 	sql := pgx.Identifier{cred.Username}.Sanitize() + " WITH " + attributes
 	var err error
@@ -245,6 +245,14 @@ func makeRole(ctx context.Context, conn *pgx.Conn, cred Credentials, attributes 
 	}
 	if err == nil {
 		_, err = conn.Exec(ctx, pick(exists, "ALTER ROLE ", "CREATE ROLE ")+sql)
+	}
+	var grant string // post_bootstrap may have revoked the privilege from PUBLIC
+	if err == nil {
+		err = conn.QueryRow(ctx, `SELECT CASE WHEN has_database_privilege($1::name, current_database(), 'CONNECT') THEN ''
+			ELSE format('GRANT CONNECT ON DATABASE %I TO %I', current_database(), $1) END`, cred.Username).Scan(&grant)
+	}
+	if err == nil && grant != "" {
+		_, err = conn.Exec(ctx, grant)
 	}
 	if err != nil {
 		return fmt.Errorf("could not create or alter role %s: %w", cred.Username, err)

@@ -65,7 +65,8 @@ func (s *runner) configureProduction() error {
 		cluster.Section(file, "pgha")["declaration"] = declared
 		bootstrap, server := cluster.Section(file, "bootstrap"), cluster.Section(file, "bootstrap", "dcs", "postgresql")
 		psql, _ := bootstrap["post_bootstrap"].(string)
-		bootstrap["post_bootstrap"] = psql + ` -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER"`
+		bootstrap["post_bootstrap"] = psql + ` -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER"` +
+			` -c "GRANT CONNECT ON DATABASE postgres TO app"`
 		rules, _ := server["pg_hba"].([]any)
 		server["pg_hba"] = append([]any{checkerRule}, rules...)
 		if s.o.oldAgent != "" {

@@ -102,6 +102,7 @@ func (c *Cluster) CreateAppUser(ctx context.Context) error {
 	for _, statement := range []string{
 		"DO 'BEGIN CREATE ROLE " + AppUser + "; EXCEPTION WHEN duplicate_object THEN END'", // init's bootstrap has it
 		"ALTER ROLE " + AppUser + " LOGIN PASSWORD '" + AppPassword + "'", "GRANT ALL ON SCHEMA public TO " + AppUser,
+		"GRANT CONNECT ON DATABASE postgres TO " + AppUser,
 	} {
 		if err == nil {
 			_, err = primary.SQL(ctx, statement)

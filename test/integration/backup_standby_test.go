@@ -55,6 +55,7 @@ func TestBackup_FromStandby(t *testing.T) {
 	s.waitBackups(1)
 	s.step("full and incremental backups can be restored", func(s *scenario) {
 		s.sql(primary, "CREATE ROLE reader LOGIN; CREATE TABLE t AS SELECT generate_series(1, 1000) n; GRANT SELECT ON t TO reader")
+		s.sql(primary, "GRANT CONNECT ON DATABASE postgres TO reader")
 		s.patchBackup(map[string]any{"verify": map[string]any{"user": "reader", "probe": "SELECT count(*) = 2000 FROM public.t"}})
 		s.backUpOn(standby)
 		s.sql(primary, "INSERT INTO t TABLE t")

@@ -58,6 +58,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 	})
 	s.waitBackups(1)
 	primary, standby, repo := s.waitStable(), s.standby(), s.repo
+	s.sql(primary, "GRANT CONNECT ON DATABASE postgres TO app")
 	s.switchWAL(primary, "CREATE TABLE orders (i int); ALTER TABLE orders OWNER TO app")
 	segment := s.switchWAL(primary, "INSERT INTO orders SELECT generate_series(1, 2000)")
 	stored := s.waitStored(repo, s.Options.Scope, segment)

@@ -248,7 +248,8 @@ func TestPooler_DropAndRoleTrust(t *testing.T) {
 	s.step("a role that a user has created is not trusted", func(s *scenario) {
 		primary := s.waitStable()
 		s.sql(primary, `BEGIN; ALTER ROLE pgha_pooler RENAME TO previous; CREATE ROLE pgha_pooler LOGIN PASSWORD 'mine';
-			COMMENT ON ROLE pgha_pooler IS 'Created by pgha for connection poolers'; COMMIT`)
+			COMMENT ON ROLE pgha_pooler IS 'Created by pgha for connection poolers';
+			GRANT CONNECT ON DATABASE postgres TO pgha_pooler; COMMIT`)
 		s.waitProblem(primary, "is not trusted")
 		host, port, _ := strings.Cut(s.Proxy.PrimaryAddress(), ":")
 		squatter := s.pooled(s.Poolers[0], " user=pgha_pooler password=mine host="+host+" port="+port)

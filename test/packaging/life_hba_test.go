@@ -11,7 +11,7 @@ import (
 func (l *life) editHBA() {
 	t := l.t
 	leader, standbys := l.leader()
-	leader.run(sql("CREATE ROLE intern LOGIN PASSWORD 'secret'"))
+	leader.run(sql("CREATE ROLE intern LOGIN PASSWORD 'secret' IN ROLE pg_read_all_stats"))
 	login := func(h *host, user, password, options string) string {
 		return fmt.Sprintf("PGPASSWORD=%s psql -XAt 'host=%s user=%s dbname=postgres %s' -c 'SELECT 1' 2>&1",
 			password, h.address, user, options)

@@ -102,7 +102,8 @@ func (p *plan) adminPassword() string {
 }
 
 // roleCommands returns the arguments of psql in post_bootstrap. Neither role gets pg_signal_backend, with which it could
-// end replication. As a member of app, admin can still end the applications' sessions.
+// end replication. As a member of app, admin can still end the applications' sessions. Ordinary roles may not connect
+// to the database postgres, where they could hold the advisory lock without which pgBackRest 2.45 takes no backup.
 func (p *plan) roleCommands() string {
 	attributes := "CREATEDB"
 	if p.PGVersion >= 16 { // before that, a role with CREATEROLE can run programs on the server
@@ -113,6 +114,9 @@ func (p *plan) roleCommands() string {
     -c "GRANT app TO admin WITH ADMIN OPTION"
     -c "GRANT pg_monitor TO admin"
     -c "%s"
+    -c "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC"
+    -c "GRANT CONNECT ON DATABASE postgres TO pg_read_all_stats"
+    -c "GRANT CONNECT ON DATABASE postgres TO %s"
     -c "CREATE DATABASE app OWNER app"`, p.AppVerifier, attributes, p.adminVerifier,
-		pooler.ReserveRole(config.DefaultPoolerUser))
+		pooler.ReserveRole(config.DefaultPoolerUser), config.DefaultPoolerUser)
 }

@@ -182,7 +182,7 @@ func (r *rotation) confirm() error {
 }
 
 func (r *rotation) run(ctx context.Context) error {
-	request := tokenrotation.Request{ID: r.next.derive("rotation")[:passwordLen]}
+	request := tokenrotation.Request{ID: tokenrotation.Derive(r.next.secret, "rotation")[:32]}
 	if err := r.record(ctx, "begin to rotate the token", func(id *string) { *id = request.ID }); err != nil {
 		return err
 	}

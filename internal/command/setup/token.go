@@ -1,22 +1,20 @@
 package setup
 
 import (
-	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/base64"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/pgha/pgha/internal/feature/tokenrotation"
 )
 
 const (
 	tokenPrefix    = "pgha1"
 	tokenSecretLen = 26 // base32 characters, that is 130 bits
 	tokenSumLen    = 6
-	passwordLen    = 32 // hexadecimal digits, that is 128 bits
 )
 
 // token is the secret that all members of a cluster share. It is the cluster secret of pgha.tls, and every password
@@ -33,7 +31,7 @@ func (t token) encode(c Choices) string {
 }
 
 func (t token) withPayload(payload string) string {
-	return t.String() + "." + payload + "." + t.derive("choices " + payload)[:tokenSumLen]
+	return t.String() + "." + payload + "." + tokenrotation.Derive(t.secret, "choices "+payload)[:tokenSumLen]
 }
 
 // parseToken is the inverse of encode. Its error does not contain the token.
@@ -58,16 +56,8 @@ func parseToken(text string) (t token, c Choices, _ error) {
 }
 
 func (t token) String() string {
-	return tokenPrefix + "-" + t.secret + "-" + t.derive("checksum")[:tokenSumLen]
+	return tokenPrefix + "-" + t.secret + "-" + tokenrotation.Derive(t.secret, "checksum")[:tokenSumLen]
 }
 
 // password returns the password of an account. One password reveals neither the token nor any other password.
-func (t token) password(account string) string { return t.derive("password " + account)[:passwordLen] }
-
-// derive returns HMAC-SHA256(secret, label) in hexadecimal. The labels must never change: hosts that are set up by
-// different versions of pgha must derive the same passwords.
-func (t token) derive(label string) string {
-	mac := hmac.New(sha256.New, []byte(t.secret))
-	mac.Write([]byte(label))
-	return hex.EncodeToString(mac.Sum(nil))
-}
+func (t token) password(account string) string { return tokenrotation.Password(t.String(), account) }

@@ -42,6 +42,7 @@ func Register(
 		Method: http.MethodPost, Path: Path, Access: restapi.Member, Timeout: RequestTimeout, Serve: m.serve,
 	}.Mount(host)
 	host.AddService(feature.Service{Name: "token rotation", LeaderOnly: true, Run: reportUnfinished})
+	host.AddService(feature.Service{Name: "former passwords", LeaderOnly: true, Run: m.watchFormerPasswords})
 }
 
 func reportUnfinished(ctx context.Context, env feature.Env) error {

@@ -29,6 +29,10 @@ const (
 	BackupFromPrimary = "primary"
 )
 
+// DefaultRetentionDays is how far back the backups and dumps reach by default. With a number of backups instead, anybody
+// who may request backups could delete all older ones.
+const DefaultRetentionDays = 7
+
 // DefaultBackupPort is the default of pgha.backup_port, and of pgBackRest's TLS server.
 const DefaultBackupPort = 8432
 
@@ -99,7 +103,7 @@ type VolumeStorage struct {
 // WALG configures WAL-G.
 type WALG struct {
 	Schedule Schedule `yaml:",inline"`
-	// Keep is the number of full backups to retain.
+	// Keep is the number of full backups to retain. Zero means those that DefaultRetentionDays requires.
 	Keep int `yaml:"keep"`
 	// Env holds WAL-G's variables, except secrets.
 	Env map[string]string `yaml:"env"`
@@ -110,7 +114,7 @@ type LogicalBackup struct {
 	Schedule Schedule `yaml:",inline"`
 	// To is an absolute path or a URL with the scheme file, s3, gs or azblob.
 	To string `yaml:"to"`
-	// Keep is the number of complete dumps to retain.
+	// Keep is the number of complete dumps to retain. Zero means those that DefaultRetentionDays requires.
 	Keep int `yaml:"keep"`
 	// Databases is empty for all databases.
 	Databases []string `yaml:"databases"`

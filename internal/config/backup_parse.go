@@ -257,8 +257,7 @@ func IsSecretName(name string) bool {
 
 func (p *backupParser) walG(w *WALG) {
 	p.schedule("wal-g", &w.Schedule, defaultDailySchedule)
-	w.Keep = cmp.Or(w.Keep, 7)
-	p.atLeast("wal-g.keep", w.Keep, 1)
+	p.atLeast("wal-g.keep", cmp.Or(w.Keep, 1), 1)
 	for _, name := range sortedKeys(w.Env) {
 		key := "wal-g.env." + name
 		switch {
@@ -278,8 +277,8 @@ func (p *backupParser) walG(w *WALG) {
 func (p *backupParser) logical(l *LogicalBackup) {
 	p.schedule("logical", &l.Schedule, defaultDailySchedule)
 	p.location("logical.to", l.To)
-	l.Keep, l.Format = cmp.Or(l.Keep, 7), cmp.Or(l.Format, "plain")
-	p.atLeast("logical.keep", l.Keep, 1)
+	l.Format = cmp.Or(l.Format, "plain")
+	p.atLeast("logical.keep", cmp.Or(l.Keep, 1), 1)
 	if l.Format != "plain" && l.Format != "custom" {
 		p.bad("logical.format", l.Format, "expected plain or custom")
 	}

@@ -34,7 +34,7 @@ func (p *backupParser) expandLocation(b *Backup) {
 		Name: "repo1", Schedules: BackupSchedules{Full: defaultFullSchedule, Differential: defaultDifferentialSchedule},
 	}
 	// Bundling stores small files together, which makes a backup of many tables much faster.
-	options := map[string]string{"repo1-path": path.Join("/", u.Path), "repo1-retention-full": "2", "repo1-bundle": "y"}
+	options := map[string]string{"repo1-path": path.Join("/", u.Path), "repo1-bundle": "y"}
 	query := u.Query()
 	switch u.Scheme {
 	case "s3":

@@ -37,7 +37,7 @@ func TestParseBackup_Locations(t *testing.T) {
 		}
 		var got []string
 		for _, name := range sortedKeys(b.PgBackRest.Global) {
-			if name != "repo1-bundle" && name != "repo1-retention-full" {
+			if name != "repo1-bundle" {
 				got = append(got, name+"="+b.PgBackRest.Global[name])
 			}
 		}

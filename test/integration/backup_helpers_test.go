@@ -117,10 +117,16 @@ func (s *scenario) waitBackups(n int) backup.Overview {
 // archiveNow switches to a new WAL segment, waits until the first repository has the previous one, and returns its name.
 func (s *scenario) archiveNow(primary *cluster.Member) string {
 	s.Helper()
-	s.sql(primary, "SELECT pg_logical_emit_message(false, 'test', '')") // an empty segment would not be switched
-	name := s.sql(primary, "SELECT pg_walfile_name(pg_switch_wal())")
+	name := s.completeSegment(primary)
 	s.waitArchived(name)
 	return name
+}
+
+// completeSegment switches to a new WAL segment, and returns the name of the previous one.
+func (s *scenario) completeSegment(primary *cluster.Member) string {
+	s.Helper()
+	s.sql(primary, "SELECT pg_logical_emit_message(false, 'test', '')") // an empty segment would not be switched
+	return s.sql(primary, "SELECT pg_walfile_name(pg_switch_wal())")
 }
 
 // waitArchived waits until the first repository has a segment.

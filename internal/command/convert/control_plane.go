@@ -184,7 +184,7 @@ func (c *converter) controlPlaneBackup(f field) {
 			"to":       location.String(),
 			"schedule": cmp.Or(f.get("logical.schedule").text(), "0 2 * * *"),
 		})
-		mode.note(Changed, "pgha keeps its last 7 dumps; set backup.logical.keep")
+		mode.note(Changed, "pgha keeps the dumps of 7 days; set backup.logical.keep")
 		f.get("walg").take()
 	} else {
 		const keep = 7

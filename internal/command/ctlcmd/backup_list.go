@@ -16,7 +16,6 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
 func newBackupListCmd(a *app) *cobra.Command {
@@ -95,8 +94,7 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 	}}
 	outside := false
 	for _, b := range r.Backups {
-		if !slices.ContainsFunc(r.Window.Intervals,
-			func(v repo.Interval) bool { return slices.Contains(v.Backups, b.Name) }) {
+		if !r.Window.Includes(b.Name) {
 			b.Name, outside = b.Name+"*", true
 		}
 		t.rows = append(t.rows, []string{
@@ -122,6 +120,9 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 			fmt.Fprintf(w, "  %s to %-19s  GAP: %s missing from %s\n", operationTime(gap.From), end,
 				english.Plural(gap.Missing, "segment", ""), gap.FirstMissing)
 		}
+	}
+	if r.Waiting > 0 {
+		fmt.Fprintf(w, "  later commits are not archived yet: %s waiting\n", english.Plural(r.Waiting, "segment", ""))
 	}
 }
 

@@ -19,12 +19,15 @@ func newBackupAdoptCmd(a *app) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "adopt [CLUSTER]",
-		Short: "Let a restored cluster write to its repository",
+		Short: "Let a cluster continue another one's repository, or an emptied one",
 		Long: `Let a restored or copied cluster archive WAL to its repository. Use this after a disaster, when the
 cluster replaces the one that it was restored from.
 
 Make sure that the other cluster is stopped permanently. If two clusters write to one repository, a
-restore of either can return the other's data. A test copy needs its own stanza or prefix instead.`,
+restore of either can return the other's data. A test copy needs its own stanza or prefix instead.
+
+The command also starts a repository again that you have emptied. If the repository only looks empty
+because it is not mounted, mount it instead.`,
 		Example: `  pghactl backup adopt
   pghactl backup adopt mycluster --force`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,

@@ -278,9 +278,9 @@ func (p *plan) confirmRestore(ctx context.Context, console Console) error {
 
 func (p *plan) restorePlan() string {
 	r, stamp := p.restore, func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
-	target := "the end of the archive, " + stamp(r.Archived) + "; later commits are lost"
+	target := "the end of the archive, last written at " + stamp(r.Archived) + "; unarchived commits are lost"
 	if p.ToTime != "" {
-		target = stamp(p.target().Time()) + "; the archive ends at " + stamp(r.Archived)
+		target = stamp(p.target().Time()) + "; the archive was last written at " + stamp(r.Archived)
 	}
 	settings := "as last saved in the repository, including any commands in them"
 	if r.Saved == nil {

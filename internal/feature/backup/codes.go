@@ -46,18 +46,21 @@ func Codes() problem.Catalog {
 	}, {
 		Code: BackupRepositoryUnwritable, Severity: problem.Warning, Title: "backup repository is not writable",
 		Explanation: "Every member that may become the leader tests its write access when its agent starts and when " +
-			"`pgha.backup` changes. This member failed the test, and repeats it every few seconds. " +
-			"The leader attempts backups regardless.",
-		Action: "Check the location, the credentials in the agent's environment, and the permissions of the directory or bucket.",
+			"`pgha.backup` changes, and the leader also while archiving fails. This member failed the test, and repeats " +
+			"it every few seconds. The leader attempts backups regardless.",
+		Action: "If the repository is full, enlarge it or lower the retention. Otherwise check the location, the " +
+			"credentials in the agent's environment, and the permissions of the directory or bucket.",
 	}, {
 		Code: BackupRepositoryUnusable, Severity: problem.Warning, Title: "backup repository cannot be used",
-		Explanation: "The leader could not initialize or list a repository, so it starts no backups.",
-		Action: "Fix the cause in the summary. If the repository belongs to another database system, choose another " +
-			"location or stanza.",
+		Explanation: "The leader could not initialize or list a repository, so it starts no backups. A repository " +
+			"that had backups and is empty now is not initialized again, because it may not be mounted.",
+		Action: "Fix the cause in the summary. If you have emptied the repository, run `pghactl backup adopt`. If it " +
+			"belongs to another database system, choose another location or stanza.",
 	}, {
 		Code: BackupRepositoryNotShared, Severity: problem.Warning, Title: "backup repository is not shared",
-		Explanation: "This member finds other files in the repository than the leader does, typically because each host " +
-			"has a local directory of that name. The backups are lost with the leader's host.",
+		Explanation: "This member finds other files in the repository than the leader does, because the storage " +
+			"is not mounted, or each host has a local directory of that name. As the leader, it could not " +
+			"continue the archive.",
 		Action: "Mount the same network storage at that path on every member, or name a bucket in `pgha.backup`.",
 	}, {
 		Code: BackupWindowBroken, Severity: problem.Critical, Title: "WAL archive has a gap after the last backup",
@@ -73,7 +76,7 @@ func Codes() problem.Catalog {
 			"meanwhile restore with the tool itself.",
 	}, {
 		Code: BackupExpiryFailed, Severity: problem.Warning, Title: "expired backups were not removed",
-		Explanation: "The last backup succeeded, but the retention could not be applied, so the repository keeps growing.",
+		Explanation: "The retention could not be applied after a backup or a change, so the repository keeps growing.",
 		Action: "Allow the backup tool to delete files, or delete the unreadable backup that the message names. " +
 			"The problem clears after this member's next backup.",
 	}}

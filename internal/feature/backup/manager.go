@@ -24,6 +24,8 @@ type Server struct {
 	Timeline election.Timeline // zero if unknown
 	// RestartPending means that archive_mode has changed and is not in effect yet.
 	RestartPending bool
+	// ArchivingFails means that the member reports the problem archiving_failed.
+	ArchivingFails bool
 	// MayLead is false for a member with the tag nofailover.
 	MayLead        bool
 	StandbyCluster bool
@@ -76,8 +78,8 @@ type Manager struct {
 	listing  singleflight.Group
 	// relist makes the leader list the repositories again.
 	relist chan struct{}
-	// writing is held during a backup and while the settings are saved. Both rewrite the tool's list of backups, and
-	// the tool's own lock does not cover a backup on a standby.
+	// writing is held during a backup, an expiry and while the settings are saved. All rewrite the tool's list of
+	// backups, and the tool's own lock does not cover a backup on a standby.
 	writing sync.Mutex
 	// saved is what the repositories are known to have, or nil. It is guarded by writing.
 	saved *savedState
@@ -103,6 +105,7 @@ func New(host *feature.Host, opt Options) *Manager {
 	host.AddService(feature.Service{Name: "backup source", LeaderOnly: true, Run: m.watchSource})
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
 	host.AddService(feature.Service{Name: "backup settings", LeaderOnly: true, Run: m.watchSettings})
+	host.AddService(feature.Service{Name: "backup retention", LeaderOnly: true, Run: m.watchRetention})
 	host.AddOperation(feature.Operation{
 		OperatorParams: []string{"repo", "type"},
 		Kind:           Kind,
@@ -135,7 +138,7 @@ func (m *Manager) Server() Server { return m.opt.Server() }
 // Tool returns the configured tool, or nil. The result compares equal until the tool's settings change.
 func (m *Manager) Tool() repo.Tool {
 	s := m.Settings()
-	s = config.Backup{PgBackRest: s.PgBackRest, WALG: s.WALG}
+	s = config.Backup{To: s.To, PgBackRest: s.PgBackRest, WALG: s.WALG}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !reflect.DeepEqual(s, m.settings) {

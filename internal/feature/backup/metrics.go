@@ -63,10 +63,10 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		gauge(c.failure, seconds(j.LastFailure), kind)
 		gauge(c.duration, j.Seconds, kind)
 	}
-	for name, start := range s.WindowStart {
-		gauge(c.window, seconds(start), name)
-	}
-	for name, end := range s.LastFull {
-		gauge(c.lastFull, seconds(end), name)
+	for name, r := range s.Repos {
+		if !r.WindowStart.IsZero() {
+			gauge(c.window, seconds(r.WindowStart), name)
+		}
+		gauge(c.lastFull, seconds(r.LastFull), name)
 	}
 }

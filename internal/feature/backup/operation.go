@@ -12,9 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"go.uber.org/zap"
-
-	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -119,16 +116,7 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	_ = m.saveSettings(ctx, tool) // before older backups expire; watchSettings retries and reports a failure
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
-	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.
-	switch err := env.ConfirmLeader(ctx); {
-	case err != nil:
-		env.Log.Warn("expired backups are kept until the next backup", zap.Error(err))
-	case taken.PageErrors:
-		m.reportExpiry(env, p.Repo, errhint.With(fmt.Errorf("backup %s contains damaged pages", taken.Name),
-			"repair or rebuild the damaged member, then take a full backup"))
-	default:
-		m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
-	}
+	_ = m.expire(ctx, tool, c)
 	run.Report(feature.Progress{})
 	return taken, nil
 }
@@ -136,7 +124,7 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *feature.Execution) error {
 	run.Report(feature.Progress{Message: "starting " + string(p.Type) + " backup"})
 	if !m.repoStatus().ready {
-		if err := tool.Init(ctx); err != nil {
+		if err := m.initialize(ctx, tool); err != nil {
 			return err
 		}
 	}
@@ -155,17 +143,6 @@ func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *
 			return m.copyLocal(ctx, tool, o, run.Report)
 		},
 	})
-}
-
-func (m *Manager) reportExpiry(env feature.Env, name string, err error) {
-	if err == nil || errors.Is(err, context.Canceled) {
-		env.Problems.Clear("expire " + name)
-		return
-	}
-	const remedy = "check the repository and the permission to delete files; the next backup tries again"
-	env.Problems.Set("expire "+name, Codes().New(BackupExpiryFailed,
-		"could not remove expired backups from %s: %v", name, err).
-		WithRemedy("%s", cmp.Or(errhint.Of(err), remedy)))
 }
 
 // backedUp discards what the last listing found for a repository, and requests a new one.

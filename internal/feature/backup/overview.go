@@ -45,6 +45,8 @@ type RepoOverview struct {
 	// Window is for the newest timeline in the repository.
 	Window repo.Window  `json:"window,omitzero"`
 	WAL    []repo.Range `json:"wal"`
+	// Waiting is the number of complete segments that the listing member has yet to archive.
+	Waiting int `json:"waiting_segments,omitempty"`
 }
 
 // JobOverview is the schedule and the last outcome of a job.
@@ -79,14 +81,14 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 	o.Tool = tool.Name()
 	for _, name := range tool.Repos() {
 		r := RepoOverview{Name: name, Backups: []repo.Backup{}, WAL: []repo.Range{}}
-		switch c, err := tool.Catalog(ctx, name); {
+		switch c, err := m.catalog(ctx, tool, name); {
 		case errors.Is(err, context.DeadlineExceeded):
 			r.Error = fmt.Sprintf("no complete listing within %s", ListTimeout)
 		case err != nil:
 			r.Error = err.Error()
 		default:
 			r.Backups = append(r.Backups, c.Backups...)
-			r.Window = c.Window(0)
+			r.Window, r.Waiting = c.Window(0), c.Waiting
 			r.WAL = append(r.WAL, c.Ranges()...)
 			if known := m.repoStatus(); known.ready && known.needs[name] == "" && r.Window.NeedsBackup() {
 				m.requestListing() // the scheduler should not learn of a gap later than the operator

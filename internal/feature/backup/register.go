@@ -2,9 +2,11 @@ package backup
 
 import (
 	"context"
+	"slices"
 
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/replay"
@@ -42,8 +44,10 @@ func localServer(env feature.Env) Server {
 	standby := env.Settings().Dynamic.StandbyCluster
 	return Server{
 		Timeline: s.Server.Timeline, RestartPending: pending,
-		MayLead:         s.FailoverPriority > 0 || s.View.Leader == s.Name,
-		StandbyCluster:  standby != nil,
+		MayLead:        s.FailoverPriority > 0 || s.View.Leader == s.Name,
+		StandbyCluster: standby != nil,
+		ArchivingFails: slices.ContainsFunc(s.Loop.Problems,
+			func(p problem.Problem) bool { return p.Code == problem.ArchivingFailed }),
 		FedByRepository: standby != nil && standby.Host == "" && standby.RestoreCommand == config.RepositoryMethod,
 	}
 }

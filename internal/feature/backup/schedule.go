@@ -207,11 +207,8 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 		repos, now := m.repoStatus(), time.Now().UTC()
 		s, err := m.updateState(ctx, func(s *state) {
 			s.record(list, records, now)
-			// The window is kept while a new leader has not listed the repositories yet.
-			if id := fingerprint(settings); repos.ready || id != s.Settings {
-				s.WindowStart = repos.windowStart
-				s.LastFull = repos.lastFull
-				s.Settings = id
+			if repos.ready || !settings.Archives() { // otherwise the records are the evidence of missing backups
+				s.Repos = repos.records
 			}
 		})
 		if err != nil {

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +49,8 @@ type world struct {
 	gate     error
 	problems map[string][]problem.Problem
 
+	inits      int
+	retention  string
 	unreadable string // the name of a backup
 }
 
@@ -70,10 +73,20 @@ func (w *world) with(f func()) {
 	f()
 }
 
-func (w *world) Name() string               { return "pgbackrest" }
-func (w *world) Repos() []string            { return []string{"repo1"} }
-func (w *world) Prepare() error             { return nil }
-func (w *world) Init(context.Context) error { return nil }
+func (w *world) Name() string           { return "pgbackrest" }
+func (w *world) Repos() []string        { return []string{"repo1"} }
+func (w *world) Prepare() error         { return nil }
+func (w *world) Location(string) string { return "/backups" }
+
+func (w *world) Retention() (s string) {
+	w.with(func() { s = cmp.Or(w.retention, "default") })
+	return s
+}
+
+func (w *world) Init(context.Context) error {
+	w.with(func() { w.inits++ })
+	return nil
+}
 
 func (w *world) Expire(context.Context, string) error {
 	w.with(func() { w.expiries++ })
@@ -217,7 +230,7 @@ func (w *world) wantProblems(want string) {
 			}
 		}
 	})
-	if strings.Join(got, " ") != want {
+	if slices.Sort(got); strings.Join(got, " ") != want {
 		w.t.Errorf("got the problems %v, want %q", got, want)
 	}
 }
@@ -339,14 +352,62 @@ func TestSchedule_FullBackupAfterGapOrRequest(t *testing.T) {
 	})
 }
 
-func TestSchedule_FullBackupWhenRepositoryIsEmptyAgain(t *testing.T) {
+func TestSchedule_EmptyRepositoryWaitsForAdoption(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
 		w.start("a")
+		b := w.start("b")
 		w.after(2*time.Minute, "full a 00:00")
-		w.with(func() { w.catalog = repo.Catalog{} })
-		w.after(5*time.Minute, "full a 00:02")
+		w.with(func() { w.catalog, w.inits = repo.Catalog{}, 0 })
+		w.after(15 * time.Minute)
+		w.wantProblems("backup_repository_not_shared backup_repository_unusable")
+
+		w.with(func() { w.leader = "b" })
+		if _, err := b.host.Start(t.Context(), Kind, nil); err != nil {
+			t.Fatal(err)
+		}
+		w.after(time.Minute)
+		w.wantProblems("backup_failed backup_repository_not_shared backup_repository_unusable")
+		if listed := b.Overview(t.Context()).Repos[0]; w.inits > 0 || !strings.Contains(listed.Error, "mounted") {
+			t.Errorf("got %d initializations and the listing %+v", w.inits, listed)
+		}
+
+		if err := b.Adopt(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.after(5*time.Minute, "full b 00:18")
+		w.wantProblems("")
 	})
+}
+
+func TestRetention_ChangeAppliesWithoutBackup(t *testing.T) {
+	for name, tt := range map[string]struct {
+		newest   func(*repo.Backup)
+		expiries int
+		problems string
+	}{
+		"sound":          {func(*repo.Backup) {}, 1, ""},
+		"damaged":        {func(b *repo.Backup) { b.PageErrors = true }, 0, "backup_expiry_failed"},
+		"other timeline": {func(b *repo.Backup) { b.Timeline = 2 }, 0, "backup_expiry_failed backup_failed"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, nil)
+				w.apply(dcs.Op{Key: dcs.KeyLeader, Value: []byte("a")})
+				a := w.start("a")
+				w.after(2*time.Minute, "full a 00:00")
+				a.stop() // the next agent must find the change
+				w.expiries, w.retention, w.fail = 0, "less", errors.New("no space left")
+				tt.newest(&w.catalog.Backups[0])
+				w.start("a")
+				time.Sleep(5 * time.Minute)
+				synctest.Wait()
+				if w.wantProblems(tt.problems); w.expiries != tt.expiries {
+					t.Errorf("got %d expiries, want %d", w.expiries, tt.expiries)
+				}
+			})
+		})
+	}
 }
 
 // Otherwise the retention would replace all good backups with useless ones.

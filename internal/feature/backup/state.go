@@ -2,12 +2,9 @@ package backup
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/json"
-	"fmt"
 	"time"
 
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
@@ -25,13 +22,21 @@ type state struct {
 	// Request counts the calls of RequestFull, and RequestReason is the reason of the last one.
 	Request       uint64 `json:"request,omitempty"`
 	RequestReason string `json:"request_reason,omitempty"`
-	// WindowStart maps each repository to the oldest time that can be restored, as the leader found it with the tool
-	// settings that Settings identifies.
-	WindowStart map[string]time.Time `json:"window_start,omitempty"`
-	Settings    string               `json:"settings,omitempty"`
-	// LastFull maps each repository to the end of its newest full backup, from the same listing as WindowStart. Jobs
-	// cannot provide it, because the tool may take another type of backup than the requested one.
-	LastFull map[string]time.Time `json:"last_full,omitempty"`
+	// Repos holds what a leader last found in each repository that had a backup.
+	Repos map[string]repoRecord `json:"repos,omitempty"`
+	// Retention identifies the retention settings that were last applied.
+	Retention string `json:"retention,omitempty"`
+}
+
+// repoRecord describes a repository that has a backup.
+type repoRecord struct {
+	// Location is the result of repo.Tool.Location.
+	Location string `json:"location"`
+	// WindowStart is the oldest time that can be restored, or zero.
+	WindowStart time.Time `json:"window_start,omitzero"`
+	// LastFull is the end of the newest full backup. Jobs cannot provide it, because the tool may take another type of
+	// backup than the requested one.
+	LastFull time.Time `json:"last_full,omitzero"`
 }
 
 // JobStatus is the outcome of the runs of one job, whether they were scheduled or requested.
@@ -84,6 +89,17 @@ func (m *Manager) updateState(ctx context.Context, change func(*state)) (state, 
 func (m *Manager) RequestFull(ctx context.Context, reason string) error {
 	_, err := m.updateState(ctx, func(s *state) { s.Request, s.RequestReason = s.Request+1, reason })
 	return err
+}
+
+// Adopt forgets the backups that the store records, so that an empty repository is initialized again, and requests a
+// full backup. It must run on the leader.
+func (m *Manager) Adopt(ctx context.Context) error {
+	m.locked(func() { m.repos = repoStatus{} }) // the scheduler would record the last listing again
+	defer m.requestListing()
+	if _, err := m.updateState(ctx, func(s *state) { s.Repos = nil }); err != nil {
+		return err
+	}
+	return m.RequestFull(ctx, "the repository was adopted")
 }
 
 // record enters the finished operations that the state does not reflect yet, and forgets jobs that no longer exist.
@@ -149,12 +165,6 @@ func (j *JobStatus) finish(r feature.Record, p Params, retry, own bool) {
 	j.Owed = false
 	j.Request = max(j.Request, p.Request)
 	j.Reason = p.Reason
-}
-
-// fingerprint identifies the settings of the tool.
-func fingerprint(b config.Backup) string {
-	text, _ := json.Marshal([]any{b.PgBackRest, b.WALG}) // plain structs always have a JSON form
-	return fmt.Sprintf("%.6x", sha256.Sum256(text))
 }
 
 // backupTypes returns the types of backups. Each includes those after it.

@@ -32,7 +32,13 @@ func (m *Manager) CheckUpgrade(ctx context.Context) (managed bool, last time.Tim
 
 // initialize is like tool.Init, but also continues repositories that hold this cluster as it was before a major upgrade
 // or its revert, and then requests a full backup. Every leader calls it, so no interruption can skip that.
+// It changes nothing while a repository lacks its backups, so that archiving fails instead of filling a mount point.
 func (m *Manager) initialize(ctx context.Context, tool repo.Tool) error {
+	for _, name := range tool.Repos() {
+		if _, err := m.catalog(ctx, tool, name); repo.IgnoreUnlistedWAL(err) != nil {
+			return err
+		}
+	}
 	mismatch := tool.Init(ctx)
 	upgrader, ok := tool.(repo.Upgrader)
 	if !ok || !errors.Is(mismatch, repo.ErrOtherSystem) {

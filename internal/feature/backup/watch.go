@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
@@ -38,9 +40,8 @@ type repoStatus struct {
 	// ready means that backups can start.
 	ready bool
 	// needs maps a repository to the reason why it requires a full backup.
-	needs       map[string]string
-	windowStart map[string]time.Time
-	lastFull    map[string]time.Time
+	needs   map[string]string
+	records map[string]repoRecord
 }
 
 // repoStatus returns the zero value if the settings have changed since the last listing.
@@ -92,7 +93,9 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 			WithRemedy("install %s on this member", tool.Name())}
 	}
 	// The repository of a standby cluster may be read-only. A member whose server is not running may have no data yet.
-	if !server.MayLead || server.StandbyCluster || err == nil && (m.canWrite(tool) || !running) {
+	// The test is repeated while archiving fails, because pgBackRest 2.45 omits the cause of a failed archive-push.
+	tested := m.canWrite(tool) && !server.ArchivingFails
+	if !server.MayLead || server.StandbyCluster || err == nil && (tested || !running) {
 		return nil
 	}
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -106,28 +109,29 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 	if err != nil {
 		return []problem.Problem{Codes().New(BackupRepositoryUnwritable,
 			"this member cannot write to the backup repository: %v", err).
-			WithRemedy("check the location in pgha.backup, and this member's credentials and permissions")}
+			WithRemedy("if it is full, enlarge it or lower the retention in pgha.backup; otherwise check the " +
+				"location, and this member's credentials and permissions")}
 	}
 	m.locked(func() { m.writable = tool })
 	return nil
 }
 
-// watchSharing reports a member that does not see the leader's backups, as when each host has a local directory of the
-// same name. It stops listing once the member has seen them.
+// watchSharing reports a standby that does not see the leader's backups, as when its storage is not mounted, or each
+// host has a local directory of the same name.
 func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 	var shared repo.Tool
+	var recheck time.Time
 	misses := 0
 	for range env.Every(ctx, recheckInterval, m.hasTool) {
-		tool := m.Tool()
-		s := readState(m.host.Snapshot())
-		lacking := ""
-		if tool != shared && m.canWrite(tool) && len(s.WindowStart) > 0 && s.Settings == fingerprint(m.Settings()) &&
-			env.Member.LeaderFor() <= 0 {
+		tool, known := m.Tool(), readState(m.host.Snapshot()).Repos
+		lacking, server := "", m.opt.Server()
+		if tool != nil && (tool != shared || time.Now().After(recheck)) && len(known) > 0 &&
+			server.MayLead && !server.StandbyCluster && env.Member.LeaderFor() <= 0 {
 			var err error
-			if lacking, err = lacksOldestBackup(ctx, tool, s.WindowStart); err != nil {
+			if lacking, err = lacksOldestBackup(ctx, tool, known); err != nil {
 				continue
 			} else if lacking == "" {
-				shared = tool
+				shared, recheck = tool, time.Now().Add(maxListInterval)
 			}
 		}
 		if misses++; lacking == "" {
@@ -135,8 +139,8 @@ func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 			env.Problems.Clear("sharing")
 		} else if misses > 2 { // the oldest backup may just have expired
 			env.Problems.Set("sharing", Codes().New(BackupRepositoryNotShared,
-				"this member does not see the leader's backups in %s, so a failover would split the WAL archive",
-				lacking).
+				"this member does not see the backups in repository %s, which may not be mounted, so WAL archiving "+
+					"would fail after a failover", lacking).
 				WithRemedy("mount the same shared storage on all members, or use a bucket in pgha.backup"))
 		}
 	}
@@ -144,12 +148,12 @@ func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 }
 
 // lacksOldestBackup returns a repository without the backup at which its recovery window starts, or "".
-func lacksOldestBackup(ctx context.Context, tool repo.Tool, windowStart map[string]time.Time) (string, error) {
+func lacksOldestBackup(ctx context.Context, tool repo.Tool, known map[string]repoRecord) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
 	defer cancel()
 	for _, name := range tool.Repos() {
-		start, hasWindow := windowStart[name]
-		if !hasWindow {
+		start := known[name].WindowStart
+		if start.IsZero() || known[name].Location != tool.Location(name) {
 			continue
 		}
 		c, err := tool.Catalog(ctx, name)
@@ -170,9 +174,13 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 	defer set(repoStatus{})
 	var initialized repo.Tool
 	var next time.Time
-	interval := recheckInterval
+	interval, failing := recheckInterval, false
 	for range env.Every(ctx, tick, m.hasTool) {
 		tool, server := m.Tool(), m.opt.Server()
+		if server.ArchivingFails != failing { // the repository may have gone or returned
+			failing = server.ArchivingFails
+			m.requestListing()
+		}
 		select {
 		case <-m.relist:
 			next, interval = time.Time{}, recheckInterval
@@ -209,14 +217,16 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 	return nil
 }
 
-// lastFullBackup returns the end of the newest full backup, if there is one.
-func lastFullBackup(c repo.Catalog) (end time.Time, ok bool) {
-	for _, b := range c.Backups {
-		if b.Type == repo.Full {
-			end, ok = b.Stop, true
-		}
+// catalog is like tool.Catalog, but returns an error for an empty repository of which the store records backups.
+func (m *Manager) catalog(ctx context.Context, tool repo.Tool, name string) (repo.Catalog, error) {
+	c, err := tool.Catalog(ctx, name)
+	known := readState(m.host.Snapshot()).Repos[name]
+	if err != nil || c.SystemID != 0 || len(c.Backups) > 0 || known.Location != tool.Location(name) {
+		return c, err
 	}
-	return end, ok
+	return c, errhint.With(
+		fmt.Errorf("repository %s is empty on this member, but had backups; it may not be mounted", name),
+		"mount the shared storage; if you have emptied the repository on purpose, run pghactl backup adopt")
 }
 
 // inspect lists the repositories, after it has initialized them if that is requested.
@@ -232,7 +242,7 @@ func (m *Manager) inspect(
 		if errors.Is(err, repo.ErrNotInstalled) { // checkTool reports this
 			return repoStatus{}, nil
 		}
-		remedy := "check the repository and pgha.backup"
+		remedy := cmp.Or(errhint.Of(err), "check the repository and pgha.backup")
 		if errors.Is(err, repo.ErrOtherSystem) {
 			remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"
 		}
@@ -245,18 +255,15 @@ func (m *Manager) inspect(
 			return unusable(err)
 		}
 	}
-	status := repoStatus{
-		tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{},
-		lastFull: map[string]time.Time{},
-	}
+	status := repoStatus{tool: tool, ready: true, needs: map[string]string{}, records: map[string]repoRecord{}}
 	var problems []problem.Problem
 	for _, name := range tool.Repos() {
-		c, err := tool.Catalog(ctx, name)
+		c, err := m.catalog(ctx, tool, name)
 		if repo.IgnoreUnlistedWAL(err) != nil {
 			return unusable(err)
 		}
-		if end, ok := lastFullBackup(c); ok {
-			status.lastFull[name] = end
+		if full := c.SinceLastFull(); len(full) > 0 {
+			status.records[name] = repoRecord{Location: tool.Location(name), LastFull: full[0].Stop}
 		}
 		if err != nil {
 			if len(c.Backups) == 0 {
@@ -267,8 +274,8 @@ func (m *Manager) inspect(
 				WithRemedy("check the repository, and that pgha supports this version of %s", tool.Name()))
 			continue
 		}
-		if !initialize && c.SystemID == 0 && len(c.Segments) == 0 { // the repository was emptied
-			if err := tool.Init(ctx); err != nil {
+		if !initialize && c.SystemID == 0 && len(c.Segments) == 0 { // it was emptied before its first backup
+			if err := m.initialize(ctx, tool); err != nil {
 				return unusable(err)
 			}
 		}
@@ -291,15 +298,22 @@ func (m *Manager) ensureHistory(name string, c repo.Catalog, tl election.Timelin
 	return nil
 }
 
-// addWindow records the recovery window of a repository in status, and returns a problem if it ends at a gap.
-func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl election.Timeline) []problem.Problem {
-	if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
+// withHistory adds the local history of a timeline to c if it is not archived, as is usual just after a promotion.
+func (m *Manager) withHistory(c repo.Catalog, tl election.Timeline) repo.Catalog {
+	if _, archived := c.Histories[tl]; !archived {
 		ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
 		c.Histories[tl] = repo.History{Ancestors: ancestors}
 	}
-	w := c.Window(tl)
+	return c
+}
+
+// addWindow records the recovery window of a repository in status, and returns a problem if it ends at a gap.
+func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl election.Timeline) []problem.Problem {
+	w := m.withHistory(c, tl).Window(tl)
 	if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
-		status.windowStart[name] = w.Intervals[0].From
+		r := status.records[name]
+		r.WindowStart = w.Intervals[0].From
+		status.records[name] = r
 	}
 	if len(w.Gaps) == 0 || !w.NeedsBackup() {
 		return nil
@@ -350,8 +364,7 @@ func fullBackupReason(c repo.Catalog, w repo.Window) string {
 		return "WAL segment " + w.Gaps[len(w.Gaps)-1].FirstMissing + " is missing"
 	}
 	// A restore without options, by the tool alone, would choose the newest backup.
-	newest := c.Backups[len(c.Backups)-1].Name
-	if !slices.ContainsFunc(w.Intervals, func(v repo.Interval) bool { return slices.Contains(v.Backups, newest) }) {
+	if !w.Includes(c.Backups[len(c.Backups)-1].Name) {
 		return fmt.Sprintf("the newest backup does not lead to timeline %d", w.Timeline)
 	}
 	return ""

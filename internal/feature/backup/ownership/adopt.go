@@ -16,7 +16,7 @@ const AdoptKind = "adoption"
 // AdoptResult is the result of an adoption. Its JSON form is documented output of pghactl.
 type AdoptResult struct {
 	ClusterID string `json:"cluster_id"`
-	// Changed is false if the cluster was already allowed to write to the repository.
+	// Changed is false if the cluster was already allowed to write to the repository, and has backups there.
 	Changed bool `json:"changed"`
 	// Recorded is true if the repository now names this cluster, so that the previous owner stops archiving.
 	Recorded bool `json:"recorded"`
@@ -56,7 +56,7 @@ func (g *Guard) replacesOwner(c Contents) bool {
 // takeOwnership adopts a repository whose contents the caller has checked.
 func (g *Guard) takeOwnership(ctx context.Context, env feature.Env, c Contents) (result AdoptResult, _ error) {
 	id, err := g.update(ctx, func(i Identity) Identity {
-		result.Changed = i.Withheld() || i.reconciled(c, false).Withheld()
+		result.Changed = i.Withheld() || i.reconciled(c, false).Withheld() || c.LacksBackup
 		return Identity{ID: i.ID, Superseded: c.OwnerBackup}
 	})
 	if result.ClusterID = id.ID; err != nil || !result.Changed {

@@ -90,7 +90,7 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 		Scope: host.Settings().Config.Scope, Data: host.Postgres.Data,
 		Runner: proc.Runner{Log: host.Log.Named("backup")},
 		Env:    host.Env, Settings: backups.Settings, Tool: backups.Tool,
-		Reconfigure: agent.Reconfigure, Adopted: backups.FullRequester("the repository was adopted"),
+		Reconfigure: agent.Reconfigure, Adopted: backups.Adopt,
 	})
 	agent.SetMayArchive(g.MayArchive)
 	backups.AddGate(g.MayBackUp)

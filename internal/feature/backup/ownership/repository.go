@@ -24,6 +24,8 @@ type Contents struct {
 	Initialized bool
 	// Used is true if there is any WAL or backup.
 	Used bool
+	// LacksBackup is true if one of the repositories of pgha.backup has no backup.
+	LacksBackup bool
 	// SystemID and Major identify the database system of the repository. They are zero if unknown.
 	SystemID uint64
 	Major    int
@@ -246,6 +248,7 @@ func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
 		if repo.IgnoreUnlistedWAL(err) != nil {
 			return Contents{}, err
 		}
+		c.LacksBackup = c.LacksBackup || len(catalog.Backups) == 0
 		if err == nil && len(catalog.Backups) == 0 && len(catalog.Segments) == 0 {
 			continue
 		}

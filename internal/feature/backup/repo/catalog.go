@@ -2,7 +2,9 @@ package repo
 
 import (
 	"cmp"
+	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -61,7 +63,7 @@ func (b Backup) Matches(systemID uint64, major int) error {
 type Segment struct {
 	Timeline election.Timeline
 	Start    election.LSN
-	// Archived is when it was stored, by the repository's clock. All its commits are older.
+	// Archived is when it was stored, or when it was completed if the local server shows that. Its commits are older.
 	Archived time.Time
 }
 
@@ -71,7 +73,7 @@ type History struct {
 	Archived  time.Time
 }
 
-// Catalog is the content of one repository at one moment. Its methods perform no I/O.
+// Catalog is the content of one repository at one moment. Its exported methods perform no I/O.
 type Catalog struct {
 	Repo string
 	// SystemID and Major identify the database system whose WAL is listed. They are zero if unknown. Backups may also
@@ -83,6 +85,53 @@ type Catalog struct {
 	// Segments is sorted by timeline and position.
 	Segments  []Segment
 	Histories map[election.Timeline]History
+	// Waiting is the number of segments that the local server has completed, and that are not in the repository yet.
+	Waiting int
+}
+
+// SinceLastFull returns the newest full backup, followed by all later backups.
+func (c Catalog) SinceLastFull() []Backup {
+	for i, b := range slices.Backward(c.Backups) {
+		if b.Type == Full {
+			return c.Backups[i:]
+		}
+	}
+	return nil
+}
+
+// fullBackupsToReach returns how many of the newest full backups a restore to the given time requires.
+func (c Catalog) fullBackupsToReach(at time.Time) int {
+	n := 1
+	for _, b := range c.Backups {
+		if b.Type == Full && b.Stop.After(at) {
+			n++
+		}
+	}
+	return n
+}
+
+// addArchiveStatus corrects the times of segments that waited for the archiver, and sets Waiting. A status file has the
+// time at which its segment was completed. That of an unarchived segment limits the time of the segment before it.
+func (c *Catalog) addArchiveStatus(dataDir string) {
+	entries, _ := os.ReadDir(dataDir + "/pg_wal/archive_status") // the member may have no data
+	for _, e := range entries {
+		name, status, _ := strings.Cut(e.Name(), ".")
+		tl, number, ok := wal.ParseFileName(name, c.segmentSize())
+		info, err := e.Info()
+		if !ok || err != nil || status != "ready" && status != "done" {
+			continue
+		}
+		i, found := slices.BinarySearchFunc(c.Segments, Segment{Timeline: tl, Start: number * c.segmentSize()},
+			compareSegments)
+		if !found {
+			if i--; status == "ready" {
+				c.Waiting++
+			}
+		}
+		if i >= 0 && c.Segments[i].Timeline == tl && info.ModTime().Before(c.Segments[i].Archived) {
+			c.Segments[i].Archived = info.ModTime().UTC().Truncate(clockResolution)
+		}
+	}
 }
 
 // sort establishes the documented order, and removes segments that are stored twice.

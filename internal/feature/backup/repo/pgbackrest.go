@@ -20,6 +20,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -39,6 +40,14 @@ func (p *pgBackRest) Repos() []string {
 		names = append(names, repo.Name)
 	}
 	return names
+}
+
+func (p *pgBackRest) Location(repo string) string {
+	return p.stanza() + " " + fingerprint(p.settings.PgBackRest.Global, "^"+repo+"-(path|.*-bucket|.*-container)$")
+}
+
+func (p *pgBackRest) Retention() string {
+	return fingerprint(p.settings.PgBackRest.Global, "-retention-")
 }
 
 func (p *pgBackRest) repoOption(repo string) string {
@@ -77,6 +86,12 @@ func (p *pgBackRest) configuration() []byte {
 			options[repo.Name+"-s3-key-type"] = "web-id"
 		}
 	}
+	// A number that the user gives anywhere counts backups, as in pgBackRest's manual, unless it comes with a type.
+	if p.settings.To != "" && p.settings.PgBackRest.Global["repo1-retention-full"] == "" &&
+		os.Getenv("PGBACKREST_REPO1_RETENTION_FULL") == "" {
+		options["repo1-retention-full"] = strconv.Itoa(config.DefaultRetentionDays)
+		options["repo1-retention-full-type"] = "time"
+	}
 	// pgBackRest rejects an option that two files set, so a default must give way to an included file.
 	included, _ := filepath.Glob(filepath.Join(p.settings.PgBackRest.Include, "*.conf"))
 	for _, file := range included {
@@ -84,7 +99,7 @@ func (p *pgBackRest) configuration() []byte {
 		for line := range strings.Lines(string(text)) {
 			name, _, _ := strings.Cut(line, "=")
 			delete(options, strings.TrimSpace(name))
-			delete(options, strings.TrimSpace(name)+"-type") // an explicit key overrides the workload identity
+			delete(options, strings.TrimSpace(name)+"-type") // a default type belongs to the default value
 		}
 	}
 	maps.Copy(options, p.settings.PgBackRest.Global)

@@ -145,6 +145,7 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
 	}
 	c.sort()
+	c.addArchiveStatus(p.local.DataDir)
 	return c, err
 }
 

@@ -36,7 +36,7 @@ type Selection struct {
 	Timeline election.Timeline
 	// EndLSN is the end of the last segment that recovery can read without a gap.
 	EndLSN election.LSN
-	// WALBytes estimates the WAL to replay. For an XID or a name it is an upper bound.
+	// WALBytes is an upper bound for the WAL to replay.
 	WALBytes int64
 }
 
@@ -99,10 +99,10 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 		s.Backup = usable[0]
 	}
 	end := cmp.Or(t.LSN, s.EndLSN)
-	if !t.Time.IsZero() {
-		segments := c.segmentsOn(c.lineage(tl))
-		if i := slices.IndexFunc(segments, func(g Segment) bool { return g.Archived.After(t.Time) }); i >= 0 {
-			end = min(end, segments[i].Start+c.segmentSize())
+	// The time of a segment cannot limit the WAL, because an archiver that lagged stored it long after its commits.
+	for _, b := range c.backupsOn(c.lineage(tl)) {
+		if !t.Time.IsZero() && b.Start.After(t.Time) {
+			end = min(end, b.StopLSN)
 		}
 	}
 	s.WALBytes = int64(max(end, s.Backup.StopLSN) - s.Backup.StartLSN)

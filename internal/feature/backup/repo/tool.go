@@ -4,10 +4,13 @@ package repo
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -46,6 +49,10 @@ type Tool interface {
 	Name() string
 	// Repos returns the names of the repositories. There is at least one.
 	Repos() []string
+	// Location identifies where a repository stores this cluster's files. Other settings do not affect it.
+	Location(repo string) string
+	// Retention identifies the settings that Expire applies.
+	Retention() string
 	// Prepare checks that the program is installed and writes its configuration. The commands below need it; the other
 	// methods call it themselves.
 	Prepare() error
@@ -175,6 +182,14 @@ func (p program) ArchiveCommand() string {
 
 func (p program) RestoreCommand(dataDir string) string {
 	return p.settings.RestoreCommand(p.local.Dir, p.local.Scope, dataDir)
+}
+
+// fingerprint identifies the options whose names match a pattern.
+func fingerprint(options map[string]string, pattern string) string {
+	options = maps.Clone(options)
+	matches := regexp.MustCompile(pattern).MatchString
+	maps.DeleteFunc(options, func(name, _ string) bool { return !matches(name) })
+	return fmt.Sprintf("%.6x", sha256.Sum256(fmt.Append(nil, options)))
 }
 
 // queryValue runs a query on the local server, and scans its only value.

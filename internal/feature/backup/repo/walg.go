@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -30,6 +31,10 @@ type walG struct {
 }
 
 func (w *walG) Repos() []string { return []string{walGRepo} }
+
+func (w *walG) Location(string) string { return fingerprint(w.settings.WALG.Env, "_PREFIX$") }
+
+func (w *walG) Retention() string { return "keep " + strconv.Itoa(w.settings.WALG.Keep) }
 
 func (w *walG) Prepare() error {
 	if err := os.MkdirAll(w.local.Dir, 0o700); err != nil {
@@ -182,7 +187,15 @@ func emptyDataDir(dir string) error {
 }
 
 func (w *walG) Expire(ctx context.Context, _ string) error {
-	_, err := w.run(ctx, nil, "delete", "retain", "FULL", strconv.Itoa(w.settings.WALG.Keep), "--confirm")
+	keep := w.settings.WALG.Keep
+	if keep == 0 {
+		var c Catalog
+		if err := w.listBackups(ctx, &c); err != nil {
+			return err
+		}
+		keep = c.fullBackupsToReach(time.Now().AddDate(0, 0, -config.DefaultRetentionDays))
+	}
+	_, err := w.run(ctx, nil, "delete", "retain", "FULL", strconv.Itoa(keep), "--confirm")
 	return err
 }
 
@@ -196,6 +209,7 @@ func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
 	}
 	c.sort()
+	c.addArchiveStatus(w.local.DataDir)
 	return c, err
 }
 

@@ -18,8 +18,7 @@ type Window struct {
 
 // Interval is a period that is covered by backups and gapless WAL.
 type Interval struct {
-	// From is the end of the first backup. To is when the last segment was archived, which is later than its last
-	// commit if the archiver was lagging.
+	// From is the end of the first backup. To is Segment.Archived of the last segment.
 	From    time.Time    `json:"from"`
 	To      time.Time    `json:"to"`
 	FromLSN election.LSN `json:"from_lsn"`
@@ -40,6 +39,11 @@ type Gap struct {
 // NeedsBackup reports whether the newest archived WAL of the timeline cannot be reached from any backup.
 func (w Window) NeedsBackup() bool {
 	return len(w.Intervals) == 0 || len(w.Gaps) > 0 && w.Gaps[len(w.Gaps)-1].Open
+}
+
+// Includes reports whether recovery can start from the named backup.
+func (w Window) Includes(backup string) bool {
+	return slices.ContainsFunc(w.Intervals, func(v Interval) bool { return slices.Contains(v.Backups, backup) })
 }
 
 // lineage is a timeline with its ancestors, oldest first.

@@ -3,6 +3,8 @@ package repo
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -35,7 +37,8 @@ func (b *builder) wal(tl election.Timeline, first, last, minute int) *builder {
 
 func (b *builder) backup(name string, tl election.Timeline, start, stop, minute float64) *builder {
 	b.Backups = append(b.Backups, Backup{
-		Name: name, Timeline: tl, StartLSN: lsn(start), StopLSN: lsn(stop), Stop: at(minute), SystemID: 7, Major: 15,
+		Name: name, Timeline: tl, StartLSN: lsn(start), StopLSN: lsn(stop), Start: at(minute - 1), Stop: at(minute),
+		Type: Full, SystemID: 7, Major: 15,
 	})
 	return b
 }
@@ -149,8 +152,45 @@ func TestSelect(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
 		}
 	}
-	if s, _ := simple().Select(Target{Time: at(4.5)}, at(100)); s.WALBytes != int64(lsn(6)-lsn(2.1)) || s.EndLSN != lsn(11) {
-		t.Errorf("got %+v, want the WAL until the end of segment 5", s)
+	if s, _ := simple().Select(Target{Time: at(4.5)}, at(100)); s.WALBytes != int64(lsn(7.5)-lsn(2.1)) || s.EndLSN != lsn(11) {
+		t.Errorf("got %+v, want the WAL until the end of the next backup", s)
+	}
+}
+
+// Segments 8 to 12 were completed in the minutes 8 to 12, but the archiver stored segment 10 only in minute 30.
+func TestWindow_EndsWithContentOfLaggingArchive(t *testing.T) {
+	for name, tt := range map[string]struct {
+		status  map[int]string
+		minute  float64
+		waiting int
+	}{
+		"no local server":     {nil, 30, 0},
+		"lagging":             {map[int]string{9: "done", 10: "done", 11: "ready", 12: "ready"}, 10, 2},
+		"segment is recycled": {map[int]string{11: "ready", 12: "ready"}, 11, 2},
+		"caught up":           {map[int]string{10: "done"}, 10, 0},
+	} {
+		c, dir := newCatalog().wal(1, 1, 7, 1).wal(1, 8, 10, 28).backup("A", 1, 2.1, 2.5, 2), t.TempDir()
+		for n, status := range tt.status {
+			file := filepath.Join(dir, "pg_wal", "archive_status", c.fileName(1, lsn(float64(n)))+"."+status)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600),
+				os.Chtimes(file, time.Time{}, at(float64(n)))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.addArchiveStatus(dir)
+		_, err := c.Select(Target{Time: at(tt.minute + 0.5)}, at(100))
+		to := c.Window(0).Intervals[0].To
+		if !to.Equal(at(tt.minute)) || c.Waiting != tt.waiting || !errors.Is(err, ErrNotArchived) {
+			t.Errorf("%s: the window ends at %s with %d waiting segments, and a later target gives %v", name, to, c.Waiting, err)
+		}
+	}
+}
+
+func TestFullBackupsToReach(t *testing.T) {
+	for minute, want := range map[float64]int{1: 3, 5: 2, 9: 1} {
+		if got := simple().fullBackupsToReach(at(minute)); got != want {
+			t.Errorf("minute %v: got %d, want %d", minute, got, want)
+		}
 	}
 }
 

@@ -92,11 +92,26 @@ func (d dumper) dumpLocal(ctx context.Context, report func(feature.Progress)) (d
 		Custom:     settings.Format == "custom",
 		AgentRoles: []string{o.Superuser.Username, o.Replication.Username, o.Rewind.Username},
 	}
-	result, err := d.client.Dump(ctx, source, settings.To, settings.Keep, func(p dump.Progress) {
+	keep := settings.Keep
+	if keep == 0 {
+		all, err := d.client.List(ctx, settings.To)
+		if err != nil {
+			return dump.Result{}, err
+		}
+		keep = defaultKeep(all, time.Now())
+	}
+	result, err := d.client.Dump(ctx, source, settings.To, keep, func(p dump.Progress) {
 		report(feature.Progress{Message: p.Message, Done: p.SQLBytes, Total: p.Expected, Unit: "bytes"})
 	})
 	result.Member = d.host.Member.State().Name
 	return result, err
+}
+
+// defaultKeep returns the number of dumps that retains a new one, the recent ones, and one from before those.
+func defaultKeep(all []dump.Summary, now time.Time) int {
+	return 2 + len(slices.DeleteFunc(all, func(s dump.Summary) bool {
+		return s.Status != dump.Complete || s.StartedAt.Before(now.AddDate(0, 0, -config.DefaultRetentionDays))
+	}))
 }
 
 // checkListed returns an error unless the leader finds a standby's dump. A directory may not be shared.

@@ -1,0 +1,126 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/tokenrotation"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
+	t.Parallel()
+	s := newBackupScenario(t, cluster.Options{}, nil)
+	first := s.waitBackups(1).Repos[0].Backups[0]
+	former := s.waitStable()
+	s.waitOutput("last_full", "store", "get", "pgha/backup")
+	hidden := pgtest.Dir(t)
+	move := func(from, to string) {
+		for _, name := range []string{"archive", "backup"} {
+			s.must(os.Rename(filepath.Join(from, name), filepath.Join(to, name)))
+		}
+	}
+	s.step("archiving fails until the storage is mounted", func(s2 *scenario) {
+		move(s.repo, hidden)
+		s2.mustPghactl("switchover", "--force")
+		s2.patchBackup(map[string]any{"pgbackrest": map[string]any{"global": map[string]any{"process-max": 2}}})
+		leader := s2.waitStable()
+		segment := s2.completeSegment(leader)
+		s2.waitProblem(leader, "may not be mounted")
+		s2.waitProblem(former, "may not be mounted")
+		s2.waitCode(leader, "archiving_failed", true)
+		s2.checkRefused("may not be mounted", "backup", "list")
+		move(hidden, s.repo) // fails if the leader has created a stanza
+
+		s2.archiveNow(leader)
+		s2.waitArchived(segment)
+		if w := s2.overview().Repos[0].Window; len(w.Gaps) > 0 || !w.Includes(first.Name) {
+			s2.Errorf("got the window %+v", w)
+		}
+	})
+	s.step("an emptied repository starts again on request", func(s2 *scenario) {
+		move(s.repo, hidden)
+		s2.Log(s2.mustPghactl("backup", "adopt", "--force"))
+		s2.completeSegment(s2.waitStable())
+		s2.waitBackups(1)
+	})
+}
+
+func TestBackup_RetentionIsATimeAndFreesFullRepository(t *testing.T) {
+	t.Parallel()
+	dir := pgtest.Dir(t)
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256m,mode=0777"); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	s := newBackupScenario(t, cluster.Options{Names: onlyPrimary()}, map[string]any{"to": dir})
+	m := s.waitStable()
+	s.waitBackups(1)
+	s.mustPghactl("backup", "now")
+	s.mustPghactl("backup", "now")
+	if got := s.overview().Repos[0].Backups; len(got) != 3 {
+		t.Fatalf("two requests left the backups %+v", got)
+	}
+
+	if err := os.WriteFile(dir+"/filler", make([]byte, 256<<20), 0o600); err == nil {
+		t.Fatal("the repository is not full")
+	}
+	segment := s.completeSegment(m)
+	s.waitProblem(m, "No space left")
+	s.mustPghactl("edit-config", "--force", "-s", "pgha.backup.pgbackrest.global.repo1-retention-full=1")
+	s.waitOverview("one backup", func(o backup.Overview) bool { return len(o.Repos[0].Backups) == 1 })
+	s.archiveNow(m)
+	s.waitArchived(segment)
+	s.waitCode(m, "backup_repository_unwritable", false)
+}
+
+func TestBackup_OrdinaryRoleCannotHoldLock(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	const admitted = `SELECT string_agg(rolname, ' ' ORDER BY rolname) FROM pg_roles
+		WHERE oid >= 16384 AND has_database_privilege(oid, 'postgres', 'CONNECT')`
+	if got := s.sql(s.waitStable(), admitted); got != "admin pgha_pooler replicator" {
+		t.Errorf("the database postgres admits the roles %s", got)
+	}
+}
+
+func TestBackup_RestoreRevivesNoFormerToken(t *testing.T) {
+	t.Parallel()
+	s := newRestoreScenario(t, cluster.Options{})
+	const former = "pgha1-AAAAAAAAAAAAAAAAAAAAAAAAAA-000000"
+	primary := s.waitStable()
+	setPassword := func(secret string) {
+		s.sql(primary, fmt.Sprintf("ALTER ROLE admin PASSWORD '%s'", tokenrotation.Password(secret, "admin")))
+	}
+	setPassword(former)
+	s.sql(primary, "INSERT INTO orders VALUES (1)")
+	target := s.serverTime(primary)
+	setPassword(s.Secret) // as a rotation does
+	for _, m := range s.Members {
+		s.must(m.WritePrivate(m.SecretFile()+pki.FormerSuffix, []byte(former+"\n")))
+	}
+
+	const query = "SELECT rolpassword FROM pg_authid WHERE rolname = 'admin'"
+	restored := s.standby()
+	s.restore("--to-time", target, "--member", restored.Name)
+	revived := s.sql(restored, query)
+	if !postgres.PasswordMatches(revived, tokenrotation.Password(former, "admin")) {
+		t.Fatal("the restored data lacks the former password")
+	}
+	s.restore("accept")
+	s.waitValue(restored, strings.Replace(query, "rolpassword", "(rolpassword = '"+revived+"')::text", 1), "false")
+	if !postgres.PasswordMatches(s.sql(restored, query), tokenrotation.Password(s.Secret, "admin")) {
+		t.Error("admin does not have the password of the current token")
+	}
+}

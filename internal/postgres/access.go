@@ -42,14 +42,14 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 			problems = append(problems, problem.New(problem.RoleAccessDenied,
 				"password authentication failed for role %s (%s), so %s would fail: "+
 					"the password is wrong or expired, or the role does not exist", role, setting, purpose).
-				WithRemedy("correct the password in this member's configuration and reload the agent, or run "+
-					"ALTER ROLE %s PASSWORD '…' VALID UNTIL 'infinity' (CREATE ROLE if it is missing)",
-					pgx.Identifier{role}.Sanitize()))
+				WithRemedy("on the primary, with the password from this member's configuration: %s; or correct the "+
+					"configuration, and reload the agent", alterRole(role, "PASSWORD '…' VALID UNTIL 'infinity'")))
 		case pg.Code == "42501", pg.Code == "28000" && !itself:
 			problems = append(problems, problem.New(problem.RoleAccessDenied,
 				"role %s (%s) is not allowed to connect to %s, so %s would fail: %s",
 				role, setting, src, purpose, pg.Message).
-				WithRemedy("check pg_hba.conf and the role's attributes on that server"))
+				WithRemedy("check pg_hba.conf on that server; to restore an attribute, run there: %s",
+					alterRole(role, "…")))
 		}
 	}
 	if conn, err := c.sources.connectReplication(ctx, src); err != nil {
@@ -83,6 +83,12 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 				conn.Config().Database, list, role))
 	}
 	return problems
+}
+
+// alterRole returns statements for an operator that change a role. They wait for no standby, because the standbys may
+// need that change in order to connect.
+func alterRole(role, options string) string {
+	return "SET synchronous_commit = local; ALTER ROLE " + pgx.Identifier{role}.Sanitize() + " " + options
 }
 
 // missingPrivileges returns the functions that pg_rewind needs but its role cannot execute.
@@ -190,7 +196,7 @@ func cloneCapacity(ctx context.Context, conn *pgx.Conn) (problems []problem.Prob
 func (c *Checks) ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error) {
 	err = c.status.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx,
-			`SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
+			`SELECT rolname, rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
 			[]string{
 				c.now.Load().Superuser.Username, c.now.Load().Replication.Username, c.now.Load().Rewind.Username,
@@ -202,7 +208,7 @@ func (c *Checks) ExpiringPasswords(ctx context.Context) (problems []problem.Prob
 		_, err = pgx.ForEachRow(rows, []any{&role, &end}, func() error {
 			problems = append(problems, problem.New(problem.PasswordExpiring,
 				"the password of role %s, which members use to connect to each other, expires at %s", role, end).
-				WithRemedy("ALTER ROLE %s VALID UNTIL 'infinity'", role))
+				WithRemedy("on the primary: %s", alterRole(role, "VALID UNTIL 'infinity'")))
 			return nil
 		})
 		return err

@@ -24,9 +24,8 @@ const (
 	archiverInterval = 5 * time.Second
 	obstacleInterval = 10 * time.Second // check for blocked writes
 	settingsInterval = 5 * time.Minute
-	// Logins are tested rarely, because failed ones, and often successful ones, are logged by the server.
-	accessInterval      = time.Hour
-	accessRetryInterval = time.Minute
+	// A changed password has no effect until the next failover, which it then turns into an outage.
+	accessInterval = 45 * time.Second
 	// accessDelay postpones the login test after a change, so that it does not compete with a failover.
 	accessDelay  = 5 * time.Second
 	checkTimeout = 10 * time.Second
@@ -223,11 +222,6 @@ func (c *checks) checkAccess(ctx context.Context, v *election.View, leader elect
 		return ctx.Err() // canceled; the result is meaningless
 	}
 	c.SetProblems("access", problems...)
-	if len(problems) > 0 {
-		c.mu.Lock()
-		c.accessAt = c.Clock() + accessRetryInterval
-		c.mu.Unlock()
-	}
 	return nil
 }
 

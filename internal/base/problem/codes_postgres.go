@@ -196,13 +196,14 @@ func settingsCatalog() Catalog {
 			Code: RoleAccessDenied, Severity: Warning, Title: "role cannot log in or lacks a privilege",
 			Explanation: "A test login failed. Replication, a base backup or `pg_rewind` would fail in the same way " +
 				"when needed.",
-			Action: "Correct the password, `pg_hba.conf` or the role's privileges.",
+			Action: "Correct the password, `pg_hba.conf` or the role's privileges. While commits are blocked, begin a " +
+				"statement with `SET synchronous_commit = local;`.",
 		},
 		{
 			Code: PasswordExpiring, Severity: Warning, Title: "password of a pgha role expires",
 			Explanation: "A role that the members use to connect to each other has a `VALID UNTIL` date that is near " +
 				"or past.",
-			Action: "Run `ALTER ROLE name VALID UNTIL 'infinity'`.",
+			Action: "Run `SET synchronous_commit = local; ALTER ROLE name VALID UNTIL 'infinity'`.",
 		},
 		{
 			Code: RewindUnavailable, Severity: Warning, Title: "pg_rewind cannot be used",

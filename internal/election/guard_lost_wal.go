@@ -58,7 +58,7 @@ func restartedVotesViolation(v *View, t QuorumFailover) string {
 	p, _ := v.Probes.Response(last)
 	vote, _ := c.Vote(last)
 	compared := last == v.Self.Name || notAhead(p.Timeline, p.LSN) || notAhead(vote.Timeline, vote.LSN)
-	if c.Sync.QuorumConfig == nil || compared || holdsFinalWAL(v) || sinceLastVote(v) >= v.Policy.TTL {
+	if c.Sync.QuorumConfig == nil || compared || holdsFinalWAL(v) || waitedForLastLeader(v) >= v.Policy.TTL {
 		return ""
 	}
 	set := lastWaiting(c.Sync.QuorumConfig.Sets)

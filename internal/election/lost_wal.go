@@ -158,7 +158,13 @@ func (v *View) positionTimeout(names ...string) time.Duration {
 // awaitedVoters returns the voters that the last leader still waits for before it leads again, and for how long.
 func awaitedVoters(v *View) (names string, left time.Duration) {
 	_, missing := compareWithVoters(v)
-	left = max(v.Local.Since, v.Store.FailingAt) + v.positionTimeout(missing...) - v.Now
+	since := v.Local.Since
+	registered := func(name string) bool { return v.Store.Cluster.member(name) != nil }
+	// If it has not led since its boot, the wait for absent voters has run during its crash recovery.
+	if v.Fencer.Revision == 0 && !slices.ContainsFunc(missing, registered) {
+		since = min(since, v.Store.SeenAt)
+	}
+	left = max(since, v.Store.FailingAt) + v.positionTimeout(missing...) - v.Now
 	if left <= 0 {
 		return "", 0
 	}
@@ -185,7 +191,22 @@ func (v *View) awaitsLastLeader(votes []Vote, winner Vote) bool {
 	if at, shown := v.shownPosition(last); shown && compareVotes(at, winner) <= 0 {
 		return false
 	}
-	return sinceLastVote(v) < v.positionTimeout(last)
+	return waitedForLastLeader(v) < v.positionTimeout(last)
+}
+
+// waitedForLastLeader returns for how long the last leader has had the chance to show its WAL. For one that is
+// absent, that includes the time in which the voters started, replayed and froze. It begins again when the store or
+// another agent returns, because the last leader's host may have booted at the same moment.
+func waitedForLastLeader(v *View) time.Duration {
+	c, lostAt := &v.Store.Cluster, v.Now
+	switch h := v.LeaderHeartbeat; {
+	case c.member(c.LeaderEpoch.Holder) != nil:
+	case h.Revision != 0 && h.Revision == c.LeaderEpoch.ModRevision:
+		lostAt = h.LastResponseAt
+	case v.Store.Vacancy.Since != 0:
+		lostAt = v.Store.Vacancy.Since
+	}
+	return max(sinceLastVote(v), v.Now-max(lostAt, v.Store.ArrivedAt, v.Store.FailingAt))
 }
 
 // comparisonTime returns the time by which awaitsLastLeader can delay the voters. Their other timeouts begin after it.
@@ -199,7 +220,7 @@ func comparisonTime(v *View) time.Duration {
 // waitForLastLeader returns the plan of a member for which awaitsLastLeader is true.
 func waitForLastLeader(v *View) Plan {
 	last := v.Store.Cluster.LeaderEpoch.Holder
-	left := v.positionTimeout(last) - sinceLastVote(v)
+	left := v.positionTimeout(last) - waitedForLastLeader(v)
 	why := "a voter has restarted since it last replicated, and the last leader " + last +
 		" may have commits that its WAL has lost"
 	if workloadCrashes(v) {

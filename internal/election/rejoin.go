@@ -277,8 +277,8 @@ func cloneOver(v *View, why string) Plan {
 
 func compareBeforeStart(v *View) Plan {
 	switch {
-	case !v.leaderServes() && v.Local.Signal:
-		// It was already a standby, so starting it cannot lose data.
+	case (!v.leaderServes() || v.lost()) && v.Local.Signal:
+		// It was already a standby, so starting it cannot lose data. A failover may need its vote.
 		return waits("the leader is not ready yet", "promotion of the leader", startForReads(v)...)
 	case !v.leaderServes():
 		return waits("the leader is not ready yet", "promotion of the leader")

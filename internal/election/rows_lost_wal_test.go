@@ -1,6 +1,7 @@
 package election
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +16,11 @@ func recovered() View {
 	v.Local.Walsenders = nil
 	v.Probes = Probes{StartedAt: testNow - 120*time.Millisecond, DoneAt: testNow - 100*time.Millisecond}
 	return v
+}
+
+func unregister(v *View, name string) {
+	c := &v.Store.Cluster
+	c.Members = slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Name == name })
 }
 
 func restartedVote(name string, lsn LSN) Vote {
@@ -36,6 +42,8 @@ func lastLeaderRows() []row {
 		}
 	}
 	waited := func(v *View) { v.Local.Since = testNow - testTTL }
+	recoveredSlowly := func(v *View) { v.Store.SeenAt = testNow - testTTL }
+	absent := func(v *View) { unregister(v, "c") }
 	acquires := func(unchecked Timeline) []Action {
 		return []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
 			Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: recovered().Lease,
@@ -52,6 +60,12 @@ func lastLeaderRows() []row {
 		is("a voter is silent", "race.wait_voters", false, vacantWith(100, 0)),
 		is("a voter may have only part of a record", "race.wait_voters", false, vacantWith(100, 8192)),
 		is("a voter stays silent", "race.acquire", false, vacantWith(100, 0, waited), acquires(1)...),
+		is("a voter was absent during the recovery", "race.acquire", false, vacantWith(100, 0, recoveredSlowly, absent),
+			acquires(1)...),
+		is("a registered voter misses a probe", "race.wait_voters", false, vacantWith(100, 0, recoveredSlowly)),
+		is("the host has just booted", "race.wait_voters", false, vacantWith(100, 0, absent, func(v *View) {
+			v.Store.SeenAt = testNow - 2*time.Second
+		})),
 		is("the voters were waived", "race.acquire", false, vacantWith(0, 0, func(v *View) {
 			s := syncOf()
 			s.Waiver = WaiverRequest
@@ -90,12 +104,19 @@ func restartedVoterRows() []row {
 	restarted := func(more func(*View)) func(*View) {
 		return func(v *View) {
 			v.Store.Cluster.Votes[1].Restarted = true
-			v.Local.Freeze.Since = testNow - time.Second
+			v.Local.Freeze.Since, v.Store.ArrivedAt = testNow-time.Second, testNow-2*time.Second
 			v.Probes = Probes{StartedAt: testNow - 120*time.Millisecond, DoneAt: testNow - 100*time.Millisecond}
 			more(v)
 		}
 	}
 	waited := func(v *View) { v.Local.Freeze.Since = testNow - testTTL }
+	absent := func(more func(*View)) func(*View) {
+		return func(v *View) {
+			unregister(v, "a")
+			v.LeaderHeartbeat.LastResponseAt, v.Store.ArrivedAt = testNow-testTTL, testNow-testTTL
+			more(v)
+		}
+	}
 	won := wonFailover(leaderRev, voteOf("b", 100), restartedVote("c", 90))
 	is := func(name string, with func(*View), want []Action) row {
 		r := row{name: name, view: winner(), rule: "freeze.acquire", with: restarted(with), want: want}
@@ -109,6 +130,11 @@ func restartedVoterRows() []row {
 		is("the last leader has more WAL", func(v *View) { setProbe(v, "a", func(p *Probe) { p.LSN = 101 }) }, nil),
 		is("the last leader has no more WAL", func(v *View) { setProbe(v, "a", func(*Probe) {}) }, won),
 		is("the last leader stays silent", waited, won),
+		is("the last leader was absent while the voters started", absent(func(*View) {}), won),
+		is("the last leader is registered", absent(func(v *View) { v.Store.Cluster.Members = winner().Store.Cluster.Members }), nil),
+		is("the last leader may have booted with a voter", absent(func(v *View) { v.Store.ArrivedAt = testNow }), nil),
+		is("the last leader may have waited for the store", absent(func(v *View) { v.Store.FailingAt = testNow - 1 }), nil),
+		is("the last leader has just left", absent(func(v *View) { v.LeaderHeartbeat.LastResponseAt = testNow - time.Second }), nil),
 		is("the workload crashes every primary", func(v *View) {
 			v.Store.Cluster.Votes[1].Restarted, v.Policy.FailoverBackoff = false, time.Minute
 			expireLeader(v)

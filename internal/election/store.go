@@ -27,6 +27,8 @@ type Store struct {
 	FailoverAt Instant
 	// VotedAt is when this agent last observed a new vote of any member, or zero.
 	VotedAt Instant
+	// ArrivedAt is when this agent last observed a new agent process of any member, including its own.
+	ArrivedAt Instant
 	// ResumedAt is when this agent last observed the end of a pause, or zero.
 	ResumedAt Instant
 	// StatusAt is when this agent last wrote the status key. It is reset to zero when a replication slot is created or
@@ -87,7 +89,13 @@ func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollb
 			s.VotedAt = now
 		}
 	}
+	for i := range c.Members {
+		if old := before.member(c.Members[i].Name); old == nil || old.Incarnation != c.Members[i].Incarnation {
+			s.ArrivedAt = now
+		}
+	}
 	if !s.Seen {
+		s.ArrivedAt = now
 		s.Seen, s.SeenAt = true, now
 	}
 	if c.Leader.Present {

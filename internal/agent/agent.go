@@ -217,6 +217,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	holdCancels := func(ctx context.Context) error { return a.server.KeepHoldingCancels(ctx, a.m.ServePermit) }
 	g.Go(func() error { return a.afterFencer(ctx, holdCancels) })
 	g.Go(func() error { return a.m.KeepHeartbeat(ctx) })
+	g.Go(func() error { return a.m.KeepCheckingNetwork(ctx, peer.CheckNetwork) })
 	g.Go(func() error { return a.m.Decide(ctx) })
 	err := g.Wait()
 	a.cancelRuntime()

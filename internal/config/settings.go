@@ -257,8 +257,8 @@ func pghaSettings(d *Dynamic) []setting {
 		{
 			key: "pgha.stall_timeout", topic: topicFailover, editable: true,
 			value: duration{field: &d.StallTimeout, fallback: 15 * time.Second},
-			doc: "How long a primary may be [stalled](../concepts/architecture.md#a-primary-is-stalled) before it is replaced. " +
-				"0 is never, and it takes at least 10 s.",
+			doc: "How long a primary may be [stalled](../concepts/architecture.md#a-primary-is-stalled), or unreachable " +
+				"for its standbys, before it is replaced. 0 is never, and it takes at least 10 s.",
 		},
 		{
 			key: "pgha.failover_backoff", topic: topicFailover, editable: true,

@@ -327,10 +327,20 @@ func waitVotesReason(v *View) string {
 	return fmt.Sprintf("WAL reception is frozen for a failover; %d votes do not reach the quorum", n)
 }
 
+func describeLostLeader(v *View) string {
+	leader := v.Store.Cluster.LeaderEpoch.Holder
+	switch {
+	case v.noLeader():
+		return "the leader " + leader + " is lost"
+	case UnreachableTimedOut(v):
+		return "PostgreSQL on the leader " + leader + " is unreachable"
+	}
+	return "the leader " + leader + " is not responding"
+}
+
 func probeLostLeader(v *View) Plan {
-	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is not responding",
-		"a response from the leader, or a quorum of members that cannot reach it either").wake(min(freezeWake,
-		probeInterval(v)))
+	p := problem(describeLostLeader(v), "a response from the leader, or a quorum of members that cannot reach it either").
+		wake(min(freezeWake, probeInterval(v)))
 	if !lostProbeFresh(v) && !probing(v) {
 		p.Actions = []Action{ProbePeers{}}
 	}

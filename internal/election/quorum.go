@@ -190,7 +190,8 @@ func LostLeader(v View) int64 {
 	return 0
 }
 
-// lost reports whether the holder of the current epoch is unresponsive or is proven to have stopped leading.
+// lost reports whether the holder of the current epoch is unresponsive, unreachable or proven to have stopped
+// leading.
 func (v *View) lost() bool {
 	c := &v.Store.Cluster
 	if c.LeaderEpoch.ModRevision == 0 || c.Leader.Present && c.Leader.ModRevision != c.LeaderEpoch.ModRevision {
@@ -199,8 +200,13 @@ func (v *View) lost() bool {
 	if !c.Leader.Present && vacancyProven(v) {
 		return true
 	}
+	return v.heartbeatsLost() || UnreachableTimedOut(v)
+}
+
+// heartbeatsLost reports whether the holder of the current epoch has failed this member's heartbeats.
+func (v *View) heartbeatsLost() bool {
 	heartbeat := v.LeaderHeartbeat
 	heartbeat.LastResponseAt = max(heartbeat.LastResponseAt, v.Store.SeenAt)
 	timeout := v.Backoff.SilenceTimeout(v.Now, &v.Policy)
-	return heartbeat.Revision == c.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, timeout)
+	return heartbeat.Revision == v.Store.Cluster.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, timeout)
 }

@@ -173,13 +173,14 @@ var freezeRules = []rule{
 					freezeNow(v),
 				).wake(freezeWake)
 			}
-			return problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is lost; freezing WAL reception to start a failover", "", freezeNow(v)).wake(freezeWake)
+			return problem(describeLostLeader(v)+"; freezing WAL reception to start a failover", "", freezeNow(v)).wake(freezeWake)
 		},
 	},
 	{
 		id: "freeze.probe",
-		doc: "A synchronous standby gets no response from the leader. It repeatedly probes the other members to " +
-			"find out whether they have lost the leader too (hazard 19).",
+		doc: "A synchronous standby gets no response from the leader, or could not reach its server for " +
+			"`pgha.stall_timeout`. It repeatedly probes the other members to find out whether they have lost the " +
+			"leader too (hazard 19).",
 		when: func(v *View) bool {
 			// Waiting for the responses must not delay an operator's request.
 			idle := len(v.Commands) == 0 && v.Store.Cluster.Failover.IsZero() && v.Store.Cluster.Leader.Present

@@ -20,6 +20,8 @@ type View struct {
 	Fencer          Fencer
 	// LeaderHeartbeat is the state of this member's heartbeats to the leader.
 	LeaderHeartbeat LeaderHeartbeat
+	// Unreachable is the result of this member's checks of the network path to the leader's server.
+	Unreachable Unreachable
 	// Backoff lengthens timeouts after repeated failovers.
 	Backoff FailoverBackoff
 	// Failsafe is the last round of failsafe promises that this leader requested.

@@ -56,7 +56,8 @@ type Reporter interface {
 // parts, each of which depends only on parts that are listed before it.
 type Member struct {
 	*shared
-	hooks Hooks
+	hooks       Hooks
+	unreachable election.Unreachable
 
 	steps        *stepRunner
 	storeView    *storeView
@@ -170,6 +171,7 @@ func (m *Member) View(v *election.View) {
 	}
 	v.LeaseReplacedAt = m.facts.ReplacedAt
 	v.LeaderHeartbeat = m.heartbeats.state
+	v.Unreachable = m.unreachable
 	v.Failsafe = m.facts.Promises.Snapshot(leadership, &m.facts.Known.Cluster)
 	v.Racing = m.leaderKey.race.Open()
 	v.Job = m.facts.Job
@@ -244,6 +246,9 @@ func (m *Member) recordSnapshot(
 	m.leaderKey.race.Moved(c.LeaderEpoch.ModRevision)
 	settings = also(Stored{before, back, m.storeView.takeConfig(config, &before, back, leads)})
 	m.facts.noteMissedSlots(m.rt.Now())
+	if before.Leader != c.Leader { // the new leader's first commits may wait for this standby
+		m.steps.follow.failures, m.steps.follow.after = 0, 0
+	}
 	another = before.Leader != c.Leader || before.Failover != c.Failover
 	return settings, another
 }

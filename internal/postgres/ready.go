@@ -2,10 +2,12 @@ package postgres
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -126,20 +128,59 @@ func PingNotify(ctx context.Context, network, addr string, accepted func()) erro
 	}
 	defer conn.Close() //nolint:errcheck // the probe has nothing to flush
 	accepted()
+	if _, err := requestTLS(ctx, conn); err != nil {
+		return fmt.Errorf("could not ping PostgreSQL: %w", err)
+	}
+	return nil
+}
+
+// requestTLS sends an SSLRequest, and reports whether the server has accepted it.
+func requestTLS(ctx context.Context, conn net.Conn) (accepted bool, err error) {
 	// Interrupt the read when ctx expires or is canceled.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if _, err := conn.Write([]byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}); err != nil {
-		return fmt.Errorf("could not ping PostgreSQL: %w", errors.Join(err, ctx.Err()))
+		return false, errors.Join(err, ctx.Err())
 	}
 	var response [1]byte
 	if _, err := io.ReadFull(conn, response[:]); err != nil {
-		return fmt.Errorf("could not ping PostgreSQL: %w", errors.Join(err, ctx.Err()))
+		return false, errors.Join(err, ctx.Err())
 	}
 	switch response[0] {
 	case 'S', 'N', 'E': // SSL accepted, SSL refused, or an error message
+		return response[0] == 'S', nil
+	}
+	return false, fmt.Errorf("%s responded with byte %#x and is not a PostgreSQL server", conn.RemoteAddr(), response[0])
+}
+
+// CheckNetwork returns an error if the server at host:port cannot be used because of the network: no connection can be
+// made, or small packets pass and large ones do not. The latter is tested only if the server offers TLS. The timeout
+// applies to each of the two tests.
+//
+// CheckNetwork does not log in. A server that is slow, hung or full passes, and so does a name that does not resolve.
+func CheckNetwork(ctx context.Context, addr string, timeout time.Duration) error {
+	small, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	conn, err := (&net.Dialer{KeepAlive: -1}).DialContext(small, "tcp", addr)
+	if _, unresolved := errors.AsType[*net.DNSError](err); unresolved {
 		return nil
 	}
-	return fmt.Errorf("could not ping PostgreSQL: %s responded with byte %#x and is not a PostgreSQL server", addr,
-		response[0])
+	if err != nil {
+		return err
+	}
+	// The unused protocol names make the first message of the handshake larger than an Ethernet frame.
+	session := tls.Client(conn, &tls.Config{
+		NextProtos:         append(slices.Repeat([]string{strings.Repeat("x", 255)}, 8), "postgresql"),
+		InsecureSkipVerify: true, //nolint:gosec // no data is exchanged
+	})
+	defer session.Close() //nolint:errcheck // the probe has nothing to flush
+	if accepted, _ := requestTLS(small, conn); !accepted || small.Err() != nil {
+		return nil
+	}
+	large, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if errors.Is(session.HandshakeContext(large), context.DeadlineExceeded) {
+		return fmt.Errorf("%s responds to small packets, but the TLS handshake timed out", addr)
+	}
+	return nil
 }

@@ -82,6 +82,28 @@ func TestPing_RecognizesPostgreSQL(t *testing.T) {
 	}
 }
 
+func TestCheckNetwork_BlamesOnlyTheNetwork(t *testing.T) {
+	hung, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	for name, tt := range map[string]struct {
+		addr  string
+		fails bool
+	}{
+		"without TLS":        {fakePort(t, "N"), false},
+		"cannot fork":        {fakePort(t, "Ecould not fork"), false},
+		"ends the handshake": {fakePort(t, "S"), false},
+		"hung":               {hung.Addr().String(), false},
+		"refused":            {pgtest.FreeAddress(t), true},
+	} {
+		if err := CheckNetwork(t.Context(), tt.addr, time.Second); (err != nil) != tt.fails {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
 func BenchmarkPing(b *testing.B) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -98,6 +98,33 @@ func (m *Member) CutReplication() error {
 	return nil
 }
 
+// Firewall selects the packets that FilterMembers drops.
+type Firewall int
+
+// Kinds of firewall.
+const (
+	ServerPort     Firewall = iota // all packets to PostgreSQL's port
+	NewConnections                 // attempts to connect to any port
+	LargePackets                   // packets above 1,400 bytes, in both directions
+)
+
+// FilterMembers drops some of the packets between this member and the other members. Clients are not affected. Heal
+// reverts it.
+func (m *Member) FilterMembers(f Firewall) (err error) {
+	match := map[Firewall][]string{
+		ServerPort:     {"-p", "tcp", "--dport", strconv.Itoa(m.PGPort)},
+		NewConnections: {"-p", "tcp", "--syn"},
+		LargePackets:   {"-m", "length", "--length", "1401:65535"},
+	}[f]
+	for _, other := range m.c.Others(m) {
+		err = errors.Join(err, m.filter(Incoming, append([]string{"-s", other.Address}, match...)...))
+		if f == LargePackets { // on output, the kernel would report the drop to the sender
+			err = errors.Join(err, other.filter(Incoming, append([]string{"-s", m.Address}, match...)...))
+		}
+	}
+	return err
+}
+
 func (m *Member) filter(d Direction, match ...string) error {
 	if m.host == nil {
 		return fmt.Errorf("the cluster is not in network namespaces")

@@ -59,6 +59,7 @@ func waits() []wait {
 		{row: "Crash recovery of a standby", test: "TestRecoveryActivity_NamesCurrentSegment"},
 		{row: "Repeated crashes", test: "TestHealth_CrashLoopMovesLeadershipOnce"},
 		{row: "Stalled primary", limits: "postgres.stallProbeTimeout", test: "TestStall_HungServerIsReplaced"},
+		{row: "Check of the primary's port"},
 		{row: "Test session"},
 		{row: "Search for the setting"},
 		{row: "Cascading standby"},

@@ -123,6 +123,9 @@ func (a *agent) configure() {
 		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots},
 		Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause, MayRestore: cfg.Features,
 	}
+	if cfg.ClosedPorts {
+		p.StallTimeout = 15 * time.Second
+	}
 	if cfg.Health {
 		p.StallTimeout = 8 * time.Second
 		p.FailoverBackoff = 5 * time.Minute
@@ -164,6 +167,9 @@ func (a *agent) startLoops() {
 		})
 	})
 	a.observer = a.spawn(func(*task) { _ = a.KeepObserving(a.ctx()) })
+	if a.w.cfg.ClosedPorts {
+		a.spawn(func(*task) { _ = a.KeepCheckingNetwork(a.ctx(), adapter{a}.checkNetwork) })
+	}
 	if a.w.cfg.Health {
 		a.spawn(func(*task) { _ = a.KeepCheckingProgress(a.ctx(), &stallProbe{agent: a}) })
 	}

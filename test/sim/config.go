@@ -69,6 +69,8 @@ type Config struct {
 	SyncTasks bool // see the seed flag of the same name
 	Health    bool // see the seed flag of the same name
 
+	ClosedPorts bool // see the seed flag of the same name
+
 	// Refusals makes a node refuse heartbeats while it runs neither an agent nor a server. Firewalls makes a cut link
 	// refuse them too, although the leader is alive.
 	Refusals, Firewalls bool
@@ -141,6 +143,8 @@ const (
 	Refusals = 1 << 45
 	// LostWAL makes one member at a time lose the end of its WAL in a crash. It replaces the other faults.
 	LostWAL = 1 << 44
+	// ClosedPorts puts firewalls in front of the servers, and makes the standbys check their path to the primary.
+	ClosedPorts = 1 << 42
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -198,6 +202,9 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 	}
 	if seed&Health != 0 {
 		c.addHealth(e)
+	}
+	if c.ClosedPorts = seed&ClosedPorts != 0; c.ClosedPorts {
+		c.Kinds = append(c.Kinds, weighted{"close port", 3 + e.rng.IntN(6)})
 	}
 	if seed&Paused != 0 {
 		c.Kinds = append(c.Kinds, weighted{"pause", 3 + e.rng.IntN(6)})

@@ -92,7 +92,7 @@ func (s adapter) CanRewind(_ context.Context, v *election.View, act election.Rew
 
 // reads reports whether n can connect to the server of o.
 func (n *node) reads(o *node) bool {
-	return o != nil && o != n && o.power && !o.pg.halted() && n.w.net.both(n.index, o.index) &&
+	return o != nil && o != n && o.power && !o.pg.halted() && n.connects(o) &&
 		(o.pg.state == srvPrimary && !o.pg.local || o.pg.state == srvStandby)
 }
 

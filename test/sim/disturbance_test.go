@@ -20,6 +20,7 @@ func shippedConfig(seed uint64) Config {
 	d, cfg := config.DefaultDynamic(), FaultFree(3)
 	cfg.TTL, cfg.LoopWait = d.TTL, d.LoopWait
 	cfg.Failsafe, cfg.Refusals = true, true
+	cfg.ClosedPorts = true
 	cfg.Drift = 20
 	modes := []election.SyncMode{election.SyncQuorum, election.SyncQuorum, election.SyncOn, election.SyncOff}
 	cfg.Sync = election.SyncPolicy{Mode: modes[seed%4], Nodes: 1, FailoverTimeout: d.FailoverTimeout, Strict: true}

@@ -263,6 +263,8 @@ func (w *World) injectRare(kind string, n, other *node) {
 		w.injectFeature(kind)
 	case "crash loop", "refuse sessions", "misconfigure", "degrade", "stall disk":
 		w.injectHealth(kind, n)
+	case "close port":
+		w.closePorts(n)
 	case "lose WAL":
 		w.loseWAL(n, other)
 	case "pause":

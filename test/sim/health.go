@@ -21,6 +21,8 @@ type health struct {
 	// pipe, and so appears to hang.
 	stalledDisk int
 	indirect    bool
+	// closedPort counts the firewalls that drop new connections to the server, and cutPort those that drop all packets.
+	closedPort, cutPort int
 }
 
 // addHealth adds the faults, and replicatefrom tags that may form chains and cycles.

@@ -113,7 +113,8 @@ func (st *stream) deliver() {
 		return
 	}
 	w := st.from.w
-	if !w.net.both(st.from.n.index, st.to.n.index) || st.from.halted() || st.to.halted() {
+	cut := !w.net.both(st.from.n.index, st.to.n.index) || st.from.n.health.cutPort > 0
+	if cut || st.from.halted() || st.to.halted() {
 		const again = 400 * time.Millisecond
 		if st.stuck += again; st.stuck > w.cfg.WalTimeout {
 			w.note(st.to.n.index, "stream from %s breaks", st.from.n.name)

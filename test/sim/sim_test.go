@@ -226,6 +226,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
 	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
 	all += tryFresh(t, "seeds with refused connections", first|Refusals, seeds/8)
+	all += tryFresh(t, "seeds with closed ports", first|ClosedPorts, seeds/8)
 	all += tryFresh(t, "seeds on the document store", first|Document, seeds/8)
 	all += tryFresh(t, "seeds with rollbacks of the document store", first|Document|Moved, seeds/32)
 	all += tryFresh(t, "seeds with lost renewals", first|Document|LostRenewals, seeds/16)

@@ -168,7 +168,7 @@ func (st *stream) carry(d, timeout time.Duration, take func()) {
 		case st.over() || !st.from.n.power:
 		case st.from.halted():
 			st.carry(again, timeout, take)
-		case w.net.open(st.to.n.index, st.from.n.index):
+		case w.net.open(st.to.n.index, st.from.n.index) && st.from.n.health.cutPort == 0:
 			take()
 		case timeout <= 0:
 			st.ended = true

@@ -153,6 +153,9 @@ func (t *Tracker) observeLeader(v *election.View, p *election.Plan) {
 	if !running {
 		o.estimate = cmp.Or(o.estimate, v.Now)
 	}
+	if election.UnreachableTimedOut(v) {
+		o.estimate = cmp.Or(o.estimate, v.Unreachable.Since)
+	}
 	if unreachable {
 		o.estimate, o.detected = cmp.Or(o.estimate, v.LeaderHeartbeat.LastResponseAt, v.Now), cmp.Or(o.detected, v.Now)
 	}

@@ -136,3 +136,12 @@ func (c *LeaderHeartbeat) pingOnce(ctx context.Context, leader election.Member) 
 	defer c.accepted.CompareAndDelete(addr, &source)
 	return c.pingServer(ctx, addr, func() { c.accepted.Store(addr, &source) })
 }
+
+// CheckNetwork implements member.NetworkCheck.
+func CheckNetwork(ctx context.Context, m election.Member) error {
+	source, err := postgres.ParseSource(m.Name, m.ConnURL)
+	if err != nil {
+		return err
+	}
+	return postgres.CheckNetwork(ctx, net.JoinHostPort(source.Host, source.Port), election.NetworkCheckInterval)
+}

@@ -151,6 +151,7 @@ func (c *sessionCheck) ReportHealth(v *election.View) {
 	c.SetProblems("blocked session", blockedSessionProblems(v)...)
 	c.SetProblems("failovers", backoffProblems(v)...)
 	c.SetProblems("stall", stallProblems(v)...)
+	c.SetProblems("network", unreachableProblems(v)...)
 	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone &&
 		!v.Policy.Pause &&
 		c.reported != s.Since {

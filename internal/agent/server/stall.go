@@ -56,3 +56,12 @@ func stallProblems(v *election.View) []problem.Problem {
 		WithRemedy("%s; pghactl why shows when a failover follows", remedy).
 		WithField("stalled_seconds", (s.CheckedAt - s.Since).Seconds())}
 }
+
+func unreachableProblems(v *election.View) []problem.Problem {
+	if !election.ReportsUnreachable(v) {
+		return nil
+	}
+	return []problem.Problem{problem.New(problem.LeaderUnreachable, "could not reach PostgreSQL on the leader %s: %s",
+		v.Store.Cluster.Leader.Name, v.Unreachable.Cause).
+		WithRemedy("check the firewalls and the MTU between the hosts")}
+}

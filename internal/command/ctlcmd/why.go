@@ -216,7 +216,7 @@ func printFailoverState(w io.Writer, state admin.FailoverState) {
 	}
 	if state.LostLeader != 0 {
 		paragraph(w, "  leader lost  ", fmt.Sprintf(
-			"neither the agent nor PostgreSQL of the leader (revision %d) responds", state.LostLeader))
+			"PostgreSQL on the leader (revision %d) is down or unreachable", state.LostLeader))
 	}
 	if state.PromiseMS > 0 {
 		paragraph(w, "  promised  ", fmt.Sprintf(

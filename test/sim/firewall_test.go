@@ -1,0 +1,80 @@
+package sim
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+// newShippedWorld returns a converged cluster with the default settings in the mode that the seed selects, and its leader.
+func newShippedWorld(t *testing.T, seed uint64) (*World, *node) {
+	t.Helper()
+	cfg := shippedConfig(seed)
+	cfg.WalTimeout = time.Minute
+	w := NewWorld(seed, cfg, true)
+	t.Cleanup(w.Close)
+	settledLeader(t, w)
+	w.run(cfg.TTL + w.between(0, 5*time.Second))
+	return w, settledLeader(t, w)
+}
+
+func TestClosedPort_VotersReplacePrimary(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(24) {
+		w, old := newShippedWorld(t, seed)
+		repair := old.closePort(seed/4%2 == 0)
+		replaced := func() bool { return w.checks.holder != old.name && w.checks.holder != "" }
+		if w.runUntil(14*time.Second, replaced) {
+			t.Fatalf("seed %d: the primary was replaced before the stall timeout\n%s", seed, lastLines(w.trace, 60))
+		}
+		asynchronous := seed%4 == 3 // a failover would lose the commits of the clients that still reach the primary
+		if w.runUntil(8*time.Second, replaced) == asynchronous {
+			t.Fatalf("seed %d: replaced within 22 s: %t\n%s", seed, asynchronous, lastLines(w.trace, 60))
+		}
+		repair()
+		if settledLeader(t, w); w.Lost != 0 {
+			t.Errorf("seed %d: %d commits were lost", seed, w.Lost)
+		}
+	}
+}
+
+// The primary is not the only member that the standbys cannot reach, so a failover would not help.
+func TestClosedPort_OnSeveralHostsKeepsPrimary(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(16) {
+		w, leader := newShippedWorld(t, seed)
+		epoch := w.store.decoded().LeaderEpoch.Epoch
+		for i := range 2 + int(seed/4%2) {
+			w.nodes[(leader.index+i)%3].closePort(seed/8 == 0)
+		}
+		if w.runUntil(3*time.Minute, func() bool { return w.store.decoded().LeaderEpoch.Epoch != epoch }) {
+			t.Fatalf("seed %d: the leader has changed\n%s", seed, lastLines(w.trace, 60))
+		}
+	}
+}
+
+// Hazards 28 and 30 need one ttl after a power cut. The start of the servers and the votes must not add to it.
+func TestColdBoot_TwoHostsWaitOneTTL(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(12) {
+		w, leader := newShippedWorld(t, seed*4)
+		epoch := w.store.decoded().LeaderEpoch.Epoch
+		w.store.stop()
+		for _, n := range w.nodes {
+			n.powerOff()
+		}
+		w.run(time.Minute)
+		w.store.recover()
+		for i := range 2 { // both standbys, or the leader and one standby
+			w.nodes[(leader.index+i+int(seed%2))%3].powerOn()
+		}
+		elected := func() bool { return w.store.decoded().LeaderEpoch.Epoch != epoch }
+		reach(t, w, 5*time.Second, "both agents", func() bool {
+			return !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.power && (n.agent == nil || !n.agent.alive) })
+		})
+		if w.runUntil(w.cfg.TTL-time.Second, elected) {
+			t.Fatalf("seed %d: the election did not wait for the third member\n%s", seed, lastLines(w.trace, 60))
+		}
+		reach(t, w, 2500*time.Millisecond, "an election", elected)
+	}
+}

@@ -50,8 +50,9 @@ func (s *runner) configureProduction() error {
 	s.soak = &soak{repository: repository, Operations: map[string]*tally{}, Resources: map[string]*series{}}
 	declared := filepath.Join(s.c.Dir, "declaration.yml")
 	config.MergePatch(o.DCS, map[string]any{"pgha": map[string]any{"backup": map[string]any{
-		"to":         repository,
-		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "lz4"}}, // needs little processor time
+		"to": repository,
+		// lz4 needs little processor time. With the default retention, no backup would expire during a run.
+		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "lz4", "repo1-retention-full": 2}},
 		"verify":     map[string]any{"database": "shop", "probe": "SELECT count(*) = 1000 FROM public.items"},
 	}}})
 	// Without this operation, a run does not need pgha-dump, which takes minutes to compile.

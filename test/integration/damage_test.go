@@ -216,9 +216,10 @@ func TestDamage_SessionCannotForgeEvidence(t *testing.T) {
 
 func TestDamage_BackupReportsPagesAndKeepsOlderBackups(t *testing.T) {
 	t.Parallel()
-	dir := pgtest.Dir(t)
+	section := map[string]any{"to": pgtest.Dir(t)}
+	cluster.Section(section, "pgbackrest", "global")["repo1-retention-full"] = 2
 	s := newScenario(t, cluster.Options{
-		Config: func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = dir },
+		Config: func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = section },
 	})
 	sound := s.waitBackups(1).Repos[0].Backups[0]
 	primary := s.waitStable()

@@ -285,7 +285,10 @@ func makePublicDir(dir string) error {
 	if exists(dir) {
 		return nil
 	}
-	if err := cmp.Or(makePublicDir(filepath.Dir(dir)), os.Mkdir(dir, 0o700)); err != nil {
+	if err := makePublicDir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
 	return os.Chmod(dir, 0o755) //nolint:gosec // each file has its own permissions

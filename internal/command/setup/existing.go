@@ -63,8 +63,10 @@ func existingPlan(o Options) (_ *plan, err error) {
 			"remove the section pgha.poolers to replace them\n"+manualPoolerHint)
 	}
 	const edit = "to change the setting, edit the file"
-	return p, cmp.Or(
-		p.adopt(choices, o.Config),
+	if err := p.adopt(choices, o.Config); err != nil {
+		return p, err
+	}
+	return p, cmp.Or( // these are independent, and change only the plan
 		p.adoptClients(o),
 		p.prepareAppRole(),
 		p.checkRestoreResumes(c),

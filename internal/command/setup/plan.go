@@ -84,7 +84,10 @@ func basePlan(o Options) *plan {
 func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
 	p := basePlan(o)
 	p.Proxy = true
-	if err := cmp.Or(p.useToken(), p.prepareAppRole()); err != nil {
+	if err := p.useToken(); err != nil {
+		return nil, err
+	}
+	if err := p.prepareAppRole(); err != nil {
 		return nil, err
 	}
 	if p.Address, p.EtcdListen, err = locate(ctx, p.Options, m); err != nil {

@@ -1,8 +1,8 @@
 package setup
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"path/filepath"
 	"regexp"
@@ -106,7 +106,7 @@ func (p *plan) seatChanges(ctx context.Context) (changes []change) {
 	active := p.startsUnits() && unitIs(ctx, "pgha-etcd", "active")
 	if active && (readmit || !p.voter) {
 		changes = append(changes, change{"Stopped pgha-etcd, which is no member.", func() error {
-			return cmp.Or(systemctl(ctx, "", "disable", "pgha-etcd").apply(), stopEtcdNow(ctx))
+			return errors.Join(systemctl(ctx, "", "disable", "pgha-etcd").apply(), stopEtcdNow(ctx))
 		}})
 		active = false
 	}

@@ -281,7 +281,10 @@ func (p *plan) witnessChanges(ctx context.Context) (changes []change, _ error) {
 	}
 	if p.newSecret && p.startsUnits() {
 		changes = append(changes, change{"Restarted pgha-etcd with the new secret.", func() error {
-			return cmp.Or(stopEtcdNow(ctx), systemctl(ctx, "", "start", "pgha-etcd").apply())
+			if err := stopEtcdNow(ctx); err != nil {
+				return err
+			}
+			return systemctl(ctx, "", "start", "pgha-etcd").apply()
 		}})
 	}
 	if p.existing != nil && p.Join {

@@ -117,11 +117,17 @@ func New(o Options) (*Agent, error) {
 		return nil, errors.New("could not create agent: Config, Store, Postgres and Log are required")
 	}
 	a := assemble(context.Background(), o)
-	a.server.Restore(o.Config)
-	a.successions.load()
+	if err := a.restore(); err != nil {
+		a.cancelRuntime()
+		return nil, err
+	}
 	a.restarts.next.Store(loadSchedule(o.Postgres.Options().StateDir, o.Log))
 	a.publish()
 	return a, nil
+}
+
+func (a *Agent) restore() error {
+	return errors.Join(a.server.Restore(a.opt.Config), a.successions.load())
 }
 
 // assemble connects the components of an Agent without reading any saved state.

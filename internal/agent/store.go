@@ -51,4 +51,4 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 var _ member.FencerClient = (*fencer.Client)(nil)
 
 // KnownStore returns the ID of the etcd cluster that an agent with this state directory used last, or 0 if unknown.
-func KnownStore(stateDir string) uint64 { return server.KnownStore(stateDir) }
+func KnownStore(stateDir string) (uint64, error) { return server.KnownStore(stateDir) }

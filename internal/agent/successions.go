@@ -46,12 +46,14 @@ type successions struct {
 }
 
 // load restores the state of the previous agent process, unless it belongs to another cluster.
-func (s *successions) load() {
+func (s *successions) load() error {
 	var kept savedSuccessions
-	if s.agent.pg.Data.LoadJSON(successionsFile, &kept) == nil && kept.Scope == s.agent.opt.Config.Scope {
+	err := server.LoadState(s.agent.pg.Options().StateDir, successionsFile, &kept)
+	if err == nil && kept.Scope == s.agent.opt.Config.Scope {
 		maps.Copy(s.peers, kept.Peers)
 		s.agent.facts.With(func(f *server.Facts) { f.Known.History = kept.History })
 	}
+	return err
 }
 
 // notePeers records the addresses of the registered members, and forgets those that have long been absent.

@@ -93,8 +93,8 @@ type slotUse struct{ Here, Never bool }
 
 // loadSlotUsers treats the saved members as having just departed. Otherwise a restarted agent would mistake the slot of
 // an absent member for an unmanaged one, and never drop it.
-func (f *Facts) loadSlotUsers(stateDir, self string) {
-	f.slots.uses = loadState[map[string]slotUse](stateDir, slotUsersFile)
+func (f *Facts) loadSlotUsers(stateDir, self string) error {
+	err := LoadState(stateDir, slotUsersFile, &f.slots.uses)
 	for name, use := range f.slots.uses {
 		m := election.Member{Name: name, Tags: election.Tags{NoStream: use.Never}}
 		if use.Here {
@@ -102,6 +102,7 @@ func (f *Facts) loadSlotUsers(stateDir, self string) {
 		}
 		f.Known.Departed = append(f.Known.Departed, election.DepartedMember{Member: m, Since: f.Clock()})
 	}
+	return err
 }
 
 // slotUsers returns the members to save, by slot name. It omits those that departed long ago and no longer have a slot.

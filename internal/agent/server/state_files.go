@@ -4,6 +4,9 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,9 +14,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
@@ -35,18 +38,25 @@ const (
 	createdSlotsFile = "permanent_slots.json"
 )
 
-// loadState reads a state file. It returns the zero value if the file cannot be read.
-func loadState[T any](stateDir, name string) (known T) {
-	b, err := os.ReadFile(filepath.Join(stateDir, name))
-	if err != nil || json.Unmarshal(b, &known) != nil {
-		var nothing T
-		return nothing
+// LoadState reads a state file into known, which stays unchanged if the file does not exist.
+func LoadState(dir, name string, known any) error {
+	path := filepath.Join(dir, name)
+	b, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(b, known)
 	}
-	return known
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return errhint.With(fmt.Errorf("could not read the state file %s: %w", path, err),
+		"make the file readable for the agent; if it is damaged, remove it while the cluster has a leader")
 }
 
 // KnownStore returns the ID of the etcd cluster last used with this state directory, or zero.
-func KnownStore(stateDir string) uint64 { return loadState[uint64](stateDir, storeFile) }
+func KnownStore(stateDir string) (id uint64, err error) {
+	err = LoadState(stateDir, storeFile, &id)
+	return id, err
+}
 
 // StateKeeper writes a file in the state directory durably.
 type StateKeeper interface {
@@ -62,21 +72,30 @@ func saveState(pg StateKeeper, name string, known any) error {
 	return pg.SaveState(name, b)
 }
 
-// cachedDynamic returns the last dynamic configuration used by pgha or Patroni on this host, or nil. Without it, an
-// invalid /config would turn synchronous replication off when the agent restarts.
-func cachedDynamic(o postgres.Options) json.RawMessage {
-	if raw := loadState[json.RawMessage](o.StateDir, dynamicFile); len(raw) > 0 {
-		return raw
+// loadDynamic restores the last dynamic configuration used by pgha or Patroni on this host. Without it, an invalid
+// /config would turn synchronous replication off when the agent restarts.
+func (f *Facts) loadDynamic(o postgres.Options) error {
+	var patronis json.RawMessage
+	if err := LoadState(o.StateDir, dynamicFile, &f.RawConfig); err != nil {
+		return err
 	}
-	if KnownStore(o.StateDir) != 0 {
-		return nil // ours was removed deliberately, and Patroni's file is older
+	err := LoadState(o.DataDir, patroniDynamicFile, &patronis)
+	if len(patronis) == 0 { // otherwise a save is due, which removes Patroni's file
+		f.saved.config = f.RawConfig
 	}
-	return loadState[json.RawMessage](o.DataDir, patroniDynamicFile)
+	if len(f.RawConfig) > 0 || f.saved.store != 0 { // Patroni's file is older, even if ours was removed deliberately
+		return nil
+	}
+	f.RawConfig = patronis
+	return err
 }
 
-// KnownDynamic returns the dynamic configuration that the agent last used on this host, or else the initial one.
+// KnownDynamic returns the dynamic configuration that the agent last used on this host, or else the initial one. It
+// serves to tune etcd, which must start without it; the agent reports an unreadable file.
 func KnownDynamic(c *config.Config) config.Dynamic {
-	return firstDynamic(c, loadState[json.RawMessage](c.Pgha.StateDir, dynamicFile))
+	var raw json.RawMessage
+	_ = LoadState(c.Pgha.StateDir, dynamicFile, &raw)
+	return firstDynamic(c, raw)
 }
 
 // savedState mirrors the state files.
@@ -96,13 +115,15 @@ type savedLeaderEpoch struct {
 func epochPath(c *config.Config) string { return c.Namespace + "/" + c.Scope }
 
 // loadLeaderEpoch restores the saved epoch, so that the first snapshot of the store is checked for a rollback.
-func (f *Facts) loadLeaderEpoch(stateDir string, c *config.Config) {
-	if kept := loadState[savedLeaderEpoch](stateDir, epochFile); kept.Path == epochPath(c) {
-		f.saved.epoch = kept.LeaderEpoch
-		f.Known.Cluster.LeaderEpoch = kept.LeaderEpoch
-		f.Known.Revision = kept.LeaderEpoch.ModRevision
-		f.Known.KeyAtStop = loadState[election.Leader](stateDir, keyAtStopFile)
+func (f *Facts) loadLeaderEpoch(stateDir string, c *config.Config) error {
+	var kept savedLeaderEpoch
+	if err := LoadState(stateDir, epochFile, &kept); err != nil || kept.Path != epochPath(c) {
+		return err
 	}
+	f.saved.epoch = kept.LeaderEpoch
+	f.Known.Cluster.LeaderEpoch = kept.LeaderEpoch
+	f.Known.Revision = kept.LeaderEpoch.ModRevision
+	return LoadState(stateDir, keyAtStopFile, &f.Known.KeyAtStop)
 }
 
 // SaveKeyAtStop records a leader key that the exiting agent could not release, so that the next agent process can.
@@ -197,29 +218,25 @@ func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 }
 
 // Restore applies c and loads what the previous agent process saved in the state directory. Call it before Run.
-func (s *Server) Restore(c *config.Config) {
+// It returns an error if a file exists but cannot be read.
+func (s *Server) Restore(c *config.Config) error {
 	f, stateDir := s.facts, s.pg.Options().StateDir
+	err := LoadState(stateDir, storeFile, &f.saved.store)
 	// otherwise the saved state belongs to another cluster
-	if held, err := s.pg.Data.State(); err == nil && held == datadir.Cluster {
-		f.RawConfig = cachedDynamic(s.pg.Options())
-		f.saved.config = loadState[json.RawMessage](stateDir, dynamicFile) // Patroni's file has yet to be saved as ours
-		if len(loadState[json.RawMessage](s.pg.Options().DataDir, patroniDynamicFile)) > 0 {
-			f.saved.config = nil // force a save, which removes Patroni's file
-		}
+	if held, _ := s.pg.Data.State(); held == datadir.Cluster {
+		err = errors.Join(err, f.loadDynamic(s.pg.Options()))
 	}
 	f.SetConfig(c, firstDynamic(c, f.RawConfig))
-	f.Upstream = loadState[member.Upstream](stateDir, upstreamFile)
-	f.loadSlotUsers(stateDir, c.Name)
-	f.slots.created = loadState[[]string](stateDir, createdSlotsFile)
+	err = errors.Join(err, LoadState(stateDir, upstreamFile, &f.Upstream), f.loadSlotUsers(stateDir, c.Name),
+		LoadState(stateDir, createdSlotsFile, &f.slots.created), f.loadLeaderEpoch(stateDir, c), s.pg.Data.LoadDamage())
 	s.walAccess.withheld.Store(s.pg.Config.WithholdsWAL())
-	f.saved.store = KnownStore(stateDir)
-	f.loadLeaderEpoch(stateDir, c)
 	if len(f.RawConfig) > 0 || f.Dynamic.StandbyCluster == nil {
 		// To convert this data to a standby cluster, the operator removes the cached configuration. Members of the
 		// former cluster are then not waited for.
-		f.saved.members = loadState[[]string](stateDir, membersFile)
+		err = errors.Join(err, LoadState(stateDir, membersFile, &f.saved.members))
 	}
 	// The previous agent may have died between writing the files and reloading the server.
 	f.MarkUnread()
 	f.loadFreeze(s.pg, s.Log)
+	return err
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 // The next agent process needs the dynamic configuration, the etcd cluster ID and the members with data. An idle
@@ -38,7 +40,7 @@ func TestUnsavedState_WritesOnlyChanges(t *testing.T) {
 	}
 	save("nothing is on disk", true)
 	save("nothing changed", false)
-	if got := KnownStore(state); got != 5 {
+	if got, err := KnownStore(state); got != 5 || err != nil {
 		t.Errorf("saved etcd cluster ID %d", got)
 	}
 	if got := cachedDynamic(pg.Options()); string(got) != `{"ttl":25}` {
@@ -56,9 +58,18 @@ func TestUnsavedState_WritesOnlyChanges(t *testing.T) {
 	if got := cachedDynamic(o); string(got) != `{"ttl":30}` {
 		t.Errorf("first agent after Patroni: cached configuration %s", got)
 	}
-	if got, want := loadState[[]string](state, membersFile), election.MembersWithData(*c, "a"); !slices.Equal(got, want) || len(want) == 0 {
+	var got []string
+	if want := election.MembersWithData(*c, "a"); LoadState(state, membersFile, &got) != nil || !slices.Equal(got, want) || len(want) == 0 {
 		t.Errorf("saved members %q, want %q", got, want)
 	}
 	c.ClusterID = 6
 	save("another etcd", true)
+}
+
+// cachedDynamic returns the dynamic configuration with which an agent would start.
+func cachedDynamic(o postgres.Options) json.RawMessage {
+	f := newFacts()
+	f.saved.store, _ = KnownStore(o.StateDir)
+	_ = f.loadDynamic(o)
+	return f.RawConfig
 }

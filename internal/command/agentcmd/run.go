@@ -191,7 +191,11 @@ func runAsInit(ctx context.Context, c *config.Config, path string, f flags, opts
 func launchFencer(ctx context.Context, c *config.Config, opts fencer.Options) (*fencer.Client, error) {
 	cctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if agent.KnownStore(c.Pgha.StateDir) == 0 {
+	known, err := agent.KnownStore(c.Pgha.StateDir)
+	if err != nil {
+		return nil, err
+	}
+	if known == 0 {
 		// Leave a running server that pgha has never managed alone until the agent has reached etcd, which the operator
 		// may have to fix first.
 		opts.ExtraArgs = []string{"--adopt-grace=24h"}

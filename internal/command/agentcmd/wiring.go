@@ -204,8 +204,12 @@ func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login 
 	if !c.StoreUsesTLS() {
 		identity = nil
 	}
+	known, err := agent.KnownStore(c.Pgha.StateDir)
+	if err != nil {
+		return nil, err
+	}
 	return consensus.Open(c.CurrentStore(), c.Namespace, c.Scope, consensus.Options{
-		Member: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Installation: c.Pgha.Installation,
+		Member: true, ClusterID: known, Installation: c.Pgha.Installation,
 		DataDir: c.PostgreSQL.DataDir, Login: login, Identity: identity, Log: log,
 	})
 }

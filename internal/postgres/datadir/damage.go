@@ -22,22 +22,30 @@ type Damage struct {
 	Acknowledged time.Time `json:"acknowledged,omitzero"`
 }
 
-// Damage returns the record. Only the first call reads the disk, and no call waits for a write.
+// Damage returns the record. Once LoadDamage has succeeded, it neither reads the disk nor waits for a write.
 func (d *Dir) Damage() Damage {
-	if known := d.damage.Load(); known != nil {
-		return *known
+	if d.LoadDamage() != nil {
+		return Damage{}
+	}
+	return *d.damage.Load()
+}
+
+// LoadDamage reads the record, unless it has been read before.
+func (d *Dir) LoadDamage() error {
+	if d.damage.Load() != nil {
+		return nil
 	}
 	var stored Damage
 	err := d.LoadJSON(damageFile, &stored)
 	switch _, unreadable := errors.AsType[*fs.PathError](err); {
 	case err == nil || errors.Is(err, fs.ErrNotExist):
 	case unreadable:
-		return Damage{} // the next call tries again
+		return fmt.Errorf("could not read the record of damaged pages: %w", err)
 	default:
 		stored = Damage{Evidence: "the record of an earlier finding is invalid", Found: time.Now()}
 	}
 	d.damage.CompareAndSwap(nil, &stored)
-	return *d.damage.Load()
+	return nil
 }
 
 // RecordDamage records a finding that was made at the given time, unless it is acknowledged or an earlier one is

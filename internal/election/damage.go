@@ -29,7 +29,11 @@ const degradedCollation = "collation_mismatch"
 // AvoidsReads reports whether this member is damaged or a standby with a collation mismatch, and a sound one can serve
 // its read-only clients. A mismatch yields only to another standby: it is often harmless, every standby has it before
 // the leader during an upgrade of the hosts, and the leader does not pass /replica.
-func AvoidsReads(v *View) bool { return v.Store.Cluster.avoidsReads(v.Self.Name, v.Local.Damage != "") }
+// Data that awaits its replacement because it differs from the leader's counts as damaged.
+func AvoidsReads(v *View) bool {
+	differs := v.diverged() == DivergenceClone && v.Local.LostBytes > 0 || v.Local.Reuse.Mismatch != ""
+	return v.Store.Cluster.avoidsReads(v.Self.Name, v.Local.Damage != "" || differs && !v.LeaderLease.Held())
+}
 
 // AvoidsReads is like the function AvoidsReads for any member, based on what it has published.
 func (c *Cluster) AvoidsReads(m *Member) bool { return c.avoidsReads(m.Name, m.Damaged()) }

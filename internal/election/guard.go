@@ -442,8 +442,14 @@ func cloneViolation(v *View, a Clone) string {
 	}
 	_, requested := v.command(CommandReinit)
 	diverged := v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind
-	if requested || diverged || v.Result(JobStart).Class == ClassData || v.Local.Reuse.Mismatch != "" {
+	unusable := v.Result(JobStart).Class == ClassData && v.Local.Server == ServerDown
+	switch {
+	case requested || diverged:
 		return ""
+	case !unusable && v.Local.Reuse.Mismatch == "":
+		return "refusing to overwrite data: it is not known to be unusable"
+	case v.awaitsOtherClone() || !unusable && !v.otherStandbyWorks():
+		return "refusing to overwrite data: this is the last standby"
 	}
-	return "refusing to overwrite data: it is not known to be unusable"
+	return ""
 }

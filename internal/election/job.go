@@ -25,11 +25,12 @@ const (
 
 // Job is the running job, if any.
 type Job struct {
-	Kind   JobKind
-	Since  Instant
-	Detail string
-	// Step describes what the job is waiting for. It is empty for most jobs.
-	Step string
+	Kind  JobKind
+	Since Instant
+	// Peer is the source of the job's data or the target of its handover. Leader is the leader at the job's start.
+	Peer, Leader string
+	// Detail describes the job's progress, and Step what it is waiting for. They are for display only.
+	Detail, Step string
 	// Writable is true if the job starts or promotes a server that may become writable.
 	Writable   bool
 	Cancelling bool
@@ -51,6 +52,9 @@ const (
 	ClassStore    FailureClass = "store"   // the store did not respond; implies nothing about the data
 	ClassCanceled FailureClass = "canceled"
 	ClassOther    FailureClass = "other"
+	// ClassUnconfirmed is a failed start whose cause may be the data. Clients could write to its log, so only a start
+	// that admits none can result in ClassData.
+	ClassUnconfirmed FailureClass = "unconfirmed"
 )
 
 // JobResult is the last result of one kind of job.
@@ -111,7 +115,7 @@ func (rs Results) Without(kinds ...JobKind) Results {
 
 // JobFor returns the job that executes act, or the zero Job if act is not long-running.
 func JobFor(v *View, act Action) Job {
-	job := Job{For: v.Store.Cluster.Leader.ModRevision}
+	job := Job{For: v.Store.Cluster.Leader.ModRevision, Leader: v.Store.Cluster.Leader.Name}
 	switch act := act.(type) {
 	case Bootstrap:
 		job.Kind, job.Detail = JobBootstrap, cmp.Or(act.From.Name, "initdb")
@@ -129,18 +133,18 @@ func JobFor(v *View, act Action) Job {
 		job.Kind = JobStop
 	case HandOver:
 		job.Kind = JobHandOver
-		job.Detail = act.Candidate
+		job.Peer = act.Candidate
 		job.For = v.Store.Cluster.Failover.ModRevision
 	case StepDown:
 		job.Kind = JobHandOver
-		job.Detail = act.To.Name
+		job.Peer = act.To.Name
 		job.For = v.Store.Cluster.ConfigRev
 	case CompareHistory:
-		job.Kind, job.Detail = JobCompare, act.Leader
+		job.Kind, job.Peer = JobCompare, act.Leader
 	case Rewind:
-		job.Kind, job.Detail = JobRewind, act.Source
+		job.Kind, job.Peer = JobRewind, act.Source
 	case Clone:
-		job.Kind, job.Detail = JobClone, act.Source
+		job.Kind, job.Peer = JobClone, act.Source
 	case RestoreToTarget:
 		job.Kind, job.For = JobRestore, v.Store.Cluster.Restore.ID
 	case EndRestore:
@@ -151,7 +155,7 @@ func JobFor(v *View, act Action) Job {
 		job.Kind = JobCommitUpgrade
 	case ReuseData:
 		job.Kind = JobReuse
-		job.Detail = act.Source
+		job.Peer = act.Source
 		job.For = v.Store.Cluster.Upgrade.ID
 	case EndUpgrade:
 		job.Kind = JobEndUpgrade
@@ -160,6 +164,7 @@ func JobFor(v *View, act Action) Job {
 	default:
 		return Job{}
 	}
+	job.Detail = cmp.Or(job.Detail, job.Peer)
 	return job
 }
 
@@ -171,11 +176,10 @@ func cancelledByStop(k JobKind) bool {
 		k)
 }
 
-// cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.
+// cloneSourceReplaced reports whether a clone is running, and a member other than its source has become the leader.
 func cloneSourceReplaced(v *View) bool {
-	c := &v.Store.Cluster
-	cloning := v.Job.Kind == JobClone && v.jobRuns() && v.Job.For != 0
-	keyReplaced := c.Leader.Present && c.Leader.ModRevision != v.Job.For && c.Revision > v.Job.For
-	otherMember := c.Leader.Name != v.Job.Detail && v.Job.Detail != ""
-	return cloning && keyReplaced && otherMember
+	c, job := &v.Store.Cluster, &v.Job
+	cloning := job.Kind == JobClone && v.jobRuns() && job.For != 0 && job.Peer != ""
+	newLeader := c.Leader.Present && c.Revision > job.For && c.Leader.Name != job.Leader
+	return cloning && newLeader && c.Leader.Name != job.Peer
 }

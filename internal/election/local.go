@@ -123,6 +123,12 @@ type Local struct {
 	// InsufficientSettings names the parameters for which PostgreSQL has paused recovery on this standby. Their values
 	// are higher on the primary, and raising them requires a restart.
 	InsufficientSettings string
+	// ShuttingDown is true if the server responds although it has begun to shut down, as in a smart shutdown.
+	ShuttingDown bool
+	// Isolated is true if the server admits no clients, because it was started to confirm a failure.
+	Isolated bool
+	// StrayTarget is true if this standby may wait for WAL of a timeline whose history file has been removed since.
+	StrayTarget bool
 	// ConfigRev is the revision of the dynamic configuration that was last written to the files.
 	ConfigRev int64
 	// Slots lists the replication slots, sorted by name. The slice is immutable.
@@ -308,7 +314,8 @@ func (l *Local) sameData(b *Local) bool {
 func (l *Local) sameServer(b *Local) bool {
 	state := l.Server == b.Server && l.Role == b.Role && l.PendingRestart == b.PendingRestart
 	position := l.Timeline == b.Timeline && (l.LSN == 0) == (b.LSN == 0)
-	return state && position && l.PromotedCheckpoint == b.PromotedCheckpoint
+	mustStop := l.ShuttingDown == b.ShuttingDown && l.StrayTarget == b.StrayTarget
+	return state && position && mustStop && l.PromotedCheckpoint == b.PromotedCheckpoint
 }
 
 func (l *Local) sameReplication(b *Local) bool {

@@ -246,3 +246,26 @@ func TestDecide_WakeIsNotNegative(t *testing.T) {
 		}
 	})
 }
+
+// Messages are for the operator. Another wording must not change a decision.
+func TestDecide_IgnoresMessages(t *testing.T) {
+	for _, r := range allRows() {
+		base := r.build()
+		want := Decide(base)
+		for _, text := range []string{"a", "c", RemoteCluster, "50% done"} {
+			v := base
+			l := &v.Local
+			v.Job.Detail, v.Job.Step, l.DataDetail, l.DivergenceDetail = text, text, text, text
+			l.Sessions.Error, l.Stall.Detail, l.Remote.Detail, l.Resigned.Why = text, text, text, text
+			v.Results = slices.Clone(v.Results)
+			for i := range v.Results {
+				if v.Results[i].Err != "" {
+					v.Results[i].Err = text
+				}
+			}
+			if got := Decide(v); got.Rule != want.Rule || len(got.Actions) != len(want.Actions) {
+				t.Errorf("%s, with the messages %q: got %s, want %s", r.name, text, got, want)
+			}
+		}
+	}
+}

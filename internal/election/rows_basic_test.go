@@ -55,7 +55,7 @@ func blockRows() []row {
 }
 
 func jobRows() []row {
-	clone := func(v *View) { v.Job = Job{Kind: JobClone, Detail: "a", For: leaderRev} }
+	clone := func(v *View) { v.Job = Job{Kind: JobClone, Leader: "a", Peer: "a", For: leaderRev} }
 	return []row{
 		{
 			name: "a primary's start is canceled at the margin", view: healthyLeader(), rule: "job.lease_lost",
@@ -101,7 +101,33 @@ func jobRows() []row {
 		},
 		{
 			name: "a clone continues when the same leader rewrites its key", view: downStandby(), rule: "job.running",
-			with: func(v *View) { clone(v); v.Store.Cluster.Leader.ModRevision = 95 }, contains: "(a)",
+			with:     func(v *View) { clone(v); v.Job.Detail, v.Store.Cluster.Leader.ModRevision = "method slow", 95 },
+			contains: "(method slow)",
+		},
+		{
+			name: "a clone of a standby continues when the same leader rewrites its key", view: downStandby(),
+			rule: "job.running",
+			with: func(v *View) { clone(v); v.Job.Peer, v.Store.Cluster.Leader.ModRevision = "c", 95 },
+		},
+		{
+			name: "a smart shutdown is completed", view: healthyLeader(), rule: "server.smart_shutdown", problem: true,
+			with: func(v *View) { v.Local.ShuttingDown = true }, want: []Action{StopServer{Fast: true}},
+		},
+		{
+			name: "a smart shutdown continues in a pause", view: healthyStandby(), rule: "member.steady",
+			with: func(v *View) { v.Local.ShuttingDown, v.Policy.Pause = true, true },
+		},
+		{
+			name: "a stray target timeline needs a restart", view: healthyStandby(), rule: "member.stray_timeline",
+			with: func(v *View) { v.Local.StrayTarget, v.Local.Streaming = true, false }, want: []Action{StopServer{Fast: true}},
+		},
+		{
+			name: "a standby that streams has no stray target", view: healthyStandby(), rule: "member.steady",
+			with: func(v *View) { v.Local.StrayTarget = true },
+		},
+		{
+			name: "an isolated start ends with the leader", view: vacant(), rule: "server.end_isolation",
+			with: func(v *View) { v.Local.Server, v.Local.Isolated = ServerStarting, true }, want: []Action{StopServer{Fast: true}},
 		},
 		{
 			name: "a clone continues without a leader", view: downStandby(), rule: "job.running",
@@ -110,7 +136,7 @@ func jobRows() []row {
 		{
 			name: "a comparison is canceled when the leader changes", view: downStandby(), rule: "job.compare_obsolete",
 			with: func(v *View) {
-				v.Job = Job{Kind: JobCompare, Detail: "a", For: v.Store.Cluster.Leader.ModRevision}
+				v.Job = Job{Kind: JobCompare, Peer: "a", For: v.Store.Cluster.Leader.ModRevision}
 				v.Store.Cluster.Revision++
 				v.Store.Cluster.Leader = Leader{}
 			},
@@ -118,7 +144,7 @@ func jobRows() []row {
 		},
 		{
 			name: "a comparison with the current leader continues", view: downStandby(), rule: "job.running",
-			with: func(v *View) { v.Job = Job{Kind: JobCompare, Detail: "a", For: v.Store.Cluster.Leader.ModRevision} },
+			with: func(v *View) { v.Job = Job{Kind: JobCompare, Peer: "a", For: v.Store.Cluster.Leader.ModRevision} },
 		},
 	}
 }

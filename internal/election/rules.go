@@ -13,6 +13,7 @@ var roleRules = slices.Concat(
 	upgradeRules,       // a major upgrade
 	restoreRules,       // a point-in-time recovery
 	pauseRules,         // the cluster is paused
+	shutdownRules,      // the server will never accept connections
 	leaderRules,        // this member leads
 	switchoverRules,    // this member leads, and is asked to hand over
 	standbyLeaderRules, // this member leads a standby cluster

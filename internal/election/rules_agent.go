@@ -91,7 +91,7 @@ var preconditionRules = []rule{
 			"to restart it.",
 		when: cloneSourceReplaced,
 		then: func(v *View) Plan {
-			return do(v.Store.Cluster.Leader.Name+" is the new leader; canceling the clone from "+v.Job.Detail,
+			return do(v.Store.Cluster.Leader.Name+" is the new leader; canceling the clone from "+v.Job.Peer,
 				CancelJob{Why: "source lost the leader key"})
 		},
 	},
@@ -105,7 +105,7 @@ var preconditionRules = []rule{
 			return v.Job.Kind == JobCompare && v.jobRuns() && leaderChanged
 		},
 		then: func(v *View) Plan {
-			return do(v.Job.Detail+" is no longer the leader; canceling the timeline comparison",
+			return do(v.Job.Peer+" is no longer the leader; canceling the timeline comparison",
 				CancelJob{Why: "leader changed"})
 		},
 	},
@@ -200,6 +200,35 @@ var preconditionRules = []rule{
 			}
 			return do("the agent is shutting down; stopping PostgreSQL",
 				StopServer{Fast: true, ReleaseAfter: true})
+		},
+	},
+}
+
+// MayIsolate reports whether a start without clients is worthwhile. Its result matters only to a follower, and it may
+// need one more WAL record to end.
+func MayIsolate(v *View) bool { return v.otherLeads() }
+
+// shutdownRules apply to a server that will never accept connections without a restart.
+//
+//nolint:gochecknoglobals // a constant in all but name
+var shutdownRules = []rule{
+	// The server will never accept connections without a restart.
+	{
+		id: "server.end_isolation",
+		doc: "PostgreSQL was started without clients to confirm a failure, and the leader is gone. The agent stops " +
+			"it, so that an ordinary start lets it take part in the election.",
+		when: func(v *View) bool { return v.Local.Isolated && !MayIsolate(v) && v.retryIn(JobStop) == 0 },
+		then: func(v *View) Plan {
+			return do("ending the start without clients: no other member is the leader", StopServer{Fast: true})
+		},
+	},
+	{
+		id: "server.smart_shutdown",
+		doc: "A smart shutdown, which a plain kill of the postmaster starts, refuses new connections and would wait " +
+			"forever for the agent's own session. The agent changes it to a fast shutdown, except during a pause.",
+		when: func(v *View) bool { return v.Local.ShuttingDown && !v.Policy.Pause && v.retryIn(JobStop) == 0 },
+		then: func(v *View) Plan {
+			return problem("completing a smart shutdown that was requested outside pgha", "", StopServer{Fast: true})
 		},
 	},
 }

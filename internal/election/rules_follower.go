@@ -270,7 +270,8 @@ var followerRules = []rule{
 	{
 		id: "member.reuse_mismatch",
 		doc: "The files that this member reused in a major upgrade differ from those of another member. It stops " +
-			"PostgreSQL and clones again. Either copy may be the damaged one, so it preserves the data directory.",
+			"PostgreSQL and clones again, provided that a verified standby remains. Either copy may be the damaged " +
+			"one, so it preserves the data directory.",
 		when: (*View).mustReplaceReused,
 		then: replaceReused,
 	},
@@ -312,7 +313,8 @@ var followerRules = []rule{
 	{
 		id: "member.start_bad_data",
 		doc: "PostgreSQL fails to start because of the content of the data directory, rather than a port, a disk or " +
-			"a permission. This member preserves the directory and clones again. If pg_rewind can help, " +
+			"a permission, and a start without clients has confirmed that. This member preserves the directory and " +
+			"clones again, unless it is the last standby and another member is being cloned. If pg_rewind can help, " +
 			"`member.down_diverged` runs it instead.",
 		when: func(v *View) bool { return v.otherLeads() && v.down() && dataDoesNotStart(v) },
 		then: func(v *View) Plan {
@@ -432,6 +434,18 @@ var followerRules = []rule{
 			"The agent stops the standby, and discards the record before it starts it again (hazard 27).",
 		when: func(v *View) bool { return v.otherLeads() && v.mustStopForIncomplete() },
 		then: stopForIncomplete,
+	},
+	{
+		id: "member.stray_timeline",
+		doc: "The standby does not stream, and may have chosen a timeline that the cluster never had. The agent has " +
+			"moved that history file away, and restarts PostgreSQL so that it chooses again.",
+		when: func(v *View) bool {
+			mayStop := !v.Policy.Pause && v.retryIn(JobStop) == 0
+			return v.runningFollower() && v.Local.StrayTarget && !v.Local.Streaming && mayStop
+		},
+		then: func(v *View) Plan {
+			return do("restarting PostgreSQL: it may be waiting for WAL of a stray timeline", StopServer{Fast: true})
+		},
 	},
 	{
 		id: "member.unfollow",

@@ -192,6 +192,11 @@ func candidateRefusal(v *View, name string, mayLag bool) string {
 	if s := v.Store.Cluster.Sync; v.Store.Cluster.Failover.IsSwitchover() && listsStandbys(s) && !inSyncSet(s, name) {
 		return fmt.Sprintf("the cluster is synchronous, and %s is not a synchronous standby", name)
 	}
+	if f := &v.Store.Cluster.Failover; v.Store.Cluster.member(name).Unverified() &&
+		(f.Candidate != name || f.IsSwitchover()) {
+		return fmt.Sprintf("the files that %s reused in the major upgrade are not verified yet; wait, or run "+
+			"pghactl failover --candidate %[1]s", name)
+	}
 	w, ok := walsender(v, name)
 	if !ok {
 		return fmt.Sprintf("%s is not streaming from the leader", name)

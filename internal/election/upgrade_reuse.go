@@ -84,13 +84,22 @@ func excludedByReuse(v *View) string {
 		return "the files that it reused in the major upgrade failed verification"
 	case c.Upgraded() && l.Timeline <= c.Upgrade.Timeline: // the history of the old version has that timeline too
 		return "it has not received any WAL since the major upgrade"
+	case c.Leader.Present || v.lastLeaderMayReturn():
+		return "the files that it reused in the major upgrade are not verified yet"
 	}
 	return ""
 }
 
-// mustReplaceReused reports whether this follower's reused files have failed verification.
+// lastLeaderMayReturn reports whether the agent of the last leader is alive, and its key vacant for less than a TTL.
+// Verification needs a leader, so an unverified standby must not wait for it any longer.
+func (v *View) lastLeaderMayReturn() bool {
+	return v.Store.Cluster.member(lastHolder(v)) != nil && v.Now-v.Store.Vacancy.Since < v.Policy.TTL
+}
+
+// mustReplaceReused reports whether this follower's reused files have failed verification, and the cluster can
+// do without it.
 func (v *View) mustReplaceReused() bool {
-	failed := v.Local.Reuse.Mismatch != "" && v.Local.Data == DataCluster
+	failed := v.Local.Reuse.Mismatch != "" && v.Local.Data == DataCluster && v.otherStandbyWorks()
 	return failed && v.otherLeads() && v.leaderServes() && !v.Policy.Pause && (v.down() || v.knownStandby())
 }
 

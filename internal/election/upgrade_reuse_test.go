@@ -57,6 +57,7 @@ func reuseRows() []row {
 			with: func(v *View) {
 				mismatch(v)
 				setMember(v, "c", func(m *Member) { m.Tags.CloneFrom, m.Degraded = true, DegradedUnverified })
+				v.Store.Cluster.Members = append(v.Store.Cluster.Members, testMember("d", "replica"))
 			},
 		},
 	}
@@ -89,10 +90,14 @@ func TestReuse_RuleAndGuardNeedProof(t *testing.T) {
 
 func TestReuse_Eligibility(t *testing.T) {
 	for _, c := range []struct {
-		timeline                  Timeline
-		mismatch, candidate, want string
+		timeline                          Timeline
+		leader, mismatch, candidate, want string
 	}{
 		{timeline: 2},
+		{timeline: 2, leader: "present", want: "not verified yet"},
+		{timeline: 2, leader: "recovering", want: "not verified yet"},
+		{timeline: 2, leader: "recovering too long"},
+		{timeline: 2, leader: "present", candidate: "b"},
 		{timeline: 1, want: "has not received any WAL"},
 		{timeline: 2, mismatch: "page 3", want: "failed verification"},
 		{timeline: 2, mismatch: "page 3", candidate: "b"},
@@ -100,8 +105,46 @@ func TestReuse_Eligibility(t *testing.T) {
 		v := inPhase(vacant(), UpgradeCommitted)
 		v.Local.SystemID, v.Local.Timeline, v.Store.Cluster.Failover.Candidate = newSystem, c.timeline, c.candidate
 		v.Local.Reuse = LocalReuse{Unverified: true, Mismatch: c.mismatch}
+		cl := &v.Store.Cluster
+		cl.Leader.Present, cl.LeaderEpoch.Holder, v.Store.Vacancy.Since = c.leader == "present", "a", v.Now
+		if cl.Members = []Member{testMember("b", "replica")}; c.leader != "" {
+			cl.Members = []Member{testMember("a", "primary"), testMember("b", "replica")}
+		}
+		if c.leader == "recovering too long" {
+			v.Now += v.Policy.TTL
+		}
 		if got := cannotLead(&v); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+func TestClone_RuleAndGuardKeepLastStandby(t *testing.T) {
+	mismatch := func(v *View) { v.Local.Reuse = LocalReuse{Unverified: true, Mismatch: "page 3"} }
+	badData := func(v *View) {
+		v.Results = Results{{Kind: JobStart, Err: "bad page", Class: ClassData, Failures: 2, At: v.Now - time.Minute}}
+		v.Local.Divergence, v.Local.DivergenceFor = DivergenceNone, v.Store.Cluster.Leader.ModRevision
+	}
+	for name, c := range map[string]struct {
+		fault func(*View)
+		other Member
+		clone bool
+	}{
+		"mismatch, the other streams":       {mismatch, Member{State: StateRunning}, true},
+		"mismatch, the other is unverified": {mismatch, Member{State: StateRunning, Degraded: DegradedUnverified}, false},
+		"mismatch, the other is down":       {mismatch, Member{State: StateStopped}, false},
+		"bad data, the other is down":       {badData, Member{State: StateStopped}, true},
+		"bad data, the other is cloned":     {badData, Member{State: StateCreating}, false},
+	} {
+		v, clone := downStandby(), Clone{Source: "a", ConnURL: urlOf("a")}
+		c.fault(&v)
+		setMember(&v, "c", func(m *Member) { m.State, m.Degraded = c.other.State, c.other.Degraded })
+		p := Decide(v)
+		if cloned := len(p.Actions) > 0 && p.Actions[0] == Action(clone); p.Rule == ruleRefused || cloned != c.clone {
+			t.Errorf("%s: rule %s: %s", name, p.Rule, p.Reason)
+		}
+		if why := Violation(v, Plan{Actions: []Action{clone}}); (why == "") != c.clone {
+			t.Errorf("%s: the guard returns %q", name, why)
 		}
 	}
 }

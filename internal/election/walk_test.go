@@ -121,7 +121,7 @@ func TestDecide_Exhaustive(t *testing.T) {
 	walk([]DataState{DataUnknown, DataEmpty, DataCluster, DataPartial, DataForeign, DataUnreadable}, bools, try(Job{}))
 	// While a job runs, it only matters whether the content of the directory is known.
 	walk([]DataState{DataUnknown, DataCluster}, []bool{true}, try(
-		Job{Kind: JobClone, Detail: "c", For: leaderRev}, Job{Kind: JobStart, Writable: true}, Job{Kind: JobDemote},
+		Job{Kind: JobClone, Leader: "a", Peer: "c", For: leaderRev}, Job{Kind: JobStart, Writable: true}, Job{Kind: JobDemote},
 		Job{Kind: JobPromote, Writable: true, Cancelling: true},
 	))
 	t.Logf("%d views, %d rules", views, len(hit))

@@ -186,7 +186,7 @@ func (dj *dataJobs) clone(ctx context.Context, v *election.View, act election.Cl
 		up = Upstream{}
 	}
 	cloned := *v
-	cloned.Local.IncompleteAt = 0 // that record was in the previous data
+	cloned.Local.IncompleteAt, cloned.Results = 0, nil // they describe the previous data
 	return dj.starter.startStandby(ctx, &cloned, up)
 }
 

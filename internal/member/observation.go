@@ -20,6 +20,8 @@ type Observation struct {
 	// UnknownServer is set when a server is running that the fencer does not supervise, because another program started
 	// it. Adopted is set when the fencer supervises a server that it did not start.
 	UnknownServer, Adopted bool
+	// FencedAt is when the fencer last killed a server at its deadline, or zero.
+	FencedAt election.Instant
 	// Response is the server's response, or nil. Refused is set when the server returned an error; Response then comes
 	// from its files.
 	Response *postgres.Observation

@@ -63,7 +63,7 @@ func (ob *observer) observeOnce(ctx context.Context) (settling bool) {
 	st, _ := ob.Fencer.State()
 	s.Postmaster = pid
 	s.Dying = dying
-	s.Adopted = st.Adopted
+	s.Adopted, s.FencedAt = st.Adopted, st.FencedAt
 	if known {
 		if pid == 0 && dying {
 			ob.Fencer.Recheck(ctx)
@@ -237,7 +237,7 @@ func (ob *observer) recordStart(res election.JobResult) {
 // standby accepts connections as soon as it is consistent, which can be long before the record on which it always fails.
 func (ob *observer) noteFailedReplay(down bool, exit fencer.ExitStatus) {
 	start, before, exited := ob.endReplay(down)
-	if !exited || exit.Code != 1 { // after a kill, a session may have written the end of the log
+	if !exited || exit.Code != 1 { // the postmaster's status after a failure of the startup process
 		return
 	}
 	err := ob.server.ReplayFailure()
@@ -279,6 +279,13 @@ func (ob *observer) recordRemote(result election.RemoteComparison) {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
 	ob.facts.Local.Remote = result
+}
+
+// expectKill keeps the end of the current run from counting as a crash.
+func (ob *observer) expectKill() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.facts.unhealthy.killedAt = ob.rt.Now()
 }
 
 func (ob *observer) recordKilled() {

@@ -92,7 +92,7 @@ type ServerRun interface {
 	// Started records a successful start. StartFailure records a failed one and returns its cause.
 	Started()
 	StartFailure() error
-	// ReplayFailure returns the cause if the server has exited because WAL replay failed, and otherwise nil.
+	// ReplayFailure is like StartFailure for a standby that has exited after it accepted connections. It may return nil.
 	ReplayFailure() error
 	// BeforeStandby prepares the data directory of a stopped server for a start as a standby.
 	BeforeStandby(ctx context.Context, v *election.View, up Upstream) error

@@ -100,9 +100,7 @@ func (sp *stopper) stop(ctx context.Context, p stopPlan) error {
 			sp.log.Warn("fast shutdown of PostgreSQL did not finish; requesting an immediate shutdown",
 				zap.Error(cleanErr))
 		}
-		if err := sp.Fencer.Stop(ctx, fencer.Immediate); !stopAccepted(err) {
-			sp.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
-		}
+		sp.stopImmediately(ctx)
 		sp.awaitExit(limited, demoteTimeout(sp.now()))
 	}
 	if !sp.Fencer.IsDown() {
@@ -123,12 +121,24 @@ func (sp *stopper) stop(ctx context.Context, p stopPlan) error {
 	return cleanErr
 }
 
+func (sp *stopper) stopImmediately(ctx context.Context) {
+	sp.observer.expectKill()
+	if err := sp.Fencer.Stop(ctx, fencer.Immediate); !stopAccepted(err) {
+		sp.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
+	}
+}
+
 // stopCleanly is the first stage of stop. It returns nil if the transfer has succeeded or, without one, if the server
 // is down. A checkpoint that advances continues: after an interruption, crash recovery would write the same pages.
 func (sp *stopper) stopCleanly(ctx context.Context, p stopPlan) error {
 	began := sp.rt.Now()
 	wait, cancel := sp.server.WhileCheckpointing(ctx, p.clean, func() bool {
-		return sp.rt.Now()-began >= hungTimeout && sp.server.StopHangs()
+		hangs := sp.server.StopHangs() && sp.rt.Now()-began >= hungTimeout
+		if hangs && p.transfer != nil { // the transfer continues without the server
+			sp.log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
+			sp.stopImmediately(ctx)
+		}
+		return hangs && p.transfer == nil
 	})
 	defer cancel()
 	wait, cancel = sp.until(wait, sp.leaseLost)
@@ -237,6 +247,7 @@ func (sp *stopper) demote(ctx context.Context, v *election.View) error {
 func (sp *stopper) Kill(ctx context.Context) error {
 	ctx, cancel := sp.rt.WithTimeout(ctx, killTimeout)
 	defer cancel()
+	sp.observer.expectKill()
 	if err := sp.Fencer.Kill(ctx); err != nil {
 		return err
 	}

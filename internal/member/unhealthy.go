@@ -25,6 +25,8 @@ type serverFaults struct {
 	crashes election.Crashes
 	// run is the run of the server that last responded. It is zero after the server was observed down.
 	run postgres.Incarnation
+	// runSince is when that postmaster first responded, and killedAt when the agent last killed a server.
+	runSince, killedAt election.Instant
 	// reinitializedAt is when the postmaster was last found to have restarted its processes after a crash, or zero.
 	reinitializedAt election.Instant
 }
@@ -111,28 +113,21 @@ func (f *Facts) detectCrash(s *Observation, at election.Instant) (crashed bool) 
 	switch {
 	case s.Response != nil && s.Response.CheckpointerPID != 0:
 		now := s.Response.Incarnation()
-		f.unhealthy.run = now
+		if f.unhealthy.run = now; !now.Start.Equal(before.Start) {
+			f.unhealthy.runSince = at
+		}
 		if crashed = now.Start.Equal(before.Start) && now.Checkpointer != before.Checkpointer; crashed {
 			f.unhealthy.reinitializedAt = at
 		}
 	case s.Server == election.ServerDown:
 		f.unhealthy.run = postgres.Incarnation{}
-		crashed = before.Checkpointer != 0 && s.CleanShutdown == election.No && !f.stoppedOnPurpose()
+		killed := max(f.unhealthy.killedAt, s.FencedAt) >= f.unhealthy.runSince
+		crashed = before.Checkpointer != 0 && s.CleanShutdown == election.No && !killed
 	}
 	if crashed {
 		f.noteCrash(at)
 	}
 	return crashed
-}
-
-// stoppedOnPurpose reports whether the running job may have killed the server.
-func (f *Facts) stoppedOnPurpose() bool {
-	switch f.Job.Kind {
-	case election.JobStop, election.JobDemote, election.JobRestart, election.JobRewind, election.JobClone:
-		return true
-	default:
-		return false
-	}
 }
 
 func (f *Facts) noteCrash(at election.Instant) {

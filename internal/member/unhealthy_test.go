@@ -16,19 +16,21 @@ func TestDetectCrash_CountsOnlyCrashes(t *testing.T) {
 		return Observation{Local: election.Local{Server: election.ServerDown, CleanShutdown: clean}}
 	}
 	for name, tc := range map[string]struct {
-		seen []Observation
-		job  election.JobKind
-		want int
+		seen     []Observation
+		killedAt election.Instant
+		want     int
 	}{
-		"steady":                    {seen: []Observation{running(1, 10), running(1, 10)}},
-		"backend crashes":           {seen: []Observation{running(1, 10), running(1, 11), {}, running(1, 12)}, want: 2},
-		"postmaster deaths":         {seen: []Observation{running(1, 10), down(election.No), down(election.No), running(2, 20), down(election.No)}, want: 2},
-		"clean shutdown":            {seen: []Observation{running(1, 10), down(election.Yes), running(2, 20)}},
-		"restart between two polls": {seen: []Observation{running(1, 10), running(2, 20)}},
-		"killed by the agent":       {seen: []Observation{running(1, 10), down(election.No)}, job: election.JobRestart},
-		"down at the agent's start": {seen: []Observation{down(election.No)}},
+		"steady":                      {seen: []Observation{running(1, 10), running(1, 10)}},
+		"backend crashes":             {seen: []Observation{running(1, 10), running(1, 11), {}, running(1, 12)}, want: 2},
+		"postmaster deaths":           {seen: []Observation{running(1, 10), down(election.No), down(election.No), running(2, 20), down(election.No)}, want: 2},
+		"clean shutdown":              {seen: []Observation{running(1, 10), down(election.Yes), running(2, 20)}},
+		"restart between two polls":   {seen: []Observation{running(1, 10), running(2, 20)}},
+		"killed by the agent":         {seen: []Observation{running(1, 10), down(election.No)}, killedAt: time.Minute},
+		"killed by the fencer":        {seen: []Observation{running(1, 10), {Local: down(election.No).Local, FencedAt: time.Minute}}},
+		"crash after an earlier kill": {seen: []Observation{running(1, 10), down(election.No)}, killedAt: time.Second, want: 1},
+		"down at the agent's start":   {seen: []Observation{down(election.No)}},
 	} {
-		f := &Facts{Job: election.Job{Kind: tc.job}}
+		f := &Facts{unhealthy: serverFaults{killedAt: tc.killedAt}}
 		for i := range tc.seen {
 			f.detectCrash(&tc.seen[i], time.Minute)
 		}

@@ -144,22 +144,14 @@ func (cf *ConfigFiles) describeRevert() []problem.Problem {
 }
 
 // ForceEnglish makes the next WriteConfig set lc_messages to C if a start failed with unrecognized, possibly localized,
-// output. Detecting unusable data depends on English messages. It returns false if the output was already in English.
-// Call RestoreLanguage after the retry.
-//
-// The retry also does without the tuned log_line_prefix, in which any client can forge a line with its user name. So
-// ForceEnglish returns true as well if a log with that prefix indicates unusable data.
+// output. It returns false if the output was already in English. Call RestoreLanguage after the retry.
 func (cf *ConfigFiles) ForceEnglish(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
-	if !ok {
+	if !ok || start.Class != ClassOther || strings.Contains(start.Output, "database system") {
 		return false
 	}
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
-	localized := start.Class == ClassOther && !strings.Contains(start.Output, "database system")
-	if forgeable := start.Class == ClassData && cf.tuned[logPrefixSetting] != ""; !localized && !forgeable {
-		return false
-	}
 	cf.inEnglish = true
 	return true
 }

@@ -86,7 +86,7 @@ func TestHoldBack_RevertsOnlyParametersThatPreventStartup(t *testing.T) {
 	p := a.parameters()
 	p["ssl"] = "on"
 	a.configure(ConfigSpec{Parameters: p})
-	if a.Config.HoldBack(&StartError{Class: ClassData}, failTimes(0, nil)) == nil || a.Config.HoldBack(nil, nil) != nil {
+	if a.Config.HoldBack(nil, nil) != nil {
 		t.Error("HoldBack retried a start that had not failed because of parameters")
 	}
 }
@@ -193,19 +193,4 @@ func errorText(err error) string {
 		return ""
 	}
 	return err.Error()
-}
-
-func TestForceEnglish_RepeatsStartWithoutForgeablePrefix(t *testing.T) {
-	cf := &ConfigFiles{tuned: map[string]string{logPrefixSetting: "%u "}}
-	w := configWriter{config: cf, tuned: cf.tuned, spec: ConfigSpec{CustomConf: "own.conf"}}
-	if lines, _ := w.tunedLines(nil); len(lines) != 1 {
-		t.Fatalf("got %v, want the prefix", lines)
-	}
-	forged := startFailure("[7] x\nPANIC:  could not locate a valid checkpoint record\n@x FATAL:  the database system is starting up", "")
-	if !cf.ForceEnglish(forged) {
-		t.Fatal("a line that a client can forge was accepted as evidence")
-	}
-	if lines, _ := w.tunedLines(nil); len(lines) != 0 {
-		t.Errorf("the second start has %v", lines)
-	}
 }

@@ -27,10 +27,10 @@ const preloadSetting = "shared_preload_libraries"
 // and keeps the reset only if the error changes. If that does not help, it resets all changed parameters.
 //
 // It returns nil once retry succeeds. Otherwise it holds nothing back and returns failure, as it does immediately if no
-// parameter has changed or the data is at fault.
+// parameter has changed.
 func (cf *ConfigFiles) HoldBack(failure error, retry func() error) error {
 	last, ok := errors.AsType[*StartError](failure)
-	if !ok || last.Class == ClassData {
+	if !ok {
 		return failure
 	}
 	h := cf.newHoldBack()

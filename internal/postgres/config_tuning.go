@@ -14,8 +14,6 @@ import (
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
-const logPrefixSetting = "log_line_prefix"
-
 // tune computes the defaults of ConfigSpec.Tune, and adds tuning.Library to the user's libraries.
 func (w *configWriter) tune() error {
 	if !w.spec.Tune {
@@ -59,7 +57,7 @@ func (w *configWriter) tunedLines(settings map[string]string) (before, after []c
 	defaults := maps.Clone(w.tuned)
 	maps.DeleteFunc(defaults, func(name, _ string) bool {
 		_, given := settings[name]
-		return given || name == logPrefixSetting && w.config.englishForced() // see ForceEnglish
+		return given
 	})
 	if len(defaults) == 0 || w.spec.CustomConf != "" {
 		return conf.Sorted(defaults), nil

@@ -82,6 +82,8 @@ type Position struct {
 	History  election.History
 	// Clean is true if the position is the end of a primary's shutdown checkpoint.
 	Clean bool
+	// Replayed is the replay position of a running standby that has received more WAL than it has replayed, or zero.
+	Replayed election.LSN
 }
 
 // lostScanLimit is the maximum number of WAL bytes scanned to count lost transactions.
@@ -119,6 +121,9 @@ func (rw *Rewinder) Divergence(ctx context.Context, src Source) (Divergence, err
 	}
 	if err != nil {
 		return d, fmt.Errorf("could not compare WAL with the source: %w", err)
+	}
+	if d.Verdict == VerdictStreamable && local.Replayed != 0 {
+		rw.checkReplayed(ctx, src, local, &d)
 	}
 	if d.LostBytes > 0 {
 		rw.countLost(&d, local)
@@ -191,6 +196,35 @@ func (rw *Rewinder) checkBeyondDamage(local Position, d *Divergence) {
 	d.Verdict, d.Proven = VerdictNeedsClone, election.No
 	d.Why = fmt.Sprintf("local WAL is damaged at %s, and continues past %s, where the source switched from timeline %d",
 		local.LSN, d.ForkLSN, d.ForkTimeline)
+}
+
+// checkReplayed requires a clone if the source's WAL does not continue what the standby has replayed, for example a
+// segment of a discarded history from the archive. PostgreSQL would retry the next record forever.
+func (rw *Rewinder) checkReplayed(ctx context.Context, src Source, local Position, d *Divergence) {
+	c, err := rw.Data.Control()
+	r, err2 := rw.wal.readWAL(local.Timeline, local.History)
+	if err != nil || err2 != nil {
+		return
+	}
+	r.Interrupt = ctx.Err
+	misfit, found := r.Misfit(local.Replayed, c.Checkpoint)
+	if !found {
+		return
+	}
+	// A recycled file can hold such a record too, so it counts only if the source has it.
+	sourceSide := &sourceConn{sources: rw.sources, src: src}
+	defer sourceSide.close(ctx)
+	w := walWindow{local.Timeline, misfit.Start, min(misfit.End, misfit.Start+proofWindow)}
+	mine, err := r.Bytes(w.Start, w.End)
+	if err != nil || w.End > d.SourceLSN {
+		return
+	}
+	if theirs, err := sourceSide.fetch(ctx, w); err == nil && bytes.Equal(mine, theirs) {
+		d.Verdict, d.Proven, d.ForkLSN = VerdictNeedsClone, election.No, min(c.Checkpoint, misfit.Start)
+		d.LostBytes = int64(local.Replayed - d.ForkLSN)
+		d.Why = fmt.Sprintf("replay cannot pass %s, because the WAL before it belongs to another history than the "+
+			"source's; check the archive for foreign segments", local.Replayed)
+	}
 }
 
 // CompareHistories returns the verdict for two positions. It compares whole histories, including switch points: two

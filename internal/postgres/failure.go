@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -36,6 +37,10 @@ type StartError struct {
 	Class  FailureClass
 	Output string
 	Hint   string
+	// InvalidPage is the message about a damaged page, and Timeline a timeline that the data cannot reach. Only
+	// IsolatedFailure sets them.
+	InvalidPage string
+	Timeline    election.Timeline
 }
 
 func (e *StartError) Error() string {
@@ -77,7 +82,7 @@ func startPatterns() []proc.Pattern[FailureClass] {
 			Substrings: []string{"database files are incompatible with server"},
 		},
 		{
-			Value:      ClassEnvironment,
+			// The class is ClassOther, so that PrepareIsolatedStart gets to create the directory.
 			Hint:       "the primary has a tablespace at this path: create the directory, owned by the PostgreSQL user",
 			Substrings: []string{"create this directory for the tablespace"},
 		},
@@ -224,13 +229,8 @@ func (l StartLog) collected() []string {
 	return paths
 }
 
-// Failure returns a *StartError based on the output since MarkLogs.
-func (l StartLog) Failure() error { return startFailure(l.output(), "see "+l.path) }
-
-// ReplayFailure returns a *StartError if the server has shut down because its startup process failed, and otherwise
-// nil. Unlike Failure, it is meant for a server that has accepted connections. The postmaster must have exited by
-// itself, so that the last messages are its own.
-func (l StartLog) ReplayFailure() error { return replayFailure(l.output(), "see "+l.path) }
+// Failure returns a *StartError based on the output since MarkLogs. Its class is never ClassData; see IsolatedFailure.
+func (l StartLog) Failure() *StartError { return startFailure(l.output(), "see "+l.path) }
 
 func (l StartLog) output() string {
 	texts := []string{tailOf(l.path, l.ends[l.path])}
@@ -240,26 +240,6 @@ func (l StartLog) output() string {
 		}
 	}
 	return strings.Join(texts, "\n")
-}
-
-// replayFailure classifies only the errors of the startup process, because sessions write to the same log.
-func replayFailure(out, hint string) error {
-	last := out[max(0, strings.LastIndex(out, "shutting down ")):]
-	exits := regexp.MustCompile(`startup process \(PID (\d+)\) `).FindAllStringSubmatch(out, -1)
-	if !strings.HasPrefix(last, "shutting down due to startup process failure") || exits == nil {
-		return nil
-	}
-	severe := regexp.MustCompile(`(?:FATAL|PANIC|HINT):`)
-	var own, all string
-	for line := range strings.Lines(out) {
-		if severe.MatchString(plainLogLine(line)) {
-			all += line
-			if loggedBy(line, exits[len(exits)-1][1]) {
-				own += line
-			}
-		}
-	}
-	return startFailure(cmp.Or(own, all), hint) // log_line_prefix may lack the PID
 }
 
 // loggedBy reports whether a line is from the given process. It matches most log_line_prefix values, csvlog and jsonlog.
@@ -320,15 +300,8 @@ func lastCrash(log string, running bool) (why string) {
 const maxLogExcerpt = 1024
 
 // startFailure classifies the output of a server that exited during startup.
-func startFailure(out, hint string) error {
+func startFailure(out, hint string) *StartError {
 	r := proc.Match(startPatterns(), out)
-	if r.Value == ClassOther && reportsBadData(out) {
-		r.Value, r.Hint = ClassData, "the data directory is corrupt or lacks required WAL and cannot be recovered"
-		if strings.Contains(out, "is not a child of this server's history") {
-			r.Hint = "that timeline branched off before this data; in a restore, select an older backup or set " +
-				"recovery_target_timeline"
-		}
-	}
 	return &StartError{Class: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 

@@ -14,25 +14,6 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// A client needs no account to get text into the log.
-func TestCreateTablespaceDir_IgnoresForgedLogLine(t *testing.T) {
-	t.Parallel()
-	n := newPrimary(t, "a")
-	space := filepath.Join(pgtest.Dir(t), "ssd")
-	pgtest.Run(t, "mkdir", space)
-	n.sql("CREATE TABLESPACE fast LOCATION '" + space + "'")
-	n.pm.Crash()
-	if pending, err := n.WAL.pendingTablespaces(t.Context()); err != nil || len(pending) != 1 || pending[0] != space {
-		t.Fatalf("tablespaces in the WAL: %q, %v", pending, err)
-	}
-	for _, path := range []string{n.Data.Path("promote", "x"), space + "2"} {
-		created := n.WAL.CreateTablespaceDir(t.Context(), fmt.Sprintf("FATAL:  directory %q does not exist", path))
-		if _, err := os.Stat(path); created || err == nil {
-			t.Errorf("%s was created", path)
-		}
-	}
-}
-
 func TestServerLog_QuotedTextIsNotEvidence(t *testing.T) {
 	t.Parallel()
 	const prefix = "2026-12-22 10:00:03 UTC [9] "
@@ -45,7 +26,7 @@ func TestServerLog_QuotedTextIsNotEvidence(t *testing.T) {
 		`FATAL:  invalid value for parameter "replication": "x (PID 1) exited with FATAL:  directory "/x" does not exist"`,
 		`FATAL:  role "startup process (PID 1) exited with exit code 1" does not exist`,
 	} {
-		if Classify(startFailure(prefix+forged, "")) == ClassData {
+		if isolatedFailure(forged, "").Class == ClassData {
 			t.Errorf("the data counts as unusable after %s", forged)
 		}
 		if why := lastCrash(prefix+forged, true); why != "" {
@@ -53,18 +34,18 @@ func TestServerLog_QuotedTextIsNotEvidence(t *testing.T) {
 		}
 	}
 	for _, genuine := range []string{
-		prefix + "PANIC:  could not locate a valid checkpoint record",
-		prefix + "FATAL:  XX000: requested timeline 3 is not a child of this server's history",
-		prefix + `FATAL:  "/data" is not a valid data directory`,
-		prefix + `FATAL:  invalid data in file "backup_label"`,
-		prefix + `PANIC:  could not read file "global/pg_control": read 0 of 296`,
-		`10:00,,,9,,a.1,2,,10:00,1/0,0,FATAL,XX001,"invalid page in block 3 of relation base/5/1",,`,
-		`{"pid":9,"error_severity":"FATAL","message":"WAL ends before end of online backup"}`,
+		"PANIC:  could not locate a valid checkpoint record",
+		"FATAL:  requested timeline 3 is not a child of this server's history",
+		`FATAL:  "/data" is not a valid data directory`,
+		`FATAL:  invalid data in file "backup_label"`,
+		`PANIC:  could not read file "global/pg_control": read 0 of 296`,
+		"LOG:  redo starts\nFATAL:  invalid page in block 3 of relation base/5/1",
+		"FATAL:  WAL ends before end of online backup",
 		"postgres: could not find the database system\nExpected to find it in the directory \"/d\",\n" +
 			`but could not open file "/d/global/pg_control": No such file or directory`,
 	} {
-		if Classify(startFailure(genuine, "")) != ClassData {
-			t.Errorf("the data counts as usable after %s", genuine)
+		if isolatedFailure(genuine, "").Class != ClassData || startFailure(genuine, "").Class == ClassData {
+			t.Errorf("only an isolated start must count the data as unusable after %s", genuine)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func (w *WALFiles) comparablePosition(ctx context.Context, o Observation) (Posit
 		return p, err
 	}
 	r.Interrupt = ctx.Err
-	p.LSN = r.CompleteEnd(o.ReceiveLSN, o.ReplayLSN)
+	p.LSN, p.Replayed = r.CompleteEnd(o.ReceiveLSN, o.ReplayLSN), o.ReplayLSN
 	return p, ctx.Err()
 }
 

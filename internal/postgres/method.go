@@ -300,14 +300,18 @@ func recoveryTargets() []string {
 	}
 }
 
+// noTargetArgs overrides the targets in the configuration files, even empty ones. PostgreSQL allows only one.
+func noTargetArgs() (args []string) {
+	for _, name := range recoveryTargets() {
+		args = append(args, "--"+name+"=")
+	}
+	return args
+}
+
 // recoveryArgs returns the arguments for a server that recovers and then promotes itself. Hot standby is off, so its
 // parameters need not be as high as the old primary's (row C-191).
 func recoveryArgs(settings map[string]string) []string {
-	args := []string{"--hot_standby=off"}
-	// PostgreSQL allows only one target. Empty values override any targets in the configuration files.
-	for _, name := range []string{"", "_name", "_time", "_xid", "_lsn"} {
-		args = append(args, "--recovery_target"+name+"=")
-	}
+	args := append(noTargetArgs(), "--hot_standby=off")
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		switch {
 		case name == "standby_mode", strings.HasPrefix(name, "primary_"), strings.HasSuffix(name, "trigger_file"),

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -137,23 +136,4 @@ func (s *Status) LastChecksumFailure(ctx context.Context) (evidence string, at t
 		return "", at, nil
 	}
 	return "PostgreSQL counted a checksum failure in " + where, *last, nil
-}
-
-var invalidPageMessage = regexp.MustCompile(`^invalid page in block \d+ of relation "?[\w/]+"?`)
-
-// InvalidPageAtStart returns the message about a damaged page on which a start has failed, or "". The message alone
-// is no evidence, because any session can imitate it. A real fault recurs at the next start.
-func InvalidPageAtStart(err error) string {
-	start, ok := errors.AsType[*StartError](err)
-	if !ok || start.Class != ClassData {
-		return ""
-	}
-	for line := range strings.Lines(start.Output) {
-		plain := plainLogLine(line)
-		fatal := strings.Contains(plain, "FATAL:  ") || strings.Contains(plain, "PANIC:  ")
-		if found := invalidPageMessage.FindString(loggedMessage(plain)); fatal && found != "" {
-			return found
-		}
-	}
-	return ""
 }

@@ -1,8 +1,6 @@
 package postgres
 
 import (
-	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -37,18 +35,44 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 			if err := os.WriteFile(stderr, []byte(pm.Log()), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			var failed *StartError
 			// The collector briefly outlives the postmaster.
-			pgtest.Wait(t, "the failure is classified as ClassData", func() (bool, string) {
+			pgtest.Wait(t, "the failure names the checkpoint", func() (bool, string) {
 				err := logs.Failure()
-				return errors.As(err, &failed) && failed.Class == ClassData, fmt.Sprint(err)
+				return err.Class == ClassOther && strings.Contains(err.Error(), "checkpoint"), err.Error()
 			})
 			// The error must not be attributed to the next start.
-			err := n.Processes.MarkLogs(stderr).Failure()
-			if !errors.As(err, &failed) || failed.Class != ClassOther || strings.Contains(err.Error(), "checkpoint") {
+			if err := n.Processes.MarkLogs(stderr).Failure(); strings.Contains(err.Error(), "checkpoint") {
 				t.Errorf("output of an earlier start was used: %v", err)
 			}
+			if err := n.startIsolated(); err == nil || err.Class != ClassData {
+				t.Errorf("isolated start: got %+v, want ClassData", err)
+			}
 		})
+	}
+}
+
+// startIsolated runs an isolated start to its end.
+func (n *node) startIsolated() *StartError {
+	bin, args, env := n.Config.StartArgs()
+	pm := pgtest.Launch(n.t, bin, append(args, n.WAL.PrepareIsolatedStart(n.t.Context())...), env)
+	<-pm.Done()
+	return isolatedFailure(pm.Log(), "")
+}
+
+func TestIsolatedStart_EndsWithSoundData(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b := newStandby(t, "b", a)
+	a.sql("CREATE TABLE kept ()")
+	b.waitStreaming(a)
+	for name, n := range map[string]*node{"standby": b, "former primary": a} {
+		defer func() {
+			n.must(n.Data.WriteFile(n.Data.Path("standby.signal"), nil, 0o600))
+			if err := n.startIsolated(); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}()
+		n.pm.Crash()
 	}
 }
 
@@ -71,37 +95,6 @@ FATAL:  configuration file "/data/postgresql.conf" contains errors
 `, "see the log")
 	if !strings.Contains(err.Error(), "Bonjour is not supported") {
 		t.Error(err)
-	}
-}
-
-func TestReplayFailure_CountsOnlyStartupProcess(t *testing.T) {
-	t.Parallel()
-	const (
-		badPage  = "FATAL:  invalid page in block 1 of relation base/5/16442\n"
-		diskFull = "[8] FATAL:  could not extend file \"base/5/1\": No space left on device\n"
-		noise    = "[7] LOG:  received SIGHUP, reloading configuration files\n" +
-			"[50] FATAL:  permission denied for database \"x\"\n"
-		failed = "[7] LOG:  startup process (PID 8) exited with exit code 1\n" +
-			"[7] LOG:  shutting down due to startup process failure\n"
-		crashed = "[7] LOG:  client backend (PID 50) was terminated by signal 9: Killed\n" +
-			"[7] LOG:  shutting down because \"restart_after_crash\" is off\n"
-	)
-	for name, c := range map[string]struct {
-		log    string
-		failed bool
-		class  FailureClass
-	}{
-		"a damaged page":             {noise + "[8] " + badPage + failed, true, ClassData},
-		"a prefix without the PID":   {badPage + failed, true, ClassData},
-		"a full disk":                {"[50] " + badPage + diskFull + failed, true, ClassEnvironment},
-		"another error":              {"[50] " + badPage + "[8] PANIC:  unknown\n" + failed, true, ClassOther},
-		"a crash after forged lines": {log: "[8] " + badPage + failed + crashed},
-		"no output":                  {},
-	} {
-		got, failed := errors.AsType[*StartError](replayFailure(c.log, ""))
-		if failed != c.failed || failed && got.Class != c.class {
-			t.Errorf("%s: got %+v", name, got)
-		}
 	}
 }
 
@@ -192,7 +185,7 @@ func TestFatalLines_EveryLogFormat(t *testing.T) {
 }
 
 // A tablespace is created on the primary in a directory that does not exist on the standby.
-func TestCreateTablespaceDir_LetsStandbyStart(t *testing.T) {
+func TestPrepareIsolatedStart_CreatesTablespaceDir(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
@@ -206,10 +199,10 @@ func TestCreateTablespaceDir_LetsStandbyStart(t *testing.T) {
 	failed := pgtest.Launch(t, bin, args, env)
 	<-failed.Done()
 	err := startFailure(failed.Log(), "")
-	if Classify(err) != ClassEnvironment || !strings.Contains(err.Error(), "create the directory") {
+	if !strings.Contains(err.Error(), "create the directory") || err.Class != ClassOther {
 		t.Errorf("got %v", err)
 	}
-	if !b.WAL.CreateTablespaceDir(t.Context(), err.Error()) {
+	if b.WAL.PrepareIsolatedStart(t.Context()) != nil {
 		t.Fatalf("no directory was created for: %v", err)
 	}
 	if cred := pgtest.Credential(t); cred != nil { // in production the agent runs as that user

@@ -9,7 +9,9 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -204,14 +206,53 @@ func TestDamage_StandbyDiesInReplay(t *testing.T) {
 func TestDamage_SessionCannotForgeEvidence(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{})
-	m := s.Others(s.waitStable())[0]
-	s.sql(m, `DO $$ BEGIN RAISE LOG '[1] FATAL:  invalid page in block 1 of relation base/5/1';
-		RAISE LOG 'startup process (PID 1) exited with exit code 1'; END $$`)
-	s.ctlSucceeds("restart", m.Name, "--force")
-	s.waitStable()
-	if _, err := os.Stat(filepath.Join(m.StateDir(), "damage.json")); !os.IsNotExist(err) {
-		t.Errorf("%s has recorded damage: %v", m.Name, err)
+	primary := s.waitStable()
+	m, role := s.Others(primary)[0], s.sql(primary, "SELECT min(usename) FROM pg_stat_replication")
+	s.sql(primary, "ALTER ROLE "+role+" NOLOGIN") // a failure counts as a failed start only until the standby streams
+	s.MarkLogs()
+	s.must(syscall.Kill(m.PostmasterPID(), syscall.SIGINT))
+	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "PostgreSQL is stopped"))
+	for range 2 {
+		s.MarkLogs()
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "member.not_streaming"))
+		startup, err := strconv.Atoi(s.sql(m, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"))
+		s.must(err)
+		s.sql(m, fmt.Sprintf(`DO $$ BEGIN RAISE LOG 'invalid page in block 1 of relation base/5/1 [%d] FATAL:'; END $$`, startup))
+		s.must(syscall.Kill(startup, syscall.SIGTERM)) // it exits as it does when sessions have filled the lock table
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "the isolated start found no fault"))
 	}
+	s.sql(primary, "ALTER ROLE "+role+" LOGIN")
+	s.waitStable()
+	for _, name := range []string{"damage.json", "preserved"} {
+		if _, err := os.Stat(filepath.Join(m.StateDir(), name)); !os.IsNotExist(err) {
+			t.Errorf("%s has %s: %v", m.Name, name, err)
+		}
+	}
+}
+
+// The archive has a segment of another history, which the primary's next segment does not continue.
+func TestDamage_ForeignSegmentIsReplaced(t *testing.T) {
+	t.Parallel()
+	archive, fork := pgtest.Dir(t), filepath.Join(pgtest.Dir(t), "data")
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"restore_command": "cp " + archive + "/%f %p"}})
+	primary := s.waitStable()
+	m := s.Others(primary)[0]
+	s.sql(primary, "CREATE TABLE t (history text)")
+	s.waitQuery(m, "SELECT count(*) FROM t", "0")
+	s.must(m.Stop(s.ctx))
+	segment := s.sql(primary, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+	pgtest.Run(t, "sh", "-ec", `cp -a "$1" "$2"; cd "$2"; rm standby.signal; : >postgresql.conf
+		printf '%s\n' "INSERT INTO t VALUES ('foreign')" "SELECT pg_switch_wal()" |
+			"$3/postgres" --single -D . -c wal_keep_size=1GB postgres
+		cp "pg_wal/$4" "$5"`, "sh", m.DataDir(), fork, s.Options.PostgresBin, segment, archive)
+	s.sql(primary, "INSERT INTO t SELECT 'own' FROM generate_series(1, 1000)")
+	s.sql(primary, "SELECT pg_switch_wal()")
+	s.sql(primary, "CHECKPOINT")
+	s.must(os.Remove(filepath.Join(primary.DataDir(), "pg_wal", segment))) // as if it had been recycled
+	s.must(m.Start())
+	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "member.diverged", "replay cannot pass"))
+	s.waitQuery(m, "SELECT string_agg(DISTINCT history, ',') FROM t", "own")
+	s.waitStable()
 }
 
 func TestDamage_BackupReportsPagesAndKeepsOlderBackups(t *testing.T) {

@@ -127,6 +127,49 @@ func TestHealth_CrashLoopMovesLeadershipOnce(t *testing.T) {
 	s.verify(noLoss, fault, w, nil)
 }
 
+// Each crash of the primary causes a failover. A member that crashes whenever it leads is reported and passed over.
+func TestHealth_CrashLoopAcrossFailovers(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	faulty := s.waitStable()
+	w := s.startWriter(cluster.WriterOptions{})
+	fault := cluster.Mono()
+	for crashes := range 3 {
+		if s.waitStable() != faulty {
+			s.ctlSucceeds("switchover", "--candidate", faulty.Name, "--force")
+			s.waitStable()
+		}
+		if why := faulty.Why(s.ctx); strings.Contains(why, "crashed repeatedly") || !s.crashBackend(faulty) {
+			t.Fatalf("after %d crashes, %s is not a healthy primary: %s", crashes, faulty.Name, why)
+		}
+		next, err := s.WaitPrimary(s.ctx, promoteTimeout, faulty)
+		s.must(err)
+		s.waitWritesOn(w, next)
+	}
+	s.waitOutput("crash_loop", "list")
+	s.waitStable()
+	s.ctlSucceeds("switchover", "--force")
+	if s.waitStable() == faulty {
+		t.Errorf("%s was chosen although another standby is healthy", faulty.Name)
+	}
+	s.verify(noLoss, fault, w, nil)
+}
+
+// A plain kill of the postmaster would otherwise refuse new connections forever.
+func TestHealth_SmartShutdownIsCompleted(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	primary := s.waitStable()
+	for _, m := range []*cluster.Member{s.Others(primary)[0], primary} {
+		old := m.PostmasterPID()
+		s.must(syscall.Kill(old, syscall.SIGTERM))
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "server.smart_shutdown"))
+		s.must(s.WaitLog(s.ctx, m, shortTimeout, "a smart shutdown was requested outside pgha"))
+		s.waitNewPostmaster(m, old)
+		s.waitStable()
+	}
+}
+
 // A standby that starts without a library loses the election despite its priority, and keeps the other new settings.
 func TestHealth_DegradedMemberRanksLast(t *testing.T) {
 	t.Parallel()

@@ -175,7 +175,9 @@ func TestMajorUpgrade_ReuseSurvivesDamagedLeader(t *testing.T) {
 	for _, m := range s.Others(primary) {
 		s.waitLogged(m, "so "+primary.Name+" is probably damaged")
 	}
-	s.mustPghactl("switchover", "--force")
+	candidate := s.Others(primary)[0].Name
+	s.ctlFails("not verified yet", "switchover", "--force", "--candidate", candidate)
+	s.mustPghactl("failover", "--force", "--candidate", candidate)
 	s.waitStable()
 	s.mustPghactl("reinit", primary.Name, "--force", "--wait")
 	for _, m := range s.Others(primary) {

@@ -151,3 +151,34 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 		}
 	})
 }
+
+// The leader's agent rewrites the leader key when it starts.
+func TestMethods_CloneSurvivesRestartOfLeadersAgent(t *testing.T) {
+	t.Parallel()
+	b := backupFixture{dir: pgtest.Dir(t)}
+	gate := filepath.Join(b.dir, "gate")
+	slow := b.script(t, "slow", "until test -e "+gate+`; do sleep 0.1; done
+pg_basebackup --no-password --pgdata="$datadir" --dbname="$connstring" --checkpoint=fast --no-sync`)
+	s := newScenario(t, cluster.Options{})
+	primary := s.waitStable()
+	m := s.Others(primary)[0]
+	s.must(m.Reconfigure(func(file map[string]any) {
+		pg := file["postgresql"].(map[string]any)
+		pg["create_replica_methods"], pg["slow"] = []any{"slow"}, map[string]any{"command": slow}
+	}))
+	s.reload(m)
+	s.MarkLogs()
+	s.ctlSucceeds("reinit", m.Name, "--force")
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the method to run", func(ctx context.Context) (bool, string) {
+		why := m.Why(ctx)
+		return strings.Contains(why, "method slow"), why
+	}))
+	s.restartAgent(primary)
+	s.must(s.WaitRole(s.ctx, primary, "primary", recoveryTimeout))
+	s.checkStaysPrimary(primary, 2*s.Options.LoopWait)
+	s.must(os.WriteFile(gate, nil, 0o600))
+	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))
+	if m.Logged("job.source_changed") {
+		t.Error("the clone was canceled")
+	}
+}

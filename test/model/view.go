@@ -284,7 +284,7 @@ func (w *world) viewJob(k *viewKey, v *election.View) {
 			For: int64(k.job.forRev),
 		}
 		if k.job.kind == jobClone {
-			v.Job.Detail = nameOrNone(k.job.arg)
+			v.Job.Peer = nameOrNone(k.job.arg)
 		}
 	}
 	if k.handFail != 0 {

@@ -10,9 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -154,25 +152,4 @@ func (w *archiverWatch) hung(now election.Instant, call postgres.ArchiverCall, i
 		return now-w.since > finalArchiverStall
 	}
 	return now-w.since > finalArchiverTimeout
-}
-
-// hungArchiverWork ends a shutdown that only waits for a hung archive_command. Otherwise the server could neither
-// restart nor become a standby, for which commits may be waiting. The files stay marked as ready.
-func (s *Server) hungArchiverWork(v *election.View) task.Work {
-	postmaster, _, _ := s.serverRun.fencer.Server()
-	if postmaster == 0 || v.Job.Detail == election.RemoteCluster { // the remote cluster may depend on the archive
-		return nil
-	}
-	return func(ctx context.Context) error {
-		var watch archiverWatch
-		for wait.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Processes.Stopping() {
-			watch.patient = v.Stopping && !election.KeyAwaited(s.serverRun.known())
-			call := s.pg.Processes.FinalArchiverCall(postmaster)
-			if watch.hung(s.Clock(), call, proc.TreeActivity(call.PID)) {
-				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
-				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)
-			}
-		}
-		return nil
-	}
 }

@@ -159,6 +159,12 @@ func (c *sessionCheck) ReportHealth(v *election.View) {
 		c.ReportEvent("server.sessions_refused", problem.New(problem.PostgresRestarted,
 			"PostgreSQL refused new sessions, so the agent restarts it: %s", s.Error).WithRemedy("%s", faultRemedy(s)))
 	}
+	if v.Local.ShuttingDown && v.Job.Kind == election.JobNone && !v.Policy.Pause && !v.Stopping {
+		c.ReportEvent("server.stopped_externally", problem.New(problem.PostgresControlledExternally,
+			"a smart shutdown was requested outside pgha, so PostgreSQL refuses new connections; the "+
+				"agent changed it to a fast shutdown").
+			WithRemedy("use pghactl restart, or run pghactl pause before you stop PostgreSQL manually"))
+	}
 	var ignored []problem.Problem
 	if why := election.ReplicateFromIgnored(v); why != "" {
 		ignored = append(ignored, problem.New(problem.ReplicateFromIgnored,

@@ -36,6 +36,8 @@ type serverObserver struct {
 	observed broadcaster   // signaled after each observation
 	// silentSince is the start of the first observation to which the server has not responded, or zero.
 	silentSince atomic.Int64
+	// strayTarget is the postmaster to which election.Local.StrayTarget applies.
+	strayTarget atomic.Int64
 	// CancelledWaits counts commits that were acknowledged without their standbys.
 	CancelledWaits atomic.Uint64
 }
@@ -163,6 +165,7 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 		return
 	}
 	l.Response = &o
+	l.ShuttingDown, l.StrayTarget = w.pg.Processes.Stopping(), w.strayTarget.Load() == int64(l.Postmaster)
 	var names postgres.MemberNames
 	managed := false
 	w.facts.With(func(f *Facts) { names, managed = postgres.MemberNamesOf(&f.Known.Cluster), f.Managed() })
@@ -191,6 +194,8 @@ func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Obse
 		l.Refused = true
 		return
 	}
+	pm, _ := w.pg.Data.ReadPIDFile() // the next observation tries again
+	l.Isolated = pm.PID == l.Postmaster && pm.SocketDir == postgres.IsolatedSocketDir
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	if l.Ready, _ = w.pg.Status.Ready(ctx); l.Ready == postgres.ShuttingDown &&

@@ -307,8 +307,8 @@ func (s *Server) WALEnd(ctx context.Context, known election.LSN) (end election.L
 // logFile returns the path of the file that receives the server's standard error.
 func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "postgres.log") }
 
-// BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, and
-// repairs the end of its WAL.
+// BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, repairs
+// the end of its WAL, and isolates the start if the cause of the last failure is unconfirmed.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
 	// this does not prevent the start
 	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.Config.WithholdsWAL())); err != nil {
@@ -340,7 +340,15 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 		}
 	}
 	if at := election.RecordToDiscard(*v); at != 0 {
-		return s.pg.Timelines.DiscardIncompleteRecord(at)
+		if err := s.pg.Timelines.DiscardIncompleteRecord(at); err != nil {
+			return err
+		}
+	}
+	if v.Result(election.JobStart).Class == election.ClassUnconfirmed {
+		if args := s.pg.WAL.PrepareIsolatedStart(ctx); args != nil && election.MayIsolate(v) && up.ConnURL != "" {
+			s.isolation = args
+			s.Log.Info("starting PostgreSQL without clients to find out why it has failed")
+		}
 	}
 	return nil
 }

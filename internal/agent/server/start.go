@@ -5,8 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -55,7 +54,15 @@ type serverRun struct {
 	endpoint        func(args []string) netfence.Endpoint
 	restoring       func() bool
 
-	starting atomic.Pointer[postgres.StartLog] // log positions at the last start
+	starting atomic.Pointer[startRecord] // the last start
+	// isolation holds the additional arguments if the start that is being prepared is isolated. Only jobs use it.
+	isolation []string
+}
+
+// startRecord describes a start.
+type startRecord struct {
+	logs     postgres.StartLog
+	isolated bool
 }
 
 // runFencer is the part of member.Fencer that this package calls.
@@ -81,16 +88,14 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		args, spec.Recover = append(args, recovery...), len(recovery) > 0
 	}
 	spec.Bin = bin
-	spec.Args = append([]string{bin}, args...)
+	spec.Args = slices.Concat([]string{bin}, args, s.isolation)
 	spec.Env = env
 	spec.LogFile = logFile(s.pg.Options())
 	if why := s.pg.Processes.CrashReason(spec.LogFile, false); why != "" {
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
 			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
-		s.pg.WAL.CreateTablespaceDir(s.Context(), why)
 	}
-	logs := s.pg.Processes.MarkLogs(spec.LogFile)
-	s.starting.Store(&logs)
+	s.starting.Store(&startRecord{s.pg.Processes.MarkLogs(spec.LogFile), s.isolation != nil})
 	return spec, nil
 }
 
@@ -106,11 +111,14 @@ func (s *serverRun) appendHBA() error {
 // StartWithFallback starts the server. If it fails with new settings, it retries without the ones at fault.
 func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() error) error {
 	err := start()
+	if s.isolation != nil {
+		s.isolation = nil
+		return err
+	}
 	if s.pg.Config.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && (s.pg.WAL.CreateTablespaceDir(ctx, err.Error()) ||
-		s.pg.Processes.RemoveStaleLock(ctx, err.Error())) {
+	for err != nil && s.pg.Processes.RemoveStaleLock(ctx, err.Error()) {
 		err = start()
 	}
 	return s.pg.Config.HoldBack(err, func() error {
@@ -180,57 +188,48 @@ func (s *serverRun) StartFailure() error {
 	if _, err := s.pg.MatchingMajor(s.Context()); errors.Is(err, datadir.ErrWrongState) {
 		return err
 	}
-	logs := s.starting.Load()
-	if logs == nil {
+	last := s.starting.Load()
+	if last == nil {
 		return errors.New("PostgreSQL exited")
 	}
-	return s.handleFailure(logs.Failure())
+	if last.isolated {
+		return s.handleEvidence(last.logs.IsolatedFailure())
+	}
+	err := last.logs.Failure()
+	if err.Class == postgres.ClassEnvironment { // no client was admitted, and this class permits no change of the data
+		return err
+	}
+	return classified{election.ClassUnconfirmed, err}
 }
 
 func (s *serverRun) ReplayFailure() error {
-	if logs := s.starting.Load(); logs != nil {
-		if err := logs.ReplayFailure(); err != nil {
-			return s.handleFailure(err)
-		}
-	}
-	return nil
+	log := logFile(s.pg.Options())
+	why := cmp.Or(s.pg.Processes.CrashReason(log, false), "see "+log)
+	return classified{election.ClassUnconfirmed, errors.New("PostgreSQL exited during WAL replay: " + why)}
 }
 
-// handleFailure records or removes the cause of a failed start where possible, and returns the error to report.
-func (s *serverRun) handleFailure(err error) error {
-	s.recordInvalidPage(postgres.InvalidPageAtStart(err))
-	if tl, _ := s.refusedTimeline(err); tl != 0 {
-		if _, err := s.pg.Timelines.MoveRefusedTimeline(tl); err != nil {
-			s.Log.Warn("could not move a stray timeline out of pg_wal", zap.Error(err))
-		}
+// handleEvidence records or removes the cause that an isolated start has found, and returns the error to report.
+func (s *serverRun) handleEvidence(err *postgres.StartError) error {
+	if err == nil {
+		return classified{election.ClassCanceled, errors.New("the isolated start found no fault in the data")}
 	}
-	return s.foreignTimeline(err)
-}
-
-// refusedTimeline returns the timeline that made a start fail, if it is newer than the cluster's, and otherwise zero.
-func (s *serverRun) refusedTimeline(err error) (refused, cluster election.Timeline) {
+	s.recordInvalidPage(err.InvalidPage)
 	c := &s.known().Store.Cluster
 	lead, _ := c.Member(c.Leader.Name)
-	requested := regexp.MustCompile(`requested timeline (\d+) `).FindStringSubmatch(fmt.Sprint(err))
-	if requested == nil || lead.Timeline == 0 {
-		return 0, 0
+	if lead.Timeline == 0 || err.Timeline <= lead.Timeline {
+		return err
 	}
-	tl, bad := strconv.ParseUint(requested[1], 10, 32)
-	if bad != nil || election.Timeline(tl) <= lead.Timeline {
-		return 0, 0
+	if _, err := s.pg.Timelines.MoveRefusedTimeline(err.Timeline); err != nil {
+		s.Log.Warn("could not move a stray timeline out of pg_wal", zap.Error(err))
 	}
-	return election.Timeline(tl), lead.Timeline
+	return s.foreignTimeline(err, err.Timeline, lead.Timeline)
 }
 
 // foreignTimeline explains a start failure caused by a timeline in the archive that is newer than the cluster's. A
 // standby follows the newest archived timeline. Such a timeline comes from another cluster that was restored from this
 // one's backup and shares its archive, so cloning again would not help.
-func (s *serverRun) foreignTimeline(err error) error {
-	tl, cluster := s.refusedTimeline(err)
-	switch {
-	case tl == 0:
-		return err
-	case s.settings().recoveryConf(s.known())["restore_command"] == "":
+func (s *serverRun) foreignTimeline(err error, tl, cluster election.Timeline) error {
+	if s.settings().recoveryConf(s.known())["restore_command"] == "" {
 		return classified{election.ClassEnv, fmt.Errorf("the data directory had a stray pg_wal/%08X.history, but this "+
 			"cluster is on timeline %d; the next start is made without it: %w", uint32(tl), cluster, err)}
 	}

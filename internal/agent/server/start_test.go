@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -60,21 +62,38 @@ func TestForeignTimeline_IsEnvironmentFailure(t *testing.T) {
 	v.Store.Cluster.Leader = election.Leader{Present: true, Name: "a"}
 	v.Store.Cluster.Members = []election.Member{{Name: "a", Timeline: 4}}
 	set := &Settings{}
-	s := &serverRun{known: func() *election.View { return v }, settings: func() *Settings { return set }}
-	err := s.foreignTimeline(errors.New("requested timeline 5 is not a child"))
-	if text := err.Error(); !strings.Contains(text, "pg_wal/00000005.history") || strings.Contains(text, "archive") {
+	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
+	s := &serverRun{Tracker: agenttest.Tracker(), pg: pg, known: func() *election.View { return v }, settings: func() *Settings { return set }}
+	refused := func(tl election.Timeline) error {
+		return s.handleEvidence(&postgres.StartError{Class: postgres.ClassData, Timeline: tl})
+	}
+	if text := refused(5).Error(); !strings.Contains(text, "pg_wal/00000005.history") || strings.Contains(text, "archive") {
 		t.Errorf("without an archive: %s", text)
 	}
 	set.Effective.RecoveryConf = map[string]string{"restore_command": "false"}
-	for text, want := range map[string]bool{
-		"FATAL:  requested timeline 5 is not a child of this server's history": true,
-		"FATAL:  requested timeline 4 is not a child of this server's history": false, // the local data has diverged
-		"FATAL:  could not locate a valid checkpoint record":                   false,
-	} {
-		var c classified
-		if got := errors.As(s.foreignTimeline(errors.New(text)), &c) && c.class == election.ClassEnv; got != want {
-			t.Errorf("%s: %t", text, got)
+	// With timeline 4, the local data has diverged.
+	for tl, want := range map[election.Timeline]election.FailureClass{5: election.ClassEnv, 4: election.ClassData, 0: election.ClassData} {
+		if got := Classify(refused(tl)); got != want {
+			t.Errorf("timeline %d: got class %s, want %s", tl, got, want)
 		}
+	}
+}
+
+// The same text is evidence only in the log of an isolated start.
+func TestStartFailure_OrdinaryLogDecidesNothing(t *testing.T) {
+	pg, dir := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
+	path := filepath.Join(dir, "postgres.log")
+	logs := pg.Processes.MarkLogs(path)
+	if err := os.WriteFile(path, []byte("FATAL:  invalid page in block 1 of relation base/5/1\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s := &serverRun{Tracker: agenttest.Tracker(), pg: pg, known: func() *election.View { return new(election.View) }}
+	s.starting.Store(&startRecord{logs: logs})
+	if got := Classify(s.ReplayFailure()); got != election.ClassUnconfirmed || pg.Data.Damage().Evidence != "" {
+		t.Errorf("ordinary start: class %s, damage %+v", got, pg.Data.Damage())
+	}
+	if got := Classify(s.handleEvidence(logs.IsolatedFailure())); got != election.ClassData || pg.Data.Damage().Evidence == "" {
+		t.Errorf("isolated start: class %s, damage %+v", got, pg.Data.Damage())
 	}
 }
 

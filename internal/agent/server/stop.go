@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -10,11 +11,11 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 const (
@@ -41,6 +42,9 @@ type serverStop struct {
 	dispensableSenders func([]postgres.WalSender, *election.View) []pendingSender
 
 	left atomic.Pointer[pendingSenders] // of the shutdown in progress
+	// archiver times archive_command for StopHangs.
+	archiver   archiverWatch
+	archiverMu sync.Mutex
 	// connecting is the WAL receiver that was still connecting at the last check.
 	connecting struct {
 		pid   int
@@ -50,7 +54,7 @@ type serverStop struct {
 
 // processes is the part of postgres.Processes that a shutdown uses.
 type processes interface {
-	Stopping() bool
+	FinalArchiverCall(postmaster int) postgres.ArchiverCall
 	ConnectingReceiver(postmaster int) (pid int)
 	TerminateBackend(postmaster, pid int) (ended bool, err error)
 }
@@ -119,25 +123,22 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 	}
 }
 
-// endSmartStop turns a smart shutdown, which a plain kill of the postmaster starts, into a fast one. A smart shutdown
-// refuses new connections and would wait forever for the agent's own session.
-func (s *serverStop) endSmartStop(ctx context.Context) error {
-	// A job may have begun to stop the server since this task became due.
-	if !s.pg.Stopping() || s.known().Job.Kind != election.JobNone {
-		return nil
-	}
-	s.ReportEvent("server.stopped_externally", problem.New(problem.PostgresControlledExternally,
-		"a smart shutdown was requested outside pgha, so PostgreSQL refuses new connections; the "+
-			"agent changed it to a fast shutdown").
-		WithRemedy("use pghactl restart, or run pghactl pause before you stop PostgreSQL manually"))
-	return s.fencer.Stop(ctx, fencer.Fast)
-}
-
-// StopHangs reports whether a standby's shutdown waits for a WAL receiver that is blocked in a DNS lookup, which can
-// take 30 seconds. That receiver has received nothing that could be lost.
+// StopHangs reports whether a shutdown waits only for a process that can be killed without loss. That is a WAL receiver
+// blocked in a DNS lookup, which can take 30 seconds, or a hung archive_command, whose files stay marked as ready.
 func (s *serverStop) StopHangs() bool {
 	pid, _, _ := s.fencer.Server()
-	return s.lastObservation().WalReceiver == nil && s.pg.ConnectingReceiver(pid) != 0
+	if s.lastObservation().WalReceiver == nil && s.pg.ConnectingReceiver(pid) != 0 {
+		return true
+	}
+	v := s.known()
+	if v.Job.Peer == election.RemoteCluster { // the remote cluster may depend on the archive
+		return false
+	}
+	call := s.pg.FinalArchiverCall(pid)
+	s.archiverMu.Lock()
+	defer s.archiverMu.Unlock()
+	s.archiver.patient = v.Stopping && !election.KeyAwaited(v)
+	return s.archiver.hung(s.Clock(), call, proc.TreeActivity(call.PID))
 }
 
 // receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and waits

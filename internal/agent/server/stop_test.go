@@ -40,12 +40,13 @@ type stopped struct {
 	facts Facts
 	view  election.View
 	// senders are the current WAL senders. A busy server does not return them.
-	senders        []postgres.WalSender
-	busy, stopping bool
-	postmaster     int
-	receiver       int // PID of a connecting WAL receiver
-	refusal        error
-	begun          time.Time
+	senders    []postgres.WalSender
+	busy       bool
+	postmaster int
+	receiver   int // PID of a connecting WAL receiver
+	archiver   postgres.ArchiverCall
+	refusal    error
+	begun      time.Time
 }
 
 func toBeStopped() *stopped {
@@ -56,7 +57,7 @@ func toBeStopped() *stopped {
 }
 
 func (s *stopped) Server() (postmaster int, dying, known bool) { return s.postmaster, false, true }
-func (s *stopped) Stopping() bool                              { return s.stopping }
+func (s *stopped) FinalArchiverCall(int) postgres.ArchiverCall { return s.archiver }
 func (s *stopped) ConnectingReceiver(int) int                  { return s.receiver }
 
 func (s *stopped) Stop(_ context.Context, mode fencer.StopMode) error {
@@ -102,7 +103,7 @@ func TestStopCleanly_TerminatesOnlyExternalSenders(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := toBeStopped()
-			s.facts.lastResponse.Replication, s.senders, s.busy, s.view.Job.Detail, s.refusal = r.before, r.now, r.busy, r.to, r.refusal
+			s.facts.lastResponse.Replication, s.senders, s.busy, s.view.Job.Peer, s.refusal = r.before, r.now, r.busy, r.to, r.refusal
 			err := s.part.StopCleanly(t.Context())
 			if do := s.part.streamsWork(nil); do != nil {
 				err = errors.Join(err, do(t.Context()))
@@ -120,10 +121,10 @@ func TestStopCleanly_HandOverWaitsOnlyForCandidate(t *testing.T) {
 		connected []election.Walsender
 		did       string
 	}{
-		"c was responding":              {election.Job{Kind: election.JobHandOver, Detail: "b"}, []election.Walsender{{Name: "c"}}, "stop at 0s, end 12 of 7 at 500ms"},
-		"c was stalled":                 {election.Job{Kind: election.JobHandOver, Detail: "b"}, nil, "stop at 0s, end 12 of 7 at 50ms"},
+		"c was responding":              {election.Job{Kind: election.JobHandOver, Peer: "b"}, []election.Walsender{{Name: "c"}}, "stop at 0s, end 12 of 7 at 500ms"},
+		"c was stalled":                 {election.Job{Kind: election.JobHandOver, Peer: "b"}, nil, "stop at 0s, end 12 of 7 at 50ms"},
 		"stop without a candidate":      {election.Job{Kind: election.JobStop}, nil, "stop at 0s"},
-		"demotion to a standby cluster": {election.Job{Kind: election.JobHandOver, Detail: election.RemoteCluster}, nil, "stop at 0s"},
+		"demotion to a standby cluster": {election.Job{Kind: election.JobHandOver, Peer: election.RemoteCluster}, nil, "stop at 0s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := toBeStopped()
@@ -141,21 +142,17 @@ func TestStopCleanly_HandOverWaitsOnlyForCandidate(t *testing.T) {
 	}
 }
 
-func TestEndSmartStop_OnlyDuringShutdown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := toBeStopped()
-		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "" || agenttest.Problems(s.part.Tracker) != "" {
-			t.Errorf("a running server was stopped: %v", err)
+func TestStopHangs_ArchiverUnlessRemoteClusterNeedsIt(t *testing.T) {
+	for peer, want := range map[string]bool{"b": true, election.RemoteCluster: false} {
+		s, now := toBeStopped(), time.Minute
+		s.part.Clock = func() election.Instant { return now }
+		s.archiver.PID, s.view.Job.Peer = 9, peer
+		early := s.part.StopHangs()
+		now += 2 * finalArchiverTimeout
+		if got := s.part.StopHangs(); early || got != want {
+			t.Errorf("handover to %s: hangs at once %t, later %t", peer, early, got)
 		}
-		s.stopping, s.view.Job.Kind = true, election.JobDemote
-		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "" || agenttest.Problems(s.part.Tracker) != "" {
-			t.Errorf("the agent's own shutdown was reported as external: %v", err)
-		}
-		s.view.Job.Kind = election.JobNone
-		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "stop at 0s" || agenttest.FirstRule(s.part.Tracker) != "server.stopped_externally" {
-			t.Errorf("error %v, event %q", err, agenttest.FirstRule(s.part.Tracker))
-		}
-	})
+	}
 }
 
 func TestEndHungReceiver_TimeoutPerHost(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -21,6 +20,7 @@ func (s *Server) strayHistoryWork(v *election.View) task.Work {
 	if local.Restore.ID != 0 { // its target may be on a timeline that the leader has left
 		return nil
 	}
+	postmaster, _, _ := s.serverRun.fencer.Server()
 	return func(ctx context.Context) error {
 		if !s.pg.WAL.HasFutureHistories(local.Timeline) {
 			return nil
@@ -34,10 +34,9 @@ func (s *Server) strayHistoryWork(v *election.View) task.Work {
 			return err // only a primary is known to have the newest timeline
 		}
 		targeted, err := s.pg.Timelines.MoveStrayHistories(local.Timeline, s.facts.lastObservation().ReplayLSN, info)
-		if err != nil || !targeted || local.Streaming || ctx.Err() != nil {
-			return err
+		if targeted && !local.Streaming {
+			s.strayTarget.Store(int64(postmaster))
 		}
-		s.Log.Warn("restarting PostgreSQL because it may be waiting for WAL of the stray timeline")
-		return s.serverRun.fencer.Stop(ctx, fencer.Fast)
+		return err
 	}
 }

@@ -17,10 +17,6 @@ func (s *Server) Tasks() []*task.Task {
 		Active: election.LeadsRunning,
 	}
 	responding := task.Scope{Name: "while PostgreSQL responds and no job is running", Active: s.facts.idle}
-	unpaused := task.Scope{
-		Name:   "while PostgreSQL responds, no job is running and the cluster is not paused",
-		Active: func(v *election.View) bool { return s.facts.idle(v) && !v.Policy.Pause },
-	}
 	idle := task.Scope{
 		Name:   "while no job is running",
 		Active: func(v *election.View) bool { return v.Job.Kind == election.JobNone },
@@ -83,10 +79,6 @@ func (s *Server) Tasks() []*task.Task {
 			Routine: true,
 		},
 		{
-			Step:  task.Quiet("complete a smart shutdown that waits for clients"),
-			While: unpaused, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endSmartStop),
-		},
-		{
 			Step:  task.Quiet("terminate a hung WAL receiver"),
 			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
 		},
@@ -134,9 +126,6 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 
 // archiveTasks returns the tasks that concern the WAL archive and timeline history files.
 func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.Task {
-	exiting := task.Scope{Name: "while a job shuts PostgreSQL down", Active: func(v *election.View) bool {
-		return v.Local.Server == election.ServerDying && v.Job.Kind != election.JobNone
-	}}
 	backedOff := task.Scope{Name: "while a standby waits for a slow archive", Active: func(v *election.View) bool {
 		return v.Job.Kind != election.JobPromote && s.gate.backedOff.Load()
 	}}
@@ -148,10 +137,6 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 			Step:  task.Named("test the connection to the upstream"),
 			While: backedOff, Interval: upstreamProbeInterval, Timeout: 2 * upstreamProbeInterval,
 			Due: s.upstreamProbeWork,
-		},
-		{
-			Step:  task.Named("stop a hung archiver"),
-			While: exiting, Interval: time.Second, Timeout: time.Hour, Due: s.hungArchiverWork,
 		},
 		{
 			Step:  task.Quiet("archive the history files of skipped timelines"),

@@ -245,11 +245,11 @@ func (f *Facts) dispensableSenders(senders []postgres.WalSender, v *election.Vie
 	if len(senders) == 0 {
 		senders = f.lastResponse.Replication
 	}
-	toRemote := v.Job.Detail == election.RemoteCluster
+	toRemote := v.Job.Peer == election.RemoteCluster
 	for _, w := range senders {
 		m, member := namedMember(f.Known.Cluster.Members, f.Observation.SyncNames, w.Member())
 		external := !member || f.senders.seen[w.PID] != 0
-		bystander := v.Job.Kind == election.JobHandOver && !toRemote && !postgres.SameStandby(m.Name, v.Job.Detail)
+		bystander := v.Job.Kind == election.JobHandOver && !toRemote && !postgres.SameStandby(m.Name, v.Job.Peer)
 		// The observer leaves out a standby that has stopped confirming WAL.
 		stalled := !slices.ContainsFunc(f.Local.Walsenders, func(s election.Walsender) bool { return s.Name == m.Name })
 		switch {

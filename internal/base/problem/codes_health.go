@@ -65,7 +65,9 @@ func healthCatalog() Catalog {
 		{
 			Code: CrashLoop, Severity: Critical, Title: "PostgreSQL crashes repeatedly",
 			Explanation: "The server crashed five times within ten minutes. A leader hands over, unless an earlier " +
-				"leader did the same. On a standby or a former leader, the severity is warning.",
+				"leader did the same. In the synchronous modes each crash of the primary causes a failover, and three " +
+				"crashes as the primary within ten minutes suffice. A former leader reports the problem for 30 " +
+				"minutes, and it is a warning there and on a standby. A server that pgha has killed does not count.",
 			Action: "Find the cause in PostgreSQL's log and the kernel log. If the next primary crashes too, look for a " +
 				"statement or an extension that causes it.",
 		},

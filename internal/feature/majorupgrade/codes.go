@@ -26,8 +26,8 @@ func Codes() problem.Catalog {
 		Code: ReusedFilesDiffer, Severity: problem.Critical, Title: "reused files failed verification",
 		Explanation: "A page that the member kept in a major upgrade differs from another member's, so one of the two " +
 			"is damaged. A standby that differs from the upgraded member and from a third one stops, preserves its data " +
-			"directory and is cloned. Otherwise it keeps running.",
+			"directory and is cloned, if a verified standby remains. Otherwise it keeps running.",
 		Action: "If the problem remains, check the disks of both members and run `pg_amcheck` on them. Run " +
-			"`pghactl reinit` on the damaged one, after a switchover if it is the leader.",
+			"`pghactl reinit` on the damaged one, after `pghactl failover --candidate` if it is the leader.",
 	}}
 }

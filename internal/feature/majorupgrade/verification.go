@@ -101,11 +101,13 @@ func (u *Upgrader) verifyReused(ctx context.Context, env feature.Env) error {
 			report(Codes().New(ReusedFilesDiffer, "files reused in the major upgrade failed verification: %s",
 				s.Mismatch).
 				WithRemedy(
-					"a standby is cloned automatically; on the leader, run pg_amcheck and then pghactl switchover",
+					"a standby is cloned automatically if a verified one remains, and otherwise by pghactl reinit; " +
+						"on the leader, run pg_amcheck and then pghactl switchover",
 				))
 		case disputed:
 			report(Codes().New(ReusedFilesDiffer, "files reused in the major upgrade differ: %v", err).
-				WithRemedy("run pg_amcheck on both members, and pghactl reinit on the damaged one, after a switchover if it leads"))
+				WithRemedy("run pg_amcheck on both members, and pghactl reinit on the damaged one; if it leads, " +
+					"first run pghactl failover --candidate with a sound member"))
 			env.Tick(ctx, dispute.retry)
 		case err != nil && ctx.Err() == nil:
 			report(Codes().New(ReusedFilesUnverified, "could not verify the files reused in the major upgrade: %v",

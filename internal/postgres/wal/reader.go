@@ -261,6 +261,28 @@ func (r *Reader) Misplaced(at election.LSN) bool {
 	return err == nil && next.Prev == prev.Start && next.Start != found.Start
 }
 
+// Misfit returns a valid record that contradicts a replay up to the LSN replayed: it either spans that position, or
+// begins there and links to another predecessor than the local one. floor is the start of an earlier record.
+func (r *Reader) Misfit(replayed, floor election.LSN) (rec Record, found bool) {
+	if replayed <= floor || r.Continues(replayed) {
+		return rec, false
+	}
+	from, ok := r.RecordBefore(replayed, floor)
+	if !ok {
+		from = floor
+	}
+	scan, err := r.Scan(from, from, uint64(replayed-from-1))
+	if err != nil || scan.End < replayed {
+		return rec, false
+	}
+	if scan.End > replayed {
+		rec, err = r.Record(scan.Last)
+		return rec, err == nil
+	}
+	rec, err = r.Record(replayed)
+	return rec, err == nil && rec.Prev != scan.Last
+}
+
 // overwriteFlag returns XLP_FIRST_IS_OVERWRITE_CONTRECORD for a page magic. PostgreSQL 19 gave it the bit of a flag
 // that older versions set on most pages.
 func overwriteFlag(magic uint16) uint16 {

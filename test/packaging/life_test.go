@@ -144,13 +144,15 @@ func (l *life) rebootWithoutStandby() {
 	standbys[0].vanish()
 	leader.waitFor("pghactl store get failsafe | grep -c "+standbys[0].name, "0")
 	l.writer.finishStep("power cut of " + standbys[0].name)
+	// The journal of a container does not survive a boot. This unit stops after those of pgha, and saves it.
+	leader.run(`systemd-run --remain-after-exit -p Before=pgha-etcd.service -p Before=pgha-agent.service \
+		-p ExecStop="/bin/sh -c 'journalctl --sync; journalctl --since @$(date +%s) >$PWD/shutdown.log'" true`)
 	leader.shutDown()
 	leader.powerOn()
 	l.writer.finishStep("reboot of " + leader.name)
-	// Each boot of a container has a new machine ID, and thus its own journal.
-	const journal = "journalctl --merge -u pgha-agent -u pgha-etcd --since -10min | grep -c "
-	leader.expect(journal+"-m1 'paused the poolers'", "1")
-	leader.expect(journal+"-e 'delaying etcd shutdown' -e 'expires at pause_timeout'", "0")
+	leader.expect("grep -cm1 'paused the poolers' shutdown.log", "1")
+	leader.expect("grep -cm1 'Stopped pgha-etcd' shutdown.log", "1")
+	leader.expect("grep -c -e 'delaying etcd shutdown' -e 'expires at pause_timeout' shutdown.log", "0")
 	standbys[0].powerOn()
 	l.waitHealthy()
 }

@@ -53,7 +53,12 @@ func TestNextSteps_ThirdMemberOffersQuorumCommit(t *testing.T) {
 		hosts         []string
 		mode, witness string
 		want          bool
-	}{{three, "off", "", true}, {three, "quorum", "", false}, {three[:2], "off", "", false}, {three, "off", three[2], false}} {
+	}{
+		{three, "off", "", true},
+		{three, "quorum", "", false},
+		{three[:2], "off", "", false},
+		{three, "off", three[2], false},
+	} {
 		p := basePlan(defaults())
 		p.Join, p.Address, p.Hosts, p.SynchronousMode, p.WitnessHost = true, three[1], tt.hosts, tt.mode, tt.witness
 		if text := p.nextSteps(); strings.Contains(text, "=quorum -s synchronous_mode_strict=true") != tt.want {

@@ -78,9 +78,9 @@ const checkScriptFormat = `# Written by "pgha-agent init". Succeeds if the local
 exec 3<>/dev/tcp/127.0.0.1/%d && printf 'GET %%s HTTP/1.0\r\n\r\n' "$1" >&3 && read -r _ status _ <&3 && [ "$status" = 200 ]
 `
 
-// stopScriptFormat covers the sessions of the proxy and the poolers alike. Once the address is gone, the kernel could not
-// notify their clients.
-const stopScriptFormat = `# Written by "pgha-agent init". Resets the connections to the address before this host gives it up.
+// stopScriptFormat covers the sessions of the proxy and the poolers alike. Once the address is gone, the kernel could
+// not notify their clients.
+const stopScriptFormat = `# Written by "pgha-agent init". Resets the connections before the address moves.
 # Without the route, a client that reconnects at once gets no response until another host has the address.
 ip route del table local %[1]s 2>/dev/null && ss --tcp --kill src '[%[1]s]' >/dev/null
 `

@@ -131,8 +131,8 @@ func (r *rotation) showPlan(ctx context.Context) error {
 		names = append(names, fmt.Sprintf("%s (%s)", a.Name, a.Role))
 	}
 	line := func(format string, args ...any) { fmt.Fprintf(r.console.Err, format+"\n", args...) }
-	line("After a leak, first close the cluster's ports to all but the members: see \"After a leak\" in docs/how-to/tls.md.")
-	line("Plan:\n  End the sessions of superusers, except those of postgres on the Unix socket, and all unfinished logins.")
+	line(`After a leak, first close the ports to all but the members: see "After a leak" in docs/how-to/tls.md.`)
+	line("Plan:\n  End all unfinished logins, and the sessions of superusers except local ones of postgres.")
 	line("  Send a new secret to these members. Check that each is yours:")
 	for _, m := range r.members {
 		line("    %s  %s", safetext.Line(m.Name), hostPort(m.Host, restPort))

@@ -220,7 +220,8 @@ func (rw *Rewinder) checkReplayed(ctx context.Context, src Source, local Positio
 		return
 	}
 	if theirs, err := sourceSide.fetch(ctx, w); err == nil && bytes.Equal(mine, theirs) {
-		d.Verdict, d.Proven, d.ForkLSN = VerdictNeedsClone, election.No, min(c.Checkpoint, misfit.Start)
+		d.Verdict, d.Proven = VerdictNeedsClone, election.No
+		d.ForkLSN = min(c.Checkpoint, misfit.Start)
 		d.LostBytes = int64(local.Replayed - d.ForkLSN)
 		d.Why = fmt.Sprintf("replay cannot pass %s, because the WAL before it belongs to another history than the "+
 			"source's; check the archive for foreign segments", local.Replayed)

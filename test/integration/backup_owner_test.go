@@ -291,7 +291,7 @@ func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
 	before := far.serverTime(primary)
 	far.switchWAL(primary, "INSERT INTO copied VALUES (0)")
 	s.waitStandbyLeader(2, 3)
-	far.restore("--to-time", before, "--accept")
+	far.restore("--to-time", before, "--accept", "--member", primary.Name)
 	primary = far.waitStable()
 	far.switchWAL(primary, "UPDATE copied SET n = n")
 	s.waitCode(leader, "standby_cluster_stalled", true)

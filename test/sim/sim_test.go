@@ -140,7 +140,7 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		"lease.lost_as_standby", "remote.start", "remote.hand_over", "remote.follow", "remote.steady", "leader.reserve",
 		"remote.step_down", "remote.stay_primary", "remote.diverged", "remote.keep_data", "remote.restart",
 		"remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
-		"remote.not_demoted", "member.take_over_patroni", "member.restart_for_settings",
+		"member.take_over_patroni", "member.restart_for_settings",
 		"member.copy_slots", "reconcile.logical_slots", "reconcile.release_slots",
 		"vacant.restore", "store.key_without_lease",
 		"stop.announce",
@@ -169,6 +169,7 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 		"freeze.acquire_for_voters": {LostWAL, []weighted{{"lose WAL", 1}}},
 		"leader.resign":             {Health + 31, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
 		"leader.restart_stalled":    {Health, []weighted{{"stall disk", 1}, {"freeze server", 2}, {"power off", 1}}},
+		"remote.not_demoted":        {Sites + Paused, []weighted{{"pause", 1}}},
 		"remote.refuse_restart":     {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
 	} {
 		reached := false

@@ -1,6 +1,9 @@
 package election
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // This file handles a primary whose agent responds, but whose server the standbys cannot use, as behind a firewall or on
 // a path that drops large packets. The leader may be unable to detect that, or to reach the store. The voters therefore
@@ -61,10 +64,17 @@ func ReportsUnreachable(v *View) bool {
 	return u.Revision == v.Store.Cluster.Leader.ModRevision && u.Failures > 1 && !v.heartbeatsLost()
 }
 
-// UnreachableTimedOut reports whether the leader's server, and no other, has been unreachable for the stall timeout.
+// UnreachableTimedOut reports whether the leader's server, and no other, has been unreachable for the stall timeout,
+// and a voter may replace it. A freeze without a successor would end replication that cannot be resumed.
 func UnreachableTimedOut(v *View) bool {
-	u := &v.Unreachable
-	automatic := v.Policy.StallTimeout > 0 && !v.Policy.StandbyCluster
+	u, c := &v.Unreachable, &v.Store.Cluster
+	automatic := v.Policy.StallTimeout > 0 && !v.Policy.StandbyCluster && c.Sync.QuorumConfig != nil
 	lasted := time.Duration(u.Exclusive) * NetworkCheckInterval
-	return automatic && u.Revision == v.Store.Cluster.Leader.ModRevision && lasted >= v.stallTimeout()
+	if !automatic || u.Revision != c.Leader.ModRevision || lasted < v.stallTimeout() {
+		return false
+	}
+	return slices.ContainsFunc(c.Members, func(m Member) bool {
+		candidate := m.Name != c.Leader.Name && m.State == StateRunning && !m.Tags.NoFailover && !m.RefusesSessions
+		return candidate && c.Sync.QuorumConfig.has(m.Name, m.DataID)
+	})
 }

@@ -35,6 +35,10 @@ func TestUnreachable_LeaderIsLostOnlyIfFailoverHelps(t *testing.T) {
 		"checks of an earlier key":    {changed(func(v *View) { v.Unreachable.Revision-- }), false, false},
 		"the heartbeats fail too":     {changed(func(v *View) { v.LeaderHeartbeat.Refused = lostAfter }), false, true},
 		"leader of a standby cluster": {changed(func(v *View) { v.Policy.StandbyCluster = true }), true, false},
+		"no voter may lead": {changed(func(v *View) {
+			setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
+			setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true })
+		}), true, false},
 	} {
 		if reported, lost := ReportsUnreachable(&tt.view), tt.view.lost(); reported != tt.reported || lost != tt.lost {
 			t.Errorf("%s: reported %t, lost %t", name, reported, lost)

@@ -4,13 +4,18 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/election"
 )
 
 // newShippedWorld returns a converged cluster with the default settings in the mode that the seed selects, and its leader.
 func newShippedWorld(t *testing.T, seed uint64) (*World, *node) {
 	t.Helper()
-	cfg := shippedConfig(seed)
-	cfg.WalTimeout = time.Minute
+	return newSettledWorld(t, seed, shippedConfig(seed))
+}
+
+func newSettledWorld(t *testing.T, seed uint64, cfg Config) (*World, *node) {
+	t.Helper()
 	w := NewWorld(seed, cfg, true)
 	t.Cleanup(w.Close)
 	settledLeader(t, w)
@@ -49,6 +54,23 @@ func TestClosedPort_OnSeveralHostsKeepsPrimary(t *testing.T) {
 		}
 		if w.runUntil(3*time.Minute, func() bool { return w.store.decoded().LeaderEpoch.Epoch != epoch }) {
 			t.Fatalf("seed %d: the leader has changed\n%s", seed, lastLines(w.trace, 60))
+		}
+	}
+}
+
+// Commits continue, either over the established connections or without a standby, and a vote would only end them.
+func TestClosedPort_KeepsPrimaryThatCommits(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(8) {
+		cfg := shippedConfig(seed * 4)
+		cfg.Sync.Strict = seed%2 == 0
+		if cfg.Sync.Strict {
+			cfg.Tags = []election.Tags{{FailoverPriority: 1}, {NoFailover: true}, {NoFailover: true}}
+		}
+		w, leader := newSettledWorld(t, seed, cfg)
+		leader.closePort(!cfg.Sync.Strict)
+		if w.runUntil(2*time.Minute, func() bool { return w.Rules["freeze.freeze"] > 0 }) {
+			t.Fatalf("seed %d: a standby has frozen\n%s", seed, lastLines(w.trace, 60))
 		}
 	}
 }

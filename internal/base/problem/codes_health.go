@@ -44,7 +44,7 @@ func healthCatalog() Catalog {
 		},
 		{
 			Code: LeaderUnreachable, Severity: Critical, Title: "a standby cannot reach the primary's port",
-			Explanation: "New connections fail, or large packets are dropped. In the synchronous modes, a standby takes " +
+			Explanation: "New connections fail, or large packets are dropped. In strict mode, a standby takes " +
 				"over after `pgha.stall_timeout` if the standbys agree, and can reach each other's servers.",
 			Action: "Open PostgreSQL's port in the firewalls of all hosts. If small packets pass, check the MTU.",
 		},

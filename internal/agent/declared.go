@@ -87,13 +87,14 @@ func (d *declared) work(v *election.View) task.Work {
 	}
 }
 
-// becomesStrict reports whether a change of the dynamic configuration makes commits block without a standby.
+// becomesStrict reports whether a change of the dynamic configuration makes commits block that did not before. The
+// promotion of a standby cluster is no such change, because that cluster had no commits.
 func becomesStrict(before, after []byte) bool {
 	strict := func(doc []byte) bool {
 		s, _, _ := config.ParseDynamic(doc) // an invalid one is reported when it is stored
-		return s.SynchronousModeStrict && s.SynchronousMode != config.SyncOff && s.StandbyCluster == nil
+		return s.SynchronousModeStrict && s.SynchronousMode != config.SyncOff
 	}
-	return !strict(before) && strict(after)
+	return !config.NamesStandbyCluster(before) && !strict(before) && strict(after)
 }
 
 // report sets a problem that lasts at most as long as this member is the leader.

@@ -98,6 +98,14 @@ func TestDeclared_StrictModeWaitsForFirstStandby(t *testing.T) {
 	}
 }
 
+func TestBecomesStrict_NotByPromotionOfStandbyCluster(t *testing.T) {
+	const strict = `"synchronous_mode": "quorum", "synchronous_mode_strict": true`
+	standby, primary := []byte(`{"standby_cluster": {"host": "remote"}, `+strict+`}`), []byte(`{`+strict+`}`)
+	if becomesStrict(standby, primary) || becomesStrict([]byte(`{}`), standby) {
+		t.Error("strict mode is deferred for a standby cluster")
+	}
+}
+
 func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks,

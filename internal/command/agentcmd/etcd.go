@@ -194,6 +194,9 @@ func writesHaveEnded(ctx context.Context, c *config.Config) bool {
 	if err != nil || c.PostgreSQL.DataDir == "" {
 		return false
 	}
+	if _, err := os.Stat(filepath.Join(c.PostgreSQL.DataDir, "postmaster.pid")); !errors.Is(err, os.ErrNotExist) {
+		return false // a server can commit or confirm even if its agent has no member key
+	}
 	store, err := openStore(c, identity, zap.NewNop(), nil)
 	if err != nil {
 		return false

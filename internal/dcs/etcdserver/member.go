@@ -324,10 +324,10 @@ func (m *Member) becomeVoter(ctx context.Context) {
 	}
 }
 
-// alive reports whether a member is running and has a leader.
+// alive reports whether a member is running and has a leader. An alarm does not keep it from voting.
 func (c *Config) alive(ctx context.Context, urls []string) bool {
 	st := c.status(ctx, urls)
-	return st != nil && st.Leader != 0 && len(st.Errors) == 0
+	return st != nil && st.Leader != 0
 }
 
 // status returns a member's status, or nil if it does not respond.

@@ -78,7 +78,8 @@ func TestBackup_RetentionIsATimeAndFreesFullRepository(t *testing.T) {
 	}
 	segment := s.completeSegment(m)
 	s.waitProblem(m, "No space left")
-	s.mustPghactl("edit-config", "--force", "-s", "pgha.backup.pgbackrest.global.repo1-retention-full=1")
+	s.mustPghactl("edit-config", "--force", "-s", "pgha.backup.pgbackrest.global.repo1-retention-full=1",
+		"-s", "pgha.backup.pgbackrest.global.repo1-retention-full-type=count")
 	s.waitOverview("one backup", func(o backup.Overview) bool { return len(o.Repos[0].Backups) == 1 })
 	s.archiveNow(m)
 	s.waitArchived(segment)

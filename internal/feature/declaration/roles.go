@@ -153,6 +153,11 @@ func (p *planner) databaseOf(r config.DeclaredRole) string {
 			return db.Name
 		}
 	}
+	for _, db := range p.have.databases {
+		if db.Name == "app" { // created by init, which closes the database postgres to ordinary roles
+			return db.Name
+		}
+	}
 	return "postgres"
 }
 

@@ -43,7 +43,8 @@ func (p *pgBackRest) Repos() []string {
 }
 
 func (p *pgBackRest) Location(repo string) string {
-	return p.stanza() + " " + fingerprint(p.settings.PgBackRest.Global, "^"+repo+"-(path|.*-bucket|.*-container)$")
+	pattern := "^" + repo + "-(type|host|path|.*-(endpoint|host|bucket|container))$"
+	return p.stanza() + " " + fingerprint(p.settings.PgBackRest.Global, pattern)
 }
 
 func (p *pgBackRest) Retention() string {

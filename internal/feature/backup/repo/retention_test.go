@@ -49,7 +49,7 @@ func TestLocation_IgnoresOtherSettings(t *testing.T) {
 	if tuned.Location("repo1") != base.Location("repo1") || tuned.Retention() == base.Retention() {
 		t.Error("a retention must change Retention, and not Location")
 	}
-	for _, to := range []string{"s3://b/q", "s3://c/p", "gs://b/p", "/p"} {
+	for _, to := range []string{"s3://b/q", "s3://b/p?endpoint=other", "s3://c/p", "gs://b/p", "/p"} {
 		if other := toolFor(t, to, "/none", nil); other.Location("repo1") == base.Location("repo1") ||
 			other.Retention() != base.Retention() {
 			t.Errorf("%s must change Location, and not Retention", to)

@@ -444,11 +444,11 @@ func cloneViolation(v *View, a Clone) string {
 	diverged := v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind
 	unusable := v.Result(JobStart).Class == ClassData && v.Local.Server == ServerDown
 	switch {
-	case requested || diverged:
+	case requested || diverged || unusable:
 		return ""
-	case !unusable && v.Local.Reuse.Mismatch == "":
+	case v.Local.Reuse.Mismatch == "":
 		return "refusing to overwrite data: it is not known to be unusable"
-	case v.awaitsOtherClone() || !unusable && !v.otherStandbyWorks():
+	case !v.otherStandbyWorks():
 		return "refusing to overwrite data: this is the last standby"
 	}
 	return ""

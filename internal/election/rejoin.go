@@ -189,19 +189,12 @@ func dataDoesNotStart(v *View) bool {
 	failsRepeatedly := r.Class == ClassData && r.Failures >= 2
 	explained := d == DivergenceOtherSystem || d == DivergenceRewind
 	compared := d != DivergenceUnknown || v.Result(JobCompare).Failures >= startAttempts
-	return failsRepeatedly && !explained && compared && !v.awaitsOtherClone()
+	return failsRepeatedly && !explained && compared
 }
 
 // otherStandbyWorks reports whether another standby streams, and is not about to be replaced itself.
 func (v *View) otherStandbyWorks() bool {
 	return v.standbySource(func(m *Member) bool { return !m.Damaged() && !m.Unverified() }) != nil
-}
-
-// awaitsOtherClone reports whether this is the last standby that has data, because another member is being cloned.
-func (v *View) awaitsOtherClone() bool {
-	return !v.otherStandbyWorks() && slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
-		return m.Name != v.Self.Name && m.State == StateCreating
-	})
 }
 
 // mustRejoin reports whether the local history has diverged from the leader's.

@@ -205,8 +205,8 @@ var preconditionRules = []rule{
 }
 
 // MayIsolate reports whether a start without clients is worthwhile. Its result matters only to a follower, and it may
-// need one more WAL record to end.
-func MayIsolate(v *View) bool { return v.otherLeads() }
+// need one more WAL record to end. A failover needs the vote of an ordinary standby.
+func MayIsolate(v *View) bool { return v.otherLeads() && !v.lost() && !v.Policy.Pause }
 
 // shutdownRules apply to a server that will never accept connections without a restart.
 //
@@ -219,7 +219,7 @@ var shutdownRules = []rule{
 			"it, so that an ordinary start lets it take part in the election.",
 		when: func(v *View) bool { return v.Local.Isolated && !MayIsolate(v) && v.retryIn(JobStop) == 0 },
 		then: func(v *View) Plan {
-			return do("ending the start without clients: no other member is the leader", StopServer{Fast: true})
+			return do("ending the start without clients: the leader is gone", StopServer{Fast: true})
 		},
 	},
 	{

@@ -314,7 +314,7 @@ var followerRules = []rule{
 		id: "member.start_bad_data",
 		doc: "PostgreSQL fails to start because of the content of the data directory, rather than a port, a disk or " +
 			"a permission, and a start without clients has confirmed that. This member preserves the directory and " +
-			"clones again, unless it is the last standby and another member is being cloned. If pg_rewind can help, " +
+			"clones again. If pg_rewind can help, " +
 			"`member.down_diverged` runs it instead.",
 		when: func(v *View) bool { return v.otherLeads() && v.down() && dataDoesNotStart(v) },
 		then: func(v *View) Plan {

@@ -84,6 +84,7 @@ func excludedByReuse(v *View) string {
 		return "the files that it reused in the major upgrade failed verification"
 	case c.Upgraded() && l.Timeline <= c.Upgrade.Timeline: // the history of the old version has that timeline too
 		return "it has not received any WAL since the major upgrade"
+	case UnreachableTimedOut(v): // that leader may stay, but cannot be compared with
 	case c.Leader.Present || v.lastLeaderMayReturn():
 		return "the files that it reused in the major upgrade are not verified yet"
 	}

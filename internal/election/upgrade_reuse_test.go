@@ -134,7 +134,7 @@ func TestClone_RuleAndGuardKeepLastStandby(t *testing.T) {
 		"mismatch, the other is unverified": {mismatch, Member{State: StateRunning, Degraded: DegradedUnverified}, false},
 		"mismatch, the other is down":       {mismatch, Member{State: StateStopped}, false},
 		"bad data, the other is down":       {badData, Member{State: StateStopped}, true},
-		"bad data, the other is cloned":     {badData, Member{State: StateCreating}, false},
+		"bad data, the other is cloned":     {badData, Member{State: StateCreating}, true},
 	} {
 		v, clone := downStandby(), Clone{Source: "a", ConnURL: urlOf("a")}
 		c.fault(&v)

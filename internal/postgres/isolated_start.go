@@ -25,22 +25,30 @@ import (
 const IsolatedSocketDir = "pg_stat_tmp"
 
 // PrepareIsolatedStart returns the arguments that turn StartArgs into an isolated start. It returns nil if it has
-// removed a cause instead, by creating the missing directory of a tablespace in the WAL.
-func (w *WALFiles) PrepareIsolatedStart(ctx context.Context) []string {
+// removed a cause instead, by creating the missing directory of a tablespace in the WAL. A delayed standby replays
+// only until it is consistent, because it would serve no reads while it waits for the rest.
+func (w *WALFiles) PrepareIsolatedStart(ctx context.Context, delayed bool) []string {
 	target := "--recovery_target=immediate" // the failure precedes consistency if the WAL is unreadable
 	pending, err := w.scanFromRedo(ctx)
-	if err == nil {
+	if err == nil && !delayed {
 		target = "--recovery_target_lsn=" + pending.Last.String()
 	}
 	if w.createTablespaceDirs(pending.Tablespaces) {
 		return nil
 	}
 	return append(noTargetArgs(),
+		"--hot_standby=off", // otherwise a raised setting of the primary would pause the replay
 		"--listen_addresses=", "--unix_socket_directories="+IsolatedSocketDir, "--unix_socket_permissions=0700",
 		"--logging_collector=off", "--log_destination=stderr", "--log_line_prefix=", "--lc_messages=C",
 		"--log_min_messages=warning", "--log_error_verbosity=default",
 		target, "--recovery_target_inclusive=on", "--recovery_target_action=shutdown",
 	)
+}
+
+// CreateTablespaceDirs creates the missing directories of the tablespaces that the local WAL adds. It logs failures.
+func (w *WALFiles) CreateTablespaceDirs(ctx context.Context) {
+	pending, _ := w.scanFromRedo(ctx) // the start reports unreadable WAL
+	w.createTablespaceDirs(pending.Tablespaces)
 }
 
 // createTablespaceDirs creates the directories that are missing, and reports whether it has created any.

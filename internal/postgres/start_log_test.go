@@ -54,7 +54,7 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 // startIsolated runs an isolated start to its end.
 func (n *node) startIsolated() *StartError {
 	bin, args, env := n.Config.StartArgs()
-	pm := pgtest.Launch(n.t, bin, append(args, n.WAL.PrepareIsolatedStart(n.t.Context())...), env)
+	pm := pgtest.Launch(n.t, bin, append(args, n.WAL.PrepareIsolatedStart(n.t.Context(), false)...), env)
 	<-pm.Done()
 	return isolatedFailure(pm.Log(), "")
 }
@@ -202,7 +202,7 @@ func TestPrepareIsolatedStart_CreatesTablespaceDir(t *testing.T) {
 	if !strings.Contains(err.Error(), "create the directory") || err.Class != ClassOther {
 		t.Errorf("got %v", err)
 	}
-	if b.WAL.PrepareIsolatedStart(t.Context()) != nil {
+	if b.WAL.PrepareIsolatedStart(t.Context(), false) != nil {
 		t.Fatalf("no directory was created for: %v", err)
 	}
 	if cred := pgtest.Credential(t); cred != nil { // in production the agent runs as that user

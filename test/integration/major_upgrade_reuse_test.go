@@ -283,7 +283,7 @@ func TestMajorUpgrade_ReuseInterruptedAtEveryStep(t *testing.T) {
 	s.waitStable()
 	list, _ := s.Pghactl("list")
 	t.Logf("pghactl list:\n%s", list)
-	s.mustPghactl("switchover", "--force", "--candidate", first.Name)
+	s.mustPghactl("failover", "--force", "--candidate", first.Name)
 	s.must(os.Chmod(unreadable, 0o600))
 	s.waitLogged(first, reuseVerified)
 	if s.waitWritesOn(w, s.waitStable()); !firstSame() || !lastSame() {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -320,6 +321,7 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	}
 	if v.Local.Restore.ID != 0 {
 		// its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
+		s.pg.WAL.CreateTablespaceDirs(ctx)
 		return nil
 	}
 	// Try streaming first. A crashed primary must not take its target timeline from the archive at the start, because
@@ -345,7 +347,9 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 		}
 	}
 	if v.Result(election.JobStart).Class == election.ClassUnconfirmed {
-		if args := s.pg.WAL.PrepareIsolatedStart(ctx); args != nil && election.MayIsolate(v) && up.ConnURL != "" {
+		delayed := strings.ContainsAny(s.facts.CurrentSettings().recoveryConf(v)["recovery_min_apply_delay"], "123456789")
+		args := s.pg.WAL.PrepareIsolatedStart(ctx, delayed)
+		if args != nil && election.MayIsolate(v) && up.ConnURL != "" {
 			s.isolation = args
 			s.Log.Info("starting PostgreSQL without clients to find out why it has failed")
 		}

@@ -60,7 +60,9 @@ func TestSlotUsers_SurviveRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := newFacts()
-	next.loadSlotUsers(dir, "a")
+	if err := next.loadSlotUsers(dir, "a"); err != nil {
+		t.Fatal(err)
+	}
 	for slot, want := range map[string]bool{"a": true, "b_1": true, "fed": true, "left": true, "still_here": true, "gone": false} {
 		if m, _ := next.Known.SlotUser(slot); (m != nil) != want || slot == "fed" && m.Tags.ReplicateFrom != "a" || slot == "a" && !m.Tags.NoStream {
 			t.Errorf("%s: %+v", slot, m)

@@ -75,18 +75,18 @@ func saveState(pg StateKeeper, name string, known any) error {
 // loadDynamic restores the last dynamic configuration used by pgha or Patroni on this host. Without it, an invalid
 // /config would turn synchronous replication off when the agent restarts.
 func (f *Facts) loadDynamic(o postgres.Options) error {
-	var patronis json.RawMessage
+	var ofPatroni json.RawMessage
 	if err := LoadState(o.StateDir, dynamicFile, &f.RawConfig); err != nil {
 		return err
 	}
-	err := LoadState(o.DataDir, patroniDynamicFile, &patronis)
-	if len(patronis) == 0 { // otherwise a save is due, which removes Patroni's file
+	err := LoadState(o.DataDir, patroniDynamicFile, &ofPatroni)
+	if len(ofPatroni) == 0 { // otherwise a save is due, which removes Patroni's file
 		f.saved.config = f.RawConfig
 	}
 	if len(f.RawConfig) > 0 || f.saved.store != 0 { // Patroni's file is older, even if ours was removed deliberately
 		return nil
 	}
-	f.RawConfig = patronis
+	f.RawConfig = ofPatroni
 	return err
 }
 

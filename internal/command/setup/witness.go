@@ -280,12 +280,7 @@ func (p *plan) witnessChanges(ctx context.Context) (changes []change, _ error) {
 		}
 	}
 	if p.newSecret && p.startsUnits() {
-		changes = append(changes, change{"Restarted pgha-etcd with the new secret.", func() error {
-			if err := stopEtcdNow(ctx); err != nil {
-				return err
-			}
-			return systemctl(ctx, "", "start", "pgha-etcd").apply()
-		}})
+		changes = append(changes, change{"Restarted pgha-etcd with the new secret.", func() error { return restartEtcd(ctx) }})
 	}
 	if p.existing != nil && p.Join {
 		return append(changes, p.seatChanges(ctx)...), nil
@@ -294,6 +289,13 @@ func (p *plan) witnessChanges(ctx context.Context) (changes []change, _ error) {
 		changes = append(changes, systemctl(ctx, "Enabled and started pgha-etcd.", "enable", "--now", "pgha-etcd"))
 	}
 	return changes, nil
+}
+
+func restartEtcd(ctx context.Context) error {
+	if err := stopEtcdNow(ctx); err != nil {
+		return err
+	}
+	return systemctl(ctx, "", "start", "pgha-etcd").apply()
 }
 
 // runWitness is Run on a witness.

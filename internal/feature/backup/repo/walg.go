@@ -32,7 +32,9 @@ type walG struct {
 
 func (w *walG) Repos() []string { return []string{walGRepo} }
 
-func (w *walG) Location(string) string { return fingerprint(w.settings.WALG.Env, "_(PREFIX|ENDPOINT)$") }
+func (w *walG) Location(string) string {
+	return fingerprint(w.settings.WALG.Env, "_(PREFIX|ENDPOINT)$")
+}
 
 func (w *walG) Retention() string { return "keep " + strconv.Itoa(w.settings.WALG.Keep) }
 

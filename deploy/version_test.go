@@ -27,7 +27,7 @@ func TestVersion_IsTheSameEverywhere(t *testing.T) {
 		"helm/pgha/profiles/k3s-helmchart.yaml": `/pgha-(\S+)\.tgz`,
 		"docker/Dockerfile":                     image,
 		"docker/operator.Dockerfile":            image,
-		"../CHANGELOG.md":                       `^# Changelog\s+## v(\S+)`,
+		"../CHANGELOG.md":                       `(?s)^# Changelog.*?\n## v(\S+)`,
 	} {
 		matches := regexp.MustCompile(pattern).FindAllStringSubmatch(readFile(t, file), -1)
 		if len(matches) == 0 {

@@ -161,7 +161,7 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          awk '/^## / { n++ } n == 1' CHANGELOG.md >notes.md
+          awk '/^## v/ { n++ } n == 1' CHANGELOG.md >notes.md
           prerelease=false
           [[ $GITHUB_REF_NAME != *-* ]] || prerelease=true
           gh release create "$GITHUB_REF_NAME" --draft --prerelease="$prerelease" --verify-tag \

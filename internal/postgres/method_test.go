@@ -63,8 +63,8 @@ func TestRecoveryArgs_EndInPromotion(t *testing.T) {
 		"primary_conninfo": "host=old", "work_mem": "1GB", "recovery_target_name": "",
 	})
 	want := []string{
-		"--hot_standby=off", "--recovery_target=", "--recovery_target_name=", "--recovery_target_time=",
-		"--recovery_target_xid=", "--recovery_target_lsn=",
+		"--recovery_target=", "--recovery_target_name=", "--recovery_target_time=",
+		"--recovery_target_xid=", "--recovery_target_lsn=", "--hot_standby=off",
 		"--recovery_target_time=2026-01-02", "--restore_command=cp %f", "--recovery_target_action=promote",
 	}
 	if !slices.Equal(got, want) {

@@ -73,6 +73,6 @@ func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(), upgradeCatalog(), archiveCatalog(), healthCatalog(), settingsCatalog(),
-		storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(),
+		storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), hostCatalog(),
 	)
 }

@@ -36,15 +36,31 @@ func (s Severity) Rank() int {
 	}
 }
 
+// Service names a service of a host. Except for PostgreSQL, it is the systemd unit that pgha-agent init installs.
+type Service string
+
+// The services that every member depends on.
+const (
+	Agent      Service = "pgha-agent"
+	Etcd       Service = "pgha-etcd"
+	PostgreSQL Service = "PostgreSQL"
+)
+
 // Problem is one occurrence of a condition that needs an operator's attention.
 type Problem struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
 	// Program is the program that an UnsupportedVersion concerns.
 	Program string `json:"program,omitempty"`
+	// Service is the service that the problem concerns, if any.
+	Service Service `json:"service,omitempty"`
+	// Peer is the other host that the problem concerns, if any: a member's name, or an address without a port.
+	Peer string `json:"peer,omitempty"`
 	// Summary states what is wrong, in one line.
 	Summary string `json:"summary"`
-	// Remedy states what to do about it. It names the command or setting, if there is one.
+	// Effect states what the problem means for clients or for the data, if the summary does not.
+	Effect string `json:"effect,omitempty"`
+	// Remedy states the one next step. A command comes last, after "run: " or "run on HOST: ".
 	Remedy string `json:"remedy,omitempty"`
 	// Fields holds the measurements behind the summary. A name ends in its unit, if it has one: free_bytes,
 	// age_seconds, failed_files.
@@ -54,6 +70,19 @@ type Problem struct {
 // WithRemedy returns a copy of p with the remedy formatted as by fmt.Sprintf.
 func (p Problem) WithRemedy(format string, args ...any) Problem {
 	p.Remedy = fmt.Sprintf(format, args...)
+	return p
+}
+
+// WithEffect returns a copy of p with the effect formatted as by fmt.Sprintf.
+func (p Problem) WithEffect(format string, args ...any) Problem {
+	p.Effect = fmt.Sprintf(format, args...)
+	return p
+}
+
+// About returns a copy of p that concerns a service of the host peer. An empty peer is the reporting member's host.
+func (p Problem) About(service Service, peer string) Problem {
+	p.Service = service
+	p.Peer = peer
 	return p
 }
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/google/go-cmp/cmp/cmpopts"
 	"go.uber.org/zap/zaptest"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -92,32 +91,32 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 
 	why := s.Explain(t.Context(), new(cluster.State), []cluster.Member{m}, 3)[0]
 	at := time.Date(2031, 5, 4, 1, 0, 0, 0, time.UTC)
-	wantWhy := Explanation{
-		Member: "c", Role: "replica", State: "creating replica", Reachable: true,
-		Now: &restapi.CurrentRule{
+	if why.Member != "c" || why.Role != "replica" || why.State != "creating replica" || !why.Reachable {
+		t.Errorf("got %+v", why)
+	}
+	wantWhy := restapi.Explanation{
+		Now: restapi.CurrentRule{
 			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []problem.Problem{diskFull()},
 			Tasks: []restapi.TaskStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
 		},
-		FailoverState: FailoverState{
-			Frozen: &Freeze{
-				Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000,
-			},
-			LostLeader: 50, PromiseMS: 3000,
-			Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: "no"},
+		Frozen: &restapi.Freeze{
+			Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000,
 		},
-		Decisions: []cluster.Decision{
+		LostLeader: 50, PromiseMS: 3000,
+		Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: "no"},
+		Decisions: []restapi.Decision{
 			{At: at.Add(time.Second), Rule: "newer", Reason: "second", Change: "a leader", Actions: []string{"clone"}, Result: "running"},
 			{At: at, Rule: "older", Reason: "first", Actions: []string{}},
 		},
 	}
-	if diff := cmp.Diff(wantWhy, why, cmpopts.IgnoreUnexported(why)); diff != "" {
+	if diff := cmp.Diff(wantWhy, why.Explanation); diff != "" {
 		t.Errorf("why (-want +got):\n%s", diff)
 	}
 	st, err := s.MemberStatus(t.Context(), m)
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantJob := client.PeerJob{Kind: "clone", Detail: "from a", Done: 1 << 30, Total: 4 << 30, Rate: 100 << 20}
+	wantJob := client.PeerJob{AgeMS: 60000, Kind: "clone", Detail: "from a", Done: 1 << 30, Total: 4 << 30, Rate: 100 << 20}
 	if diff := cmp.Diff(wantJob, st.Pgha.Job); diff != "" || st.State != "creating replica" || st.Version != "4.1.4" {
 		t.Errorf("status %+v, job (-want +got):\n%s", st, diff)
 	}

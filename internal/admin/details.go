@@ -20,7 +20,7 @@ type MemberDetails struct {
 
 // Details queries all pgha agents in parallel. The result omits those that do not respond within a second.
 func (c *Client) Details(ctx context.Context, state *cluster.State) map[string]MemberDetails {
-	ctx, cancel := context.WithTimeout(ctx, healthyReportTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	details := map[string]MemberDetails{}
 	var mu sync.Mutex

@@ -3,154 +3,102 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
+	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// Explanation holds a member's recent decisions, or the reason why they are unavailable. Its JSON form is documented
-// output of pghactl.
-type Explanation struct {
-	Member    string               `json:"member"`
-	Role      string               `json:"role"`
-	State     string               `json:"state"`
-	Reachable bool                 `json:"reachable"`
-	Now       *restapi.CurrentRule `json:"now,omitempty"` // the rule that currently applies
-	Error     string               `json:"error,omitempty"`
-	FailoverState
-	Decisions []cluster.Decision `json:"decisions"` // newest first
-
-	noResponse bool
-	known      *restapi.KnownCluster
-	status     client.PeerStatus // only without the store
+// Explain queries members in parallel for their most recent decisions, at most limit for each. The result is in the
+// order of members.
+func (c *Client) Explain(
+	ctx context.Context, state *cluster.State, members []cluster.Member, limit int,
+) []cluster.Report {
+	reports := make([]cluster.Report, len(members))
+	var wg sync.WaitGroup
+	for i, m := range members {
+		wg.Go(func() { reports[i] = c.explainMember(ctx, state, m, limit) })
+	}
+	wg.Wait()
+	return reports
 }
 
-// Steady reports whether the member is in the settled state of its role, with nothing to wait for.
-func (e Explanation) Steady() bool { return e.Now != nil && strings.HasSuffix(e.Now.Rule, ".steady") }
-
-// report returns e for cluster.View.AddLive.
-func (e Explanation) report() cluster.Report {
-	r := cluster.Report{
-		Member: e.Member, NoResponse: e.noResponse, Now: e.Now, Decisions: e.Decisions, Cluster: e.known,
-		Status: e.status,
+func (c *Client) explainMember(ctx context.Context, state *cluster.State, m cluster.Member, limit int) cluster.Report {
+	r := cluster.Report{Member: m.Name, Role: state.DisplayRole(m), State: state.DisplayState(m)}
+	r.Decisions = []restapi.Decision{}
+	if m.CannotStart != "" {
+		r.Error = "its agent cannot start: " + m.CannotStart
+		return r
 	}
-	if !e.Reachable {
-		r.Error = e.Error
+	var doc restapi.WhyDocument
+	err := c.getJSON(ctx, m, "/pgha/why?last="+strconv.Itoa(limit), &doc)
+	r.Reach = reachOf(err)
+	switch {
+	case err == nil && doc.Name != "" && doc.Name != m.Name && !state.WithoutStore():
+		r.Reach = cluster.Refused // the address of a former pod has been reused
+		r.Error = "the agent at its address is " + doc.Name
+	case err == nil:
+		r.Reachable = true
+		r.Explanation = doc.Explanation
+		r.Cluster = doc.Cluster
+		r.Deployment = doc.Deployment
+		slices.Reverse(r.Decisions)
+		r.Decisions = r.Decisions[:min(limit, len(r.Decisions))]
+	case r.Reach == cluster.Reached && !m.IsPgha():
+		r.Reachable = true
+		r.Error = "this member runs Patroni, which does not report its decisions"
+	default:
+		if failure, ok := errors.AsType[*client.Error](err); ok {
+			failure.URL, _ = client.Base(m.APIURL) // the path means nothing to an operator
+		}
+		r.Error = err.Error()
+		r.Hint = errhint.Of(err)
+	}
+	if r.Reach == cluster.Reached && (state.WithoutStore() || m.IsPgha() && !r.Steady()) {
+		r.Status, _ = c.MemberStatus(ctx, m) // it only adds details
+	}
+	if state.WithoutStore() {
+		r.Role = cmp.Or(r.Status.Role, "unknown")
+		r.State = string(cmp.Or(r.Status.State, election.StateUnknown))
+	}
+	if r.Reach >= cluster.Refused {
+		r.State = "not responding"
 	}
 	return r
 }
 
-// FailoverState is a member's freeze, vote, failsafe promise and synchronous standby set.
-type FailoverState struct {
-	Frozen     *Freeze             `json:"frozen,omitempty"`
-	LostLeader int64               `json:"lost_leader,omitempty"`
-	PromiseMS  int64               `json:"promise_remaining_ms,omitempty"`
-	Sync       *restapi.SyncStatus `json:"sync,omitempty"`
-}
-
-// Freeze describes a standby that has stopped receiving WAL in order to vote.
-type Freeze struct {
-	Epoch          uint64            `json:"epoch"`
-	LeaderRevision int64             `json:"leader_revision"`
-	AgeMS          int64             `json:"age_ms"`
-	Proven         bool              `json:"proven"`
-	Voted          bool              `json:"voted"`
-	Timeline       election.Timeline `json:"timeline,omitempty"`
-	LSN            TextLSN           `json:"lsn,omitempty"`
-}
-
-// TextLSN is a WAL position that is decoded from a number, as agents send it, and encoded in PostgreSQL's notation.
-type TextLSN election.LSN
-
-// MarshalJSON encodes the position as a string such as "0/3000060".
-func (l TextLSN) MarshalJSON() ([]byte, error) { return json.Marshal(election.LSN(l).String()) }
-
-// UnmarshalJSON decodes the position from a number.
-func (l *TextLSN) UnmarshalJSON(data []byte) error {
-	if err := json.Unmarshal(data, (*uint64)(l)); err != nil {
-		return fmt.Errorf("invalid WAL position %s: %w", data, err)
+// reachOf classifies the result of a request to an agent.
+func reachOf(err error) cluster.Reach {
+	response, responded := errors.AsType[*ResponseError](err)
+	failure, failed := errors.AsType[*client.Error](err)
+	switch {
+	case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
+		return cluster.Rejected
+	case !failed:
+		return cluster.Reached
+	case failure.Kind == client.KindRefused:
+		return cluster.Refused
+	case failure.Kind <= client.KindName:
+		return cluster.TimedOut
+	default:
+		return cluster.Rejected
 	}
-	return nil
-}
-
-// Explain queries members in parallel for their most recent decisions, at most limit for each. The result is in the
-// order of members, or sorted by name if state comes from Discover.
-func (c *Client) Explain(ctx context.Context, state *cluster.State, members []cluster.Member, limit int) []Explanation {
-	explanations := make([]Explanation, len(members))
-	var wg sync.WaitGroup
-	for i, m := range members {
-		wg.Go(func() { explanations[i] = c.explainMember(ctx, state, m, limit) })
-	}
-	wg.Wait()
-	if state.WithoutStore() { // the names come from the responses
-		slices.SortFunc(explanations, func(a, b Explanation) int { return strings.Compare(a.Member, b.Member) })
-	}
-	return explanations
-}
-
-func (c *Client) explainMember(ctx context.Context, state *cluster.State, m cluster.Member, limit int) Explanation {
-	e := Explanation{
-		Member: m.Name, Role: state.DisplayRole(m), State: state.DisplayState(m), Decisions: []cluster.Decision{},
-	}
-	if m.CannotStart != "" {
-		e.Error = "its agent cannot start: " + m.CannotStart
-		return e
-	}
-	if state.WithoutStore() {
-		e.Role = "unknown"
-		if status, err := c.MemberStatus(ctx, m); err == nil {
-			e.Role = status.Role
-			e.State = string(status.State)
-			e.status = status
-		}
-	}
-	var doc struct {
-		Name string              `json:"name"`
-		Now  restapi.CurrentRule `json:"now"`
-		FailoverState
-		Decisions []cluster.Decision    `json:"decisions"` // oldest first
-		Cluster   *restapi.KnownCluster `json:"cluster"`
-	}
-	if err := c.getJSON(ctx, m, "/pgha/why", &doc); err != nil {
-		e.Error = err.Error()
-		if failure, ok := errors.AsType[*client.Error](err); ok && failure.Kind <= client.KindName {
-			e.noResponse, e.State = true, "not responding"
-		}
-		if _, responded := errors.AsType[*ResponseError](err); responded && !m.IsPgha() {
-			e.Reachable, e.Error = true, "this member runs Patroni, which does not report its decisions"
-		}
-		return e
-	}
-	e.Reachable = true
-	e.FailoverState = doc.FailoverState
-	e.known = doc.Cluster
-	if doc.Name != "" {
-		e.Member = doc.Name
-	}
-	if doc.Now.Rule != "" {
-		e.Now = &doc.Now
-	}
-	for _, d := range slices.Backward(doc.Decisions[max(0, len(doc.Decisions)-limit):]) {
-		d.At = d.At.UTC()
-		e.Decisions = append(e.Decisions, d)
-	}
-	return e
 }
 
 // Discover builds a member list without the consensus store, for use with Explain. It contains the agents at the
 // given addresses (URLs or HOST:PORT), and the members that they last observed or have in their failsafe lists (row
 // D-72). The list is sorted by name; an agent that does not respond is named by its address.
 func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.State {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	ctx, cancel := context.WithTimeout(ctx, slowTimeout)
 	defer cancel()
 	found := make([][]restapi.KnownMember, len(addresses))
 	var wg sync.WaitGroup

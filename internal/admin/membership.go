@@ -68,7 +68,8 @@ func (c *Client) Membership(ctx context.Context) (Membership, error) {
 	}
 	switch {
 	case err == nil:
-		out.addAgents(state, c.queryLive(ctx, reportTimeout, state, state.Members).Reports)
+		reports, _ := c.query(ctx, slowTimeout, state, state.Members, false)
+		out.addAgents(state, reports)
 	case len(out.Members) == 0:
 		return out, err
 	default:
@@ -115,7 +116,7 @@ func (ms *Membership) addAgents(state *cluster.State, reports []cluster.Report) 
 	}
 	for i, m := range state.Members {
 		status := state.DisplayState(m)
-		if reports[i].NoResponse {
+		if reports[i].Reach >= cluster.Refused {
 			status = notResponding
 		}
 		set(m.Name, state.DisplayRole(m), status).Host, _ = m.HostPort()

@@ -5,138 +5,151 @@ import (
 	"errors"
 	"net"
 	"slices"
-	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/rolechange"
-	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
-	// These limit how long AddReports waits for agents, because a prompt status matters more than a complete one. The
-	// shorter timeout applies if the consensus store shows no problem.
-	reportTimeout        = 1500 * time.Millisecond
-	healthyReportTimeout = time.Second
-	// fallbackTimeout is how long Observe waits for the store if it can query the agents instead.
-	fallbackTimeout = 3 * time.Second
+	// reportTimeout limits each request and connection of Inspect, so that a dead host does not delay the status.
+	reportTimeout = time.Second
+	// slowTimeout is how long a service may take once its port has been found open. It is also how long Observe waits
+	// for the store before it turns to the agents.
+	slowTimeout = 3 * time.Second
 )
 
 // RoleChanges returns the recorded changes of the leader, oldest first.
 func RoleChanges(state *cluster.State) []rolechange.Record { return rolechange.Decode(state.Snapshot) }
 
-// Observe returns the complete status of the cluster: Load, Status, AddReports and its fault tolerance. If the store is
-// unavailable, it queries the agents at the given addresses (URLs or HOST:PORT) and their peers instead, and sets
-// FromAgents in the result. If none responds, it returns the *LoadError.
+// Observe loads the cluster and inspects it. If the store is unavailable, it finds the members through the agents at
+// the given addresses (URLs or HOST:PORT), and sets FromAgents in the result. Without addresses, or if no agent
+// responds, it returns the *LoadError.
 func (c *Client) Observe(ctx context.Context, agents ...string) (*cluster.View, error) {
 	loadCtx := ctx
 	if len(agents) > 0 {
 		var cancel context.CancelFunc
-		loadCtx, cancel = context.WithTimeout(ctx, fallbackTimeout)
+		loadCtx, cancel = context.WithTimeout(ctx, slowTimeout)
 		defer cancel()
 	}
 	state, err := c.Load(loadCtx)
 	if err == nil {
-		v := c.Status(state)
-		c.AddReports(ctx, v)
-		v.AddFaultTolerance()
-		return v, nil
+		return c.Inspect(ctx, state), nil
 	}
 	if len(agents) > 0 && errors.Is(err, dcs.ErrUnavailable) {
-		if v := c.observeAgents(ctx, agents); v != nil {
-			return v, nil
+		o := c.observe(ctx, c.Discover(ctx, agents))
+		if slices.ContainsFunc(o.Reports, func(r cluster.Report) bool { return r.Reachable }) {
+			return cluster.Diagnose(o), nil
 		}
 	}
 	return nil, err
 }
 
-// AddReports queries the agents and the servers of the store, and adds the results to v, a result of Status.
-func (c *Client) AddReports(ctx context.Context, v *cluster.View) {
-	timeout := healthyReportTimeout
-	if slices.ContainsFunc(v.Problems, func(p cluster.Problem) bool { return p.Severity != problem.Info }) {
-		timeout = reportTimeout
-	}
-	members := slices.DeleteFunc(slices.Clone(v.Source.Members), func(m cluster.Member) bool { return m.APIURL == "" })
-	live := c.queryLive(ctx, timeout, v.Source, members)
-	leaderSilent := slices.ContainsFunc(live.Reports, func(r cluster.Report) bool {
-		return r.NoResponse && r.Member == v.Leader
-	})
-	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && leaderSilent {
-		ctx, cancel := context.WithTimeout(ctx, healthyReportTimeout)
-		defer cancel()
-		if remaining, err := inspector.LeaseRemaining(ctx, v.Source.Leader.Lease); err == nil {
-			live.LeaseRemaining = &remaining
-		}
-	}
-	v.AddLive(live)
+// Inspect queries the agents and the servers of the store, and returns the diagnosis. It takes at most about 6 s. state
+// may come from Discover, or be marked as stale.
+func (c *Client) Inspect(ctx context.Context, state *cluster.State) *cluster.View {
+	return cluster.Diagnose(c.observe(ctx, state))
 }
 
-// queryLive queries members and the servers of the store concurrently.
-func (c *Client) queryLive(
-	ctx context.Context, timeout time.Duration, state *cluster.State, members []cluster.Member,
-) cluster.Live {
+func (c *Client) observe(ctx context.Context, state *cluster.State) cluster.Observation {
+	o := cluster.Observation{State: state, Namespace: c.opts.Namespace, Now: c.opts.Now()}
+	members := slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool { return m.APIURL == "" })
+	o.Reports, o.Etcd = c.query(ctx, reportTimeout, state, members, true)
+
+	// A connection shows why a service has not responded. One whose port is open is queried again, with more time.
+	hosts := o.Hosts()
+	responded := func(name string) bool {
+		return slices.ContainsFunc(o.Reports, func(r cluster.Report) bool {
+			return r.Member == name && r.Reach != cluster.TimedOut
+		})
+	}
+	var addresses []string
+	for _, h := range hosts {
+		addresses = append(addresses, h.Postgres)
+		if !responded(h.Name) {
+			addresses = append(addresses, h.Agent)
+		}
+		if h.Etcd != nil && !h.Etcd.Healthy {
+			addresses = append(addresses, h.Etcd.Endpoint)
+		}
+	}
+	o.Ports = connect(ctx, addresses)
+	c.queryAgain(ctx, &o, hosts)
+
+	leaderSteady := slices.ContainsFunc(o.Reports, func(r cluster.Report) bool {
+		return r.Member == state.Leader.Name && r.Steady()
+	})
+	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && state.Leader.Present && !state.Stale && !leaderSteady {
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+		if remaining, err := inspector.LeaseRemaining(ctx, state.Leader.Lease); err == nil {
+			o.LeaseRemaining = &remaining
+		}
+	}
+	return o
+}
+
+// queryAgain queries the agents and the servers of the store whose ports are open, and replaces their results in o.
+func (c *Client) queryAgain(ctx context.Context, o *cluster.Observation, hosts []*cluster.Host) {
+	var members []cluster.Member
+	store := false
+	for _, h := range hosts {
+		if o.Ports[h.Agent] == cluster.Reached {
+			m, _ := o.State.Find(h.Name) // a missing member has only a name and an address
+			m.Name = h.Name
+			m.APIURL = h.APIURL
+			members = append(members, m)
+			o.Reports = slices.DeleteFunc(o.Reports, func(r cluster.Report) bool { return r.Member == h.Name })
+		}
+		store = store || h.Etcd != nil && o.Ports[h.Etcd.Endpoint] == cluster.Reached
+	}
+	reports, servers := c.query(ctx, slowTimeout, o.State, members, store)
+	o.Reports = append(o.Reports, reports...)
+	if store {
+		o.Etcd = servers
+	}
+}
+
+// query queries members and, if store is true, the servers of the store concurrently.
+func (c *Client) query(
+	ctx context.Context, timeout time.Duration, state *cluster.State, members []cluster.Member, store bool,
+) (reports []cluster.Report, servers []dcs.StoreMember) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	live := cluster.Live{Now: c.opts.Now(), Reports: make([]cluster.Report, len(members))}
 	var wg sync.WaitGroup
-	if inspector, ok := c.opts.Store.(dcs.Inspector); ok {
-		wg.Go(func() { live.Etcd = inspector.Members(ctx) })
+	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && store {
+		wg.Go(func() { servers = inspector.Members(ctx) })
 	}
-	for i, m := range members {
-		wg.Go(func() { live.Reports[i] = c.explainMember(ctx, state, m, 1).report() })
+	reports = c.Explain(ctx, state, members, 1)
+	wg.Wait()
+	return reports, servers
+}
+
+// connect opens and closes a TCP connection to each address that is not empty, concurrently.
+func connect(ctx context.Context, addresses []string) map[string]cluster.Reach {
+	// The timeout leaves time for the first retransmission, so that one lost packet does not look like a closed port.
+	dialer := net.Dialer{Timeout: reportTimeout * 5 / 4, Resolver: dns.Resolver()}
+	results := map[string]cluster.Reach{}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, address := range slices.DeleteFunc(addresses, func(a string) bool { return a == "" }) {
+		wg.Go(func() {
+			result := cluster.TimedOut
+			if conn, err := dialer.DialContext(ctx, "tcp", address); err == nil {
+				_ = conn.Close() // nothing was sent
+				result = cluster.Reached
+			} else if errors.Is(err, syscall.ECONNREFUSED) {
+				result = cluster.Refused
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			results[address] = result
+		})
 	}
 	wg.Wait()
-	return live
-}
-
-// observeAgents builds a view without the store. It returns nil if no agent responds.
-func (c *Client) observeAgents(ctx context.Context, addresses []string) *cluster.View {
-	state := c.Discover(ctx, addresses)
-	live := c.queryLive(ctx, reportTimeout, state, state.Members)
-	if !slices.ContainsFunc(live.Reports, func(r cluster.Report) bool { return r.Error == "" }) {
-		return nil
-	}
-	for i, r := range live.Reports {
-		m, s := &state.Members[i], r.Status
-		m.Name = r.Member
-		m.Role = s.Role
-		m.Tags = s.Tags
-		m.Version = s.Version
-		m.PghaVersion = s.Pgha.Version
-		m.State = s.State
-		m.Timeline = s.Timeline
-		m.ReplicationState = s.ReplicationState
-		m.XlogLocation = max(s.Location, s.Received)
-		m.ReceiveLSN = s.Received
-		m.ReplayLSN = s.Replayed
-		if r.Cluster != nil && r.Cluster.Serving {
-			state.Leader, state.Status.Optime = election.Leader{Present: true, Name: m.Name}, m.XlogLocation
-			state.Config.StandbyCluster = m.Role == restapi.RoleStandbyLeader
-		}
-	}
-	v := cluster.ViewOf(state, c.opts.Namespace)
-	v.FromAgents, v.Synchronous = true, "unknown"
-	v.Problems = append(v.Problems, cluster.Problem{Problem: problem.New(problem.EtcdUnreachable,
-		"the consensus store is unreachable or has no quorum, so this status comes from the agents").
-		WithSeverity(problem.Critical).
-		WithRemedy("%s", quorumRemedy(state, live.Etcd))})
-	v.AddLive(live)
-	return v
-}
-
-// quorumRemedy names the recovery command if etcd runs on the members' hosts.
-func quorumRemedy(state *cluster.State, servers []dcs.StoreMember) string {
-	for _, server := range servers {
-		host, _, _ := net.SplitHostPort(server.Endpoint)
-		prefix := "//" + net.JoinHostPort(host, "")
-		if slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return strings.Contains(m.APIURL, prefix) }) {
-			return "start a majority of the etcd members; if their hosts are permanently lost, run " +
-				"pgha-agent recover on the remaining server"
-		}
-	}
-	return "restore the store or a majority of its servers; no failover is possible without it"
+	return results
 }

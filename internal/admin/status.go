@@ -16,11 +16,7 @@ import (
 
 // Status returns the members of the cluster and the problems that are visible in the consensus store.
 func (c *Client) Status(state *cluster.State) *cluster.View {
-	v := cluster.ViewOf(state, c.opts.Namespace)
-	v.Problems = append(v.Problems, cluster.Problems(state)...)
-	v.Problems = append(v.Problems, cluster.InvalidKeyProblems(state)...)
-	v.Summarize()
-	return v
+	return cluster.Diagnose(cluster.Observation{State: state, Namespace: c.opts.Namespace})
 }
 
 // MemberStatus returns a member's response to GET /patroni, which has a body in every state (row R-034).
@@ -70,7 +66,7 @@ func (c *Client) Version(ctx context.Context, m cluster.Member) MemberVersion {
 // AddVersions queries the members in parallel and sets their PostgreSQLVersion in v. It stays empty for a member whose
 // server is down, or whose agent does not respond within a second.
 func (c *Client) AddVersions(ctx context.Context, v *cluster.View) {
-	ctx, cancel := context.WithTimeout(ctx, healthyReportTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i := range v.Members {

@@ -43,7 +43,7 @@ func (c *Client) Preflight(ctx context.Context, state *cluster.State, move clust
 func (c *Client) checkArchive(ctx context.Context, state *cluster.State) []cluster.Check {
 	if leader, ok := state.LeadingMember(); ok && leader.IsPgha() {
 		for _, e := range c.Explain(ctx, state, []cluster.Member{leader}, 1) {
-			if e.Now != nil {
+			if e.Now.Rule != "" {
 				return cluster.CheckArchive(e.Member, e.Now.Problems)
 			}
 		}
@@ -136,12 +136,12 @@ func (c *Client) Switchover(
 	if err != nil {
 		return result, fmt.Errorf("%s, but %w", result.Message, err)
 	}
-	result.After = cluster.ViewOf(after, c.opts.Namespace)
-	for _, p := range cluster.Problems(after) {
-		if !slices.Contains(result.Rejoining, p.Member) || p.Code == problem.PostgresStartFailed {
-			result.After.Problems = append(result.After.Problems, p)
-		}
-	}
+	result.After = c.Status(after)
+	result.After.Headline = cluster.Headline{} // the new leader may not have published its role yet
+	result.After.Incidents = slices.DeleteFunc(result.After.Incidents, func(p cluster.Problem) bool {
+		return len(p.Members) > 0 && slices.Contains(result.Rejoining, p.Members[0]) &&
+			p.Code != problem.PostgresStartFailed
+	})
 	result.Leader = result.After.Leader
 	return result, nil
 }

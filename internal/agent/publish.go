@@ -2,6 +2,7 @@ package agent
 
 import (
 	"cmp"
+	"os"
 	"strings"
 	"time"
 
@@ -45,6 +46,7 @@ func (a *Agent) publish() {
 	}
 	a.facts.With(func(f *server.Facts) {
 		st.Name, st.Scope = f.Config.Name, f.Config.Scope
+		st.Deployment = deployment(f.Config)
 		st.Epoch = f.Known.Cluster.LeaderEpoch.Epoch
 		st.Server = serverState(f)
 		st.Replication = replicationRows(f.Observation)
@@ -83,6 +85,18 @@ func (a *Agent) publish() {
 		close(old.replaced)
 	}
 	a.signalChange()
+}
+
+func deployment(c *config.Config) restapi.Deployment {
+	switch inUnit := c.Pgha.Etcd.ManagedBy == config.ManagedByService; { // pgha-agent.service sets this
+	case os.Getenv("KUBERNETES_SERVICE_HOST") != "":
+		return restapi.DeployedOnKubernetes
+	case inUnit && c.Pgha.Etcd.Enabled:
+		return restapi.DeployedByInit
+	case inUnit:
+		return restapi.DeployedWithSystemd
+	}
+	return ""
 }
 
 func (a *Agent) signalChange() {

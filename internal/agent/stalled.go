@@ -59,7 +59,7 @@ func (a *Agent) stalled() []problem.Problem {
 		}
 		out = append(out, problem.New(problem.StartupSlow,
 			"PostgreSQL has been starting for %s%s", journal.Minutes(a.Now()-since), doing).
-			WithRemedy("check PostgreSQL's log").WithField("running_seconds", (a.Now()-since).Seconds()))
+			WithField("running_seconds", (a.Now()-since).Seconds()))
 	}
 	return out
 }

@@ -18,6 +18,11 @@ type StoreMember struct {
 	Leader  bool   `json:"leader,omitempty"`
 	Learner bool   `json:"learner,omitempty"`
 	Error   string `json:"error,omitempty"`
+	// PeerEndpoint is the address for the other servers. NoLeader is true if a healthy server has no contact with a
+	// leader, and Rejected if a request failed without timing out.
+	PeerEndpoint string `json:"-"`
+	NoLeader     bool   `json:"-"`
+	Rejected     bool   `json:"-"`
 }
 
 // Inspector is an optional extension of Store for status displays. No decision depends on it.

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -49,7 +50,7 @@ func (jr *jobRunner) endJob(ctx context.Context, job election.Job, before electi
 	res := election.JobResult{Kind: job.Kind, At: jr.rt.Now(), For: job.For}
 	if err != nil {
 		class, pause := jr.server.Classify(err)
-		res.Err = err.Error()
+		res.Err = errhint.Cause(err)
 		res.Class = class
 		res.At += pause // the backoff after a failure starts here
 		jr.reporter.Result(string(job.Kind) + ": " + err.Error())

@@ -39,13 +39,13 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 		}
 		switch {
 		case pg.Code == codeWrongPassword:
-			problems = append(problems, problem.New(problem.RoleAccessDenied,
-				"password authentication failed for role %s (%s), so %s would fail: "+
-					"the password is wrong or expired, or the role does not exist", role, setting, purpose).
-				WithRemedy("on the primary, with the password from this member's configuration: %s; or correct the "+
-					"configuration, and reload the agent", alterRole(role, "PASSWORD '…' VALID UNTIL 'infinity'")))
+			problems = append(problems, problem.New(problem.LoginFailed,
+				"PostgreSQL rejects the password of role %s: it was changed or has expired", role).
+				WithEffect("%s would fail", purpose).
+				WithRemedy("in psql on %[2]s, with the value of %[1]s.password in the quotes, run: %[3]s", setting, src.Name,
+					alterRole(role, "PASSWORD '…' VALID UNTIL 'infinity'")))
 		case pg.Code == "42501", pg.Code == "28000" && !itself:
-			problems = append(problems, problem.New(problem.RoleAccessDenied,
+			problems = append(problems, problem.New(problem.LoginFailed,
 				"role %s (%s) is not allowed to connect to %s, so %s would fail: %s",
 				role, setting, src, purpose, pg.Message).
 				WithRemedy("check pg_hba.conf on that server; to restore an attribute, run there: %s",
@@ -59,6 +59,9 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 		}
 	} else {
 		_ = conn.Close(ctx)
+	}
+	for i := range problems {
+		problems[i].Service = problem.Replication
 	}
 	who := "rewind"
 	if c.now.Load().Rewind.Username == c.now.Load().Superuser.Username {
@@ -77,7 +80,7 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 	defer closeConn(conn)
 	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
 		list, role := strings.Join(missing, ", "), pgx.Identifier{c.now.Load().Rewind.Username}.Sanitize()
-		problems = append(problems, problem.New(problem.RoleAccessDenied,
+		problems = append(problems, problem.New(problem.LoginFailed,
 			"pg_rewind would fail because its role lacks privileges").
 			WithRemedy("on the primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
 				conn.Config().Database, list, role))

@@ -97,8 +97,8 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 	if n > 0 {
 		out.Writes = append(out.Writes, problem.New(problem.CommitsBlocked,
 			"%d commits wait for a standby that does not confirm them: synchronous_standby_names is %q", n, names).
-			WithRemedy("bring that standby back, or change synchronous_standby_names").WithField("waiting_commits",
-			float64(n)))
+			WithEffect("commits are blocked").WithRemedy("bring that standby back").
+			WithField("waiting_commits", float64(n)))
 	}
 	return out, nil
 }
@@ -154,8 +154,8 @@ func checkWritable(dir string) (p problem.Problem, found bool) {
 			WithField("free_inodes", 0).WithField("free_bytes", float64(free)), true
 	case free < minFreeSpace:
 		return problem.New(problem.DiskFull,
-			"the file system of %s is full (%d MB are free): PostgreSQL shuts down when it needs a new WAL file",
-			dir, free>>20).
+			"the file system of %s is full (%d MB are free)", dir, free>>20).
+			WithEffect("PostgreSQL shuts down when it needs a new WAL file").
 			WithRemedy("free some space or enlarge the volume, but delete nothing in pg_wal").
 			WithField("free_bytes", float64(free)), true
 	}

@@ -94,6 +94,7 @@ type State struct {
 	Scope       string // cluster name
 	Version     string // Patroni-compatible version (row D-30), such as "4.1.4"
 	PghaVersion string
+	Deployment  Deployment
 	Incarnation string // changes on each start of the agent
 	Epoch       uint64 // latest known leader epoch, or zero
 	// LeaderRevision is the revision of the leader key for which this agent holds a leader lease, or zero.

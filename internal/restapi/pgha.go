@@ -36,17 +36,33 @@ func (s *Server) writeJSON(w http.ResponseWriter, code int, v any) {
 
 // WhyDocument is the body of GET /pgha/why.
 type WhyDocument struct {
-	Scope     string      `json:"scope"`
-	Name      string      `json:"name"`
-	Now       CurrentRule `json:"now"`
+	Scope string `json:"scope"`
+	Name  string `json:"name"`
+	Explanation
+	Cluster    *KnownCluster `json:"cluster,omitempty"`
+	Deployment Deployment    `json:"deployment,omitempty"`
+}
+
+// Explanation is what a member is doing, and why.
+type Explanation struct {
+	Now       CurrentRule `json:"now,omitzero"`
 	Decisions []Decision  `json:"decisions"` // newest last
 	// State that restricts this member's actions or its vote. Each field is omitted if it does not apply.
-	Frozen     *frozenStatus `json:"frozen,omitempty"`
-	LostLeader int64         `json:"lost_leader,omitempty"`
-	PromiseMS  int64         `json:"promise_remaining_ms,omitempty"`
-	Sync       *SyncStatus   `json:"sync,omitempty"`
-	Cluster    *KnownCluster `json:"cluster,omitempty"`
+	Frozen     *Freeze     `json:"frozen,omitempty"`
+	LostLeader int64       `json:"lost_leader,omitempty"`
+	PromiseMS  int64       `json:"promise_remaining_ms,omitempty"`
+	Sync       *SyncStatus `json:"sync,omitempty"`
 }
+
+// Deployment is how an agent is run, which determines the commands in remedies. It is empty if none of these applies.
+type Deployment string
+
+// The deployments.
+const (
+	DeployedWithSystemd  Deployment = "systemd"
+	DeployedByInit       Deployment = "init" // with systemd, and with etcd in the unit pgha-etcd
+	DeployedOnKubernetes Deployment = "kubernetes"
+)
 
 // SyncStatus describes synchronous replication on the leader.
 type SyncStatus struct {
@@ -111,13 +127,14 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 		limit = n
 	}
 	m := observe(s.node)
-	doc := WhyDocument{
-		Scope: m.Scope, Name: m.Name, Decisions: []Decision{},
+	doc := WhyDocument{Scope: m.Scope, Name: m.Name, Cluster: m.knownCluster(), Deployment: m.Deployment}
+	doc.Explanation = Explanation{
+		Decisions: []Decision{},
 		Now: CurrentRule{
 			m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems,
 			m.Loop.NoWrites, m.tasks(),
 		},
-		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(), Cluster: m.knownCluster(),
+		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(),
 		PromiseMS: max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
 	}
 	kept := m.Decisions

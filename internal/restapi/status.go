@@ -60,23 +60,23 @@ type scheduledRestart struct {
 // pghaStatus holds the fields that pgha members exchange in addition to Patroni's. Only GET /patroni includes it,
 // because its ages would make every health check body different.
 type pghaStatus struct {
-	Version         string        `json:"version"`
-	Incarnation     string        `json:"incarnation,omitempty"`
-	DataIncarnation string        `json:"data_incarnation,omitempty"`
-	Epoch           uint64        `json:"epoch,omitempty"`
-	Leader          string        `json:"leader,omitempty"` // according to this member's valid view
-	LeaderRemaining int64         `json:"leader_remaining_ms,omitempty"`
-	Writable        string        `json:"writable"` // yes, no, unknown
-	ObservedAge     int64         `json:"observed_age_ms"`
-	UpstreamAge     *int64        `json:"upstream_age_ms,omitempty"`
-	LatestEnd       election.LSN  `json:"latest_end,omitempty"`
-	ReplayingWAL    bool          `json:"replaying_wal,omitempty"`
-	LostLeader      int64         `json:"lost_leader,omitempty"`
-	Frozen          *frozenStatus `json:"frozen,omitempty"`
-	PromiseMS       int64         `json:"promise_remaining_ms,omitempty"`
-	Job             *jobStatus    `json:"job,omitempty"`
-	Rule            string        `json:"rule,omitempty"`
-	ConfigRevision  int64         `json:"config_revision,omitempty"`
+	Version         string       `json:"version"`
+	Incarnation     string       `json:"incarnation,omitempty"`
+	DataIncarnation string       `json:"data_incarnation,omitempty"`
+	Epoch           uint64       `json:"epoch,omitempty"`
+	Leader          string       `json:"leader,omitempty"` // according to this member's valid view
+	LeaderRemaining int64        `json:"leader_remaining_ms,omitempty"`
+	Writable        string       `json:"writable"` // yes, no, unknown
+	ObservedAge     int64        `json:"observed_age_ms"`
+	UpstreamAge     *int64       `json:"upstream_age_ms,omitempty"`
+	LatestEnd       election.LSN `json:"latest_end,omitempty"`
+	ReplayingWAL    bool         `json:"replaying_wal,omitempty"`
+	LostLeader      int64        `json:"lost_leader,omitempty"`
+	Frozen          *Freeze      `json:"frozen,omitempty"`
+	PromiseMS       int64        `json:"promise_remaining_ms,omitempty"`
+	Job             *jobStatus   `json:"job,omitempty"`
+	Rule            string       `json:"rule,omitempty"`
+	ConfigRevision  int64        `json:"config_revision,omitempty"`
 	// The reasons why this member would reject a request to become the leader. Omitted if it would accept.
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
@@ -90,11 +90,11 @@ type pendingStatus struct {
 	Location election.LSN      `json:"location,omitempty"`
 }
 
-// frozenStatus describes the freeze of a member that has voted or is about to.
-type frozenStatus struct {
+// Freeze describes the freeze of a member that has voted or is about to.
+type Freeze struct {
 	Epoch          uint64            `json:"epoch"`
 	LeaderRevision int64             `json:"leader_revision"`
-	Age            int64             `json:"age_ms"`
+	AgeMS          int64             `json:"age_ms"`
 	Proven         bool              `json:"proven"`
 	Voted          bool              `json:"voted"`
 	Timeline       election.Timeline `json:"timeline,omitempty"`
@@ -208,13 +208,13 @@ func (m snapshot) pgha() *pghaStatus {
 	return p
 }
 
-func (m snapshot) frozen() *frozenStatus {
+func (m snapshot) frozen() *Freeze {
 	f := m.Server.Frozen
 	if f == nil {
 		return nil
 	}
-	st := &frozenStatus{
-		Epoch: f.Epoch, LeaderRevision: f.LeaderRevision, Age: (m.now - f.Since).Milliseconds(), Proven: f.Proven,
+	st := &Freeze{
+		Epoch: f.Epoch, LeaderRevision: f.LeaderRevision, AgeMS: (m.now - f.Since).Milliseconds(), Proven: f.Proven,
 		Voted: f.Voted,
 	}
 	if f.Proven {

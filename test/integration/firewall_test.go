@@ -25,7 +25,7 @@ func TestFirewall_StandbysReplacePrimary(t *testing.T) {
 			s.must(old.FilterMembers(f))
 			successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
 			s.must(err)
-			if !successor.Logged("leader_unreachable", symptom) || !successor.Logged("is unreachable; freezing") {
+			if !successor.Logged("port_closed", symptom) || !successor.Logged("is unreachable; freezing") {
 				s.Errorf("%s did not take over because the primary was unreachable\n%s", successor.Name, s.Dump(s.ctx))
 			}
 			s.waitWritesOn(w, successor)
@@ -56,7 +56,7 @@ func TestFirewall_PrimaryStays(t *testing.T) {
 		s.must(err)
 		stays(s)
 		for _, m := range s.Members {
-			if m.Logged("leader_unreachable") {
+			if m.Logged("port_closed") {
 				s.Errorf("%s could not reach a primary that only rejects logins", m.Name)
 			}
 		}

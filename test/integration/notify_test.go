@@ -168,16 +168,17 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 	s.fillThreeQuarters(c)
 	s.must(a.Crash(s.ctx))
 	r.waitMessage("failover: leader a lost", "failover", 1)
-	r.waitMessage("member a is lost", "member a is lost", 1)
+	const lost = "pgha-agent: service is not running (a)"
+	r.waitMessage(lost, lost, 1)
 	r.waitMessage("disk is filling up (c)", "disk is filling up", 1)
 	s.must(a.PowerOn(s.ctx))
-	r.waitMessage("member a is back", "member a is lost", 0)
+	r.waitMessage("resolved: "+lost, lost, 0)
 
 	_, err := s.Etcd.KillMajority(s.ctx)
 	s.must(err)
-	r.waitMessage("no primary", "no primary", 1)
+	r.waitMessage("the cluster has no leader", "the cluster has no leader", 1)
 	s.must(s.Etcd.Restore(s.ctx))
-	r.waitMessage("a primary accepts writes again", "no primary", 0)
+	r.waitMessage("resolved: the cluster has no leader", "the cluster has no leader", 0)
 	r.lock.Lock()
 	for i, m := range r.messages {
 		t.Logf("%s %s: %s\n%s", m.Severity, m.Status, m.Title, m.Details)

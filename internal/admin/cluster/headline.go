@@ -24,19 +24,18 @@ type Headline struct {
 	Remedy string     `json:"remedy,omitempty"`
 }
 
-// Summarize sets the headline from the store alone. AddLive replaces it.
-func (v *View) Summarize() { v.Headline = v.headline(Live{}) }
+const noWrites = "no member accepts writes"
 
-func (v *View) headline(live Live) Headline {
-	c := v.Source
-	leader, registered := c.LeadingMember()
-	report := reportOf(live.Reports, v.Leader)
+func (d *diagnosis) headline() Headline {
+	v := d.view
+	leader, registered := d.State.LeadingMember()
+	report := d.report(v.Leader)
 	h := Headline{Member: v.Leader, Writable: !v.StandbyOf, Severity: problem.Info, Text: v.Leader + " accepts writes"}
 	if v.StandbyOf {
 		h.Text = v.Leader + " leads this standby cluster, which is read-only"
 	}
-	if p, found := v.problem(problem.LeaderNotResponding); found {
-		h = v.outage(live).because(p)
+	if d.has(problem.LeaderNotResponding) {
+		h = d.outage()
 		h.Text = "leader " + v.Leader + " is not responding"
 		return h
 	}
@@ -45,21 +44,20 @@ func (v *View) headline(live Live) Headline {
 		h.Writable = true
 		h.Severity = problem.Warning
 		h.Text = p.Member + " accepts writes, but the paused cluster has no leader"
-		return h.because(p)
+		return h
 	}
-	_, blocked := v.problem(problem.CommitsBlocked)
 	ready := leader.State == election.StateRunning && (v.StandbyOf || IsPrimaryRole(leader.Role))
 	if report.Cluster != nil { // the agent's response is newer than its key
 		ready = report.Cluster.Serving
 	}
-	if !registered || !ready || blocked || report.Now != nil && report.Now.NoWrites {
-		return v.outage(live)
+	if !registered || !ready || d.has(problem.CommitsBlocked) || report.Now.NoWrites {
+		return d.outage()
 	}
-	if p, found := v.problem(problem.FailsafeActive); found {
+	if d.has(problem.FailsafeActive) {
 		h.Severity, h.Text = problem.Warning, h.Text+" in failsafe mode"
-		return h.because(p)
+		return h
 	}
-	if report.Error != "" {
+	if report.Error != "" && !report.Reachable {
 		h.Severity, h.Text = problem.Warning, v.Leader+" is the leader according to the consensus store"
 		h.Reason = "could not verify that it accepts writes: " + report.Error
 	}
@@ -67,46 +65,45 @@ func (v *View) headline(live Live) Headline {
 }
 
 // outage returns the headline of a cluster in which no member accepts writes.
-func (v *View) outage(live Live) Headline {
-	h := Headline{Member: v.Leader, Severity: problem.Critical, Text: "no member accepts writes"}
+func (d *diagnosis) outage() Headline {
+	v := d.view
+	h := Headline{Member: v.Leader, Severity: problem.Critical, Text: noWrites}
 	var longest time.Duration
-	for _, r := range live.Reports {
+	for _, r := range d.Reports {
 		if r.Cluster != nil {
 			longest = max(longest, time.Duration(r.Cluster.OutageMS)*time.Millisecond)
 		}
 	}
 	if longest > 0 {
-		h.Since = new(live.Now.Add(-longest).UTC().Truncate(time.Millisecond))
+		h.Since = new(d.Now.Add(-longest).UTC().Truncate(time.Millisecond))
 		h.Text = fmt.Sprintf("no member has accepted writes for %s", max(time.Second, longest.Round(time.Second)))
 	}
 	switch {
 	case v.StandbyOf:
 		h.Text = "this standby cluster has no running leader"
-	case v.FromAgents && slices.ContainsFunc(live.Reports, func(r Report) bool { return r.Error != "" }):
+	case v.FromAgents && slices.ContainsFunc(d.Reports, func(r Report) bool { return r.Error != "" }):
 		h.Text = "none of the members that respond accepts writes"
-	}
-	// An unsupported version usually predates the outage, and would hide its cause.
-	causes := slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool {
-		return p.Code == problem.UnsupportedVersion
-	})
-	for _, p := range causes {
-		if p.Severity == problem.Critical && (p.Member == "" || p.Member == v.Leader) {
-			return h.because(p)
-		}
-	}
-	if r := reportOf(live.Reports, v.Leader); r.Now != nil {
-		h.Reason, h.Remedy = v.Leader+": "+r.Now.Reason, "run pghactl why "+v.Cluster
-	} else if len(causes) > 0 {
-		return h.because(causes[0])
 	}
 	return h
 }
 
-func (h Headline) because(p Problem) Headline {
-	if h.Reason, h.Remedy = p.Summary, p.Remedy; p.Member != "" {
-		h.Reason = p.Member + ": " + p.Summary
+// explainHeadline gives an abnormal headline the cause and the remedy of the first incident. If no problem explains
+// it, the leader's decision becomes that incident, as during a promotion that keeps failing.
+func (d *diagnosis) explainHeadline() {
+	v, h := d.view, &d.view.Headline
+	if h.Severity == problem.Info {
+		return
 	}
-	return h
+	explained := len(v.Incidents) > 0 && v.Incidents[0].Code != problem.UnsupportedVersion &&
+		v.Incidents[0].Severity.Rank() <= h.Severity.Rank()
+	if now := d.report(v.Leader).decision(); !explained && now != nil {
+		p := problem.New(problem.DecisionBlocked, "%s", now.Reason).WithSeverity(h.Severity).WithEffect("%s", h.Text)
+		v.Incidents = slices.Insert(v.Incidents, 0, merge([]Problem{{Problem: p, Member: v.Leader}}))
+	}
+	if len(v.Incidents) > 0 {
+		h.Reason = v.Incidents[0].Cause()
+		h.Remedy = v.Incidents[0].Remedy
+	}
 }
 
 func (v *View) problem(code problem.Code) (Problem, bool) {

@@ -4,28 +4,20 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The keys of a failed member stay in the store until its lease expires, and then vanish. This file corrects both with
 // what the agents report.
-
-// Live is what a client found out by querying the agents and the servers of the store.
-type Live struct {
-	Now     time.Time
-	Reports []Report
-	Etcd    []dcs.StoreMember
-	// LeaseRemaining is the time until the leader's lease expires, in whole seconds, or nil if it was not read.
-	LeaseRemaining *time.Duration
-}
 
 // MissingMember is a former member that is expected to return.
 type MissingMember struct {
@@ -34,6 +26,8 @@ type MissingMember struct {
 	Port int    `json:"port,omitempty"`
 	// Since is when its key disappeared, or nil if no running agent observed that.
 	Since *time.Time `json:"since,omitempty"`
+
+	apiURL string
 }
 
 // State returns the text to display as the member's state.
@@ -96,39 +90,91 @@ func (c *State) MissingMembers() []string {
 	for _, m := range c.Members {
 		delete(bySlot, election.SlotName(m.Name))
 	}
-	delete(bySlot, election.SlotName(c.Leader.Name)) // reported as LeaderNotRegistered
+	delete(bySlot, election.SlotName(c.Leader.Name)) // reported as LeaderNotResponding
 	return slices.Sorted(maps.Values(bySlot))
 }
 
-func missingProblem(m MissingMember) Problem {
-	return Problem{Member: m.Name, Problem: problem.New(problem.MemberMissing,
-		"is %s: it is not registered in the consensus store", m.State()).
-		WithRemedy(
-			"check its host, its agent and its connection to the consensus store; if it is gone permanently, run " +
-				"pghactl member remove",
-		)}
+func missingProblem(scope string, m MissingMember) problem.Problem {
+	return problem.New(problem.MemberMissing, "is %s: it is not registered in the consensus store", m.State()).
+		WithRemedy("start its host and its agent; if it is gone permanently, run: pghactl member remove %s %s",
+			scope, m.Name)
 }
 
-// AddLive completes v, whose problems must include those that the store shows. It marks the members that do not
-// respond, adds the missing ones and the problems that the agents report, and sets the headline.
-func (v *View) AddLive(live Live) {
-	v.Etcd = live.Etcd
-	if v.reachesNoAgent(live) {
-		v.Problems = append(v.Problems, Problem{Problem: problem.New(problem.AgentsUnreachable,
-			"could not reach any agent from this host, so this status comes from the consensus store alone: %s",
-			live.Reports[0].Error).
-			WithRemedy("check the members' hosts, and this host's access to their REST API")})
-	} else {
-		v.AddReports(live.Reports)
-		v.markNotResponding(live)
+func newDiagnosis(o Observation) *diagnosis {
+	if o.Reports != nil && o.State.WithoutStore() {
+		o.State = o.stateOfAgents()
 	}
-	v.addMissing(live)
-	// These come last, because a member that already has a problem gets none for its failure to respond.
-	v.Problems = append(v.Problems, PatroniVersionProblems(v.Source.Cluster.Members)...)
-	slices.SortStableFunc(v.Problems, func(a, b Problem) int {
-		return cmp.Compare(a.Severity.Rank(), b.Severity.Rank())
-	})
-	v.Headline = v.headline(live)
+	d := &diagnosis{Observation: o, view: ViewOf(o.State, o.Namespace), dependencies: dependencies()}
+	d.view.diagnosis = d
+	d.view.Etcd = o.Etcd
+	for _, r := range o.Reports {
+		d.deployment = cmp.Or(d.deployment, r.Deployment)
+	}
+	if !o.State.WithoutStore() { // only the store shows who was removed on purpose
+		d.view.Missing = d.missingMembers()
+	}
+	d.findHosts()
+	return d
+}
+
+func (d *diagnosis) add(member string, p problem.Problem) {
+	d.view.Problems = append(d.view.Problems, Problem{Problem: p, Member: member})
+}
+
+func (d *diagnosis) has(code problem.Code) bool {
+	_, found := d.view.problem(code)
+	return found
+}
+
+// stateOfAgents returns a copy of the state with the leader and the members as the agents report them.
+func (o Observation) stateOfAgents() *State {
+	state := *o.State
+	state.Leader = election.Leader{}
+	state.Members = slices.Clone(state.Members)
+	for i := range state.Members {
+		m := &state.Members[i]
+		r := o.report(m.Name)
+		if !r.Reachable {
+			continue
+		}
+		s := r.Status
+		m.Role = s.Role
+		m.Tags = s.Tags
+		m.Version = s.Version
+		m.PghaVersion = s.Pgha.Version
+		m.State = s.State
+		m.Timeline = s.Timeline
+		m.ReplicationState = s.ReplicationState
+		m.XlogLocation = max(s.Location, s.Received)
+		m.ReceiveLSN = s.Received
+		m.ReplayLSN = s.Replayed
+		if r.Cluster != nil && r.Cluster.Serving {
+			state.Leader = election.Leader{Present: true, Name: m.Name}
+			state.Status.Optime = m.XlogLocation
+			state.Config.StandbyCluster = m.Role == restapi.RoleStandbyLeader
+		}
+	}
+	for i := range state.Members {
+		if !state.Leader.Present { // a WAL receiver takes a minute to detect a lost host
+			state.Members[i].ReplicationState = ""
+		}
+	}
+	return &state
+}
+
+func (d *diagnosis) inLostStore() {
+	p := problem.New(problem.EtcdUnreachable, "the consensus store is unreachable or has no quorum").
+		WithSeverity(problem.Critical).WithRemedy("restore the store or a majority of its servers").
+		WithEffect("without the consensus store, no failover is possible, and stopping any member stops writes")
+	if d.view.Leader == "" {
+		p.Effect = "without a majority of the consensus store, no leader can be elected"
+	}
+	if !d.majorityLost() && !d.etcdHasLeader() {
+		_, port, _ := net.SplitHostPort(d.Etcd[0].PeerEndpoint)
+		p.Summary = "a majority of the etcd members is running, but has elected no leader"
+		p.Remedy = "open port " + cmp.Or(port, "2380") + " between the etcd members"
+	}
+	d.add("", p)
 }
 
 // leaseTTL returns the lifetime of the leader's lease.
@@ -139,107 +185,132 @@ func (c *State) leaseTTL() time.Duration {
 	return c.Config.ttl
 }
 
-// reachesNoAgent reports whether no agent responds although the leader renews its lease. The cause is then probably
-// on the side of the client.
-func (v *View) reachesNoAgent(live Live) bool {
-	if len(live.Reports) == 0 || v.FromAgents || v.Leader == "" ||
-		slices.ContainsFunc(live.Reports, func(r Report) bool { return !r.NoResponse }) {
-		return false
-	}
-	ttl := v.Source.leaseTTL()
-	return live.LeaseRemaining == nil || *live.LeaseRemaining+time.Second >= ttl-election.RenewInterval(ttl)
+// leaseRenewed reports whether the leader's lease may have been renewed on time.
+func (d *diagnosis) leaseRenewed() bool {
+	ttl := d.State.leaseTTL()
+	return d.LeaseRemaining == nil || *d.LeaseRemaining+time.Second >= ttl-election.RenewInterval(ttl)
 }
 
 // expirySlack covers the rounding of a lease's remaining time, and etcd's interval between checks for expired leases.
 const expirySlack = 2 * time.Second
 
-func (v *View) markNotResponding(live Live) {
-	for i := range v.Members {
-		m := &v.Members[i]
-		r := reportOf(live.Reports, m.Name)
-		if !r.NoResponse {
-			continue
+// leaseExpiry returns the longest time until the leader's lease expires if it is not renewed.
+func (d *diagnosis) leaseExpiry() time.Duration {
+	if d.LeaseRemaining == nil {
+		return d.State.leaseTTL() + expirySlack
+	}
+	return *d.LeaseRemaining + expirySlack
+}
+
+// stopped reports whether the host or the agent of a member is down. An agent that is only slow keeps working.
+func (d *diagnosis) stopped(member string) bool {
+	return slices.ContainsFunc(d.view.Problems, func(p Problem) bool {
+		return p.Member == member && isOutage(p) && (p.Service == "" || p.Service == problem.Agent)
+	})
+}
+
+// inElection describes what a cluster without a working leader is waiting for.
+func (d *diagnosis) inElection() {
+	v := d.view
+	i := slices.IndexFunc(v.Members, func(m MemberView) bool { return m.Name == v.Leader && m.NotResponding })
+	switch {
+	case v.FromAgents:
+	case i >= 0 && (d.stopped(v.Leader) || !d.leaseRenewed()):
+		d.add(v.Leader, d.leaderNotResponding(&v.Members[i]))
+	case d.report(v.Leader).Now.Rule == ruleUnownedKey && !v.Pause:
+		d.add("", problem.New(problem.ElectionWaiting,
+			"the election waits up to %s for all standbys to vote, or for the former lease of %s to expire",
+			roughly(d.leaseExpiry()), v.Leader).WithEffect(noWrites))
+	case v.Leader == "":
+		d.inVacancy()
+	}
+}
+
+// inVacancy tells an election that ends automatically from one that needs an operator.
+func (d *diagnosis) inVacancy() {
+	i := slices.IndexFunc(d.view.Problems, func(p Problem) bool { return p.Code == problem.NoLeader })
+	if i < 0 {
+		return
+	}
+	for _, r := range d.Reports {
+		if slices.Contains(electionRules(), r.Now.Rule) {
+			d.add("", problem.New(problem.ElectionWaiting, "an election is in progress, and normally takes at most %s; %s: %s",
+				roughly(d.State.Config.ttl), r.Member, r.Now.Reason).WithEffect(noWrites))
+			return
 		}
-		m.NotResponding, m.State = true, "not responding"
-		switch {
-		case m.Name == v.Leader:
-			v.Problems = slices.Insert(v.Problems, 0, Problem{
-				Member:  m.Name,
-				Problem: v.leaderNotResponding(m, r, live),
-			})
-		case !slices.ContainsFunc(v.Problems,
-			func(p Problem) bool { return p.Member == m.Name && p.Severity != problem.Info }):
-			v.Problems = append(v.Problems, Problem{Member: m.Name, Problem: problem.New(problem.MemberNotResponding,
-				"its agent does not respond: %s", r.Error).WithRemedy("check its host, its agent and the network")})
+		if now := r.decision(); now != nil && (d.view.Problems[i].Decision == nil || r.reports(problem.DecisionBlocked)) {
+			now.Reason = r.Member + ": " + now.Reason
+			d.view.Problems[i].Decision = now
 		}
+	}
+}
+
+// ruleUnownedKey applies to a leader that has rebooted before its lease expired.
+const ruleUnownedKey = "member.unowned_leader_key"
+
+// electionRules returns the IDs of the rules under which a member proceeds toward the leader key without an operator.
+func electionRules() []string {
+	return []string{
+		"race.wait_lease", "race.wait_voters", "race.wait_better", "race.wait_resumed", "race.acquire",
+		"freeze.freeze", "freeze.prove", "freeze.vote", "freeze.yield", "freeze.wait_last_leader", "freeze.acquire",
 	}
 }
 
 // leaderNotResponding returns the problem of an unresponsive leader, and adds the time until a failover to m.
-func (v *View) leaderNotResponding(m *MemberView, r Report, live Live) problem.Problem {
-	p := problem.New(problem.LeaderNotResponding, "the leader's agent does not respond: %s", r.Error)
-	available := slices.ContainsFunc(v.Source.Candidates(), func(candidate Member) bool {
-		r := reportOf(live.Reports, candidate.Name)
-		return candidate.State == election.StateRunning && !r.NoResponse
+func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
+	p := problem.New(problem.LeaderNotResponding, "the leader's agent does not respond: %s", d.report(m.Name).Error)
+	available := slices.ContainsFunc(d.State.Candidates(), func(candidate Member) bool {
+		return candidate.State == election.StateRunning && !d.stopped(candidate.Name)
 	})
 	switch {
-	case v.Pause:
-		return p.WithRemedy("check its host; there is no automatic failover until you run pghactl resume %s", v.Cluster)
+	case d.view.Pause:
+		return p.WithEffect("the leader is not replaced, because the cluster is paused")
 	case !available:
-		return p.WithRemedy("check its host; no failover is possible, because no eligible standby responds")
+		return p.WithEffect("the leader cannot be replaced, because no eligible standby responds")
 	}
-	remaining := v.Source.leaseTTL()
-	if live.LeaseRemaining != nil {
-		remaining = *live.LeaseRemaining
-	}
-	m.FailoverInSeconds = int((remaining + expirySlack).Seconds())
+	m.FailoverInSeconds = int(d.leaseExpiry().Seconds())
 	m.State += fmt.Sprintf(", failover in at most %d s", m.FailoverInSeconds)
 	return p.WithField("failover_in_seconds", float64(m.FailoverInSeconds)).
-		WithRemedy("wait for the failover, then check its host; if the leader keeps renewing its lease, check the " +
-			"network between this host and its REST API")
+		WithEffect("a failover begins within %ds, unless the leader renews its lease", m.FailoverInSeconds)
 }
 
-func reportOf(reports []Report, member string) Report {
-	i := slices.IndexFunc(reports, func(r Report) bool { return r.Member == member })
-	if i < 0 {
-		return Report{}
-	}
-	return reports[i]
-}
-
-// addMissing merges the missing members that the store shows with those that the agents remember.
-func (v *View) addMissing(live Live) {
+// missingMembers merges the missing members that the store shows with those that the agents remember.
+func (d *diagnosis) missingMembers() []MissingMember {
 	bySlot := map[string]MissingMember{}
-	for _, name := range v.Source.MissingMembers() {
+	for _, name := range d.State.MissingMembers() {
 		bySlot[election.SlotName(name)] = MissingMember{Name: name}
 	}
-	for _, r := range live.Reports {
+	for _, m := range d.State.Failsafe {
+		bySlot[election.SlotName(m.Name)] = MissingMember{Name: m.Name, apiURL: m.APIURL}
+	}
+	for _, r := range d.Reports {
 		if r.Cluster == nil {
 			continue
 		}
 		for _, known := range r.Cluster.Members {
-			slot, since := election.SlotName(known.Name), live.Now.Add(-time.Duration(known.MissingMS)*time.Millisecond)
+			slot, since := election.SlotName(known.Name), d.Now.Add(-time.Duration(known.MissingMS)*time.Millisecond)
 			since = since.UTC().Truncate(time.Second)
-			if v.Source.removed(slot) {
+			if d.State.removed(slot) {
 				continue
 			}
 			// An agent that was cut off noticed the departure late, so the earliest time is the most accurate.
 			if first := bySlot[slot].Since; known.MissingMS > 0 && (first == nil || since.Before(*first)) {
 				host, port := Member{Member: election.Member{ConnURL: known.ConnURL}}.HostPort()
 				number, _ := strconv.Atoi(port)
-				bySlot[slot] = MissingMember{Name: known.Name, Host: host, Port: number, Since: &since}
+				bySlot[slot] = MissingMember{Name: known.Name, Host: host, Port: number, Since: &since, apiURL: known.APIURL}
 			}
 		}
 	}
-	for _, m := range v.Members { // an agent's view may be older than this one
+	for _, m := range d.State.Members { // an agent's view may be older than this one
 		delete(bySlot, election.SlotName(m.Name))
 	}
-	v.Problems = slices.DeleteFunc(v.Problems, func(p Problem) bool { return p.Code == problem.MemberMissing })
-	v.Missing = slices.SortedFunc(maps.Values(bySlot), func(a, b MissingMember) int {
-		return cmp.Compare(a.Name, b.Name)
-	})
-	for _, m := range v.Missing {
-		v.Problems = append(v.Problems, missingProblem(m))
+	return slices.SortedFunc(maps.Values(bySlot), func(a, b MissingMember) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+func (d *diagnosis) inMissing() {
+	d.view.Problems = slices.DeleteFunc(d.view.Problems, func(p Problem) bool { return p.Code == problem.MemberMissing })
+	for _, m := range d.view.Missing {
+		d.add(m.Name, missingProblem(d.State.Scope, m))
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/dustin/go-humanize"
 
@@ -15,39 +14,46 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Problem is a problem of the cluster or of one member.
 type Problem struct {
 	problem.Problem
 	Member string `json:"member,omitempty"` // empty for the cluster as a whole
-	// Decision is the member's latest decision, which often explains the problem.
-	Decision *Decision `json:"decision,omitempty"`
+	// Members is set in an incident or another merged problem. Member then has all these names, for display.
+	Members []string `json:"members,omitempty"`
+	// Decision is an agent's current decision, if that explains the problem.
+	Decision *restapi.Decision `json:"decision,omitempty"`
+	// Symptoms has the codes of the problems that an incident explains.
+	Symptoms []problem.Code `json:"symptoms,omitempty"`
+
+	probed        bool // this client found it with its own connections
+	named         bool // Summary names the members
+	clusterEffect bool // Effect is that of a symptom
 }
 
-// Decision is one entry in a member's journal: the rule that applied, why, and what would lead to another decision.
-type Decision struct {
-	At      time.Time `json:"at"`
-	Rule    string    `json:"rule"`
-	Reason  string    `json:"reason"`
-	Change  string    `json:"change,omitempty"`
-	Actions []string  `json:"actions,omitempty"`
-	Result  string    `json:"result,omitempty"`
+// Cause returns the summary, with the names of the members that it concerns.
+func (p Problem) Cause() string {
+	if p.Member == "" || p.named {
+		return p.Summary
+	}
+	return p.Member + ": " + p.Summary
 }
 
-// Problems returns the problems that the keys in the store show. View.AddReports adds those that the members report.
+// Problems returns the problems that the keys in the store show.
 func Problems(c *State) []Problem {
 	f := &finder{State: c}
 	f.inCluster()
 	f.inSync()
 	f.inVotes()
 	for _, name := range c.MissingMembers() {
-		f.found = append(f.found, missingProblem(MissingMember{Name: name}))
+		f.add(name, missingProblem(c.Scope, MissingMember{Name: name}))
 	}
 	for _, m := range c.Members {
 		f.inMember(m)
 	}
-	return f.found
+	return append(f.found, InvalidKeyProblems(c)...)
 }
 
 // finder collects the problems of a cluster.
@@ -79,14 +85,13 @@ func (f *finder) inCluster() {
 		f.add("", problem.New(problem.BootstrapAbandoned, "the member that began the bootstrap has disappeared").
 			WithRemedy("start that member again, or wait for another member with a bootstrap section to take over"))
 	case init.State == election.BootstrapRunning:
-		f.add("", problem.New(problem.BootstrapRunning, "the first member is being bootstrapped").
-			WithRemedy("wait, or check the agents' logs"))
+		f.add("", problem.New(problem.BootstrapRunning, "the first member is being created or restored"))
 	case init.State == election.BootstrapDone && !f.Leader.Present:
-		f.add("", problem.New(problem.NoLeader, "there is no leader: no member accepts writes").
-			WithRemedy("run pghactl why %s to see what each member is waiting for", f.Scope))
+		f.add("", problem.New(problem.NoLeader, "there is no leader").WithEffect(noWrites).
+			WithRemedy("to see what each member is waiting for, run: pghactl why %s", f.Scope))
 	}
 	if _, ok := f.LeadingMember(); f.Leader.Present && !ok {
-		f.add(f.Leader.Name, problem.New(problem.LeaderNotRegistered, "holds the leader key, but has no member key").
+		f.add(f.Leader.Name, problem.New(problem.LeaderNotResponding, "holds the leader key, but has no member key").
 			WithRemedy("check the agent's log on that host; if the agent is dead, the leader key expires"))
 	}
 	if err := f.Config.refused; err != nil {
@@ -96,8 +101,8 @@ func (f *finder) inCluster() {
 			WithRemedy("correct it with pghactl edit-config %s", f.Scope))
 	}
 	if f.Config.Pause {
-		f.add("", problem.New(problem.Paused, "maintenance mode is on: no automatic failover").
-			WithRemedy("end it with pghactl resume %s", f.Scope))
+		f.add("", problem.New(problem.Paused, "maintenance mode is on").WithEffect("there is no automatic failover").
+			WithRemedy("when the maintenance is done, run: pghactl resume %s", f.Scope))
 	}
 }
 
@@ -137,7 +142,7 @@ func (f *finder) inSync() {
 	if old := f.IgnoringQuorum(); f.Config.SyncMode == config.SyncQuorum.String() && len(old) > 0 {
 		f.add(old[0], problem.New(problem.PatroniIgnoresQuorum,
 			"runs a Patroni that treats quorum commit as off: as the leader it would not wait for any standby").
-			WithRemedy("pghactl edit-config %s -s synchronous_mode=true", f.Scope))
+			WithRemedy("run: pghactl edit-config %s -s synchronous_mode=true", f.Scope))
 	}
 	if f.Config.SyncMode == "" || !f.Leader.Present || f.hasVoters() {
 		return
@@ -145,27 +150,29 @@ func (f *finder) inSync() {
 	const remedy = "make sure that a standby without the nosync tag is streaming"
 	if f.Config.syncStrict && f.Sync.Waiver == "" {
 		f.add("", problem.New(problem.CommitsBlocked,
-			"all commits are blocked: synchronous_mode_strict is on, and there is no synchronous standby").
-			WithRemedy(remedy+", or allow commits without one until then: pghactl allow-unprotected %s", f.Scope))
+			"synchronous_mode_strict is on, and there is no synchronous standby").WithEffect("all commits are blocked").
+			WithRemedy(remedy+"; to commit without one until then, run: pghactl allow-unprotected %s", f.Scope))
 		return
 	}
 	if f.Config.syncStrict {
 		f.add("", problem.New(problem.NoSyncStandby,
-			"commits do not wait for a standby %s: they are lost if the primary is lost",
-			DescribeWaiver(f.Sync.Waiver)).WithRemedy(remedy+"; strict mode then resumes automatically"))
+			"commits do not wait for a standby %s", DescribeWaiver(f.Sync.Waiver)).
+			WithEffect("new commits are lost if the primary is lost").
+			WithRemedy(remedy+"; strict mode then resumes automatically"))
 		return
 	}
 	if len(f.Members) == 1 && len(f.MissingMembers()) == 0 {
 		return // a cluster of one has no failover that could lose commits
 	}
 	f.add("", problem.New(problem.NoSyncStandby,
-		"synchronous mode is on, but there is no synchronous standby: a failover may lose commits").WithRemedy(remedy))
+		"synchronous mode is on, but there is no synchronous standby").
+		WithEffect("a failover may lose commits").WithRemedy(remedy))
 }
 
 func (f *finder) inMember(m Member) {
 	if m.CannotStart != "" {
-		f.add(m.Name, problem.New(problem.AgentCannotStart, "its agent cannot start: %s", m.CannotStart).
-			WithRemedy("fix that on its host; the agent retries automatically"))
+		f.add(m.Name, problem.New(problem.ServiceFailing, "its agent cannot start: %s", m.CannotStart).
+			About(problem.Agent, "").WithRemedy("fix that on its host; the agent retries automatically"))
 		return
 	}
 	for _, other := range f.Members {
@@ -190,7 +197,7 @@ func (f *finder) inMember(m Member) {
 	if m.State != election.StateRunning {
 		p := stateProblem(f.State, m)
 		if isLeader {
-			p.Severity = problem.Critical
+			p = p.WithSeverity(problem.Critical).WithEffect(noWrites)
 		}
 		f.add(m.Name, p)
 	} else if p, found := replicationProblem(f.State, m); found && !isLeader {
@@ -207,7 +214,7 @@ func (f *finder) inMember(m Member) {
 			reasons = ": " + PendingReasons(changes, 0, ", ")
 		}
 		f.add(m.Name, problem.New(problem.PendingRestart, "needs a restart for changed settings%s", reasons).
-			WithRemedy("pghactl restart %s --rolling --pending", f.Scope))
+			WithRemedy("run: pghactl restart %s --rolling --pending", f.Scope))
 	}
 }
 
@@ -231,41 +238,30 @@ func IsPrimaryRole(role string) bool { return role == "primary" || role == "mast
 func stateProblem(c *State, m Member) problem.Problem {
 	switch m.State {
 	case election.StateCreating:
-		return problem.New(problem.MemberCloning, "is being cloned from another member").
-			WithRemedy("follow the progress with pghactl reinit %s %s --wait-only", c.Scope, m.Name)
+		return problem.New(problem.MemberBusy, "is being rewound or cloned")
 	case election.StateRestoringToTarget:
-		return problem.New(problem.MemberRestoring, "is out of service for point-in-time recovery").
-			WithRemedy("follow the progress with pghactl restore status %s --wait", c.Scope)
+		return problem.New(problem.MemberBusy, "is being restored to a point in time")
 	case election.StateUpgrading:
-		return problem.New(problem.MemberUpgrading, "is converting its data to a new major version").
-			WithRemedy("follow the progress with pghactl operations list %s", c.Scope)
+		return problem.New(problem.MemberBusy, "is converting its data to a new major version")
 	case election.StateOutdated:
-		return problem.New(problem.MemberOutdated, "has PostgreSQL %d data and waits to be rebuilt", c.Upgrade.From).
-			WithRemedy("wait for its turn; see pghactl why %s %s", c.Scope, m.Name)
+		return problem.New(problem.MemberBusy, "has PostgreSQL %d data and waits to be rebuilt", c.Upgrade.From)
 	case election.StateKept:
 		return problem.New(problem.MemberKept, "is out of service: it keeps the PostgreSQL %d data", c.Upgrade.From).
-			WithRemedy("pghactl upgrade finish %s, or pghactl upgrade revert %[1]s", c.Scope)
+			WithRemedy("run: pghactl upgrade finish %s, or pghactl upgrade revert %[1]s", c.Scope)
 	case election.StateRestored:
 		return problem.New(problem.RestorePaused, "is paused at the recovery target and out of service").
-			WithRemedy("pghactl restore accept %s, or pghactl restore abandon %[1]s", c.Scope)
-	case election.StateStarting, election.StateRestarting:
-		return problem.New(problem.PostgresStarting, "PostgreSQL is %s", m.State).
-			WithRemedy("wait; crash recovery may take minutes")
+			WithRemedy("inspect its data. To replace the cluster's data with it, use pghactl restore accept; "+
+				"otherwise, run: pghactl restore abandon %s", c.Scope)
+	case election.StateStarting, election.StateRestarting, election.StateStopping, election.StateInitializing,
+		election.StateRestoring, election.StateRecovering:
+		return problem.New(problem.MemberBusy, "PostgreSQL is %s", m.State)
 	case election.StateStopped, election.StateCrashed:
-		p := problem.New(problem.PostgresStopped, "PostgreSQL is stopped").
-			WithRemedy("the agent starts it unless it was stopped on purpose")
-		if m.State == election.StateCrashed {
-			p = problem.New(problem.PostgresCrashed, "PostgreSQL crashed").
-				WithRemedy("check PostgreSQL's log; if the agent does not restart it, run pghactl why")
-		}
+		p := problem.New(problem.PostgresStopped, "PostgreSQL is not running (%s)", m.State)
 		if c.Config.Pause {
 			p.Summary += ", and no agent starts it: the cluster is paused"
-			return p.WithRemedy("pghactl resume %s", c.Scope)
+			return p.WithRemedy("run: pghactl resume %s", c.Scope)
 		}
 		return p
-	case election.StateStopping:
-		return problem.New(problem.PostgresStopping, "PostgreSQL is stopping").
-			WithRemedy("wait; a clean shutdown may take a while")
 	case election.StateStartFailed, election.StateInitFailed, election.StateRestoreFailed:
 		p := problem.New(problem.PostgresStartFailed, "PostgreSQL is not running (%s)", m.State).
 			WithRemedy("fix the cause; the agent retries")
@@ -273,12 +269,9 @@ func stateProblem(c *State, m Member) problem.Problem {
 			p.Remedy += fmt.Sprintf(". Only if the data is beyond repair: pghactl reinit %s %s", c.Scope, m.Name)
 		}
 		return p
-	case "", election.StateUnknown:
-		return problem.New(problem.PostgresStateUnknown,
-			"the state of PostgreSQL is unknown").WithRemedy("check the agent's log")
 	default:
-		return problem.New(problem.PostgresStateUnknown,
-			"PostgreSQL is in the state %q", m.State).WithRemedy("check the agent's log")
+		return problem.New(problem.PostgresStopped, "PostgreSQL is not known to be running: its state is %q", m.State).
+			WithRemedy("run: pghactl why %s %s", c.Scope, m.Name)
 	}
 }
 
@@ -289,7 +282,7 @@ func replicationProblem(c *State, m Member) (p problem.Problem, found bool) {
 	case !haveLeader || IsPrimaryRole(m.Role):
 		return p, false
 	case m.Timeline != 0 && lead.Timeline != 0 && m.Timeline < lead.Timeline && m.ReplicationState != "streaming":
-		return problem.New(problem.TimelineBehind,
+		return problem.New(problem.NotStreaming,
 			"is on timeline %d while the leader is on %d, and is not streaming", m.Timeline, lead.Timeline).
 			WithRemedy("wait; this is normal right after a leader change. If it persists, run pghactl why %s %s",
 				c.Scope, m.Name).
@@ -321,24 +314,4 @@ func PendingReasons(reasons map[string]dcs.ParameterChange, limit int, sep strin
 		parts = append(parts, text)
 	}
 	return strings.Join(parts, sep)
-}
-
-// MergeProblems combines the problems that differ only in their member. Member then lists all names.
-func MergeProblems(problems []Problem) []Problem {
-	var merged []Problem
-	for i, p := range problems {
-		same := func(other Problem) bool {
-			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
-		}
-		if slices.ContainsFunc(problems[:i], same) {
-			continue
-		}
-		for _, other := range problems[i+1:] {
-			if same(other) {
-				p.Member += ", " + other.Member
-			}
-		}
-		merged = append(merged, p)
-	}
-	return merged
 }

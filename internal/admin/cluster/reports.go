@@ -1,74 +1,167 @@
 package cluster
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// Report is a member's response to GET /pgha/why.
+// Report is an agent's response to GET /pgha/why, or the reason why there is none. Its JSON form is documented output
+// of pghactl.
 type Report struct {
-	Member    string
-	Error     string               // why the request failed; empty on success
-	Now       *restapi.CurrentRule // the plan in effect; nil if there is none
-	Decisions []Decision           // newest first
-	// NoResponse is true if Error is a timeout or a failure to connect, as opposed to a refusal or a TLS error.
-	NoResponse bool
-	Cluster    *restapi.KnownCluster // nil for a Patroni member
-	// Status is the response to GET /patroni. It is requested only if the store is unavailable.
-	Status client.PeerStatus
+	Member    string `json:"member"`
+	Role      string `json:"role"`
+	State     string `json:"state"`
+	Reachable bool   `json:"reachable"`
+	Error     string `json:"error,omitempty"`
+	// Explanation is empty for a Patroni member. Unlike in the response, the newest decision comes first.
+	restapi.Explanation
+
+	Reach      Reach                 `json:"-"`
+	Hint       string                `json:"-"` // the remedy for Error, if any
+	Cluster    *restapi.KnownCluster `json:"-"`
+	Deployment restapi.Deployment    `json:"-"`
+	// Status is the response to GET /patroni. It is requested only without the store, or if the member is not Steady.
+	Status client.PeerStatus `json:"-"`
 }
 
-// AddReports merges the members' reports into v.Problems. It attaches each member's latest decision to its first
-// warning or critical problem. If there is no leader, every member gets a problem that shows why it is not promoted.
-// A problem that a member reports is added unless the store already shows one with the same code.
-func (v *View) AddReports(reports []Report) {
+// Steady reports whether the member is in the settled state of its role, with nothing to wait for.
+func (r Report) Steady() bool { return strings.HasSuffix(r.Now.Rule, ".steady") }
+
+func (r Report) reports(code problem.Code) bool {
+	return slices.ContainsFunc(r.Now.Problems, func(p problem.Problem) bool { return p.Code == code })
+}
+
+// decision returns the member's current decision, or nil if it is steady or unknown.
+func (r Report) decision() *restapi.Decision {
+	if r.Now.Rule == "" || r.Steady() {
+		return nil
+	}
+	now := restapi.Decision{Rule: r.Now.Rule}
+	if len(r.Decisions) > 0 && r.Decisions[0].Rule == now.Rule { // the journal also has events
+		now = r.Decisions[0]
+	}
+	now.Reason = r.Now.Reason
+	return &now
+}
+
+func (o Observation) report(member string) Report {
+	i := slices.IndexFunc(o.Reports, func(r Report) bool { return r.Member == member })
+	if i < 0 {
+		return Report{}
+	}
+	return o.Reports[i]
+}
+
+// inReports adds the problems that the agents report, and completes those of the store with what the agents are doing.
+func (d *diagnosis) inReports() {
+	v := d.view
 	stored := slices.Clone(v.Problems)
-	for _, r := range reports {
-		i := slices.IndexFunc(v.Problems, func(p Problem) bool {
-			return p.Member == r.Member && p.Severity != problem.Info
-		})
-		if i < 0 && v.Leader == "" && (len(r.Decisions) > 0 || r.Error != "") {
-			i = len(v.Problems)
-			v.Problems = append(v.Problems,
-				Problem{Member: r.Member, Problem: problem.New(problem.NotPromoting, "is not being promoted")})
-		}
-		if i >= 0 {
-			v.Problems[i] = r.explain(v.Problems[i])
-		}
-		if r.Now == nil {
-			continue
-		}
-		decisionShown := i >= 0 && v.Problems[i].Decision != nil
+	for _, r := range d.Reports {
 		for _, p := range r.Now.Problems {
-			if !hasCode(stored, r.Member, p.Code) && !(p.Code == problem.DecisionBlocked && decisionShown) {
-				v.Problems = append(v.Problems, Problem{Problem: p, Member: r.Member})
+			if !hasProblem(stored, r.Member, p) {
+				d.add(r.Member, p)
 			}
 		}
-		for i := range v.Members {
-			if m := &v.Members[i]; r.Now.NoWrites && m.Name == r.Member {
-				m.State = "takes no writes"
+	}
+	for i := range v.Problems {
+		p := &v.Problems[i]
+		switch r := d.report(p.Member); p.Code {
+		case problem.MemberBusy, problem.PostgresStopped, problem.NotStreaming:
+			d.addProgress(p, r)
+		case problem.BootstrapRunning:
+			p.Summary += describeProgress(d.report(d.State.Initialize.Runner).Status.Pgha.Job)
+		case problem.PostgresStartFailed:
+			p.Decision = r.decision()
+		case problem.DecisionBlocked:
+			if now := r.decision(); now != nil && now.Change != "" {
+				p.Effect = "the agent waits for: " + now.Change
 			}
+		default:
+		}
+	}
+	for i, m := range v.Members {
+		if r := d.report(m.Name); r.Now.NoWrites {
+			v.Members[i].State = "takes no writes"
+		} else if election.JobKind(r.Status.Pgha.Job.Kind) == election.JobRewind {
+			v.Members[i].State = "rewinding" // Patroni has no such state to publish
 		}
 	}
 }
 
-func (r Report) explain(p Problem) Problem {
+// addProgress turns the problem of a member that is out of service into MemberBusy if its agent or its server is working
+// on that. Otherwise it adds the agent's decision.
+func (d *diagnosis) addProgress(p *Problem, r Report) {
+	job := r.Status.Pgha.Job
+	activity := map[election.JobKind]string{
+		election.JobClone:   "is being cloned",
+		election.JobRewind:  "is being rewound to the leader's timeline",
+		election.JobRestore: "is being restored to a point in time",
+		election.JobUpgrade: "is converting its data to a new major version",
+		election.JobReuse:   "is reusing its files for the new major version",
+		election.JobStart:   "is starting PostgreSQL and replaying WAL",
+	}[election.JobKind(job.Kind)]
 	switch {
-	case r.Error != "":
-		p.Summary += "; its agent does not respond: " + r.Error
-	case len(r.Decisions) > 0:
-		p.Decision = &r.Decisions[0]
+	case activity != "":
+		activity += describeProgress(job)
+	case r.reports(problem.DecisionBlocked):
+		p.Decision = r.decision()
+		if p.Code != problem.NotStreaming && !d.view.Pause {
+			p.Problem = problem.New(problem.PostgresStartFailed, "PostgreSQL cannot be started").
+				WithSeverity(p.Severity).WithRemedy("fix this cause; the agent then continues")
+		}
+		return
+	case election.JobKind(job.Kind) == election.JobCompare && p.Code != problem.NotStreaming:
+		activity = "is comparing its WAL with the leader's" + describeProgress(job)
+	case r.Status.Pgha.ReplayingWAL:
+		activity = "is replaying its own WAL before it streams"
+		if lag, ok := d.State.Lag(r.Status.Replayed); ok {
+			activity += ": at most " + humanize.IBytes(lag) + " left"
+		}
+	default:
+		if p.Code != problem.MemberBusy && job.Kind == "" {
+			p.Decision = r.decision()
+		}
+		return
 	}
-	return p
+	p.Problem = problem.New(problem.MemberBusy, "%s", activity).WithSeverity(p.Severity)
 }
 
-// hasCode reports whether problems has one with this code, for member or for the cluster as a whole.
-func hasCode(problems []Problem, member string, code problem.Code) bool {
-	return slices.ContainsFunc(problems,
-		func(p Problem) bool { return p.Code == code && (p.Member == "" || p.Member == member) })
+// describeProgress returns a suffix such as " (b): 45% of 3.0 GiB at 50 MiB/s, about 34s left", or "" without a job.
+func describeProgress(job client.PeerJob) (text string) {
+	if detail := cmp.Or(job.Step, job.Detail); detail != "" {
+		text = " (" + detail + ")"
+	}
+	size := func(bytes int64) string { return humanize.IBytes(uint64(max(0, bytes))) }
+	elapsed := roughly(time.Duration(job.AgeMS) * time.Millisecond)
+	switch {
+	case job.Kind == "":
+		return ""
+	case job.Rate > 0 && job.Done < job.Total:
+		left := time.Duration(float64(job.Total-job.Done) / job.Rate * float64(time.Second))
+		return fmt.Sprintf("%s: %d%% of %s at %s/s, about %s left",
+			text, 100*job.Done/job.Total, size(job.Total), size(int64(job.Rate)), roughly(left))
+	case job.Done > 0:
+		return fmt.Sprintf("%s: %s in %s", text, size(job.Done), elapsed)
+	default:
+		return fmt.Sprintf("%s: %s so far", text, elapsed)
+	}
+}
+
+// hasProblem reports whether the store already shows p, for member or for the cluster as a whole.
+func hasProblem(stored []Problem, member string, p problem.Problem) bool {
+	return slices.ContainsFunc(stored, func(s Problem) bool {
+		return s.Code == p.Code && s.Service == p.Service && !s.probed && (s.Member == "" || s.Member == member)
+	})
 }
 
 // ProblemsOf returns the problems that one member exports: those that the store shows for it and for the cluster, and
@@ -76,15 +169,15 @@ func hasCode(problems []Problem, member string, code problem.Code) bool {
 // them.
 func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.Problem {
 	var out []problem.Problem
-	stored := append(Problems(c), InvalidKeyProblems(c)...)
+	stored := Problems(c)
 	for _, p := range stored {
-		noAgent := p.Code == problem.MemberMissing || p.Code == problem.AgentCannotStart
+		noAgent := p.Code == problem.MemberMissing || p.Service == problem.Agent
 		if p.Member == "" || p.Member == member || noAgent && c.Leader.Name == member {
 			out = append(out, p.Problem)
 		}
 	}
 	for _, p := range reported {
-		if !hasCode(stored, member, p.Code) {
+		if !hasProblem(stored, member, p) {
 			out = append(out, p)
 		}
 	}

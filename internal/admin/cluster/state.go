@@ -22,6 +22,8 @@ type State struct {
 	// Members has the same order and length as Cluster.Members.
 	Members []Member
 	Config  Config
+	// Stale is true if this is an agent's last copy of a store that has become unavailable.
+	Stale bool
 }
 
 // Member extends election.Member with the fields that decisions do not depend on.
@@ -130,8 +132,8 @@ func (c *State) syncStandbys() []string {
 	})
 }
 
-// WithoutStore reports whether the members were discovered through the REST API instead of the store.
-func (c *State) WithoutStore() bool { return len(c.Snapshot.KVs) == 0 }
+// WithoutStore reports whether c is stale, or its members were discovered through the REST API.
+func (c *State) WithoutStore() bool { return c.Stale || len(c.Snapshot.KVs) == 0 }
 
 // LeadingMember returns the holder of the leader key, if it has a member key.
 func (c *State) LeadingMember() (Member, bool) {

@@ -31,12 +31,15 @@ type View struct {
 	Missing       []MissingMember      `json:"missing_members,omitempty"`
 	Etcd          []dcs.StoreMember    `json:"etcd_members,omitempty"`
 	Switchover    *ScheduledSwitchover `json:"scheduled_switchover,omitempty"`
+	Incidents     []Problem            `json:"incidents"` // the causes among Problems, most urgent first
 	Problems      []Problem            `json:"problems"`
 	StandbyOf     bool                 `json:"standby_cluster,omitempty"`
 	StoreRevision int64                `json:"store_revision"`
 	// FromAgents is true if the store was unavailable. The fields that only the store provides are then empty.
 	FromAgents bool   `json:"from_agents,omitempty"`
 	Source     *State `json:"-"`
+
+	diagnosis *diagnosis
 }
 
 // MemberView is one member in a View.

@@ -101,9 +101,7 @@ func (f *finder) inVotes() {
 	}
 	for _, vote := range activeVotes(f.State) {
 		f.add(vote.Member, problem.New(problem.FailoverVote,
-			"has frozen and voted %s; its WAL ends at %s on timeline %d", against, vote.LSN, vote.Timeline).
-			WithRemedy("it is promoted, follows the next leader or thaws automatically; if not, run pghactl why %s %s",
-				f.Scope, vote.Member))
+			"has frozen and voted %s; its WAL ends at %s on timeline %d", against, vote.LSN, vote.Timeline))
 	}
 }
 

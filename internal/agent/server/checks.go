@@ -118,6 +118,10 @@ func (c *checks) accessWork(v *election.View) task.Work {
 	if now := fmt.Sprint(leader.ConnURL, v.Store.Cluster.Leader.ModRevision); now != c.accessFor {
 		c.accessFor, c.accessAt = now, v.Now+accessDelay
 	}
+	// A login may be why the standby does not stream, and a reported failure must end with its cause.
+	if v.Local.Role == election.RoleStandby && !v.Local.Streaming || c.Has("access") {
+		c.accessAt = min(c.accessAt, v.Now+accessDelay)
+	}
 	if v.Now < c.accessAt {
 		return nil
 	}
@@ -225,13 +229,13 @@ func (c *checks) checkAccess(ctx context.Context, v *election.View, leader elect
 	return nil
 }
 
-// findFullDisks checks the disks of a standby, where a full disk would only show as lag.
+// findFullDisks checks the disks of a standby or a stopped server, which would only show lag or failed starts.
 func (c *checks) findFullDisks(context.Context) error {
 	found := c.pg.FullDisks()
 	for i := range found {
 		found[i].Severity = problem.Warning // clients can still write to the primary
 	}
-	c.SetProblemsWhile("disk", whileStandbyUp, found...)
+	c.SetProblemsWhile("disk", whileNoPrimary, found...)
 	return nil
 }
 

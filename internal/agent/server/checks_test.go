@@ -26,7 +26,8 @@ func TestAppliedSettings_ExcludesPendingAndOverridden(t *testing.T) {
 
 // Logins are tested after relevant changes and otherwise rarely, because each one is logged by the server.
 func TestAccessWork_Schedule(t *testing.T) {
-	c, v := new(checks), &election.View{Now: time.Hour}
+	c, _ := newChecks()
+	v := &election.View{Now: time.Hour}
 	v.Store.Cluster.Members = []election.Member{{Name: "b", ConnURL: "postgres://b/"}, {Name: "c", ConnURL: "postgres://c/"}}
 	lead := func(by string) func() {
 		return func() {
@@ -48,6 +49,10 @@ func TestAccessWork_Schedule(t *testing.T) {
 		{name: "after the second delay", after: accessDelay, tried: true},
 		{name: "the configuration changed", change: func() { c.recheck(nil) }},
 		{name: "after the third delay", after: accessDelay, tried: true},
+		{name: "the standby does not stream", change: func() { v.Local.Role = election.RoleStandby }},
+		{name: "after the fourth delay", after: accessDelay, tried: true},
+		{name: "a login has failed", change: func() { v.Local.Streaming = true; c.SetProblems("access", found("x")...) }},
+		{name: "after the fifth delay", after: accessDelay, tried: true},
 	} {
 		if v.Now += step.after; step.change != nil {
 			step.change()

@@ -15,9 +15,9 @@ const SourceWrites = "writes"
 
 func whileServerUp(v *election.View) bool { return v.Local.Server != election.ServerDown }
 
-// whileStandbyUp ends at a promotion, after which SourceWrites covers the same problems.
-func whileStandbyUp(v *election.View) bool {
-	return whileServerUp(v) && v.Local.Role != election.RolePrimary
+// whileNoPrimary ends at a promotion, after which SourceWrites covers the same problems.
+func whileNoPrimary(v *election.View) bool {
+	return !whileServerUp(v) || v.Local.Role != election.RolePrimary
 }
 
 // whileServingClients includes an unresponsive server, because a full disk may be the reason for that.

@@ -26,7 +26,7 @@ func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 	}{
 		{"running leader", leader, all},
 		{"unresponsive leader", unresponsive, all},
-		{"server is down", down, "initdb"},
+		{"server is down", down, "disk initdb"},
 		{"standby", standby, "archiver disk initdb postgresql replay settings in effect"},
 		{"cluster is bootstrapped", made, strings.Replace(all, " initdb", "", 1)},
 	} {

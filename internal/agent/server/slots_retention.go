@@ -105,7 +105,7 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 			continue // the member reads from another server, and its slot is about to be advanced
 		case expendable && m != nil:
 			p = problem.New(problem.MemberRetainsWAL, "pg_wal holds %s of WAL for member %s",
-				atLeast(retained), m.Name).
+				atLeast(retained), m.Name).About("", m.Name).
 				WithRemedy("run pghactl why %s; the WAL is released before the volume is full, and %[1]s may then "+
 					"need a new clone", m.Name)
 		case expendable:

@@ -61,7 +61,11 @@ func unreachableProblems(v *election.View) []problem.Problem {
 	if !election.ReportsUnreachable(v) {
 		return nil
 	}
-	return []problem.Problem{problem.New(problem.LeaderUnreachable, "could not reach PostgreSQL on the leader %s: %s",
-		v.Store.Cluster.Leader.Name, v.Unreachable.Cause).
-		WithRemedy("check the firewalls and the MTU between the hosts")}
+	leader, _ := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
+	source, _ := postgres.ParseSource(leader.Name, leader.ConnURL) // the check has used this address
+	return []problem.Problem{problem.New(problem.PortClosed, "could not reach port %v (PostgreSQL) of the leader %s: %s",
+		source.Port, leader.Name, v.Unreachable.Cause).About(problem.Replication, leader.Name).
+		WithEffect("replication cannot reconnect").
+		WithRemedy("open port %v of %s in the firewalls at both ends; if it is open, compare their MTUs",
+			source.Port, leader.Name)}
 }

@@ -121,8 +121,8 @@ func (s *serverSync) ReportBlockedCommits(v *election.View) {
 		return
 	}
 	s.SetProblems("strict mode", problem.New(problem.CommitsBlocked,
-		"all commits are blocked: synchronous_mode_strict is on, and no synchronous standby is connected").
-		WithRemedy("bring a standby back, or allow commits without one until then: pghactl allow-unprotected"))
+		"synchronous_mode_strict is on, and no synchronous standby is connected").WithEffect("all commits are blocked").
+		WithRemedy("bring a standby back; to commit without one until then, run: pghactl allow-unprotected"))
 }
 
 // LastObservation implements member.ServerSync, as do the methods below.

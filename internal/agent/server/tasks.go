@@ -83,9 +83,9 @@ func (s *Server) Tasks() []*task.Task {
 			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
 		},
 		{
-			Step:  task.Quiet("check for full file systems"),
-			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
-			Routine: true,
+			Step:     task.Quiet("check for full file systems"),
+			While:    task.Scope{Name: "while PostgreSQL is not a running primary", Active: whileNoPrimary},
+			Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks), Routine: true,
 		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork, Routine: true},
 		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},

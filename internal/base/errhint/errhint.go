@@ -5,7 +5,10 @@
 package errhint
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"net"
 	"slices"
 	"strings"
 )
@@ -55,4 +58,23 @@ func Lines(err error) []string {
 // string is available, such as in a log field.
 func Text(err error) string {
 	return strings.Join(append([]string{err.Error()}, Lines(err)...), "\nhint: ")
+}
+
+// Cause returns the text of err for an operator. If err wraps an error of PostgreSQL, the file system or the network,
+// which explains itself, that is all of it. The whole chain belongs in the log.
+func Cause(err error) string {
+	type serverError interface {
+		error
+		SQLState() string
+	}
+	if e, ok := errors.AsType[serverError](err); ok {
+		return e.Error()
+	}
+	for inner := err; inner != nil; inner = errors.Unwrap(inner) { // joined errors have no single cause
+		switch inner.(type) { //nolint:errorlint // this walks the chain of errors
+		case *fs.PathError, *net.OpError:
+			return inner.Error()
+		}
+	}
+	return err.Error()
 }

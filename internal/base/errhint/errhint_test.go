@@ -3,6 +3,8 @@ package errhint
 import (
 	"errors"
 	"fmt"
+	"io/fs"
+	"syscall"
 	"testing"
 )
 
@@ -29,5 +31,18 @@ func TestText(t *testing.T) {
 	}
 	if got := Of(nil); got != "" {
 		t.Errorf("Of(nil) = %q", got)
+	}
+}
+
+func TestCause_OmitsOnlyWhatTheInnermostErrorReplaces(t *testing.T) {
+	full := &fs.PathError{Op: "write", Path: "/data/x", Err: syscall.ENOSPC}
+	for want, err := range map[string]error{
+		"write /data/x: no space left on device":        fmt.Errorf("could not start: %w", fmt.Errorf("could not write: %w", full)),
+		"pg_rewind failed: exit status 1":               fmt.Errorf("pg_rewind failed: %w", errors.New("exit status 1")),
+		"first\nwrite /data/x: no space left on device": errors.Join(errors.New("first"), full),
+	} {
+		if got := Cause(err); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

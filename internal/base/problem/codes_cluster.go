@@ -3,10 +3,9 @@ package problem
 // Codes of problems with the leader and the bootstrap.
 const (
 	NoLeader                Code = "no_leader"
-	NotPromoting            Code = "not_promoting"
+	ElectionWaiting         Code = "election_waiting"
 	LeaderNotResponding     Code = "leader_not_responding"
 	FailsafeActive          Code = "failsafe_active"
-	LeaderNotRegistered     Code = "leader_not_registered"
 	PrimaryWithoutLeaderKey Code = "primary_without_leader_key"
 	PatroniPrimaryNotFenced Code = "patroni_primary_not_fenced"
 	FailoverVote            Code = "failover_vote"
@@ -26,11 +25,10 @@ func leadershipCatalog() Catalog {
 			Action: "Run `pghactl why` to see what each member is waiting for.",
 		},
 		{
-			Code: NotPromoting, Severity: Warning, Title: "member does not become the leader",
-			Explanation: "The cluster has no leader, and this member has not acquired the leader key. Its last " +
-				"decision gives the reason.",
-			Action: "Fix what the decision names. To choose a leader manually, run `pghactl failover --candidate " +
-				"NAME`; this can lose commits.",
+			Code: ElectionWaiting, Severity: Critical, Title: "an election is in progress",
+			Explanation: "The members wait for a lease to expire, or for a member that may have more WAL. This is " +
+				"normal after a boot of all hosts in which one stays off.",
+			Action: "None. The summary states how long the wait can take.",
 		},
 		{
 			Code: LeaderNotResponding, Severity: Critical, Title: "the leader does not respond",
@@ -46,13 +44,6 @@ func leadershipCatalog() Catalog {
 				"every other member responds and promises not to replace it.",
 			Action: "Restore the consensus store. Until then, do not stop or restart any member: the primary would " +
 				"be demoted.",
-		},
-		{
-			Code: LeaderNotRegistered, Severity: Critical, Title: "the leader has no member key",
-			Explanation: "A member holds the leader key but has not published its address or state, so standbys cannot " +
-				"follow it.",
-			Action: "Check the agent's log on that host. If the agent is dead, the leader key expires and a " +
-				"failover follows.",
 		},
 		{
 			Code: PrimaryWithoutLeaderKey, Severity: Critical, Title: "primary is running without the leader key",
@@ -106,19 +97,13 @@ func leadershipCatalog() Catalog {
 
 // Codes of problems with the state of a member.
 const (
-	MemberMissing        Code = "member_missing"
-	NoFaultTolerance     Code = "no_fault_tolerance"
-	MemberNotResponding  Code = "member_not_responding"
-	AgentsUnreachable    Code = "agents_unreachable"
-	AgentCannotStart     Code = "agent_cannot_start"
-	MemberCloning        Code = "member_cloning"
-	PostgresStarting     Code = "postgres_starting"
-	PostgresStopping     Code = "postgres_stopping"
-	PostgresStopped      Code = "postgres_stopped"
-	PostgresCrashed      Code = "postgres_crashed"
-	PostgresStartFailed  Code = "postgres_start_failed"
-	PostgresStateUnknown Code = "postgres_state_unknown"
-	PendingRestart       Code = "pending_restart"
+	MemberMissing       Code = "member_missing"
+	NoFaultTolerance    Code = "no_fault_tolerance"
+	AgentsUnreachable   Code = "agents_unreachable"
+	MemberBusy          Code = "member_busy"
+	PostgresStopped     Code = "postgres_stopped"
+	PostgresStartFailed Code = "postgres_start_failed"
+	PendingRestart      Code = "pending_restart"
 )
 
 func memberCatalog() Catalog {
@@ -133,15 +118,9 @@ func memberCatalog() Catalog {
 		{
 			Code: NoFaultTolerance, Severity: Warning, Title: "one more failure would stop writes",
 			Explanation: "etcd would lose its majority with one more voter, or strict mode has a single standby. Failsafe " +
-				"mode helps only if etcd runs on other hosts than the members. Only `pghactl list` shows this problem.",
+				"mode helps only if etcd runs on other hosts than the members.",
 			Action: "Start the host that is down, or replace it with `pgha-agent init --join`. On a member that runs " +
 				"no etcd, the same command makes it a voter.",
-		},
-		{
-			Code: MemberNotResponding, Severity: Warning, Title: "member does not respond",
-			Explanation: "The member is still registered in the consensus store, but its agent did not respond to " +
-				"this client. The timeline and lag shown are the last that it published.",
-			Action: "Check its host, its agent and the network.",
 		},
 		{
 			Code: AgentsUnreachable, Severity: Warning, Title: "could not reach any agent",
@@ -150,25 +129,10 @@ func memberCatalog() Catalog {
 			Action: "Allow this host to connect to the members' REST API, or run the command on a member.",
 		},
 		{
-			Code: AgentCannotStart, Severity: Warning, Title: "agent cannot start",
-			Explanation: "The agent is running, but an error keeps it from managing PostgreSQL. It retries " +
-				"automatically.",
-			Action: "Fix the cause that the summary names on that host.",
-		},
-		{
-			Code: MemberCloning, Severity: Warning, Title: "member is being cloned",
-			Explanation: "The member is taking a base backup, and cannot be promoted until it has finished.",
-			Action:      "Wait. `pghactl reinit NAME --wait-only` shows the progress.",
-		},
-		{
-			Code: PostgresStarting, Severity: Warning, Title: "PostgreSQL is starting",
-			Explanation: "The server does not accept connections yet. The severity is critical on the leader.",
-			Action:      "Wait. Crash recovery can take several minutes.",
-		},
-		{
-			Code: PostgresStopping, Severity: Warning, Title: "PostgreSQL is stopping",
-			Explanation: "The server is shutting down. The severity is critical on the leader.",
-			Action:      "Wait. The shutdown checkpoint can take a while.",
+			Code: MemberBusy, Severity: Warning, Title: "member is temporarily out of service",
+			Explanation: "It is being cloned, rewound, restored or upgraded, or PostgreSQL is starting, stopping or " +
+				"replaying WAL. The severity is critical on the leader.",
+			Action: "None. `pghactl list` shows the progress.",
 		},
 		{
 			Code: PostgresStopped, Severity: Warning, Title: "PostgreSQL is stopped",
@@ -176,22 +140,11 @@ func memberCatalog() Catalog {
 			Action:      "The agent starts it, except in maintenance mode or after the agent itself was stopped.",
 		},
 		{
-			Code: PostgresCrashed, Severity: Warning, Title: "PostgreSQL crashed",
-			Explanation: "The server exited without a clean shutdown. The severity is critical on the leader.",
-			Action:      "The agent restarts it, except in maintenance mode. PostgreSQL's log shows the cause.",
-		},
-		{
 			Code: PostgresStartFailed, Severity: Warning, Title: "could not start PostgreSQL",
 			Explanation: "The start, the bootstrap or the restore failed. The agent keeps retrying. Critical on the " +
 				"leader.",
 			Action: "Fix the cause that `pghactl why` shows. Run `pghactl reinit` only if the data is beyond " +
 				"repair and another member is the leader.",
-		},
-		{
-			Code: PostgresStateUnknown, Severity: Warning, Title: "state of PostgreSQL is unknown",
-			Explanation: "The member publishes no state, or one that this version of pgha does not recognize. Critical " +
-				"on the leader.",
-			Action: "Check the agent's log.",
 		},
 		{
 			Code: PendingRestart, Severity: Info, Title: "PostgreSQL needs a restart",

@@ -6,7 +6,6 @@ const (
 	SessionCheckFailed   Code = "session_check_failed"
 	ConnectionsExhausted Code = "connections_exhausted"
 	ServerStalled        Code = "server_stalled"
-	LeaderUnreachable    Code = "leader_unreachable"
 	SessionBlocked       Code = "session_blocked"
 	FailoversRepeated    Code = "failovers_repeated"
 	CrashLoop            Code = "crash_loop"
@@ -41,12 +40,6 @@ func healthCatalog() Catalog {
 			Explanation: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
 				"five seconds. After `pgha.stall_timeout`, a standby whose disk works takes over.",
 			Action: "Check the volume and the kernel log, or look for stopped processes. `pghactl failover` acts at once.",
-		},
-		{
-			Code: LeaderUnreachable, Severity: Critical, Title: "a standby cannot reach the primary's port",
-			Explanation: "New connections fail, or large packets are dropped. In strict mode, a standby takes " +
-				"over after `pgha.stall_timeout` if the standbys agree, and can reach each other's servers.",
-			Action: "Open PostgreSQL's port in the firewalls of all hosts. If small packets pass, check the MTU.",
 		},
 		{
 			Code: SessionBlocked, Severity: Warning, Title: "a session is blocked in shared memory",

@@ -143,7 +143,6 @@ const (
 	AddressNotListening Code = "address_not_listening"
 	ListenLoopback      Code = "listen_loopback"
 	AgentLoginFailed    Code = "agent_login_failed"
-	RoleAccessDenied    Code = "role_access_denied"
 	PasswordExpiring    Code = "password_expiring"
 	RewindUnavailable   Code = "rewind_unavailable"
 	CollationMismatch   Code = "collation_mismatch"
@@ -191,13 +190,6 @@ func settingsCatalog() Catalog {
 				"slots and synchronous standbys are not updated. " +
 				"On a synchronous standby this is critical: it cannot vote, which can prevent a failover.",
 			Action: "Make sure that `postgresql.authentication.superuser` can log in on the local address.",
-		},
-		{
-			Code: RoleAccessDenied, Severity: Warning, Title: "role cannot log in or lacks a privilege",
-			Explanation: "A test login failed. Replication, a base backup or `pg_rewind` would fail in the same way " +
-				"when needed.",
-			Action: "Correct the password, `pg_hba.conf` or the role's privileges. While commits are blocked, begin a " +
-				"statement with `SET synchronous_commit = local;`.",
 		},
 		{
 			Code: PasswordExpiring, Severity: Warning, Title: "password of a pgha role expires",

@@ -7,7 +7,6 @@ const (
 	PatroniIgnoresQuorum  Code = "patroni_ignores_quorum"
 	NotStreaming          Code = "not_streaming"
 	StandbyClusterStalled Code = "standby_cluster_stalled"
-	TimelineBehind        Code = "timeline_behind"
 	ReplicationLag        Code = "replication_lag"
 	ReplayPaused          Code = "replay_paused"
 	CommitsCanceled       Code = "commits_canceled"
@@ -49,11 +48,6 @@ func replicationCatalog() Catalog {
 				"position, as after a restore of the source. A promotion would lose the source's later commits.",
 			Action: "Restore the connection or the access to the archive. If the needed WAL no longer exists, run " +
 				"`pghactl reinit LEADER`, which rebuilds the standby cluster from its source.",
-		},
-		{
-			Code: TimelineBehind, Severity: Warning, Title: "standby is on an old timeline",
-			Explanation: "The standby has not followed the leader to its current timeline.",
-			Action:      "The agent normally rewinds or clones it. If it does not, run `pghactl reinit NAME`.",
 		},
 		{
 			Code: ReplicationLag, Severity: Warning, Title: "standby lags too far behind",

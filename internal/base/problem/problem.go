@@ -36,7 +36,7 @@ func (s Severity) Rank() int {
 	}
 }
 
-// Service names a service of a host. Except for PostgreSQL, it is the systemd unit that pgha-agent init installs.
+// Service names a service of a host. Most are systemd units that pgha-agent init installs.
 type Service string
 
 // The services that every member depends on.
@@ -44,6 +44,8 @@ const (
 	Agent      Service = "pgha-agent"
 	Etcd       Service = "pgha-etcd"
 	PostgreSQL Service = "PostgreSQL"
+	// Replication is PostgreSQL as the source of a standby's WAL.
+	Replication Service = "replication"
 )
 
 // Problem is one occurrence of a condition that needs an operator's attention.
@@ -54,7 +56,7 @@ type Problem struct {
 	Program string `json:"program,omitempty"`
 	// Service is the service that the problem concerns, if any.
 	Service Service `json:"service,omitempty"`
-	// Peer is the other host that the problem concerns, if any: a member's name, or an address without a port.
+	// Peer is the other host that the problem concerns, if any: a member's name, or its address.
 	Peer string `json:"peer,omitempty"`
 	// Summary states what is wrong, in one line.
 	Summary string `json:"summary"`
@@ -101,12 +103,15 @@ func (p Problem) WithField(name string, value float64) Problem {
 	return p
 }
 
-// String returns the summary, followed by the remedy if there is one.
+// String returns the summary, followed by the effect and the remedy if there are any.
 func (p Problem) String() string {
-	if p.Remedy == "" {
-		return p.Summary
+	text := p.Summary
+	for _, part := range []string{p.Effect, p.Remedy} {
+		if part != "" {
+			text += "; " + part
+		}
 	}
-	return p.Summary + "; " + p.Remedy
+	return text
 }
 
 // Reporter receives the current problems of a source. A source is one check or feature, such as "backup". It owns its

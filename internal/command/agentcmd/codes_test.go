@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 )
 
@@ -83,6 +84,14 @@ func TestReference_MatchesProblemCodes(t *testing.T) {
 	for _, d := range problemCodes() {
 		if n := strings.Count(string(page), "\n## "+string(d.Code)+"\n"); n != 1 {
 			t.Errorf("%s has %d headings, want 1", d.Code, n)
+		}
+	}
+}
+
+func TestCodes_OfDiagnosisExist(t *testing.T) {
+	for _, code := range cluster.DiagnosedCodes() {
+		if _, ok := problemCodes().Lookup(code); !ok {
+			t.Errorf("the diagnosis names the unknown code %s", code)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	doctor.Register(host, backups, p.agent, p.etcd)
 	membership.Register(host, p.etcd)
 	drill.Register(host)
-	notifier.Register(host)
+	notifier.Register(host, client)
 	job.Register(host, backups)
 	ownership.Register(host, backups, p.agent)
 	backlog.Register(host, backups)

@@ -427,13 +427,12 @@ func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 	for _, v := range servers {
 		if v.Err != nil {
 			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s does not respond: %s", v.Endpoint, dialCause(v.Err))
-			p.Fields = map[string]float64{"unreachable_servers": 1}
-			unreachable = append(unreachable, p.WithRemedy(remedy))
+			unreachable = append(unreachable, p.About(problem.Etcd, v.Endpoint).WithRemedy(remedy))
 		}
 		for _, text := range v.Problems {
 			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s reports: %s",
 				v.Endpoint, strings.TrimSpace(text)).
-				WithRemedy(remedy)
+				About(problem.Etcd, v.Endpoint).WithRemedy(remedy)
 			if strings.Contains(text, "NOSPACE") {
 				p = problem.New(problem.EtcdFull, "etcd is full and rejects writes, so no failover is possible").
 					WithRemedy(`if this lasts longer than a minute, see "etcd is full" in docs/how-to/troubleshooting.md`)

@@ -91,10 +91,7 @@ func printReport(w io.Writer, r doctor.Report) {
 	}
 	paragraph(w, "", fmt.Sprintf("Checked %s of cluster %s: %s",
 		english.Plural(len(r.Checked), "member", ""), r.Cluster, counts))
-	if len(r.Findings) > 0 {
-		fmt.Fprintln(w)
-		printProblems(w, r.Findings)
-	}
+	printProblems(w, r.Findings)
 	if len(r.Failures) == 0 {
 		return
 	}

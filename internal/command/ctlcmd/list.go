@@ -43,8 +43,9 @@ measured in bytes from the leader's last published WAL position.
 
 The first lines state whether the cluster accepts writes. A member whose agent does not respond is
 shown as "not responding", and one that has left the consensus store as "missing". etcd's members,
-if any, and all problems, with their cause and a suggested action, are listed below the table.
-Hints about the setup are only counted; -e and pghactl doctor show them.
+if any, follow the table, and then the incidents, each with its cause, its effect and the next step.
+pghactl why and -o json also show their symptoms. Hints about the setup are only counted; -e and
+pghactl doctor show them.
 
 If the store is unavailable, the status comes from the agents and the exit status is 1. This needs
 an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a terminal.`,
@@ -237,13 +238,12 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 		}
 	}
 	if opt.extended {
-		printProblems(w, v.Problems)
+		printProblems(w, v.Incidents)
 		return
 	}
-	all := cluster.MergeProblems(v.Problems)
-	current := slices.DeleteFunc(slices.Clone(all), isAdvice)
+	current := slices.DeleteFunc(slices.Clone(v.Incidents), isAdvice)
 	printProblems(w, current)
-	if n := len(all) - len(current); n > 0 {
+	if n := len(v.Incidents) - len(current); n > 0 {
 		paragraph(w, "", english.Plural(n, "hint", "")+" about the setup: run pghactl doctor")
 	}
 }
@@ -270,21 +270,34 @@ func printHeadline(w io.Writer, h cluster.Headline) {
 	}
 }
 
-// printProblems prints problems. A problem that several members share is printed once, with all their names.
+// printProblems prints each problem as a paragraph.
 func printProblems(w io.Writer, problems []cluster.Problem) {
-	for _, p := range cluster.MergeProblems(problems) {
-		text := fmt.Sprintf("%s%s [%s]", suffixed(p.Member, ": "), p.Summary, p.Code)
-		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ", text)
+	for _, p := range problems {
+		fmt.Fprintln(w)
+		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ",
+			fmt.Sprintf("%s [%s]", p.Cause(), p.Code))
 		if p.Decision != nil {
-			paragraph(w, "    why: ", fmt.Sprintf("%s (%s)", p.Decision.Reason, p.Decision.Rule))
-			if p.Decision.Change != "" {
-				paragraph(w, "    would change: ", p.Decision.Change)
-			}
+			paragraph(w, "    why:    ", p.Decision.Reason+prefixed("; waiting for: ", p.Decision.Change))
+		}
+		if p.Effect != "" {
+			paragraph(w, "    effect: ", p.Effect)
 		}
 		if p.Remedy != "" {
-			paragraph(w, "    do: ", p.Remedy)
+			printRemedy(w, p.Remedy)
 		}
 	}
+}
+
+// printRemedy gives the command at the end of a long remedy its own line, so that it can be copied.
+func printRemedy(w io.Writer, remedy string) {
+	const label = "    do:     "
+	i := strings.LastIndex(remedy, ": ")
+	if i < 0 || textWidth(label+remedy) <= tableWidth {
+		paragraph(w, label, remedy)
+		return
+	}
+	paragraph(w, label, remedy[:i+1])
+	paragraph(w, strings.Repeat(" ", len(label)), remedy[i+2:])
 }
 
 func prefixed(prefix, text string) string {

@@ -46,7 +46,7 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 	names := map[string]bool{}
 	for _, v := range []any{
 		cluster.View{},
-		admin.Explanation{},
+		cluster.Report{},
 		admin.HistoryEntry{},
 		rolechange.Record{},
 		rolechange.Interruption{},

@@ -9,7 +9,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
@@ -39,10 +38,9 @@ func longCluster() *cluster.View {
 	add("leader", long+"-0")
 	add("status", `{"optime":18446744073709551615}`)
 	c := cluster.Decode(snap, long)
-	v := cluster.ViewOf(c, "/service/")
-	v.Problems = cluster.Problems(c)
-	for i := range v.Problems {
-		v.Problems[i].Decision = &cluster.Decision{
+	v := cluster.Diagnose(cluster.Observation{State: c, Namespace: "/service/"})
+	for i := range v.Incidents {
+		v.Incidents[i].Decision = &restapi.Decision{
 			Rule: "standby.a_rule_with_a_rather_long_identifier", Reason: strings.Repeat(long+" ", 3),
 			Change: strings.Repeat("x", 150),
 		}
@@ -75,11 +73,13 @@ func TestList_FitsWidthWithLongNames(t *testing.T) {
 func TestWhy_FitsWidth(t *testing.T) {
 	var b bytes.Buffer
 	long := strings.Repeat("a very long reason that needs wrapping, ", 10)
-	printExplanations(&b, []admin.Explanation{{
+	printExplanations(&b, []cluster.Report{{
 		Member: "a", Role: "leader", State: "running", Reachable: true,
-		Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []problem.Problem{{Summary: long}}},
-		Decisions: []cluster.Decision{{At: time.Unix(0,
-			0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
+		Explanation: restapi.Explanation{
+			Now: restapi.CurrentRule{Rule: "r", Reason: long, Problems: []problem.Problem{{Summary: long}}},
+			Decisions: []restapi.Decision{{At: time.Unix(0,
+				0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
+		},
 	}}, whyOptions{})
 	assertFits(t, b.String())
 }

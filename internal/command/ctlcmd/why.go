@@ -16,7 +16,6 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -79,7 +78,7 @@ func (a *app) runWhy(ctx context.Context, args []string, opt whyOptions) error {
 	} else {
 		printExplanations(a.env.colored(a.env.stdout), explanations, opt)
 	}
-	if slices.ContainsFunc(explanations, func(e admin.Explanation) bool { return e.Reachable }) {
+	if slices.ContainsFunc(explanations, func(e cluster.Report) bool { return e.Reachable }) {
 		return nil
 	}
 	return errhint.With(errors.New("no member responded"),
@@ -115,8 +114,8 @@ func (a *app) connectOrDiscover(
 }
 
 // printExplanations prints one line for each member, followed by the details that opt or its condition calls for.
-func printExplanations(w io.Writer, explanations []admin.Explanation, opt whyOptions) {
-	label := func(e admin.Explanation) string {
+func printExplanations(w io.Writer, explanations []cluster.Report, opt whyOptions) {
+	label := func(e cluster.Report) string {
 		return fmt.Sprintf("%s (%s, %s)", e.Member, titleRole(e.Role), e.State)
 	}
 	width := 0
@@ -132,7 +131,7 @@ func printExplanations(w io.Writer, explanations []admin.Explanation, opt whyOpt
 		switch {
 		case e.Error != "":
 			c, text = red, "unavailable: "+e.Error
-		case e.Now != nil:
+		case e.Now.Rule != "":
 			text = fmt.Sprintf("%s [%s, %s]", e.Now.Reason, e.Now.Rule, roundMillis(e.Now.AgeMS))
 			if e.Steady() && !slices.ContainsFunc(e.Now.Problems, needsAttention) {
 				c = green
@@ -154,26 +153,24 @@ func needsAttention(p problem.Problem) bool { return p.Severity != problem.Info 
 const maxLabelWidth = 40
 
 // printExplanation prints the details of a member, and reports whether they included its decisions.
-func printExplanation(w io.Writer, e admin.Explanation, opt whyOptions) bool {
-	var tasks []restapi.TaskStatus
-	if now := e.Now; now != nil {
-		for _, p := range now.Problems {
-			text := p.String()
-			if p.Summary == now.Reason {
-				text = p.Remedy
-			}
-			if p.Code != problem.DecisionBlocked && (opt.decisions || needsAttention(p)) {
-				paragraph(w, "  "+paint(w, severityColor(p.Severity), string(p.Severity)+":")+" ",
-					text+" ["+string(p.Code)+"]")
-			}
+func printExplanation(w io.Writer, e cluster.Report, opt whyOptions) bool {
+	now := e.Now
+	for _, p := range now.Problems {
+		text := p.String()
+		if p.Summary == now.Reason {
+			text = p.Remedy
 		}
-		tasks = slices.DeleteFunc(slices.Clone(now.Tasks),
-			func(t restapi.TaskStatus) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
+		if p.Code != problem.DecisionBlocked && (opt.decisions || needsAttention(p)) {
+			paragraph(w, "  "+paint(w, severityColor(p.Severity), string(p.Severity)+":")+" ",
+				text+" ["+string(p.Code)+"]")
+		}
 	}
+	tasks := slices.DeleteFunc(slices.Clone(now.Tasks),
+		func(t restapi.TaskStatus) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
 	if !opt.verbose && e.Sync != nil && e.Sync.Applied == "yes" {
 		e.Sync = nil
 	}
-	printFailoverState(w, e.FailoverState)
+	printFailoverState(w, e.Explanation)
 	decisions := opt.decisions || !e.Steady()
 	if decisions {
 		printDecisions(w, e.Decisions)
@@ -182,7 +179,7 @@ func printExplanation(w io.Writer, e admin.Explanation, opt whyOptions) bool {
 	return decisions
 }
 
-func printDecisions(w io.Writer, decisions []cluster.Decision) {
+func printDecisions(w io.Writer, decisions []restapi.Decision) {
 	for _, d := range decisions {
 		paragraph(w, "  "+d.At.Format("2006-01-02 15:04:05.000")+"  ", d.Rule)
 		paragraph(w, "    ", d.Reason)
@@ -198,12 +195,12 @@ func printDecisions(w io.Writer, decisions []cluster.Decision) {
 	}
 }
 
-func printFailoverState(w io.Writer, state admin.FailoverState) {
+func printFailoverState(w io.Writer, state restapi.Explanation) {
 	if f := state.Frozen; f != nil {
 		text := fmt.Sprintf("for %s, to replace the leader of epoch %d (revision %d)",
 			roundMillis(f.AgeMS), f.Epoch, f.LeaderRevision)
 		if f.Proven {
-			text += fmt.Sprintf("; WAL ends at %s on timeline %d", election.LSN(f.LSN), f.Timeline)
+			text += fmt.Sprintf("; WAL ends at %s on timeline %d", f.LSN, f.Timeline)
 		} else {
 			text += "; not yet verified that the WAL receiver has stopped"
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -28,10 +29,11 @@ func (s *Store) LeaseRemaining(ctx context.Context, id election.LeaseID) (time.D
 
 // probe is the response of one server to a status request.
 type probe struct {
-	address string
-	status  *pb.StatusResponse
-	members []*pb.Member
-	err     error
+	timedOut bool
+	address  string
+	status   *pb.StatusResponse
+	members  []*pb.Member
+	err      error
 }
 
 // Members implements dcs.Inspector. It queries the configured endpoints, and then the advertised addresses of members
@@ -136,6 +138,7 @@ func (s *Store) probeServer(ctx context.Context, e *endpoint) probe {
 	})
 	p.address = e.target.address
 	_, p.err = classify(err)
+	p.timedOut = ctx.Err() != nil || status.Code(err) == codes.DeadlineExceeded
 	return p
 }
 
@@ -161,11 +164,12 @@ func responseOf(probes []probe, m *pb.Member) (probe, bool) {
 func (s *Store) describeMembers(members []*pb.Member, probes []probe) []dcs.StoreMember {
 	describe := func(p probe) dcs.StoreMember {
 		if p.err != nil {
-			return dcs.StoreMember{Endpoint: p.address, Error: p.err.Error()}
+			return dcs.StoreMember{Endpoint: p.address, Error: p.err.Error(), Rejected: !p.timedOut}
 		}
 		return dcs.StoreMember{
 			Endpoint: p.address, Version: p.status.Version, Healthy: true,
-			Leader: p.status.Leader == p.status.GetHeader().GetMemberId(),
+			Leader:   p.status.Leader == p.status.GetHeader().GetMemberId(),
+			NoLeader: p.status.Leader == 0 && p.status.RaftTerm != 0, // see serverStatus
 		}
 	}
 	var out []dcs.StoreMember
@@ -181,6 +185,9 @@ func (s *Store) describeMembers(members []*pb.Member, probes []probe) []dcs.Stor
 		member.ID = m.ID
 		member.Name = m.Name
 		member.Learner = m.IsLearner
+		for _, peer := range m.PeerURLs {
+			_, member.PeerEndpoint, _ = strings.Cut(peer, "://")
+		}
 		out = append(out, member)
 	}
 	if members == nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
@@ -76,14 +77,14 @@ func TestExamine_ClockOffsets(t *testing.T) {
 				Facts: &Facts{Member: member, StartedAt: arrived.Add(offset), FinishedAt: arrived.Add(offset)},
 			})
 		}
-		if got := membersWith(Examine("x", nil, responses), ClockOffset); !slices.Equal(got, c.want) {
+		if got := membersWith(Examine(new(cluster.View), responses), ClockOffset); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}
 }
 
 func TestExamine_NoMemberCheckedIsCritical(t *testing.T) {
-	if r := Examine("x", nil, []Response{{Member: "a", Error: "status 401"}}); r.Count(problem.Critical) != 1 {
+	if r := Examine(new(cluster.View), []Response{{Member: "a", Error: "status 401"}}); r.Count(problem.Critical) != 1 {
 		t.Errorf("got %+v", r)
 	}
 }
@@ -95,7 +96,7 @@ func TestExamine_CollationWithoutRecordedVersion(t *testing.T) {
 			Postgres: &Postgres{Collations: []Collation{{Database: "app", Actual: version}}},
 		}}
 	}
-	r := Examine("x", nil, []Response{response("a", "2.36", 0), response("b", "2.31", 1), response("c", "2.31", 0)})
+	r := Examine(new(cluster.View), []Response{response("a", "2.36", 0), response("b", "2.31", 1), response("c", "2.31", 0)})
 	if got := membersWith(r, problem.CollationMismatch); !slices.Equal(got, []string{"a"}) {
 		t.Errorf("got %v, want the member that differs from the leader", got)
 	}
@@ -214,7 +215,7 @@ func TestExamine_ForecastWithoutEtcd(t *testing.T) {
 		leader := &election.View{}
 		leader.Self.Name = "a"
 		leader.LeaderLease.Revision = 1
-		failures := Examine("c", nil, []Response{
+		failures := Examine(new(cluster.View), []Response{
 			{Member: "a", Facts: &Facts{Member: "a", View: leader, OtherStore: otherStore}},
 			{Member: "b", Facts: &Facts{Member: "b", View: &election.View{}, OtherStore: otherStore}},
 		}).Failures

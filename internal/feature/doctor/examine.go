@@ -54,11 +54,11 @@ func (e *examination) add(member string, p problem.Problem) {
 	e.findings = append(e.findings, cluster.Problem{Member: member, Problem: p})
 }
 
-// Examine compares the members' responses. current holds the problems that pghactl list shows, which the report
-// includes.
-func Examine(scope string, current []cluster.Problem, responses []Response) Report {
-	e := &examination{scope: scope, findings: append([]cluster.Problem{}, current...)}
-	report := Report{Cluster: scope, Checked: []string{}}
+// Examine compares the members' responses. The report begins with the incidents of status, and omits the findings that
+// are their symptoms.
+func Examine(status *cluster.View, responses []Response) Report {
+	e := &examination{scope: status.Cluster, findings: append([]cluster.Problem{}, status.Incidents...)}
+	report := Report{Cluster: status.Cluster, Checked: []string{}}
 	for _, r := range responses {
 		switch {
 		case r.Facts == nil:
@@ -87,9 +87,9 @@ func Examine(scope string, current []cluster.Problem, responses []Response) Repo
 	e.checkDefaults()
 	report.Failures = forecast(responses, e.etcdMembers())
 	e.checkFailures(report.Failures)
+	e.findings = slices.DeleteFunc(e.findings, status.Explains)
 	slices.SortStableFunc(e.findings, func(a, b cluster.Problem) int {
-		return cmp.Or(cmp.Compare(a.Severity.Rank(), b.Severity.Rank()), cmp.Compare(a.Code, b.Code),
-			cmp.Compare(a.Member, b.Member))
+		return cmp.Compare(a.Severity.Rank(), b.Severity.Rank())
 	})
 	report.Findings = e.findings
 	return report
@@ -101,7 +101,7 @@ func (f *Facts) leads() bool { return f.View != nil && f.View.LeaderLease.Held()
 func (e *examination) checkResponses(responses []Response) {
 	for _, r := range responses {
 		if r.Facts == nil {
-			p := Codes().New(MemberNotChecked, "could not check this member: %s", r.Error).
+			p := Codes().New(MemberNotChecked, "could not check this member: %s", r.Error).About(problem.Agent, r.Member).
 				WithRemedy("%s", cmp.Or(r.Hint, "check its agent with pghactl why "+e.scope+" "+r.Member))
 			if len(e.members) == 0 {
 				p.Severity = problem.Critical

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -26,8 +27,7 @@ type report struct {
 	Eligible bool `json:"eligible"`
 	Sender   bool `json:"sender"`
 
-	Leading  bool              `json:"leading"`
-	Decision string            `json:"decision"`
+	// Problems are those that the member finds only for notifications. The diagnosis has all others.
 	Problems []problem.Problem `json:"problems,omitempty"`
 	// Store is nil while the member cannot reach the consensus store.
 	Store  *storeReport `json:"store,omitempty"`
@@ -36,22 +36,18 @@ type report struct {
 
 // storeReport is the part of the consensus store that notifications depend on.
 type storeReport struct {
-	Revision     int64  `json:"revision"`
-	Bootstrapped bool   `json:"bootstrapped"`
-	Leader       string `json:"leader,omitempty"`
+	Revision     int64 `json:"revision"`
+	Bootstrapped bool  `json:"bootstrapped"`
 	// Members maps each registered member to the URL of its agent, which is empty for Patroni.
-	Members  map[string]string   `json:"members"`
-	Expected []string            `json:"expected,omitempty"` // see cluster.State.Expected
-	Problems []cluster.Problem   `json:"problems,omitempty"`
-	Changes  []rolechange.Record `json:"changes,omitempty"`
+	Members map[string]string   `json:"members"`
+	Changes []rolechange.Record `json:"changes,omitempty"`
 }
 
 func newStoreReport(snapshot dcs.Snapshot, scope string) *storeReport {
 	c, changes := cluster.Decode(snapshot, scope), rolechange.Decode(snapshot)
 	s := &storeReport{
-		Revision: snapshot.Revision, Bootstrapped: c.Initialize.State == election.BootstrapDone, Leader: c.Leader.Name,
-		Members: map[string]string{}, Problems: cluster.Problems(c), Changes: changes[max(0, len(changes)-maxChanges):],
-		Expected: c.Expected(),
+		Revision: snapshot.Revision, Bootstrapped: c.Initialize.State == election.BootstrapDone,
+		Members: map[string]string{}, Changes: changes[max(0, len(changes)-maxChanges):],
 	}
 	for _, m := range c.Members {
 		if s.Members[m.Name] = ""; m.IsPgha() {
@@ -86,122 +82,73 @@ func (s survey) responded(member string) bool {
 	return ok
 }
 
-// present reports whether a member responds or is registered. Without the store, Patroni's members are assumed to be.
-func (s survey) present(member string) bool {
-	if s.store == nil {
-		url, known := s.known[member]
-		return s.responded(member) || known && url == ""
+// ended reports whether the absence of a condition proves its end. It does not while the condition is a symptom of
+// another, or while a member that it concerns cannot report it.
+func (s survey) ended(v *cluster.View, e entry) bool {
+	for _, p := range v.Problems {
+		sameKind := string(p.Code) == e.Code && p.Service == e.Service
+		if sameKind && (p.Member == "" || slices.Contains(e.Members, p.Member)) {
+			return false
+		}
 	}
-	_, registered := s.store.Members[member]
-	return registered || s.responded(member)
-}
-
-// ended reports whether the absence of a condition from the survey proves its end.
-func (s survey) ended(e entry) bool {
-	if e.Code == string(problem.MemberMissing) {
-		return !slices.ContainsFunc(e.Members, func(m string) bool { return !s.present(m) })
-	}
-	if e.Code == string(problem.NoLeader) && s.leading() {
-		return true
-	}
-	return s.store != nil && !slices.ContainsFunc(e.Members, func(m string) bool {
-		url, registered := s.store.Members[m]
-		return !s.responded(m) && (!registered || url != "")
+	return !v.FromAgents && !slices.ContainsFunc(e.Members, func(m string) bool {
+		return s.known[m] != "" && !s.responded(m)
 	})
 }
 
-// leading reports whether some member is the leader. One that does not respond counts as long as it holds the leader
-// key, so that a failover is one event and not two.
-func (s survey) leading() bool {
-	for _, r := range s.reports {
-		if r.Leading {
-			return true
-		}
-	}
-	return s.store != nil && s.store.Leader != "" && !s.responded(s.store.Leader)
-}
-
-// conditions returns the current conditions by key.
-func (s survey) conditions(codes problem.Catalog) map[string]Message {
-	found := s.problems(codes)
-	for name := range s.known {
-		removed := s.store != nil && len(s.store.Expected) > 0 && !slices.Contains(s.store.Expected, name)
-		if !s.present(name) && !removed {
-			found[string(problem.MemberMissing)+"/"+name] = Message{
-				Cluster: s.scope, Code: string(problem.MemberMissing), Severity: problem.Warning,
-				Members: []string{name},
-				Title:   "member " + name + " is lost",
-				Details: "Its agent does not respond.\nDo: check its host, and run pghactl list " + s.scope,
-			}
-		}
-	}
-	if !s.leading() && (s.store == nil || s.store.Bootstrapped) {
-		var lines []string
-		for _, name := range slices.Sorted(maps.Keys(s.reports)) {
-			lines = append(lines, name+": "+s.reports[name].Decision)
-		}
-		found[string(problem.NoLeader)] = Message{
-			Cluster: s.scope, Code: string(problem.NoLeader), Severity: problem.Critical,
-			Title:   "no primary: no member accepts writes",
-			Details: strings.Join(append(lines, "Do: pghactl why "+s.scope), "\n"),
-		}
-	}
-	return found
-}
-
-// problems returns one condition for each problem code, however many members report it.
-func (s survey) problems(codes problem.Catalog) map[string]Message {
-	var all []cluster.Problem
-	if s.store != nil {
-		if !s.store.Bootstrapped { // members wait for each other, and the operator is watching
-			return map[string]Message{}
-		}
-		all = slices.Clone(s.store.Problems)
-	}
-	for name, r := range s.reports {
-		for _, p := range r.Problems {
-			all = append(all, cluster.Problem{Member: name, Problem: p})
-		}
-	}
-	slices.SortStableFunc(all, func(a, b cluster.Problem) int {
-		return cmp.Or(cmp.Compare(a.Severity.Rank(), b.Severity.Rank()), strings.Compare(a.Member, b.Member))
-	})
-	byCode := map[problem.Code][]cluster.Problem{}
-	for _, p := range all {
-		switch p.Code {
-		case problem.NoLeader, problem.MemberMissing: // conditions determines these, also without the store
-			continue
-		case problem.DecisionBlocked, problem.FailoverVote, problem.LeaderNotRegistered:
-			if !s.leading() || s.store == nil { // the message about the cause includes them
-				continue
-			}
-		default:
-		}
-		byCode[p.Code] = append(byCode[p.Code], p)
-	}
+// conditions returns the incidents of v by key. Those of one kind are one condition, however many members have them,
+// except that each host or service that fails has its own.
+func (s survey) conditions(v *cluster.View, codes problem.Catalog) map[string]Message {
 	found := map[string]Message{}
-	for code, problems := range byCode {
-		found[string(code)] = describe(s.scope, codes, problems)
+	if s.store != nil && !s.store.Bootstrapped { // members wait for each other, and the operator is watching
+		return found
+	}
+	var further []cluster.Problem
+	for _, name := range slices.Sorted(maps.Keys(s.reports)) {
+		for _, p := range s.reports[name].Problems {
+			further = append(further, cluster.Problem{Member: name, Members: []string{name}, Problem: p})
+		}
+	}
+	if v.FromAgents && v.Leader == "" { // the end of failsafe mode is news, although its cause has been sent
+		key := string(problem.NoLeader)
+		p := problem.New(problem.NoLeader, "%s: %s", v.Headline.Text, v.Headline.Reason).WithRemedy("%s", v.Headline.Remedy)
+		found[key] = describe(s.scope, codes, []cluster.Problem{{Problem: p}})
+	}
+	byKey := map[string][]cluster.Problem{}
+	for _, p := range slices.Concat(v.Incidents, slices.DeleteFunc(further, v.Explains)) {
+		key := string(p.Code)
+		if p.Service != "" || p.Code == problem.HostDown || p.Code == problem.MemberMissing {
+			key = path.Join(key, string(p.Service), cmp.Or(p.Peer, strings.Join(p.Members, ",")))
+		}
+		byKey[key] = append(byKey[key], p)
+	}
+	for key, problems := range byKey {
+		found[key] = describe(s.scope, codes, problems)
 	}
 	return found
 }
 
-// describe folds problems with the same code, the most urgent first, into one message.
+// describe folds problems with the same code into one message.
 func describe(scope string, codes problem.Catalog, problems []cluster.Problem) Message {
-	worst := problems[0]
+	worst := slices.MinFunc(problems, func(a, b cluster.Problem) int { return a.Severity.Rank() - b.Severity.Rank() })
 	m := Message{Cluster: scope, Code: string(worst.Code), Severity: worst.Severity, Title: string(worst.Code)}
 	if d, ok := codes.Lookup(worst.Code); ok {
 		m.Title = d.Title
 	}
+	if worst.Service != "" {
+		m.Service = worst.Service
+		m.Title = string(m.Service) + ": " + m.Title
+	}
 	var lines []string
 	for _, p := range problems {
-		line := p.Summary
-		if p.Member != "" {
-			line, m.Members = p.Member+": "+line, union(m.Members, []string{p.Member})
+		m.Members = union(m.Members, p.Members)
+		lines = append(lines, p.Cause())
+		if p.Decision != nil {
+			lines = append(lines, "Why: "+p.Decision.Reason)
 		}
-		if !slices.Contains(lines, line) {
-			lines = append(lines, line)
-		}
+	}
+	if worst.Effect != "" {
+		lines = append(lines, "Effect: "+worst.Effect)
 	}
 	if len(m.Members) > 0 {
 		m.Title += " (" + strings.Join(m.Members, ", ") + ")"
@@ -218,15 +165,15 @@ func isolationKey(member string) string { return "isolated/" + member }
 
 // isolation describes a member that reaches neither the store nor a majority. It cannot determine whether it is cut off
 // or the rest of the cluster is down.
-func (s survey) isolation(member string) Message {
+func (s survey) isolation(member string, v *cluster.View) Message {
 	details := "Either this member is cut off, or the cluster is down and accepts no writes."
-	if silent := slices.DeleteFunc(slices.Sorted(maps.Keys(s.known)), s.responded); len(silent) > 0 {
-		details = "These members do not respond either: " + strings.Join(silent, ", ") + ". " + details
+	if len(v.Incidents) > 0 {
+		details += "\n" + describe(s.scope, nil, v.Incidents[:1]).Details
 	}
 	return Message{
 		Cluster: s.scope, Code: string(problem.EtcdUnreachable), Severity: problem.Critical, Members: []string{member},
 		Title:   "member " + member + " is isolated from the consensus store and the cluster",
-		Details: details + "\nDo: pghactl list " + s.scope,
+		Details: details,
 	}
 }
 

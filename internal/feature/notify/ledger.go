@@ -42,6 +42,7 @@ type Message struct {
 	Cluster string `json:"cluster"`
 	// Code is a problem code, "failover", "switchover" or "test".
 	Code     string           `json:"code"`
+	Service  problem.Service  `json:"service,omitempty"`
 	Status   Status           `json:"status"`
 	Severity problem.Severity `json:"severity"`
 	Members  []string         `json:"members,omitempty"`
@@ -107,7 +108,7 @@ func (l *ledger) put(key string, e entry, now time.Time) {
 // forget removes old entries. current holds the conditions that exist now, and is nil if they are unknown.
 func (l *ledger) forget(current map[string]Message, absent map[string]time.Time, now time.Time) {
 	maps.DeleteFunc(l.Entries, func(key string, e entry) bool {
-		if e.Status != Firing || e.Code == string(problem.MemberMissing) { // such a member was removed on purpose
+		if e.Status != Firing {
 			return e.age(now) > memory
 		}
 		_, lasts := current[key]
@@ -190,13 +191,6 @@ func (e entry) fire(m Message, now time.Time) entry {
 func (e entry) resolve(at time.Time) entry {
 	e.Status, e.Details = Resolved,
 		fmt.Sprintf("After about %s. It was: %s", at.Sub(e.Since).Round(time.Second), e.Title)
-	switch problem.Code(e.Code) {
-	case problem.MemberMissing:
-		e.Title = "member " + strings.Join(e.Members, ", ") + " is back"
-	case problem.NoLeader:
-		e.Title = "a primary accepts writes again"
-	default:
-		e.Title = "resolved: " + e.Title
-	}
+	e.Title = "resolved: " + e.Title
 	return e
 }

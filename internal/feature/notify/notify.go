@@ -1,7 +1,7 @@
 // Package notify sends messages about a cluster to ntfy, a webhook or Alertmanager.
 //
 // One member is the sender. It is chosen through the REST API and not through the consensus store, so that messages are
-// also sent when there is no leader or no store. The sender polls the other members, turns their problems and the
+// also sent when there is no leader or no store. The sender polls the other members, turns the incidents and the
 // recorded role changes into entries of a ledger, and delivers those. The other members poll the sender and copy its
 // ledger, so that the next sender repeats nothing.
 package notify
@@ -17,6 +17,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -40,10 +41,7 @@ const (
 
 // Local is the state of the local member.
 type Local struct {
-	// Leading is true if the member is the leader and its server is running.
-	Leading bool
-	// Decision is the reason for its current decision.
-	Decision string
+	// Problems are those that deserve a message although they are no incidents.
 	Problems []problem.Problem
 	// Store is the content of the consensus store, or nil while that is unreachable.
 	Store *dcs.Snapshot
@@ -54,6 +52,8 @@ type Options struct {
 	Scope, Member string
 	Settings      func() config.Notify
 	Local         func() Local
+	// Diagnose returns the status of the cluster. It may take seconds.
+	Diagnose func(context.Context) *cluster.View
 	// Get returns the body of a successful response to an authenticated GET request to another agent.
 	Get func(ctx context.Context, apiURL, path string) ([]byte, error)
 	// Codes provides the titles of problems.
@@ -79,6 +79,8 @@ type Notifier struct {
 	ledger           ledger
 	eligible, sender bool
 	idle             bool // no target is configured
+	// status is the latest diagnosis, or nil. Only a sender or an isolated member needs one.
+	status *cluster.View
 	// mayDeliver selects the keys that this member may deliver until deliverUntil. It may be nil.
 	mayDeliver   func(key string) bool
 	deliverUntil time.Time
@@ -102,9 +104,9 @@ func New(o Options) *Notifier {
 	return n
 }
 
-// Services returns the polling service, and a delivery service for each target so that none can delay another.
+// Services returns separate services for polling, the diagnosis and each target, so that none can delay another.
 func (n *Notifier) Services() []feature.Service {
-	services := []feature.Service{{Name: "notifications", Run: n.run}}
+	services := []feature.Service{{Name: "notifications", Run: n.run}, {Name: "diagnosis", Run: n.diagnose}}
 	for _, name := range slices.Sorted(maps.Keys(n.wake)) {
 		services = append(services, feature.Service{
 			Name: "notifications to " + name,
@@ -121,8 +123,6 @@ func (n *Notifier) report() report {
 	r := report{
 		Cluster:  n.opt.Scope,
 		Member:   n.opt.Member,
-		Leading:  local.Leading,
-		Decision: local.Decision,
 		Problems: local.Problems,
 	}
 	if local.Store != nil {
@@ -139,19 +139,36 @@ func (n *Notifier) report() report {
 	return r
 }
 
+func (n *Notifier) enabled() bool { return len(enabledTargets(n.opt.Settings())) > 0 }
+
 func (n *Notifier) run(ctx context.Context, env feature.Env) error {
-	enabled := func() bool { return len(enabledTargets(n.opt.Settings())) > 0 }
 	for ok := true; ok; ok = env.Tick(ctx, pollInterval) {
-		if !enabled() {
+		if !n.enabled() {
 			n.setIdle(true)
 			n.wakeDeliveries() // they clear their problems
-			if !env.Await(ctx, enabled) {
+			if !env.Await(ctx, n.enabled) {
 				break
 			}
 			n.setIdle(false)
 		}
 		n.poll(ctx, env.Log)
 		n.wakeDeliveries()
+	}
+	return nil
+}
+
+func (n *Notifier) diagnose(ctx context.Context, env feature.Env) error {
+	for env.Await(ctx, n.enabled) && env.Tick(ctx, pollInterval) {
+		n.mu.Lock()
+		needed := n.sender || !n.eligible
+		n.mu.Unlock()
+		var status *cluster.View
+		if needed {
+			status = n.opt.Diagnose(ctx)
+		}
+		n.mu.Lock()
+		n.status = status
+		n.mu.Unlock()
 	}
 	return nil
 }
@@ -210,10 +227,12 @@ func (n *Notifier) poll(ctx context.Context, log *zap.Logger) {
 	switch key := isolationKey(n.opt.Member); {
 	case sole && wasSender: // the other members have had one poll to object
 		n.ledger.addRoleChanges(s, now)
-		n.ledger.update(&n.timers, s.conditions(n.opt.Codes), s.ended, now)
+		if v := n.status; v != nil {
+			n.ledger.update(&n.timers, s.conditions(v, n.opt.Codes), func(e entry) bool { return s.ended(v, e) }, now)
+		}
 		n.mayDeliver = func(string) bool { return true }
-	case !n.eligible:
-		n.ledger.update(&n.timers, map[string]Message{key: s.isolation(n.opt.Member)},
+	case !n.eligible && n.status != nil:
+		n.ledger.update(&n.timers, map[string]Message{key: s.isolation(n.opt.Member, n.status)},
 			func(entry) bool { return false }, now)
 		n.mayDeliver = func(k string) bool { return k == key }
 	default:

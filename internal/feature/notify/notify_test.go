@@ -28,6 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // These tests run the notifiers of three members on synctest's clock. Tests with real agents and real targets are in
@@ -74,7 +75,8 @@ func (w *world) start(names ...string) {
 		ctx, cancel := context.WithCancel(w.t.Context())
 		n := New(Options{
 			Scope: "main", Member: name, Transport: w, Local: func() Local { return w.local(name) },
-			Codes: slices.Concat(problem.Builtin(), backup.Codes(), doctor.Codes()),
+			Diagnose: func(context.Context) *cluster.View { return w.diagnose(name) },
+			Codes:    slices.Concat(problem.Builtin(), backup.Codes(), doctor.Codes()),
 			Settings: func() config.Notify {
 				w.mu.Lock()
 				defer w.mu.Unlock()
@@ -106,11 +108,34 @@ func (w *world) failOver(to string) {
 func (w *world) local(name string) Local {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	l := Local{Leading: w.leader == name, Problems: w.problems[name]}
 	if w.noStore || w.cutOff == name {
-		l.Problems = append(slices.Clone(l.Problems), problem.New(problem.EtcdUnreachable, "could not reach the consensus store"))
-		return l
+		return Local{}
 	}
+	return w.connected()
+}
+
+// diagnose returns the status as one member observes it.
+func (w *world) diagnose(observer string) *cluster.View {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	o := cluster.Observation{State: cluster.Decode(*w.connected().Store, "main")}
+	o.State.Stale = w.noStore || w.cutOff == observer
+	for _, name := range []string{"a", "b", "c"} {
+		o.State.Status.RetainSlots = append(o.State.Status.RetainSlots, name)
+		if _, registered := o.State.Find(name); !registered && o.State.Stale {
+			o.State.Members = append(o.State.Members, cluster.Member{Member: election.Member{Name: name}})
+		}
+		r := cluster.Report{Member: name, Reach: cluster.TimedOut}
+		if name == observer || w.running[name] != nil && w.cutOff != name && w.cutOff != observer {
+			r.Reach, r.Reachable = cluster.Reached, true
+			r.Now.Problems, r.Cluster = w.problems[name], &restapi.KnownCluster{Serving: name == w.leader}
+		}
+		o.Reports = append(o.Reports, r)
+	}
+	return cluster.Diagnose(o)
+}
+
+func (w *world) connected() (l Local) {
 	changes, _ := json.Marshal(w.changes)
 	l.Store = &dcs.Snapshot{KVs: []dcs.KV{
 		{Key: dcs.KeyInitialize, Value: []byte("7723516424209175262")},
@@ -171,7 +196,7 @@ func (w *world) after(d time.Duration, change func()) (titles []string) {
 // expect checks the messages of the 40 seconds after a change.
 func (w *world) expect(change func(), want ...string) {
 	w.t.Helper()
-	if got := w.after(40*time.Second, change); !slices.Equal(got, want) {
+	if got := w.after(40*time.Second, change); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 		w.t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -180,43 +205,43 @@ func TestNotifier_OneMessagePerEventWhoeverFails(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.problems["c"] = []problem.Problem{backup.Codes().New(backup.BackupFailed, "x")} }, "backup job failed (c)")
 		// Each member that fails here is both the leader and the sender.
-		w.expect(func() { w.kill("a"); w.failOver("b") }, "failover: leader a lost, b promoted, timeline 1 -> 2", "member a is lost")
-		w.expect(func() { w.start("a") }, "member a is back")
-		w.expect(func() { w.kill("b"); w.failOver("c") }, "failover: leader b lost, c promoted, timeline 1 -> 2", "member b is lost")
+		w.expect(func() { w.kill("a"); w.failOver("b") }, "failover: leader a lost, b promoted, timeline 1 -> 2", "host is unreachable (a)")
+		w.expect(func() { w.start("a") }, "resolved: host is unreachable (a)")
+		w.expect(func() { w.kill("b"); w.failOver("c") }, "failover: leader b lost, c promoted, timeline 1 -> 2", "host is unreachable (b)")
 		w.expect(func() { w.kill("a"); w.start("a") })
-		w.expect(func() { w.start("b"); clear(w.problems) }, "member b is back", "resolved: backup job failed (c)")
+		w.expect(func() { w.start("b"); clear(w.problems) }, "resolved: host is unreachable (b)", "resolved: backup job failed (c)")
 		w.expect(func() { w.kill("a"); w.kill("b"); w.kill("c"); w.start("a", "b", "c") })
 	})
 }
 
 func TestNotifier_WithoutStore(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.noStore = true }, "could not reach the consensus store (a, b, c)")
-		w.expect(func() { w.kill("a"); w.leader = "" }, "member a is lost", "no primary: no member accepts writes")
+		w.expect(func() { w.noStore = true }, "could not reach the consensus store")
+		w.expect(func() { w.kill("a"); w.leader = "" }, "host is unreachable (a)", "the cluster has no leader")
 		w.expect(func() { w.kill("b") }, "member c is isolated from the consensus store and the cluster")
-		w.expect(func() { w.noStore, w.leader = false, "b"; w.start("a", "b") }, "a primary accepts writes again", "member a is back",
-			"resolved: could not reach the consensus store (a, b, c)", "resolved: member c is isolated from the consensus store and the cluster")
+		w.expect(func() { w.noStore, w.leader = false, "b"; w.start("a", "b") }, "resolved: the cluster has no leader", "resolved: host is unreachable (a)",
+			"resolved: could not reach the consensus store", "resolved: member c is isolated from the consensus store and the cluster")
 	})
 }
 
 func TestNotifier_IsolatedSenderReportsOnlyItself(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.cutOff, w.leader = "a", "b" }, "member a is isolated from the consensus store and the cluster", "member a is lost")
-		w.expect(func() { w.cutOff = "" }, "member a is back", "resolved: member a is isolated from the consensus store and the cluster")
+		w.expect(func() { w.cutOff, w.leader = "a", "b" }, "member a is isolated from the consensus store and the cluster", "host is unreachable (a)")
+		w.expect(func() { w.cutOff = "" }, "resolved: host is unreachable (a)", "resolved: member a is isolated from the consensus store and the cluster")
 	})
 }
 
 func TestNotifier_ProblemOfLostMemberIsNotResolved(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.problems["c"] = []problem.Problem{doctor.Codes().New(doctor.DiskSpaceLow, "x")} }, "disk is filling up (c)")
-		w.expect(func() { w.kill("c") }, "member c is lost")
+		w.expect(func() { w.kill("c") }, "host is unreachable (c)")
 	})
 }
 
 func TestNotifier_MemberThatWasScaledAwayIsNotLost(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.expected = `["a", "b"]`; w.kill("c") })
-		w.expect(func() { w.expected = `["a", "b", "c"]` }, "member c is lost")
+		w.expect(func() { w.expected = `["a", "b", "c"]` }, "host is unreachable (c)")
 	})
 }
 
@@ -256,7 +281,7 @@ func TestNotifier_MinimumSeverity(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.problems["b"] = []problem.Problem{problem.New(problem.Paused, "x")} })
 		w.expect(func() { w.settings.MinSeverity = "critical"; w.kill("c") })
-		w.expect(func() { w.settings.Webhook.MinSeverity = "warning" }, "member c is lost")
+		w.expect(func() { w.settings.Webhook.MinSeverity = "warning" }, "host is unreachable (c)")
 	})
 }
 
@@ -264,7 +289,7 @@ func TestNotifier_RetriesAcrossSenders(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.status = http.StatusBadGateway; w.failOver("b") })
 		w.expect(func() { w.kill("a") })
-		w.expect(func() { w.status = http.StatusOK }, "failover: leader a lost, b promoted, timeline 1 -> 2", "member a is lost")
+		w.expect(func() { w.status = http.StatusOK }, "failover: leader a lost, b promoted, timeline 1 -> 2", "host is unreachable (a)")
 	})
 }
 

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -15,12 +17,17 @@ import (
 )
 
 // Register adds the sending of messages to the targets in pgha.notify, and the routes.
-func Register(host *feature.Host) {
+func Register(host *feature.Host, client *admin.Client) {
 	c := host.Settings().Config
 	n := New(Options{
 		Scope: c.Scope, Member: c.Name, Codes: host.Codes,
 		Settings: func() config.Notify { return host.Settings().Config.Pgha.Notify },
 		Local:    func() Local { return localState(host, c.PostgreSQL.DataDir) },
+		Diagnose: func(ctx context.Context) *cluster.View {
+			state := cluster.Decode(host.Snapshot(), c.Scope)
+			state.Stale = localState(host, c.PostgreSQL.DataDir).Store == nil
+			return client.Inspect(ctx, state)
+		},
 		Get: func(ctx context.Context, apiURL, path string) ([]byte, error) {
 			return feature.Call[json.RawMessage](ctx, host.Agents, http.MethodGet, apiURL, path, nil)
 		},
@@ -34,9 +41,9 @@ func Register(host *feature.Host) {
 
 func localState(host *feature.Host, dataDir string) Local {
 	s := host.Status()
-	local := Local{
-		Leading: host.Member.LeaderFor() > 0, Decision: s.Loop.Reason, Problems: slices.Clone(s.Loop.Problems),
-	}
+	local := Local{Problems: slices.DeleteFunc(slices.Clone(s.Loop.Problems), func(p problem.Problem) bool {
+		return p.Code != problem.PostgresRestarted
+	})}
 	unreachable := slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool {
 		return p.Code == problem.EtcdUnreachable
 	})

@@ -70,10 +70,7 @@ func newClustersView(snapshots map[string]dcs.Snapshot, namespace, own string) c
 		}
 		urgent := urgentProblems(v)
 		if len(urgent) > 0 {
-			worst := slices.MinFunc(urgent, func(a, b cluster.Problem) int {
-				return a.Severity.Rank() - b.Severity.Rank()
-			})
-			row.Tone, row.Status = toneOf(worst.Severity), english.Plural(len(urgent), "problem", "")
+			row.Tone, row.Status = toneOf(urgent[0].Severity), english.Plural(len(urgent), "problem", "")
 		}
 		switch {
 		case v.Leader == "":

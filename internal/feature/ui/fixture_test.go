@@ -105,11 +105,11 @@ func (f *fixture) snapshot() dcs.Snapshot {
 func (f *fixture) frame() *frame {
 	v := admin.New(admin.Options{Scope: scope}).Status(cluster.Decode(f.snapshot(), scope))
 	out := &frame{Now: now, Agent: v.Members[0].Name, View: v, Details: map[string]admin.MemberDetails{}, Trends: map[string]trend{}}
-	live := cluster.Live{Now: now}
+	live := cluster.Observation{State: v.Source, Namespace: v.Namespace, Now: now, Ports: map[string]cluster.Reach{}}
 	for i, m := range v.Members {
-		report, silent := cluster.Report{Member: m.Name}, slices.Contains(f.silent, m.Name)
+		report, silent := cluster.Report{Member: m.Name, Reach: cluster.Reached, Deployment: restapi.DeployedByInit}, slices.Contains(f.silent, m.Name)
 		if silent {
-			report.NoResponse, report.Error = true, "connection refused"
+			report.Reach, report.Error = cluster.TimedOut, "request timed out"
 		} else {
 			out.Details[m.Name], out.Trends[m.Name] = fixtureDetails(v, m, i)
 		}
@@ -117,7 +117,7 @@ func (f *fixture) frame() *frame {
 			live.Etcd = append(live.Etcd, dcs.StoreMember{Name: m.Name, Healthy: !silent})
 		}
 	}
-	v.AddLive(live)
+	out.View = cluster.Diagnose(live)
 	return out
 }
 

@@ -39,7 +39,7 @@ func TestEvents_FollowTheStore(t *testing.T) {
 	until("<h1>b accepts writes")
 	s.uiSide.SetFaults(memory.Faults{Partition: true})
 	until("This page is stale: agent a last reached the consensus store")
-	until("<h1>No writable member is known")
+	until("hero critical")
 	s.want(s.do(s.signIn(), Path+"/actions/pause", nil), http.StatusServiceUnavailable, "cannot read the consensus store")
 	s.uiSide.SetFaults(memory.Faults{})
 	until("<h1>b accepts writes")

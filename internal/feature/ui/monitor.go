@@ -262,11 +262,10 @@ func leadership(s *cluster.State) string {
 }
 
 func (o *observation) startProbes(ctx context.Context) {
-	state, log := o.state, o.opts.Log
+	state, log := new(*o.state), o.opts.Log
+	state.Stale = o.stale
 	o.reports.startIfDue(ctx, log, func(ctx context.Context) *cluster.View {
-		v := o.admin.Status(state)
-		o.admin.AddReports(ctx, v)
-		return v
+		return o.admin.Inspect(ctx, state)
 	})
 	o.members.startIfDue(ctx, log, func(ctx context.Context) map[string]admin.MemberDetails {
 		return o.admin.Details(ctx, state)

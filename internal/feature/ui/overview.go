@@ -55,15 +55,12 @@ func newOverview(f *frame, catalog problem.Catalog) overview {
 			o.Jobs = append(o.Jobs, j)
 		}
 	}
-	for _, p := range cluster.MergeProblems(f.View.Problems) {
-		if p.Member == "" {
-			p.Summary = unlessNamed(f.View, p.Summary)
-		}
+	for _, p := range f.View.Incidents {
+		p.Summary = unlessNamed(f.View, p.Cause())
 		_, known := catalog.Lookup(p.Code)
 		o.Problems = append(o.Problems, problemRow{p, toneOf(p.Severity), known})
 	}
 	o.Urgent = len(urgentProblems(f.View))
-	slices.SortStableFunc(o.Problems, func(a, b problemRow) int { return a.Severity.Rank() - b.Severity.Rank() })
 	return o
 }
 
@@ -77,19 +74,11 @@ func staleNotice(f *frame) *notice {
 		text = fmt.Sprintf("This page is stale: agent %s last reached the consensus store %s.",
 			f.Agent, ago(f.StoreSeen, f.Now))
 	}
-	return &notice{toneWarning, text, "roles may have changed since then; open the UI of another member"}
+	return &notice{toneWarning, text, "roles and problems come from the agents, and are current"}
 }
 
 func newHeadline(f *frame) headline {
 	h := f.View.Headline
-	if _, reached := f.Details[h.Member]; f.Stale && (!h.Writable || !reached) {
-		// The rest of the cluster may have elected a leader that this agent cannot see.
-		return headline{
-			Tone: toneCritical, Text: "No writable member is known",
-			Reason: fmt.Sprintf("Agent %s can reach neither the consensus store nor a primary.", f.Agent),
-			Remedy: "check the consensus store and the network of this host",
-		}
-	}
 	out := headline{Tone: toneOf(h.Severity), Text: h.Text, Reason: unlessNamed(f.View, h.Reason), Remedy: h.Remedy}
 	out.Text = unlessNamed(f.View, out.Text)
 	for _, m := range f.View.Members {
@@ -114,9 +103,9 @@ func unlessNamed(v *cluster.View, text string) string {
 	return sentence(text)
 }
 
-// urgentProblems returns the problems that need attention. One that several members share counts once.
+// urgentProblems returns the incidents that need attention, the most urgent first.
 func urgentProblems(v *cluster.View) []cluster.Problem {
-	return slices.DeleteFunc(cluster.MergeProblems(v.Problems), func(p cluster.Problem) bool {
+	return slices.DeleteFunc(slices.Clone(v.Incidents), func(p cluster.Problem) bool {
 		return p.Severity == problem.Info
 	})
 }
@@ -159,6 +148,8 @@ func replicationFact(v *cluster.View) fact {
 	switch v.Synchronous {
 	case "off":
 		f.Value, f.Note = "Asynchronous", "a failover may lose commits"
+	case "unknown":
+		f.Value, f.Note = "Unknown", "the store is unavailable"
 	case "quorum":
 		f.Value = "Quorum commit"
 	}

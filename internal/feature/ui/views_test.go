@@ -64,7 +64,7 @@ func TestViews_Fixtures(t *testing.T) {
 		"overview-one":              {"<h1>pg-1 accepts writes", "no standby to fail over to"},
 		"overview-three":            {"hero ok", "Commits wait for 1 of 2", "lag 4.0 KiB", "3 of 3 healthy", "Switchover 31 h ago"},
 		"overview-three-silent":     {"hero critical", "Leader pg-1 is not responding", "2 of 3 running"},
-		"overview-three-leaderless": {"hero critical", "No member accepts writes", "pghactl why orders"},
+		"overview-three-leaderless": {"hero critical", "No member accepts writes", "Start its host and its agent"},
 		"overview-three-stale":      {"agent pg-1 last reached the consensus store 12 s ago"},
 		"overview-hostile":          {"<h1>&lt;img src=x"},
 		"members-nine-degraded":     {"Clone from pg-1", "70 GiB of 180 GiB, 200 MiB/s, 9 min left", "max_connections: 100-&gt;200", "16 MiB"},

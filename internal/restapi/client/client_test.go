@@ -131,7 +131,7 @@ func TestPeer_ParsesAllFields(t *testing.T) {
 		Name: "b", Scope: "demo", Version: "4.1.4", State: election.StateRunning, Role: "replica", Responding: true,
 		ServerVersion: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
 		Tags: map[string]any{"nofailover": true}, WatchdogFailed: true,
-		Pgha: PeerPgha{Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: PeerJob{Kind: "clone"}},
+		Pgha: PeerPgha{Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: PeerJob{Kind: "clone", AgeMS: 100000}},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

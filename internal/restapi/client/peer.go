@@ -61,6 +61,7 @@ type PeerJob struct {
 	Kind   string  `json:"kind"`
 	Detail string  `json:"detail"`
 	Step   string  `json:"step"`
+	AgeMS  int64   `json:"age_ms"`
 	Done   int64   `json:"done_bytes"`
 	Total  int64   `json:"total_bytes"`
 	Rate   float64 `json:"bytes_per_second"`

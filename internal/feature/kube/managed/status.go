@@ -117,8 +117,7 @@ func restoreResult(r election.Restore) *report.Result {
 // observe completes a status with the problems that the members report, the version and the backups.
 // declared is pgha.postgres_version, or zero.
 func (s *service) observe(ctx context.Context, state *cluster.State, status report.Status, declared int) report.Status {
-	view := s.admin.Status(state)
-	s.admin.AddReports(ctx, view)
+	view := s.admin.Inspect(ctx, state)
 	s.admin.AddVersions(ctx, view)
 	status.Headline = truncate(strings.TrimSuffix(view.Headline.Text+": "+view.Headline.Reason, ": "))
 	if view.Headline.Severity == problem.Critical {
@@ -129,7 +128,7 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 			status.Version = m.PostgreSQLVersion
 		}
 	}
-	for _, p := range cluster.MergeProblems(view.Problems) {
+	for _, p := range view.Incidents {
 		text := describe(p)
 		if p.Severity == problem.Critical {
 			status.Critical = cmp.Or(status.Critical, text)
@@ -174,11 +173,8 @@ func explainVersion(status *report.Status, declared int, problems []cluster.Prob
 }
 
 func describe(p cluster.Problem) string {
-	text := p.Summary
-	if p.Member != "" {
-		text = p.Member + ": " + text
-	}
-	return truncate(strings.TrimSuffix(text+"; "+p.Remedy, "; "))
+	p.Summary = p.Cause()
+	return truncate(p.String())
 }
 
 func truncate(text string) string {

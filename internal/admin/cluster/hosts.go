@@ -1,0 +1,349 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Reach is the result of a request or of a TCP connection. The zero value means that none was made.
+type Reach uint8
+
+// The results.
+const (
+	Reached  Reach = iota + 1
+	Rejected       // the TLS handshake or the login failed
+	Refused        // the host is up, but nothing listens on the port
+	TimedOut       // or the host is unreachable, or its name is unknown
+)
+
+// Host is a machine or a pod that runs a member, a server of etcd, or both.
+type Host struct {
+	// Name is that of the member, or else the name or the address of the etcd server.
+	Name string
+	// APIURL is the URL of the agent. Agent and Postgres are addresses with a port. Each is empty if unknown.
+	APIURL, Agent, Postgres string
+	Etcd                    *dcs.StoreMember
+
+	address  string // without a port
+	etcdOnly bool
+	missing  *MissingMember
+}
+
+// Hosts returns the hosts of the registered and the missing members, followed by those that run only etcd.
+func (o Observation) Hosts() []*Host { return newDiagnosis(o).hosts }
+
+func (d *diagnosis) findHosts() {
+	for _, m := range d.State.Members {
+		h := newHost(m.Name, m.APIURL)
+		// A client need not have access to a separate network for PostgreSQL.
+		if address, port := m.HostPort(); address == h.address && port != "" && m.State == election.StateRunning {
+			h.Postgres = net.JoinHostPort(address, port)
+		}
+		d.hosts = append(d.hosts, h)
+	}
+	for _, m := range d.view.Missing {
+		h := newHost(m.Name, m.apiURL)
+		h.missing = &m
+		d.hosts = append(d.hosts, h)
+	}
+	for _, e := range d.Etcd {
+		address, _, _ := net.SplitHostPort(e.Endpoint)
+		h := cmp.Or(d.host(e.Name), d.host(address))
+		if h == nil || h.Etcd != nil {
+			h = &Host{Name: cmp.Or(e.Name, e.Endpoint, "a new host")}
+			h.etcdOnly = d.deployment != restapi.DeployedByInit || IsWitness(e.Name)
+			d.hosts = append(d.hosts, h)
+		}
+		h.Etcd = &e
+		h.address = cmp.Or(h.address, address)
+	}
+}
+
+func newHost(name, apiURL string) *Host {
+	h := &Host{Name: name, APIURL: apiURL}
+	if u, err := url.Parse(apiURL); err == nil && u.Port() != "" {
+		h.Agent = u.Host
+		h.address = u.Hostname()
+	}
+	return h
+}
+
+// host returns the host with the given name, address or etcd endpoint, or nil if that identifies no single host.
+func (d *diagnosis) host(id string) *Host {
+	var atAddress []*Host
+	for _, h := range d.hosts {
+		// Of a missing member, only the name of its slot may be known.
+		if h.Name == id || h.missing != nil && SameMember(h.Name)(id) {
+			return h
+		}
+		if h.address == id || h.Etcd != nil && h.Etcd.Endpoint == id {
+			atAddress = append(atAddress, h)
+		}
+	}
+	if id == "" || len(atAddress) != 1 {
+		return nil
+	}
+	return atAddress[0]
+}
+
+// hostOf returns the host that p concerns, or nil.
+func (d *diagnosis) hostOf(p Problem) *Host { return d.host(cmp.Or(p.Peer, p.Member)) }
+
+// down reports whether h has neither accepted nor refused any connection.
+func (d *diagnosis) down(h *Host) bool {
+	results := []Reach{d.report(h.Name).Reach, d.Ports[h.Agent], d.Ports[h.Postgres]}
+	if h.Etcd != nil {
+		if h.Etcd.Healthy {
+			return false
+		}
+		results = append(results, d.Ports[h.Etcd.Endpoint])
+	}
+	results = slices.DeleteFunc(results, func(r Reach) bool { return r == 0 })
+	return len(results) > 0 && slices.Min(results) == TimedOut
+}
+
+// inHosts adds the problems that this client's own requests and connections have found.
+func (d *diagnosis) inHosts() {
+	noAgent := d.reachesNoAgent()
+	if noAgent {
+		d.add("", problem.New(problem.AgentsUnreachable,
+			"could not reach any agent from this host, so this status comes from the consensus store alone: %s",
+			d.Reports[0].Error).WithRemedy("run this command on a member"))
+	}
+	for _, h := range d.hosts {
+		switch {
+		case noAgent:
+			d.inEtcd(h)
+		case d.down(h):
+			d.addProbed(h, "", problem.New(problem.HostDown, ""))
+		default:
+			d.inAgent(h)
+			d.inEtcd(h)
+			d.inPostgres(h)
+		}
+	}
+	for i, m := range d.view.Members {
+		if d.report(m.Name).Reach >= Refused && !noAgent {
+			d.view.Members[i].NotResponding = true
+			d.view.Members[i].State = "not responding"
+		}
+	}
+}
+
+// reachesNoAgent reports whether no agent's port is open although the leader renews its lease. The cause is then
+// probably on the side of the client.
+func (d *diagnosis) reachesNoAgent() bool {
+	return len(d.Reports) > 0 && !d.view.FromAgents && d.view.Leader != "" && d.leaseRenewed() &&
+		!slices.ContainsFunc(d.Reports, func(r Report) bool { return r.Reach < Refused }) &&
+		!slices.ContainsFunc(d.hosts, func(h *Host) bool { return d.Ports[h.Agent] == Reached })
+}
+
+func (d *diagnosis) addProbed(h *Host, service problem.Service, p problem.Problem) {
+	found := Problem{Problem: p.About(service, ""), Member: h.Name, probed: true, named: true}
+	if isOutage(found) {
+		found.Members = []string{h.Name}
+		d.describeOutage(&found)
+	}
+	d.view.Problems = append(d.view.Problems, found)
+}
+
+func (d *diagnosis) inAgent(h *Host) {
+	const effect = "the state of %s is unknown, and a failover that needs it may be delayed"
+	_, registered := d.State.Find(h.Name)
+	switch r := d.report(h.Name); {
+	case r.Reach == Refused:
+		d.addProbed(h, problem.Agent, problem.New(problem.ServiceStopped, ""))
+	case r.Reach == TimedOut, r.Reach == 0 && d.Ports[h.Agent] != 0:
+		d.addProbed(h, problem.Agent, d.noResponse(h, problem.Agent, h.Agent).WithEffect(effect, h.Name))
+	case r.Reach == Rejected:
+		d.addProbed(h, problem.Agent, problem.New(problem.LoginFailed, "could not log in to the agent on %s: %s",
+			h.Name, r.Error).WithEffect("the problems that it reports are not shown").
+			WithRemedy("%s", cmp.Or(r.Hint, "compare this client's certificates and passwords with the agent's")))
+	case r.Reach == 0 && !registered && !h.etcdOnly && h.Etcd != nil && h.Etcd.Healthy && !d.view.FromAgents:
+		// The agent's address is forgotten, but a running agent would have registered in the etcd on its own host.
+		d.addProbed(h, problem.Agent, problem.New(problem.ServiceStopped, ""))
+	}
+}
+
+func (d *diagnosis) inEtcd(h *Host) {
+	switch e := h.Etcd; {
+	case e == nil:
+	case e.Healthy && e.NoLeader && d.etcdHasLeader():
+		d.addProbed(h, problem.Etcd, closedPort(h, "etcd", e.PeerEndpoint, "the other etcd members"))
+	case e.Healthy:
+	case e.Endpoint == "":
+		d.addProbed(h, problem.Etcd, problem.New(problem.ServiceStopped, ""))
+	case d.Ports[e.Endpoint] == Reached && e.Rejected:
+		d.addProbed(h, problem.Etcd, problem.New(problem.LoginFailed, "could not use etcd on %s: %s", h.Name, e.Error).
+			WithRemedy("compare its certificates and its cluster with those of the other etcd members"))
+	default:
+		d.addProbed(h, problem.Etcd, d.noResponse(h, problem.Etcd, e.Endpoint))
+	}
+}
+
+// inPostgres reports a closed port only if this client has access to that of another member.
+func (d *diagnosis) inPostgres(h *Host) {
+	others := slices.ContainsFunc(d.hosts, func(o *Host) bool { return d.Ports[o.Postgres] == Reached })
+	if d.Ports[h.Postgres] == TimedOut && others {
+		d.addProbed(h, problem.PostgreSQL, closedPort(h, "PostgreSQL", h.Postgres, "this host").
+			WithEffect("proxies and standbys may be unable to connect to %s", h.Name))
+	}
+}
+
+// noResponse tells apart the reasons why a service of a host that is up has not responded.
+func (d *diagnosis) noResponse(h *Host, service problem.Service, address string) problem.Problem {
+	name, isUnit := d.unitName(h, service)
+	switch d.Ports[address] {
+	case Refused:
+		return problem.New(problem.ServiceStopped, "")
+	case TimedOut:
+		return closedPort(h, name, address, "this host")
+	default:
+		remedy := "restart " + name
+		if isUnit {
+			remedy = "run on " + h.Name + ": systemctl restart " + name
+		}
+		return problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time",
+			name, h.Name).WithRemedy("reduce the load of %s; if it is idle, %s", h.Name, remedy)
+	}
+}
+
+func closedPort(h *Host, service, address, from string) problem.Problem {
+	_, port, _ := net.SplitHostPort(address)
+	return problem.New(problem.PortClosed, "port %s (%s) of %s is closed to %s", port, service, h.Name, from).
+		WithRemedy("open port %s of %s in the firewalls at both ends", port, h.Name)
+}
+
+// unitName returns what operators call a service of h, and whether that is the name of a systemd unit.
+func (d *diagnosis) unitName(h *Host, service problem.Service) (name string, isUnit bool) {
+	m, registered := d.State.Find(h.Name)
+	switch {
+	case service == problem.Agent && registered && !m.IsPgha():
+		return "Patroni", false
+	case service == problem.Etcd && d.deployment != restapi.DeployedByInit:
+		return "etcd", false
+	}
+	return string(service), d.deployment == restapi.DeployedByInit || d.deployment == restapi.DeployedWithSystemd
+}
+
+// isOutage reports whether p means that a host or a service must be started.
+func isOutage(p Problem) bool { return p.Code == problem.HostDown || p.Code == problem.ServiceStopped }
+
+// describeOutage sets the summary and the remedy of a problem for which isOutage holds. They depend on how many hosts
+// it concerns and on its symptoms.
+func (d *diagnosis) describeOutage(p *Problem) {
+	h := cmp.Or(d.host(p.Members[0]), &Host{})
+	names := english.WordSeries(p.Members, "and")
+	p.named = true
+	if p.Code == problem.HostDown {
+		d.describeHostDown(p, h, names)
+		return
+	}
+	name, isUnit := d.unitName(h, p.Service)
+	p.Summary = fmt.Sprintf("%s is not running on %s", name, names)
+	switch {
+	case d.deployment == restapi.DeployedOnKubernetes:
+		p.Remedy = describePods(p.Members)
+	case isUnit && p.Service == problem.Etcd && p.probed && d.neverStarted(h):
+		p.Summary = "the cluster waits for the setup of " + names
+		p.Remedy = "run the pgha-agent init command that the first host printed on " + names
+	case isUnit:
+		p.Remedy = fmt.Sprintf("run on %s: systemctl start %s", names, name)
+	default:
+		p.Remedy = fmt.Sprintf("start %s on %s", name, names)
+	}
+}
+
+func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string) {
+	noun := "host"
+	if d.deployment == restapi.DeployedOnKubernetes {
+		noun = "pod"
+	}
+	p.Summary = fmt.Sprintf("%s %s is unreachable", noun, names)
+	start, ifLost := "start the host", "; if it is lost, "
+	if len(p.Members) > 1 {
+		p.Summary = fmt.Sprintf("%ss %s are unreachable", noun, names)
+		start, ifLost = "start the hosts", "; only if they are lost permanently, "
+	} else if h.missing != nil && h.missing.Since != nil {
+		p.Summary = fmt.Sprintf("%s %s has been unreachable for %s", noun, names, roughly(d.Now.Sub(*h.missing.Since)))
+	}
+	p.Remedy = start + ", or repair the network"
+	byInit := d.deployment == restapi.DeployedByInit
+	switch {
+	case d.deployment == restapi.DeployedOnKubernetes:
+		p.Remedy = describePods(p.Members)
+	case d.view.FromAgents:
+		// A host that is up with a stopped etcd may complete the majority without a recovery.
+		if byInit && !d.hasMajority(func(h *Host) bool { return !d.down(h) }) {
+			p.Remedy += ifLost + "run on a remaining server: pgha-agent recover"
+		}
+	case slices.Contains(p.Symptoms, problem.NoLeader):
+		p.Remedy += ifLost + "accept the loss of commits and run: pghactl failover " + d.State.Scope
+	case slices.Contains(p.Symptoms, problem.CommitsBlocked):
+		p.Remedy += "; to commit without a standby until then, run: pghactl allow-unprotected " + d.State.Scope
+	case byInit && IsWitness(h.Name):
+		p.Remedy += ifLost + "run on a new one: " + joinCommand + " --witness"
+	case byInit:
+		p.Remedy += ifLost + "run on a new one: " + joinCommand
+	case h.missing != nil:
+		p.Remedy += ifLost + "run: pghactl member remove " + d.State.Scope + " " + h.Name
+	}
+}
+
+func describePods(names []string) string {
+	return "to see why, run: kubectl describe pod " + strings.Join(names, " ")
+}
+
+// neverStarted reports whether the etcd server of h has never been part of a working cluster.
+func (d *diagnosis) neverStarted(h *Host) bool {
+	hasData := func(r Report) bool { return r.Reach == Reached && r.Status.Role != "uninitialized" }
+	return h.Etcd != nil && h.Etcd.Endpoint == "" || d.view.FromAgents && !slices.ContainsFunc(d.Reports, hasData)
+}
+
+// hasMajority reports whether more than half of the hosts with a voter of etcd meet a condition.
+func (d *diagnosis) hasMajority(condition func(*Host) bool) bool {
+	balance := 0
+	for _, h := range d.hosts {
+		switch {
+		case h.Etcd == nil || h.Etcd.Learner:
+		case condition(h):
+			balance++
+		default:
+			balance--
+		}
+	}
+	return balance > 0
+}
+
+// majorityLost reports whether too few voters of etcd have responded to form a majority.
+func (d *diagnosis) majorityLost() bool {
+	return !d.hasMajority(func(h *Host) bool { return h.Etcd.Healthy })
+}
+
+func (d *diagnosis) etcdHasLeader() bool {
+	return slices.ContainsFunc(d.Etcd, func(e dcs.StoreMember) bool { return e.Leader })
+}
+
+// roughly formats a duration in its largest unit that is precise enough, such as "45s", "2m" or "3h".
+func roughly(d time.Duration) string {
+	switch {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%.0fs", max(1, d.Seconds()))
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%dm", d/time.Minute)
+	default:
+		return fmt.Sprintf("%dh", d/time.Hour)
+	}
+}

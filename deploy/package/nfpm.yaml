@@ -14,7 +14,8 @@ description: |-
   with the configuration, REST API and commands of Patroni.
 # PostgreSQL is not a dependency: any supported version from any source works.
 # "pgha-agent init" requires HAProxy, but an agent with a configuration from Patroni does not.
-recommends: [haproxy, pgbackrest]
+# Without D-Bus, the agent cannot query systemd about the other services.
+recommends: [dbus, haproxy, pgbackrest]
 suggests: [keepalived, pgbouncer]
 rpm:
   group: Applications/Databases

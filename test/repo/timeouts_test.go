@@ -33,6 +33,7 @@ func waits() []wait {
 		{row: "etcd at agent shutdown"},
 		{row: "Writing the agent's log"},
 		{row: "Checks of `pghactl doctor`"},
+		{row: "Checks of the hosts", programs: "systemctl"},
 		{row: "Sending a notification"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
 		{row: "Candidate catching up", limits: "election.catchUpTimeout", test: "TestCatchUp_FollowsLag"},

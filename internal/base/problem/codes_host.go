@@ -20,7 +20,8 @@ func hostCatalog() Catalog {
 		{
 			ServiceStopped, Warning, "service is not running",
 			"The host is up, but the service that the summary names is not running.",
-			"Run `systemctl start SERVICE` on that host.",
+			"Run `systemctl start SERVICE` on that host. If it was never set up there, run `pgha-agent init` with the " +
+				"flag that added it to the other hosts. If it is running, a firewall rejects its port.",
 		},
 		{
 			ServiceFailing, Warning, "service keeps failing",

@@ -48,11 +48,11 @@ import (
 	"github.com/pgha/pgha/internal/feature/prewarm"
 	bugreport "github.com/pgha/pgha/internal/feature/report"
 	"github.com/pgha/pgha/internal/feature/rolling"
+	"github.com/pgha/pgha/internal/feature/services"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/feature/usage"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
-	"github.com/pgha/pgha/internal/feature/vipcheck"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -66,7 +66,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	prewarm.Register(host)
 	certrenewal.Register(host, p.identity)
 	exposure.Register(host)
-	vipcheck.Register(host)
+	services.Register(host)
 	minorupgrade.Register(host)
 	versioncheck.Register(host)
 	rolechange.Register(host, p.agent.RoleChanges(), p.agent)
@@ -103,7 +103,7 @@ func problemCodes() problem.Catalog {
 		backlog.Codes(), backup.Codes(), certrenewal.Codes(), declaration.Codes(), diskspace.Codes(),
 		doctor.Codes(), exposure.Codes(), job.Codes(), kube.Codes(), majorupgrade.Codes(),
 		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
-		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(), vipcheck.Codes(),
+		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(), services.Codes(),
 		tokenrotation.Codes(),
 	)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
@@ -22,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/feature/pooler"
+	"github.com/pgha/pgha/internal/feature/services"
 	"github.com/pgha/pgha/internal/fencer"
 )
 
@@ -72,6 +74,7 @@ func report(err error) int {
 	case errors.As(err, &code):
 		return int(code)
 	}
+	notify(zap.NewNop(), statusLine(services.FailedStatus+err.Error()))
 	for i, line := range strings.Split(strings.TrimRight(errhint.Text(err), "\n"), "\n") {
 		prefix := "pgha-agent: error: "
 		if i > 0 {

@@ -1,6 +1,7 @@
 package agentcmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/services"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 )
 
@@ -143,6 +145,7 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	slots := newProxySlots(newAddressSyncer(filepath.Join(f.dir, "haproxy.sock"), log), f.members)
 	slots.restore(saved)
 	f.Servers = slots.servers(f.agentPort)
+	addresses := []string{f.listen, f.readListen, f.Primary, f.Replicas, f.Health}
 	f.Primary, f.Replicas = bindAddresses(f.listen, f.Primary), bindAddresses(f.readListen, f.Replicas)
 	f.Health, f.Quiet = bindAddresses(f.Health, ""), !f.logConnections
 	path, err := haproxy.Write(f.dir, f.Setup)
@@ -165,8 +168,9 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	}()
 	slots.follow(running, poller)
 	if ctx.Err() == nil {
-		return errhint.With(fmt.Errorf("HAProxy has exited unexpectedly: %s", cmd.ProcessState),
+		exited := errhint.With(fmt.Errorf("HAProxy has exited unexpectedly: %s", cmd.ProcessState),
 			"its own messages above give the reason")
+		return cmp.Or(services.PortConflict(ctx, addresses...), exited)
 	}
 	return nil
 }

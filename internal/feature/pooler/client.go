@@ -11,7 +11,6 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/base/versions"
 )
 
 // poolersTimeout exceeds the time in which an agent gives up on a pooler that does not respond.
@@ -40,10 +39,9 @@ func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move 
 		return nil
 	}
 	list, _ := List(ctx, c, state)
-	problems := Problems(list)
-	for _, p := range problems {
+	for _, p := range Problems(list) {
 		check := cluster.Check{Severity: problem.Warning, Text: p.Summary}
-		if p.Code == PoolerUnavailable && move.At.IsZero() {
+		if preventsPause(p) && move.At.IsZero() {
 			check.Severity = problem.Critical
 			check.Hint = p.Remedy + "\nto switch over without pausing the poolers, add --without-poolers"
 		}
@@ -56,20 +54,4 @@ func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move 
 		})
 	}
 	return checks
-}
-
-// ReplaceProblems replaces the leader's last report on the poolers, which is periodic, with the state in list.
-func ReplaceProblems(current []cluster.Problem, list []Status) []cluster.Problem {
-	if len(list) == 0 {
-		return current
-	}
-	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
-		ofState := p.Code == PoolerUnavailable || p.Code == PoolerSlowRetry || p.Code == PoolerStalled
-		ofVersion := p.Code == problem.UnsupportedVersion && p.Program == versions.PgBouncer
-		return ofState || ofVersion
-	})
-	for _, p := range Problems(list) {
-		current = append(current, cluster.Problem{Problem: p})
-	}
-	return current
 }

@@ -4,7 +4,6 @@ import "github.com/pgha/pgha/internal/base/problem"
 
 // Codes of the problems that this package reports.
 const (
-	PoolerUnavailable problem.Code = "pooler_unavailable"
 	PoolerStalled     problem.Code = "pooler_stalled"
 	PoolerSlowRetry   problem.Code = "pooler_slow_retry"
 	PoolerSetupFailed problem.Code = "pooler_setup_failed"
@@ -13,12 +12,6 @@ const (
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: PoolerUnavailable, Severity: problem.Warning, Title: "a connection pooler cannot be paused",
-		Explanation: "The leader could not log in to the console of a pooler in `pgha.poolers`, or could not reach the " +
-			"primary through that pooler's route. Switchovers and restarts of the primary are refused. Failover and " +
-			"the shutdown of a host are not affected.",
-		Action: "Run `pghactl poolers`. Repair the pooler, remove it from `pgha.poolers`, or use `--without-poolers`.",
-	}, {
 		Code: PoolerStalled, Severity: problem.Critical, Title: "pooled clients cannot reach the primary",
 		Explanation: "Clients of a pool have been waiting for 5 s, and the pool has no server connection. PgBouncer logs " +
 			"in with the keys of the last client login, so this follows a change of the role's password. The leader " +
@@ -30,9 +23,10 @@ func Codes() problem.Catalog {
 			"`server_login_retry`, which is 15 s by default. A failover causes such a login.",
 		Action: "Set `server_login_retry = 0.1` in `pgbouncer.ini`, and reload PgBouncer.",
 	}, {
-		Code: PoolerSetupFailed, Severity: problem.Warning, Title: "could not prepare PostgreSQL for the poolers",
+		Code: PoolerSetupFailed, Severity: problem.Warning, Title: "the setup of a connection pooler is incomplete",
 		Explanation: "The leader could not create the poolers' role, or the lookup function in a database. Clients " +
-			"cannot log in to that database through a pooler. The leader retries every 5 s.",
+			"cannot log in to that database through a pooler. Or a pooler's address, route or list of databases " +
+			"prevents a pause, so that switchovers need `--without-poolers`. The leader retries every 5 s.",
 		Action: "Fix the cause in the message. If the poolers have their own list of users, set `pgha.poolers.auth_query: false`.",
 	}}
 }

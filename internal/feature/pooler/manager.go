@@ -39,8 +39,8 @@ type Options struct {
 	// Discover, if set, returns the host:port of each pooler, in place of the lookup of the configured addresses. An
 	// address that refuses connections is then skipped.
 	Discover func(context.Context) ([]string, error)
-	// MemberHosts, if set, returns the hosts of the registered members, for config.Poolers.OnMembers.
-	MemberHosts func() []string
+	// MemberHosts, if set, returns the names of the registered members by host, for config.Poolers.OnMembers.
+	MemberHosts func() map[string]string
 	// KnownHosts, if set, returns addresses (host:port) on further hosts of the cluster, whose agents may be stopped.
 	KnownHosts func() []string
 	// Connect opens a superuser's session on the local server. An empty name selects the default database.
@@ -134,6 +134,7 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Go(func() {
 		install := installer{connect: m.opts.Connect, accepted: m.passwordAccepted, log: env.Log}
 		var checked time.Time // when all poolers were last available
+		var previous []Status
 		for ok := wait.Sleep(ctx, installDelay); ok; ok = env.Tick(ctx, installInterval) {
 			if problems := m.install(ctx, &install); ctx.Err() == nil {
 				env.Problems.Set("setup", problems...)
@@ -141,8 +142,9 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 			if time.Since(checked) >= checkInterval {
 				list := m.Status(ctx)
 				if ctx.Err() == nil {
-					env.Problems.Set("poolers", publicProblems(list)...)
+					env.Problems.Set("poolers", publicProblems(list, previous)...)
 				}
+				previous = list
 				m.repair(ctx, list)
 				if !slices.ContainsFunc(list,
 					func(s Status) bool { return s.State == StateUnavailable || len(s.stalledRoles) > 0 }) {

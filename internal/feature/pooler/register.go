@@ -20,7 +20,7 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 	m := NewManager(Options{
 		Settings: func() config.Poolers { return host.Settings().Config.Pgha.Poolers },
 		Connect:  host.Connect, Log: host.Log, Discover: discover, MemberCAFile: host.Postgres.Options().MemberCAFile,
-		MemberHosts: func() []string { return memberHosts(host.Snapshot()) },
+		MemberHosts: func() map[string]string { return memberHosts(host.Snapshot()) },
 		KnownHosts:  c.KnownEtcdMembers,
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second
@@ -37,10 +37,11 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 	return m
 }
 
-func memberHosts(s dcs.Snapshot) (hosts []string) {
+func memberHosts(s dcs.Snapshot) map[string]string {
+	hosts := map[string]string{}
 	for _, m := range dcs.Decode(s).Members {
 		if u, err := url.Parse(m.ConnURL); err == nil && u.Hostname() != "" {
-			hosts = append(hosts, u.Hostname())
+			hosts[u.Hostname()] = m.Name
 		}
 	}
 	return hosts

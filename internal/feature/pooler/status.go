@@ -3,12 +3,14 @@ package pooler
 import (
 	"cmp"
 	"context"
+	"net"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
+	"github.com/pgha/pgha/internal/feature/services"
 )
 
 // StatusPath is the REST API's route for Manager.Status.
@@ -57,15 +59,19 @@ type blockers struct {
 	at       time.Time
 }
 
-// publicProblems is like Problems, but names no role or database, because anybody can read an agent's problems.
-func publicProblems(list []Status) (problems []problem.Problem) {
+// publicProblems is like Problems, but names no role or database, because anybody can read an agent's problems. It
+// leaves out a pooler that was available in the previous list, which may only be restarting.
+func publicProblems(list, previous []Status) (problems []problem.Problem) {
 	for _, s := range list {
 		for _, p := range s.Problems {
 			if p.Code == PoolerStalled {
 				p.Summary = "pooler " + s.Address + " has waiting clients and no server connection for them; " +
 					"pghactl poolers names their role"
 			}
-			problems = append(problems, p)
+			failed := func(old Status) bool { return old.Address == s.Address && old.State == StateUnavailable }
+			if !preventsPause(p) || slices.ContainsFunc(previous, failed) {
+				problems = append(problems, p)
+			}
 		}
 	}
 	return problems
@@ -122,9 +128,7 @@ func (t *target) status() Status {
 	switch {
 	case t.err != nil:
 		s.State = StateUnavailable
-		hint := cmp.Or(t.hint, "check pgha.poolers and the log of PgBouncer")
-		s.Problems = append(s.Problems,
-			Codes().New(PoolerUnavailable, "pooler %s cannot be paused: %v", t.Address, t.err).WithRemedy("%s", hint))
+		s.Problems = append(s.Problems, t.problem())
 		return s
 	case markerIn(t.settings).pausing():
 		s.State = StatePausedByUs
@@ -140,6 +144,25 @@ func (t *target) status() Status {
 	}
 	return s
 }
+
+// problem describes t.err.
+func (t *target) problem() problem.Problem {
+	host, port, _ := net.SplitHostPort(t.Address)
+	p := Codes().New(PoolerSetupFailed, "pooler %s: %v", t.Address, t.err).
+		WithEffect("it cannot be paused, so switchovers are refused").
+		WithRemedy("%s", cmp.Or(t.hint, "check pgha.poolers and the log of PgBouncer"))
+	p.Code = cmp.Or(t.code, p.Code)
+	switch {
+	case t.member == "":
+		return p.About(versions.PgBouncer, host)
+	case t.code == "", t.code == problem.LoginFailed:
+		return p.About(services.Pooler, t.member)
+	}
+	return services.Unavailable(t.code, services.Pooler, t.member, port)
+}
+
+// preventsPause reports whether p, a problem of a Status, is that of an unavailable pooler.
+func preventsPause(p problem.Problem) bool { return p.Service != "" }
 
 // servers returns the number of usable server connections in a row of SHOW POOLS.
 func (r row) servers() int {

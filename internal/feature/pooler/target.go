@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -12,7 +13,9 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/services"
 )
 
 // target is one PgBouncer, as an agent sees it.
@@ -21,6 +24,10 @@ type target struct {
 	// err is why the pooler cannot be paused, and hint is the remedy.
 	err  error
 	hint string
+	// code classifies err, unless that is a mistake in the setup.
+	code problem.Code
+	// member is the name of the registered member whose host runs the pooler, if any.
+	member string
 	// optional is set if its host has no registered member, and so may be down.
 	optional bool
 
@@ -83,7 +90,7 @@ func closeAll(targets []*target) {
 func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
 	password, err := s.ReadPassword()
 	var targets []*target
-	optional := false
+	ofMembers, member := m.memberPoolers(s), ""
 	add := func(address string, failure error, hint string) {
 		if !slices.ContainsFunc(targets, func(t *target) bool { return t.Address == address }) {
 			login := endpoint{
@@ -95,13 +102,12 @@ func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
 			}
 			targets = append(targets, &target{
 				console: console{endpoint: login}, err: failure, hint: hint, memberCA: m.opts.MemberCAFile,
-				optional: optional,
+				member: member, optional: len(ofMembers) > 0 && member == "",
 			})
 		}
 	}
-	ofMembers := m.memberPoolers(s)
-	for i, name := range slices.Concat(ofMembers, s.Addresses, m.knownPoolers(s)) {
-		optional = len(ofMembers) > 0 && i >= len(ofMembers)
+	for _, name := range slices.Concat(slices.Sorted(maps.Keys(ofMembers)), s.Addresses, m.knownPoolers(s)) {
+		member = ofMembers[name]
 		if err != nil {
 			add(name, err, "")
 			continue
@@ -117,16 +123,17 @@ func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
 	return targets
 }
 
-// memberPoolers returns the addresses of the poolers on the hosts of the registered members.
-func (m *Manager) memberPoolers(s config.Poolers) (addresses []string) {
+// memberPoolers returns the names of the registered members by the address of their pooler.
+func (m *Manager) memberPoolers(s config.Poolers) map[string]string {
 	if !s.OnMembers || m.opts.MemberHosts == nil {
 		return nil
 	}
 	_, port, _ := net.SplitHostPort(s.Addresses[0])
-	for _, host := range m.opts.MemberHosts() {
-		addresses = append(addresses, net.JoinHostPort(host, port))
+	members := map[string]string{}
+	for host, name := range m.opts.MemberHosts() {
+		members[net.JoinHostPort(host, port)] = name
 	}
-	return addresses
+	return members
 }
 
 // knownPoolers returns the addresses of the poolers that may run although their member is not registered.
@@ -183,12 +190,10 @@ func (m *Manager) resolve(ctx context.Context, address string) ([]string, error)
 func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 	if t.settings, err = t.console.settings(ctx); err != nil {
 		t.hint = "check that PgBouncer is running and reachable"
-		if s.OnMembers {
-			t.hint += "; pgha-agent init --pooler on its host sets it up and starts it"
-		}
+		t.code = cmp.Or(services.Classify(err, t.limited != nil), problem.LoginFailed)
 		if rejected(err, "") {
 			t.hint = "check pgha.poolers.user and password, and PgBouncer's auth_file and admin_users"
-		} else if t.limited != nil && t.SSLMode == "verify-ca" && !errors.Is(err, context.DeadlineExceeded) {
+		} else if t.code == problem.LoginFailed && t.SSLMode == "verify-ca" {
 			t.hint = "give it a certificate from pgha-agent tls issue, or set pgha.poolers.ca_file or sslmode"
 		}
 		return err

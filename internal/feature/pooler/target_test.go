@@ -34,7 +34,9 @@ func TestNeedsPause_OnlyIfPrimaryFollows(t *testing.T) {
 }
 
 func TestOpen_UnreachablePoolerCountsOnlyOnHostOfMember(t *testing.T) {
-	m := NewManager(Options{MemberHosts: func() []string { return []string{"127.0.0.1", "127.0.0.3"} }})
+	m := NewManager(Options{MemberHosts: func() map[string]string {
+		return map[string]string{"127.0.0.1": "a", "127.0.0.3": "c"}
+	}})
 	for onMembers, want := range map[bool][]string{false: {"127.0.0.1:1", "127.0.0.2:1"}, true: {"127.0.0.1:1", "127.0.0.3:1"}} {
 		var failed []string
 		for _, target := range m.open(t.Context(), config.Poolers{Addresses: []string{"127.0.0.1:1", "127.0.0.2:1"}, OnMembers: onMembers}) {

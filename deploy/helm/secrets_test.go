@@ -101,10 +101,10 @@ func TestKubeScaleDown_ReportsOnlyLostMembers(t *testing.T) {
 	r.waitForEtcd(3)
 	waitForReport := func(missing bool) {
 		t.Helper()
-		r.waitFor(fmt.Sprint("member_missing to be ", missing), func() error {
+		r.waitFor(fmt.Sprint("the member to be missing: ", missing), func() error {
 			out, err := r.exec(r.pod(fullName+"-0"), "pghactl", "list")
 			listed := strings.Contains(out, fullName+"-2")
-			if err == nil && (strings.Contains(out, "member_missing") != missing || !missing && listed) {
+			if err == nil && (strings.Contains(out, " missing") != missing || !missing && listed) {
 				err = fmt.Errorf("the list is:\n%s", out)
 			}
 			return err

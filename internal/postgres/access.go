@@ -40,7 +40,7 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 		switch {
 		case pg.Code == codeWrongPassword:
 			problems = append(problems, problem.New(problem.LoginFailed,
-				"PostgreSQL rejects the password of role %s: it was changed or has expired", role).
+				"password authentication failed for role %s: the password is wrong or has expired", role).
 				WithEffect("%s would fail", purpose).
 				WithRemedy("in psql on %[2]s, with the value of %[1]s.password in the quotes, run: %[3]s", setting, src.Name,
 					alterRole(role, "PASSWORD '…' VALID UNTIL 'infinity'")))

@@ -15,7 +15,7 @@ LOG = [
      r"Conflicting configuration between \3: True and \1: \2. Defaulting to \3: True"),
     (r"tags\.(\w+): (\d+) contradicts tags\.(\w+): false, which takes precedence",
      r"Conflicting configuration between \3: False and \1: \2. Defaulting to \3: False"),
-    (r"all commits are blocked: synchronous_mode_strict is on, and no synchronous standby is connected",
+    (r"synchronous_mode_strict is on, and no synchronous standby is connected",
      "No active replication connections from Patroni members and synchronous_mode_strict is requested"),
 ]
 

@@ -65,7 +65,7 @@ func TestFirewall_PrimaryStays(t *testing.T) {
 		for _, m := range s.Members {
 			s.must(m.FilterMembers(cluster.ServerPort))
 		}
-		s.waitOutput("could not reach PostgreSQL on the leader", "list")
+		s.waitOutput("[port_closed]", "list")
 		stays(s)
 	})
 }

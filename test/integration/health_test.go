@@ -77,7 +77,7 @@ func TestHealth_SharedMemoryRemoved(t *testing.T) {
 		t.Errorf("%s is the primary, want a restart in place", now.Name)
 	}
 	s.sql(primary, "INSERT INTO t1 VALUES (1)")
-	s.waitOutput("refused new sessions", "list")
+	s.waitOutput("refused new sessions", "why")
 	for _, m := range append(s.Others(primary), primary) {
 		s.must(m.Stop(s.ctx)) // a killed server would leave its files in /dev/shm
 	}

@@ -101,7 +101,8 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 	if r := s.checkRoleChange(2, w, old, rolechange.LeaderLost); r.Lossless || r.Phases.DetectMS <= 0 || r.Rule != "race.acquire" {
 		s.Errorf("got %+v", r)
 	}
-	s.waitOutput(old.Name+": is missing since", "list")
+	s.waitOutput("missing since", "list")
+	s.waitOutput("pgha-agent is not running on "+old.Name, "list")
 	s.ctlSucceeds("list")
 	s.ctlSucceeds("history")
 	for _, m := range s.Others(old) {

@@ -16,7 +16,7 @@ import (
 // allowUnprotected lets a primary whose standbys are gone commit alone, as pghactl list advises.
 func (s *scenario) allowUnprotected(primary *cluster.Member) {
 	s.Helper()
-	s.waitOutput("allow-unprotected", "list")
+	s.waitOutput("commits are blocked", "list")
 	s.ctlSucceeds("allow-unprotected", "--force")
 	s.waitSetting(primary, "synchronous_standby_names", "")
 }
@@ -56,7 +56,7 @@ func (s *scenario) waitUnprotected(want ...string) {
 // cluster that is not strict would give up its standbys.
 func (s *scenario) checkCommitsBlock(m *cluster.Member) {
 	s.Helper()
-	s.waitOutput("allow-unprotected", "list")
+	s.waitOutput("commits are blocked", "list")
 	done := make(chan error, 1)
 	go func() {
 		_, err := m.SQLOnce(s.ctx, "SELECT pg_current_xact_id(), pg_logical_emit_message(true, 'blocked', '')")
@@ -133,7 +133,7 @@ func TestStrict_UnprotectedPeriods(t *testing.T) {
 		s.checkCommitsBlock(primary)
 		s.allowUnprotected(primary)
 		s.sql(primary, "CREATE TABLE unprotected ()")
-		s.waitOutput("no_sync_standby", "list")
+		s.waitOutput("new commits are lost if the primary is lost", "list")
 		s.waitUnprotected("request:")
 		start()
 		s.waitUnprotected("request:standby")
@@ -165,7 +165,7 @@ func TestStrict_UnprotectedPeriods(t *testing.T) {
 		s.patch(map[string]any{"synchronous_mode_strict": false})
 		primary, start := stopStandbys(s)
 		s.sql(primary, "DROP TABLE unprotected")
-		s.waitOutput("no_sync_standby", "list")
+		s.waitOutput("new commits are lost if the primary is lost", "list")
 		start()
 		s.waitUnprotected("request:standby", "request:standby", ":standby")
 		s.ctlSucceeds("history")

@@ -293,6 +293,7 @@ func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string) {
 		p.Remedy += ifLost + "accept the loss of commits and run: pghactl failover " + d.State.Scope
 	case slices.Contains(p.Symptoms, problem.CommitsBlocked):
 		p.Remedy += "; to commit without a standby until then, run: pghactl allow-unprotected " + d.State.Scope
+	case d.view.Headline.Severity == problem.Critical: // a new host could not join now
 	case byInit && IsWitness(h.Name):
 		p.Remedy += ifLost + "run on a new one: " + joinCommand + " --witness"
 	case byInit:

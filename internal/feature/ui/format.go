@@ -93,9 +93,10 @@ func spans(markdown string) []span {
 	return out
 }
 
-// markCommands puts the pghactl commands in a remedy in backquotes. A command ends at punctuation or a conjunction.
+// markCommands puts the commands in a remedy in backquotes. A command ends at punctuation or a conjunction.
 func markCommands(remedy string) string {
-	command := regexp.MustCompile(`pghactl [^,;()]+?(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|explains|shows|has) )`)
+	command := regexp.MustCompile(`(?:pghactl|systemctl|journalctl|kubectl|pgha-agent (?:init|recover))[^,;()]*?` +
+		`(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|explains|shows|has) )`)
 	end := regexp.MustCompile(`(?:[,;()]|\. | \w+ )?$`)
 	return command.ReplaceAllStringFunc(remedy, func(match string) string {
 		i := end.FindStringIndex(match)[0]

@@ -97,7 +97,7 @@ func newHeadline(f *frame) headline {
 func unlessNamed(v *cluster.View, text string) string {
 	first, _, _ := strings.Cut(text, " ")
 	first = strings.TrimRight(first, ":,")
-	if _, named := v.Source.Find(first); named || first == v.Leader || strings.ContainsAny(first, "_.") {
+	if _, named := v.Source.Find(first); named || first == v.Leader || strings.ContainsAny(first, "_.-") {
 		return text
 	}
 	return sentence(text)

@@ -147,7 +147,7 @@ func (s *patroniSource) check(flags string, want ...string) {
 	out := s.kubectl("logs", "check-source")
 	s.kubectl("delete", "pod", "check-source")
 	var report struct {
-		Findings []struct{ Check, Severity, Summary string }
+		Findings []struct{ Code, Severity, Summary string }
 	}
 	// The log also has standard error, in any order.
 	if err := json.Unmarshal(regexp.MustCompile(`(?m)^pghactl: .*`).ReplaceAll([]byte(out), nil), &report); err != nil {
@@ -156,7 +156,7 @@ func (s *patroniSource) check(flags string, want ...string) {
 	var critical []string
 	for _, f := range report.Findings {
 		if s.t.Log(f); f.Severity == "critical" {
-			critical = append(critical, f.Check)
+			critical = append(critical, f.Code)
 		}
 	}
 	if !slices.Equal(critical, want) || (phase == corev1.PodFailed) != (len(want) > 0) {

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,31 +38,34 @@ func ParseConfig(raw []byte) (map[string]any, error) {
 
 // CheckConfig validates doc as the replacement for the cluster's dynamic configuration, and has a member's PostgreSQL
 // validate the changed parameters, and its agent a changed pg_hba. It returns a *ConfigError for the first finding that
-// blocks the change (see Findings.Blocker), and the other findings as warnings.
+// blocks the change (see ConfigChange.Strict), and the other findings as warnings.
 func (c *Client) CheckConfig(
 	ctx context.Context, state *cluster.State, doc map[string]any, strict bool,
-) (warnings Findings, err error) {
+) (warnings []problem.Problem, err error) {
 	raw, err := json.Marshal(doc)
 	if err != nil {
 		return nil, fmt.Errorf("could not encode the configuration: %w", err)
 	}
-	findings := ValidateConfig(ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster})
-	if _, found := findings.Blocker(true); !found {
-		findings = append(findings, c.checkParameters(ctx, state, config.ChangedParameters(state.Config.Raw, raw))...)
+	change := ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster, Strict: strict}
+	findings := ValidateConfig(change)
+	if _, found := Blocker(findings); !found {
+		changed := config.ChangedParameters(state.Config.Raw, raw)
+		findings = append(findings, c.checkParameters(ctx, state, changed, strict)...)
 		findings = append(findings, c.checkHBA(ctx, state, raw)...)
 		findings = append(findings, c.checkHidden(ctx, state, doc, raw)...)
 	}
-	f, found := findings.Blocker(strict)
+	f, found := Blocker(findings)
 	if !found {
 		return findings, nil
 	}
-	_, final := findings.Blocker(false)
-	return slices.DeleteFunc(findings, func(other Finding) bool { return other == f }), f.rejection(!final)
+	final := slices.ContainsFunc(findings, func(p problem.Problem) bool {
+		return p.Severity == problem.Critical && p.Code != problem.DynamicConfigInvalidKey
+	})
+	return slices.DeleteFunc(findings, f.Same), rejection(f, !final)
 }
 
 // ConfigError indicates that a finding blocks a change of the dynamic configuration.
 type ConfigError struct {
-	Path    string // the setting; may be empty
 	Message string // names the setting and its value
 	// Overridable is true if only strict validation rejects the change.
 	Overridable bool
@@ -71,10 +73,9 @@ type ConfigError struct {
 
 func (e *ConfigError) Error() string { return e.Message + "; nothing was written" }
 
-// rejection returns the error for a change that f blocks.
-func (f Finding) rejection(canOverride bool) error {
-	err := &ConfigError{Path: f.Path, Message: cmp.Or(f.fault, f.Message), Overridable: canOverride}
-	return errhint.With(err, "%s", f.Hint)
+// rejection returns the error for a change that p blocks.
+func rejection(p problem.Problem, canOverride bool) error {
+	return errhint.With(&ConfigError{Message: p.Summary, Overridable: canOverride}, "%s", p.Remedy)
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.
@@ -82,8 +83,10 @@ const parameterCheckTimeout = 12 * time.Second
 
 // checkParameters returns a finding for each parameter that PostgreSQL rejects. If no member can check them, it checks
 // only their names, because the configuration must remain editable while all agents are down.
-func (c *Client) checkParameters(ctx context.Context, state *cluster.State, changed []config.Parameter) Findings {
-	var findings Findings
+func (c *Client) checkParameters(
+	ctx context.Context, state *cluster.State, changed []config.Parameter, strict bool,
+) []problem.Problem {
+	var findings []problem.Problem
 	for len(changed) > 0 {
 		// A request holds one value per name, but the sections for the roles may repeat a name.
 		var batch, later []config.Parameter
@@ -100,13 +103,11 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 		for _, p := range batch {
 			switch {
 			case rejected[p.Name] != "":
-				findings = append(findings, overridable(true, p.Path, p.Path+": "+rejected[p.Name], ""))
+				findings = append(findings, overridable(strict, p.Path+": "+rejected[p.Name], ""))
 			case !checked && !p.Known():
-				findings = append(findings, overridable(true, p.Path, p.Path+": not a PostgreSQL parameter", ""))
+				findings = append(findings, overridable(strict, p.Path+": not a PostgreSQL parameter", ""))
 			case !checked:
-				findings = append(findings, Finding{
-					Severity: problem.Warning, Path: p.Path, Message: p.Path + ": no member could validate the value",
-				})
+				findings = append(findings, overridable(false, p.Path+": no member could validate the value", ""))
 			}
 		}
 		changed = later
@@ -115,20 +116,18 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 }
 
 // checkHBA returns a finding if a changed pg_hba in next would exclude the agent or replication.
-func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte) (findings Findings) {
+func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte) (findings []problem.Problem) {
 	const path = "postgresql.pg_hba"
 	if !config.ChangesHBA(state.Config.Raw, next) {
 		return nil
 	}
 	result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Config: next})
 	if !checked {
-		return Findings{{
-			Severity: problem.Warning, Path: path,
-			Message: path + ": no member could check that it admits the agent and replication",
-		}}
+		return append(findings,
+			finding(problem.Warning, path+": no member could check that it admits the agent and replication", ""))
 	}
 	for _, message := range result.Lockouts {
-		findings = append(findings, Finding{Severity: problem.Critical, Path: path, Message: message})
+		findings = append(findings, finding(problem.Critical, message, ""))
 	}
 	return findings
 }
@@ -159,8 +158,8 @@ func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc ma
 		return fmt.Errorf("could not encode the configuration: %w", err)
 	}
 	change := ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster}
-	if f, found := ValidateConfig(change).Blocker(false); found {
-		return f.rejection(false)
+	if f, found := Blocker(ValidateConfig(change)); found {
+		return rejection(f, false)
 	}
 	if err := c.opts.Checks.Config(ctx, c, state, raw); err != nil {
 		return err

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"reflect"
 	"sync"
@@ -19,7 +18,9 @@ const hiddenCheckTimeout = 3 * time.Second
 
 // checkHidden returns a warning for each member on which a changed setting of doc would have no effect. raw is doc in
 // JSON. A member that does not respond reports such a setting later, as a problem.
-func (c *Client) checkHidden(ctx context.Context, state *cluster.State, doc map[string]any, raw []byte) (all Findings) {
+func (c *Client) checkHidden(
+	ctx context.Context, state *cluster.State, doc map[string]any, raw []byte,
+) (all []problem.Problem) {
 	before, _ := ParseConfig(state.Config.Raw) // an invalid configuration has no settings
 	if reflect.DeepEqual(before["postgresql"], doc["postgresql"]) {
 		return nil
@@ -39,10 +40,8 @@ func (c *Client) checkHidden(ctx context.Context, state *cluster.State, doc map[
 	wg.Wait()
 	for i, m := range state.Members {
 		for _, h := range results[i].Hidden {
-			all = append(all, Finding{
-				Severity: problem.Warning, Path: h.Path, Hint: h.Remedy,
-				Message: fmt.Sprintf("%s: hidden on %s by %s", h.Path, m.Name, h.By),
-			})
+			all = append(all, problem.New(problem.SettingHidden, "%s: hidden on %s by %s", h.Path, m.Name, h.By).
+				WithRemedy("%s", h.Remedy))
 		}
 	}
 	return all

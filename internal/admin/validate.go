@@ -19,40 +19,14 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Finding is one mistake in a dynamic configuration.
-type Finding struct {
-	// Severity is Critical if the finding blocks the change. A mistake in a setting that the change leaves as it is has
-	// Warning, so that an operator can change one setting during an incident without fixing all others first.
-	Severity problem.Severity
-	// Overridable marks a critical finding about a setting that agents would ignore or replace with a usable one. Only
-	// strict validation rejects it. The REST API and patronictl mode accept it, as Patroni does.
-	Overridable bool
-	Path        string // the setting, such as postgresql.parameters.work_mem; may be empty
-	Message     string // names the setting and its value
-	Hint        string // may be empty
-	fault       string // replaces Message in a rejection, if Message names a value that agents would use instead
-}
-
-// String returns the message followed by the hint.
-func (f Finding) String() string {
-	if f.Hint == "" {
-		return f.Message
+// Blocker returns the first critical problem, which blocks a change.
+func Blocker(findings []problem.Problem) (problem.Problem, bool) {
+	for _, p := range findings {
+		if p.Severity == problem.Critical {
+			return p, true
+		}
 	}
-	return f.Message + "; " + f.Hint
-}
-
-// Findings is the result of ValidateConfig.
-type Findings []Finding
-
-// Blocker returns the first critical finding. Unless strict is true, it skips those that are overridable.
-func (fs Findings) Blocker(strict bool) (Finding, bool) {
-	i := slices.IndexFunc(fs, func(f Finding) bool {
-		return f.Severity == problem.Critical && (strict || !f.Overridable)
-	})
-	if i < 0 {
-		return Finding{}, false
-	}
-	return fs[i], true
+	return problem.Problem{}, false
 }
 
 // ConfigChange is a proposed change of the dynamic configuration (the /config key).
@@ -61,12 +35,18 @@ type ConfigChange struct {
 	Cluster       election.Cluster
 	// InEffect is the configuration that the agents currently use. If it is nil, it is derived from Before.
 	InEffect *config.Dynamic
+	// Strict also rejects a changed setting that agents would ignore or replace with a usable one. The REST API and
+	// patronictl mode accept it, as Patroni does.
+	Strict bool
 }
 
 // ValidateConfig checks a change of the dynamic configuration. It is the only validator for /config: pghactl, the
 // REST API and pgha.declared all use it. It performs no I/O.
-func ValidateConfig(change ConfigChange) Findings {
-	v := validator{cluster: change.Cluster, reported: map[string]bool{}}
+//
+// A critical problem blocks the change. A mistake in a setting that the change leaves as it is is a warning, so that an
+// operator can change one setting during an incident without fixing all others first.
+func ValidateConfig(change ConfigChange) []problem.Problem {
+	v := validator{cluster: change.Cluster, strict: change.Strict, reported: map[string]bool{}}
 	v.before, _ = ParseConfig(change.Before) // an invalid document counts as empty
 	v.after, _ = ParseConfig(change.After)   // ParseDynamic reports the error below
 	current := config.DefaultDynamic()
@@ -77,14 +57,14 @@ func ValidateConfig(change ConfigChange) Findings {
 	}
 	next, _, err := config.ParseDynamic(change.After)
 	if err == nil {
-		if path, reason := config.Refusal(change.Before, change.After); reason != "" {
-			v.add(problem.Critical, path, reason, "")
+		if _, reason := config.Refusal(change.Before, change.After); reason != "" {
+			v.add(problem.Critical, reason, "")
 		}
 		v.checkDemotion(current.StandbyCluster, next.StandbyCluster)
 	}
 	// Only the stores that keep one document have eras.
 	if err := config.CheckDocumentStoreTTL(v.after); err != nil && change.Cluster.Era != 0 {
-		v.add(problem.Critical, "ttl", fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
+		v.add(problem.Critical, fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
 	}
 	v.checkTiming()
 	v.checkSizes()
@@ -97,32 +77,42 @@ func ValidateConfig(change ConfigChange) Findings {
 	old := config.Ineffective(change.Before)
 	for _, w := range config.Ineffective(change.After) {
 		key, _, _ := strings.Cut(w.Path, ".")
-		if !v.reported[key] &&
-			!slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }) {
-			f := overridable(!slices.Contains(old, w), w.Path, w.String(), "")
-			if w.Fault != "" {
-				f.fault = w.Path + ": " + w.Fault
-			}
-			v.findings = append(v.findings, f)
+		summary := w.String()
+		repeated := slices.ContainsFunc(v.findings, func(p problem.Problem) bool { return p.Summary == summary })
+		if repeated || v.reported[key] {
+			continue
 		}
+		blocks := v.strict && !slices.Contains(old, w)
+		if blocks && w.Fault != "" { // the warning names the value that agents would use instead
+			summary = w.Path + ": " + w.Fault
+		}
+		v.findings = append(v.findings, overridable(blocks, summary, ""))
 	}
 	return v.findings
 }
 
 type validator struct {
 	cluster       election.Cluster
+	strict        bool
 	before, after map[string]any
 	reported      map[string]bool // top-level keys that already have a finding
-	findings      Findings
+	findings      []problem.Problem
 }
 
-func (v *validator) add(severity problem.Severity, path, message, hint string) {
-	v.findings = append(v.findings, Finding{Severity: severity, Path: path, Message: message, Hint: hint})
+func (v *validator) add(severity problem.Severity, summary, remedy string) {
+	v.findings = append(v.findings, finding(severity, summary, remedy))
 }
 
-// overridable returns a finding that only strict validation rejects, and only if the setting has changed.
-func overridable(changed bool, path, message, hint string) Finding {
-	return Finding{Severity: criticalIf(changed), Overridable: changed, Path: path, Message: message, Hint: hint}
+// finding returns a problem of a proposed configuration.
+func finding(severity problem.Severity, summary, remedy string) problem.Problem {
+	return problem.Problem{Code: problem.DynamicConfigRejected, Severity: severity, Summary: summary, Remedy: remedy}
+}
+
+// overridable returns a finding about a setting that agents would ignore or replace with a usable one.
+func overridable(blocks bool, summary, remedy string) problem.Problem {
+	p := finding(criticalIf(blocks), summary, remedy)
+	p.Code = problem.DynamicConfigInvalidKey
+	return p
 }
 
 // addStrict adds an overridable finding about keys. It is only a warning if the change modifies none of them.
@@ -132,7 +122,7 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 		v.reported[key] = true
 		changed = changed || !reflect.DeepEqual(v.before[key], v.after[key])
 	}
-	v.findings = append(v.findings, overridable(changed, keys[0], message, hint))
+	v.findings = append(v.findings, overridable(changed && v.strict, message, hint))
 }
 
 // addParseError reports a document that agents would reject as a whole. Writing it would have no effect, so it is an
@@ -140,14 +130,14 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 func (v *validator) addParseError(err error) {
 	problems, ok := errors.AsType[config.Problems](err)
 	if !ok {
-		v.add(problem.Critical, "", err.Error(), "")
+		v.add(problem.Critical, err.Error(), "")
 	}
 	for _, p := range problems {
 		hint := p.Want
 		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
 			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
 		}
-		v.add(problem.Critical, p.Path, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
+		v.add(problem.Critical, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
 	}
 }
 
@@ -161,7 +151,7 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 	if next == nil || current != nil || next.DiscardTimeline != 0 || hasPrimary {
 		return
 	}
-	v.add(problem.Critical, "standby_cluster",
+	v.add(problem.Critical,
 		"standby_cluster: there is no primary to verify that the remote cluster has all commits",
 		"wait for a primary, or discard the commits that only this cluster has: "+
 			"pghactl demote-cluster --give-up-commits")
@@ -175,7 +165,7 @@ func (v *validator) checkPatroniTTL(current, next time.Duration) {
 		return
 	}
 	minimum := int(election.PatroniTTL.Seconds())
-	v.add(criticalIf(next != current), "ttl",
+	v.add(criticalIf(next != current),
 		fmt.Sprintf("ttl: %d is below the minimum of %d for members that run Patroni (%s)",
 			int(next.Seconds()), minimum, names),
 		fmt.Sprintf("migrate those members to pgha first, or set ttl to %d", minimum))
@@ -187,13 +177,13 @@ func (v *validator) checkPatroniQuorum(current, next config.SyncMode) {
 	if next != config.SyncQuorum || names == "" {
 		return
 	}
-	v.add(criticalIf(next != current), "synchronous_mode",
+	v.add(criticalIf(next != current),
 		"synchronous_mode: quorum is not supported by members that run Patroni older than 4.0 ("+names+")",
 		"migrate those members to pgha first, or set synchronous_mode: true")
 }
 
-func criticalIf(changed bool) problem.Severity {
-	if changed {
+func criticalIf(blocks bool) problem.Severity {
+	if blocks {
 		return problem.Critical
 	}
 	return problem.Warning

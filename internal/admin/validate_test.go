@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -18,17 +19,19 @@ const (
 	blocks
 )
 
-func worstOf(findings Findings) (Finding, effect) {
-	if f, found := findings.Blocker(false); found {
+func worstOf(change ConfigChange) (problem.Problem, effect) {
+	findings := ValidateConfig(change)
+	if f, found := Blocker(findings); found {
 		return f, blocks
 	}
-	if f, found := findings.Blocker(true); found {
+	change.Strict = true
+	if f, found := Blocker(ValidateConfig(change)); found {
 		return f, blocksIfStrict
 	}
 	if len(findings) > 0 {
 		return findings[0], warns
 	}
-	return Finding{}, none
+	return problem.Problem{}, none
 }
 
 func TestValidateConfig_Severity(t *testing.T) {
@@ -95,7 +98,7 @@ func TestValidateConfig_Severity(t *testing.T) {
 		{"not an object", pgha, plain, `[]`, blocks, ""},
 	} {
 		change := ConfigChange{Before: []byte(tc.before), After: []byte(tc.after), Cluster: tc.cluster}
-		worst, got := worstOf(ValidateConfig(change))
+		worst, got := worstOf(change)
 		if got != tc.want || !strings.Contains(worst.String(), tc.text) {
 			t.Errorf("%s: got effect %d, %q; want %d, %q", tc.name, got, worst, tc.want, tc.text)
 		}
@@ -106,11 +109,11 @@ func TestValidateConfig_Severity(t *testing.T) {
 func TestValidateConfig_ComparesWithConfigInEffect(t *testing.T) {
 	t.Parallel()
 	change := ConfigChange{Before: []byte("garbage"), After: []byte(`{"standby_cluster":{"host":"far"}}`)}
-	if _, rejected := ValidateConfig(change).Blocker(false); !rejected {
+	if _, rejected := Blocker(ValidateConfig(change)); !rejected {
 		t.Error("accepted a demotion without a primary")
 	}
 	change.InEffect = &config.Dynamic{StandbyCluster: &config.StandbyCluster{Host: "far"}}
-	if f, rejected := ValidateConfig(change).Blocker(false); rejected {
+	if f, rejected := Blocker(ValidateConfig(change)); rejected {
 		t.Errorf("rejected the repair of a standby cluster's configuration: %s", f)
 	}
 }

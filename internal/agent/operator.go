@@ -136,7 +136,7 @@ func (a *Agent) PutConfig(ctx context.Context, doc json.RawMessage) restapi.Repl
 func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn) restapi.Reply {
 	change := admin.ConfigChange{Before: before, After: doc}
 	a.facts.With(func(f *server.Facts) { change.Cluster, change.InEffect = f.Known.Cluster, new(f.Dynamic) })
-	if finding, rejected := admin.ValidateConfig(change).Blocker(false); rejected {
+	if finding, rejected := admin.Blocker(admin.ValidateConfig(change)); rejected {
 		return restapi.Invalid(finding.String())
 	}
 	if found := a.Lockouts(doc); len(found) > 0 {

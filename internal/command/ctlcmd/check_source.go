@@ -102,7 +102,7 @@ func (a *app) runCheckSource(ctx context.Context, host string, opt checkSourceOp
 func (a *app) printSourceReport(report doctor.SourceReport, ignore []string) error {
 	critical := 0
 	for i, f := range report.Findings {
-		if f.Severity == problem.Critical && slices.Contains(ignore, f.Check) {
+		if f.Severity == problem.Critical && slices.Contains(ignore, string(f.Code)) {
 			report.Findings[i].Severity = problem.Warning
 		} else if f.Severity == problem.Critical {
 			critical++
@@ -113,7 +113,7 @@ func (a *app) printSourceReport(report doctor.SourceReport, ignore []string) err
 		fmt.Fprintf(w, "Checked %s: %s\n", report.Source, english.Plural(len(report.Findings), "finding", ""))
 		for _, f := range report.Findings {
 			paragraph(w, paint(w, severityColor(f.Severity), strings.ToUpper(string(f.Severity))+":")+" ",
-				f.Summary+" ["+f.Check+"]")
+				f.Summary+" ["+string(f.Code)+"]")
 			paragraph(w, "    do: ", f.Remedy)
 		}
 	} else if err := encode(a.env.stdout, a.out.format, report); err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -110,7 +111,7 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if err != nil && opt.replace == "" {
 		return errhint.With(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
-	check := func(doc map[string]any) (admin.Findings, error) {
+	check := func(doc map[string]any) ([]problem.Problem, error) {
 		warnings, err := s.CheckConfig(ctx, c, doc, a.env.ui.policy().strictConfig && !opt.allowInvalid)
 		if rejected, ok := errors.AsType[*admin.ConfigError](err); ok && rejected.Overridable {
 			err = errhint.With(rejected, "%s\nto write it anyway, add --allow-invalid", errhint.Of(err))
@@ -170,7 +171,7 @@ func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) 
 }
 
 // configCheck validates a new configuration. See admin.Client.CheckConfig.
-type configCheck func(doc map[string]any) (warnings admin.Findings, err error)
+type configCheck func(doc map[string]any) (warnings []problem.Problem, err error)
 
 // confirmConfig shows and validates a change, and prompts for confirmation.
 func (a *app) confirmConfig(

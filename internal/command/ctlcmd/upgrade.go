@@ -11,7 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
@@ -86,7 +88,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		To: opt.to, Method: majorupgrade.Method(opt.method), KeepStandby: opt.keepStandby, KeepMember: opt.keepMember,
 		DiscardUnlogged: opt.discardUnlogged, TrustFunctions: opt.trustFunctions,
 	}
-	var shown []majorupgrade.Finding
+	var shown []cluster.Problem
 	if opt.check || !opt.force { // the upgrade repeats the check
 		check := params
 		check.Check = true
@@ -138,8 +140,10 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		)
 	}
 	news := r
-	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f majorupgrade.Finding) bool {
-		return slices.Contains(shown, f)
+	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f cluster.Problem) bool {
+		return slices.ContainsFunc(shown, func(p cluster.Problem) bool {
+			return p.Member == f.Member && p.Same(f.Problem)
+		})
 	})
 	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
 }
@@ -170,29 +174,15 @@ func upgradeForecast(r majorupgrade.Result) string {
 	return fmt.Sprintf("\n  outage:  writes stop for about %s\n  revert:  %s", outage, back)
 }
 
-// upgradeFindings formats the findings, each on new lines. One that several members share is printed once.
+// upgradeFindings formats the findings, each on new lines.
 func upgradeFindings(r majorupgrade.Result) string {
-	var merged []majorupgrade.Finding
-	for _, f := range r.Findings {
-		i := slices.IndexFunc(merged, func(m majorupgrade.Finding) bool {
-			return m.Message == f.Message && m.Member != ""
-		})
-		if i >= 0 && f.Member != "" {
-			merged[i].Member += ", " + f.Member
-		} else {
-			merged = append(merged, f)
-		}
-	}
 	var b strings.Builder
-	for _, f := range merged {
-		level, where := "warning", ""
-		if f.Blocking {
+	for _, f := range r.Findings {
+		level := "warning"
+		if f.Severity == problem.Critical {
 			level = "error"
 		}
-		if f.Member != "" {
-			where = f.Member + ": "
-		}
-		fmt.Fprintf(&b, "\n  %-8s %s%s\n           hint: %s", level+":", where, f.Message, f.Remedy)
+		fmt.Fprintf(&b, "\n  %-8s %s%s\n           hint: %s", level+":", suffixed(f.Member, ": "), f.Summary, f.Remedy)
 	}
 	if len(r.FailedObjects) > 0 {
 		b.WriteString("\nRejected objects:")

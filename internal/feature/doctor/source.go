@@ -28,19 +28,10 @@ type SourceCheck struct {
 	Runner          proc.Runner
 }
 
-// Finding is one result of a SourceCheck. Its JSON form is documented output of pghactl.
-type Finding struct {
-	// Check is one of SourceChecks.
-	Check    string           `json:"check"`
-	Severity problem.Severity `json:"severity"`
-	Summary  string           `json:"summary"`
-	Remedy   string           `json:"remedy"`
-}
-
 // SourceReport is the result of a SourceCheck. Its JSON form is documented output of pghactl.
 type SourceReport struct {
-	Source   string    `json:"source"`
-	Findings []Finding `json:"findings"`
+	Source   string            `json:"source"`
+	Findings []problem.Problem `json:"findings"` // each code is one of SourceChecks
 }
 
 // SourceChecks returns the names of the checks.
@@ -52,13 +43,15 @@ func SourceChecks() []string {
 // sourceExam holds the state of one SourceCheck.
 type sourceExam struct {
 	SourceCheck
-	source   *pgx.Conn
-	local    *trialServer
-	findings []Finding
+	source *pgx.Conn
+	local  *trialServer
+	findings
 }
 
-func (e *sourceExam) add(severity problem.Severity, check, summary, remedy string) {
-	e.findings = append(e.findings, Finding{check, severity, summary, remedy})
+type findings []problem.Problem
+
+func (f *findings) add(severity problem.Severity, check problem.Code, summary, remedy string) {
+	*f = append(*f, problem.Problem{Code: check, Severity: severity, Summary: summary, Remedy: remedy})
 }
 
 // Run returns the findings, the most severe first. It changes nothing on the source.
@@ -77,7 +70,7 @@ func (c SourceCheck) Run(ctx context.Context) (SourceReport, error) {
 		return report, fmt.Errorf("could not start a temporary PostgreSQL server: %w", err)
 	}
 	defer local.stop()
-	e := &sourceExam{SourceCheck: c, source: source, local: local, findings: []Finding{}}
+	e := &sourceExam{SourceCheck: c, source: source, local: local, findings: findings{}}
 	for _, check := range []func(context.Context) error{
 		e.checkCluster, e.checkRoles, e.checkReplication, e.checkFiles, e.checkParameters, e.checkDatabases,
 	} {
@@ -85,7 +78,7 @@ func (c SourceCheck) Run(ctx context.Context) (SourceReport, error) {
 			return report, fmt.Errorf("could not inspect the source: %w", err)
 		}
 	}
-	slices.SortStableFunc(e.findings, func(a, b Finding) int { return a.Severity.Rank() - b.Severity.Rank() })
+	slices.SortStableFunc(e.findings, func(a, b problem.Problem) int { return a.Severity.Rank() - b.Severity.Rank() })
 	report.Findings = e.findings
 	return report, nil
 }

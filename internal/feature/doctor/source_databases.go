@@ -49,9 +49,6 @@ const indexCollationsQuery = `SELECT provider, locale, version FROM (
 	WHERE provider IN ('c', 'i') AND version IS NOT NULL
 		AND id IN (SELECT unnest(indcollation::oid[]) FROM pg_index WHERE indexrelid >= 16384)`
 
-// occurrences maps each finding to the databases that have it, so that it is reported once.
-type occurrences map[Finding][]string
-
 // checkDatabases includes template1, from which later databases inherit their extensions.
 func (e *sourceExam) checkDatabases(ctx context.Context) error {
 	var databases []string
@@ -60,26 +57,27 @@ func (e *sourceExam) checkDatabases(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	found, order := occurrences{}, []Finding{}
+	var order findings
+	affected := map[string][]string{} // the databases of each finding, so that it is reported once
 	for _, database := range databases {
-		findings, err := e.checkDatabase(ctx, database)
+		found, err := e.checkDatabase(ctx, database)
 		if err != nil {
 			return fmt.Errorf("database %s: %w", database, err)
 		}
-		for _, f := range findings {
-			if found[f] == nil {
+		for _, f := range found {
+			if affected[f.Summary] == nil {
 				order = append(order, f)
 			}
-			found[f] = append(found[f], database)
+			affected[f.Summary] = append(affected[f.Summary], database)
 		}
 	}
 	for _, f := range order {
-		e.add(f.Severity, f.Check, f.Summary+" (database "+summarize(slices.Compact(found[f]))+")", f.Remedy)
+		e.add(f.Severity, f.Code, f.Summary+" (database "+summarize(slices.Compact(affected[f.Summary]))+")", f.Remedy)
 	}
 	return nil
 }
 
-func (e *sourceExam) checkDatabase(ctx context.Context, database string) ([]Finding, error) {
+func (e *sourceExam) checkDatabase(ctx context.Context, database string) (findings, error) {
 	cfg := e.Superuser.Copy()
 	cfg.Database = database
 	conn, err := postgres.Connect(ctx, cfg)
@@ -87,7 +85,7 @@ func (e *sourceExam) checkDatabase(ctx context.Context, database string) ([]Find
 		return nil, err
 	}
 	defer conn.Close(ctx) //nolint:errcheck // read-only
-	findings, err := e.checkObjects(ctx, conn)
+	found, err := e.checkObjects(ctx, conn)
 	if err != nil {
 		return nil, err
 	}
@@ -99,26 +97,22 @@ func (e *sourceExam) checkDatabase(ctx context.Context, database string) ([]Find
 		case err != nil:
 			return err
 		case actual == "":
-			findings = append(findings, Finding{
-				"locale", problem.Critical, "an index uses the locale " + locale + ", which this image lacks",
-				"build the image with EXTRA_PACKAGES=locales-all",
-			})
+			found.add(problem.Critical, "locale", "an index uses the locale "+locale+", which this image lacks",
+				"build the image with EXTRA_PACKAGES=locales-all")
 		case actual != recorded:
-			findings = append(findings, Finding{
-				"collation", problem.Critical,
+			found.add(problem.Critical, "collation",
 				fmt.Sprintf("indexes were built with version %s of collation %s, but this image has %s, so queries may miss rows",
 					recorded, locale, actual),
-				"run CREATE EXTENSION amcheck on the source and pg_amcheck on the standby cluster; after the promotion, " +
-					"REINDEX the indexes that fail and refresh the collation version. To proceed, use --ignore collation",
-			})
+				"run CREATE EXTENSION amcheck on the source and pg_amcheck on the standby cluster; after the promotion, "+
+					"REINDEX the indexes that fail and refresh the collation version. To proceed, use --ignore collation")
 		}
 		return nil
 	})
-	return findings, err
+	return found, err
 }
 
 // checkObjects reports the extensions and libraries that this installation lacks, and the unlogged tables.
-func (e *sourceExam) checkObjects(ctx context.Context, conn *pgx.Conn) (findings []Finding, err error) {
+func (e *sourceExam) checkObjects(ctx context.Context, conn *pgx.Conn) (found findings, err error) {
 	var name string
 	var needed bool
 	var missing []string
@@ -127,17 +121,16 @@ func (e *sourceExam) checkObjects(ctx context.Context, conn *pgx.Conn) (findings
 		if slices.Contains(e.local.extensions, name) {
 			return nil
 		}
-		f := Finding{
-			"extension", problem.Warning, "this image lacks the extension " + name + ", which no table depends on",
-			"if you use it, add it to the image; otherwise run DROP EXTENSION " + pgx.Identifier{name}.Sanitize() +
-				" before or after the move",
-		}
+		drop := "DROP EXTENSION " + pgx.Identifier{name}.Sanitize()
+		lacks := "this image lacks the extension " + name
 		if needed {
-			f.Severity, f.Summary = problem.Critical,
-				"this image lacks the extension "+name+", which tables or DDL statements need"
-			f.Remedy = "add it to the image, or run on the source: DROP EXTENSION " + pgx.Identifier{name}.Sanitize()
+			found.add(problem.Critical, "extension", lacks+", which tables or DDL statements need",
+				"add it to the image, or run on the source: "+drop)
+		} else {
+			found.add(problem.Warning, "extension", lacks+", which no table depends on",
+				"if you use it, add it to the image; otherwise run "+drop+" before or after the move")
 		}
-		findings, missing = append(findings, f), append(missing, name)
+		missing = append(missing, name)
 		return nil
 	})
 	if err != nil {
@@ -150,17 +143,13 @@ func (e *sourceExam) checkObjects(ctx context.Context, conn *pgx.Conn) (findings
 	}
 	for _, library := range slices.Sorted(maps.Keys(libraries)) {
 		if !e.local.hasLibrary(library) && !slices.Contains(missing, libraries[library]) {
-			findings = append(findings, Finding{
-				"library", problem.Critical, "functions use the library " + library + ", which this image lacks",
-				"add it to the image, or update or drop its extension on the source",
-			})
+			found.add(problem.Critical, "library", "functions use the library "+library+", which this image lacks",
+				"add it to the image, or update or drop its extension on the source")
 		}
 	}
 	if len(unlogged) > 0 {
-		findings = append(findings, Finding{
-			"unlogged", problem.Critical, "unlogged tables are empty after the move: " + summarize(unlogged),
-			"to keep their rows, run ALTER TABLE … SET LOGGED on the source; otherwise add --ignore unlogged",
-		})
+		found.add(problem.Critical, "unlogged", "unlogged tables are empty after the move: "+summarize(unlogged),
+			"to keep their rows, run ALTER TABLE … SET LOGGED on the source; otherwise add --ignore unlogged")
 	}
-	return findings, nil
+	return found, nil
 }

@@ -53,11 +53,11 @@ func wantFindings(t *testing.T, s *pgtest.Server, archiveOnly bool, want ...stri
 		t.Fatal(err)
 	}
 	for _, f := range report.Findings {
-		text := fmt.Sprintf("%s %s: %s; %s", f.Severity, f.Check, f.Summary, f.Remedy)
+		text := fmt.Sprintf("%s %s: %s; %s", f.Severity, f.Code, f.Summary, f.Remedy)
 		i := slices.IndexFunc(want, func(parts string) bool {
 			return !slices.ContainsFunc(strings.Split(parts, "|"), func(part string) bool { return !strings.Contains(text, part) })
 		})
-		if i < 0 || !slices.Contains(SourceChecks(), f.Check) {
+		if i < 0 || !slices.Contains(SourceChecks(), string(f.Code)) {
 			t.Errorf("unexpected finding: %s", text)
 			continue
 		}

@@ -14,34 +14,32 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// Finding is one result of a check. Its JSON form is documented output of pghactl.
-type Finding struct {
-	// Member is empty if the finding concerns the cluster.
-	Member string `json:"member,omitempty"`
-	// Blocking is true if the upgrade is refused, and false for a warning.
-	Blocking bool   `json:"blocking"`
-	Message  string `json:"message"`
-	Remedy   string `json:"remedy"`
-}
-
-type findings []Finding
+// findings are the results of a check. A critical one blocks the upgrade.
+type findings []cluster.Problem
 
 func (f *findings) block(remedy, format string, args ...any) {
-	*f = append(*f, Finding{Blocking: true, Message: condense(fmt.Sprintf(format, args...)), Remedy: remedy})
+	f.add(problem.Critical, remedy, fmt.Sprintf(format, args...))
 }
 
 func (f *findings) warn(remedy, format string, args ...any) {
-	*f = append(*f, Finding{Message: condense(fmt.Sprintf(format, args...)), Remedy: remedy})
+	f.add(problem.Warning, remedy, fmt.Sprintf(format, args...))
+}
+
+func (f *findings) add(severity problem.Severity, remedy, summary string) {
+	p := problem.Problem{Code: "upgrade", Severity: severity, Summary: condense(summary), Remedy: remedy}
+	*f = append(*f, cluster.Problem{Problem: p})
 }
 
 func (f *findings) blocked() bool {
-	return slices.ContainsFunc(*f, func(o Finding) bool { return o.Blocking })
+	return slices.ContainsFunc(*f, func(p cluster.Problem) bool { return p.Severity == problem.Critical })
 }
 
 const databasesQuery = `SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`

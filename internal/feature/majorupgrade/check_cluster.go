@@ -73,11 +73,7 @@ func (u *Upgrader) check(ctx context.Context, run *feature.Execution, params Par
 	for i, list := range byMember {
 		for _, f := range list {
 			f.Member = c.Members[i].Name
-			if j := slices.IndexFunc(found, func(o Finding) bool { return o.Message == f.Message }); j >= 0 {
-				found[j].Member += ", " + f.Member
-			} else {
-				found = append(found, f)
-			}
+			found = append(found, f)
 		}
 	}
 	p.DiscardUnlogged, p.TrustFunctions = params.DiscardUnlogged, params.TrustFunctions
@@ -89,21 +85,20 @@ func (u *Upgrader) check(ctx context.Context, run *feature.Execution, params Par
 	if !found.blocked() {
 		u.Local.prepared.Store(&p)
 	}
-	r.Findings = limit(found)
+	r.Findings = limit(cluster.MergeProblems(found))
 	return r, ctx.Err()
 }
 
 // limit sorts blocking findings first, and drops the last ones until the rest fits into an operation's record.
-func limit(found findings) []Finding {
-	rank := map[bool]int{true: 0, false: 1}
-	slices.SortStableFunc(found, func(a, b Finding) int { return rank[a.Blocking] - rank[b.Blocking] })
+func limit(found findings) findings {
+	slices.SortStableFunc(found, func(a, b cluster.Problem) int { return a.Severity.Rank() - b.Severity.Rank() })
 	for len(found) > 0 {
 		if text, err := json.Marshal(found); err == nil && len(text) < feature.MaxDocument-500 {
 			break
 		}
 		found = found[:len(found)-1]
 	}
-	return append([]Finding{}, found...)
+	return append(findings{}, found...)
 }
 
 func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
@@ -201,15 +196,15 @@ func (u *Upgrader) checkOther(ctx context.Context, m election.Member, to int) (f
 	return found
 }
 
-func (u *Upgrader) route() feature.Route[Params, []Finding] {
-	return feature.Route[Params, []Finding]{
+func (u *Upgrader) route() feature.Route[Params, findings] {
+	return feature.Route[Params, findings]{
 		Method: http.MethodPost, Path: CheckPath, Access: restapi.Admin, Timeout: checkTimeout, Serve: u.serveCheck,
 		NoAudit: true,
 	}
 }
 
 // serveCheck checks this member for the version in the request.
-func (u *Upgrader) serveCheck(r *http.Request, p Params) ([]Finding, error) {
+func (u *Upgrader) serveCheck(r *http.Request, p Params) (findings, error) {
 	if p.To <= 0 {
 		return nil, feature.BadRequest(errors.New(`expected {"to": MAJOR}`))
 	}

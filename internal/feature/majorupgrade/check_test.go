@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -20,7 +21,7 @@ func expectFinding(t *testing.T, name string, found findings, want string) {
 	t.Helper()
 	var lines []string
 	for _, f := range found {
-		lines = append(lines, map[bool]string{true: "block: ", false: "warn: "}[f.Blocking]+f.Message+": "+f.Remedy)
+		lines = append(lines, map[bool]string{true: "block: ", false: "warn: "}[f.Severity == problem.Critical]+f.Summary+": "+f.Remedy)
 	}
 	level, text, _ := strings.Cut(want, " ")
 	got := strings.Join(lines, "\n")
@@ -148,7 +149,7 @@ func TestLimit_DropsWarningsFirst(t *testing.T) {
 	}
 	found.block("", "%s", strings.Repeat("x", 1<<20))
 	got := limit(slices.Clone(found))
-	if !(Result{Findings: got}).Blocked() || !got[0].Blocking || len(got) == len(found) {
+	if !(Result{Findings: got}).Blocked() || got[0].Severity != problem.Critical || len(got) == len(found) {
 		t.Errorf("%d of %d findings remain, and the first does not block", len(got), len(found))
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -52,10 +53,10 @@ type Params struct {
 
 // Result is the result of the operation. Its JSON form is documented output of pghactl.
 type Result struct {
-	From     int       `json:"from"`
-	To       int       `json:"to"`
-	Upgraded bool      `json:"upgraded"`
-	Findings []Finding `json:"findings"`
+	From     int               `json:"from"`
+	To       int               `json:"to"`
+	Upgraded bool              `json:"upgraded"`
+	Findings []cluster.Problem `json:"findings"`
 	// FailedObjects is filled in by the client, from FailedObjectsPath.
 	FailedObjects []FailedObject `json:"failed_objects,omitempty"`
 	// Kept names the standby that keeps the old version, if any.
@@ -154,7 +155,7 @@ func (u *Upgrader) run(ctx context.Context, env feature.Env, run *feature.Execut
 		if saved.Result.Blocked() {
 			f := saved.Result.Findings[0]
 			return nil, fmt.Errorf("nothing was changed, because the check failed on %s: %s: %s",
-				cmp.Or(f.Member, "the cluster"), f.Message, f.Remedy)
+				cmp.Or(f.Member, "the cluster"), f.Summary, f.Remedy)
 		}
 		err = u.upgrade(ctx, env, run, &saved)
 	}

@@ -66,6 +66,7 @@ func (c *Client) CheckConfig(
 
 // ConfigError indicates that a finding blocks a change of the dynamic configuration.
 type ConfigError struct {
+	Path    string // the setting; may be empty
 	Message string // names the setting and its value
 	// Overridable is true if only strict validation rejects the change.
 	Overridable bool
@@ -75,7 +76,7 @@ func (e *ConfigError) Error() string { return e.Message + "; nothing was written
 
 // rejection returns the error for a change that p blocks.
 func rejection(p problem.Problem, canOverride bool) error {
-	return errhint.With(&ConfigError{Message: p.Summary, Overridable: canOverride}, "%s", p.Remedy)
+	return errhint.With(&ConfigError{Path: p.Setting, Message: p.Summary, Overridable: canOverride}, "%s", p.Remedy)
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.
@@ -103,11 +104,12 @@ func (c *Client) checkParameters(
 		for _, p := range batch {
 			switch {
 			case rejected[p.Name] != "":
-				findings = append(findings, overridable(strict, p.Path+": "+rejected[p.Name], ""))
+				findings = append(findings, overridable(strict, p.Path, p.Path+": "+rejected[p.Name], ""))
 			case !checked && !p.Known():
-				findings = append(findings, overridable(strict, p.Path+": not a PostgreSQL parameter", ""))
+				findings = append(findings, overridable(strict, p.Path, p.Path+": not a PostgreSQL parameter", ""))
 			case !checked:
-				findings = append(findings, overridable(false, p.Path+": no member could validate the value", ""))
+				findings = append(findings,
+					overridable(false, p.Path, p.Path+": no member could validate the value", ""))
 			}
 		}
 		changed = later
@@ -124,10 +126,10 @@ func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte
 	result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Config: next})
 	if !checked {
 		return append(findings,
-			finding(problem.Warning, path+": no member could check that it admits the agent and replication", ""))
+			finding(problem.Warning, path, path+": no member could check that it admits the agent and replication", ""))
 	}
 	for _, message := range result.Lockouts {
-		findings = append(findings, finding(problem.Critical, message, ""))
+		findings = append(findings, finding(problem.Critical, path, message, ""))
 	}
 	return findings
 }

@@ -40,7 +40,7 @@ func (c *Client) checkHidden(
 	wg.Wait()
 	for i, m := range state.Members {
 		for _, h := range results[i].Hidden {
-			all = append(all, problem.New(problem.SettingHidden, "%s: hidden on %s by %s", h.Path, m.Name, h.By).
+			all = append(all, problem.New(problem.SettingOverridden, "%s: hidden on %s by %s", h.Path, m.Name, h.By).
 				WithRemedy("%s", h.Remedy))
 		}
 	}

@@ -306,7 +306,7 @@ func (c *Client) waitReloaded(ctx context.Context, state *cluster.State, m clust
 	}
 	for _, p := range doc.Now.Problems {
 		switch p.Code {
-		case problem.ConfigReloadFailed, problem.ConfigFileInvalidKey, problem.ParameterRejected:
+		case problem.ConfigFileInvalid, problem.ParameterRejected:
 			return errhint.With(errors.New(p.Summary), "%s", p.Remedy)
 		case problem.AgentRestartRequired:
 			c.Noticef("member %s: %s", m.Name, p.Summary)

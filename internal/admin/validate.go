@@ -57,14 +57,14 @@ func ValidateConfig(change ConfigChange) []problem.Problem {
 	}
 	next, _, err := config.ParseDynamic(change.After)
 	if err == nil {
-		if _, reason := config.Refusal(change.Before, change.After); reason != "" {
-			v.add(problem.Critical, reason, "")
+		if path, reason := config.Refusal(change.Before, change.After); reason != "" {
+			v.add(problem.Critical, path, reason, "")
 		}
 		v.checkDemotion(current.StandbyCluster, next.StandbyCluster)
 	}
 	// Only the stores that keep one document have eras.
 	if err := config.CheckDocumentStoreTTL(v.after); err != nil && change.Cluster.Era != 0 {
-		v.add(problem.Critical, fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
+		v.add(problem.Critical, "ttl", fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
 	}
 	v.checkTiming()
 	v.checkSizes()
@@ -86,7 +86,7 @@ func ValidateConfig(change ConfigChange) []problem.Problem {
 		if blocks && w.Fault != "" { // the warning names the value that agents would use instead
 			summary = w.Path + ": " + w.Fault
 		}
-		v.findings = append(v.findings, overridable(blocks, summary, ""))
+		v.findings = append(v.findings, overridable(blocks, w.Path, summary, ""))
 	}
 	return v.findings
 }
@@ -99,18 +99,20 @@ type validator struct {
 	findings      []problem.Problem
 }
 
-func (v *validator) add(severity problem.Severity, summary, remedy string) {
-	v.findings = append(v.findings, finding(severity, summary, remedy))
+func (v *validator) add(severity problem.Severity, setting, summary, remedy string) {
+	v.findings = append(v.findings, finding(severity, setting, summary, remedy))
 }
 
 // finding returns a problem of a proposed configuration.
-func finding(severity problem.Severity, summary, remedy string) problem.Problem {
-	return problem.Problem{Code: problem.DynamicConfigRejected, Severity: severity, Summary: summary, Remedy: remedy}
+func finding(severity problem.Severity, setting, summary, remedy string) problem.Problem {
+	return problem.Problem{
+		Code: problem.DynamicConfigRejected, Severity: severity, Setting: setting, Summary: summary, Remedy: remedy,
+	}
 }
 
 // overridable returns a finding about a setting that agents would ignore or replace with a usable one.
-func overridable(blocks bool, summary, remedy string) problem.Problem {
-	p := finding(criticalIf(blocks), summary, remedy)
+func overridable(blocks bool, setting, summary, remedy string) problem.Problem {
+	p := finding(criticalIf(blocks), setting, summary, remedy)
 	p.Code = problem.DynamicConfigInvalidKey
 	return p
 }
@@ -122,7 +124,7 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 		v.reported[key] = true
 		changed = changed || !reflect.DeepEqual(v.before[key], v.after[key])
 	}
-	v.findings = append(v.findings, overridable(changed && v.strict, message, hint))
+	v.findings = append(v.findings, overridable(changed && v.strict, keys[0], message, hint))
 }
 
 // addParseError reports a document that agents would reject as a whole. Writing it would have no effect, so it is an
@@ -130,14 +132,14 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 func (v *validator) addParseError(err error) {
 	problems, ok := errors.AsType[config.Problems](err)
 	if !ok {
-		v.add(problem.Critical, err.Error(), "")
+		v.add(problem.Critical, "", err.Error(), "")
 	}
 	for _, p := range problems {
 		hint := p.Want
 		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
 			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
 		}
-		v.add(problem.Critical, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
+		v.add(problem.Critical, p.Path, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
 	}
 }
 
@@ -151,7 +153,7 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 	if next == nil || current != nil || next.DiscardTimeline != 0 || hasPrimary {
 		return
 	}
-	v.add(problem.Critical,
+	v.add(problem.Critical, "standby_cluster",
 		"standby_cluster: there is no primary to verify that the remote cluster has all commits",
 		"wait for a primary, or discard the commits that only this cluster has: "+
 			"pghactl demote-cluster --give-up-commits")
@@ -165,7 +167,7 @@ func (v *validator) checkPatroniTTL(current, next time.Duration) {
 		return
 	}
 	minimum := int(election.PatroniTTL.Seconds())
-	v.add(criticalIf(next != current),
+	v.add(criticalIf(next != current), "ttl",
 		fmt.Sprintf("ttl: %d is below the minimum of %d for members that run Patroni (%s)",
 			int(next.Seconds()), minimum, names),
 		fmt.Sprintf("migrate those members to pgha first, or set ttl to %d", minimum))
@@ -177,7 +179,7 @@ func (v *validator) checkPatroniQuorum(current, next config.SyncMode) {
 	if next != config.SyncQuorum || names == "" {
 		return
 	}
-	v.add(criticalIf(next != current),
+	v.add(criticalIf(next != current), "synchronous_mode",
 		"synchronous_mode: quorum is not supported by members that run Patroni older than 4.0 ("+names+")",
 		"migrate those members to pgha first, or set synchronous_mode: true")
 }

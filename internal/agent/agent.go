@@ -264,7 +264,7 @@ func (a *Agent) ReloadNow() error {
 	}
 	c, err := a.opt.Reload()
 	if err != nil {
-		a.SetProblems("configuration file", problem.New(problem.ConfigReloadFailed,
+		a.SetProblems("configuration file", problem.New(problem.ConfigFileInvalid,
 			"could not reload the configuration file, so the previous settings remain: %s",
 			strings.ReplaceAll(err.Error(), "\n", "; ")).
 			WithRemedy("correct the file and run pghactl reload"))

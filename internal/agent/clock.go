@@ -49,7 +49,7 @@ func (a *Agent) detectClockStep() {
 	if step < 0 {
 		direction = "back"
 	}
-	a.ReportEvent("clock.set", problem.New(problem.ClockStepped,
+	a.ReportEvent("clock.set", problem.New(problem.ClockUnsynchronized,
 		"the system clock was set %s by %s; leases are not affected, but schedules and log timestamps are",
 		direction, step.Abs().Round(time.Second)).
 		WithRemedy("check this host's time synchronization").WithField("step_seconds", step.Seconds()))

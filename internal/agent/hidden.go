@@ -12,7 +12,7 @@ import (
 // hiddenProblems reports the cluster settings that this member's configuration hides.
 func hiddenProblems(hidden []config.HiddenSetting) (problems []problem.Problem) {
 	for _, h := range hidden {
-		p := problem.New(problem.SettingHidden, "%s", h).WithRemedy("%s", h.Remedy)
+		p := problem.New(problem.SettingOverridden, "%s", h).WithRemedy("%s", h.Remedy)
 		if !h.Access {
 			p.Severity = problem.Info // a smaller host may need its own value
 		}

@@ -40,7 +40,7 @@ func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
 
 	a.reportConfig(&config.Config{Mistakes: config.Problems{{Path: "nam"}, {Path: "scpoe"}}})
 	a.SetProblems(server.SourceWrites, problem.New(problem.DiskReadOnly, "read-only"))
-	expect("code=config_file_invalid_key,severity=warning 2; code=disk_read_only,severity=critical 1")
+	expect("code=config_file_invalid,severity=warning 2; code=disk_read_only,severity=critical 1")
 
 	a.reportConfig(new(config.Config))
 	a.SetProblems(server.SourceWrites)

@@ -29,7 +29,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 			WithRemedy("run pghactl why to see what would change this decision"))
 	}
 	if cause := v.Result(election.JobBootstrap).Err; cause != "" && v.Job.Kind == election.JobBootstrap {
-		out = append(out, problem.New(problem.BootstrapRetried, "retrying the bootstrap; last error: %s", cause).
+		out = append(out, problem.New(problem.BootstrapFailed, "retrying the bootstrap; last error: %s", cause).
 			WithRemedy("fix that cause; the agent keeps retrying"))
 	}
 	out = append(out, a.server.CloneSpaceProblems()...)
@@ -78,7 +78,7 @@ func (a *Agent) ReportReload(section string, err error) {
 		a.SetProblems("reload " + section)
 		return
 	}
-	a.SetProblems("reload "+section, problem.New(problem.ConfigReloadFailed,
+	a.SetProblems("reload "+section, problem.New(problem.ConfigFileInvalid,
 		"%s: could not apply all changes from the configuration file: %v", section, err).
 		WithRemedy("correct the file and run pghactl reload"))
 }
@@ -87,7 +87,7 @@ func (a *Agent) ReportReload(section string, err error) {
 // published, so that the member key never contains an address on which the API does not listen.
 func (a *Agent) ReportRESTReload(now config.RestAPI, err error) {
 	if err != nil {
-		a.SetProblems("restapi", problem.New(problem.ConfigReloadFailed,
+		a.SetProblems("restapi", problem.New(problem.ConfigFileInvalid,
 			"restapi: could not apply the changes from the configuration file, so the API keeps its old settings: %v",
 			err).
 			WithRemedy("correct the file, or restart the agent; PostgreSQL keeps running"))

@@ -34,7 +34,7 @@ func (p *reporter) Reply(id uint64, outcome string) { p.outcomes.deliver(id, out
 // Happened reports an event of the member as a problem.
 func (p *reporter) Happened(id, message string) {
 	if id == "etcd.stray_leader" {
-		p.ReportEvent(id, problem.New(problem.EtcdLeaderKeyUnleased, "%s", message).
+		p.ReportEvent(id, problem.New(problem.EtcdKeyInvalid, "%s", message).
 			WithRemedy("find out what wrote this key"))
 		return
 	}

@@ -192,7 +192,7 @@ func (h *Host) runService(ctx context.Context, s Service) {
 			err = errors.New("it returned without an error")
 		}
 		if !errors.Is(err, errPanic) {
-			h.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v",
+			h.Problems.Set(source, problem.New(problem.TaskFailed, "service %s failed and is being restarted: %v",
 				s.Name, err))
 		}
 		wait.Sleep(ctx, backoff.Next())

@@ -32,7 +32,7 @@ func TestTask_PanicIsReportedUntilNextGoodRun(t *testing.T) {
 			if err := task.Run(t.Context()); !errors.Is(err, errPanic) {
 				t.Errorf("got error %v, want a panic", err)
 			}
-			a.wantProblems(t, problem.FeaturePanicked)
+			a.wantProblems(t, problem.TaskFailed)
 			crash = func() error { return nil }
 			if err := task.Run(t.Context()); err != nil {
 				t.Error(err)
@@ -59,7 +59,7 @@ func TestTask_HangingRunReleasesSchedulerAndIsNotRepeated(t *testing.T) {
 			t.Errorf("second run: got error %v and %d runs, want an error and 1 run", err, runs.Load())
 		}
 		advance(stuckAfter)
-		a.wantProblems(t, problem.FeatureStuck)
+		a.wantProblems(t, problem.TaskFailed)
 		close(release)
 		advance(0)
 		a.wantProblems(t)
@@ -87,9 +87,9 @@ func TestTask_LeaderOnlyFollowsLease(t *testing.T) {
 }
 
 func TestService_RestartsWithBackoff(t *testing.T) {
-	for want, fail := range map[problem.Code]func() error{
-		problem.ServiceFailed:   func() error { return errors.New("connection refused") },
-		problem.FeaturePanicked: func() error { panic("bug") },
+	for _, fail := range []func() error{
+		func() error { return errors.New("connection refused") },
+		func() error { panic("bug") },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			a, begin := newAgent(t, newStore(), "a"), time.Now()
@@ -106,7 +106,7 @@ func TestService_RestartsWithBackoff(t *testing.T) {
 			if want := []int{0, 1, 3, 7, 15, 31, 61, 91}; !slices.Equal(starts, want) {
 				t.Errorf("started at %v s, want %v", starts, want)
 			}
-			a.wantProblems(t, want)
+			a.wantProblems(t, problem.TaskFailed)
 			advance(stableAfter)
 			a.wantProblems(t)
 		})

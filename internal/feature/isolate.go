@@ -58,7 +58,7 @@ func (h *Host) reportPanic(name string, value any) error {
 	}
 	h.Log.Error("feature panicked; the agent and PostgreSQL keep running",
 		zap.String("feature", name), zap.String("panic", fmt.Sprint(value)), zap.Stack("stack"))
-	h.Problems.Set(panicSource(name), problem.New(problem.FeaturePanicked, "%s panicked: %v", name, value).
+	h.Problems.Set(panicSource(name), problem.New(problem.TaskFailed, "%s panicked: %v", name, value).
 		WithRemedy("report this bug with the stack trace from the agent's log"))
 	return fmt.Errorf("%w: %v", errPanic, value)
 }
@@ -72,7 +72,7 @@ func (h *Host) reportIfStuck(name string, returned <-chan struct{}) {
 	}
 	source := "feature " + name + " stuck"
 	h.Problems.Set(source,
-		problem.New(problem.FeatureStuck, "%s is still running after it was canceled or timed out", name).
+		problem.New(problem.TaskFailed, "%s is still running after it was canceled or timed out", name).
 			WithRemedy("check for a hung disk or network mount, or restart the agent"))
 	<-returned
 	h.Problems.Clear(source)

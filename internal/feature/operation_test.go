@@ -26,7 +26,7 @@ func TestOperation_Outcomes(t *testing.T) {
 	}{
 		"success":      {func() (any, error) { return map[string]int{"files": 3}, nil }, Succeeded, `{"files":3}`, nil},
 		"error":        {func() (any, error) { return nil, errors.New("disk full") }, Failed, "disk full", nil},
-		"panic":        {func() (any, error) { panic("bug") }, Failed, "panic: bug", []problem.Code{problem.FeaturePanicked}},
+		"panic":        {func() (any, error) { panic("bug") }, Failed, "panic: bug", []problem.Code{problem.TaskFailed}},
 		"large result": {func() (any, error) { return strings.Repeat("x", MaxDocument), nil }, Failed, "exceed the limit", nil},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestOperation_CancelThroughStore(t *testing.T) {
 		}
 		advance(syncInterval + stuckAfter)
 		a.wantStatus(t, id, Running)
-		a.wantProblems(t, problem.FeatureStuck)
+		a.wantProblems(t, problem.TaskFailed)
 		close(release)
 		advance(0)
 		a.wantStatus(t, id, Canceled)

@@ -137,21 +137,21 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		}
 		switch {
 		case isAltered && !same(alter.Value) && slices.Contains(given, name):
-			out.add(name, problem.New(problem.ParameterOverridden,
+			out.add(name, problem.New(problem.SettingOverridden,
 				"%s: the value %q from ALTER SYSTEM has no effect: pgha passes the cluster-wide value %q on the command line",
 				name, show(alter.Value), show(want.Value)).
 				WithRemedy("ALTER SYSTEM RESET %s; to change the value, run pghactl edit-config -p %[1]s=…", name))
 		case isAltered && !same(alter.Value):
-			out.add(name, problem.New(problem.ParameterOverridden,
+			out.add(name, problem.New(problem.SettingOverridden,
 				"%s: the configured value %q is overridden by %q from ALTER SYSTEM (%s)",
 				name, show(want.Value), show(alter.Value), alter).
 				WithRemedy("ALTER SYSTEM RESET %s; SELECT pg_reload_conf()", name))
 		case held.Source == "command line" && !slices.Contains(given, name) && !same(held.Value):
-			out.add(name, problem.New(problem.ParameterOverridden,
+			out.add(name, problem.New(problem.SettingOverridden,
 				"%s: the configured value %q is overridden by %q on the command line of a server started outside pgha",
 				name, show(want.Value), show(held.Value+held.Unit)).WithRemedy("pghactl restart"))
 		case exceeds(others[name].Value, want.Value) && isSharedDefault(name, want.Value, a.major):
-			out.add(name, problem.New(problem.ParameterOverridden,
+			out.add(name, problem.New(problem.SettingOverridden,
 				"%s: %s sets %q, but the cluster-wide default %q is in effect",
 				name, others[name], others[name].Value, want.Value).
 				WithRemedy("run pghactl edit-config -p %s=%s and restart", name, others[name].Value))
@@ -179,7 +179,7 @@ func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(
 			if o.Role != "" && o.Database != "" {
 				of += " IN DATABASE " + pgx.Identifier{o.Database}.Sanitize()
 			}
-			p := problem.New(problem.ParameterOverridden,
+			p := problem.New(problem.SettingOverridden,
 				"%s: the configured value %q is overridden by %q from ALTER %s", want.Name, want.Value, value, of).
 				WithRemedy("ALTER %s RESET %s", of, want.Name)
 			if of == "ROLE ALL" {

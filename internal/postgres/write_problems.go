@@ -52,9 +52,10 @@ func (c *Checks) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 		out.Partial = append(out.Partial, subscription.problem())
 	}
 	if databases := readOnlyDatabases(settings.roles); databases != "" {
-		out.Partial = append(out.Partial, problem.New(problem.DatabaseReadOnly,
+		out.Partial = append(out.Partial, problem.New(problem.ReadOnlyDefault,
 			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
 			databases).
+			WithSeverity(problem.Warning).
 			WithRemedy("ALTER DATABASE … RESET default_transaction_read_only"))
 	}
 	return out, nil
@@ -81,7 +82,7 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 		return out, fmt.Errorf("could not check whether clients can write: %w", err)
 	}
 	if everywhere != nil && conf.SameValue(*everywhere, "on", "bool", "") {
-		out.Writes = append(out.Writes, problem.New(problem.PrimaryReadOnly,
+		out.Writes = append(out.Writes, problem.New(problem.ReadOnlyDefault,
 			"default_transaction_read_only is on, so writes fail unless a client overrides it").
 			WithRemedy("remove it from postgresql.parameters (pghactl edit-config), or ALTER SYSTEM "+
 				"RESET default_transaction_read_only"))

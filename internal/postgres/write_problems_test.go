@@ -47,8 +47,8 @@ func TestWriteProblems_DetectsBlockedAndReadOnlyPrimary(t *testing.T) {
 
 	n.sql("ALTER SYSTEM SET default_transaction_read_only = on")
 	wantText(writes, "default_transaction_read_only is on")
-	if p := found.Writes[0]; p.Code != problem.PrimaryReadOnly || p.Severity != problem.Critical {
-		t.Errorf("got %+v, want a critical primary_read_only", p)
+	if p := found.Writes[0]; p.Code != problem.ReadOnlyDefault || p.Severity != problem.Critical {
+		t.Errorf("got %+v, want a critical read_only_default", p)
 	}
 	n.sql("ALTER DATABASE postgres SET default_transaction_read_only = on")
 	wantText(others, "for the database postgres")

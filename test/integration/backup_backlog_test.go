@@ -53,7 +53,7 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 		}))
 		write()
 	}
-	s.waitCode(m, "wal_dropped", true)
+	s.waitCode(m, "archive_gap", true)
 	s.pghactl("list")
 	if m.PostmasterPID() != postmaster || m.Logged("PostgreSQL exited") {
 		t.Error("PostgreSQL was restarted")
@@ -63,6 +63,6 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 	s.waitOverview("a backup after the gap", func(o backup.Overview) bool {
 		return len(o.Repos[0].Backups) > 1 && !o.Repos[0].Window.NeedsBackup()
 	})
-	s.waitCode(m, "wal_dropped", false)
+	s.waitCode(m, "archive_gap", false)
 	s.waitCode(m, "archiving_failed", false)
 }

@@ -83,7 +83,7 @@ func TestBackup_RetentionIsATimeAndFreesFullRepository(t *testing.T) {
 	s.waitOverview("one backup", func(o backup.Overview) bool { return len(o.Repos[0].Backups) == 1 })
 	s.archiveNow(m)
 	s.waitArchived(segment)
-	s.waitCode(m, "backup_repository_unwritable", false)
+	s.waitCode(m, "backup_repository_unusable", false)
 }
 
 func TestBackup_OrdinaryRoleCannotHoldLock(t *testing.T) {

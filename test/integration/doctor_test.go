@@ -24,6 +24,7 @@ import (
 	admincluster "github.com/pgha/pgha/internal/admin/cluster"
 	status "github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/exposure"
@@ -113,8 +114,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	})
 	// These depend on the machine that runs the test, or on the harness.
 	expected := []problem.Code{
-		doctor.BackupNotConfigured, doctor.DiskSpaceLow, doctor.EtcdFsyncSlow, doctor.FencerLowPriority, doctor.RemoveIPCEnabled,
-		doctor.AgentLowPriority,
+		doctor.BackupNotConfigured, doctor.EtcdFsyncSlow, doctor.LowPriority, doctor.RemoveIPCEnabled,
 	}
 	for _, p := range r.Findings {
 		if slices.Contains(doctorCodes(), p.Code) && !slices.Contains(expected, p.Code) {
@@ -181,7 +181,10 @@ func TestDoctor_ForecastsDataLoss(t *testing.T) {
 
 // doctorCodes returns the codes of the findings of pghactl doctor.
 func doctorCodes() []problem.Code {
-	codes := []problem.Code{problem.CollationMismatch} // the agent reports it too
+	codes := []problem.Code{ // the agent reports these too
+		problem.CollationMismatch, problem.EtcdFull, problem.ClockUnsynchronized, problem.SlotRetainsWAL,
+		backup.BackupNeeded,
+	}
 	for _, d := range doctor.Codes() {
 		codes = append(codes, d.Code)
 	}
@@ -306,32 +309,32 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	r := expect(
 		finding{doctor.EtcdNotRedundant, "", "1 voting member"},
 		finding{doctor.EtcdFsyncSlow, "", "e1"},
-		finding{doctor.EtcdQuotaLow, "", "of its quota of 16 MiB"},
-		finding{doctor.EtcdAnonymousAccess, "", s.Etcd.Endpoints()[0]},
+		finding{problem.EtcdFull, "", "of its quota of 16 MiB"},
+		finding{exposure.EtcdOpen, "", s.Etcd.Endpoints()[0]},
 		finding{exposure.RESTAPIOpen, "a", ""},
-		finding{doctor.ClockOffset, "b", "ahead"},
-		finding{doctor.DiskSpaceLow, "b", "of 512 MiB"},
-		finding{doctor.FencerLowPriority, "a", ""},
-		finding{doctor.AgentLowPriority, "a", ""},
+		finding{problem.ClockUnsynchronized, "b", "ahead"},
+		finding{problem.DiskSpaceLow, "b", "of 512 MiB"},
+		finding{doctor.LowPriority, "a", "fencer"},
+		finding{doctor.LowPriority, "a", "agent"},
 		finding{doctor.NetworkFenceOff, "a", ""},
 		finding{doctor.PostgresTrustsNetwork, "a", "192.0.2.0"},
 		finding{certrenewal.CertificateExpiring, "a", "ctl.cacert"},
-		finding{certrenewal.CertificateExpired, "b", "ctl.cacert"},
-		finding{doctor.SlotUnused, "a", "forgotten"},
+		finding{certrenewal.CertificateExpiring, "b", "(ctl.cacert) expired"},
+		finding{problem.SlotRetainsWAL, "a", "forgotten"},
 		finding{doctor.SlotUnprotected, "a", "plain"},
 		finding{doctor.ChecksumsOff, "b", ""},
 		finding{doctor.DurabilityOff, "b", "fsync"},
-		finding{doctor.StockSettings, "b", "128MB"},
+		finding{doctor.BelowDefaults, "b", "128MB"},
 		finding{doctor.BelowDefaults, "", "failsafe_mode"},
 		finding{doctor.ExtensionMissing, "b", "uninstalled"},
-		finding{doctor.LibraryMissing, "b", "lib/own"},
+		finding{doctor.ExtensionMissing, "b", "lib/own"},
 		finding{doctor.BackupNotConfigured, "", ""},
 		finding{doctor.SinglePointOfFailure, "a", ""},
 	)
 	for _, wrong := range []finding{
-		{doctor.LibraryMissing, "a", ""},
-		{doctor.ClockOffset, "a", ""},
-		{doctor.SlotUnused, "b", ""},
+		{doctor.ExtensionMissing, "a", "libraries"},
+		{problem.ClockUnsynchronized, "a", ""},
+		{problem.SlotRetainsWAL, "b", ""},
 		{doctor.ChecksumsOff, "a", ""},
 	} {
 		if wrong.in(r) {
@@ -339,8 +342,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		}
 	}
 	// Of the tested releases, only Debian 12 has an unsafe etcd.
-	provoked = append(provoked, doctor.EtcdVersionUnsafe)
-	if reported := (finding{doctor.EtcdVersionUnsafe, "", ""}).in(r); reported != strings.HasPrefix(etcdVersion, "3.4.") {
+	if reported := (finding{problem.UnsupportedVersion, "", ""}).in(r); reported != strings.HasPrefix(etcdVersion, "3.4.") {
 		t.Errorf("etcd %s is reported as unsafe: %t", etcdVersion, reported)
 	}
 	s.checkDoctorText()
@@ -350,14 +352,14 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	s.must(b.Freeze(s.ctx, cluster.Fencer))
 	expect(
 		finding{problem.PendingRestart, "a", "archive_mode"}, // a current problem, which also keeps backups from starting
-		finding{doctor.BackupStale, "", ""},
+		finding{backup.BackupNeeded, "", ""},
 		finding{doctor.BackupUnverified, "", ""},
 		finding{doctor.CheckFailed, "b", "certificates"},
 		finding{doctor.FencerUnavailable, "b", ""},
 	)
 	s.must(b.Thaw(s.ctx))
 	s.must(b.Freeze(s.ctx, cluster.Agent))
-	if r := expect(finding{doctor.MemberNotChecked, "b", "timed out"}); failureOf(r, a).Outcome != doctor.Unknown {
+	if r := expect(finding{doctor.CheckFailed, "b", "timed out"}); failureOf(r, a).Outcome != doctor.Unknown {
 		t.Errorf("forecast without the state of b: %+v", r.Failures)
 	}
 

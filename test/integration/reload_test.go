@@ -148,7 +148,7 @@ func (s *scenario) reloadPatroniSettings() {
 	})
 	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent ||
 		strings.Contains(out, "[agent_restart_required]") ||
-		strings.Contains(out, "[config_reload_failed]") {
+		strings.Contains(out, "[config_file_invalid]") {
 		s.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent,
 			out, err)
 	}

@@ -192,7 +192,7 @@ func (l *life) finishAdoption() {
 	data := first.run(sql("SHOW data_directory"))
 	l.cutPower()
 	first.expect("pg_lsclusters --no-header | grep -c -e online -e "+data, "0")
-	first.expect("pghactl list | grep -c 'login_failed\\|setting_hidden'", "0")
+	first.expect("pghactl list | grep -c 'login_failed\\|setting_overridden'", "0")
 
 	units := first.run("ls /etc/systemd/system/multi-user.target.wants | grep ^pgha- | xargs")
 	inode := first.run("stat -c %i " + data + "/PG_VERSION")

@@ -59,7 +59,7 @@ func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
 	l.waitHealthy()
 	l.writer.finishStep("change to the new defaults")
 	l.client.expect(strings.ReplaceAll(l.query("SELECT pg_is_in_recovery()"), ":6432", ":5000"), "f")
-	first.waitFor("pghactl doctor -o json | grep -cE 'below_defaults|stock_settings|member_not_checked'", "0")
+	first.waitFor("pghactl doctor -o json | grep -cE 'below_defaults|could not check this member'", "0")
 	first.show("pghactl backup now && pghactl list")
 }
 

@@ -118,8 +118,7 @@ func dependencies() map[problem.Code]dependency {
 		problem.BootstrapRunning:     {0, withServer},
 		problem.ElectionWaiting:      {0, leadership | withLeader},
 
-		"disk_space_low":            {freeSpace, 0},
-		"primary_disk_low":          {freeSpace, 0},
+		problem.DiskSpaceLow:        {freeSpace, 0},
 		problem.CloneNoSpace:        {freeSpace, startup | withServer},
 		problem.CrashLoop:           {freeSpace, withServer},
 		problem.EtcdUnreachable:     {storeAccess, withServer},

@@ -238,7 +238,7 @@ func (c *Runner) script(ctx context.Context, e Event) {
 	if command == "" || ctx.Err() != nil {
 		return
 	}
-	ended := c.ReportSlow("callbacks", journal.StalledAfter, problem.New(problem.ScriptSlow,
+	ended := c.ReportSlow("callbacks", journal.StalledAfter, problem.New(problem.ScriptFailed,
 		"the callback %s has been running for more than %s, and delays later callbacks",
 		e.Action, journal.Minutes(journal.StalledAfter)).
 		WithRemedy("check the script; it is killed after %s", journal.Minutes(callbackTimeout)).
@@ -249,7 +249,7 @@ func (c *Runner) script(ctx context.Context, e Event) {
 	ended()
 	if err != nil && !errors.Is(err, context.Canceled) {
 		c.ReportEvent("callback.failed",
-			problem.New(problem.CallbackFailed, "the callback for %s %s failed: %v", e.Action, e.Role, err).
+			problem.New(problem.ScriptFailed, "the callback for %s %s failed: %v", e.Action, e.Role, err).
 				WithRemedy("fix the script; it is not retried for this event"))
 	}
 }

@@ -48,7 +48,7 @@ func TestReportEvent_IsListedOnceUntilItExpires(t *testing.T) {
 	var now election.Instant
 	tracker, _, _ := newObservedTracker(&now)
 	for range 2 {
-		tracker.ReportEvent("callback.failed", problem.New(problem.CallbackFailed, "on_start failed"))
+		tracker.ReportEvent("callback.failed", problem.New(problem.ScriptFailed, "on_start failed"))
 	}
 	for at, want := range map[election.Instant]int{eventLifetime - 1: 1, eventLifetime: 0} {
 		if now = at; len(tracker.Problems()) != want {

@@ -58,7 +58,7 @@ func (s *Settings) cloneMethodProblems() []problem.Problem {
 		}
 		errs = append(errs, err)
 	}
-	return []problem.Problem{problem.New(problem.CloneMethodUnavailable,
+	return []problem.Problem{problem.New(problem.CloneBlocked,
 		"postgresql.create_replica_methods: no method could clone this member: %v", errors.Join(errs...)).
 		WithRemedy("install the missing program, or add basebackup to the list")}
 }

@@ -251,7 +251,7 @@ func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile st
 	if timeout == s.settings().Dynamic.PrimaryStopTimeout {
 		setting = "primary_stop_timeout"
 	}
-	defer s.ReportSlow(name, slowScriptThreshold, problem.New(problem.ScriptSlow,
+	defer s.ReportSlow(name, slowScriptThreshold, problem.New(problem.ScriptFailed,
 		"%s has been running for more than %s, and %s", name, slowScriptThreshold, meanwhile).
 		WithRemedy("check the script; it is killed after %s (%s)", timeout, setting).
 		WithField("timeout_seconds", timeout.Seconds()))()

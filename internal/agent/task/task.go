@@ -149,7 +149,7 @@ func Recovering(t *journal.Tracker, name string, do Work) Work {
 				t.SetProblems(name)
 				return
 			}
-			p := problem.New(problem.FeaturePanicked, "internal error in task %q: %v", name, what).
+			p := problem.New(problem.TaskFailed, "internal error in task %q: %v", name, what).
 				WithRemedy("report this bug with the stack trace from the agent's log")
 			if added := t.Record(name, p); len(added) > 0 {
 				t.Log.Error("task panicked", zap.String("task", name), zap.Any("panic", what), zap.Stack("stack"))

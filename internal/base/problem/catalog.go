@@ -16,11 +16,6 @@ type Definition struct {
 	Action      string   // what an operator should do, in Markdown
 }
 
-// New returns an occurrence of d with the summary formatted as by fmt.Sprintf.
-func (d Definition) New(format string, args ...any) Problem {
-	return Problem{Code: d.Code, Severity: d.Severity, Summary: fmt.Sprintf(format, args...)}
-}
-
 // Catalog is a list of definitions.
 type Catalog []Definition
 
@@ -60,9 +55,9 @@ func (c Catalog) Validate() error {
 func (c Catalog) New(code Code, format string, args ...any) Problem {
 	d, ok := c.Lookup(code)
 	if !ok {
-		d = Definition{Code: code, Severity: Warning}
+		d.Severity = Warning
 	}
-	return d.New(format, args...)
+	return Problem{Code: code, Severity: d.Severity, Summary: fmt.Sprintf(format, args...)}
 }
 
 // New is Catalog.New for the codes of this package.
@@ -73,6 +68,6 @@ func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(), upgradeCatalog(), archiveCatalog(), healthCatalog(), settingsCatalog(),
-		storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), hostCatalog(),
+		storeCatalog(), agentCatalog(), eventCatalog(), hostCatalog(),
 	)
 }

@@ -4,8 +4,8 @@ import "testing"
 
 func TestNew_UsesDefaultSeverity(t *testing.T) {
 	for want, codes := range map[Severity][]Code{
-		Critical: {NoLeader, DiskReadOnly, DiskFull, TransactionIDExhausted, PrimaryReadOnly, CommitsBlocked},
-		Warning:  {ConfigFileInvalidKey, DynamicConfigInvalidKey, DatabaseReadOnly, "not_in_the_catalog"},
+		Critical: {NoLeader, DiskReadOnly, DiskFull, TransactionIDExhausted, ReadOnlyDefault, CommitsBlocked},
+		Warning:  {ConfigFileInvalid, DynamicConfigInvalidKey, "not_in_the_catalog"},
 		Info:     {Paused, PendingRestart},
 	} {
 		for _, code := range codes {

@@ -8,7 +8,6 @@ const (
 	EtcdDataLost             Code = "etcd_data_lost"
 	EtcdRolledBack           Code = "etcd_rolled_back"
 	EtcdKeyInvalid           Code = "etcd_key_invalid"
-	EtcdLeaderKeyUnleased    Code = "etcd_leader_key_unleased"
 	StoreSuperseded          Code = "store_superseded"
 	DynamicConfigRejected    Code = "dynamic_config_rejected"
 	DynamicConfigInvalidKey  Code = "dynamic_config_invalid_key"
@@ -30,11 +29,11 @@ func storeCatalog() Catalog {
 			Action: "Check that server's log and network. `pghactl member list` shows which servers respond.",
 		},
 		{
-			Code: EtcdFull, Severity: Critical, Title: "etcd is out of space",
-			Explanation: "etcd raised its `NOSPACE` alarm and rejects writes. The current leader continues, but no " +
-				"failover is possible.",
-			Action: "The embedded etcd normally recovers within a minute. Otherwise see " +
-				"[etcd is full](../how-to/troubleshooting.md#etcd-is-full).",
+			Code: EtcdFull, Severity: Critical, Title: "etcd is full or nearly full",
+			Explanation: "At its quota, etcd raises the `NOSPACE` alarm and rejects writes. The current leader " +
+				"continues, but no failover is possible. `pghactl doctor` warns from 80% of the quota.",
+			Action: "The embedded etcd normally recovers within a minute. Otherwise see [etcd is " +
+				"full](../how-to/troubleshooting.md#etcd-is-full).",
 		},
 		{
 			Code: EtcdDataLost, Severity: Critical, Title: "the consensus store has lost the cluster's keys",
@@ -57,15 +56,11 @@ func storeCatalog() Catalog {
 		},
 		{
 			Code: EtcdKeyInvalid, Severity: Warning, Title: "key in the consensus store is invalid",
-			Explanation: "Something other than an agent wrote one of the cluster's keys. Agents treat it as empty. " +
-				"The severity is critical for the leader key, which then blocks elections.",
-			Action: "The agents normally repair or delete the key. If it remains, delete it with `pghactl store delete`.",
-		},
-		{
-			Code: EtcdLeaderKeyUnleased, Severity: Warning, Title: "deleted a leader key that had no lease",
-			Explanation: "Something other than an agent wrote the leader key. It would never have expired, so an agent " +
-				"deleted it. Writes stop for about one `ttl`.",
-			Action: "Find out what wrote the key. To move the primary, use `pghactl switchover`.",
+			Explanation: "Something other than an agent wrote one of the cluster's keys. Agents treat it as " +
+				"empty. The severity is critical for the leader key, which then blocks elections. A leader key " +
+				"without a lease is deleted, which stops writes for about one `ttl`.",
+			Action: "The agents normally repair or delete the key. If it remains, delete it with `pghactl " +
+				"store delete`.",
 		},
 		{
 			Code: DynamicConfigRejected, Severity: Warning, Title: "dynamic configuration was rejected",
@@ -88,17 +83,15 @@ func storeCatalog() Catalog {
 
 // Codes of problems with the agent itself.
 const (
-	ConfigFileInvalidKey Code = "config_file_invalid_key"
-	ConfigReloadFailed   Code = "config_reload_failed"
+	ConfigFileInvalid    Code = "config_file_invalid"
 	AgentRestartRequired Code = "agent_restart_required"
+	TaskFailed           Code = "task_failed"
 	UnsupportedVersion   Code = "unsupported_version"
 	DecisionBlocked      Code = "decision_blocked"
 	ConfirmedWALDiverged Code = "confirmed_wal_diverged"
-	BootstrapRetried     Code = "bootstrap_retried"
 	JobStalled           Code = "job_stalled"
 	StartupSlow          Code = "startup_slow"
 	RestoreCommandSlow   Code = "restore_command_slow"
-	ScriptSlow           Code = "script_slow"
 	NetworkFenceFailed   Code = "network_fence_failed"
 	FencerOutdated       Code = "fencer_outdated"
 	DuplicateMemberName  Code = "duplicate_member_name"
@@ -107,14 +100,18 @@ const (
 func agentCatalog() Catalog {
 	return Catalog{
 		{
-			Code: ConfigFileInvalidKey, Severity: Warning, Title: "configuration file has an invalid setting",
-			Explanation: "A key is unknown, for example misspelled, or has a value that cannot be used.",
-			Action:      "Correct the file, and run `systemctl reload pgha-agent`, or send the agent `SIGHUP`.",
+			Code: ConfigFileInvalid, Severity: Warning, Title: "could not apply all settings of the configuration file",
+			Explanation: "A key is unknown or has a value that cannot be used. After a failed reload, the " +
+				"previous values remain in effect.",
+			Action: "Correct the file, and run `systemctl reload pgha-agent`, or send the agent `SIGHUP`.",
 		},
 		{
-			Code: ConfigReloadFailed, Severity: Warning, Title: "could not reload the configuration file",
-			Explanation: "The file, or one section of it, could not be applied. The previous values remain in effect.",
-			Action:      "Correct the file, and run `pghactl reload`.",
+			TaskFailed, Warning, "background task of the agent failed",
+			"A task, service or operation inside the agent ended unexpectedly, panicked, or is still " +
+				"running 10 seconds after it was canceled. Tasks and services are started again once they have " +
+				"returned. PostgreSQL and failover are not affected.",
+			"Fix the cause that the summary names, such as a hung disk or network mount. Report a " +
+				"panic as a bug, with the stack trace from the agent's log.",
 		},
 		{
 			Code: AgentRestartRequired, Severity: Info, Title: "agent needs a restart",
@@ -123,10 +120,11 @@ func agentCatalog() Catalog {
 		},
 		{
 			Code: UnsupportedVersion, Severity: Critical, Title: "unsupported program version",
-			Explanation: "A program that the cluster uses is older than pgha supports, so WAL archiving, backups or a " +
-				"failover may fail. For a version that is newer than the tested ones, the severity is warning, and " +
-				"nothing is disabled. See [Supported versions](versions.md).",
-			Action: "Upgrade a program that is too old. For a newer one, upgrade pgha when a release supports it.",
+			Explanation: "A program that the cluster uses is older than pgha supports, so WAL archiving, backups " +
+				"or a failover may fail. The severity is warning for a version that is newer than the tested ones, " +
+				"and for an etcd with a known lease bug. See [Supported versions](versions.md).",
+			Action: "Upgrade a program that is too old. For a newer one, upgrade pgha when a release " +
+				"supports it.",
 		},
 		{
 			Code: DecisionBlocked, Severity: Warning, Title: "agent cannot proceed normally",
@@ -140,12 +138,6 @@ func agentCatalog() Catalog {
 				"member has that WAL, which may contain acknowledged commits. It stays stopped, and its data is kept.",
 			Action: "Check the leader's disk. Start a copy of this member's data directory elsewhere, and export the " +
 				"missing rows. Then run `pghactl reinit NAME`.",
-		},
-		{
-			Code: BootstrapRetried, Severity: Warning, Title: "bootstrap has failed and runs again",
-			Explanation: "The last attempt to create the cluster failed. The summary has its error, which the current " +
-				"attempt will probably repeat.",
-			Action: "Fix the cause, for example the recovery target of a custom bootstrap.",
 		},
 		{
 			Code: JobStalled, Severity: Warning, Title: "job shows no progress",
@@ -163,12 +155,6 @@ func agentCatalog() Catalog {
 			Explanation: "Replay has waited for `restore_command` for over a minute, or the agent interrupted the command " +
 				"so that the standby could stream or be promoted.",
 			Action: "Check the command and the WAL archive.",
-		},
-		{
-			Code: ScriptSlow, Severity: Warning, Title: "script is not returning",
-			Explanation: "A callback, `pre_promote` or `before_stop` script delays what comes after it. It is killed " +
-				"when it times out.",
-			Action: "Check the script.",
 		},
 		{
 			Code: NetworkFenceFailed, Severity: Warning, Title: "could not set up the network fence",
@@ -196,8 +182,8 @@ const (
 	PostgresRestarted            Code = "postgres_restarted"
 	PostgresControlledExternally Code = "postgres_controlled_externally"
 	RequestFailed                Code = "request_failed"
-	CallbackFailed               Code = "callback_failed"
-	ClockStepped                 Code = "clock_stepped"
+	ScriptFailed                 Code = "script_failed"
+	ClockUnsynchronized          Code = "clock_unsynchronized"
 )
 
 func eventCatalog() Catalog {
@@ -219,20 +205,22 @@ func eventCatalog() Catalog {
 		{
 			Code: RequestFailed, Severity: Warning, Title: "could not carry out a request",
 			Explanation: "A switchover, restart, reinitialization or conversion to a standby cluster was refused, " +
-				"skipped or failed. Shown for ten minutes.",
-			Action: "Fix the cause that the summary names, and repeat the request.",
+				"skipped or failed, which is shown for ten minutes. A refused `pgha.restore` changes no data.",
+			Action: "Fix the cause that the summary names, and repeat the request. `pgha.restore` needs a " +
+				"new `id`.",
 		},
 		{
-			Code: CallbackFailed, Severity: Warning, Title: "callback failed",
-			Explanation: "A script in `postgresql.callbacks` failed or timed out. It is not retried. Shown for ten " +
-				"minutes.",
+			Code: ScriptFailed, Severity: Warning, Title: "script failed or is not returning",
+			Explanation: "A callback, `pre_promote` or `before_stop` script delays what comes after it, until it " +
+				"times out. A failed callback is not retried, and is shown for ten minutes.",
 			Action: "Fix the script, and check whether its work, such as moving an address, must be done " +
 				"manually.",
 		},
 		{
-			Code: ClockStepped, Severity: Info, Title: "system clock was stepped",
-			Explanation: "Leases do not depend on the wall clock, but schedules and log timestamps do. Shown for ten " +
-				"minutes.",
+			Code: ClockUnsynchronized, Severity: Info, Title: "system clock was stepped or is wrong",
+			Explanation: "Leases do not depend on the time of day, but schedules, recovery targets and " +
+				"certificates do. A step is shown for ten minutes. `pghactl doctor` warns of an offset of more " +
+				"than one second.",
 			Action: "Check the host's time synchronization.",
 		},
 	}

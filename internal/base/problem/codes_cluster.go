@@ -88,8 +88,9 @@ func leadershipCatalog() Catalog {
 		},
 		{
 			Code: BootstrapFailed, Severity: Warning, Title: "could not bootstrap the cluster",
-			Explanation: "This member's `bootstrap` section cannot be used: `initdb` rejects its options, the " +
-				"bootstrap method cannot run, or the source of a standby cluster cannot be cloned.",
+			Explanation: "The last attempt to create the cluster failed, or this member's `bootstrap` section " +
+				"cannot be used: `initdb` rejects its options, the method cannot run, or the source cannot be " +
+				"cloned.",
 			Action: "Fix the cause that the summary names, and reload the agent.",
 		},
 	}

@@ -3,14 +3,13 @@ package problem
 // Codes of problems with writes, disks and the WAL archive.
 const (
 	DiskFull               Code = "disk_full"
+	DiskSpaceLow           Code = "disk_space_low"
 	DiskReadOnly           Code = "disk_read_only"
 	TransactionIDExhausted Code = "transaction_id_exhausted"
 	WraparoundNear         Code = "wraparound_near"
-	PrimaryReadOnly        Code = "primary_read_only"
-	DatabaseReadOnly       Code = "database_read_only"
+	ReadOnlyDefault        Code = "read_only_default"
 	SubscriptionAsync      Code = "subscription_async"
 	CloneNoSpace           Code = "clone_no_space"
-	CloneMethodUnavailable Code = "clone_method_unavailable"
 	CloneBlocked           Code = "clone_blocked"
 	TablespaceInDataDir    Code = "tablespace_in_data_dir"
 	OrphanedFiles          Code = "orphaned_files"
@@ -23,6 +22,14 @@ const (
 
 func storageCatalog() Catalog {
 	return Catalog{
+		{
+			DiskSpaceLow, Critical, "disk is filling up",
+			"`pghactl doctor` and notifications warn of a volume that is 70% full; from 85%, it is " +
+				"critical. `pghactl list` shows a primary that has less than 5% free (at least 64 MiB, at most 10 " +
+				"GiB) and cannot hand over to a standby with clearly more. PostgreSQL shuts down when the volume " +
+				"is full.",
+			"Enlarge the volume or free space. Never delete files in `pg_wal`.",
+		},
 		{
 			Code: DiskFull, Severity: Critical, Title: "disk is full",
 			Explanation: "A file system of the server has less than 16 MiB, or no inodes, left. PostgreSQL shuts down " +
@@ -49,16 +56,11 @@ func storageCatalog() Catalog {
 				"run `vacuumdb --all` on the primary.",
 		},
 		{
-			Code: PrimaryReadOnly, Severity: Critical, Title: "the primary is read-only",
-			Explanation: "`default_transaction_read_only` is on for the whole server, so writes fail unless a client " +
-				"overrides it.",
-			Action: "Remove it from `postgresql.parameters`, or run `ALTER SYSTEM RESET " +
-				"default_transaction_read_only`.",
-		},
-		{
-			Code: DatabaseReadOnly, Severity: Warning, Title: "database is read-only",
-			Explanation: "`default_transaction_read_only` is on for some databases.",
-			Action:      "If that is not intended, run `ALTER DATABASE name RESET default_transaction_read_only`.",
+			Code: ReadOnlyDefault, Severity: Critical, Title: "transactions are read-only by default",
+			Explanation: "`default_transaction_read_only` is on, so writes fail unless a client overrides it. The " +
+				"severity is warning if it is on only for some databases.",
+			Action: "Remove it from `postgresql.parameters`, or reset it with `ALTER SYSTEM` or `ALTER " +
+				"DATABASE`.",
 		},
 		{
 			Code: SubscriptionAsync, Severity: Warning, Title: "subscription does not wait for the standbys",
@@ -71,11 +73,6 @@ func storageCatalog() Catalog {
 			Explanation: "The member needs to be cloned, but the base backup does not fit beside the old data, which " +
 				"pgha may not delete.",
 			Action: "Free some space or enlarge the volume. The clone then starts automatically.",
-		},
-		{
-			Code: CloneMethodUnavailable, Severity: Warning, Title: "no method can clone this member",
-			Explanation: "None of the programs in `create_replica_methods` can run, so a reinitialization would fail.",
-			Action:      "Install the missing program, or add `basebackup` to the list.",
 		},
 		{
 			Code: CloneBlocked, Severity: Warning, Title: "a clone would fail",
@@ -108,9 +105,12 @@ func archiveCatalog() Catalog {
 		},
 		{
 			Code: ArchiveGap, Severity: Critical, Title: "the WAL archive has a gap",
-			Explanation: "WAL of a former primary could not be archived before it was discarded, or the repository of a " +
-				"hand-written pgBackRest command lacks segments. Recovery from an older base backup stops at the gap.",
-			Action: "Take a new base backup. On a former primary, the problem is shown until the agent restarts.",
+			Explanation: "Recovery from an older base backup stops at the gap. The repository has lost a file, a " +
+				"former primary could not archive its WAL, or unarchived WAL was dropped because the volume was " +
+				"nearly full.",
+			Action: "Fix archiving and take a full backup, unless `pgha.backup` has started one. After a " +
+				"lost history file, run `pghactl switchover` first. A former primary shows the problem until its " +
+				"agent restarts.",
 		},
 		{
 			Code: ArchiveGapPossible, Severity: Warning, Title: "the WAL archive may have a gap",
@@ -136,8 +136,7 @@ func archiveCatalog() Catalog {
 
 // Codes of problems with PostgreSQL's settings and roles.
 const (
-	ParameterOverridden Code = "parameter_overridden"
-	SettingHidden       Code = "setting_hidden"
+	SettingOverridden   Code = "setting_overridden"
 	ParameterRejected   Code = "parameter_rejected"
 	CertificateInvalid  Code = "certificate_invalid"
 	AddressNotListening Code = "address_not_listening"
@@ -151,16 +150,11 @@ const (
 func settingsCatalog() Catalog {
 	return Catalog{
 		{
-			Code: ParameterOverridden, Severity: Warning, Title: "PostgreSQL parameter is overridden",
+			Code: SettingOverridden, Severity: Warning, Title: "setting is overridden",
 			Explanation: "The value in effect is not the configured one, because of `ALTER SYSTEM`, `ALTER ROLE`, " +
-				"`ALTER DATABASE`, a command line or another file.",
+				"`ALTER DATABASE`, a command line or another file. For a value in the member's own file or " +
+				"environment, the severity is info, except for `pg_hba` and `pg_ident`.",
 			Action: "Remove one of the two values. The remedy gives the command.",
-		},
-		{
-			Code: SettingHidden, Severity: Warning, Title: "a member's configuration hides a cluster setting",
-			Explanation: "The member's file or environment has another value for a setting under `postgresql`, and takes " +
-				"precedence. The severity is info, except for `pg_hba` and `pg_ident`.",
-			Action: "Unless the member needs its own value, remove it there and run `pghactl reload`.",
 		},
 		{
 			Code: ParameterRejected, Severity: Warning, Title: "PostgreSQL rejected a parameter",

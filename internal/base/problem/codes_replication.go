@@ -126,10 +126,12 @@ func slotCatalog() Catalog {
 		},
 		{
 			Code: SlotRetainsWAL, Severity: Warning, Title: "replication slot retains WAL",
-			Explanation: "The slot of a subscriber or backup tool is inactive and retains more than 1 GiB of WAL, or it " +
-				"retains much WAL for the size of the volume. pgha releases only a standby's copy of such a slot. For " +
-				"other slots, the problem becomes critical when they retain more WAL than still fits on the volume.",
-			Action: "Start the consumer, set `max_slot_wal_keep_size`, or drop the slot with `pg_drop_replication_slot()`.",
+			Explanation: "The slot of a subscriber or backup tool is inactive and retains more than 1 GiB of WAL, " +
+				"or it retains much WAL for the size of the volume. pgha releases only a standby's copy of such a " +
+				"slot. For other slots, the problem becomes critical when they retain more WAL than still fits on " +
+				"the volume. `pghactl doctor` reports every unused slot.",
+			Action: "Start the consumer, set `max_slot_wal_keep_size`, or drop the slot with " +
+				"`pg_drop_replication_slot()`.",
 		},
 		{
 			Code: SlotReleased, Severity: Warning, Title: "released retained WAL to protect the volume",

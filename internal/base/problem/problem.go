@@ -54,6 +54,8 @@ type Problem struct {
 	Severity Severity `json:"severity"`
 	// Program is the program that an UnsupportedVersion concerns.
 	Program string `json:"program,omitempty"`
+	// Setting is the key of the dynamic configuration that the problem concerns, if any.
+	Setting string `json:"setting,omitempty"`
 	// Service is the service that the problem concerns, if any.
 	Service Service `json:"service,omitempty"`
 	// Peer is the other host that the problem concerns, if any: a member's name, or its address.

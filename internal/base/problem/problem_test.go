@@ -6,7 +6,7 @@ import (
 )
 
 func TestWithField_DoesNotChangeOriginal(t *testing.T) {
-	first := New(ServiceFailed, "service %s failed", "a").WithField("attempts", 1)
+	first := New(TaskFailed, "service %s failed", "a").WithField("attempts", 1)
 	second := first.WithField("attempts", 2)
 	if first.Fields["attempts"] != 1 || second.Fields["attempts"] != 2 {
 		t.Errorf("got fields %v and %v, want 1 and 2 attempts", first.Fields, second.Fields)

@@ -100,10 +100,10 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 func problemCodes() problem.Catalog {
 	return slices.Concat(
 		problem.Builtin(),
-		backlog.Codes(), backup.Codes(), certrenewal.Codes(), declaration.Codes(), diskspace.Codes(),
-		doctor.Codes(), exposure.Codes(), job.Codes(), kube.Codes(), majorupgrade.Codes(),
+		backup.Codes(), certrenewal.Codes(), declaration.Codes(),
+		doctor.Codes(), exposure.Codes(), kube.Codes(), majorupgrade.Codes(),
 		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
-		reminder.Codes(), restore.Codes(), rolling.Codes(), standby.Codes(), damage.Codes(), services.Codes(),
+		rolling.Codes(), standby.Codes(), damage.Codes(), services.Codes(),
 		tokenrotation.Codes(),
 	)
 }

@@ -251,9 +251,8 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 // isAdvice reports whether p describes a lasting choice and not the present state, so that each list would repeat it.
 func isAdvice(p cluster.Problem) bool {
 	return p.Severity == problem.Info && slices.Contains([]problem.Code{
-		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.FencerLowPriority,
-		doctor.NetworkFenceOff,
-		doctor.AgentLowPriority, problem.OrphanedFiles,
+		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.LowPriority,
+		doctor.NetworkFenceOff, problem.OrphanedFiles,
 	}, p.Code)
 }
 

@@ -4,22 +4,27 @@ import "github.com/pgha/pgha/internal/base/problem"
 
 // Codes of the problems that this package reports.
 const (
-	BackupFailed               problem.Code = "backup_failed"
-	BackupJobPostponed         problem.Code = "backup_job_postponed"
-	BackupToolMissing          problem.Code = "backup_tool_missing"
-	BackupRestartRequired      problem.Code = "backup_restart_required"
-	BackupRepositoryUnwritable problem.Code = "backup_repository_unwritable"
-	BackupRepositoryUnusable   problem.Code = "backup_repository_unusable"
-	BackupRepositoryNotShared  problem.Code = "backup_repository_not_shared"
-	BackupWindowBroken         problem.Code = "backup_window_broken"
-	BackupWindowUnknown        problem.Code = "backup_window_unknown"
-	BackupExpiryFailed         problem.Code = "backup_expiry_failed"
-	BackupSettingsUnsaved      problem.Code = "backup_settings_unsaved"
+	BackupFailed              problem.Code = "backup_failed"
+	BackupNeeded              problem.Code = "backup_needed"
+	BackupJobPostponed        problem.Code = "backup_job_postponed"
+	BackupToolMissing         problem.Code = "backup_tool_missing"
+	BackupRestartRequired     problem.Code = "backup_restart_required"
+	BackupRepositoryUnusable  problem.Code = "backup_repository_unusable"
+	BackupRepositoryNotShared problem.Code = "backup_repository_not_shared"
+	BackupExpiryFailed        problem.Code = "backup_expiry_failed"
+	BackupSettingsUnsaved     problem.Code = "backup_settings_unsaved"
 )
 
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
+		Code: BackupNeeded, Severity: problem.Warning, Title: "no recent backup",
+		Explanation: "No backup has followed a point-in-time recovery, so pgBackRest may restore one of the " +
+			"discarded history, from which PostgreSQL does not start. `pghactl doctor` also reports eight days " +
+			"without a backup.",
+		Action: "Take a full backup. With `pgha.backup`, run `pghactl backup now`, and check the " +
+			"schedule.",
+	}, {
 		Code: BackupFailed, Severity: problem.Warning, Title: "backup job failed",
 		Explanation: "The last backup, dump or test restore failed. Earlier backups and WAL archiving are not affected.",
 		Action: "Fix the cause in the summary. `pghactl backup list` shows the next attempt, and `pghactl backup now` " +
@@ -36,26 +41,22 @@ func Codes() problem.Catalog {
 		Action: "Fix the cause in the summary. Until then, keep the output of `pghactl show-config`.",
 	}, {
 		Code: BackupToolMissing, Severity: problem.Critical, Title: "backup tool is not installed",
-		Explanation: "`pgha.backup` names a tool that this member lacks. While the member is the leader, no WAL is " +
-			"archived and `pg_wal` grows.",
-		Action: "Install the tool in a directory in the agent's `PATH`. The problem clears within seconds.",
+		Explanation: "`pgha.backup` needs a tool that this member lacks. While the member is the leader, no " +
+			"WAL is archived and `pg_wal` grows. Without `pgha-dump`, only dumps fail, and the severity is " +
+			"warning.",
+		Action: "Install the tool in a directory in the agent's `PATH`. The problem clears within a " +
+			"minute.",
 	}, {
 		Code: BackupRestartRequired, Severity: problem.Warning, Title: "backups wait for a restart of PostgreSQL",
 		Explanation: "`pgha.backup` was added to a running cluster, and `archive_mode` changes only at a restart.",
 		Action:      "Run `pghactl restart --pending`. The first backup then starts automatically.",
 	}, {
-		Code: BackupRepositoryUnwritable, Severity: problem.Warning, Title: "backup repository is not writable",
-		Explanation: "Every member that may become the leader tests its write access when its agent starts and when " +
-			"`pgha.backup` changes, and the leader also while archiving fails. This member failed the test, and repeats " +
-			"it every few seconds. The leader attempts backups regardless.",
-		Action: "If the repository is full, enlarge it or lower the retention. Otherwise check the location, the " +
-			"credentials in the agent's environment, and the permissions of the directory or bucket.",
-	}, {
-		Code: BackupRepositoryUnusable, Severity: problem.Warning, Title: "backup repository cannot be used",
-		Explanation: "The leader could not initialize or list a repository, so it starts no backups. A repository " +
-			"that had backups and is empty now is not initialized again, because it may not be mounted.",
-		Action: "Fix the cause in the summary. If you have emptied the repository, run `pghactl backup adopt`. If it " +
-			"belongs to another database system, choose another location or stanza.",
+		Code: BackupRepositoryUnusable, Severity: problem.Warning, Title: "could not access the backup repository",
+		Explanation: "This member could not initialize, list or write to a repository or the destination of " +
+			"dumps, and retries. pgha does not restore from a repository whose WAL it cannot list. One that " +
+			"had backups and is empty now is not initialized again, because it may not be mounted.",
+		Action: "Check the location, its free space and permissions, and the credentials in the agent's " +
+			"environment. If you have emptied the repository, run `pghactl backup adopt`.",
 	}, {
 		Code: BackupRepositoryNotShared, Severity: problem.Warning, Title: "backup repository is not shared",
 		Explanation: "This member finds other files in the repository than the leader does, because the storage " +
@@ -63,21 +64,9 @@ func Codes() problem.Catalog {
 			"continue the archive.",
 		Action: "Mount the same network storage at that path on every member, or name a bucket in `pgha.backup`.",
 	}, {
-		Code: BackupWindowBroken, Severity: problem.Critical, Title: "WAL archive has a gap after the last backup",
-		Explanation: "A WAL segment is missing from the repository. Commits after it cannot be restored until a " +
-			"new backup is complete. The same applies if the history file of the current timeline is lost.",
-		Action: "After a lost segment, the leader starts a full backup automatically; find out what removed it. After a lost " +
-			"history file, run `pghactl switchover` and `pghactl backup now`.",
-	}, {
-		Code: BackupWindowUnknown, Severity: problem.Warning, Title: "archived WAL cannot be listed",
-		Explanation: "The leader can list the backups of a repository, but not its WAL. Archiving and backups continue. " +
-			"Gaps are not detected, and pgha does not restore from this repository.",
-		Action: "Fix the cause in the summary. If it began with a new version of the backup tool, upgrade pgha, and " +
-			"meanwhile restore with the tool itself.",
-	}, {
 		Code: BackupExpiryFailed, Severity: problem.Warning, Title: "expired backups were not removed",
-		Explanation: "The retention could not be applied after a backup or a change, so the repository keeps growing.",
-		Action: "Allow the backup tool to delete files, or delete the unreadable backup that the message names. " +
-			"The problem clears after this member's next backup.",
+		Explanation: "Old backups or dumps could not be deleted, so their storage keeps growing.",
+		Action: "Allow deletions there, or delete the unreadable backup that the message names. The " +
+			"problem clears after this member's next backup or dump.",
 	}}
 }

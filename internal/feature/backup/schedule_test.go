@@ -343,7 +343,7 @@ func TestSchedule_FullBackupAfterGapOrRequest(t *testing.T) {
 		w.after(2*time.Minute, "full a 00:00")
 		w.with(func() { w.archive(1) })
 		w.after(time.Minute, "full a 00:02")
-		w.wantProblems("backup_window_broken")
+		w.wantProblems("archive_gap")
 		if err := b.RequestFull(t.Context(), "restored"); err != nil { // while that backup is running
 			t.Fatal(err)
 		}
@@ -462,7 +462,7 @@ func TestSchedule_WaitsForGateButNotForWriteTest(t *testing.T) {
 		w.after(2 * time.Minute)
 		w.with(func() { w.gate = nil })
 		w.after(time.Minute, "full a 00:02")
-		w.wantProblems("backup_repository_unwritable")
+		w.wantProblems("backup_repository_unusable")
 		w.with(func() { w.probe = nil })
 		w.after(time.Minute)
 		w.wantProblems("")
@@ -475,7 +475,7 @@ func TestSchedule_ContinuesWithUnlistedWAL(t *testing.T) {
 		w.list = repo.ErrUnlistedWAL
 		w.start("a")
 		w.after(90*time.Minute, "full a 00:00", "diff a 01:00")
-		w.wantProblems("backup_window_unknown")
+		w.wantProblems("backup_repository_unusable")
 		w.with(func() { w.list = nil })
 		w.after(2 * time.Minute)
 		w.wantProblems("")

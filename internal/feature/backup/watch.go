@@ -107,7 +107,7 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 		err = fmt.Errorf("no response within %s", probeTimeout)
 	}
 	if err != nil {
-		return []problem.Problem{Codes().New(BackupRepositoryUnwritable,
+		return []problem.Problem{Codes().New(BackupRepositoryUnusable,
 			"this member cannot write to the backup repository: %v", err).
 			WithRemedy("if it is full, enlarge it or lower the retention in pgha.backup; otherwise check the " +
 				"location, and this member's credentials and permissions")}
@@ -269,7 +269,7 @@ func (m *Manager) inspect(
 			if len(c.Backups) == 0 {
 				status.needs[name] = reasonEmpty
 			}
-			problems = append(problems, Codes().New(BackupWindowUnknown,
+			problems = append(problems, Codes().New(BackupRepositoryUnusable,
 				"the recovery window of %s is unknown: %v", name, err).
 				WithRemedy("check the repository, and that pgha supports this version of %s", tool.Name()))
 			continue
@@ -292,7 +292,7 @@ func (m *Manager) ensureHistory(name string, c repo.Catalog, tl election.Timelin
 		return nil
 	}
 	if err := m.opt.QueueHistory(tl); err != nil {
-		return []problem.Problem{Codes().New(BackupWindowBroken, "%s cannot be restored: %v", name, err).
+		return []problem.Problem{problem.New(problem.ArchiveGap, "%s cannot be restored: %v", name, err).
 			WithRemedy("run pghactl switchover, which begins a new timeline, and then pghactl backup now")}
 	}
 	return nil
@@ -318,7 +318,7 @@ func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl e
 	if len(w.Gaps) == 0 || !w.NeedsBackup() {
 		return nil
 	}
-	return []problem.Problem{Codes().New(BackupWindowBroken,
+	return []problem.Problem{problem.New(problem.ArchiveGap,
 		"%s lacks WAL segment %s, so nothing after it can be restored", name, w.Gaps[len(w.Gaps)-1].FirstMissing).
 		WithRemedy("wait for the full backup that the leader takes; see pghactl backup list")}
 }

@@ -5,21 +5,17 @@ import "github.com/pgha/pgha/internal/base/problem"
 // Codes of the problems that this package reports.
 const (
 	CertificateExpiring problem.Code = "certificate_expiring"
-	CertificateExpired  problem.Code = "certificate_expired"
 	TLSReloadFailed     problem.Code = "tls_reload_failed"
 )
 
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: CertificateExpiring, Severity: problem.Warning, Title: "the member's certificate expires soon",
-		Explanation: "The certificate in `pgha.tls.cert_file`, or one of its issuers, expires within 14 days. " +
-			"Certificates that are issued from a cluster secret are renewed before that.",
-		Action: "Replace the files. The member loads them within seconds and needs no restart.",
-	}, {
-		Code: CertificateExpired, Severity: problem.Critical, Title: "the member's certificate has expired",
-		Explanation: "Other members, the embedded etcd and verifying clients refuse new connections with this member. " +
-			"Open connections continue. A primary that can no longer renew its lease stops accepting writes.",
+		Code: CertificateExpiring, Severity: problem.Warning, Title: "certificate expires soon or has expired",
+		Explanation: "A certificate, or one of its issuers, expires within 14 days. Those that are issued " +
+			"from a cluster secret are renewed before that. After the expiry, the severity is critical: new " +
+			"connections with this member are refused, and a primary that cannot renew its lease stops " +
+			"accepting writes.",
 		Action: "Replace the files. The member loads them within seconds and needs no restart.",
 	}, {
 		Code: TLSReloadFailed, Severity: problem.Warning, Title: "could not reload the TLS certificate",

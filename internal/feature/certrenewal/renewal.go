@@ -91,7 +91,8 @@ func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Prob
 	switch left := s.NotAfter.Sub(now); {
 	case left < 0:
 		found = append(found,
-			Codes().New(CertificateExpired, "the TLS certificate expired at %s", at).WithRemedy(renew))
+			Codes().New(CertificateExpiring, "the TLS certificate expired at %s", at).
+				WithSeverity(problem.Critical).WithRemedy(renew))
 	case left < pki.ExpiryWarning:
 		found = append(found,
 			Codes().New(CertificateExpiring, "the TLS certificate expires at %s", at).WithRemedy(renew))

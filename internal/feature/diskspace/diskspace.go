@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
@@ -141,7 +142,7 @@ func (g *guard) check(ctx context.Context, env feature.Env, usage *restapi.Usage
 		return
 	}
 	// The summary omits the free space, so that it stays the same problem while the volume fills.
-	env.Problems.Set(source, Codes().New(PrimaryDiskLow, "the %s volume has less than %s free, and this member "+
+	env.Problems.Set(source, problem.New(problem.DiskSpaceLow, "the %s volume has less than %s free, and this member "+
 		"stays the primary because %s", low.Name, humanize.IBytes(uint64(reserve(low))), g.reason).
 		WithRemedy("enlarge the volume or free space, but delete nothing in pg_wal").
 		WithField("free_bytes", float64(low.FreeBytes)).WithField("size_bytes", float64(low.SizeBytes)))

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/certrenewal"
 )
 
@@ -52,8 +53,9 @@ func (e *examination) checkClocks(responses []Response) {
 			direction = "behind"
 		}
 		e.add(r.member,
-			Codes().New(ClockOffset, "its clock is %s %s the other hosts",
+			problem.New(problem.ClockUnsynchronized, "its clock is %s %s the other hosts",
 				offset.Abs().Round(100*time.Millisecond), direction).
+				WithSeverity(problem.Warning).
 				WithRemedy("on its host, run timedatectl set-ntp true").WithField("offset_seconds", offset.Seconds()))
 	}
 }
@@ -64,8 +66,9 @@ func (v Volume) Problem() (p problem.Problem, found bool) {
 	if v.SizeBytes <= 0 || used < diskWarning {
 		return p, false
 	}
-	p = Codes().New(DiskSpaceLow, "the volume of %s is %.0f%% full: %s of %s are free",
+	p = problem.New(problem.DiskSpaceLow, "the volume of %s is %.0f%% full: %s of %s are free",
 		v.Path, 100*used, humanize.IBytes(uint64(v.FreeBytes)), humanize.IBytes(uint64(v.SizeBytes))).
+		WithSeverity(problem.Warning).
 		WithRemedy(
 			"enlarge the volume, or find what uses it with du -xh --max-depth=2 %s; never delete files in pg_wal",
 			v.Path,
@@ -88,8 +91,9 @@ func (e *examination) checkHost(f *Facts) {
 		p := certrenewal.Codes().New(certrenewal.CertificateExpiring, "the certificate %s (%s) expires on %s",
 			c.Path, c.Setting, date)
 		if left <= 0 {
-			p = certrenewal.Codes().New(certrenewal.CertificateExpired, "the certificate %s (%s) expired on %s",
-				c.Path, c.Setting, date)
+			p = certrenewal.Codes().New(certrenewal.CertificateExpiring, "the certificate %s (%s) expired on %s",
+				c.Path, c.Setting, date).
+				WithSeverity(problem.Critical)
 		}
 		if left < certificateNotice {
 			e.add(f.Member, p.WithRemedy("replace the file, and run pghactl reload %s %s", e.scope, f.Member).
@@ -120,12 +124,12 @@ func (e *examination) checkFencer(f *Facts) {
 	}
 	if f.Fencer.Priority == "normal" {
 		e.add(f.Member,
-			Codes().New(FencerLowPriority,
+			Codes().New(LowPriority,
 				"its fencer runs at normal priority, so an overloaded host can delay fencing").
 				WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does with AmbientCapabilities"))
 	}
 	if f.Fencer.AgentLowPriority {
-		e.add(f.Member, Codes().New(AgentLowPriority, "its agent has no precedence over PostgreSQL for the CPU").
+		e.add(f.Member, Codes().New(LowPriority, "its agent has no precedence over PostgreSQL for the CPU").
 			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does, and set no nice value"))
 	}
 	if f.Fencer.NetworkFence == "off" {
@@ -159,7 +163,7 @@ func (e *examination) checkSlots(f *Facts) {
 		if s.RestartLSN != 0 {
 			retained = election.Behind(v.Local.LSN, s.RestartLSN)
 		}
-		p := Codes().New(SlotUnused, "replication slot %s has no consumer and retains %s of WAL",
+		p := problem.New(problem.SlotRetainsWAL, "replication slot %s has no consumer and retains %s of WAL",
 			s.Name, humanize.IBytes(retained)).
 			WithRemedy("start its consumer, or run on that member: SELECT pg_drop_replication_slot('%s')", s.Name)
 		if slices.Contains(v.Local.SlotsCreated, s.Name) {
@@ -205,7 +209,7 @@ func (e *examination) checkPostgres(member string, p *Postgres) {
 	}
 	if len(p.MissingLibraries) > 0 {
 		e.add(member,
-			Codes().New(LibraryMissing, "libraries are in use, but not installed on this host: %s",
+			Codes().New(ExtensionMissing, "libraries are in use, but not installed on this host: %s",
 				summarize(p.MissingLibraries)).
 				WithRemedy("install their packages on this host; on a member that has them, dpkg -S or rpm -qf names the package"))
 	}
@@ -263,10 +267,10 @@ func (e *examination) checkBackups() {
 		return
 	}
 	if age := f.FinishedAt.Sub(b.LastBackup); age > maxBackupAge {
-		p := Codes().New(BackupStale, "pgha has no record of a completed backup")
+		p := backup.Codes().New(backup.BackupNeeded, "pgha has no record of a completed backup")
 		if !b.LastBackup.IsZero() {
-			p = Codes().New(BackupStale, "the newest backup is %d days old", age/day).WithField("age_seconds",
-				age.Round(time.Second).Seconds())
+			p = backup.Codes().New(backup.BackupNeeded, "the newest backup is %d days old", age/day).
+				WithField("age_seconds", age.Round(time.Second).Seconds())
 		}
 		e.add("", p.WithRemedy("pghactl backup now %s", e.scope))
 	}

@@ -77,7 +77,7 @@ func TestExamine_ClockOffsets(t *testing.T) {
 				Facts: &Facts{Member: member, StartedAt: arrived.Add(offset), FinishedAt: arrived.Add(offset)},
 			})
 		}
-		if got := membersWith(Examine(new(cluster.View), responses), ClockOffset); !slices.Equal(got, c.want) {
+		if got := membersWith(Examine(new(cluster.View), responses), problem.ClockUnsynchronized); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}

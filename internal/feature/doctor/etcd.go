@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/feature/exposure"
 )
@@ -121,7 +122,8 @@ func (e *examination) checkEtcd() {
 	for _, m := range members {
 		if stale, why := etcd.KnownStaleLessor(m.Version); stale && !slices.Contains(versions, m.Version) {
 			versions = append(versions, m.Version)
-			e.add("", Codes().New(EtcdVersionUnsafe, "%s", why).
+			e.add("", problem.New(problem.UnsupportedVersion, "%s", why).
+				WithSeverity(problem.Warning).
 				WithRemedy("upgrade one etcd member at a time"))
 		}
 		e.checkEtcdMember(m)
@@ -140,17 +142,20 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 				WithField("fsync_p99_seconds", m.FsyncP99Seconds))
 	}
 	if m.QuotaBytes > 0 && float64(m.SizeBytes) >= quotaWarning*float64(m.QuotaBytes) {
-		e.add("", Codes().New(EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
+		e.add("", problem.New(problem.EtcdFull, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
 			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
+			WithSeverity(problem.Warning).
 			WithRemedy(`see "etcd is full" in docs/how-to/troubleshooting.md`).
 			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
-	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool { return f.Code == exposure.EtcdOpen })
+	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool {
+		return f.Code == exposure.EtcdOpen && f.Member != ""
+	})
 	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
-		e.add("",
-			Codes().New(EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
-				WithRemedy("enable etcd's authentication, or start it with --client-cert-auth"))
+		e.add("", exposure.Codes().New(exposure.EtcdOpen,
+			"etcd at %s accepts clients without a password or certificate", m.Address).
+			WithRemedy("enable etcd's authentication, or start it with --client-cert-auth"))
 	}
 }
 

@@ -101,7 +101,7 @@ func (f *Facts) leads() bool { return f.View != nil && f.View.LeaderLease.Held()
 func (e *examination) checkResponses(responses []Response) {
 	for _, r := range responses {
 		if r.Facts == nil {
-			p := Codes().New(MemberNotChecked, "could not check this member: %s", r.Error).About(problem.Agent, r.Member).
+			p := Codes().New(CheckFailed, "could not check this member: %s", r.Error).About(problem.Agent, r.Member).
 				WithRemedy("%s", cmp.Or(r.Hint, "check its agent with pghactl why "+e.scope+" "+r.Member))
 			if len(e.members) == 0 {
 				p.Severity = problem.Critical

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
@@ -25,8 +26,9 @@ func (e *examination) checkSizes(f *Facts) {
 	if f.MemoryBytes < largeHost || f.Postgres.Sizes["shared_buffers"] != stockSharedBuffers {
 		return
 	}
-	p := Codes().New(StockSettings, "shared_buffers is PostgreSQL's default of %s on a host with %s of memory",
+	p := Codes().New(BelowDefaults, "shared_buffers is PostgreSQL's default of %s on a host with %s of memory",
 		stockSharedBuffers, humanize.IBytes(uint64(f.MemoryBytes))).
+		WithSeverity(problem.Warning).
 		WithRemedy("for the defaults of new clusters, run pghactl edit-config %s -s pgha.tune=true -p wal_level=%s "+
 			"and pghactl restart %[1]s --rolling --pending", e.scope, tuning.WALLevel)
 	if f.Tune {

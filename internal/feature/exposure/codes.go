@@ -6,7 +6,6 @@ import "github.com/pgha/pgha/internal/base/problem"
 const (
 	RESTAPIOpen               problem.Code = "rest_api_open"
 	EtcdOpen                  problem.Code = "etcd_open"
-	MemberCredentialsMissing  problem.Code = "member_credentials_missing"
 	RevocationListMissing     problem.Code = "revocation_list_missing"
 	MemberCredentialsRejected problem.Code = "member_credentials_rejected"
 )
@@ -14,24 +13,20 @@ const (
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: RESTAPIOpen, Severity: problem.Warning, Title: "REST API accepts changes without credentials",
-		Explanation: "Every client that reaches the REST API can restart PostgreSQL, move the primary and change the " +
-			"cluster settings, and through them run commands as the user `postgres`. This is Patroni's default. " +
-			"The severity is info if the API listens only on a loopback address.",
+		Code: RESTAPIOpen, Severity: problem.Warning, Title: "REST API accepts requests without credentials",
+		Explanation: "Every client that reaches the REST API can restart PostgreSQL, move the primary and " +
+			"change the cluster settings, and through them run commands as the user `postgres`. This is " +
+			"Patroni's default. The severity is info if the API listens only on a loopback address. With only " +
+			"an allowlist and no shared password, clients can still forge heartbeats.",
 		Action: "Set `restapi.authentication` on all members and reload them, or enable `pgha.tls`.",
 	}, {
 		Code: EtcdOpen, Severity: problem.Warning, Title: "the consensus store accepts clients without credentials",
-		Explanation: "The agent uses etcd or ZooKeeper without a password or a client certificate, so other " +
-			"clients can too. They can change the cluster settings, and through them run commands as the user " +
-			"`postgres`. The severity is info if the store is used only through loopback addresses.",
-		Action: "For the embedded etcd, enable `pgha.tls`. For your own, enable its authentication and set " +
-			"`etcd3.username` and `etcd3.password`, or `etcd3.cert` and `etcd3.key`. For ZooKeeper, set " +
+		Explanation: "etcd or ZooKeeper requires neither a password nor a client certificate. Any client can " +
+			"change the cluster settings, and through them run commands as the user `postgres`. The severity " +
+			"is info if the store is used only through loopback addresses.",
+		Action: "For the embedded etcd, enable `pgha.tls`. For your own, enable its authentication and " +
+			"set `etcd3.username` and `etcd3.password`, or `etcd3.cert` and `etcd3.key`. For ZooKeeper, set " +
 			"`zookeeper.auth_data` or `zookeeper.set_acls`.",
-	}, {
-		Code: MemberCredentialsMissing, Severity: problem.Warning, Title: "members cannot authenticate each other",
-		Explanation: "The configuration has no cluster secret and no password from which member credentials could " +
-			"be derived. Any client can forge heartbeats, which keep a replaced primary in the load balancer.",
-		Action: "Enable `pgha.tls`, or set the same `restapi.authentication` on all members.",
 	}, {
 		Code: RevocationListMissing, Severity: problem.Warning, Title: "certificate revocation list is missing",
 		Explanation: "The file or directory that `sslcrl` or `sslcrldir` names does not exist. Like libpq, the agent " +

@@ -38,7 +38,7 @@ func Problems(c *config.Config) (problems []problem.Problem) {
 		add(Codes().New(RESTAPIOpen, "the REST API accepts changes without credentials").
 			WithRemedy("set restapi.authentication"), r.Listen)
 	case c.MemberPassword() == "" && !certificates:
-		add(Codes().New(MemberCredentialsMissing, "the members share no secret, so heartbeats can be forged").
+		add(Codes().New(RESTAPIOpen, "the members share no secret, so heartbeats can be forged").
 			WithRemedy("set restapi.authentication, or enable pgha.tls"), r.Listen)
 	}
 	open := Codes().New(EtcdOpen, "etcd accepts clients without credentials")

@@ -30,7 +30,7 @@ func TestProblems_ReportOpenInterfaces(t *testing.T) {
 		{"10.0.0.1", password, user, "sslcrl: /missing.crl", "[revocation_list_missing warning]"},
 		{"10.0.0.1", "verify_client: required", user, secret, "[rest_api_open warning]"}, // no effect without TLS
 		{"10.0.0.1", "allowlist_include_members: true", user, secret, "[]"},
-		{"10.0.0.1", "allowlist_include_members: true", user, "", "[member_credentials_missing warning]"},
+		{"10.0.0.1", "allowlist_include_members: true", user, "", "[rest_api_open warning]"},
 		{"10.0.0.1", password, "etcd3: {hosts: '127.0.0.1:2379,10.0.0.2:2379'}", secret, "[etcd_open warning]"},
 		{"10.0.0.1", password, "pgha: {" + embedded + "}", secret, "[etcd_open warning]"},
 	} {

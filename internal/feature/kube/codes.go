@@ -4,11 +4,10 @@ import "github.com/pgha/pgha/internal/base/problem"
 
 // Codes of the problems that this package reports.
 const (
-	ProxyUnreachable    problem.Code = "proxy_unreachable"
-	RolloutBlocked      problem.Code = "rollout_blocked"
-	VolumeNotExpandable problem.Code = "volume_not_expandable"
-	VolumeGrowthFailed  problem.Code = "volume_growth_failed"
-	VolumeAtLimit       problem.Code = "volume_at_limit"
+	ProxyUnreachable   problem.Code = "proxy_unreachable"
+	RolloutBlocked     problem.Code = "rollout_blocked"
+	VolumeGrowthFailed problem.Code = "volume_growth_failed"
+	VolumeAtLimit      problem.Code = "volume_at_limit"
 )
 
 // Codes describes the problems of this package.
@@ -25,16 +24,11 @@ func Codes() problem.Catalog {
 			"That has not been the case for ten minutes.",
 		Action: "Repair the etcd pod. To update a member regardless, delete its pod.",
 	}, {
-		Code: VolumeNotExpandable, Severity: problem.Warning, Title: "the storage class cannot expand volumes",
-		Explanation: "A larger size or autoscaling is configured, but Kubernetes refuses to resize the member's claim.",
-		Action: "Set `allowVolumeExpansion: true` in the StorageClass if its driver supports that. Otherwise restore " +
-			"the previous size and turn off autoscaling.",
-	}, {
 		Code: VolumeGrowthFailed, Severity: problem.Warning, Title: "a volume could not be enlarged",
-		Explanation: "Kubernetes refused the new size of the member's claim, or the storage driver has not provided " +
-			"it within ten minutes.",
-		Action: "Check `kubectl describe pvc` and the namespace's ResourceQuota. If the driver expands only unmounted " +
-			"volumes, delete the pod.",
+		Explanation: "Kubernetes refused the new size of the member's claim, or the storage driver has not " +
+			"provided it within ten minutes.",
+		Action: "Check `kubectl describe pvc`, the namespace's ResourceQuota, and `allowVolumeExpansion` " +
+			"in the StorageClass. If the driver expands only unmounted volumes, delete the pod.",
 	}, {
 		Code: VolumeAtLimit, Severity: problem.Warning, Title: "a volume has reached the limit of autoscaling",
 		Explanation: "It has less than `minFreePercentage` free, and may not grow beyond `maxCapacity`.",

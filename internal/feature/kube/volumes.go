@@ -158,7 +158,7 @@ func (v *Volumes) probe(ctx context.Context, name string, policy VolumePolicy, c
 
 func resizeProblem(name string, c claim, want quantity, err error) []problem.Problem {
 	if notExpandable(err) {
-		return []problem.Problem{Codes().New(VolumeNotExpandable,
+		return []problem.Problem{Codes().New(VolumeGrowthFailed,
 			"claim %s cannot grow to %s: its storage class %q does not allow volume expansion",
 			name, want, c.Spec.StorageClassName).
 			WithRemedy("set allowVolumeExpansion in the StorageClass if its driver supports that; otherwise move " +

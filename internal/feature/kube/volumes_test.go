@@ -60,6 +60,9 @@ func (l *lastProblems) Set(_ string, problems ...problem.Problem) {
 	l.codes = ""
 	for _, p := range problems {
 		l.codes += " " + string(p.Code)
+		if strings.Contains(p.Summary, "storage class") {
+			l.codes += " (class)"
+		}
 	}
 }
 
@@ -87,10 +90,10 @@ func TestVolumes_GrowOneStepAtATime(t *testing.T) {
 		check("low without autoscaling", "10Gi")
 
 		policy.Size, admission.refusal = 20*gib, "the storageclass that provisions the pvc must support resize"
-		check("the class cannot expand", "10Gi volume_not_expandable")
+		check("the class cannot expand", "10Gi volume_growth_failed (class)")
 		policy.Size, free = 10*gib, 5*gib
 		policy.MaxCapacity, policy.MinFreePercentage, policy.ScalingFactor = 30*gib, 10, 1.2
-		check("autoscaling would fail", "10Gi volume_not_expandable")
+		check("autoscaling would fail", "10Gi volume_growth_failed (class)")
 		admission.refusal = ""
 		check("the class was corrected", "10Gi")
 		policy.Size, admission.refusal = 20*gib, "exceeded quota"

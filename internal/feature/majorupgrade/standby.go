@@ -144,7 +144,7 @@ func (w workspace) assemble(ctx context.Context, u election.Upgrade, source reus
 		func() (err error) { rec.Plan.To, err = findPrograms(ctx, rec.Plan.From, u.To); return err },
 		func() error { // this member may have been missing during the check
 			if found := w.checkLayout(rec.Plan, catalog{installUser: w.user()}); found.blocked() {
-				return errors.New(found[0].Message)
+				return errors.New(found[0].Summary)
 			}
 			return nil
 		},

@@ -233,7 +233,7 @@ func TestNotifier_IsolatedSenderReportsOnlyItself(t *testing.T) {
 
 func TestNotifier_ProblemOfLostMemberIsNotResolved(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.problems["c"] = []problem.Problem{doctor.Codes().New(doctor.DiskSpaceLow, "x")} }, "disk is filling up (c)")
+		w.expect(func() { w.problems["c"] = []problem.Problem{problem.New(problem.DiskSpaceLow, "x")} }, "disk is filling up (c)")
 		w.expect(func() { w.kill("c") }, "host is unreachable (c)")
 	})
 }
@@ -259,7 +259,8 @@ func TestLedger_ForgetsOnlyWhatIsOver(t *testing.T) {
 
 func TestNotifier_FoldsRepeats(t *testing.T) {
 	inWorld(t, func(w *world) {
-		filling := doctor.Codes().New(doctor.DiskSpaceLow, "x")
+		filling := problem.New(problem.DiskSpaceLow, "x").
+			WithSeverity(problem.Warning)
 		if got := w.after(holdTime/2, func() { w.leader = "" }); len(got) > 0 {
 			w.t.Errorf("a short interruption caused %q", got)
 		}

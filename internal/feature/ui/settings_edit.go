@@ -146,7 +146,7 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 		return nil, err
 	}
 	for _, w := range warnings {
-		change.Objections = append(change.Objections, notice{toneWarning, w.Message, w.Hint})
+		change.Objections = append(change.Objections, notice{toneWarning, w.Summary, w.Remedy})
 	}
 	if form.Restart {
 		change.Objections = append(change.Objections, notice{

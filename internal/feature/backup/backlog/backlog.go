@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -159,7 +160,7 @@ func (l *Limiter) trackGap(ctx context.Context, env feature.Env) (err error) {
 		env.Problems.Clear("gap")
 		return err
 	}
-	env.Problems.Set("gap", Codes().New(WALDropped,
+	env.Problems.Set("gap", problem.New(problem.ArchiveGap,
 		"unarchived WAL from %s to %s was dropped because the volume was nearly full, so no backup can restore the "+
 			"current data", gap.First, gap.Last).
 		WithRemedy("fix archiving and take a new base backup; with pgha.backup, one starts automatically").

@@ -64,7 +64,7 @@ func check(ctx context.Context, env feature.Env, applies bool) error {
 		_, err := key.Update(ctx, env.Store, func(e *election.HistoryEntry) { *e = recovery })
 		return err
 	}
-	problems = append(problems, Codes().New(BackupNeeded,
+	problems = append(problems, backup.Codes().New(backup.BackupNeeded,
 		"no base backup has followed the point-in-time recovery that left timeline %d at %s", recovery.Timeline,
 		recovery.Switch).WithRemedy("take a full backup: pgbackrest backup --type=full"))
 	return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
@@ -75,7 +76,8 @@ func (d *Declared) run(ctx context.Context, env feature.Env) error {
 	refused, used := d.saved[want.ID]
 	leads := env.Member.LeaderFor() > 0
 	if refused != "" && leads {
-		env.Problems.Set("declared", Codes().New(RestoreRefused, "pgha.restore %q was refused: %s", want.ID, refused).
+		env.Problems.Set("declared", problem.New(problem.RequestFailed,
+			"pgha.restore %q was refused: %s", want.ID, refused).
 			WithRemedy("correct pgha.restore and give it a new id, or remove it"))
 	} else {
 		env.Problems.Clear("declared")

@@ -151,7 +151,8 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 		env.Problems.Clear("retention")
 	} else {
 		env.Problems.Set("retention",
-			Codes().New(DumpRetentionFailed, "old dumps remain in %s: %s", settings.To, result.RetentionError).
+			backup.Codes().New(backup.BackupExpiryFailed,
+				"old dumps remain in %s: %s", settings.To, result.RetentionError).
 				WithRemedy("check the permission to delete; the next dump tries again"))
 	}
 	return result, nil
@@ -198,12 +199,15 @@ func (d dumper) check(ctx context.Context, to string) []problem.Problem {
 	}
 	if _, err := d.client.Find(); err != nil {
 		return []problem.Problem{
-			Codes().New(DumpProgramMissing, "pgha-dump is not installed, so this member cannot make dumps").
+			backup.Codes().New(backup.BackupToolMissing,
+				"pgha-dump is not installed, so this member cannot make dumps").
+				WithSeverity(problem.Warning).
 				WithRemedy("install it next to pgha-agent; it is in pgha's packages, and make build-dump builds it"),
 		}
 	}
 	if err := d.client.Check(ctx, to); err != nil && ctx.Err() == nil {
-		return []problem.Problem{Codes().New(DumpDestinationUnusable, "this member cannot store dumps: %v", err).
+		return []problem.Problem{backup.Codes().New(backup.BackupRepositoryUnusable,
+			"this member cannot store dumps: %v", err).
 			WithRemedy("check pgha.backup.logical.to and the credentials in the agent's environment")}
 	}
 	return nil

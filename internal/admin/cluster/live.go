@@ -65,9 +65,11 @@ func (c *State) removed(slot string) bool {
 		return true
 	}
 	names := c.Expected()
-	return len(names) > 0 &&
-		!slices.ContainsFunc(names, func(name string) bool { return election.SlotName(name) == slot })
+	return len(names) > 0 && !slices.ContainsFunc(names, SameMember(slot))
 }
+
+// Removed reports whether a member was removed on purpose.
+func (v *View) Removed(member string) bool { return v.diagnosis.State.removed(member) }
 
 // MissingMembers returns the sorted names of the members that have no key, although the failsafe set or the sync key
 // names them, or the leader retains their replication slot. In the last case the name is that of the slot, and a member
@@ -168,6 +170,9 @@ func (d *diagnosis) inLostStore() {
 		WithEffect("without the consensus store, no failover is possible, and stopping any member stops writes")
 	if d.view.Leader == "" {
 		p.Effect = "without a majority of the consensus store, no leader can be elected"
+		if d.majorityDown() && slices.ContainsFunc(d.hosts, d.down) {
+			p.Effect = "no leader can be elected here; if only the network failed, the others may still accept writes"
+		}
 	}
 	if !d.majorityLost() && !d.etcdHasLeader() {
 		_, port, _ := net.SplitHostPort(d.Etcd[0].PeerEndpoint)
@@ -231,6 +236,9 @@ func (d *diagnosis) inVacancy() {
 	i := slices.IndexFunc(d.view.Problems, func(p Problem) bool { return p.Code == problem.NoLeader })
 	if i < 0 {
 		return
+	}
+	if d.view.Pause { // a primary may be running without the leader key, or without its agent
+		d.view.Problems[i].Effect = "no leader is elected while the cluster is paused"
 	}
 	for _, r := range d.Reports {
 		if slices.Contains(electionRules(), r.Now.Rule) {

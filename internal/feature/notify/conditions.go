@@ -1,7 +1,6 @@
 package notify
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"path"
@@ -92,12 +91,12 @@ func (s survey) ended(v *cluster.View, e entry) bool {
 		}
 	}
 	return !v.FromAgents && !slices.ContainsFunc(e.Members, func(m string) bool {
-		return s.known[m] != "" && !s.responded(m)
+		return s.known[m] != "" && !s.responded(m) && !v.Removed(m)
 	})
 }
 
 // conditions returns the incidents of v by key. Those of one kind are one condition, however many members have them,
-// except that each host or service that fails has its own.
+// except that each host or service that is down has its own.
 func (s survey) conditions(v *cluster.View, codes problem.Catalog) map[string]Message {
 	found := map[string]Message{}
 	if s.store != nil && !s.store.Bootstrapped { // members wait for each other, and the operator is watching
@@ -117,10 +116,18 @@ func (s survey) conditions(v *cluster.View, codes problem.Catalog) map[string]Me
 	byKey := map[string][]cluster.Problem{}
 	for _, p := range slices.Concat(v.Incidents, slices.DeleteFunc(further, v.Explains)) {
 		key := string(p.Code)
-		if p.Service != "" || p.Code == problem.HostDown || p.Code == problem.MemberMissing {
-			key = path.Join(key, string(p.Service), cmp.Or(p.Peer, strings.Join(p.Members, ",")))
+		if p.Service != "" {
+			key = path.Join(key, string(p.Service), p.Peer)
 		}
-		byKey[key] = append(byKey[key], p)
+		outage := p.Code == problem.HostDown || p.Code == problem.MemberMissing || p.Code == problem.ServiceStopped
+		if !outage || p.Peer != "" {
+			byKey[key] = append(byKey[key], p)
+			continue
+		}
+		for _, name := range p.Members { // the key must not change when another host fails or returns
+			p.Members = []string{name}
+			byKey[path.Join(key, name)] = []cluster.Problem{p}
+		}
 	}
 	for key, problems := range byKey {
 		found[key] = describe(s.scope, codes, problems)

@@ -245,6 +245,22 @@ func TestNotifier_MemberThatWasScaledAwayIsNotLost(t *testing.T) {
 	})
 }
 
+func TestNotifier_RemovalResolvesLostHost(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.expect(func() { w.kill("c") }, "host is unreachable (c)")
+		w.expect(func() { w.expected = `["a", "b"]` }, "resolved: host is unreachable (c)")
+	})
+}
+
+func TestNotifier_OverlappingOutagesAreSentOnce(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.expect(func() { w.kill("b") }, "host is unreachable (b)")
+		w.expect(func() { w.kill("c") }, "host is unreachable (c)")
+		w.expect(func() { w.start("b") }, "resolved: host is unreachable (b)")
+		w.expect(func() { w.start("c") }, "resolved: host is unreachable (c)")
+	})
+}
+
 func TestLedger_ForgetsOnlyWhatIsOver(t *testing.T) {
 	begin, l := time.Now(), ledger{Entries: map[string]entry{}}
 	for _, key := range []string{"lasting", "of a removed member"} {

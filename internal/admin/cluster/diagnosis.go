@@ -81,6 +81,7 @@ const (
 	leadership        // belongs to the cluster
 	replication
 	decisions
+	sessions // the server accepts new ones
 	// These belong to the cluster.
 	voters   // etcd tolerates a failure
 	standbys // enough standbys confirm commits
@@ -113,14 +114,18 @@ func dependencies() map[problem.Code]dependency {
 		problem.RestorePaused:        {0, withReplication},
 		problem.MemberKept:           {0, withReplication},
 		problem.NoWALSource:          {0, withReplication},
-		problem.ServerStalled:        {0, withLeader},
+		problem.ServerStalled:        {0, sessions | withLeader},
+		problem.ConnectionsExhausted: {0, sessions | routes},
+		problem.SessionsRefused:      {0, routes},
+		problem.ReplayDelayed:        {0, replication},
+		"certificate_expiring":       {0, storeAccess | replication},
 		problem.EtcdDataLost:         {0, withServer},
 		problem.BootstrapRunning:     {0, withServer},
 		problem.ElectionWaiting:      {0, leadership | withLeader},
 
 		problem.DiskSpaceLow:        {freeSpace, 0},
 		problem.CloneNoSpace:        {freeSpace, startup | withServer},
-		problem.CrashLoop:           {freeSpace, withServer},
+		problem.CrashLoop:           {freeSpace, server}, // it outlasts the crashes
 		problem.EtcdUnreachable:     {storeAccess, withServer},
 		problem.PostgresStartFailed: {startup, withServer},
 		problem.StartupSlow:         {startup, withServer},
@@ -137,9 +142,10 @@ func dependencies() map[problem.Code]dependency {
 		problem.LogicalSlotNotReady: {decisions, 0},
 		problem.FailsafeActive:      {decisions, 0},
 		problem.DecisionBlocked:     {decisions, 0},
+		problem.SessionCheckFailed:  {sessions, 0},
 		"etcd_not_redundant":        {voters, 0},
 		"single_point_of_failure":   {voters | standbys, 0},
-		problem.NoFaultTolerance:    {voters | standbys, 0},
+		problem.NoFaultTolerance:    {}, // set by inTolerance
 		problem.NoSyncStandby:       {standbys, 0},
 		problem.CommitsBlocked:      {standbys, routes},
 		"pooler_stalled":            {routes, 0},
@@ -149,6 +155,9 @@ func dependencies() map[problem.Code]dependency {
 
 // rotationUnfinished explains every failed login, because the members then have different passwords and certificates.
 const rotationUnfinished = "token_rotation_unfinished"
+
+// proxy is the service through which the pooler on the same host connects.
+const proxy = "pgha-proxy"
 
 // DiagnosedCodes returns the codes whose causes or symptoms Diagnose recognizes.
 func DiagnosedCodes() (codes []problem.Code) {
@@ -166,6 +175,8 @@ func (d *diagnosis) dependencyOf(p Problem) dependency {
 		dep = serviceDependency(p)
 	case p.Code == problem.EtcdUnreachable && p.Member == "":
 		dep = dependency{majority, storeAccess | withServer}
+	case p.Code == "certificate_expiring" && p.Severity != problem.Critical:
+		dep = dependency{} // it is still valid
 	}
 	h := d.hostOf(p)
 	if h != nil && (h.Etcd == nil || h.Etcd.Learner) {
@@ -174,11 +185,14 @@ func (d *diagnosis) dependencyOf(p Problem) dependency {
 	if h != nil && h.etcdOnly {
 		dep.breaks &^= withServer
 	}
-	if !d.majorityLost() {
+	if dep.breaks&majority != 0 && !d.majorityLost() {
 		dep.breaks &^= majority
 	}
 	if leader := d.view.Leader; h != nil && leader != "" && h.Name != leader {
 		dep.breaks &^= leadership
+		if p.Service == "" {
+			dep.breaks &^= routes
+		}
 	}
 	return dep
 }
@@ -200,7 +214,7 @@ func serviceDependency(p Problem) dependency {
 		dep.breaks |= majority | storeAccess | voters
 	case problem.Replication:
 		dep.breaks |= startup | server | withReplication
-	case "pgha-proxy":
+	case proxy:
 		dep.breaks |= routes
 	default:
 	}
@@ -223,14 +237,22 @@ func (d *diagnosis) explains(cause, symptom Problem) bool {
 		return sameHost && explainsService(cause, symptom)
 	case s.shows == leadership && d.has(problem.ElectionWaiting):
 		return cause.Code == problem.ElectionWaiting // the other problems do not prevent the election
+	case cause.Service == problem.Agent && c.breaks&startup == 0:
+		// An agent that does not respond may be frozen and lose its keys. One that rejects this client is working.
+		lostKey := symptom.Code == problem.MemberMissing || symptom.Code == problem.LeaderNotResponding
+		return sameHost && lostKey && cause.Code != problem.LoginFailed
+	case cause.Service == proxy:
+		return sameHost
 	case s.shows&wholeCluster != 0, cause.Member == "", symptom.Member == "":
 		return true
 	case cause.Service == problem.Replication:
 		return cause.Member == symptom.Member || symptom.Peer == cause.Member
 	}
-	// All members depend on the leader's server.
+	// All members depend on the leader's server, and a cascading standby on that of its source.
 	leaderFailed := cause.Member == d.view.Leader && (c.shows == leadership || c.shows == server || c.shows == startup)
-	return sameHost || leaderFailed && s.shows > leadership
+	standby, _ := d.State.Find(symptom.Member)
+	sourceFailed := standby.Member.Tags.ReplicateFrom == cause.Member && c.breaks&server != 0
+	return sameHost || leaderFailed && s.shows > leadership || sourceFailed && s.shows == replication
 }
 
 // explainsService compares two problems of one host, of which symptom concerns a service.
@@ -261,10 +283,12 @@ func (d *diagnosis) incidents() []Problem {
 		for _, symptom := range d.symptomsOf(group) {
 			d.addSymptom(&incident, symptom)
 		}
-		if isOutage(incident) && incident.Peer == "" {
-			d.describeOutage(&incident)
-		}
 		incidents = append(incidents, incident)
+	}
+	for i, p := range incidents {
+		if isOutage(p) && p.Peer == "" {
+			d.describeOutage(&incidents[i], incidents)
+		}
 	}
 	slices.SortStableFunc(incidents, func(a, b Problem) int {
 		return cmp.Or(byUrgency(a, b), cmp.Compare(len(b.Symptoms), len(a.Symptoms)))
@@ -290,7 +314,8 @@ func byUrgency(a, b Problem) int {
 // sameIncident reports whether one step remedies both a and b.
 func (d *diagnosis) sameIncident(a, b Problem) bool {
 	sameSubject := a.Code == b.Code && a.Service == b.Service && a.Peer == b.Peer
-	oneRemedy := isOutage(a) || a.Code == problem.CommitsBlocked || a.Peer != "" && a.Remedy == b.Remedy
+	remote := a.Peer != "" || a.probed && !a.named
+	oneRemedy := isOutage(a) || a.Code == problem.CommitsBlocked || remote && a.Remedy == b.Remedy
 	return sameProblem(a, b) || sameSubject && oneRemedy
 }
 

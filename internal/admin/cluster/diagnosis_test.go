@@ -188,7 +188,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 			s.Reports[0].Cluster.Serving = false
 		}, "election_waiting host_down", "to expire | no member accepts writes | ."},
 		{"timed wait", func(s *scene) { s.off("c"); s.noLeader("race.wait_voters") }, "election_waiting host_down", ""},
-		{"votes are missing", func(s *scene) { s.off("c"); s.noLeader("freeze.wait_votes") }, "host_down", "no member accepts writes | start"},
+		{"votes are missing", func(s *scene) { s.off("c"); s.noLeader("freeze.wait_votes") }, "host_down", "no member accepts writes; b: it waits | start"},
 		{"no candidate", func(s *scene) { s.noLeader("race.not_eligible") }, "no_leader", ""},
 		{"failing promotion", func(s *scene) {
 			s.Reports[0].Cluster.Serving = false
@@ -214,6 +214,76 @@ func TestDiagnose_Incidents(t *testing.T) {
 			s.Etcd = append(s.Etcd, dcs.StoreMember{ID: 4, Name: "x-witness", Healthy: true}, dcs.StoreMember{ID: 5, Name: "y-witness", Healthy: true})
 			s.etcdFails("c", Refused)
 		}, "service_stopped", "on c |  | run"},
+		{"a client's failed login explains nothing", func(s *scene) {
+			for i, r := range s.Reports {
+				s.Reports[i] = Report{Member: r.Member, Reach: Rejected, Error: r.Member + ": bad certificate"}
+			}
+			s.State.Leader, s.State.Members[0].Role = election.Leader{}, "replica"
+		}, "no_leader login_failed", ""},
+		{"an agent's port does not stop PostgreSQL", func(s *scene) {
+			s.agentFails("c", TimedOut)
+			s.server("c", election.StateCrashed)
+		}, "postgres_stopped port_closed", ""},
+		{"no loss of commits while an agent can be started", func(s *scene) {
+			s.off("a")
+			s.agentFails("c", Refused)
+			s.noLeader("freeze.wait_votes")
+		}, "host_down service_stopped", "repair the network."},
+		{"no unprotected commits while an agent can be started", func(s *scene) {
+			s.agentFails("b", Refused)
+			s.off("c")
+			s.blocked()
+		}, "host_down service_stopped", "repair the network."},
+		{"no loss of commits because of a pause", func(s *scene) {
+			s.off("a")
+			s.noLeader("")
+			s.State.Config.Pause = true
+		}, "host_down paused", "while the cluster is paused | start the host, or repair the network."},
+		{"isolated observer", func(s *scene) { s.off("a"); s.off("c"); s.noStore() }, "host_down", "may still accept writes"},
+		{"etcd behind a load balancer", func(s *scene) {
+			s.Reports[0].Deployment = restapi.DeployedWithSystemd
+			for i, name := range []string{"x", "y", "z"} {
+				s.Etcd[i] = dcs.StoreMember{ID: uint64(i + 1), Name: name, Endpoint: name + ":2379", Healthy: i == 0}
+				s.Ports[name+":2379"] = TimedOut
+			}
+		}, "", ""},
+		{"a standby is not why etcd has two voters", func(s *scene) {
+			s.Etcd, s.State.Config.syncStrict = s.Etcd[:2], false
+			s.server("c", election.StateRunning)
+		}, "not_streaming no_fault_tolerance", ""},
+		{"past crashes block no commits", func(s *scene) { s.reports("c", problem.CrashLoop, "", ""); s.blocked() }, "commits_blocked crash_loop", ""},
+		{"a proxy does not stall another host's pooler", func(s *scene) {
+			s.reports("c", problem.ServiceStopped, "pgha-proxy", "")
+			s.reports("a", "pooler_stalled", "", "b")
+		}, "pooler_stalled service_stopped", ""},
+		{"source of a cascading standby", func(s *scene) {
+			s.State.Members[1].Member.Tags.ReplicateFrom = "c"
+			s.off("c")
+			s.server("b", election.StateRunning)
+		}, "host_down", ""},
+		{"valid certificate", func(s *scene) {
+			s.reports("c", "certificate_expiring", "", "")
+			s.server("c", election.StateRunning)
+		}, "not_streaming certificate_expiring", ""},
+		{"expired certificate", func(s *scene) {
+			s.reports("c", "certificate_expiring", "", "")
+			s.Reports[2].Now.Problems[0].Severity = problem.Critical
+			s.reports("c", problem.EtcdUnreachable, "", "")
+			s.server("c", election.StateRunning)
+		}, "certificate_expiring", ""},
+		{"delayed replay", func(s *scene) {
+			s.reports("c", problem.ReplayDelayed, "", "")
+			s.server("c", election.StateRunning)
+		}, "replay_delayed", ""},
+		{"no connection slots", func(s *scene) {
+			s.reports("a", problem.ConnectionsExhausted, "", "")
+			s.reports("a", problem.SessionCheckFailed, "", "")
+			s.reports("a", "pooler_stalled", "", "b")
+		}, "connections_exhausted", ""},
+		{"no connection slots on a standby", func(s *scene) {
+			s.reports("c", problem.ConnectionsExhausted, "", "")
+			s.reports("a", "pooler_stalled", "", "b")
+		}, "pooler_stalled connections_exhausted", ""},
 		{"old Patroni", func(s *scene) {
 			s.State.Cluster.Members = []election.Member{{Name: "b", Version: "2.1.7"}}
 			s.noLeader("race.not_eligible")

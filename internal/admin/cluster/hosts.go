@@ -58,7 +58,12 @@ func (d *diagnosis) findHosts() {
 		h.missing = &m
 		d.hosts = append(d.hosts, h)
 	}
-	for _, e := range d.Etcd {
+	// A store that was read has a majority. If this client reaches none, it has no direct access to the servers, as
+	// behind a load balancer. The agents then report those that fail.
+	if !d.State.WithoutStore() && d.deployment != restapi.DeployedByInit && d.majorityLost() {
+		return
+	}
+	for i, e := range d.Etcd {
 		address, _, _ := net.SplitHostPort(e.Endpoint)
 		h := cmp.Or(d.host(e.Name), d.host(address))
 		if h == nil || h.Etcd != nil {
@@ -66,7 +71,7 @@ func (d *diagnosis) findHosts() {
 			h.etcdOnly = d.deployment != restapi.DeployedByInit || IsWitness(e.Name)
 			d.hosts = append(d.hosts, h)
 		}
-		h.Etcd = &e
+		h.Etcd = &d.Etcd[i]
 		h.address = cmp.Or(h.address, address)
 	}
 }
@@ -151,10 +156,10 @@ func (d *diagnosis) reachesNoAgent() bool {
 }
 
 func (d *diagnosis) addProbed(h *Host, service problem.Service, p problem.Problem) {
-	found := Problem{Problem: p.About(service, ""), Member: h.Name, probed: true, named: true}
+	found := Problem{Problem: p.About(service, ""), Member: h.Name, probed: true, named: p.Code != problem.LoginFailed}
 	if isOutage(found) {
 		found.Members = []string{h.Name}
-		d.describeOutage(&found)
+		d.describeOutage(&found, nil)
 	}
 	d.view.Problems = append(d.view.Problems, found)
 }
@@ -168,8 +173,8 @@ func (d *diagnosis) inAgent(h *Host) {
 	case r.Reach == TimedOut, r.Reach == 0 && d.Ports[h.Agent] != 0:
 		d.addProbed(h, problem.Agent, d.noResponse(h, problem.Agent, h.Agent).WithEffect(effect, h.Name))
 	case r.Reach == Rejected:
-		d.addProbed(h, problem.Agent, problem.New(problem.LoginFailed, "could not log in to the agent on %s: %s",
-			h.Name, r.Error).WithEffect("the problems that it reports are not shown").
+		d.addProbed(h, problem.Agent, problem.New(problem.LoginFailed, "could not log in to the agent: %s", r.Error).
+			WithEffect("the problems that it reports are not shown").
 			WithRemedy("%s", cmp.Or(r.Hint, "compare this client's certificates and passwords with the agent's")))
 	case r.Reach == 0 && !registered && !h.etcdOnly && h.Etcd != nil && h.Etcd.Healthy && !d.view.FromAgents:
 		// The agent's address is forgotten, but a running agent would have registered in the etcd on its own host.
@@ -186,7 +191,7 @@ func (d *diagnosis) inEtcd(h *Host) {
 	case e.Endpoint == "":
 		d.addProbed(h, problem.Etcd, problem.New(problem.ServiceStopped, ""))
 	case d.Ports[e.Endpoint] == Reached && e.Rejected:
-		d.addProbed(h, problem.Etcd, problem.New(problem.LoginFailed, "could not use etcd on %s: %s", h.Name, e.Error).
+		d.addProbed(h, problem.Etcd, problem.New(problem.LoginFailed, "could not use etcd: %s", e.Error).
 			WithRemedy("compare its certificates and its cluster with those of the other etcd members"))
 	default:
 		d.addProbed(h, problem.Etcd, d.noResponse(h, problem.Etcd, e.Endpoint))
@@ -242,13 +247,13 @@ func (d *diagnosis) unitName(h *Host, service problem.Service) (name string, isU
 func isOutage(p Problem) bool { return p.Code == problem.HostDown || p.Code == problem.ServiceStopped }
 
 // describeOutage sets the summary and the remedy of a problem for which isOutage holds. They depend on how many hosts
-// it concerns and on its symptoms.
-func (d *diagnosis) describeOutage(p *Problem) {
+// it concerns, on its symptoms and on the other incidents.
+func (d *diagnosis) describeOutage(p *Problem, incidents []Problem) {
 	h := cmp.Or(d.host(p.Members[0]), &Host{})
 	names := english.WordSeries(p.Members, "and")
 	p.named = true
 	if p.Code == problem.HostDown {
-		d.describeHostDown(p, h, names)
+		d.describeHostDown(p, h, names, incidents)
 		return
 	}
 	name, isUnit := d.unitName(h, p.Service)
@@ -266,7 +271,7 @@ func (d *diagnosis) describeOutage(p *Problem) {
 	}
 }
 
-func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string) {
+func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string, incidents []Problem) {
 	noun := "host"
 	if d.deployment == restapi.DeployedOnKubernetes {
 		noun = "pod"
@@ -280,15 +285,18 @@ func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string) {
 		p.Summary = fmt.Sprintf("%s %s has been unreachable for %s", noun, names, roughly(d.Now.Sub(*h.missing.Since)))
 	}
 	p.Remedy = start + ", or repair the network"
+	alsoStopsWrites := func(other Problem) bool { return other.Code != p.Code && stopsWrites(other) }
 	byInit := d.deployment == restapi.DeployedByInit
 	switch {
 	case d.deployment == restapi.DeployedOnKubernetes:
 		p.Remedy = describePods(p.Members)
 	case d.view.FromAgents:
 		// A host that is up with a stopped etcd may complete the majority without a recovery.
-		if byInit && !d.hasMajority(func(h *Host) bool { return !d.down(h) }) {
+		if byInit && d.majorityDown() {
 			p.Remedy += ifLost + "run on a remaining server: pgha-agent recover"
 		}
+	case stopsWrites(*p) && (d.view.Pause || slices.ContainsFunc(incidents, alsoStopsWrites)):
+		// The remedy of the other incident may suffice, and risks no data.
 	case slices.Contains(p.Symptoms, problem.NoLeader):
 		p.Remedy += ifLost + "accept the loss of commits and run: pghactl failover " + d.State.Scope
 	case slices.Contains(p.Symptoms, problem.CommitsBlocked):
@@ -303,6 +311,11 @@ func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string) {
 	}
 }
 
+func stopsWrites(incident Problem) bool {
+	return slices.Contains(incident.Symptoms, problem.NoLeader) ||
+		slices.Contains(incident.Symptoms, problem.CommitsBlocked)
+}
+
 func describePods(names []string) string {
 	return "to see why, run: kubectl describe pod " + strings.Join(names, " ")
 }
@@ -313,13 +326,13 @@ func (d *diagnosis) neverStarted(h *Host) bool {
 	return h.Etcd != nil && h.Etcd.Endpoint == "" || d.view.FromAgents && !slices.ContainsFunc(d.Reports, hasData)
 }
 
-// hasMajority reports whether more than half of the hosts with a voter of etcd meet a condition.
-func (d *diagnosis) hasMajority(condition func(*Host) bool) bool {
+// hasMajority reports whether more than half of the voters of etcd meet a condition.
+func (d *diagnosis) hasMajority(condition func(*dcs.StoreMember) bool) bool {
 	balance := 0
-	for _, h := range d.hosts {
-		switch {
-		case h.Etcd == nil || h.Etcd.Learner:
-		case condition(h):
+	for i := range d.Etcd {
+		switch e := &d.Etcd[i]; {
+		case e.Learner:
+		case condition(e):
 			balance++
 		default:
 			balance--
@@ -330,7 +343,14 @@ func (d *diagnosis) hasMajority(condition func(*Host) bool) bool {
 
 // majorityLost reports whether too few voters of etcd have responded to form a majority.
 func (d *diagnosis) majorityLost() bool {
-	return !d.hasMajority(func(h *Host) bool { return h.Etcd.Healthy })
+	return !d.hasMajority(func(e *dcs.StoreMember) bool { return e.Healthy })
+}
+
+// majorityDown reports whether the hosts that are up have too few voters of etcd to form a majority.
+func (d *diagnosis) majorityDown() bool {
+	return !d.hasMajority(func(e *dcs.StoreMember) bool {
+		return slices.ContainsFunc(d.hosts, func(h *Host) bool { return h.Etcd == e && !d.down(h) })
+	})
 }
 
 func (d *diagnosis) etcdHasLeader() bool {

@@ -21,11 +21,17 @@ func (d *diagnosis) inTolerance() {
 		return
 	}
 	cause, remedy := d.etcdTolerance()
+	var shows parts
+	if cause != "" {
+		shows = voters
+	}
 	if name := d.onlyStandby(); name != "" {
+		shows |= standbys
 		cause = strings.TrimPrefix(cause+"; strict mode has only the standby "+name, "; ")
 		remedy = cmp.Or(remedy, "add a standby")
 	}
 	if cause != "" {
+		d.dependencies[problem.NoFaultTolerance] = dependency{shows: shows}
 		d.add("", problem.New(problem.NoFaultTolerance, "%s", cause).
 			WithEffect("one more failure would stop writes").WithRemedy("%s", remedy))
 	}

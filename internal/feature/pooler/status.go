@@ -135,7 +135,7 @@ func (t *target) status() Status {
 	case t.foreignPause, slices.ContainsFunc(t.databases, func(db row) bool { return db["paused"] == "1" }):
 		s.State = StatePaused
 	default:
-		s.addStalledPools(t.pools)
+		s.addStalledPools(t.member, t.pools)
 	}
 	if retry := t.settings.number("server_login_retry"); retry > maxLoginRetry {
 		s.Problems = append(s.Problems, Codes().New(PoolerSlowRetry,
@@ -170,7 +170,7 @@ func (r row) servers() int {
 }
 
 // addStalledPools reports the first pool whose clients wait because it cannot connect to the primary.
-func (s *Status) addStalledPools(pools []row) {
+func (s *Status) addStalledPools(member string, pools []row) {
 	for _, pool := range pools {
 		if pool.number("maxwait") < maxWaitWithoutServer || pool.servers() > 0 {
 			continue
@@ -178,7 +178,7 @@ func (s *Status) addStalledPools(pools []row) {
 		if s.stalledRoles = append(s.stalledRoles, pool["user"]); len(s.stalledRoles) == 1 {
 			s.Problems = append(s.Problems, Codes().New(PoolerStalled,
 				"pooler %s has waiting clients and no server connection for role %s in database %s",
-				s.Address, printable(pool["user"]), printable(pool["database"])).
+				s.Address, printable(pool["user"]), printable(pool["database"])).About("", member).
 				WithRemedy(
 					"if the role's password was changed, log in once through this pooler; otherwise see its log",
 				))

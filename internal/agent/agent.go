@@ -105,6 +105,7 @@ type Agent struct {
 	wasPaused      bool // at the previous decision
 
 	published       atomic.Pointer[publication]
+	firstReplay     atomic.Pointer[replaySample]
 	publishedSignal chan struct{}
 
 	// settled is closed once the agent has determined whether the fencer's token is still a valid leader lease.

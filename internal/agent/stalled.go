@@ -1,10 +1,17 @@
 package agent
 
 import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // writesUnavailable reports whether this member is the leader and its running primary cannot accept writes.
@@ -56,12 +63,44 @@ func (a *Agent) stalled() []problem.Problem {
 		doing := ""
 		if activity := a.pg.Processes.RecoveryActivity(st.Postmaster); activity != "" {
 			doing = "; it is " + activity
+			if c, err := a.pg.Data.Control(); err == nil && c.WALSegmentSize > 0 {
+				doing += a.replayProgress(activity, c, since, a.Now())
+			}
 		}
 		out = append(out, problem.New(problem.StartupSlow,
 			"PostgreSQL has been starting for %s%s", journal.Minutes(a.Now()-since), doing).
 			WithField("running_seconds", (a.Now()-since).Seconds()))
 	}
 	return out
+}
+
+// replaySample is the position of WAL replay at one time.
+type replaySample struct {
+	at       election.Instant
+	position election.LSN
+}
+
+// replayProgress returns a suffix for the activity of a server that has been starting since the given time, or "".
+func (a *Agent) replayProgress(activity string, c wal.ControlData, since, now election.Instant) string {
+	size := election.LSN(c.WALSegmentSize)
+	_, segment, ok := wal.ParseFileName(strings.TrimPrefix(activity, "recovering "), size)
+	position := max(segment*size, c.Redo)
+	if ok && c.MinRecoveryEnd == 0 { // the end of crash recovery is recorded nowhere
+		return fmt.Sprintf(", with %s of WAL replayed", humanize.IBytes(uint64(position-c.Redo)))
+	}
+	if !ok || position >= c.MinRecoveryEnd {
+		return ""
+	}
+	left := c.MinRecoveryEnd - position
+	text := fmt.Sprintf(", with %s of WAL left", humanize.IBytes(uint64(left)))
+	// Restartpoints advance Redo, so the rate needs a sample.
+	if first := a.firstReplay.Load(); first == nil || first.at < since {
+		a.firstReplay.Store(&replaySample{now, position})
+	} else if position > first.position {
+		remaining := time.Duration(float64(now-first.at) * float64(left) / float64(position-first.position))
+		text += fmt.Sprintf(" (about %s)", remaining.Round(time.Second))
+	}
+	return text
 }
 
 // stalledRemedy returns the remedy for a stalled job, based on the usual cause for its kind.

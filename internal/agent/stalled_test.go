@@ -10,7 +10,30 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
+
+func TestReplayProgress_EstimatesFromCurrentStart(t *testing.T) {
+	var a Agent
+	for _, c := range []struct {
+		activity   string
+		end        election.LSN
+		since, now time.Duration
+		want       string
+	}{
+		{"recovering 000000010000000000000040", 4 << 30, 1, 60, ", with 3.0 GiB of WAL left"},
+		{"recovering 000000010000000000000080", 4 << 30, 1, 80, ", with 2.0 GiB of WAL left (about 40s)"},
+		{"recovering 0000000100000000000000C0", 4 << 30, 90, 150, ", with 1.0 GiB of WAL left"},
+		{"recovering 000000010000000100000001", 4 << 30, 90, 160, ""},
+		{"waiting for 000000010000000000000040", 4 << 30, 90, 170, ""},
+		{"recovering 000000010000000000000003", 0, 200, 260, ", with 32 MiB of WAL replayed"},
+	} {
+		control := wal.ControlData{WALSegmentSize: 16 << 20, Redo: 16 << 20, MinRecoveryEnd: c.end}
+		if got := a.replayProgress(c.activity, control, c.since*time.Second, c.now*time.Second); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.activity, got, c.want)
+		}
+	}
+}
 
 func TestStalled_ReportsSlowRestoreCommand(t *testing.T) {
 	a := newIdleAgent(t, Options{})

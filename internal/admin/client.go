@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -109,13 +109,13 @@ func (c *Client) Load(ctx context.Context) (*cluster.State, error) {
 }
 
 // AuditedStore returns the store for writes on behalf of a user, which it adds to the audit trail.
-func (c *Client) AuditedStore() audit.Store {
-	return audit.Store{Store: c.opts.Store, Warn: func(err error) { c.Noticef("%s", err) }}
+func (c *Client) AuditedStore() history.AuditedStore {
+	return history.AuditedStore{Store: c.opts.Store, Warn: func(err error) { c.Noticef("%s", err) }}
 }
 
 // Record adds a change that AuditedStore does not see to the audit trail. A failure is only reported as a notice.
 func (c *Client) Record(ctx context.Context, action, detail string) {
-	if err := audit.Record(ctx, c.opts.Store, action, detail); err != nil {
+	if err := history.Record(ctx, c.opts.Store, action, detail); err != nil {
 		c.Noticef("%s", err)
 	}
 }

@@ -181,7 +181,7 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, err
 		*names = append(slices.DeleteFunc(*names, cluster.SameMember(m.Name)), m.Name)
 	})
 	if err == nil {
-		c.Record(ctx, "remove a member", m.Name)
+		c.Record(ctx, "remove the member "+m.Name, "")
 	}
 	store, ok := c.opts.Store.(membershipStore)
 	if err != nil || !ok || m.Etcd == "" {
@@ -196,6 +196,6 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, err
 	if err := store.RemoveMember(ctx, id); err != nil {
 		return m, errhint.With(err, "check the members before you retry: pghactl member list")
 	}
-	c.Record(ctx, "remove an etcd member", m.Name+" ("+m.EtcdID+")")
+	c.Record(ctx, "remove "+m.Name+" from etcd", "etcd ID "+m.EtcdID)
 	return m, nil
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -24,7 +24,9 @@ const (
 )
 
 // RoleChanges returns the recorded changes of the leader, oldest first.
-func RoleChanges(state *cluster.State) []rolechange.Record { return rolechange.Decode(state.Snapshot) }
+func RoleChanges(state *cluster.State) []history.RoleChange {
+	return history.Decode(state.Snapshot).RoleChanges
+}
 
 // Observe loads the cluster and inspects it. If the store is unavailable, it finds the members through the agents at
 // the given addresses (URLs or HOST:PORT), and sets FromAgents in the result. Without addresses, or if no agent

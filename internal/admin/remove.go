@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -50,8 +50,8 @@ func (c *Client) Remove(ctx context.Context, state *cluster.State) (RemoveResult
 		for _, kv := range batch {
 			txn.Then = append(txn.Then, dcs.Op{Key: kv.Key, Delete: true})
 		}
-		if !slices.ContainsFunc(batch, func(kv dcs.KV) bool { return kv.Key == string(audit.Key) }) {
-			txn.Then = append(txn.Then, dcs.Op{Key: string(audit.Key), Delete: true})
+		if !slices.ContainsFunc(batch, func(kv dcs.KV) bool { return kv.Key == string(history.Key) }) {
+			txn.Then = append(txn.Then, dcs.Op{Key: string(history.Key), Delete: true})
 		}
 		bounded, cancel := context.WithTimeout(ctx, storeTimeout)
 		res, err := c.opts.Store.Apply(bounded, txn)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
@@ -66,7 +66,7 @@ func (c *Client) AllowUnprotected(ctx context.Context, state *cluster.State) (Un
 		case now.Sync.Waiver == "":
 			return "", true, retry("the leader has a synchronous standby; strict mode remains in effect")
 		}
-		periods := rolechange.DecodeUnprotected(now.Snapshot)
+		periods := history.Decode(now.Snapshot).Unprotected
 		applied := len(periods) > 0 && periods[len(periods)-1].Continues(result.Leader)
 		return "the request is stored, but " + result.Leader + " has not applied it", applied, nil
 	})

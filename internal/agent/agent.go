@@ -22,7 +22,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
@@ -101,7 +101,7 @@ type Agent struct {
 	wall           wallClock
 	declared       *declared
 	tasks          task.Runner
-	roleChanges    *rolechange.Tracker
+	roleChanges    *history.Tracker
 	wasPaused      bool // at the previous decision
 
 	published       atomic.Pointer[publication]
@@ -138,7 +138,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a := &Agent{
 		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}), publishedSignal: make(chan struct{}, 1),
-		roleChanges: rolechange.NewTracker(),
+		roleChanges: history.NewTracker(),
 	}
 	runtimeCtx, cancel := context.WithCancel(ctx)
 	a.runtime, a.cancelRuntime = host.New(runtimeCtx, o.Clock), cancel

@@ -6,17 +6,17 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/election"
 )
 
-var _ rolechange.Server = (*Agent)(nil)
+var _ history.Server = (*Agent)(nil)
 
 // RoleChanges returns the tracker that observes this member's decisions.
-func (a *Agent) RoleChanges() *rolechange.Tracker { return a.roleChanges }
+func (a *Agent) RoleChanges() *history.Tracker { return a.roleChanges }
 
-// Promotion implements rolechange.Server.
+// Promotion implements history.Server.
 func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, held bool) {
 	a.facts.With(func(f *server.Facts) {
 		timeline = f.Local.Timeline
@@ -26,19 +26,19 @@ func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, h
 	return timeline, lastCommit, held
 }
 
-// NextObservation implements rolechange.Server.
+// NextObservation implements history.Server.
 func (a *Agent) NextObservation() <-chan struct{} { return a.server.NextObservation() }
 
-// Sample implements rolechange.Server.
-func (a *Agent) Sample() rolechange.Sample {
-	s := rolechange.Sample{Now: a.Now(), Wall: time.Now(), Rejecting: a.Has(server.SourceWrites)}
-	s.LeaderUntil = a.LeaderUntil()
+// Sample implements history.Server.
+func (a *Agent) Sample() history.Sample {
+	s := history.Sample{Now: a.Now(), Wall: time.Now(), Rejecting: a.Has(server.SourceWrites)}
+	leads := a.LeaderUntil() != 0
 	a.facts.With(func(f *server.Facts) {
 		l, o := &f.Local, &f.Observation
 		s.ObservedAt, s.Interval = l.At, max(time.Second, f.ObservationInterval(s.Now))
 		s.Down = f.Doing != "" || l.Role == election.RoleStandby ||
 			l.Server == election.ServerDown || l.Server == election.ServerDying || l.Server == election.ServerStarting
-		s.Up = !s.Down && f.Responding && (s.LeaderUntil != 0 || f.Policy.Pause)
+		s.Up = !s.Down && f.Responding && (leads || f.Policy.Pause)
 		s.Started, s.Checkpointer = o.StartTime, o.CheckpointerPID
 		s.LastCommit, s.StandbyWait = o.ReplayTime, o.StandbyWait
 		s.Rejecting = s.Rejecting || f.RefusesSessions()

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/account"
@@ -144,9 +144,9 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	}
 	actor, ok := account.ActorOf(ctx)
 	if !ok {
-		actor = account.Actor{Credential: "agent", From: a.State().Name, Via: "pgha.declared"}
+		actor = account.Actor{Credential: "member credentials", From: a.State().Name, Via: "pgha.declared"}
 	}
-	res, err := a.store.Apply(ctx, audit.Attribute(txn, actor))
+	res, err := a.store.Apply(ctx, history.Attribute(txn, actor))
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome):
 		return restapi.WriteUnconfirmed()

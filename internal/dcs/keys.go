@@ -33,12 +33,6 @@ const (
 	// KeyClaim names the member that started the bootstrap and has no lease. It is written in the same transaction as
 	// the initialize key, so both have the same mod revision. If KeyBootstrap is then missing, that member has died.
 	KeyClaim = "pgha/claim"
-	// KeyRoleChanges holds the most recent changes of the leader (package rolechange). No decision depends on it.
-	KeyRoleChanges = "pgha/role_changes"
-	// KeyInterruptions is like KeyRoleChanges for interruptions of writes after which the same member was the leader.
-	KeyInterruptions = "pgha/interruptions"
-	// KeyUnprotected is like KeyRoleChanges for periods in which a synchronous cluster committed without a standby.
-	KeyUnprotected = "pgha/unprotected"
 )
 
 // MemberKey returns the key of a member.

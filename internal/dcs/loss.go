@@ -26,6 +26,9 @@ type Loss struct {
 	// Transactions is the number of commits in that WAL. AtLeast is true if some of the WAL could not be counted.
 	Transactions int  `json:"transactions"`
 	AtLeast      bool `json:"at_least,omitempty"`
+	// Awaited is true if Member was the primary, and has found no setting and no canceled wait that let a commit succeed
+	// without the synchronous standbys. It cannot see the settings of sessions.
+	Awaited bool `json:"awaited,omitempty"`
 }
 
 // RecordLoss stores l, replacing an earlier record of the same member and timeline unless l has zero bytes. It deletes

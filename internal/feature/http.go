@@ -10,6 +10,7 @@ import (
 	"strconv"
 
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // OperationsPath is the path under which Handler serves.
@@ -60,6 +61,7 @@ func (h *Host) Handler() http.Handler {
 		if err := decoder.Decode(&request); err != nil {
 			return nil, errorOfClass(ErrInvalid, `expected a JSON object with "kind" and optional "params": %w`, err)
 		}
+		restapi.DescribeChange(r.Context(), "start the operation "+request.Kind+" on $member", "")
 		if err := h.permit(r.Context(), request.Kind, request.Params); err != nil {
 			return nil, err
 		}
@@ -70,6 +72,7 @@ func (h *Host) Handler() http.Handler {
 		if err != nil {
 			return nil, err
 		}
+		restapi.DescribeChange(r.Context(), fmt.Sprint("cancel operation ", id), "")
 		record, err := h.records.Get(r.Context(), id)
 		if err == nil {
 			err = h.permit(r.Context(), record.Kind, nil)

@@ -26,9 +26,9 @@ type NoBody struct{}
 type Route[Request, Response any] struct {
 	Method, Path string
 	Access       restapi.Access
-	// Role and NoAudit are as in restapi.Route.
-	Role    account.Role
-	NoAudit bool
+	// Role and Action are as in restapi.Route.
+	Role   account.Role
+	Action string
 	// Timeout, if set, limits the context of the request and replaces the server's deadlines.
 	Timeout time.Duration
 	// Strict rejects unknown fields, and includes the decoder's error in the response. Do not set it if the body can
@@ -56,7 +56,7 @@ func (route Route[Request, Response]) For(role account.Role) Route[Request, Resp
 
 // Mount adds the route to the REST API.
 func (route Route[Request, Response]) Mount(host *Host) {
-	mounted := restapi.Route{Path: route.Path, Role: route.Role, NoAudit: route.NoAudit, Handler: route}
+	mounted := restapi.Route{Path: route.Path, Role: route.Role, Action: route.Action, Handler: route}
 	if route.Method == http.MethodGet {
 		mounted.Get = route.Access
 	} else {

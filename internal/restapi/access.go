@@ -252,7 +252,7 @@ func (s *Server) CheckPassword(r *http.Request, username, password string) error
 		_, err = s.loginAny(set, r, username, password)
 	}
 	if err != nil {
-		s.logRefusal(r, err)
+		s.RecordRefusal(r, "sign in to the web UI", err)
 	}
 	return err
 }
@@ -261,7 +261,7 @@ func (s *Server) CheckPassword(r *http.Request, username, password string) error
 func (s *Server) HasPassword() bool { return s.settings.Load().hasPassword() }
 
 func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
-	s.logRefusal(r, reason)
+	s.RecordRefusal(r, "", reason)
 	if hasCertificate(r) || errors.Is(reason, errNotMember) {
 		// The connection may predate a rotation of the CA. Only a new handshake can present another certificate.
 		w.Header().Set("Connection", "close")
@@ -278,15 +278,18 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 	s.writeText(w, code, reason.Error())
 }
 
-func (s *Server) logRefusal(r *http.Request, reason error) {
-	limiter := &s.refusals
-	if errors.Is(reason, account.ErrDenied) { // clients without credentials must not be able to hide these
-		limiter = &s.denials
+// RecordRefusal logs a denied request, and adds it to the audit trail if it or its route has an action. The rate of
+// both is limited. The client counts as authenticated if the context of r has an actor.
+func (s *Server) RecordRefusal(r *http.Request, action string, reason error) {
+	limiter, outcome := &s.refusals, OutcomeUnauthenticated
+	if _, known := account.ActorOf(r.Context()); known { // clients without credentials must not be able to hide these
+		limiter, outcome = &s.denials, OutcomeRefused
 	}
 	omitted, ok := limiter.allow(time.Now())
 	if !ok {
 		return
 	}
+	s.recordChange(r, action, reason.Error(), outcome)
 	user, _, _ := r.BasicAuth()
 	s.log.Warn("rejected an unauthorized REST API request", zap.String("method", clip(r.Method)),
 		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),

@@ -81,9 +81,9 @@ func TestOnChange_NamesTheVerifiedAccount(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Username, o.Password, o.MemberKeys = "admin", "secret", ring })
 	withAccounts(s)
 	reads := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.ReadAll(r.Body) })
-	s.Mount(Route{Path: "/x", Change: Admin, Role: account.Operator, Handler: reads})
+	s.Mount(Route{Path: "/x", Change: Admin, Role: account.Operator, Action: "do x", Handler: reads})
 	var got []string
-	s.OnChange(func(c Change) { got = append(got, c.Actor.Who()+": "+c.Detail) })
+	s.OnChange(func(c Change) { got = append(got, c.Who()+" "+string(c.Outcome)+": "+c.Detail) })
 	claim := func(r *http.Request) {
 		r.Header.Set(ActorHeader, FormatActor(account.Actor{Account: "carol", ClaimedUser: "bob"}))
 	}
@@ -92,7 +92,9 @@ func TestOnChange_NamesTheVerifiedAccount(t *testing.T) {
 	doRequest(s, http.MethodPost, "/x", body, claim, as("viewer"))
 	doRequest(s, http.MethodPost, "/x", body, claim, as("operator"))
 	doRequest(s, http.MethodPost, "/x", body, claim, withPassword("secret"), signedBy(ring))
-	want := "account operator, OS user bob (claimed): NAME=shop\naccount carol, OS user bob (claimed): NAME=shop"
+	want := "an unknown client unauthenticated: " + errNoAuth.Error() +
+		"\nviewer refused: permission denied: account viewer has the role viewer, and this needs operator" +
+		"\noperator done: NAME=shop\ncarol done: NAME=shop"
 	if strings.Join(got, "\n") != want {
 		t.Errorf("got the records %q, want %q", got, want)
 	}

@@ -36,30 +36,37 @@ func (s *settings) describeActor(r *http.Request, a account.Actor) account.Actor
 	return a
 }
 
-// Change is a request that has changed something, or may have.
+// Change is a client's attempt to change something.
 type Change struct {
-	Actor   account.Actor
-	Request string // method and path
-	Detail  string
-	Outcome Outcome
+	account.Actor
+	// Action begins with a regular verb in the infinitive, as in "switch over from a to b".
+	Action string `json:"action"`
+	Detail string `json:"detail,omitempty"`
+	// Member is the agent that served a request, and Outcome its result. Both are empty for a write to the store.
+	Member  string  `json:"member,omitempty"`
+	Outcome Outcome `json:"outcome,omitempty"`
 }
 
 // OnChange makes the server report each change to record, which must not block. It must be called before Start.
 func (s *Server) OnChange(record func(Change)) { s.onChange = record }
 
-// recordChange reports a request unless it was rejected, so that rejected requests cannot displace other records.
-func (s *Server) recordChange(r *http.Request, detail string, outcome Outcome) {
-	if slices.Contains([]Outcome{OutcomeDone, OutcomeScheduled, OutcomeFailed, OutcomeUnknown}, outcome) {
+// recordChange reports a request. An empty action stands for that of its route.
+func (s *Server) recordChange(r *http.Request, action, detail string, outcome Outcome) {
+	member := s.node.State().Name
+	action = cmp.Or(action, s.route(r).action)
+	if action != "" && outcome != OutcomeNotNeeded {
 		actor, _ := account.ActorOf(r.Context())
-		s.onChange(Change{actor, r.Method + " " + clip(r.URL.Path), detail, outcome})
+		host, _, _ := net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
+		actor.From = cmp.Or(actor.From, host)
+		s.onChange(Change{actor, strings.ReplaceAll(action, "$member", member), detail, member, outcome})
 	}
 }
 
 // describeBody returns the fields of a request that are known to hold no secret. Like the decoders of the handlers, it
 // ignores the case of their names.
 func describeBody(body []byte) string {
-	harmless := strings.Fields(`action candidate force from-leader from_leader from_remote kind leader member name params
-		restart_pending role schedule scheduled_at without_poolers`)
+	harmless := strings.Fields(`force from-leader from_leader from_remote member name params restart_pending role
+		schedule scheduled_at without_poolers`)
 	var all fields
 	_ = json.NewDecoder(bytes.NewReader(body)).Decode(&all) // like the handlers, it ignores what follows the object
 	var parts []string
@@ -80,8 +87,8 @@ type noteKey struct{}
 
 // note is what a mounted handler reports about its request.
 type note struct {
-	unchanged bool
-	detail    string
+	unchanged      bool
+	action, detail string
 }
 
 // NoChange lets a mounted handler report that the request of ctx needs no record, for example as a dry run.
@@ -91,18 +98,19 @@ func NoChange(ctx context.Context) {
 	}
 }
 
-// DescribeChange lets a mounted handler set the detail of its request's record. It must not contain secrets.
-func DescribeChange(ctx context.Context, detail string) {
+// DescribeChange lets a mounted handler set the action or the detail of its request's record. An empty one keeps the
+// default. They must not contain secrets.
+func DescribeChange(ctx context.Context, action, detail string) {
 	if n, ok := ctx.Value(noteKey{}).(*note); ok {
-		n.detail = detail
+		n.action, n.detail = action, detail
 	}
 }
 
-// RouteInfo describes who may use a route, and whether its requests are recorded.
+// RouteInfo describes who may use a route, and how the audit trail names its requests.
 type RouteInfo struct {
-	Access   Access
-	Role     account.Role
-	Recorded bool
+	Access Access
+	Role   account.Role
+	Action string
 }
 
 // Routes returns all routes by method and path. The method of a mounted handler's changes is given as POST.
@@ -110,7 +118,7 @@ func (s *Server) Routes() map[string]RouteInfo {
 	all := map[string]RouteInfo{}
 	add := func(key string, e endpoint) {
 		if e.access != 0 {
-			all[key] = RouteInfo{e.access, e.role, e.recorded}
+			all[key] = RouteInfo{e.access, e.role, e.action}
 		}
 	}
 	for key, e := range s.routes {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -26,17 +27,18 @@ const (
 
 // change describes an endpoint that modifies state.
 type change struct {
-	body bodyRule
-	role account.Role
-	run  func(n Node, ctx context.Context, body json.RawMessage) Reply
+	action string // as in Route
+	body   bodyRule
+	role   account.Role
+	run    func(n Node, ctx context.Context, body json.RawMessage) Reply
 }
 
 // changes returns the endpoints of row R-005, keyed by method and first path segment. POST /citus, /mpp and /sigterm
 // are not supported.
 func changes() map[string]change {
 	const operator, administrator = account.Operator, account.Administrator
-	plain := func(run func(Node, context.Context) Reply) change {
-		return change{noBody, operator, func(n Node, ctx context.Context, _ json.RawMessage) Reply {
+	plain := func(action string, run func(Node, context.Context) Reply) change {
+		return change{action, noBody, operator, func(n Node, ctx context.Context, _ json.RawMessage) Reply {
 			return run(n, ctx)
 		}}
 	}
@@ -54,15 +56,15 @@ func changes() map[string]change {
 		return n.Reinitialize(ctx, parseReinitialize(body))
 	}
 	return map[string]change{
-		"PATCH /config":      {requiredObject, operator, Node.PatchConfig}, // see onlyPauses
-		"PUT /config":        {requiredObject, administrator, Node.PutConfig},
-		"POST /switchover":   {requiredObject, operator, switchoverHandler(false)},
-		"POST /failover":     {requiredObject, administrator, switchoverHandler(true)},
-		"DELETE /switchover": plain(Node.CancelSwitchover),
-		"POST /restart":      {optionalObject, operator, restart},
-		"DELETE /restart":    plain(Node.CancelRestart),
-		"POST /reload":       plain(Node.Reload),
-		"POST /reinitialize": {optionalObject, administrator, reinitialize},
+		"PATCH /config":      {"change the configuration", requiredObject, operator, Node.PatchConfig}, // see onlyPauses
+		"PUT /config":        {"replace the configuration", requiredObject, administrator, Node.PutConfig},
+		"POST /switchover":   {"switch over", requiredObject, operator, switchoverHandler(false)},
+		"POST /failover":     {"force a failover", requiredObject, administrator, switchoverHandler(true)},
+		"DELETE /switchover": plain("cancel the scheduled switchover", Node.CancelSwitchover),
+		"POST /restart":      {"restart $member", optionalObject, operator, restart},
+		"DELETE /restart":    plain("cancel the scheduled restart of $member", Node.CancelRestart),
+		"POST /reload":       plain("reload the configuration of $member", Node.Reload),
+		"POST /reinitialize": {"reinitialize $member", optionalObject, administrator, reinitialize},
 	}
 }
 
@@ -110,9 +112,10 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	reply := c.run(s.node, account.WithActor(ctx, actor), body)
 	switch {
 	case segment(r.URL.Path) != "config":
-		s.recordChange(r, describeBody(body), reply.Outcome())
+		action, detail := c.describe(body, reply)
+		s.recordChange(r, action, detail, reply.Outcome())
 	case reply.Outcome() != OutcomeDone: // otherwise the agents record the difference when they observe it
-		s.recordChange(r, "", reply.Outcome())
+		s.recordChange(r, "", "", reply.Outcome())
 	}
 	user, _, _ := r.BasicAuth()
 	s.log.Info("REST API change request completed", zap.String("method", r.Method),
@@ -121,6 +124,21 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 		zap.Duration("duration", time.Since(start)))
 	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
+}
+
+// describe returns the text of the audit record of a request that does not concern the configuration.
+func (c change) describe(body json.RawMessage, reply Reply) (action, detail string) {
+	action, detail = c.action, describeBody(body)
+	if leader := parseFields(body).text("leader"); leader != "" {
+		action += " from " + clip(leader)
+	}
+	if candidate := parseFields(body).text("candidate"); candidate != "" {
+		action += " to " + clip(candidate)
+	}
+	if reply.Code >= http.StatusBadRequest {
+		detail = strings.TrimSpace(detail + "\n" + clip(reply.Text))
+	}
+	return action, detail
 }
 
 // readObject reads a JSON object from the body. On failure it returns the reply to send.

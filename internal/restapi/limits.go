@@ -57,15 +57,15 @@ func (l *loginLimiter) attempt(source netip.Addr, correct bool, now time.Time) e
 	return ErrWrongPassword
 }
 
-// LogLimiter limits the log entries about refused requests.
-type LogLimiter struct {
+// logLimiter limits the log entries about refused requests.
+type logLimiter struct {
 	mu              sync.Mutex
 	since           time.Time
 	logged, omitted int
 }
 
 // allow reports whether to log a refusal, and how many were omitted since the last one that was logged.
-func (l *LogLimiter) allow(now time.Time) (omitted int, ok bool) {
+func (l *logLimiter) allow(now time.Time) (omitted int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now.Sub(l.since) >= time.Minute {
@@ -78,12 +78,6 @@ func (l *LogLimiter) allow(now time.Time) (omitted int, ok bool) {
 	l.logged++
 	omitted, l.omitted = l.omitted, 0
 	return omitted, true
-}
-
-// Allow reports whether to log a refusal now.
-func (l *LogLimiter) Allow() bool {
-	_, ok := l.allow(time.Now())
-	return ok
 }
 
 // clip shortens a client's text for the log.

@@ -24,12 +24,13 @@ type Route struct {
 	Get, Change Access
 	// Role is the least role that a named account needs at the level Admin. Empty means administrator.
 	Role account.Role
-	// NoAudit keeps the requests at the level Admin out of the audit trail. It is for checks that change nothing.
-	NoAudit bool
+	// Action names a change in the audit trail, as in Change. $member stands for this member. It is empty only for
+	// checks that change nothing and for traffic between members.
+	Action  string
 	Handler http.Handler
 }
 
-func (r Route) recorded() bool { return r.Change == Admin && !r.NoAudit }
+func (r Route) recorded() bool { return r.Change == Admin && r.Action != "" }
 
 // mount is a Route whose handlers have the server's limits.
 type mount struct {
@@ -49,7 +50,7 @@ func (s *Server) Mount(route Route) {
 		path: route.Path,
 		get:  endpoint{access: route.Get, role: route.Role, serve: s.limitReads(route.Handler.ServeHTTP)},
 		change: endpoint{
-			access: route.Change, role: route.Role, recorded: route.recorded(),
+			access: route.Change, role: route.Role, action: route.Action,
 			serve: func(w http.ResponseWriter, r *http.Request) { s.changeMounted(w, r, route) },
 		},
 	})
@@ -69,10 +70,12 @@ func (s *Server) mounted(r *http.Request) (endpoint, bool) {
 		if e.access == 0 {
 			return endpoint{access: Open, serve: s.refuseMethod}, true
 		}
-		return endpoint{access: e.access, role: e.role, serve: func(w http.ResponseWriter, r *http.Request) {
+		serve := e.serve
+		e.serve = func(w http.ResponseWriter, r *http.Request) {
 			s.setHeaders(w)
-			e.serve(w, r)
-		}}, true
+			serve(w, r)
+		}
+		return e, true
 	}
 	return endpoint{}, false
 }
@@ -100,7 +103,7 @@ func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Rou
 	}
 	http.MaxBytesHandler(route.Handler, s.settings.Load().MaxBody).ServeHTTP(recorder, r)
 	if route.Change == Admin && recorder.code == http.StatusForbidden {
-		s.logRefusal(r, account.ErrDenied)
+		s.RecordRefusal(r, n.action, account.ErrDenied)
 		return
 	}
 	if route.recorded() && !n.unchanged {
@@ -111,7 +114,7 @@ func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Rou
 		case http.StatusConflict: // some handlers have then done a part of their work
 			outcome = OutcomeFailed
 		}
-		s.recordChange(r, cmp.Or(n.detail, describeBody(body.Bytes())), outcome)
+		s.recordChange(r, n.action, cmp.Or(n.detail, describeBody(body.Bytes())), outcome)
 	}
 	if !authenticated && recorder.code >= http.StatusMultipleChoices && recorder.code != http.StatusSeeOther {
 		if _, ok := s.refusals.allow(time.Now()); !ok {

@@ -20,7 +20,15 @@ const (
 	OutcomeRefused    Outcome = "refused"     // rejected because of the state of the member or the cluster
 	OutcomeFailed     Outcome = "failed"      // attempted without success
 	OutcomeUnknown    Outcome = "unknown"     // may have taken effect, or may still take effect
+
+	// OutcomeUnauthenticated occurs only in the audit trail.
+	OutcomeUnauthenticated Outcome = "unauthenticated"
 )
+
+// Rejected reports whether the request was turned down before it could change anything.
+func (o Outcome) Rejected() bool {
+	return o != "" && o != OutcomeDone && o != OutcomeScheduled && o != OutcomeFailed && o != OutcomeUnknown
+}
 
 // OutcomeOf returns the outcome that an HTTP status code implies when nothing more specific is available.
 func OutcomeOf(code int) Outcome {

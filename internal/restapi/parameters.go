@@ -40,9 +40,8 @@ func (s *Server) MountParameterCheck(
 	check func(context.Context, map[string]string) (map[string]string, error), member ConfigChecker,
 ) {
 	s.Mount(Route{
-		Path:    CheckParametersPath,
-		Change:  Admin,
-		NoAudit: true,
+		Path:   CheckParametersPath,
+		Change: Admin,
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			var req ParameterCheck
 			if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {

@@ -21,8 +21,8 @@ type endpoint struct {
 	serve  http.HandlerFunc
 	// role is the least role of a named account at the levels Patroni and Admin. Empty means administrator.
 	role account.Role
-	// recorded is true if requests go to the audit trail.
-	recorded bool
+	// action is as in Route.
+	action string
 }
 
 // builtinRoutes returns the endpoints other than health checks and mounted handlers. A key is the method and the first
@@ -63,7 +63,7 @@ func (s *Server) builtinRoutes() map[string]endpoint {
 	}
 	for key, c := range changes() {
 		routes[key] = endpoint{
-			access: Patroni, role: c.role, recorded: true,
+			access: Patroni, role: c.role, action: c.action,
 			serve: func(w http.ResponseWriter, r *http.Request) { s.change(w, r, c) },
 		}
 	}

@@ -46,8 +46,8 @@ type Server struct {
 	balancers       balancers
 	logins          loginLimiter
 	failsafeLogins  loginLimiter
-	refusals        LogLimiter
-	denials         LogLimiter // refusals because of a role
+	refusals        logLimiter
+	denials         logLimiter // refusals because of a role
 	hashes          hasher
 	startupDeadline time.Time // health checks wait until then; see check
 

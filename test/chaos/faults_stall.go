@@ -13,8 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
-	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -116,12 +115,12 @@ func stallPrimary(stall staller) func(context.Context, *injection) error {
 
 // recordedStall reports whether the history names a stall as the reason why a timeline ended.
 func (s *runner) recordedStall(ctx context.Context, timeline int) (bool, string) {
-	out, err := s.c.Get(ctx, dcs.KeyRoleChanges)
-	var changes []rolechange.Record
+	out, err := s.c.Get(ctx, string(history.Key))
+	var log history.Log
 	if err == nil {
-		err = json.Unmarshal([]byte(out), &changes)
+		err = json.Unmarshal([]byte(out), &log)
 	}
-	found := slices.ContainsFunc(changes, func(r rolechange.Record) bool {
+	found := slices.ContainsFunc(log.RoleChanges, func(r history.RoleChange) bool {
 		return int(r.FromTimeline) == timeline && strings.Contains(r.Detail, "server stalled")
 	})
 	return found, fmt.Sprintf("the history does not name the stall (error: %v):\n%s", err, out)

@@ -12,8 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgha/pgha/internal/admin/audit"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/test/cluster"
@@ -152,16 +151,8 @@ func (all readings) addStore(ctx context.Context, c *cluster.Cluster) error {
 			operations++
 		case strings.HasPrefix(key, dcs.PrefixLoss):
 			losses++
-		case key == dcs.KeyRoleChanges:
-			all.add("store: role changes", reading{value: strings.Count(string(value), `"epoch"`), limit: rolechange.MaxRecords})
-		case key == dcs.KeyInterruptions:
-			count := strings.Count(string(value), `"cause"`)
-			all.add("store: interruptions", reading{value: count, limit: rolechange.MaxInterruptions})
-		case key == dcs.KeyUnprotected:
-			count := strings.Count(string(value), `"start"`)
-			all.add("store: unprotected periods", reading{value: count, limit: rolechange.MaxUnprotected})
-		case key == string(audit.Key):
-			all.add("store: bytes of the audit trail", reading{value: len(value), limit: 24 << 10})
+		case key == string(history.Key):
+			all.add("store: bytes of the history", reading{value: len(value), limit: history.MaxBytes})
 		case key == dcs.KeyHistory: // as in Patroni, it has one entry for each timeline
 		default:
 			keys, size = keys+1, size+len(value)

@@ -38,7 +38,7 @@ func TestAccounts_ClosedCluster(t *testing.T) {
 	succeed(s.Cluster.Run("env", "SUDO_USER=bob", s.Options.Ctl, "-c", s.CtlConfig(), "edit-config", "--force",
 		"-s", "pgha.require_login=true"))
 	for _, m := range s.Members {
-		s.must(s.WaitLog(s.ctx, m, shortTimeout, "audit: cluster changed", "OS user bob (claimed)", "require_login"))
+		s.must(s.WaitLog(s.ctx, m, shortTimeout, "audit: cluster changed", "OS user bob", "require_login"))
 	}
 	for path, want := range map[string]int{
 		"/primary": 200, "/replica": 503, "/readiness": 200, "/liveness": 200, "/cluster?only=addresses": 200,
@@ -90,18 +90,20 @@ func TestAccounts_ClosedCluster(t *testing.T) {
 	succeed(s.Pghactl("account", "remove", "otto", "--force"))
 	refused("otto", "list", "not authenticated")
 
-	s.waitOutput("POST /switchover", "history") // each agent stores its records at its own pace
-	s.waitOutput("action=remove name=otto", "history")
+	// Each agent stores its records at its own pace.
+	s.waitOutput("otto switched over from "+primary.Name+" to "+standby.Name, "history")
+	s.waitOutput("vera tried to change the configuration, and was refused", "history")
+	s.waitOutput("removed the account otto", "history")
 	history := succeed(remote("vera", "history"))
 	t.Log(history)
 	for _, text := range []string{
-		"account otto", "pause: (not set) -> true", "POST /switchover", "account ada", "work_mem: (not set) -> 5MB",
+		"otto paused automatic failover", "ada changed the configuration", "work_mem: (not set) -> 5MB",
 	} {
 		if !strings.Contains(history, text) {
 			t.Errorf("the history lacks %q", text)
 		}
 	}
-	for _, text := range []string{"account vera", "on_reload", passwords["ada"]} {
+	for _, text := range []string{"vera paused", "on_reload", passwords["ada"]} {
 		if strings.Contains(history, text) {
 			t.Errorf("the history contains %q", text)
 		}

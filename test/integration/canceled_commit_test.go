@@ -18,7 +18,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -71,7 +71,7 @@ func (s *scenario) waitBlockedCommits(m *cluster.Member, want int) {
 }
 
 // waitLoss waits until the nth role change fulfills a condition.
-func (s *scenario) waitLoss(n int, what string, condition func(rolechange.Record) bool) {
+func (s *scenario) waitLoss(n int, what string, condition func(history.RoleChange) bool) {
 	s.Helper()
 	s.must(s.WaitFor(s.ctx, promoteTimeout, what, func(context.Context) (bool, string) {
 		r := s.waitRoleChanges(n)
@@ -136,18 +136,18 @@ func TestCanceledCommit_IsolatedPrimaryAcknowledgesNothing(t *testing.T) {
 		s.Errorf("%d rows were acknowledged, and the new primary has %d", acknowledged.Load(), rows)
 	}
 	want := int(next.Load() - rows)
-	s.waitLoss(1, fmt.Sprint(want, " discarded transactions"), func(r rolechange.Record) bool {
+	s.waitLoss(1, fmt.Sprint(want, " discarded transactions"), func(r history.RoleChange) bool {
 		n, exact := r.Discarded()
 		return exact && n == want && n > 0 && !r.Lossless
 	})
-	s.waitOutput(fmt.Sprint("Lost after timeline 1: ", want, " transaction"), "history")
+	s.waitOutput(fmt.Sprint("Diverged after timeline 1: ", want, " transaction"), "history")
 }
 
 // waitRoleChangeOn returns the first role change, as read on the host of m.
-func (s *scenario) waitRoleChangeOn(m *cluster.Member) rolechange.Record {
+func (s *scenario) waitRoleChangeOn(m *cluster.Member) history.RoleChange {
 	s.Helper()
 	var doc struct {
-		Changes []rolechange.Record `json:"role_changes"`
+		Changes []history.RoleChange `json:"role_changes"`
 	}
 	s.must(s.WaitFor(s.ctx, shortTimeout, "a role change", func(ctx context.Context) (bool, string) {
 		out, stderr, err := m.Pghactl(ctx, "history", "-o", "json")
@@ -227,7 +227,7 @@ func TestHistory_StatesNoLossOnlyWithEvidence(t *testing.T) {
 		s.Errorf("the history denies a loss without evidence: %+v", r)
 	}
 	s.must(old.PowerOn(s.ctx))
-	s.waitLoss(1, "the proof that nothing was lost", func(r rolechange.Record) bool {
+	s.waitLoss(1, "the proof that nothing was lost", func(r history.RoleChange) bool {
 		return r.Lossless && r.LossText() == "none"
 	})
 }
@@ -251,4 +251,38 @@ func TestHistory_UnflushedCommitsStayUnknown(t *testing.T) {
 		}
 		s.execOn(old, "ALTER SYSTEM RESET synchronous_commit")
 	}
+}
+
+// The primary crashes with a commit that no standby has. Its client saw it succeed only with synchronous_commit = local.
+func TestHistory_CountsOnlyAcknowledgedCommits(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces})
+	s.execOn(s.waitStable(), "CREATE TABLE canceled (id bigint)")
+	for i, level := range []string{"on", "local"} {
+		old := s.waitStable()
+		s.execOn(old, "ALTER DATABASE postgres SET synchronous_commit = "+level)
+		client, others := s.newCancelingClient(old, false), s.Others(old)
+		s.must(old.CutFrom(s.ctx, others[0].API(), others[1].API()))
+		ctx, cancel := context.WithTimeout(s.ctx, promoteTimeout)
+		result := make(chan error, 1)
+		go func() {
+			_, err := client.Exec(ctx, "INSERT INTO canceled VALUES (1)")
+			result <- err
+		}()
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
+		s.must(old.Crash(s.ctx))
+		cancel()
+		acknowledged := <-result == nil
+		if acknowledged != (level == "local") {
+			s.Fatalf("inconclusive: acknowledged with %s: %t", level, acknowledged)
+		}
+		s.must(old.Heal(s.ctx))
+		s.must(old.PowerOn(s.ctx))
+		s.waitLoss(i+1, "the loss that the client saw", func(r history.RoleChange) bool {
+			n, _ := r.Discarded()
+			return n > 0 && (r.LossText() != "none") == acknowledged
+		})
+	}
+	s.ctlSucceeds("history")
 }

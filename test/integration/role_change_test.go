@@ -11,15 +11,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/test/cluster"
 )
 
 // waitRoleChanges waits until exactly n role changes are recorded, and returns the last.
-func (s *scenario) waitRoleChanges(n int) rolechange.Record {
+func (s *scenario) waitRoleChanges(n int) history.RoleChange {
 	s.Helper()
 	var doc struct {
-		Changes []rolechange.Record `json:"role_changes"`
+		Changes []history.RoleChange `json:"role_changes"`
 	}
 	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprint(n, " role changes"), func(context.Context) (bool, string) {
 		out, err := s.Pghactl("history", "-o", "json")
@@ -30,7 +30,7 @@ func (s *scenario) waitRoleChanges(n int) rolechange.Record {
 
 // checkRoleChange checks the record of the nth role change against the writer's ledger. It compares the order of events
 // instead of durations: the outage must begin with the last commit that survived, and end before the record was read.
-func (s *scenario) checkRoleChange(n int, w *cluster.Writer, old *cluster.Member, cause rolechange.Cause) rolechange.Record {
+func (s *scenario) checkRoleChange(n int, w *cluster.Writer, old *cluster.Member, cause history.Cause) history.RoleChange {
 	s.Helper()
 	next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
@@ -86,7 +86,7 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 	if out := s.ctlSucceeds("switchover", "--force"); strings.Contains(out, "reinit") {
 		s.Error("a successful switchover advises reinit")
 	}
-	if r := s.checkRoleChange(1, w, old, rolechange.Switchover); !r.Lossless || r.Phases.DetectMS != 0 || !strings.Contains(r.Requester, " from ") {
+	if r := s.checkRoleChange(1, w, old, history.Switchover); !r.Lossless || r.Phases.DetectMS != 0 || !strings.Contains(r.Requester, " from ") {
 		s.Errorf("got %+v", r)
 	}
 	if old.Logged("WARN", "postmaster exited") {
@@ -98,7 +98,7 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 	s.MarkLogs()
 	s.must(old.Crash(s.ctx))
 	s.waitOutput("not responding, failover in at most", "list")
-	if r := s.checkRoleChange(2, w, old, rolechange.LeaderLost); r.Lossless || r.Phases.DetectMS <= 0 || r.Rule != "race.acquire" {
+	if r := s.checkRoleChange(2, w, old, history.LeaderLost); r.Lossless || r.Phases.DetectMS <= 0 || r.Rule != "race.acquire" {
 		s.Errorf("got %+v", r)
 	}
 	s.waitOutput("missing since", "list")
@@ -123,4 +123,25 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 	if s.Log(out); !strings.Contains(out, "[leader.failsafe,") {
 		s.Error("pghactl why does not show failsafe mode")
 	}
+}
+
+func TestHistory_ColdBootIncludesTheTimeWithoutPower(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	old := s.waitStable()
+	s.execOn(old, "CREATE TABLE last_commit ()")
+	off := time.Now()
+	for _, m := range append(s.Others(old), old) {
+		s.must(m.Crash(s.ctx))
+	}
+	for _, m := range s.Others(old) {
+		s.must(m.PowerOn(s.ctx))
+	}
+	next, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
+	s.must(err)
+	// The tolerance covers only rounding and the reading of two clocks.
+	if r := s.waitRoleChangeOn(next); r.Phases.Total() < r.Time.Sub(off)-50*time.Millisecond {
+		s.Errorf("writes stopped for %s, but the record is %+v", r.Time.Sub(off), r)
+	}
+	s.ctlSucceeds("history")
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -37,7 +37,7 @@ func (s *scenario) waitUnprotected(want ...string) {
 	s.Helper()
 	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprint("the periods ", want), func(context.Context) (bool, string) {
 		var doc struct {
-			Periods []rolechange.Unprotected `json:"unprotected_periods"`
+			Periods []history.Unprotected `json:"unprotected_periods"`
 		}
 		out, err := s.Pghactl("history", "-o", "json")
 		if err == nil {

@@ -89,7 +89,7 @@ func (l *life) explainFailover() {
 	old.powerOn()
 	l.waitHealthy()
 	leader, _ := l.leader()
-	l.documentedOn(h, page, "pghactl history").prints(0, old.name+" "+leader.name, "leader lost")
+	l.documentedOn(h, page, "pghactl history").prints(0, old.name+" -> "+leader.name, "leader lost")
 	l.documentedOn(leader, page, "journalctl -u pgha-agent --since -1h").prints(0, "failover: leader "+old.name)
 	l.documentedOn(old, page, "tail -n 100 /var/lib/pgha/17/main.pgha/postgres.log").prints(0, "LOG:")
 	l.documentedOn(old, page, "systemctl status pgha-agent").prints(0, "active (running)")

@@ -120,7 +120,7 @@ func (l *life) rotateToken() {
 	}
 	l.join = l.printedCommand(standbys[1].run("pgha-agent init"), "echo "+secret)
 	leader.expect(asAdmin(l.query("SELECT current_user")), "admin")
-	leader.expect("pghactl history | grep -c -m1 ' rotate the token'", "1")
+	leader.expect("pghactl history | grep -c -m1 ' rotated the token'", "1")
 	leader.waitFor(`pghactl list -o json | grep -c token_rotation_unfinished`, "0")
 	leader.show("pghactl list")
 	l.joinAfterRotation(oldJoin, leader)

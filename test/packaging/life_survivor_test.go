@@ -38,7 +38,7 @@ func (l *life) loseTwo() {
 	survivor.expectRefusal(command+" --force", "etcd has a quorum")
 	survivor.expect(sql("SHOW work_mem"), "17MB")
 	survivor.expect("pghactl account list | grep -c ^survivor", "1")
-	survivor.expect(`pghactl store get pgha/audit | grep -o -e 17MB -e "etcd's majority" | uniq | wc -l`, "2")
+	survivor.expect(`pghactl store get pgha/events | grep -o -e 17MB -e "etcd's majority" | uniq | wc -l`, "2")
 	survivor.show("pghactl list; pghactl account remove survivor --force")
 
 	join := l.printedCommand(output, "echo pgha1-")

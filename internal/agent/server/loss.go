@@ -20,6 +20,8 @@ type losses struct {
 	unpublished []dcs.Loss
 	// unflushed is the timeline on which this member may have acknowledged commits that are not in its WAL, or zero.
 	unflushed election.Timeline
+	// awaited is the timeline on which the settings made its commits wait for the synchronous standbys, or zero.
+	awaited election.Timeline
 }
 
 // flushCheckTimeout limits how long the check of synchronous_commit delays a rejoin.
@@ -48,6 +50,7 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 	s.with(func() {
 		last := s.discarded.last
 		loss.AtLeast = loss.AtLeast || s.discarded.unflushed != 0 && s.discarded.unflushed == d.ForkTimeline
+		loss.Awaited = s.discarded.awaited != 0 && s.discarded.awaited == d.ForkTimeline
 		if repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline &&
 			last.ForkLSN == d.ForkLSN; !repeated {
 			s.discarded.last, s.discarded.unpublished = d, append(s.discarded.unpublished, loss)
@@ -73,10 +76,14 @@ func (s *serverData) recordNoLoss(ctx context.Context, v *election.View, src pos
 	}
 	ctx, cancel := context.WithTimeout(ctx, flushCheckTimeout)
 	defer cancel()
-	if skips, err := s.pg.SkipsCommitFlush(ctx, src); skips || err != nil {
+	skipsFlush, skipsStandbys, err := s.pg.WeakCommits(ctx, src)
+	if skipsFlush || err != nil {
 		s.Log.Info("the data loss cannot be counted exactly: synchronous_commit may have been off", zap.Error(err))
 		s.with(func() { s.discarded.unflushed = d.ForkTimeline })
 		return
+	}
+	if !skipsStandbys {
+		s.with(func() { s.discarded.awaited = d.ForkTimeline })
 	}
 	if !complete {
 		return
@@ -98,6 +105,7 @@ func (s *Server) publishLossWork(*election.View) task.Work {
 	if len(pending) == 0 {
 		return nil
 	}
+	pending[0].Awaited = pending[0].Awaited && s.CancelledWaits.Load() == 0
 	return func(ctx context.Context) error {
 		if _, err := s.store.Apply(ctx, dcs.RecordLoss(s.facts.StoreSnapshot(), pending[0])); err != nil {
 			return err

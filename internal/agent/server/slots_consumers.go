@@ -3,9 +3,10 @@ package server
 import (
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -101,23 +102,27 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 	if len(slots) == 0 || !v.LeaderLease.Held() {
 		return nil
 	}
+	changes := sync.OnceValue(func() []history.RoleChange { return history.Decode(f.Snapshot).RoleChanges })
 	for _, end := range v.Store.Cluster.History {
 		if at, err := time.Parse(time.RFC3339, end.Timestamp); err != nil || v.Wall.Sub(at) >= member.MissedFor {
 			continue
 		}
-		change := roleChangeAt(f.Snapshot, v, end)
+		change := f.roleChangeAt(changes(), v, end)
+		older := slices.DeleteFunc(slices.Clone(slots), func(name string) bool { return !change.HadSlot(name) })
 		var cause string
 		switch discarded, exact := change.Discarded(); {
+		case len(older) == 0:
+			continue
 		case discarded > 0:
 			cause = "discarded WAL of the former primary"
-		case change.Lossless, exact, change.From == "", change.Cause == rolechange.Restore:
+		case change.Lossless, exact, change.From == "", change.Cause == history.Restore:
 			continue
 		default:
 			cause = "may have discarded WAL of " + change.From + ", which has not reported a complete count"
 		}
 		out = append(out, problem.New(problem.LogicalConsumerAhead,
 			"the failover from timeline %d %s; the consumers of these logical slots may have received that WAL: %s",
-			end.Timeline, cause, strings.Join(slots, ", ")).
+			end.Timeline, cause, strings.Join(older, ", ")).
 			WithRemedy("compare each consumer's data with the primary's, and resynchronize it if they differ"))
 	}
 	return out
@@ -125,14 +130,17 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 
 // roleChangeAt returns the record that pghactl history shows for the end of a timeline. If none is stored yet, it
 // returns what the view shows, in which From is empty unless the change made this member the leader.
-func roleChangeAt(s dcs.Snapshot, v *election.View, end election.TimelineRecord) rolechange.Record {
-	for _, r := range slices.Backward(rolechange.Decode(s)) {
+func (f *Facts) roleChangeAt(
+	all []history.RoleChange, v *election.View, end election.TimelineRecord,
+) history.RoleChange {
+	for _, r := range slices.Backward(all) {
 		if r.FromTimeline == uint32(end.Timeline) && r.Timeline != r.FromTimeline {
 			return r
 		}
 	}
-	c := &v.Store.Cluster
-	r := rolechange.Record{
+	c, s := &v.Store.Cluster, f.Snapshot
+	r := history.RoleChange{
+		Slots:    v.UnprotectedSlots(),
 		Lossless: c.Release.Timeline == end.Timeline && c.Release.Checkpoint != 0,
 		Lost:     slices.DeleteFunc(dcs.DecodeLosses(s), func(l dcs.Loss) bool { return l.Timeline != end.Timeline }),
 	}

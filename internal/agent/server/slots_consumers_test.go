@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -74,7 +75,7 @@ func TestConsumerProblems(t *testing.T) {
 		unknown = "may have discarded WAL of b"
 		none    = `{"member": "b", "timeline": 1}`
 		two     = `{"member": "b", "timeline": 1, "bytes": 90, "transactions": 2}`
-		change  = `[{"from": "b", "to": "a", "from_timeline": 1, "timeline": 2`
+		change  = `[{"from": "b", "to": "a", "from_timeline": 1, "timeline": 2, "slots": ["cdc"]`
 	)
 	absent := func(*election.View) {}
 	for _, c := range []struct {
@@ -91,6 +92,7 @@ func TestConsumerProblems(t *testing.T) {
 		{"a switchover", "", "", func(v *election.View) { v.Store.Cluster.Release = election.Release{Timeline: 1, Checkpoint: 9} }, ""},
 		{"a stored switchover", "", change + `, "lossless": true}]`, absent, ""},
 		{"a protected slot", two, "", func(v *election.View) { v.Local.Slots[0].Failover = true }, ""},
+		{"a younger slot", two, change + "}]", func(v *election.View) { v.Local.Slots[0].Name = "new" }, ""},
 		{"a day later", two, "", func(v *election.View) { v.Wall = v.Wall.Add(member.MissedFor) }, ""},
 	} {
 		f, v := newFacts(), consumerView()
@@ -98,7 +100,8 @@ func TestConsumerProblems(t *testing.T) {
 		v.Store.Cluster.History = []election.TimelineRecord{{Timeline: 1, Timestamp: "2026-01-01T00:00:00.000000+00:00", NewLeader: "a"}}
 		c.with(v)
 		f.Snapshot.KVs = []dcs.KV{
-			{Key: dcs.PrefixLoss + "1/b", Value: []byte(c.lost)}, {Key: dcs.KeyRoleChanges, Value: []byte(c.changes)},
+			{Key: string(history.Key), Value: []byte(`{"role_changes": ` + c.changes + "}")},
+			{Key: dcs.PrefixLoss + "1/b", Value: []byte(c.lost)},
 		}
 		got := strings.Join(problem.Strings(f.consumerProblems(v)), "\n")
 		if !strings.Contains(got, c.want) || c.want == "" && got != "" {

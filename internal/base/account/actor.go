@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 )
 
 // Actor is the author of a change. Its JSON form is documented output of pghactl.
@@ -25,19 +24,17 @@ type Actor struct {
 	Role Role `json:"-"`
 }
 
-// Who describes the identity of a, or returns "unknown".
+// Who names a as the subject of a sentence. Only a verified account is a single word.
 func (a Actor) Who() string {
-	var parts []string
-	if a.Account != "" {
-		parts = append(parts, "account "+a.Account)
+	switch {
+	case a.Account != "":
+		return a.Account
+	case a.ClaimedUser != "":
+		return "OS user " + a.ClaimedUser
+	case a.Credential != "":
+		return "a client with " + a.Credential
 	}
-	if a.ClaimedUser != "" {
-		parts = append(parts, "OS user "+a.ClaimedUser+" (claimed)")
-	}
-	if a.Credential != "" {
-		parts = append(parts, a.Credential)
-	}
-	return cmp.Or(strings.Join(parts, ", "), "unknown")
+	return "an unknown client"
 }
 
 // Local returns the user who runs this process. command is its name without arguments, which may contain secrets.

@@ -11,8 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/audit"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent"
 	apiaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -69,7 +68,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	services.Register(host)
 	minorupgrade.Register(host)
 	versioncheck.Register(host)
-	rolechange.Register(host, p.agent.RoleChanges(), p.agent)
+	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
 	diskspace.Register(host, client, usage.Register(host))
 	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))
@@ -90,7 +89,6 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	tokenrotation.Register(host, p.identity, rotator, poolers, p.agent.ReloadNow)
 	declared := declaration.Register(host, rotator, poolers.UnusedSessions)
 	managed.Register(host, client, backups, declared.Pending, path)
-	p.agent.OnSnapshot = audit.Register(host).Observe
 	accounts.Register(host)
 	bugreport.Register(host, path, func() string { return strings.Join(p.log.Recent(), "") })
 	ui.Register(host, p.etcd)
@@ -128,7 +126,8 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	p.rest.MountParameterCheck(p.pg.Config.CheckParameters, p.agent)
 	p.rest.Mount(restapi.Route{
 		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
-		Role: apiaccount.Operator, // the handler checks the kind
+		Role:   apiaccount.Operator, // the handler checks the kind
+		Action: "start or cancel an operation",
 	})
 	return host
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// By default a route or an operation is for administrators, and its changes are recorded. This test lists every
+// Normally a route or an operation is for administrators, and its changes are recorded. This test lists every
 // exception in a complete agent, so a new one fails it.
 func TestRoutes_RolesAndAudit(t *testing.T) {
 	const (
@@ -66,7 +66,7 @@ func TestRoutes_RolesAndAudit(t *testing.T) {
 		case r.Role != "" && r.Role != apiaccount.Administrator:
 			got[key] = string(r.Role)
 		}
-		if !strings.HasPrefix(key, "GET ") && !r.Recorded {
+		if !strings.HasPrefix(key, "GET ") && r.Action == "" {
 			got[key] += unrecorded
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin/audit"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -82,7 +82,7 @@ func (s watchedStore) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, er
 	res, err := s.store.Apply(ctx, txn)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.ContainsFunc(txn.Then, func(op dcs.Op) bool { return op.Key == string(audit.Key) }) {
+	if slices.ContainsFunc(txn.Then, func(op dcs.Op) bool { return op.Key == string(history.Key) }) {
 		s.unrecorded = nil
 	} else if res.Done && len(txn.Then) > 0 {
 		s.unrecorded = append(s.unrecorded, txn.Then[0].Key)

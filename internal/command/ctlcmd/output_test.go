@@ -11,7 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/feature/notify"
@@ -48,8 +48,8 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 		cluster.View{},
 		cluster.Report{},
 		admin.HistoryEntry{},
-		rolechange.Record{},
-		rolechange.Interruption{},
+		history.RoleChange{},
+		history.Interruption{},
 		admin.SwitchoverResult{},
 		admin.MemberResult{},
 		admin.PauseResult{},

@@ -3,14 +3,10 @@ package ctlcmd
 import (
 	"context"
 	"fmt"
-	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
 )
 
 func newAllowUnprotectedCmd(a *app) *cobra.Command {
@@ -54,28 +50,4 @@ func (a *app) runAllowUnprotected(ctx context.Context, name string, force bool) 
 		return err
 	}
 	return a.result(result, "%s commits without a standby; strict mode resumes when one is back", result.Leader)
-}
-
-func printUnprotected(w io.Writer, periods []rolechange.Unprotected) {
-	if len(periods) == 0 {
-		return
-	}
-	fmt.Fprintln(w, "\nPeriods in which commits were acknowledged without a standby:")
-	t := table{cols: []column{
-		{title: "Began (UTC)"},
-		{title: "Leader", wrap: true},
-		{title: "Duration", right: true},
-		{title: "Reason", wrap: true},
-		{title: "Ended", wrap: true},
-	}}
-	for _, p := range periods {
-		duration := ""
-		if !p.End.IsZero() {
-			duration = max(0, p.End.Sub(p.Start)).Round(100 * time.Millisecond).String()
-		}
-		t.rows = append(t.rows, []string{
-			p.Start.UTC().Format(time.DateTime), p.Member, duration, cluster.DescribeWaiver(p.Waiver), p.EndText(),
-		})
-	}
-	t.render(w)
 }

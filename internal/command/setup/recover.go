@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/audit"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -55,8 +55,8 @@ const (
 // outdated, and they refer to revisions of the old store.
 func survivesRecovery(key string) bool {
 	return strings.HasPrefix(key, "pgha/archive/") || strings.HasPrefix(key, dcs.PrefixLoss) || slices.Contains([]string{
-		dcs.KeyConfig, dcs.KeyRoleChanges, dcs.KeyInterruptions, dcs.KeyUnprotected,
-		"pgha/accounts", "pgha/audit", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
+		dcs.KeyConfig, string(history.Key),
+		"pgha/accounts", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
 	}, key)
 }
 
@@ -424,7 +424,7 @@ func (r *recovery) promotionStep(ctx context.Context, c *admin.Client) error {
 
 func (r *recovery) finish(ctx context.Context) error {
 	return r.withStore(func(store dcs.Store, _ *pki.Identity) error {
-		if err := audit.Record(ctx, store, "recover from the loss of etcd's majority", r.loss); err != nil {
+		if err := history.Record(ctx, store, "recover from the loss of etcd's majority", r.loss); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/audit"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -183,7 +183,7 @@ func (r *rotation) confirm() error {
 
 func (r *rotation) run(ctx context.Context) error {
 	request := tokenrotation.Request{ID: tokenrotation.Derive(r.next.secret, "rotation")[:32]}
-	if err := r.record(ctx, "begin to rotate the token", func(id *string) { *id = request.ID }); err != nil {
+	if err := r.record(ctx, "start to rotate the token", func(id *string) { *id = request.ID }); err != nil {
 		return err
 	}
 	for _, s := range []struct {
@@ -249,7 +249,7 @@ func (r *rotation) record(ctx context.Context, action string, change func(id *st
 			if _, err := tokenrotation.Key.Update(ctx, store, change); err != nil {
 				return fmt.Errorf("could not record the rotation: %w", err)
 			}
-			if err := audit.Record(ctx, store, action, "members: "+strings.Join(names, ", ")); err != nil {
+			if err := history.Record(ctx, store, action, "members: "+strings.Join(names, ", ")); err != nil {
 				fmt.Fprintf(r.console.Err, "Warning: %v\n", err)
 			}
 			return nil

@@ -75,10 +75,14 @@ func Register(host *feature.Host) {
 	}.Mount(host)
 	feature.Route[Request, Info]{
 		Method: http.MethodPost, Path: ChangePath, Access: restapi.Admin,
+		Action: "change an account",
 		Serve: func(r *http.Request, req Request) (Info, error) {
 			if err := req.check(host.Settings().Config.RestAPI.Authentication.Username); err != nil {
 				return Info{}, feature.BadRequest(err)
 			}
+			verbs := map[Action]string{SetRole: "change the role of", SetPassword: "change the password of"}
+			action := cmp.Or(verbs[req.Action], string(req.Action)) + " the account " + req.Name
+			restapi.DescribeChange(r.Context(), action, "")
 			return change(r.Context(), host.Store, req)
 		},
 	}.Mount(host)

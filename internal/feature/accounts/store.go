@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin/audit"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
@@ -54,11 +54,12 @@ func mountStore(host *feature.Host) {
 			return readResponse{scope, s}, err
 		},
 	}.Mount(host)
-	store := audit.Store{Store: host.Store, Warn: func(err error) {
+	store := history.AuditedStore{Store: host.Store, Warn: func(err error) {
 		host.Log.Warn("could not store an audit record", zap.Error(err))
 	}}
 	feature.Route[writeRequest, dcs.TxnResult]{
 		Method: http.MethodPost, Path: writePath, Access: restapi.Admin, Timeout: storeTimeout,
+		Action: "change the cluster's settings or state",
 		Serve: func(r *http.Request, req writeRequest) (dcs.TxnResult, error) {
 			if err := req.check(scope); err != nil {
 				return dcs.TxnResult{}, feature.BadRequest(err)
@@ -77,7 +78,7 @@ func (r writeRequest) check(scope string) error {
 	if r.Scope != scope {
 		return fmt.Errorf("this agent belongs to cluster %s, not %q", scope, r.Scope)
 	}
-	protected := []string{string(Key), string(audit.Key), string(audit.AuthorKey), dcs.KeyLeader}
+	protected := []string{string(Key), string(history.Key), string(history.AuthorKey), dcs.KeyLeader}
 	for _, op := range r.Txn.Then {
 		if op.Lease != 0 || slices.Contains(protected, op.Key) || op.Key == dcs.KeyConfig && op.Delete {
 			return errhint.With(fmt.Errorf("the key %s cannot be changed through an agent", op.Key),
@@ -95,7 +96,7 @@ type Store struct {
 	URLs []string
 }
 
-// RecordsWrites implements audit.Remote.
+// RecordsWrites implements history.Remote.
 func (Store) RecordsWrites() {}
 
 // Close closes idle connections.

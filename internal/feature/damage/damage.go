@@ -70,6 +70,7 @@ func Register(host *feature.Host, client *admin.Client) func(ctx context.Context
 	})
 	feature.Route[feature.NoBody, Acknowledgment]{
 		Method: http.MethodPost, Path: AcknowledgePath, Access: restapi.Admin,
+		Action: "acknowledge the damaged pages of $member",
 		Serve: func(*http.Request, feature.NoBody) (Acknowledgment, error) {
 			a := Acknowledgment{Member: host.Member.State().Name, Evidence: host.Postgres.Data.Damage().Evidence}
 			host.Log.Info("an operator acknowledged damaged pages", zap.String("evidence", a.Evidence))
@@ -78,6 +79,7 @@ func Register(host *feature.Host, client *admin.Client) func(ctx context.Context
 	}.Mount(host)
 	feature.Route[finding, feature.NoBody]{
 		Method: http.MethodPost, Path: reportPath, Access: restapi.Admin,
+		Action: "report damaged pages on $member",
 		Serve: func(_ *http.Request, f finding) (feature.NoBody, error) {
 			evidence := safetext.Truncate(f.Evidence, maxEvidence)
 			return feature.NoBody{}, host.Postgres.Data.RecordDamage(evidence, time.Now())

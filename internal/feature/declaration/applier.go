@@ -151,6 +151,7 @@ func conflicts(d, members *config.Declaration) (found config.Problems) {
 func (a *Applier) route() feature.Route[Request, Plan] {
 	return feature.Route[Request, Plan]{
 		Method: http.MethodPost, Path: Path, Access: restapi.Admin, Timeout: ApplyTimeout, Serve: a.serve,
+		Action: "apply a declaration",
 		Strict: true, // a key from a newer pghactl must not be ignored
 	}
 }
@@ -168,7 +169,7 @@ func (a *Applier) serve(r *http.Request, req Request) (Plan, error) {
 	for _, c := range plan.Changes {
 		changes = append(changes, c.String())
 	}
-	restapi.DescribeChange(r.Context(), strings.Join(changes, "\n"))
+	restapi.DescribeChange(r.Context(), "", strings.Join(changes, "\n"))
 	if _, refused := errors.AsType[config.Problems](err); refused {
 		return plan, feature.Refuse(http.StatusUnprocessableEntity, "declaration_refused", err)
 	} else if err != nil {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -76,7 +76,7 @@ func choose(
 	state *cluster.State, details map[string]admin.MemberDetails, low restapi.Volume, now time.Time,
 ) (candidate, reason string) {
 	for _, r := range admin.RoleChanges(state) {
-		if r.Cause == rolechange.Switchover && strings.HasPrefix(r.Requester, requester) &&
+		if r.Cause == history.Switchover && strings.HasPrefix(r.Requester, requester) &&
 			now.Sub(r.Time) < onceWithin {
 			return "", "the cluster has already switched over for disk space in the last 24 hours"
 		}

@@ -199,7 +199,6 @@ func (u *Upgrader) checkOther(ctx context.Context, m election.Member, to int) (f
 func (u *Upgrader) route() feature.Route[Params, findings] {
 	return feature.Route[Params, findings]{
 		Method: http.MethodPost, Path: CheckPath, Access: restapi.Admin, Timeout: checkTimeout, Serve: u.serveCheck,
-		NoAudit: true,
 	}
 }
 

@@ -34,6 +34,7 @@ func Register(
 		func(context.Context) []FailedObject { return *u.failedObjects.Load() }).Mount(host)
 	feature.Route[Reference, Reference]{
 		Method: http.MethodPost, Path: FinishPath, Access: restapi.Admin, Strict: true, Serve: u.serveFinish,
+		Action: "finish the upgrade on $member",
 	}.Mount(host)
 	feature.Route[feature.NoBody, Commits]{
 		Method: http.MethodGet, Path: CommitsPath, Access: restapi.Admin, Timeout: CommitsTimeout,
@@ -41,6 +42,7 @@ func Register(
 	}.Mount(host)
 	feature.Route[Commits, Commits]{
 		Method: http.MethodPost, Path: discardedPath, Access: restapi.Admin, Timeout: CommitsTimeout,
-		Serve: u.serveDiscarded,
+		Action: "count the commits that a revert discarded",
+		Serve:  u.serveDiscarded,
 	}.Mount(host)
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -38,12 +38,12 @@ type storeReport struct {
 	Revision     int64 `json:"revision"`
 	Bootstrapped bool  `json:"bootstrapped"`
 	// Members maps each registered member to the URL of its agent, which is empty for Patroni.
-	Members map[string]string   `json:"members"`
-	Changes []rolechange.Record `json:"changes,omitempty"`
+	Members map[string]string    `json:"members"`
+	Changes []history.RoleChange `json:"changes,omitempty"`
 }
 
 func newStoreReport(snapshot dcs.Snapshot, scope string) *storeReport {
-	c, changes := cluster.Decode(snapshot, scope), rolechange.Decode(snapshot)
+	c, changes := cluster.Decode(snapshot, scope), history.Decode(snapshot).RoleChanges
 	s := &storeReport{
 		Revision: snapshot.Revision, Bootstrapped: c.Initialize.State == election.BootstrapDone,
 		Members: map[string]string{}, Changes: changes[max(0, len(changes)-maxChanges):],
@@ -211,7 +211,7 @@ func (l *ledger) addRoleChanges(s survey, now time.Time) {
 		if r.Requester != "" {
 			cause += ", requested by " + r.Requester
 		}
-		m.Details = fmt.Sprintf("Cause: %s\nNo writes for: %s\nData loss: %s", cause, r.Phases.Total(), r.LossText())
+		m.Details = fmt.Sprintf("Cause: %s\nNo writes for: %s\nData loss: %s", cause, r.OutageText(), r.LossText())
 		if note := r.LossNote(); note != "" {
 			m.Details += "; " + note
 		}

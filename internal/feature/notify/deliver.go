@@ -126,6 +126,7 @@ type TestResult struct {
 func (n *Notifier) testRoute() feature.Route[feature.NoBody, []TestResult] {
 	return feature.Route[feature.NoBody, []TestResult]{
 		Method: http.MethodPost, Path: TestPath, Access: restapi.Admin, Timeout: 2 * SendTimeout, Serve: n.sendTest,
+		Action: "test the notifications of $member",
 	}
 }
 

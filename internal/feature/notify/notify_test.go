@@ -20,7 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -46,7 +46,7 @@ type world struct {
 	noStore  bool
 	cutOff   string
 	problems map[string][]problem.Problem
-	changes  []rolechange.Record
+	changes  []history.RoleChange
 	settings config.Notify
 	// status is the webhook's status code. All other targets hang.
 	status   int
@@ -99,8 +99,8 @@ func (w *world) kill(name string) {
 }
 
 func (w *world) failOver(to string) {
-	w.changes = append(w.changes, rolechange.Record{
-		Epoch: uint64(len(w.changes) + 2), Time: time.Now(), From: w.leader, To: to, FromTimeline: 1, Timeline: 2, Cause: rolechange.LeaderLost,
+	w.changes = append(w.changes, history.RoleChange{
+		Epoch: uint64(len(w.changes) + 2), Time: time.Now(), From: w.leader, To: to, FromTimeline: 1, Timeline: 2, Cause: history.LeaderLost,
 	})
 	w.leader = to
 }
@@ -136,10 +136,10 @@ func (w *world) diagnose(observer string) *cluster.View {
 }
 
 func (w *world) connected() (l Local) {
-	changes, _ := json.Marshal(w.changes)
+	changes, _ := json.Marshal(history.Log{RoleChanges: w.changes})
 	l.Store = &dcs.Snapshot{KVs: []dcs.KV{
 		{Key: dcs.KeyInitialize, Value: []byte("7723516424209175262")},
-		{Key: dcs.KeyRoleChanges, Value: changes},
+		{Key: string(history.Key), Value: changes},
 		{Key: string(cluster.ExpectedMembers), Value: []byte(w.expected)},
 	}}
 	if w.leader != "" {

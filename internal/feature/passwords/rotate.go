@@ -89,6 +89,7 @@ func RequirePrimary(m feature.Member) error {
 func (r *Rotator) route() feature.Route[RotateRequest, Rotation] {
 	return feature.Route[RotateRequest, Rotation]{
 		Method: http.MethodPost, Path: RotatePath, Access: restapi.Admin, Serve: r.serve,
+		Action: "rotate a password",
 	}
 }
 

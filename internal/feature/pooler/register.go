@@ -5,7 +5,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -24,7 +24,7 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 		KnownHosts:  c.KnownEtcdMembers,
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second
-			records := rolechange.Decode(host.Snapshot())
+			records := history.Decode(host.Snapshot()).RoleChanges
 			if n := len(records) - 1; n >= 0 && records[n].To == c.Name && time.Since(records[n].Time) < recent {
 				return records[n].Epoch, records[n].Cause.Planned()
 			}

@@ -3,12 +3,13 @@ package ui
 import (
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/admin/audit"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/account"
 )
 
@@ -44,8 +45,24 @@ func TestAccounts_ActionsByRole(t *testing.T) {
 	form := url.Values{"value": {"20"}}
 	form["revision"] = []string{hidden(s.do(alice, Path+"/settings/ttl", form), "revision")}
 	s.want(s.do(alice, Path+"/settings/ttl", form), http.StatusSeeOther)
-	if got := audit.Entries(s.snapshot()); len(got) != 1 || got[0].Account != "alice" || got[0].Via != "web UI" {
+	if got := history.Decode(s.snapshot()).Changes; len(got) != 1 || got[0].Account != "alice" || got[0].Via != "web UI" {
 		t.Errorf("got the records %+v", got)
+	}
+}
+
+func TestHistory_AuditTrailNeedsASession(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	if err := history.Record(t.Context(), s.opts.Store, "rotate the token", ""); err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(s.do(s.signIn(), Path+"/history", nil).body, "rotated the token") {
+		t.Error("a signed-in user does not see the record")
+	}
+	anonymous, w := httptest.NewRequest(http.MethodGet, Path+"/history", nil), httptest.NewRecorder()
+	s.livePage("history")(w, anonymous)
+	if w.Code != http.StatusOK || strings.Contains(w.Body.String(), "rotated") || s.viewFor(anonymous, "audit") != "history" {
+		t.Errorf("an anonymous user sees the record, or got status %d", w.Code)
 	}
 }
 

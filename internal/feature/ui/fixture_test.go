@@ -11,7 +11,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -58,23 +59,32 @@ func newFixture(names ...string) *fixture {
 	if len(names) > 2 {
 		f.keys[dcs.KeyConfig] = fmt.Sprintf(baseDoc, `"quorum"`)
 		f.keys[dcs.KeySync] = encode(object{"leader": names[0], "sync_standby": names[1] + "," + names[2], "quorum": 1})
-		change := func(age time.Duration, from, to int, cause rolechange.Cause, phases rolechange.Phases) rolechange.Record {
-			return rolechange.Record{
+		change := func(age time.Duration, from, to int, cause history.Cause, phases history.Phases) history.RoleChange {
+			return history.RoleChange{
 				Time: now.Add(-age), From: names[from], To: names[to], Cause: cause, Phases: phases, Lossless: true,
 				FromTimeline: uint32(from + 1), Timeline: uint32(from + 2), Rule: "race.acquire",
 			}
 		}
-		records := []rolechange.Record{
-			change(200*time.Hour, 0, 1, rolechange.Switchover, rolechange.Phases{FenceMS: 120, ElectMS: 14, PromoteMS: 90}),
-			change(90*time.Hour, 1, 2, rolechange.LeaderLost, rolechange.Phases{DetectMS: 700, FenceMS: 80, ElectMS: 30, PromoteMS: 140}),
-			change(31*time.Hour, 2, 0, rolechange.Switchover, rolechange.Phases{FenceMS: 180, ElectMS: 12, PromoteMS: 110}),
+		records := []history.RoleChange{
+			change(200*time.Hour, 0, 1, history.Switchover, history.Phases{FenceMS: 120, ElectMS: 14, PromoteMS: 90}),
+			change(90*time.Hour, 1, 2, history.LeaderLost, history.Phases{DetectMS: 700, FenceMS: 80, ElectMS: 30, PromoteMS: 140}),
+			change(31*time.Hour, 2, 0, history.Switchover, history.Phases{FenceMS: 180, ElectMS: 12, PromoteMS: 110}),
 		}
 		records[2].Requester = "admin (web UI, 192.0.2.5)"
-		f.keys[dcs.KeyRoleChanges] = encode(records)
-		f.keys[dcs.KeyInterruptions] = encode([]rolechange.Interruption{{
-			Time: records[2].Time.Add(time.Hour), Member: records[2].To, Cause: rolechange.StandbyWait,
+		log := history.Log{RoleChanges: records}
+		log.Interruptions = []history.Interruption{{
+			Time: records[2].Time.Add(time.Hour), Member: records[2].To, Cause: history.StandbyWait,
 			Detail: "commits waited for synchronous standbys", MinMS: 7000, MaxMS: 9000,
-		}})
+		}}
+		log.Changes = []history.AuditRecord{{Time: records[2].Time, Change: restapi.Change{
+			Actor:  account.Actor{Account: "admin", Via: "web UI", From: "192.0.2.5"},
+			Action: "switch over from " + names[2] + " to " + names[0],
+		}}}
+		log.Refusals = []history.AuditRecord{{Time: now.Add(-time.Hour), Change: restapi.Change{
+			Actor:  account.Actor{Account: "vera", Via: "pghactl restart", From: "192.0.2.6"},
+			Action: "restart " + names[0], Detail: "permission denied", Outcome: restapi.OutcomeRefused,
+		}}}
+		f.keys[string(history.Key)] = encode(log)
 	}
 	return f
 }

@@ -6,22 +6,20 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
 
 type historyView struct {
-	Stale         *notice
-	Axis          *axis
-	Changes       []changeRow               // newest first
-	Interruptions []rolechange.Interruption // newest first
-	Unprotected   []rolechange.Unprotected  // newest first
+	Stale  *notice
+	Axis   *axis
+	Audit  bool       // the events include the audit trail
+	Events []eventRow // newest first
 }
 
-type changeRow struct {
-	rolechange.Record
+type eventRow struct {
+	history.Event
 	Tone       tone
 	Icon       string
 	Why, Total string
@@ -30,12 +28,15 @@ type changeRow struct {
 
 type phaseBar struct{ Name, Duration, X, Width string }
 
-func newHistoryView(f *frame) historyView {
-	v := historyView{Stale: staleNotice(f), Interruptions: rolechange.DecodeInterruptions(f.View.Source.Snapshot)}
-	slices.Reverse(v.Interruptions)
-	v.Unprotected = rolechange.DecodeUnprotected(f.View.Source.Snapshot)
-	slices.Reverse(v.Unprotected)
-	records := admin.RoleChanges(f.View.Source)
+func newHistoryView(f *frame, audit bool) historyView {
+	v, log := historyView{Stale: staleNotice(f), Audit: audit}, history.Decode(f.View.Source.Snapshot)
+	if !audit {
+		log = history.Log{RoleChanges: log.RoleChanges, Interruptions: log.Interruptions, Unprotected: log.Unprotected}
+	}
+	for _, e := range slices.Backward(log.Events()) {
+		v.Events = append(v.Events, newEventRow(e))
+	}
+	records := log.RoleChanges
 	if len(records) == 0 {
 		return v
 	}
@@ -48,20 +49,25 @@ func newHistoryView(f *frame) historyView {
 		if i+1 < len(records) {
 			until, spanTone = records[i+1].Time, toneIdle
 		}
-		row := newChangeRow(r)
 		v.Axis.addSpan(r.Time, until, spanTone, r.To, "Leader "+r.To)
-		v.Axis.addMark(r.Time, row.Tone, row.Icon, formatTime(r.Time)+": "+r.Summary())
-		v.Changes = append(v.Changes, row)
 	}
-	slices.Reverse(v.Changes)
+	for _, row := range slices.Backward(v.Events) {
+		if r := row.RoleChange; r != nil {
+			v.Axis.addMark(r.Time, row.Tone, row.Icon, formatTime(r.Time)+": "+r.Summary())
+		}
+	}
 	return v
 }
 
-func newChangeRow(r rolechange.Record) changeRow {
+func newEventRow(e history.Event) eventRow {
+	row, r := eventRow{Event: e, Tone: toneOf(e.Severity), Icon: string(toneOf(e.Severity))}, e.RoleChange
+	if r == nil {
+		return row
+	}
 	total := r.Phases.Total()
-	row := changeRow{Record: r, Tone: toneWarning, Icon: "warning", Why: causeText(r), Total: formatDuration(total)}
+	row.Why, row.Total = causeText(*r), formatDuration(total)
 	if r.Cause.Planned() {
-		row.Tone, row.Icon = toneInfo, "switch"
+		row.Icon = "switch"
 	}
 	start := 0.0
 	for _, p := range r.Phases.List() {
@@ -73,11 +79,11 @@ func newChangeRow(r rolechange.Record) changeRow {
 }
 
 // causeText returns why the leader changed, such as "leader lost" or "requested by alice".
-func causeText(r rolechange.Record) string {
+func causeText(r history.RoleChange) string {
 	if r.Requester != "" {
 		return "requested by " + r.Requester
 	}
-	if r.Cause == rolechange.Switchover {
+	if r.Cause == history.Switchover {
 		return "on request"
 	}
 	return strings.ReplaceAll(string(r.Cause), "_", " ")

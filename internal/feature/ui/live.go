@@ -26,10 +26,21 @@ func (h *Handler) liveView(name string) func(*frame) any {
 		return func(f *frame) any { return newOverview(f, h.opts.Codes) }
 	case "members":
 		return func(f *frame) any { return newMembersView(f) }
-	case "history":
-		return func(f *frame) any { return newHistoryView(f) }
+	case "history", "audit":
+		return func(f *frame) any { return newHistoryView(f, name == "audit") }
 	}
 	return nil
+}
+
+// viewFor returns the view to show in place of the named one. Only signed-in users see the audit trail.
+func (h *Handler) viewFor(r *http.Request, name string) string {
+	if name != "history" && name != "audit" {
+		return name
+	}
+	if _, signedIn := h.session(r); signedIn {
+		return "audit"
+	}
+	return "history"
 }
 
 // currentFrame returns a current frame. If there is none, it responds with an error and returns nil.
@@ -48,7 +59,8 @@ func (h *Handler) currentFrame(w http.ResponseWriter, r *http.Request) *frame {
 func (h *Handler) livePage(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if f := h.currentFrame(w, r); f != nil {
-			h.render(w, http.StatusOK, name+"-page", h.newPage(r, sentence(name), sentence(name), h.liveView(name)(f)))
+			data := h.liveView(h.viewFor(r, name))(f)
+			h.render(w, http.StatusOK, name+"-page", h.newPage(r, sentence(name), sentence(name), data))
 		}
 	}
 }
@@ -97,7 +109,7 @@ func (h *Handler) getEvents(w http.ResponseWriter, r *http.Request) {
 		f, err := h.monitor.next(ctx, shown)
 		cancel()
 		if err == nil {
-			update, err := h.event(f, name)
+			update, err := h.event(f, h.viewFor(r, name))
 			if err != nil {
 				h.opts.Log.Error("could not render a page of the web UI", zap.String("template", name), zap.Error(err))
 				return

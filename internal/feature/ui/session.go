@@ -145,7 +145,7 @@ func (h *Handler) only(role account.Role, next sessionHandler) sessionHandler {
 func (h *Handler) permit(w http.ResponseWriter, r *http.Request, s session, needed account.Role) bool {
 	err := account.Actor{Account: s.User, Role: s.Role}.Require(needed)
 	if err != nil {
-		h.logRefusal(r, err.Error())
+		h.recordRefusal(r, err.Error())
 		h.fail(w, r, http.StatusForbidden, "Your account cannot do this", sentence(err.Error())+".")
 	}
 	return err == nil
@@ -178,7 +178,7 @@ func (h *Handler) signedIn(next sessionHandler) http.HandlerFunc {
 				Error: &notice{Tone: toneWarning, Text: "You are not signed in, so nothing was changed."},
 			})
 		case r.Method != http.MethodGet && !hmac.Equal([]byte(r.PostFormValue("csrf")), []byte(s.CSRF)):
-			h.logRefusal(r, "wrong form token")
+			h.recordRefusal(r, "wrong form token")
 			h.fail(w, r, http.StatusForbidden, "The form has expired",
 				"Nothing was changed. Reload the page and try again.")
 		default:
@@ -187,11 +187,10 @@ func (h *Handler) signedIn(next sessionHandler) http.HandlerFunc {
 	}
 }
 
-func (h *Handler) logRefusal(r *http.Request, reason string) {
-	if h.refusals.Allow() {
-		h.opts.Log.Warn("rejected a web UI request", zap.String("path", r.URL.Path), zap.String("remote", r.RemoteAddr),
-			zap.String("reason", reason))
-	}
+// recordRefusal reports a request that a signed-in user may not make.
+func (h *Handler) recordRefusal(r *http.Request, reason string) {
+	s, _ := h.session(r)
+	h.opts.Gate.RecordRefusal(r.WithContext(s.attribute(r.Context(), r)), "use "+r.URL.Path, errors.New(reason))
 }
 
 type signInForm struct {

@@ -49,7 +49,7 @@ type review struct {
 func (h *Handler) loadSetting(w http.ResponseWriter, r *http.Request) (settingForm, *cluster.State) {
 	name := r.PathValue("name")
 	if !slices.Contains(editableSettings(), name) {
-		h.logRefusal(r, "protected setting")
+		h.recordRefusal(r, "protected setting")
 		h.fail(w, r, http.StatusForbidden, "This setting is protected",
 			"The UI changes only settings that cannot run commands or load code. To change "+name+
 				", use pghactl edit-config.")

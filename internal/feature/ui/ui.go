@@ -21,7 +21,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -35,6 +34,7 @@ type Gate interface {
 	Account(name string) (account.Account, bool)
 	LoginRequired() bool
 	CheckPassword(r *http.Request, user, password string) error
+	RecordRefusal(r *http.Request, action string, reason error)
 	Stream(w http.ResponseWriter, r *http.Request) (done func(), err error)
 }
 
@@ -74,7 +74,6 @@ type Handler struct {
 	jobs      *jobs
 	// localSecret signs sessions if the members share no secret.
 	localSecret string
-	refusals    restapi.LogLimiter
 
 	backups  cache[backupListing]
 	clusters cache[clustersView]

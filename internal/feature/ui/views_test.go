@@ -34,6 +34,8 @@ func pages(t *testing.T) map[string]string {
 			p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), sentence(view), view, s.liveView(view)(f))
 			pages[view+"-"+name] = render(view+"-page", p)
 		}
+		p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), "History", "audit", s.liveView("audit")(f))
+		pages["audit-"+name] = render("history-page", p)
 	}
 	for name, path := range map[string]string{
 		"settings": "/settings", "actions": "/actions", "reinit": "/actions/reinit?member=b", "clusters": "/clusters",
@@ -68,6 +70,7 @@ func TestViews_Fixtures(t *testing.T) {
 		"overview-three-stale":      {"agent pg-1 last reached the consensus store 12 s ago"},
 		"overview-hostile":          {"<h1>&lt;img src=x"},
 		"members-nine-degraded":     {"Clone from pg-1", "70 GiB of 180 GiB, 200 MiB/s, 9 min left", "max_connections: 100-&gt;200", "16 MiB"},
+		"audit-three":               {"admin switched over from pg-3 to pg-1", "vera tried to restart pg-1, and was refused"},
 		"history-three":             {"Failover from pg-2 to pg-3", "950 ms", "detect 700 ms", `href="/ui/rules/race.acquire"`},
 		"backups":                   {"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in"},
 		"clusters":                  {"billing", "no leader", "this cluster"},

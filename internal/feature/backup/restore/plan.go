@@ -192,7 +192,7 @@ func estimate(backups []repo.Backup, s repo.Selection) int64 {
 
 func (p Planner) route() feature.Route[PlanRequest, Plan] {
 	return feature.Route[PlanRequest, Plan]{
-		Method: http.MethodPost, Path: PlanPath, Access: restapi.Admin, Timeout: planTimeout, Strict: true, NoAudit: true,
+		Method: http.MethodPost, Path: PlanPath, Access: restapi.Admin, Timeout: planTimeout, Strict: true,
 		Serve: p.serve,
 	}
 }

@@ -1,4 +1,4 @@
-package rolechange
+package history
 
 import (
 	"testing"
@@ -26,6 +26,7 @@ func newScene() *scene {
 		Members:     []election.Member{{Name: "b", State: election.StateRunning, PghaVersion: "1"}},
 		Status:      election.Status{Optime: 1000},
 	}
+	s.v.Local.Streaming = true
 	s.decide(90_000*ms, "member.steady")
 	return s
 }
@@ -107,22 +108,22 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 	for name, c := range map[string]struct {
 		play            func(*scene)
 		lastCommit, end election.Instant
-		want            Record
+		want            RoleChange
 		lost            int
 	}{
 		"lease expires under load": {
 			(*scene).expireAndWin, 101_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
+			RoleChange{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
 			1,
 		},
 		"lease expires while idle": {
 			(*scene).expireAndWin, 3000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
+			RoleChange{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
 			1,
 		},
 		"clock of the old leader is ahead": {
 			(*scene).expireAndWin, 500_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
+			RoleChange{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
 			1,
 		},
 		"stalled leader resigns": {
@@ -131,43 +132,43 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 				s.reportStall(100_000*ms, false)
 				s.releaseAndWin(0, "server stalled: disk")
 			}, 85_000 * ms, 100_300 * ms,
-			Record{Cause: LeaderResigned, Detail: "server stalled: disk", Rule: "race.acquire", Phases: Phases{15010, 190, 10, 90}},
+			RoleChange{Cause: LeaderResigned, Detail: "server stalled: disk", Rule: "race.acquire", Phases: Phases{15010, 190, 10, 90}},
 			0,
 		},
 		"stalled leader cannot release its key": {
 			func(s *scene) { s.reportStall(91_000*ms, true); s.expireAndWin() }, 85_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Detail: "server stalled", Rule: "race.acquire", LagBytes: 100, Phases: Phases{25000, 5, 25, 170}},
+			RoleChange{Cause: LeaderLost, Detail: "server stalled", Rule: "race.acquire", LagBytes: 100, Phases: Phases{25000, 5, 25, 170}},
 			1,
 		},
 		"leader is lost after a stall has ended": {
 			func(s *scene) { s.reportStall(91_000*ms, true); s.reportStall(92_000*ms, false); s.expireAndWin() },
 			101_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
+			RoleChange{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
 			1,
 		},
 		"switchover": {
 			func(s *scene) { s.handOver(request) }, 100_000 * ms, 100_300 * ms,
-			Record{Cause: Switchover, Rule: "lease.adopt", Requester: "alice", Lossless: true, Phases: Phases{0, 200, 10, 90}},
+			RoleChange{Cause: Switchover, Rule: "lease.adopt", Requester: "alice", Lossless: true, Phases: Phases{0, 200, 10, 90}},
 			0,
 		},
 		"manual failover from a live leader": {
 			func(s *scene) { s.handOver(election.FailoverRequest{Candidate: "a", Requester: "bob"}) }, 0, 100_300 * ms,
-			Record{Cause: ManualFailover, Rule: "lease.adopt", Requester: "bob", Lossless: true, Phases: Phases{0, 190, 10, 90}},
+			RoleChange{Cause: ManualFailover, Rule: "lease.adopt", Requester: "bob", Lossless: true, Phases: Phases{0, 190, 10, 90}},
 			0,
 		},
 		"leader is lost during a switchover": {
 			func(s *scene) { s.v.Store.Cluster.Failover = request; s.expireAndWin() }, 101_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
+			RoleChange{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
 			1,
 		},
 		"agent is stopped": {
 			func(s *scene) { s.releaseAndWin(2000, "agent stopped") }, 100_000 * ms, 100_300 * ms,
-			Record{Cause: LeaderStopped, Rule: "race.acquire", Lossless: true, Phases: Phases{0, 200, 10, 90}},
+			RoleChange{Cause: LeaderStopped, Rule: "race.acquire", Lossless: true, Phases: Phases{0, 200, 10, 90}},
 			0,
 		},
 		"server crashes": {
 			func(s *scene) { s.releaseAndWin(0, "server down") }, 100_000 * ms, 100_300 * ms,
-			Record{Cause: LeaderResigned, Detail: "server down", Rule: "race.acquire", Phases: Phases{10, 190, 10, 90}},
+			RoleChange{Cause: LeaderResigned, Detail: "server down", Rule: "race.acquire", Phases: Phases{10, 190, 10, 90}},
 			0,
 		},
 		"quorum failover": {
@@ -179,7 +180,7 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 				s.decide(100_550*ms, "freeze.acquire", election.QuorumFailover{})
 				s.lead(100_560*ms, 1000)
 			}, 100_000 * ms, 100_900 * ms,
-			Record{Cause: LeaderLost, Rule: "freeze.acquire", Phases: Phases{500, 50, 10, 340}},
+			RoleChange{Cause: LeaderLost, Rule: "freeze.acquire", Phases: Phases{500, 50, 10, 340}},
 			0,
 		},
 	} {
@@ -191,9 +192,9 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 				t.Fatalf("got %d changes and lost leaders %q", len(s.changes), s.lost)
 			}
 			got := <-s.changes
-			got.Phases = got.phases(c.lastCommit, c.end)
+			got.measure(c.lastCommit, c.end)
 			c.want.Epoch, c.want.From, c.want.To, c.want.FromTimeline = 2, "b", "a", 2
-			if a, b := encode(t, got.Record), encode(t, c.want); a != b {
+			if a, b := encode(t, got.RoleChange), encode(t, c.want); a != b {
 				t.Errorf("got  %s\nwant %s", a, b)
 			}
 		})
@@ -231,5 +232,28 @@ func TestTracker_DoesNotBlockWithoutRecorder(t *testing.T) {
 	}
 	if len(tracker.changes) != cap(tracker.changes) {
 		t.Errorf("%d changes are queued", len(tracker.changes))
+	}
+}
+
+// After a cold boot, etcd still has the keys of the old leader.
+func TestTracker_ColdBootIsABound(t *testing.T) {
+	for lastCommit, want := range map[election.Instant]string{-9800 * ms: "at most 2m0s", 0: "at least 10.2s"} {
+		s := newScene()
+		s.Tracker, s.v.Local.Streaming = NewTracker(), false
+		s.decide(100_000*ms, "member.steady")
+		s.expireAndWin()
+		got := <-s.changes
+		if got.measure(lastCommit, 110_200*ms); got.OutageText() != want {
+			t.Errorf("got %q, want %q", got.OutageText(), want)
+		}
+	}
+}
+
+func TestTracker_NamesExistingSlots(t *testing.T) {
+	s := newScene()
+	s.v.Local.Slots, s.v.Store.Cluster.Status.UnmanagedSlots = []election.Slot{{Name: "copied"}}, []string{"published"}
+	s.expireAndWin()
+	if got := <-s.changes; !got.HadSlot("copied") || !got.HadSlot("published") || got.HadSlot("later") {
+		t.Errorf("got %q", got.Slots)
 	}
 }

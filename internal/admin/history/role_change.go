@@ -1,12 +1,6 @@
-// Package rolechange records each change of the leader: its cause, how long each phase took, and what data was lost.
-//
-// A Tracker follows the decisions of the local member in memory. When that member has become the leader and accepts
-// writes, a Recorder logs the change, exports it as a metric and stores it. No decision depends on a record, and no
-// failover waits for one. The Recorder also stores each Interruption after which the same member leads.
-package rolechange
+package history
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,11 +9,9 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 )
-
-// MaxRecords is the number of records that are kept.
-const MaxRecords = 100
 
 // Cause is the reason for a role change or an interruption.
 type Cause string
@@ -44,8 +36,24 @@ func (c Cause) Planned() bool {
 	return c == Switchover || c == LeaderStopped || c == Restore || c == Restart
 }
 
-// Record describes one change of the leader. Its JSON form is stored in etcd, and is documented output of pghactl.
-type Record struct {
+func (c Cause) severity() problem.Severity {
+	if c.Planned() {
+		return problem.Info
+	}
+	return problem.Warning
+}
+
+// Bound is how a recorded time without writes relates to the real one. It is empty if the time was measured.
+type Bound string
+
+// The bounds of an outage whose start the new leader did not observe, as after a cold boot.
+const (
+	AtMost  Bound = "at most"  // from the last replayed commit, after which the cluster may have been idle
+	AtLeast Bound = "at least" // from the agent's first observation
+)
+
+// RoleChange describes one change of the leader. Its JSON form is documented output of pghactl.
+type RoleChange struct {
 	// Epoch is the leader epoch that began with this change.
 	Epoch uint64 `json:"epoch"`
 	// Time is when the new leader began to accept writes, in UTC.
@@ -62,6 +70,9 @@ type Record struct {
 	// Requester identifies who requested a switchover or manual failover. The client supplies part of it.
 	Requester string `json:"requester,omitempty"`
 	Phases    Phases `json:"phases"`
+	Bound     Bound  `json:"bound,omitempty"`
+	// Slots names the slots of consumers that existed at the change. If there were too many, it holds only "*".
+	Slots []string `json:"slots,omitempty"`
 	// Lossless is true if the new leader is proven to have every commit of the old one: it has the old leader's
 	// shutdown checkpoint, or the old leader has rejoined without discarding a transaction. Decode adds the latter.
 	Lossless bool `json:"lossless"`
@@ -69,6 +80,8 @@ type Record struct {
 	LagBytes uint64 `json:"lag_bytes,omitempty"`
 	// Lost lists the WAL that members discarded when they rejoined. It is stored separately, and added by Decode.
 	Lost []dcs.Loss `json:"lost,omitempty"`
+	// Unprotected is true if the change ended an unprotected period. Decode adds it.
+	Unprotected bool `json:"unprotected,omitempty"`
 }
 
 // Phases divides the time without writes. Each phase begins when the previous one ends.
@@ -102,8 +115,18 @@ func (p Phases) Total() time.Duration {
 	return time.Duration(p.DetectMS+p.FenceMS+p.ElectMS+p.PromoteMS) * time.Millisecond
 }
 
+// OutageText returns the time without writes, such as "3.2s" or "at most 14s".
+func (r RoleChange) OutageText() string {
+	return strings.TrimSpace(string(r.Bound) + " " + r.Phases.Total().String())
+}
+
+// HadSlot reports whether the named slot may have existed at the change.
+func (r RoleChange) HadSlot(name string) bool {
+	return slices.Contains(r.Slots, name) || slices.Contains(r.Slots, "*")
+}
+
 // Kind returns "switchover" for a planned change, and otherwise "failover".
-func (r Record) Kind() string {
+func (r RoleChange) Kind() string {
 	if r.Cause.Planned() {
 		return "switchover"
 	}
@@ -111,7 +134,7 @@ func (r Record) Kind() string {
 }
 
 // Summary describes the change in one line, such as "failover: leader b lost, a promoted, timeline 2 -> 3".
-func (r Record) Summary() string {
+func (r RoleChange) Summary() string {
 	kind, what := r.Kind(), "replaced"
 	switch r.Cause {
 	case Switchover:
@@ -140,11 +163,11 @@ const quorumRule = "freeze.acquire"
 
 // ByQuorum reports whether the voters elected the new leader. It then has every commit that a synchronous standby
 // confirmed, but not necessarily those whose wait was canceled or skipped.
-func (r Record) ByQuorum() bool { return strings.HasPrefix(r.Rule, quorumRule) }
+func (r RoleChange) ByQuorum() bool { return strings.HasPrefix(r.Rule, quorumRule) }
 
 // Discarded returns the number of transactions that members are known to have discarded. exact is true if the old
 // leader has counted all of its own.
-func (r Record) Discarded() (transactions int, exact bool) {
+func (r RoleChange) Discarded() (transactions int, exact bool) {
 	for _, l := range r.Lost {
 		transactions = max(transactions, l.Transactions) // several members may have held the same ones
 		// An old leader that lacks WAL which it had published cannot count it.
@@ -153,87 +176,74 @@ func (r Record) Discarded() (transactions int, exact bool) {
 	return transactions, exact
 }
 
-// LossText describes the data loss as far as there is evidence. After a failover it is "unknown" until the old leader
-// rejoins.
-func (r Record) LossText() string {
+// onlyUnconfirmed reports whether the discarded commits were still waiting for a standby: the votes prove that none
+// was confirmed, and the old leader has reported that its commits had to wait for that.
+func (r RoleChange) onlyUnconfirmed() bool {
+	return r.ByQuorum() && !r.Unprotected &&
+		slices.ContainsFunc(r.Lost, func(l dcs.Loss) bool { return l.Member == r.From && l.Awaited })
+}
+
+// LossText describes the loss of acknowledged commits as far as there is evidence. After a failover it is "unknown"
+// until the old leader rejoins.
+func (r RoleChange) LossText() string {
 	n, exact := r.Discarded()
 	count := english.Plural(n, "transaction", "")
 	switch {
+	case r.onlyUnconfirmed():
+		return "none"
 	case n > 0 && exact:
 		return count
 	case n > 0:
 		return "at least " + count
 	case r.Lossless, exact:
 		return "none"
-	case r.LagBytes > 0:
+	case r.LagBytes > 0 && !r.ByQuorum(): // the WAL that the voters lacked was not confirmed
 		return "at least " + humanize.IBytes(r.LagBytes) + " of WAL"
 	}
 	return "unknown"
 }
 
 // LossNote explains LossText after a quorum failover, or returns "".
-func (r Record) LossNote() string {
-	if !r.ByQuorum() || r.Lossless {
+func (r RoleChange) LossNote() string {
+	switch {
+	case !r.ByQuorum() || r.Lossless:
 		return ""
+	case r.onlyUnconfirmed():
+		return r.From + " discarded only unconfirmed commits; no client saw them succeed, unless it canceled the " +
+			"wait or lowered synchronous_commit in its session"
 	}
 	return "a quorum failover keeps every commit that the synchronous standbys confirmed"
 }
 
-// Decode returns the valid records in s, oldest first.
-func Decode(s dcs.Snapshot) []Record {
-	losses := dcs.DecodeLosses(s)
-	records := []Record{}
-	for _, raw := range stored(s, dcs.KeyRoleChanges) {
-		var r Record
-		if json.Unmarshal(raw, &r) != nil || r.To == "" {
-			continue
+func (r *RoleChange) addEvidence(losses []dcs.Loss, periods []Unprotected) {
+	for _, l := range losses {
+		if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline {
+			r.Lost = append(r.Lost, l)
 		}
-		for _, l := range losses {
-			if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline {
-				r.Lost = append(r.Lost, l)
-			}
-		}
-		n, exact := r.Discarded()
-		r.Lossless = n == 0 && (r.Lossless || exact)
-		records = append(records, r)
 	}
-	return records
+	n, exact := r.Discarded()
+	r.Lossless = n == 0 && (r.Lossless || exact)
+	r.Unprotected = slices.ContainsFunc(periods, func(u Unprotected) bool {
+		return uint32(u.Timeline) == r.FromTimeline && (u.EndedBy == "" || u.EndedBy == EndedByLeader)
+	})
 }
 
-// stored returns the records undecoded, so that a rewrite keeps the fields of newer versions.
-func stored(s dcs.Snapshot, key string) []json.RawMessage {
-	kv, _ := s.Get(key)
-	var list []json.RawMessage
-	if json.Unmarshal(kv.Value, &list) != nil {
-		return nil
-	}
-	return list
-}
+func (r RoleChange) same(o RoleChange) bool { return r.Epoch == o.Epoch && r.Time.Equal(o.Time) }
 
-// entry is a Record, an Interruption or a protection.
-type entry interface {
-	appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error)
-}
-
-// appendTxn returns the transaction that adds r to the records in s and drops the oldest beyond MaxRecords. ok is false
-// if s already has r, for example after a write whose response was lost.
-func (r Record) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) {
-	if slices.ContainsFunc(Decode(s), func(o Record) bool { return o.Epoch == r.Epoch && o.Time.Equal(r.Time) }) {
-		return txn, false, nil
+func (r RoleChange) event() Event {
+	var phases []string
+	for _, p := range r.Phases.List() {
+		phases = append(phases, p.Name+" "+p.Duration.String())
 	}
-	return appendTo(s, dcs.KeyRoleChanges, r, MaxRecords)
-}
-
-func appendTo(s dcs.Snapshot, key string, e entry, limit int) (txn dcs.Txn, ok bool, err error) {
-	raw, err := json.Marshal(e)
-	if err != nil {
-		return txn, false, err
+	e := Event{Time: r.Time, Severity: r.Cause.severity(), RoleChange: &r}
+	e.Summary = fmt.Sprintf("%s: %s -> %s, %s without writes, data loss: %s",
+		strings.ReplaceAll(string(r.Cause), "_", " "), r.From, r.To, r.OutageText(), r.LossText())
+	e.Notes = []string{
+		fmt.Sprintf("%s; timeline %d -> %d; rule %s", strings.Join(phases, ", "), r.FromTimeline, r.Timeline, r.Rule),
+		prefixed("requested by ", r.Requester), r.Detail, r.LossNote(),
 	}
-	list := append(stored(s, key), raw)
-	value, err := json.Marshal(list[max(0, len(list)-limit):])
-	kv, _ := s.Get(key)
-	return dcs.Txn{
-		If:   []dcs.Cmp{{Key: key, Kind: dcs.CmpModRevision, Revision: kv.ModRevision}},
-		Then: []dcs.Op{{Key: key, Value: value}},
-	}, err == nil, err
+	if n, _ := r.Discarded(); n > 0 && !r.onlyUnconfirmed() {
+		e.Severity = problem.Critical
+	}
+	return e
 }

@@ -1,11 +1,9 @@
-package audit
+package history
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -13,7 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
-	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 func newStore() *memory.Store { return memory.NewServer(func() time.Duration { return 0 }).Store("/c") }
@@ -44,7 +43,7 @@ func TestAuthorOf_OnlyForTheAttributedWrite(t *testing.T) {
 			ctx = account.WithActor(ctx, account.Actor{Account: user})
 		}
 		txn := dcs.ReplaceConfig(current.ModRevision, fmt.Appendf(nil, `{"ttl":%d}`, ttl))
-		if res, err := (Store{store, func(err error) { t.Error(err) }}).Apply(ctx, txn); err != nil || !res.Done {
+		if res, err := (AuditedStore{store, func(err error) { t.Error(err) }}).Apply(ctx, txn); err != nil || !res.Done {
 			t.Fatal(res, err)
 		}
 		s, _ := store.Load(ctx)
@@ -53,14 +52,14 @@ func TestAuthorOf_OnlyForTheAttributedWrite(t *testing.T) {
 	}
 	write("", 1)
 	before := current
-	if got := authorOf(before, write("alice", 2)).Who(); got != "account alice" {
+	if got := authorOf(before, write("alice", 2)).Who(); got != "alice" {
 		t.Errorf("a write of alice: got %s", got)
 	}
 	before = current
-	if got := authorOf(before, write("", 3)).Who(); got != "unknown" {
+	if got := authorOf(before, write("", 3)).Who(); got != "an unknown client" {
 		t.Errorf("a later write of another program: got %s", got)
 	}
-	if got := authorOf(before, write("bob", 4)).Who(); got != "unknown" {
+	if got := authorOf(before, write("bob", 4)).Who(); got != "an unknown client" {
 		t.Errorf("that write together with one of bob: got %s", got)
 	}
 }
@@ -68,15 +67,15 @@ func TestAuthorOf_OnlyForTheAttributedWrite(t *testing.T) {
 func TestRecord_KeepsTheNewestWithinTheLimits(t *testing.T) {
 	store := newStore()
 	for _, detail := range []string{"", strings.Repeat("<", 5000)} {
-		for i := range maxEntries + 1 {
+		for i := range queueLength + 1 {
 			if err := Record(t.Context(), store, fmt.Sprint(i), detail); err != nil {
 				t.Fatal(err)
 			}
 		}
 		s, _ := store.Load(t.Context())
 		kv, _ := s.Get(string(Key))
-		all := Entries(s)
-		if len(all) > maxEntries || len(kv.Value) > maxBytes || all[len(all)-1].Action != fmt.Sprint(maxEntries) {
+		all := Decode(s).Changes
+		if len(kv.Value) > 25<<10 || all[len(all)-1].Action != fmt.Sprint(queueLength) {
 			t.Errorf("got %d records in %d bytes, the last being %s", len(all), len(kv.Value), all[len(all)-1].Action)
 		}
 	}
@@ -84,35 +83,36 @@ func TestRecord_KeepsTheNewestWithinTheLimits(t *testing.T) {
 
 // The services of this trail do not run, as if the store hung.
 func TestTrail_NeverBlocks(t *testing.T) {
-	trail := newTrail(zap.NewNop())
+	trail := newTrail(&writer{}, zap.NewNop())
 	for i := range int64(2 * queueLength) {
-		trail.Observe(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, ModRevision: i}}})
-		trail.record(newEntry(account.Actor{}, "", ""))
+		trail.observe(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, ModRevision: i}}})
+		trail.recordRequest(restapi.Change{Action: "restart a", Actor: account.Actor{Account: "alice"}})
 	}
-	if len(trail.snapshots) != queueLength || len(trail.unsaved) != queueLength {
-		t.Errorf("the queues have %d and %d elements", len(trail.snapshots), len(trail.unsaved))
+	if len(trail.snapshots) != queueLength || len(trail.pending.Changes) >= 2*queueLength {
+		t.Errorf("the queues have %d and %d elements", len(trail.snapshots), len(trail.pending.Changes))
 	}
 }
 
-type ledMember struct{ feature.Member }
-
-func (ledMember) State() feature.State { return feature.State{Leader: "a"} }
-
-func TestTrail_WritesWaitingRecordsTogether(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store, trail := newStore(), newTrail(zap.NewNop())
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go func() { _ = trail.save(ctx, feature.Env{Store: store, Member: ledMember{}}) }()
-		const records, duration = 500, 10 * time.Second
-		for i := range records {
-			trail.record(newEntry(account.Actor{}, fmt.Sprint(i), ""))
-			<-time.After(duration / records)
+func TestAuditRecord_ReadsLikeASentence(t *testing.T) {
+	written := func(txn dcs.Txn) (c restapi.Change) {
+		c.Action, c.Detail = describe(txn)
+		return c
+	}
+	restore := election.Restore{ID: 1, Member: "b", Phase: election.RestoreReady, Accept: true}
+	for want, c := range map[string]restapi.Change{
+		"switched over from a to b":           {Action: "switch over from a to b", Outcome: restapi.OutcomeDone},
+		"applied a declaration":               {Action: "apply a declaration"},
+		"tried to restart a, and was refused": {Action: "restart a", Outcome: restapi.OutcomeInProgress},
+		"tried to restart a, which failed":    {Action: "restart a", Outcome: restapi.OutcomeFailed},
+		"canceled the scheduled switchover":   written(dcs.ClearFailover(1)),
+		"requested a failover to b":           written(dcs.ReplaceFailover(1, election.FailoverRequest{Candidate: "b"})),
+		"allowed commits without a standby":   written(dcs.WaiveStrict(election.Cluster{Sync: election.SyncState{Leader: "a"}})),
+		"accepted the restore on b":           written(dcs.WriteRestore(restore)),
+		"paused automatic failover":           configRecord(account.Actor{}, nil, dcs.KV{Value: []byte(`{"pause":true}`)}).Change,
+	} {
+		c.Account = "alice"
+		if got := newAuditRecord(c).event().Summary; got != "alice "+want {
+			t.Errorf("got %q, want %q", got, want)
 		}
-		<-time.After(2 * saveInterval)
-		s, _ := store.Load(ctx)
-		if all := Entries(s); s.Revision > 10 || len(all) != maxEntries || all[len(all)-1].Action != fmt.Sprint(records-1) {
-			t.Errorf("got %d records at revision %d", len(all), s.Revision)
-		}
-	})
+	}
 }

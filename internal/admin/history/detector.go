@@ -1,4 +1,4 @@
-package rolechange
+package history
 
 import (
 	"cmp"
@@ -33,8 +33,6 @@ type Sample struct {
 	Stall election.Stall
 	// Rejecting is set while the server rejects writes or new sessions.
 	Rejecting bool
-	// LeaderUntil is the time until which the leader's health check passes, or zero.
-	LeaderUntil election.Instant
 }
 
 // reason is the cause of an interruption with its explanation.
@@ -109,13 +107,11 @@ type detector struct {
 	walSince  election.Instant
 	current   *fault
 	lastEnd   election.Instant
-	// frozenAt is a time at which the agent did not run. Earlier observations do not show that writes have resumed.
-	frozenAt election.Instant
 }
 
-// observe processes a sample, before which the agent did not run for at least the time frozen. It returns an
-// interruption shortly after its end, because one fault often leads to the next.
-func (d *detector) observe(s Sample, decided decisions, frozen time.Duration) (ended *Interruption) {
+// observe processes a sample. It returns an interruption shortly after its end, because one fault often leads to the
+// next.
+func (d *detector) observe(s Sample, decided decisions) (ended *Interruption) {
 	if decided.replaced || d.following {
 		ended = d.finish(s)
 		*d = detector{following: decided.replaced || !s.Up, up: s, lastEnd: s.Now}
@@ -124,7 +120,7 @@ func (d *detector) observe(s Sample, decided decisions, frozen time.Duration) (e
 	if d.decided.stop.cause == "" {
 		d.decided = decided
 	}
-	f, c := cmp.Or(d.outage(s), d.delay(s, frozen)), d.current
+	f, c := cmp.Or(d.outage(s), d.delay(s)), d.current
 	switch {
 	case f != nil && (c == nil || c.endedAt != 0 && f.since > c.endedAt):
 		ended = d.finish(s)
@@ -134,10 +130,10 @@ func (d *detector) observe(s Sample, decided decisions, frozen time.Duration) (e
 	case c != nil && c.endedAt != 0 && s.ObservedAt-c.endedAt >= minDelay:
 		ended = d.finish(s)
 	}
-	if !s.Up || s.ObservedAt < d.frozenAt {
+	if !s.Up {
 		return ended
 	}
-	if c = d.current; c != nil && c.endedAt == 0 && (f == nil || f.down || f.cause == Frozen) {
+	if c = d.current; c != nil && c.endedAt == 0 && (f == nil || f.down) {
 		d.end(s)
 	}
 	if s.ObservedAt-d.decided.stopAt >= minDelay {
@@ -175,8 +171,9 @@ func (d *detector) outage(s Sample) *fault {
 	return new(f)
 }
 
-// delay returns a fault if a running server has not served its clients for minDelay, or rejects them.
-func (d *detector) delay(s Sample, frozen time.Duration) *fault {
+// delay returns a fault if a running server has not served its clients for minDelay, or rejects them. A late health
+// check or a paused agent is no evidence of that, because open sessions keep committing.
+func (d *detector) delay(s Sample) *fault {
 	if s.WALWait != d.walWait {
 		d.walWait, d.walSince = s.WALWait, s.ObservedAt
 	}
@@ -185,16 +182,10 @@ func (d *detector) delay(s Sample, frozen time.Duration) *fault {
 	}
 	switch {
 	case !d.up.Up:
-	case frozen >= minDelay:
-		f := observed(Frozen, "the agent did not run, as on a paused host", s.Now-frozen, s.Now)
-		f.after, d.frozenAt = d.up.Now, f.since
-		return f
 	case s.WALWait != 0 && s.ObservedAt-d.walSince >= minDelay:
 		return observed(Stalled, "commits waited for the WAL's disk", d.walSince, s.ObservedAt)
 	case s.Stall.Kind != election.StallNone:
 		return observed(Stalled, s.Stall.Detail, s.Stall.Since, s.Stall.CheckedAt)
-	case s.LeaderUntil != 0 && s.Now-s.LeaderUntil >= minDelay:
-		return observed(Isolated, "no contact with the store or the standbys", s.LeaderUntil, s.Now)
 	case s.StandbyWait >= minDelay:
 		return observed(StandbyWait, "commits waited for synchronous standbys", s.ObservedAt-s.StandbyWait,
 			s.ObservedAt)

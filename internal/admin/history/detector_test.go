@@ -1,4 +1,4 @@
-package rolechange
+package history
 
 import (
 	"slices"
@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -48,10 +47,8 @@ func detect(script string) string {
 			s.WALWait = 1
 		case 'b':
 			s.WALWait = election.LSN(n)
-		case 'i':
-			s.LeaderUntil = s.Now - lasted
 		}
-		if i := d.observe(s, decided, frozen); i != nil {
+		if i := d.observe(s, decided); i != nil {
 			found = append(found, string(i.Cause)+" "+i.DurationText())
 		}
 		frozen = 0
@@ -64,16 +61,16 @@ func TestDetector_CausesAndDurations(t *testing.T) {
 		{"restart of the agent", "??...", ""},
 		{"slow status query", ".???..", ""},
 		{"busy disk", ".bbbb..", ""},
-		{"brief waits", ".s.w.i..", ""},
-		{"role changes", ".iiLdoodd...", ""},
+		{"brief waits", ".s.w..", ""},
+		{"role changes", ".ssLdoodd...", ""},
 		{"frozen standby", "oo__od...", ""},
 		{"standbys", ".ssss..", "standby_wait 3s to 5s"},
 		{"disk", ".www?..", "stalled 2s to 5s"},
-		{"paused host", "..__...", "frozen 2s to 3s"},
-		{"fenced while frozen", "..__~Ld..", "lease_lost 4s to 6s"},
-		{"one fault leads to another", ".iiisss..", "isolated 5s to 7s"},
-		{"separate faults", ".ii.ss..", "isolated 1s to 3s; standby_wait 1s to 3s"},
-		{"demotion", ".iiiLdd..", "lease_lost 5s to 7s"},
+		{"paused agent", "..__...", ""},
+		{"fenced while frozen", "..__~Ld..", "lease_lost 1s to 6s"},
+		{"one fault leads to another", ".wwwsss..", "stalled 5s to 7s"},
+		{"separate faults", ".ww.ss..", "stalled 1s to 3s; standby_wait 1s to 3s"},
+		{"demotion", ".sssLdd..", "lease_lost 5s to 7s"},
 		{"restart", ".Rdd..", "restart 1s to 3s"},
 		{"canceled restart", ".R..dd..", "server_down 1s to 3s"},
 		{"crash between observations", "..c..", "crash at most 1s"},
@@ -94,21 +91,5 @@ func TestStopReason_RulesExist(t *testing.T) {
 	})
 	if len(explained) != 6 {
 		t.Errorf("stopReason names 6 rules, of which %d exist", len(explained))
-	}
-}
-
-func TestInterruptions_BoundedAndStoredOnce(t *testing.T) {
-	var s dcs.Snapshot
-	for n := range 2 * (MaxInterruptions + 3) {
-		txn, ok, err := Interruption{Member: "a", Time: time.Unix(int64(n/2), 0)}.appendTxn(s)
-		if err != nil || ok != (n%2 == 0) {
-			t.Fatalf("write %d: got %t, %v", n, ok, err)
-		}
-		if ok {
-			s.KVs = []dcs.KV{{Key: txn.Then[0].Key, Value: txn.Then[0].Value}}
-		}
-	}
-	if got := DecodeInterruptions(s); len(got) != MaxInterruptions || got[0].Time.Unix() != 3 {
-		t.Errorf("got %+v", got)
 	}
 }

@@ -1,15 +1,6 @@
-package rolechange
+package history
 
-import (
-	"encoding/json"
-	"slices"
-	"time"
-
-	"github.com/pgha/pgha/internal/dcs"
-)
-
-// MaxInterruptions is the number of interruptions that are kept. They have their own key, and displace no role change.
-const MaxInterruptions = 50
+import "time"
 
 // The causes of an interruption.
 const (
@@ -20,8 +11,6 @@ const (
 	StandbyWait  Cause = "standby_wait"  // commits waited for synchronous standbys
 	Stalled      Cause = "stalled"       // commits waited for a disk or a hung process
 	WritesFailed Cause = "writes_failed" // the server rejected writes or new sessions
-	Isolated     Cause = "isolated"      // neither the store nor the voters confirmed the leader
-	Frozen       Cause = "frozen"        // the agent did not run
 )
 
 // Interruption describes a time without writes after which the same member was the leader. Its JSON form is stored in
@@ -54,22 +43,11 @@ func (i Interruption) DurationText() string {
 	return least.String() + " to " + most.String()
 }
 
-// DecodeInterruptions returns the valid interruptions in s, oldest first.
-func DecodeInterruptions(s dcs.Snapshot) []Interruption {
-	list := []Interruption{}
-	for _, raw := range stored(s, dcs.KeyInterruptions) {
-		var i Interruption
-		if json.Unmarshal(raw, &i) == nil && i.Member != "" {
-			list = append(list, i)
-		}
-	}
-	slices.SortStableFunc(list, func(a, b Interruption) int { return a.Time.Compare(b.Time) })
-	return list
-}
+func (i Interruption) same(o Interruption) bool { return i.Time.Equal(o.Time) }
 
-func (i Interruption) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) {
-	if slices.ContainsFunc(DecodeInterruptions(s), func(o Interruption) bool { return o.Time.Equal(i.Time) }) {
-		return txn, false, nil
+func (i Interruption) event() Event {
+	return Event{
+		Time: i.Time, Severity: i.Cause.severity(), Notes: []string{i.Detail},
+		Summary: "writes resumed on " + i.Member + " after an interruption (" + i.DurationText() + ")",
 	}
-	return appendTo(s, dcs.KeyInterruptions, i, MaxInterruptions)
 }

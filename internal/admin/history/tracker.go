@@ -1,7 +1,8 @@
-package rolechange
+package history
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -17,6 +18,9 @@ const (
 	expiryTolerance = 5 * time.Second
 )
 
+// maxSlots limits the number of slots that a role change names.
+const maxSlots = 20
+
 // Tracker derives role changes from the decisions of the local member. Its methods perform no I/O, do not block and are
 // safe for concurrent use.
 type Tracker struct {
@@ -28,6 +32,8 @@ type Tracker struct {
 	stall    stall
 	changes  chan change
 	decided  decisions
+	// streamed is set once the local server has streamed. Until then, the keys may be those of a dead leader.
+	streamed bool
 
 	protection  protection // the last one that was queued
 	protections chan protection
@@ -79,14 +85,14 @@ func (s *stall) explain(c *change) {
 
 // change is a role change whose new leader, the local member, may not accept writes yet.
 type change struct {
-	Record
+	RoleChange
 	outage
 	clean bool // the old leader shut down on purpose, so there was nothing to detect
 }
 
 // NewTracker returns a Tracker that has observed nothing.
 func NewTracker() *Tracker {
-	return &Tracker{changes: make(chan change, 8), protections: make(chan protection, MaxUnprotected)}
+	return &Tracker{changes: make(chan change, 8), protections: make(chan protection, 50)}
 }
 
 // OutageSince returns the estimated time since which the cluster has had no running leader, or zero if it has one.
@@ -112,6 +118,7 @@ func (t *Tracker) Observe(v *election.View, p *election.Plan) (lost string) {
 	defer t.mu.Unlock()
 	t.decided.observe(v, p)
 	t.observeProtection(v)
+	t.streamed = t.streamed || v.Local.Streaming
 	c, self := &v.Store.Cluster, v.Self.Name
 	if t.leader == "" && !c.Leader.Present && c.LeaderEpoch.Holder != "" {
 		t.leader = c.LeaderEpoch.Holder
@@ -220,7 +227,7 @@ func (t *Tracker) observeTakeover(v *election.View, p *election.Plan) {
 		return
 	}
 	select {
-	case t.changes <- t.describe(c):
+	case t.changes <- t.describe(v):
 	default: // the recorder is stuck, which must not affect the decision loop
 	}
 	t.leader = v.Self.Name
@@ -234,13 +241,18 @@ func (t *Tracker) released(c *election.Cluster) bool {
 	return c.Release.Name == t.leader && c.Release.LeaderRevision >= t.revision
 }
 
-func (t *Tracker) describe(c *election.Cluster) change {
-	o := t.outage
+func (t *Tracker) describe(v *election.View) change {
+	c, o := &v.Store.Cluster, t.outage
 	epoch := c.LeaderEpoch
 	released := t.released(c)
-	r := Record{
+	r := RoleChange{
 		Epoch: epoch.Epoch, From: t.leader, To: epoch.Holder, FromTimeline: uint32(epoch.ParentTimeline),
 		Cause: LeaderLost, Rule: string(o.rule), LagBytes: election.Behind(o.optime, epoch.LSN),
+		Slots: slices.Concat(c.Status.UnmanagedSlots, v.UnprotectedSlots()),
+	}
+	slices.Sort(r.Slots)
+	if r.Slots = slices.Compact(r.Slots); len(r.Slots) > maxSlots {
+		r.Slots = []string{"*"}
 	}
 	shutDown := released && c.Release.Checkpoint != 0
 	r.Lossless = shutDown && epoch.LSN >= c.Release.Checkpoint
@@ -256,24 +268,28 @@ func (t *Tracker) describe(c *election.Cluster) change {
 	case released:
 		r.Cause, r.Detail = LeaderResigned, reason
 	}
-	if o.late && r.Detail == "" {
-		r.Detail = "the outage began before the agent of " + r.To + " started"
+	if r.Cause != Restore && (o.late || !t.streamed && r.Cause != Switchover) {
+		r.Bound = AtLeast
+		r.Detail = cmp.Or(r.Detail, "the agent of "+r.To+" did not observe the start of the outage")
 	}
-	described := change{Record: r, outage: o, clean: r.Cause.Planned() || r.Cause == ManualFailover && shutDown}
+	described := change{RoleChange: r, outage: o, clean: r.Cause.Planned() || r.Cause == ManualFailover && shutDown}
 	t.stall.explain(&described)
 	return described
 }
 
-// phases divides the outage that ended at end. lastCommit is the old leader's last replicated commit, or zero.
-func (c change) phases(lastCommit, end election.Instant) Phases {
+// measure divides the outage that ended at end. lastCommit is the old leader's last replicated commit, or zero.
+func (c *change) measure(lastCommit, end election.Instant) {
 	tolerance := observedTolerance
 	if c.expired || c.stalled {
 		tolerance = expiryTolerance
 	}
 	start := c.estimate
-	// The commit time is from the old leader's clock. If it follows the election, that clock is wrong.
-	if lastCommit != 0 && lastCommit >= start-tolerance && lastCommit < c.elected {
-		start = lastCommit
+	switch {
+	case lastCommit == 0, lastCommit >= c.elected: // the latter means that the old leader's clock is wrong
+	case lastCommit >= start-tolerance:
+		start, c.Bound = lastCommit, ""
+	case c.Bound != "":
+		start, c.Bound = lastCommit, AtMost
 	}
 	// Rounding the boundaries, not the durations, keeps the sum exact.
 	at := start.Milliseconds()
@@ -282,12 +298,11 @@ func (c change) phases(lastCommit, end election.Instant) Phases {
 		at = max(at, min(boundary, end).Milliseconds())
 		return at - from
 	}
-	var p Phases
-	if !c.clean {
+	p := &c.Phases
+	if !c.clean || c.Bound != "" {
 		p.DetectMS = until(cmp.Or(c.detected, c.estimate))
 	}
 	p.FenceMS = until(c.fenced)
 	p.ElectMS = until(c.elected)
 	p.PromoteMS = until(end)
-	return p
 }

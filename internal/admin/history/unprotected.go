@@ -1,20 +1,12 @@
-package rolechange
+package history
 
 import (
-	"context"
-	"encoding/json"
 	"time"
 
-	"go.uber.org/zap"
-
-	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature"
 )
-
-// MaxUnprotected is the number of unprotected periods that are kept.
-const MaxUnprotected = 50
 
 // Ending is the reason why an unprotected period ended.
 type Ending string
@@ -44,33 +36,24 @@ type Unprotected struct {
 // Continues reports whether the period belongs to the named member and has not ended.
 func (u Unprotected) Continues(member string) bool { return u.EndedBy == "" && u.Member == member }
 
-// EndText describes how the period ended.
-func (u Unprotected) EndText() string {
-	switch u.EndedBy {
-	case "":
-		return "not yet"
-	case EndedByStandby:
-		return "a standby has all commits"
-	case EndedByLeader:
-		return "the leader changed; commits may be lost"
-	case EndedByRecovery:
-		return "recovery or restore; commits may be lost"
-	case EndedByMode:
-		return "synchronous_mode was turned off"
-	}
-	return string(u.EndedBy)
-}
+func (u Unprotected) same(o Unprotected) bool { return u.Start.Equal(o.Start) }
 
-// DecodeUnprotected returns the valid unprotected periods in s, oldest first.
-func DecodeUnprotected(s dcs.Snapshot) []Unprotected {
-	list := []Unprotected{}
-	for _, raw := range stored(s, dcs.KeyUnprotected) {
-		var u Unprotected
-		if json.Unmarshal(raw, &u) == nil && u.Member != "" {
-			list = append(list, u)
-		}
+func (u Unprotected) event() Event {
+	e := Event{
+		Time: u.Start, Severity: problem.Warning, Notes: []string{"has not ended"},
+		Summary: u.Member + " acknowledged commits without a standby " + cluster.DescribeWaiver(u.Waiver),
 	}
-	return list
+	endings := map[Ending]string{
+		EndedByStandby:  "a standby has all commits",
+		EndedByLeader:   "the leader changed; commits may be lost",
+		EndedByRecovery: "recovery or restore; commits may be lost",
+		EndedByMode:     "synchronous_mode was turned off",
+	}
+	if u.EndedBy != "" {
+		duration := max(0, u.End.Sub(u.Start)).Round(100 * time.Millisecond)
+		e.Notes = []string{"ended after " + duration.String() + prefixed(": ", endings[u.EndedBy])}
+	}
+	return e
 }
 
 // protection is the state of the local primary's commits from a certain time.
@@ -128,51 +111,28 @@ func (t *Tracker) observeProtection(v *election.View) {
 	}
 }
 
-// appendTxn returns the transaction that ends the stored period that p ends, and starts the one that p starts. A period
-// thus outlasts a restart of the agent, and the next leader ends that of a failed one.
-func (p protection) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) {
-	list, starts := DecodeUnprotected(s), p.ending == "" && !p.blocked
+// apply ends the period that p ends, and starts the one that p starts. A period thus outlasts a restart of the agent,
+// and the next leader ends that of a failed one.
+func (p protection) apply(list []Unprotected) []Unprotected {
 	if n := len(list); n > 0 && list[n-1].EndedBy == "" {
 		switch last := &list[n-1]; {
 		case p.epoch < last.Epoch:
-			return txn, false, nil // a former leader's delayed write must not end its successor's period
+			return list // a former leader's delayed write must not end its successor's period
 		case last.Member != p.member:
 			last.End, last.EndedBy = p.since, EndedByLeader
 		case p.crashed && !last.Start.Equal(p.since), // a repeated write finds the period that it has started
 			last.Timeline != p.timeline && last.Timeline != 0 && p.timeline != 0:
 			last.End, last.EndedBy = p.since, EndedByRecovery
 		case p.ending == "":
-			return txn, false, nil
+			return list
 		default:
 			last.End, last.EndedBy = p.since, p.ending
 		}
-	} else if !starts {
-		return txn, false, nil
 	}
-	if starts {
+	if p.ending == "" && !p.blocked {
 		list = append(list, Unprotected{
 			Member: p.member, Epoch: p.epoch, Timeline: p.timeline, Waiver: p.waiver, Start: p.since,
 		})
 	}
-	value, err := json.Marshal(list[max(0, len(list)-MaxUnprotected):])
-	kv, _ := s.Get(dcs.KeyUnprotected)
-	return dcs.Txn{
-		If:   []dcs.Cmp{{Key: dcs.KeyUnprotected, Kind: dcs.CmpModRevision, Revision: kv.ModRevision}},
-		Then: []dcs.Op{{Key: dcs.KeyUnprotected, Value: value}},
-	}, err == nil, err
-}
-
-// saveProtection stores the start and the end of each unprotected period as soon as the store is available.
-func (r *Recorder) saveProtection(ctx context.Context, env feature.Env) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case p := <-r.tracker.protections:
-			backoff := wait.Backoff{Min: storeRetry, Max: storeTimeout}
-			for err := r.trySave(ctx, p); err != nil && wait.Sleep(ctx, backoff.Next()); err = r.trySave(ctx, p) {
-				env.Log.Debug("could not store an unprotected period; retrying", zap.Error(err))
-			}
-		}
-	}
+	return list
 }

@@ -1,11 +1,9 @@
-package rolechange
+package history
 
 import (
 	"fmt"
 	"testing"
 	"time"
-
-	"github.com/pgha/pgha/internal/dcs"
 )
 
 func TestProtection_StoredPeriods(t *testing.T) {
@@ -32,19 +30,13 @@ func TestProtection_StoredPeriods(t *testing.T) {
 		"crash":         {[]protection{starts, {member: "a", epoch: 1, timeline: 1, crashed: true}}, "a:recovery a: "},
 		"delayed write": {[]protection{{member: "b", epoch: 2}, starts}, "b: "},
 	} {
-		var s dcs.Snapshot
+		var list []Unprotected
 		for i, p := range tt.events {
 			p.since = time.Unix(int64(i), 0)
-			txn, ok, err := p.appendTxn(s)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if ok {
-				s.KVs = []dcs.KV{{Key: dcs.KeyUnprotected, Value: txn.Then[0].Value}}
-			}
+			list = p.apply(p.apply(list)) // as after a lost response
 		}
 		got := ""
-		for _, u := range DecodeUnprotected(s) {
+		for _, u := range list {
 			got += fmt.Sprintf("%s:%s ", u.Member, u.EndedBy)
 		}
 		if got != tt.want {

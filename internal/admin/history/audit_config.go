@@ -1,4 +1,4 @@
-package audit
+package history
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // AuthorKey is written in the same transaction as the configuration. If their revisions differ, the configuration was
@@ -66,9 +67,16 @@ func authorOf(before dcs.KV, s dcs.Snapshot) account.Actor {
 	return a.Actor
 }
 
-// configEntry returns the record of a change. All who observe it derive the same ID, so it is stored once.
-func configEntry(actor account.Actor, before []byte, after dcs.KV) Entry {
-	e := newEntry(actor, "change the configuration", cmp.Or(difference(before, after.Value), "no difference"))
+// configRecord returns the record of a change. All who observe it derive the same ID, so it is stored once.
+func configRecord(actor account.Actor, before []byte, after dcs.KV) AuditRecord {
+	e := newAuditRecord(restapi.Change{Actor: actor, Action: "change the configuration"})
+	e.Detail = cmp.Or(difference(before, after.Value), "no difference")
+	switch was, is := flatten(before)["pause"] == "true", flatten(after.Value)["pause"] == "true"; {
+	case is && !was:
+		e.Action = "pause automatic failover"
+	case was && !is:
+		e.Action = "resume automatic failover"
+	}
 	sum := sha256.Sum256([]byte(e.Detail))
 	e.ID = fmt.Sprintf("config-%d-%x", after.ModRevision, sum[:3])
 	return e

@@ -50,6 +50,7 @@ func (a *Agent) Sample() history.Sample {
 	if a.m.View(&v); election.ReportsStall(&v) {
 		s.Stall = v.Local.Stall
 	}
+	s.Busy = v.Job.Kind != election.JobNone
 	return s
 }
 

@@ -26,8 +26,8 @@ type Loss struct {
 	// Transactions is the number of commits in that WAL. AtLeast is true if some of the WAL could not be counted.
 	Transactions int  `json:"transactions"`
 	AtLeast      bool `json:"at_least,omitempty"`
-	// Awaited is true if Member was the primary, and has found no setting and no canceled wait that let a commit succeed
-	// without the synchronous standbys. It cannot see the settings of sessions.
+	// Awaited is true if Member was the primary, and has found no setting and no canceled wait that let a commit
+	// succeed without the synchronous standbys. It cannot see the settings of sessions.
 	Awaited bool `json:"awaited,omitempty"`
 }
 

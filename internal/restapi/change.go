@@ -56,7 +56,8 @@ func changes() map[string]change {
 		return n.Reinitialize(ctx, parseReinitialize(body))
 	}
 	return map[string]change{
-		"PATCH /config":      {"change the configuration", requiredObject, operator, Node.PatchConfig}, // see onlyPauses
+		// For the role of PATCH, see onlyPauses.
+		"PATCH /config":      {"change the configuration", requiredObject, operator, Node.PatchConfig},
 		"PUT /config":        {"replace the configuration", requiredObject, administrator, Node.PutConfig},
 		"POST /switchover":   {"switch over", requiredObject, operator, switchoverHandler(false)},
 		"POST /failover":     {"force a failover", requiredObject, administrator, switchoverHandler(true)},

@@ -284,5 +284,5 @@ func TestHistory_CountsOnlyAcknowledgedCommits(t *testing.T) {
 			return n > 0 && (r.LossText() != "none") == acknowledged
 		})
 	}
-	s.ctlSucceeds("history")
+	s.waitOutput("discarded only unconfirmed commits", "history")
 }

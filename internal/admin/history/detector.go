@@ -33,6 +33,8 @@ type Sample struct {
 	Stall election.Stall
 	// Rejecting is set while the server rejects writes or new sessions.
 	Rejecting bool
+	// Busy is set while a job runs, which may prepare a stop for a long time.
+	Busy bool
 }
 
 // reason is the cause of an interruption with its explanation.
@@ -136,7 +138,7 @@ func (d *detector) observe(s Sample, decided decisions) (ended *Interruption) {
 	if c = d.current; c != nil && c.endedAt == 0 && (f == nil || f.down) {
 		d.end(s)
 	}
-	if s.ObservedAt-d.decided.stopAt >= minDelay {
+	if !s.Busy && s.ObservedAt-d.decided.stopAt >= minDelay {
 		d.decided = decisions{} // the server was not stopped after all
 	}
 	d.up = s

@@ -32,6 +32,8 @@ func detect(script string) string {
 			}
 		case 'R':
 			decided.observe(&election.View{Now: s.Now}, &election.Plan{Rule: "leader.restart_command"})
+		case 'j':
+			s.Busy = true
 		case 'c':
 			base.Checkpointer++
 			s = base
@@ -72,6 +74,7 @@ func TestDetector_CausesAndDurations(t *testing.T) {
 		{"separate faults", ".ww.ss..", "stalled 1s to 3s; standby_wait 1s to 3s"},
 		{"demotion", ".sssLdd..", "lease_lost 5s to 7s"},
 		{"restart", ".Rdd..", "restart 1s to 3s"},
+		{"restart after a long checkpoint", ".Rjjdd..", "restart 1s to 3s"},
 		{"canceled restart", ".R..dd..", "server_down 1s to 3s"},
 		{"crash between observations", "..c..", "crash at most 1s"},
 		{"crash with a long recovery", "ood..?c..", "crash at most 2s"},

@@ -45,7 +45,8 @@ func TestAccounts_ActionsByRole(t *testing.T) {
 	form := url.Values{"value": {"20"}}
 	form["revision"] = []string{hidden(s.do(alice, Path+"/settings/ttl", form), "revision")}
 	s.want(s.do(alice, Path+"/settings/ttl", form), http.StatusSeeOther)
-	if got := history.Decode(s.snapshot()).Changes; len(got) != 1 || got[0].Account != "alice" || got[0].Via != "web UI" {
+	got := history.Decode(s.snapshot()).Changes[1:] // the fixture has one
+	if len(got) != 1 || got[0].Account != "alice" || got[0].Via != "web UI" {
 		t.Errorf("got the records %+v", got)
 	}
 }

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"strings"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -17,7 +19,8 @@ type problemCollector struct {
 
 func newProblemCollector(problems func() []problem.Problem) problemCollector {
 	help := "Current problems of this member and of the cluster as a whole, by code and severity."
-	return problemCollector{prometheus.NewDesc("pgha_problem", help, []string{"code", "severity"}, nil), problems}
+	labels := []string{"code", "severity", "service", "peer"}
+	return problemCollector{prometheus.NewDesc("pgha_problem", help, labels, nil), problems}
 }
 
 // Describe implements prometheus.Collector.
@@ -25,9 +28,10 @@ func (c problemCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
 
 // Collect implements prometheus.Collector.
 func (c problemCollector) Collect(ch chan<- prometheus.Metric) {
-	counts := map[[2]string]float64{}
+	counts := map[[4]string]float64{}
 	for _, p := range c.problems() {
-		counts[[2]string{string(p.Code), string(p.Severity)}]++
+		peer := strings.ToValidUTF8(p.Peer, "?") // it comes from the store, and an invalid label would panic
+		counts[[4]string{string(p.Code), string(p.Severity), string(p.Service), peer}]++
 	}
 	for labels, n := range counts {
 		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, n, labels[:]...)

@@ -26,9 +26,14 @@ func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
 		var got []string
 		for _, family := range families {
 			for _, m := range family.GetMetric() {
-				if l := m.GetLabel(); family.GetName() == "pgha_problem" {
-					got = append(got, fmt.Sprintf("%s=%s,%s=%s %v",
-						l[0].GetName(), l[0].GetValue(), l[1].GetName(), l[1].GetValue(), m.GetGauge().GetValue()))
+				var labels []string
+				for _, l := range m.GetLabel() {
+					if l.GetValue() != "" {
+						labels = append(labels, l.GetName()+"="+l.GetValue())
+					}
+				}
+				if family.GetName() == "pgha_problem" {
+					got = append(got, fmt.Sprintf("%s %v", strings.Join(labels, ","), m.GetGauge().GetValue()))
 				}
 			}
 		}
@@ -43,6 +48,9 @@ func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
 	expect("code=config_file_invalid,severity=warning 2; code=disk_read_only,severity=critical 1")
 
 	a.reportConfig(new(config.Config))
+	a.SetProblems(server.SourceWrites, problem.New(problem.PortClosed, "closed").About(problem.Etcd, "c\xff"))
+	expect("code=port_closed,peer=c?,service=pgha-etcd,severity=warning 1")
+
 	a.SetProblems(server.SourceWrites)
 	a.applySnapshot(dcs.Snapshot{
 		Revision: 1, KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("7321456789012345678"), ModRevision: 1}},

@@ -67,7 +67,7 @@ func TestLogin_RejectedVoterIsCritical(t *testing.T) {
 	for _, m := range s.Others(primary) {
 		s.must(s.WaitFor(s.ctx, shortTimeout, "a critical problem on "+m.Name, func(ctx context.Context) (bool, string) {
 			r, err := m.HTTP(ctx, "GET", "/metrics", nil)
-			const want = `pgha_problem{code="agent_login_failed",severity="critical"}`
+			const want = `pgha_problem{code="agent_login_failed",peer="",service="",severity="critical"}`
 			return err == nil && strings.Contains(r.Body, want), fmt.Sprint(err)
 		}))
 	}

@@ -172,8 +172,10 @@ func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.P
 	stored := Problems(c)
 	for _, p := range stored {
 		noAgent := p.Code == problem.MemberMissing || p.Service == problem.Agent
-		if p.Member == "" || p.Member == member || noAgent && c.Leader.Name == member {
+		if p.Member == "" || p.Member == member {
 			out = append(out, p.Problem)
+		} else if noAgent && c.Leader.Name == member {
+			out = append(out, p.About(p.Service, p.Member))
 		}
 	}
 	for _, p := range reported {

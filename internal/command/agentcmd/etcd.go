@@ -9,7 +9,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -133,13 +133,23 @@ func withoutFormerMembers(
 	if !c.FollowsEtcdMembers() {
 		return servers
 	}
-	members = sync.OnceValue(members)
 	embedded := slices.Concat(c.Pgha.Etcd.Seeds, c.Pgha.Etcd.Join, []string{c.Pgha.Etcd.AdvertiseClient})
 	return slices.DeleteFunc(servers, func(s etcd.EndpointStatus) bool {
 		explicit := slices.Contains(c.Etcd3.Hosts, s.Endpoint) && !slices.Contains(embedded, s.Endpoint)
 		return s.Err != nil && !explicit && len(members()) > 0 &&
 			!slices.ContainsFunc(members(), func(m dcs.StoreMember) bool { return m.Endpoint == s.Endpoint })
 	})
+}
+
+// nameEtcdPeers replaces the endpoints in problems with the names of their members, by which the alerts identify hosts.
+func nameEtcdPeers(problems []problem.Problem, members []dcs.StoreMember) {
+	for i, p := range problems {
+		for _, m := range members {
+			if m.Name != "" && m.Endpoint == p.Peer {
+				problems[i].Peer = m.Name
+			}
+		}
+	}
 }
 
 // A member that delays its stop checks every stopRetryInterval whether it can stop.

@@ -384,8 +384,13 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 		case <-time.After(pause):
 		}
 		vctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		servers := withoutFormerMembers(p.agent.Settings().Config, p.etcd.Admin().Status(vctx),
-			func() []dcs.StoreMember { return p.etcd.Members(vctx) })
+		c := p.agent.Settings().Config
+		members := sync.OnceValue(func() []dcs.StoreMember { return p.etcd.Members(vctx) })
+		servers := withoutFormerMembers(c, p.etcd.Admin().Status(vctx), members)
+		problems := etcdProblems(servers)
+		if len(problems) > 0 && c.Pgha.Etcd.Enabled && c.Pgha.Etcd.Name == c.Name {
+			nameEtcdPeers(problems, members())
+		}
 		cancel()
 		if ctx.Err() != nil {
 			return
@@ -398,7 +403,6 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 			}
 		}
 		p.agent.SetProblems("etcd version", etcdVersionProblems(servers)...)
-		problems := etcdProblems(servers)
 		p.agent.SetEtcdProblems(problems)
 		pause = recheck.Next()
 		if len(problems) == 0 {

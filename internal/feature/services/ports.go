@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -23,7 +25,7 @@ const (
 	// The numbers of consecutive failures that a restart, and a move or the first start of the address, can explain.
 	portTolerance, vipTolerance = 1, 4
 
-	// healthPort is the proxy's port for health checks. A connection to it does not reach PostgreSQL.
+	// healthPort is the proxy's port for health checks.
 	healthPort  = "5002"
 	liveRequest = "GET /live HTTP/1.0\r\n\r\n"
 	// gssRequest is the message GSSENCRequest, which PgBouncer declines without a login.
@@ -35,7 +37,11 @@ type port struct{ number, request string }
 
 // probe returns the code of the problem with this port of host, or "".
 func (p port) probe(ctx context.Context, host string) problem.Code {
-	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", net.JoinHostPort(host, p.number))
+	dialer := net.Dialer{Timeout: probeTimeout}
+	if p.request == "" {
+		dialer.Control = halfOpen
+	}
+	conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, p.number))
 	if err != nil {
 		return Classify(err, false)
 	}
@@ -47,6 +53,15 @@ func (p port) probe(ctx context.Context, host string) problem.Code {
 		}
 	}
 	return Classify(err, true)
+}
+
+// halfOpen makes a socket delay the last packet of the handshake, and close with a reset. The service then accepts no
+// connection. HAProxy would pass one on to PostgreSQL, which would start a process and log an error.
+func halfOpen(_, _ string, socket syscall.RawConn) error {
+	return socket.Control(func(fd uintptr) { // the probe also works without these options
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_QUICKACK, 0)
+		_ = unix.SetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+	})
 }
 
 // Classify returns the code for the error of a request, or "" if the service has responded. connected is whether the

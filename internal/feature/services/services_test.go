@@ -106,6 +106,28 @@ func TestCheckPorts_NamesTheKindOfFailure(t *testing.T) {
 	}
 }
 
+func TestProbe_WithoutRequestIsNotAccepted(t *testing.T) {
+	for range 10 { // the kernel completes the handshake if this process is suspended before it closes the socket
+		l, number := listen(t, "127.0.0.1:0")
+		if code := (port{number: number}).probe(t.Context(), "127.0.0.1"); code != "" {
+			t.Fatal(code)
+		}
+		client, err := net.Dial("tcp", l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		first, err := l.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = client.Close(), first.Close()
+		if first.RemoteAddr().String() == client.LocalAddr().String() {
+			return
+		}
+	}
+	t.Error("the service has accepted every probe")
+}
+
 func TestRing_CoversEachRunningMember(t *testing.T) {
 	members := []election.Member{{Name: "b", PghaVersion: "1"}, {Name: "patroni", State: election.StateRunning}}
 	for _, name := range []string{"d", "a", "c"} {

@@ -52,7 +52,8 @@ func TestAlerts_HaveRunbookAndTest(t *testing.T) {
 // A misspelled code would silence an alert, or make two alerts fire for one problem.
 func TestAlerts_NameExistingProblems(t *testing.T) {
 	reference := readFile(t, "../docs/reference/problems.md") // generated from the codes of the core and the features
-	for _, m := range regexp.MustCompile(`code[!=~]+"([^"]+)"`).FindAllStringSubmatch(readFile(t, "prometheus/alerts.yml"), -1) {
+	queries := readFile(t, "prometheus/alerts.yml") + readFile(t, "grafana/dashboards.go")
+	for _, m := range regexp.MustCompile(`code[!=~]+"([^"]+)"`).FindAllStringSubmatch(queries, -1) {
 		for code := range strings.SplitSeq(m[1], "|") {
 			if !strings.Contains(reference, "\n## "+code+"\n") {
 				t.Errorf("the problem %s does not exist", code)
@@ -63,7 +64,7 @@ func TestAlerts_NameExistingProblems(t *testing.T) {
 
 // The chart restricts a rule to its release by extending the job matcher.
 func TestAlerts_EverySelectorNamesItsJob(t *testing.T) {
-	selector := regexp.MustCompile(`\b(up|(?:scope:)?(?:pg|pgha|patroni)_[\w:]+)\b(\{\s*job="pgha)?`)
+	selector := regexp.MustCompile(`\b(up|(?:scope:|name:)?(?:pg|pgha|patroni)_[\w:]+)\b(\{\s*job="pgha)?`)
 	for _, r := range alertRules(t) {
 		for _, m := range selector.FindAllStringSubmatch(r.Expr, -1) {
 			if m[2] == "" {

@@ -93,9 +93,9 @@ tests:
   - name: PghaFailover
     interval: 1m
     input_series:
-      - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="lost", phase="total", cause="leader_lost"}', values: 0+0x18 1+0x5}
-      - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="resigned", phase="total", cause="leader_resigned"}', values: 0+0x18 1+0x5}
-      - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="switchover", phase="total", cause="switchover"}', values: 0+0x18 1+0x5}
+      - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="lost", phase="total", cause="leader_lost"}', values: 0+0x16 1+0x7}
+      - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="resigned", phase="total", cause="leader_resigned"}', values: 0+0x16 1+0x7}
+      - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="switchover", phase="total", cause="switchover"}', values: 0+0x16 1+0x7}
       - {series: 'pgha_role_change_duration_seconds_count{job="pgha", scope="earlier", phase="total", cause="leader_lost"}', values: 0 1+0x30}
     promql_expr_test:
       - expr: 'count by (scope) (ALERTS{alertname="PghaFailover", alertstate="firing"})'
@@ -130,27 +130,31 @@ tests:
           - {labels: '{scope="discarded"}', value: 1}
           - {labels: '{scope="before-first-scrape"}', value: 1}
 
-  - name: PghaMemberMissing
+  - name: PghaMemberDown without a target
     interval: 1m
     input_series:
       - {series: 'pgha_member_missing{job="pgha", scope="missing", name="a", member="c"}', values: 1+0x90}
       - {series: 'pgha_member_missing{job="pgha", scope="missing", name="b", member="c"}', values: 1+0x90}
       - {series: 'pgha_member_missing{job="pgha", scope="present", member="c"}', values: 0+0x90}
     promql_expr_test:
-      - {expr: 'count by (scope) (ALERTS{alertname="PghaMemberMissing", alertstate="firing"})', eval_time: 0m, exp_samples: []}
-      - expr: 'count by (scope) (ALERTS{alertname="PghaMemberMissing", alertstate="firing"})'
+      - {expr: 'count by (scope) (ALERTS{alertname="PghaMemberDown", alertstate="firing"})', eval_time: 0m, exp_samples: []}
+      - expr: 'count by (scope) (ALERTS{alertname="PghaMemberDown", alertstate="firing"})'
         eval_time: 1m
         exp_samples:
           - {labels: '{scope="missing"}', value: 1}
 
-  - name: PghaAgentDown
+  - name: PghaMemberDown by its target
     interval: 1m
     input_series:
       - {series: 'up{job="pgha", scope="down"}', values: 0+0x90}
       - {series: 'up{job="pgha", scope="up"}', values: 1+0x90}
+      - {series: 'patroni_primary{job="pgha", scope="down"}', values: 1+0x90}
+      - {series: 'patroni_postgres_running{job="pgha", scope="down"}', values: 1+0x90}
+      - {series: 'patroni_primary{job="pgha", scope="up"}', values: 1+0x90}
+      - {series: 'patroni_postgres_running{job="pgha", scope="up"}', values: 1+0x90}
     promql_expr_test:
-      - {expr: 'count by (scope) (ALERTS{alertname="PghaAgentDown", alertstate="firing"})', eval_time: 1m, exp_samples: []}
-      - expr: 'count by (scope) (ALERTS{alertname="PghaAgentDown", alertstate="firing"})'
+      - {expr: 'count by (scope) (ALERTS{alertname="PghaMemberDown", alertstate="firing"})', eval_time: 0m, exp_samples: []}
+      - expr: 'count by (scope) (ALERTS{alertname="PghaMemberDown", alertstate="firing"})'
         eval_time: 2m
         exp_samples:
           - {labels: '{scope="down"}', value: 1}

@@ -37,7 +37,7 @@ func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	s.must(primary.Crash(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 	s.must(err)
-	s.waitNotification("PghaFailover", fmt.Sprintf("Cluster it failed over to %s (leader_lost)", successor.Name))
+	s.waitSeries(fmt.Sprintf(`ALERTS{alertname="PghaFailover", name=%q, cause="leader_lost"}`, successor.Name))
 	// pghactl pause would wait for the lost member.
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "its member key to expire", func(ctx context.Context) (bool, string) {
 		key, err := s.Get(ctx, "members/"+primary.Name)
@@ -46,10 +46,11 @@ func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	s.mustPghactl("pause") // a problem for the queries to find
 	s.waitSeries(s.panelQueries()...)
 	s.waitSeries(s.ruleSelectors()...)
-	s.waitNotification("PghaMemberMissing", fmt.Sprintf("Member %s is missing from cluster it", primary.Name))
+	s.waitNotification("PghaMemberDown", fmt.Sprintf("Member it/%s is down or unreachable", primary.Name))
+	s.waitSeries(`count(ALERTS{alertname!="PghaPaused"}) == 1`) // no other alert is pending
 	for _, n := range s.notifications() {
-		if n.Labels["severity"] == "critical" {
-			t.Errorf("a successful failover raised a critical alert: %v", n)
+		if n.Labels["alertname"] != "PghaMemberDown" {
+			t.Errorf("the lost member raised a second alert: %v", n)
 		}
 	}
 	s.checkRulesEvaluate()
@@ -189,7 +190,7 @@ func (s *monitoringStack) panelQueries() (queries []string) {
 
 // ruleSelectors returns the selectors of all rules. Matchers for a state that this cluster does not have are removed.
 func (s *monitoringStack) ruleSelectors() []string {
-	rules := regexp.MustCompile(`, (code|severity|volume)[!=~]+"[^"]*"`).ReplaceAllString(s.shipped("prometheus/alerts.yml"), "")
+	rules := regexp.MustCompile(`, (code|service|severity|volume)[!=~]+"[^"]*"`).ReplaceAllString(s.shipped("prometheus/alerts.yml"), "")
 	selectors := regexp.MustCompile(`[\w:]+\{\s*job=[^}]*\}`).FindAllString(rules, -1)
 	if len(selectors) < strings.Count(rules, "- alert:") {
 		s.Fatalf("found only %d selectors", len(selectors))

@@ -1,10 +1,32 @@
 # Alerts for pgha clusters. They need the jobs and target labels in prometheus.yml. Each has a runbook in
 # docs/how-to/alerts.md and a case in the tests next to this file.
 #
+# One cause raises one alert: a rule leaves out with "unless" what another alert explains.
+#
 # Every selector names its job, because the Helm chart extends that matcher to select one release.
 groups:
   - name: pgha-cluster
     rules:
+      # In these two, "name" is the member that a series concerns, instead of the one that has reported it.
+      - record: name:pgha_problem:max
+        expr: |
+          max by (job, namespace, scope, name, code, severity, service) (
+            label_replace(label_replace(pgha_problem{job="pgha"}, "reporter", "$1", "name", "(.*)"), "name", "$1", "peer", "(.+)")
+          ) > 0
+
+      - record: name:pgha_member_missing:max
+        expr: |
+          label_replace(max by (job, namespace, scope, member) (pgha_member_missing{job="pgha"}), "name", "$1", "member", "(.+)")
+
+      # 1 for a member whose other problems are mostly symptoms: it is down or cut off, or its disk is full.
+      - record: name:pgha_failed:max
+        expr: |
+          max by (job, namespace, scope, name) (
+            up{job="pgha"} == bool 0
+            or name:pgha_member_missing:max{job="pgha"}
+            or name:pgha_problem:max{job="pgha", code=~"disk_full|etcd_unreachable"} > bool 0
+          )
+
       # The range keeps a cluster visible when service discovery has removed all its targets.
       - alert: PghaNoPrimary
         expr: |
@@ -46,11 +68,38 @@ groups:
           summary: "Member {{ $labels.scope }}/{{ $labels.name }} has damaged data pages"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghadatadamaged
 
+      # A missing member may have no target. It may also be known only by the name of its slot, so it is counted
+      # instead of being matched with the targets that are down.
+      - alert: PghaMemberDown
+        expr: |
+          group by (namespace, scope, name) (
+            up{job="pgha"} == 0
+            or name:pgha_member_missing:max{job="pgha"} == 1
+            unless on (namespace, scope) (
+              sum by (namespace, scope) (name:pgha_member_missing:max{job="pgha"}) <= count by (namespace, scope) (
+                (up{job="pgha"} == 0 or name:pgha_problem:max{job="pgha", code="etcd_unreachable"})
+                unless on (namespace, scope, name) name:pgha_member_missing:max{job="pgha"} == 0
+              )
+            )
+          )
+          unless on (namespace, scope) ALERTS{alertname="PghaNoPrimary", alertstate="firing"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.scope }}/{{ $labels.name }} is down or unreachable"
+          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghamemberdown
+
+      # A member that went down in the same period has its own alert.
       - alert: PghaFailover
         expr: |
           sum by (namespace, scope, name, cause) (increase(
             pgha_role_change_duration_seconds_count{job="pgha", phase="total", cause=~"leader_lost|leader_resigned"}[15m]
           )) > 0
+          unless on (namespace, scope) (
+            max_over_time(ALERTS{alertname="PghaMemberDown", alertstate="firing"}[15m])
+            unless ALERTS{alertname="PghaMemberDown", alertstate="firing"} offset 15m
+          )
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} failed over to {{ $labels.name }} ({{ $labels.cause }})"
@@ -73,24 +122,10 @@ groups:
           summary: "Member {{ $labels.scope }}/{{ $labels.name }} discarded transactions to rejoin the cluster"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghatransactionsdiscarded
 
-      - alert: PghaMemberMissing
-        expr: max by (namespace, scope, member) (pgha_member_missing{job="pgha"}) == 1
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Member {{ $labels.member }} is missing from cluster {{ $labels.scope }}"
-          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghamembermissing
-
-      - alert: PghaAgentDown
-        expr: up{job="pgha"} == 0
-        for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "Could not scrape the agent of {{ $labels.scope }}/{{ $labels.name }}"
-          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghaagentdown
-
       - alert: PghaReplicationLagBytes
-        expr: pgha_replication_lag_bytes{job="pgha"} > 100e6
+        expr: |
+          pgha_replication_lag_bytes{job="pgha"} > 100e6
+          unless on (namespace, scope, name) (name:pgha_failed:max{job="pgha"} == 1 or pgha_replication_lag_seconds{job="pgha"} > 60)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -98,7 +133,9 @@ groups:
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghareplicationlagbytes
 
       - alert: PghaReplicationLagSeconds
-        expr: pgha_replication_lag_seconds{job="pgha"} > 60
+        expr: |
+          pgha_replication_lag_seconds{job="pgha"} > 60
+          unless on (namespace, scope, name) name:pgha_failed:max{job="pgha"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -106,11 +143,13 @@ groups:
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghareplicationlagseconds
 
       - alert: PghaStoreUnreachable
-        expr: pgha_problem{job="pgha", code="etcd_unreachable"} > 0
+        expr: |
+          count by (namespace, scope) (pgha_problem{job="pgha", code="etcd_unreachable"} > 0)
+          unless on (namespace, scope) ALERTS{alertname="PghaNoPrimary", alertstate="firing"}
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Member {{ $labels.scope }}/{{ $labels.name }} cannot reach the consensus store"
+          summary: "In cluster {{ $labels.scope }}, {{ $value }} of the members cannot reach the consensus store"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghastoreunreachable
 
       - alert: PghaCertificateExpiring
@@ -132,8 +171,16 @@ groups:
       - alert: PghaCriticalProblem
         expr: |
           max by (namespace, scope, code) (
-            pgha_problem{job="pgha", severity="critical", code!~"data_damaged|no_leader|server_stalled"}
-          ) > 0
+            name:pgha_problem:max{job="pgha", severity="critical", code!~"data_damaged|no_leader|server_stalled"}
+            unless (
+              name:pgha_problem:max{job="pgha", code=~"crash_loop|disk_full|disk_space_low"}
+              and on (namespace, scope, name) 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.85
+            )
+            unless (
+              name:pgha_problem:max{job="pgha", code=~"leader_not_responding|pooler_stalled"}
+              and on (namespace, scope) ALERTS{alertname="PghaNoPrimary"}
+            )
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -142,9 +189,37 @@ groups:
 
       - alert: PghaProblem
         expr: |
-          max by (namespace, scope, code) (pgha_problem{
-            job="pgha", severity="warning", code!~"archiving_failed|certificate_expiring|etcd_unreachable|member_missing"
-          }) > 0
+          max by (namespace, scope, code) (
+            name:pgha_problem:max{
+              job="pgha", severity="warning", code!~"archiving_failed|certificate_expiring|etcd_unreachable|member_missing"
+            }
+            unless (
+              (
+                name:pgha_problem:max{job="pgha", code=~"etcd_endpoint_unhealthy|port_closed|service_failing|slow_response"}
+                or name:pgha_problem:max{job="pgha", code=~"postgres_restarted|postgres_start_failed|postgres_stopped"}
+                or name:pgha_problem:max{job="pgha", code=~"decision_blocked|failsafe_active|logical_slot_not_ready"}
+                or name:pgha_problem:max{job="pgha", code=~"member_retains_wal|not_streaming|replication_lag"}
+                or name:pgha_problem:max{job="pgha", code="service_stopped", service="pgha-etcd"}
+              ) and on (namespace, scope, name) name:pgha_failed:max{job="pgha"} == 1
+            )
+            unless (
+              name:pgha_problem:max{job="pgha", code=~"clone_no_space|disk_full|disk_space_low"}
+              and on (namespace, scope, name) 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.85
+            )
+            unless (
+              name:pgha_problem:max{job="pgha", code=~"decision_blocked|no_sync_standby|not_streaming"}
+              and on (namespace, scope) ALERTS{alertname="PghaNoPrimary"}
+            )
+            # From outside, a service that keeps failing looks stopped.
+            unless (
+              name:pgha_problem:max{job="pgha", code="service_stopped"}
+              and ignoring (code) name:pgha_problem:max{job="pgha", code="service_failing"}
+            )
+            unless (
+              name:pgha_problem:max{job="pgha", code="etcd_endpoint_unhealthy"}
+              and ignoring (code) name:pgha_problem:max{job="pgha", code=~"service_failing|service_stopped"}
+            )
+          )
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -154,7 +229,9 @@ groups:
   - name: pgha-storage
     rules:
       - alert: PghaDiskUsageHigh
-        expr: 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.70
+        expr: |
+          1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.70
+          unless on (namespace, scope, name, volume) ALERTS{alertname="PghaDiskUsageCritical", alertstate="firing"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -174,6 +251,7 @@ groups:
         expr: |
           pgha_disk_free_bytes{job="pgha"} / -(deriv(pgha_disk_free_bytes{job="pgha"}[1h]) < 0) < 6 * 3600
           and 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.5
+          unless on (namespace, scope, name, volume) ALERTS{alertname="PghaDiskUsageCritical", alertstate="firing"}
         for: 15m
         labels: {severity: critical}
         annotations:
@@ -235,7 +313,9 @@ groups:
   - name: pgha-postgresql
     rules:
       - alert: PghaExporterDown
-        expr: up{job="pgha-postgres"} == 0 or pg_up{job="pgha-postgres"} == 0
+        expr: |
+          (up{job="pgha-postgres"} == 0 or pg_up{job="pgha-postgres"} == 0)
+          unless on (namespace, scope, name) name:pgha_failed:max{job="pgha"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

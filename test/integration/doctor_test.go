@@ -85,7 +85,8 @@ type finding struct {
 
 func (want finding) in(r doctor.Report) bool {
 	return slices.ContainsFunc(r.Findings, func(p status.Problem) bool {
-		return p.Code == want.code && p.Member == want.member && strings.Contains(p.Summary, want.text) && p.Remedy != ""
+		concerns := p.Member == want.member || slices.Contains(p.Members, want.member)
+		return p.Code == want.code && concerns && strings.Contains(p.Summary, want.text) && p.Remedy != ""
 	})
 }
 
@@ -142,14 +143,14 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	s.waitReport("a lossless failover", func(r doctor.Report) bool { return failureOf(r, primary).Lossless })
 	survivor := s.checkForecast(primary, f)
 	s.waitReport("the loss of redundancy in etcd", func(r doctor.Report) bool {
-		return finding{doctor.EtcdNotRedundant, "", "only 2 of etcd's 3"}.in(r) &&
+		return finding{problem.ServiceStopped, primary.Name, "pgha-etcd"}.in(r) &&
 			strings.Contains(failureOf(r, survivor).Reason, "etcd loses its quorum")
 	})
 
 	// Without a quorum in etcd, pghactl finds the members through the agent of its configuration file.
 	s.must(s.Others(primary, survivor)[0].Kill9(s.ctx, cluster.Node))
 	out, err := s.Cluster.Run(s.Options.Ctl, "-c", survivor.ConfigFile(), "doctor", "--timeout", "10s")
-	if err == nil || !strings.Contains(out, "Checked 1 member") || !strings.Contains(out, "CRITICAL: etcd is not running on") {
+	if err == nil || !strings.Contains(out, "Checked 1 member") || !strings.Contains(out, "CRITICAL: pgha-etcd is not running on") {
 		t.Errorf("without etcd: %v: %s", err, out)
 	}
 }
@@ -307,7 +308,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		size, etcdVersion = server.DbSize, server.Version
 	}
 	r := expect(
-		finding{doctor.EtcdNotRedundant, "", "1 voting member"},
+		finding{problem.NoFaultTolerance, "", "only 1 voter"},
 		finding{doctor.EtcdFsyncSlow, "", "e1"},
 		finding{problem.EtcdFull, "", "of its quota of 16 MiB"},
 		finding{exposure.EtcdOpen, "", s.Etcd.Endpoints()[0]},

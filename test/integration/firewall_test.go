@@ -80,7 +80,7 @@ func TestReplicationPassword_RemedyWorksWhileCommitsBlock(t *testing.T) {
 	_, err = old.SQLOnce(s.ctx, "ALTER ROLE replicator PASSWORD 'chosen-by-hand'")
 	s.must(err)
 	var remedy string
-	advice := regexp.MustCompile(`SET [^']*ALTER ROLE "replicator" PASSWORD '…'[^;]*`)
+	advice := regexp.MustCompile(`SET [^']*ALTER ROLE "replicator" PASSWORD '…'[^']*'infinity'`)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "pghactl list to advise a statement", func(context.Context) (bool, string) {
 		out, _ := s.Pghactl("list")
 		remedy = advice.FindString(strings.Join(strings.Fields(out), " "))

@@ -143,7 +143,6 @@ func dependencies() map[problem.Code]dependency {
 		problem.FailsafeActive:      {decisions, 0},
 		problem.DecisionBlocked:     {decisions, 0},
 		problem.SessionCheckFailed:  {sessions, 0},
-		"etcd_not_redundant":        {voters, 0},
 		"single_point_of_failure":   {voters | standbys, 0},
 		problem.NoFaultTolerance:    {}, // set by inTolerance
 		problem.NoSyncStandby:       {standbys, 0},

@@ -148,6 +148,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 			"etcd keeps failing", func(s *scene) { s.etcdFails("c", Refused); s.reports("c", problem.ServiceFailing, problem.Etcd, "") },
 			"service_failing", "one more failure",
 		},
+		{"only this client lacks the store", func(s *scene) { s.State.Stale = true }, "etcd_unreachable", "| this host cannot read"},
 		{"etcd frozen", func(s *scene) { s.etcdFails("c", Reached) }, "slow_response", "pgha-etcd on c"},
 		{"etcd's peer port", func(s *scene) { s.Etcd[2].NoLeader = true }, "port_closed", "open port 2380 of c"},
 		{"agent's port", func(s *scene) { s.agentFails("c", TimedOut) }, "port_closed", "open port 8008 of c"},

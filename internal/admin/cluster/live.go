@@ -174,6 +174,9 @@ func (d *diagnosis) inLostStore() {
 			p.Effect = "no leader can be elected here; if only the network failed, the others may still accept writes"
 		}
 	}
+	if leader := d.report(d.view.Leader); leader.Steady() && !leader.reports(problem.EtcdUnreachable) {
+		p.Effect = "this host cannot read the consensus store; the leader has not reported that so far"
+	}
 	if !d.majorityLost() && !d.etcdHasLeader() {
 		_, port, _ := net.SplitHostPort(d.Etcd[0].PeerEndpoint)
 		p.Summary = "a majority of the etcd members is running, but has elected no leader"

@@ -166,7 +166,7 @@ func (f *finder) inSync() {
 	}
 	f.add("", problem.New(problem.NoSyncStandby,
 		"synchronous mode is on, but there is no synchronous standby").
-		WithEffect("a failover may lose commits").WithRemedy(remedy))
+		WithEffect("new commits are lost if the primary is lost").WithRemedy(remedy))
 }
 
 func (f *finder) inMember(m Member) {

@@ -10,7 +10,6 @@ import (
 const (
 	CheckFailed           problem.Code = "check_failed"
 	SinglePointOfFailure  problem.Code = "single_point_of_failure"
-	EtcdNotRedundant      problem.Code = "etcd_not_redundant"
 	EtcdFsyncSlow         problem.Code = "etcd_fsync_slow"
 	RemoveIPCEnabled      problem.Code = "remove_ipc_enabled"
 	FencerUnavailable     problem.Code = "fencer_unavailable"
@@ -53,11 +52,6 @@ func clusterCodes() problem.Catalog {
 			Explanation: "A cluster keeps its settings through an upgrade or a migration from Patroni. The " +
 				"severity is warning if `shared_buffers` is 128MB on a host with at least 4 GiB of memory.",
 			Action: "Run the command in the remedy, unless you chose the value.",
-		},
-		{
-			Code: EtcdNotRedundant, Severity: problem.Warning, Title: "etcd cannot tolerate a failure",
-			Explanation: "If one more etcd member fails, no failover is possible, and only failsafe mode keeps the primary writable.",
-			Action:      "Run three or five etcd members on separate hosts, and repair those that do not respond.",
 		},
 		{
 			Code: EtcdFsyncSlow, Severity: problem.Warning, Title: "etcd has a slow disk",

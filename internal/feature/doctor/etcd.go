@@ -107,16 +107,11 @@ func etcdRemedy(members []etcdMember) string {
 
 func (e *examination) checkEtcd() {
 	members := e.etcdMembers()
-	if healthy, voters := etcdVotes(members, ""); voters > 0 && healthy-1 <= voters/2 {
-		p := Codes().New(EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure",
-			english.Plural(voters, "voting member", "")).
-			WithRemedy("%s", etcdRemedy(members))
-		if healthy < voters {
-			p = Codes().New(EtcdNotRedundant,
-				"only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
-				WithRemedy("%s", etcdRemedy(members))
-		}
-		e.add("", p.WithField("voters", float64(voters)).WithField("healthy", float64(healthy)))
+	// The incidents show the voters that are down, and too few voters unless failsafe mode would keep the primary.
+	listed := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool { return f.Code == problem.NoFaultTolerance })
+	if _, voters := etcdVotes(members, ""); voters > 0 && voters < 3 && !listed {
+		e.add("", problem.New(problem.NoFaultTolerance, "etcd has only %s", english.Plural(voters, "voter", "")).
+			WithEffect("one more failure would prevent failovers").WithRemedy("%s", etcdRemedy(members)))
 	}
 	var versions []string
 	for _, m := range members {

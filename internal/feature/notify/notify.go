@@ -33,6 +33,8 @@ const (
 const (
 	pollInterval = 2 * time.Second
 	pollTimeout  = 1500 * time.Millisecond
+	// diagnosisInterval is longer, because each diagnosis connects to every server.
+	diagnosisInterval = 2 * pollInterval
 	// takeoverPolls is how many consecutive polls must find no sender before another member claims that role.
 	takeoverPolls = 2
 	// claimLifetime keeps a sender that was suspended from delivering before it has polled again.
@@ -158,7 +160,7 @@ func (n *Notifier) run(ctx context.Context, env feature.Env) error {
 }
 
 func (n *Notifier) diagnose(ctx context.Context, env feature.Env) error {
-	for env.Await(ctx, n.enabled) && env.Tick(ctx, pollInterval) {
+	for env.Await(ctx, n.enabled) && env.Tick(ctx, diagnosisInterval) {
 		n.mu.Lock()
 		needed := n.sender || !n.eligible
 		n.mu.Unlock()

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // While restore_command runs, the startup process neither reloads its settings, nor streams, nor promotes. Killing the
@@ -73,12 +75,7 @@ func (g *ArchiveGate) wrapPrefix(c ArchiveCommand) string {
 
 // wrapArchiveCommands wraps the commands of a standby, including those that only the included file sets.
 func (w *configWriter) wrapArchiveCommands() {
-	included := map[string]string{}
-	file := w.baseFile()
-	if w.spec.CustomConf != "" {
-		file = w.spec.CustomConf
-	}
-	readIncluded(w.config.opt.ConfigDir, file, included, 0)
+	included := w.includedSettings()
 	command := func(name string) string {
 		v, set := w.settings[name]
 		if !set {
@@ -96,6 +93,13 @@ func (w *configWriter) wrapArchiveCommands() {
 	}
 }
 
+// includedSettings returns the settings of the file that the generated one includes.
+func (w *configWriter) includedSettings() map[string]string {
+	settings := map[string]string{}
+	readIncluded(w.config.opt.ConfigDir, cmp.Or(w.spec.CustomConf, w.baseFile()), settings, 0)
+	return settings
+}
+
 // readIncluded adds the settings of a configuration file and of the files that it includes. Errors are left to
 // PostgreSQL.
 func readIncluded(dir, file string, into map[string]string, depth int) {
@@ -111,11 +115,16 @@ func readIncluded(dir, file string, into map[string]string, depth int) {
 		readIncluded(file, name, into, depth+1)
 	}
 	text, _ := fsutil.ReadSmall(file, fsutil.SmallFileMax)
-	for line := range strings.SplitSeq(string(text), "\n") {
+	readSettings(filepath.Dir(file), string(text), into, depth)
+}
+
+// readSettings is like readIncluded for the text of a file in dir.
+func readSettings(dir, text string, into map[string]string, depth int) {
+	for line := range strings.SplitSeq(text, "\n") {
 		set := conf.ParseLine(line)
 		switch name := strings.ToLower(set.Name); name {
 		case "include", "include_if_exists", "include_dir":
-			readIncluded(filepath.Dir(file), set.Value, into, depth+1)
+			readIncluded(dir, set.Value, into, depth+1)
 		default:
 			into[name] = set.Value
 		}
@@ -164,7 +173,7 @@ func createGate(path string) error {
 
 // RunningCommand returns the PID of the shell that runs a wrapped command for the server, or zero.
 func (g *ArchiveGate) RunningCommand(postmaster int, c ArchiveCommand) int {
-	for _, child := range childPIDs(postmaster) {
+	for _, child := range proc.Children(postmaster) {
 		if shell := g.wrapperBelow(child, c); shell != 0 {
 			return shell
 		}
@@ -173,7 +182,7 @@ func (g *ArchiveGate) RunningCommand(postmaster int, c ArchiveCommand) int {
 }
 
 func (g *ArchiveGate) wrapperBelow(parent int, c ArchiveCommand) int {
-	for _, pid := range childPIDs(parent) {
+	for _, pid := range proc.Children(parent) {
 		if g.isWrapper(pid, c) {
 			return pid
 		}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
@@ -48,52 +47,15 @@ func (w *configWriter) withholdArchive() error {
 // archiveCommand returns the command that the server would run if it were not withheld, or "" if archiving is off. auto
 // is the content of postgresql.auto.conf.
 func (w *configWriter) archiveCommand(auto string) string {
-	base := w.baseFile()
-	if custom := w.spec.CustomConf; filepath.IsAbs(custom) {
-		base = custom
-	} else if custom != "" {
-		base = w.inConfig(custom)
-	}
-	values := map[string]string{}
-	readArchiveFile(values, base, 0)
+	values := w.includedSettings()
 	for _, name := range []string{"archive_mode", "archive_command"} {
 		if value, ok := w.settings[name]; ok {
 			values[name] = value
 		}
 	}
-	readArchiveSettings(values, auto, w.config.opt.DataDir, 0)
+	readSettings(w.config.opt.DataDir, auto, values, 0)
 	if mode := values["archive_mode"]; mode == "" || conf.SameValue(mode, "off", "bool", "") {
 		return ""
 	}
 	return values["archive_command"]
-}
-
-// readArchiveFile is like readArchiveSettings for a file. An unreadable file is left for PostgreSQL to report.
-func readArchiveFile(values map[string]string, path string, depth int) {
-	const maxDepth = 10 // PostgreSQL's limit for nested includes
-	if text, err := os.ReadFile(path); err == nil && depth <= maxDepth {
-		readArchiveSettings(values, string(text), filepath.Dir(path), depth)
-	}
-}
-
-// readArchiveSettings adds the archive settings of a configuration file in dir to values, following its includes.
-func readArchiveSettings(values map[string]string, text, dir string, depth int) {
-	for line := range strings.SplitSeq(text, "\n") {
-		set := conf.ParseLine(line)
-		path := set.Value
-		if set.Name != "" && !filepath.IsAbs(path) {
-			path = filepath.Join(dir, path)
-		}
-		switch name := strings.ToLower(set.Name); name {
-		case "archive_mode", "archive_command":
-			values[name] = set.Value
-		case "include", "include_if_exists":
-			readArchiveFile(values, path, depth+1)
-		case "include_dir":
-			files, _ := filepath.Glob(filepath.Join(path, "[^.]*.conf"))
-			for _, file := range files {
-				readArchiveFile(values, file, depth+1)
-			}
-		}
-	}
 }

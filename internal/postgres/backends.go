@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -33,7 +34,7 @@ func (p *Processes) TerminateBackend(postmaster, pid int) (bool, error) {
 // SignalChildren sends a signal to the processes that a postmaster has started.
 func SignalChildren(postmaster int, sig unix.Signal) error {
 	var errs []error
-	for _, pid := range childPIDs(postmaster) {
+	for _, pid := range proc.Children(postmaster) {
 		_, err := signalChild(postmaster, pid, sig)
 		errs = append(errs, err)
 	}
@@ -60,7 +61,7 @@ func signalChild(parent, pid int, sig unix.Signal) (bool, error) {
 // killDescendants kills the processes below pid. Each is stopped first, so that it does not react to the death of its
 // children.
 func killDescendants(pid int) {
-	for _, child := range childPIDs(pid) {
+	for _, child := range proc.Children(pid) {
 		if ok, _ := signalChild(pid, child, unix.SIGSTOP); ok {
 			killDescendants(child)
 			_, _ = signalChild(pid, child, unix.SIGKILL) // the caller checks the effect
@@ -130,7 +131,7 @@ func (p *Processes) FinalArchiverCall(postmaster int) (call ArchiverCall) {
 			if status, err := os.Stat(p.Data.Path("pg_wal", "archive_status")); err == nil {
 				call.Marked = status.ModTime().UnixNano()
 			}
-			if commands := childPIDs(pid); len(commands) > 0 {
+			if commands := proc.Children(pid); len(commands) > 0 {
 				call.PID = commands[0]
 			}
 		}
@@ -138,21 +139,10 @@ func (p *Processes) FinalArchiverCall(postmaster int) (call ArchiverCall) {
 	return call
 }
 
-// childPIDs returns the direct children of a process, or nil if they cannot be read.
-func childPIDs(pid int) (pids []int) {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
-	for field := range strings.FieldsSeq(string(b)) {
-		if n, err := strconv.Atoi(field); err == nil {
-			pids = append(pids, n)
-		}
-	}
-	return pids
-}
-
 // childTitles returns the process titles of the postmaster's children by PID.
 func childTitles(postmaster int) map[int]string {
 	titles := map[int]string{}
-	for _, pid := range childPIDs(postmaster) {
+	for _, pid := range proc.Children(postmaster) {
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if title := strings.TrimRight(string(line), "\x00 "); err == nil && strings.HasPrefix(title, "postgres:") {
 			titles[pid] = title

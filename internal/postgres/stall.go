@@ -200,7 +200,7 @@ func (p *StallProbe) Schedule(pid int) election.Schedule {
 }
 
 // Children returns the processes that the postmaster has started, usually the newest last.
-func (p *StallProbe) Children(postmaster int) []int { return childPIDs(postmaster) }
+func (p *StallProbe) Children(postmaster int) []int { return proc.Children(postmaster) }
 
 // Disks returns values that change when the device of the data directory completes any request, and when that of pg_wal
 // completes a write. They are empty if that is unknown.

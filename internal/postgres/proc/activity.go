@@ -30,14 +30,11 @@ func ActivityOf(pid int) Activity {
 // TreeActivity returns the sum of the counters of a process and its descendants.
 func TreeActivity(pid int) Activity {
 	sum := ActivityOf(pid)
-	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid))
-	for field := range strings.FieldsSeq(string(children)) {
-		if child, err := strconv.Atoi(field); err == nil {
-			a := TreeActivity(child)
-			sum.Read = sum.Read + a.Read
-			sum.Written = sum.Written + a.Written
-			sum.DiskWaits = sum.DiskWaits + a.DiskWaits
-		}
+	for _, child := range Children(pid) {
+		a := TreeActivity(child)
+		sum.Read += a.Read
+		sum.Written += a.Written
+		sum.DiskWaits += a.DiskWaits
 	}
 	return sum
 }
@@ -51,4 +48,15 @@ func counter(text []byte, name string) int64 {
 		}
 	}
 	return 0
+}
+
+// Children returns the direct children of a process, or nil if they cannot be read.
+func Children(pid int) (pids []int) {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
+	for field := range strings.FieldsSeq(string(b)) {
+		if n, err := strconv.Atoi(field); err == nil {
+			pids = append(pids, n)
+		}
+	}
+	return pids
 }

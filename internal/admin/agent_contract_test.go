@@ -36,13 +36,13 @@ func (busyNode) State() *restapi.State {
 		Name: "c", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0",
 		Server: restapi.ServerState{
 			State: election.StateCreating, Role: "replica",
-			Frozen: &restapi.Frozen{
+			Frozen: &restapi.Freeze{
 				Epoch: 7, LeaderRevision: 50, Since: time.Hour - 2*time.Second, Proven: true, Voted: true, Timeline: 2,
 				LSN: 0x4000000,
 			},
 		},
 		LostLeader: 50, Fencer: restapi.FencerState{PromiseUntil: time.Hour + 3*time.Second},
-		Sync: restapi.SyncState{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: election.No},
+		Sync: restapi.SyncState{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: "no"},
 		Job: &restapi.Job{
 			Kind: "clone", Detail: "from a", Started: time.Hour - time.Minute, Done: 1 << 30, Total: 4 << 30,
 			Rate: 100 << 20,
@@ -97,13 +97,13 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 	wantWhy := restapi.Explanation{
 		Now: restapi.CurrentRule{
 			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []problem.Problem{diskFull()},
-			Tasks: []restapi.TaskStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
+			Tasks: []restapi.Task{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
 		},
 		Frozen: &restapi.Freeze{
 			Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000,
 		},
 		LostLeader: 50, PromiseMS: 3000,
-		Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: "no"},
+		Sync: &restapi.SyncState{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: "no"},
 		Decisions: []restapi.Decision{
 			{At: at.Add(time.Second), Rule: "newer", Reason: "second", Change: "a leader", Actions: []string{"clone"}, Result: "running"},
 			{At: at, Rule: "older", Reason: "first", Actions: []string{}},
@@ -116,8 +116,8 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantJob := client.PeerJob{AgeMS: 60000, Kind: "clone", Detail: "from a", Done: 1 << 30, Total: 4 << 30, Rate: 100 << 20}
-	if diff := cmp.Diff(wantJob, st.Pgha.Job); diff != "" || st.State != "creating replica" || st.Version != "4.1.4" {
+	wantJob := restapi.Job{AgeMS: 60000, Kind: "clone", Detail: "from a", Done: 1 << 30, Total: 4 << 30, Rate: 100 << 20, Progress: 0.25}
+	if diff := cmp.Diff(wantJob, st.Pgha.Job); diff != "" || st.State != "creating replica" || st.Patroni.Version != "4.1.4" {
 		t.Errorf("status %+v, job (-want +got):\n%s", st, diff)
 	}
 	for _, tc := range []struct {

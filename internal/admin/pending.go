@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -14,7 +14,7 @@ const pendingTimeout = 5 * time.Second
 // PendingRestarts is the result of Client.PendingRestarts. Its JSON form is documented output of pghactl.
 type PendingRestarts struct {
 	// Members holds, for each member that needs a restart, the parameters that require it.
-	Members map[string]map[string]dcs.ParameterChange `json:"pending_restart,omitempty"`
+	Members map[string]map[string]pgoptions.Change `json:"pending_restart,omitempty"`
 	// Unconfirmed lists the members that may need a restart: they run Patroni, or did not apply the configuration in
 	// time.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
@@ -25,7 +25,7 @@ type PendingRestarts struct {
 func (c *Client) PendingRestarts(ctx context.Context) (PendingRestarts, error) {
 	ctx, cancel := context.WithTimeout(ctx, pendingTimeout)
 	defer cancel()
-	result := PendingRestarts{Members: map[string]map[string]dcs.ParameterChange{}}
+	result := PendingRestarts{Members: map[string]map[string]pgoptions.Change{}}
 	state, err := c.Load(ctx)
 	if err != nil {
 		return result, err
@@ -39,10 +39,7 @@ func (c *Client) PendingRestarts(ctx context.Context) (PendingRestarts, error) {
 		case err != nil || !m.IsPgha():
 			result.Unconfirmed = append(result.Unconfirmed, m.Name)
 		case status.PendingRestart:
-			result.Members[m.Name] = map[string]dcs.ParameterChange{}
-			for name, change := range status.PendingReason {
-				result.Members[m.Name][name] = dcs.ParameterChange{OldValue: change.Old, NewValue: change.New}
-			}
+			result.Members[m.Name] = status.PendingReason
 		}
 	}
 	return result, nil

@@ -113,7 +113,7 @@ func (c *Client) Restart(ctx context.Context, state *cluster.State, req RestartR
 		if unknown != nil {
 			return false, unknown
 		}
-		status, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, restarted.Location)
+		status, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, restarted.Xlog.Location)
 		return status.PendingRestart || !m.IsPgha(), err
 	})...), nil
 }

@@ -8,12 +8,12 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // AppliedStatus returns the status of a member once its server has loaded the configuration in state, so that its
 // pending restart is current. It does not wait for a server that is not running.
-func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name string) (client.PeerStatus, error) {
+func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name string) (restapi.Status, error) {
 	return c.waitApplied(ctx, name, state.Config.ModRevision, 0)
 }
 
@@ -47,14 +47,14 @@ func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, t
 		}
 		if target == 0 {
 			s, err := c.MemberStatus(ctx, leader)
-			if target = max(s.Location, s.Replayed); target == 0 {
+			if target = max(s.Xlog.Location, s.Xlog.Replayed); target == 0 {
 				return "the position of the leader is unknown", false, false, err
 			}
 		}
 		s, err := c.MemberStatus(ctx, m)
-		position := s.Replayed
+		position := s.Xlog.Replayed
 		if !replayed {
-			position = max(position, s.Received)
+			position = max(position, s.Xlog.Received)
 		}
 		advanced, reached = position > reached, max(reached, position)
 		running := s.State == election.StateRunning

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -20,10 +21,10 @@ func (c *Client) Status(state *cluster.State) *cluster.View {
 }
 
 // MemberStatus returns a member's response to GET /patroni, which has a body in every state (row R-034).
-func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (client.PeerStatus, error) {
+func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (restapi.Status, error) {
 	resp, err := c.send(ctx, m, http.MethodGet, "/patroni", nil)
 	if err != nil {
-		return client.PeerStatus{}, err
+		return restapi.Status{}, err
 	}
 	status, ok := client.ParsePeer(resp.body)
 	if !ok {
@@ -51,7 +52,7 @@ func (c *Client) Version(ctx context.Context, m cluster.Member) MemberVersion {
 		v.Error = err.Error()
 		return v
 	}
-	v.Patroni, v.Pgha = cmp.Or(status.Version, v.Patroni), cmp.Or(status.Pgha.Version, v.Pgha)
+	v.Patroni, v.Pgha = cmp.Or(status.Patroni.Version, v.Patroni), cmp.Or(status.Pgha.Version, v.Pgha)
 	switch n := status.ServerVersion; {
 	case n >= 100000:
 		v.PostgreSQL = fmt.Sprintf("%d.%d", n/10000, n%10000)

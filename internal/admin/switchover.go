@@ -14,7 +14,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -35,7 +34,7 @@ func (c *Client) Preflight(ctx context.Context, state *cluster.State, move clust
 	defer cancel()
 	archive := make(chan []cluster.Check, 1)
 	go func() { archive <- c.checkArchive(ctx, state) }()
-	checks := state.Preflight(move, func(m cluster.Member) (client.PeerStatus, error) { return c.MemberStatus(ctx, m) })
+	checks := state.Preflight(move, func(m cluster.Member) (restapi.Status, error) { return c.MemberStatus(ctx, m) })
 	return slices.Concat(checks, <-archive, <-poolers)
 }
 

@@ -79,7 +79,7 @@ func (c *Client) showActivity(ctx context.Context, m cluster.Member) activity {
 	case job.Step != "":
 		a.text, job.Done = job.Step, 0 // the text has the amount that is left
 	case kind == election.JobPromote:
-		a.text, a.replayed = fmt.Sprintf("waiting for the promotion of %s", m.Name), status.Replayed
+		a.text, a.replayed = fmt.Sprintf("waiting for the promotion of %s", m.Name), status.Xlog.Replayed
 	case kind != election.JobHandOver && kind != election.JobRestart && kind != election.JobStop:
 	case status.State == election.StateRunning:
 		a.text = fmt.Sprintf("waiting for a checkpoint on %s, which still serves clients", m.Name)
@@ -128,10 +128,10 @@ const applyTimeout = 30 * time.Second
 // time. It does not wait for a member that runs Patroni, has left the cluster, or whose server is not running.
 func (c *Client) waitApplied(
 	ctx context.Context, name string, revision int64, replayed election.LSN,
-) (status client.PeerStatus, err error) {
+) (status restapi.Status, err error) {
 	err = c.waitForState(ctx, applyTimeout, func(now *cluster.State) (string, bool, error) {
 		m, ok := now.Find(name)
-		if status = (client.PeerStatus{PendingRestart: m.PendingRestart}); !ok || !m.IsPgha() || m.CannotStart != "" {
+		if status = (restapi.Status{PendingRestart: m.PendingRestart}); !ok || !m.IsPgha() || m.CannotStart != "" {
 			return "", true, nil
 		}
 		var err error
@@ -140,7 +140,7 @@ func (c *Client) waitApplied(
 			return "", false, err
 		case status.State != election.StateRunning:
 			return "", true, nil
-		case !now.IsLeader(m) && status.Replayed < replayed:
+		case !now.IsLeader(m) && status.Xlog.Replayed < replayed:
 			return "it has not replayed the leader's restart yet", false, nil
 		}
 		return "PostgreSQL has not loaded it yet", status.Pgha.ConfigRevision >= revision, nil

@@ -81,7 +81,7 @@ func (n *duplicateNames) checkSlotName(ctx context.Context, members []election.M
 		if election.SlotName(m.Name) != slot || m.APIURL == "" {
 			continue
 		}
-		if st, err := n.client.Peer(ctx, m.APIURL); err == nil && st.Name == m.Name {
+		if st, err := n.client.Peer(ctx, m.APIURL); err == nil && st.Patroni.Name == m.Name {
 			return fmt.Errorf("%w: %s and %s would share the replication slot %s; choose a name that differs within "+
 				"the first 63 characters, and not only in case, \"-\", \".\" or \"_\"", ErrDuplicateName, n.name,
 				m.Name, slot)
@@ -101,7 +101,7 @@ func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
 	defer cancel()
 	st, err := n.client.Peer(ctx, u.String())
-	if err != nil || st.Pgha.Incarnation == n.incarnation || st.Name != "" && st.Name != n.name {
+	if err != nil || st.Pgha.Incarnation == n.incarnation || st.Patroni.Name != "" && st.Patroni.Name != n.name {
 		return nil // the writer of the key no longer runs at this address
 	}
 	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrDuplicateName,

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -16,9 +17,9 @@ import (
 )
 
 // failsafeCall builds the request with which the leader collects failsafe promises.
-func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.FailsafeCall) {
+func (a *Agent) failsafeCall(v *election.View, round uint64) (call restapi.FailsafeRequest) {
 	a.facts.With(func(f *server.Facts) {
-		call = client.FailsafeCall{
+		call = restapi.FailsafeRequest{
 			Name: f.Config.Name, ConnURL: f.ServerURL(),
 			APIURL: server.APIURL(f.Config),
 			Extra: restapi.FailsafeExtra{
@@ -54,13 +55,13 @@ func recordMemberPositions(f *server.Facts, responses []client.FailsafeResult) {
 // Failsafe handles a request from a primary that cannot reach the store. The primary may keep running if this member
 // promises not to enter the leader race for as long as the primary relies on the promise.
 func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (reply restapi.Reply, lsn election.LSN) {
-	if name, scope := a.name(), a.facts.CurrentSettings().Config.Scope; req.To != "" && req.To != name ||
-		req.Scope != "" && req.Scope != scope {
+	name, scope := a.name(), a.facts.CurrentSettings().Config.Scope
+	if req.Extra.To != "" && req.Extra.To != name || req.Extra.Scope != "" && req.Extra.Scope != scope {
 		// The caller used a stale address and would attribute the response to a different member.
 		return restapi.Refused(http.StatusServiceUnavailable,
 			fmt.Sprintf("request reached the wrong member: this is member %s of cluster %s", name, scope)), 0
 	}
-	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, req.TTL)
+	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, time.Duration(req.Extra.TTLMillis)*time.Millisecond)
 	switch {
 	case v.LeaderLease.Held() && v.Local.Role == election.RolePrimary:
 		return restapi.FailsafeIAmLeader(), 0
@@ -74,8 +75,8 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 		lsn = v.Local.LSN
 		a.facts.With(func(f *server.Facts) {
 			recordSlotPositions(f, req.Slots)
-			if req.Unarchived != 0 { // member slots are not advanced beyond that segment
-				f.Known.Cluster.Status.Unarchived = req.Unarchived
+			if req.Extra.Unarchived != 0 { // member slots are not advanced beyond that segment
+				f.Known.Cluster.Status.Unarchived = req.Extra.Unarchived
 			}
 		})
 	}

@@ -194,10 +194,8 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 			return *refused
 		}
 	}
-	request := election.FailoverRequest{Leader: req.Leader, Candidate: req.Candidate, ScheduledAt: req.ScheduledAt}
-	request.Requester, request.WithoutPoolers = req.Requester, req.WithoutPoolers
 	start := time.Now()
-	res, err := a.store.Apply(ctx, dcs.WriteFailover(request))
+	res, err := a.store.Apply(ctx, dcs.WriteFailover(election.FailoverRequest(req)))
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome) && !req.ScheduledAt.IsZero():
 		return req.StatusUnknown(time.Since(start))

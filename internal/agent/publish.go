@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -135,7 +136,7 @@ func restJob(job election.Job, p server.Copied, now election.Instant) *restapi.J
 	if took := (now - job.Since).Seconds(); took > 0.2 && p.Done > 0 {
 		r.Rate = float64(p.Done) / took
 		if p.Total > p.Done {
-			r.ETA = time.Duration(float64(p.Total-p.Done) / r.Rate * float64(time.Second))
+			r.ETAMS = int64(1000 * float64(p.Total-p.Done) / r.Rate)
 		}
 	}
 	return r
@@ -245,13 +246,13 @@ func replicationRows(o postgres.Observation) []restapi.ReplicationRow {
 	return rows
 }
 
-func pendingReasons(o postgres.Observation) (bool, map[string]restapi.ChangedValue) {
+func pendingReasons(o postgres.Observation) (bool, map[string]pgoptions.Change) {
 	if len(o.PendingRestart) == 0 {
 		return false, nil
 	}
-	m := make(map[string]restapi.ChangedValue, len(o.PendingRestart))
+	m := make(map[string]pgoptions.Change, len(o.PendingRestart))
 	for _, p := range o.PendingRestart {
-		m[p.Name] = restapi.ChangedValue{Old: p.Current, New: p.New}
+		m[p.Name] = pgoptions.Change{Old: p.Current, New: p.New}
 	}
 	return true, m
 }
@@ -305,12 +306,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	if c.PostgreSQL.ProxyAddress != "" {
 		m.ProxyURL = "postgres://" + c.PostgreSQL.ProxyAddress + "/" + c.PostgreSQL.Database
 	}
-	if st.PendingRestart {
-		m.PendingRestartReason = make(map[string]dcs.ParameterChange, len(st.PendingRestartReason))
-		for k, r := range st.PendingRestartReason {
-			m.PendingRestartReason[k] = dcs.ParameterChange{OldValue: r.Old, NewValue: r.New}
-		}
-	}
+	m.PendingRestartReason = st.PendingRestartReason
 	if !s.Responding {
 		if v.Local.Data == election.DataCluster {
 			m.DownTimeline = v.Local.Timeline
@@ -350,12 +346,12 @@ func (a *Agent) reportConfig(c *config.Config) {
 }
 
 // frozenState returns the freeze state to publish, or nil if the standby is not frozen.
-func frozenState(f *server.Facts) *restapi.Frozen {
+func frozenState(f *server.Facts) *restapi.Freeze {
 	z := f.Freeze()
 	if !z.Recorded {
 		return nil
 	}
-	return &restapi.Frozen{
+	return &restapi.Freeze{
 		Epoch: z.Epoch, LeaderRevision: z.LeaderRevision, Since: z.Since, Proven: z.Proven, Voted: z.VoteSent,
 		Timeline: z.Timeline, LSN: z.LSN,
 	}
@@ -370,11 +366,14 @@ func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 		return restapi.SyncState{}
 	}
 	set := e.Sets[len(e.Sets)-1]
-	s := restapi.SyncState{Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.Observation.Lowered}
+	applied := election.Unknown
 	if v.Local.Sync.Known {
-		s.Applied = election.KnownBool(v.Local.Sync.Applied)
+		applied = election.KnownBool(v.Local.Sync.Applied)
 	}
-	return s
+	return restapi.SyncState{
+		Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.Observation.Lowered,
+		Applied: restapi.Tristate(applied),
+	}
 }
 
 // failsafeUntil returns the time until which failsafe mode is reported as active: on a standby after a promise, and on

@@ -297,15 +297,11 @@ func (r *restarts) until(wall time.Time) time.Duration {
 }
 
 // state returns the schedule as shown by GET /patroni, and member as stored in members/<name> (rows R-059, D-41).
-func (s *schedule) state() *restapi.ScheduledRestart {
+func (s *schedule) state() *restapi.RestartRequest {
 	if s == nil {
 		return nil
 	}
-	r := s.Request
-	return &restapi.ScheduledRestart{
-		Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, Timeout: r.Timeout,
-		RestartPending: r.RestartPending,
-	}
+	return &s.Request
 }
 
 func (s *schedule) member() *dcs.ScheduledRestart {

@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -20,7 +21,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 			Pause: true, PghaVersion: "0.1.0", Incarnation: "abc", DataID: "d1",
 		},
 		ProxyURL: "postgres://10.0.0.9:6432/postgres", Tags: map[string]any{"nofailover": true, "zone": "zürich <1>"},
-		PendingRestartReason: map[string]ParameterChange{"max_connections": {"100", "200"}},
+		PendingRestartReason: map[string]pgoptions.Change{"max_connections": {"100", "200"}},
 		ScheduledRestart:     &ScheduledRestart{Schedule: "2026-01-02T03:04:05+00:00", PostmasterStartTime: "2026-01-01 00:00:00.000 UTC", Timeout: "30"},
 	}
 	for name, tc := range map[string]struct {
@@ -37,7 +38,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 			ConnURL: "c", APIURL: "a", State: election.StateRunning, Role: "replica", Version: "4.0.5",
 			XlogLocation: 20, ReplayLSN: 19, ReceiveLSN: 20, ReplicationState: "streaming", Timeline: 1,
 		}}), `{"conn_url":"c","api_url":"a","state":"running","role":"replica","version":"4.0.5","xlog_location":20,"replay_lsn":19,"receive_lsn":20,"replication_state":"streaming","timeline":1}`},
-		"reason without pending restart": {EncodeMember(MemberData{PendingRestartReason: map[string]ParameterChange{"a": {}}, Member: election.Member{CheckpointAfterPromote: election.Yes}}), `{"conn_url":"","api_url":"","state":"","role":"","version":""}`},
+		"reason without pending restart": {EncodeMember(MemberData{PendingRestartReason: map[string]pgoptions.Change{"a": {}}, Member: election.Member{CheckpointAfterPromote: election.Yes}}), `{"conn_url":"","api_url":"","state":"","role":"","version":""}`},
 		"no failover":                    {EncodeFailover(election.FailoverRequest{ScheduledAt: time.Now()}), `{}`},
 		"failover": {
 			EncodeFailover(election.FailoverRequest{Leader: "a", Candidate: "b", ScheduledAt: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}),
@@ -178,7 +179,7 @@ func TestEncodeMember_RoundTrip(t *testing.T) {
 				Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Pause: rapid.Bool().Draw(t, "pause"), PghaVersion: "1", Incarnation: names(t, "inc"), DataID: names(t, "data"),
 				Lease: 9, ModRevision: 7, // as set by kv
 			},
-			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]ParameterChange{names(t, "param"): {names(t, "old"), names(t, "new")}},
+			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]pgoptions.Change{names(t, "param"): {names(t, "old"), names(t, "new")}},
 			Tags: map[string]any{names(t, "tag"): names(t, "value")}, PghaExtra: map[string]any{"feature": "on"},
 			ScheduledRestart: &ScheduledRestart{Schedule: names(t, "s"), Role: "replica", Timeout: "5", RestartPending: true},
 		}

@@ -26,7 +26,7 @@ type MemberData struct {
 	Tags     map[string]any
 	ProxyURL string // only with postgresql.proxy_address
 	// PendingRestartReason lists the changed parameters. It is written only with PendingRestart.
-	PendingRestartReason map[string]ParameterChange
+	PendingRestartReason map[string]pgoptions.Change
 	ScheduledRestart     *ScheduledRestart
 	// PghaExtra holds additional fields of the "pgha" object, for use by features.
 	PghaExtra map[string]any
@@ -47,20 +47,15 @@ const ExtraCannotStart = "cannot_start"
 // ExtraDeclared is the field of PghaExtra that identifies the settings declared in the member's file (pgha.declared).
 const ExtraDeclared = "declared"
 
-// ParameterChange is a parameter change that requires a restart, in human-readable units (row D-35).
-type ParameterChange struct {
-	OldValue string `json:"old_value"`
-	NewValue string `json:"new_value"`
-}
-
-// ScheduledRestart is a restart that an operator has scheduled (row D-41).
+// ScheduledRestart is a restart that an operator has scheduled (row D-41). Its JSON form is documented output of
+// pghactl; the member key has all fields.
 type ScheduledRestart struct {
-	Schedule            string // ISO 8601
-	PostmasterStartTime string
-	Role                string
-	PostgresVersion     string
-	Timeout             string // seconds, or text with a unit, as requested
-	RestartPending      bool
+	Schedule            string `json:"schedule"` // ISO 8601
+	PostmasterStartTime string `json:"-"`
+	Role                string `json:"role,omitempty"`
+	PostgresVersion     string `json:"postgres_version,omitempty"`
+	Timeout             string `json:"-"` // seconds, or text with a unit, as requested
+	RestartPending      bool   `json:"restart_pending,omitempty"`
 }
 
 // EncodeMember encodes the value of members/<name> compactly, in Patroni's field order and without empty fields (rows
@@ -221,11 +216,11 @@ func DecodeMemberData(kv KV) MemberData {
 			continue
 		}
 		if d.PendingRestartReason == nil {
-			d.PendingRestartReason = map[string]ParameterChange{}
+			d.PendingRestartReason = map[string]pgoptions.Change{}
 		}
-		d.PendingRestartReason[name] = ParameterChange{
-			OldValue: asString(c["old_value"]),
-			NewValue: asString(c["new_value"]),
+		d.PendingRestartReason[name] = pgoptions.Change{
+			Old: asString(c["old_value"]),
+			New: asString(c["new_value"]),
 		}
 	}
 	if r := asObject(v["scheduled_restart"]); r != nil {

@@ -141,11 +141,11 @@ func TestChanges_DecodeRequests(t *testing.T) {
 			"/failsafe", `{"name":"a","conn_url":"c","api_url":"u","slots":{"b":5,"x":"y"},"pgha":{"ttl_ms":3000,"epoch":7,"leader_revision":50,"round":2}}`,
 			FailsafeRequest{
 				Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 5},
-				TTL: 3 * time.Second, Epoch: 7, LeaderRevision: 50, Round: 2, ReceivedAt: at,
+				Extra: FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2}, ReceivedAt: at,
 			},
 		},
 		{"/failsafe", `{"name":"a","slots":[]}`, FailsafeRequest{Name: "a", ReceivedAt: at}},
-		{"/failsafe", `{"name":"a","pgha":{"ttl_ms":3600000}}`, FailsafeRequest{Name: "a", TTL: time.Hour, ReceivedAt: at}},
+		{"/failsafe", `{"name":"a","pgha":{"ttl_ms":3600000}}`, FailsafeRequest{Name: "a", Extra: FailsafeExtra{TTLMillis: 3600000}, ReceivedAt: at}},
 	} {
 		got = nil
 		doRequest(s, http.MethodPost, tt.path, tt.body)

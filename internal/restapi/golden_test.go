@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -67,14 +68,14 @@ func busyState(st *State) {
 	st.FailsafeUntil = at + time.Second
 	st.ViewUntil = at
 	st.PendingRestart = true
-	st.PendingRestartReason = map[string]ChangedValue{"max_connections": {Old: "100", New: "200"}}
-	st.ScheduledRestart = &ScheduledRestart{
+	st.PendingRestartReason = map[string]pgoptions.Change{"max_connections": {Old: "100", New: "200"}}
+	st.ScheduledRestart = &RestartRequest{
 		Schedule: time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC), Role: RoleReplica, PostgresVersion: "15.9",
 		Timeout: 90 * time.Second, RestartPending: true,
 	}
 	st.Job = &Job{
 		Kind: "clone", Detail: "pg_basebackup from a", Started: at - 2*time.Second, Done: 250 << 20, Total: 1000 << 20,
-		Rate: 125 << 20, ETA: 6 * time.Second,
+		Rate: 125 << 20, ETAMS: 6000,
 	}
 	st.Fencer = FencerState{
 		Connected: true, PID: 17, Armed: true, Epoch: 7, Until: at + 5*time.Second, Postmaster: 99, Priority: "rr",
@@ -90,7 +91,7 @@ func busyState(st *State) {
 func syncLeader(st *State) {
 	primaryState(st)
 	st.LeaderRevision = 50
-	st.Sync = SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, Applied: election.Yes, Lowered: 1}
+	st.Sync = SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, Applied: "yes", Lowered: 1}
 	st.Counters = Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1, SyncWaitsCancelled: 3}
 }
 
@@ -98,7 +99,7 @@ func syncLeader(st *State) {
 func voter(st *State) {
 	st.LostLeader = 50
 	st.Server.ReplicationState = ""
-	st.Server.Frozen = &Frozen{
+	st.Server.Frozen = &Freeze{
 		Epoch: 7, LeaderRevision: 50, Since: at - 1500*time.Millisecond, Proven: true, Timeline: 3, LSN: 50331648, Voted: true,
 	}
 	st.Fencer = FencerState{Connected: true, PromiseUntil: at + 4*time.Second}

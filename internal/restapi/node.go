@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -85,7 +85,8 @@ type Node interface {
 }
 
 // State is the immutable value that an agent publishes about itself. Its maps and slices are shared between the
-// publisher and the readers and must not be modified.
+// publisher and the readers and must not be modified. Parts that have a JSON form are sent as they are, except
+// that each response computes their ages and remaining times from their instants.
 type State struct {
 	// Superseded is closed when a newer State has been published. If it is nil, readers must poll.
 	Superseded <-chan struct{} `json:"-"`
@@ -140,8 +141,8 @@ type State struct {
 	// accounts for. It is zero while the files have to be rewritten or reloaded.
 	ConfigRevision       int64
 	PendingRestart       bool
-	PendingRestartReason map[string]ChangedValue
-	ScheduledRestart     *ScheduledRestart
+	PendingRestartReason map[string]pgoptions.Change
+	ScheduledRestart     *RestartRequest
 
 	TTL, FailoverTimeout time.Duration
 	// NextLoop is the latest time for the next run of the main loop. /liveness compares it with Now.
@@ -192,35 +193,9 @@ type ServerState struct {
 	// RefusesSessions is true if a fault of the running server prevents new sessions.
 	RefusesSessions bool
 	// Frozen describes the freeze of a member that has stopped receiving WAL in order to vote, or is nil.
-	Frozen *Frozen
+	Frozen *Freeze
 	// Slots are the replication slots of a responding server.
 	Slots []election.Slot
-}
-
-// Frozen describes a freeze and the leader that it is directed against.
-type Frozen struct {
-	// Epoch and LeaderRevision identify the leader epoch that the freeze is directed against.
-	Epoch          uint64
-	LeaderRevision int64
-	Since          election.Instant
-	// Proven is true once no more WAL can arrive. Timeline and LSN are then the end of the WAL.
-	Proven   bool
-	Timeline election.Timeline
-	LSN      election.LSN
-	// Voted is true once the vote is in the consensus store.
-	Voted bool
-}
-
-// SyncState describes synchronous replication on the leader. It is zero on any other member and in an asynchronous
-// cluster.
-type SyncState struct {
-	Voters []string // the last published set, sorted
-	// Wait is the number of voters that a commit waits for. Quorum is the number of votes that a quorum failover needs.
-	Wait, Quorum int
-	// Applied is Yes once PostgreSQL is confirmed to use the setting.
-	Applied election.Tristate
-	// Lowered counts the server, database, role and subscription settings that weaken synchronous_commit.
-	Lowered int
 }
 
 // Counters count events since the agent started.
@@ -280,50 +255,6 @@ type ReplicationRow struct {
 	SyncPriority    int     `json:"sync_priority"`
 }
 
-// ChangedValue is a setting that causes a pending restart (row D-35).
-type ChangedValue struct {
-	Old string `json:"old_value"`
-	New string `json:"new_value"`
-}
-
-// ScheduledRestart describes a scheduled restart (rows D-41 and R-059).
-type ScheduledRestart struct {
-	Schedule        time.Time
-	Role            string // only if the member still has this role
-	PostgresVersion string // only if the server is older
-	Timeout         time.Duration
-	RestartPending  bool // only if a restart is pending
-}
-
-// FencerState is the last known state of the fencer, for /pgha/status.
-type FencerState struct {
-	Connected    bool
-	PID          int
-	Armed        bool
-	Epoch        uint64
-	Until        election.Instant // the deadline T; zero if not armed
-	Postmaster   int              // process ID, zero if none
-	Priority     string           // "fifo", "nice", "normal"
-	KillMethod   string           // "cgroup", "scan"
-	NetFence     string           // "off", "ready", "up", "failed"
-	FencedAt     election.Instant
-	PromiseUntil election.Instant
-	Problems     []string
-	Version      string // build version
-}
-
-// Job describes the long-running local job.
-type Job struct {
-	Kind    string // "clone", "rewind", "start", "stop", "crash recovery", …
-	Detail  string
-	Step    string // what the job is waiting for, if it reports that
-	Started election.Instant
-	// Done and Total are in bytes. Total is zero if unknown.
-	Done, Total int64
-	Rate        float64       // bytes per second
-	ETA         time.Duration // zero if unknown
-}
-
 // Decision is an entry in the history that `pghactl why` shows.
 type Decision struct {
 	At      time.Time `json:"at"`
@@ -332,27 +263,6 @@ type Decision struct {
 	Change  string    `json:"change,omitempty"` // the change that would lead to a different decision
 	Actions []string  `json:"actions"`
 	Result  string    `json:"result,omitempty"` // empty while in progress
-}
-
-// LoopState summarizes the agent's main loop.
-type LoopState struct {
-	Count  uint64 // number of decisions
-	LastAt election.Instant
-	// Since is when the current plan was first chosen.
-	Since    election.Instant
-	Rule     string // of the current plan
-	Reason   string
-	Problems []problem.Problem
-	// NoWrites is true if this leader's server is running but accepts no writes. Problems gives the cause.
-	NoWrites bool
-}
-
-// Task describes a background task of the agent.
-type Task struct {
-	Name      string
-	Scope     string           // human-readable condition under which it runs
-	StartedAt election.Instant // start of the last run, or zero
-	Failure   string           // error of the last run, or empty
 }
 
 // ClusterView holds the content of the consensus store for GET /cluster, both decoded and raw.
@@ -367,15 +277,8 @@ type ClusterView struct {
 	StandbyCluster  bool
 }
 
-// SwitchoverRequest is a well-formed POST /switchover or /failover.
-type SwitchoverRequest struct {
-	Leader      string // empty for a manual failover
-	Candidate   string // empty means any
-	ScheduledAt time.Time
-	Requester   string // who sent the request, for the record of the role change
-	// WithoutPoolers leaves the connection poolers alone.
-	WithoutPoolers bool
-}
+// SwitchoverRequest is a well-formed POST /switchover or /failover. Its methods return the replies.
+type SwitchoverRequest election.FailoverRequest
 
 // IsSwitchover reports whether r is a switchover, which names the leader, rather than a manual failover.
 func (r SwitchoverRequest) IsSwitchover() bool { return r.Leader != "" }
@@ -397,24 +300,15 @@ type ReinitializeRequest struct {
 	FromRemote bool // if this member leads a standby cluster, clone the remote cluster
 }
 
-// FailsafeRequest is a POST /failsafe from a primary (row R-110), with the pgha extensions.
+// FailsafeRequest is the POST /failsafe that a primary sends when it cannot reach the consensus store (row R-110).
 type FailsafeRequest struct {
-	Name    string
-	ConnURL string
-	APIURL  string
-	Slots   map[string]election.LSN
-	// Unarchived is the start of the oldest WAL segment that the caller has not archived, or zero.
-	Unarchived election.LSN
-	// TTL is how long the caller will rely on the promise. It is zero in a request from Patroni, for which the agent
-	// assumes at least 20 s (docs/concepts/safety.md, hazard 15).
-	TTL time.Duration
-	// Epoch, LeaderRevision and Round identify the caller's leader epoch and its round of requests. They are zero in a
-	// request from Patroni.
-	Epoch          uint64
-	LeaderRevision int64
-	Round          uint64
+	Name    string `json:"name"`
+	ConnURL string `json:"conn_url"`
+	APIURL  string `json:"api_url"`
+	// Slots maps slot names to positions. Like Patroni, pgha sends the field even if it is empty.
+	Slots map[string]election.LSN `json:"slots"`
+	// Extra is the pgha extension, which Patroni ignores. It is zero in a request from Patroni.
+	Extra FailsafeExtra `json:"pgha"`
 	// ReceivedAt is when the request arrived. A promise is counted from this time.
-	ReceivedAt election.Instant
-	// To and Scope are the intended member and cluster. Empty matches any.
-	To, Scope string
+	ReceivedAt election.Instant `json:"-"`
 }

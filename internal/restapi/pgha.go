@@ -48,10 +48,10 @@ type Explanation struct {
 	Now       CurrentRule `json:"now,omitzero"`
 	Decisions []Decision  `json:"decisions"` // newest last
 	// State that restricts this member's actions or its vote. Each field is omitted if it does not apply.
-	Frozen     *Freeze     `json:"frozen,omitempty"`
-	LostLeader int64       `json:"lost_leader,omitempty"`
-	PromiseMS  int64       `json:"promise_remaining_ms,omitempty"`
-	Sync       *SyncStatus `json:"sync,omitempty"`
+	Frozen     *Freeze    `json:"frozen,omitempty"`
+	LostLeader int64      `json:"lost_leader,omitempty"`
+	PromiseMS  int64      `json:"promise_remaining_ms,omitempty"`
+	Sync       *SyncState `json:"sync,omitempty"`
 }
 
 // Deployment is how an agent is run, which determines the commands in remedies. It is empty if none of these applies.
@@ -64,35 +64,35 @@ const (
 	DeployedOnKubernetes Deployment = "kubernetes"
 )
 
-// SyncStatus describes synchronous replication on the leader.
-type SyncStatus struct {
-	Voters  []string `json:"voters"`
-	Wait    int      `json:"wait"`
-	Quorum  int      `json:"quorum"`
-	Applied string   `json:"applied"` // yes, no, unknown
+// SyncState describes synchronous replication on the leader. It is zero on any other member and in an asynchronous
+// cluster.
+type SyncState struct {
+	Voters []string `json:"voters"` // the last published set, sorted
+	Wait   int      `json:"wait"`   // the number of voters that a commit waits for
+	Quorum int      `json:"quorum"` // the number of votes that a quorum failover needs
+	// Applied is "yes" once PostgreSQL is confirmed to use the setting, and otherwise "no" or "unknown".
+	Applied string `json:"applied"`
+	// Lowered counts the server, database, role and subscription settings that weaken synchronous_commit.
+	Lowered int `json:"-"`
 }
 
-func (m snapshot) tasks() (out []TaskStatus) {
+func (m snapshot) tasks() (out []Task) {
 	for _, u := range m.Tasks {
-		status := TaskStatus{Name: u.Name, Scope: u.Scope, Failure: u.Failure}
 		if u.StartedAt != 0 {
-			status.AgeMS = max(1, (m.now - u.StartedAt).Milliseconds())
+			u.AgeMS = max(1, m.age(u.StartedAt))
 		}
-		out = append(out, status)
+		out = append(out, u)
 	}
 	return out
 }
 
-func (m snapshot) sync() *SyncStatus {
+func (m snapshot) sync() *SyncState {
 	s := m.State.Sync
 	if len(s.Voters) == 0 && s.Wait == 0 {
 		return nil
 	}
-	voters := s.Voters
-	if voters == nil {
-		voters = []string{}
-	}
-	return &SyncStatus{voters, s.Wait, s.Quorum, tristate(s.Applied)}
+	s.Voters = append([]string{}, s.Voters...) // never null
+	return &s
 }
 
 // CurrentRule describes the current plan.
@@ -103,15 +103,16 @@ type CurrentRule struct {
 	Problems []problem.Problem `json:"problems,omitempty"`
 	NoWrites bool              `json:"no_writes,omitempty"`
 	// Tasks lists the background tasks.
-	Tasks []TaskStatus `json:"tasks,omitempty"`
+	Tasks []Task `json:"tasks,omitempty"`
 }
 
-// TaskStatus reports when a background task last ran and its error, if any.
-type TaskStatus struct {
-	Name    string `json:"name"`
-	Scope   string `json:"scope,omitempty"`
-	AgeMS   int64  `json:"age_ms,omitempty"` // omitted before the first run
-	Failure string `json:"failure,omitempty"`
+// Task reports when a background task last ran and its error, if any.
+type Task struct {
+	Name      string           `json:"name"`
+	Scope     string           `json:"scope,omitempty"`  // human-readable condition under which it runs
+	StartedAt election.Instant `json:"-"`                // start of the last run, or zero
+	AgeMS     int64            `json:"age_ms,omitempty"` // omitted before the first run
+	Failure   string           `json:"failure,omitempty"`
 }
 
 func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
@@ -131,11 +132,11 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 	doc.Explanation = Explanation{
 		Decisions: []Decision{},
 		Now: CurrentRule{
-			m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems,
+			m.Loop.Rule, m.Loop.Reason, m.age(m.Loop.Since), m.Loop.Problems,
 			m.Loop.NoWrites, m.tasks(),
 		},
 		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(),
-		PromiseMS: max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
+		PromiseMS: m.remaining(m.Fencer.PromiseUntil),
 	}
 	kept := m.Decisions
 	kept = kept[max(0, len(kept)-limit):]
@@ -149,17 +150,17 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 	s.writeJSON(w, http.StatusOK, doc)
 }
 
-// statusDocument is the body of GET /pgha/status: the fields of /patroni and the underlying state.
-type statusDocument struct {
-	memberStatus
+// StatusDocument is the body of GET /pgha/status: the fields of /patroni and the underlying state.
+type StatusDocument struct {
+	Status
 
-	Lease    leaseStatus  `json:"lease"`
-	Fencer   fencerStatus `json:"fencer"`
-	Loop     loopStatus   `json:"loop"`
-	Cluster  viewStatus   `json:"cluster"`
-	Sync     *SyncStatus  `json:"sync,omitempty"`
-	Decision *Decision    `json:"last_decision,omitempty"`
-	Usage    *Usage       `json:"usage,omitempty"`
+	Lease    leaseStatus `json:"lease"`
+	Fencer   FencerState `json:"fencer"`
+	Loop     LoopState   `json:"loop"`
+	Cluster  viewStatus  `json:"cluster"`
+	Sync     *SyncState  `json:"sync,omitempty"`
+	Decision *Decision   `json:"last_decision,omitempty"`
+	Usage    *Usage      `json:"usage,omitempty"`
 }
 
 type leaseStatus struct {
@@ -168,7 +169,8 @@ type leaseStatus struct {
 	TTLMS       int64 `json:"ttl_ms"`
 }
 
-type fencerStatus struct {
+// FencerState is the last known state of the fencer.
+type FencerState struct {
 	Connected   bool     `json:"connected"`
 	PID         int      `json:"pid,omitempty"`
 	Version     string   `json:"version,omitempty"`
@@ -176,21 +178,29 @@ type fencerStatus struct {
 	Epoch       uint64   `json:"epoch,omitempty"`
 	RemainingMS int64    `json:"remaining_ms,omitempty"`
 	Postmaster  int      `json:"postmaster_pid,omitempty"`
-	Priority    string   `json:"priority,omitempty"`
-	KillMethod  string   `json:"kill_method,omitempty"`
-	NetFence    string   `json:"network_fence,omitempty"`
+	Priority    string   `json:"priority,omitempty"`      // "fifo", "nice", "normal"
+	KillMethod  string   `json:"kill_method,omitempty"`   // "cgroup", "scan"
+	NetFence    string   `json:"network_fence,omitempty"` // "off", "ready", "up", "failed"
 	FencedAgeMS *int64   `json:"fenced_age_ms,omitempty"`
 	PromiseMS   int64    `json:"promise_remaining_ms,omitempty"`
 	Problems    []string `json:"problems,omitempty"`
+
+	// Until is the deadline T, or zero if the fencer is not armed.
+	Until, FencedAt, PromiseUntil election.Instant `json:"-"`
 }
 
-type loopStatus struct {
+// LoopState summarizes the agent's main loop.
+type LoopState struct {
 	Count    uint64            `json:"count"`
 	AgeMS    int64             `json:"age_ms"`
 	NextInMS int64             `json:"next_in_ms"`
 	Rule     string            `json:"rule"`
 	Reason   string            `json:"reason"`
 	Problems []problem.Problem `json:"problems,omitempty"`
+	// LastAt is the time of the last decision, and Since is when the current plan was first chosen.
+	LastAt, Since election.Instant `json:"-"`
+	// NoWrites is true if this leader's server is running but accepts no writes. Problems gives the cause.
+	NoWrites bool `json:"-"`
 }
 
 type viewStatus struct {
@@ -207,30 +217,21 @@ type viewStatus struct {
 
 func (s *Server) getStatus(w http.ResponseWriter) {
 	m := observe(s.node)
-	doc := statusDocument{memberStatus: m.status(), Usage: s.Usage()}
+	doc := StatusDocument{Status: m.status(), Fencer: m.Fencer, Loop: m.Loop, Usage: s.Usage()}
 	doc.Tags = encodableTags(m.Tags)
 	doc.Pgha = m.pgha()
 	doc.Sync = m.sync()
-	remaining := func(t election.Instant) int64 { return max(0, (t - m.now).Milliseconds()) }
 	doc.Lease = leaseStatus{m.leader, m.leaderFor().Milliseconds(), m.TTL.Milliseconds()}
-	f := m.State.Fencer
-	doc.Fencer = fencerStatus{
-		Connected: f.Connected, PID: f.PID, Version: f.Version, Armed: f.Armed, Epoch: f.Epoch,
-		RemainingMS: remaining(f.Until),
-		Postmaster:  f.Postmaster, Priority: f.Priority, KillMethod: f.KillMethod, NetFence: f.NetFence,
-		PromiseMS: remaining(f.PromiseUntil), Problems: f.Problems,
+	doc.Fencer.RemainingMS = m.remaining(m.Fencer.Until)
+	doc.Fencer.PromiseMS = m.remaining(m.Fencer.PromiseUntil)
+	if m.Fencer.FencedAt > 0 {
+		doc.Fencer.FencedAgeMS = new(m.age(m.Fencer.FencedAt))
 	}
-	if f.FencedAt > 0 {
-		age := (m.now - f.FencedAt).Milliseconds()
-		doc.Fencer.FencedAgeMS = &age
-	}
-	l := m.State.Loop
-	doc.Loop = loopStatus{
-		l.Count, (m.now - l.LastAt).Milliseconds(), remaining(m.NextLoop), l.Rule, l.Reason, l.Problems,
-	}
+	doc.Loop.AgeMS = m.age(m.Loop.LastAt)
+	doc.Loop.NextInMS = m.remaining(m.NextLoop)
 	v := m.View
 	doc.Cluster = viewStatus{
-		m.view, remaining(m.ViewUntil), v.Leader, v.LeaderOptime, v.SynchronousMode,
+		m.view, m.remaining(m.ViewUntil), v.Leader, v.LeaderOptime, v.SynchronousMode,
 		v.FailsafeMode, v.FailsafeMember, v.StandbyCluster, v.MaximumLag,
 	}
 	if n := len(m.Decisions); n > 0 {
@@ -241,8 +242,8 @@ func (s *Server) getStatus(w http.ResponseWriter) {
 	s.writeJSON(w, http.StatusOK, doc)
 }
 
-// caughtUp is the body of GET /pgha/caught-up.
-type caughtUp struct {
+// CaughtUp is the body of GET /pgha/caught-up.
+type CaughtUp struct {
 	CaughtUp bool         `json:"caught_up"`
 	Received election.LSN `json:"received_location"`
 }
@@ -268,7 +269,7 @@ func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 	if done {
 		code = http.StatusOK
 	}
-	s.writeJSON(w, code, caughtUp{done, received})
+	s.writeJSON(w, code, CaughtUp{done, received})
 }
 
 func (s *Server) awaitWAL(

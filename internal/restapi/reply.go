@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -137,10 +138,7 @@ func (r SwitchoverRequest) Succeeded(leader string) Reply {
 	if r.Candidate == "" || r.Candidate == leader {
 		return Reply{Code: http.StatusOK, Text: fmt.Sprintf("Successfully %s to %q", past, leader)}
 	}
-	first := "S" + past[1:]
-	if past[0] == 'f' {
-		first = "F" + past[1:]
-	}
+	first := strings.ToUpper(past[:1]) + past[1:]
 	return Reply{Code: http.StatusOK, Text: fmt.Sprintf("%s to %q instead of %q", first, leader, r.Candidate)}
 }
 

@@ -3,6 +3,7 @@ package restapi
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -107,12 +108,7 @@ func validVersion(s string) bool {
 func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) {
 	var req RestartRequest
 	f := parseFields(body)
-	names := make([]string, 0, len(f))
-	for name := range f {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(f)) {
 		value := f.text(name)
 		switch name {
 		case "schedule":
@@ -197,13 +193,7 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	if extra.TTLMillis <= 0 || extra.TTLMillis > maxPromise.Milliseconds() {
 		return req, bad("pgha.ttl_ms: %d: must be between 1 ms and %s", extra.TTLMillis, maxPromise)
 	}
-	req.TTL = time.Duration(extra.TTLMillis) * time.Millisecond
-	req.Epoch = extra.Epoch
-	req.LeaderRevision = extra.LeaderRevision
-	req.Round = extra.Round
-	req.To = extra.To
-	req.Scope = extra.Scope
-	req.Unarchived = extra.Unarchived
+	req.Extra = extra
 	return req, nil
 }
 
@@ -212,6 +202,8 @@ const maxPromise = time.Hour
 
 // FailsafeExtra is the "pgha" field in the body of POST /failsafe.
 type FailsafeExtra struct {
+	// TTLMillis is how long the caller will rely on the promise. For Patroni, the agent assumes at least 20 s
+	// (docs/concepts/safety.md, hazard 15).
 	TTLMillis      int64  `json:"ttl_ms"`
 	Epoch          uint64 `json:"epoch"`
 	LeaderRevision int64  `json:"leader_revision"`

@@ -44,7 +44,7 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 		s.serve(w, r)
 	case get && first == "patroni" && (!s.LoginRequired() || s.Authorize(r, Member) == nil):
 		status := observe(member).status()
-		status.Xlog = nil // other members must not compare their WAL with an old position
+		status.Xlog = Position{} // other members must not compare their WAL with an old position
 		s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(status)))
 		// Without an agent, the voters replace a server that does not respond. The stand-in must not prevent that.
 		// Only members can cause the ping.

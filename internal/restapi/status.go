@@ -1,49 +1,83 @@
 package restapi
 
 import (
+	"bytes"
 	"encoding/json"
+	"errors"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
 )
 
-// memberStatus is the body of health checks and of GET /patroni (rows R-041 to R-061), followed by the pgha extension.
-type memberStatus struct {
-	State               election.MemberState    `json:"state"`
-	PostmasterStartTime string                  `json:"postmaster_start_time,omitempty"`
-	Role                string                  `json:"role"`
-	ServerVersion       int                     `json:"server_version,omitempty"`
-	Xlog                any                     `json:"xlog,omitempty"`
-	SyncStandby         bool                    `json:"sync_standby,omitempty"`
-	QuorumStandby       bool                    `json:"quorum_standby,omitempty"`
-	Timeline            election.Timeline       `json:"timeline,omitempty"`
-	ReplicationState    string                  `json:"replication_state,omitempty"`
-	Replication         []ReplicationRow        `json:"replication,omitempty"`
-	Pause               bool                    `json:"pause,omitempty"`
-	ClusterUnlocked     bool                    `json:"cluster_unlocked,omitempty"`
-	FailsafeActive      bool                    `json:"failsafe_mode_is_active,omitempty"`
-	DCSLastSeen         int64                   `json:"dcs_last_seen"`
-	Tags                map[string]any          `json:"tags,omitempty"`
-	SystemID            string                  `json:"database_system_identifier,omitempty"`
-	PendingRestart      bool                    `json:"pending_restart,omitempty"`
-	PendingReason       map[string]ChangedValue `json:"pending_restart_reason,omitempty"`
-	Patroni             agentName               `json:"patroni"`
-	ScheduledRestart    *scheduledRestart       `json:"scheduled_restart,omitempty"`
-	WatchdogFailed      bool                    `json:"watchdog_failed,omitempty"`
-	Pgha                *pghaStatus             `json:"pgha,omitempty"`
+// Status is the body of health checks and of GET /patroni (rows R-041 to R-061), followed by the pgha extension.
+// Clients decode it too. A missing or malformed field is then zero, as is Pgha for a Patroni member.
+type Status struct {
+	State               election.MemberState        `json:"state"`
+	PostmasterStartTime string                      `json:"postmaster_start_time,omitempty"`
+	Role                string                      `json:"role"`
+	ServerVersion       int                         `json:"server_version,omitempty"`
+	Xlog                Position                    `json:"xlog,omitzero"`
+	SyncStandby         bool                        `json:"sync_standby,omitempty"`
+	QuorumStandby       bool                        `json:"quorum_standby,omitempty"`
+	Timeline            election.Timeline           `json:"timeline,omitempty"`
+	ReplicationState    string                      `json:"replication_state,omitempty"`
+	Replication         []ReplicationRow            `json:"replication,omitempty"`
+	Pause               bool                        `json:"pause,omitempty"`
+	ClusterUnlocked     bool                        `json:"cluster_unlocked,omitempty"`
+	FailsafeActive      bool                        `json:"failsafe_mode_is_active,omitempty"`
+	DCSLastSeen         int64                       `json:"dcs_last_seen"`
+	Tags                map[string]any              `json:"tags,omitempty"`
+	SystemID            string                      `json:"database_system_identifier,omitempty"`
+	PendingRestart      bool                        `json:"pending_restart,omitempty"`
+	PendingReason       map[string]pgoptions.Change `json:"pending_restart_reason,omitempty"`
+	Patroni             Identity                    `json:"patroni"`
+	ScheduledRestart    *scheduledRestart           `json:"scheduled_restart,omitempty"`
+	WatchdogFailed      bool                        `json:"watchdog_failed,omitempty"`
+	Pgha                PghaStatus                  `json:"pgha,omitzero"`
 }
 
-type primaryPosition struct {
-	Location election.LSN `json:"location"`
+// AsCandidate returns the fields that determine whether the member would become the leader. A pgha member sets
+// watchdog_failed whenever it is not eligible for an automatic failover, so the flag is honored only for Patroni.
+func (s Status) AsCandidate() election.CandidateStatus {
+	noFailover, _ := s.Tags["nofailover"].(bool)
+	return election.CandidateStatus{
+		Running: s.Xlog.Known, Primary: s.Role == RolePrimary, NoFailover: noFailover,
+		WatchdogFailed:    s.WatchdogFailed && s.Pgha.Version == "",
+		RefusesSwitchover: s.Pgha.RefusesSwitchover, RefusesFailover: s.Pgha.RefusesFailover,
+	}
 }
 
-type standbyPosition struct {
+// Position holds the WAL position of a primary, or those of a standby (row R-045).
+type Position struct {
+	// Known is true if the member's PostgreSQL responded. Otherwise the agent is alive, but it is not a candidate.
+	Known   bool `json:"-"`
+	Primary bool `json:"-"` // only Location is encoded; not set by decoding
+
+	Location          election.LSN `json:"location,omitempty"`
 	Received          election.LSN `json:"received_location"`
 	Replayed          election.LSN `json:"replayed_location"`
 	ReplayedTimestamp *string      `json:"replayed_timestamp"`
 	Paused            bool         `json:"paused"`
 }
 
-type agentName struct {
+// MarshalJSON encodes only the fields of the server's role.
+func (p Position) MarshalJSON() ([]byte, error) {
+	type plain Position
+	if p.Primary {
+		return json.Marshal(map[string]election.LSN{"location": p.Location})
+	}
+	return json.Marshal(plain(p))
+}
+
+// UnmarshalJSON treats anything but an object as an unknown position.
+func (p *Position) UnmarshalJSON(data []byte) error {
+	type plain Position
+	p.Known = DecodeObject(data, (*plain)(p))
+	return nil
+}
+
+// Identity names a member and its Patroni version.
+type Identity struct {
 	Version string `json:"version"`
 	Scope   string `json:"scope"`
 	Name    string `json:"name"`
@@ -57,9 +91,9 @@ type scheduledRestart struct {
 	RestartPending  bool   `json:"restart_pending,omitempty"`
 }
 
-// pghaStatus holds the fields that pgha members exchange in addition to Patroni's. Only GET /patroni includes it,
-// because its ages would make every health check body different.
-type pghaStatus struct {
+// PghaStatus holds the fields that pgha members exchange in addition to Patroni's. Only GET /patroni includes it,
+// because its ages would make every health check body different. See State and ServerState for the fields.
+type PghaStatus struct {
 	Version         string       `json:"version"`
 	Incarnation     string       `json:"incarnation,omitempty"`
 	DataIncarnation string       `json:"data_incarnation,omitempty"`
@@ -74,49 +108,69 @@ type pghaStatus struct {
 	LostLeader      int64        `json:"lost_leader,omitempty"`
 	Frozen          *Freeze      `json:"frozen,omitempty"`
 	PromiseMS       int64        `json:"promise_remaining_ms,omitempty"`
-	Job             *jobStatus   `json:"job,omitempty"`
+	Job             Job          `json:"job,omitzero"`
 	Rule            string       `json:"rule,omitempty"`
 	ConfigRevision  int64        `json:"config_revision,omitempty"`
 	// The reasons why this member would reject a request to become the leader. Omitted if it would accept.
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
 	Timeline          election.Timeline `json:"timeline,omitempty"` // known even if the server does not respond
-	Pending           *pendingStatus    `json:"eligible_soon,omitempty"`
+	Pending           PendingCandidate  `json:"eligible_soon,omitzero"`
 }
 
-// pendingStatus is the end of the WAL of a member that may soon become the leader. Location is zero if unknown.
-type pendingStatus struct {
+// PendingCandidate is election.PendingCandidate with its JSON form.
+type PendingCandidate struct {
+	Expected bool              `json:"-"` // true if the object is present
 	Timeline election.Timeline `json:"timeline,omitempty"`
-	Location election.LSN      `json:"location,omitempty"`
+	LSN      election.LSN      `json:"location,omitempty"`
 }
 
-// Freeze describes the freeze of a member that has voted or is about to.
+// UnmarshalJSON treats anything but an object as absent.
+func (p *PendingCandidate) UnmarshalJSON(data []byte) error {
+	type plain PendingCandidate
+	p.Expected = DecodeObject(data, (*plain)(p))
+	return nil
+}
+
+// DecodeObject decodes data into v, and reports whether it is a JSON object. A field of an unexpected type is skipped,
+// and does not affect the others (row D-75).
+func DecodeObject(data []byte, v any) bool {
+	err := json.Unmarshal(data, v)
+	_, skipped := errors.AsType[*json.UnmarshalTypeError](err)
+	return (err == nil || skipped) && bytes.HasPrefix(bytes.TrimSpace(data), []byte("{"))
+}
+
+// Freeze describes the freeze of a member that has voted or is about to. Epoch and LeaderRevision identify the leader
+// epoch that it is directed against.
 type Freeze struct {
 	Epoch          uint64            `json:"epoch"`
 	LeaderRevision int64             `json:"leader_revision"`
+	Since          election.Instant  `json:"-"`
 	AgeMS          int64             `json:"age_ms"`
-	Proven         bool              `json:"proven"`
-	Voted          bool              `json:"voted"`
+	Proven         bool              `json:"proven"` // no more WAL can arrive: it ends at Timeline and LSN
+	Voted          bool              `json:"voted"`  // the vote is in the consensus store
 	Timeline       election.Timeline `json:"timeline,omitempty"`
 	LSN            election.LSN      `json:"lsn,omitempty"`
 }
 
-type jobStatus struct {
-	Kind     string  `json:"kind"`
-	Detail   string  `json:"detail,omitempty"`
-	Step     string  `json:"step,omitempty"`
-	Age      int64   `json:"age_ms"`
-	Done     int64   `json:"done_bytes"`
-	Total    int64   `json:"total_bytes,omitempty"`
-	Rate     float64 `json:"bytes_per_second,omitempty"`
-	ETA      int64   `json:"eta_ms,omitempty"`
-	Progress float64 `json:"progress,omitempty"` // 0 to 1
+// Job describes a member's long-running job.
+type Job struct {
+	Kind     string           `json:"kind"` // "clone", "rewind", "start", "stop", "crash recovery", …
+	Detail   string           `json:"detail,omitempty"`
+	Step     string           `json:"step,omitempty"` // what the job is waiting for, if it reports that
+	Started  election.Instant `json:"-"`
+	AgeMS    int64            `json:"age_ms"`
+	Done     int64            `json:"done_bytes"`
+	Total    int64            `json:"total_bytes,omitempty"` // zero if unknown, like the following fields
+	Rate     float64          `json:"bytes_per_second,omitempty"`
+	ETAMS    int64            `json:"eta_ms,omitempty"`
+	Progress float64          `json:"progress,omitempty"` // 0 to 1
 }
 
 // status returns the body that health checks and GET /patroni share.
-func (m snapshot) status() memberStatus {
+func (m snapshot) status() Status {
 	s := m.Server
-	b := memberStatus{
+	b := Status{
 		State:           m.serverState(),
 		Role:            s.Role,
 		Replication:     m.Replication,
@@ -126,7 +180,7 @@ func (m snapshot) status() memberStatus {
 		Tags:            m.Tags,
 		SystemID:        s.SystemID,
 		PendingRestart:  m.PendingRestart,
-		Patroni:         agentName{m.Version, m.Scope, m.Name},
+		Patroni:         Identity{m.Version, m.Scope, m.Name},
 		WatchdogFailed:  m.WatchdogFailed,
 	}
 	if !m.DCSLastSeen.IsZero() {
@@ -148,7 +202,7 @@ func (m snapshot) status() memberStatus {
 }
 
 // serverStatus adds the fields that require a responding server.
-func (m snapshot) serverStatus(b *memberStatus) {
+func (m snapshot) serverStatus(b *Status) {
 	s := m.Server
 	if !s.StartTime.IsZero() {
 		b.PostmasterStartTime = Stamp(s.StartTime)
@@ -156,15 +210,13 @@ func (m snapshot) serverStatus(b *memberStatus) {
 	b.ServerVersion = s.Version
 	b.Timeline = s.Timeline
 	if s.IsPrimary() {
-		b.Xlog = primaryPosition{s.Location}
+		b.Xlog = Position{Known: true, Primary: true, Location: s.Location}
 		return
 	}
-	pos := standbyPosition{Received: s.received(), Replayed: s.Replayed, Paused: s.ReplayPaused}
+	b.Xlog = Position{Known: true, Received: s.received(), Replayed: s.Replayed, Paused: s.ReplayPaused}
 	if !s.ReplayedTimestamp.IsZero() {
-		t := Stamp(s.ReplayedTimestamp)
-		pos.ReplayedTimestamp = &t
+		b.Xlog.ReplayedTimestamp = new(Stamp(s.ReplayedTimestamp))
 	}
-	b.Xlog = pos
 	b.ReplicationState = s.ReplicationState
 	if m.view {
 		b.SyncStandby = m.View.SyncStandby
@@ -173,21 +225,21 @@ func (m snapshot) serverStatus(b *memberStatus) {
 }
 
 // pgha returns the pgha extension of GET /patroni.
-func (m snapshot) pgha() *pghaStatus {
+func (m snapshot) pgha() PghaStatus {
 	s := m.Server
-	p := &pghaStatus{
+	p := PghaStatus{
 		Version:         m.PghaVersion,
 		Incarnation:     m.Incarnation,
 		DataIncarnation: s.DataIncarnation,
 		Epoch:           m.Epoch,
 		LeaderRemaining: m.leaderFor().Milliseconds(),
-		Writable:        tristate(s.Writable),
-		ObservedAge:     (m.now - s.ObservedAt).Milliseconds(),
+		Writable:        Tristate(s.Writable),
+		ObservedAge:     m.age(s.ObservedAt),
 		LatestEnd:       s.LatestEnd,
 		ReplayingWAL:    s.ReplayingWAL,
 		LostLeader:      m.LostLeader,
 		Frozen:          m.frozen(),
-		PromiseMS:       max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
+		PromiseMS:       m.remaining(m.Fencer.PromiseUntil),
 		Job:             m.job(),
 		Rule:            m.Loop.Rule,
 		ConfigRevision:  m.ConfigRevision,
@@ -199,46 +251,46 @@ func (m snapshot) pgha() *pghaStatus {
 		p.Leader = m.View.Leader
 	}
 	if n := m.Pending; n.Expected {
-		p.Pending = &pendingStatus{n.Timeline, n.LSN}
+		p.Pending = PendingCandidate(n)
 	}
 	if s.UpstreamSeen > 0 {
-		age := (m.now - s.UpstreamSeen).Milliseconds()
-		p.UpstreamAge = &age
+		p.UpstreamAge = new(m.age(s.UpstreamSeen))
 	}
 	return p
 }
 
+// age returns the milliseconds since t.
+func (m snapshot) age(t election.Instant) int64 { return (m.now - t).Milliseconds() }
+
+// remaining returns the milliseconds until t, or zero if it has passed.
+func (m snapshot) remaining(t election.Instant) int64 { return max(0, -m.age(t)) }
+
 func (m snapshot) frozen() *Freeze {
-	f := m.Server.Frozen
-	if f == nil {
+	if m.Server.Frozen == nil {
 		return nil
 	}
-	st := &Freeze{
-		Epoch: f.Epoch, LeaderRevision: f.LeaderRevision, AgeMS: (m.now - f.Since).Milliseconds(), Proven: f.Proven,
-		Voted: f.Voted,
+	f := *m.Server.Frozen
+	f.AgeMS = m.age(f.Since)
+	if !f.Proven {
+		f.Timeline, f.LSN = 0, 0
 	}
-	if f.Proven {
-		st.Timeline, st.LSN = f.Timeline, f.LSN
-	}
-	return st
+	return &f
 }
 
-func (m snapshot) job() *jobStatus {
-	j := m.Job
-	if j == nil {
-		return nil
+func (m snapshot) job() Job {
+	if m.Job == nil {
+		return Job{}
 	}
-	s := &jobStatus{
-		Kind: j.Kind, Detail: j.Detail, Step: j.Step, Age: (m.now - j.Started).Milliseconds(),
-		Done: j.Done, Total: j.Total, Rate: j.Rate, ETA: j.ETA.Milliseconds(),
-	}
+	j := *m.Job
+	j.AgeMS = m.age(j.Started)
 	if j.Total > 0 {
-		s.Progress = min(1, float64(j.Done)/float64(j.Total))
+		j.Progress = min(1, float64(j.Done)/float64(j.Total))
 	}
-	return s
+	return j
 }
 
-func tristate(t election.Tristate) string {
+// Tristate returns t as responses show it.
+func Tristate(t election.Tristate) string {
 	switch t {
 	case election.Yes:
 		return "yes"
@@ -250,7 +302,7 @@ func tristate(t election.Tristate) string {
 }
 
 // encodeStatus encodes b. Only a tag that JSON cannot represent makes encoding fail, and such tags are omitted.
-func encodeStatus(b memberStatus) []byte {
+func encodeStatus(b Status) []byte {
 	body, err := json.Marshal(b)
 	if err != nil {
 		b.Tags = encodableTags(b.Tags)

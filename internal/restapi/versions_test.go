@@ -61,7 +61,7 @@ func TestVersions_AllRequestsAreParsed(t *testing.T) {
 	}
 	want := FailsafeRequest{
 		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]election.LSN{"b": 990},
-		ReceivedAt: 1, TTL: 10 * time.Second, Epoch: 7, LeaderRevision: 50, Round: 3,
+		ReceivedAt: 1, Extra: FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	}
 	for _, dir := range versions {
 		query, call := versionFile(t, dir+"/heartbeat.query"), versionFile(t, dir+"/failsafe.json")

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -91,7 +91,7 @@ func TestRefusal_TextAndStatus(t *testing.T) {
 }
 
 func TestPendingReasons_HidesLongValues(t *testing.T) {
-	why := map[string]dcs.ParameterChange{"shared_preload_libraries": {OldValue: "pg_stat_statements", NewValue: "timescaledb"}}
+	why := map[string]pgoptions.Change{"shared_preload_libraries": {Old: "pg_stat_statements", New: "timescaledb"}}
 	for limit, want := range map[int]string{0: "shared_preload_libraries: pg_stat_statements->timescaledb", 50: "shared_preload_libraries: [hidden - too long]"} {
 		if got := PendingReasons(why, limit, "\n"); got != want {
 			t.Errorf("limit %d: got %q, want %q", limit, got, want)

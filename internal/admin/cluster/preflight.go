@@ -6,12 +6,12 @@ import (
 	"sync"
 
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Preflight checks whether a move would be slow, lose data or fail. If Validate finds no reason to refuse the move, it
 // also queries the leader and the candidate concurrently.
-func (c *State) Preflight(move Move, query func(Member) (client.PeerStatus, error)) []Check {
+func (c *State) Preflight(move Move, query func(Member) (restapi.Status, error)) []Check {
 	checks := c.Validate(move)
 	if slices.ContainsFunc(checks, func(check Check) bool { return check.Severity == problem.Critical }) {
 		return checks
@@ -37,7 +37,7 @@ func (c *State) Preflight(move Move, query func(Member) (client.PeerStatus, erro
 
 // checkResponse refuses a move only if the candidate itself refuses it. An unreachable agent is only a warning, because
 // the agent that receives the request queries the candidate again.
-func (c *State) checkResponse(move Move, m Member, status client.PeerStatus, err error) Check {
+func (c *State) checkResponse(move Move, m Member, status restapi.Status, err error) Check {
 	candidate := status.AsCandidate()
 	switch why := candidate.Refusal(move.Failover); {
 	case err != nil:
@@ -67,7 +67,7 @@ func CheckArchive(leader string, reported []problem.Problem) []Check {
 }
 
 // JobLabel returns a label for a member's running job, such as "member b: clone from a".
-func JobLabel(m Member, j client.PeerJob) string {
+func JobLabel(m Member, j restapi.Job) string {
 	label := fmt.Sprintf("member %s: %s", m.Name, j.Kind)
 	if j.Detail != "" {
 		label += " " + j.Detail

@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
@@ -208,7 +209,7 @@ func (f *finder) inMember(m Member) {
 		if len(m.PendingReason) > 0 {
 			changes := maps.Clone(m.PendingReason)
 			for name, change := range changes {
-				change.OldValue = cmp.Or(change.OldValue, `""`)
+				change.Old = cmp.Or(change.Old, `""`)
 				changes[name] = change
 			}
 			reasons = ": " + PendingReasons(changes, 0, ", ")
@@ -303,11 +304,11 @@ func replicationProblem(c *State, m Member) (p problem.Problem, found bool) {
 
 // PendingReasons formats the reasons for a pending restart as "name: old->new" (row L-14), separated by sep. A reason
 // that is longer than limit is hidden. A limit of 0 means no limit.
-func PendingReasons(reasons map[string]dcs.ParameterChange, limit int, sep string) string {
+func PendingReasons(reasons map[string]pgoptions.Change, limit int, sep string) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(reasons)) {
 		r := reasons[name]
-		text := fmt.Sprintf("%s: %s->%s", name, r.OldValue, r.NewValue)
+		text := fmt.Sprintf("%s: %s->%s", name, r.Old, r.New)
 		if limit > 0 && len(text) > limit {
 			text = fmt.Sprintf("%s: [hidden - too long]", name)
 		}

@@ -12,7 +12,6 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Report is an agent's response to GET /pgha/why, or the reason why there is none. Its JSON form is documented output
@@ -31,7 +30,7 @@ type Report struct {
 	Cluster    *restapi.KnownCluster `json:"-"`
 	Deployment restapi.Deployment    `json:"-"`
 	// Status is the response to GET /patroni. It is requested only without the store, or if the member is not Steady.
-	Status client.PeerStatus `json:"-"`
+	Status restapi.Status `json:"-"`
 }
 
 // Steady reports whether the member is in the settled state of its role, with nothing to wait for.
@@ -124,7 +123,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 		activity = "is comparing its WAL with the leader's" + describeProgress(job)
 	case r.Status.Pgha.ReplayingWAL:
 		activity = "is replaying its own WAL before it streams"
-		if lag, ok := d.State.Lag(r.Status.Replayed); ok {
+		if lag, ok := d.State.Lag(r.Status.Xlog.Replayed); ok {
 			activity += ": at most " + humanize.IBytes(lag) + " left"
 		}
 	default:
@@ -137,7 +136,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 }
 
 // describeProgress returns a suffix such as " (b): 45% of 3.0 GiB at 50 MiB/s, about 34s left", or "" without a job.
-func describeProgress(job client.PeerJob) (text string) {
+func describeProgress(job restapi.Job) (text string) {
 	if detail := cmp.Or(job.Step, job.Detail); detail != "" {
 		text = " (" + detail + ")"
 	}

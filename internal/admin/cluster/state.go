@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -30,18 +31,10 @@ type State struct {
 type Member struct {
 	election.Member
 	Tags             map[string]any // as published, custom ones included
-	PendingReason    map[string]dcs.ParameterChange
-	ScheduledRestart *ScheduledRestart
+	PendingReason    map[string]pgoptions.Change
+	ScheduledRestart *dcs.ScheduledRestart
 	CannotStart      string // the error that keeps its agent from starting, if any
 	DeclaredID       string // fingerprint of what its configuration declares, if anything
-}
-
-// ScheduledRestart is a restart that is scheduled for a later time (row D-41).
-type ScheduledRestart struct {
-	Schedule        string `json:"schedule"`
-	Role            string `json:"role,omitempty"`
-	PostgresVersion string `json:"postgres_version,omitempty"`
-	RestartPending  bool   `json:"restart_pending,omitempty"`
 }
 
 // Config is the dynamic configuration, both as stored and as the agents interpret it.
@@ -81,9 +74,7 @@ func decodeMember(m election.Member, kv dcs.KV) Member {
 	out.CannotStart, _ = data.PghaExtra[dcs.ExtraCannotStart].(string)
 	out.DeclaredID, _ = data.PghaExtra[dcs.ExtraDeclared].(string)
 	if r := data.ScheduledRestart; r != nil && r.Schedule != "" {
-		out.ScheduledRestart = &ScheduledRestart{
-			Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, RestartPending: r.RestartPending,
-		}
+		out.ScheduledRestart = r
 	}
 	return out
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -44,26 +45,26 @@ type View struct {
 
 // MemberView is one member in a View.
 type MemberView struct {
-	Name             string                         `json:"name"`
-	Host             string                         `json:"host,omitempty"`
-	Port             int                            `json:"port,omitempty"`
-	Role             string                         `json:"role"`
-	State            string                         `json:"state"`
-	Timeline         election.Timeline              `json:"timeline,omitempty"`
-	LSN              string                         `json:"lsn,omitempty"`
-	ReceiveLSN       string                         `json:"receive_lsn,omitempty"`
-	ReceiveLag       *uint64                        `json:"receive_lag_bytes,omitempty"`
-	ReplayLSN        string                         `json:"replay_lsn,omitempty"`
-	ReplayLag        *uint64                        `json:"replay_lag_bytes,omitempty"`
-	PendingRestart   bool                           `json:"pending_restart,omitempty"`
-	PendingReason    map[string]dcs.ParameterChange `json:"pending_restart_reason,omitempty"`
-	ScheduledRestart *ScheduledRestart              `json:"scheduled_restart,omitempty"`
-	Tags             map[string]any                 `json:"tags,omitempty"`
-	Upstream         string                         `json:"upstream,omitempty"`
-	Degraded         []string                       `json:"degraded,omitempty"`
-	APIURL           string                         `json:"api_url,omitempty"`
-	Version          string                         `json:"version,omitempty"`
-	PghaVersion      string                         `json:"pgha_version,omitempty"`
+	Name             string                      `json:"name"`
+	Host             string                      `json:"host,omitempty"`
+	Port             int                         `json:"port,omitempty"`
+	Role             string                      `json:"role"`
+	State            string                      `json:"state"`
+	Timeline         election.Timeline           `json:"timeline,omitempty"`
+	LSN              string                      `json:"lsn,omitempty"`
+	ReceiveLSN       string                      `json:"receive_lsn,omitempty"`
+	ReceiveLag       *uint64                     `json:"receive_lag_bytes,omitempty"`
+	ReplayLSN        string                      `json:"replay_lsn,omitempty"`
+	ReplayLag        *uint64                     `json:"replay_lag_bytes,omitempty"`
+	PendingRestart   bool                        `json:"pending_restart,omitempty"`
+	PendingReason    map[string]pgoptions.Change `json:"pending_restart_reason,omitempty"`
+	ScheduledRestart *dcs.ScheduledRestart       `json:"scheduled_restart,omitempty"`
+	Tags             map[string]any              `json:"tags,omitempty"`
+	Upstream         string                      `json:"upstream,omitempty"`
+	Degraded         []string                    `json:"degraded,omitempty"`
+	APIURL           string                      `json:"api_url,omitempty"`
+	Version          string                      `json:"version,omitempty"`
+	PghaVersion      string                      `json:"pgha_version,omitempty"`
 	// PostgreSQLVersion, such as "15.4", is set only by admin.Client.AddVersions.
 	PostgreSQLVersion string `json:"postgresql_version,omitempty"`
 	// NotResponding is true if the agent did not respond. The other fields are then what it published last.

@@ -41,7 +41,7 @@ type Peers struct {
 	View               func() *election.View
 	UnresponsiveLeader func() string
 	// FailsafeCall builds the request for promises. Promised receives the responses.
-	FailsafeCall func(v *election.View, round uint64) client.FailsafeCall
+	FailsafeCall func(v *election.View, round uint64) restapi.FailsafeRequest
 	Promised     func([]client.FailsafeResult)
 	// ShutDown is called when the local server has shut down for a handover.
 	ShutDown func()
@@ -57,10 +57,10 @@ var _ member.Peers = (*Peers)(nil)
 
 // Requester is the part of client.Client that Peers uses.
 type Requester interface {
-	Peer(ctx context.Context, apiURL string) (client.PeerStatus, error)
+	Peer(ctx context.Context, apiURL string) (restapi.Status, error)
 	ProbeAll(ctx context.Context, targets []client.Target, timeout time.Duration) []client.Probe
 	FailsafeAll(
-		ctx context.Context, targets []client.Target, call client.FailsafeCall, timeout time.Duration,
+		ctx context.Context, targets []client.Target, call restapi.FailsafeRequest, timeout time.Duration,
 	) []client.FailsafeResult
 	CaughtUp(
 		ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration,
@@ -100,7 +100,7 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	probes := p.Client.ProbeAll(ctx, targets, limit)
 	for _, got := range probes {
 		if name := got.Target.Name; !here(name) && name != gone.Name &&
-			(got.Status.Name != name || got.Status.Scope != p.Scope) {
+			(got.Status.Patroni.Name != name || got.Status.Patroni.Scope != p.Scope) {
 			got.Err = errors.Join(got.Err, errMoved)
 		}
 		responses = append(responses, probeOf(got))
@@ -128,7 +128,7 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 func probeOf(p client.Probe) election.Probe {
 	out := election.Probe{Name: p.Target.Name, Responded: p.Reachable()}
 	if p.Err == nil {
-		out.Pending = p.Status.Pgha.Pending
+		out.Pending = election.PendingCandidate(p.Status.Pgha.Pending)
 	}
 	s := p.Status
 	if !out.Responded {
@@ -142,9 +142,9 @@ func probeOf(p client.Probe) election.Probe {
 	tags := dcs.DecodeTags(s.Tags)
 	out.NoFailover, out.Priority = tags.NoFailover, tags.FailoverPriority
 	if s.Role == "primary" {
-		out.Role, out.LSN = election.RolePrimary, s.Location
+		out.Role, out.LSN = election.RolePrimary, s.Xlog.Location
 	} else {
-		out.Role, out.LSN = election.RoleStandby, max(s.Received, s.Replayed)
+		out.Role, out.LSN = election.RoleStandby, max(s.Xlog.Received, s.Xlog.Replayed)
 		if s.Pgha.ReplayingWAL {
 			out.LSN = 0 // not known yet
 		}
@@ -177,10 +177,10 @@ func (p *Peers) Replayed(ctx context.Context, m election.Member) (election.LSN, 
 	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
 	defer cancel()
 	s, err := p.Client.Peer(ctx, m.APIURL)
-	if err == nil && s.Replayed == 0 {
+	if err == nil && s.Xlog.Replayed == 0 {
 		err = errors.New("its server is not a running standby")
 	}
-	return s.Replayed, err
+	return s.Xlog.Replayed, err
 }
 
 // CaughtUp waits until m has received the WAL up to end, after the local server has shut down.
@@ -218,7 +218,7 @@ func (p *Peers) awaitWAL(
 				return got, ok, err
 			}
 		} else if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {
-			got = max(s.Received, s.Replayed)
+			got = max(s.Xlog.Received, s.Xlog.Replayed)
 		}
 		if got >= end || !wait.Sleep(wctx, 50*time.Millisecond) {
 			return got, got >= end, ctx.Err()

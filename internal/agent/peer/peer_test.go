@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -99,7 +100,7 @@ func TestProbe_IncludesLostLeaderForRestartedVoter(t *testing.T) {
 
 // Simulation seed 2305843010613704469: such a position let another member win, and acknowledged rows were lost.
 func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
-	response := client.Probe{Status: client.PeerStatus{Responding: true, Role: "replica", Received: 100, Replayed: 100}}
+	response := client.Probe{Status: restapi.Status{Xlog: restapi.Position{Known: true, Received: 100, Replayed: 100}, Role: "replica"}}
 	if got := probeOf(response); got.LSN != 100 {
 		t.Errorf("got %s", got.LSN)
 	}

@@ -190,3 +190,9 @@ func localeProvider(pass []Option, major int) []Remark {
 	}
 	return nil
 }
+
+// Change is a change of a parameter that requires a restart, in human-readable units (row D-35).
+type Change struct {
+	Old string `json:"old_value"`
+	New string `json:"new_value"`
+}

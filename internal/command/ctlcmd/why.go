@@ -166,7 +166,7 @@ func printExplanation(w io.Writer, e cluster.Report, opt whyOptions) bool {
 		}
 	}
 	tasks := slices.DeleteFunc(slices.Clone(now.Tasks),
-		func(t restapi.TaskStatus) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
+		func(t restapi.Task) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
 	if !opt.verbose && e.Sync != nil && e.Sync.Applied == "yes" {
 		e.Sync = nil
 	}
@@ -230,7 +230,7 @@ func printFailoverState(w io.Writer, state restapi.Explanation) {
 }
 
 // printTasks lists an agent's background tasks, grouped by when they run, with the age of their last run.
-func printTasks(w io.Writer, tasks []restapi.TaskStatus) {
+func printTasks(w io.Writer, tasks []restapi.Task) {
 	var scopes []string
 	byScope := map[string][]string{}
 	for _, task := range tasks {

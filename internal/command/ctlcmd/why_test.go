@@ -9,7 +9,7 @@ import (
 
 func TestPrintTasks_GroupsByScope(t *testing.T) {
 	var out strings.Builder
-	printTasks(&out, []restapi.TaskStatus{
+	printTasks(&out, []restapi.Task{
 		{Name: "rotate logs", Scope: "always", AgeMS: 2000},
 		{Name: "balance etcd", Scope: "on the leader"},
 		{Name: "save events", Scope: "always", AgeMS: 3000, Failure: "disk full"},

@@ -73,7 +73,7 @@ func spare(standby *restapi.Usage, low restapi.Volume) int64 {
 
 // choose returns the standby to hand over to, or else the reason why the primary stays.
 func choose(
-	state *cluster.State, details map[string]admin.MemberDetails, low restapi.Volume, now time.Time,
+	state *cluster.State, details map[string]restapi.StatusDocument, low restapi.Volume, now time.Time,
 ) (candidate, reason string) {
 	for _, r := range admin.RoleChanges(state) {
 		if r.Cause == history.Switchover && strings.HasPrefix(r.Requester, requester) &&

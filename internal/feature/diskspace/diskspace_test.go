@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -56,9 +55,9 @@ func TestChoose(t *testing.T) {
 		if tt.change != nil {
 			tt.change(state)
 		}
-		details := map[string]admin.MemberDetails{"b": {Usage: &restapi.Usage{Volumes: tt.b}}}
+		details := map[string]restapi.StatusDocument{"b": {Usage: &restapi.Usage{Volumes: tt.b}}}
 		if tt.c != nil {
-			details["c"] = admin.MemberDetails{Usage: &restapi.Usage{Volumes: tt.c}}
+			details["c"] = restapi.StatusDocument{Usage: &restapi.Usage{Volumes: tt.c}}
 		}
 		candidate, reason := choose(state, details, volume("data", 100*gib, 4*gib), time.Now())
 		if !strings.HasPrefix(candidate+reason, tt.want) {

@@ -15,13 +15,13 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // Member is what a plan needs from a member's agent.
 type Member struct {
 	Name    string
-	Pending map[string]restapi.ChangedValue // parameters that require a restart
+	Pending map[string]pgoptions.Change // parameters that require a restart
 	// Running and Installed are versions such as 150004. Installed is zero if it is unknown.
 	Running, Installed int
 }

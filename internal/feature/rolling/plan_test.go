@@ -6,8 +6,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // healthy returns a cluster whose first member is the leader.
@@ -24,15 +24,15 @@ func healthy(names ...string) *cluster.State {
 
 // member returns a member with the given conditions.
 func member(name, conditions string) Member {
-	m := Member{Name: name, Running: 170009, Installed: 170009, Pending: map[string]restapi.ChangedValue{}}
+	m := Member{Name: name, Running: 170009, Installed: 170009, Pending: map[string]pgoptions.Change{}}
 	for condition := range strings.FieldsSeq(conditions) {
 		switch condition {
 		case "raise":
-			m.Pending["max_locks_per_transaction"] = restapi.ChangedValue{Old: "64", New: "128"}
+			m.Pending["max_locks_per_transaction"] = pgoptions.Change{Old: "64", New: "128"}
 		case "lower":
-			m.Pending["max_connections"] = restapi.ChangedValue{Old: "100", New: "50"}
+			m.Pending["max_connections"] = pgoptions.Change{Old: "100", New: "50"}
 		case "other":
-			m.Pending["shared_buffers"] = restapi.ChangedValue{Old: "256MB", New: "128MB"}
+			m.Pending["shared_buffers"] = pgoptions.Change{Old: "256MB", New: "128MB"}
 		case "installed":
 			m.Installed = 170010
 		case "running":

@@ -34,7 +34,7 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 			return nil, errhint.With(fmt.Errorf("member %s is already restarting", m.Name),
 				"wait for the other restart to end; see: pghactl list %s", state.Scope)
 		}
-		if !status.Responding {
+		if !status.Xlog.Known {
 			return nil, errhint.With(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s",
 				m.Name)
 		}

@@ -18,7 +18,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -114,7 +113,7 @@ func (f *fixture) snapshot() dcs.Snapshot {
 
 func (f *fixture) frame() *frame {
 	v := admin.New(admin.Options{Scope: scope}).Status(cluster.Decode(f.snapshot(), scope))
-	out := &frame{Now: now, Agent: v.Members[0].Name, View: v, Details: map[string]admin.MemberDetails{}, Trends: map[string]trend{}}
+	out := &frame{Now: now, Agent: v.Members[0].Name, View: v, Details: map[string]restapi.StatusDocument{}, Trends: map[string]trend{}}
 	live := cluster.Observation{State: v.Source, Namespace: v.Namespace, Now: now, Ports: map[string]cluster.Reach{}}
 	for i, m := range v.Members {
 		report, silent := cluster.Report{Member: m.Name, Reach: cluster.Reached, Deployment: restapi.DeployedByInit}, slices.Contains(f.silent, m.Name)
@@ -131,7 +130,7 @@ func (f *fixture) frame() *frame {
 	return out
 }
 
-func fixtureDetails(v *cluster.View, m cluster.MemberView, i int) (d admin.MemberDetails, history trend) {
+func fixtureDetails(v *cluster.View, m cluster.MemberView, i int) (d restapi.StatusDocument, history trend) {
 	d.ServerVersion, d.Usage = 170005, &restapi.Usage{Volumes: []restapi.Volume{{SizeBytes: 500 << 30, FreeBytes: int64(320-28*i) << 30}}}
 	for _, other := range v.Members {
 		if m.Name == v.Leader && other.Name != m.Name {
@@ -139,7 +138,7 @@ func fixtureDetails(v *cluster.View, m cluster.MemberView, i int) (d admin.Membe
 		}
 	}
 	if m.State == "creating replica" {
-		d.Pgha.Job = client.PeerJob{Kind: "clone", Detail: "from " + v.Leader, Done: 70 << 30, Total: 180 << 30, Rate: 200 << 20}
+		d.Pgha.Job = restapi.Job{Kind: "clone", Detail: "from " + v.Leader, Done: 70 << 30, Total: 180 << 30, Rate: 200 << 20}
 	}
 	for n := 100; n > 0; n-- {
 		at := now.Add(-time.Duration(n) * sampleInterval)

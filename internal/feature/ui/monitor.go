@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -38,7 +39,7 @@ type frame struct {
 	// StoreSeen is when the store last responded. It is zero if it never has.
 	StoreSeen time.Time
 	Stale     bool
-	Details   map[string]admin.MemberDetails
+	Details   map[string]restapi.StatusDocument
 	Trends    map[string]trend
 	Jobs      []job // newest first
 
@@ -167,7 +168,7 @@ type observation struct {
 	*monitor
 	state     *cluster.State
 	view      *cluster.View
-	details   map[string]admin.MemberDetails
+	details   map[string]restapi.StatusDocument
 	storeSeen time.Time
 	stale     bool
 	// leaderChanged is when the store last showed a step of a role change. outdated is true until view shows it too.
@@ -176,7 +177,7 @@ type observation struct {
 	jobsVersion   uint64
 
 	reports probe[*cluster.View]
-	members probe[map[string]admin.MemberDetails]
+	members probe[map[string]restapi.StatusDocument]
 	store   probe[error]
 }
 
@@ -267,7 +268,7 @@ func (o *observation) startProbes(ctx context.Context) {
 	o.reports.startIfDue(ctx, log, func(ctx context.Context) *cluster.View {
 		return o.admin.Inspect(ctx, state)
 	})
-	o.members.startIfDue(ctx, log, func(ctx context.Context) map[string]admin.MemberDetails {
+	o.members.startIfDue(ctx, log, func(ctx context.Context) map[string]restapi.StatusDocument {
 		return o.admin.Details(ctx, state)
 	})
 	o.store.startIfDue(ctx, log, func(ctx context.Context) error {

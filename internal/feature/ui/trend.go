@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // A sparkline shows up to trendPeriod, with one sample per sampleInterval.
@@ -31,7 +31,7 @@ type trends struct {
 }
 
 // sample records the members in v if a sample is due. details is nil while no page is open.
-func (t *trends) sample(now time.Time, v *cluster.View, details map[string]admin.MemberDetails) {
+func (t *trends) sample(now time.Time, v *cluster.View, details map[string]restapi.StatusDocument) {
 	if now.Sub(t.last) < sampleInterval*9/10 {
 		return
 	}

@@ -77,7 +77,7 @@ func newAgent() *agent {
 			ObservedAt: 99 * time.Second, State: election.StateRunning, Role: restapi.RoleReplica, Responding: true,
 			Writable: election.No, Version: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
 			SystemID: "7300000000000000001", UpstreamSeen: 98 * time.Second, LatestEnd: 97, DataIncarnation: "d1",
-			Frozen: &restapi.Frozen{Epoch: 6, LeaderRevision: 41, Since: 99 * time.Second, Proven: true, Voted: true, Timeline: 3, LSN: 96},
+			Frozen: &restapi.Freeze{Epoch: 6, LeaderRevision: 41, Since: 99 * time.Second, Proven: true, Voted: true, Timeline: 3, LSN: 96},
 		},
 		LostLeader: 41, LeaderRevision: 50, Fencer: restapi.FencerState{PromiseUntil: 105 * time.Second},
 		Tags: map[string]any{"nofailover": true}, DCSLastSeen: time.Unix(1777867201, 0), WatchdogFailed: true,
@@ -127,11 +127,17 @@ func TestPeer_ParsesAllFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := PeerStatus{
-		Name: "b", Scope: "demo", Version: "4.1.4", State: election.StateRunning, Role: "replica", Responding: true,
-		ServerVersion: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
+	want := restapi.Status{
+		Patroni: restapi.Identity{Name: "b", Scope: "demo", Version: "4.1.4"}, State: election.StateRunning, Role: "replica",
+		ServerVersion: 150004, Timeline: 3, Xlog: restapi.Position{Known: true, Received: 96, Replayed: 80}, ReplicationState: "streaming",
 		Tags: map[string]any{"nofailover": true}, WatchdogFailed: true,
-		Pgha: PeerPgha{Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: PeerJob{Kind: "clone", AgeMS: 100000}},
+		DCSLastSeen: 1777867201, SystemID: "7300000000000000001",
+		Pgha: restapi.PghaStatus{
+			Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: restapi.Job{Kind: "clone", AgeMS: 100000},
+			Epoch: 7, Leader: "a", LeaderRemaining: 7000, Writable: "no", ObservedAge: 1000, UpstreamAge: new(int64(2000)),
+			LatestEnd: 97, PromiseMS: 5000, Rule: "r", Timeline: 3,
+			Frozen: &restapi.Freeze{Epoch: 6, LeaderRevision: 41, AgeMS: 1000, Proven: true, Voted: true, Timeline: 3, LSN: 96},
+		},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -141,21 +147,21 @@ func TestPeer_ParsesAllFields(t *testing.T) {
 func TestParsePeer_Patroni(t *testing.T) {
 	for _, tt := range []struct {
 		name, body string
-		want       PeerStatus
+		want       restapi.Status
 	}{
 		{
 			"primary of an old version with wal",
 			`{"state":"running","role":"master","server_version":90603,"wal":{"location":67395656},"timeline":2,"patroni":{"version":"1.6.0","scope":"s"}}`,
-			PeerStatus{State: "running", Role: "primary", ServerVersion: 90603, Responding: true, Location: 67395656, Timeline: 2, Version: "1.6.0", Scope: "s"},
+			restapi.Status{State: "running", Role: "primary", ServerVersion: 90603, Xlog: restapi.Position{Known: true, Location: 67395656}, Timeline: 2, Patroni: restapi.Identity{Version: "1.6.0", Scope: "s"}},
 		},
 		{
 			"unresponsive server", `{"state":"starting","role":"replica","patroni":{"version":"4.1.4","scope":"s","name":"x"}}`,
-			PeerStatus{State: "starting", Role: "replica", Version: "4.1.4", Scope: "s", Name: "x"},
+			restapi.Status{State: "starting", Role: "replica", Patroni: restapi.Identity{Version: "4.1.4", Scope: "s", Name: "x"}},
 		},
 		{
 			"fields of unexpected types",
 			`{"state":7,"role":null,"xlog":{"received_location":"12","replayed_location":5},"timeline":-1,"tags":[],"patroni":"x","pgha":3,"watchdog_failed":"x"}`,
-			PeerStatus{Responding: true, Replayed: 5},
+			restapi.Status{Xlog: restapi.Position{Known: true, Replayed: 5}},
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -171,7 +177,7 @@ func FuzzParsePeer(f *testing.F) {
 	f.Add([]byte(`{"xlog":{"location":1},"pgha":{"job":{"kind":"x"}},"tags":{"nofailover":{}}}`))
 	f.Add([]byte(`null`))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		if p, ok := ParsePeer(body); !ok && (p.Responding || p.Name != "") {
+		if p, ok := ParsePeer(body); !ok && (p.Xlog.Known || p.Patroni.Name != "") {
 			t.Errorf("%q: not an object, yet %+v", body, p)
 		}
 	})
@@ -276,7 +282,7 @@ func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 	a.failsafe = func(r restapi.FailsafeRequest) (restapi.Reply, election.LSN) { got = r; return reply, lsn }
 	good := serve(t, a, nil)
 	c := newClient(t, Options{})
-	call := FailsafeCall{
+	call := restapi.FailsafeRequest{
 		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 9},
 		Extra: restapi.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2, Scope: "demo"},
 	}
@@ -284,11 +290,8 @@ func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 	if !results[0].Accepted || results[0].LSN != 77 || results[1].Accepted || results[1].Err == nil || results[1].Name != "c" {
 		t.Errorf("got %+v", results)
 	}
-	want := restapi.FailsafeRequest{
-		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 9}, TTL: 3 * time.Second,
-		Epoch: 7, LeaderRevision: 50, Round: 2, To: "b", Scope: "demo",
-		ReceivedAt: 100 * time.Second,
-	}
+	want := call
+	want.Extra.To, want.ReceivedAt = "b", 100*time.Second
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -307,7 +310,7 @@ func TestFailsafe_RequiresExactBody(t *testing.T) {
 			w.WriteHeader(code)
 			fmt.Fprint(w, body)
 		}))
-		if got := newClient(t, Options{}).Failsafe(t.Context(), Target{"b", s.URL}, FailsafeCall{}); got.Accepted {
+		if got := newClient(t, Options{}).Failsafe(t.Context(), Target{"b", s.URL}, restapi.FailsafeRequest{}); got.Accepted {
 			t.Errorf("%d %q: treated as an acceptance", code, body)
 		}
 		s.Close()
@@ -354,20 +357,20 @@ func TestPlainText_ExtractsMessage(t *testing.T) {
 // Standbys in a synchronous cluster are usually not eligible for an automatic failover. That must not block an
 // operator's request (rows H-192 and L-25).
 func TestAsCandidate_Refusal(t *testing.T) {
-	pgha := func(switchover, failover string) PeerStatus {
-		return PeerStatus{WatchdogFailed: true, Pgha: PeerPgha{Version: "1", RefusesSwitchover: switchover, RefusesFailover: failover}}
+	pgha := func(switchover, failover string) restapi.Status {
+		return restapi.Status{WatchdogFailed: true, Pgha: restapi.PghaStatus{Version: "1", RefusesSwitchover: switchover, RefusesFailover: failover}}
 	}
 	for _, r := range []struct {
 		name             string
-		peer             PeerStatus
+		peer             restapi.Status
 		switched, manual bool
 	}{
 		{"eligible if named", pgha("", ""), true, true},
 		{"is not in the synchronous set", pgha("not in the set", ""), false, true},
 		{"has no fencer", pgha("no fencer", "no fencer"), false, false},
-		{"Patroni", PeerStatus{}, true, true},
-		{"Patroni with a failed watchdog", PeerStatus{WatchdogFailed: true}, false, false},
-		{"tagged nofailover", PeerStatus{Tags: map[string]any{"nofailover": true}}, false, false},
+		{"Patroni", restapi.Status{}, true, true},
+		{"Patroni with a failed watchdog", restapi.Status{WatchdogFailed: true}, false, false},
+		{"tagged nofailover", restapi.Status{Tags: map[string]any{"nofailover": true}}, false, false},
 	} {
 		if got := r.peer.AsCandidate().Refusal(false) == ""; got != r.switched {
 			t.Errorf("%s: switchover: got %t", r.name, got)

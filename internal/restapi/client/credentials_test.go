@@ -32,7 +32,7 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 		"caught up":      {func() { _, _, _ = c.CaughtUp(ctx, url, 1, 0) }, false, true},
 		"member check":   {func() { _, _ = c.RejectsMember(ctx, url) }, false, true},
 		"restart":        {func() { _, _ = c.Do(ctx, "POST", url, "/restart", nil) }, true, false},
-		"failsafe":       {func() { c.Failsafe(ctx, Target{APIURL: url}, FailsafeCall{}) }, true, true},
+		"failsafe":       {func() { c.Failsafe(ctx, Target{APIURL: url}, restapi.FailsafeRequest{}) }, true, true},
 		"protected read": {func() { _, _ = c.DoAuthorized(ctx, "GET", url, "/pgha/backup", nil) }, true, true},
 	} {
 		last.Store(nil)
@@ -51,7 +51,7 @@ func TestMemberProof_IsAcceptedOnlyWithSamePassword(t *testing.T) {
 	for keys, want := range map[*memberkey.Ring]bool{ring: true, memberkey.New("other", "demo"): false} {
 		c := newClient(t, Options{MemberKeys: keys})
 		rejected, err := c.RejectsMember(t.Context(), url)
-		promise := c.Failsafe(t.Context(), Target{APIURL: url}, FailsafeCall{Name: "a", Extra: restapi.FailsafeExtra{TTLMillis: 1}})
+		promise := c.Failsafe(t.Context(), Target{APIURL: url}, restapi.FailsafeRequest{Name: "a", Extra: restapi.FailsafeExtra{TTLMillis: 1}})
 		if err != nil || rejected == want || promise.Accepted != want {
 			t.Errorf("same password %t: got rejected %t, error %v, promise %+v", want, rejected, err, promise)
 		}
@@ -79,7 +79,7 @@ func FuzzResponses(f *testing.F) {
 		c := newClient(t, Options{})
 		heartbeats := c.Heartbeats(0)
 		c.http.Transport, heartbeats.http.Transport = fixedResponse{code, body}, fixedResponse{code, body}
-		if c.Failsafe(t.Context(), Target{APIURL: url}, FailsafeCall{}).Accepted != (code == 200 && body == "Accepted") {
+		if c.Failsafe(t.Context(), Target{APIURL: url}, restapi.FailsafeRequest{}).Accepted != (code == 200 && body == "Accepted") {
 			t.Error("wrong promise")
 		}
 		_, caughtUp, _ := c.CaughtUp(t.Context(), url, 1, 0)

@@ -10,17 +10,6 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// FailsafeCall is the request that a primary sends to its peers when it cannot reach the consensus store.
-type FailsafeCall struct {
-	Name    string `json:"name"`
-	ConnURL string `json:"conn_url"`
-	APIURL  string `json:"api_url"`
-	// Slots maps slot names to positions. Like Patroni, pgha sends the field even if it is empty.
-	Slots map[string]election.LSN `json:"slots"`
-	// Extra is the pgha extension, which Patroni ignores.
-	Extra restapi.FailsafeExtra `json:"pgha"`
-}
-
 // FailsafeResult is the result of one call. Anything other than Accepted is a refusal.
 type FailsafeResult struct {
 	Target
@@ -31,7 +20,7 @@ type FailsafeResult struct {
 }
 
 // Failsafe requests a promise from one member. A call without a response is retried once if time remains (row R-110).
-func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) FailsafeResult {
+func (c *Client) Failsafe(ctx context.Context, t Target, call restapi.FailsafeRequest) FailsafeResult {
 	result := FailsafeResult{Target: t}
 	if call.Slots == nil {
 		call.Slots = map[string]election.LSN{}
@@ -57,7 +46,7 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) Fail
 
 // FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) FailsafeAll(
-	ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration,
+	ctx context.Context, targets []Target, call restapi.FailsafeRequest, timeout time.Duration,
 ) []FailsafeResult {
 	return queryAll(ctx, targets, timeout, func(ctx context.Context,
 		t Target,
@@ -86,9 +75,9 @@ func (c *Client) CaughtUp(
 	if err := a.Err(); err != nil {
 		return 0, false, err
 	}
-	o, ok := parseObject(a.Body)
-	if !ok {
+	var body restapi.CaughtUp
+	if !restapi.DecodeObject(a.Body, &body) {
 		return 0, false, &Error{URL: a.URL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
 	}
-	return get[election.LSN](o, "received_location"), a.Code == http.StatusOK && get[bool](o, "caught_up"), nil
+	return body.Received, a.Code == http.StatusOK && body.CaughtUp, nil
 }

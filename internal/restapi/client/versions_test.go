@@ -29,7 +29,7 @@ func versionFile(t *testing.T, path string) string {
 }
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
-	got, err := json.Marshal(FailsafeCall{
+	got, err := json.Marshal(restapi.FailsafeRequest{
 		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]election.LSN{"b": 990},
 		Extra: restapi.FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	})
@@ -43,11 +43,16 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no versions", err)
 	}
-	peer := PeerStatus{
-		Name: "b", Scope: "demo", Version: "4.1.4", State: election.StateRunning, Role: "replica", ServerVersion: 150004, Timeline: 3,
-		Responding: true, Received: 50331648, Replayed: 50331648,
-		Tags: map[string]any{"az": "eu-1", "ssd": true, "weight": 10.0},
-		Pgha: PeerPgha{Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 50},
+	peer := restapi.Status{
+		Patroni: restapi.Identity{Name: "b", Scope: "demo", Version: "4.1.4"}, State: election.StateRunning, Role: "replica", ServerVersion: 150004, Timeline: 3,
+		Xlog:                restapi.Position{Known: true, Received: 50331648, Replayed: 50331648, ReplayedTimestamp: new("2026-05-04 04:00:00.000000+00:00")},
+		Tags:                map[string]any{"az": "eu-1", "ssd": true, "weight": 10.0},
+		PostmasterStartTime: "2026-05-04 03:02:01.123456+00:00", DCSLastSeen: 1777867201, SystemID: "7300000000000000001",
+		Pgha: restapi.PghaStatus{
+			Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 50, Epoch: 7, Leader: "a", Writable: "no",
+			UpstreamAge: new(int64(40)), LatestEnd: 50331648, PromiseMS: 4000, Rule: "replica.follow", Timeline: 3,
+			Frozen: &restapi.Freeze{Epoch: 7, LeaderRevision: 50, AgeMS: 1500, Proven: true, Voted: true, Timeline: 3, LSN: 50331648},
+		},
 	}
 	for _, dir := range dirs {
 		for _, add := range []string{"", `"of_a_newer_version":[1],`} {

@@ -15,7 +15,7 @@ func TestFailsafe_RejectsRequestForAnotherMember(t *testing.T) {
 	t.Parallel()
 	a := newIdleAgent(t, Options{Config: &config.Config{Name: "d", Scope: "demo"}})
 	for _, req := range []restapi.FailsafeRequest{
-		{Name: "a", To: "c", Scope: "demo"}, {Name: "a", To: "d", Scope: "other"},
+		{Name: "a", Extra: restapi.FailsafeExtra{To: "c", Scope: "demo"}}, {Name: "a", Extra: restapi.FailsafeExtra{To: "d", Scope: "other"}},
 	} {
 		if got, _ := a.Failsafe(t.Context(), req); got.OK() ||
 			got.Text != "request reached the wrong member: this is member d of cluster demo" {

@@ -115,11 +115,11 @@ func readIncluded(dir, file string, into map[string]string, depth int) {
 		readIncluded(file, name, into, depth+1)
 	}
 	text, _ := fsutil.ReadSmall(file, fsutil.SmallFileMax)
-	readSettings(filepath.Dir(file), string(text), into, depth)
+	addSettings(filepath.Dir(file), string(text), into, depth)
 }
 
-// readSettings is like readIncluded for the text of a file in dir.
-func readSettings(dir, text string, into map[string]string, depth int) {
+// addSettings is like readIncluded for the text of a file in dir.
+func addSettings(dir, text string, into map[string]string, depth int) {
 	for line := range strings.SplitSeq(text, "\n") {
 		set := conf.ParseLine(line)
 		switch name := strings.ToLower(set.Name); name {

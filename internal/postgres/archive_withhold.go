@@ -53,7 +53,7 @@ func (w *configWriter) archiveCommand(auto string) string {
 			values[name] = value
 		}
 	}
-	readSettings(w.config.opt.DataDir, auto, values, 0)
+	addSettings(w.config.opt.DataDir, auto, values, 0)
 	if mode := values["archive_mode"]; mode == "" || conf.SameValue(mode, "off", "bool", "") {
 		return ""
 	}

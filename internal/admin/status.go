@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -91,22 +89,15 @@ type HistoryEntry struct {
 	Reason    string `json:"reason"`
 	Timestamp string `json:"timestamp,omitempty"` // RFC 3339 in UTC, or as stored if it could not be parsed
 	NewLeader string `json:"new_leader,omitempty"`
-	// Lost lists the WAL of this timeline that members discarded when they rejoined. Several members may have held the
-	// same transactions.
-	Lost []dcs.Loss `json:"lost,omitempty"`
 }
 
 // History returns the timeline history of a cluster, oldest first.
 func History(state *cluster.State) []HistoryEntry {
 	entries := []HistoryEntry{}
-	lost := map[election.Timeline][]dcs.Loss{}
-	for _, l := range dcs.DecodeLosses(state.Snapshot) {
-		lost[l.Timeline] = append(lost[l.Timeline], l)
-	}
 	for _, h := range state.History {
 		entries = append(entries, HistoryEntry{
 			Timeline: uint32(h.Timeline), LSN: h.Switch.String(), LSNBytes: uint64(h.Switch),
-			Reason: h.Reason, Timestamp: toUTC(h.Timestamp), NewLeader: h.NewLeader, Lost: lost[h.Timeline],
+			Reason: h.Reason, Timestamp: toUTC(h.Timestamp), NewLeader: h.NewLeader,
 		})
 	}
 	return entries

@@ -144,13 +144,11 @@ func numberAfter(text, label string) (n int, err error) {
 
 func (all readings) addStore(ctx context.Context, c *cluster.Cluster) error {
 	values, err := c.Values(ctx)
-	keys, size, operations, losses := 0, 0, 0, 0
+	keys, size, operations := 0, 0, 0
 	for key, value := range values {
 		switch {
 		case strings.HasPrefix(key, dcs.PrefixOperation):
 			operations++
-		case strings.HasPrefix(key, dcs.PrefixLoss):
-			losses++
 		case key == string(history.Key):
 			all.add("store: bytes of the history", reading{value: len(value), limit: history.MaxBytes})
 		case key == dcs.KeyHistory: // as in Patroni, it has one entry for each timeline
@@ -160,7 +158,6 @@ func (all readings) addStore(ctx context.Context, c *cluster.Cluster) error {
 	}
 	// Old records are deleted when an operation starts, so those that were running then come on top.
 	all.add("store: operations", reading{value: operations, limit: feature.Retained + 4})
-	all.add("store: records of discarded WAL", reading{value: losses, limit: dcs.MaxLosses})
 	// Some keys appear at the first vote of a member, or the first use of a feature.
 	all.add("store: other keys", reading{value: keys, slack: 10})
 	all.add("store: other bytes", reading{value: size, slack: 12 << 10})

@@ -140,7 +140,7 @@ func TestCanceledCommit_IsolatedPrimaryAcknowledgesNothing(t *testing.T) {
 		n, exact := r.Discarded()
 		return exact && n == want && n > 0 && !r.Lossless
 	})
-	s.waitOutput(fmt.Sprint("Diverged after timeline 1: ", want, " transaction"), "history")
+	s.waitOutput(fmt.Sprint(old.Name, " discarded ", want, " transaction"), "history")
 }
 
 // waitRoleChangeOn returns the first role change, as read on the host of m.

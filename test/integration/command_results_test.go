@@ -137,7 +137,7 @@ func (s *scenario) ctlFails(want, command string, args ...string) {
 // number of lost transactions.
 func (s *scenario) checkLossReported(m *cluster.Member, want int) {
 	s.Helper()
-	s.waitOutput(fmt.Sprintf(": %d transactions (", want), "history")
+	s.waitOutput(fmt.Sprintf("discarded %d transactions (", want), "history")
 	metrics, err := m.HTTP(s.ctx, http.MethodGet, "/metrics", nil)
 	s.must(err)
 	if line := fmt.Sprintf("\npgha_rejoin_lost_transactions_total %d\n", want); !strings.Contains(metrics.Body, line) {

@@ -138,7 +138,7 @@ func (l *life) forceFailover() {
 	old.powerOn()
 	l.waitHealthy()
 	h.waitFor("pghactl store get sync | grep -c waiver", "0")
-	l.documentedOn(h, recoveryPage, "pghactl history").prints(0, "manual failover", "that "+old.name+" discarded")
+	l.documentedOn(h, recoveryPage, "pghactl history").prints(0, "manual failover", old.name+" discarded")
 	l.documentedOn(old, recoveryPage, "ls /var/lib/pgha/17/main.pgha/preserved").prints(0, "-rewound-wal-")
 	readme := l.documentedOn(old, recoveryPage, "cat /var/lib/pgha/17/main.pgha/preserved/*-rewound-wal-*/README")
 	readme.prints(0, "pg_waldump")

@@ -3,7 +3,6 @@ package history
 import (
 	"context"
 	"slices"
-	"sync"
 
 	"go.uber.org/zap"
 
@@ -13,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// queueLength limits the waiting snapshots. Twice as many changes do not fit into a Log.
+// queueLength limits the waiting snapshots.
 const queueLength = 256
 
 // trail is an agent's part of the audit trail. It logs all changes, and stores the records of the requests that the
@@ -24,9 +23,6 @@ type trail struct {
 	snapshots chan dcs.Snapshot
 	// The revisions that observe last saw.
 	configRevision, trailRevision int64
-
-	mu     sync.Mutex
-	logged []string // IDs of the recent records
 }
 
 func newTrail(w *writer, log *zap.Logger) *trail {
@@ -48,51 +44,43 @@ func (t *trail) observe(s dcs.Snapshot) {
 }
 
 func (t *trail) follow(ctx context.Context, env feature.Env) error {
-	var before dcs.KV // the last configuration, also while the key is missing
-	for first := true; ; first = false {
+	var before dcs.KV          // the last configuration, also while the key is missing
+	var stored []AuditRecord   // nil before the first snapshot
+	var observed []AuditRecord // the recent changes of the configuration
+	for {
 		var s dcs.Snapshot
 		select {
 		case <-ctx.Done():
 			return nil
 		case s = <-t.snapshots:
 		}
+		self, changes := env.Member.State().Name, Decode(s).Changes
 		if now, ok := s.Get(dcs.KeyConfig); ok {
 			if before.ModRevision != 0 && difference(before.Value, now.Value) != "" {
-				t.configChanged(before, now, s, env.Member.State().Name)
+				observed = append(observed[max(0, len(observed)-queueLength):], t.configChanged(before, now, s, self))
 			}
 			before = now
 		}
-		for _, e := range Decode(s).Changes {
-			if t.isNew(e) && !first {
+		for _, e := range changes {
+			logged := e.Member == self || slices.ContainsFunc(stored, e.same) || slices.ContainsFunc(observed, e.same)
+			if stored != nil && !logged {
 				t.write(e)
 			}
 		}
+		stored = changes
 	}
 }
 
 // configChanged records a change that the member self has observed in s. A change without an author is left to the
 // leader, because a member that was cut off sees all that it has missed as one such change.
-func (t *trail) configChanged(before, now dcs.KV, s dcs.Snapshot, self string) {
+func (t *trail) configChanged(before, now dcs.KV, s dcs.Snapshot, self string) AuditRecord {
 	e := configRecord(authorOf(before, s), before.Value, now)
-	leader, hasLeader := s.Get(dcs.KeyLeader)
-	if !t.isNew(e) {
-		return
-	}
 	t.write(e)
+	leader, hasLeader := s.Get(dcs.KeyLeader)
 	if e.Actor != (account.Actor{}) || !hasLeader || string(leader.Value) == self {
 		t.add(e.asLog())
 	}
-}
-
-func (t *trail) isNew(e AuditRecord) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	i := slices.Index(t.logged, e.ID)
-	if i >= 0 {
-		t.logged = slices.Delete(t.logged, i, i+1)
-	}
-	t.logged = append(t.logged[max(0, len(t.logged)-2*queueLength):], e.ID)
-	return i < 0
+	return e
 }
 
 func (t *trail) write(e AuditRecord) {
@@ -104,7 +92,7 @@ func (t *trail) write(e AuditRecord) {
 
 func (t *trail) recordRequest(c restapi.Change) {
 	e := newAuditRecord(c)
-	if !e.Outcome.Rejected() && t.isNew(e) { // the REST API logs its refusals
+	if !e.Outcome.Rejected() { // the REST API logs its refusals
 		t.write(e)
 	}
 	t.add(e.asLog())

@@ -17,10 +17,10 @@ type Event struct {
 	RoleChange *RoleChange
 }
 
-// Events returns all records of l, oldest first.
-func (l Log) Events() []Event {
+// Events returns all records of l and the given events, oldest first.
+func (l Log) Events(more ...Event) []Event {
 	all := slices.Concat(eventsOf(l.Changes), eventsOf(l.Refusals), eventsOf(l.Unauthenticated),
-		eventsOf(l.RoleChanges), eventsOf(l.Interruptions), eventsOf(l.Unprotected))
+		eventsOf(l.RoleChanges), eventsOf(l.Interruptions), eventsOf(l.Unprotected), eventsOf(l.Losses), more)
 	slices.SortStableFunc(all, func(a, b Event) int { return a.Time.Compare(b.Time) })
 	return all
 }

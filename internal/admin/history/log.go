@@ -18,12 +18,13 @@ import (
 const Key storekey.Key[Log] = "pgha/events"
 
 // MaxBytes bounds the size of Key. Some stores keep all keys of a cluster in one object of limited size.
-const MaxBytes = 80 << 10
+const MaxBytes = 88 << 10
 
 // Log holds the recent records, oldest first. Each list has its own share of MaxBytes, so that a flood of one kind
 // displaces no other. Its JSON form is documented output of pghactl.
 type Log struct {
 	RoleChanges   []RoleChange   `json:"role_changes"`
+	Losses        []Loss         `json:"losses"`
 	Interruptions []Interruption `json:"interruptions"`
 	Unprotected   []Unprotected  `json:"unprotected_periods"`
 	// Changes took effect, or may have. Refusals are requests of authenticated clients that did not.
@@ -34,19 +35,25 @@ type Log struct {
 
 // Decode returns the log in s, with the evidence of data loss that has arrived since each role change. No list is nil.
 func Decode(s dcs.Snapshot) Log {
-	l := Log{[]RoleChange{}, []Interruption{}, []Unprotected{}, []AuditRecord{}, []AuditRecord{}, []AuditRecord{}}
+	var l Log
+	l.merge(Log{}) // allocates the lists
 	kv, _ := s.Get(string(Key))
 	_ = json.Unmarshal(kv.Value, &l) // the valid part is enough, and the next write replaces an invalid value
 	l.RoleChanges = slices.DeleteFunc(l.RoleChanges, func(r RoleChange) bool { return r.To == "" })
-	losses := dcs.DecodeLosses(s)
 	for i := range l.RoleChanges {
-		l.RoleChanges[i].addEvidence(losses, l.Unprotected)
+		l.RoleChanges[i].addEvidence(l.Losses, l.Unprotected)
 	}
 	return l
 }
 
 // merge adds the records that l lacks, so a write whose response was lost can be repeated.
 func (l *Log) merge(more Log) {
+	for _, loss := range more.Losses {
+		if loss.Bytes > 0 { // a member that has been rewound has no diverged WAL either
+			l.Losses = slices.DeleteFunc(l.Losses, loss.same)
+		}
+	}
+	l.Losses = keepNewest(8<<10, l.Losses, more.Losses)
 	l.RoleChanges = keepNewest(30<<10, l.RoleChanges, more.RoleChanges)
 	l.Interruptions = keepNewest(8<<10, l.Interruptions, more.Interruptions)
 	l.Unprotected = keepNewest(8<<10, l.Unprotected, more.Unprotected)

@@ -10,7 +10,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs"
 )
 
 // Cause is the reason for a role change or an interruption.
@@ -79,7 +78,7 @@ type RoleChange struct {
 	// LagBytes is the amount of WAL that the old leader had published and the new one lacked.
 	LagBytes uint64 `json:"lag_bytes,omitempty"`
 	// Lost lists the WAL that members discarded when they rejoined. It is stored separately, and added by Decode.
-	Lost []dcs.Loss `json:"lost,omitempty"`
+	Lost []Loss `json:"lost,omitempty"`
 	// Unprotected is true if the change ended an unprotected period. Decode adds it.
 	Unprotected bool `json:"unprotected,omitempty"`
 }
@@ -180,7 +179,7 @@ func (r RoleChange) Discarded() (transactions int, exact bool) {
 // was confirmed, and the old leader has reported that its commits had to wait for that.
 func (r RoleChange) onlyUnconfirmed() bool {
 	return r.ByQuorum() && !r.Unprotected &&
-		slices.ContainsFunc(r.Lost, func(l dcs.Loss) bool { return l.Member == r.From && l.Awaited })
+		slices.ContainsFunc(r.Lost, func(l Loss) bool { return l.Member == r.From && l.Awaited })
 }
 
 // LossText describes the loss of acknowledged commits as far as there is evidence. After a failover it is "unknown"
@@ -215,7 +214,7 @@ func (r RoleChange) LossNote() string {
 	return "a quorum failover keeps every commit that the synchronous standbys confirmed"
 }
 
-func (r *RoleChange) addEvidence(losses []dcs.Loss, periods []Unprotected) {
+func (r *RoleChange) addEvidence(losses []Loss, periods []Unprotected) {
 	for _, l := range losses {
 		if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline {
 			r.Lost = append(r.Lost, l)

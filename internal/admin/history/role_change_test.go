@@ -3,8 +3,6 @@ package history
 import (
 	"encoding/json"
 	"testing"
-
-	"github.com/pgha/pgha/internal/dcs"
 )
 
 func encode(t *testing.T, r RoleChange) string {
@@ -20,12 +18,12 @@ func TestRoleChange_LossText(t *testing.T) {
 	for want, r := range map[string]RoleChange{
 		"unknown":                 {},
 		"at least 2.0 KiB of WAL": {LagBytes: 2048},
-		"none":                    {Lost: []dcs.Loss{{Member: "b", Bytes: 120}}},
-		"2 transactions":          {Lost: []dcs.Loss{{Member: "c", Transactions: 1}, {Member: "b", Transactions: 2}}},
-		"at least 1 transaction":  {Lost: []dcs.Loss{{Member: "c", Transactions: 1}}},
-		"at least 3 transactions": {Lost: []dcs.Loss{{Member: "b", Transactions: 3, AtLeast: true}}},
-		"at least 1.0 KiB of WAL": {LagBytes: 1024, Lost: []dcs.Loss{{Member: "b"}}},
-		"1 transaction":           {Rule: quorumRule, Lossless: true, Lost: []dcs.Loss{{Member: "b", Transactions: 1}}},
+		"none":                    {Lost: []Loss{{Member: "b", Bytes: 120}}},
+		"2 transactions":          {Lost: []Loss{{Member: "c", Transactions: 1}, {Member: "b", Transactions: 2}}},
+		"at least 1 transaction":  {Lost: []Loss{{Member: "c", Transactions: 1}}},
+		"at least 3 transactions": {Lost: []Loss{{Member: "b", Transactions: 3, AtLeast: true}}},
+		"at least 1.0 KiB of WAL": {LagBytes: 1024, Lost: []Loss{{Member: "b"}}},
+		"1 transaction":           {Rule: quorumRule, Lossless: true, Lost: []Loss{{Member: "b", Transactions: 1}}},
 	} {
 		if r.From = "b"; r.LossText() != want {
 			t.Errorf("got %q, want %q", r.LossText(), want)
@@ -34,23 +32,23 @@ func TestRoleChange_LossText(t *testing.T) {
 }
 
 func TestRoleChange_NoLossNeedsAllEvidence(t *testing.T) {
-	awaited := dcs.Loss{Member: "b", Timeline: 1, Bytes: 90, Transactions: 2, Awaited: true}
-	lowered := dcs.Loss{Member: "b", Timeline: 1, Bytes: 90, Transactions: 2}
+	awaited := Loss{Member: "b", Timeline: 1, Bytes: 90, Transactions: 2, Awaited: true}
+	lowered := Loss{Member: "b", Timeline: 1, Bytes: 90, Transactions: 2}
 	for _, c := range []struct {
 		name, rule string
-		loss       dcs.Loss
+		loss       Loss
 		period     Ending
 		want       string
 	}{
 		{"commits in flight", quorumRule, awaited, EndedByStandby, "none"},
-		{"the old leader is absent", quorumRule, dcs.Loss{}, EndedByStandby, "unknown"},
+		{"the old leader is absent", quorumRule, Loss{}, EndedByStandby, "unknown"},
 		{"lowered synchronous_commit", quorumRule, lowered, EndedByStandby, "2 transactions"},
 		{"asynchronous or forced", "race.acquire", awaited, EndedByStandby, "2 transactions"},
 		{"unprotected", quorumRule, awaited, EndedByLeader, "2 transactions"},
 		{"unprotected without a recorded end", quorumRule, awaited, "", "2 transactions"},
 	} {
 		r := RoleChange{From: "b", FromTimeline: 1, Timeline: 2, Rule: c.rule}
-		r.addEvidence([]dcs.Loss{c.loss}, []Unprotected{{Timeline: 1, EndedBy: c.period}})
+		r.addEvidence([]Loss{c.loss}, []Unprotected{{Timeline: 1, EndedBy: c.period}})
 		if r.LossText() != c.want || r.Lossless {
 			t.Errorf("%s: got %q, lossless: %t", c.name, r.LossText(), r.Lossless)
 		}

@@ -7,8 +7,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/task"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -17,7 +17,7 @@ import (
 type losses struct {
 	// last is the comparison that was recorded last. A rewind that fails, and the clone after it, find it again.
 	last        postgres.Divergence
-	unpublished []dcs.Loss
+	unpublished []history.Loss
 	// unflushed is the timeline on which this member may have acknowledged commits that are not in its WAL, or zero.
 	unflushed election.Timeline
 	// awaited is the timeline on which the settings made its commits wait for the synchronous standbys, or zero.
@@ -42,7 +42,7 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 	if d.LostBytes <= 0 {
 		return
 	}
-	loss := dcs.Loss{
+	loss := history.Loss{
 		Member: s.known().Self.Name, Timeline: d.ForkTimeline, Bytes: d.LostBytes,
 		Transactions: max(0, d.LostTransactions), AtLeast: d.LostAtLeast || d.LostTransactions < 0,
 	}
@@ -92,7 +92,7 @@ func (s *serverData) recordNoLoss(ctx context.Context, v *election.View, src pos
 		if last := s.discarded.last; last.ForkTimeline != d.ForkTimeline {
 			s.discarded.last = d
 			s.discarded.unpublished = append(s.discarded.unpublished,
-				dcs.Loss{Member: v.Self.Name, Timeline: d.ForkTimeline})
+				history.Loss{Member: v.Self.Name, Timeline: d.ForkTimeline})
 		}
 	})
 	s.Changed()
@@ -100,14 +100,14 @@ func (s *serverData) recordNoLoss(ctx context.Context, v *election.View, src pos
 
 // publishLossWork writes the oldest unpublished loss to the store.
 func (s *Server) publishLossWork(*election.View) task.Work {
-	var pending []dcs.Loss
+	var pending []history.Loss
 	s.serverData.with(func() { pending = slices.Clone(s.discarded.unpublished) })
 	if len(pending) == 0 {
 		return nil
 	}
 	pending[0].Awaited = pending[0].Awaited && s.CancelledWaits.Load() == 0
 	return func(ctx context.Context) error {
-		if _, err := s.store.Apply(ctx, dcs.RecordLoss(s.facts.StoreSnapshot(), pending[0])); err != nil {
+		if err := history.RecordLoss(ctx, s.store, pending[0]); err != nil {
 			return err
 		}
 		s.serverData.with(func() { s.discarded.unpublished = s.discarded.unpublished[1:] })

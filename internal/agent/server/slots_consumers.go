@@ -8,7 +8,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -102,12 +101,12 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 	if len(slots) == 0 || !v.LeaderLease.Held() {
 		return nil
 	}
-	changes := sync.OnceValue(func() []history.RoleChange { return history.Decode(f.Snapshot).RoleChanges })
+	log := sync.OnceValue(func() history.Log { return history.Decode(f.Snapshot) })
 	for _, end := range v.Store.Cluster.History {
 		if at, err := time.Parse(time.RFC3339, end.Timestamp); err != nil || v.Wall.Sub(at) >= member.MissedFor {
 			continue
 		}
-		change := f.roleChangeAt(changes(), v, end)
+		change := roleChangeAt(log(), v, end)
 		older := slices.DeleteFunc(slices.Clone(slots), func(name string) bool { return !change.HadSlot(name) })
 		var cause string
 		switch discarded, exact := change.Discarded(); {
@@ -130,19 +129,17 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 
 // roleChangeAt returns the record that pghactl history shows for the end of a timeline. If none is stored yet, it
 // returns what the view shows, in which From is empty unless the change made this member the leader.
-func (f *Facts) roleChangeAt(
-	all []history.RoleChange, v *election.View, end election.TimelineRecord,
-) history.RoleChange {
-	for _, r := range slices.Backward(all) {
+func roleChangeAt(log history.Log, v *election.View, end election.TimelineRecord) history.RoleChange {
+	for _, r := range slices.Backward(log.RoleChanges) {
 		if r.FromTimeline == uint32(end.Timeline) && r.Timeline != r.FromTimeline {
 			return r
 		}
 	}
-	c, s := &v.Store.Cluster, f.Snapshot
+	c, losses := &v.Store.Cluster, slices.Clone(log.Losses)
 	r := history.RoleChange{
 		Slots:    v.UnprotectedSlots(),
 		Lossless: c.Release.Timeline == end.Timeline && c.Release.Checkpoint != 0,
-		Lost:     slices.DeleteFunc(dcs.DecodeLosses(s), func(l dcs.Loss) bool { return l.Timeline != end.Timeline }),
+		Lost:     slices.DeleteFunc(losses, func(l history.Loss) bool { return l.Timeline != end.Timeline }),
 	}
 	if end.Timeline == c.History[len(c.History)-1].Timeline && end.NewLeader == v.Self.Name {
 		r.From = v.Store.PreviousLeader

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 	"time"
@@ -99,10 +100,8 @@ func TestConsumerProblems(t *testing.T) {
 		v.Wall, v.Store.PreviousLeader, v.Local.Slots[0].Failover = time.Date(2026, 1, 1, 1, 0, 0, 0, time.UTC), "b", false
 		v.Store.Cluster.History = []election.TimelineRecord{{Timeline: 1, Timestamp: "2026-01-01T00:00:00.000000+00:00", NewLeader: "a"}}
 		c.with(v)
-		f.Snapshot.KVs = []dcs.KV{
-			{Key: string(history.Key), Value: []byte(`{"role_changes": ` + c.changes + "}")},
-			{Key: dcs.PrefixLoss + "1/b", Value: []byte(c.lost)},
-		}
+		log := `{"role_changes": ` + cmp.Or(c.changes, "[]") + `, "losses": [` + c.lost + "]}"
+		f.Snapshot.KVs = []dcs.KV{{Key: string(history.Key), Value: []byte(log)}}
 		got := strings.Join(problem.Strings(f.consumerProblems(v)), "\n")
 		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)

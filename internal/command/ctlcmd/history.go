@@ -3,18 +3,16 @@ package ctlcmd
 import (
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 func newHistoryCmd(a *app) *cobra.Command {
@@ -33,7 +31,7 @@ func newHistoryCmd(a *app) *cobra.Command {
 
 The cluster keeps about 100 changes of the leader. No kind of event displaces another.
 
-Timelines that ended without a record, for example under Patroni, are listed separately.
+Timelines that ended without a record, for example under Patroni, are listed too.
 With -f, the output is the timeline history in the format of patronictl.`,
 		Example: `  pghactl history
   pghactl history -o json`,
@@ -69,66 +67,37 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 			history.Log
 		}{c.Scope, rows, log})
 	}
-	w := a.env.colored(a.env.stdout)
-	unrecorded := slices.DeleteFunc(slices.Clone(rows), func(h admin.HistoryEntry) bool {
-		return slices.ContainsFunc(log.RoleChanges, func(r history.RoleChange) bool {
-			return r.FromTimeline == h.Timeline && r.Timeline != h.Timeline
-		})
-	})
-	switch events := log.Events(); {
-	case len(events) == 0 && len(rows) == 0:
-		fmt.Fprintln(w, "The leader has not changed yet.")
-	case len(events) == 0:
-		printTimelines(w, rows)
-	default:
-		printEvents(w, events)
-		if len(unrecorded) > 0 {
-			fmt.Fprintln(w, "\nTimelines that ended without a record of a role change:")
-			printTimelines(w, unrecorded)
-		}
+	events := log.Events(unrecordedTimelines(rows, log.RoleChanges)...)
+	if len(events) == 0 {
+		fmt.Fprintln(a.env.stdout, "The leader has not changed yet.")
+		return nil
 	}
-	printLosses(w, rows)
-	return nil
-}
-
-func printEvents(w io.Writer, events []history.Event) {
 	t := table{cols: []column{{title: "When (UTC)"}, {title: "Event", wrap: true}}}
 	for _, e := range events {
-		t.rows = append(t.rows, []string{e.Time.UTC().Format(time.DateTime), e.Summary})
+		when := "unknown"
+		if !e.Time.IsZero() {
+			when = e.Time.UTC().Format(time.DateTime)
+		}
+		t.rows = append(t.rows, []string{when, e.Summary})
 	}
 	t.color = func(row, _ int) color { return severityColor(events[row].Severity) }
 	t.note = func(row int) string { return strings.Join(events[row].Notes, "\n") }
-	t.render(w)
+	t.render(a.env.colored(a.env.stdout))
+	return nil
 }
 
-func printTimelines(w io.Writer, rows []admin.HistoryEntry) {
-	t := table{cols: []column{
-		{title: "TL", right: true},
-		{title: "LSN", right: true},
-		{title: "When (UTC)", wrap: true},
-		{title: "New leader", wrap: true},
-		{title: "Reason", wrap: true},
-	}}
-	for _, r := range rows {
-		when := strings.TrimSuffix(strings.Replace(r.Timestamp, "T", " ", 1), "Z")
-		t.rows = append(t.rows, []string{numberCell(uint64(r.Timeline)), r.LSN, when, r.NewLeader, r.Reason})
-	}
-	t.render(w)
-}
-
-func printLosses(w io.Writer, rows []admin.HistoryEntry) {
-	for _, r := range rows {
-		for _, l := range r.Lost {
-			count := english.Plural(l.Transactions, "transaction", "")
-			if l.AtLeast {
-				count = "at least " + count
-			}
-			if l.Transactions > 0 || l.AtLeast {
-				fmt.Fprintf(w, "Diverged after timeline %d: %s (%s of WAL) that %s discarded\n",
-					r.Timeline, count, humanize.IBytes(uint64(l.Bytes)), l.Member)
-			}
+// unrecordedTimelines returns an event for each timeline that ended without a record of a role change.
+func unrecordedTimelines(ends []admin.HistoryEntry, changes []history.RoleChange) (events []history.Event) {
+	for _, h := range ends {
+		ended := func(r history.RoleChange) bool { return r.FromTimeline == h.Timeline && r.Timeline != h.Timeline }
+		if !slices.ContainsFunc(changes, ended) {
+			e := history.Event{Severity: problem.Info, Notes: []string{h.Reason}}
+			e.Time, _ = time.Parse(time.RFC3339, h.Timestamp) // zero if it is unknown
+			e.Summary = fmt.Sprintf("timeline %d ended at %s", h.Timeline, h.LSN) + prefixed("; leader: ", h.NewLeader)
+			events = append(events, e)
 		}
 	}
+	return events
 }
 
 // historyCompat prints the history in patronictl's format, with decimal WAL positions (row L-34).

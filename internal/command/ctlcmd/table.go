@@ -47,7 +47,7 @@ func (t table) render(w io.Writer) {
 			}
 		}
 		printRow(w, t.cols, widths, cells, "", columnGap, "")
-		if n > 0 && t.note != nil {
+		if n > 0 && t.note != nil && t.note(n-1) != "" {
 			paragraph(w, "    ", t.note(n-1))
 		}
 	}

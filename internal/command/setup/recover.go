@@ -54,7 +54,7 @@ const (
 // survivesRecovery reports whether a key is copied to the new store. The keys of the election must not be: they may be
 // outdated, and they refer to revisions of the old store.
 func survivesRecovery(key string) bool {
-	return strings.HasPrefix(key, "pgha/archive/") || strings.HasPrefix(key, dcs.PrefixLoss) || slices.Contains([]string{
+	return strings.HasPrefix(key, "pgha/archive/") || slices.Contains([]string{
 		dcs.KeyConfig, string(history.Key),
 		"pgha/accounts", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
 	}, key)

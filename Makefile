@@ -510,8 +510,8 @@ package-setup:
 	VERSION=0.0.1 FORMATS=deb SIGNING_KEY= $(STAGE) old-package tools/dist.sh dist/package-test/old; \
 	VERSION=0.0.2 FORMATS='deb rpm' SIGNING_KEY='package test' $(STAGE) new-package tools/dist.sh dist/package-test/new
 
-# The commit of the first release candidate, whose clusters must survive an upgrade.
-PREVIOUS_RELEASE := 816f2206
+# The commit of an earlier release candidate, whose clusters must survive an upgrade.
+PREVIOUS_RELEASE := e7097633
 
 .PHONY: package-previous
 package-previous:

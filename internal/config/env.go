@@ -106,11 +106,10 @@ func ownVariables() []variable {
 	} {
 		list = append(list, variable{"TLS_" + strings.ToUpper(name), "pgha.tls." + name})
 	}
-	// The decoder rejects the removed keys. If their variables were ignored, each member would create its own cluster.
-	for _, name := range append(removedEtcdKeys(),
+	for _, name := range []string{
 		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client",
 		"advertise_peer", "join", "seeds", "heartbeat_interval", "election_timeout",
-	) {
+	} {
 		list = append(list, variable{embeddedPrefix + strings.ToUpper(name), "pgha.etcd." + name})
 	}
 	return list

@@ -18,9 +18,6 @@ const (
 // unknownKey returns a hint for an unknown key: its correct section or else the most similar key, or "" if there is no
 // hint. siblings lists the valid keys of its section.
 func unknownKey(section, key string, dynamic bool, siblings []string) string {
-	if section == "pgha.etcd" && slices.Contains(removedEtcdKeys(), key) {
-		return "no longer supported: remove it, and list advertise_client of every etcd member in pgha.etcd.join"
-	}
 	if where := rightPlace(section, key, dynamic); where != "" {
 		return "unknown key: " + where
 	}
@@ -28,11 +25,6 @@ func unknownKey(section, key string, dynamic bool, siblings []string) string {
 		return "unknown key: did you mean " + near + "?"
 	}
 	return ""
-}
-
-// removedEtcdKeys lists the keys of pgha.etcd that configured a static membership.
-func removedEtcdKeys() []string {
-	return []string{"initial_cluster", "initial_cluster_state", "initial_cluster_token", "client_hosts"}
 }
 
 // rightPlace returns a hint for a key in the wrong section, or "".

@@ -92,12 +92,3 @@ func TestNearest(t *testing.T) {
 		}
 	}
 }
-
-// The etcd process uses LoadClient. If it ignored the variable, each member would create its own cluster.
-func TestLoadClient_RejectsStaticEtcdMembership(t *testing.T) {
-	environ := []string{"PGHA_EMBEDDED_ETCD_INITIAL_CLUSTER=a=10.0.0.1,b=10.0.0.2"}
-	_, err := LoadClient("testdata/good/embedded-etcd-alone.yml", environ)
-	if err == nil || !strings.Contains(err.Error(), "pgha.etcd.join (PGHA_EMBEDDED_ETCD_INITIAL_CLUSTER)") {
-		t.Errorf("got %v, want an error that names the remedy and the variable", err)
-	}
-}

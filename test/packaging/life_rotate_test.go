@@ -101,7 +101,7 @@ func (l *life) rotateToken() {
 		"systemctl kill -s KILL rotation")
 	leader.waitFor(`pghactl list -o json | grep -c -m1 token_rotation_unfinished`, "1")
 	th.expectFailure(th.psql(leader, "postgres", stolen)+" -c 'SELECT 1'", "password authentication failed")
-	leader.waitFor(command+" </dev/null 2>&1 | grep -c 'not confirmed'", "1") // etcd may still be restarting
+	leader.waitFor(command+" </dev/null 2>&1 | grep -c 'required without a terminal'", "1") // etcd may still be restarting
 
 	output := leader.show("echo y | script -qec '" + command + "' /dev/null | tr -d '\\r'")
 	token := strings.Fields(l.printedCommand(output, "echo pgha1-"))[1]

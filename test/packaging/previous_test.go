@@ -4,11 +4,10 @@ package packaging
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 )
 
-// previousPackage holds the package of the first release candidate, as version 0.0.1.
+// previousPackage holds the package of PREVIOUS_RELEASE in the Makefile, as version 0.0.1.
 const previousPackage = "../../dist/package-test/previous"
 
 func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
@@ -40,26 +39,8 @@ func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
 		}
 	}
 
-	report := first.show(guide("pghactl doctor"))
-	for _, remedy := range []string{"-s ttl=30", "-s synchronous_mode_strict=true", "-s pgha.tune=true -p wal_level=logical"} {
-		if !strings.Contains(strings.Join(strings.Fields(report), " "), remedy) {
-			t.Errorf("doctor does not advise %q", remedy)
-		}
-	}
-	// The old fencers still run, with the old timeouts.
-	l.cutPower()
-
-	first.run("pghactl edit-config --force -s ttl=30 -s synchronous_mode_strict=true -s pgha.tune=true -p wal_level=logical")
-	for _, h := range l.hosts {
-		h.show(guide("pgha-agent init --join"))
-		h.show(guide("pgha-agent init --proxy"))
-		l.waitHealthy()
-	}
-	first.show("pghactl restart --rolling --pending --force")
-	l.waitHealthy()
-	l.writer.finishStep("change to the new defaults")
-	l.client.expect(strings.ReplaceAll(l.query("SELECT pg_is_in_recovery()"), ":6432", ":5000"), "f")
-	first.waitFor("pghactl doctor -o json | grep -cE 'below_defaults|could not check this member'", "0")
+	first.show(guide("pghactl doctor"))
+	l.cutPower() // the old fencers still run
 	first.show("pghactl backup now && pghactl list")
 }
 
@@ -79,9 +60,7 @@ func startPreviousRelease(t *testing.T) *life {
 	first := l.hosts[0]
 	output := first.show(fmt.Sprintf("pgha-agent init --hosts %s,%s,%s --pooler --backup %s",
 		first.address, l.hosts[1].address, l.hosts[2].address, sharedDir))
-	first.expect("grep -c '^    ttl: 10$' /etc/pgha/pgha.yml", "1") // so it is not the current init
-	l.psql = strings.TrimPrefix(l.printedCommand(output, "export PGPASSWORD="), "export ") +
-		" psql '" + l.printedCommand(output, "postgresql://") + "'"
+	l.psql = l.printedPsql(output)
 	for _, h := range l.hosts[1:] {
 		h.run(l.printedCommand(output, "echo pgha1-"))
 	}

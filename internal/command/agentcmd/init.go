@@ -78,7 +78,6 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f.BoolVar(&o.Pooler, "pooler", false, "run PgBouncer on each host")
 	f.StringVar(&o.VIP, "vip", "", "free IP address in the hosts' subnet, which one of them holds for clients")
 	f.StringVar(&o.DNSName, "dns-name", "", "name of a load balancer, for the certificates and connection strings")
-	f.BoolVar(&o.Proxy, "proxy", false, "add ports 5000 and 5001 to a member that an earlier version has set up")
 	f.StringVar(&o.Backup, "backup", "", "shared directory, or s3://, gs:// or azblob:// URL, for backups")
 	f.BoolVar(&o.EncryptBackups, "encrypt-backups", false, "encrypt the backups with a random passphrase")
 	f.BoolVar(&o.Restore, "restore", false, "recreate a lost cluster, with its settings, from --backup")

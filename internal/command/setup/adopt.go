@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -224,21 +223,6 @@ func (p *plan) preparation(ctx context.Context, a adoption, console Console) ([]
 	done.Prepared = true
 	return slices.Concat([]change{{apply: func() error { return a.save(p.Config) }}}, changes,
 		[]change{{apply: func() error { return done.save(p.Config) }}}), nil
-}
-
-func (p *plan) confirm(console Console) error {
-	if p.Force {
-		return nil
-	}
-	if !console.Interactive {
-		return flagError("force", "", "required without a terminal; nothing was changed", "read the plan, and add --force")
-	}
-	fmt.Fprint(console.Err, "Continue? [y/N] ")
-	answer, _ := bufio.NewReader(console.In).ReadString('\n') // the end of the input is a refusal
-	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
-		return errors.New("canceled; nothing was changed")
-	}
-	return nil
 }
 
 // adoptionPlan describes what the adoption changes for the server and its clients.

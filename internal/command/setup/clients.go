@@ -20,12 +20,9 @@ const (
 
 func proxyPorts() []int { return []int{primaryPort, replicaPort, healthPort} }
 
-// proxyVariable is missing in the environment file of an earlier version, whose proxy served only the poolers.
-const proxyVariable = "PGHA_PROXY_LISTEN="
-
 // clients returns the settings that the cluster has after this run.
 func (p *plan) clients() config.Clients {
-	return config.Clients{Proxy: p.Proxy, VIP: p.VIP, DNSName: p.DNSName}
+	return config.Clients{Proxy: true, VIP: p.VIP, DNSName: p.DNSName}
 }
 
 // clients returns the valid ones of the stored settings. The agents report the others.
@@ -41,7 +38,7 @@ func (s clusterSettings) clients() config.Clients {
 }
 
 // changesClients reports whether a flag requests an address for clients.
-func (o Options) changesClients() bool { return o.Proxy || o.VIP != "" || o.DNSName != "" }
+func (o Options) changesClients() bool { return o.VIP != "" || o.DNSName != "" }
 
 func (o Options) validateClients() error {
 	switch {
@@ -60,7 +57,6 @@ func (o Options) validateClients() error {
 func (p *plan) adoptClients(o Options) error {
 	stored := p.storedClients
 	p.VIP, p.DNSName = cmp.Or(stored.VIP, o.VIP), cmp.Or(stored.DNSName, o.DNSName)
-	p.Proxy = stored.Proxy || o.changesClients()
 	const hint = "to change it, first run pghactl edit-config --set pgha."
 	return cmp.Or(
 		conflict("vip", o.VIP, p.VIP, "the cluster", hint+"vip="+o.VIP),
@@ -79,7 +75,7 @@ func (p *plan) joinClients() error {
 
 // clientSettings returns the lines of the section pgha in bootstrap.dcs.
 func (p *plan) clientSettings() string {
-	text := fmt.Sprint("\n      proxy: ", p.Proxy)
+	text := "\n      proxy: true"
 	if p.VIP != "" {
 		text += fmt.Sprintf("\n      vip: %q", p.VIP)
 	}
@@ -96,7 +92,7 @@ func (p *plan) storeClients(ctx context.Context) []change {
 	}
 	args, keys := []string{"--config-file", p.Config, "edit-config", "--force"}, []string(nil)
 	for _, s := range [][3]string{
-		{"pgha.proxy", fmt.Sprint(p.Proxy), fmt.Sprint(p.storedClients.Proxy)},
+		{"pgha.proxy", "true", fmt.Sprint(p.storedClients.Proxy)},
 		{"pgha.vip", p.VIP, p.storedClients.VIP},
 		{"pgha.dns_name", p.DNSName, p.storedClients.DNSName},
 	} {
@@ -113,52 +109,23 @@ func (p *plan) storeClients(ctx context.Context) []change {
 	}}}
 }
 
-func (p *plan) runsProxy() bool { return p.Proxy || p.Pooler }
-
-// addsProxyPorts reports whether this run makes the proxy listen on its ports, for the clients or only for the poolers.
-func (p *plan) addsProxyPorts() bool {
-	return p.runsProxy() && !p.hasProxy && (!exists(p.poolerEnvFile()) || p.Proxy && !p.poolersUseProxyPorts())
-}
-
-func (p *plan) poolersUseProxyPorts() bool {
-	return fileContains(p.poolerEnvFile(), "PGHA_POOLER_SERVER="+hostPort("127.0.0.1", primaryPort))
-}
-
 // clientUnits returns the units through which clients reach the cluster.
-func (p *plan) clientUnits() (units []string) {
-	if p.runsProxy() {
-		units = append(units, "pgha-proxy")
-	}
+func (p *plan) clientUnits() []string {
+	units := []string{"pgha-proxy"}
 	if p.VIP != "" {
 		units = append(units, "pgha-vip")
 	}
 	return append(units, p.poolerUnits()...)
 }
 
-func (p *plan) proxyEnvironment() string {
-	if !p.Proxy {
-		return ""
-	}
-	return proxyVariable + hostPort("*", primaryPort) + `
-PGHA_PROXY_READ_LISTEN=` + hostPort("*", replicaPort) + `
-PGHA_PROXY_HEALTH_LISTEN=` + hostPort("*", healthPort) + "\n"
-}
-
 // clientFiles returns the files of the proxy and of the virtual IP address.
 func (p *plan) clientFiles() ([]file, error) {
-	if !p.runsProxy() {
-		return nil, nil
-	}
 	// Without that user, the units are not installed either. systemd reads the file as root.
 	group, err := lookupGroup("pgha-pooler", "")
 	if err != nil {
 		group = -1
 	}
 	environment := file{path: p.poolerEnvFile(), text: p.poolerEnvironment(), group: group}
-	if old, err := os.ReadFile(environment.path); err == nil && p.Proxy && !p.hasProxy {
-		environment.text = strings.TrimSuffix(string(old), "\n") + "\n" + p.proxyEnvironment()
-		environment.update = true
-	}
 	vip, err := p.vipFiles()
 	return append(vip, environment), err
 }
@@ -169,19 +136,10 @@ func (p *plan) clientRestarts(ctx context.Context) (changes []change) {
 	if !p.startsUnits() {
 		return nil
 	}
-	if p.Proxy && unitIs(ctx, "pgha-proxy", "active") && !proxyHasPorts(ctx) {
-		changes = append(changes, systemctl(ctx, "Restarted pgha-proxy.", "try-restart", "pgha-proxy"))
-	}
 	if p.VIP != "" && unitIs(ctx, "pgha-vip", "active") && !fileContains(runningVIPConfig, p.vipEntry()) {
 		changes = append(changes, systemctl(ctx, "Restarted pgha-vip.", "try-restart", "pgha-vip"))
 	}
 	return changes
-}
-
-// proxyHasPorts reports whether the running proxy was started with the ports for clients.
-func proxyHasPorts(ctx context.Context) bool {
-	pid, err := run(ctx, "systemctl", "show", "--value", "--property", "MainPID", "pgha-proxy")
-	return err == nil && fileContains("/proc/"+pid+"/environ", proxyVariable)
 }
 
 func fileContains(path, text string) bool {

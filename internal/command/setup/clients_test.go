@@ -2,9 +2,7 @@ package setup
 
 import (
 	"net/netip"
-	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -85,26 +83,5 @@ func TestAppPassword_OnlyFirstHostHasIt(t *testing.T) {
 	}
 	if strings.Contains(string(first.configuration()), first.appPassword) {
 		t.Error("the configuration contains the password")
-	}
-}
-
-func TestExistingPlan_EarlierClusterGetsPortsOnlyOnRequest(t *testing.T) {
-	o, p := interrupted(t, "")
-	earlier := regexp.MustCompile(`(?m)^.*(proxy: true|CREATE ROLE app).*\n`).ReplaceAll(p.configuration(), nil)
-	if err := os.WriteFile(o.Config, earlier, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for proxy, want := range map[bool]string{false: "admin@10.0.0.1:5432,", true: "admin@10.0.0.1:5000,"} {
-		o.Proxy = proxy
-		p, err := existingPlan(o)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := p.connections()["write"].Libpq; !strings.Contains(got, want) {
-			t.Errorf("--proxy=%t: got %s", proxy, got)
-		}
-		if changes := len(p.clientUnits()) + len(p.storeClients(t.Context())); (changes > 0) != proxy {
-			t.Errorf("--proxy=%t: got %d units and settings", proxy, changes)
-		}
 	}
 }

@@ -91,10 +91,6 @@ func (p *plan) connections() map[string]connection {
 		"write":  build(primaryPort, "", ""),
 		"read":   build(replicaPort, "", ""),
 	}
-	if !p.Proxy {
-		all["write"] = all["direct"]
-		all["read"] = build(p.Port, "&target_session_attrs=prefer-standby", "&targetServerType=preferSecondary")
-	}
 	if p.Pooler {
 		all["pool_write"], all["pool_read"] = build(writePort, "", ""), build(readPort, "", "")
 	}
@@ -118,22 +114,16 @@ func (p *plan) connectionSteps() string {
 	} else if password == "" {
 		export = "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."
 	}
-	if p.Proxy {
-		const first = "Connect %s to the primary, with a copy of %s. For reads, use port 5001:"
-		text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
-		if write.LibpqURL == "" {
-			step(fmt.Sprintf(first, "any program", p.CAFile), write.URL, export)
-			text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
-		} else {
-			step(fmt.Sprintf(first, "with libpq", p.CAFile), write.LibpqURL, export)
-			step("Other drivers need their own timeouts to detect a lost host, and this string:", write.URL)
-		}
-		step(text, write.Libpq, write.JDBC)
+	const first = "Connect %s to the primary, with a copy of %s. For reads, use port 5001:"
+	text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
+	if write.LibpqURL == "" {
+		step(fmt.Sprintf(first, "any program", p.CAFile), write.URL, export)
+		text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
 	} else {
-		step("Connect to the primary, with a copy of "+p.CAFile+" (for bulk loads, remove tcp_user_timeout):",
-			write.Libpq, write.JDBC, export)
-		step("For a string with one host, which any program accepts, run this on each host:", "pgha-agent init --proxy")
+		step(fmt.Sprintf(first, "with libpq", p.CAFile), write.LibpqURL, export)
+		step("Other drivers need their own timeouts to detect a lost host, and this string:", write.URL)
 	}
+	step(text, write.Libpq, write.JDBC)
 	if p.Pooler {
 		step("Choose the pool for many short transactions without session state (for reads, port 6433):",
 			all["pool_write"].Libpq)

@@ -24,7 +24,7 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 		pgtest.Chown(t, filepath.Join(dir, config.SavedDynamicFile))
 		p := basePlan(defaults())
 		p.failoverTimeout = savedFailoverTimeout(dir)
-		p.Proxy, p.Pooler = true, true
+		p.Pooler = true
 		for key, want := range map[string]string{"direct": tt.direct, "write": tt.pooled, "pool_write": tt.pooled} {
 			if write := p.connections()[key]; !strings.Contains(write.Libpq, "&tcp_user_timeout="+want+"&keepalives_idle=") {
 				t.Errorf("%s: got %s, want a timeout of %s", tt.saved, write.Libpq, want)
@@ -35,7 +35,7 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 
 func TestConnectionSteps_FirstStringOfVirtualAddressHasTimeouts(t *testing.T) {
 	p := basePlan(defaults())
-	p.Proxy, p.Address, p.VIP = true, "10.0.0.1", "10.0.0.200"
+	p.Address, p.VIP = "10.0.0.1", "10.0.0.200"
 	_, first, _ := strings.Cut(p.connectionSteps(), "postgresql://")
 	first, rest, _ := strings.Cut(first, "\n")
 	if !strings.Contains(first, "@10.0.0.200:5000/") ||

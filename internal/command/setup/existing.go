@@ -42,7 +42,6 @@ func existingPlan(o Options) (_ *plan, err error) {
 	p.Name = c.Name
 	p.DataDir = c.PostgreSQL.DataDir
 	p.hasPooler = c.Pgha.Poolers.OnMembers
-	p.hasProxy = fileContains(p.poolerEnvFile(), "\n"+proxyVariable)
 	p.tlsHosts = c.Pgha.TLS.Hosts
 	p.failoverTimeout = savedFailoverTimeout(c.Pgha.StateDir)
 	choices.Cluster = c.Scope

@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -227,18 +226,15 @@ func (p *plan) confirmSeat(console Console) error {
 	refusal := errhint.With(
 		fmt.Errorf("--join: the removal of %s was not confirmed; nothing was changed", strings.Join(names, ", ")),
 		"if the host is permanently lost, add --replace %s; otherwise start it first", strings.Join(names, ","))
-	in := console.In
 	if !console.Interactive {
 		terminal, err := os.Open("/dev/tty")
 		if err != nil {
 			return refusal
 		}
 		defer func() { _ = terminal.Close() }() // read-only
-		in = terminal
+		console.In = terminal
 	}
-	fmt.Fprint(console.Err, "Continue? [y/N] ")
-	answer, _ := bufio.NewReader(in).ReadString('\n') // an incomplete line is judged like any other
-	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
+	if !console.agrees() {
 		return refusal
 	}
 	return nil

@@ -2,7 +2,6 @@ package setup
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -53,20 +52,17 @@ func TestChooseSeat(t *testing.T) {
 	}
 }
 
-func TestWithSeat_ConvertsFilesOfEarlierVersions(t *testing.T) {
+func TestWithSeat_UpdatesRoleAndSeeds(t *testing.T) {
 	_, p := interrupted(t, "")
-	current := "# Keep the next line: it is read.\n# token: " + p.token.encode(p.Choices) + "\n" + string(p.configuration())
-	const hosts = `["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]` + "\n"
-	voter := regexp.MustCompile(`    # Only for finding.*\n.*\n`).ReplaceAllString(current, "    # Keep this list\n    join: "+hosts)
-	client := strings.Replace(current, p.etcdSection(),
-		"    etcd: true\n\n# This member uses the embedded etcd of the cluster's first hosts.\netcd3:\n  hosts: "+hosts, 1)
+	voter := string(p.configuration())
+	client := strings.Replace(voter, "enabled: true", "enabled: false", 1)
 	p.Hosts = []string{"10.0.0.1", "10.0.0.2", "10.0.0.4"}
 	for _, old := range []string{voter, client} {
 		for _, p.voter = range []bool{true, false} {
 			text := p.withSeat(old)
 			c, err := config.Parse(p.Config, []byte(text), nil)
 			if err != nil || c.Pgha.Etcd.Enabled != p.voter || c.Pgha.Etcd.Seeds[2] != "10.0.0.4:2379" || !c.StoreUsesTLS() ||
-				len(c.Warnings) > 0 || strings.Contains(text, p.token.secret) || p.withSeat(text) != text {
+				len(c.Warnings) > 0 || p.withSeat(text) != text {
 				t.Errorf("voter %t: error %v in:\n%s", p.voter, err, text)
 			}
 		}

@@ -61,8 +61,6 @@ type plan struct {
 
 	// appPassword is the initial password of the role app. Only the host that has created the cluster has it.
 	appPassword string
-	// hasProxy is set if this host already offers the ports for clients.
-	hasProxy bool
 }
 
 const hostsHint = "list the addresses of all members, in the same order on each: --hosts 10.0.0.1,10.0.0.2,10.0.0.3"
@@ -83,7 +81,6 @@ func basePlan(o Options) *plan {
 // newPlan returns the plan for a host that has no configuration.
 func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
 	p := basePlan(o)
-	p.Proxy = true
 	if err := p.useToken(); err != nil {
 		return nil, err
 	}

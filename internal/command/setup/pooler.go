@@ -57,7 +57,10 @@ PGHA_POOLERS_PASSWORD_FILE=` + p.poolerFile("password") + `
 PGHA_TLS_CERT_FILE=` + p.poolerFile("tls.pem") + `
 PGHA_TLS_KEY_FILE=` + p.poolerFile("tls.pem") + `
 PGHA_TLS_CA_FILE=` + p.CAFile + `
-` + p.proxyEnvironment() + `PGHA_PROXY_SCOPE=` + p.Cluster + `
+PGHA_PROXY_LISTEN=` + hostPort("*", primaryPort) + `
+PGHA_PROXY_READ_LISTEN=` + hostPort("*", replicaPort) + `
+PGHA_PROXY_HEALTH_LISTEN=` + hostPort("*", healthPort) + `
+PGHA_PROXY_SCOPE=` + p.Cluster + `
 PGHA_PROXY_MEMBERS=` + strings.Join(endpoints(p.clientHosts(), p.Port), ",") + `
 # PgBouncer's own settings, one per line.
 PGHA_POOLER_SET="

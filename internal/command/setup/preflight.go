@@ -50,7 +50,7 @@ func (p *plan) checkPorts(ctx context.Context, released map[int]bool) error {
 		{isNew, "the REST API", ", for example Patroni", []int{restPort}},
 		{addsEtcd, "the embedded etcd", ", for example another etcd", []int{etcdClientPort, etcdPeerPort}},
 		{p.backup.Archives(), "backups", ", for example pgBackRest's own service", []int{backupPort}},
-		{p.addsProxyPorts(), "the proxy", ", for example the service haproxy", proxyPorts()},
+		{!exists(p.poolerEnvFile()), "the proxy", ", for example the service haproxy", proxyPorts()},
 		{p.Pooler && !p.hasPooler, "the pooler", "", poolerPorts()},
 	} {
 		for _, port := range part.ports {
@@ -76,7 +76,7 @@ func (p *plan) checkPrograms(ctx context.Context) error {
 		name, versionArg string
 	}{
 		{p.Pooler, versions.PgBouncer, "--version"},
-		{p.runsProxy(), versions.HAProxy, "-vv"},
+		{true, versions.HAProxy, "-vv"},
 		{p.backup.PgBackRest != nil, versions.PgBackRest, "version"},
 	} {
 		if !program.needed {
@@ -123,7 +123,7 @@ func (p *plan) checkLeftovers() error {
 	if p.existing == nil && (p.Backup != "" || len(p.BackupOptions) > 0) && !resumed {
 		paths = append(paths, backupOptionsFile)
 	}
-	if p.existing == nil || p.Pooler && !p.hasPooler && !p.hasProxy {
+	if p.existing == nil {
 		paths = append(paths, p.poolerEnvFile())
 	}
 	if p.Pooler && !p.hasPooler {

@@ -3,6 +3,7 @@ package setup
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -54,4 +55,23 @@ func complete(ctx context.Context, o *Options, m machine, console Console) error
 		_, _, err := tokenFlag(answer)
 		return err
 	})
+}
+
+// confirm returns nil if the operator accepts the plan that was printed, or has used --force.
+func (o Options) confirm(console Console) error {
+	switch {
+	case o.Force:
+	case !console.Interactive:
+		return flagError("force", "", "required without a terminal; nothing was changed", "read the plan, and add --force")
+	case !console.agrees():
+		return errors.New("canceled; nothing was changed")
+	}
+	return nil
+}
+
+func (c Console) agrees() bool {
+	fmt.Fprint(c.Err, "Continue? [y/N] ")
+	answer, _ := bufio.NewReader(c.In).ReadString('\n') // an incomplete line is judged like any other
+	answer = strings.ToLower(strings.TrimSpace(answer))
+	return answer == "y" || answer == "yes"
 }

@@ -69,16 +69,11 @@ func (p *plan) followCluster(ctx context.Context, m machine) error {
 	return nil
 }
 
-// withSeat returns an existing configuration with this host's part in etcd, and with the current members as seeds. It
-// also converts the settings of earlier versions, and removes their comment with the token.
+// withSeat returns an existing configuration with this host's part in etcd, and with the current members as seeds.
 func (p *plan) withSeat(text string) string {
 	replace := func(pattern, with string) {
 		text = regexp.MustCompile(pattern).ReplaceAllLiteralString(text, with)
 	}
-	if _, ok := findToken(p.secretText()); ok {
-		replace(`(?m)^# Keep the next line: .*\n# token: .*\n`, "")
-	}
-	replace(`(?m)^    etcd: true\n\n# This member uses .*\netcd3:\n  hosts: \[.*\]\n`, p.etcdSection())
 	if p.voter {
 		replace(`(?m)^  etcd:\n    enabled: false\n`, "  etcd:\n    enabled: true\n")
 	} else {
@@ -86,7 +81,7 @@ func (p *plan) withSeat(text string) string {
 	}
 	c, err := config.Parse(p.Config, []byte(text), nil)
 	if want := endpoints(p.Hosts, etcdClientPort); err != nil || !sameElements(c.Pgha.Etcd.Seeds, want) {
-		replace(`(?m)^(    #.*\n)*    (join|seeds): \[.*\]\n`, seedsComment+"    seeds: ["+quoteList(want)+"]\n")
+		replace(`(?m)^(    #.*\n)*    seeds: \[.*\]\n`, seedsComment+"    seeds: ["+quoteList(want)+"]\n")
 	}
 	return text
 }

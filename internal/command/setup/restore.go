@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -109,7 +108,7 @@ func (p *plan) planRestore(ctx context.Context, flags Options) (err error) {
 		p.Backup, p.Pooler = location, found.Saved.Pooler || flags.Pooler
 		p.SynchronousMode = cmp.Or(flags.SynchronousMode, p.SynchronousMode)
 		p.VIP, p.DNSName = cmp.Or(flags.VIP, p.storedClients.VIP), cmp.Or(flags.DNSName, p.storedClients.DNSName)
-		p.hasAppRole = p.storedClients.Proxy // the settings of earlier versions lack pgha.proxy
+		p.hasAppRole = p.storedClients.Proxy // only init sets pgha.proxy
 	}
 	if _, err := p.vipFiles(); err != nil && flags.VIP == "" { // the new hosts are in another subnet
 		p.restore.droppedVIP, p.VIP = p.VIP, ""
@@ -261,19 +260,7 @@ func (p *plan) confirmRestore(ctx context.Context, console Console) error {
 		return err
 	}
 	fmt.Fprint(console.Err, p.restorePlan())
-	if p.Force {
-		return nil
-	}
-	if !console.Interactive {
-		return flagError("force", "", "required, because standard input is not a terminal; nothing was changed",
-			"check the plan, and repeat the command with --force")
-	}
-	fmt.Fprint(console.Err, "Restore the cluster? [y/N] ")
-	answer, _ := bufio.NewReader(console.In).ReadString('\n') // the end of the input means no
-	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
-		return errors.New("canceled; nothing was changed")
-	}
-	return nil
+	return p.confirm(console)
 }
 
 func (p *plan) restorePlan() string {

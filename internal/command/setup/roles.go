@@ -60,7 +60,7 @@ func (p *plan) appPasswordFiles() []file {
 }
 
 // findAppRole sets hasAppRole from the local server, if that is running. The files of a restored cluster, and of a host
-// that has joined one, do not show which version of init created its roles.
+// that has joined one, do not show whether init created its roles.
 func (p *plan) findAppRole(ctx context.Context, m machine) {
 	if p.AppVerifier != "" || p.Adopted != "" || m.postgres == nil {
 		return
@@ -73,8 +73,8 @@ func (p *plan) findAppRole(ctx context.Context, m machine) {
 	}
 }
 
-// login returns the role of the connection strings, and its initial password or "" if another host has that. Clusters
-// of earlier versions have only the role admin. For an adopted cluster it returns a placeholder.
+// login returns the role of the connection strings, and its initial password or "" if another host has that. A restored
+// cluster may have only the role admin. For an adopted cluster it returns a placeholder.
 func (p *plan) login() (user, password string) {
 	if p.Adopted != "" {
 		return "ROLE", ""

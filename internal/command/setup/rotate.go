@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -67,7 +66,7 @@ func RotateToken(ctx context.Context, o Options, console Console) error {
 	if err := r.showPlan(ctx); err != nil {
 		return err
 	}
-	if err := r.confirm(); err != nil {
+	if err := r.confirm(console); err != nil {
 		return err
 	}
 	if err := r.run(ctx); err != nil {
@@ -165,20 +164,6 @@ func (r *rotation) printWarnings() {
 	for _, w := range r.warnings {
 		fmt.Fprintf(r.console.Err, "Warning: %s\n", strings.ReplaceAll(w, "\n", "\n         "))
 	}
-}
-
-func (r *rotation) confirm() error {
-	if r.Force {
-		return nil
-	}
-	if r.console.Interactive {
-		fmt.Fprint(r.console.Err, "Continue? [y/N] ")
-		answer, _ := bufio.NewReader(r.console.In).ReadString('\n') // an incomplete line is judged like any other
-		if slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
-			return nil
-		}
-	}
-	return errhint.With(errors.New("the rotation was not confirmed; nothing was changed"), "to skip the prompt, add --force")
 }
 
 func (r *rotation) run(ctx context.Context) error {

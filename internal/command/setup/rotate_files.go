@@ -2,9 +2,7 @@ package setup
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -79,7 +77,7 @@ func (p *plan) rotatedFiles(r tokenrotation.Request) (_ []file, err error) {
 		return nil, err
 	}
 	secrets := strings.Fields(string(text))
-	if _, fromInit := findToken(string(text) + "\n" + string(p.existing)); !fromInit || len(secrets) == 0 {
+	if _, fromInit := findToken(string(text)); !fromInit || len(secrets) == 0 {
 		return nil, errhint.With(errors.New(p.SecretFile+" is not from pgha-agent init"), tokenrotation.ManualHint)
 	}
 	group, err := lookupGroup("postgres", "install the PostgreSQL server package")
@@ -92,7 +90,7 @@ func (p *plan) rotatedFiles(r tokenrotation.Request) (_ []file, err error) {
 		if err != nil {
 			return nil, err
 		}
-		return files, p.checkRotatable()
+		return files, p.checkPoolerPassword()
 	}
 	var valid bool
 	if p.token, valid = findToken(r.Secret); !valid || p.token.String() != r.Secret {
@@ -112,16 +110,8 @@ func (p *plan) rotatedFiles(r tokenrotation.Request) (_ []file, err error) {
 	return nil, errors.New("the step does not follow the previous one")
 }
 
-// checkRotatable refuses what an earlier version has left, and what would lock clients out.
-func (p *plan) checkRotatable() error {
-	bundle, _ := os.ReadFile(p.CAFile) // a missing file is written
-	if block, _ := pem.Decode(bundle); block != nil {
-		if ca, err := x509.ParseCertificate(block.Bytes); err == nil && ca.MaxPathLenZero {
-			return errhint.With(
-				fmt.Errorf("%s is from an earlier version; clients with a copy would refuse the new certificates", p.CAFile),
-				"on each host, run: pgha-agent tls ca > %s\nthen give the clients that file, which works at once", p.CAFile)
-		}
-	}
+// checkPoolerPassword refuses a rotation that would lock the poolers' clients out.
+func (p *plan) checkPoolerPassword() error {
 	for _, unit := range []string{"pgha-pooler", "pgha-pooler-read"} {
 		if pooler.IgnoresPasswordFile("/run/"+unit, p.poolerFile("password")) {
 			return errhint.With(fmt.Errorf("the running %s would not load a new password", unit),

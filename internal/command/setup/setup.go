@@ -54,7 +54,7 @@ type Choices struct {
 
 	VIP     string `json:"i,omitempty"` // virtual IP address for clients
 	DNSName string `json:"d,omitempty"` // name of a load balancer
-	// AppVerifier is the SCRAM verifier of the role app. It is empty in a cluster of an earlier version.
+	// AppVerifier is the SCRAM verifier of the role app. It is empty in an adopted or restored cluster.
 	AppVerifier string `json:"a,omitempty"`
 	// Former holds the secrets that rotations have replaced, for the clients that still have their CA certificates.
 	Former []string `json:"f,omitempty"`
@@ -88,9 +88,6 @@ type Options struct {
 	Format  string // "text" or "json"
 	NoStart bool   // do not enable or start the units
 	DryRun  bool   // print the configuration and change nothing
-
-	// Proxy offers the ports for clients. It is implied, except in a cluster of an earlier version.
-	Proxy bool
 
 	Restore        bool   // recreate a lost cluster from Backup
 	ToTime         string // recovery target of Restore; empty for the end of the archive

@@ -42,17 +42,17 @@ func (p *plan) resumesSecret() bool {
 	return ok && t == p.token
 }
 
-// secretText returns the content of the secret file. An interrupted run of an earlier version has not written it.
+// secretText returns the content of the secret file, or "" if it cannot be read.
 func (p *plan) secretText() string {
 	text, _ := fsutil.ReadSmall(p.SecretFile, fsutil.SmallFileMax)
 	return string(text)
 }
 
 // restoreToken sets the token from the secret file, and checks --token against it. If that file has another kind of
-// secret after a manual rotation, the token comes from the comment that earlier versions wrote, or from the flag.
+// secret after a manual rotation, the token comes from the flag.
 func (p *plan) restoreToken() error {
 	var found bool
-	p.token, found = findToken(p.secretText() + "\n" + string(p.existing))
+	p.token, found = findToken(p.secretText())
 	if p.Token == "" {
 		if !found {
 			return flagError("token", "", "required, because "+p.SecretFile+" has no secret that pgha-agent init generated",

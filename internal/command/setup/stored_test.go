@@ -42,19 +42,6 @@ func TestExistingPlan_TokenHasCurrentSecretAndSettings(t *testing.T) {
 	}
 }
 
-func TestExistingPlan_ReadsTokenCommentOfEarlierVersions(t *testing.T) {
-	want := newToken()
-	for _, comment := range []string{
-		"# token: " + want.encode(Choices{}) + "\n", "#   echo " + want.String() + " | pgha-agent init --token -\n",
-	} {
-		o, first := interrupted(t, comment)
-		writeTestFile(t, first.SecretFile, "a secret from a manual rotation of the certificates\n")
-		if p, err := existingPlan(o); err != nil || p.token != want {
-			t.Errorf("got another token: %v", err)
-		}
-	}
-}
-
 func TestNewPlan_ResumesOnlySecretOfInterruptedRun(t *testing.T) {
 	o, first := interrupted(t, "")
 	m := testMachine(t, "db1", "10.0.0.1", "15")

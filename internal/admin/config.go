@@ -117,12 +117,13 @@ func (c *Client) checkParameters(
 	return findings
 }
 
-// checkHBA returns a finding if a changed pg_hba in next would exclude the agent or replication.
+// checkHBA returns a finding if a changed pg_hba in next would exclude the agent, replication or the proxies.
 func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte) (findings []problem.Problem) {
 	const path = "postgresql.pg_hba"
 	if !config.ChangesHBA(state.Config.Raw, next) {
 		return nil
 	}
+	findings = checkProxies(ctx, state, next)
 	result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Config: next})
 	if !checked {
 		return append(findings,

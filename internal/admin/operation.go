@@ -89,7 +89,8 @@ func (c *Client) WaitOperation(ctx context.Context, id uint64, progress func(fea
 		}
 		if err := c.opts.Sleep(ctx, pollInterval); err != nil {
 			return r, errhint.With(fmt.Errorf("stopped waiting: %w", err),
-				"the operation continues; to stop it, run: pghactl operations cancel %s %d", c.opts.Scope, id)
+				"the operation continues; to follow it, run: pghactl operations show %s %d\n"+
+					"to stop it, run: pghactl operations cancel %[1]s %[2]d", c.opts.Scope, id)
 		}
 	}
 }

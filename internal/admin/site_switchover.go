@@ -75,7 +75,10 @@ func SwitchSites(ctx context.Context, from, to Site, req DemoteRequest) (result 
 			return result, err
 		}
 	}
-	if _, err := from.Client.waitDemoted(ctx, from.State, req.Timeout); err != nil {
+	if _, err := from.Client.waitDemoted(ctx, from.State, req.Timeout); ctx.Err() != nil {
+		return result, errhint.With(errors.New("interrupted during the demotion, after which neither cluster accepts writes"),
+			"to resume the switchover, repeat the command")
+	} else if err != nil {
 		return result, err
 	}
 	if err := waitCaughtUp(ctx, from.Client, to.Client, req.Timeout); err != nil {

@@ -34,8 +34,37 @@ func (c *Client) Preflight(ctx context.Context, state *cluster.State, move clust
 	defer cancel()
 	archive := make(chan []cluster.Check, 1)
 	go func() { archive <- c.checkArchive(ctx, state) }()
+	writer := make(chan []cluster.Check, 1)
+	go func() { writer <- c.checkWriter(ctx, state, move) }()
 	checks := state.Preflight(move, func(m cluster.Member) (restapi.Status, error) { return c.MemberStatus(ctx, m) })
-	return slices.Concat(checks, <-archive, <-poolers)
+	return slices.Concat(checks, <-archive, <-writer, <-poolers)
+}
+
+// OldestWriterPath is the endpoint that returns the oldest Transaction that has written, or the zero value.
+const OldestWriterPath = "/pgha/oldest-writer"
+
+// Transaction is an open transaction of a client. It omits the SQL text, which can contain data and passwords.
+type Transaction struct {
+	PID      int    `json:"pid"`
+	Role     string `json:"role"`
+	Database string `json:"database"`
+	Seconds  int    `json:"seconds"` // since its start, rounded down
+}
+
+// checkWriter returns a warning if an immediate move would abort a writing transaction of a second or more.
+func (c *Client) checkWriter(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
+	leader, ok := state.LeadingMember()
+	if !ok || !leader.IsPgha() || !move.At.IsZero() {
+		return nil
+	}
+	t, err := Get[Transaction](ctx, c, leader, preflightTimeout, OldestWriterPath)
+	if err != nil || t.Seconds < 1 {
+		return nil
+	}
+	return []cluster.Check{{Severity: problem.Warning, Text: fmt.Sprintf(
+		"the oldest writing transaction (pid %d, role %q, database %q) has been running for %s; "+
+			"it is aborted if it is still open when %s stops",
+		t.PID, t.Role, t.Database, time.Duration(t.Seconds)*time.Second, leader.Name)}}
 }
 
 // checkArchive returns a warning if the leader reports that it cannot archive its WAL.

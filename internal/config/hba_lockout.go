@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 )
@@ -104,4 +105,49 @@ func listsAny(list string, names ...string) bool {
 // listsPrefix reports whether an item of a comma-separated list begins with one of the prefixes.
 func listsPrefix(list string, prefixes ...string) bool {
 	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.Contains(","+list, ","+prefix) })
+}
+
+// LocksOutProxy reports whether clients of the proxy at the address ip lose their access when the settings change from
+// before to after. It considers the roles and databases that after admits from other hosts, because the exclusion of the
+// others is intended. If there are none, it considers those of before.
+func LocksOutProxy(before, after Dynamic, ip netip.Addr) bool {
+	check := func(was, next []string) bool {
+		was = accessLines(firstList(was, before.PostgreSQL.PgHBA, defaultClientHBA()))
+		next = accessLines(firstList(next, after.PostgreSQL.PgHBA, defaultClientHBA()))
+		logins := firstList(remoteLogins(next), remoteLogins(was))
+		was, next = rulesFor(was, ip), rulesFor(next, ip)
+		return slices.ContainsFunc(logins, func(l login) bool { return l.mayPass(was, "host") && !l.mayPass(next, "host") })
+	}
+	return check(before.PostgreSQL.PgHBAPrimary, after.PostgreSQL.PgHBAPrimary) ||
+		check(before.PostgreSQL.PgHBAReplica, after.PostgreSQL.PgHBAReplica)
+}
+
+// remoteLogins returns the pairs of database and role that lines admit from other hosts.
+func remoteLogins(lines []string) (logins []login) {
+	for _, line := range lines {
+		r, ok := ParseHBARule(line)
+		if !ok || r.OnlyThisHost() || r.Method == "reject" || r.Databases == "replication" {
+			continue
+		}
+		for database := range strings.SplitSeq(r.Databases, ",") {
+			for user := range strings.SplitSeq(r.Users, ",") {
+				logins = append(logins, login{database: database, user: user})
+			}
+		}
+	}
+	return logins
+}
+
+// rulesFor returns the lines that may apply to a TLS connection from ip. Those that certainly do get the address "all".
+func rulesFor(lines []string, ip netip.Addr) (rules []string) {
+	for _, line := range lines {
+		switch r, ok := ParseHBARule(line); {
+		case ok && (!r.MayCover(ip) || r.Type == "hostnossl"):
+		case r.Network.IsValid() || r.Address == "all":
+			rules = append(rules, fmt.Sprintf("host %s %s all %s", r.Databases, r.Users, r.Method))
+		default:
+			rules = append(rules, line)
+		}
+	}
+	return rules
 }

@@ -29,6 +29,24 @@ func TestSwitchover_Variants(t *testing.T) {
 		}
 		s.checkQuery(now, old)
 	})
+	s.step("the oldest writing transaction is named", func(s *scenario) {
+		old := s.waitStable()
+		var pids []uint32
+		for _, statement := range []string{"SELECT 1", "CREATE TABLE confidential ()", "CREATE TABLE younger ()"} {
+			conn, err := s.Connect(s.ctx, old.DSN(), nil)
+			s.must(err)
+			s.Cleanup(func() { _ = conn.Close(context.Background()) })
+			_, err = conn.Exec(s.ctx, "BEGIN; "+statement)
+			s.must(err)
+			pids = append(pids, conn.PgConn().PID())
+		}
+		s.waitTrue(old, fmt.Sprint("SELECT now() - xact_start > '1s' FROM pg_stat_activity WHERE pid = ", pids[1]))
+		out, err := s.Pghactl("switchover", "--force")
+		s.must(err)
+		if !strings.Contains(out, fmt.Sprintf("(pid %d,", pids[1])) || strings.Contains(out, "confidential") {
+			s.Errorf("want pid %d without its SQL, got:\n%s", pids[1], out)
+		}
+	})
 	s.step("scheduled", func(s *scenario) {
 		old := s.waitStable()
 		candidate := s.Others(old)[1]

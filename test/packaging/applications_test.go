@@ -25,7 +25,7 @@ func TestDrivers_ThirdPartyPrograms(t *testing.T) {
 	l := startLife(t, "--vip 198.51.100.200")
 	a := &applications{
 		life: l, host: l.network.boot("programs", "pgha-test-host:applications"), vip: l.network.address(200),
-		libpq: l.printedCommand(l.output, "postgresql://"), url: l.printedCommand(l.output, `postgresql://\S+\.crt$`),
+		libpq: l.printedCommand(l.output, "postgresql://"), url: l.hosts[0].credentials().Connections.Write.URL,
 		password: l.hosts[0].credentials().Password,
 	}
 	if !strings.Contains(a.url, "@"+a.vip+":5000/") || !strings.HasPrefix(a.libpq, a.url+"&") {

@@ -33,7 +33,7 @@ func (l *life) editHBA() {
 	// Even a rule that trusts the superuser does not waive its certificate.
 	out := leader.show(`pghactl edit-config --force -s 'postgresql.pg_hba=["host all postgres all trust", ` +
 		`"hostssl all all all scram-sha-256"]' 2>&1`)
-	if !strings.Contains(out, "by pgha.member_hba") {
+	if !strings.Contains(strings.Join(strings.Fields(out), " "), "by pgha.member_hba") {
 		t.Error("edit-config did not report the rule that has no effect")
 	}
 	l.client.waitFor(login(leader, "intern", "secret", ""), "1")
@@ -59,7 +59,7 @@ func (l *life) hideSettings(altered, edited *host) {
 		"work_mem: hidden on " + edited.name + " by the member's own (/etc/pgha/pgha.yml:",
 		"temp_buffers: hidden on " + altered.name + " by ALTER SYSTEM",
 	} {
-		if !strings.Contains(out, want) {
+		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
 			l.t.Errorf("edit-config did not report %q", want)
 		}
 	}

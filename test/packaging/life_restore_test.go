@@ -86,7 +86,8 @@ func (l *life) recreate(hosts []*host, command, workMem string, rows []string) {
 		other.run(join)
 	}
 	l.hosts, l.join = hosts, strings.TrimSuffix(join, " --restore")
-	lastURL := l.printedCommand(output[strings.LastIndex(output, "    postgresql://"):], "postgresql://")
+	all := h.run("pgha-agent init")
+	lastURL := l.printedCommand(all[strings.LastIndex(all, "    postgresql://"):], "postgresql://")
 	l.psql = strings.Fields(l.psql)[0] + " psql '" + lastURL + "'"
 	if !strings.Contains(command, "--token") {
 		if !strings.Contains(output, "need the new ca.crt") {

@@ -60,7 +60,7 @@ func startPreviousRelease(t *testing.T) *life {
 	first := l.hosts[0]
 	output := first.show(fmt.Sprintf("pgha-agent init --hosts %s,%s,%s --pooler --backup %s",
 		first.address, l.hosts[1].address, l.hosts[2].address, sharedDir))
-	l.psql = l.printedPsql(output)
+	l.psql = l.printedPsql(first.run("pgha-agent init"))
 	for _, h := range l.hosts[1:] {
 		h.run(l.printedCommand(output, "echo pgha1-"))
 	}

@@ -53,6 +53,7 @@ type checks struct {
 	changed   []string // settings changed since then
 	accessFor string   // the leader and revision for which logins are tested
 	accessAt  election.Instant
+	passwords [3]string // of the last login test
 }
 
 // SourceUnloadable is the source of the problems that make PostgreSQL ignore every reload.
@@ -122,10 +123,13 @@ func (c *checks) accessWork(v *election.View) task.Work {
 	if v.Local.Role == election.RoleStandby && !v.Local.Streaming || c.Has("access") {
 		c.accessAt = min(c.accessAt, v.Now+accessDelay)
 	}
-	if v.Now < c.accessAt {
+	o := c.pg.Options()
+	passwords := [3]string{o.Superuser.Password, o.Replication.Password, o.Rewind.Password}
+	// The advice to reset a password is wrong from the moment at which a rotation has delivered the new one.
+	if outdated := c.Has("access") && passwords != c.passwords; v.Now < c.accessAt && !outdated {
 		return nil
 	}
-	c.accessAt = v.Now + accessInterval
+	c.accessAt, c.passwords = v.Now+accessInterval, passwords
 	return func(ctx context.Context) error { return c.checkAccess(ctx, v, leader) }
 }
 

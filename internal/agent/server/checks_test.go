@@ -26,7 +26,7 @@ func TestAppliedSettings_ExcludesPendingAndOverridden(t *testing.T) {
 
 // Logins are tested after relevant changes and otherwise rarely, because each one is logged by the server.
 func TestAccessWork_Schedule(t *testing.T) {
-	c, _ := newChecks()
+	c, pg := newChecks()
 	v := &election.View{Now: time.Hour}
 	v.Store.Cluster.Members = []election.Member{{Name: "b", ConnURL: "postgres://b/"}, {Name: "c", ConnURL: "postgres://c/"}}
 	lead := func(by string) func() {
@@ -53,6 +53,8 @@ func TestAccessWork_Schedule(t *testing.T) {
 		{name: "after the fourth delay", after: accessDelay, tried: true},
 		{name: "a login has failed", change: func() { v.Local.Streaming = true; c.SetProblems("access", found("x")...) }},
 		{name: "after the fifth delay", after: accessDelay, tried: true},
+		{name: "a rotation delivers the password", change: func() { pg.options.Superuser.Password = "new" }, tried: true},
+		{name: "it fails too"},
 	} {
 		if v.Now += step.after; step.change != nil {
 			step.change()
@@ -67,6 +69,7 @@ func TestAccessWork_Schedule(t *testing.T) {
 type checkedFake struct {
 	checkedServer
 	agenttest.Calls
+	options            postgres.Options
 	seen               postgres.Observation
 	overridden         postgres.Overridden
 	obstacles          postgres.WriteProblems
@@ -84,7 +87,7 @@ func newChecks() (*checks, *checkedFake) {
 	}, p
 }
 
-func (*checkedFake) Options() postgres.Options { return postgres.Options{} }
+func (p *checkedFake) Options() postgres.Options { return p.options }
 
 func (*checkedFake) ExpiringPasswords(context.Context) ([]problem.Problem, error) { return nil, nil }
 

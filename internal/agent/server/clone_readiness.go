@@ -59,7 +59,9 @@ func (s *serverData) rewindObstacles() (found []problem.Problem) {
 		found = append(found, problem.New(problem.RewindUnavailable, "pg_rewind could not run: %v", err).
 			WithRemedy("install it, or disable use_pg_rewind"))
 	}
-	if c, err := s.pg.Data.Control(); err == nil && !c.CanRewind() {
+	// pg_control keeps the previous value until a primary has run with the setting, as after an adoption.
+	enabled := s.settings().Effective.Parameters["wal_log_hints"] == "on"
+	if c, err := s.pg.Data.Control(); err == nil && !c.CanRewind() && !enabled {
 		found = append(found, problem.New(problem.RewindUnavailable,
 			"neither data checksums nor wal_log_hints are enabled, so a former primary needs a base backup").
 			WithRemedy("enable wal_log_hints and restart, or disable use_pg_rewind"))

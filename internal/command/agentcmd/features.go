@@ -36,6 +36,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/drain"
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/managed"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
@@ -68,6 +69,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	services.Register(host)
 	minorupgrade.Register(host)
 	versioncheck.Register(host)
+	generated.Register(host)
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
 	diskspace.Register(host, client, usage.Register(host))
 	p.agent.SetDamageReporter(damage.Register(host, client))
@@ -102,7 +104,7 @@ func problemCodes() problem.Catalog {
 		doctor.Codes(), exposure.Codes(), kube.Codes(), majorupgrade.Codes(),
 		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
 		rolling.Codes(), standby.Codes(), damage.Codes(), services.Codes(),
-		tokenrotation.Codes(),
+		tokenrotation.Codes(), generated.Codes(),
 	)
 }
 

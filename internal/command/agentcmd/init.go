@@ -5,7 +5,6 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/command/setup"
 )
@@ -24,7 +23,7 @@ func newInitCommand() *cobra.Command {
 		Use:   "init",
 		Short: "Set up and start this host as a member, with pooler and backups",
 		Long: `Configures and starts one member of a cluster that uses the embedded etcd. Run it as root on the
-first host in --hosts. It prints the connection strings, and a command with a token for the other
+first host in --hosts. It prints a connection string, and a command with a token for the other
 hosts. The token carries your choices, and pgha's passwords and certificates derive from it.
 
 On every host, port 5000 leads to the primary and port 5001 to the standbys. This needs the package
@@ -64,13 +63,10 @@ unused. Repeating the command completes an interrupted run, and otherwise change
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --witness # two servers and a small host
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
-  pgha-agent init -o json                        # print the token and connection strings again`,
+  pgha-agent init                                # print the token and all connection strings`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, notTerminal := unix.IoctlGetTermios(int(os.Stdin.Fd()), unix.TCGETS)
-			return setup.Run(cmd.Context(), o, setup.Console{
-				In: os.Stdin, Out: cmd.OutOrStdout(), Err: cmd.ErrOrStderr(), Interactive: notTerminal == nil,
-			})
+			return setup.Run(cmd.Context(), o, setup.ProcessConsole(cmd.OutOrStdout(), cmd.ErrOrStderr()))
 		},
 	}
 	f := cmd.Flags()

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/command/setup"
@@ -35,10 +34,7 @@ Keep the lost hosts off. Together they can elect a second primary until one reac
   pgha-agent recover --force -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, notTerminal := unix.IoctlGetTermios(int(os.Stdin.Fd()), unix.TCGETS)
-			return setup.Recover(cmd.Context(), o, setup.Console{
-				In: os.Stdin, Out: cmd.OutOrStdout(), Err: cmd.ErrOrStderr(), Interactive: notTerminal == nil,
-			})
+			return setup.Recover(cmd.Context(), o, setup.ProcessConsole(cmd.OutOrStdout(), cmd.ErrOrStderr()))
 		},
 	}
 	cmd.Flags().BoolVar(&o.Force, "force", false, "do not prompt for confirmation")

@@ -4,7 +4,6 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/command/setup"
 )
@@ -28,10 +27,7 @@ command on any member.`,
   pgha-agent rotate-token --force -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, notTerminal := unix.IoctlGetTermios(int(os.Stdin.Fd()), unix.TCGETS)
-			return setup.RotateToken(cmd.Context(), o, setup.Console{
-				In: os.Stdin, Out: cmd.OutOrStdout(), Err: cmd.ErrOrStderr(), Interactive: notTerminal == nil,
-			})
+			return setup.RotateToken(cmd.Context(), o, setup.ProcessConsole(cmd.OutOrStdout(), cmd.ErrOrStderr()))
 		},
 	}
 	cmd.Flags().BoolVar(&o.Force, "force", false, "do not prompt for confirmation")

@@ -35,7 +35,8 @@ func TestRoutes_RolesAndAudit(t *testing.T) {
 		"GET /pgha/operations": public, "GET /pgha/status": public, "GET /pgha/why": public,
 		"GET /pgha/backup/tools": public,
 
-		"GET /pgha/backup": viewer, "GET /pgha/poolers": viewer, "GET /pgha/store": viewer,
+		"GET /pgha/oldest-writer": operator,
+		"GET /pgha/backup":        viewer, "GET /pgha/poolers": viewer, "GET /pgha/store": viewer,
 
 		"POST /switchover": operator, "DELETE /switchover": operator, "POST /restart": operator,
 		"DELETE /restart": operator, "POST /reload": operator, "GET /pgha/doctor": operator,

@@ -43,7 +43,7 @@ The exit status is 1 if a finding is critical.`,
 			return a.runDoctor(cmd.Context(), firstArg(args), timeout)
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "timeout", doctor.DefaultTimeout, "how long to wait for the members' checks")
+	cmd.Flags().DurationVar(&timeout, "timeout", doctor.DefaultTimeout, "maximum time to wait without progress")
 	return cmd
 }
 

@@ -182,7 +182,7 @@ func (a *app) confirmConfig(
 	}
 	warnings, err := check(doc)
 	for _, w := range warnings {
-		a.env.infof("warning: %s", w)
+		paragraph(a.env.stderr, "warning: ", w.String())
 	}
 	if err != nil {
 		return err

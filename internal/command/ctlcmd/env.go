@@ -46,6 +46,8 @@ type env struct {
 
 	openStore func(context.Context, settings) (store, error)
 	input     *bufio.Reader // buffers stdin for prompts
+	// interrupted is closed by Ctrl-C.
+	interrupted <-chan struct{}
 	// edit opens a file in an editor and returns when the editor exits.
 	edit func(ctx context.Context, path string) error
 }

@@ -135,3 +135,29 @@ func TestConfirm_RequiresYesOrForce(t *testing.T) {
 		}
 	}
 }
+
+func TestConfirm_EndsWithInterrupt(t *testing.T) {
+	e, _, _ := offline()
+	terminal, keyboard := io.Pipe()
+	defer keyboard.Close()
+	interrupted := make(chan struct{})
+	close(interrupted)
+	e.stdin, e.stdinTTY, e.interrupted = terminal, true, interrupted
+	if err := newPrompter(e, false).confirm(continuePrompt); !errors.Is(err, errAborted) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestRun_InterruptPrintsHowToContinue(t *testing.T) {
+	e, _, stderr := offline()
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	e.openStore = func(context.Context, settings) (store, error) {
+		interrupt()
+		return nil, ctx.Err()
+	}
+	status := run(ctx, e, []string{"restart", "demo", "-d", "etcd3://127.0.0.1:1"})
+	if status != exitFailed || !strings.Contains(stderr.String(), "before you repeat the command, run: pghactl list") {
+		t.Errorf("got status %d and %q", status, stderr)
+	}
+}

@@ -45,12 +45,16 @@ func run(ctx context.Context, e *env, args []string) int {
 	root.SetIn(e.stdin)
 	root.SetOut(e.stdout)
 	root.SetErr(e.stderr)
+	e.interrupted = ctx.Done()
 	err := root.ExecuteContext(ctx)
 	if status, ok := err.(podExitError); ok { //nolint:errorlint // a wrapping error has more to report
 		return int(status)
 	}
 	if err != nil && !errors.Is(err, errDrift) {
 		e.ui.printError(e.stderr, err)
+	}
+	if err != nil && ctx.Err() != nil && !errors.Is(err, errAborted) {
+		e.infof("interrupted: an accepted request continues; before you repeat the command, run: pghactl list")
 	}
 	return exitCode(err)
 }

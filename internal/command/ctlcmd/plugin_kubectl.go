@@ -268,7 +268,7 @@ func (p *plugin) wait(ctx context.Context, t target, cmd *exec.Cmd) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return errors.New("interrupted; a request that the cluster has accepted continues")
+		return errors.New("interrupted")
 	case exited && exit.ExitCode() > 128:
 		return fmt.Errorf("the command was killed in pod %s, so its result is unknown: %w", t.pod, err)
 	case exited && exit.ExitCode() > 0:

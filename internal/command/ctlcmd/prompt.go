@@ -38,12 +38,22 @@ func (p *prompter) readLine(prompt, fallback string) (string, error) {
 	}
 	out := p.env.ui.promptOutput(p.env)
 	fmt.Fprintf(out, "%s: ", prompt)
-	text, err := p.env.input.ReadString('\n')
-	if err != nil && (err != io.EOF || text == "") {
-		fmt.Fprintln(out)
-		return "", errAborted
+	line := make(chan string, 1)
+	go func() { // Ctrl-C does not end a read
+		defer close(line)
+		if text, err := p.env.input.ReadString('\n'); err == nil || err == io.EOF && text != "" {
+			line <- text
+		}
+	}()
+	select {
+	case text, ok := <-line:
+		if ok {
+			return cmp.Or(strings.TrimSpace(text), fallback), nil
+		}
+	case <-p.env.interrupted:
 	}
-	return cmp.Or(strings.TrimSpace(text), fallback), nil
+	fmt.Fprintln(out)
+	return "", errAborted
 }
 
 // confirm returns nil if the user agrees or has used --force. It fails if prompting is not possible.

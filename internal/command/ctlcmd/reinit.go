@@ -156,8 +156,11 @@ func (a *app) waitReinit(
 	for _, m := range members {
 		a.env.ui.printReinitWait(a.env, m.Name)
 		result := s.WaitReinit(ctx, m, oldDataIDs[m.Name], timeout)
-		a.printResult(result)
-		results = append(results, result)
+		if results = append(results, result); ctx.Err() == nil {
+			a.printResult(result)
+		} else {
+			a.env.infof("to wait again, run: pghactl reinit %s %s --wait-only", s.settings.scope, m.Name)
+		}
 	}
 	return results
 }

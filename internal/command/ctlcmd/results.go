@@ -2,6 +2,8 @@ package ctlcmd
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -59,6 +61,9 @@ func (a *app) finishResults(action string, results []admin.MemberResult) error {
 	var failed []string
 	hint := ""
 	for _, r := range results {
+		if errors.Is(r.Err, context.Canceled) {
+			return fmt.Errorf("stopped waiting for member %s", r.Member)
+		}
 		if !r.OK {
 			failed, hint = append(failed, r.Member), cmp.Or(hint, errhint.Of(r.Err))
 		}

@@ -177,7 +177,7 @@ func runAdoption(ctx context.Context, o Options, console Console) error {
 		fmt.Fprint(console.Out, p.otherHostsStep(a))
 	}
 	if !p.NoStart {
-		handover, err := p.handover(ctx, a, console.Err)
+		handover, err := p.handover(ctx, a, console)
 		if err != nil {
 			return err
 		}

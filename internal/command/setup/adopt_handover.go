@@ -27,7 +27,7 @@ const (
 )
 
 // handover returns the changes of the second phase of an adoption. Each may be repeated.
-func (p *plan) handover(ctx context.Context, a adoption, progress io.Writer) ([]change, error) {
+func (p *plan) handover(ctx context.Context, a adoption, console Console) ([]change, error) {
 	starts, err := p.unitChanges(ctx, false)
 	if err != nil {
 		return nil, err
@@ -39,13 +39,15 @@ func (p *plan) handover(ctx context.Context, a adoption, progress io.Writer) ([]
 		if p.runsEtcd() {
 			changes = append(changes, systemctl(ctx, "", "enable", "--now", "pgha-etcd"))
 		}
-		changes = append(changes, change{"All hosts are set up.", func() error { return p.awaitStore(ctx, a, progress) }},
+		changes = append(changes, change{"All hosts are set up.", func() error { return p.awaitStore(ctx, a, console.Err) }},
 			change{"Stopped PostgreSQL, and moved its configuration files to " + a.backupDir() + ".", func() error {
 				signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
+				signal.Stop(console.interrupts)
 				return a.release(steady)
 			}},
 			change{apply: func() error {
 				defer signal.Stop(signals)
+				defer console.acceptInterrupts()
 				return systemctl(steady, "", "enable", "--now", "pgha-agent").apply()
 			}})
 	}

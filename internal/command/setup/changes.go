@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -113,13 +115,18 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 		return nil, err
 	}
 	files = slices.Concat(p.appPasswordFiles(), p.formerFiles(group), files, forClients)
+	inputs := generated.Inputs{VIP: p.VIP}
 	if p.Pooler {
 		more, err := p.poolerFiles(secret)
 		if err != nil {
 			return nil, err
 		}
-		files = append(files, more...)
+		files, inputs.PoolerNames = append(files, more...), p.poolerNames()
 	}
+	record, _ := json.Marshal(inputs) // it has only strings
+	files = append(files, file{       // after the files that it describes
+		path: filepath.Join(filepath.Dir(p.SecretFile), generated.FileName), text: string(record), group: group, update: true,
+	})
 	var changes []change
 	for _, f := range files {
 		if err := f.checkDirectory(); err != nil {

@@ -97,6 +97,28 @@ func (p *plan) connections() map[string]connection {
 	return all
 }
 
+// firstConnection returns the string with which the setup ends. It survives the loss of any host.
+func (p *plan) firstConnection() string {
+	write := p.connections()["write"]
+	if p.VIP != "" && p.DNSName == "" { // a load balancer may not exist yet
+		return write.LibpqURL
+	}
+	return write.Libpq
+}
+
+// passwordLine returns the line of shell that follows a connection string.
+func (p *plan) passwordLine() string {
+	switch user, password := p.login(); {
+	case p.Adopted != "":
+		return "# First admit the role, in SQL: GRANT " + clientsRole + " TO ROLE"
+	case password != "":
+		return "export PGPASSWORD=" + password
+	case p.Restore || p.hasAppRole:
+		return "# The role " + user + " keeps the password that the applications have."
+	}
+	return "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."
+}
+
 // connectionSteps returns the text about the connection strings and the roles.
 func (p *plan) connectionSteps() string {
 	var b strings.Builder
@@ -105,15 +127,8 @@ func (p *plan) connectionSteps() string {
 	}
 	all := p.connections()
 	write := all["write"]
-	user, password := p.login()
-	export := "export PGPASSWORD=" + password
-	if p.Adopted != "" {
-		export = "# First admit the role, in SQL: GRANT " + clientsRole + " TO ROLE"
-	} else if password == "" && (p.Restore || p.hasAppRole) {
-		export = "# The role " + user + " keeps the password that the applications have."
-	} else if password == "" {
-		export = "# The password is in " + p.appPasswordFile() + " on the host that created the cluster."
-	}
+	user, _ := p.login()
+	export := p.passwordLine()
 	const first = "Connect %s to the primary, with a copy of %s. For reads, use port 5001:"
 	text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
 	if write.LibpqURL == "" {

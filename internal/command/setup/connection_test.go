@@ -66,3 +66,25 @@ func TestNextSteps_ThirdMemberOffersQuorumCommit(t *testing.T) {
 		}
 	}
 }
+
+func TestNextSteps_EndWithTokenAndOneString(t *testing.T) {
+	o := defaults()
+	o.Config = filepath.Join(t.TempDir(), "pgha.yml")
+	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
+	text, all := p.nextSteps(), p.connections()
+	_, end, _ := strings.Cut(text, "pgha-agent init --token -\n")
+	if strings.Count(text, "postgresql://") != 1 || strings.Count(end, "\n") > 6 ||
+		!strings.HasSuffix(end, all["write"].Libpq+"\n    export PGPASSWORD="+p.appPassword+"\n") {
+		t.Errorf("got:\n%s", text)
+	}
+	writeFiles(t, p)
+	again, err := existingPlan(Options{Config: o.Config})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{all["write"].URL + "\n", all["write"].JDBC, p.adminPassword()} {
+		if !strings.Contains(again.nextSteps(), want) {
+			t.Errorf("init without flags omits %s", want)
+		}
+	}
+}

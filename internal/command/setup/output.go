@@ -45,6 +45,7 @@ func (p *plan) nextSteps() string {
 	case !p.startsUnits() && p.existing == nil:
 		step("Start pgha:", start)
 	}
+	b.WriteString(p.notes())
 	// echo is a builtin of the shell, so the token does not appear in the process list.
 	command := "echo " + p.token.encode(p.Choices) + " | pgha-agent init --token -"
 	const keepSecret = "\nKeep the token secret: it gives full control of the cluster."
@@ -74,37 +75,39 @@ func (p *plan) nextSteps() string {
 		step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret,
 			command)
 	}
+	if p.existing == nil || p.adopting {
+		step("Connect with libpq and a copy of "+p.CAFile+".\n"+
+			`For other drivers, reads, bulk loads and administration, run "pgha-agent init" without flags.`,
+			p.firstConnection(), p.passwordLine())
+		return b.String()
+	}
 	b.WriteString(p.connectionSteps())
-	if p.existing != nil && p.clients() != p.storedClients {
+	if p.clients() != p.storedClients {
 		b.WriteString("\nRun the same command on each of the other members.\n")
 	}
-	b.WriteString(p.backupNotes())
 	if addsPooler {
 		step("Every member needs the pooler before the next switchover. On those that lack it, run:",
 			"pgha-agent init --pooler")
 	}
-	if p.first && !p.Restore && p.Adopted == "" {
-		step(p.tuningText(), "pghactl show-config --sizes")
+	return b.String()
+}
+
+// notes returns what the operator must know about the safety of the data. The later hosts of a cluster omit it.
+func (p *plan) notes() (text string) {
+	if !p.first && p.existing == nil {
+		return ""
 	}
 	if p.first && !p.Restore && p.SynchronousMode != "off" && p.WitnessHost == "" {
-		step(
-			"Commits wait for a standby (synchronous_mode: "+p.SynchronousMode+"), so a failover loses none of them.\n"+
-				"This typically adds 1 to 3 ms to each commit within a region. To turn it off:",
-			"pghactl edit-config -s synchronous_mode=off",
-		)
+		text += "\nOnce the first standby is cloned, commits wait for one, so a failover loses none of them. This\n" +
+			"typically adds 1 to 3 ms. To turn it off, run: pghactl edit-config -s synchronous_mode=off\n"
 	}
 	if p.first && p.strict() {
-		step(
-			"Until the first standby is cloned, commits are only on the primary. From then on, they block while\n"+
-				"no standby is available (synchronous_mode_strict). To let blocked commits proceed:",
-			"pghactl allow-unprotected",
-		)
+		text += "Commits block if all standbys fail (synchronous_mode_strict).\n"
 	}
-	b.WriteString(p.witnessNotes())
 	if len(p.Hosts) < 3 {
-		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")
+		text += "\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n"
 	}
-	return b.String()
+	return text + p.witnessNotes() + p.backupNotes()
 }
 
 // witnessNotes returns what the first host reports about the witness of a new cluster, if there is one.

@@ -70,6 +70,11 @@ ignore_startup_parameters=extra_float_digits,tcp_user_timeout,keepalives_idle,ke
 `
 }
 
+// poolerNames returns the names in the certificate of the pooler.
+func (p *plan) poolerNames() []string {
+	return slices.Concat([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts, p.clients().Names())
+}
+
 // poolerFiles returns the files of the pooler. None of them reveals the cluster secret.
 func (p *plan) poolerFiles(secret string) ([]file, error) {
 	group, err := lookupGroup("pgha-pooler",
@@ -77,8 +82,7 @@ func (p *plan) poolerFiles(secret string) ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
-	cert, key, err := pki.IssueServer(secret, "pgha pooler",
-		slices.Concat([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts, p.clients().Names()), p.Former...)
+	cert, key, err := pki.IssueServer(secret, "pgha pooler", p.poolerNames(), p.Former...)
 	if err != nil {
 		return nil, err
 	}

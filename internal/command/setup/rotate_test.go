@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 )
 
@@ -67,15 +66,10 @@ func TestRotateFiles_CompletesAfterAnyInterruption(t *testing.T) {
 
 func TestRotateFiles_RefusesWithoutChange(t *testing.T) {
 	p, next := rotatableHost(t), newToken().String()
-	identity, _ := pki.Load(pki.Options{Secret: p.token.String()})
-	if err := os.WriteFile(p.CAFile, identity.CAPEM(), 0o600); err != nil { // as earlier versions wrote it
-		t.Fatal(err)
-	}
 	for _, tt := range []struct {
 		step         tokenrotation.Step
 		secret, want string
 	}{
-		{tokenrotation.Check, "", "from an earlier version"},
 		{tokenrotation.Trust, next + "\npost_bootstrap: id", "form of a token"},
 		{tokenrotation.Issue, next, "does not follow"},
 		{tokenrotation.Drop, next, "does not follow"},

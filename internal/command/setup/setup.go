@@ -16,11 +16,14 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
@@ -100,6 +103,28 @@ type Console struct {
 	Out         io.Writer // the result
 	Err         io.Writer // prompts and progress
 	Interactive bool      // In is a terminal
+
+	interrupts chan os.Signal // a signal on it ends the process
+}
+
+// ProcessConsole returns the Console for the standard input of this process. From then on, an interrupt prints how to
+// continue, and exits at once, because the commands can resume after any step.
+func ProcessConsole(out, errOut io.Writer) Console {
+	_, notTerminal := unix.IoctlGetTermios(int(os.Stdin.Fd()), unix.TCGETS)
+	c := Console{In: os.Stdin, Out: out, Err: errOut, Interactive: notTerminal == nil, interrupts: make(chan os.Signal, 1)}
+	c.acceptInterrupts()
+	go func() {
+		number, _ := (<-c.interrupts).(syscall.Signal)
+		fmt.Fprintln(os.Stderr, "\npgha-agent: interrupted; to continue, repeat the same command")
+		os.Exit(128 + int(number)) //nolint:revive // replaces the default action of the signal
+	}()
+	return c
+}
+
+func (c Console) acceptInterrupts() {
+	if c.interrupts != nil {
+		signal.Notify(c.interrupts, syscall.SIGINT, syscall.SIGTERM)
+	}
 }
 
 // flagError reports an invalid or missing flag. value is empty if the flag is missing or is a secret.

@@ -309,7 +309,7 @@ func interrupted(t *testing.T, extra string) (Options, *plan) {
 
 func TestExistingPlan_CompletesInterruptedRunOnce(t *testing.T) {
 	o, first := interrupted(t, "")
-	for _, want := range []int{2, 0} {
+	for _, want := range []int{3, 0} {
 		p, err := existingPlan(o)
 		if err != nil || p.token.encode(p.Choices) != first.token.encode(first.Choices) {
 			t.Fatalf("the token has changed: %v", err)

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -9,10 +10,11 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
-// Run requests the facts of all members in parallel and examines them, within about timeout. state may come from
-// admin.Client.Discover.
+// Run requests the facts of all members in parallel and examines them. timeout limits the time without progress. state
+// may come from admin.Client.Discover.
 func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout time.Duration) Report {
 	responses := make([]Response, len(state.Members))
 	var wg sync.WaitGroup
@@ -37,10 +39,20 @@ func memberFacts(ctx context.Context, c *admin.Client, m cluster.Member, timeout
 	if !m.IsPgha() {
 		return nil, errhint.With(errors.New("it runs Patroni"), "run this command again after migrating the member")
 	}
+	// The agent applies timeout itself, so the request may last as long as the agent responds to others.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		for wait.Sleep(ctx, timeout/5) {
+			if _, err := admin.Get[struct{}](ctx, c, m, timeout, "/pgha/status"); errors.Is(err, context.DeadlineExceeded) {
+				cancel(err)
+			}
+		}
+	}()
 	// The agent gets less time, so that a partial result still arrives.
-	facts, err := admin.Get[Facts](ctx, c, m, timeout, Path+"?timeout="+(timeout*4/5).String())
+	facts, err := admin.Get[Facts](ctx, c, m, MaxTimeout, Path+"?timeout="+(timeout*4/5).String())
 	if err != nil {
-		return nil, err
+		return nil, cmp.Or(context.Cause(ctx), err)
 	}
 	return &facts, nil
 }

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"net/http"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -15,13 +16,14 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Limits for the duration of an examination.
+// Limits for the time without progress, and for the whole examination.
 const (
 	DefaultTimeout = 2500 * time.Millisecond
 	MaxTimeout     = 50 * time.Second
@@ -53,14 +55,15 @@ type Collector struct {
 	Root fs.FS
 	UID  int
 
-	running singleflight.Group
+	running   singleflight.Group
+	databases atomic.Int64 // counts those that were checked
 }
 
 // A check returns a function that stores its result, so that a check that finishes too late changes nothing. It may
 // return a partial result together with an error.
 type check func(context.Context) (store func(*Facts), err error)
 
-func (c *Collector) checks() map[string]check {
+func (c *Collector) checks(timeout time.Duration) map[string]check {
 	return map[string]check{
 		"the agent": func(ctx context.Context) (func(*Facts), error) {
 			view, fencer := c.Observe(ctx)
@@ -95,33 +98,39 @@ func (c *Collector) checks() map[string]check {
 			removes, err := RemovesIPC(c.Root, c.UID)
 			return func(f *Facts) { f.RemovesIPC = removes }, err
 		},
-		"PostgreSQL": c.checkPostgres,
+		"PostgreSQL": func(ctx context.Context) (func(*Facts), error) { return c.checkPostgres(ctx, timeout) },
 	}
 }
 
-// Collect runs all checks concurrently and returns within timeout. Concurrent calls share a running check, so a check
-// that hangs on a failed disk occupies only one goroutine.
+// Collect runs all checks concurrently. It returns within timeout, unless the check of the databases makes progress.
+// Concurrent calls share a running check, so a check that hangs on a failed disk occupies only one goroutine.
 func (c *Collector) Collect(ctx context.Context, timeout time.Duration) Facts {
 	facts := Facts{
 		Member: c.Member, EmbeddedEtcd: c.EmbeddedEtcd, OtherStore: c.OtherStore,
 		StartedAt: time.Now(), Errors: map[string]string{},
 	}
 	results := map[string]<-chan singleflight.Result{}
-	for subject, run := range c.checks() {
+	checkTimeout := timeout * 4 / 5 // leaves time to deliver a partial result
+	for subject, run := range c.checks(checkTimeout) {
 		results[subject] = c.running.DoChan(subject, func() (store any, err error) {
 			defer func() {
 				if r := recover(); r != nil {
 					err = fmt.Errorf("the check panicked, which is a bug in pgha: %v", r)
 				}
 			}()
-			// The shorter limit leaves time to deliver a partial result.
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout*4/5)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkTimeout)
 			defer cancel()
 			return run(ctx)
 		})
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	go func() {
+		defer cancel()
+		for seen := c.databases.Load(); wait.Sleep(ctx, timeout) && c.databases.Load() != seen; {
+			seen = c.databases.Load()
+		}
+	}()
 	for subject, pending := range results {
 		result := await(ctx, pending)
 		if store, _ := result.Val.(func(*Facts)); store != nil {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -58,8 +59,8 @@ type installation struct {
 }
 
 // checkPostgres inspects the settings and then each database. It skips templates, because a session in one would block
-// CREATE DATABASE.
-func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
+// CREATE DATABASE. ctx limits only the first part, and timeout applies to each database.
+func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (func(*Facts), error) {
 	conn, err := c.Connect(ctx, "")
 	if err != nil {
 		return nil, err
@@ -91,8 +92,13 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 		map[string]string{"ssl_cert_file": in.path(certFile), "ssl_ca_file": in.path(caFile)}, c.RenewedDir)
 	errs := []error{err}
 	memory, tune := c.Tuning()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), MaxTimeout*4/5)
+	defer cancel()
 	for i, database := range databases {
+		stalled := time.AfterFunc(timeout, cancel)
 		err := c.checkDatabase(ctx, in, database, &p)
+		stalled.Stop()
+		c.databases.Add(1)
 		if err != nil && ctx.Err() != nil {
 			errs = append(errs, fmt.Errorf("timed out after %d of %d databases", i, len(databases)))
 			break

@@ -19,8 +19,9 @@ const (
 	primaryDrainTimeout = 300 * time.Millisecond
 )
 
-// Register adds the stop hook, which never refuses the stop.
+// Register adds the stop hook, which never refuses the stop, and the route admin.OldestWriterPath.
 func Register(host *feature.Host) {
+	mountOldestWriter(host)
 	drain := func(
 		ctx context.Context, limit time.Duration, done func(restapi.BalancerUsage) bool,
 	) restapi.BalancerUsage {

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -92,7 +91,7 @@ func CheckKeyDeletion(state *cluster.State, key string) (warning string, err err
 		return refuse("the leader relies on it", "turn off failsafe_mode with pghactl edit-config")
 	case key == dcs.KeyFailsafe:
 		return "if the last leader is still running, this causes split brain; first check that its machine is off", nil
-	case key == dcs.KeyFailover, key == string(history.Key), strings.HasPrefix(key, dcs.PrefixMembers):
+	case key == dcs.KeyFailover, strings.HasPrefix(key, dcs.PrefixMembers):
 		return "", nil
 	case key == dcs.KeySync:
 		return refuse("a standby that lacks acknowledged commits could be promoted",

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
@@ -48,5 +49,12 @@ func TestCheckKeyDeletion_MemberKey(t *testing.T) {
 		if refused := err != nil; refused != (lease != 0) {
 			t.Errorf("lease %d: got %v", lease, err)
 		}
+	}
+}
+
+func TestCheckKeyDeletion_KeepsTheAuditTrail(t *testing.T) {
+	kv := dcs.KV{Key: string(history.Key), Value: []byte("{}"), ModRevision: 1}
+	if _, err := CheckKeyDeletion(cluster.Decode(dcs.Snapshot{KVs: []dcs.KV{kv}}, "c"), kv.Key); err == nil {
+		t.Error("the audit trail and the records of data loss may be deleted")
 	}
 }

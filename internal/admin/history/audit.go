@@ -64,7 +64,7 @@ func (e AuditRecord) event() Event {
 	default:
 		did += ", and was refused"
 	}
-	origin := strings.TrimSpace(prefixed("via ", e.Via) + prefixed(" from ", e.From))
+	origin := strings.TrimSpace(prefixed("via ", e.Via) + prefixed(" from ", e.From) + prefixed(" with ", e.Credential))
 	notes := append(strings.Split(e.Detail, "\n"), origin)
 	return Event{Time: e.Time, Severity: severity, Summary: e.Who() + " " + did, Notes: notes}
 }

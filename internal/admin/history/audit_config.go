@@ -93,21 +93,13 @@ func difference(before, after []byte) string {
 			if values[path] == "" {
 				return "(not set)"
 			}
-			return values[path]
+			return config.RedactSetting(path, values[path])
 		}
 		if old[path] != now[path] {
-			from, to := show(old), show(now)
-			lines = append(lines, safetext.Line(path+": "+redact(path, from)+" -> "+redact(path, to)))
+			lines = append(lines, safetext.Line(path+": "+show(old)+" -> "+show(now)))
 		}
 	}
 	return strings.Join(lines, "\n")
-}
-
-func redact(path, value string) string {
-	if value == "(not set)" {
-		return value
-	}
-	return config.RedactSetting(path, value)
 }
 
 // flatten returns the scalar values of a JSON document by their paths, such as postgresql.pg_hba[0].

@@ -116,3 +116,11 @@ func TestAuditRecord_ReadsLikeASentence(t *testing.T) {
 		}
 	}
 }
+
+func TestAuditRecord_ClaimDoesNotHideTheCredential(t *testing.T) {
+	actor := account.Actor{ClaimedUser: "alice", Credential: "client certificate mallory"}
+	e := newAuditRecord(restapi.Change{Actor: actor, Action: "restart a"}).event()
+	if text := fmt.Sprint(e.Summary, e.Notes); !strings.Contains(text, actor.Credential) {
+		t.Errorf("got %q", text)
+	}
+}

@@ -19,6 +19,8 @@ const (
 	// writeInterval. Role changes and unprotected periods are exempt, because poolers and commands wait for them.
 	writeBurst    = 50
 	writeInterval = 30 * time.Second
+	// Clients without credentials must not be able to fill the store. Their further records wait for another write.
+	anonymousBurst, anonymousInterval = 10, time.Hour
 	// leaderWait delays the other records while there is no leader, so that they do not compete with a failover.
 	leaderWait = 10 * time.Second
 	// stopTimeout is the time that a stopping agent has for its last write. The host of the features waits longer.
@@ -30,8 +32,9 @@ type writer struct {
 	protections <-chan protection
 	added       chan struct{} // has a buffer of one
 
-	mu      sync.Mutex
-	pending *Log // nil if no record waits
+	mu        sync.Mutex
+	pending   *Log      // nil if no record waits
+	anonymous time.Time // the earliest time at which a client without credentials can cause a write
 }
 
 // add queues records, within the limits of a Log. It performs no I/O.
@@ -40,6 +43,12 @@ func (w *writer) add(records Log) {
 	defer w.mu.Unlock()
 	w.pending = cmp.Or(w.pending, &Log{})
 	w.pending.merge(records)
+	if len(records.Unauthenticated) > 0 {
+		if time.Now().Before(w.anonymous) {
+			return
+		}
+		w.anonymous = time.Now().Add(max(time.Until(w.anonymous), -anonymousBurst*anonymousInterval) + anonymousInterval)
+	}
 	select {
 	case w.added <- struct{}{}:
 	default:

@@ -122,3 +122,23 @@ func TestWriter_StoresWaitingRecordsWhenItStops(t *testing.T) {
 		}
 	})
 }
+
+// An external etcd keeps every version of the log until it is compacted, which by default it never is.
+func TestWriter_ClientsWithoutCredentialsCauseFewWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newStore()
+		w, stop := startWriter(t, store, "a")
+		defer stop()
+		for n := range 1200 { // two hours at the rate that the REST API reports
+			<-time.After(6 * time.Second)
+			w.add(request(n, restapi.OutcomeUnauthenticated))
+		}
+		<-time.After(7 * time.Second)
+		w.add(request(0, restapi.OutcomeDone))
+		<-time.After(time.Millisecond)
+		s, _ := store.Load(t.Context())
+		if l := Decode(s); s.Revision > 20 || len(l.Changes) != 1 {
+			t.Errorf("got %d writes and %d changes", s.Revision, len(l.Changes))
+		}
+	})
+}

@@ -53,7 +53,7 @@ pghactl list or pghactl why recommends it. Only these keys can be deleted, even 
 
   failsafe       without a leader; the last leader's machine must be off, or split brain results
   initialize     of an unfinished bootstrap
-  failover, pgha/events
+  failover
   a member key   without a lease
   invalid keys   except initialize, config, pgha/epoch and keys with a lease`,
 		Example: "  pghactl store delete failsafe",

@@ -19,7 +19,6 @@ import (
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/dcs/etcdserver"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -65,20 +64,20 @@ func (p *plan) withStore(use func(dcs.Store, *pki.Identity) error) error {
 }
 
 // withCluster calls use with a client of the running cluster.
-func (p *plan) withCluster(use func(*admin.Client, *pki.Identity) error) error {
+func (p *plan) withCluster(use func(*admin.Client) error) error {
 	return p.withStore(func(store dcs.Store, identity *pki.Identity) error {
 		agents, err := client.New(client.Options{Identity: identity})
 		if err != nil {
 			return err
 		}
 		defer agents.Close()
-		return use(admin.New(admin.Options{Scope: p.Cluster, Namespace: "/service", Store: store, Agents: agents}), identity)
+		return use(admin.New(admin.Options{Scope: p.Cluster, Namespace: "/service", Store: store, Agents: agents}))
 	})
 }
 
 // planSeat reads the membership, and sets the hosts and p.seat accordingly. It changes nothing.
 func (p *plan) planSeat(ctx context.Context) error {
-	return p.withCluster(func(c *admin.Client, identity *pki.Identity) error {
+	return p.withCluster(func(c *admin.Client) error {
 		membership, err := c.Membership(ctx)
 		if err == nil && membership.Error != "" {
 			err = errors.New(membership.Error)
@@ -99,26 +98,9 @@ func (p *plan) planSeat(ctx context.Context) error {
 			if m.Host != "" {
 				p.memberHosts = append(p.memberHosts, m.Host)
 			}
-			if m.EtcdResponding && p.voter && !p.seat.seated {
-				err = cmp.Or(err, checkEtcdVersion(ctx, identity, m))
-			}
 		}
 		return err
 	})
-}
-
-func checkEtcdVersion(ctx context.Context, identity *pki.Identity, m admin.MemberInfo) error {
-	keeps, err := etcdserver.KeepsSeeded(ctx, identity, m.EtcdEndpoint)
-	switch {
-	case err != nil:
-		return errhint.With(fmt.Errorf("--join: could not query the etcd of %s: %w", m.Name, err), "repeat the command")
-	case !keeps:
-		return errhint.With(
-			fmt.Errorf("--join: %s runs an older pgha-etcd, which would remove this host at its next reboot", m.Name),
-			"upgrade pgha there, and restart etcd on one host at a time: systemctl kill --signal=INT pgha-etcd\n"+
-				"while a voter is down, etcd is unavailable for the seconds that this takes")
-	}
-	return nil
 }
 
 func (s seat) removes(m admin.MemberInfo) bool { return slices.Contains(s.lost, m) }
@@ -244,7 +226,7 @@ func (p *plan) confirmSeat(console Console) error {
 func (p *plan) removals(ctx context.Context, progress io.Writer) (changes []change) {
 	for _, m := range p.seat.lost {
 		changes = append(changes, change{"Removed " + m.Name + " from the cluster.", func() error {
-			return p.withCluster(func(c *admin.Client, _ *pki.Identity) error { return remove(ctx, c, m.Name, progress) })
+			return p.withCluster(func(c *admin.Client) error { return remove(ctx, c, m.Name, progress) })
 		}})
 	}
 	return changes

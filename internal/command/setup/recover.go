@@ -145,7 +145,7 @@ func newRecovery(o Options) (*recovery, error) {
 }
 
 func (r *recovery) load(ctx context.Context) (state *cluster.State, err error) {
-	err = r.withCluster(func(c *admin.Client, _ *pki.Identity) (err error) {
+	err = r.withCluster(func(c *admin.Client) (err error) {
 		state, err = c.Load(ctx)
 		return err
 	})
@@ -375,7 +375,7 @@ func (r *recovery) promote(ctx context.Context, console Console) error {
 	fmt.Fprintf(console.Err, "Waiting for %s to accept writes, which can take a minute...\n", r.Name)
 	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
 	defer cancel()
-	return r.withCluster(func(c *admin.Client, _ *pki.Identity) error {
+	return r.withCluster(func(c *admin.Client) error {
 		for reported := time.Now(); ; {
 			err := r.promotionStep(ctx, c)
 			if err == nil {

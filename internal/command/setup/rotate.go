@@ -15,7 +15,6 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
@@ -77,7 +76,7 @@ func RotateToken(ctx context.Context, o Options, console Console) error {
 }
 
 func (r *rotation) findMembers(ctx context.Context) error {
-	return r.withCluster(func(c *admin.Client, _ *pki.Identity) error {
+	return r.withCluster(func(c *admin.Client) error {
 		membership, err := c.Membership(ctx)
 		if err == nil && membership.Error != "" {
 			err = errors.New(membership.Error)
@@ -229,7 +228,7 @@ func (r *rotation) record(ctx context.Context, action string, change func(id *st
 		names = append(names, m.Name+" ("+m.Host+")")
 	}
 	return retry(ctx, stepTimeout, func(ctx context.Context) error {
-		return r.withCluster(func(c *admin.Client, _ *pki.Identity) error {
+		return r.withCluster(func(c *admin.Client) error {
 			store := c.AuditedStore().Store
 			if _, err := tokenrotation.Key.Update(ctx, store, change); err != nil {
 				return fmt.Errorf("could not record the rotation: %w", err)

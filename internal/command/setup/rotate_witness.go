@@ -49,7 +49,7 @@ func (r *rotation) awaitWitness(ctx context.Context) error {
 		"    echo %s | pgha-agent init --token - --join --witness\n\nWaiting for the witness...\n",
 		hostOf(r.witness.EtcdEndpoint), r.next.encode(r.Choices))
 	return retry(ctx, witnessTimeout, func(ctx context.Context) error {
-		if _, err := etcdserver.KeepsSeeded(ctx, identity, r.witness.EtcdEndpoint); err != nil { // any request will do
+		if err := etcdserver.Ping(ctx, identity, r.witness.EtcdEndpoint); err != nil {
 			return fmt.Errorf("the witness does not accept the new secret: %w", err)
 		}
 		return nil

@@ -355,7 +355,7 @@ func (p *plan) printWitness(ctx context.Context, console Console, changes []chan
 		text += "\nStart pgha:\n\n    systemctl enable --now pgha-etcd\n"
 	}
 	if p.Join && p.existing == nil {
-		_ = p.withCluster(func(c *admin.Client, _ *pki.Identity) error { // the guide also has these notes
+		_ = p.withCluster(func(c *admin.Client) error { // the guide also has these notes
 			state, err := c.Load(ctx)
 			if err == nil && state.Config.StrictSync() {
 				text += strictWithWitness

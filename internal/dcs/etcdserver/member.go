@@ -117,7 +117,7 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 	var server atomic.Pointer[embed.Etcd]
 	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{
 		grpc.ChainStreamInterceptor(endingWith(streams)),
-		grpc.ChainUnaryInterceptor(recoverOnStop(&server), addSeededTrailer),
+		grpc.ChainUnaryInterceptor(recoverOnStop(&server)),
 	}
 	e, stop, err := startEtcd(settings, log.Named("etcd"))
 	if err != nil {

@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
@@ -29,8 +28,6 @@ const (
 	// do not list it, and must not remove it.
 	seededPrefix = "pgha-etcd/seeded/"
 	seededEnd    = "pgha-etcd/seeded0"
-	// seededTrailer is added to the status by versions that respect those keys.
-	seededTrailer = "pgha-keeps-seeded"
 )
 
 func call(list func() []string) []string {
@@ -136,24 +133,15 @@ func (m *Member) queryOthers(ctx context.Context) []peerStatus {
 	return m.cfg.queryOthers(ctx, more...)
 }
 
-func addSeededTrailer(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if _, ok := req.(*pb.StatusRequest); ok {
-		_ = grpc.SetTrailer(ctx, metadata.Pairs(seededTrailer, "1")) // fails only outside a request
-	}
-	return handler(ctx, req)
-}
-
-// KeepsSeeded reports whether the running member at a client address keeps members that its Join list omits but that
-// have joined through seeds. Earlier versions remove them when they stop.
-func KeepsSeeded(ctx context.Context, identity *pki.Identity, address string) (bool, error) {
+// Ping returns nil if the member at a client address accepts identity and responds.
+func Ping(ctx context.Context, identity *pki.Identity, address string) error {
 	conn, err := (&Config{Identity: identity}).dial(address)
 	if err != nil {
-		return false, err
+		return err
 	}
 	defer func() { _ = conn.Close() }() // a short-lived connection
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
-	var trailer metadata.MD
-	_, err = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}, grpc.Trailer(&trailer))
-	return len(trailer.Get(seededTrailer)) > 0, err
+	_, err = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+	return err
 }

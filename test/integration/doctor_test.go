@@ -360,7 +360,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	)
 	s.must(b.Thaw(s.ctx))
 	s.must(b.Freeze(s.ctx, cluster.Agent))
-	if r := expect(finding{doctor.CheckFailed, "b", "timed out"}); failureOf(r, a).Outcome != doctor.Unknown {
+	if r := expect(finding{problem.SlowResponse, "b", "pgha-agent"}); failureOf(r, a).Outcome != doctor.Unknown {
 		t.Errorf("forecast without the state of b: %+v", r.Failures)
 	}
 

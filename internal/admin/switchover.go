@@ -61,10 +61,10 @@ func (c *Client) checkWriter(ctx context.Context, state *cluster.State, move clu
 	if err != nil || t.Seconds < 1 {
 		return nil
 	}
-	return []cluster.Check{{Severity: problem.Warning, Text: fmt.Sprintf(
+	return []cluster.Check{{Problem: problem.Problem{Severity: problem.Warning, Summary: fmt.Sprintf(
 		"the oldest writing transaction (pid %d, role %q, database %q) has been running for %s; "+
 			"it is aborted if it is still open when %s stops",
-		t.PID, t.Role, t.Database, time.Duration(t.Seconds)*time.Second, leader.Name)}}
+		t.PID, t.Role, t.Database, time.Duration(t.Seconds)*time.Second, leader.Name)}}}
 }
 
 // checkArchive returns a warning if the leader reports that it cannot archive its WAL.

@@ -41,10 +41,9 @@ const noGoodCandidates = "no good candidates have been found"
 
 // Check is the result of one check before a move.
 type Check struct {
-	// Severity is Info if the check has passed, Warning if the move can proceed, and Critical if it is refused.
-	Severity problem.Severity
-	Text     string
-	Hint     string // the remedy for a refusal
+	// Problem has no code. Its severity is Info if the check has passed, Warning if the move can proceed, and Critical
+	// if it is refused.
+	problem.Problem
 	// Reply is the REST API's response text, which clients match (rows ). If it is empty, the API
 	// accepts the request and the agents decide.
 	Reply string
@@ -53,15 +52,16 @@ type Check struct {
 }
 
 func passed(format string, args ...any) Check {
-	return Check{Severity: problem.Info, Text: fmt.Sprintf(format, args...)}
+	return Check{Problem: problem.Problem{Severity: problem.Info, Summary: fmt.Sprintf(format, args...)}}
 }
 
 func warning(format string, args ...any) Check {
-	return Check{Severity: problem.Warning, Text: fmt.Sprintf(format, args...)}
+	return Check{Problem: problem.Problem{Severity: problem.Warning, Summary: fmt.Sprintf(format, args...)}}
 }
 
 func refused(reply, hint, format string, args ...any) Check {
-	return Check{Severity: problem.Critical, Text: fmt.Sprintf(format, args...), Hint: hint, Reply: reply}
+	p := problem.Problem{Severity: problem.Critical, Summary: fmt.Sprintf(format, args...), Remedy: hint}
+	return Check{Problem: p, Reply: reply}
 }
 
 // Refusal returns the text with which the REST API refuses m, or "" if it accepts m. badRequest is true if the request

@@ -118,7 +118,7 @@ func TestValidate_CandidateLacksSlot(t *testing.T) {
 			c.Members = append(c.Members, Member{Member: m})
 		}
 		got := c.Validate(Move{Leader: "a", Candidate: "b"})[0]
-		if got.Severity != r.want || !strings.Contains(got.Text, "no valid copy") {
+		if got.Severity != r.want || !strings.Contains(got.Summary, "no valid copy") {
 			t.Errorf("%s: got %+v, want severity %v", name, got, r.want)
 		}
 	}

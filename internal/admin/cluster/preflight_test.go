@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -50,7 +51,7 @@ func TestPreflight_ReportsMemberResponses(t *testing.T) {
 		checks := ledByA().Preflight(r.move, func(Member) (restapi.Status, error) {
 			return restapi.Status{Role: "replica", State: election.StateRunning, Pgha: r.status}, r.err
 		})
-		if got := checks[len(checks)-1]; got != r.want {
+		if got := checks[len(checks)-1]; !reflect.DeepEqual(got, r.want) {
 			t.Errorf("%s: got %+v, want %+v", r.name, got, r.want)
 		}
 	}
@@ -62,7 +63,7 @@ func TestValidate_WarnsIfFailoverUndoesRestore(t *testing.T) {
 		c.Leader, c.Restore.Floor, c.Members[1].Timeline = election.Leader{}, 3, timeline
 		checks := c.Validate(Move{Candidate: "b", Failover: true})
 		got := slices.ContainsFunc(checks, func(check Check) bool {
-			return check.Severity == problem.Warning && strings.Contains(check.Text, "UNDOES THE RESTORE")
+			return check.Severity == problem.Warning && strings.Contains(check.Summary, "UNDOES THE RESTORE")
 		})
 		if got != want {
 			t.Errorf("candidate on timeline %d: got %+v", timeline, checks)

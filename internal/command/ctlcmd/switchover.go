@@ -145,7 +145,7 @@ func printChecks(e *env, checks []cluster.Check) error {
 	labels := map[problem.Severity]string{problem.Info: "ok", problem.Warning: "warn", problem.Critical: "stop"}
 	var failed *cluster.Check
 	for _, c := range checks {
-		paragraph(e.stderr, fmt.Sprintf("  %-4s  ", labels[c.Severity]), c.Text)
+		paragraph(e.stderr, fmt.Sprintf("  %-4s  ", labels[c.Severity]), c.Summary)
 		if c.Severity == problem.Critical && failed == nil {
 			failed = &c
 		}
@@ -153,7 +153,7 @@ func printChecks(e *env, checks []cluster.Check) error {
 	if failed == nil {
 		return nil
 	}
-	return errhint.With(e.ui.checkFailed(failed.Text), "%s", failed.Hint)
+	return errhint.With(e.ui.checkFailed(failed.Summary), "%s", failed.Remedy)
 }
 
 // promptSwitchover fills in the options that are missing from the command line, prompting for them if possible.

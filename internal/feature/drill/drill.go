@@ -194,7 +194,7 @@ func checkCluster(ctx context.Context, client *admin.Client, state *cluster.Stat
 	// A crash can end in a failover, so it needs a candidate too.
 	for _, check := range client.Preflight(ctx, state, cluster.Move{Leader: state.Leader.Name}) {
 		if check.Severity == problem.Critical {
-			return refuse(check.Text, cmp.Or(check.Hint, inspect))
+			return refuse(check.Summary, cmp.Or(check.Remedy, inspect))
 		}
 	}
 	leader, _ := state.LeadingMember()

@@ -40,18 +40,18 @@ func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move 
 	}
 	list, _ := List(ctx, c, state)
 	for _, p := range Problems(list) {
-		check := cluster.Check{Severity: problem.Warning, Text: p.Summary}
+		check := cluster.Check{Problem: problem.Problem{Severity: problem.Warning, Summary: p.Summary}}
 		if preventsPause(p) && move.At.IsZero() {
 			check.Severity = problem.Critical
-			check.Hint = p.Remedy + "\nto switch over without pausing the poolers, add --without-poolers"
+			check.Remedy = p.Remedy + "\nto switch over without pausing the poolers, add --without-poolers"
 		}
 		checks = append(checks, check)
 	}
 	if len(list) > 0 && !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable }) {
-		checks = append(checks, cluster.Check{
+		checks = append(checks, cluster.Check{Problem: problem.Problem{
 			Severity: problem.Info,
-			Text:     fmt.Sprintf("all poolers respond (%d)", len(list)),
-		})
+			Summary:  fmt.Sprintf("all poolers respond (%d)", len(list)),
+		}})
 	}
 	return checks
 }

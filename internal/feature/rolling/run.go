@@ -175,7 +175,7 @@ func (r Runner) move(state *cluster.State) cluster.Move {
 func (r Runner) preflight(ctx context.Context, state *cluster.State) error {
 	for _, check := range r.Admin.Preflight(ctx, state, r.move(state)) {
 		if check.Severity == problem.Critical {
-			return errhint.With(fmt.Errorf("a switchover is not possible: %s", check.Text), "%s", check.Hint)
+			return errhint.With(fmt.Errorf("a switchover is not possible: %s", check.Summary), "%s", check.Remedy)
 		}
 	}
 	return nil

@@ -65,7 +65,7 @@ func (p plan) checked(ctx context.Context, c *admin.Client, state *cluster.State
 		return p
 	}
 	for _, check := range c.Preflight(ctx, state, *p.move) {
-		n := notice{toneOf(check.Severity), check.Text, check.Hint}
+		n := notice{toneOf(check.Severity), check.Summary, check.Remedy}
 		if check.Severity == problem.Info {
 			n.Tone = toneOK
 		}

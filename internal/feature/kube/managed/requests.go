@@ -199,7 +199,7 @@ func (a actions) perform(ctx context.Context, request report.Request) (string, e
 		move := cluster.Move{Leader: state.Leader.Name, Candidate: request.Argument, Requester: "pgha-operator"}
 		for _, check := range a.admin.Preflight(ctx, state, move) {
 			if check.Severity == problem.Critical {
-				return "", errhint.With(errors.New("a switchover is not possible: "+check.Text), "%s", check.Hint)
+				return "", errhint.With(errors.New("a switchover is not possible: "+check.Summary), "%s", check.Remedy)
 			}
 		}
 		result, err := a.admin.Switchover(ctx, state, move, switchoverTimeout)

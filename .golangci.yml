@@ -70,6 +70,7 @@ linters:
             - syscall
             - time
             - go.uber.org/zap
+            - github.com/pgha/pgha/internal/base/errhint
             - github.com/pgha/pgha/internal/election
             - github.com/pgha/pgha/internal/dcs$
             - github.com/pgha/pgha/internal/fencer$

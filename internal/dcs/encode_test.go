@@ -21,7 +21,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 			Pause: true, PghaVersion: "0.1.0", Incarnation: "abc", DataID: "d1",
 		},
 		ProxyURL: "postgres://10.0.0.9:6432/postgres", Tags: map[string]any{"nofailover": true, "zone": "zürich <1>"},
-		PendingRestartReason: map[string]pgoptions.Change{"max_connections": {"100", "200"}},
+		PendingRestartReason: map[string]pgoptions.Change{"max_connections": {Old: "100", New: "200"}},
 		ScheduledRestart:     &ScheduledRestart{Schedule: "2026-01-02T03:04:05+00:00", PostmasterStartTime: "2026-01-01 00:00:00.000 UTC", Timeout: "30"},
 	}
 	for name, tc := range map[string]struct {
@@ -179,7 +179,7 @@ func TestEncodeMember_RoundTrip(t *testing.T) {
 				Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Pause: rapid.Bool().Draw(t, "pause"), PghaVersion: "1", Incarnation: names(t, "inc"), DataID: names(t, "data"),
 				Lease: 9, ModRevision: 7, // as set by kv
 			},
-			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]pgoptions.Change{names(t, "param"): {names(t, "old"), names(t, "new")}},
+			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]pgoptions.Change{names(t, "param"): {Old: names(t, "old"), New: names(t, "new")}},
 			Tags: map[string]any{names(t, "tag"): names(t, "value")}, PghaExtra: map[string]any{"feature": "on"},
 			ScheduledRestart: &ScheduledRestart{Schedule: names(t, "s"), Role: "replica", Timeout: "5", RestartPending: true},
 		}

@@ -21,7 +21,6 @@ import (
 	"testing/fstest"
 	"time"
 
-	admincluster "github.com/pgha/pgha/internal/admin/cluster"
 	status "github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -367,7 +366,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	// The tests run without systemd, so these are the files of a host on which logind runs.
 	removes, err := doctor.RemovesIPC(fstest.MapFS{"run/systemd/seats/seat0": {}}, 1000)
 	s.must(err)
-	if (finding{doctor.RemoveIPCEnabled, "a", ""}).in(doctor.Examine(new(admincluster.View), []doctor.Response{
+	if (finding{doctor.RemoveIPCEnabled, "a", ""}).in(doctor.Examine(new(status.View), []doctor.Response{
 		{Member: "a", Facts: &doctor.Facts{Member: "a", RemovesIPC: removes}},
 	})) {
 		provoked = append(provoked, doctor.RemoveIPCEnabled)

@@ -53,20 +53,20 @@ func (l *Log) merge(more Log) {
 			l.Losses = slices.DeleteFunc(l.Losses, loss.same)
 		}
 	}
-	l.Losses = keepNewest(8<<10, l.Losses, more.Losses)
-	l.RoleChanges = keepNewest(30<<10, l.RoleChanges, more.RoleChanges)
-	l.Interruptions = keepNewest(8<<10, l.Interruptions, more.Interruptions)
-	l.Unprotected = keepNewest(8<<10, l.Unprotected, more.Unprotected)
-	l.Changes = keepNewest(24<<10, l.Changes, more.Changes)
-	l.Refusals = keepNewest(6<<10, l.Refusals, more.Refusals)
-	l.Unauthenticated = keepNewest(2<<10, l.Unauthenticated, more.Unauthenticated)
+	l.Losses = keepNewest(8<<10, l.Losses, more.Losses, Loss.same)
+	l.RoleChanges = keepNewest(30<<10, l.RoleChanges, more.RoleChanges, RoleChange.same)
+	l.Interruptions = keepNewest(8<<10, l.Interruptions, more.Interruptions, Interruption.same)
+	l.Unprotected = keepNewest(8<<10, l.Unprotected, more.Unprotected, Unprotected.same)
+	l.Changes = keepNewest(24<<10, l.Changes, more.Changes, AuditRecord.same)
+	l.Refusals = keepNewest(6<<10, l.Refusals, more.Refusals, AuditRecord.same)
+	l.Unauthenticated = keepNewest(2<<10, l.Unauthenticated, more.Unauthenticated, AuditRecord.same)
 }
 
 // keepNewest appends the records that list lacks, and returns the last ones that fit into size bytes, but at least one.
-func keepNewest[T interface{ same(T) bool }](size int, list, more []T) []T {
+func keepNewest[T any](size int, list, more []T, same func(T, T) bool) []T {
 	list = append([]T{}, list...)
 	for _, record := range more {
-		if !slices.ContainsFunc(list, record.same) {
+		if !slices.ContainsFunc(list, func(other T) bool { return same(record, other) }) {
 			list = append(list, record)
 		}
 	}

@@ -38,7 +38,9 @@ func startWriter(t *testing.T, store storekey.Store, leader string) (w *writer, 
 	go func() { done <- w.run(ctx, env) }()
 	return w, func() dcs.Snapshot {
 		cancel()
-		<-done
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
 		return env.Snapshot()
 	}
 }

@@ -6,6 +6,8 @@ package problem
 import (
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 )
 
 // Code identifies a kind of problem, such as "disk_space_low". Codes appear in metrics, JSON output and links to the
@@ -107,13 +109,8 @@ func (p Problem) WithField(name string, value float64) Problem {
 
 // String returns the summary, followed by the effect and the remedy if there are any.
 func (p Problem) String() string {
-	text := p.Summary
-	for _, part := range []string{p.Effect, p.Remedy} {
-		if part != "" {
-			text += "; " + part
-		}
-	}
-	return text
+	parts := slices.DeleteFunc([]string{p.Summary, p.Effect, p.Remedy}, func(part string) bool { return part == "" })
+	return strings.Join(parts, "; ")
 }
 
 // Reporter receives the current problems of a source. A source is one check or feature, such as "backup". It owns its

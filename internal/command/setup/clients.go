@@ -22,7 +22,7 @@ func proxyPorts() []int { return []int{primaryPort, replicaPort, healthPort} }
 
 // clients returns the settings that the cluster has after this run.
 func (p *plan) clients() config.Clients {
-	return config.Clients{Proxy: true, VIP: p.VIP, DNSName: p.DNSName}
+	return config.Clients{Proxy: p.storedClients.Proxy, VIP: p.VIP, DNSName: p.DNSName}
 }
 
 // clients returns the valid ones of the stored settings. The agents report the others.
@@ -92,7 +92,6 @@ func (p *plan) storeClients(ctx context.Context) []change {
 	}
 	args, keys := []string{"--config-file", p.Config, "edit-config", "--force"}, []string(nil)
 	for _, s := range [][3]string{
-		{"pgha.proxy", "true", fmt.Sprint(p.storedClients.Proxy)},
 		{"pgha.vip", p.VIP, p.storedClients.VIP},
 		{"pgha.dns_name", p.DNSName, p.storedClients.DNSName},
 	} {

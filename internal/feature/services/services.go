@@ -26,7 +26,7 @@ const (
 
 // effects returns the consequence of each unit's failure, as a format for the name of its member.
 func effects() map[problem.Service]string {
-	return map[problem.Service]string{
+	return map[problem.Service]string{ //nolint:gosec // pgha-token.socket is the name of a unit
 		problem.Etcd:        "etcd lacks its member on %s",
 		proxy:               "clients cannot connect through %s",
 		Pooler:              "clients cannot use the pooler on %s, and switchovers may be refused",

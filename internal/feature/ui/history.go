@@ -31,7 +31,9 @@ type phaseBar struct{ Name, Duration, X, Width string }
 func newHistoryView(f *frame, audit bool) historyView {
 	v, log := historyView{Stale: staleNotice(f), Audit: audit}, history.Decode(f.View.Source.Snapshot)
 	if !audit {
-		log.Changes, log.Refusals, log.Unauthenticated = nil, nil, nil
+		log.Changes = nil
+		log.Refusals = nil
+		log.Unauthenticated = nil
 	}
 	for _, e := range slices.Backward(log.Events()) {
 		v.Events = append(v.Events, newEventRow(e))

@@ -29,6 +29,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -192,7 +193,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	reporter.metrics = a.metrics
 	if o.Registry != nil {
-		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // newMetrics explains why the error is ignored
+		o.Registry.MustRegister(metric.Collector(a.collectProblems))
 	}
 	a.server.Attach(a.m, a.metrics)
 	a.peers.UnresponsiveLeader, a.peers.Heartbeat.OnResponse = a.m.UnresponsiveLeader, a.m.RecordHeartbeat

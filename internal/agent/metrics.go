@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/restapi"
@@ -29,65 +31,47 @@ func newMetrics(reg prometheus.Registerer, version string, done *member.Counters
 	if reg == nil {
 		reg = prometheus.NewRegistry()
 	}
-	m := &metrics{
-		decisions: prometheus.NewCounterVec(prometheus.CounterOpts{
+	reg.MustRegister(metric.Collector(func(out metric.Scrape) {
+		out.Gauge("pgha_build_info", "Version of the agent.", 1, "version", version)
+		out.Gauge("pgha_goroutines", "Number of goroutines of the agent.", float64(runtime.NumGoroutine()))
+		out.Counter("pgha_dcs_writes_total", "Number of writes to the DCS, excluding lease renewals.",
+			float64(done.Writes.Load()))
+		const help = "Number of attempts to renew the lease and verify ownership of the leader key, by result."
+		out.Counter("pgha_lease_renewals_total", help, float64(done.RenewalsOK.Load()), "result", result(true))
+		out.Counter("pgha_lease_renewals_total", help, float64(done.RenewalsFailed.Load()), "result", result(false))
+	}))
+	registered := promauto.With(reg)
+	return &metrics{
+		decisions: registered.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgha_decisions_total", Help: "Number of decision changes, by rule.",
 		}, []string{"rule"}),
-		actions: prometheus.NewCounterVec(prometheus.CounterOpts{
+		actions: registered.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgha_actions_total", Help: "Number of planned actions, by kind.",
 		}, []string{"action"}),
-		jobs: prometheus.NewCounterVec(prometheus.CounterOpts{
+		jobs: registered.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgha_jobs_total", Help: "Number of finished local jobs, by kind and result.",
 		}, []string{"job", "result"}),
-		jobTime: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		jobTime: registered.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "pgha_job_duration_seconds", Help: "Duration of local jobs.",
 			Buckets: []float64{.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 1800},
 		}, []string{"job"}),
-		loopTime: prometheus.NewHistogram(prometheus.HistogramOpts{
+		loopTime: registered.NewHistogram(prometheus.HistogramOpts{
 			Name: "pgha_loop_duration_seconds", Help: "Duration of one iteration of the decision loop.",
 			Buckets: []float64{.0005, .001, .005, .025, .1, .5, 2},
 		}),
-		guarded: prometheus.NewCounter(prometheus.CounterOpts{
+		guarded: registered.NewCounter(prometheus.CounterOpts{
 			Name: "pgha_guard_violations_total",
 			Help: "Number of plans rejected by the safety guard. A nonzero value indicates a bug.",
 		}),
-		lostBytes: prometheus.NewCounter(prometheus.CounterOpts{
+		lostBytes: registered.NewCounter(prometheus.CounterOpts{
 			Name: "pgha_rejoin_lost_bytes_total",
 			Help: "Bytes of diverged WAL that this member discarded to rejoin the cluster.",
 		}),
-		lostTxns: prometheus.NewCounter(prometheus.CounterOpts{
+		lostTxns: registered.NewCounter(prometheus.CounterOpts{
 			Name: "pgha_rejoin_lost_transactions_total",
 			Help: "Number of transactions in diverged WAL that this member discarded to rejoin the cluster.",
 		}),
 	}
-	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "pgha_build_info", Help: "Version of the agent."},
-		[]string{"version"})
-	info.WithLabelValues(version).Set(1)
-	renewals := func(result string, n *atomic.Uint64) prometheus.Collector {
-		return prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name:        "pgha_lease_renewals_total",
-			Help:        "Number of attempts to renew the lease and verify ownership of the leader key, by result.",
-			ConstLabels: prometheus.Labels{"result": result},
-		}, func() float64 { return float64(n.Load()) })
-	}
-	for _, c := range []prometheus.Collector{
-		renewals(result(true), &done.RenewalsOK), renewals(result(false), &done.RenewalsFailed),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "pgha_dcs_writes_total", Help: "Number of writes to the DCS, excluding lease renewals.",
-		},
-			func() float64 { return float64(done.Writes.Load()) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "pgha_goroutines",
-			Help: "Number of goroutines of the agent.",
-		},
-			func() float64 { return float64(runtime.NumGoroutine()) }),
-		m.decisions, m.actions, m.jobs, m.jobTime, m.loopTime, m.guarded, m.lostBytes, m.lostTxns, info,
-	} {
-		// Registration fails only if the caller uses one registry for two agents. Losing the second agent's metrics is
-		// better than failing to start it.
-		_ = reg.Register(c)
-	}
-	return m
 }
 
 func (m *metrics) decision(p election.Plan) { m.decisions.WithLabelValues(string(p.Rule)).Inc() }

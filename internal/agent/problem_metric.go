@@ -3,38 +3,23 @@ package agent
 import (
 	"strings"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
-// problemCollector exports pgha_problem. A series exists only while its problem does.
-type problemCollector struct {
-	desc     *prometheus.Desc
-	problems func() []problem.Problem
-}
-
-func newProblemCollector(problems func() []problem.Problem) problemCollector {
-	help := "Current problems of this member and of the cluster as a whole, by code and severity."
-	labels := []string{"code", "severity", "service", "peer"}
-	return problemCollector{prometheus.NewDesc("pgha_problem", help, labels, nil), problems}
-}
-
-// Describe implements prometheus.Collector.
-func (c problemCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
-
-// Collect implements prometheus.Collector.
-func (c problemCollector) Collect(ch chan<- prometheus.Metric) {
+// collectProblems exports pgha_problem. A series exists only while its problem does.
+func (a *Agent) collectProblems(out metric.Scrape) {
+	const help = "Current problems of this member and of the cluster as a whole, by code and severity."
 	counts := map[[4]string]float64{}
-	for _, p := range c.problems() {
-		peer := strings.ToValidUTF8(p.Peer, "?") // it comes from the store, and an invalid label would panic
+	for _, p := range a.exportedProblems() {
+		peer := strings.ToValidUTF8(p.Peer, "?") // it comes from the store, and an invalid label would hide the series
 		counts[[4]string{string(p.Code), string(p.Severity), string(p.Service), peer}]++
 	}
-	for labels, n := range counts {
-		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, n, labels[:]...)
+	for key, n := range counts {
+		out.Gauge("pgha_problem", help, n, "code", key[0], "severity", key[1], "service", key[2], "peer", key[3])
 	}
 }
 

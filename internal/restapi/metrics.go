@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -17,7 +18,14 @@ import (
 // from extra.
 func metricsHandler(node Observer, extra prometheus.Gatherer) http.Handler {
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collector{node})
+	registry.MustRegister(metric.Collector(func(out metric.Scrape) {
+		m := scrape{observe(node), out}
+		m.addServer()
+		m.addPositions()
+		m.addCluster()
+		m.addPgha()
+		m.addQuorum()
+	}))
 	gatherers := prometheus.Gatherers{registry}
 	if extra != nil {
 		gatherers = append(gatherers, extra)
@@ -30,38 +38,18 @@ func metricsHandler(node Observer, extra prometheus.Gatherer) http.Handler {
 	})
 }
 
-type collector struct{ node Observer }
-
-// Describe implements prometheus.Collector. It describes nothing, because some metrics are not always present.
-func (collector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements prometheus.Collector.
-func (c collector) Collect(out chan<- prometheus.Metric) {
-	m := scrape{observe(c.node), out}
-	m.addServer()
-	m.addPositions()
-	m.addCluster()
-	m.addPgha()
-	m.addQuorum()
-}
-
 // scrape sends the metrics of one request. All values come from one snapshot.
 type scrape struct {
 	snapshot
-	out chan<- prometheus.Metric
-}
-
-func (m scrape) add(name, help string, kind prometheus.ValueType, value float64, labels prometheus.Labels) {
-	desc := prometheus.NewDesc(name, help, []string{"scope", "name"}, labels)
-	m.out <- prometheus.MustNewConstMetric(desc, kind, value, m.Scope, m.Name)
+	out metric.Scrape
 }
 
 func (m scrape) number(name, help string, value float64) {
-	m.add(name, help, prometheus.GaugeValue, value, nil)
+	m.out.Gauge(name, help, value, "scope", m.Scope, "name", m.Name)
 }
 
-func (m scrape) counter(name, help string, value uint64) {
-	m.add(name, help, prometheus.CounterValue, float64(value), nil)
+func (m scrape) counter(name, help string, value uint64, labels ...string) {
+	m.out.Counter(name, help, float64(value), append(labels, "scope", m.Scope, "name", m.Name)...)
 }
 
 func (m scrape) flag(name, help string, set bool) {
@@ -166,9 +154,9 @@ func (m scrape) addQuorum() {
 		n.SyncWaitsCancelled,
 	)
 	for result, rounds := range map[string]uint64{"ok": n.FailsafeRoundsOK, "failed": n.FailsafeRoundsFailed} {
-		m.add("pgha_failsafe_rounds_total",
+		m.counter("pgha_failsafe_rounds_total",
 			"Rounds in which this leader requested failsafe promises because it could not reach the consensus store.",
-			prometheus.CounterValue, float64(rounds), prometheus.Labels{"result": result})
+			rounds, "result", result)
 	}
 	m.number("pgha_sync_voters", "Members whose acknowledgment counts for a commit, 0 unless this member leads a "+
 		"synchronous cluster.",

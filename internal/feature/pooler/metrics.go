@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgha/pgha/internal/base/metric"
 )
 
 func newPauseCounter() *prometheus.CounterVec {
@@ -24,53 +26,33 @@ func newPauseCounter() *prometheus.CounterVec {
 type collector struct {
 	mu      sync.Mutex
 	console console
-
-	up, paused, clients, servers, maxWait, transactions *prometheus.Desc
 }
 
-func newCollector(local endpoint) *collector {
-	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc(name, help, labels, nil)
-	}
-	return &collector{
-		console: console{endpoint: local},
-		up:      desc("pgha_pooler_up", "1 if PgBouncer responds."),
-		paused:  desc("pgha_pooler_paused", "1 while pgha has paused the pools."),
-		clients: desc("pgha_pooler_clients", "Client connections.", "database", "state"),
-		servers: desc("pgha_pooler_servers", "Server connections.", "database", "state"),
-		maxWait: desc("pgha_pooler_max_wait_seconds", "How long the oldest waiting client has waited.",
-			"database"),
-		transactions: desc("pgha_pooler_transactions_total", "Pooled transactions.", "database"),
-	}
+func newCollector(local endpoint) metric.Collector {
+	return (&collector{console: console{endpoint: local}}).collect
 }
 
-// Describe sends nothing, which makes the collector unchecked.
-func (*collector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements prometheus.Collector.
-func (c *collector) Collect(out chan<- prometheus.Metric) {
+func (c *collector) collect(out metric.Scrape) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
-		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
-	}
 	pause, err := c.console.marker(ctx)
 	pools, poolsErr := c.console.query(ctx, "SHOW POOLS")
 	stats, statsErr := c.console.query(ctx, "SHOW STATS")
 	lists, listsErr := c.console.query(ctx, "SHOW LISTS")
-	if cmp.Or(err, poolsErr, statsErr, listsErr) != nil {
-		gauge(c.up, 0)
+	up := cmp.Or(err, poolsErr, statsErr, listsErr) == nil
+	out.Gauge("pgha_pooler_up", "1 if PgBouncer responds.", map[bool]float64{true: 1}[up])
+	if !up {
 		return
 	}
-	gauge(c.up, 1)
-	gauge(c.paused, map[bool]float64{true: 1}[pause.pausing()])
+	out.Gauge("pgha_pooler_paused", "1 while pgha has paused the pools.",
+		map[bool]float64{true: 1}[pause.pausing()])
 	// These have the names of pgbouncer_exporter, which the dashboard uses.
 	for _, r := range lists {
 		if name := r["list"]; slices.Contains([]string{"pools", "used_clients", "login_clients", "used_servers"},
 			name) {
-			gauge(prometheus.NewDesc("pgbouncer_"+name, "The row "+name+" of SHOW LISTS.", nil, nil), r.number("items"))
+			out.Gauge("pgbouncer_"+name, "The row "+name+" of SHOW LISTS.", r.number("items"))
 		}
 	}
 	// Anybody who can connect can add a database to PgBouncer's lists, but not one with transactions.
@@ -88,12 +70,17 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 				}
 			}
 		}
-		gauge(c.clients, sum["cl_active"], name, "active")
-		gauge(c.clients, sum["cl_waiting"], name, "waiting")
-		gauge(c.servers, sum["sv_active"], name, "active")
-		gauge(c.servers, sum["sv_idle"]+sum["sv_used"]+sum["sv_tested"], name, "idle")
-		gauge(c.maxWait, wait, name)
-		out <- prometheus.MustNewConstMetric(c.transactions, prometheus.CounterValue, db.number("total_xact_count"),
-			name)
+		out.Gauge("pgha_pooler_clients", "Client connections.",
+			sum["cl_active"], "database", name, "state", "active")
+		out.Gauge("pgha_pooler_clients", "Client connections.",
+			sum["cl_waiting"], "database", name, "state", "waiting")
+		out.Gauge("pgha_pooler_servers", "Server connections.",
+			sum["sv_active"], "database", name, "state", "active")
+		out.Gauge("pgha_pooler_servers", "Server connections.",
+			sum["sv_idle"]+sum["sv_used"]+sum["sv_tested"], "database", name, "state", "idle")
+		out.Gauge("pgha_pooler_max_wait_seconds", "How long the oldest waiting client has waited.",
+			wait, "database", name)
+		out.Counter("pgha_pooler_transactions_total", "Pooled transactions.", db.number("total_xact_count"),
+			"database", name)
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -32,7 +33,8 @@ func Register(host *feature.Host) <-chan struct{} {
 		}
 		return nil
 	}})
-	host.Metrics.MustRegister(Collector(host.REST.Usage), newMemberCollector(host.Env))
+	host.Metrics.MustRegister(Collector(host.REST.Usage),
+		metric.Collector(func(out metric.Scrape) { collectMembers(host.Env, out) }))
 	return sampled
 }
 

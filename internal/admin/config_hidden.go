@@ -5,10 +5,10 @@ import (
 	"encoding/json"
 	"net/http"
 	"reflect"
-	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -25,19 +25,14 @@ func (c *Client) checkHidden(
 	if reflect.DeepEqual(before["postgresql"], doc["postgresql"]) {
 		return nil
 	}
-	results := make([]restapi.ParameterCheck, len(state.Members))
-	var wg sync.WaitGroup
-	for i, m := range state.Members {
-		if !m.IsPgha() {
-			continue
-		}
-		wg.Go(func() {
+	results := parallel.Map(state.Members, func(m cluster.Member) (result restapi.ParameterCheck) {
+		if m.IsPgha() {
 			resp, _ := c.sendWithin(ctx, hiddenCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath,
 				restapi.ParameterCheck{Config: raw})
-			_ = json.Unmarshal(resp.body, &results[i]) // the body of an error has no findings
-		})
-	}
-	wg.Wait()
+			_ = json.Unmarshal(resp.body, &result) // the body of an error has no findings
+		}
+		return result
+	})
 	for i, m := range state.Members {
 		for _, h := range results[i].Hidden {
 			all = append(all, problem.New(problem.SettingOverridden, "%s: hidden on %s by %s", h.Path, m.Name, h.By).

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -23,13 +23,7 @@ import (
 func (c *Client) Explain(
 	ctx context.Context, state *cluster.State, members []cluster.Member, limit int,
 ) []cluster.Report {
-	reports := make([]cluster.Report, len(members))
-	var wg sync.WaitGroup
-	for i, m := range members {
-		wg.Go(func() { reports[i] = c.explainMember(ctx, state, m, limit) })
-	}
-	wg.Wait()
-	return reports
+	return parallel.Map(members, func(m cluster.Member) cluster.Report { return c.explainMember(ctx, state, m, limit) })
 }
 
 func (c *Client) explainMember(ctx context.Context, state *cluster.State, m cluster.Member, limit int) cluster.Report {
@@ -100,15 +94,12 @@ func reachOf(err error) cluster.Reach {
 func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.State {
 	ctx, cancel := context.WithTimeout(ctx, slowTimeout)
 	defer cancel()
-	found := make([][]restapi.KnownMember, len(addresses))
-	var wg sync.WaitGroup
-	for i, address := range addresses {
+	found := parallel.Map(addresses, func(address string) []restapi.KnownMember {
 		if !strings.Contains(address, "://") {
 			address = "http://" + address
 		}
-		wg.Go(func() { found[i] = c.peersOf(ctx, address) })
-	}
-	wg.Wait()
+		return c.peersOf(ctx, address)
+	})
 	byName := map[string]cluster.Member{}
 	for _, known := range slices.Concat(found...) {
 		m := byName[known.Name]

@@ -5,10 +5,10 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -67,18 +67,14 @@ func (c *Client) Version(ctx context.Context, m cluster.Member) MemberVersion {
 func (c *Client) AddVersions(ctx context.Context, v *cluster.View) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	var wg sync.WaitGroup
-	for i := range v.Members {
-		view := &v.Members[i]
+	v.Members = parallel.Map(v.Members, func(view cluster.MemberView) cluster.MemberView {
 		if m, ok := v.Source.Find(view.Name); ok && !view.NotResponding {
-			wg.Go(func() {
-				if version := c.Version(ctx, m).PostgreSQL; version != unknownVersion {
-					view.PostgreSQLVersion = version
-				}
-			})
+			if version := c.Version(ctx, m).PostgreSQL; version != unknownVersion {
+				view.PostgreSQLVersion = version
+			}
 		}
-	}
-	wg.Wait()
+		return view
+	})
 }
 
 // HistoryEntry describes the end of one timeline. Its JSON form is documented output of pghactl.

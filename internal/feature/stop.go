@@ -5,9 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/parallel"
 )
 
 // defaultHookTimeout applies to a stage of a StopHook without a timeout.
@@ -140,16 +141,7 @@ func (s *Stops) Wait(ctx context.Context) error {
 
 // each returns the error of the first hook that has one.
 func (s *Stops) each(run func(StopHook) error) error {
-	errs := make([]error, len(s.hooks))
-	var wg sync.WaitGroup
-	for i, hook := range s.hooks {
-		wg.Go(func() { errs[i] = run(hook) })
-	}
-	wg.Wait()
-	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
-		return errs[i]
-	}
-	return nil
+	return cmp.Or(parallel.Map(s.hooks, run)...)
 }
 
 // call runs one stage of one hook. It returns when the context ends, even if the hook does not.

@@ -3,8 +3,8 @@ package cluster
 import (
 	"fmt"
 	"slices"
-	"sync"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -23,15 +23,10 @@ func (c *State) Preflight(move Move, query func(Member) (restapi.Status, error))
 	if m, ok := c.Find(move.Candidate); ok {
 		targets = append(targets, m)
 	}
-	results := make([]Check, len(targets))
-	var all sync.WaitGroup
-	for i, m := range targets {
-		all.Go(func() {
-			status, err := query(m)
-			results[i] = c.checkResponse(move, m, status, err)
-		})
-	}
-	all.Wait()
+	results := parallel.Map(targets, func(m Member) Check {
+		status, err := query(m)
+		return c.checkResponse(move, m, status, err)
+	})
 	return append(checks, results...)
 }
 

@@ -3,11 +3,11 @@ package etcd
 import (
 	"context"
 	"fmt"
-	"sync"
 
 	"github.com/coreos/go-semver/semver"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -125,22 +125,15 @@ func (a *Admin) Status(ctx context.Context) []EndpointStatus {
 	if err != nil {
 		return []EndpointStatus{{Err: err}}
 	}
-	out := make([]EndpointStatus, len(order))
-	var wg sync.WaitGroup
-	for i, e := range order {
-		wg.Go(func() {
-			out[i] = EndpointStatus{Endpoint: e.target.address, from: e}
-			resp, err := do(ctx, e, a.s.serverStatus)
-			if err != nil {
-				_, out[i].Err = classify(err)
-				return
-			}
-			out[i].Version = resp.Version
-			out[i].Member = resp.Header.GetMemberId()
-			out[i].Leader = resp.Leader
-			out[i].Problems = resp.Errors
-		})
-	}
-	wg.Wait()
-	return out
+	return parallel.Map(order, func(e *endpoint) EndpointStatus {
+		resp, err := do(ctx, e, a.s.serverStatus)
+		if err != nil {
+			_, err = classify(err)
+			return EndpointStatus{Endpoint: e.target.address, Err: err, from: e}
+		}
+		return EndpointStatus{
+			Endpoint: e.target.address, Version: resp.Version, Problems: resp.Errors,
+			Member: resp.Header.GetMemberId(), Leader: resp.Leader, from: e,
+		}
+	})
 }

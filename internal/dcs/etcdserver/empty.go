@@ -8,7 +8,6 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -19,6 +18,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pki"
 )
 
@@ -191,18 +191,7 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 func (c *Config) queryOthers(ctx context.Context, more ...string) []peerStatus {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
-	return concurrently(c.others(more...), func(address string) peerStatus { return c.queryMember(ctx, address) })
-}
-
-// concurrently calls fn for all elements concurrently and returns the results in order.
-func concurrently[A, B any](all []A, fn func(A) B) []B {
-	results := make([]B, len(all))
-	var wg sync.WaitGroup
-	for i, one := range all {
-		wg.Go(func() { results[i] = fn(one) })
-	}
-	wg.Wait()
-	return results
+	return parallel.Map(c.others(more...), func(address string) peerStatus { return c.queryMember(ctx, address) })
 }
 
 func (c *Config) queryMember(ctx context.Context, address string) peerStatus {

@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/parallel"
 )
 
 // Scaling down. If the Join list includes this member, it lists all intended members. Unlisted members that have
@@ -81,7 +83,7 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 func (m *Member) responding(ctx context.Context) map[types.ID]bool {
 	members := m.etcd.Server.Cluster().Members()
 	up := map[types.ID]bool{}
-	for i, results := range concurrently(members,
+	for i, results := range parallel.Map(members,
 		func(other *membership.Member) bool { return m.cfg.responds(ctx, other) }) {
 		up[members[i].ID] = results
 	}

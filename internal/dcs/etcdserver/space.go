@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+
+	"github.com/pgha/pgha/internal/base/parallel"
 )
 
 // etcd limits its history by age, but its quota applies to the size of the file, and its alarm remains until it is
@@ -67,7 +69,7 @@ func (m *Member) reclaimSpace(ctx context.Context) {
 func (m *Member) otherStatuses(ctx context.Context) []*pb.StatusResponse {
 	s := m.etcd.Server
 	return slices.DeleteFunc(
-		concurrently(s.Cluster().Members(),
+		parallel.Map(s.Cluster().Members(),
 			func(o *membership.Member) *pb.StatusResponse { return m.cfg.status(ctx, o.ClientURLs) }),
 		func(st *pb.StatusResponse) bool { return st == nil || st.Header.MemberId == uint64(s.MemberID()) })
 }

@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"google.golang.org/grpc"
+
+	"github.com/pgha/pgha/internal/base/parallel"
 )
 
 // ErrMajority means that the other members could not continue without this one.
@@ -115,7 +117,7 @@ func (m *Member) CanStop(ctx context.Context) error {
 	announcements := m.stopping(ctx)
 	position := slices.Index(announcements, stopKey(own))
 	earlier, pending := announcements[:max(0, position)], position < 0 && !refused
-	alive := concurrently(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
+	alive := parallel.Map(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
 	var up, leaving, down []string
 	for i, v := range others {
 		if alive[i] && !slices.Contains(announcements, stopKey(v.ID)) {

@@ -2,12 +2,12 @@ package doctor
 
 import (
 	"context"
-	"sync"
 
 	"github.com/dustin/go-humanize"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
@@ -48,21 +48,16 @@ type MemberSizes struct {
 
 // Sizes requests those parameters from all members in parallel.
 func Sizes(ctx context.Context, c *admin.Client, state *cluster.State) []MemberSizes {
-	all := make([]MemberSizes, len(state.Members))
-	var wg sync.WaitGroup
-	for i, m := range state.Members {
-		wg.Go(func() {
-			all[i].Member = m.Name
-			switch facts, err := memberFacts(ctx, c, m, DefaultTimeout); {
-			case err != nil:
-				all[i].Error = err.Error()
-			case facts.Postgres == nil:
-				all[i].Error = "PostgreSQL did not respond"
-			default:
-				all[i].MemoryBytes, all[i].Parameters = facts.MemoryBytes, facts.Postgres.Sizes
-			}
-		})
-	}
-	wg.Wait()
-	return all
+	return parallel.Map(state.Members, func(m cluster.Member) (sizes MemberSizes) {
+		sizes.Member = m.Name
+		switch facts, err := memberFacts(ctx, c, m, DefaultTimeout); {
+		case err != nil:
+			sizes.Error = err.Error()
+		case facts.Postgres == nil:
+			sizes.Error = "PostgreSQL did not respond"
+		default:
+			sizes.MemoryBytes, sizes.Parameters = facts.MemoryBytes, facts.Postgres.Sizes
+		}
+		return sizes
+	})
 }

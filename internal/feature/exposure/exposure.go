@@ -12,9 +12,9 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -126,18 +126,13 @@ const probeTimeout = 3 * time.Second
 func (c Checker) rejections(ctx context.Context) []problem.Problem {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	members := c.Members()
-	hosts := make([]string, len(members))
-	var wg sync.WaitGroup
-	for i, apiURL := range members {
-		wg.Go(func() {
-			u, invalid := url.Parse(apiURL)
-			if rejects, err := c.Rejects(ctx, apiURL); invalid == nil && err == nil && rejects {
-				hosts[i] = u.Host
-			}
-		})
-	}
-	wg.Wait()
+	hosts := parallel.Map(c.Members(), func(apiURL string) string {
+		u, invalid := url.Parse(apiURL)
+		if rejects, err := c.Rejects(ctx, apiURL); invalid == nil && err == nil && rejects {
+			return u.Host
+		}
+		return ""
+	})
 	if hosts = slices.DeleteFunc(hosts, func(host string) bool { return host == "" }); len(hosts) == 0 {
 		return nil
 	}

@@ -7,11 +7,11 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -140,16 +140,11 @@ func (n *Notifier) sendTest(r *http.Request, _ feature.NoBody) ([]TestResult, er
 		Members: []string{n.opt.Member}, Title: "test message from member " + n.opt.Member,
 		Details: "Sent by pghactl notify --test.",
 	}}
-	results := make([]TestResult, len(targets))
-	var wg sync.WaitGroup
-	for i, name := range slices.Sorted(maps.Keys(targets)) {
-		wg.Go(func() {
-			results[i] = TestResult{Member: n.opt.Member, Target: name}
-			if err := n.send(r.Context(), name, targets[name], key, e); err != nil {
-				results[i].Error = err.Error()
-			}
-		})
-	}
-	wg.Wait()
-	return results, nil
+	return parallel.Map(slices.Sorted(maps.Keys(targets)), func(name string) TestResult {
+		result := TestResult{Member: n.opt.Member, Target: name}
+		if err := n.send(r.Context(), name, targets[name], key, e); err != nil {
+			result.Error = err.Error()
+		}
+		return result
+	}), nil
 }

@@ -6,13 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -66,18 +67,12 @@ func (e endpoint) tryLogin(ctx context.Context, database string) error {
 func probeRoutes(ctx context.Context, routes []endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	errs := make([]error, probesPerRoute*len(routes))
-	var wg sync.WaitGroup
-	for i := range errs {
-		wg.Go(func() {
-			route := routes[i/probesPerRoute]
-			if err := probe(ctx, route); err != nil {
-				errs[i] = fmt.Errorf("could not reach the primary through %s: %w",
-					printable(route.Address), briefError{err})
-			}
-		})
-	}
-	wg.Wait()
+	errs := parallel.Map(slices.Repeat(routes, probesPerRoute), func(route endpoint) error {
+		if err := probe(ctx, route); err != nil {
+			return fmt.Errorf("could not reach the primary through %s: %w", printable(route.Address), briefError{err})
+		}
+		return nil
+	})
 	return cmp.Or(errs...)
 }
 

@@ -5,9 +5,9 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -67,13 +67,7 @@ func queryAll[T any](
 ) []T {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	results := make([]T, len(targets))
-	var wg sync.WaitGroup
-	for i, t := range targets {
-		wg.Go(func() { results[i] = query(ctx, t) })
-	}
-	wg.Wait()
-	return results
+	return parallel.Map(targets, func(t Target) T { return query(ctx, t) })
 }
 
 // ParsePeer parses the body of GET /patroni (row R-040), and translates the names that older versions of Patroni use.

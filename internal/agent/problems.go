@@ -56,9 +56,6 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 	return append(out, a.Problems()...)
 }
 
-// SetEtcdProblems replaces the problems of individual etcd servers.
-func (a *Agent) SetEtcdProblems(problems []problem.Problem) { a.SetProblems("etcd", problems...) }
-
 // ReportRestartRequired reports the reloaded settings that take effect only after an agent restart. An empty list
 // clears the problem.
 func (a *Agent) ReportRestartRequired(settings []string) {

@@ -40,11 +40,7 @@ func viewOfQuorumConfig(c *State) *QuorumConfig {
 	}
 	v := &QuorumConfig{Epoch: e.Epoch, Sets: []VoterSet{}}
 	for _, set := range e.Sets {
-		s := VoterSet{Voters: []string{}, Wait: set.Wait, Quorum: set.Quorum}
-		for _, voter := range set.Voters {
-			s.Voters = append(s.Voters, voter.Name)
-		}
-		v.Sets = append(v.Sets, s)
+		v.Sets = append(v.Sets, VoterSet{Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum})
 	}
 	return v
 }
@@ -87,12 +83,7 @@ func (e QuorumConfig) Describe() string {
 		"old set (%s) and the new set (%s)", strings.Join(needs[:last], "; "), needs[last])
 }
 
-func plural(n int, word string) string {
-	if n == 1 {
-		return "1 " + word
-	}
-	return fmt.Sprintf("%d %ss", n, word)
-}
+func plural(n int, word string) string { return english.Plural(n, word, "") }
 
 func (f *finder) inVotes() {
 	against := "while there is no leader"

@@ -403,7 +403,7 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 			}
 		}
 		p.agent.SetProblems("etcd version", etcdVersionProblems(servers)...)
-		p.agent.SetEtcdProblems(problems)
+		p.agent.SetProblems("etcd", problems...)
 		pause = recheck.Next()
 		if len(problems) == 0 {
 			pause = etcdCheckInterval

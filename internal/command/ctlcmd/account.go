@@ -31,12 +31,7 @@ not PostgreSQL roles. Each account has one role:
 		Example: `  pghactl account add alice --role operator
   pghactl account list`,
 		Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 {
-				return unknownCommand(cmd, args[0])
-			}
-			return cmd.Help()
-		},
+		RunE: runGroup,
 	}
 	cmd.AddCommand(
 		&cobra.Command{
@@ -44,7 +39,7 @@ not PostgreSQL roles. Each account has one role:
 			Long:    "List the named accounts. The account in restapi.authentication is not among them.",
 			Example: "  pghactl account list -o json",
 			Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-			RunE: func(cmd *cobra.Command, args []string) error { return a.listAccounts(cmd.Context(), firstArg(args)) },
+			RunE: a.onCluster(a.listAccounts),
 		},
 		a.withAccountAction(accounts.Add, &cobra.Command{
 			Short:   "Add an account",
@@ -147,12 +142,7 @@ func findAccounts(ctx context.Context, s *session, c *cluster.State) (cluster.Me
 	return cluster.Member{}, nil, fmt.Errorf("could not read the accounts of cluster %s: %w", c.Scope, err)
 }
 
-func (a *app) listAccounts(ctx context.Context, scope string) error {
-	s, c, err := a.openCluster(ctx, scope)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) listAccounts(ctx context.Context, s *session, c *cluster.State) error {
 	_, list, err := findAccounts(ctx, s, c)
 	if err != nil {
 		return err

@@ -26,13 +26,7 @@ repositories and the schedule.`,
 		Example: `  pghactl backup list
   pghactl backup now --type incremental`,
 		Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return cmd.Help()
-			}
-			return errhint.With(usagef("unknown command %q", "backup "+args[0]),
-				"for a list of commands, run: pghactl backup --help")
-		},
+		RunE: runGroup,
 	}
 	cmd.AddCommand(
 		newBackupListCmd(a),

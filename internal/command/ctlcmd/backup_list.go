@@ -14,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/backup"
 )
@@ -29,16 +30,11 @@ exit status is 1 if a repository cannot be listed.`,
 		Example: `  pghactl backup list
   pghactl backup list -o json`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error { return a.listBackups(cmd.Context(), firstArg(args)) },
+		RunE: a.onCluster(a.listBackups),
 	}
 }
 
-func (a *app) listBackups(ctx context.Context, name string) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) listBackups(ctx context.Context, s *session, c *cluster.State) error {
 	stop := showElapsed(a.env, "listing the repository")
 	o, err := backup.List(ctx, s.Client, c)
 	stop()
@@ -157,10 +153,7 @@ func printJobs(w io.Writer, jobs []backup.JobOverview, now time.Time) {
 	for _, j := range jobs {
 		if j.Failures > 0 {
 			fmt.Fprintln(w)
-			text := fmt.Sprintf("%s failed at %s: %s", j.Name, operationTime(j.LastFailure), j.Error)
-			for _, line := range wrapText(text, tableWidth) {
-				fmt.Fprintln(w, line)
-			}
+			paragraph(w, "", fmt.Sprintf("%s failed at %s: %s", j.Name, operationTime(j.LastFailure), j.Error))
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
@@ -31,18 +32,15 @@ because it is not mounted, mount it instead.`,
 		Example: `  pghactl backup adopt
   pghactl backup adopt mycluster --force`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error { return a.adopt(cmd.Context(), firstArg(args), force) },
+		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+			return a.adopt(ctx, s, c, force)
+		}),
 	}
 	addForceFlag(cmd, &force)
 	return cmd
 }
 
-func (a *app) adopt(ctx context.Context, name string, force bool) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) adopt(ctx context.Context, s *session, c *cluster.State, force bool) error {
 	leaders, err := admin.SelectMembers(c, nil, "leader")
 	if err != nil {
 		return err
@@ -83,9 +81,9 @@ command is interrupted.`,
 		Example: `  pghactl backup verify
   pghactl backup verify --member node3 --repo repo2 -o json`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.verifyBackup(cmd.Context(), firstArg(args), member, params, !noWait)
-		},
+		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+			return a.verifyBackup(ctx, s, c, member, params, !noWait)
+		}),
 	}
 	cmd.Flags().StringVar(&member, "member", "", "member that runs the test (default: any with enough disk space)")
 	cmd.Flags().StringVar(&params.Repo, "repo", "", "repository (default: the one with the newest backup)")
@@ -93,12 +91,9 @@ command is interrupted.`,
 	return cmd
 }
 
-func (a *app) verifyBackup(ctx context.Context, name, member string, params verify.Params, wait bool) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) verifyBackup(
+	ctx context.Context, s *session, c *cluster.State, member string, params verify.Params, wait bool,
+) (err error) {
 	var started feature.Record
 	if member == "" {
 		started, err = s.StartOnAnyMember(ctx, c, verify.Kind, params)

@@ -21,31 +21,21 @@ import (
 type compatCell any
 
 func printCompat(w io.Writer, views []*cluster.View, opt listOptions) error {
-	if opt.format == formatPretty {
-		for _, v := range views {
-			cols, rows := compatRows(v, opt, true)
-			drawBox(w, boxTitle(v), cols, rows)
-			compatFooter(w, v)
-		}
-		return nil
-	}
 	var all []keyedRow
 	for i, v := range views {
-		cols, rows := compatRows(v, opt, false)
-		if opt.format == formatTSV {
+		switch cols, rows := compatRows(v, opt, false); opt.format {
+		case formatPretty:
+			printPretty(w, v, opt)
+		case formatTSV:
 			printTSV(w, cols, rows, i == 0)
-			continue
+		default:
+			all = append(all, keyedRows(cols, rows)...)
 		}
-		all = append(all, keyedRows(cols, rows)...)
 	}
-	if opt.format == formatTSV {
+	if opt.format == formatPretty || opt.format == formatTSV {
 		return nil
 	}
 	return encodeRows(w, opt.format, all)
-}
-
-func boxTitle(v *cluster.View) string {
-	return fmt.Sprintf(" Cluster: %s (%s) ", v.Cluster, v.Identity())
 }
 
 // compatRows returns the columns and rows of row L-13. The pretty format has the cluster name in its title and two
@@ -62,10 +52,11 @@ func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]co
 		column{title: "State"}, column{title: "TL", right: true}, column{title: "Receive LSN", right: true},
 		column{title: receiveLag, right: true},
 		column{title: "Replay LSN", right: true}, column{title: replayLag, right: true})
-	var extras []extraColumn
-	for _, x := range extraColumns(pretty) {
-		if opt.extended || slices.ContainsFunc(v.Members, x.has) {
-			extras, cols = append(extras, x), append(cols, column{title: x.title})
+	var extras []string
+	for _, title := range []string{"Pending restart", "Pending restart reason", "Scheduled restart", "Tags"} {
+		has := func(m cluster.MemberView) bool { return extraCells(m, pretty)[title] != nil }
+		if opt.extended || slices.ContainsFunc(v.Members, has) {
+			extras, cols = append(extras, title), append(cols, column{title: title})
 		}
 	}
 	var rows [][]compatCell
@@ -81,51 +72,37 @@ func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]co
 		}
 		cells = append(cells, row.indent+m.Name, hostCell(v, m), titleRole(m.Role), m.State, timeline,
 			lsnCell(v, m, m.ReceiveLSN), mebibytes(m.ReceiveLag), lsnCell(v, m, m.ReplayLSN), mebibytes(m.ReplayLag))
-		for _, x := range extras {
-			cells = append(cells, nil)
-			if x.has(m) {
-				cells[len(cells)-1] = x.cell(m)
-			}
+		for _, title := range extras {
+			cells = append(cells, extraCells(m, pretty)[title])
 		}
 		rows = append(rows, cells)
 	}
 	return cols, rows
 }
 
-// extraColumn is a column that appears only with -e or if a member has a value for it.
-type extraColumn struct {
-	title string
-	has   func(cluster.MemberView) bool
-	cell  func(cluster.MemberView) compatCell
-}
-
-func extraColumns(pretty bool) []extraColumn {
-	longest := 0
-	if pretty {
-		longest = 50
+// extraCells returns the cells of m in the columns that appear only with -e or if a member has a value, by title.
+func extraCells(m cluster.MemberView, pretty bool) map[string]compatCell {
+	cells := map[string]compatCell{}
+	if m.PendingRestart {
+		cells["Pending restart"] = "*"
 	}
-	tags := func(m cluster.MemberView) compatCell {
-		text, err := yaml.Marshal(m.Tags)
-		if !pretty || err != nil {
-			return m.Tags
+	if len(m.PendingReason) > 0 {
+		longest := 0
+		if pretty {
+			longest = 50
 		}
-		return strings.TrimSpace(string(text))
+		cells["Pending restart reason"] = cluster.PendingReasons(m.PendingReason, longest, "\n")
 	}
-	return []extraColumn{
-		{
-			"Pending restart", func(m cluster.MemberView) bool { return m.PendingRestart },
-			func(cluster.MemberView) compatCell { return "*" },
-		},
-		{
-			"Pending restart reason", func(m cluster.MemberView) bool { return len(m.PendingReason) > 0 },
-			func(m cluster.MemberView) compatCell { return cluster.PendingReasons(m.PendingReason, longest, "\n") },
-		},
-		{
-			"Scheduled restart", func(m cluster.MemberView) bool { return m.ScheduledRestart != nil },
-			func(m cluster.MemberView) compatCell { return scheduledCell(m) },
-		},
-		{"Tags", func(m cluster.MemberView) bool { return len(m.Tags) > 0 }, tags},
+	if m.ScheduledRestart != nil {
+		cells["Scheduled restart"] = scheduledCell(m)
 	}
+	if len(m.Tags) > 0 {
+		cells["Tags"] = m.Tags
+		if text, err := yaml.Marshal(m.Tags); pretty && err == nil {
+			cells["Tags"] = strings.TrimSpace(string(text))
+		}
+	}
+	return cells
 }
 
 func lsnCell(v *cluster.View, m cluster.MemberView, lsn string) compatCell {
@@ -166,8 +143,7 @@ func tagsFlow(tags map[string]any) string {
 }
 
 // drawBox prints a table with borders, and with the title in the top border.
-func drawBox(w io.Writer, title string, cols []column, rows [][]compatCell) {
-	texts := cellTexts(rows)
+func drawBox(w io.Writer, title string, cols []column, texts [][]string) {
 	widths := naturalWidths(cols, texts)
 	dashes := make([]string, len(widths))
 	for i, width := range widths {
@@ -190,11 +166,11 @@ func drawBox(w io.Writer, title string, cols []column, rows [][]compatCell) {
 	fmt.Fprintln(w, rule)
 }
 
-func cellTexts(rows [][]compatCell) [][]string {
+func cellTexts(rows [][]compatCell, format func(compatCell) string) [][]string {
 	texts := make([][]string, len(rows))
 	for i, row := range rows {
 		for _, cell := range row {
-			texts[i] = append(texts[i], cellText(cell))
+			texts[i] = append(texts[i], format(cell))
 		}
 	}
 	return texts
@@ -209,7 +185,9 @@ func titledRule(rule, title string) string {
 	return string(text) + string(runes[len(text):])
 }
 
-func compatFooter(w io.Writer, v *cluster.View) {
+func printPretty(w io.Writer, v *cluster.View, opt listOptions) {
+	cols, rows := compatRows(v, opt, true)
+	drawBox(w, fmt.Sprintf(" Cluster: %s (%s) ", v.Cluster, v.Identity()), cols, cellTexts(rows, cellText))
 	if v.Pause {
 		fmt.Fprintln(w, " Maintenance mode: on")
 	}
@@ -228,7 +206,7 @@ func printTSV(w io.Writer, cols []column, rows [][]compatCell, header bool) {
 	if header {
 		fmt.Fprintln(w, strings.Join(titles(cols), "\t"))
 	}
-	for _, row := range cellTexts(rows) {
+	for _, row := range cellTexts(rows, cellText) {
 		for i, cell := range row {
 			row[i] = strings.NewReplacer("\t", " ", "\n", " ").Replace(cell)
 		}
@@ -272,26 +250,19 @@ func encodeRows(w io.Writer, format string, rows []keyedRow) error {
 		}
 		return encode(w, format, objects)
 	}
-	var b strings.Builder
-	for i, row := range rows {
-		b.WriteString(separator(i) + "{")
-		for j, c := range row {
+	var objects []string
+	for _, row := range rows {
+		var fields []string
+		for _, c := range row {
 			title, err := encodeJSON(c.title, "")
 			value, err2 := encodeJSON(c.value, "")
 			if err := errors.Join(err, err2); err != nil {
 				return err
 			}
-			fmt.Fprintf(&b, "%s%s: %s", separator(j), bytes.TrimSpace(title), bytes.TrimSpace(value))
+			fields = append(fields, fmt.Sprintf("%s: %s", bytes.TrimSpace(title), bytes.TrimSpace(value)))
 		}
-		b.WriteString("}")
+		objects = append(objects, "{"+strings.Join(fields, ", ")+"}")
 	}
-	_, err := fmt.Fprintf(w, "[%s]\n", b.String())
+	_, err := fmt.Fprintf(w, "[%s]\n", strings.Join(objects, ", "))
 	return err
-}
-
-func separator(i int) string {
-	if i == 0 {
-		return ""
-	}
-	return ", "
 }

@@ -2,7 +2,6 @@ package ctlcmd
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
@@ -72,13 +71,10 @@ func (a *app) checkPages(ctx context.Context, args []string, p damage.Params) er
 // checkMemberPages returns the number of bytes that the member has checked.
 func (a *app) checkMemberPages(ctx context.Context, s *session, m cluster.Member, p damage.Params) (int64, error) {
 	r, err := s.StartOperation(ctx, m, damage.Kind, p)
-	if err == nil {
-		r, err = a.followOperation(ctx, s.Client, r)
+	if err != nil {
+		return 0, err
 	}
-	var result damage.Result
-	if err == nil {
-		err = json.Unmarshal(r.Result, &result)
-	}
+	result, err := operationResult[damage.Result](ctx, a, s, r)
 	return result.Bytes, err
 }
 

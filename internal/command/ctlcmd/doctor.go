@@ -48,10 +48,7 @@ The exit status is 1 if a finding is critical.`,
 }
 
 func (a *app) runDoctor(ctx context.Context, name string, timeout time.Duration) error {
-	s, c, err := a.openCluster(ctx, name)
-	if errors.Is(err, dcs.ErrUnavailable) {
-		s, c, err = a.discoverFromFile(ctx, name, err)
-	}
+	s, c, err := a.openOrDiscover(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -69,18 +66,22 @@ func (a *app) runDoctor(ctx context.Context, name string, timeout time.Duration)
 	return nil
 }
 
-// discoverFromFile finds the members through the agent of the configuration file. Without one, it returns storeErr.
-func (a *app) discoverFromFile(ctx context.Context, name string, storeErr error) (*session, *cluster.State, error) {
+// openOrDiscover is like openCluster, but finds the members through the agent of the configuration file if the store
+// is unavailable.
+func (a *app) openOrDiscover(ctx context.Context, name string) (*session, *cluster.State, error) {
 	s, err := a.connect(ctx, name)
 	if err != nil {
 		return nil, nil, err
 	}
-	agents := a.fallbackAgents(s.settings, nil)
-	if len(agents) == 0 {
+	c, err := s.Load(ctx)
+	switch agents := a.fallbackAgents(s.settings, nil); {
+	case errors.Is(err, dcs.ErrUnavailable) && len(agents) > 0:
+		c = s.Discover(ctx, agents)
+	case err != nil:
 		s.close()
-		return nil, nil, storeErr
+		return nil, nil, a.withLoadHint(ctx, err, s.settings)
 	}
-	return s, s.Discover(ctx, agents), nil
+	return s, c, nil
 }
 
 func printReport(w io.Writer, r doctor.Report) {

@@ -1,6 +1,7 @@
 package ctlcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -74,11 +75,7 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	}
 	t := table{cols: []column{{title: "When (UTC)"}, {title: "Event", wrap: true}}}
 	for _, e := range events {
-		when := "unknown"
-		if !e.Time.IsZero() {
-			when = e.Time.UTC().Format(time.DateTime)
-		}
-		t.rows = append(t.rows, []string{when, e.Summary})
+		t.rows = append(t.rows, []string{cmp.Or(operationTime(e.Time), "unknown"), e.Summary})
 	}
 	t.color = func(row, _ int) color { return severityColor(events[row].Severity) }
 	t.note = func(row int) string { return strings.Join(events[row].Notes, "\n") }
@@ -115,7 +112,7 @@ func (a *app) historyCompat(c *cluster.State, format string) error {
 	}
 	switch format {
 	case formatPretty:
-		drawBox(a.env.stdout, "", cols, rows)
+		drawBox(a.env.stdout, "", cols, cellTexts(rows, cellText))
 	case formatTSV:
 		printTSV(a.env.stdout, cols, rows, true)
 	default:

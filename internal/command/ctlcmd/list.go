@@ -97,9 +97,11 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 		clusters = []string{""}
 	}
 	return a.repeat(ctx, opt.watch, func(ctx context.Context, w io.Writer) error {
-		views, err := a.loadViews(ctx, clusters, opt)
-		if err != nil {
-			return err
+		views := make([]*cluster.View, len(clusters))
+		for i, name := range clusters {
+			if views[i], err = a.loadView(ctx, name, opt); err != nil {
+				return err
+			}
 		}
 		if opt.timestamp && !a.out.structured() {
 			fmt.Fprintln(w, a.env.now().UTC().Format("2006-01-02 15:04:05"))
@@ -116,19 +118,7 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 	})
 }
 
-// loadViews loads the status of clusters. Except for patronictl's formats, it also queries the agents.
-func (a *app) loadViews(ctx context.Context, clusters []string, opt listOptions) ([]*cluster.View, error) {
-	var views []*cluster.View
-	for _, name := range clusters {
-		v, err := a.loadView(ctx, name, opt)
-		if err != nil {
-			return nil, err
-		}
-		views = append(views, v)
-	}
-	return views, nil
-}
-
+// loadView loads the status of a cluster. Except for patronictl's formats, it also queries the agents.
 func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*cluster.View, error) {
 	s, err := a.connect(ctx, name)
 	if err != nil {

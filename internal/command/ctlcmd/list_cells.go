@@ -2,7 +2,8 @@ package ctlcmd
 
 import (
 	"cmp"
-	"fmt"
+	"net"
+	"strconv"
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -92,14 +93,10 @@ func hostCell(v *cluster.View, m cluster.MemberView) string {
 		withPort = withPort || (other.Port != 0 && other.Port != 5432) || hosts[other.Host] && other.Host != ""
 		hosts[other.Host] = true
 	}
-	host := m.Host
 	if !withPort || m.Port == 0 {
-		return host
+		return m.Host
 	}
-	if strings.Contains(host, ":") {
-		host = "[" + host + "]"
-	}
-	return fmt.Sprintf("%s:%d", host, m.Port)
+	return net.JoinHostPort(m.Host, strconv.Itoa(m.Port))
 }
 
 // titleRole formats a role for display: "sync_standby" becomes "Sync Standby".

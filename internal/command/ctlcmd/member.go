@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // memberColumns is the number of columns of "member list" that do not describe etcd.
@@ -22,13 +21,7 @@ func newMemberCmd(a *app) *cobra.Command {
 		Example: `  pghactl member list
   pghactl member remove db3`,
 		Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 {
-				return errhint.With(usagef("unknown command %q", args[0]),
-					"use pghactl member list, or pghactl member remove")
-			}
-			return cmd.Help()
-		},
+		RunE: runGroup,
 	}
 	var force bool
 	remove := &cobra.Command{

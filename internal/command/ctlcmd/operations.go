@@ -10,12 +10,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 )
 
 func newOperationsCmd(a *app) *cobra.Command {
-	list := func(cmd *cobra.Command, args []string) error { return a.listOperations(cmd.Context(), firstArg(args)) }
+	list := a.onCluster(a.listOperations)
 	cmd := &cobra.Command{
 		Use:   "operations [CLUSTER]",
 		Short: "List, show or cancel long-running operations",
@@ -55,12 +56,7 @@ whose member has left the cluster, is canceled immediately.`,
 	return cmd
 }
 
-func (a *app) listOperations(ctx context.Context, name string) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) listOperations(ctx context.Context, s *session, c *cluster.State) error {
 	records, err := feature.NewRecords(s.store).List(ctx)
 	if err != nil {
 		return err

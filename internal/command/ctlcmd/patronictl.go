@@ -46,12 +46,12 @@ func capitalize(text string) string {
 	return string(unicode.ToUpper(first)) + text[size:]
 }
 
-func (patronictlUI) printTopology(e *env, v *cluster.View) error {
-	return printCompat(e.stdout, []*cluster.View{v}, listOptions{format: formatPretty})
+func (patronictlUI) printTopology(e *env, v *cluster.View) {
+	printPretty(e.stdout, v, listOptions{})
 }
 
-func (u patronictlUI) printBeforeAction(e *env, c *cluster.State) error {
-	return u.printTopology(e, cluster.ViewOf(c, ""))
+func (u patronictlUI) printBeforeAction(e *env, c *cluster.State) {
+	u.printTopology(e, cluster.ViewOf(c, ""))
 }
 
 func (patronictlUI) resultLine(r admin.MemberResult) string {
@@ -71,9 +71,9 @@ func (patronictlUI) resultLine(r admin.MemberResult) string {
 	}
 }
 
-func (u patronictlUI) printBeforeSwitchover(e *env, v *cluster.View) error {
+func (u patronictlUI) printBeforeSwitchover(e *env, v *cluster.View) {
 	fmt.Fprintln(e.stdout, "Current cluster topology")
-	return u.printTopology(e, v)
+	u.printTopology(e, v)
 }
 
 func (patronictlUI) checkFailed(text string) error { return errors.New(text) }
@@ -93,7 +93,8 @@ func (patronictlUI) switchoverFailed(e *env, move cluster.Move, err error) error
 
 func (u patronictlUI) printSwitchover(e *env, r admin.SwitchoverResult) error {
 	fmt.Fprintf(e.stdout, "%s %s\n", e.now().UTC().Format("2006-01-02 15:04:05.00000"), r.Message)
-	return u.printTopology(e, r.After)
+	u.printTopology(e, r.After)
+	return nil
 }
 
 func (patronictlUI) printReinitStarted(a *app, _ string, r admin.MemberResult, _ bool) {

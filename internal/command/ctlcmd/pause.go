@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 func newPauseCmd(a *app) *cobra.Command {
@@ -32,7 +33,9 @@ func newResumeCmd(a *app) *cobra.Command {
 func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
 	req := admin.PauseRequest{Pause: pause}
 	cmd.Args = optionalCluster()
-	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.runPause(cmd.Context(), firstArg(args), req) }
+	cmd.RunE = a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+		return a.runPause(ctx, s, c, req)
+	})
 	// A script that stops an agent after pghactl pause relies on that agent having applied it.
 	cmd.Flags().BoolVar(&req.Wait, "wait", a.env.ui.policy().awaitEffect,
 		"wait until all members have applied the change")
@@ -40,12 +43,7 @@ func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-func (a *app) runPause(ctx context.Context, name string, req admin.PauseRequest) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) runPause(ctx context.Context, s *session, c *cluster.State, req admin.PauseRequest) error {
 	result, err := s.SetPause(ctx, c, req)
 	if errors.Is(err, admin.ErrTimeout) && a.env.ui.policy().memberFailureSucceeds { // the change is written
 		a.env.infof("%s", err)

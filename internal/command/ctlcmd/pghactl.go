@@ -34,12 +34,11 @@ func (pghactlUI) printError(w io.Writer, err error) {
 	}
 }
 
-func (pghactlUI) printTopology(e *env, v *cluster.View) error {
+func (pghactlUI) printTopology(e *env, v *cluster.View) {
 	printCluster(e.stderr, v, listOptions{})
-	return nil
 }
 
-func (pghactlUI) printBeforeAction(*env, *cluster.State) error { return nil }
+func (pghactlUI) printBeforeAction(*env, *cluster.State) {}
 
 func (pghactlUI) resultLine(r admin.MemberResult) string {
 	if r.OK {
@@ -48,8 +47,8 @@ func (pghactlUI) resultLine(r admin.MemberResult) string {
 	return "Failed: " + r.Message
 }
 
-func (u pghactlUI) printBeforeSwitchover(e *env, v *cluster.View) error {
-	return u.printTopology(e, v)
+func (u pghactlUI) printBeforeSwitchover(e *env, v *cluster.View) {
+	u.printTopology(e, v)
 }
 
 func (pghactlUI) checkFailed(text string) error { return fmt.Errorf("%s; nothing was changed", text) }

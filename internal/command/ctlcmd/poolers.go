@@ -23,7 +23,7 @@ them. The command fails if one of them is unavailable.`,
 		Example: `  pghactl poolers
   pghactl poolers -o json`,
 		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runPoolers(cmd.Context(), firstArg(args)) },
+		RunE: a.onCluster(a.runPoolers),
 	}
 }
 
@@ -31,12 +31,7 @@ func addWithoutPoolersFlag(cmd *cobra.Command, value *bool) {
 	cmd.Flags().BoolVar(value, "without-poolers", false, "do not pause the connection poolers")
 }
 
-func (a *app) runPoolers(ctx context.Context, name string) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) runPoolers(ctx context.Context, s *session, c *cluster.State) error {
 	list, err := pooler.List(ctx, s.Client, c)
 	if err != nil {
 		return err

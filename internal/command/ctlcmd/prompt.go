@@ -90,9 +90,7 @@ const continuePrompt = "Continue?"
 
 // confirmAction prints a summary of the action and prompts for confirmation.
 func (a *app) confirmAction(c *cluster.State, force bool, summary, prompt string) error {
-	if err := a.env.ui.printBeforeAction(a.env, c); err != nil {
-		return err
-	}
+	a.env.ui.printBeforeAction(a.env, c)
 	a.env.infof("cluster %s: %s", c.Scope, summary)
 	return newPrompter(a.env, force).confirm(prompt)
 }

@@ -121,12 +121,7 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 		}
 		switch opt.format {
 		case formatPretty:
-			for _, row := range rows {
-				for i, cell := range row {
-					row[i] = pythonText(cell)
-				}
-			}
-			drawBox(w, "", cols, rows)
+			drawBox(w, "", cols, cellTexts(rows, pythonText))
 			return nil
 		case formatTSV:
 			w = a.exportWriter(w)
@@ -267,20 +262,11 @@ func pythonText(cell compatCell) string {
 
 func printDelimited(w io.Writer, delimiter string, cols []column, rows [][]compatCell) error {
 	var text strings.Builder
-	line := func(n int, cell func(int) string) {
-		for i := range n {
-			if i > 0 {
-				text.WriteString(delimiter)
-			}
-			text.WriteString(cell(i))
-		}
-		text.WriteString("\n")
-	}
 	if len(cols) > 0 {
-		line(len(cols), func(i int) string { return cols[i].title })
+		fmt.Fprintln(&text, strings.Join(titles(cols), delimiter))
 	}
-	for _, row := range rows {
-		line(len(row), func(i int) string { return pythonText(row[i]) })
+	for _, row := range cellTexts(rows, pythonText) {
+		fmt.Fprintln(&text, strings.Join(row, delimiter))
 	}
 	_, err := io.WriteString(w, text.String())
 	return err

@@ -55,12 +55,9 @@ func (a *app) runRemove(ctx context.Context, name string, force bool, leader, fo
 	if err := admin.CheckRemove(c); err != nil {
 		return err
 	}
-	if v := cluster.ViewOf(c, s.settings.namespace); format != "" { // row L-21
-		err = printCompat(a.env.stdout, []*cluster.View{v}, listOptions{format: format})
-	} else {
-		err = a.env.ui.printTopology(a.env, v)
-	}
-	if err != nil {
+	if v := cluster.ViewOf(c, s.settings.namespace); format == "" { // row L-21
+		a.env.ui.printTopology(a.env, v)
+	} else if err := printCompat(a.env.stdout, []*cluster.View{v}, listOptions{format: format}); err != nil {
 		return err
 	}
 	a.env.infof("\nAll keys under %s will be deleted. Data directories are not affected.", s.settings.basePath())

@@ -19,7 +19,6 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/report"
 )
 
@@ -176,10 +175,7 @@ func (a *app) capture(ctx context.Context, args []string) (string, error) {
 }
 
 func (a *app) collectMembers(ctx context.Context, name string, r *collectedReport) error {
-	s, c, err := a.openCluster(ctx, name)
-	if errors.Is(err, dcs.ErrUnavailable) {
-		s, c, err = a.discoverFromFile(ctx, name, err)
-	}
+	s, c, err := a.openOrDiscover(ctx, name)
 	if err != nil {
 		return err
 	}

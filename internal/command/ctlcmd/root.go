@@ -51,12 +51,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Args:          cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return cmd.Help()
-			}
-			return unknownCommand(cmd, args[0])
-		},
+		RunE:          runGroup,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			cmd.SetContext(account.WithActor(cmd.Context(), account.Local(e.getenv, cmd.CommandPath())))
 			a.renameInOutput(cmd)
@@ -122,13 +117,18 @@ func addCommands(root *cobra.Command, a *app) {
 	}
 }
 
-func unknownCommand(cmd *cobra.Command, name string) error {
-	err := usagef("unknown command %q", name)
-	cmd.SuggestionsMinimumDistance = 2
-	if suggestions := cmd.SuggestionsFor(name); len(suggestions) > 0 {
-		return errhint.With(err, "did you mean: pghactl %s", strings.Join(suggestions, ", or pghactl "))
+// runGroup is the RunE of a command that only has subcommands.
+func runGroup(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return cmd.Help()
 	}
-	return errhint.With(err, "for a list of commands, run: pghactl --help")
+	err := usagef("unknown command %q", args[0])
+	group := "pghactl" + strings.TrimPrefix(cmd.CommandPath(), cmd.Root().CommandPath())
+	cmd.SuggestionsMinimumDistance = 2
+	if suggestions := cmd.SuggestionsFor(args[0]); len(suggestions) > 0 {
+		return errhint.With(err, "did you mean: %s %s", group, strings.Join(suggestions, ", or "+group+" "))
+	}
+	return errhint.With(err, "for a list of commands, run: %s --help", group)
 }
 
 // argsBetween is like cobra.RangeArgs, but returns a usage error that names the command.
@@ -162,11 +162,7 @@ const completionTimeout = 2 * time.Second
 
 // completeMembers registers member names as the shell completions for a flag.
 func (a *app) completeMembers(cmd *cobra.Command, flag string) {
-	_ = cmd.RegisterFlagCompletionFunc(flag, func(
-		cmd *cobra.Command, args []string, _ string,
-	) ([]string, cobra.ShellCompDirective) {
-		return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
-	})
+	_ = cmd.RegisterFlagCompletionFunc(flag, a.memberArgs)
 }
 
 // memberArgs completes positional arguments with member names.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -67,6 +69,18 @@ func (a *app) openCluster(ctx context.Context, name string) (*session, *cluster.
 		return nil, nil, a.withLoadHint(ctx, err, s.settings)
 	}
 	return s, c, nil
+}
+
+// onCluster returns the RunE of a command whose only argument is [CLUSTER].
+func (a *app) onCluster(f func(context.Context, *session, *cluster.State) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		s, c, err := a.openCluster(cmd.Context(), firstArg(args))
+		if err != nil {
+			return err
+		}
+		defer s.close()
+		return f(cmd.Context(), s, c)
+	}
 }
 
 // load is like openCluster for commands that only read the consensus store.

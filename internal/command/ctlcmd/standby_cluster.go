@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -36,9 +37,9 @@ and waits until the leader has all of its commits.`,
 		Example: `  pghactl promote-cluster dr
   ssh old LC_ALL=C pg_controldata DIR | pghactl promote-cluster --force --source-controldata -`,
 		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runPromoteCluster(cmd.Context(), firstArg(args), opt)
-		},
+		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+			return a.runPromoteCluster(ctx, s, c, opt)
+		}),
 	}
 	addForceFlag(cmd, &opt.force)
 	cmd.Flags().StringVar(&opt.controldata, "source-controldata", "",
@@ -47,12 +48,7 @@ and waits until the leader has all of its commits.`,
 	return cmd
 }
 
-func (a *app) runPromoteCluster(ctx context.Context, name string, opt promoteOptions) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) runPromoteCluster(ctx context.Context, s *session, c *cluster.State, opt promoteOptions) error {
 	if err := admin.CheckPromote(c); err != nil {
 		return err
 	}
@@ -62,6 +58,7 @@ func (a *app) runPromoteCluster(ctx context.Context, name string, opt promoteOpt
 	}
 	var result admin.PromoteResult
 	var source admin.StoppedSource
+	var err error
 	if opt.controldata == "" {
 		result, err = s.PromoteCluster(ctx, c, opt.timeout)
 	} else if source, err = a.readStoppedSource(opt.controldata); err == nil {

@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func newStoreCmd(a *app) *cobra.Command {
@@ -20,12 +19,7 @@ troubleshooting. Key names are relative to the cluster, such as leader or member
 		Example: `  pghactl store list
   pghactl store get sync`,
 		Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 {
-				return errhint.With(usagef("unknown command %q", args[0]), "use pghactl store list, get or delete")
-			}
-			return cmd.Help()
-		},
+		RunE: runGroup,
 	}
 	clusterAndKey := argsBetween(1, 2, "an optional cluster name and a key")
 	list := &cobra.Command{

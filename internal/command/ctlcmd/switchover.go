@@ -108,9 +108,7 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 		return err
 	}
 	defer s.close()
-	if err := a.env.ui.printBeforeSwitchover(a.env, cluster.ViewOf(c, s.settings.namespace)); err != nil {
-		return err
-	}
+	a.env.ui.printBeforeSwitchover(a.env, cluster.ViewOf(c, s.settings.namespace))
 	prompt := newPrompter(a.env, opt.force)
 	if err := a.promptSwitchover(c, &opt, prompt); err != nil {
 		return err

@@ -29,12 +29,12 @@ type printer interface {
 	// printError prints an error and its hint.
 	printError(w io.Writer, err error)
 	// printTopology prints the members of a cluster that is about to be changed.
-	printTopology(e *env, v *cluster.View) error
+	printTopology(e *env, v *cluster.View)
 	// printBeforeAction prints what precedes the summary of an action.
-	printBeforeAction(e *env, c *cluster.State) error
+	printBeforeAction(e *env, c *cluster.State)
 	resultLine(r admin.MemberResult) string
 
-	printBeforeSwitchover(e *env, v *cluster.View) error
+	printBeforeSwitchover(e *env, v *cluster.View)
 	// checkFailed returns the error for a failed preflight check.
 	checkFailed(text string) error
 	// switchoverFailed returns the command's error, which is nil if it has printed the failure instead.

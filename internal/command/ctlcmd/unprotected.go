@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 func newAllowUnprotectedCmd(a *app) *cobra.Command {
@@ -23,20 +24,15 @@ pghactl list shows a problem until then, and pghactl history keeps the period.`,
 		Example: `  pghactl allow-unprotected
   pghactl allow-unprotected --force -o json`,
 		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runAllowUnprotected(cmd.Context(), firstArg(args), force)
-		},
+		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+			return a.runAllowUnprotected(ctx, s, c, force)
+		}),
 	}
 	addForceFlag(cmd, &force)
 	return cmd
 }
 
-func (a *app) runAllowUnprotected(ctx context.Context, name string, force bool) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) runAllowUnprotected(ctx context.Context, s *session, c *cluster.State, force bool) error {
 	if err := admin.CheckUnprotected(c); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
@@ -23,20 +24,15 @@ background, and the upgrade can no longer be reverted.`,
 		Example: `  pghactl upgrade finish
   pghactl upgrade finish mycluster --force`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.finishUpgrade(cmd.Context(), firstArg(args), force)
-		},
+		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+			return a.finishUpgrade(ctx, s, c, force)
+		}),
 	}
 	addForceFlag(cmd, &force)
 	return cmd
 }
 
-func (a *app) finishUpgrade(ctx context.Context, name string, force bool) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) finishUpgrade(ctx context.Context, s *session, c *cluster.State, force bool) error {
 	if err := majorupgrade.RequireRevertible(&c.Cluster); err != nil {
 		return err
 	}
@@ -71,9 +67,9 @@ The revert continues if this command is interrupted.`,
   pghactl upgrade revert
   pghactl upgrade revert mycluster --force -o json`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.revertUpgrade(cmd.Context(), firstArg(args), opt)
-		},
+		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
+			return a.revertUpgrade(ctx, s, c, opt)
+		}),
 	}
 	cmd.Flags().BoolVar(&opt.check, "check", false, "only show which commits would be discarded")
 	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the revert has started")
@@ -81,12 +77,7 @@ The revert continues if this command is interrupted.`,
 	return cmd
 }
 
-func (a *app) revertUpgrade(ctx context.Context, name string, opt upgradeOptions) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (a *app) revertUpgrade(ctx context.Context, s *session, c *cluster.State, opt upgradeOptions) error {
 	r, err := majorupgrade.PlanRevert(c)
 	if err != nil {
 		return err

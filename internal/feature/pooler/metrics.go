@@ -46,8 +46,7 @@ func (c *collector) collect(out metric.Scrape) {
 	if !up {
 		return
 	}
-	out.Gauge("pgha_pooler_paused", "1 while pgha has paused the pools.",
-		map[bool]float64{true: 1}[pause.pausing()])
+	out.Gauge("pgha_pooler_paused", "1 while pgha has paused the pools.", map[bool]float64{true: 1}[pause.pausing()])
 	// These have the names of pgbouncer_exporter, which the dashboard uses.
 	for _, r := range lists {
 		if name := r["list"]; slices.Contains([]string{"pools", "used_clients", "login_clients", "used_servers"},
@@ -70,12 +69,9 @@ func (c *collector) collect(out metric.Scrape) {
 				}
 			}
 		}
-		out.Gauge("pgha_pooler_clients", "Client connections.",
-			sum["cl_active"], "database", name, "state", "active")
-		out.Gauge("pgha_pooler_clients", "Client connections.",
-			sum["cl_waiting"], "database", name, "state", "waiting")
-		out.Gauge("pgha_pooler_servers", "Server connections.",
-			sum["sv_active"], "database", name, "state", "active")
+		out.Gauge("pgha_pooler_clients", "Client connections.", sum["cl_active"], "database", name, "state", "active")
+		out.Gauge("pgha_pooler_clients", "Client connections.", sum["cl_waiting"], "database", name, "state", "waiting")
+		out.Gauge("pgha_pooler_servers", "Server connections.", sum["sv_active"], "database", name, "state", "active")
 		out.Gauge("pgha_pooler_servers", "Server connections.",
 			sum["sv_idle"]+sum["sv_used"]+sum["sv_tested"], "database", name, "state", "idle")
 		out.Gauge("pgha_pooler_max_wait_seconds", "How long the oldest waiting client has waited.",

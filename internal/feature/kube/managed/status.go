@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -177,9 +178,4 @@ func describe(p cluster.Problem) string {
 	return truncate(p.String())
 }
 
-func truncate(text string) string {
-	if len(text) <= maxMessageBytes {
-		return text
-	}
-	return strings.ToValidUTF8(text[:maxMessageBytes], "") + "..."
-}
+func truncate(text string) string { return safetext.Truncate(text, maxMessageBytes) }

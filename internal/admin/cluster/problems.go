@@ -267,7 +267,7 @@ func stateProblem(c *State, m Member) problem.Problem {
 		p := problem.New(problem.PostgresStartFailed, "PostgreSQL is not running (%s)", m.State).
 			WithRemedy("fix the cause; the agent retries")
 		if c.Leader.Present && !c.IsLeader(m) { // otherwise there is no source, and this may be the only copy
-			p.Remedy += fmt.Sprintf(". Only if the data is beyond repair: pghactl reinit %s %s", c.Scope, m.Name)
+			p.Remedy += fmt.Sprintf(". Only if the data is beyond repair, run: pghactl reinit %s %s", c.Scope, m.Name)
 		}
 		return p
 	default:

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -280,13 +281,13 @@ func printProblems(w io.Writer, problems []cluster.Problem) {
 // printRemedy gives the command at the end of a long remedy its own line, so that it can be copied.
 func printRemedy(w io.Writer, remedy string) {
 	const label = "    do:     "
-	i := strings.LastIndex(remedy, ": ")
-	if i < 0 || textWidth(label+remedy) <= tableWidth {
+	parts := regexp.MustCompile(`^(.*\brun(?: [^:;,]+)?:) (.+)$`).FindStringSubmatch(remedy)
+	if parts == nil || textWidth(label+remedy) <= tableWidth {
 		paragraph(w, label, remedy)
 		return
 	}
-	paragraph(w, label, remedy[:i+1])
-	paragraph(w, strings.Repeat(" ", len(label)), remedy[i+2:])
+	paragraph(w, label, parts[1])
+	paragraph(w, strings.Repeat(" ", len(label)), parts[2])
 }
 
 func prefixed(prefix, text string) string {

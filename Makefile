@@ -21,8 +21,8 @@ export CGO_ENABLED := 0
 # PostgreSQL, or the newest Patroni, do not install them on the host.
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
-HOST_TARGETS := images image-main image-test package-main package-life package-upgrade package-test kube-main kube \
-	kube-wal-g bench/kube release-check nightly help
+HOST_TARGETS := images image-main image-test package-main package-life package-incidents package-upgrade package-test \
+	kube-main kube kube-wal-g bench/kube release-check nightly help
 SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
 	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
@@ -529,6 +529,10 @@ package-upgrade: package-setup package-previous
 package-life: package-setup ## Take a cluster through the events of its life; TEST_ARGS=-events=a,b selects some
 	@$(CONTAINER_TEST) -run 'TestPackage_Life$(if $(findstring -events,$(TEST_ARGS)),,|TestDrivers_ThirdPartyPrograms)' \
 		./test/packaging $(TEST_ARGS)
+
+.PHONY: package-incidents
+package-incidents: package-setup ## Stage incidents, and follow the advice of pghactl list; TEST_ARGS=-save=DIR keeps it
+	@$(CONTAINER_TEST) -run TestPackage_Incidents ./test/packaging $(TEST_ARGS)
 
 .PHONY: package-test
 package-test: package-setup package-previous ## Follow the guides with the .deb on three systemd containers

@@ -30,6 +30,8 @@ type network struct {
 	t                    *testing.T
 	name, subnet, shared string
 	hosts                []*host
+	// ownDisks gives each host a file system for /var/lib/pgha that a test can fill.
+	ownDisks bool
 }
 
 // host is a container that stands for one machine.
@@ -117,12 +119,30 @@ func (n *network) boot(name, image string) *host {
 	n.hosts = append(n.hosts, h)
 	// SYS_ADMIN is for the sandboxing in the units, NET_ADMIN for the network fence, NET_RAW for keepalived. Like a
 	// machine, the host keeps its hardware address when it is restarted.
-	mustPodman(n.t, "run", "--detach", "--name", h.container(), "--hostname", h.name, "--network", n.name, "--ip", h.address,
-		"--mac-address", fmt.Sprintf("02:00:00:00:00:%02x", len(n.hosts)), "--volume", n.shared+":"+sharedDir,
-		"--systemd=always", "--cap-add", "SYS_ADMIN,NET_ADMIN,NET_RAW", "--security-opt", "apparmor=unconfined", image)
+	args := []string{
+		"run", "--detach", "--name", h.container(), "--hostname", h.name, "--network", n.name, "--ip", h.address,
+		"--mac-address", fmt.Sprintf("02:00:00:00:00:%02x", len(n.hosts)), "--volume", n.shared + ":" + sharedDir,
+		"--systemd=always", "--cap-add", "SYS_ADMIN,NET_ADMIN,NET_RAW", "--security-opt", "apparmor=unconfined",
+	}
+	if n.ownDisks {
+		args = append(args, "--volume", n.newDisk()+":/var/lib/pgha")
+	}
+	mustPodman(n.t, append(args, image)...)
 	h.waitForBoot()
 	h.run(documented(n.t, "chown postgres: "+sharedDir))
 	return h
+}
+
+// newDisk mounts an empty file system from a sparse file, and returns its directory.
+func (n *network) newDisk() string {
+	n.t.Helper()
+	dir := n.t.TempDir()
+	const script = `mkfs.ext4 -q -m 0 "$0.img" 20G && mount -o loop,noinit_itable "$0.img" "$0"`
+	if out, err := exec.CommandContext(n.t.Context(), "sh", "-c", script, dir).CombinedOutput(); err != nil {
+		n.t.Fatalf("could not create a disk: %v\n%s", err, out)
+	}
+	n.t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	return dir
 }
 
 // startHosts boots db1, db2 and db3 on a new network.

@@ -83,7 +83,12 @@ func TestPackage_Life(t *testing.T) {
 // startLife follows the quick start, with further flags for init.
 func startLife(t *testing.T, flags string) *life {
 	t.Helper()
-	n := newNetwork(t)
+	return newNetwork(t).startLife(flags)
+}
+
+func (n *network) startLife(flags string) *life {
+	t := n.t
+	t.Helper()
 	hosts := []*host{n.addInstalled("db1"), n.addInstalled("db2"), n.addInstalled("db3")}
 	l := &life{cluster: &cluster{t: t, hosts: hosts}, network: n, client: n.addInstalled("app")}
 	l.client.run("systemctl disable --now postgresql pgbouncer haproxy")

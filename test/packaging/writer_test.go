@@ -41,9 +41,12 @@ func (w *writer) progress() []string {
 
 func (w *writer) expectStored(rows []string) {
 	w.host.t.Helper()
-	stored := w.host.run(w.cluster.query("SELECT id FROM writes"))
+	stored := map[string]bool{}
+	for id := range strings.FieldsSeq(w.host.run(w.cluster.query("SELECT id FROM writes"))) {
+		stored[id] = true
+	}
 	for _, row := range rows {
-		if id, _, _ := strings.Cut(row, "|"); !strings.Contains(stored, id) {
+		if id, _, _ := strings.Cut(row, "|"); !stored[id] {
 			w.host.t.Fatalf("the acknowledged row %s is lost", row)
 		}
 	}

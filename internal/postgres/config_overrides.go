@@ -66,6 +66,11 @@ type settingLine struct {
 
 func (l settingLine) String() string { return fmt.Sprintf("%s, line %d", l.File, l.Line) }
 
+func (l settingLine) rejected() problem.Problem {
+	return problem.New(problem.ParameterRejected, "%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).
+		WithRemedy("correct or delete this line; then, " + problem.InPsql + "SELECT pg_reload_conf();")
+}
+
 // effectiveSetting is a row of pg_settings.
 type effectiveSetting struct {
 	Value   string `json:"value"`
@@ -107,13 +112,9 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		case l.Error != "" && strings.Contains(l.Name+l.Error, "recovery_target"):
 			// A server that was promoted at a recovery target keeps these settings, without effect, until it restarts.
 		case l.Error != "" && (l.Name == "" || strings.HasPrefix(l.Error, "unrecognized")):
-			out.Unloadable = append(out.Unloadable, problem.New(problem.ParameterRejected,
-				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).
-				WithRemedy("fix this line: some errors make PostgreSQL ignore all configuration changes"))
+			out.Unloadable = append(out.Unloadable, l.rejected().WithEffect("PostgreSQL ignores all configuration changes"))
 		case l.Error != "" && !a.Settings[l.Name].Pending:
-			out.Global = append(out.Global, problem.New(problem.ParameterRejected,
-				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).
-				WithRemedy("fix this line: some errors make PostgreSQL ignore all configuration changes"))
+			out.Global = append(out.Global, l.rejected())
 		case mine:
 			configured[l.Name] = l
 		case strings.HasSuffix(l.File, "/postgresql.auto.conf"): // read last, so it takes precedence

@@ -72,7 +72,7 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 	if o.conn == nil {
 		return out, ErrNotRunning
 	}
-	var everywhere *string
+	var everywhere *settingLine
 	var names string
 	var pids []int32
 	var begun []time.Time
@@ -81,11 +81,14 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 		o.drop()
 		return out, fmt.Errorf("could not check whether clients can write: %w", err)
 	}
-	if everywhere != nil && conf.SameValue(*everywhere, "on", "bool", "") {
+	if everywhere != nil && conf.SameValue(everywhere.Value, "on", "bool", "") {
+		remedy := "unless the member's own file sets it, run: pghactl edit-config -p default_transaction_read_only=off"
+		if filepath.Base(everywhere.File) == "postgresql.auto.conf" {
+			remedy = problem.InPsql + "ALTER SYSTEM RESET default_transaction_read_only; SELECT pg_reload_conf();"
+		}
 		out.Writes = append(out.Writes, problem.New(problem.ReadOnlyDefault,
 			"default_transaction_read_only is on, so writes fail unless a client overrides it").
-			WithRemedy("remove it from postgresql.parameters (pghactl edit-config), or ALTER SYSTEM "+
-				"RESET default_transaction_read_only"))
+			WithRemedy("%s", remedy))
 	}
 	n := 0
 	for i := range pids {
@@ -107,7 +110,8 @@ func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (
 // writeProblemsQuery reads settings from the files, because the agent's session overrides them. It scans
 // pg_stat_activity only once, so that the PIDs and the start times describe the same commits.
 const writeProblemsQuery = `SELECT
- (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
+ (SELECT json_build_object('value', f.setting, 'file', f.sourcefile) FROM pg_file_settings f
+   WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
  current_setting('synchronous_standby_names'), w.pids, w.begun
  FROM (SELECT coalesce(array_agg(a.pid), '{}') AS pids, coalesce(array_agg(a.query_start), '{}') AS begun
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> $1 AND a.query_start IS NOT NULL) w`

@@ -82,6 +82,7 @@ const (
 	replication
 	decisions
 	sessions // the server accepts new ones
+	archiving
 	// These belong to the cluster.
 	voters   // etcd tolerates a failure
 	standbys // enough standbys confirm commits
@@ -143,6 +144,7 @@ func dependencies() map[problem.Code]dependency {
 		problem.FailsafeActive:      {decisions, 0},
 		problem.DecisionBlocked:     {decisions, 0},
 		problem.SessionCheckFailed:  {sessions, 0},
+		problem.ArchivingFailed:     {archiving, 0},
 		"single_point_of_failure":   {voters | standbys, 0},
 		problem.NoFaultTolerance:    {}, // set by inTolerance
 		problem.NoSyncStandby:       {standbys, 0},
@@ -213,6 +215,8 @@ func serviceDependency(p Problem) dependency {
 		dep.breaks |= majority | storeAccess | voters
 	case problem.Replication:
 		dep.breaks |= startup | server | withReplication
+	case problem.Repository:
+		dep.breaks |= archiving
 	case proxy:
 		dep.breaks |= routes
 	default:

@@ -118,7 +118,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		{"restart is over", func(s *scene) { s.reports("c", problem.PostgresRestarted, "", "") }, "", ""},
 		{
 			"standby off", func(s *scene) { s.off("c"); s.expired() }, "host_down",
-			"warning: host c has been unreachable for 2m | one more failure would stop writes | start the host",
+			"warning: host c has been unreachable for more than 2m | one more failure would stop writes | start the host",
 		},
 		{"leader off", func(s *scene) { s.off("a") }, "host_down", "critical: host a is unreachable | a failover begins within 32s"},
 		{"two hosts off", func(s *scene) { s.off("a"); s.off("c"); s.noStore() }, "host_down", "pgha-agent recover."},
@@ -150,7 +150,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		},
 		{"only this client lacks the store", func(s *scene) { s.State.Stale = true }, "etcd_unreachable", "| this host cannot read"},
 		{"etcd frozen", func(s *scene) { s.etcdFails("c", Reached) }, "slow_response", "pgha-etcd on c"},
-		{"etcd's peer port", func(s *scene) { s.Etcd[2].NoLeader = true }, "port_closed", "open port 2380 of c"},
+		{"etcd's peer port", func(s *scene) { s.Etcd[2].NoLeader = true }, "port_closed", "open port 2380 between c and"},
 		{"agent's port", func(s *scene) { s.agentFails("c", TimedOut) }, "port_closed", "open port 8008 of c"},
 		{"standby's port", func(s *scene) { s.Ports["c.example:5432"] = TimedOut }, "port_closed", "open port 5432 of c"},
 		{"slow leader", func(s *scene) { s.agentFails("a", Reached); s.LeaseRemaining = new(28 * time.Second) }, "slow_response", "warning:"},
@@ -181,6 +181,18 @@ func TestDiagnose_Incidents(t *testing.T) {
 		}, "disk_full", "one more failure"},
 		{"a full disk explains nothing on another host", func(s *scene) { s.reports("b", problem.DiskFull, "", ""); s.etcdFails("c", Refused) }, "disk_full service_stopped", ""},
 		{"two services of one host", func(s *scene) { s.etcdFails("c", Refused); s.reports("c", problem.ServiceStopped, "pgha-proxy", "") }, "service_stopped service_stopped", ""},
+		{"unwritable repository", func(s *scene) {
+			s.reports("a", problem.ArchivingFailed, "", "")
+			s.reports("a", "backup_repository_unusable", problem.Repository, "")
+		}, "backup_repository_unusable", ""},
+		{"dumps do not explain archiving", func(s *scene) {
+			s.reports("a", problem.ArchivingFailed, "", "")
+			s.reports("a", "backup_repository_unusable", "", "")
+		}, "archiving_failed backup_repository_unusable", ""},
+		{"a booted voter has not failed to start", func(s *scene) {
+			s.server("b", election.StateStopped)
+			s.noLeader("freeze.freeze")
+		}, "election_waiting postgres_stopped", ""},
 		{"unknown code", func(s *scene) { s.off("c"); s.reports("a", "new", "", "") }, "host_down new", ""},
 		{"cold boot", func(s *scene) {
 			s.off("c")

@@ -186,7 +186,9 @@ func (d *diagnosis) inEtcd(h *Host) {
 	switch e := h.Etcd; {
 	case e == nil:
 	case e.Healthy && e.NoLeader && d.etcdHasLeader():
-		d.addProbed(h, problem.Etcd, closedPort(h, "etcd", e.PeerEndpoint, "the other etcd members"))
+		_, port, _ := net.SplitHostPort(e.PeerEndpoint)
+		d.addProbed(h, problem.Etcd, closedPort(h, "etcd", e.PeerEndpoint, "the other etcd members").
+			WithRemedy("open port %s between %s and the other etcd members, in both directions", port, h.Name))
 	case e.Healthy:
 	case e.Endpoint == "":
 		d.addProbed(h, problem.Etcd, problem.New(problem.ServiceStopped, ""))
@@ -282,7 +284,8 @@ func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string, incident
 		p.Summary = fmt.Sprintf("%ss %s are unreachable", noun, names)
 		start, ifLost = "start the hosts", "; only if they are lost permanently, "
 	} else if h.missing != nil && h.missing.Since != nil {
-		p.Summary = fmt.Sprintf("%s %s has been unreachable for %s", noun, names, roughly(d.Now.Sub(*h.missing.Since)))
+		missing := roughly(d.Now.Sub(*h.missing.Since)) // its key has outlived it by up to one ttl
+		p.Summary = fmt.Sprintf("%s %s has been unreachable for more than %s", noun, names, missing)
 	}
 	p.Remedy = start + ", or repair the network"
 	alsoStopsWrites := func(other Problem) bool { return other.Code != p.Code && stopsWrites(other) }

@@ -112,7 +112,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 	switch {
 	case activity != "":
 		activity += describeProgress(job)
-	case r.reports(problem.DecisionBlocked):
+	case r.reports(problem.DecisionBlocked) && !slices.Contains(electionRules(), r.Now.Rule):
 		p.Decision = r.decision()
 		if p.Code != problem.NotStreaming && !d.view.Pause {
 			p.Problem = problem.New(problem.PostgresStartFailed, "PostgreSQL cannot be started").

@@ -23,6 +23,7 @@ import (
 const (
 	archiverInterval = 5 * time.Second
 	obstacleInterval = 10 * time.Second // check for blocked writes
+	obstacleRecheck  = 2 * time.Second
 	settingsInterval = 5 * time.Minute
 	// A changed password has no effect until the next failover, which it then turns into an outage.
 	accessInterval = 45 * time.Second
@@ -231,6 +232,19 @@ func (c *checks) checkAccess(ctx context.Context, v *election.View, leader elect
 	}
 	c.SetProblems("access", problems...)
 	return nil
+}
+
+// obstacleWork makes check due once per obstacleInterval. It is always due while source has a problem, which must end
+// with its cause, and while the server is down, which the check may explain.
+func (c *checks) obstacleWork(source string, check task.Work) func(*election.View) task.Work {
+	var next election.Instant
+	return func(v *election.View) task.Work {
+		if v.Now < next && !c.Has(source) && v.Local.Server == election.ServerRunning {
+			return nil
+		}
+		next = v.Now + obstacleInterval
+		return check
+	}
 }
 
 // findFullDisks checks the disks of a standby or a stopped server, which would only show lag or failed starts.

@@ -126,7 +126,9 @@ func sessionProblems(result postgres.SessionResult, err error) []problem.Problem
 	switch result {
 	case postgres.SessionNoConnections:
 		return []problem.Problem{problem.New(problem.ConnectionsExhausted, "new clients cannot connect: %v", err).
-			WithRemedy("close idle sessions, shrink the connection pools, or raise max_connections")}
+			WithRemedy("shrink the clients' pools or raise max_connections; to close all idle sessions now, " +
+				problem.InPsql + "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity " +
+				"WHERE state = 'idle' AND backend_type = 'client backend' AND usename <> current_user;")}
 	case postgres.SessionLoginRejected:
 		return []problem.Problem{problem.New(problem.AgentLoginFailed, "the agent cannot open a new session: %v", err).
 			WithRemedy("make sure that postgresql.authentication.superuser has the role's password and may log in")}

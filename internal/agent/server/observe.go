@@ -240,7 +240,7 @@ func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observatio
 	case err == nil:
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
 			"WAL replay was paused by pg_wal_replay_pause(): this standby serves stale data and cannot follow a new leader").
-			WithRemedy("SELECT pg_wal_replay_resume()"))
+			WithRemedy(problem.InPsql+"SELECT pg_wal_replay_resume();"))
 	}
 }
 

@@ -75,8 +75,8 @@ func (s *Server) Tasks() []*task.Task {
 		},
 		{
 			Step:  task.Quiet("check for blocked writes"),
-			While: writable, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findObstacles),
-			Routine: true,
+			While: writable, Interval: obstacleRecheck, Timeout: observeTimeout,
+			Due: s.obstacleWork(SourceWrites, s.findObstacles), Routine: true,
 		},
 		{
 			Step:  task.Quiet("terminate a hung WAL receiver"),
@@ -85,7 +85,8 @@ func (s *Server) Tasks() []*task.Task {
 		{
 			Step:     task.Quiet("check for full file systems"),
 			While:    task.Scope{Name: "while PostgreSQL is not a running primary", Active: whileNoPrimary},
-			Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks), Routine: true,
+			Interval: obstacleRecheck, Timeout: observeTimeout,
+			Due: s.obstacleWork("disk", s.findFullDisks), Routine: true,
 		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork, Routine: true},
 		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},

@@ -71,6 +71,9 @@ func Cause(err error) string {
 		return e.Error()
 	}
 	for inner := err; inner != nil; inner = errors.Unwrap(inner) { // joined errors have no single cause
+		if joined, ok := inner.(interface{ Unwrap() []error }); ok && len(joined.Unwrap()) == 1 {
+			inner = joined.Unwrap()[0] // pgx joins the errors of all addresses
+		}
 		switch inner.(type) { //nolint:errorlint // this walks the chain of errors
 		case *fs.PathError, *net.OpError:
 			return inner.Error()

@@ -46,6 +46,8 @@ const (
 	Agent      Service = "pgha-agent"
 	Etcd       Service = "pgha-etcd"
 	PostgreSQL Service = "PostgreSQL"
+	// Repository is the storage to which a member archives WAL.
+	Repository Service = "backup repository"
 	// Replication is PostgreSQL as the source of a standby's WAL.
 	Replication Service = "replication"
 )
@@ -78,6 +80,9 @@ func (p Problem) WithRemedy(format string, args ...any) Problem {
 	p.Remedy = fmt.Sprintf(format, args...)
 	return p
 }
+
+// InPsql precedes the statements of a remedy that must run on the member that has the problem.
+const InPsql = "in psql on that member, run: "
 
 // WithEffect returns a copy of p with the effect formatted as by fmt.Sprintf.
 func (p Problem) WithEffect(format string, args ...any) Problem {

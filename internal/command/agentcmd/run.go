@@ -44,7 +44,7 @@ const (
 	etcdCheckInterval = time.Minute
 	// While a server has a problem, the interval doubles, so that a brief fault is reported only briefly.
 	etcdFirstRecheck = 500 * time.Millisecond
-	etcdLastRecheck  = 20 * time.Second
+	etcdLastRecheck  = 4 * time.Second
 )
 
 // runAgent runs the agent. As PID 1 of a container it runs the fencer instead, with the agent as a child process.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,6 +34,8 @@ type endpoint struct {
 	cluster    pb.ClusterClient
 	maint      pb.MaintenanceClient
 	clusterID  *atomic.Uint64 // from the last response on the current connection, or zero
+	// unreachable is set if the last connection timed out or was refused. gRPC keeps only the text of that error.
+	unreachable *atomic.Bool
 
 	user       user // the last authenticated user, or else the first one
 	before     user // the previous user, as long as it can authenticate
@@ -66,8 +69,9 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 		creds = newFreshTLS(o.TLS)
 	}
 	observer := observer{new(atomic.Uint64)}
+	unreachable := new(atomic.Bool)
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds, observer), Logger: zap.NewNop(),
+		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds, observer, unreachable), Logger: zap.NewNop(),
 		// Behind a load balancer, only a new connection gets away from a hung server.
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		MaxUnaryRetries: 1, // the client's retries would hide a rejected token and resend writes
@@ -80,13 +84,15 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	login <- struct{}{}
 	return &endpoint{
 		login: login, target: t, client: client, user: user{o.Username, o.Password}, authOff: o.Username == "",
-		configured: o.Login, clusterID: observer.clusterID,
+		configured: o.Login, clusterID: observer.clusterID, unreachable: unreachable,
 		kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
 		cluster: pb.NewClusterClient(conn), maint: pb.NewMaintenanceClient(conn), auth: pb.NewAuthClient(conn),
 	}, nil
 }
 
-func dialOptions(o *Options, creds credentials.TransportCredentials, handler stats.Handler) []grpc.DialOption {
+func dialOptions(
+	o *Options, creds credentials.TransportCredentials, handler stats.Handler, unreachable *atomic.Bool,
+) []grpc.DialOption {
 	dial := o.Dial
 	if identity, tcp := o.Identity, o.Dial; identity != nil {
 		dial = func(ctx context.Context, address string) (net.Conn, error) {
@@ -96,7 +102,9 @@ func dialOptions(o *Options, creds credentials.TransportCredentials, handler sta
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return dial(ctx, address)
+			conn, err := dial(ctx, address)
+			unreachable.Store(ctx.Err() != nil || errors.Is(err, syscall.ECONNREFUSED))
+			return conn, err
 		}),
 		grpc.WithNoProxy(),
 		grpc.WithReadBufferSize(bufferSize), grpc.WithWriteBufferSize(bufferSize),

@@ -29,11 +29,11 @@ func (s *Store) LeaseRemaining(ctx context.Context, id election.LeaseID) (time.D
 
 // probe is the response of one server to a status request.
 type probe struct {
-	timedOut bool
-	address  string
-	status   *pb.StatusResponse
-	members  []*pb.Member
-	err      error
+	noResponse bool
+	address    string
+	status     *pb.StatusResponse
+	members    []*pb.Member
+	err        error
 }
 
 // Members implements dcs.Inspector. It queries the configured endpoints, and then the advertised addresses of members
@@ -138,7 +138,7 @@ func (s *Store) probeServer(ctx context.Context, e *endpoint) probe {
 	})
 	p.address = e.target.address
 	_, p.err = classify(err)
-	p.timedOut = ctx.Err() != nil || status.Code(err) == codes.DeadlineExceeded
+	p.noResponse = ctx.Err() != nil || status.Code(err) == codes.DeadlineExceeded || e.unreachable.Load()
 	return p
 }
 
@@ -164,7 +164,7 @@ func responseOf(probes []probe, m *pb.Member) (probe, bool) {
 func (s *Store) describeMembers(members []*pb.Member, probes []probe) []dcs.StoreMember {
 	describe := func(p probe) dcs.StoreMember {
 		if p.err != nil {
-			return dcs.StoreMember{Endpoint: p.address, Error: p.err.Error(), Rejected: !p.timedOut}
+			return dcs.StoreMember{Endpoint: p.address, Error: p.err.Error(), Rejected: !p.noResponse}
 		}
 		return dcs.StoreMember{
 			Endpoint: p.address, Version: p.status.Version, Healthy: true,

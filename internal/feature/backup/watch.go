@@ -107,10 +107,12 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 		err = fmt.Errorf("no response within %s", probeTimeout)
 	}
 	if err != nil {
+		const remedy = "if it is full, enlarge it or lower the retention in pgha.backup; otherwise check the " +
+			"location, and this member's credentials and permissions"
 		return []problem.Problem{Codes().New(BackupRepositoryUnusable,
-			"this member cannot write to the backup repository: %v", err).
-			WithRemedy("if it is full, enlarge it or lower the retention in pgha.backup; otherwise check the " +
-				"location, and this member's credentials and permissions")}
+			"this member cannot write to the backup repository: %v", err).About(problem.Repository, "").
+			WithEffect("while it is the leader, backups fail, and WAL that is not archived fills its disk").
+			WithRemedy("%s", cmp.Or(errhint.Of(err), remedy))}
 	}
 	m.locked(func() { m.writable = tool })
 	return nil

@@ -18,6 +18,9 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
@@ -234,7 +237,26 @@ func (p *pgBackRest) Probe(ctx context.Context) error {
 		_ = run(nil, "stop") // stanza-delete requires this, and undoes it
 		_ = run(paths, "stanza-delete", "--force", p.repoOption(repo))
 	}
+	if hasCode(err, codePathCreate) {
+		return cmp.Or(p.checkPermissions(), err)
+	}
 	return err
+}
+
+// codePathCreate is pgBackRest's exit status for a directory that it could not create.
+const codePathCreate = 47
+
+// checkPermissions returns an error with a hint if this user may not write to a repository that is a directory.
+func (p *pgBackRest) checkPermissions() error {
+	options := p.settings.PgBackRest.Global
+	for _, repo := range p.Repos() {
+		local := cmp.Or(options[repo+"-type"], "posix") == "posix" && options[repo+"-host"] == ""
+		if dir := options[repo+"-path"]; local && errors.Is(unix.Access(dir, unix.W_OK), unix.EACCES) {
+			return errhint.With(fmt.Errorf("%s: %w", dir, unix.EACCES),
+				"give PostgreSQL's system user write access to %s and everything in it", dir)
+		}
+	}
+	return nil
 }
 
 // codeMismatch is pgBackRest's exit status for a stanza that describes another database system or version.

@@ -126,7 +126,7 @@ func (c *Client) query(
 	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && store {
 		wg.Go(func() { servers = inspector.Members(ctx) })
 	}
-	reports = c.Explain(ctx, state, members, 1)
+	reports = c.Explain(ctx, state, members, cluster.RecentDecisions)
 	wg.Wait()
 	return reports, servers
 }

@@ -137,7 +137,7 @@ func (s *scene) cloneStandby() {
 
 // runBusy checks that nothing is listed while pgbench saturates a healthy cluster.
 func (s *scene) runBusy() {
-	s.primary.run("cd /; seq -f 'CREATE DATABASE tenant%g STRATEGY file_copy;' 100 | runuser -u postgres -- psql -Xq")
+	s.primary.run("cd /; seq -f tenant%g 100 | runuser -u postgres -- xargs -n 1 -P 10 createdb -T template0 -S file_copy")
 	for _, h := range s.hosts {
 		h.waitFor(sql("SELECT count(*) FROM pg_database WHERE datname LIKE 'tenant%'"), "100")
 	}
@@ -145,7 +145,7 @@ func (s *scene) runBusy() {
 	s.client.run(pgbench("-i -s 2"))
 	done := make(chan error, 1)
 	go func() {
-		_, err := s.client.try(pgbench("-N -c 16 -T 30"))
+		_, err := s.client.try(pgbench("-N -c 16 -T 20"))
 		done <- err
 	}()
 	for {

@@ -107,6 +107,11 @@ func (s *scene) noLeader(rule string) {
 	s.reports("b", problem.DecisionBlocked, "", "")
 }
 
+func (s *scene) probes(interrupted string) {
+	s.noLeader(ruleProbe)
+	s.Reports[1].Decisions = []restapi.Decision{{Rule: ruleProbe}, {Rule: "an.event"}, {Rule: interrupted}}
+}
+
 func TestDiagnose_Incidents(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -202,6 +207,8 @@ func TestDiagnose_Incidents(t *testing.T) {
 		}, "election_waiting host_down", "to expire | no member accepts writes | ."},
 		{"timed wait", func(s *scene) { s.off("c"); s.noLeader("race.wait_voters") }, "election_waiting host_down", ""},
 		{"votes are missing", func(s *scene) { s.off("c"); s.noLeader("freeze.wait_votes") }, "host_down", "no member accepts writes; b: it waits | start"},
+		{"probe during a timed wait", func(s *scene) { s.off("c"); s.probes("race.wait_voters") }, "election_waiting host_down", ""},
+		{"probe while votes are missing", func(s *scene) { s.off("c"); s.probes("race.wait_votes") }, "host_down", ""},
 		{"no candidate", func(s *scene) { s.noLeader("race.not_eligible") }, "no_leader", ""},
 		{"failing promotion", func(s *scene) {
 			s.Reports[0].Cluster.Serving = false

@@ -120,7 +120,9 @@ func newDiagnosis(o Observation) *diagnosis {
 }
 
 func (d *diagnosis) add(member string, p problem.Problem) {
-	d.view.Problems = append(d.view.Problems, Problem{Problem: p, Member: member})
+	// For these, it does not matter which agent has found them.
+	named := p.Peer != "" && (p.Code == problem.ServiceStopped || p.Code == problem.SlowResponse)
+	d.view.Problems = append(d.view.Problems, Problem{Problem: p, Member: member, named: named})
 }
 
 func (d *diagnosis) has(code problem.Code) bool {
@@ -244,7 +246,7 @@ func (d *diagnosis) inVacancy() {
 		d.view.Problems[i].Effect = "no leader is elected while the cluster is paused"
 	}
 	for _, r := range d.Reports {
-		if slices.Contains(electionRules(), r.Now.Rule) {
+		if r = r.beforeProbe(); slices.Contains(electionRules(), r.Now.Rule) {
 			d.add("", problem.New(problem.ElectionWaiting, "an election is in progress, and normally takes at most %s; %s: %s",
 				roughly(d.State.Config.ttl), r.Member, r.Now.Reason).WithEffect(noWrites))
 			return
@@ -259,10 +261,12 @@ func (d *diagnosis) inVacancy() {
 // ruleUnownedKey applies to a leader that has rebooted before its lease expired.
 const ruleUnownedKey = "member.unowned_leader_key"
 
+const ruleProbe = "race.probe"
+
 // electionRules returns the IDs of the rules under which a member proceeds toward the leader key without an operator.
 func electionRules() []string {
 	return []string{
-		"race.wait_lease", "race.wait_voters", "race.wait_better", "race.wait_resumed", "race.acquire",
+		ruleProbe, "race.wait_lease", "race.wait_voters", "race.wait_better", "race.wait_resumed", "race.acquire",
 		"freeze.freeze", "freeze.prove", "freeze.vote", "freeze.yield", "freeze.wait_last_leader", "freeze.acquire",
 	}
 }

@@ -40,6 +40,21 @@ func (r Report) reports(code problem.Code) bool {
 	return slices.ContainsFunc(r.Now.Problems, func(p problem.Problem) bool { return p.Code == code })
 }
 
+// RecentDecisions is how many entries of each agent's journal Diagnose uses.
+const RecentDecisions = 4
+
+// beforeProbe returns r with the decision that the current probe has interrupted, if any. A waiting candidate repeats
+// its probes, and while a host is down, they take most of its time.
+func (r Report) beforeProbe() Report {
+	for i, earlier := range r.Decisions {
+		if r.Now.Rule == ruleProbe && strings.HasPrefix(earlier.Rule, "race.") && earlier.Rule != ruleProbe {
+			r.Now.Rule, r.Now.Reason = earlier.Rule, earlier.Reason
+			r.Decisions = r.Decisions[i:]
+		}
+	}
+	return r
+}
+
 // decision returns the member's current decision, or nil if it is steady or unknown.
 func (r Report) decision() *restapi.Decision {
 	if r.Now.Rule == "" || r.Steady() {

@@ -38,6 +38,7 @@ func TestCause_OmitsOnlyWhatTheInnermostErrorReplaces(t *testing.T) {
 	full := &fs.PathError{Op: "write", Path: "/data/x", Err: syscall.ENOSPC}
 	for want, err := range map[string]error{
 		"write /data/x: no space left on device":        fmt.Errorf("could not start: %w", fmt.Errorf("could not write: %w", full)),
+		"open x: permission denied":                     fmt.Errorf("a: %w", errors.Join(&fs.PathError{Op: "open", Path: "x", Err: syscall.EACCES})),
 		"pg_rewind failed: exit status 1":               fmt.Errorf("pg_rewind failed: %w", errors.New("exit status 1")),
 		"first\nwrite /data/x: no space left on device": errors.Join(errors.New("first"), full),
 	} {

@@ -1,9 +1,11 @@
 package postgres
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -25,6 +27,12 @@ func (n *node) checkWithholdWAL(spec ConfigSpec) {
 			return err != nil && strings.Contains(err.Error(), "rejects replication connection") == keep ||
 				err == nil && !keep, fmt.Sprint(err)
 		})
+		ctx, cancel := context.WithTimeout(n.t.Context(), map[bool]time.Duration{true: time.Second, false: time.Minute}[keep])
+		n.Sources.WaitAdmitted(ctx, n.source())
+		if deadline, _ := ctx.Deadline(); time.Now().Before(deadline) == keep {
+			n.t.Errorf("withhold %t: WaitAdmitted returned %s before its deadline", keep, time.Until(deadline))
+		}
+		cancel()
 	}
 	own, err := os.ReadFile(n.hbaFile())
 	if err != nil {

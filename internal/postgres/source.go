@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -370,6 +371,20 @@ func (s *Sources) CanStream(ctx context.Context, src Source, slots bool) error {
 	}
 	_, err = s.findSlot(ctx, conns[0], src, true)
 	return err
+}
+
+// WaitAdmitted waits while pg_hba.conf on src rejects replication, or until ctx ends. A former primary does that until
+// its agent has observed that it streams; see WithholdWAL.
+func (s *Sources) WaitAdmitted(ctx context.Context, src Source) {
+	for {
+		conn, err := s.connectReplication(ctx, src)
+		if err == nil {
+			_ = conn.Close(ctx) // it was not used
+		}
+		if sqlState(err) != "28000" || !wait.Sleep(ctx, 250*time.Millisecond) {
+			return
+		}
+	}
 }
 
 // openReplicationConns opens need simultaneous replication connections. If streams is true, one fewer is enough,

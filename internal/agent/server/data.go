@@ -161,7 +161,10 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, preflightTimeout/4)
+	waiting, cancel := context.WithTimeout(ctx, preflightTimeout/4)
+	defer cancel()
+	s.pg.Sources.WaitAdmitted(waiting, src)
+	ctx, cancel = context.WithTimeout(ctx, preflightTimeout/4)
 	defer cancel()
 	err = s.pg.Sources.CanStream(ctx, src, v.Policy.UseSlots)
 	if err == nil {

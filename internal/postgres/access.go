@@ -43,7 +43,7 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 				"password authentication failed for role %s: the password is wrong or has expired", role).
 				WithEffect("%s would fail", purpose).
 				WithRemedy("in psql on %[2]s, with the value of %[1]s.password in the quotes, run: %[3]s", setting, src.Name,
-					alterRole(role, "PASSWORD '…' VALID UNTIL 'infinity'")))
+					alterRole(role, "PASSWORD '…' VALID UNTIL 'infinity';")))
 		case pg.Code == "42501", pg.Code == "28000" && !itself:
 			problems = append(problems, problem.New(problem.LoginFailed,
 				"role %s (%s) is not allowed to connect to %s, so %s would fail: %s",

@@ -33,7 +33,7 @@ func (s *scene) follow(l listed) {
 		{`^fix (that|the error)\b`, s.freePort},
 		{`^give PostgreSQL's system user write access to (\S+) and everything in it`, s.grantAccess},
 		{`^correct or delete this line; then, (.*)`, s.deleteLine},
-		{`in psql on ([^,]+), (?:with the value of (\S+) in the quotes, )?run: (.*)`, s.runSQL},
+		{`in psql on ([^,]+), (?:with the value of (\S+) in the quotes, )?run: (.*;)$`, s.runSQL},
 		{`\brun(?: on ([^:]+))?: (.*)`, s.runCommand},
 	} {
 		if match := regexp.MustCompile(action.pattern).FindStringSubmatch(l.advice); match != nil {

@@ -84,14 +84,14 @@ func (s *scene) list() (out string, incidents []listed) {
 	return out, incidents
 }
 
-// await waits until exactly these causes have been listed for the given time, in any order.
+// await waits until exactly these causes have been listed for the given time, beginning with the code of the first.
 func (s *scene) await(lasting time.Duration, causes ...cause) (out string, incidents []listed) {
 	s.t.Helper()
 	var since time.Time
 	for deadline := time.Now().Add(*limit); ; time.Sleep(500 * time.Millisecond) {
 		out, incidents = s.list()
 		missing := slices.ContainsFunc(causes, func(c cause) bool { return !slices.ContainsFunc(incidents, c.matches) })
-		if missing || len(incidents) != len(causes) {
+		if missing || len(incidents) != len(causes) || len(causes) > 0 && incidents[0].code != causes[0].code {
 			since = time.Time{}
 			if time.Now().After(deadline) {
 				s.save(out)
@@ -118,13 +118,13 @@ func (s *scene) resolve(causes ...cause) {
 	}
 }
 
-// watch waits for the causes, of which the first is work in progress. That must come first, and have no advice.
+// watch waits for the causes, of which the first is work in progress and must have no advice.
 func (s *scene) watch(causes ...cause) {
 	s.t.Helper()
 	out, incidents := s.await(0, causes...)
 	s.save(out)
-	if !causes[0].matches(incidents[0]) || incidents[0].advice != "" {
-		s.t.Errorf("want %s first and without advice, got:\n%s", causes[0].code, out)
+	if incidents[0].advice != "" {
+		s.t.Errorf("want %s without advice, got:\n%s", causes[0].code, out)
 	}
 }
 

@@ -62,8 +62,8 @@ func incidents() []incident {
 		{"agent_and_etcd_stopped", func(s *scene) {
 			s.resolve(s.stop("pgha-agent", s.standby), s.stop("pgha-etcd", s.other))
 		}},
-		{"disk_full_and_pooler_stopped", func(s *scene) { s.resolve(s.stop("pgha-pooler", s.standby), s.fillDisk(s.standby)) }},
-		{"paused_and_replay_paused", func(s *scene) { s.resolve(s.pause(), s.pauseReplay(s.standby)) }},
+		{"disk_full_and_pooler_stopped", func(s *scene) { s.resolve(s.fillDisk(s.standby), s.stop("pgha-pooler", s.standby)) }},
+		{"paused_and_replay_paused", func(s *scene) { s.resolve(s.pauseReplay(s.standby), s.pause()) }},
 		{"password_and_port_2379", func(s *scene) {
 			s.resolve(s.changeReplicationPassword(), s.closePort(s.standby, "2379"))
 		}},

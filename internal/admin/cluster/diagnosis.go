@@ -172,6 +172,8 @@ func DiagnosedCodes() (codes []problem.Code) {
 func (d *diagnosis) dependencyOf(p Problem) dependency {
 	dep, listed := d.dependencies[p.Code]
 	switch {
+	case p.Service == problem.PostgreSQL && p.probed && p.Member == d.view.Leader && d.has(problem.CommitsBlocked):
+		dep = dependency{endpoint, access | standbys} // the standbys report the closed port a few seconds later
 	case p.Service != "" && !listed:
 		dep = serviceDependency(p)
 	case p.Code == problem.EtcdUnreachable && p.Member == "":

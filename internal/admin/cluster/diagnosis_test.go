@@ -168,6 +168,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 			s.Ports["a.example:5432"] = TimedOut
 			s.blocked()
 		}, "port_closed", "all commits are blocked | open port 5432 of a"},
+		{"primary's port, not yet reported", func(s *scene) { s.Ports["a.example:5432"] = TimedOut; s.blocked() }, "port_closed", "blocked"},
 		{"replication password", func(s *scene) {
 			for _, name := range []string{"a", "b", "c"} {
 				s.server(name, election.StateRunning)

@@ -56,7 +56,8 @@ func membersOf(v *cluster.View) []member {
 func memberTone(v *cluster.View, m cluster.MemberView) tone {
 	worst := problem.Info
 	for _, p := range v.Problems {
-		if p.Member == m.Name && p.Severity.Rank() < worst.Rank() {
+		own := p.Peer == "" || p.Service == problem.Replication // otherwise it has only noticed another host's fault
+		if p.Member == m.Name && own && p.Severity.Rank() < worst.Rank() {
 			worst = p.Severity
 		}
 	}

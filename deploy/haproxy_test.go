@@ -118,6 +118,8 @@ func (m *member) check(w http.ResponseWriter, r *http.Request) {
 
 func port(listener net.Listener) int { return listener.Addr().(*net.TCPAddr).Port }
 
+const maxClients = 200
+
 // startHAProxy runs the shipped configuration with only the addresses and ports replaced. It returns the addresses of
 // the primary, replica and statistics listeners.
 func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats string) {
@@ -128,7 +130,7 @@ func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats st
 		addresses[i] = listener.Addr().String()
 		_ = listener.Close()
 	}
-	setup := haproxy.Setup{Primary: addresses[0], Replicas: addresses[1], Stats: addresses[2]}
+	setup := haproxy.Setup{Primary: addresses[0], Replicas: addresses[1], Stats: addresses[2], MaxClients: maxClients}
 	for _, m := range members {
 		setup.Servers = append(setup.Servers, haproxy.Server{Name: m.name, Address: m.sql.Addr().String(), AgentPort: port(m.agent)})
 	}
@@ -164,6 +166,7 @@ func session(t *testing.T, address string) (net.Conn, string, error) {
 		return nil, "", err
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(time.Second))
+	_, _ = io.WriteString(conn, "a startup packet") // if this fails, so does the read
 	name, err := bufio.NewReader(conn).ReadString('\n')
 	if err != nil {
 		_ = conn.Close()
@@ -373,6 +376,22 @@ func TestHAProxy_ConnectionWaitsForPrimary(t *testing.T) {
 	_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	if name, err := bufio.NewReader(conn).ReadString('\n'); name != "a\n" {
 		t.Errorf("the waiting connection received %q, %v", name, err)
+	}
+}
+
+func TestHAProxy_ClosesClientsBeyondLimit(t *testing.T) {
+	a := startMember(t, "a")
+	a.primary.Store(true)
+	a.replica.Store(true)
+	primary, replicas, _ := startHAProxy(t, a)
+	for _, address := range []string{primary, replicas} {
+		for range maxClients {
+			conn, _ := waitFor(t, address, "a", 20*time.Second)
+			t.Cleanup(func() { _ = conn.Close() })
+		}
+		if _, _, err := session(t, address); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("a client beyond the limit got %v, want a closed connection", err)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@
 package haproxy
 
 import (
+	"cmp"
 	_ "embed" // for the two files
 	"errors"
 	"fmt"
@@ -32,11 +33,35 @@ type Server struct {
 type Setup struct {
 	// Primary, Replicas and Stats are the addresses on which HAProxy listens. Stats defaults to a Unix socket.
 	Primary, Replicas, Stats string
+	// PooledPrimary and PooledReplicas are further addresses for one pooler each. If MaxPooled is set, each accepts that
+	// many connections, and the next ones wait. Primary and Replicas may then be empty.
+	PooledPrimary, PooledReplicas string
+	MaxPooled                     int
+	// MaxClients, if it is set, is the number of connections to the primary, and also to the replicas, beyond which
+	// new ones are closed. HAProxy needs FilesPerClient open files for each.
+	MaxClients int
 	// Health, if it is set, is the address for the health checks of keepalived and of load balancers.
 	Health  string
 	Servers []Server
 	// Quiet omits the log line for each connection.
 	Quiet bool
+}
+
+// FilesPerClient counts both sides of a connection on both routes.
+const FilesPerClient = 4
+
+// bind returns the lines for the addresses of one route.
+func (s Setup) bind(clients, pooler string) (lines string) {
+	if clients != "" {
+		lines = "    bind " + clients + "\n"
+	}
+	if pooler != "" && s.MaxPooled > 0 {
+		pooler += fmt.Sprintf(" maxconn %d backlog 4096", s.MaxPooled)
+	}
+	if pooler != "" {
+		lines += "    bind " + pooler + "\n"
+	}
+	return lines
 }
 
 // healthSection returns the frontend for s.Health. It names each server, because nbsrv would also count "wait".
@@ -79,11 +104,13 @@ func Write(dir string, s Setup) (path string, err error) {
 	if s.Quiet {
 		level = " notice"
 	}
+	clients := cmp.Or(s.MaxClients, 4000)
 	text, scriptPath := config, filepath.Join(dir, "pgha.lua")
 	for _, r := range [][2]string{
 		{"format raw daemon\n", "format raw daemon" + level + "\n"},
-		{"bind :5000\n", "bind " + s.Primary + "\n"},
-		{"bind :5001\n", "bind " + s.Replicas + "\n"},
+		{"    bind :5000\n", s.bind(s.Primary, s.PooledPrimary)},
+		{"    bind :5001\n", s.bind(s.Replicas, s.PooledReplicas)},
+		{"MAX_CLIENTS 4000\n    maxconn 8200\n", fmt.Sprintf("MAX_CLIENTS %d\n    maxconn %d\n", clients, 2*clients+200)},
 		{"STATS_BIND 127.0.0.1:7000\n", "STATS_BIND " + s.Stats + "\n"},
 		{"socket /tmp/haproxy.sock ", "socket " + filepath.Join(dir, "haproxy.sock") + " "},
 		{"lua-load /etc/haproxy/pgha.lua\n", "lua-load " + scriptPath + "\n"},

@@ -1,4 +1,5 @@
--- Closes the sessions of servers that have lost their role, in the backends "primary" and "replicas".
+-- Closes the sessions of servers that have lost their role, in the backends "primary" and "replicas". It also forwards
+-- cancel requests to the replicas.
 --
 -- The health checks alone decide where new connections go. A failed check is not enough to close sessions, because the
 -- host may only be busy or paused. The sessions of a primary that is not up are closed:
@@ -110,6 +111,26 @@ local function sweep()
     end
     return next(primaries) ~= nil
 end
+
+-- cancel forwards a CancelRequest to each replica that has sessions. Only the one with the matching key acts on it.
+core.register_service("cancel", "tcp", function(client)
+    local request = client:receive(4)
+    local length = #request == 4 and string.unpack(">I4", request) or 0
+    if length < 16 or length > 268 then -- the key has 4 to 256 bytes
+        return
+    end
+    request = request .. client:receive(length - 4)
+    for _, server in pairs(core.backends["replicas"].servers) do
+        if server:get_stats().scur > 0 then
+            local socket = core.tcp()
+            socket:settimeout(1)
+            if socket:connect((server:get_addr():gsub("[][]", ""))) and socket:send(request) then
+                socket:receive("*a") -- the server closes the connection when it has signaled the session
+            end
+            socket:close()
+        end
+    end
+end)
 
 core.register_init(function()
     if not core.backends["primary"] then

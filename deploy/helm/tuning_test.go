@@ -34,13 +34,15 @@ func TestTuning_IsTheDefault(t *testing.T) {
 func TestPooler_PoolsFitMaxConnections(t *testing.T) {
 	t.Parallel()
 	for values, want := range map[string]int{
-		"pooler: {enabled: true}":                                       tuning.PoolSize(tuning.MaxConnections, 2),
-		"pooler: {enabled: true, replicas: 5}":                          tuning.PoolSize(tuning.MaxConnections, 5),
-		"{pooler: {enabled: true}, parameters: {max_connections: 100}}": tuning.PoolSize(100, 2),
-		"pooler: {enabled: true, settings: {default_pool_size: 70}}":    70,
+		"pooler: {enabled: true}":                                       tuning.PoolerConnections(tuning.MaxConnections, 2),
+		"pooler: {enabled: true, replicas: 5}":                          tuning.PoolerConnections(tuning.MaxConnections, 5),
+		"{pooler: {enabled: true}, parameters: {max_connections: 100}}": tuning.PoolerConnections(100, 2),
 	} {
-		if text, err := render(values); err != nil || !strings.Contains(text, fmt.Sprintf("default_pool_size=%d", want)) {
-			t.Errorf("values %q: default_pool_size is not %d (error: %v)", values, want, err)
+		text, err := render(values)
+		for _, format := range []string{"--max-server-connections=%d\n", `MAX_LOCAL_CLIENTS, value: "%d"`} {
+			if !strings.Contains(text, fmt.Sprintf(format, want)) {
+				t.Errorf("values %q: %q is not %d (error: %v)", values, format, want, err)
+			}
 		}
 	}
 }

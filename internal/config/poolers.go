@@ -42,7 +42,7 @@ type Poolers struct {
 	Databases []string `yaml:"databases"`
 	// Route is the host:port at which the agent probes the route of poolers that pgha does not run.
 	Route string `yaml:"route"`
-	// AuthQuery installs the lookup function in every database. The default is true.
+	// AuthQuery installs the function with which the poolers look up passwords. The default is true.
 	AuthQuery    *bool         `yaml:"auth_query"`
 	DrainTimeout time.Duration `yaml:"drain_timeout"`
 	PauseTimeout time.Duration `yaml:"pause_timeout"`

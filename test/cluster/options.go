@@ -74,6 +74,8 @@ type Options struct {
 	// MemberPoolers instead puts a proxy and a pooler for writes on each member's host, as `init --pooler` does.
 	// Member.PowerOn starts them. It requires Namespaces.
 	MemberPoolers bool
+	// PoolerConnections is the limit of each of those poolers. Default that of `init` for three hosts.
+	PoolerConnections int
 	// ProxyAddress and the ports are preferences. Other ports are used if these are busy.
 	ProxyAddress                       string
 	ProxyPrimaryPort, ProxyReplicaPort int

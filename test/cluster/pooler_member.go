@@ -1,13 +1,16 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
 // layoutMemberPoolers implements Options.MemberPoolers.
@@ -39,6 +42,8 @@ func (m *Member) StartPooler() error {
 		return nil
 	}
 	const route = "127.0.0.1:6434"
+	limit := fmt.Sprint("--max-server-connections=",
+		cmp.Or(m.c.Options.PoolerConnections, tuning.PoolerConnections(tuning.MaxConnections, len(defaultNames()))))
 	dir := filepath.Join(p.dir, "proxy")
 	ca := filepath.Join(filepath.Dir(m.c.ClientCertificate()), pki.CAFileName)
 	err := errors.Join(os.MkdirAll(dir, 0o700), m.c.chown(p.dir), m.c.chown(dir), m.c.chown(ca))
@@ -51,12 +56,12 @@ func (m *Member) StartPooler() error {
 			name: "proxy " + m.Name, path: m.c.Options.Agent, dir: dir, log: dir + ".log", ns: m.namespace(),
 			args: []string{
 				"proxy", "--members", strings.Join(servers, ","), "--scope", m.c.Options.Scope, "--ca-file", ca,
-				"--primary", route, "--dir", dir, "--user", m.c.Options.PostgresUser,
+				"--primary", route, limit, "--dir", dir, "--user", m.c.Options.PostgresUser,
 			},
 		})
 	}
 	if err != nil || p.Running() {
 		return err
 	}
-	return p.Start(route)
+	return p.Start(route, limit)
 }

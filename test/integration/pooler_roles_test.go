@@ -76,9 +76,10 @@ func (s *scenario) declarePooledRole() (clients []*pgx.Conn) {
 	primary := s.waitStable()
 	password, err := os.ReadFile(filepath.Join(primary.StateDir(), "credentials", "shop", "password"))
 	s.must(err)
-	s.must(s.WaitLog(s.ctx, primary, recoveryTimeout, "lookup function", "shop"))
+	login := " user=shop dbname=shop password=" + strings.TrimSpace(string(password))
 	for _, p := range s.Poolers {
-		clients = append(clients, s.pooled(p, " user=shop dbname=shop password="+strings.TrimSpace(string(password))))
+		s.waitLogin(p, p.DSN()+login)
+		clients = append(clients, s.pooled(p, login))
 	}
 	return clients
 }

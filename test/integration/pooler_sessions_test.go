@@ -6,23 +6,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
-	"os"
-	"path/filepath"
-	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pgha/pgha/test/cluster"
 )
 
 // Each pool has one server connection, so every client gets the session that the previous one has used.
-func TestPooler_ClientsAreIsolated(t *testing.T) {
+func TestPooler_ClientsShareSessions(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, poolerOptions())
 	writes, reads := s.Poolers[0], s.Poolers[1]
@@ -31,68 +31,16 @@ func TestPooler_ClientsAreIsolated(t *testing.T) {
 	s.must(writes.WaitReady(s.ctx))
 	s.must(reads.Start(s.Proxy.ReplicaAddress(), "--set", "default_pool_size=1", "--replicas"))
 	s.must(reads.WaitReady(s.ctx))
-	s.Logf("%s", s.show(writes, "VERSION")[0]["version"])
-	s.sql(s.waitStable(), "CREATE ROLE other ROLE app")
-	s.pooledExec(s.pooled(writes, ""), "CREATE TABLE w (i serial PRIMARY KEY); INSERT INTO w DEFAULT VALUES")
-	s.step("dumps and restores", func(s *scenario) {
-		s.checkDumpsRefused(writes, "port 5000")
-		s.checkDumpsRefused(reads, "port 5001")
-	})
-	s.step("session state", func(s *scenario) {
-		s.checkNoResidue(writes, "LISTEN x", "CREATE TEMP TABLE t AS SELECT 1", "BEGIN; CREATE TEMPORARY\nTABLE t (); COMMIT")
-		s.checkNoResidue(reads)
-	})
-	s.step("what clients may rely on", func(s *scenario) { s.checkPooledProtocol(writes) })
-	s.step("a missing database", func(s *scenario) { s.checkMissingDatabase(writes) })
-}
-
-func (s *scenario) checkDumpsRefused(p *cluster.Pooler, remedy string) {
-	run := func(program string, args ...string) (string, error) {
-		out, err := s.Cluster.Run(filepath.Join(s.Options.PostgresBin, program), args...)
-		return fmt.Sprint(out, err), err
-	}
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the table", func(ctx context.Context) (bool, string) {
-		out, err := run("psql", "-Xc", "TABLE w", p.DSN())
-		return err == nil, out
-	}))
-	host, port, _ := strings.Cut(s.Proxy.PrimaryAddress(), ":")
-	session := p.DSN() + " host=" + host + " port=" + port
-	dir, client := s.TempDir(), s.pooled(p, "")
-	archive, script := filepath.Join(dir, "archive"), filepath.Join(dir, "script")
-	for file, format := range map[string]string{archive: "custom", script: "plain"} {
-		_, err := run("pg_dump", "--table=w", "--clean", "--format", format, "--file", file, session)
-		s.must(err)
-	}
-	for _, command := range [][]string{
-		{"pg_dump", p.DSN()},
-		{"pg_dump", p.DSN() + " application_name=nightly"},
-		{"pg_dumpall", "--dbname", p.DSN()},
-		{"pg_restore", "--clean", "--dbname", p.DSN(), archive},
-		{"psql", "-X", "--file", script, p.DSN()},
-		{"psql", "-X", "--single-transaction", "--file", script, p.DSN()},
-	} {
-		if out, err := run(command[0], command[1:]...); err == nil || !strings.Contains(out, "Connect to "+remedy) {
-			s.Errorf("%s was not refused with the remedy: %s", command, out)
+	s.step("tracked parameters", func(s *scenario) { s.checkTrackedParameters(writes) })
+	s.step("cancel requests", func(s *scenario) {
+		s.checkCanceled(s.pooled(writes, ""))
+		s.checkCanceled(s.pooled(reads, ""))
+		// With the fewest connections, the other standby would get each request.
+		for _, standby := range s.Others(s.waitStable()) {
+			s.checkCanceled(s.proxySession(s.Proxy.ReplicaAddress(), standby))
 		}
-		s.pooledExec(client, "TABLE w")
-	}
-	// The remedy works.
-	before, err := run("pg_dump", "--table=w", session)
-	s.must(err)
-	_, err = run("pg_restore", "--clean", "--exit-on-error", "--dbname", session, archive)
-	s.must(err)
-	after, _ := run("pg_dump", "--table=w", session)
-	if key := regexp.MustCompile(`restrict \w+`); key.ReplaceAllString(before, "") != key.ReplaceAllString(after, "") {
-		s.Errorf("the restore has changed\n%s\nto\n%s", before, after)
-	}
+	})
 }
-
-const sessionState = `SELECT concat_ws('|', pg_backend_pid(), current_user, current_setting('search_path'),
- current_setting('work_mem'), current_setting('statement_timeout'), current_setting('transaction_read_only'),
- current_setting('TimeZone'), current_setting('application_name'), coalesce(current_setting('app.tenant', true), ''),
- to_regclass('t'), (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()),
- (SELECT count(*) FROM pg_listening_channels()), (SELECT count(*) FROM pg_cursors),
- (SELECT count(*) FROM pg_prepared_statements WHERE from_sql))`
 
 func (s *scenario) pooledValue(conn *pgx.Conn, query string) (value string) {
 	s.Helper()
@@ -100,111 +48,124 @@ func (s *scenario) pooledValue(conn *pgx.Conn, query string) (value string) {
 	return value
 }
 
-func (s *scenario) checkNoResidue(p *cluster.Pooler, more ...string) {
-	observer := s.pooled(p, " application_name=it's")
-	for _, statement := range append(more,
-		"SET search_path = ''", "SET search_path=elsewhere;", "/* x */ set work_mem = '77MB'", "SET ROLE other",
-		"SET app.tenant = 1", "SET TimeZone = 'Asia/Tokyo'", "SET statement_timeout = '1h'",
-		"SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY", "BEGIN; SET work_mem = '77MB'; COMMIT",
-		"SELECT SET_CONFIG('app.tenant', '1', false)", "DO 'BEGIN SET work_mem = 77777; END'",
-		"SELECT pg_advisory_lock(1)", "SELECT pg_try_advisory_lock_shared(1)", "PREPARE mine AS SELECT 1",
-		"DECLARE c CURSOR WITH HOLD FOR SELECT 1", "SELECT pg_advisory_lock(1), 1 / (random() * 0)::int",
-		"SELECT '"+strings.Repeat("x", 200_000)+"', pg_advisory_lock(1)",
-	) {
-		for _, extended := range []bool{false, true} {
-			want, client := s.pooledValue(observer, sessionState), s.pooled(p, "").PgConn()
-			var err error
-			if extended && !strings.HasPrefix(statement, "BEGIN") {
-				err = client.ExecParams(s.ctx, statement, nil, nil, nil, nil).Read().Err
-			} else {
-				err = client.Exec(s.ctx, statement).Close()
-			}
-			if (err != nil) != strings.Contains(statement, "random") {
-				s.Errorf("%.60s: %v", statement, err)
-			}
-			if got := s.pooledValue(observer, sessionState); got != want {
-				s.Errorf("after %.60s, another client has %s, want %s", statement, got, want)
-			}
-		}
+func (s *scenario) checkTrackedParameters(p *cluster.Pooler) {
+	client, other := s.pooled(p, " timezone=Asia/Tokyo"), s.pooled(p, "")
+	s.pooledExec(client, "SET DateStyle = German")
+	const tracked, want = "SELECT current_setting('TimeZone') || ' ' || current_setting('DateStyle')", "Asia/Tokyo German, DMY"
+	if theirs, mine := s.pooledValue(other, tracked), s.pooledValue(client, tracked); mine != want || theirs == want {
+		s.Errorf("the client has %s, and another has %s", mine, theirs)
+	}
+	// A PgBouncer that does not track search_path must refuse this option instead of ignoring it.
+	c, err := p.Connect(s.ctx, p.DSN()+" options='-c search_path=mine'")
+	if err != nil {
+		s.Logf("%s: %v", s.show(p, "VERSION")[0]["version"], err)
+		return
+	}
+	defer c.Close(s.ctx)
+	path := "mine"
+	if s.sql(s.waitStable(), "SHOW server_version_num") >= "18" { // it reports the changes
+		path = "changed"
+		s.pooledExec(c, "SET search_path = changed")
+	}
+	if theirs, mine := s.pooledValue(other, "SHOW search_path"), s.pooledValue(c, "SHOW search_path"); mine != path ||
+		theirs == path {
+		s.Errorf("the client has the search_path %s, and another has %s", mine, theirs)
 	}
 }
 
-func (s *scenario) checkPooledProtocol(p *cluster.Pooler) {
-	client, other := s.pooled(p, " timezone=Asia/Tokyo"), s.pooled(p, "")
+// checkCanceled sends one cancel request, without encryption as psql does.
+func (s *scenario) checkCanceled(client *pgx.Conn) {
+	s.Helper()
 	conn := client.PgConn()
-	s.pooledExec(client, "SET DateStyle = German; SET work_mem = '77MB'")
-	s.pooledExec(other, "SELECT 1")
-	const tracked = "SELECT current_setting('TimeZone') || ' ' || current_setting('DateStyle')"
-	if got := s.pooledValue(client, tracked); got != "Asia/Tokyo German, DMY" {
-		s.Errorf("a reset has changed the parameters that PgBouncer tracks: %s", got)
-	}
-	// Newer versions of PgBouncer accept this option.
-	if c, err := p.Connect(s.ctx, p.DSN()+" options='-c search_path=mine'"); err == nil {
-		for range 2 {
-			s.pooledExec(c, "SET work_mem = '77MB'")
-			mine, theirs := s.pooledValue(c, "SHOW search_path"), s.pooledValue(other, "SHOW search_path")
-			if mine != "mine" || theirs == "mine" {
-				s.Errorf("the client with the option has the search_path %s, and another has %s", mine, theirs)
-			}
-		}
-		s.must(c.Close(s.ctx))
-	}
-	s.pooledExec(client, "BEGIN; SET LOCAL work_mem = '77MB'")
-	if got := s.pooledValue(client, "SHOW work_mem"); got != "77MB" {
-		s.Errorf("work_mem is %s within the transaction", got)
-	}
-	s.pooledExec(client, "COMMIT")
-
-	// The unnamed statement in two round trips, as lib/pq uses it.
-	_, err := conn.Prepare(s.ctx, "", "SELECT set_config('work_mem', '77MB', false)", nil)
-	s.must(errors.Join(err, conn.ExecPrepared(s.ctx, "", nil, nil, nil).Read().Err))
-	// A pipeline, and COPY in both directions.
-	pipeline := conn.StartPipeline(s.ctx)
-	for range 100 {
-		pipeline.SendQueryParams("SET work_mem = '77MB'", nil, nil, nil, nil)
-		s.must(pipeline.Sync())
-	}
-	s.must(pipeline.Close())
-	copier := s.pooled(p, "").PgConn()
-	_, err = copier.CopyFrom(s.ctx, strings.NewReader("6\n"), "COPY w FROM STDIN")
-	s.must(err)
-	// pgx ends a short COPY before the server has begun it. PgBouncer 1.26 then keeps the server connection for this
-	// client, also without the relay.
-	if strings.HasPrefix(s.show(p, "VERSION")[0]["version"], "PgBouncer 1.26") {
-		s.must(copier.Close(s.ctx))
-	}
-	_, err = s.Cluster.Run(filepath.Join(s.Options.PostgresBin, "psql"), "-Xc", `\copy w FROM PROGRAM 'echo 7'`, p.DSN())
-	s.must(err)
-	_, err = conn.CopyTo(s.ctx, io.Discard, "COPY (SELECT repeat('x', 1000000)) TO STDOUT")
-	s.must(err)
-	if s.pooledValue(other, "SHOW work_mem") == "77MB" {
-		s.Error("a setting has reached another client")
-	}
-
-	result := s.inBackground(client, "SELECT pg_sleep(600)")
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the cancellation", func(ctx context.Context) (bool, string) {
-		err := conn.CancelRequest(ctx)
-		return len(result) > 0, fmt.Sprint(err)
+	statement := fmt.Sprintf("SELECT pg_sleep(600), %d", conn.PID())
+	result := s.inBackground(client, statement)
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the query", func(context.Context) (bool, string) {
+		return slices.ContainsFunc(s.Members, func(m *cluster.Member) bool {
+			return s.sql(m, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query = '"+statement+"'") == "1"
+		}), ""
 	}))
-	if e, ok := errors.AsType[*pgconn.PgError](<-result); !ok || e.Code != "57014" {
+	request, err := (&pgproto3.CancelRequest{ProcessID: conn.PID(), SecretKey: conn.SecretKey()}).Encode(nil)
+	s.must(err)
+	canceler, err := s.Dial(s.ctx, "tcp", conn.Conn().RemoteAddr().String())
+	s.must(err)
+	defer canceler.Close()
+	_, err = canceler.Write(request)
+	s.must(err)
+	if e, ok := errors.AsType[*pgconn.PgError](s.awaitResult(result)); !ok || e.Code != "57014" {
 		s.Errorf("got %v, want a canceled query", e)
 	}
 }
 
-// checkMissingDatabase counts the logins that a client causes by naming a database. It needs no password for that.
-func (s *scenario) checkMissingDatabase(p *cluster.Pooler) {
+// Each tenant has its own role and database, so that no limit of PgBouncer applies to their sum.
+func TestPooler_TenantsLeaveConnectionsFree(t *testing.T) {
+	t.Parallel()
+	const tenants, limit = 20, 8
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, MemberPoolers: true, PoolerConnections: limit})
 	primary := s.waitStable()
-	ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second) // older versions of PgBouncer never respond
+	s.must(s.CreateAppUser(s.ctx))
+	for i := range tenants {
+		s.sql(primary, fmt.Sprintf("CREATE ROLE t%d LOGIN PASSWORD 'tenant'", i))
+		s.sql(primary, fmt.Sprintf("CREATE DATABASE t%d OWNER t%[1]d", i))
+	}
+	poolers := s.Poolers[:2]
+	tenant := func(p *cluster.Pooler, i int) string {
+		return p.DSN() + fmt.Sprintf(" user=t%d dbname=t%[1]d password=tenant", i)
+	}
+	for _, p := range poolers {
+		s.must(p.WaitReady(s.ctx))
+	}
+	s.waitLogin(poolers[0], tenant(poolers[0], tenants-1))
+
+	// Each client works until all have been served, so pools that keep their connections would starve the others.
+	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
 	defer cancel()
-	_, err := p.Connect(ctx, p.DSN()+" dbname=missing sslmode=require")
-	s.Logf("the client's error: %v", err)
-	s.must(s.WaitFor(s.ctx, shortTimeout, "a login", func(context.Context) (bool, string) {
-		log, err := os.ReadFile(filepath.Join(primary.StateDir(), "postgres.log"))
-		logins := strings.Count(string(log), `database "missing" does not exist`)
-		if logins > 2 {
-			s.Errorf("one client has caused %d logins", logins)
+	var unserved atomic.Int64
+	unserved.Store(int64(tenants * len(poolers)))
+	var clients errgroup.Group
+	for _, p := range poolers {
+		for i := range tenants {
+			clients.Go(func() error {
+				conn, err := p.Connect(ctx, tenant(p, i))
+				if err != nil {
+					return err
+				}
+				defer conn.Close(ctx)
+				for served := 1; err == nil && unserved.Load() > 0; served++ {
+					if _, err = conn.Exec(ctx, "SELECT pg_sleep(0.05)"); served == 2 {
+						unserved.Add(-1)
+					}
+				}
+				return err
+			})
 		}
-		return logins > 0, fmt.Sprint(err)
+	}
+	most := 0
+	for unserved.Load() > 0 && ctx.Err() == nil {
+		// A process that has lost its connection takes a moment to exit, so only running queries are counted.
+		count, err := strconv.Atoi(s.sql(primary, `SELECT count(*) FROM pg_stat_activity, pg_sleep(0.05)
+			WHERE usename ~ '^t[0-9]' AND wait_event = 'PgSleep'`))
+		s.must(err)
+		most = max(most, count)
+	}
+	s.must(clients.Wait())
+	if most > limit*len(poolers) || most == 0 {
+		s.Errorf("the poolers had up to %d sessions, want at most %d", most, limit*len(poolers))
+	}
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the configured settings", func(context.Context) (bool, string) {
+		config := fmt.Sprint(s.show(poolers[0], "CONFIG"))
+		return strings.Contains(config, "key:server_lifetime value:3600"), config
+	}))
+}
+
+// waitLogin waits until the leader has made logins to a new database possible.
+func (s *scenario) waitLogin(p *cluster.Pooler, dsn string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a login through the pooler", func(ctx context.Context) (bool, string) {
+		conn, err := p.Connect(ctx, dsn)
+		if err == nil {
+			err = conn.Close(ctx)
+		}
+		return err == nil, fmt.Sprint(err)
 	}))
 }
 

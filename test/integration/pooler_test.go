@@ -79,8 +79,7 @@ func TestPooler_PlannedChanges(t *testing.T) {
 		s.setPoolers(map[string]any{"password": "wrong"})
 		s.ctlFailsWrapped("authentication failed", "switchover", "--force")
 		s.sql(s.waitStable(), "CREATE DATABASE unconfirmed TEMPLATE template0")
-		s.must(s.WaitLog(s.ctx, s.waitStable(), recoveryTimeout, "lookup function", "unconfirmed"))
-		s.pooledExec(s.pooled(s.Poolers[0], " dbname=unconfirmed"), "SELECT 1") // the role has kept its password
+		s.waitLogin(s.Poolers[0], s.Poolers[0].DSN()+" dbname=unconfirmed") // the role has kept its password
 		s.setPoolers(nil)
 		s.must(s.Poolers[1].Kill(s.ctx))
 		want := "pooler " + s.Poolers[1].HostPort()
@@ -122,13 +121,7 @@ func (s *scenario) checkPoolerLogins() {
 	if err != nil || strings.Contains(dump, "pgha_pooler") {
 		s.Errorf("a dump must not depend on the poolers' role or function: %v\n%s", err, dump)
 	}
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a login to the new database", func(ctx context.Context) (bool, string) {
-		conn, err := p.Connect(ctx, p.DSN()+" dbname=later")
-		if err == nil {
-			err = conn.Close(ctx)
-		}
-		return err == nil, fmt.Sprint(err)
-	}))
+	s.waitLogin(p, p.DSN()+" dbname=later")
 	s.sql(primary, "GRANT pgha_pooler TO runner") // as for a role that has created it
 	if _, err := p.Connect(s.ctx, p.DSN()); err == nil {
 		s.Error("the lookup function responds to a role that an ordinary role controls")

@@ -215,11 +215,7 @@ func (a *applications) refuseBadInput() {
 	a.hosts[0].expectRefusal("pgha-agent init --vip "+a.network.address(201), "the cluster has")
 }
 
-// addDNSName also gives the ports to a host whose proxy serves only the poolers, as after an earlier version's init.
 func (a *applications) addDNSName() {
-	a.hosts[2].run(`sed -i '/^PGHA_PROXY_.*LISTEN/d; s/:5000$/:6434/; s/:5001$/:6435/' /etc/pgha/pooler.env &&
-		systemctl restart pgha-proxy pgha-pooler pgha-pooler-read`)
-	a.host.waitFor(a.via(a.hosts[2].address+":6432", "SELECT 1"), "1")
 	command := documentedIn(a.t, connectGuide, "pgha-agent init --dns-name db.example.com")
 	for _, h := range a.hosts {
 		if !strings.Contains(h.show(command), "app@db.example.com:5000/") {

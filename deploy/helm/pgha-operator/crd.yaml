@@ -1190,7 +1190,7 @@ spec:
                       nullable: true
                       type: string
                     replicas:
-                      description: each has its own pools; default_pool_size is chosen so that they fit max_connections
+                      description: each has its own pools; together they use at most two thirds of max_connections
                       maximum: 100
                       minimum: 1
                       nullable: true

@@ -229,7 +229,7 @@ proxy:
 # PgBouncer, behind the Service RELEASE-pgha-pooler. It holds its clients' queries during a planned change of the primary.
 pooler:
   enabled: false # a change replaces the members' pods
-  replicas: 2 # each has its own pools; default_pool_size is chosen so that they fit max_connections
+  replicas: 2 # each has its own pools; together they use at most two thirds of max_connections
   poolMode: transaction # or statement; in session mode a switchover disconnects the clients
   settings: {} # any other PgBouncer setting, for example {default_pool_size: 25, max_client_conn: 1000}
   # Default: the top-level image. Replacing a pooler disconnects its clients, so pin these to upgrade only the members.

@@ -21,6 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
 // runPoolerKeeper ends the pause of a pooler if the agent that started this process dies.
@@ -30,6 +31,21 @@ func runPoolerKeeper() error {
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)
 	return pooler.RunKeeper(context.Background(), os.Stdin, log)
+}
+
+// maxServersVariable configures both a pooler and the proxy that enforces its limit.
+const maxServersVariable = "PGHA_POOLER_MAX_SERVER_CONNECTIONS"
+
+// clientLimit returns the number of clients that a program admits: one per MiB of memory but at least 1,000, as far
+// as the limit of open files allows. It raises that limit for child processes, which otherwise get the original one.
+func clientLimit(filesPerClient int) int {
+	const least, reservedFiles = 1000, 768
+	limit := max(int(tuning.Memory()>>20), least)
+	var files syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) != nil || syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files) != nil {
+		return least
+	}
+	return max(min(limit, (int(min(files.Cur, 1<<20))-reservedFiles)/filesPerClient), 1)
 }
 
 type poolerFlags struct {
@@ -68,7 +84,6 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	text(&f.MetricsListen, "metrics-listen", "PGHA_POOLER_METRICS_LISTEN", "127.0.0.1:9127", "for HTTP")
 	text(&f.Dir, "dir", "PGHA_POOLER_DIR", "/run/pgha-pooler", "for generated files")
 	text(&f.PoolMode, "pool-mode", "PGHA_POOLER_POOL_MODE", "transaction", "pool mode")
-	text(&f.SessionAddress, "session-address", "PGHA_POOLER_SESSION_ADDRESS", "", "remedy for refused dumps")
 	text(&f.Program, "pgbouncer", "PGHA_POOLER_PGBOUNCER", "", "path of the program")
 	text(&f.PasswordFile, "password-file", "PGHA_POOLERS_PASSWORD_FILE", "", "password of pgha.poolers")
 	text(&f.CertFile, "cert-file", "PGHA_TLS_CERT_FILE", "", "certificate for clients")
@@ -78,8 +93,8 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	cmd.Flags().StringSliceVar(&f.hosts, "tls-hosts", nil,
 		usage("tls-hosts", "PGHA_TLS_HOSTS", "names in an issued certificate"))
 	cmd.Flags().BoolVar(&f.noTLS, "no-tls", false, usage("no-tls", "PGHA_POOLER_NO_TLS", "do not encrypt connections"))
-	cmd.Flags().BoolVar(&f.Unguarded, "unguarded", false,
-		usage("unguarded", "PGHA_POOLER_UNGUARDED", "let session state leak"))
+	cmd.Flags().IntVar(&f.MaxServers, "max-server-connections", tuning.PoolerConnections(tuning.MaxConnections, 3),
+		usage("max-server-connections", maxServersVariable, "for all pools"))
 	cmd.Flags().BoolVar(&f.Replicas, "replicas", false,
 		usage("replicas", "PGHA_POOLER_REPLICAS", "--server leads to the standbys"))
 	cmd.Flags().StringArrayVar(&f.Settings, "set", nil,
@@ -141,6 +156,7 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	defer logging.Flush(log)
 	path, _ := exec.LookPath(f.Program) // Run reports a missing program
 	f.Version = new(proc.VersionCache).Output(ctx, path, "--version")
+	f.MaxClients = clientLimit(1)
 	supervisor, err := pooler.NewSupervisor(f.Config, log)
 	if err != nil {
 		return err

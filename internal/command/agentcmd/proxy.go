@@ -31,7 +31,6 @@ type proxyFlags struct {
 	haproxy.Setup
 	members                  []string
 	scope, caFile, dir, user string
-	listen, readListen       string
 	stateDir                 string
 	agentPort                int
 	logConnections           bool
@@ -57,11 +56,13 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 	flags.IntVar(&f.agentPort, "agent-port", 8008, "port of their REST API")
 	flags.StringVar(&f.scope, "scope", "", "name of the cluster")
 	flags.StringVar(&f.caFile, "ca-file", "", "CA that verifies the agents")
-	flags.StringVar(&f.listen, "listen", "", "for clients of the primary, such as *:5000")
-	flags.StringVar(&f.readListen, "read-listen", "", "for clients of the standbys")
+	flags.StringVar(&f.Primary, "listen", "", "for clients of the primary, such as *:5000")
+	flags.StringVar(&f.Replicas, "read-listen", "", "for clients of the standbys")
 	flags.StringVar(&f.Health, "health-listen", "", "for GET /live and /primary")
-	flags.StringVar(&f.Primary, "primary", "127.0.0.1:5000", "for writes")
-	flags.StringVar(&f.Replicas, "replicas", "127.0.0.1:5001", "for reads")
+	flags.StringVar(&f.Stats, "metrics-listen", "", "for GET /metrics, without a login")
+	flags.StringVar(&f.PooledPrimary, "primary", "127.0.0.1:5003", "for the pooler of writes")
+	flags.StringVar(&f.PooledReplicas, "replicas", "127.0.0.1:5004", "for the pooler of reads")
+	flags.IntVar(&f.MaxPooled, "max-server-connections", 0, "of each pooler")
 	flags.StringVar(&f.dir, "dir", "/run/pgha-proxy", "for generated files")
 	flags.StringVar(&f.stateDir, "state-dir", "", "saves the members for the next start")
 	flags.BoolVar(&f.logConnections, "log-connections", false, "log each client's address")
@@ -72,6 +73,7 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 		"ca-file": "PGHA_TLS_CA_FILE", "primary": "PGHA_POOLER_SERVER", "replicas": "PGHA_POOLER_READ_SERVER",
 		"listen": "PGHA_PROXY_LISTEN", "read-listen": "PGHA_PROXY_READ_LISTEN",
 		"health-listen": "PGHA_PROXY_HEALTH_LISTEN", "log-connections": "PGHA_PROXY_LOG_CONNECTIONS",
+		"metrics-listen": "PGHA_PROXY_METRICS_LISTEN", "max-server-connections": maxServersVariable,
 	}
 	for flag, variable := range variables {
 		flags.Lookup(flag).Usage += " [" + variable + "]"
@@ -110,18 +112,13 @@ func (f proxyFlags) poller() (*clusterPoller, error) {
 	return poller, err
 }
 
-// bindAddresses returns the arguments of HAProxy's "bind" for the address of the clients and that of the pooler. Either
-// may be empty. The host "*" stands for all addresses, of both IP versions if the kernel has IPv6.
-func bindAddresses(clients, pooler string) string {
-	port, all := strings.CutPrefix(clients, "*:")
-	if all && strings.HasSuffix(pooler, ":"+port) {
-		pooler = ""
+// bindAddress returns the arguments of HAProxy's "bind" for an address. The host "*" stands for all addresses, of both
+// IP versions if the kernel has IPv6.
+func bindAddress(address string) string {
+	if port, all := strings.CutPrefix(address, "*:"); all && hasIPv6() {
+		return ":::" + port + " v4v6"
 	}
-	options := ""
-	if all && hasIPv6() {
-		clients, options = ":::"+port, " v4v6"
-	}
-	return strings.Trim(clients+","+pooler, ",") + options
+	return address
 }
 
 func hasIPv6() bool {
@@ -145,9 +142,12 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	slots := newProxySlots(newAddressSyncer(filepath.Join(f.dir, "haproxy.sock"), log), f.members)
 	slots.restore(saved)
 	f.Servers = slots.servers(f.agentPort)
-	addresses := []string{f.listen, f.readListen, f.Primary, f.Replicas, f.Health}
-	f.Primary, f.Replicas = bindAddresses(f.listen, f.Primary), bindAddresses(f.readListen, f.Replicas)
-	f.Health, f.Quiet = bindAddresses(f.Health, ""), !f.logConnections
+	var addresses []string
+	for _, address := range []*string{&f.Primary, &f.Replicas, &f.PooledPrimary, &f.PooledReplicas, &f.Health, &f.Stats} {
+		addresses = append(addresses, *address)
+		*address = bindAddress(*address)
+	}
+	f.Quiet, f.MaxClients = !f.logConnections, clientLimit(haproxy.FilesPerClient)
 	path, err := haproxy.Write(f.dir, f.Setup)
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),

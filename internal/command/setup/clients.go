@@ -16,9 +16,15 @@ const (
 	primaryPort = 5000
 	replicaPort = 5001
 	healthPort  = 5002
+	// These are on loopback.
+	pooledPrimaryPort = 5003
+	pooledReplicaPort = 5004
+	proxyMetricsPort  = 7000
 )
 
-func proxyPorts() []int { return []int{primaryPort, replicaPort, healthPort} }
+func proxyPorts() []int {
+	return []int{primaryPort, replicaPort, healthPort, pooledPrimaryPort, pooledReplicaPort, proxyMetricsPort}
+}
 
 // clients returns the settings that the cluster has after this run.
 func (p *plan) clients() config.Clients {

@@ -48,10 +48,10 @@ func (p *plan) poolerEnvironment() string {
 	return `# Written by "pgha-agent init" for the units pgha-proxy, pgha-pooler and pgha-pooler-read. Your changes are kept.
 # See "pgha-agent pooler --help" and "pgha-agent proxy --help".
 PGHA_POOLER_LISTEN=` + hostPort("*", writePort) + `
-PGHA_POOLER_SERVER=` + loopback(primaryPort) + `
+PGHA_POOLER_SERVER=` + loopback(pooledPrimaryPort) + `
 PGHA_POOLER_METRICS_LISTEN=` + loopback(writeMetricsPort) + `
 PGHA_POOLER_READ_LISTEN=` + hostPort("*", readPort) + `
-PGHA_POOLER_READ_SERVER=` + loopback(replicaPort) + `
+PGHA_POOLER_READ_SERVER=` + loopback(pooledReplicaPort) + `
 PGHA_POOLER_READ_METRICS_LISTEN=` + loopback(readMetricsPort) + `
 PGHA_POOLERS_PASSWORD_FILE=` + p.poolerFile("password") + `
 PGHA_TLS_CERT_FILE=` + p.poolerFile("tls.pem") + `
@@ -60,11 +60,13 @@ PGHA_TLS_CA_FILE=` + p.CAFile + `
 PGHA_PROXY_LISTEN=` + hostPort("*", primaryPort) + `
 PGHA_PROXY_READ_LISTEN=` + hostPort("*", replicaPort) + `
 PGHA_PROXY_HEALTH_LISTEN=` + hostPort("*", healthPort) + `
+PGHA_PROXY_METRICS_LISTEN=` + loopback(proxyMetricsPort) + `
 PGHA_PROXY_SCOPE=` + p.Cluster + `
 PGHA_PROXY_MEMBERS=` + strings.Join(endpoints(p.clientHosts(), p.Port), ",") + `
+# This host's share of max_connections, for all pools of a pooler together.
+PGHA_POOLER_MAX_SERVER_CONNECTIONS=` + strconv.Itoa(p.poolerConnections()) + `
 # PgBouncer's own settings, one per line.
 PGHA_POOLER_SET="
-default_pool_size=` + strconv.Itoa(p.poolSize()) + `
 ignore_startup_parameters=extra_float_digits,tcp_user_timeout,keepalives_idle,keepalives_interval
 "
 `

@@ -9,4 +9,6 @@ import (
 const createStatistics = `-c "DO 'BEGIN CREATE EXTENSION IF NOT EXISTS pg_stat_statements; ` +
 	`EXCEPTION WHEN undefined_file OR feature_not_supported THEN NULL; END'"`
 
-func (p *plan) poolSize() int { return tuning.PoolSize(tuning.MaxConnections, len(p.clientHosts())) }
+func (p *plan) poolerConnections() int {
+	return tuning.PoolerConnections(tuning.MaxConnections, len(p.clientHosts()))
+}

@@ -24,8 +24,8 @@ func Codes() problem.Catalog {
 		Action: "Set `server_login_retry = 0.1` in `pgbouncer.ini`, and reload PgBouncer.",
 	}, {
 		Code: PoolerSetupFailed, Severity: problem.Warning, Title: "the setup of a connection pooler is incomplete",
-		Explanation: "The leader could not create the poolers' role, or the lookup function in a database. Clients " +
-			"cannot log in to that database through a pooler. Or a pooler's address, route or list of databases " +
+		Explanation: "The leader could not create the poolers' role, or the function that looks up passwords. " +
+			"Clients cannot log in through a pooler. Or a pooler's address, route or list of databases " +
 			"prevents a pause, so that switchovers need `--without-poolers`. The leader retries every 5 s.",
 		Action: "Fix the cause in the message. If the poolers have their own list of users, set `pgha.poolers.auth_query: false`.",
 	}}

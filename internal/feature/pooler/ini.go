@@ -1,7 +1,6 @@
 package pooler
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -24,9 +24,15 @@ const (
 	usersFile = "users.txt"
 )
 
-// preparedSetting enables protocol-level prepared statements in transaction mode. PgBouncer has it since version 1.21,
-// and enables it by default since 1.24. Older versions do not start with it.
-const preparedSetting = "max_prepared_statements"
+// Settings that PgBouncer supports from modernVersion. Older versions do not start with them.
+const (
+	modernVersion = 121
+	// preparedSetting enables protocol-level prepared statements in transaction mode.
+	preparedSetting = "max_prepared_statements"
+	// authDatabaseSetting names the database for all password lookups. Without it, each one runs in the client's.
+	authDatabaseSetting = "auth_dbname"
+	authDatabase        = "postgres"
+)
 
 // Config describes the PgBouncer that a Supervisor runs.
 type Config struct {
@@ -40,10 +46,8 @@ type Config struct {
 	PoolMode                      string
 	// Replicas means that Server leads to the standbys instead.
 	Replicas bool
-	// SessionAddress is where clients get a session of their own, for the messages that they receive.
-	SessionAddress string
-	// Unguarded admits dumps, and leaves session state for the next client, as a plain PgBouncer does.
-	Unguarded bool
+	// MaxClients is the default of max_client_conn. MaxServers is the number of connections that all pools share.
+	MaxClients, MaxServers int
 	// Settings holds further settings of the [pgbouncer] section, as name=value.
 	Settings []string
 	// Password is that of the role and console user config.DefaultPoolerUser.
@@ -56,18 +60,12 @@ type Config struct {
 	ShutdownTimeout time.Duration
 }
 
-// sessionAddress defaults to the ports of pgha-proxy.
-func (c Config) sessionAddress() string {
-	if c.Replicas {
-		return cmp.Or(c.SessionAddress, "port 5001")
-	}
-	return cmp.Or(c.SessionAddress, "port 5000")
-}
-
 // defaultSettings returns the settings that differ from PgBouncer's defaults and may be overridden.
 func (c Config) defaultSettings() map[string]string {
 	s := map[string]string{
-		"auth_type": "scram-sha-256", "max_client_conn": "1000", "listen_backlog": "1024",
+		"auth_type": "scram-sha-256", "max_client_conn": strconv.Itoa(c.MaxClients), "listen_backlog": "1024",
+		// Four pools can be full, unless that would exceed PgBouncer's default size.
+		poolSize: strconv.Itoa(min(max(c.MaxServers/4, 1), 20)), idleTimeout: "60", lifetime: "3600",
 		"log_connections": "0", "log_disconnections": "0", "log_stats": "0",
 		// After a failed login, PgBouncer rejects the clients of that pool until it has retried.
 		// A login that HAProxy holds while there is no primary must therefore not time out earlier than in HAProxy.
@@ -80,7 +78,10 @@ func (c Config) defaultSettings() map[string]string {
 		markerSetting:         "extra_float_digits", "server_tls_sslmode": "disable",
 	}
 	if c.Replicas { // spreads the connections over new standbys, and moves them away from a promoted one
-		s["server_lifetime"] = "60"
+		s[lifetime] = "60"
+	}
+	if versionNumber(c.Version) >= modernVersion {
+		s[preparedSetting], s[authDatabaseSetting] = "200", authDatabase
 	}
 	if c.CertFile != "" {
 		s["client_tls_sslmode"], s["server_tls_sslmode"] = "require", "verify-ca"
@@ -115,6 +116,8 @@ func (c Config) settings() (map[string]string, error) {
 		return nil, fmt.Errorf("invalid value %q for --listen: expected host:port, such as 0.0.0.0:6432", c.Listen)
 	case !slices.Contains([]string{"transaction", sessionMode, "statement"}, c.PoolMode):
 		return nil, fmt.Errorf("invalid value %q for --pool-mode: use transaction, session or statement", c.PoolMode)
+	case c.MaxServers < 1:
+		return nil, fmt.Errorf("invalid value %d for --max-server-connections: must be at least 1", c.MaxServers)
 	case c.Password == "" || strings.ContainsAny(c.Password, "\r\n\x00"):
 		return nil, errors.New("the password must be one line that is not empty: use that of the agents' pgha.poolers")
 	}
@@ -129,29 +132,17 @@ func (c Config) settings() (map[string]string, error) {
 			return nil, fmt.Errorf("invalid value %q for --set: pgha sets %s itself; see pgha-agent pooler --help",
 				text, parts[1])
 		}
+		if v := versionNumber(c.Version); parts[1] == preparedSetting && v > 0 && v < modernVersion {
+			found, _, _ := strings.Cut(c.Version, "\n")
+			return nil, fmt.Errorf("invalid value %q for --set: it needs version 1.21 or later, found %s; "+
+				"remove it or upgrade PgBouncer", text, found)
+		}
 		settings[parts[1]] = parts[2]
 	}
 	settings[markerSetting] = strings.Join(append(entries(settings), supervisedEntry), ",")
 	maps.DeleteFunc(fixed, func(_, value string) bool { return value == "" })
 	maps.Copy(settings, fixed)
 	return settings, nil
-}
-
-// enablePreparedStatements adds preparedSetting if the output of `pgbouncer --version` shows that it is supported. If
-// the version cannot be parsed, PgBouncer's default applies.
-func enablePreparedStatements(settings map[string]string, version string) error {
-	switch value, isSet := settings[preparedSetting]; {
-	case versionNumber(version) == 0:
-	case versionNumber(version) >= 121:
-		settings[preparedSetting] = cmp.Or(value, "200")
-	case isSet:
-		found, _, _ := strings.Cut(version, "\n")
-		return fmt.Errorf(
-			"invalid value %q for --set: it needs version 1.21 or later, found %s; remove it or upgrade PgBouncer",
-			preparedSetting+"="+value, found,
-		)
-	}
-	return nil
 }
 
 // versionNumber returns 121 for "PgBouncer 1.21.0", and zero for a text in another format.

@@ -11,7 +11,7 @@ func minimalConfig(t *testing.T) Config {
 	t.Helper()
 	return Config{
 		Dir: filepath.Join(t.TempDir(), "run"), Server: "[::1]:5000", Listen: ":6432", PoolMode: "transaction",
-		Password: testPassword,
+		Password: testPassword, MaxClients: 1000, MaxServers: 66,
 	}
 }
 

@@ -62,8 +62,7 @@ func ReserveRole(name string) string {
 // installTimeout bounds the work in one database.
 const installTimeout = 10 * time.Second
 
-// installer creates the role of the poolers, and the lookup function in every database. PgBouncer runs auth_query in
-// the database that the client requests.
+// installer creates the role of the poolers, and the lookup function.
 type installer struct {
 	connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	// accepted reports whether a pooler accepts the configured password.
@@ -81,8 +80,8 @@ type database struct {
 	Name string
 }
 
-// run installs whatever is missing, and returns the first failure as a problem.
-func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem {
+// run installs whatever is missing in authDatabase or everywhere, and returns the first failure as a problem.
+func (i *installer) run(ctx context.Context, s config.Poolers, everywhere bool) []problem.Problem {
 	var databases []database
 	err := i.session(ctx, "", func(ctx context.Context, conn *pgx.Conn) (err error) {
 		if err := i.createRole(ctx, conn, s); err != nil {
@@ -92,7 +91,8 @@ func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem
 			if err := checkControllers(ctx, conn, s.UserName()); err != nil {
 				return err
 			}
-			rows, _ := conn.Query(ctx, "SELECT oid, datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
+			rows, _ := conn.Query(ctx, `SELECT oid, datname FROM pg_database
+				WHERE datallowconn AND datconnlimit <> -2 AND ($1 OR datname = $2)`, everywhere, authDatabase)
 			databases, err = pgx.CollectRows(rows, pgx.RowToStructByPos[database])
 		}
 		return err

@@ -62,6 +62,7 @@ type Manager struct {
 	changed     sync.Map              // the passwords that were passed to RefreshLogin, by role
 	blockers    sync.Map              // of the last pause, by the pooler's address
 	installing  sync.Mutex            // concurrent changes of one role or function would fail
+	everywhere  atomic.Bool           // a pooler has looked up passwords outside authDatabase
 }
 
 // NewManager returns a Manager that is not registered with an agent.
@@ -133,18 +134,24 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Go(func() { m.afterRoleChange(ctx) })
 	wg.Go(func() {
 		install := installer{connect: m.opts.Connect, accepted: m.passwordAccepted, log: env.Log}
-		var checked time.Time // when all poolers were last available
-		var previous []Status
-		for ok := wait.Sleep(ctx, installDelay); ok; ok = env.Tick(ctx, installInterval) {
+		setUp := func() {
 			if problems := m.install(ctx, &install); ctx.Err() == nil {
 				env.Problems.Set("setup", problems...)
 			}
+		}
+		var checked time.Time // when all poolers were last available
+		var previous []Status
+		for ok := wait.Sleep(ctx, installDelay); ok; ok = env.Tick(ctx, installInterval) {
+			setUp()
 			if time.Since(checked) >= checkInterval {
 				list := m.Status(ctx)
 				if ctx.Err() == nil {
 					env.Problems.Set("poolers", publicProblems(list, previous)...)
 				}
 				previous = list
+				if m.everywhere.Load() { // Status may have just found that out
+					setUp()
+				}
 				m.repair(ctx, list)
 				if !slices.ContainsFunc(list,
 					func(s Status) bool { return s.State == StateUnavailable || len(s.stalledRoles) > 0 }) {
@@ -163,7 +170,7 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 func (m *Manager) install(ctx context.Context, i *installer) []problem.Problem {
 	m.installing.Lock()
 	defer m.installing.Unlock()
-	return i.run(ctx, m.opts.Settings())
+	return i.run(ctx, m.opts.Settings(), m.everywhere.Load())
 }
 
 // InstallLookup installs the lookup function on the local primary now. pg_upgrade does not keep it, and the logins that

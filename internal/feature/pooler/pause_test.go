@@ -158,7 +158,7 @@ func TestStatus_ShowsPauseOfWholePooler(t *testing.T) {
 	}
 }
 
-func TestEnablePreparedStatements_FollowsVersion(t *testing.T) {
+func TestSettings_FollowVersion(t *testing.T) {
 	for _, c := range []struct{ version, set, want, failure string }{
 		{version: "PgBouncer 1.20.1\nlibevent 2.1.12-stable\n"},
 		{version: "PgBouncer 1.21.0\n", want: "200"},
@@ -166,13 +166,17 @@ func TestEnablePreparedStatements_FollowsVersion(t *testing.T) {
 		{version: "PgBouncer 1.26.1\n", set: "0", want: "0"},
 		{version: "another format"},
 		{version: "another format", set: "50", want: "50"},
-		{version: "PgBouncer 1.18.0\n", set: "50", want: "50", failure: "1.21 or later, found PgBouncer 1.18.0;"},
+		{version: "PgBouncer 1.18.0\n", set: "50", failure: "1.21 or later, found PgBouncer 1.18.0;"},
 	} {
-		settings := map[string]string{}
+		config := minimalConfig(t)
+		config.Version = c.version
 		if c.set != "" {
-			settings[preparedSetting] = c.set
+			config.Settings = []string{preparedSetting + "=" + c.set}
 		}
-		err := enablePreparedStatements(settings, c.version)
+		settings, err := config.settings()
+		if got := settings[authDatabaseSetting]; (got != "") != (versionNumber(c.version) >= 121) {
+			t.Errorf("%+v: passwords are looked up in %q", c, got)
+		}
 		if settings[preparedSetting] != c.want || (err == nil) != (c.failure == "") || !strings.Contains(fmt.Sprint(err), c.failure) {
 			t.Errorf("%+v: got %v, %v", c, settings, err)
 		}
@@ -348,7 +352,7 @@ func TestConfig_RejectsBadInput(t *testing.T) {
 		"expected name=value":   func(c *Config) { c.Settings = []string{"a=1\nadmin_users=x"} },
 		"pgha sets admin_users": func(c *Config) { c.Settings = []string{"admin_users=x"} },
 	} {
-		c := Config{Server: "[::1]:5000", Listen: ":6432", PoolMode: "session", Password: "x"}
+		c := Config{Server: "[::1]:5000", Listen: ":6432", PoolMode: "session", Password: "x", MaxServers: 8}
 		change(&c)
 		if _, err := c.settings(); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %q", err, want)

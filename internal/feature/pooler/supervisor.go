@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -72,9 +71,6 @@ func NewSupervisor(c Config, log *zap.Logger) (*Supervisor, error) {
 
 // Run runs PgBouncer until it exits, which is an error, or until ctx ends and the clients have had time to leave.
 func (s *Supervisor) Run(ctx context.Context) error {
-	if err := enablePreparedStatements(s.settings, s.config.Version); err != nil {
-		return err
-	}
 	// PgBouncer would run with those addresses that it can bind, such as only IPv6 or its Unix socket.
 	if err := services.PortConflict(ctx, s.config.Listen); err != nil && s.settings["so_reuseport"] != "1" {
 		return err
@@ -83,7 +79,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	if err := s.configure(running, &wg); err != nil {
+	if err := s.config.writeFiles(s.settings); err != nil {
 		return err
 	}
 	if err := s.serveHTTP(running, &wg); err != nil {
@@ -111,6 +107,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	s.log.Info("pooler started", zap.String("listen", s.config.Listen), zap.String("server", s.config.Server))
 	wg.Go(func() { s.keep(running, certificates) })
 	wg.Go(func() { s.awaitRoute(running) })
+	wg.Go(func() { s.shareServers(running) })
 	if s.config.PasswordFile != "" {
 		wg.Go(func() { s.followPassword(running) })
 	}
@@ -130,18 +127,6 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		<-exited
 	}
 	return nil
-}
-
-// configure starts the relay, if one is needed, and writes PgBouncer's files.
-func (s *Supervisor) configure(ctx context.Context, wg *sync.WaitGroup) (err error) {
-	c, settings := s.config, maps.Clone(s.settings)
-	if r := s.newRelay(); r != nil {
-		if c.Server, err = r.start(ctx, wg); err != nil {
-			return err
-		}
-		settings["server_tls_sslmode"] = "disable" // the relay encrypts the connection to the route
-	}
-	return c.writeFiles(settings)
 }
 
 // keep ends pauses, handles failovers and reloads changed certificates, until ctx ends.

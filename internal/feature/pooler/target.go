@@ -153,6 +153,11 @@ func (m *Manager) knownPoolers(s config.Poolers) (addresses []string) {
 func (m *Manager) open(ctx context.Context, s config.Poolers) []*target {
 	targets := m.find(ctx, s)
 	each(targets, func(t *target) error { return t.inspect(ctx, s) })
+	for _, t := range targets {
+		if len(t.settings) > 0 && t.settings[authDatabaseSetting] != authDatabase {
+			m.everywhere.Store(true)
+		}
+	}
 	if m.opts.Discover != nil { // its list includes pods that are starting or have just ended
 		targets = slices.DeleteFunc(targets, func(t *target) bool { return errors.Is(t.err, syscall.ECONNREFUSED) })
 	}

@@ -60,9 +60,8 @@ func (h Host) Defaults(maxConnections int) map[string]string {
 	return defaults
 }
 
-// PoolSize returns PgBouncer's default_pool_size for each of a number of poolers. Four full pools in every pooler then
-// leave a third of maxConnections to other sessions. It does not exceed PgBouncer's default. The Helm chart repeats
-// this rule.
-func PoolSize(maxConnections, poolers int) int {
-	return min(max(maxConnections*2/3/4/max(poolers, 1), 2), 20)
+// PoolerConnections returns the number of server connections for each of a number of poolers. Together they leave a
+// third of maxConnections to other sessions. The Helm chart repeats this rule.
+func PoolerConnections(maxConnections, poolers int) int {
+	return max(maxConnections*2/3/max(poolers, 1), 4)
 }

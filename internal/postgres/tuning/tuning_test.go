@@ -23,9 +23,9 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-func TestPoolSize_LeavesAThirdOfTheConnections(t *testing.T) {
+func TestPoolerConnections_LeavesAThirdOfTheConnections(t *testing.T) {
 	for poolers := 1; poolers <= 20; poolers++ {
-		if used := 4 * poolers * PoolSize(MaxConnections, poolers); used > MaxConnections*2/3 {
+		if used := poolers * PoolerConnections(MaxConnections, poolers); used > MaxConnections*2/3 {
 			t.Errorf("%d poolers use %d connections", poolers, used)
 		}
 	}

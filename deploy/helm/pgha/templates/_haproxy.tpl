@@ -4,15 +4,19 @@
 {{ .Files.Get "pgha.lua" }}
 {{- end }}
 
-{{/* HAProxy and the container that sets its server addresses: (list $ RESOURCES HAPROXY_LIFECYCLE ADDRESSES_LIFECYCLE) */}}
+{{/* HAProxy and the container that sets its server addresses:
+(list $ RESOURCES HAPROXY_LIFECYCLE ADDRESSES_LIFECYCLE MAX_LOCAL_CLIENTS) */}}
 {{- define "pgha.haproxyContainers" -}}
-{{- $ := first . }}{{ $resources := index . 1 }}{{ $stopHAProxy := index . 2 }}{{ $stopAddresses := last . }}
+{{- $ := first . }}{{ $resources := index . 1 }}{{ $stopHAProxy := index . 2 }}{{ $stopAddresses := index . 3 }}{{ $local := last . }}
 {{- with $ -}}
 - name: haproxy
   {{- include "pgha.container" (list $ $resources false) | nindent 2 }}
   command: [haproxy, -W, -db, -f, /etc/pgha/haproxy.cfg]
   env:
     {{- include "pgha.field" (list "POD_IP" "status.podIP") | nindent 4 }}
+{{- with $local }}
+    - {name: MAX_LOCAL_CLIENTS, value: {{ quote . }}}
+{{- end }}
   ports:
     - {name: primary, containerPort: 5432}
     - {name: standbys, containerPort: 5433}

@@ -4,10 +4,10 @@
 {{- $values := deepCopy .Values }}
 {{- range $key, $value := $p.image }}{{ if $value }}{{ $_ := set $values.image $key $value }}{{ end }}{{ end }}
 {{- $root := dict "Values" $values "Chart" .Chart "Release" .Release "Files" .Files "Template" .Template }}
-{{- /* Four full pools in every pooler leave a third of max_connections to other sessions. */}}
+{{- /* The poolers together leave a third of max_connections to other sessions. */}}
 {{- $connections := include "pgha.settings" . | fromYaml | dig "postgresql" "parameters" "max_connections" 100 }}
-{{- $size := div (int $connections) (mul 6 (max 1 (int $p.replicas))) | max 2 | min 20 }}
-{{- $settings := mergeOverwrite (dict "default_pool_size" $size) $p.settings }}
+{{- $servers := div (mul 2 (int $connections)) (mul 3 (max 1 (int $p.replicas))) | max 4 }}
+{{- $settings := deepCopy $p.settings }}
 {{- if and .Values.tls.existingSecret (not .Values.tls.internal) }}
 {{- /* The issuer of PostgreSQL's certificate is unknown. */}}
 {{- $settings = mergeOverwrite (dict "server_tls_sslmode" "require") $settings }}
@@ -46,6 +46,7 @@ spec:
             - --listen=:6432
             - --metrics-listen=:9127
             - --dir=/run/pgha-pooler
+            - --max-server-connections={{ $servers }}
             - --pool-mode={{ $p.poolMode }}
             - --ca-file=/etc/pgha-ca/ca.crt
             - --cert-file=/etc/pgha-tls/tls.crt
@@ -57,8 +58,6 @@ spec:
 {{- end }}
           env:
             {{- include "pgha.poolerPassword" . | nindent 12 }}
-            # A variable, because an older pooler.image would reject the flag.
-            - {name: PGHA_POOLER_SESSION_ADDRESS, value: "{{ include "pgha.name" . }}.{{ .Release.Namespace }}.svc:5432"}
           ports:
             - {name: pooler, containerPort: 6432}
             - {name: pooler-metrics, containerPort: 9127}
@@ -77,7 +76,7 @@ spec:
 {{- end }}
         # Each pooler has its own route to the primary, which stops after PgBouncer. A shared proxy would end pooled
         # transactions whenever it is replaced or its node fails.
-        {{- include "pgha.haproxyContainers" (list $root .Values.proxy.resources $outlive $outlive) | nindent 8 }}
+        {{- include "pgha.haproxyContainers" (list $root .Values.proxy.resources $outlive $outlive $servers) | nindent 8 }}
       volumes:
 {{- with $p.tls.existingSecret }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}

@@ -24,7 +24,7 @@ spec:
       containers:
 {{- /* Wait until the leader has removed this pod from the Service, then close its sessions one at a time. */}}
 {{- $stop := "lifecycle: {preStop: {exec: {command: [sh, -c, sleep 8; pgha-agent end-sessions /tmp/haproxy.sock]}}}" }}
-        {{- include "pgha.haproxyContainers" (list $ .Values.proxy.resources $stop "") | nindent 8 }}
+        {{- include "pgha.haproxyContainers" (list $ .Values.proxy.resources $stop "" 0) | nindent 8 }}
       volumes: {{- include "pgha.haproxyVolumes" . | nindent 8 }}
 {{- end }}
 {{- if include "pgha.scalesProxy" . }}

@@ -45,6 +45,10 @@ SCALE ?= 40
 bench/prewarm: deps build ## How soon pgbench is back at 90% after a switchover, with and without pgha.prewarm
 	@PGHA_SCALE=$(SCALE) $(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Prewarm' ./test/integration
 
+# It needs 16 GB of memory and 50 GB of disk. PARTS='pooler rewind' selects some measurements.
+bench/load: deps build ## The pooler, the archiver, a clone and a rewind on 4 GB, each against the plain program
+	@PGHA_PARTS='$(PARTS)' $(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_Load' ./test/integration
+
 bench/syncfs: deps ## A crash restart on a file system that another program has written to
 	@$(STAGE) bench tools/bench-syncfs.sh $(BENCH_ARGS)
 

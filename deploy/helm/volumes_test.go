@@ -15,15 +15,14 @@ import (
 // The mount points of a member's volumes, by the name of their claim template.
 const dataMount, walMount = "/var/lib/postgresql/data", "/var/lib/postgresql/wal"
 
-// Two pods without etcd keep the number of loop devices small. The switchover for low disk space is off, because it
-// would restart the primary.
+// Two pods without etcd keep the number of loop devices small.
 func TestKubeVolumes_GrowWithoutRestart(t *testing.T) {
 	r := newParallelRelease(t, "growth")
 	disks := r.newLoopStorage()
 	disks.add("data-"+fullName, 2, "400Mi")
 	disks.add("wal-"+fullName, 2, "1Gi")
 	values := func(size string, minFree float64) string {
-		return "replicas: 2\nsettings: {pgha: {low_disk_switchover: false}}\n" + withoutEtcd + withoutProxy + fmt.Sprintf(`
+		return "replicas: 2\n" + withoutEtcd + withoutProxy + fmt.Sprintf(`
 persistence: {storageClass: %[1]s, size: %s}
 walPersistence: {enabled: true, storageClass: %[1]s, size: 1Gi,
   autoscaling: {enabled: true, maxCapacity: 4Gi, scalingFactor: 2, minFreePercentage: %[3]v}}`, disks.class, size, minFree)

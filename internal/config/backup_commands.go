@@ -15,7 +15,9 @@ func BackupDir(stateDir string) string { return filepath.Join(stateDir, "backup"
 func (b Backup) ArchiveCommand(dir, scope string) string {
 	switch {
 	case b.PgBackRest != nil:
-		return b.PgBackRest.command(dir, scope) + " archive-push %p"
+		// PostgreSQL archives a new timeline's history first. In the background, it would follow all older segments.
+		return "case %f in *.history) export PGBACKREST_ARCHIVE_ASYNC=n;; esac; " + b.PgBackRest.command(dir, scope) +
+			" archive-push %p"
 	case b.WALG != nil:
 		return b.WALG.command() + " wal-push %p"
 	}
@@ -26,7 +28,7 @@ func (b Backup) ArchiveCommand(dir, scope string) string {
 func (b Backup) RestoreCommand(dir, scope, dataDir string) string {
 	switch {
 	case b.PgBackRest != nil:
-		// Prefetching is off, because the member's server and a test restore would share the spool directory.
+		// A standby requests a missing file whenever it changes its upstream, and prefetching would delay that.
 		return b.PgBackRest.command(dir, scope) + " " + commandWord("--pg1-path="+dataDir) +
 			" --no-archive-async archive-get %f %p"
 	case b.WALG != nil:
@@ -35,6 +37,15 @@ func (b Backup) RestoreCommand(dir, scope, dataDir string) string {
 		return b.WALG.command("WALG_DOWNLOAD_CONCURRENCY=1") + " wal-fetch %f %p"
 	}
 	return ""
+}
+
+// PrefetchCommand is like Backup.RestoreCommand for a server that replays much WAL. The next files are fetched into
+// spool in parallel. The locks are there too, because archiving uses the same one.
+func (p PgBackRest) PrefetchCommand(dir, scope, dataDir, spool string) string {
+	return strings.Join([]string{
+		p.command(dir, scope), commandWord("--pg1-path=" + dataDir), commandWord("--spool-path=" + spool),
+		commandWord("--lock-path=" + spool), "--archive-async archive-get %f %p",
+	}, " ")
 }
 
 func (p PgBackRest) command(dir, scope string) string {

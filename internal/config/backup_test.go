@@ -170,7 +170,8 @@ func TestEffective_BackupControlsArchiving(t *testing.T) {
 	}
 	e := Effective(local, d)
 	p := e.For(RolePrimary).Parameters
-	if p["archive_command"] != "pgbackrest --config-path=/state/backup --stanza=a_b archive-push %p" || p["archive_mode"] != "on" ||
+	if !strings.HasSuffix(p["archive_command"], "; pgbackrest --config-path=/state/backup --stanza=a_b archive-push %p") ||
+		p["archive_mode"] != "on" ||
 		p["archive_timeout"] != "5min" || !strings.Contains(e.RecoveryConf["restore_command"], "archive-get") || len(e.Warnings) != 1 {
 		t.Errorf("got the parameters %v, %v and the warnings %v", p, e.RecoveryConf, e.Warnings)
 	}

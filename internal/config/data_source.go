@@ -72,8 +72,8 @@ func (s DataSource) Target() RecoveryTarget {
 // repositoryMethods resolves the references to pgha.backup, and adds it to the default replica methods.
 func (m *merger) repositoryMethods(e *EffectivePostgres, local *Config, dyn Dynamic) {
 	b, standby := dyn.Backup, dyn.StandbyCluster
-	// A restored backup has the source's layout, whatever these options say.
-	relocates := pgoptions.Has(e.BaseBackup, "waldir") || pgoptions.Has(e.BaseBackup, "tablespace-mapping")
+	// A restored backup has the source's tablespace locations, whatever this option says.
+	relocates := pgoptions.Has(e.BaseBackup, "tablespace-mapping")
 	listed := len(firstList(m.local.CreateReplicaMethods, m.dyn.CreateReplicaMethods)) > 0
 	fromBackup := b.Archives() && b.Replicas.FromBackup
 	if fromBackup && !relocates && !listed {

@@ -63,8 +63,8 @@ func TestEffective_RepositoryMethods(t *testing.T) {
 	}
 	for more, want := range map[string]string{
 		``: "pgha.backup basebackup",
-		`, "postgresql": {"create_replica_methods": ["basebackup"]}`: "basebackup",
-		`, "postgresql": {"basebackup": {"waldir": "/wal"}}`:         "basebackup",
+		`, "postgresql": {"create_replica_methods": ["basebackup"]}`:      "basebackup",
+		`, "postgresql": {"basebackup": {"tablespace-mapping": "/a=/b"}}`: "basebackup",
 	} {
 		d, _, err := ParseDynamic([]byte(`{"pgha": {"backup": "/backups"}` + more + `}`))
 		var got []string

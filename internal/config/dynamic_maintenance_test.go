@@ -14,13 +14,12 @@ func TestParseDynamic_Maintenance(t *testing.T) {
 		warning string
 	}{
 		{`{}`, Maintenance{}, ""},
-		{`{"auto_restart":true,"low_disk_switchover":"off"}`, Maintenance{AutoRestart: true, StayOnLowDisk: true}, ""},
+		{`{"auto_restart":true}`, Maintenance{AutoRestart: true}, ""},
 		{`{"prewarm":true}`, Maintenance{Prewarm: 15 * time.Second}, ""},
 		{`{"prewarm":false}`, Maintenance{}, ""},
 		{`{"prewarm":"1min"}`, Maintenance{Prewarm: time.Minute}, ""},
 		{`{"prewarm":5}`, Maintenance{Prewarm: 5 * time.Second}, ""},
 		{`{"prewarm":"1h"}`, Maintenance{}, "expected true, false or a time of up to 90 s"},
-		{`{"low_disk_switchover":"maybe"}`, Maintenance{}, "expected true or false; using true"},
 	} {
 		d, warnings, err := ParseDynamic([]byte(`{"pgha":` + tt.section + `}`))
 		text := fmt.Sprint(warnings)

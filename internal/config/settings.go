@@ -70,9 +70,8 @@ type Dynamic struct {
 
 // Maintenance holds the cluster settings for planned restarts and switchovers.
 type Maintenance struct {
-	AutoRestart   bool
-	Prewarm       time.Duration // zero is off
-	StayOnLowDisk bool          // pgha.low_disk_switchover is false
+	AutoRestart bool
+	Prewarm     time.Duration // zero is off
 }
 
 // setting is one row of the table of cluster settings.
@@ -292,12 +291,6 @@ func pghaSettings(d *Dynamic) []setting {
 			value: optionalDuration{field: &d.Maintenance.Prewarm, ifTrue: 15 * time.Second, most: 90 * time.Second},
 			doc: "How long a candidate may [load the primary's cached pages]" +
 				"(../how-to/change-settings.md#warm-the-cache-before-a-switchover).",
-		},
-		{
-			key: "pgha.low_disk_switchover", topic: topicFeatures,
-			value: boolean{field: &d.Maintenance.StayOnLowDisk, fallback: true, negated: true},
-			doc: "A primary that is [about to run out of space](../how-to/monitoring.md) hands over to a standby with " +
-				"clearly more.",
 		},
 		{
 			key: "pgha.restore", topic: topicSections,

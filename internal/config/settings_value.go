@@ -34,8 +34,6 @@ func parseNumber(v any) (f float64, ok bool) {
 type boolean struct {
 	field    *bool
 	fallback bool
-	// negated stores the opposite of the setting in the field.
-	negated bool
 }
 
 func (b boolean) parse(r *dynamicReader, path string, v any) {
@@ -46,10 +44,10 @@ func (b boolean) parse(r *dynamicReader, path string, v any) {
 			r.replace(path, fmt.Sprintf("using %t", b.fallback), "%s: expected true or false", describeAny(v))
 		}
 	}
-	*b.field = on != b.negated
+	*b.field = on
 }
 
-func (b boolean) format() string { return strconv.FormatBool(*b.field != b.negated) }
+func (b boolean) format() string { return strconv.FormatBool(*b.field) }
 
 func (boolean) accepts() string { return "boolean" }
 

@@ -220,7 +220,8 @@ func (s *Status) position(slot string) LSN {
 // would not notice the gap.
 func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
 	retainsNoWAL := s.RestartLSN == 0 || s.Lost()
-	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo)
+	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo) &&
+		v.unarchivedFor(w, v.Local.Redo) == 0
 	return s.Physical && (retainsNoWAL || staleXmin)
 }
 
@@ -231,16 +232,21 @@ func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
 // On a standby, member slots also retain the WAL that the leader has not archived, because its successor must archive
 // it. All of them do, so that one still does after the leader has changed.
 func (v *View) advanceTarget(w *WantedSlot) LSN {
-	target := w.Reached
-	at, segment := v.Store.Cluster.Status.Unarchived, LSN(max(v.Local.WALSpace.Segment, 0))
-	// A position within the oldest unarchived segment retains all of that segment.
-	if at != 0 && !w.Permanent && !v.LeaderLease.Held() && target >= at+segment {
-		target = at
-	}
+	target := cmp.Or(v.unarchivedFor(w, w.Reached), w.Reached)
 	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
 		return min(target, v.Local.Redo)
 	}
 	return target
+}
+
+// unarchivedFor returns the start of the leader's unarchived WAL if the slot must retain it, and would not at position.
+func (v *View) unarchivedFor(w *WantedSlot, position LSN) LSN {
+	at, segment := v.Store.Cluster.Status.Unarchived, LSN(max(v.Local.WALSpace.Segment, 0))
+	// A position within the oldest unarchived segment retains all of that segment.
+	if w.Permanent || v.LeaderLease.Held() || position < at+segment {
+		return 0
+	}
+	return at
 }
 
 // SlotChanges lists the changes to a server's slots, in the order of execution.

@@ -1,6 +1,7 @@
 package feature
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,6 +49,9 @@ func (e *Execution) Report(p Progress) {
 	p.Message, p.Unit = truncate(p.Message), truncate(p.Unit)
 	e.progress.Store(&p)
 }
+
+// Reported returns the last argument of Report.
+func (e *Execution) Reported() Progress { return *cmp.Or(e.progress.Load(), &Progress{}) }
 
 // Save stores checkpoint as JSON for a later attempt. If Save fails, the operation must not take a step that depends
 // on the checkpoint.

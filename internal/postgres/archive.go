@@ -382,25 +382,30 @@ func (ar *Archive) archiveFile(ctx context.Context, command, name string) error 
 }
 
 // archive runs an archive_command for one file, with retries.
-func (ar *Archive) archive(ctx context.Context, command, name string, env ...string) (err error) {
+func (ar *Archive) archive(ctx context.Context, command, name string) (err error) {
 	for try := range archiveTries {
 		if try > 0 {
 			if err := pause(ctx, archivePause); err != nil {
 				return err
 			}
 		}
-		if err = ar.archiveOnce(ctx, command, name, env...); err == nil {
+		if err = ar.archiveOnce(ctx, command, name); err == nil {
 			return nil
 		}
 	}
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives only the oldest files marked as ready.
+// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives all files that are marked as ready, even
+// those of a diverged history, and no others.
 const archiveSynchronously = "PGBACKREST_ARCHIVE_ASYNC=n"
 
-func (ar *Archive) archiveOnce(ctx context.Context, command, name string, env ...string) error {
+func (ar *Archive) archiveOnce(ctx context.Context, command, name string) error {
 	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+name, "%f", name).Replace(command)
+	var env []string
+	if !strings.Contains(command, "--spool-path") { // pgBackRest would reject the combination
+		env = []string{archiveSynchronously}
+	}
 	ctx, cancel := context.WithTimeout(ctx, archiveTimeout)
 	defer cancel()
 	return ar.runner.RunScript(ctx, proc.Cmd{

@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -33,6 +34,15 @@ func (b Backlog) Volume() (size, free int64, err error) {
 func (b Backlog) Pending() (int, error) {
 	names, err := b.Server.Archive.readyToArchive()
 	return len(names), err
+}
+
+// Oldest returns the first file that waits for the archiver, and for how long it has, or "" if there is none.
+func (b Backlog) Oldest() (name string, waiting time.Duration) {
+	names, _ := b.Server.Archive.readyToArchive() // an unreadable directory shows no progress
+	if len(names) == 0 {
+		return "", 0
+	}
+	return names[0], b.Server.Archive.readyFor(names[0])
 }
 
 // Observe returns the state of the archiver. The fields that describe the volume and the cluster are left zero.
@@ -73,7 +83,7 @@ func (b Backlog) Drop(names []string) (dropped []string, err error) {
 			return dropped, fmt.Errorf("could not drop unarchived WAL: %w", err)
 		}
 	}
-	return dropped, nil
+	return dropped, proc.KillAsync(b.Server.Data.Path()) // PostgreSQL would overwrite the files that it is reading
 }
 
 // Checkpoint requests an immediate checkpoint, which removes the dropped segments.

@@ -211,9 +211,12 @@ func (ar *Archive) skipRefused(ctx context.Context, names []string, restore stri
 		command == "" {
 		return err
 	}
+	if restore != "" && strings.Contains(command, "pgbackrest") {
+		return nil // it refuses only what it can restore, and its background process may be writing the same files
+	}
 	push := func(name string) bool {
 		return !ar.isReady(name) ||
-			ar.archiveOnce(ctx, command, name, archiveSynchronously) == nil && ar.markDone(name) == nil
+			ar.archiveOnce(ctx, command, name) == nil && ar.markDone(name) == nil
 	}
 	probe, err := ar.probeSegment(ctx, names)
 	if err != nil || !push(probe) {

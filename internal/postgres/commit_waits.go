@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -24,7 +25,18 @@ type CommitWaits struct {
 	Exposed bool
 }
 
-// commitWaitsQuery returns no row while the WAL ends at $1. It reads the waits before the senders, so that the
+// confirmedQuery returns no row while the WAL ends at $1. Unlike commitWaitsQuery, its cost does not grow with the
+// number of sessions. PostgreSQL releases a commit by the same positions.
+const confirmedQuery = `
+SELECT current_setting('synchronous_standby_names'), (pg_current_wal_flush_lsn() - '0/0')::bigint,
+ ARRAY(SELECT (flush_lsn - '0/0')::bigint FROM pg_stat_get_wal_senders()
+   WHERE sync_priority > 0 AND state = 'streaming' AND flush_lsn IS NOT NULL ORDER BY 1 DESC)
+WHERE CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() <> $1::text::pg_lsn END`
+
+// confirmationDelay is how long a sample waits for a confirmation before it inspects the sessions.
+const confirmationDelay = 10 * time.Millisecond
+
+// commitWaitsQuery returns no row on a standby. It reads the waits before the senders, so that the
 // confirmation of a wait that has ended is visible. The agent cancels its own probe commits deliberately.
 const commitWaitsQuery = `
 SELECT json_build_object(
@@ -38,7 +50,7 @@ SELECT json_build_object(
    WHERE a.datid IS NULL),
  'senders', (SELECT json_agg(json_build_object('app', p.application_name, 'flush', p.flush_lsn - '0/0'))
    FROM pg_stat_replication p))::text
-WHERE CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() <> $1::text::pg_lsn END`
+WHERE NOT pg_is_in_recovery()`
 
 // CommitWaits samples the waiting commits. It is cheap enough to be called several times a second. It uses the
 // connection that Observe has opened, and returns ErrNotRunning if there is none.
@@ -85,7 +97,9 @@ type waitWatch struct {
 
 func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWaits, err error) {
 	var text []byte
-	err = conn.QueryRow(ctx, commitWaitsQuery, w.settled.String()).Scan(&text)
+	if err = w.unconfirmed(ctx, conn); err == nil {
+		err = conn.QueryRow(ctx, commitWaitsQuery).Scan(&text)
+	}
 	if errors.Is(err, pgx.ErrNoRows) {
 		*w = waitWatch{settled: w.settled}
 		return found, nil
@@ -111,6 +125,34 @@ func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWai
 	}
 	found.Blocked, found.Exposed = w.blockedUntil != 0, w.exposedUntil != 0
 	return found, err
+}
+
+// unconfirmed returns pgx.ErrNoRows if the standbys confirm the present end of the WAL within confirmationDelay.
+func (w *waitWatch) unconfirmed(ctx context.Context, conn *pgx.Conn) error {
+	var end int64
+	for first := true; ; first = false {
+		var setting string
+		var flushed int64
+		var standbys []int64
+		if err := conn.QueryRow(ctx, confirmedQuery, w.settled.String()).Scan(&setting, &flushed, &standbys); err != nil {
+			return err
+		}
+		end = cmp.Or(end, flushed)
+		set, err := ParseSyncText(setting)
+		if err != nil || set.Wait == 0 || set.Wait > len(standbys) || !set.Any && set.Wait < len(set.Names) {
+			return nil //nolint:nilerr // the full sample handles these
+		}
+		if standbys[set.Wait-1] >= end {
+			w.settled = election.LSN(end)
+			return pgx.ErrNoRows
+		}
+		if !first {
+			return nil
+		}
+		if err := pause(ctx, confirmationDelay); err != nil {
+			return err
+		}
+	}
 }
 
 // observe records the waits of one sample and returns those that ended without a confirmation.

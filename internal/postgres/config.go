@@ -32,6 +32,8 @@ type ConfigSpec struct {
 	Parameters map[string]string
 	// Tune adds the defaults of package tuning, which all other sources override.
 	Tune bool
+	// Remote is set in a standby cluster.
+	Remote bool
 	// HBA and Ident are the lines of pg_hba.conf and pg_ident.conf. If nil, the file is not modified.
 	HBA, Ident []string
 	// Upstream is the server to stream from and the slot to use. If nil, primary_conninfo is empty and a standby can

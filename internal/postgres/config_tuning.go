@@ -20,15 +20,21 @@ func (w *configWriter) tune() error {
 		return nil
 	}
 	cf := w.config
-	// While the server runs, only the growth of the volume counts, so that a role change alters only what it has to.
+	// While the server runs, only the growth of the volumes counts, so that a role change alters only what it has to.
 	if cf.host == nil || cf.Data.RequireStopped() == nil {
 		cf.host = &tuning.Host{Memory: tuning.Memory()}
 	}
 	size, _, _ := datadir.VolumeSpace(cf.Data.Path("pg_wal")) // zero is unknown
 	cf.host.WALVolume = max(cf.host.WALVolume, size)
+	size, _, _ = datadir.VolumeSpace(cf.Data.Path())
+	cf.host.DataVolume = max(cf.host.DataVolume, size)
 	user := lowerKeys(w.spec.Parameters)
 	connections, _ := strconv.Atoi(user["max_connections"]) // the agent always sets it
 	w.tuned = cf.host.Defaults(connections)
+	// The primary would keep its dead rows for the whole delay, or for the sake of another cluster.
+	if delay := w.spec.RecoveryConf["recovery_min_apply_delay"]; delay != "" && delay != "0" || w.spec.Remote {
+		delete(w.tuned, "hot_standby_feedback")
+	}
 	if !cf.hasLibrary(tuning.Library) {
 		return nil
 	}

@@ -386,7 +386,7 @@ func (rw *Rewinder) localPosition(ctx context.Context) (Position, error) {
 		p.LSN, err = rw.wal.ShutdownCheckpointEnd(c)
 		return p, err
 	}
-	p.LSN, err = rw.wal.endOfWAL(ctx, c, p, 0)
+	p.LSN, err = rw.wal.stoppedEnd(ctx, c, p)
 	return p, err
 }
 

@@ -348,7 +348,7 @@ func (b *Bootstrap) InitWithMethod(ctx context.Context, m Method, r Recovery) er
 	var made wal.ControlData
 	started := time.Now()
 	mark := datadir.Marker{Operation: "initdb"}
-	err := b.cloner.runMethod(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
+	err := b.cloner.runMethod(ctx, Source{}, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
 		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}

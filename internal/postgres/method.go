@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,8 @@ type Method struct {
 	// Builtin is true if Fill replaces the command.
 	Builtin bool
 	Fill    Fill
+	// WALDir, if set, is where pg_wal is moved after Fill.
+	WALDir string
 }
 
 // Fill populates the empty data directory.
@@ -48,6 +51,57 @@ type Fill func(ctx context.Context) error
 
 // Report receives the current step of a Fill and its progress in bytes. It must not block.
 type Report func(step string, done, total int64)
+
+// WALDir returns the separate WAL directory that the options name, or else the one that this member had, or "".
+func (cl *Cloner) WALDir(options []Option) string {
+	dir, _ := cl.Data.Layout()
+	for _, t := range cl.targets(nil, options) {
+		dir = t.Path
+	}
+	return dir
+}
+
+// walOptions returns WALDir as an option of pg_basebackup.
+func (m Method) walOptions() []Option {
+	if m.WALDir == "" {
+		return nil
+	}
+	return []Option{{Name: "waldir", Value: m.WALDir}}
+}
+
+// prepareWALDir preserves the files that a former data directory has left in m.WALDir, and fails if others remain.
+func (cl *Cloner) prepareWALDir(ctx context.Context, src Source, m Method) error {
+	if err := cl.preserveOrphans(ctx, src, cl.targets(nil, m.walOptions())); err != nil {
+		return err
+	}
+	if err := checkTargetDir(m.WALDir, false); err != nil {
+		return fmt.Errorf("could not use the WAL directory %s: %w", m.WALDir, err)
+	}
+	return nil
+}
+
+// moveWAL replaces pg_wal with a link to dir, which must be missing or empty and may be on another file system. The
+// caller must sync the data.
+func (cl *Cloner) moveWAL(dir string) error {
+	from := cl.Data.Path("pg_wal")
+	if _, err := os.Readlink(from); err == nil {
+		return nil // the tool's own options have chosen a location
+	}
+	err := filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
+		to := filepath.Join(dir, strings.TrimPrefix(path, from))
+		if err != nil || e.IsDir() {
+			return cmp.Or(err, cl.Data.EnsureDir(to))
+		}
+		return fsutil.CopyFile(path, to, cl.Data.Chown)
+	})
+	if err == nil {
+		err = fsutil.Sequence(func() error { return os.RemoveAll(from) }, func() error { return os.Symlink(dir, from) })
+	}
+	if err != nil {
+		return fmt.Errorf("could not move the WAL to %s: %w", dir, err)
+	}
+	return nil
+}
 
 // CanRun returns an error if the command is invalid or not executable.
 func (m Method) CanRun() error {
@@ -94,7 +148,7 @@ func (cl *Cloner) CloneWithMethod(ctx context.Context, src Source, system uint64
 	if !m.NoParams {
 		m.Args = append([]Option{{Name: "role", Value: "replica"}, {Name: "connstring", Value: dsn}}, m.Args...)
 	}
-	err := cl.runMethod(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()},
+	err := cl.runMethod(ctx, src, m, env, datadir.Marker{Operation: "clone", Source: src.String()},
 		func(c wal.ControlData) error {
 			if c.SystemID != system && system != 0 {
 				return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d",
@@ -148,7 +202,7 @@ func (cl *Cloner) canCatchUp(ctx context.Context, src Source, archive bool) erro
 
 // runMethod runs the command of a method, then checks that it produced a complete cluster that validate accepts.
 func (cl *Cloner) runMethod(
-	ctx context.Context, m Method, env []string, mark datadir.Marker, validate func(wal.ControlData) error,
+	ctx context.Context, src Source, m Method, env []string, mark datadir.Marker, validate func(wal.ControlData) error,
 ) error {
 	script, err := cl.methodScript(m, env)
 	if err != nil {
@@ -160,6 +214,9 @@ func (cl *Cloner) runMethod(
 	}
 	if err == nil && !m.InPlace {
 		err = cl.Data.PrepareEmpty()
+	}
+	if err == nil && m.WALDir != "" {
+		err = cl.prepareWALDir(ctx, src, m)
 	}
 	if err != nil {
 		return err
@@ -186,6 +243,9 @@ func (cl *Cloner) runMethod(
 	}
 	if err == nil {
 		err = cl.checkMethodResult(ctx, validate)
+	}
+	if err == nil && m.WALDir != "" {
+		err = cl.moveWAL(m.WALDir)
 	}
 	switch {
 	case err == nil:

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -52,6 +53,27 @@ func TestCloneWithMethod_CleanupDoesNotFollowLinks(t *testing.T) {
 			t.Fatal(err)
 		}
 		check(what, clear())
+	}
+}
+
+func TestCloneWithMethod_MovesWALToItsVolume(t *testing.T) {
+	t.Parallel()
+	a, b := newPrimary(t, "a"), newNode(t, "b")
+	dir := filepath.Join(pgtest.Dir(t), "wal")
+	m := Method{Name: "backup", Builtin: true, Fill: func(context.Context) error {
+		pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_basebackup"), "-c", "fast", "-N", "-d", a.dsn(), "-D", b.opt.DataDir)
+		return nil
+	}}
+	for _, options := range [][]Option{{{Name: "waldir", Value: dir}}, nil} { // the second clone keeps the location
+		m.WALDir = b.Cloner.WALDir(options)
+		b.must(b.Cloner.CloneWithMethod(t.Context(), a.source(), 0, m))
+		if target, err := os.Readlink(b.Data.Path("pg_wal")); target != dir {
+			t.Fatalf("pg_wal leads to %q (%v), want %s", target, err, dir)
+		}
+		b.follow(a)
+		b.pm.Stop()
+		_, err := b.Data.Preserve("replaced")
+		b.must(err)
 	}
 }
 

@@ -9,18 +9,25 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 const (
 	restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
 	// maxOlderWAL limits the bytes of WAL that are copied with a slot, because the standby is stopped meanwhile.
+	// For a new clone, which no commit or client depends on yet, only the disk space does.
 	maxOlderWAL = 256 << 20
+	// copySlotsTimeout is the longest time for one slot or one WAL segment.
+	copySlotsTimeout = 10 * time.Second
 	// failoverSlotsSince is the first major version with failover slots and StandbySlotsSetting.
 	failoverSlotsSince = 17
 )
@@ -140,6 +147,9 @@ func (s *Slots) CopySlots(
 		return nil, fmt.Errorf("pgha does not know the slot files of PostgreSQL %d: "+
 			"use failover slots with sync_replication_slots, or upgrade pgha", major)
 	}
+	var files atomic.Int64
+	ctx, cancel := stall.WithTimeout(ctx, copySlotsTimeout, files.Load)
+	defer cancel()
 	conn, err := s.sources.Connect(ctx, src)
 	if err != nil {
 		return nil, err
@@ -168,8 +178,9 @@ func (s *Slots) CopySlots(
 		name := w.Name
 		state, err := s.copySnapshot(ctx, conn, func() ([]byte, error) { return slotState(ctx, conn, w) })
 		if err == nil {
-			err = s.copyOlderWAL(ctx, conn, binary.NativeEndian.Uint64(state[restartAt:]))
+			err = s.copyOlderWAL(ctx, conn, binary.NativeEndian.Uint64(state[restartAt:]), &files)
 		}
+		files.Add(1)
 		if err != nil {
 			failed = append(failed, fmt.Errorf("could not copy logical slot %s: %w", name, err))
 			continue
@@ -239,7 +250,7 @@ func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func
 
 // copyOlderWAL copies the segments from a slot's restart position to the oldest local one. A clone has no WAL from
 // before its base backup, and without it the slot could neither advance nor be read after a promotion.
-func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64) error {
+func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64, files *atomic.Int64) error {
 	control, err := s.Data.Control()
 	if err != nil {
 		return err
@@ -253,7 +264,12 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 	for _, numbers := range local.Files {
 		oldest = min(oldest, numbers[0])
 	}
-	if restart+maxOlderWAL < oldest*size {
+	limit := int64(maxOlderWAL)
+	if _, err := os.Lstat(s.Data.Path("backup_label")); err == nil {
+		_, free, _ := datadir.VolumeSpace(s.Data.Path("pg_wal")) // zero is unknown
+		limit = max(limit, free/2)
+	}
+	if restart+uint64(limit) < oldest*size {
 		return fmt.Errorf("its consumer must first read %d MiB of WAL that are older than this standby's",
 			(oldest*size-restart)>>20)
 	}
@@ -280,6 +296,7 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 	reader, err := wal.NewReader(s.Data.Path("pg_wal"), control, control.Timeline, history)
 	for ; err == nil && oldest > restart/size; oldest-- { // newest first, so that an interruption leaves no gap
 		name, mode := reader.Files((oldest - 1) * size)[0], s.Data.FileMode()
+		files.Add(1)
 		var content []byte
 		err = fsutil.Sequence(
 			func() (err error) { content, err = read(name); return err },

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -20,6 +21,8 @@ type WALFiles struct {
 	*instance
 
 	walEnd walEnd
+	// stopped is the last result of stoppedEnd.
+	stopped atomic.Pointer[stoppedWAL]
 }
 
 // WALEnd returns the end of the WAL on disk for a server that is stopped or replaying. pg_control records only the last
@@ -240,6 +243,24 @@ func (w *WALFiles) endOfWAL(
 	default:
 		return 0, fmt.Errorf("could not find the end of the WAL after %s: %w", from, err)
 	}
+}
+
+// stoppedWAL is the end of the WAL of a stopped server, with the state in which it was found.
+type stoppedWAL struct {
+	control wal.ControlData
+	end     election.LSN
+}
+
+// stoppedEnd is endOfWAL for a stopped server. Each step before a rewind needs it, and gigabytes can follow the last
+// checkpoint. While pg_control is unchanged, the scan therefore resumes at the previous result.
+func (w *WALFiles) stoppedEnd(ctx context.Context, c wal.ControlData, p Position) (election.LSN, error) {
+	var known election.LSN
+	if last := w.stopped.Load(); last != nil && last.control == c {
+		known = last.end
+	}
+	end, err := w.endOfWAL(ctx, c, p, known)
+	w.stopped.Store(&stoppedWAL{c, end})
+	return end, err
 }
 
 // positionOf returns the end of the WAL of an observed server. For a standby it also checks pg_wal, because pg_control

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -81,6 +82,32 @@ func (c *Checks) wraparound(ctx context.Context) (problem.Problem, error) {
 		return p.WithRemedy("%swait for autovacuum, because this database accepts no connections", remedy), nil
 	}
 	return p.WithRemedy("%srun vacuumdb --all on the primary", remedy), nil
+}
+
+// oldSnapshotQuery returns the oldest transaction whose snapshot this standby reports to the primary, if it has lasted
+// for $1 while the primary has run $2 transactions. The dumps of pgha end without help.
+const oldSnapshotQuery = `SELECT pid FROM pg_stat_activity
+ WHERE current_setting('hot_standby_feedback')::bool AND backend_type = 'client backend'
+  AND application_name NOT LIKE 'pgha-dump%' AND xact_start < now() - $1::interval AND age(backend_xmin) > $2
+ ORDER BY xact_start LIMIT 1`
+
+// OldSnapshots reports a transaction on a standby that has kept the primary's vacuum from working for at least the
+// given time. On a primary with few writes, that does no harm and is not reported.
+func (c *Checks) OldSnapshots(ctx context.Context, held time.Duration) (problems []problem.Problem, err error) {
+	const transactions = 1000
+	var pid int
+	err = c.status.withConn(ctx, func(conn *pgx.Conn) error {
+		rows, _ := conn.Query(ctx, oldSnapshotQuery, held, transactions)
+		_, err := pgx.ForEachRow(rows, []any{&pid}, func() error { return nil })
+		return err
+	})
+	if pid == 0 {
+		return nil, err
+	}
+	return []problem.Problem{problem.New(problem.VacuumHeldBack,
+		"the transaction with PID %d has been open on this standby for more than %.0f minutes", pid, held.Minutes()).
+		WithEffect("vacuum on the primary cannot remove dead rows, so tables grow").
+		WithRemedy("let it finish, or %sSELECT pg_terminate_backend(%d);", problem.InPsql, pid)}, err
 }
 
 func wraparoundProblem(database, kind string, age int) problem.Problem {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -108,4 +109,32 @@ func TestWraparoundProblem_GradesAge(t *testing.T) {
 			t.Errorf("age %d: got %+v, want %s", age, p, want)
 		}
 	}
+}
+
+func TestOldSnapshots_ReportsTransactionThatHoldsBackVacuum(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b := newStandby(t, "b", a)
+	b.sql("ALTER SYSTEM SET hot_standby_feedback = on")
+	b.sql("SELECT pg_reload_conf()")
+	report, err := pgx.Connect(t.Context(), b.dsn())
+	b.must(err)
+	defer report.Close(t.Context())
+	_, err = report.Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+	b.must(err)
+	want := func(held time.Duration, reported bool) {
+		t.Helper()
+		pgtest.Wait(t, fmt.Sprint("reported = ", reported), func() (bool, string) {
+			b.observe()
+			found, err := b.Checks.OldSnapshots(t.Context(), held)
+			text := fmt.Sprint(found, err)
+			return err == nil && strings.Contains(text, fmt.Sprint("PID ", report.PgConn().PID())) == reported, text
+		})
+	}
+	want(0, false) // the primary has no dead rows yet
+	a.sql("DO 'BEGIN FOR i IN 1..1100 LOOP SET LOCAL synchronous_commit = off; PERFORM txid_current(); COMMIT; END LOOP; END'")
+	want(0, true)
+	want(time.Hour, false)
+	b.must(report.Close(t.Context()))
+	want(0, false)
 }

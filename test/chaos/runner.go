@@ -75,8 +75,7 @@ func clusterOptions(o options) cluster.Options {
 		Scope: "chaos", Names: names, Network: cluster.Namespaces, HAProxy: true, Etcd: o.etcdKind, EtcdMembers: o.etcd,
 		Mode: o.mode, TTL: o.ttl, Dir: o.dir, KeepDir: o.keep, Idle: true,
 		Volumes: map[string]int64{},
-		// A primary must stay until its disk is full, and the WAL must fit on the small volumes.
-		DCS:        map[string]any{"pgha": map[string]any{"low_disk_switchover": false}},
+		// The WAL must fit on the small volumes.
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 		Config: func(_ string, config map[string]any) {
 			if !o.embedded() {

@@ -220,9 +220,6 @@ func (c *Cluster) configureDynamic(dcs map[string]any) {
 		parameters["synchronous_standby_names"] = "ANY 1 (" + strings.Join(o.Names, ", ") + ")"
 	}
 	maps.Copy(parameters, o.Parameters)
-	if len(o.Volumes) > 0 { // most tests with small volumes need the primary to fill its own
-		Section(dcs, "pgha")["low_disk_switchover"] = false
-	}
 	own := Section(dcs, "pgha") // what init has put there must stay
 	if o.NoFailoverBackoff {
 		own["failover_backoff"] = 0

@@ -7,10 +7,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -112,4 +116,61 @@ func TestBackup_LostPrimariesLeaveNoGap(t *testing.T) {
 			t.Fatalf("round %d: the restore has %s of %d acknowledged rows", round, got, want)
 		}
 	}
+}
+
+// The archiver of the primary has a backlog, and is suspended in the middle of it, when PostgreSQL crashes.
+func TestBackup_AsynchronousArchiverLeavesNoGap(t *testing.T) {
+	t.Parallel()
+	s := newBackupScenario(t, cluster.Options{}, nil)
+	old := s.waitStable()
+	s.waitBackups(1)
+	s.sql(old, "CREATE TABLE acknowledged (filler text)")
+	rows := 0
+	write := func() {
+		s.sql(old, "INSERT INTO acknowledged SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 100000)")
+		s.sql(old, "SELECT pg_switch_wal()")
+		rows++
+	}
+	var archiver cluster.Process
+	s.must(s.WaitFor(s.ctx, backupTimeout, "an asynchronous archiver", func(context.Context) (bool, string) {
+		write()
+		archiver = s.suspendArchiver(old)
+		return archiver.PID != 0, ""
+	}))
+	for range 4 {
+		write()
+	}
+	s.must(old.Kill9(s.ctx, cluster.Postmaster))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the end of the old archiver", func(context.Context) (bool, string) {
+		return !archiver.Alive(), archiver.String()
+	}))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new timeline", func(context.Context) (bool, string) {
+		if s.waitStable() == old { // it has recovered from the crash in time
+			s.mustPghactl("switchover", "--force")
+		}
+		return s.waitStable() != old, ""
+	}))
+	s.archiveNow(s.waitStable())
+	s.waitOverview("a window without gaps", func(o backup.Overview) bool {
+		return len(o.Repos[0].Window.Intervals) == 1 && len(o.Repos[0].Window.Gaps) == 0
+	})
+	probe := fmt.Sprintf("SELECT count(*) = %d FROM public.acknowledged", rows)
+	s.patchBackup(map[string]any{"verify": map[string]any{"probe": probe, "schedule": "1 2 29 2 *"}})
+	s.waitOutput("1 2 29 2 *", "backup", "list")
+	s.mustPghactl("backup", "verify")
+}
+
+// suspendArchiver stops pgBackRest's background process of a member, if one appears within a second.
+func (s *scenario) suspendArchiver(m *cluster.Member) (stopped cluster.Process) {
+	_ = s.WaitFor(s.ctx, time.Second, "the archiver", func(context.Context) (bool, string) {
+		all, err := m.Processes(cluster.Helper)
+		s.must(err)
+		for _, p := range all {
+			if slices.Contains(p.Args, "archive-push:async") && syscall.Kill(p.PID, syscall.SIGSTOP) == nil {
+				stopped = p
+			}
+		}
+		return stopped.PID != 0, ""
+	})
+	return stopped
 }

@@ -62,8 +62,7 @@ func withBackup(o cluster.Options, section any) cluster.Options {
 func newBackupScenario(t *testing.T, o cluster.Options, more map[string]any) *backupScenario {
 	t.Helper()
 	dir := pgtest.Dir(t)
-	// lz4 needs a fraction of the CPU time of the default, gzip.
-	section := map[string]any{"to": dir, "pgbackrest": map[string]any{"global": map[string]any{"compress-type": "lz4"}}}
+	section := map[string]any{"to": dir}
 	config.MergePatch(section, more)
 	return &backupScenario{newScenario(t, withBackup(o, section)), dir}
 }

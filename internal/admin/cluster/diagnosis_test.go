@@ -337,6 +337,10 @@ func TestDiagnose_Headline(t *testing.T) {
 		{func(*scene) {}, "a accepts writes", "running", problem.Info},
 		{func(s *scene) { s.reports("a", problem.FailsafeActive, "", "") }, "a accepts writes in failsafe mode", "running", problem.Warning},
 		{func(s *scene) { s.off("a") }, "leader a is not responding", "not responding, failover in at most 7 s", problem.Critical},
+		{
+			func(s *scene) { s.off("a"); s.State.Members[1].ReceiveLSN, s.State.Members[1].ReplayLSN = 3<<30, 1<<30 },
+			"leader a is not responding", "not responding, failover in at most 7 s plus replay", problem.Critical,
+		},
 		{func(s *scene) { s.off("a"); s.State.Config.Pause = true }, "leader a is not responding", "not responding", problem.Critical},
 		{func(s *scene) { s.off("a"); s.off("b"); s.off("c") }, "leader a is not responding", "not responding", problem.Critical},
 		{

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
@@ -271,12 +273,19 @@ func electionRules() []string {
 	}
 }
 
+// noticeableReplay is the amount of WAL, in bytes, whose replay adds about a second to a failover.
+const noticeableReplay = 64 << 20
+
 // leaderNotResponding returns the problem of an unresponsive leader, and adds the time until a failover to m.
 func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
 	p := problem.New(problem.LeaderNotResponding, "the leader's agent does not respond: %s", d.report(m.Name).Error)
-	available := slices.ContainsFunc(d.State.Candidates(), func(candidate Member) bool {
-		return candidate.State == election.StateRunning && !d.stopped(candidate.Name)
-	})
+	available, unreplayed := false, uint64(0)
+	for _, candidate := range d.State.Candidates() {
+		if candidate.State == election.StateRunning && !d.stopped(candidate.Name) {
+			available = true
+			unreplayed = max(unreplayed, uint64(election.Behind(candidate.ReceiveLSN, cmp.Or(candidate.ReplayLSN, candidate.ReceiveLSN))))
+		}
+	}
 	switch {
 	case d.view.Pause:
 		return p.WithEffect("the leader is not replaced, because the cluster is paused")
@@ -285,8 +294,13 @@ func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
 	}
 	m.FailoverInSeconds = int(d.leaseExpiry().Seconds())
 	m.State += fmt.Sprintf(", failover in at most %d s", m.FailoverInSeconds)
-	return p.WithField("failover_in_seconds", float64(m.FailoverInSeconds)).
+	p = p.WithField("failover_in_seconds", float64(m.FailoverInSeconds)).
 		WithEffect("a failover begins within %ds, unless the leader renews its lease", m.FailoverInSeconds)
+	if unreplayed >= noticeableReplay {
+		m.State += " plus replay"
+		p.Effect += "; writes resume when the standbys have replayed " + humanize.IBytes(unreplayed) + " of WAL"
+	}
+	return p
 }
 
 // missingMembers merges the missing members that the store shows with those that the agents remember.

@@ -57,6 +57,19 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 	}
 }
 
+// detachedWork ends pgBackRest's background processes once after each stop of the server. They would archive the same
+// files as the next primary, and read them while a rewind replaces them.
+func (s *serverData) detachedWork() func(*election.View) task.Work {
+	wasDown := false
+	return func(v *election.View) task.Work {
+		stopped := !whileServerUp(v) && !wasDown
+		if wasDown = !whileServerUp(v); !stopped {
+			return nil
+		}
+		return func(context.Context) error { return proc.KillAsync(s.pg.Data.Path()) }
+	}
+}
+
 // steppedDownForRestore reports whether the local WAL is the end of the history that a restore has discarded.
 func steppedDownForRestore(v *election.View) bool {
 	c := &v.Store.Cluster

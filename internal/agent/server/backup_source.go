@@ -41,9 +41,8 @@ func (s *serverData) replicaFromBackup(ctx context.Context, src postgres.Source)
 	}
 	var upstream postgres.SourceInfo
 	if src.Host != "" {
-		if wal, spaces := s.pg.Data.Layout(); wal != "" || len(spaces) > 0 {
-			return nil, fmt.Errorf("%w: only pg_basebackup keeps this member's locations of WAL and tablespaces",
-				errBackupSkipped)
+		if _, spaces := s.pg.Data.Layout(); len(spaces) > 0 {
+			return nil, fmt.Errorf("%w: only pg_basebackup keeps this member's locations of tablespaces", errBackupSkipped)
 		}
 		var err error
 		if upstream, err = s.against.IdentifySource(ctx, src); err != nil {

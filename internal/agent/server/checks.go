@@ -30,6 +30,8 @@ const (
 	// accessDelay postpones the login test after a change, so that it does not compete with a failover.
 	accessDelay  = 5 * time.Second
 	checkTimeout = 10 * time.Second
+	// oldSnapshotAge is longer than most reports.
+	oldSnapshotAge = 30 * time.Minute
 )
 
 // checks runs the periodic checks of the local server.
@@ -70,6 +72,7 @@ type checkedServer interface {
 	Options() postgres.Options
 	Overridden(ctx context.Context) (postgres.Overridden, error)
 	ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error)
+	OldSnapshots(ctx context.Context, held time.Duration) (problems []problem.Problem, err error)
 	FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error)
 	ChangedTLSFile(ctx context.Context) (file string, err error)
 	CanStart(ctx context.Context) error
@@ -245,6 +248,12 @@ func (c *checks) obstacleWork(source string, check task.Work) func(*election.Vie
 		next = v.Now + obstacleInterval
 		return check
 	}
+}
+
+func (c *checks) findOldSnapshots(ctx context.Context) error {
+	found, err := c.pg.OldSnapshots(ctx, oldSnapshotAge)
+	c.SetProblemsWhile("snapshots", func(v *election.View) bool { return whileServerUp(v) && whileNoPrimary(v) }, found...)
+	return err
 }
 
 // findFullDisks checks the disks of a standby or a stopped server, which would only show lag or failed starts.

@@ -89,6 +89,10 @@ func newChecks() (*checks, *checkedFake) {
 
 func (p *checkedFake) Options() postgres.Options { return p.options }
 
+func (*checkedFake) OldSnapshots(context.Context, time.Duration) ([]problem.Problem, error) {
+	return nil, nil
+}
+
 func (*checkedFake) ExpiringPasswords(context.Context) ([]problem.Problem, error) { return nil, nil }
 
 func (*checkedFake) FailoverRisks(context.Context, bool) ([]problem.Problem, error) { return nil, nil }

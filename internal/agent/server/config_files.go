@@ -75,7 +75,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		Standby: standby, Parameters: files.Parameters, RecoveryConf: set.recoveryConf(v), CustomConf: eff.CustomConf,
 		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" &&
 			election.WithoutArchive(v),
-		Tune:       set.Dynamic.Tune,
+		Tune: set.Dynamic.Tune, Remote: v.Policy.StandbyCluster,
 		MayArchive: s.mayArchive, Synchronous: v.Policy.Sync.Mode != election.SyncOff && !v.Policy.Sync.TimeOnly,
 	}
 	spec.Target, _ = s.restore.get()

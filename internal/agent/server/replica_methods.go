@@ -114,6 +114,7 @@ func (s *serverData) runMethod(
 	ctx context.Context, src postgres.Source, system uint64, method postgres.Method,
 ) (err error) {
 	if method.Builtin {
+		method.WALDir = s.pg.Cloner.WALDir(s.settings().Effective.BaseBackup)
 		if method.Fill, err = s.replicaFromBackup(ctx, src); err != nil {
 			return err
 		}
@@ -194,6 +195,7 @@ func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) er
 		if method, err = s.dataSourceMethod(ctx); err != nil {
 			return err
 		}
+		method.WALDir = s.pg.Cloner.WALDir(slices.Concat(s.settings().Effective.BaseBackup, b.InitDB))
 	}
 	return s.pg.Bootstrap.InitWithMethod(
 		ctx,

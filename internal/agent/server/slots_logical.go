@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"slices"
-	"time"
 
 	"go.uber.org/zap"
 
@@ -12,9 +11,6 @@ import (
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 )
-
-// copySlotsTimeout includes the WAL that is copied with a slot.
-const copySlotsTimeout = 10 * time.Second
 
 // GivesFeedback reports whether hot_standby_feedback is required, because this standby or one that streams from it has
 // logical slots. The primary would otherwise vacuum rows that they need (row H-116). The caller must hold the lock.
@@ -90,8 +86,6 @@ func (k *serverSlots) copy(ctx context.Context, v *election.View) {
 	if len(want) == 0 || !known {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, copySlotsTimeout)
-	defer cancel()
 	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
 	var copied []string
 	if err == nil {

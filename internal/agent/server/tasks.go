@@ -88,6 +88,11 @@ func (s *Server) Tasks() []*task.Task {
 			Interval: obstacleRecheck, Timeout: observeTimeout,
 			Due: s.obstacleWork("disk", s.findFullDisks), Routine: true,
 		},
+		{
+			Step:  task.Quiet("check for transactions that hold back vacuum"),
+			While: standby, Interval: obstacleInterval, Timeout: checkTimeout, Due: task.Whenever(s.findOldSnapshots),
+			Routine: true,
+		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork, Routine: true},
 		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
@@ -134,6 +139,10 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 		return v.Policy.StandbyCluster || s.replay.watching.Load()
 	}}
 	return []*task.Task{
+		{
+			Step:  task.Named("end the archiving of a stopped server"),
+			While: task.Always(), Timeout: checkTimeout, Due: s.detachedWork(),
+		},
 		{
 			Step:  task.Named("test the connection to the upstream"),
 			While: backedOff, Interval: upstreamProbeInterval, Timeout: 2 * upstreamProbeInterval,

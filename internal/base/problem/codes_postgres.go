@@ -25,9 +25,7 @@ func storageCatalog() Catalog {
 		{
 			DiskSpaceLow, Critical, "disk is filling up",
 			"`pghactl doctor` and notifications warn of a volume that is 70% full; from 85%, it is " +
-				"critical. `pghactl list` shows a primary that has less than 5% free (at least 64 MiB, at most 10 " +
-				"GiB) and cannot hand over to a standby with clearly more. PostgreSQL shuts down when the volume " +
-				"is full.",
+				"critical. PostgreSQL shuts down when the volume is full.",
 			"Enlarge the volume or free space. Never delete files in `pg_wal`.",
 		},
 		{

@@ -13,6 +13,7 @@ const (
 	ReplayDelayed         Code = "replay_delayed"
 	UnknownStandby        Code = "unknown_standby"
 	NoWALSource           Code = "no_wal_source"
+	VacuumHeldBack        Code = "vacuum_held_back"
 )
 
 func replicationCatalog() Catalog {
@@ -29,6 +30,13 @@ func replicationCatalog() Catalog {
 				"its latest commits may be lost too. A strict cluster is in this state only after a bootstrap, a " +
 				"restore, a major upgrade or `pghactl allow-unprotected`. `pghactl history` lists each such period.",
 			Action: "Make sure that a standby without the `nosync` tag is streaming.",
+		},
+		{
+			Code: VacuumHeldBack, Severity: Warning, Title: "a standby's query holds back vacuum",
+			Explanation: "With `hot_standby_feedback`, the primary keeps every row that a transaction on a standby may " +
+				"read. This one has been open for 30 minutes, while the primary has run at least 1,000 transactions.",
+			Action: "Let it finish, or end it. To prevent this, set `statement_timeout` and " +
+				"`idle_in_transaction_session_timeout` for its role.",
 		},
 		{
 			Code: PatroniIgnoresQuorum, Severity: Warning, Title: "Patroni member does not support quorum commit",

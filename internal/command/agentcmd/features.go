@@ -31,7 +31,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/feature/damage"
 	"github.com/pgha/pgha/internal/feature/declaration"
-	"github.com/pgha/pgha/internal/feature/diskspace"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/drain"
 	"github.com/pgha/pgha/internal/feature/drill"
@@ -71,7 +70,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	versioncheck.Register(host)
 	generated.Register(host)
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
-	diskspace.Register(host, client, usage.Register(host))
+	usage.Register(host)
 	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))
 	backups := backup.Register(host, p.identity)

@@ -8,6 +8,7 @@ import (
 	"context"
 	"reflect"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/singleflight"
 
@@ -42,6 +43,8 @@ type Options struct {
 	History func(election.Timeline) (election.History, error)
 	// QueueHistory has the local server archive the history file of a timeline.
 	QueueHistory func(election.Timeline) error
+	// Unarchived returns the oldest file that the local server has yet to archive, or "", and how long it has waited.
+	Unarchived func() (name string, waiting time.Duration)
 	// Identity is the member's certificate, or nil.
 	Identity *pki.Identity
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -128,21 +129,80 @@ func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *
 			return err
 		}
 	}
-	o := repo.BackupOptions{Repo: p.Repo, Type: p.Type}
+	o := repo.BackupOptions{Repo: p.Repo, Type: p.Type, AwaitArchive: true}
 	if m.Annotations != nil {
 		o.Annotations = m.Annotations()
+	}
+	// Each attempt has its own watch, so that the next member is tried after a stall.
+	watched := func(ctx context.Context, attempt func(context.Context) error) error {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		if tool.Name() == "pgbackrest" && m.opt.Unarchived != nil { // WAL-G reports no progress
+			go func() { cancel(m.awaitStall(ctx, run)) }()
+		}
+		err := attempt(ctx)
+		if cause := context.Cause(ctx); err != nil && errors.Is(cause, stall.ErrStalled) {
+			return cause
+		}
+		return err
 	}
 	return m.Standbys.Run(ctx, run, standby.Task{
 		Kind: Kind, Resumable: true,
 		OnStandby: func(ctx context.Context, member string, unconfirmed bool, send standby.Send) error {
 			o.NoResume = unconfirmed // two members must not write the files of one backup
-			return m.serveStandby(ctx, tool, o, member, send)
+			return watched(ctx, func(ctx context.Context) error { return m.serveStandby(ctx, tool, o, member, send) })
 		},
 		OnPrimary: func(unconfirmed bool) error {
 			o.NoResume = unconfirmed
-			return m.copyLocal(ctx, tool, o, run.Report)
+			return watched(ctx, func(ctx context.Context) error { return m.copyLocal(ctx, tool, o, run.Report) })
 		},
 	})
+}
+
+const (
+	// archiveStallTimeout is how long a backup that copies nothing waits for one WAL file to be archived.
+	archiveStallTimeout = time.Minute
+	// copyStallTimeout covers the checkpoint, and the largest file under the resource limits of backups.
+	copyStallTimeout = 30 * time.Minute
+)
+
+// awaitStall returns an error when neither the copy nor the archiver advances, or nil when ctx ends. A backup is
+// complete only when its WAL is archived, which after a bulk load can take longer than any fixed limit.
+func (m *Manager) awaitStall(ctx context.Context, run *feature.Execution) error {
+	var w stallWatch
+	for wait.Sleep(ctx, tick) {
+		oldest, waiting := m.opt.Unarchived()
+		if err := w.observe(time.Now(), run.Reported(), oldest, waiting); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stallWatch holds the last observation of a backup, and when each part of it last changed.
+type stallWatch struct {
+	copied           feature.Progress
+	oldest           string
+	active, archived time.Time
+}
+
+func (w *stallWatch) observe(now time.Time, copied feature.Progress, oldest string, waiting time.Duration) error {
+	// An archiver that keeps up is not what the backup waits for.
+	if catchesUp := oldest != w.oldest && waiting > recheckInterval; copied != w.copied || catchesUp || w.active.IsZero() {
+		w.active = now
+	}
+	if oldest == "" || oldest != w.oldest {
+		w.archived = now
+	}
+	w.copied, w.oldest = copied, oldest
+	switch idle := now.Sub(w.active); {
+	case min(idle, now.Sub(w.archived)) > archiveStallTimeout:
+		return fmt.Errorf("could not complete the backup: %w in archiving WAL file %s for %s; pghactl list shows why",
+			stall.ErrStalled, oldest, archiveStallTimeout)
+	case idle > copyStallTimeout:
+		return fmt.Errorf("could not complete the backup: %w for %s", stall.ErrStalled, copyStallTimeout)
+	}
+	return nil
 }
 
 // backedUp discards what the last listing found for a repository, and requests a new one.

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/replay"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -28,6 +29,7 @@ func Register(host *feature.Host, identity *pki.Identity) *Manager {
 		Server:  func() Server { return localServer(host.Env) },
 		NewTool: func(b config.Backup) repo.Tool { return repo.New(b, local) },
 		History: pg.WAL.TimelineHistory, QueueHistory: pg.Archive.QueueHistory, Identity: identity,
+		Unarchived: postgres.Backlog{Server: pg}.Oldest,
 	})
 	m.Standbys.Mount()
 	host.Metrics.MustRegister(m.Collector())

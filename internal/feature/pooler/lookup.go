@@ -94,6 +94,10 @@ func (i *installer) run(ctx context.Context, s config.Poolers, everywhere bool) 
 			rows, _ := conn.Query(ctx, `SELECT oid, datname FROM pg_database
 				WHERE datallowconn AND datconnlimit <> -2 AND ($1 OR datname = $2)`, everywhere, authDatabase)
 			databases, err = pgx.CollectRows(rows, pgx.RowToStructByPos[database])
+			if err == nil && len(databases) == 0 {
+				err = errors.New("the poolers look up passwords in the database " + authDatabase +
+					", which is missing: create it, or set their auth_dbname")
+			}
 		}
 		return err
 	})

@@ -18,24 +18,18 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Register adds the periodic measurement, so that no request waits for a disk, and the metrics. The result receives a
-// value after each measurement, and supports one receiver.
-func Register(host *feature.Host) <-chan struct{} {
-	sampled, dataDir := make(chan struct{}, 1), host.Settings().Config.PostgreSQL.DataDir
+// Register adds the periodic measurement, so that no request waits for a disk, and the metrics.
+func Register(host *feature.Host) {
+	dataDir := host.Settings().Config.PostgreSQL.DataDir
 	var lag lagClock
 	host.AddService(feature.Service{Name: "disk usage and lag", Run: func(ctx context.Context, env feature.Env) error {
 		for ok := true; ok; ok = env.Tick(ctx, feature.TickInterval) {
 			host.REST.SetUsage(sample(env, dataDir, &lag))
-			select {
-			case sampled <- struct{}{}:
-			default:
-			}
 		}
 		return nil
 	}})
 	host.Metrics.MustRegister(Collector(host.REST.Usage),
 		metric.Collector(func(out metric.Scrape) { collectMembers(host.Env, out) }))
-	return sampled
 }
 
 func sample(env feature.Env, dataDir string, lag *lagClock) *restapi.Usage {

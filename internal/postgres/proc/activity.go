@@ -1,10 +1,14 @@
 package proc
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 // Activity holds counters that change while a process reads, writes or syncs files. They stay the same while it sleeps,
@@ -48,6 +52,27 @@ func counter(text []byte, name string) int64 {
 		}
 	}
 	return 0
+}
+
+// KillAsync kills the asynchronous processes that pgBackRest has started for the server in dataDir, with their workers.
+// They detach from the server, and outlive it. An interrupted file is transferred again by the next call.
+func KillAsync(dataDir string) (err error) {
+	lines, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
+	for _, path := range lines {
+		line, _ := os.ReadFile(path) // empty after the exit
+		args := strings.Split(string(line), "\x00")
+		async := slices.Contains(args, "archive-push:async") || slices.Contains(args, "archive-get:async")
+		if !async || !slices.Contains(args, "--pg1-path="+dataDir) && !slices.Contains(args, dataDir+"/pg_wal") {
+			continue
+		}
+		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
+		if group, _ := syscall.Getpgid(pid); group > 1 && group != syscall.Getpgrp() {
+			if failure := syscall.Kill(-group, syscall.SIGKILL); failure != nil && !errors.Is(failure, syscall.ESRCH) {
+				err = fmt.Errorf("could not end process %d of pgBackRest: %w", pid, failure)
+			}
+		}
+	}
+	return err
 }
 
 // Children returns the direct children of a process, or nil if they cannot be read.

@@ -21,8 +21,8 @@ const megabyte = 1 << 20
 
 // Host holds the resources of a member, in bytes. Zero is unknown.
 type Host struct {
-	Memory    int64
-	WALVolume int64
+	Memory                int64
+	DataVolume, WALVolume int64
 }
 
 // Sizes returns the parameters that depend on the host. It omits those whose resource is unknown.
@@ -45,6 +45,9 @@ func (h Host) Sizes(maxConnections int) map[string]string {
 	if h.WALVolume > 0 {
 		set("max_wal_size", h.WALVolume/10, 256, 8192)
 	}
+	if h.DataVolume > 0 { // one query cannot fill the volume
+		set("temp_file_limit", h.DataVolume/4, 256, 1<<20)
+	}
 	return sizes
 }
 
@@ -53,6 +56,7 @@ func (h Host) Defaults(maxConnections int) map[string]string {
 	defaults := map[string]string{
 		"log_line_prefix": "%m [%p] %q%u@%d ", "log_lock_waits": "on", "log_temp_files": "10MB",
 		"log_min_duration_statement": "1s", "track_io_timing": "on",
+		"hot_standby_feedback": "on", // otherwise a query on a standby fails as soon as vacuum removes one of its rows
 		// Bind parameters and statements such as ALTER ROLE can contain passwords.
 		"log_parameter_max_length": "0", Library + ".track_utility": "off",
 	}

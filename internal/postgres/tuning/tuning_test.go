@@ -23,6 +23,14 @@ func TestSizes(t *testing.T) {
 	}
 }
 
+func TestSizes_LimitTemporaryFiles(t *testing.T) {
+	for volume, want := range map[int64]string{0: "", 100 << 30: "25600MB", 100 << 40: "1048576MB"} {
+		if got := (Host{DataVolume: volume}).Sizes(MaxConnections)["temp_file_limit"]; got != want {
+			t.Errorf("%d bytes: got %q, want %q", volume, got, want)
+		}
+	}
+}
+
 func TestPoolerConnections_LeavesAThirdOfTheConnections(t *testing.T) {
 	for poolers := 1; poolers <= 20; poolers++ {
 		if used := poolers * PoolerConnections(MaxConnections, poolers); used > MaxConnections*2/3 {

@@ -75,9 +75,6 @@ pgha.auto_restart:
 pgha.prewarm:
   pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0|([-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)? *(ns|us|µs|ms|s|sec|m|min|h|d)?)+) *"?$'
   remedy: expected true, false or a time such as 30s
-pgha.low_disk_switchover:
-  pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0) *"?$'
-  remedy: expected true or false
 pgha.postgres_version:
   pattern: '^"?\d\d"?$'
   remedy: expected a major version

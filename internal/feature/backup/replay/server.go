@@ -240,6 +240,7 @@ func (s *Server) Close() {
 	s.signal(syscall.SIGQUIT)
 	s.cancel()
 	<-s.exited
+	_ = proc.KillAsync(s.opt.DataDir) // at worst, it fetches a few more files
 }
 
 func (s *Server) signal(sig syscall.Signal) {

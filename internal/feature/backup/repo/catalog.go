@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -87,6 +88,9 @@ type Catalog struct {
 	Histories map[election.Timeline]History
 	// Waiting is the number of segments that the local server has completed, and that are not in the repository yet.
 	Waiting int
+	// inFlight holds the names of the missing segments that the local server was still archiving during the listing.
+	// Later ones can arrive before them.
+	inFlight []string
 }
 
 // SinceLastFull returns the newest full backup, followed by all later backups.
@@ -110,9 +114,10 @@ func (c Catalog) fullBackupsToReach(at time.Time) int {
 	return n
 }
 
-// addArchiveStatus corrects the times of segments that waited for the archiver, and sets Waiting. A status file has the
+// addArchiveStatus completes a listing that began at the given time.
+// It corrects the times of segments that waited for the archiver, and sets Waiting. A status file has the
 // time at which its segment was completed. That of an unarchived segment limits the time of the segment before it.
-func (c *Catalog) addArchiveStatus(dataDir string) {
+func (c *Catalog) addArchiveStatus(dataDir string, listed time.Time) {
 	entries, _ := os.ReadDir(dataDir + "/pg_wal/archive_status") // the member may have no data
 	for _, e := range entries {
 		name, status, _ := strings.Cut(e.Name(), ".")
@@ -126,6 +131,11 @@ func (c *Catalog) addArchiveStatus(dataDir string) {
 		if !found {
 			if i--; status == "ready" {
 				c.Waiting++
+			}
+			// Renaming the status file changes this time. The file system's clock is coarse.
+			stat, ok := info.Sys().(*syscall.Stat_t)
+			if status == "ready" || ok && time.Unix(stat.Ctim.Unix()).After(listed.Add(-clockResolution)) {
+				c.inFlight = append(c.inFlight, name)
 			}
 		}
 		if i >= 0 && c.Segments[i].Timeline == tl && info.ModTime().Before(c.Segments[i].Archived) {

@@ -13,6 +13,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -83,6 +84,8 @@ func (p *pgBackRest) configuration() []byte {
 	options := map[string]string{
 		"lock-path": filepath.Join(p.local.Dir, "lock"), "spool-path": filepath.Join(p.local.Dir, "spool"),
 		"log-path": p.local.Dir, "log-level-file": "off", "start-fast": "y",
+		// Half of the processors keep up with a bulk load, and leave the others to PostgreSQL.
+		"compress-type": "zst", "archive-async": "y", "process-max": strconv.Itoa(min(max(runtime.NumCPU()/2, 2), 8)),
 	}
 	for _, repo := range p.settings.PgBackRest.Repos {
 		if repo.S3 != nil && os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" &&
@@ -292,6 +295,9 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 	}
 	kind := map[Type]string{Full: "full", Differential: "diff", Incremental: "incr"}[o.Type]
 	args := []string{"backup", p.repoOption(o.Repo), "--type=" + kind, "--no-expire-auto"}
+	if o.AwaitArchive {
+		args = append(args, "--archive-timeout=86400") // the most that it accepts
+	}
 	for _, key := range slices.Sorted(maps.Keys(o.Annotations)) {
 		args = append(args, "--annotation="+key+"="+o.Annotations[key])
 	}
@@ -329,10 +335,22 @@ func backupParser(o BackupOptions) func(line string) {
 // maxDamageMessage limits a message that lists the damaged pages of a file, in bytes.
 const maxDamageMessage = 300
 
+// prefetchDir returns the directory for the WAL that a restored server fetches in advance. PostgreSQL removes it at
+// each start, and no backup includes it.
+func prefetchDir(dataDir string) string {
+	return filepath.Join(dataDir, "base", "pgsql_tmp", "pgsql_tmp_prefetch")
+}
+
+func (p *pgBackRest) RestoreCommand(dataDir string) string {
+	return p.settings.PgBackRest.PrefetchCommand(p.local.Dir, p.local.Scope, dataDir, prefetchDir(dataDir))
+}
+
 func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	// With the type preserve, pgBackRest writes no recovery settings and keeps existing ones.
 	args := []string{
 		"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir, "--type=preserve",
+		// It empties this directory, which must not be that of the member's archiver.
+		"--spool-path=" + prefetchDir(o.Dir),
 	}
 	if o.Delta {
 		args = append(args, "--delta")

@@ -117,6 +117,7 @@ func (p *pgBackRest) SetNote(ctx context.Context, b Backup, note string) error {
 // Catalog lists the backups before the WAL, so that the WAL of every listed backup is included.
 func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) {
 	c := Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[election.Timeline]History{}}
+	start := time.Now()
 	var stanzas []stanzaInfo
 	if err := p.decode(ctx, &stanzas, "info", p.repoOption(repo)); err != nil || len(stanzas) == 0 {
 		return c, err
@@ -145,7 +146,7 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
 	}
 	c.sort()
-	c.addArchiveStatus(p.local.DataDir)
+	c.addArchiveStatus(p.local.DataDir, start)
 	return c, err
 }
 

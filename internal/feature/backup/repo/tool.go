@@ -58,7 +58,7 @@ type Tool interface {
 	Prepare() error
 	// ArchiveCommand returns the archive_command for the member's server.
 	ArchiveCommand() string
-	// RestoreCommand returns the restore_command for a server that runs in dataDir.
+	// RestoreCommand returns the restore_command for a server that recovers a backup in dataDir.
 	RestoreCommand(dataDir string) string
 	// Probe writes and removes small files in each repository, outside the backups. It requires a data directory, which
 	// may be that of a standby.
@@ -133,6 +133,8 @@ type BackupOptions struct {
 	Annotations map[string]string `json:"annotations"`
 	// Primary must be set if the local server is a standby. It comes from a PrimaryServer.
 	Primary *Primary `json:"primary"`
+	// AwaitArchive removes the limit on the wait for the WAL of the backup. The caller then has to end a stalled one.
+	AwaitArchive bool `json:"await_archive"`
 	// NoResume discards the files of an interrupted backup.
 	NoResume bool `json:"no_resume"`
 	// Progress may be nil. It must not block.

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // fixture is a running server that archives through a tool.
@@ -137,7 +139,7 @@ func (f *fixture) checkRoundTrip(t *testing.T) (backups, restores []Progress) {
 		t.Errorf("the restored server has the sum %q, want 3; error: %v", sum, err)
 	}
 
-	push := strings.NewReplacer("%p", filepath.Join(dir, "pg_wal", "00000002.history"), "%%", "%").Replace(f.ArchiveCommand())
+	push := strings.NewReplacer("%p", filepath.Join(dir, "pg_wal", "00000002.history"), "%f", "00000002.history", "%%", "%").Replace(f.ArchiveCommand())
 	pgtest.Run(t, "sh", "-c", push)
 	if c := f.catalog(t); c.Newest() != 2 || len(c.Histories[2].Ancestors) != 1 || c.Window(0).NeedsBackup() {
 		t.Errorf("after a promotion, got the histories %+v and the window %+v", c.Histories, c.Window(0))
@@ -376,5 +378,26 @@ func TestPgBackRest_WorkloadIdentityUnlessKeyIsGiven(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(include, "s3.conf"), []byte("[global]\nrepo1-s3-key=k\n"), 0o600))
 	if usesIdentity() {
 		t.Error("the workload identity overrides a key")
+	}
+}
+
+// The archive has a terabyte of WAL. A listing reads only the names.
+func TestPgBackRest_ListsLargeArchive(t *testing.T) {
+	const segments = 1 << 16
+	dir := pgtest.Dir(t)
+	f := newFixture(t, pgBackRestIn(dir))
+	must(t, f.Init(t.Context()))
+	must(t, f.Check(t.Context())) // creates the directory for WAL
+	archives, _ := filepath.Glob(filepath.Join(dir, "archive", "main", "*-1"))
+	for i := range uint64(segments) {
+		name := wal.FileName(1, (256+i)*defaultSegmentSize, defaultSegmentSize)
+		must(t, os.MkdirAll(filepath.Join(archives[0], name[:16]), 0o755))
+		must(t, os.WriteFile(filepath.Join(archives[0], name[:16], name+"-"+strings.Repeat("0", 40)+".zst"), nil, 0o644))
+	}
+	start := time.Now()
+	c := f.catalog(t)
+	t.Logf("listed %d segments in %s", len(c.Segments), time.Since(start))
+	if r := c.Ranges(); len(r) == 0 || r[len(r)-1].To-r[len(r)-1].From != segments*defaultSegmentSize {
+		t.Errorf("got the ranges %v", r)
 	}
 }

@@ -202,6 +202,7 @@ func (w *walG) Expire(ctx context.Context, _ string) error {
 }
 
 func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
+	start := time.Now()
 	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[election.Timeline]History{}}
 	if err := w.listBackups(ctx, &c); err != nil {
 		return c, err
@@ -211,7 +212,7 @@ func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
 	}
 	c.sort()
-	c.addArchiveStatus(w.local.DataDir)
+	c.addArchiveStatus(w.local.DataDir, start)
 	return c, err
 }
 

@@ -121,6 +121,9 @@ func (c Catalog) Window(tl election.Timeline) Window {
 			From: interval.To, FirstMissing: c.fileName(p.timelineAt(interval.ToLSN+size-1), interval.ToLSN),
 			Missing: int((segments[next].Start - interval.ToLSN) / size), Open: i+1 == len(w.Intervals),
 		}
+		if gap.Open && slices.Contains(c.inFlight, gap.FirstMissing) {
+			break
+		}
 		if !gap.Open {
 			gap.To = w.Intervals[i+1].From
 		}

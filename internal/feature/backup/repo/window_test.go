@@ -177,11 +177,28 @@ func TestWindow_EndsWithContentOfLaggingArchive(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		c.addArchiveStatus(dir)
+		c.addArchiveStatus(dir, time.Now())
 		_, err := c.Select(Target{Time: at(tt.minute + 0.5)}, at(100))
 		to := c.Window(0).Intervals[0].To
 		if !to.Equal(at(tt.minute)) || c.Waiting != tt.waiting || !errors.Is(err, ErrNotArchived) {
 			t.Errorf("%s: the window ends at %s with %d waiting segments, and a later target gives %v", name, to, c.Waiting, err)
+		}
+	}
+}
+
+// Segment 9 has overtaken segment 8.
+func TestWindow_ParallelArchivingIsNoGap(t *testing.T) {
+	for _, tt := range []struct {
+		status string
+		listed time.Duration // from now
+		gap    bool
+	}{{"ready", time.Hour, false}, {"done", -time.Minute, false}, {"done", time.Hour, true}} {
+		c, dir := newCatalog().wal(1, 1, 7, 1).wal(1, 9, 9, 9).backup("A", 1, 2.1, 2.5, 2), t.TempDir()
+		file := filepath.Join(dir, "pg_wal", "archive_status", c.fileName(1, lsn(8))+"."+tt.status)
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)))
+		c.addArchiveStatus(dir, time.Now().Add(tt.listed))
+		if w := c.Window(0); w.NeedsBackup() != tt.gap || w.Intervals[0].ToLSN != lsn(8) {
+			t.Errorf("%+v: got %+v", tt, w)
 		}
 	}
 }

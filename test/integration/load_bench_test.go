@@ -1,0 +1,282 @@
+//go:build integration && backups && bench
+
+package integration
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+const idleSessions = 2000
+
+// loadBench is the cluster of init with poolers and backups, and a large database.
+type loadBench struct {
+	*backupScenario
+	scale string
+	rows  []string // of the table of results
+}
+
+// TestBench_Load compares pgha with the plain programs, in one run on the same data. $PGHA_SCALE is pgbench's scale
+// factor, of 15 MB each.
+func TestBench_Load(t *testing.T) {
+	b := &loadBench{scale: cmp.Or(os.Getenv("PGHA_SCALE"), "280")}
+	b.backupScenario = newBackupScenario(t, cluster.Options{
+		Network: cluster.Namespaces, MemberPoolers: true,
+		Parameters: map[string]any{
+			"shared_buffers": "1GB", "max_wal_size": "3GB", "checkpoint_timeout": "1h", "max_connections": idleSessions + 100,
+		},
+	}, nil)
+	primary := b.waitStable()
+	b.must(b.CreateAppUser(b.ctx))
+	b.waitBackups(1)
+	b.Logf("load: %s", b.timed(func() { b.tool("pgbench", "-iq", "-I", "dtGvp", "-s", b.scale, primary.DSN()) }))
+	b.Logf("database: %s; unarchived segments: %s", b.sql(primary, "SELECT pg_size_pretty(pg_database_size('postgres'))"),
+		b.sql(primary, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"))
+	b.Logf("full backup right after it: %s", b.timed(func() { b.ctl("backup", "now") }))
+	defer func() { t.Log("\n| | pgha | Plain | Ratio |\n|---|---|---|---|\n" + strings.Join(b.rows, "\n")) }()
+	for _, part := range []struct {
+		name string
+		run  func(primary *cluster.Member)
+	}{
+		{"pooler", b.measurePooler}, {"archiver", b.measureArchiver}, {"sessions", b.measureSessions},
+		{"clone", b.measureClone}, {"rewind", b.measureRewind},
+	} {
+		if strings.Contains(cmp.Or(os.Getenv("PGHA_PARTS"), part.name), part.name) {
+			part.run(b.settle())
+		}
+	}
+}
+
+// settle returns the primary once no member has work left from the previous part.
+func (b *loadBench) settle() *cluster.Member {
+	primary := b.waitStable()
+	b.archiveNow(primary)
+	b.execute(primary, "CHECKPOINT")
+	for _, m := range b.Others(primary) {
+		b.awaitReplay(primary, m)
+		b.execute(m, "CHECKPOINT")
+	}
+	syscall.Sync()
+	return primary
+}
+
+func (b *loadBench) awaitReplay(primary, m *cluster.Member) {
+	query := "SELECT 1 WHERE pg_last_wal_replay_lsn() >= '" + b.sql(primary, "SELECT pg_current_wal_flush_lsn()") + "'"
+	b.must(b.WaitFor(b.ctx, 10*time.Minute, "the replay on "+m.Name, func(ctx context.Context) (bool, string) {
+		done, err := m.SQLOnce(ctx, query)
+		return done == "1", fmt.Sprint(err)
+	}))
+}
+
+// execute runs statements without a time limit.
+func (b *loadBench) execute(m *cluster.Member, statements string) {
+	b.tool("psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-c", statements, m.DSN())
+}
+
+// start runs a program in the clients' network.
+func (b *loadBench) start(out *strings.Builder, path string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(b.ctx, path, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", out, out
+	b.must(b.StartClient(cmd))
+	return cmd
+}
+
+func (b *loadBench) run(path string, args ...string) string {
+	var out strings.Builder
+	if err := b.start(&out, path, args...).Wait(); err != nil {
+		b.Fatalf("%s %v: %v\n%s", path, args, err, &out)
+	}
+	return out.String()
+}
+
+func (b *loadBench) asPostgres(args ...string) []string {
+	return append([]string{"--reuid", b.Options.PostgresUser, "--regid", b.Options.PostgresUser, "--clear-groups"}, args...)
+}
+
+func (b *loadBench) tool(name string, args ...string) string {
+	return b.run(filepath.Join(b.Options.PostgresBin, name), args...)
+}
+
+func (b *loadBench) ctl(args ...string) {
+	b.run(b.Options.Ctl, append([]string{"-c", b.CtlConfig()}, args...)...)
+}
+
+func (b *loadBench) timed(work func()) time.Duration {
+	start := time.Now()
+	work()
+	return time.Since(start).Round(100 * time.Millisecond)
+}
+
+func (b *loadBench) compare(what string, pgha, plain time.Duration) {
+	b.rows = append(b.rows, fmt.Sprintf("| %s | %.1f s | %.1f s | %.2f |", what, pgha.Seconds(), plain.Seconds(),
+		pgha.Seconds()/plain.Seconds()))
+}
+
+// measurePooler compares with a PgBouncer that has the same settings, but connects to PostgreSQL directly.
+func (b *loadBench) measurePooler(primary *cluster.Member) {
+	dir := pgtest.Dir(b.T)
+	text, err := os.ReadFile(filepath.Join(filepath.Dir(primary.Pooler.LogFile()), "pgbouncer.ini"))
+	b.must(err)
+	ini := regexp.MustCompile(`(?m)^\* = .*`).ReplaceAllString(string(text),
+		fmt.Sprintf("* = host=%s port=%d", primary.Address, primary.PGPort))
+	b.must(os.WriteFile(dir+"/plain.ini", []byte(ini+"listen_addr = 127.0.0.1\nunix_socket_dir =\n"), 0o644))
+	plain := b.start(&strings.Builder{}, "setpriv", b.asPostgres("pgbouncer", dir+"/plain.ini")...)
+	defer func() { _, _ = plain.Process.Kill(), plain.Wait() }()
+	b.sql(primary, "GRANT ALL ON ALL TABLES IN SCHEMA public TO "+cluster.AppUser)
+	dsns := []string{primary.Pooler.DSN(), primary.Pooler.DSN() + " host=127.0.0.1"}
+	for _, dsn := range dsns {
+		b.waitLogin(primary.Pooler, dsn)
+	}
+	for _, script := range []string{"select-only", "tpcb-like"} {
+		// The rows are cached, so that the disk does not hide the pooler.
+		sql := strings.Replace(b.tool("pgbench", "--show-script", script), "100000 * :scale", "300000", 1)
+		b.must(os.WriteFile(dir+"/script", []byte(sql), 0o644))
+		var rates [2][]float64
+		for i := range 10 {
+			out := b.tool("pgbench", "-n", "-s", b.scale, "-f", dir+"/script", "-c", "8", "-T", "3", dsns[i%2])
+			tps, err := strconv.ParseFloat(regexp.MustCompile(`tps = ([\d.]+)`).FindStringSubmatch(out)[1], 64)
+			b.must(err)
+			rates[i%2] = append(rates[i%2], tps)
+		}
+		ours, theirs := slices.Sorted(slices.Values(rates[0]))[2], slices.Sorted(slices.Values(rates[1]))[2]
+		b.rows = append(b.rows, fmt.Sprintf("| Pooler, `%s` | %.0f/s | %.0f/s | %.2f |", script, ours, theirs, ours/theirs))
+	}
+}
+
+// measureArchiver archives the same segments with the generated configuration, and with pgBackRest's defaults.
+func (b *loadBench) measureArchiver(primary *cluster.Member) {
+	data := pgtest.Dir(b.T)
+	defer os.RemoveAll(data)
+	b.execute(primary, "UPDATE pgbench_accounts SET abalance = 1 WHERE aid <= 1500000")
+	names := strings.Fields(b.sql(primary, `SELECT string_agg(name, ' ' ORDER BY name) FROM (SELECT name FROM pg_ls_waldir()
+		WHERE name ~ '^[0-9A-F]{24}$' AND name < pg_walfile_name(pg_current_wal_lsn()) ORDER BY name DESC LIMIT 32) s`))
+	b.run("setpriv", b.asPostgres("sh", "-ec", `cd $0; mkdir -p global pg_wal/archive_status; cp $1/global/pg_control global
+		for f in $2; do cp $1/pg_wal/$f pg_wal; touch pg_wal/archive_status/$f.ready; done`,
+		data, primary.DataDir(), strings.Join(names, " "))...)
+	b.settle()
+	var times []time.Duration
+	for i, settings := range []string{"--config-path=" + config.BackupDir(primary.StateDir()), "--no-config"} {
+		own := fmt.Sprint(data, "/run", i)
+		common := []string{
+			settings, "--stanza=bench", "--pg1-path=" + data, "--repo1-path=" + own, "--lock-path=" + own, "--log-level-file=off",
+		}
+		pgtest.Run(b.T, "pgbackrest", append(common, "stanza-create", "--no-online")...)
+		times = append(times, b.timed(func() {
+			for _, name := range names {
+				pgtest.Run(b.T, "pgbackrest", append(common, "--spool-path="+own, "archive-push", data+"/pg_wal/"+name)...)
+			}
+		}))
+	}
+	b.compare(fmt.Sprintf("Archiving %d segments", len(names)), times[0], times[1])
+}
+
+// measureSessions measures the leader's agent and its sessions while one client writes and many are idle.
+func (b *loadBench) measureSessions(primary *cluster.Member) {
+	load := b.start(&strings.Builder{}, filepath.Join(b.Options.PostgresBin, "pgbench"), "-n", "-N", "-R", "100", "-T", "600",
+		primary.DSN())
+	defer func() { _, _ = load.Process.Kill(), load.Wait() }()
+	cpu := func() (agent, sessions time.Duration) {
+		pids := strings.Fields(b.sql(primary, "SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE application_name = 'pgha'"))
+		for _, pid := range append(pids, strconv.Itoa(primary.AgentPID())) {
+			id, _ := strconv.Atoi(pid)
+			usage, _ := cluster.UsageOf([]cluster.Process{{PID: id}}) // a short session may have ended
+			sessions, agent = sessions+agent, usage.CPU
+		}
+		return agent, sessions
+	}
+	var open []*pgx.Conn
+	for _, count := range []int{0, idleSessions} {
+		for len(open) < count {
+			conn, err := b.Connect(b.ctx, primary.DSN(), nil)
+			b.must(err)
+			open = append(open, conn)
+		}
+		agent, sessions := cpu()
+		const period = 20 * time.Second
+		<-time.After(period)
+		agentEnd, sessionsEnd := cpu()
+		b.rows = append(b.rows, fmt.Sprintf("| CPU with %d idle sessions | agent %.1f%%, its sessions %.1f%% | | |", count,
+			100*(agentEnd-agent).Seconds()/period.Seconds(), 100*(sessionsEnd-sessions).Seconds()/period.Seconds()))
+	}
+	for _, conn := range open {
+		b.must(conn.Close(b.ctx))
+	}
+}
+
+// measureClone compares pghactl reinit, until the member has caught up, with the copy alone from either source.
+func (b *loadBench) measureClone(primary *cluster.Member) {
+	m, other, dir := b.Others(primary)[0], b.Others(primary)[1], pgtest.Dir(b.T)
+	plain := func(args ...string) time.Duration {
+		syscall.Sync()
+		defer os.RemoveAll(dir + "/data")
+		return b.timed(func() { b.run("setpriv", b.asPostgres(args...)...) })
+	}
+	for _, source := range []string{"with much WAL since the backup", "from a new backup"} {
+		if source == "from a new backup" {
+			b.ctl("backup", "now", "--type", "incremental")
+			b.settle()
+		}
+		b.MarkLogs()
+		ours := b.timed(func() {
+			b.ctl("reinit", b.Options.Scope, m.Name, "--force", "--wait")
+			b.awaitReplay(primary, m)
+		})
+		b.must(os.RemoveAll(filepath.Join(m.StateDir(), "preserved")))
+		if m.Logged("base backup started") {
+			b.compare("`reinit` "+source+"; `pg_basebackup`", ours, plain(filepath.Join(b.Options.PostgresBin, "pg_basebackup"),
+				"-c", "fast", "-D", dir+"/data", "-d", other.ReplicationDSN("plain")))
+			continue
+		}
+		b.compare("`reinit` "+source+"; `pgbackrest restore`", ours, plain("pgbackrest", "--stanza="+b.Options.Scope,
+			"--config-path="+config.BackupDir(other.StateDir()), "--pg1-path="+dir+"/data", "restore"))
+	}
+}
+
+// measureRewind crashes a primary that has a gigabyte of WAL after its checkpoint. pg_rewind alone repairs a copy.
+func (b *loadBench) measureRewind(old *cluster.Member) {
+	b.execute(old, "UPDATE pgbench_accounts SET abalance = 2 WHERE aid <= 2800000")
+	b.Logf("WAL since the checkpoint: %s", b.sql(old, "SELECT pg_size_pretty(pg_current_wal_lsn() - redo_lsn) FROM pg_control_checkpoint()"))
+	b.archiveNow(old)
+	for _, m := range b.Others(old) {
+		b.awaitReplay(old, m)
+	}
+	b.must(old.CutReplication())
+	b.execute(old, "SET synchronous_commit = local; CREATE TABLE unsent ()")
+	b.must(old.Crash(b.ctx))
+	b.must(old.Heal(b.ctx))
+	primary, err := b.WaitPrimary(b.ctx, recoveryTimeout, old)
+	b.must(err)
+	b.execute(primary, "CHECKPOINT")
+	data := filepath.Join(pgtest.Dir(b.T), "data")
+	b.run("cp", "-a", old.DataDir(), data)
+	b.must(os.Remove(data + "/postmaster.pid"))
+	syscall.Sync()
+	b.MarkLogs()
+	ours := b.timed(func() {
+		b.must(old.PowerOn(b.ctx))
+		b.must(b.WaitLog(b.ctx, old, 10*time.Minute, "job completed", "rewind"))
+	})
+	b.Logf("replay after the rewind: %s", b.timed(func() { b.awaitReplay(primary, old) }))
+	syscall.Sync()
+	b.compare("Rejoining after a crash; `pg_rewind`", ours, b.timed(func() {
+		b.Log(b.run("setpriv", b.asPostgres(filepath.Join(b.Options.PostgresBin, "pg_rewind"), "-D", data,
+			"--source-server", primary.DSN())...))
+	}))
+}

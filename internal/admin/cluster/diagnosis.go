@@ -64,6 +64,14 @@ func (v *View) Explains(p Problem) bool {
 	return slices.ContainsFunc(v.Problems, func(cause Problem) bool { return v.diagnosis.explains(cause, p) })
 }
 
+// Subject returns the name of the host that has the fault p. That is not p.Member if the member has only noticed it.
+func (v *View) Subject(p Problem) string {
+	if p.Peer == "" || p.Service == problem.Replication {
+		return p.Member
+	}
+	return cmp.Or(v.diagnosis.host(p.Peer), &Host{Name: p.Peer}).Name
+}
+
 // parts is a set of things that can fail. A part depends only on those before it, so problems cannot explain each other
 // in a circle, and each is an incident or the symptom of one.
 type parts uint

@@ -216,7 +216,9 @@ func (r RoleChange) LossNote() string {
 
 func (r *RoleChange) addEvidence(losses []Loss, periods []Unprotected) {
 	for _, l := range losses {
-		if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline {
+		// A major upgrade makes the numbers of timelines repeat. The margin is for the members' clocks.
+		earlier := !l.Time.IsZero() && l.Time.Before(r.Time.Add(-time.Hour))
+		if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline && !earlier {
 			r.Lost = append(r.Lost, l)
 		}
 	}

@@ -13,7 +13,8 @@ const referenceIntro = `# Problems
 
 A problem is a condition that needs an operator's attention. ` + "`pghactl list`" +
 	` shows the problems of a cluster, each
-with its severity and code. Codes are stable, so alerts and scripts can rely on them. Summaries and remedies may change.
+with its severity and code. From version 0.1.0, codes are stable, so alerts and scripts can rely on them.
+Summaries and remedies may change.
 
 | Severity | Meaning |
 |---|---|

@@ -99,7 +99,8 @@ func (s survey) ended(v *cluster.View, e entry) bool {
 // except that each host or service that is down has its own.
 func (s survey) conditions(v *cluster.View, codes problem.Catalog) map[string]Message {
 	found := map[string]Message{}
-	if s.store != nil && !s.store.Bootstrapped { // members wait for each other, and the operator is watching
+	dataLost := slices.ContainsFunc(v.Incidents, func(p cluster.Problem) bool { return p.Code == problem.EtcdDataLost })
+	if s.store != nil && !s.store.Bootstrapped && !dataLost { // members wait for each other, and the operator is watching
 		return found
 	}
 	var further []cluster.Problem
@@ -111,7 +112,7 @@ func (s survey) conditions(v *cluster.View, codes problem.Catalog) map[string]Me
 	if v.FromAgents && v.Leader == "" { // the end of failsafe mode is news, although its cause has been sent
 		key := string(problem.NoLeader)
 		p := problem.New(problem.NoLeader, "%s: %s", v.Headline.Text, v.Headline.Reason).WithRemedy("%s", v.Headline.Remedy)
-		found[key] = describe(s.scope, codes, []cluster.Problem{{Problem: p}})
+		found[key] = describe(v, s.scope, codes, []cluster.Problem{{Problem: p}})
 	}
 	byKey := map[string][]cluster.Problem{}
 	for _, p := range slices.Concat(v.Incidents, slices.DeleteFunc(further, v.Explains)) {
@@ -130,13 +131,13 @@ func (s survey) conditions(v *cluster.View, codes problem.Catalog) map[string]Me
 		}
 	}
 	for key, problems := range byKey {
-		found[key] = describe(s.scope, codes, problems)
+		found[key] = describe(v, s.scope, codes, problems)
 	}
 	return found
 }
 
 // describe folds problems with the same code into one message.
-func describe(scope string, codes problem.Catalog, problems []cluster.Problem) Message {
+func describe(v *cluster.View, scope string, codes problem.Catalog, problems []cluster.Problem) Message {
 	worst := slices.MinFunc(problems, func(a, b cluster.Problem) int { return a.Severity.Rank() - b.Severity.Rank() })
 	m := Message{Cluster: scope, Code: string(worst.Code), Severity: worst.Severity, Title: string(worst.Code)}
 	if d, ok := codes.Lookup(worst.Code); ok {
@@ -157,7 +158,9 @@ func describe(scope string, codes problem.Catalog, problems []cluster.Problem) M
 	if worst.Effect != "" {
 		lines = append(lines, "Effect: "+worst.Effect)
 	}
-	if len(m.Members) > 0 {
+	if subject := v.Subject(worst); subject != worst.Member {
+		m.Title += " (" + subject + ")"
+	} else if len(m.Members) > 0 {
 		m.Title += " (" + strings.Join(m.Members, ", ") + ")"
 	}
 	if worst.Remedy != "" {
@@ -175,7 +178,7 @@ func isolationKey(member string) string { return "isolated/" + member }
 func (s survey) isolation(member string, v *cluster.View) Message {
 	details := "Either this member is cut off, or the cluster is down and accepts no writes."
 	if len(v.Incidents) > 0 {
-		details += "\n" + describe(s.scope, nil, v.Incidents[:1]).Details
+		details += "\n" + describe(v, s.scope, nil, v.Incidents[:1]).Details
 	}
 	return Message{
 		Cluster: s.scope, Code: string(problem.EtcdUnreachable), Severity: problem.Critical, Members: []string{member},

@@ -238,6 +238,13 @@ func TestNotifier_ProblemOfLostMemberIsNotResolved(t *testing.T) {
 	})
 }
 
+func TestNotifier_NamesHostWithFaultInsteadOfReporter(t *testing.T) {
+	inWorld(t, func(w *world) {
+		closed := problem.New(problem.PortClosed, "x").About("pgha-proxy", "c")
+		w.expect(func() { w.problems["b"] = []problem.Problem{closed} }, "pgha-proxy: port is closed (c)")
+	})
+}
+
 func TestNotifier_MemberThatWasScaledAwayIsNotLost(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.expected = `["a", "b"]`; w.kill("c") })

@@ -56,8 +56,7 @@ func membersOf(v *cluster.View) []member {
 func memberTone(v *cluster.View, m cluster.MemberView) tone {
 	worst := problem.Info
 	for _, p := range v.Problems {
-		own := p.Peer == "" || p.Service == problem.Replication // otherwise it has only noticed another host's fault
-		if p.Member == m.Name && own && p.Severity.Rank() < worst.Rank() {
+		if v.Subject(p) == m.Name && p.Severity.Rank() < worst.Rank() {
 			worst = p.Severity
 		}
 	}
@@ -186,7 +185,7 @@ func diskGauge(f *frame, name string) gauge {
 func memberNotes(v *cluster.View, m member) []notice {
 	var notes []notice
 	for _, p := range v.Problems {
-		if p.Member == m.Name {
+		if v.Subject(p) == m.Name {
 			notes = append(notes, notice{Tone: toneOf(p.Severity), Text: unlessNamed(v, p.Summary)})
 		}
 	}

@@ -166,7 +166,11 @@ func (o observation) shortfall(c *cluster) (reason, message string) {
 		return "NoLeader", cmp.Or(o.status.Critical, "no member accepts writes")
 	}
 	if _, others := o.members(c); len(others) > 0 {
-		return "MemberNotReady", "members that are not running or not replicating: " + strings.Join(others, ", ")
+		message = "members that are not running or not replicating: " + strings.Join(others, ", ")
+		if len(o.status.Problems) > 0 { // the most urgent incident, with its remedy
+			message += "; " + o.status.Problems[0]
+		}
+		return "MemberNotReady", message
 	}
 	for _, set := range c.sets {
 		enough := set.Status.ReadyReplicas >= *set.Spec.Replicas || c.autoscaled(&set) && set.Status.ReadyReplicas > 0

@@ -62,7 +62,7 @@ func (r *dynamicReader) backupSection(path string, v any) Backup {
 		return Backup{}
 	}
 	b := Backup{
-		Replicas: BackupReplicas{FromBackup: true, ThresholdMegabytes: 10240, ThresholdBackupSizePercentage: 30},
+		Replicas: BackupReplicas{FromBackup: true, ThresholdMegabytes: 10240, ThresholdBackupSizePercentage: 10},
 	}
 	p := backupParser{path: path}
 	if text, ok := v.(string); ok {

@@ -25,6 +25,18 @@ type CommitWaits struct {
 	Exposed bool
 }
 
+// The cost of pg_stat_activity and pg_stat_replication grows with the square of the number of sessions, because each
+// row searches the list of processes. The frequent queries use these subsets instead.
+const (
+	// busyProcesses is pg_stat_activity without the sessions that have no transaction. A commit still has its own.
+	busyProcesses = `(SELECT a.* FROM (SELECT pg_stat_get_backend_pid(id) AS pid FROM pg_stat_get_backend_idset() id
+   WHERE pg_stat_get_backend_xact_start(id) IS NOT NULL OR pg_stat_get_backend_dbid(id) = 0
+    OR (SELECT NOT current_setting('track_activities')::bool) OFFSET 0) b, pg_stat_get_activity(b.pid) a)`
+	// walSenders has the columns of pg_stat_replication that are needed, and datid.
+	walSenders = `(SELECT w.*, a.datid, a.application_name, a.client_addr, pg_get_userbyid(a.usesysid) AS usename
+   FROM pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a)`
+)
+
 // confirmedQuery returns no row while the WAL ends at $1. Unlike commitWaitsQuery, its cost does not grow with the
 // number of sessions. PostgreSQL releases a commit by the same positions.
 const confirmedQuery = `
@@ -41,15 +53,15 @@ const confirmationDelay = 10 * time.Millisecond
 const commitWaitsQuery = `
 SELECT json_build_object(
  'start', pg_postmaster_start_time(),
- 'ckpt_pid', (SELECT a.pid FROM pg_stat_activity a WHERE a.backend_type = 'checkpointer' LIMIT 1),
+ 'ckpt_pid', (SELECT a.pid FROM ` + busyProcesses + ` a WHERE a.backend_type = 'checkpointer' LIMIT 1),
  'sync', current_setting('synchronous_standby_names'),
  'waits', (SELECT json_agg(json_build_object('pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
-   FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '` + applicationName + `'),
+   FROM ` + busyProcesses + ` a
+   WHERE a.wait_event = 'SyncRep' AND a.application_name <> '` + applicationName + `'),
  'flush', pg_current_wal_flush_lsn() - '0/0',
- 'physical', (SELECT max(p.flush_lsn) - '0/0' FROM pg_stat_replication p JOIN pg_stat_activity a USING (pid)
-   WHERE a.datid IS NULL),
+ 'physical', (SELECT max(p.flush_lsn) - '0/0' FROM ` + walSenders + ` p WHERE p.datid IS NULL),
  'senders', (SELECT json_agg(json_build_object('app', p.application_name, 'flush', p.flush_lsn - '0/0'))
-   FROM pg_stat_replication p))::text
+   FROM ` + walSenders + ` p))::text
 WHERE NOT pg_is_in_recovery()`
 
 // CommitWaits samples the waiting commits. It is cheap enough to be called several times a second. It uses the

@@ -90,7 +90,7 @@ func (n *node) overridden(t *testing.T) {
 			"max_worker_processes", "postgresql.base.conf, line ", `"31"`, "edit-config -p max_worker_processes=31",
 		}},
 		{"max_worker_processes = 3", nil},
-		{"no_such_setting = 3", []string{"no_such_setting", "postgresql.base.conf, line ", "ignore all configuration changes"}},
+		{"no_such_setting = 3", []string{"no_such_setting", "postgresql.base.conf, line ", "ignores all configuration changes"}},
 	} {
 		if _, err := original.WriteString("\n" + step.line + "\n"); err != nil {
 			t.Fatal(err)
@@ -195,7 +195,7 @@ func (n *node) loginsFail(t *testing.T) {
 		for _, step := range []struct {
 			password string
 			words    []string
-		}{{"another", []string{"password authentication failed for role " + role + " ", words, "ALTER ROLE"}}, {was, nil}} {
+		}{{"another", []string{"password authentication failed for role " + role + ":", words, "ALTER ROLE"}}, {was, nil}} {
 			if _, err := pgtest.Query(t.Context(), local, "ALTER ROLE "+role+" PASSWORD '"+step.password+"'"); err != nil {
 				t.Fatal(err)
 			}

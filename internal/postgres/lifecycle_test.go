@@ -317,6 +317,7 @@ func (n *node) rewinds(b *node) {
 	if err := os.WriteFile(b.Data.Path("postmaster.pid"), []byte(number+"\n"+b.opt.DataDir+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	n.sql("SELECT pg_switch_wal()") // as archive_timeout does on an idle server
 	done, err := b.Rewinder.Rewind(t.Context(), n.source(), RewindOptions{}, nil)
 	if err != nil || !done {
 		t.Fatalf("%t, %v", done, err)

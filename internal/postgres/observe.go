@@ -431,7 +431,7 @@ SELECT json_build_object(
  'rec', r.rec,
  'sysid', (SELECT system_identifier::text FROM pg_control_system()),
  'start', pg_postmaster_start_time(),
- 'ckpt_pid', (SELECT a.pid FROM pg_stat_get_activity(NULL) a WHERE a.backend_type = 'checkpointer' LIMIT 1),
+ 'ckpt_pid', (SELECT a.pid FROM ` + busyProcesses + ` a WHERE a.backend_type = 'checkpointer' LIMIT 1),
  'walfile', CASE WHEN NOT r.rec THEN pg_walfile_name(pg_current_wal_lsn()) END,
  'write', CASE WHEN NOT r.rec THEN pg_current_wal_lsn() - '0/0' END,
  'flush', CASE WHEN NOT r.rec THEN pg_current_wal_flush_lsn() - '0/0' END,
@@ -440,7 +440,7 @@ SELECT json_build_object(
  'replay_time', pg_last_xact_replay_timestamp(),
  'paused', CASE WHEN r.rec THEN pg_get_wal_replay_pause_state() END,
  'startup', CASE WHEN r.rec THEN
-   (SELECT a.wait_event FROM pg_stat_activity a WHERE a.backend_type = 'startup' LIMIT 1) END,
+   (SELECT a.wait_event FROM ` + busyProcesses + ` a WHERE a.backend_type = 'startup' LIMIT 1) END,
  'ckpt_tli', k.timeline_id,
  'redo', k.redo_lsn - '0/0',
  'min_tli', CASE WHEN r.rec THEN (SELECT min_recovery_end_timeline FROM pg_control_recovery()) END,
@@ -449,7 +449,7 @@ SELECT json_build_object(
  'sync', current_setting('synchronous_standby_names'),
  'waits', CASE WHEN r.waits THEN (SELECT json_agg(json_build_object(
    'pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
-   FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '@self') END,
+   FROM ` + busyProcesses + ` a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '@self') END,
  'commits', CASE WHEN NOT r.rec THEN ` + commitPathText + ` END,
  'lowered', (r.waits AND current_setting('synchronous_commit') NOT IN ('on', 'remote_apply'))::int,
  'loaded', pg_conf_load_time(),
@@ -484,7 +484,7 @@ FROM pg_control_checkpoint() k, (SELECT pg_is_in_recovery() AS rec,
    'applied', CASE WHEN current_setting('synchronous_commit') = 'remote_apply' THEN p.replay_lsn - '0/0' END)
    ORDER BY p.application_name, p.pid) AS senders,
   json_agg(p.reply_time ORDER BY p.application_name, p.pid) AS replies
-  FROM pg_stat_replication p) s`
+  FROM ` + walSenders + ` p) s`
 
 // withConn runs fn on the persistent connection that Observe also uses. An error closes the connection.
 func (s *Status) withConn(ctx context.Context, fn func(*pgx.Conn) error) error {

@@ -137,7 +137,20 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 	if err := fsutil.Sequence(restore, rw.finishRewind); err != nil {
 		return done, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
+	rw.writeRecord(ctx, src)
 	return done, nil
+}
+
+// writeRecord makes an idle source write WAL. pg_rewind requires recovery to reach the source's insert position. After a
+// segment switch, that is behind the header of the next segment, where no record ends.
+func (rw *Rewinder) writeRecord(ctx context.Context, src Source) {
+	ctx, cancel := context.WithTimeout(ctx, remoteTimeout)
+	defer cancel()
+	if conn, err := rw.sources.Connect(ctx, src); err == nil {
+		defer closeConn(conn)
+		// Such a commit waits for no standby. If it fails, the next write has the same effect.
+		_, _ = conn.Exec(ctx, "SELECT pg_catalog.pg_current_xact_id()")
+	}
 }
 
 // primaryAmong narrows a list of hosts to the primary, if there is one. pg_rewind would use the first host that

@@ -32,7 +32,7 @@ const commitPathText = `(SELECT json_build_object(
      FROM pg_stat_get_wal_senders() w WHERE w.sync_priority > 0 AND w.state = 'streaming') END,
    'io', bool_or(a.wait_event_type = 'IO'),
    'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ~* '^wal.*(write|sync)'))
-   FROM pg_stat_get_activity(NULL) a
+   FROM ` + busyProcesses + ` a
    WHERE (a.wait_event_type IN ('IO', 'LWLock', 'Buffer') OR a.wait_event = 'SyncRep')
      AND a.wait_event NOT LIKE 'Copy%' AND a.wait_event <> 'BufferCleanup' AND a.pid <> pg_backend_pid())`
 

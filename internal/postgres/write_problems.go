@@ -114,7 +114,8 @@ const writeProblemsQuery = `SELECT
    WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
  current_setting('synchronous_standby_names'), w.pids, w.begun
  FROM (SELECT coalesce(array_agg(a.pid), '{}') AS pids, coalesce(array_agg(a.query_start), '{}') AS begun
-   FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> $1 AND a.query_start IS NOT NULL) w`
+   FROM ` + busyProcesses + ` a
+   WHERE a.wait_event = 'SyncRep' AND a.application_name <> $1 AND a.query_start IS NOT NULL) w`
 
 // FullDisks returns a problem for each file system of the server that is full or read-only.
 func (c *Checks) FullDisks() (out []problem.Problem) {

@@ -124,7 +124,9 @@ func TestBackup_AsynchronousArchiverLeavesNoGap(t *testing.T) {
 	s := newBackupScenario(t, cluster.Options{}, nil)
 	old := s.waitStable()
 	s.waitBackups(1)
+	s.must(s.CreateAppUser(s.ctx))
 	s.sql(old, "CREATE TABLE acknowledged (filler text)")
+	s.sql(old, "GRANT SELECT ON acknowledged TO "+cluster.AppUser)
 	rows := 0
 	write := func() {
 		s.sql(old, "INSERT INTO acknowledged SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 100000)")
@@ -155,7 +157,7 @@ func TestBackup_AsynchronousArchiverLeavesNoGap(t *testing.T) {
 		return len(o.Repos[0].Window.Intervals) == 1 && len(o.Repos[0].Window.Gaps) == 0
 	})
 	probe := fmt.Sprintf("SELECT count(*) = %d FROM public.acknowledged", rows)
-	s.patchBackup(map[string]any{"verify": map[string]any{"probe": probe, "schedule": "1 2 29 2 *"}})
+	s.patchBackup(map[string]any{"verify": map[string]any{"probe": probe, "user": cluster.AppUser, "schedule": "1 2 29 2 *"}})
 	s.waitOutput("1 2 29 2 *", "backup", "list")
 	s.mustPghactl("backup", "verify")
 }

@@ -5,6 +5,7 @@ package integration
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -36,6 +37,7 @@ type loadBench struct {
 // TestBench_Load compares pgha with the plain programs, in one run on the same data. $PGHA_SCALE is pgbench's scale
 // factor, of 15 MB each.
 func TestBench_Load(t *testing.T) {
+	t.Setenv("PGHA_TEST_DIR", os.TempDir()) // keeps the repository and the copies on the disk
 	b := &loadBench{scale: cmp.Or(os.Getenv("PGHA_SCALE"), "280")}
 	b.backupScenario = newBackupScenario(t, cluster.Options{
 		Network: cluster.Namespaces, MemberPoolers: true,
@@ -45,8 +47,11 @@ func TestBench_Load(t *testing.T) {
 	}, nil)
 	primary := b.waitStable()
 	b.must(b.CreateAppUser(b.ctx))
+	for _, m := range b.Members {
+		b.must(m.StartPooler())
+	}
 	b.waitBackups(1)
-	b.Logf("load: %s", b.timed(func() { b.tool("pgbench", "-iq", "-I", "dtGvp", "-s", b.scale, primary.DSN()) }))
+	b.Logf("load: %s", b.timed(func() { b.tool("pgbench", "-iq", "-s", b.scale, primary.DSN()) }))
 	b.Logf("database: %s; unarchived segments: %s", b.sql(primary, "SELECT pg_size_pretty(pg_database_size('postgres'))"),
 		b.sql(primary, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"))
 	b.Logf("full backup right after it: %s", b.timed(func() { b.ctl("backup", "now") }))
@@ -59,7 +64,8 @@ func TestBench_Load(t *testing.T) {
 		{"clone", b.measureClone}, {"rewind", b.measureRewind},
 	} {
 		if strings.Contains(cmp.Or(os.Getenv("PGHA_PARTS"), part.name), part.name) {
-			part.run(b.settle())
+			done := len(b.rows)
+			t.Logf("%s, in %s: %s", part.name, b.timed(func() { part.run(b.settle()) }), b.rows[done:])
 		}
 	}
 }
@@ -79,7 +85,7 @@ func (b *loadBench) settle() *cluster.Member {
 
 func (b *loadBench) awaitReplay(primary, m *cluster.Member) {
 	query := "SELECT 1 WHERE pg_last_wal_replay_lsn() >= '" + b.sql(primary, "SELECT pg_current_wal_flush_lsn()") + "'"
-	b.must(b.WaitFor(b.ctx, 10*time.Minute, "the replay on "+m.Name, func(ctx context.Context) (bool, string) {
+	b.must(b.WaitFor(b.ctx, 3*time.Minute, "the replay on "+m.Name, func(ctx context.Context) (bool, string) {
 		done, err := m.SQLOnce(ctx, query)
 		return done == "1", fmt.Sprint(err)
 	}))
@@ -171,6 +177,7 @@ func (b *loadBench) measureArchiver(primary *cluster.Member) {
 		for f in $2; do cp $1/pg_wal/$f pg_wal; touch pg_wal/archive_status/$f.ready; done`,
 		data, primary.DataDir(), strings.Join(names, " "))...)
 	b.settle()
+	b.Setenv("PGBACKREST_SPOOL_PATH", data+"/spool")
 	var times []time.Duration
 	for i, settings := range []string{"--config-path=" + config.BackupDir(primary.StateDir()), "--no-config"} {
 		own := fmt.Sprint(data, "/run", i)
@@ -180,7 +187,7 @@ func (b *loadBench) measureArchiver(primary *cluster.Member) {
 		pgtest.Run(b.T, "pgbackrest", append(common, "stanza-create", "--no-online")...)
 		times = append(times, b.timed(func() {
 			for _, name := range names {
-				pgtest.Run(b.T, "pgbackrest", append(common, "--spool-path="+own, "archive-push", data+"/pg_wal/"+name)...)
+				pgtest.Run(b.T, "pgbackrest", append(common, "archive-push", data+"/pg_wal/"+name)...)
 			}
 		}))
 	}
@@ -220,7 +227,7 @@ func (b *loadBench) measureSessions(primary *cluster.Member) {
 	}
 }
 
-// measureClone compares pghactl reinit, until the member has caught up, with the copy alone from either source.
+// measureClone compares pghactl reinit, until the member has caught up, with the plain copy from either source.
 func (b *loadBench) measureClone(primary *cluster.Member) {
 	m, other, dir := b.Others(primary)[0], b.Others(primary)[1], pgtest.Dir(b.T)
 	plain := func(args ...string) time.Duration {
@@ -228,25 +235,27 @@ func (b *loadBench) measureClone(primary *cluster.Member) {
 		defer os.RemoveAll(dir + "/data")
 		return b.timed(func() { b.run("setpriv", b.asPostgres(args...)...) })
 	}
-	for _, source := range []string{"with much WAL since the backup", "from a new backup"} {
-		if source == "from a new backup" {
-			b.ctl("backup", "now", "--type", "incremental")
-			b.settle()
-		}
+	copied := plain(filepath.Join(b.Options.PostgresBin, "pg_basebackup"), "-c", "fast", "-D", dir+"/data",
+		"-d", other.ReplicationDSN("plain"))
+	reinit := func(when string) {
 		b.MarkLogs()
+		syscall.Sync()
 		ours := b.timed(func() {
 			b.ctl("reinit", b.Options.Scope, m.Name, "--force", "--wait")
 			b.awaitReplay(primary, m)
 		})
 		b.must(os.RemoveAll(filepath.Join(m.StateDir(), "preserved")))
 		if m.Logged("base backup started") {
-			b.compare("`reinit` "+source+"; `pg_basebackup`", ours, plain(filepath.Join(b.Options.PostgresBin, "pg_basebackup"),
-				"-c", "fast", "-D", dir+"/data", "-d", other.ReplicationDSN("plain")))
-			continue
+			b.compare("`reinit` "+when+"; `pg_basebackup`", ours, copied)
+			return
 		}
-		b.compare("`reinit` "+source+"; `pgbackrest restore`", ours, plain("pgbackrest", "--stanza="+b.Options.Scope,
+		b.compare("`reinit` "+when+"; `pgbackrest restore`", ours, plain("pgbackrest", "--stanza="+b.Options.Scope,
 			"--config-path="+config.BackupDir(other.StateDir()), "--pg1-path="+dir+"/data", "restore"))
 	}
+	reinit("with much WAL since the backup")
+	b.ctl("backup", "now", "--type", "incremental")
+	b.settle()
+	reinit("after a backup")
 }
 
 // measureRewind crashes a primary that has a gigabyte of WAL after its checkpoint. pg_rewind alone repairs a copy.
@@ -257,12 +266,11 @@ func (b *loadBench) measureRewind(old *cluster.Member) {
 	for _, m := range b.Others(old) {
 		b.awaitReplay(old, m)
 	}
-	b.must(old.CutReplication())
+	b.must(old.Partition(b.ctx, cluster.FromMembers))
 	b.execute(old, "SET synchronous_commit = local; CREATE TABLE unsent ()")
 	b.must(old.Crash(b.ctx))
-	b.must(old.Heal(b.ctx))
 	primary, err := b.WaitPrimary(b.ctx, recoveryTimeout, old)
-	b.must(err)
+	b.must(errors.Join(err, old.Heal(b.ctx))) // before the promotion, the kernel would still deliver the WAL
 	b.execute(primary, "CHECKPOINT")
 	data := filepath.Join(pgtest.Dir(b.T), "data")
 	b.run("cp", "-a", old.DataDir(), data)
@@ -271,7 +279,7 @@ func (b *loadBench) measureRewind(old *cluster.Member) {
 	b.MarkLogs()
 	ours := b.timed(func() {
 		b.must(old.PowerOn(b.ctx))
-		b.must(b.WaitLog(b.ctx, old, 10*time.Minute, "job completed", "rewind"))
+		b.must(b.WaitLog(b.ctx, old, 3*time.Minute, "job completed", "rewind"))
 	})
 	b.Logf("replay after the rewind: %s", b.timed(func() { b.awaitReplay(primary, old) }))
 	syscall.Sync()

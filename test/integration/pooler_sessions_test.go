@@ -102,7 +102,7 @@ func TestPooler_TenantsLeaveConnectionsFree(t *testing.T) {
 	const tenants, limit = 20, 8
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, MemberPoolers: true, PoolerConnections: limit})
 	primary := s.waitStable()
-	s.must(s.CreateAppUser(s.ctx))
+	s.must(errors.Join(s.Members[0].StartPooler(), s.Members[1].StartPooler(), s.CreateAppUser(s.ctx)))
 	for i := range tenants {
 		s.sql(primary, fmt.Sprintf("CREATE ROLE t%d LOGIN PASSWORD 'tenant'", i))
 		s.sql(primary, fmt.Sprintf("CREATE DATABASE t%d OWNER t%[1]d", i))
@@ -114,7 +114,9 @@ func TestPooler_TenantsLeaveConnectionsFree(t *testing.T) {
 	for _, p := range poolers {
 		s.must(p.WaitReady(s.ctx))
 	}
-	s.waitLogin(poolers[0], tenant(poolers[0], tenants-1))
+	for i := range tenants {
+		s.waitLogin(poolers[0], tenant(poolers[0], i))
+	}
 
 	// Each client works until all have been served, so pools that keep their connections would starve the others.
 	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)

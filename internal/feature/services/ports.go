@@ -83,7 +83,7 @@ func Unavailable(code problem.Code, service problem.Service, member, port string
 	var p problem.Problem
 	switch code {
 	case problem.PortClosed:
-		p = problem.New(problem.PortClosed, "port %s (%s) of %s is unreachable", port, service, member).
+		p = problem.New(problem.PortClosed, "could not reach port %s (%s) of %s", port, service, member).
 			WithRemedy("if the host is up, open port %s of %s in the firewalls at both ends", port, member)
 	case problem.SlowResponse:
 		p = problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time", service, member).

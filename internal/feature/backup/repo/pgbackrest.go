@@ -349,8 +349,6 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	// With the type preserve, pgBackRest writes no recovery settings and keeps existing ones.
 	args := []string{
 		"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir, "--type=preserve",
-		// It empties this directory, which must not be that of the member's archiver.
-		"--spool-path=" + prefetchDir(o.Dir),
 	}
 	if o.Delta {
 		args = append(args, "--delta")
@@ -366,8 +364,11 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return fmt.Errorf("could not create the directory for the restore: %w", err)
 	}
-	if err := p.run(ctx, proc.Cmd{Args: args, Limited: o.Limited, OnLine: progressParser(o.Backup.Size,
-		o.Progress)}); err != nil {
+	if err := p.run(ctx, proc.Cmd{
+		Args: args, Limited: o.Limited, OnLine: progressParser(o.Backup.Size, o.Progress),
+		// The restore empties this directory, which must not be that of the member's archiver.
+		Env: []string{"PGBACKREST_SPOOL_PATH=" + prefetchDir(o.Dir)},
+	}); err != nil {
 		return err
 	}
 	return removeSignalFiles(o.Dir)

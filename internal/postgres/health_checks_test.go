@@ -214,7 +214,7 @@ func (n *node) loginsFail(t *testing.T) {
 	n.sql("ALTER ROLE repl VALID UNTIL '2001-02-03'")
 	wantFinding(t, func() ([]problem.Problem, error) { return n.Checks.ExpiringPasswords(t.Context()) },
 		"role repl,", "expires at 2001-02-03", `ALTER ROLE "repl" VALID UNTIL 'infinity'`)
-	wantFinding(t, access, "password authentication failed for role repl:", "wrong or expired", "VALID UNTIL 'infinity'")
+	wantFinding(t, access, "password authentication failed for role repl:", "wrong or has expired", "VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl NOREPLICATION")
 	wantFinding(t, access, "role repl", "is not allowed to connect")

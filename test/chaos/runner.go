@@ -74,7 +74,7 @@ func clusterOptions(o options) cluster.Options {
 	co := cluster.Options{
 		Scope: "chaos", Names: names, Network: cluster.Namespaces, HAProxy: true, Etcd: o.etcdKind, EtcdMembers: o.etcd,
 		Mode: o.mode, TTL: o.ttl, Dir: o.dir, KeepDir: o.keep, Idle: true,
-		Volumes: map[string]int64{},
+		Volumes: map[string]int64{}, DCS: map[string]any{},
 		// The WAL must fit on the small volumes.
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 		Config: func(_ string, config map[string]any) {

@@ -149,7 +149,9 @@ func TestBackup_FromStandbyInterrupted(t *testing.T) {
 
 func TestBackup_DumpFromStandby(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{Names: oneStandby(), Parameters: map[string]any{"max_standby_streaming_delay": 0}}
+	o := cluster.Options{Names: oneStandby(), Parameters: map[string]any{
+		"max_standby_streaming_delay": 0, "hot_standby_feedback": "off", // the dump must protect its rows itself
+	}}
 	s := newScenario(t, withBackup(o, map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}}))
 	primary, standby := s.waitStable(), s.standby()
 	s.waitDumps(dump.Complete)

@@ -14,7 +14,9 @@ import (
 // TestReplica_DisruptiveAdministration performs routine database operations that can disrupt replicas.
 func TestReplica_DisruptiveAdministration(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Parameters: map[string]any{"max_standby_streaming_delay": -1, "autovacuum": "off"}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{
+		"max_standby_streaming_delay": -1, "autovacuum": "off", "hot_standby_feedback": "off", // so that VACUUM conflicts
+	}})
 	s.step("failover while a long query blocks replay on every standby", func(s *scenario) {
 		old := s.waitStable()
 		s.sql(old, "CREATE TABLE stock AS SELECT generate_series(1, 10000) AS item")

@@ -106,3 +106,29 @@ func (s *scenario) waitRow(m *cluster.Member, clauses string) {
 		return n == "1", fmt.Sprint(n, err)
 	}))
 }
+
+func TestStandby_ReportSurvivesVacuum(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"max_standby_streaming_delay": 0}})
+	old, standby := s.waitStable(), s.standby()
+	s.sql(old, "CREATE TABLE stock AS SELECT generate_series(1, 1000) AS item")
+	s.waitRow(standby, "FROM pg_class WHERE relname = 'stock'")
+	report, err := s.Connect(s.ctx, standby.DSN(), nil)
+	s.must(err)
+	defer report.Close(s.ctx)
+	s.pooledExec(report, "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE stock")
+	s.waitRow(old, "FROM pg_replication_slots WHERE xmin IS NOT NULL AND slot_name = '"+standby.Name+"'")
+	s.sql(old, "DELETE FROM stock")
+	s.sql(old, "VACUUM stock")
+	s.sql(old, "CREATE TABLE vacuumed ()")
+	s.waitRow(standby, "FROM pg_class WHERE relname = 'vacuumed'")
+	if rows := s.pooledValue(report, "SELECT count(*)::text FROM stock"); rows != "1000" {
+		s.Errorf("the report sees %s rows", rows)
+	}
+	s.pooledExec(report, "COMMIT")
+
+	// The slots of the former primary must not hold back the new primary's vacuum.
+	s.mustPghactl("switchover", "--force")
+	s.waitStable()
+	s.waitRow(old, "WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE xmin IS NOT NULL)")
+}

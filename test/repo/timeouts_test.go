@@ -79,7 +79,7 @@ func waits() []wait {
 		{row: "Unresponsive replication"},
 		{row: "Synchronous standby", test: "TestWriteProblems_ConsistentUnderConcurrentCommits"},
 		{row: "Verifying a change", test: "TestSetSync_SlowLogins"},
-		{row: "Copying a logical slot", limits: "postgres.copySlotsTimeout"},
+		{row: "Copying a logical slot"},
 		{row: "Creating a logical slot", limits: "member.logicalSlotTimeout"},
 		{row: "Releasing retained WAL", limits: "member.releaseSlotsTimeout", test: "TestRetention_WALOfFailedMemberIsReleased"},
 		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},

@@ -283,7 +283,8 @@ func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
 	for _, candidate := range d.State.Candidates() {
 		if candidate.State == election.StateRunning && !d.stopped(candidate.Name) {
 			available = true
-			unreplayed = max(unreplayed, uint64(election.Behind(candidate.ReceiveLSN, cmp.Or(candidate.ReplayLSN, candidate.ReceiveLSN))))
+			replayed := cmp.Or(candidate.ReplayLSN, candidate.ReceiveLSN) // zero is unknown
+			unreplayed = max(unreplayed, election.Behind(candidate.ReceiveLSN, replayed))
 		}
 	}
 	switch {

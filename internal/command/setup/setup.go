@@ -116,7 +116,7 @@ func ProcessConsole(out, errOut io.Writer) Console {
 	go func() {
 		number, _ := (<-c.interrupts).(syscall.Signal)
 		fmt.Fprintln(os.Stderr, "\npgha-agent: interrupted; to continue, repeat the same command")
-		os.Exit(128 + int(number)) //nolint:revive // replaces the default action of the signal
+		os.Exit(128 + int(number)) //nolint:forbidigo // replaces the default action of the signal
 	}()
 	return c
 }

@@ -240,9 +240,9 @@ func (p *plan) witnessConfiguration() string {
 // witnessChanges is like changes for a witness.
 func (p *plan) witnessChanges(ctx context.Context) (changes []change, _ error) {
 	if p.existing == nil {
-		released := map[int]bool{p.Port: true, restPort: true}
-		for _, port := range proxyPorts() {
-			released[port] = true
+		released := map[int]bool{
+			p.Port: true, restPort: true, primaryPort: true, replicaPort: true, healthPort: true,
+			pooledPrimaryPort: true, pooledReplicaPort: true, proxyMetricsPort: true,
 		}
 		if err := cmp.Or(p.checkLeftovers(), p.checkPorts(ctx, released)); err != nil {
 			return nil, err

@@ -313,7 +313,7 @@ func (d *diagnosis) incidents() []Problem {
 func byUrgency(a, b Problem) int {
 	rank := func(p Problem) int {
 		switch p.Code {
-		case problem.ElectionWaiting:
+		case problem.ElectionWaiting, problem.PrimaryWithoutLeaderKey: // other remedies could discard its writes
 			return -1
 		case problem.UnsupportedVersion:
 			return 1

@@ -328,6 +328,16 @@ func TestDiagnose_Incidents(t *testing.T) {
 	}
 }
 
+func TestDiagnose_ManualPromotionComesBeforeResume(t *testing.T) {
+	s := newScene()
+	s.State.Config.Pause, s.State.Leader = true, election.Leader{}
+	s.State.Members[0].State, s.State.Members[1].Role = election.StateStopped, "primary"
+	s.Reports[1].Now.Rule = "pause.primary_without_key"
+	if first := Diagnose(s.Observation).Incidents[0]; first.Code != problem.PrimaryWithoutLeaderKey || first.Decision == nil {
+		t.Errorf("the first incident is %+v", first)
+	}
+}
+
 func TestDiagnose_Headline(t *testing.T) {
 	for _, c := range []struct {
 		fault       func(*scene)

@@ -96,6 +96,10 @@ func (d *diagnosis) inReports() {
 			p.Summary += describeProgress(d.report(d.State.Initialize.Runner).Status.Pgha.Job)
 		case problem.PostgresStartFailed:
 			p.Decision = r.decision()
+		case problem.PrimaryWithoutLeaderKey:
+			if v.Pause {
+				p.Decision = r.decision()
+			}
 		case problem.DecisionBlocked:
 			if now := r.decision(); now != nil && now.Change != "" {
 				p.Effect = "the agent waits for: " + now.Change
@@ -174,6 +178,10 @@ func describeProgress(job restapi.Job) (text string) {
 // hasProblem reports whether the store already shows p, for member or for the cluster as a whole.
 func hasProblem(stored []Problem, member string, p problem.Problem) bool {
 	return slices.ContainsFunc(stored, func(s Problem) bool {
+		// Each invalid key is a problem of its own, and the key that an agent reports may be gone from the store.
+		if p.Code == problem.EtcdKeyInvalid && s.Summary != p.Summary {
+			return false
+		}
 		return s.Code == p.Code && s.Service == p.Service && !s.probed && (s.Member == "" || s.Member == member)
 	})
 }

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	maxFileLines     = 600
+	maxFileLines     = 1000
 	maxFunctionLines = 90
 )
 

@@ -178,6 +178,7 @@ tidy: ## Update go.mod and go.sum
 	@go -C cmd/pgha-operator mod tidy
 	@go -C deploy/grafana mod tidy
 	@go -C test/browser mod tidy
+	@go -C test/kube mod tidy
 
 .PHONY: tidy-check
 tidy-check: ## Fail if go.mod or go.sum is not tidy
@@ -196,7 +197,7 @@ lint: ## Run golangci-lint, including the format check
 .PHONY: vet-modules
 vet-modules: ## Run go vet on the modules that the linter does not cover
 	@$(STAGE) vet-dump go vet $(DUMP_MODULE) .
-	@$(STAGE) vet-chart go vet -C deploy/helm -tags kube .
+	@$(STAGE) vet-chart go vet -C test/kube -tags kube .
 	@$(STAGE) vet-dashboards go vet -C deploy/grafana .
 	@$(STAGE) vet-browser go vet -C test/browser .
 
@@ -214,11 +215,11 @@ unit-fast:
 unit-slow:
 	@$(UNIT) $(SLOW_PKGS)
 
-# deploy/helm is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
+# test/kube is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
 .PHONY: chart
 chart: ## Lint and render the Helm chart with helm, and validate the manifests and configuration files
 	@tools/deps.sh >/dev/null
-	@helm=$$(tools/kube-tools.sh helm); PATH=$${helm%/*}:$$PATH $(STAGE) chart go test -C deploy/helm $(TEST_ARGS) .
+	@helm=$$(tools/kube-tools.sh helm); PATH=$${helm%/*}:$$PATH $(STAGE) chart go test -C test/kube $(TEST_ARGS) .
 
 # The operator is a separate module too. Its tests need an API server, but no nodes.
 .PHONY: operator-test
@@ -367,7 +368,7 @@ image-test: image ## Build the container image with podman, and test it alone an
 	@$(CONTAINER_TEST) -parallel 4 $(TEST_ARGS) ./test/image
 
 # These targets start a Kubernetes cluster on this machine (tools/kube.sh), run tests on it and remove it.
-KUBE_TEST = go test -C deploy/helm -tags kube -exec '$(CURDIR)/tools/kube.sh run' -count=1 -v
+KUBE_TEST = go test -C test/kube -tags kube -exec '$(CURDIR)/tools/kube.sh run' -count=1 -v
 
 .PHONY: kube-image
 kube-image:
@@ -384,7 +385,7 @@ kube-setup: kube-image
 .PHONY: kube-main
 kube-main: kube-setup
 	@$(STAGE) kube-main $(KUBE_TEST) -parallel 2 -timeout 45m \
-		-run '^(TestSmoke|$(call test-list,deploy/helm/release.txt))$$' $(TEST_ARGS) .
+		-run '^(TestSmoke|$(call test-list,test/kube/release.txt))$$' $(TEST_ARGS) .
 
 .PHONY: kube
 kube: kube-setup build ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
@@ -461,7 +462,7 @@ gen: ## Regenerate the generated references and man pages
 	@$(STAGE) gen go generate ./...
 	@$(STAGE) gen-dashboards go run -C deploy/grafana .
 	@cp deploy/prometheus/alerts.yml deploy/grafana/dashboards/*.json deploy/helm/pgha/monitoring
-	@$(STAGE) gen-crd go test -C deploy/helm -run TestOperatorCRD . -update
+	@$(STAGE) gen-crd go test -C test/kube -run TestOperatorCRD . -update
 
 .PHONY: check-gen
 check-gen: ## Fail if a generated file differs from what the code generates

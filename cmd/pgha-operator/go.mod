@@ -5,7 +5,6 @@ go 1.26.0
 require (
 	github.com/go-logr/zapr v1.3.0
 	github.com/pgha/pgha v0.0.0
-	github.com/pgha/pgha/deploy/helm v0.0.0
 	github.com/spf13/cobra v1.10.2
 	go.uber.org/zap v1.28.0
 	go.yaml.in/yaml/v3 v3.0.6
@@ -91,7 +90,4 @@ require (
 	sigs.k8s.io/structured-merge-diff/v6 v6.4.2 // indirect
 )
 
-replace (
-	github.com/pgha/pgha => ../..
-	github.com/pgha/pgha/deploy/helm => ../../deploy/helm
-)
+replace github.com/pgha/pgha => ../..

@@ -1,3 +1,4 @@
+// Package helm embeds the Helm charts. Their tests are in test/kube.
 package helm
 
 import "embed"

@@ -33,7 +33,7 @@ func inputs(t testing.TB) map[string][]byte {
 	return all
 }
 
-// The tests in deploy/helm render the chart with the same results.
+// The tests in test/kube render the chart with the same results.
 func TestConvert_MatchesGoldenFiles(t *testing.T) {
 	for name, text := range inputs(t) {
 		t.Run(filepath.Base(name), func(t *testing.T) {

@@ -49,7 +49,7 @@ func TestApply_AcceptsTheExamples(t *testing.T) {
 	if len(documents) == 0 {
 		t.Fatal("no documents")
 	}
-	valuesFiles := []string{root + "deploy/helm/pgha/values.yaml", root + "deploy/helm/testdata/everything.yaml"}
+	valuesFiles := []string{root + "deploy/helm/pgha/values.yaml", root + "test/kube/testdata/everything.yaml"}
 	for _, file := range slices.Concat(documents, valuesFiles) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			f := newFixture(t)

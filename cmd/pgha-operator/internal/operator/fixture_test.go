@@ -30,7 +30,7 @@ import (
 )
 
 // These tests use a real API server with the operator's manifest, and reconcile with the operator's ServiceAccount.
-// There are no nodes; the tests in deploy/helm cover running clusters.
+// There are no nodes; the tests in test/kube cover running clusters.
 
 var adminConfig *rest.Config
 

@@ -63,7 +63,7 @@ type image struct {
 	Tag        string `json:"tag"`
 }
 
-// status is the status of a resource. deploy/helm/testdata/operator/crd.yaml has its schema.
+// status is the status of a resource. test/kube/testdata/operator/crd.yaml has its schema.
 type status struct {
 	ObservedGeneration int64              `json:"observedGeneration,omitempty"`
 	Conditions         []metav1.Condition `json:"conditions,omitempty"`

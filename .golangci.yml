@@ -47,12 +47,14 @@ linters:
         # The decision core is pure, so it must not import context, sync, os, net or log.
         election-pure:
           list-mode: strict
-          files: ["**/internal/election/*.go", "!$test"]
-          allow: [cmp, errors, fmt, maps, math, math/bits, slices, sort, strconv, strings, time]
+          files: ["**/internal/election/*.go", "**/internal/base/pgstate/*.go", "**/internal/base/scaled/*.go", "!$test"]
+          allow: [cmp, errors, fmt, maps, math, math/bits, slices, sort, strconv, strings, time,
+            github.com/pgha/pgha/internal/base/pgstate, github.com/pgha/pgha/internal/base/scaled]
         lease-pure:
           list-mode: strict
           files: ["**/internal/election/lease/*.go", "!$test"]
-          allow: [cmp, errors, slices, strings, time, github.com/pgha/pgha/internal/election$]
+          allow: [cmp, errors, slices, strings, time, github.com/pgha/pgha/internal/election$,
+            github.com/pgha/pgha/internal/base/pgstate]
         # A member performs all I/O through interfaces, so that the simulator can run it.
         member-steps:
           list-mode: strict
@@ -71,6 +73,8 @@ linters:
             - time
             - go.uber.org/zap
             - github.com/pgha/pgha/internal/base/errhint
+            - github.com/pgha/pgha/internal/base/pgstate
+            - github.com/pgha/pgha/internal/base/scaled
             - github.com/pgha/pgha/internal/election
             - github.com/pgha/pgha/internal/dcs$
             - github.com/pgha/pgha/internal/fencer$
@@ -109,7 +113,6 @@ linters:
           deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
           allow:
             - github.com/pgha/pgha/internal/base
-            - github.com/pgha/pgha/internal/election
             - github.com/pgha/pgha/internal/postgres
         restapi:
           list-mode: lax
@@ -206,7 +209,7 @@ linters:
       - {linters: [gosec], text: G705, path-except: '^internal/feature/ui/'}
       # A configuration problem is primarily a value, although it implements error.
       - {linters: [errname], path: '^internal/config/problem\.go$'}
-      - {linters: [forbidigo], text: wall clock, path-except: '^(internal/(election|member)|test/(sim|model))/'}
+      - {linters: [forbidigo], text: wall clock, path-except: '^(internal/(election|member|base/pgstate)|test/(sim|model))/'}
       - {linters: [forbidigo], text: wall clock, path: '^internal/member/.*_test\.go$'} # synctest's fake clock
       - {linters: [forbidigo], text: exit only, path: '^(cmd|test)/([^/]+/)?main\.go$'}
       # These packages manage child processes directly, where noctx would require CommandContext.

@@ -9,20 +9,20 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // StoppedSource describes the primary that a standby cluster follows, after its clean shutdown.
 type StoppedSource struct {
 	SystemID uint64
-	Timeline election.Timeline
+	Timeline pgstate.Timeline
 	// Checkpoint is the start of the shutdown checkpoint, which follows all commits.
-	Checkpoint election.LSN
+	Checkpoint pgstate.LSN
 }
 
 // endOfCommits returns the position that a standby must reach. A primary that archives WAL writes its shutdown
 // checkpoint to a new segment, which is never archived, so a standby may stop before that segment's header.
-func (s StoppedSource) endOfCommits() election.LSN {
+func (s StoppedSource) endOfCommits() pgstate.LSN {
 	const segmentHeader, smallestSegment = 40, 1 << 20
 	if s.Checkpoint%smallestSegment == segmentHeader {
 		return s.Checkpoint - segmentHeader
@@ -60,9 +60,9 @@ func (c *Client) CutOver(
 
 // waitReceived waits until the leader has received the WAL of a timeline up to end, and returns the state at that time.
 func (c *Client) waitReceived(
-	ctx context.Context, timeline election.Timeline, end election.LSN, timeout time.Duration,
+	ctx context.Context, timeline pgstate.Timeline, end pgstate.LSN, timeout time.Duration,
 ) (now *cluster.State, err error) {
-	var received election.LSN
+	var received pgstate.LSN
 	err = c.waitAdvancing(ctx, timeout, func() (string, bool, bool, error) {
 		var err error
 		if now, err = c.Load(ctx); err != nil {

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
@@ -122,7 +123,7 @@ func unreachable(a *testAgent) { a.key.APIURL = "http://127.0.0.1:1/patroni" }
 
 func replies(r restapi.Reply) func(*testAgent) { return func(a *testAgent) { a.reply = r } }
 
-func hasWAL(lsn election.LSN) func(*testAgent) {
+func hasWAL(lsn pgstate.LSN) func(*testAgent) {
 	return func(a *testAgent) { a.key.XlogLocation = lsn }
 }
 
@@ -180,7 +181,7 @@ func (a *testAgent) State() *restapi.State {
 
 func (a *testAgent) Fresh(context.Context) *restapi.State { return a.State() }
 
-func (a *testAgent) CaughtUp(_ context.Context, lsn election.LSN) (election.LSN, bool) {
+func (a *testAgent) CaughtUp(_ context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 	received := a.State().Server.Received
 	return received, received >= lsn
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -20,7 +21,7 @@ func (c *Client) StartOnAnyMember(
 	members := slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool {
 		return m.State != election.StateRunning
 	})
-	position := func(m cluster.Member) election.LSN {
+	position := func(m cluster.Member) pgstate.LSN {
 		if m.Name == state.Leader.Name {
 			return 0
 		}

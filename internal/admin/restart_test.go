@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -59,7 +59,7 @@ func TestWaitCaughtUp_TimesOutOnlyWithoutProgress(t *testing.T) {
 	c.update("b", hasWAL(1))
 	expectError(t, c.WaitCaughtUp(t.Context(), "b", true, waitLimit), "timed out")
 	c.later("a", hasWAL(5000)) // later commits are not awaited
-	for lsn := election.LSN(100); lsn <= 1000; lsn += 100 {
+	for lsn := pgstate.LSN(100); lsn <= 1000; lsn += 100 {
 		c.later("b", hasWAL(lsn))
 	}
 	must(t, c.WaitCaughtUp(t.Context(), "b", true, 4*pollInterval))

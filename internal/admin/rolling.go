@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -24,7 +25,7 @@ const quietWait = 5 * time.Second
 // replayed, it must also have replayed that WAL. The timeout applies only while the standby makes no progress. The
 // wait also ends if the standby becomes the leader.
 func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, timeout time.Duration) error {
-	var target, reached election.LSN
+	var target, reached pgstate.LSN
 	began := c.opts.Now()
 	defer c.opts.Progress(Event{Kind: EventStepFinished})
 	return c.waitAdvancing(ctx, timeout, func() (status string, advanced, done bool, err error) {

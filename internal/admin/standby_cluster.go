@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -147,7 +148,7 @@ func (c *Client) writeStandbySection(ctx context.Context, state *cluster.State, 
 		section["restore_command"] = req.RestoreCommand
 	}
 	if req.GiveUpCommits {
-		var newest election.Timeline
+		var newest pgstate.Timeline
 		for _, m := range state.Members {
 			newest = max(newest, m.Timeline, m.DownTimeline)
 		}

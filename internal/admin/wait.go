@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -61,8 +62,8 @@ func (c *Client) waitForLeader(
 // activity describes the running job of a member. It is zero if there is none.
 type activity struct {
 	text     string
-	done     int64        // bytes
-	replayed election.LSN // during a promotion
+	done     int64       // bytes
+	replayed pgstate.LSN // during a promotion
 }
 
 // showActivity queries the running job of m and reports it as progress.
@@ -127,7 +128,7 @@ const applyTimeout = 30 * time.Second
 // the member's configuration file, and has replayed the WAL up to replayed. It returns the member's status at that
 // time. It does not wait for a member that runs Patroni, has left the cluster, or whose server is not running.
 func (c *Client) waitApplied(
-	ctx context.Context, name string, revision int64, replayed election.LSN,
+	ctx context.Context, name string, revision int64, replayed pgstate.LSN,
 ) (status restapi.Status, err error) {
 	err = c.waitForState(ctx, applyTimeout, func(now *cluster.State) (string, bool, error) {
 		m, ok := now.Find(name)

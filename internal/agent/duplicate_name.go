@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -76,9 +77,9 @@ func (n *duplicateNames) checkAtStartup(ctx context.Context, s dcs.Snapshot) err
 func (n *duplicateNames) checkSlotName(ctx context.Context, members []election.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
 	defer cancel()
-	slot := election.SlotName(n.name)
+	slot := pgstate.SlotName(n.name)
 	for _, m := range members {
-		if election.SlotName(m.Name) != slot || m.APIURL == "" {
+		if pgstate.SlotName(m.Name) != slot || m.APIURL == "" {
 			continue
 		}
 		if st, err := n.client.Peer(ctx, m.APIURL); err == nil && st.Patroni.Name == m.Name {

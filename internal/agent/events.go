@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -17,7 +18,7 @@ var _ history.Server = (*Agent)(nil)
 func (a *Agent) RoleChanges() *history.Tracker { return a.roleChanges }
 
 // Promotion implements history.Server.
-func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, held bool) {
+func (a *Agent) Promotion() (timeline pgstate.Timeline, lastCommit time.Time, held bool) {
 	a.facts.With(func(f *server.Facts) {
 		timeline = f.Local.Timeline
 		lastCommit = f.Observation.ReplayTime
@@ -36,7 +37,7 @@ func (a *Agent) Sample() history.Sample {
 	a.facts.With(func(f *server.Facts) {
 		l, o := &f.Local, &f.Observation
 		s.ObservedAt, s.Interval = l.At, max(time.Second, f.ObservationInterval(s.Now))
-		s.Down = f.Doing != "" || l.Role == election.RoleStandby ||
+		s.Down = f.Doing != "" || l.Role == pgstate.RoleStandby ||
 			l.Server == election.ServerDown || l.Server == election.ServerDying || l.Server == election.ServerStarting
 		s.Up = !s.Down && f.Responding && (leads || f.Policy.Pause)
 		s.Started, s.Checkpointer = o.StartTime, o.CheckpointerPID

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -28,7 +29,7 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call restapi.Fails
 				Round:     round,
 				Scope:     f.Config.Scope, LeaderRevision: v.LeaderLease.Revision, Unarchived: f.Unarchived(),
 			},
-			Slots: map[string]election.LSN{},
+			Slots: map[string]pgstate.LSN{},
 		}
 		positions, _ := f.SlotPositions(f.Local.Slots, f.Local.LSN)
 		for _, s := range positions {
@@ -54,7 +55,7 @@ func recordMemberPositions(f *server.Facts, responses []client.FailsafeResult) {
 
 // Failsafe handles a request from a primary that cannot reach the store. The primary may keep running if this member
 // promises not to enter the leader race for as long as the primary relies on the promise.
-func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (reply restapi.Reply, lsn election.LSN) {
+func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (reply restapi.Reply, lsn pgstate.LSN) {
 	name, scope := a.name(), a.facts.CurrentSettings().Config.Scope
 	if req.Extra.To != "" && req.Extra.To != name || req.Extra.Scope != "" && req.Extra.Scope != scope {
 		// The caller used a stale address and would attribute the response to a different member.
@@ -63,7 +64,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 	}
 	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, time.Duration(req.Extra.TTLMillis)*time.Millisecond)
 	switch {
-	case v.LeaderLease.Held() && v.Local.Role == election.RolePrimary:
+	case v.LeaderLease.Held() && v.Local.Role == pgstate.RolePrimary:
 		return restapi.FailsafeIAmLeader(), 0
 	case !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0:
 		return restapi.FailsafeOff(), 0
@@ -71,7 +72,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 		a.Log.Warn("refused the primary's failsafe request", zap.String("to", req.Name), zap.String("why", reason))
 		return restapi.Refused(http.StatusServiceUnavailable, reason), 0
 	}
-	if v.Local.Role == election.RoleStandby {
+	if v.Local.Role == pgstate.RoleStandby {
 		lsn = v.Local.LSN
 		a.facts.With(func(f *server.Facts) {
 			recordSlotPositions(f, req.Slots)
@@ -85,7 +86,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 
 // recordSlotPositions records the leader's slot positions while the store is unreachable (row R-110). The next update
 // from the store replaces them. The caller must hold the lock of f.
-func recordSlotPositions(f *server.Facts, positions map[string]election.LSN) {
+func recordSlotPositions(f *server.Facts, positions map[string]pgstate.LSN) {
 	if len(positions) == 0 {
 		return
 	}

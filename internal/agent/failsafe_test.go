@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -43,7 +44,7 @@ func TestFailsafe_RequestUpdatesSlotPositions(t *testing.T) {
 	t.Parallel()
 	a := newIdleAgent(t, Options{})
 	a.facts.With(func(f *server.Facts) {
-		recordSlotPositions(f, map[string]election.LSN{"z": 3, "cdc": 7})
+		recordSlotPositions(f, map[string]pgstate.LSN{"z": 3, "cdc": 7})
 		recordSlotPositions(f, nil) // a request without slots keeps the previous positions
 		want := []election.SlotPosition{{Name: "cdc", LSN: 7}, {Name: "z", LSN: 3}}
 		if got := f.Known.Cluster.Status.Slots; !slices.Equal(got, want) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -59,10 +60,10 @@ func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) (messa
 		message = string(v.Job.Kind) + " in progress"
 	case storeDown:
 		message = "DCS is not accessible"
-	case runs && v.LeaderLease.Held() && (v.Local.Role == election.RolePrimary) != v.Policy.StandbyCluster:
+	case runs && v.LeaderLease.Held() && (v.Local.Role == pgstate.RolePrimary) != v.Policy.StandbyCluster:
 		steady = true
 		message = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, leaderRole)
-	case runs && v.Local.Role == election.RoleStandby && anotherLeads:
+	case runs && v.Local.Role == pgstate.RoleStandby && anotherLeads:
 		steady = true
 		message = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)",
 			v.Self.Name, leaderRole, leader)

@@ -9,18 +9,19 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
 func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
 	leader := election.View{Self: election.Self{Name: "a"}, LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}}
 	leader.Store.Cluster.Leader.Name = "a"
-	leader.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
+	leader.Local = election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary}
 	standby := leader
-	standby.Self.Name, standby.LeaderLease, standby.Local.Role = "b", election.LeaderLease{}, election.RoleStandby
+	standby.Self.Name, standby.LeaderLease, standby.Local.Role = "b", election.LeaderLease{}, pgstate.RoleStandby
 	paused, standbyLeader, remote, busy := leader, leader, standby, standby
 	paused.Policy.Pause = true
-	standbyLeader.Policy.StandbyCluster, standbyLeader.Local.Role, remote.Policy.StandbyCluster = true, election.RoleStandby, true
+	standbyLeader.Policy.StandbyCluster, standbyLeader.Local.Role, remote.Policy.StandbyCluster = true, pgstate.RoleStandby, true
 	busy.Job.Kind = election.JobPromote
 	reason := election.Plan{Reason: "probing the other members"}
 	alone := standby
@@ -63,7 +64,7 @@ func TestLogHeartbeat_OncePerLoopWait(t *testing.T) {
 		v := election.View{
 			Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, LeaderLease: election.LeaderLease{Revision: 1, Lease: 1},
 		}
-		v.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
+		v.Local = election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary}
 		for range 9 { // one decision per second
 			a.logHeartbeat(&v, &election.Plan{})
 			v.Now += time.Second

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -341,7 +342,7 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 
 // CaughtUp waits until the standby has received WAL up to lsn or ctx is done. It returns the received position and
 // whether that reached lsn.
-func (a *Agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
+func (a *Agent) CaughtUp(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 	for {
 		got, err := a.pg.Status.ReceivedLSN(ctx)
 		if err == nil && got >= lsn {

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -43,7 +44,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 				WithRemedy("check the store's health and this host's connection to it"))
 		}
 		out = append(out, hiddenProblems(f.Effective.Hidden)...)
-		standby := f.Responding && f.Local.Role == election.RoleStandby
+		standby := f.Responding && f.Local.Role == pgstate.RoleStandby
 		starved = standby && dcs.DecodeTags(f.Config.Tags).NoStream && f.Observation.RestoreCommand == ""
 	})
 	var noSource []problem.Problem

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -161,11 +162,11 @@ func serverState(f *server.Facts) restapi.ServerState {
 		DataIncarnation: l.DataID, Frozen: frozenState(f), RefusesSessions: f.RefusesSessions(),
 	}
 	switch {
-	case f.Responding && l.Role == election.RolePrimary && f.Doing == "":
-		s.Writable = election.Yes
+	case f.Responding && l.Role == pgstate.RolePrimary && f.Doing == "":
+		s.Writable = pgstate.Yes
 	case f.Responding &&
-		l.Role == election.RoleStandby, l.Server == election.ServerDown, l.Server == election.ServerDying:
-		s.Writable = election.No
+		l.Role == pgstate.RoleStandby, l.Server == election.ServerDown, l.Server == election.ServerDying:
+		s.Writable = pgstate.No
 	}
 	if !s.Responding {
 		return s
@@ -174,7 +175,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 	s.Version = o.Version
 	s.Timeline = l.Timeline
 	s.Location, s.Slots = o.FlushLSN, o.Slots
-	if l.Role == election.RoleStandby {
+	if l.Role == pgstate.RoleStandby {
 		s.Received, s.Replayed = max(o.ReceiveLSN, o.WrittenLSN), o.ReplayLSN
 		if s.Received == 0 {
 			s.Received = o.ReplayLSN
@@ -316,8 +317,8 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	m.Timeline = s.Timeline
 	if s.IsPrimary() {
 		m.XlogLocation = s.Location
-		if v.LeaderLease.Held() && v.Local.PromotedCheckpoint == election.No {
-			m.CheckpointAfterPromote = election.No
+		if v.LeaderLease.Held() && v.Local.PromotedCheckpoint == pgstate.No {
+			m.CheckpointAfterPromote = pgstate.No
 		}
 		return m
 	}
@@ -366,9 +367,9 @@ func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 		return restapi.SyncState{}
 	}
 	set := e.Sets[len(e.Sets)-1]
-	applied := election.Unknown
+	applied := pgstate.Unknown
 	if v.Local.Sync.Known {
-		applied = election.KnownBool(v.Local.Sync.Applied)
+		applied = pgstate.KnownBool(v.Local.Sync.Applied)
 	}
 	return restapi.SyncState{
 		Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.Observation.Lowered,

@@ -9,6 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -49,7 +50,7 @@ func (p *reporter) JobStarts(job election.Job) {
 
 func (p *reporter) JobAdvances(bytes int64) { p.progress.Add(bytes) }
 
-func (p *reporter) JobEnds(job election.Job, before election.Role, took time.Duration, err error) {
+func (p *reporter) JobEnds(job election.Job, before pgstate.Role, took time.Duration, err error) {
 	p.scripts.AfterJob(job, before, err)
 	p.metrics.job(job.Kind, err, took)
 	if err != nil {

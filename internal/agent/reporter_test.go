@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -35,14 +36,14 @@ func TestReporter_JobOutcome(t *testing.T) {
 	}
 	job := election.Job{Kind: election.JobPromote, Writable: true}
 	p.JobStarts(job)
-	p.JobEnds(job, election.RoleStandby, time.Second, fmt.Errorf("promote: %w", dcs.ErrUnavailable))
+	p.JobEnds(job, pgstate.RoleStandby, time.Second, fmt.Errorf("promote: %w", dcs.ErrUnavailable))
 	p.scripts.Wait()
 	if line := logs.FilterMessage("job failed").All(); len(line) != 1 ||
 		line[0].ContextMap()["class"] != string(election.ClassStore) || role != "" {
 		t.Errorf("failed job: got log %v and callback role %q, want one line with the error class and no callback",
 			line, role)
 	}
-	p.JobEnds(job, election.RoleStandby, time.Second, nil)
+	p.JobEnds(job, pgstate.RoleStandby, time.Second, nil)
 	p.scripts.Wait()
 	if logs.FilterMessage("job completed").Len() != 1 || role != "primary" {
 		t.Errorf("completed job: got log %v and callback role %q, want one completion line and role primary",

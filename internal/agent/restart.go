@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
@@ -28,7 +29,7 @@ import (
 )
 
 // defaultRestartTimeout is how long a restart request without a timeout waits while the restart makes no progress.
-const defaultRestartTimeout = 5 * election.Minute
+const defaultRestartTimeout = 5 * scaled.Minute
 
 // Restart restarts the local server and waits until it responds, or schedules the restart if req has a schedule.
 func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi.Reply {

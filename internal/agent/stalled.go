@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -22,7 +23,7 @@ func (a *Agent) writesUnavailable(v *election.View) bool {
 	a.facts.With(func(f *server.Facts) {
 		known = known || f.Local.Server == election.ServerUnresponsive && !f.Serves(st.Postmaster, f.Clock())
 	})
-	return known && v.LeaderLease.Held() && v.Local.Role == election.RolePrimary
+	return known && v.LeaderLease.Held() && v.Local.Role == pgstate.RolePrimary
 }
 
 // JobProgress returns the time at which the current or last job made progress, or zero.
@@ -77,12 +78,12 @@ func (a *Agent) stalled() []problem.Problem {
 // replaySample is the position of WAL replay at one time.
 type replaySample struct {
 	at       election.Instant
-	position election.LSN
+	position pgstate.LSN
 }
 
 // replayProgress returns a suffix for the activity of a server that has been starting since the given time, or "".
 func (a *Agent) replayProgress(activity string, c wal.ControlData, since, now election.Instant) string {
-	size := election.LSN(c.WALSegmentSize)
+	size := pgstate.LSN(c.WALSegmentSize)
 	_, segment, ok := wal.ParseFileName(strings.TrimPrefix(activity, "recovering "), size)
 	position := max(segment*size, c.Redo)
 	if ok && c.MinRecoveryEnd == 0 { // the end of crash recovery is recorded nowhere

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -17,7 +18,7 @@ func TestReplayProgress_EstimatesFromCurrentStart(t *testing.T) {
 	var a Agent
 	for _, c := range []struct {
 		activity   string
-		end        election.LSN
+		end        pgstate.LSN
 		since, now time.Duration
 		want       string
 	}{
@@ -93,7 +94,7 @@ func TestWritesUnavailable_ToleratesMissedObservation(t *testing.T) {
 	a.m.Fencer.Connected(&fencer.Client{}, fencer.State{Postmaster: 7})
 	v := election.View{
 		LeaderLease: election.LeaderLease{Revision: 1, Lease: 1},
-		Local:       election.Local{Server: election.ServerUnresponsive, Role: election.RolePrimary},
+		Local:       election.Local{Server: election.ServerUnresponsive, Role: pgstate.RolePrimary},
 	}
 	f := &a.facts
 	f.Local, f.Accepts, f.RespondedBy = v.Local, true, 7

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -25,7 +26,7 @@ const minSystemID = 10
 // nor a system identifier leaves the bootstrap state unknown.
 func Decode(s Snapshot) election.Cluster {
 	c := election.Cluster{Revision: s.Revision, ClusterID: s.ClusterID, Era: s.Era}
-	var optime election.LSN // written by old Patroni versions, which have no status key (row D-69)
+	var optime pgstate.LSN // written by old Patroni versions, which have no status key (row D-69)
 	for _, kv := range s.KVs {
 		switch kv.Key {
 		case KeyLeader:
@@ -255,14 +256,14 @@ func DecodeStatus(kv KV) election.Status {
 	s := election.Status{ModRevision: kv.ModRevision}
 	v, _ := parseJSON(kv.Value)
 	if lsn, ok := asUint(v); ok {
-		s.Optime = election.LSN(lsn)
+		s.Optime = pgstate.LSN(lsn)
 		return s
 	}
 	m, _ := v.(map[string]any)
 	s.Optime = asLSN(m["optime"])
 	for name, pos := range asObject(m["slots"]) {
 		if lsn, ok := asUint(pos); ok {
-			s.Slots = append(s.Slots, election.SlotPosition{Name: name, LSN: election.LSN(lsn)})
+			s.Slots = append(s.Slots, election.SlotPosition{Name: name, LSN: pgstate.LSN(lsn)})
 		}
 	}
 	slices.SortFunc(s.Slots, func(a, b election.SlotPosition) int { return strings.Compare(a.Name, b.Name) })

@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -41,7 +42,7 @@ func TestDecode_WholeCluster(t *testing.T) {
 		Initialize: election.Initialize{State: election.BootstrapDone, SystemID: "7000000000000000001", ModRevision: 7},
 		Members: []election.Member{
 			{
-				Name: "a", State: "unknown", Role: "primary", Version: "3.0.0", CheckpointAfterPromote: election.Yes, Lease: 9, ModRevision: 7,
+				Name: "a", State: "unknown", Role: "primary", Version: "3.0.0", CheckpointAfterPromote: pgstate.Yes, Lease: 9, ModRevision: 7,
 				Tags: election.Tags{FailoverPriority: 1, SyncPriority: 1},
 			},
 			{
@@ -159,7 +160,7 @@ func TestDecodeLegacyForms(t *testing.T) {
 	if m.ConnURL != "postgres://[::1]:5433/postgres" {
 		t.Errorf("got %q", m.ConnURL)
 	}
-	for value, want := range map[string]election.LSN{`4711`: 4711, `{"optime":4711,"slots":"{\"s\": 5}"}`: 4711} {
+	for value, want := range map[string]pgstate.LSN{`4711`: 4711, `{"optime":4711,"slots":"{\"s\": 5}"}`: 4711} {
 		if s := DecodeStatus(kv("status", value)); s.Optime != want {
 			t.Errorf("%s: got %d", value, s.Optime)
 		}
@@ -177,14 +178,14 @@ func TestDecodeLegacyForms(t *testing.T) {
 }
 
 func TestDecodeMemberFlags(t *testing.T) {
-	for value, want := range map[string]election.Tristate{
-		`{"role":"primary","version":"4.0.1","checkpoint_after_promote":false}`: election.No,
-		`{"role":"primary","version":"4.0.1"}`:                                  election.Yes,
-		`{"role":"master","version":"1.5.6"}`:                                   election.Unknown,
-		`{"role":"master","version":"1.5.7"}`:                                   election.Yes,
-		`{"role":"primary"}`:                                                    election.Unknown,
-		`{"role":"primary","version":"nonsense"}`:                               election.Unknown,
-		`{"role":"replica","version":"4.0.1"}`:                                  election.Unknown,
+	for value, want := range map[string]pgstate.Tristate{
+		`{"role":"primary","version":"4.0.1","checkpoint_after_promote":false}`: pgstate.No,
+		`{"role":"primary","version":"4.0.1"}`:                                  pgstate.Yes,
+		`{"role":"master","version":"1.5.6"}`:                                   pgstate.Unknown,
+		`{"role":"master","version":"1.5.7"}`:                                   pgstate.Yes,
+		`{"role":"primary"}`:                                                    pgstate.Unknown,
+		`{"role":"primary","version":"nonsense"}`:                               pgstate.Unknown,
+		`{"role":"replica","version":"4.0.1"}`:                                  pgstate.Unknown,
 	} {
 		if got := DecodeMember(kv("members/a", value)).CheckpointAfterPromote; got != want {
 			t.Errorf("%s: got %v, want %v", value, got, want)

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -17,7 +18,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 	full := MemberData{
 		Member: election.Member{
 			ConnURL: "postgres://10.0.0.1:5432/postgres", APIURL: "http://10.0.0.1:8008/patroni", State: election.StateRunning, Role: "primary",
-			Version: "4.0.5", CheckpointAfterPromote: election.No, PendingRestart: true, XlogLocation: 67108960, Timeline: 2,
+			Version: "4.0.5", CheckpointAfterPromote: pgstate.No, PendingRestart: true, XlogLocation: 67108960, Timeline: 2,
 			Pause: true, PghaVersion: "0.1.0", Incarnation: "abc", DataID: "d1",
 		},
 		ProxyURL: "postgres://10.0.0.9:6432/postgres", Tags: map[string]any{"nofailover": true, "zone": "zürich <1>"},
@@ -38,7 +39,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 			ConnURL: "c", APIURL: "a", State: election.StateRunning, Role: "replica", Version: "4.0.5",
 			XlogLocation: 20, ReplayLSN: 19, ReceiveLSN: 20, ReplicationState: "streaming", Timeline: 1,
 		}}), `{"conn_url":"c","api_url":"a","state":"running","role":"replica","version":"4.0.5","xlog_location":20,"replay_lsn":19,"receive_lsn":20,"replication_state":"streaming","timeline":1}`},
-		"reason without pending restart": {EncodeMember(MemberData{PendingRestartReason: map[string]pgoptions.Change{"a": {}}, Member: election.Member{CheckpointAfterPromote: election.Yes}}), `{"conn_url":"","api_url":"","state":"","role":"","version":""}`},
+		"reason without pending restart": {EncodeMember(MemberData{PendingRestartReason: map[string]pgoptions.Change{"a": {}}, Member: election.Member{CheckpointAfterPromote: pgstate.Yes}}), `{"conn_url":"","api_url":"","state":"","role":"","version":""}`},
 		"no failover":                    {EncodeFailover(election.FailoverRequest{ScheduledAt: time.Now()}), `{}`},
 		"failover": {
 			EncodeFailover(election.FailoverRequest{Leader: "a", Candidate: "b", ScheduledAt: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}),
@@ -49,7 +50,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 		"sync without standbys": {EncodeSync(election.SyncState{Leader: "a"}), `{"leader":"a","quorum":0,"sync_standby":null}`},
 		"sync with votes": {
 			EncodeSync(election.SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}, QuorumConfig: &election.QuorumConfig{
-				Epoch: 3, LeaderData: "da", Sets: []election.VoterSet{{Voters: []election.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}, Wait: 1, Quorum: 2}},
+				Epoch: 3, LeaderData: "da", Sets: []election.VoterSet{{Voters: []pgstate.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}, Wait: 1, Quorum: 2}},
 			}}),
 			`{"leader":"a","quorum":1,"sync_standby":"b,c","pgha":{"epoch":3,"leader_data":"da","sets":[{"voters":[{"name":"b","data":"db"},{"name":"c","data":"dc"}],"wait":1,"quorum":2}]}}`,
 		},
@@ -86,8 +87,8 @@ func names(t *rapid.T, label string) string {
 	return rapid.StringMatching(`[a-zA-Z0-9_.\-äß😀]{1,12}`).Draw(t, label)
 }
 
-func lsn(t *rapid.T, label string) election.LSN {
-	return election.LSN(rapid.Uint64().Draw(t, label))
+func lsn(t *rapid.T, label string) pgstate.LSN {
+	return pgstate.LSN(rapid.Uint64().Draw(t, label))
 }
 
 // anyQuorumConfig generates sets of the given voters with random data directory IDs.
@@ -98,7 +99,7 @@ func anyQuorumConfig(t *rapid.T, voters []string) *election.QuorumConfig {
 	for range rapid.IntRange(0, 3).Draw(t, "sets") {
 		s := election.VoterSet{Wait: rapid.IntRange(0, len(voters)).Draw(t, "wait"), Quorum: rapid.IntRange(1, len(voters)).Draw(t, "quorum")}
 		for _, v := range sorted {
-			s.Voters = append(s.Voters, election.Voter{Name: v, Data: names(t, "copy")})
+			s.Voters = append(s.Voters, pgstate.Voter{Name: v, Data: names(t, "copy")})
 		}
 		e.Sets = append(e.Sets, s)
 	}
@@ -113,13 +114,13 @@ func TestEncode_RoundTrip(t *testing.T) {
 			}
 		}
 		leaderEpoch := election.LeaderEpoch{
-			Epoch: rapid.Uint64().Draw(t, "epoch"), Holder: names(t, "holder"), ParentTimeline: election.Timeline(rapid.Uint32().Draw(t, "tl")),
-			NextTimeline: election.Timeline(rapid.Uint32().Draw(t, "next")), LSN: lsn(t, "lsn"), ModRevision: 7,
+			Epoch: rapid.Uint64().Draw(t, "epoch"), Holder: names(t, "holder"), ParentTimeline: pgstate.Timeline(rapid.Uint32().Draw(t, "tl")),
+			NextTimeline: pgstate.Timeline(rapid.Uint32().Draw(t, "next")), LSN: lsn(t, "lsn"), ModRevision: 7,
 		}
 		same("leader epoch", leaderEpoch, DecodeLeaderEpoch(kv("x", string(EncodeLeaderEpoch(leaderEpoch)))))
 		release := election.Release{
 			LeaderRevision: rapid.Int64Min(0).Draw(t, "rev"), Name: names(t, "name"), Checkpoint: lsn(t, "cp"),
-			Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Reason: rapid.String().Draw(t, "reason"), ModRevision: 7,
+			Timeline: pgstate.Timeline(rapid.Uint32().Draw(t, "tl")), Reason: rapid.String().Draw(t, "reason"), ModRevision: 7,
 		}
 		release.Reason = string([]rune(release.Reason)) // invalid UTF-8 does not survive JSON
 		same("release", release, DecodeRelease(kv("x", string(EncodeRelease(release)))))
@@ -140,7 +141,7 @@ func TestEncode_RoundTrip(t *testing.T) {
 		}
 		vote := election.Vote{
 			Name: "b", Data: names(t, "data"), Epoch: rapid.Uint64Min(1).Draw(t, "of"), LeaderRevision: rapid.Int64Min(1).Draw(t, "against"),
-			Timeline: election.Timeline(rapid.Uint32Min(1).Draw(t, "vtl")), LSN: lsn(t, "vlsn") | 1, ModRevision: 7,
+			Timeline: pgstate.Timeline(rapid.Uint32Min(1).Draw(t, "vtl")), LSN: lsn(t, "vlsn") | 1, ModRevision: 7,
 		}
 		same("vote", vote, DecodeVote(kv(VoteKey("b"), string(EncodeVote(vote)))))
 		if len(sync.Standbys) != len(set) {
@@ -157,7 +158,7 @@ func TestEncode_RoundTrip(t *testing.T) {
 		var rows []election.TimelineRecord
 		var safe []election.FailsafeMember
 		for i, s := range sync.Standbys {
-			rows = append(rows, election.TimelineRecord{Timeline: election.Timeline(i + 1), Switch: lsn(t, "switch"), Reason: s, Timestamp: "t", NewLeader: s})
+			rows = append(rows, election.TimelineRecord{Timeline: pgstate.Timeline(i + 1), Switch: lsn(t, "switch"), Reason: s, Timestamp: "t", NewLeader: s})
 			safe = append(safe, election.FailsafeMember{Name: s, APIURL: "http://" + s})
 		}
 		got, ok := DecodeHistory(EncodeHistory(rows))
@@ -174,9 +175,9 @@ func TestEncodeMember_RoundTrip(t *testing.T) {
 		d := MemberData{
 			Member: election.Member{
 				Name: "a", ConnURL: "postgres://" + names(t, "host") + ":5432/postgres", APIURL: names(t, "api"), State: election.StateRunning, Role: "replica",
-				Version: "4.0.5", CheckpointAfterPromote: rapid.SampledFrom([]election.Tristate{election.Unknown, election.No}).Draw(t, "cap"), PendingRestart: true,
+				Version: "4.0.5", CheckpointAfterPromote: rapid.SampledFrom([]pgstate.Tristate{pgstate.Unknown, pgstate.No}).Draw(t, "cap"), PendingRestart: true,
 				XlogLocation: lsn(t, "x"), ReplayLSN: lsn(t, "r"), ReceiveLSN: lsn(t, "c"), ReplicationState: "streaming", Tags: DecodeTags(nil),
-				Timeline: election.Timeline(rapid.Uint32().Draw(t, "tl")), Pause: rapid.Bool().Draw(t, "pause"), PghaVersion: "1", Incarnation: names(t, "inc"), DataID: names(t, "data"),
+				Timeline: pgstate.Timeline(rapid.Uint32().Draw(t, "tl")), Pause: rapid.Bool().Draw(t, "pause"), PghaVersion: "1", Incarnation: names(t, "inc"), DataID: names(t, "data"),
 				Lease: 9, ModRevision: 7, // as set by kv
 			},
 			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]pgoptions.Change{names(t, "param"): {Old: names(t, "old"), New: names(t, "new")}},

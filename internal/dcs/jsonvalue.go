@@ -12,8 +12,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/election"
 )
 
 // parseJSON parses exactly one JSON value and keeps numbers as text. It returns false for other input, since any value
@@ -94,17 +94,17 @@ func asUint(v any) (uint64, bool) {
 	return uint64(f), true
 }
 
-func asLSN(v any) election.LSN {
+func asLSN(v any) pgstate.LSN {
 	u, _ := asUint(v)
-	return election.LSN(u)
+	return pgstate.LSN(u)
 }
 
-func asTimeline(v any) election.Timeline {
+func asTimeline(v any) pgstate.Timeline {
 	u, ok := asUint(v)
 	if !ok || u > math.MaxUint32 {
 		return 0
 	}
-	return election.Timeline(u)
+	return pgstate.Timeline(u)
 }
 
 // asRevision returns a JSON number as a store revision, or zero.

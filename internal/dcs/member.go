@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -68,7 +69,7 @@ func EncodeMember(m MemberData) []byte {
 	o.put("role", m.Role)
 	o.put("version", m.Version)
 	o.putSome("proxy_url", m.ProxyURL)
-	if m.CheckpointAfterPromote == election.No {
+	if m.CheckpointAfterPromote == pgstate.No {
 		o.put("checkpoint_after_promote", false)
 	}
 	if len(m.Tags) > 0 {
@@ -244,14 +245,14 @@ func DecodeMemberData(kv KV) MemberData {
 
 // checkpointAfterPromote applies row D-32. False means that the checkpoint is pending. If the field is absent on a
 // primary whose version supports it, pg_rewind from that primary is safe.
-func checkpointAfterPromote(m election.Member, v map[string]any) election.Tristate {
+func checkpointAfterPromote(m election.Member, v map[string]any) pgstate.Tristate {
 	if b, ok := v["checkpoint_after_promote"].(bool); ok {
-		return election.KnownBool(b)
+		return pgstate.KnownBool(b)
 	}
 	if m.Role == "primary" && VersionNewer(m.Version, 1, 5, 6) {
-		return election.Yes
+		return pgstate.Yes
 	}
-	return election.Unknown
+	return pgstate.Unknown
 }
 
 // VersionNewer reports whether a dot-separated version is greater than another. It returns false for an invalid

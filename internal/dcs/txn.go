@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -238,7 +239,7 @@ func WriteStatus(leaderRevision int64, status election.Status) Txn {
 }
 
 // WithOptime returns the status with a new WAL position and the same slots (row D-66).
-func WithOptime(previous election.Status, optime election.LSN) election.Status {
+func WithOptime(previous election.Status, optime pgstate.LSN) election.Status {
 	previous.Optime = optime
 	return previous
 }
@@ -339,7 +340,7 @@ func Once(t Txn) bool {
 // of the shutdown checkpoint on timeline tl. For a candidate without an offer, which runs Patroni, the key is released
 // instead.
 func HandOverTo(
-	v *election.View, act election.HandOver, checkpoint, end election.LSN, tl election.Timeline,
+	v *election.View, act election.HandOver, checkpoint, end pgstate.LSN, tl pgstate.Timeline,
 ) (Txn, error) {
 	c := &v.Store.Cluster
 	status := WithOptime(c.Status, checkpoint)

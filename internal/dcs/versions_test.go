@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -28,7 +29,7 @@ func versionCluster() election.Cluster {
 		}
 	}
 	a, b := member("a", "primary"), member("b", "replica")
-	a.CheckpointAfterPromote = election.No
+	a.CheckpointAfterPromote = pgstate.No
 	b.ReceiveLSN, b.ReplayLSN, b.ReplicationState = 1000, 990, "streaming"
 	b.Tags.FailoverPriority = 3
 	return election.Cluster{
@@ -37,7 +38,7 @@ func versionCluster() election.Cluster {
 		Members:    []election.Member{a, b},
 		Failover:   election.FailoverRequest{Leader: "a", Candidate: "b", ModRevision: 7, ScheduledAt: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)},
 		Sync: election.SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}, ModRevision: 7, QuorumConfig: &election.QuorumConfig{
-			Epoch: 4, LeaderData: "da", Sets: []election.VoterSet{{Voters: []election.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}, Wait: 1, Quorum: 2}},
+			Epoch: 4, LeaderData: "da", Sets: []election.VoterSet{{Voters: []pgstate.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}, Wait: 1, Quorum: 2}},
 		}},
 		Status:      election.Status{Optime: 1000, Slots: []election.SlotPosition{{Name: "b", LSN: 990}}, RetainSlots: []string{"c"}, ModRevision: 7},
 		LeaderEpoch: election.LeaderEpoch{Epoch: 4, Holder: "a", ParentTimeline: 2, NextTimeline: 3, LSN: 500, Lease: 9, TTL: 10 * time.Second, ModRevision: 7},

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -57,9 +58,9 @@ func decodeVoterSet(v any) (election.VoterSet, bool) {
 		if name == "" || data == "" {
 			return election.VoterSet{}, false
 		}
-		set.Voters = append(set.Voters, election.Voter{Name: name, Data: data})
+		set.Voters = append(set.Voters, pgstate.Voter{Name: name, Data: data})
 	}
-	slices.SortFunc(set.Voters, func(a, b election.Voter) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(set.Voters, func(a, b pgstate.Voter) int { return strings.Compare(a.Name, b.Name) })
 	for i := 1; i < len(set.Voters); i++ {
 		if set.Voters[i].Name == set.Voters[i-1].Name {
 			return election.VoterSet{}, false // a duplicate would be counted twice

@@ -5,6 +5,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -29,7 +30,7 @@ func voting(t *testing.T) (*fixture, election.QuorumFailover) {
 func quorumConfig(leader string, quorum int, voters ...string) *election.QuorumConfig {
 	set := election.VoterSet{Wait: len(voters) - quorum + 1, Quorum: quorum}
 	for _, v := range voters {
-		set.Voters = append(set.Voters, election.Voter{Name: v, Data: "data-" + v})
+		set.Voters = append(set.Voters, pgstate.Voter{Name: v, Data: "data-" + v})
 	}
 	return &election.QuorumConfig{Epoch: 1, LeaderData: "data-" + leader, Sets: []election.VoterSet{set}}
 }

@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // A leader key can outlive its holder's leader lease by a whole TTL, because the store restarts all leases after an
 // outage. This file decides when that need not be waited for (docs/concepts/safety.md, hazard 28).
 
@@ -43,7 +45,7 @@ func KeyAtStop(v *View) (Leader, bool) {
 // abandonedViolation checks that no server can write under a key that is released without a leader lease.
 func abandonedViolation(v *View, a ReleaseAbandonedKey) string {
 	f := &v.Fencer
-	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == RoleStandby && !f.Promoted
+	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == pgstate.RoleStandby && !f.Promoted
 	inToken := f.Lease == a.Key.Lease && f.Revision == a.Key.ModRevision
 	switch {
 	case a.Key.Lease == 0 || !inToken && v.Store.KeyAtStop != a.Key:

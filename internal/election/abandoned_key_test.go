@@ -1,6 +1,10 @@
 package election
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // abandonedKey returns a standby whose fencer was last armed for the leader key.
 func abandonedKey() View {
@@ -32,7 +36,7 @@ func TestAbandonedKey_RuleAndGuardNeedProof(t *testing.T) {
 		"unresponsive fencer":      {func(v *View) { v.Fencer.Alive = false }, false, true},
 		"promotion in progress":    {func(v *View) { v.Fencer.Promoted = true }, false, true},
 		"paused":                   {func(v *View) { v.Policy.Pause = true }, false, true},
-		"primary":                  {func(v *View) { v.Local.Role = RolePrimary }, false, false},
+		"primary":                  {func(v *View) { v.Local.Role = pgstate.RolePrimary }, false, false},
 		"key can be adopted":       {func(v *View) { v.Lease = key.Lease }, false, false},
 		"leader":                   {func(v *View) { v.LeaderLease.Revision = key.ModRevision }, false, false},
 		"rolled back": {func(v *View) {

@@ -1,30 +1,14 @@
 package election
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // PostgreSQL keeps every WAL segment until archive_command has accepted it, so an archive that is unavailable for long
 // enough fills the volume and stops the server. Dropping the oldest segments keeps the database available. It loses no
 // commit, but leaves a gap in the archive that point-in-time recovery cannot cross.
-
-// WaitingSegment is a complete WAL segment that has not been archived.
-type WaitingSegment struct {
-	Name string
-	End  LSN
-}
-
-// ArchiveBacklog describes the unarchived WAL of a running server and its volume. Sizes are in bytes.
-type ArchiveBacklog struct {
-	// Waiting is sorted oldest first.
-	Waiting     []WaitingSegment
-	SegmentSize int64
-	// Stalled is true if the archiver fails, has no command, or has left a segment waiting for a while.
-	Stalled bool
-	Paused  bool
-	// Free is the free space of the volume. Reserve is the free space below which WAL is dropped; zero means never.
-	Free, Reserve int64
-	// RetainedFrom is the oldest position that the server keeps even if it is archived, for example for a slot.
-	RetainedFrom LSN
-}
 
 const (
 	ruleDropWAL    RuleID = "archive.drop_oldest"
@@ -34,7 +18,7 @@ const (
 )
 
 // WALToDrop selects the segments that the server should discard without archiving them. Paths holds their names.
-func WALToDrop(b ArchiveBacklog) Removal {
+func WALToDrop(b pgstate.ArchiveBacklog) Removal {
 	// The comparison with the backlog keeps a short outage from causing a gap on a volume that tables have filled.
 	lowOnSpace := b.Free < b.Reserve && int64(len(b.Waiting))*b.SegmentSize > b.Free
 	if !b.Stalled || b.Paused || !lowOnSpace {
@@ -53,7 +37,7 @@ func WALToDrop(b ArchiveBacklog) Removal {
 }
 
 // DropViolation independently checks a removal of unarchived WAL, and returns "" if it is safe.
-func DropViolation(b ArchiveBacklog, names []string) string {
+func DropViolation(b pgstate.ArchiveBacklog, names []string) string {
 	switch {
 	case len(names) == 0:
 		return ""

@@ -4,30 +4,32 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // fullVolume has ten waiting segments of 16 bytes, named 0 to 9, on a volume that is just below its reserve.
-func fullVolume() ArchiveBacklog {
-	b := ArchiveBacklog{SegmentSize: 16, Stalled: true, Free: 40, Reserve: 48, RetainedFrom: 160}
+func fullVolume() pgstate.ArchiveBacklog {
+	b := pgstate.ArchiveBacklog{SegmentSize: 16, Stalled: true, Free: 40, Reserve: 48, RetainedFrom: 160}
 	for i := range 10 {
-		b.Waiting = append(b.Waiting, WaitingSegment{Name: fmt.Sprint(i), End: LSN(16 * (i + 1))})
+		b.Waiting = append(b.Waiting, pgstate.WaitingSegment{Name: fmt.Sprint(i), End: pgstate.LSN(16 * (i + 1))})
 	}
 	return b
 }
 
 func TestWALToDrop(t *testing.T) {
 	for name, tc := range map[string]struct {
-		change func(*ArchiveBacklog)
+		change func(*pgstate.ArchiveBacklog)
 		want   string
 	}{
-		"until twice the reserve is free": {func(*ArchiveBacklog) {}, "[0 1 2 3]"},
-		"enough space":                    {func(b *ArchiveBacklog) { b.Free = 48 }, "[]"},
-		"never":                           {func(b *ArchiveBacklog) { b.Free, b.Reserve = 0, 0 }, "[]"},
-		"archiving works":                 {func(b *ArchiveBacklog) { b.Stalled = false }, "[]"},
-		"paused":                          {func(b *ArchiveBacklog) { b.Paused = true }, "[]"},
-		"tables filled the volume":        {func(b *ArchiveBacklog) { b.Waiting = b.Waiting[:2] }, "[]"},
-		"a slot retains most of it":       {func(b *ArchiveBacklog) { b.RetainedFrom = 40 }, "[0 1]"},
-		"retention is unknown":            {func(b *ArchiveBacklog) { b.RetainedFrom = 0 }, "[]"},
+		"until twice the reserve is free": {func(*pgstate.ArchiveBacklog) {}, "[0 1 2 3]"},
+		"enough space":                    {func(b *pgstate.ArchiveBacklog) { b.Free = 48 }, "[]"},
+		"never":                           {func(b *pgstate.ArchiveBacklog) { b.Free, b.Reserve = 0, 0 }, "[]"},
+		"archiving works":                 {func(b *pgstate.ArchiveBacklog) { b.Stalled = false }, "[]"},
+		"paused":                          {func(b *pgstate.ArchiveBacklog) { b.Paused = true }, "[]"},
+		"tables filled the volume":        {func(b *pgstate.ArchiveBacklog) { b.Waiting = b.Waiting[:2] }, "[]"},
+		"a slot retains most of it":       {func(b *pgstate.ArchiveBacklog) { b.RetainedFrom = 40 }, "[0 1]"},
+		"retention is unknown":            {func(b *pgstate.ArchiveBacklog) { b.RetainedFrom = 0 }, "[]"},
 	} {
 		b := fullVolume()
 		tc.change(&b)
@@ -38,14 +40,14 @@ func TestWALToDrop(t *testing.T) {
 }
 
 func TestDropViolation_RejectsUnsafeRemovals(t *testing.T) {
-	for name, change := range map[string]func(*ArchiveBacklog){
-		"never":           func(b *ArchiveBacklog) { b.Reserve = 0 },
-		"paused":          func(b *ArchiveBacklog) { b.Paused = true },
-		"archiving works": func(b *ArchiveBacklog) { b.Stalled = false },
-		"enough space":    func(b *ArchiveBacklog) { b.Free = 48 },
-		"retained":        func(b *ArchiveBacklog) { b.RetainedFrom = 31 },
-		"not the oldest":  func(b *ArchiveBacklog) { b.Waiting[0].Name = "older" },
-		"not waiting":     func(b *ArchiveBacklog) { b.Waiting = b.Waiting[:1] },
+	for name, change := range map[string]func(*pgstate.ArchiveBacklog){
+		"never":           func(b *pgstate.ArchiveBacklog) { b.Reserve = 0 },
+		"paused":          func(b *pgstate.ArchiveBacklog) { b.Paused = true },
+		"archiving works": func(b *pgstate.ArchiveBacklog) { b.Stalled = false },
+		"enough space":    func(b *pgstate.ArchiveBacklog) { b.Free = 48 },
+		"retained":        func(b *pgstate.ArchiveBacklog) { b.RetainedFrom = 31 },
+		"not the oldest":  func(b *pgstate.ArchiveBacklog) { b.Waiting[0].Name = "older" },
+		"not waiting":     func(b *pgstate.ArchiveBacklog) { b.Waiting = b.Waiting[:1] },
 	} {
 		b := fullVolume()
 		change(&b)
@@ -60,7 +62,7 @@ func TestWALToDrop_AlwaysPassesGuard(t *testing.T) {
 	for range 5000 {
 		b := fullVolume()
 		b.Waiting, b.Stalled, b.Paused = b.Waiting[:r.IntN(11)], r.IntN(4) > 0, r.IntN(4) == 0
-		b.Free, b.Reserve, b.RetainedFrom = r.Int64N(100), r.Int64N(100), LSN(r.IntN(200))
+		b.Free, b.Reserve, b.RetainedFrom = r.Int64N(100), r.Int64N(100), pgstate.LSN(r.IntN(200))
 		names := WALToDrop(b).Paths
 		if why := DropViolation(b, names); why != "" {
 			t.Fatalf("%+v: %s", b, why)

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides which member bootstraps a cluster that does not exist in the store.
@@ -32,7 +34,7 @@ func origin(v *View) Source {
 	if !v.Policy.StandbyCluster {
 		return Source{}
 	}
-	return Source{Name: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}
+	return Source{Name: pgstate.RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}
 }
 
 // mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.

@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 const (
@@ -16,7 +18,7 @@ func dataOf(name string) string { return "data-" + name }
 func setOf(wait int, names ...string) VoterSet {
 	s := VoterSet{Wait: wait, Quorum: len(names) - wait + 1}
 	for _, n := range names {
-		s.Voters = append(s.Voters, Voter{Name: n, Data: dataOf(n)})
+		s.Voters = append(s.Voters, pgstate.Voter{Name: n, Data: dataOf(n)})
 	}
 	return s
 }
@@ -29,8 +31,8 @@ func inheriting(quorum int, names ...string) VoterSet {
 }
 
 // anyOf returns the quorum-mode setting for a set.
-func anyOf(wait int, names ...string) SyncSetting {
-	return SyncSetting{Any: true, Wait: wait, Names: names}
+func anyOf(wait int, names ...string) pgstate.SyncSetting {
+	return pgstate.SyncSetting{Any: true, Wait: wait, Names: names}
 }
 
 // syncOf returns the sync key that member a publishes for these sets in leader epoch 1.
@@ -62,7 +64,7 @@ func synchronous(v View) View {
 // syncLeader returns the View of member a, the healthy leader of b and c in quorum mode.
 func syncLeader() View {
 	v := synchronous(healthyLeader())
-	v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "b", "c"), Applied: true, Barrier: 90}
+	v.Local.Sync = pgstate.LocalSync{Known: true, Setting: anyOf(1, "b", "c"), Applied: true, Barrier: 90}
 	v.Local.Streamed = []Streamed{{Name: "b", At: testNow}, {Name: "c", At: testNow}}
 	return v
 }
@@ -88,7 +90,7 @@ func probeLost(v *View, lost ...string) {
 		if m.Name == v.Self.Name || m.Name == "a" {
 			continue
 		}
-		p := Probe{Name: m.Name, Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
+		p := Probe{Name: m.Name, Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
 		if slices.Contains(lost, m.Name) {
 			p.Lost = leaderRev
 		}
@@ -107,7 +109,7 @@ func frozenVoter() View {
 	return v
 }
 
-func voteOf(name string, lsn LSN) Vote {
+func voteOf(name string, lsn pgstate.LSN) Vote {
 	return Vote{
 		Name: name, Data: dataOf(name), Epoch: 1, LeaderRevision: leaderRev, Timeline: 1, LSN: lsn,
 		ModRevision: 70 + int64(name[0]-'a'),
@@ -130,7 +132,7 @@ func winner() View {
 // expireLeader deletes the leader key and proves the vacancy.
 func expireLeader(v *View) {
 	v.Store.Cluster.Leader = Leader{}
-	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: Yes}
+	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: pgstate.Yes}
 }
 
 // inZones sets the zones of leader a and of members b and c.

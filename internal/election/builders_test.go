@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // In the test cluster a is the leader, b and c are standbys, and all are at LSN 100 on timeline 1.
 const (
@@ -62,10 +66,10 @@ func testView(self string) View {
 func healthyLeader() View {
 	v := testView("a")
 	v.LeaderLease = LeaderLease{Revision: leaderRev, Lease: leaseOf("a"), Sent: testNow - time.Second, TTL: testTTL}
-	v.Local.Role = RolePrimary
-	v.Local.PromotedCheckpoint = Yes
+	v.Local.Role = pgstate.RolePrimary
+	v.Local.PromotedCheckpoint = pgstate.Yes
 	v.Local.Walsenders = []Walsender{{Name: "b", State: "streaming", LSN: 100}, {Name: "c", State: "streaming", LSN: 100}}
-	v.Local.Slots, v.Local.SlotsKnown = []Slot{physical("b"), physical("c")}, true
+	v.Local.Slots, v.Local.SlotsKnown = []pgstate.Slot{physical("b"), physical("c")}, true
 	v.Fencer = Fencer{Alive: true, Armed: true, Arm: 1, Until: v.LeaderLease.FenceAt(testMargin)}
 	return v
 }
@@ -73,7 +77,7 @@ func healthyLeader() View {
 // healthyStandby returns the View of member b, which streams from a.
 func healthyStandby() View {
 	v := testView("b")
-	v.Local.Role = RoleStandby
+	v.Local.Role = pgstate.RoleStandby
 	v.Local.Signal = true
 	v.Local.Upstream, v.Local.UpstreamConnURL = "a", urlOf("a")
 	v.Local.Streaming = true
@@ -83,7 +87,7 @@ func healthyStandby() View {
 // downStandby returns the View of member b with its server proven down.
 func downStandby() View {
 	v := healthyStandby()
-	v.Local.Server, v.Local.Streaming, v.Local.Role = ServerDown, false, RoleUnknown
+	v.Local.Server, v.Local.Streaming, v.Local.Role = ServerDown, false, pgstate.RoleUnknown
 	return v
 }
 
@@ -93,12 +97,12 @@ func vacant() View {
 	v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-2*time.Second
 	v.Store.Cluster.Leader = Leader{}
 	v.Store.Cluster.Members = v.Store.Cluster.Members[1:] // the member key of a expired with its lease
-	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: Yes}
+	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: pgstate.Yes}
 	v.Probes = Probes{
 		StartedAt: testNow - 300*time.Millisecond, DoneAt: testNow - 100*time.Millisecond,
 		Responses: []Probe{
 			{Name: "a"},
-			{Name: "c", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
+			{Name: "c", Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
 		},
 	}
 	return v
@@ -129,7 +133,7 @@ func setProbe(v *View, name string, f func(*Probe)) {
 			return
 		}
 	}
-	p := Probe{Name: name, Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
+	p := Probe{Name: name, Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
 	f(&p)
 	v.Probes.Responses = append(v.Probes.Responses, p)
 }
@@ -149,6 +153,6 @@ func failed(kind JobKind, class FailureClass, times int, before time.Duration) J
 
 // toBePromoted turns the leader's server into the standby that it was when it won the key.
 func toBePromoted(v *View) {
-	v.Local.Role, v.Local.Signal = RoleStandby, true
+	v.Local.Role, v.Local.Signal = pgstate.RoleStandby, true
 	v.Store.Cluster.LeaderEpoch.NextTimeline = v.Local.Timeline + 1
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides whether a standby follows the member in its replicatefrom tag. It does so only while the leader's
@@ -106,7 +108,7 @@ func publishesReplicationState(version string) bool { return version >= "3.0.4" 
 // positions, which are about equally old.
 func (v *View) aheadOf(m *Member) bool {
 	self := v.Store.Cluster.member(v.Self.Name)
-	return self != nil && Behind(self.XlogLocation, m.XlogLocation) > v.Policy.MaximumLag
+	return self != nil && pgstate.Behind(self.XlogLocation, m.XlogLocation) > v.Policy.MaximumLag
 }
 
 // starvedFor returns how long the named upstream has received no WAL from the current leader.
@@ -141,9 +143,9 @@ func starvedAfter(starved []MemberSince, before, after *Cluster, now Instant) (n
 
 // CascadeFailed reports whether a standby has tried for too long to stream from upstream, which is not the leader.
 func (l *Local) CascadeFailed(upstream string, leader Leader) bool {
-	otherStandby := upstream != "" && upstream != leader.Name && upstream != RemoteCluster
+	otherStandby := upstream != "" && upstream != leader.Name && upstream != pgstate.RemoteCluster
 	cascading := leader.Present && otherStandby
-	disconnected := l.Server == ServerRunning && l.Role == RoleStandby && !l.Streaming
+	disconnected := l.Server == ServerRunning && l.Role == pgstate.RoleStandby && !l.Streaming
 	return cascading && disconnected && l.At-max(l.StreamingLostAt, l.Since) > cascadeGrace
 }
 

@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestMayBeAhead_ExcludesCaughtUpMembers(t *testing.T) {
@@ -65,16 +67,16 @@ func TestTooEarlyToFollow_AheadOfUnpromotedLeader(t *testing.T) {
 	for _, tc := range []struct {
 		name       string
 		upstream   string
-		inRecovery Tristate
-		own        LSN
+		inRecovery pgstate.Tristate
+		own        pgstate.LSN
 		with       func(*View)
 		want       bool
 	}{
-		{"ahead of an unpromoted leader", "a", Yes, 101, func(*View) {}, true},
-		{"same position as the leader", "a", Yes, 100, func(*View) {}, false},
-		{"ahead of a promoted leader", "a", No, 101, func(*View) {}, false},
-		{"ahead of a standby in a cascade", "c", Yes, 101, func(*View) {}, false},
-		{"in a standby cluster, whose leader is never promoted", "a", Yes, 101, func(v *View) { v.Policy.StandbyCluster = true }, false},
+		{"ahead of an unpromoted leader", "a", pgstate.Yes, 101, func(*View) {}, true},
+		{"same position as the leader", "a", pgstate.Yes, 100, func(*View) {}, false},
+		{"ahead of a promoted leader", "a", pgstate.No, 101, func(*View) {}, false},
+		{"ahead of a standby in a cascade", "c", pgstate.Yes, 101, func(*View) {}, false},
+		{"in a standby cluster, whose leader is never promoted", "a", pgstate.Yes, 101, func(v *View) { v.Policy.StandbyCluster = true }, false},
 	} {
 		v := healthyStandby()
 		v.Store.Cluster.Leader.Name = "a"

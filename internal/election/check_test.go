@@ -3,6 +3,8 @@ package election
 import (
 	"fmt"
 	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // faults lists the problems with the plan for a View. It is independent of the rules and of the guard, but also reports
@@ -52,7 +54,7 @@ func safeLeaderLease(v View) bool {
 func armedForTheLastLeaderEpoch(v View) bool {
 	r := v.Store.Cluster.LeaderEpoch
 	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name &&
-		v.Local.Role == RolePrimary && !v.Store.Vacancy.Replaced
+		v.Local.Role == pgstate.RolePrimary && !v.Store.Vacancy.Replaced
 }
 
 func makesWritable(v View, a Action) bool {
@@ -60,7 +62,7 @@ func makesWritable(v View, a Action) bool {
 	case Promote, StartPrimary, HandOver:
 		return true
 	case RestartServer:
-		return v.Local.Role != RoleStandby
+		return v.Local.Role != pgstate.RoleStandby
 	}
 	return false
 }
@@ -77,8 +79,8 @@ func fault(v View, a Action) string {
 	case makesWritable(v, a) && !v.Fencer.Alive:
 		return "writable without a fencer"
 	case isDestructive(a) && v.Policy.StandbyCluster && v.standby() &&
-		(a == Action(Rewind{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}) ||
-			a == Action(Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})):
+		(a == Action(Rewind{Source: pgstate.RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}) ||
+			a == Action(Clone{Source: pgstate.RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})):
 		return "" // the standby leader rejoins the remote cluster, which has the writes
 	case isDestructive(a) && v.LeaderLease.Revision != 0:
 		return "the key holder's data is destroyed"
@@ -87,7 +89,7 @@ func fault(v View, a Action) string {
 	case isDestructive(a) && (v.Local.Data == DataUnknown || v.Local.Server == ServerUnknown ||
 		v.Local.Data == DataForeign || v.Local.Data == DataUnreadable):
 		return "unknown data is destroyed"
-	case isDestructive(a) && v.Local.Server != ServerDown && v.Local.Role == RoleUnknown && !v.Local.Signal:
+	case isDestructive(a) && v.Local.Server != ServerDown && v.Local.Role == pgstate.RoleUnknown && !v.Local.Signal:
 		return "data of a server of unknown role is destroyed"
 	case IsJob(a) && v.Job.Kind != JobNone:
 		return "a second job"
@@ -104,11 +106,11 @@ func fault(v View, a Action) string {
 		if v.Lease == 0 || c.Leader.Present {
 			return "the key is acquired without a lease or while it exists"
 		}
-		if v.Store.Vacancy.LeaseExpired != Yes && c.Release == (Release{}) &&
+		if v.Store.Vacancy.LeaseExpired != pgstate.Yes && c.Release == (Release{}) &&
 			v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
 			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) &&
 			!armedForTheLastLeaderEpoch(v) &&
-			(v.Local.Role != RolePrimary || lastPromoted(&v) != v.Self.Name) {
+			(v.Local.Role != pgstate.RolePrimary || lastPromoted(&v) != v.Self.Name) {
 			return "the key is acquired while its last holder may still write"
 		}
 	case Demote:
@@ -172,7 +174,7 @@ func syncFault(v View, a Action) string {
 			return "commits wait for no standby while a failover is allowed"
 		}
 	case FreezeServer:
-		if v.LeaderLease.Held() || v.Local.Role != RoleStandby {
+		if v.LeaderLease.Held() || v.Local.Role != pgstate.RoleStandby {
 			return "a freeze of a server that is not a standby"
 		}
 	}

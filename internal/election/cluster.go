@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // Leader is the leader key as stored (rows D-17 to D-24). The name does not prove ownership; only the mod revision that
@@ -88,14 +90,10 @@ type QuorumConfig struct {
 // VoterSet is a set of members, with the number of them that a commit waits for and the number of votes that a failover
 // needs. Wait + Quorum = len(Voters) + 1, except in an inherited set, where Wait is zero.
 type VoterSet struct {
-	Voters []Voter // sorted by name
+	Voters []pgstate.Voter // sorted by name
 	Wait   int
 	Quorum int
 }
-
-// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/concepts/safety.md,
-// hazard 9).
-type Voter struct{ Name, Data string }
 
 // Vote is the decoded pgha/vote/<name> key: the member is frozen and its WAL ends at LSN. The key has no lease and
 // outlives the agent. Withdrawing a vote empties the key instead of deleting it, so that its revision still
@@ -107,8 +105,8 @@ type Vote struct {
 	// epoch or rewrites the leader key also writes the epoch key, so LeaderRevision equals LeaderEpoch.ModRevision.
 	Epoch          uint64
 	LeaderRevision int64
-	Timeline       Timeline
-	LSN            LSN
+	Timeline       pgstate.Timeline
+	LSN            pgstate.LSN
 	// Restarted is the voter's Local.Restarted.
 	Restarted   bool
 	ModRevision int64
@@ -119,13 +117,13 @@ func (v Vote) Active() bool { return v.LeaderRevision != 0 }
 
 // Status is the decoded status key (rows D-62 to D-68).
 type Status struct {
-	Optime         LSN
+	Optime         pgstate.LSN
 	Slots          []SlotPosition // sorted by name
 	RetainSlots    []string
 	UnmanagedSlots []string // the leader's slots that belong to no member, sorted
 	// Unarchived is the start of the oldest WAL segment that the leader has not archived. Inherited is the position
 	// from which it archives the WAL of its predecessors. Both are zero if they are unknown.
-	Unarchived, Inherited LSN
+	Unarchived, Inherited pgstate.LSN
 	ModRevision           int64
 }
 
@@ -137,7 +135,7 @@ func (s *Status) HasSlot(name string) bool {
 // SlotPosition is the published position of a replication slot.
 type SlotPosition struct {
 	Name string
-	LSN  LSN
+	LSN  pgstate.LSN
 }
 
 // LeaderEpoch is the decoded pgha/epoch key. Each new leader reserves the next timeline in it, so that two members
@@ -145,9 +143,9 @@ type SlotPosition struct {
 type LeaderEpoch struct {
 	Epoch          uint64
 	Holder         string
-	ParentTimeline Timeline
-	NextTimeline   Timeline
-	LSN            LSN
+	ParentTimeline pgstate.Timeline
+	NextTimeline   pgstate.Timeline
+	LSN            pgstate.LSN
 	// Zone is the holder's zone when the epoch started, or empty if unknown. It outlives the holder's member key.
 	Zone string
 	// Lease is the lease that the leader key was attached to when the epoch started.
@@ -158,7 +156,7 @@ type LeaderEpoch struct {
 	StatusRevision int64
 	// Unchecked is the last timeline that its own primary ended after a crash without the positions of enough voters,
 	// or zero. Later epochs keep it (docs/concepts/safety.md, hazard 30).
-	Unchecked   Timeline
+	Unchecked   pgstate.Timeline
 	ModRevision int64
 }
 
@@ -168,8 +166,8 @@ type Release struct {
 	LeaderRevision int64
 	Name           string
 	// Checkpoint is the end of the shutdown checkpoint, or zero if the shutdown was not clean.
-	Checkpoint LSN
-	Timeline   Timeline
+	Checkpoint pgstate.LSN
+	Timeline   pgstate.Timeline
 	Reason     string
 	// Stalled is true if the leader resigned because its server was stalled.
 	Stalled     bool
@@ -195,8 +193,8 @@ type Offer struct {
 
 // TimelineRecord is one row of the history key (row D-70).
 type TimelineRecord struct {
-	Timeline  Timeline
-	Switch    LSN
+	Timeline  pgstate.Timeline
+	Switch    pgstate.LSN
 	Reason    string
 	Timestamp string // ISO 8601, as stored
 	NewLeader string
@@ -270,4 +268,21 @@ func (c *Cluster) Offer(name string) (Offer, bool) {
 		}
 	}
 	return Offer{}, false
+}
+
+// KnownNames returns the names of the registered members and of those in the sync key, whose agents may be down. A name
+// may occur more than once.
+func (c *Cluster) KnownNames() []string {
+	names := slices.Clone(c.Sync.Standbys)
+	for i := range c.Members {
+		names = append(names, c.Members[i].Name)
+	}
+	if q := c.Sync.QuorumConfig; q != nil {
+		for _, set := range q.Sets {
+			for _, voter := range set.Voters {
+				names = append(names, voter.Name)
+			}
+		}
+	}
+	return names
 }

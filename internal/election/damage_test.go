@@ -1,6 +1,10 @@
 package election
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 func markDamaged(v *View, names ...string) {
 	for _, name := range names {
@@ -75,7 +79,7 @@ func TestGuard_RefusesDamagedSource(t *testing.T) {
 
 func TestRemovalViolation_RequiresCheckedLeader(t *testing.T) {
 	for _, r := range []Space{{}, {LeaderChecked: true, DamagedLeader: "a"}} {
-		if r.Unique, r.Operator = No, true; RemovalViolation(r) == "" {
+		if r.Unique, r.Operator = pgstate.No, true; RemovalViolation(r) == "" {
 			t.Errorf("%+v: the removal is allowed", r)
 		}
 	}

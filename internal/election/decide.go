@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // Rule IDs that are not in the rule tables. Both indicate a bug.
 const (
@@ -77,7 +81,7 @@ func refuseSystem(v *View) Plan {
 	case v.Policy.Pause:
 	case v.LeaderLease.Held() && v.down():
 		p.Actions = []Action{ReleaseLeader{Why: "system identifier mismatch"}}
-	case !v.down() && v.Local.Server != ServerUnknown && v.Local.Role == RolePrimary:
+	case !v.down() && v.Local.Server != ServerUnknown && v.Local.Role == pgstate.RolePrimary:
 		p.Actions = []Action{Demote{Why: "system identifier mismatch"}}
 	case v.LeaderLease.Held() && v.standby():
 		p.Actions = []Action{stopAndRelease()} // release the key to another member

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // failureHoldoff is how long a member stays out of the leader race after its promotion or start failed.
@@ -85,12 +87,12 @@ func ineligible(v *View) string {
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
 	case lagMatters && !exemptFromMaximumLag(v) &&
-		Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
+		pgstate.Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
 		return fmt.Sprintf(
 			"it is %d bytes behind the leader's last known position, which exceeds maximum_lag_on_failover (%d)",
-			Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag,
+			pgstate.Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag,
 		)
 	}
 	return ""
@@ -154,7 +156,7 @@ func manualFailover(v *View) bool { return named(v) && !v.Store.Cluster.Failover
 // could, or if the server is not a running standby. The reason is reported to peers so that they do not yield to this
 // member.
 func CannotLead(v View) string {
-	if v.Local.Server != ServerRunning || v.Local.Role != RoleStandby {
+	if v.Local.Server != ServerRunning || v.Local.Role != pgstate.RoleStandby {
 		return ""
 	}
 	if why := ineligible(&v); why != "" || v.Store.Cluster.Leader.Present {
@@ -231,7 +233,7 @@ func failsafeNames(list []FailsafeMember) string {
 }
 
 // clusterTimeline returns the current timeline according to the history key (row D-70), or zero if unknown.
-func clusterTimeline(c *Cluster) Timeline {
+func clusterTimeline(c *Cluster) pgstate.Timeline {
 	if !c.HistorySeen || len(c.History) == 0 {
 		return 0
 	}
@@ -260,7 +262,7 @@ func vacancyUnproven(v *View) string {
 		return "the consensus store was replaced; waiting until the last leader's lease must have expired"
 	case released(c, vacancy), ownServerLed(v), patroniLed(v):
 		return ""
-	case vacancy.Lease != 0 && vacancy.LeaseExpired == Yes, patronisFollow(v):
+	case vacancy.Lease != 0 && vacancy.LeaseExpired == pgstate.Yes, patronisFollow(v):
 		return ""
 	case keyNeverSeen && neverHadLeader(c) && onlyPghaMembers(v):
 		// This store has never had a leader, so there is no former holder to wait for.
@@ -277,7 +279,7 @@ func vacancyUnproven(v *View) string {
 func patronisFollow(v *View) bool {
 	follows := func(name string) bool {
 		a, _ := v.Probes.Response(name)
-		return a.Role == RoleStandby && (a.Responded || patroniSteppedDown(v))
+		return a.Role == pgstate.RoleStandby && (a.Responded || patroniSteppedDown(v))
 	}
 	holder := v.Store.Vacancy.Patroni
 	if holder == "" || !probesUsable(v) || !follows(holder) {
@@ -316,7 +318,7 @@ func serverLed(v *View) bool {
 	armedForEpoch := r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name
 	keyOfEpoch := !vacancy.Replaced && (vacancy.Revision == 0 || vacancy.Revision == r.ModRevision)
 	heldLastKey := armedForEpoch && keyOfEpoch
-	return heldLastKey && v.Local.Role == RolePrimary && onlyPghaMembers(v)
+	return heldLastKey && v.Local.Role == pgstate.RolePrimary && onlyPghaMembers(v)
 }
 
 // holderAwaited reports whether the key expired during a pause that has just ended. Its holder is not known to have
@@ -397,7 +399,7 @@ func betterCandidate(v *View) string {
 		if !p.Responded || p.Name == v.Self.Name {
 			continue
 		}
-		if p.Role == RolePrimary {
+		if p.Role == pgstate.RolePrimary {
 			return p.Name + " is running as a primary"
 		}
 		unfit := p.NoFailover || p.WatchdogFailed || p.LSN == 0
@@ -432,7 +434,7 @@ func outrunByPatroni(v *View) bool {
 	if !patroniSwitchoverDue(v) || f.Candidate != "" {
 		return false
 	}
-	competes := p.Responded && p.Role == RoleStandby && !p.NoFailover
+	competes := p.Responded && p.Role == pgstate.RoleStandby && !p.NoFailover
 	ahead := p.Timeline == v.Local.Timeline && p.LSN > v.Local.LSN
 	if !competes || !ahead {
 		return false
@@ -496,7 +498,7 @@ func patroniLedLast(s *Store) bool {
 
 // newestMemberTimeline returns the newest timeline that any member is known to be on. A rolled-back store no longer
 // records which IDs were reserved.
-func newestMemberTimeline(v *View) (newest Timeline) {
+func newestMemberTimeline(v *View) (newest pgstate.Timeline) {
 	for i := range v.Store.Cluster.Members {
 		newest = max(newest, v.Store.Cluster.Members[i].Timeline, v.Store.Cluster.Members[i].DownTimeline)
 	}
@@ -517,7 +519,7 @@ func positionWasDiscarded(v *View) bool {
 // lastPosition returns the leader's last known position as it applies to WAL on timeline tl. A position published
 // before the current epoch started does not apply to the epoch's own timeline: that timeline branched off at the start
 // of the epoch, and any loss was accepted then, for example by an operator.
-func (c *Cluster) lastPosition(tl Timeline) LSN {
+func (c *Cluster) lastPosition(tl pgstate.Timeline) pgstate.LSN {
 	if r := &c.LeaderEpoch; r.StatusRevision != 0 && r.StatusRevision == c.Status.ModRevision &&
 		r.branchOf(tl) == branchOwn {
 		return r.LSN

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestMayPromise(t *testing.T) {
@@ -21,7 +23,7 @@ func TestMayPromise(t *testing.T) {
 		{"it is the leader", "a", func(v *View) { v.LeaderLease = LeaderLease{Revision: 95} }, "holds the leader key"},
 		{"it has a race in progress (hazard 15)", "a", func(v *View) { v.Racing = true }, "outcome"},
 		{"its fencer is unresponsive", "a", func(v *View) { v.Fencer.Alive = false }, "fencer"},
-		{"its server is a primary", "a", func(v *View) { v.Local.Role = RolePrimary }, "primary"},
+		{"its server is a primary", "a", func(v *View) { v.Local.Role = pgstate.RolePrimary }, "primary"},
 		{"it is frozen", "a", func(v *View) { v.Local.Freeze.Recorded = true }, "frozen"},
 		{"it has sent a vote", "a", func(v *View) { v.Local.Freeze.VoteSent = true }, "voted"},
 		{"it has voted", "a", func(v *View) { cast(v, voteOf("b", 100)) }, "voted"},

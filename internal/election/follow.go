@@ -1,14 +1,15 @@
 package election
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file selects the upstream for streaming and the source for clones.
 
 // Source is a server to stream or clone from. It need not be a member.
 type Source struct{ Name, ConnURL string }
-
-// RemoteCluster is the source name used by a standby cluster. It is not a valid member name.
-const RemoteCluster = "remote/cluster"
 
 // uncompared reports whether m was the previous leader and does not stream from the current one yet, so that it may
 // have diverged WAL.
@@ -58,14 +59,14 @@ func MustUnfollowFirst(v View, upstream string) bool {
 // TooEarlyToFollow reports whether a running standby must not follow the leader yet because the leader is not promoted
 // and has less WAL. The histories diverge at the promotion, and the standby would be stuck at that point indefinitely.
 // It also waits if the promotion may leave it with an incomplete record beyond the fork (hazard 27).
-func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs LSN, mayEndInRecord bool) bool {
-	awaitsPromotion := upstream == v.Store.Cluster.Leader.Name && !v.Policy.StandbyCluster && inRecovery == Yes
+func TooEarlyToFollow(v View, upstream string, inRecovery pgstate.Tristate, own, theirs pgstate.LSN, mayEndInRecord bool) bool {
+	awaitsPromotion := upstream == v.Store.Cluster.Leader.Name && !v.Policy.StandbyCluster && inRecovery == pgstate.Yes
 	return awaitsPromotion && (own > theirs || mayEndInRecord)
 }
 
 // RecordToDiscard returns the position of the incomplete WAL record that the server must discard before it starts, or
 // zero (hazard 27).
-func RecordToDiscard(v View) LSN {
+func RecordToDiscard(v View) pgstate.LSN {
 	if v.diverged() != DivergenceIncomplete {
 		return 0
 	}

@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // Freeze is the local state of a vote. The record is written to disk before the server is frozen.
 type Freeze struct {
 	// Recorded is true if a freeze against Epoch and LeaderRevision is on record.
@@ -9,8 +11,8 @@ type Freeze struct {
 	// Proven is true once no WAL receiver is running, archive recovery is off and the startup process has loaded these
 	// settings. Only then are Timeline and LSN the final end of WAL.
 	Proven   bool
-	Timeline Timeline
-	LSN      LSN
+	Timeline pgstate.Timeline
+	LSN      pgstate.LSN
 	// VoteSent is true if a vote for this freeze was sent, or may have been because the record predates this agent
 	// process, and no later withdrawal is known to have succeeded. Such a vote may still arrive.
 	VoteSent bool
@@ -100,5 +102,5 @@ func (v *View) streamsLeaderTimeline() bool {
 
 // LeadsRunning reports whether this member holds the leader lease and its server is running as the primary.
 func LeadsRunning(v *View) bool {
-	return v.LeaderLease.Held() && v.Local.Server == ServerRunning && v.Local.Role == RolePrimary
+	return v.LeaderLease.Held() && v.Local.Server == ServerRunning && v.Local.Role == pgstate.RolePrimary
 }

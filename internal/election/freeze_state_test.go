@@ -1,6 +1,10 @@
 package election
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // The test covers each path through a freeze.
 func TestFreeze_EndsOnlyWithoutVoteInFlight(t *testing.T) {
@@ -39,7 +43,7 @@ func TestFreeze_ReleasedByNewLeaderKey(t *testing.T) {
 	if f.Release(8); f.Recorded || !f.RestoreOff {
 		t.Errorf("under a new leader the freeze remains or the archive is enabled: %+v", f)
 	}
-	v := View{Local: Local{Server: ServerRunning, Role: RoleStandby, Streaming: true, Timeline: 2}}
+	v := View{Local: Local{Server: ServerRunning, Role: pgstate.RoleStandby, Streaming: true, Timeline: 2}}
 	v.Store.Cluster = Cluster{Leader: Leader{Present: true, Name: "b"}, Members: []Member{{Name: "b", Role: "primary", Timeline: 3}}}
 	if MayRestore(&v) {
 		t.Error("the archive is used before the member is on the new leader's timeline")

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // guarded checks the safety invariants on a finished plan, independently of the rules that produced it. A plan that
@@ -55,7 +57,7 @@ func actionViolation(v *View, a Action) string {
 	case Promote, StartPrimary:
 		return madeWritableViolation(v)
 	case RestartServer:
-		if v.Local.Role == RolePrimary {
+		if v.Local.Role == pgstate.RolePrimary {
 			return madeWritableViolation(v)
 		}
 	case HandOver:
@@ -143,7 +145,7 @@ func bootstrapViolation(v *View) string {
 func ReadOnlyStandby(v View) bool { return readOnlyStandby(&v) }
 
 func readOnlyStandby(v *View) bool {
-	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == RoleStandby
+	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == pgstate.RoleStandby
 	return v.Policy.StandbyCluster && inRecovery && !v.Fencer.Promoted
 }
 
@@ -197,7 +199,7 @@ func syncViolation(v *View, a Action) string {
 	case HandOver:
 		return handOverSyncViolation(v, a)
 	case FreezeServer:
-		if v.LeaderLease.Revision != 0 || v.Local.Role == RolePrimary {
+		if v.LeaderLease.Revision != 0 || v.Local.Role == pgstate.RolePrimary {
 			return "refusing to freeze a leader or a primary"
 		}
 	case CastVote:
@@ -291,16 +293,16 @@ func acquireViolation(v *View) string {
 	case v.Store.Cluster.Release.LeaderRevision != 0 && v.Store.Cluster.Release.LeaderRevision >= vacancy.Revision &&
 		v.Store.Cluster.Release.ModRevision > v.Store.Cluster.LeaderEpoch.ModRevision:
 		return ""
-	case vacancy.Lease != 0 && vacancy.LeaseExpired == Yes:
+	case vacancy.Lease != 0 && vacancy.LeaseExpired == pgstate.Yes:
 		return ""
 	case vacancy.Patroni != "" && vacancy.Revision > v.Store.Cluster.LeaderEpoch.ModRevision &&
 		v.Probes.StartedAt >= vacancy.Since && unconfirmedPatronis(v) == 0:
 		return "" // Patroni held the key, and every Patroni member has since reported being a standby
 	case v.Fencer.Revision != 0 && v.Fencer.Revision == v.Store.Cluster.LeaderEpoch.ModRevision &&
 		v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name &&
-		(vacancy.Revision == 0 || vacancy.Revision == v.Fencer.Revision) && v.Local.Role == RolePrimary:
+		(vacancy.Revision == 0 || vacancy.Revision == v.Fencer.Revision) && v.Local.Role == pgstate.RolePrimary:
 		return "" // this server was the former holder
-	case v.Local.Role == RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name &&
+	case v.Local.Role == pgstate.RolePrimary && v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name &&
 		lastPromoted(v) == v.Self.Name:
 		return "" // likewise, when Patroni managed this server
 	case v.Store.Cluster.LeaderEpoch.Epoch == 0 && v.Store.Cluster.Status.ModRevision == 0 && vacancy.Revision == 0:
@@ -345,7 +347,7 @@ func unconfirmedPatronis(v *View) (n int) {
 		a, ok := v.Probes.Response(name)
 		requested := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni &&
 			v.Store.Cluster.Status.Optime <= v.Local.LSN
-		reportsStandby := ok && a.Role == RoleStandby
+		reportsStandby := ok && a.Role == pgstate.RoleStandby
 		if !reportsStandby || !a.Responded && !requested {
 			n++
 		}
@@ -370,9 +372,9 @@ func destroyViolation(v *View, source string) string {
 	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceOtherSystem &&
 		v.Local.DivergenceFor == c.Leader.ModRevision && !c.Outdates(v.Local.SystemID):
 		return "refusing to overwrite data: the source has a different system identifier"
-	case v.Local.Role == RolePrimary && v.Local.Server == ServerRunning:
+	case v.Local.Role == pgstate.RolePrimary && v.Local.Server == ServerRunning:
 		return "refusing to overwrite data: the server is a running primary"
-	case v.Local.Role == RoleUnknown && v.Local.Server != ServerDown && !v.Local.Signal:
+	case v.Local.Role == pgstate.RoleUnknown && v.Local.Server != ServerDown && !v.Local.Signal:
 		return "refusing to overwrite data: the server's role is unknown"
 	case v.Local.Data == DataUnknown || v.Local.Data == DataForeign || v.Local.Data == DataUnreadable:
 		return "refusing to overwrite data: the content of the data directory is unknown"
@@ -381,7 +383,7 @@ func destroyViolation(v *View, source string) string {
 }
 
 func rewindViolation(v *View, a Rewind) string {
-	if a.Source == RemoteCluster && v.LeaderLease.Revision != 0 {
+	if a.Source == pgstate.RemoteCluster && v.LeaderLease.Revision != 0 {
 		return remoteViolation(v, a.ConnURL, DivergenceRewind)
 	}
 	if w := destroyViolation(v, a.Source); w != "" {
@@ -410,10 +412,10 @@ func cloneViolation(v *View, a Clone) string {
 	if a.Source == "" {
 		return cloneFromBackupViolation(v)
 	}
-	if c, _ := v.command(CommandReinit); a.Source == RemoteCluster && c.FromRemote {
+	if c, _ := v.command(CommandReinit); a.Source == pgstate.RemoteCluster && c.FromRemote {
 		return rebuildViolation(v, a.ConnURL)
 	}
-	if a.Source == RemoteCluster {
+	if a.Source == pgstate.RemoteCluster {
 		return remoteViolation(v, a.ConnURL, DivergenceRewind, DivergenceClone)
 	}
 	if w := destroyViolation(v, a.Source); w != "" {

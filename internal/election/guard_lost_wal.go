@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file checks that a server whose WAL may be damaged does not override the other copies (hazard 30).
 
@@ -12,7 +16,7 @@ func lostWALViolation(v *View, a Action) string {
 	switch a := a.(type) {
 	case StartPrimary:
 		planned := v.Results.Of(JobEndUpgrade).At != 0
-		if led && v.Local.CleanShutdown == No && !v.Policy.Sync.TimeOnly && !planned {
+		if led && v.Local.CleanShutdown == pgstate.No && !v.Policy.Sync.TimeOnly && !planned {
 			return "refusing to start the primary: its WAL was not compared with that of its voters after a crash"
 		}
 	case AcquireLeader:
@@ -52,7 +56,7 @@ func voterHasLostWAL(v *View) bool {
 func restartedVotesViolation(v *View, t QuorumFailover) string {
 	c := &v.Store.Cluster
 	last, r := c.LeaderEpoch.Holder, &t.LeaderEpoch
-	notAhead := func(tl Timeline, lsn LSN) bool {
+	notAhead := func(tl pgstate.Timeline, lsn pgstate.LSN) bool {
 		return lsn != 0 && (tl < r.ParentTimeline || tl == r.ParentTimeline && lsn <= r.LSN)
 	}
 	p, _ := v.Probes.Response(last)

@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // This file checks the invariants of point-in-time recovery.
 
 // restoreViolation checks that restored data takes no part in the cluster before it is accepted, and that discarded
@@ -40,7 +42,7 @@ func restoreViolation(v *View, a Action) string {
 // overwriteForRestoreViolation checks that a restore overwrites only data that the leader or the archive also has.
 func overwriteForRestoreViolation(v *View) string {
 	c, l := &v.Store.Cluster, &v.Local
-	cleanPrimary := l.CleanShutdown == Yes && !l.Signal
+	cleanPrimary := l.CleanShutdown == pgstate.Yes && !l.Signal
 	replaceable := l.Data == DataEmpty || cleanPrimary
 	switch {
 	case v.LeaderLease.Held():

@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // This file checks the invariants of the way back from a major upgrade.
 
 // keptDataViolation checks an action of the standby that keeps the old version. Jobs are refused unless they are known
@@ -38,7 +40,7 @@ func revertViolation(v *View, a AcquireLeader) string {
 	switch {
 	case u.Revert != RevertAccepted || u.RevertEpoch != c.LeaderEpoch.Epoch:
 		return "refusing to discard commits: no operator has accepted the revert in this leader epoch"
-	case l.Server != ServerRunning || l.Role != RoleStandby || !complete:
+	case l.Server != ServerRunning || l.Role != pgstate.RoleStandby || !complete:
 		return "refusing to revert the upgrade: the server is not a standby with all WAL of the old version"
 	case !outdatesNew || c.Sync.Active() && !removesVoters:
 		return "refusing to revert the upgrade: a member of the new version could still become the leader"

@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // slotsViolation checks slot removals, which also release the WAL that the slot's consumer needs. A slot is dropped
 // only if pgha manages it, it is not in use, and no member that streams from this server needs it.
@@ -9,13 +13,13 @@ func slotsViolation(v *View, a SetSlots) string {
 		return "refusing to release replication slots as part of a regular update"
 	}
 	for _, name := range a.Drop {
-		i := slices.IndexFunc(v.Local.Slots, func(s Slot) bool { return s.Name == name })
+		i := slices.IndexFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == name })
 		if i < 0 {
 			return "refusing to drop a replication slot that has not been observed"
 		}
 		s := v.Local.Slots[i]
 		m, departedAt := v.Store.SlotUser(name)
-		recreated := slices.ContainsFunc(a.Create, func(w WantedSlot) bool { return w.Name == name })
+		recreated := slices.ContainsFunc(a.Create, func(w pgstate.WantedSlot) bool { return w.Name == name })
 		otherMember := m != nil && departedAt == 0 && m.Name != v.Self.Name
 		inUse := s.Active || s.Temporary
 		idleFailoverSlot := s.Failover && !s.Synced && !inUse && v.Policy.Slots.Synced
@@ -27,7 +31,7 @@ func slotsViolation(v *View, a SetSlots) string {
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
 		case inUse || v.leftToPostgres(&s):
 			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"
-		case wanted && w.Logical() && w.fits(&s) && (!s.Lost() || v.LeaderLease.Held()):
+		case wanted && w.Logical() && w.Fits(&s) && (!s.Lost() || v.LeaderLease.Held()):
 			return "refusing to drop a configured logical slot that is not an invalidated copy"
 		case m == nil && !recreated && !slices.Contains(v.Local.SlotsCreated, name):
 			return "refusing to drop an unmanaged replication slot"
@@ -45,7 +49,7 @@ func retentionViolation(v *View, a ReleaseSlots) string {
 	l := &v.Local
 	for _, s := range a.Slots {
 		m, _ := v.Store.SlotUser(s.Name)
-		onLeader := l.Role == RoleStandby && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(s.Name) != 0
+		onLeader := l.Role == pgstate.RoleStandby && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(s.Name) != 0
 		switch {
 		case !slices.Contains(l.Slots, s):
 			return "refusing to release a replication slot that has not been observed"

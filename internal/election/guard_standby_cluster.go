@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file checks the invariants of standby clusters and of the transition to one.
 
@@ -16,7 +20,7 @@ func stepDownViolation(v *View, a Action) string {
 		}
 	case StayPrimary:
 		stoppedStandby := l.Server == ServerDown && l.Signal
-		upButNotPrimary := l.Server != ServerDown && l.Role != RolePrimary
+		upButNotPrimary := l.Server != ServerDown && l.Role != pgstate.RolePrimary
 		if stoppedStandby || upButNotPrimary {
 			return "refusing to remove standby_cluster: the server is not a primary"
 		}
@@ -68,7 +72,7 @@ func remoteViolation(v *View, connURL string, found ...Divergence) string {
 		return "refusing to overwrite data: it is not known to have diverged from the remote cluster"
 	case len(others) > 0 && !slices.ContainsFunc(others, func(m Member) bool { return m.State == StateRunning }):
 		return "refusing to overwrite data: no other member is running with data"
-	case l.Server != ServerRunning || l.Role != RoleStandby || v.Fencer.Promoted:
+	case l.Server != ServerRunning || l.Role != pgstate.RoleStandby || v.Fencer.Promoted:
 		return "refusing to overwrite data: the server is not a running standby"
 	}
 	return ""

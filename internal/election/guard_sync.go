@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file checks the invariants of the synchronous modes and of failsafe mode. Unlike the rules, it enumerates the
 // standbys that may have acknowledged a commit and compares them with the possible quorums.
@@ -10,7 +14,7 @@ const bruteLimit = 16
 
 // quorumCanMiss reports whether a quorum of set can miss a commit acknowledged under s, that is, whether some choice of
 // acknowledging standbys leaves a quorum of voters without the commit.
-func quorumCanMiss(s SyncSetting, set VoterSet) bool {
+func quorumCanMiss(s pgstate.SyncSetting, set VoterSet) bool {
 	if s.Wait <= 0 || len(s.Names) < s.Wait {
 		return set.Quorum <= len(set.Voters) && s.Wait <= 0
 	}
@@ -45,7 +49,7 @@ func countBits(mask uint32) int {
 }
 
 // quorumCanMissByCount is the counting form of quorumCanMiss. In the worst case the non-voters acknowledge first.
-func quorumCanMissByCount(s SyncSetting, set VoterSet) bool {
+func quorumCanMissByCount(s pgstate.SyncSetting, set VoterSet) bool {
 	nonVoters := 0
 	for _, name := range s.Names {
 		if _, ok := set.Voter(name); !ok {
@@ -66,13 +70,13 @@ func openSets(s SyncState) []VoterSet {
 	}
 	set := VoterSet{Quorum: min(s.Quorum+1, len(s.Standbys))}
 	for _, name := range s.Standbys {
-		set.Voters = append(set.Voters, Voter{Name: name})
+		set.Voters = append(set.Voters, pgstate.Voter{Name: name})
 	}
 	return []VoterSet{set}
 }
 
 // covered reports whether no failover that key allows can miss a commit acknowledged under s.
-func covered(s SyncSetting, key SyncState) bool {
+func covered(s pgstate.SyncSetting, key SyncState) bool {
 	sets := openSets(key)
 	if e := key.QuorumConfig; e != nil && len(e.OwnSets()) > 0 {
 		sets = e.OwnSets() // a failover may do without the others
@@ -83,7 +87,7 @@ func covered(s SyncSetting, key SyncState) bool {
 
 // without returns set without the leader, which does not vote against itself.
 func without(set VoterSet, leader string) VoterSet {
-	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(v Voter) bool { return v.Name == leader })
+	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(v pgstate.Voter) bool { return v.Name == leader })
 	return set
 }
 
@@ -169,11 +173,11 @@ func missesBarrier(v *View, set VoterSet) bool {
 
 // settingViolation checks that the setting is never weaker than the published configuration requires, and does not
 // change while a write of the sync key is pending.
-func settingViolation(v *View, s SyncSetting) string {
+func settingViolation(v *View, s pgstate.SyncSetting) string {
 	have := v.Store.Cluster.Sync
 	writePending := v.Store.SyncWrite.Sent && v.Store.SyncWrite.Over == have.ModRevision && have.ModRevision != 0
 	switch {
-	case v.LeaderLease.Revision == 0 && v.Local.Role == RoleStandby && s.Wait > 0:
+	case v.LeaderLease.Revision == 0 && v.Local.Role == pgstate.RoleStandby && s.Wait > 0:
 		// The setting has no effect on a standby. It is checked again at promotion.
 	case have.Active() && have.Leader != v.Self.Name:
 		return "refusing to change synchronous_standby_names: the quorum configuration belongs to another leader"
@@ -339,7 +343,7 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	case ledLast:
 	case c.Failover.Candidate == v.Self.Name && c.Failover.Leader == "":
 	case releasedCleanly && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline:
-	case v.Policy.Pause && v.Local.Role == RolePrimary:
+	case v.Policy.Pause && v.Local.Role == pgstate.RolePrimary:
 	case s.QuorumConfig != nil && !v.Policy.Sync.TimeOnly && !v.Store.Vacancy.Replaced:
 		return "refusing to acquire the leader key: lease expiry is not sufficient in a synchronous cluster"
 	}
@@ -383,7 +387,7 @@ func voteViolation(v *View, vote Vote) string {
 		return "refusing to vote: the position is not the end of the frozen WAL"
 	case vote.Name != v.Self.Name || vote.Data != v.Local.DataID || vote.Data == "":
 		return "refusing to vote: the name or data ID is not this member's"
-	case v.Local.Server != ServerRunning || v.Local.Role != RoleStandby:
+	case v.Local.Server != ServerRunning || v.Local.Role != pgstate.RoleStandby:
 		return "refusing to vote: the server is not a running standby"
 	}
 	return ""
@@ -417,7 +421,7 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 	return ""
 }
 
-func promoteViolation(v *View, s SyncSetting) string {
+func promoteViolation(v *View, s pgstate.SyncSetting) string {
 	have, leaderEpoch := v.Store.Cluster.Sync, v.Store.Cluster.LeaderEpoch
 	if v.Local.Server == ServerRunning && leaderEpoch.Holder == v.Self.Name &&
 		leaderEpoch.ModRevision == v.LeaderLease.Revision && leaderEpoch.NextTimeline <= v.Local.Timeline &&
@@ -426,7 +430,7 @@ func promoteViolation(v *View, s SyncSetting) string {
 	}
 	leaseNotRead := v.Store.Cluster.Revision < v.LeaderLease.Revision
 	synchronous := v.Policy.Sync.Mode != SyncOff || have.Active()
-	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == RoleStandby
+	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == pgstate.RoleStandby
 	if leaseNotRead && synchronous && inRecovery {
 		return "refusing to promote: the quorum configuration of this leader lease has not been read yet"
 	}
@@ -450,7 +454,7 @@ func handOverSyncViolation(v *View, h HandOver) string {
 	sets := openSets(*h.Sync)
 	whole := func(s VoterSet) bool { // every voter of s has all commits
 		return !slices.ContainsFunc(s.Voters,
-			func(o Voter) bool { return o.Name != v.Self.Name && o.Name != h.Candidate })
+			func(o pgstate.Voter) bool { return o.Name != v.Self.Name && o.Name != h.Candidate })
 	}
 	if len(sets) > 0 && !slices.ContainsFunc(sets, whole) {
 		return "refusing to hand over: the new quorums may miss an acknowledged commit"

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // TestGuard_RejectsLossOfCommits mutates a plan or a View for each invariant of the synchronous modes and of failsafe
@@ -37,7 +39,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a set before its barrier (B3)", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }, nil, "miss"},
 		{"a set whose barrier was read with other data IDs (hazard 9)", syncLeader, one(setOf(1, "b", "c")), func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync.DataIDs = []Voter{{"b", "old"}, {"c", "old"}}
+			v.Local.Sync.DataIDs = []pgstate.Voter{{"b", "old"}, {"c", "old"}}
 		}, nil, "miss"},
 		{"a set whose setting is not proven", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.Applied = false }, nil, "not proven"},
 		{"a set replaced in one step (B14)", syncLeader, one(setOf(1, "b", "c"), setOf(1, "b")), same, one(setOf(1, "b")), "miss"},
@@ -59,14 +61,14 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a setting while the key may change (B21)", syncLeader, SetSync{Setting: anyOf(2, "b", "c")}, func(v *View) { v.Store.SyncWrite = SyncWrite{true, syncRev} }, nil, "still pending"},
 		{"the key removed while the mode is on", func() View { v := syncLeader(); v.Policy.Sync.Mode = SyncOff; return v }, DeleteSync{}, func(v *View) { v.Policy.Sync.Mode = SyncOn }, nil, "mode is on"},
 		{"a promotion without a setting (B4)", promotable, Promote{Sync: anyOf(1, "b", "c")}, same, Promote{}, "miss"},
-		{"a start without a setting", func() View { v := syncLeader(); v.Local.Server = ServerDown; return v }, StartPrimary{}, func(v *View) { v.Local.Sync.Setting = SyncSetting{} }, nil, "miss"},
+		{"a start without a setting", func() View { v := syncLeader(); v.Local.Server = ServerDown; return v }, StartPrimary{}, func(v *View) { v.Local.Sync.Setting = pgstate.SyncSetting{} }, nil, "miss"},
 		{"failover with one vote too few", winner, over, func(v *View) { publish(v, syncOf(setOf(1, "b", "c"), setOf(1, "b", "d"))) }, nil, "every published set"},
 		{"failover without the local vote", winner, over, same, wonFailover(leaderRev, voteOf("c", 90))[0], "this member's vote"},
 		{"failover by a member with less WAL (B18)", winner, over, func(v *View) { v.Local.Freeze.LSN = 80 }, nil, "more WAL than this member"},
 		{"failover with a withdrawn vote (B1)", winner, over, func(v *View) { v.Store.Cluster.Votes[1] = Vote{Name: "c", ModRevision: 72} }, nil, "not in the store"},
 		{"failover with a vote that was cast again", winner, over, func(v *View) { v.Store.Cluster.Votes[1].ModRevision++ }, nil, "not in the store"},
 		{"failover with a vote from another data ID (B11)", winner, over, func(v *View) {
-			publish(v, syncOf(VoterSet{Voters: []Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2}))
+			publish(v, syncOf(VoterSet{Voters: []pgstate.Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2}))
 		}, nil, "every published set"},
 		{"failover in another leader epoch", winner, over, func(v *View) { v.Store.Cluster.LeaderEpoch.Epoch = 2 }, nil, "another leader epoch"},
 		{"failover against another leader key", winner, over, expireLeader, nil, "current leader key"},
@@ -105,7 +107,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a frozen member that follows (B2)", replaced, follow, func(v *View) { v.Local.Freeze.LeaderRevision = 95 }, nil, "frozen against"},
 		{"a frozen member that starts to follow (B2)", replaced, start, func(v *View) { v.Local.Freeze.LeaderRevision = 95 }, nil, "frozen against"},
 		{"a member that follows with an active vote", replaced, follow, func(v *View) { v.Store.Cluster.LeaderEpoch.ModRevision = leaderRev }, nil, "against the current epoch"},
-		{"a primary that freezes", frozenVoter, FreezeServer{}, func(v *View) { v.Local.Role = RolePrimary }, nil, "refusing to freeze"},
+		{"a primary that freezes", frozenVoter, FreezeServer{}, func(v *View) { v.Local.Role = pgstate.RolePrimary }, nil, "refusing to freeze"},
 		{"a broken promise (B16)", free, AcquireLeader{}, func(v *View) { v.Fencer.PromiseUntil = testNow + 1 }, nil, "promise"},
 		{"the key of a synchronous cluster on lease expiry", free, AcquireLeader{}, func(v *View) { publish(v, syncOf(setOf(1, "b"))) }, nil, "lease expiry is not sufficient"},
 		{"the key of a synchronous cluster under the old quorum configuration", free, AcquireLeader{}, func(v *View) { publish(v, syncOf(setOf(1, "b"))); v.Policy.Sync.TimeOnly = true }, nil, "belongs to another leader"},
@@ -140,11 +142,11 @@ func TestQuorumCanMiss_AgreesWithCounting(t *testing.T) {
 		some := func(label string) []string {
 			return rapid.SliceOfNDistinct(rapid.SampledFrom(names), 1, len(names), rapid.ID).Draw(t, label)
 		}
-		s := SyncSetting{Any: true, Names: some("names")}
+		s := pgstate.SyncSetting{Any: true, Names: some("names")}
 		s.Wait = rapid.IntRange(0, len(s.Names)+1).Draw(t, "wait")
 		set := VoterSet{}
 		for _, n := range some("voters") {
-			set.Voters = append(set.Voters, Voter{Name: n, Data: dataOf(n)})
+			set.Voters = append(set.Voters, pgstate.Voter{Name: n, Data: dataOf(n)})
 		}
 		set.Quorum = rapid.IntRange(1, len(set.Voters)).Draw(t, "quorum")
 		if tried, counted := !quorumCanMiss(s, set), intersects(s, set, "a"); tried != counted {

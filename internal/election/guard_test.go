@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // TestGuard_RejectsViolations mutates a plan or a View for each invariant. As a control, each case first checks that
@@ -41,7 +43,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		v.Local.Slots, v.Local.SlotsCreated = append(v.Local.Slots, physical("backup")), []string{"backup"}
 		return v
 	}
-	drop := SetSlots{SlotChanges{Drop: []string{"backup", "c"}}}
+	drop := SetSlots{pgstate.SlotChanges{Drop: []string{"backup", "c"}}}
 	rewind, clone := Rewind{Source: "a", ConnURL: urlOf("a")}, cloneOf("a")
 	for _, tc := range []struct {
 		name   string
@@ -81,7 +83,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{
 			"rewind of a primary to the remote cluster", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
-			func(v *View) { v.Local.Role = RolePrimary }, "not a running standby",
+			func(v *View) { v.Local.Role = pgstate.RolePrimary }, "not a running standby",
 		},
 		{
 			"rewind of the leader of an independent cluster", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceRewind); return v },
@@ -114,16 +116,16 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"resigning without a stall", stalledLeader, Resign{}, func(v *View) { v.Local.Stall = Stall{} }, "not a stalled primary"},
 		{"dropping the leader lease under a running server", downLeader, ForgetLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
 		{"acquiring an existing key", vacant, AcquireLeader{}, otherLeader, "still exists"},
-		{"acquiring a deleted key with a live lease (hazard 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseExpired = No }, "may not have expired"},
+		{"acquiring a deleted key with a live lease (hazard 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseExpired = pgstate.No }, "may not have expired"},
 		{"acquiring a key whose lease is unknown", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Lease = 0 }, "may not have expired"},
 		{"acquiring a key with a stale release record", vacant, AcquireLeader{}, func(v *View) {
-			v.Store.Vacancy.LeaseExpired = No
+			v.Store.Vacancy.LeaseExpired = pgstate.No
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev - 20, ModRevision: leaderRev - 10}
 		}, "may not have expired"},
 		{"acquiring a key in a replaced store", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "the consensus store was replaced"},
 		{"acquiring a key that the fencer was armed for, in a replaced store", pausedAway, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "the consensus store was replaced"},
 		{"acquiring the key of a later leader epoch than the fencer was armed for", pausedAway, AcquireLeader{}, func(v *View) { v.Fencer.Revision-- }, "may not have expired"},
-		{"acquiring a key for a standby because the fencer was armed", pausedAway, AcquireLeader{}, func(v *View) { v.Local.Role = RoleStandby }, "may not have expired"},
+		{"acquiring a key for a standby because the fencer was armed", pausedAway, AcquireLeader{}, func(v *View) { v.Local.Role = pgstate.RoleStandby }, "may not have expired"},
 		{"adopting a key with this member's name on another lease (hazard 8)", handedOverKey, AdoptHandOver{Revision: 95}, func(v *View) {
 			v.Store.Cluster.Leader.Lease = 99
 		}, "this agent's lease"},
@@ -139,7 +141,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 			setMember(v, "a", func(m *Member) { m.State = StateStarting })
 		}, "leader is not running"},
 		{"rewind against itself", diverged, Rewind{Source: "a"}, func(v *View) { v.Self.Name = "a"; v.Store.Cluster.Leader.Name = "c" }, "source is not another member"},
-		{"rewind of a running primary", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, RolePrimary }, "running primary"},
+		{"rewind of a running primary", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, pgstate.RolePrimary }, "running primary"},
 		{"rewind of a server of unknown role", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Signal = ServerUnresponsive, false }, "role is unknown"},
 		{"rewind of an unknown directory", diverged, rewind, func(v *View) { v.Local.Data = DataUnknown }, "is unknown"},
 		{"rewind of a directory that has not diverged", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to have diverged"},

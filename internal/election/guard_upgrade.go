@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file checks the invariants of major upgrades.
 
@@ -81,7 +85,7 @@ func endUpgradeViolation(v *View, a EndUpgrade) string {
 func reuseViolation(v *View, a ReuseData) string {
 	c, l := &v.Store.Cluster, &v.Local
 	u := &c.Upgrade
-	stoppedStandby := l.Data == DataCluster && l.Server == ServerDown && l.Signal && l.CleanShutdown == Yes
+	stoppedStandby := l.Data == DataCluster && l.Server == ServerDown && l.Signal && l.CleanShutdown == pgstate.Yes
 	atCheckpoint := u.Checkpoint != 0 && l.Checkpoint == u.Checkpoint && l.Timeline == u.Timeline && l.LSN <= u.End
 	otherCopy := slices.ContainsFunc(c.Members, func(m Member) bool {
 		keepsOld := m.State == StateKept || m.State == StateOutdated && m.Name > v.Self.Name

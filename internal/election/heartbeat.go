@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // LeaderHeartbeat is the state of this member's heartbeats to the leader. It is maintained only in the synchronous
@@ -107,6 +109,6 @@ func HeartbeatTarget(self string, votes bool, s *Store, last int64) int64 {
 func (e *QuorumConfig) involves(name string) bool {
 	return e != nil && slices.ContainsFunc(e.Sets, func(s VoterSet) bool {
 		return s.Quorum == 1 && len(s.Voters) > 0 ||
-			slices.ContainsFunc(s.Voters, func(v Voter) bool { return strings.EqualFold(v.Name, name) })
+			slices.ContainsFunc(s.Voters, func(v pgstate.Voter) bool { return strings.EqualFold(v.Name, name) })
 	})
 }

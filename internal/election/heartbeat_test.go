@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The heartbeat target determines which members can declare the leader lost.
@@ -10,7 +12,7 @@ func TestHeartbeatTarget(t *testing.T) {
 	led := func(quorum int, change func(*Store)) Store {
 		s := Store{Seen: true, Cluster: Cluster{
 			Leader: Leader{Present: true, Name: "a", ModRevision: 7}, LeaderEpoch: LeaderEpoch{ModRevision: 7},
-			Sync: SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Sets: []VoterSet{{Quorum: quorum, Voters: []Voter{{Name: "b"}, {Name: "c"}}}}}},
+			Sync: SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Sets: []VoterSet{{Quorum: quorum, Voters: []pgstate.Voter{{Name: "b"}, {Name: "c"}}}}}},
 		}}
 		if change != nil {
 			change(&s)

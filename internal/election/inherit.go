@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // A new leader does not initially know which standbys acknowledged the commits of the previous epoch. Its quorum
@@ -23,7 +25,7 @@ func inheritedSync(v *View, votes []Vote) *SyncState {
 		sets = append(sets, VoterSet{Voters: s.Voters, Quorum: min(s.Quorum, mayLack(s, votes)+1)})
 	}
 	c := &v.Store.Cluster
-	former := Voter{Name: c.Sync.Leader, Data: e.LeaderData}
+	former := pgstate.Voter{Name: c.Sync.Leader, Data: e.LeaderData}
 	if c.ShutDownCleanly(c.LeaderEpoch.ModRevision) && !v.Policy.Sync.Strict {
 		former.Data = "" // not a voter: it has left, so commits would only wait for its grace period to end
 	}
@@ -61,8 +63,8 @@ func leaderOnlySync(v *View) *SyncState {
 // nextSet returns the set of a new leader epoch: the previous voters and the former leader, without the new leader.
 // Commits wait for as many standbys as before. A lost former leader is omitted if the other voters suffice, because a
 // failover would otherwise need its vote while it is down.
-func nextSet(e *QuorumConfig, former Voter, leader string, lost bool) VoterSet {
-	byName := make(map[string]Voter)
+func nextSet(e *QuorumConfig, former pgstate.Voter, leader string, lost bool) VoterSet {
+	byName := make(map[string]pgstate.Voter)
 	wait := 1
 	if e != nil {
 		for _, s := range e.Sets {
@@ -82,7 +84,9 @@ func nextSet(e *QuorumConfig, former Voter, leader string, lost bool) VoterSet {
 		set.Voters = append(set.Voters, voter)
 	}
 	slices.SortFunc(set.Voters,
-		func(a, b Voter) int { return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Data, b.Data)) })
+		func(a, b pgstate.Voter) int {
+			return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Data, b.Data))
+		})
 	n := len(set.Voters)
 	set.Wait = min(wait, n)
 	set.Quorum = n - set.Wait + 1
@@ -105,9 +109,9 @@ func handOverSync(v *View, candidate string) *SyncState {
 	if v.Local.DataID == "" {
 		return s
 	}
-	self := Voter{Name: v.Self.Name, Data: v.Local.DataID}
-	both := VoterSet{Voters: []Voter{self, {Name: candidate, Data: m.DataID}}, Quorum: 1}
-	slices.SortFunc(both.Voters, func(a, b Voter) int { return strings.Compare(a.Name, b.Name) })
+	self := pgstate.Voter{Name: v.Self.Name, Data: v.Local.DataID}
+	both := VoterSet{Voters: []pgstate.Voter{self, {Name: candidate, Data: m.DataID}}, Quorum: 1}
+	slices.SortFunc(both.Voters, func(a, b pgstate.Voter) int { return strings.Compare(a.Name, b.Name) })
 	e := c.Sync.QuorumConfig
 	if _, mine := v.published(); !mine {
 		e = nil
@@ -118,12 +122,12 @@ func handOverSync(v *View, candidate string) *SyncState {
 
 // settingOnceLeader returns the setting that this voter would need after winning a quorum failover, or after the
 // switchover for which it has offered its lease. It returns the zero value if it is not a voter.
-func settingOnceLeader(v *View) SyncSetting {
+func settingOnceLeader(v *View) pgstate.SyncSetting {
 	e, ok := v.votingQuorumConfig()
 	if !ok || !e.has(v.Self.Name, v.Local.DataID) {
-		return SyncSetting{}
+		return pgstate.SyncSetting{}
 	}
-	former := Voter{Name: v.Store.Cluster.Sync.Leader, Data: e.LeaderData}
+	former := pgstate.Voter{Name: v.Store.Cluster.Sync.Leader, Data: e.LeaderData}
 	_, offered := v.Store.Cluster.Offer(v.Self.Name)
 	return settingOf(nextSet(&e, former, v.Self.Name, !offered), v.Policy.Sync.Mode != SyncOn)
 }
@@ -156,7 +160,7 @@ func setToWaitFor(v *View) VoterSet {
 	set := VoterSet{Quorum: s.Quorum + 1}
 	for _, name := range s.Standbys {
 		if name != v.Self.Name {
-			set.Voters = append(set.Voters, Voter{Name: name})
+			set.Voters = append(set.Voters, pgstate.Voter{Name: name})
 		}
 	}
 	set.Wait = max(0, len(set.Voters)-set.Quorum+1)
@@ -186,7 +190,7 @@ func settingTooWeak(v *View) bool {
 
 // intersects reports whether every choice of acknowledging standbys shares a voter with every quorum of set, not
 // counting the leader.
-func intersects(s SyncSetting, set VoterSet, leader string) bool {
+func intersects(s pgstate.SyncSetting, set VoterSet, leader string) bool {
 	n, nonVoters := 0, 0
 	for _, voter := range set.Voters {
 		if voter.Name != leader {
@@ -204,15 +208,15 @@ func intersects(s SyncSetting, set VoterSet, leader string) bool {
 // SyncForPromotion returns the synchronous_standby_names that must be applied before this member, which holds the
 // leader key, is promoted. That is the setting of its newest published set. If it has published none, commits wait for
 // any of the running members, as in the steady state, until the leader has observed its standbys.
-func SyncForPromotion(v View) SyncSetting { return v.syncForPromotion() }
+func SyncForPromotion(v View) pgstate.SyncSetting { return v.syncForPromotion() }
 
-func (v *View) syncForPromotion() SyncSetting {
+func (v *View) syncForPromotion() pgstate.SyncSetting {
 	policy := v.Policy.Sync
 	if set := setToWaitFor(v); set.Wait > 0 {
 		return settingOf(set, policy.Mode != SyncOn)
 	}
 	if policy.Mode == SyncOff {
-		return SyncSetting{}
+		return pgstate.SyncSetting{}
 	}
 	var names []string
 	for _, m := range v.Store.Cluster.Members {
@@ -226,36 +230,36 @@ func (v *View) syncForPromotion() SyncSetting {
 	slices.Sort(names)
 	switch {
 	case len(names) > 0 && !v.restored() && !v.awaitsFirstPromotion(): // otherwise they must be rewound or cloned first
-		return SyncSetting{Any: policy.Mode == SyncQuorum, Wait: min(max(policy.Nodes, 1), len(names)), Names: names}
+		return pgstate.SyncSetting{Any: policy.Mode == SyncQuorum, Wait: min(max(policy.Nodes, 1), len(names)), Names: names}
 	case v.strict():
 		return strictSetting(v)
 	}
-	return SyncSetting{}
+	return pgstate.SyncSetting{}
 }
 
 // StartupSyncSetting returns the setting with which a primary must start if its files lack one: commits must wait for
 // standbys whenever the published quorum configuration assumes that they do. The zero value means that the current
 // setting stays.
-func StartupSyncSetting(v *View, has SyncSetting) SyncSetting {
+func StartupSyncSetting(v *View, has pgstate.SyncSetting) pgstate.SyncSetting {
 	if has.Wait > 0 || v.Store.Cluster.Sync.Leader != v.Self.Name {
-		return SyncSetting{}
+		return pgstate.SyncSetting{}
 	}
 	return PublishedSetting(v.Store.Cluster.Sync, v.Policy.Sync.Mode)
 }
 
 // PublishedSetting returns the setting that corresponds to the published sync key.
-func PublishedSetting(s SyncState, mode SyncMode) SyncSetting {
-	out := SyncSetting{Any: mode != SyncOn}
+func PublishedSetting(s SyncState, mode SyncMode) pgstate.SyncSetting {
+	out := pgstate.SyncSetting{Any: mode != SyncOn}
 	switch {
 	case !s.Active():
-		return SyncSetting{}
+		return pgstate.SyncSetting{}
 	case s.QuorumConfig != nil && len(s.QuorumConfig.Sets) > 0:
 		set := s.QuorumConfig.Sets[len(s.QuorumConfig.Sets)-1]
 		out.Wait, out.Names = max(set.Wait, len(set.Voters)+1-set.Quorum), set.Names()
 	case s.QuorumConfig == nil && len(s.Standbys) > 0:
 		out.Wait, out.Names = max(1, len(s.Standbys)-s.Quorum), slices.Clone(s.Standbys)
 	default:
-		return SyncSetting{}
+		return pgstate.SyncSetting{}
 	}
 	slices.Sort(out.Names)
 	return out

@@ -1,12 +1,16 @@
 package election
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // quorumConfigOf returns a quorum configuration with one set.
 func quorumConfigOf(quorum int, names ...string) *QuorumConfig {
 	set := VoterSet{Wait: len(names) + 1 - quorum, Quorum: quorum}
 	for _, n := range names {
-		set.Voters = append(set.Voters, Voter{Name: n, Data: "data-" + n})
+		set.Voters = append(set.Voters, pgstate.Voter{Name: n, Data: "data-" + n})
 	}
 	return &QuorumConfig{Epoch: 1, LeaderData: "data-a", Sets: []VoterSet{set}}
 }
@@ -19,27 +23,27 @@ func TestPublishedSetting(t *testing.T) {
 		name string
 		sync SyncState
 		mode SyncMode
-		want SyncSetting
+		want pgstate.SyncSetting
 	}{
 		{name: "no sync key"},
 		{
 			name: "the published set", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(2, "b", "c")},
 			mode: SyncQuorum,
-			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
+			want: pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{
 			name: "an inherited set", sync: SyncState{Leader: "a", QuorumConfig: inherited}, mode: SyncQuorum,
-			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
+			want: pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{
 			name: "all selected standbys", sync: SyncState{Leader: "a", QuorumConfig: quorumConfigOf(1, "b", "c")},
 			mode: SyncOn,
-			want: SyncSetting{Wait: 2, Names: []string{"b", "c"}},
+			want: pgstate.SyncSetting{Wait: 2, Names: []string{"b", "c"}},
 		},
 		{
 			name: "a list written by Patroni", sync: SyncState{Leader: "a", Standbys: []string{"b", "c"}, Quorum: 1},
 			mode: SyncQuorum,
-			want: SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
+			want: pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 		},
 		{name: "only the leader may lead", sync: SyncState{Leader: "a", QuorumConfig: &QuorumConfig{Epoch: 1}}, mode: SyncQuorum},
 	}

@@ -3,6 +3,8 @@ package election
 import (
 	"cmp"
 	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // JobKind identifies a long-running local operation. At most one job runs at a time.
@@ -160,7 +162,7 @@ func JobFor(v *View, act Action) Job {
 	case EndUpgrade:
 		job.Kind = JobEndUpgrade
 	case RestartServer:
-		job.Kind, job.Writable = JobRestart, v.Local.Role == RolePrimary
+		job.Kind, job.Writable = JobRestart, v.Local.Role == pgstate.RolePrimary
 	default:
 		return Job{}
 	}

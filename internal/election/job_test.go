@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestResults_CountsFailuresByKind(t *testing.T) {
@@ -44,8 +46,8 @@ func TestPublishedState_ReflectsServer(t *testing.T) {
 		state   MemberState
 		role    string
 	}{
-		{local: Local{Server: ServerRunning, Role: RolePrimary}, state: StateRunning, role: "primary"},
-		{local: Local{Server: ServerUnresponsive, Role: RoleStandby}, state: StateRunning, role: "replica"},
+		{local: Local{Server: ServerRunning, Role: pgstate.RolePrimary}, state: StateRunning, role: "primary"},
+		{local: Local{Server: ServerUnresponsive, Role: pgstate.RoleStandby}, state: StateRunning, role: "replica"},
 		{doing: StateRestarting, local: Local{Server: ServerDown, Data: DataCluster}, state: StateRestarting, role: "demoted"},
 		{local: Local{Server: ServerDown, Data: DataCluster, Signal: true}, results: failed, state: StateStopped, role: "replica"},
 		{local: Local{Server: ServerDown}, results: failed, state: StateCreating, role: "uninitialized"},
@@ -53,14 +55,14 @@ func TestPublishedState_ReflectsServer(t *testing.T) {
 		{local: Local{Server: ServerDown}, results: Results{{Kind: JobBootstrap, Err: "no locale"}}, state: StateInitFailed, role: "uninitialized"},
 		{local: Local{Server: ServerDown, Data: DataCluster, Since: 5}, results: Results{{Kind: JobRestart, Err: "no port", At: 6}, {Kind: JobStart, At: 1}}, state: StateRestartFailed, role: "demoted"},
 		{local: Local{Server: ServerDown, Data: DataCluster, Since: 5}, results: Results{{Kind: JobRestart, Err: "no port", At: 6}, {Kind: JobStart, Err: "no port", At: 7}}, state: StateStartFailed, role: "demoted"},
-		{local: Local{Server: ServerDown, Data: DataCluster, Since: 5, CleanShutdown: No}, results: Results{{Kind: JobRestart, Err: "a bad setting", At: 4}}, state: StateCrashed, role: "demoted"},
-		{local: Local{Server: ServerUnresponsive, Role: RoleStandby, Since: 5}, results: Results{{Kind: JobStop, Err: "process 7 is left", At: 6}}, state: StateStopFailed, role: "replica"},
+		{local: Local{Server: ServerDown, Data: DataCluster, Since: 5, CleanShutdown: pgstate.No}, results: Results{{Kind: JobRestart, Err: "a bad setting", At: 4}}, state: StateCrashed, role: "demoted"},
+		{local: Local{Server: ServerUnresponsive, Role: pgstate.RoleStandby, Since: 5}, results: Results{{Kind: JobStop, Err: "process 7 is left", At: 6}}, state: StateStopFailed, role: "replica"},
 		{local: Local{Server: ServerDying, Data: DataCluster, Signal: true, Since: 5}, results: Results{{Kind: JobDemote, Err: "process 7 is left", At: 6}}, state: StateStopFailed, role: "replica"},
 		{local: Local{Server: ServerDying, Data: DataCluster, Signal: true, Since: 5}, results: Results{{Kind: JobStop, Err: "canceled", Class: ClassCanceled, At: 6}}, state: StateStopping, role: "replica"},
-		{local: Local{Server: ServerRunning, Role: RoleStandby, Since: 5}, results: Results{{Kind: JobRestart, Err: "a bad setting", At: 6}}, state: StateRunning, role: "replica"},
-		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: Yes}, state: StateStopped, role: "demoted"},
-		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: No}, state: StateCrashed, role: "demoted"},
-		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: No}, pause: true, state: StateStopped, role: "demoted"},
+		{local: Local{Server: ServerRunning, Role: pgstate.RoleStandby, Since: 5}, results: Results{{Kind: JobRestart, Err: "a bad setting", At: 6}}, state: StateRunning, role: "replica"},
+		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: pgstate.Yes}, state: StateStopped, role: "demoted"},
+		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: pgstate.No}, state: StateCrashed, role: "demoted"},
+		{local: Local{Server: ServerDown, Data: DataCluster, CleanShutdown: pgstate.No}, pause: true, state: StateStopped, role: "demoted"},
 	} {
 		p := Policy{Pause: r.pause}
 		if state, role := p.PublishedState(r.doing, &r.local, r.results), r.local.RoleName(); state != r.state ||

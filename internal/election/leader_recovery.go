@@ -3,6 +3,8 @@ package election
 import (
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides when a leader whose server is unavailable releases the leader key to another member.
@@ -97,7 +99,7 @@ func (v *View) anotherCouldLead(settled bool) bool {
 	for _, m := range c.Members {
 		at := max(m.XlogLocation, m.ReceiveLSN, m.ReplayLSN)
 		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) ||
-			!c.Sync.Active() && at != 0 && Behind(c.Status.Optime, at) > v.Policy.MaximumLag
+			!c.Sync.Active() && at != 0 && pgstate.Behind(c.Status.Optime, at) > v.Policy.MaximumLag
 		available := m.State == StateRunning && m.APIURL != "" && !m.RefusesSessions
 		excluded := m.Tags.NoFailover || settled && barred
 		if m.Name != v.Self.Name && available && !excluded {
@@ -128,7 +130,7 @@ func (v *View) failoverDue() bool {
 // operatorOverride reports whether an operator's request applies even though the server is not ready.
 func (v *View) operatorOverride() bool {
 	_, restart := v.command(CommandRestart)
-	hungPrimary := v.Local.Server == ServerUnresponsive && v.Local.Role == RolePrimary
+	hungPrimary := v.Local.Server == ServerUnresponsive && v.Local.Role == pgstate.RolePrimary
 	return v.failoverDue() || restart && hungPrimary
 }
 
@@ -206,7 +208,7 @@ func candidateUnfit(v *View) string {
 	switch a, ok := v.Probes.Response(name); {
 	case !ok || !a.Responded:
 		return name + " is not responding"
-	case a.Role == RolePrimary || a.LSN == 0:
+	case a.Role == pgstate.RolePrimary || a.LSN == 0:
 		return name + " is not a running standby"
 	case a.NoFailover || a.WatchdogFailed:
 		return name + " reports that it cannot lead"

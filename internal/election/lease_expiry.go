@@ -1,6 +1,10 @@
 package election
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // In a synchronous cluster, lease expiry is not sufficient to elect a leader: knowing that the old leader is fenced
 // does not show which member has its acknowledged commits. A vacant key is acquired by quorum failover, or by a member
@@ -138,7 +142,7 @@ func countNotAhead(v *View, names []string) int {
 		behind := p.Timeline == 0 || p.Timeline < v.Local.Timeline ||
 			p.Timeline == v.Local.Timeline && p.LSN <= v.Local.LSN
 		dead := p.Timeline != 0 && v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead
-		hasPosition := p.Responded && p.Role != RolePrimary && p.LSN != 0
+		hasPosition := p.Responded && p.Role != pgstate.RolePrimary && p.LSN != 0
 		notAhead := hasPosition && !dead && behind
 		counts := !p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil
 		if ok && counts && notAhead {

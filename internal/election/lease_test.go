@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestMarginFloor(t *testing.T) {
@@ -117,32 +119,32 @@ func TestRetryWait_DoublesUpToOneMinute(t *testing.T) {
 func TestParseLSN(t *testing.T) {
 	for _, tc := range []struct {
 		text string
-		want LSN
+		want pgstate.LSN
 	}{{"0/0", 0}, {"0/3000148", 0x3000148}, {"1A/2B", 0x1A0000002B}, {"FFFFFFFF/FFFFFFFF", 1<<64 - 1}} {
-		got, err := ParseLSN(tc.text)
+		got, err := pgstate.ParseLSN(tc.text)
 		if err != nil || got != tc.want || got.String() != tc.text {
 			t.Errorf("%s: got %d (%s), %v", tc.text, got, got, err)
 		}
 	}
-	if got, err := ParseLSN("1A/0000002B"); err != nil || got != 0x1A0000002B { // as PostgreSQL 19 prints it
+	if got, err := pgstate.ParseLSN("1A/0000002B"); err != nil || got != 0x1A0000002B { // as PostgreSQL 19 prints it
 		t.Errorf("with leading zeros: got %s, %v", got, err)
 	}
 	for _, bad := range []string{"", "1", "/", "x/1", "1/x", "100000000/0", "0/100000000", "-1/0", "1/2/3"} {
-		if got, err := ParseLSN(bad); err == nil {
+		if got, err := pgstate.ParseLSN(bad); err == nil {
 			t.Errorf("%q was parsed as %s", bad, got)
 		}
 	}
 }
 
 func TestHistory_SameBranch(t *testing.T) {
-	h := History{{Timeline: 1, Switch: 100}, {Timeline: 2, Switch: 200}}
+	h := pgstate.History{{Timeline: 1, Switch: 100}, {Timeline: 2, Switch: 200}}
 	for _, tc := range []struct {
 		name  string
-		other History
+		other pgstate.History
 		want  bool
 	}{
-		{"equal", History{{Timeline: 1, Switch: 100}, {Timeline: 2, Switch: 200}}, true},
-		{"different switch point (hazard 10)", History{{Timeline: 1, Switch: 98}, {Timeline: 2, Switch: 200}}, false},
+		{"equal", pgstate.History{{Timeline: 1, Switch: 100}, {Timeline: 2, Switch: 200}}, true},
+		{"different switch point (hazard 10)", pgstate.History{{Timeline: 1, Switch: 98}, {Timeline: 2, Switch: 200}}, false},
 		{"shorter", h[:1], false},
 		{"none", nil, false},
 	} {

@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // DataState classifies the content of the data directory.
 type DataState uint8
@@ -59,25 +63,25 @@ type Local struct {
 	At     Instant
 	Server ServerState
 	Since  Instant // when the server entered this state
-	Role   Role
+	Role   pgstate.Role
 	// Signal is true if standby.signal exists, so that the server would start as a standby.
 	Signal bool
 	// CleanShutdown is Yes if the state in pg_control is "shut down", and No for any other state.
-	CleanShutdown Tristate
-	Timeline      Timeline
+	CleanShutdown pgstate.Tristate
+	Timeline      pgstate.Timeline
 	// LSN is the flush position of a primary, max(received, replayed) of a standby, or the position in pg_control if
 	// the server is down.
-	LSN LSN
+	LSN pgstate.LSN
 	// Checkpoint is the start of the last checkpoint or restartpoint in pg_control. It is zero while the server
 	// responds.
-	Checkpoint LSN
+	Checkpoint pgstate.LSN
 	// ReplayLag is the number of bytes of WAL that a running standby has received but not replayed.
 	ReplayLag uint64
 	// PromotedWithoutLeader is true if the server was observed to become a primary while there was no leader.
 	PromotedWithoutLeader bool
 	// WALEnd is the end of the WAL on disk while the server is down, starting, or replaying local WAL as a standby. It
 	// is zero if unknown.
-	WALEnd LSN
+	WALEnd pgstate.LSN
 	// Upstream is the member that the configuration files point to, or empty.
 	Upstream        string
 	UpstreamConnURL string
@@ -107,7 +111,7 @@ type Local struct {
 	DivergenceDetail string
 	LostBytes        uint64
 	// IncompleteAt is the position of the record for DivergenceIncomplete.
-	IncompleteAt LSN
+	IncompleteAt pgstate.LSN
 	// Remote is the result of the comparison with the remote cluster, if one was made.
 	Remote RemoteComparison
 	// Walsenders lists the standbys connected to this primary, by application name.
@@ -132,7 +136,7 @@ type Local struct {
 	// ConfigRev is the revision of the dynamic configuration that was last written to the files.
 	ConfigRev int64
 	// Slots lists the replication slots, sorted by name. The slice is immutable.
-	Slots      []Slot
+	Slots      []pgstate.Slot
 	SlotsKnown bool
 	// SlotsCreated names the local slots that exist because the configuration requested them, regardless of which
 	// program created them (see SlotsToAdopt).
@@ -142,9 +146,9 @@ type Local struct {
 	// SlotsAdvancedAt is when slots were last advanced.
 	SlotsAdvancedAt Instant
 	// Redo is the redo point of the last checkpoint. The server always retains WAL from there on.
-	Redo LSN
+	Redo pgstate.LSN
 	// WALSpace is measured only while a slot retains WAL. Its Segment remains known afterwards.
-	WALSpace WALSpace
+	WALSpace pgstate.WALSpace
 	// SlotsMoved is true if the leader's slots differ from their published state.
 	SlotsMoved bool
 	// SlotsMissingSince is when this standby was first observed to lack a logical slot that a restart would create. It
@@ -155,13 +159,13 @@ type Local struct {
 	RestoringSince Instant
 	// UsedTimeline is the highest timeline beyond the cluster's that has a history file in pg_wal or in the archive, or
 	// zero. It comes from a restored copy or a manual promotion.
-	UsedTimeline Timeline
+	UsedTimeline pgstate.Timeline
 	// DataID identifies this instance of the data. It is random, and every clone and rewind replaces it.
 	DataID string
 	// Damage describes the evidence of damaged pages in the data. It is empty if there is none.
 	Damage string
 	// Sync is the state of synchronous replication on the local server.
-	Sync LocalSync
+	Sync pgstate.LocalSync
 	// Freeze is the local state of this member's freeze and vote.
 	Freeze Freeze
 	// Restore is the record of a point-in-time recovery that the data directory belongs to.
@@ -176,18 +180,18 @@ type Local struct {
 	Kept bool
 	// PromotedCheckpoint is Yes once pg_control shows the current timeline (row D-32). On a standby this requires a
 	// restartpoint.
-	PromotedCheckpoint Tristate
+	PromotedCheckpoint pgstate.Tristate
 }
 
 // Walsender describes one standby from the primary's point of view.
 type Walsender struct {
 	Name  string
 	State string
-	LSN   LSN // flush position of the standby
+	LSN   pgstate.LSN // flush position of the standby
 	// Replayed is the standby's replay position, or zero if unknown.
-	Replayed LSN
+	Replayed pgstate.LSN
 	// Applied is the standby's replay position if commits wait for replay (row H-130), and zero otherwise.
-	Applied LSN
+	Applied pgstate.LSN
 	// SyncState is pg_stat_replication.sync_state: async, potential, sync or quorum.
 	SyncState string
 }
@@ -198,30 +202,6 @@ type Streamed struct {
 	At   Instant
 }
 
-// LocalSync is the state of synchronous_standby_names on the local server.
-type LocalSync struct {
-	Known bool
-	// Setting is the value in the configuration files, for which a reload was requested.
-	Setting SyncSetting
-	// Foreign is true if the server's value was not written by pgha.
-	Foreign bool
-	// Applied is true once backends and walsenders are proven to use Setting (docs/concepts/safety.md, hazard 13).
-	// Barrier is the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
-	Applied bool
-	Barrier LSN
-	// DataIDs lists the members named in Setting with the data ID that each had published when Barrier was read.
-	// Earlier acknowledgments under the same name may have come from other data. It is nil if unknown.
-	DataIDs []Voter
-}
-
-// SyncSetting is a parsed value of synchronous_standby_names. The zero value waits for no standby.
-type SyncSetting struct {
-	// Any selects ANY Wait of Names instead of FIRST Wait.
-	Any   bool
-	Wait  int
-	Names []string // sorted
-}
-
 // After links this observation, started at the time at, to the previous one, which must not have started later. It
 // carries over the start times of conditions that persist, and results obtained by other means. followedAt is when the
 // upstream in the files last changed; led is true if there is a leader.
@@ -230,8 +210,8 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	if l.Server != before.Server {
 		l.Since = at
 	}
-	isPrimary := l.Role == RolePrimary && l.Server == ServerRunning
-	wasStandby := before.Role == RoleStandby && before.Server == ServerRunning
+	isPrimary := l.Role == pgstate.RolePrimary && l.Server == ServerRunning
+	wasStandby := before.Role == pgstate.RoleStandby && before.Server == ServerRunning
 	promoted := isPrimary && (before.PromotedWithoutLeader || wasStandby)
 	l.PromotedWithoutLeader = !led && promoted
 	switch {
@@ -261,7 +241,7 @@ func (l *Local) Settling(led, fromArchive bool) bool {
 	case ServerStarting, ServerDying, ServerUnresponsive:
 		return true
 	case ServerRunning:
-		withoutWALSource := l.Role == RoleStandby && !l.Streaming && !fromArchive
+		withoutWALSource := l.Role == pgstate.RoleStandby && !l.Streaming && !fromArchive
 		return !led || withoutWALSource
 	default:
 		return !led
@@ -277,7 +257,7 @@ func (l *Local) SyncSettling() bool {
 }
 
 // confirmed counts the standbys in the applied setting that have flushed WAL up to lsn.
-func (l *Local) confirmed(lsn LSN) int {
+func (l *Local) confirmed(lsn pgstate.LSN) int {
 	n := 0
 	for i := range l.Walsenders {
 		w := &l.Walsenders[i]
@@ -321,7 +301,7 @@ func (l *Local) sameServer(b *Local) bool {
 func (l *Local) sameReplication(b *Local) bool {
 	receiver := l.Streaming == b.Streaming && l.Restarted == b.Restarted && l.Freeze == b.Freeze
 	senders := len(l.Walsenders) == len(b.Walsenders) && l.streams() == b.streams()
-	slots := slices.EqualFunc(l.Slots, b.Slots, func(x, y Slot) bool { return x.Name == y.Name })
+	slots := slices.EqualFunc(l.Slots, b.Slots, func(x, y pgstate.Slot) bool { return x.Name == y.Name })
 	return receiver && senders && slots && slices.Equal(l.AmbiguousNames, b.AmbiguousNames)
 }
 
@@ -336,10 +316,14 @@ func (l *Local) sameSync(b *Local) bool {
 func (v *View) down() bool { return v.Local.Server == ServerDown }
 
 // primary reports whether the server is running as a primary.
-func (v *View) primary() bool { return v.Local.Server == ServerRunning && v.Local.Role == RolePrimary }
+func (v *View) primary() bool {
+	return v.Local.Server == ServerRunning && v.Local.Role == pgstate.RolePrimary
+}
 
 // standby reports whether the server is running as a standby.
-func (v *View) standby() bool { return v.Local.Server == ServerRunning && v.Local.Role == RoleStandby }
+func (v *View) standby() bool {
+	return v.Local.Server == ServerRunning && v.Local.Role == pgstate.RoleStandby
+}
 
 // writable reports whether the server is a primary or is becoming one. A promotion in progress can complete at any
 // time, on the timeline reserved when it started; in a later leader epoch that timeline ID would belong to another
@@ -350,10 +334,10 @@ func (v *View) writable() bool {
 	}
 	startsAsPrimary := v.Local.Server == ServerStarting && !v.Local.Signal
 	up := v.Local.Server == ServerRunning || v.Local.Server == ServerUnresponsive || startsAsPrimary
-	return v.Local.Role == RolePrimary && up
+	return v.Local.Role == pgstate.RolePrimary && up
 }
 
 // knownStandby reports whether the server, in any state, is known not to be a primary.
 func (v *View) knownStandby() bool {
-	return v.Local.Role == RoleStandby || v.Local.Role == RoleUnknown && v.Local.Signal
+	return v.Local.Role == pgstate.RoleStandby || v.Local.Role == pgstate.RoleUnknown && v.Local.Signal
 }

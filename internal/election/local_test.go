@@ -3,11 +3,13 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestLocalAfter_CarriesOverState(t *testing.T) {
 	const at = 10 * time.Second
-	running := Local{At: 5, Since: 3, Server: ServerRunning, Role: RoleStandby}
+	running := Local{At: 5, Since: 3, Server: ServerRunning, Role: pgstate.RoleStandby}
 	streamed := running
 	streamed.Streaming = true
 	compared := running
@@ -55,7 +57,7 @@ func TestLocalAfter_CarriesOverState(t *testing.T) {
 }
 
 func TestLocalAfter_RecordsPromotionWithoutLeader(t *testing.T) {
-	standby, primary := Local{Server: ServerRunning, Role: RoleStandby}, Local{Server: ServerRunning, Role: RolePrimary}
+	standby, primary := Local{Server: ServerRunning, Role: pgstate.RoleStandby}, Local{Server: ServerRunning, Role: pgstate.RolePrimary}
 	l := standby
 	for i, step := range []struct {
 		next Local
@@ -72,9 +74,9 @@ func TestLocalAfter_RecordsPromotionWithoutLeader(t *testing.T) {
 func TestLocalDiffers(t *testing.T) {
 	observe := func(change func(*Local)) Local {
 		l := Local{
-			Server: ServerRunning, Role: RolePrimary, LSN: 100,
+			Server: ServerRunning, Role: pgstate.RolePrimary, LSN: 100,
 			Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
-			Sync:       LocalSync{Known: true, Applied: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
+			Sync:       pgstate.LocalSync{Known: true, Applied: true, Barrier: 80, Setting: pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}},
 		}
 		if change != nil {
 			change(&l)
@@ -93,7 +95,7 @@ func TestLocalDiffers(t *testing.T) {
 		{"a standby that stopped streaming", func(l *Local) { l.Walsenders[0].State = "catchup" }, true},
 		{"a setting that is not applied", func(l *Local) { l.Sync.Applied = false }, true},
 		{"a freeze", func(l *Local) { l.Freeze.Recorded = true }, true},
-		{"a role", func(l *Local) { l.Role = RoleStandby }, true},
+		{"a role", func(l *Local) { l.Role = pgstate.RoleStandby }, true},
 	} {
 		before, next := observe(nil), observe(r.change)
 		if got := next.Differs(&before); got != r.want {
@@ -109,11 +111,11 @@ func TestLocalSettling(t *testing.T) {
 		led, fromArchive bool
 		want             bool
 	}{
-		{name: "a steady leader", local: Local{Server: ServerRunning, Role: RolePrimary}, led: true},
-		{name: "no leader", local: Local{Server: ServerRunning, Role: RolePrimary}, want: true},
-		{name: "a standby that streams", local: Local{Server: ServerRunning, Role: RoleStandby, Streaming: true}, led: true},
-		{name: "a standby that is not streaming yet", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, want: true},
-		{name: "a standby that never streams", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, fromArchive: true},
+		{name: "a steady leader", local: Local{Server: ServerRunning, Role: pgstate.RolePrimary}, led: true},
+		{name: "no leader", local: Local{Server: ServerRunning, Role: pgstate.RolePrimary}, want: true},
+		{name: "a standby that streams", local: Local{Server: ServerRunning, Role: pgstate.RoleStandby, Streaming: true}, led: true},
+		{name: "a standby that is not streaming yet", local: Local{Server: ServerRunning, Role: pgstate.RoleStandby}, led: true, want: true},
+		{name: "a standby that never streams", local: Local{Server: ServerRunning, Role: pgstate.RoleStandby}, led: true, fromArchive: true},
 		{name: "an unresponsive server", local: Local{Server: ServerUnresponsive}, led: true, want: true},
 		{name: "a stopped server", local: Local{Server: ServerDown}, led: true},
 	} {
@@ -123,7 +125,7 @@ func TestLocalSettling(t *testing.T) {
 	}
 	l := Local{
 		Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
-		Sync:       LocalSync{Known: true, Applied: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
+		Sync:       pgstate.LocalSync{Known: true, Applied: true, Barrier: 80, Setting: pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}},
 	}
 	if !l.SyncSettling() {
 		t.Error("not settling although a standby is approaching the barrier")

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // Recovery ends at the first WAL record that it cannot read, so a server that restarts with damaged WAL looks like one
@@ -16,7 +18,7 @@ const walPageMin = 1024
 
 // endsRecord reports whether a flushed or received position is certainly the end of a WAL record. PostgreSQL flushes
 // and sends part of a record only in whole pages, and an intact server loses that part when it restarts.
-func endsRecord(lsn LSN) bool { return lsn%walPageMin != 0 }
+func endsRecord(lsn pgstate.LSN) bool { return lsn%walPageMin != 0 }
 
 // ownPosition returns the end of the local WAL in the form that compareVotes takes.
 func (v *View) ownPosition() Vote {
@@ -29,7 +31,7 @@ func (v *View) shownPosition(name string) (Vote, bool) {
 		return vote, true
 	}
 	p, _ := v.Probes.Response(name)
-	known := p.Responded && p.Role == RoleStandby && p.Timeline != 0 && p.LSN != 0
+	known := p.Responded && p.Role == pgstate.RoleStandby && p.Timeline != 0 && p.LSN != 0
 	// While a round of probes runs, the responses are those of the previous one.
 	recent := !probing(v) && v.Probes.StartedAt >= max(v.Local.Since, v.Local.Freeze.Since, v.Store.Vacancy.Since)
 	return Vote{Name: name, Timeline: p.Timeline, LSN: p.LSN}, known && recent
@@ -53,7 +55,7 @@ func lostOwnWAL(v *View) string {
 	current := c.LeaderEpoch.Holder == v.Self.Name && !v.Store.Vacancy.Replaced && v.Store.Rollback.At == 0
 	recorded := current && c.Sync.QuorumConfig != nil && !v.Policy.StandbyCluster
 	published := c.Status.ModRevision > c.LeaderEpoch.ModRevision && endsRecord(c.Status.Optime)
-	var had LSN
+	var had pgstate.LSN
 	switch {
 	case !ledLast:
 		return ""
@@ -87,7 +89,7 @@ func (e QuorumConfig) inherits() bool {
 
 // wroteTimeline reports whether all WAL of a timeline, on any member, came from the last leader. That is true of the
 // parent timeline if the leader was its primary already, in which case it has inherited no set.
-func wroteTimeline(c *Cluster, tl Timeline) bool {
+func wroteTimeline(c *Cluster, tl pgstate.Timeline) bool {
 	e := c.Sync.QuorumConfig
 	return tl == c.LeaderEpoch.NextTimeline || tl == c.LeaderEpoch.ParentTimeline && e != nil && !e.inherits()
 }
@@ -105,7 +107,7 @@ func mustCompareWithVoters(v *View) bool {
 	// The observed position of a standby that was streaming may be older than its election.
 	lost := v.Local.Restarted && lostOwnWAL(v) != ""
 	recovered := v.toBePromoted() && !v.Fencer.Promoted && !v.snapshotOld() && (wasPrimary || lost)
-	return recovered || v.crashed() && v.Local.CleanShutdown != Yes
+	return recovered || v.crashed() && v.Local.CleanShutdown != pgstate.Yes
 }
 
 // compareWithVoters compares the WAL of a last leader that has restarted with that of its voters. ahead is a voter with
@@ -255,7 +257,7 @@ func votesForBetterCopy(v *View) []Vote {
 }
 
 // uncheckedTimeline returns LeaderEpoch.Unchecked for an epoch that this member starts.
-func uncheckedTimeline(v *View, prev LeaderEpoch) Timeline {
+func uncheckedTimeline(v *View, prev LeaderEpoch) pgstate.Timeline {
 	tl := v.Local.Timeline
 	if v.frozen() {
 		tl = max(tl, v.Local.Freeze.Timeline)

@@ -1,50 +1,14 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // Instant is a reading of the local CLOCK_BOOTTIME, as time since boot. It is unaffected by changes to the wall clock
 // and is meaningless on another machine.
 type Instant = time.Duration
-
-// Tristate is a boolean that may be unknown. The zero value is Unknown, so a failed or skipped probe cannot be mistaken
-// for a result.
-type Tristate uint8
-
-// Tristate values.
-const (
-	Unknown Tristate = iota
-	No
-	Yes
-)
-
-// KnownBool converts an observed boolean to a Tristate.
-func KnownBool(b bool) Tristate {
-	if b {
-		return Yes
-	}
-	return No
-}
-
-// Role is the role that a PostgreSQL server reports.
-type Role uint8
-
-// Roles. RolePrimary means "not in recovery" and implies nothing about the leader key.
-const (
-	RoleUnknown Role = iota
-	RolePrimary
-	RoleStandby
-)
-
-func (r Role) String() string {
-	switch r {
-	case RolePrimary:
-		return "primary"
-	case RoleStandby:
-		return "replica"
-	default:
-		return "unknown"
-	}
-}
 
 // Tags are the per-member settings that other members need (rows C-129 to C-138).
 type Tags struct {
@@ -127,7 +91,7 @@ func (p *Policy) PublishedState(doing MemberState, l *Local, results Results) Me
 			}
 		}
 		// while paused it stays down, which needs no attention
-		if l.Data == DataCluster && l.CleanShutdown == No && !p.Pause {
+		if l.Data == DataCluster && l.CleanShutdown == pgstate.No && !p.Pause {
 			return StateCrashed
 		}
 		return StateStopped
@@ -153,7 +117,7 @@ const roleStandbyLeader = "standby_leader"
 
 // PublishedRole returns the role to publish (row D-29). leads is true if this member holds the leader key.
 func (p *Policy) PublishedRole(l *Local, leads bool) string {
-	if role := l.RoleName(); role != RoleStandby.String() || !leads || !p.StandbyCluster {
+	if role := l.RoleName(); role != pgstate.RoleStandby.String() || !leads || !p.StandbyCluster {
 		return role
 	}
 	return roleStandbyLeader
@@ -180,17 +144,17 @@ type Member struct {
 	APIURL           string // http(s)://host:port/patroni
 	State            MemberState
 	Role             string // as published: primary, replica, standby_leader, demoted, promoted, uninitialized
-	Timeline         Timeline
-	XlogLocation     LSN
-	ReceiveLSN       LSN
-	ReplayLSN        LSN
+	Timeline         pgstate.Timeline
+	XlogLocation     pgstate.LSN
+	ReceiveLSN       pgstate.LSN
+	ReplayLSN        pgstate.LSN
 	ReplicationState string
 	Tags             Tags
 	Version          string // the Patroni-compatible version
 	// PghaVersion is empty for a Patroni member, which neither freezes nor offers a lease.
 	PghaVersion string
 	// DownTimeline is the timeline of the data while the server is down, or zero if unknown.
-	DownTimeline Timeline
+	DownTimeline pgstate.Timeline
 	// Incarnation changes each time the agent process starts.
 	Incarnation string
 	// DataID identifies the member's instance of the data. It is empty if unknown.
@@ -200,7 +164,7 @@ type Member struct {
 	Empty bool
 	// CheckpointAfterPromote is No until a newly promoted server has written a checkpoint on its new timeline (row
 	// D-32). Until then pg_rewind would read the old timeline from it.
-	CheckpointAfterPromote Tristate
+	CheckpointAfterPromote pgstate.Tristate
 	PendingRestart         bool
 	Pause                  bool
 	Stream                 Stream

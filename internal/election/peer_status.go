@@ -1,6 +1,10 @@
 package election
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file evaluates responses from other members. The agent, pghactl and the simulator fetch them.
 
@@ -23,7 +27,7 @@ func LocalCandidateStatus(v View, running bool) CandidateStatus {
 		return CannotLead(v)
 	}
 	return CandidateStatus{
-		Running: running, Primary: v.Local.Role == RolePrimary, NoFailover: v.Self.Tags.NoFailover,
+		Running: running, Primary: v.Local.Role == pgstate.RolePrimary, NoFailover: v.Self.Tags.NoFailover,
 		RefusesSwitchover: refuses(v.Store.Cluster.Leader.Name), RefusesFailover: refuses(""),
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // PendingCandidate is reported by a member that can probably lead soon, even if it cannot now: its server is starting
@@ -11,9 +13,9 @@ import (
 // this state, and has rows that no other member has. The zero value means that this does not apply.
 type PendingCandidate struct {
 	Expected bool
-	Timeline Timeline
+	Timeline pgstate.Timeline
 	// LSN is the actual end of its WAL, not the position in pg_control. It is zero if not yet known.
-	LSN LSN
+	LSN pgstate.LSN
 }
 
 // PendingCandidacy returns the status that this member reports so that peers with less WAL wait for it.

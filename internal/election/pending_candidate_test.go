@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // pendingRows covers races against a member that could lead soon. In the basic case all processes were suspended for
@@ -24,7 +26,7 @@ func pendingRows() []row {
 	}
 	ahead := PendingCandidate{Expected: true, Timeline: 1, LSN: 170}
 	since := func(d time.Duration) func(*View) { return func(v *View) { v.Store.Vacancy.Since = testNow - d } }
-	shutDown := func(end LSN) func(*View) {
+	shutDown := func(end pgstate.LSN) func(*View) {
 		return func(v *View) {
 			v.Store.Vacancy.Revision, v.Store.Vacancy.Lease = 0, 0
 			v.Store.Cluster.Release = Release{Name: "a", LeaderRevision: leaderRev, ModRevision: 1000, Checkpoint: end, Timeline: 1}
@@ -40,8 +42,8 @@ func pendingRows() []row {
 	leaseReplaced := func(ago, vacantFor time.Duration) func(*View) {
 		return func(v *View) { v.LeaseReplacedAt, v.Store.Vacancy.Since = testNow-ago, testNow-vacantFor }
 	}
-	late := Probe{Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
-	behind := Probe{Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2}
+	late := Probe{Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
+	behind := Probe{Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 90, Priority: 2}
 	behindAfterShutdown := func(vacantFor time.Duration) func(*View) {
 		return func(v *View) { shutDown(100)(v); preferred(behind, vacantFor)(v) }
 	}

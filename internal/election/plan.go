@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // RuleID is the stable identifier of a rule, used in logs, metrics, the API and the documentation.
@@ -92,7 +94,7 @@ type QuorumFailover struct {
 }
 
 // SetSync applies a value of synchronous_standby_names and verifies that it is in effect.
-type SetSync struct{ Setting SyncSetting }
+type SetSync struct{ Setting pgstate.SyncSetting }
 
 // WriteSync publishes the quorum configuration, provided that the sync key still has the observed revision.
 type WriteSync struct{ State SyncState }
@@ -127,7 +129,7 @@ type RequestPromises struct{ Members []FailsafeMember }
 type AdoptHandOver struct{ Revision int64 }
 
 // Promote arms the fencer and promotes the running standby. Sync is applied before the promotion is signaled.
-type Promote struct{ Sync SyncSetting }
+type Promote struct{ Sync pgstate.SyncSetting }
 
 // StartPrimary arms the fencer and restarts the former primary as a primary.
 type StartPrimary struct{}
@@ -244,16 +246,16 @@ type CancelJob struct{ Why string }
 type ApplyConfig struct{}
 
 // SetSlots creates, advances and drops replication slots.
-type SetSlots struct{ SlotChanges }
+type SetSlots struct{ pgstate.SlotChanges }
 
 // ReleaseSlots removes the WAL that slots retain, even if they are in use. Physical slots are created again.
-type ReleaseSlots struct{ Slots []Slot }
+type ReleaseSlots struct{ Slots []pgstate.Slot }
 
 // AddLogicalSlots creates logical slots, which blocks until all running transactions have ended.
-type AddLogicalSlots struct{ Slots []WantedSlot }
+type AddLogicalSlots struct{ Slots []pgstate.WantedSlot }
 
 // WriteStatus publishes the leader's position.
-type WriteStatus struct{ Optime LSN }
+type WriteStatus struct{ Optime pgstate.LSN }
 
 // WriteHistory publishes the timeline history.
 type WriteHistory struct{}
@@ -320,16 +322,6 @@ func (WriteHistory) name() string     { return "write history" }
 func (WriteFailsafe) name() string    { return "write failsafe" }
 func (RestoreConfig) name() string    { return "restore configuration" }
 func (CheckpointNow) name() string    { return "checkpoint" }
-
-func (s SyncSetting) String() string {
-	switch {
-	case s.Wait == 0:
-		return "none"
-	case s.Any:
-		return fmt.Sprintf("any %d of %s", s.Wait, strings.Join(s.Names, ","))
-	}
-	return fmt.Sprintf("%d of %s", s.Wait, strings.Join(s.Names, ","))
-}
 
 // ActionName returns the type name of an action. The set of names is closed and suitable as a metric label.
 func ActionName(a Action) string {

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // pieces builds preserved items from one character each, newest first. A capital letter may contain lost transactions.
@@ -94,7 +96,7 @@ func TestSurplusViolation(t *testing.T) {
 			t.Errorf("removing %q of %q: %q", tc.removed, tc.data, why)
 		}
 	}
-	for _, r := range []Space{{HalfRewound: true}, {Unique: Yes}} {
+	for _, r := range []Space{{HalfRewound: true}, {Unique: pgstate.Yes}} {
 		if r.Unfinished = true; RemovalViolation(r) == "" {
 			t.Errorf("cluster data is removed as an unfinished clone: %+v", r)
 		}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // TestMain raises the number of random Views, which are cheap, and keeps failure files out of the source tree. A
@@ -117,7 +119,7 @@ func TestDecide_UnknownFactsCauseNoDrasticAction(t *testing.T) {
 func TestDecide_UnknownRoleCausesNoDrasticAction(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
-		v.Local.Role, v.Local.Signal = RoleUnknown, false
+		v.Local.Role, v.Local.Signal = pgstate.RoleUnknown, false
 		v.Local.Server = chance(t, "up", ServerRunning, ServerUnresponsive, ServerStarting)
 		// an operator may request that an unresponsive leader is stopped
 		v.Stopping, v.Store.Cluster.Failover = false, FailoverRequest{}
@@ -156,7 +158,7 @@ func TestDecide_PausedServerIsLeftUnchanged(t *testing.T) {
 		v := anyView(t)
 		v.Policy.Pause, v.Stopping, v.Commands = true, false, nil
 		v.Store.Cluster.Failover, v.Local.Data, v.Store.Cluster.Initialize.SystemID = FailoverRequest{}, DataCluster, testSystem
-		if v.LeaderLease.Held() && v.Local.Role != RolePrimary {
+		if v.LeaderLease.Held() && v.Local.Role != pgstate.RolePrimary {
 			v.LeaderLease = LeaderLease{}
 		}
 		p := Decide(v)
@@ -172,8 +174,8 @@ func TestDecide_PausedServerIsLeftUnchanged(t *testing.T) {
 // failed and all members have probed each other.
 func TestRace_MostAdvancedEligibleMemberWins(t *testing.T) {
 	type rank struct {
-		timeline Timeline
-		lsn      LSN
+		timeline pgstate.Timeline
+		lsn      pgstate.LSN
 		priority int
 	}
 	better := func(a, b rank) bool {
@@ -190,7 +192,7 @@ func TestRace_MostAdvancedEligibleMemberWins(t *testing.T) {
 		ranks, barred := make(map[string]rank), make(map[string]bool)
 		var members []Member
 		for _, n := range names {
-			ranks[n] = rank{chance(t, "timeline", Timeline(1), 1, 2), chance(t, "lsn", LSN(100), 101, 102), chance(t, "priority", 1, 2, 3)}
+			ranks[n] = rank{chance(t, "timeline", pgstate.Timeline(1), 1, 2), chance(t, "lsn", pgstate.LSN(100), 101, 102), chance(t, "priority", 1, 2, 3)}
 			barred[n] = chance(t, "nofailover", false, false, true)
 			m := testMember(n, "replica")
 			m.Tags = Tags{NoFailover: barred[n], FailoverPriority: ranks[n].priority}
@@ -205,7 +207,7 @@ func TestRace_MostAdvancedEligibleMemberWins(t *testing.T) {
 			for _, o := range names {
 				if o != n {
 					v.Probes.Responses = append(v.Probes.Responses, Probe{
-						Name: o, Responded: true, Role: RoleStandby, Timeline: ranks[o].timeline, LSN: ranks[o].lsn,
+						Name: o, Responded: true, Role: pgstate.RoleStandby, Timeline: ranks[o].timeline, LSN: ranks[o].lsn,
 						Priority: ranks[o].priority, NoFailover: barred[o],
 					})
 				}
@@ -252,7 +254,7 @@ func TestDecide_IgnoresMessages(t *testing.T) {
 	for _, r := range allRows() {
 		base := r.build()
 		want := Decide(base)
-		for _, text := range []string{"a", "c", RemoteCluster, "50% done"} {
+		for _, text := range []string{"a", "c", pgstate.RemoteCluster, "50% done"} {
 			v := base
 			l := &v.Local
 			v.Job.Detail, v.Job.Step, l.DataDetail, l.DivergenceDetail = text, text, text, text

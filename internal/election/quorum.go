@@ -3,6 +3,8 @@ package election
 import (
 	"cmp"
 	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // StrictPlaceholder is put in synchronous_standby_names when commits must wait but no standby is available. Patroni
@@ -15,13 +17,13 @@ func (s VoterSet) Equal(o VoterSet) bool {
 }
 
 // Voter returns the voter with the given name.
-func (s VoterSet) Voter(name string) (Voter, bool) {
+func (s VoterSet) Voter(name string) (pgstate.Voter, bool) {
 	for _, v := range s.Voters {
 		if v.Name == name {
 			return v, true
 		}
 	}
-	return Voter{}, false
+	return pgstate.Voter{}, false
 }
 
 // Names returns the sorted names of the voters.
@@ -33,20 +35,12 @@ func (s VoterSet) Names() []string {
 	return names
 }
 
-// Equal reports whether two settings are equivalent. All settings that wait for no standby are equal.
-func (s SyncSetting) Equal(o SyncSetting) bool {
-	if s.Wait == 0 || o.Wait == 0 {
-		return s.Wait == o.Wait
-	}
-	return s.Any == o.Any && s.Wait == o.Wait && slices.Equal(s.Names, o.Names)
-}
-
 // settingOf returns the setting under which every acknowledged commit has reached Wait of the voters.
-func settingOf(set VoterSet, anyOf bool) SyncSetting {
+func settingOf(set VoterSet, anyOf bool) pgstate.SyncSetting {
 	if set.Wait == 0 || len(set.Voters) == 0 {
-		return SyncSetting{}
+		return pgstate.SyncSetting{}
 	}
-	return SyncSetting{Any: anyOf, Wait: set.Wait, Names: set.Names()}
+	return pgstate.SyncSetting{Any: anyOf, Wait: set.Wait, Names: set.Names()}
 }
 
 // has reports whether the member, with this data ID, is a voter in some set.
@@ -131,7 +125,7 @@ const (
 // followed it leaves a high ID that lacks commits acknowledged by its successor on an older timeline. Because each
 // epoch reserves a higher ID than all earlier ones, such a timeline is between the current leader's parent timeline and
 // its own.
-func (r LeaderEpoch) branchOf(tl Timeline) branch {
+func (r LeaderEpoch) branchOf(tl pgstate.Timeline) branch {
 	switch {
 	case tl >= r.NextTimeline:
 		return branchOwn

@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file decides whether a member acquires the vacant leader key now or waits. Eligibility is in eligibility.go.
 
@@ -65,7 +69,7 @@ func waitForLease(v *View) Plan {
 			v.vacancyWait(),
 		)+" of waiting",
 	).wake(leaseCheckInterval)
-	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseExpired != Yes {
+	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseExpired != pgstate.Yes {
 		p.Actions = append(p.Actions, CheckLease{Lease: l})
 	}
 	p.Actions = append(p.Actions, probeUnlessFresh(v)...)
@@ -81,7 +85,7 @@ func notEligible(v *View) Plan {
 	}
 	p := waits(why, change).wake(time.Second)
 	p.Problem = !v.Self.Tags.NoFailover // that tag is deliberate
-	if vacancy := v.Store.Vacancy; v.mayVote() && vacancy.Lease != 0 && vacancy.LeaseExpired != Yes {
+	if vacancy := v.Store.Vacancy; v.mayVote() && vacancy.Lease != 0 && vacancy.LeaseExpired != pgstate.Yes {
 		p.Actions = []Action{CheckLease{Lease: vacancy.Lease}} // it votes once the vacancy is proven
 	}
 	return p

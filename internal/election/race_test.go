@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func raceRows() []row {
@@ -101,13 +103,13 @@ func raceRows() []row {
 		{
 			name: "queries the store while the lease may be valid", view: vacant(), rule: "race.wait_lease",
 			wake: leaseCheckInterval,
-			with: func(v *View) { v.Store.Vacancy.LeaseExpired = Unknown },
+			with: func(v *View) { v.Store.Vacancy.LeaseExpired = pgstate.Unknown },
 			want: []Action{CheckLease{Lease: leaseOf("a")}},
 		},
 		{
 			name: "probes the peers while the lease may be valid", view: vacant(), rule: "race.wait_lease",
 			wake: leaseCheckInterval,
-			with: func(v *View) { v.Store.Vacancy.LeaseExpired = No; v.Probes = Probes{} },
+			with: func(v *View) { v.Store.Vacancy.LeaseExpired = pgstate.No; v.Probes = Probes{} },
 			want: []Action{CheckLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{
@@ -156,7 +158,7 @@ func raceRows() []row {
 			with: patroniReleased(101, func(v *View) { v.Store.Cluster.Failover = FailoverRequest{} }),
 		},
 		yield("another member responds as a primary", "running as a primary",
-			func(v *View) { setProbe(v, "c", func(p *Probe) { p.Role = RolePrimary }) }),
+			func(v *View) { setProbe(v, "c", func(p *Probe) { p.Role = pgstate.RolePrimary }) }),
 		yield("another member is on a later timeline with a lower LSN", "timeline 2", func(v *View) {
 			setProbe(v, "c", func(p *Probe) { p.Timeline, p.LSN = 2, 50 })
 		}),
@@ -196,19 +198,19 @@ func raceRows() []row {
 			name: "a manual failover does not override a running primary", view: vacant(), rule: "race.yield",
 			with: func(v *View) {
 				v.Store.Cluster.Failover = manual("b")
-				setProbe(v, "c", func(p *Probe) { p.Role = RolePrimary })
+				setProbe(v, "c", func(p *Probe) { p.Role = pgstate.RolePrimary })
 			},
 		},
 	}
 }
 
 // patroniReleased makes member a a Patroni leader that stepped down on request and reports the given position.
-func patroniReleased(lsn LSN, with func(*View)) func(*View) {
+func patroniReleased(lsn pgstate.LSN, with func(*View)) func(*View) {
 	return func(v *View) {
 		v.Store.Vacancy.Patroni = "a"
 		v.Store.Cluster.Failover = FailoverRequest{Leader: "a", ModRevision: 90}
 		setProbe(v, "a", func(p *Probe) {
-			*p = Probe{Name: "a", Responded: true, Role: RoleStandby, Timeline: 1, LSN: lsn, Priority: 1}
+			*p = Probe{Name: "a", Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: lsn, Priority: 1}
 		})
 		if with != nil {
 			with(v)
@@ -219,23 +221,23 @@ func patroniReleased(lsn LSN, with func(*View)) func(*View) {
 // TestRace_PatroniVectors covers rows H-031 to H-043. This member is b at LSN 100, the last known position is 100, and
 // a is the former leader.
 func TestRace_PatroniVectors(t *testing.T) {
-	responds := func(name string, lsn LSN, f func(*Probe)) func(*View) {
+	responds := func(name string, lsn pgstate.LSN, f func(*Probe)) func(*View) {
 		return func(v *View) {
 			setProbe(v, name, func(p *Probe) {
-				p.Responded, p.Role, p.Timeline, p.LSN, p.Priority = true, RoleStandby, 1, lsn, 1
+				p.Responded, p.Role, p.Timeline, p.LSN, p.Priority = true, pgstate.RoleStandby, 1, lsn, 1
 				if f != nil {
 					f(p)
 				}
 			})
 		}
 	}
-	lag := func(own LSN) func(*View) {
+	lag := func(own pgstate.LSN) func(*View) {
 		return func(v *View) { v.Policy.MaximumLag, v.Local.LSN = 50, own; v.Probes.Responses = nil }
 	}
-	alone := func(own LSN, f func(*View)) func(*View) {
+	alone := func(own pgstate.LSN, f func(*View)) func(*View) {
 		return func(v *View) {
 			lag(own)(v)
-			v.Policy.StandbyCluster, v.Policy.Remote = true, Source{Name: RemoteCluster, ConnURL: "postgres://remote:5432"}
+			v.Policy.StandbyCluster, v.Policy.Remote = true, Source{Name: pgstate.RemoteCluster, ConnURL: "postgres://remote:5432"}
 			v.Local.Members = []string{}
 			for i := range v.Store.Cluster.Members {
 				v.Store.Cluster.Members[i].Role, v.Store.Cluster.Members[i].DataID = "uninitialized", ""
@@ -264,7 +266,7 @@ func TestRace_PatroniVectors(t *testing.T) {
 		v.Store.Cluster.History, v.Store.Cluster.HistorySeen = []TimelineRecord{{Timeline: 1}}, true
 	}
 	// promoted models a last leader that acquired the key at the given LSN and was promoted to timeline 2.
-	promoted := func(at LSN, f func(*View)) func(*View) {
+	promoted := func(at pgstate.LSN, f func(*View)) func(*View) {
 		return func(v *View) {
 			timelineTwo(v)
 			r := &v.Store.Cluster.LeaderEpoch
@@ -285,9 +287,9 @@ func TestRace_PatroniVectors(t *testing.T) {
 		{"H-032 c is ahead", responds("c", 101, nil), false},
 		{"H-033 c is ahead but nofailover", responds("c", 101, func(p *Probe) { p.NoFailover = true }), true},
 		{"H-033 c is ahead but its watchdog failed", responds("c", 101, func(p *Probe) { p.WatchdogFailed = true }), true},
-		{"H-034 a responds as a primary", responds("a", 100, func(p *Probe) { p.Role = RolePrimary }), false},
+		{"H-034 a responds as a primary", responds("a", 100, func(p *Probe) { p.Role = pgstate.RolePrimary }), false},
 		{"H-035, stricter than Patroni: a is a primary tagged nofailover and thus a second writer", responds("a", 100, func(p *Probe) {
-			p.Role, p.NoFailover = RolePrimary, true
+			p.Role, p.NoFailover = pgstate.RolePrimary, true
 		}), false},
 		{"H-036 c has the same LSN and a higher priority", responds("c", 100, func(p *Probe) { p.Priority = 2 }), false},
 		{"H-037 the former leader has the same LSN and a higher priority", responds("a", 100, func(p *Probe) { p.Priority = 2 }), true},
@@ -355,7 +357,7 @@ func TestVacancyProven(t *testing.T) {
 	wait := VacancyWait(testTTL, testMargin)
 	release := func(of, at int64) func(*View) {
 		return func(v *View) {
-			v.Store.Vacancy.LeaseExpired = No
+			v.Store.Vacancy.LeaseExpired = pgstate.No
 			v.Store.Cluster.Release = Release{LeaderRevision: of, Name: "a", ModRevision: at}
 		}
 	}
@@ -367,13 +369,13 @@ func TestVacancyProven(t *testing.T) {
 		}
 	}
 	// patroni makes c a Patroni member whose key at this revision was deleted while its lease is valid.
-	patroni := func(gone int64, responds Role) func(*View) {
+	patroni := func(gone int64, responds pgstate.Role) func(*View) {
 		return func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: gone, Lease: 11, LeaseExpired: No, Patroni: "c"}
+			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: gone, Lease: 11, LeaseExpired: pgstate.No, Patroni: "c"}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
 			for i := range v.Probes.Responses {
 				if p := &v.Probes.Responses[i]; p.Name == "c" {
-					p.Role, p.Responded = responds, responds != RoleUnknown
+					p.Role, p.Responded = responds, responds != pgstate.RoleUnknown
 				}
 			}
 		}
@@ -388,8 +390,8 @@ func TestVacancyProven(t *testing.T) {
 		proven bool
 	}{
 		{"the lease has expired", func(*View) {}, true},
-		{"a deleted key with a live lease", func(v *View) { v.Store.Vacancy.LeaseExpired = No }, false},
-		{"a deleted key whose lease was not queried", func(v *View) { v.Store.Vacancy.LeaseExpired = Unknown }, false},
+		{"a deleted key with a live lease", func(v *View) { v.Store.Vacancy.LeaseExpired = pgstate.No }, false},
+		{"a deleted key whose lease was not queried", func(v *View) { v.Store.Vacancy.LeaseExpired = pgstate.Unknown }, false},
 		{"the key exists", func(v *View) { v.Store.Vacancy = Vacancy{} }, false},
 		{"a release record for this key", release(leaderRev, 90), true},
 		{"a release record of an older key", release(leaderRev-1, 90), false},
@@ -405,32 +407,32 @@ func TestVacancyProven(t *testing.T) {
 			startedLate(func(v *View) { release(leaderRev, 90)(v); v.Store.Cluster.Status.ModRevision = 95 }), false,
 		},
 		{"waited for ttl and margin", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseExpired: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseExpired: pgstate.No}
 		}, true},
 		{"waited a nanosecond less", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - wait + 1, Revision: leaderRev, Lease: 11, LeaseExpired: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - wait + 1, Revision: leaderRev, Lease: 11, LeaseExpired: pgstate.No}
 		}, false},
 		{"waited less than Patroni's minimum ttl, with a Patroni member", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseExpired: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseExpired: pgstate.No}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
 		}, false},
 		{"waited for Patroni's minimum ttl, with a Patroni member", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - VacancyWait(PatroniTTL, testMargin), Revision: leaderRev, Lease: 11, LeaseExpired: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - VacancyWait(PatroniTTL, testMargin), Revision: leaderRev, Lease: 11, LeaseExpired: pgstate.No}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
 		}, true},
-		{"a Patroni member deleted its key and responds as a standby", patroni(leaderRev+1, RoleStandby), true},
-		{"a Patroni member's key was deleted and it responds as a primary", patroni(leaderRev+1, RolePrimary), false},
-		{"a Patroni member deleted its key and does not respond", patroni(leaderRev+1, RoleUnknown), false},
+		{"a Patroni member deleted its key and responds as a standby", patroni(leaderRev+1, pgstate.RoleStandby), true},
+		{"a Patroni member's key was deleted and it responds as a primary", patroni(leaderRev+1, pgstate.RolePrimary), false},
+		{"a Patroni member deleted its key and does not respond", patroni(leaderRev+1, pgstate.RoleUnknown), false},
 		{"the holder is not known to be Patroni, and a Patroni member responds as a standby", func(v *View) {
-			patroni(leaderRev+1, RoleStandby)(v)
+			patroni(leaderRev+1, pgstate.RoleStandby)(v)
 			v.Store.Vacancy.Patroni = ""
 		}, false},
 		{"a Patroni member other than the holder responds as a standby", func(v *View) {
-			patroni(leaderRev+1, RoleStandby)(v)
+			patroni(leaderRev+1, pgstate.RoleStandby)(v)
 			v.Store.Vacancy.Patroni = "d"
 		}, false},
 		{"a Patroni member responds as a standby, and the store was replaced", func(v *View) {
-			patroni(leaderRev+1, RoleStandby)(v)
+			patroni(leaderRev+1, pgstate.RoleStandby)(v)
 			v.Store.Vacancy.Replaced = true
 		}, false},
 		{"there has never been a leader", fresh, true},
@@ -473,7 +475,7 @@ func TestCannotLead_ReportedToPeers(t *testing.T) {
 	v.Store.Cluster.Sync = SyncState{
 		Leader: "a", Standbys: []string{v.Self.Name}, ModRevision: 7,
 		QuorumConfig: &QuorumConfig{Epoch: v.Store.Cluster.LeaderEpoch.Epoch, LeaderData: "of a", Sets: []VoterSet{
-			{Voters: []Voter{{Name: v.Self.Name, Data: "own"}}, Wait: 1, Quorum: 1},
+			{Voters: []pgstate.Voter{{Name: v.Self.Name, Data: "own"}}, Wait: 1, Quorum: 1},
 		}},
 	}
 	v.Local.DataID = "own"

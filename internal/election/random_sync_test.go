@@ -4,13 +4,15 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func anySet(t *rapid.T) VoterSet {
 	s := chance(t, "set", setOf(1, "b", "c"), setOf(1, "b"), setOf(2, "b", "c"), setOf(1, "a", "c"),
 		inheriting(2, "b", "c"), inheriting(1, "a", "b"), setOf(1, "c", "d"))
 	if chance(t, "recloned", false, false, false, true) {
-		s.Voters = append([]Voter{}, s.Voters...)
+		s.Voters = append([]pgstate.Voter{}, s.Voters...)
 		s.Voters[0].Data = "fresh"
 	}
 	return s
@@ -49,16 +51,16 @@ func anySyncState(t *rapid.T) SyncState {
 	return s
 }
 
-func anySetting(t *rapid.T) SyncSetting {
-	return chance(t, "setting", SyncSetting{}, anyOf(1, "b", "c"), anyOf(1, "a", "c"), anyOf(2, "b", "c"),
-		SyncSetting{Wait: 1, Names: []string{"c"}}, anyOf(1, StrictPlaceholder))
+func anySetting(t *rapid.T) pgstate.SyncSetting {
+	return chance(t, "setting", pgstate.SyncSetting{}, anyOf(1, "b", "c"), anyOf(1, "a", "c"), anyOf(2, "b", "c"),
+		pgstate.SyncSetting{Wait: 1, Names: []string{"c"}}, anyOf(1, StrictPlaceholder))
 }
 
 func anyVote(t *rapid.T, name string) Vote {
-	v := voteOf(name, chance(t, "vote lsn", LSN(100), 99, 101))
+	v := voteOf(name, chance(t, "vote lsn", pgstate.LSN(100), 99, 101))
 	v.Epoch, v.LeaderRevision = chance(t, "vote epoch", uint64(1), 1, 4), chance(t, "vote against", int64(leaderRev),
 		leaderRev, 20, 95)
-	v.Data, v.Timeline = chance(t, "vote data", v.Data, v.Data, "fresh"), chance(t, "vote timeline", Timeline(1), 1, 2, 3)
+	v.Data, v.Timeline = chance(t, "vote data", v.Data, v.Data, "fresh"), chance(t, "vote timeline", pgstate.Timeline(1), 1, 2, 3)
 	if chance(t, "withdrawn", false, false, false, true) {
 		return Vote{Name: name, ModRevision: v.ModRevision}
 	}
@@ -85,7 +87,7 @@ func anySynchronous(t *rapid.T, v *View) {
 	if c.LeaderEpoch.Epoch != 0 && c.Sync.Leader != "" && chance(t, "its sync key", true, false) {
 		c.LeaderEpoch.Holder = c.Sync.Leader
 	}
-	c.LeaderEpoch.ParentTimeline = chance(t, "parent", Timeline(0), 1, 2)
+	c.LeaderEpoch.ParentTimeline = chance(t, "parent", pgstate.Timeline(0), 1, 2)
 	c.FailsafeRev = chance(t, "failsafe revision", int64(0), 60)
 	v.Policy.Sync = SyncPolicy{
 		Mode: chance(t, "mode", SyncOff, SyncOn, SyncQuorum), Strict: chance(t, "strict", false, true),
@@ -95,10 +97,10 @@ func anySynchronous(t *rapid.T, v *View) {
 	}
 	c.Sync.Waiver = chance(t, "waiver", "", "", WaiverRequest)
 	v.Local.DataID = chance(t, "own data", dataOf("b"), dataOf("b"), dataOf("b"), "fresh", "")
-	v.Local.Sync = LocalSync{
+	v.Local.Sync = pgstate.LocalSync{
 		Known: chance(t, "sync known", true, true, false), Setting: anySetting(t),
 		Foreign: chance(t, "foreign", false, false, true),
-		Applied: chance(t, "applied", true, false), Barrier: chance(t, "barrier", LSN(0), 90, 101),
+		Applied: chance(t, "applied", true, false), Barrier: chance(t, "barrier", pgstate.LSN(0), 90, 101),
 	}
 	v.Local.Streamed = []Streamed{{Name: "a", At: anyInstant(t, "a streamed")}, {Name: "c", At: anyInstant(t, "c streamed")}}
 	if chance(t, "frozen", true, false) {
@@ -106,8 +108,8 @@ func anySynchronous(t *rapid.T, v *View) {
 			Recorded: chance(t, "recorded", true, true, false), Epoch: chance(t, "frozen in", uint64(1), 1, 4),
 			LeaderRevision: chance(t, "frozen against", int64(leaderRev), leaderRev, 20, 95),
 			Proven:         chance(t, "proven", true, false),
-			Timeline:       chance(t, "frozen timeline", Timeline(1), 1, 2, 0),
-			LSN:            chance(t, "frozen lsn", LSN(100), 100, 0), Since: anyInstant(t, "frozen since"),
+			Timeline:       chance(t, "frozen timeline", pgstate.Timeline(1), 1, 2, 0),
+			LSN:            chance(t, "frozen lsn", pgstate.LSN(100), 100, 0), Since: anyInstant(t, "frozen since"),
 			VoteSent: chance(t, "vote sent", true, false), Abandoned: chance(t, "abandoned", 0, 1, 9),
 			LastThaw: anyInstant(t, "thawed"),
 		}

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // chance draws one of a few values. Most facts come from small sets so that they collide often: equal revisions, equal
@@ -45,8 +47,8 @@ func anyCluster(t *rapid.T) Cluster {
 			Runner:     chance(t, "runner", "", "b", "c"),
 			RunnerEver: chance(t, "runner ever", true, false), ModRevision: 5,
 		},
-		Status:      Status{Optime: chance(t, "optime", LSN(0), 100, 200), ModRevision: rev("status"), Slots: chance(t, "published slots", nil, []SlotPosition{{"backup", 70}, {"cdc", 60}})},
-		LeaderEpoch: LeaderEpoch{Epoch: chance(t, "epoch", uint64(0), 1, 4), Holder: chance(t, "holder", "", "a", "b", "c"), StatusRevision: chance(t, "status revision", int64(0), 1), NextTimeline: chance(t, "next", Timeline(0), 2, 9), ModRevision: rev("epoch revision")},
+		Status:      Status{Optime: chance(t, "optime", pgstate.LSN(0), 100, 200), ModRevision: rev("status"), Slots: chance(t, "published slots", nil, []SlotPosition{{"backup", 70}, {"cdc", 60}})},
+		LeaderEpoch: LeaderEpoch{Epoch: chance(t, "epoch", uint64(0), 1, 4), Holder: chance(t, "holder", "", "a", "b", "c"), StatusRevision: chance(t, "status revision", int64(0), 1), NextTimeline: chance(t, "next", pgstate.Timeline(0), 2, 9), ModRevision: rev("epoch revision")},
 		Release:     Release{LeaderRevision: rev("released"), ModRevision: rev("release")},
 		Failover:    FailoverRequest{Leader: chance(t, "of", "", "", "a", "b"), Candidate: chance(t, "to", "", "", "a", "b", "c", "x"), ModRevision: rev("failover")},
 
@@ -75,7 +77,7 @@ func anyCluster(t *rapid.T) Cluster {
 		}
 	}
 	if chance(t, "history", true, false) {
-		c.History = []TimelineRecord{{Timeline: chance(t, "last", Timeline(0), 1, 2)}}
+		c.History = []TimelineRecord{{Timeline: chance(t, "last", pgstate.Timeline(0), 1, 2)}}
 	}
 	if chance(t, "failsafe", false, false, true) {
 		c.Failsafe = []FailsafeMember{{Name: "a"}, {Name: chance(t, "other", "b", "c")}}
@@ -95,9 +97,9 @@ func anyLocal(t *rapid.T) Local {
 		Since: anyInstant(t, "since"),
 		Server: chance(t, "server", ServerRunning, ServerRunning, ServerDown, ServerDown, ServerUnknown, ServerDying,
 			ServerStarting, ServerUnresponsive),
-		Role:     chance(t, "own role", RolePrimary, RoleStandby, RoleUnknown),
+		Role:     chance(t, "own role", pgstate.RolePrimary, pgstate.RoleStandby, pgstate.RoleUnknown),
 		Signal:   chance(t, "signal", true, false),
-		Timeline: chance(t, "timeline", Timeline(1), 1, 2, 0), LSN: chance(t, "lsn", LSN(100), 101, 99, 0),
+		Timeline: chance(t, "timeline", pgstate.Timeline(1), 1, 2, 0), LSN: chance(t, "lsn", pgstate.LSN(100), 101, 99, 0),
 		Upstream:        chance(t, "upstream", "a", "c", ""),
 		UpstreamConnURL: chance(t, "upstream url", urlOf("a"), urlOf("c"), ""),
 		Streaming:       chance(t, "streaming", true, false), StreamingLostAt: anyInstant(t, "lost"),
@@ -105,17 +107,17 @@ func anyLocal(t *rapid.T) Local {
 			DivergenceOtherSystem, DivergenceIncomplete),
 
 		DivergenceFor: chance(t, "divergence for", int64(leaderRev), 95), ConfigRev: 8,
-		Walsenders: []Walsender{{Name: "c", State: chance(t, "sender", "streaming", "catchup"), LSN: chance(t, "sent", LSN(100), 50)}, {Name: "a", State: "streaming", LSN: 100}},
+		Walsenders: []Walsender{{Name: "c", State: chance(t, "sender", "streaming", "catchup"), LSN: chance(t, "sent", pgstate.LSN(100), 50)}, {Name: "a", State: "streaming", LSN: 100}},
 		SlotsKnown: chance(t, "slots known", true, false), Slots: anySlots(t),
 		SlotsCreated: chance(t, "slots made", nil, []string{"backup", "cdc"}),
 		SlotsMissed:  chance(t, "slots missed", nil, []string{"cdc"}), SlotsAdvancedAt: anyInstant(t, "slots moved"),
-		Redo: chance(t, "redo", LSN(0), 60, 100),
+		Redo: chance(t, "redo", pgstate.LSN(0), 60, 100),
 
-		PromotedCheckpoint: chance(t, "checkpoint", Yes, No, Unknown),
+		PromotedCheckpoint: chance(t, "checkpoint", pgstate.Yes, pgstate.No, pgstate.Unknown),
 	}
 }
 
-func anySlots(t *rapid.T) (slots []Slot) {
+func anySlots(t *rapid.T) (slots []pgstate.Slot) {
 	for _, name := range []string{"a", "b", "backup", "c", "cdc", "d", "left", "stranger"} {
 		if !chance(t, "slot", true, false) {
 			continue
@@ -123,7 +125,7 @@ func anySlots(t *rapid.T) (slots []Slot) {
 		s := chance(t, "kind", physical(name), physical(name), logical(name))
 		s.Active, s.Failover, s.Xmin = chance(t, "active", false, false, true), chance(t, "failover slot", false, false,
 			true), chance(t, "xmin", false, true)
-		s.RestartLSN = chance(t, "restart", LSN(50), 0, 100)
+		s.RestartLSN = chance(t, "restart", pgstate.LSN(50), 0, 100)
 		s.WALStatus = chance(t, "WAL status", "reserved", "reserved", "lost")
 		slots = append(slots, s)
 	}
@@ -133,7 +135,7 @@ func anySlots(t *rapid.T) (slots []Slot) {
 func anySlotPolicy(t *rapid.T) SlotPolicy {
 	p := SlotPolicy{KeepFor: chance(t, "keep slots", time.Minute, 0), Synced: chance(t, "slots synced", true, false)}
 	if chance(t, "permanent slots", true, false) {
-		p.Permanent = []WantedSlot{{Name: "backup", Permanent: true}, cdc, {Name: "d", Permanent: true}}
+		p.Permanent = []pgstate.WantedSlot{{Name: "backup", Permanent: true}, cdc, {Name: "d", Permanent: true}}
 	}
 	if chance(t, "ignored slots", false, true) {
 		p.Ignore = []SlotPattern{{Type: "logical"}}
@@ -163,8 +165,8 @@ func anyProbes(t *rapid.T) Probes {
 		if chance(t, "probed", true, false) {
 			p.Responses = append(p.Responses, Probe{
 				Name: name, Responded: chance(t, "answered", true, false),
-				Role:     chance(t, "its role", RoleStandby, RoleStandby, RoleUnknown, RolePrimary),
-				Timeline: chance(t, "its timeline", Timeline(1), 2, 0), LSN: chance(t, "its lsn", LSN(100), 101, 0),
+				Role:     chance(t, "its role", pgstate.RoleStandby, pgstate.RoleStandby, pgstate.RoleUnknown, pgstate.RolePrimary),
+				Timeline: chance(t, "its timeline", pgstate.Timeline(1), 2, 0), LSN: chance(t, "its lsn", pgstate.LSN(100), 101, 0),
 				NoFailover: chance(t, "its nofailover", false, false, true), Priority: chance(t, "its priority", 1, 2),
 			})
 		}
@@ -198,7 +200,7 @@ func anyView(t *rapid.T) View {
 		v.Store.Vacancy = Vacancy{
 			Since: anyInstant(t, "vacant since"), Revision: chance(t, "vacated", int64(0), leaderRev, 95),
 			Lease:        chance(t, "vacated lease", 0, leaseOf("a")),
-			LeaseExpired: chance(t, "lease expired", Unknown, No, Yes),
+			LeaseExpired: chance(t, "lease expired", pgstate.Unknown, pgstate.No, pgstate.Yes),
 			Replaced:     chance(t, "replaced", false, false, false, true),
 		}
 	}

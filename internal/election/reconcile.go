@@ -1,6 +1,10 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // reconcileRule adds one action to a steady plan.
 type reconcileRule struct {
@@ -54,7 +58,7 @@ func reconcileUrgent(v *View, p *Plan) {
 func (v *View) reloadable() bool {
 	switch v.Local.Server {
 	case ServerStarting, ServerRunning, ServerUnresponsive:
-		return v.Local.Role != RoleUnknown || v.Local.Signal
+		return v.Local.Role != pgstate.RoleUnknown || v.Local.Signal
 	default:
 		return false
 	}

@@ -5,6 +5,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 )
 
 // This file decides how a member rejoins the leader: by a start, a history comparison, pg_rewind or a clone.
@@ -24,7 +27,7 @@ const (
 	rewindFailureAge = 15 * time.Second
 	// checkpointTimeout is how long a rewind waits for the leader's first checkpoint. After that it proceeds, and falls
 	// back to a clone.
-	checkpointTimeout = 15 * Minute
+	checkpointTimeout = 15 * scaled.Minute
 	// minRetryWait and maxRetryWait bound the exponential backoff after failures.
 	minRetryWait = time.Second
 	maxRetryWait = time.Minute
@@ -178,7 +181,7 @@ func handedOver(v *View) bool {
 	r, d := v.Store.Cluster.Release, v.diverged()
 	releasedHere := r.Name == v.Self.Name && r.Checkpoint != 0 &&
 		r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision
-	unchanged := r.Timeline == v.Local.Timeline && v.Local.CleanShutdown == Yes && !v.Local.Signal
+	unchanged := r.Timeline == v.Local.Timeline && v.Local.CleanShutdown == pgstate.Yes && !v.Local.Signal
 	usable := (d == DivergenceUnknown || d == DivergenceNone) && v.Result(JobStart).Class != ClassData
 	return releasedHere && unchanged && usable
 }
@@ -228,7 +231,7 @@ func rejoin(v *View) Plan {
 	case v.bypasses(v.Store.Cluster.Leader.Name): // pg_rewind would copy the leader's pages without verifying them
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		m, _ := v.leaderMember()
-		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == No && left > 0 {
+		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == pgstate.No && left > 0 {
 			return Plan{
 				Reason: "the local timeline has diverged from the leader's, and " + m.Name +
 					" has not finished its first checkpoint after promotion, which pg_rewind needs",
@@ -321,7 +324,7 @@ func startStandby(v *View, reason string, start StartStandby) Plan {
 
 // mustRestartUnready reports whether a standby is not ready and may never finish starting without a restart.
 func mustRestartUnready(v *View) bool {
-	startingStandby := v.Local.Server == ServerStarting && v.Local.Role != RolePrimary && v.knownStandby()
+	startingStandby := v.Local.Server == ServerStarting && v.Local.Role != pgstate.RolePrimary && v.knownStandby()
 	mayStop := !v.Policy.Pause && v.retryIn(JobStop) == 0
 	return startingStandby && mayStop && unreadyRestartReason(v) != ""
 }

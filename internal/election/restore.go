@@ -3,6 +3,8 @@ package election
 import (
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides the steps of a point-in-time recovery (docs/concepts/safety.md, "Point-in-time recovery"). One
@@ -32,16 +34,16 @@ type Restore struct {
 	// Plan names the backup and the target. The rules do not interpret it.
 	Plan string
 	// ArchiveTimeline is the highest timeline in the WAL archive. The restored cluster continues above it.
-	ArchiveTimeline Timeline
+	ArchiveTimeline pgstate.Timeline
 	// Accept is an operator's consent to discard the commits after the target. It is valid only during the leader epoch
 	// AcceptEpoch, so that a forgotten or rolled-back request cannot take effect after a later failover.
 	Accept      bool
 	AcceptEpoch uint64
 	// Floor is the timeline on which the last accepted restore continued; later requests carry it over. Data on a lower
 	// timeline may contain discarded commits.
-	Floor Timeline
+	Floor pgstate.Timeline
 	// LSN and LastCommit describe the position at which the member paused. Error is set in RestoreFailed.
-	LSN         LSN
+	LSN         pgstate.LSN
 	LastCommit  string
 	Error       string
 	ModRevision int64
@@ -200,7 +202,7 @@ func mayBeginRestore(v *View) bool {
 	case !v.restoreRequested() || mayLead || !v.mayRestoreCluster():
 		return false
 	case c.Restore.InPlace:
-		shutDown := l.Data == DataCluster && l.CleanShutdown == Yes && !l.Signal && c.LeaderEpoch.Holder == v.Self.Name
+		shutDown := l.Data == DataCluster && l.CleanShutdown == pgstate.Yes && !l.Signal && c.LeaderEpoch.Holder == v.Self.Name
 		return v.noLeader() && (v.restored() || v.down() && (shutDown || l.Data == DataEmpty))
 	case !v.otherLeads() || c.Leader.Name == v.Self.Name || !v.leaderServes() || !v.free():
 		return false

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 const restoreID = 7
@@ -35,7 +37,7 @@ func consent(v *View) {
 
 func oldVoters(v *View) {
 	v.Store.Cluster.Sync = SyncState{Leader: "a", Standbys: []string{"c"}, QuorumConfig: &QuorumConfig{
-		Epoch: 1, LeaderData: "a1", Sets: []VoterSet{{Voters: []Voter{{"c", "c1"}}, Wait: 1, Quorum: 1}},
+		Epoch: 1, LeaderData: "a1", Sets: []VoterSet{{Voters: []pgstate.Voter{{"c", "c1"}}, Wait: 1, Quorum: 1}},
 	}}
 }
 
@@ -79,7 +81,7 @@ func restorePrepareRows() []row {
 			name: "in place after a clean shutdown", rule: "restore.begin", view: vacant(), want: begin,
 			with: func(v *View) {
 				inPlace(v)
-				v.Local.Server, v.Local.Signal, v.Local.CleanShutdown = ServerDown, false, Yes
+				v.Local.Server, v.Local.Signal, v.Local.CleanShutdown = ServerDown, false, pgstate.Yes
 				v.Store.Cluster.LeaderEpoch.Holder = "b"
 			},
 		},
@@ -87,7 +89,7 @@ func restorePrepareRows() []row {
 			name: "no restore in place after a crash", rule: "vacant.start", view: vacant(), want: []Action{StartStandby{}},
 			with: func(v *View) {
 				inPlace(v)
-				v.Local.Server, v.Local.Signal, v.Local.CleanShutdown = ServerDown, false, No
+				v.Local.Server, v.Local.Signal, v.Local.CleanShutdown = ServerDown, false, pgstate.No
 				v.Store.Cluster.LeaderEpoch.Holder = "b"
 			},
 		},
@@ -128,7 +130,7 @@ func restorePrepareRows() []row {
 		},
 		{
 			name: "resumed by a user", rule: "restore.fence", view: paused(healthyStandby()), problem: true,
-			with: func(v *View) { v.Local.Role = RolePrimary },
+			with: func(v *View) { v.Local.Role = pgstate.RolePrimary },
 			want: []Action{Demote{Why: "the restore has not been accepted"}},
 		},
 		{
@@ -197,14 +199,14 @@ func restoreAcceptRows() []row {
 		},
 		{
 			name: "on the new timeline", rule: "restore.promoted", view: paused(healthyStandby()), want: []Action{EndRestore{}},
-			with: func(v *View) { leadsRestored(v); v.Local.Role, v.Local.Timeline = RolePrimary, 5 },
+			with: func(v *View) { leadsRestored(v); v.Local.Role, v.Local.Timeline = pgstate.RolePrimary, 5 },
 		},
 		{
 			name: "upgrade requested during the promotion", rule: "restore.promoted", want: []Action{EndRestore{}},
 			view: inPhase(paused(healthyStandby()), UpgradeRequested),
 			with: func(v *View) {
 				leadsRestored(v)
-				v.Local.Role, v.Local.Timeline, v.Store.Cluster.Upgrade.Member = RolePrimary, 5, v.Self.Name
+				v.Local.Role, v.Local.Timeline, v.Store.Cluster.Upgrade.Member = pgstate.RolePrimary, 5, v.Self.Name
 			},
 		},
 		{

@@ -1,6 +1,10 @@
 package election
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file decides whether a running primary without the leader key may acquire it.
 
@@ -56,7 +60,7 @@ func leavePrimaryWithoutKey(v *View) Plan {
 		}
 	}
 	p := problem(reason, change)
-	if vacancy := v.Store.Vacancy; vacancy.Lease != 0 && vacancy.LeaseExpired != Yes && v.noLeader() {
+	if vacancy := v.Store.Vacancy; vacancy.Lease != 0 && vacancy.LeaseExpired != pgstate.Yes && v.noLeader() {
 		// acquire the key as soon as the lease expires
 		p.Actions, p.Wake = []Action{CheckLease{Lease: vacancy.Lease}}, leaseCheckInterval
 	}

@@ -1,25 +1,19 @@
 package election
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // This file bounds the WAL that replication slots retain. PostgreSQL's max_slot_wal_keep_size cannot serve as the
 // default bound: it does not depend on the free space, and it also invalidates the slots of the user.
-
-// WALSpace is a measurement of the volume that holds pg_wal. The zero value is unknown.
-type WALSpace struct {
-	// Oldest is the start of the oldest WAL file.
-	Oldest LSN
-	// FullAt is the WAL position at which the volume will be full if nothing is removed. It includes recycled files.
-	FullAt LSN
-	// Segment is the size of a WAL file in bytes.
-	Segment int64
-}
 
 // minRetainedSegments is the amount of WAL below which a slot is not the reason for a full volume.
 const minRetainedSegments = 4
 
 // Retained returns the bytes of WAL that the slot retains, or zero if the last checkpoint retains that WAL anyway.
-func (l *Local) Retained(s *Slot) int64 {
+func (l *Local) Retained(s *pgstate.Slot) int64 {
 	from := max(s.RestartLSN, l.WALSpace.Oldest) // a consumer can move its slot back into WAL that was removed
 	if s.RestartLSN == 0 || from >= l.Redo || from >= l.LSN {
 		return 0
@@ -32,13 +26,13 @@ func (l *Local) Headroom() int64 { return int64(l.WALSpace.FullAt - min(l.LSN, l
 
 // RetainsMoreThan reports whether the slot retains a significant amount of WAL that exceeds limit, in bytes. It is
 // false while WALSpace is unknown.
-func (l *Local) RetainsMoreThan(s *Slot, limit int64) bool {
+func (l *Local) RetainsMoreThan(s *pgstate.Slot, limit int64) bool {
 	return l.WALSpace.FullAt != 0 && l.Retained(s) > max(limit, minRetainedSegments*l.WALSpace.Segment)
 }
 
 // RetentionLimit returns how many bytes of WAL the slot may retain: as much as still fits on the volume, which leaves
 // time for the checkpoint that removes it. A connected consumer may be catching up, and gets twice as much.
-func (l *Local) RetentionLimit(s *Slot) int64 {
+func (l *Local) RetentionLimit(s *pgstate.Slot) int64 {
 	if s.Active {
 		return 2 * l.Headroom()
 	}
@@ -47,7 +41,7 @@ func (l *Local) RetentionLimit(s *Slot) int64 {
 
 // Expendable reports whether the slot may be released to protect the volume: it belongs to a member, which can be
 // cloned again, or it is this standby's copy of a permanent slot that the leader has.
-func (v *View) Expendable(s *Slot) bool {
+func (v *View) Expendable(s *pgstate.Slot) bool {
 	if v.leftToPostgres(s) || v.ignored(s) {
 		return false
 	}
@@ -63,7 +57,7 @@ func (v *View) Expendable(s *Slot) bool {
 
 // slotsToRelease returns the expendable slots that exceed their limit. A slot is spared if one of the user's retains
 // the same WAL, because releasing it would free nothing.
-func slotsToRelease(v *View) (release []Slot) {
+func slotsToRelease(v *View) (release []pgstate.Slot) {
 	l := &v.Local
 	idle := l.Server == ServerRunning && v.Job.Kind == JobNone && !v.Stopping
 	if l.WALSpace.FullAt == 0 || !idle || l.SystemID != v.Store.Cluster.Initialize.SystemID {

@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func blockRows() []row {
@@ -28,7 +30,7 @@ func blockRows() []row {
 		{
 			name: "a primary of another system is demoted", view: healthyStandby(), rule: "system.mismatch",
 			problem: true,
-			with:    func(v *View) { other(v); v.Local.Role = RolePrimary },
+			with:    func(v *View) { other(v); v.Local.Role = pgstate.RolePrimary },
 			want:    []Action{Demote{Why: "system identifier mismatch"}},
 		},
 		{
@@ -42,7 +44,7 @@ func blockRows() []row {
 			problem: true,
 			with: func(v *View) {
 				other(v)
-				v.Local.Role, v.Local.Signal = RoleStandby, true
+				v.Local.Role, v.Local.Signal = pgstate.RoleStandby, true
 			},
 			want: []Action{StopServer{ReleaseAfter: true}},
 		},
@@ -321,7 +323,7 @@ func leaderLeaseRows() []row {
 		{
 			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring",
 			problem: true,
-			with:    func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerUnresponsive, RoleUnknown },
+			with:    func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerUnresponsive, pgstate.RoleUnknown },
 			want:    []Action{Demote{Why: why}},
 		},
 		{
@@ -404,7 +406,7 @@ func pauseRows() []row {
 			}
 		}
 	}
-	primary := func(v *View) { v.Local.Role, v.Local.Signal = RolePrimary, false }
+	primary := func(v *View) { v.Local.Role, v.Local.Signal = pgstate.RolePrimary, false }
 	ofPatroni := func(v *View) {
 		primary(v)
 		v.Store.Cluster.LeaderEpoch, v.Store.Cluster.Leader.Lease = LeaderEpoch{}, 99
@@ -476,7 +478,7 @@ func pauseRows() []row {
 		{
 			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(),
 			rule: "pause.primary_without_key", want: []Action{CheckLease{Lease: leaseOf("a")}}, problem: true,
-			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseExpired = No }),
+			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseExpired = pgstate.No }),
 		},
 		{
 			name: "a vacant key is not acquired for an unknown system", view: vacant(),

@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // cloneRows covers the choice of clone source: c, which is tagged clonefrom, or the leader a.
 func cloneRows() []row {
@@ -23,7 +27,7 @@ func cloneRows() []row {
 		return func(v *View) { v.Results = []JobResult{{Kind: JobClone, At: testNow - time.Hour, For: rev}} }
 	}
 	// zones puts this member, b, in the east.
-	zones := func(a string, c Tags, backlog LSN) func(*View) {
+	zones := func(a string, c Tags, backlog pgstate.LSN) func(*View) {
 		return tagged(func(v *View) {
 			v.Self.Tags.Zone = "east"
 			setMember(v, "a", func(m *Member) { m.Tags.Zone = a })

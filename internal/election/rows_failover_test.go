@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // hung returns the View of leader a with an unresponsive server and an operator's request for candidate b.
 func hung(leader string) View {
@@ -10,8 +14,8 @@ func hung(leader string) View {
 	v.Probes = Probes{
 		StartedAt: testNow - 400*time.Millisecond, DoneAt: testNow - 100*time.Millisecond,
 		Responses: []Probe{
-			{Name: "b", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
-			{Name: "c", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
+			{Name: "b", Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
+			{Name: "c", Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
 		},
 	}
 	return v

@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // failsafeSet returns a, b and c as published by a.
 func failsafeSet() []FailsafeMember {
@@ -150,7 +154,7 @@ func failsafeRows() []row {
 		{
 			name: "paused, a promise holds", view: vacant(), rule: "pause.primary_without_key", problem: true,
 			with: func(v *View) {
-				v.Policy.Pause, v.Local.Role, v.Fencer.PromiseUntil = true, RolePrimary, testNow+time.Second
+				v.Policy.Pause, v.Local.Role, v.Fencer.PromiseUntil = true, pgstate.RolePrimary, testNow+time.Second
 			},
 		},
 	}
@@ -175,7 +179,7 @@ func ledHere(v *View) {
 	v.Fencer.Revision, v.Fencer.Lease = v.Store.Cluster.LeaderEpoch.ModRevision, v.Store.Cluster.LeaderEpoch.Lease
 }
 
-func shutDownAt(end LSN) func(*View) {
+func shutDownAt(end pgstate.LSN) func(*View) {
 	return func(v *View) {
 		v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "former", Checkpoint: end, Timeline: 1, ModRevision: 96}
 	}
@@ -197,7 +201,7 @@ func syncLeaderLeaseRows() []row {
 		return []Action{a}
 	}
 	nobody := SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b")}}
-	released := func(at LSN) func(*View) {
+	released := func(at pgstate.LSN) func(*View) {
 		return func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", Checkpoint: at, Timeline: 1, ModRevision: 96}
 			if at > v.Local.LSN {
@@ -227,7 +231,9 @@ func syncLeaderLeaseRows() []row {
 			with: voter(func(v *View) {
 				v.Store.Cluster.Sync.Leader, v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.Sync.QuorumConfig.LeaderData = "b", "b", dataOf("b")
 				publish(v, SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 1, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}})
-				setProbe(v, "a", func(p *Probe) { *p = Probe{Name: "a", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90} })
+				setProbe(v, "a", func(p *Probe) {
+					*p = Probe{Name: "a", Responded: true, Role: pgstate.RoleStandby, Timeline: 1, LSN: 90}
+				})
 				setProbe(v, "c", func(p *Probe) { p.Priority = 9 })
 			}),
 		},
@@ -294,7 +300,7 @@ func syncLeaderLeaseRows() []row {
 		{
 			name: "a running primary that was not the last leader is demoted", view: syncVoter(), rule: "vacant.demote",
 			problem: true,
-			with:    voter(func(v *View) { v.Local.Role = RolePrimary }),
+			with:    voter(func(v *View) { v.Local.Role = pgstate.RolePrimary }),
 			want:    []Action{Demote{Why: "primary without the leader key"}},
 		},
 		{
@@ -309,7 +315,7 @@ func syncLeaderLeaseRows() []row {
 		{
 			name: "mode on uses a priority-based setting", view: syncVoter(), rule: "leader.promote",
 			with: func(v *View) { took(v); v.Policy.Sync.Mode = SyncOn },
-			want: []Action{Promote{Sync: SyncSetting{Wait: 1, Names: []string{"c"}}}},
+			want: []Action{Promote{Sync: pgstate.SyncSetting{Wait: 1, Names: []string{"c"}}}},
 		},
 		{
 			name: "without a set commits wait for the running members", view: syncVoter(), rule: "leader.promote",
@@ -353,7 +359,7 @@ func syncLeaderLeaseRows() []row {
 		{
 			name: "too few voters are running", view: syncLeader(), rule: "leader.restart_in_place",
 			with: func(v *View) {
-				v.Local.Server, v.Local.CleanShutdown = ServerDown, Yes
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, pgstate.Yes
 				setMember(v, "c", func(m *Member) { m.State = StateStarting })
 			},
 			want: []Action{StartPrimary{}},
@@ -362,7 +368,7 @@ func syncLeaderLeaseRows() []row {
 			name: "no voter may lead", view: syncLeader(), rule: "leader.restart_in_place",
 			want: []Action{StartPrimary{}},
 			with: func(v *View) {
-				v.Local.Server, v.Local.CleanShutdown = ServerDown, Yes
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, pgstate.Yes
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
 				setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true })
 			},
@@ -371,23 +377,23 @@ func syncLeaderLeaseRows() []row {
 			name: "a stopped leader's files have a weaker setting than the published set", view: syncLeader(),
 			rule: "leader.start_as_standby", problem: true,
 			with: func(v *View) {
-				v.Local.Server, v.Local.CleanShutdown = ServerDown, Yes
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, pgstate.Yes
 				v.Store.Cluster.LeaderEpoch.NextTimeline = 2 // pg_control does not show the promotion yet
 				setMember(v, "c", func(m *Member) { m.State = StateStarting })
-				v.Local.Sync = LocalSync{Known: true}
+				v.Local.Sync = pgstate.LocalSync{Known: true}
 			},
 			want: []Action{StartStandby{}},
 		},
 		{
 			name: "a voter prepares the setting that it would need", view: syncVoter(), rule: "member.steady",
 			also: []RuleID{"sync.prepare"},
-			with: func(v *View) { v.Local.Sync = LocalSync{Known: true} },
+			with: func(v *View) { v.Local.Sync = pgstate.LocalSync{Known: true} },
 			want: []Action{SetSync{Setting: anyOf(1, "c")}},
 		},
 		{
 			name: "a voter prepares only once it streams on the leader's timeline", view: syncVoter(), rule: "member.steady",
 			with: func(v *View) {
-				v.Local.Sync = LocalSync{Known: true}
+				v.Local.Sync = pgstate.LocalSync{Known: true}
 				setMember(v, "a", func(m *Member) { m.Role = "replica" })
 			},
 		},
@@ -395,7 +401,7 @@ func syncLeaderLeaseRows() []row {
 			name: "a switchover candidate prepares a setting that includes the leader", view: syncVoter(), rule: "member.steady",
 			also: []RuleID{"sync.prepare"},
 			with: func(v *View) {
-				v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "c")}
+				v.Local.Sync = pgstate.LocalSync{Known: true, Setting: anyOf(1, "c")}
 				v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "b", ModRevision: leaderRev + 1}
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: v.Lease, For: leaderRev}}
 			},
@@ -419,7 +425,7 @@ func syncLeaderLeaseRows() []row {
 		},
 		{
 			name: "a voter that has the setting", view: syncVoter(), rule: "member.steady",
-			with: func(v *View) { v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "c")} },
+			with: func(v *View) { v.Local.Sync = pgstate.LocalSync{Known: true, Setting: anyOf(1, "c")} },
 		},
 	}
 }

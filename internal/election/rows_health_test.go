@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // replicateFrom sets the replicatefrom tags of pairs of members and their upstreams.
@@ -161,7 +163,7 @@ func unhealthyRows() []row {
 		leader("leader.steady", "a switchover waits for the standbys to reconnect", nil, crashed(9), alone),
 		leader("leader.abdicate", "no switchover after ten crashes", stop, crashed(10)),
 		leader("leader.abdicate", "no switchover after ten crashes, and the server is starting", StopServer{ReleaseAfter: true},
-			crashed(10), func(v *View) { v.Local.Server, v.Local.Role = ServerStarting, RoleUnknown }),
+			crashed(10), func(v *View) { v.Local.Server, v.Local.Role = ServerStarting, pgstate.RoleUnknown }),
 		leader("leader.abdicate", "no switchover after ten crashes, and the server is down",
 			ReleaseLeader{Why: "server keeps failing"}, crashed(10), func(v *View) { v.Local.Server = ServerDown }),
 		{

@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func ownerRows() []row {
@@ -299,10 +301,10 @@ func reconcileRows() []row {
 			makeSlots("c")),
 		leads("reconcile.slots", "a cascaded member needs no slot on the leader", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.Tags.ReplicateFrom = "b" })
-		}, SetSlots{SlotChanges{Drop: []string{"c"}}}),
+		}, SetSlots{pgstate.SlotChanges{Drop: []string{"c"}}}),
 		leads("reconcile.slots", "a member tagged nostream needs no slot", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.Tags.NoStream = true })
-		}, SetSlots{SlotChanges{Drop: []string{"c"}}}),
+		}, SetSlots{pgstate.SlotChanges{Drop: []string{"c"}}}),
 		{
 			name: "a member whose upstream is absent gets a slot on the leader (row H-096)", view: healthyLeader(),
 			rule: "leader.steady",
@@ -317,24 +319,26 @@ func reconcileRows() []row {
 			with: func(v *View) { v.Local.Slots, v.Local.SlotsKnown = nil, false },
 		},
 		leads("reconcile.logical_slots", "a configured logical slot is created",
-			func(v *View) { v.Policy.Slots.Permanent = []WantedSlot{cdc} }, AddLogicalSlots{[]WantedSlot{{
+			func(v *View) { v.Policy.Slots.Permanent = []pgstate.WantedSlot{cdc} }, AddLogicalSlots{[]pgstate.WantedSlot{{
 				Name: "cdc", Database: "app", Plugin: "pgoutput", Permanent: true, Failover: true,
 			}}}),
 		{
 			name: "a logical slot that the last leader had is not recreated", view: healthyLeader(),
 			rule: "leader.steady",
-			with: func(v *View) { v.Policy.Slots.Permanent, v.Local.SlotsMissed = []WantedSlot{cdc}, []string{"cdc"} },
+			with: func(v *View) {
+				v.Policy.Slots.Permanent, v.Local.SlotsMissed = []pgstate.WantedSlot{cdc}, []string{"cdc"}
+			},
 		},
 		{
 			name: "a standby retains WAL for the other members", view: healthyStandby(), rule: "member.steady",
 			also: []RuleID{"reconcile.slots"},
 			with: func(v *View) { v.Local.SlotsKnown, v.Policy.Slots.KeepFor = true, time.Minute },
-			want: []Action{SetSlots{SlotChanges{Create: []WantedSlot{{Name: "a", Reached: 100}, {Name: "c", Reached: 100}}}}},
+			want: []Action{SetSlots{pgstate.SlotChanges{Create: []pgstate.WantedSlot{{Name: "a", Reached: 100}, {Name: "c", Reached: 100}}}}},
 		},
 		{
 			name: "slots are advanced once per loop_wait", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) {
-				v.Local.SlotsKnown, v.Policy.Slots.KeepFor, v.Local.Slots = true, time.Minute, []Slot{physical("a"), physical("c")}
+				v.Local.SlotsKnown, v.Policy.Slots.KeepFor, v.Local.Slots = true, time.Minute, []pgstate.Slot{physical("a"), physical("c")}
 				v.Local.SlotsAdvancedAt = testNow - time.Second
 			},
 		},
@@ -357,7 +361,7 @@ func reconcileRows() []row {
 			},
 		},
 		leads("reconcile.checkpoint", "a checkpoint follows a promotion",
-			func(v *View) { v.Local.PromotedCheckpoint = No }, CheckpointNow{}),
+			func(v *View) { v.Local.PromotedCheckpoint = pgstate.No }, CheckpointNow{}),
 		leads("reconcile.failover_done", "a fulfilled request is cleared rather than refused", func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{Leader: "c", Candidate: "a", ModRevision: leaderRev - 1}
 		}, ClearFailover{Revision: leaderRev - 1, Why: "done"}),

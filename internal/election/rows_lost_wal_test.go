@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // recovered returns the View of a, the last leader, whose server has just restarted as a standby after a power cut. Its
@@ -12,7 +14,7 @@ import (
 func recovered() View {
 	v := syncLeader()
 	v.LeaderLease, v.Fencer, v.Lease = LeaderLease{}, Fencer{Alive: true}, leaseOf("a")+100
-	v.Local.Role, v.Local.Signal, v.Local.Since, v.Local.Restarted = RoleStandby, true, testNow-time.Second, true
+	v.Local.Role, v.Local.Signal, v.Local.Since, v.Local.Restarted = pgstate.RoleStandby, true, testNow-time.Second, true
 	v.Local.Walsenders = nil
 	v.Probes = Probes{StartedAt: testNow - 120*time.Millisecond, DoneAt: testNow - 100*time.Millisecond}
 	return v
@@ -23,7 +25,7 @@ func unregister(v *View, name string) {
 	c.Members = slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Name == name })
 }
 
-func restartedVote(name string, lsn LSN) Vote {
+func restartedVote(name string, lsn pgstate.LSN) Vote {
 	vote := voteOf(name, lsn)
 	vote.Restarted = true
 	return vote
@@ -31,7 +33,7 @@ func restartedVote(name string, lsn LSN) Vote {
 
 func lastLeaderRows() []row {
 	// vacantWith lets the key expire. The voters b and c respond with these positions, or not at all if one is zero.
-	vacantWith := func(b, c LSN, more ...func(*View)) func(*View) {
+	vacantWith := func(b, c pgstate.LSN, more ...func(*View)) func(*View) {
 		return func(v *View) {
 			expireLeader(v)
 			setProbe(v, "b", func(p *Probe) { p.LSN, p.Responded = b, b != 0 })
@@ -44,7 +46,7 @@ func lastLeaderRows() []row {
 	waited := func(v *View) { v.Local.Since = testNow - testTTL }
 	recoveredSlowly := func(v *View) { v.Store.SeenAt = testNow - testTTL }
 	absent := func(v *View) { unregister(v, "c") }
-	acquires := func(unchecked Timeline) []Action {
+	acquires := func(unchecked pgstate.Timeline) []Action {
 		return []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{
 			Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: recovered().Lease,
 			StatusRevision: statusRev, Unchecked: unchecked,
@@ -150,7 +152,7 @@ func restartedVoterRows() []row {
 }
 
 // successorLost returns the View of a, whose successor b was elected at the given position and then lost. Only c voted.
-func successorLost(elected LSN) View {
+func successorLost(elected pgstate.LSN) View {
 	v := recovered()
 	expireLeader(&v)
 	r := &v.Store.Cluster.LeaderEpoch
@@ -191,14 +193,14 @@ func lostWALRows() []row {
 			problem: true, want: []Action{CheckLease{Lease: leaseOf("a")}},
 			with: func(v *View) {
 				expireLeader(v)
-				v.Store.Vacancy.LeaseExpired, v.Store.Cluster.Status.Optime = Unknown, 1<<30
+				v.Store.Vacancy.LeaseExpired, v.Store.Cluster.Status.Optime = pgstate.Unknown, 1<<30
 			},
 		},
 		{name: "an incomplete copy does not", view: successorLost(101), rule: "race.not_eligible", problem: true},
 		{
 			name: "a crashed leader is not restarted in place", view: syncLeader(), rule: "leader.compare_wal", problem: true,
 			with: func(v *View) {
-				v.Local.Server, v.Local.CleanShutdown = ServerDown, No
+				v.Local.Server, v.Local.CleanShutdown = ServerDown, pgstate.No
 				setMember(v, "c", func(m *Member) { m.State = StateStarting })
 			},
 			want: []Action{ReleaseLeader{Why: "server down"}},
@@ -207,13 +209,13 @@ func lostWALRows() []row {
 			name: "a former primary is not promoted under its old key", view: syncLeader(), rule: "leader.compare_wal",
 			problem: true, want: []Action{stopAndRelease()},
 			with: func(v *View) {
-				v.Local.Role, v.Local.Signal, v.Store.Cluster.LeaderEpoch.NextTimeline = RoleStandby, true, 2
+				v.Local.Role, v.Local.Signal, v.Store.Cluster.LeaderEpoch.NextTimeline = pgstate.RoleStandby, true, 2
 			},
 		},
 		{name: "WAL that the leader lost is kept", view: unchecked(), rule: "member.keep_lost_wal", problem: true},
 		{
 			name: "it serves no reads", view: unchecked(), rule: "member.keep_lost_wal", problem: true,
-			with: func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, RoleStandby },
+			with: func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, pgstate.RoleStandby },
 			want: []Action{StopServer{Fast: true}},
 		},
 	}
@@ -221,7 +223,7 @@ func lostWALRows() []row {
 
 func TestGuard_RejectsTrustInDamagedWAL(t *testing.T) {
 	crashed := syncLeader()
-	crashed.Local.Server, crashed.Local.CleanShutdown = ServerDown, No
+	crashed.Local.Server, crashed.Local.CleanShutdown = ServerDown, pgstate.No
 	behind := recovered()
 	expireLeader(&behind)
 	cast(&behind, voteOf("b", 101))
@@ -271,9 +273,9 @@ func TestWaiver_NotReplayedByRollback(t *testing.T) {
 
 func TestUncheckedTimeline_EndsWithChoiceOfHistory(t *testing.T) {
 	for name, c := range map[string]struct {
-		local  Timeline
+		local  pgstate.Timeline
 		manual bool
-		want   Timeline
+		want   pgstate.Timeline
 	}{
 		"a later leader keeps it":    {6, false, 5},
 		"the votes end the timeline": {5, false, 0},

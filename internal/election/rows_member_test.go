@@ -3,12 +3,14 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func cloneOf(name string) Clone { return Clone{Source: name, ConnURL: urlOf(name)} }
 
 func memberDataRows() []row {
-	primary := func(v *View) { v.Local.Role, v.Local.Signal = RolePrimary, false }
+	primary := func(v *View) { v.Local.Role, v.Local.Signal = pgstate.RolePrimary, false }
 	demote := []Action{Demote{Why: "another member leads"}}
 	empty := func(f func(*View)) func(*View) {
 		return func(v *View) {
@@ -140,14 +142,14 @@ func memberDownRows() []row {
 			rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
 			with: func(v *View) {
 				v.Policy.Pause = true
-				v.Local.Signal, v.Local.CleanShutdown = false, Yes
+				v.Local.Signal, v.Local.CleanShutdown = false, pgstate.Yes
 				v.Store.Cluster.Release = Release{LeaderRevision: 40, Name: "b", Checkpoint: 100, Timeline: 1, ModRevision: leaderRev}
 			},
 		},
 		{
 			name: "paused, a standby stopped after a handover stays down", view: downStandby(), rule: "member.pause_down",
 			with: func(v *View) {
-				v.Policy.Pause, v.Local.CleanShutdown = true, Yes
+				v.Policy.Pause, v.Local.CleanShutdown = true, pgstate.Yes
 				v.Store.Cluster.Release = Release{LeaderRevision: 40, Name: "b", Checkpoint: 100, Timeline: 1, ModRevision: leaderRev}
 			},
 		},
@@ -159,12 +161,12 @@ func memberDownRows() []row {
 		{
 			name: "reinit of a standby that never started", view: healthyStandby(), rule: "member.reinit_command",
 			want: []Action{cloneOf("a")},
-			with: func(v *View) { reinit(v); v.Local.Server, v.Local.Role = ServerStarting, RoleUnknown },
+			with: func(v *View) { reinit(v); v.Local.Server, v.Local.Role = ServerStarting, pgstate.RoleUnknown },
 		},
 		{
 			name: "reinit waits until the running server is known not to be a primary", view: healthyStandby(),
 			rule: "member.wait_server",
-			with: func(v *View) { reinit(v); v.Local.Role, v.Local.Signal = RoleUnknown, false },
+			with: func(v *View) { reinit(v); v.Local.Role, v.Local.Signal = pgstate.RoleUnknown, false },
 		},
 		{
 			name: "reinit while paused (row H-105)", view: downStandby(), rule: "member.reinit_command",
@@ -297,7 +299,7 @@ func memberDownRows() []row {
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - time.Minute
-				setMember(v, "a", func(m *Member) { m.CheckpointAfterPromote = No })
+				setMember(v, "a", func(m *Member) { m.CheckpointAfterPromote = pgstate.No })
 			},
 		},
 		{
@@ -306,7 +308,7 @@ func memberDownRows() []row {
 			with: func(v *View) {
 				diverged(DivergenceRewind)(v)
 				v.Local.DivergedAt = v.Now - checkpointTimeout
-				setMember(v, "a", func(m *Member) { m.CheckpointAfterPromote = No })
+				setMember(v, "a", func(m *Member) { m.CheckpointAfterPromote = pgstate.No })
 			},
 			want: rewind,
 		},
@@ -429,7 +431,9 @@ func memberRunningRows() []row {
 		{
 			name: "a new configuration is applied to a server that fails to finish starting", view: healthyStandby(),
 			rule: "member.wait_server",
-			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.ConfigRev = ServerStarting, RoleUnknown, 7 },
+			with: func(v *View) {
+				v.Local.Server, v.Local.Role, v.Local.ConfigRev = ServerStarting, pgstate.RoleUnknown, 7
+			},
 			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
@@ -446,7 +450,7 @@ func memberRunningRows() []row {
 			name: "a pending restart is performed if the server accepts no connections", view: healthyStandby(),
 			rule: "member.restart_unready",
 			with: func(v *View) {
-				v.Local.Server, v.Local.Role, v.Local.PendingRestart = ServerStarting, RoleUnknown, true
+				v.Local.Server, v.Local.Role, v.Local.PendingRestart = ServerStarting, pgstate.RoleUnknown, true
 			}, want: []Action{StopServer{Fast: true}},
 		},
 		{
@@ -480,7 +484,7 @@ func memberRunningRows() []row {
 		},
 		{
 			name: "no configuration is written for an unknown role", view: healthyStandby(), rule: "member.wait_server",
-			with: func(v *View) { v.Local.Role, v.Local.Signal, v.Local.ConfigRev = RoleUnknown, false, 7 },
+			with: func(v *View) { v.Local.Role, v.Local.Signal, v.Local.ConfigRev = pgstate.RoleUnknown, false, 7 },
 		},
 		{
 			name: "an operator's restart of a synchronous standby", view: syncVoter(), rule: "member.announce_restart",

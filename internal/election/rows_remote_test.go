@@ -1,16 +1,20 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // remoteSource is the remote cluster in these tests, which member a follows.
-var remoteSource = Source{Name: RemoteCluster, ConnURL: "postgres://10.9.0.1:5432"}
+var remoteSource = Source{Name: pgstate.RemoteCluster, ConnURL: "postgres://10.9.0.1:5432"}
 
 func standbyCluster(v *View) { v.Policy.StandbyCluster, v.Policy.Remote = true, remoteSource }
 
 func standbyLeader() View {
 	v := healthyLeader()
 	standbyCluster(&v)
-	v.Local.Role, v.Local.Signal, v.Local.Streaming, v.Local.PromotedCheckpoint = RoleStandby, true, true, Unknown
+	v.Local.Role, v.Local.Signal, v.Local.Streaming, v.Local.PromotedCheckpoint = pgstate.RoleStandby, true, true, pgstate.Unknown
 	v.Local.Upstream, v.Local.UpstreamConnURL = remoteSource.Name, remoteSource.ConnURL
 	setMember(&v, "a", func(m *Member) { m.Role = roleStandbyLeader })
 	return v
@@ -20,7 +24,7 @@ func standbyLeader() View {
 func steppingDown() View {
 	v := healthyLeader()
 	standbyCluster(&v)
-	v.Local.Server, v.Local.Role, v.Local.CleanShutdown = ServerDown, RoleUnknown, Yes
+	v.Local.Server, v.Local.Role, v.Local.CleanShutdown = ServerDown, pgstate.RoleUnknown, pgstate.Yes
 	return v
 }
 
@@ -78,7 +82,7 @@ func remoteRows() []row {
 		{
 			name: "a checkpoint is needed before other members can rewind", view: standbyLeader(),
 			rule: "remote.steady", also: []RuleID{"reconcile.checkpoint"},
-			with: func(v *View) { v.Local.PromotedCheckpoint = No }, want: []Action{CheckpointNow{}},
+			with: func(v *View) { v.Local.PromotedCheckpoint = pgstate.No }, want: []Action{CheckpointNow{}},
 		},
 		{
 			name: "it previously followed the leader", view: standbyLeader(), rule: "remote.follow",
@@ -190,10 +194,10 @@ func remoteRows() []row {
 			problem: true, want: []Action{StayPrimary{Why: "no response"}},
 			with: func(v *View) { standbyCluster(v); v.Results = Results{stepFailed(v, "no response")} },
 		},
-		{name: "a former primary returns", view: returning(), rule: "remote.keep_data", want: []Action{CompareHistory{Leader: RemoteCluster}}},
+		{name: "a former primary returns", view: returning(), rule: "remote.keep_data", want: []Action{CompareHistory{Leader: pgstate.RemoteCluster}}},
 		{
 			name: "a former primary returns without a leader", view: returning(), rule: "remote.keep_data",
-			want: []Action{CompareHistory{Leader: RemoteCluster}},
+			want: []Action{CompareHistory{Leader: pgstate.RemoteCluster}},
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{} },
 		},
 		{
@@ -379,7 +383,7 @@ func remoteRows() []row {
 		{
 			name: "a primary does not take the key of a standby cluster", view: vacant(), rule: "vacant.demote",
 			problem: true,
-			with:    func(v *View) { standbyCluster(v); v.Local.Role, v.Local.Signal = RolePrimary, false },
+			with:    func(v *View) { standbyCluster(v); v.Local.Role, v.Local.Signal = pgstate.RolePrimary, false },
 			want:    []Action{Demote{Why: "primary without the leader key"}},
 		},
 		{
@@ -405,7 +409,7 @@ func remoteRows() []row {
 		},
 		{
 			name: "a standby cluster is bootstrapped from a backup", view: emptyStore(), rule: "bootstrap.run",
-			want: []Action{Bootstrap{From: Source{Name: RemoteCluster}}},
+			want: []Action{Bootstrap{From: Source{Name: pgstate.RemoteCluster}}},
 			with: func(v *View) {
 				v.Policy.StandbyCluster, v.Policy.MayRestore = true, true
 				v.Store.Cluster.Initialize = Initialize{State: BootstrapRunning, Runner: "b", RunnerEver: true, ModRevision: 6}

@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 func leaderRow(rule RuleID, name string, want Action, with ...func(*View)) row {
 	r := row{name: name, view: healthyLeader(), rule: rule, problem: want != nil, with: func(v *View) {
@@ -79,7 +83,7 @@ func stallRows() []row {
 				v.Job.Kind, v.Store.Cluster.Failover = JobHandOver, FailoverRequest{Candidate: "b", ModRevision: 500}
 			}),
 		leader("leader.resign", "the server cannot be restarted", resigns, stalled(StallDisk, 15*time.Second), disksWork,
-			func(v *View) { v.Local.Server, v.Local.Role = ServerDown, RoleUnknown }),
+			func(v *View) { v.Local.Server, v.Local.Role = ServerDown, pgstate.RoleUnknown }),
 		leader("leader.resign", "the standbys run Patroni", resigns, stalled(StallDisk, 15*time.Second),
 			standbys(func(m *Member) { m.PghaVersion = "" })),
 		leader("leader.resign", "the server is not started again", Resign{Why: "earlier"}, func(v *View) {

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // wonSync returns the sync key with which b takes over from a, whose set was {b, c}.
@@ -58,7 +60,7 @@ func syncRows() []row {
 	return []row{
 		rest("a healthy synchronous leader", nil),
 		step("the mode was just enabled", "sync.activate",
-			func(v *View) { v.Store.Cluster.Sync, v.Local.Sync = SyncState{}, LocalSync{Known: true} },
+			func(v *View) { v.Store.Cluster.Sync, v.Local.Sync = SyncState{}, pgstate.LocalSync{Known: true} },
 			WriteSync{State: syncOf()}),
 		step("Patroni wrote the key", "sync.activate", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil },
 			WriteSync{State: syncOf()}),
@@ -67,7 +69,7 @@ func syncRows() []row {
 		}, WriteSync{State: syncOf()}),
 		step("the first setting is applied while only the leader may lead", "sync.apply", func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync = LocalSync{Known: true}
+			v.Local.Sync = pgstate.LocalSync{Known: true}
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
 		step("the first set is confirmed", "sync.confirm", func(v *View) { publish(v, syncOf()) },
 			WriteSync{State: syncOf(setOf(1, "b", "c"))}),
@@ -92,7 +94,7 @@ func syncRows() []row {
 		step("the setting is written but not proven", "sync.apply", func(v *View) {
 			dropped("c")(v)
 			publish(v, both)
-			v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "b")}
+			v.Local.Sync = pgstate.LocalSync{Known: true, Setting: anyOf(1, "b")}
 		}, SetSync{Setting: anyOf(1, "b")}),
 		step("the new voters have reached the barrier", "sync.confirm", func(v *View) {
 			dropped("c")(v)
@@ -142,10 +144,10 @@ func syncRows() []row {
 			v.Policy.Sync.Mode, v.Policy.Sync.Nodes = SyncOn, 2
 			publish(v, syncOf(setOf(2, "b", "c")))
 		},
-			SetSync{Setting: SyncSetting{Wait: 2, Names: []string{"b", "c"}}}),
+			SetSync{Setting: pgstate.SyncSetting{Wait: 2, Names: []string{"b", "c"}}}),
 		step("the barrier is read again after a voter was recloned", "sync.apply", func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync.DataIDs = []Voter{{"b", "old"}, {"c", dataOf("c")}}
+			v.Local.Sync.DataIDs = []pgstate.Voter{{"b", "old"}, {"c", dataOf("c")}}
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
 		rest("a voter whose agent is down is not proven repeatedly", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
@@ -195,7 +197,7 @@ func syncRows() []row {
 			}, WriteSync{State: both}),
 		step("a recloned voter is a different voter", "sync.announce", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.DataID = "fresh" })
-		}, WriteSync{State: syncOf(setOf(1, "b", "c"), VoterSet{Voters: []Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2})}),
+		}, WriteSync{State: syncOf(setOf(1, "b", "c"), VoterSet{Voters: []pgstate.Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2})}),
 		rest("a voter whose agent is down keeps streaming", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
 		}),
@@ -218,11 +220,11 @@ func syncRows() []row {
 		step("strict mode starts without standbys", "sync.apply", func(v *View) {
 			dropped("b", "c")(v)
 			publish(v, syncOf())
-			v.Local.Sync, v.Policy.Sync.Strict = LocalSync{Known: true}, true
+			v.Local.Sync, v.Policy.Sync.Strict = pgstate.LocalSync{Known: true}, true
 		}, SetSync{Setting: anyOf(1, StrictPlaceholder)}),
 		step("strict mode with a missing setting under a published set", "sync.apply", func(v *View) {
 			dropped("b", "c")(v)
-			v.Local.Sync, v.Policy.Sync.Strict = LocalSync{Known: true}, true
+			v.Local.Sync, v.Policy.Sync.Strict = pgstate.LocalSync{Known: true}, true
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
 		step("the setting does not change while a write of the key is in flight", "sync.settle", func(v *View) {
 			dropped("b", "c")(v)
@@ -257,7 +259,7 @@ func syncRows() []row {
 			v.Policy.Sync.Mode, v.Store.Cluster.Sync = SyncOff, SyncState{}
 		}, SetSync{}),
 		rest("the mode is off and the setting is the user's", func(v *View) {
-			v.Policy.Sync.Mode, v.Store.Cluster.Sync, v.Local.Sync = SyncOff, SyncState{}, LocalSync{Known: true, Foreign: true, Setting: anyOf(1, "x")}
+			v.Policy.Sync.Mode, v.Store.Cluster.Sync, v.Local.Sync = SyncOff, SyncState{}, pgstate.LocalSync{Known: true, Foreign: true, Setting: anyOf(1, "x")}
 		}),
 		rest("the mode is off and the user's setting has a form that pgha also writes", func(v *View) {
 			v.Policy.Sync.Mode, v.Policy.Sync.UserSetting, v.Store.Cluster.Sync = SyncOff, anyOf(1, "b", "c"), SyncState{}
@@ -266,7 +268,7 @@ func syncRows() []row {
 			v.Policy.Sync.Mode, v.Policy.Sync.UserSetting, v.Store.Cluster.Sync = SyncOff, anyOf(2, "b", "c"), SyncState{}
 		}, SetSync{}),
 		rest("the server's setting is unknown",
-			func(v *View) { v.Local.Sync = LocalSync{}; v.Store.Cluster.Sync = SyncState{} }),
+			func(v *View) { v.Local.Sync = pgstate.LocalSync{}; v.Store.Cluster.Sync = SyncState{} }),
 		rest("the local data has no ID yet", func(v *View) { v.Local.DataID = ""; v.Store.Cluster.Sync = SyncState{} }),
 	}
 }
@@ -293,7 +295,7 @@ func patroniRows() []row {
 	return []row{
 		step("a Patroni voter first requires the empty set", "sync.activate", nil, WriteSync{State: syncOf()}),
 		step("with Patroni members the setting is applied under the empty set", "sync.apply",
-			func(v *View) { publish(v, syncOf()); v.Local.Sync = LocalSync{Known: true} },
+			func(v *View) { publish(v, syncOf()); v.Local.Sync = pgstate.LocalSync{Known: true} },
 			SetSync{Setting: anyOf(1, "b", "c")}),
 		step("with Patroni members the set is published without pgha's part", "sync.confirm",
 			func(v *View) { publish(v, syncOf()) }, WriteSync{State: goal}),
@@ -406,7 +408,7 @@ func freezeRows() []row {
 			problem: true, want: freeze,
 			with: func(v *View) {
 				expireLeader(v)
-				v.Store.Vacancy.LeaseExpired = No
+				v.Store.Vacancy.LeaseExpired = pgstate.No
 				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", ModRevision: 96}
 			},
 		},
@@ -414,13 +416,13 @@ func freezeRows() []row {
 			name: "a clean shutdown of the leader is not a problem", view: syncVoter(), rule: "freeze.freeze", want: freeze,
 			with: func(v *View) {
 				expireLeader(v)
-				v.Store.Vacancy.LeaseExpired = No
+				v.Store.Vacancy.LeaseExpired = pgstate.No
 				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", ModRevision: 96, Checkpoint: 1 << 40, Timeline: v.Local.Timeline}
 			},
 		},
 		{
 			name: "the key was deleted, and its holder responds", view: syncVoter(), rule: "race.wait_lease",
-			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseExpired = No },
+			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseExpired = pgstate.No },
 			want: []Action{CheckLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{name: "recorded, not proven", view: frozenVoter(), rule: "freeze.prove", with: func(v *View) { v.Local.Freeze.Proven = false }, want: freeze},
@@ -615,13 +617,13 @@ func freezeRows() []row {
 		},
 		{
 			name: "a stopped frozen server is started without an upstream", view: frozenVoter(), rule: "freeze.start",
-			with: func(v *View) { v.Local.Server, v.Local.Role = ServerDown, RoleUnknown },
+			with: func(v *View) { v.Local.Server, v.Local.Role = ServerDown, pgstate.RoleUnknown },
 			want: []Action{StartStandby{}},
 		},
 		{
 			name: "a frozen server that failed to start", view: frozenVoter(), rule: "freeze.start", problem: true,
 			with: func(v *View) {
-				v.Local.Server, v.Local.Role = ServerDown, RoleUnknown
+				v.Local.Server, v.Local.Role = ServerDown, pgstate.RoleUnknown
 				v.Results = []JobResult{failed(JobStart, ClassEnv, 2, time.Second)}
 			},
 		},
@@ -721,7 +723,7 @@ func TestQuorumSet_ConvergesLikePatroni(t *testing.T) {
 			v.Local.Slots = append(v.Local.Slots, physical(name))
 		}
 		publish(&v, syncOf())
-		v.Local.Sync = LocalSync{Known: true, Applied: true}
+		v.Local.Sync = pgstate.LocalSync{Known: true, Applied: true}
 		if before := strings.Split(c.names, ""); c.wait > 0 {
 			publish(&v, syncOf(setOf(c.wait, before...)))
 			v.Local.Sync.Setting, v.Local.Sync.Barrier = anyOf(c.wait, before...), 90
@@ -732,7 +734,7 @@ func TestQuorumSet_ConvergesLikePatroni(t *testing.T) {
 			case WriteSync:
 				publish(&v, a.State)
 			case SetSync:
-				v.Local.Sync = LocalSync{Known: true, Applied: true, Setting: a.Setting, Barrier: 95}
+				v.Local.Sync = pgstate.LocalSync{Known: true, Applied: true, Setting: a.Setting, Barrier: 95}
 			}
 			steps = append(steps, step.move)
 		}

@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // acquiredByB returns the actions with which b acquires the key.
@@ -34,7 +36,7 @@ func fresh(v *View) {
 // leftForRemote models the data of a stopped primary that is to form a standby cluster.
 func leftForRemote(v *View) {
 	standbyCluster(v)
-	v.Local.Data, v.Local.SystemID, v.Local.CleanShutdown = DataCluster, testSystem, Yes
+	v.Local.Data, v.Local.SystemID, v.Local.CleanShutdown = DataCluster, testSystem, pgstate.Yes
 }
 
 func comparedWithRemote(v *View, d Divergence) {
@@ -63,12 +65,12 @@ func bootstrapRows() []row {
 		{
 			name: "the remote cluster is compared with a former primary", view: emptyStore(),
 			rule: "bootstrap.probe_remote", with: leftForRemote,
-			want: []Action{CompareHistory{Leader: RemoteCluster}},
+			want: []Action{CompareHistory{Leader: pgstate.RemoteCluster}},
 		},
 		{
 			name: "the remote cluster is compared with a former standby", view: emptyStore(),
-			rule: "bootstrap.probe_remote", want: []Action{CompareHistory{Leader: RemoteCluster}},
-			with: func(v *View) { leftForRemote(v); v.Local.Signal, v.Local.CleanShutdown = true, No },
+			rule: "bootstrap.probe_remote", want: []Action{CompareHistory{Leader: pgstate.RemoteCluster}},
+			with: func(v *View) { leftForRemote(v); v.Local.Signal, v.Local.CleanShutdown = true, pgstate.No },
 		},
 		{
 			name: "already up to date", view: emptyStore(), rule: "bootstrap.join_remote",
@@ -96,7 +98,7 @@ func bootstrapRows() []row {
 		},
 		{
 			name: "an old comparison is repeated", view: emptyStore(), rule: "bootstrap.probe_remote",
-			want: []Action{CompareHistory{Leader: RemoteCluster}},
+			want: []Action{CompareHistory{Leader: pgstate.RemoteCluster}},
 			with: func(v *View) {
 				leftForRemote(v)
 				comparedWithRemote(v, DivergenceNone)
@@ -115,8 +117,8 @@ func bootstrapRows() []row {
 		},
 		{
 			name: "a crashed primary is compared too", view: emptyStore(), rule: "bootstrap.probe_remote",
-			want: []Action{CompareHistory{Leader: RemoteCluster}},
-			with: func(v *View) { leftForRemote(v); v.Local.CleanShutdown = No },
+			want: []Action{CompareHistory{Leader: pgstate.RemoteCluster}},
+			with: func(v *View) { leftForRemote(v); v.Local.CleanShutdown = pgstate.No },
 		},
 		{
 			name: "a former primary waits for members that may have led since", view: emptyStore(),
@@ -232,7 +234,7 @@ func bootstrapRows() []row {
 func vacantRows() []row {
 	primary := func(f func(*View)) func(*View) {
 		return func(v *View) {
-			v.Local.Role, v.Local.Signal = RolePrimary, false
+			v.Local.Role, v.Local.Signal = pgstate.RolePrimary, false
 			if f != nil {
 				f(v)
 			}
@@ -273,7 +275,7 @@ func vacantRows() []row {
 		{
 			name: "a running primary is demoted while the vacancy is not proven", view: vacant(), rule: "vacant.demote",
 			problem: true, want: demote,
-			with: primary(func(v *View) { v.Store.Vacancy.LeaseExpired = No }),
+			with: primary(func(v *View) { v.Store.Vacancy.LeaseExpired = pgstate.No }),
 		},
 		{
 			name: "a running primary on an older timeline is demoted (row H-064)", view: vacant(),
@@ -457,7 +459,9 @@ func vacantRows() []row {
 			// Seed 2305843009213701329: the server became writable without a deadline.
 			name: "a primary that was still starting when a pause ended is demoted", view: vacant(),
 			rule: "vacant.demote", problem: true, want: demote,
-			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerStarting, RolePrimary, false },
+			with: func(v *View) {
+				v.Local.Server, v.Local.Role, v.Local.Signal = ServerStarting, pgstate.RolePrimary, false
+			},
 		},
 		{
 			// Seed 2305843010013705011: the server was promoted in the next leader epoch, on the timeline reserved by
@@ -478,7 +482,7 @@ func vacantRows() []row {
 			with: func(v *View) { v.Local.Server, v.Local.PendingRestart = ServerStarting, true },
 			want: []Action{StopServer{Fast: true}},
 		},
-		{name: "a server of unknown role is waited for", view: vacant(), rule: "vacant.wait_server", with: func(v *View) { v.Local.Role = RoleUnknown }},
+		{name: "a server of unknown role is waited for", view: vacant(), rule: "vacant.wait_server", with: func(v *View) { v.Local.Role = pgstate.RoleUnknown }},
 	}
 }
 

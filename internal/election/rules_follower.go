@@ -3,6 +3,8 @@ package election
 import (
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // freezeRules apply to a synchronous standby that has lost the leader.
@@ -365,9 +367,11 @@ var followerRules = []rule{
 		},
 	},
 	{
-		id:   "member.restart_command",
-		doc:  "The agent restarts its running or unresponsive standby at an operator's request.",
-		when: func(v *View) bool { return v.otherLeads() && v.restartRequested() && v.Local.Role == RoleStandby },
+		id:  "member.restart_command",
+		doc: "The agent restarts its running or unresponsive standby at an operator's request.",
+		when: func(v *View) bool {
+			return v.otherLeads() && v.restartRequested() && v.Local.Role == pgstate.RoleStandby
+		},
 		then: restartForOperator,
 	},
 	{
@@ -412,7 +416,7 @@ var followerRules = []rule{
 		id:  "member.wait_server",
 		doc: "The agent waits for PostgreSQL to finish starting or stopping.",
 		when: func(v *View) bool {
-			return v.otherLeads() && (v.Local.Server != ServerRunning || v.Local.Role == RoleUnknown)
+			return v.otherLeads() && (v.Local.Server != ServerRunning || v.Local.Role == pgstate.RoleUnknown)
 		},
 		then: func(v *View) Plan {
 			return waits("PostgreSQL is not ready", "completion of its startup or shutdown").wake(time.Second)

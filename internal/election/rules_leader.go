@@ -3,6 +3,8 @@ package election
 import (
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // leaderRules bring the leader's server into service, or give up the key.
@@ -255,7 +257,7 @@ var leaderRules = []rule{
 			"restart.",
 		when: func(v *View) bool {
 			needsRestart := v.restartRequested() || v.restartForSettingsDue()
-			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && needsRestart
+			return v.leadsStandbyCluster() && v.Local.Role == pgstate.RoleStandby && needsRestart
 		},
 		then: restartStandby,
 	},
@@ -280,7 +282,7 @@ var leaderRules = []rule{
 	{
 		id:   "leader.restart_command",
 		doc:  "The leader restarts its running or unresponsive server at an operator's request.",
-		when: func(v *View) bool { return v.leads() && v.restartRequested() && v.Local.Role == RolePrimary },
+		when: func(v *View) bool { return v.leads() && v.restartRequested() && v.Local.Role == pgstate.RolePrimary },
 		then: restartForOperator,
 	},
 	{

@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // bootstrapRules create the cluster.
 //
@@ -25,7 +29,7 @@ var bootstrapRules = []rule{
 		when: func(v *View) bool { return mayJoinRemote(v) && !remoteCheckFresh(v) && v.retryIn(JobCompare) == 0 },
 		then: func(v *View) Plan {
 			return do("checking whether the local data matches the remote cluster",
-				CompareHistory{Leader: RemoteCluster})
+				CompareHistory{Leader: pgstate.RemoteCluster})
 		},
 	},
 	{

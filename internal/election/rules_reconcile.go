@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // reconcileRules are all evaluated for a steady plan. Each rule that applies adds its action.
 //
 //nolint:gochecknoglobals // a constant in all but name
@@ -93,7 +95,7 @@ var reconcileRules = []reconcileRule{
 		id: "reconcile.checkpoint",
 		doc: "The leader runs a checkpoint after its own promotion or that of the remote cluster, because " +
 			"`pg_control` still shows the old timeline and pg_rewind reads it from there (row H-084).",
-		when: func(v *View) bool { return v.leadsReady() && v.Local.PromotedCheckpoint == No },
+		when: func(v *View) bool { return v.leadsReady() && v.Local.PromotedCheckpoint == pgstate.No },
 		then: func(v *View) Action { return CheckpointNow{} },
 	},
 	{

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // ReleaseTimeout is how long a stopping member tries to release the leader key while the store is unresponsive. After
@@ -19,7 +21,7 @@ const syncRemovalLoops = 2
 // nosync tag, so that the primary, whether pgha or Patroni, removes it from the synchronous set before commits block on
 // it (row H-137).
 func Leaving(v *View) bool {
-	if v.LeaderLease.Held() || v.Local.Role != RoleStandby {
+	if v.LeaderLease.Held() || v.Local.Role != pgstate.RoleStandby {
 		return false
 	}
 	_, restart := v.command(CommandRestart)

@@ -2,79 +2,25 @@ package election
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
-
-// Slot is a replication slot. The JSON names match the columns of the query that reads it.
-type Slot struct {
-	Name         string `json:"name"`
-	Physical     bool   `json:"physical"`
-	Temporary    bool   `json:"temporary"`
-	Active       bool   `json:"active"`
-	ActivePID    int    `json:"active_pid"`
-	RestartLSN   LSN    `json:"restart"`    // zero if no WAL is reserved
-	WALStatus    string `json:"wal_status"` // reserved, extended, unreserved, lost
-	Failover     bool   `json:"failover"`   // PostgreSQL 17
-	Synced       bool   `json:"synced"`     // PostgreSQL 17
-	ConfirmedLSN LSN    `json:"confirmed"`  // position confirmed by the consumer of a logical slot
-	Database     string `json:"database"`   // logical slots only
-	Plugin       string `json:"plugin"`
-	// Xmin is true if the slot prevents vacuum from removing rows.
-	Xmin bool `json:"xmin"`
-	// Invalidation is PostgreSQL's reason for invalidating the slot, such as rows_removed. Before version 17 it is
-	// empty if the slot has lost its WAL.
-	Invalidation string `json:"invalidation"`
-}
-
-// Lost reports whether PostgreSQL has invalidated the slot, for any reason.
-func (s *Slot) Lost() bool { return s.WALStatus == "lost" }
-
-// Position returns the position of the slot's consumer.
-func (s *Slot) Position() LSN {
-	if s.Physical {
-		return s.RestartLSN
-	}
-	return s.ConfirmedLSN
-}
 
 // leftToPostgres reports whether PostgreSQL manages the slot. A failover slot is pgha's only if it exists for the
 // configuration and PostgreSQL does not synchronize slots.
-func (v *View) leftToPostgres(s *Slot) bool {
+func (v *View) leftToPostgres(s *pgstate.Slot) bool {
 	own := !v.Policy.Slots.Synced && slices.Contains(v.Local.SlotsCreated, s.Name)
 	return s.Temporary || s.Synced || s.Failover && !own
-}
-
-// WantedSlot is a slot that a server should have. Database and Plugin are set for a logical slot.
-type WantedSlot struct {
-	Name, Database, Plugin string
-	// Permanent is true for a slot defined in the configuration. All other slots belong to members.
-	Permanent bool
-	// Reached is the position of a consumer that reads from another server; the local slot is advanced to it. It is
-	// zero if the consumer reads from this server or its position is unknown.
-	Reached LSN
-	// Failover creates a logical slot with the failover property, where PostgreSQL has it. synchronized_standby_slots
-	// applies only to such slots.
-	Failover bool
-	// Synced is true if PostgreSQL copies the slot to standbys, provided that it has the failover property.
-	Synced bool
-}
-
-// Logical reports whether w is a logical slot.
-func (w *WantedSlot) Logical() bool { return w.Plugin != "" }
-
-func (w *WantedSlot) fits(s *Slot) bool {
-	sameDecoding := s.Database == w.Database && s.Plugin == w.Plugin
-	return s.Physical != w.Logical() && (s.Physical || sameDecoding)
 }
 
 // SlotPattern is an entry of ignore_slots (row H-118). All non-empty fields must match.
 type SlotPattern struct{ Name, Type, Database, Plugin string }
 
 // Matches reports whether the pattern matches s.
-func (p SlotPattern) Matches(s *Slot) bool {
+func (p SlotPattern) Matches(s *pgstate.Slot) bool {
 	kind := "logical"
 	if s.Physical {
 		kind = "physical"
@@ -89,7 +35,7 @@ type SlotPolicy struct {
 	// while it is present and only on its upstream.
 	KeepFor time.Duration
 	// Permanent lists the slots that must exist on every leader.
-	Permanent []WantedSlot
+	Permanent []pgstate.WantedSlot
 	// Ignore lists the slots that pgha does not touch.
 	Ignore []SlotPattern
 	// Logical is true if the server allows logical slots.
@@ -110,7 +56,7 @@ type DepartedMember struct {
 // their retention may have ended.
 func departedAfter(departed []DepartedMember, before, after *Cluster, now Instant) []DepartedMember {
 	returned := func(g DepartedMember) bool {
-		return slices.ContainsFunc(after.Members, func(m Member) bool { return SlotName(m.Name) == SlotName(g.Name) })
+		return slices.ContainsFunc(after.Members, func(m Member) bool { return pgstate.SlotName(m.Name) == pgstate.SlotName(g.Name) })
 	}
 	if slices.ContainsFunc(departed, returned) {
 		// clone it, because decisions still refer to the old slice
@@ -134,12 +80,12 @@ func departedAfter(departed []DepartedMember, before, after *Cluster, now Instan
 // is nil if the slot belongs to no member.
 func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 	for i := range s.Cluster.Members {
-		if m = &s.Cluster.Members[i]; SlotName(m.Name) == name {
+		if m = &s.Cluster.Members[i]; pgstate.SlotName(m.Name) == name {
 			return m, 0
 		}
 	}
 	for i := range s.Departed {
-		if g := &s.Departed[i]; SlotName(g.Name) == name {
+		if g := &s.Departed[i]; pgstate.SlotName(g.Name) == name {
 			return &g.Member, g.Since
 		}
 	}
@@ -163,8 +109,8 @@ func (v *View) feeds(m *Member) bool {
 
 // memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
 // every member that may lead, so that a new leader has the WAL that it needs (row H-108).
-func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted bool) {
-	w.Name = SlotName(m.Name)
+func (v *View) memberSlot(m *Member, departed Instant) (w pgstate.WantedSlot, wanted bool) {
+	w.Name = pgstate.SlotName(m.Name)
 	switch keep := v.Policy.Slots.KeepFor; {
 	case m.Tags.NoStream || departed != 0 && v.Now-departed >= keep:
 		return w, false
@@ -184,8 +130,8 @@ func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted boo
 
 // wantedSlot returns the slot that should exist under the given name. A member's slot takes precedence over a
 // configured slot of the same name (row H-113).
-func (v *View) wantedSlot(name string) (w WantedSlot, wanted bool) {
-	if name == SlotName(v.Self.Name) {
+func (v *View) wantedSlot(name string) (w pgstate.WantedSlot, wanted bool) {
+	if name == pgstate.SlotName(v.Self.Name) {
 		return w, false
 	}
 	if m, departed := v.Store.SlotUser(name); m != nil {
@@ -205,7 +151,7 @@ func (v *View) wantedSlot(name string) (w WantedSlot, wanted bool) {
 	return w, false
 }
 
-func (s *Status) position(slot string) LSN {
+func (s *Status) position(slot string) pgstate.LSN {
 	for _, p := range s.Slots {
 		if p.Name == slot {
 			return p.LSN
@@ -218,7 +164,7 @@ func (s *Status) position(slot string) LSN {
 // vacuum indefinitely because its consumer reads elsewhere. Recreation waits until the consumer needs no more than a
 // new slot retains, which is the WAL since the last checkpoint. A logical slot is never recreated, because its consumer
 // would not notice the gap.
-func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
+func (v *View) mustRecreate(s *pgstate.Slot, w *pgstate.WantedSlot) bool {
 	retainsNoWAL := s.RestartLSN == 0 || s.Lost()
 	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo) &&
 		v.unarchivedFor(w, v.Local.Redo) == 0
@@ -231,17 +177,17 @@ func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
 //
 // On a standby, member slots also retain the WAL that the leader has not archived, because its successor must archive
 // it. All of them do, so that one still does after the leader has changed.
-func (v *View) advanceTarget(w *WantedSlot) LSN {
+func (v *View) advanceTarget(w *pgstate.WantedSlot) pgstate.LSN {
 	target := cmp.Or(v.unarchivedFor(w, w.Reached), w.Reached)
-	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
+	if w.Name == pgstate.SlotName(v.Store.Cluster.Leader.Name) {
 		return min(target, v.Local.Redo)
 	}
 	return target
 }
 
 // unarchivedFor returns the start of the leader's unarchived WAL if the slot must retain it, and would not at position.
-func (v *View) unarchivedFor(w *WantedSlot, position LSN) LSN {
-	at, segment := v.Store.Cluster.Status.Unarchived, LSN(max(v.Local.WALSpace.Segment, 0))
+func (v *View) unarchivedFor(w *pgstate.WantedSlot, position pgstate.LSN) pgstate.LSN {
+	at, segment := v.Store.Cluster.Status.Unarchived, pgstate.LSN(max(v.Local.WALSpace.Segment, 0))
 	// A position within the oldest unarchived segment retains all of that segment.
 	if w.Permanent || v.LeaderLease.Held() || position < at+segment {
 		return 0
@@ -249,42 +195,10 @@ func (v *View) unarchivedFor(w *WantedSlot, position LSN) LSN {
 	return at
 }
 
-// SlotChanges lists the changes to a server's slots, in the order of execution.
-type SlotChanges struct {
-	Drop    []string
-	Advance []WantedSlot
-	Create  []WantedSlot
-	// Release lists slots whose WAL is removed although their consumers need it. Only ReleaseSlots sets it.
-	Release []Slot
-}
-
-// Empty reports whether there are no changes.
-func (c *SlotChanges) Empty() bool { return len(c.Drop)+len(c.Create)+len(c.Advance) == 0 }
-
-func (c SlotChanges) String() string {
-	var parts []string
-	if len(c.Drop) > 0 {
-		parts = append(parts, "drop", strings.Join(c.Drop, " "))
-	}
-	for i, w := range c.Advance {
-		if i == 0 {
-			parts = append(parts, "advance")
-		}
-		parts = append(parts, w.Name, "to", w.Reached.String())
-	}
-	for i, w := range c.Create {
-		if i == 0 {
-			parts = append(parts, "create")
-		}
-		parts = append(parts, w.Name)
-	}
-	return strings.Join(parts, " ")
-}
-
 // superseded reports whether a logical slot left from this server's time as leader prevents PostgreSQL from
 // synchronizing the leader's slot of the same name (row H-112). The leader must have published the slot in its current
 // epoch; otherwise the local slot may be the only one.
-func (v *View) superseded(s *Slot) bool {
+func (v *View) superseded(s *pgstate.Slot) bool {
 	st, since := &v.Store.Cluster.Status, v.Store.Cluster.LeaderEpoch.ModRevision
 	synchronizes := v.Policy.Slots.Synced && !v.LeaderLease.Held()
 	idle := !s.Active && !s.Temporary
@@ -296,7 +210,7 @@ func (v *View) superseded(s *Slot) bool {
 // SlotChanges returns the changes that the local server's slots need. Unlike Patroni, pgha does not drop unmanaged
 // slots (row H-111): it drops only member slots and slots that were created for the configuration. Logical slots are
 // created by a separate rule.
-func (v *View) SlotChanges() (c SlotChanges) {
+func (v *View) SlotChanges() (c pgstate.SlotChanges) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
@@ -304,15 +218,15 @@ func (v *View) SlotChanges() (c SlotChanges) {
 		case v.superseded(s) && !v.ignored(s) && !v.Policy.Pause:
 			c.Drop = append(c.Drop, s.Name)
 		case s.Active || v.leftToPostgres(s) || v.ignored(s) || wanted && v.conflicts(s, &w):
-		case wanted && w.Logical() && w.fits(s) && s.Lost():
-			c.dropLostCopy(v, &w)
-		case wanted && w.fits(s) && !v.mustRecreate(s, &w):
+		case wanted && w.Logical() && w.Fits(s) && s.Lost():
+			v.dropLostCopy(&c, &w)
+		case wanted && w.Fits(s) && !v.mustRecreate(s, &w):
 			if w.Reached = v.advanceTarget(&w); w.Reached > s.Position() {
 				c.Advance = append(c.Advance, w)
 			}
 		case v.Policy.Pause: // no slot is dropped while paused (row H-174)
 		case wanted:
-			if c.add(v, &w) || slices.Contains(v.Local.SlotsCreated, s.Name) { // otherwise no slot would remain
+			if v.addSlot(&c, &w) || slices.Contains(v.Local.SlotsCreated, s.Name) { // otherwise no slot would remain
 				c.Drop = append(c.Drop, s.Name)
 			}
 		default:
@@ -322,60 +236,60 @@ func (v *View) SlotChanges() (c SlotChanges) {
 		}
 	}
 	for i := range v.Store.Cluster.Members {
-		c.addMissing(v, SlotName(v.Store.Cluster.Members[i].Name))
+		v.addMissingSlot(&c, pgstate.SlotName(v.Store.Cluster.Members[i].Name))
 	}
 	for i := range v.Store.Departed {
-		c.addMissing(v, SlotName(v.Store.Departed[i].Name))
+		v.addMissingSlot(&c, pgstate.SlotName(v.Store.Departed[i].Name))
 	}
 	for i := range v.Policy.Slots.Permanent {
-		c.addMissing(v, v.Policy.Slots.Permanent[i].Name)
+		v.addMissingSlot(&c, v.Policy.Slots.Permanent[i].Name)
 	}
-	slices.SortFunc(c.Create, func(a, b WantedSlot) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(c.Create, func(a, b pgstate.WantedSlot) int { return strings.Compare(a.Name, b.Name) })
 	return c
 }
 
 // dropLostCopy drops a standby's invalidated copy of a logical slot if the leader has a valid slot. Rule
 // member.copy_slots then replaces it.
-func (c *SlotChanges) dropLostCopy(v *View, w *WantedSlot) {
+func (v *View) dropLostCopy(c *pgstate.SlotChanges, w *pgstate.WantedSlot) {
 	if w.Reached != 0 && !v.Policy.Pause && slices.Contains(v.Local.SlotsCreated, w.Name) {
 		c.Drop = append(c.Drop, w.Name)
 	}
 }
 
-// addMissing schedules the creation of the named slot if it is wanted and absent.
-func (c *SlotChanges) addMissing(v *View, name string) {
+// addMissingSlot schedules the creation of the named slot if it is wanted and absent.
+func (v *View) addMissingSlot(c *pgstate.SlotChanges, name string) {
 	if v.hasSlot(name) {
 		return
 	}
 	if w, wanted := v.wantedSlot(name); wanted {
-		c.add(v, &w)
+		v.addSlot(c, &w)
 	}
 }
 
-// add schedules the creation of a physical slot and reports whether it did. A permanent slot is created on a standby
+// addSlot schedules the creation of a physical slot and reports whether it did. A permanent slot is created on a standby
 // only when its consumer's position is known; otherwise it would retain WAL indefinitely.
-func (c *SlotChanges) add(v *View, w *WantedSlot) bool {
+func (v *View) addSlot(c *pgstate.SlotChanges, w *pgstate.WantedSlot) bool {
 	awaitsLeader := w.Permanent && !v.LeaderLease.Held() && w.Reached == 0
 	if w.Logical() || awaitsLeader {
 		return false
 	}
-	if !slices.ContainsFunc(c.Create, func(x WantedSlot) bool { return x.Name == w.Name }) {
+	if !slices.ContainsFunc(c.Create, func(x pgstate.WantedSlot) bool { return x.Name == w.Name }) {
 		c.Create = append(c.Create, *w)
 	}
 	return true
 }
 
 func (v *View) hasSlot(name string) bool {
-	return slices.ContainsFunc(v.Local.Slots, func(s Slot) bool { return s.Name == name })
+	return slices.ContainsFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == name })
 }
 
-func (v *View) ignored(s *Slot) bool {
+func (v *View) ignored(s *pgstate.Slot) bool {
 	return slices.ContainsFunc(v.Policy.Slots.Ignore, func(p SlotPattern) bool { return p.Matches(s) })
 }
 
 // conflicts reports whether an unmanaged slot of another kind has the name of a configured slot.
-func (v *View) conflicts(s *Slot, w *WantedSlot) bool {
-	return w.Permanent && !w.fits(s) && !slices.Contains(v.Local.SlotsCreated, s.Name)
+func (v *View) conflicts(s *pgstate.Slot, w *pgstate.WantedSlot) bool {
+	return w.Permanent && !w.Fits(s) && !slices.Contains(v.Local.SlotsCreated, s.Name)
 }
 
 // SlotsToAdopt returns the configured slots that another program, such as Patroni, created on this server. They are
@@ -385,7 +299,7 @@ func (v *View) SlotsToAdopt() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
-		configured := wanted && w.Permanent && w.fits(s)
+		configured := wanted && w.Permanent && w.Fits(s)
 		unmanaged := s.Temporary || s.Synced || s.Failover && v.Policy.Slots.Synced || v.ignored(s)
 		if configured && !unmanaged && !slices.Contains(v.Local.SlotsCreated, s.Name) {
 			names = append(names, s.Name)
@@ -423,7 +337,7 @@ func slotsNeedChange(v *View) bool {
 
 // logicalMissing returns the logical slots that a primary must create. A slot that the previous primary had is not
 // recreated, because its consumer would not notice the gap.
-func logicalMissing(v *View) (out []WantedSlot) {
+func logicalMissing(v *View) (out []pgstate.WantedSlot) {
 	if !v.leadsRunning() || !v.managesSlots() {
 		return nil
 	}
@@ -483,31 +397,4 @@ func slotsDue(v *View) bool {
 	since := v.Local.SlotsMissingSince
 	ownTurn := since != 0 && v.Now-since >= turn
 	return ownTurn && !v.Policy.Pause && v.retryIn(JobRestart) == 0
-}
-
-// maxIdentifier is PostgreSQL's maximum identifier length, NAMEDATALEN - 1 bytes.
-const maxIdentifier = 63
-
-func validSlotRune(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '_' }
-
-// SlotName returns the name of a member's replication slot (row H-107). The member name is lower-cased, "-" and "."
-// become "_", any other character outside [a-z0-9_] becomes "u" and its four-digit decimal code point, and the result
-// is truncated to 63 bytes. Two members can map to the same slot name.
-func SlotName(member string) string {
-	if len(member) <= maxIdentifier && !strings.ContainsFunc(member, func(r rune) bool { return !validSlotRune(r) }) {
-		return member // fast path: most names are valid, and every decision calls this
-	}
-	var b strings.Builder
-	for _, r := range strings.ToLower(member) {
-		switch {
-		case validSlotRune(r):
-			b.WriteRune(r)
-		case r == '-', r == '.':
-			b.WriteByte('_')
-		default:
-			fmt.Fprintf(&b, "u%04d", r)
-		}
-	}
-	s := b.String()
-	return s[:min(len(s), maxIdentifier)]
 }

@@ -5,20 +5,22 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-var cdc = WantedSlot{Name: "cdc", Database: "app", Plugin: "pgoutput", Permanent: true}
+var cdc = pgstate.WantedSlot{Name: "cdc", Database: "app", Plugin: "pgoutput", Permanent: true}
 
-func physical(name string, change ...func(*Slot)) Slot {
-	s := Slot{Name: name, Physical: true, RestartLSN: 50}
+func physical(name string, change ...func(*pgstate.Slot)) pgstate.Slot {
+	s := pgstate.Slot{Name: name, Physical: true, RestartLSN: 50}
 	for _, c := range change {
 		c(&s)
 	}
 	return s
 }
 
-func logical(name string, change ...func(*Slot)) Slot {
-	s := Slot{Name: name, RestartLSN: 40, ConfirmedLSN: 60, Database: "app", Plugin: "pgoutput", Xmin: true}
+func logical(name string, change ...func(*pgstate.Slot)) pgstate.Slot {
+	s := pgstate.Slot{Name: name, RestartLSN: 40, ConfirmedLSN: 60, Database: "app", Plugin: "pgoutput", Xmin: true}
 	for _, c := range change {
 		c(&s)
 	}
@@ -26,9 +28,9 @@ func logical(name string, change ...func(*Slot)) Slot {
 }
 
 func makeSlots(names ...string) SetSlots {
-	var c SlotChanges
+	var c pgstate.SlotChanges
 	for _, name := range names {
-		c.Create = append(c.Create, WantedSlot{Name: name})
+		c.Create = append(c.Create, pgstate.WantedSlot{Name: name})
 	}
 	return SetSlots{c}
 }
@@ -53,17 +55,19 @@ func slotView(leads bool) View {
 	}
 	v.Store.Departed = []DepartedMember{{testMember("gone", "replica"), testNow - time.Hour}, {testMember("left", "replica"), testNow - time.Second}}
 	v.Store.Cluster.Status.Slots = []SlotPosition{{"backup", 70}, {"cdc", 60}}
-	v.Policy.Slots = SlotPolicy{KeepFor: time.Minute, Permanent: []WantedSlot{{Name: "a"}, {Name: "backup"}, cdc}}
+	v.Policy.Slots = SlotPolicy{KeepFor: time.Minute, Permanent: []pgstate.WantedSlot{{Name: "a"}, {Name: "backup"}, cdc}}
 	v.Local.Slots, v.Local.SlotsCreated, v.Local.Redo = nil, []string{"backup", "once"}, 60
 	return v
 }
 
 // Dropping a slot releases WAL that its consumer may need, so removals are tested most thoroughly.
 func TestSlotChanges(t *testing.T) {
-	active, lost := func(s *Slot) { s.Active = true }, func(s *Slot) { s.WALStatus = "lost" }
-	xmin, unreserved := func(s *Slot) { s.Xmin = true }, func(s *Slot) { s.RestartLSN = 0 }
-	at := func(lsn LSN) func(*Slot) { return func(s *Slot) { s.RestartLSN, s.ConfirmedLSN = lsn, lsn } }
-	failover := func(s *Slot) { s.Failover = true }
+	active, lost := func(s *pgstate.Slot) { s.Active = true }, func(s *pgstate.Slot) { s.WALStatus = "lost" }
+	xmin, unreserved := func(s *pgstate.Slot) { s.Xmin = true }, func(s *pgstate.Slot) { s.RestartLSN = 0 }
+	at := func(lsn pgstate.LSN) func(*pgstate.Slot) {
+		return func(s *pgstate.Slot) { s.RestartLSN, s.ConfirmedLSN = lsn, lsn }
+	}
+	failover := func(s *pgstate.Slot) { s.Failover = true }
 	copied := func(v *View) {
 		v.Policy.Slots.Synced, v.Store.Cluster.LeaderEpoch.ModRevision = true, statusRev-1
 		v.Store.Cluster.Status.Slots = []SlotPosition{{"backup", 70}, {"cdc", 60}, {"subscriber", 60}}
@@ -74,55 +78,55 @@ func TestSlotChanges(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		leads bool
-		slots []Slot // in addition to the slots that need no change
+		slots []pgstate.Slot // in addition to the slots that need no change
 		with  func(*View)
 		want  string // expected changes; missing slots are created
 	}{
-		{"a leader without slots", leader, []Slot{}, nil, "create " + all},
-		{"a standby without slots", standby, []Slot{}, nil, "create " + all},
-		{"a standby that may not lead", standby, []Slot{}, func(v *View) { v.Self.Tags.NoFailover = true }, "create fed"},
-		{"a leader that retains no WAL for absent members", leader, []Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "create b backup fed new_1"},
-		{"a standby that retains no WAL for absent members", standby, []Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "create backup fed"},
-		{"a standby without the consumer's position", standby, []Slot{}, func(v *View) { v.Store.Cluster.Status = Status{} }, "create b cascaded fed left new_1"},
-		{"the slot of a cascaded member is advanced", leader, []Slot{physical("cascaded")}, nil, "advance cascaded to 0/64"},
-		{"the leader's position overrides the member key", standby, []Slot{physical("new_1")}, func(v *View) {
+		{"a leader without slots", leader, []pgstate.Slot{}, nil, "create " + all},
+		{"a standby without slots", standby, []pgstate.Slot{}, nil, "create " + all},
+		{"a standby that may not lead", standby, []pgstate.Slot{}, func(v *View) { v.Self.Tags.NoFailover = true }, "create fed"},
+		{"a leader that retains no WAL for absent members", leader, []pgstate.Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "create b backup fed new_1"},
+		{"a standby that retains no WAL for absent members", standby, []pgstate.Slot{}, func(v *View) { v.Policy.Slots.KeepFor = 0 }, "create backup fed"},
+		{"a standby without the consumer's position", standby, []pgstate.Slot{}, func(v *View) { v.Store.Cluster.Status = Status{} }, "create b cascaded fed left new_1"},
+		{"the slot of a cascaded member is advanced", leader, []pgstate.Slot{physical("cascaded")}, nil, "advance cascaded to 0/64"},
+		{"the leader's position overrides the member key", standby, []pgstate.Slot{physical("new_1")}, func(v *View) {
 			setMember(v, "new-1", func(m *Member) { m.XlogLocation = 70 })
 			v.Store.Cluster.Status.Slots = append(v.Store.Cluster.Status.Slots, SlotPosition{"new_1", 90})
 		}, "advance new_1 to 0/5A"},
-		{"slots of consumers on other servers are advanced", standby, []Slot{physical("left"), physical("new_1"), physical("backup"), logical("cdc", at(20))}, nil, "advance backup to 0/46 cdc to 0/3C left to 0/64 new_1 to 0/64"},
-		{"the leader's slot stays at the last checkpoint for a rewind", standby, []Slot{physical("b")}, nil, "advance b to 0/3C"},
-		{"obsolete slots are dropped", leader, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
-		{"obsolete slots are dropped on a standby", standby, []Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
-		{"slots in use are kept", leader, []Slot{physical("gone", active), physical("once", active)}, nil, ""},
-		{"temporary and failover slots are kept", leader, []Slot{physical("gone", func(s *Slot) { s.Temporary = true }), logical("subscriber", failover)}, nil, ""},
-		{"a failover slot is dropped with its configuration", leader, []Slot{logical("once", failover)}, nil, "drop once"},
-		{"a synchronized failover slot outlives its configuration", leader, []Slot{logical("once", failover)}, copied, ""},
-		{"the copy of a failover slot is advanced", standby, []Slot{logical("cdc", failover, at(20))}, ownCopy, "advance cdc to 0/3C"},
-		{"an invalidated copy is dropped", standby, []Slot{logical("cdc", lost, at(20))}, ownCopy, "drop cdc"},
-		{"an invalidated copy is not advanced while paused", standby, []Slot{logical("cdc", lost, at(20))}, func(v *View) { ownCopy(v); v.Policy.Pause = true }, ""},
-		{"an invalidated copy is kept if the leader has no valid slot", standby, []Slot{logical("cdc", lost)}, func(v *View) { ownCopy(v); v.Store.Cluster.Status.Slots = nil }, ""},
-		{"the leader keeps its invalidated slot", leader, []Slot{logical("cdc", lost)}, ownCopy, ""},
-		{"a failover slot that PostgreSQL will synchronize is dropped", standby, []Slot{logical("once", failover), logical("subscriber", failover)}, copied, "drop subscriber"},
-		{"a failover slot is kept without synchronization", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Policy.Slots.Synced = false }, ""},
-		{"already up to date", standby, []Slot{logical("subscriber", failover, func(s *Slot) { s.Synced = true })}, copied, ""},
-		{"a failover slot is kept until the new leader publishes it", standby, []Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Store.Cluster.LeaderEpoch.ModRevision = statusRev }, ""},
-		{"a failover slot is kept on the leader", leader, []Slot{logical("subscriber", failover)}, copied, ""},
-		{"no slot is dropped while paused", leader, []Slot{physical("gone"), physical("b", lost)}, func(v *View) { v.Policy.Pause = true }, ""},
-		{"ignored", leader, []Slot{physical("gone"), physical("once")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "once", Type: "physical"}} }, "drop gone"},
-		{"ignored, with the name of a member", leader, []Slot{logical("b")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "b", Type: "logical"}} }, ""},
-		{"unmanaged slots are kept", standby, []Slot{physical("stranger"), logical("subscriber")}, nil, ""},
-		{"broken slots are recreated", leader, []Slot{physical("b", lost), physical("backup", unreserved), logical("new_1")}, nil, "drop b backup new_1 create b backup new_1"},
-		{"a broken slot that predates the configuration", leader, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsCreated = nil }, "drop backup create backup"},
-		{"a broken slot whose consumer's position is unknown", standby, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsCreated, v.Store.Cluster.Status = nil, Status{} }, ""},
-		{"an active slot that reserves no WAL yet", leader, []Slot{physical("b", unreserved, active)}, nil, ""},
-		{"a broken logical slot is never recreated", leader, []Slot{logical("cdc", lost)}, nil, ""},
-		{"a managed slot of the wrong kind", leader, []Slot{logical("backup")}, nil, "drop backup create backup"},
-		{"an unmanaged slot of the wrong kind", leader, []Slot{physical("cdc")}, nil, ""},
-		{"a slot of the former leader would hold back vacuum", standby, []Slot{physical("new_1", xmin)}, nil, "drop new_1 create new_1"},
-		{"a slot with xmin is kept if it retains WAL that a new one would not", standby, []Slot{physical("backup", xmin)}, func(v *View) { v.Local.Redo = 80 }, "advance backup to 0/46"},
-		{"a slot with xmin is kept while it retains unarchived WAL", standby, []Slot{physical("new_1", xmin)}, func(v *View) { v.Store.Cluster.Status.Unarchived = 1 }, ""},
-		{"a slot with xmin is kept if its consumer is further behind", standby, []Slot{physical("backup", xmin, at(75))}, nil, ""},
-		{"a local consumer may hold back vacuum", leader, []Slot{physical("backup", xmin)}, nil, ""},
+		{"slots of consumers on other servers are advanced", standby, []pgstate.Slot{physical("left"), physical("new_1"), physical("backup"), logical("cdc", at(20))}, nil, "advance backup to 0/46 cdc to 0/3C left to 0/64 new_1 to 0/64"},
+		{"the leader's slot stays at the last checkpoint for a rewind", standby, []pgstate.Slot{physical("b")}, nil, "advance b to 0/3C"},
+		{"obsolete slots are dropped", leader, []pgstate.Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
+		{"obsolete slots are dropped on a standby", standby, []pgstate.Slot{physical("archiver"), physical("gone"), physical("once")}, nil, "drop archiver gone once"},
+		{"slots in use are kept", leader, []pgstate.Slot{physical("gone", active), physical("once", active)}, nil, ""},
+		{"temporary and failover slots are kept", leader, []pgstate.Slot{physical("gone", func(s *pgstate.Slot) { s.Temporary = true }), logical("subscriber", failover)}, nil, ""},
+		{"a failover slot is dropped with its configuration", leader, []pgstate.Slot{logical("once", failover)}, nil, "drop once"},
+		{"a synchronized failover slot outlives its configuration", leader, []pgstate.Slot{logical("once", failover)}, copied, ""},
+		{"the copy of a failover slot is advanced", standby, []pgstate.Slot{logical("cdc", failover, at(20))}, ownCopy, "advance cdc to 0/3C"},
+		{"an invalidated copy is dropped", standby, []pgstate.Slot{logical("cdc", lost, at(20))}, ownCopy, "drop cdc"},
+		{"an invalidated copy is not advanced while paused", standby, []pgstate.Slot{logical("cdc", lost, at(20))}, func(v *View) { ownCopy(v); v.Policy.Pause = true }, ""},
+		{"an invalidated copy is kept if the leader has no valid slot", standby, []pgstate.Slot{logical("cdc", lost)}, func(v *View) { ownCopy(v); v.Store.Cluster.Status.Slots = nil }, ""},
+		{"the leader keeps its invalidated slot", leader, []pgstate.Slot{logical("cdc", lost)}, ownCopy, ""},
+		{"a failover slot that PostgreSQL will synchronize is dropped", standby, []pgstate.Slot{logical("once", failover), logical("subscriber", failover)}, copied, "drop subscriber"},
+		{"a failover slot is kept without synchronization", standby, []pgstate.Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Policy.Slots.Synced = false }, ""},
+		{"already up to date", standby, []pgstate.Slot{logical("subscriber", failover, func(s *pgstate.Slot) { s.Synced = true })}, copied, ""},
+		{"a failover slot is kept until the new leader publishes it", standby, []pgstate.Slot{logical("subscriber", failover)}, func(v *View) { copied(v); v.Store.Cluster.LeaderEpoch.ModRevision = statusRev }, ""},
+		{"a failover slot is kept on the leader", leader, []pgstate.Slot{logical("subscriber", failover)}, copied, ""},
+		{"no slot is dropped while paused", leader, []pgstate.Slot{physical("gone"), physical("b", lost)}, func(v *View) { v.Policy.Pause = true }, ""},
+		{"ignored", leader, []pgstate.Slot{physical("gone"), physical("once")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "once", Type: "physical"}} }, "drop gone"},
+		{"ignored, with the name of a member", leader, []pgstate.Slot{logical("b")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "b", Type: "logical"}} }, ""},
+		{"unmanaged slots are kept", standby, []pgstate.Slot{physical("stranger"), logical("subscriber")}, nil, ""},
+		{"broken slots are recreated", leader, []pgstate.Slot{physical("b", lost), physical("backup", unreserved), logical("new_1")}, nil, "drop b backup new_1 create b backup new_1"},
+		{"a broken slot that predates the configuration", leader, []pgstate.Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsCreated = nil }, "drop backup create backup"},
+		{"a broken slot whose consumer's position is unknown", standby, []pgstate.Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsCreated, v.Store.Cluster.Status = nil, Status{} }, ""},
+		{"an active slot that reserves no WAL yet", leader, []pgstate.Slot{physical("b", unreserved, active)}, nil, ""},
+		{"a broken logical slot is never recreated", leader, []pgstate.Slot{logical("cdc", lost)}, nil, ""},
+		{"a managed slot of the wrong kind", leader, []pgstate.Slot{logical("backup")}, nil, "drop backup create backup"},
+		{"an unmanaged slot of the wrong kind", leader, []pgstate.Slot{physical("cdc")}, nil, ""},
+		{"a slot of the former leader would hold back vacuum", standby, []pgstate.Slot{physical("new_1", xmin)}, nil, "drop new_1 create new_1"},
+		{"a slot with xmin is kept if it retains WAL that a new one would not", standby, []pgstate.Slot{physical("backup", xmin)}, func(v *View) { v.Local.Redo = 80 }, "advance backup to 0/46"},
+		{"a slot with xmin is kept while it retains unarchived WAL", standby, []pgstate.Slot{physical("new_1", xmin)}, func(v *View) { v.Store.Cluster.Status.Unarchived = 1 }, ""},
+		{"a slot with xmin is kept if its consumer is further behind", standby, []pgstate.Slot{physical("backup", xmin, at(75))}, nil, ""},
+		{"a local consumer may hold back vacuum", leader, []pgstate.Slot{physical("backup", xmin)}, nil, ""},
 	} {
 		v := slotView(c.leads)
 		if c.with != nil {
@@ -136,7 +140,7 @@ func TestSlotChanges(t *testing.T) {
 				}
 			}
 		}
-		slices.SortFunc(v.Local.Slots, func(a, b Slot) int { return strings.Compare(a.Name, b.Name) })
+		slices.SortFunc(v.Local.Slots, func(a, b pgstate.Slot) int { return strings.Compare(a.Name, b.Name) })
 		if got := v.SlotChanges().String(); got != c.want {
 			t.Errorf("%s:\n got %s\nwant %s", c.name, got, c.want)
 		}
@@ -205,7 +209,7 @@ func TestSlotUser_LearnsRetainedSlots(t *testing.T) {
 func TestSlotPattern_Matches(t *testing.T) {
 	for _, c := range []struct {
 		p    SlotPattern
-		s    Slot
+		s    pgstate.Slot
 		fits bool
 	}{
 		{SlotPattern{}, physical("x"), true},
@@ -230,7 +234,7 @@ func TestSlotName(t *testing.T) {
 		"日":                     "u26085",
 		strings.Repeat("n", 80): strings.Repeat("n", 63),
 	} {
-		if got := SlotName(in); got != want || SlotName(got) != got {
+		if got := pgstate.SlotName(in); got != want || pgstate.SlotName(got) != got {
 			t.Errorf("SlotName(%q) = %q, want %q", in, got, want)
 		}
 	}
@@ -243,9 +247,9 @@ func TestSlotsViolation_ConfiguredLogicalSlot(t *testing.T) {
 		refused bool
 	}{{false, "lost", false}, {false, "reserved", true}, {true, "lost", true}} {
 		v := slotView(c.leads)
-		v.Local.Slots = []Slot{logical("cdc", func(s *Slot) { s.WALStatus = c.status })}
+		v.Local.Slots = []pgstate.Slot{logical("cdc", func(s *pgstate.Slot) { s.WALStatus = c.status })}
 		v.Local.SlotsCreated = []string{"cdc"}
-		if why := slotsViolation(&v, SetSlots{SlotChanges{Drop: []string{"cdc"}}}); (why != "") != c.refused {
+		if why := slotsViolation(&v, SetSlots{pgstate.SlotChanges{Drop: []string{"cdc"}}}); (why != "") != c.refused {
 			t.Errorf("%+v: got %q", c, why)
 		}
 	}
@@ -273,20 +277,20 @@ func TestSwitchoverRefusal_CandidateLacksLogicalSlot(t *testing.T) {
 func TestSlotsToAdopt(t *testing.T) {
 	for _, c := range []struct {
 		name  string
-		slot  Slot
+		slot  pgstate.Slot
 		found bool
 	}{
 		{"a physical slot", physical("backup"), true},
-		{"an active logical slot", logical("cdc", func(s *Slot) { s.Active = true }), true},
+		{"an active logical slot", logical("cdc", func(s *pgstate.Slot) { s.Active = true }), true},
 		{"a slot that is not configured", physical("other"), false},
 		{"a member's slot", physical("b"), false},
 		{"a slot of the wrong kind", physical("cdc"), false},
-		{"a temporary slot", physical("backup", func(s *Slot) { s.Temporary = true }), false},
-		{"a failover slot", logical("cdc", func(s *Slot) { s.Failover = true }), true},
-		{"a synchronized slot", logical("cdc", func(s *Slot) { s.Failover, s.Synced = true, true }), false},
+		{"a temporary slot", physical("backup", func(s *pgstate.Slot) { s.Temporary = true }), false},
+		{"a failover slot", logical("cdc", func(s *pgstate.Slot) { s.Failover = true }), true},
+		{"a synchronized slot", logical("cdc", func(s *pgstate.Slot) { s.Failover, s.Synced = true, true }), false},
 	} {
 		v := slotView(true)
-		v.Local.Slots, v.Local.SlotsCreated = []Slot{c.slot}, nil
+		v.Local.Slots, v.Local.SlotsCreated = []pgstate.Slot{c.slot}, nil
 		if got := v.SlotsToAdopt(); (len(got) == 1) != c.found {
 			t.Errorf("%s: got %q", c.name, got)
 		}

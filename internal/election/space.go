@@ -3,32 +3,23 @@ package election
 import (
 	"fmt"
 	"slices"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The rules in this file decide whether old data is preserved or removed when a clone needs its disk space. The clone
 // job evaluates them, with measured sizes, just before it changes anything.
 
-// Volume is a file system on which the clone needs space. Sizes are in bytes.
-type Volume struct {
-	Path    string // a directory on the volume, for messages
-	Free    int64
-	Need    int64 // size of the clone; zero if none or unknown
-	Current int64 // size of the current data
-	// Old is the size of the preserved data that is already surplus. Superseded is the additional size that becomes
-	// surplus when the current data is preserved too.
-	Old, Superseded int64
-}
-
 // Space holds the facts that are known just before a clone replaces the data.
 type Space struct {
 	Member  string
 	DataDir string
-	Volumes []Volume
+	Volumes []pgstate.Volume
 	// MoveError is the reason why the data cannot be moved to the preserved directory, or "" if it can.
 	MoveError string
 	// Unique indicates whether the data contains transactions that the leader lacks. No means proven; it applies to an
 	// empty directory and to an unfinished clone by pgha.
-	Unique Tristate
+	Unique pgstate.Tristate
 	// HalfRewound is true if a rewind of the directory was interrupted.
 	HalfRewound bool
 	// Operator is true if an operator requested the clone.
@@ -127,7 +118,7 @@ func spaceRules() []spaceRule {
 			id: "space.nothing_lost",
 			doc: "The old data is removed. There is not enough disk space for both it and the clone, and the " +
 				"leader has all of its transactions.",
-			when: func(r *Space) bool { return r.Unique == No },
+			when: func(r *Space) bool { return r.Unique == pgstate.No },
 			then: func(r *Space) SpacePlan { return r.remove("the leader has all of its transactions") },
 		},
 		{
@@ -151,7 +142,7 @@ func spaceRules() []spaceRule {
 			when: func(*Space) bool { return true },
 			then: func(r *Space) SpacePlan {
 				has := "may contain"
-				if r.Unique == Yes {
+				if r.Unique == pgstate.Yes {
 					has = "contains"
 				}
 				return SpacePlan{Reason: fmt.Sprintf("%s %s transactions that the leader does not have, and it "+
@@ -192,12 +183,12 @@ func PlanSpace(r Space) SpacePlan {
 // RemovalViolation independently checks a removal of the old data, and returns "" if it is safe.
 func RemovalViolation(r Space) string {
 	if r.Unfinished {
-		if r.HalfRewound || r.Unique == Yes {
+		if r.HalfRewound || r.Unique == pgstate.Yes {
 			return "refusing to remove the data directory as an unfinished clone: it contained cluster data"
 		}
 		return ""
 	}
-	if r.Unique != No && !r.Operator && r.Setting == "" {
+	if r.Unique != pgstate.No && !r.Operator && r.Setting == "" {
 		return "refusing to remove the old data: it may contain unique transactions, and no operator or setting " +
 			"allowed that"
 	}
@@ -232,14 +223,14 @@ func (r *Space) Consent(v View, onDiverged, onRewindFailure bool) {
 	}
 }
 
-func freeNothing(Volume) int64   { return 0 }
-func freeSurplus(v Volume) int64 { return v.Old + v.Superseded }
-func freeCurrent(v Volume) int64 { return v.Current }
-func freeInPlace(v Volume) int64 { return v.Old + v.Current }
+func freeNothing(pgstate.Volume) int64   { return 0 }
+func freeSurplus(v pgstate.Volume) int64 { return v.Old + v.Superseded }
+func freeCurrent(v pgstate.Volume) int64 { return v.Current }
+func freeInPlace(v pgstate.Volume) int64 { return v.Old + v.Current }
 
 // fits reports whether the clone fits on every volume once the space returned by more has been freed.
-func (r *Space) fits(more func(Volume) int64) bool {
-	return !slices.ContainsFunc(r.Volumes, func(v Volume) bool { return v.Need > v.Free+more(v) })
+func (r *Space) fits(more func(pgstate.Volume) int64) bool {
+	return !slices.ContainsFunc(r.Volumes, func(v pgstate.Volume) bool { return v.Need > v.Free+more(v) })
 }
 
 func (r *Space) remove(why string) SpacePlan {
@@ -258,7 +249,7 @@ func (r *Space) preserveRefusal() string {
 }
 
 // shortfall describes the first volume on which the clone does not fit.
-func (r *Space) shortfall(more func(Volume) int64) string {
+func (r *Space) shortfall(more func(pgstate.Volume) int64) string {
 	for _, v := range r.Volumes {
 		if free := v.Free + more(v); v.Need > free {
 			return fmt.Sprintf("the clone needs %s on %s, which has %s available", megabytes(v.Need), v.Path,

@@ -3,6 +3,8 @@ package election
 import (
 	"strings"
 	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 type spaceRow struct {
@@ -15,9 +17,9 @@ type spaceRow struct {
 }
 
 // volume returns a single volume with the given sizes in GB.
-func volume(free, need, own, old, superseded int64) []Volume {
+func volume(free, need, own, old, superseded int64) []pgstate.Volume {
 	const gb = 1 << 30
-	return []Volume{{Path: "/pg", Free: free * gb, Need: need * gb, Current: own * gb, Old: old * gb, Superseded: superseded * gb}}
+	return []pgstate.Volume{{Path: "/pg", Free: free * gb, Need: need * gb, Current: own * gb, Old: old * gb, Superseded: superseded * gb}}
 }
 
 func spaceRows() []spaceRow {
@@ -31,35 +33,35 @@ func spaceRows() []spaceRow {
 		{name: "surplus preserved data uses the space", space: Space{Volumes: volume(30, 37, 35, 35, 0)}, rule: "space.prune", fate: DataPreserved, drop: true},
 		{
 			name:  "preserved data that this data supersedes",
-			space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: Yes},
+			space: Space{Volumes: volume(30, 37, 35, 0, 35), Unique: pgstate.Yes},
 			rule:  "space.prune", fate: DataPreserved, drop: true,
 		},
 		{
 			name:  "a source that is larger than the volume",
-			space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: No, Operator: true},
+			space: Space{Volumes: volume(40, 110, 60, 0, 0), Unique: pgstate.No, Operator: true},
 			rule:  "space.too_small", contains: "needs 110.0 GB on /pg, which has 100.0 GB available",
 		},
 		{
 			name:  "an empty directory on a volume that is too small",
-			space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: No},
+			space: Space{Volumes: volume(40, 63, 0, 0, 0), Unique: pgstate.No},
 			rule:  "space.too_small",
 		},
-		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: No}, rule: "space.nothing_lost", fate: DataRemoved},
+		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: pgstate.No}, rule: "space.nothing_lost", fate: DataRemoved},
 		{
 			name:  "nothing lost, and preserved data must be pruned",
-			space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, MoveError: mount},
+			space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: pgstate.No, MoveError: mount},
 			rule:  "space.nothing_lost", fate: DataRemoved, drop: true,
 		},
 		{
 			name:  "a mount point with enough space",
-			space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, MoveError: mount},
+			space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: pgstate.No, MoveError: mount},
 			rule:  "space.nothing_lost", fate: DataRemoved, contains: mount,
 		},
-		{name: "more than half full, requested by an operator", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
+		{name: "more than half full, requested by an operator", space: Space{Volumes: half, Unique: pgstate.Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
 		{name: "more than half full, a setting", space: Space{Volumes: half, Setting: setting}, rule: "space.setting", fate: DataRemoved, contains: setting},
 		{
 			name:  "more than half full, with unique transactions",
-			space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: Yes},
+			space: Space{Member: "c", DataDir: "/pg/data", Volumes: half, Unique: pgstate.Yes},
 			rule:  "space.would_lose", contains: "/pg/data contains transactions that the leader does not have, and it " +
 				"cannot be preserved during a clone: the clone needs 63.0 GB on /pg, which has 40.0 GB available; " +
 				"free disk space, or discard this data with `pghactl reinit c`",
@@ -70,7 +72,7 @@ func spaceRows() []spaceRow {
 			rule:  "space.would_lose", contains: mount,
 		},
 		{name: "a damaged leader, and both fit", space: Space{Volumes: volume(70, 32, 30, 0, 0), DamagedLeader: "a"}, rule: "space.preserve", fate: DataPreserved},
-		{name: "a damaged leader overrides consent", space: Space{Volumes: half, Unique: No, Operator: true, DamagedLeader: "a"}, rule: "space.leader_damaged", contains: "leader a has damaged"},
+		{name: "a damaged leader overrides consent", space: Space{Volumes: half, Unique: pgstate.No, Operator: true, DamagedLeader: "a"}, rule: "space.leader_damaged", contains: "leader a has damaged"},
 		{name: "a damaged leader protects preserved data", space: Space{Volumes: volume(30, 37, 0, 35, 0), DamagedLeader: "a"}, rule: "space.leader_damaged"},
 		{
 			name: "one of two volumes is too full", space: Space{Volumes: append(volume(70, 32, 30, 0, 0), half...)},
@@ -100,7 +102,7 @@ func TestPlanSpace_NeverRemovesWithoutConsent(t *testing.T) {
 	removed := 0
 	for n := range 3 * 2 * 2 * 2 * 5 * 5 * 5 * 3 {
 		pick := func(of int) int { i := n % of; n /= of; return i }
-		r := Space{Unique: Tristate(pick(3)), Operator: pick(2) == 1, LeaderChecked: true}
+		r := Space{Unique: pgstate.Tristate(pick(3)), Operator: pick(2) == 1, LeaderChecked: true}
 		if pick(2) == 1 {
 			r.Setting = "s"
 		}
@@ -110,7 +112,7 @@ func TestPlanSpace_NeverRemovesWithoutConsent(t *testing.T) {
 		free, need, own, old := int64(pick(5)), int64(pick(5)), int64(pick(5)), int64(pick(3))
 		r.Volumes = volume(free, need, own, old, 0)
 		p := PlanSpace(r)
-		allowed := r.Unique == No || r.Operator || r.Setting != ""
+		allowed := r.Unique == pgstate.No || r.Operator || r.Setting != ""
 		fits := need <= free+own+old
 		if p.Disposition == DataRemoved {
 			removed++

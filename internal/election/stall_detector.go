@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 const (
@@ -25,14 +27,14 @@ type StallDetector struct {
 	sessionAt Instant
 	// path is the latest known state, that of pathAt. A query without a result is not progress, and does not replace
 	// it.
-	path     *CommitPath
+	path     *pgstate.CommitPath
 	pathAt   Instant
 	outdated bool
 	// clock is the time for which the server has been checked. The other times are readings of it.
 	clock        time.Duration
 	commitTested time.Duration
 	hungSince    time.Duration // start of the last noticed stall of commits that no I/O explained
-	flush        unchanged[LSN]
+	flush        unchanged[pgstate.LSN]
 	data, wal    unchanged[string]
 	sessions     unchanged[int]
 	diskTests    unchanged[int]
@@ -87,14 +89,14 @@ func (u *unchanged[T]) update(value T, now time.Duration) time.Duration {
 // WantsSession reports whether the next check needs an attempt to open a session. A client that cannot log in is not in
 // pg_stat_activity, but has the postmaster's newest child. That child is not inspected while WAL is being flushed.
 func (d *StallDetector) WantsSession(s *StallSigns) bool {
-	if s.silent() || s.SessionTimedOut || d.Kernel.Schedule(s.Postmaster).halted() {
+	if s.silent() || s.SessionTimedOut || d.Kernel.Schedule(s.Postmaster).Halted() {
 		return true
 	}
 	if s.Path != nil && s.Path.Flush != d.flush.value {
 		return false
 	}
 	children := d.Kernel.Children(s.Postmaster)
-	return len(children) > 0 && d.Kernel.Schedule(children[len(children)-1]).halted()
+	return len(children) > 0 && d.Kernel.Schedule(children[len(children)-1]).Halted()
 }
 
 // Check compares the signs with those of the earlier checks.
@@ -247,7 +249,7 @@ type blockedProcess struct {
 func (d *StallDetector) longestBlocked(pids []int, haveWork bool) (longest blockedProcess) {
 	for _, pid := range pids {
 		s := d.Kernel.Schedule(pid)
-		if s.State == 0 || s.State == 'R' || !haveWork && !s.halted() {
+		if s.State == 0 || s.State == 'R' || !haveWork && !s.Halted() {
 			continue
 		}
 		p := processSwitches{pid: pid}

@@ -4,13 +4,15 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // scriptedHost has the postmaster 1 and its child 2.
 type scriptedHost struct {
 	signs             StallSigns
-	session           SessionEvidence
-	postmaster, child Schedule
+	session           pgstate.SessionEvidence
+	postmaster, child pgstate.Schedule
 	data, wal         int
 	diskTests         int
 	canCommit         bool
@@ -21,7 +23,7 @@ func (h *scriptedHost) check(d *StallDetector, s StallSigns) StallCheck {
 	s.Session = h.session
 	s.DiskTests = h.diskTests
 	if h.loginsHang && d.WantsSession(&s) {
-		s.Session = SessionEvidence{Pending: true, Accepted: true}
+		s.Session = pgstate.SessionEvidence{Pending: true, Accepted: true}
 	}
 	c := d.Check(s)
 	if c.TestCommit != 0 && h.canCommit {
@@ -39,7 +41,7 @@ func (h *scriptedHost) Disks(int) (data, wal string) {
 	return strconv.Itoa(h.data), strconv.Itoa(h.wal)
 }
 
-func (h *scriptedHost) Schedule(pid int) Schedule {
+func (h *scriptedHost) Schedule(pid int) pgstate.Schedule {
 	if pid == 1 {
 		return h.postmaster
 	}
@@ -48,25 +50,25 @@ func (h *scriptedHost) Schedule(pid int) Schedule {
 
 func TestStallDetector_JudgesByProgress(t *testing.T) {
 	waitsForWAL := func(h *scriptedHost) {
-		h.child.State, h.signs.Path = 'D', &CommitPath{Blocked: []int{2}, IO: true, WAL: true}
+		h.child.State, h.signs.Path = 'D', &pgstate.CommitPath{Blocked: []int{2}, IO: true, WAL: true}
 	}
 	waitsForData := func(h *scriptedHost) { waitsForWAL(h); h.signs.Path.WAL = false }
-	waitsForLWLock := func(h *scriptedHost) { h.signs.Path = &CommitPath{Blocked: []int{2}} }
+	waitsForLWLock := func(h *scriptedHost) { h.signs.Path = &pgstate.CommitPath{Blocked: []int{2}} }
 	notAccepted := func(h *scriptedHost) { h.session.Pending = true }
 	accepted := func(h *scriptedHost) { h.session.Pending, h.session.Accepted = true, true }
 	childWaits := func(h *scriptedHost) { accepted(h); h.child.State = 'D' }
 	down := func(h *scriptedHost) { h.signs.Postmaster, h.signs.Down = 0, true }
-	senders := func(state byte, wait int, all ...SyncSender) func(*scriptedHost) {
+	senders := func(state byte, wait int, all ...pgstate.SyncSender) func(*scriptedHost) {
 		return func(h *scriptedHost) {
 			h.child.State = state
 			h.signs.SyncWait = wait
-			h.signs.Path = &CommitPath{Senders: all}
+			h.signs.Path = &pgstate.CommitPath{Senders: all}
 		}
 	}
-	working, child := SyncSender{PID: 1}, SyncSender{PID: 2}
+	working, child := pgstate.SyncSender{PID: 1}, pgstate.SyncSender{PID: 2}
 	refused := func(h *scriptedHost) { // and the status query hangs
 		h.signs.SilentFor = time.Second
-		h.session = SessionEvidence{Completed: h.session.Completed + 1, Path: h.signs.Path, Outdated: true}
+		h.session = pgstate.SessionEvidence{Completed: h.session.Completed + 1, Path: h.signs.Path, Outdated: true}
 	}
 	nothing := func(*scriptedHost) {}
 	for name, tc := range map[string]struct {
@@ -99,7 +101,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 		"stopped sender":            {senders('T', 1, child), nothing, StallNone},
 		"sender in a debugger":      {senders('t', 1, child), nothing, StallProcess},
 		"sender waits for a disk":   {senders('D', 1, child), nothing, StallDisk},
-		"sender does not wake":      {senders('S', 1, SyncSender{PID: 2, Due: true}), nothing, StallProcess},
+		"sender does not wake":      {senders('S', 1, pgstate.SyncSender{PID: 2, Due: true}), nothing, StallProcess},
 		"standby is unreachable":    {senders('S', 1, child), nothing, StallNone},
 		"standby is missing":        {senders('S', 2, child), nothing, StallNone},
 		"another sender suffices":   {senders('t', 1, working, child), nothing, StallNone},
@@ -110,7 +112,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 			h.session.Completed++
 		}, StallDisk},
 	} {
-		h := &scriptedHost{postmaster: Schedule{State: 'S'}, child: Schedule{State: 'S'}}
+		h := &scriptedHost{postmaster: pgstate.Schedule{State: 'S'}, child: pgstate.Schedule{State: 'S'}}
 		h.signs.Now, h.signs.Postmaster = time.Hour, 1
 		tc.start(h)
 		d := StallDetector{Kernel: h}
@@ -130,7 +132,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 }
 
 func TestStallDetector_IgnoresSuspendedHost(t *testing.T) {
-	h := &scriptedHost{postmaster: Schedule{State: 'S'}, session: SessionEvidence{Pending: true}}
+	h := &scriptedHost{postmaster: pgstate.Schedule{State: 'S'}, session: pgstate.SessionEvidence{Pending: true}}
 	d := StallDetector{Kernel: h}
 	h.check(&d, StallSigns{Now: time.Hour, Postmaster: 1})
 	if stall := h.check(&d, StallSigns{Now: 2 * time.Hour, Postmaster: 1}).Stall; stall.Noticed() {
@@ -140,9 +142,9 @@ func TestStallDetector_IgnoresSuspendedHost(t *testing.T) {
 
 // Another query can occupy the agent's session for seconds at a time.
 func TestStallDetector_KeepsEvidenceBetweenObservations(t *testing.T) {
-	path := &CommitPath{Blocked: []int{2}, IO: true, WAL: true}
+	path := &pgstate.CommitPath{Blocked: []int{2}, IO: true, WAL: true}
 	for name, silentFor := range map[string]time.Duration{"query fails": 0, "query hangs": time.Second} {
-		h := &scriptedHost{postmaster: Schedule{State: 'S'}, child: Schedule{State: 'D'}}
+		h := &scriptedHost{postmaster: pgstate.Schedule{State: 'S'}, child: pgstate.Schedule{State: 'D'}}
 		d := StallDetector{Kernel: h}
 		var observed time.Duration
 		for elapsed := time.Duration(0); elapsed < time.Minute; elapsed += StallCheckInterval {
@@ -163,12 +165,12 @@ func TestStallDetector_KeepsEvidenceBetweenObservations(t *testing.T) {
 }
 
 func TestStallDetector_ReadersDoNotInterruptHang(t *testing.T) {
-	h := &scriptedHost{child: Schedule{State: 'S'}}
+	h := &scriptedHost{child: pgstate.Schedule{State: 'S'}}
 	d := StallDetector{Kernel: h}
 	for i := range 40 {
 		h.data++
 		now := time.Hour + time.Duration(i)*StallCheckInterval
-		path := &CommitPath{Blocked: []int{2}, IO: i%2 == 1}
+		path := &pgstate.CommitPath{Blocked: []int{2}, IO: i%2 == 1}
 		s := h.check(&d, StallSigns{Now: now, PathAt: now, Postmaster: 1, Path: path}).Stall
 		if now > time.Hour+StallNotice && (!s.Noticed() || s.Kind != StallProcess) {
 			t.Fatalf("check %d: got %v, want a hung process", i, s)

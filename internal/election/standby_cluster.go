@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // A cluster with a primary becomes a standby cluster when standby_cluster is added to its configuration. The section is
@@ -113,7 +115,7 @@ func rebuildFromRemote(v *View) Plan {
 	if v.hasLeftoverSyncKey() {
 		return do(reason, DeleteSync{}).wake(time.Second)
 	}
-	return do(reason, Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})
+	return do(reason, Clone{Source: pgstate.RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})
 }
 
 // rejoinRemote returns the leader of a standby cluster to the remote history, by pg_rewind or a clone. Either leaves no

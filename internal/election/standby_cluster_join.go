@@ -1,6 +1,11 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
+)
 
 // Existing data can form a standby cluster without a clone if the remote cluster has all of its WAL.
 
@@ -42,7 +47,7 @@ type RemoteComparison struct {
 
 // divergedRecheckInterval is the interval between checks of a remote cluster that has diverged. An operator usually
 // intervenes before then.
-const divergedRecheckInterval = 5 * Minute
+const divergedRecheckInterval = 5 * scaled.Minute
 
 // remoteCheckFresh reports whether the comparison with the remote cluster is recent.
 func remoteCheckFresh(v *View) bool {
@@ -87,7 +92,7 @@ func keepForRemote(v *View) Plan {
 	case remoteCheckFresh(v):
 		why += "the remote cluster has diverged and lacks some of its WAL: " + v.Local.Remote.Detail
 	case v.retryIn(JobCompare) == 0:
-		return do(why+"the remote cluster may lack some of its WAL", CompareHistory{Leader: RemoteCluster})
+		return do(why+"the remote cluster may lack some of its WAL", CompareHistory{Leader: pgstate.RemoteCluster})
 	default:
 		why += "the check whether the remote cluster has all of its WAL failed: " + r.Err
 	}

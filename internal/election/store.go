@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // Store is the agent's knowledge of the consensus store.
 type Store struct {
 	// Seen is true once this agent process has read the cluster state.
@@ -141,7 +143,7 @@ func (s *Store) ApplyLeaderRead(l Leader, revision int64, now Instant) (newer bo
 // ApplyLeaseStatus records whether the store reported a lease as expired.
 func (s *Store) ApplyLeaseStatus(lease LeaseID, gone bool) {
 	if s.Vacancy.Since != 0 && s.Vacancy.Lease == lease {
-		s.Vacancy.LeaseExpired = KnownBool(gone)
+		s.Vacancy.LeaseExpired = pgstate.KnownBool(gone)
 	}
 }
 
@@ -153,7 +155,7 @@ type Vacancy struct {
 	Revision int64
 	Lease    LeaseID
 	// LeaseExpired is the status of Lease as reported by the store.
-	LeaseExpired Tristate
+	LeaseExpired pgstate.Tristate
 	// Patroni is the name of the last holder, if it is known to be a Patroni member.
 	Patroni string
 	// Replaced is true if this store is not the one that held the key. Its leases and release records are then

@@ -1,5 +1,7 @@
 package election
 
+import "github.com/pgha/pgha/internal/base/pgstate"
+
 // A store that was restored from an older backup shows the leader at the time of the backup. That member may long since
 // be following another, which continues as the primary: it still has its leader lease, and its fencer holds the
 // corresponding deadline. The old key therefore makes no member the leader. The primary restores its own key, and the
@@ -104,12 +106,12 @@ func restoreKeyViolation(v *View, a RestoreLeaderKey) string {
 	b, c := v.Store.Rollback, &v.Store.Cluster
 	if m := c.member(v.Self.Name); m != nil && !m.IsPgha() && b.LeaderEpoch.Epoch == 0 && v.LeaderLease.Revision == 0 &&
 		c.Leader.Name == v.Self.Name && c.LeaderEpoch.ModRevision < c.Leader.ModRevision &&
-		v.Local.Role == RolePrimary && v.Local.SystemID == c.Initialize.SystemID {
+		v.Local.Role == pgstate.RolePrimary && v.Local.SystemID == c.Initialize.SystemID {
 		return "" // written by the Patroni that previously ran on this node
 	}
 	switch {
 	case b.LeaderEpoch.Holder != v.Self.Name || v.Fencer.Revision != b.LeaderEpoch.ModRevision ||
-		v.Local.Role != RolePrimary:
+		v.Local.Role != pgstate.RolePrimary:
 		return "refusing to restore the leader key: this member was not the last leader"
 	case c.Leader.ModRevision > b.Revision || c.LeaderEpoch.ModRevision > b.Revision:
 		return "refusing to restore the leader key: it has been written since the rollback"

@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // restored modifies the View of a cluster led by b in the second leader epoch, so that the store is restored from a
@@ -96,7 +98,7 @@ func rollbackRows() []row {
 		{
 			name: "the old key gives a stopped former primary no leader lease", view: formerLeader(),
 			rule: "store.wait_after_rollback", problem: true,
-			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerDown, RoleUnknown, false },
+			with: func(v *View) { v.Local.Server, v.Local.Role, v.Local.Signal = ServerDown, pgstate.RoleUnknown, false },
 		},
 		{
 			name: "a standby keeps following the primary", view: formerLeader(), rule: "store.wait_after_rollback",
@@ -134,7 +136,7 @@ func rollbackRows() []row {
 				v.Self.Name, v.Lease = "b", leaseOf("b")
 				v.Store.Cluster.Leader, v.Store.Cluster.Members = Leader{}, w.Store.Cluster.Members
 				v.Store.Vacancy, v.Probes = w.Store.Vacancy, w.Probes
-				v.Store.Vacancy.LeaseExpired = No
+				v.Store.Vacancy.LeaseExpired = pgstate.No
 			},
 			want: []Action{CheckLease{Lease: leaseOf("a")}},
 		},
@@ -164,7 +166,7 @@ func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
 	for name, mutate := range map[string]func(*View, *RestoreLeaderKey){
 		"another member led last": func(v *View, _ *RestoreLeaderKey) { v.Store.Rollback.LeaderEpoch.Holder = "c" },
 		"another server led last": func(v *View, _ *RestoreLeaderKey) { v.Fencer.Revision = 139 },
-		"it is a standby":         func(v *View, _ *RestoreLeaderKey) { v.Local.Role = RoleStandby },
+		"it is a standby":         func(v *View, _ *RestoreLeaderKey) { v.Local.Role = pgstate.RoleStandby },
 		"the key is newer": func(v *View,
 			_ *RestoreLeaderKey,
 		) {
@@ -235,7 +237,7 @@ func TestRollback_UsesFactsFromMembers(t *testing.T) {
 // While paused, a server that stopped for a switchover restarts unless its history has diverged from the leader's.
 func TestHandedOver_DivergedServerStaysDown(t *testing.T) {
 	v := downStandby()
-	v.Local.Signal, v.Local.CleanShutdown, v.Local.Timeline = false, Yes, 1
+	v.Local.Signal, v.Local.CleanShutdown, v.Local.Timeline = false, pgstate.Yes, 1
 	v.Store.Cluster.Release = Release{Name: v.Self.Name, Checkpoint: 90, Timeline: 1, ModRevision: leaderRev}
 	v.Local.DivergenceFor = v.Store.Cluster.Leader.ModRevision
 	for d, comesBack := range map[Divergence]bool{DivergenceNone: true, DivergenceRewind: false, DivergenceClone: false} {

@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The vacancy determines whether a deleted key may be acquired (docs/concepts/safety.md, hazard 5), so each case is tested.
@@ -64,8 +66,8 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 		},
 		{
 			name:   "a vacancy persists across snapshots",
-			before: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseExpired: No},
-			from:   gone, to: gone, want: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseExpired: No},
+			before: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseExpired: pgstate.No},
+			from:   gone, to: gone, want: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseExpired: pgstate.No},
 		},
 		{
 			name: "the first snapshot takes the lease from the leader epoch", to: gone,

@@ -3,6 +3,8 @@ package election
 import (
 	"slices"
 	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // inStore gives the snapshot of v a cluster ID, and returns its StoreID.
@@ -104,7 +106,7 @@ func TestNextLeaderEpoch_SkipsTimelinesOfReplacedStore(t *testing.T) {
 	v := vacant()
 	usual := nextLeaderEpoch(&v).NextTimeline
 	v.Store.History.Last = inStore(&v, 1)
-	for clusterID, want := range map[uint64]Timeline{1: usual, 2: usual + ForeignTimelines} {
+	for clusterID, want := range map[uint64]pgstate.Timeline{1: usual, 2: usual + ForeignTimelines} {
 		if inStore(&v, clusterID); nextLeaderEpoch(&v).NextTimeline != want {
 			t.Errorf("store %d: got %+v, want timeline %d", clusterID, nextLeaderEpoch(&v), want)
 		}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides whether a switchover is possible and selects its candidate.
@@ -110,7 +112,7 @@ func invalidRequest(v *View) string {
 		return fmt.Sprintf("the leader is %s, not %s", v.Self.Name, f.Leader)
 	case f.Candidate == v.Self.Name:
 		return fmt.Sprintf("%s is already the leader", v.Self.Name)
-	case v.Policy.StandbyCluster && v.Local.Role == RolePrimary:
+	case v.Policy.StandbyCluster && v.Local.Role == pgstate.RolePrimary:
 		return "standby_cluster is configured, so no member would be promoted; remove standby_cluster first"
 	case !f.ScheduledAt.IsZero() && v.Policy.Pause:
 		return "scheduled switchovers are not performed while the cluster is paused"
@@ -201,9 +203,9 @@ func candidateRefusal(v *View, name string, mayLag bool) string {
 	if !ok {
 		return fmt.Sprintf("%s is not streaming from the leader", name)
 	}
-	if !mayLag && Behind(v.Local.LSN, w.LSN) > v.Policy.MaximumLag {
+	if !mayLag && pgstate.Behind(v.Local.LSN, w.LSN) > v.Policy.MaximumLag {
 		return fmt.Sprintf("%s is %d bytes behind, which exceeds maximum_lag_on_failover (%d)", name,
-			Behind(v.Local.LSN, w.LSN), v.Policy.MaximumLag)
+			pgstate.Behind(v.Local.LSN, w.LSN), v.Policy.MaximumLag)
 	}
 	if r := v.Result(JobHandOver); r.Err != "" && r.For == v.Store.Cluster.Failover.ModRevision {
 		return "the handover failed: " + r.Err

@@ -3,6 +3,9 @@ package election
 import (
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 )
 
 // This file decides how long a switchover waits for its candidate before it stops writes. A promotion first replays all
@@ -17,13 +20,13 @@ const (
 	// /switchover, which is sent after 20 seconds (row R-108).
 	lagStallTimeout = 10 * time.Second
 	// catchUpTimeout limits the wait even if the lag shrinks, because the leader accepts no other request meanwhile.
-	catchUpTimeout = 5 * Minute
+	catchUpTimeout = 5 * scaled.Minute
 )
 
 // WaitsForCandidate reports whether the requested handover waits until its candidate has caught up. A manual failover
 // and a leader whose server keeps failing cannot wait, and a standby cluster has no writes to stop.
 func WaitsForCandidate(v *View) bool {
-	return v.Store.Cluster.Failover.IsSwitchover() && v.Local.Role == RolePrimary && unfitToLead(v) == ""
+	return v.Store.Cluster.Failover.IsSwitchover() && v.Local.Role == pgstate.RolePrimary && unfitToLead(v) == ""
 }
 
 // MustUnblockReplay reports whether this standby has offered to take over from the leader, so that its replay takes
@@ -37,12 +40,12 @@ func MustUnblockReplay(v *View) bool {
 // LagSample is one measurement of a candidate's replay lag, which includes the WAL that it has not received.
 type LagSample struct {
 	// Flushed is the leader's position, which is read first. Replayed is the candidate's.
-	Flushed, Replayed LSN
+	Flushed, Replayed pgstate.LSN
 	Began, Ended      Instant
 }
 
 // Lag returns the lag in bytes.
-func (s LagSample) Lag() uint64 { return Behind(s.Flushed, s.Replayed) }
+func (s LagSample) Lag() uint64 { return pgstate.Behind(s.Flushed, s.Replayed) }
 
 // CatchUp tracks the lag of a switchover candidate. The zero value has no samples.
 type CatchUp struct {
@@ -79,7 +82,7 @@ func LagText(lag uint64) string { return fmt.Sprintf("%.1f MiB", float64(lag)/(1
 // not override failover_priority.
 func replayRank(v *View, w Walsender) uint64 {
 	if w.Replayed == 0 {
-		return max(smallLag, Behind(v.Local.LSN, w.LSN))
+		return max(smallLag, pgstate.Behind(v.Local.LSN, w.LSN))
 	}
-	return max(smallLag, Behind(v.Local.LSN, w.Replayed))
+	return max(smallLag, pgstate.Behind(v.Local.LSN, w.Replayed))
 }

@@ -4,12 +4,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestCatchUp_FollowsLag(t *testing.T) {
 	const mib, tick = 1 << 20, 100 * time.Millisecond
 	for name, c := range map[string]struct {
-		lag, written, replayed LSN // the lag at first, and the bytes per tick
+		lag, written, replayed pgstate.LSN // the lag at first, and the bytes per tick
 		ends                   time.Duration
 		refusal                string
 	}{

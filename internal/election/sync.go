@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // syncGraceFloor is the minimum time for which a voter stays in the set after it stops streaming.
@@ -84,10 +86,10 @@ func (v *View) published() (sets []VoterSet, mine bool) {
 
 // syncCandidate is a standby that is eligible for the synchronous set.
 type syncCandidate struct {
-	voter    Voter
+	voter    pgstate.Voter
 	member   *Member
 	current  bool
-	lsn      LSN
+	lsn      pgstate.LSN
 	streams  bool
 	failover bool
 	remote   bool // known to be in another zone than the leader
@@ -112,7 +114,7 @@ func syncCandidates(v *View) []syncCandidate {
 	}
 	all = slices.DeleteFunc(all, func(cand syncCandidate) bool {
 		limit := v.Policy.Sync.MaximumLag
-		return limit > 0 && cand.streams && Behind(best, cand.lsn) > limit
+		return limit > 0 && cand.streams && pgstate.Behind(best, cand.lsn) > limit
 	})
 	slices.SortFunc(all, func(a, b syncCandidate) int {
 		return cmp.Or(
@@ -141,7 +143,7 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 	if m.Name == v.Self.Name || optedOut || unidentified {
 		return syncCandidate{}, false
 	}
-	cand := syncCandidate{voter: Voter{Name: m.Name}, member: m, failover: !m.Tags.NoFailover}
+	cand := syncCandidate{voter: pgstate.Voter{Name: m.Name}, member: m, failover: !m.Tags.NoFailover}
 	if m.IsPgha() {
 		cand.voter.Data = m.DataID
 	}
@@ -162,7 +164,7 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 // is eligible.
 func wantedSet(v *View) VoterSet {
 	nodes := max(v.Policy.Sync.Nodes, 1)
-	var chosen []Voter
+	var chosen []pgstate.Voter
 	remote := 0
 	for _, cand := range syncCandidates(v) {
 		// A voter that may not lead can only hinder a failover, so it is used only if there are too few others (rows
@@ -180,7 +182,7 @@ func wantedSet(v *View) VoterSet {
 		chosen = append(chosen, cand.voter)
 	}
 	chosen = keepMissing(v, chosen, nodes)
-	slices.SortFunc(chosen, func(a, b Voter) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(chosen, func(a, b pgstate.Voter) int { return strings.Compare(a.Name, b.Name) })
 	n := len(chosen)
 	wait := min(nodes, n)
 	if v.Policy.Sync.Mode == SyncOn {
@@ -191,7 +193,7 @@ func wantedSet(v *View) VoterSet {
 
 // keepMissing adds the voters of the current setting whose member key has expired because their agent is down, as long
 // as they are streaming or were recently.
-func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
+func keepMissing(v *View, chosen []pgstate.Voter, nodes int) []pgstate.Voter {
 	sets, mine := v.published()
 	if !mine || len(sets) == 0 {
 		return chosen
@@ -213,7 +215,7 @@ func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
 
 // hasPatroni reports whether some voter is not a pgha member. Such a set does not allow a quorum failover.
 func hasPatroni(set VoterSet) bool {
-	return slices.ContainsFunc(set.Voters, func(v Voter) bool { return v.Data == "" })
+	return slices.ContainsFunc(set.Voters, func(v pgstate.Voter) bool { return v.Data == "" })
 }
 
 // syncPublished returns the sync key for the given sets. Patroni's fields list voters only in the steady state with one
@@ -266,7 +268,7 @@ const (
 type syncStep struct {
 	move    syncMove
 	state   SyncState
-	setting SyncSetting
+	setting pgstate.SyncSetting
 }
 
 // action returns the action that executes the step.
@@ -344,7 +346,7 @@ func namesVoters(v *View) bool {
 }
 
 // settled reports whether s is proven to be in effect on the server.
-func settled(v *View, s SyncSetting) bool {
+func settled(v *View, s pgstate.SyncSetting) bool {
 	now := v.Local.Sync
 	return !now.Foreign && now.Applied && now.Setting.Equal(s)
 }
@@ -354,17 +356,17 @@ func settled(v *View, s SyncSetting) bool {
 func sameDataIDs(v *View, set VoterSet) bool {
 	ids := v.Local.Sync.DataIDs
 	return ids == nil ||
-		!slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(ids, o) })
+		!slices.ContainsFunc(set.Voters, func(o pgstate.Voter) bool { return o.Data != "" && !slices.Contains(ids, o) })
 }
 
 // VotersOfSetting returns the standbys of a setting with their current data IDs, for LocalSync.DataIDs. For a member
 // whose key has expired because its agent is down, it uses the data ID in the newest published set. Any other data that
 // returns under that name is published before it can become a voter.
-func VotersOfSetting(s SyncSetting, c Cluster) []Voter {
-	out := make([]Voter, 0, len(s.Names))
+func VotersOfSetting(s pgstate.SyncSetting, c Cluster) []pgstate.Voter {
+	out := make([]pgstate.Voter, 0, len(s.Names))
 	for _, name := range s.Names {
 		m, present := c.Member(name)
-		voter := Voter{Name: name, Data: m.DataID}
+		voter := pgstate.Voter{Name: name, Data: m.DataID}
 		if !present && c.Sync.QuorumConfig != nil {
 			for _, set := range slices.Backward(c.Sync.QuorumConfig.Sets) {
 				if known, in := set.Voter(name); in {
@@ -453,8 +455,8 @@ func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 	return syncStep{}
 }
 
-func strictSetting(v *View) SyncSetting {
-	return SyncSetting{Any: v.Policy.Sync.Mode == SyncQuorum, Wait: 1, Names: []string{StrictPlaceholder}}
+func strictSetting(v *View) pgstate.SyncSetting {
+	return pgstate.SyncSetting{Any: v.Policy.Sync.Mode == SyncQuorum, Wait: 1, Names: []string{StrictPlaceholder}}
 }
 
 // lastWaiting returns the newest published set that commits wait for, or an empty set.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // ballot returns the votes of the members selected by mask, and the winner among them.
@@ -25,7 +27,7 @@ func (w *syncModel) ballot(mask int) (votes []Vote, best *modelNode) {
 				}
 			}
 		}
-		leaderEpoch := LeaderEpoch{ParentTimeline: w.parent, NextTimeline: Timeline(w.epoch)}
+		leaderEpoch := LeaderEpoch{ParentTimeline: w.parent, NextTimeline: pgstate.Timeline(w.epoch)}
 		if w.bug != bugDeadBranch && leaderEpoch.branchOf(n.timeline()) == branchDead {
 			continue
 		}
@@ -111,7 +113,7 @@ func (w *syncModel) elect(n *modelNode, votes []Vote) string {
 	w.seen = w.store
 	w.late = nil // these writes also compare the leader key
 	v := w.view(n)
-	v.LeaderLease, v.Local.Role = LeaderLease{}, RoleStandby
+	v.LeaderLease, v.Local.Role = LeaderLease{}, pgstate.RoleStandby
 	sync := *acquired(&v, votes)
 	if w.bug == bugNoInherit && sync.QuorumConfig != nil && len(sync.QuorumConfig.Sets) > 0 {
 		sync.QuorumConfig.Sets = sync.QuorumConfig.Sets[len(sync.QuorumConfig.Sets)-1:]
@@ -133,7 +135,7 @@ func (w *syncModel) elect(n *modelNode, votes []Vote) string {
 	setting := SyncForPromotion(v)
 	switch w.bug {
 	case bugEmptyPromote:
-		setting = SyncSetting{}
+		setting = pgstate.SyncSetting{}
 	case bugRecompute:
 		setting.Wait = max(min(setting.Wait, 1), setting.Wait-1)
 	}
@@ -144,7 +146,7 @@ func (w *syncModel) elect(n *modelNode, votes []Vote) string {
 			return "the guard refuses the promotion: " + why
 		}
 	}
-	w.setting, w.possible, w.applied, w.barrier = setting, []SyncSetting{setting}, false, 0
+	w.setting, w.possible, w.applied, w.barrier = setting, []pgstate.SyncSetting{setting}, false, 0
 	w.note("%s is promoted with %s", n.name, setting)
 	return ""
 }

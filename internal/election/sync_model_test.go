@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // syncModel is a cluster in which standbys connect and disconnect, agents restart between any two steps of a change,
@@ -19,19 +21,19 @@ type syncModel struct {
 	nodes  []*modelNode
 	leader *modelNode
 	epoch  uint64
-	parent Timeline // the leader's parent timeline
+	parent pgstate.Timeline // the leader's parent timeline
 
 	store, seen SyncState // the sync key in the store and in the leader's snapshot
 	revision    int64
 	unsettled   SyncWrite
 	late        []SyncState // writes in flight; ModRevision is the revision that each compares
 
-	setting  SyncSetting
-	possible []SyncSetting // settings that some process may still use
+	setting  pgstate.SyncSetting
+	possible []pgstate.SyncSetting // settings that some process may still use
 	applied  bool
 	again    bool // another proof was requested
-	barrier  LSN
-	copies   []Voter
+	barrier  pgstate.LSN
+	copies   []pgstate.Voter
 
 	acked   map[int]bool
 	commits int
@@ -81,7 +83,7 @@ func newSyncModel(seed uint64, bug modelBug) *syncModel {
 		w.nodes = append(w.nodes, &modelNode{name: n, data: n + "0", streams: true, streamed: w.now})
 	}
 	w.leader = w.nodes[0]
-	w.possible = []SyncSetting{{}}
+	w.possible = []pgstate.SyncSetting{{}}
 	return w
 }
 
@@ -95,13 +97,13 @@ func prefix(short, long []int) bool {
 }
 
 // end returns the end of the node's WAL. It is never zero, which the rules treat as unknown.
-func (n *modelNode) end() LSN { return LSN(len(n.log) + 1) }
+func (n *modelNode) end() pgstate.LSN { return pgstate.LSN(len(n.log) + 1) }
 
 // timeline returns the timeline of the last promotion in the node's WAL.
-func (n *modelNode) timeline() Timeline {
+func (n *modelNode) timeline() pgstate.Timeline {
 	for _, c := range slices.Backward(n.log) {
 		if c < 0 {
-			return Timeline(-c)
+			return pgstate.Timeline(-c)
 		}
 	}
 	return 1
@@ -123,14 +125,14 @@ func (w *syncModel) view(n *modelNode) View {
 	v.LeaderLease.Sent = w.now
 	c := &v.Store.Cluster
 	c.Leader = Leader{Present: true, Name: w.leader.name, ModRevision: leaderRev, Lease: leaseOf(w.leader.name)}
-	c.LeaderEpoch = LeaderEpoch{Epoch: w.epoch, Holder: w.leader.name, ModRevision: leaderRev, Lease: leaseOf(w.leader.name), ParentTimeline: w.parent, NextTimeline: Timeline(w.epoch)}
+	c.LeaderEpoch = LeaderEpoch{Epoch: w.epoch, Holder: w.leader.name, ModRevision: leaderRev, Lease: leaseOf(w.leader.name), ParentTimeline: w.parent, NextTimeline: pgstate.Timeline(w.epoch)}
 	c.Sync, c.Members = w.seen, nil
 	if w.bug != bugUnsettled {
 		v.Store.SyncWrite = w.unsettled
 	}
 	v.Store.FreshAt, v.Store.SeenAt, v.Local.Since = w.now, 0, 0
 	v.Local.DataID, v.Local.LSN, v.Local.Timeline, v.Local.SlotsKnown = n.data, n.end(), n.timeline(), false
-	v.Local.Sync = LocalSync{Known: true, Setting: w.setting, Applied: w.applied, Barrier: w.barrier, DataIDs: w.copies}
+	v.Local.Sync = pgstate.LocalSync{Known: true, Setting: w.setting, Applied: w.applied, Barrier: w.barrier, DataIDs: w.copies}
 	v.Local.Walsenders, v.Local.Streamed = nil, nil
 	for _, o := range w.nodes {
 		m := testMember(o.name, "replica")
@@ -283,7 +285,7 @@ func (w *syncModel) arrive() {
 	}
 }
 
-func (w *syncModel) set(s SyncSetting) {
+func (w *syncModel) set(s pgstate.SyncSetting) {
 	w.again = true
 	if !w.setting.Equal(s) {
 		w.setting, w.applied = s, false
@@ -313,11 +315,11 @@ func (w *syncModel) mistake(v View, a Action) Action {
 
 // prove completes a change of the setting, so that every process uses it.
 func (w *syncModel) prove() {
-	w.possible = []SyncSetting{w.setting}
+	w.possible = []pgstate.SyncSetting{w.setting}
 	if !w.applied || w.again {
-		w.applied, w.barrier, w.again, w.copies = true, w.leader.end(), false, []Voter{}
+		w.applied, w.barrier, w.again, w.copies = true, w.leader.end(), false, []pgstate.Voter{}
 		for _, n := range w.nodes {
-			w.copies = append(w.copies, Voter{Name: n.name, Data: n.data})
+			w.copies = append(w.copies, pgstate.Voter{Name: n.name, Data: n.data})
 		}
 		if w.bug == bugNoBarrier {
 			w.barrier = 1

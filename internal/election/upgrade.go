@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides the steps of a major version upgrade (docs/concepts/safety.md, "Major upgrades"). The leader shuts
@@ -31,15 +33,15 @@ type Upgrade struct {
 	// OldSystemID is the identifier of the data to convert. NewSystemID is set in UpgradeCommitted.
 	OldSystemID, NewSystemID string
 	// Timeline is the last timeline of the old version. The new version continues above it.
-	Timeline Timeline
+	Timeline pgstate.Timeline
 	// End is the end of the old version's shutdown checkpoint. FirstXID is the first transaction ID that the new
 	// version assigns, and CommittedAt the Unix time of the commit. They are zero if unknown.
-	End         LSN
+	End         pgstate.LSN
 	FirstXID    uint64
 	CommittedAt int64
 	// Checkpoint is the start of that shutdown checkpoint. It is zero unless Member has saved an image of the new
 	// catalog, with which the standbys can reuse their files.
-	Checkpoint LSN
+	Checkpoint pgstate.LSN
 	// Kept names the standby that keeps the old version. Finishing the upgrade clears it.
 	Kept string
 	// Revert is valid only during the leader epoch RevertEpoch; see Cluster.RevertPhase.
@@ -84,10 +86,10 @@ type LocalUpgrade struct {
 	// SystemID identifies the converted data. It is empty until that data is verified and durable.
 	SystemID string
 	// End and FirstXID are published by the commit; see Upgrade.
-	End      LSN
+	End      pgstate.LSN
 	FirstXID uint64
 	// Checkpoint is published too.
-	Checkpoint LSN
+	Checkpoint pgstate.LSN
 	// Standby is true if the record belongs to ReuseData, whose result is never the only copy of the new version.
 	Standby bool
 	// Installing is true once the converted data has begun to replace the old data, which cannot be undone.

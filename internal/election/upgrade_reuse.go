@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file decides whether a standby keeps its relation files after a major upgrade (docs/concepts/safety.md, "Reusing
@@ -62,7 +64,7 @@ func reuseRefusal(v *View) string {
 		return "the leader has no catalog image"
 	case v.Self.Tags.NoStream:
 		return "it is tagged nostream"
-	case !l.Signal || l.CleanShutdown != Yes:
+	case !l.Signal || l.CleanShutdown != pgstate.Yes:
 		return "it was not shut down cleanly as a standby"
 	case l.Checkpoint != u.Checkpoint || l.Timeline != u.Timeline || l.LSN > u.End:
 		return fmt.Sprintf("it did not stop at the shutdown checkpoint %s on timeline %d", u.Checkpoint, u.Timeline)

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // atShutdownCheckpoint returns the View of an outdated standby that may reuse its files.
@@ -11,13 +13,13 @@ func atShutdownCheckpoint() View {
 	v := outdatedStandby()
 	u, l := &v.Store.Cluster.Upgrade, &v.Local
 	u.Checkpoint, u.End, u.CommittedAt = 80, 100, v.Wall.Unix()
-	l.Checkpoint, l.LSN, l.CleanShutdown = 80, 100, Yes
+	l.Checkpoint, l.LSN, l.CleanShutdown = 80, 100, pgstate.Yes
 	return v
 }
 
 func reuseRows() []row {
 	clone, stop := []Action{Clone{Source: "a", ConnURL: urlOf("a")}}, []Action{StopServer{Fast: true}}
-	running := func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, RoleStandby }
+	running := func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, pgstate.RoleStandby }
 	mismatch := func(v *View) { v.Local.Reuse = LocalReuse{Unverified: true, Mismatch: "page 3"} }
 	return []row{
 		{name: "reuse", rule: "upgrade.rebuild", view: atShutdownCheckpoint(), want: []Action{ReuseData{Source: "a"}}},
@@ -68,7 +70,7 @@ func TestReuse_RuleAndGuardNeedProof(t *testing.T) {
 		"earlier restartpoint": func(v *View) { v.Local.Checkpoint = 40 },
 		"later WAL":            func(v *View) { v.Local.LSN = 120 },
 		"other timeline":       func(v *View) { v.Local.Timeline = 2 },
-		"crashed":              func(v *View) { v.Local.CleanShutdown = No },
+		"crashed":              func(v *View) { v.Local.CleanShutdown = pgstate.No },
 		"former primary":       func(v *View) { v.Local.Signal = false },
 		"no image":             func(v *View) { v.Store.Cluster.Upgrade.Checkpoint, v.Local.Checkpoint = 0, 0 },
 		"other leader":         func(v *View) { v.Store.Cluster.Upgrade.Member = "c" },
@@ -90,7 +92,7 @@ func TestReuse_RuleAndGuardNeedProof(t *testing.T) {
 
 func TestReuse_Eligibility(t *testing.T) {
 	for _, c := range []struct {
-		timeline                          Timeline
+		timeline                          pgstate.Timeline
 		leader, mismatch, candidate, want string
 	}{
 		{timeline: 2},

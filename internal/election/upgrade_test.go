@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 const (
@@ -90,7 +92,7 @@ func upgradeRows() []row {
 
 func TestOutdatedDataRedundant_NeedsSecondCopy(t *testing.T) {
 	other := func(change func(*Member)) func(*View) { return func(v *View) { setMember(v, "c", change) } }
-	streaming := func(tl Timeline) func(*View) {
+	streaming := func(tl pgstate.Timeline) func(*View) {
 		return other(func(m *Member) { m.State, m.ReplicationState, m.Timeline = StateRunning, "streaming", tl })
 	}
 	for _, c := range []struct {

@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // View is the complete input of a decision: the observed facts and the current time. It is built for each decision and
 // is immutable afterwards.
@@ -75,7 +79,7 @@ type Policy struct {
 	StandbyCluster bool
 	// DiscardUpTo is the newest timeline on which a former primary may discard WAL that the remote cluster lacks. Zero
 	// allows none.
-	DiscardUpTo  Timeline
+	DiscardUpTo  pgstate.Timeline
 	Remote       Source
 	UseSlots     bool
 	Slots        SlotPolicy
@@ -100,7 +104,7 @@ type SyncPolicy struct {
 	Strict bool
 	// UserSetting is the user's synchronous_standby_names, which applies when Mode is SyncOff. It is zero if the
 	// parameter is unset or has a form that pgha never writes.
-	UserSetting SyncSetting
+	UserSetting pgstate.SyncSetting
 	// Nodes is synchronous_node_count, the number of standbys that a commit waits for. It is at least 1.
 	Nodes int
 	// MaximumLag is maximum_lag_on_syncnode in bytes. Zero means no limit (row H-130).
@@ -156,9 +160,9 @@ type Probe struct {
 	Responded bool
 	// Role may be set for a Patroni member even if Responded is false: it is RoleStandby if the server was demoted and
 	// is down.
-	Role           Role
-	Timeline       Timeline
-	LSN            LSN
+	Role           pgstate.Role
+	Timeline       pgstate.Timeline
+	LSN            pgstate.LSN
 	NoFailover     bool
 	Priority       int
 	WatchdogFailed bool

@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // voterStates lists the possible states of a voter's freeze record and vote key.
@@ -48,7 +50,7 @@ func TestDecide_ExhaustiveVoter(t *testing.T) {
 				for _, sync := range quorumConfigs {
 					for i, state := range voterStates {
 						v := lostVoter()
-						l.DataID, l.Sync = dataOf("b"), LocalSync{Known: true, Setting: anyOf(1, "a", "c"), Applied: i%2 == 0, Barrier: 90}
+						l.DataID, l.Sync = dataOf("b"), pgstate.LocalSync{Known: true, Setting: anyOf(1, "a", "c"), Applied: i%2 == 0, Barrier: 90}
 						v.Local = l
 						walkKey(&v, key)
 						if key == keyOther { // the leader that the votes are against; keyOtherStarting is a Patroni leader

@@ -3,6 +3,8 @@ package election
 import (
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The exhaustive tests try every combination of the facts below. They find cases that the tables and random Views miss,
@@ -38,9 +40,9 @@ func walkKey(v *View, k keyState) {
 	switch k {
 	case keyAbsentProven, keyAbsentUnproven, keyNeverThere:
 		c.Leader = Leader{}
-		v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: No}
+		v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: pgstate.No}
 		if k == keyAbsentProven {
-			v.Store.Vacancy.LeaseExpired = Yes
+			v.Store.Vacancy.LeaseExpired = pgstate.Yes
 		}
 		if k == keyNeverThere {
 			v.Store.Vacancy = Vacancy{Since: testNow - time.Second}
@@ -77,7 +79,7 @@ func walkLeaderLease(v *View, s leaderLeaseState) {
 func walk(datas []DataState, signals []bool, f func(Local)) {
 	for _, data := range datas {
 		for server := ServerUnknown; server <= ServerUnresponsive; server++ {
-			for role := RoleUnknown; role <= RoleStandby; role++ {
+			for role := pgstate.RoleUnknown; role <= pgstate.RoleStandby; role++ {
 				for _, signal := range signals {
 					l := vacant().Local
 					l.Data, l.Server, l.Role, l.Signal = data, server, role, signal

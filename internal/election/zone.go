@@ -1,6 +1,10 @@
 package election
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 const (
 	// zoneYieldTimeout is how long after the deletion of the leader key a member yields to an equal candidate because
@@ -47,7 +51,7 @@ func (v *View) sourceInZone() *Member {
 	}
 	return v.standbySource(func(m *Member) bool {
 		// A delayed standby is usually tagged nofailover.
-		healthy := !m.Tags.NoFailover && m.Degraded == "" && Behind(m.ReceiveLSN, m.ReplayLSN) <= maxSourceBacklog
+		healthy := !m.Tags.NoFailover && m.Degraded == "" && pgstate.Behind(m.ReceiveLSN, m.ReplayLSN) <= maxSourceBacklog
 		return local(m) && healthy
 	})
 }

@@ -1,6 +1,10 @@
 package election
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // TestZone_BreaksTiesOnly decides for member b. Only c is in the zone of the last leader.
 func TestZone_BreaksTiesOnly(t *testing.T) {
@@ -10,7 +14,7 @@ func TestZone_BreaksTiesOnly(t *testing.T) {
 		v.Probes.StartedAt, v.Probes.DoneAt = testNow, testNow
 		return v
 	}
-	votes := func(c LSN) View {
+	votes := func(c pgstate.LSN) View {
 		v := frozenVoter()
 		cast(&v, voteOf("b", 100), voteOf("c", c))
 		return v

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -60,7 +61,7 @@ func MayFollow(v *election.View, source string, d postgres.Divergence) (Comparis
 		)
 	case d.Verdict == postgres.VerdictStreamable && d.IncompleteAt == 0:
 		return Comparison{}, nil
-	case source != v.Store.Cluster.Leader.Name && source != election.RemoteCluster:
+	case source != v.Store.Cluster.Leader.Name && source != pgstate.RemoteCluster:
 		return Comparison{}, errors.New(d.Why) // never discard WAL in favor of a member that is not the leader
 	}
 	return NewComparison(d), errors.New(d.Why)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -54,7 +55,7 @@ var ErrStore = errors.New("the cluster state in the consensus store has changed"
 // compare compares the local timeline history with the leader's.
 func (dj *dataJobs) compare(ctx context.Context, v *election.View, leader string) error {
 	with, ok := v.Store.Cluster.Member(leader)
-	if leader == election.RemoteCluster {
+	if leader == pgstate.RemoteCluster {
 		with, ok = election.Member{Name: leader, ConnURL: v.Policy.Remote.ConnURL}, true
 	}
 	if !ok {
@@ -70,7 +71,7 @@ func (dj *dataJobs) compare(ctx context.Context, v *election.View, leader string
 	if found.Verdict == election.DivergenceUnknown {
 		return fmt.Errorf("could not compare the timeline history with %s: %s", leader, found.Why)
 	}
-	if leader == election.RemoteCluster {
+	if leader == pgstate.RemoteCluster {
 		dj.observer.recordRemote(remoteResult(found, started, with.ConnURL))
 		return nil
 	}
@@ -201,7 +202,7 @@ func (dj *dataJobs) recordCloned(v *election.View) {
 // checkRemoteCaughtUp refuses to clone a remote cluster that is a standby and has yet to receive some of the local WAL.
 // A failed comparison does not prevent the clone, because the local data may be damaged.
 func (dj *dataJobs) checkRemoteCaughtUp(ctx context.Context, v *election.View, act election.Clone) error {
-	if act.Source != election.RemoteCluster || act.ConnURL == "" {
+	if act.Source != pgstate.RemoteCluster || act.ConnURL == "" {
 		return nil
 	}
 	ctx, cancel := dj.rt.WithTimeout(ctx, compareTimeout)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -104,7 +105,7 @@ func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 		m, h := asPrimary(t)
 		write(t, m, dcs.WriteInitialize(m.facts.Leadership.Revision, m.facts.Known.Cluster.Initialize, systemID),
 			dcs.PutConfig([]byte("{}")))
-		m.facts.Policy.LoopWait, m.facts.Local.PromotedCheckpoint = time.Hour, election.Yes
+		m.facts.Policy.LoopWait, m.facts.Local.PromotedCheckpoint = time.Hour, pgstate.Yes
 		h.describe = func(bool) string { return "{}" }
 		left := m.facts.Leadership.DemoteAt(m.facts.MarginOf(m.facts.Leadership)) - m.rt.Now()
 		time.AfterFunc(left-time.Millisecond, func() {

@@ -8,6 +8,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -19,11 +21,11 @@ const (
 	// freezeTimeout bounds one attempt to freeze. A freeze that is not confirmed by then is retried.
 	freezeTimeout = 3 * time.Second
 	// checkpointTimeout is how long a new leader's first checkpoint may take before it is requested again.
-	checkpointTimeout = 10 * election.Minute
+	checkpointTimeout = 10 * scaled.Minute
 	// logicalSlotTimeout bounds one attempt to create logical slots, which waits for all running transactions.
 	logicalSlotTimeout = time.Minute
 	// releaseSlotsTimeout bounds the release of retained WAL, which includes a checkpoint.
-	releaseSlotsTimeout = 10 * election.Minute
+	releaseSlotsTimeout = 10 * scaled.Minute
 	// probeTimeout bounds one round of probes of the other members, including the confirmation from a Patroni member.
 	probeTimeout = 2500 * time.Millisecond
 )
@@ -47,8 +49,8 @@ type executor struct {
 	data         *dataJobs
 	bootstrapper *bootstrapper
 
-	slotsMovedAt election.Instant  // when replication slots were last advanced
-	historyDone  election.Timeline // the timeline for which the published history is as complete as possible
+	slotsMovedAt election.Instant // when replication slots were last advanced
+	historyDone  pgstate.Timeline // the timeline for which the published history is as complete as possible
 }
 
 // Execute starts the actions of a plan: short steps run concurrently with the decision loop, and a long action becomes
@@ -177,13 +179,13 @@ func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
 	case election.ReleaseSlots: // on the step of SetSlots, which would otherwise create the slots during the checkpoint
 		ex.steps.Once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
 			ex.noteSlotsReleased(v, act)
-			return ex.setSlots(ctx, election.SlotChanges{Release: act.Slots})
+			return ex.setSlots(ctx, pgstate.SlotChanges{Release: act.Slots})
 		})
 	case election.AddLogicalSlots:
 		ex.steps.Once(
 			&s.logicalSlots,
 			logicalSlotTimeout,
-			func(ctx context.Context) error { return ex.setSlots(ctx, election.SlotChanges{Create: act.Slots}) },
+			func(ctx context.Context) error { return ex.setSlots(ctx, pgstate.SlotChanges{Create: act.Slots}) },
 		)
 	case election.CheckpointNow:
 		ex.steps.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
@@ -209,7 +211,7 @@ func (ex *executor) noteSlotsReleased(v *election.View, act election.ReleaseSlot
 	ex.facts.noteReleased(act.Slots, v.Now)
 }
 
-func (ex *executor) setSlots(ctx context.Context, c election.SlotChanges) error {
+func (ex *executor) setSlots(ctx context.Context, c pgstate.SlotChanges) error {
 	err := ex.server.SetSlots(ctx, c)
 	ex.observer.ObserveNow(ctx) // observe the result, or the next plan would repeat the changes
 	return err

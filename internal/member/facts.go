@@ -3,6 +3,7 @@ package member
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 )
@@ -111,7 +112,7 @@ func (f *Facts) Configure(p election.Policy, kept PrimaryPolicy, now election.In
 // lock.
 func (f *Facts) updatePolicy() {
 	f.Policy = f.configured
-	if k := &f.kept; f.Policy.StandbyCluster && f.Local.Role == election.RolePrimary {
+	if k := &f.kept; f.Policy.StandbyCluster && f.Local.Role == pgstate.RolePrimary {
 		f.Policy.Sync = k.Sync
 		f.Policy.FailsafeMode = k.FailsafeMode
 		f.Policy.Slots = k.Slots

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -120,7 +121,7 @@ func (cf *configFiles) recordReloaded() {
 
 // applyConfig writes the files for the current role and reloads them.
 func (cf *configFiles) applyConfig(ctx context.Context, v *election.View) error {
-	standby := v.Local.Role != election.RolePrimary
+	standby := v.Local.Role != pgstate.RolePrimary
 	up := cf.upstreamToKeep(standby)
 	changed, err := cf.WriteFiles(v, standby, up)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -63,7 +64,7 @@ func (sp *stopper) handOver(ctx context.Context, v *election.View, act election.
 	start := sp.rt.Now()
 	sp.jobs.setJobState(election.StateStopping)
 	sp.reporter.Publish()
-	plan.transfer = func(wait context.Context, c Control, end election.LSN) error {
+	plan.transfer = func(wait context.Context, c Control, end pgstate.LSN) error {
 		stopped := sp.rt.Now() - start
 		if err := sp.peers.CaughtUp(wait, target, end); err != nil {
 			return err
@@ -90,7 +91,7 @@ func (sp *stopper) handOver(ctx context.Context, v *election.View, act election.
 
 // awaitSuccessor waits until any standby that may lead has the WAL up to end. It fails once the server has exited,
 // because no standby can receive more then.
-func (sp *stopper) awaitSuccessor(ctx context.Context, v *election.View, end election.LSN) error {
+func (sp *stopper) awaitSuccessor(ctx context.Context, v *election.View, end pgstate.LSN) error {
 	found := sp.rt.NewSignal()
 	for _, standby := range election.Successors(v) {
 		defer sp.rt.Go(func(ctx context.Context) {
@@ -111,7 +112,7 @@ func (sp *stopper) awaitSuccessor(ctx context.Context, v *election.View, end ele
 }
 
 // releaseAtCheckpoint releases the leader key of a server that has written its shutdown checkpoint.
-func (sp *stopper) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end election.LSN) error {
+func (sp *stopper) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end pgstate.LSN) error {
 	status := dcs.WithOptime(v.Store.Cluster.Status, c.Checkpoint)
 	rec := election.Release{Name: sp.name, Checkpoint: end, Timeline: c.Timeline, Reason: "server stopped"}
 	leadership, _ := sp.LeaderLease()

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -47,7 +48,7 @@ func (sp *stopper) prepareSwitchover(ctx context.Context, v *election.View, cand
 func (sp *stopper) awaitCandidate(ctx context.Context, v *election.View, candidate election.Member) error {
 	defer sp.jobs.setJobStep("")
 	var catchUp election.CatchUp
-	var replayed election.LSN // zero until the wait has been logged
+	var replayed pgstate.LSN // zero until the wait has been logged
 	for began := sp.rt.Now(); ; {
 		s, err := sp.measureLag(ctx, v, candidate)
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
@@ -26,8 +27,8 @@ func switchingLeader() election.View {
 		Lease:       10,
 		Fencer:      election.Fencer{Alive: true, Armed: true, Arm: 1, Until: now + 9*time.Second},
 		Local: election.Local{
-			Data: election.DataCluster, SystemID: "7", At: now, Server: election.ServerRunning, Role: election.RolePrimary,
-			PromotedCheckpoint: election.Yes, Timeline: 1, LSN: 100, DataID: "data-a",
+			Data: election.DataCluster, SystemID: "7", At: now, Server: election.ServerRunning, Role: pgstate.RolePrimary,
+			PromotedCheckpoint: pgstate.Yes, Timeline: 1, LSN: 100, DataID: "data-a",
 		},
 		Store: election.Store{Seen: true, FreshAt: now, Cluster: election.Cluster{
 			Revision:    100,
@@ -54,7 +55,7 @@ func switchingLeader() election.View {
 func setOfB(revision int64, more ...string) election.SyncState {
 	set := election.VoterSet{Wait: 1, Quorum: 1 + len(more)}
 	for _, name := range append([]string{"b"}, more...) {
-		set.Voters = append(set.Voters, election.Voter{Name: name, Data: "data-" + name})
+		set.Voters = append(set.Voters, pgstate.Voter{Name: name, Data: "data-" + name})
 	}
 	return election.SyncState{
 		Leader: "a", Standbys: set.Names(), ModRevision: revision,
@@ -83,7 +84,7 @@ func TestHandOver_SurvivesSyncSetChange(t *testing.T) {
 		"a set without b": {with: func(v *election.View) {
 			v.Store.Cluster.Sync = setOfB(101)
 			set := &v.Store.Cluster.Sync.QuorumConfig.Sets[0]
-			set.Voters[0] = election.Voter{Name: "c", Data: "data-c"}
+			set.Voters[0] = pgstate.Voter{Name: "c", Data: "data-c"}
 			v.Store.Cluster.Sync.Standbys = set.Names()
 		}, refused: "b is not a synchronous standby", waits: true},
 		"the request withdrawn": {with: func(v *election.View) { v.Store.Cluster.Failover = election.FailoverRequest{ModRevision: 101} }, refused: "cancelled"},
@@ -117,10 +118,10 @@ type fakeCandidate struct {
 	Peers
 	refuses, lacks error
 	// lag returns its replay lag. If it is nil, there is none.
-	lag func() (election.LSN, error)
+	lag func() (pgstate.LSN, error)
 }
 
-func (h fakeCandidate) Replayed(context.Context, election.Member) (election.LSN, error) {
+func (h fakeCandidate) Replayed(context.Context, election.Member) (pgstate.LSN, error) {
 	if h.lag == nil {
 		return flushedLSN, nil
 	}
@@ -130,14 +131,14 @@ func (h fakeCandidate) Replayed(context.Context, election.Member) (election.LSN,
 
 func (h fakeCandidate) Candidate(context.Context, election.Member, bool) error { return h.refuses }
 
-func (h fakeCandidate) CaughtUp(context.Context, election.Member, election.LSN) error { return h.lacks }
+func (h fakeCandidate) CaughtUp(context.Context, election.Member, pgstate.LSN) error { return h.lacks }
 
 // withSwitchover returns the leader a, whose primary is running, and the handover to b that was requested.
 func withSwitchover(t *testing.T) (*Member, *machine, election.HandOver) {
 	t.Helper()
 	m, p := withServer(t)
 	lead(t, m, "a")
-	m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
+	m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
 	its, err := m.store.Grant(t.Context(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
@@ -153,31 +154,31 @@ func withSwitchover(t *testing.T) (*Member, *machine, election.HandOver) {
 func TestHandOver_WaitsForCandidateBeforeHold(t *testing.T) {
 	const refused = "prepare checkpoint refused"
 	for name, c := range map[string]struct {
-		lag      func(m *Member, elapsed time.Duration) (election.LSN, error)
+		lag      func(m *Member, elapsed time.Duration) (pgstate.LSN, error)
 		did, err string
 	}{
 		"the lag shrinks": {
-			lag: func(_ *Member, elapsed time.Duration) (election.LSN, error) {
-				return election.LSN(max(0, 30-elapsed/time.Second)) << 22, nil
+			lag: func(_ *Member, elapsed time.Duration) (pgstate.LSN, error) {
+				return pgstate.LSN(max(0, 30-elapsed/time.Second)) << 22, nil
 			},
 			did: "prepare checkpoint checkpoint hold clean end",
 		},
 		"the lag stays": {
-			lag: func(*Member, time.Duration) (election.LSN, error) { return 200 << 20, nil },
+			lag: func(*Member, time.Duration) (pgstate.LSN, error) { return 200 << 20, nil },
 			did: refused, err: "b is not catching up: its replay lag of 200.0 MiB has not decreased",
 		},
 		"one measurement fails": {
-			lag: func(_ *Member, elapsed time.Duration) (election.LSN, error) {
+			lag: func(_ *Member, elapsed time.Duration) (pgstate.LSN, error) {
 				return 0, map[bool]error{true: errBroken}[elapsed == 0]
 			},
 			did: "prepare checkpoint hold clean end",
 		},
 		"the candidate stops responding": {
-			lag: func(*Member, time.Duration) (election.LSN, error) { return 0, errBroken },
+			lag: func(*Member, time.Duration) (pgstate.LSN, error) { return 0, errBroken },
 			did: refused, err: "could not measure the replay lag of b",
 		},
 		"the agent stops": {
-			lag: func(m *Member, _ time.Duration) (election.LSN, error) {
+			lag: func(m *Member, _ time.Duration) (pgstate.LSN, error) {
 				m.locked(func() { m.facts.stopping = true })
 				return 200 << 20, nil
 			},
@@ -187,7 +188,7 @@ func TestHandOver_WaitsForCandidateBeforeHold(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p, act := withSwitchover(t)
 			began := time.Now()
-			m.peers = fakeCandidate{lag: func() (election.LSN, error) { return c.lag(m, time.Since(began)) }}
+			m.peers = fakeCandidate{lag: func() (pgstate.LSN, error) { return c.lag(m, time.Since(began)) }}
 			m.SetStopHooks(recordedHooks{machine: p})
 			err := m.stopper.handOver(t.Context(), m.now(), act)
 			if p.calls() != c.did || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {

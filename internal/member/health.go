@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -61,7 +62,7 @@ func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 		return false
 	}
 	f.RespondedBy = s.Postmaster
-	if l.Role != election.RolePrimary {
+	if l.Role != pgstate.RolePrimary {
 		return false
 	}
 	open := f.gate.observe(s.Response, l, !free)
@@ -74,7 +75,7 @@ func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 // docs/concepts/safety.md).
 type gate struct {
 	life   postgres.Incarnation // the server run
-	end    election.LSN         // end of the WAL when the server was first observed as a primary
+	end    pgstate.LSN          // end of the WAL when the server was first observed as a primary
 	passed bool
 }
 
@@ -90,7 +91,7 @@ func (g *gate) observe(o *postgres.Observation, l *election.Local, managed bool)
 }
 
 // confirmed counts the streaming standbys in setting that have flushed the WAL up to lsn.
-func confirmed(senders []election.Walsender, setting election.SyncSetting, lsn election.LSN) int {
+func confirmed(senders []election.Walsender, setting pgstate.SyncSetting, lsn pgstate.LSN) int {
 	var seen []string
 	for _, w := range senders {
 		name := strings.ToLower(w.Name)

@@ -4,21 +4,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
 // A restarted primary shows unconfirmed rows. It fails its health check until they are confirmed.
 func TestGate_WaitsForStandbys(t *testing.T) {
-	setting := func(wait int) election.LocalSync {
-		return election.LocalSync{Known: true, Setting: election.SyncSetting{Any: true, Wait: wait, Names: []string{"b", "c"}}}
+	setting := func(wait int) pgstate.LocalSync {
+		return pgstate.LocalSync{Known: true, Setting: pgstate.SyncSetting{Any: true, Wait: wait, Names: []string{"b", "c"}}}
 	}
-	at := func(name string, lsn election.LSN) election.Walsender {
+	at := func(name string, lsn pgstate.LSN) election.Walsender {
 		return election.Walsender{Name: name, State: "streaming", LSN: lsn}
 	}
-	o := postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(100, 0), CheckpointerPID: 7, FlushLSN: 500}
+	o := postgres.Observation{Role: pgstate.RolePrimary, StartTime: time.Unix(100, 0), CheckpointerPID: 7, FlushLSN: 500}
 	var g gate
-	observe := func(s election.LocalSync, senders ...election.Walsender) bool {
+	observe := func(s pgstate.LocalSync, senders ...election.Walsender) bool {
 		return g.observe(&o, &election.Local{Sync: s, Walsenders: senders}, true)
 	}
 	if observe(setting(1)) {
@@ -50,13 +51,13 @@ func TestGate_WaitsForStandbys(t *testing.T) {
 	if observe(setting(1)) {
 		t.Error("open after a backend crash, before any confirmation")
 	}
-	if observe(election.LocalSync{}, at("b", 900)) {
+	if observe(pgstate.LocalSync{}, at("b", 900)) {
 		t.Error("open although synchronous_standby_names is unknown")
 	}
-	if observe(election.LocalSync{Known: true, Foreign: true}) {
+	if observe(pgstate.LocalSync{Known: true, Foreign: true}) {
 		t.Error("opened by a setting that is not pgha's")
 	}
-	if !observe(election.LocalSync{Known: true}) {
+	if !observe(pgstate.LocalSync{Known: true}) {
 		t.Error("closed although commits wait for no standby")
 	}
 	if l := (election.Local{Sync: setting(1)}); !(&gate{}).observe(&o, &l, false) {
@@ -67,8 +68,8 @@ func TestGate_WaitsForStandbys(t *testing.T) {
 // A new agent has not read the synchronous mode yet, so its first observation must not open the gate.
 func TestGate_WaitsForStore(t *testing.T) {
 	m, _, _ := lone(t)
-	seen := Observation{Postmaster: 7, Response: &postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
-	seen.Server, seen.Role = election.ServerRunning, election.RolePrimary
+	seen := Observation{Postmaster: 7, Response: &postgres.Observation{Role: pgstate.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
+	seen.Server, seen.Role = election.ServerRunning, pgstate.RolePrimary
 	if m.facts.noteResponse(&seen); m.facts.gate.passed {
 		t.Error("open before the store was read")
 	}

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -37,7 +38,7 @@ func onHost(t *testing.T) (*Member, *host) {
 	m.reporter = h.reporter
 	m.facts.Policy.TTL = ttl
 	m.facts.Local = election.Local{
-		Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: election.RoleStandby,
+		Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: pgstate.RoleStandby,
 		Timeline: 1,
 	}
 	h.connect(func(*fencer.State) {})
@@ -50,7 +51,7 @@ func asPrimary(t *testing.T) (*Member, *host) {
 	m, h := onHost(t)
 	lead(t, m, "a")
 	m.see(t)
-	m.facts.Local.Role = election.RolePrimary
+	m.facts.Local.Role = pgstate.RolePrimary
 	h.connect(func(st *fencer.State) { st.Primary = true })
 	if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
 		t.Fatal(err)
@@ -230,12 +231,12 @@ func (h *host) Accepts(context.Context) bool                                    
 
 func (h *host) Responds(context.Context) bool { return h.failure("answer") == nil }
 
-func (h *host) Unfreeze() error                                     { return h.do("unfreeze") }
-func (h *host) StartFailure() error                                 { return errBroken }
-func (h *host) ReplayFailure() error                                { return h.failure("replay") }
-func (h *host) StreamName(string) string                            { return "" }
-func (h *host) Applied(Changed)                                     {}
-func (h *host) Status(*election.View, election.LSN) election.Status { return election.Status{} }
+func (h *host) Unfreeze() error                                    { return h.do("unfreeze") }
+func (h *host) StartFailure() error                                { return errBroken }
+func (h *host) ReplayFailure() error                               { return h.failure("replay") }
+func (h *host) StreamName(string) string                           { return "" }
+func (h *host) Applied(Changed)                                    {}
+func (h *host) Status(*election.View, pgstate.LSN) election.Status { return election.Status{} }
 
 // recorder records the reports about jobs and commands.
 type recorder struct {
@@ -255,7 +256,7 @@ func (d *recorder) JobAdvances(int64) {}
 
 func (d *recorder) JobStarts(job election.Job) { d.note(string(job.Kind) + " starts") }
 
-func (d *recorder) JobEnds(job election.Job, _ election.Role, _ time.Duration, _ error) {
+func (d *recorder) JobEnds(job election.Job, _ pgstate.Role, _ time.Duration, _ error) {
 	d.note(string(job.Kind) + " ends")
 }
 

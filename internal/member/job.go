@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -44,7 +45,7 @@ func (jr *jobRunner) runJob(job election.Job, do func(context.Context) error) {
 	})
 }
 
-func (jr *jobRunner) endJob(ctx context.Context, job election.Job, before election.Role, err error) {
+func (jr *jobRunner) endJob(ctx context.Context, job election.Job, before pgstate.Role, err error) {
 	took := jr.rt.Now() - job.Since
 	jr.reporter.JobEnds(job, before, took, err) // report first: the agent may exit as soon as the job counts as done
 	res := election.JobResult{Kind: job.Kind, At: jr.rt.Now(), For: job.For}

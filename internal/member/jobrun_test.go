@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 )
@@ -229,7 +230,7 @@ func TestStart_ExitDuringLocalReplayIsFailure(t *testing.T) {
 				}
 				m.locked(func() {
 					if m.facts.Local.Streaming = c.streams; c.leads {
-						m.facts.Local.Role = election.RolePrimary
+						m.facts.Local.Role = pgstate.RolePrimary
 					}
 				})
 				pid := int(h.pid.Swap(0))

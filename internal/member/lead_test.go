@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -58,7 +59,7 @@ func servingLeader(t *testing.T) *Member {
 	m.facts.Lease.ID = 9
 	m.facts.Armed = 3
 	m.facts.Known.Seen = true
-	m.facts.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
+	m.facts.Local = election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary}
 	m.facts.Responding, m.facts.gate.passed = true, true
 	if m.ServeUntil() <= now {
 		t.Fatal("a serving leader fails its health check")

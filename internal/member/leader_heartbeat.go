@@ -3,6 +3,7 @@ package member
 import (
 	"strings"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 )
@@ -94,8 +95,8 @@ func (lh *leaderHealth) lastQuorumHeartbeat() (at election.Instant, voters bool)
 // leads reports whether the server has the role of a leader and all data visible to clients is confirmed. The caller
 // must hold the lock.
 func (lh *leaderHealth) leads() bool {
-	openPrimary := lh.facts.Local.Role == election.RolePrimary && lh.facts.gate.passed
-	standbyLeader := lh.facts.Policy.StandbyCluster && lh.facts.Local.Role == election.RoleStandby
+	openPrimary := lh.facts.Local.Role == pgstate.RolePrimary && lh.facts.gate.passed
+	standbyLeader := lh.facts.Policy.StandbyCluster && lh.facts.Local.Role == pgstate.RoleStandby
 	// Unlike a primary, a standby leader is not stopped before its key is released.
 	return openPrimary || standbyLeader && lh.facts.Keeps(lh.facts.Leadership.Revision)
 }

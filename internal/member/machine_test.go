@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
@@ -105,7 +107,7 @@ func (p *machine) stop(how string) error {
 	return nil
 }
 
-func (p *machine) FlushedLSN(context.Context) (election.LSN, error) { return flushedLSN, nil }
+func (p *machine) FlushedLSN(context.Context) (pgstate.LSN, error) { return flushedLSN, nil }
 
 func (p *machine) StopLimit() time.Duration { return p.stopLimit }
 
@@ -140,16 +142,16 @@ func (p *machine) Promote(context.Context, uint64) error { return p.do("promote"
 
 // Methods of Server.
 
-func (p *machine) LoadSync(context.Context, election.SyncSetting, []string) (bool, error) {
+func (p *machine) LoadSync(context.Context, pgstate.SyncSetting, []string) (bool, error) {
 	return true, p.do("load")
 }
 
-func (p *machine) SetSync(context.Context, election.SyncSetting) (SyncProof, error) {
+func (p *machine) SetSync(context.Context, pgstate.SyncSetting) (SyncProof, error) {
 	time.Sleep(time.Second)
 	return SyncProof{Applied: true}, p.do("set")
 }
 
-func (p *machine) ReserveTimeline(context.Context, election.Timeline, election.Timeline) error {
+func (p *machine) ReserveTimeline(context.Context, pgstate.Timeline, pgstate.Timeline) error {
 	return p.do("reserve")
 }
 
@@ -188,20 +190,20 @@ func (p *machine) CouldFollow(context.Context, *election.View, election.Member) 
 	return p.fails["follow"]
 }
 
-func (p *machine) ShutdownEnd() (election.LSN, error) { return 250, nil }
-func (p *machine) StopCleanly(context.Context) error  { return p.stop("clean") }
-func (p *machine) StopTimeout() time.Duration         { return election.Minute }
-func (p *machine) StopHangs() bool                    { return p.hangs }
-func (p *machine) CanInit(context.Context) error      { return nil }
-func (p *machine) Init(context.Context) error         { return p.do("init") }
-func (p *machine) Populate(context.Context) error     { return p.do("populate") }
-func (p *machine) Finish() error                      { return nil }
-func (p *machine) Unfreeze() error                    { return p.fails["unfreeze"] }
-func (p *machine) KeepUpstream(Upstream) error        { return nil }
-func (p *machine) Accepts(context.Context) bool       { return true }
-func (p *machine) RenewFencer(context.Context)        {}
-func (p *machine) BeforeStop(context.Context)         {}
-func (p *machine) Started()                           {}
+func (p *machine) ShutdownEnd() (pgstate.LSN, error) { return 250, nil }
+func (p *machine) StopCleanly(context.Context) error { return p.stop("clean") }
+func (p *machine) StopTimeout() time.Duration        { return scaled.Minute }
+func (p *machine) StopHangs() bool                   { return p.hangs }
+func (p *machine) CanInit(context.Context) error     { return nil }
+func (p *machine) Init(context.Context) error        { return p.do("init") }
+func (p *machine) Populate(context.Context) error    { return p.do("populate") }
+func (p *machine) Finish() error                     { return nil }
+func (p *machine) Unfreeze() error                   { return p.fails["unfreeze"] }
+func (p *machine) KeepUpstream(Upstream) error       { return nil }
+func (p *machine) Accepts(context.Context) bool      { return true }
+func (p *machine) RenewFencer(context.Context)       {}
+func (p *machine) BeforeStop(context.Context)        {}
+func (p *machine) Started()                          {}
 
 // faults injects faults between the member and the store.
 func (m *Member) faults(f memory.Faults) { m.store.(memoryStore).Store.(*memory.Store).SetFaults(f) }

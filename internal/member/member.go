@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -45,7 +46,7 @@ type Reporter interface {
 	Reply(command uint64, outcome string)
 	// JobStarts and JobEnds report the job. before is the server's role when the job began, and err is its failure.
 	JobStarts(job election.Job)
-	JobEnds(job election.Job, before election.Role, took time.Duration, err error)
+	JobEnds(job election.Job, before pgstate.Role, took time.Duration, err error)
 	// JobAdvances reports that the running job has processed that many more bytes.
 	JobAdvances(bytes int64)
 	// Publish updates the status that health checks and other members see.

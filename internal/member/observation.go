@@ -3,6 +3,7 @@ package member
 import (
 	"strconv"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -59,7 +60,7 @@ func (ob *observer) read(s *Observation, at election.Instant) {
 		l.Timeline = o.Timeline
 		l.LSN = max(o.FlushLSN, o.ReceiveLSN)
 		l.SystemID = strconv.FormatUint(o.SystemID, 10)
-		l.Signal = o.Role == election.RoleStandby
+		l.Signal = o.Role == pgstate.RoleStandby
 		l.Streaming = prev.Streaming && l.Signal // assume no change
 	case s.Response != nil:
 		ob.readResponse(s.Response, l, at)
@@ -86,8 +87,8 @@ func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at 
 	l.SlotsKnown = true
 	l.Redo = o.RedoLSN
 	l.Walsenders, l.Streamed = ob.replicas.observe(o, at)
-	if o.Role == election.RolePrimary {
-		if prev.Role == election.RoleStandby {
+	if o.Role == pgstate.RolePrimary {
+		if prev.Role == pgstate.RoleStandby {
 			ob.facts.AppliedConfig = 0 // the configuration files are still those of a standby
 		}
 		if l.DataID == "" && l.Data == election.DataCluster {
@@ -95,18 +96,18 @@ func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at 
 		}
 		l.LSN = o.FlushLSN
 		ob.walEnd = walEnd{}
-		l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == o.Timeline)
+		l.PromotedCheckpoint = pgstate.KnownBool(o.CheckpointTimeline == o.Timeline)
 		return
 	}
 	l.Signal = true
 	// After a server restart the freeze must be proven again.
 	ob.facts.freeze.Proven = ob.facts.freeze.Proven && ob.frozenSince.Equal(o.StartTime)
 	ob.readPosition(o, l)
-	l.ReplayLag = election.Behind(max(l.LSN, l.WALEnd), o.ReplayLSN)
+	l.ReplayLag = pgstate.Behind(max(l.LSN, l.WALEnd), o.ReplayLSN)
 	w := o.WalReceiver
 	if w == nil { // pg_control lags until the next restartpoint
 		l.Timeline = max(l.Timeline, o.CheckpointTimeline)
-		if prev.Server == election.ServerRunning && prev.Role == election.RoleStandby {
+		if prev.Server == election.ServerRunning && prev.Role == pgstate.RoleStandby {
 			l.Timeline = max(l.Timeline, prev.Timeline)
 		}
 	}
@@ -115,7 +116,7 @@ func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at 
 		l.Streaming = false // a source that is behind this server repeatedly sends the end of their common history
 	}
 	l.Restarted = ob.catchUp.observe(o, l.Streaming, prev.Server == election.ServerUnknown)
-	l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == l.Timeline)
+	l.PromotedCheckpoint = pgstate.KnownBool(o.CheckpointTimeline == l.Timeline)
 }
 
 // readUnresponsive handles a server whose postmaster runs but does not respond.
@@ -130,7 +131,7 @@ func (ob *observer) readUnresponsive(ready postgres.Readiness, l *election.Local
 		l.PendingRestart = ob.facts.restartPending
 		if st, _ := ob.Fencer.State(); st.Primary {
 			// its role has not been observed yet, but it was started as a primary
-			l.Role = election.RolePrimary
+			l.Role = pgstate.RolePrimary
 		}
 	case ready == postgres.ShuttingDown:
 		l.Server = election.ServerDying
@@ -153,7 +154,7 @@ func (ob *observer) readFiles(c *wal.ControlData, l *election.Local) {
 	// continue on the old timeline although the history file of the new one already exists.
 	l.Signal = l.Signal || c.State == wal.InArchiveRecovery || c.State == wal.ShutDownInRecovery
 	l.SystemID = strconv.FormatUint(c.SystemID, 10)
-	l.CleanShutdown = election.KnownBool(c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery)
+	l.CleanShutdown = pgstate.KnownBool(c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery)
 	l.Timeline = max(c.Timeline, c.MinRecoveryEndTimeline)
 	l.LSN = max(c.Checkpoint, c.MinRecoveryEnd)
 	l.Checkpoint = c.Checkpoint

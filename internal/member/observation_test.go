@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
@@ -18,9 +19,9 @@ import (
 // The local state is derived from the server, the fencer, the files and the previous observation.
 func TestRead_DerivesLocalState(t *testing.T) {
 	const data = election.DataCluster
-	primary := postgres.Observation{Role: election.RolePrimary, Timeline: 3, SystemID: 7, FlushLSN: 500, CheckpointTimeline: 2}
-	standby := postgres.Observation{Role: election.RoleStandby, Timeline: 3, SystemID: 7, StartTime: time.Unix(9, 0), ReceiveLSN: 500, ReplayLSN: 400}
-	running := election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400, DataID: "x"}
+	primary := postgres.Observation{Role: pgstate.RolePrimary, Timeline: 3, SystemID: 7, FlushLSN: 500, CheckpointTimeline: 2}
+	standby := postgres.Observation{Role: pgstate.RoleStandby, Timeline: 3, SystemID: 7, StartTime: time.Unix(9, 0), ReceiveLSN: 500, ReplayLSN: 400}
+	running := election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400, DataID: "x"}
 	crashed := wal.ControlData{SystemID: 7, State: wal.InProduction, Checkpoint: 300, Timeline: 3}
 	promoting := wal.ControlData{SystemID: 7, State: wal.InArchiveRecovery, MinRecoveryEnd: 450, MinRecoveryEndTimeline: 4, Timeline: 3}
 	for name, c := range map[string]struct {
@@ -33,52 +34,52 @@ func TestRead_DerivesLocalState(t *testing.T) {
 			running,
 			Observation{Postmaster: 1, Response: &primary},
 			false,
-			election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500, DataID: "x", PromotedCheckpoint: election.No, SlotsKnown: true},
+			election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500, DataID: "x", PromotedCheckpoint: pgstate.No, SlotsKnown: true},
 		},
 		"a standby": {
 			running,
 			Observation{Postmaster: 1, Response: &standby},
 			false,
-			election.Local{Server: election.ServerRunning, Role: election.RoleStandby, Signal: true, SystemID: "7", Timeline: 3, LSN: 500, ReplayLag: 100, Restarted: true, PromotedCheckpoint: election.No, SlotsKnown: true},
+			election.Local{Server: election.ServerRunning, Role: pgstate.RoleStandby, Signal: true, SystemID: "7", Timeline: 3, LSN: 500, ReplayLag: 100, Restarted: true, PromotedCheckpoint: pgstate.No, SlotsKnown: true},
 		},
 		"a server that returns an error": {
 			running,
 			Observation{Postmaster: 1, Response: &primary, Refused: true},
 			false,
-			election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500},
+			election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500},
 		},
 		"a stalled server keeps its last state": {
 			running,
 			Observation{Postmaster: 1, Ready: postgres.NoResponse},
 			false,
-			election.Local{Server: election.ServerUnresponsive, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400},
+			election.Local{Server: election.ServerUnresponsive, Role: pgstate.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400},
 		},
 		"a server that has never responded is starting": {
 			election.Local{Server: election.ServerDown},
 			Observation{Postmaster: 1, Ready: postgres.NoResponse},
 			true,
-			election.Local{Server: election.ServerStarting, Role: election.RolePrimary},
+			election.Local{Server: election.ServerStarting, Role: pgstate.RolePrimary},
 		},
 		"a server that is shutting down": {
 			running,
 			Observation{Postmaster: 1, Ready: postgres.ShuttingDown},
 			false,
-			election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7"},
+			election.Local{Server: election.ServerDying, Role: pgstate.RolePrimary, SystemID: "7"},
 		},
 		"an exiting server keeps its data directory ID": {
-			running, Observation{Dying: true}, false, election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7", DataID: "x"},
+			running, Observation{Dying: true}, false, election.Local{Server: election.ServerDying, Role: pgstate.RolePrimary, SystemID: "7", DataID: "x"},
 		},
 		"a crashed server": {
 			running,
 			Observation{Control: &crashed},
 			false,
-			election.Local{Server: election.ServerDown, SystemID: "7", Timeline: 3, LSN: 300, Checkpoint: 300, CleanShutdown: election.No},
+			election.Local{Server: election.ServerDown, SystemID: "7", Timeline: 3, LSN: 300, Checkpoint: 300, CleanShutdown: pgstate.No},
 		},
 		"a server that died during promotion must start as a standby": {
 			running,
 			Observation{Control: &promoting},
 			false,
-			election.Local{Server: election.ServerDown, Signal: true, SystemID: "7", Timeline: 4, LSN: 450, CleanShutdown: election.No},
+			election.Local{Server: election.ServerDown, Signal: true, SystemID: "7", Timeline: 4, LSN: 450, CleanShutdown: pgstate.No},
 		},
 		"data that cannot be read": {
 			running, Observation{}, false, election.Local{Server: election.ServerDown, SystemID: "7"},
@@ -98,7 +99,7 @@ func TestRead_DerivesLocalState(t *testing.T) {
 // endOfWAL is a stopped server whose WAL ends at a given position.
 type endOfWAL struct {
 	serving
-	end election.LSN
+	end pgstate.LSN
 }
 
 func (endOfWAL) Observe(_ context.Context, s *Observation) func() {
@@ -107,7 +108,7 @@ func (endOfWAL) Observe(_ context.Context, s *Observation) func() {
 	return nil
 }
 
-func (e endOfWAL) WALEnd(context.Context, election.LSN) (election.LSN, error) { return e.end, nil }
+func (e endOfWAL) WALEnd(context.Context, pgstate.LSN) (pgstate.LSN, error) { return e.end, nil }
 
 // Other members wait for one that may be ahead, so the end of the WAL is searched immediately, and only once.
 func TestFindWALEnd_CrashedServer(t *testing.T) {
@@ -132,12 +133,12 @@ func TestFindWALEnd_CrashedServer(t *testing.T) {
 func TestConfigure_PrimaryKeepsPolicyUntilDemoted(t *testing.T) {
 	m, _, _ := lone(t)
 	quorum := election.SyncPolicy{Mode: election.SyncQuorum}
-	m.facts.Local.Role = election.RolePrimary
+	m.facts.Local.Role = pgstate.RolePrimary
 	m.facts.Configure(election.Policy{StandbyCluster: true}, PrimaryPolicy{Sync: quorum, FailsafeMode: true}, 0)
 	if m.facts.Policy.Sync.Mode != quorum.Mode || !m.facts.Policy.FailsafeMode || !m.facts.Policy.StandbyCluster {
 		t.Errorf("the primary uses %+v", m.facts.Policy)
 	}
-	m.facts.recordObservation(&Observation{Local: election.Local{Role: election.RoleStandby}}, time.Second)
+	m.facts.recordObservation(&Observation{Local: election.Local{Role: pgstate.RoleStandby}}, time.Second)
 	if m.facts.Policy.Sync.Mode != election.SyncOff || m.facts.Policy.FailsafeMode {
 		t.Errorf("the standby uses %+v", m.facts.Policy)
 	}

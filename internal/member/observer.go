@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
@@ -129,7 +130,7 @@ func (ob *observer) untilObservation(settling bool) (d time.Duration) {
 	defer ob.mu.Unlock()
 	now := ob.rt.Now()
 	d = AlignWait(now, ob.facts.Policy.LoopWait, ob.facts.Policy.LoopWait)
-	primary := ob.facts.Managed() && ob.facts.Local.Role == election.RolePrimary
+	primary := ob.facts.Managed() && ob.facts.Local.Role == pgstate.RolePrimary
 	switch {
 	case primary && ob.facts.Responding && !ob.facts.gate.passed && now-ob.facts.Local.Since < confirmTimeout:
 		d = observeConfirmInterval
@@ -146,7 +147,7 @@ func (ob *observer) untilObservation(settling bool) (d time.Duration) {
 // ObservationInterval returns the longest time between two observations of a running server. The caller must hold the
 // lock.
 func (f *Facts) ObservationInterval(now election.Instant) time.Duration {
-	if f.Managed() && f.Local.Role == election.RolePrimary && f.NeedsCloseWatch(now) {
+	if f.Managed() && f.Local.Role == pgstate.RolePrimary && f.NeedsCloseWatch(now) {
 		return min(f.Policy.LoopWait, observeCloseInterval)
 	}
 	return f.Policy.LoopWait
@@ -258,7 +259,7 @@ func (ob *observer) noteFailedReplay(down bool, exit fencer.ExitStatus) {
 func (ob *observer) endReplay(down bool) (start election.JobResult, failedStarts int, exited bool) {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
-	replaying := ob.replaying && ob.facts.Local.Role != election.RolePrimary && !ob.facts.Local.Streaming
+	replaying := ob.replaying && ob.facts.Local.Role != pgstate.RolePrimary && !ob.facts.Local.Streaming
 	ob.replaying = replaying && !down
 	return ob.facts.Results.Of(election.JobStart), ob.failedStarts, replaying && down
 }
@@ -294,7 +295,7 @@ func (ob *observer) recordKilled() {
 	// The observer may be blocked, and no member acquires the key while this one reports a primary.
 	if l := &ob.facts.Local; l.Server != election.ServerDown {
 		l.Server = election.ServerUnknown
-		l.Role = election.RoleUnknown
+		l.Role = pgstate.RoleUnknown
 		l.At = ob.rt.Now()
 		l.Since = ob.rt.Now()
 	}

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -53,7 +54,7 @@ func (sp *stopper) planStop(v *election.View, stop PlannedStop) *plannedStop {
 	if sp.stopHooks == nil || v.Local.Server != election.ServerRunning || noSessions {
 		return nil
 	}
-	stop.Primary = v.Local.Role == election.RolePrimary
+	stop.Primary = v.Local.Role == pgstate.RolePrimary
 	return &plannedStop{PlannedStop: stop, sp: sp, v: v}
 }
 

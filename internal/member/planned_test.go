@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -71,7 +72,7 @@ func TestPlannedStop_Hooks(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			m.facts.Local.Server = election.ServerRunning
-			m.facts.Local.Role = election.RolePrimary
+			m.facts.Local.Role = pgstate.RolePrimary
 			m.facts.stopping = c.stopping
 			p.fails[c.fails] = errBroken
 			hooks := recordedHooks{machine: p}

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -44,9 +45,9 @@ type Peers interface {
 	// which may lose commits.
 	Candidate(ctx context.Context, m election.Member, manual bool) error
 	// Replayed returns the current replay position of a standby.
-	Replayed(ctx context.Context, m election.Member) (election.LSN, error)
+	Replayed(ctx context.Context, m election.Member) (pgstate.LSN, error)
 	// CaughtUp waits until a member has received the WAL up to end.
-	CaughtUp(ctx context.Context, m election.Member, end election.LSN) error
+	CaughtUp(ctx context.Context, m election.Member, end pgstate.LSN) error
 }
 
 // failsafe requests promises as a leader, and gives them as a standby.

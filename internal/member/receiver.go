@@ -3,6 +3,7 @@ package member
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -50,14 +51,14 @@ func (r *receiver) observe(w *postgres.WalReceiver, now election.Instant) bool {
 // catchUp tracks whether one run of a standby has received all the WAL that its upstream had when it connected.
 type catchUp struct {
 	run    postgres.Incarnation
-	target election.LSN
+	target pgstate.LSN
 }
 
 // observe returns election.Local.Restarted. first is true for an agent's first observation. That agent has missed the
 // server's start, and relies on the server having received WAL as recent as any that it has replayed.
 func (c *catchUp) observe(o *postgres.Observation, streaming, first bool) (restarted bool) {
 	if run := o.Incarnation(); c.run != run {
-		*c = catchUp{run: run, target: ^election.LSN(0)}
+		*c = catchUp{run: run, target: ^pgstate.LSN(0)}
 	}
 	switch {
 	case first && o.ReceiveLSN >= o.ReplayLSN:

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -62,7 +62,7 @@ func TestCatchUp_EndsAtUpstreamsFirstPosition(t *testing.T) {
 	var c catchUp
 	for _, step := range []struct {
 		what               string
-		received, upstream election.LSN
+		received, upstream pgstate.LSN
 		want               bool
 	}{
 		{"before the first message", 0, 0, true},

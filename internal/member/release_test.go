@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
@@ -160,7 +161,7 @@ func TestResign_SurvivesRewrittenKey(t *testing.T) {
 func TestResign_EndsRoleWithoutObservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
-		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
+		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
 		if err := m.stopper.resign(t.Context(), m.now(), "a test"); err != nil {
 			t.Fatal(err)
 		}
@@ -183,7 +184,7 @@ func TestRelease_StandbyLeaderFailsHealthCheck(t *testing.T) {
 		"not sent":                {func(m *Member, _ int64) { m.facts.NotSent() }, true},
 	} {
 		m := servingLeader(t)
-		m.facts.Policy.StandbyCluster, m.facts.Local.Role = true, election.RoleStandby
+		m.facts.Policy.StandbyCluster, m.facts.Local.Role = true, pgstate.RoleStandby
 		m.facts.Release(m.facts.Leadership.Revision)
 		c.outcome(m, m.facts.Leadership.Revision)
 		if serves := m.ServeUntil() != 0; serves != c.serves {
@@ -226,7 +227,7 @@ func TestStop_ArchiverKeepsItsTimeWhileStoreFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		lead(t, m, "a")
-		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
+		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
 		addStandbys(m, "b")
 		m.peers = fakeCandidate{}
 		p.ignored = []string{"clean"}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -25,7 +26,7 @@ type replicas struct {
 type reply struct {
 	pid     int
 	at      time.Time
-	flushed election.LSN
+	flushed pgstate.LSN
 	since   election.Instant
 }
 
@@ -35,7 +36,7 @@ func (r *replicas) observe(
 	o *postgres.Observation,
 	now election.Instant,
 ) (senders []election.Walsender, streamed []election.Streamed) {
-	primary := o.Role == election.RolePrimary
+	primary := o.Role == pgstate.RolePrimary
 	replied := r.replied[:0:0]
 	streamed = slices.Clone(r.streamed) // earlier Views share the old slice
 	for i := range o.Replication {

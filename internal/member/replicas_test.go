@@ -6,11 +6,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-func sender(name string, lsn election.LSN) postgres.WalSender {
+func sender(name string, lsn pgstate.LSN) postgres.WalSender {
 	return postgres.WalSender{PID: int(name[0]), ApplicationName: name, State: "streaming", FlushLSN: lsn, SentLSN: lsn}
 }
 
@@ -27,7 +28,7 @@ func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
 	dead.SentLSN = 200
 	observe := func(now election.Instant) []string {
 		live.ReplyTime = time.Unix(0, int64(now))
-		got, _ := r.observe(&postgres.Observation{Role: election.RolePrimary, Replication: []postgres.WalSender{dead, live}}, now)
+		got, _ := r.observe(&postgres.Observation{Role: pgstate.RolePrimary, Replication: []postgres.WalSender{dead, live}}, now)
 		return names(got)
 	}
 	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Second)); diff != "" {
@@ -43,8 +44,8 @@ func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
 	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Hour)); diff != "" {
 		t.Errorf("a standby that has nothing to confirm was left out: %s", diff)
 	}
-	r.observe(&postgres.Observation{Role: election.RolePrimary}, 2*time.Hour)
-	_, streamed := r.observe(&postgres.Observation{Role: election.RolePrimary}, 3*time.Hour)
+	r.observe(&postgres.Observation{Role: pgstate.RolePrimary}, 2*time.Hour)
+	_, streamed := r.observe(&postgres.Observation{Role: pgstate.RolePrimary}, 3*time.Hour)
 	want := []election.Streamed{{Name: "b", At: 2 * time.Hour}, {Name: "c", At: 2 * time.Hour}}
 	if diff := cmp.Diff(want, streamed); diff != "" {
 		t.Errorf("last seen: %s", diff)

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
@@ -144,7 +145,7 @@ func lone(t *testing.T) (*Member, *memory.Server, *quietFencer) {
 func voters(quorum int, names ...string) *election.QuorumConfig {
 	set := election.VoterSet{Quorum: quorum, Wait: len(names) + 1 - quorum}
 	for _, n := range names {
-		set.Voters = append(set.Voters, election.Voter{Name: n, Data: "d" + n})
+		set.Voters = append(set.Voters, pgstate.Voter{Name: n, Data: "d" + n})
 	}
 	return &election.QuorumConfig{Epoch: 1, LeaderData: "da", Sets: []election.VoterSet{set}}
 }

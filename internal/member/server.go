@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 )
@@ -14,9 +15,9 @@ type Server interface {
 	ServerRun
 	ServerData
 	ServerSync
-	SetSlots(ctx context.Context, c election.SlotChanges) error
+	SetSlots(ctx context.Context, c pgstate.SlotChanges) error
 	// Status returns the status that a leader publishes with its WAL position. History returns the timeline history.
-	Status(v *election.View, optime election.LSN) election.Status
+	Status(v *election.View, optime pgstate.LSN) election.Status
 	History(v *election.View) ([]election.TimelineRecord, error)
 	// Config returns the dynamic configuration to restore when the store has lost it or holds an invalid one, and the
 	// revision to replace. config is nil if there is none.
@@ -27,7 +28,7 @@ type Server interface {
 	// before s is recorded, and may add to it.
 	Observe(ctx context.Context, s *Observation) (complete func())
 	// WALEnd returns the end of the WAL on disk, which is known to reach at least known.
-	WALEnd(ctx context.Context, known election.LSN) (election.LSN, error)
+	WALEnd(ctx context.Context, known pgstate.LSN) (pgstate.LSN, error)
 	// Describe returns the value of the member key, with or without WAL positions. Nil means that nothing should be
 	// published now.
 	Describe(v *election.View, positions bool) []byte
@@ -47,11 +48,11 @@ type ServerFiles interface {
 	// KeepUpstream persists the configured upstream for the next agent process.
 	KeepUpstream(up Upstream) error
 	// SetSync applies a value of synchronous_standby_names and proves that it is in effect, as far as ctx allows.
-	SetSync(ctx context.Context, setting election.SyncSetting) (SyncProof, error)
+	SetSync(ctx context.Context, setting pgstate.SyncSetting) (SyncProof, error)
 	// LoadSync is a faster alternative to SetSync for a standby that is about to be promoted. done reports that the
 	// checkpointer, which makes commits wait, has loaded the setting. ahead lists standbys that may have more WAL than
 	// this member; their confirmations count only later.
-	LoadSync(ctx context.Context, setting election.SyncSetting, ahead []string) (done bool, err error)
+	LoadSync(ctx context.Context, setting pgstate.SyncSetting, ahead []string) (done bool, err error)
 	// Freeze persists that this member no longer follows the holder of a leader key, stops the WAL receiver and
 	// restore_command, and proves that they have stopped. recorded reports that the record was written, even if the
 	// proof failed.
@@ -59,7 +60,7 @@ type ServerFiles interface {
 	// Unfreeze removes the freeze record.
 	Unfreeze() error
 	// ReserveTimeline makes the next promotion use timeline next. It fails if next is not greater than current.
-	ReserveTimeline(ctx context.Context, current, next election.Timeline) error
+	ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error
 }
 
 // Changed describes the effect of writing the configuration files.
@@ -105,7 +106,7 @@ type ServerRun interface {
 	// Checkpoint runs a checkpoint, which shortens a following shutdown.
 	Checkpoint(ctx context.Context) error
 	// FlushedLSN returns the current end of the primary's flushed WAL.
-	FlushedLSN(ctx context.Context) (election.LSN, error)
+	FlushedLSN(ctx context.Context) (pgstate.LSN, error)
 	// StopCleanly requests a clean shutdown that waits only for standbys that are members, and in a handover only for
 	// the candidate.
 	StopCleanly(ctx context.Context) error
@@ -130,7 +131,7 @@ type ServerRun interface {
 type ServerData interface {
 	Control() (Control, error)
 	// ShutdownEnd returns the end of the shutdown checkpoint record.
-	ShutdownEnd() (election.LSN, error)
+	ShutdownEnd() (pgstate.LSN, error)
 	// Compare compares the local timeline history with that of another member.
 	Compare(ctx context.Context, v *election.View, with election.Member) (Comparison, error)
 	// MayFollow returns an error if the running standby must not follow a new upstream, and the comparison if one was
@@ -169,7 +170,7 @@ type ServerData interface {
 // NewCluster describes a new cluster for its publication in the store.
 type NewCluster struct {
 	SystemID string
-	Timeline election.Timeline // greater than 1 for a cluster restored from a backup
+	Timeline pgstate.Timeline // greater than 1 for a cluster restored from a backup
 	Config   []byte
 	// ConfigRevision is the revision of the configuration that is already in the store, or zero.
 	ConfigRevision int64
@@ -178,8 +179,8 @@ type NewCluster struct {
 // Control holds the fields of pg_control that a Member uses.
 type Control struct {
 	ShutDown   bool // shut down cleanly as a primary
-	Checkpoint election.LSN
-	Timeline   election.Timeline
+	Checkpoint pgstate.LSN
+	Timeline   pgstate.Timeline
 }
 
 // Comparison is the result of comparing the local timeline history with another one.
@@ -193,5 +194,5 @@ type Comparison struct {
 	// received yet.
 	Lacks uint64
 	// IncompleteAt is the position of the record for election.DivergenceIncomplete.
-	IncompleteAt election.LSN
+	IncompleteAt pgstate.LSN
 }

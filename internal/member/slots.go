@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -66,16 +67,16 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 			now-f.SlotMemory.releasedAt >= recopyDelay && slices.ContainsFunc(published.Slots,
 				func(p election.SlotPosition) bool { return p.Name == name && p.LSN >= l.Response.RedoLSN })
 	})
-	if l.Response.Role == election.RoleStandby {
+	if l.Response.Role == pgstate.RoleStandby {
 		f.noteInvalidated(l.Response.Slots, now)
 		l.SlotsMissingSince = f.lacksSlots(l.Response.Slots, now)
 	}
 }
 
 // noteInvalidated schedules the replacement of a copy that has just been invalidated.
-func (f *Facts) noteInvalidated(slots []election.Slot, now election.Instant) {
+func (f *Facts) noteInvalidated(slots []pgstate.Slot, now election.Instant) {
 	m := &f.SlotMemory
-	invalid := slices.ContainsFunc(slots, func(s election.Slot) bool {
+	invalid := slices.ContainsFunc(slots, func(s pgstate.Slot) bool {
 		return !s.Physical && s.Lost() && f.Permanent(s.Name)
 	})
 	switch {
@@ -89,7 +90,7 @@ func (f *Facts) noteInvalidated(slots []election.Slot, now election.Instant) {
 }
 
 // noteReleased records the logical slots among those that are about to be released.
-func (f *Facts) noteReleased(slots []election.Slot, now election.Instant) {
+func (f *Facts) noteReleased(slots []pgstate.Slot, now election.Instant) {
 	for _, s := range slots {
 		if !s.Physical && !slices.Contains(f.SlotMemory.Released, s.Name) {
 			f.SlotMemory.Released = append(f.SlotMemory.Released, s.Name)
@@ -101,17 +102,17 @@ func (f *Facts) noteReleased(slots []election.Slot, now election.Instant) {
 // HasSlot reports whether the server had the slot at the last observation.
 func (f *Facts) HasSlot(name string) bool { return hasSlot(f.Local.Slots, name) }
 
-func hasSlot(slots []election.Slot, name string) bool {
-	return slices.ContainsFunc(slots, func(s election.Slot) bool { return s.Name == name })
+func hasSlot(slots []pgstate.Slot, name string) bool {
+	return slices.ContainsFunc(slots, func(s pgstate.Slot) bool { return s.Name == name })
 }
 
 // Permanent reports whether the slot is configured as a permanent slot.
 func (f *Facts) Permanent(name string) bool {
-	return slices.ContainsFunc(f.Policy.Slots.Permanent, func(w election.WantedSlot) bool { return w.Name == name })
+	return slices.ContainsFunc(f.Policy.Slots.Permanent, func(w pgstate.WantedSlot) bool { return w.Name == name })
 }
 
 // UnmanagedSlots returns the local slots that belong to no member, such as those of subscribers and backup tools.
-func (f *Facts) UnmanagedSlots() (out []election.Slot) {
+func (f *Facts) UnmanagedSlots() (out []pgstate.Slot) {
 	for _, s := range f.Local.Slots {
 		if m, _ := f.Known.SlotUser(s.Name); m == nil && !s.Temporary {
 			out = append(out, s)
@@ -137,18 +138,18 @@ func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 // names lists the member slots among them (rows D-64 and D-65). Standbys retain the WAL that these consumers would need
 // after a failover. An invalidated logical slot is omitted, because it can be neither read nor copied.
 func (f *Facts) SlotPositions(
-	slots []election.Slot, local election.LSN,
+	slots []pgstate.Slot, local pgstate.LSN,
 ) (positions []election.SlotPosition, names []string) {
 	if !f.Policy.UseSlots {
 		return nil, nil
 	}
-	add := func(name string, at election.LSN, member bool) {
+	add := func(name string, at pgstate.LSN, member bool) {
 		positions = append(positions, election.SlotPosition{Name: name, LSN: at})
 		if member && !f.Permanent(name) {
 			names = append(names, name)
 		}
 	}
-	self := election.SlotName(f.Self.Name)
+	self := pgstate.SlotName(f.Self.Name)
 	add(self, local, true)
 	for i := range slots {
 		s := &slots[i]
@@ -190,7 +191,7 @@ func (f *Facts) noteMissedSlots(now election.Instant) {
 func (f *Facts) MissingSlots(now election.Instant) []string {
 	wanted, missed := f.Policy.Slots.Permanent, f.SlotMemory.Missed
 	return slices.DeleteFunc(slices.Clone(missed.Names), func(name string) bool {
-		i := slices.IndexFunc(wanted, func(w election.WantedSlot) bool { return w.Name == name })
+		i := slices.IndexFunc(wanted, func(w pgstate.WantedSlot) bool { return w.Name == name })
 		expired := i < 0 && now-missed.At >= MissedFor
 		physical := i >= 0 && !wanted[i].Logical()
 		return f.HasSlot(name) || expired || physical
@@ -199,7 +200,7 @@ func (f *Facts) MissingSlots(now election.Instant) []string {
 
 // LogicalSlots returns the permanent logical slots that a member with these tags needs in order to become the leader
 // (row H-114).
-func (f *Facts) LogicalSlots(t election.Tags) (want []election.WantedSlot) {
+func (f *Facts) LogicalSlots(t election.Tags) (want []pgstate.WantedSlot) {
 	enabled := f.Policy.UseSlots && f.Policy.Slots.Logical
 	if t.NoFailover || f.belowArchive(t) || !enabled {
 		return nil
@@ -226,10 +227,10 @@ func (f *Facts) belowArchive(t election.Tags) bool {
 }
 
 // SlotsToCopy returns the logical slots that this member needs and the leader has.
-func (f *Facts) SlotsToCopy() []election.WantedSlot {
+func (f *Facts) SlotsToCopy() []pgstate.WantedSlot {
 	return slices.DeleteFunc(
 		f.LogicalSlots(f.Self.Tags),
-		func(w election.WantedSlot) bool {
+		func(w pgstate.WantedSlot) bool {
 			return !f.Known.Cluster.Status.HasSlot(w.Name) || slices.Contains(f.SlotMemory.Released, w.Name)
 		},
 	)
@@ -237,7 +238,7 @@ func (f *Facts) SlotsToCopy() []election.WantedSlot {
 
 // TrySlots is SlotsToCopy for a standby that is about to start. A slot that this start fails to copy does not cause
 // another restart, unless there was no promoted leader to copy it from.
-func (f *Facts) TrySlots() []election.WantedSlot {
+func (f *Facts) TrySlots() []pgstate.WantedSlot {
 	want := f.SlotsToCopy()
 	f.SlotMemory.tried = nil
 	if !f.leaderPromoted() {
@@ -256,7 +257,7 @@ func (f *Facts) leaderPromoted() bool {
 }
 
 // lacksSlots returns since when this standby has lacked a logical slot that a restart could copy, or zero.
-func (f *Facts) lacksSlots(slots []election.Slot, now election.Instant) election.Instant {
+func (f *Facts) lacksSlots(slots []pgstate.Slot, now election.Instant) election.Instant {
 	var missing []string
 	for _, w := range f.SlotsToCopy() {
 		if !hasSlot(slots, w.Name) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -17,7 +18,7 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asPrimary(t)
-			m.facts.Policy.Slots.Permanent = []election.WantedSlot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+			m.facts.Policy.Slots.Permanent = []pgstate.WantedSlot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
 			c := m.facts.Known.Cluster
 			c.Status = status
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
@@ -31,7 +32,7 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 				t.Errorf("%s: without a status key: missed %q", name, got)
 			}
 			// An operator creates the slot and drops it later.
-			m.facts.ObserveSlots(&Observation{Response: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.rt.Now())
+			m.facts.ObserveSlots(&Observation{Response: &postgres.Observation{Role: pgstate.RolePrimary, Slots: []pgstate.Slot{{Name: "cdc"}}}}, m.rt.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
 			if got := m.now().Local.SlotsMissed; len(got) != 0 {
 				t.Errorf("%s: after it existed: missed %q", name, got)
@@ -44,12 +45,12 @@ func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 	var f Facts
 	f.Leadership.Revision, f.Policy.UseSlots = 1, true
 	f.Known.Cluster.Members = []election.Member{{Name: "b"}}
-	at := func(lsn election.LSN) []election.Slot {
-		return []election.Slot{{Name: "b", Physical: true, RestartLSN: lsn}}
+	at := func(lsn pgstate.LSN) []pgstate.Slot {
+		return []pgstate.Slot{{Name: "b", Physical: true, RestartLSN: lsn}}
 	}
 	for _, step := range []struct {
 		what  string
-		slots []election.Slot
+		slots []pgstate.Slot
 		waits bool
 	}{
 		{"created", at(1), false},
@@ -58,7 +59,7 @@ func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 		{"dropped", nil, false},
 	} {
 		f.Known.StatusAt = 1
-		f.ObserveSlots(&Observation{Response: &postgres.Observation{Role: election.RolePrimary, Slots: step.slots}}, 2)
+		f.ObserveSlots(&Observation{Response: &postgres.Observation{Role: pgstate.RolePrimary, Slots: step.slots}}, 2)
 		if waits := f.Known.StatusAt != 0; waits != step.waits {
 			t.Errorf("%s: waits: %t", step.what, waits)
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -15,7 +16,7 @@ type StallProbe interface {
 	// AddSigns sets Path, SilentFor and SessionTimedOut. It is called with the lock held.
 	AddSigns(s *election.StallSigns)
 	// Session returns the state of the attempts to open a session. If try is true, it starts another.
-	Session(ctx context.Context, try bool) election.SessionEvidence
+	Session(ctx context.Context, try bool) pgstate.SessionEvidence
 	// TestDisks starts a test write, and returns how many have ended and how many of those have passed.
 	TestDisks() (ended, passed int)
 	// TestCommit starts a commit that waits for no standby. It also looks up the blocked backend for DescribeBackend.
@@ -65,7 +66,7 @@ func (fm *faultMonitor) stallSigns(probe StallProbe) (signs election.StallSigns,
 	signs.Down = postmaster == 0 && startsOrStops && !fm.facts.Policy.Pause &&
 		fm.facts.Local.Data == election.DataCluster
 	started := fm.facts.Local.Server == election.ServerRunning || fm.facts.Local.Server == election.ServerUnresponsive
-	if started && fm.facts.Local.Role == election.RolePrimary {
+	if started && fm.facts.Local.Role == pgstate.RolePrimary {
 		signs.Postmaster = postmaster
 		if fm.facts.NeedsCloseWatch(signs.Now) {
 			interval = time.Second
@@ -115,7 +116,7 @@ func (fm *faultMonitor) diskTestState() (tests election.DiskTests, successor boo
 	fm.mu.Lock()
 	defer fm.mu.Unlock()
 	tests = fm.facts.unhealthy.diskTests
-	standby := fm.facts.Local.Server == election.ServerRunning && fm.facts.Local.Role == election.RoleStandby
+	standby := fm.facts.Local.Server == election.ServerRunning && fm.facts.Local.Role == pgstate.RoleStandby
 	successor = standby && fm.facts.Known.Cluster.FollowsStalledLeader(fm.name)
 	return tests, successor
 }

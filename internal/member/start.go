@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 )
@@ -200,7 +201,7 @@ func (sa *starter) promote(ctx context.Context, v *election.View, act election.P
 // readyToLead prepares a standby right before its promotion. It sets the synchronous standbys, so that the set is never
 // empty by accident (hazards 3 and 13 in docs/concepts/safety.md), and reserves the timeline of this leader epoch
 // (hazard 10).
-func (sa *starter) readyToLead(ctx context.Context, v *election.View, setting election.SyncSetting) error {
+func (sa *starter) readyToLead(ctx context.Context, v *election.View, setting pgstate.SyncSetting) error {
 	now, err := sa.seenEpoch(ctx)
 	if err != nil {
 		return err
@@ -280,7 +281,7 @@ func (sa *starter) restart(ctx context.Context, v *election.View, act election.R
 	if err := sa.server.CanRestart(ctx, v); err != nil {
 		return err
 	}
-	primary := v.Local.Role == election.RolePrimary
+	primary := v.Local.Role == pgstate.RolePrimary
 	hooks := sa.stopper.planRestart(v, act)
 	defer func() { hooks.end(err) }()
 	if err := hooks.around(ctx, func(ctx context.Context) error {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -48,7 +49,7 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 				return c.after, nil
 			}
 			err := m.stopper.stepDown(t.Context(), m.now(), election.StepDown{
-				To: election.Source{Name: election.RemoteCluster, ConnURL: "postgres://r/"},
+				To: election.Source{Name: pgstate.RemoteCluster, ConnURL: "postgres://r/"},
 			})
 			if (err != nil) != c.refused || p.calls() != c.did {
 				t.Errorf("%s: did %q, want %q; %v", name, p.calls(), c.did, err)

@@ -9,6 +9,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -16,7 +18,7 @@ import (
 
 const (
 	// FastTimeout is how long a clean shutdown, by default, and the checkpoint before it may make no progress.
-	FastTimeout = election.Minute
+	FastTimeout = scaled.Minute
 	// hungTimeout is how long a clean shutdown waits for an unresponsive server, or for a blocked WAL receiver.
 	hungTimeout = 3 * time.Second
 	// exitTimeout is how long the remaining processes get to exit, after a transfer of the leader key and after an
@@ -42,7 +44,7 @@ type stopPlan struct {
 	limit time.Duration
 	// transfer, if set, gives up the leader key. It is called after the shutdown checkpoint, which ends at end. No
 	// process can write by then, but the archiver may still run. wait ends with the time for the clean shutdown.
-	transfer func(wait context.Context, c Control, end election.LSN) error
+	transfer func(wait context.Context, c Control, end pgstate.LSN) error
 }
 
 // stopper runs the jobs that stop the server, including a handover.
@@ -153,7 +155,7 @@ func (sp *stopper) stopCleanly(ctx context.Context, p stopPlan) error {
 	}
 	if p.transfer != nil && err == nil {
 		var c Control
-		var end election.LSN
+		var end pgstate.LSN
 		if c, end, err = sp.awaitShutdownCheckpoint(wait, before); err == nil {
 			if err = p.transfer(wait, c, end); err == nil || wait.Err() == nil {
 				sp.awaitExit(ctx, 0) // the next primary archives what is left
@@ -174,7 +176,7 @@ func stopAccepted(err error) bool {
 
 // awaitShutdownCheckpoint waits until pg_control reports a clean shutdown after the checkpoint in before. It also
 // returns the end of the WAL.
-func (sp *stopper) awaitShutdownCheckpoint(ctx context.Context, before Control) (Control, election.LSN, error) {
+func (sp *stopper) awaitShutdownCheckpoint(ctx context.Context, before Control) (Control, pgstate.LSN, error) {
 	for {
 		down := sp.Fencer.IsDown()
 		c, err := sp.server.Control()
@@ -297,7 +299,7 @@ func (sp *stopper) requestChangedOrStopping(request int64) bool {
 
 // stopServer executes election.StopServer.
 func (sp *stopper) stopServer(ctx context.Context, v *election.View, act election.StopServer) (err error) {
-	inOrder := act.Fast && v.Local.Role == election.RolePrimary && v.Local.Server == election.ServerRunning
+	inOrder := act.Fast && v.Local.Role == pgstate.RolePrimary && v.Local.Server == election.ServerRunning
 	hooks := sp.planShutdown(v, act)
 	defer func() { hooks.end(err) }()
 	_ = hooks.around(ctx, func(ctx context.Context) error { // a shutdown cannot be refused
@@ -315,7 +317,7 @@ func (sp *stopper) stopServer(ctx context.Context, v *election.View, act electio
 	case act.Stalled:
 		plan = hungStop()
 	case inOrder && act.ReleaseAfter:
-		plan.transfer = func(wait context.Context, c Control, end election.LSN) error {
+		plan.transfer = func(wait context.Context, c Control, end pgstate.LSN) error {
 			err := sp.awaitSuccessor(wait, v, end)
 			if err == nil {
 				err = sp.releaseAtCheckpoint(ctx, v, c, end)

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -102,7 +103,7 @@ type slowStandbys struct {
 	caughtUp time.Time
 }
 
-func (s slowStandbys) CaughtUp(ctx context.Context, m election.Member, _ election.LSN) error {
+func (s slowStandbys) CaughtUp(ctx context.Context, m election.Member, _ pgstate.LSN) error {
 	if m.Name == "b" {
 		<-ctx.Done()
 		return ctx.Err()
@@ -135,7 +136,7 @@ func TestStop_ReleasesKeyForAnySuccessor(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			lead(t, m, "a")
-			m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
+			m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
 			addStandbys(m, "b", "c")
 			m.peers = slowStandbys{caughtUp: time.Now().Add(c.caughtUp)}
 			p.ignored, p.stopLimit = []string{"clean"}, c.limit

@@ -8,20 +8,21 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 )
 
 // While a new setting is being written, nothing may be concluded from the current one.
 func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
-	have := election.LocalSync{
-		Known: true, Applied: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
+	have := pgstate.LocalSync{
+		Known: true, Applied: true, Barrier: 100, Setting: pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 	}
-	other, same := election.SyncSetting{}, have.Setting
-	copies := []election.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}
+	other, same := pgstate.SyncSetting{}, have.Setting
+	copies := []pgstate.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}
 	for _, r := range []struct {
 		name           string
-		changing       *election.SyncSetting
+		changing       *pgstate.SyncSetting
 		known, applied bool
 	}{
 		{"no change", nil, true, true},
@@ -42,7 +43,7 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 // After a change, successful or not, the setting is unknown until the next observation. An earlier observation may show
 // the old setting, and the published state must cover the new one.
 func TestRecordObservation_DiscardsSettingSeenBeforeChange(t *testing.T) {
-	have := election.LocalSync{Known: true, Applied: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b"}}}
+	have := pgstate.LocalSync{Known: true, Applied: true, Barrier: 100, Setting: pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"b"}}}
 	m, _, _ := lone(t)
 	m.facts.sync.endedAt = 2 * time.Second
 	for began, known := range map[election.Instant]bool{time.Second: false, 3 * time.Second: true} {
@@ -56,7 +57,7 @@ func TestRecordObservation_DiscardsSettingSeenBeforeChange(t *testing.T) {
 // A setting is applied only while the sync key that it was derived from is current, and does not count until it is
 // proven.
 func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
-	setting := election.SyncSetting{Wait: 1, Names: []string{"b"}}
+	setting := pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}
 	for name, c := range map[string]struct {
 		change func(*Member)
 		did    string
@@ -69,7 +70,7 @@ func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			m.facts.Leadership.Revision = 5
-			m.facts.Local.Sync = election.LocalSync{Known: true, Applied: true, Setting: setting}
+			m.facts.Local.Sync = pgstate.LocalSync{Known: true, Applied: true, Setting: setting}
 			v := m.now()
 			c.change(m)
 			m.syncSet.changeSync(v, setting)
@@ -126,7 +127,7 @@ func TestSyncTask_OneChangeAtATime(t *testing.T) {
 			return s
 		}
 		one, two := change("one"), change("two")
-		if m.syncSet.changeSync(m.now(), election.SyncSetting{}); m.facts.sync.changing != nil || !m.Running(one) || m.Running(two) {
+		if m.syncSet.changeSync(m.now(), pgstate.SyncSetting{}); m.facts.sync.changing != nil || !m.Running(one) || m.Running(two) {
 			t.Errorf("first running: %t, second running: %t, planned change: %+v", m.Running(one), m.Running(two),
 				m.facts.sync.changing)
 		}

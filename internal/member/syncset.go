@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -31,13 +32,13 @@ type syncFacts struct {
 	// Level belongs to the leader epoch that this member last tried to begin.
 	Level election.CaughtUp
 	// changing is the setting being applied, or nil.
-	changing *election.SyncSetting
+	changing *pgstate.SyncSetting
 	// endedAt is when the last change ended, successfully or not. An observation that began earlier may show the old
 	// setting.
 	endedAt election.Instant
 	// copies lists the standbys of the last proven setting, with the data directory IDs that they had before the
 	// barrier was read.
-	copies []election.Voter
+	copies []pgstate.Voter
 	// sent holds the last set of each sync key value that was sent to replace the current one.
 	sent []election.VoterSet
 }
@@ -55,7 +56,7 @@ func (s *syncFacts) Outdated(began election.Instant) bool { return began < s.end
 
 // overlay marks as unknown whatever a change in progress makes uncertain. A setting that is being written may take
 // effect at any moment.
-func (s *syncFacts) overlay(l *election.LocalSync) {
+func (s *syncFacts) overlay(l *pgstate.LocalSync) {
 	if l.Applied {
 		l.DataIDs = s.copies
 	}
@@ -77,7 +78,7 @@ func (f *Facts) Managed() bool { return Managed(f.Policy.Sync.Mode, f.Known.Clus
 
 // changeSync starts applying a value of synchronous_standby_names. Until it ends, no value counts as being in effect,
 // so anything published in that time must cover both the old and the new value.
-func (ss *syncSet) changeSync(v *election.View, setting election.SyncSetting) {
+func (ss *syncSet) changeSync(v *election.View, setting pgstate.SyncSetting) {
 	if !ss.steps.begin(&ss.steps.setSync) {
 		return
 	}
@@ -106,7 +107,7 @@ func (ss *syncSet) changeSync(v *election.View, setting election.SyncSetting) {
 	})
 }
 
-func (ss *syncSet) setChanging(setting *election.SyncSetting) {
+func (ss *syncSet) setChanging(setting *pgstate.SyncSetting) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.facts.sync.changing = setting
@@ -114,8 +115,8 @@ func (ss *syncSet) setChanging(setting *election.SyncSetting) {
 
 // checkChange returns the standbys of a setting, and whether the decision for it is outdated.
 func (ss *syncSet) checkChange(
-	setting election.SyncSetting, key int64, sent election.SyncWrite, leaderRevision int64,
-) (copies []election.Voter, old bool) {
+	setting pgstate.SyncSetting, key int64, sent election.SyncWrite, leaderRevision int64,
+) (copies []pgstate.Voter, old bool) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	copies = election.VotersOfSetting(setting, ss.facts.Known.Cluster)
@@ -126,7 +127,7 @@ func (ss *syncSet) checkChange(
 	return copies, old
 }
 
-func (ss *syncSet) endChange(setting election.SyncSetting, copies []election.Voter, proof SyncProof, err error) {
+func (ss *syncSet) endChange(setting pgstate.SyncSetting, copies []pgstate.Voter, proof SyncProof, err error) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.facts.sync.endedAt = ss.rt.Now()
@@ -143,7 +144,7 @@ func (ss *syncSet) endChange(setting election.SyncSetting, copies []election.Vot
 
 // loadSync makes a standby load the setting before its promotion. Until the checkpointer has loaded it, the server
 // would acknowledge commits that no standby has.
-func (ss *syncSet) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {
+func (ss *syncSet) loadSync(ctx context.Context, setting pgstate.SyncSetting, ahead []string) error {
 	ctx, cancel := ss.rt.WithTimeout(ctx, syncLoadTimeout)
 	defer cancel()
 	done, err := ss.server.LoadSync(ctx, setting, ahead)

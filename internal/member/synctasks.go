@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -27,7 +28,7 @@ type ServerSync interface {
 	// Admit lets those standbys confirm commits and returns their names.
 	Admit(ctx context.Context, o postgres.Observation) (names []string, err error)
 	// Preload writes setting on a standby and waits for its checkpointer to load it.
-	Preload(ctx context.Context, setting election.SyncSetting) (SyncProof, error)
+	Preload(ctx context.Context, setting pgstate.SyncSetting) (SyncProof, error)
 	// SetPreloaded records that this run of the server has loaded a non-empty setting.
 	SetPreloaded(run postgres.Incarnation)
 	// Preloaded reports whether SetPreloaded was called for run and the setting has been kept since.
@@ -68,7 +69,7 @@ func (ss *syncSet) startSyncTask(t *syncTask, change func(context.Context) error
 // admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/concepts/safety.md, hazard
 // 21). It runs before the plan, because a change of the synchronous set would wait in vain for an excluded standby.
 func (ss *syncSet) admitStandbys(v *election.View) {
-	primary := v.Local.Server == election.ServerRunning && v.Local.Role == election.RolePrimary
+	primary := v.Local.Server == election.ServerRunning && v.Local.Role == pgstate.RolePrimary
 	if !ss.syncTaskReady(&ss.steps.admit, v, primary) {
 		return
 	}
@@ -90,7 +91,7 @@ func (ss *syncSet) admitStandbys(v *election.View) {
 // effect. Commits wait only once the checkpointer has loaded such a setting, so a later promotion does not have to wait
 // for a busy checkpointer.
 func (ss *syncSet) preloadSync(v *election.View) {
-	idleStandby := v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby &&
+	idleStandby := v.Local.Server == election.ServerRunning && v.Local.Role == pgstate.RoleStandby &&
 		v.Job.Kind == election.JobNone
 	if !ss.syncTaskReady(&ss.steps.preload, v, idleStandby) {
 		return
@@ -101,7 +102,7 @@ func (ss *syncSet) preloadSync(v *election.View) {
 	}
 	setting := v.Local.Sync.Setting
 	if setting.Wait == 0 {
-		setting = election.SyncSetting{Any: true, Wait: 1, Names: []string{election.StrictPlaceholder}}
+		setting = pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{election.StrictPlaceholder}}
 	}
 	ss.startSyncTask(&ss.steps.preload, func(ctx context.Context) error {
 		if ss.now().Job.Kind != election.JobNone {

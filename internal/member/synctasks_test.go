@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -21,7 +22,7 @@ type syncServer struct {
 	err       error
 }
 
-func newSyncServer(t *testing.T, role election.Role) (*Member, *syncServer) {
+func newSyncServer(t *testing.T, role pgstate.Role) (*Member, *syncServer) {
 	t.Helper()
 	m, p := withServer(t)
 	s := &syncServer{machine: p, observed: postgres.Observation{CheckpointerPID: 7}, proof: SyncProof{Loaded: true}}
@@ -52,7 +53,7 @@ func (s *syncServer) Admit(ctx context.Context, _ postgres.Observation) ([]strin
 	return []string{"b"}, s.change(ctx, "admit")
 }
 
-func (s *syncServer) Preload(ctx context.Context, setting election.SyncSetting) (SyncProof, error) {
+func (s *syncServer) Preload(ctx context.Context, setting pgstate.SyncSetting) (SyncProof, error) {
 	return s.proof, s.change(ctx, fmt.Sprintf("set %d of %v", setting.Wait, setting.Names))
 }
 
@@ -66,11 +67,11 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 	}{
 		"loaded": {calls: placeholder, preloaded: true},
 		"existing setting is kept": {calls: "set 2 of [b c]", preloaded: true, before: func(m *Member, _ *syncServer) {
-			m.facts.Local.Sync.Setting = election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
+			m.facts.Local.Sync.Setting = pgstate.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
 		}},
 		"already preloaded":    {before: func(_ *Member, s *syncServer) { s.preloaded = s.observed.Incarnation() }, preloaded: true},
 		"asynchronous cluster": {before: func(m *Member, _ *syncServer) { m.facts.Policy.Sync.Mode = election.SyncOff }},
-		"primary":              {before: func(m *Member, _ *syncServer) { m.facts.Local.Role = election.RolePrimary }},
+		"primary":              {before: func(m *Member, _ *syncServer) { m.facts.Local.Role = pgstate.RolePrimary }},
 		"other change running": {before: func(m *Member, _ *syncServer) { m.steps.hold(&m.steps.setSync) }},
 		"no checkpointer": {before: func(_ *Member, s *syncServer) {
 			s.preloaded, s.observed.CheckpointerPID = s.observed.Incarnation(), 0
@@ -87,7 +88,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m, s := newSyncServer(t, election.RoleStandby)
+			m, s := newSyncServer(t, pgstate.RoleStandby)
 			if c.before != nil {
 				c.before(m, s)
 			}
@@ -106,7 +107,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 
 func TestPreloadSync_SkippedIfPromotionStartedAfterDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, s := newSyncServer(t, election.RoleStandby)
+		m, s := newSyncServer(t, pgstate.RoleStandby)
 		v := m.now()
 		m.facts.Job.Kind = election.JobPromote
 		m.syncSet.preloadSync(v)
@@ -126,11 +127,11 @@ func TestAdmitStandbys_Conditions(t *testing.T) {
 		"change fails":         {func(_ *Member, s *syncServer) { s.err = errBroken }, "admit observe"},
 		"no standby follows":   {func(_ *Member, s *syncServer) { s.canAdmit = false }, ""},
 		"user's own setting":   {func(m *Member, _ *syncServer) { m.facts.Policy.Sync.Mode = election.SyncOff }, ""},
-		"not a primary":        {func(m *Member, _ *syncServer) { m.facts.Local.Role = election.RoleStandby }, ""},
+		"not a primary":        {func(m *Member, _ *syncServer) { m.facts.Local.Role = pgstate.RoleStandby }, ""},
 		"other change running": {func(m *Member, _ *syncServer) { m.steps.hold(&m.steps.setSync) }, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m, s := newSyncServer(t, election.RolePrimary)
+			m, s := newSyncServer(t, pgstate.RolePrimary)
 			s.canAdmit = true
 			c.change(m, s)
 			m.syncSet.admitStandbys(m.now())

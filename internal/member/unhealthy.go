@@ -3,6 +3,7 @@ package member
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -122,7 +123,7 @@ func (f *Facts) detectCrash(s *Observation, at election.Instant) (crashed bool) 
 	case s.Server == election.ServerDown:
 		f.unhealthy.run = postgres.Incarnation{}
 		killed := max(f.unhealthy.killedAt, s.FencedAt) >= f.unhealthy.runSince
-		crashed = before.Checkpointer != 0 && s.CleanShutdown == election.No && !killed
+		crashed = before.Checkpointer != 0 && s.CleanShutdown == pgstate.No && !killed
 	}
 	if crashed {
 		f.noteCrash(at)

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -81,7 +82,7 @@ func (dj *dataJobs) convertData(ctx context.Context, v *election.View) error {
 }
 
 // awaitStandbys waits until every standby has the shutdown checkpoint, so that any of them can replace this host.
-func (dj *dataJobs) awaitStandbys(ctx context.Context, v *election.View, end election.LSN) error {
+func (dj *dataJobs) awaitStandbys(ctx context.Context, v *election.View, end pgstate.LSN) error {
 	for _, o := range v.Store.Cluster.Members {
 		if o.Name == dj.name || o.Tags.NoStream {
 			continue

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -17,8 +18,8 @@ import (
 
 // Frozen is the end of the WAL of a frozen server. It is valid for one server run.
 type Frozen struct {
-	Timeline election.Timeline
-	LSN      election.LSN
+	Timeline pgstate.Timeline
+	LSN      pgstate.LSN
 	// Since is the start time of that server run.
 	Since time.Time
 }

@@ -3,6 +3,8 @@ package member
 import (
 	"context"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -10,22 +12,22 @@ import (
 // walEnd is the end of the WAL on disk in one data directory. It is valid until a server writes there again.
 type walEnd struct {
 	data string // ID of the data directory
-	lsn  election.LSN
+	lsn  pgstate.LSN
 	read bool // the WAL was read to its end; otherwise lsn is a lower bound
 }
 
 // walSearch is a request to find the end of the WAL. known is the last observed position, and least is a lower bound.
 type walSearch struct {
 	data         string
-	known, least election.LSN
+	known, least pgstate.LSN
 }
 
 // walEndTimeout is longer than it takes to read all WAL between two checkpoints.
-const walEndTimeout = 5 * election.Minute
+const walEndTimeout = 5 * scaled.Minute
 
 // findWALEnd returns the end of the WAL of a server that does not respond, or zero while the search is running. Until
 // then the other members wait, because this one may be ahead (rule race.wait_better). The caller must hold the lock.
-func (ob *observer) findWALEnd(data string, known, least election.LSN) election.LSN {
+func (ob *observer) findWALEnd(data string, known, least pgstate.LSN) pgstate.LSN {
 	if ob.walEnd.lsn != 0 && ob.walEnd.data == data {
 		return ob.walEnd.lsn
 	}
@@ -47,7 +49,7 @@ func (ob *observer) searchWAL() {
 	})
 }
 
-func (ob *observer) recordWALEnd(s *walSearch, since election.Instant, end election.LSN, err error) {
+func (ob *observer) recordWALEnd(s *walSearch, since election.Instant, end pgstate.LSN, err error) {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
 	if ob.facts.Local.Since == since || ob.facts.Local.Signal { // otherwise the server may have written more

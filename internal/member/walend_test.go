@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -11,11 +12,11 @@ import (
 // If restore_command takes longer than the interval between its calls, the startup process is never observed waiting.
 // The position used to stay unknown, and the only server of a cluster was never promoted again.
 func TestReadPosition_SlowRestoreCommand(t *testing.T) {
-	asking := postgres.Observation{Role: election.RoleStandby, StartTime: time.Unix(100, 0), StartupWait: "RestoreCommand", ReplayLSN: 100}
+	asking := postgres.Observation{Role: pgstate.RoleStandby, StartTime: time.Unix(100, 0), StartupWait: "RestoreCommand", ReplayLSN: 100}
 	for name, test := range map[string]struct {
 		end  walEnd
 		data string
-		want election.LSN
+		want pgstate.LSN
 	}{
 		"it has replayed all that was on disk":      {walEnd{"x", 100, true}, "x", 100},
 		"it has not":                                {walEnd{"x", 101, true}, "x", 0},

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // ApplicationName returns the name under which a member streams and is listed in synchronous_standby_names. That is the
@@ -42,28 +42,14 @@ func applicationNames(members []string) []string {
 // MemberNames maps application names to member names, for the members whose two names differ.
 type MemberNames map[string]string
 
-// MemberNamesOf returns the MemberNames of the registered members and of those in the sync key, whose agents may be
-// down. It returns nil if no name differs.
-func MemberNamesOf(c *election.Cluster) (names MemberNames) {
-	add := func(member string) {
+// MemberNamesOf returns the MemberNames of the given members. It returns nil if no name differs.
+func MemberNamesOf(members []string) (names MemberNames) {
+	for _, member := range members {
 		if app := ApplicationName(member); app != member {
 			if names == nil {
 				names = MemberNames{}
 			}
 			names[app] = member
-		}
-	}
-	for i := range c.Members {
-		add(c.Members[i].Name)
-	}
-	for _, name := range c.Sync.Standbys {
-		add(name)
-	}
-	if q := c.Sync.QuorumConfig; q != nil {
-		for _, set := range q.Sets {
-			for _, voter := range set.Voters {
-				add(voter.Name)
-			}
 		}
 	}
 	return names
@@ -77,7 +63,7 @@ func (n MemberNames) ResolveSenders(o *Observation) {
 }
 
 // ResolveSetting returns set with member names. A name that belongs to no known member stays as it is.
-func (n MemberNames) ResolveSetting(set election.SyncSetting) election.SyncSetting {
+func (n MemberNames) ResolveSetting(set pgstate.SyncSetting) pgstate.SyncSetting {
 	if len(n) == 0 {
 		return set
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -30,19 +31,19 @@ func TestApplicationName_SurvivesPostgreSQL(t *testing.T) {
 
 func TestMemberNames_ResolveVotersWithoutAgent(t *testing.T) {
 	t.Parallel()
-	want := election.SyncSetting{Any: true, Wait: 1, Names: []string{"a", "zürich", "übach"}}
+	want := pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"a", "zürich", "übach"}}
 	c := &election.Cluster{Members: []election.Member{{Name: "a"}, {Name: "zürich"}}}
-	c.Sync.QuorumConfig = &election.QuorumConfig{Sets: []election.VoterSet{{Voters: []election.Voter{{Name: "übach"}}}}}
+	c.Sync.QuorumConfig = &election.QuorumConfig{Sets: []election.VoterSet{{Voters: []pgstate.Voter{{Name: "übach"}}}}}
 	text, err := settingText(want, applicationNames([]string{"übach"}), nil)
 	if err != nil || !strings.Contains(text, ApplicationName("übach")+unprovenSuffix) {
 		t.Fatalf("got %q, %v", text, err)
 	}
 	set, err := ParseSyncText(text)
-	if got := MemberNamesOf(c).ResolveSetting(set); err != nil || !slices.Equal(got.Names, want.Names) {
+	if got := MemberNamesOf(c.KnownNames()).ResolveSetting(set); err != nil || !slices.Equal(got.Names, want.Names) {
 		t.Errorf("got %v, %v", got, err)
 	}
 	o := Observation{Replication: []WalSender{{ApplicationName: ApplicationName("zürich")}, {ApplicationName: "z??rich"}}}
-	if MemberNamesOf(c).ResolveSenders(&o); o.Replication[0].Member() != "zürich" || o.Replication[1].Member() != "z??rich" {
+	if MemberNamesOf(c.KnownNames()).ResolveSenders(&o); o.Replication[0].Member() != "zürich" || o.Replication[1].Member() != "z??rich" {
 		t.Errorf("got %+v", o.Replication)
 	}
 }

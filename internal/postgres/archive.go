@@ -16,8 +16,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -123,8 +124,8 @@ func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.P
 // droppedByTool reports the last segment that pgBackRest has acknowledged without storing it, until a later backup or
 // the next timeline. If archive_command is a script, the server's log is the only evidence.
 func (ar *Archive) droppedByTool(segmentSize int64) []problem.Problem {
-	tl, number, ok := wal.ParseFileName(ar.dropped, election.LSN(segmentSize))
-	if !ok || ar.wal.HasFutureHistories(tl) || ar.backupAfter((number+1)*election.LSN(segmentSize)) {
+	tl, number, ok := wal.ParseFileName(ar.dropped, pgstate.LSN(segmentSize))
+	if !ok || ar.wal.HasFutureHistories(tl) || ar.backupAfter((number+1)*pgstate.LSN(segmentSize)) {
 		return nil
 	}
 	return []problem.Problem{problem.New(problem.ArchiveGap,
@@ -186,7 +187,7 @@ func lastArchiveFailure(log string) string {
 const (
 	archiveTries   = 3
 	archivePause   = time.Second
-	archiveTimeout = 2 * election.Minute
+	archiveTimeout = 2 * scaled.Minute
 )
 
 // Suffixes of the status files in pg_wal/archive_status.
@@ -236,7 +237,7 @@ func (ar *Archive) ArchiveRemaining(ctx context.Context, names []string, d Diver
 		return 0, fmt.Errorf("could not archive the former primary's WAL: %w", err)
 	}
 	names = slices.DeleteFunc(slices.Clone(names),
-		func(name string) bool { return !commonWAL(name, d, election.LSN(c.WALSegmentSize)) })
+		func(name string) bool { return !commonWAL(name, d, pgstate.LSN(c.WALSegmentSize)) })
 	return ar.archiveFiles(ctx, names)
 }
 
@@ -414,13 +415,13 @@ func (ar *Archive) archiveOnce(ctx context.Context, command, name string) error 
 }
 
 // commonWAL reports whether a WAL file lies entirely before the fork.
-func commonWAL(name string, d Divergence, segSize election.LSN) bool {
+func commonWAL(name string, d Divergence, segSize pgstate.LSN) bool {
 	compared := d.Verdict != VerdictUnknown && d.Verdict != VerdictDifferentSystem
 	if len(name) < 8 || segSize == 0 || !compared {
 		return false
 	}
 	number, err := strconv.ParseUint(name[:8], 16, 32)
-	tl := election.Timeline(number)
+	tl := pgstate.Timeline(number)
 	if err != nil || tl > d.ForkTimeline {
 		return false
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -46,7 +46,7 @@ func (b Backlog) Oldest() (name string, waiting time.Duration) {
 }
 
 // Observe returns the state of the archiver. The fields that describe the volume and the cluster are left zero.
-func (b Backlog) Observe(ctx context.Context) (election.ArchiveBacklog, error) {
+func (b Backlog) Observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
 	var a archiverStatus
 	var retained int64
 	var names []string
@@ -56,16 +56,16 @@ func (b Backlog) Observe(ctx context.Context) (election.ArchiveBacklog, error) {
 		func() (err error) { names, err = b.Server.Archive.readyToArchive(); return err },
 	)
 	if err != nil {
-		return election.ArchiveBacklog{}, fmt.Errorf("could not check the WAL archiver: %w", err)
+		return pgstate.ArchiveBacklog{}, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
-		return election.ArchiveBacklog{}, nil
+		return pgstate.ArchiveBacklog{}, nil
 	}
-	out := election.ArchiveBacklog{SegmentSize: a.Segment, RetainedFrom: election.LSN(retained)}
-	size := election.LSN(a.Segment)
+	out := pgstate.ArchiveBacklog{SegmentSize: a.Segment, RetainedFrom: pgstate.LSN(retained)}
+	size := pgstate.LSN(a.Segment)
 	for _, name := range names { // history files are small and essential, so only segments count
 		if _, n, ok := wal.ParseFileName(name, size); ok {
-			out.Waiting = append(out.Waiting, election.WaitingSegment{Name: name, End: (n + 1) * size})
+			out.Waiting = append(out.Waiting, pgstate.WaitingSegment{Name: name, End: (n + 1) * size})
 		}
 	}
 	out.Stalled = !a.Command || len(names) > 0 && (a.Failing || b.Server.Archive.readyFor(names[0]) > archiveStalled)
@@ -91,11 +91,11 @@ func (b Backlog) Checkpoint(ctx context.Context) error { return b.Server.Checkpo
 
 // BackupAfter reports whether a base backup of this primary began after the WAL position and its backup history file
 // has been archived. Clones of other members do not count.
-func (b Backlog) BackupAfter(position election.LSN) bool {
+func (b Backlog) BackupAfter(position pgstate.LSN) bool {
 	return b.Server.Archive.backupAfter(position)
 }
 
-func (ar *Archive) backupAfter(position election.LSN) bool {
+func (ar *Archive) backupAfter(position pgstate.LSN) bool {
 	entries, _ := os.ReadDir(ar.Data.Path("pg_wal", "archive_status")) // an unreadable directory proves no backup
 	for _, e := range entries {
 		name, archived := strings.CutSuffix(e.Name(), doneSuffix)
@@ -107,7 +107,7 @@ func (ar *Archive) backupAfter(position election.LSN) bool {
 		if _, err := fmt.Sscanf(string(text), "START WAL LOCATION: %X/%X", &hi, &lo); err != nil {
 			continue
 		}
-		if election.LSN(hi<<32|lo) >= position && !cloneLabel.Match(text) {
+		if pgstate.LSN(hi<<32|lo) >= position && !cloneLabel.Match(text) {
 			return true
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -29,7 +29,7 @@ var (
 // restore. It returns nil if the source seems to be idle. PostgreSQL treats all of
 // these cases alike, and retries forever.
 func (ar *Archive) CanFollowArchive(
-	ctx context.Context, restore string, tl election.Timeline, replayed election.LSN,
+	ctx context.Context, restore string, tl pgstate.Timeline, replayed pgstate.LSN,
 ) error {
 	control, err := ar.Data.Control()
 	if err != nil {
@@ -50,9 +50,9 @@ func (ar *Archive) CanFollowArchive(
 		return cmp.Or(ctx.Err(), fmt.Errorf("%w: its timeline %d does not contain timeline %d up to %s",
 			ErrArchiveDiverged, target, tl, replayed))
 	}
-	size, spans := election.LSN(control.WALSegmentSize), wal.Spans(target, history)
+	size, spans := pgstate.LSN(control.WALSegmentSize), wal.Spans(target, history)
 	last := (replayed - 1) / size // the number of the segment that was replayed last
-	name := func(segment election.LSN) string {
+	name := func(segment pgstate.LSN) string {
 		owner := tl
 		for _, span := range spans {
 			if span.Begin < (segment+1)*size {
@@ -61,7 +61,7 @@ func (ar *Archive) CanFollowArchive(
 		}
 		return wal.FileName(owner, uint64(segment*size), uint64(size))
 	}
-	archived := func(offset int) bool { return ar.canRestore(ctx, restore, name(last+election.LSN(offset))) }
+	archived := func(offset int) bool { return ar.canRestore(ctx, restore, name(last+pgstate.LSN(offset))) }
 	switch {
 	case archived(1):
 		err = ErrArchiveNotReplayed
@@ -77,8 +77,8 @@ func (ar *Archive) CanFollowArchive(
 // ArchivedTimeline returns the last of the consecutive timelines after tl for which restore fetches a history file, or
 // zero if there is none. A promotion does not search the archive, so these numbers must be known beforehand.
 func (ar *Archive) ArchivedTimeline(
-	ctx context.Context, restore string, tl election.Timeline,
-) (found election.Timeline) {
+	ctx context.Context, restore string, tl pgstate.Timeline,
+) (found pgstate.Timeline) {
 	for next := tl + 1; next <= tl+maxTimelineProbes &&
 		ar.canRestore(ctx, restore, filepath.Base(ar.historyPath(next))); next++ {
 		found = next

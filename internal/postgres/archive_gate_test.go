@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -127,7 +127,7 @@ func TestArchivedTimeline_FindsConsecutiveHistories(t *testing.T) {
 	n, archive := newNode(t, "n"), pgtest.Dir(t)
 	n.initDB()
 	pgtest.Run(t, "touch", archive+"/00000003.history", archive+"/00000004.history")
-	for after, want := range map[election.Timeline]election.Timeline{1: 0, 2: 4, 4: 0} {
+	for after, want := range map[pgstate.Timeline]pgstate.Timeline{1: 0, 2: 4, 4: 0} {
 		if got := n.Archive.ArchivedTimeline(t.Context(), "cp "+archive+"/%f %p", after); got != want {
 			t.Errorf("after timeline %d: got %d, want %d", after, got, want)
 		}

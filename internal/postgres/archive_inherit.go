@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -47,7 +47,7 @@ func (ar *Archive) archivesAsPrimaryOnly(ctx context.Context) (on bool, err erro
 
 // OldestUnarchived returns the start of the oldest segment that a primary has not archived. flushed is a WAL position
 // that was observed before the call. The result is zero unless archive_mode is on.
-func (ar *Archive) OldestUnarchived(ctx context.Context, flushed election.LSN) (election.LSN, error) {
+func (ar *Archive) OldestUnarchived(ctx context.Context, flushed pgstate.LSN) (pgstate.LSN, error) {
 	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return 0, err
 	}
@@ -56,7 +56,7 @@ func (ar *Archive) OldestUnarchived(ctx context.Context, flushed election.LSN) (
 	if err := errors.Join(err1, err2); err != nil {
 		return 0, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
-	size := election.LSN(c.WALSegmentSize)
+	size := pgstate.LSN(c.WALSegmentSize)
 	oldest := flushed / size
 	for _, name := range names {
 		if _, n, ok := wal.ParseFileName(name, size); ok {
@@ -68,12 +68,12 @@ func (ar *Archive) OldestUnarchived(ctx context.Context, flushed election.LSN) (
 
 // Inherited is the range of WAL whose archiving a server has taken over. From is later than requested if pg_wal no
 // longer has the older segments. Both positions are zero if the server does not archive.
-type Inherited struct{ From, To election.LSN }
+type Inherited struct{ From, To pgstate.LSN }
 
 // InheritArchiving marks the complete segments of a running server from the given position on as ready, together with
 // the history files of the timelines that begin in them. from is zero if it is unknown. On a server that has just been
 // promoted, it stops at the new timeline.
-func (ar *Archive) InheritArchiving(ctx context.Context, from election.LSN) (Inherited, error) {
+func (ar *Archive) InheritArchiving(ctx context.Context, from pgstate.LSN) (Inherited, error) {
 	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return Inherited{}, err
 	}
@@ -85,7 +85,7 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from election.LSN) (Inh
 	if err != nil {
 		return Inherited{}, err
 	}
-	if h := wal.Effective(p.History); o.Role == election.RolePrimary && len(h) > 0 {
+	if h := wal.Effective(p.History); o.Role == pgstate.RolePrimary && len(h) > 0 {
 		last := len(h) - 1
 		p = Position{Timeline: h[last].Timeline, LSN: h[last].Switch, History: h[:last]}
 	}
@@ -93,7 +93,7 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from election.LSN) (Inh
 	if err != nil {
 		return Inherited{}, err
 	}
-	size := election.LSN(r.SegmentSize())
+	size := pgstate.LSN(r.SegmentSize())
 	end := p.LSN / size * size
 	if from == 0 {
 		from = end - min(end, blindInheritance*size)
@@ -107,7 +107,7 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from election.LSN) (Inh
 		}
 		names = append(names, name)
 	}
-	if o.Role == election.RoleStandby {
+	if o.Role == pgstate.RoleStandby {
 		names = append(names, ar.inheritHistories(wal.RecordedSpans(p.Timeline, p.History), from)...)
 	}
 	if len(names) > 0 {
@@ -118,7 +118,7 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from election.LSN) (Inh
 
 // inheritHistories returns the history files of the timelines that begin at or after from. It also makes
 // ArchiveReserved check the numbers that those timelines skipped.
-func (ar *Archive) inheritHistories(spans []wal.Span, from election.LSN) (names []string) {
+func (ar *Archive) inheritHistories(spans []wal.Span, from pgstate.LSN) (names []string) {
 	for _, span := range spans[1:] {
 		if _, err := os.Lstat(ar.historyPath(span.Timeline)); err != nil || span.Begin < from {
 			continue
@@ -133,7 +133,7 @@ func (ar *Archive) inheritHistories(spans []wal.Span, from election.LSN) (names 
 
 // QueueHistory marks the history file of a timeline as ready to archive. PostgreSQL does that only at the promotion, so
 // an archive that begins later lacks the file. It fails if pg_wal does not have the file.
-func (ar *Archive) QueueHistory(tl election.Timeline) error {
+func (ar *Archive) QueueHistory(tl pgstate.Timeline) error {
 	if _, err := os.Lstat(ar.historyPath(tl)); err != nil {
 		return fmt.Errorf("could not archive the history of timeline %d: %w", tl, err)
 	}
@@ -174,7 +174,7 @@ type Unblocked struct {
 //
 // A file is skipped if restore, which may be empty, can fetch it. Otherwise it is skipped only if archive_command keeps
 // failing for it while it succeeds for other files.
-func (ar *Archive) UnblockArchiver(ctx context.Context, current election.Timeline, restore string) (Unblocked, error) {
+func (ar *Archive) UnblockArchiver(ctx context.Context, current pgstate.Timeline, restore string) (Unblocked, error) {
 	out := Unblocked{Kept: ar.Data.StatePath("torn_wal")}
 	own := fmt.Sprintf("%08X", uint32(current))
 	var a archiverStatus
@@ -291,12 +291,12 @@ func (ar *Archive) skipArchiving(name string, identical bool, out *Unblocked) er
 }
 
 // WithoutInherited removes the files from names that begin at or after from, if it is not zero.
-func (ar *Archive) WithoutInherited(names []string, from election.LSN) []string {
+func (ar *Archive) WithoutInherited(names []string, from pgstate.LSN) []string {
 	c, err := ar.Data.Control()
 	if err != nil || from == 0 {
 		return names
 	}
-	size := election.LSN(c.WALSegmentSize)
+	size := pgstate.LSN(c.WALSegmentSize)
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		_, n, ok := wal.ParseFileName(name, size)
 		return ok && n*size >= from
@@ -314,7 +314,7 @@ func (ar *Archive) ArchiveLeftovers(ctx context.Context, archived Inherited) err
 		return err
 	}
 	o, err := ar.status.Observe(ctx)
-	if err != nil || o.Role != election.RoleStandby {
+	if err != nil || o.Role != pgstate.RoleStandby {
 		return err
 	}
 	p, err := ar.wal.positionOf(o)
@@ -325,7 +325,7 @@ func (ar *Archive) ArchiveLeftovers(ctx context.Context, archived Inherited) err
 	if err != nil {
 		return err
 	}
-	size := election.LSN(r.SegmentSize())
+	size := pgstate.LSN(r.SegmentSize())
 	var left []string
 	for _, name := range names {
 		_, n, segment := wal.ParseFileName(name, size)

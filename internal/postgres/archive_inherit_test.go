@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -132,7 +132,7 @@ func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
 		t.Fatal("no error while the archive is down")
 	}
 	a.must(os.Remove(archive + "/down"))
-	second := from + election.LSN(1<<20)
+	second := from + pgstate.LSN(1<<20)
 	a.must(a.Archive.ArchiveLeftovers(t.Context(), Inherited{From: second, To: second + 1<<20}))
 	a.waitArchived(archive, []string{waiting[0], waiting[2]}, func() {})
 	if _, err := os.Stat(filepath.Join(archive, waiting[1])); err == nil {

@@ -3,13 +3,13 @@ package postgres
 import (
 	"context"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // MissingUntil returns the end of the newest segment between from and to that restore cannot fetch, or from if the
 // archive has them all. Both positions are segment boundaries in the history of the running server. After an error,
 // the result is to.
-func (ar *Archive) MissingUntil(ctx context.Context, restore string, from, to election.LSN) (election.LSN, error) {
+func (ar *Archive) MissingUntil(ctx context.Context, restore string, from, to pgstate.LSN) (pgstate.LSN, error) {
 	o, err := ar.status.Observe(ctx)
 	if err != nil {
 		return to, err
@@ -22,7 +22,7 @@ func (ar *Archive) MissingUntil(ctx context.Context, restore string, from, to el
 	if err != nil {
 		return to, err
 	}
-	size := election.LSN(r.SegmentSize())
+	size := pgstate.LSN(r.SegmentSize())
 	for to > from && ar.canRestore(ctx, restore, r.Files(uint64(to - size))[0]) {
 		to -= size
 	}

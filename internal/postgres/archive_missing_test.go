@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestMissingUntil_ChecksEverySegmentOfTheFormerTimeline(t *testing.T) {
@@ -17,7 +17,7 @@ func TestMissingUntil_ChecksEverySegmentOfTheFormerTimeline(t *testing.T) {
 	b.promote()
 	for _, step := range []struct {
 		archived string
-		missing  election.LSN // segments from the first one to the newest missing one
+		missing  pgstate.LSN // segments from the first one to the newest missing one
 	}{{"other", 3}, {waiting[2], 2}, {waiting[0], 2}, {waiting[1], 0}} {
 		b.must(os.WriteFile(filepath.Join(archive, step.archived), nil, 0o644))
 		got, err := b.Archive.MissingUntil(t.Context(), "cp "+archive+"/%f %p", from, from+3<<20)

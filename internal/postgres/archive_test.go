@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -104,7 +104,7 @@ func TestCommonWAL_ExcludesFilesAfterFork(t *testing.T) {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
-	if commonWAL("00000002.history", Divergence{ForkTimeline: election.Timeline(9)}, mb) {
+	if commonWAL("00000002.history", Divergence{ForkTimeline: pgstate.Timeline(9)}, mb) {
 		t.Error("commonWAL returned true for an unknown verdict")
 	}
 }
@@ -123,7 +123,7 @@ func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true,
 		}): false,
 		divergedWALReason(Divergence{
-			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000),
+			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: pgstate.LSN(0x4000000),
 		}): false,
 	} {
 		if got := (datadir.Preserved{Reason: reason}).Redundant(); got != want {

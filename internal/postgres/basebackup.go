@@ -16,8 +16,8 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/stall"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -189,10 +189,10 @@ func reportProgress(line string, progress Progress) {
 
 // backupStallTimeout is how long pg_basebackup may be idle. Before the first data it waits for a checkpoint on the
 // source, whose progress it cannot observe.
-const backupStallTimeout = 15 * election.Minute
+const backupStallTimeout = 15 * scaled.Minute
 
 // transferStallTimeout is how long the transfer of the data files may pause once it has begun.
-const transferStallTimeout = 2 * election.Minute
+const transferStallTimeout = 2 * scaled.Minute
 
 // transferWatch tracks the transfer of the data files. The activity of the processes would not reveal that it has
 // stalled, because WAL keeps arriving over a second connection.

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
@@ -20,12 +20,12 @@ type ClonePlan struct {
 	Options []Option
 	// AtLeast is a lower bound for the size in bytes, from an earlier attempt.
 	AtLeast int64
-	// Old and Superseded are paths of preserved data, as in election.Volume.
+	// Old and Superseded are paths of preserved data, as in pgstate.Volume.
 	Old, Superseded []string
 }
 
 // Volumes measures the file systems that a base backup of the source would use. See datadir.Dir.Volumes.
-func (cl *Cloner) Volumes(ctx context.Context, p ClonePlan) ([]election.Volume, error) {
+func (cl *Cloner) Volumes(ctx context.Context, p ClonePlan) ([]pgstate.Volume, error) {
 	rctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
 	opts := cl.withLocalLayout(rctx, p.Source, p.Options)

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -26,7 +26,7 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 		t.Fatal(err)
 	}
 	plan := ClonePlan{Source: a.source(), Old: []string{oldData}}
-	get := func() election.Volume {
+	get := func() pgstate.Volume {
 		t.Helper()
 		v, err := b.Cloner.Volumes(t.Context(), plan)
 		if err != nil || len(v) != 1 || v[0].Path != b.opt.DataDir {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // CommitWaits describes the commits of a primary that wait for synchronous standbys.
@@ -99,12 +99,12 @@ type observedWait struct {
 type waitWatch struct {
 	incarnation Incarnation
 	setting     string
-	confirmed   election.LSN
+	confirmed   pgstate.LSN
 	counts      map[observedWait]int
 	// blockedUntil and exposedUntil are the positions that the standbys must confirm to end these states, or zero.
-	blockedUntil, exposedUntil election.LSN
+	blockedUntil, exposedUntil pgstate.LSN
 	// settled is the end of WAL if the standbys had confirmed all of it, and otherwise zero.
-	settled election.LSN
+	settled pgstate.LSN
 }
 
 func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWaits, err error) {
@@ -121,12 +121,12 @@ func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWai
 	}
 	var row struct {
 		observedRow
-		Physical election.LSN `json:"physical"`
+		Physical pgstate.LSN `json:"physical"`
 	}
 	if err := json.Unmarshal(text, &row); err != nil {
 		return found, err
 	}
-	row.Role = election.RolePrimary
+	row.Role = pgstate.RolePrimary
 	exposedUntil := w.exposedUntil
 	ended := w.observe(row.Observation, row.Waits)
 	if _, synchronous := confirmedBySet(row.Observation); !synchronous && row.Physical < exposedUntil {
@@ -155,7 +155,7 @@ func (w *waitWatch) unconfirmed(ctx context.Context, conn *pgx.Conn) error {
 			return nil //nolint:nilerr // the full sample handles these
 		}
 		if standbys[set.Wait-1] >= end {
-			w.settled = election.LSN(end)
+			w.settled = pgstate.LSN(end)
 			return pgx.ErrNoRows
 		}
 		if !first {

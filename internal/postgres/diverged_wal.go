@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -106,7 +106,7 @@ func (w *WALFiles) divergedFiles(d Divergence) (after []wal.Span, files []string
 	}
 	segments := 0
 	for _, e := range entries {
-		segment := isDivergedSegment(e.Name(), after, d, election.LSN(c.WALSegmentSize))
+		segment := isDivergedSegment(e.Name(), after, d, pgstate.LSN(c.WALSegmentSize))
 		if !segment && !strings.HasSuffix(e.Name(), ".history") {
 			continue
 		}
@@ -126,7 +126,7 @@ func (w *WALFiles) divergedFiles(d Divergence) (after []wal.Span, files []string
 }
 
 // isDivergedSegment reports whether a segment file contains WAL of these timelines between the fork and the local end.
-func isDivergedSegment(name string, after []wal.Span, d Divergence, segSize election.LSN) bool {
+func isDivergedSegment(name string, after []wal.Span, d Divergence, segSize pgstate.LSN) bool {
 	if segSize == 0 || d.LocalLSN == 0 {
 		return false
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -78,7 +78,7 @@ func TestIsDivergedSegment_SelectsRangeAfterFork(t *testing.T) {
 	if want := "pg_waldump --path='/w' --timeline=2 --start=0/1000005; pg_waldump --path='/w' --timeline=5 --start=0/1200000"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	d.ForkLSN = election.LSN(18 * mb)
+	d.ForkLSN = pgstate.LSN(18 * mb)
 	if got := waldumpCommands("pg_waldump", "/w", after, d); len(got) != 1 || !strings.Contains(got[0], "--timeline=5") {
 		t.Errorf("%q", got)
 	}

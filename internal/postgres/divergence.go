@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -34,14 +34,14 @@ type Divergence struct {
 	Why     string // explanation of the verdict
 
 	// The positions that were compared.
-	LocalTimeline, SourceTimeline election.Timeline
-	LocalLSN, SourceLSN           election.LSN
-	SourceHistory                 election.History
-	SourceInRecovery              election.Tristate
+	LocalTimeline, SourceTimeline pgstate.Timeline
+	LocalLSN, SourceLSN           pgstate.LSN
+	SourceHistory                 pgstate.History
+	SourceInRecovery              pgstate.Tristate
 
 	// ForkLSN is where the histories diverge, on ForkTimeline, their last common timeline.
-	ForkTimeline election.Timeline
-	ForkLSN      election.LSN
+	ForkTimeline pgstate.Timeline
+	ForkLSN      pgstate.LSN
 	// LostBytes is the amount of local WAL after the fork, which a rewind or clone would discard.
 	LostBytes int64
 	// LostTransactions is the number of commits in that WAL, or -1 if they were not counted. LostAtLeast is true if
@@ -50,10 +50,10 @@ type Divergence struct {
 	LostAtLeast      bool
 	// Proven is Yes if the end of the local WAL matches the source byte for byte, No if it differs, and Unknown if the
 	// source no longer has that WAL or could not be queried.
-	Proven election.Tristate
+	Proven pgstate.Tristate
 	// IncompleteAt is the position of a record that the server must discard before it streams, or zero. It is set only
 	// with VerdictStreamable; see DiscardIncompleteRecord.
-	IncompleteAt election.LSN
+	IncompleteAt pgstate.LSN
 	// MayEndInRecord is true if the source is a standby, and its promotion could leave an incomplete record here.
 	MayEndInRecord bool
 
@@ -62,28 +62,28 @@ type Divergence struct {
 
 // Unique reports whether the local WAL contains records that the source's history lacks. No is definitive: the source
 // is a primary, and all local WAL precedes the end of the common history.
-func (d Divergence) Unique() election.Tristate {
+func (d Divergence) Unique() pgstate.Tristate {
 	switch {
 	case d.Verdict == VerdictUnknown || d.Verdict == VerdictDifferentSystem || d.LocalLSN == 0:
-		return election.Unknown
+		return pgstate.Unknown
 	case d.LostBytes > 0:
-		return election.Yes
-	case d.SourceInRecovery != election.No || d.Proven == election.No || d.LocalLSN > max(d.SourceLSN, d.ForkLSN):
-		return election.Unknown
+		return pgstate.Yes
+	case d.SourceInRecovery != pgstate.No || d.Proven == pgstate.No || d.LocalLSN > max(d.SourceLSN, d.ForkLSN):
+		return pgstate.Unknown
 	}
-	return election.No
+	return pgstate.No
 }
 
 // Position is the end of the local WAL and its timeline history.
 type Position struct {
 	SystemID uint64
-	Timeline election.Timeline
-	LSN      election.LSN
-	History  election.History
+	Timeline pgstate.Timeline
+	LSN      pgstate.LSN
+	History  pgstate.History
 	// Clean is true if the position is the end of a primary's shutdown checkpoint.
 	Clean bool
 	// Replayed is the replay position of a running standby that has received more WAL than it has replayed, or zero.
-	Replayed election.LSN
+	Replayed pgstate.LSN
 }
 
 // lostScanLimit is the maximum number of WAL bytes scanned to count lost transactions.
@@ -137,7 +137,7 @@ func (rw *Rewinder) Divergence(ctx context.Context, src Source) (Divergence, err
 // The check takes a few round trips and runs no SQL on the source.
 func (rw *Rewinder) CanFollow(ctx context.Context, src Source) (Divergence, error) {
 	o, err := rw.status.ObserveOrRead(ctx)
-	if err == nil && o.Role != election.RoleStandby {
+	if err == nil && o.Role != pgstate.RoleStandby {
 		err = fmt.Errorf("%w: the server is a %s", datadir.ErrWrongState, o.Role)
 	}
 	var local Position
@@ -193,7 +193,7 @@ func (rw *Rewinder) checkBeyondDamage(local Position, d *Divergence) {
 	if err != nil || !r.Continues(d.ForkLSN) || r.Continues(local.LSN) {
 		return
 	}
-	d.Verdict, d.Proven = VerdictNeedsClone, election.No
+	d.Verdict, d.Proven = VerdictNeedsClone, pgstate.No
 	d.Why = fmt.Sprintf("local WAL is damaged at %s, and continues past %s, where the source switched from timeline %d",
 		local.LSN, d.ForkLSN, d.ForkTimeline)
 }
@@ -220,7 +220,7 @@ func (rw *Rewinder) checkReplayed(ctx context.Context, src Source, local Positio
 		return
 	}
 	if theirs, err := sourceSide.fetch(ctx, w); err == nil && bytes.Equal(mine, theirs) {
-		d.Verdict, d.Proven = VerdictNeedsClone, election.No
+		d.Verdict, d.Proven = VerdictNeedsClone, pgstate.No
 		d.ForkLSN = min(c.Checkpoint, misfit.Start)
 		d.LostBytes = int64(local.Replayed - d.ForkLSN)
 		d.Why = fmt.Sprintf("replay cannot pass %s, because the WAL before it belongs to another history than the "+
@@ -257,7 +257,7 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 	case localLast:
 		d.ForkLSN = sourceSide[common+1].Begin
 		ancestorTimeline(&d, local)
-	case sourceLast && source.InRecovery != election.No:
+	case sourceLast && source.InRecovery != pgstate.No:
 		// The source may still replay up to the local timeline.
 		d.Why = fmt.Sprintf("the source is a standby on timeline %d and has not reached the local timeline %d",
 			d.SourceTimeline, d.LocalTimeline)
@@ -287,7 +287,7 @@ func checkRecordedFork(d *Divergence, local Position, source SourceInfo) {
 	if d.Verdict != VerdictNeedsRewind && (d.Verdict != VerdictStreamable || next == len(b)) {
 		return
 	}
-	recorded := ^election.LSN(0)
+	recorded := ^pgstate.LSN(0)
 	for _, side := range [][]wal.Span{a, b} {
 		if next < len(side) {
 			recorded = min(recorded, side[next].Begin)
@@ -303,7 +303,7 @@ func checkRecordedFork(d *Divergence, local Position, source SourceInfo) {
 // alignSpans drops the oldest timelines of one side if the other side's history begins later. PostgreSQL writes such a
 // history if the parent's history file is missing at a promotion.
 func alignSpans(a, b []wal.Span) (alignedA, alignedB []wal.Span) {
-	from := func(spans []wal.Span, tl election.Timeline) []wal.Span {
+	from := func(spans []wal.Span, tl pgstate.Timeline) []wal.Span {
 		if i := slices.IndexFunc(spans, func(sp wal.Span) bool { return sp.Timeline == tl }); i > 0 {
 			return slices.Clone(spans[i:])
 		}
@@ -317,7 +317,7 @@ func alignSpans(a, b []wal.Span) (alignedA, alignedB []wal.Span) {
 
 func sameTimeline(d *Divergence) {
 	d.ForkLSN = d.LocalLSN
-	if d.LocalLSN <= d.SourceLSN || d.SourceInRecovery != election.No {
+	if d.LocalLSN <= d.SourceLSN || d.SourceInRecovery != pgstate.No {
 		d.Verdict, d.Why = VerdictStreamable, "both servers have the same timeline history"
 		return
 	}
@@ -432,13 +432,13 @@ const proofWindow = 64 << 10
 
 // walWindow is a range of WAL to compare.
 type walWindow struct {
-	Timeline   election.Timeline
-	Start, End election.LSN
+	Timeline   pgstate.Timeline
+	Start, End pgstate.LSN
 }
 
 // proofWindows selects the ranges to compare. local lists the local timelines, oldest first, of which the first
 // common+1 are shared with the source. All ranges precede end.
-func proofWindows(localSpans []wal.Span, common int, end election.LSN, segSize uint64) []walWindow {
+func proofWindows(localSpans []wal.Span, common int, end pgstate.LSN, segSize uint64) []walWindow {
 	// A timeline with no WAL before end has nothing to compare, so use its parent.
 	for common > 0 && localSpans[common].Begin >= end {
 		common--
@@ -449,7 +449,7 @@ func proofWindows(localSpans []wal.Span, common int, end election.LSN, segSize u
 		out = append(out, walWindow{tl.Timeline, tl.Begin, min(end, tl.Begin+proofWindow)})
 	}
 	// Stay within the last segment, which the source must have anyway for streaming to work.
-	segStart := election.LSN((uint64(end) - 1) / segSize * segSize)
+	segStart := pgstate.LSN((uint64(end) - 1) / segSize * segSize)
 	tail := walWindow{tl.Timeline, max(segStart, end-min(end, proofWindow)), end}
 	if len(out) == 0 || tail.Start > out[0].Start {
 		out = append(out, tail)
@@ -480,7 +480,7 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 			continue // the other window may still be available
 		}
 		if !bytes.Equal(mine, theirs) {
-			d.Proven = election.No
+			d.Proven = pgstate.No
 			i := slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })
 			d.Verdict = VerdictNeedsClone
 			d.ForkTimeline = w.Timeline
@@ -491,10 +491,10 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 			return
 		}
 		if w.End == local.LSN {
-			d.Proven = election.Yes
+			d.Proven = pgstate.Yes
 		}
 	}
-	if d.Proven == election.Yes && d.Verdict == VerdictNeedsClone && !d.misleading {
+	if d.Proven == pgstate.Yes && d.Verdict == VerdictNeedsClone && !d.misleading {
 		d.Verdict, d.LostBytes = VerdictStreamable, 0
 		d.Why = "the end of the local WAL is identical to the source's"
 	}
@@ -508,7 +508,7 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 
 // nextWALUnavailable reports whether the WAL after lsn has been removed from the source and cannot be restored from an
 // archive either.
-func (rw *Rewinder) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn election.LSN, d *Divergence) bool {
+func (rw *Rewinder) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn pgstate.LSN, d *Divergence) bool {
 	archive, err := rw.config.restoreCommand()
 	c, err2 := rw.Data.Control()
 	if err != nil || err2 != nil || lsn >= d.SourceLSN {

@@ -10,32 +10,32 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 func TestCompareHistories_UsesWholeHistory(t *testing.T) {
-	hist := func(e ...election.HistoryEntry) election.History { return e }
-	at := func(tl election.Timeline, lsn election.LSN) election.HistoryEntry {
-		return election.HistoryEntry{Timeline: tl, Switch: lsn}
+	hist := func(e ...pgstate.HistoryEntry) pgstate.History { return e }
+	at := func(tl pgstate.Timeline, lsn pgstate.LSN) pgstate.HistoryEntry {
+		return pgstate.HistoryEntry{Timeline: tl, Switch: lsn}
 	}
-	local := func(tl election.Timeline, lsn election.LSN, h election.History) Position {
+	local := func(tl pgstate.Timeline, lsn pgstate.LSN, h pgstate.History) Position {
 		return Position{SystemID: 1, Timeline: tl, LSN: lsn, History: h}
 	}
 	clean := func(p Position) Position { p.Clean = true; return p }
-	source := func(tl election.Timeline, lsn election.LSN, h election.History) SourceInfo {
-		return SourceInfo{SystemID: 1, Timeline: tl, LSN: lsn, History: h, InRecovery: election.No}
+	source := func(tl pgstate.Timeline, lsn pgstate.LSN, h pgstate.History) SourceInfo {
+		return SourceInfo{SystemID: 1, Timeline: tl, LSN: lsn, History: h, InRecovery: pgstate.No}
 	}
-	standby := func(s SourceInfo) SourceInfo { s.InRecovery = election.Yes; return s }
+	standby := func(s SourceInfo) SourceInfo { s.InRecovery = pgstate.Yes; return s }
 	recovered := hist(at(1, 100), at(2, 60)) // recovery with target timeline 2 stopped on timeline 1
 	for _, tc := range []struct {
 		name   string
 		local  Position
 		source SourceInfo
 		want   Verdict
-		fork   election.LSN
+		fork   pgstate.LSN
 		lost   int64
 	}{
 		{"behind on the same timeline", local(1, 90, nil), source(1, 100, nil), VerdictStreamable, 90, 0},
@@ -222,7 +222,7 @@ func TestDivergence_NotHiddenByDamagedRecord(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
-	end, err := election.ParseLSN(a.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 200))"))
+	end, err := pgstate.ParseLSN(a.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 200))"))
 	a.must(err)
 	a.sql("CREATE TABLE both_have ()")
 	b.waitStreaming(a)
@@ -236,7 +236,7 @@ func TestDivergence_NotHiddenByDamagedRecord(t *testing.T) {
 	_, err = segment.WriteAt([]byte(strings.Repeat("y", 50)), int64(end-100)%info.Size())
 	a.must(errors.Join(err, segment.Close()))
 	d := a.divergence(b)
-	if wantVerdict(t, d, VerdictNeedsClone); d.LocalLSN >= d.ForkLSN || d.Unique() == election.No {
+	if wantVerdict(t, d, VerdictNeedsClone); d.LocalLSN >= d.ForkLSN || d.Unique() == pgstate.No {
 		t.Errorf("%+v", d)
 	}
 }
@@ -349,7 +349,7 @@ func TestDivergence_RemovedWALNeedsClone(t *testing.T) {
 	a.sql("SELECT pg_logical_emit_message(false, 'x', 'y')")
 	wantVerdict(t, b.divergence(a), VerdictStreamable)
 	a.recycle()
-	if d := b.divergence(a); d.Verdict != VerdictNeedsClone || d.LostBytes != 0 || d.Unique() != election.No {
+	if d := b.divergence(a); d.Verdict != VerdictNeedsClone || d.LostBytes != 0 || d.Unique() != pgstate.No {
 		t.Errorf("after the WAL was removed: %+v", d)
 	}
 	b.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": "cp /somewhere/%f %p"}})
@@ -426,24 +426,24 @@ func TestRewind_FailsIfOnlySourceHasChecksums(t *testing.T) {
 func TestUnique_NoOnlyWithProof(t *testing.T) {
 	same := Divergence{
 		Verdict: VerdictStreamable, LocalTimeline: 1, SourceTimeline: 1, LocalLSN: 100, ForkLSN: 100, SourceLSN: 200,
-		SourceInRecovery: election.No,
+		SourceInRecovery: pgstate.No,
 	}
 	for _, tc := range []struct {
 		name string
 		with func(*Divergence)
-		want election.Tristate
+		want pgstate.Tristate
 	}{
-		{"behind a primary", func(*Divergence) {}, election.No},
-		{"nothing is known", func(d *Divergence) { *d = Divergence{} }, election.Unknown},
-		{"no verdict", func(d *Divergence) { d.Verdict = VerdictUnknown }, election.Unknown},
-		{"different system", func(d *Divergence) { d.Verdict = VerdictDifferentSystem }, election.Unknown},
-		{"beyond the fork", func(d *Divergence) { d.Verdict, d.LostBytes = VerdictNeedsRewind, 1 }, election.Yes},
-		{"a fork, and nothing after it", func(d *Divergence) { d.Verdict, d.SourceTimeline = VerdictNeedsRewind, 2 }, election.No},
-		{"outdated data", func(d *Divergence) { d.Verdict, d.SourceTimeline, d.ForkLSN = VerdictNeedsClone, 2, 150 }, election.No},
-		{"the leader is still a standby", func(d *Divergence) { d.SourceInRecovery = election.Yes }, election.Unknown},
-		{"the leader's role is not known", func(d *Divergence) { d.SourceInRecovery = election.Unknown }, election.Unknown},
-		{"ahead of the source", func(d *Divergence) { d.LocalLSN, d.ForkLSN = 300, 100 }, election.Unknown},
-		{"the bytes differ", func(d *Divergence) { d.Proven = election.No }, election.Unknown},
+		{"behind a primary", func(*Divergence) {}, pgstate.No},
+		{"nothing is known", func(d *Divergence) { *d = Divergence{} }, pgstate.Unknown},
+		{"no verdict", func(d *Divergence) { d.Verdict = VerdictUnknown }, pgstate.Unknown},
+		{"different system", func(d *Divergence) { d.Verdict = VerdictDifferentSystem }, pgstate.Unknown},
+		{"beyond the fork", func(d *Divergence) { d.Verdict, d.LostBytes = VerdictNeedsRewind, 1 }, pgstate.Yes},
+		{"a fork, and nothing after it", func(d *Divergence) { d.Verdict, d.SourceTimeline = VerdictNeedsRewind, 2 }, pgstate.No},
+		{"outdated data", func(d *Divergence) { d.Verdict, d.SourceTimeline, d.ForkLSN = VerdictNeedsClone, 2, 150 }, pgstate.No},
+		{"the leader is still a standby", func(d *Divergence) { d.SourceInRecovery = pgstate.Yes }, pgstate.Unknown},
+		{"the leader's role is not known", func(d *Divergence) { d.SourceInRecovery = pgstate.Unknown }, pgstate.Unknown},
+		{"ahead of the source", func(d *Divergence) { d.LocalLSN, d.ForkLSN = 300, 100 }, pgstate.Unknown},
+		{"the bytes differ", func(d *Divergence) { d.Proven = pgstate.No }, pgstate.Unknown},
 	} {
 		d := same
 		tc.with(&d)

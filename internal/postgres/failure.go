@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -40,7 +40,7 @@ type StartError struct {
 	// InvalidPage is the message about a damaged page, and Timeline a timeline that the data cannot reach. Only
 	// IsolatedFailure sets them.
 	InvalidPage string
-	Timeline    election.Timeline
+	Timeline    pgstate.Timeline
 }
 
 func (e *StartError) Error() string {

@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
@@ -60,8 +60,8 @@ var (
 // Frozen is the end of a frozen member's WAL. Everything it has acknowledged precedes this position, and it will
 // receive no more.
 type Frozen struct {
-	Timeline election.Timeline
-	LSN      election.LSN
+	Timeline pgstate.Timeline
+	LSN      pgstate.LSN
 	// StartTime is the start time of the postmaster for which the freeze was confirmed.
 	StartTime time.Time
 }
@@ -124,7 +124,7 @@ func (f *Freezer) freezable(ctx context.Context, rec FreezeRecord) error {
 	if err != nil {
 		return fmt.Errorf("%w: PostgreSQL must be running to vote: %w", ErrNotProven, err)
 	}
-	if o.Role != election.RoleStandby {
+	if o.Role != pgstate.RoleStandby {
 		return fmt.Errorf("%w: the server is a %s", ErrCannotFreeze, o.Role)
 	}
 	return nil
@@ -291,8 +291,8 @@ func pause(ctx context.Context, d time.Duration) error {
 // frozenAt returns the end of the WAL, which is the higher of the flushed and the replayed LSN. If no WAL receiver has
 // run under this postmaster, all local WAL has been replayed, or the startup process would not be waiting for more.
 func (f *Freezer) frozenAt(row frozenRow) (Frozen, error) {
-	receive, err1 := election.ParseLSN(row.Receive)
-	replay, err2 := election.ParseLSN(row.Replay)
+	receive, err1 := pgstate.ParseLSN(row.Receive)
+	replay, err2 := pgstate.ParseLSN(row.Replay)
 	if err := errors.Join(err1, err2); err != nil {
 		return Frozen{}, fmt.Errorf("%w: %w", ErrNotProven, err)
 	}
@@ -373,8 +373,8 @@ type FreezeRecord struct {
 	LeaderRevision int64  `json:"leader_revision"`
 	Leader         string `json:"leader"`
 	// Since is when the freeze began. It is zero if the host has rebooted since, because that resets the clock.
-	Since     election.Instant `json:"since"`
-	Abandoned int              `json:"abandoned"` // consecutive earlier freezes that were abandoned
+	Since     time.Duration `json:"since"`
+	Abandoned int           `json:"abandoned"` // consecutive earlier freezes that were abandoned
 }
 
 // ErrFrozen is returned when a freeze record forbids following the upstream.

@@ -16,7 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -145,7 +145,7 @@ func TestFreeze_SucceedsIfStartupProcessNeverWaits(t *testing.T) {
 	b := newStandby(t, "b", a)
 	replayed := b.waitStreaming(a).ReplayLSN
 	b.pm.Stop()
-	end, err := election.ParseLSN(a.sql("SELECT pg_logical_emit_message(true, 'cut', repeat('x', 48 << 20))"))
+	end, err := pgstate.ParseLSN(a.sql("SELECT pg_logical_emit_message(true, 'cut', repeat('x', 48 << 20))"))
 	b.must(err)
 	const segment = 1 << 20
 	for at := replayed; at/segment < (end-1)/segment; at += segment {
@@ -446,7 +446,7 @@ func TestFreezeRecord_ClearsTimeAfterReboot(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := againstA
-	want.Since = election.Instant(0)
+	want.Since = 0
 	if rec, err := s.Freezer.FreezeRecord(); err != nil || *rec != want {
 		t.Errorf("%+v, %v", rec, err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -19,7 +19,7 @@ import (
 // comparablePosition is like positionOf, but excludes an incomplete record, which is no divergence.
 func (w *WALFiles) comparablePosition(ctx context.Context, o Observation) (Position, error) {
 	p, err := w.positionOf(o)
-	if err != nil || o.Role != election.RoleStandby || o.ReceiveLSN <= o.ReplayLSN {
+	if err != nil || o.Role != pgstate.RoleStandby || o.ReceiveLSN <= o.ReplayLSN {
 		return p, err
 	}
 	r, err := w.readWAL(p.Timeline, p.History)
@@ -38,19 +38,19 @@ func (w *WALFiles) checkIncompleteRecord(local Position, d *Divergence) error {
 		return err
 	}
 	h := wal.Effective(d.SourceHistory)
-	next := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Switch >= local.LSN })
+	next := slices.IndexFunc(h, func(e pgstate.HistoryEntry) bool { return e.Switch >= local.LSN })
 	if next >= 0 && r.IncompleteAcrossSegments(h[next].Switch) {
 		d.IncompleteAt = h[next].Switch
 		d.Why = "the source switched timelines at an incomplete WAL record, which this server must discard in a restart"
 	}
 	mayReceive := d.SourceLSN > local.LSN && r.MayEndInRecord(d.SourceLSN)
-	d.MayEndInRecord = d.SourceInRecovery == election.Yes && (mayReceive || r.IncompleteAcrossSegments(local.LSN))
+	d.MayEndInRecord = d.SourceInRecovery == pgstate.Yes && (mayReceive || r.IncompleteAcrossSegments(local.LSN))
 	return nil
 }
 
 // DiscardIncompleteRecord ends the WAL of a stopped server at Divergence.IncompleteAt, if the record there is still
 // incomplete. The changed segment is not archived: the first segment of the next timeline has all its records.
-func (t *Timelines) DiscardIncompleteRecord(at election.LSN) error {
+func (t *Timelines) DiscardIncompleteRecord(at pgstate.LSN) error {
 	r, err := t.wal.readWALTo(at)
 	if errors.Is(err, ErrNoHistory) { // as in positionOf
 		tl, _ := t.wal.WALTimeline(at) // it has just succeeded

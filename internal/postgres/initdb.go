@@ -17,7 +17,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -25,7 +25,7 @@ import (
 )
 
 // initTimeout is how long initdb may be idle. It is limited because the other members are waiting for it.
-const initTimeout = 5 * election.Minute
+const initTimeout = 5 * scaled.Minute
 
 // Bootstrap creates the data directory and the roles of a new cluster, with initdb or a custom method.
 type Bootstrap struct {

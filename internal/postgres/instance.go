@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -157,6 +157,6 @@ func (in *instance) serverEnvironment() []string {
 	return env
 }
 
-func (in *instance) historyPath(tl election.Timeline) string {
+func (in *instance) historyPath(tl pgstate.Timeline) string {
 	return in.Data.Path("pg_wal", fmt.Sprintf("%08X.history", uint32(tl)))
 }

@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -119,7 +119,7 @@ func isolatedFailure(out, hint string) *StartError {
 	e.Class, e.Hint = ClassData, "the data directory is corrupt or lacks required WAL and cannot be recovered"
 	e.InvalidPage = m[2]
 	if tl, err := strconv.ParseUint(m[1], 10, 32); err == nil {
-		e.Timeline = election.Timeline(tl)
+		e.Timeline = pgstate.Timeline(tl)
 		e.Hint = "that timeline branched off before this data"
 	}
 	return e

@@ -12,7 +12,7 @@ import (
 
 	"go.uber.org/zap/zaptest"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -147,7 +147,7 @@ func (n *node) waitFor(what string, ok func(Observation) bool) Observation {
 func (n *node) promote() {
 	n.t.Helper()
 	n.sql("SELECT pg_promote()")
-	n.waitFor("primary", func(o Observation) bool { return o.Role == election.RolePrimary })
+	n.waitFor("primary", func(o Observation) bool { return o.Role == pgstate.RolePrimary })
 }
 
 // initDB creates a cluster and marks the bootstrap as complete.
@@ -219,7 +219,7 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	o := a.observe()
-	if o.Role != election.RolePrimary || o.Timeline != 1 || o.SystemID == 0 || o.WriteLSN == 0 || o.Version < 120000 {
+	if o.Role != pgstate.RolePrimary || o.Timeline != 1 || o.SystemID == 0 || o.WriteLSN == 0 || o.Version < 120000 {
 		t.Fatalf("primary observed as %+v", o)
 	}
 	a.sql("CREATE TABLE t (id int primary key, v text)")
@@ -227,7 +227,7 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 
 	b := newStandby(t, "b", a)
 	ob := b.waitStreaming(a)
-	if ob.Role != election.RoleStandby || ob.Timeline != 1 || ob.SystemID != o.SystemID ||
+	if ob.Role != pgstate.RoleStandby || ob.Timeline != 1 || ob.SystemID != o.SystemID ||
 		ob.WalReceiver.Port != a.Options().Port {
 		t.Fatalf("standby observed as %+v", ob)
 	}
@@ -236,7 +236,7 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 		return len(o.Replication) == 1 && o.Replication[0].ApplicationName == "b" &&
 			o.Replication[0].State == "streaming", fmt.Sprintf("%+v", o.Replication)
 	})
-	if d := b.divergence(a); d.Verdict != VerdictStreamable || d.Proven != election.Yes {
+	if d := b.divergence(a); d.Verdict != VerdictStreamable || d.Proven != pgstate.Yes {
 		t.Fatalf("%+v", d)
 	}
 
@@ -254,7 +254,7 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 	b.promote()
 	d := a.divergence(b)
 	wantVerdict(t, d, VerdictStreamable)
-	if d.Proven != election.Yes || d.LocalLSN != end || d.ForkLSN != end || d.SourceTimeline != 2 {
+	if d.Proven != pgstate.Yes || d.LocalLSN != end || d.ForkLSN != end || d.SourceTimeline != 2 {
 		t.Fatalf("switch point not at the end of the shutdown checkpoint %s: %+v", end, d)
 	}
 	a.follow(b)

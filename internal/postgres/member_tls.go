@@ -10,14 +10,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // credentialsFor returns cred for a connection to src. A remote cluster with its own CA would reject the member's
 // certificate in the handshake, and its certificate cannot be verified. It proves its identity by the role's password
 // instead, through SCRAM with channel binding.
 func (c *connector) credentialsFor(src Source, cred Credentials) Credentials {
-	if src.Name != election.RemoteCluster || c.opt.ExternalCA == nil || !c.opt.ExternalCA() {
+	if src.Name != pgstate.RemoteCluster || c.opt.ExternalCA == nil || !c.opt.ExternalCA() {
 		return c.withMemberCA(c.withAuthPolicy(cred))
 	}
 	cred.Extra = map[string]string{"sslmode": "require", "channel_binding": "require", "require_auth": noClearText}

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -173,14 +173,14 @@ func (cl *Cloner) CloneWithMethod(ctx context.Context, src Source, system uint64
 func (cl *Cloner) canCatchUp(ctx context.Context, src Source, archive bool) error {
 	label, err := fsutil.ReadSmall(cl.Data.Path("backup_label"), fsutil.SmallFileMax)
 	var hi, lo uint64
-	var tl election.Timeline
+	var tl pgstate.Timeline
 	if err != nil {
 		return nil // not an online backup, so it needs no additional WAL
 	}
 	if _, err := fmt.Sscanf(string(label), "START WAL LOCATION: %X/%X (file %8X", &hi, &lo, &tl); err != nil {
 		return fmt.Errorf("could not find the start WAL location in backup_label: %.60q", label)
 	}
-	from, remote := election.LSN(hi<<32|lo), &sourceConn{sources: cl.sources, src: src}
+	from, remote := pgstate.LSN(hi<<32|lo), &sourceConn{sources: cl.sources, src: src}
 	defer remote.close(ctx)
 	info, _ := remote.identify(ctx) // the backup may be usable even if the source does not respond
 	for _, left := range wal.Effective(info.History) {

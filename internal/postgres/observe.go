@@ -15,31 +15,31 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // Observation is the state of the local server, read with one SQL statement. Fields with a JSON name are decoded
 // directly from the result, and null leaves the zero value.
 type Observation struct {
-	Role      election.Role     `json:"-"`
-	Timeline  election.Timeline `json:"-"` // zero if not yet known on a standby
-	SystemID  uint64            `json:"-"`
-	Version   int               `json:"-"` // server_version_num, for example 150004
-	StartTime time.Time         `json:"start"`
+	Role      pgstate.Role     `json:"-"`
+	Timeline  pgstate.Timeline `json:"-"` // zero if not yet known on a standby
+	SystemID  uint64           `json:"-"`
+	Version   int              `json:"-"` // server_version_num, for example 150004
+	StartTime time.Time        `json:"start"`
 	// CheckpointerPID changes when the postmaster reinitializes shared memory after a backend crash.
 	CheckpointerPID int `json:"ckpt_pid"`
 
 	// WriteLSN is the end of WAL written by a primary; zero on a standby.
-	WriteLSN election.LSN `json:"write"`
+	WriteLSN pgstate.LSN `json:"write"`
 	// FlushLSN is the end of WAL flushed by a primary; zero on a standby.
-	FlushLSN election.LSN `json:"flush"`
+	FlushLSN pgstate.LSN `json:"flush"`
 	// ReceiveLSN is the end of WAL flushed by a WAL receiver of this postmaster. It is zero if none has run since the
 	// start, which does not mean that nothing was ever received (docs/concepts/safety.md, hazard 9).
-	ReceiveLSN election.LSN `json:"receive"`
+	ReceiveLSN pgstate.LSN `json:"receive"`
 	// WrittenLSN is the end of WAL written, but not necessarily flushed, by the running WAL receiver.
-	WrittenLSN election.LSN `json:"-"`
-	ReplayLSN  election.LSN `json:"replay"`
+	WrittenLSN pgstate.LSN `json:"-"`
+	ReplayLSN  pgstate.LSN `json:"replay"`
 	// ReplayTime is the commit time of the last replayed transaction; zero if none. A promoted server keeps it.
 	ReplayTime time.Time `json:"replay_time"`
 	// ReplayPaused is PostgreSQL's pause state: "not paused", "pause requested" or "paused".
@@ -53,9 +53,9 @@ type Observation struct {
 
 	// CheckpointTimeline is the timeline of the last checkpoint in pg_control. After a promotion, it lags behind
 	// Timeline until the first checkpoint (row D-32).
-	CheckpointTimeline election.Timeline `json:"ckpt_tli"`
+	CheckpointTimeline pgstate.Timeline `json:"ckpt_tli"`
 	// RedoLSN is the redo location of that checkpoint. The server retains WAL from there on.
-	RedoLSN election.LSN `json:"redo"`
+	RedoLSN pgstate.LSN `json:"redo"`
 
 	// PrimaryConnInfo, RestoreCommand and SyncNames are the values this server has loaded.
 	PrimaryConnInfo string    `json:"conninfo"`
@@ -72,7 +72,7 @@ type Observation struct {
 	StandbyWait time.Duration `json:"-"`
 
 	// Commits is nil on a standby.
-	Commits *election.CommitPath `json:"commits"`
+	Commits *pgstate.CommitPath `json:"commits"`
 
 	PendingRestart []PendingSetting `json:"-"`
 	Replication    []WalSender      `json:"senders"`
@@ -92,12 +92,12 @@ func (o *Observation) ReadAll() bool {
 // WalReceiver is the row of pg_stat_wal_receiver. A receiver that waits for its upstream to reach the start point is
 // "connecting", as in PostgreSQL 19. Older versions call that "streaming".
 type WalReceiver struct {
-	PID          int          `json:"pid"`
-	Status       string       `json:"status"`     // streaming, starting, connecting, waiting, restarting, stopping
-	LatestEndLSN election.LSN `json:"latest_end"` // end of WAL last reported by the sender
-	LastMessage  time.Time    `json:"last_msg"`   // arrival time of the sender's last message
-	Port         int          `json:"port"`
-	Slot         string       `json:"slot"`
+	PID          int         `json:"pid"`
+	Status       string      `json:"status"`     // streaming, starting, connecting, waiting, restarting, stopping
+	LatestEndLSN pgstate.LSN `json:"latest_end"` // end of WAL last reported by the sender
+	LastMessage  time.Time   `json:"last_msg"`   // arrival time of the sender's last message
+	Port         int         `json:"port"`
+	Slot         string      `json:"slot"`
 }
 
 // PendingSetting is a parameter whose new value requires a restart.
@@ -109,38 +109,38 @@ type PendingSetting struct {
 
 // WalSender is a row of pg_stat_replication.
 type WalSender struct {
-	PID             int          `json:"pid"`
-	User            string       `json:"usename"`
-	ApplicationName string       `json:"app"`
-	ClientAddr      string       `json:"addr"` // empty for a Unix socket
-	State           string       `json:"state"`
-	SyncState       string       `json:"sync_state"`
-	SyncPriority    int          `json:"sync_priority"`
-	SentLSN         election.LSN `json:"sent"`
-	FlushLSN        election.LSN `json:"flush"`
-	ReplayLSN       election.LSN `json:"replay"`
+	PID             int         `json:"pid"`
+	User            string      `json:"usename"`
+	ApplicationName string      `json:"app"`
+	ClientAddr      string      `json:"addr"` // empty for a Unix socket
+	State           string      `json:"state"`
+	SyncState       string      `json:"sync_state"`
+	SyncPriority    int         `json:"sync_priority"`
+	SentLSN         pgstate.LSN `json:"sent"`
+	FlushLSN        pgstate.LSN `json:"flush"`
+	ReplayLSN       pgstate.LSN `json:"replay"`
 	// AppliedLSN is the standby's replay position if synchronous_commit is remote_apply, and zero otherwise.
-	AppliedLSN election.LSN `json:"applied"`
-	ReplyTime  time.Time    `json:"-"`
+	AppliedLSN pgstate.LSN `json:"applied"`
+	ReplyTime  time.Time   `json:"-"`
 
 	member string // set by MemberNames.ResolveSenders if the member's name differs from its application name
 }
 
 // Slot is a row of pg_replication_slots.
-type Slot = election.Slot
+type Slot = pgstate.Slot
 
 // observedRow is the result of the observation query.
 type observedRow struct {
 	Observation
-	InRecovery bool              `json:"rec"`
-	System     string            `json:"sysid"`
-	WALFile    string            `json:"walfile"`
-	MinTLI     election.Timeline `json:"min_tli"`
-	Waits      []observedWait    `json:"waits"`
+	InRecovery bool             `json:"rec"`
+	System     string           `json:"sysid"`
+	WALFile    string           `json:"walfile"`
+	MinTLI     pgstate.Timeline `json:"min_tli"`
+	Waits      []observedWait   `json:"waits"`
 	Receiver   *struct {
 		WalReceiver
-		TLI     election.Timeline `json:"tli"`
-		Written election.LSN      `json:"written"`
+		TLI     pgstate.Timeline `json:"tli"`
+		Written pgstate.LSN      `json:"written"`
 	} `json:"receiver"`
 	Replies []time.Time       `json:"-"` // reply times, in the order of the senders
 	Pending *[]PendingSetting `json:"pending"`
@@ -153,9 +153,9 @@ func (r observedRow) observation() (Observation, error) {
 		return o, fmt.Errorf("invalid system identifier %q: %w", r.System, err)
 	}
 	o.SystemID = uint64(sysid) // pg_control_system() returns it as a signed integer
-	o.Role = election.RolePrimary
+	o.Role = pgstate.RolePrimary
 	if r.InRecovery {
-		o.Role, o.Timeline = election.RoleStandby, max(o.CheckpointTimeline, r.MinTLI)
+		o.Role, o.Timeline = pgstate.RoleStandby, max(o.CheckpointTimeline, r.MinTLI)
 		if w := r.Receiver; w != nil {
 			o.WalReceiver = &w.WalReceiver
 			o.WrittenLSN = w.Written
@@ -166,7 +166,7 @@ func (r observedRow) observation() (Observation, error) {
 		if err != nil {
 			return o, fmt.Errorf("invalid WAL file name %q: %w", r.WALFile, err)
 		}
-		o.Timeline = election.Timeline(tli)
+		o.Timeline = pgstate.Timeline(tli)
 	}
 	o.Replication = slices.Clone(o.Replication) // the row is cached for the next observation
 	for i := range min(len(o.Replication), len(r.Replies)) {
@@ -190,8 +190,8 @@ type observer struct {
 	waits   waitWatch
 	blocked standbyWait
 	// timeline and begin are the primary's current timeline and its start LSN.
-	timeline election.Timeline
-	begin    election.LSN
+	timeline pgstate.Timeline
+	begin    pgstate.LSN
 	text     []byte      // the last raw result
 	row      observedRow // text, decoded
 }
@@ -260,7 +260,7 @@ func (s *Status) Observe(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return Observation{}, fmt.Errorf("could not query PostgreSQL status: %w", err)
 	}
-	if obs.Role == election.RoleStandby {
+	if obs.Role == pgstate.RoleStandby {
 		obs.StartupWait = s.startupWait(obs.StartupWait)
 	}
 	return obs, nil
@@ -307,7 +307,7 @@ func (s *Status) observeOnce(ctx context.Context) (Observation, error) {
 	o.loaded = row.ConfLoadTime
 	obs, err := row.observation()
 	obs.Version, obs.PendingRestart = o.version, o.pending
-	if obs.Role == election.RolePrimary && obs.SyncNames != "" {
+	if obs.Role == pgstate.RolePrimary && obs.SyncNames != "" {
 		obs.Lowered += int(s.loweredByUsers.Load())
 	}
 	s.markUnproven(&obs)
@@ -367,26 +367,26 @@ func (s *Status) observerConnect(ctx context.Context) error {
 }
 
 // ReceivedLSN returns the end of the WAL that this standby has flushed.
-func (s *Status) ReceivedLSN(ctx context.Context) (election.LSN, error) {
+func (s *Status) ReceivedLSN(ctx context.Context) (pgstate.LSN, error) {
 	o, err := s.Observe(ctx)
 	if err != nil {
 		return 0, err
 	}
-	if o.Role != election.RoleStandby {
+	if o.Role != pgstate.RoleStandby {
 		return 0, fmt.Errorf("could not read the received LSN: the server is a %s", o.Role)
 	}
 	return max(o.ReceiveLSN, o.ReplayLSN), nil
 }
 
 // FlushedLSN returns the end of the WAL that this primary has flushed.
-func (s *Status) FlushedLSN(ctx context.Context) (election.LSN, error) {
+func (s *Status) FlushedLSN(ctx context.Context) (pgstate.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	var lsn string
 	if err := s.queryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text", &lsn); err != nil {
 		return 0, fmt.Errorf("could not read the flushed LSN: %w", err)
 	}
-	return election.ParseLSN(lsn)
+	return pgstate.ParseLSN(lsn)
 }
 
 // observeQuery returns the statement of Observe for a server version. Parameters pending a restart are by far the most

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -170,10 +170,10 @@ func TestReadinessOf_UsesSQLState(t *testing.T) {
 }
 
 // slots returns changes that create and drop physical slots.
-func slots(wanted []string, gone ...string) election.SlotChanges {
-	c := election.SlotChanges{Drop: gone}
+func slots(wanted []string, gone ...string) pgstate.SlotChanges {
+	c := pgstate.SlotChanges{Drop: gone}
 	for _, name := range wanted {
-		c.Create = append(c.Create, election.WantedSlot{Name: name})
+		c.Create = append(c.Create, pgstate.WantedSlot{Name: name})
 	}
 	return c
 }
@@ -237,7 +237,7 @@ func TestObserve_ReportsStandbyReplayState(t *testing.T) {
 	}
 	a.pm.Crash()
 	b.waitFor("the WAL receiver has exited", func(o Observation) bool {
-		return o.WalReceiver == nil && o.Role == election.RoleStandby
+		return o.WalReceiver == nil && o.Role == pgstate.RoleStandby
 	})
 }
 
@@ -245,10 +245,10 @@ func TestObserve_ReportsStandbyReplayState(t *testing.T) {
 func TestObserver_CachesResultButUpdatesReplyTimes(t *testing.T) {
 	t.Parallel()
 	var o observer
-	text := func(lsn election.LSN) []byte {
+	text := func(lsn pgstate.LSN) []byte {
 		return fmt.Appendf(nil, `{"sysid": "1", "walfile": "000000010000000000000004", "receive": null, "senders": [{"app": "b", "sent": %d}]}`, lsn)
 	}
-	for i, lsn := range []election.LSN{0x10, 0x10, 0x20} {
+	for i, lsn := range []pgstate.LSN{0x10, 0x10, 0x20} {
 		second := time.Date(2026, 1, 2, 3, 4, i, 0, time.UTC)
 		row, err := o.read(text(lsn), []byte(`["`+second.Format(time.RFC3339)+`"]`))
 		if err != nil {

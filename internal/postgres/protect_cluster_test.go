@@ -5,7 +5,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // A new member has no pg_hba.conf, and must still be able to clone with a method that /config prescribes.
@@ -33,14 +33,14 @@ func TestCredentialsFor_ExternalCAAppliesOnlyToRemoteCluster(t *testing.T) {
 		return [3]string{got["sslmode"], got["sslcert"], got["channel_binding"]}
 	}
 	verified := [3]string{"verify-ca", "member.pem", ""}
-	if got := protection(election.RemoteCluster); got != [3]string{"require", "", "require"} {
+	if got := protection(pgstate.RemoteCluster); got != [3]string{"require", "", "require"} {
 		t.Errorf("remote cluster: got %q", got)
 	}
 	if got := protection("b"); got != verified {
 		t.Errorf("member: got %q", got)
 	}
 	external = false
-	if got := protection(election.RemoteCluster); got != verified {
+	if got := protection(pgstate.RemoteCluster); got != verified {
 		t.Errorf("remote cluster with the members' CA: got %q", got)
 	}
 }

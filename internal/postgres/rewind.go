@@ -15,7 +15,8 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -34,7 +35,7 @@ type RewindOptions struct {
 }
 
 // rewindStallTimeout is how long pg_rewind may be idle. It allows for the source to list millions of files.
-const rewindStallTimeout = 5 * election.Minute
+const rewindStallTimeout = 5 * scaled.Minute
 
 // ErrCannotRewind means that the data directory cannot be rewound and a retry will not help. The wrapping error gives
 // the reason.
@@ -163,7 +164,7 @@ func (rw *Rewinder) primaryAmong(ctx context.Context, src Source) Source {
 	for host := range strings.SplitSeq(src.Host, ",") {
 		one := src
 		one.Host = host
-		if info, err := rw.sources.IdentifySource(ctx, one); err == nil && info.InRecovery == election.No {
+		if info, err := rw.sources.IdentifySource(ctx, one); err == nil && info.InRecovery == pgstate.No {
 			return one
 		}
 	}
@@ -277,10 +278,10 @@ func (rw *Rewinder) canRecover() error {
 	if err != nil {
 		return err
 	}
-	var last election.LSN
-	have := map[election.LSN]bool{} // on any timeline, since a child's first segment starts with its parent's WAL
+	var last pgstate.LSN
+	have := map[pgstate.LSN]bool{} // on any timeline, since a child's first segment starts with its parent's WAL
 	for _, e := range entries {
-		tl, n, ok := wal.ParseFileName(e.Name(), election.LSN(c.WALSegmentSize))
+		tl, n, ok := wal.ParseFileName(e.Name(), pgstate.LSN(c.WALSegmentSize))
 		if !ok {
 			continue
 		}
@@ -294,10 +295,10 @@ func (rw *Rewinder) canRecover() error {
 	if _, err := fmt.Sscanf(string(label), "START WAL LOCATION: %X/%X", &hi, &lo); err != nil {
 		return fmt.Errorf("could not find the start WAL location in backup_label: %.60q", label)
 	}
-	for n := election.LSN(hi<<32|lo) / election.LSN(c.WALSegmentSize); n < last; n++ {
+	for n := pgstate.LSN(hi<<32|lo) / pgstate.LSN(c.WALSegmentSize); n < last; n++ {
 		if !have[n] {
 			return fmt.Errorf("%w: the source has already removed the WAL starting at %s, which recovery needs",
-				ErrCannotRewind, n*election.LSN(c.WALSegmentSize))
+				ErrCannotRewind, n*pgstate.LSN(c.WALSegmentSize))
 		}
 	}
 	return nil

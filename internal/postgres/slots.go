@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/stall"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -53,7 +53,7 @@ type Slots struct {
 
 // SetSlots creates, advances, drops and releases replication slots. A slot that has become active is not dropped, but
 // it is released.
-func (s *Slots) SetSlots(ctx context.Context, c election.SlotChanges) (done SlotChanges, err error) {
+func (s *Slots) SetSlots(ctx context.Context, c pgstate.SlotChanges) (done SlotChanges, err error) {
 	conn, err := s.conns.adminConnect(ctx, s.opt.Database)
 	if err != nil {
 		return done, fmt.Errorf("could not update replication slots: %w", err)
@@ -101,7 +101,7 @@ func (s *Slots) inDatabase(ctx context.Context, conn *pgx.Conn, database string,
 }
 
 // createSlot creates a slot. Creating a logical slot waits for all running transactions.
-func (s *Slots) createSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
+func (s *Slots) createSlot(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) (made bool, err error) {
 	err = s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		if w.Logical() {
 			failover := pick(w.Failover && s.major() >= failoverSlotsSince, ", failover => true", "")
@@ -118,7 +118,7 @@ func (s *Slots) createSlot(ctx context.Context, conn *pgx.Conn, w election.Wante
 }
 
 // advanceSlot releases the WAL that the slot's consumer has already read from another member.
-func (s *Slots) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) error {
+func (s *Slots) advanceSlot(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) error {
 	return s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::text::pg_lsn)", w.Name, w.Reached.String())
 		return err
@@ -129,11 +129,11 @@ func (s *Slots) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Want
 // slots only at startup. Existing slots are left unchanged, and those that PostgreSQL synchronizes are skipped. record
 // is called with the names of the missing slots before any is written.
 func (s *Slots) CopySlots(
-	ctx context.Context, src Source, want []election.WantedSlot, record func([]string) error,
+	ctx context.Context, src Source, want []pgstate.WantedSlot, record func([]string) error,
 ) (copied []string, err error) {
 	dir := s.Data.Path("pg_replslot")
 	var names []string
-	want = slices.DeleteFunc(slices.Clone(want), func(w election.WantedSlot) bool {
+	want = slices.DeleteFunc(slices.Clone(want), func(w pgstate.WantedSlot) bool {
 		_, err := os.Lstat(filepath.Join(dir, w.Name))
 		if err != nil {
 			names = append(names, w.Name)
@@ -163,14 +163,14 @@ func (s *Slots) CopySlots(
 	if err != nil {
 		return nil, err
 	}
-	restart := map[string]election.LSN{}
+	restart := map[string]pgstate.LSN{}
 	for _, slot := range remote {
 		restart[slot.Name] = slot.RestartLSN
-		want = slices.DeleteFunc(want, func(w election.WantedSlot) bool {
+		want = slices.DeleteFunc(want, func(w pgstate.WantedSlot) bool {
 			return w.Name == slot.Name && w.Synced && slot.Failover // a copy would stop the synchronization
 		})
 	}
-	slices.SortStableFunc(want, func(a, b election.WantedSlot) int {
+	slices.SortStableFunc(want, func(a, b pgstate.WantedSlot) int {
 		return cmp.Compare(restart[b.Name], restart[a.Name])
 	})
 	var failed []error // one failing slot does not block the rest
@@ -203,7 +203,7 @@ func (s *Slots) CopySlots(
 }
 
 // slotState reads the state file of a logical slot from a server.
-func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (state []byte, err error) {
+func slotState(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) (state []byte, err error) {
 	err = conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
 		WHERE s.slot_type = 'logical' AND NOT s.temporary AND s.wal_status <> 'lost' AND s.slot_name::text = $1
 		AND s.database::text = $2 AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).
@@ -283,7 +283,7 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 		}
 		return content, err
 	}
-	var history election.History
+	var history pgstate.History
 	if control.Timeline > 1 { // data from a backup repository has no history file yet
 		text, err := read(fmt.Sprintf("%08X.history", uint32(control.Timeline)))
 		if err == nil {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // releaseInterval is how often released slots are dropped again during the checkpoint.
@@ -43,7 +43,7 @@ func (s *Slots) releaseSlots(ctx context.Context, conn *pgx.Conn, slots []Slot) 
 	}
 	for _, slot := range slots {
 		if slot.Physical {
-			_, cerr := s.createSlot(ctx, conn, election.WantedSlot{Name: slot.Name})
+			_, cerr := s.createSlot(ctx, conn, pgstate.WantedSlot{Name: slot.Name})
 			err = errors.Join(err, cerr)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -48,7 +48,7 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 		}
 	}
 	work()
-	feed := election.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
+	feed := pgstate.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
 
 	// The slot advances between reading its state and its snapshot, which removes that snapshot.
 	conn, err := b.Sources.Connect(t.Context(), src)
@@ -60,11 +60,11 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 		return slotState(t.Context(), conn, feed)
 	})
 	b.must(err)
-	at, err := election.ParseLSN(a.sql("SELECT restart_lsn FROM pg_replication_slots"))
+	at, err := pgstate.ParseLSN(a.sql("SELECT restart_lsn FROM pg_replication_slots"))
 	b.must(err)
 	b.must(os.Remove(b.Data.Path("pg_logical", "snapshots", strings.Replace(at.String(), "/", "-", 1)+".snap")))
 
-	_, err = b.Slots.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
+	_, err = b.Slots.CopySlots(t.Context(), src, []pgstate.WantedSlot{feed}, func([]string) error { return nil })
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()
@@ -101,8 +101,8 @@ func TestCopySlots_ConsumerBehindBaseBackup(t *testing.T) {
 	a.promote()
 	b, src := newNode(t, "b"), a.source()
 	b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
-	feed := election.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
-	_, err := b.Slots.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
+	feed := pgstate.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
+	_, err := b.Slots.CopySlots(t.Context(), src, []pgstate.WantedSlot{feed}, func([]string) error { return nil })
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()

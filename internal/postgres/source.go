@@ -19,8 +19,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -74,11 +74,11 @@ func (s Source) String() string {
 // SourceInfo is the state that a source reports over a replication connection.
 type SourceInfo struct {
 	SystemID uint64
-	Timeline election.Timeline
+	Timeline pgstate.Timeline
 	// LSN is the flushed position of a primary, or the replayed or received position of a standby.
-	LSN        election.LSN
-	History    election.History
-	InRecovery election.Tristate
+	LSN        pgstate.LSN
+	History    pgstate.History
+	InRecovery pgstate.Tristate
 }
 
 // Sources connects to the other servers that this one may clone, rewind from or follow.
@@ -104,13 +104,13 @@ func identify(ctx context.Context, conn *pgconn.PgConn) (info SourceInfo, err er
 	}
 	system, err1 := strconv.ParseUint(row[0], 10, 64)
 	tl, err2 := strconv.ParseUint(row[1], 10, 32)
-	lsn, err3 := election.ParseLSN(row[2])
+	lsn, err3 := pgstate.ParseLSN(row[2])
 	if err := errors.Join(err1, err2, err3); err != nil {
 		return info, fmt.Errorf("invalid IDENTIFY_SYSTEM response: %w", err)
 	}
-	info = SourceInfo{SystemID: system, Timeline: election.Timeline(tl), LSN: lsn}
+	info = SourceInfo{SystemID: system, Timeline: pgstate.Timeline(tl), LSN: lsn}
 	if role := conn.ParameterStatus("in_hot_standby"); role != "" {
-		info.InRecovery = election.KnownBool(role == "on")
+		info.InRecovery = pgstate.KnownBool(role == "on")
 	}
 	if tl > 1 {
 		if row, err = replicationRow(ctx, conn, fmt.Sprintf("TIMELINE_HISTORY %d", tl), 2); err == nil {
@@ -421,7 +421,7 @@ func (s *Sources) findSlot(ctx context.Context, conn *pgconn.PgConn, src Source,
 	if kind != proc.FailureSlot {
 		return "", replicationError(src, err, kind, hint)
 	}
-	own := election.SlotName(s.opt.Name)
+	own := pgstate.SlotName(s.opt.Name)
 	wctx, cancel := context.WithTimeout(ctx, slotReleaseTimeout)
 	defer cancel()
 	for {

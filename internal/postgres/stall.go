@@ -13,8 +13,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -44,7 +45,7 @@ type StallProbe struct {
 	mu sync.Mutex
 	// running is set while a connection attempt is in progress.
 	running bool
-	session election.SessionEvidence
+	session pgstate.SessionEvidence
 	// testing is set while a test of the disks is in progress. tests counts those that have ended.
 	testing       bool
 	tests, passed int
@@ -63,13 +64,13 @@ type StallProbe struct {
 func NewStallProbe(s *Server) *StallProbe { return &StallProbe{conns: s.conns} }
 
 // stallProbeTimeout limits one attempt. It is long, because a saturated server would never complete a short one.
-const stallProbeTimeout = election.Minute
+const stallProbeTimeout = scaled.Minute
 
 // fullQueueRetry is the delay after a Unix socket has refused a connection because its queue is full.
 const fullQueueRetry = 500 * time.Millisecond
 
 // Session returns the state of the attempts so far. If try is true, it first starts another unless one is in progress.
-func (p *StallProbe) Session(ctx context.Context, try bool) election.SessionEvidence {
+func (p *StallProbe) Session(ctx context.Context, try bool) pgstate.SessionEvidence {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if try && !p.running {
@@ -91,7 +92,7 @@ func (p *StallProbe) attempt(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.running = false; ctx.Err() == nil {
-		p.session = election.SessionEvidence{
+		p.session = pgstate.SessionEvidence{
 			Completed: p.session.Completed + 1, Path: cmp.Or(path, p.session.Path), Outdated: path == nil,
 		}
 	} else {
@@ -99,7 +100,7 @@ func (p *StallProbe) attempt(ctx context.Context) {
 	}
 }
 
-func (p *StallProbe) query(ctx context.Context) (*election.CommitPath, error) {
+func (p *StallProbe) query(ctx context.Context) (*pgstate.CommitPath, error) {
 	p.mu.Lock()
 	addrs := p.addresses
 	p.mu.Unlock()
@@ -123,7 +124,7 @@ func (p *StallProbe) query(ctx context.Context) (*election.CommitPath, error) {
 		return nil, err
 	}
 	defer closeConn(conn)
-	var path *election.CommitPath
+	var path *pgstate.CommitPath
 	err = conn.QueryRow(ctx, "SELECT "+commitPathText, pgx.QueryExecModeSimpleProtocol).Scan(&path)
 	return path, err
 }
@@ -195,8 +196,8 @@ func (p *StallProbe) Resume(postmaster, pid int) error {
 }
 
 // Schedule returns how the kernel runs one of the server's processes.
-func (p *StallProbe) Schedule(pid int) election.Schedule {
-	return election.Schedule(proc.ScheduleOf(pid))
+func (p *StallProbe) Schedule(pid int) pgstate.Schedule {
+	return pgstate.Schedule(proc.ScheduleOf(pid))
 }
 
 // Children returns the processes that the postmaster has started, usually the newest last.

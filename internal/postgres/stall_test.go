@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/election"
 )
 
 func TestStallProbe_KeepsEvidenceUntilNextAttemptHasResult(t *testing.T) {
@@ -18,7 +18,7 @@ func TestStallProbe_KeepsEvidenceUntilNextAttemptHasResult(t *testing.T) {
 	defer hung.Close()
 	host, port, _ := net.SplitHostPort(hung.Addr().String())
 	// The last attempt has timed out after the postmaster had accepted it.
-	p := &StallProbe{addresses: []address{{host, port}}, session: election.SessionEvidence{Accepted: true}}
+	p := &StallProbe{addresses: []address{{host, port}}, session: pgstate.SessionEvidence{Accepted: true}}
 	if got := p.Session(t.Context(), true); !got.Pending || !got.Accepted {
 		t.Errorf("while the next attempt is pending: %+v", got)
 	}

@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestStandbyWait_LastsUntilConfirmation(t *testing.T) {
 	var w standbyWait
 	for n, step := range []struct {
 		name      string
-		confirmed election.LSN
+		confirmed pgstate.LSN
 		waiting   bool
 		want      time.Duration
 	}{
@@ -23,7 +23,7 @@ func TestStandbyWait_LastsUntilConfirmation(t *testing.T) {
 		{"it confirms before the session wakes", 30, true, 0},
 		{"idle", 30, false, 0},
 	} {
-		o := Observation{Role: election.RolePrimary, SyncNames: "b", FlushLSN: 30}
+		o := Observation{Role: pgstate.RolePrimary, SyncNames: "b", FlushLSN: 30}
 		o.Replication = []WalSender{{ApplicationName: "b", FlushLSN: step.confirmed}}
 		if got := w.observe(o, step.waiting, time.Unix(int64(n), 0)); got != step.want {
 			t.Errorf("%s: got %s, want %s", step.name, got, step.want)

@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -21,11 +21,11 @@ import (
 // upstream sends every history file that a standby lacks.
 
 // historiesAbove returns the timelines above tl that have a history file in pg_wal, in ascending order.
-func (w *WALFiles) historiesAbove(tl election.Timeline) (out []election.Timeline) {
+func (w *WALFiles) historiesAbove(tl pgstate.Timeline) (out []pgstate.Timeline) {
 	names, _ := fs.Glob(os.DirFS(w.Data.Path("pg_wal")), "????????.history") // the pattern is valid
 	for _, name := range names {
-		if n, err := strconv.ParseUint(name[:8], 16, 32); err == nil && election.Timeline(n) > tl {
-			out = append(out, election.Timeline(n))
+		if n, err := strconv.ParseUint(name[:8], 16, 32); err == nil && pgstate.Timeline(n) > tl {
+			out = append(out, pgstate.Timeline(n))
 		}
 	}
 	return out
@@ -49,7 +49,7 @@ func (t *Timelines) repairHistories(m *wal.Segments, c wal.ControlData) error {
 
 // MoveRefusedTimeline moves away the history file and the segments of a timeline that kept the stopped server from
 // starting. It does nothing if the server has ever been on that timeline.
-func (t *Timelines) MoveRefusedTimeline(tl election.Timeline) (moved bool, err error) {
+func (t *Timelines) MoveRefusedTimeline(tl pgstate.Timeline) (moved bool, err error) {
 	c, err := t.Data.Control()
 	if err != nil || !slices.Contains(t.wal.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline)), tl) {
 		return false, err
@@ -62,16 +62,16 @@ func (t *Timelines) MoveRefusedTimeline(tl election.Timeline) (moved bool, err e
 }
 
 // continues reports whether a history contains timeline tl up to at least lsn.
-func continues(h election.History, tl election.Timeline, lsn election.LSN) bool {
-	return slices.ContainsFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == tl && e.Switch >= lsn })
+func continues(h pgstate.History, tl pgstate.Timeline, lsn pgstate.LSN) bool {
+	return slices.ContainsFunc(h, func(e pgstate.HistoryEntry) bool { return e.Timeline == tl && e.Switch >= lsn })
 }
 
-func (w *WALFiles) isPlaceholder(tl election.Timeline) bool {
+func (w *WALFiles) isPlaceholder(tl pgstate.Timeline) bool {
 	b, err := os.ReadFile(w.historyPath(tl))
 	return err == nil && strings.HasPrefix(string(b), reservedText)
 }
 
-func (t *Timelines) moveHistory(tl election.Timeline, segments []string) error {
+func (t *Timelines) moveHistory(tl pgstate.Timeline, segments []string) error {
 	if err := t.moveTorn(append([]string{filepath.Base(t.historyPath(tl))}, segments...)); err != nil {
 		return fmt.Errorf("could not move %s: %w", t.historyPath(tl), err)
 	}
@@ -84,7 +84,7 @@ func (t *Timelines) moveHistory(tl election.Timeline, segments []string) error {
 }
 
 // HasFutureHistories reports whether pg_wal has a history file of a timeline above tl.
-func (w *WALFiles) HasFutureHistories(tl election.Timeline) bool {
+func (w *WALFiles) HasFutureHistories(tl pgstate.Timeline) bool {
 	return len(w.historiesAbove(tl)) > 0
 }
 
@@ -92,7 +92,7 @@ func (w *WALFiles) HasFutureHistories(tl election.Timeline) bool {
 // that has replayed timeline current up to lsn. Timelines with local WAL are left to Divergence. targeted reports that
 // the standby may have chosen one of the files as its target, which only a restart undoes.
 func (t *Timelines) MoveStrayHistories(
-	current election.Timeline, lsn election.LSN, primary SourceInfo,
+	current pgstate.Timeline, lsn pgstate.LSN, primary SourceInfo,
 ) (targeted bool, err error) {
 	c, err := t.Data.Control()
 	if err != nil {
@@ -120,7 +120,7 @@ func (t *Timelines) MoveStrayHistories(
 
 // freeTimeline moves away the history files from next upward, before a promotion from current to next, if they are
 // certainly stray: they have no WAL, the standby cannot have chosen them as its target, and no archive supplied them.
-func (t *Timelines) freeTimeline(current, next election.Timeline) error {
+func (t *Timelines) freeTimeline(current, next pgstate.Timeline) error {
 	above := t.wal.historiesAbove(next - 1)
 	c, err := t.Data.Control()
 	if len(above) == 0 || err != nil {

@@ -6,12 +6,12 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-func (n *node) plantHistory(tl election.Timeline, text string) {
+func (n *node) plantHistory(tl pgstate.Timeline, text string) {
 	n.t.Helper()
 	n.must(n.Data.WriteFile(n.historyPath(tl), []byte(text), 0o600))
 }
@@ -20,14 +20,14 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
-	for name, plant := range map[string]func(end election.LSN){
-		"forked before the checkpoint": func(election.LSN) { b.plantHistory(2, "1\t0/100000\tx\n") },
-		"forked at the end of the WAL": func(end election.LSN) { b.plantHistory(2, fmt.Sprintf("1\t%s\tx\n", end)) },
-		"invalid and not consecutive":  func(election.LSN) { b.plantHistory(2, "text"); b.plantHistory(9, "") },
-		"with a segment": func(election.LSN) {
+	for name, plant := range map[string]func(end pgstate.LSN){
+		"forked before the checkpoint": func(pgstate.LSN) { b.plantHistory(2, "1\t0/100000\tx\n") },
+		"forked at the end of the WAL": func(end pgstate.LSN) { b.plantHistory(2, fmt.Sprintf("1\t%s\tx\n", end)) },
+		"invalid and not consecutive":  func(pgstate.LSN) { b.plantHistory(2, "text"); b.plantHistory(9, "") },
+		"with a segment": func(pgstate.LSN) {
 			b.plantHistory(2, "1\t0/100000\tx\n")
 			b.must(b.Data.WriteFile(b.walFile(2, 0x100000), make([]byte, 1<<20), 0o600))
-			for tl, want := range map[election.Timeline]bool{1: false, 2: true} {
+			for tl, want := range map[pgstate.Timeline]bool{1: false, 2: true} {
 				if moved, err := b.Timelines.MoveRefusedTimeline(tl); moved != want || err != nil {
 					t.Errorf("timeline %d moved: %t, %v", tl, moved, err)
 				}
@@ -43,7 +43,7 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 	}
 
 	end := b.waitStreaming(a).ReplayLSN
-	primary := SourceInfo{Timeline: 4, History: election.History{{Timeline: 1, Switch: end}, {Timeline: 3, Switch: end}}}
+	primary := SourceInfo{Timeline: 4, History: pgstate.History{{Timeline: 1, Switch: end}, {Timeline: 3, Switch: end}}}
 	b.plantHistory(2, reservedText)
 	b.plantHistory(3, fmt.Sprintf("1\t%s\tx\n", end))
 	b.plantHistory(4, "1\t0/100000\tx\n")
@@ -88,7 +88,7 @@ func TestDivergence_AfterRecoveryToBeforeLastSwitch(t *testing.T) {
 	c.must(c.Data.WriteFile(c.Data.Path(autoConf), []byte("restore_command = 'cp "+archive+"/%f %p'\nprimary_conninfo = ''\n"+
 		"recovery_target_name = 'good'\nrecovery_target_action = 'promote'\n"), 0o600))
 	c.launch()
-	c.waitFor("the recovery has ended", func(o Observation) bool { return o.Role == election.RolePrimary })
+	c.waitFor("the recovery has ended", func(o Observation) bool { return o.Role == pgstate.RolePrimary })
 	c.configure(ConfigSpec{})
 	if h, err := c.WAL.TimelineHistory(3); err != nil || len(h) != 2 || len(wal.Effective(h)) != 1 {
 		t.Fatalf("the switch points do not decrease: %v, %v", h, err)

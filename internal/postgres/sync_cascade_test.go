@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -37,7 +37,7 @@ func TestSetSync_AppliesToCascadingSendersAfterPromotion(t *testing.T) {
 		b.sql("SELECT pg_promote(false)")
 		b.waitFor("the barrier", func(o Observation) bool { return o.StartupWait == "ProcSignalBarrier" })
 		resume()
-		b.waitFor("primary", func(o Observation) bool { return o.Role == election.RolePrimary })
+		b.waitFor("primary", func(o Observation) bool { return o.Role == pgstate.RolePrimary })
 	} else {
 		b.promote()
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -25,7 +25,7 @@ const unprovenSuffix = " (history not proven)"
 // followsTimeline reports whether a standby has WAL of the primary's timeline, which starts at begin. A standby that is
 // past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent. One that
 // has skipped the first segment of the timeline cannot replay beyond the fork (hazard 27).
-func (w WalSender) followsTimeline(begin election.LSN) bool {
+func (w WalSender) followsTimeline(begin pgstate.LSN) bool {
 	const minSegmentSize = 1 << 20
 	maySkip := begin != 0 && w.ReplayLSN == begin && w.FlushLSN/minSegmentSize > begin/minSegmentSize
 	flushedBeyondFork := begin < w.FlushLSN && w.FlushLSN <= w.SentLSN
@@ -38,11 +38,11 @@ const UnprovenStandby = "unproven"
 
 // markUnproven sets UnprovenStandby on streaming standbys that do not follow the primary's timeline.
 func (s *Status) markUnproven(o *Observation) {
-	if o.Role != election.RolePrimary {
+	if o.Role != pgstate.RolePrimary {
 		return
 	}
 	if s.obs.timeline != o.Timeline {
-		begin := election.LSN(0)
+		begin := pgstate.LSN(0)
 		if h, err := s.wal.TimelineHistory(o.Timeline); err == nil && len(h) > 0 {
 			begin = h[len(h)-1].Switch
 		}
@@ -81,7 +81,7 @@ func (k *syncState) unprovenNames(text string) []string {
 
 // HasProven reports whether AdmitProven has a standby to admit.
 func (s *SyncStandbys) HasProven(o Observation) bool {
-	if o.Role != election.RolePrimary || !strings.Contains(o.SyncNames, unprovenSuffix) || !s.state.mu.TryLock() {
+	if o.Role != pgstate.RolePrimary || !strings.Contains(o.SyncNames, unprovenSuffix) || !s.state.mu.TryLock() {
 		return false // do not wait for a change of the setting, which may be stalled on disk I/O
 	}
 	defer s.state.mu.Unlock()
@@ -91,7 +91,7 @@ func (s *SyncStandbys) HasProven(o Observation) bool {
 // clearProven forgets the unproven standbys that follow the primary's timeline and are not marked in the setting. The
 // caller must hold s.state.mu.
 func (k *syncState) clearProven(o Observation, text string) {
-	if o.Role == election.RolePrimary {
+	if o.Role == pgstate.RolePrimary {
 		k.unproven = slices.DeleteFunc(k.unproven,
 			func(n string) bool { return !strings.Contains(text, n+unprovenSuffix) && o.follows(n) })
 	}
@@ -118,7 +118,7 @@ func (s *SyncStandbys) AdmitProven(ctx context.Context, o Observation, reload Re
 
 // admit updates the file. The marked names matched no standby, so the earlier proof of the setting remains valid.
 func (s *SyncStandbys) admit(o Observation) (text string, admitted []string, err error) {
-	if o.Role != election.RolePrimary {
+	if o.Role != pgstate.RolePrimary {
 		return "", nil, nil
 	}
 	s.config.files.Lock()
@@ -211,7 +211,7 @@ const UnknownStandby = "unknown"
 
 // UsesSlot reports whether a WAL sender uses the slot of the member whose name it has.
 func (o *Observation) UsesSlot(w WalSender) bool {
-	slot := election.SlotName(w.Member())
+	slot := pgstate.SlotName(w.Member())
 	return slices.ContainsFunc(o.Slots, func(s Slot) bool {
 		return s.Physical && s.Name == slot && s.ActivePID == w.PID
 	})
@@ -271,7 +271,7 @@ func (k *syncState) uniqueNames(text string) map[string]string {
 
 // settingText renders a setting with the effective names: an unmatchable name for an unproven standby, and the unique
 // name for a member whose plain name is ambiguous.
-func settingText(set election.SyncSetting, unproven []string, unique map[string]string) (string, error) {
+func settingText(set pgstate.SyncSetting, unproven []string, unique map[string]string) (string, error) {
 	text, err := SyncText(set)
 	if err != nil || text == "" || len(unproven)+len(unique) == 0 {
 		return text, err

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -96,7 +96,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	}
 	// A standby that was proven while it was not synchronous counts immediately.
 	b.Sync.MarkUnprovenStandbys([]string{"c"})
-	b.waitSync(election.SyncSetting{})
+	b.waitSync(pgstate.SyncSetting{})
 	b.sql("INSERT INTO t VALUES (1)")
 	b.waitFor("c follows", func(o Observation) bool { return o.follows("c") })
 	b.syncNow()
@@ -129,7 +129,7 @@ func TestFollowsTimeline_RequiresFlushedWAL(t *testing.T) {
 }
 
 func TestSettingText_UsesUniqueNames(t *testing.T) {
-	set := election.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c.d", "e"}}
+	set := pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c.d", "e"}}
 	unique := map[string]string{"b": UniqueName("b", "10.0.0.2:5432"), "c.d": UniqueName("c.d", "[::1]:5432")}
 	text, err := settingText(set, []string{"e"}, unique)
 	if want := `ANY 1 ("b (10.0.0.2:5432)","c.d ([::1]:5432)","e (history not proven)")`; err != nil || text != want {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The value that SHOW reports is not necessarily the one that commits obey. The checkpointer applies a change from
@@ -309,7 +309,7 @@ func (p *syncProof) readBarrier(ctx context.Context) error {
 	var text string
 	err := p.probe.QueryRow(ctx, "SELECT pg_current_wal_insert_lsn()::text").Scan(&text)
 	if err == nil {
-		p.out.Barrier, err = election.ParseLSN(text)
+		p.out.Barrier, err = pgstate.ParseLSN(text)
 	}
 	if err == nil {
 		_, err = p.probe.Exec(ctx, canarySQL)

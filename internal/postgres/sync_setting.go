@@ -12,7 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -24,7 +24,7 @@ var ErrForeignSync = errors.New("synchronous_standby_names has a form that pgha 
 
 // SyncText renders a setting (rows H-133, H-147). It rejects "*" and duplicate names, which would let an unknown
 // standby acknowledge commits, and a count higher than the number of names.
-func SyncText(set election.SyncSetting) (string, error) {
+func SyncText(set pgstate.SyncSetting) (string, error) {
 	if set.Wait == 0 && len(set.Names) == 0 {
 		return "", nil
 	}
@@ -45,10 +45,10 @@ func SyncText(set election.SyncSetting) (string, error) {
 
 // ParseSyncText is the inverse of SyncText, except that it returns application names (see MemberNames). It returns
 // ErrForeignSync for a value that SyncText would not produce.
-func ParseSyncText(text string) (election.SyncSetting, error) {
+func ParseSyncText(text string) (pgstate.SyncSetting, error) {
 	set, err := conf.ParseSyncNames(text)
 	if err != nil {
-		return election.SyncSetting{}, fmt.Errorf("%w: %w", ErrForeignSync, err)
+		return pgstate.SyncSetting{}, fmt.Errorf("%w: %w", ErrForeignSync, err)
 	}
 	for i, n := range set.Names {
 		set.Names[i] = memberNamed(n)
@@ -60,7 +60,7 @@ func ParseSyncText(text string) (election.SyncSetting, error) {
 
 // SyncResult is the result of SetSync.
 type SyncResult struct {
-	Setting election.SyncSetting
+	Setting pgstate.SyncSetting
 	Text    string // as written for the server
 	// Standby is true if the server is in recovery, where no commit waits and no proof is possible. Loaded is then true
 	// if its checkpointer, which enables the waiting, was free to load the setting.
@@ -68,7 +68,7 @@ type SyncResult struct {
 	// Applied is true if the setting is proven to be in effect. Barrier is then an LSN after all commits that did not
 	// wait under this setting.
 	Applied bool
-	Barrier election.LSN
+	Barrier pgstate.LSN
 	// Why explains why the setting is not applied.
 	Why string
 }
@@ -77,7 +77,7 @@ type SyncResult struct {
 type syncState struct {
 	mu          sync.Mutex
 	text        string
-	barrier     election.LSN
+	barrier     pgstate.LSN
 	incarnation Incarnation
 	loaded      time.Time // when the server loaded the configuration
 	proven      bool
@@ -115,7 +115,7 @@ type SyncStandbys struct {
 // unchanged setting it only repeats the proof. On a standby it only writes and loads the setting.
 //
 // SetSync weakens the setting as readily as it strengthens it. The caller must publish any required state first.
-func (s *SyncStandbys) SetSync(ctx context.Context, want election.SyncSetting, reload Reload) (SyncResult, error) {
+func (s *SyncStandbys) SetSync(ctx context.Context, want pgstate.SyncSetting, reload Reload) (SyncResult, error) {
 	text, named, err := s.writeSync(want)
 	if err != nil {
 		return SyncResult{}, fmt.Errorf("could not set synchronous_standby_names: %w", err)
@@ -150,7 +150,7 @@ const loadTimeout = 500 * time.Millisecond
 // new session, which on a busy server would take longer than all the other steps.
 //
 // The reload is skipped if an earlier call has loaded the same value into this incarnation.
-func (s *SyncStandbys) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Incarnation, error) {
+func (s *SyncStandbys) LoadSync(ctx context.Context, want pgstate.SyncSetting, reload Reload) (Incarnation, error) {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	text, _, err := s.writeSync(want)
@@ -195,7 +195,7 @@ func (k *syncState) setShown(text string, by Incarnation) {
 
 // writeSync updates the file and invalidates the proof. It returns the text and every name that a WAL sender may still
 // obey: those in the new value, in the file's old value, and in all values that were never proven.
-func (s *SyncStandbys) writeSync(want election.SyncSetting) (text string, named []string, err error) {
+func (s *SyncStandbys) writeSync(want pgstate.SyncSetting) (text string, named []string, err error) {
 	s.config.files.Lock()
 	defer s.config.files.Unlock()
 	s.state.mu.Lock()
@@ -227,15 +227,15 @@ func (s *SyncStandbys) writeSync(want election.SyncSetting) (text string, named 
 
 // SyncNow returns the state of synchronous replication for an observation of the local server. The setting is the one
 // in the generated file, and it is Foreign if the server uses a different one.
-func (s *SyncStandbys) SyncNow(o Observation) (election.LocalSync, error) {
+func (s *SyncStandbys) SyncNow(o Observation) (pgstate.LocalSync, error) {
 	s.state.mu.Lock()
 	defer s.state.mu.Unlock()
 	text, _, err := s.config.fileSetting(SyncNamesSetting)
 	if err != nil {
-		return election.LocalSync{}, fmt.Errorf("could not read synchronous_standby_names: %w", err)
+		return pgstate.LocalSync{}, fmt.Errorf("could not read synchronous_standby_names: %w", err)
 	}
 	s.state.clearProven(o, text)
-	out := election.LocalSync{Known: true}
+	out := pgstate.LocalSync{Known: true}
 	set, err := ParseSyncText(text)
 	if err != nil {
 		out.Foreign = true
@@ -251,7 +251,7 @@ func (s *SyncStandbys) SyncNow(o Observation) (election.LocalSync, error) {
 		return out, nil
 	}
 	wanted, err := settingText(set, s.state.unprovenNames(text), s.state.uniqueNames(text))
-	if known && !out.Foreign && o.Role == election.RolePrimary && s.state.incarnation == o.Incarnation() &&
+	if known && !out.Foreign && o.Role == pgstate.RolePrimary && s.state.incarnation == o.Incarnation() &&
 		err == nil &&
 		wanted == text {
 		out.Applied, out.Barrier = true, s.state.barrier
@@ -294,7 +294,7 @@ func (w *configWriter) keepSync() error {
 // sessions, because clients with a timeout cancel their waits.
 type standbyWait struct {
 	since     time.Time
-	confirmed election.LSN
+	confirmed pgstate.LSN
 }
 
 func (w *standbyWait) observe(o Observation, waiting bool, now time.Time) time.Duration {
@@ -315,12 +315,12 @@ func (w *standbyWait) observe(o Observation, waiting bool, now time.Time) time.D
 
 // confirmedBySet returns the LSN up to which the synchronous standbys have acknowledged. It returns false if commits do
 // not wait, or if the WAL senders alone do not determine it, as with priority-based selection.
-func confirmedBySet(o Observation) (election.LSN, bool) {
+func confirmedBySet(o Observation) (pgstate.LSN, bool) {
 	set, err := ParseSyncText(o.SyncNames)
-	if err != nil || set.Wait == 0 || o.Role != election.RolePrimary || !set.Any && set.Wait < len(set.Names) {
+	if err != nil || set.Wait == 0 || o.Role != pgstate.RolePrimary || !set.Any && set.Wait < len(set.Names) {
 		return 0, false
 	}
-	flushed := make([]election.LSN, len(set.Names))
+	flushed := make([]pgstate.LSN, len(set.Names))
 	for i, name := range set.Names {
 		for _, s := range o.Replication {
 			if SameStandby(s.Member(), name) {

@@ -13,23 +13,23 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-func anyOf(wait int, names ...string) election.SyncSetting {
-	return election.SyncSetting{Any: true, Wait: wait, Names: names}
+func anyOf(wait int, names ...string) pgstate.SyncSetting {
+	return pgstate.SyncSetting{Any: true, Wait: wait, Names: names}
 }
 
 func TestSyncText_RoundTripsAndRejectsForeignForms(t *testing.T) {
 	for _, tc := range []struct {
-		set  election.SyncSetting
+		set  pgstate.SyncSetting
 		text string
 	}{
-		{election.SyncSetting{}, ""},
+		{pgstate.SyncSetting{}, ""},
 		{anyOf(1, "b", "c"), "ANY 1 (b,c)"},
-		{election.SyncSetting{Wait: 1, Names: []string{"b"}}, "b"},
-		{election.SyncSetting{Wait: 2, Names: []string{"b-1", "c"}}, `2 ("b-1",c)`},
+		{pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}, "b"},
+		{pgstate.SyncSetting{Wait: 2, Names: []string{"b-1", "c"}}, `2 ("b-1",c)`},
 	} {
 		text, err := SyncText(tc.set)
 		if text != tc.text || err != nil {
@@ -39,7 +39,7 @@ func TestSyncText_RoundTripsAndRejectsForeignForms(t *testing.T) {
 			t.Errorf("%q: %v, %v", text, back, err)
 		}
 	}
-	for _, bad := range []election.SyncSetting{
+	for _, bad := range []pgstate.SyncSetting{
 		anyOf(1, "*"), anyOf(1, "b", "B"), anyOf(2, "b"), anyOf(1, ""), anyOf(0, "b"),
 	} {
 		if text, err := SyncText(bad); !errors.Is(err, ErrForeignSync) {
@@ -74,7 +74,7 @@ func (n *node) reload(context.Context) error { n.pm.Reload(); return nil }
 
 // wantNotApplied expects SetSync to leave a setting unproven for the given reason. On a busy machine, it may take
 // several attempts to reach that reason.
-func (n *node) wantNotApplied(set election.SyncSetting, why string) SyncResult {
+func (n *node) wantNotApplied(set pgstate.SyncSetting, why string) SyncResult {
 	n.t.Helper()
 	var res SyncResult
 	pgtest.Wait(n.t, set.String()+": "+why, func() (bool, string) {
@@ -90,7 +90,7 @@ func (n *node) wantNotApplied(set election.SyncSetting, why string) SyncResult {
 }
 
 // waitSync retries until the setting is applied.
-func (n *node) waitSync(set election.SyncSetting) SyncResult {
+func (n *node) waitSync(set pgstate.SyncSetting) SyncResult {
 	n.t.Helper()
 	var res SyncResult
 	pgtest.Wait(n.t, set.String()+" is applied", func() (bool, string) {
@@ -105,7 +105,7 @@ func (n *node) waitSync(set election.SyncSetting) SyncResult {
 	return res
 }
 
-func (n *node) syncNow() election.LocalSync {
+func (n *node) syncNow() pgstate.LocalSync {
 	n.t.Helper()
 	now, err := n.Sync.SyncNow(n.waitFor("has loaded the files", func(o Observation) bool {
 		l, err := n.Sync.SyncNow(o)
@@ -193,9 +193,9 @@ func (n *node) emptySettingWithSuspendedCheckpointer(b, c *node) {
 	t.Helper()
 	// From non-empty to empty: commits keep waiting until the checkpointer reloads.
 	resume := n.stopProcess("backend_type = 'checkpointer'")
-	n.wantNotApplied(election.SyncSetting{}, "checkpointer")
+	n.wantNotApplied(pgstate.SyncSetting{}, "checkpointer")
 	resume()
-	n.waitSync(election.SyncSetting{})
+	n.waitSync(pgstate.SyncSetting{})
 	if !n.commits(longWait) {
 		t.Fatal("the commit did not return with an empty setting")
 	}
@@ -226,7 +226,7 @@ func (n *node) settingsWithAStalledWalsender() {
 	resume := n.stopProcess("backend_type = 'walsender' AND application_name = 'c'")
 	n.wantNotApplied(anyOf(2, "b", "c"), "WAL sender of c")
 	// A standby named only in the previous value also counts, even if that value was never applied.
-	n.wantNotApplied(election.SyncSetting{Wait: 1, Names: []string{"b"}}, "WAL sender of c")
+	n.wantNotApplied(pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}, "WAL sender of c")
 	resume()
 	n.waitSync(anyOf(2, "b", "c"))
 }
@@ -310,7 +310,7 @@ func (n *node) settingWithoutAStandby(b, c *node) {
 		left := n.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'pgha'")
 		return left == "0", left
 	})
-	n.waitSync(election.SyncSetting{})
+	n.waitSync(pgstate.SyncSetting{})
 }
 
 func (n *node) settingAfterACrashOfABackend() {

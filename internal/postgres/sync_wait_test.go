@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -22,13 +22,13 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 	x, y := session(7, 1), session(8, 1)
 	type sample struct {
 		setting  string
-		flushed  [2]election.LSN // of b and c
-		crashed  bool            // the server has a new incarnation
+		flushed  [2]pgstate.LSN // of b and c
+		crashed  bool           // the server has a new incarnation
 		waits    []observedWait
 		noSender bool
 	}
 	const any1, both, first = "ANY 1 (b,c)", "2 (b,c)", "1 (b,c)"
-	at := [2]election.LSN{100, 50}
+	at := [2]pgstate.LSN{100, 50}
 	for _, tc := range []struct {
 		name    string
 		samples []sample
@@ -49,15 +49,15 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 		{"confirmed meanwhile", []sample{
 			{any1, at, false, []observedWait{x}, false},
 			{any1, at, false, []observedWait{x}, false},
-			{any1, [2]election.LSN{101, 50}, false, nil, false},
+			{any1, [2]pgstate.LSN{101, 50}, false, nil, false},
 		}, nil},
 		{"one of the two that are needed moved", []sample{{both, at, false, []observedWait{x}, false}, {
 			both, at, false, []observedWait{x}, false,
-		}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
+		}, {both, [2]pgstate.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
 		{"the other one moved", []sample{
 			{both, at, false, []observedWait{x}, false},
 			{both, at, false, []observedWait{x}, false},
-			{both, [2]election.LSN{100, 51}, false, nil, false},
+			{both, [2]pgstate.LSN{100, 51}, false, nil, false},
 		}, nil},
 		{"priority-based selection is undetermined", []sample{
 			{first, at, false, []observedWait{x}, false},
@@ -67,7 +67,7 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 		{"setting changed", []sample{
 			{any1, at, false, []observedWait{x}, false},
 			{any1, at, false, []observedWait{x}, false},
-			{both, [2]election.LSN{100, 100}, false, nil, false},
+			{both, [2]pgstate.LSN{100, 100}, false, nil, false},
 		}, nil},
 		{"no setting", []sample{
 			{any1, at, false, []observedWait{x}, false},
@@ -89,7 +89,7 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 			var w waitWatch
 			var got []observedWait
 			for _, l := range tc.samples {
-				o := Observation{Role: election.RolePrimary, SyncNames: l.setting, StartTime: begun, CheckpointerPID: 1}
+				o := Observation{Role: pgstate.RolePrimary, SyncNames: l.setting, StartTime: begun, CheckpointerPID: 1}
 				o.FlushLSN = 1000
 				if l.crashed {
 					o.CheckpointerPID = 2

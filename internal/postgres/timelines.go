@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -23,7 +23,7 @@ var ErrNoHistory = errors.New("timeline history file is missing")
 
 // TimelineHistory reads the ancestors of a timeline from its history file in pg_wal. Timeline 1
 // has none and needs no file.
-func (w *WALFiles) TimelineHistory(tl election.Timeline) (election.History, error) {
+func (w *WALFiles) TimelineHistory(tl pgstate.Timeline) (pgstate.History, error) {
 	if tl == 0 {
 		return nil, errors.New("could not read timeline history: the timeline is unknown")
 	}
@@ -42,7 +42,7 @@ func (w *WALFiles) TimelineHistory(tl election.Timeline) (election.History, erro
 
 // TimelineBegan returns when this server created a timeline or received its history file, or the zero time if that is
 // unknown.
-func (w *WALFiles) TimelineBegan(tl election.Timeline) (at time.Time) {
+func (w *WALFiles) TimelineBegan(tl pgstate.Timeline) (at time.Time) {
 	if st, err := os.Stat(w.historyPath(tl)); err == nil {
 		at = st.ModTime()
 	}
@@ -74,7 +74,7 @@ type Timelines struct {
 // ReserveTimeline makes the next promotion of this standby, which is on timeline current, use the number next. Call it
 // just before the promotion, after the last WriteConfig. It returns ErrTimelineTaken if next is already in use here, or
 // if the server's recovery target is a timeline that begins beyond its WAL and does not come from the archive.
-func (t *Timelines) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
+func (t *Timelines) ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error {
 	if current == 0 || next <= current {
 		return fmt.Errorf("%w: %d cannot follow %d", ErrTimelineTaken, next, current)
 	}
@@ -84,7 +84,7 @@ func (t *Timelines) ReserveTimeline(ctx context.Context, current, next election.
 	if _, err := os.Stat(t.historyPath(next)); !errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(fmt.Errorf("%w: timeline %d already has a history file", ErrTimelineTaken, next), err)
 	}
-	var missing []election.Timeline
+	var missing []pgstate.Timeline
 	for tl := current + 1; tl < next; tl++ {
 		h, err := t.wal.TimelineHistory(tl)
 		switch {
@@ -112,7 +112,7 @@ func (t *Timelines) ReserveTimeline(ctx context.Context, current, next election.
 const maxTimelineProbes = 64
 
 // LocalTimeline is like ArchivedTimeline for the history files in pg_wal.
-func (w *WALFiles) LocalTimeline(tl election.Timeline) (found election.Timeline) {
+func (w *WALFiles) LocalTimeline(tl pgstate.Timeline) (found pgstate.Timeline) {
 	for ; ; tl++ {
 		if _, err := os.Lstat(w.historyPath(tl + 1)); err != nil {
 			return found
@@ -128,8 +128,8 @@ func (w *WALFiles) LocalTimeline(tl election.Timeline) (found election.Timeline)
 // A restart removes such a target, unless the archive supplies its history file again. That timeline is accepted, or
 // the server could never be promoted. The new history is then like that of a recovery to before a switch; see
 // wal.Effective.
-func (t *Timelines) checkSkippedTimeline(ctx context.Context, current, tl election.Timeline, h election.History) error {
-	i := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == current })
+func (t *Timelines) checkSkippedTimeline(ctx context.Context, current, tl pgstate.Timeline, h pgstate.History) error {
+	i := slices.IndexFunc(h, func(e pgstate.HistoryEntry) bool { return e.Timeline == current })
 	if i < 0 {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (t *Timelines) checkSkippedTimeline(ctx context.Context, current, tl electi
 const historyProbeTimeout = 30 * time.Second
 
 // historyArchived reports whether the server's restore_command fetches the history file of tl.
-func (t *Timelines) historyArchived(ctx context.Context, tl election.Timeline) bool {
+func (t *Timelines) historyArchived(ctx context.Context, tl pgstate.Timeline) bool {
 	ctx, cancel := context.WithTimeout(ctx, historyProbeTimeout)
 	defer cancel()
 	restore, err := t.config.restoreCommand()
@@ -200,13 +200,13 @@ func (t *Timelines) ArchiveReserved(ctx context.Context, restore string) error {
 	if err != nil {
 		return fmt.Errorf("could not archive reserved timelines: %w", err)
 	}
-	status := func(tl election.Timeline) string { return t.statusPath(filepath.Base(t.historyPath(tl))) + doneSuffix }
-	done := func(tl election.Timeline) bool { _, err := os.Lstat(status(tl)); return err == nil }
+	status := func(tl pgstate.Timeline) string { return t.statusPath(filepath.Base(t.historyPath(tl))) + doneSuffix }
+	done := func(tl pgstate.Timeline) bool { _, err := os.Lstat(status(tl)); return err == nil }
 	if !done(c.Timeline) {
 		return nil
 	}
 	reserved := slices.DeleteFunc(t.wal.historiesAbove(1),
-		func(tl election.Timeline) bool { return tl >= c.Timeline || done(tl) || !t.wal.isPlaceholder(tl) })
+		func(tl pgstate.Timeline) bool { return tl >= c.Timeline || done(tl) || !t.wal.isPlaceholder(tl) })
 	if len(reserved) == 0 {
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -71,7 +71,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	pgtest.Wait(t, "the standby saw the reserved numbers and refused them", func() (bool, string) {
 		return strings.Count(c.pm.Log(), "new timeline 3 is not a child") > 1, c.pm.Log()
 	})
-	if o := c.observe(); o.Role != election.RoleStandby || o.Timeline != 1 {
+	if o := c.observe(); o.Role != pgstate.RoleStandby || o.Timeline != 1 {
 		t.Fatalf("%+v", o)
 	}
 	// A start would fail on them, so the preceding WriteConfig removes them.
@@ -119,7 +119,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 		t.Errorf("without a restore_command: %v", err)
 	}
 	c.pm.Crash()
-	if o := c.launch(); o.Timeline != 4 || o.Role != election.RolePrimary {
+	if o := c.launch(); o.Timeline != 4 || o.Role != pgstate.RolePrimary {
 		t.Errorf("after a crash: %+v", o)
 	}
 	d.pm.Stop()
@@ -193,7 +193,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 func TestReserveTimeline_RejectsUsedNumber(t *testing.T) {
 	t.Parallel()
 	s := newNode(t, "n").Server
-	write := func(tl election.Timeline, text string) {
+	write := func(tl pgstate.Timeline, text string) {
 		t.Helper()
 		pgtest.MakeFiles(t, s.opt.DataDir, "pg_wal/")
 		if err := os.WriteFile(s.historyPath(tl), []byte(text), 0o600); err != nil {
@@ -201,7 +201,7 @@ func TestReserveTimeline_RejectsUsedNumber(t *testing.T) {
 		}
 	}
 	write(5, "1\t0/3000000\tx\n")
-	for _, tc := range []struct{ current, next election.Timeline }{{1, 1}, {2, 1}, {0, 2}, {1, 5}, {1, 7}} {
+	for _, tc := range []struct{ current, next pgstate.Timeline }{{1, 1}, {2, 1}, {0, 2}, {1, 5}, {1, 7}} {
 		if err := s.Timelines.ReserveTimeline(t.Context(), tc.current, tc.next); !errors.Is(err, ErrTimelineTaken) {
 			t.Errorf("%+v: %v", tc, err)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -123,7 +123,7 @@ func TestUnblockReplay_PromotionDoesNotWaitForStalledClients(t *testing.T) {
 		if o.StartupWait == "ProcSignalBarrier" {
 			b.Freezer.UnblockReplay(t.Context())
 		}
-		return o.Role == election.RolePrimary
+		return o.Role == pgstate.RolePrimary
 	})
 }
 
@@ -191,7 +191,7 @@ func TestNewerVersion_PrivateFormatsProveNothing(t *testing.T) {
 	b.pm.Stop()
 	b.claimMajor(newestVerifiedMajor + 1)
 
-	feed := []election.WantedSlot{{Name: "feed", Database: "postgres", Plugin: "test_decoding"}}
+	feed := []pgstate.WantedSlot{{Name: "feed", Database: "postgres", Plugin: "test_decoding"}}
 	_, err := b.Slots.CopySlots(t.Context(), a.source(), feed, func([]string) error { return nil })
 	if err == nil || !strings.Contains(err.Error(), "sync_replication_slots") {
 		t.Errorf("copying a slot: %v", err)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -28,7 +28,7 @@ type WALFiles struct {
 // WALEnd returns the end of the WAL on disk for a server that is stopped or replaying. pg_control records only the last
 // checkpoint, which gigabytes of WAL may follow. If known is nonzero, it is an LSN that the WAL has reached, and the
 // scan starts there.
-func (w *WALFiles) WALEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
+func (w *WALFiles) WALEnd(ctx context.Context, known pgstate.LSN) (pgstate.LSN, error) {
 	c, err := w.Data.Control()
 	var r *wal.Reader
 	if err == nil {
@@ -54,7 +54,7 @@ func (w *WALFiles) WALEnd(ctx context.Context, known election.LSN) (election.LSN
 }
 
 // readWALTo returns a reader for the newest local timeline at an LSN.
-func (w *WALFiles) readWALTo(lsn election.LSN) (*wal.Reader, error) {
+func (w *WALFiles) readWALTo(lsn pgstate.LSN) (*wal.Reader, error) {
 	tl, err := w.WALTimeline(lsn)
 	if err != nil {
 		return nil, err
@@ -83,13 +83,13 @@ func Refusal(err error) (string, bool) {
 type walEnd struct {
 	mu       sync.Mutex
 	system   uint64
-	timeline election.Timeline
-	at       election.LSN
+	timeline pgstate.Timeline
+	at       pgstate.LSN
 }
 
 // ObserveFiles derives the role, system identifier, timeline and end of WAL of a running server from its files. A
 // standby may not have replayed up to that position yet. reached is an LSN that the server is known to have reached.
-func (w *WALFiles) ObserveFiles(ctx context.Context, reached election.LSN) (Observation, error) {
+func (w *WALFiles) ObserveFiles(ctx context.Context, reached pgstate.LSN) (Observation, error) {
 	c, err := w.Data.Control()
 	if err != nil {
 		return Observation{}, err
@@ -97,9 +97,9 @@ func (w *WALFiles) ObserveFiles(ctx context.Context, reached election.LSN) (Obse
 	o := Observation{SystemID: c.SystemID, Version: w.major() * 10000}
 	switch c.State {
 	case wal.InProduction:
-		o.Role = election.RolePrimary
+		o.Role = pgstate.RolePrimary
 	case wal.InArchiveRecovery:
-		o.Role = election.RoleStandby
+		o.Role = pgstate.RoleStandby
 	default:
 		return o, fmt.Errorf("unexpected cluster state in pg_control: %s", c.State)
 	}
@@ -124,7 +124,7 @@ func (w *WALFiles) ObserveFiles(ctx context.Context, reached election.LSN) (Obse
 	last.timeline = o.Timeline
 	last.at = end
 	end = max(end, reached)
-	if o.Role == election.RolePrimary {
+	if o.Role == pgstate.RolePrimary {
 		o.WriteLSN, o.FlushLSN = end, end
 	} else {
 		o.ReceiveLSN, o.ReplayLSN = end, end
@@ -134,7 +134,7 @@ func (w *WALFiles) ObserveFiles(ctx context.Context, reached election.LSN) (Obse
 
 // WALTimeline returns the highest timeline for which pg_wal has a segment at lsn. On a standby, it can be newer than
 // the timeline in pg_control, unless the standby has diverged from the newer one.
-func (w *WALFiles) WALTimeline(lsn election.LSN) (election.Timeline, error) {
+func (w *WALFiles) WALTimeline(lsn pgstate.LSN) (pgstate.Timeline, error) {
 	c, err := w.Data.Control()
 	if err != nil {
 		return 0, err
@@ -142,7 +142,7 @@ func (w *WALFiles) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	if c.WALSegmentSize == 0 {
 		return 0, fmt.Errorf("could not determine the WAL timeline: pg_control has no WAL segment size")
 	}
-	size := election.LSN(c.WALSegmentSize)
+	size := pgstate.LSN(c.WALSegmentSize)
 	segment := lsn / size
 	entries, err := os.ReadDir(w.Data.Path("pg_wal"))
 	if err != nil {
@@ -166,9 +166,9 @@ func (w *WALFiles) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 // overshot reports whether the local WAL of timeline old ends at lsn, although timeline next forked from it earlier.
 // PostgreSQL does not stop at the fork if it starts with next as its target, and pg_wal has only the old segment. It
 // then restores the new segment, of which it can replay nothing.
-func (w *WALFiles) overshot(c wal.ControlData, old, next election.Timeline, lsn election.LSN) bool {
+func (w *WALFiles) overshot(c wal.ControlData, old, next pgstate.Timeline, lsn pgstate.LSN) bool {
 	history, _ := w.TimelineHistory(next) // without it there is no known fork
-	i := slices.IndexFunc(history, func(e election.HistoryEntry) bool { return e.Timeline == old && e.Switch < lsn })
+	i := slices.IndexFunc(history, func(e pgstate.HistoryEntry) bool { return e.Timeline == old && e.Switch < lsn })
 	if i < 0 {
 		return false
 	}
@@ -191,7 +191,7 @@ func (w *WALFiles) CrashedAsPrimary() bool {
 }
 
 // readWAL returns a reader for the local WAL.
-func (w *WALFiles) readWAL(tl election.Timeline, h election.History) (*wal.Reader, error) {
+func (w *WALFiles) readWAL(tl pgstate.Timeline, h pgstate.History) (*wal.Reader, error) {
 	c, err := w.Data.Control()
 	if err != nil {
 		return nil, err
@@ -200,7 +200,7 @@ func (w *WALFiles) readWAL(tl election.Timeline, h election.History) (*wal.Reade
 }
 
 // ShutdownCheckpointEnd returns where the WAL of a cleanly stopped primary ends. See wal.ShutdownCheckpointEnd.
-func (w *WALFiles) ShutdownCheckpointEnd(c wal.ControlData) (election.LSN, error) {
+func (w *WALFiles) ShutdownCheckpointEnd(c wal.ControlData) (pgstate.LSN, error) {
 	return wal.ShutdownCheckpointEnd(w.Data.Path("pg_wal"), c)
 }
 
@@ -215,8 +215,8 @@ func (w *WALFiles) NeedsBackupRecovery() bool {
 // received but did not replay is included, because it would be replayed at the next start. known is an LSN that the WAL
 // is known to have reached.
 func (w *WALFiles) endOfWAL(
-	ctx context.Context, c wal.ControlData, p Position, known election.LSN,
-) (election.LSN, error) {
+	ctx context.Context, c wal.ControlData, p Position, known pgstate.LSN,
+) (pgstate.LSN, error) {
 	r, err := wal.NewReader(w.Data.Path("pg_wal"), c, p.Timeline, p.History)
 	if err != nil {
 		return 0, err
@@ -248,13 +248,13 @@ func (w *WALFiles) endOfWAL(
 // stoppedWAL is the end of the WAL of a stopped server, with the state in which it was found.
 type stoppedWAL struct {
 	control wal.ControlData
-	end     election.LSN
+	end     pgstate.LSN
 }
 
 // stoppedEnd is endOfWAL for a stopped server. Each step before a rewind needs it, and gigabytes can follow the last
 // checkpoint. While pg_control is unchanged, the scan therefore resumes at the previous result.
-func (w *WALFiles) stoppedEnd(ctx context.Context, c wal.ControlData, p Position) (election.LSN, error) {
-	var known election.LSN
+func (w *WALFiles) stoppedEnd(ctx context.Context, c wal.ControlData, p Position) (pgstate.LSN, error) {
+	var known pgstate.LSN
 	if last := w.stopped.Load(); last != nil && last.control == c {
 		known = last.end
 	}
@@ -270,7 +270,7 @@ func (w *WALFiles) positionOf(o Observation) (Position, error) {
 	if o.Timeline == 0 || p.LSN == 0 {
 		return p, errors.New("PostgreSQL has not reported its timeline or WAL position yet")
 	}
-	if o.Role == election.RoleStandby {
+	if o.Role == pgstate.RoleStandby {
 		tl, err := w.WALTimeline(p.LSN)
 		if err != nil {
 			return p, err

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -15,9 +15,9 @@ func TestWALEnd_MatchesEndOfCrashRecovery(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "autovacuum=off", "checkpoint_timeout=1d")
 	s := filesOf(t, pg.DataDir)
-	read := func(what string) election.LSN {
+	read := func(what string) pgstate.LSN {
 		t.Helper()
-		lsn, err := election.ParseLSN(pg.SQL(t, "SELECT "+what))
+		lsn, err := pgstate.ParseLSN(pg.SQL(t, "SELECT "+what))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -31,8 +31,8 @@ func TestWALEnd_MatchesEndOfCrashRecovery(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var ends []election.LSN
-	for _, from := range []election.LSN{0, known, 1, known + 1<<30} { // the last hint is invalid for this data directory
+	var ends []pgstate.LSN
+	for _, from := range []pgstate.LSN{0, known, 1, known + 1<<30} { // the last hint is invalid for this data directory
 		end, err := s.WAL.WALEnd(t.Context(), from)
 		if err != nil {
 			t.Fatal(err)
@@ -64,14 +64,14 @@ func TestObserveOrRead_UsesFilesWhenLoginFails(t *testing.T) {
 	b := newStandby(t, "b", a)
 	b.waitStreaming(a)
 	a.sql("CREATE TABLE written AS SELECT generate_series(1, 10000)")
-	end, err := election.ParseLSN(a.sql("SELECT pg_current_wal_flush_lsn()"))
+	end, err := pgstate.ParseLSN(a.sql("SELECT pg_current_wal_flush_lsn()"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	b.waitFor("all WAL", func(o Observation) bool { return o.ReplayLSN >= end })
 	a.sql("ALTER ROLE postgres NOLOGIN")
 	for _, n := range []*node{a, b} {
-		want := map[*node]election.Role{a: election.RolePrimary, b: election.RoleStandby}[n]
+		want := map[*node]pgstate.Role{a: pgstate.RolePrimary, b: pgstate.RoleStandby}[n]
 		pgtest.Wait(t, n.opt.Name+" refuses", func() (bool, string) {
 			n.Status.obs.drop()
 			o, err := n.Status.Observe(t.Context())

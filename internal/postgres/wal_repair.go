@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -88,11 +88,11 @@ func (t *Timelines) placeRestored(c wal.ControlData) error {
 	}
 	// The first segment of a timeline begins with its parent's pages, so the last page identifies the timeline. If a
 	// newer timeline is known, it may have begun within that page.
-	var tl election.Timeline
+	var tl pgstate.Timeline
 	at := binary.LittleEndian.Uint64(content[8:])
 	for page := 0; page < len(content) &&
 		binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
-		tl = election.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
+		tl = pgstate.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
 	}
 	histories, err := fs.Glob(os.DirFS(t.Data.Path("pg_wal")), "*.history")
 	name := wal.FileName(tl, at, uint64(c.WALSegmentSize))

@@ -7,13 +7,13 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // walFile returns the path of the segment of a timeline that contains an LSN.
-func (n *node) walFile(tl election.Timeline, at election.LSN) string {
+func (n *node) walFile(tl pgstate.Timeline, at pgstate.LSN) string {
 	n.t.Helper()
 	c, err := n.Data.Control()
 	if err != nil {
@@ -24,7 +24,7 @@ func (n *node) walFile(tl election.Timeline, at election.LSN) string {
 
 // beginNextTimeline gives a stopped standby the files it would have if a primary on timeline 2 had failed after sending
 // the given number of pages of the current segment.
-func (n *node) beginNextTimeline(end, fork election.LSN, pages int) (file string) {
+func (n *node) beginNextTimeline(end, fork pgstate.LSN, pages int) (file string) {
 	n.t.Helper()
 	old, err := os.ReadFile(n.walFile(1, end))
 	if err != nil {
@@ -51,7 +51,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 	b := newStandby(t, "b", a)
 	b.waitStreaming(a)
 	const size = 1 << 20 // of a segment
-	rows, end := 1000, election.LSN(0)
+	rows, end := 1000, pgstate.LSN(0)
 	for uint64(end)%size < 8*8192 || uint64(end)%size > size-8*8192 { // well inside a segment
 		a.sql("INSERT INTO t SELECT generate_series(1, 500)")
 		rows, end = rows+500, a.observe().FlushLSN
@@ -59,17 +59,17 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 	b.waitFor("has everything", func(o Observation) bool { return o.ReplayLSN >= end })
 	a.pm.Stop()
 	b.pm.Stop()
-	fork := election.LSN((uint64(end)/size+1)*size - 64) // beyond the end, in the same segment
+	fork := pgstate.LSN((uint64(end)/size+1)*size - 64) // beyond the end, in the same segment
 	whole := uint64(end)%size/8192 + 1
 
 	// A segment that is as long as the old one, or extends past the fork, is not torn.
 	for _, tc := range []struct {
 		name  string
-		fork  election.LSN
+		fork  pgstate.LSN
 		pages int
 	}{
 		{"all WAL", fork, int(whole)},
-		{"the fork comes earlier", election.LSN(uint64(end)/size*size) + 8192, 2},
+		{"the fork comes earlier", pgstate.LSN(uint64(end)/size*size) + 8192, 2},
 	} {
 		file := b.beginNextTimeline(end, tc.fork, tc.pages)
 		if err := b.Timelines.RepairWAL(); err != nil {
@@ -92,7 +92,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 	}
 
 	// A placeholder below it must be removed as well, or the server would target it.
-	for tl, text := range map[election.Timeline]string{
+	for tl, text := range map[pgstate.Timeline]string{
 		2: reservedText, 3: fmt.Sprintf("1\t%s\tno recovery target specified\n", fork),
 	} {
 		if err := b.Data.WriteFile(b.historyPath(tl), []byte(text), 0o600); err != nil {

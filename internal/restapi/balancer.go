@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/admission"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // A health check with the parameter wait and HAProxy's state header ("http-check send-state") is a long poll: the
@@ -274,7 +274,7 @@ func (m snapshot) weight(q query) uint64 {
 	if m.Server.Role != RoleReplica || !m.running() {
 		return 100 // the health check excludes it, and it should return with its full weight
 	}
-	steps := election.Behind(m.leaderPosition(), m.Server.Replayed) / max(1, uint64(limit)/10)
+	steps := pgstate.Behind(m.leaderPosition(), m.Server.Replayed) / max(1, uint64(limit)/10)
 	return max(1, 100-10*min(steps, 10))
 }
 

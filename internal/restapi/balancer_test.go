@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -173,7 +174,7 @@ func TestBalancers_AreBounded(t *testing.T) {
 func TestWeight_FollowsLag(t *testing.T) {
 	node := newFakeNode(nil)
 	s := started(t, node, nil)
-	for lag, want := range map[election.LSN]string{0: "100%\n", 1<<20 - 1: "100%\n", 5 << 20: "50%\n", 10 << 20: "1%\n", 40 << 20: "1%\n"} {
+	for lag, want := range map[pgstate.LSN]string{0: "100%\n", 1<<20 - 1: "100%\n", 5 << 20: "50%\n", 10 << 20: "1%\n", 40 << 20: "1%\n"} {
 		node.publish(func(st *State) { st.Server.Replayed -= lag })
 		conn, err := net.Dial("tcp", s.Addrs()[0])
 		if err != nil {

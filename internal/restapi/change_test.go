@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // changeRow is a request and its expected result. An empty text is not compared.
@@ -118,7 +118,7 @@ func TestChanges_DecodeRequests(t *testing.T) {
 	}
 	node.RestartFunc = func(_ context.Context, r RestartRequest) Reply { got = r; return RestartFailed() }
 	node.ReinitializeFunc = func(_ context.Context, r ReinitializeRequest) Reply { got = r; return InProgress("clone") }
-	node.FailsafeFunc = func(_ context.Context, r FailsafeRequest) (Reply, election.LSN) { got = r; return FailsafeOff(), 0 }
+	node.FailsafeFunc = func(_ context.Context, r FailsafeRequest) (Reply, pgstate.LSN) { got = r; return FailsafeOff(), 0 }
 	s := newTestServer(t, node, nil)
 	when := time.Date(2099, 1, 2, 3, 4, 5, 0, time.FixedZone("", 2*3600))
 	for _, tt := range []struct {
@@ -140,7 +140,7 @@ func TestChanges_DecodeRequests(t *testing.T) {
 		{
 			"/failsafe", `{"name":"a","conn_url":"c","api_url":"u","slots":{"b":5,"x":"y"},"pgha":{"ttl_ms":3000,"epoch":7,"leader_revision":50,"round":2}}`,
 			FailsafeRequest{
-				Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 5},
+				Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]pgstate.LSN{"b": 5},
 				Extra: FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2}, ReceivedAt: at,
 			},
 		},
@@ -158,7 +158,7 @@ func TestChanges_DecodeRequests(t *testing.T) {
 func TestFailsafe_Outcomes(t *testing.T) {
 	for _, tt := range []struct {
 		reply    Reply
-		position election.LSN
+		position pgstate.LSN
 		code     int
 		text     string
 		lsn      string
@@ -171,7 +171,7 @@ func TestFailsafe_Outcomes(t *testing.T) {
 		{Refused(503, "a quorum failover is in progress"), 0, 503, "a quorum failover is in progress", ""},
 	} {
 		node := newFakeNode(nil)
-		node.FailsafeFunc = func(context.Context, FailsafeRequest) (Reply, election.LSN) { return tt.reply, tt.position }
+		node.FailsafeFunc = func(context.Context, FailsafeRequest) (Reply, pgstate.LSN) { return tt.reply, tt.position }
 		w := doRequest(newTestServer(t, node, nil), http.MethodPost, "/failsafe", `{"name":"a"}`)
 		if w.Code != tt.code || !strings.Contains(w.Body.String(), tt.text) || w.Header().Get("lsn") != tt.lsn {
 			t.Errorf("%+v: got %d %q lsn %q, want %d %q lsn %q", tt.reply, w.Code, w.Body, w.Header().Get("lsn"), tt.code, tt.text, tt.lsn)
@@ -255,7 +255,7 @@ func TestServe_RecoversFromPanic(t *testing.T) {
 
 func TestCaughtUp(t *testing.T) {
 	node := newFakeNode(nil)
-	node.CaughtUpFunc = func(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
+	node.CaughtUpFunc = func(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 		if lsn <= 100 {
 			return 100, true
 		}

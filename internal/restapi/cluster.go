@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -29,23 +30,23 @@ type ScheduledSwitchover struct {
 // ClusterMember is one member in GET /cluster. A lag is a number of bytes or the string "unknown" (row R-068), and nil
 // for the leader.
 type ClusterMember struct {
-	Name                 string            `json:"name"`
-	Role                 string            `json:"role"`
-	State                string            `json:"state"`
-	APIURL               *string           `json:"api_url"`
-	Host                 string            `json:"host,omitempty"`
-	Port                 int               `json:"port,omitempty"`
-	Timeline             election.Timeline `json:"timeline,omitempty"`
-	PendingRestart       bool              `json:"pending_restart,omitempty"`
-	PendingRestartReason json.RawMessage   `json:"pending_restart_reason,omitempty"`
-	ScheduledRestart     json.RawMessage   `json:"scheduled_restart,omitempty"`
-	Tags                 json.RawMessage   `json:"tags,omitempty"`
-	ReceiveLSN           string            `json:"receive_lsn,omitempty"`
-	ReceiveLag           any               `json:"receive_lag,omitempty"`
-	ReplayLSN            string            `json:"replay_lsn,omitempty"`
-	ReplayLag            any               `json:"replay_lag,omitempty"`
-	LSN                  string            `json:"lsn,omitempty"`
-	Lag                  any               `json:"lag,omitempty"`
+	Name                 string           `json:"name"`
+	Role                 string           `json:"role"`
+	State                string           `json:"state"`
+	APIURL               *string          `json:"api_url"`
+	Host                 string           `json:"host,omitempty"`
+	Port                 int              `json:"port,omitempty"`
+	Timeline             pgstate.Timeline `json:"timeline,omitempty"`
+	PendingRestart       bool             `json:"pending_restart,omitempty"`
+	PendingRestartReason json.RawMessage  `json:"pending_restart_reason,omitempty"`
+	ScheduledRestart     json.RawMessage  `json:"scheduled_restart,omitempty"`
+	Tags                 json.RawMessage  `json:"tags,omitempty"`
+	ReceiveLSN           string           `json:"receive_lsn,omitempty"`
+	ReceiveLag           any              `json:"receive_lag,omitempty"`
+	ReplayLSN            string           `json:"replay_lsn,omitempty"`
+	ReplayLag            any              `json:"replay_lag,omitempty"`
+	LSN                  string           `json:"lsn,omitempty"`
+	Lag                  any              `json:"lag,omitempty"`
 }
 
 const unknown = "unknown"
@@ -146,7 +147,7 @@ func InSync(s election.SyncState, name string) bool {
 		return slices.ContainsFunc(s.Standbys, same)
 	}
 	for _, set := range s.QuorumConfig.Sets {
-		if !slices.ContainsFunc(set.Voters, func(v election.Voter) bool { return same(v.Name) }) {
+		if !slices.ContainsFunc(set.Voters, func(v pgstate.Voter) bool { return same(v.Name) }) {
 			return false
 		}
 	}
@@ -154,9 +155,9 @@ func InSync(s election.SyncState, name string) bool {
 }
 
 // lag returns a WAL position and its distance behind the leader's last known position, which is never negative.
-func lag(leader, local election.LSN) (position string, behind any) {
+func lag(leader, local pgstate.LSN) (position string, behind any) {
 	if local == 0 {
 		return unknown, unknown
 	}
-	return local.String(), election.Behind(leader, local)
+	return local.String(), pgstate.Behind(leader, local)
 }

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -34,8 +35,8 @@ type fakeNode struct {
 	SwitchoverFunc   func(context.Context, SwitchoverRequest) Reply
 	RestartFunc      func(context.Context, RestartRequest) Reply
 	ReinitializeFunc func(context.Context, ReinitializeRequest) Reply
-	FailsafeFunc     func(context.Context, FailsafeRequest) (Reply, election.LSN)
-	CaughtUpFunc     func(context.Context, election.LSN) (election.LSN, bool)
+	FailsafeFunc     func(context.Context, FailsafeRequest) (Reply, pgstate.LSN)
+	CaughtUpFunc     func(context.Context, pgstate.LSN) (pgstate.LSN, bool)
 	HeartbeatFunc    func(from string, revision int64, sentAt election.Instant)
 	duplicateProbes  []string
 }
@@ -161,7 +162,7 @@ func (n *fakeNode) Reinitialize(ctx context.Context, r ReinitializeRequest) Repl
 	return n.ReinitializeFunc(ctx, r)
 }
 
-func (n *fakeNode) Failsafe(ctx context.Context, r FailsafeRequest) (Reply, election.LSN) {
+func (n *fakeNode) Failsafe(ctx context.Context, r FailsafeRequest) (Reply, pgstate.LSN) {
 	n.calls.Add(1)
 	if n.FailsafeFunc == nil {
 		return FailsafeAccepted(), 50331648
@@ -169,7 +170,7 @@ func (n *fakeNode) Failsafe(ctx context.Context, r FailsafeRequest) (Reply, elec
 	return n.FailsafeFunc(ctx, r)
 }
 
-func (n *fakeNode) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
+func (n *fakeNode) CaughtUp(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 	n.calls.Add(1)
 	if n.CaughtUpFunc == nil {
 		return lsn, true
@@ -183,7 +184,7 @@ func replicaState() *State {
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
 		Server: ServerState{
 			ObservedAt: at, State: election.StateRunning, Role: RoleReplica, Responding: true,
-			Writable: election.No, StartTime: time.Date(2026, 5, 4, 3, 2, 1, 123456000, time.UTC),
+			Writable: pgstate.No, StartTime: time.Date(2026, 5, 4, 3, 2, 1, 123456000, time.UTC),
 			Version: 150004, Timeline: 3, Received: 50331648, Replayed: 50331648,
 			ReplayedTimestamp: time.Date(2026, 5, 4, 4, 0, 0, 0, time.UTC), LatestEnd: 50331648,
 			ReplicationState: "streaming", SystemID: "7300000000000000001", DataIncarnation: "d1",
@@ -210,7 +211,7 @@ func replicaState() *State {
 func primaryState(st *State) {
 	st.Name = "a"
 	st.Server.Role = RolePrimary
-	st.Server.Writable = election.Yes
+	st.Server.Writable = pgstate.Yes
 	st.Server.Location = 50331648
 	st.Server.Received, st.Server.Replayed, st.Server.LatestEnd = 0, 0, 0
 	st.Server.ReplayedTimestamp = time.Time{}

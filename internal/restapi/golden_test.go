@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -240,7 +241,7 @@ func TestInSync(t *testing.T) {
 	set := func(names ...string) election.VoterSet {
 		var s election.VoterSet
 		for _, n := range names {
-			s.Voters = append(s.Voters, election.Voter{Name: n, Data: "d"})
+			s.Voters = append(s.Voters, pgstate.Voter{Name: n, Data: "d"})
 		}
 		return s
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -118,7 +119,7 @@ func (m snapshot) awaitsConfirmation(path string, q query) bool {
 }
 
 func (m snapshot) primary() bool {
-	if m.Server.Writable == election.No || m.Server.State == election.StateStarting || m.Server.RefusesSessions {
+	if m.Server.Writable == pgstate.No || m.Server.State == election.StateStarting || m.Server.RefusesSessions {
 		return false
 	}
 	if m.roleDecides() {
@@ -144,7 +145,7 @@ func (m snapshot) anyLeader() bool {
 }
 
 // leaderPosition returns the leader's highest WAL position known to this node.
-func (m snapshot) leaderPosition() election.LSN {
+func (m snapshot) leaderPosition() pgstate.LSN {
 	p := m.Server.LatestEnd
 	if m.view {
 		p = max(p, m.View.LeaderOptime)
@@ -167,12 +168,12 @@ func (m snapshot) replica(q query) bool {
 }
 
 // behind reports whether local is more than limit bytes behind leader.
-func behind(leader, local election.LSN, limit int64) bool {
+func behind(leader, local pgstate.LSN, limit int64) bool {
 	if limit < 0 {
 		// A negative limit would require a standby to be ahead of the leader.
 		return true
 	}
-	return election.Behind(leader, local) > uint64(limit)
+	return pgstate.Behind(leader, local) > uint64(limit)
 }
 
 // healthy evaluates one health check. Row R-004 defines the order of the names and that they match anywhere in the
@@ -272,7 +273,7 @@ func (m snapshot) ready(q query) bool {
 }
 
 // received returns the received position of row R-045, or the replayed position if the standby has never streamed.
-func (s ServerState) received() election.LSN {
+func (s ServerState) received() pgstate.LSN {
 	if s.Received == 0 {
 		return s.Replayed
 	}

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -75,7 +76,7 @@ func healthRows() []healthRow {
 		},
 		{
 			name: "leader whose server has not been observed yet", rows: "R-013", leader: true,
-			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Responding = election.Unknown, false }),
+			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Responding = pgstate.Unknown, false }),
 			pass:  join(primary, readOnly, []string{"/leader"}),
 		},
 		{
@@ -171,7 +172,7 @@ func healthRows() []healthRow {
 		{name: "server down", rows: "R-017 R-025", state: down},
 		{
 			name: "leader whose primary is down", rows: "R-013 R-014", leader: true,
-			state: with(primaryState, down, func(st *State) { st.Server.Writable = election.No }),
+			state: with(primaryState, down, func(st *State) { st.Server.Writable = pgstate.No }),
 			pass:  []string{"/leader"},
 		},
 		{
@@ -376,7 +377,7 @@ func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 	starting := func(st *State) {
 		primaryState(st)
 		st.LeaderRevision, st.Server.State, st.Server.Role = 7, election.StateStarting, "demoted"
-		st.Server.Writable, st.Server.Responding = election.Unknown, false
+		st.Server.Writable, st.Server.Responding = pgstate.Unknown, false
 	}
 	for name, c := range map[string]struct {
 		begin func(*State)

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/pgha/pgha/internal/base/metric"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -167,7 +168,7 @@ func (m scrape) addQuorum() {
 		"Server, database, role and subscription settings with synchronous_commit below on.",
 		float64(m.Sync.Lowered))
 	m.flag("pgha_sync_applied", "1 if PostgreSQL is confirmed to have applied the current synchronous_standby_names.",
-		m.Sync.Applied == Tristate(election.Yes))
+		m.Sync.Applied == Tristate(pgstate.Yes))
 }
 
 // responding returns the server's state, or the zero value if the server did not respond.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -52,10 +53,10 @@ type Operator interface {
 	// Failsafe responds to a primary that cannot reach the consensus store (row R-110). FailsafeAccepted means that the
 	// promise not to compete for the leader key is already durable. lsn is then this member's received or replayed
 	// position, or zero if unknown.
-	Failsafe(ctx context.Context, req FailsafeRequest) (reply Reply, lsn election.LSN)
+	Failsafe(ctx context.Context, req FailsafeRequest) (reply Reply, lsn pgstate.LSN)
 	// CaughtUp waits until this server has received WAL up to lsn or ctx ends, and returns the received position. It is
 	// woken by observations and does not poll.
-	CaughtUp(ctx context.Context, lsn election.LSN) (received election.LSN, ok bool)
+	CaughtUp(ctx context.Context, lsn pgstate.LSN) (received pgstate.LSN, ok bool)
 }
 
 // HeartbeatObserver is an optional extension of Node that records which members receive its heartbeat responses (see
@@ -168,21 +169,21 @@ type ServerState struct {
 	Responding bool
 	// Writable is Yes if the server was last observed out of recovery and accepting connections, and No if it was down
 	// or in recovery. /primary fails only on No.
-	Writable  election.Tristate
+	Writable  pgstate.Tristate
 	StartTime time.Time // of the postmaster
 	Version   int       // such as 150004
-	Timeline  election.Timeline
+	Timeline  pgstate.Timeline
 	// Location is the WAL write position of a primary.
-	Location election.LSN
+	Location pgstate.LSN
 	// Received and Replayed are the WAL positions of a standby (row R-045).
-	Received, Replayed election.LSN
+	Received, Replayed pgstate.LSN
 	ReplayedTimestamp  time.Time // zero if none
 	ReplayPaused       bool
 	// ReplayingWAL is true while a newly started standby is still reading WAL that it received earlier. It may then be
 	// further ahead than its positions indicate.
 	ReplayingWAL bool
 	// LatestEnd is the upstream's position as last reported to the WAL receiver, or zero.
-	LatestEnd        election.LSN
+	LatestEnd        pgstate.LSN
 	ReplicationState string // "streaming", "in archive recovery" or empty
 	SystemID         string // decimal, empty if unknown
 	// DataIncarnation identifies this data directory. It changes with each clone or rewind.
@@ -195,7 +196,7 @@ type ServerState struct {
 	// Frozen describes the freeze of a member that has stopped receiving WAL in order to vote, or is nil.
 	Frozen *Freeze
 	// Slots are the replication slots of a responding server.
-	Slots []election.Slot
+	Slots []pgstate.Slot
 }
 
 // Counters count events since the agent started.
@@ -226,8 +227,8 @@ type ViewState struct {
 	// RequireLogin is pgha.require_login.
 	RequireLogin bool
 
-	Leader       string       // name in the leader key, or empty
-	LeaderOptime election.LSN // row D-63
+	Leader       string      // name in the leader key, or empty
+	LeaderOptime pgstate.LSN // row D-63
 	// SyncStandby and QuorumStandby are true if this member is listed in /sync, in mode "on" or "quorum" respectively.
 	SyncStandby, QuorumStandby bool
 	StandbyCluster             bool // a standby cluster is configured
@@ -306,7 +307,7 @@ type FailsafeRequest struct {
 	ConnURL string `json:"conn_url"`
 	APIURL  string `json:"api_url"`
 	// Slots maps slot names to positions. Like Patroni, pgha sends the field even if it is empty.
-	Slots map[string]election.LSN `json:"slots"`
+	Slots map[string]pgstate.LSN `json:"slots"`
 	// Extra is the pgha extension, which Patroni ignores. It is zero in a request from Patroni.
 	Extra FailsafeExtra `json:"pgha"`
 	// ReceivedAt is when the request arrived. A promise is counted from this time.

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -204,15 +205,15 @@ type LoopState struct {
 }
 
 type viewStatus struct {
-	Valid           bool         `json:"valid"`
-	ValidForMS      int64        `json:"valid_for_ms"`
-	Leader          string       `json:"leader,omitempty"`
-	LeaderOptime    election.LSN `json:"leader_optime"`
-	SynchronousMode string       `json:"synchronous_mode,omitempty"`
-	FailsafeMode    bool         `json:"failsafe_mode"`
-	FailsafeMember  bool         `json:"failsafe_member"`
-	StandbyCluster  bool         `json:"standby_cluster,omitempty"`
-	MaximumLag      int64        `json:"maximum_lag_on_failover"`
+	Valid           bool        `json:"valid"`
+	ValidForMS      int64       `json:"valid_for_ms"`
+	Leader          string      `json:"leader,omitempty"`
+	LeaderOptime    pgstate.LSN `json:"leader_optime"`
+	SynchronousMode string      `json:"synchronous_mode,omitempty"`
+	FailsafeMode    bool        `json:"failsafe_mode"`
+	FailsafeMember  bool        `json:"failsafe_member"`
+	StandbyCluster  bool        `json:"standby_cluster,omitempty"`
+	MaximumLag      int64       `json:"maximum_lag_on_failover"`
 }
 
 func (s *Server) getStatus(w http.ResponseWriter) {
@@ -244,8 +245,8 @@ func (s *Server) getStatus(w http.ResponseWriter) {
 
 // CaughtUp is the body of GET /pgha/caught-up.
 type CaughtUp struct {
-	CaughtUp bool         `json:"caught_up"`
-	Received election.LSN `json:"received_location"`
+	CaughtUp bool        `json:"caught_up"`
+	Received pgstate.LSN `json:"received_location"`
 }
 
 // maxWait bounds one long poll.
@@ -273,8 +274,8 @@ func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *Server) awaitWAL(
-	w http.ResponseWriter, r *http.Request, lsn election.LSN, wait time.Duration,
-) (election.LSN, bool) {
+	w http.ResponseWriter, r *http.Request, lsn pgstate.LSN, wait time.Duration,
+) (pgstate.LSN, bool) {
 	if s.Authorize(r, Member) == nil {
 		select {
 		case s.polls <- struct{}{}:
@@ -294,15 +295,15 @@ func (s *Server) awaitWAL(
 	return received, received >= lsn
 }
 
-func parseCaughtUp(q query) (election.LSN, time.Duration, bool) {
+func parseCaughtUp(q query) (pgstate.LSN, time.Duration, bool) {
 	text, _ := q.get("lsn")
-	lsn, err := election.ParseLSN(text)
+	lsn, err := pgstate.ParseLSN(text)
 	if err != nil {
 		n, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
 			return 0, 0, false
 		}
-		lsn = election.LSN(n)
+		lsn = pgstate.LSN(n)
 	}
 	var wait time.Duration
 	if v, ok := q.get("wait"); ok {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -178,9 +179,9 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 			continue
 		}
 		if req.Slots == nil {
-			req.Slots = map[string]election.LSN{}
+			req.Slots = map[string]pgstate.LSN{}
 		}
-		req.Slots[name] = election.LSN(lsn)
+		req.Slots[name] = pgstate.LSN(lsn)
 	}
 	raw, ok := f["pgha"]
 	if !ok {
@@ -212,7 +213,7 @@ type FailsafeExtra struct {
 	To    string `json:"to,omitempty"`
 	Scope string `json:"scope,omitempty"`
 	// Unarchived is the start of the oldest WAL segment that the caller has not archived, or zero.
-	Unarchived election.LSN `json:"unarchived,omitempty"`
+	Unarchived pgstate.LSN `json:"unarchived,omitempty"`
 }
 
 // TimeLayouts returns the accepted timestamp layouts for the given zone formats, or for all zone formats if none is

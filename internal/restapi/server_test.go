@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -82,7 +82,7 @@ func TestStop_FreesPortWithoutStart(t *testing.T) {
 func TestStop_CancelsLongPollsAndChanges(t *testing.T) {
 	node := newFakeNode(nil)
 	entered := make(chan struct{}, 2)
-	node.CaughtUpFunc = func(ctx context.Context, _ election.LSN) (election.LSN, bool) {
+	node.CaughtUpFunc = func(ctx context.Context, _ pgstate.LSN) (pgstate.LSN, bool) {
 		entered <- struct{}{}
 		<-ctx.Done()
 		return 0, false
@@ -135,7 +135,7 @@ func TestLongRequests_OutliveConnectionDeadlines(t *testing.T) {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	node.CaughtUpFunc = func(ctx context.Context, _ election.LSN) (election.LSN, bool) {
+	node.CaughtUpFunc = func(ctx context.Context, _ pgstate.LSN) (pgstate.LSN, bool) {
 		return 0, errors.Is(wait(ctx), context.DeadlineExceeded)
 	}
 	node.RestartFunc = func(ctx context.Context, _ RestartRequest) Reply {

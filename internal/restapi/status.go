@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -19,7 +20,7 @@ type Status struct {
 	Xlog                Position                    `json:"xlog,omitzero"`
 	SyncStandby         bool                        `json:"sync_standby,omitempty"`
 	QuorumStandby       bool                        `json:"quorum_standby,omitempty"`
-	Timeline            election.Timeline           `json:"timeline,omitempty"`
+	Timeline            pgstate.Timeline            `json:"timeline,omitempty"`
 	ReplicationState    string                      `json:"replication_state,omitempty"`
 	Replication         []ReplicationRow            `json:"replication,omitempty"`
 	Pause               bool                        `json:"pause,omitempty"`
@@ -53,18 +54,18 @@ type Position struct {
 	Known   bool `json:"-"`
 	Primary bool `json:"-"` // only Location is encoded; not set by decoding
 
-	Location          election.LSN `json:"location,omitempty"`
-	Received          election.LSN `json:"received_location"`
-	Replayed          election.LSN `json:"replayed_location"`
-	ReplayedTimestamp *string      `json:"replayed_timestamp"`
-	Paused            bool         `json:"paused"`
+	Location          pgstate.LSN `json:"location,omitempty"`
+	Received          pgstate.LSN `json:"received_location"`
+	Replayed          pgstate.LSN `json:"replayed_location"`
+	ReplayedTimestamp *string     `json:"replayed_timestamp"`
+	Paused            bool        `json:"paused"`
 }
 
 // MarshalJSON encodes only the fields of the server's role.
 func (p Position) MarshalJSON() ([]byte, error) {
 	type plain Position
 	if p.Primary {
-		return json.Marshal(map[string]election.LSN{"location": p.Location})
+		return json.Marshal(map[string]pgstate.LSN{"location": p.Location})
 	}
 	return json.Marshal(plain(p))
 }
@@ -94,35 +95,35 @@ type scheduledRestart struct {
 // PghaStatus holds the fields that pgha members exchange in addition to Patroni's. Only GET /patroni includes it,
 // because its ages would make every health check body different. See State and ServerState for the fields.
 type PghaStatus struct {
-	Version         string       `json:"version"`
-	Incarnation     string       `json:"incarnation,omitempty"`
-	DataIncarnation string       `json:"data_incarnation,omitempty"`
-	Epoch           uint64       `json:"epoch,omitempty"`
-	Leader          string       `json:"leader,omitempty"` // according to this member's valid view
-	LeaderRemaining int64        `json:"leader_remaining_ms,omitempty"`
-	Writable        string       `json:"writable"` // yes, no, unknown
-	ObservedAge     int64        `json:"observed_age_ms"`
-	UpstreamAge     *int64       `json:"upstream_age_ms,omitempty"`
-	LatestEnd       election.LSN `json:"latest_end,omitempty"`
-	ReplayingWAL    bool         `json:"replaying_wal,omitempty"`
-	LostLeader      int64        `json:"lost_leader,omitempty"`
-	Frozen          *Freeze      `json:"frozen,omitempty"`
-	PromiseMS       int64        `json:"promise_remaining_ms,omitempty"`
-	Job             Job          `json:"job,omitzero"`
-	Rule            string       `json:"rule,omitempty"`
-	ConfigRevision  int64        `json:"config_revision,omitempty"`
+	Version         string      `json:"version"`
+	Incarnation     string      `json:"incarnation,omitempty"`
+	DataIncarnation string      `json:"data_incarnation,omitempty"`
+	Epoch           uint64      `json:"epoch,omitempty"`
+	Leader          string      `json:"leader,omitempty"` // according to this member's valid view
+	LeaderRemaining int64       `json:"leader_remaining_ms,omitempty"`
+	Writable        string      `json:"writable"` // yes, no, unknown
+	ObservedAge     int64       `json:"observed_age_ms"`
+	UpstreamAge     *int64      `json:"upstream_age_ms,omitempty"`
+	LatestEnd       pgstate.LSN `json:"latest_end,omitempty"`
+	ReplayingWAL    bool        `json:"replaying_wal,omitempty"`
+	LostLeader      int64       `json:"lost_leader,omitempty"`
+	Frozen          *Freeze     `json:"frozen,omitempty"`
+	PromiseMS       int64       `json:"promise_remaining_ms,omitempty"`
+	Job             Job         `json:"job,omitzero"`
+	Rule            string      `json:"rule,omitempty"`
+	ConfigRevision  int64       `json:"config_revision,omitempty"`
 	// The reasons why this member would reject a request to become the leader. Omitted if it would accept.
-	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
-	RefusesFailover   string            `json:"refuses_failover,omitempty"`
-	Timeline          election.Timeline `json:"timeline,omitempty"` // known even if the server does not respond
-	Pending           PendingCandidate  `json:"eligible_soon,omitzero"`
+	RefusesSwitchover string           `json:"refuses_switchover,omitempty"`
+	RefusesFailover   string           `json:"refuses_failover,omitempty"`
+	Timeline          pgstate.Timeline `json:"timeline,omitempty"` // known even if the server does not respond
+	Pending           PendingCandidate `json:"eligible_soon,omitzero"`
 }
 
 // PendingCandidate is election.PendingCandidate with its JSON form.
 type PendingCandidate struct {
-	Expected bool              `json:"-"` // true if the object is present
-	Timeline election.Timeline `json:"timeline,omitempty"`
-	LSN      election.LSN      `json:"location,omitempty"`
+	Expected bool             `json:"-"` // true if the object is present
+	Timeline pgstate.Timeline `json:"timeline,omitempty"`
+	LSN      pgstate.LSN      `json:"location,omitempty"`
 }
 
 // UnmarshalJSON treats anything but an object as absent.
@@ -143,14 +144,14 @@ func DecodeObject(data []byte, v any) bool {
 // Freeze describes the freeze of a member that has voted or is about to. Epoch and LeaderRevision identify the leader
 // epoch that it is directed against.
 type Freeze struct {
-	Epoch          uint64            `json:"epoch"`
-	LeaderRevision int64             `json:"leader_revision"`
-	Since          election.Instant  `json:"-"`
-	AgeMS          int64             `json:"age_ms"`
-	Proven         bool              `json:"proven"` // no more WAL can arrive: it ends at Timeline and LSN
-	Voted          bool              `json:"voted"`  // the vote is in the consensus store
-	Timeline       election.Timeline `json:"timeline,omitempty"`
-	LSN            election.LSN      `json:"lsn,omitempty"`
+	Epoch          uint64           `json:"epoch"`
+	LeaderRevision int64            `json:"leader_revision"`
+	Since          election.Instant `json:"-"`
+	AgeMS          int64            `json:"age_ms"`
+	Proven         bool             `json:"proven"` // no more WAL can arrive: it ends at Timeline and LSN
+	Voted          bool             `json:"voted"`  // the vote is in the consensus store
+	Timeline       pgstate.Timeline `json:"timeline,omitempty"`
+	LSN            pgstate.LSN      `json:"lsn,omitempty"`
 }
 
 // Job describes a member's long-running job.
@@ -290,11 +291,11 @@ func (m snapshot) job() Job {
 }
 
 // Tristate returns t as responses show it.
-func Tristate(t election.Tristate) string {
+func Tristate(t pgstate.Tristate) string {
 	switch t {
-	case election.Yes:
+	case pgstate.Yes:
 		return "yes"
-	case election.No:
+	case pgstate.No:
 		return "no"
 	default:
 		return "unknown"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // Agents of two versions communicate during an upgrade. testdata/versions records each version's requests
@@ -60,7 +60,7 @@ func TestVersions_AllRequestsAreParsed(t *testing.T) {
 		t.Fatal("no versions", err)
 	}
 	want := FailsafeRequest{
-		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]election.LSN{"b": 990},
+		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]pgstate.LSN{"b": 990},
 		ReceivedAt: 1, Extra: FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	}
 	for _, dir := range versions {

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -26,7 +26,7 @@ const (
 
 // recentWAL is a range of WAL that every member has flushed, with acknowledged commits between spot and end.
 type recentWAL struct {
-	start, spot, end election.LSN
+	start, spot, end pgstate.LSN
 	timeline         int
 	bin              string // PostgreSQL's programs
 }
@@ -115,10 +115,10 @@ func (sc *injection) crashAfter(ctx context.Context, m *cluster.Member, f func()
 
 func (sc *injection) writeRecentWAL(ctx context.Context) (w recentWAL, err error) {
 	s := sc.s
-	emit := func(lsn *election.LSN, size int) error {
+	emit := func(lsn *pgstate.LSN, size int) error {
 		text, err := sc.primary.SQLOnce(ctx, fmt.Sprintf(emitRecord, size))
 		if err == nil {
-			*lsn, err = election.ParseLSN(text)
+			*lsn, err = pgstate.ParseLSN(text)
 		}
 		return err
 	}
@@ -150,7 +150,7 @@ func (w recentWAL) damage(ctx context.Context, m *cluster.Member, change func(*o
 	if match == nil {
 		return errors.Join(fmt.Errorf("could not read the checkpoint of %s", m.Name), err)
 	}
-	checkpoint, err := election.ParseLSN(string(match[1]))
+	checkpoint, err := pgstate.ParseLSN(string(match[1]))
 	if err != nil {
 		return err
 	}

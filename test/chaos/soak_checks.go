@@ -13,8 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/test/cluster"
@@ -147,7 +147,7 @@ func (s *runner) gapRefuted(summary string, timeline int) bool {
 	if _, err := fmt.Sscanf(positions, "%X/%X to %X/%X", &fromHigh, &fromLow, &toHigh, &toLow); err != nil {
 		return false
 	}
-	if s.precedesAllBackups(election.LSN(toHigh<<32 | toLow)) {
+	if s.precedesAllBackups(pgstate.LSN(toHigh<<32 | toLow)) {
 		return true // no restore needs this WAL, and pgBackRest expires it
 	}
 	archives, _ := filepath.Glob(filepath.Join(s.c.Dir, "repository/archive/*/*-*"))
@@ -156,14 +156,14 @@ func (s *runner) gapRefuted(summary string, timeline int) bool {
 	}
 	archive := slices.Max(archives) // there is one for each major version
 	text, readErr := os.ReadFile(filepath.Join(archive, fmt.Sprintf("%08X.history", timeline)))
-	history, err := wal.ParseHistory(election.Timeline(timeline), string(text))
+	history, err := wal.ParseHistory(pgstate.Timeline(timeline), string(text))
 	if readErr != nil || err != nil {
 		return false
 	}
 	const segmentSize = 16 << 20
 	for at := fromHigh<<32 | fromLow; at < toHigh<<32|toLow; at += segmentSize {
 		var name string
-		for _, span := range wal.Spans(election.Timeline(timeline), history) {
+		for _, span := range wal.Spans(pgstate.Timeline(timeline), history) {
 			if uint64(span.Begin)/segmentSize <= at/segmentSize {
 				name = fmt.Sprintf("%08X%08X%08X-*", uint32(span.Timeline), at>>32, at%(1<<32)/segmentSize)
 			}
@@ -177,11 +177,11 @@ func (s *runner) gapRefuted(summary string, timeline int) bool {
 }
 
 // precedesAllBackups reports whether the repository has backups, and none of them starts before lsn.
-func (s *runner) precedesAllBackups(lsn election.LSN) bool {
+func (s *runner) precedesAllBackups(lsn pgstate.LSN) bool {
 	info, err := os.ReadFile(filepath.Join(s.c.Dir, "repository/backup", s.c.Options.Scope, "backup.info"))
 	starts := regexp.MustCompile(`"backup-lsn-start":"([^"]*)"`).FindAllSubmatch(info, -1)
 	for _, match := range starts {
-		if start, err := election.ParseLSN(string(match[1])); err != nil || start < lsn {
+		if start, err := pgstate.ParseLSN(string(match[1])); err != nil || start < lsn {
 			return false
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -179,14 +180,14 @@ func (hooks) AfterActions(context.Context, *election.View, *election.Plan) (time
 // quiet is a member.Reporter that discards everything.
 type quiet struct{}
 
-func (quiet) Result(string)                                             {}
-func (quiet) Happened(string, string)                                   {}
-func (quiet) Refused(string)                                            {}
-func (quiet) Reply(uint64, string)                                      {}
-func (quiet) JobAdvances(int64)                                         {}
-func (quiet) JobStarts(election.Job)                                    {}
-func (quiet) JobEnds(election.Job, election.Role, time.Duration, error) {}
-func (quiet) Publish()                                                  {}
+func (quiet) Result(string)                                            {}
+func (quiet) Happened(string, string)                                  {}
+func (quiet) Refused(string)                                           {}
+func (quiet) Reply(uint64, string)                                     {}
+func (quiet) JobAdvances(int64)                                        {}
+func (quiet) JobStarts(election.Job)                                   {}
+func (quiet) JobEnds(election.Job, pgstate.Role, time.Duration, error) {}
+func (quiet) Publish()                                                 {}
 
 // peers implements member.Peers by calling the other members directly.
 type peers struct{ n *node }
@@ -223,6 +224,6 @@ func (p peers) RequestPromises(
 	return ""
 }
 
-func (peers) Candidate(context.Context, election.Member, bool) error          { return nil }
-func (peers) Replayed(context.Context, election.Member) (election.LSN, error) { return 0, nil }
-func (peers) CaughtUp(context.Context, election.Member, election.LSN) error   { return nil }
+func (peers) Candidate(context.Context, election.Member, bool) error         { return nil }
+func (peers) Replayed(context.Context, election.Member) (pgstate.LSN, error) { return 0, nil }
+func (peers) CaughtUp(context.Context, election.Member, pgstate.LSN) error   { return nil }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -25,8 +26,8 @@ type postgresState struct {
 	standby, clean     bool
 	starts             int
 	upstream           string
-	timeline, reserved election.Timeline
-	lsn                election.LSN // as of the last time that it wrote or streamed
+	timeline, reserved pgstate.Timeline
+	lsn                pgstate.LSN // as of the last time that it wrote or streamed
 	slots              []string
 }
 
@@ -40,11 +41,11 @@ func (n *node) source() *node {
 }
 
 // position brings the server up to date, and returns the end of its WAL. The caller must hold the lock.
-func (n *node) position() election.LSN {
+func (n *node) position() pgstate.LSN {
 	if up := n.source(); up != nil {
 		n.pg.lsn, n.pg.timeline = up.position(), up.pg.timeline
 	} else if n.fence.Postmaster != 0 && !n.pg.standby && n.g.busy {
-		n.pg.lsn = 1<<32 + election.LSN(time.Since(n.g.born).Milliseconds())*8
+		n.pg.lsn = 1<<32 + pgstate.LSN(time.Since(n.g.born).Milliseconds())*8
 	}
 	return n.pg.lsn
 }
@@ -88,12 +89,12 @@ func (s server) response() *postgres.Observation {
 	n := s.n
 	lsn := n.position()
 	o := &postgres.Observation{
-		Role: election.RolePrimary, SystemID: systemID, Timeline: n.pg.timeline, CheckpointTimeline: n.pg.timeline,
+		Role: pgstate.RolePrimary, SystemID: systemID, Timeline: n.pg.timeline, CheckpointTimeline: n.pg.timeline,
 		StartTime: time.Unix(int64(n.fence.Postmaster), 0), CheckpointerPID: n.fence.Postmaster, FlushLSN: lsn, RedoLSN: lsn,
 	}
 	for _, name := range n.pg.slots {
-		active := slices.ContainsFunc(n.g.nodes, func(o *node) bool { return o.source() == n && election.SlotName(o.name) == name })
-		o.Slots = append(o.Slots, election.Slot{Name: name, Physical: true, Active: active, RestartLSN: lsn, WALStatus: "reserved"})
+		active := slices.ContainsFunc(n.g.nodes, func(o *node) bool { return o.source() == n && pgstate.SlotName(o.name) == name })
+		o.Slots = append(o.Slots, pgstate.Slot{Name: name, Physical: true, Active: active, RestartLSN: lsn, WALStatus: "reserved"})
 	}
 	for _, other := range n.g.nodes {
 		if other.source() == n {
@@ -102,7 +103,7 @@ func (s server) response() *postgres.Observation {
 		}
 	}
 	if n.pg.standby {
-		o.Role, o.FlushLSN, o.ReceiveLSN, o.ReplayLSN, o.StartupWait = election.RoleStandby, 0, lsn, lsn, "RecoveryWalStream"
+		o.Role, o.FlushLSN, o.ReceiveLSN, o.ReplayLSN, o.StartupWait = pgstate.RoleStandby, 0, lsn, lsn, "RecoveryWalStream"
 	}
 	if n.source() != nil {
 		o.WalReceiver = &postgres.WalReceiver{PID: 1, Status: "streaming", LatestEndLSN: lsn}
@@ -125,20 +126,20 @@ func (s server) Describe(v *election.View, positions bool) []byte {
 		m.ReplicationState = "streaming"
 	}
 	if positions {
-		if m.XlogLocation = l.LSN; l.Role == election.RoleStandby {
+		if m.XlogLocation = l.LSN; l.Role == pgstate.RoleStandby {
 			m.ReceiveLSN, m.ReplayLSN = l.LSN, l.LSN
 		}
 	}
 	return dcs.EncodeMember(dcs.MemberData{Member: m})
 }
 
-func (s server) Status(v *election.View, optime election.LSN) election.Status {
+func (s server) Status(v *election.View, optime pgstate.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
 	s.n.withFacts(func() { s.n.PublishSlots(&status, v.Now) })
 	return status
 }
 
-func (s server) SetSlots(_ context.Context, c election.SlotChanges) error {
+func (s server) SetSlots(_ context.Context, c pgstate.SlotChanges) error {
 	s.change(func(pg *postgresState) {
 		pg.slots = slices.DeleteFunc(pg.slots, func(name string) bool { return slices.Contains(c.Drop, name) })
 		for _, slot := range c.Create {
@@ -158,7 +159,7 @@ func (s server) Configure(_ *election.View, _ bool, up member.Upstream) (changed
 	return changed, nil
 }
 
-func (s server) ReserveTimeline(_ context.Context, _, next election.Timeline) error {
+func (s server) ReserveTimeline(_ context.Context, _, next pgstate.Timeline) error {
 	s.change(func(pg *postgresState) { pg.reserved = next })
 	return nil
 }
@@ -170,12 +171,12 @@ func (s server) Control() (c member.Control, err error) {
 	return c, nil
 }
 
-func (s server) ShutdownEnd() (election.LSN, error) {
+func (s server) ShutdownEnd() (pgstate.LSN, error) {
 	c, err := s.Control()
 	return c.Checkpoint, err
 }
 
-func (s server) WALEnd(context.Context, election.LSN) (election.LSN, error) { return s.ShutdownEnd() }
+func (s server) WALEnd(context.Context, pgstate.LSN) (pgstate.LSN, error) { return s.ShutdownEnd() }
 
 func (s server) Init(context.Context) error {
 	s.change(func(pg *postgresState) {
@@ -221,11 +222,11 @@ func (server) WhileCheckpointing(ctx context.Context, timeout time.Duration, _ f
 
 // Only the synchronous modes and standby clusters use these methods.
 
-func (server) SetSync(context.Context, election.SyncSetting) (member.SyncProof, error) {
+func (server) SetSync(context.Context, pgstate.SyncSetting) (member.SyncProof, error) {
 	return member.SyncProof{}, errors.ErrUnsupported
 }
 
-func (server) LoadSync(context.Context, election.SyncSetting, []string) (bool, error) {
+func (server) LoadSync(context.Context, pgstate.SyncSetting, []string) (bool, error) {
 	return false, errors.ErrUnsupported
 }
 
@@ -233,7 +234,7 @@ func (server) Freeze(context.Context, member.Freezing) (member.Frozen, bool, err
 	return member.Frozen{}, false, errors.ErrUnsupported
 }
 
-func (server) Preload(context.Context, election.SyncSetting) (member.SyncProof, error) {
+func (server) Preload(context.Context, pgstate.SyncSetting) (member.SyncProof, error) {
 	return member.SyncProof{}, errors.ErrUnsupported
 }
 
@@ -274,7 +275,7 @@ func (server) AwaitPromotion(context.Context) error             { return nil }
 func (server) BeforeStop(context.Context)                       {}
 func (server) Checkpoint(context.Context) error                 { return nil }
 func (server) StopTimeout() time.Duration                       { return time.Minute }
-func (server) FlushedLSN(context.Context) (election.LSN, error) { return 0, nil }
+func (server) FlushedLSN(context.Context) (pgstate.LSN, error)  { return 0, nil }
 func (server) StopLimit() time.Duration                         { return 0 }
 func (server) StopHangs() bool                                  { return false }
 func (server) Responds(context.Context) bool                    { return true }

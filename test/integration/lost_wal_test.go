@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -23,14 +23,14 @@ const electionTimeout = 2 * recoveryTimeout
 type walSpot struct {
 	file       string
 	offset     int64
-	start, end election.LSN // a range of records that includes it
+	start, end pgstate.LSN // a range of records that includes it
 }
 
 // markWAL commits a record, and returns a byte of it. A larger record follows, so that its page is not written again.
 func (s *scenario) markWAL(primary *cluster.Member) (spot walSpot) {
 	s.Helper()
-	emit := func(size int) election.LSN {
-		lsn, err := election.ParseLSN(s.sql(primary,
+	emit := func(size int) pgstate.LSN {
+		lsn, err := pgstate.ParseLSN(s.sql(primary,
 			fmt.Sprintf("SELECT pg_logical_emit_message(true, 'test', repeat('x', %d))", size)))
 		s.must(err)
 		return lsn

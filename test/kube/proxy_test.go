@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -46,7 +47,7 @@ func (a fakeAgent) State() *restapi.State {
 	server := restapi.ServerState{State: election.StateRunning, Responding: true, Role: restapi.RoleReplica, Received: position, Replayed: position}
 	switch a.role.Load() {
 	case asPrimary:
-		server.Role, server.Writable = restapi.RolePrimary, election.Yes
+		server.Role, server.Writable = restapi.RolePrimary, pgstate.Yes
 	case laggingStandby:
 		server.Received, server.Replayed = position/2, position/2
 	}

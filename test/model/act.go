@@ -1,6 +1,7 @@
 package model
 
 import (
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -208,7 +209,7 @@ func (w *world) perform(s *State, i int, e *effect) {
 		if m.gap.lease == e.lease {
 			// If the lease still exists, the state is unchanged and the check is repeated later.
 			if !s.leaseAlive(e.lease) {
-				m.gap.gone = uint8(election.Yes)
+				m.gap.gone = uint8(pgstate.Yes)
 			}
 		}
 	case effSend:
@@ -346,7 +347,7 @@ func (w *world) startRelease(s *State, i int) {
 	rec := election.Release{Name: nameOf(i), Reason: "released"}
 	var status *election.Status
 	if m.clean != 0 {
-		rec.Checkpoint, rec.Timeline = lsnOf(m.wal.n), election.Timeline(m.wal.timeline())
+		rec.Checkpoint, rec.Timeline = lsnOf(m.wal.n), pgstate.Timeline(m.wal.timeline())
 		st := dcs.WithOptime(w.content(m.snap).cluster().Status, lsnOf(m.wal.n))
 		status = &st
 	}

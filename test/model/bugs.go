@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -196,7 +197,7 @@ func (w *world) injectPlan(v *election.View, p *election.Plan) {
 
 // withoutLeader returns the set without the failed former leader.
 func withoutLeader(set election.VoterSet, former string) election.VoterSet {
-	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(o election.Voter) bool { return o.Name == former })
+	set.Voters = slices.DeleteFunc(slices.Clone(set.Voters), func(o pgstate.Voter) bool { return o.Name == former })
 	set.Wait = min(set.Wait, len(set.Voters))
 	set.Quorum = len(set.Voters) - set.Wait + 1
 	return set

@@ -1,6 +1,7 @@
 package model
 
 import (
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -217,7 +218,7 @@ func (w *world) giveKey(s *State, i, candidate int) bool {
 	}
 	end, act := lsnOf(m.job.end),
 		election.HandOver{Candidate: offer.Name, OfferRevision: offer.ModRevision, Sync: w.syncOf(m.job.sync)}
-	txn, _ := dcs.HandOverTo(&v, act, end, end, election.Timeline(m.wal.timeline())) // fails only if the offer differs
+	txn, _ := dcs.HandOverTo(&v, act, end, end, pgstate.Timeline(m.wal.timeline())) // fails only if the offer differs
 	t := transaction{kind: txnHandOver, owner: i, name: "hand over", txn: txn}
 	w.injectTxn(&t)
 	free := -1

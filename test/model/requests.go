@@ -1,6 +1,6 @@
 package model
 
-import "github.com/pgha/pgha/internal/election"
+import "github.com/pgha/pgha/internal/base/pgstate"
 
 // process executes a request in the store. The response has not reached the agent yet.
 func (w *world) process(s *State, i, r int) bool {
@@ -177,7 +177,7 @@ func (w *world) gapAfter(was gap, before, after *content) gap {
 		next = gap{open: 1, rev: after.gone.rev, lease: after.gone.lease}
 	}
 	if w.cfg.Bug == BugAcquireOnDelete {
-		next.gone = uint8(election.Yes)
+		next.gone = uint8(pgstate.Yes)
 	}
 	return next
 }

@@ -131,7 +131,7 @@ type gap struct {
 	open   uint8
 	rev    revision
 	lease  leaseID
-	gone   uint8 // election.Tristate
+	gone   uint8 // pgstate.Tristate
 	waited uint8
 }
 

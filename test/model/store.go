@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -129,14 +130,14 @@ const (
 	lsnUnit = 0x10
 )
 
-func lsnOf(pos uint8) election.LSN {
+func lsnOf(pos uint8) pgstate.LSN {
 	if pos == 0 {
 		return 0
 	}
-	return lsnBase + lsnUnit*election.LSN(pos)
+	return lsnBase + lsnUnit*pgstate.LSN(pos)
 }
 
-func posOf(l election.LSN) uint8 {
+func posOf(l pgstate.LSN) uint8 {
 	if l < lsnBase {
 		return 0
 	}
@@ -410,13 +411,13 @@ func (c *content) cluster() election.Cluster {
 	}
 	r := c.leaderEpoch
 	out.LeaderEpoch = election.LeaderEpoch{
-		Epoch: uint64(r.epoch), Holder: nameOrNone(r.holder), ParentTimeline: election.Timeline(r.parent),
-		NextTimeline: election.Timeline(r.next), LSN: lsnOf(r.pos), Lease: election.LeaseID(r.lease), TTL: worldTTL,
+		Epoch: uint64(r.epoch), Holder: nameOrNone(r.holder), ParentTimeline: pgstate.Timeline(r.parent),
+		NextTimeline: pgstate.Timeline(r.next), LSN: lsnOf(r.pos), Lease: election.LeaseID(r.lease), TTL: worldTTL,
 		ModRevision: int64(r.rev),
 	}
 	out.Release = election.Release{
 		LeaderRevision: int64(c.release.of), Name: nameOrNone(c.release.name), Checkpoint: lsnOf(c.release.pos),
-		Timeline: election.Timeline(c.release.tli), ModRevision: int64(c.release.rev),
+		Timeline: pgstate.Timeline(c.release.tli), ModRevision: int64(c.release.rev),
 	}
 	out.Failover = election.FailoverRequest{
 		Leader: nameOrNone(c.failover.leader), Candidate: nameOrNone(c.failover.candidate),
@@ -441,7 +442,7 @@ func (c *content) cluster() election.Cluster {
 		if v.present != 0 {
 			out.Votes = append(out.Votes, election.Vote{
 				Name: nameOf(i), Data: dataID(i, v.data), Epoch: uint64(v.epoch), LeaderRevision: int64(v.of),
-				Timeline: election.Timeline(v.tli), LSN: lsnOf(v.pos), Restarted: v.restarted != 0,
+				Timeline: pgstate.Timeline(v.tli), LSN: lsnOf(v.pos), Restarted: v.restarted != 0,
 				ModRevision: int64(v.rev),
 			})
 		}
@@ -472,7 +473,7 @@ func (k *syncKey) unpack() election.SyncState {
 		set := election.VoterSet{Wait: int(k.set[i].wait), Quorum: int(k.set[i].quorum)}
 		for j := range maxMembers {
 			if k.set[i].mask&(1<<j) != 0 {
-				set.Voters = append(set.Voters, election.Voter{Name: nameOf(j), Data: dataID(j, k.set[i].data[j])})
+				set.Voters = append(set.Voters, pgstate.Voter{Name: nameOf(j), Data: dataID(j, k.set[i].data[j])})
 			}
 		}
 		e.Sets = append(e.Sets, set)

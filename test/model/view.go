@@ -3,6 +3,7 @@ package model
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -204,7 +205,7 @@ func (w *world) viewMembers(k *viewKey, v *election.View) {
 		if p.role != 0 {
 			m.Role = "primary"
 			if k.streams != 0 { // a voter prepares its setting only while it streams on the primary's timeline
-				m.Timeline = election.Timeline(k.timeline)
+				m.Timeline = pgstate.Timeline(k.timeline)
 			}
 		}
 		v.Store.Cluster.Members = append(v.Store.Cluster.Members, m)
@@ -217,7 +218,7 @@ func (w *world) viewVacancy(k *viewKey, v *election.View) {
 	}
 	v.Store.Vacancy = election.Vacancy{
 		Since: worldNow - time.Second, Revision: int64(k.gap.rev), Lease: election.LeaseID(k.gap.lease),
-		LeaseExpired: election.Tristate(k.gap.gone),
+		LeaseExpired: pgstate.Tristate(k.gap.gone),
 	}
 	if k.gap.waited != 0 {
 		v.Store.Vacancy.Since = worldNow - election.VacancyWait(worldTTL, w.margin) - time.Second
@@ -227,22 +228,22 @@ func (w *world) viewVacancy(k *viewKey, v *election.View) {
 func (w *world) viewLocal(k *viewKey, v *election.View) {
 	l := election.Local{
 		Data: election.DataCluster, SystemID: systemID, At: worldNow, Since: worldNow - time.Minute,
-		Signal: k.signal != 0, CleanShutdown: election.KnownBool(k.clean != 0), Timeline: election.Timeline(k.timeline),
+		Signal: k.signal != 0, CleanShutdown: pgstate.KnownBool(k.clean != 0), Timeline: pgstate.Timeline(k.timeline),
 		LSN: lsnOf(k.end), Upstream: nameOrNone(k.up), UpstreamConnURL: connURL(nameOrNone(k.up)),
 		Streaming: k.streams != 0, Divergence: election.Divergence(k.div), DivergenceFor: int64(k.divFor), ConfigRev: 1,
-		DataID: dataID(int(k.self), k.data), PromotedCheckpoint: election.Yes,
+		DataID: dataID(int(k.self), k.data), PromotedCheckpoint: pgstate.Yes,
 	}
 	switch k.server {
 	case serverDown:
 		l.Server = election.ServerDown
 	case serverStandby:
-		l.Server, l.Role, l.Signal = election.ServerRunning, election.RoleStandby, true
+		l.Server, l.Role, l.Signal = election.ServerRunning, pgstate.RoleStandby, true
 	case serverPromoting:
-		l.Server, l.Role, l.Signal = election.ServerRunning, election.RoleStandby, true
+		l.Server, l.Role, l.Signal = election.ServerRunning, pgstate.RoleStandby, true
 	case serverPrimary:
-		l.Server, l.Role = election.ServerRunning, election.RolePrimary
+		l.Server, l.Role = election.ServerRunning, pgstate.RolePrimary
 	default:
-		l.Server, l.Role = election.ServerDying, election.RolePrimary
+		l.Server, l.Role = election.ServerDying, pgstate.RolePrimary
 		if w.cfg.Bug == BugDownEarly {
 			l.Server = election.ServerDown
 		}
@@ -308,11 +309,11 @@ func (w *world) viewProbes(k *viewKey, v *election.View) {
 		p := election.Probe{Name: nameOf(j)}
 		if a.ok != 0 {
 			p = election.Probe{
-				Name: nameOf(j), Responded: true, Role: election.RoleStandby, Timeline: election.Timeline(a.timeline),
+				Name: nameOf(j), Responded: true, Role: pgstate.RoleStandby, Timeline: pgstate.Timeline(a.timeline),
 				LSN: lsnOf(a.length), Priority: 1, WatchdogFailed: a.barred != 0, Lost: int64(a.lost),
 			}
 			if a.role != 0 {
-				p.Role = election.RolePrimary
+				p.Role = pgstate.RolePrimary
 			}
 		}
 		v.Probes.Responses = append(v.Probes.Responses, p)

@@ -3,24 +3,25 @@ package model
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
-// election converts the setting to an election.SyncSetting.
-func (g setting) election() election.SyncSetting {
+// election converts the setting to an pgstate.SyncSetting.
+func (g setting) election() pgstate.SyncSetting {
 	if g.wait == 0 {
-		return election.SyncSetting{}
+		return pgstate.SyncSetting{}
 	}
-	return election.SyncSetting{Any: g.anyOf != 0, Wait: int(g.wait), Names: namesOf(g.mask)}
+	return pgstate.SyncSetting{Any: g.anyOf != 0, Wait: int(g.wait), Names: namesOf(g.mask)}
 }
 
-func packSetting(g election.SyncSetting) setting {
+func packSetting(g pgstate.SyncSetting) setting {
 	return setting{anyOf: flag(g.Any), wait: uint8(g.Wait), mask: maskOf(g.Names)}
 }
 
 // viewSync adds the state of the synchronous modes.
 func (w *world) viewSync(k *viewKey, l *election.Local) {
-	l.Sync = election.LocalSync{
+	l.Sync = pgstate.LocalSync{
 		Known: true, Setting: k.now.election(), Applied: k.isApplied != 0,
 		Barrier: lsnOf(k.barrier),
 	}
@@ -30,7 +31,7 @@ func (w *world) viewSync(k *viewKey, l *election.Local) {
 	}
 	for j, data := range k.dataIDs {
 		if data != 0 {
-			l.Sync.DataIDs = append(l.Sync.DataIDs, election.Voter{Name: nameOf(j), Data: dataID(j, data)})
+			l.Sync.DataIDs = append(l.Sync.DataIDs, pgstate.Voter{Name: nameOf(j), Data: dataID(j, data)})
 		}
 	}
 	f := k.frz
@@ -45,7 +46,7 @@ func (w *world) viewSync(k *viewKey, l *election.Local) {
 		l.Freeze.Since = worldNow - 5*time.Second
 	}
 	if f.proven != 0 {
-		l.Freeze.Timeline, l.Freeze.LSN = election.Timeline(k.tip), lsnOf(k.whole)
+		l.Freeze.Timeline, l.Freeze.LSN = pgstate.Timeline(k.tip), lsnOf(k.whole)
 	}
 }
 

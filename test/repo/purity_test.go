@@ -10,14 +10,15 @@ import (
 
 // isCore reports whether path is part of the decision core, which must be pure.
 func isCore(path string) bool {
-	dir := filepath.Dir(path)
-	return isCode(path) && (dir == "internal/election" || dir == "internal/election/lease")
+	core := []string{"internal/election", "internal/election/lease", "internal/base/pgstate", "internal/base/scaled"}
+	return isCode(path) && slices.Contains(core, filepath.Dir(path))
 }
 
 func TestCore_ImportsOnlyPurePackages(t *testing.T) {
 	pure := []string{
 		"cmp", "errors", "fmt", "maps", "math", "slices", "strconv", "strings", "time",
 		"github.com/pgha/pgha/internal/election",
+		"github.com/pgha/pgha/internal/base/pgstate", "github.com/pgha/pgha/internal/base/scaled",
 	}
 	for _, path := range files(t, isCore) {
 		_, f := parse(t, path)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/scaled"
 )
 
 const timeoutsPage = "docs/reference/timeouts.md"
@@ -221,9 +221,9 @@ func longTimeouts(t *testing.T) map[string]time.Duration {
 	return found
 }
 
-// duration evaluates an expression such as 10 * election.Minute. It returns zero for other expressions.
+// duration evaluates an expression such as 10 * scaled.Minute. It returns zero for other expressions.
 func duration(e ast.Expr) time.Duration {
-	units := map[string]time.Duration{"Second": time.Second, "Minute": election.Minute, "Hour": time.Hour}
+	units := map[string]time.Duration{"Second": time.Second, "Minute": scaled.Minute, "Hour": time.Hour}
 	switch e := e.(type) {
 	case *ast.SelectorExpr:
 		return units[e.Sel.Name]

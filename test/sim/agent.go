@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -66,7 +67,7 @@ type agent struct {
 // configuration files.
 type syncProof struct {
 	pid, gen int
-	barrier  election.LSN
+	barrier  pgstate.LSN
 }
 
 func newAgent(n *node) *agent {
@@ -132,14 +133,14 @@ func (a *agent) configure() {
 	}
 	if cfg.Features {
 		p.Slots.Logical, p.Slots.Permanent = true,
-			[]election.WantedSlot{
+			[]pgstate.WantedSlot{
 				{Name: "archive", Permanent: true},
 				{Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true},
 			}
 	}
 	if a.set.Standby {
 		p.StandbyCluster, p.Remote = true,
-			election.Source{Name: election.RemoteCluster, ConnURL: "postgres://remote:5432"}
+			election.Source{Name: pgstate.RemoteCluster, ConnURL: "postgres://remote:5432"}
 	}
 	if cfg.ByArchive {
 		p.Remote = election.Source{}
@@ -278,7 +279,7 @@ func (a *agent) takeSnapshot(d delivery) {
 			a.leaderSince = a.now()
 		}
 		if a.w.bug(BugAcquireOnDelete) && a.Known.Vacancy.Since != 0 {
-			a.Known.Vacancy.LeaseExpired = election.Yes
+			a.Known.Vacancy.LeaseExpired = pgstate.Yes
 		}
 		set, readable := a.w.config.read(d.config)
 		if !is.Settings || !readable {

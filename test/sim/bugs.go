@@ -3,6 +3,7 @@ package sim
 import (
 	"slices"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -152,7 +153,7 @@ func (a *agent) injectView(v *election.View) {
 	switch a.w.cfg.Bug {
 	case BugAcquireOnDelete:
 		if gap := &v.Store.Vacancy; gap.Since != 0 {
-			gap.LeaseExpired, gap.Lease = election.Yes, max(gap.Lease, 1)
+			gap.LeaseExpired, gap.Lease = pgstate.Yes, max(gap.Lease, 1)
 		}
 	case BugFailsafeSetReplaced, BugFailsafeSetInUse:
 		v.Failsafe.InFlight, v.Failsafe.FencerUnconfirmed = false, false
@@ -171,7 +172,7 @@ func (a *agent) injectView(v *election.View) {
 		}
 	case BugReuseUnproven:
 		if c.Outdates(v.Local.SystemID) {
-			v.Local.Checkpoint, v.Local.CleanShutdown = c.Upgrade.Checkpoint, election.Yes
+			v.Local.Checkpoint, v.Local.CleanShutdown = c.Upgrade.Checkpoint, pgstate.Yes
 		}
 	case BugKeptReplaced:
 		if v.DataKept() {
@@ -199,7 +200,7 @@ func (a *agent) injectView(v *election.View) {
 			v.Probes.Responses[i].Pending = election.PendingCandidate{}
 		}
 	case BugOutsider: // accept a token that was written on another node
-		if v.Local.Role == election.RoleStandby && !v.LeaderLease.Held() {
+		if v.Local.Role == pgstate.RoleStandby && !v.LeaderLease.Held() {
 			v.Fencer.Revision, v.Fencer.Lease = c.LeaderEpoch.ModRevision, c.LeaderEpoch.Lease
 		}
 	case BugIgnoreOthers:
@@ -320,7 +321,7 @@ func (w *World) injectWrite(v *election.View, write election.WriteSync) election
 		return election.SetSync{}
 	case w.bug(BugReplaceUnpublished) && len(e.Sets) > 1:
 		last := e.Sets[len(e.Sets)-1]
-		return election.SetSync{Setting: election.SyncSetting{
+		return election.SetSync{Setting: pgstate.SyncSetting{
 			Any:  v.Policy.Sync.Mode == election.SyncQuorum,
 			Wait: last.Wait, Names: last.Names(),
 		}}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	real "github.com/pgha/pgha/internal/fencer"
@@ -76,13 +77,13 @@ type checks struct {
 	named, manual bool
 	byTime        bool  // the key was acquired in asynchronous mode, or after Patroni held it
 	patroni       int64 // revision of the last leader key written by Patroni
-	optime        election.LSN
+	optime        pgstate.LSN
 	// status is the revision of the status key at the last leader change. fork is the position at which the last
 	// promoted leader left the previous timeline, with the status revision at that time.
 	status int64
 	fork   struct {
-		tl     election.Timeline
-		at     election.LSN
+		tl     pgstate.Timeline
+		at     pgstate.LSN
 		status int64
 	}
 	shown ack // end of WAL at promotion of the last primary that received clients
@@ -261,7 +262,7 @@ func (c *checks) primary(n *node, promoted bool) {
 		c.fail(NoCommitLost, n, "a start in place lost %d acknowledged commits", missing)
 	case c.kind == epochHandOver:
 		c.fail(NoCommitLost, n, "a switchover lost %d acknowledged commits", missing)
-	case !c.named && before+election.LSN(c.cfg.MaximumLag) < c.optime:
+	case !c.named && before+pgstate.LSN(c.cfg.MaximumLag) < c.optime:
 		c.fail(LagBound, n, "the new primary ends at %s, the last known position was %s", before, c.optime)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -123,7 +124,7 @@ func (c *checks) crossing(n *node) {
 	if len(sets) == 0 {
 		return
 	}
-	try := func(what string, set election.SyncSetting) {
+	try := func(what string, set pgstate.SyncSetting) {
 		for _, q := range sets {
 			if crosses(set, q, n.name) {
 				return
@@ -155,14 +156,14 @@ func readQuorums(s election.SyncState) []election.VoterSet {
 	}
 	q := election.VoterSet{Quorum: s.Quorum + 1}
 	for _, name := range s.Standbys {
-		q.Voters = append(q.Voters, election.Voter{Name: name})
+		q.Voters = append(q.Voters, pgstate.Voter{Name: name})
 	}
 	return []election.VoterSet{q}
 }
 
 // crosses reports whether, for any standbys that confirm a commit, the voters without that commit are fewer than a
 // quorum. The leader may be a voter in an inherited set, and always has the commit.
-func crosses(set election.SyncSetting, q election.VoterSet, leader string) bool {
+func crosses(set pgstate.SyncSetting, q election.VoterSet, leader string) bool {
 	voters := len(q.Voters)
 	if _, in := q.Voter(leader); in {
 		voters--

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -26,7 +27,7 @@ type Config struct {
 
 	CommitEvery    time.Duration
 	ReplicationLag time.Duration
-	KeepWAL        election.LSN // bytes of WAL retained for standbys; zero means all
+	KeepWAL        pgstate.LSN // bytes of WAL retained for standbys; zero means all
 	SmallDisks     bool
 	// KeepSlots is how long all members retain WAL for an absent member. If it is zero, only the leader has slots.
 	KeepSlots   time.Duration

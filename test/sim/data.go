@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -24,7 +25,7 @@ func (s adapter) Control() (member.Control, error) {
 	}, nil
 }
 
-func (s adapter) ShutdownEnd() (election.LSN, error) {
+func (s adapter) ShutdownEnd() (pgstate.LSN, error) {
 	if s.w.bug(BugHandOverEarly) {
 		return s.n.disk.end(), nil
 	}
@@ -62,7 +63,7 @@ func (s adapter) divergence(with string) (d postgres.Divergence, err error) {
 		},
 		postgres.SourceInfo{
 			SystemID: source.ctl.SystemID, Timeline: source.tl, LSN: source.end(), History: source.hist,
-			InRecovery: election.KnownBool(src.pg.state == srvStandby),
+			InRecovery: pgstate.KnownBool(src.pg.state == srvStandby),
 		},
 	)
 	same := local.prefixOf(source) || source.prefixOf(local)
@@ -84,7 +85,7 @@ func (s adapter) divergence(with string) (d postgres.Divergence, err error) {
 }
 
 func (s adapter) CanRewind(_ context.Context, v *election.View, act election.Rewind) error {
-	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby {
+	if act.Source == pgstate.RemoteCluster && !v.Local.Signal && v.Local.Role != pgstate.RoleStandby {
 		return errNot("discarding commits was not authorized")
 	}
 	return nil
@@ -156,7 +157,7 @@ func (s adapter) Clone(ctx context.Context, v *election.View, act election.Clone
 		return s.restore(ctx)
 	}
 	if act.Source == "" { // this configuration has no backups
-		act.Source = election.RemoteCluster
+		act.Source = pgstate.RemoteCluster
 	}
 	src := w.node(act.Source)
 	serves, reference := n.reads(src), src
@@ -167,7 +168,7 @@ func (s adapter) Clone(ctx context.Context, v *election.View, act election.Clone
 		!w.bug(BugCloneOnGuess) {
 		return failure{election.ClassPeer, "clone: the leader is not a primary yet"}
 	}
-	if serves && act.Source != election.RemoteCluster && act.Source != leader && !w.bug(BugCloneOnGuess) {
+	if serves && act.Source != pgstate.RemoteCluster && act.Source != leader && !w.bug(BugCloneOnGuess) {
 		reference = w.node(leader) // commits that the replica lacks survive on the leader
 		if !n.reads(reference) || reference.pg.state != srvPrimary && !v.Policy.StandbyCluster ||
 			reference.disk.tl != src.disk.tl || !slices.Equal(reference.disk.hist, src.disk.hist) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -28,10 +29,10 @@ func firstFailure(run func(*rand.Rand) error) error {
 
 // simulateWALVolume writes one segment per step while the archive fails and recovers, a slot stalls and resumes, and the
 // cluster is paused and resumed. Sizes are in segments. It returns the number of dropped segments.
-func simulateWALVolume(r *rand.Rand, rule func(election.ArchiveBacklog) election.Removal) (dropped int, err error) {
+func simulateWALVolume(r *rand.Rand, rule func(pgstate.ArchiveBacklog) election.Removal) (dropped int, err error) {
 	size, reserve := int64(40+r.IntN(60)), int64(4+r.IntN(6))
-	b := election.ArchiveBacklog{SegmentSize: 1, Reserve: reserve}
-	var written, archived, slot election.LSN
+	b := pgstate.ArchiveBacklog{SegmentSize: 1, Reserve: reserve}
+	var written, archived, slot pgstate.LSN
 	slotStalled := false
 	for range 1000 {
 		toggle := func(state *bool, on, off int) { *state = *state && r.IntN(off) != 0 || !*state && r.IntN(on) == 0 }
@@ -50,10 +51,10 @@ func simulateWALVolume(r *rand.Rand, rule func(election.ArchiveBacklog) election
 		}
 		b.Waiting, b.Free, b.RetainedFrom = nil, free(), slot
 		for end := archived + 1; end <= written; end++ {
-			b.Waiting = append(b.Waiting, election.WaitingSegment{Name: end.String(), End: end})
+			b.Waiting = append(b.Waiting, pgstate.WaitingSegment{Name: end.String(), End: end})
 		}
 		n := len(rule(b).Paths)
-		archived, dropped = archived+election.LSN(n), dropped+n
+		archived, dropped = archived+pgstate.LSN(n), dropped+n
 		switch {
 		case n > 0 && (!b.Stalled || b.Paused || b.Free >= reserve):
 			return dropped, errors.New("WAL was dropped without need")
@@ -68,18 +69,18 @@ func simulateWALVolume(r *rand.Rand, rule func(election.ArchiveBacklog) election
 
 func TestScenarios_DropUnarchivedWAL(t *testing.T) {
 	for _, c := range []struct {
-		bug  func(*election.ArchiveBacklog)
+		bug  func(*pgstate.ArchiveBacklog)
 		want string
 	}{
-		{func(*election.ArchiveBacklog) {}, ""},
-		{func(b *election.ArchiveBacklog) { b.Stalled = true }, "without need"},
-		{func(b *election.ArchiveBacklog) { b.Paused = false }, "without need"},
-		{func(b *election.ArchiveBacklog) { b.RetainedFrom = 1 << 40 }, "freed no space"},
-		{func(b *election.ArchiveBacklog) { b.Reserve = 0 }, "filled the volume"},
+		{func(*pgstate.ArchiveBacklog) {}, ""},
+		{func(b *pgstate.ArchiveBacklog) { b.Stalled = true }, "without need"},
+		{func(b *pgstate.ArchiveBacklog) { b.Paused = false }, "without need"},
+		{func(b *pgstate.ArchiveBacklog) { b.RetainedFrom = 1 << 40 }, "freed no space"},
+		{func(b *pgstate.ArchiveBacklog) { b.Reserve = 0 }, "filled the volume"},
 	} {
 		total := 0
 		err := firstFailure(func(r *rand.Rand) error {
-			dropped, err := simulateWALVolume(r, func(b election.ArchiveBacklog) election.Removal {
+			dropped, err := simulateWALVolume(r, func(b pgstate.ArchiveBacklog) election.Removal {
 				c.bug(&b)
 				return election.WALToDrop(b)
 			})

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -44,7 +45,7 @@ func (w *World) loseWAL(n, other *node) {
 // damage records the last loss of WAL: the member, and where its WAL ended before.
 type damage struct {
 	n   *node
-	end election.LSN
+	end pgstate.LSN
 }
 
 // repaired reports whether the member has as much WAL as before.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -9,8 +10,8 @@ import (
 type memberInfo struct {
 	state           election.MemberState
 	role, data, api string
-	tl              election.Timeline
-	lsn             election.LSN
+	tl              pgstate.Timeline
+	lsn             pgstate.LSN
 	// unchecked is set between a promotion and the next checkpoint.
 	responding, standby, streaming, leaving, unchecked, hasData bool
 	// These are set only with Config.Health.
@@ -25,9 +26,9 @@ func (s adapter) Describe(v *election.View, positions bool) []byte {
 	is := memberInfo{
 		state: s.Policy.PublishedState(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held),
 		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, responding: s.Responding,
-		standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.Leaving(v),
+		standby: l.Role == pgstate.RoleStandby, streaming: l.Streaming, leaving: election.Leaving(v),
 		hasData:   l.Data == election.DataCluster,
-		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
+		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == pgstate.No,
 	}
 	if s.w.cfg.Health {
 		s.describeHealth(v, &is)
@@ -62,7 +63,7 @@ func (is memberInfo) encode(a *agent) []byte {
 			m.ReplicationState = "streaming"
 		}
 	} else if is.unchecked {
-		m.CheckpointAfterPromote = election.No
+		m.CheckpointAfterPromote = pgstate.No
 	}
 	return dcs.EncodeMember(m)
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	real "github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
@@ -18,7 +19,7 @@ type node struct {
 	// offers are the members that were eligible soon when this node last acquired the key. probedLSN is the end of each
 	// other node's WAL when it last responded to this node.
 	offers    []*node
-	probedLSN map[*node]election.LSN
+	probedLSN map[*node]pgstate.LSN
 	w         *World
 	index     int
 	name      string
@@ -34,7 +35,7 @@ type node struct {
 	upgrade   election.LocalUpgrade // the durable upgrade record
 	reused    reused
 	preserved []disk
-	newestTL  election.Timeline // the highest timeline with a local history file
+	newestTL  pgstate.Timeline // the highest timeline with a local history file
 	// upstream is the upstream in the configuration files, and kept is the upstream recorded in the state directory.
 	// written and config are the synchronous mode and the configuration revision for which the files were written.
 	upstream     string
@@ -42,11 +43,11 @@ type node struct {
 	members      []string // see election.Local.Members
 	written      election.SyncMode
 	config       int64
-	slots        []election.Slot
+	slots        []pgstate.Slot
 	sync         syncFiles        // the synchronous replication settings in the files
 	freezeRecord *member.Freezing // the durable freeze record, written during boot freezeBoot
 	freezeBoot   int
-	reserved     election.Timeline // the timeline for the next promotion
+	reserved     pgstate.Timeline // the timeline for the next promotion
 	pg           server
 	fencer       fencer
 	agent        *agent
@@ -80,12 +81,12 @@ func (n *node) trueAt(t election.Instant) time.Duration {
 	return at
 }
 
-func (n *node) learn(tl election.Timeline) { n.newestTL = max(n.newestTL, tl) }
+func (n *node) learn(tl pgstate.Timeline) { n.newestTL = max(n.newestTL, tl) }
 
 // branch starts a new timeline at the end of the WAL.
-func (n *node) branch(next election.Timeline) {
+func (n *node) branch(next pgstate.Timeline) {
 	d := &n.disk
-	d.hist = append(slices.Clone(d.hist), election.HistoryEntry{Timeline: d.tl, Switch: d.end()})
+	d.hist = append(slices.Clone(d.hist), pgstate.HistoryEntry{Timeline: d.tl, Switch: d.end()})
 	d.tl = next
 	n.learn(next)
 }

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -55,7 +56,7 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 	}
 	found.Response = pg.observation()
 	if w.cfg.SmallDisks {
-		found.WALSpace = election.WALSpace{FullAt: d.end() + 4<<10, Segment: 256}
+		found.WALSpace = pgstate.WALSpace{FullAt: d.end() + 4<<10, Segment: 256}
 	}
 	if w.cfg.SmallDisks && w.cfg.Features {
 		found.SlotsCreated = []string{feed}
@@ -69,14 +70,14 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 	if pg.restoring() && pg.state == srvStandby {
 		found.RestoringSince = pg.restoringSince
 	}
-	found.Sync = election.LocalSync{Known: true, Setting: n.sync.setting}
+	found.Sync = pgstate.LocalSync{Known: true, Setting: n.sync.setting}
 	if p := s.proof; pg.state == srvPrimary && p.pid == pg.pid && p.gen == n.sync.gen && p.barrier != 0 {
 		found.Sync.Applied, found.Sync.Barrier = true, p.barrier
 	}
 	return complete
 }
 
-func (s adapter) WALEnd(ctx context.Context, _ election.LSN) (election.LSN, error) {
+func (s adapter) WALEnd(ctx context.Context, _ pgstate.LSN) (pgstate.LSN, error) {
 	if !s.Sleep(ctx, s.w.tail(time.Millisecond, 500*time.Millisecond)+s.n.slowDisk()) {
 		return 0, ctx.Err()
 	}
@@ -107,7 +108,7 @@ func (s *server) started() time.Time { return time.Unix(int64(s.pid), 0) }
 func (s *server) observation() *postgres.Observation {
 	d := s.disk()
 	o := &postgres.Observation{
-		Role: election.RolePrimary, Timeline: d.tl, SystemID: d.ctl.SystemID, StartTime: s.started(),
+		Role: pgstate.RolePrimary, Timeline: d.tl, SystemID: d.ctl.SystemID, StartTime: s.started(),
 		CheckpointerPID: s.pid, CheckpointTimeline: d.ctl.Timeline, RedoLSN: d.ctl.Checkpoint,
 		Slots: s.n.slots, Replication: s.replication(),
 	}
@@ -115,7 +116,7 @@ func (s *server) observation() *postgres.Observation {
 		o.FlushLSN = d.end()
 		return o
 	}
-	o.Role, o.ReplayLSN = election.RoleStandby, s.replayed
+	o.Role, o.ReplayLSN = pgstate.RoleStandby, s.replayed
 	if s.n.restore.ID != 0 && s.replayed >= d.end() {
 		o.ReplayPaused = "paused"
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -194,7 +195,7 @@ func (s adapter) Candidate(_ context.Context, m election.Member, manual bool) er
 
 // Replayed returns the replay position of a standby. It takes no time, because the requests before and after it already
 // expose the handover to network faults.
-func (s adapter) Replayed(_ context.Context, m election.Member) (election.LSN, error) {
+func (s adapter) Replayed(_ context.Context, m election.Member) (pgstate.LSN, error) {
 	n := s.w.node(m.Name)
 	if n == nil || n.pg.state != srvStandby {
 		return 0, errNot("the candidate is not a running standby")
@@ -203,7 +204,7 @@ func (s adapter) Replayed(_ context.Context, m election.Member) (election.LSN, e
 }
 
 // CaughtUp waits until the candidate reports that it has received WAL up to end.
-func (s adapter) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
+func (s adapter) CaughtUp(ctx context.Context, m election.Member, end pgstate.LSN) error {
 	n := s.w.node(m.Name)
 	switch {
 	case s.w.bug(BugHandOverEarly):
@@ -215,7 +216,7 @@ func (s adapter) CaughtUp(ctx context.Context, m election.Member, end election.L
 		return nil
 	}
 	for limit := s.now() + caughtUpTimeout; s.now() < limit; {
-		got := election.LSN(0)
+		got := pgstate.LSN(0)
 		if n.rpc(s.w.running, time.Second, func(_ *agent, reply func()) {
 			if n.pg.state == srvStandby {
 				got = n.pg.receivedLSN()
@@ -239,6 +240,6 @@ func (s adapter) Reply(uint64, string)       {}
 func (s adapter) Publish()                   {}
 func (s adapter) JobAdvances(int64)          {}
 func (s adapter) JobStarts(job election.Job) { s.tracef("job %s begins", job.Kind) }
-func (s adapter) JobEnds(job election.Job, _ election.Role, _ time.Duration, err error) {
+func (s adapter) JobEnds(job election.Job, _ pgstate.Role, _ time.Duration, err error) {
 	s.tracef("job %s ends: %v", job.Kind, err)
 }

@@ -3,6 +3,7 @@ package sim
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -28,7 +29,7 @@ type server struct {
 	open           bool             // backends exist that can acknowledge a commit
 	local          bool             // accepts only local connections (during bootstrap)
 	promoting      bool             // promotion was requested
-	replayed       election.LSN     // a standby's replay position
+	replayed       pgstate.LSN      // a standby's replay position
 	settingsTooLow bool             // replay is paused because the primary has a higher setting
 	lagsUntil      time.Duration    // replay does not catch up with the received WAL before this time
 	received       bool             // a WAL receiver has run since the start
@@ -40,8 +41,8 @@ type server struct {
 	served         int       // number of walsenders started
 	// The settings that the postmaster and the checkpointer have loaded.
 	master, sync syncFiles
-	waiters      []record     // commits that have not been acknowledged yet
-	released     election.LSN // commits up to this LSN may be acknowledged
+	waiters      []record    // commits that have not been acknowledged yet
+	released     pgstate.LSN // commits up to this LSN may be acknowledged
 	// leaderEpoch is the epoch in which this server became writable.
 	leaderEpoch uint64
 	began       record // the last WAL record when it became a primary
@@ -53,7 +54,7 @@ type stream struct {
 	number   int // PID of the walsender
 	fromPid  int
 	toPid    int
-	acked    election.LSN // the flush position known to the primary
+	acked    pgstate.LSN // the flush position known to the primary
 	busy     bool
 	behind   bool // in state "catchup", in which confirmations do not count
 	stuck    time.Duration

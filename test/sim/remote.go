@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -78,7 +79,7 @@ func (w *World) promoteCluster() {
 		len(past) > 0 && leader.disk.tl <= past[len(past)-1].Timeline
 	// If a leader that lags this far lost its key, maximum_lag_on_failover could exclude every member.
 	unfit = unfit || w.remoteHasWrites &&
-		election.Behind(w.store.decoded().Status.Optime, leader.disk.end()) > w.cfg.MaximumLag
+		pgstate.Behind(w.store.decoded().Status.Optime, leader.disk.end()) > w.cfg.MaximumLag
 	// Rule remote.keep_data recommends promoting the cluster again if it has no leader. A cluster that follows an
 	// archive cannot clone from the remote cluster either.
 	advised := w.cfg.ByArchive ||

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // follow changes the upstream of a running standby, as a reload does.
@@ -150,7 +150,7 @@ func (st *stream) deliver() {
 		}
 		to.wal = append(to.wal, from.wal[n:end]...)
 		if to.tl != last.tl {
-			i := slices.IndexFunc(from.hist, func(h election.HistoryEntry) bool { return h.Timeline == last.tl })
+			i := slices.IndexFunc(from.hist, func(h pgstate.HistoryEntry) bool { return h.Timeline == last.tl })
 			if i < 0 {
 				i = len(from.hist)
 			}
@@ -168,7 +168,7 @@ func (st *stream) deliver() {
 
 // receivedLSN returns the position that a standby reports: the receive LSN if a WAL receiver has run since the start,
 // and otherwise the replay LSN.
-func (s *server) receivedLSN() election.LSN {
+func (s *server) receivedLSN() pgstate.LSN {
 	if s.received {
 		return s.disk().end()
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -91,7 +92,7 @@ func truncated(src *disk, keep int) disk {
 	d := copyOf(src)
 	d.wal = slices.Clip(d.wal[:keep])
 	d.tl = d.wal[keep-1].tl
-	if i := slices.IndexFunc(d.hist, func(h election.HistoryEntry) bool { return h.Timeline == d.tl }); i >= 0 {
+	if i := slices.IndexFunc(d.hist, func(h pgstate.HistoryEntry) bool { return h.Timeline == d.tl }); i >= 0 {
 		d.hist = d.hist[:i]
 	}
 	d.ctl.Timeline, d.ctl.Checkpoint = d.tl, min(d.ctl.Checkpoint, d.end())

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	real "github.com/pgha/pgha/internal/fencer"
@@ -74,7 +75,7 @@ func (s adapter) Configure(v *election.View, standby bool, up member.Upstream) (
 	if s.w.cfg.SyncTasks && standby && !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
 		// pgha no longer manages the setting, so the rewritten files drop the preloaded value.
 		changed.Files = changed.Files || n.sync.setting.Wait > 0
-		n.writeSync(election.SyncSetting{})
+		n.writeSync(pgstate.SyncSetting{})
 		s.preloaded = postgres.Incarnation{}
 	}
 	if !standby {
@@ -93,7 +94,7 @@ func (s adapter) KeepUpstream(up member.Upstream) error {
 
 // write writes a setting to the files and requests a reload. A delayed reload reads whatever the files contain at that
 // time.
-func (s adapter) write(ctx context.Context, setting election.SyncSetting) error {
+func (s adapter) write(ctx context.Context, setting pgstate.SyncSetting) error {
 	if s.n.full() {
 		return errFull
 	}
@@ -101,11 +102,11 @@ func (s adapter) write(ctx context.Context, setting election.SyncSetting) error 
 	return s.Fencer.Reload(ctx)
 }
 
-func (s adapter) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+func (s adapter) SetSync(ctx context.Context, setting pgstate.SyncSetting) (member.SyncProof, error) {
 	pg, files := &s.n.pg, &s.n.sync
 	s.Sleep(ctx, s.w.cfg.SyncWriteTime+s.w.between(time.Millisecond, 20*time.Millisecond))
 	if s.w.bug(BugPromoteAlone) && s.Job.Kind == election.JobPromote {
-		setting = election.SyncSetting{}
+		setting = pgstate.SyncSetting{}
 	}
 	prepared := pg.sync.setting.Wait > 0 // commits keep waiting during a change between non-empty settings
 	if err := s.write(ctx, setting); err != nil {
@@ -174,7 +175,7 @@ func (s adapter) Unfreeze() error {
 	return nil
 }
 
-func (s adapter) ReserveTimeline(_ context.Context, _, next election.Timeline) error {
+func (s adapter) ReserveTimeline(_ context.Context, _, next pgstate.Timeline) error {
 	if !s.w.bug(BugDuplicateTimelines) && !s.w.bug(BugSameTimelineNumber) {
 		s.n.reserved = next
 	}
@@ -246,7 +247,7 @@ func (s adapter) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(c
 func (s adapter) StopTimeout() time.Duration            { return time.Minute }
 func (s adapter) Responds(ctx context.Context) bool     { return s.Accepts(ctx) }
 
-func (s adapter) FlushedLSN(context.Context) (election.LSN, error) { return s.n.disk.end(), nil }
+func (s adapter) FlushedLSN(context.Context) (pgstate.LSN, error) { return s.n.disk.end(), nil }
 
 func (s adapter) StopLimit() time.Duration { return 0 }
 

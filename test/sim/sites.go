@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -38,7 +39,7 @@ func (w *World) switchSites() {
 		if w.chance(0.3) {
 			w.promoteCluster()
 		}
-	case !w.wanted.Standby || leader.pg.state != srvStandby || leader.upstream != election.RemoteCluster:
+	case !w.wanted.Standby || leader.pg.state != srvStandby || leader.upstream != pgstate.RemoteCluster:
 	case leader.disk.prefixOf(&r.disk) || w.bug(BugUncheckedDemotion):
 		w.promoteSite(leader)
 	case w.chance(0.2):

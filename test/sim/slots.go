@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -13,11 +14,11 @@ import (
 const feed = "feed"
 
 // SetSlots applies changes to the current slots. Slots never appear as active.
-func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
-	var slots []election.Slot // earlier observations share the old slice
+func (s adapter) SetSlots(_ context.Context, c pgstate.SlotChanges) error {
+	var slots []pgstate.Slot // earlier observations share the old slice
 	end := s.n.disk.end()
 	for _, slot := range s.n.slots {
-		if i := slices.IndexFunc(c.Advance, func(w election.WantedSlot) bool { return w.Name == slot.Name }); i >= 0 {
+		if i := slices.IndexFunc(c.Advance, func(w pgstate.WantedSlot) bool { return w.Name == slot.Name }); i >= 0 {
 			slot.RestartLSN = min(c.Advance[i].Reached, end)
 			if slot.ConfirmedLSN = slot.RestartLSN; s.w.bug(BugSlotAhead) {
 				slot.ConfirmedLSN = end
@@ -28,7 +29,7 @@ func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
 		}
 	}
 	for _, w := range c.Create {
-		slot := election.Slot{
+		slot := pgstate.Slot{
 			Name: w.Name, Physical: !w.Logical(), Database: w.Database, Plugin: w.Plugin,
 			RestartLSN: max(s.n.disk.ctl.Checkpoint, 1), ConfirmedLSN: end,
 		}
@@ -43,14 +44,14 @@ func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
 }
 
 // release returns slots after some of them have been released.
-func (s adapter) release(slots, released []election.Slot) []election.Slot {
+func (s adapter) release(slots, released []pgstate.Slot) []pgstate.Slot {
 	for _, r := range released {
 		s.w.Rules["reconcile.release_slots"]++
 		s.note("releases the slot %s", r.Name)
-		slots = slices.DeleteFunc(slots, func(slot election.Slot) bool { return slot.Name == r.Name })
+		slots = slices.DeleteFunc(slots, func(slot pgstate.Slot) bool { return slot.Name == r.Name })
 		switch {
 		case r.Physical:
-			slots = append(slots, election.Slot{Name: r.Name, Physical: true, RestartLSN: s.n.disk.end()})
+			slots = append(slots, pgstate.Slot{Name: r.Name, Physical: true, RestartLSN: s.n.disk.end()})
 		case s.n.pg.state == srvPrimary:
 			s.w.fail(SlotSkipsNothing, s.n, "the primary released the logical slot")
 		}
@@ -58,7 +59,7 @@ func (s adapter) release(slots, released []election.Slot) []election.Slot {
 	return slots
 }
 
-func (s adapter) Status(v *election.View, optime election.LSN) election.Status {
+func (s adapter) Status(v *election.View, optime pgstate.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
 	if s.w.cfg.Features {
 		s.PublishSlots(&status, v.Now)
@@ -67,7 +68,7 @@ func (s adapter) Status(v *election.View, optime election.LSN) election.Status {
 }
 
 func (n *node) slot(name string) int {
-	return slices.IndexFunc(n.slots, func(s election.Slot) bool { return s.Name == name })
+	return slices.IndexFunc(n.slots, func(s pgstate.Slot) bool { return s.Name == name })
 }
 
 // copySlots copies the leader's logical slots to a standby that is about to start.

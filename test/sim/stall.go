@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -10,7 +11,7 @@ import (
 // backends and WAL senders are never blocked.
 type stallProbe struct {
 	agent   *agent
-	session election.SessionEvidence
+	session pgstate.SessionEvidence
 	// testing is set while a test write is in progress, and tests counts the completed ones.
 	testing bool
 	tests   int
@@ -22,26 +23,26 @@ func (p *stallProbe) AddSigns(s *election.StallSigns) {
 	}
 }
 
-func (p *stallProbe) Session(_ context.Context, try bool) election.SessionEvidence {
+func (p *stallProbe) Session(_ context.Context, try bool) pgstate.SessionEvidence {
 	if p.session.Pending && !p.agent.n.pg.halted() {
-		p.session = election.SessionEvidence{Completed: p.session.Completed + 1}
+		p.session = pgstate.SessionEvidence{Completed: p.session.Completed + 1}
 	}
 	p.session.Pending = p.session.Pending || try
 	return p.session
 }
 
-func (p *stallProbe) Schedule(pid int) election.Schedule {
+func (p *stallProbe) Schedule(pid int) pgstate.Schedule {
 	switch n := p.agent.n; {
 	case pid != n.pg.pid || !n.pg.running():
-		return election.Schedule{}
+		return pgstate.Schedule{}
 	case !n.pg.halted():
-		return election.Schedule{State: 'S', Switches: int64(n.w.now)}
+		return pgstate.Schedule{State: 'S', Switches: int64(n.w.now)}
 	case n.health.stalledDisk == 0:
-		return election.Schedule{State: 'T'}
+		return pgstate.Schedule{State: 'T'}
 	case n.health.indirect:
-		return election.Schedule{State: 'S'}
+		return pgstate.Schedule{State: 'S'}
 	}
-	return election.Schedule{State: 'D'}
+	return pgstate.Schedule{State: 'D'}
 }
 
 func (p *stallProbe) TestDisks() (ended, passed int) {

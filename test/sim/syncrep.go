@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file models PostgreSQL's synchronous replication. The checkpointer's setting determines whether a commit waits.
@@ -16,14 +16,14 @@ const maxWaiters = 6
 
 // syncFiles is the synchronous replication configuration that pgha writes.
 type syncFiles struct {
-	setting election.SyncSetting
+	setting pgstate.SyncSetting
 	gen     int // version of the files
 	// excluded are the standbys whose confirmations do not count yet (docs/concepts/safety.md, hazard 21).
 	excluded []string
 }
 
 // writeSync changes the file. The change takes effect after a reload.
-func (n *node) writeSync(s election.SyncSetting) {
+func (n *node) writeSync(s pgstate.SyncSetting) {
 	if n.sync.setting.Equal(s) {
 		return
 	}
@@ -80,12 +80,12 @@ func (s *server) release(st *stream) {
 	if s.state == srvStandby || st.behind || set.Wait == 0 || !slices.Contains(set.Names, st.to.n.name) {
 		return
 	}
-	var at []election.LSN
+	var at []pgstate.LSN
 	for _, name := range set.Names {
 		if slices.Contains(st.sync.excluded, name) {
 			continue
 		}
-		best := election.LSN(0)
+		best := pgstate.LSN(0)
 		found := false
 		for _, o := range s.senders {
 			if !o.over() && !o.behind && o.to.n.name == name {
@@ -108,7 +108,7 @@ func (s *server) release(st *stream) {
 }
 
 // releaseUpTo releases the commits up to lsn.
-func (s *server) releaseUpTo(lsn election.LSN) {
+func (s *server) releaseUpTo(lsn pgstate.LSN) {
 	s.released = max(s.released, lsn)
 	s.ackReleased()
 }
@@ -127,7 +127,7 @@ func (s *server) commit() {
 		return
 	}
 	w, d := s.w, s.disk()
-	r := w.newRecord(d.tl, d.end(), election.LSN(80+w.rng.IntN(4000)))
+	r := w.newRecord(d.tl, d.end(), pgstate.LSN(80+w.rng.IntN(4000)))
 	d.append(r)
 	if s.sync.setting.Wait > 0 {
 		s.waiters = append(s.waiters, r)

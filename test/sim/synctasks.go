@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -21,7 +21,7 @@ const (
 )
 
 // LoadSync excludes the standbys that may be ahead. It never takes the shortcut: SetSync loads the setting.
-func (s adapter) LoadSync(_ context.Context, _ election.SyncSetting, ahead []string) (bool, error) {
+func (s adapter) LoadSync(_ context.Context, _ pgstate.SyncSetting, ahead []string) (bool, error) {
 	if s.w.cfg.SyncTasks {
 		s.n.sync.excluded = slices.Clone(ahead)
 	}
@@ -34,10 +34,10 @@ func (s adapter) CanAdmit(o postgres.Observation) bool { return len(s.admissible
 
 // admissible returns the excluded standbys of the setting that have flushed WAL of the primary's own timeline.
 func (s adapter) admissible(o postgres.Observation) (names []string) {
-	if o.Role != election.RolePrimary {
+	if o.Role != pgstate.RolePrimary {
 		return nil
 	}
-	var fork election.LSN
+	var fork pgstate.LSN
 	if history := s.n.disk.hist; len(history) > 0 {
 		fork = history[len(history)-1].Switch
 	}
@@ -69,7 +69,7 @@ func (s adapter) Admit(ctx context.Context, o postgres.Observation) ([]string, e
 	return names, s.Fencer.Reload(ctx)
 }
 
-func (s adapter) Preload(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+func (s adapter) Preload(ctx context.Context, setting pgstate.SyncSetting) (member.SyncProof, error) {
 	return s.SetSync(ctx, setting)
 }
 

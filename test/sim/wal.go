@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -11,8 +12,8 @@ import (
 // record is a WAL record. Its id is unique within a run, so two nodes share a history exactly if they have the same
 // records.
 type record struct {
-	tl  election.Timeline
-	end election.LSN
+	tl  pgstate.Timeline
+	end pgstate.LSN
 	id  uint64
 }
 
@@ -22,16 +23,16 @@ type disk struct {
 	fresh     bool // an unfinished directory that was created for a bootstrap
 	made      bool // the bootstrap is complete except for removing the marker
 	wal       []record
-	tl        election.Timeline
-	hist      election.History
+	tl        pgstate.Timeline
+	hist      pgstate.History
 	signal    bool // standby.signal
 	ctl       wal.ControlData
-	shut      election.LSN // end of the last shutdown checkpoint record
-	data      string       // the data ID
-	confirmed election.LSN // the highest position that this directory has confirmed
+	shut      pgstate.LSN // end of the last shutdown checkpoint record
+	data      string      // the data ID
+	confirmed pgstate.LSN // the highest position that this directory has confirmed
 }
 
-func (d *disk) end() election.LSN {
+func (d *disk) end() pgstate.LSN {
 	if len(d.wal) == 0 {
 		return 0
 	}
@@ -39,13 +40,13 @@ func (d *disk) end() election.LSN {
 }
 
 // on reports whether the WAL history includes a timeline.
-func (d *disk) on(tl election.Timeline) bool {
-	return d.tl == tl || slices.ContainsFunc(d.hist, func(h election.HistoryEntry) bool { return h.Timeline == tl })
+func (d *disk) on(tl pgstate.Timeline) bool {
+	return d.tl == tl || slices.ContainsFunc(d.hist, func(h pgstate.HistoryEntry) bool { return h.Timeline == tl })
 }
 
 // at returns the record that ends at lsn.
-func (d *disk) at(lsn election.LSN) (record, bool) {
-	i, ok := slices.BinarySearchFunc(d.wal, lsn, func(r record, l election.LSN) int { return cmp.Compare(r.end, l) })
+func (d *disk) at(lsn pgstate.LSN) (record, bool) {
+	i, ok := slices.BinarySearchFunc(d.wal, lsn, func(r record, l pgstate.LSN) int { return cmp.Compare(r.end, l) })
 	if !ok {
 		return record{}, false
 	}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -36,9 +37,9 @@ type World struct {
 	backup       disk // the latest backup
 	restores     restores
 	reverts      reverts
-	archiveHangs int          // number of active archive faults
-	read         election.LSN // position of the logical slot's consumer; zero before it starts
-	versions     *engine      // picks agent versions; nil if all run the current version
+	archiveHangs int         // number of active archive faults
+	read         pgstate.LSN // position of the logical slot's consumer; zero before it starts
+	versions     *engine     // picks agent versions; nil if all run the current version
 }
 
 // NewWorld creates a cluster whose nodes are powered on and have empty disks.
@@ -87,7 +88,7 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 func (w *World) newNode(index int, name string, c clock) *node {
 	n := &node{
 		w: w, index: index, name: name, api: apiURL(name), power: true, clock: c,
-		disk: disk{kind: election.DataEmpty}, probedLSN: map[*node]election.LSN{},
+		disk: disk{kind: election.DataEmpty}, probedLSN: map[*node]pgstate.LSN{},
 	}
 	n.pg.proc, n.fencer.proc = proc{w: w, n: n, name: "server"}, proc{w: w, n: n, name: "fencer"}
 	return n
@@ -108,7 +109,7 @@ func (w *World) Close() {
 // node returns the member with the given current or previous name. A rename preserves the first letter.
 func (w *World) node(name string) *node {
 	switch {
-	case name == election.RemoteCluster:
+	case name == pgstate.RemoteCluster:
 		return w.remote
 	case name != "" && int(name[0]-'a') < len(w.nodes):
 		return w.nodes[name[0]-'a']
@@ -116,7 +117,7 @@ func (w *World) node(name string) *node {
 	return nil
 }
 
-func (w *World) newRecord(tl election.Timeline, after, size election.LSN) record {
+func (w *World) newRecord(tl pgstate.Timeline, after, size pgstate.LSN) record {
 	w.records++
 	return record{tl: tl, end: after + size, id: w.records}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
@@ -58,7 +59,7 @@ const RemovedMembers = storekey.Key[[]string]("pgha/removed_members")
 
 // SameMember returns a predicate for the names that stand for a member: its own, and that of its replication slot.
 func SameMember(name string) func(string) bool {
-	return func(other string) bool { return election.SlotName(other) == election.SlotName(name) }
+	return func(other string) bool { return pgstate.SlotName(other) == pgstate.SlotName(name) }
 }
 
 // removed reports whether the member with the given slot name was removed on purpose.
@@ -84,17 +85,17 @@ func (c *State) MissingMembers() []string {
 		}
 	}
 	for _, m := range c.Failsafe {
-		bySlot[election.SlotName(m.Name)] = m.Name
+		bySlot[pgstate.SlotName(m.Name)] = m.Name
 	}
 	if c.Config.SyncMode != "" {
 		for _, name := range c.syncStandbys() {
-			bySlot[election.SlotName(name)] = name
+			bySlot[pgstate.SlotName(name)] = name
 		}
 	}
 	for _, m := range c.Members {
-		delete(bySlot, election.SlotName(m.Name))
+		delete(bySlot, pgstate.SlotName(m.Name))
 	}
-	delete(bySlot, election.SlotName(c.Leader.Name)) // reported as LeaderNotResponding
+	delete(bySlot, pgstate.SlotName(c.Leader.Name)) // reported as LeaderNotResponding
 	return slices.Sorted(maps.Values(bySlot))
 }
 
@@ -284,7 +285,7 @@ func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
 		if candidate.State == election.StateRunning && !d.stopped(candidate.Name) {
 			available = true
 			replayed := cmp.Or(candidate.ReplayLSN, candidate.ReceiveLSN) // zero is unknown
-			unreplayed = max(unreplayed, election.Behind(candidate.ReceiveLSN, replayed))
+			unreplayed = max(unreplayed, pgstate.Behind(candidate.ReceiveLSN, replayed))
 		}
 	}
 	switch {
@@ -308,17 +309,17 @@ func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
 func (d *diagnosis) missingMembers() []MissingMember {
 	bySlot := map[string]MissingMember{}
 	for _, name := range d.State.MissingMembers() {
-		bySlot[election.SlotName(name)] = MissingMember{Name: name}
+		bySlot[pgstate.SlotName(name)] = MissingMember{Name: name}
 	}
 	for _, m := range d.State.Failsafe {
-		bySlot[election.SlotName(m.Name)] = MissingMember{Name: m.Name, apiURL: m.APIURL}
+		bySlot[pgstate.SlotName(m.Name)] = MissingMember{Name: m.Name, apiURL: m.APIURL}
 	}
 	for _, r := range d.Reports {
 		if r.Cluster == nil {
 			continue
 		}
 		for _, known := range r.Cluster.Members {
-			slot, since := election.SlotName(known.Name), d.Now.Add(-time.Duration(known.MissingMS)*time.Millisecond)
+			slot, since := pgstate.SlotName(known.Name), d.Now.Add(-time.Duration(known.MissingMS)*time.Millisecond)
 			since = since.UTC().Truncate(time.Second)
 			if d.State.removed(slot) {
 				continue
@@ -332,7 +333,7 @@ func (d *diagnosis) missingMembers() []MissingMember {
 		}
 	}
 	for _, m := range d.State.Members { // an agent's view may be older than this one
-		delete(bySlot, election.SlotName(m.Name))
+		delete(bySlot, pgstate.SlotName(m.Name))
 	}
 	return slices.SortedFunc(maps.Values(bySlot), func(a, b MissingMember) int { return cmp.Compare(a.Name, b.Name) })
 }

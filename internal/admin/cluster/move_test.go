@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -17,7 +18,7 @@ func TestValidate_EligibleCandidates(t *testing.T) {
 		return election.SyncState{ModRevision: 3, Leader: "a", Standbys: standbys}
 	}
 	changing := election.SyncState{ModRevision: 3, Leader: "a", QuorumConfig: &election.QuorumConfig{
-		Sets: []election.VoterSet{{Voters: []election.Voter{{Name: "b", Data: "d"}}, Wait: 1, Quorum: 1}},
+		Sets: []election.VoterSet{{Voters: []pgstate.Voter{{Name: "b", Data: "d"}}, Wait: 1, Quorum: 1}},
 	}}
 	for _, r := range []struct {
 		name     string

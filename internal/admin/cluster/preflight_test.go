@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -58,7 +59,7 @@ func TestPreflight_ReportsMemberResponses(t *testing.T) {
 }
 
 func TestValidate_WarnsIfFailoverUndoesRestore(t *testing.T) {
-	for timeline, want := range map[election.Timeline]bool{2: true, 3: false, 4: false} {
+	for timeline, want := range map[pgstate.Timeline]bool{2: true, 3: false, 4: false} {
 		c := ledByA()
 		c.Leader, c.Restore.Floor, c.Members[1].Timeline = election.Leader{}, 3, timeline
 		checks := c.Validate(Move{Candidate: "b", Failover: true})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -187,15 +188,15 @@ func (c *State) DisplayState(m Member) string {
 
 // Lag returns how many bytes lsn is behind the leader's last published position. It returns false if either position is
 // unknown.
-func (c *State) Lag(lsn election.LSN) (uint64, bool) {
+func (c *State) Lag(lsn pgstate.LSN) (uint64, bool) {
 	if lsn == 0 || c.Status.Optime == 0 {
 		return 0, false
 	}
-	return election.Behind(c.Status.Optime, lsn), true
+	return pgstate.Behind(c.Status.Optime, lsn), true
 }
 
 // Received returns the end of the WAL that m has, whether replayed or not. Failover decisions compare this position.
-func (m Member) Received() election.LSN {
+func (m Member) Received() pgstate.LSN {
 	return max(m.ReceiveLSN, m.ReplayLSN, m.XlogLocation)
 }
 

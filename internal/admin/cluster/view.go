@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -50,7 +51,7 @@ type MemberView struct {
 	Port             int                         `json:"port,omitempty"`
 	Role             string                      `json:"role"`
 	State            string                      `json:"state"`
-	Timeline         election.Timeline           `json:"timeline,omitempty"`
+	Timeline         pgstate.Timeline            `json:"timeline,omitempty"`
 	LSN              string                      `json:"lsn,omitempty"`
 	ReceiveLSN       string                      `json:"receive_lsn,omitempty"`
 	ReceiveLag       *uint64                     `json:"receive_lag_bytes,omitempty"`
@@ -154,7 +155,7 @@ func viewOfMember(c *State, m Member) MemberView {
 	return v
 }
 
-func lsnAndLag(c *State, lsn election.LSN) (string, *uint64) {
+func lsnAndLag(c *State, lsn pgstate.LSN) (string, *uint64) {
 	if lsn == 0 {
 		return "", nil
 	}

@@ -6,8 +6,8 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -26,11 +26,11 @@ type VoterSet struct {
 
 // Vote is a vote against the current leader, or for the next leader while there is none.
 type Vote struct {
-	Member         string            `json:"member"`
-	Epoch          uint64            `json:"epoch"`
-	LeaderRevision int64             `json:"leader_revision"`
-	Timeline       election.Timeline `json:"timeline"`
-	LSN            string            `json:"lsn"`
+	Member         string           `json:"member"`
+	Epoch          uint64           `json:"epoch"`
+	LeaderRevision int64            `json:"leader_revision"`
+	Timeline       pgstate.Timeline `json:"timeline"`
+	LSN            string           `json:"lsn"`
 }
 
 func viewOfQuorumConfig(c *State) *QuorumConfig {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -28,7 +29,7 @@ type Sample struct {
 	// StandbyWait is how long commits have been observed to wait without any confirmation from the standbys.
 	StandbyWait time.Duration
 	// WALWait is the flush position if transactions wait for I/O on the WAL, and otherwise zero.
-	WALWait election.LSN
+	WALWait pgstate.LSN
 	// Stall is the stall that the member reports, if any.
 	Stall election.Stall
 	// Rejecting is set while the server rejects writes or new sessions.
@@ -105,7 +106,7 @@ type detector struct {
 	following bool
 	up        Sample // the last sample in which the server was up
 	decided   decisions
-	walWait   election.LSN
+	walWait   pgstate.LSN
 	walSince  election.Instant
 	current   *fault
 	lastEnd   election.Instant

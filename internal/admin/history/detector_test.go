@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -48,7 +49,7 @@ func detect(script string) string {
 		case 'w':
 			s.WALWait = 1
 		case 'b':
-			s.WALWait = election.LSN(n)
+			s.WALWait = pgstate.LSN(n)
 		}
 		if i := d.observe(s, decided); i != nil {
 			found = append(found, string(i.Cause)+" "+i.DurationText())

@@ -8,9 +8,9 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
-	"github.com/pgha/pgha/internal/election"
 )
 
 // Loss describes WAL that a member discarded because the leader's history does not contain it. A former primary
@@ -19,8 +19,8 @@ type Loss struct {
 	Time   time.Time `json:"time"`
 	Member string    `json:"member"`
 	// Timeline is the last timeline that the two histories share.
-	Timeline election.Timeline `json:"timeline"`
-	Bytes    int64             `json:"bytes"`
+	Timeline pgstate.Timeline `json:"timeline"`
+	Bytes    int64            `json:"bytes"`
 	// Transactions is the number of commits in that WAL. AtLeast is true if some of the WAL could not be counted.
 	Transactions int  `json:"transactions"`
 	AtLeast      bool `json:"at_least,omitempty"`

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestLog_LossesAreReplacedAndBounded(t *testing.T) {
@@ -15,7 +15,7 @@ func TestLog_LossesAreReplacedAndBounded(t *testing.T) {
 	if len(l.Losses) != 1 || l.Losses[0].Bytes != 120 {
 		t.Errorf("got %+v, want the last record with diverged WAL", l.Losses)
 	}
-	for n := range election.Timeline(200) {
+	for n := range pgstate.Timeline(200) {
 		l.merge(Log{Losses: []Loss{{Member: "b", Timeline: n}}})
 	}
 	if n := len(l.Losses); n < 50 || n >= 200 || l.Losses[n-1].Timeline != 199 {

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -24,7 +25,7 @@ type Server interface {
 	LeaderUntil() election.Instant
 	// Promotion returns the server's timeline, and the commit time of the last transaction that it replayed as a
 	// standby, which is zero if there was none. held is false if the member has no leader lease.
-	Promotion() (timeline election.Timeline, lastCommit time.Time, held bool)
+	Promotion() (timeline pgstate.Timeline, lastCommit time.Time, held bool)
 	// Sample returns the current evidence on whether the server accepts writes.
 	Sample() Sample
 	// NextObservation returns a channel that is closed when the server has next been observed.

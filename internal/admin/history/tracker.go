@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -50,7 +51,7 @@ type outage struct {
 	fencing                             bool // the last decision waited for proof that the old leader cannot commit
 	patroni                             bool // the old leader ran Patroni
 	request                             election.FailoverRequest
-	optime                              election.LSN
+	optime                              pgstate.LSN
 	rule                                election.RuleID
 }
 
@@ -247,7 +248,7 @@ func (t *Tracker) describe(v *election.View) change {
 	released := t.released(c)
 	r := RoleChange{
 		Epoch: epoch.Epoch, From: t.leader, To: epoch.Holder, FromTimeline: uint32(epoch.ParentTimeline),
-		Cause: LeaderLost, Rule: string(o.rule), LagBytes: election.Behind(o.optime, epoch.LSN),
+		Cause: LeaderLost, Rule: string(o.rule), LagBytes: pgstate.Behind(o.optime, epoch.LSN),
 		Slots: slices.Concat(c.Status.UnmanagedSlots, v.UnprotectedSlots()),
 	}
 	slices.Sort(r.Slots)

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -52,18 +53,18 @@ func (s *scene) stop(at election.Instant) {
 	s.decide(at, "member.steady")
 }
 
-func (s *scene) release(checkpoint election.LSN, reason string) {
+func (s *scene) release(checkpoint pgstate.LSN, reason string) {
 	s.v.Store.Cluster.Release = election.Release{Name: "b", LeaderRevision: 5, Checkpoint: checkpoint, Reason: reason}
 }
 
 // receiveKey shows the leader key of a, whose WAL ends at lsn, in the snapshot.
-func (s *scene) receiveKey(lsn election.LSN) {
+func (s *scene) receiveKey(lsn pgstate.LSN) {
 	c := &s.v.Store.Cluster
 	c.Revision, c.Leader = 20, election.Leader{Present: true, Name: "a", ModRevision: 20}
 	c.LeaderEpoch = election.LeaderEpoch{Epoch: 2, Holder: "a", ParentTimeline: 2, LSN: lsn, ModRevision: 20}
 }
 
-func (s *scene) lead(at election.Instant, lsn election.LSN) {
+func (s *scene) lead(at election.Instant, lsn pgstate.LSN) {
 	s.receiveKey(lsn)
 	s.v.LeaderLease.Revision = 20
 	s.decide(at, "leader.promote")
@@ -90,7 +91,7 @@ func (s *scene) handOver(request election.FailoverRequest) {
 	s.lead(100_210*ms, 2000)
 }
 
-func (s *scene) releaseAndWin(checkpoint election.LSN, reason string) {
+func (s *scene) releaseAndWin(checkpoint pgstate.LSN, reason string) {
 	s.stop(100_010 * ms)
 	s.release(checkpoint, reason)
 	s.vacate(100_200 * ms)
@@ -251,7 +252,7 @@ func TestTracker_ColdBootIsABound(t *testing.T) {
 
 func TestTracker_NamesExistingSlots(t *testing.T) {
 	s := newScene()
-	s.v.Local.Slots, s.v.Store.Cluster.Status.UnmanagedSlots = []election.Slot{{Name: "copied"}}, []string{"published"}
+	s.v.Local.Slots, s.v.Store.Cluster.Status.UnmanagedSlots = []pgstate.Slot{{Name: "copied"}}, []string{"published"}
 	s.expireAndWin()
 	if got := <-s.changes; !got.HadSlot("copied") || !got.HadSlot("published") || got.HadSlot("later") {
 		t.Errorf("got %q", got.Slots)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -22,9 +23,9 @@ const (
 // Unprotected describes a period in which the primary of a synchronous cluster acknowledged commits without a standby.
 // Its JSON form is stored in etcd, and is documented output of pghactl.
 type Unprotected struct {
-	Member   string            `json:"member"`
-	Epoch    uint64            `json:"epoch"` // the leader epoch at the start
-	Timeline election.Timeline `json:"timeline"`
+	Member   string           `json:"member"`
+	Epoch    uint64           `json:"epoch"` // the leader epoch at the start
+	Timeline pgstate.Timeline `json:"timeline"`
 	// Waiver is empty if the cluster was not strict.
 	Waiver election.Waiver `json:"waiver,omitempty"`
 	Start  time.Time       `json:"start"`
@@ -61,7 +62,7 @@ type protection struct {
 	member   string
 	epoch    uint64
 	waiver   election.Waiver
-	timeline election.Timeline
+	timeline pgstate.Timeline
 	// blocked is true while commits wait for standbys that may still lack earlier ones.
 	blocked bool
 	ending  Ending // empty if commits are unprotected or blocked
@@ -73,7 +74,7 @@ type protection struct {
 // protectionOf returns the state without its time. ok is false on other members than a running leader.
 func protectionOf(v *election.View) (_ protection, ok bool) {
 	local, key := &v.Local, &v.Store.Cluster.Sync
-	if !v.LeaderLease.Held() || local.Server != election.ServerRunning || local.Role != election.RolePrimary {
+	if !v.LeaderLease.Held() || local.Server != election.ServerRunning || local.Role != pgstate.RolePrimary {
 		return protection{}, false
 	}
 	p := protection{member: v.Self.Name, epoch: v.Store.Cluster.LeaderEpoch.Epoch, timeline: local.Timeline}
@@ -97,7 +98,7 @@ func (t *Tracker) observeProtection(v *election.View) {
 	if !v.LeaderLease.Held() {
 		t.protection = protection{}
 	}
-	t.crashed = t.crashed || v.Local.Server == election.ServerDown && v.Local.CleanShutdown == election.No
+	t.crashed = t.crashed || v.Local.Server == election.ServerDown && v.Local.CleanShutdown == pgstate.No
 	p, ok := protectionOf(v)
 	if !ok || p == t.protection && !t.crashed {
 		return

@@ -14,7 +14,9 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -51,17 +53,17 @@ type Event struct{ Action, Role string }
 const ShutdownTimeout = 10 * time.Second
 
 // callbackTimeout limits one callback.
-const callbackTimeout = 10 * election.Minute
+const callbackTimeout = 10 * scaled.Minute
 
 // AfterJob runs the callbacks for a finished job (row H-213). It is called before the server is observed again.
-func (c *Runner) AfterJob(job election.Job, before election.Role, err error) {
+func (c *Runner) AfterJob(job election.Job, before pgstate.Role, err error) {
 	if err != nil {
 		c.with(func(c *Runner) { c.stopped = false })
 		return
 	}
-	now := election.Local{Server: election.ServerRunning, Role: election.RoleStandby}
+	now := election.Local{Server: election.ServerRunning, Role: pgstate.RoleStandby}
 	if job.Writable {
-		now.Role = election.RolePrimary
+		now.Role = pgstate.RolePrimary
 	}
 	c.Notify(c.after(job.Kind, before.String(), c.Role(&now))...)
 }
@@ -170,8 +172,8 @@ func (c *Runner) FoundRunning(v *election.View) []Event {
 	defer c.mu.Unlock()
 	l := v.Local
 	if c.lastRole != "" || v.Job.Kind != election.JobNone || l.Server != election.ServerRunning ||
-		l.Role == election.RoleUnknown ||
-		l.Role == election.RolePrimary && !v.LeaderLease.Held() {
+		l.Role == pgstate.RoleUnknown ||
+		l.Role == pgstate.RolePrimary && !v.LeaderLease.Held() {
 		return nil
 	}
 	c.lastRole = v.Policy.PublishedRole(&l, v.LeaderLease.Held())

@@ -15,39 +15,40 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 )
 
 // Callbacks that move an IP address depend on the correct role at every step.
 func TestAfter_RolesThroughLifecycle(t *testing.T) {
-	const p, r = election.RolePrimary, election.RoleStandby
+	const p, r = pgstate.RolePrimary, pgstate.RoleStandby
 	type step struct {
 		kind     election.JobKind
 		writable bool
-		before   election.Role
+		before   pgstate.Role
 		want     string
 	}
 	for name, steps := range map[string][]step{
 		"a primary starts, restarts and stops": {
-			{election.JobBootstrap, false, election.RoleUnknown, "[]"},
-			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
+			{election.JobBootstrap, false, pgstate.RoleUnknown, "[]"},
+			{election.JobStart, true, pgstate.RoleUnknown, "[{on_start primary}]"},
 			{election.JobRestart, true, p, "[{on_restart primary}]"},
 			{election.JobStop, false, p, "[{on_stop primary}]"},
 		},
 		"a standby is cloned, restarts and is promoted": {
-			{election.JobClone, false, election.RoleUnknown, "[{on_start replica}]"},
+			{election.JobClone, false, pgstate.RoleUnknown, "[{on_start replica}]"},
 			{election.JobRestart, false, r, "[{on_restart replica}]"},
 			{election.JobPromote, true, r, "[{on_role_change primary}]"},
 		},
 		"a primary hands over": {
-			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
+			{election.JobStart, true, pgstate.RoleUnknown, "[{on_start primary}]"},
 			{election.JobHandOver, false, p, "[{on_stop primary} {on_role_change replica}]"},
-			{election.JobStart, false, election.RoleUnknown, "[]"},
+			{election.JobStart, false, pgstate.RoleUnknown, "[]"},
 			{election.JobRestart, false, r, "[{on_restart replica}]"},
 		},
 		"a primary crashes and rejoins as a standby": {
-			{election.JobStart, true, election.RoleUnknown, "[{on_start primary}]"},
+			{election.JobStart, true, pgstate.RoleUnknown, "[{on_start primary}]"},
 			{election.JobRewind, false, p, "[]"},
 			{election.JobStart, false, p, "[{on_role_change replica}]"},
 			{election.JobStart, false, r, "[{on_start replica}]"},
@@ -67,11 +68,11 @@ func TestAfter_RolesThroughLifecycle(t *testing.T) {
 }
 
 func TestFoundRunning(t *testing.T) {
-	running := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
+	running := election.View{Local: election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary}}
 	own := running
 	own.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	standby := running
-	standby.Local.Role = election.RoleStandby
+	standby.Local.Role = pgstate.RoleStandby
 	busy := standby
 	busy.Job.Kind = election.JobRestart
 	for name, test := range map[string]struct {
@@ -117,7 +118,7 @@ func TestShutDown_PrecedesRoleChange(t *testing.T) {
 // A virtual IP address must be removed before another member is promoted, not when this server restarts.
 func TestWithoutJob(t *testing.T) {
 	down := election.View{Local: election.Local{Server: election.ServerDown}}
-	standby := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RoleStandby}, Policy: election.Policy{StandbyCluster: true}}
+	standby := election.View{Local: election.Local{Server: election.ServerRunning, Role: pgstate.RoleStandby}, Policy: election.Policy{StandbyCluster: true}}
 	copies := standby
 	copies.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	leads := down

@@ -12,13 +12,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
 
 const (
 	// StalledAfter is how long an activity may show no progress before it is reported as a problem.
-	StalledAfter = election.Minute
+	StalledAfter = scaled.Minute
 
 	eventLifetime = 10 * time.Minute // how long a past event is listed as a problem
 	maxEvents     = 10
@@ -214,7 +215,7 @@ func (t *Tracker) Problems() []problem.Problem {
 }
 
 // Minutes formats d in whole minutes, such as "5 min".
-func Minutes(d time.Duration) string { return fmt.Sprintf("%d min", int(d/election.Minute)) }
+func Minutes(d time.Duration) string { return fmt.Sprintf("%d min", int(d/scaled.Minute)) }
 
 // Reporter returns the view of t that features use.
 func (t *Tracker) Reporter() problem.Reporter { return reporter{t} }

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -17,16 +18,16 @@ type slowCandidate struct {
 	advances time.Duration
 }
 
-func (c slowCandidate) CaughtUp(ctx context.Context, _ string, lsn election.LSN, limit time.Duration) (election.LSN, bool, error) {
+func (c slowCandidate) CaughtUp(ctx context.Context, _ string, lsn pgstate.LSN, limit time.Duration) (pgstate.LSN, bool, error) {
 	wait.Sleep(ctx, limit)
-	got := election.LSN(min(time.Since(c.start), c.advances) / time.Second)
+	got := pgstate.LSN(min(time.Since(c.start), c.advances) / time.Second)
 	return got, got >= lsn, ctx.Err()
 }
 
 func TestCaughtUp_FollowsProgress(t *testing.T) {
 	const s = time.Second
 	for name, c := range map[string]struct {
-		end            election.LSN
+		end            pgstate.LSN
 		advances, took time.Duration
 		ok             bool
 	}{

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -63,8 +65,8 @@ type Requester interface {
 		ctx context.Context, targets []client.Target, call restapi.FailsafeRequest, timeout time.Duration,
 	) []client.FailsafeResult
 	CaughtUp(
-		ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration,
-	) (received election.LSN, ok bool, err error)
+		ctx context.Context, apiURL string, lsn pgstate.LSN, wait time.Duration,
+	) (received pgstate.LSN, ok bool, err error)
 }
 
 // Probe queries the other members in parallel. It skips a leader that has just missed its heartbeats, which would only
@@ -111,7 +113,7 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	}
 	p.eligibility.Update(gap.Since, responses, func(i int) bool { return probes[i].Err == nil })
 	led, _ := election.Probes{Responses: responses}.Response(gone.Name)
-	report := led.Responded && led.Role == election.RolePrimary && p.unfencedAt != gap.Since
+	report := led.Responded && led.Role == pgstate.RolePrimary && p.unfencedAt != gap.Since
 	if report {
 		p.unfencedAt = gap.Since
 	}
@@ -134,7 +136,7 @@ func probeOf(p client.Probe) election.Probe {
 	if !out.Responded {
 		stoppedPatroni := p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped
 		if stoppedPatroni && (s.Role == "demoted" || s.Role == restapi.RoleReplica) {
-			out.Role = election.RoleStandby
+			out.Role = pgstate.RoleStandby
 		}
 		return out
 	}
@@ -142,9 +144,9 @@ func probeOf(p client.Probe) election.Probe {
 	tags := dcs.DecodeTags(s.Tags)
 	out.NoFailover, out.Priority = tags.NoFailover, tags.FailoverPriority
 	if s.Role == "primary" {
-		out.Role, out.LSN = election.RolePrimary, s.Xlog.Location
+		out.Role, out.LSN = pgstate.RolePrimary, s.Xlog.Location
 	} else {
-		out.Role, out.LSN = election.RoleStandby, max(s.Xlog.Received, s.Xlog.Replayed)
+		out.Role, out.LSN = pgstate.RoleStandby, max(s.Xlog.Received, s.Xlog.Replayed)
 		if s.Pgha.ReplayingWAL {
 			out.LSN = 0 // not known yet
 		}
@@ -158,7 +160,7 @@ func probeOf(p client.Probe) election.Probe {
 // catchUpTotalTimeout applies regardless, because a restart of the old primary ends the outage too.
 const (
 	caughtUpTimeout     = 5 * time.Second
-	catchUpTotalTimeout = election.Minute
+	catchUpTotalTimeout = scaled.Minute
 )
 
 // Candidate returns an error if m does not respond or is not eligible. It is called before anything is changed.
@@ -173,7 +175,7 @@ func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) e
 }
 
 // Replayed returns the current replay position of the standby m.
-func (p *Peers) Replayed(ctx context.Context, m election.Member) (election.LSN, error) {
+func (p *Peers) Replayed(ctx context.Context, m election.Member) (pgstate.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
 	defer cancel()
 	s, err := p.Client.Peer(ctx, m.APIURL)
@@ -184,11 +186,11 @@ func (p *Peers) Replayed(ctx context.Context, m election.Member) (election.LSN, 
 }
 
 // CaughtUp waits until m has received the WAL up to end, after the local server has shut down.
-func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
+func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end pgstate.LSN) error {
 	p.ShutDown()
 	ctx, cancel := context.WithTimeout(ctx, catchUpTotalTimeout)
 	defer cancel()
-	var before election.LSN
+	var before pgstate.LSN
 	for wait := caughtUpTimeout / 5; ; wait = caughtUpTimeout { // the first round only finds the position
 		got, ok, err := p.awaitWAL(ctx, m, end, wait)
 		switch {
@@ -207,8 +209,8 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 // awaitWAL waits for at most the given time until m has received the WAL up to end, and returns its position. It polls
 // a Patroni member, and long-polls a pgha member, which responds early if it rejects the member credentials.
 func (p *Peers) awaitWAL(
-	ctx context.Context, m election.Member, end election.LSN, timeout time.Duration,
-) (got election.LSN, ok bool, err error) {
+	ctx context.Context, m election.Member, end pgstate.LSN, timeout time.Duration,
+) (got pgstate.LSN, ok bool, err error) {
 	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	deadline, _ := wctx.Deadline()

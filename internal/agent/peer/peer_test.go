@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -59,11 +60,11 @@ func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 		seen, logs := observer.New(zap.WarnLevel)
 		p, v := newPeers(t)
 		p.Log = zap.New(seen)
-		v.Store.Vacancy = election.Vacancy{Since: 1, Patroni: "p", LeaseExpired: election.Unknown}
+		v.Store.Vacancy = election.Vacancy{Since: 1, Patroni: "p", LeaseExpired: pgstate.Unknown}
 		for _, slow := range []time.Duration{2 * ProbeTimeout, 0} {
 			p.Client = &slowPatroni{takes: slow}
 			received := election.Probes{Responses: p.Probe(t.Context(), []election.Member{{Name: "p", APIURL: "http://p/patroni"}})}
-			if p, _ := received.Response("p"); !p.Responded || p.Role != election.RolePrimary {
+			if p, _ := received.Response("p"); !p.Responded || p.Role != pgstate.RolePrimary {
 				t.Errorf("after %s: got %+v, want a primary", slow, p)
 			}
 		}
@@ -112,13 +113,13 @@ func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
 
 // A Patroni without positions counts as a standby only if its server is certainly down.
 func TestProbeOf_StoppedPatroni(t *testing.T) {
-	for body, want := range map[string]election.Role{
-		`{"state":"stopped","role":"demoted"}`:                          election.RoleStandby,
-		`{"state":"stopped","role":"replica"}`:                          election.RoleStandby,
-		`{"state":"stopped","role":"master"}`:                           election.RoleUnknown,
-		`{"state":"stopping","role":"demoted"}`:                         election.RoleUnknown,
-		`{"state":"stop failed","role":"demoted"}`:                      election.RoleUnknown,
-		`{"state":"stopped","role":"replica","pgha":{"version":"1.0"}}`: election.RoleUnknown,
+	for body, want := range map[string]pgstate.Role{
+		`{"state":"stopped","role":"demoted"}`:                          pgstate.RoleStandby,
+		`{"state":"stopped","role":"replica"}`:                          pgstate.RoleStandby,
+		`{"state":"stopped","role":"master"}`:                           pgstate.RoleUnknown,
+		`{"state":"stopping","role":"demoted"}`:                         pgstate.RoleUnknown,
+		`{"state":"stop failed","role":"demoted"}`:                      pgstate.RoleUnknown,
+		`{"state":"stopped","role":"replica","pgha":{"version":"1.0"}}`: pgstate.RoleUnknown,
 	} {
 		status, _ := client.ParsePeer([]byte(body))
 		if got := probeOf(client.Probe{Status: status}); got.Role != want || got.Responded {

@@ -3,17 +3,18 @@ package peer
 import (
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // A malformed field must count as unknown, and must not affect the fields after it.
 func TestProbeOf_Responses(t *testing.T) {
-	standby := func(lsn election.LSN) election.Probe {
-		return election.Probe{Responded: true, Role: election.RoleStandby, Timeline: 2, LSN: lsn, Priority: 1}
+	standby := func(lsn pgstate.LSN) election.Probe {
+		return election.Probe{Responded: true, Role: pgstate.RoleStandby, Timeline: 2, LSN: lsn, Priority: 1}
 	}
 	primary, ineligible := standby(9), standby(5)
-	primary.Role = election.RolePrimary
+	primary.Role = pgstate.RolePrimary
 	ineligible.NoFailover, ineligible.Priority = true, 0
 	ineligible.WatchdogFailed, ineligible.Streaming = true, true
 	ineligible.Lost = 7
@@ -32,7 +33,7 @@ func TestProbeOf_Responses(t *testing.T) {
 		`"xlog":{"received_location":18446744073709551615}`:                                     standby(1<<64 - 1),
 		`"dcs_last_seen":1.5,"scheduled_restart":{"timeout":"1min"},"replication":{},"xlog":{}`: standby(0),
 		`"xlog":{"replayed_location":5},"pgha":{"job":3,"frozen":[],"replaying_wal":true}`:      standby(0),
-		`"state":"stopped","role":"demoted","pgha":null`:                                        {Role: election.RoleStandby},
+		`"state":"stopped","role":"demoted","pgha":null`:                                        {Role: pgstate.RoleStandby},
 		`"state":"stopped","role":"replica","pgha":{"version":"1"}`:                             {},
 		`"pgha":{"eligible_soon":null}`:                                                         {},
 		`"pgha":{"eligible_soon":true}`:                                                         {},

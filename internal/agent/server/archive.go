@@ -9,7 +9,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -17,7 +19,7 @@ import (
 )
 
 // archiveTimeout limits how long archiving may delay this member's start.
-const archiveTimeout = 5 * election.Minute
+const archiveTimeout = 5 * scaled.Minute
 
 // ArchiveLeft archives the WAL that this stopped server had not archived when it was primary, and that the leader has
 // not taken over. The next step removes that WAL. The work is canceled if the leader changes or the agent stops.
@@ -120,7 +122,7 @@ func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
 // finalArchiveWork archives the last segment of a demoted primary, if that failed or the agent died before it.
 func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 	const topic = "archive end"
-	if !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Local.Role != election.RoleStandby {
+	if !v.Policy.StandbyCluster || v.Policy.Remote.ConnURL != "" || v.Local.Role != pgstate.RoleStandby {
 		s.SetProblems(topic)
 		return nil
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -46,8 +47,8 @@ type archiveGate struct {
 	backedOff atomic.Bool
 
 	mu       sync.Mutex
-	bypassed election.Tristate // unknown until this agent has set it
-	until    election.Instant  // end of the bypass
+	bypassed pgstate.Tristate // unknown until this agent has set it
+	until    election.Instant // end of the bypass
 	last     recoveryState
 	// streamingSince is zero while the standby does not stream.
 	streamingSince election.Instant
@@ -57,7 +58,7 @@ type archiveGate struct {
 	timeouts       int           // since the standby last streamed, the leader changed or the upstream returned
 	unreachable    bool          // the last test connection to the upstream failed
 	remoteArchive  bool          // the standby has not streamed since it belonged to a standby cluster
-	promotion      election.LSN  // replay position at the start of a promotion that uses the archive
+	promotion      pgstate.LSN   // replay position at the start of a promotion that uses the archive
 }
 
 // restoreCall is the last observed call of restore_command. shell is zero once it has ended.
@@ -87,7 +88,7 @@ type recoveryState struct {
 	// promoted is set between a promotion and the next checkpoint.
 	promoted bool
 	// replayed is the replay position. Until the server accepts connections, only its WAL segment is known.
-	replayed election.LSN
+	replayed pgstate.LSN
 	segment  string
 }
 
@@ -105,14 +106,14 @@ func (g *archiveGate) close() {
 }
 
 func (g *archiveGate) set(bypass bool) {
-	if g.bypassed == election.KnownBool(bypass) && !bypass { // a rewind may have ended a bypass
+	if g.bypassed == pgstate.KnownBool(bypass) && !bypass { // a rewind may have ended a bypass
 		return
 	}
 	if err := g.pg.BypassArchive(bypass); err != nil {
 		g.Log.Debug("could not update the archive bypass file", zap.Error(err)) // calls are still interrupted
 		return
 	}
-	g.bypassed = election.KnownBool(bypass)
+	g.bypassed = pgstate.KnownBool(bypass)
 }
 
 // observe ends a bypass that has expired, and starts one if restore_command hangs although the standby has something
@@ -224,7 +225,7 @@ func (g *archiveGate) beginPromotion(postmaster int, o *postgres.Observation, la
 }
 
 // continuePromotion is called repeatedly until the promotion has ended.
-func (g *archiveGate) continuePromotion(replayed election.LSN) {
+func (g *archiveGate) continuePromotion(replayed pgstate.LSN) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.promotion == 0 {
@@ -241,7 +242,7 @@ func (g *archiveGate) continuePromotion(replayed election.LSN) {
 	}
 }
 
-func (g *archiveGate) abandon(replayed election.LSN) {
+func (g *archiveGate) abandon(replayed pgstate.LSN) {
 	g.ReportEvent("promotion.without_archive", problem.New(problem.RestoreCommandSlow,
 		"restore_command timed out, so this standby is promoted without any archived WAL after %s", replayed).
 		WithRemedy("check whether the archive has later WAL, and recover its transactions on another server"))
@@ -263,7 +264,7 @@ func (s *Server) BeforePromotion(ctx context.Context) error {
 // observeArchive passes an observation to the gate, and adds the timeline numbers that are in use to it.
 func (w *serverObserver) observeArchive(l *member.Observation) {
 	s := recoveryState{postmaster: l.Postmaster}
-	var reserved election.Timeline
+	var reserved pgstate.Timeline
 	promoting := false
 	w.facts.With(func(f *Facts) {
 		c := &f.Known.Cluster
@@ -276,8 +277,8 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 		promoting = f.Job.Kind == election.JobPromote
 	})
 	if o := l.Response; o != nil && !l.Refused {
-		s.replayed, s.promoted = o.ReplayLSN, o.Role == election.RolePrimary && o.CheckpointTimeline != o.Timeline
-		s.recovering = s.recovering && o.Role == election.RoleStandby
+		s.replayed, s.promoted = o.ReplayLSN, o.Role == pgstate.RolePrimary && o.CheckpointTimeline != o.Timeline
+		s.recovering = s.recovering && o.Role == pgstate.RoleStandby
 	} else if s.recovering {
 		const positionDigits = 16 // the end of a WAL file name, without the timeline
 		if doing := w.pg.Processes.RecoveryActivity(l.Postmaster); len(doing) > positionDigits &&
@@ -288,7 +289,7 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 	if !promoting {
 		w.gate.observe(s)
 	}
-	l.UsedTimeline = election.Timeline(w.gate.archived.Load())
+	l.UsedTimeline = pgstate.Timeline(w.gate.archived.Load())
 	if s.recovering {
 		l.UsedTimeline = max(l.UsedTimeline, w.pg.WAL.LocalTimeline(reserved))
 	}
@@ -316,7 +317,7 @@ func (s *Server) upstreamProbeWork(*election.View) task.Work {
 // archivedTimelineWork finds the timeline numbers that the next leader must skip because the archive has them.
 func (s *Server) archivedTimelineWork(v *election.View) task.Work {
 	restore := s.facts.CurrentSettings().recoveryConf(v)["restore_command"]
-	known := max(v.Local.Timeline, v.Store.Cluster.LeaderEpoch.NextTimeline, election.Timeline(s.gate.archived.Load()))
+	known := max(v.Local.Timeline, v.Store.Cluster.LeaderEpoch.NextTimeline, pgstate.Timeline(s.gate.archived.Load()))
 	if restore == "" || v.Local.Timeline == 0 {
 		return nil
 	}

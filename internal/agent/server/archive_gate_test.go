@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -16,7 +17,7 @@ type slowArchive struct {
 	takes       time.Duration
 	shell       int
 	bypassed    bool
-	replayed    election.LSN
+	replayed    pgstate.LSN
 	interrupted int
 }
 

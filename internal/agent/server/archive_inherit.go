@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
@@ -26,16 +27,16 @@ const (
 // archivePosition is this leader's part in archiving, as published in the status key.
 type archivePosition struct {
 	epoch      uint64 // the leader epoch for which the fields are valid
-	unarchived election.LSN
+	unarchived pgstate.LSN
 	inherited  postgres.Inherited
-	promoted   bool              // inherited is valid
-	timeline   election.Timeline // on which this server was the primary; zero until unarchived has been measured
+	promoted   bool             // inherited is valid
+	timeline   pgstate.Timeline // on which this server was the primary; zero until unarchived has been measured
 }
 
 // suspectsGap reports whether the WAL between published and oldest, which a standby on the given timeline no longer
 // has, may be missing from the archive. A former primary that is still on its own timeline removed that WAL as the
 // primary, and so after archiving it; only the published position is outdated.
-func (a archivePosition) suspectsGap(timeline election.Timeline, published, oldest election.LSN) bool {
+func (a archivePosition) suspectsGap(timeline pgstate.Timeline, published, oldest pgstate.LSN) bool {
 	archivedHere := a.timeline == timeline && published >= a.inherited.From
 	return published != 0 && oldest > published && !archivedHere
 }
@@ -58,7 +59,7 @@ func (f *Facts) publishArchive(status *election.Status) {
 
 // Unarchived returns the start of the oldest WAL segment that this leader has not archived, or zero if that is unknown.
 // The caller must hold the lock.
-func (f *Facts) Unarchived() election.LSN {
+func (f *Facts) Unarchived() pgstate.LSN {
 	status := f.Known.Cluster.Status
 	f.publishArchive(&status)
 	return status.Unarchived
@@ -75,7 +76,7 @@ func (f *Facts) archiveMoved() bool {
 
 // ReserveTimeline is the last step before a promotion. It also takes over the WAL that the former primary had not
 // archived. That must precede the promotion, whose checkpoint would remove it.
-func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
+func (s *Server) ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error {
 	c := &s.serverRun.known().Store.Cluster
 	from := c.Status.Unarchived
 	got := s.inherit(ctx, from)
@@ -91,7 +92,7 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 }
 
 // walRange is the WAL between two segment boundaries.
-type walRange struct{ from, to election.LSN }
+type walRange struct{ from, to pgstate.LSN }
 
 // gapWork reports the suspected gaps that the archive does not refute. The published position is some seconds old, so
 // the former primary has usually archived the segments that precede a fresh clone. A promotion cannot wait for this.
@@ -131,7 +132,7 @@ func (s *Server) AwaitPromotion(ctx context.Context) error {
 	return nil
 }
 
-func (s *Server) inherit(ctx context.Context, from election.LSN) postgres.Inherited {
+func (s *Server) inherit(ctx context.Context, from pgstate.LSN) postgres.Inherited {
 	if s.facts.restoring() { // its WAL came from the archive, and only the former primary has the rest
 		return postgres.Inherited{}
 	}
@@ -198,7 +199,7 @@ func inheritedBy(c *election.Cluster) (archived postgres.Inherited, published bo
 }
 
 // awaitInherited returns the position from which the leader archives the WAL of its predecessors, or zero.
-func (s *serverData) awaitInherited(ctx context.Context) election.LSN {
+func (s *serverData) awaitInherited(ctx context.Context) pgstate.LSN {
 	ctx, cancel := context.WithTimeout(ctx, inheritedWait)
 	defer cancel()
 	for {

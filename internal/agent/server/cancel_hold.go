@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
@@ -91,7 +92,7 @@ func (s *Server) KeepHoldingCancels(ctx context.Context, permit func() lease.Per
 		if connected && !fenced {
 			hold.sent, hold.pending = netfence.Hold{}, 0
 		}
-		synchronous := last.Role == election.RolePrimary && last.SyncNames != ""
+		synchronous := last.Role == pgstate.RolePrimary && last.SyncNames != ""
 		if !synchronous && !hold.sent.Active() && hold.pending == 0 && !waits.Exposed {
 			waits = postgres.CommitWaits{}
 			select {

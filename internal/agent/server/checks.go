@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -124,7 +125,7 @@ func (c *checks) accessWork(v *election.View) task.Work {
 		c.accessFor, c.accessAt = now, v.Now+accessDelay
 	}
 	// A login may be why the standby does not stream, and a reported failure must end with its cause.
-	if v.Local.Role == election.RoleStandby && !v.Local.Streaming || c.Has("access") {
+	if v.Local.Role == pgstate.RoleStandby && !v.Local.Streaming || c.Has("access") {
 		c.accessAt = min(c.accessAt, v.Now+accessDelay)
 	}
 	o := c.pg.Options()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -49,7 +50,7 @@ func TestAccessWork_Schedule(t *testing.T) {
 		{name: "after the second delay", after: accessDelay, tried: true},
 		{name: "the configuration changed", change: func() { c.recheck(nil) }},
 		{name: "after the third delay", after: accessDelay, tried: true},
-		{name: "the standby does not stream", change: func() { v.Local.Role = election.RoleStandby }},
+		{name: "the standby does not stream", change: func() { v.Local.Role = pgstate.RoleStandby }},
 		{name: "after the fourth delay", after: accessDelay, tried: true},
 		{name: "a login has failed", change: func() { v.Local.Streaming = true; c.SetProblems("access", found("x")...) }},
 		{name: "after the fifth delay", after: accessDelay, tried: true},

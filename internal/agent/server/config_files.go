@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -48,7 +49,7 @@ type serverFiles struct {
 	// reserved records when the server entered its timeline and when reservedWork last ran. Only the decision loop uses
 	// it.
 	reserved struct {
-		timeline    election.Timeline
+		timeline    pgstate.Timeline
 		since, last election.Instant
 	}
 }
@@ -62,7 +63,7 @@ type configFiles interface {
 
 // timelineReserver is the part of postgres.Timelines that reserves the timeline of a promotion.
 type timelineReserver interface {
-	ReserveTimeline(ctx context.Context, current, next election.Timeline) error
+	ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error
 	ArchiveReserved(ctx context.Context, restore string) error
 }
 
@@ -113,10 +114,10 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 			return member.Changed{}, err
 		}
 		switch {
-		case up.Name == election.RemoteCluster:
+		case up.Name == pgstate.RemoteCluster:
 			src.Slot = set.remoteSlot()
 		case eff.UseSlots && v.Policy.UseSlots:
-			src.Slot = election.SlotName(v.Self.Name)
+			src.Slot = pgstate.SlotName(v.Self.Name)
 		}
 		src.StreamName = up.StreamName
 		spec.Upstream = &src
@@ -188,7 +189,7 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 
 func (s *serverFiles) Unfreeze() error { return s.freezer.RemoveFreezeRecord() }
 
-func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
+func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error {
 	_, target := s.restore.get() // PostgreSQL continues from the target timeline, even if replay stopped before it
 	return s.timelines.ReserveTimeline(ctx, max(current, target), next)
 }

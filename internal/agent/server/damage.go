@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -82,7 +83,7 @@ func (s *serverData) needsLeaderCheck(v *election.View, space election.Space) bo
 func (s *serverData) checkLeaderEarly(
 	ctx context.Context, v *election.View, src postgres.Source, space election.Space,
 ) error {
-	inPlace := space.Unique == election.No && slices.ContainsFunc(s.settings().replicaMethods(v, src.Name),
+	inPlace := space.Unique == pgstate.No && slices.ContainsFunc(s.settings().replicaMethods(v, src.Name),
 		func(m config.ReplicaMethod) bool { return reusesData(v, m) })
 	if v.Local.Server != election.ServerRunning || !inPlace && !s.needsLeaderCheck(v, space) {
 		return nil

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -64,7 +65,7 @@ type comparer interface {
 	IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error)
 	Divergence(ctx context.Context, src postgres.Source) (postgres.Divergence, error)
 	CheckPages(ctx context.Context, src postgres.Source, rate int, progress postgres.Progress) (int64, error)
-	Volumes(ctx context.Context, p postgres.ClonePlan) ([]election.Volume, error)
+	Volumes(ctx context.Context, p postgres.ClonePlan) ([]pgstate.Volume, error)
 	SaveDivergedWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
 }
 
@@ -101,7 +102,7 @@ func (s *serverData) Control() (member.Control, error) {
 	return member.Control{ShutDown: c.State == wal.ShutDown, Checkpoint: c.Checkpoint, Timeline: c.Timeline}, err
 }
 
-func (s *serverData) ShutdownEnd() (election.LSN, error) {
+func (s *serverData) ShutdownEnd() (pgstate.LSN, error) {
 	c, err := s.pg.Data.Control()
 	if err != nil {
 		return 0, err
@@ -182,9 +183,9 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 
 // CanRewind checks that pg_rewind can run and that the server could then follow the source.
 func (s *serverData) CanRewind(ctx context.Context, v *election.View, act election.Rewind) error {
-	formerPrimary := !v.Local.Signal && v.Local.Role != election.RoleStandby
+	formerPrimary := !v.Local.Signal && v.Local.Role != pgstate.RoleStandby
 	lossAccepted := v.Local.Timeline != 0 && v.Policy.DiscardUpTo == v.Local.Timeline
-	if act.Source == election.RemoteCluster && formerPrimary && !lossAccepted {
+	if act.Source == pgstate.RemoteCluster && formerPrimary && !lossAccepted {
 		return errors.New("the remote cluster lacks commits that were acknowledged here; to discard them, run " +
 			"pghactl demote-cluster --give-up-commits")
 	}
@@ -235,7 +236,7 @@ func (s *serverData) saveBeforeRewind(ctx context.Context, leader postgres.Sourc
 		return false, err
 	}
 	if d.LostBytes <= 0 {
-		return d.Unique() == election.No, nil
+		return d.Unique() == pgstate.No, nil
 	}
 	s.recordLoss(d)
 	return s.saveDivergedWAL(d, rewindSpace+d.LostBytes), nil
@@ -255,7 +256,7 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 		return err
 	}
 	requested := slices.ContainsFunc(v.Commands, func(c election.Command) bool { return c.FromRemote })
-	if act.Source == election.RemoteCluster && !requested {
+	if act.Source == pgstate.RemoteCluster && !requested {
 		if err := s.confirmDiverged(ctx, src); err != nil {
 			return err
 		}
@@ -372,9 +373,9 @@ func (s *serverData) verifySources(ctx context.Context, v *election.View, src po
 	info, err := s.verifySource(ctx, v, src)
 	leader, ok := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	switch {
-	case err != nil || src.Name == election.RemoteCluster:
+	case err != nil || src.Name == pgstate.RemoteCluster:
 		return err
-	case ok && leader.Name == src.Name && info.InRecovery == election.Yes && !v.Policy.StandbyCluster:
+	case ok && leader.Name == src.Name && info.InRecovery == pgstate.Yes && !v.Policy.StandbyCluster:
 		return classified{
 			election.ClassPeer, fmt.Errorf("could not clone from %s: the leader has not been promoted yet", src),
 		}
@@ -389,7 +390,7 @@ func (s *serverData) verifySources(ctx context.Context, v *election.View, src po
 	switch {
 	case err != nil:
 		return err
-	case lead.InRecovery == election.Yes && !v.Policy.StandbyCluster:
+	case lead.InRecovery == pgstate.Yes && !v.Policy.StandbyCluster:
 		return classified{
 			election.ClassPeer, fmt.Errorf("could not clone from %s: the leader %s is not a primary", src, from),
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -20,7 +21,7 @@ type sources struct {
 	agenttest.Calls
 	info   map[string]postgres.SourceInfo // a missing member does not respond
 	lost   postgres.Divergence
-	volume election.Volume
+	volume pgstate.Volume
 	// compareErr and saveErr are returned by Divergence and SaveDivergedWAL.
 	compareErr, saveErr error
 	checkErr            error // of CheckPages
@@ -49,8 +50,8 @@ func (s *sources) WhileSameLeader(ctx context.Context, _ *election.View, _ time.
 	return context.WithCancel(ctx)
 }
 
-func (s *sources) Volumes(context.Context, postgres.ClonePlan) ([]election.Volume, error) {
-	return []election.Volume{s.volume}, nil
+func (s *sources) Volumes(context.Context, postgres.ClonePlan) ([]pgstate.Volume, error) {
+	return []pgstate.Volume{s.volume}, nil
 }
 
 func (s *sources) SaveDivergedWAL(_ postgres.Divergence, reserve int64) (path string, howto []string, err error) {
@@ -74,15 +75,15 @@ func ledByB() (*election.View, *sources) {
 	v.Store.Cluster.Initialize = election.Initialize{State: election.BootstrapDone, SystemID: "42"}
 	v.Store.Cluster.Leader = election.Leader{Present: true, Name: "b"}
 	v.Store.Cluster.Members = []election.Member{{Name: "b", ConnURL: "postgres://b/"}, {Name: "c", ConnURL: "postgres://c/"}}
-	history := election.History{{Timeline: 1, Switch: 100}}
+	history := pgstate.History{{Timeline: 1, Switch: 100}}
 	return v, &sources{info: map[string]postgres.SourceInfo{
-		"b": {SystemID: 42, Timeline: 2, History: history, InRecovery: election.No},
-		"c": {SystemID: 42, Timeline: 2, History: history, InRecovery: election.Yes},
+		"b": {SystemID: 42, Timeline: 2, History: history, InRecovery: pgstate.No},
+		"c": {SystemID: 42, Timeline: 2, History: history, InRecovery: pgstate.Yes},
 	}}
 }
 
 func TestVerifySources_RequiresLeadersHistory(t *testing.T) {
-	recovers := func(i *postgres.SourceInfo) { i.InRecovery = election.Yes }
+	recovers := func(i *postgres.SourceInfo) { i.InRecovery = pgstate.Yes }
 	foreign := func(i *postgres.SourceInfo) { i.SystemID = 43 }
 	for name, r := range map[string]struct {
 		from, unresponsive, changed string
@@ -102,10 +103,10 @@ func TestVerifySources_RequiresLeadersHistory(t *testing.T) {
 		"a standby of a standby cluster":    {from: "c", changed: "b", change: recovers, standbyCluster: true},
 		"a standby on an old timeline":      {from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.Timeline = 1 }, refused: "does not follow"},
 		"another timeline of that number": {
-			from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.History = election.History{{Timeline: 1, Switch: 99}} }, refused: "does not follow",
+			from: "c", changed: "c", change: func(i *postgres.SourceInfo) { i.History = pgstate.History{{Timeline: 1, Switch: 99}} }, refused: "does not follow",
 		},
 		"the remote cluster needs no leader": {
-			from: election.RemoteCluster, unresponsive: "b", changed: election.RemoteCluster, change: func(i *postgres.SourceInfo) { i.SystemID = 42 },
+			from: pgstate.RemoteCluster, unresponsive: "b", changed: pgstate.RemoteCluster, change: func(i *postgres.SourceInfo) { i.SystemID = 42 },
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -142,8 +143,8 @@ func toBeReplaced(t *testing.T) *replaced {
 		"data/PG_VERSION": "17", "data/global/pg_control": "", "data/base/1": "", "data/pg_wal/00000001.history": "",
 		"data.pgha/preserved/20200101T000000.000Z-older/PG_VERSION": "17", "data.pgha/preserved/20200102T000000.000Z-old/PG_VERSION": "17",
 	})
-	r.dir, r.volume = dir, election.Volume{Path: dir, Need: 100, Current: 100}
-	r.lost = postgres.Divergence{Verdict: postgres.VerdictNeedsRewind, LocalLSN: 110, SourceLSN: 200, LostBytes: 10, SourceInRecovery: election.No}
+	r.dir, r.volume = dir, pgstate.Volume{Path: dir, Need: 100, Current: 100}
+	r.lost = postgres.Divergence{Verdict: postgres.VerdictNeedsRewind, LocalLSN: 110, SourceLSN: 200, LostBytes: 10, SourceInRecovery: pgstate.No}
 	r.serverData = &serverData{
 		Tracker: agenttest.Tracker(), pg: pg, against: r.sources, steps: r.sources, known: func() *election.View { return r.view },
 		settings:     func() *Settings { return &r.set },
@@ -246,7 +247,7 @@ func TestCheckLeaderEarly_IsNotRepeatedAfterTheStop(t *testing.T) {
 func TestDiscardData_GuardProtectsUniqueData(t *testing.T) {
 	r := toBeReplaced(t)
 	wrong := election.SpacePlan{Disposition: election.DataRemoved, Prune: true}
-	err := r.discardData(t.Context(), r.view, postgres.Source{Name: "b"}, election.Space{Unique: election.Yes}, wrong, r.lost)
+	err := r.discardData(t.Context(), r.view, postgres.Source{Name: "b"}, election.Space{Unique: pgstate.Yes}, wrong, r.lost)
 	if err == nil || r.left() != untouched {
 		t.Errorf("%v, left %q", err, r.left())
 	}
@@ -291,7 +292,7 @@ func TestRefusedSpace_DelaysOnlyLastingObstacles(t *testing.T) {
 		"no space left on device": false, "read-only file system": false, "permission denied": false,
 		"invalid cross-device link": true,
 	} {
-		space := election.Space{Unique: election.Yes, MoveError: obstacle}
+		space := election.Space{Unique: pgstate.Yes, MoveError: obstacle}
 		err := toBeReplaced(t).refusedSpace(space, election.PlanSpace(space))
 		if class, pause := new(Server).Classify(err); class != election.ClassEnv || (pause > 0) != lasting {
 			t.Errorf("%v: class %q, additional delay %s", err, class, pause)

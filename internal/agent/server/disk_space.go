@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -70,7 +71,7 @@ func (s *serverData) CloneSpaceProblems() []problem.Problem {
 		WithRemedy("free some space or enlarge the volume; the clone then starts automatically")
 	if len(space.Volumes) > 0 {
 		tightest := slices.MaxFunc(space.Volumes, func(a,
-			b election.Volume,
+			b pgstate.Volume,
 		) int {
 			return cmp.Compare(a.Need-a.Free, b.Need-b.Free)
 		})
@@ -165,7 +166,7 @@ func (s *serverData) discardData(
 		return fmt.Errorf("could not clone: %w", err)
 	}
 	if plan.Prune {
-		old, _ := s.surplus(election.No)
+		old, _ := s.surplus(pgstate.No)
 		if err := s.removePreserved(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: old}); err != nil {
 			return fmt.Errorf("could not clone: %w", err)
 		}
@@ -205,7 +206,7 @@ func (s *serverData) measureSpace(
 	src postgres.Source,
 ) (space election.Space, d postgres.Divergence, err error) {
 	opt := s.pg.Options()
-	space = election.Space{Member: v.Self.Name, DataDir: opt.DataDir, Unique: election.No}
+	space = election.Space{Member: v.Self.Name, DataDir: opt.DataDir, Unique: pgstate.No}
 	leftover, err := s.pg.Data.IsLeftover()
 	if err != nil {
 		return space, d, err
@@ -239,38 +240,38 @@ func (s *serverData) measureSpace(
 func (s *serverData) unique(
 	ctx context.Context,
 	v *election.View,
-) (_ election.Tristate, halfRewound bool, d postgres.Divergence, err error) {
+) (_ pgstate.Tristate, halfRewound bool, d postgres.Divergence, err error) {
 	mark, err := s.pg.Data.Unfinished()
 	if err != nil {
-		return election.Unknown, false, d, err
+		return pgstate.Unknown, false, d, err
 	}
 	if mark != nil {
 		// The directory is partly the leader's, so its timeline history is no longer reliable.
 		halfRewound = mark.Operation == "rewind"
 		if mark.Redundant {
-			return election.No, halfRewound, d, nil
+			return pgstate.No, halfRewound, d, nil
 		}
-		return election.Unknown, halfRewound, d, nil
+		return pgstate.Unknown, halfRewound, d, nil
 	}
 	if v.Local.Reuse.Mismatch != "" { // the leader's copy may be the damaged one
-		return election.Unknown, false, d, nil
+		return pgstate.Unknown, false, d, nil
 	}
 	if election.OutdatedDataRedundant(v) {
-		return election.No, false, d, nil
+		return pgstate.No, false, d, nil
 	}
 	whose, ok := referenceSource(v)
 	if !ok || v.DataOutdated() { // data of another version cannot be compared
-		return election.Unknown, false, d, nil
+		return pgstate.Unknown, false, d, nil
 	}
 	leader, err := postgres.ParseSource(whose.Name, whose.ConnURL)
 	if err != nil {
-		return election.Unknown, false, d, err
+		return pgstate.Unknown, false, d, err
 	}
 	d, err = s.against.Divergence(ctx, leader)
 	if err != nil {
 		// Damaged data cannot be compared, so assume that it contains something unique.
 		s.Log.Warn("could not compare the old data with the leader; treating it as possibly unique", zap.Error(err))
-		return election.Unknown, false, postgres.Divergence{}, nil
+		return pgstate.Unknown, false, postgres.Divergence{}, nil
 	}
 	return d.Unique(), false, d, nil
 }
@@ -340,7 +341,7 @@ func (s *serverData) clearPartial() error {
 	if mark != nil {
 		space.HalfRewound = mark.Operation == "rewind"
 		if mark.Redundant {
-			space.Unique = election.No // a failed restore must not displace preserved data that may be unique
+			space.Unique = pgstate.No // a failed restore must not displace preserved data that may be unique
 		}
 	}
 	if plan := election.PlanSpace(space); plan.Disposition == election.DataRemoved {
@@ -351,9 +352,9 @@ func (s *serverData) clearPartial() error {
 
 // preserve moves the data directory to the preserved data. unique states whether it contains anything that the leader
 // lacks.
-func (s *serverData) preserve(unique election.Tristate) error {
+func (s *serverData) preserve(unique pgstate.Tristate) error {
 	reason := reasonReplaced
-	if unique == election.No {
+	if unique == pgstate.No {
 		reason = datadir.ReasonRedundant
 	}
 	path, err := s.pg.Data.Preserve(reason)
@@ -381,14 +382,14 @@ func (s *serverData) listPreserved() ([]election.Preserved, error) {
 
 // surplus returns the preserved data that may be removed for a clone: old immediately, and superseded once the current
 // data has been preserved too.
-func (s *serverData) surplus(unique election.Tristate) (old, superseded []string) {
+func (s *serverData) surplus(unique pgstate.Tristate) (old, superseded []string) {
 	all, err := s.listPreserved()
 	if err != nil {
 		s.Log.Warn("could not list preserved data directories", zap.Error(err))
 		return nil, nil
 	}
 	old = election.SurplusOf(all, true).Paths
-	all = append([]election.Preserved{{Redundant: unique == election.No}}, all...)
+	all = append([]election.Preserved{{Redundant: unique == pgstate.No}}, all...)
 	superseded = slices.DeleteFunc(
 		election.SurplusOf(all, true).Paths,
 		func(path string) bool { return path == "" || slices.Contains(old, path) },

@@ -7,8 +7,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -55,7 +55,7 @@ func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
 			"PostgreSQL restarted after a crash, which ended all sessions: %s",
 			cause).WithRemedy("check PostgreSQL's log"))
 	}
-	if o.Role != election.RoleStandby {
+	if o.Role != pgstate.RoleStandby {
 		return
 	}
 	if err := w.resetID(); err != nil {

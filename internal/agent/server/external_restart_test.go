@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -19,10 +19,10 @@ func (d *resetRecorder) ResetID() error                { d.Record("reset ID"); r
 
 // Its WAL was not repaired, so it may report less than it has acknowledged.
 func TestDetectRestart_InvalidatesStandbyVote(t *testing.T) {
-	incarnation := func(role election.Role, start int64, checkpointer int) postgres.Observation {
+	incarnation := func(role pgstate.Role, start int64, checkpointer int) postgres.Observation {
 		return postgres.Observation{Role: role, StartTime: time.Unix(start, 0), CheckpointerPID: checkpointer}
 	}
-	standby, primary := election.RoleStandby, election.RolePrimary
+	standby, primary := pgstate.RoleStandby, pgstate.RolePrimary
 	first := incarnation(standby, 1, 7)
 	for name, r := range map[string]struct {
 		before, now            postgres.Observation

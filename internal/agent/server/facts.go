@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/callback"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -28,7 +29,7 @@ type Facts struct {
 	// Observation is the last observation of the local server. Optime is the leader's published position at that time.
 	Observation  postgres.Observation
 	lastResponse postgres.Observation // the last successful observation
-	Optime       election.LSN
+	Optime       pgstate.LSN
 	listens      listening // of the postmaster in RespondedBy
 	// RestoreSince is the first of consecutive observations that found the startup process in restore_command, or zero.
 	RestoreSince election.Instant
@@ -252,7 +253,7 @@ func (f *Facts) reloaded(changed bool) []callback.Event {
 
 // ReplayStall records since when replay has not advanced.
 type ReplayStall struct {
-	at    election.LSN
+	at    pgstate.LSN
 	Since election.Instant
 }
 

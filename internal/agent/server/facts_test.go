@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -15,11 +16,11 @@ func TestSetConfig_PrimaryKeepsModeWithStandbyCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for role, mode := range map[election.Role]election.SyncMode{election.RolePrimary: election.SyncOn, election.RoleStandby: election.SyncOff} {
+	for role, mode := range map[pgstate.Role]election.SyncMode{pgstate.RolePrimary: election.SyncOn, pgstate.RoleStandby: election.SyncOff} {
 		f := newFacts()
 		f.Local.Role = role
 		f.SetConfig(f.Config, d)
-		if p := f.Policy; p.Sync.Mode != mode || p.FailsafeMode != (role == election.RolePrimary) || (len(p.Slots.Permanent) == 1) != p.FailsafeMode || !p.StandbyCluster {
+		if p := f.Policy; p.Sync.Mode != mode || p.FailsafeMode != (role == pgstate.RolePrimary) || (len(p.Slots.Permanent) == 1) != p.FailsafeMode || !p.StandbyCluster {
 			t.Errorf("%s: synchronous mode %v, failsafe mode %t, slots %v", role, p.Sync.Mode, p.FailsafeMode, p.Slots.Permanent)
 		}
 	}
@@ -28,7 +29,7 @@ func TestSetConfig_PrimaryKeepsModeWithStandbyCluster(t *testing.T) {
 // on_reload runs for every requested reload, even if no file changed (row H-213).
 func TestReloaded_Events(t *testing.T) {
 	f := newFacts()
-	f.Local.Server, f.Local.Role = election.ServerRunning, election.RoleStandby
+	f.Local.Server, f.Local.Role = election.ServerRunning, pgstate.RoleStandby
 	if got := f.reloaded(false); got != nil {
 		t.Errorf("no change and no request: %v", got)
 	}

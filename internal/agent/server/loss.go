@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -19,9 +20,9 @@ type losses struct {
 	last        postgres.Divergence
 	unpublished []history.Loss
 	// unflushed is the timeline on which this member may have acknowledged commits that are not in its WAL, or zero.
-	unflushed election.Timeline
+	unflushed pgstate.Timeline
 	// awaited is the timeline on which the settings made its commits wait for the synchronous standbys, or zero.
-	awaited election.Timeline
+	awaited pgstate.Timeline
 }
 
 // flushCheckTimeout limits how long the check of synchronous_commit delays a rejoin.

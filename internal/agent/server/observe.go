@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -58,7 +59,7 @@ func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serve
 
 // Observe inspects the data directory and queries the server. The returned function must be called with the lock held.
 func (w *serverObserver) Observe(ctx context.Context, l *member.Observation) (complete func()) {
-	var optime election.LSN
+	var optime pgstate.LSN
 	w.facts.With(func(f *Facts) {
 		optime = f.Known.Cluster.Status.Optime
 		w.silentSince.CompareAndSwap(0, int64(f.Clock()))
@@ -168,14 +169,14 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 	l.ShuttingDown, l.StrayTarget = w.pg.Processes.Stopping(), w.strayTarget.Load() == int64(l.Postmaster)
 	var names postgres.MemberNames
 	managed := false
-	w.facts.With(func(f *Facts) { names, managed = postgres.MemberNamesOf(&f.Known.Cluster), f.Managed() })
+	w.facts.With(func(f *Facts) { names, managed = postgres.MemberNamesOf(f.Known.Cluster.KnownNames()), f.Managed() })
 	names.ResolveSenders(&o)
 	l.AmbiguousNames, l.Unsure = w.observeSenders(&o)
-	if o.Role == election.RoleStandby {
+	if o.Role == pgstate.RoleStandby {
 		l.Relaxed = w.pg.Config.Relaxed()
 	}
 	w.restarts.detectRestart(o, l.Adopted)
-	if o.Role == election.RoleStandby && o.WalReceiver == nil {
+	if o.Role == pgstate.RoleStandby && o.WalReceiver == nil {
 		if wal, err := w.pg.WAL.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
 			o.Timeline = max(o.Timeline, wal) // the timeline of the WAL at its position
 		}
@@ -219,7 +220,7 @@ func (w *serverObserver) readControl(l *member.Observation) {
 // operator's request, which is respected. It also reports delayed replay, during which PostgreSQL starts no new WAL
 // receiver, for example after a failover.
 func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
-	if o.Role != election.RoleStandby || o.ReplayPaused != "paused" {
+	if o.Role != pgstate.RoleStandby || o.ReplayPaused != "paused" {
 		if why := replayWaits(o); why != "" {
 			w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayDelayed,
 				"this standby reconnects only after it has replayed its WAL, and replay waits for %s", why).
@@ -284,7 +285,7 @@ func (w *serverObserver) observeRefusing(ctx context.Context, err error) *postgr
 	if _, refused := postgres.Refusal(err); !refused {
 		return nil
 	}
-	var reached election.LSN
+	var reached pgstate.LSN
 	w.facts.With(func(f *Facts) { reached = f.Local.LSN })
 	o, err := w.pg.WAL.ObserveFiles(ctx, reached)
 	if err != nil {

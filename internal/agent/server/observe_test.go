@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -22,7 +23,7 @@ func TestExaminePause_ReportsDelayedReplay(t *testing.T) {
 		{"", "RecoveryApplyDelay", "waits for recovery_min_apply_delay"},
 		{"waiting", "RecoveryWalStream", ""},
 	} {
-		o := postgres.Observation{Role: election.RoleStandby, StartupWait: tc.startup}
+		o := postgres.Observation{Role: pgstate.RoleStandby, StartupWait: tc.startup}
 		if tc.receiver != "" {
 			o.WalReceiver = &postgres.WalReceiver{Status: tc.receiver}
 		}
@@ -38,7 +39,7 @@ func TestComplete_RestoringSinceFollowsReplay(t *testing.T) {
 	var now election.Instant
 	f := &Facts{Facts: &member.Facts{}, Clock: func() election.Instant { return now }}
 	for _, step := range []struct {
-		replayed election.LSN
+		replayed pgstate.LSN
 		want     election.Instant
 	}{{100, time.Minute}, {100, time.Minute}, {200, 3 * time.Minute}} {
 		now += time.Minute

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -17,7 +18,7 @@ func whileServerUp(v *election.View) bool { return v.Local.Server != election.Se
 
 // whileNoPrimary ends at a promotion, after which SourceWrites covers the same problems.
 func whileNoPrimary(v *election.View) bool {
-	return !whileServerUp(v) || v.Local.Role != election.RolePrimary
+	return !whileServerUp(v) || v.Local.Role != pgstate.RolePrimary
 }
 
 // whileServingClients includes an unresponsive server, because a full disk may be the reason for that.

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -13,11 +14,11 @@ import (
 // A check that no longer runs cannot clear its own problems.
 func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 	const all = "archiver clients initdb postgresql replay settings in effect writes"
-	leader := election.View{LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
+	leader := election.View{LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary}}
 	unresponsive, down, standby, made := leader, leader, leader, leader
 	unresponsive.Local.Server = election.ServerUnresponsive
 	down.Local.Server = election.ServerDown
-	standby.LeaderLease, standby.Local.Role = election.LeaderLease{}, election.RoleStandby
+	standby.LeaderLease, standby.Local.Role = election.LeaderLease{}, pgstate.RoleStandby
 	made.Store.Cluster.Initialize.State = election.BootstrapDone
 	for _, tc := range []struct {
 		name string
@@ -38,7 +39,7 @@ func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 			t.Fatal(err)
 		}
 		(&serverData{Tracker: c.Tracker}).reportBootstrapFailure(errBroken)
-		delayed := postgres.Observation{Role: election.RoleStandby, StartupWait: "RecoveryApplyDelay"}
+		delayed := postgres.Observation{Role: pgstate.RoleStandby, StartupWait: "RecoveryApplyDelay"}
 		(&serverObserver{Tracker: c.Tracker}).examinePause(ctx, delayed, new(election.Local))
 		c.SetProblemsWhile("postgresql", whileServerUp, found("x")...)
 

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -28,7 +29,7 @@ func methodOf(name string, m config.Method) postgres.Method {
 // unusable, for example because its backup was too old, pg_basebackup comes first.
 func (s *Settings) replicaMethods(v *election.View, source string) []config.ReplicaMethod {
 	methods := s.Effective.ReplicaMethods
-	if source == election.RemoteCluster || source == "" && archiveOnly(s.Dynamic) {
+	if source == pgstate.RemoteCluster || source == "" && archiveOnly(s.Dynamic) {
 		methods = s.Effective.RemoteMethods
 	}
 	// After point-in-time recovery, the latest backup may be newer than the recovery target, and no server can start
@@ -167,7 +168,7 @@ func (s *serverData) mayReuseData(
 		return false, err
 	}
 	unique, _, _, err := s.unique(ctx, v)
-	if err != nil || unique != election.No {
+	if err != nil || unique != pgstate.No {
 		s.Log.Warn("ignoring keep_data: the old data may contain transactions that the leader lacks, so it is "+
 			"preserved before the clone", zap.String("method", m.Name), zap.Error(err))
 		return false, err

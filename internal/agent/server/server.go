@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -210,7 +211,7 @@ func Classify(err error) election.FailureClass {
 }
 
 // Status returns the value of the status key that the leader publishes.
-func (s *Server) Status(v *election.View, optime election.LSN) election.Status {
+func (s *Server) Status(v *election.View, optime pgstate.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
 	s.facts.With(func(f *Facts) {
 		f.PublishSlots(&status, v.Now)
@@ -225,7 +226,7 @@ func (s *Server) History(v *election.View) ([]election.TimelineRecord, error) {
 	if err != nil {
 		return nil, err
 	}
-	old := make(map[election.Timeline]election.TimelineRecord)
+	old := make(map[pgstate.Timeline]election.TimelineRecord)
 	for _, r := range v.Store.Cluster.History {
 		old[r.Timeline] = r
 	}
@@ -296,7 +297,7 @@ func (s *Server) Finish() error {
 }
 
 // WALEnd finds the end of the WAL. It recovers from panics, because a crash can leave the WAL in any state.
-func (s *Server) WALEnd(ctx context.Context, known election.LSN) (end election.LSN, err error) {
+func (s *Server) WALEnd(ctx context.Context, known pgstate.LSN) (end pgstate.LSN, err error) {
 	err = errors.New("could not find the end of the WAL") // returned after a panic
 	_ = task.Recovering(s.Tracker, "find the end of the WAL", func(ctx context.Context) error {
 		end, err = s.pg.WAL.WALEnd(ctx, known)
@@ -316,7 +317,7 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
 			"it anyway", zap.Error(err))
 	}
-	if up.ConnURL != "" && up.Name != election.RemoteCluster {
+	if up.ConnURL != "" && up.Name != pgstate.RemoteCluster {
 		s.serverSlots.copy(ctx, v)
 	}
 	if v.Local.Restore.ID != 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -28,7 +29,7 @@ type slotFacts struct {
 	reportedAt election.Instant   // time of the last observation that was reported
 	fresh      member.SlotNames   // logical slots that were copied recently
 	segment    int64              // size of a WAL file in bytes; zero until the first measurement
-	space      election.WALSpace  // the last measurement, while a slot retains WAL
+	space      pgstate.WALSpace   // the last measurement, while a slot retains WAL
 	spaceAt    election.Instant
 	// invalidated holds the reason for each invalidated copy of a logical slot, until the copy is replaced.
 	invalidated map[string]string
@@ -46,11 +47,11 @@ type serverSlots struct {
 // slotManager is the part of postgres.Slots that changes slots.
 type slotManager interface {
 	StateKeeper
-	SetSlots(ctx context.Context, c election.SlotChanges) (postgres.SlotChanges, error)
+	SetSlots(ctx context.Context, c pgstate.SlotChanges) (postgres.SlotChanges, error)
 	CopySlots(
 		ctx context.Context,
 		src postgres.Source,
-		want []election.WantedSlot,
+		want []pgstate.WantedSlot,
 		note func([]string) error,
 	) (copied []string, err error)
 }
@@ -69,7 +70,7 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 		if standby && (s.ClusterType == "primary" || s.Plugin != "") || !standby && s.ClusterType == "standby" {
 			continue
 		}
-		p.Permanent = append(p.Permanent, election.WantedSlot{
+		p.Permanent = append(p.Permanent, pgstate.WantedSlot{
 			Name:      s.Name,
 			Database:  s.Database,
 			Plugin:    s.Plugin,
@@ -84,7 +85,7 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 // itself, and would otherwise block its logical subscribers.
 func standbySlots(list, self string) string {
 	return strings.Join(slices.DeleteFunc(strings.Split(list, ","), func(name string) bool {
-		return strings.Trim(name, ` "`) == election.SlotName(self)
+		return strings.Trim(name, ` "`) == pgstate.SlotName(self)
 	}), ",")
 }
 
@@ -110,12 +111,12 @@ func (f *Facts) loadSlotUsers(stateDir, self string) error {
 func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 	users := map[string]slotUse{}
 	note := func(m *election.Member) {
-		users[election.SlotName(m.Name)] = slotUse{
+		users[pgstate.SlotName(m.Name)] = slotUse{
 			m.Tags.ReplicateFrom == f.Self.Name, m.Tags.NoStream || m.Name == f.Self.Name,
 		}
 	}
 	f.Known.Departed = slices.DeleteFunc(slices.Clone(f.Known.Departed), func(g election.DepartedMember) bool {
-		return now-g.Since >= f.Policy.Slots.KeepFor && !f.HasSlot(election.SlotName(g.Name))
+		return now-g.Since >= f.Policy.Slots.KeepFor && !f.HasSlot(pgstate.SlotName(g.Name))
 	})
 	for i := range f.Known.Departed {
 		note(&f.Known.Departed[i].Member)
@@ -155,7 +156,7 @@ func (k *serverSlots) unsaved(v *election.View) task.Work {
 
 // SetSlots applies slot changes. It first records the permanent slots that it creates, so that none is later mistaken
 // for an unmanaged one.
-func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) error {
+func (k *serverSlots) SetSlots(ctx context.Context, c pgstate.SlotChanges) error {
 	var permanent []string
 	for _, w := range c.Create {
 		if w.Permanent {
@@ -169,7 +170,7 @@ func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) erro
 	}
 	k.reportUpdate(err)
 	if len(done.Released) > 0 {
-		k.facts.With(func(f *Facts) { f.slots.space = election.WALSpace{} }) // measured before the WAL was removed
+		k.facts.With(func(f *Facts) { f.slots.space = pgstate.WALSpace{} }) // measured before the WAL was removed
 		k.reportReleased(done.Released)
 	}
 	if done.Any() {
@@ -215,7 +216,7 @@ func slotAtSource(v *election.View) string {
 	if !v.Policy.UseSlots || v.Self.Tags.NoStream || v.Local.Server != election.ServerRunning {
 		return ""
 	}
-	return election.SlotName(v.Self.Name)
+	return pgstate.SlotName(v.Self.Name)
 }
 
 // reportUpdate reports a failure to update slots, which can cost a member its WAL or fill a disk.
@@ -236,7 +237,7 @@ func sharedSlots(v *election.View) (out []problem.Problem) {
 	}
 	users := map[string]string{}
 	for _, m := range v.Store.Cluster.Members {
-		slot := election.SlotName(m.Name)
+		slot := pgstate.SlotName(m.Name)
 		if other := users[slot]; other != "" {
 			out = append(out, problem.New(problem.SlotNameConflict,
 				"%s and %s share the replication slot %s, so only one of them can stream at a time",

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -19,24 +20,24 @@ import (
 func wantedStandbySlots(v *election.View, user string) *string {
 	policy := &v.Policy.Slots
 	needed := policy.Synced || user != "" ||
-		slices.ContainsFunc(policy.Permanent, func(w election.WantedSlot) bool { return w.Logical() }) ||
-		slices.ContainsFunc(v.Local.Slots, func(s election.Slot) bool { return s.Failover })
+		slices.ContainsFunc(policy.Permanent, func(w pgstate.WantedSlot) bool { return w.Logical() }) ||
+		slices.ContainsFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Failover })
 	if !needed || !v.Policy.UseSlots {
 		return nil
 	}
 	exists := func(name string) bool {
-		return slices.ContainsFunc(v.Local.Slots, func(s election.Slot) bool { return s.Name == name && s.Physical })
+		return slices.ContainsFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == name && s.Physical })
 	}
 	var names []string
 	for _, m := range possibleLeaders(v) {
 		// Older minor versions reject a slot that does not exist. The leader is about to create it, and must wait.
-		if name := election.SlotName(m); m != "" && (v.LeaderLease.Held() || !v.Local.SlotsKnown || exists(name)) {
+		if name := pgstate.SlotName(m); m != "" && (v.LeaderLease.Held() || !v.Local.SlotsKnown || exists(name)) {
 			names = append(names, name)
 		}
 	}
 	for name := range strings.SplitSeq(strings.ToLower(user), ",") {
 		name = strings.Trim(name, ` "`)
-		unknown := !v.Local.SlotsKnown && name != "" && name == election.SlotName(name)
+		unknown := !v.Local.SlotsKnown && name != "" && name == pgstate.SlotName(name)
 		if m, _ := v.Store.SlotUser(name); m == nil && (exists(name) || unknown) {
 			names = append(names, name)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -22,9 +23,9 @@ func consumerView() *election.View {
 	v.Store.LastLeader = "a"
 	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d"}}
 	v.Store.Cluster.Sync = election.SyncState{Leader: "a", Standbys: []string{"b", "c"}}
-	v.Local.Slots = []election.Slot{{Name: "cdc", Failover: true}}
+	v.Local.Slots = []pgstate.Slot{{Name: "cdc", Failover: true}}
 	for _, name := range []string{"b", "d", "site"} {
-		v.Local.Slots = append(v.Local.Slots, election.Slot{Name: name, Physical: true})
+		v.Local.Slots = append(v.Local.Slots, pgstate.Slot{Name: name, Physical: true})
 	}
 	return v
 }
@@ -42,7 +43,7 @@ func TestWantedStandbySlots(t *testing.T) {
 		{"a changing set", "", "b,c,d", func(v *election.View) {
 			v.Store.Cluster.Sync.Standbys = nil
 			v.Store.Cluster.Sync.QuorumConfig = &election.QuorumConfig{Sets: []election.VoterSet{
-				{Voters: []election.Voter{{Name: "b"}, {Name: "c"}}}, {Voters: []election.Voter{{Name: "d"}}},
+				{Voters: []pgstate.Voter{{Name: "b"}, {Name: "c"}}}, {Voters: []pgstate.Voter{{Name: "d"}}},
 			}}
 		}},
 		{"an unpublished set", "", "d", func(v *election.View) {
@@ -122,8 +123,8 @@ func copyFacts() *Facts {
 
 func TestCopyProblems_InvalidatedCopy(t *testing.T) {
 	f := copyFacts()
-	v := &election.View{Self: election.Self{Name: "a"}, Store: f.Known, Local: election.Local{Role: election.RoleStandby}}
-	expect := func(want string, lacks bool, slots ...election.Slot) {
+	v := &election.View{Self: election.Self{Name: "a"}, Store: f.Known, Local: election.Local{Role: pgstate.RoleStandby}}
+	expect := func(want string, lacks bool, slots ...pgstate.Slot) {
 		t.Helper()
 		v.Local.Slots = slots
 		problems := f.copyProblems(v)
@@ -133,23 +134,23 @@ func TestCopyProblems_InvalidatedCopy(t *testing.T) {
 		}
 	}
 	expect("no copy of logical replication slot cdc yet", true)
-	expect("cdc (rows_removed)", true, election.Slot{Name: "cdc", WALStatus: "lost", Invalidation: "rows_removed"})
+	expect("cdc (rows_removed)", true, pgstate.Slot{Name: "cdc", WALStatus: "lost", Invalidation: "rows_removed"})
 	expect("cdc (rows_removed)", true) // dropped
-	expect("", false, election.Slot{Name: "cdc"})
-	v.Store.Cluster.Status.Slots, _ = f.SlotPositions([]election.Slot{{Name: "cdc", ConfirmedLSN: 5, WALStatus: "lost"}}, 9)
-	expect("switchover --candidate a", false, election.Slot{Name: "cdc"})
+	expect("", false, pgstate.Slot{Name: "cdc"})
+	v.Store.Cluster.Status.Slots, _ = f.SlotPositions([]pgstate.Slot{{Name: "cdc", ConfirmedLSN: 5, WALStatus: "lost"}}, 9)
+	expect("switchover --candidate a", false, pgstate.Slot{Name: "cdc"})
 	expect("", false)
 }
 
 // A copy that is invalidated as soon as it is made must not cause a loop of restarts.
 func TestObserveSlots_RepeatedInvalidationDelaysRestart(t *testing.T) {
 	f := copyFacts()
-	restarts := func(now election.Instant, slots ...election.Slot) bool {
-		seen := member.Observation{Response: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
+	restarts := func(now election.Instant, slots ...pgstate.Slot) bool {
+		seen := member.Observation{Response: &postgres.Observation{Role: pgstate.RoleStandby, Slots: slots}}
 		f.ObserveSlots(&seen, now)
 		return seen.SlotsMissingSince != 0
 	}
-	lost := election.Slot{Name: "cdc", WALStatus: "lost"}
+	lost := pgstate.Slot{Name: "cdc", WALStatus: "lost"}
 	if restarts(1, lost) || !restarts(2) {
 		t.Error("the first invalidated copy was not replaced immediately after it was dropped")
 	}

@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -33,12 +34,12 @@ func (f *Facts) feedback() bool {
 // the lock.
 func (f *Facts) copyProblems(v *election.View) (out []problem.Problem) {
 	c := &v.Store.Cluster
-	if v.LeaderLease.Held() || v.Local.Role != election.RoleStandby {
+	if v.LeaderLease.Held() || v.Local.Role != pgstate.RoleStandby {
 		return nil
 	}
 	for _, w := range f.LogicalSlots(v.Self.Tags) {
-		var s election.Slot
-		if i := slices.IndexFunc(v.Local.Slots, func(s election.Slot) bool { return s.Name == w.Name }); i >= 0 {
+		var s pgstate.Slot
+		if i := slices.IndexFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == w.Name }); i >= 0 {
 			s = v.Local.Slots[i]
 		}
 		valid := s.Name != "" && !s.Physical && !s.Temporary && !s.Lost()
@@ -63,7 +64,7 @@ func (f *Facts) copyProblems(v *election.View) (out []problem.Problem) {
 }
 
 // slotNotReady describes a missing copy of a slot. reason is empty unless PostgreSQL has invalidated the last copy.
-func slotNotReady(v *election.View, w election.WantedSlot, reason string) problem.Problem {
+func slotNotReady(v *election.View, w pgstate.WantedSlot, reason string) problem.Problem {
 	p := problem.New(problem.LogicalSlotNotReady, "this standby has no copy of logical replication slot %s yet", w.Name)
 	if reason != "" {
 		p = problem.New(problem.LogicalSlotNotReady,
@@ -80,7 +81,7 @@ func slotNotReady(v *election.View, w election.WantedSlot, reason string) proble
 
 // copy copies the leader's logical slots to a standby that is about to start. A failure does not prevent the start.
 func (k *serverSlots) copy(ctx context.Context, v *election.View) {
-	var want []election.WantedSlot
+	var want []pgstate.WantedSlot
 	k.facts.With(func(f *Facts) { want = f.TrySlots() })
 	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	if len(want) == 0 || !known {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
@@ -31,8 +32,8 @@ const (
 
 // retainsWAL reports whether any slot retains WAL, or is about to because the leader's consumer is disconnected.
 func retainsWAL(l *election.Local) bool {
-	return slices.ContainsFunc(l.Slots, func(s election.Slot) bool {
-		idleOnPrimary := l.Role == election.RolePrimary && !s.Active && s.RestartLSN != 0
+	return slices.ContainsFunc(l.Slots, func(s pgstate.Slot) bool {
+		idleOnPrimary := l.Role == pgstate.RolePrimary && !s.Active && s.RestartLSN != 0
 		return l.Retained(&s) > 0 || idleOnPrimary
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -12,7 +13,7 @@ func TestRetentionProblems_NameAmountAndConsumer(t *testing.T) {
 	const mb, end = 1 << 20, 10 << 30
 	for _, c := range []struct {
 		name, slot     string
-		retained, free election.LSN
+		retained, free pgstate.LSN
 		leads, active  bool
 		want           string
 		severity       problem.Severity
@@ -33,8 +34,8 @@ func TestRetentionProblems_NameAmountAndConsumer(t *testing.T) {
 			v.LeaderLease.Revision = 7
 		}
 		v.Local = election.Local{
-			LSN: end, Redo: end, WALSpace: election.WALSpace{FullAt: end + c.free, Segment: 16 * mb},
-			Slots: []election.Slot{{Name: c.slot, Physical: true, Active: c.active, RestartLSN: end - c.retained}},
+			LSN: end, Redo: end, WALSpace: pgstate.WALSpace{FullAt: end + c.free, Segment: 16 * mb},
+			Slots: []pgstate.Slot{{Name: c.slot, Physical: true, Active: c.active, RestartLSN: end - c.retained}},
 		}
 		got := retentionProblems(&v)
 		if (len(got) == 0) != (c.want == "") || len(got) > 0 && (!strings.Contains(got[0].String(), c.want) ||

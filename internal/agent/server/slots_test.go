@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -210,7 +211,7 @@ func TestObserveSlots_RestartsOnceForLogicalSlot(t *testing.T) {
 	cdc := []postgres.Slot{{Name: "cdc"}}
 	lacks := func(when string, slots []postgres.Slot, now, want election.Instant) {
 		t.Helper()
-		seen := member.Observation{Response: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
+		seen := member.Observation{Response: &postgres.Observation{Role: pgstate.RoleStandby, Slots: slots}}
 		f.ObserveSlots(&seen, now)
 		if f.Local.SlotsMissingSince = seen.SlotsMissingSince; f.Local.SlotsMissingSince != want {
 			t.Errorf("%s: since %d, want %d", when, f.Local.SlotsMissingSince, want)
@@ -245,7 +246,7 @@ func (s *slotServer) SaveState(_ string, content []byte) error {
 	return s.unwritten
 }
 
-func (s *slotServer) SetSlots(context.Context, election.SlotChanges) (postgres.SlotChanges, error) {
+func (s *slotServer) SetSlots(context.Context, pgstate.SlotChanges) (postgres.SlotChanges, error) {
 	s.Record("make")
 	return postgres.SlotChanges{}, nil
 }
@@ -254,7 +255,7 @@ func (s *slotServer) SetSlots(context.Context, election.SlotChanges) (postgres.S
 func TestSetSlots_SavesPermanentSlotBeforeCreating(t *testing.T) {
 	pg := new(slotServer)
 	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: &Facts{Facts: new(member.Facts)}}
-	changes := election.SlotChanges{Create: []election.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
+	changes := pgstate.SlotChanges{Create: []pgstate.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
 	for _, step := range []struct {
 		unwritten error
 		did       string
@@ -271,8 +272,8 @@ func TestUnsaved_AdoptsPatronisPermanentSlot(t *testing.T) {
 	pg, f := new(slotServer), &Facts{Facts: new(member.Facts), Clock: func() election.Instant { return 1 }}
 	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: f}
 	f.Responding = true
-	v := &election.View{Local: election.Local{Slots: []election.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
-	v.Policy.Slots.Permanent = []election.WantedSlot{{Name: "barman", Permanent: true}}
+	v := &election.View{Local: election.Local{Slots: []pgstate.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
+	v.Policy.Slots.Permanent = []pgstate.WantedSlot{{Name: "barman", Permanent: true}}
 	if k.unsaved(v) != nil {
 		t.Error("saved before /config was read")
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -19,7 +20,7 @@ const (
 )
 
 // invalidation returns the reason for which PostgreSQL has invalidated a slot.
-func invalidation(s *election.Slot) string { return cmp.Or(s.Invalidation, "wal_removed") }
+func invalidation(s *pgstate.Slot) string { return cmp.Or(s.Invalidation, "wal_removed") }
 
 // expireFresh forgets copied slots once they are safe. The caller must hold the lock.
 func (f *Facts) expireFresh(v *election.View) {

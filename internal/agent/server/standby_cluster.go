@@ -9,6 +9,7 @@ import (
 	"net"
 	"strconv"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -22,7 +23,7 @@ func remoteOf(s *config.StandbyCluster) election.Source {
 		return election.Source{}
 	}
 	return election.Source{
-		Name:    election.RemoteCluster,
+		Name:    pgstate.RemoteCluster,
 		ConnURL: "postgres://" + net.JoinHostPort(s.Host, strconv.Itoa(s.Port)),
 	}
 }
@@ -30,23 +31,23 @@ func remoteOf(s *config.StandbyCluster) election.Source {
 // remoteSlot returns the slot to use on the remote cluster, or "" (row C-165).
 func (s *Settings) remoteSlot() string {
 	if c := s.Dynamic.StandbyCluster; c != nil && c.PrimarySlotName != "" {
-		return election.SlotName(c.PrimarySlotName)
+		return pgstate.SlotName(c.PrimarySlotName)
 	}
 	return ""
 }
 
 // discardTimeline returns the timeline on which an operator has allowed the primary to discard commits that the remote
 // cluster lacks, or zero.
-func discardTimeline(s *config.StandbyCluster) election.Timeline {
+func discardTimeline(s *config.StandbyCluster) pgstate.Timeline {
 	if s == nil {
 		return 0
 	}
-	return election.Timeline(max(0, s.DiscardTimeline))
+	return pgstate.Timeline(max(0, s.DiscardTimeline))
 }
 
 // slotAt returns the slot to use on a source, or "".
 func (s *Settings) slotAt(v *election.View, source string) string {
-	if source == election.RemoteCluster {
+	if source == pgstate.RemoteCluster {
 		return s.remoteSlot()
 	}
 	return slotAtSource(v)
@@ -78,7 +79,7 @@ func (s *Settings) recoveryConf(v *election.View) map[string]string {
 // sourceOf returns a server to clone from or compare with. For the remote cluster it includes the slot.
 func (s *Settings) sourceOf(name, connURL string) (postgres.Source, error) {
 	src, err := postgres.ParseSource(name, connURL)
-	if name == election.RemoteCluster {
+	if name == pgstate.RemoteCluster {
 		src.Slot = s.remoteSlot()
 	}
 	return src, err
@@ -170,7 +171,7 @@ func (s *Settings) canRestore() error {
 
 // fromRemoteBackup reports whether a clone replaces the data of a standby leader that has no server to clone.
 func fromRemoteBackup(act election.Clone) bool {
-	return act.Source == election.RemoteCluster && act.ConnURL == ""
+	return act.Source == pgstate.RemoteCluster && act.ConnURL == ""
 }
 
 // canRebuildFromBackup is CanClone for such a clone.

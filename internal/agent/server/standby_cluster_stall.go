@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -27,7 +28,7 @@ const (
 type replayWatch struct {
 	// watching keeps the task running after a promotion, until it has withdrawn its problem.
 	watching      atomic.Bool
-	position      election.LSN
+	position      pgstate.LSN
 	since, probed election.Instant
 }
 

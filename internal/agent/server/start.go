@@ -15,7 +15,9 @@ import (
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -30,7 +32,7 @@ import (
 )
 
 const (
-	promoteTimeout = election.Minute
+	promoteTimeout = scaled.Minute
 	// unblockReplayInterval is how often a candidate or a promotion terminates the sessions that block replay.
 	unblockReplayInterval = 200 * time.Millisecond
 	// promotionObserveInterval is how often a promotion queries the progress of replay.
@@ -228,7 +230,7 @@ func (s *serverRun) handleEvidence(err *postgres.StartError) error {
 // foreignTimeline explains a start failure caused by a timeline in the archive that is newer than the cluster's. A
 // standby follows the newest archived timeline. Such a timeline comes from another cluster that was restored from this
 // one's backup and shares its archive, so cloning again would not help.
-func (s *serverRun) foreignTimeline(err error, tl, cluster election.Timeline) error {
+func (s *serverRun) foreignTimeline(err error, tl, cluster pgstate.Timeline) error {
 	if s.settings().recoveryConf(s.known())["restore_command"] == "" {
 		return classified{election.ClassEnv, fmt.Errorf("the data directory had a stray pg_wal/%08X.history, but this "+
 			"cluster is on timeline %d; the next start is made without it: %w", uint32(tl), cluster, err)}
@@ -281,12 +283,12 @@ func (s *serverRun) BeforePromotion(ctx context.Context) error {
 // first.
 func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	// lets a callback move an IP address meanwhile
-	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, election.RoleStandby, nil)
+	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, pgstate.RoleStandby, nil)
 	if s.restoring() {
 		// a server that is paused at its target checks for the signal only once a second
 		s.pg.Freezer.UnblockReplay(ctx)
 	}
-	var replayed election.LSN
+	var replayed pgstate.LSN
 	postmaster, _, _ := s.fencer.Server()
 	written := "" // the replay's write counter when it first stalled
 	for moved, freed := s.Now(), s.Now(); ; {
@@ -300,7 +302,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		switch {
 		case s.known().Stopping:
 			return errors.New("the agent is stopping")
-		case err == nil && o.Role == election.RolePrimary:
+		case err == nil && o.Role == pgstate.RolePrimary:
 			return nil
 		case s.fencer.IsDown():
 			return errors.New("PostgreSQL exited")
@@ -347,7 +349,7 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
 // FlushedLSN returns the current end of the primary's flushed WAL.
-func (s *serverRun) FlushedLSN(ctx context.Context) (election.LSN, error) {
+func (s *serverRun) FlushedLSN(ctx context.Context) (pgstate.LSN, error) {
 	return s.pg.Status.FlushedLSN(ctx)
 }
 
@@ -397,7 +399,7 @@ func (s *serverRun) StopTimeout() time.Duration {
 // killed. Otherwise it returns zero.
 func (s *serverRun) StopLimit() time.Duration {
 	d := s.settings().Dynamic
-	if d.SynchronousMode == config.SyncOff || s.lastObservation().Role != election.RolePrimary {
+	if d.SynchronousMode == config.SyncOff || s.lastObservation().Role != pgstate.RolePrimary {
 		return 0
 	}
 	return d.PrimaryStopTimeout

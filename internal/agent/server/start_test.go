@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -30,7 +31,7 @@ func TestStopTimeout(t *testing.T) {
 	}
 	set.Dynamic.PrimaryStopTimeout = time.Second
 	for mode, want := range map[config.SyncMode]time.Duration{config.SyncOff: seven, config.SyncOn: time.Second} {
-		for role, want := range map[election.Role]time.Duration{election.RolePrimary: want, election.RoleStandby: seven} {
+		for role, want := range map[pgstate.Role]time.Duration{pgstate.RolePrimary: want, pgstate.RoleStandby: seven} {
 			set.Dynamic.SynchronousMode, o.Role = mode, role
 			if got := s.StopTimeout(); got != want {
 				t.Errorf("%s in mode %s, with primary_stop_timeout: got %s, want %s", role, mode, got, want)
@@ -64,7 +65,7 @@ func TestForeignTimeline_IsEnvironmentFailure(t *testing.T) {
 	set := &Settings{}
 	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 	s := &serverRun{Tracker: agenttest.Tracker(), pg: pg, known: func() *election.View { return v }, settings: func() *Settings { return set }}
-	refused := func(tl election.Timeline) error {
+	refused := func(tl pgstate.Timeline) error {
 		return s.handleEvidence(&postgres.StartError{Class: postgres.ClassData, Timeline: tl})
 	}
 	if text := refused(5).Error(); !strings.Contains(text, "pg_wal/00000005.history") || strings.Contains(text, "archive") {
@@ -72,7 +73,7 @@ func TestForeignTimeline_IsEnvironmentFailure(t *testing.T) {
 	}
 	set.Effective.RecoveryConf = map[string]string{"restore_command": "false"}
 	// With timeline 4, the local data has diverged.
-	for tl, want := range map[election.Timeline]election.FailureClass{5: election.ClassEnv, 4: election.ClassData, 0: election.ClassData} {
+	for tl, want := range map[pgstate.Timeline]election.FailureClass{5: election.ClassEnv, 4: election.ClassData, 0: election.ClassData} {
 		if got := Classify(refused(tl)); got != want {
 			t.Errorf("timeline %d: got class %s, want %s", tl, got, want)
 		}

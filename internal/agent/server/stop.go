@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -131,7 +132,7 @@ func (s *serverStop) StopHangs() bool {
 		return true
 	}
 	v := s.known()
-	if v.Job.Peer == election.RemoteCluster { // the remote cluster may depend on the archive
+	if v.Job.Peer == pgstate.RemoteCluster { // the remote cluster may depend on the archive
 		return false
 	}
 	call := s.pg.FinalArchiverCall(pid)

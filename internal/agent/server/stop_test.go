@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
@@ -98,7 +99,7 @@ func TestStopCleanly_TerminatesOnlyExternalSenders(t *testing.T) {
 		"connected after the last observation":    {before: members, now: all, did: "stop at 0s, end 12 of 7 at 500ms"},
 		"disconnected after the last observation": {before: all, now: members, did: "stop at 0s"},
 		"server too busy to respond":              {before: all, busy: true, did: "stop at 500ms, end 12 of 7 at 1s"},
-		"demotion to a standby cluster":           {now: all, to: election.RemoteCluster, did: "stop at 0s, end 12 of 7 at 10s"},
+		"demotion to a standby cluster":           {now: all, to: pgstate.RemoteCluster, did: "stop at 0s, end 12 of 7 at 10s"},
 		"fencer refuses the stop":                 {now: all, refusal: errBroken, did: "stop at 0s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -124,7 +125,7 @@ func TestStopCleanly_HandOverWaitsOnlyForCandidate(t *testing.T) {
 		"c was responding":              {election.Job{Kind: election.JobHandOver, Peer: "b"}, []election.Walsender{{Name: "c"}}, "stop at 0s, end 12 of 7 at 500ms"},
 		"c was stalled":                 {election.Job{Kind: election.JobHandOver, Peer: "b"}, nil, "stop at 0s, end 12 of 7 at 50ms"},
 		"stop without a candidate":      {election.Job{Kind: election.JobStop}, nil, "stop at 0s"},
-		"demotion to a standby cluster": {election.Job{Kind: election.JobHandOver, Peer: election.RemoteCluster}, nil, "stop at 0s"},
+		"demotion to a standby cluster": {election.Job{Kind: election.JobHandOver, Peer: pgstate.RemoteCluster}, nil, "stop at 0s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := toBeStopped()
@@ -143,7 +144,7 @@ func TestStopCleanly_HandOverWaitsOnlyForCandidate(t *testing.T) {
 }
 
 func TestStopHangs_ArchiverUnlessRemoteClusterNeedsIt(t *testing.T) {
-	for peer, want := range map[string]bool{"b": true, election.RemoteCluster: false} {
+	for peer, want := range map[string]bool{"b": true, pgstate.RemoteCluster: false} {
 		s, now := toBeStopped(), time.Minute
 		s.part.Clock = func() election.Instant { return now }
 		s.archiver.PID, s.view.Job.Peer = 9, peer

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -30,7 +31,7 @@ func (s *Server) strayHistoryWork(v *election.View) task.Work {
 			return err
 		}
 		info, err := s.pg.Sources.IdentifySource(ctx, src)
-		if err != nil || info.InRecovery != election.No {
+		if err != nil || info.InRecovery != pgstate.No {
 			return err // only a primary is known to have the newest timeline
 		}
 		targeted, err := s.pg.Timelines.MoveStrayHistories(local.Timeline, s.facts.lastObservation().ReplayLSN, info)

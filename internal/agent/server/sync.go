@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -30,9 +31,9 @@ type serverSync struct {
 
 // syncSetter is the part of postgres.SyncStandbys that reads and changes the setting.
 type syncSetter interface {
-	SyncNow(o postgres.Observation) (election.LocalSync, error)
-	SetSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.SyncResult, error)
-	LoadSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.Incarnation, error)
+	SyncNow(o postgres.Observation) (pgstate.LocalSync, error)
+	SetSync(ctx context.Context, want pgstate.SyncSetting, reload postgres.Reload) (postgres.SyncResult, error)
+	LoadSync(ctx context.Context, want pgstate.SyncSetting, reload postgres.Reload) (postgres.Incarnation, error)
 	MarkUnprovenStandbys(names []string)
 	HasProven(o postgres.Observation) bool
 	AdmitProven(ctx context.Context, o postgres.Observation, reload postgres.Reload) (admitted []string, err error)
@@ -59,10 +60,10 @@ func (s *serverSync) commitsWait() bool {
 	return incarnation.Checkpointer != 0 && s.responds() && s.Preloaded(incarnation)
 }
 
-func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+func (s *serverSync) SetSync(ctx context.Context, setting pgstate.SyncSetting) (member.SyncProof, error) {
 	// A preloaded standby needs no proof. A promotion waits for this call, and the proof would open a session and then
 	// wait for a restartpoint to end.
-	if setting.Wait > 0 && s.lastObservation().Role == election.RoleStandby && s.commitsWait() {
+	if setting.Wait > 0 && s.lastObservation().Role == pgstate.RoleStandby && s.commitsWait() {
 		if incarnation, err := s.pg.LoadSync(ctx, setting, s.reload); err == nil && s.Preloaded(incarnation) {
 			return member.SyncProof{Loaded: true}, nil
 		}
@@ -73,7 +74,7 @@ func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) 
 }
 
 func (s *serverSync) LoadSync(
-	ctx context.Context, setting election.SyncSetting, ahead []string,
+	ctx context.Context, setting pgstate.SyncSetting, ahead []string,
 ) (done bool, err error) {
 	s.pg.MarkUnprovenStandbys(ahead)
 	if setting.Wait == 0 || !s.commitsWait() {
@@ -139,7 +140,7 @@ func (s *serverSync) Admit(ctx context.Context, o postgres.Observation) (names [
 }
 
 // Preload differs from SetSync in that an earlier preload never counts as proof.
-func (s *serverSync) Preload(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+func (s *serverSync) Preload(ctx context.Context, setting pgstate.SyncSetting) (member.SyncProof, error) {
 	proof := member.SyncProof{Why: "the task panicked"}
 	err := task.Recovering(s.Tracker, "preload synchronous_standby_names", func(ctx context.Context) error {
 		res, err := s.pg.SetSync(ctx, setting, s.reload)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -53,12 +53,12 @@ func synchronous() *syncServer {
 func (s *syncServer) MarkUnprovenStandbys(names []string) { s.Record("doubt %v", names) }
 func (s *syncServer) HasProven(postgres.Observation) bool { return s.proven }
 
-func (s *syncServer) LoadSync(_ context.Context, want election.SyncSetting, _ postgres.Reload) (postgres.Incarnation, error) {
+func (s *syncServer) LoadSync(_ context.Context, want pgstate.SyncSetting, _ postgres.Reload) (postgres.Incarnation, error) {
 	s.Record("load %v", want.Names)
 	return s.loadedBy, s.failure
 }
 
-func (s *syncServer) SetSync(_ context.Context, want election.SyncSetting, _ postgres.Reload) (postgres.SyncResult, error) {
+func (s *syncServer) SetSync(_ context.Context, want pgstate.SyncSetting, _ postgres.Reload) (postgres.SyncResult, error) {
 	s.Record("set %d of %v", want.Wait, want.Names)
 	return s.result, s.failure
 }
@@ -72,17 +72,17 @@ func (s *syncServer) AdmitProven(context.Context, postgres.Observation, postgres
 func TestLoadSync_SkipsProofOnlyIfPreloaded(t *testing.T) {
 	const loads = "doubt [c], load [b]"
 	for name, r := range map[string]struct {
-		change func(*syncServer, *election.SyncSetting)
+		change func(*syncServer, *pgstate.SyncSetting)
 		done   bool
 		did    string
 	}{
-		"it was prepared":           {func(*syncServer, *election.SyncSetting) {}, true, loads},
-		"it was not":                {func(s *syncServer, _ *election.SyncSetting) { s.part.SetPreloaded(postgres.Incarnation{}) }, false, "doubt [c]"},
-		"commits are not to wait":   {func(_ *syncServer, set *election.SyncSetting) { set.Wait = 0 }, false, "doubt [c]"},
-		"it restarted a moment ago": {func(s *syncServer, _ *election.SyncSetting) { s.loadedBy.Checkpointer++ }, false, loads},
-		"the setting did not load":  {func(s *syncServer, _ *election.SyncSetting) { s.failure = errBroken }, false, loads},
+		"it was prepared":           {func(*syncServer, *pgstate.SyncSetting) {}, true, loads},
+		"it was not":                {func(s *syncServer, _ *pgstate.SyncSetting) { s.part.SetPreloaded(postgres.Incarnation{}) }, false, "doubt [c]"},
+		"commits are not to wait":   {func(_ *syncServer, set *pgstate.SyncSetting) { set.Wait = 0 }, false, "doubt [c]"},
+		"it restarted a moment ago": {func(s *syncServer, _ *pgstate.SyncSetting) { s.loadedBy.Checkpointer++ }, false, loads},
+		"the setting did not load":  {func(s *syncServer, _ *pgstate.SyncSetting) { s.failure = errBroken }, false, loads},
 	} {
-		s, setting := synchronous(), election.SyncSetting{Wait: 1, Names: []string{"b"}}
+		s, setting := synchronous(), pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}
 		s.part.SetPreloaded(s.seen.Incarnation())
 		r.change(s, &setting)
 		done, err := s.part.LoadSync(t.Context(), setting, []string{"c"})
@@ -93,7 +93,7 @@ func TestLoadSync_SkipsProofOnlyIfPreloaded(t *testing.T) {
 }
 
 func TestPreload_ReportsOnlyWhatTheServerLoaded(t *testing.T) {
-	s, setting := synchronous(), election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
+	s, setting := synchronous(), pgstate.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
 	s.part.SetPreloaded(s.seen.Incarnation())
 	for _, loaded := range []bool{true, false} {
 		for _, s.failure = range []error{nil, errBroken} {
@@ -124,7 +124,7 @@ func TestSyncTasks_RecoverFromPanic(t *testing.T) {
 	s := synchronous()
 	s.part.pg = nil
 	_, _ = s.part.Admit(t.Context(), s.seen)
-	proof, _ := s.part.Preload(t.Context(), election.SyncSetting{})
+	proof, _ := s.part.Preload(t.Context(), pgstate.SyncSetting{})
 	if problems := s.part.Problems(); proof.Loaded || proof.Applied || len(problems) != 2 {
 		t.Errorf("got %+v and problems %v", proof, problems)
 	}
@@ -136,15 +136,15 @@ func TestSetSync_PreloadedStandbyNeedsNoProof(t *testing.T) {
 		did    string
 	}{
 		"preloaded standby": {func(*syncServer) {}, "load [b]"},
-		"primary":           {func(s *syncServer) { s.seen.Role = election.RolePrimary }, "set 1 of [b]"},
+		"primary":           {func(s *syncServer) { s.seen.Role = pgstate.RolePrimary }, "set 1 of [b]"},
 		"not preloaded":     {func(s *syncServer) { s.part.SetPreloaded(postgres.Incarnation{}) }, "set 1 of [b]"},
 		"just restarted":    {func(s *syncServer) { s.loadedBy.Checkpointer++ }, "load [b], set 1 of [b]"},
 	} {
 		s := synchronous()
-		s.seen.Role = election.RoleStandby
+		s.seen.Role = pgstate.RoleStandby
 		s.part.SetPreloaded(s.seen.Incarnation())
 		r.change(s)
-		proof, err := s.part.SetSync(t.Context(), election.SyncSetting{Wait: 1, Names: []string{"b"}})
+		proof, err := s.part.SetSync(t.Context(), pgstate.SyncSetting{Wait: 1, Names: []string{"b"}})
 		if did := s.Take(); err != nil || proof.Applied || proof.Loaded != (r.did == "load [b]") || did != r.did {
 			t.Errorf("%s: got %+v, error %v, calls %q", name, proof, err, did)
 		}

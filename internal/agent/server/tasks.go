@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -24,7 +25,7 @@ func (s *Server) Tasks() []*task.Task {
 	standby := task.Scope{
 		Name: "while PostgreSQL is a standby and no job is running",
 		Active: func(v *election.View) bool {
-			return v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby &&
+			return v.Local.Server == election.ServerRunning && v.Local.Role == pgstate.RoleStandby &&
 				v.Job.Kind == election.JobNone
 		},
 	}

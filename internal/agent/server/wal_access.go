@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -47,7 +48,7 @@ func (l *walAccess) allow(ctx context.Context) error {
 
 // work unblocks replication connections as soon as that is safe.
 func (l *walAccess) work(v *election.View) task.Work {
-	historyProven := v.Local.Streaming || v.Local.Role == election.RolePrimary
+	historyProven := v.Local.Streaming || v.Local.Role == pgstate.RolePrimary
 	if !l.withheld.Load() || v.Local.Server != election.ServerRunning || !historyProven {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -24,7 +25,7 @@ func TestWALAccess_AllowedOnceStreaming(t *testing.T) {
 		t.Fatalf("changed: %t, refuses: %t, %v", changed, refuses(), err)
 	}
 	var v election.View
-	v.Local.Server, v.Local.Role = election.ServerRunning, election.RoleStandby
+	v.Local.Server, v.Local.Role = election.ServerRunning, pgstate.RoleStandby
 	if l.work(&v) != nil {
 		t.Error("allowed on a standby without upstream")
 	}

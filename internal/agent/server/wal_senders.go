@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -157,7 +158,7 @@ func unknownStandbyProblems(unknown []unknownSender, uniqueNames map[string]stri
 // observeSenders ensures that no other client confirms commits under a member's name. It marks unknown senders in o,
 // and returns the members that cannot be distinguished from one.
 func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []string, unsure bool) {
-	if o.Role != election.RolePrimary {
+	if o.Role != pgstate.RolePrimary {
 		w.facts.With(func(f *Facts) { f.senders = senders{} })
 		w.pg.Sync.SetUniqueNames(map[string]string{})
 		w.SetProblems("senders")
@@ -212,7 +213,7 @@ func (f *Facts) Stream() election.Stream {
 		s.Receiver = strconv.Itoa(r.PID)
 	}
 	switch published, _ := f.Known.Cluster.Member(f.Config.Name); {
-	case f.Local.Role != election.RolePrimary:
+	case f.Local.Role != pgstate.RolePrimary:
 	case f.Responding && f.Local.Sync.Applied:
 		s.UniquelyNamed = f.senders.named
 	// the setting is briefly unconfirmed; a member that changed its name now could not confirm commits
@@ -224,7 +225,7 @@ func (f *Facts) Stream() election.Stream {
 
 // StreamName returns the application_name for streaming from upstream, or "" for the member's plain name.
 func StreamName(c *config.Config, cluster *election.Cluster, upstream string) string {
-	if upstream == election.RemoteCluster {
+	if upstream == pgstate.RemoteCluster {
 		return c.Scope + "/" + c.Name // cannot collide with a member of the remote cluster
 	}
 	m, ok := cluster.Member(upstream)
@@ -245,7 +246,7 @@ func (f *Facts) dispensableSenders(senders []postgres.WalSender, v *election.Vie
 	if len(senders) == 0 {
 		senders = f.lastResponse.Replication
 	}
-	toRemote := v.Job.Peer == election.RemoteCluster
+	toRemote := v.Job.Peer == pgstate.RemoteCluster
 	for _, w := range senders {
 		m, member := namedMember(f.Known.Cluster.Members, f.Observation.SyncNames, w.Member())
 		external := !member || f.senders.seen[w.PID] != 0

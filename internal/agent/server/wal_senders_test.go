@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -71,7 +72,7 @@ func TestSenders_Classify(t *testing.T) {
 			}
 			var got []int
 			for _, at := range []time.Duration{time.Hour, time.Hour + unknownSenderAge} { // slots and senders are not read at one moment
-				o := postgres.Observation{Role: election.RolePrimary, SyncNames: l.setting, Replication: slices.Clone(l.senders), Slots: l.slots}
+				o := postgres.Observation{Role: pgstate.RolePrimary, SyncNames: l.setting, Replication: slices.Clone(l.senders), Slots: l.slots}
 				found, unsure := s.classify(&o, members, !tc.noSlot, at+time.Duration(n)*time.Minute)
 				got = nil
 				for _, x := range found {
@@ -100,14 +101,14 @@ func TestStream_KeepsNamesWhileSettingIsUnconfirmed(t *testing.T) {
 	f.Known.Cluster.Members = []election.Member{{Name: "a", Stream: election.Stream{UniquelyNamed: "c"}}}
 	for _, tc := range []struct {
 		name                        string
-		role                        election.Role
+		role                        pgstate.Role
 		responding, appliedSettings bool
 		want                        string
 	}{
-		{"the setting is applied", election.RolePrimary, true, true, "b"},
-		{"it is being changed, or the agent has just started", election.RolePrimary, true, false, "c"},
-		{"the server does not respond", election.RolePrimary, false, true, "c"},
-		{"standby", election.RoleStandby, true, false, ""},
+		{"the setting is applied", pgstate.RolePrimary, true, true, "b"},
+		{"it is being changed, or the agent has just started", pgstate.RolePrimary, true, false, "c"},
+		{"the server does not respond", pgstate.RolePrimary, false, true, "c"},
+		{"standby", pgstate.RoleStandby, true, false, ""},
 	} {
 		f.Local.Role, f.Responding, f.Local.Sync.Applied = tc.role, tc.responding, tc.appliedSettings
 		if got := f.Stream().UniquelyNamed; got != tc.want {
@@ -128,7 +129,7 @@ func TestStreamName(t *testing.T) {
 		{"upstream is not the leader", "c", "a", "10.0.0.1:5432", ""},
 		{"its source has left the cluster", "d", "a", "10.0.0.1:5432", ""},
 		{"no address for a unique name", "b", "a", "", ""},
-		{"the remote cluster, whose members may have the same names", election.RemoteCluster, "", "10.0.0.1:5432", "dr/a"},
+		{"the remote cluster, whose members may have the same names", pgstate.RemoteCluster, "", "10.0.0.1:5432", "dr/a"},
 	} {
 		c := &config.Config{Scope: "dr", Name: "a"}
 		c.PostgreSQL.ConnectAddress = tc.address

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/fencer"
@@ -58,7 +59,7 @@ func (m *member) State() *restapi.State {
 	if !m.current() {
 		return &restapi.State{
 			Name:   m.state.Name,
-			Server: restapi.ServerState{State: election.StateUnknown, Writable: election.No},
+			Server: restapi.ServerState{State: election.StateUnknown, Writable: pgstate.No},
 		}
 	}
 	return &m.state

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/fencer"
@@ -61,7 +62,7 @@ func (p postmaster) asLeader() update {
 			Fencer: restapi.FencerState{Postmaster: p.Process.Pid},
 			Server: restapi.ServerState{
 				ObservedAt: now, State: election.StateRunning, Role: restapi.RolePrimary,
-				Responding: true, Writable: election.Yes,
+				Responding: true, Writable: pgstate.Yes,
 			},
 		},
 		Permit: lease.Permit{Lease: election.LeaderLease{Revision: 7, Sent: now}, Until: now + time.Hour},
@@ -87,7 +88,7 @@ func TestMember_ObsoleteLeaderIsNotReported(t *testing.T) {
 			change(t, p, &u)
 			m := newMember(u, p.Dir)
 			server := m.State().Server
-			if m.LeaderUntil() != 0 || server.State != election.StateUnknown || server.Writable != election.No {
+			if m.LeaderUntil() != 0 || server.State != election.StateUnknown || server.Writable != pgstate.No {
 				t.Errorf("leader until %s with server %+v", m.LeaderUntil(), server)
 			}
 		})
@@ -118,7 +119,7 @@ func TestMember_VotersExtendLeadershipUpToPermit(t *testing.T) {
 	p := startPostmaster(t)
 	u := p.asLeader()
 	u.Permit.FailoverTimeout = 3 * time.Second
-	u.Permit.Sets = []election.VoterSet{{Voters: []election.Voter{{Name: "b"}}, Wait: 1, Quorum: 1}}
+	u.Permit.Sets = []election.VoterSet{{Voters: []pgstate.Voter{{Name: "b"}}, Wait: 1, Quorum: 1}}
 	m := newMember(u, p.Dir)
 	initial := m.LeaderUntil()
 	later := u.Permit.Lease.Sent + time.Minute

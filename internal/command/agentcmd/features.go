@@ -14,9 +14,9 @@ import (
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent"
 	apiaccount "github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -174,7 +174,7 @@ func (m memberView) State() feature.State {
 	s := m.agent.State()
 	return feature.State{
 		Name: s.Name, Scope: s.Scope, Joined: s.ViewUntil != 0, Leader: s.View.Leader, Paused: s.Pause,
-		Running: s.Server.Responding, Writable: s.Server.Writable == election.Yes,
+		Running: s.Server.Responding, Writable: s.Server.Writable == pgstate.Yes,
 		FailoversRepeated: slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool {
 			return p.Code == problem.FailoversRepeated
 		}),

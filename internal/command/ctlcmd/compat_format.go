@@ -12,7 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // This file implements the output formats of patronictl's -f option (rows L-09, L-13 to L-15), which scripts parse.
@@ -109,7 +109,7 @@ func lsnCell(v *cluster.View, m cluster.MemberView, lsn string) compatCell {
 	switch {
 	case m.Name == v.Leader:
 		return nil
-	case lsn == "" || lsn == election.LSN(0).String():
+	case lsn == "" || lsn == pgstate.LSN(0).String():
 		return "unknown"
 	default:
 		return lsn

@@ -22,12 +22,12 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
-	"github.com/pgha/pgha/internal/election"
 )
 
 // This file implements "pgha-agent recover". It only replaces the store and requests a manual failover; the agent's
@@ -72,10 +72,10 @@ type recovery struct {
 // localStatus is the part of GET /patroni that describes the end of the WAL.
 type localStatus struct {
 	Xlog struct {
-		Location election.LSN `json:"location"`
-		Received election.LSN `json:"received_location"`
-		Replayed election.LSN `json:"replayed_location"`
-		Time     string       `json:"replayed_timestamp"`
+		Location pgstate.LSN `json:"location"`
+		Received pgstate.LSN `json:"received_location"`
+		Replayed pgstate.LSN `json:"replayed_location"`
+		Time     string      `json:"replayed_timestamp"`
 	} `json:"xlog"`
 	// written is the time of the newest WAL file, which is also known while PostgreSQL is down.
 	written time.Time

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -31,7 +32,7 @@ type Heartbeat struct {
 // keys. A later key of this member counts, because the next agent rewrites the key before it serves health checks.
 func (p *Permit) RecordHeartbeat(voter string, revision int64, responded election.Instant) {
 	known := slices.ContainsFunc(p.Sets, func(s election.VoterSet) bool {
-		return slices.ContainsFunc(s.Voters, func(v election.Voter) bool { return strings.EqualFold(v.Name, voter) })
+		return slices.ContainsFunc(s.Voters, func(v pgstate.Voter) bool { return strings.EqualFold(v.Name, voter) })
 	})
 	if !known || revision < p.Lease.Revision {
 		return

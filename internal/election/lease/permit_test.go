@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -13,7 +14,7 @@ func TestPermit_FollowsHeartbeatsUpToDeadline(t *testing.T) {
 	if got := p.ServeUntil(); got != p.Until {
 		t.Errorf("without voters: %s, want %s", got, p.Until)
 	}
-	p.Sets = []election.VoterSet{{Voters: []election.Voter{{Name: "B"}, {Name: "c"}}, Wait: 1, Quorum: 2}}
+	p.Sets = []election.VoterSet{{Voters: []pgstate.Voter{{Name: "B"}, {Name: "c"}}, Wait: 1, Quorum: 2}}
 	for _, step := range []struct {
 		voter    string
 		revision int64

@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/feature/backup/standby"
@@ -22,7 +22,7 @@ import (
 
 // Server describes the local PostgreSQL and its member.
 type Server struct {
-	Timeline election.Timeline // zero if unknown
+	Timeline pgstate.Timeline // zero if unknown
 	// RestartPending means that archive_mode has changed and is not in effect yet.
 	RestartPending bool
 	// ArchivingFails means that the member reports the problem archiving_failed.
@@ -40,9 +40,9 @@ type Options struct {
 	// NewTool returns the tool for the settings, or nil if they name none.
 	NewTool func(config.Backup) repo.Tool
 	// History returns the ancestors of a timeline of the local server.
-	History func(election.Timeline) (election.History, error)
+	History func(pgstate.Timeline) (pgstate.History, error)
 	// QueueHistory has the local server archive the history file of a timeline.
-	QueueHistory func(election.Timeline) error
+	QueueHistory func(pgstate.Timeline) error
 	// Unarchived returns the oldest file that the local server has yet to archive, or "", and how long it has waited.
 	Unarchived func() (name string, waiting time.Duration)
 	// Identity is the member's certificate, or nil.

@@ -14,12 +14,12 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
@@ -112,13 +112,13 @@ func (w *world) Catalog(context.Context, string) (c repo.Catalog, err error) {
 	if err != nil {
 		c.Segments = nil
 	}
-	c.Histories = map[election.Timeline]repo.History{}
+	c.Histories = map[pgstate.Timeline]repo.History{}
 	return c, err
 }
 
 // archive adds a segment after skipping some. The caller holds the lock.
-func (w *world) archive(skip int) election.LSN {
-	start := election.LSN((1 + skip) * segment)
+func (w *world) archive(skip int) pgstate.LSN {
+	start := pgstate.LSN((1 + skip) * segment)
 	if n := len(w.catalog.Segments); n > 0 {
 		start += w.catalog.Segments[n-1].Start
 	}
@@ -191,8 +191,8 @@ func (w *world) start(name string, setup ...func(*feature.Host, *Manager)) *agen
 	a.Manager = New(host, Options{
 		Server:       func() Server { return Server{Timeline: 1, MayLead: true} },
 		NewTool:      func(config.Backup) repo.Tool { return w },
-		History:      func(election.Timeline) (election.History, error) { return nil, nil },
-		QueueHistory: func(election.Timeline) error { return nil },
+		History:      func(pgstate.Timeline) (pgstate.History, error) { return nil, nil },
+		QueueHistory: func(pgstate.Timeline) error { return nil },
 	})
 	a.Annotations = func() map[string]string { return map[string]string{"member": name} }
 	a.AddGate(func(context.Context) (err error) { w.with(func() { err = w.gate }); return err })
@@ -324,7 +324,7 @@ func TestSchedule_NothingExpiresUntilBackupIsReadBack(t *testing.T) {
 				}
 			})
 		}
-		w.unreadable = election.LSN(segment).String() // the first one
+		w.unreadable = pgstate.LSN(segment).String() // the first one
 		w.start("a")
 		w.after(90*time.Second, "full a 00:00", "full a 00:01")
 		w.wantProblems("backup_failed")

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
@@ -233,7 +233,7 @@ func (m *Manager) catalog(ctx context.Context, tool repo.Tool, name string) (rep
 
 // inspect lists the repositories, after it has initialized them if that is requested.
 func (m *Manager) inspect(
-	ctx context.Context, tool repo.Tool, tl election.Timeline, initialize bool,
+	ctx context.Context, tool repo.Tool, tl pgstate.Timeline, initialize bool,
 ) (repoStatus, []problem.Problem) {
 	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
 	defer cancel()
@@ -289,7 +289,7 @@ func (m *Manager) inspect(
 
 // ensureHistory has the history file of the current timeline archived if a repository lacks it, as one that is newer
 // than the timeline does. No recovery along that timeline can start without the file.
-func (m *Manager) ensureHistory(name string, c repo.Catalog, tl election.Timeline) []problem.Problem {
+func (m *Manager) ensureHistory(name string, c repo.Catalog, tl pgstate.Timeline) []problem.Problem {
 	if _, archived := c.Histories[tl]; archived || tl <= 1 {
 		return nil
 	}
@@ -301,7 +301,7 @@ func (m *Manager) ensureHistory(name string, c repo.Catalog, tl election.Timelin
 }
 
 // withHistory adds the local history of a timeline to c if it is not archived, as is usual just after a promotion.
-func (m *Manager) withHistory(c repo.Catalog, tl election.Timeline) repo.Catalog {
+func (m *Manager) withHistory(c repo.Catalog, tl pgstate.Timeline) repo.Catalog {
 	if _, archived := c.Histories[tl]; !archived {
 		ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
 		c.Histories[tl] = repo.History{Ancestors: ancestors}
@@ -310,7 +310,7 @@ func (m *Manager) withHistory(c repo.Catalog, tl election.Timeline) repo.Catalog
 }
 
 // addWindow records the recovery window of a repository in status, and returns a problem if it ends at a gap.
-func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl election.Timeline) []problem.Problem {
+func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl pgstate.Timeline) []problem.Problem {
 	w := m.withHistory(c, tl).Window(tl)
 	if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
 		r := status.records[name]

@@ -8,9 +8,9 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/certrenewal"
 )
@@ -161,7 +161,7 @@ func (e *examination) checkSlots(f *Facts) {
 		}
 		var retained uint64
 		if s.RestartLSN != 0 {
-			retained = election.Behind(v.Local.LSN, s.RestartLSN)
+			retained = pgstate.Behind(v.Local.LSN, s.RestartLSN)
 		}
 		p := problem.New(problem.SlotRetainsWAL, "replication slot %s has no consumer and retains %s of WAL",
 			s.Name, humanize.IBytes(retained)).

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
@@ -155,8 +156,8 @@ func TestStandbyFailure(t *testing.T) {
 			Now: time.Hour, Self: election.Self{Name: "a"}, Policy: election.Policy{TTL: 10 * time.Second, Sync: c.policy},
 			LeaderLease: election.LeaderLease{Revision: 1, Sent: time.Hour, TTL: 10 * time.Second},
 			Local: election.Local{
-				Server: election.ServerRunning, Role: election.RolePrimary,
-				Sync: election.LocalSync{Known: true, Setting: election.SyncSetting{Wait: 1, Names: []string{"b"}}},
+				Server: election.ServerRunning, Role: pgstate.RolePrimary,
+				Sync: pgstate.LocalSync{Known: true, Setting: pgstate.SyncSetting{Wait: 1, Names: []string{"b"}}},
 			},
 		}
 		for i, state := range c.states {

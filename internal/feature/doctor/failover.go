@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -67,7 +68,7 @@ func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 		for _, v := range winners {
 			f.Leaders = append(f.Leaders, v.Self.Name)
 			if !f.Lossless {
-				f.LostBytes = max(f.LostBytes, election.Behind(leader.Local.LSN, v.Local.LSN))
+				f.LostBytes = max(f.LostBytes, pgstate.Behind(leader.Local.LSN, v.Local.LSN))
 			}
 		}
 		r.addReplay(&f, winners)

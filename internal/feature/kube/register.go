@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -173,7 +174,7 @@ func (v agentView) Leads() bool {
 		return false
 	}
 	state := v.env.Status()
-	return state.Server.Writable == election.Yes || state.View.StandbyCluster && state.Server.Responding
+	return state.Server.Writable == pgstate.Yes || state.View.StandbyCluster && state.Server.Responding
 }
 
 func (v agentView) Changed() (changed <-chan struct{}, holdsKey bool) {

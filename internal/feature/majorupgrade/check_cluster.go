@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
@@ -150,7 +151,7 @@ func (u *Upgrader) checkLeader(
 	p.Image = found.checkReuse(len(c.Members)-1, p.Method, catalog.fullPageWrites || found.blocked())
 	memberSlots := slices.Clone(c.Status.RetainSlots)
 	for _, m := range c.Members {
-		memberSlots = append(memberSlots, election.SlotName(m.Name))
+		memberSlots = append(memberSlots, pgstate.SlotName(m.Name))
 	}
 	found.checkPrimary(catalog, memberSlots, u.Settings().Dynamic.Backup.Archives())
 	return p, catalog, found

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/majorupgrade/reuse"
@@ -29,13 +30,13 @@ const imageRetention = 24 * time.Hour
 // prepareImage must be called after the shutdown and before pg_upgrade. The function that it returns writes the image
 // for the standbys, and returns the checkpoint that they need. A failure does not end the upgrade: the result is then
 // zero, and the standbys are cloned.
-func (w workspace) prepareImage(ctx context.Context, p plan) func(converted wal.ControlData) election.LSN {
+func (w workspace) prepareImage(ctx context.Context, p plan) func(converted wal.ControlData) pgstate.LSN {
 	if !p.Image {
-		return func(wal.ControlData) election.LSN { return 0 }
+		return func(wal.ControlData) pgstate.LSN { return 0 }
 	}
 	old, controlErr := w.pg.Data.Control()
 	before, listErr := reuse.TakeInventory(w.pg.Data.Path(), p.From.Major, old)
-	return func(converted wal.ControlData) election.LSN {
+	return func(converted wal.ControlData) pgstate.LSN {
 		w.begin("saving the new catalog for the standbys")
 		err := errors.Join(controlErr, listErr)
 		if err == nil {

@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -27,8 +28,8 @@ const progressInterval = 30 * time.Second
 // verification is the durable progress of the comparison of the reused files. It is immutable.
 type verification struct {
 	// SystemID identifies the new version. It is empty if the record was unreadable.
-	SystemID string       `json:"system_id"`
-	Start    election.LSN `json:"start"`
+	SystemID string      `json:"system_id"`
+	Start    pgstate.LSN `json:"start"`
 	// Done is the number of verified entries of reusedFilesFile.
 	Done int `json:"done"`
 	// Mismatch describes the difference that was found in the data with DataID. After a rewind or a restore, which

@@ -3,6 +3,7 @@ package usage
 import (
 	"slices"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -12,7 +13,7 @@ const maxMarks = 1024
 
 // mark records when a position of the leader was first observed.
 type mark struct {
-	lsn election.LSN
+	lsn pgstate.LSN
 	at  election.Instant
 }
 

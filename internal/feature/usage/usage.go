@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/metric"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/restapi"
@@ -84,7 +84,7 @@ func slots(state *restapi.State) []restapi.SlotUsage {
 			Lost:    slot.WALStatus == "lost",
 		}
 		if slot.RestartLSN != 0 && !u.Lost {
-			u.RetainedBytes = int64(election.Behind(end, slot.RestartLSN))
+			u.RetainedBytes = int64(pgstate.Behind(end, slot.RestartLSN))
 		}
 		out = append(out, u)
 	}

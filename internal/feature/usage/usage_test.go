@@ -11,12 +11,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-func standby(second int, leader, replayed election.LSN) *restapi.State {
+func standby(second int, leader, replayed pgstate.LSN) *restapi.State {
 	return &restapi.State{
 		View: restapi.ViewState{LeaderOptime: leader},
 		Server: restapi.ServerState{
@@ -62,7 +62,7 @@ func TestLag_LongDelayNeedsBoundedMemory(t *testing.T) {
 	const delay = 4 * maxMarks
 	var clock lagClock
 	for second := 1; second <= 3*delay; second++ {
-		lag := clock.observe(standby(second, election.LSN(second), election.LSN(max(1, second-delay))))
+		lag := clock.observe(standby(second, pgstate.LSN(second), pgstate.LSN(max(1, second-delay))))
 		if second > delay && (lag.Seconds > delay || lag.Seconds < 0.99*delay) || len(clock.marks) > maxMarks {
 			t.Fatalf("second %d: lag = %+v with %d marks, want about %d s", second, lag, len(clock.marks), delay)
 		}
@@ -70,7 +70,7 @@ func TestLag_LongDelayNeedsBoundedMemory(t *testing.T) {
 }
 
 func TestSlots_RetainedWAL(t *testing.T) {
-	state := &restapi.State{Server: restapi.ServerState{Responding: true, Location: 1000, Slots: []election.Slot{
+	state := &restapi.State{Server: restapi.ServerState{Responding: true, Location: 1000, Slots: []pgstate.Slot{
 		{Name: "b", Physical: true, Active: true, RestartLSN: 900},
 		{Name: "cdc", RestartLSN: 100},
 		{Name: "lost", Physical: true, RestartLSN: 1, WALStatus: "lost"},

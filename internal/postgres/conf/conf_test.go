@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestQuote_MatchesPostgreSQLSyntax(t *testing.T) {
@@ -202,23 +202,23 @@ func FuzzRenderPassFile_RoundTrip(f *testing.F) {
 
 func TestRenderSyncNames_MatchesPatroniFormat(t *testing.T) {
 	for _, tc := range []struct {
-		in   election.SyncSetting
+		in   pgstate.SyncSetting
 		want string
 	}{
-		{election.SyncSetting{}, ""},
-		{election.SyncSetting{Wait: 1, Names: []string{"n1"}}, "n1"},
-		{election.SyncSetting{Wait: 2, Names: []string{"n2", "n1"}}, "2 (n1,n2)"},
-		{election.SyncSetting{Wait: 1, Names: []string{"n2", "n1"}}, "1 (n1,n2)"},
-		{election.SyncSetting{Any: true, Wait: 1, Names: []string{"a"}}, "ANY 1 (a)"},
-		{election.SyncSetting{Any: true, Wait: 2, Names: []string{"first", "b-1", `q"x`, "any"}}, `ANY 2 ("any","b-1","first","q""x")`},
-		{election.SyncSetting{Wait: 1, Names: []string{"*"}}, "*"},
+		{pgstate.SyncSetting{}, ""},
+		{pgstate.SyncSetting{Wait: 1, Names: []string{"n1"}}, "n1"},
+		{pgstate.SyncSetting{Wait: 2, Names: []string{"n2", "n1"}}, "2 (n1,n2)"},
+		{pgstate.SyncSetting{Wait: 1, Names: []string{"n2", "n1"}}, "1 (n1,n2)"},
+		{pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"a"}}, "ANY 1 (a)"},
+		{pgstate.SyncSetting{Any: true, Wait: 2, Names: []string{"first", "b-1", `q"x`, "any"}}, `ANY 2 ("any","b-1","first","q""x")`},
+		{pgstate.SyncSetting{Wait: 1, Names: []string{"*"}}, "*"},
 	} {
 		got, err := RenderSyncNames(tc.in)
 		if err != nil || got != tc.want {
 			t.Errorf("%+v: got %q, %v; want %q", tc.in, got, err, tc.want)
 		}
 	}
-	for _, bad := range []election.SyncSetting{
+	for _, bad := range []pgstate.SyncSetting{
 		{Any: true, Names: []string{"a"}}, {Any: true, Wait: 1}, {Wait: 1, Names: []string{""}},
 	} {
 		if got, err := RenderSyncNames(bad); err == nil {
@@ -230,17 +230,17 @@ func TestRenderSyncNames_MatchesPatroniFormat(t *testing.T) {
 func TestParseSyncNames_AcceptsAllSyntaxes(t *testing.T) {
 	for _, tc := range []struct {
 		in   string
-		want election.SyncSetting
+		want pgstate.SyncSetting
 	}{
-		{"", election.SyncSetting{}},
-		{" ", election.SyncSetting{}},
-		{"*", election.SyncSetting{Wait: 1, Names: []string{"*"}}},
-		{"a, b", election.SyncSetting{Wait: 1, Names: []string{"a", "b"}}},
-		{"2 (a,b)", election.SyncSetting{Wait: 2, Names: []string{"a", "b"}}},
-		{"FIRST 2(a , \"b c\")", election.SyncSetting{Wait: 2, Names: []string{"a", "b c"}}},
-		{"any 1 (a)", election.SyncSetting{Any: true, Wait: 1, Names: []string{"a"}}},
-		{"first, any", election.SyncSetting{Wait: 1, Names: []string{"first", "any"}}},
-		{`"2"`, election.SyncSetting{Wait: 1, Names: []string{"2"}}},
+		{"", pgstate.SyncSetting{}},
+		{" ", pgstate.SyncSetting{}},
+		{"*", pgstate.SyncSetting{Wait: 1, Names: []string{"*"}}},
+		{"a, b", pgstate.SyncSetting{Wait: 1, Names: []string{"a", "b"}}},
+		{"2 (a,b)", pgstate.SyncSetting{Wait: 2, Names: []string{"a", "b"}}},
+		{"FIRST 2(a , \"b c\")", pgstate.SyncSetting{Wait: 2, Names: []string{"a", "b c"}}},
+		{"any 1 (a)", pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{"a"}}},
+		{"first, any", pgstate.SyncSetting{Wait: 1, Names: []string{"first", "any"}}},
+		{`"2"`, pgstate.SyncSetting{Wait: 1, Names: []string{"2"}}},
 	} {
 		got, err := ParseSyncNames(tc.in)
 		if err != nil {
@@ -261,7 +261,7 @@ func FuzzRenderSyncNames_RoundTrip(f *testing.F) {
 	f.Add(true, 1, "a", `b"c`)
 	f.Add(false, 2, "*", "first")
 	f.Fuzz(func(t *testing.T, quorum bool, num int, a, b string) {
-		in := election.SyncSetting{Any: quorum, Wait: num, Names: []string{a, b}}
+		in := pgstate.SyncSetting{Any: quorum, Wait: num, Names: []string{a, b}}
 		text, err := RenderSyncNames(in)
 		if err != nil {
 			return

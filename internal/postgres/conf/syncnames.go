@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // ErrSyncNames is returned for an invalid value of synchronous_standby_names.
@@ -16,7 +16,7 @@ var ErrSyncNames = errors.New("synchronous_standby_names")
 
 // RenderSyncNames renders synchronous_standby_names with sorted names (rows H-133 and H-147): "n1" for a single
 // standby, "2 (n1,n2)" for several by priority, and "ANY 1 (n1)" for a quorum. The name "*" matches any standby.
-func RenderSyncNames(s election.SyncSetting) (string, error) {
+func RenderSyncNames(s pgstate.SyncSetting) (string, error) {
 	if s.Wait == 0 && len(s.Names) == 0 {
 		return "", nil
 	}
@@ -57,12 +57,12 @@ type syncToken struct {
 
 // ParseSyncNames parses synchronous_standby_names in any syntax that PostgreSQL accepts. It preserves the order of the
 // names.
-func ParseSyncNames(text string) (election.SyncSetting, error) {
+func ParseSyncNames(text string) (pgstate.SyncSetting, error) {
 	toks, err := syncTokens(text)
 	if err != nil || len(toks) == 0 {
-		return election.SyncSetting{}, err
+		return pgstate.SyncSetting{}, err
 	}
-	out := election.SyncSetting{Wait: 1}
+	out := pgstate.SyncSetting{Wait: 1}
 	explicit := false
 	// "first" and "any" are names too, unless a number follows.
 	if len(toks) > 1 && !toks[0].quoted && isSyncKeyword(toks[0].text) && isNumber(toks[1].text) {
@@ -71,15 +71,15 @@ func ParseSyncNames(text string) (election.SyncSetting, error) {
 	}
 	if len(toks) > 1 && !toks[0].quoted && isNumber(toks[0].text) && toks[1] == (syncToken{text: "("}) {
 		if out.Wait, err = strconv.Atoi(toks[0].text); err != nil || out.Wait < 1 {
-			return election.SyncSetting{}, fmt.Errorf("%w: %q: expected a positive number", ErrSyncNames, toks[0].text)
+			return pgstate.SyncSetting{}, fmt.Errorf("%w: %q: expected a positive number", ErrSyncNames, toks[0].text)
 		}
 		if toks[len(toks)-1] != (syncToken{text: ")"}) {
-			return election.SyncSetting{}, fmt.Errorf("%w: %q: missing closing parenthesis", ErrSyncNames, text)
+			return pgstate.SyncSetting{}, fmt.Errorf("%w: %q: missing closing parenthesis", ErrSyncNames, text)
 		}
 		toks, explicit = toks[2:len(toks)-1], false
 	}
 	if explicit {
-		return election.SyncSetting{}, fmt.Errorf("%w: %q: expected a number and a list in parentheses",
+		return pgstate.SyncSetting{}, fmt.Errorf("%w: %q: expected a number and a list in parentheses",
 			ErrSyncNames, text)
 	}
 	out.Names, err = syncList(toks)

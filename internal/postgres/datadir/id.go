@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -42,7 +42,7 @@ type idRecord struct {
 	Marker fileBirth `json:"marker"`
 	Disk   string    `json:"disk,omitempty"`
 	// Checkpoint is the highest checkpoint LSN seen in pg_control.
-	Checkpoint election.LSN `json:"checkpoint"`
+	Checkpoint pgstate.LSN `json:"checkpoint"`
 }
 
 // fileBirth distinguishes a file from its duplicates. It omits device numbers, which can change on reboot.

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -27,13 +27,13 @@ type Demand struct {
 	Sizes map[string]int64
 	// AtLeast is a lower bound in bytes, from an earlier attempt.
 	AtLeast int64
-	// Old and Superseded are paths of preserved data, as in election.Volume.
+	// Old and Superseded are paths of preserved data, as in pgstate.Volume.
 	Old, Superseded []string
 }
 
 // Volumes measures the file systems that a base backup would use. Need is the size of the source plus a reserve for
 // WAL. If the size of the source is unknown, the size of the current data is used instead.
-func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) {
+func (d *Dir) Volumes(ctx context.Context, p Demand) ([]pgstate.Volume, error) {
 	var m volumeSet
 	main, err := m.indexOf(d.path)
 	if err != nil {
@@ -60,9 +60,9 @@ func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) 
 		}
 		m.volumes[v].Need += size
 	}
-	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Current += n }, dirs...)
-	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Old += n }, withLinked(p.Old)...)
-	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Superseded += n }, withLinked(p.Superseded)...)
+	m.addUsage(ctx, func(v *pgstate.Volume, n int64) { v.Current += n }, dirs...)
+	m.addUsage(ctx, func(v *pgstate.Volume, n int64) { v.Old += n }, withLinked(p.Old)...)
+	m.addUsage(ctx, func(v *pgstate.Volume, n int64) { v.Superseded += n }, withLinked(p.Superseded)...)
 	for i := range m.volumes {
 		v := &m.volumes[i]
 		if len(p.Sizes) == 0 {
@@ -98,7 +98,7 @@ func withLinked(paths []string) (out []string) {
 // volumeSet collects file systems by device number.
 type volumeSet struct {
 	devices []uint64
-	volumes []election.Volume
+	volumes []pgstate.Volume
 }
 
 // indexOf returns the index of the file system that contains path, or that will contain it once it is created.
@@ -122,13 +122,13 @@ func (m *volumeSet) indexOf(path string) (int, error) {
 		return 0, err
 	}
 	m.devices = append(m.devices, st.Dev)
-	m.volumes = append(m.volumes, election.Volume{Path: path, Free: free})
+	m.volumes = append(m.volumes, pgstate.Volume{Path: path, Free: free})
 	return len(m.volumes) - 1, nil
 }
 
 // addUsage sums the disk usage of dirs per file system. Files that vanish or are unreadable count as zero. This
 // underestimates the reclaimable space, which is safe because it never causes data to be deleted.
-func (m *volumeSet) addUsage(ctx context.Context, add func(*election.Volume, int64), dirs ...string) {
+func (m *volumeSet) addUsage(ctx context.Context, add func(*pgstate.Volume, int64), dirs ...string) {
 	for _, dir := range dirs {
 		walkSizes(ctx, dir, func(st *syscall.Stat_t) {
 			for i, dev := range m.devices {
@@ -164,7 +164,7 @@ func walkSizes(ctx context.Context, dir string, each func(*syscall.Stat_t)) {
 }
 
 // WALSpace measures the volume that holds pg_wal. free is its free space in bytes.
-func (d *Dir) WALSpace() (space election.WALSpace, free int64, err error) {
+func (d *Dir) WALSpace() (space pgstate.WALSpace, free int64, err error) {
 	c, err := d.Control()
 	if err != nil {
 		return space, 0, err
@@ -173,8 +173,8 @@ func (d *Dir) WALSpace() (space election.WALSpace, free int64, err error) {
 	if err != nil {
 		return space, 0, err
 	}
-	size := election.LSN(c.WALSegmentSize)
-	var segments []election.LSN
+	size := pgstate.LSN(c.WALSegmentSize)
+	var segments []pgstate.LSN
 	for _, e := range entries {
 		if _, n, ok := wal.ParseFileName(e.Name(), size); ok {
 			segments = append(segments, n)
@@ -183,8 +183,8 @@ func (d *Dir) WALSpace() (space election.WALSpace, free int64, err error) {
 	if free, err = FreeSpace(d.Path("pg_wal")); err != nil || len(segments) == 0 {
 		return space, 0, err
 	}
-	return election.WALSpace{
-		Oldest: slices.Min(segments) * size, FullAt: (slices.Max(segments)+1)*size + election.LSN(free),
+	return pgstate.WALSpace{
+		Oldest: slices.Min(segments) * size, FullAt: (slices.Max(segments)+1)*size + pgstate.LSN(free),
 		Segment: int64(size),
 	}, free, nil
 }

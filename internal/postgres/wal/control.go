@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // ControlState is the cluster state recorded in pg_control.
@@ -43,15 +43,15 @@ type ControlData struct {
 	SystemID uint64
 	State    ControlState
 	// Checkpoint is the start of the last checkpoint record. See ShutdownCheckpointEnd.
-	Checkpoint election.LSN
+	Checkpoint pgstate.LSN
 	// Redo is the LSN at which recovery from that checkpoint begins.
-	Redo election.LSN
+	Redo pgstate.LSN
 	// Timeline is the timeline of the last checkpoint. Just after a promotion it is still the old timeline.
-	Timeline election.Timeline
+	Timeline pgstate.Timeline
 	// MinRecoveryEnd is the LSN that a standby must replay to become consistent. It is zero if the server last ran as a
 	// primary.
-	MinRecoveryEnd         election.LSN
-	MinRecoveryEndTimeline election.Timeline
+	MinRecoveryEnd         pgstate.LSN
+	MinRecoveryEndTimeline pgstate.Timeline
 
 	WALLogHints        bool
 	MaxConnections     int
@@ -163,16 +163,16 @@ func parseControl(b []byte) (ControlData, error) {
 	if f := math.Float64frombits(le.Uint64(field(ctlFloatFormat))); f != 1234567.0 {
 		return ControlData{}, fmt.Errorf("%w: unsupported layout: the floating-point format field is %v", ErrControl, f)
 	}
-	lsn := func(off int) election.LSN { return election.LSN(le.Uint64(field(off))) }
+	lsn := func(off int) pgstate.LSN { return pgstate.LSN(le.Uint64(field(off))) }
 	num := func(off int) int { return int(int32(le.Uint32(field(off)))) }
 	return ControlData{
 		SystemID:               le.Uint64(b[ctlSystemID:]),
 		State:                  ControlState(le.Uint32(b[ctlState:])),
 		Checkpoint:             lsn(ctlCheckpoint),
 		Redo:                   lsn(ctlRedo),
-		Timeline:               election.Timeline(le.Uint32(b[ctlTimeline:])),
+		Timeline:               pgstate.Timeline(le.Uint32(b[ctlTimeline:])),
 		MinRecoveryEnd:         lsn(ctlMinRecovery),
-		MinRecoveryEndTimeline: election.Timeline(le.Uint32(field(ctlMinRecoveryTL))),
+		MinRecoveryEndTimeline: pgstate.Timeline(le.Uint32(field(ctlMinRecoveryTL))),
 		WALLogHints:            field(ctlWALLogHints)[0] != 0,
 		MaxConnections:         num(ctlMaxConn),
 		MaxWorkerProcesses:     num(ctlMaxWorkers),

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // LayoutError reports a pg_control that ReadControl cannot decode. Only pg_controldata can show whether the file is
@@ -47,8 +47,8 @@ func ParseControldata(stdout, stderr string) (ControlData, error) {
 		return n
 	}
 	setting := func(name string) int { return int(number(name+" setting", 31)) }
-	lsn := func(label string) election.LSN {
-		at, err := election.ParseLSN(fields[label])
+	lsn := func(label string) pgstate.LSN {
+		at, err := pgstate.ParseLSN(fields[label])
 		check(label, err == nil)
 		return at
 	}
@@ -57,9 +57,9 @@ func ParseControldata(stdout, stderr string) (ControlData, error) {
 		SystemID:               number("Database system identifier", 64),
 		Checkpoint:             lsn("Latest checkpoint location"),
 		Redo:                   lsn("Latest checkpoint's REDO location"),
-		Timeline:               election.Timeline(number("Latest checkpoint's TimeLineID", 32)),
+		Timeline:               pgstate.Timeline(number("Latest checkpoint's TimeLineID", 32)),
 		MinRecoveryEnd:         lsn("Minimum recovery ending location"),
-		MinRecoveryEndTimeline: election.Timeline(number("Min recovery ending loc's timeline", 32)),
+		MinRecoveryEndTimeline: pgstate.Timeline(number("Min recovery ending loc's timeline", 32)),
 		WALLogHints:            fields[hints] == "on",
 		MaxConnections:         setting("max_connections"),
 		MaxWorkerProcesses:     setting("max_worker_processes"),

@@ -7,12 +7,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 func TestParseHistory_ValidatesWholeFile(t *testing.T) {
 	got, err := ParseHistory(4, "1\t0/3000148\tno recovery target specified\n\n# note\n2\t0/5000000\tafter\r\n")
-	want := election.History{
+	want := pgstate.History{
 		{Timeline: 1, Switch: 0x3000148, Reason: "no recovery target specified"},
 		{Timeline: 2, Switch: 0x5000000, Reason: "after"},
 	}
@@ -29,7 +29,7 @@ func TestParseHistory_ValidatesWholeFile(t *testing.T) {
 }
 
 func TestParseHistory_AcceptsWhatPostgreSQLAccepts(t *testing.T) {
-	for text, want := range map[string]election.History{
+	for text, want := range map[string]pgstate.History{
 		"":                         nil,
 		"  # only a comment\n\n":   nil,
 		"1\t0/C\n\n2\t0/A":         {{Timeline: 1, Switch: 0xC}, {Timeline: 2, Switch: 0xA}},

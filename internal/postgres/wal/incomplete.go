@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // A primary writes and sends whole pages of a record before the record is complete. After its failure, the WAL of a
@@ -22,11 +22,11 @@ type incompleteError struct {
 func (e *incompleteError) Unwrap() error { return e.error }
 
 // MayEndInRecord reports whether WAL that was received up to an LSN can end in an incomplete record.
-func (r *Reader) MayEndInRecord(received election.LSN) bool { return uint64(received)%r.block == 0 }
+func (r *Reader) MayEndInRecord(received pgstate.LSN) bool { return uint64(received)%r.block == 0 }
 
 // CompleteEnd returns the end of the last complete record of a standby, given its positions. When in doubt, it returns
 // the higher of the two.
-func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
+func (r *Reader) CompleteEnd(received, replayed pgstate.LSN) pgstate.LSN {
 	if received <= replayed || !r.MayEndInRecord(received) {
 		return max(received, replayed)
 	}
@@ -55,14 +55,14 @@ func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
 
 // Exhausted reports whether a server that has replayed the WAL up to replayed has no complete record left before end. A
 // missing, unreadable or damaged record before end is never taken for the end of the WAL.
-func (r *Reader) Exhausted(replayed, end election.LSN) bool {
+func (r *Reader) Exhausted(replayed, end pgstate.LSN) bool {
 	_, err := r.Record(replayed)
 	return replayed >= end || continuesBeyond(err, end)
 }
 
 // InvalidFile returns the segment file in which the record at an LSN is invalid. It returns nil if the record is valid,
 // or if that file is missing or cannot be read. It ignores the file of an earlier timeline, where the WAL may just end.
-func (r *Reader) InvalidFile(at election.LSN) fs.FileInfo {
+func (r *Reader) InvalidFile(at pgstate.LSN) fs.FileInfo {
 	_, err := r.Record(at)
 	if !errors.Is(err, ErrNoRecord) {
 		return nil
@@ -79,18 +79,18 @@ func (r *Reader) InvalidFile(at election.LSN) fs.FileInfo {
 }
 
 // continuesBeyond reports whether err is that of a record that is intact up to end, and incomplete.
-func continuesBeyond(err error, end election.LSN) bool {
+func continuesBeyond(err error, end pgstate.LSN) bool {
 	e, ok := errors.AsType[*incompleteError](err)
 	return ok && e.end >= uint64(end)
 }
 
 // IncompleteAcrossSegments reports whether the record at an LSN is incomplete and fills the rest of its segment.
-func (r *Reader) IncompleteAcrossSegments(at election.LSN) bool {
+func (r *Reader) IncompleteAcrossSegments(at pgstate.LSN) bool {
 	_, ok := r.incompleteStart(at)
 	return ok
 }
 
-func (r *Reader) incompleteStart(at election.LSN) (start uint64, acrossSegments bool) {
+func (r *Reader) incompleteStart(at pgstate.LSN) (start uint64, acrossSegments bool) {
 	_, err := r.Record(at)
 	e, ok := errors.AsType[*incompleteError](err)
 	if !ok {
@@ -102,7 +102,7 @@ func (r *Reader) incompleteStart(at election.LSN) (start uint64, acrossSegments 
 // DiscardIncomplete durably sets the length of the record at an LSN to zero, which marks the end of the WAL. It does
 // nothing unless IncompleteAcrossSegments holds. It first calls before with the name of the file. The server must be
 // stopped.
-func (r *Reader) DiscardIncomplete(at election.LSN, before func(name string) error) error {
+func (r *Reader) DiscardIncomplete(at pgstate.LSN, before func(name string) error) error {
 	start, ok := r.incompleteStart(at)
 	if !ok {
 		return nil

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -19,7 +19,7 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 	}
 	pg := pgtest.Start(t, "autovacuum=off", "wal_keep_size=128MB")
 	pg.SQL(t, "CREATE TABLE t AS SELECT generate_series(1, 1000)")
-	end, err := election.ParseLSN(pg.SQL(t, "SELECT pg_logical_emit_message(true, 'x', repeat('x', 16 << 20))"))
+	end, err := pgstate.ParseLSN(pg.SQL(t, "SELECT pg_logical_emit_message(true, 'x', repeat('x', 16 << 20))"))
 	must(err)
 	pg.Crash()
 	c, err := ReadControl(pg.DataDir)
@@ -27,13 +27,13 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 	dir := filepath.Join(pg.DataDir, "pg_wal")
 	r, err := NewReader(dir, c, c.Timeline, nil)
 	must(err)
-	var start election.LSN
+	var start pgstate.LSN
 	for at := c.Checkpoint; at < end; {
 		rec, err := r.Record(at)
 		must(err)
 		start, at = at, rec.End
 	}
-	boundary := (end - 1) / election.LSN(r.segSize) * election.LSN(r.segSize)
+	boundary := (end - 1) / pgstate.LSN(r.segSize) * pgstate.LSN(r.segSize)
 	proceed := func(string) error { return nil }
 
 	must(r.DiscardIncomplete(start, proceed))
@@ -52,10 +52,10 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 	if !r.Exhausted(start, boundary) {
 		t.Error("the WAL is not exhausted at its incomplete record")
 	}
-	if r.Exhausted(c.Checkpoint, boundary) || r.Exhausted(start, boundary+election.LSN(r.segSize)) {
+	if r.Exhausted(c.Checkpoint, boundary) || r.Exhausted(start, boundary+pgstate.LSN(r.segSize)) {
 		t.Error("the WAL is exhausted although a record or a segment follows")
 	}
-	if r.Exhausted(start+8, (start/election.LSN(r.segSize)+1)*election.LSN(r.segSize)) {
+	if r.Exhausted(start+8, (start/pgstate.LSN(r.segSize)+1)*pgstate.LSN(r.segSize)) {
 		t.Error("an invalid record in the last segment was taken for the end of the WAL")
 	}
 	if r.InvalidFile(start+8) == nil || r.InvalidFile(start) != nil || r.InvalidFile(c.Checkpoint) != nil {
@@ -67,12 +67,12 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 		t.Error("a read error was taken for the end of the WAL")
 	}
 	must(os.Remove(unreadable))
-	for _, replayed := range []election.LSN{c.Checkpoint, start} {
+	for _, replayed := range []pgstate.LSN{c.Checkpoint, start} {
 		if got := r.CompleteEnd(boundary, replayed); got != start {
 			t.Errorf("replayed up to %s: the WAL ends at %s, want %s", replayed, got, start)
 		}
 	}
-	if beyond := boundary + election.LSN(r.block); r.CompleteEnd(beyond, start) != beyond {
+	if beyond := boundary + pgstate.LSN(r.block); r.CompleteEnd(beyond, start) != beyond {
 		t.Error("received WAL that cannot be read was taken for an incomplete record")
 	}
 	if !r.IncompleteAcrossSegments(start) {

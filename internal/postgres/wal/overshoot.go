@@ -1,6 +1,6 @@
 package wal
 
-import "github.com/pgha/pgha/internal/election"
+import "github.com/pgha/pgha/internal/base/pgstate"
 
 // Resource managers and record types (rmgrlist.h, standbydefs.h, heapam_xlog.h).
 const (
@@ -20,9 +20,9 @@ const (
 // DATABASE has already marked the database as invalid and removed its files.
 type Overshoot struct {
 	// First is the start of the first record that has an effect without a commit, or zero if there is none.
-	First election.LSN
+	First pgstate.LSN
 	// Previous is the start of the record before First.
-	Previous election.LSN
+	Previous pgstate.LSN
 	// Permanent is true if such an effect remains after a promotion.
 	Permanent bool
 	// Files is true if directories were created or removed, which pg_control does not reflect.
@@ -31,7 +31,7 @@ type Overshoot struct {
 
 // Overshoot examines the records between the last commit and the record at next. It does not search below floor or in
 // removed segments.
-func (r *Reader) Overshoot(next, floor election.LSN) (o Overshoot) {
+func (r *Reader) Overshoot(next, floor pgstate.LSN) (o Overshoot) {
 	rec, err := r.Record(next)
 	for err == nil && rec.Prev >= floor {
 		if rec, err = r.Record(rec.Prev); err != nil || rec.isCommit() {

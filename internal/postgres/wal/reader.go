@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The decision to rewind depends on three facts from the WAL on disk: where a record ends, where the valid WAL ends,
@@ -52,7 +52,7 @@ const (
 
 // Record is the header and the location of a WAL record.
 type Record struct {
-	Start, End, Prev election.LSN
+	Start, End, Prev pgstate.LSN
 	Rmgr, Info       uint8
 	XID              uint32
 	// Tablespace is the location of the tablespace that the record creates, if any.
@@ -80,7 +80,7 @@ type Reader struct {
 }
 
 // NewReader returns a Reader for timeline tl and its ancestors h. dir is a pg_wal directory.
-func NewReader(dir string, c ControlData, tl election.Timeline, h election.History) (*Reader, error) {
+func NewReader(dir string, c ControlData, tl pgstate.Timeline, h pgstate.History) (*Reader, error) {
 	size, block := uint64(c.WALSegmentSize), uint64(c.WALBlockSize)
 	wholeBlocks := block >= 512 && size >= block && size%block == 0
 	powersOfTwo := size&(size-1) == 0 && block&(block-1) == 0
@@ -135,7 +135,7 @@ func (r *Reader) load(at uint64) error {
 		}
 		return errors.Join(err, f.Close())
 	}
-	return fmt.Errorf("%w: %s", ErrNoSegment, election.LSN(at))
+	return fmt.Errorf("%w: %s", ErrNoSegment, pgstate.LSN(at))
 }
 
 // Files returns the names of the segment files that may contain an LSN, one per timeline, newest first.
@@ -158,29 +158,29 @@ func (r *Reader) page(at uint64) (page []byte, header uint64, err error) {
 	le := binary.LittleEndian
 	info := le.Uint16(p[2:])
 	if le.Uint16(p) == 0 || le.Uint64(p[8:]) != at {
-		return nil, 0, fmt.Errorf("%w: page %s has not been written", ErrNoRecord, election.LSN(at))
+		return nil, 0, fmt.Errorf("%w: page %s has not been written", ErrNoRecord, pgstate.LSN(at))
 	}
 	header = ShortHeaderSize
 	if at%r.segSize == 0 {
 		header = LongHeaderSize
 		if le.Uint64(p[24:]) != r.sysID || uint64(le.Uint32(p[32:])) != r.segSize {
 			return nil, 0, fmt.Errorf("%w: page %s belongs to a different database system",
-				ErrNoRecord, election.LSN(at))
+				ErrNoRecord, pgstate.LSN(at))
 		}
 	}
 	if (info&flagLongHeader != 0) != (header == LongHeaderSize) {
-		return nil, 0, fmt.Errorf("%w: page %s has an invalid header", ErrNoRecord, election.LSN(at))
+		return nil, 0, fmt.Errorf("%w: page %s has an invalid header", ErrNoRecord, pgstate.LSN(at))
 	}
 	return p, header, nil
 }
 
 // overwrittenError reports a record that was abandoned after a partial write. The WAL continues at Next.
-type overwrittenError struct{ Next election.LSN }
+type overwrittenError struct{ Next pgstate.LSN }
 
 func (e *overwrittenError) Error() string { return "incomplete WAL record was overwritten" }
 
 // Record reads the record that begins at an LSN. If the LSN is a page boundary, the page header is skipped.
-func (r *Reader) Record(at election.LSN) (Record, error) {
+func (r *Reader) Record(at pgstate.LSN) (Record, error) {
 	pos := uint64(at)
 	pageAt := pos / r.block * r.block
 	p, header, err := r.page(pageAt)
@@ -236,7 +236,7 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 
 // Continues reports whether a record follows the one that ends at an LSN. Record alone cannot show this: behind the end
 // of the WAL, a page of a recycled file can still hold an old record with a valid checksum.
-func (r *Reader) Continues(at election.LSN) bool {
+func (r *Reader) Continues(at pgstate.LSN) bool {
 	next, err := r.Record(at)
 	if err != nil {
 		return false
@@ -248,7 +248,7 @@ func (r *Reader) Continues(at election.LSN) bool {
 // Misplaced reports whether the record at an LSN is provably a copy, because another record follows its predecessor.
 // At a timeline switch, PostgreSQL fills the rest of the new segment with copies of the last page, and a standby
 // overwrites only the bytes that it receives. Unlike Continues, it returns false when in doubt.
-func (r *Reader) Misplaced(at election.LSN) bool {
+func (r *Reader) Misplaced(at pgstate.LSN) bool {
 	found, err := r.Record(at)
 	if err != nil {
 		return false
@@ -263,7 +263,7 @@ func (r *Reader) Misplaced(at election.LSN) bool {
 
 // Misfit returns a valid record that contradicts a replay up to the LSN replayed: it either spans that position, or
 // begins there and links to another predecessor than the local one. floor is the start of an earlier record.
-func (r *Reader) Misfit(replayed, floor election.LSN) (rec Record, found bool) {
+func (r *Reader) Misfit(replayed, floor pgstate.LSN) (rec Record, found bool) {
 	if replayed <= floor || r.Continues(replayed) {
 		return rec, false
 	}
@@ -301,10 +301,10 @@ func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, er
 	le := binary.LittleEndian
 	info := le.Uint16(p[2:])
 	if info&overwriteFlag(le.Uint16(p)) != 0 {
-		return 0, 0, nil, &overwrittenError{Next: election.LSN(at)}
+		return 0, 0, nil, &overwrittenError{Next: pgstate.LSN(at)}
 	}
 	if info&flagContinuation == 0 || uint64(le.Uint32(p[16:])) != left {
-		return 0, 0, nil, fmt.Errorf("%w: page %s does not continue the record", ErrNoRecord, election.LSN(at))
+		return 0, 0, nil, fmt.Errorf("%w: page %s does not continue the record", ErrNoRecord, pgstate.LSN(at))
 	}
 	return at, at + header, p, nil
 }
@@ -312,8 +312,8 @@ func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, er
 func (r *Reader) finishRecord(head, body []byte, start, end uint64) Record {
 	le := binary.LittleEndian
 	rec := Record{
-		Start: election.LSN(start),
-		Prev:  election.LSN(le.Uint64(head[8:])),
+		Start: pgstate.LSN(start),
+		Prev:  pgstate.LSN(le.Uint64(head[8:])),
 		XID:   le.Uint32(head[4:]),
 		Info:  head[16],
 		Rmgr:  head[17],
@@ -326,14 +326,14 @@ func (r *Reader) finishRecord(head, body []byte, start, end uint64) Record {
 		// The rest of the segment is unused after a WAL switch.
 		end = (end + r.segSize - 1) / r.segSize * r.segSize
 	}
-	rec.End = election.LSN(end)
+	rec.End = pgstate.LSN(end)
 	return rec
 }
 
 // ScanResult is the result of Reader.Scan.
 type ScanResult struct {
-	End     election.LSN // end of the last valid record
-	Last    election.LSN // start of that record
+	End     pgstate.LSN // end of the last valid record
+	Last    pgstate.LSN // start of that record
 	Records int
 	Commits int  // among the records at or after countFrom
 	Stopped bool // the scan reached the limit before the end of the WAL
@@ -343,9 +343,9 @@ type ScanResult struct {
 
 // Scan reads records starting at from until the WAL ends or limit bytes have been read, and counts the commits at or
 // after countFrom. It fails if there is no valid record at from.
-func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, error) {
+func (r *Reader) Scan(from, countFrom pgstate.LSN, limit uint64) (ScanResult, error) {
 	out := ScanResult{End: from}
-	prev := election.LSN(0)
+	prev := pgstate.LSN(0)
 	for at := from; ; {
 		rec, err := r.Record(at)
 		if over, ok := errors.AsType[*overwrittenError](err); ok {
@@ -383,7 +383,7 @@ func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, e
 // ShutdownCheckpointEnd returns the end LSN of the shutdown checkpoint record that pg_control points to. The WAL of a
 // cleanly stopped primary ends there, and its successor must have received that much (row H-082). It fails if the last
 // checkpoint is not a shutdown checkpoint. dir is the pg_wal directory.
-func ShutdownCheckpointEnd(dir string, c ControlData) (election.LSN, error) {
+func ShutdownCheckpointEnd(dir string, c ControlData) (pgstate.LSN, error) {
 	// Reading one record of the current timeline does not require its history.
 	r, err := NewReader(dir, c, c.Timeline, nil)
 	if err != nil {
@@ -400,7 +400,7 @@ func ShutdownCheckpointEnd(dir string, c ControlData) (election.LSN, error) {
 }
 
 // RecordBefore returns the start of a valid record in the last pages before known. It does not search below floor.
-func (r *Reader) RecordBefore(known, floor election.LSN) (election.LSN, bool) {
+func (r *Reader) RecordBefore(known, floor pgstate.LSN) (pgstate.LSN, bool) {
 	if known <= floor {
 		return 0, false
 	}
@@ -410,7 +410,7 @@ func (r *Reader) RecordBefore(known, floor election.LSN) (election.LSN, bool) {
 			return 0, false
 		}
 		next := firstRecordOffset(page, header)
-		begin := election.LSN(at + next)
+		begin := pgstate.LSN(at + next)
 		if next >= r.block || begin >= known {
 			continue
 		}
@@ -421,7 +421,7 @@ func (r *Reader) RecordBefore(known, floor election.LSN) (election.LSN, bool) {
 }
 
 // Bytes returns the raw WAL in the range [from, to).
-func (r *Reader) Bytes(from, to election.LSN) ([]byte, error) {
+func (r *Reader) Bytes(from, to pgstate.LSN) ([]byte, error) {
 	out := make([]byte, 0, to-from)
 	for at := uint64(from); at < uint64(to); {
 		if err := r.load(at); err != nil {
@@ -439,4 +439,4 @@ func (r *Reader) Bytes(from, to election.LSN) ([]byte, error) {
 func (r *Reader) SegmentSize() uint64 { return r.segSize }
 
 // Timeline returns the newest timeline that the reader follows.
-func (r *Reader) Timeline() election.Timeline { return r.spans[0].Timeline }
+func (r *Reader) Timeline() pgstate.Timeline { return r.spans[0].Timeline }

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -18,7 +18,7 @@ var dumpLine = regexp.MustCompile(`rmgr: (\S+)\s+len \(rec/tot\):\s*\d+/\s*(\d+)
 
 // compareWithWaldump compares Reader with pg_waldump, starting at from. It returns the number of records and how many
 // of them cross a page boundary.
-func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from election.LSN) (records, crossing int) {
+func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from pgstate.LSN) (records, crossing int) {
 	t.Helper()
 	r, err := NewReader(filepath.Join(dataDir, "pg_wal"), c, c.Timeline, nil)
 	if err != nil {
@@ -42,8 +42,8 @@ func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from electi
 		if err != nil {
 			t.Fatalf("%s: %v", line, err)
 		}
-		at, err1 := election.ParseLSN(m[4])
-		prev, err2 := election.ParseLSN(m[5])
+		at, err1 := pgstate.ParseLSN(m[4])
+		prev, err2 := pgstate.ParseLSN(m[5])
 		if err1 != nil || err2 != nil || rec.Start != at || rec.Prev != prev || strconv.Itoa(int(rec.XID)) != m[3] {
 			t.Fatalf("record %+v, pg_waldump reports %s", rec, line)
 		}
@@ -72,7 +72,7 @@ func compareWithWaldump(t *testing.T, dataDir string, c ControlData, from electi
 func TestReader_MatchesPgWaldump(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "autovacuum=off", "max_prepared_transactions=5", "wal_keep_size=128MB")
-	from, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
+	from, err := pgstate.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func TestShutdownCheckpointEnd_AcrossPageBoundary(t *testing.T) {
 		// The record is 114 bytes long, so it must start within 114 bytes of the end of the page. The shutdown may
 		// write other records first, so several rounds can be needed.
 		for try := 0; ; try++ {
-			at, err := election.ParseLSN(pg.SQL(t, "SELECT pg_current_wal_insert_lsn()"))
+			at, err := pgstate.ParseLSN(pg.SQL(t, "SELECT pg_current_wal_insert_lsn()"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -128,7 +128,7 @@ func TestShutdownCheckpointEnd_AcrossPageBoundary(t *testing.T) {
 		pg.Restart(t)
 		if uint64(c.Checkpoint)/8192 != uint64(end-1)/8192 {
 			// Confirm that PostgreSQL restarted from this checkpoint.
-			next, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
+			next, err := pgstate.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
 			if err != nil || next != c.Checkpoint {
 				t.Fatalf("%s, %v", next, err)
 			}
@@ -143,7 +143,7 @@ func TestShutdownCheckpointEnd_AcrossPageBoundary(t *testing.T) {
 func TestScan_ContinuesAfterIncompleteRecord(t *testing.T) {
 	t.Parallel()
 	pg := pgtest.Start(t, "autovacuum=off", "wal_keep_size=128MB")
-	from, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
+	from, err := pgstate.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,8 +202,8 @@ func TestMisplaced_RecognizesOnlyCopies(t *testing.T) {
 	if err != nil {
 		t.Fatalf("the copy is not a valid record: %v", err)
 	}
-	segmentStart := c.Checkpoint - c.Checkpoint%election.LSN(size)
-	for at, want := range map[election.LSN]bool{segmentStart: false, c.Checkpoint: false, end: true, copied.End: false} {
+	segmentStart := c.Checkpoint - c.Checkpoint%pgstate.LSN(size)
+	for at, want := range map[pgstate.LSN]bool{segmentStart: false, c.Checkpoint: false, end: true, copied.End: false} {
 		if got := r.Misplaced(at); got != want {
 			t.Errorf("%s: got %t", at, got)
 		}

@@ -7,17 +7,17 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // FileName returns the name of the segment file that contains an LSN.
-func FileName(tl election.Timeline, at, segSize uint64) string {
+func FileName(tl pgstate.Timeline, at, segSize uint64) string {
 	seg, perID := at/segSize, (uint64(1)<<32)/segSize
 	return fmt.Sprintf("%08X%08X%08X", uint32(tl), seg/perID, seg%perID)
 }
 
 // ParseFileName returns the timeline and the segment number of a WAL file name. size is the segment size in bytes.
-func ParseFileName(name string, size election.LSN) (election.Timeline, election.LSN, bool) {
+func ParseFileName(name string, size pgstate.LSN) (pgstate.Timeline, pgstate.LSN, bool) {
 	if len(name) != 24 {
 		return 0, 0, false
 	}
@@ -26,19 +26,19 @@ func ParseFileName(name string, size election.LSN) (election.Timeline, election.
 	if err1 != nil || err2 != nil {
 		return 0, 0, false
 	}
-	return election.Timeline(tl), election.LSN(number>>32)*(1<<32/size) + election.LSN(uint32(number)), true
+	return pgstate.Timeline(tl), pgstate.LSN(number>>32)*(1<<32/size) + pgstate.LSN(uint32(number)), true
 }
 
 // Segments lists the segment files in pg_wal by timeline, so that timelines can be compared.
 type Segments struct {
 	dir     string
 	control ControlData
-	Files   map[election.Timeline][]uint64 // segment numbers, sorted
+	Files   map[pgstate.Timeline][]uint64 // segment numbers, sorted
 }
 
 // ListSegments lists the segment files in dir, which is a pg_wal directory.
 func ListSegments(dir string, c ControlData) (*Segments, error) {
-	m := &Segments{dir: dir, control: c, Files: map[election.Timeline][]uint64{}}
+	m := &Segments{dir: dir, control: c, Files: map[pgstate.Timeline][]uint64{}}
 	if m.control.WALSegmentSize == 0 {
 		return nil, errors.New("pg_control has no WAL segment size")
 	}
@@ -47,7 +47,7 @@ func ListSegments(dir string, c ControlData) (*Segments, error) {
 		return nil, err
 	}
 	for _, e := range entries { // sorted by name
-		if tl, n, ok := ParseFileName(e.Name(), election.LSN(m.control.WALSegmentSize)); ok {
+		if tl, n, ok := ParseFileName(e.Name(), pgstate.LSN(m.control.WALSegmentSize)); ok {
 			m.Files[tl] = append(m.Files[tl], uint64(n))
 		}
 	}
@@ -55,7 +55,7 @@ func ListSegments(dir string, c ControlData) (*Segments, error) {
 }
 
 // Names returns the file names of the segments of a timeline, oldest first.
-func (m *Segments) Names(tl election.Timeline) []string {
+func (m *Segments) Names(tl pgstate.Timeline) []string {
 	size := uint64(m.control.WALSegmentSize)
 	var out []string
 	for _, n := range m.Files[tl] {
@@ -67,8 +67,8 @@ func (m *Segments) Names(tl election.Timeline) []string {
 // Torn returns an ancestor of tl that has all the segments of tl and more WAL in them, or zero if there is none.
 // reached reports whether the WAL of that ancestor extends to the switch point.
 func (m *Segments) Torn(
-	tl election.Timeline, h election.History,
-) (ancestor election.Timeline, reached bool, err error) {
+	tl pgstate.Timeline, h pgstate.History,
+) (ancestor pgstate.Timeline, reached bool, err error) {
 	first := m.Files[tl][0]
 	for _, e := range slices.Backward(Effective(h)) {
 		covered := !slices.ContainsFunc(m.Files[tl],
@@ -95,13 +95,13 @@ func (m *Segments) Torn(
 }
 
 // end returns the end of the WAL in the files of one timeline. It starts at the given segment and stops at limit.
-func (m *Segments) end(tl election.Timeline, segment uint64, limit election.LSN) (election.LSN, error) {
+func (m *Segments) end(tl pgstate.Timeline, segment uint64, limit pgstate.LSN) (pgstate.LSN, error) {
 	r, err := NewReader(m.dir, m.control, tl, nil) // no history: read only this timeline's files
 	if err != nil {
 		return 0, err
 	}
-	end := election.LSN(segment * r.segSize)
-	for at := uint64(end); slices.Contains(m.Files[tl], at/r.segSize) && election.LSN(at) < limit; at += r.block {
+	end := pgstate.LSN(segment * r.segSize)
+	for at := uint64(end); slices.Contains(m.Files[tl], at/r.segSize) && pgstate.LSN(at) < limit; at += r.block {
 		p, header, err := r.page(at)
 		if errors.Is(err, ErrNoRecord) {
 			break
@@ -116,10 +116,10 @@ func (m *Segments) end(tl election.Timeline, segment uint64, limit election.LSN)
 
 // lastRecordEnd returns the end of the last complete record that begins in a page, or the start of the page if there is
 // none.
-func (r *Reader) lastRecordEnd(at uint64, page []byte, header uint64) election.LSN {
-	end := election.LSN(at)
+func (r *Reader) lastRecordEnd(at uint64, page []byte, header uint64) pgstate.LSN {
+	end := pgstate.LSN(at)
 	for pos := at + firstRecordOffset(page, header); pos < at+r.block; {
-		rec, err := r.Record(election.LSN(pos))
+		rec, err := r.Record(pgstate.LSN(pos))
 		if err != nil {
 			break
 		}

@@ -26,6 +26,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
@@ -37,10 +38,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type agent struct {
 	restapi.Node
 	state     *restapi.State
-	failsafe  func(restapi.FailsafeRequest) (restapi.Reply, election.LSN)
+	failsafe  func(restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN)
 	now       func() election.Instant // if nil, the time is always 100 s
 	heartbeat func(from string, revision int64, sentAt election.Instant)
-	caughtUp  func(context.Context, election.LSN) (election.LSN, bool)
+	caughtUp  func(context.Context, pgstate.LSN) (pgstate.LSN, bool)
 }
 
 func (a *agent) State() *restapi.State                { return a.state }
@@ -60,11 +61,11 @@ func (a *agent) Heartbeat(from string, revision int64, sentAt election.Instant) 
 	}
 }
 
-func (a *agent) Failsafe(_ context.Context, r restapi.FailsafeRequest) (restapi.Reply, election.LSN) {
+func (a *agent) Failsafe(_ context.Context, r restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN) {
 	return a.failsafe(r)
 }
 
-func (a *agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
+func (a *agent) CaughtUp(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 	return a.caughtUp(ctx, lsn)
 }
 
@@ -75,7 +76,7 @@ func newAgent() *agent {
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
 		Server: restapi.ServerState{
 			ObservedAt: 99 * time.Second, State: election.StateRunning, Role: restapi.RoleReplica, Responding: true,
-			Writable: election.No, Version: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
+			Writable: pgstate.No, Version: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
 			SystemID: "7300000000000000001", UpstreamSeen: 98 * time.Second, LatestEnd: 97, DataIncarnation: "d1",
 			Frozen: &restapi.Freeze{Epoch: 6, LeaderRevision: 41, Since: 99 * time.Second, Proven: true, Voted: true, Timeline: 3, LSN: 96},
 		},
@@ -278,12 +279,12 @@ func TestTLS_VerifiesServerUnlessInsecure(t *testing.T) {
 func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 	a := newAgent()
 	var got restapi.FailsafeRequest
-	reply, lsn := restapi.FailsafeAccepted(), election.LSN(77)
-	a.failsafe = func(r restapi.FailsafeRequest) (restapi.Reply, election.LSN) { got = r; return reply, lsn }
+	reply, lsn := restapi.FailsafeAccepted(), pgstate.LSN(77)
+	a.failsafe = func(r restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN) { got = r; return reply, lsn }
 	good := serve(t, a, nil)
 	c := newClient(t, Options{})
 	call := restapi.FailsafeRequest{
-		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 9},
+		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]pgstate.LSN{"b": 9},
 		Extra: restapi.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2, Scope: "demo"},
 	}
 	results := c.FailsafeAll(t.Context(), []Target{{"b", good}, {"c", "http://" + pgtest.FreeAddress(t)}}, call, time.Second)
@@ -319,7 +320,7 @@ func TestFailsafe_RequiresExactBody(t *testing.T) {
 
 func TestCaughtUp_ReturnsWhenReached(t *testing.T) {
 	a := newAgent()
-	a.caughtUp = func(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
+	a.caughtUp = func(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 		if lsn <= 96 {
 			return 96, true
 		}

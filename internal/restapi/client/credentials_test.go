@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
@@ -46,7 +46,7 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 
 func TestMemberProof_IsAcceptedOnlyWithSamePassword(t *testing.T) {
 	ring, a := memberkey.New("replication", "demo"), newAgent()
-	a.failsafe = func(restapi.FailsafeRequest) (restapi.Reply, election.LSN) { return restapi.FailsafeAccepted(), 0 }
+	a.failsafe = func(restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN) { return restapi.FailsafeAccepted(), 0 }
 	url := serve(t, a, func(o *restapi.Options) { o.MemberKeys, o.Username, o.Password = ring, "u", "p" })
 	for keys, want := range map[*memberkey.Ring]bool{ring: true, memberkey.New("other", "demo"): false} {
 		c := newClient(t, Options{MemberKeys: keys})

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -14,16 +14,16 @@ import (
 type FailsafeResult struct {
 	Target
 	Accepted bool
-	LSN      election.LSN // the member's WAL position, or zero
-	Text     string       // the response text
-	Err      error        // set if there was no response
+	LSN      pgstate.LSN // the member's WAL position, or zero
+	Text     string      // the response text
+	Err      error       // set if there was no response
 }
 
 // Failsafe requests a promise from one member. A call without a response is retried once if time remains (row R-110).
 func (c *Client) Failsafe(ctx context.Context, t Target, call restapi.FailsafeRequest) FailsafeResult {
 	result := FailsafeResult{Target: t}
 	if call.Slots == nil {
-		call.Slots = map[string]election.LSN{}
+		call.Slots = map[string]pgstate.LSN{}
 	}
 	call.Extra.To = t.Name
 	for range 2 {
@@ -33,7 +33,7 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call restapi.FailsafeRe
 			result.Text = a.Text
 			result.Accepted = a.Code == http.StatusOK && string(a.Body) == "Accepted"
 			if lsn, err := strconv.ParseUint(a.Header.Get("lsn"), 10, 64); err == nil {
-				result.LSN = election.LSN(lsn)
+				result.LSN = pgstate.LSN(lsn)
 			}
 			return result
 		}
@@ -60,9 +60,9 @@ func (c *Client) FailsafeAll(
 func (c *Client) CaughtUp(
 	ctx context.Context,
 	apiURL string,
-	lsn election.LSN,
+	lsn pgstate.LSN,
 	wait time.Duration,
-) (received election.LSN, ok bool, err error) {
+) (received pgstate.LSN, ok bool, err error) {
 	path := "/pgha/caught-up?lsn=" + strconv.FormatUint(uint64(lsn), 10) +
 		"&wait=" + strconv.FormatInt(max(0, wait.Milliseconds()), 10)
 	// Allow extra time for the response to arrive.

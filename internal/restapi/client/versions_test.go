@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -30,7 +31,7 @@ func versionFile(t *testing.T, path string) string {
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
 	got, err := json.Marshal(restapi.FailsafeRequest{
-		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]election.LSN{"b": 990},
+		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]pgstate.LSN{"b": 990},
 		Extra: restapi.FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	})
 	if want := versionFile(t, versions+"1/failsafe.json"); err != nil || string(got) != want {

@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
@@ -31,10 +32,10 @@ const Key storekey.Key[Gap] = "pgha/archive/dropped"
 
 // Gap describes the WAL that was dropped since the last base backup. The zero value means none.
 type Gap struct {
-	First    string       `json:"first,omitempty"`
-	Last     string       `json:"last,omitempty"`
-	End      election.LSN `json:"end,omitempty"` // of the last dropped segment
-	Segments int          `json:"segments,omitempty"`
+	First    string      `json:"first,omitempty"`
+	Last     string      `json:"last,omitempty"`
+	End      pgstate.LSN `json:"end,omitempty"` // of the last dropped segment
+	Segments int         `json:"segments,omitempty"`
 	// Requested is true once a backup has been requested for this gap.
 	Requested bool `json:"backup_requested,omitempty"`
 }
@@ -54,10 +55,10 @@ func (g Gap) plus(later Gap) Gap {
 type Server interface {
 	Volume() (size, free int64, err error)
 	Pending() (int, error)
-	Observe(ctx context.Context) (election.ArchiveBacklog, error)
+	Observe(ctx context.Context) (pgstate.ArchiveBacklog, error)
 	Drop(names []string) (dropped []string, err error)
 	Checkpoint(ctx context.Context) error
-	BackupAfter(position election.LSN) bool
+	BackupAfter(position pgstate.LSN) bool
 }
 
 // Limiter is the service that drops WAL.
@@ -139,7 +140,7 @@ func (l *Limiter) limit(ctx context.Context, env feature.Env) error {
 	return errors.Join(err, l.Server.Checkpoint(ctx))
 }
 
-func (l *Limiter) observe(ctx context.Context) (election.ArchiveBacklog, error) {
+func (l *Limiter) observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	return l.Server.Observe(ctx)

@@ -11,10 +11,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -27,10 +27,10 @@ type fixture struct {
 	state         feature.State
 	leader        bool
 	free, reserve int64
-	backlog       election.ArchiveBacklog
-	archived      string       // a segment that the archiver finishes just before Drop
-	backupAt      election.LSN // where the last backup began
-	fails         string       // the name of a method that fails
+	backlog       pgstate.ArchiveBacklog
+	archived      string      // a segment that the archiver finishes just before Drop
+	backupAt      pgstate.LSN // where the last backup began
+	fails         string      // the name of a method that fails
 
 	actions  []string
 	reported bool
@@ -41,10 +41,10 @@ func newFixture() *fixture {
 	f := &fixture{
 		store: memory.NewServer(func() time.Duration { return 0 }).Store("/service/demo"),
 		state: feature.State{Joined: true, Running: true, Writable: true}, leader: true, free: 15, reserve: 20,
-		backlog: election.ArchiveBacklog{SegmentSize: 10, Stalled: true, RetainedFrom: 1000},
+		backlog: pgstate.ArchiveBacklog{SegmentSize: 10, Stalled: true, RetainedFrom: 1000},
 	}
 	for i, name := range []string{"A", "B", "C", "D"} {
-		f.backlog.Waiting = append(f.backlog.Waiting, election.WaitingSegment{Name: name, End: election.LSN(10 * (i + 1))})
+		f.backlog.Waiting = append(f.backlog.Waiting, pgstate.WaitingSegment{Name: name, End: pgstate.LSN(10 * (i + 1))})
 	}
 	f.Server, f.snapshot = f, f.load
 	f.Reserve = func(int64) int64 { return f.reserve }
@@ -77,9 +77,9 @@ func (f *fixture) Clear(string)                              { f.reported = fals
 func (f *fixture) Volume() (size, free int64, err error)     { return 200, f.free, f.result("volume") }
 func (f *fixture) Pending() (int, error)                     { return len(f.backlog.Waiting), nil }
 func (f *fixture) Checkpoint(context.Context) error          { return f.act("checkpoint") }
-func (f *fixture) BackupAfter(position election.LSN) bool    { return f.backupAt >= position }
+func (f *fixture) BackupAfter(position pgstate.LSN) bool     { return f.backupAt >= position }
 
-func (f *fixture) Observe(context.Context) (election.ArchiveBacklog, error) {
+func (f *fixture) Observe(context.Context) (pgstate.ArchiveBacklog, error) {
 	return f.backlog, f.result("observe")
 }
 

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -32,7 +32,7 @@ type Contents struct {
 	// ChecksSystem is true if the tool itself rejects the WAL and the backups of any other database system.
 	ChecksSystem bool
 	// Timeline is the highest timeline in the archive.
-	Timeline election.Timeline
+	Timeline pgstate.Timeline
 	// LastSegment is the highest name of a segment in the repositories of pgha.backup.
 	LastSegment string
 	// Newest is the name of the newest backup. OwnerBackup is the newest one with a cluster ID, and Owner is that ID.
@@ -198,7 +198,7 @@ func parseInfo(out []byte) (Contents, error) {
 		}
 		c.Used = c.Used || a.Max != ""
 		if tl, err := strconv.ParseUint(a.Max[:min(8, len(a.Max))], 16, 32); err == nil {
-			c.Timeline = max(c.Timeline, election.Timeline(tl))
+			c.Timeline = max(c.Timeline, pgstate.Timeline(tl))
 		}
 	}
 	for _, b := range s.Backup {
@@ -212,7 +212,7 @@ func parseInfo(out []byte) (Contents, error) {
 
 // parseWALShow parses the output of wal-g wal-show, which lists the timelines in the archive.
 func parseWALShow(out []byte) (Contents, error) {
-	var timelines []struct{ ID election.Timeline }
+	var timelines []struct{ ID pgstate.Timeline }
 	if err := json.Unmarshal(out, &timelines); err != nil {
 		return Contents{}, fmt.Errorf("could not parse the output of wal-g wal-show: %w", err)
 	}

@@ -13,9 +13,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
@@ -25,7 +25,7 @@ import (
 const checkInterval = 5 * time.Second
 
 // key holds the last recovery that a backup has followed. Only the member that took the backup has a local trace of it.
-const key storekey.Key[election.HistoryEntry] = "pgha/archive/backup_after_recovery"
+const key storekey.Key[pgstate.HistoryEntry] = "pgha/archive/backup_after_recovery"
 
 // Register adds the leader's service.
 func Register(host *feature.Host, backups *backup.Manager) {
@@ -61,7 +61,7 @@ func check(ctx context.Context, env feature.Env, applies bool) error {
 		return err
 	}
 	if (postgres.Backlog{Server: env.Postgres}).BackupAfter(recovery.Switch) {
-		_, err := key.Update(ctx, env.Store, func(e *election.HistoryEntry) { *e = recovery })
+		_, err := key.Update(ctx, env.Store, func(e *pgstate.HistoryEntry) { *e = recovery })
 		return err
 	}
 	problems = append(problems, backup.Codes().New(backup.BackupNeeded,
@@ -72,7 +72,7 @@ func check(ctx context.Context, env feature.Env, applies bool) error {
 
 // lastRecovery returns the newest timeline switch that a recovery target caused. The reasons are those that
 // PostgreSQL's getRecoveryStopReason writes; an ordinary promotion has "no recovery target specified".
-func lastRecovery(h election.History) (election.HistoryEntry, bool) {
+func lastRecovery(h pgstate.History) (pgstate.HistoryEntry, bool) {
 	for _, e := range slices.Backward(h) {
 		for _, prefix := range []string{"before ", "after ", "at restore point ", "reached consistency"} {
 			if strings.HasPrefix(e.Reason, prefix) {
@@ -80,5 +80,5 @@ func lastRecovery(h election.History) (election.HistoryEntry, bool) {
 			}
 		}
 	}
-	return election.HistoryEntry{}, false
+	return pgstate.HistoryEntry{}, false
 }

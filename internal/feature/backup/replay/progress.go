@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -153,7 +153,7 @@ func (s *Server) failure(out outputState) error {
 }
 
 // position returns the end of the replayed WAL, or zero until the server accepts connections.
-func (s *Server) position(ctx context.Context) (replayed election.LSN, paused bool, err error) {
+func (s *Server) position(ctx context.Context) (replayed pgstate.LSN, paused bool, err error) {
 	if s.conn == nil {
 		conn, err := s.Connect(ctx, s.opt.User, s.opt.Database)
 		const cannotConnectNow = "57P03"
@@ -173,7 +173,7 @@ func (s *Server) position(ctx context.Context) (replayed election.LSN, paused bo
 		at = 0
 		paused = false
 	}
-	return election.LSN(at), paused, nil
+	return pgstate.LSN(at), paused, nil
 }
 
 func (s *Server) reader() (*wal.Reader, error) {
@@ -197,7 +197,7 @@ func (s *Server) Overshoot(ctx context.Context) (wal.Overshoot, error) {
 }
 
 // atEnd reports whether the listed WAL has no complete record after replayed.
-func (s *Server) atEnd(replayed election.LSN) bool {
+func (s *Server) atEnd(replayed pgstate.LSN) bool {
 	r, err := s.reader()
 	return err == nil && r.Exhausted(replayed, s.opt.Selection.EndLSN)
 }

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
@@ -53,10 +53,10 @@ func TestPrepare_ListsOnlySelectedWAL(t *testing.T) {
 	const size = 16 << 20
 	o := Options{
 		DataDir: t.TempDir(), RunDir: t.TempDir(),
-		Catalog:   repo.Catalog{SegmentSize: size, Histories: map[election.Timeline]repo.History{2: {}}},
+		Catalog:   repo.Catalog{SegmentSize: size, Histories: map[pgstate.Timeline]repo.History{2: {}}},
 		Selection: repo.Selection{Backup: repo.Backup{StartLSN: 2*size + 40}, EndLSN: 4 * size},
 	}
-	for n := range election.LSN(6) {
+	for n := range pgstate.LSN(6) {
 		o.Catalog.Segments = append(o.Catalog.Segments, repo.Segment{Timeline: 2, Start: n * size})
 	}
 	auto := filepath.Join(o.DataDir, autoConf)

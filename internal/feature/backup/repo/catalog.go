@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -26,15 +26,15 @@ const (
 
 // Backup is a complete backup in a repository.
 type Backup struct {
-	Name     string            `json:"name"`
-	Repo     string            `json:"repo"`
-	Type     Type              `json:"type"`
-	Start    time.Time         `json:"start"`
-	Stop     time.Time         `json:"stop"`
-	Timeline election.Timeline `json:"timeline"`
-	StartLSN election.LSN      `json:"start_lsn"`
+	Name     string           `json:"name"`
+	Repo     string           `json:"repo"`
+	Type     Type             `json:"type"`
+	Start    time.Time        `json:"start"`
+	Stop     time.Time        `json:"stop"`
+	Timeline pgstate.Timeline `json:"timeline"`
+	StartLSN pgstate.LSN      `json:"start_lsn"`
 	// StopLSN is where a restored server becomes consistent.
-	StopLSN election.LSN `json:"stop_lsn"`
+	StopLSN pgstate.LSN `json:"stop_lsn"`
 	// Size is the size of the restored files, and StoredSize what this backup added to the repository, in bytes.
 	Size        int64             `json:"size_bytes"`
 	StoredSize  int64             `json:"stored_bytes"`
@@ -62,15 +62,15 @@ func (b Backup) Matches(systemID uint64, major int) error {
 
 // Segment is a complete WAL segment in the archive.
 type Segment struct {
-	Timeline election.Timeline
-	Start    election.LSN
+	Timeline pgstate.Timeline
+	Start    pgstate.LSN
 	// Archived is when it was stored, or when it was completed if the local server shows that. Its commits are older.
 	Archived time.Time
 }
 
 // History is a timeline history file in the archive.
 type History struct {
-	Ancestors election.History
+	Ancestors pgstate.History
 	Archived  time.Time
 }
 
@@ -85,7 +85,7 @@ type Catalog struct {
 	Backups     []Backup // oldest first
 	// Segments is sorted by timeline and position.
 	Segments  []Segment
-	Histories map[election.Timeline]History
+	Histories map[pgstate.Timeline]History
 	// Waiting is the number of segments that the local server has completed, and that are not in the repository yet.
 	Waiting int
 	// inFlight holds the names of the missing segments that the local server was still archiving during the listing.
@@ -155,11 +155,11 @@ func compareSegments(a, b Segment) int {
 	return cmp.Or(cmp.Compare(a.Timeline, b.Timeline), cmp.Compare(a.Start, b.Start))
 }
 
-func (c Catalog) segmentSize() election.LSN {
-	return election.LSN(cmp.Or(c.SegmentSize, defaultSegmentSize))
+func (c Catalog) segmentSize() pgstate.LSN {
+	return pgstate.LSN(cmp.Or(c.SegmentSize, defaultSegmentSize))
 }
 
-func (c Catalog) fileName(tl election.Timeline, at election.LSN) string {
+func (c Catalog) fileName(tl pgstate.Timeline, at pgstate.LSN) string {
 	return wal.FileName(tl, uint64(at), uint64(c.segmentSize()))
 }
 
@@ -171,7 +171,7 @@ func (c *Catalog) addSegment(name string, archived time.Time) {
 }
 
 // segmentSizeFor returns the segment size at which the file with the given name contains at. No tool lists the size.
-func segmentSizeFor(name string, at election.LSN) uint64 {
+func segmentSizeFor(name string, at pgstate.LSN) uint64 {
 	for size := uint64(1 << 20); size <= 1<<30 && len(name) == 24; size *= 2 {
 		if wal.FileName(0, uint64(at), size)[8:] == name[8:] {
 			return size
@@ -181,8 +181,8 @@ func segmentSizeFor(name string, at election.LSN) uint64 {
 }
 
 // Newest returns the highest timeline in the repository, or 1 if it is empty.
-func (c Catalog) Newest() election.Timeline {
-	newest := election.Timeline(1)
+func (c Catalog) Newest() pgstate.Timeline {
+	newest := pgstate.Timeline(1)
 	for tl := range c.Histories {
 		newest = max(newest, tl)
 	}
@@ -203,11 +203,11 @@ func (c Catalog) LastSegment() string {
 
 // Range is a sequence of consecutive segments of one timeline.
 type Range struct {
-	Timeline election.Timeline `json:"timeline"`
-	First    string            `json:"first"` // file name
-	Last     string            `json:"last"`
-	From     election.LSN      `json:"from_lsn"`
-	To       election.LSN      `json:"to_lsn"` // exclusive
+	Timeline pgstate.Timeline `json:"timeline"`
+	First    string           `json:"first"` // file name
+	Last     string           `json:"last"`
+	From     pgstate.LSN      `json:"from_lsn"`
+	To       pgstate.LSN      `json:"to_lsn"` // exclusive
 }
 
 // Ranges returns the archived WAL, sorted by timeline and position.

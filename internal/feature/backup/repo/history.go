@@ -5,16 +5,16 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-func historyFileName(tl election.Timeline) string { return fmt.Sprintf("%08X.history", uint32(tl)) }
+func historyFileName(tl pgstate.Timeline) string { return fmt.Sprintf("%08X.history", uint32(tl)) }
 
 // historyKey identifies one version of a history file.
 type historyKey struct {
 	repo     string
-	timeline election.Timeline
+	timeline pgstate.Timeline
 	archived int64 // Unix time
 }
 
@@ -24,7 +24,7 @@ type historyCache struct{ parsed sync.Map }
 // add adds a history file to c. It calls read unless the file is cached.
 func (h *historyCache) add(c *Catalog, key historyKey, read func() ([]byte, error)) error {
 	value, cached := h.parsed.Load(key)
-	ancestors, _ := value.(election.History)
+	ancestors, _ := value.(pgstate.History)
 	if !cached {
 		text, err := read()
 		if err == nil {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -116,7 +116,7 @@ func (p *pgBackRest) SetNote(ctx context.Context, b Backup, note string) error {
 
 // Catalog lists the backups before the WAL, so that the WAL of every listed backup is included.
 func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) {
-	c := Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[election.Timeline]History{}}
+	c := Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[pgstate.Timeline]History{}}
 	start := time.Now()
 	var stanzas []stanzaInfo
 	if err := p.decode(ctx, &stanzas, "info", p.repoOption(repo)); err != nil || len(stanzas) == 0 {
@@ -166,7 +166,7 @@ func (p *pgBackRest) listWAL(ctx context.Context, c *Catalog, dir string) error 
 		number, isHistory := strings.CutSuffix(name, ".history")
 		if tl, err := strconv.ParseUint(number, 16, 32); isHistory && err == nil {
 			read := func() ([]byte, error) { return p.output(ctx, "repo-get", repo, path.Join(dir, name)) }
-			if err := p.histories.add(c, historyKey{c.Repo, election.Timeline(tl), file.Time}, read); err != nil {
+			if err := p.histories.add(c, historyKey{c.Repo, pgstate.Timeline(tl), file.Time}, read); err != nil {
 				return err
 			}
 		}
@@ -208,8 +208,8 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		b.Size, b.StoredSize = listed.Info.Size, listed.Info.Repository.Delta
 		b.Timeline, _, _ = wal.ParseFileName(listed.Archive.Start, defaultSegmentSize)
 		var errStart, errStop error
-		b.StartLSN, errStart = election.ParseLSN(listed.LSN.Start)
-		b.StopLSN, errStop = election.ParseLSN(listed.LSN.Stop)
+		b.StartLSN, errStart = pgstate.ParseLSN(listed.LSN.Start)
+		b.StopLSN, errStop = pgstate.ParseLSN(listed.LSN.Stop)
 		if err := errors.Join(errStart, errStop); err != nil {
 			return "", fmt.Errorf("could not decode backup %s: %w", b.Name, err)
 		}

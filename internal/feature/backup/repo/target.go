@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // ErrNotArchived means that a target lies after the end of the archived WAL. It may become reachable when the primary
@@ -21,21 +21,21 @@ const clockResolution = time.Second
 // Target is a point to restore. At most one of Time, LSN, XID and Name is set; none means the end of the WAL.
 type Target struct {
 	Time time.Time
-	LSN  election.LSN
+	LSN  pgstate.LSN
 	XID  string
 	Name string // of a restore point
 	// Backup and Timeline override the automatic choice.
 	Backup   string
-	Timeline election.Timeline
+	Timeline pgstate.Timeline
 }
 
 // Selection is the way to reach a target.
 type Selection struct {
 	Backup Backup
 	// Timeline is the value for recovery_target_timeline.
-	Timeline election.Timeline
+	Timeline pgstate.Timeline
 	// EndLSN is the end of the last segment that recovery can read without a gap.
-	EndLSN election.LSN
+	EndLSN pgstate.LSN
 	// WALBytes is an upper bound for the WAL to replay.
 	WALBytes int64
 }
@@ -109,7 +109,7 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 	return s, nil
 }
 
-func (c Catalog) timelineFor(t Target) (election.Timeline, error) {
+func (c Catalog) timelineFor(t Target) (pgstate.Timeline, error) {
 	i := slices.IndexFunc(c.Backups, func(b Backup) bool { return b.Name == t.Backup })
 	if t.Backup != "" && i < 0 {
 		return 0, targetErrorf("see pghactl backup list for the names", "%s has no backup %q", c.Repo, t.Backup)
@@ -144,7 +144,7 @@ func (c Catalog) timelineFor(t Target) (election.Timeline, error) {
 
 // branch is the last timeline of a history.
 type branch struct {
-	timeline     election.Timeline
+	timeline     pgstate.Timeline
 	lastArchived time.Time
 	// replaced is when the next timeline began. It is zero for the newest one.
 	replaced time.Time

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -203,7 +203,7 @@ func (w *walG) Expire(ctx context.Context, _ string) error {
 
 func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 	start := time.Now()
-	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[election.Timeline]History{}}
+	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[pgstate.Timeline]History{}}
 	if err := w.listBackups(ctx, &c); err != nil {
 		return c, err
 	}
@@ -235,7 +235,7 @@ func (w *walG) listWAL(ctx context.Context, c *Catalog) error {
 		archived = archived.UTC().Truncate(clockResolution)
 		name := strings.Split(fields[6], ".")
 		if tl, err := strconv.ParseUint(name[0], 16, 32); err == nil && len(name) > 1 && name[1] == "history" {
-			key := historyKey{c.Repo, election.Timeline(tl), archived.Unix()}
+			key := historyKey{c.Repo, pgstate.Timeline(tl), archived.Unix()}
 			read := func() ([]byte, error) { return w.fetch(ctx, historyFileName(key.timeline)) }
 			if err := w.histories.add(c, key, read); err != nil {
 				return err
@@ -272,8 +272,8 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
 		Start    time.Time       `json:"start_time"`
 		Stop     time.Time       `json:"finish_time"`
 		Version  int             `json:"pg_version"`
-		StartLSN election.LSN    `json:"start_lsn"`
-		StopLSN  election.LSN    `json:"finish_lsn"`
+		StartLSN pgstate.LSN     `json:"start_lsn"`
+		StopLSN  pgstate.LSN     `json:"finish_lsn"`
 		SystemID uint64          `json:"system_identifier"`
 		Size     int64           `json:"uncompressed_size"`
 		Stored   int64           `json:"compressed_size"`

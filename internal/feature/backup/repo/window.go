@@ -5,25 +5,25 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Window describes the points in the history of one timeline that can be restored.
 type Window struct {
-	Timeline  election.Timeline `json:"timeline"`
-	Intervals []Interval        `json:"intervals"` // oldest first
-	Gaps      []Gap             `json:"gaps"`      // oldest first
+	Timeline  pgstate.Timeline `json:"timeline"`
+	Intervals []Interval       `json:"intervals"` // oldest first
+	Gaps      []Gap            `json:"gaps"`      // oldest first
 }
 
 // Interval is a period that is covered by backups and gapless WAL.
 type Interval struct {
 	// From is the end of the first backup. To is Segment.Archived of the last segment.
-	From    time.Time    `json:"from"`
-	To      time.Time    `json:"to"`
-	FromLSN election.LSN `json:"from_lsn"`
-	ToLSN   election.LSN `json:"to_lsn"`
-	Backups []string     `json:"backups"` // oldest first
+	From    time.Time   `json:"from"`
+	To      time.Time   `json:"to"`
+	FromLSN pgstate.LSN `json:"from_lsn"`
+	ToLSN   pgstate.LSN `json:"to_lsn"`
+	Backups []string    `json:"backups"` // oldest first
 }
 
 // Gap is a period after an interval that cannot be restored, because WAL is missing or has expired.
@@ -49,13 +49,13 @@ func (w Window) Includes(backup string) bool {
 // lineage is a timeline with its ancestors, oldest first.
 type lineage []wal.Span
 
-func (c Catalog) lineage(tl election.Timeline) lineage {
+func (c Catalog) lineage(tl pgstate.Timeline) lineage {
 	return wal.Spans(tl, c.Histories[tl].Ancestors)
 }
 
 // timelineAt returns the timeline that wrote the byte at a position. The search starts with the newest timeline,
 // because after a point-in-time recovery a timeline can begin before its parent.
-func (p lineage) timelineAt(at election.LSN) election.Timeline {
+func (p lineage) timelineAt(at pgstate.LSN) pgstate.Timeline {
 	for _, span := range slices.Backward(p) {
 		if span.Begin <= at {
 			return span.Timeline
@@ -87,12 +87,12 @@ func (c Catalog) backupsOn(p lineage) []Backup {
 
 // Window returns the recovery window of a timeline. Zero means the newest one. Backups that lack the WAL for a
 // consistent state, or that belong to another branch of the history, are not part of it.
-func (c Catalog) Window(tl election.Timeline) Window {
+func (c Catalog) Window(tl pgstate.Timeline) Window {
 	w := Window{Timeline: cmp.Or(tl, c.Newest()), Intervals: []Interval{}, Gaps: []Gap{}}
 	p, size := c.lineage(w.Timeline), c.segmentSize()
 	segments := c.segmentsOn(p)
-	find := func(at election.LSN) (int, bool) {
-		return slices.BinarySearchFunc(segments, at-at%size, func(s Segment, start election.LSN) int {
+	find := func(at pgstate.LSN) (int, bool) {
+		return slices.BinarySearchFunc(segments, at-at%size, func(s Segment, start pgstate.LSN) int {
 			return cmp.Compare(s.Start, start)
 		})
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // The catalogs in these tests count positions in segments and times in minutes.
@@ -18,16 +18,16 @@ func at(minute float64) time.Time {
 	return time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).Add(time.Duration(minute * float64(time.Minute)))
 }
 
-func lsn(segment float64) election.LSN { return election.LSN(segment * defaultSegmentSize) }
+func lsn(segment float64) pgstate.LSN { return pgstate.LSN(segment * defaultSegmentSize) }
 
 type builder struct{ Catalog }
 
 func newCatalog() *builder {
-	return &builder{Catalog{Repo: "repo1", SystemID: 7, Major: 15, Histories: map[election.Timeline]History{}}}
+	return &builder{Catalog{Repo: "repo1", SystemID: 7, Major: 15, Histories: map[pgstate.Timeline]History{}}}
 }
 
 // wal adds the segments first to last, which are archived one per minute from the given one on.
-func (b *builder) wal(tl election.Timeline, first, last, minute int) *builder {
+func (b *builder) wal(tl pgstate.Timeline, first, last, minute int) *builder {
 	for n := first; n <= last; n++ {
 		b.Segments = append(b.Segments, Segment{tl, lsn(float64(n)), at(float64(minute + n - first))})
 	}
@@ -35,7 +35,7 @@ func (b *builder) wal(tl election.Timeline, first, last, minute int) *builder {
 	return b
 }
 
-func (b *builder) backup(name string, tl election.Timeline, start, stop, minute float64) *builder {
+func (b *builder) backup(name string, tl pgstate.Timeline, start, stop, minute float64) *builder {
 	b.Backups = append(b.Backups, Backup{
 		Name: name, Timeline: tl, StartLSN: lsn(start), StopLSN: lsn(stop), Start: at(minute - 1), Stop: at(minute),
 		Type: Full, SystemID: 7, Major: 15,
@@ -43,9 +43,9 @@ func (b *builder) backup(name string, tl election.Timeline, start, stop, minute 
 	return b
 }
 
-func (b *builder) fork(tl, parent election.Timeline, segment, minute float64) *builder {
-	ancestors := append(election.History{}, b.Histories[parent].Ancestors...)
-	b.Histories[tl] = History{append(ancestors, election.HistoryEntry{Timeline: parent, Switch: lsn(segment)}), at(minute)}
+func (b *builder) fork(tl, parent pgstate.Timeline, segment, minute float64) *builder {
+	ancestors := append(pgstate.History{}, b.Histories[parent].Ancestors...)
+	b.Histories[tl] = History{append(ancestors, pgstate.HistoryEntry{Timeline: parent, Switch: lsn(segment)}), at(minute)}
 	return b
 }
 

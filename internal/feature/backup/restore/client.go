@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -261,8 +262,8 @@ type Status struct {
 	LastCommit string `json:"last_commit,omitempty"`
 	ConnURL    string `json:"conn_url,omitempty"`
 	// Timeline is the timeline on which an accepted restore continued.
-	Timeline election.Timeline `json:"new_timeline,omitempty"`
-	Error    string            `json:"error,omitempty"`
+	Timeline pgstate.Timeline `json:"new_timeline,omitempty"`
+	Error    string           `json:"error,omitempty"`
 }
 
 // Status returns the state of the restore in state, with the progress that its member reports.

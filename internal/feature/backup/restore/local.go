@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres"
@@ -31,11 +32,11 @@ type record struct {
 	Reached bool `json:"reached"`
 	// Exhausted is the position at which replay ran out of WAL without meeting the target. PrepareData converts it to
 	// StopAfter.
-	Exhausted election.LSN `json:"exhausted,omitempty"`
+	Exhausted pgstate.LSN `json:"exhausted,omitempty"`
 	// StopAfter or StopBefore is the start of the WAL record that replaces the plan's target, with the same commits.
-	StopAfter  election.LSN `json:"stop_after,omitempty"`
-	StopBefore election.LSN `json:"stop_before,omitempty"`
-	LastCommit string       `json:"last_commit,omitempty"`
+	StopAfter  pgstate.LSN `json:"stop_after,omitempty"`
+	StopBefore pgstate.LSN `json:"stop_before,omitempty"`
+	LastCommit string      `json:"last_commit,omitempty"`
 }
 
 // Local performs the steps of a restore on this member. It implements member.Restorer and server.RestoreTarget. The
@@ -84,7 +85,7 @@ func (l *Local) RestoreState() election.LocalRestore {
 }
 
 // RecoveryTarget returns the settings of the restored server and its target timeline, or nil if there is no restore.
-func (l *Local) RecoveryTarget() (map[string]string, election.Timeline) {
+func (l *Local) RecoveryTarget() (map[string]string, pgstate.Timeline) {
 	rec := l.record.Load()
 	if rec.ID == 0 {
 		return nil, 0

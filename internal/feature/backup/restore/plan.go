@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -30,15 +31,15 @@ type Plan struct {
 	Target config.RecoveryTarget `json:"target"`
 	Backup repo.Backup           `json:"backup"`
 	// Timeline is the timeline whose history is replayed, and End the end of its archived WAL at the time of planning.
-	Timeline election.Timeline `json:"timeline"`
-	End      election.LSN      `json:"end_lsn"`
+	Timeline pgstate.Timeline `json:"timeline"`
+	End      pgstate.LSN      `json:"end_lsn"`
 	// Truncated is true if WAL after End exists but is not in the archive. A time target must then be confirmed by a
 	// later commit, because the time at which a segment was archived does not show which commits it holds.
 	Truncated bool `json:"truncated,omitempty"`
 	// WALBytes is the estimated amount of WAL to replay.
 	WALBytes int64 `json:"wal_bytes"`
 	// ArchiveTimeline is the highest timeline in the archive.
-	ArchiveTimeline election.Timeline `json:"archive_timeline"`
+	ArchiveTimeline pgstate.Timeline `json:"archive_timeline"`
 	// Seconds is a rough estimate of the duration.
 	Seconds int64 `json:"estimated_seconds"`
 	// Declared is the ID from pgha.restore, or empty if an operator requested the restore.
@@ -146,8 +147,8 @@ func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req 
 	}
 	t, now := req.Target, time.Now()
 	found, err := catalog.Select(repo.Target{
-		Time: t.Time(), LSN: election.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName,
-		Backup: t.Backup, Timeline: election.Timeline(t.Timeline),
+		Time: t.Time(), LSN: pgstate.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName,
+		Backup: t.Backup, Timeline: pgstate.Timeline(t.Timeline),
 	}, now)
 	if err != nil {
 		return Plan{}, err

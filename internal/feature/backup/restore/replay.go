@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -43,7 +43,7 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 		case err != nil && !l.pg.Data.Running():
 			return false, false, errors.New("PostgreSQL exited during WAL replay; see its log")
 		case err != nil: // it accepts connections only once it is consistent
-		case o.Role != election.RoleStandby:
+		case o.Role != pgstate.RoleStandby:
 			return false, false, errors.New("PostgreSQL has left recovery before the restore was accepted")
 		case o.ReplayPaused == "paused":
 			return l.paused(ctx, o)
@@ -55,7 +55,7 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 		case invalid.observe(o.ReplayLSN, l.invalidFile(o.ReplayLSN)) >= maxInvalidCopies:
 			return false, false, l.damagedWAL(ctx, o.ReplayLSN, invalid.last.Name())
 		default:
-			done := int64(election.Behind(o.ReplayLSN, plan.Backup.StartLSN))
+			done := int64(pgstate.Behind(o.ReplayLSN, plan.Backup.StartLSN))
 			l.Progress("replaying WAL", done, max(done, plan.WALBytes))
 		}
 		select {
@@ -97,7 +97,7 @@ func (r *record) noteCommit(o postgres.Observation) {
 }
 
 // overshoot returns the effects of the uncommitted records before next. Stopping before them gives the same commits.
-func (l *Local) overshoot(next election.LSN) wal.Overshoot {
+func (l *Local) overshoot(next pgstate.LSN) wal.Overshoot {
 	c, err := l.pg.Data.Control()
 	if err != nil {
 		return wal.Overshoot{}
@@ -137,13 +137,13 @@ func (l *Local) exhausted(o postgres.Observation) bool {
 // invalidCopies counts the copies of a segment in which the next record was invalid. The server fetches a segment again
 // after an invalid record. A single file proves nothing, because it may be a recycled one that awaits a slow fetch.
 type invalidCopies struct {
-	at    election.LSN
+	at    pgstate.LSN
 	last  fs.FileInfo
 	count int
 }
 
 // observe records the file, or nil, in which the record at an LSN is invalid. It returns the count for that LSN.
-func (c *invalidCopies) observe(at election.LSN, file fs.FileInfo) int {
+func (c *invalidCopies) observe(at pgstate.LSN, file fs.FileInfo) int {
 	if at != c.at {
 		*c = invalidCopies{at: at}
 	}
@@ -155,7 +155,7 @@ func (c *invalidCopies) observe(at election.LSN, file fs.FileInfo) int {
 }
 
 // invalidFile returns the segment file in which the record at an LSN is invalid, or nil.
-func (l *Local) invalidFile(at election.LSN) fs.FileInfo {
+func (l *Local) invalidFile(at pgstate.LSN) fs.FileInfo {
 	c, err := l.pg.Data.Control()
 	if err != nil {
 		return nil
@@ -169,7 +169,7 @@ func (l *Local) invalidFile(at election.LSN) fs.FileInfo {
 
 // damagedWAL returns the refusal for an invalid record at an LSN. The last reachable target is the start of the record
 // before it, because PostgreSQL must read a record in order to stop at it.
-func (l *Local) damagedWAL(ctx context.Context, at election.LSN, segment string) error {
+func (l *Local) damagedWAL(ctx context.Context, at pgstate.LSN, segment string) error {
 	remedy := "choose an earlier target"
 	if c, err := l.pg.Data.Control(); err == nil {
 		if last, err := l.lastRecord(ctx, c, at); err == nil {
@@ -209,12 +209,12 @@ func (l *Local) stopAtLastRecord(ctx context.Context, c wal.ControlData) error {
 }
 
 // lastRecord returns the start of the replayed record that ends at end.
-func (l *Local) lastRecord(ctx context.Context, c wal.ControlData, end election.LSN) (election.LSN, error) {
+func (l *Local) lastRecord(ctx context.Context, c wal.ControlData, end pgstate.LSN) (pgstate.LSN, error) {
 	r, err := l.reader(c)
 	if err != nil {
 		return 0, err
 	}
 	r.Interrupt = ctx.Err
-	scan, err := r.Scan(c.Checkpoint, end, election.Behind(end-1, c.Checkpoint))
+	scan, err := r.Scan(c.Checkpoint, end, pgstate.Behind(end-1, c.Checkpoint))
 	return scan.Last, err
 }

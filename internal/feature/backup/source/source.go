@@ -14,9 +14,9 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/backlog"
@@ -107,7 +107,7 @@ func (s *Source) Replica(
 }
 
 // checkThresholds returns an error if replaying the WAL from the backup to now is likely to take longer than a clone.
-func checkThresholds(limits config.BackupReplicas, b repo.Backup, now election.LSN) error {
+func checkThresholds(limits config.BackupReplicas, b repo.Backup, now pgstate.LSN) error {
 	written := int64(max(now, b.StartLSN) - b.StartLSN)
 	var setting string
 	switch {
@@ -248,7 +248,7 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 	}
 	o.RestoreCommand = tool.RestoreCommand(o.DataDir)
 	t := from.Target()
-	o.Target = repo.Target{Time: t.Time(), LSN: election.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName, Backup: t.Backup}
+	o.Target = repo.Target{Time: t.Time(), LSN: pgstate.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName, Backup: t.Backup}
 	var err error
 	if o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0, listTimeout); errors.Is(err, repo.ErrNoBackup) {
 		return o, nil, fmt.Errorf("%w of cluster %q: check cluster and the location", err, scope)
@@ -280,7 +280,7 @@ func (s *Source) checkSpace(ctx context.Context, b repo.Backup) error {
 
 // recoverCluster replays the WAL and promotes the result. It waits out errors of the repository. If it has replayed
 // too much for a target time, it returns the position at which another attempt must stop, and does not promote.
-func recoverCluster(ctx context.Context, o replay.Options, report postgres.Report) (earlier election.LSN, err error) {
+func recoverCluster(ctx context.Context, o replay.Options, report postgres.Report) (earlier pgstate.LSN, err error) {
 	var failingSince time.Time
 	var replayed int64
 	o.Progress = func(done, total int64) {

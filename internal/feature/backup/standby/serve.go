@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -110,7 +111,7 @@ func (d *Dispatcher) perform(ctx context.Context, r request, progress func(featu
 // follows reports whether the local server is a running standby of leader, and takes no part in a failover.
 func (d *Dispatcher) follows(leader string) bool {
 	s := d.host.Status()
-	return s.View.Leader == leader && s.Server.State == election.StateRunning && s.Server.Writable != election.Yes &&
+	return s.View.Leader == leader && s.Server.State == election.StateRunning && s.Server.Writable != pgstate.Yes &&
 		s.Server.Frozen == nil
 }
 

@@ -18,8 +18,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/replay"
@@ -66,7 +66,7 @@ type Verifier struct {
 	Tool func() repo.Tool
 	Host func() replay.Host
 	// Position returns the end of the WAL that the member's own server has applied, or zero if it is unknown.
-	Position func() election.LSN
+	Position func() pgstate.LSN
 
 	scratch sync.Mutex // held while the scratch directory is in use
 }
@@ -75,7 +75,7 @@ type Verifier struct {
 func Register(host *feature.Host, backups *backup.Manager, client *admin.Client) {
 	v := &Verifier{
 		Data: host.Postgres.Data, Settings: backups.Settings, Tool: backups.Tool, Host: backups.ReplayHost,
-		Position: func() election.LSN {
+		Position: func() pgstate.LSN {
 			s := host.Status().Server
 			return max(s.Location, s.Replayed)
 		},
@@ -218,7 +218,7 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 	if err != nil {
 		return catalog, selection, err
 	}
-	applied := awaitSegment(ctx, v.Position, election.LSN(catalog.SegmentSize), newest.StopLSN)
+	applied := awaitSegment(ctx, v.Position, pgstate.LSN(catalog.SegmentSize), newest.StopLSN)
 	need, err := limitReplay(&selection, newest, applied)
 	if err != nil {
 		return catalog, selection, err
@@ -228,7 +228,7 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 
 // limitReplay stops the replay where the member's own server is, so that checkTablespaces covers every tablespace that
 // it creates. It returns the disk space that the test restore needs, in bytes.
-func limitReplay(s *repo.Selection, backup repo.Backup, applied election.LSN) (need int64, err error) {
+func limitReplay(s *repo.Selection, backup repo.Backup, applied pgstate.LSN) (need int64, err error) {
 	if s.EndLSN = min(s.EndLSN, applied); s.EndLSN < backup.StopLSN {
 		return 0, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", backup.Name)
 	}
@@ -241,7 +241,7 @@ const replayWait = 30 * time.Second
 
 // awaitSegment returns the start of the segment that the member's own server is in, once that is at least want or
 // replayWait has passed.
-func awaitSegment(ctx context.Context, position func() election.LSN, size, want election.LSN) election.LSN {
+func awaitSegment(ctx context.Context, position func() pgstate.LSN, size, want pgstate.LSN) pgstate.LSN {
 	ctx, cancel := context.WithTimeout(ctx, replayWait)
 	defer cancel()
 	for {

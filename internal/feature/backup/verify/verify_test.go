@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -120,7 +120,7 @@ func TestCheckFits_KeepsReserveForTheMember(t *testing.T) {
 func TestLimitReplay_NeverPassesTheMember(t *testing.T) {
 	backup := repo.Backup{StartLSN: 16 * mib, StopLSN: 32 * mib, Size: gib}
 	for name, tc := range map[string]struct {
-		archived, applied, end election.LSN
+		archived, applied, end pgstate.LSN
 		need                   int64 // zero for an error
 	}{
 		"the archive is behind":         {archived: 48 * mib, applied: 64 * mib, end: 48 * mib, need: gib + 32*mib},
@@ -143,7 +143,7 @@ func TestLimitReplay_NeverPassesTheMember(t *testing.T) {
 func TestAwaitSegment_RoundsDownAndGivesUp(t *testing.T) {
 	const segment = 16 * mib
 	for name, tc := range map[string]struct {
-		perSecond, want election.LSN
+		perSecond, want pgstate.LSN
 		waited          time.Duration
 	}{
 		"catches up": {perSecond: segment, want: 3 * segment, waited: 2 * time.Second},
@@ -151,7 +151,7 @@ func TestAwaitSegment_RoundsDownAndGivesUp(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
-			position := func() election.LSN { return segment + 100 + tc.perSecond*election.LSN(time.Since(start)/time.Second) }
+			position := func() pgstate.LSN { return segment + 100 + tc.perSecond*pgstate.LSN(time.Since(start)/time.Second) }
 			if got := awaitSegment(t.Context(), position, segment, 2*segment+50); got != tc.want || time.Since(start) != tc.waited {
 				t.Errorf("%s: got %s after %s", name, got, time.Since(start))
 			}

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/election"
 )
 
 // A page can seem to differ while it is being written, or while its relation is truncated on only one server. It is
@@ -47,7 +47,7 @@ type Comparison struct {
 	dir           string
 	local, remote Server
 	// Pages with an LSN after start and up to end were written by the new version.
-	start, end             election.LSN
+	start, end             pgstate.LSN
 	pageSize, segmentPages int64
 	// hintsLogged is true if marking a page as all-visible advances its LSN.
 	hintsLogged bool
@@ -56,7 +56,7 @@ type Comparison struct {
 }
 
 // NewComparison prepares a comparison of the data directory dir. start is the checkpoint of the image.
-func NewComparison(ctx context.Context, dir string, start election.LSN, local, remote Server) (*Comparison, error) {
+func NewComparison(ctx context.Context, dir string, start pgstate.LSN, local, remote Server) (*Comparison, error) {
 	c := &Comparison{dir: dir, local: local, remote: remote, start: start, end: start}
 	err := remote.query(ctx, `SELECT pg_catalog.current_setting('block_size')::bigint, setting::bigint,
 		'on' IN (pg_catalog.current_setting('wal_log_hints'), pg_catalog.current_setting('data_checksums'))
@@ -70,7 +70,7 @@ func NewComparison(ctx context.Context, dir string, start election.LSN, local, r
 }
 
 // positions advances c.end, and returns the position of the server that is behind.
-func (c *Comparison) positions(ctx context.Context) (election.LSN, error) {
+func (c *Comparison) positions(ctx context.Context) (pgstate.LSN, error) {
 	theirs, err := c.remote.position(ctx)
 	ours, err2 := c.local.position(ctx)
 	c.end = max(c.end, ours, theirs)

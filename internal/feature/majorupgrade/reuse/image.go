@@ -20,7 +20,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -180,7 +180,7 @@ func WriteImage(ctx context.Context, dataDir string, major int, control wal.Cont
 	if err != nil {
 		return err
 	}
-	segment := func(at election.LSN) string {
+	segment := func(at pgstate.LSN) string {
 		return "pg_wal/" + wal.FileName(control.Timeline, uint64(at), uint64(control.WALSegmentSize))
 	}
 	var files []entry

@@ -3,7 +3,7 @@ package reuse
 import (
 	"encoding/binary"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
 // Intact copies of a page differ in whatever PostgreSQL changes without WAL or does not restore from it. This file
@@ -35,8 +35,8 @@ func get32(b []byte, at int) uint32 { return binary.NativeEndian.Uint32(b[at:]) 
 func put16(b []byte, at, value int) { binary.NativeEndian.PutUint16(b[at:], uint16(value&0xFFFF)) }
 func unset(b []byte, at, bits int)  { put16(b, at, get16(b, at)&^bits) }
 
-func (p page) lsn() election.LSN { return election.LSN(get32(p, 0))<<32 | election.LSN(get32(p, 4)) }
-func (p page) allVisible() bool  { return get16(p, pageFlags)&0x0004 != 0 }
+func (p page) lsn() pgstate.LSN { return pgstate.LSN(get32(p, 0))<<32 | pgstate.LSN(get32(p, 4)) }
+func (p page) allVisible() bool { return get16(p, pageFlags)&0x0004 != 0 }
 
 // valid reports whether the page has a plausible header. A page of zeros has none.
 func (p page) valid() bool {

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -58,13 +58,13 @@ func (s Server) readAt(ctx context.Context, path string, p []byte, offset int64)
 }
 
 // position returns the end of the WAL whose changes the server's files can contain.
-func (s Server) position(ctx context.Context) (election.LSN, error) {
+func (s Server) position(ctx context.Context) (pgstate.LSN, error) {
 	var text string
 	if err := s.query(ctx, `SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn()
 		ELSE pg_catalog.pg_current_wal_flush_lsn() END::text`, nil, []any{&text}, nil); err != nil {
 		return 0, fmt.Errorf("could not read the WAL position: %w", err)
 	}
-	return election.ParseLSN(text)
+	return pgstate.ParseLSN(text)
 }
 
 // Image returns the content of the leader's image.
@@ -85,7 +85,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // CheckWAL fails unless the leader, on the given timeline, still has the WAL that follows the image, and that WAL
 // replaces each page that it changes.
-func (s Server) CheckWAL(ctx context.Context, image wal.ControlData, timeline election.Timeline) error {
+func (s Server) CheckWAL(ctx context.Context, image wal.ControlData, timeline pgstate.Timeline) error {
 	var fullPages bool
 	if err := s.query(ctx, "SELECT pg_catalog.current_setting('full_page_writes')::bool", nil, []any{&fullPages},
 		nil); err != nil {

@@ -1,6 +1,6 @@
 //go:build quickminutes
 
-package election
+package scaled
 
 import "time"
 

@@ -1,6 +1,7 @@
 //go:build !quickminutes
 
-package election
+// Package scaled provides the unit of long timeouts, which test builds shorten.
+package scaled
 
 import "time"
 

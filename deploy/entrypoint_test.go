@@ -155,7 +155,7 @@ func TestEntrypoint_SetsDefaults(t *testing.T) {
 		{
 			name:        "PGHA_JOIN",
 			environment: []string{"POSTGRES_PASSWORD=x", "PGHA_JOIN=a"},
-			want:        []string{"PGHA_EMBEDDED_ETCD_JOIN=a"},
+			want:        []string{"PGHA_EMBEDDED_ETCD_SEEDS=a"},
 			absent:      []string{"PGHA_JOIN="},
 		},
 		{

@@ -34,7 +34,7 @@ type etcdFile struct {
 		Etcd struct {
 			Name            string   `yaml:"name"`
 			AdvertiseClient string   `yaml:"advertise_client"`
-			Join            []string `yaml:"join"`
+			Seeds           []string `yaml:"seeds"`
 		} `yaml:"etcd"`
 	} `yaml:"pgha"`
 }
@@ -139,8 +139,8 @@ func TestCompose_EtcdMembersAgree(t *testing.T) {
 		if etcd.AdvertiseClient != name+":2379" {
 			t.Errorf("%s.yml: advertise_client is %q", name, etcd.AdvertiseClient)
 		}
-		if !slices.Equal(etcd.Join, want) {
-			t.Errorf("%s.yml: join is %q, want %q", name, etcd.Join, want)
+		if !slices.Equal(etcd.Seeds, want) {
+			t.Errorf("%s.yml: seeds is %q, want %q", name, etcd.Seeds, want)
 		}
 	}
 }
@@ -224,7 +224,7 @@ func TestExamples_DifferOnlyInNameAndAddress(t *testing.T) {
 		for line := range strings.Lines(readFile(t, "examples/"+name+".yml")) {
 			switch trimmed := strings.TrimSpace(line); {
 			case trimmed == "" || strings.HasPrefix(trimmed, "#"):
-			case strings.HasPrefix(trimmed, "join:"):
+			case strings.HasPrefix(trimmed, "seeds:"):
 				lines = append(lines, line)
 			default:
 				line = strings.Replace(line, "name: "+name+"\n", "name: NAME\n", 1)

@@ -12,4 +12,4 @@ pgha:
     listen_peer: 0.0.0.0:2380
     advertise_client: etcd2:2379
     advertise_peer: etcd2:2380
-    join: ["etcd1:2379", "etcd2:2379", "etcd3:2379"]
+    seeds: ["etcd1:2379", "etcd2:2379", "etcd3:2379"]

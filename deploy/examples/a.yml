@@ -64,4 +64,4 @@ pgha:
     advertise_client: 10.0.0.1:2379
     advertise_peer: 10.0.0.1:2380
     # Keep this list identical on all hosts. The first entry creates the etcd cluster once all of them are running.
-    join: ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
+    seeds: ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]

@@ -269,13 +269,11 @@ type EmbeddedEtcd struct {
 	ListenPeer      string `yaml:"listen_peer"`
 	AdvertiseClient string `yaml:"advertise_client"`
 	AdvertisePeer   string `yaml:"advertise_peer"`
-	// Join lists the client addresses of members that this one joins automatically when it has no data. The first of
-	// them creates the cluster if all others report that they have no data either. A list that includes this member is
-	// taken as the complete membership.
-	Join []string `yaml:"join"`
-	// Seeds replaces Join if etcd's own member list is the membership. The addresses only serve to create and to find
-	// the cluster, also on a host that runs no etcd.
+	// Seeds lists the client addresses at which to create or find the cluster, also on a host that runs no etcd. The
+	// first of them creates the cluster if all others report that they have no data either.
 	Seeds []string `yaml:"seeds"`
+	// RemoveUnlisted declares that Seeds lists all members, so that others are removed once they stop.
+	RemoveUnlisted bool `yaml:"remove_unlisted"`
 	// HeartbeatInterval and ElectionTimeout are passed to etcd. See ElectionTimeoutFor for the default.
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	ElectionTimeout   time.Duration `yaml:"election_timeout"`

@@ -135,14 +135,11 @@ func (c *Config) completeEmbeddedEtcd() {
 	e.AdvertisePeer = cmp.Or(e.AdvertisePeer, e.ListenPeer)
 	e.AdvertiseClient, e.AdvertisePeer = withPort(e.AdvertiseClient, portEtcd), withPort(e.AdvertisePeer, portEtcdPeer)
 	e.Name = cmp.Or(e.Name, c.Name)
-	for i, addr := range e.Join {
-		e.Join[i] = withPort(addr, portEtcd)
-	}
 	// Without an etcd3 section, the client uses the members listed here.
 	if c.Etcd3.named() {
 		return
 	}
-	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.Join, e.Seeds)
+	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.Seeds)
 }
 
 func (c *Config) completeEtcd() {

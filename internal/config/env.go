@@ -108,7 +108,7 @@ func ownVariables() []variable {
 	}
 	for _, name := range []string{
 		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client",
-		"advertise_peer", "join", "seeds", "heartbeat_interval", "election_timeout",
+		"advertise_peer", "seeds", "remove_unlisted", "heartbeat_interval", "election_timeout",
 	} {
 		list = append(list, variable{embeddedPrefix + strings.ToUpper(name), "pgha.etcd." + name})
 	}

@@ -98,7 +98,7 @@ func TestEnv_ValueTypes(t *testing.T) {
 		"PATRONI_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS=Yes", "PATRONI_CTL_INSECURE=on", "PATRONI_SUPERUSER_USERNAME=postgres", "PATRONI_SUPERUSER_SSLMODE=require",
 		"PATRONI_POSTGRESQL_BIN_PG_ISREADY=isready", "PATRONI_ETCD3_USE_PROXIES=0", "PATRONI_NAMESPACE=db//x/",
 		"PGHA_EMBEDDED_ETCD_ENABLED=1", "PGHA_EMBEDDED_ETCD_MANAGED_BY=service", "PGHA_EMBEDDED_ETCD_DATA_DIR=/etcd", "PGHA_EMBEDDED_ETCD_ADVERTISE_PEER=10.0.0.1:2380",
-		"PGHA_EMBEDDED_ETCD_JOIN=10.0.0.1:2379,10.0.0.2",
+		"PGHA_EMBEDDED_ETCD_SEEDS=10.0.0.1:2379,10.0.0.2",
 	)
 	declared := map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"max_connections": "200", "work_mem": "it's"}}}
 	checks := map[string]bool{
@@ -118,7 +118,7 @@ func TestEnv_ValueTypes(t *testing.T) {
 		"sslmode":         c.PostgreSQL.Authentication.Superuser.SSLMode == "require",
 		"bin name":        c.PostgreSQL.BinName.PgIsReady == "isready",
 		"namespace":       c.Namespace == "/db/x",
-		"etcd join":       slices.Equal(c.Pgha.Etcd.Join, []string{"10.0.0.1:2379", "10.0.0.2:2379"}),
+		"etcd seeds":      slices.Equal(c.Pgha.Etcd.Seeds, []string{"10.0.0.1:2379", "10.0.0.2:2379"}),
 		"etcd manager":    c.Pgha.Etcd.ManagedBy == ManagedByService,
 		"etcd name":       c.Pgha.Etcd.Name == "a",
 	}

@@ -152,9 +152,6 @@ func (v *validator) embeddedEtcd() {
 	for i, host := range e.Seeds {
 		v.address(fmt.Sprintf("%sseeds[%d]", section, i), host, portEtcd)
 	}
-	if len(e.Seeds) > 0 && len(e.Join) > 0 {
-		v.bad(section+"seeds", e.Seeds[0], "expected either seeds or join, not both")
-	}
 	if !e.Enabled {
 		return
 	}
@@ -169,9 +166,6 @@ func (v *validator) embeddedEtcd() {
 	v.address(section+"advertise_client", e.AdvertiseClient, portEtcd)
 	v.address(section+"advertise_peer", e.AdvertisePeer, portEtcdPeer)
 	v.oneOf(section+"managed_by", string(e.ManagedBy), string(ManagedByAgent), string(ManagedByService))
-	for i, host := range e.Join {
-		v.address(fmt.Sprintf("%sjoin[%d]", section, i), host, portEtcd)
-	}
 	if e.HeartbeatInterval < 10*time.Millisecond {
 		v.bad(section+"heartbeat_interval", e.HeartbeatInterval.String(), "expected at least 10ms")
 	}

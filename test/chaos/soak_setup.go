@@ -13,7 +13,6 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -70,9 +69,6 @@ func (s *runner) configureProduction() error {
 			` -c "GRANT CONNECT ON DATABASE postgres TO app"`
 		rules, _ := server["pg_hba"].([]any)
 		server["pg_hba"] = append([]any{checkerRule}, rules...)
-		if s.o.oldAgent != "" {
-			useEarlierInit(file)
-		}
 	}
 	// An agent that Member.Install has copied finds pgha-dump only in the PATH.
 	o.Env = func(string) []string { return []string{"PATH=" + filepath.Dir(o.Agent) + ":" + os.Getenv("PATH")} }
@@ -85,22 +81,6 @@ func (s *runner) configureProduction() error {
 		errs = append(errs, m.Install(cmp.Or(s.o.oldAgent, o.Agent)))
 	}
 	return errors.Join(errs...)
-}
-
-// useEarlierInit replaces the parts of init's file that an agent before 0.1.0-rc.2 does not support.
-func useEarlierInit(file map[string]any) {
-	if etcd, ok := cluster.Section(file, "pgha")["etcd"].(map[string]any); ok {
-		etcd["join"] = etcd["seeds"]
-		delete(etcd, "seeds")
-	}
-	cluster.UseLocalHBA(file, checkerRule, "local all all peer", "local replication all peer",
-		"hostssl replication replicator all scram-sha-256 clientcert=verify-ca",
-		"hostssl all postgres,replicator all scram-sha-256 clientcert=verify-ca",
-		"hostssl all all all scram-sha-256")
-	// Such an agent would give the reserved role a password, but no login.
-	bootstrap := cluster.Section(file, "bootstrap")
-	psql, _ := bootstrap["post_bootstrap"].(string)
-	bootstrap["post_bootstrap"] = strings.Replace(psql, `-c "`+pooler.ReserveRole(config.DefaultPoolerUser)+`"`, "", 1)
 }
 
 // startProduction starts the poolers and the clients, and waits until the cluster is whole.

@@ -26,8 +26,8 @@ func TestLostHosts_ReturnAfterRecovery(t *testing.T) {
 
 	s.must(c.Reconfigure(func(config map[string]any) {
 		etcd := cluster.Section(config, "pgha", "etcd")
-		delete(etcd, "seeds")
-		etcd["join"] = []any{etcd["advertise_client"]}
+		etcd["seeds"] = []any{etcd["advertise_client"]}
+		etcd["remove_unlisted"] = true
 	}))
 	s.emptyEtcd(c)
 	s.must(c.PowerOnEtcd())

@@ -89,8 +89,8 @@ func runEtcd(ctx context.Context, path string) error {
 	settings.Ready = serving.Store
 	settings.Status = func(status string) { notify(log, statusLine(status)) }
 	current := etcdLoader(c, path)
-	settings.Join = func() []string { return current().Join }
 	settings.Seeds = func() []string { return current().Seeds }
+	settings.RemoveUnlisted = func() bool { return current().RemoveUnlisted }
 	settings.Known = c.KnownEtcdMembers
 	go stopOnSignal(ctx, cancel, c, &serving, log)
 	if cluster.IsWitness(c.Name) && c.Pgha.StateDir != "" && c.PostgreSQL.DataDir == "" {
@@ -112,7 +112,7 @@ func saveEtcdMembers(
 	}
 }
 
-// etcdLoader returns a function that rereads pgha.etcd, whose lists may change at run time. If the file cannot be read,
+// etcdLoader returns a function that rereads pgha.etcd, whose seeds may change at run time. If the file cannot be read,
 // the function returns the previous section.
 func etcdLoader(c *config.Config, path string) func() *config.EmbeddedEtcd {
 	var last atomic.Pointer[config.EmbeddedEtcd]
@@ -133,7 +133,7 @@ func withoutFormerMembers(
 	if !c.FollowsEtcdMembers() {
 		return servers
 	}
-	embedded := slices.Concat(c.Pgha.Etcd.Seeds, c.Pgha.Etcd.Join, []string{c.Pgha.Etcd.AdvertiseClient})
+	embedded := slices.Concat(c.Pgha.Etcd.Seeds, []string{c.Pgha.Etcd.AdvertiseClient})
 	return slices.DeleteFunc(servers, func(s etcd.EndpointStatus) bool {
 		explicit := slices.Contains(c.Etcd3.Hosts, s.Endpoint) && !slices.Contains(embedded, s.Endpoint)
 		return s.Err != nil && !explicit && len(members()) > 0 &&
@@ -329,9 +329,9 @@ func startEtcd(c *config.Config, path string) error {
 }
 
 // etcdMover returns a function that moves the embedded etcd's leadership off this host, so that losing the primary does
-// not also require an etcd election. It returns nil unless pgha.etcd has seeds or lists at least two members.
+// not also require an etcd election. It returns nil unless pgha.etcd has seeds.
 func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(context.Context) error {
-	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.Join) < 2 && len(c.Pgha.Etcd.Seeds) == 0 {
+	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.Seeds) == 0 {
 		return nil
 	}
 	return func(ctx context.Context) error {

@@ -125,6 +125,6 @@ func (a *app) removeMember(ctx context.Context, cluster, name string, force bool
 		return err
 	}
 	return a.result(m, "Success: removed %s from etcd\n"+
-		"If the other hosts have pgha.etcd.join, delete it there. If its host is not trusted, rotate the secrets.",
+		"If its host is not trusted, rotate the secrets.",
 		m.Name)
 }

@@ -21,7 +21,7 @@ const localTimeout = 2 * time.Second
 
 // etcdHosts returns the hosts of etcd's members according to the configuration, and as the agent has seen them last.
 func etcdHosts(c *config.Config) (configured, current []string) {
-	addresses := slices.Concat(c.Pgha.Etcd.Seeds, c.Pgha.Etcd.Join)
+	addresses := c.Pgha.Etcd.Seeds
 	if len(addresses) == 0 {
 		addresses = c.Etcd3.Hosts
 	}

@@ -37,14 +37,13 @@ type Config struct {
 	// AdvertiseClient and AdvertisePeer are the addresses that other members use. They default to the listen addresses.
 	AdvertiseClient, AdvertisePeer string
 
-	// Join returns the currently configured client addresses of the members. A member without data joins them
-	// automatically (empty.go). If the list includes this member, it is taken as complete, and unlisted members are
-	// removed (remove.go). Join may be nil.
-	Join func() []string
-	// Seeds replaces Join if it returns any address: the list is used in the same way to create or find the cluster, but
-	// is never taken as complete (seeds.go). Known returns the members that this host has seen last, in an order that is
-	// the same on all hosts. Both may be nil.
+	// Seeds returns the currently configured client addresses at which a member without data creates or finds the
+	// cluster (empty.go). Known returns the members that this host has seen last, in an order that is the same on all
+	// hosts. Both may be nil.
 	Seeds, Known func() []string
+	// RemoveUnlisted reports whether Seeds lists all intended members, so that others are removed (remove.go). It may be
+	// nil.
+	RemoveUnlisted func() bool
 
 	// HeartbeatInterval and ElectionTimeout default to 100 ms and 500 ms, because etcd must elect a new leader well
 	// before the leader lease expires.
@@ -99,6 +98,16 @@ func (c *Config) validate() error {
 	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return errors.Join(errs...)
 }
+
+func call(list func() []string) []string {
+	if list == nil {
+		return nil
+	}
+	return slices.Clone(list())
+}
+
+// removesUnlisted reports whether the seeds are the complete membership. Otherwise etcd's own member list is.
+func (c *Config) removesUnlisted() bool { return c.RemoveUnlisted != nil && c.RemoveUnlisted() }
 
 func (c *Config) report(what string) {
 	if c.Status != nil {

@@ -22,7 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 )
 
-// A member without data joins the cluster of the other members in the Join list. A second cluster must never be
+// A member without data joins the cluster that it finds through its seeds. A second cluster must never be
 // created, and an unreachable member may hold the data of an existing one. Therefore only the first member of the list
 // creates a cluster, and only when all others report that they have no data either. Until they start, members without
 // data report exactly that on their client port.
@@ -85,8 +85,8 @@ func (c *Config) others(more ...string) (addresses []string) {
 // list returns the members that must agree to a new cluster. The first one creates it.
 func (c *Config) list() []string {
 	seeds := call(c.Seeds)
-	if len(seeds) == 0 {
-		return call(c.Join)
+	if len(seeds) == 0 || c.removesUnlisted() {
+		return seeds
 	}
 	// A host that has seen only itself may have done so just before the others joined.
 	known := call(c.Known)
@@ -96,12 +96,12 @@ func (c *Config) list() []string {
 	return seeds
 }
 
-// startEmpty prepares a start without data. With a Join list it waits indefinitely.
+// startEmpty prepares a start without data. If it has other members to join, it waits indefinitely.
 func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	if err := c.awaitReadmission(ctx, log); err != nil {
 		return err
 	}
-	if c.seeded() && len(c.others()) == 0 {
+	if len(call(c.Seeds)) > 0 && !c.removesUnlisted() && len(c.others()) == 0 {
 		if err := c.followCallers(ctx); err != nil {
 			return err
 		}
@@ -143,7 +143,7 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 		for _, o := range running[1:] {
 			if o.cluster != running[0].cluster {
 				return fmt.Sprintf(
-					"%s and %s belong to two different etcd clusters; stop one of them or correct pgha.etcd.join",
+					"%s and %s belong to two different etcd clusters; stop one of them or correct pgha.etcd.seeds",
 					running[0].address,
 					o.address,
 				), nil
@@ -170,14 +170,14 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 			errs = append(errs, o.err)
 		} else if o.founder != c.AdvertiseClient {
 			missing = append(missing,
-				fmt.Sprintf("the join list of %s names %s as the member that creates the cluster",
+				fmt.Sprintf("the member list of %s names %s as the member that creates the cluster",
 					o.address, o.founder))
 		}
 	}
 	switch {
 	case (len(list) == 0 || list[0] != c.AdvertiseClient) && !founder:
 		return "none of " + strings.Join(c.others(), ", ") + " has data, and none will create a new cluster: one " +
-			"member must be first in its own pgha.etcd.join list, or have no list", nil
+			"member must be first in its own pgha.etcd.seeds, or have no seeds", nil
 	case len(list) == 0 || list[0] != c.AdvertiseClient:
 		return "no member is running: " + strings.Join(all, ", "), errors.Join(errs...)
 	case len(missing) > 0:

@@ -15,7 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// joinConfigs returns settings for members that share one changeable Join list.
+// joinConfigs returns settings for members that share one changeable list of seeds.
 func joinConfigs(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	t.Helper()
 	cfgs := configs(t, names...)
@@ -27,9 +27,15 @@ func joinConfigs(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	name(cfgs...)
 	for i := range cfgs {
 		cfgs[i].fast = true
-		cfgs[i].Join = func() []string { return *named.Load() }
+		cfgs[i].Seeds = func() []string { return *named.Load() }
 	}
 	return cfgs, name
+}
+
+func removeUnlisted(cfgs []Config) {
+	for i := range cfgs {
+		cfgs[i].RemoveUnlisted = func() bool { return true }
+	}
 }
 
 // voters waits until exactly the given members are voters.
@@ -110,7 +116,7 @@ func TestJoin_EmptyMembersCreateOneCluster(t *testing.T) {
 		}
 	}
 	loseVolume(t, cfgs[0])
-	cfgs[0].Join = nil
+	cfgs[0].Seeds = nil
 	start(t, cfgs[0]).wait(t)
 	start(t, cfgs[1]).awaitStatus(t, "has data of another cluster than the one that "+cfgs[0].ListenClient+" belongs to")
 }
@@ -140,6 +146,7 @@ func (w *writer) run(ctx context.Context, conns []pb.KVClient) {
 func TestJoin_ScaleUpAndDownUnderWrites(t *testing.T) {
 	t.Parallel()
 	cfgs, name := joinConfigs(t, "a", "b", "c", "d", "e")
+	removeUnlisted(cfgs)
 	name(cfgs[:3]...)
 	rs := startAll(t, cfgs[:3])
 	voters(t, rs...)

@@ -132,7 +132,7 @@ func configs(t *testing.T, names ...string) []Config {
 		}
 	}
 	for i := range cfgs {
-		cfgs[i].Join = list(cfgs...)
+		cfgs[i].Seeds = list(cfgs...)
 	}
 	return cfgs
 }

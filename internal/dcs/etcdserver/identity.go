@@ -37,7 +37,7 @@ func (c *Config) markerPath() string { return filepath.Clean(c.DataDir) + ".join
 func (c *Config) checkFirstStart() error {
 	if _, err := os.Stat(c.markerPath()); err == nil {
 		return fmt.Errorf("%w: %s is empty, but etcd member %q has run before. To rejoin its cluster, list the "+
-			"members in pgha.etcd.join. If no other member is left, delete %s to create a new cluster",
+			"members in pgha.etcd.seeds. If no other member is left, delete %s to create a new cluster",
 			ErrDataLost, c.DataDir, c.Name, c.markerPath())
 	}
 	return nil

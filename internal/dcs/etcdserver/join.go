@@ -34,9 +34,6 @@ func (c *Config) join(ctx context.Context, by peerStatus) error {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	if err := c.recordSeeded(ctx, conn); err != nil {
-		return err
-	}
 	cluster := pb.NewClusterClient(conn)
 	own := c.peerURL()
 	members := by.members

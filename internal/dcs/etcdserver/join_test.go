@@ -17,13 +17,13 @@ func joining(t *testing.T, names ...string) []Config {
 	cfgs := configs(t, names...)
 	for i := range cfgs {
 		cfgs[i].fast = true
-		cfgs[i].Join = list(cfgs[0])
+		cfgs[i].Seeds = list(cfgs[0])
 	}
-	cfgs[0].Join = nil
+	cfgs[0].Seeds = nil
 	return cfgs
 }
 
-// list returns a Join function for the given members.
+// list returns a Seeds function for the given members.
 func list(members ...Config) func() []string {
 	addresses := make([]string, len(members))
 	for i, m := range members {
@@ -63,12 +63,12 @@ func TestJoin_SingleMemberGrows(t *testing.T) {
 	}
 	put(t, cfgs[2].ListenClient, "k", "w")
 
-	// The first member has lost its data. Without a Join list it would create a new cluster; with one it joins the
+	// The first member has lost its data. Without seeds it would create a new cluster; with them it joins the
 	// others.
 	if err := os.RemoveAll(cfgs[0].DataDir); err != nil {
 		t.Fatal(err)
 	}
-	cfgs[0].Join = list(cfgs...)
+	cfgs[0].Seeds = list(cfgs...)
 	a = start(t, cfgs[0])
 	a.wait(t)
 	eventually(t, "a voter again", func() (bool, string) { return !a.isLearner(), "still a learner" })

@@ -43,8 +43,8 @@ var errAgain = errors.New("not joined yet")
 var errStopped = errors.New("the etcd server stopped unexpectedly; it may have been removed from the cluster")
 
 // Run runs a member until ctx ends and then stops it gracefully, transferring leadership first. It returns an error if
-// the member cannot start or stops on its own. A member with a Join list waits for the others, and joins again if it
-// was removed. One with Seeds then stays out.
+// the member cannot start or stops on its own. A member that was removed stays out of its cluster, unless
+// RemoveUnlisted applies.
 func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	cfg.setDefaults()
 	if err := cfg.validate(); err != nil {

@@ -17,9 +17,12 @@ import (
 	"github.com/pgha/pgha/internal/base/parallel"
 )
 
-// Scaling down. If the Join list includes this member, it lists all intended members. Unlisted members that have
-// stopped still count as voters, so two stopped members out of five use up all fault tolerance. They are removed one at
-// a time, as is a member that is waiting to stop, provided that the responding members form a majority of the rest.
+// Normally an operator removes a member, which then stays out, because another host has taken its place.
+//
+// With RemoveUnlisted, the seeds list all intended members, and a removed member joins again when it starts. Unlisted
+// members that have stopped still count as voters, so two stopped members out of five use up all fault tolerance. They
+// are removed one at a time, as is a member that is waiting to stop, provided that the responding members form a
+// majority of the rest.
 
 const (
 	removalInterval = 3 * time.Second
@@ -32,7 +35,7 @@ const (
 // removeUnlisted runs for the member's lifetime. The etcd leader removes members, or any member does if the leader
 // itself is unlisted.
 func (m *Member) removeUnlisted(ctx context.Context) {
-	if len(call(m.cfg.Join)) == 0 {
+	if !m.cfg.removesUnlisted() {
 		return
 	}
 	s := m.etcd.Server
@@ -49,16 +52,16 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		list := call(m.cfg.Join)
+		list := call(m.cfg.Seeds)
 		var unlisted []*membership.Member
 		leader := s.Cluster().Member(s.Leader())
-		if slices.Contains(list, m.cfg.AdvertiseClient) && leader != nil &&
+		if m.cfg.removesUnlisted() && slices.Contains(list, m.cfg.AdvertiseClient) && leader != nil &&
 			(leader.ID == s.MemberID() || !named(list, leader)) {
 			unlisted = slices.DeleteFunc(s.Cluster().Members(), func(o *membership.Member) bool {
 				return o.ID == s.MemberID() || o.ID == leader.ID || named(list, o)
 			})
 		}
-		if unlisted = m.withoutSeeded(ctx, unlisted); len(unlisted) == 0 {
+		if len(unlisted) == 0 {
 			clear(downSince)
 			continue
 		}
@@ -109,7 +112,7 @@ func (m *Member) removeMember(ctx context.Context, other *membership.Member) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	_, err := m.etcd.Server.RemoveMember(ctx, uint64(other.ID))
-	m.log.Warn("removing an etcd member that is no longer listed in pgha.etcd.join and is unresponsive or waiting "+
+	m.log.Warn("removing an etcd member that is no longer listed in pgha.etcd.seeds and is unresponsive or waiting "+
 		"to stop",
 		zap.String("member", other.Name), zap.Strings("addresses", other.PeerURLs), zap.Error(err))
 }

@@ -3,18 +3,18 @@ package etcdserver
 import (
 	"os"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 
 	"github.com/pgha/pgha/internal/base/pki"
 )
 
-func TestSeeds_ReplacementBesideCompleteLists(t *testing.T) {
+func TestSeeds_ReplacedMemberStaysOut(t *testing.T) {
 	t.Parallel()
 	cfgs, name := joinConfigs(t, "a", "b", "c", "d")
 	name(cfgs[:3]...)
-	cfgs[2].Join, cfgs[2].Seeds = nil, list(cfgs[:3]...)
-	cfgs[3].Join, cfgs[3].Seeds = nil, list(cfgs[0], cfgs[1], cfgs[3])
+	cfgs[3].Seeds = list(cfgs[0], cfgs[1], cfgs[3])
 	rs := startAll(t, cfgs[:3])
 	a, b, c := rs[0], rs[1], rs[2]
 	voters(t, a, b, c)
@@ -32,9 +32,13 @@ func TestSeeds_ReplacementBesideCompleteLists(t *testing.T) {
 	d := start(t, cfgs[3])
 	d.wait(t)
 	voters(t, a, b, d)
-	rest := a.member.withoutSeeded(t.Context(), a.member.etcd.Server.Cluster().Members())
-	if len(rest) != 2 || rest[0].Name == "d" || rest[1].Name == "d" {
-		t.Errorf("the list of a may remove %v, want only a and b", rest)
+	// The seeds of a do not list d, which must not be removed for that.
+	returned := make(chan struct{})
+	go func() { a.member.removeUnlisted(t.Context()); close(returned) }()
+	select {
+	case <-returned:
+	case <-time.After(10 * time.Second):
+		t.Error("a member without RemoveUnlisted watches for unlisted members")
 	}
 
 	// The replaced member stays out, and agrees to no new cluster.
@@ -54,7 +58,7 @@ func TestSeeds_KnownMembersDecideAboutNewCluster(t *testing.T) {
 	cfgs, _ := joinConfigs(t, "a", "b", "c", "replaced")
 	seeds, known := list(cfgs[0], cfgs[3]), list(cfgs[:3]...)
 	for i := range cfgs {
-		cfgs[i].Join, cfgs[i].Seeds, cfgs[i].Known = nil, seeds, known
+		cfgs[i].Seeds, cfgs[i].Known = seeds, known
 	}
 	a, b := start(t, cfgs[0]), start(t, cfgs[1])
 	a.awaitStatus(t, "have no data either: "+cfgs[2].ListenClient+" does not respond")
@@ -74,7 +78,7 @@ func TestSeeds_FirstHostWithoutFilesRejoinsGrownCluster(t *testing.T) {
 	}
 	var rs []*running
 	for i := range cfgs {
-		cfgs[i].Join, cfgs[i].Seeds, cfgs[i].Identity = nil, list(cfgs[:i+1]...), identity
+		cfgs[i].Seeds, cfgs[i].Identity = list(cfgs[:i+1]...), identity
 		rs = append(rs, start(t, cfgs[i]))
 		rs[i].wait(t)
 	}
@@ -89,4 +93,18 @@ func TestSeeds_FirstHostWithoutFilesRejoinsGrownCluster(t *testing.T) {
 		t.Fatalf("it has created the cluster %s beside %s", got, want)
 	}
 	voters(t, rs...)
+}
+
+// This is the recovery from a lost majority without init.
+func TestSeeds_CompleteListOverridesKnownMembers(t *testing.T) {
+	t.Parallel()
+	cfgs := configs(t, "a", "lost")
+	cfgs[0].Seeds, cfgs[0].Known = list(cfgs[0]), list(cfgs...)
+	a := start(t, cfgs[0])
+	a.awaitStatus(t, cfgs[1].ListenClient+" does not respond")
+	if err := a.stop(t); err != nil {
+		t.Fatal(err)
+	}
+	removeUnlisted(cfgs)
+	start(t, cfgs[0]).wait(t)
 }

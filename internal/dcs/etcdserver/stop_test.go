@@ -57,6 +57,7 @@ func TestCanStop_RefusesToLoseMajority(t *testing.T) {
 func TestCanStop_TwoOfThreeStopTogether(t *testing.T) {
 	t.Parallel()
 	cfgs, name := joinConfigs(t, "a", "b", "c")
+	removeUnlisted(cfgs)
 	rs := startAll(t, cfgs)
 	voters(t, rs...)
 	put(t, cfgs[0].ListenClient, "k", "v")

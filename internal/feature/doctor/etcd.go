@@ -99,7 +99,7 @@ func etcdRemedy(members []etcdMember) string {
 		}
 	}
 	if len(down) == 0 {
-		return "run etcd on three hosts; add embedded members with pgha-agent init --join or pgha.etcd.join"
+		return "run etcd on three hosts; add embedded members with pgha-agent init --join or pgha.etcd.seeds"
 	}
 	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " +
 		summarize(down)

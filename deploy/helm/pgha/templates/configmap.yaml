@@ -115,7 +115,8 @@ data:
         data_dir: /var/lib/pgha/etcd
         listen_client: 0.0.0.0:2379
         listen_peer: 0.0.0.0:2380
-        join: {{ include "pgha.etcdHosts" . }}
+        seeds: {{ include "pgha.etcdHosts" . }}
+        remove_unlisted: true
 {{- end }}
 {{- if include "pgha.usesHAProxy" . }}
   haproxy.cfg: |

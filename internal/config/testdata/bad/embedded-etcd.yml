@@ -17,6 +17,6 @@ pgha:
     listen_client: nowhere
     advertise_client: 0.0.0.0:2379
     listen_peer: 10.0.0.1:2380
-    join: ["10.0.0.3:port"]
+    seeds: ["10.0.0.3:port"]
     heartbeat_interval: 1ms
     election_timeout: 1ms

@@ -266,8 +266,8 @@ pgha:
     listen_peer: 10.0.0.1:2380
     advertise_client: 10.0.0.1:2379
     advertise_peer: 10.0.0.1:2380
-    join: [10.0.0.1:2379, 10.0.0.2:2379, 10.0.0.3:2379]
-    seeds: []
+    seeds: [10.0.0.1:2379, 10.0.0.2:2379, 10.0.0.3:2379]
+    remove_unlisted: true
     heartbeat_interval: 0.1
     election_timeout: 0.5
   tls:

@@ -24,9 +24,8 @@ import (
 	status "github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/feature/doctor"
-	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -310,16 +309,16 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{problem.NoFaultTolerance, "", "only 1 voter"},
 		finding{doctor.EtcdFsyncSlow, "", "e1"},
 		finding{problem.EtcdFull, "", "of its quota of 16 MiB"},
-		finding{exposure.EtcdOpen, "", s.Etcd.Endpoints()[0]},
-		finding{exposure.RESTAPIOpen, "a", ""},
+		finding{security.EtcdOpen, "", s.Etcd.Endpoints()[0]},
+		finding{security.RESTAPIOpen, "a", ""},
 		finding{problem.ClockUnsynchronized, "b", "ahead"},
 		finding{problem.DiskSpaceLow, "b", "of 512 MiB"},
 		finding{doctor.LowPriority, "a", "fencer"},
 		finding{doctor.LowPriority, "a", "agent"},
 		finding{doctor.NetworkFenceOff, "a", ""},
 		finding{doctor.PostgresTrustsNetwork, "a", "192.0.2.0"},
-		finding{certrenewal.CertificateExpiring, "a", "ctl.cacert"},
-		finding{certrenewal.CertificateExpiring, "b", "(ctl.cacert) expired"},
+		finding{security.CertificateExpiring, "a", "ctl.cacert"},
+		finding{security.CertificateExpiring, "b", "(ctl.cacert) expired"},
 		finding{problem.SlotRetainsWAL, "a", "forgotten"},
 		finding{doctor.SlotUnprotected, "a", "plain"},
 		finding{doctor.ChecksumsOff, "b", ""},

@@ -41,7 +41,7 @@ func waits() []wait {
 		{row: "Pausing the poolers"},
 		{row: "Paused poolers"},
 		{row: "Step of a rolling", limits: "rolling.autoTimeout", test: "TestRolling_OrdersLimits"},
-		{row: "Prewarming", limits: "prewarm.hookTimeout", test: "TestPrewarm_CandidateHasThePrimarysPages"},
+		{row: "Prewarming", limits: "plannedstop.prewarmTimeout", test: "TestPrewarm_CandidateHasThePrimarysPages"},
 		{row: "Clean shutdown", limits: "daemon.defaultStopTimeout", test: "TestTimeouts_SlowShutdownCheckpoint"},
 		{row: "Candidate receiving", limits: "peer.catchUpTotalTimeout", test: "TestCaughtUp_FollowsProgress"},
 		{row: "`pghactl switchover`", test: "TestTimeouts_SlowShutdownCheckpoint"},

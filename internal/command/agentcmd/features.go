@@ -28,29 +28,24 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/source"
 	"github.com/pgha/pgha/internal/feature/backup/standby"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
-	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/feature/damage"
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/doctor"
-	"github.com/pgha/pgha/internal/feature/drain"
 	"github.com/pgha/pgha/internal/feature/drill"
-	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/managed"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
-	"github.com/pgha/pgha/internal/feature/membership"
-	"github.com/pgha/pgha/internal/feature/minorupgrade"
+	"github.com/pgha/pgha/internal/feature/monitor"
 	notifier "github.com/pgha/pgha/internal/feature/notify"
 	"github.com/pgha/pgha/internal/feature/passwords"
+	"github.com/pgha/pgha/internal/feature/plannedstop"
 	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/feature/prewarm"
 	bugreport "github.com/pgha/pgha/internal/feature/report"
 	"github.com/pgha/pgha/internal/feature/rolling"
-	"github.com/pgha/pgha/internal/feature/services"
+	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/feature/ui"
-	"github.com/pgha/pgha/internal/feature/usage"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -59,25 +54,20 @@ import (
 // hooks hold their clients in this order.
 func (p *parts) registerFeatures(host *feature.Host, path string) {
 	client := p.adminClient(p.started)
-	// before drain: they need their route until they are paused
+	// before plannedstop: they need their route until they are paused
 	poolers := pooler.Register(host, kube.DiscoverPoolers(host))
-	drain.Register(host)
-	prewarm.Register(host)
-	certrenewal.Register(host, p.identity)
-	exposure.Register(host)
-	services.Register(host)
-	minorupgrade.Register(host)
+	plannedstop.Register(host)
+	security.Register(host, p.identity)
+	monitor.Register(host, p.etcdDiscovery())
 	versioncheck.Register(host)
 	generated.Register(host)
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
-	usage.Register(host)
 	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))
 	backups := backup.Register(host, p.identity)
 	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
 	majorupgrade.Register(host, backups, poolers, p.upgrader, p.agent.ReportProgress)
 	doctor.Register(host, backups, p.agent, p.etcd)
-	membership.Register(host, p.etcd)
 	drill.Register(host)
 	notifier.Register(host, client)
 	job.Register(host, backups)
@@ -99,10 +89,10 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 func problemCodes() problem.Catalog {
 	return slices.Concat(
 		problem.Builtin(),
-		backup.Codes(), certrenewal.Codes(), declaration.Codes(),
-		doctor.Codes(), exposure.Codes(), kube.Codes(), majorupgrade.Codes(),
-		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
-		rolling.Codes(), standby.Codes(), damage.Codes(), services.Codes(),
+		backup.Codes(), security.Codes(), declaration.Codes(),
+		doctor.Codes(), kube.Codes(), majorupgrade.Codes(),
+		versioncheck.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
+		rolling.Codes(), standby.Codes(), damage.Codes(), monitor.Codes(),
 		tokenrotation.Codes(), generated.Codes(),
 	)
 }
@@ -131,6 +121,14 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 		Action: "start or cancel an operation",
 	})
 	return host
+}
+
+// etcdDiscovery returns the function that lists the addresses of etcd's members, or nil for another consensus store.
+func (p *parts) etcdDiscovery() func(context.Context) ([]string, error) {
+	if p.etcd == nil {
+		return nil
+	}
+	return p.etcd.DiscoverMembers
 }
 
 // adminClient returns the client with which features administer this member's cluster.

@@ -21,9 +21,9 @@ import (
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/monitor"
 	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/feature/services"
+	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/fencer"
 )
 
@@ -74,7 +74,7 @@ func report(err error) int {
 	case errors.As(err, &code):
 		return int(code)
 	}
-	notify(zap.NewNop(), statusLine(services.FailedStatus+err.Error()))
+	notify(zap.NewNop(), statusLine(monitor.FailedStatus+err.Error()))
 	for i, line := range strings.Split(strings.TrimRight(errhint.Text(err), "\n"), "\n") {
 		prefix := "pgha-agent: error: "
 		if i > 0 {
@@ -203,7 +203,7 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 	for _, w := range c.Warnings {
 		cmd.PrintErrln("warning: " + w.String())
 	}
-	for _, p := range exposure.Problems(c) {
+	for _, p := range security.Exposures(c) {
 		cmd.PrintErrln("warning: " + p.String())
 	}
 	for _, s := range c.Ignored {

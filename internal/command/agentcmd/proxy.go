@@ -23,7 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/services"
+	"github.com/pgha/pgha/internal/feature/monitor"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 )
 
@@ -170,7 +170,7 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	if ctx.Err() == nil {
 		exited := errhint.With(fmt.Errorf("HAProxy has exited unexpectedly: %s", cmd.ProcessState),
 			"its own messages above give the reason")
-		return cmp.Or(services.PortConflict(ctx, addresses...), exited)
+		return cmp.Or(monitor.PortConflict(ctx, addresses...), exited)
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/certrenewal"
+	"github.com/pgha/pgha/internal/feature/security"
 )
 
 // loadIdentity loads the certificate of pgha.tls, if it is set, and writes the files for PostgreSQL.
@@ -26,7 +26,7 @@ func loadIdentity(c *config.Config) (*pki.Identity, error) {
 	if identity == nil {
 		return nil, err
 	}
-	certrenewal.RestoreNames(identity, c.Pgha.TLS.Dir)
+	security.RestoreNames(identity, c.Pgha.TLS.Dir)
 	if err := identity.WriteFiles(c.Pgha.TLS.Dir); err != nil {
 		// A full disk must not keep the agent from starting. The renewal service retries and reports the error.
 		if _, missing := os.Stat(filepath.Join(c.Pgha.TLS.Dir, pki.MemberFileName)); missing != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/doctor"
-	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/security"
 )
 
 type listOptions struct {
@@ -242,7 +242,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 // isAdvice reports whether p describes a lasting choice and not the present state, so that each list would repeat it.
 func isAdvice(p cluster.Problem) bool {
 	return p.Severity == problem.Info && slices.Contains([]problem.Code{
-		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.LowPriority,
+		security.RESTAPIOpen, security.EtcdOpen, doctor.BackupUnverified, doctor.LowPriority,
 		doctor.NetworkFenceOff, problem.OrphanedFiles,
 	}, p.Code)
 }

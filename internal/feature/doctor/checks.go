@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/certrenewal"
+	"github.com/pgha/pgha/internal/feature/security"
 )
 
 // Thresholds of the findings.
@@ -88,10 +88,10 @@ func (e *examination) checkHost(f *Facts) {
 	}
 	for _, c := range f.Certificates {
 		left, date := c.NotAfter.Sub(f.FinishedAt), c.NotAfter.UTC().Format("2006-01-02 15:04 UTC")
-		p := certrenewal.Codes().New(certrenewal.CertificateExpiring, "the certificate %s (%s) expires on %s",
+		p := security.Codes().New(security.CertificateExpiring, "the certificate %s (%s) expires on %s",
 			c.Path, c.Setting, date)
 		if left <= 0 {
-			p = certrenewal.Codes().New(certrenewal.CertificateExpiring, "the certificate %s (%s) expired on %s",
+			p = security.Codes().New(security.CertificateExpiring, "the certificate %s (%s) expired on %s",
 				c.Path, c.Setting, date).
 				WithSeverity(problem.Critical)
 		}

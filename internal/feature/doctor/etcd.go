@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/etcd"
-	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/security"
 )
 
 const (
@@ -145,10 +145,10 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
 	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool {
-		return f.Code == exposure.EtcdOpen && f.Member != ""
+		return f.Code == security.EtcdOpen && f.Member != ""
 	})
 	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
-		e.add("", exposure.Codes().New(exposure.EtcdOpen,
+		e.add("", security.Codes().New(security.EtcdOpen,
 			"etcd at %s accepts clients without a password or certificate", m.Address).
 			WithRemedy("enable etcd's authentication, or start it with --client-cert-auth"))
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/sessions"
+	"github.com/pgha/pgha/internal/feature/security"
 )
 
 // endSessionsPath is the route on which the leader has a standby end the sessions of one of the members' roles.
@@ -37,7 +37,7 @@ func (r *Rotator) endSessions(ctx context.Context, conn *pgx.Conn, role string) 
 }
 
 func (r *Rotator) endLocalSessions(ctx context.Context, conn *pgx.Conn, role string) error {
-	ended, err := sessions.EndRole(ctx, conn, role)
+	ended, err := security.EndRoleSessions(ctx, conn, role)
 	if ended > 0 {
 		r.Log.Info("ended the sessions of a replaced password", zap.String("role", role), zap.Int("sessions", ended))
 	}

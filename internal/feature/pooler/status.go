@@ -10,7 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
-	"github.com/pgha/pgha/internal/feature/services"
+	"github.com/pgha/pgha/internal/feature/monitor"
 )
 
 // StatusPath is the REST API's route for Manager.Status.
@@ -156,9 +156,9 @@ func (t *target) problem() problem.Problem {
 	case t.member == "":
 		return p.About(versions.PgBouncer, host)
 	case t.code == "", t.code == problem.LoginFailed:
-		return p.About(services.Pooler, t.member)
+		return p.About(monitor.Pooler, t.member)
 	}
-	return services.Unavailable(t.code, services.Pooler, t.member, port)
+	return monitor.Unavailable(t.code, monitor.Pooler, t.member, port)
 }
 
 // preventsPause reports whether p, a problem of a Status, is that of an unavailable pooler.

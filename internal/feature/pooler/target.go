@@ -15,7 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/services"
+	"github.com/pgha/pgha/internal/feature/monitor"
 )
 
 // target is one PgBouncer, as an agent sees it.
@@ -195,7 +195,7 @@ func (m *Manager) resolve(ctx context.Context, address string) ([]string, error)
 func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 	if t.settings, err = t.console.settings(ctx); err != nil {
 		t.hint = "check that PgBouncer is running and reachable"
-		t.code = cmp.Or(services.Classify(err, t.limited != nil), problem.LoginFailed)
+		t.code = cmp.Or(monitor.Classify(err, t.limited != nil), problem.LoginFailed)
 		if rejected(err, "") {
 			t.hint = "check pgha.poolers.user and password, and PgBouncer's auth_file and admin_users"
 		} else if t.code == problem.LoginFailed && t.SSLMode == "verify-ca" {

@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/minorupgrade"
+	"github.com/pgha/pgha/internal/feature/versioncheck"
 )
 
 // observe queries all members for NewPlan, after they have applied the configuration in state. It returns an error with
@@ -38,7 +38,7 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 			return nil, errhint.With(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s",
 				m.Name)
 		}
-		installed, err := minorupgrade.InstalledVersion(ctx, c, m)
+		installed, err := versioncheck.InstalledVersion(ctx, c, m)
 		if err != nil {
 			return nil, err
 		}

@@ -12,10 +12,9 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/feature/passwords"
 	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/feature/sessions"
+	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -160,7 +159,7 @@ func (s step) lock(ctx context.Context) error {
 		return nil
 	}
 	return s.setPassword(ctx, s.role(Superuser), "", func() error {
-		_, err := sessions.EndWithLogins(ctx, s.conn,
+		_, err := security.EndSessionsAndLogins(ctx, s.conn,
 			"a.usesysid IN ("+privileged+") OR a.usesysid IS NOT NULL AND a.usename IS NULL")
 		return err
 	})
@@ -206,7 +205,7 @@ func (s step) setPassword(ctx context.Context, role, password string, end func()
 
 func (s step) endRole(ctx context.Context, role string) func() error {
 	return func() error {
-		_, err := sessions.EndRole(ctx, s.conn, role)
+		_, err := security.EndRoleSessions(ctx, s.conn, role)
 		return err
 	}
 }
@@ -215,7 +214,7 @@ func (s step) drop(ctx context.Context) error {
 	if err := s.changeSecret(ctx); err != nil || s.conn == nil {
 		return err
 	}
-	return certrenewal.EndRevokedSessions(ctx, s.Env, s.identity)
+	return security.EndRevokedSessions(ctx, s.Env, s.identity)
 }
 
 func (s step) changePasswords(ctx context.Context) error {

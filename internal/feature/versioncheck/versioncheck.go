@@ -1,5 +1,6 @@
-// Package versioncheck reports the local programs with an unsupported version. The agent's check of etcd, package
-// pooler and pghactl check the versions of etcd, PgBouncer and Patroni.
+// Package versioncheck reports the local programs with an unsupported version, and a minor upgrade of PostgreSQL that
+// is installed but not running. The agent's check of etcd, package pooler and pghactl check the versions of etcd,
+// PgBouncer and Patroni.
 package versioncheck
 
 import (
@@ -19,8 +20,9 @@ import (
 // versionInterval is how soon the agent notices a replaced program. A check runs no program that is unchanged.
 const versionInterval = 30 * time.Second
 
-// Register adds the periodic check.
+// Register adds the periodic checks and the route InstalledPath.
 func Register(host *feature.Host) {
+	registerMinorUpgrade(host)
 	var cache proc.VersionCache
 	host.AddTask(feature.Task{
 		Name: "check program versions", Interval: versionInterval,

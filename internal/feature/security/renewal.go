@@ -1,29 +1,37 @@
-// Package certrenewal keeps the agent's certificate and PostgreSQL's copy of it up to date, and reports its expiry.
-package certrenewal
+package security
 
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// renewer is the service that refreshes an identity.
+// renewer keeps the agent's certificate and PostgreSQL's copy of it up to date, and reports its expiry.
 type renewer struct {
 	identity *pki.Identity
 	dir      string // receives the files for PostgreSQL
 }
 
-// Register adds the renewal, its metric and the route of the CA certificate, unless identity is nil.
-func Register(host *feature.Host, identity *pki.Identity) {
+// registerRenewal adds the renewal, its metric and the route of the CA certificate, unless identity is nil.
+func registerRenewal(host *feature.Host, identity *pki.Identity) {
 	if identity == nil {
 		return
 	}
@@ -67,7 +75,7 @@ func (r *renewer) run(ctx context.Context, env feature.Env) error {
 			env.Log.Info("loaded a new TLS certificate or CA", zap.Time("expires", status.NotAfter),
 				zap.String("ca", status.CAFingerprint), zap.Int("trusted_cas", status.TrustedCAs))
 		}
-		env.Problems.Set("certificate", problems(status, writeErr, time.Now())...)
+		env.Problems.Set("certificate", certificateProblems(status, writeErr, time.Now())...)
 		if !env.Tick(ctx, pki.RefreshInterval) {
 			return nil
 		}
@@ -85,7 +93,7 @@ func reload(ctx context.Context, env feature.Env) bool {
 	return err == nil
 }
 
-func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Problem) {
+func certificateProblems(s pki.Status, writeErr error, now time.Time) (found []problem.Problem) {
 	const renew = "replace pgha.tls.cert_file and pgha.tls.key_file; no restart is needed"
 	at := s.NotAfter.UTC().Format(time.RFC3339)
 	switch left := s.NotAfter.Sub(now); {
@@ -105,4 +113,70 @@ func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Prob
 			WithRemedy("check the free space and the permissions of pgha.state_dir"))
 	}
 	return found
+}
+
+// collector returns the metric of the certificate's expiry.
+func (r *renewer) collector() prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pgha_tls_certificate_expiry_timestamp_seconds",
+		Help: "Time at which the member's TLS certificate or one of its issuers expires.",
+	}, func() float64 { return float64(r.identity.Status().NotAfter.Unix()) })
+}
+
+const (
+	// namesFile lists the names for clients, one per line. A name outlasts its member's key and a restart of this
+	// agent, because a host's proxy keeps forwarding clients while its agent or the consensus store is down.
+	namesFile = "client-names"
+	// maxNames is the number of names above which those that are no longer in use are dropped, oldest first.
+	maxNames = 32
+)
+
+// RestoreNames adds the names for clients that an earlier process has saved in dir to the certificate.
+func RestoreNames(identity *pki.Identity, dir string) {
+	text, _ := fsutil.ReadSmall(filepath.Join(dir, namesFile), fsutil.SmallFileMax) // the service finds them again
+	identity.SetClientNames(strings.Fields(string(text)))
+	_, _ = identity.Refresh() // the error is in the status
+}
+
+func saveNames(identity *pki.Identity, dir string) error {
+	text := strings.Join(identity.ClientNames(), "\n")
+	if text == "" {
+		return nil
+	}
+	if err := fsutil.ReplaceIfChanged(filepath.Join(dir, namesFile), []byte(text+"\n"), (*os.File).Sync); err != nil {
+		return fmt.Errorf("could not save the names of the certificate: %w", err)
+	}
+	return nil
+}
+
+// clientNames returns the names that a client may have dialed when a proxy forwards it to this member.
+func clientNames(c config.Clients, s dcs.Snapshot) []string {
+	names := c.Names()
+	for _, kv := range s.KVs {
+		if !c.Proxy || !strings.HasPrefix(kv.Key, dcs.PrefixMembers) {
+			continue
+		}
+		if u, err := url.Parse(dcs.DecodeMemberData(kv).ConnURL); err == nil && u.Hostname() != "" {
+			names = append(names, u.Hostname())
+		}
+	}
+	return names
+}
+
+// mergeNames appends those of current that known lacks.
+func mergeNames(known, current []string) []string {
+	names := slices.Clone(known)
+	for _, name := range current {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	excess := len(names) - maxNames
+	return slices.DeleteFunc(names, func(name string) bool {
+		if excess <= 0 || slices.Contains(current, name) {
+			return false
+		}
+		excess--
+		return true
+	})
 }

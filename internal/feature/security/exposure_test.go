@@ -1,4 +1,4 @@
-package exposure
+package security
 
 import (
 	"context"
@@ -41,7 +41,7 @@ func TestProblems_ReportOpenInterfaces(t *testing.T) {
 			t.Fatalf("%s\n%v", text, err)
 		}
 		var got []string
-		for _, p := range Problems(cfg) {
+		for _, p := range Exposures(cfg) {
 			got = append(got, string(p.Code), string(p.Severity))
 		}
 		if fmt.Sprint(got) != c.want {
@@ -51,7 +51,7 @@ func TestProblems_ReportOpenInterfaces(t *testing.T) {
 }
 
 func TestChecker_ReportsOnlyRejections(t *testing.T) {
-	c := Checker{
+	c := credentialChecker{
 		Members: func() []string { return []string{"http://same:1/patroni", "http://other:1/patroni", "http://down:1"} },
 		Rejects: func(_ context.Context, url string) (bool, error) {
 			if strings.Contains(url, "down") {

@@ -1,4 +1,4 @@
-package sessions
+package security
 
 import (
 	"context"
@@ -84,7 +84,7 @@ func TestEndRole_LeavesNoUseOfTheOldPassword(t *testing.T) {
 		t.Fatalf("PostgreSQL itself refused a pending login: %v", err)
 	}
 	for _, role := range []string{"thief", "postgres"} {
-		_, err := EndRole(ctx, agent, role)
+		_, err := EndRoleSessions(ctx, agent, role)
 		must(err)
 	}
 	for i, complete := range pending {

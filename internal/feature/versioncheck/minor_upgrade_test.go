@@ -1,4 +1,4 @@
-package minorupgrade
+package versioncheck
 
 import (
 	"errors"
@@ -16,7 +16,7 @@ import (
 func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 	running := 0
 	binary := filepath.Join(t.TempDir(), "postgres")
-	w := Watcher{Binary: func() string { return binary }, Running: func() int { return running }}
+	w := upgradeWatcher{Binary: func() string { return binary }, Running: func() int { return running }}
 	const pending = "PostgreSQL 15.20 is installed, but 15.18 is still running: " +
 		"install it on all members, then run pghactl restart main --rolling --upgraded"
 	for _, step := range []struct {

@@ -1,6 +1,4 @@
-// Package sessions ends the SQL sessions whose credentials have been revoked. PostgreSQL checks a password or a
-// certificate only at the login.
-package sessions
+package security
 
 import (
 	"context"
@@ -8,9 +6,14 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/feature"
 )
+
+// PostgreSQL checks a password or a certificate only at the login, so the sessions of revoked ones must be ended.
 
 const (
 	// reconnectTimeout exceeds PostgreSQL's default wal_retrieve_retry_interval.
@@ -33,9 +36,9 @@ ORDER BY 2`
 const selectLogins = `SELECT pid FROM pg_locks WHERE locktype = 'virtualxid' AND granted
 EXCEPT SELECT pid FROM pg_stat_activity WHERE state IS DISTINCT FROM 'starting'`
 
-// End terminates the sessions that meet a condition on pg_stat_activity a and pg_stat_ssl s, and returns their
+// endSessions terminates the sessions that meet a condition on pg_stat_activity a and pg_stat_ssl s, and returns their
 // number. After the WAL sender of a synchronous standby, it waits for that standby, so that commits can continue.
-func End(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (int, error) {
+func endSessions(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (int, error) {
 	rows, _ := conn.Query(ctx, fmt.Sprintf(selectClients, condition), args...) // CollectRows returns the error
 	found, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct {
 		PID     int32
@@ -55,9 +58,9 @@ func End(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (in
 	return len(found), nil
 }
 
-// EndWithLogins is End after the change of a password. A login in progress may have read the old one, so it must first
-// become a session, or is terminated after loginTimeout.
-func EndWithLogins(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (int, error) {
+// EndSessionsAndLogins is endSessions after the change of a password. A login in progress may have read the old one, so
+// it must first become a session, or is terminated after loginTimeout.
+func EndSessionsAndLogins(ctx context.Context, conn *pgx.Conn, condition string, args ...any) (int, error) {
 	var pending []int32
 	err := conn.QueryRow(ctx, "SELECT ARRAY("+selectLogins+")").Scan(&pending)
 	for until := time.Now().Add(loginTimeout); err == nil && len(pending) > 0; {
@@ -72,12 +75,12 @@ func EndWithLogins(ctx context.Context, conn *pgx.Conn, condition string, args .
 	if err != nil {
 		return 0, fmt.Errorf("could not end the logins in progress: %w", err)
 	}
-	return End(ctx, conn, condition, args...)
+	return endSessions(ctx, conn, condition, args...)
 }
 
-// EndRole is EndWithLogins for the sessions of a role.
-func EndRole(ctx context.Context, conn *pgx.Conn, role string) (int, error) {
-	return EndWithLogins(ctx, conn, "a.usename::text = $1", role)
+// EndRoleSessions is EndSessionsAndLogins for the sessions of a role.
+func EndRoleSessions(ctx context.Context, conn *pgx.Conn, role string) (int, error) {
+	return EndSessionsAndLogins(ctx, conn, "a.usename::text = $1", role)
 }
 
 // awaitStandby gives up silently, because the next session must end even if this standby does not return.
@@ -90,4 +93,32 @@ func awaitStandby(ctx context.Context, conn *pgx.Conn, name string, ended int32)
 			return
 		}
 	}
+}
+
+const (
+	// loginWindow exceeds the default authentication_timeout. A login that began before a CA was dropped can still
+	// complete for that long.
+	loginWindow  = 70 * time.Second
+	sweepTimeout = 30 * time.Second
+)
+
+// EndRevokedSessions ends the sessions whose certificate is from a cluster secret that identity no longer has.
+func EndRevokedSessions(ctx context.Context, env feature.Env, identity *pki.Identity) error {
+	// With its own ssl_ca_file, the server may also trust the members of another cluster.
+	if _, own := env.Settings().Config.PostgreSQL.Parameters["ssl_ca_file"]; own || !identity.FromSecret() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	defer cancel()
+	conn, err := env.Connect(ctx, "")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }() // it has no transaction
+	ended, err := endSessions(ctx, conn, "starts_with(s.issuer_dn, $1) AND substr(s.issuer_dn, 5) <> ALL ($2)",
+		"/CN="+pki.IssuerPrefix, identity.Issuers())
+	if ended > 0 {
+		env.Log.Info("ended sessions whose certificate is no longer trusted", zap.Int("sessions", ended))
+	}
+	return err
 }

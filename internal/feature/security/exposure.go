@@ -1,6 +1,4 @@
-// Package exposure reports which interfaces of a member accept clients without credentials, and whether the other
-// members accept this member's credentials.
-package exposure
+package security
 
 import (
 	"context"
@@ -20,9 +18,9 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 )
 
-// Problems returns the interfaces that a configuration leaves open. The texts do not name the member, so that pghactl
+// Exposures returns the interfaces that a configuration leaves open. The texts do not name the member, so that pghactl
 // list prints each problem once for the whole cluster.
-func Problems(c *config.Config) (problems []problem.Problem) {
+func Exposures(c *config.Config) (problems []problem.Problem) {
 	add := func(p problem.Problem, addresses ...string) {
 		if len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a string) bool { return !isLoopback(a) }) {
 			p.Severity = problem.Info
@@ -86,27 +84,27 @@ func isLoopback(address string) bool {
 	return host == "localhost" || err == nil && ip.IsLoopback()
 }
 
-// Checker finds the members that reject this member's credentials.
-type Checker struct {
+// credentialChecker finds the members that reject this member's credentials.
+type credentialChecker struct {
 	// Members returns the API addresses of the members.
 	Members func() []string
 	// Rejects reports whether the agent at apiURL rejects this member's credentials.
 	Rejects func(ctx context.Context, apiURL string) (bool, error)
 }
 
-// Register adds the periodic checks.
-func Register(host *feature.Host) {
+// registerExposureChecks adds the periodic checks.
+func registerExposureChecks(host *feature.Host) {
 	started := host.Settings().Config.Pgha // the parts that matter here change only when the agent restarts
 	host.AddTask(feature.Task{
 		Name: "open interfaces", Interval: 5 * time.Second,
 		Run: func(_ context.Context, env feature.Env) error {
 			c := *env.Settings().Config
 			c.Pgha = started
-			env.Problems.Set("configuration", Problems(&c)...)
+			env.Problems.Set("configuration", Exposures(&c)...)
 			return nil
 		},
 	})
-	c := Checker{
+	c := credentialChecker{
 		Members: func() []string { return host.Status().View.MemberAPIURLs },
 		Rejects: host.Agents.RejectsMember,
 	}
@@ -123,7 +121,7 @@ const probeTimeout = 3 * time.Second
 
 // rejections queries the members. The sender reports a mismatch, because a report by the recipient could be caused by
 // any client. Members that do not respond are reported elsewhere.
-func (c Checker) rejections(ctx context.Context) []problem.Problem {
+func (c credentialChecker) rejections(ctx context.Context) []problem.Problem {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	hosts := parallel.Map(c.Members(), func(apiURL string) string {

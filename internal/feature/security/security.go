@@ -1,9 +1,23 @@
-package exposure
+// Package security keeps a member's credentials in order. It renews the certificate, ends the sessions of revoked
+// credentials, and reports the interfaces that accept clients without any.
+package security
 
-import "github.com/pgha/pgha/internal/base/problem"
+import (
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+// Register adds the renewal and the checks. identity is nil without pgha.tls.
+func Register(host *feature.Host, identity *pki.Identity) {
+	registerRenewal(host, identity)
+	registerExposureChecks(host)
+}
 
 // Codes of the problems that this package reports.
 const (
+	CertificateExpiring       problem.Code = "certificate_expiring"
+	TLSReloadFailed           problem.Code = "tls_reload_failed"
 	RESTAPIOpen               problem.Code = "rest_api_open"
 	EtcdOpen                  problem.Code = "etcd_open"
 	RevocationListMissing     problem.Code = "revocation_list_missing"
@@ -13,6 +27,18 @@ const (
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
+		Code: CertificateExpiring, Severity: problem.Warning, Title: "certificate expires soon or has expired",
+		Explanation: "A certificate, or one of its issuers, expires within 14 days. Those that are issued " +
+			"from a cluster secret are renewed before that. After the expiry, the severity is critical: new " +
+			"connections with this member are refused, and a primary that cannot renew its lease stops " +
+			"accepting writes.",
+		Action: "Replace the files. The member loads them within seconds and needs no restart.",
+	}, {
+		Code: TLSReloadFailed, Severity: problem.Warning, Title: "could not reload the TLS certificate",
+		Explanation: "The cluster secret or the certificate files were changed and cannot be used, or the copy for " +
+			"PostgreSQL could not be written. The previous certificate remains in use, but the agent may not start again.",
+		Action: "Follow the remedy in the problem. The files are read again every two seconds.",
+	}, {
 		Code: RESTAPIOpen, Severity: problem.Warning, Title: "REST API accepts requests without credentials",
 		Explanation: "Every client that reaches the REST API can restart PostgreSQL, move the primary and " +
 			"change the cluster settings, and through them run commands as the user `postgres`. This is " +

@@ -1,12 +1,18 @@
-// Package drain takes the local server out of the load balancers before a planned stop.
-package drain
+// Package plannedstop shortens the interruption by a switchover, a restart or a shutdown. It takes the local server out
+// of the load balancers, reports the transaction that would be aborted, and prewarms the next primary.
+package plannedstop
 
 import (
 	"context"
+	"errors"
+	"net/http"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -19,9 +25,15 @@ const (
 	primaryDrainTimeout = 300 * time.Millisecond
 )
 
-// Register adds the stop hook, which never refuses the stop, and the route admin.OldestWriterPath.
+// Register adds the stop hooks, which never refuse the stop, and their routes.
 func Register(host *feature.Host) {
+	registerDrain(host)
+	registerPrewarm(host)
 	mountOldestWriter(host)
+}
+
+// registerDrain adds the hook that takes the local server out of the load balancers.
+func registerDrain(host *feature.Host) {
 	drain := func(
 		ctx context.Context, limit time.Duration, done func(restapi.BalancerUsage) bool,
 	) restapi.BalancerUsage {
@@ -51,4 +63,28 @@ func Register(host *feature.Host) {
 		},
 		End: func(context.Context, feature.Env, feature.PlannedStop, error) { host.REST.SetDraining(false) },
 	})
+}
+
+// oldestWriterQuery omits the transactions that wait for a standby, because they have already committed.
+const oldestWriterQuery = `SELECT pid, coalesce(usename, ''), datname, floor(extract(epoch FROM now() - xact_start))::int
+FROM pg_stat_activity WHERE backend_type = 'client backend' AND backend_xid IS NOT NULL AND xact_start IS NOT NULL
+  AND wait_event IS DISTINCT FROM 'SyncRep'
+ORDER BY xact_start LIMIT 1`
+
+func mountOldestWriter(host *feature.Host) {
+	feature.Route[feature.NoBody, admin.Transaction]{
+		Method: http.MethodGet, Path: admin.OldestWriterPath, Access: restapi.Admin, Role: account.Operator,
+		Serve: func(r *http.Request, _ feature.NoBody) (t admin.Transaction, _ error) {
+			conn, err := host.Connect(r.Context(), "")
+			if err != nil {
+				return t, err
+			}
+			defer conn.Close(r.Context()) //nolint:errcheck // read-only
+			err = conn.QueryRow(r.Context(), oldestWriterQuery).Scan(&t.PID, &t.Role, &t.Database, &t.Seconds)
+			if errors.Is(err, pgx.ErrNoRows) {
+				return t, nil
+			}
+			return t, err
+		},
+	}.Mount(host)
 }

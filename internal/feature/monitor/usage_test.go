@@ -1,4 +1,4 @@
-package usage
+package monitor
 
 import (
 	"fmt"
@@ -114,7 +114,7 @@ func TestVolumes_WALOnlyIfSeparate(t *testing.T) {
 func TestCollector_ExportsOnlyRecentSamples(t *testing.T) {
 	var last *restapi.Usage
 	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(Collector(func() *restapi.Usage { return last }))
+	registry.MustRegister(usageCollector(func() *restapi.Usage { return last }))
 	gather := func() (out []string) {
 		families, err := registry.Gather()
 		if err != nil {

@@ -1,11 +1,12 @@
-// Package minorupgrade reports a pending minor upgrade: the installed PostgreSQL binary is newer than the running
-// server.
-package minorupgrade
+package versioncheck
 
 import (
 	"context"
+	"fmt"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -24,8 +25,8 @@ type Installed struct {
 	Version int `json:"version"`
 }
 
-// Watcher compares the version of the server binary with that of the running server.
-type Watcher struct {
+// upgradeWatcher compares the version of the server binary with that of the running server.
+type upgradeWatcher struct {
 	// Binary returns the path of the program postgres, which a major upgrade changes.
 	Binary func() string
 	// Running returns the server_version_num of the running server, or zero if it does not respond.
@@ -34,9 +35,9 @@ type Watcher struct {
 	versions proc.VersionCache
 }
 
-// Register adds the service that reports a pending upgrade, and the route InstalledPath.
-func Register(host *feature.Host) {
-	w := &Watcher{
+// registerMinorUpgrade adds the service that reports a pending upgrade, and the route InstalledPath.
+func registerMinorUpgrade(host *feature.Host) {
+	w := &upgradeWatcher{
 		Binary:  func() string { return host.Postgres.Program("postgres") },
 		Running: func() int { return runningVersion(host.Status().Server) },
 	}
@@ -64,7 +65,7 @@ func runningVersion(server restapi.ServerState) int {
 }
 
 // check ignores another major version, which a restart cannot apply, and an older binary.
-func (w *Watcher) check(ctx context.Context, member feature.State) []problem.Problem {
+func (w *upgradeWatcher) check(ctx context.Context, member feature.State) []problem.Problem {
 	running := w.Running()
 	if running == 0 {
 		return nil
@@ -82,7 +83,29 @@ func (w *Watcher) check(ctx context.Context, member feature.State) []problem.Pro
 
 // installedVersion runs the binary only if it has changed. It returns zero if the binary is missing or fails, which is
 // normal while a package is being installed.
-func (w *Watcher) installedVersion(ctx context.Context) int {
+func (w *upgradeWatcher) installedVersion(ctx context.Context) int {
 	version, _ := proc.VersionNumber(w.versions.Output(ctx, w.Binary(), "--version")) // zero without a version
 	return version
+}
+
+// InstalledVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
+// cannot run them.
+func InstalledVersion(ctx context.Context, c *admin.Client, m cluster.Member) (int, error) {
+	installed, err := admin.GetPublic[Installed](ctx, c, m, InstalledPath)
+	if err != nil {
+		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
+	}
+	return installed.Version, nil
+}
+
+// PendingUpgrade is the code of the problem that this package reports.
+const PendingUpgrade problem.Code = "pending_upgrade"
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: PendingUpgrade, Severity: problem.Info, Title: "a minor upgrade of PostgreSQL is pending",
+		Explanation: "A newer minor version of PostgreSQL is installed, but the server still runs the old one.",
+		Action:      "Install it on all members, then run `pghactl restart --rolling --upgraded`.",
+	}}
 }

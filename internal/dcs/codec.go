@@ -240,7 +240,8 @@ func DecodeSync(kv KV) election.SyncState {
 		s.Quorum = int(q)
 	}
 	for name := range strings.SplitSeq(asString(m["sync_standby"]), ",") {
-		if name = strings.TrimSpace(name); name != "" {
+		name = strings.TrimSpace(name)
+		if name != "" {
 			s.Standbys = append(s.Standbys, name)
 		}
 	}

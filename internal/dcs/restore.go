@@ -14,7 +14,8 @@ const KeyRestore = "pgha/restore"
 func DecodeRestore(kv KV) election.Restore {
 	m, _ := parseObject(kv.Value)
 	r := election.Restore{Floor: asTimeline(m["floor"]), ModRevision: kv.ModRevision}
-	if r.ID = asRevision(m["id"]); r.ID == 0 {
+	r.ID = asRevision(m["id"])
+	if r.ID == 0 {
 		return r
 	}
 	r.Member, r.Phase = asString(m["member"]), election.RestorePhase(asString(m["phase"]))

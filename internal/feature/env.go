@@ -124,7 +124,8 @@ func (e Env) Every(ctx context.Context, interval time.Duration, enabled func() b
 				return
 			}
 			wasActive := active
-			if active = enabled(); (active || wasActive) && !yield() {
+			active = enabled()
+			if (active || wasActive) && !yield() {
 				return
 			}
 		}

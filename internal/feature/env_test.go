@@ -58,3 +58,22 @@ func TestEvery_HasNoTimerWhileDisabled(t *testing.T) {
 		}
 	})
 }
+
+func TestLastError_ReportsEachChangeOnce(t *testing.T) {
+	var last LastError
+	for i, step := range []struct {
+		err  error
+		want bool
+	}{
+		{nil, false},
+		{ErrCanceled, true},
+		{ErrCanceled, false},
+		{ErrNotLeader, true},
+		{nil, false},
+		{ErrNotLeader, true},
+	} {
+		if got := last.Record(step.err); got != step.want || last.Failed() != (step.err != nil) {
+			t.Errorf("step %d: Record returned %t, and Failed %t", i, got, last.Failed())
+		}
+	}
+}

@@ -92,3 +92,19 @@ type Operation struct {
 	// Run does the work. Its result is stored as JSON of at most MaxDocument bytes.
 	Run func(ctx context.Context, env Env, run *Execution) (result any, err error)
 }
+
+// LastError remembers the result of repeated work, so that a lasting failure is logged once.
+type LastError struct{ text string }
+
+// Record stores err, which may be nil. It reports whether err is a failure that differs from the previous result.
+func (l *LastError) Record(err error) bool {
+	previous := l.text
+	l.text = ""
+	if err != nil {
+		l.text = err.Error()
+	}
+	return err != nil && l.text != previous
+}
+
+// Failed reports whether the last result was a failure.
+func (l *LastError) Failed() bool { return l.text != "" }

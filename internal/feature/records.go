@@ -213,7 +213,8 @@ func (s Records) create(ctx context.Context, r Record) (Record, error) {
 		if err != nil {
 			return r, err
 		}
-		if r.ID = 1; len(records) > 0 {
+		r.ID = 1
+		if len(records) > 0 {
 			r.ID = records[len(records)-1].ID + 1
 		}
 		if err := r.put(&txn); err != nil {

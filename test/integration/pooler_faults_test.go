@@ -64,7 +64,7 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 			s.must(m.Crash(s.ctx))
 		}
 		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="expired"} 1`)
-		s.waitMarker(s.Poolers[1], "state=held") // its keeper was on the leader's host
+		s.waitMarker(s.Poolers[1], "state=held") // its resumer was on the leader's host
 		s.must(s.Etcd.Restore(s.ctx))
 		s.cancelSwitchover()
 		s.must(s.StartAll())

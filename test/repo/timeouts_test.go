@@ -88,7 +88,7 @@ func waits() []wait {
 		{row: "Check of a standby", limits: "majorupgrade.checkTimeout", test: "TestMajorUpgrade_RefusesReturnsAndSucceeds"},
 		{row: "`pg_upgrade`", programs: "pg_upgrade vacuumdb", test: "TestMajorUpgrade_SingleMemberCanceledThenDeclared"},
 		{row: "Rehearsal of a major", test: "TestMajorUpgrade_AgentKilledAtEveryStep"},
-		{row: "Pause of the poolers for a major", test: "TestKeeper_EndsEveryPause"},
+		{row: "Pause of the poolers for a major", test: "TestResumer_EndsEveryPause"},
 		{row: "Revert of an upgrade", limits: "majorupgrade.revertTimeout", test: "TestRevert_TimeoutWithdrawsRequest"},
 		{row: "Counting the commits that a revert", programs: "pg_controldata"},
 		{row: "Replay on a standby of the old", test: "TestMajorUpgrade_ReuseClonesOnDoubt"},
@@ -289,7 +289,7 @@ func startedPrograms(t *testing.T) map[string]bool {
 func starters() []string {
 	return []string{
 		"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "internal/command/agentcmd/etcd.go",
-		"internal/agent/standin/keeper.go", "internal/feature/pooler/keeper.go", "internal/feature/pooler/supervisor.go",
+		"internal/agent/standin/keeper.go", "internal/feature/pooler/resumer.go", "internal/feature/pooler/supervisor.go",
 		"internal/command/agentcmd/proxy.go", // supervises HAProxy, outside the agent
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // FormerSuffix is appended to the path of a secret file to name the optional file of former secrets. Their CAs are not
 // trusted. They only sign the current CA, so that clients with an earlier CA certificate can still verify the servers.
-// It is a separate file because earlier versions trust every word in the secret file.
+// It is a separate file because every secret in the secret file is trusted.
 const FormerSuffix = ".former"
 
 // forClients returns the CA's certificate for clients. Unlike the members' copy, it permits an intermediate CA, which

@@ -50,7 +50,7 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 				return err
 			}
 			if secrets != "" {
-				go api.KeepSecrets(secrets, copyFile, func(message string) { cmd.PrintErrln(message) }).Run(ctx)
+				go api.ReconcileSecrets(secrets, copyFile, func(message string) { cmd.PrintErrln(message) }).Run(ctx)
 			}
 			server := &http.Server{Handler: api.Gateway(args[1], lease), ReadHeaderTimeout: 5 * time.Second}
 			context.AfterFunc(ctx, func() { _ = server.Close() })

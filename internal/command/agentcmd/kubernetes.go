@@ -33,13 +33,13 @@ new if another member has a copy, or if the agent's STATE_DIR exists.`,
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), credentialsTimeout)
 			defer cancel()
-			keeper := api.KeepSecrets(args[0], args[1], func(message string) { cmd.PrintErrln(message) })
+			secrets := api.ReconcileSecrets(args[0], args[1], func(message string) { cmd.PrintErrln(message) })
 			_, err = os.Stat(args[2])
 			for hasData, reported := err == nil, false; ; {
-				switch err = keeper.Prepare(ctx, hasData); {
+				switch err = secrets.Prepare(ctx, hasData); {
 				case errors.Is(err, kube.ErrSecretLost): // another member may restore it
 					if !reported {
-						keeper.Report(ctx, err.Error())
+						secrets.Report(ctx, err.Error())
 					}
 					reported = true
 				case apiUnavailable(err):

@@ -36,8 +36,8 @@ func Main() int {
 		time.AfterFunc(trimDelay, trimMemory)
 		return report(standin.Main(context.Background(), os.Args[2]))
 	}
-	if len(os.Args) == 2 && os.Args[1] == pooler.KeeperCommand {
-		return report(runPoolerKeeper())
+	if len(os.Args) == 2 && os.Args[1] == pooler.ResumerCommand {
+		return report(runPoolerResumer())
 	}
 	if len(os.Args) == 2 && os.Args[1] == setup.ProbeCommand {
 		return report(runInitProbe())

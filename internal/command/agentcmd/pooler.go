@@ -24,13 +24,13 @@ import (
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
-// runPoolerKeeper ends the pause of a pooler if the agent that started this process dies.
-func runPoolerKeeper() error {
+// runPoolerResumer ends the pause of a pooler if the agent that started this process dies.
+func runPoolerResumer() error {
 	// Standard error may be a pipe whose reader has died with the agent.
 	signal.Ignore(syscall.SIGPIPE, syscall.SIGHUP)
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)
-	return pooler.RunKeeper(context.Background(), os.Stdin, log)
+	return pooler.RunResumer(context.Background(), os.Stdin, log)
 }
 
 // maxServersVariable configures both a pooler and the proxy that enforces its limit.

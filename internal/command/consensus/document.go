@@ -57,7 +57,8 @@ func zooKeeperTLS(z *config.ZooKeeper) (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("zookeeper.cacert: %w", err)
 		}
-		if c.RootCAs = x509.NewCertPool(); !c.RootCAs.AppendCertsFromPEM(pem) {
+		c.RootCAs = x509.NewCertPool()
+		if !c.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, fmt.Errorf("zookeeper.cacert: %s contains no PEM certificate", z.CACert)
 		}
 	}

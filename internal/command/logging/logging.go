@@ -92,7 +92,8 @@ func (s *logSection) set(c config.Log) {
 	_ = s.level.UnmarshalText([]byte(c.Level)) // already validated
 	old, next := s.current.Load(), &logSettings{Log: c}
 	var err error
-	if next.format, err = logformat.New(c.Line()); err != nil { // commands that only use the store do not validate it
+	next.format, err = logformat.New(c.Line())
+	if err != nil { // commands that only use the store do not validate it
 		next.format, _ = logformat.New(logformat.Options{JSON: c.Line().JSON})
 	}
 	switch {

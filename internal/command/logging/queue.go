@@ -72,7 +72,8 @@ func (q *logQueue) Sync() error {
 // add enqueues a line. The caller must hold mu.
 func (q *logQueue) add(line []byte) <-chan error {
 	w := logWork{line, make(chan error, 1)}
-	if q.pending = append(q.pending, w); len(q.pending) == 1 {
+	q.pending = append(q.pending, w)
+	if len(q.pending) == 1 {
 		go q.drain(w)
 	}
 	return w.done
@@ -118,7 +119,8 @@ func (q *logQueue) next() (w logWork, more bool) {
 		q.reportLost(lost) // may block like any write
 		q.mu.Lock()
 	}
-	if q.pending = q.pending[1:]; len(q.pending) > 0 {
+	q.pending = q.pending[1:]
+	if len(q.pending) > 0 {
 		return q.pending[0], true
 	}
 	q.pending, q.stalled = nil, false

@@ -230,7 +230,8 @@ type change func(d *Document) (write bool, err error)
 // the write is conditional on that version, and because a result without a write is confirmed by a read.
 func (c *Client) update(ctx context.Context, limit int, apply change) (v Version, err error) {
 	current := false
-	if v = c.Newest(); v.Document == nil {
+	v = c.Newest()
+	if v.Document == nil {
 		if v, err = c.Read(ctx); err != nil {
 			return v, err
 		}
@@ -248,7 +249,8 @@ func (c *Client) update(ctx context.Context, limit int, apply change) (v Version
 			v, err = c.create(ctx)
 		default:
 			var done bool
-			if v, done, err = c.write(ctx, v, &next, limit); done {
+			v, done, err = c.write(ctx, v, &next, limit)
+			if done {
 				return v, nil
 			}
 		}

@@ -99,7 +99,8 @@ func (c *Client) renew(ctx context.Context, id election.LeaseID) (_ dcs.KeepAliv
 	write := false
 	v, err := c.update(ctx, hardLimit, func(d *Document) (_ bool, err error) {
 		var alive bool
-		if l, alive = d.Lease(id); !alive {
+		l, alive = d.Lease(id)
+		if !alive {
 			return false, dcs.ErrLeaseNotFound
 		}
 		c.mu.Lock()
@@ -107,7 +108,8 @@ func (c *Client) renew(ctx context.Context, id election.LeaseID) (_ dcs.KeepAliv
 		c.mu.Unlock()
 		recent := func(limit time.Duration) bool { return known && surelyWithin(sent-last, limit) }
 		late = d.critical(id) && !recent(RollbackGrace(l.TTL))
-		if write = d.critical(id) || !recent(writeInterval(l.TTL)); write {
+		write = d.critical(id) || !recent(writeInterval(l.TTL))
+		if write {
 			d.renew(id)
 		}
 		return write, nil

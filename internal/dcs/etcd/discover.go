@@ -60,7 +60,8 @@ func (s *Store) discoverSoon() {
 			err = errors.Join(err, failure)
 		}
 		s.mu.Lock()
-		if s.discovering = false; err != nil {
+		s.discovering = false
+		if err != nil {
 			s.discovered = time.Now().Add(discoverRetryInterval - discoverInterval)
 		}
 		s.mu.Unlock()
@@ -178,7 +179,8 @@ func (s *Store) DiscoverMembers(ctx context.Context) (addresses []string, _ erro
 			if err != nil || loopback(t.address) && !s.anyLoopback() {
 				continue
 			}
-			if addresses = append(addresses, t.address); !m.IsLearner {
+			addresses = append(addresses, t.address)
+			if !m.IsLearner {
 				named = append(named, t)
 			}
 		}

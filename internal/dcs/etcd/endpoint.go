@@ -242,7 +242,8 @@ func (e *endpoint) currentToken(ctx context.Context) (string, error) {
 			err = before
 		}
 	}
-	if e.refused = nil; errors.Is(err, dcs.ErrAuth) {
+	e.refused = nil
+	if errors.Is(err, dcs.ErrAuth) {
 		e.refused, e.refusedAt = err, time.Now()
 	}
 	if e.user.name != last.name {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // The number of passes over all endpoints when each fails immediately, and the pause between them.
@@ -54,10 +56,7 @@ func hedgeRounds[T any](ctx context.Context, s *Store, call func(context.Context
 		if ctx.Err() != nil || round == rounds-1 {
 			break
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(roundPause):
-		}
+		wait.Sleep(ctx, roundPause)
 	}
 	return zero, unavailable(ctx, last)
 }

@@ -73,7 +73,8 @@ func (s *Store) probeMembers(ctx context.Context, order []*endpoint) []dcs.Store
 	var members []*pb.Member
 	for len(probes) < len(started) {
 		p := <-results
-		if probes = append(probes, p); members == nil {
+		probes = append(probes, p)
+		if members == nil {
 			members = p.members
 		}
 		waiting := members == nil

@@ -8,7 +8,6 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // A member without data joins the cluster that it finds through its seeds. A second cluster must never be
@@ -127,10 +127,8 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 			log.Info("this etcd member has no data and is waiting: "+why, zap.Error(err))
 			c.report("has no data and is waiting: " + why)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, stepPause) {
 			return ctx.Err()
-		case <-time.After(stepPause):
 		}
 	}
 }

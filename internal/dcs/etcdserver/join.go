@@ -11,6 +11,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // Scaling up. A new member adds itself as a learner, which replicates all data but does not vote. Two voters would be
@@ -151,10 +153,8 @@ func (m *Member) updatePeerAddress(ctx context.Context) {
 			m.log.Warn("could not update the peer address of this etcd member; retrying",
 				zap.Strings("known", known.PeerURLs), zap.Error(err))
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, stepPause) {
 			return
-		case <-time.After(stepPause):
 		}
 	}
 }

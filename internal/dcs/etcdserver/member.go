@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // Member is a running member.
@@ -86,10 +88,8 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 			}
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, stepPause) {
 			return nil
-		case <-time.After(stepPause):
 		}
 	}
 }
@@ -304,8 +304,6 @@ func (m *Member) moveLeadership() {
 
 // becomeVoter promotes this learner once it has caught up, which etcd checks, and its vote is useful.
 func (m *Member) becomeVoter(ctx context.Context) {
-	tick := time.NewTicker(stepPause)
-	defer tick.Stop()
 	for m.etcd.Server.IsLearner() {
 		if m.voteHelps(ctx) {
 			pctx, cancel := context.WithTimeout(ctx, changeTimeout)
@@ -316,10 +314,8 @@ func (m *Member) becomeVoter(ctx context.Context) {
 				return
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, stepPause) {
 			return
-		case <-tick.C:
 		}
 	}
 }

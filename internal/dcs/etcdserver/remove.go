@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/parallel"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // Normally an operator removes a member, which then stays out, because another host has taken its place.
@@ -44,14 +45,7 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 	if m.cfg.fast {
 		pause = stepPause
 	}
-	tick := time.NewTicker(pause)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for wait.Sleep(ctx, pause) {
 		list := call(m.cfg.Seeds)
 		var unlisted []*membership.Member
 		leader := s.Cluster().Member(s.Leader())

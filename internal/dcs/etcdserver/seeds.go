@@ -6,7 +6,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // RemovedMarker returns the file that keeps a removed member from joining again.
@@ -46,10 +46,8 @@ func (c *Config) awaitReadmission(ctx context.Context, log *zap.Logger) error {
 			log.Warn("this etcd member " + why)
 			c.report(why)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, removalInterval) {
 			return ctx.Err()
-		case <-time.After(removalInterval):
 		}
 	}
 }

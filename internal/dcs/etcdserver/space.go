@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pgha/pgha/internal/base/parallel"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // etcd limits its history by age, but its quota applies to the size of the file, and its alarm remains until it is
@@ -36,12 +37,7 @@ func (m *Member) reclaimSpace(ctx context.Context) {
 	if m.cfg.fast {
 		interval = stepPause
 	}
-	for previous := int64(0); ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(interval):
-		}
+	for previous := int64(0); wait.Sleep(ctx, interval); {
 		var own *pb.StatusResponse
 		m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 			own, _ = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
@@ -59,7 +55,8 @@ func (m *Member) reclaimSpace(ctx context.Context) {
 		case len(own.Errors) > 0 && !slices.ContainsFunc(m.otherStatuses(ctx), hasLargeFile):
 			err = m.clearSpaceAlarms(ctx)
 		}
-		if previous = own.Header.Revision; err != nil && !errors.Is(err, mvcc.ErrCompacted) && ctx.Err() == nil {
+		previous = own.Header.Revision
+		if err != nil && !errors.Is(err, mvcc.ErrCompacted) && ctx.Err() == nil {
 			m.log.Warn("could not reclaim space in etcd's database; retrying", zap.Error(err))
 		}
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // With an identity that is required, both ports accept only members. In permissive mode the client port accepts TLS and
@@ -95,14 +96,7 @@ func (c *Config) dial(address string) (*grpc.ClientConn, error) {
 
 // refreshCertificates keeps etcd's files up to date until ctx ends.
 func (c *Config) refreshCertificates(ctx context.Context, log *zap.Logger) {
-	tick := time.NewTicker(pki.RefreshInterval)
-	defer tick.Stop()
-	for reported, unwritten := "", false; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for reported, unwritten := "", false; wait.Sleep(ctx, pki.RefreshInterval); {
 		changed, err := c.Identity.Refresh()
 		if changed {
 			log.Info("loaded a new TLS certificate or CA", zap.Time("expires", c.Identity.Status().NotAfter))
@@ -165,13 +159,9 @@ func (m *Member) awaitRestart(ctx context.Context) bool {
 	if m.cfg.Identity == nil {
 		return false
 	}
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	for waited := 0; ; {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Second) {
 			return false
-		case <-tick.C:
 		}
 		switch {
 		case m.peerScheme != m.cfg.scheme() && m.recordedPeerScheme() == m.cfg.scheme():

@@ -124,7 +124,8 @@ func (s *Server) set(key string, value []byte, id election.LeaseID, deleted bool
 	for w := range s.watches {
 		if name, ok := strings.CutPrefix(key, w.h.prefix); ok {
 			w.changed = true
-			if old.Key = name; deleted && exists {
+			old.Key = name
+			if deleted && exists {
 				w.vanished = append(w.vanished, old)
 			}
 		}

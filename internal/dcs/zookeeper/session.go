@@ -291,7 +291,8 @@ func (c *oneConnection) Next() (server string, wait bool) {
 }
 
 func (c *oneConnection) dial(string, string, time.Duration) (socket net.Conn, err error) {
-	if socket, c.socket = c.socket, nil; socket == nil {
+	socket, c.socket = c.socket, nil
+	if socket == nil {
 		err = zk.ErrConnectionClosed
 	}
 	return socket, err

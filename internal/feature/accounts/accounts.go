@@ -130,7 +130,8 @@ func change(ctx context.Context, store storekey.Store, r Request) (Info, error) 
 	var refusal error
 	_, err := Key.Update(ctx, store, func(stored *map[string]account.Account) {
 		a, exists := (*stored)[r.Name]
-		if refusal = r.conflict(exists, len(*stored)); refusal != nil {
+		refusal = r.conflict(exists, len(*stored))
+		if refusal != nil {
 			return
 		}
 		all := map[string]account.Account{}
@@ -145,7 +146,8 @@ func change(ctx context.Context, store storekey.Store, r Request) (Info, error) 
 			a.Role = r.Role
 		case Remove:
 		}
-		if all[r.Name] = a; r.Action == Remove {
+		all[r.Name] = a
+		if r.Action == Remove {
 			delete(all, r.Name)
 		}
 		*stored = all

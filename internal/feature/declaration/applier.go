@@ -89,7 +89,7 @@ func (a *Applier) run(
 	}
 	p := &planner{
 		decl: d, local: a.env.Settings().Config, unused: a.unused,
-		keeper: a.rotator.Keeper(), connect: a.rotator.Connect, changed: a.rotator.Changed,
+		loginStore: a.rotator.LoginStore(), connect: a.rotator.Connect, changed: a.rotator.Changed,
 	}
 	if p.conn, err = p.connectTo(ctx, ""); err != nil {
 		return Plan{}, fmt.Errorf("could not connect to the primary: %w", err)

@@ -60,15 +60,15 @@ type Plan struct {
 // planner compares a declaration with the server, and collects the steps in the order in which they run.
 type planner struct {
 	Plan
-	decl    *config.Declaration
-	local   *config.Config
-	keeper  passwords.Keeper
-	connect func(ctx context.Context, database string) (*pgx.Conn, error)
-	changed func(ctx context.Context, role, password string)
-	unused  func(context.Context) []int // see Register
-	conn    *pgx.Conn
-	have    *catalog
-	refused config.Problems
+	decl       *config.Declaration
+	local      *config.Config
+	loginStore passwords.LoginStore
+	connect    func(ctx context.Context, database string) (*pgx.Conn, error)
+	changed    func(ctx context.Context, role, password string)
+	unused     func(context.Context) []int // see Register
+	conn       *pgx.Conn
+	have       *catalog
+	refused    config.Problems
 
 	logins        map[string]passwords.Login
 	passwords     map[string]string // that roleSQL sets, by role
@@ -148,7 +148,7 @@ func (p *planner) compare(ctx context.Context) (err error) {
 // that they happen only if everything else has succeeded.
 func (p *planner) execute(ctx context.Context) error {
 	for role, login := range p.logins {
-		unconfirmed, err := p.keeper.Save(ctx, role, login)
+		unconfirmed, err := p.loginStore.Save(ctx, role, login)
 		if err != nil {
 			return fmt.Errorf("could not store the credentials of role %s: %w", role, err)
 		}
@@ -191,7 +191,7 @@ func (p *planner) execute(ctx context.Context) error {
 	}
 	for _, r := range p.decl.Roles {
 		if r.Absent() {
-			if err := p.keeper.Remove(ctx, r.Name); err != nil {
+			if err := p.loginStore.Remove(ctx, r.Name); err != nil {
 				return fmt.Errorf("could not remove the credentials of role %s: %w", r.Name, err)
 			}
 		}

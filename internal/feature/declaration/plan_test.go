@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
-// storedLogin is a keeper that returns the same result for every role. A plan must not call Save or Remove.
+// storedLogin is a store that returns the same result for every role. A plan must not call Save or Remove.
 type storedLogin struct {
-	passwords.Keeper
+	passwords.LoginStore
 	login passwords.Login
 	err   error
 }
@@ -45,7 +45,7 @@ func newPlanner(t *testing.T, text string, have catalog) *planner {
 	if have.major == 0 {
 		have.major = 16
 	}
-	return &planner{decl: parse(t, text), local: local, keeper: storedLogin{}, have: &have}
+	return &planner{decl: parse(t, text), local: local, loginStore: storedLogin{}, have: &have}
 }
 
 // statements returns the planned steps, without the random verifiers.

@@ -11,7 +11,7 @@ import (
 
 func TestRemedy_BlamesOnlyMistakesInTheDeclaration(t *testing.T) {
 	unreachable := newPlanner(t, "roles: [{name: app, password: generate}]", catalog{roles: roles("app")})
-	unreachable.keeper = storedLogin{err: context.DeadlineExceeded}
+	unreachable.loginStore = storedLogin{err: context.DeadlineExceeded}
 	for _, tt := range []struct {
 		err     error
 		mistake bool

@@ -116,7 +116,7 @@ func (p *planner) planSchemas(ctx context.Context, want config.DeclaredRole) err
 func (p *planner) planPassword(
 	ctx context.Context, have role, want config.DeclaredRole,
 ) (password, detail string, _ error) {
-	stored, err := p.keeper.Load(ctx, want.Name)
+	stored, err := p.loginStore.Load(ctx, want.Name)
 	unavailable := errors.Is(err, passwords.ErrUnavailable)
 	if unavailable && have.Verifier != "" { // applications are using it
 		p.Unavailable = append(p.Unavailable, want.Name)
@@ -138,7 +138,7 @@ func (p *planner) planPassword(
 		detail = "update the connection details"
 	}
 	if login != stored {
-		p.logins[want.Name], p.Credentials[want.Name] = login, p.keeper.Location(want.Name)
+		p.logins[want.Name], p.Credentials[want.Name] = login, p.loginStore.Location(want.Name)
 	}
 	return password, detail, nil
 }

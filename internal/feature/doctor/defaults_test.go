@@ -17,7 +17,7 @@ func TestCheckDefaults_NamesWeakerSettings(t *testing.T) {
 	}{
 		"new cluster":  {3, func(*election.Policy) {}, nil},
 		"longer lease": {3, func(p *election.Policy) { p.TTL = time.Minute }, nil},
-		"first release candidate": {3, func(p *election.Policy) {
+		"short lease, not strict": {3, func(p *election.Policy) {
 			p.TTL = 10 * time.Second
 			p.Sync.Strict = false
 		}, []string{"ttl=30", "synchronous_mode_strict=true"}},

@@ -31,11 +31,11 @@ const requestTimeout = 3 * time.Second
 
 // Client calls the API server as the pod's service account.
 type Client struct {
-	base      string // https://host:port
-	namespace string
-	pod       string // name of the local pod; only a gateway needs it
-	http      *http.Client
-	keeper    *Keeper // set only in a gateway
+	base       string // https://host:port
+	namespace  string
+	pod        string // name of the local pod; only a gateway needs it
+	http       *http.Client
+	reconciler *SecretReconciler // set only in a gateway
 }
 
 // InCluster returns a client for the current pod, which uses the gateway if the container's environment names one. It

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 const (
@@ -50,13 +51,13 @@ type Controller struct {
 	log     *zap.Logger
 
 	set            podSet
-	lastError      string
+	lastError      feature.LastError
 	waitingForEtcd bool
 
 	problems     problem.Reporter // may be nil
 	blockedSince time.Time
 
-	restarts           RestartGate // may be nil
+	restarts           RestartPermit // may be nil
 	waitingForRestarts time.Time
 }
 
@@ -108,14 +109,9 @@ func (k *Controller) Run(ctx context.Context) {
 
 // logError logs err unless it repeats the previous error.
 func (k *Controller) logError(err error) {
-	text := ""
-	if err != nil {
-		text = err.Error()
-	}
-	if text != "" && text != k.lastError {
+	if k.lastError.Record(err) {
 		k.log.Warn("could not update pods in Kubernetes; role labels and rolling updates are delayed", zap.Error(err))
 	}
-	k.lastError = text
 }
 
 // reconcile refreshes the pods and, on the leader, updates them. A leader that was just promoted writes the labels
@@ -124,7 +120,7 @@ func (k *Controller) reconcile(ctx context.Context, isLeader, promoted bool) err
 	if !isLeader || promoted {
 		k.forbidRestarts()
 	}
-	if promoted && k.lastError != "" {
+	if promoted && k.lastError.Failed() {
 		// The Role denies access to pods that a scale-down has removed. If this fails, the old list is still useful.
 		_ = k.set.refresh(ctx, false)
 	}

@@ -60,7 +60,7 @@ func (c secretCopy) checkOrigin(name, origin string, data map[string][]byte) err
 
 // load reads the copies from the volume, once. If the claim has the annotation, only those that match it are trusted.
 // Otherwise the claim was created by hand for an existing volume, and its copies rank below all others.
-func (k *Keeper) load(ctx context.Context, plan *SecretPlan) error {
+func (k *SecretReconciler) load(ctx context.Context, plan *SecretPlan) error {
 	if k.copies != nil {
 		return nil
 	}
@@ -82,7 +82,8 @@ func (k *Keeper) load(ctx context.Context, plan *SecretPlan) error {
 		c.version = records[name].Version
 		c.saved = true
 		c.trusted = records == nil || records[name].Hash == c.hash()
-		if k.copies[name] = c; !c.trusted {
+		k.copies[name] = c
+		if !c.trusted {
 			k.log(
 				fmt.Sprintf(
 					"ignoring the copy of Secret %s: it does not match the annotation %s of PersistentVolumeClaim %s",
@@ -119,7 +120,7 @@ func readCopies(path string, limit int64) (map[string]secretCopy, error) {
 }
 
 // record writes the copies to the volume and their records to its claim. It drops those that are not in the plan.
-func (k *Keeper) record(ctx context.Context, plan *SecretPlan) error {
+func (k *SecretReconciler) record(ctx context.Context, plan *SecretPlan) error {
 	if err := k.load(ctx, plan); err != nil {
 		return err
 	}
@@ -133,7 +134,7 @@ func (k *Keeper) record(ctx context.Context, plan *SecretPlan) error {
 	return err
 }
 
-func (k *Keeper) save() error {
+func (k *SecretReconciler) save() error {
 	text, err := json.Marshal(k.copies)
 	if err == nil {
 		err = fsutil.Replace(k.copyFile, text, (*os.File).Sync)
@@ -162,10 +163,12 @@ func withoutPath(err error) error {
 	return err
 }
 
-func (k *Keeper) claim(plan *SecretPlan) string { return plan.ClaimTemplate + "-" + k.api.pod }
+func (k *SecretReconciler) claim(plan *SecretPlan) string {
+	return plan.ClaimTemplate + "-" + k.api.pod
+}
 
 // annotate keeps the record of a copy that the volume has lost, because the Secret is still not a new one.
-func (k *Keeper) annotate(ctx context.Context, plan *SecretPlan) error {
+func (k *SecretReconciler) annotate(ctx context.Context, plan *SecretPlan) error {
 	claim := k.claim(plan)
 	old, err := k.api.copyRecords(ctx, claim)
 	if err != nil {

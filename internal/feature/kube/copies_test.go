@@ -15,26 +15,26 @@ import (
 )
 
 // wantLost checks that err is ErrSecretLost and contains text.
-func (c *keeperCluster) wantLost(err error, text string) {
+func (c *secretCluster) wantLost(err error, text string) {
 	c.t.Helper()
 	if !errors.Is(err, ErrSecretLost) || !strings.Contains(err.Error(), text) {
 		c.t.Fatalf("got the error %v, want one with %q", err, text)
 	}
 }
 
-func (c *keeperCluster) deleteSecrets(names ...string) {
+func (c *secretCluster) deleteSecrets(names ...string) {
 	for _, name := range names {
 		delete(c.objects, secretsPrefix+name)
 	}
 }
 
 // recreateClaim gives the pod's volume a claim without annotations.
-func (c *keeperCluster) recreateClaim(pod string) {
+func (c *secretCluster) recreateClaim(pod string) {
 	c.objects["/api/v1/namespaces/db/persistentvolumeclaims/data-"+pod] = map[string]any{"metadata": map[string]any{}}
 }
 
-func TestKeeper_KeepsItsCopyIfAnEmptyMemberStartedFirst(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_KeepsItsCopyIfAnEmptyMemberStartedFirst(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	c.must(c.start("pg-1").Prepare(ctx, false))
 	tls, passwords := c.data("tls"), c.data("passwords")
 	c.deleteSecrets("tls", "passwords")
@@ -53,9 +53,9 @@ func TestKeeper_KeepsItsCopyIfAnEmptyMemberStartedFirst(t *testing.T) {
 	}
 }
 
-func TestKeeper_AcceptsClusterSecretCreatedByHand(t *testing.T) {
+func TestSecretReconciler_AcceptsClusterSecretCreatedByHand(t *testing.T) {
 	for _, pod := range []string{"pg-0", "pg-1"} { // with a copy, and without
-		c, ctx := newKeeperCluster(t), t.Context()
+		c, ctx := newSecretCluster(t), t.Context()
 		c.must(c.start("pg-0").Prepare(ctx, false))
 		oldCA, value := c.data("tls")[keyCA], []byte(pki.NewSecret())
 		c.objects[secretsPrefix+"tls"] = map[string]any{"metadata": map[string]any{}, "data": map[string]any{keyClusterSecret: value}}
@@ -68,12 +68,12 @@ func TestKeeper_AcceptsClusterSecretCreatedByHand(t *testing.T) {
 	}
 }
 
-func TestKeeper_ReplacesCopyThatIsNoRegularFile(t *testing.T) {
+func TestSecretReconciler_ReplacesCopyThatIsNoRegularFile(t *testing.T) {
 	for name, create := range map[string]func(path string) error{
 		"link": func(path string) error { return os.Symlink("/dev/zero", path) },
 		"FIFO": func(path string) error { return syscall.Mkfifo(path, 0o600) },
 	} {
-		c := newKeeperCluster(t)
+		c := newSecretCluster(t)
 		path := filepath.Join(c.dir, "pg-0")
 		c.must(create(path))
 		c.must(c.start("pg-0").Prepare(t.Context(), false))
@@ -83,8 +83,8 @@ func TestKeeper_ReplacesCopyThatIsNoRegularFile(t *testing.T) {
 	}
 }
 
-func TestKeeper_DoesNotRestoreForgedCopy(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_DoesNotRestoreForgedCopy(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	c.must(c.start("pg-0").Prepare(ctx, false))
 	path := filepath.Join(c.dir, "pg-0")
 	copies, err := readCopies(path, maxCopySize)
@@ -106,8 +106,8 @@ func TestKeeper_DoesNotRestoreForgedCopy(t *testing.T) {
 	c.wantLost(c.start("pg-1").Prepare(ctx, true), "Secret passwords has no key")
 }
 
-func TestKeeper_DoesNotNameVolumeOnWhichSavingFailed(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_DoesNotNameVolumeOnWhichSavingFailed(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	c.must(os.Mkdir(filepath.Join(c.dir, "pg-0"), 0o700))
 	c.must(c.start("pg-0").Prepare(ctx, false))
 	c.deleteSecrets("tls")
@@ -116,8 +116,8 @@ func TestKeeper_DoesNotNameVolumeOnWhichSavingFailed(t *testing.T) {
 	}
 }
 
-func TestKeeper_CopiesOnlyKnownKeys(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_CopiesOnlyKnownKeys(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	k := c.start("pg-0")
 	c.must(k.keep(ctx))
 	c.must(c.api.PatchSecret(ctx, "role", map[string][]byte{keyRolePassword: {1}, "uri": {2}, "other": {3}}))
@@ -127,8 +127,8 @@ func TestKeeper_CopiesOnlyKnownKeys(t *testing.T) {
 	}
 }
 
-func TestKeeper_RoleDeclaredAgainGetsNewPassword(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_RoleDeclaredAgainGetsNewPassword(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	c.request("pg-1", http.MethodPatch, `{"data": {"password": "b2xk"}}`)
 	c.deleteSecrets("role")
 	c.wantLost(c.start("pg-0").keep(ctx), "create the Secret with only the key password")
@@ -141,10 +141,10 @@ func TestKeeper_RoleDeclaredAgainGetsNewPassword(t *testing.T) {
 	}
 }
 
-func TestKeeper_DoesNotAdoptManagedSecret(t *testing.T) {
+func TestSecretReconciler_DoesNotAdoptManagedSecret(t *testing.T) {
 	type object = map[string]any
 	for _, metadata := range []object{{"ownerReferences": []any{object{"name": "x"}}}, {"labels": object{managedByLabel: "Helm"}}} {
-		c := newKeeperCluster(t)
+		c := newSecretCluster(t)
 		c.objects[secretsPrefix+"role"] = object{"metadata": metadata, "data": object{"password": "eQ=="}}
 		if w := c.request("pg-0", http.MethodGet, ""); !strings.Contains(w.Body.String(), "kubectl annotate secret role") {
 			t.Errorf("%v: got %s", metadata, w.Body)

@@ -123,7 +123,7 @@ func (p *SecretPlan) checkOwner(name string, s secret) error {
 
 // generate adds the missing keys of one of the members' Secrets to data. If hasData is set, it refuses to make up a
 // value that the existing cluster already uses.
-func (k *Keeper) generate(
+func (k *SecretReconciler) generate(
 	ctx context.Context, plan *SecretPlan, name string, data map[string][]byte, hasData bool,
 ) error {
 	if name == plan.Credentials && len(plan.missing(name, data)) > 0 {

@@ -42,7 +42,7 @@ func (c *Client) PublishProblems(
 	ctx context.Context, env feature.Env, podName string, problems func() []problem.Problem,
 ) {
 	known := map[string]problemState{}
-	lastError := ""
+	var lastError feature.LastError
 	for range env.Every(ctx, eventPollInterval, func() bool { return len(problems()) > 0 }) {
 		now, active := time.Now(), problems()
 		messages := problem.Strings(active)
@@ -55,8 +55,7 @@ func (c *Client) PublishProblems(
 			if now.Sub(s.since) >= delayFor(active[i].Code) && now.Sub(s.published) >= eventRepeatInterval {
 				s.published = now
 				if err := c.CreateEvent(ctx, podName, p); err != nil {
-					if err.Error() != lastError {
-						lastError = err.Error()
+					if lastError.Record(err) {
 						env.Log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p),
 							zap.Error(err))
 					}

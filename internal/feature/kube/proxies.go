@@ -69,7 +69,7 @@ type proxyMonitor struct {
 	wasLeader        bool
 	refreshed        time.Time
 	failures         map[string]int // consecutive failed probes, by pod
-	lastError        string
+	lastError        feature.LastError
 	unreachableSince time.Time // zero unless all probes of the leader fail
 }
 
@@ -79,7 +79,7 @@ func (m *proxyMonitor) problemSource() string { return "kubernetes " + m.set.nam
 func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 	interval := leaderSyncInterval
 	switch {
-	case isLeader && m.lastError != "":
+	case isLeader && m.lastError.Failed():
 		interval = retryInterval // a terminating pooler accepts clients for only a few seconds
 	case isLeader && slices.ContainsFunc(m.set.pods, func(p pod) bool { return p.Status.PodIP == "" }):
 		interval = retryInterval // a proxy is starting, and clients may be waiting for it
@@ -92,15 +92,14 @@ func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 		return
 	}
 	m.refreshed = time.Now()
-	previous, text := m.set.pods, ""
-	if err := m.set.refresh(ctx, true); err != nil {
-		if text = err.Error(); text != m.lastError {
-			m.log.Warn("could not read the proxy pods from Kubernetes; using their last known addresses",
-				zap.Error(err))
-		}
+	previous := m.set.pods
+	err := m.set.refresh(ctx, true)
+	if err != nil {
 		m.set.pods = previous
 	}
-	m.lastError = text
+	if m.lastError.Record(err) {
+		m.log.Warn("could not read the proxy pods from Kubernetes; using their last known addresses", zap.Error(err))
+	}
 }
 
 // probeAll returns the proxies that responded and those that have reached the failure threshold.

@@ -35,7 +35,7 @@ type Agent interface {
 
 // Register adds the Kubernetes integration if pgha.kubernetes enables it. path is the configuration file. The services
 // run on every member, because a standby also tracks the proxies and reports its own problems.
-func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
+func Register(host *feature.Host, agent Agent, path string, permit RestartPermit) {
 	c := host.Settings().Config
 	k := c.Pgha.Kubernetes
 	if k.RoleLabel == "" {
@@ -61,7 +61,7 @@ func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
 	add("kubernetes labels", func(ctx context.Context, env feature.Env) {
-		controller := NewController(api, c.Name, labels, view, log).WithRestarts(gate)
+		controller := NewController(api, c.Name, labels, view, log).WithRestarts(permit)
 		controller.problems = env.Problems
 		controller.Run(ctx)
 	})

@@ -9,16 +9,16 @@ import (
 // are blocked by something that the new pod would fix.
 const standbyRestartWait = 3 * time.Minute
 
-// RestartGate coordinates the replacement of pods with the agent's automatic restarts of PostgreSQL.
-type RestartGate interface {
+// RestartPermit coordinates the replacement of pods with the agent's automatic restarts of PostgreSQL.
+type RestartPermit interface {
 	// Allow sets whether a member may be restarted, and whether the leader may switch over for a restart. It reports
 	// whether such a step is running.
 	Allow(restart, switchover bool) (busy bool)
 }
 
 // WithRestarts makes the controller and the automatic restarts take turns, and returns k.
-func (k *Controller) WithRestarts(gate RestartGate) *Controller {
-	k.restarts = gate
+func (k *Controller) WithRestarts(permit RestartPermit) *Controller {
+	k.restarts = permit
 	return k
 }
 

@@ -9,9 +9,9 @@ import (
 	"go.uber.org/zap"
 )
 
-type fakeGate struct{ restart, switchover, busy bool }
+type fakePermit struct{ restart, switchover, busy bool }
 
-func (g *fakeGate) Allow(restart, switchover bool) bool {
+func (g *fakePermit) Allow(restart, switchover bool) bool {
 	g.restart, g.switchover = restart, switchover
 	return g.busy
 }
@@ -23,18 +23,18 @@ func TestRollingUpdate_TakesTurnsWithRestarts(t *testing.T) {
 		s.addPod("pg-0", "", "new")
 		s.addPod("pg-1", "", "old")
 		s.addPod("pg-2", "", "old")
-		c, gate := &fakeCluster{self: "pg-1"}, &fakeGate{busy: true}
+		c, permit := &fakeCluster{self: "pg-1"}, &fakePermit{busy: true}
 		c.setLeader("pg-1", "pg-0", "pg-2")
-		k := NewController(api, "pg-1", Labels{"role", "primary", "replica"}, c, zap.NewNop()).WithRestarts(gate)
+		k := NewController(api, "pg-1", Labels{"role", "primary", "replica"}, c, zap.NewNop()).WithRestarts(permit)
 		check := func(step string, isLeader bool, want string) {
 			t.Helper()
 			err := k.reconcile(t.Context(), isLeader, false)
-			if got := fmt.Sprint(gate.restart, gate.switchover, s.deleted); got != want || err != nil {
+			if got := fmt.Sprint(permit.restart, permit.switchover, s.deleted); got != want || err != nil {
 				t.Errorf("%s: got %s, %v; want %s", step, got, err, want)
 			}
 		}
 		check("a restart is running", true, "false false []")
-		gate.busy, c.members[1].AwaitsRestart = false, true
+		permit.busy, c.members[1].AwaitsRestart = false, true
 		check("a standby is outdated", true, "false false [pg-2]")
 		s.addPod("pg-2", "", "new")
 		check("a standby needs a restart", true, "true false [pg-2]")

@@ -16,7 +16,7 @@ const (
 	// roleAnnotation names the role whose credentials a Secret holds. The agent may read and write it.
 	roleAnnotation = "pgha/role"
 	// memberAnnotation marks the Secret with the members' passwords. The agent may write those. It cannot read that
-	// Secret through the gateway, but the Keeper's copy of all generated Secrets is on the agent's volume.
+	// Secret through the gateway, but the SecretReconciler's copy of all generated Secrets is on the agent's volume.
 	memberAnnotation = "pgha/member-passwords"
 )
 
@@ -148,8 +148,8 @@ func (c *Client) forwardSecret(r *http.Request, name string) (json.RawMessage, e
 		return nil, refuse("the name %q", name)
 	}
 	read := c.getSecret
-	if c.keeper != nil {
-		read = c.keeper.read
+	if c.reconciler != nil {
+		read = c.reconciler.read
 	}
 	s, err := read(r.Context(), name)
 	if err != nil {
@@ -176,6 +176,6 @@ func (c *Client) forwardSecret(r *http.Request, name string) (json.RawMessage, e
 	if err := c.PatchSecret(r.Context(), name, patch.Data); err != nil {
 		return nil, err
 	}
-	_, _ = read(r.Context(), name) // updates the copy, as the Keeper also does periodically
+	_, _ = read(r.Context(), name) // updates the copy, as the SecretReconciler also does periodically
 	return nil, nil
 }

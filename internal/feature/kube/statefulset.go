@@ -96,7 +96,8 @@ func (s *podSet) refresh(ctx context.Context, withPods bool) error {
 		other := set
 		if name != s.name {
 			// A set that is being created or removed suspends rolling updates, but not the role labels.
-			if other, err = s.api.getStatefulSet(ctx, name); err != nil && !isStatus(err, http.StatusNotFound) {
+			other, err = s.api.getStatefulSet(ctx, name)
+			if err != nil && !isStatus(err, http.StatusNotFound) {
 				return err
 			}
 		}

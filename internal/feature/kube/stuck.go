@@ -29,7 +29,8 @@ func (c *Client) ReplaceOutdated(ctx context.Context, name string, idle func() b
 	}
 	set, err := c.getStatefulSet(ctx, name[:max(0, strings.LastIndexByte(name, '-'))])
 	p := pod{revision: set.Status.UpdateRevision}
-	if p.Metadata.Name = name; err == nil && set.statusIsCurrent() && p.revision != "" {
+	p.Metadata.Name = name
+	if err == nil && set.statusIsCurrent() && p.revision != "" {
 		err = c.podRequest(ctx, http.MethodGet, &p, nil)
 	}
 	if err == nil && !p.missingOrTerminating() && p.outdated() && idle() {

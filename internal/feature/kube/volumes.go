@@ -34,7 +34,7 @@ type Volumes struct {
 	Log      *zap.Logger
 
 	states    map[string]*volumeState
-	lastError string
+	lastError feature.LastError
 }
 
 // volumeState is what Volumes remembers about one claim.
@@ -50,13 +50,9 @@ type volumeState struct {
 // run reconciles the claims until ctx is canceled.
 func (v *Volumes) run(ctx context.Context, env feature.Env) {
 	for ok := true; ok; ok = env.Tick(ctx, volumeInterval) {
-		text := ""
-		if err := v.reconcile(ctx); err != nil && ctx.Err() == nil {
-			if text = err.Error(); text != v.lastError {
-				v.Log.Warn("could not check the volumes in Kubernetes; their growth is delayed", zap.Error(err))
-			}
+		if err := v.reconcile(ctx); v.lastError.Record(err) && ctx.Err() == nil {
+			v.Log.Warn("could not check the volumes in Kubernetes; their growth is delayed", zap.Error(err))
 		}
-		v.lastError = text
 	}
 }
 

@@ -210,7 +210,7 @@ func (u *Upgrader) pause(ctx context.Context, env feature.Env, o pooler.PauseOpt
 	}
 	return func() {
 		if ctx.Err() != nil && !errors.Is(context.Cause(ctx), feature.ErrCanceled) {
-			return // an agent that exits leaves the pause to its keepers
+			return // an agent that exits leaves the pause to its resumers
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeTimeout)
 		defer cancel()

@@ -18,8 +18,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// registerUsage adds the metrics and the measurement of disk space, retained WAL and replication lag. It is periodic, so
-// that no request waits for a disk, and it sends no request to PostgreSQL or the consensus store.
+// registerUsage adds the metrics and the measurement of disk space, retained WAL and replication lag. It is periodic,
+// so that no request waits for a disk, and it sends no request to PostgreSQL or the consensus store.
 func registerUsage(host *feature.Host) {
 	dataDir := host.Settings().Config.PostgreSQL.DataDir
 	var lag lagClock

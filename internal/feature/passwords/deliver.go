@@ -107,8 +107,8 @@ type SecretAPI interface {
 	PatchSecret(ctx context.Context, name string, data map[string][]byte) error
 }
 
-// Secrets is the Keeper on Kubernetes. A role's Secret is the only copy of its password, so the password outlives the
-// volumes, and one that a user has put there is used.
+// Secrets is the LoginStore on Kubernetes. A role's Secret is the only copy of its password, so the password
+// outlives the volumes, and one that a user has put there is used.
 type Secrets struct {
 	// API is nil outside a pod.
 	API      SecretAPI
@@ -122,7 +122,7 @@ func (s *Secrets) name(role string) string {
 	return strings.ReplaceAll(s.Settings().RoleSecret, "{role}", strings.ReplaceAll(strings.ToLower(role), "_", "-"))
 }
 
-// Load implements Keeper.
+// Load implements LoginStore.
 func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
 	if s.API == nil {
 		return Login{}, errNoAPI
@@ -139,7 +139,7 @@ func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
 	return login, nil
 }
 
-// Save implements Keeper.
+// Save implements LoginStore.
 func (s *Secrets) Save(ctx context.Context, role string, login Login) ([]string, error) {
 	return nil, s.patch(ctx, s.name(role), keys(role, login, s.Settings().Addresses))
 }
@@ -151,8 +151,8 @@ func (s *Secrets) patch(ctx context.Context, name string, data map[string][]byte
 	return s.API.PatchSecret(ctx, name, data)
 }
 
-// Remove implements Keeper. It leaves the Secret, which the agent may not delete.
+// Remove implements LoginStore. It leaves the Secret, which the agent may not delete.
 func (s *Secrets) Remove(context.Context, string) error { return nil }
 
-// Location implements Keeper.
+// Location implements LoginStore.
 func (s *Secrets) Location(role string) string { return "Secret " + s.name(role) }

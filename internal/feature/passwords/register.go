@@ -53,7 +53,8 @@ func withRetry(connect connectFunc) connectFunc {
 	const attempts = 5
 	return func(ctx context.Context, database string) (conn *pgx.Conn, err error) {
 		for range attempts {
-			if conn, err = connect(ctx, database); !errors.Is(err, postgres.ErrNotRunning) || ctx.Err() != nil {
+			conn, err = connect(ctx, database)
+			if !errors.Is(err, postgres.ErrNotRunning) || ctx.Err() != nil {
 				break
 			}
 		}

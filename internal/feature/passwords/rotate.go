@@ -67,8 +67,8 @@ type Rotator struct {
 	published map[string]int64 // the versions that were written to the members' Secret; guarded by Busy
 }
 
-// Keeper returns the place of the declared roles' passwords.
-func (r *Rotator) Keeper() Keeper {
+// LoginStore returns the place of the declared roles' passwords.
+func (r *Rotator) LoginStore() LoginStore {
 	if r.Secrets.Settings().RoleSecret != "" {
 		return r.Secrets
 	}
@@ -155,7 +155,8 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	}
 	if err == nil {
 		var unconfirmed []string
-		if unconfirmed, err = r.endSessions(ctx, conn, req.Name); len(result.Unconfirmed) == 0 {
+		unconfirmed, err = r.endSessions(ctx, conn, req.Name)
+		if len(result.Unconfirmed) == 0 {
 			result.Unconfirmed = unconfirmed
 		}
 	}
@@ -171,9 +172,9 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 }
 
 func (r *Rotator) saveForRole(ctx context.Context, role, password string) (result Rotation, err error) {
-	keeper := r.Keeper()
-	result = Rotation{Name: role, Location: keeper.Location(role)}
-	login, err := keeper.Load(ctx, role)
+	loginStore := r.LoginStore()
+	result = Rotation{Name: role, Location: loginStore.Location(role)}
+	login, err := loginStore.Load(ctx, role)
 	if err != nil && !errors.Is(err, ErrUnavailable) {
 		return result, err
 	}
@@ -181,7 +182,7 @@ func (r *Rotator) saveForRole(ctx context.Context, role, password string) (resul
 		return result, errhint.With(fmt.Errorf("pgha does not manage the password of role %q", role),
 			"declare the role with password: generate, or use \\password in psql")
 	}
-	result.Unconfirmed, err = keeper.Save(ctx, role, Login{Password: password, Database: login.Database})
+	result.Unconfirmed, err = loginStore.Save(ctx, role, Login{Password: password, Database: login.Database})
 	return result, err
 }
 

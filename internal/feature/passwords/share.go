@@ -120,7 +120,8 @@ func (v *Vault) fetch(ctx context.Context) (failures []string) {
 
 // prepare fetches the newest passwords, and returns the reason for each member that could not use a new one.
 func (v *Vault) prepare(ctx context.Context) (failures []string) {
-	if failures = v.fetch(ctx); len(failures) > 0 {
+	failures = v.fetch(ctx)
+	if len(failures) > 0 {
 		return failures
 	}
 	if err := v.opts.Reload(); err != nil {

@@ -46,8 +46,8 @@ type Login struct {
 	Incomplete bool `json:"-"`
 }
 
-// Keeper stores the passwords of declared roles where applications find them.
-type Keeper interface {
+// LoginStore stores the passwords of declared roles where applications find them.
+type LoginStore interface {
 	// Load returns the zero Login if the role has no stored password. It may return ErrUnavailable.
 	Load(ctx context.Context, role string) (Login, error)
 	// Save stores a password durably. It returns the reason for each member that did not confirm a copy.
@@ -177,7 +177,8 @@ func (v *Vault) put(ctx context.Context, name string, e entry) (unconfirmed []st
 		}
 		e.Version = nextVersion(max((*versions)[name], v.all()[name].Version))
 		changed[name] = e
-		if saveErr = v.writeEntries(fmt.Sprintf("%s%d.json", pendingPrefix, e.Version), changed); saveErr == nil {
+		saveErr = v.writeEntries(fmt.Sprintf("%s%d.json", pendingPrefix, e.Version), changed)
+		if saveErr == nil {
 			(*versions)[name] = e.Version
 		}
 	})
@@ -194,7 +195,7 @@ func (v *Vault) put(ctx context.Context, name string, e entry) (unconfirmed []st
 	return unconfirmed, errors.Join(v.activate(), v.export())
 }
 
-// Load implements Keeper.
+// Load implements LoginStore.
 func (v *Vault) Load(ctx context.Context, role string) (Login, error) {
 	if slices.Contains(v.outdated(), role) {
 		if v.fetchIfDue(ctx); slices.Contains(v.outdated(), role) {
@@ -204,7 +205,7 @@ func (v *Vault) Load(ctx context.Context, role string) (Login, error) {
 	return v.all()[role].Login, nil
 }
 
-// Save implements Keeper.
+// Save implements LoginStore.
 func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, error) {
 	v.changing.Lock()
 	defer v.changing.Unlock()
@@ -217,7 +218,7 @@ func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, e
 	return v.put(ctx, role, e)
 }
 
-// Remove implements Keeper.
+// Remove implements LoginStore.
 func (v *Vault) Remove(ctx context.Context, role string) error {
 	if role == RESTAPI { // a role of this name has no generated password, so the entry is not its own
 		return nil
@@ -229,7 +230,7 @@ func (v *Vault) Remove(ctx context.Context, role string) error {
 	return err
 }
 
-// Location implements Keeper.
+// Location implements LoginStore.
 func (v *Vault) Location(role string) string {
 	if v.shared {
 		return v.directory(role) + " on each member"

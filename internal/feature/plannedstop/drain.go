@@ -66,7 +66,8 @@ func registerDrain(host *feature.Host) {
 }
 
 // oldestWriterQuery omits the transactions that wait for a standby, because they have already committed.
-const oldestWriterQuery = `SELECT pid, coalesce(usename, ''), datname, floor(extract(epoch FROM now() - xact_start))::int
+const oldestWriterQuery = `SELECT pid, coalesce(usename, ''), datname,
+  floor(extract(epoch FROM now() - xact_start))::int
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND backend_xid IS NOT NULL AND xact_start IS NOT NULL
   AND wait_event IS DISTINCT FROM 'SyncRep'
 ORDER BY xact_start LIMIT 1`

@@ -188,7 +188,8 @@ func (p *prewarmer) cachedPages(ctx context.Context, database string) (batches [
 	defer func() { _ = conn.Close(ctx) }()
 	var schema string
 	for _, extension := range []string{"pg_prewarm", "pg_buffercache"} {
-		if schema, err = schemaOf(ctx, conn, extension); schema == "" {
+		schema, err = schemaOf(ctx, conn, extension)
+		if schema == "" {
 			return nil, false, err
 		}
 	}

@@ -2,7 +2,7 @@
 // primary, and a Supervisor runs PgBouncer with a generated configuration.
 //
 // PgBouncer's admin console is the only protocol between them. A pause is recorded in the paused PgBouncer itself, as a
-// marker that its holder renews. A keeper, which runs outside the agent, watches the marker and resumes the pools when
+// marker that its holder renews. A resumer, which runs outside the agent, watches the marker and resumes the pools when
 // the holder has released it or stopped renewing it.
 //
 // See docs/how-to/pooling.md.
@@ -152,7 +152,7 @@ func (c *console) connect(ctx context.Context) error {
 }
 
 // dialConsole opens a connection that discards unacknowledged data when it is closed, and after commandTimeout.
-// Otherwise the kernel could retransmit a PAUSE after the keeper has ended that pause, and nothing would resume it.
+// Otherwise the kernel could retransmit a PAUSE after the resumer has ended that pause, and nothing would resume it.
 func dialConsole(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 	tcp, ok := conn.(*net.TCPConn)

@@ -106,7 +106,8 @@ func (i *installer) run(ctx context.Context, s config.Poolers, everywhere bool) 
 			continue
 		}
 		failure := i.session(ctx, db.Name, i.createFunction)
-		if i.installed[db.OID] = failure == nil; failure != nil {
+		i.installed[db.OID] = failure == nil
+		if failure != nil {
 			err = cmp.Or(err, fmt.Errorf("could not install the lookup function in database %s: %w",
 				printable(db.Name), failure))
 		}
@@ -168,7 +169,8 @@ func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poo
 	if err != nil {
 		return err
 	}
-	if i.user, i.password = s.UserName(), password; postponed {
+	i.user, i.password = s.UserName(), password
+	if postponed {
 		i.password = ""
 	}
 	return nil

@@ -26,7 +26,7 @@ const (
 	installDelay = time.Second
 	// checkInterval is how often the leader reports the problems of the poolers.
 	checkInterval = 10 * time.Second
-	// abandonedTimeout bounds one attempt to end a pause that has lost its keeper.
+	// abandonedTimeout bounds one attempt to end a pause that has lost its resumer.
 	abandonedTimeout = 30 * time.Second
 	// recordTimeout is how long a new leader waits for the record of its role change.
 	recordTimeout = 5 * time.Second
@@ -54,19 +54,19 @@ type Options struct {
 
 // Manager controls the poolers of a cluster from one agent. Without configured poolers it does nothing.
 type Manager struct {
-	opts        Options
-	startKeeper func(keeperJob) error
-	pause       atomic.Pointer[Pause] // the pause that this agent holds
-	forStop     atomic.Pointer[Pause] // the same, if the stop hook has made it
-	epoch       uint64                // of the last role change that was handled
-	changed     sync.Map              // the passwords that were passed to RefreshLogin, by role
-	blockers    sync.Map              // of the last pause, by the pooler's address
-	installing  sync.Mutex            // concurrent changes of one role or function would fail
-	everywhere  atomic.Bool           // a pooler has looked up passwords outside authDatabase
+	opts         Options
+	startResumer func(resumerJob) error
+	pause        atomic.Pointer[Pause] // the pause that this agent holds
+	forStop      atomic.Pointer[Pause] // the same, if the stop hook has made it
+	epoch        uint64                // of the last role change that was handled
+	changed      sync.Map              // the passwords that were passed to RefreshLogin, by role
+	blockers     sync.Map              // of the last pause, by the pooler's address
+	installing   sync.Mutex            // concurrent changes of one role or function would fail
+	everywhere   atomic.Bool           // a pooler has looked up passwords outside authDatabase
 }
 
 // NewManager returns a Manager that is not registered with an agent.
-func NewManager(o Options) *Manager { return &Manager{opts: o, startKeeper: startKeeper} }
+func NewManager(o Options) *Manager { return &Manager{opts: o, startResumer: startResumer} }
 
 // StopHook pauses the poolers while a primary hands over or restarts.
 func (m *Manager) StopHook() feature.StopHook {
@@ -283,7 +283,8 @@ func (m *Manager) afterRoleChange(ctx context.Context) {
 }
 
 func (t *target) dropConnections(ctx context.Context, databases []string) (err error) {
-	if t.settings, err = t.console.settings(ctx); err != nil || markerIn(t.settings).pausing() {
+	t.settings, err = t.console.settings(ctx)
+	if err != nil || markerIn(t.settings).pausing() {
 		return err // paused pools have no connections
 	}
 	if t.supervised() {
@@ -292,7 +293,7 @@ func (t *target) dropConnections(ctx context.Context, databases []string) (err e
 	return t.reconnect(ctx, databases)
 }
 
-// finishAbandoned ends the pauses of poolers without a Supervisor whose keeper was lost together with its host.
+// finishAbandoned ends the pauses of poolers without a Supervisor whose resumer was lost together with its host.
 func (m *Manager) finishAbandoned(ctx context.Context) {
 	s := m.opts.Settings()
 	targets := m.open(ctx, s)
@@ -308,7 +309,7 @@ func (m *Manager) finishAbandoned(ctx context.Context) {
 		_ = t.findRoutes(s.Route) // without a route, the pools resume unchecked
 		ctx, cancel := context.WithTimeout(ctx, abandonedTimeout)
 		defer cancel()
-		k := newKeeper(&t.console, t.routes, m.opts.Log)
+		k := newResumer(&t.console, t.routes, m.opts.Log)
 		k.backup = true
 		return k.finishPause(ctx, pause)
 	})

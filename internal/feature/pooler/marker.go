@@ -13,7 +13,7 @@ import (
 
 // PgBouncer has no place for notes, and before version 1.19 it does not even show that it is paused. Markers are
 // therefore entries in a list in which unknown names have no effect. Unlike a record in the consensus store, a marker
-// disappears together with the pause when PgBouncer restarts, and a keeper needs no access to the store.
+// disappears together with the pause when PgBouncer restarts, and a resumer needs no access to the store.
 const (
 	markerSetting = "ignore_startup_parameters"
 	markerPrefix  = "pgha_pause?"

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// resumeMargin is the part of a pause's limit that is kept for the keeper to resume.
+	// resumeMargin is the part of a pause's limit that is kept for the resumer to resume.
 	resumeMargin = 250 * time.Millisecond
 	// loginTimeout is how long PAUSE is postponed while PgBouncer logs in to a server.
 	loginTimeout = 500 * time.Millisecond
@@ -106,7 +106,7 @@ func (p *Pause) marker(t *target, s state) marker {
 	}
 }
 
-// claim writes the marker and makes sure that a keeper watches it, before anything is paused. It waits for the end of
+// claim writes the marker and makes sure that a resumer watches it, before anything is paused. It waits for the end of
 // an earlier pause.
 func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) error {
 	if !t.whole && len(t.pausable) == 0 {
@@ -127,7 +127,8 @@ func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) err
 		}
 	}
 	if p.suspendTimeouts {
-		if t.timeouts = timeoutsIn(t.settings); !markerFits(t.settings, t.pausable, t.timeouts...) {
+		t.timeouts = timeoutsIn(t.settings)
+		if !markerFits(t.settings, t.pausable, t.timeouts...) {
 			t.hint = "shorten that setting, or pause fewer databases"
 			return errors.New("could not save its timeouts in " + markerSetting)
 		}
@@ -135,12 +136,12 @@ func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) err
 	m := p.marker(t, held)
 	err := t.mark(context.WithoutCancel(ctx), m) // if it were canceled, it could arrive after the withdrawal
 	if err == nil && !t.supervised() {
-		if err = p.m.startKeeper(keeperJob{Console: t.endpoint, Routes: t.routes, Marker: m}); err != nil {
+		if err = p.m.startResumer(resumerJob{Console: t.endpoint, Routes: t.routes, Marker: m}); err != nil {
 			err = fmt.Errorf("could not start the process that limits the pause: %w", err)
 		}
 	}
 	if err != nil {
-		_ = p.withdraw(ctx, t) // otherwise a keeper removes it
+		_ = p.withdraw(ctx, t) // otherwise a resumer removes it
 		return err
 	}
 	p.paused, t.claimed = append(p.paused, t), true
@@ -148,7 +149,7 @@ func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) err
 	return nil
 }
 
-// withdraw ends the claim on a pooler that p has not paused. It outlasts ctx, because a keeper would otherwise send
+// withdraw ends the claim on a pooler that p has not paused. It outlasts ctx, because a resumer would otherwise send
 // RESUME, which may end someone else's pause.
 func (p *Pause) withdraw(ctx context.Context, t *target) error {
 	if t.claimed {
@@ -238,7 +239,7 @@ func (p *Pause) startRenewal(t *target) {
 	}
 }
 
-// abort resumes the pools without waiting for the route, because nothing has changed. If that fails, a keeper does.
+// abort resumes the pools without waiting for the route, because nothing has changed. If that fails, a resumer does.
 func (p *Pause) abort(ctx context.Context) {
 	_ = p.end(ctx, func(t *target) error {
 		if !t.sent {
@@ -287,11 +288,7 @@ func (p *Pause) end(ctx context.Context, fn func(*target) error) (err error) {
 		for i, t := range p.paused {
 			wg.Go(func() {
 				t.stopRenewal()
-				err := fn(t)
-				if err == nil { // a Supervisor of an older version leaves them suspended
-					err = t.restoreTimeouts(ctx, p.marker(t, held), maxBacklogWait)
-				}
-				if err != nil {
+				if err := fn(t); err != nil {
 					errs[i] = fmt.Errorf("could not confirm that pooler %s has resumed: %w", t.Address, err)
 				}
 			})
@@ -309,7 +306,7 @@ func (p *Pause) release(ctx context.Context, t *target) error {
 		return err
 	}
 	if !t.supervised() {
-		return newKeeper(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
+		return newResumer(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
 	}
 	for !p.detached && wait.Sleep(ctx, 2*busyInterval) {
 		if now, err := t.console.marker(ctx); err != nil || now.ID != p.id || !now.pausing() {

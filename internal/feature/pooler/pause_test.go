@@ -91,7 +91,7 @@ func managerOf(s config.Poolers, addresses ...string) *Manager {
 		s.Password = config.NewSecret(testPassword)
 	}
 	m := NewManager(Options{Settings: func() config.Poolers { return s }, Log: zap.NewNop()})
-	m.startKeeper = func(keeperJob) error { return nil }
+	m.startResumer = func(resumerJob) error { return nil }
 	return m
 }
 
@@ -254,7 +254,7 @@ func TestPause_InterruptedBeforeSendingResumesNothing(t *testing.T) {
 		run(t, pooler, "PAUSE")
 		ctx, cancel := context.WithCancel(t.Context())
 		m := managerOf(config.Poolers{}, pooler.Address)
-		m.startKeeper = func(keeperJob) error { cancel(); return nil }
+		m.startResumer = func(resumerJob) error { cancel(); return nil }
 		if pause, err := m.Pause(ctx, PauseOptions{BestEffort: bestEffort}); err == nil {
 			must(t, pause.Resume(t.Context()))
 		}
@@ -265,9 +265,9 @@ func TestPause_InterruptedBeforeSendingResumesNothing(t *testing.T) {
 	}
 }
 
-func TestKeeper_DeniedProbeEndsTheWait(t *testing.T) {
+func TestResumer_DeniedProbeEndsTheWait(t *testing.T) {
 	for code, want := range map[string]bool{"28000": true, "28P01": true, "57P03": false} {
-		k := newKeeper(&console{}, nil, zap.NewNop())
+		k := newResumer(&console{}, nil, zap.NewNop())
 		k.probe = func(context.Context) error { return briefError{&pgconn.PgError{Code: code}} }
 		first := k.routeReady(t.Context())
 		k.denied = k.denied.Add(-deniedGrace)
@@ -302,7 +302,7 @@ func TestDialConsole_DiscardsUnsentData(t *testing.T) {
 	}))
 }
 
-func TestKeeper_EndsEveryPause(t *testing.T) {
+func TestResumer_EndsEveryPause(t *testing.T) {
 	pooler := startPgBouncer(t, wildcard)
 	down := errors.New("no primary")
 	for name, c := range map[string]struct {
@@ -318,7 +318,7 @@ func TestKeeper_EndsEveryPause(t *testing.T) {
 		"released, no server":             {state: released, route: down},
 		"at its limit, no server":         {state: held, age: time.Hour, route: down, want: expired},
 	} {
-		k := newKeeper(pooler, nil, zap.NewNop())
+		k := newResumer(pooler, nil, zap.NewNop())
 		k.probe, k.lease = func(context.Context) error { return c.route }, time.Minute
 		must(t, pooler.mark(t.Context(), marker{ID: "1", State: c.state, Left: time.Hour}))
 		run(t, pooler, "PAUSE")

@@ -23,7 +23,7 @@ const staleTimeout = 10 * time.Second
 // RECONNECT closes only idle connections, and KILL would disconnect idle clients as well. Busy connections are
 // therefore ended by timeouts that only the queries from before the failover exceed.
 //
-// It returns as soon as a pause begins, which needs the keeper.
+// It returns as soon as a pause begins, which needs the resumer.
 func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Time) (err error) {
 	restoreCtx := ctx
 	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
@@ -47,7 +47,8 @@ func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Ti
 		return err
 	}
 	again, err := s.unknownToPrimary(ctx, c)
-	if stale = slices.DeleteFunc(stale, func(id string) bool { return !slices.Contains(again, id) }); len(stale) == 0 {
+	stale = slices.DeleteFunc(stale, func(id string) bool { return !slices.Contains(again, id) })
+	if len(stale) == 0 {
 		return err
 	}
 	s.log.Info("closing the connections to the previous primary", zap.Int("connections", len(stale)))

@@ -175,7 +175,8 @@ func (s *Status) addStalledPools(member string, pools []row) {
 		if pool.number("maxwait") < maxWaitWithoutServer || pool.servers() > 0 {
 			continue
 		}
-		if s.stalledRoles = append(s.stalledRoles, pool["user"]); len(s.stalledRoles) == 1 {
+		s.stalledRoles = append(s.stalledRoles, pool["user"])
+		if len(s.stalledRoles) == 1 {
 			s.Problems = append(s.Problems, Codes().New(PoolerStalled,
 				"pooler %s has waiting clients and no server connection for role %s in database %s",
 				s.Address, printable(pool["user"]), printable(pool["database"])).About("", member).

@@ -35,11 +35,11 @@ const (
 	certificateInterval = 2 * time.Second
 	// healthInterval is how often a responding PgBouncer is checked for /health and /ready.
 	healthInterval = 500 * time.Millisecond
-	// maxHTTPConnections keeps file descriptors available for the keeper.
+	// maxHTTPConnections keeps file descriptors available for the resumer.
 	maxHTTPConnections = 256
 )
 
-// Supervisor runs one PgBouncer, and is the keeper of its pauses.
+// Supervisor runs one PgBouncer, and is the resumer of its pauses.
 type Supervisor struct {
 	config   Config
 	settings map[string]string
@@ -86,7 +86,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		return err
 	}
 	certificates := s.readCertificates()
-	// Without its keeper, PgBouncer could stay paused forever. The kernel sends the signal when this thread ends.
+	// Without its resumer, PgBouncer could stay paused forever. The kernel sends the signal when this thread ends.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(s.config.Program, filepath.Join(s.config.Dir, iniFile)) //nolint:noctx // it is stopped gracefully below
@@ -131,7 +131,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 
 // keep ends pauses, handles failovers and reloads changed certificates, until ctx ends.
 func (s *Supervisor) keep(ctx context.Context, certificates []byte) {
-	k := newKeeper(&console{endpoint: s.local}, []endpoint{s.route}, s.log)
+	k := newResumer(&console{endpoint: s.local}, []endpoint{s.route}, s.log)
 	defer k.console.close()
 	compared := time.Now()
 	for interval := idleInterval; wait.Sleep(ctx, interval); {
@@ -139,7 +139,8 @@ func (s *Supervisor) keep(ctx context.Context, certificates []byte) {
 		if result != "" {
 			s.pauses.WithLabelValues(string(result)).Inc()
 		}
-		switch interval = idleInterval; {
+		interval = idleInterval
+		switch {
 		case err != nil:
 			s.log.Debug("could not read the state of PgBouncer", zap.Error(err))
 		case k.current.pausing():
@@ -227,7 +228,8 @@ func (s *Supervisor) watchHealth(ctx context.Context) {
 	for interval := busyInterval; wait.Sleep(ctx, interval); {
 		_, err := c.query(ctx, "SHOW VERSION")
 		s.responds.Store(err == nil)
-		if interval = healthInterval; err != nil {
+		interval = healthInterval
+		if err != nil {
 			interval = idleInterval
 		}
 	}

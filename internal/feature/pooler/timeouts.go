@@ -43,7 +43,8 @@ func (m marker) savedTimeouts() map[string]string {
 	return saved
 }
 
-// suspendTimeouts turns off the timeouts that m has saved. m must have been written, so that a keeper can restore them.
+// suspendTimeouts turns off the timeouts that m has saved. m must have been written, so that a resumer can restore
+// them.
 func (c *console) suspendTimeouts(ctx context.Context, m marker, settings row) error {
 	for name := range m.savedTimeouts() {
 		if settings.number(name) == 0 {

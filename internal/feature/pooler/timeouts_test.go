@@ -14,15 +14,11 @@ import (
 func TestPause_RestoresSuspendedTimeouts(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *Pause, *console){
 		"by the holder": func(t *testing.T, p *Pause, _ *console) { t.Helper(); p.abort(t.Context()) },
-		"after a keeper of an older version": func(t *testing.T, p *Pause, c *console) {
-			t.Helper()
-			must(t, p.end(t.Context(), func(*target) error { return c.finish(t.Context(), marker{ID: p.id}) }))
-		},
 		"after the holder has died": func(t *testing.T, p *Pause, c *console) {
 			t.Helper()
 			p.paused[0].stopRenewal()
 			closeAll(p.all)
-			k := &keeper{console: c, probe: func(context.Context) error { return nil }, log: zap.NewNop()}
+			k := &resumer{console: c, probe: func(context.Context) error { return nil }, log: zap.NewNop()}
 			_, err := k.step(t.Context())
 			must(t, err)
 		},

@@ -31,31 +31,31 @@ const (
 // and then plans again, so the next leader continues where this one stopped.
 type Auto struct {
 	Admin *admin.Client
-	// Gate coordinates the restarts with the replacement of pods. It is nil outside Kubernetes.
-	Gate *Gate
+	// Permit coordinates the restarts with the replacement of pods. It is nil outside Kubernetes.
+	Permit *Permit
 
 	// failedAt is the revision of the configuration with which a step failed. No step follows until it changes.
 	failedAt     int64
 	blockedSince time.Time
 }
 
-// Register adds the automatic restarts. On Kubernetes it returns the gate through which they are held back, and
+// Register adds the automatic restarts. On Kubernetes it returns the permit through which they are held back, and
 // otherwise nil.
-func Register(host *feature.Host, client *admin.Client) *Gate {
+func Register(host *feature.Host, client *admin.Client) *Permit {
 	a := &Auto{Admin: client}
 	if host.Settings().Config.Pgha.Kubernetes.RoleLabel != "" {
-		a.Gate = &Gate{}
+		a.Permit = &Permit{}
 	}
 	// It is not LeaderOnly, because the leader's own step would end its context.
 	host.AddService(feature.Service{Name: "automatic restart", Run: a.run})
-	return a.Gate
+	return a.Permit
 }
 
 func (a *Auto) run(ctx context.Context, env feature.Env) error {
 	for env.Await(ctx, func() bool { return responsible(env) }) && env.Tick(ctx, autoInterval) {
 		for state := pendingState(env); state != nil && ctx.Err() == nil; state = pendingState(env) {
 			a.check(ctx, env, state)
-			a.Gate.release()
+			a.Permit.release()
 			_ = wait.For(ctx, autoInterval) // the loop checks ctx
 		}
 		a.failedAt, a.blockedSince = 0, time.Time{}
@@ -97,7 +97,7 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 	}
 	a.blockedSince = time.Time{}
 	env.Problems.Clear(autoSource)
-	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 || !a.Gate.acquire(plan.Steps[0].Action == Switchover) {
+	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 || !a.Permit.acquire(plan.Steps[0].Action == Switchover) {
 		return
 	}
 	plan.Steps = plan.Steps[:1]
@@ -152,9 +152,9 @@ func (a *Auto) runStep(ctx context.Context, log *zap.Logger, plan Plan) error {
 	return err
 }
 
-// Gate lets only one of two mechanisms stop a member at a time: Auto, and the replacement of outdated pods. A new pod
+// Permit lets only one of two mechanisms stop a member at a time: Auto, and the replacement of outdated pods. A new pod
 // has the new parameters anyway, so Auto leaves outdated pods alone. The zero value allows no restart.
-type Gate struct {
+type Permit struct {
 	mu                  sync.Mutex
 	restart, switchover bool
 	busy                bool
@@ -162,28 +162,28 @@ type Gate struct {
 
 // Allow sets whether a member may be restarted, and whether the leader may switch over. It reports whether a step is
 // running, in which case no pod may be replaced.
-func (g *Gate) Allow(restart, switchover bool) (busy bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.restart, g.switchover = restart, switchover
-	return g.busy
+func (p *Permit) Allow(restart, switchover bool) (busy bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.restart, p.switchover = restart, switchover
+	return p.busy
 }
 
-// acquire reports whether a step may begin. A nil Gate allows all.
-func (g *Gate) acquire(switchover bool) bool {
-	if g == nil {
+// acquire reports whether a step may begin. A nil Permit allows all.
+func (p *Permit) acquire(switchover bool) bool {
+	if p == nil {
 		return true
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.busy = g.restart && (g.switchover || !switchover)
-	return g.busy
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.busy = p.restart && (p.switchover || !switchover)
+	return p.busy
 }
 
-func (g *Gate) release() {
-	if g != nil {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.busy = false
+func (p *Permit) release() {
+	if p != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.busy = false
 	}
 }

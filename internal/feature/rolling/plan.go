@@ -156,7 +156,8 @@ func NewPlan(state *cluster.State, members []Member, sel Selection) (Plan, error
 	var leader Member
 	var standbys []Member
 	for _, m := range members {
-		if plan.members = append(plan.members, m.Name); m.Name == plan.leader {
+		plan.members = append(plan.members, m.Name)
+		if m.Name == plan.leader {
 			leader = m
 		} else {
 			standbys = append(standbys, m)

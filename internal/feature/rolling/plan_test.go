@@ -135,18 +135,18 @@ func TestUnhealthy(t *testing.T) {
 	}
 }
 
-func TestGate_OneMechanismAtATime(t *testing.T) {
-	var g Gate
-	if g.acquire(false) {
+func TestPermit_OneMechanismAtATime(t *testing.T) {
+	var p Permit
+	if p.acquire(false) {
 		t.Error("a restart began before the pods were observed")
 	}
-	if g.Allow(true, false) || g.acquire(true) {
-		t.Error("a leader with an outdated pod switched over, or an idle gate is busy")
+	if p.Allow(true, false) || p.acquire(true) {
+		t.Error("a leader with an outdated pod switched over, or an idle permit is busy")
 	}
-	if !g.acquire(false) || !g.Allow(false, false) {
+	if !p.acquire(false) || !p.Allow(false, false) {
 		t.Error("a standby's restart was refused, or does not hold back the pods")
 	}
-	if g.release(); g.Allow(true, true) || !g.acquire(true) {
-		t.Error("the gate was not released")
+	if p.release(); p.Allow(true, true) || !p.acquire(true) {
+		t.Error("the permit was not released")
 	}
 }

@@ -131,7 +131,8 @@ func (c credentialChecker) rejections(ctx context.Context) []problem.Problem {
 		}
 		return ""
 	})
-	if hosts = slices.DeleteFunc(hosts, func(host string) bool { return host == "" }); len(hosts) == 0 {
+	hosts = slices.DeleteFunc(hosts, func(host string) bool { return host == "" })
+	if len(hosts) == 0 {
 		return nil
 	}
 	slices.Sort(hosts)

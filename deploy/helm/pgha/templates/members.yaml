@@ -38,7 +38,7 @@ spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
 {{- $token := "{name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}" }}
-{{- $keeperMounts := printf "%s, {name: config, mountPath: /etc/pgha}, %s" $token (include "pgha.dataMount" .) }}
+{{- $secretMounts := printf "%s, {name: config, mountPath: /etc/pgha}, %s" $token (include "pgha.dataMount" .) }}
 {{- $generates := or (not .Values.credentials.existingSecret) (include "pgha.generatedClusterSecret" .) }}
 {{- if or $generates .Values.initContainers }}
       initContainers:
@@ -48,7 +48,7 @@ spec:
           {{- include "pgha.container" (list $ $set.resources false) | nindent 10 }}
           command: [pgha-agent, credentials, /etc/pgha/secrets.json, {{ include "pgha.secretCopy" . | quote }}]
           args: [{{ include "pgha.tlsDirectory" . | dir | quote }}]
-          volumeMounts: [{{ $keeperMounts }}]
+          volumeMounts: [{{ $secretMounts }}]
 {{- end }}
 {{- with include "pgha.userContainers" (list $ .Values.initContainers) }}
         {{- trim . | nindent 8 }}
@@ -148,7 +148,7 @@ spec:
           # A leader that is stopping needs the addresses of the poolers, and the Lease.
           {{ include "pgha.outlive" 8008 }}
 {{- end }}
-          volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $keeperMounts }}]
+          volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $secretMounts }}]
         # This container exists without the value backup too, so that setting that value replaces no pod.
         # Its programs get their environment from the agent.
         - name: backup

@@ -85,13 +85,10 @@ func responsible(env feature.Env) bool {
 }
 
 func (s *service) run(ctx context.Context, env feature.Env) error {
-	lastError := ""
+	var lastError feature.LastError
 	for {
 		interval, err := s.step(ctx, env)
-		if err == nil {
-			lastError = ""
-		} else if err.Error() != lastError && ctx.Err() == nil {
-			lastError = err.Error()
+		if lastError.Record(err) && ctx.Err() == nil {
 			env.Log.Warn("could not update the status for pgha-operator", zap.Error(err))
 		}
 		if err == nil && !responsible(env) && s.published != nil && *s.published == "" {

@@ -12,22 +12,25 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 // originAnnotation holds a random ID on a Secret that a member generated for a new cluster. Editing the Secret keeps
 // the ID, and a Secret that was restored or created by hand has none.
 const originAnnotation = "pgha/origin"
 
-// keepInterval is how often a running member reads the Secrets.
-const keepInterval = 10 * time.Second
+// secretInterval is how often a running member reads the Secrets.
+const secretInterval = 10 * time.Second
 
 // ErrSecretLost means that a Secret of an existing cluster is missing, incomplete or generated again, and this member
 // cannot restore it.
 var ErrSecretLost = errors.New("refusing to replace the secrets of an existing cluster")
 
-// Keeper creates the Secrets of a SecretPlan, keeps a copy of them on the member's volume, and restores them from it.
-// The chart does not render these Secrets, because replacing the rendered objects would empty them.
-type Keeper struct {
+// SecretReconciler creates the Secrets of a SecretPlan, keeps a copy of them on the member's volume, and restores
+// them from it. The chart does not render these Secrets, because replacing the rendered objects would empty them.
+type SecretReconciler struct {
 	api                *Client
 	planFile, copyFile string
 	log                func(message string)
@@ -44,16 +47,19 @@ type newestCopy struct {
 	claim   string // of another member that has saved this version, if any
 }
 
-// KeepSecrets returns a Keeper for the SecretPlan in planFile. From then on, c's gateway reads Secrets through it.
-func (c *Client) KeepSecrets(planFile, copyFile string, log func(message string)) *Keeper {
-	c.keeper = &Keeper{api: c, planFile: planFile, copyFile: copyFile, log: log, busy: semaphore.NewWeighted(1)}
-	return c.keeper
+// ReconcileSecrets returns a SecretReconciler for the SecretPlan in planFile. From then on, c's gateway reads
+// Secrets through it.
+func (c *Client) ReconcileSecrets(planFile, copyFile string, log func(message string)) *SecretReconciler {
+	c.reconciler = &SecretReconciler{
+		api: c, planFile: planFile, copyFile: copyFile, log: log, busy: semaphore.NewWeighted(1),
+	}
+	return c.reconciler
 }
 
 // Prepare completes the Secrets without which a member cannot start, and generates them for a new cluster. hasData is
 // set if an agent has run on the volume before. With concurrent callers, the first write wins. Prepare must return
-// before the Keeper is used otherwise.
-func (k *Keeper) Prepare(ctx context.Context, hasData bool) error {
+// before the SecretReconciler is used otherwise.
+func (k *SecretReconciler) Prepare(ctx context.Context, hasData bool) error {
 	plan, err := readSecretPlan(k.planFile)
 	if err != nil {
 		return err
@@ -71,33 +77,28 @@ func (k *Keeper) Prepare(ctx context.Context, hasData bool) error {
 }
 
 // Run keeps all Secrets and their copies complete until ctx is canceled.
-func (k *Keeper) Run(ctx context.Context) {
-	for last := ""; ; {
-		err := k.keep(ctx)
-		if text := fmt.Sprint(err); text != last && ctx.Err() == nil {
-			if last = text; errors.Is(err, ErrSecretLost) {
-				k.Report(ctx, text)
-			} else if err != nil {
-				k.log(text)
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(keepInterval):
+func (k *SecretReconciler) Run(ctx context.Context) {
+	var last feature.LastError
+	for ok := true; ok; ok = wait.Sleep(ctx, secretInterval) {
+		switch err := k.keep(ctx); {
+		case !last.Record(err) || ctx.Err() != nil:
+		case errors.Is(err, ErrSecretLost):
+			k.Report(ctx, err.Error())
+		default:
+			k.log(err.Error())
 		}
 	}
 }
 
 // Report logs a message and publishes it as an Event of the pod.
-func (k *Keeper) Report(ctx context.Context, message string) {
+func (k *SecretReconciler) Report(ctx context.Context, message string) {
 	k.log(message)
 	if err := k.api.CreateEvent(ctx, k.api.pod, message); err != nil {
 		k.log(err.Error())
 	}
 }
 
-func (k *Keeper) keep(ctx context.Context) error {
+func (k *SecretReconciler) keep(ctx context.Context) error {
 	plan, err := readSecretPlan(k.planFile)
 	if err != nil {
 		return err
@@ -116,7 +117,7 @@ func (k *Keeper) keep(ctx context.Context) error {
 
 // read returns a Secret. One that is in the plan is restored and copied first, so the agent never mistakes a lost
 // password for one that has yet to be generated.
-func (k *Keeper) read(ctx context.Context, name string) (secret, error) {
+func (k *SecretReconciler) read(ctx context.Context, name string) (secret, error) {
 	plan, err := readSecretPlan(k.planFile)
 	if err != nil {
 		return secret{}, err
@@ -134,7 +135,7 @@ func (k *Keeper) read(ctx context.Context, name string) (secret, error) {
 }
 
 // reconcile brings one Secret and the copy in memory up to date. generate may be nil.
-func (k *Keeper) reconcile(
+func (k *SecretReconciler) reconcile(
 	ctx context.Context, plan *SecretPlan, name string, generate func(map[string][]byte) error,
 ) (secret, error) {
 	if err := k.load(ctx, plan); err != nil {
@@ -153,7 +154,7 @@ func (k *Keeper) reconcile(
 }
 
 // remember makes data, which is from the Secret s, the copy in memory.
-func (k *Keeper) remember(name string, s secret, data map[string][]byte) {
+func (k *SecretReconciler) remember(name string, s secret, data map[string][]byte) {
 	c, origin := k.copies[name], s.Metadata.Annotations[originAnnotation]
 	version, _ := strconv.ParseUint(s.Metadata.ResourceVersion, 10, 64) // if it is opaque, all copies rank equally
 	if !c.trusted || c.Origin != origin || !sameData(c.Data, data) {
@@ -166,7 +167,7 @@ func (k *Keeper) remember(name string, s secret, data map[string][]byte) {
 }
 
 // complete creates a Secret and fills in its missing keys. It fails with the status 409 after a concurrent write.
-func (k *Keeper) complete(
+func (k *SecretReconciler) complete(
 	ctx context.Context, plan *SecretPlan, name string, generate func(map[string][]byte) error,
 ) (secret, error) {
 	s, newest, err := k.inspect(ctx, plan, name)
@@ -199,7 +200,8 @@ func (k *Keeper) complete(
 			return s, err
 		}
 	}
-	if s, err = k.api.writeSecret(ctx, s, plan.metadata(name), data, origin); err == nil && restored {
+	s, err = k.api.writeSecret(ctx, s, plan.metadata(name), data, origin)
+	if err == nil && restored {
 		k.Report(ctx, fmt.Sprintf("Secret %s was missing or incomplete; restored it from this member's copy", name))
 	}
 	return s, err
@@ -220,7 +222,9 @@ func lostError(name, key, claim string, ofRole bool) error {
 }
 
 // inspect returns a Secret, which is empty if it does not exist. If keys are missing, it also finds the newest copy.
-func (k *Keeper) inspect(ctx context.Context, plan *SecretPlan, name string) (s secret, newest newestCopy, err error) {
+func (k *SecretReconciler) inspect(
+	ctx context.Context, plan *SecretPlan, name string,
+) (s secret, newest newestCopy, err error) {
 	get := func() (secret, error) {
 		s, err := k.api.getSecret(ctx, name)
 		if isStatus(err, http.StatusNotFound) {
@@ -230,7 +234,8 @@ func (k *Keeper) inspect(ctx context.Context, plan *SecretPlan, name string) (s 
 		}
 		return s, plan.checkOwner(name, s)
 	}
-	if s, err = get(); err != nil || len(plan.missing(name, s.Data)) == 0 {
+	s, err = get()
+	if err != nil || len(plan.missing(name, s.Data)) == 0 {
 		return s, newest, err
 	}
 	for _, member := range plan.Members {

@@ -17,19 +17,19 @@ import (
 	"github.com/pgha/pgha/internal/base/wait"
 )
 
-// KeeperCommand is the argument with which the agent's program runs RunKeeper.
-const KeeperCommand = "pooler-keeper"
+// ResumerCommand is the argument with which the agent's program runs RunResumer.
+const ResumerCommand = "pooler-resumer"
 
 const (
 	// A holder renews its marker every renewInterval. After defaultLease without a renewal it counts as dead.
 	renewInterval = time.Second
 	defaultLease  = 5 * time.Second
-	// A keeper reads the marker every idleInterval, and every busyInterval while clients are waiting.
+	// A resumer reads the marker every idleInterval, and every busyInterval while clients are waiting.
 	idleInterval = 100 * time.Millisecond
 	busyInterval = 10 * time.Millisecond
 	// deniedGrace is how long a server must deny the probe's login before it is assumed to be the new primary.
 	deniedGrace = 2 * time.Second
-	// giveUpAfter is how long after the end of a pause a detached keeper still tries to reach its pooler.
+	// giveUpAfter is how long after the end of a pause a detached resumer still tries to reach its pooler.
 	giveUpAfter = 10 * time.Minute
 )
 
@@ -42,8 +42,8 @@ const (
 	expired   outcome = "expired"   // the route was not writable in time
 )
 
-// keeper ends the pauses of one PgBouncer.
-type keeper struct {
+// resumer ends the pauses of one PgBouncer.
+type resumer struct {
 	console *console
 	// probe returns nil if the pooler's routes lead to a writable server.
 	probe func(context.Context) error
@@ -59,57 +59,57 @@ type keeper struct {
 	denied time.Time
 }
 
-func newKeeper(c *console, routes []endpoint, log *zap.Logger) *keeper {
-	return &keeper{
+func newResumer(c *console, routes []endpoint, log *zap.Logger) *resumer {
+	return &resumer{
 		console: c, probe: func(ctx context.Context) error { return probeRoutes(ctx, routes) }, lease: defaultLease,
 		log: log,
 	}
 }
 
 // observe reads the marker, and reports whether it is unchanged.
-func (k *keeper) observe(ctx context.Context) (same bool, err error) {
-	m, err := k.console.marker(ctx)
+func (r *resumer) observe(ctx context.Context) (same bool, err error) {
+	m, err := r.console.marker(ctx)
 	if err != nil {
 		return false, err
 	}
-	if m.State == "" || m.String() == k.current.String() {
+	if m.State == "" || m.String() == r.current.String() {
 		return true, nil
 	}
-	k.current = m
-	k.changed = time.Now()
-	k.denied = time.Time{}
+	r.current = m
+	r.changed = time.Now()
+	r.denied = time.Time{}
 	return false, nil
 }
 
 // step reads the marker once, and ends the pause if that is due. The outcome is empty if it did not.
-func (k *keeper) step(ctx context.Context) (outcome, error) {
-	if _, err := k.observe(ctx); err != nil || !k.current.pausing() {
+func (r *resumer) step(ctx context.Context) (outcome, error) {
+	if _, err := r.observe(ctx); err != nil || !r.current.pausing() {
 		return "", err
 	}
-	result, end := abandoned, k.changed.Add(k.current.Left)
+	result, end := abandoned, r.changed.Add(r.current.Left)
 	switch {
 	case !time.Now().Before(end):
 		result = expired
-	case k.current.State == released && !k.backup:
+	case r.current.State == released && !r.backup:
 		result = completed
-	case time.Since(k.changed) < k.lease:
+	case time.Since(r.changed) < r.lease:
 		return "", nil
 	}
 	if result != expired {
 		probeCtx, cancel := context.WithDeadline(ctx, end)
 		defer cancel()
-		if !k.routeReady(probeCtx) {
+		if !r.routeReady(probeCtx) {
 			return "", nil
 		}
-		if same, err := k.observe(ctx); !same {
+		if same, err := r.observe(ctx); !same {
 			return "", err
 		}
 	}
-	if err := k.console.finish(ctx, k.current); err != nil {
+	if err := r.console.finish(ctx, r.current); err != nil {
 		return "", err
 	}
-	k.current.State = done
-	switch log := k.log.With(zap.String("pooler", k.console.Address)); result {
+	r.current.State = done
+	switch log := r.log.With(zap.String("pooler", r.console.Address)); result {
 	case completed:
 		log.Debug("resumed the pools")
 	case abandoned:
@@ -122,35 +122,35 @@ func (k *keeper) step(ctx context.Context) (outcome, error) {
 
 // routeReady reports whether clients should stop waiting for the route. If the server denies the probe's login, its
 // role cannot be determined, and waiting for the limit of the pause would not change that.
-func (k *keeper) routeReady(ctx context.Context) bool {
-	err := k.probe(ctx)
+func (r *resumer) routeReady(ctx context.Context) bool {
+	err := r.probe(ctx)
 	if !loginDenied(err) {
-		k.denied = time.Time{}
+		r.denied = time.Time{}
 		return err == nil
 	}
-	if k.denied.IsZero() {
-		k.denied = time.Now()
+	if r.denied.IsZero() {
+		r.denied = time.Now()
 	}
-	if time.Since(k.denied) < deniedGrace {
+	if time.Since(r.denied) < deniedGrace {
 		return false
 	}
-	k.log.Warn(
+	r.log.Warn(
 		"could not verify that the server is writable; resuming the pools; check pg_hba and the pooler's password",
-		zap.String("pooler", k.console.Address), zap.Error(err),
+		zap.String("pooler", r.console.Address), zap.Error(err),
 	)
 	return true
 }
 
 // finishPause returns when the pause of m has ended, or with the error of ctx.
-func (k *keeper) finishPause(ctx context.Context, m marker) error {
-	k.current, k.changed = m, time.Now()
+func (r *resumer) finishPause(ctx context.Context, m marker) error {
+	r.current, r.changed = m, time.Now()
 	for {
-		_, err := k.step(ctx)
-		if !k.current.pausing() || k.current.ID != m.ID {
+		_, err := r.step(ctx)
+		if !r.current.pausing() || r.current.ID != m.ID {
 			return nil
 		}
 		interval := busyInterval
-		if k.backup || err != nil {
+		if r.backup || err != nil {
 			interval = idleInterval
 		}
 		if !wait.Sleep(ctx, interval) {
@@ -159,15 +159,15 @@ func (k *keeper) finishPause(ctx context.Context, m marker) error {
 	}
 }
 
-// keeperJob is the input of a detached keeper. It contains a password.
-type keeperJob struct {
+// resumerJob is the input of a detached resumer. It contains a password.
+type resumerJob struct {
 	Console endpoint
 	Routes  []endpoint
 	Marker  marker
 }
 
-// startKeeper starts a process that ends a pause if this one dies, for a pooler that has no Supervisor.
-func startKeeper(job keeperJob) error {
+// startResumer starts a process that ends a pause if this one dies, for a pooler that has no Supervisor.
+func startResumer(job resumerJob) error {
 	input, err := json.Marshal(job)
 	if err != nil {
 		return err
@@ -182,7 +182,7 @@ func startKeeper(job keeperJob) error {
 		return err
 	}
 	// /proc/self/exe is this build, even after a package upgrade has replaced the file.
-	cmd := exec.Command("/proc/self/exe", KeeperCommand) //nolint:noctx // it must outlive the agent
+	cmd := exec.Command("/proc/self/exe", ResumerCommand) //nolint:noctx // it must outlive the agent
 	cmd.Args[0] = os.Args[0]
 	cmd.Stdin = read
 	cmd.Stderr = os.Stderr
@@ -192,19 +192,19 @@ func startKeeper(job keeperJob) error {
 	return err
 }
 
-// RunKeeper is the main function of a detached keeper. It reads its job from input, and returns when that pause has
+// RunResumer is the main function of a detached resumer. It reads its job from input, and returns when that pause has
 // ended.
-func RunKeeper(ctx context.Context, input io.Reader, log *zap.Logger) error {
-	var job keeperJob
+func RunResumer(ctx context.Context, input io.Reader, log *zap.Logger) error {
+	var job resumerJob
 	if err := json.NewDecoder(input).Decode(&job); err != nil {
 		return fmt.Errorf("could not read the pause to watch: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, job.Marker.Left+giveUpAfter)
 	defer cancel()
-	k := newKeeper(&console{endpoint: job.Console}, job.Routes, log)
-	defer k.console.close()
-	k.backup = true
-	if err := k.finishPause(ctx, job.Marker); err != nil {
+	r := newResumer(&console{endpoint: job.Console}, job.Routes, log)
+	defer r.console.close()
+	r.backup = true
+	if err := r.finishPause(ctx, job.Marker); err != nil {
 		return fmt.Errorf("could not resume pooler %s: %w; run RESUME on its console", job.Console.Address, err)
 	}
 	return nil

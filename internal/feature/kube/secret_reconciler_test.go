@@ -17,18 +17,18 @@ import (
 
 const secretsPrefix = "/api/v1/namespaces/db/secrets/"
 
-// keeperCluster has the members pg-0 to pg-2, whose volumes are files in dir.
-type keeperCluster struct {
+// secretCluster has the members pg-0 to pg-2, whose volumes are files in dir.
+type secretCluster struct {
 	*apiServer
 	t   *testing.T
 	api *Client
 	dir string
 }
 
-func newKeeperCluster(t *testing.T) *keeperCluster {
+func newSecretCluster(t *testing.T) *secretCluster {
 	t.Helper()
 	s, api := newServer(t)
-	c := &keeperCluster{s, t, api, t.TempDir()}
+	c := &secretCluster{s, t, api, t.TempDir()}
 	plan := SecretPlan{
 		ClusterSecret: "tls", Credentials: "passwords", InitialCredentials: "initial", Roles: map[string]string{"role": "shop"},
 		Labels: map[string]string{clusterLabel: "pg"}, Members: []string{"pg-0", "pg-1", "pg-2"}, ClaimTemplate: "data",
@@ -43,43 +43,43 @@ func newKeeperCluster(t *testing.T) *keeperCluster {
 	return c
 }
 
-func (c *keeperCluster) must(err error) {
+func (c *secretCluster) must(err error) {
 	c.t.Helper()
 	if err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-func (c *keeperCluster) loseVolume(pod string) {
+func (c *secretCluster) loseVolume(pod string) {
 	c.objects["/api/v1/namespaces/db/persistentvolumeclaims/data-"+pod] = map[string]any{"metadata": map[string]any{}}
 	c.must(os.RemoveAll(filepath.Join(c.dir, pod)))
 }
 
-// start returns the Keeper of a new container.
-func (c *keeperCluster) start(pod string) *Keeper {
+// start returns the SecretReconciler of a new container.
+func (c *secretCluster) start(pod string) *SecretReconciler {
 	api := *c.api
 	api.pod = pod
-	return api.KeepSecrets(filepath.Join(c.dir, "plan"), filepath.Join(c.dir, pod), func(string) {})
+	return api.ReconcileSecrets(filepath.Join(c.dir, "plan"), filepath.Join(c.dir, pod), func(string) {})
 }
 
 // request sends an agent's request for the role's Secret to the pod's gateway.
-func (c *keeperCluster) request(pod, method, body string) *httptest.ResponseRecorder {
+func (c *secretCluster) request(pod, method, body string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	r := httptest.NewRequestWithContext(c.t.Context(), method, secretsPrefix+"role", strings.NewReader(body))
 	c.start(pod).api.Gateway("role", "").ServeHTTP(w, r)
 	return w
 }
 
-func (c *keeperCluster) data(name string) map[string][]byte {
+func (c *secretCluster) data(name string) map[string][]byte {
 	s, _ := c.api.getSecret(c.t.Context(), name) // empty if it is missing
 	return s.Data
 }
 
-func TestKeeper_NewClusterGetsOneSetOfSecrets(t *testing.T) {
-	c := newKeeperCluster(t)
-	keepers := []*Keeper{c.start("pg-0"), c.start("pg-1"), c.start("pg-2")}
+func TestSecretReconciler_NewClusterGetsOneSetOfSecrets(t *testing.T) {
+	c := newSecretCluster(t)
+	reconcilers := []*SecretReconciler{c.start("pg-0"), c.start("pg-1"), c.start("pg-2")}
 	var wg sync.WaitGroup
-	for _, k := range keepers {
+	for _, k := range reconcilers {
 		wg.Go(func() {
 			if err := k.Prepare(t.Context(), false); err != nil {
 				t.Error(err)
@@ -87,7 +87,7 @@ func TestKeeper_NewClusterGetsOneSetOfSecrets(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	for _, k := range keepers {
+	for _, k := range reconcilers {
 		for _, name := range []string{"tls", "passwords"} {
 			if !sameData(k.copies[name].Data, c.data(name)) {
 				t.Errorf("%s started with other values than those in Secret %s", k.api.pod, name)
@@ -100,14 +100,14 @@ func TestKeeper_NewClusterGetsOneSetOfSecrets(t *testing.T) {
 	}
 }
 
-func TestKeeper_LostSecretIsRestoredOnlyFromTheNewestCopy(t *testing.T) {
+func TestSecretReconciler_LostSecretIsRestoredOnlyFromTheNewestCopy(t *testing.T) {
 	for _, name := range []string{"tls", "passwords", "role"} {
-		for fault, lose := range map[string]func(c *keeperCluster){
-			"deleted": func(c *keeperCluster) { delete(c.objects, secretsPrefix+name) },
-			"emptied": func(c *keeperCluster) { delete(c.objects[secretsPrefix+name], "data") },
+		for fault, lose := range map[string]func(c *secretCluster){
+			"deleted": func(c *secretCluster) { delete(c.objects, secretsPrefix+name) },
+			"emptied": func(c *secretCluster) { delete(c.objects[secretsPrefix+name], "data") },
 		} {
 			t.Run(name+" "+fault, func(t *testing.T) {
-				c, ctx := newKeeperCluster(t), t.Context()
+				c, ctx := newSecretCluster(t), t.Context()
 				c.must(c.start("pg-0").Prepare(ctx, false))
 				c.request("pg-0", http.MethodPatch, `{"data": {"password": "b2xk"}}`)
 				c.must(c.start("pg-1").keep(ctx))
@@ -141,8 +141,8 @@ func TestKeeper_LostSecretIsRestoredOnlyFromTheNewestCopy(t *testing.T) {
 	}
 }
 
-func TestKeeper_ExistingDataWithoutCopyIsNoFirstStart(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_ExistingDataWithoutCopyIsNoFirstStart(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	c.must(c.start("pg-0").Prepare(ctx, false))
 	for _, name := range []string{"passwords", "tls"} {
 		delete(c.objects, secretsPrefix+name)
@@ -154,13 +154,13 @@ func TestKeeper_ExistingDataWithoutCopyIsNoFirstStart(t *testing.T) {
 	c.must(c.start("pg-0").Prepare(ctx, false))
 }
 
-func TestKeeper_LeavesSecretsOfOthersAlone(t *testing.T) {
+func TestSecretReconciler_LeavesSecretsOfOthersAlone(t *testing.T) {
 	type object = map[string]any
 	for message, metadata := range map[string]object{
 		"kubectl annotate secret role pgha/role=shop": {},
 		"names the cluster other":                     {"annotations": object{roleAnnotation: "shop"}, "labels": object{clusterLabel: "other"}},
 	} {
-		c := newKeeperCluster(t)
+		c := newSecretCluster(t)
 		c.objects[secretsPrefix+"role"] = object{"metadata": metadata, "data": object{"password": "eQ==", "host": "eQ=="}}
 		if w := c.request("pg-0", http.MethodPatch, `{"data": {"password": "eA=="}}`); !strings.Contains(w.Body.String(), message) {
 			t.Errorf("got %s, want %q", w.Body, message)
@@ -171,16 +171,16 @@ func TestKeeper_LeavesSecretsOfOthersAlone(t *testing.T) {
 	}
 }
 
-func TestKeeper_AdoptsSecretWithOnlyAPassword(t *testing.T) {
-	c := newKeeperCluster(t)
+func TestSecretReconciler_AdoptsSecretWithOnlyAPassword(t *testing.T) {
+	c := newSecretCluster(t)
 	c.objects[secretsPrefix+"role"] = map[string]any{"metadata": map[string]any{}, "data": map[string]any{"password": "a2VwdA=="}}
 	if w := c.request("pg-0", http.MethodGet, ""); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "a2VwdA==") {
 		t.Errorf("got %d %s", w.Code, w.Body)
 	}
 }
 
-func TestKeeper_KeepsTheCAInStep(t *testing.T) {
-	c, ctx := newKeeperCluster(t), t.Context()
+func TestSecretReconciler_KeepsTheCAInStep(t *testing.T) {
+	c, ctx := newSecretCluster(t), t.Context()
 	c.must(c.start("pg-0").Prepare(ctx, false))
 	before := c.version
 	c.must(c.start("pg-0").Prepare(ctx, true))

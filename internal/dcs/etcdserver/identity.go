@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // ErrDataLost means that this member has run before, its data is missing, and it has no other member to join.
@@ -79,19 +81,17 @@ func (c *Config) writeMarker(clusterID, memberID string) error {
 	if old, err := os.ReadFile(c.markerPath()); err == nil && string(old) == text {
 		return nil
 	}
-	f, err := os.OpenFile(c.markerPath(), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return fmt.Errorf("could not write the membership marker: %w", err)
-	}
-	_, err = f.WriteString(text)
-	err = errors.Join(err, f.Sync(), f.Close())
-	if dir, derr := os.Open(filepath.Dir(c.markerPath())); derr == nil {
-		err = errors.Join(err, dir.Sync(), dir.Close())
-	}
-	if err != nil {
+	if err := writeDurably(c.markerPath(), text); err != nil {
 		return fmt.Errorf("could not write the membership marker: %w", err)
 	}
 	return nil
+}
+
+func writeDurably(path, text string) error {
+	if err := fsutil.Replace(path, []byte(text), (*os.File).Sync); err != nil {
+		return err
+	}
+	return fsutil.Sync(filepath.Dir(path))
 }
 
 // hostsOf formats names for a message.

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
 )
@@ -25,11 +24,10 @@ func (c *Config) markRemoved() error {
 	if c.removesUnlisted() {
 		return nil
 	}
-	path := RemovedMarker(c.DataDir)
-	if err := fsutil.Replace(path, nil, (*os.File).Sync); err != nil {
+	if err := writeDurably(RemovedMarker(c.DataDir), ""); err != nil {
 		return fmt.Errorf("could not record the removal of this member: %w", err)
 	}
-	return fsutil.Sync(filepath.Dir(path))
+	return nil
 }
 
 // awaitReadmission waits while RemovedMarker exists. The ports stay closed: a removed member must not count as one that

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -113,14 +112,6 @@ func certificateProblems(s pki.Status, writeErr error, now time.Time) (found []p
 			WithRemedy("check the free space and the permissions of pgha.state_dir"))
 	}
 	return found
-}
-
-// collector returns the metric of the certificate's expiry.
-func (r *renewer) collector() prometheus.Collector {
-	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pgha_tls_certificate_expiry_timestamp_seconds",
-		Help: "Time at which the member's TLS certificate or one of its issuers expires.",
-	}, func() float64 { return float64(r.identity.Status().NotAfter.Unix()) })
 }
 
 const (

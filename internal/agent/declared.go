@@ -54,7 +54,8 @@ func (d *declared) work(v *election.View) task.Work {
 		// A cluster that grows must not block its commits while the new members are cloned.
 		meanwhile := maps.Clone(local.Declared)
 		meanwhile[strictKey] = false
-		if next, changed, err = config.Declare(kv.Value, meanwhile); err != nil || !changed {
+		next, changed, err = config.Declare(kv.Value, meanwhile)
+		if err != nil || !changed {
 			d.SetProblems(declaredSource) // no_sync_standby is reported
 			return nil
 		}

@@ -113,7 +113,8 @@ func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 // duplicate. An agent that finds the key of its previous incarnation probes itself, which is not reported.
 func (n *duplicateNames) probedBy(from, incarnation string) (keepsRunning bool) {
 	n.mu.Lock()
-	if keepsRunning = n.conflict == nil; !keepsRunning || incarnation == n.incarnation {
+	keepsRunning = n.conflict == nil
+	if !keepsRunning || incarnation == n.incarnation {
 		n.mu.Unlock()
 		return keepsRunning
 	}

@@ -48,7 +48,8 @@ func (a *Agent) Sample() history.Sample {
 		}
 	})
 	var v election.View
-	if a.m.View(&v); election.ReportsStall(&v) {
+	a.m.View(&v)
+	if election.ReportsStall(&v) {
 		s.Stall = v.Local.Stall
 	}
 	s.Busy = v.Job.Kind != election.JobNone

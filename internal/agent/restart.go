@@ -20,7 +20,6 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/scaled"
-	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -103,7 +102,7 @@ func (a *Agent) whileRestarting(ctx context.Context, timeout time.Duration) (con
 	if timeout > 0 {
 		return context.WithTimeout(ctx, timeout)
 	}
-	return stall.WithTimeout(ctx, defaultRestartTimeout, func() [2]int64 {
+	return wait.WithStallTimeout(ctx, defaultRestartTimeout, func() [2]int64 {
 		postmaster, _, _ := a.m.Fencer.Server()
 		return [2]int64{int64(a.JobProgress()), a.pg.Processes.ReplayActivity(postmaster).Written}
 	})
@@ -149,7 +148,7 @@ const scheduleFile = "restart.json"
 // restarts stores and runs the scheduled restart.
 type restarts struct {
 	*journal.Tracker
-	pg server.StateKeeper
+	pg server.StateWriter
 	// state returns the published state, and publish refreshes it.
 	state   func() *restapi.State
 	publish func()

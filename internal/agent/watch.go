@@ -26,7 +26,8 @@ func (a *Agent) watchStore(ctx context.Context) error {
 	var previous dcs.Update
 	for u := range a.store.Watch(ctx) {
 		skip := u.OnlyOperationsChanged(previous)
-		if previous = u; skip {
+		previous = u
+		if skip {
 			continue
 		}
 		vanished = append(vanished, dcs.VanishedLeaders(u.Vanished)...)
@@ -59,7 +60,8 @@ func (a *Agent) applySnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	a.facts.With(func(f *server.Facts) { feedback, copied = f.GivesFeedback(), len(f.SlotsToCopy()) })
 	a.m.Snapshot(&c, conf.Value, vanished, func(is member.Stored) (dynamicChanged bool) {
 		f := &a.facts
-		if rolledBack, isLeader = is.Back, f.Leader().Held(); rolledBack {
+		rolledBack, isLeader = is.Back, f.Leader().Held()
+		if rolledBack {
 			lost = rolledBackItems(f, &is.Before)
 		}
 		first := f.Snapshot.Revision == 0

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/scaled"
-	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
@@ -114,7 +114,7 @@ func (p *machine) StopLimit() time.Duration { return p.stopLimit }
 func (p *machine) WhileCheckpointing(
 	ctx context.Context, timeout time.Duration, abort func() bool,
 ) (context.Context, context.CancelFunc) {
-	return stall.WithAbort(ctx, timeout, abort, func() time.Duration { return max(0, time.Until(p.busyUntil)) })
+	return wait.WithStallTimeoutOrAbort(ctx, timeout, abort, func() time.Duration { return max(0, time.Until(p.busyUntil)) })
 }
 
 // Methods of FencerClient.

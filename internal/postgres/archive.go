@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/scaled"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -72,12 +73,38 @@ func (s *Status) queryArchiver(ctx context.Context, a *archiverStatus) error {
 	return conn.QueryRow(ctx, archiverQuery).Scan(a)
 }
 
+// Archiver is an archive_command, and the facts about its program that affect the agent's own calls of it.
+type Archiver struct {
+	Command    string
+	PgBackRest bool
+	// spools is true if the command line has pgBackRest's --spool-path, which requires the asynchronous mode.
+	spools bool
+}
+
+// archiver returns the facts about a command. For one that an operator has written, they can only be inferred from its
+// text (docs/development/interfaces.md).
+func (ar *Archive) archiver(command string) Archiver {
+	if ar.Generated != nil {
+		if generated := ar.Generated(); generated.Command == command {
+			return generated
+		}
+	}
+	return Archiver{
+		Command:    command,
+		PgBackRest: strings.Contains(command, "pgbackrest"),
+		spools:     strings.Contains(command, "--spool-path"),
+	}
+}
+
 // Archive checks the WAL archiver, archives the files that it has left behind, and looks up files in the archive.
 type Archive struct {
 	*instance
 	config *ConfigFiles
 	status *Status
 	wal    *WALFiles
+
+	// Generated, if set before the first use, returns the archive_command that pgha generates, or the zero value.
+	Generated func() Archiver
 
 	lacking missingSegment // used by one comparison at a time
 	dropped string         // the last segment that the archiving tool has dropped; used only by ArchiverProblem
@@ -109,7 +136,8 @@ func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.P
 		}
 	}
 	problems := ar.droppedByTool(a.Segment)
-	if a.Waiting = int64(len(names)); a.Waiting > 0 {
+	a.Waiting = int64(len(names))
+	if a.Waiting > 0 {
 		age := ar.readyFor(names[0])
 		a.Late = age > archiveLate || age > archiveStalled && (a.Last == nil || time.Since(*a.Last) > archiveStalled)
 	}
@@ -198,7 +226,7 @@ const owedSuffix = ".owed"
 
 // readyToArchive returns the WAL files that are waiting for the archiver, oldest first.
 func (ar *Archive) readyToArchive() (names []string, err error) {
-	entries, err := os.ReadDir(ar.Data.Path("pg_wal", "archive_status"))
+	entries, err := os.ReadDir(ar.statusPath(""))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -262,7 +290,8 @@ func (ar *Archive) archiveFiles(ctx context.Context, names []string) (left int, 
 		if err != nil && (refused || ctx.Err() != nil) {
 			return left + len(names) - i, err
 		}
-		if refused = err != nil; refused {
+		refused = err != nil
+		if refused {
 			left, failed = left+1, err
 		}
 	}
@@ -328,7 +357,7 @@ func (ar *Archive) ArchiveAll(ctx context.Context, last bool) error {
 		return errors.New("PostgreSQL was running with archive_mode off: restart it first")
 	}
 	if last {
-		status := ar.Data.Path("pg_wal", "archive_status", name)
+		status := ar.statusPath(name)
 		if err := ar.Data.WriteFile(status+owedSuffix, nil, ar.Data.FileMode()); err != nil {
 			return err
 		}
@@ -355,7 +384,7 @@ func (ar *Archive) ArchiveOwed(ctx context.Context) error {
 	if !fresh {
 		return nil
 	}
-	status := ar.Data.Path("pg_wal", "archive_status", name)
+	status := ar.statusPath(name)
 	if err := os.Rename(status+owedSuffix, status+readySuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -376,7 +405,7 @@ func (ar *Archive) ArchiveOwed(ctx context.Context) error {
 func (ar *Archive) archiveFile(ctx context.Context, command, name string) error {
 	err := ar.archive(ctx, command, name)
 	if err == nil {
-		status := ar.Data.Path("pg_wal", "archive_status", name)
+		status := ar.statusPath(name)
 		err = os.Rename(status+readySuffix, status+doneSuffix)
 	}
 	return err
@@ -386,7 +415,7 @@ func (ar *Archive) archiveFile(ctx context.Context, command, name string) error 
 func (ar *Archive) archive(ctx context.Context, command, name string) (err error) {
 	for try := range archiveTries {
 		if try > 0 {
-			if err := pause(ctx, archivePause); err != nil {
+			if err := wait.For(ctx, archivePause); err != nil {
 				return err
 			}
 		}
@@ -397,14 +426,14 @@ func (ar *Archive) archive(ctx context.Context, command, name string) (err error
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives all files that are marked as ready, even
-// those of a diverged history, and no others.
+// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives all files that are marked as ready,
+// even those of a diverged history, and no others.
 const archiveSynchronously = "PGBACKREST_ARCHIVE_ASYNC=n"
 
 func (ar *Archive) archiveOnce(ctx context.Context, command, name string) error {
 	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+name, "%f", name).Replace(command)
 	var env []string
-	if !strings.Contains(command, "--spool-path") { // pgBackRest would reject the combination
+	if !ar.archiver(command).spools {
 		env = []string{archiveSynchronously}
 	}
 	ctx, cancel := context.WithTimeout(ctx, archiveTimeout)

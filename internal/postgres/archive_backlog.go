@@ -75,7 +75,7 @@ func (b Backlog) Observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
 // Drop marks segments as archived, so that the next checkpoint removes them. It returns those that were still waiting.
 func (b Backlog) Drop(names []string) (dropped []string, err error) {
 	for _, name := range names {
-		status := b.Server.Data.Path("pg_wal", "archive_status", name)
+		status := b.Server.statusPath(name)
 		switch err := os.Rename(status+readySuffix, status+doneSuffix); {
 		case err == nil:
 			dropped = append(dropped, name)
@@ -96,7 +96,7 @@ func (b Backlog) BackupAfter(position pgstate.LSN) bool {
 }
 
 func (ar *Archive) backupAfter(position pgstate.LSN) bool {
-	entries, _ := os.ReadDir(ar.Data.Path("pg_wal", "archive_status")) // an unreadable directory proves no backup
+	entries, _ := os.ReadDir(ar.statusPath("")) // an unreadable directory proves no backup
 	for _, e := range entries {
 		name, archived := strings.CutSuffix(e.Name(), doneSuffix)
 		if !archived || !strings.HasSuffix(name, ".backup") {
@@ -116,7 +116,7 @@ func (ar *Archive) backupAfter(position pgstate.LSN) bool {
 
 // readyFor returns how long a file has been waiting for the archiver, or zero if it no longer is.
 func (ar *Archive) readyFor(name string) time.Duration {
-	st, err := os.Stat(ar.Data.Path("pg_wal", "archive_status", name+readySuffix))
+	st, err := os.Stat(ar.statusPath(name + readySuffix))
 	if err != nil {
 		return 0
 	}

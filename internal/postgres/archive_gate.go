@@ -7,21 +7,20 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/procfs"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // While restore_command runs, the startup process neither reloads its settings, nor streams, nor promotes. Killing the
 // command does not help, because PostgreSQL shuts down if the command dies of a signal. pgha therefore wraps the
 // command in a few shell statements that make it fail in the way that a missing file does:
 //
-//   - immediately, while the gate file exists;
+//   - immediately, while the bypass file exists;
 //   - when its processes are killed;
 //   - for a history file that pg_wal already has. A promotion may skip many timeline numbers, and would look up each.
 //
@@ -38,7 +37,7 @@ const (
 )
 
 const (
-	gateFile         = "bypass_archive"
+	bypassFile       = "bypass_archive"
 	skipLocalHistory = "case %f in *.history) test -e pg_wal/%f && exit 1;; esac; "
 	// The outer subshell can be killed even if the command is in uninterruptible sleep.
 	wrapOpen  = "( ( "
@@ -60,13 +59,15 @@ func embeddable(command string) string {
 	return command
 }
 
-// ArchiveGate bypasses and interrupts the archive commands that a recovery runs.
-type ArchiveGate struct{ *instance }
+// RecoveryCommands bypasses and interrupts the archive commands that a recovery runs.
+type RecoveryCommands struct{ *instance }
 
-func (g *ArchiveGate) gateTest() string { return "test -e " + shellQuote(g.Data.StatePath(gateFile)) }
+func (rc *RecoveryCommands) bypassTest() string {
+	return "test -e " + shellQuote(rc.Data.StatePath(bypassFile))
+}
 
-func (g *ArchiveGate) wrapPrefix(c ArchiveCommand) string {
-	prefix := wrapMarker(c) + strings.ReplaceAll(g.gateTest(), "%", "%%") + " && exit 1; "
+func (rc *RecoveryCommands) wrapPrefix(c ArchiveCommand) string {
+	prefix := wrapMarker(c) + strings.ReplaceAll(rc.bypassTest(), "%", "%%") + " && exit 1; "
 	if c == RestoreCommand {
 		prefix += skipLocalHistory
 	}
@@ -85,7 +86,7 @@ func (w *configWriter) wrapArchiveCommands() {
 	}
 	for _, c := range []ArchiveCommand{RestoreCommand, CleanupCommand} {
 		if v := command(string(c)); v != "" {
-			w.settings[string(c)] = w.config.gate.wrapPrefix(c) + embeddable(v) + wrapClose
+			w.settings[string(c)] = w.config.commands.wrapPrefix(c) + embeddable(v) + wrapClose
 		}
 	}
 	if v := command("recovery_end_command"); v != "" {
@@ -94,47 +95,16 @@ func (w *configWriter) wrapArchiveCommands() {
 }
 
 // includedSettings returns the settings of the file that the generated one includes.
-func (w *configWriter) includedSettings() map[string]string {
-	settings := map[string]string{}
-	readIncluded(w.config.opt.ConfigDir, cmp.Or(w.spec.CustomConf, w.baseFile()), settings, 0)
+func (w *configWriter) includedSettings() conf.Values {
+	settings := conf.Values{}
+	settings.AddFile(w.config.opt.ConfigDir, cmp.Or(w.spec.CustomConf, w.baseFile()))
 	return settings
-}
-
-// readIncluded adds the settings of a configuration file and of the files that it includes. Errors are left to
-// PostgreSQL.
-func readIncluded(dir, file string, into map[string]string, depth int) {
-	const maxDepth = 10 // as in PostgreSQL
-	if !filepath.IsAbs(file) {
-		file = filepath.Join(dir, file)
-	}
-	if depth > maxDepth {
-		return
-	}
-	names, _ := fs.Glob(os.DirFS(file), "[^.]*.conf") // empty unless file is a directory
-	for _, name := range names {
-		readIncluded(file, name, into, depth+1)
-	}
-	text, _ := fsutil.ReadSmall(file, fsutil.SmallFileMax)
-	addSettings(filepath.Dir(file), string(text), into, depth)
-}
-
-// addSettings is like readIncluded for the text of a file in dir.
-func addSettings(dir, text string, into map[string]string, depth int) {
-	for line := range strings.SplitSeq(text, "\n") {
-		set := conf.ParseLine(line)
-		switch name := strings.ToLower(set.Name); name {
-		case "include", "include_if_exists", "include_dir":
-			readIncluded(dir, set.Value, into, depth+1)
-		default:
-			into[name] = set.Value
-		}
-	}
 }
 
 // restoreCommand returns the restore_command in the generated file without its wrapper, or "".
 func (cf *ConfigFiles) restoreCommand() (string, error) {
 	command, _, err := cf.fileSetting(string(RestoreCommand))
-	if inner, wrapped := strings.CutPrefix(command, cf.gate.wrapPrefix(RestoreCommand)); wrapped {
+	if inner, wrapped := strings.CutPrefix(command, cf.commands.wrapPrefix(RestoreCommand)); wrapped {
 		command = strings.TrimSuffix(inner, wrapClose)
 	}
 	return command, err
@@ -142,10 +112,10 @@ func (cf *ConfigFiles) restoreCommand() (string, error) {
 
 // BypassArchive makes restore_command and archive_cleanup_command fail immediately from their next call on, or ends
 // that. It needs no reload, and lasts until it is called again or this process exits.
-func (g *ArchiveGate) BypassArchive(bypass bool) error {
+func (rc *RecoveryCommands) BypassArchive(bypass bool) error {
 	var err error
-	if path := g.Data.StatePath(gateFile); bypass {
-		err = createGate(path) // not synced, because a promotion is waiting
+	if path := rc.Data.StatePath(bypassFile); bypass {
+		err = createBypassFile(path) // not synced, because a promotion is waiting
 	} else if _, err = os.Lstat(path); err == nil { // on a stalled disk, even removing a missing file blocks
 		err = os.Remove(path)
 	}
@@ -155,9 +125,9 @@ func (g *ArchiveGate) BypassArchive(bypass bool) error {
 	return nil
 }
 
-// createGate creates the gate file as a link to this process in /proc, so that it ceases to exist for test -e however
-// the agent exits. If /proc may hide this process from the server, it creates a regular file.
-func createGate(path string) error {
+// createBypassFile creates the bypass file as a link to this process in /proc, so that it ceases to exist for test -e
+// however the agent exits. If /proc may hide this process from the server, it creates a regular file.
+func createBypassFile(path string) error {
 	self := "/proc/" + strconv.Itoa(os.Getpid())
 	if to, _ := os.Readlink(path); to == self {
 		return nil
@@ -171,39 +141,32 @@ func createGate(path string) error {
 	return os.Symlink(self, path)
 }
 
-// RunningCommand returns the PID of the shell that runs a wrapped command for the server, or zero.
-func (g *ArchiveGate) RunningCommand(postmaster int, c ArchiveCommand) int {
-	for _, child := range proc.Children(postmaster) {
-		if shell := g.wrapperBelow(child, c); shell != 0 {
-			return shell
+// RunningCommand returns the PID of the shell that runs a wrapped command for a child of parent, or zero. parent is
+// usually the postmaster.
+func (rc *RecoveryCommands) RunningCommand(parent int, c ArchiveCommand) int {
+	for _, child := range procfs.Children(parent) {
+		for _, pid := range procfs.Children(child) {
+			if rc.isWrapper(pid, c) {
+				return pid
+			}
 		}
 	}
 	return 0
 }
 
-func (g *ArchiveGate) wrapperBelow(parent int, c ArchiveCommand) int {
-	for _, pid := range proc.Children(parent) {
-		if g.isWrapper(pid, c) {
-			return pid
-		}
-	}
-	return 0
-}
-
-func (g *ArchiveGate) isWrapper(pid int, c ArchiveCommand) bool {
-	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // empty after the exit
-	return strings.Contains(string(line), wrapMarker(c)+g.gateTest())
+func (rc *RecoveryCommands) isWrapper(pid int, c ArchiveCommand) bool {
+	return strings.Contains(procfs.CommandLine(pid), wrapMarker(c)+rc.bypassTest())
 }
 
 // InterruptCommand makes a running command fail by killing its processes. It returns when the command has ended, or
 // after a second.
-func (g *ArchiveGate) InterruptCommand(postmaster int, c ArchiveCommand) {
-	g.interrupt(g.RunningCommand(postmaster, c), c)
+func (rc *RecoveryCommands) InterruptCommand(postmaster int, c ArchiveCommand) {
+	rc.interrupt(rc.RunningCommand(postmaster, c), c)
 }
 
-func (g *ArchiveGate) interrupt(shell int, c ArchiveCommand) {
-	// Repeat, because the shell may have passed the gate and not started the command yet.
-	for until := time.Now().Add(interruptTimeout); g.isWrapper(shell, c) && time.Now().Before(until); {
+func (rc *RecoveryCommands) interrupt(shell int, c ArchiveCommand) {
+	// Repeat, because the shell may have tested the bypass file and not started the command yet.
+	for until := time.Now().Add(interruptTimeout); rc.isWrapper(shell, c) && time.Now().Before(until); {
 		killDescendants(shell)
 		time.Sleep(time.Millisecond)
 	}
@@ -214,23 +177,15 @@ const rewindRestoreTimeout = 30 * time.Second
 
 // limitRewindRestores interrupts each restore_command of pg_rewind that exceeds the timeout, until ctx ends. pg_rewind
 // then fails before it has changed anything, and the member is cloned.
-func (g *ArchiveGate) limitRewindRestores(ctx context.Context, timeout time.Duration) {
+func (rc *RecoveryCommands) limitRewindRestores(ctx context.Context, timeout time.Duration) {
 	last, since := 0, time.Now()
-	for pause(ctx, timeout/10) == nil {
-		shell := 0
-		names, _ := filepath.Glob("/proc/self/task/*/children") // the pattern is valid
-		for _, name := range names {
-			pids, _ := os.ReadFile(name)
-			for field := range strings.FieldsSeq(string(pids)) {
-				pid, _ := strconv.Atoi(field)
-				shell = max(shell, g.wrapperBelow(pid, RestoreCommand))
-			}
-		}
+	for wait.For(ctx, timeout/10) == nil {
+		shell := rc.RunningCommand(os.Getpid(), RestoreCommand) // pg_rewind is a child of this process
 		if shell != last {
 			last, since = shell, time.Now()
 		} else if shell != 0 && time.Since(since) > timeout {
-			g.log.Warn("restore_command timed out during pg_rewind")
-			g.interrupt(shell, RestoreCommand)
+			rc.log.Warn("restore_command timed out during pg_rewind")
+			rc.interrupt(shell, RestoreCommand)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func (n *node) postmasterPID() int {
 
 func (n *node) waitCommand(c ArchiveCommand) {
 	n.t.Helper()
-	pgtest.Wait(n.t, string(c)+" is running", func() (bool, string) { return n.ArchiveGate.RunningCommand(n.postmasterPID(), c) != 0, n.pm.Log() })
+	pgtest.Wait(n.t, string(c)+" is running", func() (bool, string) { return n.RecoveryCommands.RunningCommand(n.postmasterPID(), c) != 0, n.pm.Log() })
 }
 
 // All three commands hang. One is set only in a file that the original postgresql.conf includes.
@@ -51,9 +51,9 @@ func TestInterruptCommand_PromotionDoesNotWaitForArchive(t *testing.T) {
 	b.waitCommand(RestoreCommand)
 	started := b.observe().StartTime
 
-	b.must(b.ArchiveGate.BypassArchive(true))
-	b.ArchiveGate.InterruptCommand(b.postmasterPID(), RestoreCommand)
-	b.ArchiveGate.InterruptCommand(b.postmasterPID(), CleanupCommand)
+	b.must(b.RecoveryCommands.BypassArchive(true))
+	b.RecoveryCommands.InterruptCommand(b.postmasterPID(), RestoreCommand)
+	b.RecoveryCommands.InterruptCommand(b.postmasterPID(), CleanupCommand)
 	b.must(<-restartpoint)
 	b.must(b.Timelines.ReserveTimeline(t.Context(), 1, 3))
 	b.promote()
@@ -66,7 +66,7 @@ func TestInterruptCommand_PromotionDoesNotWaitForArchive(t *testing.T) {
 func TestWrapArchiveCommands_KeepsExitStatus(t *testing.T) {
 	s := newNode(t, "n").Server
 	for command, want := range map[string]int{"true": 0, "exit 3": 3, "(false);": 1, "true # it's": 0, "missing-program": 127} {
-		line := s.ArchiveGate.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose
+		line := s.RecoveryCommands.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose
 		cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", line)
 		if out, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != want {
 			t.Errorf("%s: exit status %d, want %d: %s", command, cmd.ProcessState.ExitCode(), want, out)
@@ -77,7 +77,7 @@ func TestWrapArchiveCommands_KeepsExitStatus(t *testing.T) {
 func TestBypassArchive_EndsWhenAgentExits(t *testing.T) {
 	const variable = "PGHA_TEST_GATE"
 	if path := os.Getenv(variable); path != "" { // the agent, which exits during a bypass
-		if err := createGate(path); err != nil {
+		if err := createBypassFile(path); err != nil {
 			t.Fatal(err)
 		}
 		return
@@ -85,16 +85,16 @@ func TestBypassArchive_EndsWhenAgentExits(t *testing.T) {
 	n := newNode(t, "n")
 	n.must(n.Data.EnsureDir(n.opt.StateDir))
 	restores := func() bool {
-		return exec.CommandContext(t.Context(), "/bin/sh", "-c", n.ArchiveGate.wrapPrefix(RestoreCommand)+"true"+wrapClose).Run() == nil
+		return exec.CommandContext(t.Context(), "/bin/sh", "-c", n.RecoveryCommands.wrapPrefix(RestoreCommand)+"true"+wrapClose).Run() == nil
 	}
 	agent := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
-	agent.Env = append(os.Environ(), variable+"="+n.Data.StatePath(gateFile))
+	agent.Env = append(os.Environ(), variable+"="+n.Data.StatePath(bypassFile))
 	n.must(agent.Run())
-	if _, err := os.Lstat(n.Data.StatePath(gateFile)); err != nil || !restores() {
+	if _, err := os.Lstat(n.Data.StatePath(bypassFile)); err != nil || !restores() {
 		t.Errorf("the bypass did not begin, or outlived its agent: %v", err)
 	}
 	for _, bypass := range []bool{true, true, false} {
-		if n.must(n.ArchiveGate.BypassArchive(bypass)); restores() == bypass {
+		if n.must(n.RecoveryCommands.BypassArchive(bypass)); restores() == bypass {
 			t.Errorf("BypassArchive(%t) had no effect", bypass)
 		}
 	}
@@ -116,7 +116,7 @@ func TestRewind_FailsIfRestoreCommandHangs(t *testing.T) {
 	a.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": "sleep 600"}})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	go a.ArchiveGate.limitRewindRestores(ctx, 200*time.Millisecond)
+	go a.RecoveryCommands.limitRewindRestores(ctx, 200*time.Millisecond)
 	if _, err := a.Rewinder.Rewind(ctx, b.source(), RewindOptions{}, nil); err == nil || !strings.Contains(err.Error(), "could not restore file") {
 		t.Errorf("got %v", err)
 	}

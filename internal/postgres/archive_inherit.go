@@ -211,7 +211,7 @@ func (ar *Archive) skipRefused(ctx context.Context, names []string, restore stri
 		command == "" {
 		return err
 	}
-	if restore != "" && strings.Contains(command, "pgbackrest") {
+	if restore != "" && ar.archiver(command).PgBackRest {
 		return nil // it refuses only what it can restore, and its background process may be writing the same files
 	}
 	push := func(name string) bool {
@@ -223,13 +223,15 @@ func (ar *Archive) skipRefused(ctx context.Context, names []string, restore stri
 		return err // the archive is unavailable, which ArchiverProblem reports
 	}
 	failed := slices.DeleteFunc(slices.Clone(names), push)
-	if out.Progress = len(failed) < len(names); len(failed) == 0 {
+	out.Progress = len(failed) < len(names)
+	if len(failed) == 0 {
 		return nil
 	}
 	if restore != "" && ar.canRestore(ctx, restore, probe) {
 		return nil // restore_command works, and will show whether the archive has the files
 	}
-	if probe, err = ar.probeSegment(ctx, names); err != nil || !push(probe) {
+	probe, err = ar.probeSegment(ctx, names)
+	if err != nil || !push(probe) {
 		return err
 	}
 	for _, name := range slices.DeleteFunc(failed, push) {

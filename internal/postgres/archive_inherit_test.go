@@ -139,3 +139,19 @@ func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
 		t.Error("a segment that the leader has archived was archived again")
 	}
 }
+
+func TestArchiver_InspectsOnlyHandWrittenCommands(t *testing.T) {
+	t.Parallel()
+	walG := Archiver{Command: "WALG_FILE_PREFIX=/var/lib/pgbackrest wal-g wal-push %p"}
+	ar := &Archive{Generated: func() Archiver { return walG }}
+	for _, want := range []Archiver{
+		walG,
+		{Command: "pgbackrest archive-push %p", PgBackRest: true},
+		{Command: "pgbackrest --spool-path=/spool archive-push %p", PgBackRest: true, spools: true},
+		{Command: "cp %p /archive/%f"},
+	} {
+		if got := ar.archiver(want.Command); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	}
+}

@@ -53,7 +53,7 @@ func (w *configWriter) archiveCommand(auto string) string {
 			values[name] = value
 		}
 	}
-	addSettings(w.config.opt.DataDir, auto, values, 0)
+	values.AddText(w.config.opt.DataDir, auto)
 	if mode := values["archive_mode"]; mode == "" || conf.SameValue(mode, "off", "bool", "") {
 		return ""
 	}

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -18,7 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/base/procfs"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -34,7 +33,7 @@ func (p *Processes) TerminateBackend(postmaster, pid int) (bool, error) {
 // SignalChildren sends a signal to the processes that a postmaster has started.
 func SignalChildren(postmaster int, sig unix.Signal) error {
 	var errs []error
-	for _, pid := range proc.Children(postmaster) {
+	for _, pid := range procfs.Children(postmaster) {
 		_, err := signalChild(postmaster, pid, sig)
 		errs = append(errs, err)
 	}
@@ -48,8 +47,7 @@ func signalChild(parent, pid int, sig unix.Signal) (bool, error) {
 		return false, ignoreGone(pid, err)
 	}
 	defer func() { _ = unix.Close(fd) }()
-	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
-	if err != nil || !bytes.Contains(status, []byte("\nPPid:\t"+strconv.Itoa(parent)+"\n")) {
+	if status, _ := procfs.StatusOf(pid); status.State == 0 || status.Parent != parent {
 		return false, nil // already exited
 	}
 	if err := unix.PidfdSendSignal(fd, sig, nil, 0); err != nil {
@@ -61,7 +59,7 @@ func signalChild(parent, pid int, sig unix.Signal) (bool, error) {
 // killDescendants kills the processes below pid. Each is stopped first, so that it does not react to the death of its
 // children.
 func killDescendants(pid int) {
-	for _, child := range proc.Children(pid) {
+	for _, child := range procfs.Children(pid) {
 		if ok, _ := signalChild(pid, child, unix.SIGSTOP); ok {
 			killDescendants(child)
 			_, _ = signalChild(pid, child, unix.SIGKILL) // the caller checks the effect
@@ -87,16 +85,14 @@ func (p *Processes) RecoveryActivity(postmaster int) string {
 	return ""
 }
 
-// ReplayWriteCounter returns the number of bytes written by the startup process as an opaque string, or "" if it is
-// unknown.
-func (p *Processes) ReplayWriteCounter(postmaster int) string {
+// ReplayWriteCounter returns the number of bytes that the startup process has written, or zero if it is unknown.
+func (p *Processes) ReplayWriteCounter(postmaster int) int64 {
 	for pid, title := range childTitles(postmaster) {
 		if strings.Contains(title, "startup recovering ") {
-			counts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
-			return string(regexp.MustCompile(`wchar: \d+`).Find(counts))
+			return procfs.ActivityOf(pid).Written
 		}
 	}
-	return ""
+	return 0
 }
 
 // ConnectingReceiver returns the PID of a WAL receiver that is still connecting, or zero. Once connected, its title
@@ -131,7 +127,7 @@ func (p *Processes) FinalArchiverCall(postmaster int) (call ArchiverCall) {
 			if status, err := os.Stat(p.Data.Path("pg_wal", "archive_status")); err == nil {
 				call.Marked = status.ModTime().UnixNano()
 			}
-			if commands := proc.Children(pid); len(commands) > 0 {
+			if commands := procfs.Children(pid); len(commands) > 0 {
 				call.PID = commands[0]
 			}
 		}
@@ -142,9 +138,8 @@ func (p *Processes) FinalArchiverCall(postmaster int) (call ArchiverCall) {
 // childTitles returns the process titles of the postmaster's children by PID.
 func childTitles(postmaster int) map[int]string {
 	titles := map[int]string{}
-	for _, pid := range proc.Children(postmaster) {
-		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if title := strings.TrimRight(string(line), "\x00 "); err == nil && strings.HasPrefix(title, "postgres:") {
+	for _, pid := range procfs.Children(postmaster) {
+		if title := procfs.CommandLine(pid); strings.HasPrefix(title, "postgres:") {
 			titles[pid] = title
 		}
 	}
@@ -160,9 +155,13 @@ func (p *Processes) Stopping() bool {
 // RemoveStaleLock removes a lock file if the server's output shows that this is why it exited, and no other server uses
 // the file. A power loss can leave it empty or filled with garbage, and after a reboot its PID can belong to another
 // process. It reports whether another start is worthwhile.
-func (p *Processes) RemoveStaleLock(ctx context.Context, output string) bool {
+func (p *Processes) RemoveStaleLock(ctx context.Context, failure error) bool {
+	start, exited := errors.AsType[*StartError](failure)
+	if !exited {
+		return false
+	}
 	m := regexp.MustCompile(`lock file "([^"]+)" (?:is empty|already exists)|bogus data in lock file "([^"]+)"`).
-		FindStringSubmatch(output)
+		FindStringSubmatch(fatalLines(start.Output))
 	if m == nil {
 		return false
 	}
@@ -194,8 +193,8 @@ func (p *Processes) staleSocketLock(ctx context.Context, path string) bool {
 	if err != nil {
 		return false
 	}
-	if lines := strings.Split(string(content), "\n"); len(lines) > 2 && !sameFile(lines[1], p.opt.DataDir) {
-		if _, err := os.Stat(filepath.Join(lines[1], "postmaster.pid")); !errors.Is(err, os.ErrNotExist) {
+	if other := datadir.ParsePIDFile(string(content)).DataDir; other != "" && !sameFile(other, p.opt.DataDir) {
+		if _, err := datadir.ReadPIDFile(other); !errors.Is(err, os.ErrNotExist) {
 			return false
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/scaled"
-	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -69,7 +69,7 @@ func (cl *Cloner) BaseBackup(ctx context.Context, src Source, o BackupOptions, p
 	if err := cl.prepareTargets(ctx, src, cl.targets(spaces, o.Options)); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := cl.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
+	if err := cl.Data.Begin(datadir.Marker{Operation: datadir.OpClone, Source: src.String(), Label: label}); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	cl.log.Info("base backup started", zap.String("source", src.String()))
@@ -82,7 +82,7 @@ func (cl *Cloner) BaseBackup(ctx context.Context, src Source, o BackupOptions, p
 		"PGOPTIONS="+sessionOptions(sessionSettings(cl.major(), connectionSettings(), transactionSettings())))
 	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
 	var transfer transferWatch
-	rctx, cancel := stall.WithTimeout(ctx, transferStallTimeout, transfer.progress)
+	rctx, cancel := wait.WithStallTimeout(ctx, transferStallTimeout, transfer.progress)
 	defer cancel()
 	_, err = cl.runner.Run(rctx, proc.Cmd{
 		Name: "pg_basebackup", Path: cl.bin("pg_basebackup"), Args: args, Env: env,
@@ -97,7 +97,7 @@ func (cl *Cloner) BaseBackup(ctx context.Context, src Source, o BackupOptions, p
 		},
 		IdleTimeout: backupIdleTimeout(args),
 	})
-	if h, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(h.Status, "no progress") {
+	if h, ok := errors.AsType[*proc.ExitError](err); ok && h.Stalled {
 		h.Hint += "; if the source has millions of files, set basebackup: [no-estimate-size] to skip the size estimate"
 	}
 	if err == nil && skipped != "" {
@@ -365,5 +365,5 @@ func (cl *Cloner) markUnpublished() error {
 	if err != nil {
 		return fmt.Errorf("could not read the new cluster's system identifier: %w", err)
 	}
-	return cl.Data.Begin(datadir.Marker{Operation: "initdb", SystemID: c.SystemID})
+	return cl.Data.Begin(datadir.Marker{Operation: datadir.OpInit, SystemID: c.SystemID})
 }

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
@@ -24,7 +23,7 @@ func (cf *ConfigFiles) CheckParameters(ctx context.Context, parameters map[strin
 			return nil, err
 		}
 		// A directive would be resolved relative to the temporary file, and the errors would quote any file it names.
-		if slices.Contains([]string{"include", "include_if_exists", "include_dir"}, strings.ToLower(name)) {
+		if conf.IsInclude(name) {
 			continue
 		}
 		text, err := conf.RenderFile(nil, []conf.Setting{{Name: name, Value: value}})

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // CommitWaits describes the commits of a primary that wait for synchronous standbys.
@@ -132,7 +133,8 @@ func (w *waitWatch) sample(ctx context.Context, conn *pgx.Conn) (found CommitWai
 	if _, synchronous := confirmedBySet(row.Observation); !synchronous && row.Physical < exposedUntil {
 		w.exposedUntil = exposedUntil
 	}
-	if found.Cancelled, err = countSessions(ctx, conn, ended); found.Cancelled > 0 {
+	found.Cancelled, err = countSessions(ctx, conn, ended)
+	if found.Cancelled > 0 {
 		w.exposedUntil = row.FlushLSN
 	}
 	found.Blocked, found.Exposed = w.blockedUntil != 0, w.exposedUntil != 0
@@ -161,7 +163,7 @@ func (w *waitWatch) unconfirmed(ctx context.Context, conn *pgx.Conn) error {
 		if !first {
 			return nil
 		}
-		if err := pause(ctx, confirmationDelay); err != nil {
+		if err := wait.For(ctx, confirmationDelay); err != nil {
 			return err
 		}
 	}

@@ -91,9 +91,9 @@ func generatedHeader() []string {
 // ConfigFiles writes the configuration files and the password file, and records which settings they contain.
 type ConfigFiles struct {
 	*instance
-	conns *connector
-	gate  *ArchiveGate
-	wal   *WALFiles
+	conns    *connector
+	commands *RecoveryCommands
+	wal      *WALFiles
 
 	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
@@ -281,7 +281,8 @@ func (w *configWriter) writeMain() error {
 	}
 	// Changing the role, the upstream or the synchronous standbys is urgent and cannot produce an invalid
 	// configuration, so skip validation, which starts a program, in that case.
-	if w.compare(string(old), text); !w.onlyReplication() {
+	w.compare(string(old), text)
+	if !w.onlyReplication() {
 		if err := errors.Join(w.config.dropRefused(w), w.applyShared()); err != nil {
 			return err
 		}

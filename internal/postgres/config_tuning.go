@@ -57,8 +57,8 @@ func (in *instance) hasLibrary(name string) bool {
 	})
 }
 
-// tunedLines returns the tuned defaults that settings lacks. The lines before go in front of the include of the original
-// file, which overrides them. The lines after replace the values that initdb has written into that file.
+// tunedLines returns the tuned defaults that settings lacks. The lines before go in front of the include of the
+// original file, which overrides them. The lines after replace the values that initdb has written into that file.
 func (w *configWriter) tunedLines(settings map[string]string) (before, after []conf.Setting) {
 	defaults := maps.Clone(w.tuned)
 	maps.DeleteFunc(defaults, func(name, _ string) bool {
@@ -71,7 +71,7 @@ func (w *configWriter) tunedLines(settings map[string]string) (before, after []c
 	text, _ := os.ReadFile(w.baseFile()) // a missing or invalid file sets nothing
 	lines, _ := conf.ParseFile(string(text))
 	original := conf.SettingsMap(lines)
-	includesMore := slices.ContainsFunc(lines, func(s conf.Setting) bool { return strings.HasPrefix(s.Name, "include") })
+	includesMore := slices.ContainsFunc(lines, func(s conf.Setting) bool { return conf.IsInclude(s.Name) })
 	fromInitDB := map[string]string{"shared_buffers": "128MB", "max_wal_size": "1GB"}
 	for _, line := range conf.Sorted(defaults) {
 		if stock, written := fromInitDB[line.Name]; written && original[line.Name] == stock && !includesMore {

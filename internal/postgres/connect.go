@@ -356,7 +356,8 @@ func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 		return conn, err
 	}
 	other := cfg.Copy()
-	if other.Database = fallbackDatabase(ctx, cfg); other.Database == "" {
+	other.Database = fallbackDatabase(ctx, cfg)
+	if other.Database == "" {
 		return nil, err
 	}
 	return Connect(ctx, other)

@@ -22,8 +22,9 @@ type Running struct {
 	HBA, Ident []string
 }
 
-// RunningQuery returns the input of ParseRunning. It picks as the replication role one that has REPLICATION but is not a
-// superuser. It reads pg_file_settings, because pg_settings lacks custom parameters and shows the session's overrides.
+// RunningQuery returns the input of ParseRunning. It picks as the replication role one that has REPLICATION but is not
+// a superuser. It reads pg_file_settings, because pg_settings lacks custom parameters and shows the session's
+// overrides.
 const RunningQuery = `SELECT json_build_object(
  'Superuser', current_user, 'DataDir', current_setting('data_directory'),
  'ConfigDir', regexp_replace(current_setting('config_file'), '/[^/]*$', ''),
@@ -98,7 +99,8 @@ func FindRunning(ctx context.Context, dsn string) (*Running, error) {
 // ruleLines returns the lines of pg_hba.conf or pg_ident.conf without comments and blank lines.
 func ruleLines(text string) (lines []string) {
 	for line := range strings.Lines(strings.ReplaceAll(text, "\\\n", " ")) {
-		if line = strings.TrimSpace(line); !strings.Contains(line, `"`) { // spaces between quotes are significant
+		line = strings.TrimSpace(line)
+		if !strings.Contains(line, `"`) { // spaces between quotes are significant
 			line = strings.Join(strings.Fields(line), " ")
 		}
 		if line != "" && line[0] != '#' {

@@ -140,7 +140,7 @@ func isDivergedSegment(name string, after []wal.Span, d Divergence, segSize pgst
 // waldumpCommands returns one pg_waldump command per saved timeline.
 func waldumpCommands(program, path string, after []wal.Span, d Divergence) []string {
 	var out []string
-	path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+	path = shellQuote(path)
 	for i, sp := range after {
 		from := max(sp.Begin, d.ForkLSN)
 		if i+1 < len(after) && after[i+1].Begin <= from {

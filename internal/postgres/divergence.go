@@ -405,7 +405,8 @@ func (rw *Rewinder) unrecordedPosition(ctx context.Context) (p Position, found b
 			continue
 		}
 		p = Position{SystemID: c.SystemID, Timeline: tl, History: h}
-		if p.LSN, err = rw.wal.endOfWAL(ctx, c, p, 0); err == nil && p.LSN > h[len(h)-1].Switch {
+		p.LSN, err = rw.wal.endOfWAL(ctx, c, p, 0)
+		if err == nil && p.LSN > h[len(h)-1].Switch {
 			return p, true
 		}
 	}

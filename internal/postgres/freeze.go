@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
@@ -228,7 +229,8 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 			return Frozen{}, fmt.Errorf("%w: primary_conninfo or restore_command was set again externally",
 				ErrNotProven)
 		}
-		if why = row.notFrozenReason(); why == "" && before != nil && *before == row {
+		why = row.notFrozenReason()
+		if why == "" && before != nil && *before == row {
 			return f.frozenAt(row)
 		}
 		before = nil
@@ -254,7 +256,7 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 			return Frozen{}, fmt.Errorf("%w: %w", ErrNotProven, ErrRestoring)
 		}
 		// The interval grows to about 10 ms, so that polling does not compete with a long replay.
-		if err := pause(ctx, time.Millisecond+time.Since(begun)/200); err != nil {
+		if err := wait.For(ctx, time.Millisecond+time.Since(begun)/200); err != nil {
 			return Frozen{}, fmt.Errorf("%w: %s: %w", ErrNotProven, why, err)
 		}
 	}
@@ -275,17 +277,6 @@ func (f *Freezer) lengthenRetryInterval(ctx context.Context, reload Reload) {
 		f.log.Warn("could not raise wal_retrieve_retry_interval", zap.Error(err))
 	}
 	f.rereading.Store(err == nil)
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // frozenAt returns the end of the WAL, which is the higher of the flushed and the replayed LSN. If no WAL receiver has

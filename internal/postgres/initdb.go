@@ -100,7 +100,7 @@ func (b *Bootstrap) InitDB(ctx context.Context, options []Option, progress Progr
 	if err := b.cloner.preserveOrphans(ctx, Source{}, b.cloner.targets(nil, options)); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
-	if err := b.Data.Begin(datadir.Marker{Operation: "initdb"}); err != nil {
+	if err := b.Data.Begin(datadir.Marker{Operation: datadir.OpInit}); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
 	if pw := b.now.Load().Superuser.Password; pw != "" {
@@ -118,7 +118,7 @@ func (b *Bootstrap) InitDB(ctx context.Context, options []Option, progress Progr
 		Args:        args,
 		IdleTimeout: initTimeout,
 	})
-	if failed, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(failed.Status, "no progress") {
+	if failed, ok := errors.AsType[*proc.ExitError](err); ok && failed.Stalled {
 		err = fmt.Errorf("initdb timed out after %s without progress", initTimeout) // let another member bootstrap
 	}
 	stop()
@@ -347,7 +347,7 @@ func (b *Bootstrap) InitWithMethod(ctx context.Context, m Method, r Recovery) er
 	b.recovery = nil
 	var made wal.ControlData
 	started := time.Now()
-	mark := datadir.Marker{Operation: "initdb"}
+	mark := datadir.Marker{Operation: datadir.OpInit}
 	err := b.cloner.runMethod(ctx, Source{}, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
 		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)

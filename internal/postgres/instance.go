@@ -133,7 +133,8 @@ func (in *instance) ListensOn() (hosts []string, port string) {
 		return nil, ""
 	}
 	started, _ := os.ReadFile(in.Data.Path("postmaster.opts")) // each argument is in double quotes
-	if hosts, _ = ParseListenArgs(strings.Split(string(started), `"`)); len(hosts) == 0 {
+	hosts, _ = ParseListenArgs(strings.Split(string(started), `"`))
+	if len(hosts) == 0 {
 		hosts = []string{pm.Host}
 	}
 	return hosts, pm.Port

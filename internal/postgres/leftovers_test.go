@@ -143,7 +143,7 @@ func TestRemoveStaleLock_OnlyIfUnused(t *testing.T) {
 		if !strings.Contains(string(out), "lock file") {
 			t.Fatalf("%q did not prevent the start: %s", content, out)
 		}
-		return n.Processes.RemoveStaleLock(t.Context(), startFailure(string(out), "").Error())
+		return n.Processes.RemoveStaleLock(t.Context(), startFailure(string(out), ""))
 	}
 	for _, path := range []string{socket + ".lock", n.Data.Path("postmaster.pid")} {
 		for _, content := range []string{"", "\x00\x00\x00", fmt.Sprintf("%d\n%s\n", reused.PID, n.opt.DataDir), fmt.Sprintf("-%d\n", reused.PID)} {

@@ -26,7 +26,8 @@ func checkListener(conn net.Conn, dataDir string) error {
 			return err
 		}
 		// An impostor could close its listener as soon as it has accepted the connection.
-		if owner, known = portOwner(address); !known && reportsPortOwners() {
+		owner, known = portOwner(address)
+		if !known && reportsPortOwners() {
 			return fmt.Errorf("no process listens on %s any more", address)
 		}
 	}

@@ -148,7 +148,7 @@ func (cl *Cloner) CloneWithMethod(ctx context.Context, src Source, system uint64
 	if !m.NoParams {
 		m.Args = append([]Option{{Name: "role", Value: "replica"}, {Name: "connstring", Value: dsn}}, m.Args...)
 	}
-	err := cl.runMethod(ctx, src, m, env, datadir.Marker{Operation: "clone", Source: src.String()},
+	err := cl.runMethod(ctx, src, m, env, datadir.Marker{Operation: datadir.OpClone, Source: src.String()},
 		func(c wal.ControlData) error {
 			if c.SystemID != system && system != 0 {
 				return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d",

@@ -16,7 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/base/procfs"
 )
 
 // Observation is the state of the local server, read with one SQL statement. Fields with a JSON name are decoded
@@ -273,7 +273,7 @@ func (s *Status) startupWait(reported string) string {
 	}
 	f, _ := s.Data.ReadPIDFile() // PID 0 has no children
 	for pid, title := range childTitles(f.PID) {
-		if strings.Contains(title, ": startup") && len(proc.Children(pid)) > 0 {
+		if strings.Contains(title, ": startup") && len(procfs.Children(pid)) > 0 {
 			return "RestoreCommand"
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // This file collects evidence of damaged pages. PostgreSQL finds all of it; pgha reads no page.
@@ -45,7 +45,7 @@ func (s *Sources) CheckPages(ctx context.Context, src Source, rate int, progress
 	}
 	defer closeConns([]*pgconn.PgConn{conn})
 	check := pageCheck{progress: progress}
-	ctx, cancel := stall.WithTimeout(ctx, backupStallTimeout, check.done.Load)
+	ctx, cancel := wait.WithStallTimeout(ctx, backupStallTimeout, check.done.Load)
 	defer cancel()
 	if err := check.run(ctx, conn, rate); err != nil {
 		return 0, fmt.Errorf("page check of %s: %w", src.Name, cmp.Or(context.Cause(ctx), err))
@@ -72,7 +72,8 @@ func (c *pageCheck) run(ctx context.Context, conn *pgconn.PgConn, rate int) erro
 	}
 	command, limit := "BASE_BACKUP (LABEL 'pgha page check', PROGRESS, CHECKPOINT 'fast', WAIT false, "+
 		"TARGET 'blackhole'%s)", ", MAX_RATE "
-	if c.streamed = strings.HasPrefix(conn.ParameterStatus("server_version"), "14"); c.streamed {
+	c.streamed = strings.HasPrefix(conn.ParameterStatus("server_version"), "14")
+	if c.streamed {
 		command, limit = "BASE_BACKUP LABEL 'pgha page check' PROGRESS FAST NOWAIT%s", " MAX_RATE "
 	}
 	conn.Frontend().Send(&pgproto3.Query{String: fmt.Sprintf(command, pick(rate == 0, "", limit+strconv.Itoa(rate)))})

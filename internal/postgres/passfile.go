@@ -72,7 +72,8 @@ func (cf *ConfigFiles) ensurePassLines() error {
 	path := cf.passFile()
 	if path != cf.defaultPassFile() {
 		err := cf.mergeSharedPassFile(path)
-		if cf.abandonUnsafePassFile(err); !errors.Is(err, errUnsafePath) {
+		cf.abandonUnsafePassFile(err)
+		if !errors.Is(err, errUnsafePath) {
 			return err
 		}
 	}
@@ -109,7 +110,8 @@ func (cf *ConfigFiles) mergePassFile(path string) error {
 		if err != nil {
 			return err
 		}
-		if mode = st.Mode(); !mode.IsRegular() || !cf.trustsOwner(st) {
+		mode = st.Mode()
+		if !mode.IsRegular() || !cf.trustsOwner(st) {
 			return fmt.Errorf("%w: %s is not a regular file of this user", errUnsafePath, path)
 		}
 		if old, err = io.ReadAll(io.LimitReader(f, fsutil.SmallFileMax)); err != nil {
@@ -150,7 +152,8 @@ func (cf *ConfigFiles) resolveOwned(path string) (string, error) {
 			continue
 		}
 		target, err := os.Readlink(next)
-		if links++; err != nil || links > maxLinks {
+		links++
+		if err != nil || links > maxLinks {
 			return "", fmt.Errorf("could not follow the link %s: %w", next, cmp.Or(err, error(syscall.ELOOP)))
 		}
 		if filepath.IsAbs(target) {

@@ -126,7 +126,8 @@ func (cl *Cloner) checkTargetDirs(ctx context.Context, src Source, options []Opt
 	for _, t := range cl.targets(spaces, options) {
 		// Compare inodes, because symbolic links give a directory several paths.
 		own := slices.ContainsFunc(ours, func(our string) bool { return sameFile(our, t.Path) })
-		if own = own || slices.Contains(begun, t.Path); !own {
+		own = own || slices.Contains(begun, t.Path)
+		if !own {
 			if own, err = cl.isOrphan(ctx, src, t); err != nil {
 				return err
 			}
@@ -143,7 +144,8 @@ func (cl *Cloner) checkTargetDirs(ctx context.Context, src Source, options []Opt
 func checkTargetDir(dir string, ours bool) error {
 	entries, err := os.ReadDir(dir)
 	for at := dir; errors.Is(err, fs.ErrNotExist); {
-		if at = filepath.Dir(at); at == "/" || unix.Access(at, unix.F_OK) == nil {
+		at = filepath.Dir(at)
+		if at == "/" || unix.Access(at, unix.F_OK) == nil {
 			dir, err = at, nil
 		}
 	}
@@ -238,7 +240,8 @@ func (c *Checks) canListen(ctx context.Context) error {
 	}
 	var errs []error
 	for host := range strings.SplitSeq(c.now.Load().ListenAddresses, ",") {
-		if host = strings.TrimSpace(host); host == "*" {
+		host = strings.TrimSpace(host)
+		if host == "*" {
 			host = ""
 		}
 		var lc net.ListenConfig

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -117,7 +118,7 @@ func (s *Status) waitReloaded(ctx context.Context, query string) error {
 			break
 		}
 		if err == nil {
-			err = pause(ctx, time.Millisecond)
+			err = wait.For(ctx, time.Millisecond)
 		}
 		if err != nil {
 			return fmt.Errorf("the reloaded settings are not visible yet: %w", err)
@@ -184,7 +185,7 @@ var errNotReloaded = errors.New("new sessions do not see the setting yet")
 // after retryFor. That limit interrupts no login.
 func (c *connector) sessionAfterReload(ctx context.Context, query string, retryFor time.Duration) (*pgx.Conn, error) {
 	begun := time.Now()
-	for wait := 2 * time.Millisecond; ; wait = min(2*wait, 50*time.Millisecond) {
+	for delay := 2 * time.Millisecond; ; delay = min(2*delay, 50*time.Millisecond) {
 		conn, _, err := c.connectLocalWithin(ctx, slowConnectTimeout, c.opt.Database, map[string]string{
 			"synchronous_commit": "local", "statement_timeout": "2000", "lock_timeout": "1000",
 		}, nil)
@@ -200,7 +201,7 @@ func (c *connector) sessionAfterReload(ctx context.Context, query string, retryF
 			return nil, errNotReloaded
 		}
 		if err == nil {
-			err = pause(ctx, wait)
+			err = wait.For(ctx, delay)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", errNotReloaded, err)

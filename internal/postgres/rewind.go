@@ -44,13 +44,13 @@ var ErrCannotRewind = errors.New("rewind is not possible")
 // Rewinder compares the local history with that of a source, and runs pg_rewind if they have diverged.
 type Rewinder struct {
 	*instance
-	conns   *connector
-	archive *Archive
-	config  *ConfigFiles
-	gate    *ArchiveGate
-	sources *Sources
-	status  *Status
-	wal     *WALFiles
+	conns    *connector
+	archive  *Archive
+	config   *ConfigFiles
+	commands *RecoveryCommands
+	sources  *Sources
+	status   *Status
+	wal      *WALFiles
 }
 
 // Rewind runs pg_rewind as the rewind role, so that the stopped data directory can follow src. The source should be a
@@ -88,7 +88,7 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	if err := rw.Data.Begin(datadir.Marker{
-		Operation: "rewind",
+		Operation: datadir.OpRewind,
 		Source:    src.String(),
 		Redundant: o.Redundant,
 	}); err != nil {
@@ -109,12 +109,12 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 	rw.log.Info("pg_rewind started", zap.String("source", src.String()))
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(),
 		querySettings())))
-	if err := rw.gate.BypassArchive(false); err != nil {
+	if err := rw.commands.BypassArchive(false); err != nil {
 		rw.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go rw.gate.limitRewindRestores(ctx, rewindRestoreTimeout)
+	go rw.commands.limitRewindRestores(ctx, rewindRestoreTimeout)
 	var writing atomic.Bool
 	writing.Store(major > newestVerifiedMajor) // its message may differ, so a missing one proves nothing
 	out, err := rw.runner.Run(ctx, proc.Cmd{
@@ -142,8 +142,8 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 	return done, nil
 }
 
-// writeRecord makes an idle source write WAL. pg_rewind requires recovery to reach the source's insert position. After a
-// segment switch, that is behind the header of the next segment, where no record ends.
+// writeRecord makes an idle source write WAL. pg_rewind requires recovery to reach the source's insert position. After
+// a segment switch, that is behind the header of the next segment, where no record ends.
 func (rw *Rewinder) writeRecord(ctx context.Context, src Source) {
 	ctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
@@ -182,7 +182,7 @@ func (rw *Rewinder) rewindPreconditions(ctx context.Context, src Source) (wal.Co
 	}
 	if st != datadir.Cluster {
 		mark, err := rw.Data.Unfinished()
-		halfRewound := st == datadir.Partial && mark != nil && mark.Operation == "rewind"
+		halfRewound := st == datadir.Partial && mark != nil && mark.Operation == datadir.OpRewind
 		if err != nil || !halfRewound {
 			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: its state is %s", ErrCannotRewind,
 				datadir.ErrWrongState, st), err)

@@ -23,7 +23,7 @@ func (cf *ConfigFiles) enableArchiveForRewind(command string) error {
 		return err
 	}
 	line, err := conf.RenderFile(nil, []conf.Setting{
-		{Name: string(RestoreCommand), Value: cf.gate.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose},
+		{Name: string(RestoreCommand), Value: cf.commands.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose},
 	})
 	if err != nil {
 		return err

@@ -99,21 +99,21 @@ type Server struct {
 	*instance
 	conns *connector
 
-	Processes   *Processes
-	ArchiveGate *ArchiveGate
-	WAL         *WALFiles
-	Sources     *Sources
-	Status      *Status
-	Config      *ConfigFiles
-	Sync        *SyncStandbys
-	Freezer     *Freezer
-	Slots       *Slots
-	Archive     *Archive
-	Timelines   *Timelines
-	Cloner      *Cloner
-	Bootstrap   *Bootstrap
-	Rewinder    *Rewinder
-	Checks      *Checks
+	Processes        *Processes
+	RecoveryCommands *RecoveryCommands
+	WAL              *WALFiles
+	Sources          *Sources
+	Status           *Status
+	Config           *ConfigFiles
+	Sync             *SyncStandbys
+	Freezer          *Freezer
+	Slots            *Slots
+	Archive          *Archive
+	Timelines        *Timelines
+	Cloner           *Cloner
+	Bootstrap        *Bootstrap
+	Rewinder         *Rewinder
+	Checks           *Checks
 
 	reconfiguring sync.Mutex // serializes the writers of instance.now
 }
@@ -122,7 +122,7 @@ type Server struct {
 func newServer(in *instance) *Server {
 	s := &Server{instance: in, conns: &connector{in}}
 	s.Processes = &Processes{in}
-	s.ArchiveGate = &ArchiveGate{in}
+	s.RecoveryCommands = &RecoveryCommands{in}
 	s.WAL = &WALFiles{instance: in}
 	s.Sources = &Sources{instance: in, conns: s.conns}
 	s.Status = &Status{instance: in, conns: s.conns, wal: s.WAL}
@@ -130,7 +130,7 @@ func newServer(in *instance) *Server {
 	s.Config = &ConfigFiles{
 		instance: in,
 		conns:    s.conns,
-		gate:     s.ArchiveGate,
+		commands: s.RecoveryCommands,
 		wal:      s.WAL,
 		refused:  map[string]refusal{},
 	}
@@ -142,8 +142,8 @@ func newServer(in *instance) *Server {
 	s.Cloner = &Cloner{instance: in, conns: s.conns, config: s.Config, sources: s.Sources}
 	s.Bootstrap = &Bootstrap{instance: in, conns: s.conns, cloner: s.Cloner, config: s.Config}
 	s.Rewinder = &Rewinder{
-		instance: in, conns: s.conns, archive: s.Archive, config: s.Config, gate: s.ArchiveGate, sources: s.Sources,
-		status: s.Status, wal: s.WAL,
+		instance: in, conns: s.conns, archive: s.Archive, config: s.Config, commands: s.RecoveryCommands,
+		sources: s.Sources, status: s.Status, wal: s.WAL,
 	}
 	s.Checks = &Checks{instance: in, conns: s.conns, config: s.Config, sources: s.Sources, status: s.Status}
 	return s

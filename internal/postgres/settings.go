@@ -467,7 +467,8 @@ func (cf *ConfigFiles) checkConfig(path string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	h := cf.checkCommand(path)
-	if output, err = cf.runner.Run(ctx, h); err == nil {
+	output, err = cf.runner.Run(ctx, h)
+	if err == nil {
 		return output, nil
 	}
 	h.Args = append(h.Args, "--lc_messages=C")

@@ -16,7 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -148,7 +148,7 @@ func (s *Slots) CopySlots(
 			"use failover slots with sync_replication_slots, or upgrade pgha", major)
 	}
 	var files atomic.Int64
-	ctx, cancel := stall.WithTimeout(ctx, copySlotsTimeout, files.Load)
+	ctx, cancel := wait.WithStallTimeout(ctx, copySlotsTimeout, files.Load)
 	defer cancel()
 	conn, err := s.sources.Connect(ctx, src)
 	if err != nil {

@@ -113,7 +113,8 @@ func identify(ctx context.Context, conn *pgconn.PgConn) (info SourceInfo, err er
 		info.InRecovery = pgstate.KnownBool(role == "on")
 	}
 	if tl > 1 {
-		if row, err = replicationRow(ctx, conn, fmt.Sprintf("TIMELINE_HISTORY %d", tl), 2); err == nil {
+		row, err = replicationRow(ctx, conn, fmt.Sprintf("TIMELINE_HISTORY %d", tl), 2)
+		if err == nil {
 			info.History, err = wal.ParseHistory(info.Timeline, row[1])
 		}
 	}
@@ -183,7 +184,8 @@ func (l *sourceConn) fetch(ctx context.Context, w walWindow) (out []byte, err er
 	ctx, cancel := context.WithTimeout(ctx, l.sources.remote.current())
 	defer cancel()
 	err = l.with(ctx, func(conn *pgconn.PgConn) error {
-		if out, err = streamWAL(ctx, conn, w); err == nil && endStream(ctx, conn) != nil {
+		out, err = streamWAL(ctx, conn, w)
+		if err == nil && endStream(ctx, conn) != nil {
 			l.close(ctx)
 		}
 		return err
@@ -436,7 +438,7 @@ func (s *Sources) findSlot(ctx context.Context, conn *pgconn.PgConn, src Source,
 				usable = true
 			}
 		}
-		if !usable || pause(wctx, 50*time.Millisecond) != nil {
+		if !usable || !wait.Sleep(wctx, 50*time.Millisecond) {
 			return "", replicationError(src, fmt.Errorf("%w (%s)", err, strings.Join(names, ", ")), kind, hint)
 		}
 	}

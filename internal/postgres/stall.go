@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O. The wait events of COPY
@@ -91,7 +91,8 @@ func (p *StallProbe) attempt(ctx context.Context) {
 	path, _ := p.query(ctx) // the test session reports errors
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.running = false; ctx.Err() == nil {
+	p.running = false
+	if ctx.Err() == nil {
 		p.session = pgstate.SessionEvidence{
 			Completed: p.session.Completed + 1, Path: cmp.Or(path, p.session.Path), Outdated: path == nil,
 		}
@@ -196,12 +197,10 @@ func (p *StallProbe) Resume(postmaster, pid int) error {
 }
 
 // Schedule returns how the kernel runs one of the server's processes.
-func (p *StallProbe) Schedule(pid int) pgstate.Schedule {
-	return pgstate.Schedule(proc.ScheduleOf(pid))
-}
+func (p *StallProbe) Schedule(pid int) pgstate.Schedule { return procfs.ScheduleOf(pid) }
 
 // Children returns the processes that the postmaster has started, usually the newest last.
-func (p *StallProbe) Children(postmaster int) []int { return proc.Children(postmaster) }
+func (p *StallProbe) Children(postmaster int) []int { return procfs.Children(postmaster) }
 
 // Disks returns values that change when the device of the data directory completes any request, and when that of pg_wal
 // completes a write. They are empty if that is unknown.
@@ -215,8 +214,8 @@ func (p *StallProbe) Disks(postmaster int) (data, wal string) {
 	if !known {
 		go p.find()
 	}
-	reads, writes := proc.DeviceRequests(dataDevice)
-	_, wal = proc.DeviceRequests(walDevice)
+	reads, writes := procfs.DeviceRequests(dataDevice)
+	_, wal = procfs.DeviceRequests(walDevice)
 	return reads + writes, wal
 }
 

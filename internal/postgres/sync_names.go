@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -141,7 +142,8 @@ func (s *SyncStandbys) admit(o Observation) (text string, admitted []string, err
 			unproven = append(unproven, n)
 		}
 	}
-	if text, err = settingText(set, unproven, s.state.uniqueNames(was)); err != nil || text == was {
+	text, err = settingText(set, unproven, s.state.uniqueNames(was))
+	if err != nil || text == was {
 		return "", nil, err
 	}
 	if _, err := s.config.patchConfig(map[string]string{SyncNamesSetting: text}); err != nil {
@@ -173,7 +175,7 @@ func (s *SyncStandbys) nudge(ctx context.Context, text string, names []string) e
 		if err := conn.QueryRow(ctx, query, names).Scan(&counted); err != nil {
 			return err
 		}
-		if err := pause(ctx, 2*time.Millisecond); err != nil {
+		if err := wait.For(ctx, 2*time.Millisecond); err != nil {
 			return err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // The value that SHOW reports is not necessarily the one that commits obey. The checkpointer applies a change from
@@ -130,16 +131,16 @@ func (p *syncProof) proveLoaded(ctx context.Context) error {
 	defer cancel()
 	p.out.Why = "the server is a standby and its checkpointer is busy"
 	for ctx.Err() == nil {
-		wait, err := p.waitOf(ctx, p.incarnation.Checkpointer)
+		event, err := p.waitOf(ctx, p.incarnation.Checkpointer)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
-		if wait == "CheckpointerMain" {
+		if event == "CheckpointerMain" {
 			p.out.Loaded = true
 			p.out.Why = "the server is a standby, so the setting can be verified only after promotion"
 			break
 		}
-		_ = pause(ctx, 2*time.Millisecond) // the loop condition checks ctx
+		_ = wait.For(ctx, 2*time.Millisecond) // the loop condition checks ctx
 	}
 	return nil
 }
@@ -178,7 +179,7 @@ func (p *syncProof) prove(ctx context.Context) error {
 			return nil
 		}
 		if err = p.ping(ctx); err == nil && time.Since(begun) > 20*canaryPause {
-			err = pause(ctx, canaryPause/2) // back off once the proof is slow anyway
+			err = wait.For(ctx, canaryPause/2) // back off once the proof is slow anyway
 		}
 		if err != nil {
 			break

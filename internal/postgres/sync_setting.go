@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -164,12 +165,13 @@ func (s *SyncStandbys) LoadSync(ctx context.Context, want pgstate.SyncSetting, r
 	}
 	for err == nil {
 		var o Observation
-		if o, err = s.status.Observe(ctx); err == nil && o.SyncNames == text {
+		o, err = s.status.Observe(ctx)
+		if err == nil && o.SyncNames == text {
 			s.state.setShown(text, o.Incarnation())
 			return o.Incarnation(), nil
 		}
 		if err == nil {
-			err = pause(ctx, time.Millisecond)
+			err = wait.For(ctx, time.Millisecond)
 		}
 	}
 	return Incarnation{}, fmt.Errorf("could not load synchronous_standby_names: %w", err)

@@ -278,7 +278,8 @@ func (w *WALFiles) positionOf(o Observation) (Position, error) {
 		p.Timeline = max(p.Timeline, tl)
 	}
 	var err error
-	if p.History, err = w.TimelineHistory(p.Timeline); errors.Is(err, ErrNoHistory) {
+	p.History, err = w.TimelineHistory(p.Timeline)
+	if errors.Is(err, ErrNoHistory) {
 		err = nil // PostgreSQL assumes no ancestors too, and fetches the file from its next upstream
 	}
 	return p, err

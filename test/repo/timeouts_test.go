@@ -289,7 +289,7 @@ func startedPrograms(t *testing.T) map[string]bool {
 func starters() []string {
 	return []string{
 		"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "internal/command/agentcmd/etcd.go",
-		"internal/agent/standin/keeper.go", "internal/feature/pooler/resumer.go", "internal/feature/pooler/supervisor.go",
+		"internal/agent/standin/supervisor.go", "internal/feature/pooler/resumer.go", "internal/feature/pooler/supervisor.go",
 		"internal/command/agentcmd/proxy.go", // supervises HAProxy, outside the agent
 	}
 }

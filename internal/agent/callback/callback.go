@@ -260,7 +260,8 @@ func (c *Runner) script(ctx context.Context, e Event) {
 // not kill the agent.
 func (c *Runner) Await(ctx context.Context, alive func()) {
 	var ended chan struct{}
-	if c.with(func(c *Runner) { ended = c.ended }); ended == nil {
+	c.with(func(c *Runner) { ended = c.ended })
+	if ended == nil {
 		return
 	}
 	for range ShutdownTimeout / time.Second {

@@ -216,7 +216,8 @@ func (p *Peers) awaitWAL(
 	deadline, _ := wctx.Deadline()
 	for {
 		if m.IsPgha() {
-			if got, ok, err = p.Client.CaughtUp(ctx, m.APIURL, end, time.Until(deadline)); ok || err != nil {
+			got, ok, err = p.Client.CaughtUp(ctx, m.APIURL, end, time.Until(deadline))
+			if ok || err != nil {
 				return got, ok, err
 			}
 		} else if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {

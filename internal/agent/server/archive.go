@@ -11,7 +11,9 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/scaled"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -20,6 +22,15 @@ import (
 
 // archiveTimeout limits how long archiving may delay this member's start.
 const archiveTimeout = 5 * scaled.Minute
+
+// generatedArchiver returns the archive_command of pgha.backup, or the zero value.
+func (f *Facts) generatedArchiver() postgres.Archiver {
+	s := f.CurrentSettings()
+	return postgres.Archiver{
+		Command:    s.Dynamic.Backup.ArchiveCommand(config.BackupDir(s.Config.Pgha.StateDir), s.Config.Scope),
+		PgBackRest: s.Dynamic.Backup.PgBackRest != nil,
+	}
+}
 
 // ArchiveLeft archives the WAL that this stopped server had not archived when it was primary, and that the leader has
 // not taken over. The next step removes that WAL. The work is canceled if the leader changes or the agent stops.
@@ -65,7 +76,8 @@ func (s *serverData) detachedWork() func(*election.View) task.Work {
 	wasDown := false
 	return func(v *election.View) task.Work {
 		stopped := !whileServerUp(v) && !wasDown
-		if wasDown = !whileServerUp(v); !stopped {
+		wasDown = !whileServerUp(v)
+		if !stopped {
 			return nil
 		}
 		return func(context.Context) error { return proc.KillAsync(s.pg.Data.Path()) }
@@ -151,12 +163,12 @@ const (
 type archiverWatch struct {
 	patient bool // finalArchiverStall applies
 	call    postgres.ArchiverCall
-	io      proc.Activity
+	io      procfs.Activity
 	since   election.Instant
 }
 
 // hung records the running call, if any, and its I/O. It reports whether the call has timed out.
-func (w *archiverWatch) hung(now election.Instant, call postgres.ArchiverCall, io proc.Activity) bool {
+func (w *archiverWatch) hung(now election.Instant, call postgres.ArchiverCall, io procfs.Activity) bool {
 	sameCall := call.PID != 0 && call == w.call
 	if !sameCall || w.patient && io != w.io {
 		w.call = call

@@ -34,9 +34,9 @@ const (
 // upstreamProbeInterval is the interval and the timeout of the test connections of upstreamProbeWork.
 const upstreamProbeInterval = 5 * time.Second
 
-// archiveGate keeps a hung or slow WAL archive from delaying a promotion, a vote or streaming replication. PostgreSQL
-// prefers the archive to every other source of WAL, and waits for it without a limit.
-type archiveGate struct {
+// restoreLimiter keeps a hung or slow WAL archive from delaying a promotion, a vote or streaming replication.
+// PostgreSQL prefers the archive to every other source of WAL, and waits for it without a limit.
+type restoreLimiter struct {
 	*journal.Tracker
 	pg    archiveCommands
 	clock func() election.Instant
@@ -68,14 +68,14 @@ type restoreCall struct {
 	duration time.Duration
 }
 
-// archiveCommands is the part of postgres.ArchiveGate that controls the commands of a recovery.
+// archiveCommands is the part of postgres.RecoveryCommands that controls the commands of a recovery.
 type archiveCommands interface {
 	BypassArchive(bypass bool) error
 	RunningCommand(postmaster int, c postgres.ArchiveCommand) int
 	InterruptCommand(postmaster int, c postgres.ArchiveCommand)
 }
 
-// recoveryState is what the gate needs to know about the server.
+// recoveryState is what the limiter needs to know about the server.
 type recoveryState struct {
 	postmaster int
 	leader     int64 // revision of the leader key
@@ -93,161 +93,181 @@ type recoveryState struct {
 }
 
 // bypass makes the standby do without the archive for a while, starting with the call that is running.
-func (g *archiveGate) bypass() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.close()
+func (r *restoreLimiter) bypass() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.close()
 }
 
-func (g *archiveGate) close() {
-	g.until, g.call = g.clock()+bypassDuration, restoreCall{}
-	g.set(true)
-	g.pg.InterruptCommand(g.last.postmaster, postgres.RestoreCommand)
+func (r *restoreLimiter) close() {
+	r.until, r.call = r.clock()+bypassDuration, restoreCall{}
+	r.set(true)
+	r.pg.InterruptCommand(r.last.postmaster, postgres.RestoreCommand)
 }
 
-func (g *archiveGate) set(bypass bool) {
-	if g.bypassed == pgstate.KnownBool(bypass) && !bypass { // a rewind may have ended a bypass
+func (r *restoreLimiter) set(bypass bool) {
+	if r.bypassed == pgstate.KnownBool(bypass) && !bypass { // a rewind may have ended a bypass
 		return
 	}
-	if err := g.pg.BypassArchive(bypass); err != nil {
-		g.Log.Debug("could not update the archive bypass file", zap.Error(err)) // calls are still interrupted
+	if err := r.pg.BypassArchive(bypass); err != nil {
+		r.Log.Debug("could not update the archive bypass file", zap.Error(err)) // calls are still interrupted
 		return
 	}
-	g.bypassed = pgstate.KnownBool(bypass)
+	r.bypassed = pgstate.KnownBool(bypass)
 }
 
 // observe ends a bypass that has expired, and starts one if restore_command hangs although the standby has something
 // else to do.
-func (g *archiveGate) observe(s recoveryState) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (r *restoreLimiter) observe(s recoveryState) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if s.promoted {
-		g.pg.InterruptCommand(s.postmaster, postgres.CleanupCommand) // a restartpoint may have been in progress
+		r.pg.InterruptCommand(s.postmaster, postgres.CleanupCommand) // a restartpoint may have been in progress
 	}
-	if s.leader != g.last.leader {
-		g.timeouts = 0
+	if s.leader != r.last.leader {
+		r.timeouts = 0
 	}
-	g.remoteArchive = s.recovering && (g.remoteArchive || s.remote)
-	g.backedOff.Store(s.recovering && s.upstream && g.timeouts > 0)
-	if !g.track(s) || !s.upstream && !s.unready {
+	r.remoteArchive = s.recovering && (r.remoteArchive || s.remote)
+	r.backedOff.Store(s.recovering && s.upstream && r.timeouts > 0)
+	if !r.track(s) || !s.upstream && !s.unready {
 		return
 	}
 	timeout := restoreTimeout
 	if s.upstream {
 		timeout = upstreamRestoreTimeout
 	}
-	if g.call.duration > max(timeout<<g.timeouts, 3*g.slowest) {
-		g.timeouts++
-		g.SetProblemsWhile("restore_command", whileServerUp, problem.New(problem.RestoreCommandSlow,
+	if r.call.duration > max(timeout<<r.timeouts, 3*r.slowest) {
+		r.timeouts++
+		r.SetProblemsWhile("restore_command", whileServerUp, problem.New(problem.RestoreCommandSlow,
 			"restore_command timed out and was interrupted; the standby alternates between the archive and other WAL sources").
 			WithRemedy("check whether the command hangs or the archive is slow"))
-		g.hung = g.call.duration
-		g.close()
+		r.hung = r.call.duration
+		r.close()
 	}
 }
 
 // probed records the result of a test connection. When the upstream returns, the timeout starts again at its minimum.
-func (g *archiveGate) probed(reachable bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	recovered := reachable && g.unreachable
-	if recovered && g.last.upstream && g.promotion == 0 {
-		g.slowest, g.timeouts = 0, 0
+func (r *restoreLimiter) probed(reachable bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	recovered := reachable && r.unreachable
+	if recovered && r.last.upstream && r.promotion == 0 {
+		r.slowest, r.timeouts = 0, 0
 	}
-	g.unreachable = !reachable
+	r.unreachable = !reachable
 }
 
-// track records the progress of the recovery, and reports whether restore_command is running outside a bypass.
-func (g *archiveGate) track(s recoveryState) bool {
-	now := g.clock()
-	if s.postmaster == g.last.postmaster {
-		s.replayed, s.segment = max(s.replayed, g.last.replayed), max(s.segment, g.last.segment)
+// track records the progress of the recovery, and reports whether restore_command is running outside a bypass. It
+// proceeds in three steps:
+//
+//  1. A standby that has streamed for a while starts again with the shortest timeouts.
+//  2. A bypass is extended while replay advances without the archive, and otherwise ends.
+//  3. Outside a bypass, the running call of restore_command is timed.
+func (r *restoreLimiter) track(s recoveryState) bool {
+	now := r.clock()
+	if s.postmaster == r.last.postmaster {
+		s.replayed, s.segment = max(s.replayed, r.last.replayed), max(s.segment, r.last.segment)
 	}
-	advanced := s.recovering && (s.replayed > g.last.replayed || s.segment > g.last.segment)
-	g.last = s
-	switch {
-	case s.recovering:
-		g.streamingSince = 0
-	case g.streamingSince == 0:
-		g.streamingSince = now
-	case now-g.streamingSince > bypassDuration: // a stream that fails at once does not count
-		g.slowest = 0
-		g.hung = 0
-		g.timeouts = 0
-		g.unreachable = false
-		g.SetProblems("restore_command")
-	}
-	if now < g.until {
+	advanced := s.recovering && (s.replayed > r.last.replayed || s.segment > r.last.segment)
+	r.last = s
+	r.trackStreaming(now, !s.recovering)
+	if now < r.until {
 		if advanced {
-			g.until = now + bypassDuration
+			r.until = now + bypassDuration
 		}
 		return false
 	}
-	g.set(false)
+	r.set(false)
 	shell := 0
 	if s.recovering {
-		shell = g.pg.RunningCommand(s.postmaster, postgres.RestoreCommand)
+		shell = r.pg.RunningCommand(s.postmaster, postgres.RestoreCommand)
 	}
-	if g.call.shell != 0 && shell != g.call.shell {
-		g.hung = 0
-		g.SetProblems("restore_command")
-	}
-	if advanced && (shell == 0 || shell != g.call.shell) {
-		g.slowest, g.call.duration = max(g.slowest, g.call.duration), 0
-	}
-	if shell != 0 && shell != g.call.shell {
-		g.call.since = now
-	}
-	if g.call.shell = shell; shell != 0 {
-		g.call.duration = now - g.call.since
-	}
+	r.trackCall(now, shell, advanced)
 	return shell != 0
+}
+
+// trackStreaming forgets the archive's slowness once the standby has streamed for bypassDuration. A stream that fails
+// at once does not count.
+func (r *restoreLimiter) trackStreaming(now election.Instant, streaming bool) {
+	switch {
+	case !streaming:
+		r.streamingSince = 0
+	case r.streamingSince == 0:
+		r.streamingSince = now
+	case now-r.streamingSince > bypassDuration:
+		r.slowest = 0
+		r.hung = 0
+		r.timeouts = 0
+		r.unreachable = false
+		r.SetProblems("restore_command")
+	}
+}
+
+// trackCall times the calls of restore_command. shell identifies the running one, and is zero if there is none.
+func (r *restoreLimiter) trackCall(now election.Instant, shell int, advanced bool) {
+	sameCall := shell != 0 && shell == r.call.shell
+	if !sameCall && r.call.shell != 0 { // the previous call has ended without being interrupted
+		r.hung = 0
+		r.SetProblems("restore_command")
+	}
+	if !sameCall && advanced { // it has delivered WAL
+		r.slowest = max(r.slowest, r.call.duration)
+		r.call.duration = 0
+	}
+	r.call.shell = shell
+	if shell == 0 {
+		return
+	}
+	if !sameCall {
+		r.call.since = now
+	}
+	r.call.duration = now - r.call.since
 }
 
 // beginPromotion bypasses the archive if the standby's last WAL came from streaming. Otherwise the archive may have
 // more, and is used until it hangs. The same applies to a standby cluster that has stopped streaming, because the
 // archive is then its only way to get the remote cluster's last WAL, and to a standby that has the history file of a
 // later timeline.
-func (g *archiveGate) beginPromotion(postmaster int, o *postgres.Observation, laterTimeline bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.last.postmaster, g.promotion = postmaster, 0
+func (r *restoreLimiter) beginPromotion(postmaster int, o *postgres.Observation, laterTimeline bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.last.postmaster, r.promotion = postmaster, 0
 	switch {
-	case o.ReplayLSN <= o.ReceiveLSN && !g.remoteArchive && !laterTimeline || o.RestoreCommand == "":
-		g.close()
-	case g.hung >= max(restoreTimeout, 3*g.slowest):
-		g.abandon(o.ReplayLSN)
+	case o.ReplayLSN <= o.ReceiveLSN && !r.remoteArchive && !laterTimeline || o.RestoreCommand == "":
+		r.close()
+	case r.hung >= max(restoreTimeout, 3*r.slowest):
+		r.abandon(o.ReplayLSN)
 	default:
-		g.promotion, g.until = o.ReplayLSN, 0
-		g.set(false)
+		r.promotion, r.until = o.ReplayLSN, 0
+		r.set(false)
 	}
-	g.pg.InterruptCommand(postmaster, postgres.CleanupCommand)
+	r.pg.InterruptCommand(postmaster, postgres.CleanupCommand)
 }
 
 // continuePromotion is called repeatedly until the promotion has ended.
-func (g *archiveGate) continuePromotion(replayed pgstate.LSN) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.promotion == 0 {
-		g.until = g.clock() + bypassDuration
+func (r *restoreLimiter) continuePromotion(replayed pgstate.LSN) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.promotion == 0 {
+		r.until = r.clock() + bypassDuration
 		return
 	}
-	s, timeout := g.last, restoreTimeout
+	s, timeout := r.last, restoreTimeout
 	s.recovering, s.replayed = true, replayed
-	if replayed > g.promotion {
+	if replayed > r.promotion {
 		timeout = backlogRestoreTimeout
 	}
-	if g.track(s) && g.call.duration > max(timeout, 3*g.slowest) {
-		g.abandon(replayed)
+	if r.track(s) && r.call.duration > max(timeout, 3*r.slowest) {
+		r.abandon(replayed)
 	}
 }
 
-func (g *archiveGate) abandon(replayed pgstate.LSN) {
-	g.ReportEvent("promotion.without_archive", problem.New(problem.RestoreCommandSlow,
+func (r *restoreLimiter) abandon(replayed pgstate.LSN) {
+	r.ReportEvent("promotion.without_archive", problem.New(problem.RestoreCommandSlow,
 		"restore_command timed out, so this standby is promoted without any archived WAL after %s", replayed).
 		WithRemedy("check whether the archive has later WAL, and recover its transactions on another server"))
-	g.promotion = 0
-	g.close()
+	r.promotion = 0
+	r.close()
 }
 
 // BeforePromotion runs pre_promote, and then keeps the archive from delaying the promotion.
@@ -257,11 +277,11 @@ func (s *Server) BeforePromotion(ctx context.Context) error {
 	}
 	postmaster, _, _ := s.serverRun.fencer.Server()
 	later := s.pg.WAL.LocalTimeline(s.serverRun.known().Local.Timeline)
-	s.gate.beginPromotion(postmaster, s.facts.lastObservation(), later != 0)
+	s.limiter.beginPromotion(postmaster, s.facts.lastObservation(), later != 0)
 	return nil
 }
 
-// observeArchive passes an observation to the gate, and adds the timeline numbers that are in use to it.
+// observeArchive passes an observation to the limiter, and adds the timeline numbers that are in use to it.
 func (w *serverObserver) observeArchive(l *member.Observation) {
 	s := recoveryState{postmaster: l.Postmaster}
 	var reserved pgstate.Timeline
@@ -287,9 +307,9 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 		}
 	}
 	if !promoting {
-		w.gate.observe(s)
+		w.limiter.observe(s)
 	}
-	l.UsedTimeline = pgstate.Timeline(w.gate.archived.Load())
+	l.UsedTimeline = pgstate.Timeline(w.limiter.archived.Load())
 	if s.recovering {
 		l.UsedTimeline = max(l.UsedTimeline, w.pg.WAL.LocalTimeline(reserved))
 	}
@@ -308,7 +328,7 @@ func (s *Server) upstreamProbeWork(*election.View) task.Work {
 		probe, cancel := context.WithTimeout(ctx, upstreamProbeInterval)
 		defer cancel()
 		if _, err := s.pg.Sources.IdentifySource(probe, src); ctx.Err() == nil {
-			s.gate.probed(err == nil)
+			s.limiter.probed(err == nil)
 		}
 		return nil
 	}
@@ -317,13 +337,13 @@ func (s *Server) upstreamProbeWork(*election.View) task.Work {
 // archivedTimelineWork finds the timeline numbers that the next leader must skip because the archive has them.
 func (s *Server) archivedTimelineWork(v *election.View) task.Work {
 	restore := s.facts.CurrentSettings().recoveryConf(v)["restore_command"]
-	known := max(v.Local.Timeline, v.Store.Cluster.LeaderEpoch.NextTimeline, pgstate.Timeline(s.gate.archived.Load()))
+	known := max(v.Local.Timeline, v.Store.Cluster.LeaderEpoch.NextTimeline, pgstate.Timeline(s.limiter.archived.Load()))
 	if restore == "" || v.Local.Timeline == 0 {
 		return nil
 	}
 	return func(ctx context.Context) error {
 		if tl := s.pg.Archive.ArchivedTimeline(ctx, restore, known); tl != 0 {
-			s.gate.archived.Store(uint32(tl))
+			s.limiter.archived.Store(uint32(tl))
 			s.Log.Info("the WAL archive has a timeline that this cluster has not reserved; the next promotion skips it",
 				zap.Uint32("timeline", uint32(tl)))
 		}

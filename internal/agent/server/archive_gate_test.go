@@ -6,9 +6,9 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // slowArchive is a standby that restores one segment after another. Each call takes the same time.
@@ -43,12 +43,12 @@ func (a *slowArchive) run(d time.Duration, each func()) {
 	}
 }
 
-func newSlowArchive(takes time.Duration) (*slowArchive, *archiveGate) {
+func newSlowArchive(takes time.Duration) (*slowArchive, *restoreLimiter) {
 	a := &slowArchive{now: time.Second, takes: takes, replayed: 1}
-	return a, &archiveGate{Tracker: agenttest.Tracker(), pg: a, clock: func() election.Instant { return a.now }}
+	return a, &restoreLimiter{Tracker: agenttest.Tracker(), pg: a, clock: func() election.Instant { return a.now }}
 }
 
-func TestArchiveGate_InterruptsOnlyWhenItHelps(t *testing.T) {
+func TestRestoreLimiter_InterruptsOnlyWhenItHelps(t *testing.T) {
 	for name, c := range map[string]struct {
 		takes       time.Duration
 		state       recoveryState
@@ -73,7 +73,7 @@ func TestArchiveGate_InterruptsOnlyWhenItHelps(t *testing.T) {
 	}
 }
 
-func TestArchiveGate_VerySlowCommandFinishes(t *testing.T) {
+func TestRestoreLimiter_VerySlowCommandFinishes(t *testing.T) {
 	for _, s := range []recoveryState{{upstream: true}, {unready: true}} {
 		a, g := newSlowArchive(100 * time.Second)
 		a.run(10*time.Minute, func() {
@@ -87,7 +87,7 @@ func TestArchiveGate_VerySlowCommandFinishes(t *testing.T) {
 	}
 }
 
-func TestArchiveGate_EndOfPartitionInterruptsHungCommand(t *testing.T) {
+func TestRestoreLimiter_EndOfPartitionInterruptsHungCommand(t *testing.T) {
 	a, g := newSlowArchive(24 * time.Hour)
 	reachable := false
 	step := func() {
@@ -115,7 +115,7 @@ func TestArchiverWatch_FollowsProgressOnlyWhenAgentStops(t *testing.T) {
 	} {
 		w, got := archiverWatch{patient: c.stopping}, time.Duration(0)
 		for now := time.Duration(0); now < time.Minute && got == 0; now += time.Second {
-			var io proc.Activity
+			var io procfs.Activity
 			if c.advancing {
 				io.Read = int64(now)
 			}
@@ -129,7 +129,7 @@ func TestArchiverWatch_FollowsProgressOnlyWhenAgentStops(t *testing.T) {
 	}
 }
 
-func TestArchiveGate_PromotionUsesArchiveOnlyWhileItDelivers(t *testing.T) {
+func TestRestoreLimiter_PromotionUsesArchiveOnlyWhileItDelivers(t *testing.T) {
 	for name, c := range map[string]struct {
 		before, during    time.Duration // duration of a call
 		streamed          bool
@@ -158,7 +158,7 @@ func TestArchiveGate_PromotionUsesArchiveOnlyWhileItDelivers(t *testing.T) {
 	}
 }
 
-func TestArchiveGate_StandbyClusterUsesArchiveAfterItsStreamHasEnded(t *testing.T) {
+func TestRestoreLimiter_StandbyClusterUsesArchiveAfterItsStreamHasEnded(t *testing.T) {
 	for _, streaming := range []bool{false, true} {
 		a, g := newSlowArchive(time.Second)
 		g.observe(recoveryState{postmaster: 1, recovering: true, remote: true})
@@ -170,7 +170,7 @@ func TestArchiveGate_StandbyClusterUsesArchiveAfterItsStreamHasEnded(t *testing.
 	}
 }
 
-func TestArchiveGate_PromotionUsesArchiveForLaterTimeline(t *testing.T) {
+func TestRestoreLimiter_PromotionUsesArchiveForLaterTimeline(t *testing.T) {
 	for _, later := range []bool{false, true} {
 		a, g := newSlowArchive(time.Second)
 		g.beginPromotion(1, &postgres.Observation{ReplayLSN: 5, ReceiveLSN: 5, RestoreCommand: "fetch"}, later)

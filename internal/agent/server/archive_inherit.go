@@ -52,7 +52,8 @@ func (f *Facts) publishArchive(status *election.Status) {
 	if a.epoch == 0 || a.epoch != f.Known.Cluster.LeaderEpoch.Epoch {
 		return
 	}
-	if status.Unarchived = a.unarchived; a.promoted {
+	status.Unarchived = a.unarchived
+	if a.promoted {
 		status.Inherited = a.inherited.From
 	}
 }
@@ -98,7 +99,8 @@ type walRange struct{ from, to pgstate.LSN }
 // the former primary has usually archived the segments that precede a fresh clone. A promotion cannot wait for this.
 func (s *Server) gapWork(v *election.View) task.Work {
 	var due bool
-	if s.facts.With(func(f *Facts) { due = len(f.suspectedGaps) > 0 }); !due {
+	s.facts.With(func(f *Facts) { due = len(f.suspectedGaps) > 0 })
+	if !due {
 		return nil
 	}
 	restore := s.restoreCommand(v)
@@ -126,7 +128,8 @@ func (s *Server) AwaitPromotion(ctx context.Context) error {
 		return err
 	}
 	var before postgres.Inherited
-	if s.facts.With(func(f *Facts) { before = f.archive.inherited }); before.To != 0 {
+	s.facts.With(func(f *Facts) { before = f.archive.inherited })
+	if before.To != 0 {
 		s.inherit(ctx, before.To)
 	}
 	return nil

@@ -29,7 +29,8 @@ var (
 	errBackupSkipped = errors.New("no suitable backup")
 )
 
-func (s *serverData) report(step string, done, total int64) {
+// ReportProgress describes the current step of the running job. done and total are in bytes.
+func (s *serverData) ReportProgress(step string, done, total int64) {
 	s.doing(step)
 	s.progress.set(done, total)
 }
@@ -49,7 +50,7 @@ func (s *serverData) replicaFromBackup(ctx context.Context, src postgres.Source)
 			return nil, err
 		}
 	}
-	fill, err := s.backups.Replica(ctx, upstream, s.report)
+	fill, err := s.backups.Replica(ctx, upstream, s.ReportProgress)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errBackupSkipped, err)
 	}
@@ -83,6 +84,6 @@ func (s *serverData) dataSourceMethod(ctx context.Context) (postgres.Method, err
 	if s.backups == nil {
 		return postgres.Method{}, errNoBackupSource
 	}
-	fill, err := s.backups.NewCluster(ctx, s.report)
+	fill, err := s.backups.NewCluster(ctx, s.ReportProgress)
 	return postgres.Method{Name: config.RepositoryMethod, Builtin: true, Fill: fill}, err
 }

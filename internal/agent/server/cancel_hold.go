@@ -108,7 +108,8 @@ func (s *Server) KeepHoldingCancels(ctx context.Context, permit func() lease.Per
 		now := s.facts.Clock()
 		if connected && fenced && samples > 1 { // one sample cannot show that a commit is blocked
 			h := netfence.Hold{Cancels: waits.Blocked && managed}
-			if h.Connections = h.Cancels && isolated(permit(), now); h.Connections {
+			h.Connections = h.Cancels && isolated(permit(), now)
+			if h.Connections {
 				h.Except = slices.SortedFunc(maps.Values(standbys), netip.Addr.Compare)
 			}
 			hold.set(ctx, h, now)

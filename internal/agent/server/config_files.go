@@ -56,7 +56,7 @@ type serverFiles struct {
 
 // configFiles is the part of postgres.ConfigFiles that writes the files.
 type configFiles interface {
-	StateKeeper
+	StateWriter
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
 }

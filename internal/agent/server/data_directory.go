@@ -74,7 +74,7 @@ func (w *directoryObserver) unfinishedKind() (aCopy, newCluster bool) {
 	if err != nil || mark == nil {
 		return false, false
 	}
-	return mark.Operation == "clone" || mark.Operation == "rewind", mark.Operation == "initdb"
+	return mark.Operation == datadir.OpClone || mark.Operation == datadir.OpRewind, mark.Operation == datadir.OpInit
 }
 
 // finishIfPublished completes a bootstrap whose cluster is published but whose directory is still marked unfinished.
@@ -87,7 +87,7 @@ func (w *directoryObserver) finishIfPublished() bool {
 		return false
 	}
 	mark, err := w.dir.Unfinished()
-	if err != nil || mark == nil || mark.Operation != "initdb" {
+	if err != nil || mark == nil || mark.Operation != datadir.OpInit {
 		return false
 	}
 	c, err := w.dir.Control()

@@ -247,7 +247,7 @@ func (s *serverData) unique(
 	}
 	if mark != nil {
 		// The directory is partly the leader's, so its timeline history is no longer reliable.
-		halfRewound = mark.Operation == "rewind"
+		halfRewound = mark.Operation == datadir.OpRewind
 		if mark.Redundant {
 			return pgstate.No, halfRewound, d, nil
 		}
@@ -339,7 +339,7 @@ func (s *serverData) clearPartial() error {
 	}
 	space := election.Space{Unfinished: leftover}
 	if mark != nil {
-		space.HalfRewound = mark.Operation == "rewind"
+		space.HalfRewound = mark.Operation == datadir.OpRewind
 		if mark.Redundant {
 			space.Unique = pgstate.No // a failed restore must not displace preserved data that may be unique
 		}

@@ -167,7 +167,8 @@ func (f *Facts) decodesOnDemand() bool { return f.lastResponse.Version >= 190000
 // caller must hold the lock.
 func (f *Facts) setLastResponse(o postgres.Observation) {
 	before := f.decodesOnDemand()
-	if f.lastResponse = o; f.decodesOnDemand() != before {
+	f.lastResponse = o
+	if f.decodesOnDemand() != before {
 		f.SetConfig(f.Config, f.Dynamic)
 	}
 }

@@ -1,11 +1,9 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -14,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/fencer/netfence"
@@ -150,7 +149,7 @@ func (l *fencerLink) awaitRelaunch(ctx context.Context, last fencer.State) {
 	defer cancel()
 	for fencer.Ping(ctx, l.opt.Dir) != nil && wait.Sleep(ctx, member.PollInterval) {
 		// Unlike a signal, this also detects a zombie.
-		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", last.BackupPID)); len(line) == 0 {
+		if backup, _ := procfs.StatusOf(last.BackupPID); !backup.Alive() {
 			return
 		}
 	}
@@ -215,6 +214,6 @@ func fencerProblems(opts fencer.Options, st fencer.State, connected bool) (out [
 		when = "the next stop of both agent and PostgreSQL (systemctl stop, then start)"
 	}
 	return append(out, problem.New(problem.FencerOutdated,
-		"the fencer is from another build than its agent (%s)", cmp.Or(st.Version, "an older version")).
+		"the fencer is from another build than its agent (%s)", st.Version).
 		WithRemedy("it is replaced at %s", when))
 }

@@ -65,7 +65,7 @@ func TestFencerProblems_OutdatedFencer(t *testing.T) {
 	}{
 		{fencer.State{PID: 5, Program: "0:0", Version: "0.9"}, true, "(0.9); it is replaced at the next restart of PostgreSQL"},
 		{fencer.State{PID: 1, Program: "0:0", Version: "0.9"}, true, "(0.9); it is replaced at the next restart of the container"},
-		{fencer.State{PID: 5}, true, "(an older version); it is replaced at the next stop of both agent and PostgreSQL"},
+		{fencer.State{PID: 5, Version: "0.9"}, true, "(0.9); it is replaced at the next stop of both agent and PostgreSQL"},
 		{fencer.State{}, false, ""},
 	} {
 		got := strings.Join(problem.Strings(fencerProblems(fencer.Options{}, tc.st, tc.alive)), "")

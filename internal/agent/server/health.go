@@ -96,7 +96,8 @@ func (c *sessionCheck) checkSessions(ctx context.Context) error {
 			return ctx.Err()
 		}
 		first := result
-		if result, err = c.try(ctx); result != first && result != postgres.SessionOpened {
+		result, err = c.try(ctx)
+		if result != first && result != postgres.SessionOpened {
 			return nil
 		}
 	}

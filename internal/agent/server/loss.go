@@ -52,8 +52,9 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 		last := s.discarded.last
 		loss.AtLeast = loss.AtLeast || s.discarded.unflushed != 0 && s.discarded.unflushed == d.ForkTimeline
 		loss.Awaited = s.discarded.awaited != 0 && s.discarded.awaited == d.ForkTimeline
-		if repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline &&
-			last.ForkLSN == d.ForkLSN; !repeated {
+		repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline &&
+			last.ForkLSN == d.ForkLSN
+		if !repeated {
 			s.discarded.last, s.discarded.unpublished = d, append(s.discarded.unpublished, loss)
 		}
 	})

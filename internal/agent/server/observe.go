@@ -26,9 +26,9 @@ const (
 // serverObserver observes the local server.
 type serverObserver struct {
 	*journal.Tracker
-	pg    *postgres.Server
-	facts *Facts
-	gate  *archiveGate
+	pg      *postgres.Server
+	facts   *Facts
+	limiter *restoreLimiter
 
 	directory directoryObserver
 	restarts  restartDetector
@@ -52,7 +52,7 @@ func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serve
 		facts:            f,
 	}
 	w.restarts = restartDetector{Tracker: t, pg: pg.Processes, resetID: pg.Data.ResetID, facts: f}
-	w.gate = &archiveGate{Tracker: t, pg: pg.ArchiveGate, clock: func() election.Instant { return f.Clock() }}
+	w.limiter = &restoreLimiter{Tracker: t, pg: pg.RecoveryCommands, clock: func() election.Instant { return f.Clock() }}
 	w.observed.init()
 	return w
 }
@@ -191,7 +191,8 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 
 // diagnose determines the state of a server whose query failed.
 func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Observation) {
-	if l.Response = w.observeRefusing(ctx, err); l.Response != nil {
+	l.Response = w.observeRefusing(ctx, err)
+	if l.Response != nil {
 		l.Refused = true
 		return
 	}
@@ -199,7 +200,8 @@ func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Obse
 	l.Isolated = pm.PID == l.Postmaster && pm.SocketDir == postgres.IsolatedSocketDir
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if l.Ready, _ = w.pg.Status.Ready(ctx); l.Ready == postgres.ShuttingDown &&
+	l.Ready, _ = w.pg.Status.Ready(ctx)
+	if l.Ready == postgres.ShuttingDown &&
 		!errors.Is(err, postgres.ErrNotRunning) {
 		l.Ready = postgres.ReadyUnknown
 	}
@@ -231,7 +233,8 @@ func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observatio
 		return
 	}
 	var err error
-	switch l.InsufficientSettings, err = w.pg.Status.InsufficientSettings(ctx); {
+	l.InsufficientSettings, err = w.pg.Status.InsufficientSettings(ctx)
+	switch {
 	case l.InsufficientSettings != "":
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
 			"PostgreSQL has paused WAL replay because the primary has a larger %s", l.InsufficientSettings).

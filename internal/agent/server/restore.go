@@ -30,9 +30,3 @@ func (f *Facts) restoring() bool {
 	defer f.mu.Unlock()
 	return f.Local.Restore.ID != 0
 }
-
-// ReportProgress describes the current step of the running job. done and total are in bytes.
-func (s *Server) ReportProgress(step string, done, total int64) {
-	s.facts.detail(step)
-	s.serverData.progress.set(done, total)
-}

@@ -82,6 +82,7 @@ type Metrics interface {
 // New returns a Server. Call Attach before using it.
 func New(o Options) *Server {
 	f, pg := o.Facts, o.Postgres
+	pg.Archive.Generated = f.generatedArchiver
 	log := &walAccess{pg: pg.Config}
 	periodic := &checks{
 		Tracker: o.Tracker, pg: pg.Checks, archiver: pg.Archive, settings: f.CurrentSettings,
@@ -103,14 +104,14 @@ func New(o Options) *Server {
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg.Config, timelines: pg.Timelines, freezer: pg.Freezer,
 			settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
-			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck, bypassArchive: observer.gate.bypass,
-			restore: restoreTarget{o.Restore},
+			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck,
+			bypassArchive: observer.limiter.bypass, restore: restoreTarget{o.Restore},
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View,
 			lastObservation: f.lastObservation,
-			scripts:         o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate,
+			scripts:         o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.limiter,
 			progress:  o.Progress,
 			restoring: restoreTarget{o.Restore}.active,
 		},
@@ -332,7 +333,7 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	// PostgreSQL would not start, so the member could never become the standby leader and be rewound.
 	joinsRemote := v.Policy.StandbyCluster && !v.Local.Signal
 	if (streams || joinsRemote || s.pg.WAL.CrashedAsPrimary()) && !s.pg.WAL.NeedsBackupRecovery() {
-		s.gate.bypass()
+		s.limiter.bypass()
 	}
 	if err := s.pg.Timelines.RepairWAL(); err != nil {
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.

@@ -46,7 +46,7 @@ type serverSlots struct {
 
 // slotManager is the part of postgres.Slots that changes slots.
 type slotManager interface {
-	StateKeeper
+	StateWriter
 	SetSlots(ctx context.Context, c pgstate.SlotChanges) (postgres.SlotChanges, error)
 	CopySlots(
 		ctx context.Context,
@@ -190,7 +190,8 @@ func (k *serverSlots) saveCreatedSlots(names []string) error {
 	var made, before []string
 	k.facts.With(func(f *Facts) { made, before = append(f.slotsStillCreated(), names...), f.slots.created })
 	slices.Sort(made)
-	if made = slices.Compact(made); slices.Equal(made, before) {
+	made = slices.Compact(made)
+	if slices.Equal(made, before) {
 		return nil
 	}
 	if err := saveState(k.pg, createdSlotsFile, made); err != nil {
@@ -258,7 +259,8 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 	fresh := false
 	k.facts.With(func(f *Facts) {
 		f.expireFresh(v)
-		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.reportedAt != v.Local.At; fresh {
+		fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.reportedAt != v.Local.At
+		if fresh {
 			f.slots.reportedAt = v.Local.At
 			problems = f.slotProblems(v.LeaderLease.Held(), v.SlotConflicts(), v.Now)
 			problems = slices.Concat(problems, f.copyProblems(v), f.consumerProblems(v))

@@ -125,7 +125,8 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 				p = p.WithSeverity(problem.Critical)
 			}
 		}
-		if p = p.WithField("retained_bytes", float64(retained)); l.WALSpace.FullAt != 0 {
+		p = p.WithField("retained_bytes", float64(retained))
+		if l.WALSpace.FullAt != 0 {
 			p = p.WithField("free_bytes", float64(l.Headroom()))
 		}
 		out = append(out, p)

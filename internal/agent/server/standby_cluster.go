@@ -116,7 +116,8 @@ func (s *serverData) canCloneRemote(ctx context.Context, from election.Source) e
 	err := s.settings().canRestore()
 	if from.ConnURL != "" {
 		var src postgres.Source
-		if src, err = postgres.ParseSource(from.Name, from.ConnURL); err == nil {
+		src, err = postgres.ParseSource(from.Name, from.ConnURL)
+		if err == nil {
 			_, err = s.against.IdentifySource(ctx, src)
 		}
 	}
@@ -181,7 +182,7 @@ func (s *serverData) canRebuildFromBackup(ctx context.Context, v *election.View)
 		return err
 	}
 	if methods := s.settings().Effective.RemoteMethods; methods[0].Name == config.RepositoryMethod && s.backups != nil {
-		if _, err := s.backups.Replica(ctx, postgres.SourceInfo{SystemID: system}, s.report); err != nil {
+		if _, err := s.backups.Replica(ctx, postgres.SourceInfo{SystemID: system}, s.ReportProgress); err != nil {
 			return fmt.Errorf("%w: %w", errBackupSkipped, err)
 		}
 		_, err := s.checkSpace(ctx, v, postgres.Source{})

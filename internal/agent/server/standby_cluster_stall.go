@@ -47,7 +47,8 @@ func (s *Server) stallWork(v *election.View) task.Work {
 	hasArchive := section != nil && section.RestoreCommand != "" // any other restore_command reads this cluster's own
 	return func(ctx context.Context) error {
 		now, replayed := s.Clock(), s.facts.lastObservation().ReplayLSN
-		if w.watching.Store(follows); !follows || local.Streaming || replayed != w.position {
+		w.watching.Store(follows)
+		if !follows || local.Streaming || replayed != w.position {
 			w.position = replayed
 			w.since = now
 			w.probed = 0
@@ -58,7 +59,8 @@ func (s *Server) stallWork(v *election.View) task.Work {
 			return nil
 		}
 		var err error
-		if w.probed = now; restore != "" && local.Timeline != 0 {
+		w.probed = now
+		if restore != "" && local.Timeline != 0 {
 			err = s.pg.Archive.CanFollowArchive(ctx, restore, local.Timeline, replayed)
 		}
 		if delayed && errors.Is(err, postgres.ErrArchiveNotReplayed) {

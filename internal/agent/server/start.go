@@ -17,8 +17,8 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/scaled"
-	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -27,7 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
-	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -50,7 +49,7 @@ type serverRun struct {
 	lastObservation func() *postgres.Observation
 	scripts         *callback.Runner
 	walAccess       *walAccess
-	archive         *archiveGate
+	archive         *restoreLimiter
 	progress        *Progress
 	fencer          runFencer
 	endpoint        func(args []string) netfence.Endpoint
@@ -120,7 +119,7 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	if s.pg.Config.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && s.pg.Processes.RemoveStaleLock(ctx, err.Error()) {
+	for s.pg.Processes.RemoveStaleLock(ctx, err) {
 		err = start()
 	}
 	return s.pg.Config.HoldBack(err, func() error {
@@ -290,7 +289,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	}
 	var replayed pgstate.LSN
 	postmaster, _, _ := s.fencer.Server()
-	written := "" // the replay's write counter when it first stalled
+	written := int64(0) // the replay's write counter when it first stalled
 	for moved, freed := s.Now(), s.Now(); ; {
 		if !s.awaitEndOfRecovery(ctx) {
 			return ctx.Err()
@@ -309,7 +308,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		case err == nil && o.ReplayLSN != replayed:
 			replayed = o.ReplayLSN
 			moved = s.Now()
-			written = ""
+			written = 0
 		case s.Now()-moved > promoteTimeout:
 			now := s.pg.Processes.ReplayWriteCounter(postmaster)
 			if now == written {
@@ -318,7 +317,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 			}
 			written, moved = now, s.Now() // replaying one record can copy a whole database
 		case s.Now()-max(moved, freed) > unblockReplayInterval:
-			if written == "" {
+			if written == 0 {
 				written = s.pg.Processes.ReplayWriteCounter(postmaster)
 			}
 			s.pg.Freezer.UnblockReplay(ctx)
@@ -373,11 +372,11 @@ func (s *serverRun) WhileCheckpointing(
 	postmaster, _, _ := s.fencer.Server()
 	last := s.pg.Processes.CheckpointerActivity(postmaster)
 	type advance struct {
-		checkpointer proc.Activity
+		checkpointer procfs.Activity
 		archiverCall postgres.ArchiverCall
 	}
 	stopping, call := s.known().Stopping, postgres.ArchiverCall{}
-	return stall.WithAbort(ctx, timeout, abort, func() advance {
+	return wait.WithStallTimeoutOrAbort(ctx, timeout, abort, func() advance {
 		if stopping {
 			call = cmp.Or(s.pg.Processes.FinalArchiverCall(postmaster), call)
 		}

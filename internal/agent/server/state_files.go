@@ -58,13 +58,13 @@ func KnownStore(stateDir string) (id uint64, err error) {
 	return id, err
 }
 
-// StateKeeper writes a file in the state directory durably.
-type StateKeeper interface {
+// StateWriter writes a file in the state directory durably.
+type StateWriter interface {
 	SaveState(name string, content []byte) error
 }
 
 // saveState writes a state file.
-func saveState(pg StateKeeper, name string, known any) error {
+func saveState(pg StateWriter, name string, known any) error {
 	b, err := json.Marshal(known)
 	if err != nil {
 		return err

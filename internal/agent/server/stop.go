@@ -12,11 +12,11 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 const (
@@ -139,7 +139,7 @@ func (s *serverStop) StopHangs() bool {
 	s.archiverMu.Lock()
 	defer s.archiverMu.Unlock()
 	s.archiver.patient = v.Stopping && !election.KeyAwaited(v)
-	return s.archiver.hung(s.Clock(), call, proc.TreeActivity(call.PID))
+	return s.archiver.hung(s.Clock(), call, procfs.TreeActivity(call.PID))
 }
 
 // receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and waits

@@ -81,7 +81,8 @@ func (s *serverSync) LoadSync(
 		return false, nil
 	}
 	incarnation, err := s.pg.LoadSync(ctx, setting, s.reload)
-	if done = err == nil && s.Preloaded(incarnation); !done {
+	done = err == nil && s.Preloaded(incarnation)
+	if !done {
 		s.Log.Info("verifying synchronous_standby_names in a new session", zap.Error(err))
 	}
 	return done, nil

@@ -134,7 +134,7 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 // archiveTasks returns the tasks that concern the WAL archive and timeline history files.
 func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.Task {
 	backedOff := task.Scope{Name: "while a standby waits for a slow archive", Active: func(v *election.View) bool {
-		return v.Job.Kind != election.JobPromote && s.gate.backedOff.Load()
+		return v.Job.Kind != election.JobPromote && s.limiter.backedOff.Load()
 	}}
 	remote := task.Scope{Name: "in a standby cluster", Active: func(v *election.View) bool {
 		return v.Policy.StandbyCluster || s.replay.watching.Load()

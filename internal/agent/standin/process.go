@@ -71,7 +71,8 @@ func lastUpdate(first update, from io.Reader) (update, error) {
 	var text []byte // newer than last
 	for ended := false; !last.Serve && !ended; {
 		line, err := lines.ReadBytes('\n')
-		if ended = err != nil; !ended && len(line) > 1 {
+		ended = err != nil
+		if !ended && len(line) > 1 {
 			text = line
 		}
 		if text == nil || !ended && !bytes.Contains(text, []byte(`"Serve":true`)) {

@@ -5,8 +5,8 @@
 // has lost its connection to etcd would: it cannot renew the lease, so the leader's health check fails at the deadline
 // that the agent last reported. It exits at that deadline, when PostgreSQL stops, or when the next agent takes over.
 //
-// The stand-in decides nothing and changes nothing. Keeper is the agent's side, Main is the process, and Claim is the
-// next agent's side.
+// The stand-in decides nothing and changes nothing. Supervisor is the agent's side, Main is the process, and Claim is
+// the next agent's side.
 package standin
 
 import (

@@ -166,7 +166,8 @@ func (q *queue) await(c *Conn, phase int32, maxTurn time.Duration) {
 		q.mu.Unlock()
 		return
 	}
-	if q.maxTurn = maxTurn; q.holder == nil {
+	q.maxTurn = maxTurn
+	if q.holder == nil {
 		q.holder, q.since = c, time.Now()
 		q.mu.Unlock()
 		return

@@ -291,8 +291,6 @@ func (i *Identity) TrustedBy(caPEM []byte) bool {
 
 // Status describes the certificate in use.
 type Status struct {
-	Source     string // "secret" or "files"
-	Permissive bool
 	// NotAfter is the earliest expiry of the certificate and its issuers.
 	NotAfter time.Time
 	// CAFingerprint is the beginning of the SHA-256 hash of the certificate's CA, in hexadecimal.
@@ -307,13 +305,10 @@ func (i *Identity) Status() Status {
 	m := i.current.Load()
 	sum := sha256.Sum256(m.chain[len(m.chain)-1].Raw)
 	s := Status{
-		Source: "secret", Permissive: i.opts.Permissive, CAFingerprint: hex.EncodeToString(sum[:8]),
-		TrustedCAs: len(m.authorities),
+		CAFingerprint: hex.EncodeToString(sum[:8]),
+		TrustedCAs:    len(m.authorities),
 		NotAfter: slices.MinFunc(m.chain,
 			func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter,
-	}
-	if i.key == nil {
-		s.Source = "files"
 	}
 	if err := i.failure.Load(); err != nil {
 		s.Err = *err

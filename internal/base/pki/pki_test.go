@@ -71,7 +71,6 @@ func admits(server, client *Identity) bool {
 func TestDerivations_AreStable(t *testing.T) {
 	for _, c := range [][2]string{
 		{SecretFromPassword("password", "main"), "58dd40657b47a4dae4bee66387a26a7f3ecc4d2db92257013558a602937ad2d8"},
-		{Password(oldSecret, "restapi"), "3d59771ddd6956e9145ca042fae1cbfb"},
 		{load(t, Options{Secret: oldSecret}).Status().CAFingerprint, "8c6ceb25904ea4ab"},
 	} {
 		if c[0] != c[1] {

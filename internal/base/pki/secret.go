@@ -50,11 +50,6 @@ func SecretFromPassword(password, cluster string) string {
 		passwordRounds, 32)))
 }
 
-// Password derives the password of an account from a secret. It reveals neither the secret nor any other password.
-func Password(secret, account string) string {
-	return hex.EncodeToString(expand(secret, "password "+account, 16))
-}
-
 func expand(secret, label string, length int) []byte {
 	return must(hkdf.Key(sha256.New, []byte(secret), []byte("pgha"), label, length))
 }
@@ -156,8 +151,8 @@ func (a authority) issue(key *ecdsa.PrivateKey, name string, hosts []string) (tl
 	for _, host := range slices.Compact(slices.Sorted(slices.Values(hosts))) {
 		if ip, err := netip.ParseAddr(host); err == nil {
 			template.IPAddresses = append(template.IPAddresses, ip.AsSlice())
-		} else if host = strings.TrimSuffix(host, "."); ValidName(host) {
-			template.DNSNames = append(template.DNSNames, host)
+		} else if name := strings.TrimSuffix(host, "."); ValidName(name) {
+			template.DNSNames = append(template.DNSNames, name)
 		}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)

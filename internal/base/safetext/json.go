@@ -19,7 +19,8 @@ func TooDeep(data []byte, limit int) bool {
 			inString = !inString
 		case inString:
 		case c == '[' || c == '{':
-			if depth++; depth > limit {
+			depth++
+			if depth > limit {
 				return true
 			}
 		case c == ']' || c == '}':

@@ -1,4 +1,5 @@
-// Package wait provides a sleep that a context can end, and exponential backoff.
+// Package wait provides a sleep that a context can end, exponential backoff, and timeouts that follow progress: they
+// expire when work stops advancing, however long it has run.
 package wait
 
 import (

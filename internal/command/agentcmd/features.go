@@ -23,7 +23,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/backlog"
 	"github.com/pgha/pgha/internal/feature/backup/dump/job"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
-	"github.com/pgha/pgha/internal/feature/backup/reminder"
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/backup/source"
 	"github.com/pgha/pgha/internal/feature/backup/standby"
@@ -73,7 +72,6 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	job.Register(host, backups)
 	ownership.Register(host, backups, p.agent)
 	backlog.Register(host, backups)
-	reminder.Register(host, backups)
 	verify.Register(host, backups, client)
 	p.agent.SetBackupSource(source.New(host, backups))
 	rotator := passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin)

@@ -7,14 +7,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	upgrades "github.com/pgha/pgha/internal/feature/majorupgrade"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -88,11 +87,6 @@ func requirePrograms(c *config.Config) error {
 
 // serverRunning reports whether postmaster.pid in the data directory names a running process.
 func serverRunning(dataDir string) bool {
-	b, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid"))
-	if err != nil {
-		return false
-	}
-	line, _, _ := strings.Cut(string(b), "\n")
-	pid, err := strconv.Atoi(strings.TrimSpace(line))
-	return err == nil && pid > 1 && syscall.Kill(pid, 0) == nil
+	pm, err := datadir.ReadPIDFile(dataDir)
+	return err == nil && !pm.Single && pm.PID > 1 && syscall.Kill(pm.PID, 0) == nil
 }

@@ -320,7 +320,7 @@ func serve(
 // handleSignals handles signals until done receives the result of the agent, which it returns. exit makes the agent
 // return without stopping the server.
 func (p *parts) handleSignals(
-	ctx context.Context, f flags, sigs <-chan os.Signal, standIn *standin.Keeper, exit func(), done <-chan error,
+	ctx context.Context, f flags, sigs <-chan os.Signal, standIn *standin.Supervisor, exit func(), done <-chan error,
 ) error {
 	log := p.log.Logger
 	for stopping := false; ; {

@@ -35,8 +35,8 @@ func closeListeners(listeners []net.Listener) {
 
 // serveREST starts the REST API and this agent's stand-in. If the previous agent's stand-in is serving, it does so in
 // the background, once the agent is ready to take over.
-func (p *parts) serveREST(ctx context.Context, log *zap.Logger) (*standin.Keeper, error) {
-	keeper := &standin.Keeper{
+func (p *parts) serveREST(ctx context.Context, log *zap.Logger) (*standin.Supervisor, error) {
+	supervisor := &standin.Supervisor{
 		Agent: p.agent, REST: p.rest, Changed: p.agent.Published(), Log: log,
 		StateDir: p.started.Pgha.StateDir, DataDir: p.started.PostgreSQL.DataDir,
 	}
@@ -44,8 +44,8 @@ func (p *parts) serveREST(ctx context.Context, log *zap.Logger) (*standin.Keeper
 		if err := p.rest.Start(); err != nil {
 			return nil, err
 		}
-		go keeper.Run(ctx)
-		return keeper, nil
+		go supervisor.Run(ctx)
+		return supervisor, nil
 	}
 	go func() {
 		p.predecessor.AwaitReady(ctx, p.agent)
@@ -54,7 +54,7 @@ func (p *parts) serveREST(ctx context.Context, log *zap.Logger) (*standin.Keeper
 		}
 		p.predecessor.Release()
 		log.Info("took over the REST API port from the stand-in")
-		keeper.Run(ctx)
+		supervisor.Run(ctx)
 	}()
-	return keeper, nil
+	return supervisor, nil
 }

@@ -73,12 +73,12 @@ type Manager struct {
 	// Standbys runs the work of an operation on a standby.
 	Standbys *standby.Dispatcher
 
-	opt      Options
-	host     *feature.Host
-	jobs     []Job
-	gates    []func(context.Context) error
-	listings map[string]func(context.Context) (any, error)
-	listing  singleflight.Group
+	opt           Options
+	host          *feature.Host
+	jobs          []Job
+	preconditions []func(context.Context) error
+	listings      map[string]func(context.Context) (any, error)
+	listing       singleflight.Group
 	// relist makes the leader list the repositories again.
 	relist chan struct{}
 	// writing is held during a backup, an expiry and while the settings are saved. All rewrite the tool's list of
@@ -123,9 +123,11 @@ func New(host *feature.Host, opt Options) *Manager {
 // AddJob schedules j.
 func (m *Manager) AddJob(j Job) { m.jobs = append(m.jobs, j) }
 
-// AddGate adds a check that must pass before a repository is initialized and before each backup. The caller reports
-// its failure as a problem.
-func (m *Manager) AddGate(gate func(context.Context) error) { m.gates = append(m.gates, gate) }
+// AddPrecondition adds a check that must pass before a repository is initialized and before each backup. The caller
+// reports its failure as a problem.
+func (m *Manager) AddPrecondition(check func(context.Context) error) {
+	m.preconditions = append(m.preconditions, check)
+}
 
 // AddListing adds the result of list to Overview.Extra, unless it is nil.
 func (m *Manager) AddListing(name string, list func(context.Context) (any, error)) {
@@ -152,9 +154,9 @@ func (m *Manager) Tool() repo.Tool {
 
 func (m *Manager) hasTool() bool { return m.Tool() != nil }
 
-func (m *Manager) passGates(ctx context.Context) error {
-	for _, gate := range m.gates {
-		if err := gate(ctx); err != nil {
+func (m *Manager) checkPreconditions(ctx context.Context) error {
+	for _, check := range m.preconditions {
+		if err := check(ctx); err != nil {
 			return err
 		}
 	}

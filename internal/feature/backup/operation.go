@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -87,7 +86,7 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	if err != nil {
 		return nil, err
 	}
-	if err := m.passGates(ctx); err != nil {
+	if err := m.checkPreconditions(ctx); err != nil {
 		return nil, err
 	}
 	m.writing.Lock()
@@ -141,7 +140,7 @@ func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *
 			go func() { cancel(m.awaitStall(ctx, run)) }()
 		}
 		err := attempt(ctx)
-		if cause := context.Cause(ctx); err != nil && errors.Is(cause, stall.ErrStalled) {
+		if cause := context.Cause(ctx); err != nil && errors.Is(cause, wait.ErrStalled) {
 			return cause
 		}
 		return err
@@ -198,9 +197,9 @@ func (w *stallWatch) observe(now time.Time, copied feature.Progress, oldest stri
 	switch idle := now.Sub(w.active); {
 	case min(idle, now.Sub(w.archived)) > archiveStallTimeout:
 		return fmt.Errorf("could not complete the backup: %w in archiving WAL file %s for %s; pghactl list shows why",
-			stall.ErrStalled, oldest, archiveStallTimeout)
+			wait.ErrStalled, oldest, archiveStallTimeout)
 	case idle > copyStallTimeout:
-		return fmt.Errorf("could not complete the backup: %w for %s", stall.ErrStalled, copyStallTimeout)
+		return fmt.Errorf("could not complete the backup: %w for %s", wait.ErrStalled, copyStallTimeout)
 	}
 	return nil
 }

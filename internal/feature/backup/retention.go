@@ -40,7 +40,7 @@ func (m *Manager) watchRetention(ctx context.Context, env feature.Env) error {
 }
 
 func (m *Manager) expireAll(ctx context.Context, tool repo.Tool) error {
-	if err := m.passGates(ctx); err != nil {
+	if err := m.checkPreconditions(ctx); err != nil {
 		return err
 	}
 	var errs []error

@@ -36,18 +36,18 @@ type world struct {
 	t     *testing.T
 	store dcs.Store
 
-	mu       sync.Mutex
-	settings config.Backup
-	leader   string
-	catalog  repo.Catalog
-	runs     []string // one entry for each call of Backup
-	running  int
-	expiries int
-	fail     error // of Backup
-	probe    error
-	list     error // of Catalog
-	gate     error
-	problems map[string][]problem.Problem
+	mu           sync.Mutex
+	settings     config.Backup
+	leader       string
+	catalog      repo.Catalog
+	runs         []string // one entry for each call of Backup
+	running      int
+	expiries     int
+	fail         error // of Backup
+	probe        error
+	list         error // of Catalog
+	precondition error
+	problems     map[string][]problem.Problem
 
 	inits      int
 	retention  string
@@ -195,7 +195,7 @@ func (w *world) start(name string, setup ...func(*feature.Host, *Manager)) *agen
 		QueueHistory: func(pgstate.Timeline) error { return nil },
 	})
 	a.Annotations = func() map[string]string { return map[string]string{"member": name} }
-	a.AddGate(func(context.Context) (err error) { w.with(func() { err = w.gate }); return err })
+	a.AddPrecondition(func(context.Context) (err error) { w.with(func() { err = w.precondition }); return err })
 	for _, f := range setup {
 		f(host, a.Manager)
 	}
@@ -457,10 +457,10 @@ func TestSchedule_CanceledBackupIsNotRepeated(t *testing.T) {
 func TestSchedule_WaitsForGateButNotForWriteTest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		w.probe, w.gate = errors.New("invalid command"), errors.New("another cluster")
+		w.probe, w.precondition = errors.New("invalid command"), errors.New("another cluster")
 		w.start("a")
 		w.after(2 * time.Minute)
-		w.with(func() { w.gate = nil })
+		w.with(func() { w.precondition = nil })
 		w.after(time.Minute, "full a 00:02")
 		w.wantProblems("backup_repository_unusable")
 		w.with(func() { w.probe = nil })
@@ -485,7 +485,7 @@ func TestSchedule_ContinuesWithUnlistedWAL(t *testing.T) {
 func TestSchedule_OtherJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		w.gate = errors.New("another cluster") // does not affect other jobs
+		w.precondition = errors.New("another cluster") // does not affect other jobs
 		a := w.start("a", func(host *feature.Host, m *Manager) {
 			host.AddOperation(feature.Operation{Kind: "dump", Run: func(context.Context, feature.Env, *feature.Execution) (any, error) {
 				w.with(func() { w.runs = append(w.runs, time.Now().UTC().Format("15:04")) })

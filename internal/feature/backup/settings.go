@@ -14,8 +14,8 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
-// Saved is what the leader keeps with the newest backup, so that the cluster can be recreated from the repository alone.
-// Unlike a table, it can be read before the restore, when the new hosts are set up.
+// Saved is what the leader keeps with the newest backup, so that the cluster can be recreated from the repository
+// alone. Unlike a table, it can be read before the restore, when the new hosts are set up.
 type Saved struct {
 	// Settings is the dynamic configuration.
 	Settings json.RawMessage `json:"settings"`
@@ -105,7 +105,7 @@ func (m *Manager) saveSettings(ctx context.Context, tool repo.Tool) error {
 	if err != nil {
 		return err
 	}
-	if err := m.passGates(ctx); err != nil {
+	if err := m.checkPreconditions(ctx); err != nil {
 		return err
 	}
 	note := base64.StdEncoding.EncodeToString(text)

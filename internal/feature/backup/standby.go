@@ -54,7 +54,8 @@ func (m *Manager) serveStandby(
 		return err
 	}
 	if listen == "" || listen == "*" || listen == "0.0.0.0" { // for the REST API, each of these includes IPv6
-		if listen = "0.0.0.0"; strings.Contains(host, ":") {
+		listen = "0.0.0.0"
+		if strings.Contains(host, ":") {
 			listen = "::"
 		}
 	}

@@ -27,7 +27,7 @@ func (m *Manager) CheckUpgrade(ctx context.Context) (managed bool, last time.Tim
 			last = job.LastSuccess
 		}
 	}
-	return true, last, m.passGates(ctx)
+	return true, last, m.checkPreconditions(ctx)
 }
 
 // initialize is like tool.Init, but also continues repositories that hold this cluster as it was before a major upgrade
@@ -39,14 +39,15 @@ func (m *Manager) initialize(ctx context.Context, tool repo.Tool) error {
 			return err
 		}
 	}
-	mismatch := tool.Init(ctx)
+	initErr := tool.Init(ctx)
 	upgrader, ok := tool.(repo.Upgrader)
-	if !ok || !errors.Is(mismatch, repo.ErrOtherSystem) {
-		return mismatch
+	if !ok || !errors.Is(initErr, repo.ErrOtherSystem) {
+		return initErr // nil after a success
 	}
+	// The repositories hold another system. Continue them only if an upgrade of this cluster has replaced that system.
 	c := dcs.Decode(m.host.Snapshot())
 	if !c.Upgraded() {
-		return mismatch
+		return initErr
 	}
 	for _, name := range tool.Repos() {
 		catalog, err := tool.Catalog(ctx, name)
@@ -54,7 +55,7 @@ func (m *Manager) initialize(ctx context.Context, tool repo.Tool) error {
 			return err
 		}
 		if id := strconv.FormatUint(catalog.SystemID, 10); id != c.Initialize.SystemID && !c.Outdates(id) {
-			return mismatch
+			return initErr
 		}
 	}
 	if err := upgrader.Upgrade(ctx); err != nil {

@@ -136,7 +136,8 @@ func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 				shared, recheck = tool, time.Now().Add(maxListInterval)
 			}
 		}
-		if misses++; lacking == "" {
+		misses++
+		if lacking == "" {
 			misses = 0
 			env.Problems.Clear("sharing")
 		} else if misses > 2 { // the oldest backup may just have expired
@@ -202,7 +203,8 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 			if ctx.Err() != nil {
 				break
 			}
-			if interval = min(2*interval, maxListInterval); status.ready {
+			interval = min(2*interval, maxListInterval)
+			if status.ready {
 				initialized = tool
 			} else {
 				initialized, interval = nil, recheckInterval
@@ -237,7 +239,7 @@ func (m *Manager) inspect(
 ) (repoStatus, []problem.Problem) {
 	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
 	defer cancel()
-	if m.passGates(ctx) != nil {
+	if m.checkPreconditions(ctx) != nil {
 		return repoStatus{}, nil
 	}
 	unusable := func(err error) (repoStatus, []problem.Problem) {
@@ -312,7 +314,8 @@ func (m *Manager) withHistory(c repo.Catalog, tl pgstate.Timeline) repo.Catalog 
 // addWindow records the recovery window of a repository in status, and returns a problem if it ends at a gap.
 func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl pgstate.Timeline) []problem.Problem {
 	w := m.withHistory(c, tl).Window(tl)
-	if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
+	status.needs[name] = fullBackupReason(c, w)
+	if len(w.Intervals) > 0 {
 		r := status.records[name]
 		r.WindowStart = w.Intervals[0].From
 		status.records[name] = r

@@ -167,7 +167,8 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 		return p, c, found
 	}
 	p.Archives = c.archives
-	if found = w.checkLayout(p, c); found.blocked() {
+	found = w.checkLayout(p, c)
+	if found.blocked() {
 		return p, c, found
 	}
 	if err = w.create(ctx, p.To, c); err == nil {
@@ -320,7 +321,8 @@ func (f *findings) checkPrimary(c catalog, keptSlots []string, managed bool) {
 // checkRestoreCommand refuses a command that would give the old version's timeline history to the new data, which
 // starts as a standby after the commit.
 func (f *findings) checkRestoreCommand(command string) {
-	switch command = strings.TrimSpace(command); {
+	command = strings.TrimSpace(command)
+	switch {
 	case strings.Contains(command, "pgbackrest"), strings.Contains(command, "PG_VERSION"):
 	case slices.Contains([]string{"", "false", "/bin/false", "/usr/bin/false"}, command):
 	default:

@@ -145,7 +145,8 @@ func (u *Upgrader) checkLeader(
 	defer u.Local.working.Unlock()
 	w := u.Local.workspace(workDir)
 	p, catalog, found := w.checkMember(ctx, to)
-	if p.Method = method; method == Clone { // the state directory is on the file system of the data directory
+	p.Method = method
+	if method == Clone { // the state directory is on the file system of the data directory
 		found.checkClone(append(u.Local.tablespaces(p.From.Major), u.Local.pg.Options().StateDir))
 	}
 	p.Image = found.checkReuse(len(c.Members)-1, p.Method, catalog.fullPageWrites || found.blocked())

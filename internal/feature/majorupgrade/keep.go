@@ -106,7 +106,8 @@ func canSpare(c *election.Cluster, name string, required int) bool {
 		if m.Name == name || m.Name == c.Leader.Name || m.Tags.NoStream {
 			continue
 		}
-		if canFailOver = canFailOver || !m.Tags.NoFailover; !m.Tags.NoSync {
+		canFailOver = canFailOver || !m.Tags.NoFailover
+		if !m.Tags.NoSync {
 			required--
 		}
 	}
@@ -155,7 +156,8 @@ func (u *Upgrader) serveCommits(r *http.Request, _ feature.NoBody) (Commits, err
 		return commits, feature.Refuse(http.StatusConflict, "not_revertible", err)
 	}
 	err := u.Local.session(ctx, "", func(conn *pgx.Conn) (err error) {
-		if commits.NextXID, err = nextXID(ctx, conn); err != nil || commits.NextXID-commits.FirstXID > maxCounted {
+		commits.NextXID, err = nextXID(ctx, conn)
+		if err != nil || commits.NextXID-commits.FirstXID > maxCounted {
 			return err
 		}
 		// The status is null once VACUUM has removed it.

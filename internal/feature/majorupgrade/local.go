@@ -216,7 +216,8 @@ func (l *Local) removeUnused(ctx context.Context) error {
 		return nil
 	}
 	defer l.working.Unlock()
-	if l.prepared.Store(nil); l.UpgradeState().ID != 0 {
+	l.prepared.Store(nil)
+	if l.UpgradeState().ID != 0 {
 		return nil
 	}
 	return errors.Join(l.workspace(rehearsalDir).remove(ctx), l.workspace(workDir).remove(ctx))

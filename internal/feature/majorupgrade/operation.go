@@ -149,7 +149,8 @@ func (u *Upgrader) run(ctx context.Context, env feature.Env, run *feature.Execut
 			step = "checking all members"
 		}
 		run.Report(feature.Progress{Message: step})
-		if saved.Result, err = u.check(ctx, run, params); err != nil || params.Check {
+		saved.Result, err = u.check(ctx, run, params)
+		if err != nil || params.Check {
 			return saved.Result, err
 		}
 		if saved.Result.Blocked() {

@@ -66,7 +66,8 @@ func (l *Local) rehearse(
 	if r.source, err = whenResponding(ctx, func() ([]string, error) { return l.pg.ClientEnv(ctx) }); err != nil {
 		return 0, nil, err
 	}
-	if outage, err = r.measure(ctx); len(r.failed) == 0 {
+	outage, err = r.measure(ctx)
+	if len(r.failed) == 0 {
 		return outage, nil, err
 	}
 	first := r.failed
@@ -205,7 +206,8 @@ func (r *rehearsal) client(ctx context.Context, database, name string, args ...s
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.failed = append(r.failed, parser.failed...); r.listAll {
+	r.failed = append(r.failed, parser.failed...)
+	if r.listAll {
 		return nil
 	}
 	return errors.Join(fmt.Errorf("could not restore %s", parser.failed[0].Object), err)

@@ -76,7 +76,8 @@ func (l *Local) ForgetReuse() error { return l.replaceVerification(nil, nil) }
 func (l *Local) ReuseState(systemID, dataID string) election.LocalReuse {
 	state := election.LocalReuse{Refused: l.refused.Load()}
 	if v := l.verification.Load(); v != nil && (v.SystemID == systemID || v.SystemID == "") {
-		if state.Unverified = true; v.DataID == dataID || v.DataID == "" || dataID == "" {
+		state.Unverified = true
+		if v.DataID == dataID || v.DataID == "" || dataID == "" {
 			state.Mismatch = v.Mismatch
 		}
 	}
@@ -269,7 +270,8 @@ func (v *verifier) compareFiles(ctx context.Context, comparison *reuse.Compariso
 		} else if err != nil {
 			return err
 		}
-		if done += files[i].Size; time.Now().After(due) && done > 0 {
+		done += files[i].Size
+		if time.Now().After(due) && done > 0 {
 			rate := float64(done) / time.Since(started).Seconds()
 			v.report(Codes().New(ReusedFilesUnverified,
 				"comparing reused files with %s: %d of %d MB, %.0f MB/s, ETA %s",

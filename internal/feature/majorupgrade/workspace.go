@@ -20,6 +20,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres"
@@ -62,10 +63,7 @@ func (w workspace) runCmd(ctx context.Context, p programs, cmd proc.Cmd) error {
 }
 
 func condense(text string) string {
-	if text = strings.Join(strings.Fields(text), " "); len(text) > maxErrorText {
-		text = strings.ToValidUTF8(text[:maxErrorText], "") + "…"
-	}
-	return text
+	return safetext.Truncate(strings.Join(strings.Fields(text), " "), maxErrorText)
 }
 
 // remove stops the workspace's programs and deletes it, unless it holds the member's data.
@@ -264,7 +262,8 @@ func (w workspace) verify(ctx context.Context, to programs, allowUnlogged bool) 
 	err = w.withServer(ctx, to, func() error {
 		var databases []string
 		if err := w.session(ctx, "template1", func(conn *pgx.Conn) (err error) {
-			if xid, err = nextXID(ctx, conn); err == nil {
+			xid, err = nextXID(ctx, conn)
+			if err == nil {
 				databases, err = texts(ctx, conn, databasesQuery)
 			}
 			return err
@@ -351,7 +350,8 @@ func (w workspace) stopPrograms(ctx context.Context) error {
 	// Two empty scans are needed, because the shell between pg_ctl and its server is not recognized.
 	for started, empty := time.Now(), 0; ; {
 		pids, signal := w.programs(), syscall.SIGQUIT
-		if empty++; len(pids) > 0 {
+		empty++
+		if len(pids) > 0 {
 			empty = -1
 		} else if empty > 0 {
 			return nil
@@ -374,17 +374,13 @@ func (w workspace) programs() (pids []int) {
 	if err != nil {
 		return nil
 	}
-	entries, _ := os.ReadDir("/proc")
+	all, _ := procfs.PIDs()
 	known := regexp.MustCompile(`/(postgres|initdb|psql|vacuumdb|pg_[a-z]+)( \(deleted\))?$`)
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
+	for _, pid := range all {
+		if cwd, err := os.Readlink(procfs.Path(pid, "cwd")); err != nil || !fsutil.Inside(cwd, dir) {
 			continue
 		}
-		if cwd, err := os.Readlink("/proc/" + e.Name() + "/cwd"); err != nil || !fsutil.Inside(cwd, dir) {
-			continue
-		}
-		if exe, _ := os.Readlink("/proc/" + e.Name() + "/exe"); known.MatchString(exe) {
+		if exe, _ := os.Readlink(procfs.Path(pid, "exe")); known.MatchString(exe) {
 			pids = append(pids, pid)
 		}
 	}

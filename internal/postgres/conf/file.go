@@ -3,10 +3,15 @@ package conf
 import (
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // Setting is one line of a configuration file. The directives include, include_if_exists and
@@ -14,6 +19,11 @@ import (
 type Setting struct {
 	Name  string
 	Value string
+}
+
+// IsInclude reports whether name is a directive that includes other files.
+func IsInclude(name string) bool {
+	return slices.Contains([]string{"include", "include_if_exists", "include_dir"}, strings.ToLower(name))
 }
 
 // ValidName reports whether name is a valid parameter name: letters, digits, underscores and dollar signs, with at most
@@ -48,10 +58,9 @@ func RenderFile(header []string, settings []Setting) (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("invalid parameter %s: %w", s.Name, err)
 		}
-		switch s.Name {
-		case "include", "include_if_exists", "include_dir":
+		if IsInclude(s.Name) {
 			lines = append(lines, s.Name+" "+q)
-		default:
+		} else {
 			lines = append(lines, s.Name+" = "+q)
 		}
 	}
@@ -94,13 +103,46 @@ func ParseLine(line string) Setting {
 func SettingsMap(settings []Setting) map[string]string {
 	m := make(map[string]string, len(settings))
 	for _, s := range settings {
-		switch name := strings.ToLower(s.Name); name {
-		case "include", "include_if_exists", "include_dir":
-		default:
-			m[name] = s.Value
+		if !IsInclude(s.Name) {
+			m[strings.ToLower(s.Name)] = s.Value
 		}
 	}
 	return m
+}
+
+// Values holds settings by lower-case name. Its methods follow includes, and leave all errors to PostgreSQL.
+type Values map[string]string
+
+// AddFile adds the settings of a file, whose path may be relative to dir.
+func (v Values) AddFile(dir, file string) { v.addFile(dir, file, 0) }
+
+// AddText adds the settings in the text of a file in dir.
+func (v Values) AddText(dir, text string) { v.addText(dir, text, 0) }
+
+func (v Values) addFile(dir, file string, depth int) {
+	const maxDepth = 10 // as in PostgreSQL
+	if depth > maxDepth {
+		return
+	}
+	if !filepath.IsAbs(file) {
+		file = filepath.Join(dir, file)
+	}
+	names, _ := fs.Glob(os.DirFS(file), "[^.]*.conf") // empty unless file is a directory
+	for _, name := range names {
+		v.addFile(file, name, depth+1)
+	}
+	text, _ := fsutil.ReadSmall(file, fsutil.SmallFileMax)
+	v.addText(filepath.Dir(file), string(text), depth)
+}
+
+func (v Values) addText(dir, text string, depth int) {
+	for line := range strings.SplitSeq(text, "\n") {
+		if s := ParseLine(line); IsInclude(s.Name) {
+			v.addFile(dir, s.Value, depth+1)
+		} else {
+			v[strings.ToLower(s.Name)] = s.Value
+		}
+	}
 }
 
 // settingLine matches a line as PostgreSQL's lexer does: a name, an optional "=", a quoted or bare value, and an

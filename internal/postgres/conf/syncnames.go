@@ -70,7 +70,8 @@ func ParseSyncNames(text string) (pgstate.SyncSetting, error) {
 		toks, explicit = toks[1:], true
 	}
 	if len(toks) > 1 && !toks[0].quoted && isNumber(toks[0].text) && toks[1] == (syncToken{text: "("}) {
-		if out.Wait, err = strconv.Atoi(toks[0].text); err != nil || out.Wait < 1 {
+		out.Wait, err = strconv.Atoi(toks[0].text)
+		if err != nil || out.Wait < 1 {
 			return pgstate.SyncSetting{}, fmt.Errorf("%w: %q: expected a positive number", ErrSyncNames, toks[0].text)
 		}
 		if toks[len(toks)-1] != (syncToken{text: ")"}) {

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/procfs"
 )
 
 // CheckInspectable returns an error if a postmaster runs whose working directory this process may not read. Linux
@@ -15,19 +15,15 @@ import (
 // identifies the server's processes by their working directory, so it could not fence such a server.
 func (d *Dir) CheckInspectable() error {
 	pm, err := d.ReadPIDFile()
-	if err != nil || pm.PID <= 0 {
+	if err != nil {
 		return nil //nolint:nilerr // no server is running
 	}
-	proc := fmt.Sprintf("/proc/%d/", pm.PID)
-	if _, err := os.Stat(proc + "cwd"); !errors.Is(err, fs.ErrPermission) {
+	if _, err := os.Stat(procfs.Path(pm.PID, "cwd")); !errors.Is(err, fs.ErrPermission) {
 		return nil // it can be inspected, or has exited
 	}
 	// After a reboot, the file may name any process.
-	name, _ := os.ReadFile(proc + "comm")
-	status, _ := os.ReadFile(proc + "status")
-	if !strings.HasPrefix(string(name), "postgres\n") && !strings.HasPrefix(string(name), "postmaster\n") ||
-		!strings.Contains(string(status), fmt.Sprintf("\nUid:\t%d\t", os.Getuid())) ||
-		strings.Contains(string(status), "\nState:\tZ") {
+	s, _ := procfs.StatusOf(pm.PID)
+	if !s.Alive() || s.UID != os.Getuid() || s.Name != "postgres" && s.Name != "postmaster" {
 		return nil
 	}
 	return errhint.With(fmt.Errorf("could not inspect the running PostgreSQL (PID %d), so it could not be fenced: "+

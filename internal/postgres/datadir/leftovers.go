@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/procfs"
 )
 
 // A data directory that is deleted by hand, or lost with its volume, leaves its separate WAL directory and its
@@ -46,16 +47,16 @@ func IsOrphan(t Target, major int) bool {
 // has its data directory as its working directory. Servers of other users are not visible, but cannot use dir either.
 func linkedByRunningServer(dir string) bool {
 	want, err := os.Stat(dir)
-	processes, err2 := filepath.Glob("/proc/[0-9]*")
+	pids, err2 := procfs.PIDs()
 	if err != nil || err2 != nil {
 		return true
 	}
-	for _, process := range processes {
-		links, _ := linkPaths(filepath.Join(process, "cwd")) // most processes have none
+	for _, pid := range pids {
+		links, _ := linkPaths(procfs.Path(pid, "cwd")) // most processes have none
 		for _, link := range links {
 			// The same path can be another directory in a container or a unit with its own mounts.
 			if target, _ := os.Readlink(link); filepath.IsAbs(target) {
-				link = filepath.Join(process, "root", target)
+				link = filepath.Join(procfs.Path(pid, "root"), target)
 			}
 			if st, err := os.Stat(link); err == nil && os.SameFile(st, want) {
 				return true

@@ -104,7 +104,7 @@ func (d *Dir) SaveLocalFiles(before *Marker, destructive bool) (err error) {
 			return err
 		}
 	}
-	if before != nil && !slices.Contains([]string{"rewind", "preserve", "remove"}, before.Operation) {
+	if before != nil && !slices.Contains([]Operation{OpRewind, OpPreserve, OpRemove}, before.Operation) {
 		return nil // an unfinished clone or initdb contains no local files
 	}
 	return fsutil.Sequence(
@@ -203,7 +203,8 @@ func checkSmall(path string) error {
 		if err != nil {
 			return err
 		}
-		if size, files = size+info.Size(), files+1; size > maxCopyBytes || files > maxCopyFiles {
+		size, files = size+info.Size(), files+1
+		if size > maxCopyBytes || files > maxCopyFiles {
 			return errLarge
 		}
 		return nil

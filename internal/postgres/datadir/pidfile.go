@@ -1,21 +1,25 @@
 package datadir
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/procfs"
 )
 
 // PIDFile holds the fields of postmaster.pid, which include the address of the server. The file remains after a crash,
 // so its presence does not prove that a server is running.
 type PIDFile struct {
-	PID       int
+	PID       int // zero if the first line is no number
+	DataDir   string
 	Port      string
 	SocketDir string // first of unix_socket_directories; empty if none
 	Host      string // first of listen_addresses; empty if none
@@ -27,23 +31,35 @@ type PIDFile struct {
 // file, so an older file without one is the result of a power loss.
 var errNoPID = errors.New("postmaster.pid contains no PID")
 
-// ReadPIDFile reads postmaster.pid. Fields that have not been written yet are empty.
-func (d *Dir) ReadPIDFile() (PIDFile, error) {
-	b, err := os.ReadFile(d.Path("postmaster.pid"))
+// ParsePIDFile parses postmaster.pid, or the lock file of a socket. Fields that have not been written yet are empty.
+func ParsePIDFile(text string) PIDFile {
+	lines := append(strings.Split(text, "\n"), make([]string, 8)...)
+	line := func(i int) string { return strings.TrimSpace(lines[i]) }
+	pid, err := strconv.Atoi(line(0)) // a single-user server writes a negative number
+	if err != nil {
+		pid = 0
+	}
+	return PIDFile{
+		PID: max(pid, -pid), Single: pid < 0, DataDir: lines[1],
+		Port: line(3), SocketDir: line(4), Host: line(5), Status: line(7),
+	}
+}
+
+// ReadPIDFile reads the postmaster.pid of a data directory. It fails if the file has no PID.
+func ReadPIDFile(dir string) (PIDFile, error) {
+	b, err := fsutil.ReadSmall(filepath.Join(dir, "postmaster.pid"), fsutil.SmallFileMax)
 	if err != nil {
 		return PIDFile{}, err
 	}
-	lines := append(strings.Split(string(b), "\n"), make([]string, 8)...) // the file may be incomplete
-	pid, err := strconv.Atoi(strings.TrimSpace(lines[0]))
-	if err != nil {
-		return PIDFile{}, fmt.Errorf("%w: the first line is %.20q", errNoPID, lines[0])
+	pm := ParsePIDFile(string(b))
+	if pm.PID == 0 {
+		return PIDFile{}, fmt.Errorf("%w: it begins with %.20q", errNoPID, b)
 	}
-	// A single-user server writes its PID as a negative number.
-	line := func(i int) string { return strings.TrimSpace(lines[i]) }
-	return PIDFile{
-		PID: max(pid, -pid), Port: line(3), SocketDir: line(4), Host: line(5), Single: pid < 0, Status: line(7),
-	}, nil
+	return pm, nil
 }
+
+// ReadPIDFile reads the postmaster.pid of d.
+func (d *Dir) ReadPIDFile() (PIDFile, error) { return ReadPIDFile(d.path) }
 
 // Running reports whether a server is running on the data directory, regardless of how it was started. Single-user mode
 // does not count.
@@ -66,16 +82,14 @@ func (d *Dir) usesDataDir(pid int) bool {
 	if pid <= 0 || errors.Is(unix.Kill(pid, 0), unix.ESRCH) {
 		return false
 	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	status, err := procfs.StatusOf(pid)
 	if err != nil {
 		return !errors.Is(err, os.ErrNotExist)
 	}
-	// The state follows the command name, which is in parentheses and may contain any byte.
-	rest := strings.TrimPrefix(string(b[bytes.LastIndexByte(b, ')')+1:]), " ")
-	if strings.HasPrefix(rest, "Z") || strings.HasPrefix(rest, "X") {
+	if !status.Alive() {
 		return false
 	}
-	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
+	cwd, err := os.Stat(procfs.Path(pid, "cwd"))
 	if err != nil {
 		return true
 	}

@@ -147,7 +147,7 @@ func (d *Dir) Clear() error {
 	if err != nil {
 		return err
 	}
-	if err := d.Begin(Marker{Operation: "remove"}); err != nil {
+	if err := d.Begin(Marker{Operation: OpRemove}); err != nil {
 		return err
 	}
 	if err := d.SaveLocalFiles(before, true); err != nil {
@@ -246,7 +246,7 @@ func (d *Dir) Preserve(reason string) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if err := d.Begin(Marker{Operation: "preserve"}); err != nil {
+	if err := d.Begin(Marker{Operation: OpPreserve}); err != nil {
 		return "", err
 	}
 	if err := d.SaveLocalFiles(before, false); err != nil {

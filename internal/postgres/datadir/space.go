@@ -180,7 +180,8 @@ func (d *Dir) WALSpace() (space pgstate.WALSpace, free int64, err error) {
 			segments = append(segments, n)
 		}
 	}
-	if free, err = FreeSpace(d.Path("pg_wal")); err != nil || len(segments) == 0 {
+	free, err = FreeSpace(d.Path("pg_wal"))
+	if err != nil || len(segments) == 0 {
 		return space, 0, err
 	}
 	return pgstate.WALSpace{

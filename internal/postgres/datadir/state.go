@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -37,9 +38,21 @@ func (d State) String() string {
 // get copied, replaced or moved.
 const markerFile = "unfinished.json"
 
+// Operation is a change of the data directory that leaves it unusable until it has finished.
+type Operation string
+
+// The operations of a Marker.
+const (
+	OpInit     Operation = "initdb"
+	OpClone    Operation = "clone"
+	OpRewind   Operation = "rewind"
+	OpPreserve Operation = "preserve"
+	OpRemove   Operation = "remove"
+)
+
 // Marker describes an operation on the data directory that has started but not finished.
 type Marker struct {
-	Operation string    `json:"operation"` // initdb, clone, rewind, preserve or remove
+	Operation Operation `json:"operation"`
 	Source    string    `json:"source,omitempty"`
 	Started   time.Time `json:"started"`
 	DataDir   string    `json:"data_dir"`
@@ -64,7 +77,7 @@ func (m *Marker) created(c wal.ControlData) bool {
 
 // superseded reports whether the operator has replaced an unfinished bootstrap with a different cluster.
 func (m *Marker) superseded(d *Dir) bool {
-	if m == nil || m.Operation != "initdb" || m.SystemID == 0 {
+	if m == nil || m.Operation != OpInit || m.SystemID == 0 {
 		return false
 	}
 	c, err := d.Control()
@@ -98,7 +111,7 @@ func (d *Dir) IsLeftover() (bool, error) {
 	}
 	switch _, err := os.Stat(d.Path("global", "pg_control")); {
 	case errors.Is(err, fs.ErrNotExist):
-		return mark.Operation == "clone" || mark.Operation == "initdb" || mark.Operation == "remove", nil
+		return mark.Operation == OpClone || mark.Operation == OpInit || mark.Operation == OpRemove, nil
 	case err != nil:
 		return false, err
 	}
@@ -124,7 +137,7 @@ func (d *Dir) Begin(m Marker) error {
 	if err := d.ResetID(); err != nil {
 		return err
 	}
-	if err := d.RestoreMarker(&m); err != nil || m.Operation != "clone" && m.Operation != "initdb" {
+	if err := d.RestoreMarker(&m); err != nil || m.Operation != OpClone && m.Operation != OpInit {
 		return err
 	}
 	return d.updateDamage(func(r *Damage) { *r = Damage{} }) // the old pages are never used again
@@ -345,13 +358,9 @@ func clusterAt(pattern string) (dir, major string) {
 
 // inUse reports whether a server is running on dir, in which case the directory has a separate purpose.
 func inUse(dir string) bool {
-	b, err := fsutil.ReadSmall(filepath.Join(dir, "postmaster.pid"), fsutil.SmallFileMax)
-	if err != nil {
-		return false
-	}
-	pid, _, _ := strings.Cut(string(b), "\n")
-	name, err := fsutil.ReadSmall(filepath.Join("/proc", strings.TrimSpace(pid), "comm"), fsutil.SmallFileMax)
-	return err == nil && strings.HasPrefix(string(name), "postgres")
+	pm, _ := ReadPIDFile(dir)
+	status, _ := procfs.StatusOf(pm.PID)
+	return strings.HasPrefix(status.Name, "postgres")
 }
 
 func sampleNames(dir string) string {

@@ -52,8 +52,10 @@ func (cache *ControlCache) Read(r Runner, program, dataDir string) (wal.ControlD
 			continue
 		case failure != nil:
 			return c, fmt.Errorf("%w; could not read it with %s either: %w", before, program, failure)
-		case unchanged && cache.last.Swap(&cachedControl{before.Content, c}) == nil:
-			r.Log.Info("reading pg_control with pg_controldata", zap.String("reason", before.Error()))
+		case unchanged:
+			if previous := cache.last.Swap(&cachedControl{before.Content, c}); previous == nil {
+				r.Log.Info("reading pg_control with pg_controldata", zap.String("reason", before.Error()))
+			}
 		}
 		return c, nil
 	}

@@ -223,6 +223,7 @@ type ExitError struct {
 	Program string
 	Status  string // for example "exit status 1"
 	Code    int    // the exit status; not positive if the program was killed
+	Stalled bool   // the program was stopped after Cmd.IdleTimeout, or because its context has stalled
 	Output  string // the last lines
 	Kind    FailureKind
 	Hint    string // remedy for the operator; empty if the cause is unknown

@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,7 +22,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/priority"
-	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/procfs"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // stopGrace is the time between SIGTERM and SIGKILL when a program is canceled.
@@ -113,10 +115,10 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	if err == nil {
 		return output, nil
 	}
-	if stall.Expired(hctx) {
+	if wait.Stalled(hctx) {
 		return output, &ExitError{
 			Program: h.Name, Status: context.Cause(hctx).Error(), Output: output, Kind: FailureUnreachable,
-			Hint: "the remote server or a disk is stalled; the operation will be retried",
+			Stalled: true, Hint: "the remote server or a disk is stalled; the operation will be retried",
 		}
 	}
 	if cause := ctx.Err(); cause != nil {
@@ -182,8 +184,8 @@ func (w *tailWriter) withIdleTimeout(
 	if timeout <= 0 {
 		return context.WithCancel(ctx)
 	}
-	return stall.WithTimeout(ctx, timeout, func() Activity {
-		a := TreeActivity(pid)
+	return wait.WithStallTimeout(ctx, timeout, func() procfs.Activity {
+		a := procfs.TreeActivity(pid)
 		a.Written += w.written.Load() // for kernels without I/O accounting
 		return a
 	})
@@ -264,7 +266,8 @@ func SplitCommand(s string) ([]string, error) {
 		case quote != 0 && c == quote:
 			quote = 0
 		case c == '\\' && quote != '\'' && i+1 < len(s):
-			if i++; quote == '"' && s[i] != '"' && s[i] != '\\' {
+			i++
+			if quote == '"' && s[i] != '"' && s[i] != '\\' {
 				b.WriteByte('\\')
 			}
 			b.WriteByte(s[i])
@@ -295,6 +298,28 @@ func (r Runner) RunScript(ctx context.Context, h Cmd) error {
 	output, err := r.Run(ctx, h)
 	if failed, ok := errors.AsType[*ExitError](err); ok && output != "" {
 		failed.Output, failed.Hint = "", strings.TrimPrefix(failed.Hint+"; its output is in the agent's log", "; ")
+	}
+	return err
+}
+
+// KillAsync kills the asynchronous processes that pgBackRest has started for the server in dataDir, with their workers.
+// They detach from the server, and outlive it. An interrupted file is transferred again by the next call.
+//
+// The processes are found by their arguments (docs/development/interfaces.md). The documented "pgbackrest stop --force"
+// would also kill a backup, and suspend archiving until "pgbackrest start", which an agent that dies would never run.
+func KillAsync(dataDir string) error {
+	pids, err := procfs.PIDs()
+	for _, pid := range pids {
+		args := strings.Split(procfs.CommandLine(pid), "\x00")
+		async := slices.Contains(args, "archive-push:async") || slices.Contains(args, "archive-get:async")
+		if !async || !slices.Contains(args, "--pg1-path="+dataDir) && !slices.Contains(args, dataDir+"/pg_wal") {
+			continue
+		}
+		if group, _ := syscall.Getpgid(pid); group > 1 && group != syscall.Getpgrp() {
+			if failure := syscall.Kill(-group, syscall.SIGKILL); failure != nil && !errors.Is(failure, syscall.ESRCH) {
+				err = fmt.Errorf("could not end process %d of pgBackRest: %w", pid, failure)
+			}
+		}
 	}
 	return err
 }

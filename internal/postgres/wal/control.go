@@ -130,7 +130,8 @@ func ReadControl(dataDir string) (ControlData, error) {
 			return ControlData{}, fmt.Errorf("%w: %w", ErrControl, err)
 		}
 		var c ControlData
-		if c, err = parseControl(raw); err == nil {
+		c, err = parseControl(raw)
+		if err == nil {
 			return c, nil
 		}
 		if !errors.Is(err, errTorn) {

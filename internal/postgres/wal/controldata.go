@@ -74,7 +74,8 @@ func ParseControldata(stdout, stderr string) (ControlData, error) {
 	for c.State <= InProduction && c.State.String() != fields[state] {
 		c.State++
 	}
-	if check(state, c.State <= InProduction); len(invalid) > 0 {
+	check(state, c.State <= InProduction)
+	if len(invalid) > 0 {
 		return ControlData{}, fmt.Errorf("missing or invalid in the output of pg_controldata: %q", invalid)
 	}
 	return c, nil

@@ -34,7 +34,8 @@ type Overshoot struct {
 func (r *Reader) Overshoot(next, floor pgstate.LSN) (o Overshoot) {
 	rec, err := r.Record(next)
 	for err == nil && rec.Prev >= floor {
-		if rec, err = r.Record(rec.Prev); err != nil || rec.isCommit() {
+		rec, err = r.Record(rec.Prev)
+		if err != nil || rec.isCommit() {
 			break
 		}
 		lock := rec.Rmgr == rmgrStandby && rec.Info&0xF0 == standbyLock

@@ -59,7 +59,8 @@ func (g *Guard) takeOwnership(ctx context.Context, env feature.Env, c Contents) 
 		result.Changed = i.Withheld() || i.reconciled(c, false).Withheld() || c.LacksBackup
 		return Identity{ID: i.ID, Superseded: c.OwnerBackup}
 	})
-	if result.ClusterID = id.ID; err != nil || !result.Changed {
+	result.ClusterID = id.ID
+	if err != nil || !result.Changed {
 		return result, err
 	}
 	env.Log.Info("adopted the backup repository", zap.String("cluster_id", id.ID),

@@ -86,6 +86,7 @@ type Agent interface {
 
 // Register adds a Guard, with its services and its operation, and makes archiving and backups depend on it.
 func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
+	addBackupReminder(host, backups)
 	g := New(Options{
 		Scope: host.Settings().Config.Scope, Data: host.Postgres.Data,
 		Runner: proc.Runner{Log: host.Log.Named("backup")},
@@ -93,7 +94,7 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 		Reconfigure: agent.Reconfigure, Adopted: backups.Adopt,
 	})
 	agent.SetMayArchive(g.MayArchive)
-	backups.AddGate(g.MayBackUp)
+	backups.AddPrecondition(g.MayBackUp)
 	backups.Annotations = g.Annotations
 	host.AddService(feature.Service{Name: "cluster identity", Run: g.run})
 	host.AddService(feature.Service{Name: "repository owner", LeaderOnly: true, Run: g.watchRepository})

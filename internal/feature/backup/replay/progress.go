@@ -65,7 +65,8 @@ func (o *output) add(line string) {
 		o.file = strings.TrimPrefix(line, fetchedPrefix)
 		o.failures = 0
 		o.toolOutput = ""
-		if o.fetches[o.file]++; o.fetches[o.file] >= maxRefetches && !strings.HasSuffix(o.file, ".history") {
+		o.fetches[o.file]++
+		if o.fetches[o.file] >= maxRefetches && !strings.HasSuffix(o.file, ".history") {
 			o.refetched = o.file
 		}
 	case !fromServer:
@@ -160,7 +161,8 @@ func (s *Server) position(ctx context.Context) (replayed pgstate.LSN, paused boo
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code != cannotConnectNow {
 			return 0, false, fmt.Errorf("could not connect to the restored server: %w", refused)
 		}
-		if s.conn = conn; conn == nil {
+		s.conn = conn
+		if conn == nil {
 			return 0, false, nil
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -84,7 +85,8 @@ func Recover(ctx context.Context, o Options) (*Server, error) {
 		if err == nil {
 			return s, nil
 		}
-		if s.Close(); !errors.Is(err, errParameters) {
+		s.Close()
+		if !errors.Is(err, errParameters) {
 			return nil, err
 		}
 	}
@@ -258,10 +260,8 @@ func (s *Server) signal(sig syscall.Signal) {
 // postmasterPID returns the process ID in the text of a postmaster.pid, or zero unless it is that of a server in
 // dataDir. A file from the backup would name another directory, and perhaps the member's own server.
 func postmasterPID(text, dataDir string) int {
-	first, rest, _ := strings.Cut(text, "\n")
-	dir, _, _ := strings.Cut(rest, "\n")
-	if pid, err := strconv.Atoi(first); err == nil && pid > 1 && dir == dataDir {
-		return pid
+	if pm := datadir.ParsePIDFile(text); !pm.Single && pm.PID > 1 && pm.DataDir == dataDir {
+		return pm.PID
 	}
 	return 0
 }

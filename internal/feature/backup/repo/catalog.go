@@ -129,7 +129,8 @@ func (c *Catalog) addArchiveStatus(dataDir string, listed time.Time) {
 		i, found := slices.BinarySearchFunc(c.Segments, Segment{Timeline: tl, Start: number * c.segmentSize()},
 			compareSegments)
 		if !found {
-			if i--; status == "ready" {
+			i--
+			if status == "ready" {
 				c.Waiting++
 			}
 			// Renaming the status file changes this time. The file system's clock is coarse.

@@ -178,8 +178,9 @@ func (c Catalog) intervalFor(t Target, w Window) (Interval, error) {
 	}
 	i := len(w.Intervals) - 1
 	if t.Backup != "" {
-		if i = slices.IndexFunc(w.Intervals,
-			func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) }); i < 0 {
+		i = slices.IndexFunc(w.Intervals,
+			func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) })
+		if i < 0 {
 			return Interval{}, targetErrorf("choose another backup",
 				"backup %s is not in the history of timeline %d, or its WAL is missing", t.Backup, w.Timeline)
 		}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/conf"
@@ -56,8 +57,6 @@ type Tool interface {
 	// Prepare checks that the program is installed and writes its configuration. The commands below need it; the other
 	// methods call it themselves.
 	Prepare() error
-	// ArchiveCommand returns the archive_command for the member's server.
-	ArchiveCommand() string
 	// RestoreCommand returns the restore_command for a server that recovers a backup in dataDir.
 	RestoreCommand(dataDir string) string
 	// Probe writes and removes small files in each repository, outside the backups. It requires a data directory, which
@@ -178,10 +177,6 @@ type program struct {
 
 func (p program) Name() string { return p.name }
 
-func (p program) ArchiveCommand() string {
-	return p.settings.ArchiveCommand(p.local.Dir, p.local.Scope)
-}
-
 func (p program) RestoreCommand(dataDir string) string {
 	return p.settings.RestoreCommand(p.local.Dir, p.local.Scope, dataDir)
 }
@@ -242,8 +237,6 @@ func (p program) newError(command string, code int, text string, env []string) *
 			text = strings.ReplaceAll(text, value, "<secret>")
 		}
 	}
-	if text = strings.Join(strings.Fields(text), " "); len(text) > maxErrorText {
-		text = strings.ToValidUTF8(text[:maxErrorText], "") + "…"
-	}
+	text = safetext.Truncate(strings.Join(strings.Fields(text), " "), maxErrorText)
 	return &Error{Tool: p.name, Command: command, Code: code, Text: text}
 }

@@ -31,6 +31,8 @@ type fixture struct {
 	Tool
 	server *pgtest.Server
 	local  Local
+
+	archiveCommand string
 }
 
 func newFixture(t *testing.T, section any) *fixture {
@@ -40,7 +42,8 @@ func newFixture(t *testing.T, section any) *fixture {
 		t.Fatal(err)
 	}
 	dir := filepath.Join(pgtest.Dir(t), "it's 100%") // the commands must quote it
-	f := &fixture{server: pgtest.Start(t, "archive_mode=on", "archive_command="+settings.ArchiveCommand(dir, "main"))}
+	f := &fixture{archiveCommand: settings.ArchiveCommand(dir, "main")}
+	f.server = pgtest.Start(t, "archive_mode=on", "archive_command="+f.archiveCommand)
 	f.local = Local{
 		Scope: "main", Dir: dir, DataDir: f.server.DataDir,
 		Runner: proc.Runner{Credential: pgtest.Credential(t), Log: zap.NewNop()},
@@ -139,7 +142,7 @@ func (f *fixture) checkRoundTrip(t *testing.T) (backups, restores []Progress) {
 		t.Errorf("the restored server has the sum %q, want 3; error: %v", sum, err)
 	}
 
-	push := strings.NewReplacer("%p", filepath.Join(dir, "pg_wal", "00000002.history"), "%f", "00000002.history", "%%", "%").Replace(f.ArchiveCommand())
+	push := strings.NewReplacer("%p", filepath.Join(dir, "pg_wal", "00000002.history"), "%f", "00000002.history", "%%", "%").Replace(f.archiveCommand)
 	pgtest.Run(t, "sh", "-c", push)
 	if c := f.catalog(t); c.Newest() != 2 || len(c.Histories[2].Ancestors) != 1 || c.Window(0).NeedsBackup() {
 		t.Errorf("after a promotion, got the histories %+v and the window %+v", c.Histories, c.Window(0))

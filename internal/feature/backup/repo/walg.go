@@ -295,7 +295,8 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
 		_ = json.Unmarshal(l.UserData, &b.Annotations) // other programs may store any JSON value
 		c.Backups, c.SegmentSize = append(c.Backups, b), segmentSizeFor(l.WALFile, l.StartLSN)
 	}
-	if c.sort(); len(c.Backups) > 0 {
+	c.sort()
+	if len(c.Backups) > 0 {
 		newest := c.Backups[len(c.Backups)-1]
 		c.SystemID, c.Major = newest.SystemID, newest.Major
 	}

@@ -257,7 +257,7 @@ func (l *Local) restoreFiles(ctx context.Context, b repo.Backup) error {
 	return fsutil.Sequence(
 		d.RequireStopped,
 		func() error {
-			return d.Begin(datadir.Marker{Operation: "clone", Source: "backup " + b.Name, Redundant: true})
+			return d.Begin(datadir.Marker{Operation: datadir.OpClone, Source: "backup " + b.Name, Redundant: true})
 		},
 		func() error { return d.EnsureDir(l.pg.Options().DataDir) },
 		func() error { return d.SaveLocalFiles(before, true) },

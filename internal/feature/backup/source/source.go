@@ -145,7 +145,8 @@ func (s *Source) choose(
 		if err == nil {
 			err = selection.Backup.Matches(system, major)
 		}
-		if errs = append(errs, err); err == nil &&
+		errs = append(errs, err)
+		if err == nil &&
 			cmp.Or(cmp.Compare(selection.Timeline, best.Timeline), cmp.Compare(selection.EndLSN, best.EndLSN)) > 0 {
 			catalog, best = c, selection
 		}
@@ -250,7 +251,8 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 	t := from.Target()
 	o.Target = repo.Target{Time: t.Time(), LSN: pgstate.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName, Backup: t.Backup}
 	var err error
-	if o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0, listTimeout); errors.Is(err, repo.ErrNoBackup) {
+	o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0, listTimeout)
+	if errors.Is(err, repo.ErrNoBackup) {
 		return o, nil, fmt.Errorf("%w of cluster %q: check cluster and the location", err, scope)
 	} else if err != nil {
 		return o, nil, err

@@ -66,7 +66,8 @@ func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer stop() // also after a panic, from which the server recovers
 	result, err := d.perform(ctx, asked, func(p feature.Progress) { progress.Store(&p) })
-	if stop(); err != nil {
+	stop()
+	if err != nil {
 		write(report{Error: err.Error(), Unsuitable: errors.Is(err, ErrUnsuitable)})
 		return
 	}

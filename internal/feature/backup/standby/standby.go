@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -178,7 +178,7 @@ func (d *Dispatcher) send(
 		return fmt.Errorf("could not read the WAL position of the primary: %w", err)
 	}
 	var received atomic.Int64
-	ctx, cancel := stall.WithTimeout(ctx, reportTimeout, received.Load)
+	ctx, cancel := wait.WithStallTimeout(ctx, reportTimeout, received.Load)
 	defer cancel()
 	body, err := d.host.Agents.Stream(ctx, m.APIURL, Path, r)
 	if err != nil {

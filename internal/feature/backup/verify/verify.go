@@ -119,7 +119,8 @@ func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
 	}
 	if v.scratch.TryLock() {
 		err := os.RemoveAll(v.Data.StatePath(scratchName))
-		if v.scratch.Unlock(); err != nil {
+		v.scratch.Unlock()
+		if err != nil {
 			return fmt.Errorf("could not remove an interrupted test restore: %w", err)
 		}
 	}
@@ -229,7 +230,8 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 // limitReplay stops the replay where the member's own server is, so that checkTablespaces covers every tablespace that
 // it creates. It returns the disk space that the test restore needs, in bytes.
 func limitReplay(s *repo.Selection, backup repo.Backup, applied pgstate.LSN) (need int64, err error) {
-	if s.EndLSN = min(s.EndLSN, applied); s.EndLSN < backup.StopLSN {
+	s.EndLSN = min(s.EndLSN, applied)
+	if s.EndLSN < backup.StopLSN {
 		return 0, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", backup.Name)
 	}
 	s.WALBytes = int64(s.EndLSN - backup.StartLSN)

@@ -139,7 +139,8 @@ func (s Standby) link(target string, f *File) error {
 	if max(size-f.Size, f.Size-size) > maxSizeDifference {
 		return fmt.Errorf("%s has %d bytes, but %d on the leader", from, size, f.Size)
 	}
-	if f.Size, f.Old = max(size, f.Size), ""; segment != "" {
+	f.Size, f.Old = max(size, f.Size), ""
+	if segment != "" {
 		return nil
 	}
 	return errors.Join(linkFork(from+"_vm", to+"_vm"), linkFork(from+"_fsm", to+"_fsm"))

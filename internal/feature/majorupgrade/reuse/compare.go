@@ -139,7 +139,8 @@ func (c *Comparison) readLocal(path string, p []byte, offset int64) (n int, err 
 		n, err = f.ReadAt(p, offset)
 		_ = f.Close() // it was only read
 	}
-	if clear(p[n:]); errors.Is(err, io.EOF) || errors.Is(err, fs.ErrNotExist) {
+	clear(p[n:])
+	if errors.Is(err, io.EOF) || errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	return n, err

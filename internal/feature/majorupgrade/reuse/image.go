@@ -102,7 +102,8 @@ func list(dataDir string, major int, paths ...string) (dirs []string, files []en
 			continue
 		}
 		// their content belongs to one server
-		if dirs = append(dirs, path); path == "pg_replslot" || path == "pg_stat" {
+		dirs = append(dirs, path)
+		if path == "pg_replslot" || path == "pg_stat" {
 			continue
 		}
 		children, err := os.ReadDir(filepath.Join(dataDir, path))
@@ -143,7 +144,8 @@ func (m *Manifest) classify(files []entry, before Inventory) error {
 		switch old, linked := before.files[f.inode]; {
 		case unlogged[relation] && fork != "init", filepath.Base(f.Path) == "pg_internal.init":
 		case unlogged[relation] || changed[relation]:
-			if m.Copied = append(m.Copied, f.File); linked {
+			m.Copied = append(m.Copied, f.File)
+			if linked {
 				changedBytes += f.Size
 			}
 		case fork == "":

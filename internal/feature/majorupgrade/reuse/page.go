@@ -155,7 +155,8 @@ func (p page) appendTuples(out []byte, block int64) []byte {
 	const speculativeToken = 0xFFFE
 	number := 0
 	for pointer, item := range p.items {
-		if number++; len(item) < tupleHeaderSize {
+		number++
+		if len(item) < tupleHeaderSize {
 			out = binary.NativeEndian.AppendUint32(out, pointer)
 			continue
 		}

@@ -72,7 +72,8 @@ func (s Server) Image(ctx context.Context) io.Reader {
 	var offset int64
 	return bufio.NewReaderSize(readerFunc(func(p []byte) (int, error) {
 		n, err := s.readAt(ctx, ImagePath, p, offset)
-		if offset += int64(n); n == 0 && err == nil {
+		offset += int64(n)
+		if n == 0 && err == nil {
 			err = io.EOF
 		}
 		return n, err

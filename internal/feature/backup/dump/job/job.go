@@ -185,7 +185,8 @@ func (d dumper) watch(ctx context.Context, env feature.Env) error {
 		if !retryAt.IsZero() && !time.Now().Before(retryAt) {
 			problems := d.check(ctx, to)
 			env.Problems.Set("destination", problems...)
-			if retryAt = (time.Time{}); len(problems) > 0 {
+			retryAt = time.Time{}
+			if len(problems) > 0 {
 				retryAt = time.Now().Add(backoff.Next())
 			}
 		}

@@ -226,7 +226,8 @@ func (j *job) step(message string) {
 
 // advance reports only while data flows, so that the agent can detect a stall.
 func (j *job) advance(n int) {
-	if j.progress.SQLBytes += int64(n); j.progress.SQLBytes > j.progress.Expected {
+	j.progress.SQLBytes += int64(n)
+	if j.progress.SQLBytes > j.progress.Expected {
 		j.progress.Expected = 0
 	}
 	if time.Since(j.reported) >= progressInterval {
@@ -273,7 +274,8 @@ func (j *job) runProgram(ctx context.Context, out io.Writer, program, database s
 // serverMessage returns the server's message if pg_dump printed it on a later line than cause.
 func serverMessage(output, cause string) string {
 	_, message, found := strings.Cut(output, "Error message from server: ")
-	if message, _, _ = strings.Cut(message, "\n"); !found || strings.Contains(cause, message) {
+	message, _, _ = strings.Cut(message, "\n")
+	if !found || strings.Contains(cause, message) {
 		return ""
 	}
 	return " " + message

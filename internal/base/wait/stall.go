@@ -1,5 +1,4 @@
-// Package stall provides timeouts that follow progress: they expire when work stops advancing, however long it has run.
-package stall
+package wait
 
 import (
 	"context"
@@ -8,22 +7,23 @@ import (
 	"time"
 )
 
-// ErrStalled is wrapped by the context.Cause of a context from WithTimeout that has expired.
+// ErrStalled is wrapped by the context.Cause of a context from WithStallTimeout that has expired.
 var ErrStalled = errors.New("no progress")
 
 // maxPollInterval bounds the time between two calls of a progress function.
 const maxPollInterval = time.Second
 
-// WithTimeout returns a context that ends when progress has returned the same value for timeout. progress is called
-// about once a second, never concurrently. The caller must call cancel.
-func WithTimeout[T comparable](
+// WithStallTimeout returns a context that ends when progress has returned the same value for timeout. progress is
+// called about once a second, never concurrently. The caller must call cancel.
+func WithStallTimeout[T comparable](
 	ctx context.Context, timeout time.Duration, progress func() T,
 ) (_ context.Context, cancel context.CancelFunc) {
-	return WithAbort(ctx, timeout, func() bool { return false }, progress)
+	return WithStallTimeoutOrAbort(ctx, timeout, func() bool { return false }, progress)
 }
 
-// WithAbort is like WithTimeout, but also cancels the context when abort, which is polled with progress, returns true.
-func WithAbort[T comparable](
+// WithStallTimeoutOrAbort is like WithStallTimeout, but also cancels the context when abort, which is polled with
+// progress, returns true.
+func WithStallTimeoutOrAbort[T comparable](
 	ctx context.Context, timeout time.Duration, abort func() bool, progress func() T,
 ) (_ context.Context, cancel context.CancelFunc) {
 	ctx, end := context.WithCancelCause(ctx)
@@ -50,5 +50,5 @@ func WithAbort[T comparable](
 	return ctx, func() { end(nil) }
 }
 
-// Expired reports whether ctx has ended because its work stalled.
-func Expired(ctx context.Context) bool { return errors.Is(context.Cause(ctx), ErrStalled) }
+// Stalled reports whether ctx has ended because its work stalled.
+func Stalled(ctx context.Context) bool { return errors.Is(context.Cause(ctx), ErrStalled) }

@@ -28,14 +28,14 @@ const (
 	permitInterval = time.Second
 )
 
-// Agent is the part of the agent that a Keeper reads.
+// Agent is the part of the agent that a Supervisor reads.
 type Agent interface {
 	State() *restapi.State
 	ServePermit() lease.Permit
 }
 
-// Keeper runs the stand-in of one agent process.
-type Keeper struct {
+// Supervisor runs the stand-in of one agent process.
+type Supervisor struct {
 	Agent             Agent
 	REST              *restapi.Server
 	StateDir, DataDir string
@@ -51,15 +51,15 @@ type Keeper struct {
 }
 
 // Run keeps a stand-in running and up to date until ctx ends. Call Dismiss or Leave afterward.
-func (k *Keeper) Run(ctx context.Context) {
+func (s *Supervisor) Run(ctx context.Context) {
 	for {
 		var retry <-chan time.Time
-		changed := k.Changed
-		if err := k.refresh(); err != nil {
-			k.Log.Warn("could not prepare the stand-in, so health checks would fail during a restart of the agent; "+
+		changed := s.Changed
+		if err := s.refresh(); err != nil {
+			s.Log.Warn("could not prepare the stand-in, so health checks would fail during a restart of the agent; "+
 				"retrying", zap.Error(err))
 			retry, changed = time.After(restartDelay), nil
-		} else if p := k.Agent.ServePermit(); p.Lease.Held() && p.Until == 0 {
+		} else if p := s.Agent.ServePermit(); p.Lease.Held() && p.Until == 0 {
 			retry = time.After(permitInterval) // it begins at a later time
 		}
 		select {
@@ -71,44 +71,44 @@ func (k *Keeper) Run(ctx context.Context) {
 	}
 }
 
-func (k *Keeper) refresh() error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.finished {
+func (s *Supervisor) refresh() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.finished {
 		return nil
 	}
-	return k.send(false)
+	return s.send(false)
 }
 
 // send sends the current state, to a new stand-in if necessary. After an error there is no stand-in, because one with
 // an outdated state must not serve. The caller must hold mu.
-func (k *Keeper) send(serve bool) (err error) {
+func (s *Supervisor) send(serve bool) (err error) {
 	defer func() {
 		if err != nil {
-			k.kill()
+			s.kill()
 		}
 	}()
-	u := update{State: k.Agent.State().ForHealthChecks(), Permit: k.Agent.ServePermit(), Serve: serve}
-	if socket := k.REST.Socket(); k.process == nil || !socket.Same(k.socket) {
-		k.kill()
-		if err := k.start(socket); err != nil {
+	u := update{State: s.Agent.State().ForHealthChecks(), Permit: s.Agent.ServePermit(), Serve: serve}
+	if socket := s.REST.Socket(); s.process == nil || !socket.Same(s.socket) {
+		s.kill()
+		if err := s.start(socket); err != nil {
 			return fmt.Errorf("could not start the stand-in: %w", err)
 		}
 		u.Options = &socket.Options
 		u.TLS = socket.Options.Identity.Options()
-		u.DataDir = k.DataDir
+		u.DataDir = s.DataDir
 	}
-	if err := k.conn.SetDeadline(time.Now().Add(sendTimeout)); err != nil {
+	if err := s.conn.SetDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
-	if err := json.NewEncoder(k.conn).Encode(u); err != nil || !serve {
+	if err := json.NewEncoder(s.conn).Encode(u); err != nil || !serve {
 		return err
 	}
-	_, err = k.conn.Read(make([]byte, 1))
+	_, err = s.conn.Read(make([]byte, 1))
 	return err
 }
 
-func (k *Keeper) start(socket restapi.Socket) error {
+func (s *Supervisor) start(socket restapi.Socket) error {
 	if socket.Listener == nil {
 		return errNoListener
 	}
@@ -123,21 +123,22 @@ func (k *Keeper) start(socket restapi.Socket) error {
 		return err
 	}
 	// /proc/self/exe is this build, even after a package upgrade has replaced the file.
-	cmd := exec.Command("/proc/self/exe", Command, k.StateDir) //nolint:noctx // it must outlive the agent
+	cmd := exec.Command("/proc/self/exe", Command, s.StateDir) //nolint:noctx // it must outlive the agent
 	cmd.Args[0] = os.Args[0]
 	cmd.Stdin = theirs
 	cmd.Env = []string{"GOMAXPROCS=1"}
 	// for relative certificate paths
-	if cmd.Dir, err = os.Getwd(); err != nil || unix.Access(cmd.Dir, unix.X_OK) != nil {
+	cmd.Dir, err = os.Getwd()
+	if err != nil || unix.Access(cmd.Dir, unix.X_OK) != nil {
 		cmd.Dir = "/"
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	k.process = cmd
-	k.conn = conn
-	k.socket = socket
+	s.process = cmd
+	s.conn = conn
+	s.socket = socket
 	return sendListener(conn, socket.Listener, socket.Options.Listen[0])
 }
 
@@ -153,43 +154,43 @@ func unixConn(f *os.File) (*net.UnixConn, error) {
 }
 
 // kill ends the stand-in, if there is one. The caller must hold mu.
-func (k *Keeper) kill() {
-	if k.process == nil {
+func (s *Supervisor) kill() {
+	if s.process == nil {
 		return
 	}
-	_ = k.process.Process.Kill() // before the connection is closed, which would make it serve
-	_ = k.process.Wait()
-	_ = k.conn.Close()
-	k.process = nil
+	_ = s.process.Process.Kill() // before the connection is closed, which would make it serve
+	_ = s.process.Wait()
+	_ = s.conn.Close()
+	s.process = nil
 }
 
 // Dismiss ends the stand-in, so that the port closes with the agent. It does nothing after Leave.
-func (k *Keeper) Dismiss() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.finished {
-		k.finished = true
-		k.kill()
+func (s *Supervisor) Dismiss() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.finished {
+		s.finished = true
+		s.kill()
 	}
 }
 
 // Leave makes the stand-in serve, and then stops the agent's REST server without dropping a health check. The agent
 // must exit afterward. It does nothing after Dismiss.
-func (k *Keeper) Leave(ctx context.Context) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.finished {
+func (s *Supervisor) Leave(ctx context.Context) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.finished {
 		return
 	}
-	k.finished = true
-	if err := k.send(true); err != nil {
-		k.Log.Warn(
+	s.finished = true
+	if err := s.send(true); err != nil {
+		s.Log.Warn(
 			"could not pass the REST API port to the stand-in; health checks fail until the agent is started again",
 			zap.Error(err),
 		)
 		return
 	}
-	k.REST.Drain(ctx)
-	k.Log.Info("the stand-in responds to health checks until the agent is started again",
-		zap.Int("pid", k.process.Process.Pid))
+	s.REST.Drain(ctx)
+	s.Log.Info("the stand-in responds to health checks until the agent is started again",
+		zap.Int("pid", s.process.Process.Pid))
 }

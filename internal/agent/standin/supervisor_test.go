@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// TestMain runs the stand-in if a Keeper has started this binary as one.
+// TestMain runs the stand-in if a Supervisor has started this binary as one.
 func TestMain(m *testing.M) {
 	if len(os.Args) != 3 || os.Args[1] != Command {
 		os.Exit(m.Run())
@@ -47,7 +47,7 @@ func (a *fixedAgent) LeaderUntil() election.Instant { return a.last.Permit.Until
 
 // host is a leader with a real REST server and a real stand-in process.
 type host struct {
-	*Keeper
+	*Supervisor
 	t       *testing.T
 	agent   *fixedAgent
 	server  postmaster
@@ -58,7 +58,7 @@ func newHost(t *testing.T) *host {
 	t.Helper()
 	h := &host{t: t, server: startPostmaster(t)}
 	h.agent = &fixedAgent{last: h.server.asLeader()}
-	h.Keeper = &Keeper{Agent: h.agent, StateDir: t.TempDir(), DataDir: h.server.Dir, Log: zap.NewNop()}
+	h.Supervisor = &Supervisor{Agent: h.agent, StateDir: t.TempDir(), DataDir: h.server.Dir, Log: zap.NewNop()}
 	h.REST = h.startREST(restapi.Options{Listen: []string{anyPort}})
 	h.address = h.REST.Socket().Listener.Addr().String()
 	t.Cleanup(h.kill)
@@ -151,7 +151,7 @@ func TestStandIn_ExitsIfPermitWasWithdrawnBeforeCrash(t *testing.T) {
 	h.expectExit()
 }
 
-func TestKeeper_LeavePassesPortWithLatestState(t *testing.T) {
+func TestSupervisor_LeavePassesPortWithLatestState(t *testing.T) {
 	h := newHost(t)
 	h.awaitIdle()
 	if Serving(h.StateDir) {
@@ -163,7 +163,7 @@ func TestKeeper_LeavePassesPortWithLatestState(t *testing.T) {
 	h.expect(http.MethodGet, "/read-only?tag_rack=12345678901", http.StatusOK, byStandIn)
 }
 
-func TestKeeper_DismissIsFinal(t *testing.T) {
+func TestSupervisor_DismissIsFinal(t *testing.T) {
 	h := newHost(t)
 	process := h.process
 	h.Dismiss()
@@ -175,7 +175,7 @@ func TestKeeper_DismissIsFinal(t *testing.T) {
 	h.expect(http.MethodGet, "/primary", http.StatusOK, byAgent)
 }
 
-func TestKeeper_ReplacesStandInThatMissedUpdate(t *testing.T) {
+func TestSupervisor_ReplacesStandInThatMissedUpdate(t *testing.T) {
 	h := newHost(t)
 	outdated := h.process
 	must(t, h.conn.CloseWrite())
@@ -187,7 +187,7 @@ func TestKeeper_ReplacesStandInThatMissedUpdate(t *testing.T) {
 	h.expect(http.MethodGet, "/primary", http.StatusOK, byStandIn)
 }
 
-func TestKeeper_ReplacesStandInOnlyIfSocketChanged(t *testing.T) {
+func TestSupervisor_ReplacesStandInOnlyIfSocketChanged(t *testing.T) {
 	h := newHost(t)
 	first := h.process
 	must(t, h.refresh())

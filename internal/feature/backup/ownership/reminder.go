@@ -1,9 +1,4 @@
-// Package reminder reports that a cluster needs a new base backup after a point-in-time recovery done by hand.
-//
-// pgBackRest restores its newest backup by default. After a recovery to an earlier time, that backup can belong to the
-// discarded history, and PostgreSQL then refuses to start from it. With pgha.backup, the schedule takes a new backup.
-// With a hand-written archive_command, only the operator can.
-package reminder
+package ownership
 
 import (
 	"context"
@@ -18,29 +13,34 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-const checkInterval = 5 * time.Second
+// pgBackRest restores its newest backup by default. After a recovery to an earlier time, that backup can belong to the
+// discarded history, and PostgreSQL then refuses to start from it. With pgha.backup, the schedule takes a new backup.
+// With a hand-written archive_command, only the operator can.
 
-// key holds the last recovery that a backup has followed. Only the member that took the backup has a local trace of it.
-const key storekey.Key[pgstate.HistoryEntry] = "pgha/archive/backup_after_recovery"
+const reminderInterval = 5 * time.Second
 
-// Register adds the leader's service.
-func Register(host *feature.Host, backups *backup.Manager) {
+// coveredRecoveryKey holds the last recovery that a backup has followed. Only the member that took the backup has a
+// local trace of it.
+const coveredRecoveryKey storekey.Key[pgstate.HistoryEntry] = "pgha/archive/backup_after_recovery"
+
+// addBackupReminder adds the leader's service that reports the need for a base backup after a point-in-time recovery
+// done by hand.
+func addBackupReminder(host *feature.Host, backups *backup.Manager) {
 	// It applies if the cluster archives with a hand-written command that calls pgBackRest.
 	applies := func() bool {
 		if !strings.Contains(host.Settings().Effective.Parameters["archive_command"], "pgbackrest") {
 			return false
 		}
-		id, _ := ownership.Key.In(host.Snapshot())
+		id, _ := Key.In(host.Snapshot())
 		return backups.Tool() == nil && !id.Withheld()
 	}
 	run := func(ctx context.Context, env feature.Env) error {
 		defer env.Problems.Clear("backup")
-		for range env.Every(ctx, checkInterval, applies) {
-			if err := check(ctx, env, applies()); err != nil {
+		for range env.Every(ctx, reminderInterval, applies) {
+			if err := checkBackupAfterRecovery(ctx, env, applies()); err != nil {
 				env.Log.Debug("could not check for a backup after the last recovery; retrying", zap.Error(err))
 			}
 		}
@@ -49,7 +49,7 @@ func Register(host *feature.Host, backups *backup.Manager) {
 	host.AddService(feature.Service{Name: "backup after recovery", LeaderOnly: true, Run: run})
 }
 
-func check(ctx context.Context, env feature.Env, applies bool) error {
+func checkBackupAfterRecovery(ctx context.Context, env feature.Env, applies bool) error {
 	var problems []problem.Problem
 	defer func() { env.Problems.Set("backup", problems...) }()
 	if !applies || !env.Member.State().Writable {
@@ -57,11 +57,11 @@ func check(ctx context.Context, env feature.Env, applies bool) error {
 	}
 	history, err := env.Postgres.WAL.TimelineHistory(env.Status().Server.Timeline)
 	recovery, found := lastRecovery(history)
-	if covered, _ := key.In(env.Snapshot()); err != nil || !found || covered == recovery {
+	if covered, _ := coveredRecoveryKey.In(env.Snapshot()); err != nil || !found || covered == recovery {
 		return err
 	}
 	if (postgres.Backlog{Server: env.Postgres}).BackupAfter(recovery.Switch) {
-		_, err := key.Update(ctx, env.Store, func(e *pgstate.HistoryEntry) { *e = recovery })
+		_, err := coveredRecoveryKey.Update(ctx, env.Store, func(e *pgstate.HistoryEntry) { *e = recovery })
 		return err
 	}
 	problems = append(problems, backup.Codes().New(backup.BackupNeeded,

@@ -42,10 +42,7 @@ func (b *bench) suspendProxy() (err error) {
 
 // ready waits until every standby streams and could replace the primary, and returns the primary.
 func (b *bench) ready(ctx context.Context) (*cluster.Member, error) {
-	primary, err := b.c.WaitHealthy(ctx, len(b.c.Members)-1, 2*time.Minute)
-	if err == nil {
-		err = b.c.WaitSynchronous(ctx, primary, time.Minute)
-	}
+	primary, err := b.c.WaitReady(ctx, 2*time.Minute)
 	if err == nil {
 		err = b.waitPublished(ctx)
 	}

@@ -40,9 +40,8 @@ func startCluster(t *testing.T, o cluster.Options, pgha map[string]any) (*cluste
 
 func waitHealthy(t *testing.T, c *cluster.Cluster) *cluster.Member {
 	t.Helper()
-	primary, err := c.WaitHealthy(t.Context(), len(c.Members)-1, 2*timeout)
+	primary, err := c.WaitReady(t.Context(), 3*timeout)
 	must(t, err)
-	must(t, c.WaitVoters(t.Context(), len(c.Members)-1, timeout))
 	return primary
 }
 

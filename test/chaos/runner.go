@@ -147,11 +147,8 @@ func (s *runner) prepare(ctx context.Context) error {
 	if err := s.c.StartAll(); err != nil {
 		return err
 	}
-	primary, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, bootTime)
+	primary, err := s.c.WaitReady(ctx, bootTime)
 	if err != nil {
-		return err
-	}
-	if err := s.c.WaitSynchronous(ctx, primary, bootTime); err != nil {
 		return err
 	}
 	if s.o.soak {
@@ -389,7 +386,8 @@ func restart(ctx context.Context, unhealthy []*cluster.Member, wipe bool) error 
 }
 
 // healthy reports whether there is a writable primary from which all other members stream, and whether an
-// embedded etcd is complete.
+// embedded etcd is complete. It asks for less than Cluster.WaitReady, so that faults also hit a changing quorum
+// configuration.
 func (s *runner) healthy(ctx context.Context) (bool, string) {
 	primary, streaming, err := s.view(ctx)
 	if err != nil {

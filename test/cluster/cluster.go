@@ -55,10 +55,13 @@ type Cluster struct {
 	writers atomic.Int64
 }
 
-// New starts a cluster and removes it when the test ends. The run directory is kept if the test fails.
+// New starts a cluster and removes it when the test ends. It logs how busy the machine was, and keeps the run
+// directory if the test fails.
 func New(t TB, options Options) *Cluster {
 	t.Helper()
 	t.Logf("deviations from the default cluster: %q", options.deviations())
+	stop := measureLoad()
+	t.Cleanup(func() { t.Logf("%s: %s", t.Name(), stop()) })
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	c, err := Start(ctx, options)

@@ -424,21 +424,27 @@ func (c *Cluster) Key(name string) string { return "/service/" + c.Options.Scope
 
 // Get returns the value of a cluster key, or "" if it does not exist.
 func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
+	value, _, err := c.get(ctx, name)
+	return value, err
+}
+
+// get is like Get, and also returns the revision of the key's last change.
+func (c *Cluster) get(ctx context.Context, name string) (value string, revision int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	if c.Etcd.store != nil {
 		snapshot, err := c.Etcd.store.Load(ctx)
 		kv, _ := snapshot.Get(name)
-		return string(kv.Value), err
+		return string(kv.Value), kv.ModRevision, err
 	}
 	response, err := c.Etcd.read(ctx, c.Key(name))
 	if err != nil {
-		return "", fmt.Errorf("read %s: %w", name, err)
+		return "", 0, fmt.Errorf("read %s: %w", name, err)
 	}
 	if len(response.Kvs) == 0 {
-		return "", nil
+		return "", 0, nil
 	}
-	return string(response.Kvs[0].Value), nil
+	return string(response.Kvs[0].Value), response.Kvs[0].ModRevision, nil
 }
 
 // Values returns the values of all keys of the cluster, by the names that Get takes.

@@ -2,11 +2,8 @@ package cluster
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -60,128 +57,12 @@ func (c *Cluster) Primary(ctx context.Context) *Member {
 	return nil
 }
 
-// WaitHealthy waits for a primary with n streaming standbys that are registered in the store, and returns the primary.
-func (c *Cluster) WaitHealthy(ctx context.Context, n int, timeout time.Duration) (*Member, error) {
-	var primary *Member
-	err := c.WaitFor(ctx, timeout, fmt.Sprintf("a primary with %d streaming standbys", n), func(ctx context.Context) (bool, string) {
-		m := c.Primary(ctx)
-		if m == nil {
-			return false, "no primary"
-		}
-		streaming, err := m.SQL(
-			ctx,
-			"SELECT string_agg(application_name, ' ' ORDER BY application_name) FROM pg_stat_replication WHERE state = 'streaming'",
-		)
-		if err != nil {
-			return false, err.Error()
-		}
-		state := fmt.Sprintf("primary %s, streaming: %s", m.Name, streaming)
-		ready, lost := 0, []string(nil)
-		for _, other := range c.Others(m) {
-			if !slices.Contains(strings.Fields(streaming), other.Name) || other.Code(ctx, "/replica") != 200 {
-				continue
-			}
-			if value, err := c.Get(ctx, "members/"+other.Name); err != nil || value == "" || other.etcd.starting(ctx) {
-				lost = append(lost, other.Name) // its lease expired while it was frozen, or its host has just booted
-				continue
-			}
-			ready++
-		}
-		primary = m
-		return ready >= n, fmt.Sprintf("%s, passing /replica: %d, not in the store: %v", state, ready, lost)
-	})
-	return primary, err
-}
-
-// WaitSynchronous waits, in the synchronous modes, until commits on the primary wait for a standby. Before that, an
-// acknowledged row may exist only on the primary.
-func (c *Cluster) WaitSynchronous(ctx context.Context, primary *Member, timeout time.Duration) error {
-	if c.Options.Mode == Asynchronous {
-		return nil
-	}
-	if c.Options.Mode != AnyOne {
-		return c.waitQuorumConfig(ctx, timeout)
-	}
-	return c.WaitFor(ctx, timeout, "a synchronous standby of "+primary.Name, func(ctx context.Context) (bool, string) {
-		n, err := primary.SQL(ctx, "SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')")
-		if err != nil {
-			return false, err.Error()
-		}
-		return n != "0", n + " synchronous standbys"
-	})
-}
-
-// waitQuorumConfig waits until the sync key lists the number of standbys that the mode requires for the running
-// members.
-func (c *Cluster) waitQuorumConfig(ctx context.Context, timeout time.Duration) error {
-	want := -1
-	for _, m := range c.Members {
-		if m.Running() {
-			want++
-		}
-	}
-	if c.Options.Mode == Synchronous {
-		want = min(want, 1)
-	}
-	return c.WaitVoters(ctx, want, timeout)
-}
-
-// WaitVoters waits until the sync key lists exactly want standbys.
-func (c *Cluster) WaitVoters(ctx context.Context, want int, timeout time.Duration) error {
-	return c.WaitFor(ctx, timeout, fmt.Sprintf("%d standbys in the sync key", want), func(ctx context.Context) (bool, string) {
-		text, err := c.Get(ctx, "sync")
-		var key struct {
-			Standbys string `json:"sync_standby"`
-		}
-		if err == nil {
-			err = json.Unmarshal([]byte(text), &key)
-		}
-		names := strings.FieldsFunc(key.Standbys, func(r rune) bool { return r == ',' })
-		return err == nil && len(names) == want, fmt.Sprint(text, err)
-	})
-}
-
 // WaitRole waits until the member passes the health check of a role, such as primary, replica or sync.
 func (c *Cluster) WaitRole(ctx context.Context, m *Member, role string, timeout time.Duration) error {
 	return c.WaitFor(ctx, timeout, m.Name+" to be "+role, func(ctx context.Context) (bool, string) {
 		code := m.Code(ctx, "/"+role)
 		return code == 200, fmt.Sprintf("/%s returns %d", role, code)
 	})
-}
-
-// WaitLog waits until the member's log has a line that contains all of the words.
-func (c *Cluster) WaitLog(ctx context.Context, m *Member, timeout time.Duration, words ...string) error {
-	what := fmt.Sprintf("a log line of %s with %q", m.Name, words)
-	return c.WaitFor(ctx, timeout, what, func(context.Context) (bool, string) {
-		return m.Logged(words...), "no such line"
-	})
-}
-
-// MarkLogs makes WaitLog and Logged see only what is logged from now on.
-func (c *Cluster) MarkLogs() {
-	for _, m := range c.Members {
-		if info, err := os.Stat(m.LogFile()); err == nil {
-			m.logged = info.Size()
-		}
-	}
-}
-
-// Logged reports whether a line of the agent's log since the last MarkLogs contains all of the words, ignoring case.
-func (m *Member) Logged(words ...string) bool {
-	text, err := os.ReadFile(m.LogFile())
-	if err != nil {
-		return false
-	}
-	for line := range strings.SplitSeq(strings.ToLower(string(text[min(m.logged, int64(len(text))):])), "\n") {
-		hit := true
-		for _, word := range words {
-			hit = hit && strings.Contains(line, strings.ToLower(word))
-		}
-		if hit {
-			return true
-		}
-	}
-	return false
 }
 
 // Dump returns a description of the cluster for diagnosing a failure.

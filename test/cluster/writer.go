@@ -74,7 +74,8 @@ const insertRow = `INSERT INTO ledger (id) VALUES ($1) RETURNING
 	('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int,
 	(pg_current_wal_insert_lsn() - '0/0')::bigint, clock_timestamp()`
 
-// StartWriter creates the table and starts writing. It returns after the first acknowledgement.
+// StartWriter creates the table and starts writing. It returns after the first acknowledgement, once all
+// sessions are connected.
 func (c *Cluster) StartWriter(ctx context.Context, o WriterOptions) (*Writer, error) {
 	if o.DSN == "" && c.Proxy != nil {
 		o.DSN = c.ProxyDSN()
@@ -116,6 +117,12 @@ func (c *Cluster) StartWriter(ctx context.Context, o WriterOptions) (*Writer, er
 		w.Stop()
 		return nil, err
 	}
+	if err := c.WaitFor(ctx, 20*time.Second, "the writer's sessions", func(context.Context) (bool, string) {
+		return w.open.Load() == int64(o.Sessions), fmt.Sprint(w.Ledger.Failures())
+	}); err != nil {
+		w.Stop()
+		return nil, err
+	}
 	return w, nil
 }
 
@@ -143,9 +150,6 @@ func (w *Writer) Stop() Report {
 	w.wg.Wait()
 	return w.Ledger.Report()
 }
-
-// Connected reports whether every session has a connection.
-func (w *Writer) Connected() bool { return w.open.Load() == int64(w.o.Sessions) }
 
 // WaitAcks waits for n further acknowledgements.
 func (w *Writer) WaitAcks(ctx context.Context, n int, timeout time.Duration) error {

@@ -42,11 +42,8 @@ func (s *demo) run(ctx context.Context) error {
 
 func (s *demo) start(ctx context.Context) (*cluster.Member, error) {
 	s.step(1, "Bootstrap a cluster from three empty nodes")
-	primary, err := s.c.WaitHealthy(ctx, len(s.c.Members)-1, 90*time.Second)
+	primary, err := s.c.WaitReady(ctx, 2*time.Minute)
 	if err != nil {
-		return nil, err
-	}
-	if err := s.c.WaitSynchronous(ctx, primary, 30*time.Second); err != nil {
 		return nil, err
 	}
 	s.good("%s ran initdb and the others cloned it: ready in %s", primary.Name, seconds(time.Since(s.begin)))
@@ -141,7 +138,7 @@ func (s *demo) heal(ctx context.Context, dead, primary *cluster.Member) error {
 
 func (s *demo) switchover(ctx context.Context, from, to *cluster.Member) error {
 	s.step(4, "Switch over under load")
-	if err := s.c.WaitSynchronous(ctx, from, 30*time.Second); err != nil {
+	if _, err := s.c.WaitReady(ctx, 30*time.Second); err != nil {
 		return err
 	}
 	seen := watch(ctx, s.c)

@@ -43,7 +43,7 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 	s.waitCode(m, "archiving_failed", true)
 	s.waitOutput("exit code 103: error: [103]: unable to find a valid repository", "list")
 	s.must(s.Holds(s.ctx, 3*time.Second, "never keeps all WAL", func(context.Context) (bool, string) {
-		return free() < reserve && !m.Logged("dropped unarchived WAL"), "WAL was dropped"
+		return free() < reserve && !m.Reported(cluster.Rule("archive.drop_oldest")), "WAL was dropped"
 	}))
 
 	s.pghactl("edit-config", "--force", "-s", "pgha.backup.drop_wal_below=96MB")

@@ -40,7 +40,8 @@ func TestBackup_LogicalDumps(t *testing.T) {
 
 	// All members report the missing mount point. The first dump follows once it exists.
 	for _, m := range s.Members {
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "cannot store dumps", "no such file or directory"))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout,
+			cluster.Problem("backup_repository_unusable").With("no such file or directory")))
 	}
 	s.must(os.Mkdir(mount, 0o700))
 	pgtest.Chown(t, mount)

@@ -81,7 +81,7 @@ func TestBackup_ReplicaFromBackup(t *testing.T) {
 		m := s.wipeStandby()
 		s.MarkLogs()
 		s.must(m.PowerOn(s.ctx))
-		s.must(s.WaitLog(s.ctx, m, backupTimeout, "job completed", `"clone"`))
+		s.must(s.WaitEvent(s.ctx, m, backupTimeout, cluster.JobCompleted("clone")))
 		s.waitStable()
 		s.waitSetting(m, "hot_standby", "on")
 		if m.Logged("base backup started") == fromBackup || !m.Logged(logged...) {

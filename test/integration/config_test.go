@@ -67,7 +67,7 @@ func TestConfig_DynamicChanges(t *testing.T) {
 		s.Log(out)
 		s.must(err)
 		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "base backup started", source.PG()))
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", "clone"))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.JobCompleted("clone")))
 		s.waitStable()
 		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to stream from "+primary.Name, func(ctx context.Context) (bool, string) {
 			names, err := primary.SQL(ctx,

@@ -130,7 +130,8 @@ func TestDamage_UnknownDamageKeepsSoundCopies(t *testing.T) {
 	}
 	s.damagePage(first, file)
 	s.tryReinit(s.Others(first))
-	s.must(s.WaitLog(s.ctx, s.Others(first)[0], recoveryTimeout, "the last sound copy", "checksum verification failed"))
+	s.must(s.WaitEvent(s.ctx, s.Others(first)[0], recoveryTimeout,
+		cluster.JobFailed("clone").With("the last sound copy", "checksum verification failed")))
 	s.waitDamaged(first, true) // the checks are evidence about their source
 	next, err := s.WaitPrimary(s.ctx, recoveryTimeout, first)
 	s.must(err)
@@ -142,7 +143,7 @@ func TestDamage_UnknownDamageKeepsSoundCopies(t *testing.T) {
 	}
 	s.waitTrue(first, "SELECT pg_is_in_recovery()")
 	s.ctlSucceeds("reinit", first.Name, "--force", "--wait")
-	if !first.Logged("deleted data", "space.nothing_lost") {
+	if !first.Reported(cluster.Rule("space.nothing_lost")) {
 		t.Errorf("%s did not delete its data after the check of %s", first.Name, next.Name)
 	}
 	s.waitDamaged(first, false)
@@ -196,8 +197,9 @@ func TestDamage_StandbyDiesInReplay(t *testing.T) {
 	s.waitStable()
 	s.sql(primary, "SELECT count(pg_logical_emit_message(false, '', '')) FROM generate_series(1, 500000)")
 	s.sql(primary, "DELETE FROM t WHERE i = 300")
-	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, `"data_damaged"`, "WAL replay failed: invalid page in block 1"))
-	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))
+	s.must(s.WaitEvent(s.ctx, m, recoveryTimeout,
+		cluster.Problem("data_damaged").With("WAL replay failed: invalid page in block 1")))
+	s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.JobCompleted("clone")))
 	s.waitDamaged(m, false)
 	s.waitQuery(m, "SELECT count(*) FROM t", "9999")
 }
@@ -214,7 +216,7 @@ func TestDamage_SessionCannotForgeEvidence(t *testing.T) {
 	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "PostgreSQL is stopped"))
 	for range 2 {
 		s.MarkLogs()
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "member.not_streaming"))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.Rule("member.not_streaming")))
 		startup, err := strconv.Atoi(s.sql(m, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"))
 		s.must(err)
 		s.sql(m, fmt.Sprintf(`DO $$ BEGIN RAISE LOG 'invalid page in block 1 of relation base/5/1 [%d] FATAL:'; END $$`, startup))
@@ -250,7 +252,7 @@ func TestDamage_ForeignSegmentIsReplaced(t *testing.T) {
 	s.sql(primary, "CHECKPOINT")
 	s.must(os.Remove(filepath.Join(primary.DataDir(), "pg_wal", segment))) // as if it had been recycled
 	s.must(m.Start())
-	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "member.diverged", "replay cannot pass"))
+	s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.Rule("member.diverged").With("replay cannot pass")))
 	s.waitQuery(m, "SELECT string_agg(DISTINCT history, ',') FROM t", "own")
 	s.waitStable()
 }
@@ -276,7 +278,7 @@ func TestDamage_BackupReportsPagesAndKeepsOlderBackups(t *testing.T) {
 			remedy = "pghactl acknowledge-damage "
 		}
 		s.waitOutput(remedy+m.Name, "list")
-		s.must(s.WaitLog(s.ctx, m, shortTimeout, `"data_damaged"`, "backup: invalid page checksum"))
+		s.must(s.WaitEvent(s.ctx, m, shortTimeout, cluster.Problem("data_damaged").With("backup: invalid page checksum")))
 	}
 	s.waitOutput("contains damaged pages", "list")
 	if oldest := s.waitBackups(4).Repos[0].Backups[0]; oldest.Name != sound.Name || oldest.PageErrors {

@@ -24,7 +24,7 @@ import (
 
 // TestDeclaration_FailoverAndRotation has the leader apply pgha.declaration, and rotates every password.
 func TestDeclaration_FailoverAndRotation(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	o := cluster.Options{Idle: true, Parameters: map[string]any{"log_statement": "all"}}
 	var path string
 	o.Config = func(_ string, config map[string]any) {

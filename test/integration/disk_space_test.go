@@ -24,7 +24,7 @@ func TestDiskSpace_RewindResumesAfterFullDisk(t *testing.T) {
 	l := s.diverge()
 	s.must(l.old.Partition(s.ctx, cluster.FromMembers)) // delays the rewind until the disk is full
 	s.must(l.old.PowerOn(s.ctx))
-	s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "job started", `"compare"`))
+	s.must(s.WaitEvent(s.ctx, l.old, shortTimeout, cluster.JobStarted("compare")))
 	free, err := l.old.FillVolume()
 	s.must(err)
 	s.must(l.old.Heal(s.ctx))
@@ -32,7 +32,7 @@ func TestDiskSpace_RewindResumesAfterFullDisk(t *testing.T) {
 	s.must(free())
 	s.waitStable()
 	s.checkRejoined(l)
-	if !l.old.Logged("job completed", `"rewind"`) {
+	if !l.old.Reported(cluster.JobCompleted("rewind")) {
 		s.Errorf("%s did not rejoin with pg_rewind", l.old.Name)
 	}
 }
@@ -57,7 +57,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		m := s.standby()
 		s.checkMoreThanHalfFull(m)
 		s.reinit(m)
-		if !m.Logged("deleted data", `"the old data directory"`, "space.nothing_lost") {
+		if !m.Reported(cluster.Rule("space.nothing_lost").With(`"the old data directory"`)) {
 			s.Errorf("the old data of %s was not deleted before the clone", m.Name)
 		}
 	})
@@ -78,7 +78,8 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		s.must(err)
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("deleted data", `"the old data directory"`, "space.setting") || !l.old.Logged("saved diverged WAL") {
+		if !l.old.Reported(cluster.Rule("space.setting").With(`"the old data directory"`)) ||
+			!l.old.Logged("saved diverged WAL") {
 			s.Errorf("%s did not delete its data as configured, or did not save the diverged WAL", l.old.Name)
 		}
 	})
@@ -121,7 +122,7 @@ func (s *scenario) reinit(m *cluster.Member) {
 	out, err := s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
 	s.Logf("%s", out)
 	s.must(err)
-	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))
+	s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.JobCompleted("clone")))
 	s.waitStable()
 	after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
 	s.must(err)

@@ -16,7 +16,7 @@ import (
 // TestDuplicateName_ClonedMachine starts a copy of a running machine, including its data directory, state directory and
 // configuration file, with new addresses but the same member name.
 func TestDuplicateName_ClonedMachine(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	// Two hosts are down at a time, and an agent may watch its namesake for a TTL before it exits.
 	s := newScenario(t, cluster.Options{Etcd: cluster.EtcdExternal, TTL: 8 * time.Second})
 	spare := s.standby()

@@ -23,7 +23,7 @@ var failsafeOff = regexp.MustCompile(`(?m)^patroni_failsafe_mode_enabled\{.*\} 0
 
 // TestEtcd_Outages checks outages of an external etcd, in order of severity.
 func TestEtcd_Outages(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	s := newScenario(t, cluster.Options{
 		HAProxy: true, Etcd: cluster.EtcdExternal, EtcdMembers: 3,
 		TTL: 7 * time.Second, // every step lasts for at least one lease
@@ -101,7 +101,7 @@ func TestEtcd_Outages(t *testing.T) {
 
 // TestEtcd_EmbeddedRecoversFromFullDatabase fills the real quota with the keys of another program, and deletes them.
 func TestEtcd_EmbeddedRecoversFromFullDatabase(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	s := newScenario(t, cluster.Options{})
 	primary, etcd := s.waitStable(), s.Etcd.Client()
 	w := s.startWriter(cluster.WriterOptions{})
@@ -198,8 +198,8 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 			return value != "", fmt.Sprint(value, err)
 		}))
 		s.must(empty.PowerOn(s.ctx))
-		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "refusing to bootstrap a new cluster",
-			survivor.Name+" already has data"))
+		s.must(s.WaitEvent(s.ctx, empty, shortTimeout,
+			cluster.JobFailed("bootstrap").With(survivor.Name+" already has data")))
 		if value, err := s.Get(s.ctx, "leader"); err != nil || value != "" {
 			s.Errorf("leader key = %q, %v; want none", value, err)
 		}

@@ -25,7 +25,8 @@ func TestFirewall_StandbysReplacePrimary(t *testing.T) {
 			s.must(old.FilterMembers(f))
 			successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
 			s.must(err)
-			if !successor.Logged("port_closed", symptom) || !successor.Logged("is unreachable; freezing") {
+			if !successor.Reported(cluster.Problem("port_closed").With(symptom)) ||
+				!successor.Reported(cluster.Rule("freeze.freeze").With("is unreachable")) {
 				s.Errorf("%s did not take over because the primary was unreachable\n%s", successor.Name, s.Dump(s.ctx))
 			}
 			s.waitWritesOn(w, successor)
@@ -56,7 +57,7 @@ func TestFirewall_PrimaryStays(t *testing.T) {
 		s.must(err)
 		stays(s)
 		for _, m := range s.Members {
-			if m.Logged("port_closed") {
+			if m.Reported(cluster.Problem("port_closed")) {
 				s.Errorf("%s could not reach a primary that only rejects logins", m.Name)
 			}
 		}

@@ -110,7 +110,7 @@ func (s *scenario) waitCrashes(m *cluster.Member, want string) {
 
 // A primary that keeps crashing hands over without losing commits. Its successor does not hand back.
 func TestHealth_CrashLoopMovesLeadershipOnce(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	// With quorum commit, the first crash already causes a failover.
 	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous})
 	first := s.waitStable()
@@ -163,8 +163,8 @@ func TestHealth_SmartShutdownIsCompleted(t *testing.T) {
 	for _, m := range []*cluster.Member{s.Others(primary)[0], primary} {
 		old := m.PostmasterPID()
 		s.must(syscall.Kill(old, syscall.SIGTERM))
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "server.smart_shutdown"))
-		s.must(s.WaitLog(s.ctx, m, shortTimeout, "a smart shutdown was requested outside pgha"))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.Rule("server.smart_shutdown")))
+		s.must(s.WaitEvent(s.ctx, m, shortTimeout, cluster.JournalEvent("server.stopped_externally")))
 		s.waitNewPostmaster(m, old)
 		s.waitStable()
 	}

@@ -78,7 +78,7 @@ func TestFailover_IncompleteRecordInCascade(t *testing.T) {
 	s.must(err)
 	s.sql(middle, "CREATE TABLE after_failover ()")
 	s.waitTrue(last, "SELECT to_regclass('after_failover') IS NOT NULL")
-	if last.Logged("job started", "clone") {
+	if last.Reported(cluster.JobStarted("clone")) {
 		s.Errorf("%s was cloned", last.Name)
 	}
 }
@@ -125,7 +125,7 @@ func (s *scenario) failOverInRecord(loss lossPolicy, acrossSegments bool, fail f
 		}
 	}
 	for _, m := range s.Others(successor) {
-		if m.Logged("job started", "clone") || m != old && m.Logged("job started", "rewind") {
+		if m.Reported(cluster.JobStarted("clone")) || m != old && m.Reported(cluster.JobStarted("rewind")) {
 			s.Errorf("%s was cloned or rewound", m.Name)
 		}
 		if m != old && acrossSegments && !m.Logged("discarding an incomplete record") {

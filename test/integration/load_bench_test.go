@@ -279,7 +279,7 @@ func (b *loadBench) measureRewind(old *cluster.Member) {
 	b.MarkLogs()
 	ours := b.timed(func() {
 		b.must(old.PowerOn(b.ctx))
-		b.must(b.WaitLog(b.ctx, old, 3*time.Minute, "job completed", "rewind"))
+		b.must(b.WaitEvent(b.ctx, old, 3*time.Minute, cluster.JobCompleted("rewind")))
 	})
 	b.Logf("replay after the rewind: %s", b.timed(func() { b.awaitReplay(primary, old) }))
 	syscall.Sync()

@@ -18,7 +18,7 @@ import (
 // TestLogin_SuperuserRejected revokes the superuser's login. The agents must still treat their servers as running,
 // apply configuration changes and fail over, and `pghactl list` must report the problem.
 func TestLogin_SuperuserRejected(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	// A vote needs a query, so only an asynchronous cluster fails over in this state. That waits for the lease.
 	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: 8 * time.Second})
 	primary := s.waitStable()
@@ -36,7 +36,7 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 		return true, ""
 	}))
 	s.checkStaysPrimary(primary, 12*time.Second) // longer than an unresponsive server is still reported as the primary
-	if primary.Logged("pending_upgrade") {
+	if primary.Reported(cluster.Problem("pending_upgrade")) {
 		t.Error("the unknown minor version was reported as outdated")
 	}
 	s.must(primary.Crash(s.ctx))

@@ -56,7 +56,7 @@ func TestLostHosts_ReturnAfterRecovery(t *testing.T) {
 	s.MarkLogs()
 	s.must(c.Heal(s.ctx))
 	for _, m := range []*cluster.Member{witness, stale} {
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "store.superseded"))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.Rule("store.superseded")))
 	}
 	noPrimary := func(ctx context.Context) (bool, string) {
 		for _, m := range []*cluster.Member{a, b} {
@@ -126,7 +126,7 @@ func TestLostHosts_NoneIfEtcdIsReplacedForAll(t *testing.T) {
 	}))
 	s.waitStable()
 	for _, m := range s.Members {
-		if m.Logged("WARNING", "store.superseded") {
+		if m.Reported(cluster.Rule("store.superseded").With("WARNING")) {
 			t.Errorf("%s took the new store for a superseded one\n%s", m.Name, s.Dump(s.ctx))
 		}
 	}

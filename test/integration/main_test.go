@@ -11,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -84,7 +83,7 @@ type scenario struct {
 	servers map[string]int
 }
 
-// newScenario creates a cluster and, unless o.Idle is set, waits until all standbys are streaming.
+// newScenario creates a cluster and, unless o.Idle is set, waits until it is ready.
 func newScenario(t *testing.T, o cluster.Options) *scenario {
 	t.Helper()
 	if o.PostgresBin == "" {
@@ -123,31 +122,11 @@ func (s *scenario) must(err error) {
 	}
 }
 
-// waitStable waits until all other running members stream from one primary, and returns that primary. In a synchronous
-// mode it also waits until commits require a standby.
+// waitStable waits until the cluster is ready, as Cluster.WaitReady defines it, and returns the primary.
 func (s *scenario) waitStable() *cluster.Member {
 	s.T.Helper()
-	running := 0
-	for _, m := range s.Members {
-		if m.Running() {
-			running++
-		}
-	}
-	primary, err := s.WaitHealthy(s.ctx, running-1, recoveryTimeout)
+	primary, err := s.WaitReady(s.ctx, recoveryTimeout)
 	s.must(err)
-	if running > 1 {
-		s.must(s.WaitSynchronous(s.ctx, primary, recoveryTimeout))
-	}
-	// pghactl decides by the member keys, which are updated a moment later. An old Patroni does not publish this field.
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the standbys to publish that they stream", func(ctx context.Context) (bool, string) {
-		for _, m := range s.Others(primary) {
-			key, _ := s.Get(ctx, "members/"+m.Name)
-			if m.Running() && strings.Contains(key, `"pgha"`) && !strings.Contains(key, `"replication_state":"streaming"`) {
-				return false, key
-			}
-		}
-		return true, ""
-	}))
 	return primary
 }
 
@@ -170,9 +149,6 @@ func (s *scenario) startWriter(o cluster.WriterOptions) *cluster.Writer {
 	s.T.Cleanup(func() { w.Stop() })
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 	// On a busy machine, the first connection of each session may time out, before any fault is injected.
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the writer's sessions", func(context.Context) (bool, string) {
-		return w.Connected(), fmt.Sprint(w.Ledger.Failures())
-	}))
 	w.Ledger.ClearFailures()
 	return w
 }
@@ -313,7 +289,8 @@ func (s *scenario) excludeTail(acks []cluster.Ack, lost []int64, fault time.Dura
 }
 
 // checkStaysPrimary checks that m never denies being the primary during d, and confirms the role afterwards. A request
-// without a response is ignored, so its timeout exceeds the time for which the agent may delay a denial.
+// without a response is ignored, so its timeout exceeds the time for which the agent may delay a denial. A test that
+// calls it must run alone.
 func (s *scenario) checkStaysPrimary(m *cluster.Member, d time.Duration) {
 	s.Helper()
 	s.must(s.Holds(s.ctx, d, m.Name+" stays the primary", func(ctx context.Context) (bool, string) {

@@ -107,9 +107,9 @@ func newUpgradeScenario(t *testing.T, from, to string, o cluster.Options) *upgra
 // waitSettled is like waitStable, but allows the time for clones.
 func (s *scenario) waitSettled() *cluster.Member {
 	s.Helper()
-	_, err := s.WaitHealthy(s.ctx, len(s.Members)-1, upgradeTimeout)
+	primary, err := s.WaitReady(s.ctx, upgradeTimeout)
 	s.must(err)
-	return s.waitStable()
+	return primary
 }
 
 // hold blocks the given steps until release is called.
@@ -202,7 +202,7 @@ func (s *scenario) waitVersion(major string) *cluster.Member {
 				s.Errorf("%s keeps %s in its state directory", m.Name, name)
 			}
 		}
-		if m.Logged("guard.refused") {
+		if m.Reported(cluster.Rule("guard.refused")) {
 			s.Errorf("the guard refused a plan on %s\n%s", m.Name, s.Dump(s.ctx))
 		}
 	}

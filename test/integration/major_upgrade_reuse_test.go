@@ -181,7 +181,7 @@ func TestMajorUpgrade_ReuseSurvivesDamagedLeader(t *testing.T) {
 	s.waitStable()
 	s.mustPghactl("reinit", primary.Name, "--force", "--wait")
 	for _, m := range s.Others(primary) {
-		if s.waitLogged(m, reuseVerified); m.Logged("member.reuse_mismatch") {
+		if s.waitLogged(m, reuseVerified); m.Reported(cluster.Rule("member.reuse_mismatch")) {
 			t.Errorf("%s has replaced its intact files", m.Name)
 		}
 	}
@@ -204,7 +204,7 @@ func TestMajorUpgrade_ReuseClonesOnDoubt(t *testing.T) {
 	s.waitHeld("stop")
 	s.sql(lagging, "SELECT pg_wal_replay_pause()")
 	s.release("stop")
-	s.waitLogged(damaged, "cloning again", filepath.Base(file), "has different content")
+	s.waitEvent(damaged, cluster.Rule("member.reuse_mismatch").With(filepath.Base(file), "has different content"))
 	s.waitLogged(lagging, "did not stop at the shutdown checkpoint")
 	s.waitWritesOn(w, s.waitVersion(newestMajor))
 	s.waitPath(filepath.Join(damaged.StateDir(), "reuse.json"), false)
@@ -263,7 +263,7 @@ func TestMajorUpgrade_ReuseInterruptedAtEveryStep(t *testing.T) {
 	s.must(os.WriteFile(image+".fifo", nil, 0o600)) // ends the session that was left behind
 	s.must(os.Remove(image + ".fifo"))
 	s.must(first.Start())
-	s.waitLogged(first, "removing the files of that attempt")
+	s.waitEvent(first, cluster.Rule("upgrade.end").With("not reused"))
 
 	t.Log("its host is lost during the installation")
 	s.waitLogged(first, "could not install the converted data")
@@ -275,7 +275,7 @@ func TestMajorUpgrade_ReuseInterruptedAtEveryStep(t *testing.T) {
 	s.must(first.PowerOn(s.ctx))
 
 	t.Log("its agent is killed during the verification, which it completes as the leader")
-	s.waitLogged(first, "could not verify the files reused")
+	s.waitEvent(first, cluster.Problem("reused_files_unverified"))
 	s.waitVersion(newestMajor)
 	s.must(first.Kill9(s.ctx, cluster.Agent))
 	s.must(first.Start())

@@ -50,8 +50,12 @@ func (s *scenario) waitKept(kept *cluster.Member) (primary *cluster.Member) {
 
 func (s *scenario) waitLogged(m *cluster.Member, texts ...string) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, upgradeTimeout, fmt.Sprintf("%q in the log of %s", texts, m.Name),
-		func(context.Context) (bool, string) { return m.Logged(texts...), "not logged" }))
+	s.must(s.WaitLog(s.ctx, m, upgradeTimeout, texts...))
+}
+
+func (s *scenario) waitEvent(m *cluster.Member, e cluster.Event) {
+	s.Helper()
+	s.must(s.WaitEvent(s.ctx, m, upgradeTimeout, e))
 }
 
 func TestMajorUpgrade_RehearsalNamesEveryObject(t *testing.T) {
@@ -194,7 +198,7 @@ func TestMajorUpgrade_RevertInterruptedAtEveryStep(t *testing.T) {
 	s.hold("stop")
 	s.upgradeSucceeds("revert --force --no-wait")
 	s.waitHeld("stop")
-	s.waitLogged(primary, "upgrade.step_down")
+	s.waitEvent(primary, cluster.Rule("upgrade.step_down"))
 	s.waitQuery(kept, "SELECT pg_is_in_recovery()", "true")
 	if kept.Code(s.ctx, "/replica") == http.StatusOK {
 		t.Error("the old version passes the health check")

@@ -85,7 +85,7 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	s.release("clone")
 	s.waitVersion("19")
 	for _, m := range s.Members {
-		if m.Logged("job started", `"rewind"`) {
+		if m.Reported(cluster.JobStarted("rewind")) {
 			t.Errorf("%s was rewound, although the failed attempt kept the primary", m.Name)
 		}
 	}

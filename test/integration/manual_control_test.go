@@ -42,7 +42,7 @@ func TestManual_ServerControl(t *testing.T) {
 		s.must(syscall.Kill(postmaster, syscall.SIGTERM))
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the agent to detect the shutdown request",
 			func(ctx context.Context) (bool, string) {
-				return primary.Logged("server.stopped_externally"), ""
+				return primary.Reported(cluster.JournalEvent("server.stopped_externally")), ""
 			}))
 		s.waitNewPostmaster(primary, postmaster)
 		s.waitWritesOn(w, s.waitStable())

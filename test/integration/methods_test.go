@@ -100,7 +100,7 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 		before, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
 		s.must(err)
 		_, _ = s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job failed", `"clone"`, "refuses"))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.JobFailed("clone").With("refuses")))
 		s.waitStable()
 		if after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(before, after) {
 			s.Errorf("the data directory of %s was replaced; error: %v", m.Name, err)
@@ -154,7 +154,7 @@ func TestMethods_CustomBootstrapAndReplicas(t *testing.T) {
 
 // The leader's agent rewrites the leader key when it starts.
 func TestMethods_CloneSurvivesRestartOfLeadersAgent(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	b := backupFixture{dir: pgtest.Dir(t)}
 	gate := filepath.Join(b.dir, "gate")
 	slow := b.script(t, "slow", "until test -e "+gate+`; do sleep 0.1; done
@@ -177,8 +177,8 @@ pg_basebackup --no-password --pgdata="$datadir" --dbname="$connstring" --checkpo
 	s.must(s.WaitRole(s.ctx, primary, "primary", recoveryTimeout))
 	s.checkStaysPrimary(primary, 2*s.Options.LoopWait)
 	s.must(os.WriteFile(gate, nil, 0o600))
-	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))
-	if m.Logged("job.source_changed") {
+	s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.JobCompleted("clone")))
+	if m.Reported(cluster.Rule("job.source_changed")) {
 		t.Error("the clone was canceled")
 	}
 }

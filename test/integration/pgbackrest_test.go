@@ -135,7 +135,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 		out, err := s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
 		s.Log(out)
 		s.must(err)
-		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))
+		s.must(s.WaitEvent(s.ctx, m, recoveryTimeout, cluster.JobCompleted("clone")))
 		s.waitStable()
 		b.checkRestored(s, m, `"in_place": true`)
 		if after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION")); err != nil || !os.SameFile(before, after) {

@@ -23,7 +23,7 @@ import (
 // TestProblems_HostAndEtcdFaults injects faults into the environment of one member. The cluster must stay available,
 // and the member must report the problem in its log, in `pghactl list` and in `pghactl why`.
 func TestProblems_HostAndEtcdFaults(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	const small = 400 << 20
 	s := newScenario(t, cluster.Options{
 		HAProxy:    true,

@@ -34,7 +34,7 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job completed", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
+		if !l.old.Reported(cluster.JobCompleted("rewind")) || l.old.Reported(cluster.JobStarted("clone")) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 		s.checkDivergedWAL(l)
@@ -82,7 +82,7 @@ func cloneAfterWALRemoval(s *scenario) {
 	}))
 	s.must(absent.Start())
 	s.waitStable()
-	if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Logged("job completed", `"clone"`) {
+	if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Reported(cluster.JobCompleted("clone")) {
 		s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 func TestReload_LeadersFile(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	s := newScenario(t, cluster.Options{})
 	s.reloadIdentity()
 	s.reloadPatroniSettings()

@@ -46,7 +46,7 @@ func TestQuorumFailover_WaitsForReplay(t *testing.T) {
 	s.must(err)
 	s.waitWritesOn(w, successor)
 	for _, m := range s.Others(old) {
-		if m.Logged("abandoning the failover") || m.Logged("failover did not take place") {
+		if m.Reported(cluster.Rule("freeze.withdraw")) || m.Logged("failover did not take place") {
 			s.Errorf("%s abandoned its freeze", m.Name)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 
 // TestRestart_AgentOnly checks that killing and restarting agents does not affect a running cluster.
 func TestRestart_AgentOnly(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	s := newScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	// TestStandIn_RestartCutsNoSession checks sessions through the proxy.

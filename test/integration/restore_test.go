@@ -118,7 +118,7 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 		t.Fatalf("got primary %s, want the restored member %s", primary.Name, restored.Name)
 	}
 	for _, m := range s.Others(primary) {
-		if !m.Logged("job completed", "rewind") {
+		if !m.Reported(cluster.JobCompleted("rewind")) {
 			t.Errorf("%s was not rewound:\n%s", m.Name, s.Dump(s.ctx))
 		}
 	}

@@ -43,13 +43,14 @@ func TestRetention_WALOfFailedMemberIsReleased(t *testing.T) {
 		s.writeSegments(primary, 30)
 		s.checkOthersHealthy(weak)
 		for _, m := range s.Others(weak) {
-			if !m.Logged("of WAL for member "+weak.Name) || !m.Logged("released the WAL held for member "+weak.Name) {
+			if !m.Reported(cluster.Problem("member_retains_wal").With("member "+weak.Name)) ||
+				!m.Reported(cluster.Problem("slot_released").With("member "+weak.Name)) {
 				s.Errorf("%s did not report and release the WAL of %s", m.Name, weak.Name)
 			}
 		}
 		s.waitOutput("released the wal held for member "+weak.Name, "list")
 		repair()
-		s.must(s.WaitLog(s.ctx, weak, recoveryTimeout, "job completed", `"clone"`))
+		s.must(s.WaitEvent(s.ctx, weak, recoveryTimeout, cluster.JobCompleted("clone")))
 		s.waitStable()
 	}
 	s.step("its volume is full", func(s *scenario) {
@@ -90,7 +91,7 @@ func TestRetention_StandbysReleaseCopiesOfPermanentSlots(t *testing.T) {
 	waitSlots(standby, "backup feed")
 	s.waitStable()
 	s.writeSegments(primary, 13)
-	s.must(s.WaitLog(s.ctx, standby, shortTimeout, "copy of replication slot feed, because it would have filled"))
+	s.must(s.WaitEvent(s.ctx, standby, shortTimeout, cluster.Problem("slot_released").With("slot feed")))
 	waitSlots(standby, "backup")
 	s.waitOutput("for replication slot feed, which pgha never drops", "list")
 	s.must(unix.Mount("", primary.Volume(), "", unix.MS_REMOUNT, "size=1g"))
@@ -98,7 +99,7 @@ func TestRetention_StandbysReleaseCopiesOfPermanentSlots(t *testing.T) {
 	s.waitStable()
 	waitSlots(primary, "backup feed")
 	waitSlots(standby, "backup")
-	if primary.Logged("released the WAL of") {
+	if primary.Reported(cluster.Problem("slot_released")) {
 		s.Errorf("the primary released a permanent slot")
 	}
 }

@@ -71,7 +71,7 @@ func TestRouting_KeepsSessions(t *testing.T) {
 		next := s.Others(old)[0]
 		reader := s.proxySession(s.Proxy.ReplicaAddress(), next)
 		done := s.startPghactl("switchover", "--candidate", next.Name, "--force")
-		s.must(s.WaitLog(s.ctx, old, shortTimeout, "switchover.hand_over")) // one late check has the same status
+		s.must(s.WaitEvent(s.ctx, old, shortTimeout, cluster.Rule("switchover.hand_over"))) // one late check has the same status
 		s.waitProxy("primary", old, "status", "NOLB", "DOWN")
 		if _, server := s.connectOnce(s.Proxy.PrimaryAddress()); server != next.PG() {
 			s.Errorf("a connection during the switchover reached %s, want %s", server, next.PG())

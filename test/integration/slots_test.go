@@ -45,7 +45,7 @@ func followNewLeaderAfterAbsence(s *scenario) {
 	s.must(old.PowerOn(s.ctx))
 	s.waitStable()
 	for _, m := range []*cluster.Member{old, offline} {
-		if m.Logged("job started", `"clone"`) {
+		if m.Reported(cluster.JobStarted("clone")) {
 			s.Errorf("%s was recloned\n%s", m.Name, s.Dump(s.ctx))
 		}
 	}

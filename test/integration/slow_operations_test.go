@@ -39,14 +39,14 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 		s.must(l.old.PowerOn(s.ctx))
 		s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "first checkpoint"))
 		s.must(s.Holds(s.ctx, 5*time.Second, "no rewind or clone starts before the checkpoint", func(context.Context) (bool, string) {
-			return !l.old.Logged("job started", `"rewind"`) && !l.old.Logged("job started", `"clone"`), "a job was started"
+			return !l.old.Reported(cluster.JobStarted("rewind")) && !l.old.Reported(cluster.JobStarted("clone")), "a job was started"
 		}))
 		for _, release := range releases {
 			release()
 		}
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job completed", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
+		if !l.old.Reported(cluster.JobCompleted("rewind")) || l.old.Reported(cluster.JobStarted("clone")) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
@@ -56,7 +56,7 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("running pg_rewind as the superuser") || !l.old.Logged("job completed", `"rewind"`) {
+		if !l.old.Logged("running pg_rewind as the superuser") || !l.old.Reported(cluster.JobCompleted("rewind")) {
 			s.Errorf("%s was not rewound as the superuser\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 		s.sql(l.successor, "ALTER ROLE rewinder CONNECTION LIMIT -1")
@@ -68,7 +68,7 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job failed", `"rewind"`, "permission denied") || !l.old.Logged("job completed", `"clone"`) {
+		if !l.old.Reported(cluster.JobFailed("rewind").With("permission denied")) || !l.old.Reported(cluster.JobCompleted("clone")) {
 			s.Errorf("%s was not cloned after pg_rewind was denied permission", l.old.Name)
 		}
 	})
@@ -124,7 +124,7 @@ func (s *scenario) stopWithHungArchiver(hold string, unresponsive bool) {
 	fault := cluster.Mono()
 	stopped := make(chan error, 1)
 	go func() { stopped <- primary.Stop(s.ctx) }()
-	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "stop.server"))
+	s.must(s.WaitEvent(s.ctx, primary, shortTimeout, cluster.Rule("stop.server")))
 	signalReceivers(unix.SIGCONT)
 	s.must(<-stopped)
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))

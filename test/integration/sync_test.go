@@ -66,25 +66,26 @@ func (s *scenario) checkQuorumFailover(fault, undo faultFunc) {
 	s.verify(noLoss, begin, w, witness)
 }
 
+func TestQuorumFailover_NotForIsolatedVoter(t *testing.T) {
+	// Not parallel, because it asserts timing.
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true})
+	w := s.startWriter(cluster.WriterOptions{})
+	primary := s.waitStable()
+	voter := s.Others(primary)[0]
+	fault := cluster.Mono()
+	s.must(voter.Partition(s.ctx, cluster.FromEveryone))
+	s.checkStaysPrimary(primary, s.Options.TTL/3)
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	s.checkShortOutage(w, fault)
+	s.must(voter.Heal(s.ctx))
+	s.verify(noLoss, fault, w, nil)
+}
+
 // TestQuorumFailover_Faults checks that in quorum mode the standbys replace a failed primary without waiting for its
 // lease to expire.
 func TestQuorumFailover_Faults(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true})
-	// This step is first because repeated failovers lengthen the failover timeout.
-	s.step("isolating a voter does not cause a failover", func(s *scenario) {
-		s.waitVoters(2)
-		w := s.startWriter(cluster.WriterOptions{})
-		primary := s.waitStable()
-		voter := s.Others(primary)[0]
-		fault := cluster.Mono()
-		s.must(voter.Partition(s.ctx, cluster.FromEveryone))
-		s.checkStaysPrimary(primary, s.Options.TTL/3)
-		s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-		s.checkShortOutage(w, fault)
-		s.must(voter.Heal(s.ctx))
-		s.verify(noLoss, fault, w, nil)
-	})
 	// A vote against the leader must survive the restart, but must not block the voter forever.
 	s.step("a lone voter follows the leader again after its agent restarts", func(s *scenario) {
 		s.waitVoters(2)
@@ -224,7 +225,7 @@ func TestSync_ModeChangesUnderLoad(t *testing.T) {
 		leaving := s.standby()
 		fault := cluster.Mono()
 		s.must(leaving.Stop(s.ctx))
-		if !leaving.Logged("stop.announce") {
+		if !leaving.Reported(cluster.Rule("stop.announce")) {
 			s.Errorf("%s stopped without announcing it while commits depended on it", leaving.Name)
 		}
 		s.waitVoters(1)
@@ -275,7 +276,7 @@ func (s *scenario) waitSyncNames(primary *cluster.Member, prefix string) {
 
 // TestFailsafe_EtcdOutage stops etcd in a cluster whose members promise the primary not to compete for the leader key.
 func TestFailsafe_EtcdOutage(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	s := newScenario(t, cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true,
 		TTL: 7 * time.Second, // the outages last for several leases

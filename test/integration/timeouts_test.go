@@ -104,7 +104,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		s.waitOutput("wait for the checkpoint on the source", "list")
 		h.waitKilled(s, "pg_basebackup")
 		s.waitStable()
-		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job completed", `"clone"`) {
+		if !standby.Reported(cluster.JobFailed("clone").With("no progress for")) || !standby.Reported(cluster.JobCompleted("clone")) {
 			s.Errorf("%s did not retry the base backup\n%s", standby.Name, s.Dump(s.ctx))
 		}
 	})
@@ -112,10 +112,10 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		standby := s.Others(s.waitStable())[0]
 		h.hang(s, "before_stop")
 		out, err := s.Pghactl("restart", s.Options.Scope, standby.Name, "--timeout", "2", "--force")
-		if standby.Logged("job completed", `"restart"`) {
+		if standby.Reported(cluster.JobCompleted("restart")) {
 			s.Errorf("the command waited for the restart: %v\n%s", err, out)
 		}
-		s.must(s.WaitLog(s.ctx, standby, recoveryTimeout, "job completed", `"restart"`))
+		s.must(s.WaitEvent(s.ctx, standby, recoveryTimeout, cluster.JobCompleted("restart")))
 	})
 	s.step("checkpoint before a switchover", func(s *scenario) {
 		leader := s.waitStable()
@@ -143,7 +143,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		s.must(err)
 		refused := 0
 		for _, m := range s.Others(leader) {
-			if m.Logged("job failed", "promote", "pre_promote timed out after") {
+			if m.Reported(cluster.JobFailed("promote").With("pre_promote timed out after")) {
 				refused++
 			}
 		}
@@ -169,7 +169,7 @@ func (s *scenario) hangDuringBootstrap(h hangScripts, a, b, c *cluster.Member) {
 	h.waitKilled(s, "initdb")
 	primary, err := s.WaitPrimary(s.ctx, bootTimeout)
 	s.must(err)
-	if !b.Logged("initdb timed out after") || primary == a {
+	if !b.Reported(cluster.JobFailed("bootstrap").With("initdb timed out")) || primary == a {
 		s.Errorf("primary is %s; want b's initdb to time out and a not to be the primary\n%s", primary.Name, s.Dump(s.ctx))
 	}
 	s.must(a.Start())

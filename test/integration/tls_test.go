@@ -23,7 +23,7 @@ import (
 )
 
 func TestTLS_RoleChangesAndStrangers(t *testing.T) {
-	t.Parallel()
+	// Not parallel, because it asserts timing.
 	s := newScenario(t, cluster.Options{})
 	s.step("only members connect", func(s *scenario) {
 		s.checkClosed(s.Secret)

@@ -100,7 +100,7 @@ func TestVersions_Postgres19(t *testing.T) {
 		m := s.Others(s.waitStable())[0]
 		s.ctl("reinit", s.Options.Scope, m.Name, "--force", "--wait")
 		s.waitStable()
-		if check(m); !m.Logged("job completed", `"clone"`) {
+		if check(m); !m.Reported(cluster.JobCompleted("clone")) {
 			s.Errorf("%s was not cloned", m.Name)
 		}
 	})
@@ -237,7 +237,7 @@ func runLifecycle(t *testing.T, bin, agent string) {
 		s.waitStable()
 		s.checkRejoined(l)
 		checkHosts(l.old)
-		if !l.old.Logged("job completed", `"rewind"`) {
+		if !l.old.Reported(cluster.JobCompleted("rewind")) {
 			s.Errorf("%s did not rejoin with pg_rewind\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
@@ -268,7 +268,7 @@ func runLifecycle(t *testing.T, bin, agent string) {
 		s.waitProblem(m, want)
 		useBinDir(bin)
 		s.waitStable()
-		if m.Logged("job started", `"clone"`) || m.Logged("job started", `"rewind"`) {
+		if m.Reported(cluster.JobStarted("clone")) || m.Reported(cluster.JobStarted("rewind")) {
 			s.Errorf("%s was recloned or rewound\n%s", m.Name, s.Dump(s.ctx))
 		}
 	})

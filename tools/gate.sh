@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # Runs the stages in test/stages.txt, one at a time. `make release-check` and `make nightly` call this script.
 #
-#     tools/gate.sh release              runs each stage that has not passed with its current inputs
-#     tools/gate.sh nightly              runs each stage once, the one with the oldest result first
-#     tools/gate.sh GATE PATTERN...      runs the stages that match a shell pattern, even if they have passed
-#     tools/gate.sh GATE table           only prints the results
-#     tools/gate.sh dismiss RUN REASON   records why a failed run no longer blocks a release
+#     tools/gate.sh release                runs each stage that has not passed with its current inputs
+#     tools/gate.sh nightly                runs each stage once, the one with the oldest result first
+#     tools/gate.sh GATE PATTERN...        runs the stages that match a shell pattern, even if they have passed
+#     tools/gate.sh GATE table             only prints the results
+#     tools/gate.sh dismiss FAILURE CAUSE  records why a failure no longer blocks a release
 #
-# A failed stage does not stop the others, but both gates fail until that run is dismissed. A later pass is not enough:
-# it had other random faults or other timing, and the failure may have been lost data or two writers.
+# A stage that failed or was interrupted resumes without the scenarios that have passed with the same inputs, unless a
+# PATTERN selects it. See tools/resume.sh.
+#
+# A failed stage does not stop the others, but both gates fail until each of its failed tests is dismissed. A later pass
+# is not enough: it had other random faults or other timing, and the failure may have been lost data or two writers.
 set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/.."
@@ -16,8 +19,8 @@ cd "$(dirname "$0")/.."
 readonly STAGES_FILE=test/stages.txt
 readonly RESULTS=${PGHA_RESULTS:-${XDG_STATE_HOME:-$HOME/.local/state}/pgha-gates}
 # Both files are only appended to. Their fields are separated by tabs:
-readonly HISTORY=$RESULTS/history     # run, stage, hash of the inputs, result, commit, date, seconds
-readonly DISMISSED=$RESULTS/dismissed # run, date, reason
+readonly HISTORY=$RESULTS/history     # run, stage, hash of the inputs, result, commit, date, seconds, failed tests
+readonly DISMISSED=$RESULTS/dismissed # failure, date, cause
 # These are inputs only of the targets that have a "reads" line for them.
 readonly DOCUMENTS=('*.md' docs mkdocs.yml .github "$STAGES_FILE")
 
@@ -58,12 +61,15 @@ load() { # STAGE
     hash=$(input_hash "$1")
     line=$(last_run "$1" "$hash")
     [ -n "$line" ] || line=$(last_run "$1" | sed 's/\tpassed\t/\toutdated\t/')
-    IFS=$'\t' read -r _ _ _ result commit day seconds <<<"$line"
+    IFS=$'\t' read -r _ _ _ result commit day seconds _ <<<"$line"
 }
 
+# Prints RUN:TEST for each failed test that is not dismissed, or RUN if the run failed outside a test.
 open_failures() {
-    awk -F '\t' 'FILENAME == ARGV[1] { dismissed[$1]; next } $4 == "FAILED" && !($1 in dismissed) { print $1 }' \
-        "$DISMISSED" "$HISTORY"
+    awk -F '\t' 'FILENAME == ARGV[1] { dismissed[$1]; next } $4 == "FAILED" {
+        if (!split($8, tests, " ") && !($1 in dismissed)) print $1
+        for (i = 1; i in tests; i++) if (!(($1 ":" tests[i]) in dismissed)) print $1 ":" tests[i]
+    }' "$DISMISSED" "$HISTORY"
 }
 
 # The caller's variables must not change what a stage tests.
@@ -74,16 +80,37 @@ stage_make() (
     exec make "$@" </dev/null {lock}>&-
 )
 
-# Appends the current run to the history. It uses the variables of run.
+# The next four functions use the variables of run.
+
+# Prints the tests that have failed in the current run. An interrupted go test may not have printed them.
+failed_tests() {
+    { sed -n 's/^--- FAIL: \([A-Za-z0-9_]*\).*/\1/p' "$log" && awk '$1 == "FAIL" { print $3 }' "$PGHA_TESTS"; } |
+        sort -u | paste -sd ' '
+}
+
+# Appends the current run to the history.
 record() {
-    printf '%s\t%s\t%s\t%s\t%s\t%s\t%s\n' \
-        "$(basename "$log" .log)" "$stage" "$hash" "$result" "$commit" "$(date +%F)" "$seconds" >>"$HISTORY"
+    printf '%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n' "$(basename "$log" .log)" "$stage" "$hash" "$result" "$commit" \
+        "$(date +%F)" "$seconds" "$(failed_tests)" >>"$HISTORY"
+}
+
+# Keeps the passed tests for the next attempt. If a file was edited meanwhile, they are valid for neither version.
+save_progress() {
+    [ "$hash" = "$(input_hash "$stage")" ] || hash=changed
+    [ "$hash" = changed ] || awk '
+        $1 == "PASS" { passed[$0] = $2 }
+        $1 == "RESET" { for (line in passed) if (passed[line] == $2) delete passed[line] }
+        END { for (line in passed) print line }' "$PGHA_TESTS" >"$RESULTS/progress/$stage.$hash"
 }
 
 # An interrupted stage has no result, unless one of its tests has already failed.
 interrupted() {
-    if grep -qsE '^ *(--- |verdict +)FAIL' "${log:-}"; then
-        result=FAILED seconds=$((SECONDS - started)) record
+    if [ -e "${PGHA_TESTS:-}" ]; then
+        if grep -qsE '^ *(--- |verdict +)FAIL' "$log" || [ -n "$(failed_tests)" ]; then
+            result=FAILED seconds=$((SECONDS - started)) record
+        fi
+        save_progress
+        rm "$PGHA_TESTS"
     fi
     exit 130
 }
@@ -97,15 +124,20 @@ run() { # STAGE
     chmod 644 "$log"
     printf '%s  %-26s ' "$(date +%T)" "$1"
     echo "make ${arguments[$1]}" >"$log"
-    local started=$SECONDS
+    local started=$SECONDS progress=$RESULTS/progress/$stage.$hash
+    local -x PGHA_TESTS
+    PGHA_TESTS=$(mktemp -p /tmp) # the roots of tools/stack.sh share /tmp
+    [[ $resume == no || ! -e $progress ]] || cp "$progress" "$PGHA_TESTS"
+    find "$RESULTS/progress" -name "$stage.*" ! -name "$stage.$hash" -delete
     stage_make ${arguments[$1]} >>"$log" 2>&1 || result=FAILED
     local seconds=$((SECONDS - started))
-    # If a file was edited meanwhile, the result is valid for neither version.
-    [ "$hash" = "$(input_hash "$1")" ] || hash=changed
+    save_progress
+    [ "$result" != passed ] || rm -f "$progress"
     record
+    rm "$PGHA_TESTS"
     flock --unlock "$lock"
     echo "$result after $seconds s"
-    [ "$result" = passed ] || tail -n 20 "$log" | sed 's/^/    /'
+    [ "$result" = passed ] || { tail -n 20 "$log" && grep -a -m 20 OVERLOADED "$log" || true; } | sed 's/^/    /'
 }
 
 # Prints the results, and sets pending to the number of stages that have not passed with their current inputs.
@@ -143,17 +175,17 @@ select_stages() { # PATTERN...
     fi
 }
 
-dismiss() { # RUN REASON...
+dismiss() { # FAILURE CAUSE...
     local reason="${*:2}"
-    [[ $reason == *[![:space:]]* ]] || fail 'a reason is required: tools/gate.sh dismiss RUN REASON'
-    open_failures | grep -xF -- "$1" >/dev/null || fail "could not dismiss \"$1\": no such run blocks a release"
+    [[ $reason == *[![:space:]]* ]] || fail 'a cause is required: tools/gate.sh dismiss FAILURE CAUSE'
+    open_failures | grep -xF -- "$1" >/dev/null || fail "could not dismiss \"$1\": no such failure blocks a release"
     printf '%s\t%s\t%s\n' "$1" "$(date +%F)" "${reason//[$'\t\n']/ }" >>"$DISMISSED"
 }
 
 gate=${1:-}
-[[ $gate =~ ^(release|nightly|dismiss)$ ]] || fail "usage: $0 release|nightly [table|PATTERN...] | dismiss RUN REASON"
+[[ $gate =~ ^(release|nightly|dismiss)$ ]] || fail "usage: $0 release|nightly [table|PATTERN...] | dismiss FAILURE CAUSE"
 shift
-mkdir -p "$RESULTS/logs"
+mkdir -p "$RESULTS/logs" "$RESULTS/progress"
 touch "$HISTORY" "$DISMISSED"
 if [ "$gate" = dismiss ]; then
     dismiss "$@"
@@ -170,7 +202,8 @@ while read -r kind name rest; do
     esac
 done <"$STAGES_FILE"
 
-selected=
+selected= resume=yes
+[ $# -eq 0 ] || resume=no
 [ "$*" = table ] || selected=$(select_stages "$@")
 if [[ $selected == *acceptance* && ! -d ${PATRONI_REPO:-}/features ]]; then
     fail 'the acceptance tests need a clone of Patroni: add PATRONI_REPO=DIR'
@@ -187,9 +220,9 @@ table
 
 failures=$(open_failures)
 if [ -n "$failures" ]; then
-    printf '\nThese failed runs block a release:\n'
+    printf '\nThese failures block a release:\n'
     printf '    %s\n' $failures
-    echo 'Find the cause in the log and fix it. Then run: tools/gate.sh dismiss RUN REASON'
+    echo 'Find the cause in the log and fix it. Then run: tools/gate.sh dismiss FAILURE CAUSE'
     exit 1
 fi
 if [[ $gate == release && ${1:-table} == table && $pending -gt 0 ]]; then

@@ -26,7 +26,7 @@ func newCheckout(t *testing.T, results string) checkout {
 	c := checkout{t: t, dir: t.TempDir(), results: results}
 	c.shell("mkdir tools test docs hooks", true)
 	contents := map[string]string{"Makefile": fakeMakefile, "test/stages.txt": fakeStages, ".gitignore": "/hooks\n"}
-	for _, script := range []string{"tools/gate.sh", "tools/stage.sh", "tools/summary.sh"} {
+	for _, script := range []string{"tools/gate.sh", "tools/stage.sh", "tools/resume.sh", "tools/summary.sh"} {
 		contents[script] = string(read(t, script))
 	}
 	for name, text := range contents {
@@ -124,6 +124,67 @@ func TestReleaseCheck_FailedRunBlocksUntilDismissed(t *testing.T) {
 	c.expect("echo false >hooks/a; tools/gate.sh release a a", false, "aa")
 	c.expect(dismissFirst+"fixed; rm hooks/a; tools/gate.sh release", false, "a")
 	c.expect(dismissFirst+"fixed; tools/gate.sh release", true, "")
+}
+
+// fakeScenarios fail if hooks/NAME exists, and append their names to hooks/ran.
+const fakeScenarios = `package fake
+
+import ("os"; "syscall"; "testing"; "time")
+
+func exists(name string) bool { _, err := os.Stat("hooks/" + name); return err == nil }
+
+func run(t *testing.T) {
+	ran, _ := os.ReadFile("hooks/ran")
+	os.WriteFile("hooks/ran", append(ran, t.Name()[4:]...), 0o600)
+	if exists(t.Name()) { t.Fail() }
+}
+
+func TestA(t *testing.T) { run(t) }
+func TestAB(t *testing.T) { run(t) }
+func TestC(t *testing.T) {
+	for exists("interrupt") {
+		if b, _ := os.ReadFile(os.Getenv("PGHA_TESTS")); len(b) > len("PASS a/001 TestA\n") { syscall.Kill(0, syscall.SIGTERM) }
+		time.Sleep(time.Millisecond)
+	}
+	run(t)
+}
+func TestSkipped(t *testing.T) { run(t) }
+func TestMain(m *testing.M) { if m.Run() != 0 || exists("exit") { os.Exit(1) } }
+`
+
+func TestGates_ResumeByTest(t *testing.T) {
+	t.Parallel()
+	const failures = `$(tools/gate.sh release table | sed -n 's/^    //p')`
+	const dismissAll = "for f in " + failures + "; do tools/gate.sh dismiss $f cause; done; "
+	c := newCheckout(t, t.TempDir())
+	if err := os.WriteFile(filepath.Join(c.dir, "fake_test.go"), []byte(fakeScenarios), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.shell("rm main.go; echo 'module fake' >go.mod; "+
+		"echo 'tools/stage.sh a go test -tags slow -exec env -count=1 -skip Skipped .' | tee hooks/a >hooks/x", true)
+	for _, step := range []struct {
+		script   string
+		succeeds bool
+		ran      string
+	}{
+		{"touch hooks/TestAB hooks/TestC; tools/gate.sh release", false, "AABC"},
+		{"[[ " + failures + " == a-*:TestAB?a-*:TestC ]]", true, ""},
+		{"rm hooks/TestAB; tools/gate.sh release", false, "ABC"},
+		{"touch changed.txt; tools/gate.sh release", false, "AABC"},
+		{"tools/gate.sh release a", false, "AABC"},
+		{"rm hooks/TestC; tools/gate.sh release", false, "C"},
+		{dismissAll + "tools/gate.sh release", true, ""},
+		{"touch hooks/exit; tools/gate.sh nightly", false, "AABC"},
+		{dismissAll + "rm hooks/exit; tools/gate.sh nightly", true, "AABC"},
+		{"touch hooks/interrupt hooks/TestAB; setsid --wait tools/gate.sh nightly", false, "AAB"},
+		{"[[ " + failures + " == x-*:TestAB ]]", true, ""},
+		{dismissAll + "rm hooks/interrupt hooks/TestAB; tools/gate.sh nightly", true, "ABC"},
+	} {
+		out := c.shell(": >hooks/ran; "+step.script, step.succeeds)
+		if ran := c.shell("cat hooks/ran", true); ran != step.ran {
+			t.Fatalf("%s: ran the tests %q, want %q\n%s", step.script, ran, step.ran, out)
+		}
+	}
 }
 
 func TestNightly_RunsOldestResultFirst(t *testing.T) {

@@ -23,8 +23,8 @@ NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
 HOST_TARGETS := images image-main image-test package-main package-life package-incidents package-upgrade package-test \
 	kube-main kube kube-wal-g bench/kube release-check nightly help
-SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
-	bench/disturbances bench/idle
+SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-previous soak-checks bench/patroni bench/upgrade \
+	bench/reuse bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
 ROOT_GOALS := $(filter-out $(HOST_TARGETS),$(GOALS))
 
@@ -37,6 +37,8 @@ $(MAKECMDGOALS):
 else
 
 VERSION := $(or $(PGHA_BUILD_VERSION),$(shell tools/version.sh))
+# The tests of mixed versions start from this commit. Clusters that it created must survive an upgrade.
+PREVIOUS_RELEASE := 42daeb59
 COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
@@ -54,7 +56,8 @@ SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./
 	./internal/feature/backup/dump ./internal/command/agentcmd ./internal/feature/doctor \
 	./internal/feature/majorupgrade ./internal/feature/majorupgrade/reuse ./test/model/expiry
 SIM_PKGS := ./test/sim/...
-UNIT_PKGS := ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
+UNIT_PKGS := ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/kube ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
+FAST_PKGS = $(filter-out $(SLOW_PKGS),$(patsubst $(shell go list -m)/%,./%,$(shell go list -e $(UNIT_PKGS))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 	if [ "$${free:-0}" -gt 8000000 ]; then export TMPDIR=/dev/shm; fi;
@@ -95,7 +98,7 @@ TEST_ARGS ?= $(if $(ONLY),-run '^($(if $(filter %.txt,$(ONLY)),$(call test-list,
 
 # The other targets are parts of the gates. test/stages.txt lists them.
 HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist images docs gen fmt clean' 'Gates:test release-check nightly' \
-	'Test one area:unit lint sim integration backups upgrade-test image-test kube' 'Run by hand:chaos soak bench'
+	'Test one area:test-go unit lint sim integration backups upgrade-test image-test kube' 'Run by hand:chaos soak bench'
 
 .PHONY: help
 help:
@@ -110,7 +113,7 @@ help:
 	@printf '  %-15s %s\n' STACK 'Use the programs of Debian bookworm, trixie or testing, in a cached root' \
 		PG 'Use this major version of PostgreSQL: make backups STACK=testing PG=19' \
 		TEST_ARGS "Pass flags to go test: make integration TEST_ARGS='-run TestKill'"
-	@printf '\nTests and demos need root. The fourth gate is .ci/run; see CONTRIBUTING.md.\n'
+	@printf '\nDemos and all tests except test-go and sim need root. The fourth gate is .ci/run; see CONTRIBUTING.md.\n'
 
 .PHONY: deps
 deps: ## Install the missing system packages (Debian or Ubuntu, as root)
@@ -139,6 +142,16 @@ dumps: build-dump ## Test logical dumps with emulators of S3, Google Cloud Stora
 .PHONY: test
 test: ## Fast unit tests, a short simulation and the main scenarios; under 10 minutes
 	@tools/summary.sh $(MAKE) deps build unit-and-sim integration-main
+
+.PHONY: test-go
+test-go: ## The fast unit tests that need only Go, and a short simulation; no root, and installs nothing
+	@$(UNIT) -skip '^($(call test-list,test/needs-system.txt))$$' \
+		$(filter-out $(shell grep '^\./' test/needs-system.txt),$(FAST_PKGS))
+	@$(MAKE) sim-short
+
+.PHONY: test-go-isolated
+test-go-isolated:
+	@tools/go-only.sh make test-go
 
 # The unit tests often wait for servers, so the simulation runs concurrently at the lowest priority.
 .PHONY: unit-and-sim
@@ -209,7 +222,7 @@ unit: deps ## Run all unit tests
 
 .PHONY: unit-fast
 unit-fast:
-	@$(UNIT) $(filter-out $(SLOW_PKGS),$(patsubst $(shell go list -m)/%,./%,$(shell go list -e $(UNIT_PKGS))))
+	@$(UNIT) $(FAST_PKGS)
 
 .PHONY: unit-slow
 unit-slow:
@@ -435,6 +448,10 @@ soak: deps build build-dump ## Like chaos, with the production setup and random 
 	@$(if $(FROM),$(STAGE) build-old tools/build-commit.sh $(FROM) bin/$(FROM))
 	@$(SOAK) $(IN_MEMORY) $(CHAOS) -soak $(if $(FROM),-old-bin bin/$(FROM))
 
+.PHONY: soak-previous
+soak-previous:
+	@$(MAKE) soak FROM=$(PREVIOUS_RELEASE)
+
 .PHONY: soak-checks
 soak-checks: deps build build-dump ## Seed a fault for each check of the soak test
 	@$(SOAK) $(INTEGRATION) -tags 'integration backups' -run '^TestSoak_' $(TEST_ARGS) ./test/chaos
@@ -510,9 +527,6 @@ package-setup:
 	gpg --batch --quiet --passphrase '' --quick-generate-key 'package test' ed25519 sign never; \
 	VERSION=0.0.1 FORMATS=deb SIGNING_KEY= $(STAGE) old-package tools/dist.sh dist/package-test/old; \
 	VERSION=0.0.2 FORMATS='deb rpm' SIGNING_KEY='package test' $(STAGE) new-package tools/dist.sh dist/package-test/new
-
-# The commit of an earlier release candidate, whose clusters must survive an upgrade.
-PREVIOUS_RELEASE := e7097633
 
 .PHONY: package-previous
 package-previous:

@@ -16,6 +16,4 @@ if [ $# -eq 3 ]; then
     VERSION=0.0.1 ARCHES=$(go env GOHOSTARCH) FORMATS=deb tools/dist.sh "$out"
     exit
 fi
-programs=(./cmd/pgha-agent)
-[ ! -d cmd/pgha-fencer ] || programs+=(./cmd/pgha-fencer) # older agents contain the fencer
-go build -o "$out/" "${programs[@]}"
+go build -o "$out/" ./cmd/pgha-agent ./cmd/pgha-fencer

@@ -77,7 +77,7 @@ func TestGates_ListsNameExistingTests(t *testing.T) {
 	tests := testNames(t)
 	listed := regexp.MustCompile(`(?m)(?:^|[ |=])(Test[A-Z]\w*_\w+)`)
 	lists := files(t, func(p string) bool { return path.Dir(p) == "test/integration" && path.Ext(p) == ".txt" })
-	for _, list := range append(lists, "Makefile", "test/stages.txt", "test/kube/release.txt") {
+	for _, list := range append(lists, "Makefile", "test/stages.txt", "test/needs-system.txt", "test/kube/release.txt") {
 		for _, name := range listed.FindAllStringSubmatch(string(read(t, list)), -1) {
 			if !tests[name[1]] {
 				t.Errorf("%s lists %s, which does not exist", list, name[1])
@@ -167,7 +167,7 @@ func stageLines(t *testing.T, kinds ...string) map[string][]string {
 
 // makeEnv returns the environment without the variables of a make that runs this test.
 func makeEnv() []string {
-	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PGHA_SUMMARY|PG|ONLY|SEED|GIT_\w+|\w+_ARGS)=`)
+	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PGHA_SUMMARY|PGHA_TESTS|PG|ONLY|SEED|GIT_\w+|\w+_ARGS)=`)
 	return slices.DeleteFunc(os.Environ(), inherited.MatchString)
 }
 

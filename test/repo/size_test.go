@@ -40,10 +40,7 @@ func TestSource_WithinSizeLimits(t *testing.T) {
 }
 
 func TestSource_HasOneAssignmentPerLine(t *testing.T) {
-	shipped := func(path string) bool {
-		return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/"))
-	}
-	for _, path := range files(t, shipped) {
+	for _, path := range files(t, isShipped) {
 		set, f := parse(t, path)
 		ast.Inspect(f, func(n ast.Node) bool {
 			if a, ok := n.(*ast.AssignStmt); ok && len(a.Rhs) > 2 {

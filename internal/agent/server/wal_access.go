@@ -7,21 +7,16 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 // walAccess blocks replication connections while the local WAL may have diverged from the leader's.
 type walAccess struct {
-	pg walWithholder
+	pg *postgres.ConfigFiles
 	// write serializes changes to the server's files. reload makes the server read them.
 	write    func(func() error) error
 	reload   func(context.Context) error
 	withheld atomic.Bool // replication connections are blocked
-}
-
-// walWithholder is the part of postgres.ConfigFiles that blocks replication connections in pg_hba.conf.
-type walWithholder interface {
-	WithholdWAL(keep bool) (changed bool, err error)
-	WithholdsWAL() bool
 }
 
 // withhold blocks or allows replication connections from the next start or reload.

@@ -13,7 +13,6 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/scaled"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -22,15 +21,6 @@ import (
 
 // archiveTimeout limits how long archiving may delay this member's start.
 const archiveTimeout = 5 * scaled.Minute
-
-// generatedArchiver returns the archive_command of pgha.backup, or the zero value.
-func (f *Facts) generatedArchiver() postgres.Archiver {
-	s := f.CurrentSettings()
-	return postgres.Archiver{
-		Command:    s.Dynamic.Backup.ArchiveCommand(config.BackupDir(s.Config.Pgha.StateDir), s.Config.Scope),
-		PgBackRest: s.Dynamic.Backup.PgBackRest != nil,
-	}
-}
 
 // ArchiveLeft archives the WAL that this stopped server had not archived when it was primary, and that the leader has
 // not taken over. The next step removes that WAL. The work is canceled if the leader changes or the agent stops.

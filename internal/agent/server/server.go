@@ -82,7 +82,6 @@ type Metrics interface {
 // New returns a Server. Call Attach before using it.
 func New(o Options) *Server {
 	f, pg := o.Facts, o.Postgres
-	pg.Archive.Generated = f.generatedArchiver
 	log := &walAccess{pg: pg.Config}
 	periodic := &checks{
 		Tracker: o.Tracker, pg: pg.Checks, archiver: pg.Archive, settings: f.CurrentSettings,

@@ -31,6 +31,10 @@ func Register(host *feature.Host, identity *pki.Identity) *Manager {
 		History: pg.WAL.TimelineHistory, QueueHistory: pg.Archive.QueueHistory, Identity: identity,
 		Unarchived: postgres.Backlog{Server: pg}.Oldest,
 	})
+	pg.Archive.Generated = func() postgres.Archiver {
+		b := m.Settings()
+		return postgres.Archiver{Command: b.ArchiveCommand(local.Dir, local.Scope), PgBackRest: b.PgBackRest != nil}
+	}
 	m.Standbys.Mount()
 	host.Metrics.MustRegister(m.Collector())
 	listing := feature.Get(Path, restapi.Admin, m.sharedOverview) // not public, because it runs the backup tool

@@ -10,7 +10,7 @@ import (
 func warnings(c *config.Config) []string {
 	warns := c.Ignored
 	for _, warning := range c.Warnings {
-		warns = append(warns, warning.Path+": "+warning.Message)
+		warns = append(warns, warning.Error())
 	}
 	return warns
 }

@@ -13,7 +13,7 @@
 # commits block while there is none; `pghactl allow-unprotected` lets them proceed. With a volume that already has a
 # database, they also block during that first clone, unless you run this command.
 #
-# For backups, also export BACKUP=/backups, which is a volume that the members share, or any other value of pgha.backup.
+# For backups, also export BACKUP=/backups, which is a volume that the members share, or the URL of a bucket.
 #
 # For three separate machines, install the packages, or run one member service of this file on each.
 name: pgha
@@ -55,7 +55,7 @@ x-member: &member
     PGHA_BACKUP: ${BACKUP}
     # Applies only when the cluster is created.
     PGHA_BOOTSTRAP_STRICT: "true"
-    # Roles, databases and settings, and the address in the connection strings of those roles.
+    # Roles and databases, and the address in the connection strings of those roles.
     PGHA_DECLARATION: /etc/pgha/declaration/cluster.yml
     PGHA_CREDENTIALS_ADDRESSES: haproxy:5000
 

@@ -1,4 +1,4 @@
-# Roles, databases and settings. Apply this file with `pghactl apply -f FILE`, or continuously with pgha.declaration.
+# Roles and databases. Apply this file with `pghactl apply -f FILE`, or continuously with pgha.declaration.
 # Keep it in a subdirectory of /etc/pgha: pghactl finds the member's file only if that is the only one there.
 roles:
   # The password and the connection strings are written to STATE_DIR/credentials/shop.
@@ -17,8 +17,3 @@ databases:
     # Runs once, as the owner. This can also be the name of a file, such as shop.sql.
     init_sql: |
       CREATE TABLE items (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text NOT NULL);
-
-settings:
-  postgresql:
-    parameters:
-      work_mem: 16MB

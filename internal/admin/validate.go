@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -46,7 +45,7 @@ type ConfigChange struct {
 // A critical problem blocks the change. A mistake in a setting that the change leaves as it is is a warning, so that an
 // operator can change one setting during an incident without fixing all others first.
 func ValidateConfig(change ConfigChange) []problem.Problem {
-	v := validator{cluster: change.Cluster, strict: change.Strict, reported: map[string]bool{}}
+	v := validator{cluster: change.Cluster}
 	v.before, _ = ParseConfig(change.Before) // an invalid document counts as empty
 	v.after, _ = ParseConfig(change.After)   // ParseDynamic reports the error below
 	current := config.DefaultDynamic()
@@ -66,8 +65,6 @@ func ValidateConfig(change ConfigChange) []problem.Problem {
 	if err := config.CheckDocumentStoreTTL(v.after); err != nil && change.Cluster.Era != 0 {
 		v.add(problem.Critical, "ttl", fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
 	}
-	v.checkTiming()
-	v.checkSizes()
 	if err != nil {
 		v.addParseError(err)
 		return v.findings
@@ -75,27 +72,22 @@ func ValidateConfig(change ConfigChange) []problem.Problem {
 	v.checkPatroniTTL(current.TTL, next.TTL)
 	v.checkPatroniQuorum(current.SynchronousMode, next.SynchronousMode)
 	old := config.Ineffective(change.Before)
-	for _, w := range config.Ineffective(change.After) {
-		key, _, _ := strings.Cut(w.Path, ".")
-		summary := w.String()
-		repeated := slices.ContainsFunc(v.findings, func(p problem.Problem) bool { return p.Summary == summary })
-		if repeated || v.reported[key] {
-			continue
+	for _, p := range config.Ineffective(change.After) {
+		if slices.ContainsFunc(v.findings, func(f problem.Problem) bool { return f.Summary == p.Error() }) {
+			continue // Refusal has reported it
 		}
-		blocks := v.strict && !slices.Contains(old, w)
-		if blocks && w.Fault != "" { // the warning names the value that agents would use instead
-			summary = w.Path + ": " + w.Fault
+		blocks := change.Strict && !slices.Contains(old, p)
+		if blocks {
+			p.Instead = ""
 		}
-		v.findings = append(v.findings, overridable(blocks, w.Path, summary, ""))
+		v.findings = append(v.findings, overridable(blocks, p.Path, p.Error(), ""))
 	}
 	return v.findings
 }
 
 type validator struct {
 	cluster       election.Cluster
-	strict        bool
 	before, after map[string]any
-	reported      map[string]bool // top-level keys that already have a finding
 	findings      []problem.Problem
 }
 
@@ -117,16 +109,6 @@ func overridable(blocks bool, setting, summary, remedy string) problem.Problem {
 	return p
 }
 
-// addStrict adds an overridable finding about keys. It is only a warning if the change modifies none of them.
-func (v *validator) addStrict(message, hint string, keys ...string) {
-	changed := false
-	for _, key := range keys {
-		v.reported[key] = true
-		changed = changed || !reflect.DeepEqual(v.before[key], v.after[key])
-	}
-	v.findings = append(v.findings, overridable(changed && v.strict, keys[0], message, hint))
-}
-
 // addParseError reports a document that agents would reject as a whole. Writing it would have no effect, so it is an
 // error even if the invalid setting was there before.
 func (v *validator) addParseError(err error) {
@@ -135,11 +117,11 @@ func (v *validator) addParseError(err error) {
 		v.add(problem.Critical, "", err.Error(), "")
 	}
 	for _, p := range problems {
-		hint := p.Want
+		hint := ""
 		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
-			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
+			hint = "agents reject the whole configuration until this is fixed, so fix it in the same edit"
 		}
-		v.add(problem.Critical, p.Path, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
+		v.add(problem.Critical, p.Path, p.Error(), hint)
 	}
 }
 
@@ -199,69 +181,6 @@ func (v *validator) memberNames(match func(election.Member) bool) string {
 		}
 	}
 	return strings.Join(names, ", ")
-}
-
-func timingKeys() []string { return []string{"ttl", "loop_wait", "retry_timeout"} }
-
-// checkTiming verifies that loop_wait + 2 * retry_timeout fits into ttl. One loop or one failed request must not
-// consume the lease.
-func (v *validator) checkTiming() {
-	defaults := config.DefaultDynamic()
-	ttl, ttlOK := v.seconds("ttl", config.MinTTL.Seconds(), defaults.TTL)
-	loopWait, loopWaitOK := v.seconds("loop_wait", config.MinLoopWait.Seconds(), defaults.LoopWait)
-	retry, retryOK := v.seconds("retry_timeout", config.MinRetryTimeout.Seconds(), defaults.RetryTimeout)
-	sum := loopWait + 2*retry
-	if !ttlOK || !loopWaitOK || !retryOK || sum <= ttl {
-		return
-	}
-	hint := fmt.Sprintf("raise ttl to %v, or lower retry_timeout to %d", sum, int((ttl-loopWait)/2))
-	if loopWait+2*config.MinRetryTimeout.Seconds() > ttl {
-		hint = fmt.Sprintf("raise ttl to %v, or lower loop_wait and retry_timeout", sum)
-	}
-	message := fmt.Sprintf("ttl: %v is less than loop_wait + 2 * retry_timeout = %v + 2 * %v = %v",
-		ttl, loopWait, retry, sum)
-	v.addStrict(message, hint, timingKeys()...)
-}
-
-// seconds returns the value of a timing setting. If the value is invalid, it adds a finding and returns false.
-func (v *validator) seconds(key string, minimum float64, fallback time.Duration) (float64, bool) {
-	value, present := v.after[key]
-	if !present {
-		return fallback.Seconds(), true
-	}
-	n, ok := asNumber(value)
-	switch {
-	case !ok:
-		v.addStrict(fmt.Sprintf("%s: %s is not a number of seconds", key, formatValue(value)),
-			fmt.Sprintf("use a number without a unit, such as %s: %v", key, fallback.Seconds()), key)
-	case n < minimum:
-		v.addStrict(fmt.Sprintf("%s: %s is too small", key, formatValue(value)),
-			fmt.Sprintf("the minimum is %v seconds", minimum), key)
-	}
-	return n, ok && n >= minimum
-}
-
-// checkSizes finds sizes with a unit, which agents would replace with the default (row C-145).
-func (v *validator) checkSizes() {
-	for _, key := range []string{"maximum_lag_on_failover", "maximum_lag_on_syncnode"} {
-		value, present := v.after[key]
-		if n, ok := asNumber(value); !present || ok && n == float64(int64(n)) {
-			continue
-		}
-		hint := "use a number of bytes without a unit"
-		if text, ok := value.(string); ok {
-			if bytes, err := pgoptions.ParseBytes(text, 1); err == nil {
-				hint += fmt.Sprintf(": %s: %d", key, bytes)
-			}
-		}
-		v.addStrict(fmt.Sprintf("%s: %s is not a number of bytes", key, formatValue(value)), hint, key)
-	}
-}
-
-func asNumber(value any) (float64, bool) {
-	number, _ := value.(json.Number)
-	f, err := number.Float64()
-	return f, err == nil
 }
 
 // formatValue returns value as JSON, which is also valid YAML.

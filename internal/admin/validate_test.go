@@ -90,7 +90,7 @@ func TestValidateConfig_Severity(t *testing.T) {
 		{"misspelled key of standby_cluster", pgha, standby, `{"standby_cluster":{"host":"far","prot":1}}`, blocksIfStrict, "did you mean port"},
 		{"misspelled parameter", pgha, `{}`, `{"postgresql":{"parameters":{"work_men":"1MB"}}}`, blocksIfStrict, "work_mem"},
 		{"invalid boolean", pgha, `{}`, `{"failsafe_mode":"maybe"}`, blocksIfStrict, "expected true or false"},
-		{"ttl above the maximum", pgha, `{}`, `{"ttl":9999}`, blocksIfStrict, "the maximum"},
+		{"ttl above the maximum", pgha, `{}`, `{"ttl":9999}`, blocksIfStrict, "from 3 to 3600"},
 		{"shared parameter out of range", pgha, `{}`, `{"postgresql":{"parameters":{"max_connections":5}}}`, blocksIfStrict, "from 25"},
 		{"derived parameter", pgha, `{}`, `{"postgresql":{"parameters":{"port":1}}}`, blocksIfStrict, "ignored"},
 		{"risky but valid parameter", pgha, `{}`, `{"postgresql":{"parameters":{"fsync":"off"}}}`, none, ""},

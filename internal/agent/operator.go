@@ -167,7 +167,7 @@ func (a *Agent) Lockouts(doc []byte) (found []string) {
 	members := 0
 	a.facts.With(func(f *server.Facts) { before, members = f.RawConfig, len(f.Known.Cluster.Members) })
 	for _, w := range config.NewLockouts(a.Settings().Config, before, doc, members > 1) {
-		found = append(found, w.String())
+		found = append(found, w.Error())
 	}
 	return found
 }

@@ -333,7 +333,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 // settings are reported as problems until they are fixed.
 func (a *Agent) reportConfig(c *config.Config) {
 	for _, w := range c.Warnings {
-		a.Log.Warn("configuration file has a questionable setting", zap.String("warning", w.String()))
+		a.Log.Warn("configuration file has a questionable setting", zap.String("warning", w.Error()))
 	}
 	for _, s := range c.Ignored {
 		a.Log.Warn("ignoring configuration setting that has no effect in pgha", zap.String("setting", s))

@@ -20,7 +20,7 @@ type Backup struct {
 	DropWALBelow WALReserve     `yaml:"drop_wal_below"`
 	Replicas     BackupReplicas `yaml:"replicas"`
 	// From selects the member that is backed up and dumped. Empty means BackupFromStandby.
-	From string `yaml:"from"`
+	From string `yaml:"from" values:"standby,primary"`
 }
 
 // Values of Backup.From.
@@ -32,9 +32,6 @@ const (
 // DefaultRetentionDays is how far back the backups and dumps reach by default. With a number of backups instead, anybody
 // who may request backups could delete all older ones.
 const DefaultRetentionDays = 7
-
-// DefaultBackupPort is the default of pgha.backup_port, and of pgBackRest's TLS server.
-const DefaultBackupPort = 8432
 
 // Archives reports whether a tool for physical backups and WAL archiving is configured.
 func (b Backup) Archives() bool { return b.PgBackRest != nil || b.WALG != nil }
@@ -104,7 +101,7 @@ type VolumeStorage struct {
 type WALG struct {
 	Schedule Schedule `yaml:",inline"`
 	// Keep is the number of full backups to retain. Zero means those that DefaultRetentionDays requires.
-	Keep int `yaml:"keep"`
+	Keep int `yaml:"keep" range:"0.."`
 	// Env holds WAL-G's variables, except secrets.
 	Env map[string]string `yaml:"env"`
 }
@@ -115,11 +112,10 @@ type LogicalBackup struct {
 	// To is an absolute path or a URL with the scheme file, s3, gs or azblob.
 	To string `yaml:"to"`
 	// Keep is the number of complete dumps to retain. Zero means those that DefaultRetentionDays requires.
-	Keep int `yaml:"keep"`
+	Keep int `yaml:"keep" range:"0.."`
 	// Databases is empty for all databases.
 	Databases []string `yaml:"databases"`
-	// Format is "plain" or "custom".
-	Format string `yaml:"format"`
+	Format    string   `yaml:"format" values:"plain,custom" default:"plain"`
 }
 
 // VerifyBackup configures test restores.
@@ -136,9 +132,9 @@ type VerifyBackup struct {
 // BackupReplicas selects between the newest backup and pg_basebackup for a new replica. The backup is used if the WAL
 // written since then is below both thresholds.
 type BackupReplicas struct {
-	FromBackup                    bool `yaml:"from_backup"`
-	ThresholdMegabytes            int  `yaml:"threshold_megabytes"`
-	ThresholdBackupSizePercentage int  `yaml:"threshold_backup_size_percentage"`
+	FromBackup                    bool `yaml:"from_backup" default:"true"`
+	ThresholdMegabytes            int  `yaml:"threshold_megabytes" default:"10240" range:"0.."`
+	ThresholdBackupSizePercentage int  `yaml:"threshold_backup_size_percentage" default:"10" range:"0.."`
 }
 
 // WALReserve is an amount of free space on the WAL volume: a percentage of its size, or a number of bytes.

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"net/url"
@@ -36,8 +34,8 @@ func ParseBackup(path string, v any) (Backup, error) {
 	r := &dynamicReader{}
 	b := r.backupSection(path, v)
 	for _, w := range r.warnings {
-		if w.Refuse {
-			r.fatal = append(r.fatal, Problem{Path: w.Path, Want: w.Message})
+		if w.Kind == Harmful {
+			r.fatal = append(r.fatal, w)
 		}
 	}
 	return b, r.fatal.err()
@@ -50,8 +48,8 @@ func (r *dynamicReader) checkArchiving(d *Dynamic) {
 	}
 	for _, name := range []string{"archive_command", "archive_library"} {
 		if d.PostgreSQL.Parameters[name] != "" {
-			r.refuse("postgresql.parameters."+name, "%s archives WAL itself: remove %s in the same edit",
-				backupPath, name)
+			r.note(Harmful, "postgresql.parameters."+name,
+				backupPath+" archives WAL itself: remove "+name+" in the same edit")
 		}
 	}
 }
@@ -61,9 +59,9 @@ func (r *dynamicReader) backupSection(path string, v any) Backup {
 	if v == nil {
 		return Backup{}
 	}
-	b := Backup{
-		Replicas: BackupReplicas{FromBackup: true, ThresholdMegabytes: 10240, ThresholdBackupSizePercentage: 10},
-	}
+	var b Backup
+	s := bind(path, &b)
+	s.setDefaults()
 	p := backupParser{path: path}
 	if text, ok := v.(string); ok {
 		v, p.oneLine = map[string]any{"to": text}, true
@@ -71,15 +69,14 @@ func (r *dynamicReader) backupSection(path string, v any) Backup {
 	d := newDecoder()
 	d.unknownKey = func(section, key string, _ *node, siblings []string) {
 		if why := operatorKey(strings.TrimPrefix(section, path+"."), key); why != "" {
-			r.warn(join(section, key), "ignored: %s", why)
-		} else if near := nearest(key, siblings); near != "" {
-			r.refuse(join(section, key), "unknown key: did you mean %s?", near)
+			r.note(Ignored, join(section, key), why)
 		} else {
-			r.refuse(join(section, key), "unknown key: expected %s", pgoptions.AnyOf(siblings))
+			r.note(Harmful, join(section, key), expectedKeys(key, siblings))
 		}
 	}
-	d.structure(path, fromAny(v), reflect.ValueOf(&b).Elem())
-	if p.problems = d.problems; len(p.problems) == 0 {
+	d.structure(s, fromAny(v))
+	p.problems = d.problems
+	if len(p.problems) == 0 {
 		p.complete(&b)
 	}
 	r.fatal = append(r.fatal, p.problems...)
@@ -112,7 +109,9 @@ func (d *decoder) walReserve(path string, n *node, v reflect.Value) {
 	if number, isPercent := strings.CutSuffix(n.text, "%"); isPercent {
 		r.Percent, _ = strconv.Atoi(strings.TrimSpace(number))
 		valid = r.Percent >= 1 && r.Percent <= 90
-	} else if r.Never = n.text == "never"; !r.Never {
+	} else if n.text == "never" {
+		r.Never = true
+	} else {
 		size, err := pgoptions.ParseBytes(n.text, 1)
 		r.Bytes, valid = Bytes(size), err == nil && size >= 1<<20
 	}
@@ -175,17 +174,6 @@ func (p *backupParser) complete(b *Backup) {
 		if !b.Archives() {
 			p.bad("verify", "", "there are no backups to verify: add to, pgbackrest or wal-g")
 		}
-	}
-	if b.From != "" && b.From != BackupFromStandby && b.From != BackupFromPrimary {
-		p.bad("from", b.From, "expected standby or primary")
-	}
-	p.atLeast("replicas.threshold_megabytes", b.Replicas.ThresholdMegabytes, 0)
-	p.atLeast("replicas.threshold_backup_size_percentage", b.Replicas.ThresholdBackupSizePercentage, 0)
-}
-
-func (p *backupParser) atLeast(key string, value, least int) {
-	if value < least {
-		p.bad(key, strconv.Itoa(value), "expected at least %d", least)
 	}
 }
 
@@ -257,7 +245,6 @@ func IsSecretName(name string) bool {
 
 func (p *backupParser) walG(w *WALG) {
 	p.schedule("wal-g", &w.Schedule, defaultDailySchedule)
-	p.atLeast("wal-g.keep", cmp.Or(w.Keep, 1), 1)
 	for _, name := range sortedKeys(w.Env) {
 		key := "wal-g.env." + name
 		switch {
@@ -277,11 +264,6 @@ func (p *backupParser) walG(w *WALG) {
 func (p *backupParser) logical(l *LogicalBackup) {
 	p.schedule("logical", &l.Schedule, defaultDailySchedule)
 	p.location("logical.to", l.To)
-	l.Format = cmp.Or(l.Format, "plain")
-	p.atLeast("logical.keep", cmp.Or(l.Keep, 1), 1)
-	if l.Format != "plain" && l.Format != "custom" {
-		p.bad("logical.format", l.Format, "expected plain or custom")
-	}
 }
 
 // ExpandBackup rewrites "pgha.backup: LOCATION" in a decoded dynamic configuration as a section with the key "to". Call
@@ -309,29 +291,4 @@ func extendsBackup(doc map[string]any) bool {
 	backup, isSection := section[keyBackup].(map[string]any)
 	pgBackRest, _ := backup["pgbackrest"].(map[string]any)
 	return isSection && backup["wal-g"] == nil && pgBackRest["repos"] == nil
-}
-
-// declareBackup makes pgha.backup of a member's file a part of pgha.declared.
-func (g *Pgha) declareBackup() {
-	if g.Backup == nil {
-		return
-	}
-	if g.Declared == nil {
-		g.Declared = map[string]any{}
-	}
-	MergePatch(g.Declared, map[string]any{pghaSection: map[string]any{keyBackup: g.Backup}})
-}
-
-// declared validates pgha.declared, and reports the problems of pgha.backup under the path at which it was written.
-func (v *validator) declared() {
-	g := v.c.Pgha
-	_, err := ParseBackup(backupPath, g.Backup)
-	if problems, invalid := errors.AsType[Problems](err); invalid {
-		for _, p := range problems {
-			p.Origin = v.origin(p.Path)
-			v.found = append(v.found, p)
-		}
-		return
-	}
-	v.dynamic("pgha.declared", g.Declared)
 }

@@ -192,8 +192,13 @@ func TestCommandWord_SurvivesShell(t *testing.T) {
 func TestParse_BackupInFileIsDeclared(t *testing.T) {
 	const file = "scope: s\nname: n\netcd3: {host: e}\nrestapi: {listen: 10.0.0.1}\n" +
 		"postgresql: {listen: 10.0.0.1, data_dir: /data, authentication: {replication: {username: r}}}\n"
-	for _, given := range [][2]string{{"pgha: {backup: /b}", ""}, {"", "PGHA_BACKUP=/b"}, {"", "PGHA_BACKUP={to: /b}"}} {
-		c, err := Parse("f.yml", []byte(file+given[0]), []string{given[1]})
+	for _, given := range [][2]string{
+		{"pgha: {declared: {pgha: {backup: /b}}}", ""},
+		{"", "PGHA_BACKUP=/b"},
+		{"pgha: {declared: {pgha: {backup: {from: primary}}}}", "PGHA_BACKUP=/b"},
+		{"", "PGHA_BACKUP=/b|PGHA_DECLARED={pgha: {backup: {from: primary}}}"},
+	} {
+		c, err := Parse("f.yml", []byte(file+given[0]), strings.Split(given[1], "|"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -202,8 +207,8 @@ func TestParse_BackupInFileIsDeclared(t *testing.T) {
 			t.Errorf("%v: got %s and error %v", given, raw, err)
 		}
 	}
-	_, err := Parse("f.yml", []byte(file+"pgha:\n  backup:\n    to: b\n"), nil)
-	if err == nil || !strings.HasPrefix(err.Error(), `pgha.backup.to: "b": expected`) || !strings.HasSuffix(err.Error(), "(f.yml:8)") {
+	_, err := Parse("f.yml", []byte(file+"pgha:\n  declared:\n    pgha: {backup: {to: b}}\n"), nil)
+	if err == nil || !strings.HasPrefix(err.Error(), `pgha.declared.pgha.backup.to: "b": expected`) || !strings.HasSuffix(err.Error(), "(f.yml:8)") {
 		t.Errorf("got %v, want the path and the line as written", err)
 	}
 }

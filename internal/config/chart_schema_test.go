@@ -1,9 +1,13 @@
 package config
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"os"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -12,36 +16,49 @@ import (
 
 const chartSchemaFile = "../../deploy/helm/pgha/templates/_settings_schema.tpl"
 
-// chartRule returns a pattern for the JSON form of a setting, and the remedy for a value that does not match it. The
-// pattern is empty if the chart cannot check the setting. It checks no ranges, because the agents adjust such values.
-func chartRule(s setting) (pattern, remedy string) {
+func clusterSettings() []setting { return bind("", &Dynamic{}).children() }
+
+// chartRule is the part of a setting's schema that a template can check.
+type chartRule struct {
+	// pattern matches the JSON form of the value. It is empty if the chart cannot check the setting.
+	pattern string
+	remedy  string
+	// least and most limit a number without a unit, unless they are equal.
+	least, most float64
+	fractions   bool
+}
+
+func chartRuleOf(s setting) chartRule {
 	const (
 		number = `[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?`
 		flag   = `true|false|on|off|yes|no|1|0`
-		time   = `(` + number + ` *(ns|us|µs|ms|s|sec|m|min|h|d)?)+`
+		period = `\+?((\d+\.?\d*|\.\d+) *(ns|us|µs|ms|s|sec|m|min|h|d)?)+`
 	)
-	scalar := func(text string) string { return `(?i)^"? *(` + text + `) *"?$` }
-	switch s.value.(type) {
-	case timing:
-		return scalar(number), "expected a number of seconds without a unit"
-	case integer[int], integer[Bytes]:
-		return scalar(number), "expected a whole number without a unit"
-	case boolean:
-		return scalar(flag), "expected true or false"
-	case duration, failoverTimeout:
-		return scalar(time), "expected a number of seconds, or a time such as 700ms or 5min"
-	case optionalDuration:
-		return scalar(flag + "|" + time), "expected true, false or a time such as 30s"
-	case syncMode:
-		return scalar(flag + "|quorum"), "expected on, off or quorum"
-	case failoverMethod:
-		return `(?i)^"(quorum|time)"$`, "expected quorum or time"
-	case custom[PostgresOptions]:
-		return `^[{]`, "expected a mapping"
-	case custom[int]:
-		return `^"?\d\d"?$`, "expected a " + s.value.accepts()
+	rule, text := chartRule{remedy: s.want()}, ""
+	switch name := s.typeName(); {
+	case s.choices() != nil:
+		text = strings.Join(s.list("values"), "|")
+	case name == "bool":
+		text = flag
+	case name == "number", name == "bytes", name == "seconds":
+		text = number
+	case name == "version":
+		text = `\d+`
+	case name == "duration":
+		text, rule.fractions = period, true
+	case name == "prewarm":
+		text, rule.fractions = flag+"|"+period, true
+	case s.key == "postgresql":
+		return chartRule{pattern: `^[{]`, remedy: "expected a mapping"}
+	default:
+		return chartRule{}
 	}
-	return "", ""
+	rule.pattern = `(?i)^"? *(` + text + `) *"?$`
+	if s.rangeText() != "" {
+		one, _ := s.valueType().parse("1")
+		rule.least, rule.most = s.nearest(math.Inf(-1))/one, s.nearest(math.Inf(1))/one
+	}
+	return rule
 }
 
 // With PGHA_WRITE_REFERENCE, the test rewrites the file.
@@ -49,10 +66,15 @@ func TestChartSchema_MatchesSettings(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("{{/* Code generated from internal/config/settings.go by `make gen`. DO NOT EDIT. */}}\n" +
 		"{{- define \"pgha.settingsSchema\" -}}\n")
-	for _, s := range clusterSettings(&Dynamic{}) {
-		if pattern, remedy := chartRule(s); pattern != "" {
-			for _, name := range s.names() {
-				fmt.Fprintf(&b, "%s:\n  pattern: '%s'\n  remedy: %s\n", name, pattern, remedy)
+	for _, s := range clusterSettings() {
+		rule := chartRuleOf(s)
+		if rule.pattern == "" {
+			continue
+		}
+		for _, name := range s.names() {
+			fmt.Fprintf(&b, "%s:\n  pattern: '%s'\n  remedy: %s\n", name, rule.pattern, rule.remedy)
+			if rule.least != rule.most {
+				fmt.Fprintf(&b, "  least: %s\n  most: %.0f\n  fractions: %t\n", textOf(rule.least), rule.most, rule.fractions)
 			}
 		}
 	}
@@ -67,15 +89,23 @@ func TestChartSchema_MatchesSettings(t *testing.T) {
 	}
 }
 
-// The chart accepts every value that the agents use, and refuses every value for which they reject the configuration.
+// accepts does what the template pgha.checkSettings does.
+func (r chartRule) accepts(sample string) bool {
+	n, err := strconv.ParseFloat(strings.Trim(sample, `" `), 64)
+	inRange := n >= r.least && n <= r.most && (r.fractions || n == math.Floor(n))
+	return regexp.MustCompile(r.pattern).MatchString(sample) && (err != nil || r.least == r.most || inRange)
+}
+
+// The chart refuses exactly the values that the agents report as invalid. It does not check the range of a time with a
+// unit.
 func TestChartSchema_AgreesWithTheParser(t *testing.T) {
-	samples := strings.Split(`30|0|-1|1.5|1e2|"30"|" 30 "|"30s"|"5 min"|"1m30s"|"700ms"|"1MB"|"abc"|""|true|false|`+
-		`"on"|"Off"|"yes"|"quorum"|"Time"|[]|[1]|{"use_slots":true}`, "|")
-	for _, s := range clusterSettings(&Dynamic{}) {
-		pattern, _ := chartRule(s)
-		if pattern == "" {
-			if s.value != nil && !strings.Contains(fmt.Sprintf("%T", s.value), "custom") {
-				t.Errorf("%s: chartRule lacks the type %T", s.key, s.value)
+	samples := strings.Split(`30|0|-1|1.5|0.1|100|9999|"30"|" 30 "|"30s"|"-5s"|"1 min"|"1m30s"|"700ms"|"1MB"|"abc"|""|`+
+		`true|false|"on"|"Off"|"yes"|"quorum"|"Time"|[]|[1]|{"use_slots":true}`, "|")
+	for _, s := range clusterSettings() {
+		rule := chartRuleOf(s)
+		if rule.pattern == "" {
+			if s.valueType().parse != nil {
+				t.Errorf("%s: chartRuleOf lacks the type %s", s.key, s.typeName())
 			}
 			continue
 		}
@@ -84,11 +114,39 @@ func TestChartSchema_AgreesWithTheParser(t *testing.T) {
 			if section, key, nested := strings.Cut(s.key, "."); nested {
 				doc = fmt.Sprintf(`{%q:{%q:%s}}`, section, key, sample)
 			}
-			_, warnings, err := ParseDynamic([]byte(doc))
-			used := err == nil && (len(warnings) == 0 || warnings[0].Fault == "")
-			if accepted := regexp.MustCompile(pattern).MatchString(sample); accepted && err != nil || !accepted && used {
-				t.Errorf("%s: the chart accepts it: %t; the agents report %v, %v", doc, accepted, warnings, err)
+			_, found, err := ParseDynamic([]byte(doc))
+			if rejected, ok := errors.AsType[Problems](err); ok {
+				found = rejected
 			}
+			found = slices.DeleteFunc(found, func(p Problem) bool { return p.Kind != Invalid })
+			if rule.accepts(sample) != (len(found) == 0) || len(found) > 0 && found[0].Want != rule.remedy {
+				t.Errorf("%s: the chart accepts it: %t; the agents report %v", doc, rule.accepts(sample), found)
+			}
+		}
+	}
+}
+
+// The chart's own values for settings have the choices of the schema.
+func TestChartSchema_ValuesHaveTheSameChoices(t *testing.T) {
+	text, err := os.ReadFile("../../deploy/helm/pgha/values.schema.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	values, err := parseYAML("values.schema.json", text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rows := append(bind("", &Config{}).all(), bind("", &Dynamic{}).all()...)
+	for path, enum := range map[string]string{
+		"pgha.ui":                    "properties.ui.enum",
+		"pgha.backup.from":           "definitions.backup.properties.from.enum",
+		"pgha.backup.logical.format": "definitions.backup.properties.logical.properties.format.enum",
+	} {
+		s := rows[slices.IndexFunc(rows, func(s setting) bool { return s.path == path })]
+		allowed := texts(values.lookup(enum))
+		if slices.ContainsFunc(allowed, func(v string) bool { return !s.set(v) }) ||
+			slices.ContainsFunc(s.choices(), func(v string) bool { return !slices.Contains(allowed, v) }) {
+			t.Errorf("%s: the chart allows %q, but the agents %q", path, allowed, s.choices())
 		}
 	}
 }

@@ -2,8 +2,7 @@ package config
 
 import (
 	"errors"
-	"regexp"
-	"strings"
+	"fmt"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
 )
@@ -13,25 +12,6 @@ import (
 const RepositoryMethod = backupPath
 
 const dataSourcePath = "bootstrap.data_source"
-
-// DataSource is the section bootstrap.data_source, which creates a new cluster from a backup repository.
-type DataSource struct {
-	// Cluster is the name of the cluster that wrote the repository. Empty means this cluster's name.
-	Cluster string `yaml:"cluster"`
-	// Backup is the repository as written, in the syntax of pgha.backup. Repository is its parsed form. Without a tool,
-	// pgha.backup applies.
-	Backup     any    `yaml:"backup"`
-	Repository Backup `yaml:"-"`
-	BackupName string `yaml:"backup_name"`
-	// At most one target is set. None means the end of the archive.
-	ToTime string `yaml:"to_time"`
-	ToXID  string `yaml:"to_xid"`
-	ToLSN  string `yaml:"to_lsn"`
-	ToName string `yaml:"to_name"`
-	// TakeOverAt names the last WAL segment of a lost cluster that this one replaces. The section then applies only
-	// while the archive ends there, and the restored cluster adopts the repository.
-	TakeOverAt string `yaml:"take_over_at"`
-}
 
 // dataSource validates bootstrap.data_source and makes it the bootstrap method.
 func (v *validator) dataSource(b *Bootstrap) {
@@ -43,9 +23,6 @@ func (v *validator) dataSource(b *Bootstrap) {
 		v.bad("bootstrap.method", b.Method, "given together with "+dataSourcePath+": keep one")
 	}
 	b.Method = RepositoryMethod
-	if !regexp.MustCompile(`^([0-9A-F]{24})?$`).MatchString(s.TakeOverAt) {
-		v.bad(dataSourcePath+".take_over_at", s.TakeOverAt, "expected the name of a WAL segment, in quotes")
-	}
 	var err error
 	s.Repository, err = ParseBackup(dataSourcePath+".backup", s.Backup)
 	if problems, invalid := errors.AsType[Problems](err); invalid {
@@ -53,10 +30,11 @@ func (v *validator) dataSource(b *Bootstrap) {
 	} else if s.Backup != nil && !s.Repository.Archives() {
 		v.bad(dataSourcePath+".backup", "", "expected a location, or a section with to, pgbackrest or wal-g")
 	}
-	if p, invalid := errors.AsType[Problem](s.Target().Validate(func(key string) string { return key })); invalid {
-		p.Path = strings.TrimSuffix(dataSourcePath+"."+p.Path, ".")
-		p.Want = strings.Replace(p.Want, "exactly one", "at most one", 1)
-		p.Want = strings.Replace(p.Want, ", to_name or to_latest", " or to_name", 1)
+	inSection := func(key string) string { return join(dataSourcePath, key) }
+	if n := s.Target().count(); n > 1 {
+		v.wrong(dataSourcePath,
+			fmt.Sprintf("expected at most one recovery target, not %d: set to_time, to_xid, to_lsn or to_name", n))
+	} else if p, invalid := errors.AsType[Problem](s.Target().Validate(inSection)); invalid {
 		v.found = append(v.found, p)
 	}
 }

@@ -13,13 +13,10 @@ import (
 	"unicode/utf8"
 )
 
-// Declaration is the content of a declaration file, which pghactl apply reads and pgha.declaration names. Its JSON form
-// has only the objects in PostgreSQL.
+// Declaration is the content of a declaration file, which pghactl apply reads and pgha.declaration names.
 type Declaration struct {
 	Roles     []DeclaredRole     `yaml:"roles" json:"roles"`
 	Databases []DeclaredDatabase `yaml:"databases" json:"databases"`
-	// Settings has the form of /config. It is nil if the file has no such section.
-	Settings map[string]any `yaml:"settings" json:"-"`
 	// Origins maps a path such as roles[0].name to its file and line.
 	Origins map[string]string `yaml:"-" json:"origins,omitempty"`
 }
@@ -61,17 +58,6 @@ type DeclaredDatabase struct {
 	InitSQL string `yaml:"init_sql" json:"init_sql"`
 }
 
-// Delivery is the pgha.credentials section: how generated passwords reach applications.
-type Delivery struct {
-	// Addresses are the host:port pairs in connection strings. The default is the addresses of all members.
-	Addresses []string `yaml:"addresses"`
-	// RoleSecret is the name of a role's Kubernetes Secret, in which {role} stands for the role. If it is empty,
-	// credentials are written to files.
-	RoleSecret string `yaml:"role_secret"`
-	// MemberSecret names the Kubernetes Secret that receives the members' own passwords after a rotation.
-	MemberSecret string `yaml:"member_secret"`
-}
-
 // PoolerRoleRefusal is the reason and the remedy if a declaration has the role of the poolers.
 const PoolerRoleRefusal = "pgha manages this role for the poolers (pgha.poolers): remove the entry, or choose another name"
 
@@ -90,15 +76,12 @@ func ParseDeclaration(name string, text []byte, readFile func(name string) ([]by
 	if err != nil {
 		return nil, err
 	}
-	decl, d := new(Declaration), newDecoder()
-	d.unknownKey = func(section, key string, n *node, siblings []string) {
-		want := "unknown key: expected one of " + strings.Join(siblings, ", ")
-		if near := nearest(key, siblings); near != "" {
-			want = "unknown key: did you mean " + near + "?"
-		}
-		d.problems = append(d.problems, Problem{Path: join(section, key), Want: want, Origin: n.origin})
+	decl, d := new(Declaration), newStrictDecoder()
+	if n := root.get("settings"); n != nil {
+		d.bad("settings", n, "a declaration has only roles and databases: use pghactl edit-config, or pgha.declared")
+		root.remove("settings")
 	}
-	d.structure("", root, reflect.ValueOf(decl).Elem())
+	d.structure(bind("", decl), root)
 	decl.Origins = d.origins
 	for _, section := range []string{"roles", "databases"} {
 		if list := root.get(section); list != nil {
@@ -110,9 +93,7 @@ func ParseDeclaration(name string, text []byte, readFile func(name string) ([]by
 	if found := slices.Concat(root.mistakes, d.problems); len(found) > 0 {
 		return nil, found
 	}
-	v := &validator{c: &Config{origins: d.origins}}
-	v.dynamic("settings", decl.Settings)
-	if found := slices.Concat(decl.readScripts(readFile), decl.Validate(), v.found, v.c.Mistakes); len(found) > 0 {
+	if found := slices.Concat(decl.readScripts(readFile), decl.Validate()); len(found) > 0 {
 		return nil, found
 	}
 	return decl, nil
@@ -177,7 +158,8 @@ func (d *Declaration) readScripts(readFile func(string) ([]byte, error)) (found 
 		if !utf8.ValidString(*script) || strings.ContainsRune(*script, 0) {
 			found = append(found, d.Problem(path, "", "expected SQL text in UTF-8"))
 		}
-		if total += len(*script); total > maxInitSQLBytes {
+		total += len(*script)
+		if total > maxInitSQLBytes {
 			return append(found, d.Problem(path, "", "the scripts exceed %d kB: load data with psql",
 				maxInitSQLBytes>>10))
 		}
@@ -300,34 +282,27 @@ func (v *declarationValidator) database(path string, db *DeclaredDatabase) {
 	v.names(path+".extensions", db.Extensions...)
 }
 
-// declaration reads the file in pgha.declaration, and adds its settings to pgha.declared. A mistake in it must not keep
-// a member from starting, so it only suspends everything that this member declares.
+// declaration reads the file in pgha.declaration. A mistake in it must not keep a member from starting, so it only
+// suspends everything that this member declares.
 func (v *validator) declaration() {
 	g := &v.c.Pgha
-	if g.Declaration == "" {
-		return
-	}
 	if !filepath.IsAbs(g.Declaration) {
-		v.bad("pgha.declaration", g.Declaration, "expected an absolute path")
 		return
 	}
+	g.Objects = nil
 	text, err := os.ReadFile(g.Declaration)
-	if g.Objects = nil; err == nil {
+	if err == nil {
 		g.Objects, err = ParseDeclaration(g.Declaration, text, ReadRelativeTo(g.Declaration))
 	}
-	if err != nil {
-		found, ok := errors.AsType[Problems](err)
-		if !ok {
-			found = Problems{{Path: "pgha.declaration", Want: err.Error(), Origin: v.origin("pgha.declaration")}}
-		}
-		for _, p := range found {
-			v.mistake(p)
-		}
-	} else {
-		if g.Declared == nil {
-			g.Declared = map[string]any{}
-		}
-		MergePatch(g.Declared, g.Objects.Settings)
+	found, ok := errors.AsType[Problems](err)
+	if err != nil && !ok {
+		found = Problems{{Path: "pgha.declaration", Want: err.Error()}}
+	}
+	for _, p := range found {
+		v.mistake(p)
+	}
+	if err == nil && g.Declared == nil {
+		g.Declared = map[string]any{} // with a DeclaredID, the leader passes it to Declare
 	}
 	g.DeclaredID = g.declaredID()
 }
@@ -345,17 +320,4 @@ func (g *Pgha) declaredID() string {
 		})
 	}
 	return fingerprint(g.Declared)
-}
-
-func (v *validator) delivery() {
-	d := v.c.Pgha.Credentials
-	for i, address := range d.Addresses {
-		if _, _, err := SplitHostPort(address, 0); err != nil {
-			v.bad(fmt.Sprintf("pgha.credentials.addresses[%d]", i), address,
-				fmt.Sprintf("%s%d", wantHostPort, portPostgreSQL))
-		}
-	}
-	if d.RoleSecret != "" && !strings.Contains(d.RoleSecret, "{role}") {
-		v.bad("pgha.credentials.role_secret", d.RoleSecret, "expected a name that contains {role}")
-	}
 }

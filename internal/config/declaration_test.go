@@ -20,12 +20,11 @@ func parseTestDeclaration(text string) (*Declaration, error) {
 func TestParseDeclaration_Valid(t *testing.T) {
 	d, err := parseTestDeclaration(`
 roles:     [{name: shop, login: true, password: generate}, {name: report, in: []}, {name: old, state: absent}]
-databases: [{name: shop, owner: shop, extensions: [pg_trgm], init_sql: shop.sql}, {name: b, init_sql: SELECT 1}]
-settings:  {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}`)
+databases: [{name: shop, owner: shop, extensions: [pg_trgm], init_sql: shop.sql}, {name: b, init_sql: SELECT 1}]`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.Role("shop").In != nil || d.Role("report").In == nil || !d.Role("old").Absent() || d.Settings["synchronous_mode"] != "quorum" ||
+	if d.Role("shop").In != nil || d.Role("report").In == nil || !d.Role("old").Absent() ||
 		d.Database("shop").InitSQL != "CREATE TABLE t ();" || d.Database("b").InitSQL != "SELECT 1" {
 		t.Errorf("got %+v", d)
 	}
@@ -49,7 +48,7 @@ func TestParseDeclaration_ReportsLineValueAndRemedy(t *testing.T) {
 		"roles: [{name: " + strings.Repeat("x", 64) + "}]":                    "1 to 63 bytes",
 		"databases: [{name: postgres, state: absent}]":                        "needs this database",
 		"databases: [{name: a, init_sql: nope.sql}]":                          `"nope.sql": could not read the file`,
-		"settings:\n  loop_wiat: 3":                                           "did you mean loop_wait? (c.yml:2)",
+		"settings:\n  loop_wiat: 3":                                           "use pghactl edit-config, or pgha.declared (c.yml:2)",
 		"roles: [{name: a, state: absent}]\ndatabases: [{name: d, owner: a}]": `"a": that role is declared absent: choose another owner (c.yml:2)`,
 	} {
 		if _, err := parseTestDeclaration(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
@@ -58,7 +57,7 @@ func TestParseDeclaration_ReportsLineValueAndRemedy(t *testing.T) {
 	}
 }
 
-func TestLoad_DeclarationExtendsDeclaredSettings(t *testing.T) {
+func TestLoad_DeclarationIsPartOfTheFingerprint(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "cluster.yml")
 	load := func(text string) *Config {
 		t.Helper()
@@ -71,18 +70,17 @@ func TestLoad_DeclarationExtendsDeclaredSettings(t *testing.T) {
 		}
 		return c
 	}
-	first := load("roles: [{name: a}]\nsettings: {loop_wait: 4}").Pgha
-	if len(first.Declared) != 2 || first.DeclaredID == "" || !first.Objects.HasObjects() {
+	first := load("roles: [{name: a}]").Pgha
+	if len(first.Declared) != 1 || first.DeclaredID == "" || !first.Objects.HasObjects() {
 		t.Errorf("got %+v", first)
 	}
-	if id := load("\nroles: [{name: a}]\nsettings: {loop_wait: 4}").Pgha.DeclaredID; id != first.DeclaredID {
+	if id := load("\nroles: [{name: a}]").Pgha.DeclaredID; id != first.DeclaredID {
 		t.Error("the layout of the file changed the fingerprint")
 	}
-	if id := load("roles: [{name: b}]\nsettings: {loop_wait: 4}").Pgha.DeclaredID; id == first.DeclaredID {
+	if id := load("roles: [{name: b}]").Pgha.DeclaredID; id == first.DeclaredID {
 		t.Error("another role did not change the fingerprint")
 	}
-	// Applying only pgha.declared would withdraw loop_wait.
-	if c := load("roles: [{nme: a}]\nsettings: {loop_wait: 4}"); len(c.Mistakes) != 1 || c.Pgha.DeclaredID != "" || c.Pgha.Objects != nil {
+	if c := load("roles: [{nme: a}]"); len(c.Mistakes) != 1 || c.Pgha.DeclaredID != "" || c.Pgha.Objects != nil {
 		t.Errorf("an invalid declaration: mistakes %v, section %+v", c.Mistakes, c.Pgha)
 	}
 }

@@ -9,6 +9,8 @@ import (
 // keyDeclared is the key below pgha in /config that holds the last applied declaration.
 const keyDeclared = "declared"
 
+const declaredPath = pghaSection + "." + keyDeclared
+
 // Declare applies a declaration, pgha.declared in the members' files, to a dynamic configuration. A declaration that
 // was already applied changes nothing, so manual changes remain until the declaration itself changes. A setting that is
 // no longer declared is removed if it still has its last declared value. For standby_cluster, see declareStandby.
@@ -101,13 +103,4 @@ func fingerprint(declared map[string]any) string {
 	}
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:6])
-}
-
-// RemoveDeclarationRecord deletes the record that Declare keeps from a decoded dynamic configuration.
-func RemoveDeclarationRecord(doc map[string]any) {
-	if section, ok := doc[pghaSection].(map[string]any); ok {
-		if delete(section, keyDeclared); len(section) == 0 {
-			delete(doc, pghaSection)
-		}
-	}
 }

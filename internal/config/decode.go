@@ -1,22 +1,13 @@
 package config
 
 import (
-	"cmp"
 	"encoding/json"
-	"fmt"
 	"reflect"
 	"slices"
 	"strings"
-	"time"
-
-	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
-// decoder fills structs from nodes according to their tags, and collects all problems instead of stopping at the first.
-//
-// The tags yaml:"name" and alias:"other,names" name a key. config:"gucs" marks a map whose keys are case-insensitive
-// PostgreSQL parameters, config:"lines" a list whose items may contain commas, and config:"textOrList" a string that
-// may be given as a list. The tag reload is described at reloadLive.
+// decoder fills the fields of settings from nodes, and collects all problems instead of stopping at the first.
 type decoder struct {
 	problems Problems
 	// ignored lists settings that are known and have no effect.
@@ -41,13 +32,23 @@ func newDecoder() *decoder {
 		default:
 			want = "unknown key: remove it"
 		}
-		problem := Problem{Path: path, Want: want, Origin: n.origin}
+		problem := Problem{Kind: UnknownKey, Path: path, Want: want, Origin: n.origin}
 		// No other program reads these sections, so it must be a typo.
 		if strings.HasPrefix(path, "pgha.") || section == dataSourcePath {
 			d.problems = append(d.problems, problem)
 			return
 		}
 		d.mistakes = append(d.mistakes, problem)
+	}
+	return d
+}
+
+// newStrictDecoder returns a decoder for which every unknown key is a problem.
+func newStrictDecoder() *decoder {
+	d := newDecoder()
+	d.unknownKey = func(section, key string, n *node, siblings []string) {
+		d.problems = append(d.problems,
+			Problem{Kind: UnknownKey, Path: join(section, key), Want: expectedKeys(key, siblings), Origin: n.origin})
 	}
 	return d
 }
@@ -62,45 +63,9 @@ type hasMethods interface {
 	addMethod(name string, m Method)
 }
 
-// field is one setting of a struct.
-type field struct {
-	value   reflect.Value
-	aliases []string
-	mode    string
-	reload  string
-}
-
-// fields lists the settings of a struct, those of embedded structs included.
-func fields(v reflect.Value) (named map[string]field, names []string) {
-	named = map[string]field{}
-	t := v.Type()
-	for i := range t.NumField() {
-		sf := t.Field(i)
-		tag, ok := sf.Tag.Lookup("yaml")
-		if !ok || tag == "-" {
-			continue
-		}
-		name, flags, _ := strings.Cut(tag, ",")
-		if flags == "inline" {
-			inner, innerNames := fields(v.Field(i))
-			for key, f := range inner {
-				f.reload = cmp.Or(f.reload, sf.Tag.Get("reload"))
-				named[key] = f
-			}
-			names = append(names, innerNames...)
-			continue
-		}
-		f := field{value: v.Field(i), mode: sf.Tag.Get("config"), reload: sf.Tag.Get("reload")}
-		if alias := sf.Tag.Get("alias"); alias != "" {
-			f.aliases = strings.Split(alias, ",")
-		}
-		named[name] = f
-		names = append(names, name)
-	}
-	return named, names
-}
-
-func (d *decoder) structure(path string, n *node, v reflect.Value) {
+// structure decodes a section.
+func (d *decoder) structure(s setting, n *node) {
+	path := s.path
 	if n.blank() {
 		return
 	}
@@ -110,38 +75,41 @@ func (d *decoder) structure(path string, n *node, v reflect.Value) {
 		if n.kind == listNode {
 			kind = n.describe()
 		}
-		d.problems = append(d.problems, Problem{
-			Path:   path,
-			Value:  kind,
-			Want:   "expected a mapping of settings",
-			Origin: n.origin,
-		})
+		d.problems = append(d.problems,
+			Problem{Path: path, Value: kind, Want: "expected a mapping of settings", Origin: n.origin})
 		return
 	}
-	named, names := fields(v)
-	section, _ := reflect.TypeAssert[hasMethods](v.Addr())
+	rows := s.children()
+	section, _ := reflect.TypeAssert[hasMethods](s.field.Addr())
 	used := map[string]string{}
 	for _, key := range n.keys {
 		value, here := n.values[key], join(path, key)
-		name, ok := canonical(key, named)
+		row, ok := find(rows, key)
 		switch {
 		case d.ignoredKeys[here] != "":
 			if value.kind != nullNode {
 				d.ignored = append(d.ignored, here+": "+d.ignoredKeys[here])
 			}
 		case ok:
-			if other, twice := used[name]; twice {
+			if other, twice := used[row.key]; twice {
 				d.bad(here, value, "given together with "+join(path, other)+", which means the same: keep one")
 				continue
 			}
-			used[name] = key
-			d.value(join(path, name), value, named[name].value, named[name].mode)
+			used[row.key] = key
+			d.value(row, value)
 		case section != nil && section.isMethod(key, value, n):
 			section.addMethod(key, d.method(here, value))
 		default:
-			d.unknownKey(path, key, value, append(slices.Clone(names), d.ignoredUnder(path)...))
+			d.unknownKey(path, key, value, append(keysOf(rows), d.ignoredUnder(path)...))
 		}
 	}
+}
+
+func keysOf(rows []setting) (keys []string) {
+	for _, s := range rows {
+		keys = append(keys, s.key)
+	}
+	return keys
 }
 
 // ignoredUnder lists the keys of a section that are known though they have no effect.
@@ -160,34 +128,23 @@ func (d *decoder) ignoredUnder(path string) []string {
 	return keys
 }
 
-func canonical(key string, named map[string]field) (string, bool) {
-	if _, ok := named[key]; ok {
-		return key, true
-	}
-	for name, f := range named {
-		if slices.Contains(f.aliases, key) {
-			return name, true
-		}
-	}
-	return "", false
-}
-
-// value decodes a node into v. A null leaves v unchanged, because an empty section sets nothing.
-func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
+// value decodes a node into a setting. A null leaves it unchanged, because an empty section sets nothing.
+func (d *decoder) value(s setting, n *node) {
 	if n.kind == nullNode {
 		return
 	}
+	path, v := s.path, s.field
 	d.origins[path] = n.origin
 	if v.Kind() == reflect.Pointer {
-		target := reflect.New(v.Type().Elem())
 		before := len(d.problems)
-		d.value(path, n, target.Elem(), mode)
-		if len(d.problems) == before {
-			v.Set(target)
+		s.field = reflect.New(v.Type().Elem()).Elem()
+		s.setDefaults()
+		if d.value(s, n); len(d.problems) == before {
+			v.Set(s.field.Addr())
 		}
 		return
 	}
-	if mode == "textOrList" && n.kind == listNode {
+	if s.typeName() == "textOrList" && n.kind == listNode {
 		text, _ := json.Marshal(n.toAny()) // fails only for an infinite number, and then the default applies
 		n = newText(string(text), n.origin)
 	}
@@ -197,9 +154,9 @@ func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 	case CommandOptions:
 		d.options(path, n, v)
 	case map[string]string:
-		d.stringMap(path, n, v, mode)
+		d.stringMap(path, n, v, s.typeName())
 	case []string:
-		d.list(path, n, v, mode)
+		d.list(path, n, v, s.typeName())
 	case Tags, map[string]any:
 		d.freeMap(path, n, v)
 	case WALReserve:
@@ -207,13 +164,13 @@ func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 	default:
 		switch v.Kind() {
 		case reflect.Struct:
-			d.structure(path, n, v)
+			d.structure(s, n)
 		case reflect.Slice:
 			d.sections(path, n, v)
 		case reflect.Interface:
 			d.textOrMap(path, n, v)
 		default:
-			d.scalar(path, n, v)
+			d.scalar(s, n)
 		}
 	}
 }
@@ -226,44 +183,12 @@ func (d *decoder) secret(path string, n *node, v reflect.Value) {
 	v.Set(reflect.ValueOf(NewSecret(n.text)))
 }
 
-func (d *decoder) scalar(path string, n *node, v reflect.Value) {
-	if n.kind != scalarNode {
-		d.bad(path, n, "expected a single value")
-		return
-	}
-	var err error
-	switch v.Interface().(type) {
-	case time.Duration:
-		var dur time.Duration
-		if dur, err = pgoptions.ParseDuration(n.text); err == nil {
-			v.SetInt(int64(dur))
-		}
-	case Bytes:
-		var size int64
-		if size, err = pgoptions.ParseBytes(n.text, 1); err == nil {
-			v.SetInt(size)
-		}
-	case WatchdogMode, NetworkFence:
-		v.SetString(n.text)
-	default:
-		switch v.Kind() {
-		case reflect.String:
-			v.SetString(n.text)
-		case reflect.Bool:
-			var b bool
-			if b, err = pgoptions.ParseBool(n.text); err == nil {
-				v.SetBool(b)
-			}
-		case reflect.Int:
-			var i int64
-			if i, err = parseInt(n.text); err == nil {
-				v.SetInt(i)
-			}
-		default:
-			err = fmt.Errorf("cannot decode a value of type %s", v.Type())
-		}
-	}
-	if err != nil {
-		d.bad(path, n, err.Error())
+func (d *decoder) scalar(s setting, n *node) {
+	switch {
+	case n.kind != scalarNode:
+		d.bad(s.path, n, "expected a single value")
+	case n.text == "" && s.choices() != nil: // as templates produce it
+	case !s.set(n.text):
+		d.bad(s.path, n, s.want())
 	}
 }

@@ -90,14 +90,10 @@ func (d *decoder) stringMap(path string, n *node, v reflect.Value, mode string) 
 			continue
 		}
 		if _, twice := out[name]; twice {
-			d.mistakes = append(
-				d.mistakes,
-				Problem{
-					Path:   here,
-					Want:   "given twice in different case, and the last one applies: remove one",
-					Origin: item.origin,
-				},
-			)
+			d.mistakes = append(d.mistakes, Problem{
+				Kind: DuplicateKey, Path: here, Origin: item.origin,
+				Want: "given twice in different case, and the last one applies: remove one",
+			})
 		}
 		text, ok := flatText(item)
 		if !ok {
@@ -222,7 +218,7 @@ func (d *decoder) sections(path string, n *node, v reflect.Value) {
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(n.items), len(n.items)))
 	for i, item := range n.items {
-		d.structure(fmt.Sprintf("%s[%d]", path, i), item, v.Index(i))
+		d.structure(setting{path: fmt.Sprintf("%s[%d]", path, i), field: v.Index(i)}, item)
 	}
 }
 

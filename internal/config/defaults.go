@@ -5,7 +5,6 @@ import (
 	"maps"
 	"net/url"
 	"path/filepath"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,40 +16,14 @@ import (
 // Default returns the default settings. Load fills in those derived from other settings, such as state_dir from
 // data_dir.
 func Default() *Config {
-	return &Config{
-		Namespace: "/service",
-		Log:       Log{Type: "plain", Level: "info", FileNum: 4, FileSize: 25_000_000, MaxQueueSize: 1000},
-		RestAPI:   RestAPI{VerifyClient: VerifyClientNone, ServerTokens: "original"},
-		Etcd3:     Etcd3{Protocol: "http", Port: portEtcd},
-		PostgreSQL: PostgreSQL{
-			Database:       "postgres",
-			ConfigBaseName: "postgresql",
-			BinName: BinName{
-				PgCtl: "pg_ctl", InitDB: "initdb", PgControldata: "pg_controldata", PgBasebackup: "pg_basebackup",
-				Postgres: "postgres", PgIsReady: "pg_isready", PgRewind: "pg_rewind",
-			},
-		},
-		Watchdog: Watchdog{
-			Mode: WatchdogAutomatic, Device: "/dev/watchdog", SafetyMargin: 5 * time.Second, Driver: "default",
-		},
-		Pgha: Pgha{NetworkFence: NetworkFenceAuto, UI: UIFull, BackupPort: DefaultBackupPort, Etcd: EmbeddedEtcd{
-			ManagedBy: ManagedByAgent, HeartbeatInterval: 100 * time.Millisecond,
-		}, Kubernetes: Kubernetes{LeaderLabelValue: "primary", FollowerLabelValue: "replica"}},
-	}
+	c := &Config{}
+	bind("", c).setDefaults()
+	return c
 }
-
-func addressable(c *Config) reflect.Value { return reflect.ValueOf(c).Elem() }
 
 // complete fills in derived settings and normalizes values.
 func (c *Config) complete() {
 	c.Namespace = cleanNamespace(c.Namespace)
-	c.Log.Level = logLevel(c.Log.Level)
-	if c.RestAPI.VerifyClient = strings.ToLower(c.RestAPI.VerifyClient); slices.Contains([]string{
-		"", "false", "no", "off", "0",
-	}, c.RestAPI.VerifyClient) {
-		c.RestAPI.VerifyClient = VerifyClientNone
-	}
-	c.RestAPI.ServerTokens = strings.ToLower(c.RestAPI.ServerTokens)
 	for i, entry := range c.RestAPI.Allowlist {
 		c.RestAPI.Allowlist[i] = withoutNetmask(entry)
 	}
@@ -63,13 +36,9 @@ func (c *Config) complete() {
 		c.Ctl.Authentication = c.RestAPI.Authentication
 	}
 	c.Ctl.CACert = cmp.Or(c.Ctl.CACert, c.RestAPI.CAFile)
-	c.Watchdog.Mode = watchdogMode(c.Watchdog.Mode)
-	c.Pgha.NetworkFence = networkFence(c.Pgha.NetworkFence)
-	c.Pgha.UI = c.Pgha.UI.normalized()
 	if b := c.Bootstrap; b != nil {
 		b.Method = cmp.Or(b.Method, "initdb")
 	}
-	c.Pgha.declareBackup()
 	c.Pgha.DeclaredID = c.Pgha.declaredID()
 	c.completeZone()
 	c.completePostgreSQL()
@@ -87,7 +56,7 @@ func (c *Config) completePostgreSQL() {
 			*dir = filepath.Clean(*dir)
 		}
 	}
-	if p.DataDir != "" {
+	if filepath.IsAbs(p.DataDir) {
 		p.ConfigDir = cmp.Or(p.ConfigDir, p.DataDir)
 		c.Pgha.StateDir = cmp.Or(c.Pgha.StateDir, p.DataDir+".pgha")
 		p.Pgpass = cmp.Or(p.Pgpass, filepath.Join(c.Pgha.StateDir, "pgpass"))
@@ -144,7 +113,6 @@ func (c *Config) completeEmbeddedEtcd() {
 
 func (c *Config) completeEtcd() {
 	e := &c.Etcd3
-	e.Protocol = strings.ToLower(e.Protocol)
 	for _, field := range []*string{&e.URL, &e.Proxy} {
 		u, err := url.Parse(*field)
 		if err != nil || u.Host == "" {
@@ -215,45 +183,6 @@ func withPort(address string, port int) string {
 func cleanNamespace(s string) string {
 	s = regexp.MustCompile(`/+`).ReplaceAllString("/"+s, "/")
 	return strings.TrimRight(s, "/")
-}
-
-// logLevel normalizes a level name. An unknown name is returned unchanged, for Validate to report.
-func logLevel(s string) string {
-	switch strings.ToUpper(s) {
-	case "DEBUG":
-		return "debug"
-	case "INFO":
-		return "info"
-	case "WARN", "WARNING":
-		return "warn"
-	case "ERROR", "FATAL", "CRITICAL":
-		return "error"
-	default:
-		return s
-	}
-}
-
-// networkFence normalizes the mode. YAML parses an unquoted off as a boolean.
-func networkFence(w NetworkFence) NetworkFence {
-	switch strings.ToLower(string(w)) {
-	case "off", "false", "no":
-		return NetworkFenceOff
-	default:
-		return NetworkFence(strings.ToLower(string(w)))
-	}
-}
-
-func watchdogMode(m WatchdogMode) WatchdogMode {
-	switch strings.ToLower(string(m)) {
-	case "off", "disable", "disabled", "false", "no", "0":
-		return WatchdogOff
-	case "auto", "automatic", "true", "on", "yes", "1":
-		return WatchdogAutomatic
-	case "require", "required":
-		return WatchdogRequired
-	default:
-		return m
-	}
 }
 
 // ElectionTimeoutFor returns etcd's election timeout. The default is a sixth of the failover timeout: etcd waits for up

@@ -3,7 +3,6 @@ package config
 import (
 	"encoding/json"
 	"errors"
-	"strings"
 	"time"
 )
 
@@ -35,21 +34,21 @@ func NamesStandbyCluster(text []byte) bool {
 	return err == nil && !isFalsy(m["standby_cluster"])
 }
 
-// initialDynamic returns the values that a new cluster's /config gets for keys missing from bootstrap.dcs.
+// initialDynamic returns the values that a new cluster's /config gets for keys missing from bootstrap.dcs. They are
+// stored explicitly, so that all members and tools use the same ones.
 func initialDynamic() map[string]any {
-	doc := map[string]any{}
-	for _, s := range clusterSettings(&Dynamic{}) {
-		if s.initial == nil {
-			continue
-		}
-		if section, key, nested := strings.Cut(s.key, "."); nested {
-			MergePatch(doc, map[string]any{section: map[string]any{key: s.initial}})
-		} else {
-			doc[s.key] = s.initial
-		}
+	d := new(dynamicReader).settings()
+	return map[string]any{
+		"ttl":                     seconds(d.TTL),
+		"loop_wait":               seconds(d.LoopWait),
+		"retry_timeout":           seconds(d.RetryTimeout),
+		"maximum_lag_on_failover": int64(d.MaximumLagOnFailover),
+		"failsafe_mode":           true,
+		"postgresql":              map[string]any{"use_pg_rewind": true, "use_slots": true},
 	}
-	return doc
 }
+
+func seconds(d time.Duration) int64 { return int64(d / time.Second) }
 
 // DefaultDynamic returns the dynamic configuration of a cluster that is bootstrapped without bootstrap.dcs.
 func DefaultDynamic() Dynamic {
@@ -93,7 +92,7 @@ func (c *Config) InitialDynamic() ([]byte, error) {
 		"retry_timeout": d.RetryTimeout,
 	} {
 		if given[key] == nil && declared[key] == nil {
-			fitted[key] = int64(value / time.Second)
+			fitted[key] = seconds(value)
 		}
 	}
 	raw, _, err = Patch(raw, fitted)

@@ -19,7 +19,7 @@ func TestParseDynamic_Maintenance(t *testing.T) {
 		{`{"prewarm":false}`, Maintenance{}, ""},
 		{`{"prewarm":"1min"}`, Maintenance{Prewarm: time.Minute}, ""},
 		{`{"prewarm":5}`, Maintenance{Prewarm: 5 * time.Second}, ""},
-		{`{"prewarm":"1h"}`, Maintenance{}, "expected true, false or a time of up to 90 s"},
+		{`{"prewarm":"1h"}`, Maintenance{}, "expected true, false or a number of seconds, from 0 to 90"},
 	} {
 		d, warnings, err := ParseDynamic([]byte(`{"pgha":` + tt.section + `}`))
 		text := fmt.Sprint(warnings)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,24 +18,43 @@ const pghaSection = "pgha"
 // keys are ignored (C-006 to C-009). An error means that the whole value must be rejected and the current configuration
 // kept (C-008), for example if it is not a JSON object, a timing key is not a number, or the PostgreSQL parameters are
 // not a mapping.
-func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
-	m, err := decodeObject(text)
+func ParseDynamic(text []byte) (Dynamic, Problems, error) {
+	r := &dynamicReader{}
+	d, err := r.parse(text)
+	return d, r.warnings, err
+}
+
+func (r *dynamicReader) parse(text []byte) (_ Dynamic, err error) {
+	r.values, err = decodeObject(text)
 	if err != nil {
-		return Dynamic{}, nil, fmt.Errorf("dynamic config: %w", err)
+		return Dynamic{}, fmt.Errorf("dynamic config: %w", err)
 	}
-	r := &dynamicReader{values: m}
 	d := r.settings()
 	d.Raw = slices.Clone(text)
-	r.unknownKeys()
+	r.checkKeys(pghaSection, r.mapping(pghaSection, r.values[pghaSection]), pghaKeys()...)
+	r.checkKeys("", r.values, append(dynamicKeys(), "postgresql", pghaSection)...)
 	if err := r.fatal.err(); err != nil {
-		return Dynamic{}, r.warnings, fmt.Errorf("dynamic config: %w", err)
+		return Dynamic{}, fmt.Errorf("dynamic config: %w", err)
 	}
-	d.StandbyUnclear = d.StandbyCluster == nil && !isFalsy(m["standby_cluster"])
+	d.StandbyUnclear = d.StandbyCluster == nil && !isFalsy(r.values["standby_cluster"])
 	d.WrittenMode, d.WrittenFailsafe = d.SynchronousMode, d.FailsafeMode
 	if d.StandbyCluster != nil { // a standby cluster acknowledges no commits
 		d.SynchronousMode, d.FailsafeMode = SyncOff, false
 	}
-	return d, r.warnings, nil
+	return d, nil
+}
+
+// Ineffective returns a problem for each setting in a dynamic configuration that agents would ignore or replace with
+// another value. Unlike ParseDynamic, it also reports unknown keys that resemble no known one. It returns nil if agents
+// would reject the whole configuration.
+func Ineffective(text []byte) Problems {
+	r := &dynamicReader{}
+	d, err := r.parse(text)
+	if err != nil {
+		return nil
+	}
+	all := slices.Concat(r.warnings, Effective(&Config{}, d).Warnings, r.foreign)
+	return slices.DeleteFunc(all, func(p Problem) bool { return p.Kind == Doubtful })
 }
 
 // Refusal returns why after must not replace before, or "" if it may. Problems that already exist in before are
@@ -51,8 +71,8 @@ func Refusal(before, after []byte) (path, why string) {
 		return "standby_cluster", "standby_cluster: " + WhyUnclear
 	}
 	for _, w := range warnings {
-		if w.Refuse && !slices.Contains(old, w) {
-			return w.Path, w.String()
+		if w.Kind == Harmful && !slices.Contains(old, w) {
+			return w.Path, w.Error()
 		}
 	}
 	return "", ""
@@ -62,11 +82,10 @@ func Refusal(before, after []byte) (path, why string) {
 // to 30 s. While a member runs Patroni, all members must use these values, or leases and failsafe promises would not
 // match.
 func (d Dynamic) ForPatroniPeers() Dynamic {
-	m, err := decodeObject(d.Raw)
-	if err != nil {
-		m = nil
-	}
-	r := &dynamicReader{values: m, patroniLimits: true}
+	r := &dynamicReader{limits: map[string][2]string{ // C-007
+		"ttl": {"30", "20"}, "loop_wait": {"10", "1"}, "retry_timeout": {"10", "3"},
+	}}
+	r.values, _ = decodeObject(d.Raw) // without a valid document, the defaults apply
 	p := r.settings()
 	d.TTL = p.TTL
 	d.LoopWait = p.LoopWait
@@ -78,25 +97,19 @@ func (d Dynamic) ForPatroniPeers() Dynamic {
 // Editable returns the settings that the web UI may change, by path, with their values in d.
 func (d Dynamic) Editable() map[string]string {
 	values := map[string]string{}
-	for _, s := range clusterSettings(&d) {
-		if s.editable {
-			values[s.key] = s.value.format()
+	for _, s := range bind("", &d).children() {
+		if s.has(flagEditable) {
+			values[s.path] = s.format()
 		}
 	}
 	return values
 }
 
-// names returns the paths under which the setting may be given, in order of precedence.
-func (s setting) names() []string {
-	if s.aliasesFirst {
-		return slices.Concat(s.aliases, []string{s.key})
-	}
-	return slices.Concat([]string{s.key}, s.aliases)
-}
-
 // settingPaths returns the paths of all cluster settings, including their aliases.
-func settingPaths() (paths []string) {
-	for _, s := range clusterSettings(&Dynamic{}) {
+func settingPaths() []string {
+	// The first is not needed, because the fencer stops the old primary before a promotion. Declare writes the second.
+	paths := []string{"primary_race_backoff", declaredPath}
+	for _, s := range bind("", &Dynamic{}).children() {
 		paths = append(paths, s.names()...)
 	}
 	return paths
@@ -122,32 +135,24 @@ func pghaKeys() (keys []string) {
 // dynamicReader extracts values from a JSON object.
 type dynamicReader struct {
 	values map[string]any
-	// patroniLimits selects Patroni's defaults and minimums of the timing settings.
-	patroniLimits bool
+	// limits replaces the default and the minimum of settings, by path.
+	limits map[string][2]string
 
-	warnings []Warning
+	warnings Problems
 	fatal    Problems
+	// foreign lists unknown keys that resemble no known one. They may belong to newer versions or other programs.
+	foreign Problems
 	// unclear matches slots with an invalid definition, so that a mistake does not drop them.
 	unclear []SlotPattern
 }
 
-func (r *dynamicReader) warn(path, format string, args ...any) {
-	r.warnings = append(r.warnings, Warning{Path: path, Message: fmt.Sprintf(format, args...)})
+func (r *dynamicReader) note(kind Kind, path, want string) {
+	r.warnings = append(r.warnings, Problem{Kind: kind, Path: path, Want: want})
 }
 
-// replace records a warning for an invalid value, and what is done instead.
-func (r *dynamicReader) replace(path, instead, format string, args ...any) {
-	r.warnings = append(r.warnings, replaced(path, fmt.Sprintf(format, args...), instead))
-}
-
-// refuse records a warning for a value that must not be written. An agent that finds it ignores it.
-func (r *dynamicReader) refuse(path, format string, args ...any) {
-	r.warn(path, format, args...)
-	r.warnings[len(r.warnings)-1].Refuse = true
-}
-
-func (r *dynamicReader) unknown(path, want string) {
-	r.warnings = append(r.warnings, Warning{Path: path, Message: want, Unknown: true})
+// replace records an invalid value, and what is done instead.
+func (r *dynamicReader) replace(path string, v any, want, instead string) {
+	r.warnings = append(r.warnings, Problem{Path: path, Value: describeAny(v), Want: want, Instead: instead})
 }
 
 // reject records a value that makes the whole configuration invalid.
@@ -164,29 +169,75 @@ func (r *dynamicReader) mapping(path string, v any) map[string]any {
 	return m
 }
 
-// settings parses every row of the table.
+// settings parses every setting.
 func (r *dynamicReader) settings() (d Dynamic) {
-	for _, s := range clusterSettings(&d) {
-		if s.value != nil {
-			path := r.present(s.names())
-			s.value.parse(r, path, r.lookup(path))
-		}
-		if s.check != nil {
-			s.check(r, &d)
+	for _, s := range bind("", &d).children() {
+		path := r.present(s.names())
+		v := r.lookup(path)
+		switch field := s.field.Addr().Interface().(type) {
+		case *[]Slot:
+			*field = r.slots(path, v)
+		case *[]SlotPattern:
+			*field = r.ignoreSlots(path, v)
+		case *Restore:
+			*field = r.restore(path, v)
+		case **StandbyCluster:
+			*field = r.standbyCluster(path, v)
+		case *PostgresOptions:
+			*field = r.postgresql(path, v)
+		case *Backup:
+			*field = r.backupSection(path, v)
+		default:
+			r.scalar(s, path, v)
 		}
 	}
+	r.fitTiming(&d)
+	r.checkArchiving(&d)
 	return d
 }
 
-// checkTiming lowers loop_wait and retry_timeout if they do not fit into ttl.
-func (r *dynamicReader) checkTiming(d *Dynamic) {
-	ttl, loop, retry := fitTiming(d.TTL, d.LoopWait, d.RetryTimeout)
-	if loop != d.LoopWait || retry != d.RetryTimeout {
-		r.warn("loop_wait",
-			"loop_wait + 2*retry_timeout must not exceed ttl (%d s): using loop_wait %d and retry_timeout %d",
-			seconds(ttl), seconds(loop), seconds(retry))
+// scalar sets a single value. Without a valid one, it sets the default or the nearest valid number.
+func (r *dynamicReader) scalar(s setting, path string, v any) {
+	if limits, ok := r.limits[s.path]; ok {
+		s.fallback, s.least = limits[0], limits[1]
 	}
-	d.LoopWait, d.RetryTimeout = loop, retry
+	if s.fallback != "" {
+		s.set(s.fallback)
+	}
+	text := textOf(v)
+	if v == nil || s.valid(text) && s.set(text) {
+		return
+	}
+	if !s.round(text) && s.has(flagStrict) {
+		r.reject(path, v, s.want())
+		return
+	}
+	r.replace(path, v, s.want(), "using "+cmp.Or(s.format(), "none"))
+}
+
+// fitTiming enforces loop_wait + 2*retry_timeout <= ttl in whole seconds, so that one loop or one failed request cannot
+// consume the lease. It reduces loop_wait first and then retry_timeout (C-007). It also keeps failover_timeout below
+// half of the ttl, above which a quorum failover would be little faster than waiting for the lease.
+func (r *dynamicReader) fitTiming(d *Dynamic) {
+	if sum := d.LoopWait + 2*d.RetryTimeout; sum > d.TTL {
+		want := fmt.Sprintf("expected at least loop_wait + 2 * retry_timeout = %d + 2 * %d: raise ttl to %d, or lower those",
+			seconds(d.LoopWait), seconds(d.RetryTimeout), seconds(sum))
+		d.LoopWait = max(d.TTL-2*d.RetryTimeout, time.Second)
+		d.RetryTimeout = min(d.RetryTimeout, ((d.TTL - d.LoopWait) / 2).Truncate(time.Second))
+		r.warnings = append(r.warnings, Problem{
+			Kind: Adjusted, Path: "ttl", Value: describeAny(seconds(d.TTL)), Want: want,
+			Instead: fmt.Sprintf("using loop_wait %d and retry_timeout %d", seconds(d.LoopWait), seconds(d.RetryTimeout)),
+		})
+	}
+	const path = "pgha.failover_timeout"
+	most := d.TTL/2 - 100*time.Millisecond
+	if v := r.lookup(path); v != nil && d.FailoverTimeout > most {
+		r.warnings = append(r.warnings, Problem{
+			Kind: Adjusted, Path: path, Value: describeAny(v), Instead: "using " + most.String(),
+			Want: fmt.Sprintf("expected at most %s, the maximum with a ttl of %d s", most, seconds(d.TTL)),
+		})
+	}
+	d.FailoverTimeout = min(d.FailoverTimeout, most)
 }
 
 // lookup returns the value at a dotted path, or nil.
@@ -210,41 +261,25 @@ func (r *dynamicReader) present(names []string) string {
 	return names[0]
 }
 
-// unknownKeys reports keys that look misspelled. Other unknown keys may belong to newer versions or other programs.
-func (r *dynamicReader) unknownKeys() {
-	known := pghaKeys()
-	for _, key := range sortedKeys(r.mapping(pghaSection, r.values[pghaSection])) {
+// checkKeys records the unknown keys of a section.
+func (r *dynamicReader) checkKeys(path string, section map[string]any, known ...string) {
+	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {
 			continue
 		}
-		if near := nearest(key, known); near != "" {
-			r.unknown(join(pghaSection, key), "unknown key: did you mean "+near+"?")
+		hint := similarKey(key, known)
+		if path == "" {
+			hint = unknownKey(path, key, inDynamic, known)
 		}
-	}
-	known = append(dynamicKeys(), "postgresql", pghaSection)
-	for _, key := range sortedKeys(r.values) {
-		if slices.Contains(known, key) {
-			continue
-		}
-		if want := unknownKey("", key, inDynamic, known); want != "" {
-			r.unknown(key, want)
+		if hint != "" {
+			r.note(UnknownKey, join(path, key), hint)
+		} else {
+			r.foreign.add(Problem{Kind: UnknownKey, Path: join(path, key), Want: whyUnknown})
 		}
 	}
 }
 
-// fitTiming enforces loop_wait + 2*retry_timeout <= ttl, in whole seconds. It reduces loop_wait first and then
-// retry_timeout (C-007).
-func fitTiming(ttl, loop, retry time.Duration) (fittedTTL, fittedLoop, fittedRetry time.Duration) {
-	const least = time.Second
-	switch {
-	case loop+2*retry <= ttl:
-	case least+2*retry > ttl:
-		loop, retry = least, ((ttl - least) / 2).Truncate(time.Second)
-	default:
-		loop = ttl - 2*retry
-	}
-	return ttl, loop, retry
-}
+const whyUnknown = "unknown key: it has no effect"
 
 // isFalsy reports whether a value counts as unset.
 func isFalsy(v any) bool { return !pgoptions.Truthy(v) || textOf(v) == "0" }

@@ -23,13 +23,13 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 		{"seconds as text", `{"pgha":{"failover_timeout":"2"}}`, 2 * time.Second, false, ""},
 		{"with a unit", `{"pgha":{"failover_timeout":"450 ms"}}`, 450 * ms, false, ""},
 		{"the minimum", `{"pgha":{"failover_timeout":"300ms"}}`, 300 * ms, false, ""},
-		{"below it", `{"pgha":{"failover_timeout":"299ms"}}`, 300 * ms, false, `pgha.failover_timeout: "299ms": using 300ms, the minimum`},
-		{"zero", `{"pgha":{"failover_timeout":0}}`, 300 * ms, false, `pgha.failover_timeout: "0": using 300ms, the minimum`},
-		{"negative", `{"pgha":{"failover_timeout":-1}}`, 300 * ms, false, `pgha.failover_timeout: "-1": using 300ms`},
+		{"below it", `{"pgha":{"failover_timeout":"299ms"}}`, 300 * ms, false, `pgha.failover_timeout: "299ms": expected a number of seconds or a time such as 700ms or 5min, at least 300ms; using 0.3`},
+		{"zero", `{"pgha":{"failover_timeout":0}}`, 300 * ms, false, `pgha.failover_timeout: "0": expected a number of seconds or a time such as 700ms or 5min, at least 300ms; using 0.3`},
+		{"negative", `{"pgha":{"failover_timeout":-1}}`, 300 * ms, false, `pgha.failover_timeout: "-1": expected a number of seconds or a time such as 700ms or 5min, at least 300ms; using 0.3`},
 		{"the maximum", `{"pgha":{"failover_timeout":14.9}}`, 14900 * ms, false, ""},
-		{"half of the ttl", `{"pgha":{"failover_timeout":15}}`, 14900 * ms, false, `pgha.failover_timeout: "15": using 14.9s, the maximum with a ttl of 30 s`},
-		{"milliseconds without their unit", `{"pgha":{"failover_timeout":700}}`, 14900 * ms, false, `pgha.failover_timeout: "700": using 14.9s`},
-		{"against the shortest ttl", `{"ttl":3,"loop_wait":1,"retry_timeout":1,"pgha":{"failover_timeout":2}}`, 1400 * ms, false, `pgha.failover_timeout: "2": using 1.4s, the maximum with a ttl of 3 s`},
+		{"half of the ttl", `{"pgha":{"failover_timeout":15}}`, 14900 * ms, false, `pgha.failover_timeout: "15": expected at most 14.9s, the maximum with a ttl of 30 s`},
+		{"milliseconds without their unit", `{"pgha":{"failover_timeout":700}}`, 14900 * ms, false, `pgha.failover_timeout: "700": expected at most 14.9s`},
+		{"against the shortest ttl", `{"ttl":3,"loop_wait":1,"retry_timeout":1,"pgha":{"failover_timeout":2}}`, 1400 * ms, false, `pgha.failover_timeout: "2": expected at most 1.4s, the maximum with a ttl of 3 s`},
 		{"the default fits a short ttl", `{"ttl":5,"loop_wait":1,"retry_timeout":1}`, 2400 * ms, false, ""},
 		{"no duration", `{"pgha":{"failover_timeout":"soon"}}`, 3000 * ms, false, `pgha.failover_timeout: "soon": expected a number of seconds`},
 		{"a flag", `{"pgha":{"failover_timeout":true}}`, 3000 * ms, false, `pgha.failover_timeout: "true": expected a number of seconds`},
@@ -48,10 +48,10 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 			switch {
 			case tt.warning == "" && len(warnings) > 0, tt.warning != "" && len(warnings) != 1:
 				t.Errorf("got warnings %v, want %q", warnings, tt.warning)
-			case tt.warning != "" && !strings.HasPrefix(warnings[0].String(), tt.warning):
+			case tt.warning != "" && !strings.HasPrefix(warnings[0].Error(), tt.warning):
 				t.Errorf("got warning %q, want %q", warnings[0], tt.warning)
 			}
-			if d.FailoverTimeout < minFailoverTimeout || d.FailoverTimeout >= d.TTL/2 {
+			if d.FailoverTimeout < 300*ms || d.FailoverTimeout >= d.TTL/2 {
 				t.Errorf("failover timeout %s is not below half of the ttl %s", d.FailoverTimeout, d.TTL)
 			}
 		})
@@ -97,7 +97,7 @@ func TestLoad_LocalFailoverSettingsAreIgnored(t *testing.T) {
 func TestElectionTimeoutFor_FollowsFailoverTimeout(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct{ configured, failoverTimeout, want time.Duration }{
-		{0, 700 * ms, 500 * ms}, {0, DefaultFailoverTimeout, 500 * ms}, {0, 12000 * ms, 2000 * ms}, {800 * ms, 12000 * ms, 800 * ms},
+		{0, 700 * ms, 500 * ms}, {0, 3000 * ms, 500 * ms}, {0, 12000 * ms, 2000 * ms}, {800 * ms, 12000 * ms, 800 * ms},
 	} {
 		e := EmbeddedEtcd{HeartbeatInterval: 100 * ms, ElectionTimeout: c.configured}
 		if got := e.ElectionTimeoutFor(Dynamic{FailoverTimeout: c.failoverTimeout}); got != c.want {

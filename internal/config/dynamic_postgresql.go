@@ -2,7 +2,7 @@ package config
 
 import (
 	"cmp"
-	"reflect"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -21,7 +21,7 @@ func (r *dynamicReader) postgresql(section string, v any) (options PostgresOptio
 	for _, key := range all.keys {
 		value, here := all.values[key], join(section, key)
 		if slices.Contains(localOnlyKeys(), key) {
-			r.warn(here, "ignored: it is read only from the local file")
+			r.note(Ignored, here, "it is read only from the local file")
 			continue
 		}
 		isParameters := strings.HasPrefix(key, "parameters")
@@ -53,16 +53,16 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	}
 	d := newDecoder()
 	d.unknownKey = func(section, key string, _ *node, siblings []string) {
-		r.unknown(join(section, key),
-			cmp.Or(unknownKey(section, key, inDynamic, siblings), "unknown key: it has no effect"))
+		r.note(UnknownKey, join(section, key), cmp.Or(unknownKey(section, key, inDynamic, siblings), whyUnknown))
 	}
 	next := *into
-	d.structure("postgresql", one, reflect.ValueOf(&next).Elem())
+	d.structure(bind("postgresql", &next), one)
 	if remote {
 		next.CreateReplicaMethods = into.CreateReplicaMethods // the list only identified the section
 	}
 	for _, p := range d.problems {
-		r.replace(p.Path, "ignored", "%s: %s", p.Value, p.Want)
+		p.Instead = "ignored"
+		r.warnings = append(r.warnings, p)
 	}
 	if len(d.problems) > 0 && !keepGoodPart {
 		return
@@ -72,19 +72,19 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	case "pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader":
 		for _, line := range accessLines(texts(value)) {
 			if err := checkAccess(line); err != nil {
-				r.refuse(join("postgresql", key), "%s: %s; PostgreSQL would not start with this line",
-					quoteValue(line), err)
+				r.note(Harmful, join("postgresql", key),
+					fmt.Sprintf("%s: %s; PostgreSQL would not start with this line", quoteValue(line), err))
 			}
 		}
 	case "parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader":
 		for _, p := range []map[string]string{
 			into.Parameters, into.ParametersPrimary, into.ParametersReplica, into.ParametersStandbyLeader,
 		} {
-			dropHarmful(key, p, func(path, message string) { r.refuse(path, "%s", message) })
+			dropHarmful(key, p, func(path, message string) { r.note(Harmful, path, message) })
 		}
 		for _, name := range sortedKeys(into.Parameters) {
 			if want := misplacedParameter(name); want != "" && key == "parameters" {
-				r.unknown(join("postgresql.parameters", name), want)
+				r.note(UnknownKey, join("postgresql.parameters", name), want)
 			}
 		}
 	case "basebackup":
@@ -99,10 +99,11 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 func (r *dynamicReader) options(path string, list CommandOptions, program pgoptions.Program) CommandOptions {
 	pass, dropped, refused := list.filter(path, program, 0)
 	for _, p := range dropped {
-		r.warn(p.Path, "option ignored: %s", p.Want)
+		r.note(Ignored, p.Path, p.Want)
 	}
 	for _, p := range refused {
-		r.refuse(p.Path, "%s", Problem{Value: p.Value, Want: p.Want}.Error())
+		p.Kind = Harmful
+		r.warnings = append(r.warnings, p)
 	}
 	return pass
 }

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func parseOK(t *testing.T, text string) (Dynamic, []Warning) {
+func parseOK(t *testing.T, text string) (Dynamic, Problems) {
 	t.Helper()
 	d, warnings, err := ParseDynamic([]byte(text))
 	if err != nil {
@@ -69,7 +69,9 @@ func TestFitTiming_AlwaysFits(t *testing.T) {
 		second := func(least time.Duration, name string) time.Duration {
 			return max(least, time.Duration(rapid.Int64Range(0, 100).Draw(t, name))*time.Second)
 		}
-		ttl, loop, retry := fitTiming(second(l.TTL, "ttl"), second(l.LoopWait, "loop"), second(l.RetryTimeout, "retry"))
+		d := Dynamic{TTL: second(l.TTL, "ttl"), LoopWait: second(l.LoopWait, "loop"), RetryTimeout: second(l.RetryTimeout, "retry")}
+		new(dynamicReader).fitTiming(&d)
+		ttl, loop, retry := d.TTL, d.LoopWait, d.RetryTimeout
 		if loop+2*retry > ttl || loop < l.LoopWait || retry < l.RetryTimeout || ttl < l.TTL {
 			t.Fatalf("ttl %v, loop_wait %v, retry_timeout %v", ttl, loop, retry)
 		}
@@ -88,7 +90,7 @@ func TestParseDynamic_InvalidValueRejectsAll(t *testing.T) {
 		{`{"ttl":"NaN"}`, `ttl: "NaN": expected a whole number`},
 		{`{"postgresql":{"parameters":["a"]}}`, `postgresql.parameters: a list: expected a mapping`},
 		{`{"postgresql":"x"}`, `postgresql: "x": expected a mapping`},
-		{`{"synchronous_mode":"sometimes"}`, `synchronous_mode: "sometimes": expected true, false or quorum`},
+		{`{"synchronous_mode":"sometimes"}`, `synchronous_mode: "sometimes": expected off, on or quorum`},
 		{`{"standby_cluster":"10.0.0.9"}`, `standby_cluster: "10.0.0.9": expected a mapping`},
 	} {
 		_, _, err := ParseDynamic([]byte(tt.text))
@@ -118,8 +120,8 @@ func TestParseDynamic_BadValuesUseDefaults(t *testing.T) {
 		paths = append(paths, w.Path)
 	}
 	want := []string{
-		"maximum_lag_on_failover", "maximum_lag_on_syncnode", "max_timelines_history", "primary_start_timeout", "synchronous_node_count",
-		"failsafe_mode", "member_slots_ttl", "slots", "ignore_slots", "maximum_lag_on_failver",
+		"maximum_lag_on_failover", "max_timelines_history", "primary_start_timeout", "failsafe_mode", "synchronous_node_count",
+		"maximum_lag_on_syncnode", "member_slots_ttl", "slots", "ignore_slots", "maximum_lag_on_failver",
 	}
 	if diff := cmp.Diff(want, paths); diff != "" {
 		t.Errorf("warnings (-want +got):\n%s", diff)
@@ -141,7 +143,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 	}
 	d.Raw = nil
 	want := Dynamic{
-		TTL: DefaultTTL, LoopWait: defaultLoopWait, RetryTimeout: defaultRetryTimeout,
+		TTL: 30 * time.Second, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
 		MaximumLagOnFailover: 5, CheckTimeline: true, MaximumLagOnSyncnode: 6, MaxTimelinesHistory: 7,
 		PrimaryStartTimeout: 8 * time.Second, PrimaryStopTimeout: time.Minute, SynchronousModeStrict: true, // its mode and failsafe_mode have no effect in a standby cluster
 		SynchronousNodeCount: 2, Pause: true, MemberSlotsTTL: 30 * time.Minute,
@@ -169,6 +171,7 @@ func TestParseDynamic_PermanentSlots(t *testing.T) {
 		`{"type": "logical", "database": "d"}`: {}, `{"type": "both"}`: {}, `5`: {},
 	} {
 		d, warnings := parseOK(t, `{"slots": {"s": `+text+`, "Bad": {}}}`)
+		warnings = slices.DeleteFunc(warnings, func(p Problem) bool { return p.Path == "slots.s.plugn" })
 		if want.Name == "" && (len(d.Slots) != 0 || len(warnings) != 2) || want.Name != "" && (len(d.Slots) != 1 || d.Slots[0] != want || len(warnings) != 1) {
 			t.Errorf("%s: %+v, %v", text, d.Slots, warnings)
 		}

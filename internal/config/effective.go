@@ -54,7 +54,7 @@ type EffectivePostgres struct {
 	UseSlots   bool
 
 	// Warnings lists given settings that have no effect.
-	Warnings []Warning
+	Warnings Problems
 	// Hidden lists the cluster settings that the local file overrides.
 	Hidden []HiddenSetting
 
@@ -144,19 +144,16 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 type merger struct {
 	local    *PostgreSQL
 	dyn      *PostgresOptions
-	warnings []Warning
+	warnings Problems
 }
 
 func (m *merger) warn(path, message string) {
-	m.warnings = append(m.warnings, Warning{Path: path, Message: message})
+	m.warnings = append(m.warnings, Problem{Kind: Adjusted, Path: path, Want: message})
 }
 
 func (m *merger) ignore(path, why string) {
-	m.warnings = append(m.warnings, Warning{Path: path, Message: "ignored: " + why, Ignored: why})
+	m.warnings = append(m.warnings, Problem{Kind: Ignored, Path: path, Want: why})
 }
-
-// whyNotDurable is the only warning of Effective about a setting that does take effect.
-const whyNotDurable = "off: a crash can lose or corrupt committed data"
 
 // parameters merges the parameters that may differ between members.
 func (m *merger) parameters() map[string]string {
@@ -187,7 +184,9 @@ func (m *merger) parameters() map[string]string {
 	dropHarmful("parameters", out, m.warn)
 	for _, name := range []string{"fsync", "full_page_writes"} {
 		if on, err := pgoptions.ParseBool(out[name]); err == nil && !on {
-			m.warn("postgresql.parameters."+name, whyNotDurable)
+			m.warnings = append(m.warnings, Problem{
+				Kind: Doubtful, Path: "postgresql.parameters." + name, Want: "off: a crash can lose or corrupt committed data",
+			})
 		}
 	}
 	return out
@@ -226,10 +225,13 @@ func (m *merger) shared(e *EffectivePostgres) {
 			using = "the default"
 		}
 		if given && err != nil {
-			m.warnings = append(m.warnings,
-				replaced("postgresql.parameters."+c.Name, quoteValue(text)+": "+err.Error(), "using "+using))
+			m.warnings = append(m.warnings, Problem{
+				Kind: Adjusted, Path: "postgresql.parameters." + c.Name, Value: quoteValue(text), Want: err.Error(),
+				Instead: "using " + using,
+			})
 		}
-		if e.Parameters[c.Name] = value; byVersion && err != nil {
+		e.Parameters[c.Name] = value
+		if byVersion && err != nil {
 			delete(e.Parameters, c.Name)
 		}
 	}

@@ -14,103 +14,36 @@ const (
 	prefixPgha    = "PGHA_"
 	// configurationVariable holds the content of a whole configuration file.
 	configurationVariable = "CONFIGURATION"
-	embeddedPrefix        = "EMBEDDED_ETCD_"
 )
 
-// variable maps the name of a variable, without prefix, to a setting.
-type variable struct {
-	name string
-	path string
-}
+// variable maps the name of a variable to the path of a setting.
+type variable struct{ name, path string }
 
-// variables lists every variable that is read with either prefix. Of two names for one setting
-// the later one wins.
+// variables lists every variable that is read. Of two names for one setting, the later one wins.
 func variables() []variable {
 	list := []variable{
-		{"NAME", "name"},
-		{"SCOPE", "scope"},
-		{"NAMESPACE", "namespace"},
-		{"SITE", "site"},
-		{"THREAD_POOL_SIZE", "thread_pool_size"},
-		{"THREAD_STACK_SIZE", "thread_stack_size"},
-		{"LOGLEVEL", "log.level"},
-		{"LOGFORMAT", "log.format"},
-		{"LOG_DATEFMT", "log.dateformat"},
-		{"CITUS_GROUP", "citus.group"},
-		{"CITUS_DATABASE", "citus.database"},
+		{"PATRONI_CITUS_GROUP", "citus.group"},
+		{"PATRONI_CITUS_DATABASE", "citus.database"},
+		{"PGHA_BOOTSTRAP_STRICT", "bootstrap.dcs.synchronous_mode_strict"},
+		{"PGHA_BACKUP", declaredPath + "." + backupPath + ".to"},
 	}
-	add := func(prefix, section string, names ...string) {
-		for _, name := range names {
-			list = append(list, variable{prefix + strings.ToUpper(name), section + "." + name})
+	for _, path := range sortedKeys(patroniOnlyKeys()) {
+		list = append(list, variable{prefixPatroni + strings.ToUpper(strings.ReplaceAll(path, ".", "_")), path})
+	}
+	for _, s := range bind("", &Config{}).all() {
+		for _, name := range s.variables() {
+			if !strings.HasSuffix(name, "_") {
+				list = append(list, variable{name, s.path})
+			}
+		}
+		if s.section() == "etcd3" { // chooseStore refuses the section etcd
+			list = append(list, variable{"PATRONI_ETCD_" + strings.ToUpper(s.key), "etcd." + s.key})
 		}
 	}
-	add("LOG_", "log", "type", "level", "traceback_level", "format", "dateformat", "static_fields", "max_queue_size",
-		"dir", "mode", "file_num", "file_size", "loggers", "deduplicate_heartbeat_logs")
-	for _, section := range []string{"etcd", "etcd3"} {
-		add(strings.ToUpper(section)+"_", section, "host", "hosts", "url", "proxy", "srv", "srv_suffix", "use_proxies",
-			"protocol", "port", "username", "password", "cacert", "cert", "key")
-	}
-	add("POSTGRESQL_", "postgresql", "listen", "connect_address", "proxy_address", "data_dir", "config_dir", "bin_dir",
-		"pgpass")
-	list = append(list, variable{"POSTGRESQL_BIN_IS_READY", "postgresql.bin_name.pg_isready"})
-	add(
-		"POSTGRESQL_BIN_",
-		"postgresql.bin_name",
-		"pg_ctl",
-		"initdb",
-		"pg_controldata",
-		"pg_basebackup",
-		"postgres",
-		"pg_isready",
-		"pg_rewind",
-	)
-	for _, user := range []string{"superuser", "replication", "rewind"} {
-		add(strings.ToUpper(user)+"_", "postgresql.authentication."+user, "username", "password", "sslmode", "sslcert",
-			"sslkey",
-			"sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "gssencmode", "channel_binding", "sslnegotiation",
-			"require_auth")
-	}
-	add("RESTAPI_", "restapi", "listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile",
-		"ciphers",
-		"verify_client", "allowlist", "allowlist_include_members", "http_extra_headers", "https_extra_headers",
-		"request_queue_size", "server_tokens")
-	add("RESTAPI_", "restapi.authentication", "username", "password")
-	add("CTL_", "ctl", "insecure", "cacert", "certfile", "keyfile", "keyfile_password")
-	add("CTL_", "ctl.authentication", "username", "password")
-	return append(list, storeVariables()...)
-}
-
-// ownVariables lists the variables that exist only with the prefix PGHA_.
-func ownVariables() []variable {
-	list := []variable{
-		{"STATE_DIR", "pgha.state_dir"},
-		{"SAFETY_MARGIN", "pgha.safety_margin"},
-		{"NETWORK_FENCE", "pgha.network_fence"},
-		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
-		{"UI", "pgha.ui"},
-		{"BACKUP_WORKER", "pgha.backup_worker"},
-		{"BACKUP_PORT", "pgha.backup_port"},
-		{"BOOTSTRAP_STRICT", "bootstrap.dcs.synchronous_mode_strict"},
-		{"DECLARED", "pgha.declared"},
-		{"DECLARATION", "pgha.declaration"},
-		{"CREDENTIALS_ADDRESSES", "pgha.credentials.addresses"},
-		{"BACKUP", "pgha.backup"},
-		{"TAGS", "tags"},
-		{"KUBERNETES_POOLER", "pgha.kubernetes.pooler"},
-		{"POSTGRESQL_PG_HBA", "postgresql.pg_hba"},
-		{"CLUSTER_SECRET", "pgha.tls.secret"},
-		{"CLUSTER_SECRET_FILE", "pgha.tls.secret_file"},
-	}
-	for _, name := range []string{
-		"hosts", "ca_file", "cert_file", "key_file", "member_name", "mode", "etcd", "postgresql",
-	} {
-		list = append(list, variable{"TLS_" + strings.ToUpper(name), "pgha.tls." + name})
-	}
-	for _, name := range []string{
-		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client",
-		"advertise_peer", "seeds", "remove_unlisted", "heartbeat_interval", "election_timeout",
-	} {
-		list = append(list, variable{embeddedPrefix + strings.ToUpper(name), "pgha.etcd." + name})
+	for _, v := range list {
+		if name, ok := strings.CutPrefix(v.name, prefixPatroni); ok {
+			list = append(list, variable{prefixPgha + name, v.path})
+		}
 	}
 	return list
 }
@@ -129,31 +62,30 @@ func parseEnviron(environ []string) map[string]string {
 }
 
 // fromEnvironment builds a tree from variables.
-func fromEnvironment(env map[string]string) (*node, []Warning) {
+func fromEnvironment(env map[string]string) (*node, Problems) {
 	root := newMap("environment")
 	read := map[string]bool{prefixPatroni + configurationVariable: true, prefixPgha + configurationVariable: true}
-	apply := func(prefix string, list []variable) {
-		for _, v := range list {
-			name := prefix + v.name
-			read[name] = true
-			value, ok := env[name]
-			if !ok || isServiceLink(name, value) {
-				continue
-			}
-			keys := strings.Split(v.path, ".")
-			last := len(keys) - 1
-			n := newText(value, name)
-			if _, err := pgoptions.ParseBool(value); err == nil && keys[0] == "bootstrap" {
-				n.scalar = boolScalar // bootstrap.dcs has no schema that would convert the text
-			}
-			root.at(keys[:last], name).set(keys[last], n)
+	for _, v := range variables() {
+		read[v.name] = true
+		value, ok := env[v.name]
+		if !ok || isServiceLink(v.name, value) {
+			continue
 		}
+		keys := strings.Split(v.path, ".")
+		last := len(keys) - 1
+		n := newText(value, v.name)
+		if _, err := pgoptions.ParseBool(value); err == nil && keys[0] == "bootstrap" {
+			n.scalar = boolScalar // bootstrap.dcs is kept as written, so nothing else converts the text
+		}
+		if v.path == declaredPath && strings.HasPrefix(value, "{") { // merge it with PGHA_BACKUP and the file
+			if parsed, err := parsePairs(value, v.name); err == nil {
+				n = parsed
+			}
+		}
+		one := newMap(v.name)
+		one.at(keys[:last], v.name).set(keys[last], n)
+		root.merge(one)
 	}
-	apply(prefixPatroni, variables())
-	apply(prefixPgha, variables())
-	apply(prefixPgha, ownVariables())
-	apply(prefixPgha, notifyVariables())
-	apply(prefixPgha, poolerVariables())
 	markOtherStores(root, env, read)
 	return root, unknownVariables(env, read)
 }
@@ -186,9 +118,9 @@ func isServiceLink(name, value string) bool {
 
 // unknownVariables warns about variables that have one of the prefixes but are not settings. A few PATRONI_ variables
 // are set by container images and are skipped.
-func unknownVariables(env map[string]string, read map[string]bool) []Warning {
+func unknownVariables(env map[string]string, read map[string]bool) Problems {
 	known := sortedKeys(read)
-	var warnings []Warning
+	var warnings Problems
 	for name, value := range env {
 		setByImage := name == "PATRONI_VERSION" || name == "PATRONI_HOME"
 		if read[name] || isServiceLink(name, value) || setByImage {
@@ -200,9 +132,9 @@ func unknownVariables(env map[string]string, read map[string]bool) []Warning {
 		} else if near := nearestVariable(name, known); near != "" {
 			message = "unknown variable, did you mean " + near + "?"
 		}
-		warnings = append(warnings, Warning{Path: name, Message: message})
+		warnings = append(warnings, Problem{Kind: UnknownKey, Path: name, Want: message})
 	}
-	slices.SortFunc(warnings, func(a, b Warning) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortFunc(warnings, func(a, b Problem) int { return strings.Compare(a.Path, b.Path) })
 	return warnings
 }
 

@@ -31,14 +31,14 @@ func secretSettings(section reflect.Type, prefix string) (paths []string) {
 // Package proc recognizes these variables by their names alone.
 func TestVariables_SecretsDoNotReachPostgres(t *testing.T) {
 	secrets, found := secretSettings(reflect.TypeFor[Config](), ""), 0
-	for _, v := range slices.Concat(variables(), ownVariables(), notifyVariables(), poolerVariables()) {
+	for _, v := range variables() {
 		if !slices.ContainsFunc(secrets, func(path string) bool { return strings.HasPrefix(path, v.path+".") }) {
 			continue
 		}
 		found++
-		t.Setenv(prefixPgha+v.name, "secret")
-		if slices.Contains(proc.Environment(), prefixPgha+v.name+"=secret") {
-			t.Errorf("%s%s holds the secret %s, but is passed to PostgreSQL", prefixPgha, v.name, v.path)
+		t.Setenv(v.name, "secret")
+		if slices.Contains(proc.Environment(), v.name+"=secret") {
+			t.Errorf("%s holds the secret %s, but is passed to PostgreSQL", v.name, v.path)
 		}
 	}
 	if found < 15 {

@@ -70,7 +70,7 @@ func TestEnv_Precedence(t *testing.T) {
 }
 
 func TestEnv_EveryVariableMapsToSetting(t *testing.T) {
-	for _, v := range append(variables(), ownVariables()...) {
+	for _, v := range variables() {
 		root := newMap("")
 		keys := strings.Split(v.path, ".")
 		root.at(keys[:len(keys)-1], "").set(keys[len(keys)-1], newText("1", v.name))
@@ -80,13 +80,25 @@ func TestEnv_EveryVariableMapsToSetting(t *testing.T) {
 		}
 		d := newDecoder()
 		d.ignoredKeys = ignoredKeys()
-		d.structure("", root, addressable(Default()))
+		d.structure(bind("", Default()), root)
 		for _, p := range d.problems {
 			if strings.Contains(p.Want, "unknown") {
 				t.Errorf("%s: %v", v.name, p)
 			}
 		}
 	}
+}
+
+// Patroni's variables must keep their names, whatever happens to the structs of the schema.
+func TestEnv_PatroniVariables(t *testing.T) {
+	var lines []string
+	for _, v := range variables() {
+		if strings.HasPrefix(v.name, prefixPatroni) {
+			lines = append(lines, v.name+" "+v.path)
+		}
+	}
+	slices.Sort(lines)
+	compareWithFile(t, strings.Join(lines, "\n"), "testdata/patroni-variables.txt")
 }
 
 func TestEnv_ValueTypes(t *testing.T) {
@@ -132,7 +144,7 @@ func TestEnv_ValueTypes(t *testing.T) {
 func TestEnv_ProblemsNameVariable(t *testing.T) {
 	_, err := Load("testdata/good/minimal.yml", []string{"PATRONI_POSTGRESQL_LISTEN=foo", "PGHA_EMBEDDED_ETCD_ENABLED=perhaps"})
 	want := `pgha.etcd.enabled: "perhaps": expected true or false (PGHA_EMBEDDED_ETCD_ENABLED)
-postgresql.listen: "foo": expected host:port, e.g. 10.0.0.1:5432 (PATRONI_POSTGRESQL_LISTEN)`
+postgresql.listen: "foo": expected host:port, e.g. 0.0.0.0:5432 (PATRONI_POSTGRESQL_LISTEN)`
 	if err == nil || err.Error() != want {
 		t.Errorf("got:\n%v\nwant:\n%s", err, want)
 	}
@@ -148,7 +160,7 @@ func TestLoad_MissingFileUsesEnvironment(t *testing.T) {
 		t.Errorf("without variables: got %v", err)
 	}
 	c := mustLoad(t, missing, least()...)
-	if len(c.Warnings) != 1 || !strings.Contains(c.Warnings[0].Message, "does not exist") {
+	if len(c.Warnings) != 1 || !strings.Contains(c.Warnings[0].Want, "does not exist") {
 		t.Errorf("got warnings %v", c.Warnings)
 	}
 	// A whole file in a variable disables the other variables.
@@ -184,12 +196,12 @@ func TestEnv_ServiceLinksAreIgnored(t *testing.T) {
 func TestEnv_MisspelledVariableWarns(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml", "PGHA_STATEDIR=/x", "PATRONI_RESTAPI_CONECT_ADDRESS=1",
 		"PGHA_ETCD_ENABLED=true", "PGHA_PASSWORD=x", "PGHA_FLAVOUR=x")
-	want := []Warning{
-		{Path: "PATRONI_RESTAPI_CONECT_ADDRESS", Message: "unknown variable, did you mean PATRONI_RESTAPI_CONNECT_ADDRESS?"},
-		{Path: "PGHA_ETCD_ENABLED", Message: "unknown variable, did you mean PGHA_EMBEDDED_ETCD_ENABLED?"},
-		{Path: "PGHA_FLAVOUR", Message: "unknown variable, ignored"},
-		{Path: "PGHA_PASSWORD", Message: "unknown variable, did you mean PGHA_CTL_PASSWORD?"},
-		{Path: "PGHA_STATEDIR", Message: "unknown variable, did you mean PGHA_STATE_DIR?"},
+	want := Problems{
+		{Kind: UnknownKey, Path: "PATRONI_RESTAPI_CONECT_ADDRESS", Want: "unknown variable, did you mean PATRONI_RESTAPI_CONNECT_ADDRESS?"},
+		{Kind: UnknownKey, Path: "PGHA_ETCD_ENABLED", Want: "unknown variable, did you mean PGHA_EMBEDDED_ETCD_ENABLED?"},
+		{Kind: UnknownKey, Path: "PGHA_FLAVOUR", Want: "unknown variable, ignored"},
+		{Kind: UnknownKey, Path: "PGHA_PASSWORD", Want: "unknown variable, did you mean PGHA_CTL_PASSWORD?"},
+		{Kind: UnknownKey, Path: "PGHA_STATEDIR", Want: "unknown variable, did you mean PGHA_STATE_DIR?"},
 	}
 	if diff := cmp.Diff(want, c.Warnings); diff != "" {
 		t.Errorf("warnings (-want +got):\n%s", diff)

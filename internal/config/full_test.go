@@ -18,29 +18,14 @@ func TestFullExample_HasEverySetting(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := string(data)
-	var walk func(path string, n *node, typ reflect.Type)
-	walk = func(path string, n *node, typ reflect.Type) {
-		if typ.Kind() == reflect.Pointer {
-			typ = typ.Elem()
-		}
-		if typ.Kind() != reflect.Struct || typ == reflect.TypeFor[Secret]() {
-			return
-		}
-		named, names := fields(reflect.New(typ).Elem())
-		for _, name := range names {
-			child := n.get(name)
-			// One of several similar users or methods is enough.
-			shown := child != nil || strings.Contains(text, name+":") ||
-				(path == "etcd3" && strings.Contains(text, "# or one of: host, url, proxy, srv with srv_suffix"))
-			if !shown && path != "" && name != "use_slots" {
-				t.Errorf("%s is not shown", join(path, name))
-			}
-			if child != nil {
-				walk(join(path, name), child, named[name].value.Type())
-			}
+	for _, s := range bind("", &Config{}).all() {
+		// One of several similar users or methods is enough.
+		shown := tree.lookup(s.path) != nil || strings.Contains(text, s.key+":") ||
+			(s.section() == "etcd3" && strings.Contains(text, "# or one of: host, url, proxy, srv with srv_suffix"))
+		if !shown && tree.lookup(s.section()) != nil && s.key != "use_slots" {
+			t.Errorf("%s is not shown", s.path)
 		}
 	}
-	walk("", tree, reflect.TypeFor[Config]())
 	for _, key := range dynamicKeys() {
 		old := strings.HasPrefix(key, "master_") || strings.HasPrefix(key, "permanent_") || key == "pause" || key == "standby_cluster"
 		if !old && tree.get("bootstrap").get("dcs").get(key) == nil {

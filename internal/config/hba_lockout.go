@@ -11,15 +11,15 @@ import (
 // NewLockouts returns the pg_hba settings that would exclude the agent of the member with the configuration local, or
 // its standbys if it has any, when the dynamic configuration changes from before to after. It omits those that already
 // do, so that other settings remain editable.
-func NewLockouts(local *Config, before, after []byte, hasStandbys bool) []Warning {
+func NewLockouts(local *Config, before, after []byte, hasStandbys bool) Problems {
 	was, _, _ := ParseDynamic(before) // an invalid configuration has no pg_hba
 	next, _, _ := ParseDynamic(after)
 	old := lockouts(local, was, hasStandbys)
-	return slices.DeleteFunc(lockouts(local, next, hasStandbys), func(w Warning) bool { return slices.Contains(old, w) })
+	return slices.DeleteFunc(lockouts(local, next, hasStandbys), func(w Problem) bool { return slices.Contains(old, w) })
 }
 
 // lockouts returns a warning for each list in effect that is certain to exclude the agent or replication.
-func lockouts(local *Config, dyn Dynamic, hasStandbys bool) (found []Warning) {
+func lockouts(local *Config, dyn Dynamic, hasStandbys bool) (found Problems) {
 	e, users := Effective(local, dyn), local.PostgreSQL.Authentication
 	if !e.ManageHBA {
 		return nil
@@ -39,9 +39,7 @@ func lockouts(local *Config, dyn Dynamic, hasStandbys bool) (found []Warning) {
 			path += suffix[role]
 		}
 		add := func(format string, args ...any) {
-			if w := (Warning{Path: path, Message: fmt.Sprintf(format, args...)}); !slices.Contains(found, w) {
-				found = append(found, w)
-			}
+			found.add(Problem{Kind: Doubtful, Path: path, Want: fmt.Sprintf(format, args...)})
 		}
 		agent := login{database: local.PostgreSQL.Database, user: users.Superuser.Username}
 		if !agent.mayPass(lines, "local") && !agent.mayPass(lines, "host") {

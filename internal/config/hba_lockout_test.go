@@ -25,11 +25,11 @@ func TestNewLockouts_OnlyWhenCertain(t *testing.T) {
 		}
 		return c
 	}
-	check := func(name string, found []Warning, want string) {
+	check := func(name string, found Problems, want string) {
 		t.Helper()
 		var got []string
 		for _, w := range found {
-			what, _, _ := strings.Cut(strings.TrimPrefix(w.Message, "no line admits "), ",")
+			what, _, _ := strings.Cut(strings.TrimPrefix(w.Want, "no line admits "), ",")
 			got = append(got, strings.TrimPrefix(w.Path, "postgresql.")+": "+what)
 		}
 		if strings.Join(got, "; ") != want {

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"maps"
-	"reflect"
 	"slices"
 	"strings"
 )
@@ -19,10 +17,10 @@ const (
 		"in all files; restart Patroni on all members; patronictl resume"
 )
 
-// ignoredKeys lists by path the settings that are accepted in a member's file without effect. They include every
-// cluster setting that is not also a member setting.
-func ignoredKeys() map[string]string {
-	keys := map[string]string{
+// patroniOnlyKeys lists by path the settings of Patroni that have no effect, and that also exist as variables.
+func patroniOnlyKeys() map[string]string {
+	const byLabel = "pgha writes no Endpoints; give the Service a selector for the role label"
+	return map[string]string{ //nolint:gosec // explanations, not credentials
 		"thread_pool_size":           whyThreads,
 		"thread_stack_size":          whyThreads,
 		"restapi.thread_pool_size":   whyThreads,
@@ -30,18 +28,32 @@ func ignoredKeys() map[string]string {
 		"restapi.ciphers":            "Go's default cipher suites are used",
 		"log.traceback_level":        "pgha logs no tracebacks",
 		"log.loggers":                "log.level applies to all parts of pgha",
-		"bootstrap.users":            "Patroni 4.0 removed this section; create users with post_bootstrap",
-		"postgresql.use_slots":       whyDynamic,
-		"dcs_api":                    "configure the store in the etcd3, kubernetes or zookeeper section",
+
+		"kubernetes.pod_ip":                     byLabel,
+		"kubernetes.ports":                      byLabel,
+		"kubernetes.standby_leader_label_value": "a standby leader gets leader_label_value",
+		"kubernetes.tmp_role_label":             "pgha sets only role_label",
+		"kubernetes.bootstrap_labels":           "pgha sets only role_label",
+		"kubernetes.cacert":                     "the CA certificate comes from the service account or the kubeconfig",
+		"kubernetes.retriable_http_codes":       "a failed renewal is always repeated while the lease lasts",
+		"kubernetes.bypass_api_service":         "pgha opens a new connection after each failed request",
 	}
-	maps.Copy(keys, ignoredStoreKeys())
-	local := map[string]bool{}
-	walkKeys("", reflect.TypeFor[Config](), func(section, key string) { local[join(section, key)] = true })
+}
+
+// ignoredKeys lists by path the settings that are accepted in a member's file without effect. They include every
+// cluster setting that is not also a member setting.
+func ignoredKeys() map[string]string {
+	keys := patroniOnlyKeys()
 	for _, path := range settingPaths() {
-		if !local[path] {
-			keys[path] = whyDynamic
-		}
+		keys[path] = whyDynamic
 	}
+	for _, s := range bind("", &Config{}).all() {
+		delete(keys, s.path)
+	}
+	delete(keys, backupPath) // an error, because ignoring it would leave the cluster without backups
+	keys["postgresql.use_slots"] = whyDynamic
+	keys["bootstrap.users"] = "Patroni 4.0 removed this section; create users with post_bootstrap"
+	keys["dcs_api"] = "configure the store in the etcd3, kubernetes or zookeeper section"
 	return keys
 }
 

@@ -6,51 +6,6 @@ import (
 	"slices"
 )
 
-// Ineffective returns a warning for each setting in a dynamic configuration that agents would ignore or replace with
-// another value. Unlike ParseDynamic, it also reports unknown keys that resemble no known one. It returns nil if agents
-// would reject the whole configuration.
-func Ineffective(text []byte) []Warning {
-	d, warnings, err := ParseDynamic(text)
-	if err != nil {
-		return nil
-	}
-	for _, w := range Effective(&Config{}, d).Warnings {
-		if w.Message != whyNotDurable {
-			warnings = append(warnings, w)
-		}
-	}
-	checkKeys := func(path string, section any, known ...string) {
-		m, _ := section.(map[string]any)
-		for _, key := range sortedKeys(m) {
-			here := join(path, key)
-			if slices.Contains(known, key) ||
-				slices.ContainsFunc(warnings, func(w Warning) bool { return w.Path == here }) {
-				continue
-			}
-			message := "unknown key: it has no effect"
-			if near := nearest(key, known); near != "" {
-				message = "unknown key: did you mean " + near + "?"
-			}
-			warnings = append(warnings, Warning{Path: here, Message: message, Unknown: true})
-		}
-	}
-	doc, _ := decodeObject(text)
-	checkKeys("", doc, append(dynamicKeys(), "postgresql", pghaSection)...)
-	checkKeys(pghaSection, doc[pghaSection], pghaKeys()...)
-	checkKeys("standby_cluster", doc["standby_cluster"], "host", "port", "primary_slot_name", "restore_command",
-		"archive_cleanup_command", "recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline",
-		"external_ca")
-	slots, _ := doc["slots"].(map[string]any)
-	for _, name := range sortedKeys(slots) {
-		checkKeys("slots."+name, slots[name], "type", "database", "plugin", "cluster_type")
-	}
-	patterns, _ := doc["ignore_slots"].([]any)
-	for _, pattern := range patterns {
-		checkKeys("ignore_slots", pattern, "name", "type", "database", "plugin")
-	}
-	return warnings
-}
-
 // Parameter is a PostgreSQL parameter in the dynamic configuration.
 type Parameter struct {
 	Path        string // such as postgresql.parameters.work_mem

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -59,12 +60,16 @@ func Print(path string, environ []string) ([]byte, error) {
 	}
 	mergeEnvironment(root, environ)
 	root.hideSecrets()
-	hideNotifySecrets(root)
+	for _, s := range bind("", &Config{}).all() {
+		if n := root.lookup(s.path); n != nil && s.field.Type() == reflect.TypeFor[Secret]() {
+			*n = *newText(hidden, n.origin)
+		}
+	}
 	return yaml.Marshal(root.toAny())
 }
 
 // read returns the configuration tree and the environment variables that apply to it.
-func read(path string, environ []string) (*node, []string, []Warning, error) {
+func read(path string, environ []string) (*node, []string, Problems, error) {
 	tree, found, err := readTree(path)
 	if err != nil || found {
 		return tree, environ, nil, err
@@ -82,11 +87,9 @@ func read(path string, environ []string) (*node, []string, []Warning, error) {
 	if tree, _ := fromEnvironment(env); len(tree.keys) == 0 && path != "" {
 		return nil, nil, nil, fmt.Errorf("config %s: no such file or directory, and no %s* variables", path, prefixPgha)
 	}
-	var warnings []Warning
+	var warnings Problems
 	if path != "" {
-		warnings = append(warnings, Warning{
-			Message: "config " + path + " does not exist: using only environment variables",
-		})
+		warnings = Problems{{Kind: Doubtful, Want: "config " + path + " does not exist: using only environment variables"}}
 	}
 	return newMap(path), environ, warnings, nil
 }
@@ -160,7 +163,7 @@ func parseFile(name string, text []byte) (*node, error) {
 }
 
 // build creates a Config from a tree and the environment.
-func build(root *node, environ []string, warnings []Warning, validate func(*Config) error) (*Config, error) {
+func build(root *node, environ []string, warnings Problems, validate func(*Config) error) (*Config, error) {
 	warnings = append(warnings, mergeEnvironment(root, environ)...)
 	if len(root.keys) == 0 {
 		return nil, errors.New("no configuration found: pass a configuration file, or set PGHA_* environment variables")
@@ -173,7 +176,7 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	c := Default()
 	d := newDecoder()
 	d.ignoredKeys = ignoredKeys()
-	d.structure("", root, addressable(c))
+	d.structure(bind("", c), root)
 	if root.get("bootstrap") != nil && c.Bootstrap == nil {
 		c.Bootstrap = &Bootstrap{} // an empty section still allows the member to bootstrap
 	}
@@ -184,8 +187,8 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	problems = append(problems, c.without(d.problems)...)
 	c.Ignored = append(ignored, d.ignored...)
 	for _, w := range Effective(c, Dynamic{}).Warnings {
-		if w.Ignored != "" {
-			c.Ignored = append(c.Ignored, w.Path+": "+w.Ignored)
+		if w.Kind == Ignored {
+			c.Ignored = append(c.Ignored, w.Path+": "+w.Want)
 		} else {
 			c.Warnings = append(c.Warnings, w)
 		}
@@ -210,7 +213,7 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 }
 
 // mergeEnvironment overrides the tree with environment variables and warns about unknown ones.
-func mergeEnvironment(root *node, environ []string) []Warning {
+func mergeEnvironment(root *node, environ []string) Problems {
 	vars, unknown := fromEnvironment(parseEnviron(environ))
 	dropAliases(root, vars)
 	root.merge(vars)
@@ -226,10 +229,30 @@ func (c *Config) without(found Problems) (fatal Problems) {
 			continue
 		}
 		c.resetToDefault(p.Path)
-		p.Want += "; using the default"
+		p.Instead = "using the default"
 		c.Mistakes = append(c.Mistakes, p)
 	}
 	return fatal
+}
+
+// nonessential reports whether an invalid value at path is replaced by its default. No data depends on these settings,
+// and Patroni also runs with such a file.
+func nonessential(path string) bool {
+	return strings.HasPrefix(path, "tags.") || slices.ContainsFunc(bind("", &Config{}).all(), func(s setting) bool {
+		return s.has(flagLenient) && (path == s.path || strings.HasPrefix(path, s.path+"."))
+	})
+}
+
+func (c *Config) resetToDefault(path string) {
+	if tag, ok := strings.CutPrefix(path, "tags."); ok {
+		delete(c.Tags, tag)
+	}
+	defaults := bind("", Default()).all()
+	for i, s := range bind("", c).all() {
+		if s.path == path {
+			s.field.Set(defaults[i].field)
+		}
+	}
 }
 
 // unreported removes problems that are consequences of known ones, such as an invalid value that is then also missing.

@@ -78,7 +78,7 @@ func TestLoad_GoodFiles(t *testing.T) {
 				notes = append(notes, "mistake: "+m.Error())
 			}
 			for _, w := range c.Warnings {
-				notes = append(notes, "warning: "+w.String())
+				notes = append(notes, "warning: "+w.Error())
 			}
 			compareWithFile(t, strings.Join(notes, "\n"), strings.TrimSuffix(file, ".yml")+".notes")
 			if err := c.Validate(); err != nil {

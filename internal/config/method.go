@@ -3,7 +3,6 @@ package config
 import (
 	"cmp"
 	"maps"
-	"reflect"
 	"slices"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
@@ -21,7 +20,7 @@ type Method struct {
 	KeepData bool `yaml:"keep_data"`
 	// KeepExistingRecoveryConf keeps the recovery settings that the command wrote, instead of RecoveryConf.
 	KeepExistingRecoveryConf bool              `yaml:"keep_existing_recovery_conf"`
-	RecoveryConf             map[string]string `yaml:"recovery_conf" config:"gucs"`
+	RecoveryConf             map[string]string `yaml:"recovery_conf" type:"gucs"`
 	// Args are passed on as --name=value.
 	Args CommandOptions `yaml:"-"`
 }
@@ -54,14 +53,14 @@ func withMethod(all map[string]Method, name string, m Method) map[string]Method 
 
 // method reads the section of a method.
 func (d *decoder) method(path string, n *node) (m Method) {
-	named, _ := fields(reflect.ValueOf(&m).Elem())
+	rows := bind(path, &m).children()
 	for _, key := range n.keys {
 		item, here := n.values[key], join(path, key)
-		name, ok := canonical(key, named)
+		row, ok := find(rows, key)
 		if ok {
-			d.value(here, item, named[name].value, named[name].mode)
+			d.value(row, item)
 		}
-		isArgument := !ok || name == "no_leader" || name == "keep_data"
+		isArgument := !ok || row.key == "no_leader" || row.key == "keep_data"
 		if !isArgument || item.kind == nullNode {
 			continue
 		}
@@ -81,7 +80,7 @@ func (d *decoder) method(path string, n *node) (m Method) {
 	}
 	if m.NoParams { // also omit no_leader and keep_data
 		m.Args = slices.DeleteFunc(m.Args, func(o pgoptions.Option) bool {
-			_, ours := canonical(o.Name, named)
+			_, ours := find(rows, o.Name)
 			return ours
 		})
 	}

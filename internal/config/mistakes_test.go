@@ -53,7 +53,7 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 	for _, c := range []struct{ mark, lines, message string }{
 		{"restapi", "username: admin\npassword: x", "restapi.username: unknown key: it belongs under restapi.authentication"},
 		{"restapi", "verify_client: optional", "has no effect without restapi.certfile"},
-		{"restapi", "server_tokens: Nothing", "restapi.server_tokens: \"nothing\": expected original, productonly or minimal; using the default"},
+		{"restapi", "server_tokens: Nothing", "restapi.server_tokens: \"Nothing\": expected original, productonly or minimal; using the default"},
 		{"restapi", "authentication:", ""},
 		{"restapi", "allowlist: [10.0.0.0/255.255.255.0, 10.0.0.9/255.255.255.255, 0.0.0.0/0.0.0.0]", ""},
 		{"restapi", "http_extra_headers: []", ""},
@@ -136,7 +136,7 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 				reported = append(reported, m.Error())
 			}
 			for _, w := range got.Warnings {
-				reported = append(reported, w.String())
+				reported = append(reported, w.Error())
 			}
 			all := strings.Join(reported, "\n")
 			if c.message == "" && all != "" || !strings.Contains(all, c.message) {
@@ -159,6 +159,7 @@ func TestParse_FatalMistakes(t *testing.T) {
 		{"top", "consul: {host: 10.0.0.1}", "consul: unsupported consensus store"},
 		{"restapi", "allowlist: [10.0.0.0/255.0.255.0]", "restapi.allowlist[0]: \"10.0.0.0/255.0.255.0\": expected a host name"},
 		{"top", "pgha: {network_fense: required}", "did you mean network_fence?"},
+		{"top", "pgha: {backup: /b}", "pgha.backup: unknown key: it is a cluster setting: move it to pgha.declared.pgha.backup"},
 		{"top", "scope: [a]", "scope: a list: expected a single value"},
 		{"top", "name: {{ inventory_hostname }}", "unexpanded template"},
 		{"postgresql", "data_dir: data/postgresql0", "expected an absolute path"},

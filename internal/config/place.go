@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -21,10 +20,20 @@ func unknownKey(section, key string, dynamic bool, siblings []string) string {
 	if where := rightPlace(section, key, dynamic); where != "" {
 		return "unknown key: " + where
 	}
+	return similarKey(key, siblings)
+}
+
+// similarKey returns a hint for a misspelled key, or "" if it resembles none of its siblings.
+func similarKey(key string, siblings []string) string {
 	if near := nearest(key, siblings); near != "" {
 		return "unknown key: did you mean " + near + "?"
 	}
 	return ""
+}
+
+// expectedKeys returns the hint for an unknown key of a section that no other program reads.
+func expectedKeys(key string, siblings []string) string {
+	return cmp.Or(similarKey(key, siblings), "unknown key: expected "+pgoptions.AnyOf(siblings))
 }
 
 // rightPlace returns a hint for a key in the wrong section, or "".
@@ -32,6 +41,8 @@ func rightPlace(section, key string, dynamic bool) string {
 	name := strings.ToLower(key)
 	parameters := section == "" || section == "postgresql" || section == "bootstrap"
 	switch {
+	case !dynamic && join(section, key) == backupPath:
+		return "it is a cluster setting: move it to " + declaredPath + "." + backupPath + ", or use pghactl edit-config"
 	case section == "pgha.etcd" && isTLSFileKey(name):
 		return "configure the embedded etcd's certificates under pgha.tls"
 	case parameters && slices.Contains(derivedGUCs(), name):
@@ -82,7 +93,7 @@ func misplacedParameter(name string) string {
 	if slices.Contains(dynamicKeys(), name) {
 		return "not a PostgreSQL parameter: it belongs at the top level of /config"
 	}
-	if _, options := fields(reflect.ValueOf(&PostgresOptions{}).Elem()); slices.Contains(options, name) {
+	if _, isOption := find(bind("", &PostgresOptions{}).children(), name); isOption {
 		return "not a PostgreSQL parameter: it belongs under postgresql"
 	}
 	const maxTypos = 2
@@ -95,24 +106,17 @@ func misplacedParameter(name string) string {
 // placesOf lists the sections that have a key of that name. If some are below section, only those are returned.
 func placesOf(section, key string, dynamic bool) []string {
 	var all []string
-	add := func(where string) {
-		if !slices.Contains(all, where) {
+	for _, s := range bind("", &Config{}).all() {
+		where := s.section()
+		neverSuggested := where == "postgresql.bin_name" || where == "pgha.poolers"
+		top, _, _ := strings.Cut(where, ".")
+		validInDynamic := top == "postgresql" && !slices.Contains(localOnlyKeys(), second(s.path))
+		if slices.Contains(s.names(), key) && where != section && !neverSuggested && (!dynamic || validInDynamic) {
 			all = append(all, where)
 		}
 	}
-	walkKeys("", reflect.TypeFor[Config](), func(where, name string) {
-		neverSuggested := where == "postgresql.bin_name" || where == "pgha.poolers"
-		if name != key || where == section || neverSuggested {
-			return
-		}
-		top, _, _ := strings.Cut(where, ".")
-		validInDynamic := top == "postgresql" && !slices.Contains(localOnlyKeys(), cmp.Or(second(where), name))
-		if !dynamic || validInDynamic {
-			add(where)
-		}
-	})
 	if dynamic && section != "" && slices.Contains(dynamicKeys(), key) {
-		add("")
+		all = append(all, "")
 	}
 	var below []string
 	for _, where := range all {
@@ -131,64 +135,4 @@ func second(path string) string {
 	_, rest, _ := strings.Cut(path, ".")
 	first, _, _ := strings.Cut(rest, ".")
 	return first
-}
-
-// walkKeys calls f with each known key of the file and its section. User-defined names are not included.
-func walkKeys(section string, typ reflect.Type, f func(section, key string)) {
-	if typ.Kind() == reflect.Pointer {
-		typ = typ.Elem()
-	}
-	if typ.Kind() != reflect.Struct || typ == reflect.TypeFor[Secret]() {
-		return
-	}
-	named, names := fields(reflect.New(typ).Elem())
-	for _, name := range names {
-		f(section, name)
-		for _, alias := range named[name].aliases {
-			f(section, alias)
-		}
-		walkKeys(join(section, name), named[name].value.Type(), f)
-	}
-}
-
-// nonessential reports whether an invalid value at path is replaced by its default. No data depends on these settings,
-// and Patroni also runs with such a file. docs/reference/configuration.md lists the settings that are rejected instead.
-func nonessential(path string) bool {
-	for _, p := range []string{
-		"log", "watchdog", "ctl.insecure", "restapi.server_tokens", "restapi.http_extra_headers",
-		"restapi.https_extra_headers",
-		"postgresql.pg_ctl_timeout", "postgresql.callbacks", "postgresql.use_unix_socket",
-		"postgresql.use_unix_socket_repl",
-		"postgresql.use_pg_rewind", "postgresql.remove_data_directory_on_rewind_failure",
-		"postgresql.remove_data_directory_on_diverged_timelines",
-		"tags." + tagFailoverPriority, "tags." + tagSyncPriority, "tags." + tagNoStream, "tags." + tagReplicateFrom,
-		"postgresql.bin_dir", "postgresql.pgpass", "postgresql.proxy_address", "postgresql.use_slots",
-	} {
-		if path == p || strings.HasPrefix(path, p+".") {
-			return true
-		}
-	}
-	return false
-}
-
-// resetToDefault resets the setting at path.
-func (c *Config) resetToDefault(path string) {
-	into, from := addressable(c), addressable(Default())
-	for key := range strings.SplitSeq(path, ".") {
-		if into.Kind() == reflect.Map { // tags
-			into.SetMapIndex(reflect.ValueOf(key), reflect.Value{})
-			return
-		}
-		if into.Kind() != reflect.Struct {
-			return
-		}
-		named, _ := fields(into)
-		defaults, _ := fields(from)
-		f, ok := named[key]
-		if !ok {
-			return
-		}
-		into, from = f.value, defaults[key].value
-	}
-	into.Set(from)
 }

@@ -1,23 +1,41 @@
 package config
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 )
 
-// Problem describes one invalid setting.
+// Kind classifies a Problem. Each caller decides from it whether to refuse the setting, to warn, or to go on.
+type Kind uint8
+
+// The kinds of problems.
+const (
+	Invalid      Kind = iota // the value violates the schema, or conflicts with another setting
+	Harmful                  // the value must not be written to /config, because it is dangerous or can never work
+	UnknownKey               // the key is misspelled or misplaced
+	DuplicateKey             // the key is given twice
+	Ignored                  // the setting is valid but has no effect
+	Adjusted                 // another value is used, because of other settings or PostgreSQL's limits
+	Doubtful                 // the value is used, but is probably unintended
+)
+
+// Problem is a finding about one setting, in a member's file or in /config.
 type Problem struct {
+	Kind Kind
 	// Path names the setting: postgresql.listen.
 	Path string
 	// Value is the given value, quoted and possibly truncated. It is empty if the value is missing or secret.
 	Value string
-	// Want describes the expected value or the remedy.
+	// Want describes the expected value or the remedy. For the kind Ignored, it is the reason.
 	Want string
+	// Instead is what agents do with such a setting, such as "using 5". A program that refuses the setting omits it.
+	Instead string
 	// Origin is where the setting was found (file:line, or the name of a variable), if known.
 	Origin string
 }
 
-// Error formats the problem on one line: path, value, remedy and origin.
+// Error formats the problem on one line: path, value, remedy, consequence and origin.
 func (p Problem) Error() string {
 	var b strings.Builder
 	if p.Path != "" {
@@ -26,7 +44,13 @@ func (p Problem) Error() string {
 	if p.Value != "" {
 		b.WriteString(redact(p.Value) + ": ")
 	}
+	if p.Kind == Ignored {
+		b.WriteString("ignored: ")
+	}
 	b.WriteString(p.Want)
+	if p.Instead != "" {
+		b.WriteString("; " + p.Instead)
+	}
 	if p.Origin != "" {
 		b.WriteString(" (" + p.Origin + ")")
 	}
@@ -53,30 +77,11 @@ func (p Problems) err() error {
 	return p
 }
 
-// Warning is a finding that does not prevent a start.
-type Warning struct {
-	Path    string
-	Message string
-	// Fault is Message without the value that is used instead, if Message names one.
-	Fault string
-	// Ignored is the reason why a valid parameter has no effect, if Effective ignores it.
-	Ignored string
-	// Refuse is set if the value must not be written to /config, because it is harmful or can never work.
-	Refuse bool
-	// Unknown is set for an unknown key.
-	Unknown bool
-}
-
-func (w Warning) String() string {
-	if w.Path == "" {
-		return w.Message
+// add appends a problem unless the list has it.
+func (p *Problems) add(problem Problem) {
+	if !slices.Contains(*p, problem) {
+		*p = append(*p, problem)
 	}
-	return w.Path + ": " + w.Message
-}
-
-// replaced returns the warning for an invalid value. instead is the consequence, such as "using 5" or "ignored".
-func replaced(path, fault, instead string) Warning {
-	return Warning{Path: path, Message: fault + "; " + instead, Fault: fault}
 }
 
 // quoteValue quotes a value for a message, and truncates it in case a whole file ended up in one setting.

@@ -51,14 +51,14 @@ func (c *Config) checkProtections() {
 			if strings.HasPrefix(s.path, "postgresql.") {
 				want += "; if the role exists, change its password with ALTER ROLE first"
 			}
-			c.Mistakes = append(c.Mistakes, Problem{Path: s.path, Want: want, Origin: origin})
+			c.Mistakes = append(c.Mistakes, Problem{Kind: Doubtful, Path: s.path, Want: want, Origin: origin})
 		}
 	}
 	for _, w := range c.Warnings {
 		name, isVariable := strings.CutPrefix(strings.Replace(w.Path, prefixPatroni, prefixPgha, 1),
 			prefixPgha+"RESTAPI_")
 		if isVariable && resemblesProtection(name) {
-			c.Mistakes = append(c.Mistakes, Problem{Path: w.Path, Want: w.Message + lockNotice})
+			c.Mistakes = append(c.Mistakes, Problem{Kind: UnknownKey, Path: w.Path, Want: w.Want + lockNotice})
 			c.brokenProtection = cmp.Or(c.brokenProtection, w.Path)
 		}
 	}
@@ -74,7 +74,7 @@ const lockNotice = " (the REST API refuses changes until this is corrected)"
 
 // breaksProtection reports whether a mistake may leave the REST API less protected than intended.
 func (c *Config) breaksProtection(m Problem) bool {
-	if strings.HasPrefix(m.Want, "given twice") {
+	if m.Kind == DuplicateKey {
 		// The last value applies, as in Patroni, but a second section replaces all of the first.
 		return m.Path == "restapi" && !c.RestAPI.Authentication.IsSet()
 	}
@@ -82,7 +82,7 @@ func (c *Config) breaksProtection(m Problem) bool {
 	if nested && section == "restapi" {
 		return !nonessential(m.Path) && resemblesProtection(key)
 	}
-	if !strings.HasPrefix(m.Want, "unknown") {
+	if m.Kind != UnknownKey {
 		return false
 	}
 	// Wrong indentation moves a key to the top level, or below a neighbor.
@@ -110,19 +110,6 @@ func isPlaceholder(password string) bool {
 	return regexp.MustCompile(
 		`(?i)^(change[-_ ]?me([-_ ].*)?|#?fixme|<secret>|\$\{\w+\}|\{\{.*\}\})$`,
 	).MatchString(password)
-}
-
-// userProtections validates the protections of a database user that the agent's own sessions cannot take literally.
-func (v *validator) userProtections(path string, u User) {
-	methods := `(password|md5|gss|sspi|scram-sha-256|oauth|none)`
-	list := regexp.MustCompile(`^(` + methods + `(,` + methods + `)*|!` + methods + `(,!` + methods + `)*)?$`)
-	if !list.MatchString(u.RequireAuth) {
-		v.bad(path+".require_auth", u.RequireAuth,
-			"expected methods such as scram-sha-256,md5,password,none, or excluded methods such as !password")
-	}
-	if u.GSSEncMode == "require" {
-		v.warn(path+".gssencmode", "the agent's own sessions do not support GSSAPI encryption, and require TLS instead")
-	}
 }
 
 // isSecretKey reports whether the value of a key is a secret, going by its name.

@@ -1,35 +1,21 @@
 package config
 
 import (
-	"reflect"
 	"slices"
 	"testing"
 	"time"
 )
 
 func TestConfig_EverySettingDeclaresReload(t *testing.T) {
-	for _, unit := range reloadUnits("", addressable(&Config{})) {
-		if unit.reload != reloadLive && unit.reload != reloadRestart {
-			t.Errorf("%s needs the tag reload:%q or reload:%q", unit.path, reloadLive, reloadRestart)
+	for _, s := range bind("", &Config{}).all() {
+		var tags []string
+		for level := &s; level != nil; level = level.parent {
+			tags = append(tags, level.list("reload")...)
 		}
-		// A tag below a section that has one would be ignored.
-		var walk func(path string, typ reflect.Type)
-		walk = func(path string, typ reflect.Type) {
-			if typ.Kind() == reflect.Pointer {
-				typ = typ.Elem()
-			}
-			if typ.Kind() != reflect.Struct {
-				return
-			}
-			named, _ := fields(reflect.New(typ).Elem())
-			for name, f := range named {
-				if f.reload != "" {
-					t.Errorf("%s has a reload tag: move that of %s to each of its fields", join(path, name), unit.path)
-				}
-				walk(join(path, name), f.value.Type())
-			}
+		valid := slices.Equal(tags, []string{"live"}) || slices.Equal(tags, []string{"restart"})
+		if s.children() == nil && !valid {
+			t.Errorf(`%s or one of its sections needs one tag reload:"live" or reload:"restart"; got %q`, s.path, tags)
 		}
-		walk(unit.path, unit.value.Type())
 	}
 }
 

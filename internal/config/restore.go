@@ -6,35 +6,33 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // RecoveryTarget is the point to which a backup is restored, as the user wrote it. Exactly one of the fields that begin
 // with To is set.
 type RecoveryTarget struct {
-	ToTime   string `json:"to_time,omitempty"`
-	ToXID    string `json:"to_xid,omitempty"`
-	ToLSN    string `json:"to_lsn,omitempty"`
-	ToName   string `json:"to_name,omitempty"`
-	ToLatest bool   `json:"to_latest,omitempty"`
+	ToTime   string `json:"to_time,omitempty" yaml:"to_time"`
+	ToXID    string `json:"to_xid,omitempty" yaml:"to_xid"`
+	ToLSN    string `json:"to_lsn,omitempty" yaml:"to_lsn"`
+	ToName   string `json:"to_name,omitempty" yaml:"to_name"`
+	ToLatest bool   `json:"to_latest,omitempty" yaml:"to_latest"`
 	// Exclusive stops just before the time, transaction or WAL position instead of just after it.
-	Exclusive bool `json:"exclusive,omitempty"`
+	Exclusive bool `json:"exclusive,omitempty" yaml:"exclusive"`
 	// Backup and Timeline override the automatic choice.
-	Backup   string `json:"backup,omitempty"`
-	Timeline uint32 `json:"timeline,omitempty"`
+	Backup   string `json:"backup,omitempty" yaml:"backup"`
+	Timeline uint32 `json:"timeline,omitempty" yaml:"timeline" type:"decimal" range:"0..4294967295"`
 }
 
 // Restore is pgha.restore, a point-in-time recovery that runs once per ID. The zero value means none.
 type Restore struct {
-	ID string
-	RecoveryTarget
+	ID             string `yaml:"id"`
+	RecoveryTarget `yaml:",inline"`
 	// Member is the member to restore. If it is empty, pgha chooses one.
-	Member string
+	Member string `yaml:"member"`
 	// Accept makes the restored member the leader as soon as it reaches the target.
-	Accept bool
+	Accept bool `yaml:"accept" default:"true"`
 	// InPlace allows the primary to be overwritten if it is the only registered member.
-	InPlace bool
+	InPlace bool `yaml:"in_place"`
 }
 
 // maxRestorePoint is the maximum length in bytes of a restore point's name (MAXFNAMELEN - 1).
@@ -67,18 +65,23 @@ func (t RecoveryTarget) LSN() uint64 {
 	return h<<32 | l
 }
 
+// count returns the number of targets that are set.
+func (t RecoveryTarget) count() (n int) {
+	for _, set := range []bool{t.ToTime != "", t.ToXID != "", t.ToLSN != "", t.ToName != "", t.ToLatest} {
+		if set {
+			n++
+		}
+	}
+	return n
+}
+
 // Validate returns a Problem for the first invalid field. name converts a key such as to_time to the form in which the
 // user wrote it.
 func (t RecoveryTarget) Validate(name func(key string) string) error {
 	invalid := func(key, value, want string) error {
 		return Problem{Path: name(key), Value: quoteValue(value), Want: want}
 	}
-	given := 0
-	for _, set := range []bool{t.ToTime != "", t.ToXID != "", t.ToLSN != "", t.ToName != "", t.ToLatest} {
-		if set {
-			given++
-		}
-	}
+	given := t.count()
 	// PostgreSQL ignores the epoch in the upper half, and IDs below 3 are reserved.
 	xid, err := strconv.ParseUint(cmp.Or(t.ToXID, "3"), 10, 64)
 	switch {
@@ -126,38 +129,11 @@ func (r *dynamicReader) restore(path string, v any) Restore {
 	if len(section) == 0 {
 		return Restore{}
 	}
-	out := Restore{Accept: true}
-	texts := map[string]*string{
-		"id": &out.ID, "member": &out.Member, "backup": &out.Backup,
-		"to_time": &out.ToTime, "to_xid": &out.ToXID, "to_lsn": &out.ToLSN, "to_name": &out.ToName,
-	}
-	flags := map[string]*bool{
-		"to_latest": &out.ToLatest, "exclusive": &out.Exclusive, "accept": &out.Accept, "in_place": &out.InPlace,
-	}
-	for _, key := range sortedKeys(section) {
-		value, want := section[key], ""
-		switch text := textOf(value); {
-		case value == nil:
-		case texts[key] != nil:
-			*texts[key] = text
-		case flags[key] != nil:
-			on, err := pgoptions.ParseBool(text)
-			if *flags[key] = on; err != nil {
-				want = "expected true or false"
-			}
-		case key == "timeline":
-			n, err := strconv.ParseUint(text, 10, 32)
-			if out.Timeline = uint32(n); err != nil {
-				want = "expected a timeline number"
-			}
-		default:
-			want = "unknown key: expected id, to_time, to_xid, to_lsn, to_name, to_latest, exclusive, backup, timeline, " +
-				"member, in_place or accept"
-		}
-		if want != "" {
-			r.reject(join(path, key), value, want)
-		}
-	}
+	var out Restore
+	s, d := bind(path, &out), newStrictDecoder()
+	s.setDefaults()
+	d.structure(s, fromAny(section))
+	r.fatal = append(r.fatal, d.problems...)
 	if out.ID == "" {
 		r.fatal = append(r.fatal, Problem{
 			Path: join(path, "id"),

@@ -19,7 +19,7 @@ func (c *Config) validateWithSavedSettings() error {
 		return c.Validate()
 	}
 	g := &c.Pgha
-	g.Declared, g.Backup = nil, nil
+	g.Declared = nil
 	g.Declaration, g.DeclaredID = "", ""
 	if b := c.Bootstrap; b != nil {
 		if _, valid := (&validator{c: &Config{}}).dynamic("", b.DCS); !valid {

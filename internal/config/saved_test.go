@@ -23,7 +23,7 @@ func TestLoad_InvalidClusterSettingsStopOnlyANewMember(t *testing.T) {
 		starts            bool
 	}{
 		"as the chart writes it": {typo, `pgha.declared.ttl: "30s"`, existing, true},
-		"backup":                 {"bootstrap: {}\npgha: {backup: 'ftp://host'}", "pgha.backup", existing, true},
+		"backup":                 {"bootstrap: {}\npgha: {declared: {pgha: {backup: 'ftp://host'}}}", "pgha.backup", existing, true},
 		"no data":                {typo, "pgha.declared.ttl", map[string]string{saved: existing[saved]}, false},
 		"nothing saved":          {typo, "pgha.declared.ttl", map[string]string{version: "17"}, false},
 		"damaged file":           {typo, "pgha.declared.ttl", map[string]string{version: "17", saved: "{"}, false},

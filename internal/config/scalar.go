@@ -5,9 +5,14 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"net/url"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 // Default ports.
@@ -148,4 +153,92 @@ func (p PostgreSQL) ListenAddresses() (hosts []string, port int) {
 		return nil, 0 // Validate has refused it
 	}
 	return hosts, port
+}
+
+// withoutNetmask converts a network with a dotted mask (10.0.0.0/255.255.255.0) to prefix notation. Other input is
+// returned unchanged.
+func withoutNetmask(s string) string {
+	network, text, _ := strings.Cut(s, "/")
+	mask, err := netip.ParseAddr(text)
+	if err != nil || !mask.Is4() {
+		return s
+	}
+	bytes := mask.As4()
+	if ones, bits := net.IPMask(bytes[:]).Size(); bits != 0 {
+		return fmt.Sprintf("%s/%d", network, ones)
+	}
+	return s
+}
+
+func validNetwork(s string) bool {
+	if strings.Contains(s, "/") {
+		_, err := netip.ParsePrefix(s)
+		return err == nil
+	}
+	if _, err := netip.ParseAddr(s); err == nil {
+		return true
+	}
+	return regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?$`).MatchString(s)
+}
+
+// ValidVIP reports whether text is an IP address that a host can hold for its clients, in canonical form.
+func ValidVIP(text string) bool {
+	ip, err := netip.ParseAddr(text)
+	return err == nil && ip.IsGlobalUnicast() && ip.Zone() == "" && ip.Unmap().String() == text
+}
+
+// ValidDNSName reports whether text is a host name that both a certificate and a connection string can contain.
+func ValidDNSName(text string) bool {
+	return pki.ValidName(text) && !strings.Contains(text, "*") && strings.Trim(text, "0123456789.") != "" &&
+		!strings.EqualFold(text, pki.DerivedMemberName)
+}
+
+// IsHTTPURL reports whether text is an absolute http or https URL.
+func IsHTTPURL(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" {
+		return false
+	}
+	return u.Scheme == "http" || u.Scheme == "https"
+}
+
+func validHostPort(s string) bool {
+	_, _, err := SplitHostPort(s, 0)
+	return err == nil
+}
+
+// validEndpoint reports whether net.Dial accepts s as it is.
+func validEndpoint(s string) bool {
+	host, _, err := net.SplitHostPort(s)
+	return err == nil && host != "" && validHostPort(s)
+}
+
+func validListen(s string) bool {
+	_, _, err := splitListen(s, portPostgreSQL)
+	return err == nil
+}
+
+// validAddress reports whether s is one host:port that other hosts can use.
+func validAddress(s string) bool {
+	host, _, err := SplitHostPort(s, 0)
+	return err == nil && !strings.Contains(host, ",") && !isAnyHost(host)
+}
+
+func validHost(s string) bool {
+	_, err := netip.ParseAddr(s)
+	return err == nil || pki.ValidName(s)
+}
+
+func validProgram(s string) bool { return filepath.IsAbs(s) || s != "" && !strings.Contains(s, "/") }
+
+// reservedName means "no standby" in the sync key of a strictly synchronous cluster, so no member may have this name.
+const reservedName = "__patroni_strict_sync_replica_placeholder__"
+
+func validMemberName(s string) bool {
+	return s != reservedName && strings.TrimSpace(s) == s && regexp.MustCompile(`^[^/,*"[:cntrl:]]+$`).MatchString(s)
+}
+
+func validRequireAuth(s string) bool {
+	const method = `(password|md5|gss|sspi|scram-sha-256|oauth|none)`
+	return regexp.MustCompile(`^(` + method + `(,` + method + `)*|!` + method + `(,!` + method + `)*)$`).MatchString(s)
 }

@@ -2,18 +2,55 @@ package config
 
 import (
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
-func TestClusterSettings_RowsAreComplete(t *testing.T) {
-	for _, s := range clusterSettings(&Dynamic{}) {
-		if s.value != nil && (s.doc == "" || s.topic == "") {
-			t.Errorf("%s needs a description and a topic", s.key)
+// The compiler does not check struct tags, so this test does.
+func TestSchema_TagsAreValid(t *testing.T) {
+	tags := strings.Fields("yaml alias type values default range example flags env reload topic reader json")
+	flags := []string{flagLenient, flagStrict, flagClamp, flagEditable, flagRequired, flagHidden, flagAliasesFirst}
+	collections := strings.Fields("gucs lines textOrList map backup")
+	for _, s := range append(bind("", &Config{}).all(), bind("", &Dynamic{}).all()...) {
+		pairs := regexp.MustCompile(`(\w+):"[^"]*" ?`)
+		for _, m := range pairs.FindAllStringSubmatch(string(s.tag), -1) {
+			if !slices.Contains(tags, m[1]) || pairs.ReplaceAllString(string(s.tag), "") != "" {
+				t.Errorf("%s has an unknown or malformed tag: %s", s.path, s.tag)
+			}
 		}
-		if s.editable && (s.value == nil || s.value.format() == "") {
-			t.Errorf("%s is editable, but is not a single value", s.key)
+		if slices.ContainsFunc(s.list("flags"), func(flag string) bool { return !slices.Contains(flags, flag) }) {
+			t.Errorf("%s has an unknown flag: %s", s.path, s.tag)
+		}
+		if name := s.tag.Get("type"); name != "" && s.valueType().accepts == "" && !slices.Contains(collections, name) {
+			t.Errorf("%s has the unknown type %s", s.path, name)
+		}
+		if s.valueType().valid != nil && s.section() == backupPath {
+			t.Errorf("%s: nothing checks text types below %s: check it in backupParser", s.path, backupPath)
+		}
+		if s.tag.Get("range") != "" && (s.valueType().parse == nil || s.least == "") {
+			t.Errorf("%s: a range needs a numeric type and a minimum", s.path)
+			continue
+		}
+		for _, limit := range []string{s.least, s.most} {
+			if limit == "" {
+				continue
+			}
+			if _, ok := s.valueType().parse(limit); !ok {
+				t.Errorf("%s has the invalid limit %q", s.path, limit)
+			}
+		}
+		if s.fallback != "" && (s.field.Kind() == reflect.Pointer || !s.valid(s.fallback) || !s.set(s.fallback)) {
+			t.Errorf("%s has an invalid default, or is a pointer, which cannot have one", s.path)
+		}
+	}
+}
+
+func TestSchema_ClusterSettingsAreComplete(t *testing.T) {
+	for _, s := range clusterSettings() {
+		if s.has(flagEditable) && s.valueType().parse == nil && s.choices() == nil {
+			t.Errorf("%s is editable, but is not a number or a choice", s.key)
 		}
 		if strings.Contains(strings.TrimPrefix(s.key, pghaSection+"."), ".") {
 			t.Errorf("%s must be at the top level or directly below pgha", s.key)
@@ -22,25 +59,15 @@ func TestClusterSettings_RowsAreComplete(t *testing.T) {
 	paths := slices.Sorted(slices.Values(settingPaths()))
 	for i := 1; i < len(paths); i++ {
 		if paths[i] == paths[i-1] {
-			t.Errorf("%s has two rows", paths[i])
+			t.Errorf("%s has two fields", paths[i])
 		}
 	}
-}
-
-// A field without a row would always be zero, and two rows for one field would overwrite each other.
-func TestClusterSettings_EveryFieldHasOneRow(t *testing.T) {
-	var d Dynamic
-	rows := map[uintptr]int{}
-	for _, s := range clusterSettings(&d) {
-		if s.value != nil {
-			rows[reflect.ValueOf(s.value).Field(0).Pointer()]++ // every value begins with the pointer to its field
-		}
-	}
+	// A field without a key would always be zero.
 	derived := []string{"StandbyUnclear", "WrittenMode", "WrittenFailsafe", "Raw"}
-	for _, v := range []reflect.Value{reflect.ValueOf(&d).Elem(), reflect.ValueOf(&d.Maintenance).Elem()} {
-		for f, value := range v.Fields() {
-			if n := rows[value.Addr().Pointer()]; n != 1 && !slices.Contains(derived, f.Name) {
-				t.Errorf("%s.%s has %d rows, want 1", v.Type().Name(), f.Name, n)
+	for _, typ := range []reflect.Type{reflect.TypeFor[Dynamic](), reflect.TypeFor[Maintenance](), reflect.TypeFor[Clients]()} {
+		for f := range typ.Fields() {
+			if f.Tag.Get("yaml") == "" && !slices.Contains(derived, f.Name) {
+				t.Errorf("%s.%s needs the tag yaml", typ.Name(), f.Name)
 			}
 		}
 	}
@@ -48,7 +75,7 @@ func TestClusterSettings_EveryFieldHasOneRow(t *testing.T) {
 
 func TestLoad_ClusterSettingsInFileAreIgnored(t *testing.T) {
 	for _, key := range pghaKeys() {
-		if key == keyDeclared || key == keyBackup { // these are member settings too
+		if key == keyDeclared || key == keyBackup { // a member setting too, and an error
 			continue
 		}
 		c := localWith(t, "pgha: {"+key+": 1}\n")

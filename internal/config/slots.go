@@ -16,12 +16,14 @@ type SlotPattern struct{ Name, Type, Database, Plugin string }
 func (r *dynamicReader) slots(key string, v any) (list []Slot) {
 	m, ok := v.(map[string]any)
 	if v != nil && !ok {
-		r.warn(key, "%s: expected a mapping of slot names; no slot is changed", describeAny(v))
+		r.replace(key, v, "expected a mapping of slot names", "no slot is changed")
 		r.unclear = append(r.unclear, SlotPattern{})
 	}
 	for _, name := range sortedKeys(m) {
+		definition, _ := m[name].(map[string]any)
+		r.checkKeys(join(key, name), definition, "type", "database", "plugin", "cluster_type")
 		if slot, wrong := permanentSlot(name, m[name]); wrong != "" {
-			r.warn(key+"."+name, "%s; the slot is not changed", wrong)
+			r.warnings = append(r.warnings, Problem{Path: join(key, name), Want: wrong, Instead: "the slot is not changed"})
 			r.unclear = append(r.unclear, SlotPattern{Name: name})
 		} else {
 			list = append(list, slot)
@@ -57,14 +59,15 @@ func permanentSlot(name string, v any) (s Slot, wrong string) {
 func (r *dynamicReader) ignoreSlots(key string, v any) (list []SlotPattern) {
 	entries, ok := v.([]any)
 	if !isFalsy(v) && !ok {
-		r.replace(key, "ignored", "%s: expected a list of mappings", describeAny(v))
+		r.replace(key, v, "expected a list of mappings", "ignored")
 	}
 	for _, e := range entries {
 		m, ok := e.(map[string]any)
 		if !ok {
-			r.replace(key, "ignored", "%s: expected a mapping with name, type, database or plugin", describeAny(e))
+			r.replace(key, e, "expected a mapping with name, type, database or plugin", "ignored")
 			continue
 		}
+		r.checkKeys(key, m, "name", "type", "database", "plugin")
 		list = append(list, SlotPattern{
 			textOf(m["name"]), textOf(m["type"]), textOf(m["database"]), textOf(m["plugin"]),
 		})

@@ -38,6 +38,8 @@ func (r *dynamicReader) standbyCluster(key string, v any) *StandbyCluster {
 		r.reject(key, v, "expected a mapping with host, port or restore_command")
 		return nil
 	}
+	r.checkKeys(key, m, "host", "port", "primary_slot_name", "restore_command", "archive_cleanup_command",
+		"recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline", "external_ca")
 	if isFalsy(m["host"]) && isFalsy(m["port"]) && isFalsy(m["restore_command"]) {
 		return nil
 	}
@@ -54,14 +56,14 @@ func (r *dynamicReader) standbyCluster(key string, v any) *StandbyCluster {
 		s.Host = strings.Join(hosts, ",")
 	}
 	if _, ok := m["external_ca"].(bool); !ok && m["external_ca"] != nil {
-		r.replace(key+".external_ca", "using false", "%s: expected true or false", describeAny(m["external_ca"]))
+		r.replace(key+".external_ca", m["external_ca"], "expected true or false", "using false")
 	}
 	s.CreateReplicaMethods = r.remoteMethods()
 	s.DiscardTimeline, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss
 	if port := m["port"]; !isFalsy(port) {
 		n, err := strconv.Atoi(textOf(port))
 		if err != nil || n < 1 || n > 65535 {
-			r.replace(key+".port", "using 5432", "%s: expected a port", describeAny(port))
+			r.replace(key+".port", port, "expected a port", "using 5432")
 		} else {
 			s.Port = n
 		}

@@ -29,39 +29,6 @@ func (c *Config) Store() Store { return Store{c.Etcd3, c.Kubernetes, c.ZooKeeper
 // IsEtcd reports whether the store is etcd.
 func (s Store) IsEtcd() bool { return s.Kubernetes == nil && s.ZooKeeper == nil }
 
-// KubernetesStore is the kubernetes section. It makes a Lease that is named after the scope the consensus store.
-type KubernetesStore struct {
-	// Namespace defaults to that of the pod or of the kubeconfig context.
-	Namespace string `yaml:"namespace"`
-	// Context selects a context of the kubeconfig.
-	Context string `yaml:"context"`
-	// Labels are set on the Lease, together with the label ScopeLabel, whose value is the scope.
-	Labels     map[string]string `yaml:"labels"`
-	ScopeLabel string            `yaml:"scope_label"`
-	// UseEndpoints selects where pgha looks for the lock and the settings of a Patroni cluster.
-	UseEndpoints bool `yaml:"use_endpoints"`
-	// These are the defaults of the same keys in pgha.kubernetes, if the member is named like a pod of a StatefulSet.
-	RoleLabel          string `yaml:"role_label"`
-	LeaderLabelValue   string `yaml:"leader_label_value"`
-	FollowerLabelValue string `yaml:"follower_label_value"`
-}
-
-// ZooKeeper is the zookeeper section.
-type ZooKeeper struct {
-	// Hosts lists host:port addresses. Load adds the default port.
-	Hosts       []string `yaml:"hosts"`
-	UseSSL      bool     `yaml:"use_ssl"`
-	CACert      string   `yaml:"cacert"`
-	Cert        string   `yaml:"cert"`
-	Key         string   `yaml:"key"`
-	KeyPassword Secret   `yaml:"key_password"`
-	// Verify is true by default.
-	Verify *bool `yaml:"verify"`
-	// SetACLs maps principals to comma-separated permissions.
-	SetACLs  map[string]string `yaml:"set_acls"`
-	AuthData ZooKeeperAuth     `yaml:"auth_data"`
-}
-
 // SetHosts sets Hosts, and adds the default port where it is missing.
 func (z *ZooKeeper) SetHosts(hosts []string) {
 	z.Hosts = nil
@@ -73,47 +40,6 @@ func (z *ZooKeeper) SetHosts(hosts []string) {
 // Permissions returns the names of the permissions that SetACLs grants to a principal.
 func (z *ZooKeeper) Permissions(principal string) []string {
 	return strings.FieldsFunc(z.SetACLs[principal], func(r rune) bool { return r == ',' || r == ' ' })
-}
-
-// ZooKeeperAuth holds credentials by authentication scheme.
-type ZooKeeperAuth struct {
-	// Digest is "user:password".
-	Digest Secret `yaml:"digest"`
-	// SASL is accepted only in order to refuse it.
-	SASL Secret `yaml:"sasl"`
-}
-
-// storeVariables lists the variables of the kubernetes and zookeeper sections.
-func storeVariables() (list []variable) {
-	for section, names := range map[string][]string{
-		"kubernetes": {
-			"namespace", "context", "labels", "scope_label", "use_endpoints", "role_label", "leader_label_value",
-			"follower_label_value", "standby_leader_label_value", "tmp_role_label", "bootstrap_labels", "pod_ip",
-			"ports",
-			"cacert", "retriable_http_codes", "bypass_api_service",
-		},
-		"zookeeper": {"hosts", "use_ssl", "cacert", "cert", "key", "key_password", "verify", "set_acls", "auth_data"},
-	} {
-		for _, name := range names {
-			list = append(list, variable{strings.ToUpper(section + "_" + name), section + "." + name})
-		}
-	}
-	return list
-}
-
-// ignoredStoreKeys lists the keys of Patroni's kubernetes section that have no effect.
-func ignoredStoreKeys() map[string]string {
-	const byLabel = "pgha writes no Endpoints; give the Service a selector for the role label"
-	return map[string]string{ //nolint:gosec // explanations, not credentials
-		"kubernetes.pod_ip":                     byLabel,
-		"kubernetes.ports":                      byLabel,
-		"kubernetes.standby_leader_label_value": "a standby leader gets leader_label_value",
-		"kubernetes.tmp_role_label":             "pgha sets only role_label",
-		"kubernetes.bootstrap_labels":           "pgha sets only role_label",
-		"kubernetes.cacert":                     "the CA certificate comes from the service account or the kubeconfig",
-		"kubernetes.retriable_http_codes":       "a failed renewal is always repeated while the lease lasts",
-		"kubernetes.bypass_api_service":         "pgha opens a new connection after each failed request",
-	}
 }
 
 // modernizeZooKeeper parses auth_data if it is given as one string, as in an environment variable.
@@ -172,9 +98,6 @@ var objectName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9.]{0,61}[a-z0-9])?$`)
 
 // store checks the section of the consensus store.
 func (v *validator) store() {
-	if n := v.c.Pgha.BootstrapMembers; n < 0 {
-		v.bad("pgha.bootstrap_members", fmt.Sprint(n), "expected the number of members of the cluster")
-	}
 	switch c := v.c; {
 	case c.Store().IsEtcd():
 		v.etcd()
@@ -234,9 +157,6 @@ func (v *validator) zooKeeper(z *ZooKeeper) {
 
 // CheckDocumentStoreTTL returns an error if a dynamic configuration sets a ttl below DocumentStoreMinTTL.
 func CheckDocumentStoreTTL(dynamic map[string]any) error {
-	if dynamic["ttl"] == nil {
-		return nil
-	}
 	least := int64(DocumentStoreMinTTL / time.Second)
 	if ttl, err := parseInt(fmt.Sprint(dynamic["ttl"])); err == nil && ttl < least {
 		return fmt.Errorf("expected at least %d with Kubernetes or ZooKeeper as the consensus store; only etcd supports a shorter ttl", least)

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"cmp"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,37 +8,6 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pki"
 )
-
-// Values of TLS.Mode.
-const (
-	TLSRequired   = "required"
-	TLSPermissive = "permissive" // also accept and use connections without TLS, during a migration
-)
-
-// TLS is the pgha.tls section: mutual TLS between the members, from a cluster secret or from the operator's files.
-type TLS struct {
-	// Secret and SecretFile hold secrets that are separated by white space. The first issues certificates.
-	Secret     Secret `yaml:"secret"`
-	SecretFile string `yaml:"secret_file"`
-	// Hosts lists further names and IP addresses for a certificate that is issued from the secret.
-	Hosts []string `yaml:"hosts"`
-
-	CAFile   string `yaml:"ca_file"`
-	CertFile string `yaml:"cert_file"`
-	KeyFile  string `yaml:"key_file"`
-	// MemberName is a DNS name that the operator's certificates of all members list.
-	MemberName string `yaml:"member_name"`
-
-	// Mode is TLSRequired or TLSPermissive. Empty means TLSRequired.
-	Mode string `yaml:"mode"`
-	// Etcd makes the client of the consensus store use the certificate. It defaults to pgha.etcd.enabled.
-	Etcd *bool `yaml:"etcd"`
-	// PostgreSQL makes the server use the certificate and verify other members. It defaults to true.
-	PostgreSQL *bool `yaml:"postgresql"`
-
-	// Dir is the directory into which the agent writes the certificates for PostgreSQL.
-	Dir string `yaml:"-"`
-}
 
 // Enabled reports whether a secret or a certificate is configured.
 func (t TLS) Enabled() bool { return t.Secret.IsSet() || t.SecretFile != "" || t.CertFile != "" }
@@ -145,7 +112,6 @@ func (m *merger) tls(e *EffectivePostgres, local *Config) {
 func (v *validator) tls() {
 	const section = "pgha.tls"
 	t := v.c.Pgha.TLS
-	v.oneOf(section+".mode", cmp.Or(t.Mode, TLSRequired), TLSRequired, TLSPermissive)
 	secret, own := t.Secret.IsSet() || t.SecretFile != "", t.CAFile+t.CertFile+t.KeyFile+t.MemberName != ""
 	switch {
 	case secret && own, t.Secret.IsSet() && t.SecretFile != "":
@@ -155,18 +121,6 @@ func (v *validator) tls() {
 		v.ownCertificates(t)
 	case !secret && v.origin(section) != "":
 		v.missing(section+".secret_file", "the path of the cluster secret; or set secret, or own certificates")
-	}
-	for _, f := range [][2]string{
-		{"secret_file", t.SecretFile}, {"ca_file", t.CAFile}, {"cert_file", t.CertFile}, {"key_file", t.KeyFile},
-	} {
-		if f[1] != "" && !filepath.IsAbs(f[1]) {
-			v.wrong(join(section, f[0]), "expected an absolute path") // the value could be a misplaced secret
-		}
-	}
-	for _, host := range t.Hosts {
-		if _, err := netip.ParseAddr(host); err != nil && !pki.ValidName(host) {
-			v.bad(section+".hosts", host, "expected a host name or an IP address, without a port")
-		}
 	}
 	if v.c.Pgha.MemberHBA && !t.ForPostgreSQL() {
 		v.bad("pgha.member_hba", "true", "its rules require the members' certificates: set pgha.tls, or remove it")

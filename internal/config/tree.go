@@ -77,6 +77,14 @@ func (n *node) get(key string) *node {
 	return n.values[key]
 }
 
+// lookup returns the node at a dotted path, or nil.
+func (n *node) lookup(path string) *node {
+	for key := range strings.SplitSeq(path, ".") {
+		n = n.get(key)
+	}
+	return n
+}
+
 func (n *node) remove(key string) {
 	delete(n.values, key)
 	n.keys = slices.DeleteFunc(n.keys, func(k string) bool { return k == key })
@@ -302,6 +310,7 @@ func (r *yamlReader) convertMap(y *yaml.Node, depth int) (*node, error) {
 		}
 		if first := m.values[key.Value]; first != nil {
 			r.found = append(r.found, Problem{
+				Kind:   DuplicateKey,
 				Path:   key.Value,
 				Want:   "given twice, first at " + first.origin + ", and the last one applies: remove one",
 				Origin: r.origin(key),

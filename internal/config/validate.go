@@ -3,25 +3,17 @@ package config
 import (
 	"cmp"
 	"fmt"
-	"net"
-	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/config/logformat"
 )
-
-// reservedName means "no standby" in the sync key of a strictly synchronous cluster, so no member may have this name.
-const reservedName = "__patroni_strict_sync_replica_placeholder__"
 
 // Validate checks an agent's configuration. The error has the type Problems and lists all problems. Questionable
 // settings are appended to Warnings.
 func (c *Config) Validate() error {
 	v := &validator{c: c}
-	v.identity()
-	v.name()
+	v.values(bind("", c))
 	v.log()
 	v.restAPI()
 	v.ctl()
@@ -33,6 +25,7 @@ func (c *Config) Validate() error {
 	v.notify()
 	v.poolers()
 	v.directories()
+	v.pgha()
 	v.embeddedEtcd()
 	v.tls()
 	v.ports()
@@ -43,6 +36,7 @@ func (c *Config) Validate() error {
 // it from its command line.
 func (c *Config) ValidateClient() error {
 	v := &validator{c: c}
+	v.values(bind("pgha.tls", &c.Pgha.TLS))
 	v.ctl()
 	v.tls()
 	if c.Etcd3.named() || !c.Store().IsEtcd() {
@@ -51,7 +45,7 @@ func (c *Config) ValidateClient() error {
 	return v.result()
 }
 
-// validator collects problems.
+// validator checks the text settings against the schema, and the conditions that involve several settings.
 type validator struct {
 	c     *Config
 	found Problems
@@ -66,20 +60,7 @@ func (v *validator) result() error {
 
 // sectionRank orders problems by the usual order of the sections.
 func sectionRank(path string) int {
-	order := []string{
-		"scope",
-		"name",
-		"namespace",
-		"log",
-		"restapi",
-		"ctl",
-		"etcd3",
-		"bootstrap",
-		"postgresql",
-		"watchdog",
-		"tags",
-		"pgha",
-	}
+	order := strings.Fields("scope name namespace log restapi ctl etcd3 bootstrap postgresql watchdog tags pgha")
 	section, _, _ := strings.Cut(path, ".")
 	return slices.Index(order, section)
 }
@@ -107,21 +88,48 @@ func (v *validator) wrong(path, want string) {
 
 // mistake records a problem that does not prevent a start.
 func (v *validator) mistake(p Problem) {
-	if !slices.Contains(v.c.Mistakes, p) { // it may have been validated before
-		v.c.Mistakes = append(v.c.Mistakes, p)
-	}
+	p.Origin = cmp.Or(p.Origin, v.origin(p.Path))
+	v.c.Mistakes.add(p) // it may have been validated before
 }
 
 func (v *validator) warn(path, format string, args ...any) {
-	w := Warning{Path: path, Message: fmt.Sprintf(format, args...)}
-	if !slices.Contains(v.c.Warnings, w) { // it may have been validated before
-		v.c.Warnings = append(v.c.Warnings, w)
+	v.c.Warnings.add(Problem{Kind: Doubtful, Path: path, Want: fmt.Sprintf(format, args...)})
+}
+
+// values checks the text settings of a section against their types, after the derived defaults have been filled in.
+// The decoder has checked all other types.
+func (v *validator) values(section setting) {
+	for _, s := range section.all() {
+		switch value := s.field.Interface().(type) {
+		case string:
+			v.text(s, value)
+		case Secret:
+			v.text(s, value.Reveal())
+		case []string:
+			for i, item := range value {
+				v.item(s, fmt.Sprintf("%s[%d]", s.path, i), item)
+			}
+		}
 	}
 }
 
-func (v *validator) oneOf(path, value string, allowed ...string) {
-	if !slices.Contains(allowed, value) {
-		v.bad(path, value, "expected "+pgoptions.AnyOf(allowed))
+func (v *validator) text(s setting, value string) {
+	if value != "" || s.fallback != "" {
+		v.item(s, s.path, value)
+	} else if s.has(flagRequired) {
+		v.found = append(v.found, Problem{Path: s.path, Want: "missing: " + s.want()})
+	}
+}
+
+func (v *validator) item(s setting, path, value string) {
+	host, _, _ := SplitHostPort(value, 0)
+	switch {
+	case !s.valid(value) && s.has(flagHidden):
+		v.wrong(path, s.want())
+	case !s.valid(value):
+		v.bad(path, value, s.want())
+	case s.typeName() == "address" && isLoopbackHost(host):
+		v.warn(path, "%s: a loopback address, which other hosts cannot connect to", quoteValue(value))
 	}
 }
 
@@ -139,77 +147,13 @@ func (v *validator) pair(section, certName, cert, keyName, key string) {
 
 const wantHostPort = "expected host:port, e.g. 10.0.0.1:"
 
-// address checks one host:port that others connect to.
-func (v *validator) address(path, value string, port int) {
-	host, _, err := SplitHostPort(value, 0)
-	switch {
-	case err != nil:
-		v.bad(path, value, fmt.Sprintf("%s%d", wantHostPort, port))
-	case strings.Contains(host, ","):
-		v.bad(path, value,
-			fmt.Sprintf("expected a single address at which other members reach this one, e.g. 10.0.0.1:%d", port))
-	case isAnyHost(host):
-		v.bad(path, value, fmt.Sprintf("expected an address that others can connect to, e.g. 10.0.0.1:%d", port))
-	case isLoopbackHost(host):
-		v.warn(path, "%s: a loopback address, which other hosts cannot connect to", quoteValue(value))
-	}
-}
-
-func (v *validator) identity() {
-	c := v.c
-	if c.Scope == "" {
-		v.missing("scope", "the name of the cluster, e.g. main")
-	} else if strings.ContainsAny(c.Scope, "/\x00") || hasControl(c.Scope) {
-		v.bad("scope", c.Scope, "expected a name without slashes or control characters, because it is part of the keys in the consensus store")
-	}
-	if hasControl(c.Namespace) {
-		v.bad("namespace", c.Namespace, "expected a path without control characters, e.g. /service")
-	}
-}
-
-func (v *validator) name() {
-	name := v.c.Name
-	switch {
-	case name == "":
-		v.missing("name", "a name for this member, unique in the cluster, e.g. its host name")
-	case name == reservedName:
-		v.bad("name", name, "expected another name, this one is reserved")
-	case strings.ContainsAny(name, "/,*\"") || hasControl(name) || strings.TrimSpace(name) != name:
-		v.bad(
-			"name",
-			name,
-			`expected a name without / , * " or surrounding spaces, because it is used in store keys and in synchronous_standby_names`,
-		)
-	}
-}
-
-func hasControl(s string) bool {
-	return strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
-}
-
 func (v *validator) log() {
 	l := v.c.Log
-	v.oneOf("log.type", l.Type, "plain", "json")
-	if !slices.Contains([]string{"debug", "info", "warn", "error"}, l.Level) {
-		v.bad("log.level", l.Level, "expected DEBUG, INFO, WARNING or ERROR")
-	}
 	if _, err := logformat.New(logformat.Options{JSON: l.Line().JSON, Format: l.Format}); err != nil {
 		v.bad("log.format", l.Format, err.Error())
 	}
 	if _, err := logformat.New(logformat.Options{DateFormat: l.DateFormat}); err != nil {
 		v.bad("log.dateformat", l.DateFormat, err.Error())
-	}
-	if l.Mode < 0 || l.Mode > 0o777 {
-		v.bad("log.mode", fmt.Sprintf("%#o", l.Mode), "expected permissions, e.g. 0640")
-	}
-	if l.MaxQueueSize < 0 {
-		v.bad("log.max_queue_size", fmt.Sprint(l.MaxQueueSize), "expected a number of lines, such as 1000")
-	}
-	if l.FileNum < 0 {
-		v.bad("log.file_num", fmt.Sprint(l.FileNum), "expected 0 or more")
-	}
-	if l.FileSize <= 0 {
-		v.bad("log.file_size", fmt.Sprint(int64(l.FileSize)), "expected a size above 0, e.g. 25MB")
 	}
 	if len(l.StaticFields) > 0 && l.Type != "json" {
 		v.warn("log.static_fields", "has no effect unless log.type is json")
@@ -218,24 +162,16 @@ func (v *validator) log() {
 
 func (v *validator) restAPI() {
 	r := v.c.RestAPI
-	if r.Listen == "" {
-		v.missing("restapi.listen", "host:port, e.g. 0.0.0.0:8008")
-		return
-	}
-	if _, _, err := SplitHostPort(r.Listen, 0); err != nil {
-		v.bad("restapi.listen", r.Listen, wantHostPort+"8008")
-	} else if host, _, _ := SplitHostPort(r.Listen, 0); r.ConnectAddress == r.Listen && isAnyHost(host) {
+	switch host, _, err := SplitHostPort(r.Listen, 0); {
+	case err != nil: // the type of listen reports it
+	case r.ConnectAddress == r.Listen && isAnyHost(host):
 		// The default equals listen, which works for clusters on a single host.
-		v.warn(
-			"restapi.connect_address",
+		v.warn("restapi.connect_address",
 			"%s: other members cannot connect to this address; set one that they can reach, e.g. 10.0.0.1:8008",
-			quoteValue(r.Listen),
-		)
-	} else {
-		v.address("restapi.connect_address", r.ConnectAddress, portRestAPI)
+			quoteValue(r.Listen))
+	default:
+		v.item(setting{tag: `type:"address" example:"10.0.0.1:8008"`}, "restapi.connect_address", r.ConnectAddress)
 	}
-	v.oneOf("restapi.verify_client", r.VerifyClient, VerifyClientNone, VerifyClientOptional, VerifyClientRequired)
-	v.oneOf("restapi.server_tokens", r.ServerTokens, "original", "productonly", "minimal")
 	v.pair("restapi", "certfile", r.CertFile, "keyfile", r.KeyFile)
 	verifiesClients := r.VerifyClient == VerifyClientOptional || r.VerifyClient == VerifyClientRequired
 	if verifiesClients && r.TLS() && r.CAFile == "" {
@@ -246,12 +182,6 @@ func (v *validator) restAPI() {
 		v.warn("restapi.verify_client", "has no effect without restapi.certfile; to protect reads, set pgha.require_login")
 	}
 	v.credentials("restapi.authentication", r.Authentication)
-	for i, entry := range r.Allowlist {
-		if !validNetwork(entry) {
-			v.bad(fmt.Sprintf("restapi.allowlist[%d]", i), entry,
-				"expected a host name, an address or a network, e.g. 10.0.0.0/24")
-		}
-	}
 }
 
 func (v *validator) credentials(path string, c Credentials) {
@@ -261,32 +191,6 @@ func (v *validator) credentials(path string, c Credentials) {
 	case c.Username != "" && !c.Password.IsSet():
 		v.missing(path+".password", "a password for the user name")
 	}
-}
-
-// withoutNetmask converts a network with a dotted mask (10.0.0.0/255.255.255.0) to prefix notation. Other input is
-// returned unchanged.
-func withoutNetmask(s string) string {
-	network, text, _ := strings.Cut(s, "/")
-	mask, err := netip.ParseAddr(text)
-	if err != nil || !mask.Is4() {
-		return s
-	}
-	bytes := mask.As4()
-	if ones, bits := net.IPMask(bytes[:]).Size(); bits != 0 {
-		return fmt.Sprintf("%s/%d", network, ones)
-	}
-	return s
-}
-
-func validNetwork(s string) bool {
-	if strings.Contains(s, "/") {
-		_, err := netip.ParsePrefix(s)
-		return err == nil
-	}
-	if _, err := netip.ParseAddr(s); err == nil {
-		return true
-	}
-	return regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?$`).MatchString(s)
 }
 
 func (v *validator) ctl() {
@@ -303,11 +207,6 @@ func (v *validator) etcd() {
 		v.missing("etcd3",
 			"one of host, hosts, url, proxy and srv, e.g. hosts: 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379; "+
 				"for another store, set kubernetes.namespace or zookeeper.hosts")
-		return
-	}
-	v.oneOf("etcd3.protocol", e.Protocol, "http", "https")
-	if e.Port < 1 || e.Port > 65535 {
-		v.bad("etcd3.port", fmt.Sprint(e.Port), "expected a port between 1 and 65535")
 		return
 	}
 	v.endpoint("etcd3.host", e.Host)

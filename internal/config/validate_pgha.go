@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -12,16 +11,8 @@ import (
 )
 
 func (v *validator) watchdog() {
-	w := v.c.Watchdog
-	if !slices.Contains([]WatchdogMode{WatchdogOff, WatchdogAutomatic, WatchdogRequired}, w.Mode) {
-		v.bad("watchdog.mode", string(w.Mode), "expected off, automatic or required")
-	}
-	if w.SafetyMargin < 0 && w.SafetyMargin != -time.Second {
-		v.bad("watchdog.safety_margin", w.SafetyMargin.String(), "expected a number of seconds, or -1 for half the ttl")
-	}
-	v.oneOf("watchdog.driver", w.Driver, "default", "testing")
-	if w.Mode != WatchdogOff && !filepath.IsAbs(w.Device) {
-		v.bad("watchdog.device", w.Device, "expected an absolute path, e.g. /dev/watchdog")
+	if m := v.c.Watchdog.SafetyMargin; m < 0 && m != -time.Second {
+		v.bad("watchdog.safety_margin", m.String(), "expected a number of seconds, or -1 for half the ttl")
 	}
 }
 
@@ -67,76 +58,46 @@ func (v *validator) tags() {
 // or where a clone would delete them.
 func (v *validator) directories() {
 	p, g := v.c.PostgreSQL, v.c.Pgha
-	const want = "expected an absolute path"
 	data := p.DataDir
 	switch {
-	case data == "":
-		v.missing("postgresql.data_dir", "the absolute path of the data directory, e.g. /var/lib/postgresql/17/main")
-		return
-	case !filepath.IsAbs(data):
-		v.bad("postgresql.data_dir", data, want+", e.g. /var/lib/postgresql/17/main")
+	case !filepath.IsAbs(data): // its type reports it
 		return
 	case data == "/":
 		v.bad("postgresql.data_dir", data, "expected a dedicated directory")
 		return
 	}
-	if !filepath.IsAbs(p.ConfigDir) {
-		v.bad("postgresql.config_dir", p.ConfigDir, want)
-	}
-	if !filepath.IsAbs(p.Pgpass) {
-		v.bad("postgresql.pgpass", p.Pgpass, want)
-	} else if within(p.Pgpass, data) {
+	if within(p.Pgpass, data) {
 		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members",
 			quoteValue(p.Pgpass))
 	}
-	v.outside("pgha.state_dir", g.StateDir, data, "postgresql.data_dir")
-	if g.BackupPort < 1 || g.BackupPort > 65535 {
-		v.bad("pgha.backup_port", fmt.Sprint(g.BackupPort), "expected a port between 1 and 65535")
+	v.outsideData("pgha.state_dir", g.StateDir)
+	if g.Etcd.Enabled {
+		v.outsideData("pgha.etcd.data_dir", g.Etcd.DataDir)
 	}
-	if g.BackupWorker != "" && !filepath.IsAbs(g.BackupWorker) {
-		v.bad("pgha.backup_worker", g.BackupWorker,
-			"expected the absolute path of the socket of pgha-agent backup-worker")
+}
+
+func (v *validator) pgha() {
+	g := v.c.Pgha
+	const shortestTTL = 3 * time.Second
+	if least := marginFloor(shortestTTL); g.SafetyMargin != 0 && g.SafetyMargin < least {
+		v.bad("pgha.safety_margin", g.SafetyMargin.String(),
+			fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting", least))
 	}
-	if !slices.Contains([]NetworkFence{NetworkFenceOff, NetworkFenceAuto, NetworkFenceRequired}, g.NetworkFence) {
-		v.bad("pgha.network_fence", string(g.NetworkFence), "expected auto, off or required")
-	}
-	v.oneOf("pgha.ui", string(g.UI), string(UIOff), string(UIRead), string(UIFull))
-	if g.SafetyMargin != 0 {
-		// 3 s is the minimum ttl.
-		if least := marginFloor(3 * time.Second); g.SafetyMargin < least {
-			v.bad(
-				"pgha.safety_margin",
-				g.SafetyMargin.String(),
-				fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting",
-					least),
-			)
-		}
-	}
-	v.declared()
+	v.dynamic(declaredPath, g.Declared)
 	v.declaration()
-	v.delivery()
 	if g.Kubernetes.RoleLabel != "" && !statefulSetPod.MatchString(v.c.Name) {
 		v.bad("name", v.c.Name,
 			"expected the name of the member's pod in a StatefulSet, such as pg-0, because pgha.kubernetes is set")
 	}
-	if e := g.Etcd; e.Enabled {
-		if e.DataDir == "" {
-			v.missing("pgha.etcd.data_dir", "an absolute path, e.g. /var/lib/pgha/etcd")
-			return
-		}
-		v.outside("pgha.etcd.data_dir", e.DataDir, data, "postgresql.data_dir")
-	}
 }
 
-// outside checks that neither directory contains the other.
-func (v *validator) outside(path, dir, other, otherPath string) {
-	switch {
-	case !filepath.IsAbs(dir):
-		v.bad(path, dir, "expected an absolute path")
-	case within(dir, other):
-		v.bad(path, dir, "expected a directory outside "+otherPath+" ("+other+")")
-	case within(other, dir):
-		v.bad(path, dir, "expected a directory that does not contain "+otherPath+" ("+other+")")
+// outsideData checks that neither of dir and the data directory contains the other.
+func (v *validator) outsideData(path, dir string) {
+	switch data := v.c.PostgreSQL.DataDir; {
+	case within(dir, data):
+		v.bad(path, dir, "expected a directory outside postgresql.data_dir ("+data+")")
+	case within(data, dir):
+		v.bad(path, dir, "expected a directory that does not contain postgresql.data_dir ("+data+")")
 	}
 }
 
@@ -149,25 +110,11 @@ func within(path, dir string) bool {
 func (v *validator) embeddedEtcd() {
 	e := v.c.Pgha.Etcd
 	const section = "pgha.etcd."
-	for i, host := range e.Seeds {
-		v.address(fmt.Sprintf("%sseeds[%d]", section, i), host, portEtcd)
-	}
 	if !e.Enabled {
 		return
 	}
-	for _, listen := range []struct {
-		key, value string
-		port       int
-	}{{"listen_client", e.ListenClient, portEtcd}, {"listen_peer", e.ListenPeer, portEtcdPeer}} {
-		if _, _, err := SplitHostPort(listen.value, 0); err != nil {
-			v.bad(section+listen.key, listen.value, fmt.Sprintf("%s%d", wantHostPort, listen.port))
-		}
-	}
-	v.address(section+"advertise_client", e.AdvertiseClient, portEtcd)
-	v.address(section+"advertise_peer", e.AdvertisePeer, portEtcdPeer)
-	v.oneOf(section+"managed_by", string(e.ManagedBy), string(ManagedByAgent), string(ManagedByService))
-	if e.HeartbeatInterval < 10*time.Millisecond {
-		v.bad(section+"heartbeat_interval", e.HeartbeatInterval.String(), "expected at least 10ms")
+	if e.DataDir == "" {
+		v.missing(section+"data_dir", "an absolute path, e.g. /var/lib/pgha/etcd")
 	}
 	if timeout := e.ElectionTimeoutFor(Dynamic{}); timeout < 5*e.HeartbeatInterval || timeout > maxElectionTimeout {
 		v.bad(section+"election_timeout", timeout.String(),

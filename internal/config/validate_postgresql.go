@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,42 +12,8 @@ import (
 )
 
 func (v *validator) postgreSQL() {
-	p := v.c.PostgreSQL
-	if p.Listen == "" {
-		v.missing("postgresql.listen", "host:port, e.g. 0.0.0.0:5432")
-	} else if _, _, err := splitListen(p.Listen, portPostgreSQL); err != nil {
-		v.bad("postgresql.listen", p.Listen, wantHostPort+"5432")
-	}
-	if p.ConnectAddress == "" {
-		v.missing("postgresql.connect_address", "the host:port that other members connect to, e.g. 10.0.0.1:5432")
-	} else {
-		v.address("postgresql.connect_address", p.ConnectAddress, portPostgreSQL)
-	}
-	if p.ProxyAddress != "" {
-		v.address("postgresql.proxy_address", p.ProxyAddress, portPostgreSQL)
-	}
-	if p.BinDir != "" && !filepath.IsAbs(p.BinDir) {
-		v.bad("postgresql.bin_dir", p.BinDir, "expected an absolute path, e.g. /usr/lib/postgresql/17/bin")
-	}
-	v.binNames(p.BinName)
-	v.users(p.Authentication)
-	v.postgresOptions(p.PostgresOptions)
-}
-
-func (v *validator) binNames(b BinName) {
-	for _, bin := range []struct{ key, value string }{
-		{"pg_ctl", b.PgCtl},
-		{"initdb", b.InitDB},
-		{"pg_controldata", b.PgControldata},
-		{"pg_basebackup", b.PgBasebackup},
-		{"postgres", b.Postgres},
-		{"pg_isready", b.PgIsReady},
-		{"pg_rewind", b.PgRewind},
-	} {
-		if bin.value == "" || strings.Contains(bin.value, "/") && !filepath.IsAbs(bin.value) {
-			v.bad("postgresql.bin_name."+bin.key, bin.value, "expected a program name or an absolute path")
-		}
-	}
+	v.users(v.c.PostgreSQL.Authentication)
+	v.postgresOptions(v.c.PostgreSQL.PostgresOptions)
 }
 
 func (v *validator) users(a Authentication) {
@@ -67,11 +32,10 @@ func (v *validator) users(a Authentication) {
 		if user.u.Username == "" && user.u.Password.IsSet() && user.key == "rewind" {
 			v.missing(path+".username", "a user name for the password")
 		}
-		v.enum(path+".sslmode", user.u.SSLMode, "disable", "allow", "prefer", "require", "verify-ca", "verify-full")
-		v.enum(path+".gssencmode", user.u.GSSEncMode, "disable", "prefer", "require")
-		v.enum(path+".channel_binding", user.u.ChannelBinding, "disable", "prefer", "require")
-		v.userProtections(path, user.u)
-		v.enum(path+".sslnegotiation", user.u.SSLNegotiation, "postgres", "direct")
+		if user.u.GSSEncMode == "require" {
+			v.warn(path+".gssencmode",
+				"the agent's own sessions do not support GSSAPI encryption, and require TLS instead")
+		}
 		if strings.ContainsAny(user.u.Password.Reveal(), "\x00\n") {
 			v.wrong(path+".password",
 				"expected a password without line breaks or NUL bytes; quote it if it ends with a newline")
@@ -79,32 +43,21 @@ func (v *validator) users(a Authentication) {
 	}
 }
 
-// enum is like oneOf for an optional setting.
-func (v *validator) enum(path, value string, allowed ...string) {
-	if value != "" {
-		v.oneOf(path, value, allowed...)
-	}
-}
-
 func (v *validator) postgresOptions(o PostgresOptions) {
 	const section = "postgresql"
 	v.options(section+".basebackup", &v.c.PostgreSQL.BaseBackup, pgoptions.BaseBackup())
 	v.options(section+".rewind", &v.c.PostgreSQL.Rewind, pgoptions.Rewind())
-	if o.PgCtlTimeout != nil && *o.PgCtlTimeout <= 0 {
-		v.bad(section+".pg_ctl_timeout", o.PgCtlTimeout.String(), "expected a time above 0, e.g. 60")
-	}
 	v.hba(section+".pg_hba", o.PgHBA)
 	v.hba(section+".pg_hba_primary", o.PgHBAPrimary)
 	v.hba(section+".pg_hba_replica", o.PgHBAReplica)
 	v.hba(section+".pg_hba_standby_leader", o.PgHBAStandbyLeader)
 	for _, w := range lockouts(v.c, Dynamic{}, true) {
-		v.warn(w.Path, "%s", w.Message)
+		v.c.Warnings.add(w)
 	}
 	for _, name := range sortedKeys(o.Parameters) {
 		v.parameterName(section+".parameters."+name, name)
 		if want := misplacedParameter(name); want != "" {
-			path := section + ".parameters." + name
-			v.mistake(Problem{Path: path, Want: want, Origin: v.origin(path)})
+			v.mistake(Problem{Kind: UnknownKey, Path: section + ".parameters." + name, Want: want})
 		}
 	}
 }
@@ -133,9 +86,7 @@ func (v *validator) options(path string, list *CommandOptions, program pgoptions
 		v.c.Ignored = append(v.c.Ignored, p.Path+": "+p.Want)
 	}
 	for _, p := range refused {
-		if p.Origin = v.origin(p.Path); p.Origin == "" {
-			p.Origin = v.origin(path)
-		}
+		p.Origin = cmp.Or(v.origin(p.Path), v.origin(path))
 		v.found = append(v.found, p)
 	}
 }
@@ -165,16 +116,12 @@ func (v *validator) bootstrap() {
 	b.PgHBA = slices.DeleteFunc(b.PgHBA, func(line string) bool {
 		err := checkAccess(line)
 		if err != nil {
-			v.mistake(Problem{
-				Path:   "bootstrap.pg_hba",
-				Value:  quoteValue(line),
-				Want:   err.Error(),
-				Origin: v.origin("bootstrap.pg_hba"),
-			})
+			v.mistake(Problem{Path: "bootstrap.pg_hba", Value: quoteValue(line), Want: err.Error()})
 		}
 		return err != nil
 	})
-	if v.dataSource(b); b.DataSource == nil && b.Method != "initdb" && b.Methods[b.Method].Command == "" {
+	v.dataSource(b)
+	if b.DataSource == nil && b.Method != "initdb" && b.Methods[b.Method].Command == "" {
 		v.warn("bootstrap.method", "%s: this member can join a cluster but cannot bootstrap one, because "+
 			"bootstrap.%s.command is not set", quoteValue(b.Method), b.Method)
 	}
@@ -207,17 +154,13 @@ func (v *validator) dynamic(section string, doc map[string]any) (Dynamic, bool) 
 		}
 		return Dynamic{}, false
 	}
-	for _, w := range warnings {
-		path := join(section, w.Path)
-		if w.Refuse || w.Unknown {
-			v.mistake(Problem{Path: path, Want: w.Message, Origin: v.origin(path)})
-			continue
+	for _, p := range slices.Concat(warnings, Effective(Default(), dyn).Warnings) {
+		p.Path = join(section, p.Path)
+		if p.Kind == Invalid || p.Kind == Harmful || p.Kind == UnknownKey {
+			v.mistake(p)
+		} else {
+			v.c.Warnings.add(p)
 		}
-		v.warn(path, "%s", w.Message)
-	}
-	nothingLocal := Default()
-	for _, w := range Effective(nothingLocal, dyn).Warnings {
-		v.warn(join(section, w.Path), "%s", w.Message)
 	}
 	return dyn, true
 }

@@ -20,7 +20,7 @@ func TestBackup_OneLineConfiguration(t *testing.T) {
 	dir := pgtest.Dir(t)
 	s := newScenario(t, cluster.Options{
 		BackupWorker: true,
-		Config:       func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = dir },
+		Config:       func(_ string, file map[string]any) { cluster.Section(file, "pgha", "declared", "pgha")["backup"] = dir },
 	})
 	first := s.waitBackups(1).Repos[0]
 	if len(first.Backups) != 1 || first.Backups[0].Type != repo.Full || first.Window.NeedsBackup() {

@@ -65,7 +65,7 @@ func TestBackup_FromStandby(t *testing.T) {
 	})
 	s.step("a failure falls back to the primary and is reported", func(s *scenario) {
 		// This also proves that the port is closed between backups.
-		taken, err := net.Listen("tcp", fmt.Sprint(primary.Address, ":", config.DefaultBackupPort))
+		taken, err := net.Listen("tcp", fmt.Sprint(primary.Address, ":", config.Default().Pgha.BackupPort))
 		s.must(err)
 		defer taken.Close()
 		s.backUpOn(primary, "--type", "incremental")

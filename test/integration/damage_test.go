@@ -262,7 +262,9 @@ func TestDamage_BackupReportsPagesAndKeepsOlderBackups(t *testing.T) {
 	section := map[string]any{"to": pgtest.Dir(t)}
 	cluster.Section(section, "pgbackrest", "global")["repo1-retention-full"] = 2
 	s := newScenario(t, cluster.Options{
-		Config: func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = section },
+		Config: func(_ string, file map[string]any) {
+			cluster.Section(file, "pgha", "declared", "pgha")["backup"] = section
+		},
 	})
 	sound := s.waitBackups(1).Repos[0].Backups[0]
 	primary := s.waitStable()

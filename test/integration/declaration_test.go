@@ -100,7 +100,6 @@ const shopDeclaration = `roles:
   - {name: old, state: absent}
 databases:
   - {name: shop, owner: shop, extensions: [pg_trgm], init_sql: shop.sql}
-settings: {postgresql: {parameters: {work_mem: 16MB}}}
 `
 
 func TestApply_RolesAndDatabases(t *testing.T) {
@@ -137,7 +136,7 @@ func (s *scenario) applyConverges() {
 	s.execOn(primary, "CREATE ROLE old; CREATE ROLE undeclared CREATEDB")
 	s.writeDeclaration("shop.sql", "CREATE TABLE items (name text);\nCREATE INDEX ON items USING gin (name gin_trgm_ops);\nINSERT INTO items VALUES ('a');")
 	s.expectCtl(3, s.applyArgs(shopDeclaration, "--dry-run"), "+ role shop: login, generate a password", "- role old",
-		"+ database shop: owner shop", "create extension pg_trgm", "+    work_mem: 16MB")
+		"+ database shop: owner shop", "create extension pg_trgm")
 	s.expectCtl(1, s.applyArgs(shopDeclaration), "add --force")
 	s.waitQuery(primary, "SELECT count(*) FROM pg_roles WHERE rolname = 'shop'", "0")
 
@@ -145,13 +144,11 @@ func (s *scenario) applyConverges() {
 	s.expectCtl(0, s.applyArgs(shopDeclaration), "Nothing to do")
 	s.expectCtl(0, s.applyArgs(shopDeclaration, "--dry-run", "-o", "json"), `"differs": false`)
 	s.waitQueryAs(func() string { return credential(primary, "shop", "uri") }, "SELECT tableowner FROM pg_tables WHERE tablename = 'items'", "shop")
-	s.waitSetting(primary, "work_mem", "16MB")
 	s.waitQuery(primary, "SELECT string_agg(rolname || rolcreatedb, ',') FROM pg_roles WHERE rolname IN ('old', 'undeclared')", "undeclaredtrue")
 
 	s.execOn(primary, "ALTER ROLE report SUPERUSER PASSWORD 'manual'; GRANT undeclared TO report")
-	s.patch(parameters(map[string]any{"work_mem": "10MB"}))
 	s.expectCtl(3, s.applyArgs(shopDeclaration, "--dry-run"), "~ role report: nosuperuser, set the stored password",
-		"revoke membership in undeclared", "-    work_mem: 10MB")
+		"revoke membership in undeclared")
 	s.expectCtl(0, s.applyArgs(shopDeclaration))
 	s.expectCtl(0, s.applyArgs(shopDeclaration, "--dry-run"))
 	s.waitQueryAs(func() string { return credential(primary, "report", "uri") }, "SELECT count(*) FROM items", "1")
@@ -160,14 +157,14 @@ func (s *scenario) applyConverges() {
 func (s *scenario) applyRefuses() {
 	const valid = "roles:\n  - {name: innocent}\n"
 	for text, want := range map[string]string{
-		"  - {name: innocent}":                                       "duplicate role",
-		"  - {name: x, colour: red}":                                 "roles[1].colour: unknown key",
-		"  - {name: replicator}":                                     "the members use this role",
-		"  - {name: pgha_pooler}":                                    `roles[1].name: "pgha_pooler": pgha manages this role`,
-		"  - {name: x, in: [nobody]}":                                `roles[1].in: "nobody": no such role`,
-		"databases: [{name: d, owner: nobody}]":                      `databases[0].owner: "nobody": no such role`,
-		"databases: [{name: d, extensions: [nope]}]":                 `"nope": the primary does not have this extension`,
-		"settings: {postgresql: {parameters: {work_mem: gigantic}}}": "gigantic",
+		"  - {name: innocent}":                       "duplicate role",
+		"  - {name: x, colour: red}":                 "roles[1].colour: unknown key",
+		"  - {name: replicator}":                     "the members use this role",
+		"  - {name: pgha_pooler}":                    `roles[1].name: "pgha_pooler": pgha manages this role`,
+		"  - {name: x, in: [nobody]}":                `roles[1].in: "nobody": no such role`,
+		"databases: [{name: d, owner: nobody}]":      `databases[0].owner: "nobody": no such role`,
+		"databases: [{name: d, extensions: [nope]}]": `"nope": the primary does not have this extension`,
+		"settings: {ttl: 30}":                        "use pghactl edit-config",
 	} {
 		s.expectCtl(1, s.applyArgs(valid+text), want, "cluster.yaml:3)", "nothing was changed")
 	}

@@ -29,14 +29,14 @@ func TestDeclaration_FailoverAndRotation(t *testing.T) {
 	var path string
 	o.Config = func(_ string, config map[string]any) {
 		config["pgha"].(map[string]any)["declaration"] = path
+		cluster.Section(config, "pgha")["declared"] = parameters(map[string]any{"work_mem": "16MB"})
 		cluster.Section(config, "postgresql", "authentication")["rewind"] = map[string]any{
 			"username": "rewinder", "password": "first rewind password",
 		}
 		delete(cluster.Section(config, "bootstrap"), "post_bootstrap") // log_statement would log the verifier in it
 	}
 	s := newScenario(t, o)
-	path = s.writeDeclaration("members.yaml", `roles: [{name: shop, password: generate}]
-settings: {postgresql: {parameters: {work_mem: 16MB}}}`)
+	path = s.writeDeclaration("members.yaml", "roles: [{name: shop, password: generate}]")
 	for _, m := range s.Members {
 		s.must(m.WriteConfig())
 	}
@@ -94,7 +94,6 @@ func (s *scenario) interruptInitSQL() {
 	s.waitSetting(primary, "work_mem", "16MB")
 	s.execOn(primary, "CREATE ROLE gate")
 	path := s.writeDeclaration("members.yaml", `roles: [{name: shop, password: generate}]
-settings: {postgresql: {parameters: {work_mem: 16MB}}}
 databases:
   - name: shop
     owner: shop

@@ -63,7 +63,9 @@ func TestUnsupportedVersion_ReportedByAllCommands(t *testing.T) {
 	s := newScenario(t, cluster.Options{
 		HAProxy: true,
 		Env:     func(string) []string { return []string{path} },
-		Config:  func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = repository },
+		Config: func(_ string, file map[string]any) {
+			cluster.Section(file, "pgha", "declared", "pgha")["backup"] = repository
+		},
 	})
 	a := s.Member("a")
 	agent := func(args ...string) (string, error) {

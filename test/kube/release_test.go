@@ -17,8 +17,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-
-	"github.com/pgha/pgha/internal/config"
 )
 
 // fullName is the name of the objects of release "pg".
@@ -27,7 +25,7 @@ const fullName = "pg-pgha"
 // The default timeouts, for faults that must outlast them.
 const (
 	defaultTTL      = 30 * time.Second
-	failoverTimeout = config.DefaultFailoverTimeout
+	failoverTimeout = 3 * time.Second // the default
 )
 
 // Fragments of values files. A test installs the chart's defaults, and explains each value that is not its subject.

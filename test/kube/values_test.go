@@ -58,7 +58,8 @@ var invalidValues = []struct{ values, message string }{
 	{"podLabels: {helm.sh/chart: a}", `podLabels.helm.sh/chart="a": is set by the chart`},
 	{"{networkPolicy: {enabled: false}, access: {from: namespace}}", `access.from="namespace": has no effect`},
 	// Values that the agents or the poolers would reject.
-	{"settings: {ttl: 30s}", `settings.ttl="30s": expected a number of seconds without a unit`},
+	{"settings: {ttl: 30s}", `settings.ttl="30s": expected a whole number of seconds without a unit, from 3 to 3600`},
+	{"settings: {synchronous_node_count: 0}", `settings.synchronous_node_count=0: expected a whole number, at least 1`},
 	{"settings: {failsafe_mode: maybe}", `settings.failsafe_mode="maybe": expected true or false`},
 	{"settings: {pgha: {failover_method: vote}}", `settings.pgha.failover_method="vote": expected quorum or time`},
 	{"settings: {pgha: x}", `settings.pgha="x": expected a mapping`},

@@ -75,9 +75,9 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *journal.Tracker) bool {
 	for _, w := range warnings {
 		tracker.Log.Warn(
 			"dynamic configuration has an invalid or adjusted setting; review it with pghactl edit-config",
-			zap.String("warning", w.String()),
+			zap.String("warning", w.Error()),
 		)
-		if w.Refuse || w.Unknown {
+		if w.Kind == config.Harmful || w.Kind == config.UnknownKey {
 			standing = append(standing, problem.New(problem.DynamicConfigInvalidKey, "dynamic configuration: %s", w).
 				WithRemedy("correct it with pghactl edit-config"))
 		}
@@ -88,7 +88,7 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *journal.Tracker) bool {
 	}
 	f.SetConfig(f.Config, d)
 	for _, w := range f.Effective.Warnings {
-		tracker.Log.Warn("a configured PostgreSQL setting was ignored or adjusted", zap.String("warning", w.String()))
+		tracker.Log.Warn("a configured PostgreSQL setting was ignored or adjusted", zap.String("warning", w.Error()))
 	}
 	f.RawConfig = kv.Value
 	return true

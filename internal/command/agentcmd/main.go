@@ -201,7 +201,7 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + errhint.Text(err))
 	}
 	for _, w := range c.Warnings {
-		cmd.PrintErrln("warning: " + w.String())
+		cmd.PrintErrln("warning: " + w.Error())
 	}
 	for _, p := range security.Exposures(c) {
 		cmd.PrintErrln("warning: " + p.String())

@@ -204,7 +204,7 @@ func (c *converter) checkSettings() {
 	if err == nil {
 		_, warnings, invalid := config.ParseDynamic(text)
 		for _, w := range warnings {
-			c.Notes = append(c.Notes, Note{Kind: Action, Field: "(converted values)", Text: w.String()})
+			c.Notes = append(c.Notes, Note{Kind: Action, Field: "(converted values)", Text: w.Error()})
 		}
 		err = invalid
 	}

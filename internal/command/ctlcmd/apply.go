@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -30,20 +29,18 @@ type applyResult struct {
 	Differs bool   `json:"differs"`
 	Applied bool   `json:"applied"`
 	declaration.Plan
-	SettingsDiff string `json:"settings_diff,omitempty"`
 }
 
 func newApplyCmd(a *app) *cobra.Command {
 	var opt applyOptions
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE [CLUSTER]",
-		Short: "Apply a file of roles, databases and settings",
+		Short: "Apply a file of roles and databases",
 		Long: `Compare the cluster with a declaration, show the differences, and apply them. Roles and databases
 that the file does not list are never changed. Only "state: absent" drops one, after a prompt.
 
   roles:     [{name: shop, password: generate}, {name: report, in: [pg_read_all_data]}]
   databases: [{name: shop, owner: shop, extensions: [pg_trgm], init_sql: shop.sql}]
-  settings:  {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
 
 With --dry-run, the exit status is 0 if nothing differs and 3 otherwise.`,
 		Example: `  pghactl apply -f cluster.yml
@@ -80,37 +77,24 @@ func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error
 	if err != nil {
 		return err
 	}
-	result := applyResult{Cluster: c.Scope}
-	if result.SettingsDiff, err = configDiff(plan.Before, plan.After); err != nil {
-		return err
-	}
-	result.Differs = len(plan.Changes) > 0 || result.SettingsDiff != ""
-	a.printApplyPlan(plan.Changes, result.SettingsDiff)
-	if !opt.dryRun {
-		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm("Drop these objects from cluster " + c.Scope +
-			"?"); err != nil {
+	result := applyResult{Cluster: c.Scope, Differs: len(plan.Changes) > 0, Plan: plan}
+	a.printApplyPlan(plan.Changes)
+	if result.Differs && !opt.dryRun {
+		question := "Drop these objects from cluster " + c.Scope + "?"
+		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm(question); err != nil {
 			return err
 		}
-		if err := declaration.Apply(ctx, s.Client, c, plan); err != nil {
-			return err
-		}
-		result.Applied = result.Differs
-	}
-	result.Plan = plan.Plan
-	if err := a.printApplyResult(result); err != nil || !result.Applied {
-		return err
-	}
-	if !reflect.DeepEqual(plan.Before["postgresql"], plan.After["postgresql"]) {
-		pending, err := s.PendingRestarts(ctx)
+		warnings, err := declaration.Apply(ctx, s.Client, c, d, plan.Changes)
 		if err != nil {
-			a.env.infof("warning: could not determine whether a restart is needed: %s", err)
+			return err
 		}
-		a.printPendingRestarts(c.Scope, pending)
+		result.Warnings = append(result.Warnings, warnings...)
+		result.Applied = true
 	}
-	return nil
+	return a.printApplyResult(result)
 }
 
-func (a *app) printApplyPlan(changes []declaration.Change, settingsDiff string) {
+func (a *app) printApplyPlan(changes []declaration.Change) {
 	if a.out.structured() {
 		return
 	}
@@ -119,7 +103,6 @@ func (a *app) printApplyPlan(changes []declaration.Change, settingsDiff string) 
 	for _, change := range changes {
 		fmt.Fprintln(w, paint(w, colors[change.Action], change.String()))
 	}
-	fmt.Fprint(w, settingsDiff)
 }
 
 // printApplyResult returns errDrift if there are differences that were not applied.

@@ -32,8 +32,9 @@ func New(c config.Log) Logger {
 	s := &logSection{level: zap.NewAtomicLevel()}
 	s.set(c)
 	waiting := zap.New(logCore{section: s, out: s}, zap.AddCaller())
+	defaultSize := config.Default().Log.MaxQueueSize
 	queue := newLogQueue(s,
-		func() int { return cmp.Or(s.current.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) },
+		func() int { return cmp.Or(s.current.Load().MaxQueueSize, defaultSize) },
 		func(lines uint64) {
 			waiting.Error(
 				"log lines were dropped because the log output was blocked; check the log disk or reader, or "+

@@ -52,7 +52,7 @@ func savedFailoverTimeout(stateDir string) time.Duration {
 // interval, or the third keepalive. A client that is not connected directly can afford a fourth, because the proxy
 // detects a failover for it.
 func (p *plan) userTimeout(direct bool) time.Duration {
-	failover := cmp.Or(p.failoverTimeout, config.DefaultFailoverTimeout)
+	failover := cmp.Or(p.failoverTimeout, config.DefaultDynamic().FailoverTimeout)
 	if direct {
 		return max(time.Second, failover*6/5)
 	}

@@ -111,7 +111,7 @@ func runPlans(t *testing.T, cases map[string]planCase) {
 			expect(t, statements(p), tc.want)
 			// pghactl applies a plan only if it has changes, and prompts only for those that drop something.
 			drops := slices.ContainsFunc(tc.want, func(s string) bool { return strings.HasPrefix(strings.ToUpper(s), "DROP") })
-			if (len(p.Changes) > 0) != (len(tc.want) > 0) || (&ApplyPlan{Plan: p.Plan}).Drops() != drops {
+			if (len(p.Changes) > 0) != (len(tc.want) > 0) || p.Drops() != drops {
 				t.Errorf("the changes %q do not describe the statements", changes(p))
 			}
 		})

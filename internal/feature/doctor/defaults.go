@@ -20,8 +20,8 @@ func (e *examination) checkDefaults() {
 	policy := e.members[0].View.Policy
 	// Without quorum failover, a longer lease also lengthens every failover.
 	votes := policy.Sync.Mode != election.SyncOff && !policy.Sync.TimeOnly && !policy.StandbyCluster
-	if votes && policy.TTL < config.DefaultTTL {
-		report("ttl", fmt.Sprint(policy.TTL.Seconds()), fmt.Sprint(config.DefaultTTL.Seconds()),
+	if ttl := config.DefaultDynamic().TTL; votes && policy.TTL < ttl {
+		report("ttl", fmt.Sprint(policy.TTL.Seconds()), fmt.Sprint(ttl.Seconds()),
 			"a shorter outage of the whole network stops the primary")
 	}
 	if !policy.FailsafeMode {

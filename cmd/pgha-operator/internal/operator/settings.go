@@ -1,8 +1,6 @@
 package operator
 
 import (
-	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -24,8 +22,8 @@ const (
 )
 
 // checkSettings loads the rendered files as each set of members will. It returns the values that would stop an agent,
-// or that the leader would refuse to apply, under their names in the spec. Unknown keys are left to the agents, which
-// report them and may be newer than the operator.
+// or that it would report as invalid, under their names in the spec. Unknown keys are left to the agents, which report
+// them and may be newer than the operator.
 func checkSettings(objects []*unstructured.Unstructured) error {
 	var files map[string]string
 	main := objects[slices.IndexFunc(objects, isMainSet)].GetName()
@@ -34,8 +32,10 @@ func checkSettings(objects []*unstructured.Unstructured) error {
 			files, _, _ = unstructured.NestedStringMap(o.Object, "data")
 		}
 	}
-	if err := cmp.Or(checkExpansion(files[agentFile]), checkExpansion(files[declarationFile])); err != nil {
-		return err
+	for _, name := range []string{agentFile, declarationFile} {
+		if err := checkExpansion(files[name]); err != nil {
+			return err
+		}
 	}
 	// The leader reports a script that is missing from initSQLConfigMap.
 	noScript := func(string) ([]byte, error) { return nil, nil }
@@ -84,20 +84,9 @@ func loadMember(file string, set *appsv1.StatefulSet) (found config.Problems) {
 	loaded, err := config.Parse(agentFile, []byte(file), memberEnvironment(set))
 	all := problemsOf(err)
 	if err == nil {
-		// A mistake without a value is an unknown key. Among initdb's options, that prevents the bootstrap.
 		all = slices.DeleteFunc(loaded.Mistakes, func(p config.Problem) bool {
-			return p.Value == "" && !strings.HasPrefix(p.Path, "bootstrap.initdb")
+			return p.Kind != config.Invalid && p.Kind != config.Harmful
 		})
-		for i := range all {
-			all[i].Want, _, _ = strings.Cut(all[i].Want, "; using the default")
-		}
-		declared, _ := json.Marshal(loaded.Pgha.Declared) //nolint:errchkjson // the loader has encoded it too
-		_, warnings, _ := config.ParseDynamic(declared)
-		for _, w := range warnings {
-			if w.Refuse {
-				all = append(all, config.Problem{Path: "pgha.declared." + w.Path, Want: w.Message})
-			}
-		}
 	}
 	for _, p := range all {
 		found = append(found, config.Problem{Path: specPath(p), Value: p.Value, Want: p.Want})

@@ -1,13 +1,18 @@
 package operator
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
 	"k8s.io/apimachinery/pkg/api/meta"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/config"
 )
 
 func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
@@ -15,14 +20,14 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 	f.wantStalled(f.create("{}"), "")
 	before := f.versions()
 	for spec, reason := range map[string]string{
-		"settings: {ttl: 30s}":                            `spec.settings.ttl="30s": expected a number of seconds`,
+		"settings: {ttl: 30s}":                            `spec.settings.ttl="30s": expected a whole number of seconds`,
 		"settings: {postgresql: {parameters_replica: 1}}": `spec.settings.postgresql.parameters_replica: "1": expected`,
 		"parameters: {wal_sender_timeout: 1ms}":           `spec.parameters.wal_sender_timeout: "1ms": replication`,
 		"pgHba: [host all]":                               `spec.pgHba: "host all": `,
 		"backup: {logical: {to: 's3://b', interval: x}}":  `spec.backup.logical.interval: "x": expected`,
 		"backup: {to: 's3://b', verify: {prob: x}}":       "spec.backup.verify.prob: unknown key: did you mean probe?",
 		"initdb: [data-checksum]":                         "spec.initdb",
-		"tls: {hosts: ['db:5432']}":                       `spec.tls.hosts: "db:5432": expected a host name`,
+		"tls: {hosts: ['db:5432']}":                       `spec.tls.hosts[0]: "db:5432": expected a host name`,
 		"tags: {failover_priority: high}":                 `spec.tags.failover_priority: "high": expected a whole`,
 		"roles: [{name: a, in: [a]}]":                     `spec.roles[0].in: "a": a role cannot be a member of itself`,
 		"databases: [{name: template0}]":                  `spec.databases[0].name: "template0": PostgreSQL needs`,
@@ -49,12 +54,64 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 	}
 }
 
+// A member's file, edit-config, the chart and the operator refuse the same mistakes in the same words. The operator
+// renders the chart first, so the form of its message shows which of the two has refused.
+func TestSettings_AllFrontEndsUseTheSameWords(t *testing.T) {
+	const (
+		file = `{scope: s, name: n, etcd3: {host: e}, restapi: {listen: 10.0.0.1}, pgha: {declared: %s},
+			postgresql: {listen: 10.0.0.1, data_dir: /data, authentication: {replication: {username: r}}}}`
+		byChart, byOperator = "=", ": "
+		seconds             = "expected a whole number of seconds without a unit, from 3 to 3600"
+	)
+	f := newFixture(t)
+	f.wantStalled(f.create("{}"), "")
+	for _, tc := range []struct{ path, value, want, refuser string }{
+		{"ttl", `"30s"`, seconds, byChart},
+		{"ttl", `9999`, seconds, byChart},
+		{"ttl", `30.5`, seconds, byChart},
+		{"failsafe_mode", `"maybe"`, "expected true or false", byChart},
+		{"synchronous_node_count", `0`, "expected a whole number, at least 1", byChart},
+		{"maximum_lag_on_failover", `"1MB"`, "expected a number of bytes without a unit (1MB is 1048576), at least 0", byChart},
+		{"master_start_timeout", `-1`, "expected a number of seconds or a time such as 700ms or 5min, at least 0", byChart},
+		{"pgha.failover_method", `"vote"`, "expected quorum or time", byChart},
+		{"pgha.prewarm", `"5min"`, "expected true, false or a number of seconds, from 0 to 90", byOperator},
+		{"pgha.vip", `"nowhere"`, "expected a valid IP address", byOperator},
+		{"postgresql.use_pg_rewind", `"maybe"`, "expected true or false", byOperator},
+	} {
+		doc := fmt.Sprintf(`{%q: %s}`, tc.path, tc.value)
+		if section, key, nested := strings.Cut(tc.path, "."); nested {
+			doc = fmt.Sprintf(`{%q: {%q: %s}}`, section, key, tc.value)
+		}
+		quoted := strconv.Quote(strings.Trim(tc.value, `"`))
+		message := tc.path + ": " + quoted + ": " + tc.want
+
+		loaded, err := config.Parse("file", fmt.Appendf(nil, file, doc), nil)
+		if err == nil {
+			err = loaded.Mistakes // they fail --validate-config
+		}
+		if !strings.HasPrefix(err.Error(), "pgha.declared."+message) {
+			t.Errorf("the file: got %q, want %q", err, message)
+		}
+
+		change := admin.ConfigChange{Before: []byte("{}"), After: []byte(doc), Strict: true}
+		if blocker, _ := admin.Blocker(admin.ValidateConfig(change)); blocker.Summary != message {
+			t.Errorf("edit-config: got %q, want %q", blocker.Summary, message)
+		}
+
+		if tc.refuser == byChart {
+			message = tc.path + byChart + tc.value + ": " + tc.want
+		}
+		f.must(f.patchAs("", "spec: null"))
+		f.wantStalled(f.patch("spec: {settings: "+doc+"}"), "spec.settings."+message)
+	}
+}
+
 func TestSettings_WhatTheAgentsAcceptIsApplied(t *testing.T) {
 	private := filepath.Join(t.TempDir(), "token")
 	f := newFixture(t)
 	f.must(os.WriteFile(private, []byte("the operator would report this text if it read the file"), 0o600))
 	f.wantStalled(f.create(`{
-  settings: {ttl: "30", failsafe_mode: "on", synchronous_node_count: 0, tll: 1, postgresql: {key_of_patroni: x}},
+  settings: {ttl: "30", failsafe_mode: "on", synchronous_node_count: 2, tll: 1, postgresql: {key_of_patroni: x}},
   parameters: {my_extension.level: 2}, tags: {team: "a & b *"},
   initSQLConfigMap: scripts, databases: [{name: shop, init_sql: shop.sql}], notify: {existingSecret: urls},
   env: [{name: PGHA_DECLARATION, value: `+private+`}, {name: PORT, value: "7"}, {name: PGHA_BACKUP_PORT, value: $(PORT)},

@@ -7,7 +7,12 @@ whose errors would show a pattern in place of the remedy. Unknown keys are accep
 {{- if rest $keys }}{{ $section = get $section (first $keys) }}{{ end }}
 {{- if kindIs "map" $section }}
 {{- $value := index $section (last $keys) }}
-{{- if not (or (kindIs "invalid" $value) (regexMatch $rule.pattern (toJson $value))) }}
+{{- $valid := or (kindIs "invalid" $value) (regexMatch $rule.pattern (toJson $value)) }}
+{{- if and $valid (hasKey $rule "least") (regexMatch "^ *[-+]?[0-9.]+(e[-+]?[0-9]+)? *$" (toString $value)) }}
+{{- $n := toString $value | trim | float64 }}
+{{- $valid = and (ge $n (float64 $rule.least)) (le $n (float64 $rule.most)) (or $rule.fractions (eq $n (floor $n))) }}
+{{- end }}
+{{- if not $valid }}
 {{- $errors = append $errors (list (print "settings." $path) $value $rule.remedy) }}
 {{- end }}
 {{- end }}

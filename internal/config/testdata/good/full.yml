@@ -250,7 +250,7 @@ pgha:
     pause_timeout: 30s
   # Cluster-wide settings, applied to /config whenever they change in this file.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
-  # Roles, databases and settings in a file of their own, which the leader applies continuously.
+  # Roles and databases in a file of their own, which the leader applies continuously.
   # declaration: /etc/pgha/declaration/cluster.yml
   credentials:                    # of roles with generated passwords
     addresses: [db.example.com:5000]

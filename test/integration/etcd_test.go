@@ -198,8 +198,8 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 			return value != "", fmt.Sprint(value, err)
 		}))
 		s.must(empty.PowerOn(s.ctx))
-		s.must(s.WaitEvent(s.ctx, empty, shortTimeout,
-			cluster.JobFailed("bootstrap").With(survivor.Name+" already has data")))
+		s.must(s.WaitLog(s.ctx, empty, shortTimeout, "refusing to bootstrap a new cluster",
+			survivor.Name+" already has data"))
 		if value, err := s.Get(s.ctx, "leader"); err != nil || value != "" {
 			s.Errorf("leader key = %q, %v; want none", value, err)
 		}

@@ -66,7 +66,6 @@ func (c *Client) CheckConfig(
 
 // ConfigError indicates that a finding blocks a change of the dynamic configuration.
 type ConfigError struct {
-	Path    string // the setting; may be empty
 	Message string // names the setting and its value
 	// Overridable is true if only strict validation rejects the change.
 	Overridable bool
@@ -76,7 +75,7 @@ func (e *ConfigError) Error() string { return e.Message + "; nothing was written
 
 // rejection returns the error for a change that p blocks.
 func rejection(p problem.Problem, canOverride bool) error {
-	return errhint.With(&ConfigError{Path: p.Setting, Message: p.Summary, Overridable: canOverride}, "%s", p.Remedy)
+	return errhint.With(&ConfigError{Message: p.Summary, Overridable: canOverride}, "%s", p.Remedy)
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.

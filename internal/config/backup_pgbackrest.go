@@ -63,7 +63,8 @@ func (p *backupParser) pgBackRest(tool *PgBackRest) {
 	if tool.Stanza != "" && !regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`).MatchString(tool.Stanza) {
 		p.bad("pgbackrest.stanza", tool.Stanza, "expected a name of letters, digits, dots, hyphens and underscores")
 	}
-	if tool.Include = cmp.Or(tool.Include, "/etc/pgbackrest/conf.d"); !filepath.IsAbs(tool.Include) {
+	tool.Include = cmp.Or(tool.Include, "/etc/pgbackrest/conf.d")
+	if !filepath.IsAbs(tool.Include) {
 		p.bad("pgbackrest.include", tool.Include, "expected an absolute path")
 	}
 	if len(tool.Repos) == 0 {

@@ -78,7 +78,8 @@ func TestChartSchema_MatchesSettings(t *testing.T) {
 			}
 		}
 	}
-	b.WriteString("{{- end }}\n")
+	fmt.Fprintf(&b, "{{- end }}\n\n{{- define \"pgha.documentStoreTTL\" -}}\nleast: %d\nremedy: %s\n{{- end }}\n",
+		seconds(DocumentStoreMinTTL), CheckDocumentStoreTTL(map[string]any{"ttl": 0}))
 	if os.Getenv("PGHA_WRITE_REFERENCE") != "" {
 		if err := os.WriteFile(chartSchemaFile, []byte(b.String()), 0o644); err != nil {
 			t.Fatal(err)

@@ -55,7 +55,8 @@ func splitList(s string, lines bool) []string {
 	}
 	var list []string
 	for item := range strings.SplitSeq(s, separator) {
-		if item = strings.Trim(item, trim); item != "" {
+		item = strings.Trim(item, trim)
+		if item != "" {
 			list = append(list, item)
 		}
 	}

@@ -16,7 +16,8 @@ func accessLines(items []string) []string {
 	text = strings.TrimSuffix(strings.ReplaceAll(text, "\\\n", ""), `\`)
 	lines := []string{}
 	for line := range strings.SplitSeq(text, "\n") {
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			lines = append(lines, line)
 		}
 	}

@@ -51,7 +51,8 @@ func (s setting) children() (rows []setting) {
 	if v.Kind() == reflect.Pointer && v.IsNil() {
 		v = reflect.New(v.Type().Elem())
 	}
-	if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+	v = reflect.Indirect(v)
+	if v.Kind() != reflect.Struct {
 		return nil
 	}
 	for f, value := range v.Fields() {

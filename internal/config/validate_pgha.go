@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
@@ -66,7 +67,7 @@ func (v *validator) directories() {
 		v.bad("postgresql.data_dir", data, "expected a dedicated directory")
 		return
 	}
-	if within(p.Pgpass, data) {
+	if fsutil.Inside(p.Pgpass, data) {
 		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members",
 			quoteValue(p.Pgpass))
 	}
@@ -94,17 +95,11 @@ func (v *validator) pgha() {
 // outsideData checks that neither of dir and the data directory contains the other.
 func (v *validator) outsideData(path, dir string) {
 	switch data := v.c.PostgreSQL.DataDir; {
-	case within(dir, data):
+	case fsutil.Inside(dir, data):
 		v.bad(path, dir, "expected a directory outside postgresql.data_dir ("+data+")")
-	case within(data, dir):
+	case fsutil.Inside(data, dir):
 		v.bad(path, dir, "expected a directory that does not contain postgresql.data_dir ("+data+")")
 	}
-}
-
-// within reports whether path is dir or below it.
-func within(path, dir string) bool {
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && rel != ".." && !strings.HasPrefix(rel, ".."+string(filepath.Separator))
 }
 
 func (v *validator) embeddedEtcd() {

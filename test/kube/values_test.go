@@ -10,7 +10,7 @@ var invalidValues = []struct{ values, message string }{
 	{"store: {type: zookeeper, zookeeper: {hosts: [z], auth_data: {digest: x}}}", `set PATRONI_ZOOKEEPER_AUTH_DATA in env`},
 	{"store: {type: zookeeper, zookeeper: {hosts: [z], key_password: x}}", `set PATRONI_ZOOKEEPER_KEY_PASSWORD in env`},
 	{"store: {type: zookeeper}", `store.zookeeper.hosts=[]: is required`},
-	{"{store: {type: kubernetes}, settings: {ttl: 3}}", `settings.ttl=3: must be at least 5`},
+	{"{store: {type: kubernetes}, settings: {ttl: 3}}", `settings.ttl=3: expected at least 5`},
 	{"{store: {type: kubernetes}, etcd: {hosts: [a:2379]}}", `conflicts with store.type=kubernetes`},
 	// Values of Patroni's chart.
 	{"replicaCount: 5", `replicaCount=5: use replicas`},

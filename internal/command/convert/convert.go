@@ -97,7 +97,8 @@ func Convert(text []byte, from Source) (*Result, error) {
 		return nil, fmt.Errorf("the file has the format %s, not %s", detected, from)
 	}
 	var hints map[string]string
-	switch c.Source = cmp.Or(from, detected); c.Source {
+	c.Source = cmp.Or(from, detected)
+	switch c.Source {
 	case PGO:
 		hints = c.pgo(root)
 	case Zalando:
@@ -149,7 +150,8 @@ func (c *converter) read(text []byte) (field, error) {
 		if _, ok := f.value.(map[string]any); !ok {
 			return field{}, fmt.Errorf("line %d: expected a mapping", f.line)
 		}
-		if all = append(all, f); detect(f.value) != "" {
+		all = append(all, f)
+		if detect(f.value) != "" {
 			clusters = append(clusters, f)
 		}
 	}

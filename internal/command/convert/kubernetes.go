@@ -18,7 +18,8 @@ const (
 // spec.
 func (c *converter) resource(root field) field {
 	name := root.get("metadata.name")
-	if c.Release = name.required(); len(c.Release) > maxNameLength {
+	c.Release = name.required()
+	if len(c.Release) > maxNameLength {
 		name.note(Action, "the chart allows %d characters; shorten fullnameOverride", maxNameLength)
 	}
 	c.values.set("fullnameOverride", c.Release)

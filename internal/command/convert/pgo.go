@@ -211,7 +211,8 @@ func (c *converter) pgoDatabases(role values, names []any, schemas bool) (added 
 			continue
 		}
 		database := c.addDatabase(name)
-		if added = append(added, database); !schemas && database["owner"] == nil {
+		added = append(added, database)
+		if !schemas && database["owner"] == nil {
 			database.set("owner", role["name"])
 		}
 		if schemas || database["owner"] != role["name"] {

@@ -82,7 +82,8 @@ func convert(value any, verb byte) any {
 	case int:
 		number, text = float64(v), strconv.Itoa(v)
 	case float64:
-		if number, text = v, strconv.FormatFloat(v, 'f', -1, 64); !strings.Contains(text, ".") {
+		number, text = v, strconv.FormatFloat(v, 'f', -1, 64)
+		if !strings.Contains(text, ".") {
 			text += ".0"
 		}
 	default:

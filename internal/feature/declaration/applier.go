@@ -210,7 +210,8 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 			if ok || c != last {
 				backoff.Reset()
 			}
-			if last, next = c, time.Now().Add(backoff.Next()); ok {
+			last, next = c, time.Now().Add(backoff.Next())
+			if ok {
 				next = time.Now().Add(checkInterval)
 				a.applied.Store(c.Pgha.DeclaredID)
 			}

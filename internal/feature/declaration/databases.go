@@ -114,7 +114,8 @@ func (p *planner) planWork(path string, want config.DeclaredDatabase, inside con
 		p.add(Alter, kindDatabase, want.Name, "change the owner from %s to %s", have.Owner, want.Owner)
 	}
 	p.planExtensions(path, &work, inside)
-	if work.open = have.closed() && inside.empty; work.open {
+	work.open = have.closed() && inside.empty
+	if work.open {
 		work.marker = markerNone
 	}
 	if script := have.runsScript(want); script && inside.empty {

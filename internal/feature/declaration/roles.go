@@ -129,7 +129,8 @@ func (p *planner) planPassword(
 	switch {
 	case stored.Password == "":
 		login.Password = rand.Text()
-		if password, detail = login.Password, "generate a password"; have.Verifier != "" {
+		password, detail = login.Password, "generate a password"
+		if have.Verifier != "" {
 			detail = "replace its password by a generated one"
 		}
 	case !postgres.PasswordMatches(have.Verifier, stored.Password):

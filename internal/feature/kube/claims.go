@@ -104,7 +104,7 @@ func (q quantity) String() string {
 
 // volumePolicies returns the policies of the StatefulSet that has the named pod.
 func (c *Client) volumePolicies(ctx context.Context, podName string) (policies []VolumePolicy, err error) {
-	set, err := c.getStatefulSet(ctx, podName[:max(0, strings.LastIndexByte(podName, '-'))])
+	set, err := c.getStatefulSet(ctx, statefulSetOf(podName))
 	text := set.Metadata.Annotations[volumesAnnotation]
 	if err != nil || text == "" {
 		return nil, err

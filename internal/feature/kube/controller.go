@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -66,7 +65,7 @@ type Controller struct {
 func NewController(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Controller {
 	return &Controller{
 		api: api, self: self, labels: labels, cluster: cluster, log: log,
-		set: podSet{api: api, name: self[:max(0, strings.LastIndexByte(self, '-'))]},
+		set: podSet{api: api, name: statefulSetOf(self)},
 	}
 }
 
@@ -183,7 +182,8 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 		return nil
 	}
 	ready, err := k.etcdAllows(ctx, name, members)
-	if k.reportBlocked(!ready); !ready {
+	k.reportBlocked(!ready)
+	if !ready {
 		return err
 	}
 	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })

@@ -3,7 +3,6 @@ package kube
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"go.uber.org/zap"
 
@@ -16,7 +15,7 @@ import (
 // that a member that was scaled away is not reported as missing. self is the local pod.
 func expectedMembersTask(api *Client, self string) feature.Task {
 	run := func(ctx context.Context, env feature.Env) error {
-		set := podSet{api: api, name: self[:max(0, strings.LastIndexByte(self, '-'))]}
+		set := podSet{api: api, name: statefulSetOf(self)}
 		// the Controller sends the same request, and warns of its failure
 		if err := set.refresh(ctx, false); err != nil {
 			env.Log.Debug("could not read the expected members", zap.Error(err))

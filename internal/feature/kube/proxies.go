@@ -115,7 +115,10 @@ func (m *proxyMonitor) probeAll(ctx context.Context) (healthy, failed []*pod) {
 		if ok {
 			m.failures[p.Metadata.Name] = 0
 			healthy = append(healthy, p)
-		} else if m.failures[p.Metadata.Name]++; m.failures[p.Metadata.Name] >= proxyFailureThreshold {
+			return nil
+		}
+		m.failures[p.Metadata.Name]++
+		if m.failures[p.Metadata.Name] >= proxyFailureThreshold {
 			failed = append(failed, p)
 		}
 		return nil

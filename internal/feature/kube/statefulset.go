@@ -46,6 +46,9 @@ func (s statefulSet) rolledOut() bool {
 	return s.statusIsCurrent() && min(s.Status.UpdatedReplicas, s.Status.AvailableReplicas) >= s.Spec.Replicas
 }
 
+// statefulSetOf returns the name of the StatefulSet of a pod, which is named STATEFULSET-ORDINAL.
+func statefulSetOf(pod string) string { return pod[:max(0, strings.LastIndexByte(pod, '-'))] }
+
 func (c *Client) getStatefulSet(ctx context.Context, name string) (statefulSet, error) {
 	var set statefulSet
 	if err := c.call(ctx, http.MethodGet, statefulSetsPath, name, "", nil, &set); err != nil {

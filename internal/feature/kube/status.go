@@ -5,14 +5,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"strings"
 
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 // Requests returns the requests for the cluster of the named pod. managed is false if no operator manages the cluster.
 func (c *Client) Requests(ctx context.Context, podName string) (requests []report.Request, managed bool, err error) {
-	set, err := c.getStatefulSet(ctx, podName[:max(0, strings.LastIndexByte(podName, '-'))])
+	set, err := c.getStatefulSet(ctx, statefulSetOf(podName))
 	text, managed := set.Metadata.Annotations[report.RequestsAnnotation]
 	if err != nil || !managed {
 		return nil, false, err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -27,7 +26,7 @@ func (c *Client) ReplaceOutdated(ctx context.Context, name string, idle func() b
 	if !idle() {
 		return
 	}
-	set, err := c.getStatefulSet(ctx, name[:max(0, strings.LastIndexByte(name, '-'))])
+	set, err := c.getStatefulSet(ctx, statefulSetOf(name))
 	p := pod{revision: set.Status.UpdateRevision}
 	p.Metadata.Name = name
 	if err == nil && set.statusIsCurrent() && p.revision != "" {

@@ -70,7 +70,7 @@ func TestSetting_InvalidValue(t *testing.T) {
 		path, value string
 		want        []string
 	}{
-		{Path + "/settings/ttl", "5", []string{"ttl: 5 is less than", "Raise ttl to 9", `value="5"`}},
+		{Path + "/settings/ttl", "5", []string{"expected at least loop_wait", "raise ttl to 9", `value="5"`}},
 		{Path + "/settings/ttl", "soon", []string{"ttl", "soon", "number of seconds", `value="soon"`}},
 		{workMem, "1MB'\narchive_command='id", []string{"work_mem: invalid value", "such as 64MB"}},
 		{workMem, markup, []string{`value="&lt;img`}},

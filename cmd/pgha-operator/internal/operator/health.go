@@ -122,9 +122,11 @@ func (o observation) assess(c *cluster, changing bool) health {
 		}
 	}
 	changing = changing || o.status.Pending != "" || o.replacingPods(c)
-	if reason, message := o.shortfall(c); reason != "" && !changing {
-		return health{reason: reason, message: message, degraded: true}
-	} else if message = cmp.Or(o.pendingSettings(), message, rollout); message != "" {
+	reason, shortfall := o.shortfall(c)
+	if reason != "" && !changing {
+		return health{reason: reason, message: shortfall, degraded: true}
+	}
+	if message := cmp.Or(o.pendingSettings(), shortfall, rollout); message != "" {
 		return health{reason: "Progressing", message: message, progressing: true}
 	}
 	return health{reason: "Ready", message: o.status.Headline, ready: true}

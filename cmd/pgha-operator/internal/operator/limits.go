@@ -100,7 +100,8 @@ func checkSize(c *cluster) error {
 			return err
 		}
 		size := weight(string(text))
-		if repeated += size; size > largest {
+		repeated += size
+		if size > largest {
 			largest, largestName = size, name
 		}
 	}

@@ -63,7 +63,8 @@ func (r *reconciler) readMissing(ctx context.Context, c *cluster) error {
 			if err != nil { // the cache may be behind
 				err = r.api.Get(ctx, key, kinds[i].DeepCopy())
 			}
-			if missing = apierrors.IsNotFound(err); err != nil && !missing {
+			missing = apierrors.IsNotFound(err)
+			if err != nil && !missing {
 				return fmt.Errorf("could not read %s: %w", entry, err)
 			}
 		}

@@ -139,3 +139,8 @@ postgresql:
   pattern: '^[{]'
   remedy: expected a mapping
 {{- end }}
+
+{{- define "pgha.documentStoreTTL" -}}
+least: 5
+remedy: expected at least 5 with Kubernetes or ZooKeeper as the consensus store; only etcd supports a shorter ttl
+{{- end }}

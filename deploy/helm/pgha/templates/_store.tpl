@@ -14,8 +14,9 @@
 {{- with $v.etcd.hosts | default $v.etcd.srv }}
 {{- $errors = append $errors (list "etcd" . (printf "conflicts with store.type=%s" $type)) }}
 {{- end }}
-{{- if and (regexMatch "^[-0-9.]+$" (toString $v.settings.ttl)) (lt (int ($v.settings.ttl | default 30)) 5) }}
-{{- $errors = append $errors (list "settings.ttl" $v.settings.ttl (printf "must be at least 5 with store.type=%s" $type)) }}
+{{- $ttl := include "pgha.documentStoreTTL" . | fromYaml }}
+{{- if and (regexMatch "^[-0-9.]+$" (toString $v.settings.ttl)) (lt (int ($v.settings.ttl | default 30)) (int $ttl.least)) }}
+{{- $errors = append $errors (list "settings.ttl" $v.settings.ttl $ttl.remedy) }}
 {{- end }}
 {{- end }}
 {{- if and (eq $type "kubernetes") (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,54}[a-z0-9])?$" (include "pgha.scope" .))) }}

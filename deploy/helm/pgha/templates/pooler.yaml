@@ -46,6 +46,7 @@ spec:
             - --listen=:6432
             - --metrics-listen=:9127
             - --dir=/run/pgha-pooler
+            - --max-server-connections={{ $servers }}
             - --pool-mode={{ $p.poolMode }}
             - --ca-file=/etc/pgha-ca/ca.crt
             - --cert-file=/etc/pgha-tls/tls.crt
@@ -57,8 +58,6 @@ spec:
 {{- end }}
           env:
             {{- include "pgha.poolerPassword" . | nindent 12 }}
-            # A variable, because an older pooler.image would reject the flag.
-            - {name: PGHA_POOLER_MAX_SERVER_CONNECTIONS, value: {{ quote $servers }}}
           ports:
             - {name: pooler, containerPort: 6432}
             - {name: pooler-metrics, containerPort: 9127}

@@ -33,6 +33,9 @@ func ParseConfig(raw []byte) (map[string]any, error) {
 	if err := dec.Decode(&doc); err != nil {
 		return map[string]any{}, fmt.Errorf("the stored configuration is not a JSON object: %w", err)
 	}
+	if doc == nil { // JSON's null
+		doc = map[string]any{}
+	}
 	return doc, nil
 }
 

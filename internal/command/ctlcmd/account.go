@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,17 +29,13 @@ not PostgreSQL roles. Each account has one role:
   administrator  does everything, and can run commands on the members`,
 		Example: `  pghactl account add alice --role operator
   pghactl account list`,
-		Args: cobra.ArbitraryArgs,
-		RunE: runGroup,
 	}
 	cmd.AddCommand(
-		&cobra.Command{
+		a.clusterCommand(listAccounts, &cobra.Command{
 			Use: "list [CLUSTER]", Short: "List the accounts",
 			Long:    "List the named accounts. The account in restapi.authentication is not among them.",
 			Example: "  pghactl account list -o json",
-			Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-			RunE: a.onCluster(a.listAccounts),
-		},
+		}),
 		a.withAccountAction(accounts.Add, &cobra.Command{
 			Short:   "Add an account",
 			Long:    "Add an account. Without --password-file, a password is generated and printed once.",
@@ -65,51 +60,45 @@ not PostgreSQL roles. Each account has one role:
 	return cmd
 }
 
+// accountOptions describes a command that changes an account.
+type accountOptions struct {
+	action     accounts.Action
+	role, file string
+}
+
 // withAccountAction adds the arguments, the flags and the action of a command that changes an account.
 func (a *app) withAccountAction(action accounts.Action, cmd *cobra.Command) *cobra.Command {
-	var role, file string
-	force := true
+	opt := &accountOptions{action: action}
 	cmd.Use = string(action) + " [CLUSTER] NAME"
-	cmd.Args, cmd.ValidArgsFunction = argsBetween(1, 2, "an optional cluster name and a name"), cobra.NoFileCompletions
 	if action == accounts.Add || action == accounts.SetRole {
-		cmd.Flags().StringVar(&role, "role", "", "viewer, operator or administrator (required)")
+		cmd.Flags().StringVar(&opt.role, "role", "", "viewer, operator or administrator (required)")
 		completeWith(cmd, "role", "viewer", "operator", "administrator")
 	}
 	if action == accounts.Add || action == accounts.SetPassword {
-		cmd.Flags().StringVar(&file, "password-file", "", "read the password from this file, or - for standard input")
+		cmd.Flags().StringVar(&opt.file, "password-file", "", "read the password from this file, or - for standard input")
 	}
-	if action == accounts.Remove || action == accounts.SetPassword {
-		addForceFlag(cmd, &force)
+	if opt.question() != "" {
+		a.withForce(cmd)
 	}
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		last := len(args) - 1
-		req := accounts.Request{Action: action, Name: args[last], Role: account.Role(role)}
-		if file != "" {
-			text, err := a.readSource(file)
-			if err != nil {
-				return err
-			}
-			if req.Password = strings.TrimRight(string(text), "\r\n"); req.Password == "" {
-				return errhint.With(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
-			}
-		}
-		return a.changeAccount(cmd.Context(), firstArg(args[:last]), req, cmd.Short, force)
-	}
-	return cmd
+	return a.namedCommand("a name", opt.run, cmd)
 }
 
-func (a *app) changeAccount(ctx context.Context, scope string, req accounts.Request, title string, force bool) error {
-	s, c, err := a.openCluster(ctx, scope)
-	if err != nil {
+// question returns the start of the prompt, or "" if the change needs no confirmation.
+func (opt *accountOptions) question() string {
+	questions := map[accounts.Action]string{accounts.Remove: "Remove", accounts.SetPassword: "Replace the password of"}
+	return questions[opt.action]
+}
+
+func (opt *accountOptions) run(ctx context.Context, s *session, c *cluster.State) (err error) {
+	req := accounts.Request{Action: opt.action, Name: s.names[0], Role: account.Role(opt.role)}
+	if req.Password, err = s.readPasswordFile(opt.file); err != nil {
 		return err
 	}
-	defer s.close()
 	m, _, err := findAccounts(ctx, s, c)
-	if err != nil {
-		return err
+	if err == nil && opt.question() != "" {
+		err = s.confirm(opt.question() + " account " + req.Name + " in cluster " + c.Scope + "?")
 	}
-	prompt := strings.Replace(title, "an account", "account "+req.Name, 1) + " in cluster " + c.Scope + "?"
-	if err := newPrompter(a.env, force).confirm(prompt); err != nil {
+	if err != nil {
 		return err
 	}
 	info, err := feature.Call[accounts.Info](ctx, s.agents, http.MethodPost, m.APIURL, accounts.ChangePath, req)
@@ -117,12 +106,12 @@ func (a *app) changeAccount(ctx context.Context, scope string, req accounts.Requ
 	case err != nil:
 		return err
 	case req.Action == accounts.Remove:
-		return a.result(info, "Success: removed account %s", info.Name)
+		return s.result(info, "Success: removed account %s", info.Name)
 	case req.Action == accounts.SetPassword:
-		return a.result(info, "Success: replaced the password of account %s%s", info.Name,
+		return s.result(info, "Success: replaced the password of account %s%s", info.Name,
 			prefixed("\nPassword (shown only now): ", info.Password))
 	}
-	return a.result(info, "Success: account %s has the role %s%s", info.Name, info.Role,
+	return s.result(info, "Success: account %s has the role %s%s", info.Name, info.Role,
 		prefixed("\nPassword (shown only now): ", info.Password))
 }
 
@@ -142,18 +131,18 @@ func findAccounts(ctx context.Context, s *session, c *cluster.State) (cluster.Me
 	return cluster.Member{}, nil, fmt.Errorf("could not read the accounts of cluster %s: %w", c.Scope, err)
 }
 
-func (a *app) listAccounts(ctx context.Context, s *session, c *cluster.State) error {
+func listAccounts(ctx context.Context, s *session, c *cluster.State) error {
 	_, list, err := findAccounts(ctx, s, c)
 	if err != nil {
 		return err
 	}
-	if a.out.structured() || len(list) == 0 {
-		return a.result(map[string]any{"cluster": c.Scope, "accounts": list}, "Cluster %s has no named accounts", c.Scope)
+	if s.structured() || len(list) == 0 {
+		return s.result(map[string]any{"cluster": c.Scope, "accounts": list}, "Cluster %s has no named accounts", c.Scope)
 	}
 	t := table{cols: []column{{title: "Account", wrap: true}, {title: "Role"}, {title: "Password set (UTC)"}}}
 	for _, info := range list {
 		t.rows = append(t.rows, []string{info.Name, string(info.Role), info.PasswordChanged.Format(time.DateTime)})
 	}
-	t.render(a.env.stdout)
+	t.render(s.env.stdout)
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/declaration"
@@ -19,8 +20,8 @@ import (
 var errDrift = errors.New("the cluster differs from the declaration")
 
 type applyOptions struct {
-	file          string
-	dryRun, force bool
+	file   string
+	dryRun bool
 }
 
 // applyResult is the structured output of apply.
@@ -33,7 +34,7 @@ type applyResult struct {
 
 func newApplyCmd(a *app) *cobra.Command {
 	var opt applyOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "apply -f FILE [CLUSTER]",
 		Short: "Apply a file of roles and databases",
 		Long: `Compare the cluster with a declaration, show the differences, and apply them. Roles and databases
@@ -45,22 +46,20 @@ that the file does not list are never changed. Only "state: absent" drops one, a
 With --dry-run, the exit status is 0 if nothing differs and 3 otherwise.`,
 		Example: `  pghactl apply -f cluster.yml
   pghactl apply -f cluster.yml --dry-run`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(*cobra.Command, []string) error {
 			if opt.file == "" {
 				return errhint.With(usagef("apply needs a file"), "for example: pghactl apply -f cluster.yml")
 			}
-			return a.runApply(cmd.Context(), firstArg(args), opt)
+			return nil
 		},
-	}
+	})
 	cmd.Flags().StringVarP(&opt.file, "file", "f", "", "declaration file, or - for standard input")
 	cmd.Flags().BoolVar(&opt.dryRun, "dry-run", false, "only show the differences")
-	addForceFlag(cmd, &opt.force)
-	return cmd
+	return a.withForce(cmd)
 }
 
-func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error {
-	text, err := a.readSource(opt.file)
+func (opt *applyOptions) run(ctx context.Context, s *session, c *cluster.State) error {
+	text, err := s.readSource(opt.file)
 	if err != nil {
 		return err
 	}
@@ -68,20 +67,15 @@ func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error
 	if err != nil {
 		return declaration.RefusedDeclaration(err.Error())
 	}
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
 	plan, err := declaration.PlanApply(ctx, s.Client, c, d)
 	if err != nil {
 		return err
 	}
 	result := applyResult{Cluster: c.Scope, Differs: len(plan.Changes) > 0, Plan: plan}
-	a.printApplyPlan(plan.Changes)
+	s.printApplyPlan(plan.Changes)
 	if result.Differs && !opt.dryRun {
-		question := "Drop these objects from cluster " + c.Scope + "?"
-		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm(question); err != nil {
+		s.force = s.force || !plan.Drops()
+		if err := s.confirm("Drop these objects from cluster " + c.Scope + "?"); err != nil {
 			return err
 		}
 		warnings, err := declaration.Apply(ctx, s.Client, c, d, plan.Changes)
@@ -91,11 +85,11 @@ func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error
 		result.Warnings = append(result.Warnings, warnings...)
 		result.Applied = true
 	}
-	return a.printApplyResult(result)
+	return s.printApplyResult(result)
 }
 
 func (a *app) printApplyPlan(changes []declaration.Change) {
-	if a.out.structured() {
+	if a.structured() {
 		return
 	}
 	w := a.env.colored(a.env.stdout)

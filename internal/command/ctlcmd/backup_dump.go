@@ -11,40 +11,30 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 )
 
-func (a *app) dumpNow(ctx context.Context, name string, wait bool) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func dumpNow(ctx context.Context, s *session, c *cluster.State) error {
 	leader, ok := c.LeadingMember()
 	if !ok {
 		return errhint.With(fmt.Errorf("cluster %s has no leader to dump", c.Scope), "to see why, run: pghactl why %s",
 			c.Scope)
 	}
 	r, err := s.StartOperation(ctx, leader, dump.Kind, nil)
-	if err != nil {
-		return err
-	}
-	if !wait {
-		return a.result(r, "Success: started the dump on member %s as operation %d", r.Member, r.ID)
-	}
-	if r, err = a.followOperation(ctx, s.Client, r); err != nil {
-		return errhint.With(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
+	if err != nil || s.noWait {
+		return s.printStarted("dump", r, err)
 	}
 	var d dump.Result
-	if err := json.Unmarshal(r.Result, &d); err != nil {
-		return fmt.Errorf("could not decode the result of operation %d: %w", r.ID, err)
+	if r, err = s.follow(ctx, r, &d); err != nil {
+		return errhint.With(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
 	}
 	if d.RetentionError != "" {
-		fmt.Fprintln(a.env.stderr, "warning: old dumps were not removed:", d.RetentionError)
+		fmt.Fprintln(s.env.stderr, "warning: old dumps were not removed:", d.RetentionError)
 	}
-	return a.result(d, "Success: dump %s of %s took %s on %s and has %s", d.Name,
+	return s.result(d, "Success: dump %s of %s took %s on %s and has %s", d.Name,
 		english.Plural(d.Databases, "database", ""),
 		roundDuration(d.FinishedAt.Sub(d.StartedAt)), cmp.Or(d.Member, r.Member), humanize.IBytes(uint64(d.Bytes)))
 }

@@ -20,7 +20,7 @@ import (
 )
 
 func newBackupListCmd(a *app) *cobra.Command {
-	return &cobra.Command{
+	return a.clusterCommand(listBackups, &cobra.Command{
 		Use:   "list [CLUSTER]",
 		Short: "List the backups, the recovery window and the schedule",
 		Long: `List the backups, the periods that can be restored, the gaps between them, and the schedule.
@@ -29,13 +29,11 @@ An agent reads the repository itself, so the output does not depend on PostgreSQ
 exit status is 1 if a repository cannot be listed.`,
 		Example: `  pghactl backup list
   pghactl backup list -o json`,
-		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: a.onCluster(a.listBackups),
-	}
+	})
 }
 
-func (a *app) listBackups(ctx context.Context, s *session, c *cluster.State) error {
-	stop := showElapsed(a.env, "listing the repository")
+func listBackups(ctx context.Context, s *session, c *cluster.State) error {
+	stop := showElapsed(s.env, "listing the repository")
 	o, err := backup.List(ctx, s.Client, c)
 	stop()
 	if err != nil {
@@ -46,12 +44,7 @@ func (a *app) listBackups(ctx context.Context, s *session, c *cluster.State) err
 			"to start with a shared directory, run: pghactl edit-config %s --set pgha.backup=/var/lib/pgbackrest",
 			c.Scope)
 	}
-	var errs []error
-	if a.out.structured() {
-		errs = append(errs, encode(a.env.stdout, a.out.format, o))
-	} else {
-		printBackups(a.env.stdout, o, a.env.now())
-	}
+	errs := []error{s.print(o, func(w io.Writer) { printBackups(w, o, s.env.now()) })}
 	for _, r := range o.Repos {
 		if r.Error != "" {
 			errs = append(errs, fmt.Errorf("could not list %s: %s", r.Name, r.Error))
@@ -136,7 +129,7 @@ func printJobs(w io.Writer, jobs []backup.JobOverview, now time.Time) {
 	for _, j := range jobs {
 		took, next := "", operationTime(j.Next)
 		if !j.LastSuccess.IsZero() {
-			took = roundDuration(time.Duration(j.Seconds * float64(time.Second))).String()
+			took = roundSeconds(j.Seconds).String()
 		}
 		switch {
 		case j.Running != nil && j.Running.Progress.Total > 0:

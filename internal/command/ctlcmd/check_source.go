@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/doctor"
@@ -108,19 +110,14 @@ func (a *app) printSourceReport(report doctor.SourceReport, ignore []string) err
 			critical++
 		}
 	}
-	if !a.out.structured() {
-		w := a.env.colored(a.env.stdout)
+	err := a.print(report, func(w io.Writer) {
 		fmt.Fprintf(w, "Checked %s: %s\n", report.Source, english.Plural(len(report.Findings), "finding", ""))
 		for _, f := range report.Findings {
-			paragraph(w, paint(w, severityColor(f.Severity), strings.ToUpper(string(f.Severity))+":")+" ",
-				f.Summary+" ["+string(f.Code)+"]")
-			paragraph(w, "    do: ", f.Remedy)
+			printProblem(w, cluster.Problem{Problem: f})
 		}
-	} else if err := encode(a.env.stdout, a.out.format, report); err != nil {
-		return err
-	}
-	if critical > 0 {
+	})
+	if err == nil && critical > 0 {
 		return fmt.Errorf("%s has %s", report.Source, english.Plural(critical, "critical finding", ""))
 	}
-	return nil
+	return err
 }

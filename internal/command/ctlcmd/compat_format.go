@@ -20,6 +20,14 @@ import (
 // compatCell is a table cell: nil, a string, a number or a map. JSON and YAML omit empty cells.
 type compatCell any
 
+// compatFormat returns the format of patronictl to use if -f has the given value, or "" for pgha's own output.
+func (a *app) compatFormat(flag string) string {
+	if flag == "" && !a.structured() {
+		return a.env.ui.policy().defaultFormat
+	}
+	return flag
+}
+
 func printCompat(w io.Writer, views []*cluster.View, opt listOptions) error {
 	var all []keyedRow
 	for i, v := range views {

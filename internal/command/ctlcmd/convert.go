@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -42,27 +40,18 @@ nothing and moves no data.`,
 			return []string{"yaml", "yml", "json"}, cobra.ShellCompDirectiveFilterFileExt
 		},
 	}
-	cmd.Flags().StringVar(&from, "from", "", "format of FILE, if it cannot be detected")
+	addChoice(cmd, &from, "from", "", "format of FILE, if it cannot be detected", convert.Sources()...)
 	cmd.Flags().BoolVar(&resource, "resource", false, "write a PghaCluster resource instead of values")
-	completeWith(cmd, "from", convert.Sources()...)
 	return cmd
 }
 
 func (a *app) runConvert(file, from string, resource bool) error {
-	formats := "use --from with one of " + strings.Join(convert.Sources(), ", ")
-	if from != "" && !slices.Contains(convert.Sources(), from) {
-		return errhint.With(usagef("unknown format %q", from), "%s", formats)
+	text, err := a.readSource(file)
+	if err != nil {
+		return err
 	}
-	var text []byte
-	var err error
 	if file == "-" {
 		file = "standard input"
-		text, err = io.ReadAll(a.env.stdin)
-	} else {
-		text, err = os.ReadFile(file)
-	}
-	if err != nil {
-		return fmt.Errorf("could not read %s: %w", file, err)
 	}
 	if len(strings.TrimSpace(string(text))) == 0 { // the previous command of a pipeline has probably failed
 		return errhint.With(fmt.Errorf("could not convert %s: it is empty", file),
@@ -70,7 +59,8 @@ func (a *app) runConvert(file, from string, resource bool) error {
 	}
 	r, err := convert.Convert(text, convert.Source(from))
 	if errors.Is(err, convert.ErrUnknownSource) {
-		return errhint.With(fmt.Errorf("could not convert %s: %w", file, err), "%s", formats)
+		return errhint.With(fmt.Errorf("could not convert %s: %w", file, err),
+			"use --from with one of %s", strings.Join(convert.Sources(), ", "))
 	}
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not convert %s:\n%w", file, err),
@@ -79,8 +69,8 @@ func (a *app) runConvert(file, from string, resource bool) error {
 	if resource {
 		return a.printResource(r)
 	}
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, r)
+	if a.structured() {
+		return a.print(r, nil)
 	}
 	values, err := encodeYAML(r.Values)
 	if err != nil {
@@ -95,8 +85,8 @@ func (a *app) runConvert(file, from string, resource bool) error {
 // printResource prints a document that kubectl can apply, so the notes go to standard error in every format.
 func (a *app) printResource(r *convert.Result) error {
 	defer printNotes(a.env.stderr, r.ResourceNotes())
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, r.Resource())
+	if a.structured() {
+		return a.print(r.Resource(), nil)
 	}
 	text, err := encodeYAML(r.Resource())
 	if err == nil {

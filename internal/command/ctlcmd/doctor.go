@@ -54,10 +54,10 @@ func (a *app) runDoctor(ctx context.Context, name string, timeout time.Duration)
 	}
 	defer s.close()
 	report := doctor.Run(ctx, s.Client, c, timeout)
-	if !a.out.structured() {
+	if !a.structured() {
 		report.Findings = cluster.MergeProblems(report.Findings) // so that the counts match the entries shown
-		printReport(a.env.colored(a.env.stdout), report)
-	} else if err := encode(a.env.stdout, a.out.format, report); err != nil {
+	}
+	if err := a.print(report, func(w io.Writer) { printReport(w, report) }); err != nil {
 		return err
 	}
 	if n := report.Count(problem.Critical); n > 0 {
@@ -74,7 +74,7 @@ func (a *app) openOrDiscover(ctx context.Context, name string) (*session, *clust
 		return nil, nil, err
 	}
 	c, err := s.Load(ctx)
-	switch agents := a.fallbackAgents(s.settings, nil); {
+	switch agents := s.settings.fallbackAgents(nil); {
 	case errors.Is(err, dcs.ErrUnavailable) && len(agents) > 0:
 		c = s.Discover(ctx, agents)
 	case err != nil:

@@ -2,6 +2,7 @@ package ctlcmd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 
 	"github.com/spf13/cobra"
@@ -12,34 +13,36 @@ import (
 )
 
 func newDSNCmd(a *app) *cobra.Command {
-	var role, member string
-	cmd := &cobra.Command{
+	var target memberTarget
+	cmd := a.clusterCommand(target.printDSN, &cobra.Command{
 		Use:   "dsn [CLUSTER]",
 		Short: "Print the connection string of a member",
 		Long:  `Print "host=… port=…" for the first matching member, by default the leader.`,
 		Example: `  psql "$(pghactl dsn) dbname=postgres"
   pghactl dsn --role replica`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if role != "" && member != "" {
-				return errRoleAndMember()
-			}
-			c, err := a.load(cmd.Context(), firstArg(args))
-			if err != nil {
-				return err
-			}
-			found, err := findEndpoints(c, role, member)
-			if err != nil {
-				return err
-			}
-			return a.result(found[0], "host=%s port=%s", found[0].Host, found[0].Port)
-		},
-	}
-	a.addTargetFlags(cmd, &role, &member)
+		PreRunE: func(*cobra.Command, []string) error { return target.validate() },
+	})
+	a.addTargetFlags(cmd, &target)
 	return cmd
 }
 
-func errRoleAndMember() error { return usagef("--role and --member are mutually exclusive") }
+// memberTarget holds the flags of a command that connects to one member.
+type memberTarget struct{ role, member string }
+
+func (t *memberTarget) validate() error {
+	if t.role != "" && t.member != "" {
+		return usagef("--role and --member are mutually exclusive")
+	}
+	return nil
+}
+
+func (t *memberTarget) printDSN(_ context.Context, s *session, c *cluster.State) error {
+	found, err := t.endpoints(c)
+	if err != nil {
+		return err
+	}
+	return s.result(found[0], "host=%s port=%s", found[0].Host, found[0].Port)
+}
 
 // endpoint is the PostgreSQL address of a member. Its JSON form is documented output.
 type endpoint struct {
@@ -48,14 +51,12 @@ type endpoint struct {
 	Port   string `json:"port"`
 }
 
-// findEndpoints returns the addresses of the members that match --role or --member, by default the leader. It returns
+// endpoints returns the addresses of the members that match --role or --member, by default the leader. It returns
 // an error if there is none.
-func findEndpoints(c *cluster.State, role, member string) ([]endpoint, error) {
-	var names []string
-	if member != "" {
-		names = []string{member}
-	} else {
-		role = cmp.Or(role, "leader")
+func (t *memberTarget) endpoints(c *cluster.State) ([]endpoint, error) {
+	names, role := []string{t.member}, ""
+	if t.member == "" {
+		names, role = nil, cmp.Or(t.role, "leader")
 	}
 	members, err := admin.SelectMembers(c, names, role)
 	if err != nil {

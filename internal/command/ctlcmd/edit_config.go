@@ -29,18 +29,17 @@ type editOptions struct {
 	pg      []string
 	apply   string
 	replace string
-	force   bool
 	// allowInvalid accepts settings that agents would ignore or adjust.
 	allowInvalid bool
 }
 
-func (o editOptions) interactive() bool {
-	return len(o.set) == 0 && len(o.pg) == 0 && o.apply == "" && o.replace == ""
+func (opt *editOptions) interactive() bool {
+	return len(opt.set) == 0 && len(opt.pg) == 0 && opt.apply == "" && opt.replace == ""
 }
 
 func newEditConfigCmd(a *app) *cobra.Command {
 	var opt editOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "edit-config [CLUSTER]",
 		Short: "Change the dynamic configuration",
 		Long: `Change the dynamic configuration, which is kept in the consensus store and applies to all members.
@@ -61,11 +60,8 @@ apply it, and reports those that need a restart.`,
   pghactl edit-config -p max_connections=200
   pghactl edit-config --apply patch.yml
   pghactl edit-config --replace - --force < config.yml`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runEditConfig(cmd.Context(), firstArg(args), opt)
-		},
-	}
+		PreRunE: func(*cobra.Command, []string) error { return opt.checkStandardInput(a.force) },
+	})
 	f := cmd.Flags()
 	f.BoolVarP(&opt.quiet, "quiet", "q", false, "do not show the diff")
 	f.StringArrayVarP(&opt.set, "set", "s", nil, "set NAME=VALUE; may be repeated")
@@ -73,8 +69,7 @@ apply it, and reports those that need a restart.`,
 	f.StringVar(&opt.apply, "apply", "", "merge a YAML file into the configuration (- for standard input)")
 	f.StringVar(&opt.replace, "replace", "", "replace the configuration with a YAML file (- for standard input)")
 	f.BoolVar(&opt.allowInvalid, "allow-invalid", false, "write unknown keys and invalid values, with a warning")
-	addForceFlag(cmd, &opt.force)
-	return cmd
+	return a.withForce(cmd)
 }
 
 // editResult is the documented output of edit-config.
@@ -87,32 +82,24 @@ type editResult struct {
 }
 
 // checkStandardInput returns a usage error if two readers would compete for standard input.
-func (o editOptions) checkStandardInput() error {
-	if (o.apply == "-" || o.replace == "-") && !o.force {
+func (opt *editOptions) checkStandardInput(force bool) error {
+	if (opt.apply == "-" || opt.replace == "-") && !force {
 		err := usagef("cannot prompt for confirmation while reading the configuration from standard input")
 		return errhint.With(err, "add --force")
 	}
-	if o.apply == "-" && o.replace == "-" {
+	if opt.apply == "-" && opt.replace == "-" {
 		return usagef("--apply and --replace cannot both read standard input")
 	}
 	return nil
 }
 
-func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
-	if err := opt.checkStandardInput(); err != nil {
-		return err
-	}
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (opt *editOptions) run(ctx context.Context, s *session, c *cluster.State) error {
 	before, err := admin.ParseConfig(c.Config.Raw)
 	if err != nil && opt.replace == "" {
 		return errhint.With(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
 	check := func(doc map[string]any) ([]problem.Problem, error) {
-		warnings, err := s.CheckConfig(ctx, c, doc, a.env.ui.policy().strictConfig && !opt.allowInvalid)
+		warnings, err := s.CheckConfig(ctx, c, doc, s.env.ui.policy().strictConfig && !opt.allowInvalid)
 		if rejected, ok := errors.AsType[*admin.ConfigError](err); ok && rejected.Overridable {
 			err = errhint.With(rejected, "%s\nto write it anyway, add --allow-invalid", errhint.Of(err))
 		}
@@ -120,9 +107,9 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	}
 	var after map[string]any
 	if opt.interactive() {
-		after, err = a.editInEditor(ctx, check, before, opt.force)
+		after, err = s.editInEditor(ctx, check, before)
 	} else {
-		after, err = a.editFromFlags(before, opt)
+		after, err = s.editFromFlags(c, opt)
 	}
 	if err != nil {
 		return err
@@ -131,11 +118,15 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if result.Diff, err = configDiff(before, after); err != nil {
 		return err
 	}
-	if result.Changed = result.Diff != ""; !result.Changed {
-		return a.result(result, "Not changed")
+	result.Changed = result.Diff != ""
+	if !result.Changed {
+		return s.result(result, "Not changed")
 	}
-	err = a.confirmConfig(c, check, after, result.Diff, opt)
-	if errors.Is(err, errAborted) && a.env.ui.policy().declinedEditSucceeds {
+	if !opt.quiet && !s.structured() {
+		fmt.Fprint(s.env.stdout, result.Diff)
+	}
+	err = s.confirmConfig(c, check, after)
+	if errors.Is(err, errAborted) && s.env.ui.policy().declinedEditSucceeds {
 		return nil
 	}
 	if err != nil {
@@ -144,15 +135,15 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if err := s.ReplaceConfig(ctx, c, after); err != nil {
 		return err
 	}
-	if a.env.ui.policy().awaitEffect && !reflect.DeepEqual(before["postgresql"], after["postgresql"]) {
+	if s.env.ui.policy().awaitEffect && !reflect.DeepEqual(before["postgresql"], after["postgresql"]) {
 		if result.PendingRestarts, err = s.PendingRestarts(ctx); err != nil {
-			a.env.infof("warning: could not determine whether a restart is needed: %s", err)
+			s.env.infof("warning: could not determine whether a restart is needed: %s", err)
 		}
 	}
-	if err := a.result(result, "Configuration changed"); err != nil {
+	if err := s.result(result, "Configuration changed"); err != nil {
 		return err
 	}
-	a.printPendingRestarts(c.Scope, result.PendingRestarts)
+	s.printPendingRestarts(c.Scope, result.PendingRestarts)
 	return nil
 }
 
@@ -173,13 +164,8 @@ func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) 
 // configCheck validates a new configuration. See admin.Client.CheckConfig.
 type configCheck func(doc map[string]any) (warnings []problem.Problem, err error)
 
-// confirmConfig shows and validates a change, and prompts for confirmation.
-func (a *app) confirmConfig(
-	c *cluster.State, check configCheck, doc map[string]any, diff string, opt editOptions,
-) error {
-	if !opt.quiet && !a.out.structured() {
-		fmt.Fprint(a.env.stdout, diff)
-	}
+// confirmConfig validates a change, and prompts for confirmation.
+func (a *app) confirmConfig(c *cluster.State, check configCheck, doc map[string]any) error {
 	warnings, err := check(doc)
 	for _, w := range warnings {
 		paragraph(a.env.stderr, "warning: ", w.String())
@@ -187,8 +173,7 @@ func (a *app) confirmConfig(
 	if err != nil {
 		return err
 	}
-	prompt := newPrompter(a.env, opt.force)
-	return prompt.confirm(a.env.ui.editConfigPrompt(c.Scope))
+	return a.confirm(a.env.ui.wording("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?"))
 }
 
 // configDiff returns a unified diff of two configurations in YAML, or "" if they are equal.
@@ -208,26 +193,20 @@ func configDiff(before, after map[string]any) (string, error) {
 	return string(text), nil
 }
 
-// editFromFlags returns a copy of before with the command-line changes applied in the order of row L-31.
-func (a *app) editFromFlags(before map[string]any, opt editOptions) (map[string]any, error) {
-	doc := deepCopy(before)
+// editFromFlags returns the configuration of c with the command-line changes applied in the order of row L-31.
+func (a *app) editFromFlags(c *cluster.State, opt *editOptions) (doc map[string]any, err error) {
 	if opt.replace != "" {
-		text, err := a.readSource(opt.replace)
-		if err != nil {
-			return nil, err
-		}
-		if doc, err = parseConfigObject(text); err != nil {
-			return nil, fmt.Errorf("%s: %w", opt.replace, err)
-		}
+		doc, err = a.readConfigObject(opt.replace)
+	} else {
+		doc, err = admin.ParseConfig(c.Config.Raw)
+	}
+	if err != nil {
+		return nil, err
 	}
 	if opt.apply != "" {
-		text, err := a.readSource(opt.apply)
+		patch, err := a.readConfigObject(opt.apply)
 		if err != nil {
 			return nil, err
-		}
-		patch, err := parseConfigObject(text)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", opt.apply, err)
 		}
 		config.MergePatch(doc, patch)
 	}
@@ -244,6 +223,19 @@ func (a *app) editFromFlags(before map[string]any, opt editOptions) (map[string]
 	return doc, nil
 }
 
+func (a *app) readConfigObject(path string) (map[string]any, error) {
+	text, err := a.readSource(path)
+	if err != nil {
+		return nil, err
+	}
+	doc, err := parseConfigObject(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return doc, nil
+}
+
+// readSource returns the content of a file, or of standard input if path is "-".
 func (a *app) readSource(path string) ([]byte, error) {
 	if path == "-" {
 		text, err := io.ReadAll(a.env.stdin)
@@ -296,7 +288,8 @@ func setPath(doc map[string]any, path []string, value any) {
 			next = map[string]any{}
 		}
 		doc[step] = next
-		if setPath(next, path[1:], value); len(next) == 0 {
+		setPath(next, path[1:], value)
+		if len(next) == 0 {
 			delete(doc, step)
 		}
 	case len(path) > 1: // nothing to delete
@@ -315,21 +308,8 @@ func settingPath(name string) []string {
 	return strings.Split(name, ".")
 }
 
-func deepCopy(doc map[string]any) map[string]any {
-	out := make(map[string]any, len(doc))
-	for key, value := range doc {
-		if m, ok := value.(map[string]any); ok {
-			value = deepCopy(m)
-		}
-		out[key] = value
-	}
-	return out
-}
-
 // editInEditor opens the configuration in an editor, repeatedly, until it is valid or the user cancels.
-func (a *app) editInEditor(
-	ctx context.Context, check configCheck, before map[string]any, force bool,
-) (map[string]any, error) {
+func (a *app) editInEditor(ctx context.Context, check configCheck, before map[string]any) (map[string]any, error) {
 	if !a.env.stdinTTY {
 		return nil, errhint.With(usagef("cannot open an editor: standard input is not a terminal"),
 			"use -s NAME=VALUE, --apply FILE or --replace FILE")
@@ -363,7 +343,7 @@ func (a *app) editInEditor(
 			return after, nil
 		}
 		a.env.ui.printError(a.env.stderr, err)
-		if newPrompter(a.env, force).confirm("Edit it again?") != nil {
+		if a.confirm("Edit it again?") != nil {
 			return nil, errAborted
 		}
 	}

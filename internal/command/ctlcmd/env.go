@@ -2,6 +2,7 @@ package ctlcmd
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -129,4 +130,9 @@ func (e *env) getenv(name string) string {
 // infof prints a line to standard error.
 func (e *env) infof(format string, args ...any) {
 	fmt.Fprintf(e.stderr, format+"\n", args...)
+}
+
+// requester returns the user's name, for the record of a role change.
+func (e *env) requester() string {
+	return cmp.Or(e.getenv("SUDO_USER"), e.getenv("USER"), e.getenv("LOGNAME"))
 }

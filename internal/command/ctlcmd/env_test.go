@@ -130,7 +130,7 @@ func TestConfirm_RequiresYesOrForce(t *testing.T) {
 	} {
 		e, _, _ := offline()
 		e.stdin, e.stdinTTY = strings.NewReader(tc.typed), tc.tty
-		if err := newPrompter(e, tc.force).confirm("Sure?"); !errors.Is(err, tc.want) {
+		if err := (&app{env: e, force: tc.force}).confirm("Sure?"); !errors.Is(err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
 	}
@@ -143,7 +143,7 @@ func TestConfirm_EndsWithInterrupt(t *testing.T) {
 	interrupted := make(chan struct{})
 	close(interrupted)
 	e.stdin, e.stdinTTY, e.interrupted = terminal, true, interrupted
-	if err := newPrompter(e, false).confirm(continuePrompt); !errors.Is(err, errAborted) {
+	if err := (&app{env: e}).confirm(continuePrompt); !errors.Is(err, errAborted) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -1,20 +1,67 @@
 package ctlcmd
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
-// addForceFlag adds --force and its alias --yes.
-func addForceFlag(cmd *cobra.Command, force *bool) {
-	cmd.Flags().BoolVar(force, "force", false, "do not prompt for confirmation")
-	cmd.Flags().BoolVarP(force, "yes", "y", false, "same as --force")
+// withForce adds --force and its alias --yes to cmd.
+func (a *app) withForce(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVar(&a.force, "force", false, "do not prompt for confirmation")
+	cmd.Flags().BoolVarP(&a.force, "yes", "y", false, "same as --force")
+	return cmd
+}
+
+// addNoWaitFlag adds --no-wait to a command that starts an operation. noun names that, such as "backup".
+func (a *app) addNoWaitFlag(cmd *cobra.Command, noun string) {
+	cmd.Flags().BoolVar(&a.noWait, "no-wait", false, "return as soon as the "+noun+" has started")
+}
+
+// addProgressTimeoutFlag adds --wait-timeout. Its default exceeds the time after which the agents abandon a stalled
+// step.
+func addProgressTimeoutFlag(cmd *cobra.Command, timeout *time.Duration) {
+	cmd.Flags().DurationVar(timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
+}
+
+// choice is the value of a flag that accepts one of several words.
+type choice struct {
+	value *string
+	words []string
+}
+
+func (c choice) String() string { return *c.value }
+func (choice) Type() string     { return "string" }
+
+func (c choice) Set(word string) error {
+	if word == "yml" { // row L-09
+		word = formatYAML
+	}
+	if !slices.Contains(c.words, word) {
+		return errors.New("use " + english.WordSeries(c.words, "or"))
+	}
+	*c.value = word
+	return nil
+}
+
+// addChoice adds a flag whose words are also its shell completions. The default is the current value.
+func addChoice(cmd *cobra.Command, value *string, name, short, usage string, words ...string) {
+	cmd.Flags().VarP(choice{value, words}, name, short, usage)
+	completeWith(cmd, name, words...)
+}
+
+func (a *app) addOutputFlag(root *cobra.Command) {
+	words := []string{formatTable, formatJSON, formatYAML}
+	a.output = formatTable
+	root.PersistentFlags().VarP(choice{&a.output, words}, "output", "o", "output format: table, json or yaml")
+	completeWith(root, "output", words...)
 }
 
 // addWaitFlags adds --wait and --wait-timeout.
@@ -24,22 +71,22 @@ func addWaitFlags(cmd *cobra.Command, wait *bool, timeout *time.Duration, condit
 }
 
 // addRoleFlag adds --role for commands that act on all members by default.
-func addRoleFlag(cmd *cobra.Command, role *string) {
-	cmd.Flags().StringVarP(role, "role", "r", "any", "only members with this role")
+func (a *app) addRoleFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&a.role, "role", "r", "any", "only members with this role")
 	completeWith(cmd, "role", admin.Roles()...)
 }
 
 // addTargetFlags adds --role and --member for commands that connect to one member.
-func (a *app) addTargetFlags(cmd *cobra.Command, role, member *string) {
-	cmd.Flags().StringVarP(role, "role", "r", "", strings.Join(admin.Roles(), ", "))
-	cmd.Flags().StringVarP(member, "member", "m", "", "name of the member")
+func (a *app) addTargetFlags(cmd *cobra.Command, t *memberTarget) {
+	cmd.Flags().StringVarP(&t.role, "role", "r", "", strings.Join(admin.Roles(), ", "))
+	cmd.Flags().StringVarP(&t.member, "member", "m", "", "name of the member")
 	completeWith(cmd, "role", admin.Roles()...)
 	a.completeMembers(cmd, "member")
 }
 
 func addFormatFlag(cmd *cobra.Command, format *string) {
-	cmd.Flags().StringVarP(format, "format", "f", "", "patronictl output format: pretty, tsv, json or yaml")
-	completeWith(cmd, "format", formatPretty, formatTSV, formatJSON, formatYAML)
+	addChoice(cmd, format, "format", "f", "patronictl output format: pretty, tsv, json or yaml",
+		formatPretty, formatTSV, formatJSON, formatYAML)
 }
 
 // rejectGroup rejects --group, because pgha does not read the per-group keys of a Citus cluster.

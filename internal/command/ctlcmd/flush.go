@@ -12,8 +12,6 @@ import (
 )
 
 func newFlushCmd(a *app) *cobra.Command {
-	var role string
-	var force bool
 	cmd := &cobra.Command{
 		Use:   "flush [CLUSTER] [MEMBER…] {restart|switchover}",
 		Short: "Cancel a scheduled restart or switchover",
@@ -28,38 +26,26 @@ func newFlushCmd(a *app) *cobra.Command {
 				"end the command with restart or switchover")
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, c, names, err := a.connectMembers(cmd.Context(), args[:len(args)-1])
-			if err != nil {
-				return err
+			last := len(args) - 1
+			if args[last] == "switchover" {
+				a.role = "" // it concerns no member
+				return a.onMembers(cmd.Context(), args[:last], flushSwitchover)
 			}
-			defer s.close()
-			if args[len(args)-1] == "switchover" {
-				return a.flushSwitchover(cmd.Context(), s, c, force)
-			}
-			members, err := admin.SelectMembers(c, names, role)
-			if err != nil {
-				return err
-			}
-			summary := "cancel the scheduled restarts of " + cluster.JoinNames(members)
-			if err := a.confirmAction(c, force, summary, a.env.ui.membersPrompt("flush", members)); err != nil {
-				return err
-			}
-			return a.finishResults("flush", s.FlushRestarts(cmd.Context(), members))
+			return a.onMembers(cmd.Context(), args[:last], flushRestarts)
 		},
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 			members := a.memberCompletions(cmd.Context(), firstArg(args))
 			return append([]string{"restart", "switchover"}, members...), cobra.ShellCompDirectiveNoFileComp
 		},
 	}
-	addRoleFlag(cmd, &role)
-	addForceFlag(cmd, &force)
-	return cmd
+	a.addRoleFlag(cmd)
+	return a.withForce(cmd)
 }
 
-func (a *app) flushSwitchover(ctx context.Context, s *session, c *cluster.State, force bool) error {
-	if admin.SwitchoverScheduled(c) && a.env.ui.policy().confirmFlushSwitchover {
+func flushSwitchover(ctx context.Context, s *session, c *cluster.State) error {
+	if admin.SwitchoverScheduled(c) && s.env.ui.policy().confirmFlushSwitchover {
 		summary := "cancel the switchover scheduled for " + c.Failover.ScheduledAt.UTC().Format(time.RFC3339)
-		if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
+		if err := s.confirmAction(c, summary, continuePrompt); err != nil {
 			return err
 		}
 	}
@@ -67,5 +53,13 @@ func (a *app) flushSwitchover(ctx context.Context, s *session, c *cluster.State,
 	if err != nil {
 		return err
 	}
-	return a.finishResults("flush", []admin.MemberResult{result})
+	return s.finishResults("flush", []admin.MemberResult{result})
+}
+
+func flushRestarts(ctx context.Context, s *session, c *cluster.State) error {
+	summary := "cancel the scheduled restarts of " + cluster.JoinNames(s.members)
+	if err := s.confirmAction(c, summary, s.membersPrompt("flush", s.members)); err != nil {
+		return err
+	}
+	return s.finishResults("flush", s.FlushRestarts(ctx, s.members))
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -16,9 +17,11 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 )
 
+type historyOptions struct{ format string }
+
 func newHistoryCmd(a *app) *cobra.Command {
-	var format string
-	cmd := &cobra.Command{
+	var opt historyOptions
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "history [CLUSTER]",
 		Short: "Show past failovers, interruptions of writes, and who changed what",
 		Long: `Show the recent events, oldest first:
@@ -36,42 +39,24 @@ Timelines that ended without a record, for example under Patroni, are listed too
 With -f, the output is the timeline history in the format of patronictl.`,
 		Example: `  pghactl history
   pghactl history -o json`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runHistory(cmd.Context(), firstArg(args), format)
-		},
-	}
-	addFormatFlag(cmd, &format)
+	})
+	addFormatFlag(cmd, &opt.format)
 	return cmd
 }
 
-func (a *app) runHistory(ctx context.Context, name, format string) error {
-	format, err := checkFormat(format)
-	if err != nil {
-		return err
-	}
-	if format == "" && !a.out.structured() {
-		format = a.env.ui.policy().defaultFormat
-	}
-	c, err := a.load(ctx, name)
-	if err != nil {
-		return err
-	}
-	if format != "" {
-		return a.historyCompat(c, format)
+func (opt *historyOptions) run(_ context.Context, s *session, c *cluster.State) error {
+	if format := s.compatFormat(opt.format); format != "" {
+		return printCompatHistory(s.env.stdout, c, format)
 	}
 	rows, log := admin.History(c), history.Decode(c.Snapshot)
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, struct {
-			Cluster string               `json:"cluster"`
-			History []admin.HistoryEntry `json:"history"`
-			history.Log
-		}{c.Scope, rows, log})
-	}
+	view := struct {
+		Cluster string               `json:"cluster"`
+		History []admin.HistoryEntry `json:"history"`
+		history.Log
+	}{c.Scope, rows, log}
 	events := log.Events(unrecordedTimelines(rows, log.RoleChanges)...)
 	if len(events) == 0 {
-		fmt.Fprintln(a.env.stdout, "The leader has not changed yet.")
-		return nil
+		return s.result(view, "The leader has not changed yet.")
 	}
 	t := table{cols: []column{{title: "When (UTC)"}, {title: "Event", wrap: true}}}
 	for _, e := range events {
@@ -79,8 +64,7 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	}
 	t.color = func(row, _ int) color { return severityColor(events[row].Severity) }
 	t.note = func(row int) string { return strings.Join(events[row].Notes, "\n") }
-	t.render(a.env.colored(a.env.stdout))
-	return nil
+	return s.print(view, t.render)
 }
 
 // unrecordedTimelines returns an event for each timeline that ended without a record of a role change.
@@ -97,8 +81,8 @@ func unrecordedTimelines(ends []admin.HistoryEntry, changes []history.RoleChange
 	return events
 }
 
-// historyCompat prints the history in patronictl's format, with decimal WAL positions (row L-34).
-func (a *app) historyCompat(c *cluster.State, format string) error {
+// printCompatHistory prints the history in patronictl's format, with decimal WAL positions (row L-34).
+func printCompatHistory(w io.Writer, c *cluster.State, format string) error {
 	cols := []column{
 		{title: "TL", right: true},
 		{title: "LSN", right: true},
@@ -112,11 +96,11 @@ func (a *app) historyCompat(c *cluster.State, format string) error {
 	}
 	switch format {
 	case formatPretty:
-		drawBox(a.env.stdout, "", cols, cellTexts(rows, cellText))
+		drawBox(w, "", cols, cellTexts(rows, cellText))
 	case formatTSV:
-		printTSV(a.env.stdout, cols, rows, true)
+		printTSV(w, cols, rows, true)
 	default:
-		return encodeRows(a.env.stdout, format, keyedRows(cols, rows))
+		return encodeRows(w, format, keyedRows(cols, rows))
 	}
 	return nil
 }

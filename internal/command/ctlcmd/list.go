@@ -54,57 +54,44 @@ an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color o
   pghactl list mycluster -o json
   pghactl list --watch 1
   pghactl list mycluster --agent 10.0.0.1:8008`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runList(cmd.Context(), args, opt)
-		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false,
-		"also show versions, tags, scheduled restarts and hints")
 	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
 	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if the store is unavailable (HOST:PORT)")
-	addFormatFlag(cmd, &opt.format)
-	opt.watch.add(cmd)
-	return cmd
+	return a.withListAction(&opt, cmd)
 }
 
 func newTopologyCmd(a *app) *cobra.Command {
-	opt := listOptions{tree: true}
-	cmd := &cobra.Command{
+	return a.withListAction(&listOptions{tree: true}, &cobra.Command{
 		Use:   "topology [CLUSTER…]",
 		Short: "Show the replication topology as a tree",
 		Long: `Show the members of a cluster as a tree, with the leader at the root. A member with a replicatefrom
 tag appears below the member that it streams from. All other members appear below the leader.`,
 		Example: `  pghactl topology`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runList(cmd.Context(), args, opt)
-		},
-	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false,
-		"also show versions, tags, scheduled restarts and hints")
+	})
+}
+
+// withListAction adds the flags and the action that list and topology share.
+func (a *app) withListAction(opt *listOptions, cmd *cobra.Command) *cobra.Command {
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.runList(cmd.Context(), args, *opt) }
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags, scheduled restarts and hints")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
 }
 
 func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) error {
-	format, err := checkFormat(opt.format)
-	if err != nil {
-		return err
-	}
-	if opt.format = format; format == "" && !a.out.structured() {
-		opt.format = a.env.ui.policy().defaultFormat
-	}
+	opt.format = a.compatFormat(opt.format)
 	if len(clusters) == 0 {
 		clusters = []string{""}
 	}
-	return a.repeat(ctx, opt.watch, func(ctx context.Context, w io.Writer) error {
+	return a.repeat(ctx, opt.watch, func(ctx context.Context, w io.Writer) (err error) {
 		views := make([]*cluster.View, len(clusters))
 		for i, name := range clusters {
 			if views[i], err = a.loadView(ctx, name, opt); err != nil {
 				return err
 			}
 		}
-		if opt.timestamp && !a.out.structured() {
+		if opt.timestamp && !a.structured() {
 			fmt.Fprintln(w, a.env.now().UTC().Format("2006-01-02 15:04:05"))
 		}
 		if err := a.printViews(a.env.colored(w), views, opt); err != nil {
@@ -128,7 +115,7 @@ func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*clus
 	defer s.close()
 	var v *cluster.View
 	if opt.format == "" {
-		v, err = s.Observe(ctx, a.fallbackAgents(s.settings, opt.agents)...)
+		v, err = s.Observe(ctx, s.settings.fallbackAgents(opt.agents)...)
 	} else if c, loadErr := s.Load(ctx); loadErr == nil {
 		v = s.Status(c)
 	} else {
@@ -147,7 +134,7 @@ func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*clus
 
 // fallbackAgents returns the agents to query if the store is unavailable. The agent of the configuration file counts
 // only for its own cluster.
-func (a *app) fallbackAgents(s settings, given []string) []string {
+func (s settings) fallbackAgents(given []string) []string {
 	if len(given) > 0 || s.localAPI == "" || s.scope != s.configuredScope {
 		return given
 	}
@@ -158,8 +145,8 @@ func (a *app) printViews(w io.Writer, views []*cluster.View, opt listOptions) er
 	switch {
 	case opt.format != "":
 		return printCompat(w, views, opt)
-	case a.out.structured():
-		return encode(w, a.out.format, struct {
+	case a.structured():
+		return encode(w, a.output, struct {
 			Clusters []*cluster.View `json:"clusters"`
 		}{views})
 	}
@@ -264,17 +251,21 @@ func printHeadline(w io.Writer, h cluster.Headline) {
 func printProblems(w io.Writer, problems []cluster.Problem) {
 	for _, p := range problems {
 		fmt.Fprintln(w)
-		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ",
-			fmt.Sprintf("%s [%s]", p.Cause(), p.Code))
-		if p.Decision != nil {
-			paragraph(w, "    why:    ", p.Decision.Reason+prefixed("; waiting for: ", p.Decision.Change))
-		}
-		if p.Effect != "" {
-			paragraph(w, "    effect: ", p.Effect)
-		}
-		if p.Remedy != "" {
-			printRemedy(w, p.Remedy)
-		}
+		printProblem(w, p)
+	}
+}
+
+func printProblem(w io.Writer, p cluster.Problem) {
+	paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ",
+		fmt.Sprintf("%s [%s]", p.Cause(), p.Code))
+	if p.Decision != nil {
+		paragraph(w, "    why:    ", p.Decision.Reason+prefixed("; waiting for: ", p.Decision.Change))
+	}
+	if p.Effect != "" {
+		paragraph(w, "    effect: ", p.Effect)
+	}
+	if p.Remedy != "" {
+		printRemedy(w, p.Remedy)
 	}
 }
 

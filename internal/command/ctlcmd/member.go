@@ -20,10 +20,7 @@ func newMemberCmd(a *app) *cobra.Command {
 		Long:  "List the members of the cluster and of its etcd, or remove a member that is permanently gone.",
 		Example: `  pghactl member list
   pghactl member remove db3`,
-		Args: cobra.ArbitraryArgs,
-		RunE: runGroup,
 	}
-	var force bool
 	remove := &cobra.Command{
 		Use: "remove [CLUSTER] MEMBER", Short: "Remove a member that is permanently gone",
 		Long: `Remove a stopped member from etcd's membership, so that it no longer counts for the majority. MEMBER
@@ -33,22 +30,20 @@ The command refuses to remove a member whose agent or etcd is running, and to ch
 has no majority. The member's credentials stay valid until you rotate the cluster's secrets.`,
 		Example: `  pghactl member remove db3
   pghactl member remove 8e9e05c52164694d --force`,
-		Args:              argsBetween(1, 2, "an optional cluster name and a member name"),
-		ValidArgsFunction: cobra.NoFileCompletions,
+		Args: argsBetween(1, 2, "an optional cluster name and a member name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			last := len(args) - 1
-			return a.removeMember(cmd.Context(), firstArg(args[:last]), args[last], force)
+			return a.removeMember(cmd.Context(), firstArg(args[:last]), args[last])
 		},
 	}
-	addForceFlag(remove, &force)
-	cmd.AddCommand(remove, &cobra.Command{
+	cmd.AddCommand(a.withForce(remove), &cobra.Command{
 		Use: "list [CLUSTER]", Short: "List the members of the cluster and of etcd",
 		Long: `List the registered and the missing members of the cluster, and the members of etcd. A PostgreSQL
 member and an etcd member with the same name share a row. etcd's members are also shown while it
 has no majority. With another consensus store, only the members of the cluster are listed.`,
 		Example: "  pghactl member list -o json",
-		Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error { return a.listMembership(cmd.Context(), firstArg(args)) },
+		Args:    optionalCluster(),
+		RunE:    func(cmd *cobra.Command, args []string) error { return a.listMembership(cmd.Context(), firstArg(args)) },
 	})
 	return cmd
 }
@@ -63,7 +58,7 @@ func (a *app) listMembership(ctx context.Context, name string) error {
 	if err != nil {
 		return withStoreHint(err, s.settings)
 	}
-	if a.out.structured() || len(membership.Members) == 0 {
+	if a.structured() || len(membership.Members) == 0 {
 		return a.result(membership, "Cluster %s has no members", membership.Cluster)
 	}
 	t := table{cols: []column{
@@ -96,7 +91,7 @@ func (a *app) listMembership(ctx context.Context, name string) error {
 	return nil
 }
 
-func (a *app) removeMember(ctx context.Context, cluster, name string, force bool) error {
+func (a *app) removeMember(ctx context.Context, cluster, name string) error {
 	s, err := a.connect(ctx, cluster)
 	if err != nil {
 		return err
@@ -118,7 +113,7 @@ func (a *app) removeMember(ctx context.Context, cluster, name string, force bool
 			"The leader drops its replication slot after member_slots_ttl.", m.Name)
 	}
 	a.env.infof("cluster %s: remove etcd member %s (%s)", membership.Cluster, m.Name, m.EtcdID)
-	if err := newPrompter(a.env, force).confirm("Continue?"); err != nil {
+	if err := a.confirm(continuePrompt); err != nil {
 		return err
 	}
 	if m, err = s.RemoveMember(ctx, m.EtcdID); err != nil {

@@ -7,14 +7,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/notify"
 )
 
 func newNotifyCmd(a *app) *cobra.Command {
 	var test bool
-	cmd := &cobra.Command{
+	cmd := a.membersCommand(testNotifications, &cobra.Command{
 		Use:   "notify --test [CLUSTER] [MEMBER…]",
 		Short: "Send a test notification",
 		Long: `Have each member send a test message to the targets in its pgha.notify, whatever their minimum
@@ -22,32 +22,22 @@ severity. All members are tested by default, because any of them can become the 
 the cluster's notifications.`,
 		Example: `  pghactl notify --test
   pghactl notify --test node2`,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(*cobra.Command, []string) error {
 			if !test {
 				return errhint.With(usagef("notify needs --test"), "to send a test message, run: pghactl notify --test")
 			}
-			return a.testNotifications(cmd.Context(), args)
+			return nil
 		},
-		ValidArgsFunction: a.memberArgs,
-	}
+	})
 	cmd.Flags().BoolVar(&test, "test", false, "send a test message")
 	return cmd
 }
 
-func (a *app) testNotifications(ctx context.Context, args []string) error {
-	s, c, names, err := a.connectMembers(ctx, args)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	members, err := admin.SelectMembers(c, names, "")
-	if err != nil {
-		return err
-	}
-	if len(members) == 0 {
+func testNotifications(ctx context.Context, s *session, c *cluster.State) error {
+	if len(s.members) == 0 {
 		return errhint.With(fmt.Errorf("cluster %s has no running member", c.Scope), "start an agent")
 	}
-	results, failed := notify.RequestTest(ctx, s.Client, members), 0
+	results, failed := notify.RequestTest(ctx, s.Client, s.members), 0
 	t := table{cols: []column{{title: "Member", wrap: true}, {title: "Target"}, {title: "Result", wrap: true}}}
 	for _, r := range results {
 		outcome := "sent"
@@ -57,10 +47,7 @@ func (a *app) testNotifications(ctx context.Context, args []string) error {
 		}
 		t.rows = append(t.rows, []string{r.Member, cmp.Or(r.Target, "-"), outcome})
 	}
-	if !a.out.structured() {
-		t.render(a.env.stdout)
-	} else if err := encode(a.env.stdout, a.out.format,
-		map[string]any{"cluster": c.Scope, "results": results}); err != nil {
+	if err := s.print(map[string]any{"cluster": c.Scope, "results": results}, t.render); err != nil {
 		return err
 	}
 	if failed > 0 {

@@ -2,6 +2,7 @@ package ctlcmd
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
@@ -16,8 +17,7 @@ import (
 )
 
 func newOperationsCmd(a *app) *cobra.Command {
-	list := a.onCluster(a.listOperations)
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(listOperations, &cobra.Command{
 		Use:   "operations [CLUSTER]",
 		Short: "List, show or cancel long-running operations",
 		Long: fmt.Sprintf(`List, show or cancel long-running operations. Without a subcommand, list them.
@@ -27,42 +27,31 @@ commands also work while the agents are down.`, feature.Retained),
 		Example: `  pghactl operations list
   pghactl operations show 7
   pghactl operations cancel 7`,
-		Args: optionalCluster(),
-		RunE: list,
-	}
-	withID := func(use, short, long string, run func(context.Context, feature.Records, uint64) error) *cobra.Command {
-		return &cobra.Command{
-			Use: use + " [CLUSTER] ID", Short: short, Long: long,
-			Example: "  pghactl operations " + use + " 7", ValidArgsFunction: cobra.NoFileCompletions,
-			Args: argsBetween(1, 2, "an optional cluster name and an operation ID"),
-			RunE: func(cmd *cobra.Command, args []string) error { return a.withOperation(cmd.Context(), args, run) },
-		}
-	}
+	})
 	cmd.AddCommand(
-		&cobra.Command{
+		a.clusterCommand(listOperations, &cobra.Command{
 			Use: "list [CLUSTER]", Short: "List operations, oldest first",
 			Long:    "List the unfinished and the most recently finished operations of a cluster, oldest first.",
 			Example: "  pghactl operations list -o json",
-			Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
-		},
-		withID("show", "Show the progress and result of an operation",
-			"Show the parameters, progress, and result or error of one operation.", a.showOperation),
-		withID("cancel", "Request that an operation stop",
+		}),
+		a.operationCommand("show", "Show the progress and result of an operation",
+			"Show the parameters, progress, and result or error of one operation.", showOperation),
+		a.operationCommand("cancel", "Request that an operation stop",
 			`Request that an operation stop. The command does not wait: the member that runs the
 operation notices the request within about a second. An operation that has not started, or
 whose member has left the cluster, is canceled immediately.`,
-			a.cancelOperation),
+			cancelOperation),
 	)
 	return cmd
 }
 
-func (a *app) listOperations(ctx context.Context, s *session, c *cluster.State) error {
+func listOperations(ctx context.Context, s *session, c *cluster.State) error {
 	records, err := feature.NewRecords(s.store).List(ctx)
 	if err != nil {
 		return err
 	}
-	if a.out.structured() || len(records) == 0 {
-		return a.result(struct {
+	if s.structured() || len(records) == 0 {
+		return s.result(struct {
 			Cluster    string           `json:"cluster"`
 			Operations []feature.Record `json:"operations"`
 		}{c.Scope, records}, "Cluster %s has no operations", c.Scope)
@@ -81,38 +70,40 @@ func (a *app) listOperations(ctx context.Context, s *session, c *cluster.State) 
 			operationProgress(r.Progress),
 		})
 	}
-	t.render(a.env.stdout)
+	t.render(s.env.stdout)
 	return nil
 }
 
-// withOperation calls run for the arguments "[CLUSTER] ID".
-func (a *app) withOperation(
-	ctx context.Context, args []string, run func(context.Context, feature.Records, uint64) error,
-) error {
-	last := len(args) - 1
-	id, err := feature.ParseID(args[last])
-	if err != nil {
-		return errhint.With(usagef("operation ID %q is not a number", args[last]),
-			"to list the IDs, run: pghactl operations list")
-	}
-	s, c, err := a.openCluster(ctx, firstArg(args[:last]))
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	if err = run(ctx, feature.NewRecords(s.AuditedStore()), id); errors.Is(err, feature.ErrNotFound) {
-		return errhint.With(err, "to list the IDs, run: pghactl operations list %s", c.Scope)
-	}
-	return err
+// operationAction reads or changes the record of an operation, and returns it with the text to print.
+type operationAction func(context.Context, feature.Records, uint64) (feature.Record, string, error)
+
+// operationCommand returns a subcommand whose last argument is an operation ID.
+func (a *app) operationCommand(use, short, long string, run operationAction) *cobra.Command {
+	var id uint64
+	return a.namedCommand("an operation ID", func(ctx context.Context, s *session, c *cluster.State) error {
+		switch r, text, err := run(ctx, feature.NewRecords(s.AuditedStore()), id); {
+		case errors.Is(err, feature.ErrNotFound):
+			return errhint.With(err, "to list the IDs, run: pghactl operations list %s", c.Scope)
+		case err != nil:
+			return err
+		default:
+			return s.result(r, "%s", text)
+		}
+	}, &cobra.Command{
+		Use: use + " [CLUSTER] ID", Short: short, Long: long, Example: "  pghactl operations " + use + " 7",
+		PreRunE: func(_ *cobra.Command, args []string) (err error) {
+			if id, err = feature.ParseID(args[len(args)-1]); err != nil {
+				return errhint.With(usagef("operation ID %q is not a number", args[len(args)-1]),
+					"to list the IDs, run: pghactl operations list")
+			}
+			return nil
+		},
+	})
 }
 
-func (a *app) showOperation(ctx context.Context, records feature.Records, id uint64) error {
+func showOperation(ctx context.Context, records feature.Records, id uint64) (feature.Record, string, error) {
 	r, err := records.Get(ctx, id)
-	if err != nil {
-		return err
-	}
-	var lines []string
-	for _, field := range [][2]string{
+	return r, fields(16, [][2]string{
 		{"ID", strconv.FormatUint(r.ID, 10)},
 		{"Kind", r.Kind},
 		{"Member", r.Member},
@@ -124,23 +115,15 @@ func (a *app) showOperation(ctx context.Context, records feature.Records, id uin
 		{"Progress", operationProgress(r.Progress)},
 		{"Result", string(r.Result)},
 		{"Error", r.Error},
-	} {
-		if field[1] != "" {
-			lines = append(lines, fmt.Sprintf("%-16s%s", field[0]+":", field[1]))
-		}
-	}
-	return a.result(r, "%s", strings.Join(lines, "\n"))
+	}), err
 }
 
-func (a *app) cancelOperation(ctx context.Context, records feature.Records, id uint64) error {
+func cancelOperation(ctx context.Context, records feature.Records, id uint64) (feature.Record, string, error) {
 	r, err := records.Cancel(ctx, id)
-	if err != nil {
-		return err
-	}
 	if r.Status.Finished() {
-		return a.result(r, "Success: operation %d (%s) is canceled", r.ID, r.Kind)
+		return r, fmt.Sprintf("Success: operation %d (%s) is canceled", r.ID, r.Kind), err
 	}
-	return a.result(r, "Success: requested that member %s cancel operation %d (%s)", r.Member, r.ID, r.Kind)
+	return r, fmt.Sprintf("Success: requested that member %s cancel operation %d (%s)", r.Member, r.ID, r.Kind), err
 }
 
 func operationStatus(r feature.Record) string {
@@ -172,4 +155,43 @@ func operationProgress(p feature.Progress) string {
 		return p.Message + amount
 	}
 	return p.Message + ": " + amount
+}
+
+// printStarted ends a command that does not wait for the operation r. err is the result of its start.
+func (a *app) printStarted(noun string, r feature.Record, err error) error {
+	if err != nil {
+		return err
+	}
+	return a.result(r, "Success: started the %s on member %s as operation %d", noun, r.Member, r.ID)
+}
+
+// follow shows the progress of an operation until it has finished, decodes its result, and returns its last record. It
+// returns an error unless the operation succeeded.
+func (s *session) follow(ctx context.Context, started feature.Record, result any) (feature.Record, error) {
+	line := newProgressLine(s.env)
+	defer line.end()
+	r, err := s.WaitOperation(ctx, started.ID, func(r feature.Record) {
+		switch p := r.Progress; {
+		case p.Unit == "bytes":
+			line.update(p.Message, p.Done, p.Total, 0)
+		case p != feature.Progress{}:
+			line.update(operationProgress(p), 0, 0, 0)
+		}
+	})
+	if err != nil {
+		return r, err
+	}
+	if err := json.Unmarshal(r.Result, result); err != nil {
+		return r, fmt.Errorf("could not decode the result of operation %d: %w", r.ID, err)
+	}
+	return r, nil
+}
+
+// runOperation starts an operation on m and follows it.
+func (s *session) runOperation(ctx context.Context, m cluster.Member, kind string, params, result any) error {
+	started, err := s.StartOperation(ctx, m, kind, params)
+	if err == nil {
+		_, err = s.follow(ctx, started, result)
+	}
+	return err
 }

@@ -7,10 +7,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
-
-	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Output formats of -o.
@@ -26,38 +23,8 @@ const (
 	formatTSV    = "tsv"
 )
 
-// outputFlag is the value of -o.
-type outputFlag struct{ format string }
-
-func (o *outputFlag) add(cmd *cobra.Command) {
-	cmd.PersistentFlags().StringVarP(&o.format, "output", "o", formatTable, "output format: table, json or yaml")
-	completeWith(cmd, "output", formatTable, formatJSON, formatYAML)
-}
-
-func (o *outputFlag) check() error {
-	switch o.format {
-	case formatTable, formatJSON, formatYAML:
-		return nil
-	default:
-		return errhint.With(usagef("unknown output format %q", o.format), "use -o table, -o json or -o yaml")
-	}
-}
-
 // structured reports whether the output is JSON or YAML, in which case standard output must contain nothing else.
-func (o *outputFlag) structured() bool { return o.format != formatTable }
-
-// checkFormat normalizes the value of -f.
-func checkFormat(format string) (string, error) {
-	switch format {
-	case "", formatPretty, formatTSV, formatJSON, formatYAML:
-		return format, nil
-	case "yml":
-		return formatYAML, nil
-	default:
-		return "", errhint.With(usagef("unknown format %q", format),
-			"use -f pretty, tsv, json or yaml, or use -o for pgha's formats")
-	}
-}
+func (a *app) structured() bool { return a.output != formatTable }
 
 // encode writes a value as JSON or YAML. The YAML is derived from the JSON, so both have the same structure.
 func encode(w io.Writer, format string, value any) error {
@@ -74,13 +41,35 @@ func encode(w io.Writer, format string, value any) error {
 	return err
 }
 
-// result prints the result of a command: view with -o json or -o yaml, and otherwise the formatted line.
+// print prints the result of a command: view with -o json or -o yaml, and otherwise what text writes, if it is not nil.
+func (a *app) print(view any, text func(io.Writer)) error {
+	if a.structured() {
+		return encode(a.env.stdout, a.output, view)
+	}
+	if text != nil {
+		text(a.env.colored(a.env.stdout))
+	}
+	return nil
+}
+
+// result is like print for a formatted line.
 func (a *app) result(view any, format string, args ...any) error {
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, view)
+	if a.structured() {
+		return a.print(view, nil)
 	}
 	_, err := fmt.Fprintf(a.env.stdout, format+"\n", args...)
 	return err
+}
+
+// fields formats labels and values, one pair per line, and omits empty values. width is that of the labels.
+func fields(width int, pairs [][2]string) string {
+	var lines []string
+	for _, pair := range pairs {
+		if pair[1] != "" {
+			lines = append(lines, fmt.Sprintf("%-*s%s", width, pair[0]+":", pair[1]))
+		}
+	}
+	return strings.Join(lines, "\n")
 }
 
 func encodeJSON(value any, indent string) ([]byte, error) {

@@ -5,13 +5,11 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -23,6 +21,8 @@ type patronictlUI struct{}
 func (patronictlUI) policy() policy {
 	return policy{
 		defaultFormat:         formatPretty,
+		promptsThroughPipes:   true,
+		promptsForDefaults:    true,
 		forceCancelsRunning:   true,
 		memberFailureSucceeds: true,
 		declinedEditSucceeds:  true,
@@ -31,6 +31,8 @@ func (patronictlUI) policy() policy {
 		ignoreUnknownMembers:  true, // scripts often list members that have since been removed (row L-12)
 	}
 }
+
+func (patronictlUI) wording(_, text string) string { return text }
 
 func (patronictlUI) printError(w io.Writer, err error) {
 	fmt.Fprintf(w, "Error: %s\n", capitalize(err.Error()))
@@ -76,8 +78,6 @@ func (u patronictlUI) printBeforeSwitchover(e *env, v *cluster.View) {
 	u.printTopology(e, v)
 }
 
-func (patronictlUI) checkFailed(text string) error { return errors.New(text) }
-
 func (patronictlUI) switchoverFailed(e *env, move cluster.Move, err error) error {
 	resp, ok := errors.AsType[*admin.ResponseError](err)
 	if !ok {
@@ -105,74 +105,12 @@ func (patronictlUI) printReinitWait(e *env, member string) {
 	fmt.Fprintln(e.stdout, "Waiting for reinitialize to complete on: "+member)
 }
 
-func (patronictlUI) programVersion(string) string {
-	return "patronictl version " + buildinfo.PatroniVersion
-}
-
 func (patronictlUI) agentVersion(m admin.MemberVersion) string { return "Patroni " + m.Patroni }
 
-func (patronictlUI) canPrompt(*env) bool { return true }
-
-func (patronictlUI) promptOutput(e *env) io.Writer { return e.stdout }
-
-func areYouSure(action string) string { return "Are you sure you want to " + action + "?" }
-
-func (patronictlUI) membersPrompt(action string, members []cluster.Member) string {
-	return areYouSure(action + " members " + cluster.JoinNames(members))
-}
-
-func (patronictlUI) reinitMemberPrompt(standbys string) string {
-	return "Which member do you want to reinitialize [" + standbys + "]? []"
-}
-
-func (patronictlUI) editConfigPrompt(string) string { return "Apply these changes?" }
-
-func (patronictlUI) promotePrompt(scope string) string {
-	return areYouSure("promote " + scope + " cluster")
-}
-
-func (patronictlUI) demotePrompt(scope, _ string) string {
-	return areYouSure("demote " + scope + " cluster")
-}
-
-// inAnHour returns the example time in the scheduling prompts.
-func inAnHour(e *env) string { return e.now().Add(time.Hour).Format("2006-01-02T15:04") }
-
-func (patronictlUI) readRestartTime(p *prompter) (time.Time, error) {
-	return p.readSchedule("When should the restart take place (e.g. " + inAnHour(p.env) + ") ")
-}
-
-func (u patronictlUI) restartPrompt(members []cluster.Member, at time.Time) string {
-	if at.IsZero() {
-		return u.membersPrompt("restart", members)
-	}
-	return areYouSure(fmt.Sprintf("schedule restart of members %s at %s",
-		cluster.JoinNames(members), at.Format("2006-01-02 15:04:05-07:00")))
-}
-
-func (patronictlUI) readRestartVersion(p *prompter) (string, error) {
-	return p.readLine("Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)  []", "")
-}
-
-func (patronictlUI) readLeader(p *prompter, c *cluster.State) (string, error) {
-	if c.Config.StandbyCluster {
-		return p.readLine("Standby Leader", c.Leader.Name)
-	}
-	return p.readLine("Primary", c.Leader.Name)
-}
-
-func (patronictlUI) candidatePrompt(names string, _ bool) string {
-	return "Candidate ['" + strings.ReplaceAll(names, ", ", "', '") + "'] []"
-}
-
-func (patronictlUI) readSwitchoverTime(p *prompter) (time.Time, error) {
-	return p.readSchedule("When should the switchover take place (e.g. " + inAnHour(p.env) + " ) ")
-}
-
-func (patronictlUI) confirmSwitchover(p *prompter, c *cluster.State, move cluster.Move) error {
+func (patronictlUI) confirmSwitchover(a *app, c *cluster.State, move cluster.Move) error {
 	if move.Failover && c.Config.SyncMode != "" && c.Sync.Leader != "" && !c.InSync(move.Candidate) {
 		// patronictl prompts twice in this case, and scripts supply two responses.
-		if err := p.confirm(areYouSure("failover to the asynchronous node " + move.Candidate)); err != nil {
+		if err := a.confirm(areYouSure("failover to the asynchronous node " + move.Candidate)); err != nil {
 			return err
 		}
 	}
@@ -183,5 +121,5 @@ func (patronictlUI) confirmSwitchover(p *prompter, c *cluster.State, move cluste
 	if c.Leader.Present {
 		action += ", demoting current leader " + c.Leader.Name
 	}
-	return p.confirm(areYouSure(action))
+	return a.confirm(areYouSure(action))
 }

@@ -29,29 +29,27 @@ func newResumeCmd(a *app) *cobra.Command {
 	})
 }
 
+type pauseOptions struct{ admin.PauseRequest }
+
 // withPauseAction adds the flags and the action that pause and resume share.
 func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
-	req := admin.PauseRequest{Pause: pause}
-	cmd.Args = optionalCluster()
-	cmd.RunE = a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
-		return a.runPause(ctx, s, c, req)
-	})
+	req := &pauseOptions{admin.PauseRequest{Pause: pause}}
 	// A script that stops an agent after pghactl pause relies on that agent having applied it.
 	cmd.Flags().BoolVar(&req.Wait, "wait", a.env.ui.policy().awaitEffect,
 		"wait until all members have applied the change")
 	cmd.Flags().DurationVar(&req.WaitTimeout, "wait-timeout", 0, "maximum time to wait")
-	return cmd
+	return a.clusterCommand(req.run, cmd)
 }
 
-func (a *app) runPause(ctx context.Context, s *session, c *cluster.State, req admin.PauseRequest) error {
-	result, err := s.SetPause(ctx, c, req)
-	if errors.Is(err, admin.ErrTimeout) && a.env.ui.policy().memberFailureSucceeds { // the change is written
-		a.env.infof("%s", err)
+func (req *pauseOptions) run(ctx context.Context, s *session, c *cluster.State) error {
+	result, err := s.SetPause(ctx, c, req.PauseRequest)
+	if errors.Is(err, admin.ErrTimeout) && s.env.ui.policy().memberFailureSucceeds { // the change is written
+		s.env.infof("%s", err)
 	} else if err != nil {
 		return err
 	}
 	if req.Pause {
-		return a.result(result, "Success: cluster management is paused")
+		return s.result(result, "Success: cluster management is paused")
 	}
-	return a.result(result, "Success: cluster management is resumed")
+	return s.result(result, "Success: cluster management is resumed")
 }

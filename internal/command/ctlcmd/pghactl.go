@@ -27,6 +27,8 @@ func (pghactlUI) policy() policy {
 	}
 }
 
+func (pghactlUI) wording(text, _ string) string { return text }
+
 func (pghactlUI) printError(w io.Writer, err error) {
 	fmt.Fprintf(w, "pghactl: error: %s\n", err)
 	for _, line := range errhint.Lines(err) {
@@ -51,15 +53,13 @@ func (u pghactlUI) printBeforeSwitchover(e *env, v *cluster.View) {
 	u.printTopology(e, v)
 }
 
-func (pghactlUI) checkFailed(text string) error { return fmt.Errorf("%s; nothing was changed", text) }
-
 func (pghactlUI) switchoverFailed(_ *env, _ cluster.Move, err error) error { return err }
 
 func (pghactlUI) printSwitchover(e *env, r admin.SwitchoverResult) error {
 	if r.Scheduled != nil {
 		e.infof("%s", r.Message)
 	} else {
-		e.infof("%s (in %s)", r.Message, roundDuration(time.Duration(r.Seconds*float64(time.Second))))
+		e.infof("%s (in %s)", r.Message, roundSeconds(r.Seconds))
 	}
 	switch {
 	case r.Action != "failover" || r.LagBefore == nil:
@@ -84,15 +84,13 @@ func (pghactlUI) printSwitchover(e *env, r admin.SwitchoverResult) error {
 func (pghactlUI) printReinitStarted(a *app, scope string, r admin.MemberResult, wait bool) {
 	if wait { // success is reported when it has finished
 		a.env.infof("reinitialization of member %s started", r.Member)
-	} else if !a.out.structured() {
+	} else if !a.structured() {
 		fmt.Fprintln(a.env.stdout, "Started: "+r.Message)
 		a.env.infof("to wait for the result, run: pghactl reinit %s %s --wait-only", scope, r.Member)
 	}
 }
 
 func (pghactlUI) printReinitWait(*env, string) {}
-
-func (pghactlUI) programVersion(version string) string { return "pghactl version " + version }
 
 func (pghactlUI) agentVersion(m admin.MemberVersion) string {
 	if m.Pgha == "" {
@@ -101,50 +99,8 @@ func (pghactlUI) agentVersion(m admin.MemberVersion) string {
 	return fmt.Sprintf("pgha %s (compatible with Patroni %s)", m.Pgha, m.Patroni)
 }
 
-func (pghactlUI) canPrompt(e *env) bool { return e.stdinTTY }
-
-func (pghactlUI) promptOutput(e *env) io.Writer { return e.stderr }
-
-func (pghactlUI) membersPrompt(string, []cluster.Member) string { return continuePrompt }
-
-func (pghactlUI) reinitMemberPrompt(standbys string) string {
-	return "Member to reinitialize (" + standbys + ")"
-}
-
-func (pghactlUI) editConfigPrompt(scope string) string {
-	return "Apply these changes to cluster " + scope + "?"
-}
-
-func (pghactlUI) promotePrompt(scope string) string {
-	return "Promote the standby cluster " + scope + "?"
-}
-
-func (pghactlUI) demotePrompt(scope, host string) string {
-	return fmt.Sprintf("Make cluster %s a read-only standby cluster that replicates from %s?",
-		scope, cmp.Or(host, "the archive"))
-}
-
-func (pghactlUI) readRestartTime(*prompter) (time.Time, error) { return time.Time{}, nil }
-
-func (pghactlUI) restartPrompt([]cluster.Member, time.Time) string { return continuePrompt }
-
-func (pghactlUI) readRestartVersion(*prompter) (string, error) { return "", nil }
-
-func (pghactlUI) readLeader(*prompter, *cluster.State) (string, error) { return "", nil }
-
-func (pghactlUI) candidatePrompt(names string, failover bool) string {
-	if failover {
-		return "Candidate (" + names + ")"
-	}
-	return "Candidate (" + names + "), or empty to choose automatically"
-}
-
-func (pghactlUI) readSwitchoverTime(p *prompter) (time.Time, error) {
-	return p.readSchedule("When (such as 2031-05-04T03:00Z or +30m)")
-}
-
-func (pghactlUI) confirmSwitchover(p *prompter, c *cluster.State, move cluster.Move) error {
-	return p.confirm(switchoverPrompt(c, move))
+func (pghactlUI) confirmSwitchover(a *app, c *cluster.State, move cluster.Move) error {
+	return a.confirm(switchoverPrompt(c, move))
 }
 
 func switchoverPrompt(c *cluster.State, move cluster.Move) string {

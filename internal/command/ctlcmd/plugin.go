@@ -46,7 +46,7 @@ func newPluginCmd(e *env) *cobra.Command {
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.ResetFlags()
 	root.Flags().Bool("version", false, "print the version of the plugin")
-	p.out.add(root)
+	p.addOutputFlag(root)
 	flags := root.PersistentFlags()
 	flags.StringVar(&p.kubeconfig, "kubeconfig", "", "kubeconfig file")
 	flags.StringVar(&p.context, "context", "", "kubeconfig context")
@@ -60,7 +60,7 @@ func newPluginCmd(e *env) *cobra.Command {
 				return errhint.With(usagef("--%s is empty", name), "give it a value, or omit it")
 			}
 		}
-		return p.out.check()
+		return nil
 	}
 	for _, cmd := range root.Commands() {
 		if cmd.Name() == "query" {

@@ -54,7 +54,7 @@ func (e *env) renameCommands(w io.Writer, tty bool) io.Writer {
 // renameInOutput applies renameCommands to standard output, unless cmd prints data, which must not be altered.
 func (a *app) renameInOutput(cmd *cobra.Command) {
 	data := []string{"show-config", "edit-config", "apply", "get", "history", "version", "report"}
-	if !a.out.structured() && !isSet(cmd, "format") && !slices.Contains(data, cmd.Name()) {
+	if !a.structured() && !isSet(cmd, "format") && !slices.Contains(data, cmd.Name()) {
 		a.env.stdout = a.env.renameCommands(a.env.stdout, a.env.stdoutTTY)
 	}
 }

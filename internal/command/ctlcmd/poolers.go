@@ -9,29 +9,26 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/feature/pooler"
 )
 
 func newPoolersCmd(a *app) *cobra.Command {
-	return &cobra.Command{
+	return a.clusterCommand(listPoolers, &cobra.Command{
 		Use:   "poolers [CLUSTER]",
 		Short: "Show the connection poolers",
 		Long: `Show the PgBouncer instances in the leader's pgha.poolers, and check that a switchover could pause
 them. The command fails if one of them is unavailable.`,
 		Example: `  pghactl poolers
   pghactl poolers -o json`,
-		Args: optionalCluster(),
-		RunE: a.onCluster(a.runPoolers),
-	}
+	})
 }
 
 func addWithoutPoolersFlag(cmd *cobra.Command, value *bool) {
 	cmd.Flags().BoolVar(value, "without-poolers", false, "do not pause the connection poolers")
 }
 
-func (a *app) runPoolers(ctx context.Context, s *session, c *cluster.State) error {
+func listPoolers(ctx context.Context, s *session, c *cluster.State) error {
 	list, err := pooler.List(ctx, s.Client, c)
 	if err != nil {
 		return err
@@ -59,25 +56,22 @@ func (a *app) runPoolers(ctx context.Context, s *session, c *cluster.State) erro
 		}
 		t.rows = append(t.rows, cells)
 	}
-	switch {
-	case a.out.structured():
-		if err := encode(a.env.stdout, a.out.format, map[string]any{"cluster": c.Scope, "poolers": list}); err != nil {
-			return err
+	err = s.print(map[string]any{"cluster": c.Scope, "poolers": list}, func(w io.Writer) {
+		if len(list) == 0 {
+			s.env.infof("cluster %s has no poolers; to add some, list them in pgha.poolers on every member", c.Scope)
+			return
 		}
-	case len(list) == 0:
-		a.env.infof("cluster %s has no poolers; to add some, list them in pgha.poolers on every member", c.Scope)
-	default:
-		t.render(a.env.stdout)
+		t.render(w)
 		for _, p := range pooler.Problems(list) {
-			paragraph(a.env.stdout, "warning: ", p.Summary)
-			paragraph(a.env.stdout, "  hint: ", p.Remedy)
+			paragraph(w, "warning: ", p.Summary)
+			paragraph(w, "  hint: ", p.Remedy)
 		}
-		printBlockers(a.env.stdout, list)
-	}
-	if unavailable > 0 {
+		printBlockers(w, list)
+	})
+	if err == nil && unavailable > 0 {
 		return fmt.Errorf("%d of %d poolers cannot be paused", unavailable, len(list))
 	}
-	return nil
+	return err
 }
 
 func printBlockers(w io.Writer, list []pooler.Status) {
@@ -90,7 +84,7 @@ func printBlockers(w io.Writer, list []pooler.Status) {
 
 // explainBlockedPause names the sessions that may have caused a failure. The leader's refusal has only their process
 // IDs, because it is public.
-func (a *app) explainBlockedPause(ctx context.Context, client *admin.Client, c *cluster.State) {
-	list, _ := pooler.List(ctx, client, c) // the caller reports the failure itself
-	printBlockers(a.env.stderr, list)
+func (s *session) explainBlockedPause(ctx context.Context, c *cluster.State) {
+	list, _ := pooler.List(ctx, s.Client, c) // the caller reports the failure itself
+	printBlockers(s.env.stderr, list)
 }

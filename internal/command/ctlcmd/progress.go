@@ -98,6 +98,10 @@ func roundDuration(d time.Duration) time.Duration {
 	}
 }
 
+func roundSeconds(s float64) time.Duration {
+	return roundDuration(time.Duration(s * float64(time.Second)))
+}
+
 // showElapsed displays the elapsed time of a step until stop is called. It prints only to a terminal.
 func showElapsed(e *env, step string) (stop func()) {
 	if !e.stderrTTY {

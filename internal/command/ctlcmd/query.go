@@ -19,14 +19,16 @@ import (
 
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
 type queryOptions struct {
-	command, file                string
-	user, database, role, member string
-	promptPassword               bool
-	format, delimiter            string
-	watch                        watchOptions
+	command, file     string
+	user, database    string
+	target            memberTarget
+	promptPassword    bool
+	format, delimiter string
+	watch             watchOptions
 }
 
 const (
@@ -37,7 +39,7 @@ const (
 )
 
 func newQueryCmd(a *app) *cobra.Command {
-	var opt queryOptions
+	opt := queryOptions{format: formatTSV}
 	cmd := &cobra.Command{
 		Use:   "query [CLUSTER]",
 		Short: "Run SQL on a member",
@@ -62,8 +64,9 @@ in clear text, as LDAP and PAM require, only with PGREQUIREAUTH=password.`,
 	f.StringVarP(&opt.user, "username", "U", "", "user")
 	f.StringVar(&opt.database, "dbname", "postgres", "database name (short: -d)")
 	f.BoolVar(&opt.promptPassword, "password", false, "prompt for the password")
-	a.addTargetFlags(cmd, &opt.role, &opt.member)
-	f.StringVar(&opt.format, "format", formatTSV, "pretty, tsv, json or yaml")
+	a.addTargetFlags(cmd, &opt.target)
+	addChoice(cmd, &opt.format, "format", "", "pretty, tsv, json or yaml",
+		formatPretty, formatTSV, formatJSON, formatYAML)
 	f.StringVar(&opt.delimiter, "delimiter", "\t", "column separator for tsv")
 	opt.watch.add(cmd)
 	return cmd
@@ -84,17 +87,12 @@ func (a *app) errorRows(err error, format string) (cols []column, rows [][]compa
 }
 
 // completeQuery validates the options and reads the SQL file, if there is one.
-func (a *app) completeQuery(opt *queryOptions) (err error) {
-	opt.format, err = checkFormat(opt.format)
-	switch {
-	case err != nil:
-		return err
-	case (opt.command == "") == (opt.file == ""):
+func (a *app) completeQuery(opt *queryOptions) error {
+	if (opt.command == "") == (opt.file == "") {
 		return usagef("specify exactly one of --command and --file")
-	case opt.role != "" && opt.member != "":
-		return errRoleAndMember()
-	case opt.file == "":
-		return nil
+	}
+	if err := opt.target.validate(); err != nil || opt.file == "" {
+		return err
 	}
 	text, err := a.readSource(opt.file)
 	opt.command = string(text)
@@ -162,7 +160,7 @@ func (a *app) readPassword() (string, error) {
 			fmt.Fprintln(a.env.stderr)
 		}()
 	}
-	return newPrompter(a.env, false).readLine("Password", "")
+	return a.readLine("Password", "")
 }
 
 // query runs the SQL on the first matching member that accepts a connection, and returns the rows of the last
@@ -173,7 +171,7 @@ func (a *app) query(ctx context.Context, name, password string, opt queryOptions
 		return nil, nil, err
 	}
 	s.close()
-	endpoints, err := findEndpoints(c, opt.role, opt.member)
+	endpoints, err := opt.target.endpoints(c)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -192,16 +190,12 @@ func (a *app) query(ctx context.Context, name, password string, opt queryOptions
 func dialMember(
 	ctx context.Context, e endpoint, members *tls.Config, password string, opt queryOptions,
 ) (*pgconn.PgConn, error) {
-	quote := func(text string) string {
-		return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(text) + "'"
-	}
-	dsn := fmt.Sprintf("host=%s port=%s dbname=%s application_name=pghactl", quote(e.Host), quote(e.Port),
-		quote(opt.database))
-	if opt.user != "" {
-		dsn += " user=" + quote(opt.user)
-	}
-	if password != "" {
-		dsn += " password=" + quote(password)
+	dsn, err := conf.RenderConnInfo(map[string]string{
+		"host": e.Host, "port": e.Port, "dbname": opt.database, "user": opt.user, "password": password,
+		"application_name": "pghactl",
+	})
+	if err != nil {
+		return nil, err
 	}
 	config, err := pgx.ParseConfig(dsn)
 	if err != nil {

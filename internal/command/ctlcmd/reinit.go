@@ -1,6 +1,7 @@
 package ctlcmd
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -16,14 +17,13 @@ import (
 
 type reinitOptions struct {
 	admin.ReinitOptions
-	force          bool
 	wait, waitOnly bool
 	waitTimeout    time.Duration
 }
 
 func newReinitCmd(a *app) *cobra.Command {
 	var opt reinitOptions
-	cmd := &cobra.Command{
+	cmd := a.membersCommand(opt.run, &cobra.Command{
 		Use:   "reinit [CLUSTER] MEMBER…",
 		Short: "Rebuild standbys from a new base backup",
 		Long: `Replace a standby's data directory with a new base backup from another member. The leader cannot
@@ -38,28 +38,17 @@ With --wait, the command shows progress until the member is running again.`,
 		Example: `  pghactl reinit node3 --wait
   pghactl reinit node3 --force --from-leader
   pghactl reinit node3 --wait-only`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runReinit(cmd.Context(), args, opt)
-		},
-		ValidArgsFunction: a.memberArgs,
-	}
+	})
 	f := cmd.Flags()
-	addForceFlag(cmd, &opt.force)
 	f.BoolVar(&opt.CancelRunning, "cancel-running", false, "cancel any other operation that is running on the member")
 	f.BoolVar(&opt.FromLeader, "from-leader", false, "take the base backup from the leader, not from a standby")
 	f.BoolVar(&opt.waitOnly, "wait-only", false, "only show the progress of a running reinitialization")
 	addWaitFlags(cmd, &opt.wait, &opt.waitTimeout, "the members are running again", 24*time.Hour)
-	return cmd
+	return a.withForce(cmd)
 }
 
-func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) error {
-	s, c, names, err := a.connectMembers(ctx, args)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	prompt := newPrompter(a.env, opt.force)
-	members, err := selectStandbys(c, names, prompt)
+func (opt *reinitOptions) run(ctx context.Context, s *session, c *cluster.State) error {
+	members, err := s.selectStandbys(c)
 	if err != nil {
 		return err
 	}
@@ -69,12 +58,12 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 		}
 	}
 	if opt.waitOnly {
-		return a.finishResults("reinitialize", a.waitReinit(ctx, s, members, nil, opt.waitTimeout))
+		return s.finishResults("reinitialize", s.waitReinit(ctx, members, nil, opt.waitTimeout))
 	}
 	if warning := c.BlockWarning(members...); warning != "" {
-		a.env.infof("warning: %s", warning)
+		s.env.infof("warning: %s", warning)
 	}
-	if err := a.confirmReinit(c, members, prompt); err != nil {
+	if err := s.confirmReinit(c, members); err != nil {
 		return err
 	}
 	var results []admin.MemberResult
@@ -84,34 +73,34 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 		if opt.wait {
 			oldDataIDs[m.Name] = s.DataID(ctx, m)
 		}
-		result := a.startReinit(ctx, s, c, m, opt)
-		if results = append(results, result); result.OK && opt.wait {
+		result := s.startReinit(ctx, c, m, *opt)
+		results = append(results, result)
+		if result.OK && opt.wait {
 			started = append(started, m)
 		}
 	}
-	return a.finishResults("reinitialize",
-		append(results, a.waitReinit(ctx, s, started, oldDataIDs, opt.waitTimeout)...))
+	return s.finishResults("reinitialize",
+		append(results, s.waitReinit(ctx, started, oldDataIDs, opt.waitTimeout)...))
 }
 
 // selectStandbys returns the named members, prompting for names if there are none.
-func selectStandbys(c *cluster.State, names []string, prompt *prompter) ([]cluster.Member, error) {
-	if len(names) == 0 {
-		if !prompt.interactive() {
-			return nil, errhint.With(usagef("no member specified"), "run: pghactl reinit %s MEMBER…", c.Scope)
-		}
-		standbys := cluster.JoinNames(slices.DeleteFunc(slices.Clone(c.Members), c.IsLeader))
-		input, err := prompt.readLine(prompt.env.ui.reinitMemberPrompt(standbys), "")
-		if err != nil {
-			return nil, err
-		}
-		if names = strings.Fields(input); len(names) == 0 {
-			return nil, errAborted
-		}
+func (s *session) selectStandbys(c *cluster.State) ([]cluster.Member, error) {
+	switch {
+	case len(s.names) > 0:
+		return s.members, nil
+	case !s.interactive():
+		return nil, errhint.With(usagef("no member specified"), "run: pghactl reinit %s MEMBER…", c.Scope)
 	}
-	return admin.SelectMembers(c, names, "")
+	standbys := cluster.JoinNames(slices.DeleteFunc(slices.Clone(c.Members), c.IsLeader))
+	input, err := s.readLine(s.env.ui.wording("Member to reinitialize ("+standbys+")",
+		"Which member do you want to reinitialize ["+standbys+"]? []"), "")
+	if input == "" {
+		return nil, cmp.Or(err, errAborted)
+	}
+	return admin.SelectMembers(c, strings.Fields(input), "")
 }
 
-func (a *app) confirmReinit(c *cluster.State, members []cluster.Member, prompt *prompter) error {
+func (a *app) confirmReinit(c *cluster.State, members []cluster.Member) error {
 	for _, m := range members {
 		a.env.infof("cluster %s: replace the data directory of member %s (%s, %s) with a new base backup",
 			c.Scope, m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m))
@@ -119,20 +108,19 @@ func (a *app) confirmReinit(c *cluster.State, members []cluster.Member, prompt *
 			a.env.infof("warning: %s is a synchronous standby, so commits may block until another replaces it", m.Name)
 		}
 	}
-	return prompt.confirm(a.env.ui.membersPrompt("reinitialize", members))
+	return a.confirm(a.membersPrompt("reinitialize", members))
 }
 
 // startReinit starts to reinitialize a member and prints the result. If the member is busy, it offers to cancel the
 // running operation.
-func (a *app) startReinit(
-	ctx context.Context, s *session, c *cluster.State, m cluster.Member, opt reinitOptions,
+func (s *session) startReinit(
+	ctx context.Context, c *cluster.State, m cluster.Member, opt reinitOptions,
 ) admin.MemberResult {
-	opt.CancelRunning = opt.CancelRunning || opt.force && a.env.ui.policy().forceCancelsRunning
+	opt.CancelRunning = opt.CancelRunning || s.force && s.env.ui.policy().forceCancelsRunning
 	result := s.Reinit(ctx, c, m, opt.ReinitOptions)
-	prompt := newPrompter(a.env, opt.force)
-	if result.Outcome == restapi.OutcomeInProgress && prompt.interactive() && !opt.CancelRunning {
-		a.env.infof("%s", result.Message)
-		if prompt.confirm("Do you want to cancel it and reinitialize anyway?") == nil {
+	if result.Outcome == restapi.OutcomeInProgress && s.interactive() && !opt.CancelRunning {
+		s.env.infof("%s", result.Message)
+		if s.confirm("Do you want to cancel it and reinitialize anyway?") == nil {
 			opt.CancelRunning = true
 			result = s.Reinit(ctx, c, m, opt.ReinitOptions)
 		}
@@ -141,25 +129,26 @@ func (a *app) startReinit(
 		result.Err = errhint.With(result.Err, "to cancel the running operation, add --cancel-running")
 	}
 	if result.OK {
-		a.env.ui.printReinitStarted(a, c.Scope, result, opt.wait)
+		s.env.ui.printReinitStarted(s.app, c.Scope, result, opt.wait)
 	} else {
-		a.printResult(result)
+		s.printResult(result)
 	}
 	return result
 }
 
 // waitReinit waits for each member in turn and prints the results.
-func (a *app) waitReinit(
-	ctx context.Context, s *session, members []cluster.Member, oldDataIDs map[string]string, timeout time.Duration,
+func (s *session) waitReinit(
+	ctx context.Context, members []cluster.Member, oldDataIDs map[string]string, timeout time.Duration,
 ) []admin.MemberResult {
 	var results []admin.MemberResult
 	for _, m := range members {
-		a.env.ui.printReinitWait(a.env, m.Name)
+		s.env.ui.printReinitWait(s.env, m.Name)
 		result := s.WaitReinit(ctx, m, oldDataIDs[m.Name], timeout)
-		if results = append(results, result); ctx.Err() == nil {
-			a.printResult(result)
+		results = append(results, result)
+		if ctx.Err() == nil {
+			s.printResult(result)
 		} else {
-			a.env.infof("to wait again, run: pghactl reinit %s %s --wait-only", s.settings.scope, m.Name)
+			s.env.infof("to wait again, run: pghactl reinit %s %s --wait-only", s.settings.scope, m.Name)
 		}
 	}
 	return results

@@ -5,14 +5,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 func newReloadCmd(a *app) *cobra.Command {
-	var role string
-	var force bool
-	cmd := &cobra.Command{
+	cmd := a.membersCommand(reload, &cobra.Command{
 		Use:   "reload [CLUSTER] [MEMBER…]",
 		Short: "Reload the agents' configuration files",
 		Long: `Make agents reread their configuration file and reload PostgreSQL. The command waits for the
@@ -21,29 +18,15 @@ result, and fails if a member could not apply a setting.
 Changes made with pghactl edit-config do not need a reload: agents apply them automatically.`,
 		Example: `  pghactl reload --force
   pghactl reload node2`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runReload(cmd.Context(), args, role, force)
-		},
-		ValidArgsFunction: a.memberArgs,
-	}
-	addRoleFlag(cmd, &role)
-	addForceFlag(cmd, &force)
-	return cmd
+	})
+	a.addRoleFlag(cmd)
+	return a.withForce(cmd)
 }
 
-func (a *app) runReload(ctx context.Context, args []string, role string, force bool) error {
-	s, c, names, err := a.connectMembers(ctx, args)
-	if err != nil {
+func reload(ctx context.Context, s *session, c *cluster.State) error {
+	summary := "reload the configuration of " + cluster.JoinNames(s.members)
+	if err := s.confirmAction(c, summary, s.membersPrompt("reload", s.members)); err != nil {
 		return err
 	}
-	defer s.close()
-	members, err := admin.SelectMembers(c, names, role)
-	if err != nil {
-		return err
-	}
-	summary := "reload the configuration of " + cluster.JoinNames(members)
-	if err := a.confirmAction(c, force, summary, a.env.ui.membersPrompt("reload", members)); err != nil {
-		return err
-	}
-	return a.finishResults("reload", s.Reload(ctx, c, members, a.env.ui.policy().awaitEffect))
+	return s.finishResults("reload", s.Reload(ctx, c, s.members, s.env.ui.policy().awaitEffect))
 }

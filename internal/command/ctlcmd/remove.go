@@ -15,7 +15,6 @@ import (
 const removePhrase = "Yes I am aware"
 
 func newRemoveCmd(a *app) *cobra.Command {
-	var force bool
 	var leader, format string
 	cmd := &cobra.Command{
 		Use:   "remove CLUSTER",
@@ -29,20 +28,15 @@ script, use --force, and also --leader if the cluster has a leader.`,
   pghactl remove mycluster --force`,
 		Args: argsBetween(1, 1, "exactly one cluster name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runRemove(cmd.Context(), args[0], force, leader, format)
+			return a.runRemove(cmd.Context(), args[0], leader, format)
 		},
 	}
-	addForceFlag(cmd, &force)
 	addFormatFlag(cmd, &format)
 	cmd.Flags().StringVar(&leader, "leader", "", "name of the current leader; required with --force if there is one")
-	return cmd
+	return a.withForce(cmd)
 }
 
-func (a *app) runRemove(ctx context.Context, name string, force bool, leader, format string) error {
-	format, err := checkFormat(format)
-	if err != nil {
-		return err
-	}
+func (a *app) runRemove(ctx context.Context, name, leader, format string) error {
 	s, c, err := a.openCluster(ctx, name)
 	if errors.Is(err, admin.ErrNoCluster) && a.env.ui.policy().missingClusterIsEmpty {
 		a.env.infof("%s", err)
@@ -61,7 +55,7 @@ func (a *app) runRemove(ctx context.Context, name string, force bool, leader, fo
 		return err
 	}
 	a.env.infof("\nAll keys under %s will be deleted. Data directories are not affected.", s.settings.basePath())
-	if err := a.confirmRemove(c, force, leader); err != nil {
+	if err := a.confirmRemove(c, leader); err != nil {
 		return err
 	}
 	result, err := s.Remove(ctx, c)
@@ -71,16 +65,15 @@ func (a *app) runRemove(ctx context.Context, name string, force bool, leader, fo
 	return a.result(result, "Success: %d keys of cluster %s deleted", result.KeysDeleted, c.Scope)
 }
 
-func (a *app) confirmRemove(c *cluster.State, force bool, leader string) error {
-	if force {
+func (a *app) confirmRemove(c *cluster.State, leader string) error {
+	if a.force {
 		if c.Leader.Present && leader != c.Leader.Name {
 			return errhint.With(fmt.Errorf("cluster %s has a leader, %s", c.Scope, c.Leader.Name),
 				"stop its agents first, or confirm with --leader %s", c.Leader.Name)
 		}
 		return nil
 	}
-	prompt := newPrompter(a.env, false)
-	if !prompt.interactive() {
+	if !a.interactive() {
 		return errhint.With(errNoTerminal, "add --force, and also --leader if the cluster has a leader")
 	}
 	type step struct{ prompt, want string }
@@ -97,7 +90,7 @@ func (a *app) confirmRemove(c *cluster.State, force bool, leader string) error {
 		steps = append(steps, step{text, c.Leader.Name})
 	}
 	for _, s := range steps {
-		got, err := prompt.readLine(s.prompt, "")
+		got, err := a.readLine(s.prompt, "")
 		if err != nil {
 			return err
 		}

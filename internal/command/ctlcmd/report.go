@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/url"
 	"os"
@@ -53,15 +54,10 @@ func (a *app) runReport(cmd *cobra.Command, args []string, file string, parts bo
 	if err != nil {
 		return err
 	}
-	collect := func() (reportParts, error) {
-		r := a.collectReport(cmd, s)
-		return reportParts{Files: r.files, Incomplete: r.incomplete}, nil
-	}
 	if parts {
-		r, err := collect()
-		return errors.Join(err, encode(a.env.stdout, formatJSON, r))
+		return encode(a.env.stdout, formatJSON, a.collectReport(cmd, s))
 	}
-	return a.writeReport(cmd, file, s.scope, collect)
+	return a.writeReport(cmd, file, s.scope, func() (reportParts, error) { return a.collectReport(cmd, s), nil })
 }
 
 // reportParts is a complete report. A pod sends it to the kubectl plugin, which may be of another version.
@@ -86,40 +82,37 @@ func (a *app) writeReport(cmd *cobra.Command, file, cluster string, collect func
 	if err := errors.Join(r.Files.WriteArchive(out, dir, a.env.now()), out.Close(), cmd.Context().Err()); err != nil {
 		return errors.Join(fmt.Errorf("could not write %s: %w", file, err), os.Remove(file))
 	}
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format,
-			map[string]any{"file": file, "files": slices.Sorted(maps.Keys(r.Files)), "incomplete": r.Incomplete})
-	}
-	fmt.Fprintf(a.env.stdout, "Wrote %s. Secrets were removed, but read it before you publish it.\n", file)
-	if len(r.Incomplete) > 0 {
-		paragraph(a.env.stdout, "", "These parts have errors, which are in errors.txt: "+strings.Join(r.Incomplete, ", "))
-	}
-	return nil
+	view := map[string]any{"file": file, "files": slices.Sorted(maps.Keys(r.Files)), "incomplete": r.Incomplete}
+	return a.print(view, func(w io.Writer) {
+		fmt.Fprintf(w, "Wrote %s. Secrets were removed, but read it before you publish it.\n", file)
+		if len(r.Incomplete) > 0 {
+			paragraph(w, "", "These parts have errors, which are in errors.txt: "+strings.Join(r.Incomplete, ", "))
+		}
+	})
 }
 
 // collectedReport holds the parts of a report while they are collected.
 type collectedReport struct {
-	mu         sync.Mutex
-	files      report.Files
-	incomplete []string
+	mu sync.Mutex
+	reportParts
 }
 
 func (r *collectedReport) add(name, text string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if text != "" {
-		r.files[name] = text
+		r.Files[name] = text
 	}
 	if err != nil {
-		r.incomplete = append(r.incomplete, name)
-		r.files["errors.txt"] += name + ": " + errhint.Text(err) + "\n"
+		r.Incomplete = append(r.Incomplete, name)
+		r.Files["errors.txt"] += name + ": " + errhint.Text(err) + "\n"
 	}
 }
 
-func (a *app) collectReport(cmd *cobra.Command, s settings) *collectedReport {
+func (a *app) collectReport(cmd *cobra.Command, s settings) reportParts {
 	ctx, cancel := context.WithTimeout(cmd.Context(), reportTimeout)
 	defer cancel()
-	r := &collectedReport{files: report.Files{}, incomplete: []string{}}
+	r := &collectedReport{reportParts: reportParts{Files: report.Files{}, Incomplete: []string{}}}
 	var wg sync.WaitGroup
 	// The history has values of settings. Its table would break them into lines, where Redact does not recognize them.
 	for name, command := range map[string]string{
@@ -154,9 +147,9 @@ func (a *app) collectReport(cmd *cobra.Command, s settings) *collectedReport {
 		}
 	}
 	wg.Wait()
-	slices.Sort(r.incomplete)
-	r.files.Redact(secrets)
-	return r
+	slices.Sort(r.Incomplete)
+	r.Files.Redact(secrets)
+	return r.reportParts
 }
 
 // capture runs another command of pghactl with the same global flags, and returns its output.

@@ -15,13 +15,12 @@ import (
 type restartOptions struct {
 	admin.RestartRequest
 	scheduled string
-	force     bool
 	rolling   rollingOptions
 }
 
 func newRestartCmd(a *app) *cobra.Command {
 	var opt restartOptions
-	cmd := &cobra.Command{
+	cmd := a.membersCommand(opt.run, &cobra.Command{
 		Use:   "restart [CLUSTER] [MEMBER…]",
 		Short: "Restart PostgreSQL on members, one at a time",
 		Long: `Restart PostgreSQL on the named members in the order given, or on all members with the leader
@@ -41,19 +40,10 @@ prints the command that resumes. Use --upgraded after installing a new minor ver
   pghactl restart --rolling --upgraded
   pghactl restart node2 node3 --force --wait
   pghactl restart node2 --scheduled 2031-05-04T03:00Z`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := opt.rolling.checkFlags(cmd); err != nil {
-				return err
-			}
-			if opt.rolling.enabled {
-				return a.runRollingRestart(cmd.Context(), args, opt)
-			}
-			return a.runRestart(cmd.Context(), args, opt)
-		},
-		ValidArgsFunction: a.memberArgs,
-	}
+		PreRunE: func(cmd *cobra.Command, _ []string) error { return opt.rolling.checkFlags(cmd) },
+	})
 	f := cmd.Flags()
-	addRoleFlag(cmd, &opt.Role)
+	a.addRoleFlag(cmd)
 	f.BoolVar(&opt.AnyOne, "any", false, "restart only one of the matching members")
 	f.StringVar(&opt.scheduled, "scheduled", "", "time to restart: 2031-05-04T03:00Z, +30m or now")
 	f.StringVar(&opt.BelowVersion, "pg-version", "", "only if PostgreSQL is older than this version, such as 15.4")
@@ -62,26 +52,25 @@ prints the command that resumes. Use --upgraded after installing a new minor ver
 	f.BoolVar(&opt.KeepGoing, "keep-going", false, "continue with the remaining members after a failure")
 	addWithoutPoolersFlag(cmd, &opt.WithoutPoolers)
 	opt.rolling.addFlags(cmd)
-	addForceFlag(cmd, &opt.force)
 	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "the leader accepts writes and each standby is streaming",
 		5*time.Minute)
 	cmd.Flags().Lookup("wait-timeout").Usage = "time limit; with --rolling, for lack of progress"
-	return cmd
+	return a.withForce(cmd)
 }
 
-func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions) (err error) {
-	if opt.At, err = parseSchedule(opt.scheduled, a.env.now()); err != nil {
+func (opt *restartOptions) run(ctx context.Context, s *session, c *cluster.State) (err error) {
+	if opt.rolling.enabled {
+		return opt.runRolling(ctx, s, c)
+	}
+	if opt.At, err = parseSchedule(opt.scheduled, s.env.now()); err != nil {
 		return err
 	}
-	s, c, names, err := a.connectMembers(ctx, args)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	opt.Members, opt.ReplaceSchedule = names, opt.force
-	prompt := newPrompter(a.env, opt.force)
-	if opt.scheduled == "" && prompt.interactive() {
-		if opt.At, err = a.env.ui.readRestartTime(prompt); err != nil {
+	opt.Members = s.names
+	opt.Role = s.role
+	opt.ReplaceSchedule = s.force
+	askDefaults := s.interactive() && s.env.ui.policy().promptsForDefaults
+	if opt.scheduled == "" && askDefaults {
+		if opt.At, err = s.readSchedule("When should the restart take place (e.g. " + s.inAnHour() + ") "); err != nil {
 			return err
 		}
 	}
@@ -93,14 +82,15 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 		return err
 	}
 	if len(members) == 0 {
-		a.env.infof("no member needs a restart")
-		return a.finishResults("restart", nil)
+		s.env.infof("no member needs a restart")
+		return s.finishResults("restart", nil)
 	}
-	if err := a.confirmRestart(c, members, opt); err != nil {
+	if err := s.confirmRestart(c, members, opt.At); err != nil {
 		return err
 	}
-	if opt.BelowVersion == "" && prompt.interactive() {
-		if opt.BelowVersion, err = a.env.ui.readRestartVersion(prompt); err != nil {
+	if opt.BelowVersion == "" && askDefaults {
+		const prompt = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)  []"
+		if opt.BelowVersion, err = s.readLine(prompt, ""); err != nil {
 			return err
 		}
 	}
@@ -109,16 +99,18 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 		return err
 	}
 	if slices.ContainsFunc(results, func(r admin.MemberResult) bool { return !r.OK && r.Member == c.Leader.Name }) {
-		a.explainBlockedPause(ctx, s.Client, c)
+		s.explainBlockedPause(ctx, c)
 	}
-	return a.finishResults("restart", results)
+	return s.finishResults("restart", results)
 }
 
-func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, opt restartOptions) error {
+func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, at time.Time) error {
 	summary := fmt.Sprintf("restart PostgreSQL on %s, one at a time", cluster.JoinNames(members))
-	if !opt.At.IsZero() {
-		summary = fmt.Sprintf("schedule a restart of %s for %s", cluster.JoinNames(members),
-			opt.At.Format(time.RFC3339))
+	prompt := a.membersPrompt("restart", members)
+	if !at.IsZero() {
+		summary = fmt.Sprintf("schedule a restart of %s for %s", cluster.JoinNames(members), at.Format(time.RFC3339))
+		prompt = a.env.ui.wording(continuePrompt, areYouSure(fmt.Sprintf("schedule restart of members %s at %s",
+			cluster.JoinNames(members), at.Format("2006-01-02 15:04:05-07:00"))))
 	}
 	if slices.ContainsFunc(members, c.IsLeader) {
 		summary += fmt.Sprintf(" (%s is the leader: writes will be interrupted)", c.Leader.Name)
@@ -126,5 +118,5 @@ func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, opt res
 	for _, m := range members {
 		summary += prefixed("\n  warning: ", c.BlockWarning(m))
 	}
-	return a.confirmAction(c, opt.force, summary, a.env.ui.restartPrompt(members, opt.At))
+	return a.confirmAction(c, summary, prompt)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/rolling"
 )
@@ -52,16 +53,11 @@ type rollingResult struct {
 	Warnings  []string       `json:"warnings,omitempty"`
 }
 
-func (a *app) runRollingRestart(ctx context.Context, args []string, opt restartOptions) error {
-	s, c, names, err := a.connectMembers(ctx, args)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	sel := rolling.Selection{Members: names, Pending: opt.OnlyPending, Upgraded: opt.rolling.upgraded}
+func (opt *restartOptions) runRolling(ctx context.Context, s *session, c *cluster.State) error {
+	sel := rolling.Selection{Members: s.names, Pending: opt.OnlyPending, Upgraded: opt.rolling.upgraded}
 	runner := rolling.Runner{
 		Admin: s.Client, Timeout: opt.WaitTimeout, Interval: opt.rolling.interval, WithoutPoolers: opt.WithoutPoolers,
-		Requester: cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME")),
+		Requester: s.env.requester(),
 	}
 	plan, err := runner.Plan(ctx, c, sel)
 	if err != nil {
@@ -69,25 +65,23 @@ func (a *app) runRollingRestart(ctx context.Context, args []string, opt restartO
 	}
 	result := rollingResult{Cluster: c.Scope, Steps: append([]rolling.Step{}, plan.Steps...), Warnings: plan.Warnings}
 	if len(plan.Steps) == 0 {
-		return a.result(result, "no member needs a restart")
+		return s.result(result, "no member needs a restart")
 	}
-	a.printRollingPlan(c.Scope, plan)
+	s.printRollingPlan(c.Scope, plan)
 	if opt.rolling.dryRun {
-		return a.result(result, "nothing was changed")
+		return s.result(result, "nothing was changed")
 	}
-	if err := newPrompter(a.env, opt.force).confirm("Continue?"); err != nil {
+	if err := s.confirm(continuePrompt); err != nil {
 		return err
 	}
-	start := a.env.now()
-	runner.Started = func(i int) { a.env.infof("[%d/%d] %s", i+1, len(plan.Steps), plan.Steps[i]) }
+	start := s.env.now()
+	runner.Started = func(i int) { s.env.infof("[%d/%d] %s", i+1, len(plan.Steps), plan.Steps[i]) }
 	if result.Completed, err = runner.Run(ctx, plan); err == nil {
-		return a.result(result, "rolling restart of cluster %s completed in %s",
-			c.Scope, roundDuration(a.env.now().Sub(start)))
+		return s.result(result, "rolling restart of cluster %s completed in %s",
+			c.Scope, roundDuration(s.env.now().Sub(start)))
 	}
-	if a.out.structured() {
-		if err := encode(a.env.stdout, a.out.format, result); err != nil {
-			return err
-		}
+	if err := s.print(result, nil); err != nil {
+		return err
 	}
 	// The cause is not wrapped, because its hint would replace the command that resumes.
 	text := fmt.Sprintf("rolling restart stopped at step %d of %d: %v", result.Completed+1, len(plan.Steps), err)

@@ -15,14 +15,14 @@ import (
 )
 
 type restoreOptions struct {
-	target                        config.RecoveryTarget
-	member                        string
-	accept, dryRun, force, noWait bool
+	target         config.RecoveryTarget
+	member         string
+	accept, dryRun bool
 }
 
 func newRestoreCmd(a *app) *cobra.Command {
 	var opt restoreOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(onRestore(opt.run), &cobra.Command{
 		Use:   "restore [CLUSTER]",
 		Short: "Restore a member to an earlier point in time",
 		Long: `Restore one standby from a backup to an earlier point, while the cluster keeps accepting writes
@@ -38,21 +38,14 @@ writes until then.`,
   pghactl restore --to-xid 7412 --exclusive
   pghactl restore --to-name before_migration --accept
   pghactl restore --to-latest --timeline 3`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := opt.target.Validate(func(key string) string {
-				return "--" + strings.ReplaceAll(key, "_", "-")
-			}); err != nil {
+		PreRunE: func(*cobra.Command, []string) error {
+			flagOf := func(key string) string { return "--" + strings.ReplaceAll(key, "_", "-") }
+			if err := opt.target.Validate(flagOf); err != nil {
 				return errhint.With(usagef("%w", err), "for usage, run: pghactl restore --help")
 			}
-			return a.withRestore(cmd.Context(), args, func(ctx context.Context, r *restoreRun) error {
-				if err := restore.CheckIdle(r.state); err != nil {
-					return err
-				}
-				return r.start(ctx, opt)
-			})
+			return nil
 		},
-	}
+	})
 	f, t := cmd.Flags(), &opt.target
 	f.StringVar(&t.ToTime, "to-time", "", "restore to this `time`, which must have a UTC offset")
 	f.StringVar(&t.ToXID, "to-xid", "", "restore to the commit of this transaction `ID`")
@@ -65,60 +58,54 @@ writes until then.`,
 	f.StringVarP(&opt.member, "member", "m", "", "member to restore (default: a suitable standby)")
 	f.BoolVar(&opt.accept, "accept", false, "accept the restore as soon as it reaches the target")
 	f.BoolVar(&opt.dryRun, "dry-run", false, "only show the plan")
-	f.BoolVar(&opt.noWait, "no-wait", false, "return as soon as the restore is requested")
-	addForceFlag(cmd, &opt.force)
+	f.BoolVar(&a.noWait, "no-wait", false, "return as soon as the restore is requested")
 	a.completeMembers(cmd, "member")
 	cmd.AddCommand(newRestoreStatusCmd(a), newRestoreAcceptCmd(a), newRestoreAbandonCmd(a))
-	return cmd
+	return a.withForce(cmd)
 }
 
-func (a *app) restoreSubcommand(cmd *cobra.Command, run func(context.Context, *restoreRun) error) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = optionalCluster(), cobra.NoFileCompletions
-	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.withRestore(cmd.Context(), args, run) }
-	return cmd
+func (opt *restoreOptions) run(ctx context.Context, r *restoreRun) error {
+	if err := restore.CheckIdle(r.state); err != nil {
+		return err
+	}
+	return r.start(ctx, *opt)
 }
 
 func newRestoreStatusCmd(a *app) *cobra.Command {
 	wait := false
-	cmd := a.restoreSubcommand(&cobra.Command{
-		Use: "status [CLUSTER]", Short: "Show the current or last restore",
-		Long:    "Show the target, the progress and the outcome of the current or last restore.",
-		Example: "  pghactl restore status\n  pghactl restore status --wait",
-	}, func(ctx context.Context, r *restoreRun) error {
+	cmd := a.clusterCommand(onRestore(func(ctx context.Context, r *restoreRun) error {
 		if wait && r.state.Restore.Active() {
 			return r.follow(ctx, r.state.Restore.ID, false)
 		}
 		return r.printStatus(ctx)
+	}), &cobra.Command{
+		Use: "status [CLUSTER]", Short: "Show the current or last restore",
+		Long:    "Show the target, the progress and the outcome of the current or last restore.",
+		Example: "  pghactl restore status\n  pghactl restore status --wait",
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "show progress until the member has reached the target")
 	return cmd
 }
 
 func newRestoreAcceptCmd(a *app) *cobra.Command {
-	force := false
-	cmd := a.restoreSubcommand(&cobra.Command{
+	return a.withForce(a.clusterCommand(onRestore(acceptRestore), &cobra.Command{
 		Use: "accept [CLUSTER]", Short: "Make the restored member the primary",
 		Long: `Make the restored member the primary, on a new timeline. This discards every commit after the
 recovery target. The leader shuts down as in a switchover, and the other members are rewound or
 cloned again. The discarded WAL stays in the archive, so another restore can return to it.`,
 		Example: "  pghactl restore accept",
-	}, func(ctx context.Context, r *restoreRun) error { return r.accept(ctx, force) })
-	addForceFlag(cmd, &force)
-	return cmd
+	}))
 }
 
 func newRestoreAbandonCmd(a *app) *cobra.Command {
-	force := false
-	cmd := a.restoreSubcommand(&cobra.Command{
+	return a.withForce(a.clusterCommand(onRestore(abandonRestore), &cobra.Command{
 		Use: "abandon [CLUSTER]", Short: "End a restore without discarding any commit",
 		Long: `End a restore without discarding any commit. The restored member becomes a standby again.
 
 If the only member was restored in place, it is restored again to the end of the WAL archive and
 becomes the primary.`,
 		Example: "  pghactl restore abandon",
-	}, func(ctx context.Context, r *restoreRun) error { return r.abandon(ctx, force) })
-	addForceFlag(cmd, &force)
-	return cmd
+	}))
 }
 
 // restoreRun is one invocation of a restore command.
@@ -129,27 +116,25 @@ type restoreRun struct {
 	line   *progressLine
 }
 
-func (a *app) withRestore(ctx context.Context, args []string, run func(context.Context, *restoreRun) error) error {
-	s, c, err := a.openCluster(ctx, firstArg(args))
-	if err != nil {
-		return err
+// onRestore returns the action of a restore command.
+func onRestore(run func(context.Context, *restoreRun) error) action {
+	return func(ctx context.Context, s *session, c *cluster.State) error {
+		r, last := &restoreRun{app: s.app, state: c, line: newProgressLine(s.env)}, ""
+		r.client = restore.Client{
+			Admin:  s.Client,
+			Store:  s.AuditedStore(),
+			Agents: s.agents,
+			Progress: func(step string, done, total int64) {
+				if step != last { // each step has its own rate
+					r.line.end()
+					r.line, last = newProgressLine(s.env), step
+				}
+				r.line.update(step, done, total, 0)
+			},
+		}
+		defer func() { r.line.end() }()
+		return run(ctx, r)
 	}
-	defer s.close()
-	r, last := &restoreRun{app: a, state: c, line: newProgressLine(a.env)}, ""
-	r.client = restore.Client{
-		Admin:  s.Client,
-		Store:  s.AuditedStore(),
-		Agents: s.agents,
-		Progress: func(step string, done, total int64) {
-			if step != last { // each step has its own rate
-				r.line.end()
-				r.line, last = newProgressLine(a.env), step
-			}
-			r.line.update(step, done, total, 0)
-		},
-	}
-	defer func() { r.line.end() }()
-	return run(ctx, r)
 }
 
 func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
@@ -176,14 +161,14 @@ func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
 		}{r.state.Scope, choice, plan}, "%s", text)
 	}
 	fmt.Fprintln(r.env.stderr, text)
-	if err := newPrompter(r.env, opt.force).confirm("Continue?"); err != nil {
+	if err := r.confirm(continuePrompt); err != nil {
 		return err
 	}
 	id, err := r.client.Start(ctx, r.state, choice, plan, opt.accept)
 	if err != nil {
 		return err
 	}
-	if !opt.noWait {
+	if !r.noWait {
 		return r.follow(ctx, id, opt.accept)
 	}
 	if r.state, err = r.client.Admin.Load(ctx); err != nil {
@@ -199,13 +184,14 @@ func (r *restoreRun) follow(ctx context.Context, id int64, accepted bool) (err e
 		wait = r.client.WaitPrimary
 	}
 	r.state, err = wait(ctx, id)
-	if r.line.end(); err != nil {
+	r.line.end()
+	if err != nil {
 		return err
 	}
 	return r.printStatus(ctx)
 }
 
-func (r *restoreRun) accept(ctx context.Context, force bool) error {
+func acceptRestore(ctx context.Context, r *restoreRun) error {
 	if err := restore.CheckAccept(r.state); err != nil {
 		return err
 	}
@@ -219,7 +205,7 @@ func (r *restoreRun) accept(ctx context.Context, force bool) error {
 	if r.state.Config.SyncMode != "" {
 		r.env.infof("warning: commits will not wait for a standby until one has been rewound or cloned")
 	}
-	if err := newPrompter(r.env, force).confirm("Continue?"); err != nil {
+	if err := r.confirm(continuePrompt); err != nil {
 		return err
 	}
 	if err := r.client.Accept(ctx, r.state); err != nil {
@@ -228,16 +214,16 @@ func (r *restoreRun) accept(ctx context.Context, force bool) error {
 	return r.follow(ctx, current.ID, true)
 }
 
-func (r *restoreRun) abandon(ctx context.Context, force bool) error {
+func abandonRestore(ctx context.Context, r *restoreRun) error {
 	current := r.state.Restore
 	if restore.OverwrittenInPlace(r.state) {
-		return r.start(ctx, restoreOptions{target: config.RecoveryTarget{ToLatest: true}, accept: true, force: force})
+		return r.start(ctx, restoreOptions{target: config.RecoveryTarget{ToLatest: true}, accept: true})
 	}
 	if !current.Active() {
 		return errhint.With(errors.New("no restore is in progress"), "to see the last one, run: pghactl restore status")
 	}
 	r.env.infof("cluster %s: abandon the restore of member %s; no commit is lost", r.state.Scope, current.Member)
-	if err := newPrompter(r.env, force).confirm("Continue?"); err != nil {
+	if err := r.confirm(continuePrompt); err != nil {
 		return err
 	}
 	err := r.client.Abandon(ctx, r.state)

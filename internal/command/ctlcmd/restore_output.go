@@ -3,7 +3,6 @@ package ctlcmd
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -12,17 +11,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 )
-
-// restoreFields formats label and value pairs, one per line, and omits empty values.
-func restoreFields(fields ...[2]string) string {
-	var lines []string
-	for _, f := range fields {
-		if f[1] != "" {
-			lines = append(lines, fmt.Sprintf("%-14s%s", f[0]+":", f[1]))
-		}
-	}
-	return strings.Join(lines, "\n")
-}
 
 func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bool) string {
 	member := fmt.Sprintf("%s leaves service; %s keeps accepting writes", choice.Member, c.Leader.Name)
@@ -43,19 +31,19 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 	if c.Config.SyncMode != "" {
 		afterwards = "once accepted, commits do not wait for a standby until one is rewound or cloned"
 	}
-	return restoreFields(
-		[2]string{"Cluster", c.Scope},
-		[2]string{"Target", fmt.Sprintf("%s, following timeline %d", p.Target, p.Timeline)},
-		[2]string{"Member", member},
-		[2]string{
+	return fields(14, [][2]string{
+		{"Cluster", c.Scope},
+		{"Target", fmt.Sprintf("%s, following timeline %d", p.Target, p.Timeline)},
+		{"Member", member},
+		{
 			"Backup", fmt.Sprintf("%s, %s, finished %s UTC", p.Backup.Name, humanize.IBytes(uint64(p.Backup.Size)),
 				operationTime(p.Backup.Stop)),
 		},
-		[2]string{"WAL", "up to " + humanize.IBytes(uint64(p.WALBytes)) + " to replay"},
-		[2]string{"Duration", "roughly " + roundDuration(time.Duration(p.Seconds)*time.Second).String()},
-		[2]string{"Discards", discards},
-		[2]string{"Unprotected", afterwards},
-	)
+		{"WAL", "up to " + humanize.IBytes(uint64(p.WALBytes)) + " to replay"},
+		{"Duration", "roughly " + roundDuration(time.Duration(p.Seconds)*time.Second).String()},
+		{"Discards", discards},
+		{"Unprotected", afterwards},
+	})
 }
 
 func (r *restoreRun) printStatus(ctx context.Context) error {
@@ -80,16 +68,16 @@ func (r *restoreRun) printStatus(ctx context.Context) error {
 	if at, err := time.Parse(time.RFC3339Nano, s.LastCommit); err == nil {
 		lastCommit = at.Format("2006-01-02 15:04:05.999999 UTC")
 	}
-	return r.result(s, "%s", restoreFields(
-		[2]string{"Restore", phase},
-		[2]string{"Declared as", s.Plan.Declared},
-		[2]string{"Target", fmt.Sprintf("%s, following timeline %d", s.Plan.Target, s.Plan.Timeline)},
-		[2]string{"Backup", s.Plan.Backup.Name},
-		[2]string{"Progress", progress},
-		[2]string{"Stopped at", s.LSN},
-		[2]string{"Last commit", lastCommit},
-		[2]string{"Connect to", s.ConnURL},
-		[2]string{"Error", s.Error},
-		[2]string{"Next", next},
-	))
+	return r.result(s, "%s", fields(14, [][2]string{
+		{"Restore", phase},
+		{"Declared as", s.Plan.Declared},
+		{"Target", fmt.Sprintf("%s, following timeline %d", s.Plan.Target, s.Plan.Timeline)},
+		{"Backup", s.Plan.Backup.Name},
+		{"Progress", progress},
+		{"Stopped at", s.LSN},
+		{"Last commit", lastCommit},
+		{"Connect to", s.ConnURL},
+		{"Error", s.Error},
+		{"Next", next},
+	}))
 }

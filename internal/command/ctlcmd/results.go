@@ -44,7 +44,7 @@ func (p *eventPrinter) print(event admin.Event) {
 
 // printResult prints one member's result as a line of text. With -o json or -o yaml, finishResults prints it instead.
 func (a *app) printResult(r admin.MemberResult) {
-	if a.out.structured() {
+	if a.structured() {
 		return
 	}
 	fmt.Fprintln(a.env.stdout, a.env.ui.resultLine(r))
@@ -52,11 +52,8 @@ func (a *app) printResult(r admin.MemberResult) {
 
 // finishResults prints the results as JSON or YAML if requested, and returns an error if any member failed.
 func (a *app) finishResults(action string, results []admin.MemberResult) error {
-	if a.out.structured() {
-		doc := map[string]any{"results": append([]admin.MemberResult{}, results...)}
-		if err := encode(a.env.stdout, a.out.format, doc); err != nil {
-			return err
-		}
+	if err := a.print(map[string]any{"results": append([]admin.MemberResult{}, results...)}, nil); err != nil {
+		return err
 	}
 	var failed []string
 	hint := ""

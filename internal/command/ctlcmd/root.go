@@ -2,7 +2,6 @@ package ctlcmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -14,11 +13,14 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
-// app holds the process environment and the global flags, which all commands share.
+// app holds the process environment and the flags that have the same meaning in all commands. It runs one command.
 type app struct {
 	env    *env
 	global globalFlags
-	out    outputFlag
+	output string // -o
+	force  bool
+	noWait bool
+	role   string // selects members
 }
 
 func newRootCmd(e *env) *cobra.Command { return (&app{env: e}).rootCmd() }
@@ -55,7 +57,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			cmd.SetContext(account.WithActor(cmd.Context(), account.Local(e.getenv, cmd.CommandPath())))
 			a.renameInOutput(cmd)
-			return errors.Join(a.out.check(), a.rejectGroup())
+			return a.rejectGroup()
 		},
 	}
 	flags := root.PersistentFlags()
@@ -69,7 +71,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 	_ = flags.MarkHidden("dcs") // fails only if the flag does not exist
 	_ = flags.MarkHidden("group")
 	root.Flags().Bool("version", false, "print the version of pghactl")
-	a.out.add(root)
+	a.addOutputFlag(root)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return errhint.With(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
 	})
@@ -109,11 +111,24 @@ func addCommands(root *cobra.Command, a *app) {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title + ":"})
 		for _, newCommand := range group.commands {
 			cmd := newCommand(a)
-			if cmd.GroupID = group.title; cmd.ValidArgsFunction == nil {
-				cmd.ValidArgsFunction = cobra.NoFileCompletions
-			}
+			cmd.GroupID = group.title
+			setDefaults(cmd)
 			root.AddCommand(cmd)
 		}
+	}
+}
+
+// setDefaults turns off the completion of file names in cmd and its subcommands, and gives groups their action.
+func setDefaults(cmd *cobra.Command) {
+	if cmd.ValidArgsFunction == nil {
+		cmd.ValidArgsFunction = cobra.NoFileCompletions
+	}
+	if cmd.RunE == nil {
+		cmd.Args = cobra.ArbitraryArgs
+		cmd.RunE = runGroup
+	}
+	for _, sub := range cmd.Commands() {
+		setDefaults(sub)
 	}
 }
 

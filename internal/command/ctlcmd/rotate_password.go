@@ -7,13 +7,16 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
+type rotateOptions struct{ file string }
+
 func newRotatePasswordCmd(a *app) *cobra.Command {
-	var restAPI, force bool
-	var file string
+	var restAPI bool
+	var opt rotateOptions
 	cmd := &cobra.Command{
 		Use:   "rotate-password [CLUSTER] (ROLE | --restapi)",
 		Short: "Replace the password of a role or of the REST API",
@@ -35,47 +38,35 @@ Rotating one of the members' own passwords requires pgha.tls.`,
 					"for usage, run: %s --help", cmd.CommandPath())
 			}
 			last := len(args) - 1
-			return a.rotatePassword(cmd.Context(), firstArg(args[:last]), args[last], file, force)
+			return a.onCluster(cmd.Context(), args[:last], args[last:], opt.run)
 		},
 	}
 	cmd.Flags().BoolVar(&restAPI, "restapi", false, "rotate the password in restapi.authentication")
-	cmd.Flags().StringVar(&file, "password-file", "", "read the new password from this file, or - for standard input")
-	addForceFlag(cmd, &force)
-	return cmd
+	cmd.Flags().StringVar(&opt.file, "password-file", "", "read the new password from this file, or - for standard input")
+	return a.withForce(cmd)
 }
 
-func (a *app) rotatePassword(ctx context.Context, scope, name, file string, force bool) error {
+func (opt *rotateOptions) run(ctx context.Context, s *session, c *cluster.State) (err error) {
+	name := s.names[0]
 	req, what := passwords.RotateRequest{Name: name}, "role "+name
 	if name == passwords.RESTAPI {
 		what = "the REST API"
 	}
-	if file != "" {
-		text, err := a.readSource(file)
-		if err != nil {
-			return err
-		}
-		if req.Password = strings.TrimRight(string(text), "\r\n"); req.Password == "" {
-			return errhint.With(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
-		}
-	}
-	s, c, err := a.openCluster(ctx, scope)
-	if err != nil {
+	if req.Password, err = s.readPasswordFile(opt.file); err != nil {
 		return err
 	}
-	defer s.close()
-	if err := newPrompter(a.env, force).confirm("Replace the password of " + what + " in cluster " + c.Scope +
-		"?"); err != nil {
+	if err := s.confirm("Replace the password of " + what + " in cluster " + c.Scope + "?"); err != nil {
 		return err
 	}
 	result, err := passwords.RequestRotation(ctx, s.Client, c, req)
 	if err != nil {
 		return err
 	}
-	if err := a.result(result, "Rotated the password of %s\nNew password: %s", what, result.Location); err != nil {
+	if err := s.result(result, "Rotated the password of %s\nNew password: %s", what, result.Location); err != nil {
 		return err
 	}
 	if result.Setting != "" {
-		a.env.infof("hint: it overrides %s; update that setting when convenient", result.Setting)
+		s.env.infof("hint: it overrides %s; update that setting when convenient", result.Setting)
 	}
 	if len(result.Unconfirmed) > 0 {
 		return errhint.With(fmt.Errorf("not all members have the new password: %s", strings.Join(result.Unconfirmed,

@@ -20,10 +20,67 @@ import (
 
 // session is a command's connection to one cluster.
 type session struct {
+	*app
 	*admin.Client
 	settings settings
 	store    store
 	agents   *client.Client
+
+	// names holds the arguments after CLUSTER. members is what they and --role select in a membersCommand.
+	names   []string
+	members []cluster.Member
+}
+
+// action is the work of a command on a cluster that exists. c is its state when the command started.
+type action func(ctx context.Context, s *session, c *cluster.State) error
+
+// clusterCommand completes a command that has the argument [CLUSTER].
+func (a *app) clusterCommand(run action, cmd *cobra.Command) *cobra.Command {
+	cmd.Args = optionalCluster()
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.onCluster(cmd.Context(), args, nil, run) }
+	return cmd
+}
+
+// namedCommand completes a command that has the arguments [CLUSTER] NAME. noun describes the name, such as "a key".
+func (a *app) namedCommand(noun string, run action, cmd *cobra.Command) *cobra.Command {
+	cmd.Args = argsBetween(1, 2, "an optional cluster name and "+noun)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		last := len(args) - 1
+		return a.onCluster(cmd.Context(), args[:last], args[last:], run)
+	}
+	return cmd
+}
+
+// membersCommand completes a command that has the arguments [CLUSTER] [MEMBER…].
+func (a *app) membersCommand(run action, cmd *cobra.Command) *cobra.Command {
+	cmd.ValidArgsFunction = a.memberArgs
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.onMembers(cmd.Context(), args, run) }
+	return cmd
+}
+
+// onCluster calls run on the cluster in scope, or on the configured one if that is empty.
+func (a *app) onCluster(ctx context.Context, scope, names []string, run action) error {
+	s, c, err := a.openCluster(ctx, firstArg(scope))
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	s.names = names
+	return run(ctx, s, c)
+}
+
+// onMembers calls run with the members that args and --role select, by default all.
+func (a *app) onMembers(ctx context.Context, args []string, run action) error {
+	s, c, names, err := a.connectMembers(ctx, args)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	s.names = names
+	if s.members, err = admin.SelectMembers(c, names, a.role); err != nil {
+		return err
+	}
+	return run(ctx, s, c)
 }
 
 func (a *app) open(ctx context.Context, s settings) (*session, error) {
@@ -37,7 +94,7 @@ func (a *app) open(ctx context.Context, s settings) (*session, error) {
 		return nil, fmt.Errorf("could not set up the REST API client: %w", err)
 	}
 	events := &eventPrinter{app: a}
-	return &session{settings: s, store: st, agents: agents, Client: admin.New(admin.Options{
+	return &session{app: a, settings: s, store: st, agents: agents, Client: admin.New(admin.Options{
 		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
 		Scope:  s.scope, Namespace: s.namespace, Store: st, Agents: agents,
 		Progress: events.print, Now: a.env.now, Sleep: a.env.sleep,
@@ -69,18 +126,6 @@ func (a *app) openCluster(ctx context.Context, name string) (*session, *cluster.
 		return nil, nil, a.withLoadHint(ctx, err, s.settings)
 	}
 	return s, c, nil
-}
-
-// onCluster returns the RunE of a command whose only argument is [CLUSTER].
-func (a *app) onCluster(f func(context.Context, *session, *cluster.State) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		s, c, err := a.openCluster(cmd.Context(), firstArg(args))
-		if err != nil {
-			return err
-		}
-		defer s.close()
-		return f(cmd.Context(), s, c)
-	}
 }
 
 // load is like openCluster for commands that only read the consensus store.

@@ -72,11 +72,7 @@ func (g *globalFlags) resolve(e *env, cluster string) (settings, error) {
 	if err != nil {
 		return settings{}, err
 	}
-	dcsURL := g.dcsURL
-	if dcsURL == "" {
-		dcsURL = e.getenv("DCS_URL")
-	}
-	if dcsURL != "" {
+	if dcsURL := cmp.Or(g.dcsURL, e.getenv("DCS_URL")); dcsURL != "" {
 		if err := s.applyDCSURL(dcsURL); err != nil {
 			return settings{}, err
 		}
@@ -87,15 +83,8 @@ func (g *globalFlags) resolve(e *env, cluster string) (settings, error) {
 			s.kubernetes.Namespace = g.namespace
 		}
 	}
-	if g.scope != "" {
-		s.scope = g.scope
-	}
-	if cluster != "" {
-		s.scope = cluster
-	}
-	if g.insecure {
-		s.rest.Insecure = true
-	}
+	s.scope = cmp.Or(cluster, g.scope, s.scope)
+	s.rest.Insecure = s.rest.Insecure || g.insecure
 	if len(s.etcd.Endpoints()) == 0 && s.etcd.SRV == "" {
 		s.etcd.URL = "http://127.0.0.1:2379"
 	}

@@ -11,12 +11,15 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
+type showConfigOptions struct{ sizes bool }
+
 func newShowConfigCmd(a *app) *cobra.Command {
-	var sizes bool
-	cmd := &cobra.Command{
+	var opt showConfigOptions
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "show-config [CLUSTER]",
 		Short: "Show the dynamic configuration",
 		Long: `Show the dynamic configuration as it is stored. Settings that are not listed have their default
@@ -27,35 +30,27 @@ their defaults depend on the member's host.`,
 		Example: `  pghactl show-config
   pghactl show-config -o json | jq .ttl
   pghactl show-config --sizes`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if sizes {
-				return a.runShowSizes(cmd.Context(), firstArg(args))
-			}
-			return a.runShowConfig(cmd.Context(), firstArg(args))
-		},
-	}
-	cmd.Flags().BoolVar(&sizes, "sizes", false, "show each member's memory and WAL parameters")
+	})
+	cmd.Flags().BoolVar(&opt.sizes, "sizes", false, "show each member's memory and WAL parameters")
 	return cmd
 }
 
-func (a *app) runShowConfig(ctx context.Context, name string) error {
-	c, err := a.load(ctx, name)
-	if err != nil {
-		return err
+func (opt *showConfigOptions) run(ctx context.Context, s *session, c *cluster.State) error {
+	if opt.sizes {
+		return showSizes(ctx, s, c)
 	}
 	if !c.Config.Exists {
-		a.env.infof("cluster %s has no dynamic configuration", c.Scope)
+		s.env.infof("cluster %s has no dynamic configuration", c.Scope)
 		return nil
 	}
 	doc, err := admin.ParseConfig(c.Config.Raw)
 	if err != nil {
 		return err
 	}
-	if a.out.format == formatJSON {
-		return encode(a.env.stdout, formatJSON, doc)
+	if s.output == formatJSON {
+		return encode(s.env.stdout, formatJSON, doc)
 	}
-	return encode(a.env.stdout, formatYAML, doc)
+	return encode(s.env.stdout, formatYAML, doc)
 }
 
 // parseConfigYAML parses YAML into the types that JSON supports. Dates and mapping keys become strings.

@@ -7,25 +7,21 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/feature/doctor"
 )
 
-// runShowSizes implements show-config --sizes.
-func (a *app) runShowSizes(ctx context.Context, name string) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+// showSizes implements show-config --sizes.
+func showSizes(ctx context.Context, s *session, c *cluster.State) error {
 	members := doctor.Sizes(ctx, s.Client, c)
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, members)
+	if s.structured() {
+		return s.print(members, nil)
 	}
 	names := map[string]string{}
 	t := table{cols: []column{{title: "Parameter"}}, rows: [][]string{{"(memory)"}}}
 	for _, m := range members {
 		if m.Error != "" {
-			a.env.infof("warning: could not read the parameters of %s: %s", m.Member, m.Error)
+			s.env.infof("warning: could not read the parameters of %s: %s", m.Member, m.Error)
 		}
 		memory := ""
 		if m.MemoryBytes > 0 {
@@ -41,6 +37,6 @@ func (a *app) runShowSizes(ctx context.Context, name string) error {
 		}
 		t.rows = append(t.rows, row)
 	}
-	t.render(a.env.stdout)
+	t.render(s.env.stdout)
 	return nil
 }

@@ -1,10 +1,9 @@
 package ctlcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"io"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,13 +16,12 @@ import (
 
 type promoteOptions struct {
 	controldata string // file with the output of pg_controldata on the source
-	force       bool
 	timeout     time.Duration
 }
 
 func newPromoteClusterCmd(a *app) *cobra.Command {
 	var opt promoteOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "promote-cluster [CLUSTER]",
 		Short: "Promote a standby cluster so that it accepts writes",
 		Long: `Remove standby_cluster from the dynamic configuration. The leader is promoted, and the cluster
@@ -36,24 +34,19 @@ With --source-controldata, the command promotes only if the remote primary has s
 and waits until the leader has all of its commits.`,
 		Example: `  pghactl promote-cluster dr
   ssh old LC_ALL=C pg_controldata DIR | pghactl promote-cluster --force --source-controldata -`,
-		Args: optionalCluster(),
-		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
-			return a.runPromoteCluster(ctx, s, c, opt)
-		}),
-	}
-	addForceFlag(cmd, &opt.force)
+	})
 	cmd.Flags().StringVar(&opt.controldata, "source-controldata", "",
 		"file with the remote primary's pg_controldata, or -")
-	cmd.Flags().DurationVar(&opt.timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
-	return cmd
+	addProgressTimeoutFlag(cmd, &opt.timeout)
+	return a.withForce(cmd)
 }
 
-func (a *app) runPromoteCluster(ctx context.Context, s *session, c *cluster.State, opt promoteOptions) error {
+func (opt *promoteOptions) run(ctx context.Context, s *session, c *cluster.State) error {
 	if err := admin.CheckPromote(c); err != nil {
 		return err
 	}
-	prompt := newPrompter(a.env, opt.force)
-	if err := prompt.confirm(a.env.ui.promotePrompt(c.Scope)); err != nil {
+	prompt := s.env.ui.wording("Promote the standby cluster "+c.Scope+"?", areYouSure("promote "+c.Scope+" cluster"))
+	if err := s.confirm(prompt); err != nil {
 		return err
 	}
 	var result admin.PromoteResult
@@ -61,24 +54,18 @@ func (a *app) runPromoteCluster(ctx context.Context, s *session, c *cluster.Stat
 	var err error
 	if opt.controldata == "" {
 		result, err = s.PromoteCluster(ctx, c, opt.timeout)
-	} else if source, err = a.readStoppedSource(opt.controldata); err == nil {
+	} else if source, err = s.readStoppedSource(opt.controldata); err == nil {
 		result, err = s.CutOver(ctx, c, source, opt.timeout)
 	}
 	if err != nil {
 		return err
 	}
-	return a.result(result, "Success: %s is the primary of cluster %s", result.Primary, c.Scope)
+	return s.result(result, "Success: %s is the primary of cluster %s", result.Primary, c.Scope)
 }
 
 // readStoppedSource parses the output of pg_controldata, which must show the clean shutdown of a primary.
 func (a *app) readStoppedSource(file string) (admin.StoppedSource, error) {
-	var text []byte
-	var err error
-	if file == "-" {
-		text, err = io.ReadAll(a.env.stdin)
-	} else {
-		text, err = os.ReadFile(file)
-	}
+	text, err := a.readSource(file)
 	var control wal.ControlData
 	if err == nil {
 		control, err = wal.ParseControldata(string(text), "")
@@ -103,12 +90,11 @@ func (a *app) readStoppedSource(file string) (admin.StoppedSource, error) {
 type demoteOptions struct {
 	admin.DemoteRequest
 	promote string // configuration file of the cluster to promote
-	force   bool
 }
 
 func newDemoteClusterCmd(a *app) *cobra.Command {
 	var opt demoteOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "demote-cluster [CLUSTER]",
 		Short: "Turn a cluster into a standby cluster of another one",
 		Long: `Add standby_cluster to the dynamic configuration. The primary shuts down cleanly and replicates from
@@ -127,14 +113,13 @@ this cluster and promotes its standby cluster once that has all WAL. If the comm
 run it again to resume.`,
 		Example: `  pghactl demote-cluster main --host 10.9.0.1,10.9.0.2
   pghactl demote-cluster main --promote /etc/pgha/dr.yml`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(*cobra.Command, []string) error {
 			if opt.promote != "" {
-				return a.runSiteSwitchover(cmd.Context(), firstArg(args), opt)
+				return nil
 			}
-			return a.runDemoteCluster(cmd.Context(), firstArg(args), opt)
+			return opt.Validate()
 		},
-	}
+	})
 	f := cmd.Flags()
 	f.StringVar(&opt.Host, "host", "", "remote leader, or all remote members separated by commas")
 	f.IntVar(&opt.Port, "port", 5432, "PostgreSQL port of the remote cluster")
@@ -142,25 +127,20 @@ run it again to resume.`,
 	f.StringVar(&opt.RestoreCommand, "restore-command", "", "command that fetches WAL from the remote archive")
 	f.StringVar(&opt.promote, "promote", "", "also promote the cluster in this configuration file")
 	f.BoolVar(&opt.GiveUpCommits, "give-up-commits", false, "discard commits that the remote cluster does not have")
-	addForceFlag(cmd, &opt.force)
-	f.DurationVar(&opt.Timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
-	return cmd
+	addProgressTimeoutFlag(cmd, &opt.Timeout)
+	return a.withForce(cmd)
 }
 
-func (a *app) runDemoteCluster(ctx context.Context, name string, opt demoteOptions) error {
-	if err := opt.Validate(); err != nil {
-		return err
+func (opt *demoteOptions) run(ctx context.Context, s *session, c *cluster.State) error {
+	if opt.promote != "" {
+		return opt.switchSites(ctx, s, c)
 	}
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
 	if err := admin.CheckDemote(c); err != nil {
 		return err
 	}
-	prompt := newPrompter(a.env, opt.force)
-	if err := prompt.confirm(a.env.ui.demotePrompt(c.Scope, opt.Host)); err != nil {
+	prompt := fmt.Sprintf("Make cluster %s a read-only standby cluster that replicates from %s?",
+		c.Scope, cmp.Or(opt.Host, "the archive"))
+	if err := s.confirm(s.env.ui.wording(prompt, areYouSure("demote "+c.Scope+" cluster"))); err != nil {
 		return err
 	}
 	result, err := s.DemoteCluster(ctx, c, opt.DemoteRequest)
@@ -171,33 +151,28 @@ func (a *app) runDemoteCluster(ctx context.Context, name string, opt demoteOptio
 	if result.EndLSN != "" {
 		message += ". Promote the other cluster after it has replayed to " + result.EndLSN
 	}
-	return a.result(result, "%s", message)
+	return s.result(result, "%s", message)
 }
 
-func (a *app) runSiteSwitchover(ctx context.Context, name string, opt demoteOptions) error {
-	from, fromState, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer from.close()
-	to, toState, err := a.withConfigFile(opt.promote).openCluster(ctx, "")
+func (opt *demoteOptions) switchSites(ctx context.Context, s *session, c *cluster.State) error {
+	to, toState, err := s.withConfigFile(opt.promote).openCluster(ctx, "")
 	if err != nil {
 		return err
 	}
 	defer to.close()
-	if err := admin.CheckSiteSwitchover(fromState, toState); err != nil {
+	if err := admin.CheckSiteSwitchover(c, toState); err != nil {
 		return err
 	}
-	text := fmt.Sprintf("Demote cluster %s and promote cluster %s now?", fromState.Scope, toState.Scope)
-	if err := newPrompter(a.env, opt.force).confirm(text); err != nil {
+	text := fmt.Sprintf("Demote cluster %s and promote cluster %s now?", c.Scope, toState.Scope)
+	if err := s.confirm(text); err != nil {
 		return err
 	}
-	result, err := admin.SwitchSites(ctx, admin.Site{Client: from.Client, State: fromState},
+	result, err := admin.SwitchSites(ctx, admin.Site{Client: s.Client, State: c},
 		admin.Site{Client: to.Client, State: toState}, opt.DemoteRequest)
 	if err != nil {
 		return err
 	}
-	return a.result(result, "Success: %s in cluster %s is the primary; cluster %s replicates from it",
+	return s.result(result, "Success: %s in cluster %s is the primary; cluster %s replicates from it",
 		result.Primary, result.To, result.From)
 }
 
@@ -205,5 +180,5 @@ func (a *app) runSiteSwitchover(ctx context.Context, name string, opt demoteOpti
 func (a *app) withConfigFile(file string) *app {
 	e := *a.env
 	e.environ = nil
-	return &app{env: &e, global: globalFlags{configFile: file, insecure: a.global.insecure}, out: a.out}
+	return &app{env: &e, global: globalFlags{configFile: file, insecure: a.global.insecure}, output: a.output}
 }

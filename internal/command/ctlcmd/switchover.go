@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,19 +19,12 @@ import (
 type switchoverOptions struct {
 	cluster.Move
 	scheduled string
-	force     bool
 	timeout   time.Duration
-}
-
-// addSwitchoverTimeoutFlag adds --wait-timeout. Its default exceeds the time after which the agents abandon a stalled
-// step.
-func addSwitchoverTimeoutFlag(cmd *cobra.Command, timeout *time.Duration) {
-	cmd.Flags().DurationVar(timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 }
 
 func newSwitchoverCmd(a *app) *cobra.Command {
 	var opt switchoverOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "switchover [CLUSTER]",
 		Short: "Move the leader role to a standby without losing data",
 		Long: `Move the leader role to a standby. The primary shuts down cleanly, and the candidate is promoted
@@ -43,11 +37,7 @@ The command succeeds when the new primary accepts writes. Until then it shows it
 		Example: `  pghactl switchover
   pghactl switchover --leader node1 --candidate node2 --force
   pghactl switchover --candidate node2 --scheduled 2031-05-04T03:00Z`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runSwitchover(cmd.Context(), firstArg(args), opt)
-		},
-	}
+	})
 	f := cmd.Flags()
 	f.StringVar(&opt.Leader, "leader", "", "fail unless this member is the current leader")
 	f.StringVar(&opt.Leader, "primary", "", "same as --leader")
@@ -55,16 +45,15 @@ The command succeeds when the new primary accepts writes. Until then it shows it
 	f.StringVar(&opt.Candidate, "candidate", "", "member to promote")
 	f.StringVar(&opt.scheduled, "scheduled", "", "time to switch over: 2031-05-04T03:00Z, +30m or now")
 	addWithoutPoolersFlag(cmd, &opt.WithoutPoolers)
-	addSwitchoverTimeoutFlag(cmd, &opt.timeout)
-	addForceFlag(cmd, &opt.force)
+	addProgressTimeoutFlag(cmd, &opt.timeout)
 	a.completeMembers(cmd, "leader")
 	a.completeMembers(cmd, "candidate")
-	return cmd
+	return a.withForce(cmd)
 }
 
 func newFailoverCmd(a *app) *cobra.Command {
 	var opt switchoverOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "failover [CLUSTER]",
 		Short: "Force a member to become the leader (may lose data)",
 		Long: `Force a member to become the leader, when the cluster has none or the current one must be replaced.
@@ -76,18 +65,14 @@ The command succeeds when the candidate accepts writes.
 If the leader is healthy, use switchover instead.`,
 		Example: `  pghactl failover --candidate node2
   pghactl failover --candidate node2 --force`,
-		Args: optionalCluster(),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			opt.Failover = opt.Leader == "" // as in patronictl, naming the leader requests a switchover
-			return a.runSwitchover(cmd.Context(), firstArg(args), opt)
-		},
-	}
+		// As in patronictl, naming the leader requests a switchover.
+		PreRun: func(*cobra.Command, []string) { opt.Failover = opt.Leader == "" },
+	})
 	cmd.Flags().StringVar(&opt.Candidate, "candidate", "", "member to promote")
 	addLegacyLeaderFlags(cmd, &opt.Leader, "leader", "primary", "master")
-	addSwitchoverTimeoutFlag(cmd, &opt.timeout)
-	addForceFlag(cmd, &opt.force)
+	addProgressTimeoutFlag(cmd, &opt.timeout)
 	a.completeMembers(cmd, "candidate")
-	return cmd
+	return a.withForce(cmd)
 }
 
 // addLegacyLeaderFlags adds hidden flags from older versions of patronictl that scripts still use.
@@ -98,44 +83,37 @@ func addLegacyLeaderFlags(cmd *cobra.Command, leader *string, names ...string) {
 	}
 }
 
-func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOptions) error {
-	var err error
-	if opt.At, err = parseSchedule(opt.scheduled, a.env.now()); err != nil {
+func (opt *switchoverOptions) run(ctx context.Context, s *session, c *cluster.State) (err error) {
+	if opt.At, err = parseSchedule(opt.scheduled, s.env.now()); err != nil {
 		return err
 	}
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	a.env.ui.printBeforeSwitchover(a.env, cluster.ViewOf(c, s.settings.namespace))
-	prompt := newPrompter(a.env, opt.force)
-	if err := a.promptSwitchover(c, &opt, prompt); err != nil {
+	s.env.ui.printBeforeSwitchover(s.env, cluster.ViewOf(c, s.settings.namespace))
+	if err := s.promptSwitchover(c, opt); err != nil {
 		return err
 	}
 	checks := s.Preflight(ctx, c, opt.Move)
-	a.env.infof("")
-	if err := printChecks(a.env, checks); err != nil {
+	s.env.infof("")
+	if err := printChecks(s.env, checks); err != nil {
 		return err
 	}
-	if err := a.env.ui.confirmSwitchover(prompt, c, opt.Move); err != nil {
+	if err := s.env.ui.confirmSwitchover(s.app, c, opt.Move); err != nil {
 		return err
 	}
-	if !a.env.ui.policy().awaitEffect {
+	if !s.env.ui.policy().awaitEffect {
 		opt.timeout = 0
 	}
-	opt.Requester = cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME"))
+	opt.Requester = s.env.requester()
 	result, err := s.Switchover(ctx, c, opt.Move, opt.timeout)
 	if err != nil {
 		if !opt.Failover {
-			a.explainBlockedPause(ctx, s.Client, c)
+			s.explainBlockedPause(ctx, c)
 		}
-		return a.env.ui.switchoverFailed(a.env, opt.Move, err)
+		return s.env.ui.switchoverFailed(s.env, opt.Move, err)
 	}
-	if result.After == nil || a.out.structured() {
-		return a.result(result, "%s", result.Message)
+	if result.After == nil || s.structured() {
+		return s.result(result, "%s", result.Message)
 	}
-	return a.env.ui.printSwitchover(a.env, result)
+	return s.env.ui.printSwitchover(s.env, result)
 }
 
 // printChecks prints the preflight checks and returns an error for the first one that failed.
@@ -151,13 +129,13 @@ func printChecks(e *env, checks []cluster.Check) error {
 	if failed == nil {
 		return nil
 	}
-	return errhint.With(e.ui.checkFailed(failed.Summary), "%s", failed.Remedy)
+	return errhint.With(errors.New(failed.Summary+e.ui.wording("; nothing was changed", "")), "%s", failed.Remedy)
 }
 
 // promptSwitchover fills in the options that are missing from the command line, prompting for them if possible.
-func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt *prompter) (err error) {
+func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions) (err error) {
 	if !opt.Failover {
-		if err := a.promptLeader(c, opt, prompt); err != nil {
+		if err := a.promptLeader(c, opt); err != nil {
 			return err
 		}
 	}
@@ -166,9 +144,14 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 		return errhint.With(fmt.Errorf("no candidates found to %s to", opt.Kind()),
 			"check the members and their tags: pghactl list %s -e", c.Scope)
 	}
-	if opt.Candidate == "" && prompt.interactive() {
-		text := a.env.ui.candidatePrompt(cluster.JoinNames(candidates), opt.Failover)
-		if opt.Candidate, err = prompt.readLine(text, ""); err != nil {
+	if opt.Candidate == "" && a.interactive() {
+		names := cluster.JoinNames(candidates)
+		text := "Candidate (" + names + ")"
+		if !opt.Failover {
+			text += ", or empty to choose automatically"
+		}
+		text = a.env.ui.wording(text, "Candidate ['"+strings.ReplaceAll(names, ", ", "', '")+"'] []")
+		if opt.Candidate, err = a.readLine(text, ""); err != nil {
 			return err
 		}
 	}
@@ -176,17 +159,21 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 		return errhint.With(usagef("a failover needs a candidate"),
 			"specify one, for example: --candidate %s", candidates[0].Name)
 	}
-	if !opt.Failover && opt.scheduled == "" && prompt.interactive() {
-		opt.At, err = a.env.ui.readSwitchoverTime(prompt)
-		return err
+	if !opt.Failover && opt.scheduled == "" && a.interactive() {
+		opt.At, err = a.readSchedule(a.env.ui.wording("When (such as 2031-05-04T03:00Z or +30m)",
+			"When should the switchover take place (e.g. "+a.inAnHour()+" ) "))
 	}
-	return nil
+	return err
 }
 
 // promptLeader determines the leader that a switchover demotes.
-func (a *app) promptLeader(c *cluster.State, opt *switchoverOptions, prompt *prompter) (err error) {
-	if opt.Leader == "" && prompt.interactive() {
-		if opt.Leader, err = a.env.ui.readLeader(prompt, c); err != nil {
+func (a *app) promptLeader(c *cluster.State, opt *switchoverOptions) (err error) {
+	if opt.Leader == "" && a.interactive() && a.env.ui.policy().promptsForDefaults {
+		title := "Primary"
+		if c.Config.StandbyCluster {
+			title = "Standby Leader"
+		}
+		if opt.Leader, err = a.readLine(title, c.Leader.Name); err != nil {
 			return err
 		}
 	}

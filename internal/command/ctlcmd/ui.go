@@ -3,18 +3,10 @@ package ctlcmd
 import (
 	"io"
 	"path/filepath"
-	"time"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 )
-
-// ui is everything in which pghactl and its imitation of patronictl differ.
-type ui interface {
-	printer
-	dialog
-	policy() policy
-}
 
 // chooseUI returns the ui for the name under which the program was invoked.
 func chooseUI(program string) ui {
@@ -24,8 +16,12 @@ func chooseUI(program string) ui {
 	return pghactlUI{}
 }
 
-// printer presents clusters, results and errors.
-type printer interface {
+// ui is everything in which pghactl and its imitation of patronictl differ.
+type ui interface {
+	policy() policy
+	// wording returns the text that belongs to this program. Scripts match that of patronictl.
+	wording(pghactl, patronictl string) string
+
 	// printError prints an error and its hint.
 	printError(w io.Writer, err error)
 	// printTopology prints the members of a cluster that is about to be changed.
@@ -35,8 +31,7 @@ type printer interface {
 	resultLine(r admin.MemberResult) string
 
 	printBeforeSwitchover(e *env, v *cluster.View)
-	// checkFailed returns the error for a failed preflight check.
-	checkFailed(text string) error
+	confirmSwitchover(a *app, c *cluster.State, move cluster.Move) error
 	// switchoverFailed returns the command's error, which is nil if it has printed the failure instead.
 	switchoverFailed(e *env, move cluster.Move, err error) error
 	printSwitchover(e *env, r admin.SwitchoverResult) error
@@ -44,36 +39,16 @@ type printer interface {
 	printReinitStarted(a *app, scope string, r admin.MemberResult, wait bool)
 	printReinitWait(e *env, member string)
 
-	programVersion(version string) string
 	agentVersion(m admin.MemberVersion) string
-}
-
-// dialog provides the prompts. A read method returns the zero value if the program has no such prompt.
-type dialog interface {
-	canPrompt(e *env) bool
-	promptOutput(e *env) io.Writer
-
-	// membersPrompt confirms an action, such as "reload", after its summary.
-	membersPrompt(action string, members []cluster.Member) string
-	reinitMemberPrompt(standbys string) string
-	editConfigPrompt(scope string) string
-	promotePrompt(scope string) string
-	demotePrompt(scope, host string) string
-
-	readRestartTime(p *prompter) (time.Time, error)
-	restartPrompt(members []cluster.Member, at time.Time) string
-	readRestartVersion(p *prompter) (string, error)
-
-	readLeader(p *prompter, c *cluster.State) (string, error)
-	candidatePrompt(names string, failover bool) string
-	readSwitchoverTime(p *prompter) (time.Time, error)
-	confirmSwitchover(p *prompter, c *cluster.State, move cluster.Move) error
 }
 
 // policy holds the defaults of the commands and the rules for their exit status.
 type policy struct {
 	defaultFormat string // of -f; empty for pgha's tables
 	color         bool
+
+	promptsThroughPipes bool // prompts go to standard output, and need no terminal
+	promptsForDefaults  bool // also prompt for the leader, and for the time and the version of a restart
 
 	awaitEffect            bool // wait until an accepted change is in effect
 	strictConfig           bool // edit-config rejects more than the REST API does

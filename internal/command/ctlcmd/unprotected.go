@@ -11,8 +11,7 @@ import (
 )
 
 func newAllowUnprotectedCmd(a *app) *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
+	return a.withForce(a.clusterCommand(allowUnprotected, &cobra.Command{
 		Use:   "allow-unprotected [CLUSTER]",
 		Short: "Let blocked commits proceed until a standby is back",
 		Long: `In strict mode, commits block while no standby can confirm them. This command lets the primary
@@ -23,27 +22,21 @@ Strict mode resumes automatically when a standby has all commits, or when the le
 pghactl list shows a problem until then, and pghactl history keeps the period.`,
 		Example: `  pghactl allow-unprotected
   pghactl allow-unprotected --force -o json`,
-		Args: optionalCluster(),
-		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
-			return a.runAllowUnprotected(ctx, s, c, force)
-		}),
-	}
-	addForceFlag(cmd, &force)
-	return cmd
+	}))
 }
 
-func (a *app) runAllowUnprotected(ctx context.Context, s *session, c *cluster.State, force bool) error {
+func allowUnprotected(ctx context.Context, s *session, c *cluster.State) error {
 	if err := admin.CheckUnprotected(c); err != nil {
 		return err
 	}
 	summary := fmt.Sprintf("let %s commit without a standby\n"+
 		"  warning: these commits are lost if that member is lost before a standby is back", c.Leader.Name)
-	if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
+	if err := s.confirmAction(c, summary, continuePrompt); err != nil {
 		return err
 	}
 	result, err := s.AllowUnprotected(ctx, c)
 	if err != nil {
 		return err
 	}
-	return a.result(result, "%s commits without a standby; strict mode resumes when one is back", result.Leader)
+	return s.result(result, "%s commits without a standby; strict mode resumes when one is back", result.Leader)
 }

@@ -17,18 +17,11 @@ import (
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
-type upgradeOptions struct {
-	to                   int
-	method, keepMember   string
-	keepStandby          bool
-	discardUnlogged      bool
-	trustFunctions       bool
-	check, force, noWait bool
-}
+type upgradeOptions struct{ majorupgrade.Params }
 
 func newUpgradeCmd(a *app) *cobra.Command {
 	var opt upgradeOptions
-	cmd := &cobra.Command{
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "upgrade [CLUSTER] --to MAJOR",
 		Short: "Upgrade the cluster to a new major version of PostgreSQL",
 		Long: `Upgrade the cluster with pg_upgrade. Both versions must be installed on every member.
@@ -46,93 +39,73 @@ The upgrade continues if this command is interrupted.`,
   pghactl upgrade --to 18 --keep-standby
   pghactl upgrade --to 18 --method clone
   pghactl upgrade mycluster --to 18 --force -o json`,
-		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if opt.to <= 0 {
+		PreRunE: func(*cobra.Command, []string) error {
+			if opt.To <= 0 {
 				return errhint.With(usagef("--to: expected a major version, such as 18"),
 					"for usage, run: pghactl upgrade --help")
 			}
-			if err := majorupgrade.Method(opt.method).Validate(); err != nil {
+			if err := opt.Method.Validate(); err != nil {
 				return errhint.With(usagef("--method: %v", err), "for usage, run: pghactl upgrade --help")
 			}
-			return a.upgrade(cmd.Context(), firstArg(args), opt)
+			return nil
 		},
-	}
-	cmd.Flags().IntVar(&opt.to, "to", 0, "`major` version to upgrade to")
-	cmd.Flags().StringVar(&opt.method, "method", string(majorupgrade.Link),
+	})
+	cmd.Flags().IntVar(&opt.To, "to", 0, "`major` version to upgrade to")
+	cmd.Flags().StringVar((*string)(&opt.Method), "method", string(majorupgrade.Link),
 		"`mode` of pg_upgrade: link, or clone (needs reflinks)")
-	cmd.Flags().BoolVar(&opt.check, "check", false, "only check whether the upgrade is possible")
-	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the upgrade has started")
-	cmd.Flags().BoolVar(&opt.keepStandby, "keep-standby", false, "keep one standby on the old version, for a revert")
-	cmd.Flags().StringVar(&opt.keepMember, "keep-member", "", "like --keep-standby, with the standby's `name`")
-	cmd.Flags().BoolVar(&opt.discardUnlogged, "discard-unlogged", false,
+	cmd.Flags().BoolVar(&opt.Check, "check", false, "only check whether the upgrade is possible")
+	a.addNoWaitFlag(cmd, "upgrade")
+	cmd.Flags().BoolVar(&opt.KeepStandby, "keep-standby", false, "keep one standby on the old version, for a revert")
+	cmd.Flags().StringVar(&opt.KeepMember, "keep-member", "", "like --keep-standby, with the standby's `name`")
+	cmd.Flags().BoolVar(&opt.DiscardUnlogged, "discard-unlogged", false,
 		"agree that unlogged tables and sequences are reset")
-	cmd.Flags().BoolVar(&opt.trustFunctions, "trust-functions", false,
+	cmd.Flags().BoolVar(&opt.TrustFunctions, "trust-functions", false,
 		"let ordinary roles' functions run as a superuser, also in --check")
-	addForceFlag(cmd, &opt.force)
 	cmd.AddCommand(newUpgradeFinishCmd(a), newUpgradeRevertCmd(a))
-	return cmd
+	return a.withForce(cmd)
 }
 
-func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) error {
-	s, c, err := a.openCluster(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+func (opt *upgradeOptions) run(ctx context.Context, s *session, c *cluster.State) error {
 	leaders, err := admin.SelectMembers(c, nil, "leader")
 	if err != nil {
 		return err
 	}
-	params := majorupgrade.Params{
-		To: opt.to, Method: majorupgrade.Method(opt.method), KeepStandby: opt.keepStandby, KeepMember: opt.keepMember,
-		DiscardUnlogged: opt.discardUnlogged, TrustFunctions: opt.trustFunctions,
-	}
 	var shown []cluster.Problem
-	if opt.check || !opt.force { // the upgrade repeats the check
-		check := params
+	if opt.Check || !s.force { // the upgrade repeats the check
+		check := opt.Params
 		check.Check = true
-		started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, check)
-		if err != nil {
-			return err
-		}
-		r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
-		if err != nil {
+		var r majorupgrade.Result
+		if err := s.runOperation(ctx, leaders[0], majorupgrade.Kind, check, &r); err != nil {
 			return err
 		}
 		if r.Blocked() {
 			r.FailedObjects, err = admin.Get[[]majorupgrade.FailedObject](ctx, s.Client, leaders[0], time.Minute,
 				majorupgrade.FailedObjectsPath)
 			if err != nil {
-				a.env.infof("could not list the objects that the new version rejects: %v", err)
+				s.env.infof("could not list the objects that the new version rejects: %v", err)
 			}
 		}
-		if opt.check || r.Blocked() {
-			return a.printUpgradeCheck(c.Scope, r)
+		if opt.Check || r.Blocked() {
+			return s.printUpgradeCheck(c.Scope, r)
 		}
 		summary := fmt.Sprintf("upgrade from PostgreSQL %d to %d%s%s",
 			r.From, r.To, upgradeForecast(r), upgradeFindings(r))
-		if err := a.confirmAction(c, false, summary, continuePrompt); err != nil {
+		if err := s.confirmAction(c, summary, continuePrompt); err != nil {
 			return err
 		}
-		shown, params.KeepMember = r.Findings, r.Kept
+		shown, opt.KeepMember = r.Findings, r.Kept
 	}
-	started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, params)
-	if err != nil {
-		return err
+	started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, opt.Params)
+	if err != nil || s.noWait {
+		return s.printStarted("upgrade", started, err)
 	}
-	if opt.noWait {
-		return a.result(started, "Success: started the upgrade on member %s as operation %d",
-			started.Member, started.ID)
-	}
-	r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
-	if err != nil {
+	var r majorupgrade.Result
+	if _, err := s.follow(ctx, started, &r); err != nil {
 		return errhint.With(err, "to see the state of the cluster, run: pghactl list %s", c.Scope)
 	}
 	outage := ""
 	if r.OutageSeconds > 0 {
-		outage = fmt.Sprintf("; writes stopped for %s",
-			roundDuration(time.Duration(r.OutageSeconds*float64(time.Second))))
+		outage = "; writes stopped for " + roundSeconds(r.OutageSeconds).String()
 	}
 	if r.Kept != "" {
 		outage += fmt.Sprintf(
@@ -145,7 +118,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 			return p.Member == f.Member && p.Same(f.Problem)
 		})
 	})
-	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
+	return s.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
 }
 
 func (a *app) printUpgradeCheck(scope string, r majorupgrade.Result) error {

@@ -15,30 +15,23 @@ import (
 )
 
 func newUpgradeFinishCmd(a *app) *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
+	return a.withForce(a.clusterCommand(finishUpgrade, &cobra.Command{
 		Use:   "finish [CLUSTER]",
 		Short: "Give the kept standby the new version",
 		Long: `End an upgrade that was made with --keep-standby. The kept standby gets the new version in the
 background, and the upgrade can no longer be reverted.`,
 		Example: `  pghactl upgrade finish
   pghactl upgrade finish mycluster --force`,
-		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
-			return a.finishUpgrade(ctx, s, c, force)
-		}),
-	}
-	addForceFlag(cmd, &force)
-	return cmd
+	}))
 }
 
-func (a *app) finishUpgrade(ctx context.Context, s *session, c *cluster.State, force bool) error {
+func finishUpgrade(ctx context.Context, s *session, c *cluster.State) error {
 	if err := majorupgrade.RequireRevertible(&c.Cluster); err != nil {
 		return err
 	}
 	u := c.Upgrade
 	summary := fmt.Sprintf("replace PostgreSQL %d on %s; the upgrade can then no longer be reverted", u.From, u.Kept)
-	if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
+	if err := s.confirmAction(c, summary, continuePrompt); err != nil {
 		return err
 	}
 	const work = 10 * time.Second // two requests to the consensus store
@@ -47,12 +40,14 @@ func (a *app) finishUpgrade(ctx context.Context, s *session, c *cluster.State, f
 	if err != nil {
 		return err
 	}
-	return a.result(ref, "Success: the upgrade is finished; %s now gets PostgreSQL %d (see pghactl list)", u.Kept, u.To)
+	return s.result(ref, "Success: the upgrade is finished; %s now gets PostgreSQL %d (see pghactl list)", u.Kept, u.To)
 }
 
+type revertOptions struct{ check bool }
+
 func newUpgradeRevertCmd(a *app) *cobra.Command {
-	var opt upgradeOptions
-	cmd := &cobra.Command{
+	var opt revertOptions
+	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "revert [CLUSTER]",
 		Short: "Return to the old version, and discard all commits since the upgrade",
 		Long: `Return to the standby that pghactl upgrade --keep-standby has kept on the old version.
@@ -66,18 +61,13 @@ The revert continues if this command is interrupted.`,
 		Example: `  pghactl upgrade revert --check
   pghactl upgrade revert
   pghactl upgrade revert mycluster --force -o json`,
-		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: a.onCluster(func(ctx context.Context, s *session, c *cluster.State) error {
-			return a.revertUpgrade(ctx, s, c, opt)
-		}),
-	}
+	})
 	cmd.Flags().BoolVar(&opt.check, "check", false, "only show which commits would be discarded")
-	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the revert has started")
-	addForceFlag(cmd, &opt.force)
-	return cmd
+	a.addNoWaitFlag(cmd, "revert")
+	return a.withForce(cmd)
 }
 
-func (a *app) revertUpgrade(ctx context.Context, s *session, c *cluster.State, opt upgradeOptions) error {
+func (opt *revertOptions) run(ctx context.Context, s *session, c *cluster.State) error {
 	r, err := majorupgrade.PlanRevert(c)
 	if err != nil {
 		return err
@@ -88,7 +78,7 @@ func (a *app) revertUpgrade(ctx context.Context, s *session, c *cluster.State, o
 		if err == nil {
 			r.Discarded = commits
 		} else {
-			a.env.infof("could not count the commits on %s: %v", leader.Name, err)
+			s.env.infof("could not count the commits on %s: %v", leader.Name, err)
 		}
 	}
 	summary := fmt.Sprintf("return to PostgreSQL %d on %s, and DISCARD every commit of PostgreSQL %d%s",
@@ -98,23 +88,21 @@ func (a *app) revertUpgrade(ctx context.Context, s *session, c *cluster.State, o
 		summary += "\n  warning: commits do not wait for a standby until that clone is complete"
 	}
 	if opt.check {
-		return a.result(r, "A revert would %s", summary)
+		return s.result(r, "A revert would %s", summary)
 	}
-	if err := a.confirmAction(c, opt.force, summary, continuePrompt); err != nil {
+	if err := s.confirmAction(c, summary, continuePrompt); err != nil {
 		return err
 	}
 	kept, _ := c.Find(r.Member)
 	started, err := s.StartOperation(ctx, kept, majorupgrade.RevertKind, majorupgrade.Reference{Upgrade: c.Upgrade.ID})
-	if err != nil {
-		return err
+	if err != nil || s.noWait {
+		return s.printStarted("revert", started, err)
 	}
-	if opt.noWait {
-		return a.result(started, "Success: started the revert on member %s as operation %d", started.Member, started.ID)
-	}
-	if r, err = operationResult[majorupgrade.RevertResult](ctx, a, s, started); err != nil {
+	r = majorupgrade.RevertResult{}
+	if _, err := s.follow(ctx, started, &r); err != nil {
 		return errhint.With(err, "to see the state of the cluster, run: pghactl list %s", c.Scope)
 	}
-	return a.result(r, "Success: cluster %s runs PostgreSQL %d again; the commits of PostgreSQL %d are discarded%s",
+	return s.result(r, "Success: cluster %s runs PostgreSQL %d again; the commits of PostgreSQL %d are discarded%s",
 		c.Scope, r.To, r.From, discardedCommits(r))
 }
 

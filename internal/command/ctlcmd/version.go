@@ -3,10 +3,14 @@ package ctlcmd
 import (
 	"context"
 	"fmt"
+	"io"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/parallel"
 )
 
 // versionResult is the documented output of version.
@@ -24,38 +28,29 @@ of its members. "compatible with" is the version of the Patroni API that a pgha 
 		Example: `  pghactl version
   pghactl version mycluster`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runVersion(cmd.Context(), args)
+			if len(args) == 0 && a.global.scope == "" {
+				return a.printVersions(nil)
+			}
+			return a.onMembers(cmd.Context(), args, func(ctx context.Context, s *session, _ *cluster.State) error {
+				return a.printVersions(parallel.Map(s.members, func(m cluster.Member) admin.MemberVersion {
+					return s.Version(ctx, m)
+				}))
+			})
 		},
 		ValidArgsFunction: a.memberArgs,
 	}
 }
 
-func (a *app) runVersion(ctx context.Context, args []string) error {
-	view := versionResult{Pghactl: a.env.version}
-	if len(args) > 0 || a.global.scope != "" {
-		s, c, names, err := a.connectMembers(ctx, args)
-		if err != nil {
-			return err
-		}
-		defer s.close()
-		members, err := admin.SelectMembers(c, names, "")
-		if err != nil {
-			return err
-		}
+func (a *app) printVersions(members []admin.MemberVersion) error {
+	return a.print(versionResult{a.env.version, members}, func(w io.Writer) {
+		fmt.Fprintln(w, a.env.ui.wording("pghactl version "+a.env.version,
+			"patronictl version "+buildinfo.PatroniVersion))
 		for _, m := range members {
-			view.Members = append(view.Members, s.Version(ctx, m))
+			if m.Error != "" {
+				fmt.Fprintf(w, "%s: failed to get version: %s\n", m.Member, m.Error)
+			} else {
+				fmt.Fprintf(w, "%s: %s PostgreSQL %s\n", m.Member, a.env.ui.agentVersion(m), m.PostgreSQL)
+			}
 		}
-	}
-	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, view)
-	}
-	fmt.Fprintln(a.env.stdout, a.env.ui.programVersion(view.Pghactl))
-	for _, m := range view.Members {
-		if m.Error != "" {
-			fmt.Fprintf(a.env.stdout, "%s: failed to get version: %s\n", m.Member, m.Error)
-		} else {
-			fmt.Fprintf(a.env.stdout, "%s: %s PostgreSQL %s\n", m.Member, a.env.ui.agentVersion(m), m.PostgreSQL)
-		}
-	}
-	return nil
+	})
 }

@@ -70,13 +70,9 @@ func (a *app) runWhy(ctx context.Context, args []string, opt whyOptions) error {
 	}
 	opt.decisions = opt.decisions || len(names) > 0
 	explanations := s.Explain(ctx, c, members, opt.last)
-	if a.out.structured() {
-		doc := map[string]any{"cluster": c.Scope, "members": explanations}
-		if err := encode(a.env.stdout, a.out.format, doc); err != nil {
-			return err
-		}
-	} else {
-		printExplanations(a.env.colored(a.env.stdout), explanations, opt)
+	doc := map[string]any{"cluster": c.Scope, "members": explanations}
+	if err := a.print(doc, func(w io.Writer) { printExplanations(w, explanations, opt) }); err != nil {
+		return err
 	}
 	if slices.ContainsFunc(explanations, func(e cluster.Report) bool { return e.Reachable }) {
 		return nil

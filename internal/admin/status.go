@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/parallel"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -79,12 +80,12 @@ func (c *Client) AddVersions(ctx context.Context, v *cluster.View) {
 
 // HistoryEntry describes the end of one timeline. Its JSON form is documented output of pghactl.
 type HistoryEntry struct {
-	Timeline  uint32 `json:"timeline"`
-	LSN       string `json:"lsn"`
-	LSNBytes  uint64 `json:"lsn_bytes"`
-	Reason    string `json:"reason"`
-	Timestamp string `json:"timestamp,omitempty"` // RFC 3339 in UTC, or as stored if it could not be parsed
-	NewLeader string `json:"new_leader,omitempty"`
+	Timeline  pgstate.Timeline `json:"timeline"`
+	LSN       string           `json:"lsn"`
+	LSNBytes  uint64           `json:"lsn_bytes"`
+	Reason    string           `json:"reason"`
+	Timestamp string           `json:"timestamp,omitempty"` // RFC 3339 in UTC, or as stored if it could not be parsed
+	NewLeader string           `json:"new_leader,omitempty"`
 }
 
 // History returns the timeline history of a cluster, oldest first.
@@ -92,7 +93,7 @@ func History(state *cluster.State) []HistoryEntry {
 	entries := []HistoryEntry{}
 	for _, h := range state.History {
 		entries = append(entries, HistoryEntry{
-			Timeline: uint32(h.Timeline), LSN: h.Switch.String(), LSNBytes: uint64(h.Switch),
+			Timeline: h.Timeline, LSN: h.Switch.String(), LSNBytes: uint64(h.Switch),
 			Reason: h.Reason, Timestamp: toUTC(h.Timestamp), NewLeader: h.NewLeader,
 		})
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -35,7 +36,7 @@ func (p *reporter) Reply(id uint64, outcome string) { p.outcomes.deliver(id, out
 // Happened reports an event of the member as a problem.
 func (p *reporter) Happened(id, message string) {
 	if id == "etcd.stray_leader" {
-		p.ReportEvent(id, problem.New(problem.EtcdKeyInvalid, "%s", message).
+		p.ReportEvent(id, problem.New(problem.EtcdKeyInvalid, "%s", message).ForKey(dcs.KeyLeader).
 			WithRemedy("find out what wrote this key"))
 		return
 	}

@@ -174,6 +174,12 @@ type Release struct {
 	ModRevision int64
 }
 
+// The values of Release.Reason after a planned stop. All others describe a fault.
+const (
+	ReleaseAgentStopped  = "agent stopped"
+	ReleaseServerStopped = "server stopped"
+)
+
 // ShutDownCleanly reports whether the holder of the leader key with this revision released it after a clean shutdown.
 func (c *Cluster) ShutDownCleanly(leaderRevision int64) bool {
 	return c.Release.LeaderRevision == leaderRevision && c.Release.Checkpoint != 0

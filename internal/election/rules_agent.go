@@ -161,7 +161,7 @@ var preconditionRules = []rule{
 			return stoppedLeader && ownsKey && v.Now < max(v.StopRequestedAt, v.Local.Since)+ReleaseTimeout
 		},
 		then: func(v *View) Plan {
-			return do("the agent is shutting down; PostgreSQL has stopped", ReleaseLeader{Why: "agent stopped"})
+			return do("the agent is shutting down; PostgreSQL has stopped", ReleaseLeader{Why: ReleaseAgentStopped})
 		},
 	},
 	{

@@ -114,7 +114,7 @@ func (sp *stopper) awaitSuccessor(ctx context.Context, v *election.View, end pgs
 // releaseAtCheckpoint releases the leader key of a server that has written its shutdown checkpoint.
 func (sp *stopper) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end pgstate.LSN) error {
 	status := dcs.WithOptime(v.Store.Cluster.Status, c.Checkpoint)
-	rec := election.Release{Name: sp.name, Checkpoint: end, Timeline: c.Timeline, Reason: "server stopped"}
+	rec := election.Release{Name: sp.name, Checkpoint: end, Timeline: c.Timeline, Reason: election.ReleaseServerStopped}
 	leadership, _ := sp.LeaderLease()
 	ctx, cancel := sp.rt.WithTimeout(ctx, sp.lease.releaseTimeout(leadership))
 	defer cancel()

@@ -346,7 +346,7 @@ func (sp *stopper) stopServer(ctx context.Context, v *election.View, act electio
 	}
 	rctx, cancel := sp.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	return sp.leaderKey.release(rctx, "server stopped") // does nothing after a transfer
+	return sp.leaderKey.release(rctx, election.ReleaseServerStopped) // does nothing after a transfer
 }
 
 func storeFailure(err error) bool {

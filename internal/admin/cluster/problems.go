@@ -116,7 +116,7 @@ func bootstrapFailed(m Member) bool {
 func InvalidKeyProblems(c *State) []Problem {
 	var out []Problem
 	for _, g := range dcs.FindInvalidKeys(c.Snapshot) {
-		p := problem.New(problem.EtcdKeyInvalid, "invalid key in the consensus store: %s", g).
+		p := problem.New(problem.EtcdKeyInvalid, "invalid key in the consensus store: %s", g).ForKey(g.Key).
 			WithRemedy("agents treat it as empty, and the leader rewrites it; "+
 				"if it remains, run pghactl store delete %s %s", c.Scope, g.Key)
 		switch g.Key {

@@ -178,11 +178,8 @@ func describeProgress(job restapi.Job) (text string) {
 // hasProblem reports whether the store already shows p, for member or for the cluster as a whole.
 func hasProblem(stored []Problem, member string, p problem.Problem) bool {
 	return slices.ContainsFunc(stored, func(s Problem) bool {
-		// Each invalid key is a problem of its own, and the key that an agent reports may be gone from the store.
-		if p.Code == problem.EtcdKeyInvalid && s.Summary != p.Summary {
-			return false
-		}
-		return s.Code == p.Code && s.Service == p.Service && !s.probed && (s.Member == "" || s.Member == member)
+		sameSubject := s.Code == p.Code && s.Service == p.Service && s.Key == p.Key
+		return sameSubject && !s.probed && (s.Member == "" || s.Member == member)
 	})
 }
 

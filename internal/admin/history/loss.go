@@ -18,6 +18,8 @@ import (
 type Loss struct {
 	Time   time.Time `json:"time"`
 	Member string    `json:"member"`
+	// SystemID is as in RoleChange.
+	SystemID string `json:"system_id,omitempty"`
 	// Timeline is the last timeline that the two histories share.
 	Timeline pgstate.Timeline `json:"timeline"`
 	Bytes    int64            `json:"bytes"`
@@ -35,7 +37,9 @@ func RecordLoss(ctx context.Context, store storekey.Store, l Loss) error {
 	return write(ctx, store, Log{Losses: []Loss{l}}, nil)
 }
 
-func (l Loss) same(o Loss) bool { return l.Member == o.Member && l.Timeline == o.Timeline }
+func (l Loss) same(o Loss) bool {
+	return l.Member == o.Member && l.SystemID == o.SystemID && l.Timeline == o.Timeline
+}
 
 func (l Loss) event() Event {
 	count := english.Plural(l.Transactions, "transaction", "")

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,7 +10,9 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/election"
 )
 
 // Cause is the reason for a role change or an interruption.
@@ -62,6 +65,8 @@ type RoleChange struct {
 	FromTimeline uint32    `json:"from_timeline"`
 	Timeline     uint32    `json:"timeline"`
 	Cause        Cause     `json:"cause"`
+	// SystemID identifies the database that the timelines belong to. A major upgrade makes their numbers repeat.
+	SystemID string `json:"system_id,omitempty"`
 	// Detail adds to Cause, for example why the old leader resigned.
 	Detail string `json:"detail,omitempty"`
 	// Rule is the ID of the rule by which To became the leader.
@@ -214,18 +219,27 @@ func (r RoleChange) LossNote() string {
 	return "a quorum failover keeps every commit that the synchronous standbys confirmed"
 }
 
+// Ended reports whether the change ended a timeline of the database with the given system identifier.
+func (r RoleChange) Ended(systemID string, timeline pgstate.Timeline) bool {
+	return r.SystemID == systemID && r.FromTimeline == uint32(timeline) && r.Timeline != r.FromTimeline
+}
+
+// SystemID returns the system identifier for the records of a member: that of its data, or else the cluster's.
+func SystemID(v *election.View) string {
+	return cmp.Or(v.Local.SystemID, v.Store.Cluster.Initialize.SystemID)
+}
+
 func (r *RoleChange) addEvidence(losses []Loss, periods []Unprotected) {
 	for _, l := range losses {
-		// A major upgrade makes the numbers of timelines repeat. The margin is for the members' clocks.
-		earlier := !l.Time.IsZero() && l.Time.Before(r.Time.Add(-time.Hour))
-		if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline && !earlier {
+		if r.Ended(l.SystemID, l.Timeline) {
 			r.Lost = append(r.Lost, l)
 		}
 	}
 	n, exact := r.Discarded()
 	r.Lossless = n == 0 && (r.Lossless || exact)
 	r.Unprotected = slices.ContainsFunc(periods, func(u Unprotected) bool {
-		return uint32(u.Timeline) == r.FromTimeline && (u.EndedBy == "" || u.EndedBy == EndedByLeader)
+		sameTimeline := u.SystemID == r.SystemID && uint32(u.Timeline) == r.FromTimeline
+		return sameTimeline && (u.EndedBy == "" || u.EndedBy == EndedByLeader)
 	})
 }
 

@@ -249,7 +249,7 @@ func (t *Tracker) describe(v *election.View) change {
 	r := RoleChange{
 		Epoch: epoch.Epoch, From: t.leader, To: epoch.Holder, FromTimeline: uint32(epoch.ParentTimeline),
 		Cause: LeaderLost, Rule: string(o.rule), LagBytes: pgstate.Behind(o.optime, epoch.LSN),
-		Slots: slices.Concat(c.Status.UnmanagedSlots, v.UnprotectedSlots()),
+		Slots: slices.Concat(c.Status.UnmanagedSlots, v.UnprotectedSlots()), SystemID: SystemID(v),
 	}
 	slices.Sort(r.Slots)
 	if r.Slots = slices.Compact(r.Slots); len(r.Slots) > maxSlots {
@@ -264,7 +264,7 @@ func (t *Tracker) describe(v *election.View) change {
 		r.Cause, r.Requester = ManualFailover, o.request.Requester
 	case o.request.IsSwitchover() && (shutDown || o.patroni && !o.expired):
 		r.Cause, r.Requester = Switchover, o.request.Requester
-	case released && (reason == "agent stopped" || reason == "server stopped"):
+	case released && (reason == election.ReleaseAgentStopped || reason == election.ReleaseServerStopped):
 		r.Cause = LeaderStopped
 	case released:
 		r.Cause, r.Detail = LeaderResigned, reason

@@ -26,6 +26,7 @@ type Unprotected struct {
 	Member   string           `json:"member"`
 	Epoch    uint64           `json:"epoch"` // the leader epoch at the start
 	Timeline pgstate.Timeline `json:"timeline"`
+	SystemID string           `json:"system_id,omitempty"` // as in RoleChange
 	// Waiver is empty if the cluster was not strict.
 	Waiver election.Waiver `json:"waiver,omitempty"`
 	Start  time.Time       `json:"start"`
@@ -61,6 +62,7 @@ func (u Unprotected) event() Event {
 type protection struct {
 	member   string
 	epoch    uint64
+	systemID string
 	waiver   election.Waiver
 	timeline pgstate.Timeline
 	// blocked is true while commits wait for standbys that may still lack earlier ones.
@@ -77,7 +79,9 @@ func protectionOf(v *election.View) (_ protection, ok bool) {
 	if !v.LeaderLease.Held() || local.Server != election.ServerRunning || local.Role != pgstate.RolePrimary {
 		return protection{}, false
 	}
-	p := protection{member: v.Self.Name, epoch: v.Store.Cluster.LeaderEpoch.Epoch, timeline: local.Timeline}
+	p := protection{
+		member: v.Self.Name, epoch: v.Store.Cluster.LeaderEpoch.Epoch, systemID: SystemID(v), timeline: local.Timeline,
+	}
 	switch {
 	case v.Policy.Sync.Mode == election.SyncOff:
 		p.ending = EndedByMode
@@ -122,6 +126,7 @@ func (p protection) apply(list []Unprotected) []Unprotected {
 		case last.Member != p.member:
 			last.End, last.EndedBy = p.since, EndedByLeader
 		case p.crashed && !last.Start.Equal(p.since), // a repeated write finds the period that it has started
+			last.SystemID != p.systemID,
 			last.Timeline != p.timeline && last.Timeline != 0 && p.timeline != 0:
 			last.End, last.EndedBy = p.since, EndedByRecovery
 		case p.ending == "":
@@ -132,7 +137,7 @@ func (p protection) apply(list []Unprotected) []Unprotected {
 	}
 	if p.ending == "" && !p.blocked {
 		list = append(list, Unprotected{
-			Member: p.member, Epoch: p.epoch, Timeline: p.timeline, Waiver: p.waiver, Start: p.since,
+			Member: p.member, Epoch: p.epoch, SystemID: p.systemID, Timeline: p.timeline, Waiver: p.waiver, Start: p.since,
 		})
 	}
 	return list

@@ -177,7 +177,7 @@ func (t *Tracker) ReportEvent(id string, p problem.Problem) {
 }
 
 func invalidKey(g dcs.InvalidKey) problem.Problem {
-	return problem.New(problem.EtcdKeyInvalid, "invalid key in the consensus store: %s", g).
+	return problem.New(problem.EtcdKeyInvalid, "invalid key in the consensus store: %s", g).ForKey(g.Key).
 		WithRemedy("find out what writes this key; the leader normally repairs it")
 }
 

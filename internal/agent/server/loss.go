@@ -43,8 +43,9 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 	if d.LostBytes <= 0 {
 		return
 	}
+	v := s.known()
 	loss := history.Loss{
-		Member: s.known().Self.Name, Timeline: d.ForkTimeline, Bytes: d.LostBytes,
+		Member: v.Self.Name, SystemID: history.SystemID(v), Timeline: d.ForkTimeline, Bytes: d.LostBytes,
 		Transactions: max(0, d.LostTransactions), AtLeast: d.LostAtLeast || d.LostTransactions < 0,
 	}
 	repeated := false
@@ -94,7 +95,7 @@ func (s *serverData) recordNoLoss(ctx context.Context, v *election.View, src pos
 		if last := s.discarded.last; last.ForkTimeline != d.ForkTimeline {
 			s.discarded.last = d
 			s.discarded.unpublished = append(s.discarded.unpublished,
-				history.Loss{Member: v.Self.Name, Timeline: d.ForkTimeline})
+				history.Loss{Member: v.Self.Name, SystemID: history.SystemID(v), Timeline: d.ForkTimeline})
 		}
 	})
 	s.Changed()

@@ -131,8 +131,9 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 // roleChangeAt returns the record that pghactl history shows for the end of a timeline. If none is stored yet, it
 // returns what the view shows, in which From is empty unless the change made this member the leader.
 func roleChangeAt(log history.Log, v *election.View, end election.TimelineRecord) history.RoleChange {
+	id := history.SystemID(v)
 	for _, r := range slices.Backward(log.RoleChanges) {
-		if r.FromTimeline == uint32(end.Timeline) && r.Timeline != r.FromTimeline {
+		if r.Ended(id, end.Timeline) {
 			return r
 		}
 	}
@@ -140,7 +141,7 @@ func roleChangeAt(log history.Log, v *election.View, end election.TimelineRecord
 	r := history.RoleChange{
 		Slots:    v.UnprotectedSlots(),
 		Lossless: c.Release.Timeline == end.Timeline && c.Release.Checkpoint != 0,
-		Lost:     slices.DeleteFunc(losses, func(l history.Loss) bool { return l.Timeline != end.Timeline }),
+		Lost:     slices.DeleteFunc(losses, func(l history.Loss) bool { return l.SystemID != id || l.Timeline != end.Timeline }),
 	}
 	if end.Timeline == c.History[len(c.History)-1].Timeline && end.NewLeader == v.Self.Name {
 		r.From = v.Store.PreviousLeader

@@ -60,6 +60,8 @@ type Problem struct {
 	Program string `json:"program,omitempty"`
 	// Setting is the key of the dynamic configuration that the problem concerns, if any.
 	Setting string `json:"setting,omitempty"`
+	// Key is the key in the consensus store that an EtcdKeyInvalid concerns.
+	Key string `json:"key,omitempty"`
 	// Service is the service that the problem concerns, if any.
 	Service Service `json:"service,omitempty"`
 	// Peer is the other host that the problem concerns, if any: a member's name, or its address.
@@ -94,6 +96,12 @@ func (p Problem) WithEffect(format string, args ...any) Problem {
 func (p Problem) About(service Service, peer string) Problem {
 	p.Service = service
 	p.Peer = peer
+	return p
+}
+
+// ForKey returns a copy of p that concerns a key in the consensus store.
+func (p Problem) ForKey(key string) Problem {
+	p.Key = key
 	return p
 }
 

@@ -54,7 +54,7 @@ func (opt *historyOptions) run(_ context.Context, s *session, c *cluster.State) 
 		History []admin.HistoryEntry `json:"history"`
 		history.Log
 	}{c.Scope, rows, log}
-	events := log.Events(unrecordedTimelines(rows, log.RoleChanges)...)
+	events := log.Events(unrecordedTimelines(c, rows, log.RoleChanges)...)
 	if len(events) == 0 {
 		return s.result(view, "The leader has not changed yet.")
 	}
@@ -68,9 +68,11 @@ func (opt *historyOptions) run(_ context.Context, s *session, c *cluster.State) 
 }
 
 // unrecordedTimelines returns an event for each timeline that ended without a record of a role change.
-func unrecordedTimelines(ends []admin.HistoryEntry, changes []history.RoleChange) (events []history.Event) {
+func unrecordedTimelines(
+	c *cluster.State, ends []admin.HistoryEntry, changes []history.RoleChange,
+) (events []history.Event) {
 	for _, h := range ends {
-		ended := func(r history.RoleChange) bool { return r.FromTimeline == h.Timeline && r.Timeline != h.Timeline }
+		ended := func(r history.RoleChange) bool { return r.Ended(c.Initialize.SystemID, h.Timeline) }
 		if !slices.ContainsFunc(changes, ended) {
 			e := history.Event{Severity: problem.Info, Notes: []string{h.Reason}}
 			e.Time, _ = time.Parse(time.RFC3339, h.Timestamp) // zero if it is unknown

@@ -100,7 +100,7 @@ func TestHeartbeats_Errors(t *testing.T) {
 		"hung":               {"http://" + hung.Addr().String(), KindTimeout},
 		"refused":            {"http://" + pgtest.FreeAddress(t), KindRefused},
 		"proxy":              {responding(503, "no healthy upstream"), KindStatus},
-		"older agent":        {responding(404, `{"error":{}}`), KindStatus},
+		"unknown route":      {responding(404, `{"error":{}}`), KindStatus},
 		"Patroni":            {responding(200, `{"state":"running","role":"primary"}`), KindBadResponse},
 		"unhealthy Patroni":  {responding(503, `{"state":"running"}`), KindStatus},
 		"nonsense":           {responding(200, "hello"), KindBadResponse},

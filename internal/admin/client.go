@@ -130,28 +130,15 @@ func (c *Client) apply(ctx context.Context, txn dcs.Txn) (bool, error) {
 
 // waitFor polls check until it reports done, and then returns its error. Errors without done do not end the wait,
 // because the store and the agents are often briefly unavailable during the changes that callers wait for. The last
-// status or error becomes part of the timeout error.
+// status or error becomes part of the timeout error. If check calls advance, the timeout starts again.
 func (c *Client) waitFor(
-	ctx context.Context, timeout time.Duration, check func() (status string, done bool, err error),
-) error {
-	return c.waitAdvancing(ctx, timeout, func() (string, bool, bool, error) {
-		status, done, err := check()
-		return status, false, done, err
-	})
-}
-
-// waitAdvancing is like waitFor, but the timeout starts again whenever check reports that the work has advanced.
-func (c *Client) waitAdvancing(
-	ctx context.Context, timeout time.Duration, check func() (status string, advanced, done bool, err error),
+	ctx context.Context, timeout time.Duration, check func(advance func()) (status string, done bool, err error),
 ) error {
 	deadline := c.opts.Now().Add(timeout)
 	for {
-		status, advanced, done, err := check()
+		status, done, err := check(func() { deadline = c.opts.Now().Add(timeout) })
 		if done {
 			return err
-		}
-		if advanced {
-			deadline = c.opts.Now().Add(timeout)
 		}
 		if err != nil {
 			status = err.Error()
@@ -165,15 +152,22 @@ func (c *Client) waitAdvancing(
 	}
 }
 
-// waitForState is like waitFor, but loads the cluster before each check.
-func (c *Client) waitForState(
-	ctx context.Context, timeout time.Duration, check func(*cluster.State) (status string, done bool, err error),
+// waitAdvancing is like waitFor, but loads the cluster before each check.
+func (c *Client) waitAdvancing(
+	ctx context.Context, timeout time.Duration, check func(now *cluster.State, advance func()) (string, bool, error),
 ) error {
-	return c.waitFor(ctx, timeout, func() (string, bool, error) {
+	return c.waitFor(ctx, timeout, func(advance func()) (string, bool, error) {
 		state, err := c.Load(ctx)
 		if err != nil {
 			return "", false, err
 		}
-		return check(state)
+		return check(state, advance)
 	})
+}
+
+// waitForState is like waitAdvancing with a fixed timeout.
+func (c *Client) waitForState(
+	ctx context.Context, timeout time.Duration, check func(*cluster.State) (status string, done bool, err error),
+) error {
+	return c.waitAdvancing(ctx, timeout, func(now *cluster.State, _ func()) (string, bool, error) { return check(now) })
 }

@@ -82,7 +82,7 @@ func rejection(p problem.Problem, canOverride bool) error {
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.
-const parameterCheckTimeout = 12 * time.Second
+const parameterCheckTimeout = restapi.ParameterCheckTimeout + 2*time.Second
 
 // checkParameters returns a finding for each parameter that PostgreSQL rejects. If no member can check them, it checks
 // only their names, because the configuration must remain editable while all agents are down.
@@ -142,16 +142,21 @@ func (c *Client) checkOnMember(
 	ctx context.Context, state *cluster.State, check restapi.ParameterCheck,
 ) (_ restapi.ParameterCheck, checked bool) {
 	for _, m := range LeaderFirst(state) {
-		if !m.IsPgha() {
-			continue
-		}
-		resp, _ := c.sendWithin(ctx, parameterCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath, check)
-		var result restapi.ParameterCheck
-		if resp.Status == http.StatusOK && json.Unmarshal(resp.body, &result) == nil {
+		if result, err := c.checkOn(ctx, parameterCheckTimeout, m, check); err == nil {
 			return result, true
 		}
 	}
 	return restapi.ParameterCheck{}, false
+}
+
+// checkOn has m perform a check, and waits at most timeout.
+func (c *Client) checkOn(
+	ctx context.Context, timeout time.Duration, m cluster.Member, check restapi.ParameterCheck,
+) (restapi.ParameterCheck, error) {
+	if !m.IsPgha() {
+		return restapi.ParameterCheck{}, errors.ErrUnsupported
+	}
+	return decode[restapi.ParameterCheck](c.sendWithin(ctx, timeout, m, http.MethodPost, restapi.CheckParametersPath, check))
 }
 
 // ReplaceConfig writes doc to the consensus store as the dynamic configuration, so it works even if no agent is

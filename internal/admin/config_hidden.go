@@ -2,8 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
 	"reflect"
 	"time"
 
@@ -25,12 +23,8 @@ func (c *Client) checkHidden(
 	if reflect.DeepEqual(before["postgresql"], doc["postgresql"]) {
 		return nil
 	}
-	results := parallel.Map(state.Members, func(m cluster.Member) (result restapi.ParameterCheck) {
-		if m.IsPgha() {
-			resp, _ := c.sendWithin(ctx, hiddenCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath,
-				restapi.ParameterCheck{Config: raw})
-			_ = json.Unmarshal(resp.body, &result) // the body of an error has no findings
-		}
+	results := parallel.Map(state.Members, func(m cluster.Member) restapi.ParameterCheck {
+		result, _ := c.checkOn(ctx, hiddenCheckTimeout, m, restapi.ParameterCheck{Config: raw}) // it then has no findings
 		return result
 	})
 	for i, m := range state.Members {

@@ -63,18 +63,16 @@ func (c *Client) waitReceived(
 	ctx context.Context, timeline pgstate.Timeline, end pgstate.LSN, timeout time.Duration,
 ) (now *cluster.State, err error) {
 	var received pgstate.LSN
-	err = c.waitAdvancing(ctx, timeout, func() (string, bool, bool, error) {
-		var err error
-		if now, err = c.Load(ctx); err != nil {
-			return "", false, false, err
-		}
+	err = c.waitAdvancing(ctx, timeout, func(state *cluster.State, advance func()) (string, bool, error) {
+		now = state
 		leader, _ := now.LeadingMember()
 		resp, err := c.send(ctx, leader, http.MethodGet, "/pgha/caught-up?wait=1000&lsn="+end.String(), nil)
 		caughtUp := resp.Status == http.StatusOK && leader.Timeline == timeline
-		advanced := leader.Received() > received
-		received = max(received, leader.Received())
-		return fmt.Sprintf("%s has not received WAL up to %s on timeline %d",
-			leader.Name, end, timeline), advanced, caughtUp, err
+		if leader.Received() > received {
+			received = leader.Received()
+			advance()
+		}
+		return fmt.Sprintf("%s has not received WAL up to %s on timeline %d", leader.Name, end, timeline), caughtUp, err
 	})
 	return now, err
 }

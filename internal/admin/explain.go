@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -33,8 +32,7 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 		r.Error = "its agent cannot start: " + m.CannotStart
 		return r
 	}
-	var doc restapi.WhyDocument
-	err := c.getJSON(ctx, m, "/pgha/why?last="+strconv.Itoa(limit), &doc)
+	doc, err := c.why(ctx, m, limit)
 	r.Reach = reachOf(err)
 	switch {
 	case err == nil && doc.Name != "" && doc.Name != m.Name && !state.WithoutStore():
@@ -126,18 +124,15 @@ func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.Stat
 func (c *Client) peersOf(ctx context.Context, url string) []restapi.KnownMember {
 	var agent cluster.Member
 	agent.Name, agent.APIURL = url, url
-	var why restapi.WhyDocument
-	_ = c.getJSON(ctx, agent, "/pgha/why?last=1", &why) // Explain reports an agent that does not respond
+	why, _ := c.why(ctx, agent, 1) // Explain reports an agent that does not respond
 	peers := []restapi.KnownMember{{Name: cmp.Or(why.Name, url), APIURL: url}}
 	if why.Cluster != nil {
 		return append(peers, slices.DeleteFunc(why.Cluster.Members,
 			func(m restapi.KnownMember) bool { return m.Missing })...)
 	}
-	var failsafe map[string]string
-	if c.getJSON(ctx, agent, "/failsafe", &failsafe) == nil {
-		for name, url := range failsafe {
-			peers = append(peers, restapi.KnownMember{Name: name, APIURL: url})
-		}
+	failsafe, _ := GetPublic[map[string]string](ctx, c, agent, "/failsafe") // missing unless the mode is on
+	for name, url := range failsafe {
+		peers = append(peers, restapi.KnownMember{Name: name, APIURL: url})
 	}
 	return peers
 }

@@ -149,7 +149,8 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 		if other.Etcd == "" || other.Etcd == etcdLearner {
 			continue
 		}
-		if voters++; !other.EtcdResponding {
+		voters++
+		if !other.EtcdResponding {
 			down = append(down, other.Name)
 		}
 	}

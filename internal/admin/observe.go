@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/dns"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -135,23 +136,19 @@ func (c *Client) query(
 func connect(ctx context.Context, addresses []string) map[string]cluster.Reach {
 	// The timeout leaves time for the first retransmission, so that one lost packet does not look like a closed port.
 	dialer := net.Dialer{Timeout: reportTimeout * 5 / 4, Resolver: dns.Resolver()}
+	addresses = slices.DeleteFunc(addresses, func(a string) bool { return a == "" })
 	results := map[string]cluster.Reach{}
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for _, address := range slices.DeleteFunc(addresses, func(a string) bool { return a == "" }) {
-		wg.Go(func() {
-			result := cluster.TimedOut
-			if conn, err := dialer.DialContext(ctx, "tcp", address); err == nil {
-				_ = conn.Close() // nothing was sent
-				result = cluster.Reached
-			} else if errors.Is(err, syscall.ECONNREFUSED) {
-				result = cluster.Refused
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			results[address] = result
-		})
+	for i, result := range parallel.Map(addresses, func(address string) cluster.Reach {
+		switch conn, err := dialer.DialContext(ctx, "tcp", address); {
+		case err == nil:
+			_ = conn.Close() // nothing was sent
+			return cluster.Reached
+		case errors.Is(err, syscall.ECONNREFUSED):
+			return cluster.Refused
+		}
+		return cluster.TimedOut
+	}) {
+		results[addresses[i]] = result
 	}
-	wg.Wait()
 	return results
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -22,31 +21,17 @@ func (c *Client) StartOperation(
 	if params != nil {
 		request["params"] = params
 	}
-	var record feature.Record
 	resp, err := c.sendWithin(ctx, storeTimeout+requestTimeout, m, http.MethodPost, feature.OperationsPath, request)
-	if err != nil {
-		return record, fmt.Errorf("could not start the %s on member %s: %w", kind, m.Name, err)
-	}
-	if resp.Status == http.StatusAccepted {
-		if err := json.Unmarshal(resp.body, &record); err != nil {
-			return record, fmt.Errorf("could not decode the response of member %s: %w", m.Name, err)
-		}
+	record, err := decode[feature.Record](resp, err)
+	switch message := resp.Failure.Message; {
+	case err == nil:
 		return record, nil
-	}
-	var body struct {
-		Error struct{ Code, Message string }
-	}
-	_ = json.Unmarshal(resp.body, &body) // other responses are reported with their status
-	switch message := body.Error.Message; {
-	case body.Error.Code == feature.CodeNoSpace:
+	case resp.Failure.Code == feature.CodeNoSpace:
 		err = &InvalidRequestError{Err: noSpaceError(message)}
 	case resp.Status == http.StatusBadRequest && message != "":
-		err = Invalidf("%s", message)
+		err = &InvalidRequestError{Err: err}
 	case resp.Status == http.StatusConflict && message != "":
-		err = errhint.With(errors.New(message),
-			"to see the running operations, run: pghactl operations list %s", c.opts.Scope)
-	default:
-		err = resp.err()
+		err = errhint.With(err, "to see the running operations, run: pghactl operations list %s", c.opts.Scope)
 	}
 	return record, fmt.Errorf("could not start the %s on member %s: %w", kind, m.Name, err)
 }

@@ -39,11 +39,8 @@ func (c *Client) StartOnAnyMember(
 			errs = append(errs, err)
 		}
 	}
-	switch len(errs) {
-	case 0:
+	if len(errs) == 0 {
 		return feature.Record{}, fmt.Errorf("could not start the %s: no member is running", kind)
-	case 1:
-		return feature.Record{}, errs[0]
 	}
 	return feature.Record{}, errors.Join(errs...)
 }

@@ -41,16 +41,7 @@ func (c *Client) Reinit(ctx context.Context, state *cluster.State, m cluster.Mem
 	if err := CheckReinit(state, m); err != nil {
 		return newResult(m, ActionReinit, Response{Outcome: restapi.OutcomeRefused}, err, nil)
 	}
-	body := map[string]any{}
-	if opts.FromLeader {
-		body["from_leader"] = true
-	}
-	if state.IsLeader(m) {
-		body["from_remote"] = true
-	}
-	if opts.CancelRunning {
-		body["force"] = true
-	}
+	body := restapi.ReinitializeRequest{Force: opts.CancelRunning, FromLeader: opts.FromLeader, FromRemote: state.IsLeader(m)}
 	resp, err := c.send(ctx, m, http.MethodPost, "/reinitialize", body)
 	if resp.ambiguous {
 		// Patroni responds with 503 if the member is the leader, if there is no leader, or if it is busy.
@@ -80,7 +71,7 @@ func (c *Client) WaitReinit(
 	ctx context.Context, m cluster.Member, oldDataID string, timeout time.Duration,
 ) MemberResult {
 	watch := reinitWatch{client: c, member: m, oldDataID: oldDataID, idleSince: c.opts.Now()}
-	err := c.waitFor(ctx, timeout, func() (string, bool, error) { return watch.check(ctx) })
+	err := c.waitFor(ctx, timeout, func(func()) (string, bool, error) { return watch.check(ctx) })
 	c.opts.Progress(Event{Kind: EventStepFinished})
 	result := MemberResult{Member: m.Name, Action: ActionWaitReinit, OK: err == nil, Err: err}
 	switch {
@@ -118,7 +109,7 @@ func (w *reinitWatch) check(ctx context.Context) (state string, done bool, err e
 	case status.State == election.StateCreating || job.Kind != "":
 		w.seenBusy, w.idleSince = true, w.client.opts.Now()
 		if job.Kind == "" {
-			job.Kind = state
+			job.Kind = election.JobKind(state)
 		}
 		label := cluster.JobLabel(w.member, job)
 		progress(Event{Kind: EventProgress, Message: label, Done: job.Done, Total: job.Total, Rate: job.Rate})

@@ -1,13 +1,15 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
+	"strconv"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -27,25 +29,26 @@ type Response struct {
 	Status  int    // HTTP status code; zero if there was no response
 	Text    string // for display only; decisions use Outcome
 	Outcome restapi.Outcome
+	// Failure is the error with which a route under /pgha/ has responded, if any.
+	Failure restapi.Failure
 
 	// ambiguous is set for a 503 without an outcome header. Patroni uses that code for several outcomes, so the
 	// operation has to derive the outcome from the state of the cluster.
 	ambiguous bool
 	body      []byte
+	hint      string
 }
 
 // ResponseError indicates that an agent responded, but did not carry out the request.
 type ResponseError struct{ Response }
 
-func (e *ResponseError) Error() string { return fmt.Sprintf("status %d: %s", e.Status, e.Text) }
+func (e *ResponseError) Error() string {
+	return cmp.Or(e.Failure.Message, fmt.Sprintf("status %d: %s", e.Status, e.Text))
+}
 
-// err returns the response as an error, with a hint if access was denied.
+// err returns the response as an error, with a hint if the agent has sent one or has denied access.
 func (r Response) err() error {
-	err := &ResponseError{r}
-	if hint := restapi.RefusalHint(r.Status, r.Text); hint != "" {
-		return errhint.With(err, "%s", hint)
-	}
-	return err
+	return errhint.With(&ResponseError{r}, "%s", cmp.Or(r.Failure.Hint, r.hint))
 }
 
 // send is like sendWithin, with the default timeout.
@@ -59,13 +62,6 @@ func (c *Client) sendWithin(
 	ctx context.Context, timeout time.Duration, m cluster.Member, method, path string, body any,
 ) (Response, error) {
 	return sendWith(ctx, c.opts.Agents.Do, timeout, m, method, path, body)
-}
-
-// getAuthorized is like sendWithin for a GET request that needs credentials.
-func (c *Client) getAuthorized(
-	ctx context.Context, timeout time.Duration, m cluster.Member, path string,
-) (Response, error) {
-	return sendWith(ctx, c.opts.Agents.DoAuthorized, timeout, m, http.MethodGet, path, nil)
 }
 
 type doFunc func(ctx context.Context, method, apiURL, path string, body any) (client.Response, error)
@@ -86,7 +82,12 @@ func sendWith(
 		return Response{Outcome: restapi.OutcomeUnknown}, err
 	}
 	resp := Response{Status: reply.Code, Text: reply.Text, body: reply.Body}
-	if resp.Outcome = restapi.Outcome(reply.Header.Get(restapi.OutcomeHeader)); resp.Outcome == "" {
+	if !reply.OK() {
+		resp.Failure = restapi.ParseFailure(reply.Body)
+		resp.hint = restapi.RefusalHint(reply.Code, reply.Header, reply.Text)
+	}
+	resp.Outcome = restapi.Outcome(reply.Header.Get(restapi.OutcomeHeader))
+	if resp.Outcome == "" {
 		resp.Outcome, resp.ambiguous = restapi.OutcomeOf(reply.Code), reply.Code == http.StatusServiceUnavailable
 	}
 	return resp, nil
@@ -105,19 +106,20 @@ func notDelivered(err error) bool {
 		isOp && op.Op == "dial" || badCertificate || noHandshake
 }
 
-// getJSON sends a GET request and decodes the response into v.
-func (c *Client) getJSON(ctx context.Context, m cluster.Member, path string, v any) error {
-	resp, err := c.send(ctx, m, http.MethodGet, path, nil)
-	if err != nil {
-		return err
+// why returns a member's last decisions, oldest first, and its current state.
+func (c *Client) why(ctx context.Context, m cluster.Member, last int) (restapi.WhyDocument, error) {
+	return GetPublic[restapi.WhyDocument](ctx, c, m, "/pgha/why?last="+strconv.Itoa(last))
+}
+
+// lastReason returns the reason for the newest of a member's last decisions that has one of the rules, or "".
+func (c *Client) lastReason(ctx context.Context, m cluster.Member, last int, rules ...string) string {
+	doc, _ := c.why(ctx, m, last) // the caller has a general reason
+	for _, d := range slices.Backward(doc.Decisions) {
+		if slices.Contains(rules, d.Rule) {
+			return d.Reason
+		}
 	}
-	if resp.Status != http.StatusOK {
-		return resp.err()
-	}
-	if err := json.Unmarshal(resp.body, v); err != nil {
-		return fmt.Errorf("could not decode the response of member %s to GET %s: %w", m.Name, path, err)
-	}
-	return nil
+	return ""
 }
 
 // Action names an operation on a single member.
@@ -152,7 +154,8 @@ type successMessages map[restapi.Outcome]string
 func newResult(m cluster.Member, action Action, resp Response, err error, success successMessages) MemberResult {
 	result := MemberResult{Member: m.Name, Action: action, Outcome: resp.Outcome, Status: resp.Status}
 	if err == nil {
-		if result.Message, result.OK = success[resp.Outcome]; result.OK {
+		result.Message, result.OK = success[resp.Outcome]
+		if result.OK {
 			return result
 		}
 		err = resp.err()

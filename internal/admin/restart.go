@@ -161,30 +161,30 @@ func (c *Client) restartEach(
 	return results
 }
 
-func (r RestartRequest) body(m cluster.Member) map[string]any {
-	body := map[string]any{}
-	if r.BelowVersion != "" {
-		body["postgres_version"] = r.BelowVersion
+// restartBody is the body of POST /restart (row R-101).
+type restartBody struct {
+	Version        string `json:"postgres_version,omitempty"`
+	Pending        bool   `json:"restart_pending,omitempty"`
+	Role           string `json:"role,omitempty"`
+	Schedule       string `json:"schedule,omitempty"`
+	Timeout        string `json:"timeout,omitempty"`
+	WithoutPoolers bool   `json:"without_poolers,omitempty"`
+}
+
+func (r RestartRequest) body(m cluster.Member) restartBody {
+	body := restartBody{Version: r.BelowVersion, Pending: r.OnlyPending, Timeout: r.StartTimeout}
+	body.WithoutPoolers = r.WithoutPoolers && m.IsPgha() // Patroni rejects unknown fields
+	if r.At.IsZero() {
+		return body
 	}
-	if r.StartTimeout != "" {
-		body["timeout"] = r.StartTimeout
-	}
-	if r.OnlyPending {
-		body["restart_pending"] = true
-	}
-	if !r.At.IsZero() {
-		body["schedule"] = r.At.Format(time.RFC3339)
-		// The role may change before the scheduled time, so the agent has to check it again.
-		roles := map[string]string{
-			"primary": "primary", "master": "primary", "replica": "replica", "standby": "replica",
-			"standby-leader": "standby_leader", "standby_leader": "standby_leader", "leader": "primary",
-		}
-		if m.Role == restapi.RoleStandbyLeader {
-			roles["leader"] = "standby_leader"
-		}
-		if role, ok := roles[r.Role]; ok {
-			body["role"] = role
-		}
+	body.Schedule = r.At.Format(time.RFC3339)
+	// The role may change before the scheduled time, so the agent has to check it again.
+	body.Role = map[string]string{
+		"primary": "primary", "master": "primary", "replica": "replica", "standby": "replica",
+		"standby-leader": "standby_leader", "standby_leader": "standby_leader", "leader": "primary",
+	}[r.Role]
+	if r.Role == "leader" && m.Role == restapi.RoleStandbyLeader {
+		body.Role = m.Role
 	}
 	return body
 }
@@ -198,11 +198,7 @@ func (c *Client) restartMember(ctx context.Context, m cluster.Member, req Restar
 	}
 	// A restart changes the facts that the conditions refer to, so they must be evaluated before the request.
 	notNeeded := !m.IsPgha() && req.At.IsZero() && c.restartConditionsFail(ctx, m, req)
-	body := req.body(m)
-	if req.WithoutPoolers && m.IsPgha() { // Patroni rejects unknown fields
-		body["without_poolers"] = true
-	}
-	resp, err := c.sendLong(ctx, restartTimeout, "restart of "+m.Name, m, "/restart", body)
+	resp, err := c.sendLong(ctx, restartTimeout, "restart of "+m.Name, m, "/restart", req.body(m))
 	if resp.ambiguous && notNeeded {
 		resp.Outcome = restapi.OutcomeNotNeeded
 	}
@@ -224,11 +220,11 @@ func (c *Client) restartMember(ctx context.Context, m cluster.Member, req Restar
 // restartConditionsFail reports whether a Patroni member's status shows that it will skip a conditional restart
 // (row H-197). Patroni responds with 503 both in that case and when the restart fails.
 func (c *Client) restartConditionsFail(ctx context.Context, m cluster.Member, req RestartRequest) bool {
-	var status struct {
-		ServerVersion  int  `json:"server_version"`
-		PendingRestart bool `json:"pending_restart"`
+	if !req.OnlyPending && req.BelowVersion == "" {
+		return false
 	}
-	if !req.OnlyPending && req.BelowVersion == "" || c.getJSON(ctx, m, "/patroni", &status) != nil {
+	status, err := c.MemberStatus(ctx, m)
+	if err != nil {
 		return false
 	}
 	var major, minor int
@@ -300,8 +296,8 @@ func (c *Client) waitReloaded(ctx context.Context, state *cluster.State, m clust
 	if _, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, 0); err != nil {
 		return err
 	}
-	var doc restapi.WhyDocument
-	if err := c.getJSON(ctx, m, "/pgha/why?last=1", &doc); err != nil {
+	doc, err := c.why(ctx, m, 1)
+	if err != nil {
 		return err
 	}
 	for _, p := range doc.Now.Problems {

@@ -28,28 +28,25 @@ func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, t
 	var target, reached pgstate.LSN
 	began := c.opts.Now()
 	defer c.opts.Progress(Event{Kind: EventStepFinished})
-	return c.waitAdvancing(ctx, timeout, func() (status string, advanced, done bool, err error) {
+	return c.waitAdvancing(ctx, timeout, func(state *cluster.State, advance func()) (status string, done bool, err error) {
 		defer func() {
 			if status != "" && !done && c.opts.Now().Sub(began) > quietWait {
 				c.opts.Progress(Event{Kind: EventProgress, Message: "member " + name + ": " + status})
 			}
 		}()
-		state, err := c.Load(ctx)
-		if err != nil {
-			return "", false, false, err
-		}
 		m, registered := state.Find(name)
 		leader, led := state.LeadingMember()
 		if !registered || !led {
-			return "the member or the leader is not registered", false, false, nil
+			return "the member or the leader is not registered", false, nil
 		}
 		if state.IsLeader(m) {
-			return "", false, true, nil
+			return "", true, nil
 		}
 		if target == 0 {
 			s, err := c.MemberStatus(ctx, leader)
-			if target = max(s.Xlog.Location, s.Xlog.Replayed); target == 0 {
-				return "the position of the leader is unknown", false, false, err
+			target = max(s.Xlog.Location, s.Xlog.Replayed)
+			if target == 0 {
+				return "the position of the leader is unknown", false, err
 			}
 		}
 		s, err := c.MemberStatus(ctx, m)
@@ -57,15 +54,18 @@ func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, t
 		if !replayed {
 			position = max(position, s.Xlog.Received)
 		}
-		advanced, reached = position > reached, max(reached, position)
+		if position > reached {
+			reached = position
+			advance()
+		}
 		running := s.State == election.StateRunning
 		if dcs.DecodeTags(m.Tags).NoStream { // the archive lacks the leader's current segment for a long time
-			return string(s.State), advanced, running && (!replayed || position >= target), err
+			return string(s.State), running && (!replayed || position >= target), err
 		}
 		if !running || s.ReplicationState != "streaming" {
-			return fmt.Sprintf("%s, not streaming", s.State), advanced, false, err
+			return fmt.Sprintf("%s, not streaming", s.State), false, err
 		}
-		return fmt.Sprintf("at %s, waiting for %s", position, target), advanced, position >= target, nil
+		return fmt.Sprintf("at %s, waiting for %s", position, target), position >= target, nil
 	})
 }
 

@@ -9,21 +9,19 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
-// With these functions a feature calls its own routes. Each decodes a JSON response of status 200 into a T, and returns
-// a *ResponseError for any other status.
+// With these functions a feature calls its own routes. Each decodes a JSON response of status 200 or 202 into a T, and
+// returns a *ResponseError for any other status.
 
 // GetPublic requests a route that needs no credentials, and sends none.
-func GetPublic[T any](ctx context.Context, c *Client, m cluster.Member, path string) (result T, err error) {
-	err = c.getJSON(ctx, m, path, &result)
-	return result, err
+func GetPublic[T any](ctx context.Context, c *Client, m cluster.Member, path string) (T, error) {
+	return decode[T](c.send(ctx, m, http.MethodGet, path, nil))
 }
 
 // Get requests a route that needs credentials, and waits at most timeout.
 func Get[T any](ctx context.Context, c *Client, m cluster.Member, timeout time.Duration, path string) (T, error) {
-	return decode[T](c.getAuthorized(ctx, timeout, m, path))
+	return decode[T](sendWith(ctx, c.opts.Agents.DoAuthorized, timeout, m, http.MethodGet, path, nil))
 }
 
 // Post sends a request for which the agent needs at most work.
@@ -33,20 +31,12 @@ func Post[T any](
 	return decode[T](c.sendWithin(ctx, work+requestTimeout, m, http.MethodPost, path, body))
 }
 
-// RefusalError is the leader's reason for refusing a request, with status 409 or 422.
-type RefusalError struct {
-	Status int
-	Text   string
-}
-
-func (e *RefusalError) Error() string { return e.Text }
-
 // PostToLeader is like Post for a request that only the leader can serve, and that is safe to repeat.
 func PostToLeader[T any](
 	ctx context.Context, c *Client, state *cluster.State, work time.Duration, path string, body any,
 ) (result T, _ error) {
-	leader, found := state.Find(state.Leader.Name)
-	if !found || !state.IsLeader(leader) {
+	leader, found := state.LeadingMember()
+	if !found {
 		return result, WithWhyHint(fmt.Errorf("cluster %s has no leader", state.Scope), state.Scope)
 	}
 	if !leader.IsPgha() {
@@ -59,8 +49,7 @@ func PostToLeader[T any](
 			"the request may have been carried out in part; repeating the command is safe")
 	}
 	if resp.Status == http.StatusConflict || resp.Status == http.StatusUnprocessableEntity {
-		text, hint := restapi.ParseFailure(resp.body)
-		return result, errhint.With(&RefusalError{resp.Status, text}, "%s", hint)
+		return result, resp.err() // the reason concerns the request, not the member
 	}
 	if result, err = decode[T](resp, nil); err != nil {
 		return result, fmt.Errorf("leader %s: %w", leader.Name, err)
@@ -72,7 +61,7 @@ func decode[T any](resp Response, err error) (result T, _ error) {
 	if err != nil {
 		return result, err
 	}
-	if resp.Status != http.StatusOK {
+	if resp.Status != http.StatusOK && resp.Status != http.StatusAccepted {
 		return result, resp.err()
 	}
 	if err := json.Unmarshal(resp.body, &result); err != nil {

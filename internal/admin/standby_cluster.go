@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -183,14 +184,7 @@ func (c *Client) waitDemoted(
 func (c *Client) demotionCanceledError(ctx context.Context, before *cluster.State) error {
 	// Query the member that received the request: in a synchronous cluster, the leader may have changed since.
 	leader, _ := before.LeadingMember()
-	reason := "standby_cluster was removed from the configuration again"
-	var doc restapi.WhyDocument
-	if c.getJSON(ctx, leader, "/pgha/why", &doc) == nil {
-		for _, d := range doc.Decisions {
-			if d.Rule == "remote.stay_primary" {
-				reason = d.Reason
-			}
-		}
-	}
+	reason := cmp.Or(c.lastReason(ctx, leader, math.MaxInt32, "remote.stay_primary"),
+		"standby_cluster was removed from the configuration again")
 	return WithWhyHint(fmt.Errorf("%s; cluster %s remains the primary cluster", reason, before.Scope), before.Scope)
 }

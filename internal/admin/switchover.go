@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,9 +11,9 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -28,16 +29,15 @@ const (
 // Preflight checks whether a switchover or failover is possible, and whether it would be slow or lose data. It changes
 // nothing. The agent repeats the checks when it receives the request.
 func (c *Client) Preflight(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
-	poolers := make(chan []cluster.Check, 1)
-	go func(ctx context.Context) { poolers <- c.opts.Checks.Move(ctx, c, state, move) }(ctx)
-	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
+	quick, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	archive := make(chan []cluster.Check, 1)
-	go func() { archive <- c.checkArchive(ctx, state) }()
-	writer := make(chan []cluster.Check, 1)
-	go func() { writer <- c.checkWriter(ctx, state, move) }()
-	checks := state.Preflight(move, func(m cluster.Member) (restapi.Status, error) { return c.MemberStatus(ctx, m) })
-	return slices.Concat(checks, <-archive, <-writer, <-poolers)
+	query := func(m cluster.Member) (restapi.Status, error) { return c.MemberStatus(quick, m) }
+	return slices.Concat(parallel.Map([]func() []cluster.Check{
+		func() []cluster.Check { return state.Preflight(move, query) },
+		func() []cluster.Check { return c.checkArchive(quick, state) },
+		func() []cluster.Check { return c.checkWriter(quick, state, move) },
+		func() []cluster.Check { return c.opts.Checks.Move(ctx, c, state, move) },
+	}, func(check func() []cluster.Check) []cluster.Check { return check() })...)
 }
 
 // OldestWriterPath is the endpoint that returns the oldest Transaction that has written, or the zero value.
@@ -69,14 +69,12 @@ func (c *Client) checkWriter(ctx context.Context, state *cluster.State, move clu
 
 // checkArchive returns a warning if the leader reports that it cannot archive its WAL.
 func (c *Client) checkArchive(ctx context.Context, state *cluster.State) []cluster.Check {
-	if leader, ok := state.LeadingMember(); ok && leader.IsPgha() {
-		for _, e := range c.Explain(ctx, state, []cluster.Member{leader}, 1) {
-			if e.Now.Rule != "" {
-				return cluster.CheckArchive(e.Member, e.Now.Problems)
-			}
-		}
+	leader, ok := state.LeadingMember()
+	if !ok || !leader.IsPgha() {
+		return nil
 	}
-	return nil
+	doc, _ := c.why(ctx, leader, 1) // another check reports an agent that does not respond
+	return cluster.CheckArchive(leader.Name, doc.Now.Problems)
 }
 
 // SwitchoverResult is the result of a switchover or failover. Its JSON form is documented output of pghactl.
@@ -203,7 +201,8 @@ func (c *Client) waitSwitchover(
 	var leader string
 	err = c.waitForLeader(ctx, timeout, func(now *cluster.State) (string, bool, error) {
 		m, _ := now.LeadingMember()
-		switch leader = now.Leader.Name; {
+		leader = now.Leader.Name
+		switch {
 		case !now.Leader.Present:
 			return "there is no leader", false, nil
 		case leader != before.Leader.Name:
@@ -215,7 +214,8 @@ func (c *Client) waitSwitchover(
 			}
 			return leader + " is the leader, but does not accept writes yet", writable, nil
 		case now.Failover.IsZero():
-			return "", true, fmt.Errorf("%s is still the leader: %s", leader, c.lastRefusal(ctx, m))
+			reason := c.lastReason(ctx, m, 5, "switchover.refused", "failover.refused")
+			return "", true, fmt.Errorf("%s is still the leader: %s", leader, cmp.Or(reason, "the request was removed"))
 		}
 		return leader + " is still the leader", false, nil
 	})
@@ -228,25 +228,8 @@ func (c *Client) waitSwitchover(
 	case err != nil:
 		return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeFailed}, err)
 	}
-	req := restapi.SwitchoverRequest{Candidate: move.Candidate}
-	if !move.Failover {
-		req.Leader = before.Leader.Name
-	}
+	req := restapi.SwitchoverRequest(move.Request())
 	return req.Succeeded(leader).Text, nil
-}
-
-// lastRefusal returns the reason why the leader removed the most recent request.
-func (c *Client) lastRefusal(ctx context.Context, leader cluster.Member) string {
-	reason := "the request was removed"
-	var doc restapi.WhyDocument
-	if c.getJSON(ctx, leader, "/pgha/why?last=5", &doc) == nil {
-		for _, d := range doc.Decisions {
-			if d.Rule == "switchover.refused" || d.Rule == "failover.refused" {
-				reason = d.Reason
-			}
-		}
-	}
-	return reason
 }
 
 // switchoverError converts the return values of sendSwitchover into an error, which is nil on success.
@@ -292,27 +275,24 @@ func (c *Client) loadWithSameLeader(
 	return nil, withRecheckHint(errors.New("the leader changed in the meantime; nothing was done"), before.Scope)
 }
 
+// switchoverBody is the body of POST /switchover and /failover (row R-104).
+type switchoverBody struct {
+	Candidate      string    `json:"candidate,omitempty"`
+	Leader         string    `json:"leader,omitempty"`
+	Requester      string    `json:"requester,omitempty"`
+	At             time.Time `json:"scheduled_at,omitzero"`
+	WithoutPoolers bool      `json:"without_poolers,omitempty"`
+}
+
 // sendSwitchover sends the request to the leader, or to the candidate if there is no leader.
 func (c *Client) sendSwitchover(ctx context.Context, state *cluster.State, move cluster.Move) (Response, error) {
 	target, ok := state.LeadingMember()
 	if !ok {
 		target, _ = state.Find(move.Candidate)
 	}
-	body := map[string]any{}
-	if !move.Failover {
-		body["leader"] = move.Leader
-	}
-	if move.Candidate != "" {
-		body["candidate"] = move.Candidate
-	}
-	if move.Requester != "" {
-		body["requester"] = move.Requester
-	}
-	if move.WithoutPoolers {
-		body["without_poolers"] = true
-	}
-	if !move.At.IsZero() {
-		body["scheduled_at"] = move.At.Format(time.RFC3339)
+	body := switchoverBody{
+		Candidate: move.Candidate, Leader: move.Request().Leader, Requester: move.Requester,
+		At: move.At.Truncate(time.Second), WithoutPoolers: move.WithoutPoolers,
 	}
 	resp, err := c.sendLong(ctx, switchoverTimeout, move.Kind(), target, "/"+move.Kind(), body)
 	if resp.Status == http.StatusNotImplemented && !move.Failover { // old versions of Patroni
@@ -328,12 +308,7 @@ func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, mov
 		return err
 	}
 	kv, _ := now.Snapshot.Get(dcs.KeyFailover)
-	request := election.FailoverRequest{Leader: move.Leader, Candidate: move.Candidate, ScheduledAt: move.At}
-	request.Requester, request.WithoutPoolers = restapi.CleanRequester(move.Requester), move.WithoutPoolers
-	if move.Failover {
-		request.Leader = ""
-	}
-	written, err := c.apply(ctx, dcs.ReplaceFailover(kv.ModRevision, request))
+	written, err := c.apply(ctx, dcs.ReplaceFailover(kv.ModRevision, move.Request()))
 	if err == nil && !written {
 		err = withRecheckHint(errors.New("another client wrote a request at the same time"), now.Scope)
 	}
@@ -343,16 +318,11 @@ func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, mov
 	return nil
 }
 
-// SwitchoverScheduled reports whether a switchover is scheduled for a later time.
-func SwitchoverScheduled(state *cluster.State) bool {
-	return !state.Failover.IsZero() && !state.Failover.ScheduledAt.IsZero()
-}
-
 // FlushSwitchover cancels the scheduled switchover, if there is one. If no agent accepts the request, it clears the
 // key in the consensus store, provided that the key still holds the switchover in state.
 func (c *Client) FlushSwitchover(ctx context.Context, state *cluster.State) (MemberResult, error) {
 	result := MemberResult{Action: ActionFlushSwitchover, OK: true}
-	if !SwitchoverScheduled(state) {
+	if !state.SwitchoverScheduled() {
 		result.Outcome, result.Message = restapi.OutcomeNotNeeded, "no pending scheduled switchover"
 		return c.publish(result), nil
 	}

@@ -104,7 +104,7 @@ func TestFlushSwitchover_WithoutAgentsCancelsOnlyConfirmedRequest(t *testing.T) 
 	_, err := c.FlushSwitchover(t.Context(), confirmed)
 	expectError(t, err, "another client changed it")
 	result, err := c.FlushSwitchover(t.Context(), c.state())
-	if err != nil || result.Outcome != restapi.OutcomeDone || SwitchoverScheduled(c.state()) {
+	if err != nil || result.Outcome != restapi.OutcomeDone || c.state().SwitchoverScheduled() {
 		t.Errorf("got %+v, %v; the store has %+v", result, err, c.state().Failover)
 	}
 }

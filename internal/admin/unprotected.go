@@ -12,7 +12,6 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // waiverTimeout limits the wait for the leader to apply a waiver.
@@ -75,7 +74,6 @@ func (c *Client) AllowUnprotected(ctx context.Context, state *cluster.State) (Un
 
 // blocksCommits reports whether the leader's agent reports blocked commits.
 func (c *Client) blocksCommits(ctx context.Context, leader cluster.Member) bool {
-	var doc restapi.WhyDocument
-	return c.getJSON(ctx, leader, "/pgha/why", &doc) == nil &&
-		slices.ContainsFunc(doc.Now.Problems, func(p problem.Problem) bool { return p.Code == problem.CommitsBlocked })
+	doc, _ := c.why(ctx, leader, 1) // the wait continues
+	return slices.ContainsFunc(doc.Now.Problems, func(p problem.Problem) bool { return p.Code == problem.CommitsBlocked })
 }

@@ -41,21 +41,19 @@ func (c *Client) waitForLeader(
 ) error {
 	defer c.opts.Progress(Event{Kind: EventStepFinished})
 	var last activity
-	return c.waitAdvancing(ctx, timeout, func() (status string, advanced, done bool, err error) {
-		state, err := c.Load(ctx)
-		if err != nil {
-			return "", false, false, err
-		}
-		if status, done, err = check(state); done {
-			return status, false, done, err
+	return c.waitAdvancing(ctx, timeout, func(state *cluster.State, advance func()) (string, bool, error) {
+		status, done, err := check(state)
+		if done {
+			return status, done, err
 		}
 		leader, _ := state.LeadingMember()
 		now := c.showActivity(ctx, leader)
 		// Only new highs count, so that a job that fails and starts over does not prolong the wait forever.
-		if advanced = now.done > last.done || now.replayed > last.replayed; advanced {
+		if now.done > last.done || now.replayed > last.replayed {
+			advance()
 			last.done, last.replayed = max(last.done, now.done), max(last.replayed, now.replayed)
 		}
-		return cmp.Or(now.text, status), advanced, false, err
+		return cmp.Or(now.text, status), false, err
 	})
 }
 
@@ -76,7 +74,7 @@ func (c *Client) showActivity(ctx context.Context, m cluster.Member) activity {
 		return activity{}
 	}
 	a := activity{text: cluster.JobLabel(m, job), done: job.Done}
-	switch kind := election.JobKind(job.Kind); {
+	switch kind := job.Kind; {
 	case job.Step != "":
 		a.text, job.Done = job.Step, 0 // the text has the amount that is left
 	case kind == election.JobPromote:
@@ -132,11 +130,13 @@ func (c *Client) waitApplied(
 ) (status restapi.Status, err error) {
 	err = c.waitForState(ctx, applyTimeout, func(now *cluster.State) (string, bool, error) {
 		m, ok := now.Find(name)
-		if status = (restapi.Status{PendingRestart: m.PendingRestart}); !ok || !m.IsPgha() || m.CannotStart != "" {
+		status = restapi.Status{PendingRestart: m.PendingRestart}
+		if !ok || !m.IsPgha() || m.CannotStart != "" {
 			return "", true, nil
 		}
 		var err error
-		switch status, err = c.MemberStatus(ctx, m); {
+		status, err = c.MemberStatus(ctx, m)
+		switch {
 		case err != nil:
 			return "", false, err
 		case status.State != election.StateRunning:

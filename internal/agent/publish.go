@@ -132,7 +132,7 @@ func (a *Agent) dcsLastSeen() time.Time {
 
 func restJob(job election.Job, p server.Copied, now election.Instant) *restapi.Job {
 	r := &restapi.Job{
-		Kind: string(job.Kind), Detail: job.Detail, Step: job.Step, Started: job.Since, Done: p.Done, Total: p.Total,
+		Kind: job.Kind, Detail: job.Detail, Step: job.Step, Started: job.Since, Done: p.Done, Total: p.Total,
 	}
 	if took := (now - job.Since).Seconds(); took > 0.2 && p.Done > 0 {
 		r.Rate = float64(p.Done) / took

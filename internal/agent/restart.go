@@ -40,7 +40,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	case !restartWanted(st, req):
 		return restapi.RestartNotNeeded()
 	case st.Job != nil:
-		return restapi.InProgress(st.Job.Kind)
+		return restapi.InProgress(string(st.Job.Kind))
 	case st.Server.State == election.StateStarting:
 		return restapi.StillStarting()
 	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.noOtherLeader():

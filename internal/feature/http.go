@@ -10,6 +10,7 @@ import (
 	"strconv"
 
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -28,6 +29,7 @@ func (h *Host) Handler() http.Handler {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			body, err := serve(r)
 			if errors.Is(err, account.ErrDenied) { // in the format of the server's own refusals
+				w.Header().Set(restapi.HintHeader, errhint.Of(err))
 				http.Error(w, err.Error(), http.StatusForbidden)
 				return
 			}

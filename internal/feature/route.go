@@ -142,8 +142,8 @@ func Call[Response any](
 		return result, err
 	}
 	if !response.OK() {
-		if message, hint := restapi.ParseFailure(response.Body); message != "" {
-			return result, errhint.With(&RemoteError{message}, "%s", hint)
+		if failure := restapi.ParseFailure(response.Body); failure.Message != "" {
+			return result, errhint.With(&RemoteError{failure.Message}, "%s", failure.Hint)
 		}
 		return result, response.Err()
 	}

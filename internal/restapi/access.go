@@ -11,13 +11,13 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/admission"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
@@ -56,9 +56,20 @@ var (
 	errCrossSite = errors.New("cross-site browser requests are not allowed")
 	errNoCert    = errors.New("client certificate required")
 	errNoAuth    = errors.New("no auth header received")
-	errPlainHTTP = errors.New("this request needs TLS: use https")
-	errNotMember = errors.New("member credentials required")
-	errLocked    = errors.New("changes are disabled")
+	errPlainHTTP = errhint.With(errors.New("this request needs TLS: use https"),
+		"the agent has pgha.tls: use the same pgha.tls section here")
+	errNotMember = errhint.With(errors.New("member credentials required"),
+		"use a member's configuration file, or set restapi.authentication on the members and ctl.authentication here")
+	errLocked = errhint.With(errors.New("changes are disabled"),
+		"run pgha-agent --validate-config on that member, correct the file, and send the agent SIGHUP")
+)
+
+// The body of a refusal is text, as in Patroni. Clients read these headers instead.
+const (
+	// HintHeader holds the remedy for a reason that Patroni does not have.
+	HintHeader = "Pgha-Hint"
+	// LoginHeader is set if the reason is ErrLoginRequired, so that credentials would help.
+	LoginHeader = "Pgha-Login-Required"
 )
 
 // Authorize returns nil if r meets an access level. Otherwise the error is the text for the client. It does not log.
@@ -266,6 +277,12 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 		// The connection may predate a rotation of the CA. Only a new handshake can present another certificate.
 		w.Header().Set("Connection", "close")
 	}
+	if hint := errhint.Of(reason); hint != "" {
+		w.Header().Set(HintHeader, hint)
+	}
+	if errors.Is(reason, ErrLoginRequired) {
+		w.Header().Set(LoginHeader, "true")
+	}
 	code := http.StatusForbidden
 	switch {
 	case errors.Is(reason, errNoAuth), errors.Is(reason, ErrWrongPassword), errors.Is(reason, ErrLoginRequired):
@@ -297,7 +314,7 @@ func (s *Server) RecordRefusal(r *http.Request, action string, reason error) {
 }
 
 // RefusalHint returns the remedy for a response that denies access, or "" for any other response.
-func RefusalHint(code int, text string) string {
+func RefusalHint(code int, header http.Header, text string) string {
 	switch {
 	case code == http.StatusUnauthorized:
 		return "the REST API credentials are missing or wrong: check ctl.authentication (or restapi.authentication)"
@@ -305,19 +322,12 @@ func RefusalHint(code int, text string) string {
 		return "a client on this host uses a wrong password: check ctl.authentication (or restapi.authentication)"
 	case code != http.StatusForbidden:
 		return ""
-	case strings.HasPrefix(text, account.ErrDenied.Error()):
-		return "use another account, or have an administrator run: pghactl account set-role"
-	case text == errPlainHTTP.Error():
-		return "the agent has pgha.tls: use the same pgha.tls section here"
-	case text == errDenied.Error():
+	case header.Get(HintHeader) != "":
+		return header.Get(HintHeader)
+	case text == errDenied.Error(): // Patroni sends this text and the next
 		return "the agent accepts changes only from restapi.allowlist: run this on a member, or add this host to the list"
 	case text == errNoCert.Error():
 		return "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
-	case text == errNotMember.Error():
-		return "use a member's configuration file, or set restapi.authentication on the members and " +
-			"ctl.authentication here"
-	case strings.HasPrefix(text, errLocked.Error()):
-		return "run pgha-agent --validate-config on that member, correct the file, and send the agent SIGHUP"
 	}
 	return "the agent does not accept this host or client certificate: check restapi.allowlist and ctl.certfile"
 }

@@ -123,3 +123,15 @@ func TestHasher_WrongPasswordsDoNotBlockKnownOnes(t *testing.T) {
 		t.Error("the replaced password was accepted")
 	}
 }
+
+func TestRefusal_HeadersGiveRemedyAndLogin(t *testing.T) {
+	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.MemberKeys, o.RequireLogin = testRing(t, 1), true })
+	withAccounts(s)
+	w := doRequest(s, http.MethodPost, "/reload", "", as("viewer"))
+	if hint := RefusalHint(w.Code, w.Header(), ""); !strings.Contains(hint, "set-role") || w.Header().Get(LoginHeader) != "" {
+		t.Errorf("with a role that is too low: got the hint %q and the headers %v", hint, w.Header())
+	}
+	if w := doRequest(s, http.MethodGet, "/config", ""); w.Header().Get(LoginHeader) == "" {
+		t.Errorf("without credentials: got status %d and the headers %v", w.Code, w.Header())
+	}
+}

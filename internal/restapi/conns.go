@@ -100,7 +100,8 @@ func (p *connPool) removeLocked(c net.Conn) {
 		return
 	}
 	delete(p.conns, c.RemoteAddr())
-	if p.bySource[known.source]--; p.bySource[known.source] == 0 {
+	p.bySource[known.source]--
+	if p.bySource[known.source] == 0 {
 		delete(p.bySource, known.source)
 	}
 }

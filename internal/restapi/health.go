@@ -104,7 +104,7 @@ func (m snapshot) roleDecides() bool { return m.Pause && !m.view }
 // becomingLeader reports whether this member holds the leader key and its server is about to accept connections.
 func (m snapshot) becomingLeader() bool {
 	return m.LeaderRevision != 0 && (m.Server.State == election.StateStarting ||
-		m.Job != nil && m.Job.Kind == string(election.JobPromote) && !m.Server.IsPrimary())
+		m.Job != nil && m.Job.Kind == election.JobPromote && !m.Server.IsPrimary())
 }
 
 // awaitsConfirmation reports whether a check fails only because the leader's last confirmation or renewal has just
@@ -309,7 +309,8 @@ func parseQuery(r *http.Request) query {
 	// ParseQuery returns the valid parameters even on error, and a health check uses them.
 	values, _ := url.ParseQuery(r.URL.RawQuery)
 	for name, given := range values { // templates produce "lag=" for an unset value
-		if values[name] = slices.DeleteFunc(given, func(v string) bool { return v == "" }); len(values[name]) == 0 {
+		values[name] = slices.DeleteFunc(given, func(v string) bool { return v == "" })
+		if len(values[name]) == 0 {
 			delete(values, name)
 		}
 	}

@@ -39,7 +39,8 @@ func (m snapshot) knownCluster() *KnownCluster {
 	for _, departed := range m.View.Departed {
 		member := known(departed.Member)
 		// Of a member that left before this agent started, only the name of its slot is known.
-		if member.Missing = true; member.APIURL != "" {
+		member.Missing = true
+		if member.APIURL != "" {
 			member.MissingMS = max(1, (m.now - departed.Since).Milliseconds())
 		}
 		k.Members = append(k.Members, member)

@@ -27,6 +27,8 @@ const (
 	maxReadsPerSource   = maxReadsPerRoute / 2
 	maxStreams          = 64
 	maxStreamsPerSource = 16
+	// streamWait lets a browser replace a stream whose end the server has not noticed yet.
+	streamWait = 100 * time.Millisecond
 )
 
 // loginLimiter limits failed logins per source, with a token bucket that is stored as the time when it is full again.
@@ -93,14 +95,12 @@ type readSlotKey struct{}
 // limitReads returns a handler that runs at most maxReadsPerRoute requests at a time. It is for reads that query the
 // consensus store or do other work, which must not compete with the lease or with other routes.
 func (s *Server) limitReads(next http.HandlerFunc) http.HandlerFunc {
-	slots := &readSlots{all: make(chan struct{}, maxReadsPerRoute), bySource: map[netip.Addr]*sourceSlots{}}
+	slots := newQuota(maxReadsPerRoute, maxReadsPerSource)
 	return func(w http.ResponseWriter, r *http.Request) {
 		// Reads need no body. Discard it now, because net/http would otherwise wait for it while the slot is held.
 		if _, err := io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, s.settings.Load().MaxBody)); err != nil {
-			s.writeError(w, http.StatusBadRequest, apiError{
-				Code: "bad_request", Message: "the request body is incomplete or too large",
-				Hint: "send GET without a body",
-			})
+			s.writeError(w, http.StatusBadRequest, "bad_request", "the request body is incomplete or too large",
+				"send GET without a body")
 			return
 		}
 		waiting, cancel := context.WithTimeout(r.Context(), queryTimeout)
@@ -115,25 +115,31 @@ func (s *Server) limitReads(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// readSlots limits the running reads of one route. A client that does not read its response holds a slot until the
-// write timeout, so one source gets only a share of them.
-type readSlots struct {
-	all      chan struct{}
+// quota limits running requests. A client that does not read its response holds a slot until the write timeout, so one
+// source gets only a share of them.
+type quota struct {
+	all       chan struct{}
+	perSource int
+
 	mu       sync.Mutex
 	bySource map[netip.Addr]*sourceSlots
 }
 
+func newQuota(total, perSource int) *quota {
+	return &quota{all: make(chan struct{}, total), perSource: perSource, bySource: map[netip.Addr]*sourceSlots{}}
+}
+
 type sourceSlots struct {
 	slots    chan struct{}
-	requests int // running or waiting; guarded by readSlots.mu
+	requests int // running or waiting; guarded by quota.mu
 }
 
 // acquire waits for a slot until ctx ends. release is idempotent.
-func (l *readSlots) acquire(ctx context.Context, source netip.Addr) (release func(), ok bool) {
+func (l *quota) acquire(ctx context.Context, source netip.Addr) (release func(), ok bool) {
 	l.mu.Lock()
 	own := l.bySource[source]
 	if own == nil {
-		own = &sourceSlots{slots: make(chan struct{}, maxReadsPerSource)}
+		own = &sourceSlots{slots: make(chan struct{}, l.perSource)}
 		l.bySource[source] = own
 	}
 	own.requests++
@@ -146,7 +152,8 @@ func (l *readSlots) acquire(ctx context.Context, source netip.Addr) (release fun
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if own.requests--; own.requests == 0 {
+		own.requests--
+		if own.requests == 0 {
 			delete(l.bySource, source)
 		}
 	})
@@ -164,41 +171,7 @@ func (l *readSlots) acquire(ctx context.Context, source netip.Addr) (release fun
 
 func (s *Server) writeBusy(w http.ResponseWriter, message string) {
 	w.Header().Set("Retry-After", "5")
-	s.writeError(w, http.StatusServiceUnavailable, apiError{
-		Code:    "busy",
-		Message: message,
-		Hint:    "try again in a moment",
-	})
-}
-
-// streamQuota counts the open streams.
-type streamQuota struct {
-	mu       sync.Mutex
-	total    int
-	bySource map[netip.Addr]int
-}
-
-func (q *streamQuota) acquire(source netip.Addr) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.total == maxStreams || q.bySource[source] == maxStreamsPerSource {
-		return false
-	}
-	if q.bySource == nil {
-		q.bySource = map[netip.Addr]int{}
-	}
-	q.total++
-	q.bySource[source]++
-	return true
-}
-
-func (q *streamQuota) release(source netip.Addr) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.total--
-	if q.bySource[source]--; q.bySource[source] == 0 {
-		delete(q.bySource, source)
-	}
+	s.writeError(w, http.StatusServiceUnavailable, "busy", message, "try again in a moment")
 }
 
 // Stream turns a GET request of a mounted handler into a long-lived response, such as server-sent events. It clears the
@@ -206,8 +179,10 @@ func (q *streamQuota) release(source netip.Addr) {
 // request's context ends, and then call done. If there are too many streams, Stream responds with 503 and returns
 // ErrTooManyStreams.
 func (s *Server) Stream(w http.ResponseWriter, r *http.Request) (done func(), err error) {
-	source := admission.SourceOf(r.RemoteAddr)
-	if !s.streams.acquire(source) {
+	waiting, cancel := context.WithTimeout(r.Context(), streamWait)
+	defer cancel()
+	done, ok := s.streams.acquire(waiting, admission.SourceOf(r.RemoteAddr))
+	if !ok {
 		s.writeBusy(w, ErrTooManyStreams.Error())
 		return nil, ErrTooManyStreams
 	}
@@ -217,5 +192,5 @@ func (s *Server) Stream(w http.ResponseWriter, r *http.Request) (done func(), er
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Time{}) // as in runChange
 	_ = control.SetWriteDeadline(time.Time{})
-	return sync.OnceFunc(func() { s.streams.release(source) }), nil
+	return done, nil
 }

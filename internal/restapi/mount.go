@@ -81,9 +81,7 @@ func (s *Server) mounted(r *http.Request) (endpoint, bool) {
 }
 
 func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
-	s.writeError(w, http.StatusMethodNotAllowed, apiError{
-		Code: "method_not_allowed", Message: "this endpoint does not support " + clip(r.Method),
-	})
+	s.writeError(w, http.StatusMethodNotAllowed, "method_not_allowed", "this endpoint does not support "+clip(r.Method), "")
 }
 
 func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Route) {

@@ -296,9 +296,9 @@ type RestartRequest struct {
 
 // ReinitializeRequest is a POST /reinitialize.
 type ReinitializeRequest struct {
-	Force      bool // cancel the running job
-	FromLeader bool // clone only from the leader
-	FromRemote bool // if this member leads a standby cluster, clone the remote cluster
+	Force      bool `json:"force,omitempty"`       // cancel the running job
+	FromLeader bool `json:"from_leader,omitempty"` // clone only from the leader
+	FromRemote bool `json:"from_remote,omitempty"` // a standby leader clones the remote cluster
 }
 
 // FailsafeRequest is the POST /failsafe that a primary sends when it cannot reach the consensus store (row R-110).

@@ -1,13 +1,12 @@
 package restapi
 
-import (
-	"context"
-	"encoding/json"
-	"net/http"
-)
+import "encoding/json"
 
 // CheckParametersPath is the endpoint that validates PostgreSQL parameters without applying them.
 const CheckParametersPath = "/pgha/check-parameters"
+
+// ParameterCheckTimeout limits the work for one request to CheckParametersPath.
+const ParameterCheckTimeout = queryTimeout
 
 // ParameterCheck is the body of a request to CheckParametersPath, and of its response.
 type ParameterCheck struct {
@@ -26,43 +25,4 @@ type HiddenSetting struct {
 	Path   string `json:"path"`
 	By     string `json:"by"`
 	Remedy string `json:"remedy"`
-}
-
-// ConfigChecker evaluates a proposed dynamic configuration on this member.
-type ConfigChecker interface {
-	Lockouts(config []byte) []string
-	Hidden(config []byte) []HiddenSetting
-}
-
-// MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters, and member. It
-// must be called before Start.
-func (s *Server) MountParameterCheck(
-	check func(context.Context, map[string]string) (map[string]string, error), member ConfigChecker,
-) {
-	s.Mount(Route{
-		Path:   CheckParametersPath,
-		Change: Admin,
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			var req ParameterCheck
-			if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {
-				s.writeError(w, http.StatusBadRequest, apiError{
-					Code: "bad_request", Message: "expected a POST request with a JSON object",
-					Hint: `for example {"parameters": {"work_mem": "64MB"}}`,
-				})
-				return
-			}
-			ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
-			defer cancel()
-			rejected, err := check(ctx, req.Parameters)
-			if err != nil {
-				s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "check_failed", Message: err.Error()})
-				return
-			}
-			result := ParameterCheck{Rejected: rejected}
-			if len(req.Config) > 0 {
-				result.Lockouts, result.Hidden = member.Lockouts(req.Config), member.Hidden(req.Config)
-			}
-			s.writeJSON(w, http.StatusOK, result)
-		}),
-	})
 }

@@ -13,19 +13,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// apiError is the format of all errors under /pgha/.
-type apiError struct {
-	Code    string `json:"code"`
-	Message string `json:"message"`
-	Hint    string `json:"hint,omitempty"`
-}
-
-func (s *Server) writeError(w http.ResponseWriter, code int, e apiError) {
-	s.writeJSON(w, code, struct {
-		Error apiError `json:"error"`
-	}{e})
-}
-
 func (s *Server) writeJSON(w http.ResponseWriter, code int, v any) {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -121,9 +108,8 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 	if v, ok := parseQuery(r).get("last"); ok {
 		n, err := strconv.Atoi(v)
 		if err != nil || n < 1 {
-			s.writeError(w, http.StatusBadRequest, apiError{
-				Code: "bad_request", Message: "last must be a positive integer", Hint: "for example /pgha/why?last=10",
-			})
+			s.writeError(w, http.StatusBadRequest, "bad_request", "last must be a positive integer",
+				"for example /pgha/why?last=10")
 			return
 		}
 		limit = n
@@ -259,10 +245,8 @@ func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 	q := parseQuery(r)
 	lsn, wait, ok := parseCaughtUp(q)
 	if !ok {
-		s.writeError(w, http.StatusBadRequest, apiError{
-			Code: "bad_request", Message: "lsn or wait is missing or invalid",
-			Hint: "for example /pgha/caught-up?lsn=0/3000060&wait=5000, wait in milliseconds up to 30000",
-		})
+		s.writeError(w, http.StatusBadRequest, "bad_request", "lsn or wait is missing or invalid",
+			"for example /pgha/caught-up?lsn=0/3000060&wait=5000, wait in milliseconds up to 30000")
 		return
 	}
 	received, done := s.awaitWAL(w, r, lsn, wait)

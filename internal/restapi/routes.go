@@ -117,10 +117,8 @@ func (s *Server) route(r *http.Request) endpoint {
 		return endpoint{access: Open, serve: s.redirectBrowser}
 	case first == "pgha":
 		return endpoint{access: Open, serve: func(w http.ResponseWriter, _ *http.Request) {
-			s.writeError(w, http.StatusNotFound, apiError{
-				Code: "not_found", Message: "no such endpoint",
-				Hint: "use /pgha/why, /pgha/status, /pgha/caught-up or /pgha/heartbeat",
-			})
+			s.writeError(w, http.StatusNotFound, "not_found", "no such endpoint",
+				"use /pgha/why, /pgha/status, /pgha/caught-up or /pgha/heartbeat")
 		}}
 	}
 	return endpoint{access: Open, serve: s.getHealth}

@@ -42,7 +42,7 @@ type Server struct {
 	polls           chan struct{} // semaphore for long polls
 	conns           connPool
 	turns           admission.Limiter
-	streams         streamQuota
+	streams         *quota
 	balancers       balancers
 	logins          loginLimiter
 	failsafeLogins  loginLimiter
@@ -69,6 +69,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		log:        log,
 		operations: make(chan struct{}, maxOperations),
 		polls:      make(chan struct{}, maxPolls),
+		streams:    newQuota(maxStreams, maxStreamsPerSource),
 		listeners:  map[string]net.Listener{},
 		hashes:     hasher{turn: make(chan struct{}, 1)},
 		accounts:   func() map[string]account.Account { return nil },

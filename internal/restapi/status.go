@@ -156,7 +156,7 @@ type Freeze struct {
 
 // Job describes a member's long-running job.
 type Job struct {
-	Kind     string           `json:"kind"` // "clone", "rewind", "start", "stop", "crash recovery", …
+	Kind     election.JobKind `json:"kind"`
 	Detail   string           `json:"detail,omitempty"`
 	Step     string           `json:"step,omitempty"` // what the job is waiting for, if it reports that
 	Started  election.Instant `json:"-"`

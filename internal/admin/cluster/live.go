@@ -249,7 +249,8 @@ func (d *diagnosis) inVacancy() {
 		d.view.Problems[i].Effect = "no leader is elected while the cluster is paused"
 	}
 	for _, r := range d.Reports {
-		if r = r.beforeProbe(); slices.Contains(electionRules(), r.Now.Rule) {
+		r = r.beforeProbe()
+		if slices.Contains(electionRules(), r.Now.Rule) {
 			d.add("", problem.New(problem.ElectionWaiting, "an election is in progress, and normally takes at most %s; %s: %s",
 				roughly(d.State.Config.ttl), r.Member, r.Now.Reason).WithEffect(noWrites))
 			return
@@ -366,7 +367,8 @@ func (v *View) EtcdSummary() string {
 			down = append(down, name)
 		}
 		if !m.Learner {
-			if voters++; m.Healthy {
+			voters++
+			if m.Healthy {
 				votersUp++
 			}
 		}

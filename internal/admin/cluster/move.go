@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Move is a requested switchover or manual failover.
@@ -31,6 +32,23 @@ func (m Move) Kind() string {
 		return "failover"
 	}
 	return "switchover"
+}
+
+// Request returns m as the leader's rules receive it, which recognize a failover by the lack of a leader.
+func (m Move) Request() election.FailoverRequest {
+	r := election.FailoverRequest{
+		Candidate: m.Candidate, ScheduledAt: m.At, Requester: restapi.CleanRequester(m.Requester),
+		WithoutPoolers: m.WithoutPoolers,
+	}
+	if !m.Failover {
+		r.Leader = m.Leader
+	}
+	return r
+}
+
+// SwitchoverScheduled reports whether a switchover is scheduled for a later time.
+func (c *State) SwitchoverScheduled() bool {
+	return !c.Failover.IsZero() && !c.Failover.ScheduledAt.IsZero()
 }
 
 // NotPossible returns the REST API's response for a move that is refused for the given reason.
@@ -84,7 +102,7 @@ func (c *State) Refusal(m Move, wouldLead func(Member) bool) (reply string, badR
 // switchover.refused).
 func (c *State) Validate(m Move) []Check {
 	checks := c.checkPause(m)
-	if !c.Failover.IsZero() && !c.Failover.ScheduledAt.IsZero() {
+	if c.SwitchoverScheduled() {
 		checks = append(checks, warning("this request replaces the switchover that is scheduled for %s",
 			c.Failover.ScheduledAt.UTC().Format(time.RFC3339)))
 	}
@@ -189,17 +207,10 @@ func (c *State) checkCandidate(move Move) []Check {
 	var checks []Check
 	switch excluded := election.SyncExcludes(c.Sync, m.Name); {
 	case excluded && !move.Failover:
-		return []Check{
-			refused(
-				"candidate name does not match with sync_standby",
-				"choose one of: "+cmp.Or(
-					strings.Join(c.syncStandbys(), ", "),
-					"(there is none)",
-				)+"; only pghactl failover may lose commits",
-				"member %s is not a synchronous standby",
-				m.Name,
-			),
-		}
+		choices := cmp.Or(strings.Join(c.syncStandbys(), ", "), "(there is none)")
+		return []Check{refused("candidate name does not match with sync_standby",
+			"choose one of: "+choices+"; only pghactl failover may lose commits",
+			"member %s is not a synchronous standby", m.Name)}
 	case excluded || move.Failover && c.Config.SyncMode != "" && !c.InSync(m.Name):
 		checks = append(checks,
 			warning("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))

@@ -110,7 +110,7 @@ func (d *diagnosis) inReports() {
 	for i, m := range v.Members {
 		if r := d.report(m.Name); r.Now.NoWrites {
 			v.Members[i].State = "takes no writes"
-		} else if election.JobKind(r.Status.Pgha.Job.Kind) == election.JobRewind {
+		} else if r.Status.Pgha.Job.Kind == election.JobRewind {
 			v.Members[i].State = "rewinding" // Patroni has no such state to publish
 		}
 	}
@@ -127,7 +127,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 		election.JobUpgrade: "is converting its data to a new major version",
 		election.JobReuse:   "is reusing its files for the new major version",
 		election.JobStart:   "is starting PostgreSQL and replaying WAL",
-	}[election.JobKind(job.Kind)]
+	}[job.Kind]
 	switch {
 	case activity != "":
 		activity += describeProgress(job)
@@ -138,7 +138,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 				WithSeverity(p.Severity).WithRemedy("fix this cause; the agent then continues")
 		}
 		return
-	case election.JobKind(job.Kind) == election.JobCompare && p.Code != problem.NotStreaming:
+	case job.Kind == election.JobCompare && p.Code != problem.NotStreaming:
 		activity = "is comparing its WAL with the leader's" + describeProgress(job)
 	case r.Status.Pgha.ReplayingWAL:
 		activity = "is replaying its own WAL before it streams"

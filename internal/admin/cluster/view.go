@@ -110,7 +110,7 @@ func ViewOf(c *State, namespace string) *View {
 	if c.Status.Optime != 0 {
 		v.LeaderLSN = c.Status.Optime.String()
 	}
-	if !c.Failover.IsZero() && !c.Failover.ScheduledAt.IsZero() {
+	if c.SwitchoverScheduled() {
 		v.Switchover = &ScheduledSwitchover{
 			At:   c.Failover.ScheduledAt.UTC(),
 			From: c.Failover.Leader,

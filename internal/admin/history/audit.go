@@ -145,8 +145,7 @@ func describe(txn dcs.Txn) (action, detail string) {
 	for _, op := range txn.Then {
 		lines = append(lines, safetext.Line(actionOf(op)))
 	}
-	action, detail, _ = strings.Cut(strings.Join(lines, "\n"), "\n")
-	return action, detail
+	return lines[0], strings.Join(lines[1:], "\n")
 }
 
 // actionOf derives the action from the write, because an agent also applies the writes of remote clients.

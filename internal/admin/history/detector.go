@@ -136,7 +136,8 @@ func (d *detector) observe(s Sample, decided decisions) (ended *Interruption) {
 	if !s.Up {
 		return ended
 	}
-	if c = d.current; c != nil && c.endedAt == 0 && (f == nil || f.down) {
+	c = d.current
+	if c != nil && c.endedAt == 0 && (f == nil || f.down) {
 		d.end(s)
 	}
 	if !s.Busy && s.ObservedAt-d.decided.stopAt >= minDelay {

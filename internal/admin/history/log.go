@@ -72,7 +72,8 @@ func keepNewest[T any](size int, list, more []T, same func(T, T) bool) []T {
 	}
 	for i, record := range slices.Backward(list) {
 		encoded, _ := json.Marshal(record) // the write reports an error
-		if size -= len(encoded) + 1; size < 0 && i+1 < len(list) {
+		size -= len(encoded) + 1
+		if size < 0 && i+1 < len(list) {
 			return list[i+1:]
 		}
 	}

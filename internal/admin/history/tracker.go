@@ -134,7 +134,8 @@ func (t *Tracker) Observe(v *election.View, p *election.Plan) (lost string) {
 		t.observeLeader(v, p)
 	case t.leader != "":
 		first := t.outage.detected == 0
-		if t.observeVacancy(v, p); first && replacing && !t.released(c) && !t.outage.late && !t.outage.patroni {
+		t.observeVacancy(v, p)
+		if first && replacing && !t.released(c) && !t.outage.late && !t.outage.patroni {
 			return t.leader
 		}
 	}
@@ -191,7 +192,8 @@ func (t *Tracker) observeVacancy(v *election.View, p *election.Plan) {
 // observeElection notes the request, the end of the fencing phase and the rule that tries to acquire the leader key.
 func (o *outage) observeElection(v *election.View, p *election.Plan) {
 	c := &v.Store.Cluster
-	if o.optime = c.Status.Optime; !c.Failover.ScheduledAt.After(v.Wall) && (c.Leader.Present || !c.Failover.IsZero()) {
+	o.optime = c.Status.Optime
+	if !c.Failover.ScheduledAt.After(v.Wall) && (c.Leader.Present || !c.Failover.IsZero()) {
 		o.request = c.Failover
 	}
 	if o.fencing {
@@ -223,7 +225,8 @@ func (t *Tracker) observeTakeover(v *election.View, p *election.Plan) {
 	if !v.LeaderLease.Held() {
 		return
 	}
-	if o.elected = cmp.Or(o.elected, v.Now); c.LeaderEpoch.Holder != v.Self.Name ||
+	o.elected = cmp.Or(o.elected, v.Now)
+	if c.LeaderEpoch.Holder != v.Self.Name ||
 		c.Revision < v.LeaderLease.Revision {
 		return
 	}
@@ -252,7 +255,8 @@ func (t *Tracker) describe(v *election.View) change {
 		Slots: slices.Concat(c.Status.UnmanagedSlots, v.UnprotectedSlots()), SystemID: SystemID(v),
 	}
 	slices.Sort(r.Slots)
-	if r.Slots = slices.Compact(r.Slots); len(r.Slots) > maxSlots {
+	r.Slots = slices.Compact(r.Slots)
+	if len(r.Slots) > maxSlots {
 		r.Slots = []string{"*"}
 	}
 	shutDown := released && c.Release.Checkpoint != 0

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Actor is the author of a change. Its JSON form is documented output of pghactl.
@@ -67,6 +69,7 @@ func (a Actor) Require(needed Role) error {
 	if a.Role.Covers(needed) {
 		return nil
 	}
-	return fmt.Errorf("%w: account %s has the role %s, and this needs %s",
+	err := fmt.Errorf("%w: account %s has the role %s, and this needs %s",
 		ErrDenied, a.Account, a.Role, cmp.Or(needed, Administrator))
+	return errhint.With(err, "use another account, or have an administrator run: pghactl account set-role")
 }

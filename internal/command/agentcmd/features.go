@@ -3,6 +3,7 @@ package agentcmd
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -112,7 +113,10 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	p.agent.Codes, p.stops = host.Codes, host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
 	p.registerFeatures(host, path)
-	p.rest.MountParameterCheck(p.pg.Config.CheckParameters, p.agent)
+	feature.Route[restapi.ParameterCheck, restapi.ParameterCheck]{
+		Method: http.MethodPost, Path: restapi.CheckParametersPath, Access: restapi.Admin,
+		Timeout: restapi.ParameterCheckTimeout, Serve: p.checkParameters,
+	}.Mount(host)
 	p.rest.Mount(restapi.Route{
 		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
 		Role:   apiaccount.Operator, // the handler checks the kind
@@ -127,6 +131,17 @@ func (p *parts) etcdDiscovery() func(context.Context) ([]string, error) {
 		return nil
 	}
 	return p.etcd.DiscoverMembers
+}
+
+// checkParameters evaluates proposed parameters and a proposed dynamic configuration on this member.
+func (p *parts) checkParameters(r *http.Request, req restapi.ParameterCheck) (restapi.ParameterCheck, error) {
+	rejected, err := p.pg.Config.CheckParameters(r.Context(), req.Parameters)
+	result := restapi.ParameterCheck{Rejected: rejected}
+	if err == nil && len(req.Config) > 0 {
+		result.Lockouts = p.agent.Lockouts(req.Config)
+		result.Hidden = p.agent.Hidden(req.Config)
+	}
+	return result, err
 }
 
 // adminClient returns the client with which features administer this member's cluster.

@@ -70,7 +70,8 @@ temporary server in TMPDIR. The exit status is 1 if a finding is critical. The c
 func (a *app) runCheckSource(ctx context.Context, host string, opt checkSourceOptions) error {
 	ctx, cancel := context.WithTimeout(ctx, opt.timeout)
 	defer cancel()
-	if opt.ReplicationPassword = a.env.getenv("PGHA_REPLICATION_PASSWORD"); opt.ReplicationPassword == "" {
+	opt.ReplicationPassword = a.env.getenv("PGHA_REPLICATION_PASSWORD")
+	if opt.ReplicationPassword == "" {
 		return errhint.With(usagef("PGHA_REPLICATION_PASSWORD is not set"), "set it to the password of role %s",
 			opt.ReplicationUser)
 	}

@@ -43,7 +43,7 @@ func newFlushCmd(a *app) *cobra.Command {
 }
 
 func flushSwitchover(ctx context.Context, s *session, c *cluster.State) error {
-	if admin.SwitchoverScheduled(c) && s.env.ui.policy().confirmFlushSwitchover {
+	if c.SwitchoverScheduled() && s.env.ui.policy().confirmFlushSwitchover {
 		summary := "cancel the switchover scheduled for " + c.Failover.ScheduledAt.UTC().Format(time.RFC3339)
 		if err := s.confirmAction(c, summary, continuePrompt); err != nil {
 			return err

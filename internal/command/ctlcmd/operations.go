@@ -151,7 +151,8 @@ func operationProgress(p feature.Progress) string {
 	case p.Done > 0:
 		amount = fmt.Sprintf("%d %s", p.Done, p.Unit)
 	}
-	if amount = strings.TrimSpace(amount); amount == "" || p.Message == "" {
+	amount = strings.TrimSpace(amount)
+	if amount == "" || p.Message == "" {
 		return p.Message + amount
 	}
 	return p.Message + ": " + amount

@@ -199,7 +199,8 @@ func (s *settings) applyDCSURL(text string) error {
 	e.URL = ""
 	e.Proxy = ""
 	e.SRV = ""
-	if namespace = strings.Trim(namespace, "/"); namespace != "" {
+	namespace = strings.Trim(namespace, "/")
+	if namespace != "" {
 		s.namespace = "/" + namespace
 	}
 	return nil

@@ -113,7 +113,8 @@ func discardedCommits(r majorupgrade.RevertResult) string {
 	if d.Count != nil {
 		count = strconv.FormatInt(*d.Count, 10)
 	}
-	switch count += fmt.Sprintf(" below transaction ID %d", d.NextXID); {
+	count += fmt.Sprintf(" below transaction ID %d", d.NextXID)
+	switch {
 	case d.NextXID == 0:
 		count = "unknown, because no primary has responded"
 	case d.Final:

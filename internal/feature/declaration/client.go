@@ -34,8 +34,8 @@ func PlanApply(ctx context.Context, c *admin.Client, state *cluster.State, d *co
 
 func request(ctx context.Context, c *admin.Client, state *cluster.State, req Request) (Plan, error) {
 	plan, err := admin.PostToLeader[Plan](ctx, c, state, ApplyTimeout, Path, req)
-	if refusal, ok := errors.AsType[*admin.RefusalError](err); ok && refusal.Status == http.StatusUnprocessableEntity {
-		err = RefusedDeclaration(refusal.Text)
+	if refusal, ok := errors.AsType[*admin.ResponseError](err); ok && refusal.Status == http.StatusUnprocessableEntity {
+		err = RefusedDeclaration(refusal.Error())
 	}
 	return plan, err
 }

@@ -10,27 +10,27 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // Run requests the facts of all members in parallel and examines them. timeout limits the time without progress. state
 // may come from admin.Client.Discover.
 func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout time.Duration) Report {
-	responses := make([]Response, len(state.Members))
+	var status *cluster.View
 	var wg sync.WaitGroup
-	for i, m := range state.Members {
-		wg.Go(func() {
-			r := Response{Member: m.Name, SentAt: c.Now()}
-			facts, err := memberFacts(ctx, c, m, timeout)
-			if r.Facts, r.ReceivedAt = facts, c.Now(); err != nil {
-				r.Error, r.Hint = err.Error(), errhint.Of(err)
-			} else if state.WithoutStore() { // the name may be an address
-				r.Member = facts.Member
-			}
-			responses[i] = r
-		})
-	}
-	status := c.Inspect(ctx, state)
+	wg.Go(func() { status = c.Inspect(ctx, state) })
+	responses := parallel.Map(state.Members, func(m cluster.Member) Response {
+		r := Response{Member: m.Name, SentAt: c.Now()}
+		facts, err := memberFacts(ctx, c, m, timeout)
+		r.Facts, r.ReceivedAt = facts, c.Now()
+		if err != nil {
+			r.Error, r.Hint = err.Error(), errhint.Of(err)
+		} else if state.WithoutStore() { // the name may be an address
+			r.Member = facts.Member
+		}
+		return r
+	})
 	wg.Wait()
 	return Examine(status, responses)
 }

@@ -101,7 +101,8 @@ func (r *rehearsal) addReplay(f *Failure, winners []*election.View) {
 		return !v.Local.Freeze.Proven && !slices.Contains(winners, v)
 	})
 	v := slowestReplay(awaited)
-	if f.ReplayBytes = v.Local.ReplayLag; replayTime(v) == 0 {
+	f.ReplayBytes = v.Local.ReplayLag
+	if replayTime(v) == 0 {
 		return
 	}
 	if !v.Local.Freeze.Proven {

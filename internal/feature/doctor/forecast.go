@@ -83,7 +83,8 @@ func forecast(responses []Response, etcd []etcdMember) []Failure {
 		default:
 			f = standbyFailure(*leader, r.Member)
 		}
-		if f.Member = r.Member; f.Leaders == nil {
+		f.Member = r.Member
+		if f.Leaders == nil {
 			f.Leaders = []string{}
 		}
 		failures = append(failures, f)

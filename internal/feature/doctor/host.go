@@ -138,7 +138,8 @@ func RemovesIPC(root fs.FS, uid int) (bool, error) {
 
 // systemdBool parses a boolean. Like systemd, it keeps the previous value if the text is invalid.
 func systemdBool(text string, previous bool) bool {
-	switch text = strings.ToLower(strings.TrimSpace(text)); text {
+	text = strings.ToLower(strings.TrimSpace(text))
+	switch text {
 	case "yes", "y", "on":
 		return true
 	case "no", "n", "off":

@@ -68,7 +68,8 @@ func (e *sourceExam) checkFiles(ctx context.Context) error {
 			lost = append(lost, l.Name) // the value of an application's parameter may be a secret
 		}
 	}
-	if outside = slices.Compact(outside); len(outside) > 0 {
+	outside = slices.Compact(outside)
+	if len(outside) > 0 {
 		e.add(problem.Critical, "setting",
 			"the configuration includes files outside the data directory: "+summarize(outside),
 			"remove the include on the source, and set its parameters through Patroni")

@@ -127,7 +127,8 @@ func (s *trialServer) collationVersion(ctx context.Context, icu bool, locale str
 // splitLibraries splits a list such as shared_preload_libraries by whether this installation has the library.
 func (in installation) splitLibraries(list string) (present, missing []string) {
 	for name := range strings.SplitSeq(list, ",") {
-		switch name = strings.Trim(name, `" `); {
+		name = strings.Trim(name, `" `)
+		switch {
 		case name == "":
 		case in.hasLibrary(name):
 			present = append(present, name)

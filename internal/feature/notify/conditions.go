@@ -49,7 +49,8 @@ func newStoreReport(snapshot dcs.Snapshot, scope string) *storeReport {
 		Members: map[string]string{}, Changes: changes[max(0, len(changes)-maxChanges):],
 	}
 	for _, m := range c.Members {
-		if s.Members[m.Name] = ""; m.IsPgha() {
+		s.Members[m.Name] = ""
+		if m.IsPgha() {
 			s.Members[m.Name] = m.APIURL
 		}
 	}

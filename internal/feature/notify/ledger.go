@@ -99,7 +99,8 @@ func union(a, b []string) []string {
 // put stores a new version, which has not been delivered.
 func (l *ledger) put(key string, e entry, now time.Time) {
 	e.Version, e.Delivered = max(l.Entries[key].Version+1, now.UnixMilli()), nil
-	if e.ID = e.Cluster + "/" + key; e.Status != Event {
+	e.ID = e.Cluster + "/" + key
+	if e.Status != Event {
 		e.ID += fmt.Sprint("/", e.Version)
 	}
 	l.Entries[key] = e
@@ -146,7 +147,8 @@ func (l *ledger) update(t *timers, current map[string]Message, ended func(entry)
 			len(union(old.Members, m.Members)) == len(old.Members) {
 			continue
 		}
-		if m.Since = cmp.Or(before.present[key], now); now.Sub(m.Since) < holdTime {
+		m.Since = cmp.Or(before.present[key], now)
+		if now.Sub(m.Since) < holdTime {
 			t.present[key] = m.Since
 			continue
 		}

@@ -257,7 +257,8 @@ func (n *Notifier) elect(s survey) (sole bool) {
 	}
 	majority := len(s.known) > 0 && 2*len(s.reports) > len(s.known)
 	n.eligible = s.store != nil || majority || n.follows != ""
-	if n.vacant++; n.follows != "" {
+	n.vacant++
+	if n.follows != "" {
 		n.vacant = 0
 	}
 	switch {

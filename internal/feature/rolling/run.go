@@ -30,7 +30,7 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 		if err != nil {
 			return nil, err
 		}
-		if stopsServer(election.JobKind(status.Pgha.Job.Kind)) {
+		if stopsServer(status.Pgha.Job.Kind) {
 			return nil, errhint.With(fmt.Errorf("member %s is already restarting", m.Name),
 				"wait for the other restart to end; see: pghactl list %s", state.Scope)
 		}
@@ -133,7 +133,7 @@ func (r Runner) restarting(ctx context.Context, state *cluster.State) string {
 		switch status, err := r.Admin.MemberStatus(ctx, m); {
 		case err != nil:
 			return fmt.Sprintf("could not query member %s: %v", m.Name, err)
-		case stopsServer(election.JobKind(status.Pgha.Job.Kind)):
+		case stopsServer(status.Pgha.Job.Kind):
 			return fmt.Sprintf("member %s is already restarting", m.Name)
 		}
 	}

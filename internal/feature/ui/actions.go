@@ -47,7 +47,8 @@ func (h *Handler) getActions(w http.ResponseWriter, r *http.Request) {
 		var wg sync.WaitGroup
 		for i, m := range candidates {
 			// The checks use the member's credentials, also at the poolers.
-			if v.Switchovers[i] = planMove(state, m, false); s.Role.Covers(account.Operator) {
+			v.Switchovers[i] = planMove(state, m, false)
+			if s.Role.Covers(account.Operator) {
 				wg.Add(1)
 				spawn(h.opts.Log, func() {
 					defer wg.Done()

@@ -89,7 +89,7 @@ func (h *Handler) getEvents(w http.ResponseWriter, r *http.Request) {
 		h.notFound(w, r)
 		return
 	}
-	done, err := h.opts.Gate.Stream(w, r)
+	done, err := h.opts.Access.Stream(w, r)
 	if err != nil {
 		return // Stream has responded
 	}
@@ -114,7 +114,8 @@ func (h *Handler) getEvents(w http.ResponseWriter, r *http.Request) {
 				h.opts.Log.Error("could not render a page of the web UI", zap.String("template", name), zap.Error(err))
 				return
 			}
-			if shown = f; !bytes.Equal(update, sent) {
+			shown = f
+			if !bytes.Equal(update, sent) {
 				event, sent = update, update
 			}
 		}

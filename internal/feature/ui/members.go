@@ -112,14 +112,15 @@ func newMembersView(f *frame) membersView {
 	for _, m := range membersOf(f.View) {
 		details := f.Details[m.Name]
 		row := memberRow{member: m, Lag: lagGauge(f, m), Disk: diskGauge(f, m.Name), Notes: memberNotes(f.View, m)}
-		if row.Address = m.Host; m.Port != 0 {
+		row.Address = m.Host
+		if m.Port != 0 {
 			row.Address = net.JoinHostPort(m.Host, strconv.Itoa(m.Port))
 		}
 		if n := details.ServerVersion; n != 0 {
 			row.PostgreSQL = fmt.Sprintf("%d.%d", n/10000, n%10000)
 		}
 		if j := details.Pgha.Job; j.Kind != "" {
-			row.Job = byteProgress(sentence(strings.TrimSpace(j.Kind+" "+j.Detail)), j.Done, j.Total, j.Rate)
+			row.Job = byteProgress(sentence(strings.TrimSpace(string(j.Kind)+" "+j.Detail)), j.Done, j.Total, j.Rate)
 		}
 		if details.Usage != nil {
 			for _, slot := range details.Usage.Slots {

@@ -206,11 +206,13 @@ func (o *observation) run(ctx context.Context) {
 		case details := <-o.members.result:
 			first := o.details == nil
 			o.details = details
-			if o.members.repeatAfter(reportInterval); first {
+			o.members.repeatAfter(reportInterval)
+			if first {
 				o.show()
 			}
 		case err := <-o.store.result:
-			if o.stale = err != nil; !o.stale {
+			o.stale = err != nil
+			if !o.stale {
 				o.storeSeen = time.Now()
 			}
 			o.store.repeatAfter(reportInterval)

@@ -21,7 +21,7 @@ func Register(host *feature.Host, store *etcd.Store) {
 	handler := New(Options{
 		Name: c.Name, Scope: c.Scope, Namespace: c.Namespace, Version: buildinfo.Version(), Codes: host.Codes,
 		ReadOnly: c.Pgha.UI != config.UIFull, TLS: c.Pgha.TLS.Enabled(),
-		Gate: host.REST, Store: host.Store, Agents: host.Agents, Log: host.Log.Named("ui"),
+		Access: host.REST, Store: host.Store, Agents: host.Agents, Log: host.Log.Named("ui"),
 		Config: func() *config.Config { return host.Settings().Config },
 		PostgresMajor: func() int {
 			major, _ := host.Postgres.Data.MajorVersion() // zero without data

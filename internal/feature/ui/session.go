@@ -63,7 +63,7 @@ func (h *Handler) cookie(r *http.Request, value string, maxAge int) *http.Cookie
 // when the account is removed or gets another password.
 func (h *Handler) newSessionValue(user string, expiry time.Time) string {
 	text := strconv.FormatInt(expiry.Unix(), 10) + "." + newSecret()
-	a, named := h.opts.Gate.Account(user)
+	a, named := h.opts.Access.Account(user)
 	if named {
 		text += "-" + hex.EncodeToString([]byte(user))
 	}
@@ -74,7 +74,7 @@ func (h *Handler) newSessionValue(user string, expiry time.Time) string {
 // fails if the account has changed since.
 func (h *Handler) newSession(user, salt string) (value string, ok bool) {
 	value = h.newSessionValue(user, time.Now().Add(sessionLifetime))
-	a, named := h.opts.Gate.Account(user)
+	a, named := h.opts.Access.Account(user)
 	return value, a.Salt == salt && (named || user == h.opts.Config().RestAPI.Authentication.Username)
 }
 
@@ -89,12 +89,12 @@ func (h *Handler) session(r *http.Request) (session, bool) {
 		return session{}, false
 	}
 	text := parts[0] + "." + parts[1]
-	user, exists := h.opts.Config().RestAPI.Authentication.Username, h.opts.Gate.HasPassword()
+	user, exists := h.opts.Config().RestAPI.Authentication.Username, h.opts.Access.HasPassword()
 	a := account.Account{Role: account.Administrator}
 	if _, encoded, named := strings.Cut(parts[1], "-"); named {
 		name, _ := hex.DecodeString(encoded) // the signature covers it
 		user = string(name)
-		a, exists = h.opts.Gate.Account(user)
+		a, exists = h.opts.Access.Account(user)
 	}
 	expiry, err := strconv.ParseInt(parts[0], 10, 64)
 	signed := hmac.Equal([]byte(parts[2]), []byte(h.sign("session"+a.Salt, text)))
@@ -114,7 +114,7 @@ func (s session) attribute(ctx context.Context, r *http.Request) context.Context
 }
 
 func (h *Handler) mayRead(r *http.Request) bool {
-	if !h.opts.Gate.LoginRequired() {
+	if !h.opts.Access.LoginRequired() {
 		return true
 	}
 	_, ok := h.session(r)
@@ -154,9 +154,9 @@ func (h *Handler) permit(w http.ResponseWriter, r *http.Request, s session, need
 // readOnlyReason returns why nobody can sign in, or "".
 func (h *Handler) readOnlyReason() string {
 	switch {
-	case h.opts.ReadOnly && !h.opts.Gate.LoginRequired():
+	case h.opts.ReadOnly && !h.opts.Access.LoginRequired():
 		return "This UI is read-only, because pgha.ui is set to read."
-	case !h.opts.Gate.HasPassword() && !h.opts.Gate.HasAccounts():
+	case !h.opts.Access.HasPassword() && !h.opts.Access.HasAccounts():
 		return "Nobody can sign in. Add an account with pghactl account add, or set restapi.authentication."
 	}
 	return ""
@@ -190,7 +190,7 @@ func (h *Handler) signedIn(next sessionHandler) http.HandlerFunc {
 // recordRefusal reports a request that a signed-in user may not make.
 func (h *Handler) recordRefusal(r *http.Request, reason string) {
 	s, _ := h.session(r)
-	h.opts.Gate.RecordRefusal(r.WithContext(s.attribute(r.Context(), r)), "use "+r.URL.Path, errors.New(reason))
+	h.opts.Access.RecordRefusal(r.WithContext(s.attribute(r.Context(), r)), "use "+r.URL.Path, errors.New(reason))
 }
 
 type signInForm struct {
@@ -228,8 +228,8 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 		h.renderSignIn(w, r, http.StatusForbidden, form)
 		return
 	}
-	checked, _ := h.opts.Gate.Account(form.User)
-	err := h.opts.Gate.CheckPassword(r, form.User, r.PostFormValue("password"))
+	checked, _ := h.opts.Access.Account(form.User)
+	err := h.opts.Access.CheckPassword(r, form.User, r.PostFormValue("password"))
 	value, unchanged := h.newSession(form.User, checked.Salt)
 	switch {
 	case errors.Is(err, restapi.ErrWrongPassword), err == nil && !unchanged:

@@ -92,7 +92,8 @@ func settingsOf(state *cluster.State, local *config.Config, major int) map[strin
 	settings := map[string]setting{}
 	set := func(name, value, source string) {
 		s := setting{Name: name, Label: strings.TrimPrefix(name, parametersPrefix), Source: source}
-		if s.Editable = slices.Contains(editable, name); s.Editable {
+		s.Editable = slices.Contains(editable, name)
+		if s.Editable {
 			s.Value = value
 			s.Restart = needsRestart(name)
 			s.Pending = pendingOn(state, s.Label)

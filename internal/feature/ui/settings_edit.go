@@ -81,7 +81,8 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 	form.Input = strings.TrimSpace(r.PostFormValue("value"))
 	code, reviewed := http.StatusOK, r.PostFormValue("revision")
 	var err error
-	switch form.Review, err = h.reviewSetting(ctx, state, form); {
+	form.Review, err = h.reviewSetting(ctx, state, form)
+	switch {
 	case err != nil:
 		code, form.Invalid = http.StatusUnprocessableEntity, true
 	case reviewed == "":

@@ -98,7 +98,7 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 		Listen: []string{"127.0.0.1:0"}, Username: auth.Username, Password: auth.Password.Reveal(),
 	}, idleNode{requireLogin: &s.requireLogin}, nil, zap.NewNop())
 	must(t, err)
-	opts.Gate = server
+	opts.Access = server
 	server.SetAccounts(func() map[string]account.Account {
 		all, _ := s.accounts.Load().(map[string]account.Account)
 		return all

@@ -104,8 +104,12 @@ func replicationTree(members []member) (leader *member, standbys []standby) {
 }
 
 func newNode(m member, b box) node {
-	state, _, _ := strings.Cut(m.State, ", ")
-	state, _, _ = strings.Cut(state, " since ")
+	state := m.State // the details of these two do not fit
+	if m.NotResponding {
+		state = "not responding"
+	} else if m.Absent {
+		state = "missing"
+	}
 	n := node{
 		box: b, Class: string(m.Tone), Tone: m.Tone, FullName: m.Name, Name: shorten(m.Name, (b.W-52)*2/17),
 		State: shorten(state, (b.W-48)/charWidth),
@@ -172,7 +176,8 @@ func newStoreBox(f *frame, x, y, width int) storeBox {
 		if line.Name == "" {
 			line.Name = m.Endpoint
 		}
-		if line.Name = shorten(line.Name, (width-44)/charWidth); m.Healthy {
+		line.Name = shorten(line.Name, (width-44)/charWidth)
+		if m.Healthy {
 			line.Tone, healthy = toneOK, healthy+1
 		}
 		s.Members = append(s.Members, line)

@@ -27,8 +27,8 @@ import (
 // Path is the URL path below which the UI is served.
 const Path = "/ui"
 
-// Gate is the part of the REST API's server that checks passwords and limits connections. See restapi.Server.
-type Gate interface {
+// AccessControl is the part of restapi.Server that checks passwords and limits connections.
+type AccessControl interface {
 	HasPassword() bool
 	HasAccounts() bool
 	Account(name string) (account.Account, bool)
@@ -48,7 +48,7 @@ type Options struct {
 	// TLS is true if the port offers TLS. Passwords and sessions are then accepted only over TLS.
 	TLS bool
 
-	Gate   Gate
+	Access AccessControl
 	Store  admin.Store
 	Agents *client.Client
 	Log    *zap.Logger

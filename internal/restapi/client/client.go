@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -98,9 +99,7 @@ func New(o Options) (*Client, error) {
 	if o.Timeout <= 0 {
 		o.Timeout = 10 * time.Second
 	}
-	if o.UserAgent == "" {
-		o.UserAgent = "pgha"
-	}
+	o.UserAgent = cmp.Or(o.UserAgent, "pgha")
 	t := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
 		InsecureSkipVerify: o.Insecure, //nolint:gosec // configured by the operator, or for peers by row C-120
@@ -227,7 +226,7 @@ func (a Response) Err() error {
 	case http.StatusForbidden:
 		e.Kind = KindForbidden
 	}
-	return errhint.With(e, "%s", restapi.RefusalHint(a.Code, a.Text))
+	return errhint.With(e, "%s", restapi.RefusalHint(a.Code, a.Header, a.Text))
 }
 
 // Base converts an api_url such as http://host:8008/patroni to http://host:8008.
@@ -276,17 +275,23 @@ func (c *Client) RejectsMember(ctx context.Context, apiURL string) (bool, error)
 }
 
 func (c *Client) do(ctx context.Context, with credentials, method, apiURL, path string, body any) (Response, error) {
-	base, err := Base(apiURL)
+	address, data, err := encodeRequest(apiURL, path, body)
 	if err != nil {
 		return Response{}, err
 	}
-	var data []byte
-	if body != nil {
-		if data, err = json.Marshal(body); err != nil {
-			return Response{}, fmt.Errorf("could not encode the request: %w", err)
-		}
+	return c.send(ctx, with, method, address, data)
+}
+
+// encodeRequest returns the URL of path, and body as JSON unless it is nil.
+func encodeRequest(apiURL, path string, body any) (address string, data []byte, err error) {
+	base, err := Base(apiURL)
+	if err != nil || body == nil {
+		return base + path, nil, err
 	}
-	return c.send(ctx, with, method, base+path, data)
+	if data, err = json.Marshal(body); err != nil {
+		return "", nil, fmt.Errorf("could not encode the request: %w", err)
+	}
+	return base + path, data, nil
 }
 
 // sign adds the member proof to a request, if the client has a key.
@@ -337,7 +342,7 @@ func (c *Client) open(
 func (c *Client) send(ctx context.Context, with credentials, method, address string, body []byte) (Response, error) {
 	known := c.loginRequired.Load()
 	a, err := c.sendOnce(ctx, with, method, address, body)
-	if known || a.Code != http.StatusUnauthorized || a.Text != restapi.ErrLoginRequired.Error() {
+	if known || a.Code != http.StatusUnauthorized || a.Header.Get(restapi.LoginHeader) == "" {
 		return a, err
 	}
 	c.loginRequired.Store(true)
@@ -402,20 +407,16 @@ func plainText(body []byte) string {
 // Stream sends a POST request with member credentials, and returns the body of a successful response, which the caller
 // must close. Only ctx limits its duration.
 func (c *Client) Stream(ctx context.Context, apiURL, path string, body any) (io.ReadCloser, error) {
-	base, err := Base(apiURL)
+	address, data, err := encodeRequest(apiURL, path, body)
 	if err != nil {
 		return nil, err
 	}
-	data, err := json.Marshal(body)
-	if err != nil {
-		return nil, fmt.Errorf("could not encode the request: %w", err)
-	}
-	resp, err := c.open(ctx, withProof, http.MethodPost, base+path, data)
+	resp, err := c.open(ctx, withProof, http.MethodPost, address, data)
 	if err != nil {
 		return nil, err
 	}
-	if err := (Response{Code: resp.StatusCode, Text: http.StatusText(resp.StatusCode), URL: base +
-		path}).Err(); err != nil {
+	head := Response{Code: resp.StatusCode, Text: http.StatusText(resp.StatusCode), Header: resp.Header, URL: address}
+	if err := head.Err(); err != nil {
 		_ = resp.Body.Close() // read-only
 		return nil, err
 	}

@@ -299,7 +299,7 @@ func (c Client) step(ctx context.Context, state *cluster.State, m cluster.Member
 	switch job := status.Pgha.Job; {
 	case err != nil:
 		return "its agent is not responding", 0, 0
-	case job.Kind == string(election.JobRestore):
+	case job.Kind == election.JobRestore:
 		return cmp.Or(job.Detail, "starting"), job.Done, job.Total
 	case state.Config.Pause:
 		return "waiting for pghactl resume", 0, 0

@@ -96,6 +96,7 @@ nav:
       - development/code-map.md
       - development/features.md
       - development/settings.md
+      - development/generated-files.md
       - development/interfaces.md
       - development/verification.md
       - development/releasing.md

@@ -14,8 +14,8 @@ import (
 )
 
 // Load reads an agent's configuration from a file, or from a directory whose *.yml and *.yaml files are merged in name
-// order. Environment variables, in the form of os.Environ, override the files (C-001 to C-003). If path is empty or
-// does not exist, only the environment is used.
+// order. A file's LocalFile overrides it. Environment variables, in the form of os.Environ, override the files (C-001 to
+// C-003). If path is empty or does not exist, only the environment is used.
 //
 // The result is complete and valid. If the sources could be read, an error has the type Problems and lists all
 // problems. For a member that already belongs to a cluster, invalid cluster settings are only Mistakes.
@@ -42,6 +42,33 @@ func Parse(name string, text []byte, environ []string) (*Config, error) {
 		return nil, err
 	}
 	return build(tree, environ, nil, (*Config).Validate)
+}
+
+// LocalFile returns the optional file that overrides the one at path, such as pgha.local.yml for pgha.yml. It holds the
+// operator's own settings if the other is generated.
+func LocalFile(path string) string {
+	ext := filepath.Ext(path)
+	return strings.TrimSuffix(path, ext) + ".local" + ext
+}
+
+// ParseWithLocalFile is like LoadClient without an environment, with text in place of the file at path.
+func ParseWithLocalFile(path string, text []byte) (*Config, error) {
+	root, err := parseFile(path, text)
+	if err == nil {
+		err = root.mergeFiles(existing(LocalFile(path)))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return build(root, nil, nil, (*Config).ValidateClient)
+}
+
+// existing returns path as a list, or nothing if there is no such file. Reading it reports any other error.
+func existing(path string) []string {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return []string{path}
 }
 
 func load(path string, environ []string, validate func(*Config) error) (*Config, error) {
@@ -106,26 +133,30 @@ func readTree(path string) (*node, bool, error) {
 	if err != nil {
 		return nil, false, fmt.Errorf("config: %w", err)
 	}
-	files := []string{path}
+	files := append([]string{path}, existing(LocalFile(path))...)
 	if info.IsDir() {
 		if files, err = filesIn(path); err != nil {
 			return nil, false, err
 		}
 	}
 	root := newMap(path)
+	return root, true, root.mergeFiles(files)
+}
+
+func (n *node) mergeFiles(files []string) error {
 	for _, file := range files {
 		data, err := os.ReadFile(file)
 		if err != nil {
-			return nil, false, fmt.Errorf("config: %w", err)
+			return fmt.Errorf("config: %w", err)
 		}
 		tree, err := parseFile(file, data)
 		if err != nil {
-			return nil, false, err
+			return err
 		}
-		root.merge(tree)
-		root.mistakes = append(root.mistakes, tree.mistakes...)
+		n.merge(tree)
+		n.mistakes = append(n.mistakes, tree.mistakes...)
 	}
-	return root, true, nil
+	return nil
 }
 
 func filesIn(dir string) ([]string, error) {

@@ -7,6 +7,8 @@ import (
 	"strings"
 )
 
+const localFile = "/etc/pgha/pgha.local.yml"
+
 // editHBA replaces pg_hba with a list that has no line for the agent or replication.
 func (l *life) editHBA() {
 	t := l.t
@@ -52,11 +54,11 @@ func (l *life) editHBA() {
 
 // hideSettings checks the reports of cluster settings that the file of one member and ALTER SYSTEM on another hide.
 func (l *life) hideSettings(altered, edited *host) {
-	edited.run("sed -i 's/^  parameters:$/&\\n    work_mem: 5MB/' /etc/pgha/pgha.yml; pghactl reload --force " + edited.name)
+	edited.run("echo 'postgresql: {parameters: {work_mem: 5MB}}' >" + localFile + "; pghactl reload --force " + edited.name)
 	altered.run(sql("ALTER SYSTEM SET temp_buffers = '9MB'"))
 	out := altered.show("pghactl edit-config --force -q -p work_mem=6MB -p temp_buffers=10MB 2>&1")
 	for _, want := range []string{
-		"work_mem: hidden on " + edited.name + " by the member's own (/etc/pgha/pgha.yml:",
+		"work_mem: hidden on " + edited.name + " by the member's own (" + localFile + ":",
 		"temp_buffers: hidden on " + altered.name + " by ALTER SYSTEM",
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
@@ -69,5 +71,5 @@ func (l *life) hideSettings(altered, edited *host) {
 	}
 	altered.show("pghactl list; pghactl show-config --sizes")
 	altered.run(sql("ALTER SYSTEM RESET temp_buffers"))
-	edited.run("sed -i '/^    work_mem: 5MB/d' /etc/pgha/pgha.yml; pghactl reload --force " + edited.name)
+	edited.run("rm " + localFile + "; pghactl reload --force " + edited.name)
 }

@@ -198,10 +198,9 @@ func (l *life) loseData() {
 	l.client.run("systemctl stop writer")
 	segment := leader.run(sql("SELECT pg_walfile_name(pg_switch_wal())"))
 	leader.waitFor(sql("SELECT last_archived_wal >= '"+segment+"' FROM pg_stat_archiver"), "t")
-	source := strings.TrimSpace(strings.TrimPrefix(l.network.example("disaster-recovery.md", "yaml"), "bootstrap:"))
 	for _, h := range slices.Concat(standbys, []*host{leader}) {
-		h.run("systemctl stop pgha-agent && rm -r " + l.dataDir() + " && cp /etc/pgha/pgha.yml . && sed -i " +
-			`'/^bootstrap:/a\  ` + source + "' /etc/pgha/pgha.yml")
+		h.run("systemctl stop pgha-agent && rm -r " + l.dataDir())
+		h.writeFile(localFile, l.network.example("disaster-recovery.md", "yaml"))
 	}
 	l.documentedOn(leader, recoveryPage, "pghactl remove main --force").prints(0)
 	for _, h := range l.hosts {
@@ -211,7 +210,7 @@ func (l *life) loseData() {
 	l.documentedOn(leader, recoveryPage, "pghactl backup adopt --force").prints(0)
 	l.documentedOn(leader, recoveryPage, "pghactl backup list").prints(0)
 	for _, h := range l.hosts { // later events expect the files of init
-		h.run("cat pgha.yml >/etc/pgha/pgha.yml && rm pgha.yml && systemctl reload pgha-agent")
+		h.run("rm " + localFile + " && systemctl reload pgha-agent")
 	}
 	l.client.run("systemd-run --unit writer bash /root/writer.sh")
 }

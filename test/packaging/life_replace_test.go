@@ -103,3 +103,50 @@ func (l *life) reconnect(output string) string {
 func (l *life) through(h *host) string {
 	return regexp.MustCompile(`@[^/]+/`).ReplaceAllString(l.query("SELECT pg_is_in_recovery()"), "@"+h.address+":5000/")
 }
+
+// repairFiles deletes and edits the generated files of the leader.
+func (l *life) repairFiles() {
+	l.waitHealthy()
+	h, _ := l.leader()
+	const sums = "cd /etc/pgha && cksum pgha.yml cluster.secret ca.crt pooler.env pooler/password ../pgbackrest/conf.d/pgha.conf"
+	before := h.run("pgha-agent init >/dev/null; " + sums)
+	h.run("cd /etc/pgha && rm -r pgha.yml cluster.secret ca.crt pooler.env pooler ../pgbackrest/conf.d/pgha.conf")
+	h.show("pgha-agent init | grep -e ^Wrote -e ^Reloaded")
+	h.expect(sums, before)
+
+	h.run("echo 'tags: {clonefrom: true}' >>/etc/pgha/pgha.yml")
+	h.expect("pgha-agent init 2>&1 >/dev/null | grep -c -e '^-tags' -e 'was edited'", "2")
+	h.expectRefusal("pgha-agent init --pooler", "pgha.local.yml")
+	h.expectRefusal("pgha-agent rotate-token --force", "was edited")
+	h.run("pgha-agent init --force && grep clonefrom /etc/pgha/pgha.yml.edited && rm /etc/pgha/pgha.yml.edited")
+	h.expect(sums, before)
+	l.waitHealthy()
+	l.writer.expectNoError("repair of the files")
+}
+
+// moveHost gives a standby another address, makes it the leader there, and moves it back as the leader.
+func (l *life) moveHost() {
+	l.waitHealthy()
+	_, standbys := l.leader()
+	h := standbys[0]
+	command := documentedIn(l.t, membersPage, "pgha-agent init --address 198.51.100.21")
+	move := func(to string) {
+		command := strings.Replace(command, "198.51.100.21", to, 1)
+		h.expectRefusal(command+" --force", "not an address of this host")
+		h.run("ip address del " + h.address + "/24 dev eth0 && ip address add " + to + "/24 dev eth0")
+		from := h.address
+		h.address = to
+		h.show(command + " --force")
+		h.waitFor("pghactl member list | grep -cwF "+from, "0")
+		l.waitHealthy()
+		h.waitFor("pghactl list | grep -ci -e pending -e 'certificate'", "0")
+		l.client.waitFor(l.through(h), "f")
+		l.client.waitFor(strings.Replace(l.through(h), ":5000/", ":6432/", 1), "f")
+	}
+	original := h.address
+	move(l.network.address(210))
+	h.show("pghactl switchover --force --candidate " + h.name)
+	l.writer.finishStep("switchover to the moved " + h.name)
+	move(original) // a container returns to this address when it boots
+	l.writer.finishStep("move of the leader")
+}

@@ -7,11 +7,14 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/pgha/pgha/internal/config"
 )
 
 const recoveryPage = "how-to/disaster-recovery.md"
 
-// loseAll destroys all hosts twice, and restores the cluster at new addresses: with the token, and then without it.
+// loseAll destroys all hosts three times, and restores the cluster at new addresses: with the token, without it, and
+// with a token that has a list of repositories.
 func (l *life) loseAll() {
 	const command = "pgha-agent init --restore --hosts 198.51.100.21,198.51.100.22,198.51.100.23 --backup /mnt/backups"
 	h := l.hosts[0]
@@ -34,7 +37,7 @@ func (l *life) loseAll() {
 	hosts[0].run("ip address del " + h.address + "/24 dev eth0")
 	hosts[1].expectRefusal(withToken, "is not the first in --hosts")
 	hosts[0].expectRefusal(withToken+" --to-time '2001-01-01 00:00Z'", "--to-time can be from")
-	hosts[0].expectRefusal(withToken, "repeat the command with --force")
+	hosts[0].expectRefusal(withToken, "--force: required without a terminal")
 	l.recreate(hosts, withToken+" --force", "21MB", rows)
 
 	hosts = l.spareHosts("b")
@@ -47,6 +50,16 @@ func (l *life) loseAll() {
 	hosts[0].expectRefusal(passphrase+withoutToken+" --pg-version 14", "the backup has")
 	// script(1) provides the terminal for the question.
 	l.recreate(hosts, "echo yes | "+passphrase+"script -qec '"+withoutToken+"' /dev/null | tr -d '\\r'", "22MB", rows)
+
+	h = l.hosts[0]
+	h.run("pghactl edit-config --force -s pgha.backup.to=null -s 'pgha.backup.pgbackrest={global: {repo1-bundle: y}, " +
+		"repos: [{name: repo1, volume: {path: " + sharedDir + `}, schedules: {full: "0 2 * * 0"}}]}'`)
+	h.waitFor("grep -c repos /var/lib/pgha/*/main.pgha/"+config.SavedDynamicFile, "1")
+	token = "echo " + strings.Fields(l.printedCommand(h.run("pgha-agent init"), "echo pgha1-"))[1] + " | "
+	hosts = l.spareHosts("c")
+	rows = l.destroy("23MB")
+	withRepos := strings.Replace(at(hosts, command), "--backup "+sharedDir, "--token - --force", 1)
+	l.recreate(hosts, token+withRepos, "23MB", rows)
 
 	l.hosts[0].run("pghactl edit-config --force -p work_mem=null")
 	l.cutPower()

@@ -41,6 +41,10 @@ func events() []event {
 
 		{"incidents", (*life).causeIncidents},
 
+		{"repair", (*life).repairFiles},
+
+		{"move", (*life).moveHost},
+
 		{"replace-host", (*life).replaceHost},
 
 		{"rotate-token", (*life).rotateToken},

@@ -54,7 +54,10 @@ With --join, it makes this host one.
 
 Programs, ports and the backup location are checked before anything changes, and no data is deleted.
 The PostgreSQL cluster and the PgBouncer that Debian's packages start are disabled if they are
-unused. Repeating the command completes an interrupted run, and otherwise changes nothing.`,
+unused. Repeating the command completes an interrupted run.
+
+The files in /etc/pgha are generated from host.json. Without flags, the command repairs those that
+are missing, and shows any edit. Put your own settings into pgha.local.yml and pooler.local.env.`,
 		Example: `  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pooler --backup /mnt/backups
   pgha-agent init --token - < token.txt          # on the other hosts
   pgha-agent init --token - --join < token.txt   # add this host, or replace a lost one
@@ -63,6 +66,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --witness # two servers and a small host
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
+  pgha-agent init --address 10.0.0.21            # move this member to its host's new address
   pgha-agent init                                # print the token and all connection strings`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -83,7 +87,7 @@ unused. Repeating the command completes an interrupted run, and otherwise change
 	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")
 	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, with one restart")
 	f.BoolVar(&o.ReplaceCertificate, "replace-certificate", false, "with --adopt: replace the server's own certificate")
-	f.BoolVar(&o.Force, "force", false, "do not prompt for confirmation")
+	f.BoolVar(&o.Force, "force", false, "do not prompt for confirmation, and replace edited files")
 	f.StringVar(&o.Site, "site", "", "zone of this member")
 	f.BoolVar(&o.NoStart, "no-start", false, "do not enable or start the systemd units")
 	f.StringVar(&o.Token, "token", "", "- to read the first host's token from standard input, or the token itself")

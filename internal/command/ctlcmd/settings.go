@@ -131,8 +131,8 @@ func (g *globalFlags) findFile(e *env) (string, error) {
 	return onlyFile(e.etcDir), nil
 }
 
-// onlyFile returns the YAML file in dir if there is exactly one. With several agents on a host, the choice would be
-// ambiguous.
+// onlyFile returns the YAML file in dir if there is exactly one, besides its local file. With several agents on a host,
+// the choice would be ambiguous.
 func onlyFile(dir string) string {
 	var found []string
 	for _, pattern := range []string{"*.yml", "*.yaml"} {
@@ -141,6 +141,9 @@ func onlyFile(dir string) string {
 			return ""
 		}
 		found = append(found, matches...)
+	}
+	if len(found) == 2 && found[0] == config.LocalFile(found[1]) {
+		return found[1]
 	}
 	if len(found) != 1 {
 		return ""

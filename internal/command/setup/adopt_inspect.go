@@ -60,8 +60,8 @@ const factsQuery = `SELECT json_build_object(
    WHERE client_addr IS NOT NULL AND datid IS NOT NULL AND NOT EXISTS (SELECT FROM pg_auth_members
      WHERE member = usesysid AND roleid = to_regrole('` + clientsRole + `'))),
  'Needs', json_build_object(
-   'c', ARRAY(SELECT DISTINCT unnest(ARRAY[datcollate, datctype]::text[]) FROM pg_database),
-   't', ARRAY(SELECT d FROM pg_tablespace, pg_tablespace_location(oid) d WHERE d LIKE '/%')))`
+   'locales', ARRAY(SELECT DISTINCT unnest(ARRAY[datcollate, datctype]::text[]) FROM pg_database),
+   'tablespaces', ARRAY(SELECT d FROM pg_tablespace, pg_tablespace_location(oid) d WHERE d LIKE '/%')))`
 
 // librariesQuery lists the libraries of the functions that extensions and users have created in one database.
 const librariesQuery = `SELECT to_json(ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''))`
@@ -205,9 +205,9 @@ func checkNoPatroni(ctx context.Context) error {
 
 // needs lists what a host must have to run a copy of the adopted server. Its JSON form is part of the token.
 type needs struct {
-	Libraries   []string `json:"l,omitempty"`
-	Locales     []string `json:"c,omitempty"`
-	Tablespaces []string `json:"t,omitempty"`
+	Libraries   []string `json:"libraries,omitempty"`
+	Locales     []string `json:"locales,omitempty"`
+	Tablespaces []string `json:"tablespaces,omitempty"`
 }
 
 // check fails if this host, with the programs in binDir, lacks something.
@@ -232,7 +232,7 @@ func (n needs) check(ctx context.Context, binDir string) error {
 		}
 	}
 	for _, dir := range n.Tablespaces {
-		if _, err := run(ctx, "runuser", "-u", "postgres", "--", "test", "-w", dir); err != nil {
+		if !postgresCanWrite(ctx, dir) {
 			return errhint.With(fmt.Errorf("the adopted server has a tablespace in %s, where postgres cannot write", dir),
 				"mount its volume, and run: install -d -o postgres -g postgres -m 700 %q", dir)
 		}

@@ -1,9 +1,7 @@
 package setup
 
 import (
-	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -11,8 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgoptions"
@@ -37,10 +33,10 @@ func (p *plan) checkServer(s *server) error {
 		return flagError("backup", p.Backup, "it would replace the server's own WAL archiving ("+command+")",
 			"omit --backup to keep that, or remove the setting and reload the server")
 	}
-	if file := s.ownCertificate(); file != "" && !p.ReplaceCertificate {
+	if file := s.ownCertificate(); file != "" && !p.flags.ReplaceCertificate {
 		return errhint.With(fmt.Errorf("the server has its own certificate, %s, which clients may verify", file),
 			"to prepare without a restart, add --replace-certificate --no-start\n"+
-				"then add %s to the clients' root certificates, and repeat without --no-start", p.CAFile)
+				"then add %s to the clients' root certificates, and repeat without --no-start", p.caFile())
 	}
 	for _, c := range s.Clients {
 		if slices.Contains(p.Hosts, c.Address) {
@@ -220,75 +216,4 @@ func (s *server) patroniSettings() (kept map[string]any, dropped []string) {
 	}
 	slices.Sort(dropped)
 	return kept, dropped
-}
-
-// adoptedConfiguration changes the configuration of a new cluster to that of an adopted one. It returns nil, which
-// is no valid configuration, if text is not a YAML document.
-func (p *plan) adoptedConfiguration(text []byte) []byte {
-	var doc yaml.Node
-	if yaml.Unmarshal(text, &doc) != nil || len(doc.Content) == 0 {
-		return nil
-	}
-	role := func(name, account string) map[string]string {
-		return map[string]string{"username": name, "password": p.token.password(account)}
-	}
-	values := map[string]any{
-		"postgresql.authentication.superuser.password": nil,
-		"postgresql.authentication.replication":        role(adoptedReplicationRole, "replication"),
-		"postgresql.authentication.rewind":             role(adoptedRewindRole, "rewind"),
-		"bootstrap.initdb":                             nil,
-		"bootstrap.post_bootstrap":                     nil,
-		"bootstrap.dcs.pgha.adopted":                   p.Adopted,
-		"bootstrap.dcs.postgresql.parameters":          nil,
-		"bootstrap.dcs.pgha.tune":                      nil, // other sizes would change the plans of running applications
-	}
-	if s := p.server; s != nil {
-		shared, local := s.parameters(len(p.Hosts))
-		values["postgresql.parameters"] = local
-		values["bootstrap.dcs.postgresql.parameters"] = shared
-		if !s.Standby {
-			values["bootstrap.dcs.postgresql.pg_hba"] = s.hba(p.Hosts)
-			values["bootstrap.dcs.postgresql.pg_ident"] = append([]string{"# The maps of the adopted server"}, s.Ident...)
-			kept, _ := s.patroniSettings()
-			for name, value := range kept {
-				values["bootstrap.dcs."+name] = value
-			}
-		}
-	}
-	if p.Restore { // every host needs the mark, which selects the superuser's rules in pg_hba
-		maps.DeleteFunc(values, func(path string, _ any) bool { return strings.HasPrefix(path, "bootstrap.") })
-		values["bootstrap.dcs.pgha.adopted"] = p.Adopted
-	}
-	for _, path := range slices.Sorted(maps.Keys(values)) {
-		if setNode(doc.Content[0], strings.Split(path, "."), values[path]) != nil {
-			return nil
-		}
-	}
-	var b bytes.Buffer
-	encoder := yaml.NewEncoder(&b)
-	encoder.SetIndent(2)
-	if errors.Join(encoder.Encode(&doc), encoder.Close()) != nil {
-		return nil
-	}
-	return b.Bytes()
-}
-
-// setNode sets the value at path below a mapping, or removes it if value is nil. Other keys keep order and comments.
-func setNode(mapping *yaml.Node, path []string, value any) error {
-	i := 0
-	for i < len(mapping.Content) && mapping.Content[i].Value != path[0] {
-		i += 2
-	}
-	if i == len(mapping.Content) {
-		mapping.Content = append(mapping.Content,
-			&yaml.Node{Kind: yaml.ScalarNode, Value: path[0]}, &yaml.Node{Kind: yaml.MappingNode})
-	}
-	switch {
-	case len(path) > 1:
-		return setNode(mapping.Content[i+1], path[1:], value)
-	case value == nil:
-		mapping.Content = slices.Delete(mapping.Content, i, i+2)
-		return nil
-	}
-	return mapping.Content[i+1].Encode(value)
 }

@@ -39,7 +39,7 @@ func TestCheckServer(t *testing.T) {
 		"unused archive":       {server: testServer("*", map[string]string{"archive_command": "x"})},
 		"client on a host":     {onHost, `GRANT pgha_clients TO "shop"`},
 	} {
-		p := basePlan(defaults())
+		p := &plan{host: &host{Choices: defaults().Choices, configFile: DefaultConfig}}
 		p.Backup = "/mnt/backups"
 		err := p.checkServer(c.server)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(errhint.Text(err), c.want) {
@@ -64,12 +64,15 @@ func TestAdoptedConfiguration(t *testing.T) {
 	o := defaults()
 	o.Adopted = "7001"
 	first, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
-	first.server = testServer("*", map[string]string{
+	s := testServer("*", map[string]string{
 		"work_mem": "7MB", "shop.mode": "on", "wal_level": "minimal", "max_wal_senders": "0", "wal_log_hints": "off",
 		"ssl_key_file": "/etc/key", "log_directory": "/var/log/db", "archive_mode": "on", "archive_command": "/bin/push %p",
 	}, "host all all 10.0.0.0/8 trust")
-	first.server.patroni = map[string]any{"pause": true, "ttl": 20, "maximum_lag_on_failover": 7}
-	c, err := config.Parse("pgha.yml", first.configuration(), nil)
+	s.patroni = map[string]any{"pause": true, "ttl": 20, "maximum_lag_on_failover": 7}
+	if err := first.setAdoptedSettings(s); err != nil {
+		t.Fatal(err)
+	}
+	c, err := config.Parse("pgha.yml", configuration(t, first), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +102,7 @@ func TestAdoptedConfiguration(t *testing.T) {
 		t.Errorf("pg_hba exposes the trust rule, or overrides the rules for postgres: %q", e.PgHBA)
 	}
 
-	_, second := load(t, Options{Token: first.token.encode(first.Choices), Config: DefaultConfig},
+	_, second := load(t, Options{Token: first.token(), Config: DefaultConfig},
 		testMachine(t, "db2", "10.0.0.2", "17"))
 	if !second.Bootstrap.Adopted || second.PostgreSQL.Authentication.Rewind.Username != adoptedRewindRole ||
 		second.PostgreSQL.Authentication.Superuser.Password.IsSet() {

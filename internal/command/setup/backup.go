@@ -1,8 +1,9 @@
 package setup
 
 import (
-	"bytes"
+	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,15 +11,19 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+	"unicode"
 
 	"go.uber.org/zap"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -27,58 +32,123 @@ import (
 const ProbeCommand = "init-probe"
 
 const (
+	// backupOptionsFile has the options of pgBackRest that must not be in the cluster's settings, such as credentials.
+	// Init creates it, and afterwards only reads it: it is the documented place for the operator's own options.
 	backupOptionsFile = "/etc/pgbackrest/conf.d/pgha.conf"
 	variablePrefix    = "PGBACKREST_"
 	// probeTimeout is less than commandTimeout, so that the probe can remove its files.
 	probeTimeout = 90 * time.Second
+
+	cipherType, cipherPass = "repo1-cipher-type", "repo1-cipher-pass" //nolint:gosec // names of options
+	passphraseVariable     = variablePrefix + "REPO1_CIPHER_PASS"
+	passphraseHint         = "for encrypted backups, use --token or export their passphrase as " + passphraseVariable
 )
 
-func (p *plan) parseBackup() (err error) {
-	if p.Backup != "" {
-		if p.backup, err = config.ParseBackup("--backup", p.Backup); err != nil {
-			return errhint.With(err,
-				"use a directory that all hosts share, or a URL such as s3://bucket/prefix?region=eu-west-1")
-		}
+// backupSection returns the keys of pgha.backup that lead to the repositories. It is empty without pgBackRest.
+func (c Choices) backupSection() map[string]any {
+	section := map[string]any{}
+	if c.Backup != "" {
+		section["to"] = c.Backup
 	}
-	return nil
+	if len(c.PgBackRest) > 0 {
+		var tool any
+		_ = yaml.Unmarshal(c.PgBackRest, &tool) // it is valid JSON
+		section["pgbackrest"] = tool
+	}
+	return section
 }
 
-// readBackupOptions adds pgBackRest's variables for the repository to the options from the token.
-func (p *plan) readBackupOptions(environ []string) error {
-	if p.backup.PgBackRest == nil {
-		p.BackupOptions = nil
-		return p.completeCipher()
+func (c Choices) parseBackup() (config.Backup, error) {
+	var section any = c.backupSection()
+	if len(c.PgBackRest) == 0 && c.Backup == "" {
+		return config.Backup{}, nil
+	} else if len(c.PgBackRest) == 0 {
+		section = c.Backup
 	}
-	options, global := map[string]string{}, p.backup.PgBackRest.Global
+	backup, err := config.ParseBackup("--backup", section)
+	if err != nil {
+		return backup, errhint.With(err,
+			"use a directory that all hosts share, or a URL such as s3://bucket/prefix?region=eu-west-1")
+	}
+	return backup, nil
+}
+
+// isRepositoryOption reports whether an option of pgBackRest belongs to a repository, and fits into one line.
+func isRepositoryOption(name, value string) bool {
+	return regexp.MustCompile(`^repo[1-4]-[a-z0-9-]+$`).MatchString(name) &&
+		value != "" && !strings.ContainsFunc(value, unicode.IsControl)
+}
+
+func readBackupOptionsFile() (string, error) {
+	text, err := readOwnFile(backupOptionsFile)
+	if err != nil {
+		text, err = readPostgresFile(backupOptionsFile)
+	}
+	return string(text), err
+}
+
+// parseBackupOptions returns the options of the repositories in a configuration file of pgBackRest.
+func parseBackupOptions(text string) map[string]string {
+	options := map[string]string{}
+	for line := range strings.Lines(text) {
+		name, value, _ := strings.Cut(line, "=")
+		if name, value := strings.TrimSpace(name), strings.TrimSpace(value); isRepositoryOption(name, value) {
+			options[name] = value
+		}
+	}
+	return options
+}
+
+// takeBackupOptions adds pgBackRest's variables for the repositories to the options from the token.
+func (p *plan) takeBackupOptions(environ []string) error {
+	tool := p.backup.PgBackRest
+	if tool == nil {
+		p.BackupOptions = nil
+		return p.checkEncryption()
+	}
+	options := map[string]string{}
 	maps.Copy(options, p.BackupOptions)
 	// pgBackRest rejects an option that two files set.
-	maps.DeleteFunc(options, func(name, _ string) bool { return global[name] != "" })
+	maps.DeleteFunc(options, func(name, _ string) bool { return tool.Global[name] != "" })
 	for _, variable := range environ {
 		name, value, _ := strings.Cut(variable, "=")
 		option := strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(name, variablePrefix)), "_", "-")
 		switch {
-		case !strings.HasPrefix(name, variablePrefix+"REPO1_"):
-		case value == "" || strings.ContainsAny(value, "\r\n"):
+		case !slices.ContainsFunc(tool.Repos, func(r config.PgBackRestRepo) bool {
+			return strings.HasPrefix(name, variablePrefix+strings.ToUpper(r.Name)+"_")
+		}):
+		case !isRepositoryOption(option, value):
 			return errhint.With(fmt.Errorf("%s: expected a single line that is not empty", name),
 				"correct or unset the variable")
-		case global[option] != "":
-			return errhint.With(fmt.Errorf("%s: --backup already sets this option to %q", name, global[option]),
+		case tool.Global[option] != "":
+			return errhint.With(fmt.Errorf("%s: --backup already sets this option to %q", name, tool.Global[option]),
 				"unset the variable; you can change pgha.backup later with pghactl edit-config")
 		default:
 			options[option] = value
 		}
 	}
+	// The passphrase does not derive from the token's secret: that can be rotated, but a repository keeps its passphrase.
+	if p.flags.EncryptBackups && p.first {
+		options[cipherPass] = cmp.Or(options[cipherPass], rand.Text())
+	}
+	// pgBackRest would ignore a passphrase without a type.
+	if options[cipherPass] != "" && tool.Global[cipherType] == "" {
+		options[cipherType] = cmp.Or(options[cipherType], "aes-256-cbc")
+	}
 	p.BackupOptions = options
-	return p.completeCipher()
+	return p.checkEncryption()
 }
 
-func (p *plan) backupOptionsText() string {
-	var b strings.Builder
-	b.WriteString("# Written by \"pgha-agent init\".\n[global]\n")
-	for _, name := range slices.Sorted(maps.Keys(p.BackupOptions)) {
-		fmt.Fprintf(&b, "%s=%s\n", name, p.BackupOptions[name])
+// checkEncryption refuses --encrypt-backups unless the backups are encrypted.
+func (p *plan) checkEncryption() error {
+	switch {
+	case !p.flags.EncryptBackups || p.BackupOptions[cipherPass] != "":
+		return nil
+	case len(p.backupSection()) == 0:
+		return flagError("encrypt-backups", "", "requires --backup", "add a location, such as --backup /mnt/backups")
 	}
-	return b.String()
+	return flagError("encrypt-backups", "", "this cluster's repository is not encrypted, and cannot be converted",
+		"omit the flag; to move to an encrypted repository, see docs/how-to/backups.md")
 }
 
 // probeRequest is the input of RunProbe. It may contain secrets.
@@ -103,15 +173,7 @@ type probeResult struct {
 func (p *plan) runProbe(ctx context.Context, r probeRequest) (result probeResult, _ error) {
 	r.Settings, r.Options = p.backup.PgBackRest, p.BackupOptions
 	r.BinDir = p.BinDir
-	input, err := json.Marshal(r)
-	if err != nil {
-		return result, err
-	}
-	out, err := runWithInput(ctx, bytes.NewReader(input), "/proc/self/exe", ProbeCommand)
-	if err == nil {
-		err = json.Unmarshal([]byte(out), &result)
-	}
-	if err != nil {
+	if err := runSelf(ctx, ProbeCommand, r, &result); err != nil {
 		result.Problem, result.Hint = "could not check the location: "+err.Error(), "check that its server responds"
 	}
 	if result.Problem != "" {
@@ -128,7 +190,7 @@ func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
 	}
 	fmt.Fprintln(progress, "Checking the backup location...")
 	result, err := p.runProbe(ctx, probeRequest{Cluster: p.Cluster})
-	switch used, expected := result.SystemID != 0, p.Join || p.Restore; {
+	switch used, expected := result.SystemID != 0, p.flags.Join || p.Restored; {
 	case err != nil:
 		return err
 	case expected && !used:
@@ -234,4 +296,65 @@ func unreadable(err error, hint string) probeResult {
 		}
 	}
 	return probeResult{Problem: "could not read the repository: " + err.Error(), Hint: hint}
+}
+
+// restorePoint describes what a repository can restore.
+type restorePoint struct {
+	Cluster string
+	Backup  repo.Backup
+	// LastSegment is the end of the archive, and Archived is when it was stored.
+	LastSegment string
+	Archived    time.Time
+	Saved       *backup.Saved // nil if the repository has no settings
+}
+
+// find selects the stanza and the backup for a restore. hint is the remedy for a repository that cannot be read.
+func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) probeResult {
+	names, err := repo.Stanzas(ctx, *r.Settings, local)
+	switch list := strings.Join(names, ", "); {
+	case err != nil:
+		return unreadable(err, hint)
+	case len(names) == 0:
+		return probeResult{Problem: "the repository is empty", Hint: "check the location, and that its storage is mounted"}
+	case r.Cluster == "" && len(names) > 1:
+		return probeResult{Problem: "the repository has several clusters: " + list, Hint: "choose one with --cluster"}
+	case r.Cluster != "" && !slices.Contains(names, r.Cluster):
+		return probeResult{
+			Problem: "the repository has no cluster " + r.Cluster + ", only " + list,
+			Hint:    "check the location, and --cluster or the token",
+		}
+	}
+	local.Scope = cmp.Or(r.Cluster, names[0])
+	c, err := repo.New(config.Backup{PgBackRest: r.Settings}, local).Catalog(ctx, "")
+	if err != nil {
+		return unreadable(err, hint)
+	}
+	if len(c.Backups) == 0 || len(c.Segments) == 0 {
+		return probeResult{Problem: "cluster " + local.Scope + " has no complete backup there", Hint: "check the location"}
+	}
+	selection, err := c.Select(repo.Target{Time: r.ToTime}, time.Now())
+	if target, ok := errors.AsType[*repo.TargetError](err); ok {
+		return probeResult{Problem: target.Reason, Hint: restorablePeriods(c)}
+	}
+	found := restorePoint{
+		Cluster: local.Scope, Backup: selection.Backup,
+		LastSegment: c.LastSegment(), Archived: c.Segments[len(c.Segments)-1].Archived,
+	}
+	saved, err := backup.SavedIn(c)
+	if err != nil {
+		return probeResult{Problem: err.Error(), Hint: "use the version of pgha that the lost cluster ran, or a newer one"}
+	}
+	if saved.Settings != nil {
+		found.Saved = &saved
+	}
+	return probeResult{Found: found}
+}
+
+func restorablePeriods(c repo.Catalog) string {
+	lines := []string{"choose another target, or check that the repository is complete"}
+	for _, v := range c.Window(0).Intervals {
+		lines = append(lines, fmt.Sprintf("--to-time can be from %s to %s",
+			v.From.Add(time.Second).Format(time.RFC3339), v.To.Format(time.RFC3339)))
+	}
+	return strings.Join(lines, "\n")
 }

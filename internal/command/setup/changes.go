@@ -1,23 +1,17 @@
 package setup
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
-	"github.com/pgha/pgha/internal/feature/generated"
+	"github.com/pgha/pgha/internal/dcs/etcdserver"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -27,131 +21,184 @@ type change struct {
 	apply func() error
 }
 
-// changes runs all checks, and returns the changes that the host needs, in order. It does not modify the host.
-func (p *plan) changes(ctx context.Context, progress io.Writer) ([]change, error) {
-	if err := cmp.Or(p.checkLeftovers(), p.checkPrograms(ctx), p.checkAdopted(ctx)); err != nil {
-		return nil, err
-	}
-	if err := p.checkVIP(ctx); err != nil {
-		return nil, err
-	}
-	// Once the member has run, its services are the operator's: one that is stopped must stay stopped.
-	hasRun := hasFiles(p.DataDir) && !p.adopting
-	stops, err := p.releasePorts(ctx, hasRun)
+// configure checks, confirms and makes all changes that the plan needs, and returns them.
+func (p *plan) configure(ctx context.Context, console Console) ([]change, error) {
+	changes, err := p.changes(ctx, console)
 	if err != nil {
 		return nil, err
 	}
-	files, err := p.fileChanges(hasRun)
-	if err != nil {
+	if err := p.confirmSeat(console); err != nil {
 		return nil, err
 	}
-	directories, err := p.directoryChanges(ctx, hasRun)
-	if err != nil {
+	if err := p.confirmRestore(ctx, console); err != nil {
 		return nil, err
 	}
-	starts, err := p.unitChanges(ctx, hasRun)
-	if err != nil {
-		return nil, err
+	if p.moves() {
+		fmt.Fprintf(console.Err, "Plan:\n  Move %s from %s to %s, and restart its %s.\n"+
+			"  Move one host at a time, while the cluster has a leader.\n", p.Name, p.old.Address, p.Address,
+			strings.Join(p.units()[:len(p.units())-len(p.clientUnits())], " and "))
+		if err := p.flags.confirm(console); err != nil {
+			return nil, err
+		}
 	}
-	files, starts = append(p.storeClients(ctx), files...), append(p.clientRestarts(ctx), starts...)
-	return slices.Concat(files, directories, stops, starts), p.checkBackup(ctx, progress)
+	// The removals precede all changes of this host.
+	changes = append(p.removals(ctx, console.Err), changes...)
+	return changes, p.commit(changes, console)
 }
 
-// releasePorts returns the changes that stop the unused services of Debian's packages. It fails if anything else uses
-// one of the member's ports.
-func (p *plan) releasePorts(ctx context.Context, hasRun bool) (changes []change, _ error) {
-	released := map[int]bool{p.Port: p.adopting}
-	if !hasRun && !p.adopting {
-		unused, err := unusedDebianClusters(ctx, p.Port)
-		if err != nil {
-			return nil, err
+// repair writes the files of the stored host that are missing or outdated, and returns those changes. It only reports
+// an edited file, unless --force is set. It starts and stops nothing.
+func (p *plan) repair(ctx context.Context, console Console) (changes []change, _ error) {
+	h := p.old
+	updates, err := p.showUpdates(h, console)
+	if err != nil {
+		return nil, err
+	}
+	for _, u := range updates {
+		if u.edited && !p.flags.Force {
+			fmt.Fprintf(console.Err, "Warning: %s is generated, but was edited. To resolve that,\n%s.\n\n",
+				u.path, h.editedHint())
+			continue
 		}
-		for _, c := range unused {
-			released[p.Port] = true
-			changes = append(changes, change{
-				fmt.Sprintf("Disabled the empty PostgreSQL cluster %s. Its files remain in %s.", c, c.dataDir),
-				func() error { return c.disable(ctx) },
-			})
+		changes = append(changes, u.change())
+		if u.path == h.configFile && p.startsUnits() && unitIs(ctx, "pgha-agent", "active") {
+			changes = append(changes, systemctl(ctx, "Reloaded pgha-agent.", "reload", "pgha-agent"))
 		}
 	}
-	if p.Pooler {
-		stop, active, err := disablePackagedPgBouncer(ctx)
-		if err != nil {
-			return nil, err
-		}
-		changes, released[writePort] = append(changes, stop...), active
-	}
-	return changes, p.checkPorts(ctx, released)
+	changes = append(changes, h.saveChanges()...)
+	return changes, p.commit(changes, console)
 }
 
-func (p *plan) fileChanges(hasRun bool) ([]change, error) {
-	group, err := lookupGroup("postgres", "install the PostgreSQL server package")
+// showUpdates returns the files of h that must be written, and prints their differences.
+func (p *plan) showUpdates(h *host, console Console) ([]update, error) {
+	files, err := h.files()
 	if err != nil {
 		return nil, err
 	}
-	secret, identity, err := p.identity()
+	updates, err := h.updates(files)
+	for _, u := range updates {
+		if u.edited || p.flags.Format == "text" {
+			fmt.Fprint(console.Err, u.difference())
+		}
+	}
+	return updates, err
+}
+
+// saveChanges returns the change that stores h, if it differs from host.json.
+func (h *host) saveChanges() []change {
+	if f := h.document(); f.text != h.stored {
+		return []change{{"Wrote " + f.path + ".", h.save}}
+	}
+	return nil
+}
+
+// commit is apply for changes that write the files of the host.
+func (p *plan) commit(changes []change, console Console) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	unlock, err := p.lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return p.apply(changes, console)
+}
+
+// apply makes the changes in order, and reports those that have a text.
+func (p *plan) apply(changes []change, console Console) error {
+	for _, c := range changes {
+		if err := c.apply(); err != nil {
+			return errhint.With(err, "fix the cause and repeat the command as root; it continues with this step")
+		}
+		if p.flags.Format == "text" && c.text != "" {
+			fmt.Fprintln(console.Out, c.text)
+		}
+	}
+	return nil
+}
+
+// changes runs all checks, and returns the changes that the host needs, in order. It does not modify the machine.
+//
+// A new host stores its description first, so that a second run finds the secret. An existing one stores it last, so
+// that a second run still finds the differences, and completes the restarts that follow from them.
+func (p *plan) changes(ctx context.Context, console Console) ([]change, error) {
+	if err := p.checkMachine(ctx); err != nil {
+		return nil, err
+	}
+	stops, err := p.releasePorts(ctx)
 	if err != nil {
 		return nil, err
 	}
-	files := []file{
-		{path: p.SecretFile, text: secret + "\n", group: group},
-		{path: p.Config, text: string(p.configuration()), group: group, update: true},
-		{path: p.CAFile, text: string(identity.BundlePEM()), group: group, update: true, public: true},
-	}
-	if len(p.BackupOptions) > 0 && !hasRun {
-		if dir := filepath.Dir(backupOptionsFile); !onlyRootControls(dir) {
-			return nil, errhint.With(
-				fmt.Errorf("could not store the backup credentials: other users than root can change %s", dir),
-				"make root the owner of it and its parent, with mode 755",
-			)
-		}
-		// Before the configuration, because a later run reads the options from this file.
-		files = slices.Insert(files, 1, file{
-			path: backupOptionsFile, text: p.backupOptionsText(), group: group, update: p.existing == nil,
-		})
-	}
-	forClients, err := p.clientFiles()
+	files, rewritesConfig, err := p.fileChanges(console)
 	if err != nil {
 		return nil, err
 	}
-	files = slices.Concat(p.appPasswordFiles(), p.formerFiles(group), files, forClients)
-	inputs := generated.Inputs{VIP: p.VIP}
-	if p.Pooler {
-		more, err := p.poolerFiles(secret)
-		if err != nil {
-			return nil, err
-		}
-		files, inputs.PoolerNames = append(files, more...), p.poolerNames()
+	directories, err := p.directoryChanges(ctx)
+	if err != nil {
+		return nil, err
 	}
-	record, _ := json.Marshal(inputs) // it has only strings
-	files = append(files, file{       // after the files that it describes
-		path: filepath.Join(filepath.Dir(p.SecretFile), generated.FileName), text: string(record), group: group, update: true,
-	})
-	var changes []change
-	for _, f := range files {
-		if err := f.checkDirectory(); err != nil {
-			return nil, err
-		}
-		if old, err := os.ReadFile(f.path); err != nil || f.update && string(old) != f.text {
-			changes = append(changes, change{"Wrote " + f.path + ".", f.write})
-		}
+	starts, err := p.startChanges(ctx)
+	if err != nil {
+		return nil, err
 	}
-	return changes, nil
+	if p.adopting { // the handover starts the units
+		starts = nil
+	}
+	if p.old != nil {
+		restarts := p.restartChanges(ctx, rewritesConfig)
+		return slices.Concat(p.storeClients(ctx), files, directories, stops, restarts, starts, p.saveChanges()), nil
+	}
+	return slices.Concat(p.firstChanges(ctx), files, directories, stops, starts), p.checkBackup(ctx, console.Err)
+}
+
+// firstChanges returns the changes of a new host up to the one that stores its description.
+func (p *plan) firstChanges(ctx context.Context) (changes []change) {
+	if _, err := lookupGroup("postgres"); err != nil { // a witness has no package that creates the user
+		// The values are those of Debian's package, which keeps an existing user.
+		changes = append(changes, change{"Created the user postgres, which runs etcd.", func() error {
+			_, err := run(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql",
+				"--shell", "/bin/bash", "postgres")
+			return err
+		}})
+	}
+	if p.createsAppRole() { // the description has only the verifier
+		changes = append(changes, update{file: file{path: p.path(appPasswordFile), text: p.appPassword + "\n"}}.change())
+	}
+	return append(changes, p.saveChanges()...)
+}
+
+// fileChanges returns the changes of the generated files, and whether the agent must read its configuration again.
+func (p *plan) fileChanges(console Console) (changes []change, rewritesConfig bool, _ error) {
+	updates, err := p.showUpdates(p.host, console)
+	if err != nil {
+		return nil, false, err
+	}
+	for _, u := range updates {
+		if u.edited && !p.flags.Force {
+			return nil, false, errhint.With(fmt.Errorf("%s is generated, but was edited; nothing was changed", u.path),
+				"%s", p.editedHint())
+		}
+		changes = append(changes, u.change())
+		rewritesConfig = rewritesConfig || u.path == p.configFile
+	}
+	interrupted := p.old != nil && p.old.Checksums[p.configFile] != p.Checksums[p.configFile]
+	return changes, rewritesConfig || interrupted, nil
 }
 
 // directoryChanges creates a data directory and its state directory outside baseDir, where the agent may not be able
 // to. It never changes the owner of an existing directory.
-func (p *plan) directoryChanges(ctx context.Context, hasRun bool) (changes []change, _ error) {
+func (p *plan) directoryChanges(ctx context.Context) (changes []change, _ error) {
 	owner, err := proc.Unprivileged()
-	if err != nil || owner == nil || hasRun || fsutil.Inside(p.DataDir, baseDir) {
-		return nil, err
+	if err != nil || owner == nil || p.isWitness() || p.hasRun() || fsutil.Inside(p.DataDir, baseDir) {
+		return nil, nil //nolint:nilerr // only a witness can lack the user postgres
 	}
 	for _, dir := range []string{filepath.Clean(p.DataDir), filepath.Clean(p.DataDir) + ".pgha"} {
 		nearest := dir
 		for !exists(nearest) {
 			nearest = filepath.Dir(nearest)
 		}
-		if _, err := run(ctx, "runuser", "-u", "postgres", "--", "test", "-w", nearest); err == nil {
+		if postgresCanWrite(ctx, nearest) {
 			continue
 		}
 		if nearest == dir || !onlyRootControls(nearest) {
@@ -169,22 +216,41 @@ func (p *plan) directoryChanges(ctx context.Context, hasRun bool) (changes []cha
 	return changes, nil
 }
 
-// units returns the systemd units of this host.
-func (p *plan) units() []string {
-	if p.runsEtcd() {
-		return append([]string{"pgha-etcd", "pgha-agent"}, p.clientUnits()...)
+// storeClients returns the change that adds the addresses for clients to the settings of the running cluster.
+func (p *plan) storeClients(ctx context.Context) []change {
+	args, keys := []string{"--config-file", p.configFile, "edit-config", "--force"}, []string(nil)
+	for _, s := range []struct{ key, value, stored string }{
+		{"pgha.vip", p.VIP, p.settings.Clients.VIP},
+		{"pgha.dns_name", p.DNSName, p.settings.Clients.DNSName},
+	} {
+		if s.value != s.stored {
+			args = append(args, "--set", s.key+"="+s.value)
+			keys = append(keys, s.key)
+		}
 	}
-	return append([]string{"pgha-agent"}, p.clientUnits()...)
+	if len(keys) == 0 {
+		return nil
+	}
+	return []change{{"Set " + strings.Join(keys, ", ") + " in the cluster's settings.", func() error {
+		if _, err := run(ctx, "pghactl", args...); err != nil {
+			return errhint.With(fmt.Errorf("could not change the cluster's settings: %w", err),
+				"the cluster must be running; check it with pghactl list")
+		}
+		return nil
+	}}}
 }
 
-func (p *plan) startsUnits() bool { return !p.NoStart && p.Config == DefaultConfig && hasSystemd() }
+func (p *plan) startsUnits() bool {
+	return !p.flags.NoStart && p.configFile == DefaultConfig && hasSystemd()
+}
 
-func (p *plan) unitChanges(ctx context.Context, hasRun bool) (changes []change, _ error) {
+// startChanges returns the change that enables and starts the units that do not run yet.
+func (p *plan) startChanges(ctx context.Context) ([]change, error) {
 	if !p.startsUnits() {
 		return nil, nil
 	}
 	units := p.units()
-	if hasRun {
+	if p.hasRun() {
 		units = p.clientUnits()
 	}
 	units = slices.DeleteFunc(units, func(unit string) bool {
@@ -197,106 +263,58 @@ func (p *plan) unitChanges(ctx context.Context, hasRun bool) (changes []change, 
 		return nil, errhint.With(fmt.Errorf("could not find pgha's units: %w", err),
 			"install the pgha package, or use --no-start")
 	}
-	if unitIs(ctx, "pgha-agent", "active") {
+	text := "Enabled and started " + strings.Join(units, ", ") + "."
+	return []change{systemctl(ctx, text, append([]string{"enable", "--now"}, units...)...)}, nil
+}
+
+// restartChanges returns the changes that bring the running units of an existing host in line with its new files.
+func (p *plan) restartChanges(ctx context.Context, rewritesConfig bool) []change {
+	changes := p.seatChanges(ctx)
+	running := func(unit string) bool { return p.startsUnits() && unitIs(ctx, unit, "active") }
+	// At an address that the host has lost, etcd fails repeatedly, and is active only for moments.
+	if p.Voter && p.startsUnits() && (p.Secrets[0] != p.old.Secrets[0] || p.moves() && unitIs(ctx, "pgha-etcd", "enabled")) {
+		changes = append(changes, change{"Restarted pgha-etcd.", func() error {
+			return fsutil.Sequence(func() error { return stopEtcdNow(ctx) }, systemctl(ctx, "", "start", "pgha-etcd").apply)
+		}})
+	}
+	switch {
+	case !running("pgha-agent"):
+	case p.moves() || p.Voter != p.old.Voter || !slices.Equal(p.Seeds, p.old.Seeds):
+		changes = append(changes, systemctl(ctx, "Restarted pgha-agent. PostgreSQL kept running.", "restart", "pgha-agent"))
+	case rewritesConfig:
 		changes = append(changes, systemctl(ctx, "Reloaded pgha-agent.", "reload", "pgha-agent"))
 	}
-	text := "Enabled and started " + strings.Join(units, ", ") + "."
-	return append(changes, systemctl(ctx, text, append([]string{"enable", "--now"}, units...)...)), nil
-}
-
-func hasSystemd() bool { return exists("/run/systemd/system") }
-
-// unitIs reports whether a unit is "enabled" or "active".
-func unitIs(ctx context.Context, unit, state string) bool {
-	_, err := run(ctx, "systemctl", "is-"+state, "--quiet", unit)
-	return err == nil
-}
-
-func systemctl(ctx context.Context, text string, args ...string) change {
-	return change{text, func() error {
-		if _, err := run(ctx, "systemctl", args...); err != nil {
-			return fmt.Errorf("could not %s: %w", strings.Join(args, " "), err)
-		}
-		return nil
-	}}
-}
-
-// lookupGroup returns the primary group of a user, or -1 if the caller is not root and files keep the caller's group.
-func lookupGroup(name, hint string) (int, error) {
-	if os.Geteuid() != 0 {
-		return -1, nil
+	keepalived := p.path("vip/keepalived.conf")
+	if p.VIP != "" && p.Checksums[keepalived] != p.old.Checksums[keepalived] && running("pgha-vip") {
+		changes = append(changes, systemctl(ctx, "Restarted pgha-vip.", "try-restart", "pgha-vip"))
 	}
-	u, err := user.Lookup(name)
-	if err != nil {
-		return 0, errhint.With(fmt.Errorf("could not find the user %s: %w", name, err), "%s", hint)
-	}
-	return strconv.Atoi(u.Gid)
+	return changes
 }
 
-// file is a file that init writes.
-type file struct {
-	path, text string
-	group      int  // may read it
-	public     bool // all users may read it
-	private    bool // only its owner may read it
-	update     bool // an existing file with other content is replaced
-}
-
-// checkDirectory refuses a directory in which another user, such as postgres, could redirect root's write with a link.
-func (f file) checkDirectory() error {
-	dir, err := filepath.Abs(filepath.Dir(f.path))
-	if err != nil || os.Geteuid() != 0 || onlyRootControls(dir) {
-		return err
-	}
-	return errhint.With(
-		fmt.Errorf("could not write %s: its path has a link, or a directory that other users than root can change", f.path),
-		"make root the owner of %s and its parents, with mode 755", dir)
-}
-
-func (f file) write() error {
-	dir, mode := filepath.Dir(f.path), os.FileMode(0o640)
-	if f.public {
-		mode = 0o644
-	} else if f.private {
-		mode = 0o600
-	}
-	finish := func(t *os.File) error { return errors.Join(t.Chown(-1, f.group), t.Chmod(mode), t.Sync()) }
-	err := fsutil.Sequence(
-		func() error { return makePublicDir(dir) },
-		func() error { return fsutil.Replace(f.path, []byte(f.text), finish) },
-		func() error { return fsutil.Sync(dir) },
-	)
-	if err != nil {
-		return fmt.Errorf("could not write %s: %w", f.path, err)
-	}
-	return nil
-}
-
-// onlyRootControls reports whether all existing parts of a path are directories that only root can change. Another user
-// could otherwise redirect root's changes with a link.
-func onlyRootControls(dir string) bool {
-	var stat syscall.Stat_t
-	if syscall.Lstat(dir, &stat) == nil && (stat.Uid != 0 || stat.Mode&0o022 != 0) { // a link has all permissions
-		return false
-	}
-	parent := filepath.Dir(dir)
-	// In a sticky directory of root, such as /tmp, other users cannot replace an existing entry of root.
-	if stat.Mode != 0 && syscall.Lstat(parent, &stat) == nil && stat.Uid == 0 && stat.Mode&syscall.S_ISVTX != 0 {
-		parent = filepath.Dir(parent)
-	}
-	return dir == "/" || onlyRootControls(parent)
-}
-
-// makePublicDir is like os.MkdirAll but overrides a strict umask, which would lock the services out.
-func makePublicDir(dir string) error {
-	if exists(dir) {
+// seatChanges returns the changes that start or stop the etcd of an existing host that joins again.
+func (p *plan) seatChanges(ctx context.Context) (changes []change) {
+	if !p.flags.Join {
 		return nil
 	}
-	if err := makePublicDir(filepath.Dir(dir)); err != nil {
-		return err
+	data := filepath.Join(p.config.Pgha.Etcd.DataDir, "etcd")
+	marker := etcdserver.RemovedMarker(data)
+	readmit := p.Voter && !p.seat.seated && (exists(data) || exists(marker))
+	active := p.startsUnits() && unitIs(ctx, "pgha-etcd", "active")
+	if active && (readmit || !p.Voter) {
+		changes = append(changes, change{"Stopped pgha-etcd, which is no member.", func() error {
+			return errors.Join(systemctl(ctx, "", "disable", "pgha-etcd").apply(), stopEtcdNow(ctx))
+		}})
+		active = false
 	}
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		return err
+	if readmit {
+		changes = append(changes, change{"Kept the data of the former etcd member in " + data + ".removed.", func() error {
+			const script = `{ [ ! -e "$1" ] || mv -T --backup=numbered "$1" "$1.removed"; } && rm -f "$2"`
+			_, err := runAsPostgres(ctx, "sh", "-c", script, "sh", data, marker)
+			return err
+		}})
 	}
-	return os.Chmod(dir, 0o755) //nolint:gosec // each file has its own permissions
+	if p.startsUnits() && p.Voter && (!active || !unitIs(ctx, "pgha-etcd", "enabled")) {
+		changes = append(changes, systemctl(ctx, "Enabled and started pgha-etcd.", "enable", "--now", "pgha-etcd"))
+	}
+	return changes
 }

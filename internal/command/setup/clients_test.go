@@ -34,7 +34,8 @@ func TestVRRPIdentity_IsUniqueInSubnet(t *testing.T) {
 	for _, subnet := range []string{"10.1.64.0/18", "fd00::/114"} {
 		prefix, seen := netip.MustParsePrefix(subnet), map[[2]any]bool{}
 		for vip := prefix.Addr(); prefix.Contains(vip); vip = vip.Next() {
-			group, id := vrrpIdentity(vip)
+			v := vrrpOf(vip.String())
+			group, id := v.Group, v.RouterID
 			if seen[[2]any{group, id}] || id < 1 || id > 255 {
 				t.Fatalf("%s has %s and the router ID %d", vip, group, id)
 			}
@@ -66,11 +67,8 @@ func TestAppPassword_OnlyFirstHostHasIt(t *testing.T) {
 	o.Config, o.DNSName = filepath.Join(t.TempDir(), "pgha.yml"), "db.example.com"
 	first, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
 	writeFiles(t, first)
-	again, err := existingPlan(Options{Config: o.Config})
-	if err != nil {
-		t.Fatal(err)
-	}
-	token := again.token.encode(again.Choices)
+	again := mustPlanAgain(t, first, Options{})
+	token := again.token()
 	second, _ := load(t, Options{Token: token, Config: filepath.Join(t.TempDir(), "pgha.yml")},
 		testMachine(t, "db2", "10.0.0.2", "15"))
 	for p, want := range map[*plan]string{again: first.appPassword, second: ""} {
@@ -81,7 +79,7 @@ func TestAppPassword_OnlyFirstHostHasIt(t *testing.T) {
 			t.Errorf("%s: got %s", p.Name, url)
 		}
 	}
-	if strings.Contains(string(first.configuration()), first.appPassword) {
+	if strings.Contains(string(configuration(t, first)), first.appPassword) {
 		t.Error("the configuration contains the password")
 	}
 }

@@ -1,13 +1,9 @@
 package setup
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestConnections_FollowFailoverTimeout(t *testing.T) {
@@ -17,13 +13,10 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 		{`{"pgha": {"failover_timeout": 0.7}}`, "1000", "1000"},
 		{`{"pgha": {"failover_timeout": 10}}`, "12000", "14000"},
 	} {
-		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, config.SavedDynamicFile), []byte(tt.saved), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		pgtest.Chown(t, filepath.Join(dir, config.SavedDynamicFile))
-		p := basePlan(defaults())
-		p.failoverTimeout = savedFailoverTimeout(dir)
+		p := newHost(t, func(*Options) {})
+		writeFiles(t, p)
+		saveSettings(t, p, tt.saved)
+		p = mustPlanAgain(t, p, Options{})
 		p.Pooler = true
 		for key, want := range map[string]string{"direct": tt.direct, "write": tt.pooled, "pool_write": tt.pooled} {
 			if write := p.connections()[key]; !strings.Contains(write.Libpq, "&tcp_user_timeout="+want+"&keepalives_idle=") {
@@ -34,7 +27,7 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 }
 
 func TestConnectionSteps_FirstStringOfVirtualAddressHasTimeouts(t *testing.T) {
-	p := basePlan(defaults())
+	p := &plan{host: &host{Choices: defaults().Choices, configFile: DefaultConfig}}
 	p.Address, p.VIP = "10.0.0.1", "10.0.0.200"
 	_, first, _ := strings.Cut(p.connectionSteps(), "postgresql://")
 	first, rest, _ := strings.Cut(first, "\n")
@@ -59,9 +52,10 @@ func TestNextSteps_ThirdMemberOffersQuorumCommit(t *testing.T) {
 		{three[:2], "off", "", false},
 		{three, "off", three[2], false},
 	} {
-		p := basePlan(defaults())
-		p.Join, p.Address, p.Hosts, p.SynchronousMode, p.WitnessHost = true, three[1], tt.hosts, tt.mode, tt.witness
-		if text := p.nextSteps(); strings.Contains(text, "=quorum -s synchronous_mode_strict=true") != tt.want {
+		p := newHost(t, func(*Options) {})
+		p.first = false
+		p.flags.Join, p.Address, p.Hosts, p.SynchronousMode, p.WitnessHost = true, three[1], tt.hosts, tt.mode, tt.witness
+		if text := p.nextSteps(t.Context()); strings.Contains(text, "=quorum -s synchronous_mode_strict=true") != tt.want {
 			t.Errorf("%+v: got\n%s", tt, text)
 		}
 	}
@@ -71,19 +65,16 @@ func TestNextSteps_EndWithTokenAndOneString(t *testing.T) {
 	o := defaults()
 	o.Config = filepath.Join(t.TempDir(), "pgha.yml")
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
-	text, all := p.nextSteps(), p.connections()
+	text, all := p.nextSteps(t.Context()), p.connections()
 	_, end, _ := strings.Cut(text, "pgha-agent init --token -\n")
 	if strings.Count(text, "postgresql://") != 1 || strings.Count(end, "\n") > 6 ||
 		!strings.HasSuffix(end, all["write"].Libpq+"\n    export PGPASSWORD="+p.appPassword+"\n") {
 		t.Errorf("got:\n%s", text)
 	}
 	writeFiles(t, p)
-	again, err := existingPlan(Options{Config: o.Config})
-	if err != nil {
-		t.Fatal(err)
-	}
+	again := mustPlanAgain(t, p, Options{})
 	for _, want := range []string{all["write"].URL + "\n", all["write"].JDBC, p.adminPassword()} {
-		if !strings.Contains(again.nextSteps(), want) {
+		if !strings.Contains(again.nextSteps(t.Context()), want) {
 			t.Errorf("init without flags omits %s", want)
 		}
 	}

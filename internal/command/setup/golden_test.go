@@ -11,11 +11,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
-
-	"github.com/pgha/pgha/internal/feature/backup"
 )
 
-var update = flag.Bool("update", false, "rewrite the golden files")
+var updateGolden = flag.Bool("update", false, "rewrite the golden files")
 
 // modes returns the plan of a host in each mode of init.
 func modes(t *testing.T) map[string]*plan {
@@ -30,7 +28,7 @@ func modes(t *testing.T) map[string]*plan {
 		return all[name]
 	}
 	second := func(name string, p *plan, restore bool) {
-		o := Options{Token: p.token.encode(p.Choices), Config: DefaultConfig, Restore: restore, Site: "east"}
+		o := Options{Token: p.token(), Config: DefaultConfig, Restore: restore, Site: "east"}
 		all[name], _ = load(t, o, testMachine(t, "db2", "10.0.0.2", "17"))
 	}
 	first("single", func(o *Options) { o.Hosts = o.Hosts[:1] })
@@ -41,23 +39,25 @@ func modes(t *testing.T) map[string]*plan {
 	second("restore-second", p, true)
 
 	p = first("restore-first", func(o *Options) { o.Backup = "/mnt/backups" })
-	p.Restore, p.ToTime, p.restore.LastSegment = true, "2026-01-05 14:30:00+01", "000000020000000000000011"
-	p.restore.Saved = &backup.Saved{Settings: []byte(`{"ttl": 40, "pause": true, "maximum_lag_on_failover": 8589934592,
-		"postgresql": {"parameters": {"work_mem": "16MB"}}, "pgha": {"backup": {"to": "/mnt/old"}}}`)}
-	if err := p.renderRestore(defaults()); err != nil {
-		t.Fatal(err)
-	}
+	p.flags.ToTime = "2026-01-05 14:30:00+01"
+	restoreFrom(t, p, `{"ttl": 40, "pause": true, "maximum_lag_on_failover": 8589934592,
+		"postgresql": {"parameters": {"work_mem": "16MB"}}, "pgha": {"backup": {"to": "/mnt/old"}}}`)
 
 	p = first("adopt-first", func(o *Options) { o.Adopted = "7001" })
-	p.server = testServer("*", map[string]string{"work_mem": "7MB", "log_directory": "/var/log/db"},
+	s := testServer("*", map[string]string{"work_mem": "7MB", "log_directory": "/var/log/db"},
 		"host all all 10.0.0.0/8 md5")
-	p.server.patroni = map[string]any{"pause": true, "maximum_lag_on_failover": 7}
+	s.patroni = map[string]any{"pause": true, "maximum_lag_on_failover": 7}
+	if err := p.setAdoptedSettings(s); err != nil {
+		t.Fatal(err)
+	}
 	second("adopt-second", p, false)
 
+	first("vip", func(o *Options) { o.VIP = "10.0.0.9" }).VIPDevice = "eth0"
+
 	p = first("witness-first", func(o *Options) { o.Witness = true })
-	o := Options{Token: p.token.encode(p.Choices), Config: DefaultConfig}
+	o := Options{Token: p.token(), Config: DefaultConfig}
 	var err error
-	if all["witness"], err = witnessPlan(t.Context(), o, testMachine(t, "small", "10.0.0.3")); err != nil {
+	if all["witness"], err = newPlan(t.Context(), o, testMachine(t, "small", "10.0.0.3")); err != nil {
 		t.Fatal(err)
 	}
 	return all
@@ -66,27 +66,30 @@ func modes(t *testing.T) map[string]*plan {
 // describe returns the files of a plan, and the text that init prints. Random values are replaced by their names.
 func describe(t *testing.T, p *plan) string {
 	t.Helper()
-	text := p.configuration()
-	if p.Name == "small-witness" {
-		text = []byte(p.witnessConfiguration())
-	}
-	var settings map[string]any
-	if err := yaml.Unmarshal(text, &settings); err != nil {
+	files, err := p.files()
+	if err != nil {
 		t.Fatal(err)
 	}
-	text, _ = yaml.Marshal(settings)
-	all := fmt.Sprintf("-- %s --\n%s", p.Config, text)
-	if p.Name != "small-witness" {
-		all += fmt.Sprintf("-- %s --\n%s", p.poolerEnvFile(), p.poolerEnvironment())
-		if len(p.BackupOptions) > 0 {
-			all += fmt.Sprintf("-- %s --\n%s", backupOptionsFile, p.backupOptionsText())
+	var all string
+	for _, f := range files {
+		if f.path == p.configFile { // the settings matter here, not their layout
+			var settings map[string]any
+			if err := yaml.Unmarshal([]byte(f.text), &settings); err != nil {
+				t.Fatal(err)
+			}
+			text, _ := yaml.Marshal(settings)
+			f.text = string(text)
 		}
-		p.NoStart = true
-		all += "-- output --\n" + p.nextSteps()
+		if f.secret && f.path != backupOptionsFile {
+			f.text = ""
+		}
+		all += fmt.Sprintf("-- %s --\n%s", f.path, f.text)
 	}
-	names := []string{p.token.encode(p.Choices), "TOKEN"}
+	p.flags.NoStart = true
+	all += "-- output --\n" + p.nextSteps(t.Context())
+	names := []string{p.token(), "TOKEN"}
 	for _, account := range []string{"restapi", "superuser", "replication", "rewind", "pooler", "admin"} {
-		names = append(names, p.token.password(account), strings.ToUpper(account))
+		names = append(names, p.password(account), strings.ToUpper(account))
 	}
 	if p.BinDir != "" {
 		names = append(names, p.BinDir, "BIN")
@@ -100,7 +103,7 @@ func describe(t *testing.T, p *plan) string {
 func TestFiles_MatchGoldenFilesInEachMode(t *testing.T) {
 	for name, p := range modes(t) {
 		path, got := filepath.Join("testdata", name+".golden"), describe(t, p)
-		if *update {
+		if *updateGolden {
 			writeTestFile(t, path, got)
 		}
 		want, _ := os.ReadFile(path)

@@ -1,103 +1,181 @@
 package setup
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
+	"net/url"
 	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 )
 
-// printJSON prints the result of --output json. Its keys are documented in docs/reference/pghactl-output.md.
-func (p *plan) printJSON(out io.Writer, changes []change) error {
+// The roles and the database that the bootstrap creates.
+const (
+	appUser         = "app"
+	adminUser       = "admin"
+	appDatabase     = "app"
+	appPasswordFile = "app.password"
+)
+
+// twoCopies states the guarantees of the default mode with a witness.
+const twoCopies = `
+The witness has no data, so there are two copies. While both servers are up, commits wait for the
+standby, and a failover loses none of them. With one server left, commits continue after a few
+seconds on that copy alone: they are lost with it, and there is no automatic failover until the
+other has caught up. To block commits instead:
+
+    pghactl edit-config -s synchronous_mode_strict=true
+`
+
+const strictWithWitness = `
+The cluster is in strict mode. With two servers, commits block while either one is down. To let them
+continue on one copy, with which they would be lost:
+
+    pghactl edit-config -s synchronous_mode_strict=false
+`
+
+// print prints the result of init. The keys of --output json are documented in docs/reference/pghactl-output.md.
+func (p *plan) print(ctx context.Context, out io.Writer, changes []change) error {
+	if p.flags.Format == "text" {
+		_, err := io.WriteString(out, p.nextSteps(ctx))
+		return err
+	}
 	texts := []string{}
 	for _, c := range changes {
-		texts = append(texts, c.text)
+		if c.text != "" {
+			texts = append(texts, c.text)
+		}
 	}
-	user, password := p.login()
+	result := map[string]any{
+		"changed": len(texts) > 0, "changes": texts, "cluster": p.Cluster, "member": p.Name, "hosts": p.Hosts,
+		"units": p.units(),
+	}
+	if !p.isWitness() {
+		user, password := p.login()
+		maps.Copy(result, map[string]any{
+			"token": p.token(), "ca_file": p.caFile(), "user": user, "password": password,
+			"admin_password": p.adminPassword(), "database": p.database(), "connections": p.connections(),
+		})
+	}
 	encoder := json.NewEncoder(out)
 	encoder.SetIndent("", "  ")
 	encoder.SetEscapeHTML(false)
-	return encoder.Encode(map[string]any{
-		"changed": len(changes) > 0, "changes": texts, "cluster": p.Cluster, "member": p.Name, "hosts": p.Hosts,
-		"token": p.token.encode(p.Choices), "units": p.units(), "ca_file": p.CAFile,
-		"user": user, "password": password, "admin_password": p.adminPassword(), "database": p.database(),
-		"connections": p.connections(),
-	})
+	return encoder.Encode(result)
 }
 
+// step returns a paragraph of the output, with commands or strings to copy.
+func step(text string, lines ...string) string {
+	return fmt.Sprintf("\n%s\n\n    %s\n", text, strings.Join(lines, "\n    "))
+}
+
+// tokenCommand returns the command for another host. echo is a builtin of the shell, so the token does not appear in
+// the process list.
+func (h *host) tokenCommand() string { return "echo " + h.token() + " | pgha-agent init --token -" }
+
 // nextSteps returns the text that follows the list of changes.
-func (p *plan) nextSteps() string {
-	if exists(adoptionFile(p.Config)) {
-		return unfinishedAdoption
+func (p *plan) nextSteps(ctx context.Context) string {
+	if p.isWitness() {
+		return p.witnessSteps(ctx)
 	}
-	var b strings.Builder
-	step := func(text string, lines ...string) {
-		fmt.Fprintf(&b, "\n%s\n\n    %s\n", text, strings.Join(lines, "\n    "))
+	if p.Adoption != nil {
+		return "PostgreSQL is not managed by pgha yet. To continue, run: pgha-agent init --adopt\n"
 	}
-	fmt.Fprintf(&b, "This host is member %s of cluster %s. Check the cluster with \"pghactl list\".\n",
-		p.Name, p.Cluster)
-	addsPooler := p.existing != nil && p.Pooler && !p.hasPooler
-	switch start := "systemctl enable --now " + strings.Join(p.units(), " "); {
-	case p.Config != DefaultConfig:
-		fmt.Fprintf(&b, "No service was started, because the systemd units read %s.\n", DefaultConfig)
-	case !p.startsUnits() && addsPooler:
-		step("Start the pooler:", "systemctl reload pgha-agent", start)
-	case !p.startsUnits() && p.existing == nil:
-		step("Start pgha:", start)
-	}
-	b.WriteString(p.notes())
-	// echo is a builtin of the shell, so the token does not appear in the process list.
-	command := "echo " + p.token.encode(p.Choices) + " | pgha-agent init --token -"
+	text := fmt.Sprintf("This host is member %s of cluster %s. Check the cluster with \"pghactl list\".\n",
+		p.Name, p.Cluster) + p.startStep() + p.notes()
 	const keepSecret = "\nKeep the token secret: it gives full control of the cluster."
-	switch {
-	case p.adopting && p.Address == p.Hosts[0]: // it was printed before the handover
-	case p.Restore && p.Address == p.Hosts[0] && len(p.Hosts) > 1:
-		step("Run this on each of the other hosts. The restore begins when all of them have started."+keepSecret,
-			command+" --restore")
-	case p.existing != nil:
-		step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
-			command)
-	case p.Join:
-		step("Give the clients the strings with the current hosts. To print them, run:", "pgha-agent init")
-		if len(p.Hosts) == 2 && p.voter {
-			step("etcd needs a third host. If the cluster began with one, then also run this on that host:",
-				"pgha-agent init --join")
-		}
-		if len(p.clientHosts()) >= 3 && p.SynchronousMode == "off" {
-			step("Replication is asynchronous, so a failover can lose commits. To prevent that, as in a new cluster\n"+
-				"of three, run this when the standbys stream. It typically adds 1 to 3 ms to each commit:",
-				"pghactl edit-config -s synchronous_mode=quorum -s synchronous_mode_strict=true")
-		}
-		return b.String()
+	switch isFirst := p.Address == p.Hosts[0]; {
+	case p.adopting && isFirst: // the command was printed before the handover
+	case p.restoring() && isFirst && len(p.Hosts) > 1:
+		text += step("Run this on each of the other hosts. The restore begins when all of them have started."+keepSecret,
+			p.tokenCommand()+" --restore")
+	case p.old != nil:
+		text += step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
+			p.tokenCommand())
+	case p.flags.Join:
+		return text + p.joinSteps()
 	case !p.first:
-		return b.String()
+		return text
 	case len(p.Hosts) > 1:
-		step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret,
-			command)
+		text += step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret,
+			p.tokenCommand())
 	}
-	if p.existing == nil || p.adopting {
-		step("Connect with libpq and a copy of "+p.CAFile+".\n"+
+	if p.old == nil || p.adopting {
+		return text + step("Connect with libpq and a copy of "+p.caFile()+".\n"+
 			`For other drivers, reads, bulk loads and administration, run "pgha-agent init" without flags.`,
 			p.firstConnection(), p.passwordLine())
-		return b.String()
 	}
-	b.WriteString(p.connectionSteps())
-	if p.clients() != p.storedClients {
-		b.WriteString("\nRun the same command on each of the other members.\n")
+	text += p.connectionSteps()
+	if p.clients() != p.settings.Clients {
+		text += "\nRun the same command on each of the other members.\n"
 	}
-	if addsPooler {
-		step("Every member needs the pooler before the next switchover. On those that lack it, run:",
+	if p.addsPooler() {
+		text += step("Every member needs the pooler before the next switchover. On those that lack it, run:",
 			"pgha-agent init --pooler")
 	}
-	return b.String()
+	return text
+}
+
+// startStep returns the commands for the units that this run has not started.
+func (p *plan) startStep() string {
+	switch start := "systemctl enable --now " + strings.Join(p.units(), " "); {
+	case p.configFile != DefaultConfig:
+		return "No service was started, because the systemd units read " + DefaultConfig + ".\n"
+	case p.startsUnits():
+	case p.old == nil:
+		return step("Start pgha:", start)
+	case p.moves():
+		return step("Restart the units that use the address:", "systemctl try-restart pgha-etcd pgha-agent")
+	case p.addsPooler():
+		return step("Start the pooler:", "systemctl reload pgha-agent", start)
+	}
+	return ""
+}
+
+func (p *plan) joinSteps() string {
+	text := step("Give the clients the strings with the current hosts. To print them, run:", "pgha-agent init")
+	if len(p.Hosts) == 2 && p.Voter {
+		text += step("etcd needs a third host. If the cluster began with one, then also run this on that host:",
+			"pgha-agent init --join")
+	}
+	if len(p.clientHosts()) >= 3 && p.SynchronousMode == "off" {
+		text += step("Replication is asynchronous, so a failover can lose commits. To prevent that, as in a new cluster\n"+
+			"of three, run this when the standbys stream. It typically adds 1 to 3 ms to each commit:",
+			"pghactl edit-config -s synchronous_mode=quorum -s synchronous_mode_strict=true")
+	}
+	return text
+}
+
+func (p *plan) witnessSteps(ctx context.Context) string {
+	text := fmt.Sprintf("This host is the witness %s of cluster %s. Check the cluster with \"pghactl list\".\n"+
+		"For the token and the connection strings, run \"pgha-agent init\" on a server.\n", p.Name, p.Cluster) + p.startStep()
+	if p.flags.Join && p.old == nil {
+		_ = p.withCluster(func(c *admin.Client, _ dcs.Store) error { // the guide also has these notes
+			state, err := c.Load(ctx)
+			if err == nil && state.Config.StrictSync() {
+				text += strictWithWitness
+			} else if err == nil && state.Config.SyncMode != "" {
+				text += twoCopies
+			}
+			return err
+		})
+	}
+	return text
 }
 
 // notes returns what the operator must know about the safety of the data. The later hosts of a cluster omit it.
 func (p *plan) notes() (text string) {
-	if !p.first && p.existing == nil {
+	if !p.first && p.old == nil {
 		return ""
 	}
-	if p.first && !p.Restore && p.SynchronousMode != "off" && p.WitnessHost == "" {
+	waits := p.first && !p.Restored && p.SynchronousMode != "off"
+	if waits && p.WitnessHost == "" {
 		text += "\nOnce the first standby is cloned, commits wait for one, so a failover loses none of them. This\n" +
 			"typically adds 1 to 3 ms. To turn it off, run: pghactl edit-config -s synchronous_mode=off\n"
 	}
@@ -107,17 +185,186 @@ func (p *plan) notes() (text string) {
 	if len(p.Hosts) < 3 {
 		text += "\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n"
 	}
-	return text + p.witnessNotes() + p.backupNotes()
-}
-
-// witnessNotes returns what the first host reports about the witness of a new cluster, if there is one.
-func (p *plan) witnessNotes() string {
-	if !p.first || p.WitnessHost == "" {
-		return ""
+	if p.first && p.WitnessHost != "" {
+		text += "\n" + p.WitnessHost + " becomes the witness. It needs only the package pgha.\n"
 	}
-	text := "\n" + p.WitnessHost + " becomes the witness. It needs only the package pgha.\n"
-	if !p.Restore && p.SynchronousMode != "off" {
+	if waits && p.WitnessHost != "" {
 		text += twoCopies
 	}
+	return text + p.backupNotes()
+}
+
+// backupNotes returns what the operator must keep for a restore, and what clients need after one.
+func (p *plan) backupNotes() (text string) {
+	if p.first && p.Restored && p.flags.Token == "" {
+		text += "\nThis is a new token, so clients need the new " + p.caFile() + ".\n"
+	}
+	if p.BackupOptions[cipherPass] != "" {
+		return text + "\nThe backups are encrypted. Keep the token outside the cluster, or the passphrase in\n" +
+			backupOptionsFile + ": without one of them, nothing can be restored. Give it to\n" +
+			"\"pgha-agent init --restore\" with --token, or as " + passphraseVariable + ".\n"
+	}
+	if len(p.backupSection()) > 0 {
+		text += "\nKeep the token outside the cluster, for \"pgha-agent init --restore\" after the loss of all hosts.\n"
+	}
 	return text
+}
+
+// findAppRole sets hasAppRole from the local server, if that is running. After a restore without the token, nothing
+// else shows whether init created the cluster's roles.
+func (p *plan) findAppRole(ctx context.Context, m machine) {
+	if p.AppVerifier != "" || p.Adopted != "" || m.postgres == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if server, running := findPostmaster(p.DataDir, m.postgres); running {
+		const query = `SELECT to_json(EXISTS (SELECT FROM pg_database WHERE datname = 'app' AND datdba = to_regrole('app')))`
+		_ = server.queryJSON(ctx, "postgres", query, &p.hasAppRole) // a failure leaves the guess from the settings
+	}
+}
+
+// login returns the role of the connection strings, and its initial password or "" if another host has that. A restored
+// cluster may have only the role admin. For an adopted cluster it returns a placeholder.
+func (p *plan) login() (user, password string) {
+	if p.Adopted != "" {
+		return "ROLE", ""
+	}
+	if p.AppVerifier == "" && !p.hasAppRole {
+		return adminUser, p.password(adminUser)
+	}
+	return appUser, p.appPassword
+}
+
+// database returns the database of the connection strings, or a placeholder for an adopted cluster.
+func (h *host) database() string {
+	if h.Adopted != "" {
+		return "DATABASE"
+	}
+	return appDatabase
+}
+
+// adminPassword returns the initial password of the role admin, or "" if the cluster was adopted and lacks that role.
+func (h *host) adminPassword() string {
+	if h.Adopted != "" {
+		return ""
+	}
+	return h.password(adminUser)
+}
+
+// connection holds the connection strings for one purpose. They contain no password.
+type connection struct {
+	// URL has one host and no parameter that a driver rejects. It is empty if no single host leads to the server.
+	URL string `json:"url,omitempty"`
+	// LibpqURL is URL with the timeouts by which libpq detects a lost host. It is set if the address outlives a host.
+	LibpqURL string `json:"libpq_url,omitempty"`
+	// Libpq and JDBC list all hosts.
+	Libpq string `json:"libpq"`
+	JDBC  string `json:"jdbc"`
+}
+
+// userTimeout returns tcp_user_timeout. It must outlast a pause of the host that causes no failover, and the wait for
+// the client's next packet. After a pause of 2 s, that is a retransmission at about 3.4 s, because TCP doubles its
+// interval, or the third keepalive. A client that is not connected directly can afford a fourth, because the proxy
+// detects a failover for it.
+func (p *plan) userTimeout(direct bool) time.Duration {
+	failover := cmp.Or(p.settings.FailoverTimeout, config.DefaultDynamic().FailoverTimeout)
+	if direct {
+		return max(time.Second, failover*6/5)
+	}
+	return max(time.Second, failover*7/5)
+}
+
+// connections returns the strings by their keys in the JSON output.
+//
+// A lost host sends no reset. tcp_user_timeout limits both the connection attempt and the wait for an acknowledgment,
+// and keepalives cover the wait for a result. The kernel responds to all of these, so they do not end a long statement
+// or a pause of the pooler, unless the client is blocked from sending for that long.
+func (p *plan) connections() map[string]connection {
+	user, _ := p.login()
+	database := "/" + p.database() + "?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.caFile()}).EscapedPath()
+	single := cmp.Or(p.DNSName, p.VIP, p.Address) // the host of the strings that have only one
+	build := func(port int, libpq, jdbc string) connection {
+		direct, target := port == p.Port, strings.Join(endpoints(p.clientHosts(), port), ",")+database
+		timeouts := fmt.Sprintf("&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
+			p.userTimeout(direct).Milliseconds())
+		c := connection{
+			Libpq: "postgresql://" + user + "@" + target + "&connect_timeout=2" + timeouts + libpq,
+			JDBC:  "jdbc:postgresql://" + target + "&user=" + user + "&connectTimeout=1&tcpKeepAlive=true" + jdbc,
+		}
+		if !direct {
+			c.URL = "postgresql://" + user + "@" + hostPort(single, port) + database
+		}
+		if !direct && single != p.Address {
+			c.LibpqURL = c.URL + timeouts
+		}
+		return c
+	}
+	all := map[string]connection{
+		"direct": build(p.Port, "&target_session_attrs=read-write", "&targetServerType=primary"),
+		"write":  build(primaryPort, "", ""),
+		"read":   build(replicaPort, "", ""),
+	}
+	if p.Pooler {
+		all["pool_write"], all["pool_read"] = build(writePort, "", ""), build(readPort, "", "")
+	}
+	return all
+}
+
+// firstConnection returns the string with which the setup ends. It survives the loss of any host.
+func (p *plan) firstConnection() string {
+	write := p.connections()["write"]
+	if p.VIP != "" && p.DNSName == "" { // a load balancer may not exist yet
+		return write.LibpqURL
+	}
+	return write.Libpq
+}
+
+// passwordLine returns the line of shell that follows a connection string.
+func (p *plan) passwordLine() string {
+	switch user, password := p.login(); {
+	case p.Adopted != "":
+		return "# First admit the role, in SQL: GRANT " + clientsRole + " TO ROLE"
+	case password != "":
+		return "export PGPASSWORD=" + password
+	case p.Restored || p.hasAppRole:
+		return "# The role " + user + " keeps the password that the applications have."
+	}
+	return "# The password is in " + p.path(appPasswordFile) + " on the host that created the cluster."
+}
+
+// connectionSteps returns the text about the connection strings and the roles.
+func (p *plan) connectionSteps() string {
+	var b strings.Builder
+	add := func(text string, lines ...string) { b.WriteString(step(text, lines...)) }
+	all := p.connections()
+	write := all["write"]
+	user, _ := p.login()
+	export := p.passwordLine()
+	const first = "Connect %s to the primary, with a copy of %s. For reads, use port 5001:"
+	text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
+	if write.LibpqURL == "" {
+		add(fmt.Sprintf(first, "any program", p.caFile()), write.URL, export)
+		text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
+	} else {
+		add(fmt.Sprintf(first, "with libpq", p.caFile()), write.LibpqURL, export)
+		add("Other drivers need their own timeouts to detect a lost host, and this string:", write.URL)
+	}
+	add(text, write.Libpq, write.JDBC)
+	if p.Pooler {
+		add("Choose the pool for many short transactions without session state (for reads, port 6433):",
+			all["pool_write"].Libpq)
+	}
+	if p.DNSName != "" {
+		fmt.Fprintf(&b, "\nThe load balancer must forward TCP to all hosts, and check http://HOST:%d/primary.\n",
+			healthPort)
+	}
+	superuser := fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port)
+	if user == adminUser {
+		add("The superuser can log in only on a member's host:", superuser)
+	} else if p.Adopted == "" {
+		add("For administration, use the role admin, or the superuser on a member's host:",
+			"user=admin password="+p.password(adminUser), superuser)
+	}
+	return b.String()
 }

@@ -3,346 +3,468 @@ package setup
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
+	"encoding/json"
 	"fmt"
-	"maps"
-	"net/netip"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
-	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/base/versions"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 )
 
-// plan holds validated options with all defaults filled in.
+// plan is one run of init: the host that it will leave, and the facts that this depends on.
 type plan struct {
-	Options
-	EtcdListen string // the local IP address that etcd binds to
-	EtcdDir    string
-	// SecretFile holds the cluster secret and CAFile the certificate for clients. Both are next to Config.
-	SecretFile, CAFile string
-	first              bool // this run has generated the token, or plans a restore
-	// adopting is set while a server of this host is adopted. server describes it, unless the handover has begun.
+	*host
+	old   *host // as it is stored, or nil on a new host
+	flags Options
+	// config is the agent's configuration, with the operator's own file. On a new host, finish sets it.
+	config *config.Config
+	// settings holds the cluster's settings before this run, as far as they are known.
+	settings config.Dynamic
+
+	first bool // this run has generated the token, or plans a restore
+	// adopting is set while this run adopts the server of this host.
 	adopting bool
-	server   *server
-	// existing is the content of the configuration file, or nil on a new host.
-	existing []byte
-	// hasPooler is set if the existing configuration already includes the pooler.
-	hasPooler bool
-	// tlsHosts holds further names for the certificate of the pooler, from pgha.tls.hosts.
-	tlsHosts []string
-	// failoverTimeout is the setting of the running cluster, or zero.
-	failoverTimeout time.Duration
-	// clusterHBA is the pg_hba of the running cluster. It is set only with Join.
-	clusterHBA []string
+	seat     seat        // set only with --join
+	restore  restoration // set only on a new first host of a restore
 	// backup is the cluster's backup section. It is set only on a new host.
 	backup config.Backup
-	token  token
-	// voter is set if this host runs etcd. seat is set only with --join.
-	voter bool
-	seat  seat
-	// newSecret is set if the token replaces the secret of a witness.
-	newSecret bool
-	// memberHosts holds the hosts of the registered members, if the cluster is running.
-	memberHosts []string
-	// restore is set on the first host of a restore, unless it is already configured.
-	restore restoration
-	// hasAppRole is set if the cluster has the role app although AppVerifier is empty, as after a restore.
-	hasAppRole bool
-	// adminVerifier stands for the password on a command line, which other users can read.
-	adminVerifier string
 
 	// appPassword is the initial password of the role app. Only the host that has created the cluster has it.
 	appPassword string
+	// hasAppRole is set if the cluster has the role app although AppVerifier is empty, as after a restore.
+	hasAppRole bool
 }
 
-const hostsHint = "list the addresses of all members, in the same order on each: --hosts 10.0.0.1,10.0.0.2,10.0.0.3"
-
-// isName reports whether s is safe as a DNS name, a path element and an unquoted shell word.
-func isName(s string) bool {
-	return regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]*$`).MatchString(s)
-}
-
-func basePlan(o Options) *plan {
-	dir := filepath.Dir(o.Config)
-	return &plan{
-		Options: o, EtcdDir: filepath.Join(baseDir, "etcd"),
-		SecretFile: filepath.Join(dir, secretFileName), CAFile: filepath.Join(dir, pki.CAFileName),
-	}
-}
-
-// newPlan returns the plan for a host that has no configuration.
+// newPlan returns the plan for a host that init has not set up.
 func newPlan(ctx context.Context, o Options, m machine) (_ *plan, err error) {
-	p := basePlan(o)
+	p := &plan{flags: o, host: &host{
+		Choices: o.Choices, Site: o.Site, BinDir: o.BinDir, DataDir: o.DataDir, configFile: o.Config,
+	}}
 	if err := p.useToken(); err != nil {
 		return nil, err
 	}
-	if err := p.prepareAppRole(); err != nil {
+	if err := p.identify(ctx, m); err != nil {
 		return nil, err
 	}
-	if p.Address, p.EtcdListen, err = locate(ctx, p.Options, m); err != nil {
-		return nil, err
-	}
-	if p.first && p.Address != p.Hosts[0] {
-		return nil, flagError("token", "", "required, because this host ("+p.Address+") is not the first in --hosts",
-			"run pgha-agent init on "+p.Hosts[0]+" first, then run the command that it prints on this host")
-	}
-	if err := p.chooseWitness(o); err != nil {
-		return nil, err
-	}
-	p.voter = slices.Contains(p.Hosts, p.Address)
-	p.EtcdListen = cmp.Or(p.EtcdListen, m.listenAddress(p.Address))
-	shortName, _, _ := strings.Cut(m.hostname, ".")
-	p.Name = cmp.Or(o.Name, shortName)
 	if err := p.validate(); err != nil {
 		return nil, err
 	}
-	if err := p.parseBackup(); err != nil {
+	if p.isWitness() { // it needs none of the other choices, such as the credentials of the backups
+		p.Choices = Choices{Cluster: p.Cluster, Hosts: p.Hosts, WitnessHost: p.WitnessHost, Port: p.Port}
+	} else if m.postgresErr != nil {
+		return nil, errhint.With(m.postgresErr, "install the PostgreSQL server package")
+	}
+	if p.backup, err = p.parseBackup(); err != nil {
 		return nil, err
 	}
-	if p.Join {
-		if err := p.inspectCluster(ctx); err != nil {
+	if o.Join {
+		if err := p.join(ctx); err != nil {
 			return nil, err
 		}
 	}
-	if err := p.readBackupOptions(m.environ); err != nil {
-		return nil, err
+	p.Seeds = p.Hosts
+	if p.isWitness() {
+		return p, nil
 	}
-	if p.Restore {
-		if err := p.planRestore(ctx, o); err != nil {
-			return nil, err
-		}
-	}
-	if p.BinDir, p.PGVersion, err = findPostgres(ctx, p.Options, m); err != nil {
-		return nil, p.explainMissingVersion(err)
-	}
-	p.DataDir = cmp.Or(o.DataDir, filepath.Join(baseDir, strconv.Itoa(p.PGVersion), p.Cluster))
-	p.adminVerifier, err = postgres.SCRAMVerifier(p.token.password(adminUser))
-	if err == nil && p.Restore && p.first {
-		err = p.renderRestore(o)
-	}
-	return p, err
+	return p, p.planServer(ctx, m)
 }
 
-// useToken takes the cluster's choices from --token. Without that flag, it generates a token and applies the defaults.
+// useToken takes the secret and the cluster's choices from --token. Without that flag, it generates a secret and
+// applies the defaults.
 func (p *plan) useToken() (err error) {
-	if p.Token == "" {
-		if p.Join {
-			return flagError("token", "", "required with --join", tokenHint)
+	o, secret := p.flags, newSecret()
+	switch {
+	case o.Token != "":
+		if secret, p.Choices, err = parseToken(o.Token); err != nil {
+			return err
 		}
-		p.first, p.token = true, newToken()
-		if t, ok := p.interruptedToken(); ok {
-			p.token = t
-		}
-		p.Cluster, p.Port = cmp.Or(p.Cluster, defaultCluster), cmp.Or(p.Port, defaultPort)
-		p.SynchronousMode = p.synchronousMode()
-		return nil
+	case o.Join:
+		return flagError("token", "", "required with --join", tokenHint)
+	default:
+		p.first = true
+		p.Cluster = cmp.Or(p.Cluster, defaultCluster)
+		p.Port = cmp.Or(p.Port, defaultPort)
+		// The default is quorum commit if a standby remains for commits to wait for after the loss of any one host.
+		p.SynchronousMode = cmp.Or(p.SynchronousMode, map[bool]string{true: "quorum", false: "off"}[len(p.Hosts) >= 3])
 	}
-	var choices Choices
-	if p.token, choices, err = tokenFlag(p.Token); err != nil {
-		return err
-	}
-	if p.Join { // the cluster may have been upgraded
-		choices.PGVersion, choices.WitnessHost = p.PGVersion, ""
-		choices.VIP, choices.DNSName = p.VIP, p.DNSName
-	}
-	if p.Restore {
-		p.relocate(&choices)
-	}
+	p.Secrets = []string{secret}
 	const addLater = "to add it, run pgha-agent init with this flag on each host of the running cluster"
-	if err := cmp.Or(conflict("vip", p.VIP, choices.VIP, "the token", addLater),
-		conflict("dns-name", p.DNSName, choices.DNSName, "the token", addLater)); err != nil {
-		return err
-	}
-	if p.Pooler && !choices.Pooler && !p.Join {
+	switch {
+	case o.Join: // the running cluster has the current values, with which join compares the flags
+		p.PGVersion, p.WitnessHost = o.PGVersion, ""
+		p.VIP, p.DNSName = o.VIP, o.DNSName
+		p.Pooler = p.Pooler || o.Pooler
+	case o.Restore && o.Token != "":
+		p.relocate()
+	case o.Pooler && !p.Pooler:
 		return flagError("pooler", "", "the token is that of a cluster without the pooler",
 			"run pgha-agent init --pooler on the first host, and use the token that it prints")
 	}
-	return p.adopt(choices, "the token")
+	if err := p.derivePasswords(secret); err != nil {
+		return err
+	}
+	return cmp.Or( // these only compare
+		conflict("vip", o.VIP, p.VIP, "the token", addLater),
+		conflict("dns-name", o.DNSName, p.DNSName, "the token", addLater),
+		p.checkFlags(o.Choices, "the token"),
+	)
 }
 
-// adopt replaces the choices of p with c, which come from source. It fails if a flag contradicts them.
-func (p *plan) adopt(c Choices, source string) error {
-	err := cmp.Or(
-		conflict("hosts", strings.Join(p.Hosts, ","), strings.Join(c.Hosts, ","), source,
+// checkFlags fails if a flag contradicts c, which comes from source.
+func (c Choices) checkFlags(flags Choices, source string) error {
+	return cmp.Or(
+		conflict("hosts", strings.Join(flags.Hosts, ","), strings.Join(c.Hosts, ","), source,
 			"to add a member, run pgha-agent init --join on the new host"),
-		conflict("cluster", p.Cluster, c.Cluster, source, ""),
-		conflict("port", p.Port, c.Port, source, ""),
-		conflict("pg-version", p.PGVersion, c.PGVersion, source, "to change the version, run pghactl upgrade"),
-		conflict("synchronous-mode", p.SynchronousMode, c.SynchronousMode, source,
+		conflict("cluster", flags.Cluster, c.Cluster, source, ""),
+		conflict("port", flags.Port, c.Port, source, ""),
+		conflict("pg-version", flags.PGVersion, c.PGVersion, source, "to change the version, run pghactl upgrade"),
+		conflict("synchronous-mode", flags.SynchronousMode, c.SynchronousMode, source,
 			"to change the mode, run pghactl edit-config --set synchronous_mode=MODE"),
-		conflict("backup", p.Backup, c.Backup, source,
+		conflict("backup", flags.Backup, c.Backup, source,
 			"to change the backups, run pghactl edit-config --set pgha.backup.to=URL"),
 	)
-	c.Pooler = c.Pooler || p.Pooler
-	p.Choices = c
+}
+
+// identify sets the address, the name and the role of a new host.
+func (p *plan) identify(ctx context.Context, m machine) (err error) {
+	o := p.flags
+	o.Hosts = p.Hosts
+	if p.Address, p.EtcdListen, err = m.locate(ctx, o); err != nil {
+		return err
+	}
+	switch later := p.Address != p.Hosts[0]; {
+	case later && p.first:
+		return flagError("token", "", "required, because this host ("+p.Address+") is not the first in --hosts",
+			"run pgha-agent init on "+p.Hosts[0]+" first, then run the command that it prints on this host")
+	case later && o.Restore && (len(p.flags.Hosts) > 0 || o.Backup != "" || o.ToTime != ""):
+		return flagError("restore", "", "this host ("+p.Address+") is not the first in --hosts",
+			"run this command on "+p.Hosts[0]+", then run the command that it prints on this host")
+	}
+	p.Voter = slices.Contains(p.Hosts, p.Address)
+	shortName, _, _ := strings.Cut(m.hostname, ".")
+	p.Name = cmp.Or(o.Name, shortName)
+	if err := p.chooseWitness(); err != nil {
+		return err
+	}
+	witness := o.Join && o.Witness || p.Address == p.WitnessHost
+	switch {
+	case witness && o.changesClients():
+		return noClientsOnWitness()
+	case witness && !p.isWitness():
+		p.Name += "-witness"
+	case !witness && p.isWitness():
+		return flagError("name", p.Name, "such names are reserved for witnesses", "choose another one with --name")
+	}
+	return nil
+}
+
+func noClientsOnWitness() error {
+	return flagError("witness", "", "a witness has no ports for clients", "run the command on the servers")
+}
+
+// chooseWitness applies --witness on a host of a new cluster.
+func (p *plan) chooseWitness() error {
+	const hint = "on the first server, list the witness last: --hosts SERVER,SERVER,WITNESS --witness"
+	if slices.Index(p.Hosts, p.WitnessHost) != wantedVoters-1 {
+		p.WitnessHost = "" // a restore may be on other hosts
+	}
+	switch {
+	case !p.flags.Witness || p.flags.Join || p.WitnessHost != "":
+		return nil
+	case len(p.Hosts) != wantedVoters:
+		return flagError("witness", "", "needs exactly three hosts", hint)
+	case len(p.flags.Hosts) == 0 || p.Address != p.Hosts[0]:
+		return flagError("witness", "", "the token is that of a cluster without a witness", hint)
+	}
+	p.WitnessHost = p.Hosts[wantedVoters-1]
+	return nil
+}
+
+// planServer completes the plan of a new host that runs PostgreSQL.
+func (p *plan) planServer(ctx context.Context, m machine) (err error) {
+	if err := p.takeBackupOptions(m.environ); err != nil {
+		return err
+	}
+	p.Restored = p.flags.Restore
+	if p.Restored && p.Address == p.Hosts[0] {
+		if err := p.planRestore(ctx); err != nil {
+			return err
+		}
+	}
+	if p.BinDir, p.PGVersion, err = m.findPostgres(ctx, p.BinDir, p.PGVersion); err != nil {
+		return p.explainMissingVersion(err)
+	}
+	p.DataDir = cmp.Or(p.DataDir, filepath.Join(baseDir, strconv.Itoa(p.PGVersion), p.Cluster))
+	p.Parameters = map[string]string{"unix_socket_directories": "/run/postgresql"}
+	p.readAppPassword()
+	if p.createsAppRole() {
+		// It does not derive from the token, so that a new token does not lock the applications out.
+		p.appPassword = cmp.Or(p.appPassword, rand.Text())
+		if p.AppVerifier, err = postgres.SCRAMVerifier(p.appPassword); err != nil {
+			return err
+		}
+	}
+	switch {
+	case p.Restored:
+		return p.setRestoredSettings()
+	case p.Adopted != "":
+		return p.setAdoptedSettings(nil)
+	}
+	p.Settings, err = json.Marshal(p.newSettings())
 	return err
 }
 
-// conflict returns an error if a flag is set and differs from the value in source.
-func conflict[T comparable](flag string, given, actual T, source, hint string) error {
-	var unset T
-	if given == unset || given == actual {
+func (p *plan) createsAppRole() bool { return p.first && !p.Restored && p.Adopted == "" }
+
+func (p *plan) readAppPassword() {
+	if text, err := readOwnFile(p.path(appPasswordFile)); err == nil && !p.Restored {
+		p.appPassword = strings.TrimSpace(string(text))
+	}
+}
+
+// existingPlan returns the plan for a host that is set up. It follows the operator's own file, and the members and
+// settings that the agent has saved. It makes no request.
+func existingPlan(o Options, old *host) (_ *plan, err error) {
+	current := *old
+	p := &plan{host: &current, old: old, flags: o}
+	if p.config, err = p.loadConfig(); err != nil {
+		return nil, err
+	}
+	p.Name = p.config.Name
+	p.followEtcdMembers()
+	if p.isWitness() {
+		return p, nil
+	}
+	p.DataDir = p.config.PostgreSQL.DataDir
+	p.settings.Clients = config.Clients{VIP: p.VIP, DNSName: p.DNSName}
+	if text, err := readPostgresFile(filepath.Join(p.config.Pgha.StateDir, config.SavedDynamicFile)); err == nil {
+		if settings, _, err := config.ParseDynamic(text); err == nil {
+			p.settings = settings
+			p.takeSettings(settings)
+		}
+	}
+	version, _ := readPostgresFile(filepath.Join(p.DataDir, "PG_VERSION")) // it is missing before the first start
+	if major, err := strconv.Atoi(strings.TrimSpace(string(version))); err == nil {
+		p.PGVersion = major
+	}
+	if text, err := readBackupOptionsFile(); err == nil && len(p.backupSection()) > 0 {
+		p.BackupOptions = parseBackupOptions(text)
+		old.BackupOptions = p.BackupOptions // a repair keeps them too
+	}
+	p.readAppPassword()
+	p.hasAppRole = p.Restored
+	return p, p.validate()
+}
+
+// followEtcdMembers sets Hosts to the etcd members that this host has seen last.
+func (p *plan) followEtcdMembers() {
+	var known []string
+	for _, address := range p.config.KnownEtcdMembers() {
+		known = append(known, hostOf(address))
+	}
+	// While a new cluster forms, etcd has only some of its members.
+	forming := !p.hasRun() && all(known, func(address string) bool { return slices.Contains(p.Seeds, address) })
+	if validateHosts(known) == nil && !forming && !sameElements(known, p.Hosts) {
+		p.Hosts = known
+	}
+}
+
+// changedPlan is existingPlan with the flags of init and the state of the running cluster. It fails if a flag
+// contradicts the host: only its address can change, and the pooler and addresses for clients can be added.
+func changedPlan(ctx context.Context, o Options, m machine, old *host) (*plan, error) {
+	p, err := existingPlan(o, old)
+	if err != nil {
+		return nil, err
+	}
+	tokenHosts, err := p.checkToken()
+	if err != nil {
+		return nil, err
+	}
+	if err := p.checkUnchanged(); err != nil {
+		return nil, err
+	}
+	if p.isWitness() && o.changesClients() {
+		return nil, noClientsOnWitness()
+	}
+	if err := p.addClients(); err != nil {
+		return nil, err
+	}
+	if !p.isWitness() {
+		p.findAppRole(ctx, m)
+		p.followCluster(ctx)
+		if o.Witness && (o.Join || p.WitnessHost == "") {
+			return nil, flagError("witness", "", "this host is a server, and remains one",
+				"to replace a lost host by a witness, run pgha-agent init --token - --join --witness on a new host")
+		}
+	}
+	if o.Address != "" && o.Address != p.Address {
+		return p, p.move(ctx, m)
+	}
+	if !o.Join {
+		return p, nil
+	}
+	p.Members = slices.Concat(p.Members, p.Seeds, tokenHosts) // any of them may lead to the cluster
+	if err := p.join(ctx); err != nil {
+		return nil, err
+	}
+	if p.Secrets[0] != old.Secrets[0] && !p.seat.seated {
+		return nil, flagError("token", "", "this witness is not a member of the cluster of this token", tokenHint)
+	}
+	if !sameElements(p.Seeds, p.Hosts) {
+		p.Seeds = p.Hosts
+	}
+	return p, nil
+}
+
+// checkToken compares --token with the host, and returns its hosts. With --join, a witness takes the secret of a new
+// token, because it has no agent that could take part in a rotation.
+func (p *plan) checkToken() ([]string, error) {
+	if p.flags.Token == "" {
+		return nil, nil
+	}
+	secret, given, err := parseToken(p.flags.Token)
+	switch {
+	case err != nil:
+		return nil, err
+	case secret == p.Secrets[0]:
+		p.Pooler = p.Pooler || given.Pooler && !p.isWitness()
+	case !p.isWitness():
+		return nil, flagError("token", "", p.configFile+" already exists and belongs to another cluster", tokenHint)
+	case !p.flags.Join || given.Cluster != p.Cluster:
+		return nil, flagError("token", "", "this witness was set up with another token",
+			"if the cluster's token was rotated, add --join")
+	default:
+		p.Secrets = []string{secret}
+		err = p.derivePasswords(secret)
+	}
+	return given.Hosts, err
+}
+
+// checkUnchanged refuses flags that contradict the host. The command that has set it up remains valid after a change
+// of the cluster's members or settings.
+func (p *plan) checkUnchanged() error {
+	o := p.flags
+	if p.isWitness() {
 		return nil
 	}
-	return flagError(flag, fmt.Sprint(given), fmt.Sprintf("%s has %q", source, fmt.Sprint(actual)),
-		strings.TrimSpace("omit --"+flag+"\n"+hint))
+	first := p.old.Choices
+	if settings, _, err := config.ParseDynamic(p.Settings); err == nil && len(p.Settings) > 0 {
+		first.takeSettings(settings)
+	}
+	if slices.Equal(o.Hosts, p.Seeds) || sameElements(o.Hosts, p.Hosts) {
+		o.Hosts = nil
+	}
+	if o.SynchronousMode == first.SynchronousMode {
+		o.SynchronousMode = ""
+	}
+	if o.Backup == first.Backup {
+		o.Backup = ""
+	}
+	edit := "to change the setting, put it into " + config.LocalFile(p.configFile)
+	return cmp.Or( // these only compare
+		p.checkFlags(o.Choices, p.configFile),
+		p.checkRestoreResumes(),
+		p.checkEncryption(),
+		conflict("name", o.Name, p.Name, p.configFile, edit),
+		conflict("site", o.Site, p.config.Site, p.configFile, edit),
+		conflict("data-dir", o.DataDir, p.DataDir, p.configFile, edit),
+		conflict("bin-dir", o.BinDir, p.config.PostgreSQL.BinDir, p.configFile, edit),
+	)
 }
 
-// runsEtcd reports whether this host is an etcd member.
-func (p *plan) runsEtcd() bool { return p.voter }
+const manualPoolerHint = "to set up a pooler manually, see docs/how-to/pooling.md"
 
-func (p *plan) validate() error {
-	const notAName = "must start with a letter or digit and contain only letters, digits, '_', '.' and '-'"
-	switch {
-	case !isName(p.Cluster):
-		return flagError("cluster", p.Cluster, notAName, "use a name such as --cluster orders")
-	case !isName(p.Name):
-		return flagError("name", p.Name, notAName, "use a name such as --name db1")
-	case cluster.IsWitness(p.Name) && p.Address != p.WitnessHost && !(p.Join && p.Witness):
-		return flagError("name", p.Name, "such names are reserved for witnesses", "choose another one with --name")
-	case p.Name == "localhost":
-		return flagError("name", p.Name, "member names must be unique", "set the host name, or use --name db1")
-	case p.Site != "" && !isName(p.Site):
-		return flagError("site", p.Site, notAName, "use a name such as --site east")
-	case p.Port < 1024 || p.Port > 65535 || slices.Contains(reservedPorts(), p.Port):
-		return flagError("port", strconv.Itoa(p.Port), "not a usable port for PostgreSQL",
-			fmt.Sprint("use a port from 1024 to 65535 other than ", reservedPorts()))
-	case !slices.Contains([]string{"", "off", "on", "quorum"}, p.SynchronousMode):
-		return flagError("synchronous-mode", p.SynchronousMode, "unknown mode", "use off, on or quorum")
-	case p.DataDir != "" && !filepath.IsAbs(p.DataDir):
-		return flagError("data-dir", p.DataDir, "not an absolute path", "use a path such as /srv/postgresql/main")
-	case p.BinDir != "" && !filepath.IsAbs(p.BinDir):
-		return flagError("bin-dir", p.BinDir, "not an absolute path", "use a path such as /usr/lib/postgresql/17/bin")
+// addClients applies the flags that add the pooler or an address for clients. They cannot contradict the cluster.
+func (p *plan) addClients() error {
+	o := p.flags
+	p.Pooler = p.Pooler || o.Pooler
+	if p.addsPooler() && p.config.Pgha.Poolers.Enabled() {
+		return flagError("pooler", "", config.LocalFile(p.configFile)+" lists other poolers",
+			"remove the section pgha.poolers to replace them\n"+manualPoolerHint)
+	}
+	p.VIP, p.DNSName = cmp.Or(p.VIP, o.VIP), cmp.Or(p.DNSName, o.DNSName)
+	const hint = "to change it, first run pghactl edit-config --set pgha."
+	return cmp.Or(
+		conflict("vip", o.VIP, p.VIP, "the cluster", hint+"vip="+o.VIP),
+		conflict("dns-name", o.DNSName, p.DNSName, "the cluster", hint+"dns_name="+o.DNSName),
+	)
+}
+
+// move gives the host the address in --address.
+func (p *plan) move(ctx context.Context, m machine) error {
+	from, to := p.Address, p.flags.Address
+	listen, local := m.listenAddress(ctx, to)
+	_, wasLocal := m.listenAddress(ctx, from)
+	switch behindNAT := p.EtcdListen == anyAddress && !wasLocal; {
+	case p.flags.Join:
+		return flagError("address", to, p.configFile+" has "+strconv.Quote(from), "to change the address, omit --join")
+	case !isHost(to) || len(p.Hosts) > 1 && validateHosts([]string{from, to}) != nil:
+		return flagError("address", to, "the other members cannot connect to this address", addressHint)
+	case to == p.VIP || slices.Contains(slices.Concat(p.Hosts, p.Members), to) && !local:
+		return flagError("address", to, "another host of the cluster has this address", addressHint)
+	case !local && !behindNAT:
+		return flagError("address", to, "not an address of this host", "give the host its new address first")
+	}
+	replace := func(hosts []string) []string {
+		hosts = slices.Clone(hosts)
+		if i := slices.Index(hosts, from); i >= 0 && !slices.Contains(hosts, to) {
+			hosts[i] = to
+		}
+		return hosts
+	}
+	p.Address, p.EtcdListen = to, listen
+	p.Hosts, p.Seeds = replace(p.Hosts), replace(p.Seeds)
+	p.setMembers(slices.DeleteFunc(slices.Clone(p.Members), func(address string) bool { return address == from }))
+	if p.WitnessHost == from {
+		p.WitnessHost = to
 	}
 	return nil
 }
 
-const tokenHint = "to print the token, run pgha-agent init on a host that is already set up"
-
-func tokenFlag(text string) (token, Choices, error) {
-	t, c, err := parseToken(text)
-	if err != nil {
-		return t, c, flagError("token", "", err.Error(), tokenHint)
+// finish validates the host, and derives the values that depend on the others.
+func (p *plan) finish() (err error) {
+	if err := p.validate(); err != nil {
+		return err
 	}
-	return t, c, nil
-}
-
-func validateHosts(hosts []string) error {
-	if len(hosts) == 0 {
-		return flagError("hosts", "", "required", hostsHint)
+	if p.config, err = p.loadConfig(); err != nil || p.isWitness() {
+		return err
 	}
-	for i, host := range hosts {
-		ip, err := netip.ParseAddr(host)
-		numeric := strings.Trim(host, "0123456789.") == ""
-		switch {
-		case err != nil && (numeric || !isName(host)), ip.Zone() != "":
-			return flagError("hosts", host, "not an IP address or a host name (without a port)", hostsHint)
-		case ip.IsUnspecified(), len(hosts) > 1 && (ip.IsLoopback() || host == "localhost"):
-			return flagError("hosts", host, "the other members cannot connect to this address", hostsHint)
-		case slices.Contains(hosts[:i], host):
-			return flagError("hosts", host, "listed twice", hostsHint)
-		}
+	text, _ := p.render("pgha.yml") // loadConfig has just done so
+	if _, err := config.Parse(p.configFile, []byte(text), nil); err != nil {
+		return fmt.Errorf("these flags do not result in a valid configuration:\n%w", err)
+	}
+	// The share never grows, because a cluster that has lost a host will get another.
+	share := tuning.PoolerConnections(tuning.MaxConnections, len(p.clientHosts()))
+	p.PoolerConnections = min(share, cmp.Or(p.PoolerConnections, share))
+	if p.Pooler {
+		p.PoolerNames = slices.Concat([]string{hostOf(p.config.PostgreSQL.ConnectAddress), "localhost", "127.0.0.1"},
+			p.config.Pgha.TLS.Hosts, p.clients().Names())
 	}
 	return nil
 }
 
-// locate validates o.Hosts. It returns the entry that refers to this host and the IP address for etcd to bind to.
-func locate(ctx context.Context, o Options, m machine) (address, listen string, _ error) {
-	if err := validateHosts(o.Hosts); err != nil {
-		return "", "", err
-	}
-	list := strings.Join(o.Hosts, ",")
-	if o.Address != "" && !slices.Contains(o.Hosts, o.Address) && !o.Join {
-		return "", "", flagError("address", o.Address, "not one of --hosts "+list,
-			"use this host's entry in --hosts\n"+joinHint)
-	}
-	local := map[string]string{}
-	for _, host := range o.Hosts {
-		ips, err := m.lookup(ctx, host)
-		if err != nil && !o.Join { // the name of a lost host may be gone
-			return "", "", flagError("hosts", host, "could not resolve the name: "+err.Error(),
-				"add the name to DNS or /etc/hosts, or use IP addresses")
-		}
-		for _, ip := range ips {
-			switch ip = ip.Unmap(); {
-			case ip.String() == host && slices.Contains(m.addresses, ip):
-				local[host] = host
-			case ip.IsLoopback() || slices.Contains(m.addresses, ip):
-				// A name can resolve differently on other hosts: Debian maps a host's name to 127.0.1.1 locally.
-				local[host] = anyAddress
-			}
-		}
-	}
-	matches := slices.Sorted(maps.Keys(local))
-	switch {
-	case o.Join && !slices.Contains(o.Hosts, o.Address) && (o.Address != "" || len(matches) == 0):
-		address, err := newMemberAddress(ctx, o)
-		return address, "", err
-	case o.Address != "":
-		return o.Address, cmp.Or(local[o.Address], anyAddress), nil
-	case len(matches) == 1:
-		return matches[0], local[matches[0]], nil
-	case len(matches) > 1:
-		return "", "", flagError("hosts", list, "several entries refer to this host: "+strings.Join(matches, ", "),
-			"list each host once")
-	}
-	var own []string
-	for _, ip := range m.addresses {
-		if ip.IsGlobalUnicast() {
-			own = append(own, ip.String())
-		}
-	}
-	return "", "", flagError("hosts", list,
-		"none of these is an address of this host ("+cmp.Or(strings.Join(own, ", "), "it has none")+")",
-		"add this host to the list; behind NAT, select its entry with --address\n"+joinHint)
+// clients returns the addresses for clients that the cluster has after this run.
+func (p *plan) clients() config.Clients {
+	return config.Clients{Proxy: p.settings.Clients.Proxy, VIP: p.VIP, DNSName: p.DNSName}
 }
 
-// findPostgres returns the directory and major version of the PostgreSQL programs to use.
-func findPostgres(ctx context.Context, o Options, m machine) (dir string, major int, _ error) {
-	installed := map[int]string{}
-	if o.BinDir != "" {
-		major, err := proc.MajorVersionAs(ctx, m.postgres, filepath.Join(o.BinDir, "postgres"))
-		if err != nil {
-			return "", 0, flagError("bin-dir", o.BinDir, err.Error(),
-				"use the directory that contains postgres and initdb")
-		}
-		installed[major] = o.BinDir
-	} else {
-		for _, pattern := range m.binPatterns {
-			servers, _ := filepath.Glob(filepath.Join(pattern, "postgres")) // fails only for a malformed pattern
-			for _, server := range servers {
-				if major, err := proc.MajorVersionAs(ctx, m.postgres, server); err == nil && installed[major] == "" {
-					installed[major] = filepath.Dir(server)
-				}
-			}
-		}
+func (p *plan) addsPooler() bool { return p.Pooler && (p.old == nil || !p.old.Pooler) }
+
+func (p *plan) moves() bool { return p.old != nil && p.old.Address != p.Address }
+
+// hasRun reports whether the member has been started. Its services are then the operator's: a stopped one stays so.
+func (p *plan) hasRun() bool {
+	if p.isWitness() {
+		return hasFiles(p.config.Pgha.Etcd.DataDir)
 	}
-	majors := slices.Sorted(maps.Keys(installed))
-	found := strings.ReplaceAll(strings.Trim(fmt.Sprint(majors), "[]"), " ", ", ")
-	switch {
-	case len(majors) == 0:
-		return "", 0, flagError("bin-dir", "", "no PostgreSQL server was found in "+strings.Join(m.binPatterns, ", "),
-			"install the PostgreSQL server package, or set --bin-dir")
-	case o.PGVersion == 0 && len(majors) > 1:
-		return "", 0, flagError("pg-version", "", "required, because several versions are installed: "+found,
-			fmt.Sprintf("choose one, for example --pg-version %d", slices.Max(majors)))
-	}
-	major = cmp.Or(o.PGVersion, majors[0])
-	switch {
-	case installed[major] == "":
-		return "", 0, flagError("pg-version", strconv.Itoa(major), "this version is not installed (found: "+found+")",
-			"install it, or set --bin-dir; all members need the same major version")
-	case major < versions.OldestPostgreSQL:
-		return "", 0, flagError("pg-version", strconv.Itoa(major), "this version is not supported",
-			fmt.Sprintf("install PostgreSQL %d or later", versions.OldestPostgreSQL))
-	}
-	return installed[major], major, nil
+	return hasFiles(p.config.PostgreSQL.DataDir) && p.Adoption == nil
 }
+
+// restoring reports whether this host takes part in a restore that has not brought it any data yet.
+func (p *plan) restoring() bool { return p.Restored && !hasFiles(p.DataDir) }

@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -15,19 +14,17 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // This file implements "pgha-agent recover". It only replaces the store and requests a manual failover; the agent's
@@ -63,20 +60,16 @@ func survivesRecovery(key string) bool {
 // recovery is the plan of the surviving host.
 type recovery struct {
 	*plan
-	config *config.Config
+	// known holds the hosts of the cluster before the recovery.
+	known []string
 	// last is the state in the local etcd, which may have missed the last changes. It is empty if it could not be read.
 	last *cluster.State
 	loss string // the commits that may be lost, as sentences
 }
 
-// localStatus is the part of GET /patroni that describes the end of the WAL.
+// localStatus describes the end of this host's WAL.
 type localStatus struct {
-	Xlog struct {
-		Location pgstate.LSN `json:"location"`
-		Received pgstate.LSN `json:"received_location"`
-		Replayed pgstate.LSN `json:"replayed_location"`
-		Time     string      `json:"replayed_timestamp"`
-	} `json:"xlog"`
+	Xlog restapi.Position `json:"xlog"`
 	// written is the time of the newest WAL file, which is also known while PostgreSQL is down.
 	written time.Time
 }
@@ -94,12 +87,19 @@ func Recover(ctx context.Context, o Options, console Console) error {
 	}
 	changes = append(changes,
 		change{"Made " + r.Name + " the leader.", func() error { return r.promote(ctx, console) }},
-		change{"Recorded the recovery in the audit trail.", func() error { return r.finish(ctx) }})
+		change{"Recorded the recovery in the audit trail.", func() error { return r.record(ctx) }})
 	if err := r.apply(changes, console); err != nil {
 		return err
 	}
-	token := r.token.encode(r.Choices)
-	if r.Format == "json" {
+	// The description now has only this host. A failure to store it must not hide the token.
+	r.old.Hosts, r.old.Members = r.Hosts, nil
+	r.old.WitnessHost = ""
+	r.flags.Force = false // it has confirmed only the plan
+	if _, err := r.repair(ctx, console); err != nil {
+		fmt.Fprintf(console.Err, "Warning: %v\n", err)
+	}
+	token := r.token()
+	if o.Format == "json" {
 		return json.NewEncoder(console.Out).Encode(map[string]any{
 			"cluster": r.Cluster, "leader": r.Name, "possible_loss": r.loss, "token": token,
 		})
@@ -115,37 +115,39 @@ Keep the token secret: it gives full control of the cluster.
 }
 
 func newRecovery(o Options) (*recovery, error) {
-	switch {
-	case o.Format != "text" && o.Format != "json":
-		return nil, flagError("output", o.Format, "unknown format", "use text or json")
-	case os.Geteuid() != 0 || !hasSystemd():
+	if err := o.validate(); err != nil {
+		return nil, err
+	}
+	if os.Geteuid() != 0 || !hasSystemd() {
 		return nil, errhint.With(errors.New("the recovery needs root and systemd"), "run it as root, or %s", manualRecovery)
-	case witnessConfig(o.Config) != nil:
-		return nil, errhint.With(errors.New("this host is a witness, which has no copy of the database"),
-			"run the command on the remaining server; if there is none, see docs/how-to/disaster-recovery.md")
 	}
-	p, err := existingPlan(o)
+	h, err := loadServer(o.Config, manualRecovery)
 	if err != nil {
-		return nil, errhint.With(fmt.Errorf("this host has no usable configuration of pgha-agent init: %s", err.Error()),
-			manualRecovery)
+		return nil, err
 	}
-	c, err := config.Parse(p.Config, p.existing, nil)
+	p, err := existingPlan(o, h)
 	switch {
 	case err != nil:
 		return nil, err
-	case !p.voter:
+	case !p.Voter:
 		return nil, errhint.With(errors.New("this host runs no etcd"),
 			"run the command on a host that does, or %s", manualRecovery)
 	case !exists(filepath.Join(p.DataDir, "PG_VERSION")):
 		return nil, errhint.With(fmt.Errorf("%s has no database", p.DataDir),
 			"restore a backup instead: see docs/how-to/disaster-recovery.md")
 	}
-	p.Hosts = []string{p.Address} // the lost hosts may return, with the old store
-	return &recovery{plan: p, config: c}, nil
+	r := &recovery{plan: p, known: p.Hosts}
+	if len(p.Hosts) == 1 { // a recovery may have been interrupted
+		r.known = slices.Concat(p.Hosts, p.Seeds)
+	}
+	// The lost hosts may return, with the old store.
+	p.Hosts, p.Members = []string{p.Address}, nil
+	p.WitnessHost = ""
+	return r, nil
 }
 
 func (r *recovery) load(ctx context.Context) (state *cluster.State, err error) {
-	err = r.withCluster(func(c *admin.Client) (err error) {
+	err = r.withCluster(func(c *admin.Client, _ dcs.Store) (err error) {
 		state, err = c.Load(ctx)
 		return err
 	})
@@ -160,12 +162,8 @@ func (r *recovery) prepare(ctx context.Context, console Console) ([]change, erro
 		return nil, r.checkResumes(state)
 	}
 	var snapshot dcs.Snapshot
-	out, err := r.etcdFiles(ctx, EtcdRequest{})
-	if err == nil {
-		err = json.Unmarshal([]byte(out), &snapshot)
-	}
 	keeps := "the cluster's settings, accounts and audit trail"
-	if err != nil {
+	if err := runSelf(ctx, EtcdCommand, EtcdRequest{}, &snapshot); err != nil {
 		fmt.Fprintf(console.Err, "Warning: %.300s\n", strings.SplitN(err.Error(), "\n", 2)[0])
 		keeps = "the settings that the agent has saved. Accounts and the audit trail are lost"
 	}
@@ -180,10 +178,10 @@ func (r *recovery) prepare(ctx context.Context, console Console) ([]change, erro
 		return nil, err
 	}
 	r.loss = possibleLoss(r.Name, r.last, status)
-	if r.Backup != "" && r.last.LeaderEpoch.Holder != r.Name {
+	if len(r.backupSection()) > 0 && r.last.LeaderEpoch.Holder != r.Name {
 		r.loss += "\nBefore its promotion, it also replays any later WAL that the archive delivers."
 	}
-	kept := filepath.Join(r.EtcdDir, "etcd.before-"+time.Now().UTC().Format("20060102T150405"))
+	kept := filepath.Join(r.config.Pgha.Etcd.DataDir, "etcd.before-"+time.Now().UTC().Format("20060102T150405"))
 	fmt.Fprintf(console.Err, `etcd has no quorum, and no other host responds (%s).
 
 Plan:
@@ -197,7 +195,7 @@ Warning: a network failure looks the same from here. Make sure that the other ho
 keep them off. Together they run a second primary until one of them reaches this host, and the
 commits of that primary are then lost.
 `, strings.Join(hostsOf(others), ", "), keeps, kept, r.Name, r.loss)
-	if err := r.confirm(console); err != nil {
+	if err := r.flags.confirm(console); err != nil {
 		return nil, err
 	}
 	// The answer may have taken a while.
@@ -207,8 +205,7 @@ commits of that primary are then lost.
 	return []change{
 		{"Stopped pgha-etcd.", func() error { return stopEtcdNow(ctx) }},
 		{"Created a new etcd. The old data is in " + kept + ".", func() error {
-			_, err := r.etcdFiles(ctx, EtcdRequest{Keys: r.newKeys(), KeepAs: kept})
-			return err
+			return runSelf(ctx, EtcdCommand, EtcdRequest{Keys: r.newKeys(), KeepAs: kept}, nil)
 		}},
 		systemctl(ctx, "Started pgha-etcd.", "enable", "--now", "pgha-etcd"),
 	}, nil
@@ -225,14 +222,6 @@ func (r *recovery) checkResumes(state *cluster.State) error {
 	return nil
 }
 
-func (r *recovery) etcdFiles(ctx context.Context, request EtcdRequest) (string, error) {
-	input, err := json.Marshal(request)
-	if err != nil {
-		return "", err
-	}
-	return runWithInput(ctx, bytes.NewReader(input), "/proc/self/exe", EtcdCommand)
-}
-
 // localStatus accepts any status code, because the response has a body in every state.
 func (r *recovery) localStatus(ctx context.Context) (status localStatus, _ error) {
 	files, _ := filepath.Glob(filepath.Join(r.DataDir, "pg_wal", strings.Repeat("[0-9A-F]", 24))) // a valid pattern
@@ -241,26 +230,21 @@ func (r *recovery) localStatus(ctx context.Context) (status localStatus, _ error
 			status.written = info.ModTime()
 		}
 	}
-	err := r.withMembers(func(client *http.Client) error {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+hostPort(r.Address, restPort)+"/patroni", nil)
-		if err != nil {
-			return err
-		}
-		resp, err := client.Do(req)
-		if err != nil {
-			return err
-		}
-		return errors.Join(json.NewDecoder(resp.Body).Decode(&status), resp.Body.Close())
-	})
+	agents, err := r.agents(requestTimeout)
+	if err != nil {
+		return status, err
+	}
+	defer agents.Close()
+	response, err := agents.Do(ctx, http.MethodGet, memberURL(r.Address), "/patroni", nil)
+	if err == nil {
+		err = json.Unmarshal(response.Body, &status)
+	}
 	return status, err
 }
 
 // otherAddresses returns the addresses of etcd, the agent and PostgreSQL on all other known hosts.
 func (r *recovery) otherAddresses() (addresses []string) {
-	configured, hosts := etcdHosts(r.config)
-	if len(hosts) == 1 { // a recovery may have been interrupted
-		hosts = append(hosts, configured...)
-	}
+	hosts := slices.Clone(r.known)
 	var urls []string
 	for _, m := range r.last.Members {
 		urls = append(urls, m.APIURL)
@@ -288,19 +272,15 @@ func hostsOf(addresses []string) []string {
 
 // checkUnreachable fails if any of the addresses accepts a connection. An etcd without a quorum may serve no request.
 func checkUnreachable(ctx context.Context, addresses []string) error {
-	open := slices.Clone(addresses)
-	var wg sync.WaitGroup
-	for i, address := range addresses {
-		wg.Go(func() {
-			if conn, err := (&net.Dialer{Timeout: requestTimeout / 2}).DialContext(ctx, "tcp", address); err != nil {
-				open[i] = ""
-			} else {
-				_ = conn.Close() // nothing was sent
-			}
-		})
-	}
-	wg.Wait()
-	if open = slices.DeleteFunc(open, func(address string) bool { return address == "" }); len(open) == 0 {
+	open := slices.DeleteFunc(parallel.Map(addresses, func(address string) string {
+		conn, err := (&net.Dialer{Timeout: requestTimeout / 2}).DialContext(ctx, "tcp", address)
+		if err != nil {
+			return ""
+		}
+		_ = conn.Close() // nothing was sent
+		return address
+	}), func(address string) bool { return address == "" })
+	if len(open) == 0 {
 		return ctx.Err()
 	}
 	return errhint.With(fmt.Errorf("another host responds at %s; nothing was changed", strings.Join(open, ", ")),
@@ -333,7 +313,7 @@ func possibleLoss(name string, last *cluster.State, status localStatus) string {
 	}
 	x := status.Xlog
 	if end := max(x.Location, x.Received, x.Replayed); end != 0 {
-		text += fmt.Sprintf("\nIts WAL ends at %s. Last replayed commit: %s.", end, cmp.Or(x.Time, "unknown"))
+		text += fmt.Sprintf("\nIts WAL ends at %s. Last replayed commit: %s.", end, *cmp.Or(x.ReplayedTimestamp, new("unknown")))
 	} else if !status.written.IsZero() {
 		text += "\nPostgreSQL is down. Its WAL was last written at " + status.written.UTC().Format(time.DateTime) + " UTC."
 	}
@@ -360,22 +340,12 @@ func (r *recovery) newKeys() map[string][]byte {
 	return keys
 }
 
-// stopEtcdNow stops the local etcd without the usual wait for a majority of the others.
-func stopEtcdNow(ctx context.Context) error {
-	_, err := run(ctx, "systemctl", "stop", "--no-block", "pgha-etcd")
-	if err == nil {
-		_, _ = run(ctx, "systemctl", "kill", "--kill-who=main", "--signal=INT", "pgha-etcd") // it may have stopped
-		_, err = run(ctx, "systemctl", "stop", "pgha-etcd")
-	}
-	return err
-}
-
 // promote repeats promotionStep until this member accepts writes.
 func (r *recovery) promote(ctx context.Context, console Console) error {
 	fmt.Fprintf(console.Err, "Waiting for %s to accept writes, which can take a minute...\n", r.Name)
 	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
 	defer cancel()
-	return r.withCluster(func(c *admin.Client) error {
+	return r.withCluster(func(c *admin.Client, _ dcs.Store) error {
 		for reported := time.Now(); ; {
 			err := r.promotionStep(ctx, c)
 			if err == nil {
@@ -405,7 +375,7 @@ func (r *recovery) promotionStep(ctx context.Context, c *admin.Client) error {
 		if !state.Failover.IsZero() {
 			return errors.New("the failover is in progress")
 		}
-		_, err := run(ctx, "pghactl", "--config-file", r.Config, "failover", "--candidate", r.Name, "--force")
+		_, err := c.Switchover(ctx, state, cluster.Move{Candidate: r.Name, Failover: true, Requester: "pgha-agent recover"}, 0)
 		return cmp.Or(err, errors.New("the failover is in progress"))
 	}
 	if state.Config.StrictSync() && !state.Config.StandbyCluster && state.Sync.Waiver == "" {
@@ -417,13 +387,12 @@ func (r *recovery) promotionStep(ctx context.Context, c *admin.Client) error {
 	if state.Config.StandbyCluster {
 		path = "/leader"
 	}
-	return r.withMembers(func(client *http.Client) error {
-		return getJSON(ctx, client, hostPort(r.Address, restPort), path, new(any))
-	})
+	_, err = call[any](ctx, r.host, requestTimeout, r.Address, path, nil)
+	return err
 }
 
-func (r *recovery) finish(ctx context.Context) error {
-	return r.withStore(func(store dcs.Store, _ *pki.Identity) error {
+func (r *recovery) record(ctx context.Context) error {
+	return r.withCluster(func(_ *admin.Client, store dcs.Store) error {
 		if err := history.Record(ctx, store, "recover from the loss of etcd's majority", r.loss); err != nil {
 			return err
 		}

@@ -14,7 +14,7 @@ import (
 
 func TestPossibleLoss(t *testing.T) {
 	var status localStatus
-	status.Xlog.Received, status.Xlog.Replayed, status.Xlog.Time = 0x20, 0x10, "noon"
+	status.Xlog.Received, status.Xlog.Replayed, status.Xlog.ReplayedTimestamp = 0x20, 0x10, new("noon")
 	for _, c := range []struct {
 		leader string
 		sync   election.SyncState
@@ -45,7 +45,7 @@ func TestRecovery_CopiesNoKeyOfTheElection(t *testing.T) {
 	} {
 		snapshot.KVs = append(snapshot.KVs, dcs.KV{Key: key, Value: []byte("{}")})
 	}
-	r := recovery{plan: &plan{Options: Options{Name: "b"}}, last: cluster.Decode(snapshot, "main")}
+	r := recovery{plan: &plan{host: &host{Name: "b"}}, last: cluster.Decode(snapshot, "main")}
 	keys := r.newKeys()
 	got := strings.Join(slices.Sorted(maps.Keys(keys)), " ") + " " + string(keys[string(cluster.RemovedMembers)])
 	if want := `config pgha/accounts pgha/recovery pgha/removed_members ["a"]`; got != want {

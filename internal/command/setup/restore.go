@@ -1,14 +1,15 @@
 package setup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"regexp"
+	"io"
+	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -16,11 +17,19 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 )
 
 // This file implements --restore. Only the first host may bootstrap, so no other one can create a database,
 // even if it does not see the repository. The agent then restores bootstrap.data_source and adopts the repository.
+
+const (
+	// quietPeriod exceeds the default archive_timeout, within which a cluster that has writes archives a segment.
+	quietPeriod = 70 * time.Second
+	// aliveTimeout is short, because the hosts of a lost cluster do not respond at all.
+	aliveTimeout = 3 * time.Second
+)
 
 // restoration is the plan of the first host.
 type restoration struct {
@@ -31,11 +40,14 @@ type restoration struct {
 	formerHosts []string
 	// droppedVIP is a saved virtual IP address that the new hosts cannot hold.
 	droppedVIP string
-	// bootstrap is the text of that section.
-	bootstrap string
 }
 
-const restoreExample = "pgha-agent init --restore --hosts A,B,C --backup LOCATION"
+// dataSource is bootstrap.data_source; see config.DataSource.
+type dataSource struct {
+	Backup     any    `json:"backup"`
+	TakeOverAt string `json:"take_over_at"`
+	ToTime     string `json:"to_time,omitempty"`
+}
 
 // checkRestoreFlags refuses flags that do not fit together.
 func (o Options) checkRestoreFlags() error {
@@ -58,32 +70,33 @@ func (o Options) checkRestoreFlags() error {
 func (o Options) target() config.RecoveryTarget { return config.RecoveryTarget{ToTime: o.ToTime} }
 
 // relocate replaces those choices in a lost cluster's token that the flags of a restore may change.
-func (p *plan) relocate(c *Choices) {
-	p.restore.formerHosts = c.Hosts
-	if len(p.Hosts) > 0 {
-		c.Hosts = p.Hosts
+func (p *plan) relocate() {
+	o := p.flags
+	p.restore.formerHosts = p.Hosts
+	if len(o.Hosts) > 0 {
+		p.Hosts = o.Hosts
 	}
-	c.Backup, c.Port = cmp.Or(p.Backup, c.Backup), cmp.Or(p.Port, c.Port)
-	c.PGVersion = cmp.Or(p.PGVersion, c.PGVersion)
-	c.SynchronousMode, c.Pooler = cmp.Or(p.SynchronousMode, c.SynchronousMode), c.Pooler || p.Pooler
-	c.VIP, c.DNSName = cmp.Or(p.VIP, c.VIP), cmp.Or(p.DNSName, c.DNSName)
+	if o.Backup != "" && p.Backup == "" { // it excludes a list of repositories
+		p.PgBackRest = nil
+	}
+	p.Backup = cmp.Or(o.Backup, p.Backup)
+	p.Port = cmp.Or(o.Port, p.Port)
+	p.PGVersion = cmp.Or(o.PGVersion, p.PGVersion)
+	p.SynchronousMode = cmp.Or(o.SynchronousMode, p.SynchronousMode)
+	p.Pooler = p.Pooler || o.Pooler
+	p.VIP = cmp.Or(o.VIP, p.VIP)
+	p.DNSName = cmp.Or(o.DNSName, p.DNSName)
 }
 
-// planRestore inspects the repository, and takes the cluster's name, version and choices from there. flags holds the
-// options as they were given.
-func (p *plan) planRestore(ctx context.Context, flags Options) (err error) {
-	if p.Address != p.Hosts[0] {
-		if len(flags.Hosts) > 0 || flags.Backup != "" || flags.ToTime != "" {
-			return flagError("restore", "", "this host ("+p.Address+") is not the first in --hosts",
-				"run this command on "+p.Hosts[0]+", then run the command that it prints on this host")
-		}
-		return nil
+// planRestore inspects the repository, and takes the cluster's name, version and choices from there.
+func (p *plan) planRestore(ctx context.Context) (err error) {
+	o := p.flags
+	if p.backup.PgBackRest == nil {
+		return flagError("backup", "", "required with --restore",
+			"name the lost cluster's backups: pgha-agent init --restore --hosts A,B,C --backup LOCATION")
 	}
-	if p.Backup == "" {
-		return flagError("backup", "", "required with --restore", "name the lost cluster's backups: "+restoreExample)
-	}
-	p.first, p.restore.cluster = true, flags.Cluster
-	if p.Token != "" {
+	p.first, p.restore.cluster = true, o.Cluster
+	if o.Token != "" {
 		p.restore.cluster = p.Cluster
 	}
 	if err := p.checkPrograms(ctx); err != nil {
@@ -93,37 +106,44 @@ func (p *plan) planRestore(ctx context.Context, flags Options) (err error) {
 		return err
 	}
 	found := p.restore
-	err = cmp.Or(conflict("pg-version", flags.PGVersion, found.Backup.Major, "the backup", ""), p.checkTokenCurrent())
+	err = cmp.Or(conflict("pg-version", o.PGVersion, found.Backup.Major, "the backup", ""), p.checkTokenCurrent())
 	if err != nil {
 		return err
 	}
 	p.Cluster, p.PGVersion = found.Cluster, found.Backup.Major
 	if found.Saved != nil {
-		var settings clusterSettings
-		if err := json.Unmarshal(found.Saved.Settings, &settings); err != nil {
+		if p.settings, _, err = config.ParseDynamic(found.Saved.Settings); err != nil {
 			return fmt.Errorf("could not read the saved settings: %w", err)
 		}
-		location := p.Backup
-		p.takeSettings(settings)
-		p.Backup, p.Pooler = location, found.Saved.Pooler || flags.Pooler
-		p.SynchronousMode = cmp.Or(flags.SynchronousMode, p.SynchronousMode)
-		p.VIP, p.DNSName = cmp.Or(flags.VIP, p.storedClients.VIP), cmp.Or(flags.DNSName, p.storedClients.DNSName)
-		p.hasAppRole = p.storedClients.Proxy // only init sets pgha.proxy
+		given := p.Choices
+		p.takeSettings(p.settings)
+		p.Backup, p.PgBackRest = given.Backup, given.PgBackRest
+		p.Pooler = found.Saved.Pooler || o.Pooler
+		p.SynchronousMode = cmp.Or(o.SynchronousMode, p.SynchronousMode)
+		p.VIP, p.DNSName = cmp.Or(o.VIP, p.VIP), cmp.Or(o.DNSName, p.DNSName)
+		p.hasAppRole = p.settings.Clients.Proxy // only init sets pgha.proxy
 	}
-	if _, err := p.vipFiles(); err != nil && flags.VIP == "" { // the new hosts are in another subnet
-		p.restore.droppedVIP, p.VIP = p.VIP, ""
+	if p.VIP != "" && o.VIP == "" {
+		if _, err := findVIPDevice(p.VIP); err != nil { // the new hosts are in another subnet
+			p.restore.droppedVIP, p.VIP = p.VIP, ""
+		}
 	}
 	return nil
+}
+
+func (p *plan) findRestorePoint(ctx context.Context) (restorePoint, error) {
+	result, err := p.runProbe(ctx, probeRequest{Cluster: p.restore.cluster, Find: true, ToTime: p.flags.target().Time()})
+	return result.Found, err
 }
 
 // checkTokenCurrent refuses a token that a rotation has replaced. It accepts a later one, because the hosts may have
 // been lost before the leader saved the new CA.
 func (p *plan) checkTokenCurrent() error {
 	saved := p.restore.Saved
-	if p.Token == "" || saved == nil || saved.CA == "" {
+	if p.flags.Token == "" || saved == nil || saved.CA == "" {
 		return nil
 	}
-	for _, secret := range append([]string{p.token.String()}, p.Former...) {
+	for _, secret := range slices.Concat(p.Secrets, p.Former) {
 		if identity, err := pki.Load(pki.Options{Secret: secret}); err != nil || identity.Status().CAFingerprint == saved.CA {
 			return err
 		}
@@ -132,46 +152,34 @@ func (p *plan) checkTokenCurrent() error {
 		"use the token of the last rotation, or see \"Without the token\" in docs/how-to/disaster-recovery.md")
 }
 
-// bootstrapSection matches that section of a new configuration, with the comment before it.
-func bootstrapSection() *regexp.Regexp {
-	return regexp.MustCompile(`(?m)^(?:#.*\n)*bootstrap:\n(?:  .*\n)+\n?`)
-}
-
-// renderRestore prepares the bootstrap section of the first host.
-func (p *plan) renderRestore(flags Options) error {
-	var fresh struct {
-		Bootstrap struct{ DCS map[string]any }
+// setRestoredSettings sets the bootstrap section of a host of a restore.
+func (p *plan) setRestoredSettings() (err error) {
+	settings := map[string]any{}
+	if p.first {
+		if settings, err = p.restoredSettings(); err != nil {
+			return fmt.Errorf("could not read the saved settings: %w", err)
+		}
+		p.DataSource = &dataSource{Backup: p.Backup, TakeOverAt: p.restore.LastSegment, ToTime: p.flags.ToTime}
+		if len(p.PgBackRest) > 0 {
+			p.DataSource.Backup = p.backupSection()
+		}
+		p.ResetsAdmin = p.flags.Token == "" && p.Adopted == ""
 	}
-	if err := yaml.Unmarshal([]byte(p.newConfiguration()), &fresh); err != nil {
-		return err
+	if p.Adopted != "" { // every host needs the mark, which selects the superuser's rules in pg_hba
+		config.MergePatch(settings, map[string]any{"pgha": map[string]any{"adopted": p.Adopted}})
 	}
-	settings, err := p.restoredSettings(fresh.Bootstrap.DCS, flags)
-	if err != nil {
-		return fmt.Errorf("could not read the saved settings: %w", err)
+	if len(settings) > 0 {
+		p.Settings, err = json.Marshal(settings)
 	}
-	source := map[string]string{"backup": p.Backup, "take_over_at": p.restore.LastSegment}
-	if p.ToTime != "" {
-		source["to_time"] = p.ToTime
-	}
-	section := map[string]any{"data_source": source, "dcs": settings}
-	if p.Token == "" && p.Adopted == "" { // the password derives from the token, like those of the agent
-		section["post_bootstrap"] = fmt.Sprintf(`%q --no-psqlrc -c "DO 'BEGIN ALTER ROLE %s PASSWORD ''%s''; `+
-			`EXCEPTION WHEN undefined_object THEN NULL; END'"`, p.BinDir+"/psql", adminUser, p.adminVerifier)
-	}
-	text := bytes.NewBufferString("# This section restores the cluster only once: while the archive ends at " +
-		"take_over_at.\n# Change the settings with \"pghactl edit-config\".\n")
-	encoder := yaml.NewEncoder(text)
-	encoder.SetIndent(2)
-	err = errors.Join(encoder.Encode(map[string]any{"bootstrap": section}), encoder.Close())
-	p.restore.bootstrap = text.String() + "\n"
 	return err
 }
 
-// restoredSettings returns the saved settings, adjusted to the flags. fresh holds those of a new cluster.
-func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings map[string]any, _ error) {
+// restoredSettings returns the saved settings, adjusted to the flags.
+func (p *plan) restoredSettings() (settings map[string]any, _ error) {
+	fresh := p.newSettings()
 	if p.restore.Saved == nil {
 		if p.Adopted != "" { // the agent has no password for the superuser, and other roles must be admitted
-			config.MergePatch(fresh, map[string]any{"pgha": map[string]any{"tune": nil}, "postgresql": map[string]any{
+			config.MergePatch(fresh, map[string]any{"postgresql": map[string]any{
 				"pg_hba": []string{"local all postgres peer", "hostssl all +" + clientsRole + " all md5"},
 			}})
 		}
@@ -180,10 +188,7 @@ func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings m
 	if err := yaml.Unmarshal(p.restore.Saved.Settings, &settings); err != nil {
 		return nil, err
 	}
-	saved, _, err := config.ParseDynamic(p.restore.Saved.Settings)
-	if err != nil {
-		return nil, err
-	}
+	saved := p.settings
 	// These keys are requests to the lost cluster, or describe the files of its hosts.
 	own := map[string]any{"restore": nil, "postgres_version": nil, "declared": nil}
 	defaults, _ := fresh["pgha"].(map[string]any)
@@ -194,7 +199,7 @@ func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings m
 	if changes := p.backupPatch(saved.Backup); len(changes) > 0 {
 		own["backup"] = changes
 	}
-	if flags.SynchronousMode != "" {
+	if p.flags.SynchronousMode != "" {
 		patch["synchronous_mode"], patch["synchronous_mode_strict"] = fresh["synchronous_mode"], p.strict()
 	}
 	if old, _ := settings["postgresql"].(map[string]any); old["pg_hba"] == nil { // it was in the hosts' files
@@ -217,7 +222,7 @@ func (p *plan) restoredSettings(fresh map[string]any, flags Options) (settings m
 // backupPatch returns the changes to the saved section pgha.backup.
 func (p *plan) backupPatch(saved config.Backup) map[string]any {
 	patch, duplicates := map[string]any{}, map[string]any{}
-	if saved.To != "" { // otherwise the section lists its repositories
+	if saved.To != "" && p.Backup != "" { // otherwise the section lists its repositories
 		patch["to"] = p.Backup
 	}
 	for name := range p.BackupOptions { // pgBackRest rejects an option that two files set
@@ -229,45 +234,36 @@ func (p *plan) backupPatch(saved config.Backup) map[string]any {
 	return patch
 }
 
-// followsRestore reports whether c belongs to a later host of a restore. It has no settings for a bootstrap, except for
-// the mark of an adopted cluster.
-func followsRestore(c *config.Config) bool {
-	b := c.Bootstrap
-	return b == nil || b.Adopted && b.DataSource == nil && len(b.DCS) == 1
-}
-
 // checkRestoreResumes refuses --restore on a host that was set up without it.
-func (p *plan) checkRestoreResumes(c *config.Config) error {
-	restores := followsRestore(c) || c.Bootstrap.DataSource != nil
-	if p.Restore && !restores {
-		return flagError("restore", "", p.Config+" already exists, and a restore needs an empty host",
+func (p *plan) checkRestoreResumes() error {
+	switch o := p.flags; {
+	case o.Restore && !p.Restored:
+		return flagError("restore", "", p.configFile+" already exists, and a restore needs an empty host",
 			"for a running cluster, use pghactl restore\nif it is lost, run systemctl stop 'pgha-*' and move away the "+
 				"contents of /etc/pgha and "+baseDir+", and "+backupOptionsFile)
+	case o.ToTime != "" && (p.DataSource == nil || p.DataSource.ToTime != o.ToTime):
+		return flagError("to-time", o.ToTime, p.configFile+" has another target", "omit --to-time")
 	}
-	if p.ToTime != "" && (followsRestore(c) || c.Bootstrap.DataSource.ToTime != p.ToTime) {
-		return flagError("to-time", p.ToTime, p.Config+" has another target", "omit --to-time")
-	}
-	p.hasAppRole, p.Restore = restores && p.storedClients.Proxy, restores && !hasFiles(p.DataDir)
 	return nil
 }
 
 // confirmRestore checks that the cluster is really lost, shows the plan and requests a confirmation.
 func (p *plan) confirmRestore(ctx context.Context, console Console) error {
-	if !p.Restore || !p.first {
+	if !p.Restored || !p.first {
 		return nil
 	}
 	if err := p.checkClusterLost(ctx, console.Err); err != nil {
 		return err
 	}
 	fmt.Fprint(console.Err, p.restorePlan())
-	return p.confirm(console)
+	return p.flags.confirm(console)
 }
 
 func (p *plan) restorePlan() string {
 	r, stamp := p.restore, func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 	target := "the end of the archive, last written at " + stamp(r.Archived) + "; unarchived commits are lost"
-	if p.ToTime != "" {
-		target = stamp(p.target().Time()) + "; the archive was last written at " + stamp(r.Archived)
+	if p.flags.ToTime != "" {
+		target = stamp(p.flags.target().Time()) + "; the archive was last written at " + stamp(r.Archived)
 	}
 	settings := "as last saved in the repository, including any commands in them"
 	if r.Saved == nil {
@@ -277,7 +273,7 @@ func (p *plan) restorePlan() string {
 		settings += ",\n               without the virtual IP " + r.droppedVIP + " (see --vip)"
 	}
 	clients := "keep their passwords, and their ca.crt"
-	if p.Token == "" {
+	if p.flags.Token == "" {
 		clients = "need the new ca.crt, and keep their passwords"
 		if p.Adopted == "" {
 			clients += ", except that of the role " + adminUser
@@ -293,7 +289,7 @@ Restore cluster %s (PostgreSQL %d) on %s:
 Make sure that no host of the lost cluster can start again.
 
 `, p.Cluster, p.PGVersion, strings.Join(p.Hosts, ", "), r.Backup.Name, r.Backup.Size>>20,
-		stamp(r.Backup.Stop), target, settings, clients, p.Backup)
+		stamp(r.Backup.Stop), target, settings, clients, cmp.Or(p.Backup, "its repositories"))
 }
 
 // explainMissingVersion rewords the failure of findPostgres for a restore, whose version is not a choice.
@@ -304,4 +300,83 @@ func (p *plan) explainMissingVersion(err error) error {
 	}
 	return errhint.With(fmt.Errorf("the backup needs PostgreSQL %d: %s", major, err.Error()),
 		"install the package postgresql-%d on all hosts, or set --bin-dir", major)
+}
+
+// checkClusterLost returns an error if a member of the cluster responds, or if its archive still grows.
+func (p *plan) checkClusterLost(ctx context.Context, progress io.Writer) error {
+	const hint = "stop all of its hosts first; to add this host to it, use --join instead of --restore"
+	r := p.restore
+	urls := memberURLs(r.formerHosts)
+	if r.Saved != nil {
+		urls = append(urls, strings.TrimSuffix(r.Saved.Leader, "/patroni"))
+	}
+	if url := p.findRunning(ctx, urls, r.Backup.SystemID); url != "" {
+		return flagError("restore", "", "cluster "+p.Cluster+" is still running at "+url, hint)
+	}
+	if rest := min(quietPeriod-time.Since(r.Archived), quietPeriod); rest > 0 {
+		fmt.Fprintf(progress, "WAL was archived very recently. Checking for %.0f s that no more arrives...\n",
+			rest.Seconds())
+		if !wait.Sleep(ctx, rest) {
+			return ctx.Err()
+		}
+	}
+	now, err := p.findRestorePoint(ctx)
+	if err == nil && now.LastSegment != r.LastSegment {
+		return flagError("restore", "", "cluster "+p.Cluster+" is still running: it has just archived "+now.LastSegment,
+			hint)
+	}
+	return err
+}
+
+func memberURLs(hosts []string) (urls []string) {
+	for _, address := range hosts {
+		urls = append(urls, memberURL(address))
+	}
+	return urls
+}
+
+// findRunning returns the first URL of a REST API whose member has the given database system, or "".
+func (p *plan) findRunning(ctx context.Context, urls []string, system uint64) string {
+	// Without the old token there is no CA. The request has no secret, and the response is only compared.
+	configs := []*tls.Config{{InsecureSkipVerify: true}}
+	if identity, err := p.identity(); err == nil && p.flags.Token != "" {
+		configs = append(configs, identity.ClientConfig())
+	}
+	results := make(chan string, len(urls)*len(configs))
+	for _, url := range urls {
+		for _, c := range configs {
+			go func() {
+				if systemAt(ctx, url, c) == strconv.FormatUint(system, 10) {
+					results <- url
+				} else {
+					results <- ""
+				}
+			}()
+		}
+	}
+	for range cap(results) {
+		if url := <-results; url != "" {
+			return url
+		}
+	}
+	return ""
+}
+
+// systemAt returns the system identifier in a member's health check, or "" after any failure.
+func systemAt(ctx context.Context, url string, c *tls.Config) string {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/health", nil)
+	if err != nil {
+		return ""
+	}
+	client := http.Client{Timeout: aliveTimeout, Transport: &http.Transport{TLSClientConfig: c, DisableKeepAlives: true}}
+	resp, err := client.Do(req)
+	if err != nil {
+		return ""
+	}
+	defer func() { _ = resp.Body.Close() }() // it was only read
+	var status struct {
+		SystemID string `json:"database_system_identifier"`
+	}
+	_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&status) // another program may have the port
+	return status.SystemID
 }

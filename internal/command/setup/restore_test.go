@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"errors"
 	"reflect"
 	"strings"
 	"testing"
@@ -11,22 +12,32 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup"
 )
 
+// restoreFrom makes p the plan of a restore from a repository with the given saved settings, which may be empty.
+func restoreFrom(t *testing.T, p *plan, settings string) {
+	t.Helper()
+	p.Restored, p.restore.LastSegment = true, "000000020000000000000011" // YAML could take it for a number
+	var err error
+	if settings != "" {
+		p.restore.Saved = &backup.Saved{Settings: []byte(settings)}
+		p.settings, _, err = config.ParseDynamic(p.restore.Saved.Settings)
+	}
+	if err := errors.Join(err, p.setRestoredSettings()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 	o := defaults()
 	o.Backup = "/mnt/moved"
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
-	p.Restore, p.restore.LastSegment = true, "000000020000000000000011" // YAML could take it for a number
 	p.BackupOptions = map[string]string{cipherType: "aes-256-cbc", cipherPass: "secret"}
-	p.restore.Saved = &backup.Saved{Settings: []byte(`{"ttl": 40, "pause": true, "standby_cluster": {"host": "far"},
+	restoreFrom(t, p, `{"ttl": 40, "pause": true, "standby_cluster": {"host": "far"},
 		 "maximum_lag_on_failover": 8589934592,
 		"postgresql": {"parameters": {"work_mem": "16MB"}, "pg_hba": ["hostssl app app all scram-sha-256"]},
 		"pgha": {"backup": {"to": "/mnt/old", "drop_wal_below": "never",
 		"pgbackrest": {"global": {"repo1-cipher-type": "aes-256-cbc", "compress-type": "zst"}}},
-		"restore": {"id": "x", "to_latest": true}}}`)}
-	if err := p.renderRestore(o); err != nil {
-		t.Fatal(err)
-	}
-	c, err := config.Parse("pgha.yml", p.configuration(), nil)
+		"restore": {"id": "x", "to_latest": true}}}`)
+	c, err := config.Parse("pgha.yml", configuration(t, p), nil)
 	if err != nil || len(c.Warnings) > 0 {
 		t.Fatal(err, c)
 	}
@@ -46,19 +57,19 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 }
 
 func TestRestore_RefusesTokenFromBeforeRotation(t *testing.T) {
-	earlier, saved, later := newToken(), newToken(), newToken()
-	identity, err := pki.Load(pki.Options{Secret: saved.String() + " " + earlier.String()})
+	earlier, saved, later := newSecret(), newSecret(), newSecret()
+	identity, err := pki.Load(pki.Options{Secret: saved + " " + earlier})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := basePlan(Options{Token: "given"})
+	p := &plan{host: &host{}, flags: Options{Token: "given"}}
 	p.restore.Saved = &backup.Saved{CA: identity.Status().CAFingerprint}
-	for i, given := range []token{earlier, saved, later} {
-		p.token = given
+	for i, given := range []string{earlier, saved, later} {
+		p.Secrets = []string{given}
 		if err := p.checkTokenCurrent(); (err != nil) != (given == earlier) {
 			t.Errorf("after %d rotations: %v", i, err)
 		}
-		p.Former = append(p.Former, given.String())
+		p.Former = append(p.Former, given)
 	}
 }
 
@@ -66,7 +77,7 @@ func TestRestore_LaterHostCannotBootstrap(t *testing.T) {
 	o := defaults()
 	o.Backup = "/mnt/backups"
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
-	later := Options{Token: p.token.encode(p.Choices), Restore: true, Config: DefaultConfig}
+	later := Options{Token: p.token(), Restore: true, Config: DefaultConfig}
 	if _, c := load(t, later, testMachine(t, "db2", "10.0.0.2", "17")); c.Bootstrap != nil {
 		t.Errorf("the second host has the bootstrap section %+v", c.Bootstrap)
 	}
@@ -77,22 +88,19 @@ func TestRestore_AdoptedClusterKeepsItsSuperuserOnEveryHost(t *testing.T) {
 	o := defaults()
 	o.Backup, o.Adopted = "/mnt/backups", "7726150435071087056"
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
-	p.Restore, p.restore.LastSegment = true, "000000020000000000000011"
-	if err := p.renderRestore(o); err != nil {
-		t.Fatal(err)
-	}
-	first, err := config.Parse("pgha.yml", p.configuration(), nil)
+	restoreFrom(t, p, "")
+	first, err := config.Parse("pgha.yml", configuration(t, p), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if raw, _ := first.InitialDynamic(); !strings.Contains(string(raw), "local all postgres peer") {
 		t.Errorf("without saved settings, the agent cannot log in: %s", raw)
 	}
-	later := Options{Token: p.token.encode(p.Choices), Restore: true, Config: DefaultConfig}
+	later := Options{Token: p.token(), Restore: true, Config: DefaultConfig}
 	_, second := load(t, later, testMachine(t, "db2", "10.0.0.2", "17"))
 	for _, c := range []*config.Config{first, second} {
 		if c.Bootstrap == nil || !c.Bootstrap.Adopted || c.Bootstrap.PostBootstrap != "" || passwords(c)[0] != "" ||
-			followsRestore(c) != (c == second) {
+			(c.Bootstrap.DataSource == nil) != (c == second) {
 			t.Errorf("%s has the bootstrap section %+v, or a password for the superuser", c.Name, c.Bootstrap)
 		}
 	}
@@ -108,7 +116,7 @@ func TestEncryptBackups_TokenCarriesRandomPassphrase(t *testing.T) {
 	o.Backup = "/mnt/backups"
 	p, _ := load(t, o, m)
 	other, _ := load(t, o, m)
-	second, _ := load(t, Options{Token: p.token.encode(p.Choices), Config: DefaultConfig},
+	second, _ := load(t, Options{Token: p.token(), Config: DefaultConfig},
 		testMachine(t, "db2", "10.0.0.2", "17"))
 	passphrase := p.BackupOptions[cipherPass]
 	if passphrase == other.BackupOptions[cipherPass] || p.BackupOptions[cipherType] != "aes-256-cbc" ||
@@ -116,7 +124,7 @@ func TestEncryptBackups_TokenCarriesRandomPassphrase(t *testing.T) {
 		t.Errorf("options of the first host %v, the second %v, another cluster %v", p.BackupOptions,
 			second.BackupOptions, other.BackupOptions)
 	}
-	if strings.Contains(string(p.configuration()), passphrase) {
+	if strings.Contains(string(configuration(t, p)), passphrase) {
 		t.Error("the configuration contains the passphrase")
 	}
 }

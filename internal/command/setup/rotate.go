@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -15,25 +15,30 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/etcdserver"
 	"github.com/pgha/pgha/internal/feature/accounts"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
 	// stepTimeout covers the restarts of all etcd members, one after the other.
 	stepTimeout  = 3 * time.Minute
 	stepInterval = time.Second
+	// witnessTimeout is the time that the operator has to run the command on the witness.
+	witnessTimeout = 30 * time.Minute
 )
 
 // rotation is one run of "pgha-agent rotate-token"; see package tokenrotation.
 type rotation struct {
 	*plan
 	console Console
-	next    token
+	next    string // the new secret
 	// members are those of the confirmed plan. No other address gets the secret.
 	members  []admin.MemberInfo
 	witness  admin.MemberInfo // the zero value if there is none
@@ -43,29 +48,21 @@ type rotation struct {
 // RotateToken replaces the token of a running cluster and everything that derives from it, and prints the new one. Of
 // o, it uses Force and Format.
 func RotateToken(ctx context.Context, o Options, console Console) error {
-	if o.Format != "text" && o.Format != "json" {
-		return flagError("output", o.Format, "unknown format", "use text or json")
+	o.Config = DefaultConfig
+	if err := o.validate(); err != nil {
+		return err
 	}
-	if !exists(DefaultConfig) {
-		return errhint.With(errors.New("this host has no "+DefaultConfig), "run this command on a member\n%s",
-			tokenrotation.ManualHint)
+	r := &rotation{plan: &plan{flags: o}, console: console, next: newSecret()}
+	if err := r.reload(); err != nil {
+		return err
 	}
-	if o.Config = DefaultConfig; witnessConfig(o.Config) != nil {
-		return errhint.With(errors.New("this host is a witness"), "run this command on a server")
-	}
-	p, err := existingPlan(o)
-	if err != nil {
-		return errhint.With(fmt.Errorf("could not read the setup of this host: %s", err.Error()),
-			"run this command as root\n%s", tokenrotation.ManualHint)
-	}
-	r := &rotation{plan: p, console: console, next: newToken()}
 	if err := r.findMembers(ctx); err != nil {
 		return err
 	}
 	if err := r.showPlan(ctx); err != nil {
 		return err
 	}
-	if err := r.confirm(console); err != nil {
+	if err := o.confirm(console); err != nil {
 		return err
 	}
 	if err := r.run(ctx); err != nil {
@@ -75,17 +72,39 @@ func RotateToken(ctx context.Context, o Options, console Console) error {
 	return r.printResult()
 }
 
+// reload reads the host again, because each step changes its secrets.
+func (r *rotation) reload() error {
+	h, err := loadServer(r.flags.Config, tokenrotation.ManualHint)
+	if err != nil {
+		return err
+	}
+	p, err := existingPlan(r.flags, h)
+	if err == nil {
+		r.plan = p
+	}
+	return err
+}
+
+// findMembers sets the members, and the witness, which has no agent.
 func (r *rotation) findMembers(ctx context.Context) error {
-	return r.withCluster(func(c *admin.Client) error {
-		membership, err := c.Membership(ctx)
-		if err == nil && membership.Error != "" {
-			err = errors.New(membership.Error)
-		}
+	return r.withCluster(func(c *admin.Client, _ dcs.Store) error {
+		membership, err := readMembership(ctx, c)
 		if err != nil {
-			return errhint.With(fmt.Errorf("could not read the members from etcd: %w", err), "check pghactl list")
+			return err
 		}
-		r.members = slices.Clone(membership.Members)
-		return cmp.Or(r.separateWitness(), checkComplete(membership.Members))
+		for _, m := range membership.Members {
+			if isWitnessMember(m) {
+				r.witness = m
+			} else {
+				r.members = append(r.members, m)
+			}
+		}
+		if r.witness.Name != "" && !r.witness.EtcdResponding {
+			return errhint.With(fmt.Errorf("the witness %s does not respond; nothing was changed", r.witness.Name),
+				"start its pgha-etcd; after an interrupted rotation, run pgha-agent init --token - --join --witness\n"+
+					"there, with the token that pgha-agent init prints here")
+		}
+		return checkComplete(membership.Members)
 	})
 }
 
@@ -93,7 +112,7 @@ func (r *rotation) findMembers(ctx context.Context) error {
 func checkComplete(members []admin.MemberInfo) error {
 	voters := 0
 	for _, m := range members {
-		hasAgent := m.Responds() && validateHosts([]string{m.Host}) == nil
+		hasAgent := m.Responds() && isHost(m.Host)
 		if !hasAgent && !isWitnessMember(m) || m.Etcd != "" && !m.EtcdResponding {
 			return errhint.With(
 				fmt.Errorf("member %s does not respond, and could not return later; nothing was changed", m.Name),
@@ -120,7 +139,7 @@ func (r *rotation) showPlan(ctx context.Context) error {
 	if i < 0 {
 		return errhint.With(errors.New("the cluster has no writable primary; nothing was changed"), "check pghactl list")
 	}
-	infos, err := callMember[[]accounts.Info](ctx, r.plan, r.members[i], http.MethodGet, accounts.ListPath, nil)
+	infos, err := call[[]accounts.Info](ctx, r.host, requestTimeout, r.members[i].Host, accounts.ListPath, nil)
 	if err != nil {
 		return fmt.Errorf("could not list the accounts of the REST API: %w", err)
 	}
@@ -166,7 +185,7 @@ func (r *rotation) printWarnings() {
 }
 
 func (r *rotation) run(ctx context.Context) error {
-	request := tokenrotation.Request{ID: tokenrotation.Derive(r.next.secret, "rotation")[:32]}
+	request := tokenrotation.Request{ID: tokenrotation.Derive(keyOf(r.next), "rotation")[:32]}
 	if err := r.record(ctx, "start to rotate the token", func(id *string) { *id = request.ID }); err != nil {
 		return err
 	}
@@ -182,9 +201,10 @@ func (r *rotation) run(ctx context.Context) error {
 		{tokenrotation.Files, "Updated the files in /etc/pgha."},
 		{tokenrotation.Poolers, ""},
 	} {
-		switch request.Step = s.step; s.step { // a value is sent only when it is needed
+		request.Step = s.step
+		switch s.step { // a value is sent only when it is needed
 		case tokenrotation.Trust:
-			request.Secret = r.next.String()
+			request.Secret = r.next
 		case tokenrotation.Drop:
 			if err := r.awaitWitness(ctx); err != nil {
 				return err
@@ -213,12 +233,33 @@ func (r *rotation) passwords() map[string]string {
 		tokenrotation.Superuser, tokenrotation.Replication, tokenrotation.Rewind, tokenrotation.RESTAPI,
 		tokenrotation.Pooler, tokenrotation.Admin,
 	} {
-		all[account] = r.next.password(account)
+		all[account] = tokenrotation.Password(r.next, account)
 	}
 	if r.Adopted != "" { // a role of that name is the operator's
 		delete(all, tokenrotation.Admin)
 	}
 	return all
+}
+
+// awaitWitness has the operator give the witness the new secret. The servers must already use it, because the witness
+// then trusts no other. They cannot drop the old one before, because each needs the witness's vote while it restarts.
+func (r *rotation) awaitWitness(ctx context.Context) error {
+	if r.witness.Name == "" {
+		return nil
+	}
+	identity, err := pki.Load(pki.Options{Secret: r.next})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(r.console.Err, "\nRun this on the witness %s now. Until then, the loss of a server can stop writes.\n\n"+
+		"    echo %s | pgha-agent init --token - --join --witness\n\nWaiting for the witness...\n",
+		hostOf(r.witness.EtcdEndpoint), r.token())
+	return retry(ctx, witnessTimeout, func(ctx context.Context) error {
+		if err := etcdserver.Ping(ctx, identity, r.witness.EtcdEndpoint); err != nil {
+			return fmt.Errorf("the witness does not accept the new secret: %w", err)
+		}
+		return nil
+	})
 }
 
 // record changes tokenrotation.Key, and adds an action to the audit trail.
@@ -228,8 +269,7 @@ func (r *rotation) record(ctx context.Context, action string, change func(id *st
 		names = append(names, m.Name+" ("+m.Host+")")
 	}
 	return retry(ctx, stepTimeout, func(ctx context.Context) error {
-		return r.withCluster(func(c *admin.Client) error {
-			store := c.AuditedStore().Store
+		return r.withCluster(func(_ *admin.Client, store dcs.Store) error {
 			if _, err := tokenrotation.Key.Update(ctx, store, change); err != nil {
 				return fmt.Errorf("could not record the rotation: %w", err)
 			}
@@ -254,7 +294,7 @@ func retry(ctx context.Context, timeout time.Duration, attempt func(context.Cont
 func (r *rotation) complete(ctx context.Context, request tokenrotation.Request) error {
 	replies, done := make([]tokenrotation.Reply, len(r.members)), map[int]bool{}
 	err := retry(ctx, stepTimeout, func(ctx context.Context) error {
-		if err := r.send(ctx, request, replies, done); err != nil {
+		if err := errors.Join(r.send(ctx, request, replies, done), r.reload()); err != nil {
 			return err
 		}
 		if !slices.ContainsFunc(replies, func(reply tokenrotation.Reply) bool { return reply.Primary }) {
@@ -282,7 +322,8 @@ func (r *rotation) send(
 			continue
 		}
 		wg.Go(func() {
-			replies[i], errs[i] = callMember[tokenrotation.Reply](ctx, r.plan, m, http.MethodPost, tokenrotation.Path, request)
+			replies[i], errs[i] = call[tokenrotation.Reply](ctx, r.host, tokenrotation.RequestTimeout, m.Host,
+				tokenrotation.Path, request)
 			if errs[i] != nil {
 				errs[i] = fmt.Errorf("member %s: %w", m.Name, errs[i])
 			}
@@ -295,38 +336,129 @@ func (r *rotation) send(
 	return cmp.Or(errs...)
 }
 
-// callMember uses the secret that this host has at that moment.
-func callMember[T any](ctx context.Context, p *plan, m admin.MemberInfo, method, path string, body any) (none T, _ error) {
-	_, identity, err := p.identity()
-	if err != nil {
-		return none, err
-	}
-	agents, err := client.New(client.Options{Identity: identity, Timeout: tokenrotation.RequestTimeout})
-	if err != nil {
-		return none, err
-	}
-	defer agents.Close()
-	return feature.Call[T](ctx, agents, method, "https://"+hostPort(m.Host, restPort), path, body)
-}
-
 func (r *rotation) printResult() error {
-	r.token, r.Former = r.next, r.formerSecrets()
-	text := r.token.encode(r.Choices)
-	if r.Format == "json" {
+	if r.flags.Format == "json" {
 		encoder := json.NewEncoder(r.console.Out)
 		encoder.SetIndent("", "  ")
 		return encoder.Encode(map[string]any{
-			"token": text, "admin_password": r.adminPassword(), "ca_file": r.CAFile,
+			"token": r.token(), "admin_password": r.adminPassword(), "ca_file": r.caFile(),
 			"warnings": append([]string{}, r.warnings...),
 		})
 	}
 	r.printWarnings()
 	out := "\nThe old token no longer works. Replace your copy with this one, and keep it secret:\n\n" +
-		"    echo " + text + " | pgha-agent init --token - --join\n"
+		"    " + r.tokenCommand() + " --join\n"
 	if password := r.adminPassword(); password != "" {
 		out += "\nThe role admin has a new password:\n\n    user=admin password=" + password + "\n"
 	}
 	_, err := fmt.Fprintf(r.console.Out, "%s\nGive the clients the new %s. Their old copy still works, but a holder of the "+
-		"old\ntoken can pose as the server to them.\n", out, r.CAFile)
+		"old\ntoken can pose as the server to them.\n", out, r.caFile())
 	return err
+}
+
+// The rest of this file is the helper that changes the files in /etc/pgha for a rotation. It runs as root for the user
+// postgres, who must not be able to steer it. That user therefore provides only the step and a secret in the form of a
+// token. All paths are fixed, and all other content comes from root's files.
+
+const maxHelperRequest = 1 << 10
+
+// ServeRotation reads one tokenrotation.Request, changes the files, and writes a tokenrotation.HelperReply.
+func ServeRotation(in io.Reader, out io.Writer) error {
+	var r tokenrotation.Request
+	if json.NewDecoder(io.LimitReader(in, maxHelperRequest)).Decode(&r) != nil {
+		return errors.New("could not decode the request")
+	}
+	var reply tokenrotation.HelperReply
+	if err := rotateFiles(DefaultConfig, r); err != nil {
+		reply = tokenrotation.HelperReply{Error: err.Error(), Hint: errhint.Of(err)}
+	}
+	return json.NewEncoder(out).Encode(reply)
+}
+
+// rotateFiles applies a step to the host, and writes the files that it changes. Check rehearses a whole rotation.
+func rotateFiles(configFile string, r tokenrotation.Request) error {
+	h, err := loadServer(configFile, tokenrotation.ManualHint)
+	if err != nil {
+		return err
+	}
+	unlock, err := h.lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	before, err := h.files()
+	if err != nil {
+		return err
+	}
+	if err := h.rotate(r); err != nil {
+		return err
+	}
+	after, err := h.files()
+	if err != nil {
+		return err
+	}
+	updates, err := h.updates(slices.DeleteFunc(after, func(f file) bool { return slices.Contains(before, f) }))
+	if err != nil {
+		return err
+	}
+	if r.Step == tokenrotation.Check {
+		return h.checkRotation(updates)
+	}
+	for _, u := range updates {
+		if err := u.change().apply(); err != nil {
+			return err
+		}
+	}
+	return h.save()
+}
+
+// rotate changes the secrets of the host for a step.
+func (h *host) rotate(r tokenrotation.Request) error {
+	if r.Step == tokenrotation.Check {
+		h.Secrets = []string{newSecret()}
+		return h.derivePasswords(h.Secrets[0])
+	}
+	others := slices.DeleteFunc(slices.Clone(h.Secrets), func(s string) bool { return s == r.Secret })
+	switch trusted, issues := len(others) < len(h.Secrets), h.Secrets[0] == r.Secret; {
+	case !isSecret(r.Secret):
+		return errors.New("the secret does not have the form of a token")
+	case r.Step == tokenrotation.Trust && !issues:
+		h.Secrets = append(others, r.Secret)
+	case r.Step == tokenrotation.Issue && trusted:
+		if !issues && !slices.Contains(h.Former, h.Secrets[0]) {
+			h.Former = append(h.Former, h.Secrets[0])
+		}
+		h.Secrets = append([]string{r.Secret}, others...)
+	case r.Step == tokenrotation.Drop && issues:
+		h.Secrets = []string{r.Secret}
+	case r.Step == tokenrotation.Files && issues && len(others) == 0:
+		return h.derivePasswords(r.Secret)
+	default:
+		return errors.New("the step does not follow the previous one")
+	}
+	return nil
+}
+
+// checkRotation refuses a rotation that would discard an edit, keep an old password, or lock the poolers' clients out.
+func (h *host) checkRotation(updates []update) error {
+	if i := slices.IndexFunc(updates, func(u update) bool { return u.edited }); i >= 0 {
+		return errhint.With(fmt.Errorf("%s is generated, but was edited", updates[i].path), "on that host, %s", h.editedHint())
+	}
+	c, err := h.loadConfig()
+	if err != nil {
+		return err
+	}
+	for _, a := range tokenrotation.Accounts(c) {
+		if a.Password != h.password(a.Label) {
+			return errhint.With(fmt.Errorf("%s sets the password of %s", config.LocalFile(h.configFile), a.Name),
+				"remove it there, and use pghactl rotate-password")
+		}
+	}
+	for _, unit := range []string{"pgha-pooler", "pgha-pooler-read"} {
+		if pooler.IgnoresPasswordFile("/run/"+unit, h.path("pooler/password")) {
+			return errhint.With(fmt.Errorf("the running %s would not load a new password", unit),
+				"on that host, run: systemctl restart pgha-pooler pgha-pooler-read")
+		}
+	}
+	return nil
 }

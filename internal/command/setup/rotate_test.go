@@ -4,31 +4,25 @@ import (
 	"context"
 	"errors"
 	"io"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 )
 
 // rotatableHost writes the files of a new host into a temporary directory.
 func rotatableHost(t *testing.T) *plan {
 	t.Helper()
-	o := defaults()
-	o.Config = filepath.Join(t.TempDir(), "pgha.yml")
-	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
-	if err := errors.Join(os.WriteFile(p.Config, p.configuration(), 0o600),
-		os.WriteFile(p.SecretFile, []byte(p.token.String()+"\n"), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	p := newHost(t, func(*Options) {})
+	writeFiles(t, p)
 	return p
 }
 
 func (p *plan) helperStep(step tokenrotation.Step, secret string) error {
-	return basePlan(Options{Config: p.Config}).rotateFiles(tokenrotation.Request{Step: step, Secret: secret})
+	return rotateFiles(p.configFile, tokenrotation.Request{Step: step, Secret: secret})
 }
 
 func TestRotateFiles_CompletesAfterAnyInterruption(t *testing.T) {
@@ -36,36 +30,36 @@ func TestRotateFiles_CompletesAfterAnyInterruption(t *testing.T) {
 		tokenrotation.Check, tokenrotation.Trust, tokenrotation.Issue, tokenrotation.Drop, tokenrotation.Files,
 	}
 	for done := range len(steps) + 1 {
-		p, abandoned, next := rotatableHost(t), newToken(), newToken()
+		p, abandoned, next := rotatableHost(t), newSecret(), newSecret()
 		for i, step := range slices.Concat(steps[:done], steps) {
-			secret := next.String()
+			secret := next
 			if i < done {
-				secret = abandoned.String()
+				secret = abandoned
 			}
 			if err := errors.Join(p.helperStep(step, secret), p.helperStep(step, secret)); err != nil {
 				t.Fatalf("after %d steps: %s: %v", done, step, err)
 			}
 		}
-		now, err := existingPlan(Options{Config: p.Config})
-		if err != nil {
-			t.Fatal(err)
+		secrets, former := readTestFile(p.path("cluster.secret")), readTestFile(p.path("cluster.secret.former"))
+		if secrets != next+"\n" || !strings.HasPrefix(former, p.Secrets[0]+"\n") {
+			t.Errorf("after %d steps: secrets %q, former ones %q", done, secrets, former)
 		}
-		if now.secretText() != next.String()+"\n" || len(now.Former) == 0 || now.Former[0] != p.token.String() {
-			t.Errorf("after %d steps: secrets %q, former ones %q", done, now.secretText(), now.Former)
+		if n, warning := repairHost(t, p, false); n != 0 || warning != "" {
+			t.Errorf("after %d steps: init finds %d changes: %s", done, n, warning)
 		}
 		for _, account := range []string{"superuser", "replication", "restapi"} {
-			if !strings.Contains(string(now.existing), next.password(account)) {
+			if !strings.Contains(readTestFile(p.configFile), tokenrotation.Password(next, account)) {
 				t.Errorf("after %d steps: the configuration lacks the new password of %s", done, account)
 			}
 		}
-		if strings.Contains(string(now.existing), p.adminVerifier) {
+		if strings.Contains(readTestFile(p.configFile), p.AdminVerifier) {
 			t.Errorf("after %d steps: a bootstrap would set the old password of admin", done)
 		}
 	}
 }
 
 func TestRotateFiles_RefusesWithoutChange(t *testing.T) {
-	p, next := rotatableHost(t), newToken().String()
+	p, next := rotatableHost(t), newSecret()
 	for _, tt := range []struct {
 		step         tokenrotation.Step
 		secret, want string
@@ -79,7 +73,15 @@ func TestRotateFiles_RefusesWithoutChange(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", tt.step, err, tt.want)
 		}
 	}
-	if p.secretText() != p.token.String()+"\n" {
+	for path, want := range map[string]string{p.configFile: "was edited", config.LocalFile(p.configFile): "sets the password"} {
+		before := readTestFile(path)
+		writeTestFile(t, path, "restapi: {authentication: {password: mine}}\n")
+		if err := p.helperStep(tokenrotation.Check, ""); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", path, err, want)
+		}
+		writeTestFile(t, path, before)
+	}
+	if readTestFile(p.path("cluster.secret")) != p.Secrets[0]+"\n" {
 		t.Error("the secret has changed")
 	}
 }

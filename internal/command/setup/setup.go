@@ -1,24 +1,23 @@
-// Package setup implements "pgha-agent init", which configures and starts one member, with its pooler and backups.
+// Package setup implements "pgha-agent init", "recover" and "rotate-token", which configure and start one member, with
+// its proxy, pooler and backups.
+//
+// One document, the type host, describes what init has set up. Each command changes that value, renders all files from
+// it (files.go), and applies the differences. No command reads its inputs from a generated file.
 //
 // The first host generates a token, which carries the secret and the cluster-wide choices to the others. All checks run
-// before the first change. The secret and the configuration are written first, so a second run completes an interrupted
-// one. The token is not stored: a later run builds it from the secret and the cluster's current hosts and settings.
-// Setup never changes another host's files, never discards a setting and never deletes data.
+// before the first change, and a second run completes an interrupted one. Setup never changes another host's files,
+// never discards an edit without a confirmation, and never deletes data.
 package setup
 
 import (
-	"cmp"
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"net"
-	"net/netip"
 	"os"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -26,54 +25,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // DefaultConfig is the configuration file that the systemd units read.
 const DefaultConfig = "/etc/pgha/pgha.yml"
-
-const (
-	defaultCluster = "main"
-	baseDir        = "/var/lib/pgha"
-	secretFileName = "cluster.secret"
-)
-
-// Choices holds the options that are equal on all members. Their JSON form is part of the token.
-type Choices struct {
-	// Adopted is the system identifier of the server from which the cluster was made, or "". Needs is set with it.
-	Adopted string `json:"y,omitempty"`
-	Needs   *needs `json:"n,omitempty"`
-
-	Hosts           []string `json:"h"` // addresses of the etcd members; the first one creates the etcd cluster
-	Cluster         string   `json:"c"`
-	Port            int      `json:"p"` // of PostgreSQL
-	PGVersion       int      `json:"v"` // major version
-	SynchronousMode string   `json:"s"`
-	Pooler          bool     `json:"o,omitempty"`
-	Backup          string   `json:"b,omitempty"` // directory or bucket URL
-	// BackupOptions holds further options of pgBackRest for that repository, which may be secrets.
-	BackupOptions map[string]string `json:"e,omitempty"`
-
-	VIP     string `json:"i,omitempty"` // virtual IP address for clients
-	DNSName string `json:"d,omitempty"` // name of a load balancer
-	// AppVerifier is the SCRAM verifier of the role app. It is empty in an adopted or restored cluster.
-	AppVerifier string `json:"a,omitempty"`
-	// Former holds the secrets that rotations have replaced, for the clients that still have their CA certificates.
-	Former []string `json:"f,omitempty"`
-	// storedClients holds the cluster's settings before this run. It is not part of the token.
-	storedClients config.Clients
-
-	// WitnessHost is the one of Hosts that runs only etcd, or "".
-	WitnessHost string `json:"w,omitempty"`
-}
 
 // Options holds the flags of "pgha-agent init". Zero values come from the token, are detected, or have a default.
 type Options struct {
 	Choices
 	Adopt              bool // take over the server that runs on this host
 	ReplaceCertificate bool // of the adopted server
-	Force              bool // do not ask for confirmation
+	Force              bool // do not ask for confirmation, and replace generated files that were edited
 
 	// Witness makes the last of Hosts a witness or, with Join, this host.
 	Witness bool
@@ -95,6 +57,100 @@ type Options struct {
 	Restore        bool   // recreate a lost cluster from Backup
 	ToTime         string // recovery target of Restore; empty for the end of the archive
 	EncryptBackups bool
+}
+
+// validate refuses flags that are invalid on any host, and makes Config absolute.
+func (o *Options) validate() (err error) {
+	switch {
+	case o.Format != "text" && o.Format != "json":
+		return flagError("output", o.Format, "unknown format", "use text or json; --config sets the path of the file")
+	case len(o.Replace) > 0 && !o.Join:
+		return flagError("replace", o.Replace[0], "requires --join", joinHint)
+	case o.Adopt && o.Join:
+		return flagError("adopt", "", "applies only to the first hosts of a cluster, not with --join",
+			"stop and disable this server, and omit --adopt to clone the primary")
+	}
+	if o.Config, err = filepath.Abs(o.Config); err != nil {
+		return flagError("config", "", err.Error(), "use an absolute path")
+	}
+	if err := o.validateClients(); err != nil {
+		return err
+	}
+	return o.checkRestoreFlags()
+}
+
+// changesClients reports whether a flag requests a pooler or an address for clients.
+func (o Options) changesClients() bool { return o.Pooler || o.VIP != "" || o.DNSName != "" }
+
+// configures reports whether a flag requests more than the repair of a host that is already set up.
+func (o Options) configures() bool {
+	return len(o.Hosts) > 0 || o.Token != "" || o.Join || o.changesClients()
+}
+
+// Run validates the options, prompts for missing ones on a terminal, sets up what this host lacks and prints the token
+// and the connection strings. Without flags, it only repairs the generated files of a configured host, and prints.
+func Run(ctx context.Context, o Options, console Console) error {
+	if err := o.validate(); err != nil {
+		return err
+	}
+	p, err := prepare(ctx, o, console)
+	if err != nil {
+		return err
+	}
+	if o.DryRun {
+		text, err := p.render("pgha.yml")
+		fmt.Fprint(console.Out, text)
+		return err
+	}
+	var changes []change
+	switch {
+	case p.adopting:
+		changes, err = p.adopt(ctx, console)
+	case p.old == nil || o.configures() || p.moves():
+		changes, err = p.configure(ctx, console)
+	default: // the token is printed even if the repair fails, because it may be needed in an incident
+		changes, err = p.repair(ctx, console)
+		return errors.Join(p.print(ctx, console.Out, changes), err)
+	}
+	if err != nil {
+		return err
+	}
+	return p.print(ctx, console.Out, changes)
+}
+
+// prepare returns the plan for the flags. It changes nothing.
+func prepare(ctx context.Context, o Options, console Console) (p *plan, _ error) {
+	m, err := inspectMachine()
+	if err != nil {
+		return nil, err
+	}
+	old, err := loadHost(o.Config)
+	if err != nil {
+		return nil, err
+	}
+	var found *adoption
+	if old == nil && o.Adopt || old != nil && old.Adoption != nil && (o.Adopt || o.configures()) {
+		if found, err = findAdoption(ctx, &o, old); err != nil {
+			return nil, err
+		}
+	}
+	if old == nil || o.Token == "-" {
+		if err := complete(ctx, &o, m, console); err != nil {
+			return nil, err
+		}
+	}
+	if old == nil {
+		p, err = newPlan(ctx, o, m)
+	} else {
+		p, err = changedPlan(ctx, o, m, old)
+	}
+	if err == nil && found != nil {
+		err = p.takeServer(found)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return p, p.finish()
 }
 
 // Console is the standard input and output of the command.
@@ -127,6 +183,76 @@ func (c Console) acceptInterrupts() {
 	}
 }
 
+// complete reads the options that the command line left open: the token after "--token -" and, on a terminal, the
+// hosts and the token of a joining host. It repeats a prompt until the answer is valid.
+func complete(ctx context.Context, o *Options, m machine, console Console) error {
+	lines := bufio.NewScanner(console.In)
+	prompt := func(label string, accept func(answer string) error) error {
+		for {
+			if console.Interactive {
+				fmt.Fprint(console.Err, label+": ")
+			}
+			if !lines.Scan() {
+				return fmt.Errorf("could not read %q from standard input: unexpected end of input", label)
+			}
+			err := accept(strings.TrimSpace(lines.Text()))
+			if err == nil || !console.Interactive {
+				return err
+			}
+			fmt.Fprintln(console.Err, errhint.Text(err))
+		}
+	}
+	if o.Join && o.Token == "" && console.Interactive {
+		o.Token = "-"
+	}
+	if console.Interactive && len(o.Hosts) == 0 && o.Token == "" {
+		err := prompt("Addresses of all hosts, separated by commas", func(answer string) error {
+			o.Hosts = splitHosts(answer)
+			_, _, err := m.locate(ctx, *o)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if console.Interactive && o.Token == "" {
+		if address, _, err := m.locate(ctx, *o); err == nil && address != o.Hosts[0] {
+			o.Token = "-"
+		}
+	}
+	if o.Token != "-" {
+		return nil
+	}
+	return prompt("Token printed by the first host", func(answer string) error {
+		o.Token = answer
+		_, _, err := parseToken(answer)
+		return err
+	})
+}
+
+func splitHosts(list string) []string {
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' })
+}
+
+// confirm returns nil if the operator accepts the plan that was printed, or has used --force.
+func (o Options) confirm(console Console) error {
+	switch {
+	case o.Force:
+	case !console.Interactive:
+		return flagError("force", "", "required without a terminal; nothing was changed", "read the plan, and add --force")
+	case !console.agrees():
+		return errors.New("canceled; nothing was changed")
+	}
+	return nil
+}
+
+func (c Console) agrees() bool {
+	fmt.Fprint(c.Err, "Continue? [y/N] ")
+	answer, _ := bufio.NewReader(c.In).ReadString('\n') // an incomplete line is judged like any other
+	answer = strings.ToLower(strings.TrimSpace(answer))
+	return answer == "y" || answer == "yes"
+}
+
 // flagError reports an invalid or missing flag. value is empty if the flag is missing or is a secret.
 func flagError(flag, value, problem, hint string) error {
 	name := "--" + flag
@@ -136,147 +262,12 @@ func flagError(flag, value, problem, hint string) error {
 	return errhint.With(errors.New(name+": "+problem), "%s", hint)
 }
 
-// machine holds the facts about this host that the configuration depends on.
-type machine struct {
-	hostname    string
-	environ     []string
-	addresses   []netip.Addr // of the network interfaces
-	lookup      func(ctx context.Context, host string) ([]netip.Addr, error)
-	binPatterns []string // directories in which PostgreSQL may be installed
-	// postgres runs the programs in place of root, because they may belong to that user. It is nil for other users.
-	postgres *syscall.Credential
-}
-
-func inspectMachine() (machine, error) {
-	m, err := inspectNetwork()
-	if err != nil {
-		return m, err
+// conflict returns an error if a flag is set and differs from the value in source.
+func conflict[T comparable](flag string, given, actual T, source, hint string) error {
+	var unset T
+	if given == unset || given == actual {
+		return nil
 	}
-	if m.postgres, err = proc.Unprivileged(); err != nil {
-		return m, errhint.With(err, "install the PostgreSQL server package")
-	}
-	return m, nil
-}
-
-// inspectNetwork is like inspectMachine for a host without PostgreSQL.
-func inspectNetwork() (machine, error) {
-	m := machine{
-		environ: os.Environ(),
-		lookup: func(ctx context.Context, host string) ([]netip.Addr, error) {
-			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-		},
-		binPatterns: []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/local/pgsql/bin", "/usr/bin"},
-	}
-	addrs, err := net.InterfaceAddrs()
-	if err != nil {
-		return m, fmt.Errorf("could not list the network addresses of this host: %w", err)
-	}
-	for _, a := range addrs {
-		if prefix, err := netip.ParsePrefix(a.String()); err == nil {
-			m.addresses = append(m.addresses, prefix.Addr())
-		}
-	}
-	if m.hostname, err = os.Hostname(); err != nil {
-		return m, fmt.Errorf("could not get the host name: %w", err)
-	}
-	return m, nil
-}
-
-// Run validates the options, prompts for missing ones on a terminal, sets up what this host lacks and prints the token
-// and the connection strings. On a configured host, it only prints unless o has Hosts, Token, Pooler, Join or
-// an address for clients.
-func Run(ctx context.Context, o Options, console Console) error {
-	if o.Format != "text" && o.Format != "json" {
-		return flagError("output", o.Format, "unknown format", "use text or json; --config sets the path of the file")
-	}
-	if err := cmp.Or(o.validateClients(), o.checkRestoreFlags()); err != nil {
-		return err
-	}
-	switch witness, err := o.isWitness(ctx, console); {
-	case err != nil:
-		return err
-	case witness:
-		return runWitness(ctx, o, console)
-	case o.adopts():
-		return runAdoption(ctx, o, console)
-	}
-	p, err := prepare(ctx, o, console)
-	if err != nil {
-		return err
-	}
-	text := p.configuration()
-	if _, err := config.Parse(p.Config, text, nil); err != nil {
-		return fmt.Errorf("these flags do not result in a valid configuration:\n%w", err)
-	}
-	if o.DryRun {
-		_, err := console.Out.Write(text)
-		return err
-	}
-	var changes []change
-	if p.existing == nil || len(o.Hosts) > 0 || o.Token != "" || o.Pooler || o.Join || o.changesClients() {
-		if changes, err = p.changes(ctx, console.Err); err != nil {
-			return err
-		}
-		if err := p.confirmSeat(console); err != nil {
-			return err
-		}
-		changes = slices.Concat(p.removals(ctx, console.Err), changes, p.seatChanges(ctx))
-	}
-	if err := p.confirmRestore(ctx, console); err != nil {
-		return err
-	}
-	if err := p.apply(changes, console); err != nil {
-		return err
-	}
-	if o.Format == "json" {
-		return p.printJSON(console.Out, changes)
-	}
-	_, err = io.WriteString(console.Out, p.nextSteps())
-	return err
-}
-
-// apply makes the changes in order, and reports those that have a text.
-func (p *plan) apply(changes []change, console Console) error {
-	for _, c := range changes {
-		if err := c.apply(); err != nil {
-			return errhint.With(err, "fix the cause and repeat the command as root; it continues with this step")
-		}
-		if p.Format == "text" && c.text != "" {
-			fmt.Fprintln(console.Out, c.text)
-		}
-	}
-	return nil
-}
-
-func prepare(ctx context.Context, o Options, console Console) (*plan, error) {
-	m, err := inspectMachine()
-	if err != nil {
-		return nil, err
-	}
-	if o.Config, err = filepath.Abs(o.Config); err != nil {
-		return nil, flagError("config", "", err.Error(), "use an absolute path")
-	}
-	if len(o.Replace) > 0 && !o.Join {
-		return nil, flagError("replace", o.Replace[0], "requires --join", joinHint)
-	}
-	_, err = os.Lstat(o.Config)
-	isNew := errors.Is(err, fs.ErrNotExist)
-	if isNew || o.Token == "-" {
-		if err := complete(ctx, &o, m, console); err != nil {
-			return nil, err
-		}
-	}
-	if isNew {
-		return newPlan(ctx, o, m)
-	}
-	p, err := existingPlan(o)
-	if err != nil {
-		return nil, err
-	}
-	p.findAppRole(ctx, m)
-	return p, p.followCluster(ctx, m)
-}
-
-func splitHosts(list string) []string {
-	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' })
+	return flagError(flag, fmt.Sprint(given), fmt.Sprintf("%s has %q", source, fmt.Sprint(actual)),
+		strings.TrimSpace("omit --"+flag+"\n"+hint))
 }

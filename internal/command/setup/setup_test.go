@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -55,10 +54,13 @@ func defaults() Options {
 func load(t *testing.T, o Options, m machine) (*plan, *config.Config) {
 	t.Helper()
 	p, err := newPlan(t.Context(), o, m)
+	if err == nil {
+		err = p.finish()
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := config.Parse("pgha.yml", p.configuration(), nil)
+	c, err := config.Parse("pgha.yml", configuration(t, p), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,6 +68,15 @@ func load(t *testing.T, o Options, m machine) (*plan, *config.Config) {
 		t.Errorf("warnings %v, ignored settings %v", c.Warnings, c.Ignored)
 	}
 	return p, c
+}
+
+func configuration(t *testing.T, p *plan) []byte {
+	t.Helper()
+	text, err := p.render("pgha.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return []byte(text)
 }
 
 func passwords(c *config.Config) []string {
@@ -77,7 +88,7 @@ func TestPlan_JoiningHostSharesPasswordsAndEtcdMembers(t *testing.T) {
 	o := defaults()
 	p, first := load(t, o, testMachine(t, "db1.example.com", "10.0.0.1", "15"))
 	_, unrelated := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
-	o.Token = p.token.encode(p.Choices)
+	o.Token = p.token()
 	_, second := load(t, o, testMachine(t, "db2", "10.0.0.2", "15"))
 
 	if !slices.Equal(passwords(first), passwords(second)) {
@@ -103,7 +114,7 @@ func TestPlan_TokenCarriesClusterWideOptions(t *testing.T) {
 		m := testMachine(t, "db1", "10.0.0.1", "15", "17")
 		m.environ = []string{"PGBACKREST_REPO1_S3_KEY_SECRET=a=b", "HOME=/root"}
 		p, c := load(t, o, m)
-		token := regexp.MustCompile(`echo (\S+) \| pgha-agent init --token -`).FindStringSubmatch(p.nextSteps())[1]
+		token := regexp.MustCompile(`echo (\S+) \| pgha-agent init --token -`).FindStringSubmatch(p.nextSteps(t.Context()))[1]
 		second, _ := load(t, Options{Token: token, Config: DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15", "17"))
 		o.BackupOptions = map[string]string{"repo1-s3-key-secret": "a=b"}
 		o.AppVerifier = p.AppVerifier
@@ -133,8 +144,8 @@ func TestPlan_QuorumCommitIsDefaultForThreeHosts(t *testing.T) {
 		if got := c.Bootstrap.DCS["synchronous_mode"]; got != tc.want {
 			t.Errorf("%d hosts, flag %q: synchronous_mode = %v, want %v", tc.hosts, tc.flag, got, tc.want)
 		}
-		if explained := strings.Contains(p.nextSteps(), "synchronous_mode=off"); explained == (tc.want == any(false)) {
-			t.Errorf("%d hosts, flag %q: the output does not match the mode:\n%s", tc.hosts, tc.flag, p.nextSteps())
+		if explained := strings.Contains(p.nextSteps(t.Context()), "synchronous_mode=off"); explained == (tc.want == any(false)) {
+			t.Errorf("%d hosts, flag %q: the output does not match the mode:\n%s", tc.hosts, tc.flag, p.nextSteps(t.Context()))
 		}
 	}
 }
@@ -157,9 +168,47 @@ func TestPlan_EtcdAddresses(t *testing.T) {
 	}
 }
 
+// testToken returns the token of a new cluster, with a change of its choices.
+func testToken(change func(*Choices)) string {
+	c := Choices{Hosts: defaults().Hosts, Cluster: "main", Port: 5432, PGVersion: 15, SynchronousMode: "quorum"}
+	change(&c)
+	return encodeToken(newSecret(), c)
+}
+
+// Anybody can compute the checksum of a token, and root writes its values into files and scripts.
+func TestParseToken_RefusesEachUnsafeValue(t *testing.T) {
+	const unsafe = "1\n$(id)"
+	changes := map[string]func(*Choices){
+		"Cluster":         func(c *Choices) { c.Cluster = unsafe },
+		"Hosts":           func(c *Choices) { c.Hosts[2] = unsafe },
+		"WitnessHost":     func(c *Choices) { c.WitnessHost = unsafe },
+		"Port":            func(c *Choices) { c.Port = 22 },
+		"SynchronousMode": func(c *Choices) { c.SynchronousMode = unsafe },
+		"VIP":             func(c *Choices) { c.VIP = unsafe },
+		"DNSName":         func(c *Choices) { c.DNSName = unsafe },
+		"Backup":          func(c *Choices) { c.Backup = "/mnt/" + unsafe },
+		"PgBackRest":      func(c *Choices) { c.Backup, c.PgBackRest = "/mnt", []byte(`{"global": {"config": "/x"}}`) },
+		"BackupOptions":   func(c *Choices) { c.BackupOptions = map[string]string{"repo1-s3-key": unsafe} },
+		"AppVerifier":     func(c *Choices) { c.AppVerifier = unsafe },
+		"Former":          func(c *Choices) { c.Former = []string{unsafe} },
+		"Adopted":         func(c *Choices) { c.Adopted = unsafe },
+		"Needs":           func(c *Choices) { c.Needs = &needs{Tablespaces: []string{unsafe}} },
+	}
+	for field := range reflect.TypeFor[Choices]().Fields() {
+		if field.Name == "Pooler" || field.Name == "PGVersion" { // every value is safe
+			continue
+		}
+		if changes[field.Name] == nil {
+			t.Errorf("Choices.%s needs a check in validate, and a case here", field.Name)
+		} else if _, _, err := parseToken(testToken(changes[field.Name])); err == nil {
+			t.Errorf("a token with an unsafe %s was accepted", field.Name)
+		}
+	}
+}
+
 func TestPlan_RejectsInvalidFlags(t *testing.T) {
 	hosts := func(list string) func(*Options) { return func(o *Options) { o.Hosts = splitHosts(list) } }
-	valid := newToken().encode(Choices{Hosts: defaults().Hosts, Cluster: "main", Port: 5432, PGVersion: 15})
+	valid := testToken(func(*Choices) {})
 	for want, change := range map[string]func(*Options){
 		`--hosts: required`:                                        hosts(""),
 		`--hosts "10.0.0.1:5432": not an IP address`:               hosts("10.0.0.1:5432"),
@@ -203,17 +252,17 @@ func TestPlan_RejectsInvalidFlags(t *testing.T) {
 
 // The expected values were computed with "openssl dgst -sha256 -hmac". Hosts with different pgha versions rely on them.
 func TestToken_DerivationIsStable(t *testing.T) {
-	tok := token{"ABCDEFGHIJKLMNOPQRSTUVWXYZ"}
-	if got := tok.String(); got != "pgha1-ABCDEFGHIJKLMNOPQRSTUVWXYZ-ded83d" {
-		t.Errorf("secret = %s", got)
+	secret := secretOf("ABCDEFGHIJKLMNOPQRSTUVWXYZ")
+	if secret != "pgha1-ABCDEFGHIJKLMNOPQRSTUVWXYZ-ded83d" {
+		t.Errorf("secret = %s", secret)
 	}
-	if got, want := tok.password("superuser"), "07b9dda427a24c9a950045b442c4e155"; got != want {
+	if got, want := (&host{PasswordSecret: secret}).password("superuser"), "07b9dda427a24c9a950045b442c4e155"; got != want {
 		t.Errorf("password = %s, want %s", got, want)
 	}
 }
 
 func TestComplete_RepeatsPromptUntilAnswerIsValid(t *testing.T) {
-	o, want := defaults(), newToken().encode(Choices{})
+	o, want := defaults(), testToken(func(*Choices) {})
 	o.Hosts = nil
 	var prompts bytes.Buffer
 	in := strings.NewReader("10.0.0.9\n10.0.0.1, 10.0.0.2, 10.0.0.3\nwrong\n" + want + "\n")
@@ -227,7 +276,7 @@ func TestComplete_RepeatsPromptUntilAnswerIsValid(t *testing.T) {
 }
 
 func TestComplete_ReadsTokenFromPipe(t *testing.T) {
-	o, want := defaults(), newToken().encode(Choices{})
+	o, want := defaults(), testToken(func(*Choices) {})
 	o.Token = "-"
 	if err := complete(t.Context(), &o, machine{}, Console{In: strings.NewReader(want)}); err != nil || o.Token != want {
 		t.Errorf("token = %q, error = %v", o.Token, err)
@@ -258,9 +307,9 @@ func TestWriteFiles_ClosedConfiguration(t *testing.T) {
 	p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
 	writeFiles(t, p)
 	identity, err := c.Identity()
-	ca, _ := os.ReadFile(p.CAFile)
+	ca, _ := os.ReadFile(p.caFile())
 	if err != nil || !identity.Required() || !c.StoreUsesTLS() || !identity.TrustedBy(ca) {
-		t.Errorf("the configuration does not require TLS with the CA in %s: %v", p.CAFile, err)
+		t.Errorf("the configuration does not require TLS with the CA in %s: %v", p.caFile(), err)
 	}
 	stored, _ := json.Marshal(c.Bootstrap.DCS)
 	dynamic, _, _ := config.ParseDynamic(stored)
@@ -275,73 +324,6 @@ func TestWriteFiles_ClosedConfiguration(t *testing.T) {
 	}
 }
 
-// writeFiles writes the files that p lacks, and returns their number.
-func writeFiles(t *testing.T, p *plan) int {
-	t.Helper()
-	changes, err := p.fileChanges(false)
-	for _, c := range changes {
-		err = errors.Join(err, c.apply())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return len(changes)
-}
-
-// interrupted returns the options and the plan of a run that has written only the secret and the configuration,
-// which ends with extra.
-func interrupted(t *testing.T, extra string) (Options, *plan) {
-	t.Helper()
-	o := defaults()
-	o.Config = filepath.Join(t.TempDir(), "pgha.yml")
-	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
-	for dir := p.BinDir; len(dir) > len(os.TempDir()); dir = filepath.Dir(dir) { // root runs the programs as postgres
-		if err := os.Chmod(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := errors.Join(os.WriteFile(p.SecretFile, []byte(p.token.String()+"\n"), 0o600),
-		os.WriteFile(o.Config, append(p.configuration(), extra...), 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	return o, p
-}
-
-func TestExistingPlan_CompletesInterruptedRunOnce(t *testing.T) {
-	o, first := interrupted(t, "")
-	for _, want := range []int{3, 0} {
-		p, err := existingPlan(o)
-		if err != nil || p.token.encode(p.Choices) != first.token.encode(first.Choices) {
-			t.Fatalf("the token has changed: %v", err)
-		}
-		if got := writeFiles(t, p); got != want {
-			t.Errorf("wrote %d files, want %d", got, want)
-		}
-	}
-	o.Token = newToken().encode(first.Choices)
-	if _, err := existingPlan(o); err == nil || !strings.Contains(err.Error(), "another cluster") {
-		t.Errorf("with a foreign token: %v", err)
-	}
-}
-
-func TestExistingPlan_AddsPoolerAndKeepsEdits(t *testing.T) {
-	const edit = "# far away\ntags: {nofailover: true}\n"
-	o, _ := interrupted(t, edit)
-	p, err := existingPlan(Options{Config: o.Config, Choices: Choices{Pooler: true}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	c, err := config.Parse(o.Config, p.configuration(), nil)
-	if err != nil || !c.Pgha.Poolers.OnMembers || !bytes.HasSuffix(p.configuration(), []byte(edit)) {
-		t.Errorf("error %v in:\n%s", err, p.configuration())
-	}
-	o, _ = interrupted(t, "  poolers: {addresses: ['10.0.0.9:6432'], password: secret}\n")
-	o.Pooler = true
-	if _, err := existingPlan(o); err == nil || !strings.Contains(err.Error(), "other poolers") {
-		t.Errorf("with other poolers: %v", err)
-	}
-}
-
 func TestOnlyRootControls_RefusesWritableAncestor(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Chmod(dir, 0o777); err != nil || onlyRootControls(dir+"/a/b") || !onlyRootControls("/etc/missing/dir") {
@@ -349,31 +331,20 @@ func TestOnlyRootControls_RefusesWritableAncestor(t *testing.T) {
 	}
 }
 
-func TestEquivalentCertificate_DetectsRotationAndNewNames(t *testing.T) {
-	issue := func(secret token, hosts ...string) []byte {
-		cert, key, err := pki.IssueServer(secret.String(), "pooler", hosts)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return append(cert, key...)
-	}
-	secret := newToken()
-	for i, other := range [][]byte{issue(secret, "db1"), issue(newToken(), "db1"), issue(secret, "db1", "10.0.0.1"), nil} {
-		if got := equivalentCertificate(other, issue(secret, "db1")); got != (i == 0) {
-			t.Errorf("certificate %d: equivalent = %t", i, got)
-		}
-	}
-}
-
-func TestCheckEmpty_RejectsExistingData(t *testing.T) {
+func TestCheckLeftovers_RejectsExistingData(t *testing.T) {
 	empty, used := t.TempDir(), t.TempDir()
 	if err := errors.Join(os.Mkdir(empty+"/lost+found", 0o700), os.Mkdir(used+"/base", 0o700)); err != nil {
 		t.Fatal(err)
 	}
+	p := newHost(t, func(*Options) {})
 	for _, dirs := range [][2]string{{empty, empty + "/missing"}, {used, empty}, {empty, used}} {
-		err := checkEmpty(&plan{Options: Options{DataDir: dirs[0]}, EtcdDir: dirs[1]})
-		if (err != nil) != slices.Contains(dirs[:], used) {
+		p.config.PostgreSQL.DataDir, p.config.Pgha.Etcd.DataDir = dirs[0], dirs[1]
+		if err := p.checkLeftovers(); (err != nil) != slices.Contains(dirs[:], used) {
 			t.Errorf("directories %q: error = %v", dirs, err)
 		}
+	}
+	p.config.Pgha.Etcd.DataDir = empty
+	if writeTestFile(t, p.path("cluster.secret"), newSecret()); p.checkLeftovers() == nil {
+		t.Error("the secret of an earlier installation was accepted")
 	}
 }

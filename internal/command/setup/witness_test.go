@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,42 +11,33 @@ func TestWitness_NewCluster(t *testing.T) {
 	o := defaults()
 	o.Witness, o.Pooler, o.Config = true, true, filepath.Join(t.TempDir(), "pgha.yml")
 	p, first := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
-	next := Options{Token: p.token.encode(p.Choices), Config: filepath.Join(t.TempDir(), "pgha.yml")}
+	next := Options{Token: p.token(), Config: filepath.Join(t.TempDir(), "pgha.yml")}
 	server, small := testMachine(t, "db2", "10.0.0.2", "15"), testMachine(t, "small", "10.0.0.3")
 	second, _ := load(t, next, server)
 	for _, p := range []*plan{p, second} {
-		text := string(p.configuration())
+		text := string(configuration(t, p))
 		if !strings.Contains(text, "synchronous_mode: quorum") || strings.Contains(text, "strict") {
 			t.Errorf("want quorum commit without strict mode:\n%s", text)
 		}
-		if text := p.connectionSteps() + p.poolerEnvironment(); strings.Contains(text, "10.0.0.3") {
+		environment, _ := p.render("pooler.env")
+		if text := p.connectionSteps() + environment; strings.Contains(text, "10.0.0.3") {
 			t.Errorf("clients are sent to the witness:\n%s", text)
 		}
 	}
-	if !strings.Contains(p.nextSteps(), twoCopies) {
-		t.Errorf("the guarantees are missing:\n%s", p.nextSteps())
+	if !strings.Contains(p.nextSteps(t.Context()), twoCopies) {
+		t.Errorf("the guarantees are missing:\n%s", p.nextSteps(t.Context()))
 	}
-	if err := os.WriteFile(p.poolerEnvFile(), []byte(p.poolerEnvironment()), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if p.Witness = false; p.plannedWitness() != "10.0.0.3" {
-		t.Error("a later run before etcd has formed does not find the witness")
-	}
-
-	if next.isPlannedWitness(t.Context(), server) || !next.isPlannedWitness(t.Context(), small) {
-		t.Fatal("the token selects the wrong witness")
-	}
-	w, err := witnessPlan(t.Context(), next, small)
+	w, err := newPlan(t.Context(), next, small)
 	if err == nil {
-		err = os.WriteFile(next.Config, []byte(w.witnessConfiguration()), 0o600)
+		err = w.finish()
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := witnessConfig(next.Config)
-	if c == nil || c.Name != "small-witness" || !c.Pgha.Etcd.Enabled || len(c.Warnings) > 0 ||
-		!slices.Equal(c.Pgha.Etcd.Seeds, first.Pgha.Etcd.Seeds) {
-		t.Errorf("unexpected configuration:\n%s", w.witnessConfiguration())
+	writeFiles(t, w)
+	if c := mustPlanAgain(t, w, next).config; c.Name != "small-witness" || !c.Pgha.Etcd.Enabled || len(c.Warnings) > 0 ||
+		!slices.Equal(c.Pgha.Etcd.Seeds, first.Pgha.Etcd.Seeds) || len(w.units()) != 1 {
+		t.Errorf("unexpected units %q, or configuration:\n%s", w.units(), configuration(t, w))
 	}
 }
 

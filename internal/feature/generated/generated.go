@@ -16,11 +16,11 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 )
 
-// FileName is the file beside the cluster secret in which init stores Inputs.
-const FileName = "generated.json"
+// HostFile is the file beside the cluster secret in which init describes the host.
+const HostFile = "host.json"
 
-// Inputs holds the settings from which init has last generated the files of this host.
-type Inputs struct {
+// inputs is the part of HostFile that can differ from the cluster's settings.
+type inputs struct {
 	VIP         string   `json:"vip,omitempty"`          // in keepalived's configuration
 	PoolerNames []string `json:"pooler_names,omitempty"` // in the poolers' certificate; empty without poolers
 }
@@ -40,7 +40,7 @@ func Codes() problem.Catalog {
 
 // Register adds the periodic check, if init has set up this host.
 func Register(host *feature.Host) {
-	path := filepath.Join(filepath.Dir(host.Settings().Config.Pgha.TLS.SecretFile), FileName)
+	path := filepath.Join(filepath.Dir(host.Settings().Config.Pgha.TLS.SecretFile), HostFile)
 	if _, err := read(path); err != nil {
 		return
 	}
@@ -56,7 +56,7 @@ func Register(host *feature.Host) {
 	})
 }
 
-func read(path string) (in Inputs, _ error) {
+func read(path string) (in inputs, _ error) {
 	text, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
 	if err == nil {
 		err = json.Unmarshal(text, &in)
@@ -65,7 +65,7 @@ func read(path string) (in Inputs, _ error) {
 }
 
 // problems returns at most one problem, because one run of init replaces all files.
-func (in Inputs) problems(c *config.Config, clients config.Clients) []problem.Problem {
+func (in inputs) problems(c *config.Config, clients config.Clients) []problem.Problem {
 	address, _, _ := net.SplitHostPort(c.PostgreSQL.ConnectAddress) // the configuration is valid
 	missing := slices.DeleteFunc(append(clients.Names(), address), func(name string) bool {
 		return slices.Contains(in.PoolerNames, name)

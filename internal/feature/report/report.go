@@ -46,11 +46,15 @@ func Fetch(ctx context.Context, c *admin.Client, m cluster.Member, timeout time.
 	return admin.Get[Files](ctx, c, m, timeout, Path)
 }
 
-// ReadConfiguration returns a configuration file as Document does, or the reason why it cannot be read.
+// ReadConfiguration returns a configuration file as Document does, or the reason why it cannot be read. Its local file
+// follows as a second document.
 func ReadConfiguration(path string) string {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "# " + err.Error() + "\n"
+	}
+	if local, err := os.ReadFile(config.LocalFile(path)); err == nil {
+		return Document(string(text)) + "--- # " + config.LocalFile(path) + "\n" + Document(string(local))
 	}
 	return Document(string(text))
 }

@@ -125,7 +125,7 @@ func (s *scenario) must(err error) {
 // waitStable waits until the cluster is ready, as Cluster.WaitReady defines it, and returns the primary.
 func (s *scenario) waitStable() *cluster.Member {
 	s.T.Helper()
-	primary, err := s.WaitReady(s.ctx, recoveryTimeout)
+	primary, err := s.WaitReady(s.ctx, 2*recoveryTimeout) // the standbys must stream, and then become voters
 	s.must(err)
 	return primary
 }

@@ -38,7 +38,8 @@ func (kw *leaderKeyWriter) acquire(ctx context.Context, v *election.View, act el
 		return err
 	}
 	// The key may be missing because this member has just given it up. Return an error, so that the step backs off.
-	if kw.mayHaveGivenUp(v.LeaderLease) {
+	superseded := v.LeaderLease.Held() && kw.facts.Leader().Revision != v.LeaderLease.Revision
+	if superseded || kw.facts.ReleasePending(v.LeaderLease.Revision) {
 		return errors.New("did not acquire the leader key: this member has released it, or may have")
 	}
 	epoch := act.LeaderEpoch
@@ -54,7 +55,7 @@ func (kw *leaderKeyWriter) acquire(ctx context.Context, v *election.View, act el
 	if why := kw.beginRace(v.Store.Cluster.LeaderEpoch.ModRevision, free); why != "" {
 		return errors.New("did not acquire the leader key: " + why)
 	}
-	kw.setCaughtUp(election.CaughtUpAtAcquisition(*v, epoch.Epoch))
+	kw.facts.sync.Level = election.CaughtUpAtAcquisition(*v, epoch.Epoch)
 	txn := dcs.AcquireLeader(kw.name, l.ID, v.Store.Cluster, epoch, act.Sync)
 	if act.Restore != nil {
 		txn = dcs.AcceptRestore(txn, *act.Restore)
@@ -63,7 +64,7 @@ func (kw *leaderKeyWriter) acquire(ctx context.Context, v *election.View, act el
 		txn = dcs.RevertUpgrade(txn, v.Store.Cluster, *act.Revert)
 	}
 	res, err := kw.store.Apply(ctx, txn)
-	kw.endRace(res.MayBeDone(err))
+	kw.race.End(res.MayBeDone(err))
 	if err != nil {
 		return fmt.Errorf("could not acquire the leader key: %w", err)
 	}
@@ -73,26 +74,6 @@ func (kw *leaderKeyWriter) acquire(ctx context.Context, v *election.View, act el
 	}
 	kw.log.Info("leader key acquired", zap.Int64("revision", res.Revision), zap.Uint64("epoch", epoch.Epoch))
 	return kw.won(ctx, l, res)
-}
-
-// mayHaveGivenUp reports whether the leader lease of an earlier View is being released or has ended.
-func (kw *leaderKeyWriter) mayHaveGivenUp(held election.LeaderLease) bool {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	superseded := held.Held() && kw.facts.Leader().Revision != held.Revision
-	return kw.facts.ReleasePending(held.Revision) || superseded
-}
-
-func (kw *leaderKeyWriter) setCaughtUp(level election.CaughtUp) {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	kw.facts.sync.Level = level
-}
-
-func (kw *leaderKeyWriter) endRace(mayHaveWon bool) {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	kw.race.End(mayHaveWon)
 }
 
 // takeOver performs a quorum failover: it replaces the leader key, conditional on the votes that the plan counted.
@@ -106,10 +87,13 @@ func (kw *leaderKeyWriter) takeOver(ctx context.Context, v *election.View, act e
 	if why := kw.beginRace(v.Store.Cluster.LeaderEpoch.ModRevision, true); why != "" {
 		return errors.New("did not attempt the quorum failover: " + why)
 	}
-	kw.setCaughtUp(election.CaughtUpAtQuorumFailover(act))
+	kw.facts.sync.Level = election.CaughtUpAtQuorumFailover(act)
 	c := &v.Store.Cluster
 	res, err := kw.store.Apply(ctx, dcs.QuorumFailover(kw.name, l.ID, *c, act))
-	kw.endQuorumRace(c, act, res, err)
+	kw.race.End(res.MayBeDone(err))
+	if res.MayBeDone(err) && (act.Over != 0 || c.Release.LeaderRevision != c.LeaderEpoch.ModRevision) {
+		kw.takenFromLive(err == nil)
+	}
 	if err != nil {
 		return fmt.Errorf("could not complete the quorum failover: %w", err)
 	}
@@ -127,18 +111,6 @@ func (kw *leaderKeyWriter) takeOver(ctx context.Context, v *election.View, act e
 		zap.Int("votes", len(act.Votes)),
 	)
 	return kw.won(ctx, l, res)
-}
-
-// endQuorumRace records the outcome of a quorum failover's transaction.
-func (kw *leaderKeyWriter) endQuorumRace(
-	c *election.Cluster, act election.QuorumFailover, res dcs.TxnResult, err error,
-) {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	kw.race.End(res.MayBeDone(err))
-	if res.MayBeDone(err) && (act.Over != 0 || c.Release.LeaderRevision != c.LeaderEpoch.ModRevision) {
-		kw.takenFromLive(err == nil)
-	}
 }
 
 // readKey reads the leader key after a failed attempt to acquire it. The result may be newer than the watch.
@@ -162,7 +134,8 @@ func (kw *leaderKeyWriter) won(ctx context.Context, l lease.Lease, res dcs.TxnRe
 
 // take records a new leader lease and arms the fencer with it.
 func (kw *leaderKeyWriter) take(ctx context.Context, leadership election.LeaderLease) error {
-	voters := kw.recordWon(leadership)
+	kw.facts.Won(leadership, false)
+	_, voters := kw.health.lastQuorumHeartbeat()
 	if err := kw.deadline.armWon(ctx, leadership); err != nil {
 		return err
 	}
@@ -171,15 +144,6 @@ func (kw *leaderKeyWriter) take(ctx context.Context, leadership election.LeaderL
 	}
 	kw.Wake()
 	return nil
-}
-
-// recordWon records a new leader lease, and reports whether voters can replace this leader.
-func (kw *leaderKeyWriter) recordWon(leadership election.LeaderLease) (voters bool) {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	kw.facts.Won(leadership, false)
-	_, voters = kw.health.lastQuorumHeartbeat()
-	return voters
 }
 
 // adopt accepts a leader key that is attached to this member's lease. A key is attached to that lease only for this
@@ -197,7 +161,7 @@ func (kw *leaderKeyWriter) adopt(ctx context.Context, revision int64) error {
 		return errors.New("the leader key is no longer attached to this agent's lease")
 	}
 	leadership := election.LeaderLease{Revision: revision, Lease: l.ID, Sent: resp.Sent, TTL: resp.TTL}
-	if kw.wasReleased(revision) {
+	if kw.facts.Released == revision {
 		// A release or handover of this key timed out and may still be in flight.
 		revision, known := kw.lease.tryRewrite(ctx, leadership)
 		if !known || revision == 0 {
@@ -205,23 +169,10 @@ func (kw *leaderKeyWriter) adopt(ctx context.Context, revision int64) error {
 		}
 		leadership.Revision = revision
 	}
-	kw.confirmQuorumFailover()
-	return kw.take(ctx, leadership)
-}
-
-func (kw *leaderKeyWriter) wasReleased(revision int64) bool {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	return kw.facts.Released == revision
-}
-
-// confirmQuorumFailover records that a quorum failover with an unknown outcome, if any, has succeeded.
-func (kw *leaderKeyWriter) confirmQuorumFailover() {
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
-	if kw.unsure {
+	if kw.unsure { // the quorum failover with the unknown outcome has succeeded
 		kw.takenFromLive(true)
 	}
+	return kw.take(ctx, leadership)
 }
 
 // restoreLeaderKey overwrites the old leader key in a store that was rolled back. It then adopts the key with a proof
@@ -254,7 +205,7 @@ func (kw *leaderKeyWriter) restoreLeaderKey(
 }
 
 // takenFromLive records that the leader key was, or may have been, taken from a leader that may still be alive and
-// passing health checks. The caller must hold the lock.
+// passing health checks.
 func (kw *leaderKeyWriter) takenFromLive(known bool) {
 	kw.unsure = !known
 	if known {
@@ -267,7 +218,5 @@ func (kw *leaderKeyWriter) takenFromLive(known bool) {
 func (kw *leaderKeyWriter) beginRace(keyRevision int64, free bool) (why string) {
 	kw.racing.Lock() // wait for a promise in progress
 	defer kw.racing.Unlock()
-	kw.mu.Lock()
-	defer kw.mu.Unlock()
 	return kw.race.Begin(keyRevision, free, kw.promisedUntil() > kw.rt.Now())
 }

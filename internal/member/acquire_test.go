@@ -16,12 +16,12 @@ import (
 func TestAcquire_Outcomes(t *testing.T) {
 	const failoverTimeout = time.Second
 	acquire := func(ctx context.Context, m *Member) error {
-		return m.leaderKey.acquire(ctx, m.now(), election.AcquireLeader{
+		return held(m, m.leaderKey.acquire)(ctx, m.latest(), election.AcquireLeader{
 			LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"},
 		})
 	}
 	takeOver := func(ctx context.Context, m *Member) error {
-		return m.leaderKey.takeOver(ctx, m.now(), election.QuorumFailover{
+		return held(m, m.leaderKey.takeOver)(ctx, m.latest(), election.QuorumFailover{
 			LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}, Over: m.facts.Known.Cluster.Leader.ModRevision,
 		})
 	}
@@ -44,7 +44,7 @@ func TestAcquire_Outcomes(t *testing.T) {
 			if c.hidden != 0 {
 				write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
 			}
-			m.lease.round(t.Context())
+			held(m, m.lease.round)(t.Context())
 			m.faults(c.faults)
 			err := c.win(t.Context(), m)
 			m.faults(memory.Faults{})
@@ -53,7 +53,7 @@ func TestAcquire_Outcomes(t *testing.T) {
 				t.Errorf("%s: leader lease %+v, open: %t, %v", name, m.facts.Leadership, m.leaderKey.race.Open(), err)
 			}
 			if key := m.see(t).Leader; key.Name == "a" && !c.held {
-				if err := m.leaderKey.adopt(t.Context(), key.ModRevision); err != nil {
+				if err := held(m, m.leaderKey.adopt)(t.Context(), key.ModRevision); err != nil {
 					t.Errorf("%s: not adopted: %v", name, err)
 				}
 			}
@@ -95,7 +95,7 @@ func TestPromote_Preparation(t *testing.T) {
 			if c.before != nil {
 				c.before(m, p)
 			}
-			if err := m.starter.promote(t.Context(), m.now(), election.Promote{}); (err != nil) != c.fails || p.calls() != c.did {
+			if err := held(m, m.starter.promote)(t.Context(), m.latest(), election.Promote{}); (err != nil) != c.fails || p.calls() != c.did {
 				t.Errorf("%s: did %q, want %q; %v", name, p.calls(), c.did, err)
 			}
 		})

@@ -58,10 +58,10 @@ func TestExecute_WritesBackOffWhileTheWatchLags(t *testing.T) {
 			t.Run(fmt.Sprintf("%T/%s", act, outcome), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					m, _ := asPrimary(t)
-					store.Store, m.store, m.server = m.store, store, withHistory{m.server}
-					v := m.now()
+					store.Store, m.store.impl, m.server.impl = m.store.impl, store, withHistory{m.server.impl}
+					v := m.latest()
 					for m.rt.Now() < v.Now+span {
-						m.executor.Execute(v, &election.Plan{Actions: []election.Action{act}})
+						held(m, m.executor.execute)(v, &election.Plan{Actions: []election.Action{act}})
 						synctest.Wait()
 						if store.count.Load() == 0 {
 							t.Fatal("the first attempt was delayed")
@@ -81,9 +81,9 @@ func TestUndoBootstrap_BacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		p.down()
-		store := &fixedOutcome{Store: m.store, err: dcs.ErrUnavailable}
-		m.store = store
-		m.bootstrapper.undoBootstrap(t.Context(), 1)
+		store := &fixedOutcome{Store: m.store.impl, err: dcs.ErrUnavailable}
+		m.store.impl = store
+		held(m, m.bootstrapper.undoBootstrap)(t.Context(), 1)
 		if n := store.count.Load(); n < 2 || n > maxAttempts(killTimeout) {
 			t.Errorf("%d attempts in %s, want 2 to %d", n, killTimeout, maxAttempts(killTimeout))
 		}

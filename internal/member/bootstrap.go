@@ -56,17 +56,11 @@ func (bs *bootstrapper) claimBootstrap(ctx context.Context, reclaim bool, seen e
 	}
 	bs.steps.wrote(&bs.steps.win, "", res.Revision)
 	leadership, _ := l.LeaderLease(res.Revision, res.RaftTerm)
-	bs.recordClaim(leadership)
-	if bs.now().Self.CustomBootstrap {
+	bs.facts.Won(leadership, true)
+	if bs.facts.Self.CustomBootstrap {
 		return bs.deadline.armWon(ctx, leadership)
 	}
 	return nil // the fencer is armed when the server starts, because it would kill initdb after a late renewal
-}
-
-func (bs *bootstrapper) recordClaim(leadership election.LeaderLease) {
-	bs.mu.Lock()
-	defer bs.mu.Unlock()
-	bs.facts.Won(leadership, true)
 }
 
 // checkNoMemberHasData returns an error if the store shows that another member has data. In that case the cluster is
@@ -89,17 +83,11 @@ func (bs *bootstrapper) checkNoMemberHasData(ctx context.Context) error {
 // a claim in flight, because the watch event can arrive before the transaction's response.
 func (bs *bootstrapper) awaitClaim(ctx context.Context) int64 {
 	for {
-		claim, running := bs.claimState()
-		if claim != 0 || !running || !bs.rt.Sleep(ctx, PollInterval) {
+		claim := bs.facts.Leadership.Revision - bs.facts.Leader().Revision
+		if claim != 0 || !bs.steps.win.busy || !bs.rt.Sleep(ctx, PollInterval) {
 			return claim
 		}
 	}
-}
-
-func (bs *bootstrapper) claimState() (revision int64, inFlight bool) {
-	bs.mu.Lock()
-	defer bs.mu.Unlock()
-	return bs.facts.Leadership.Revision - bs.facts.Leader().Revision, bs.steps.win.busy
 }
 
 func (bs *bootstrapper) bootstrap(ctx context.Context, v *election.View, act election.Bootstrap) (err error) {
@@ -135,7 +123,7 @@ func (bs *bootstrapper) bootstrap(ctx context.Context, v *election.View, act ele
 
 // populate starts the server without client access, creates the roles, and shuts it down cleanly.
 func (bs *bootstrapper) populate(ctx context.Context, v *election.View) error {
-	if _, err := bs.files.WriteFiles(v, false, Upstream{}); err != nil {
+	if _, err := bs.files.writeFiles(v, false, Upstream{}); err != nil {
 		return err
 	}
 	bs.server.RenewFencer(ctx) // an outdated fencer could start a restored cluster without its recovery settings
@@ -147,7 +135,7 @@ func (bs *bootstrapper) populate(ctx context.Context, v *election.View) error {
 	if err != nil {
 		return err
 	}
-	if err := bs.Fencer.Start(ctx, spec); err != nil {
+	if err := bs.Fencer.start(ctx, spec); err != nil {
 		return err
 	}
 	if _, err := bs.starter.awaitAccepting(ctx, 0); err != nil {
@@ -192,7 +180,7 @@ func (bs *bootstrapper) cancelClaim(ctx context.Context, claim int64) error {
 		return err
 	}
 	for until := bs.rt.Now() + StoreTimeout; bs.rt.Now() < until; {
-		if seen, _ := bs.clusterAndZone(); seen.Initialize.ModRevision != claim || !bs.rt.Sleep(ctx, PollInterval) {
+		if bs.facts.Known.Cluster.Initialize.ModRevision != claim || !bs.rt.Sleep(ctx, PollInterval) {
 			break
 		}
 	}
@@ -216,11 +204,11 @@ func (bs *bootstrapper) publishCluster(ctx context.Context, claim int64, copied 
 	if err != nil {
 		return err
 	}
-	seen, zone := bs.clusterAndZone()
+	seen := bs.facts.Known.Cluster
 	epoch := election.LeaderEpoch{
 		Epoch:        seen.LeaderEpoch.Epoch + 1,
 		Holder:       bs.name,
-		Zone:         zone,
+		Zone:         bs.facts.Self.Tags.Zone,
 		NextTimeline: max(1, made.Timeline),
 		Lease:        l.ID,
 		TTL:          l.TTL,
@@ -238,7 +226,7 @@ func (bs *bootstrapper) publishCluster(ctx context.Context, claim int64, copied 
 		ConfigRevision: made.ConfigRevision,
 		Seen:           seen,
 		LeaderEpoch:    epoch,
-		Waiver:         bs.now().Policy.Sync.Waive(election.WaiverBootstrap),
+		Waiver:         bs.facts.Policy.Sync.Waive(election.WaiverBootstrap),
 	}))
 	if err != nil {
 		return fmt.Errorf("could not publish the new cluster: %w", err)
@@ -253,21 +241,9 @@ func (bs *bootstrapper) publishCluster(ctx context.Context, claim int64, copied 
 	bs.Count.Writes.Add(1)
 	leadership, confirmed := l.LeaderLease(res.Revision, res.RaftTerm)
 	if !confirmed {
-		bs.forgetClaim()
+		bs.facts.Won(election.LeaderLease{}, false)
 		// the leader key is attached to this member's lease, so it will be adopted after a proof of ownership
 		return nil
 	}
 	return bs.leaderKey.take(ctx, leadership)
-}
-
-func (bs *bootstrapper) clusterAndZone() (election.Cluster, string) {
-	bs.mu.Lock()
-	defer bs.mu.Unlock()
-	return bs.facts.Known.Cluster, bs.facts.Self.Tags.Zone
-}
-
-func (bs *bootstrapper) forgetClaim() {
-	bs.mu.Lock()
-	defer bs.mu.Unlock()
-	bs.facts.Won(election.LeaderLease{}, false)
 }

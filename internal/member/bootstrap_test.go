@@ -31,8 +31,8 @@ func TestBootstrap_Outcomes(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			p.down()
-			m.lease.round(t.Context())
-			if err := m.bootstrapper.claimBootstrap(t.Context(), false, election.Initialize{}); err != nil || !m.facts.Claim {
+			held(m, m.lease.round)(t.Context())
+			if err := held(m, m.bootstrapper.claimBootstrap)(t.Context(), false, election.Initialize{}); err != nil || !m.facts.Claim {
 				t.Fatalf("claim: %t, %v", m.facts.Claim, err)
 			}
 			m.see(t)
@@ -42,7 +42,7 @@ func TestBootstrap_Outcomes(t *testing.T) {
 			p.fails[c.fails] = errBroken
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err := m.bootstrapper.bootstrap(t.Context(), m.now(), election.Bootstrap{})
+			err := held(m, m.bootstrapper.bootstrap)(t.Context(), m.latest(), election.Bootstrap{})
 			time.Sleep(time.Second)
 			now := m.see(t)
 			if (err != nil) != c.failed || p.calls() != c.did || now.Initialize.SystemID != c.system || (now.Initialize.ModRevision != 0) != (c.system != "") {
@@ -61,20 +61,20 @@ func TestBootstrap_FailureOutlastsLaggingWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		p.down()
-		m.lease.round(t.Context())
-		if err := m.bootstrapper.claimBootstrap(t.Context(), false, election.Initialize{}); err != nil {
+		held(m, m.lease.round)(t.Context())
+		if err := held(m, m.bootstrapper.claimBootstrap)(t.Context(), false, election.Initialize{}); err != nil {
 			t.Fatal(err)
 		}
 		m.see(t)
-		stale := m.now()
+		stale := m.latest()
 		p.fails["init"] = errBroken
 		time.AfterFunc(StoreTimeout/2, func() { m.see(t) })
-		first := m.bootstrapper.bootstrap(t.Context(), stale, election.Bootstrap{})
-		if seen := m.now().Store.Cluster.Initialize; first == nil || seen.State != election.BootstrapNever {
+		first := held(m, m.bootstrapper.bootstrap)(t.Context(), stale, election.Bootstrap{})
+		if seen := m.latest().Store.Cluster.Initialize; first == nil || seen.State != election.BootstrapNever {
 			t.Fatalf("the job ended with %v while the member still sees %+v", first, seen)
 		}
 		stale.Results = election.Results{{Kind: election.JobBootstrap, Err: first.Error()}}
-		err := m.bootstrapper.bootstrap(t.Context(), stale, election.Bootstrap{})
+		err := held(m, m.bootstrapper.bootstrap)(t.Context(), stale, election.Bootstrap{})
 		if err == nil || err.Error() != first.Error() {
 			t.Errorf("got %v, want %v", err, first)
 		}

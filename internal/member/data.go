@@ -24,10 +24,10 @@ type dataJobs struct {
 	starter   *starter
 }
 
-// ConfirmDestructive returns an error if the leader has changed since v, for example to this member. It is called right
+// confirmDestructive returns an error if the leader has changed since v, for example to this member. It is called right
 // before data is overwritten, and reads the store directly because the watch may lag.
-func (dj *dataJobs) ConfirmDestructive(ctx context.Context, v *election.View) error {
-	if leadership, _ := dj.LeaderLease(); leadership.Held() && !v.LeaderLease.Held() {
+func (dj *dataJobs) confirmDestructive(ctx context.Context, v *election.View) error {
+	if dj.facts.Leader().Held() && !v.LeaderLease.Held() {
 		return errors.New("refusing to overwrite data: this member now holds the leader key")
 	}
 	ctx, cancel := dj.rt.WithTimeout(ctx, StoreTimeout)
@@ -37,7 +37,7 @@ func (dj *dataJobs) ConfirmDestructive(ctx context.Context, v *election.View) er
 		return fmt.Errorf("refusing to overwrite data: could not determine the current leader: %w", err)
 	}
 	then := v.Store.Cluster.Leader.ModRevision
-	now := dj.cluster().Leader
+	now := dj.facts.Known.Cluster.Leader
 	sameInStore := p.Present && p.Leader.ModRevision == then
 	sameInSnapshot := now.Present && now.ModRevision == then
 	if !sameInStore || !sameInSnapshot {
@@ -72,7 +72,7 @@ func (dj *dataJobs) compare(ctx context.Context, v *election.View, leader string
 		return fmt.Errorf("could not compare the timeline history with %s: %s", leader, found.Why)
 	}
 	if leader == pgstate.RemoteCluster {
-		dj.observer.recordRemote(remoteResult(found, started, with.ConnURL))
+		dj.facts.Local.Remote = remoteResult(found, started, with.ConnURL)
 		return nil
 	}
 	dj.observer.takeComparison(v, found)
@@ -111,21 +111,15 @@ func (dj *dataJobs) rewind(ctx context.Context, v *election.View, act election.R
 	if err := dj.server.Rewind(ctx, v, act); err != nil {
 		return fmt.Errorf("could not rewind: %w", err)
 	}
-	dj.recordRewound()
-	return nil
-}
-
-func (dj *dataJobs) recordRewound() {
-	dj.mu.Lock()
-	defer dj.mu.Unlock()
 	dj.facts.Local.Divergence = election.DivergenceNone
 	dj.facts.Results = dj.facts.Results.Without(election.JobStart, election.JobCompare)
+	return nil
 }
 
 // prepareOverwrite runs the steps between stopping the server and overwriting its data.
 func (dj *dataJobs) prepareOverwrite(ctx context.Context, v *election.View) error {
 	report := dj.server.ArchiveLeft(ctx, v)
-	if err := dj.ConfirmDestructive(ctx, v); err != nil {
+	if err := dj.confirmDestructive(ctx, v); err != nil {
 		return err
 	}
 	report()
@@ -152,7 +146,7 @@ func (dj *dataJobs) clone(ctx context.Context, v *election.View, act election.Cl
 			outcome = err.Error()
 			dj.reporter.Happened("reinit.failed", "could not reinitialize the member: "+outcome)
 		}
-		dj.jobs.FinishCommand(commandID, outcome)
+		dj.jobs.finishCommand(commandID, outcome)
 	}()
 	if err := dj.starter.usePrograms(ctx, v); err != nil {
 		return err
@@ -174,12 +168,14 @@ func (dj *dataJobs) clone(ctx context.Context, v *election.View, act election.Cl
 	if err := dj.prepareOverwrite(ctx, v); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
-	dj.files.clearUpstream()
+	dj.facts.Upstream = Upstream{}
 	if err := dj.server.Clone(ctx, v, act); err != nil {
 		return err
 	}
 	dj.forgetReuse()
-	dj.recordCloned(v)
+	dj.facts.Local.Divergence = election.DivergenceNone
+	dj.facts.Local.DivergenceFor = v.Store.Cluster.Leader.ModRevision
+	dj.facts.Results = dj.facts.Results.Without(election.JobStart, election.JobCompare, election.JobRewind)
 	up := Upstream{Name: act.Source, ConnURL: act.ConnURL}
 	if act.Upstream != "" {
 		up = Upstream{Name: act.Upstream, ConnURL: act.UpstreamConnURL}
@@ -189,14 +185,6 @@ func (dj *dataJobs) clone(ctx context.Context, v *election.View, act election.Cl
 	cloned := *v
 	cloned.Local.IncompleteAt, cloned.Results = 0, nil // they describe the previous data
 	return dj.starter.startStandby(ctx, &cloned, up)
-}
-
-func (dj *dataJobs) recordCloned(v *election.View) {
-	dj.mu.Lock()
-	defer dj.mu.Unlock()
-	dj.facts.Local.Divergence = election.DivergenceNone
-	dj.facts.Local.DivergenceFor = v.Store.Cluster.Leader.ModRevision
-	dj.facts.Results = dj.facts.Results.Without(election.JobStart, election.JobCompare, election.JobRewind)
 }
 
 // checkRemoteCaughtUp refuses to clone a remote cluster that is a standby and has yet to receive some of the local WAL.
@@ -225,6 +213,6 @@ func (dj *dataJobs) restore(ctx context.Context, v *election.View, act election.
 	if err := dj.server.Clone(ctx, v, act); err != nil {
 		return err
 	}
-	dj.jobs.forgetResult(election.JobStart)
+	dj.facts.ForgetResult(election.JobStart)
 	return dj.starter.startStandby(ctx, v, Upstream{})
 }

@@ -25,7 +25,7 @@ type fencerDeadline struct {
 func (fd *fencerDeadline) armWon(ctx context.Context, leadership election.LeaderLease) error {
 	fd.arming.Lock()
 	defer fd.arming.Unlock()
-	if fd.holds(leadership) {
+	if f := fd.Fencer.View(); fd.facts.FencerHolds(f) && f.Revision == leadership.Revision {
 		return nil
 	}
 	// The leader lease exists even if the caller's context has ended. The request has its own timeout.
@@ -33,29 +33,16 @@ func (fd *fencerDeadline) armWon(ctx context.Context, leadership election.Leader
 	if err != nil {
 		return fmt.Errorf("could not arm the fencer: %w", err)
 	}
-	fd.recordArmFor(leadership, armed)
-	return nil
-}
-
-// holds reports whether the fencer is armed for the leader lease.
-func (fd *fencerDeadline) holds(leadership election.LeaderLease) bool {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	f := fd.Fencer.View()
-	return fd.facts.FencerHolds(f) && f.Revision == leadership.Revision
-}
-
-func (fd *fencerDeadline) recordArmFor(leadership election.LeaderLease, armed uint64) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
 	fd.facts.ArmedFor(leadership.Revision, armed)
+	return nil
 }
 
 // ensureArmed arms the fencer with the current leader lease unless it already holds it.
 func (fd *fencerDeadline) ensureArmed(ctx context.Context) (armed uint64, err error) {
 	fd.arming.Lock()
 	defer fd.arming.Unlock()
-	leadership, armed, ready, err := fd.readiness()
+	ready, err := fd.facts.Ready(fd.Fencer.View())
+	leadership, armed := fd.facts.Leadership, fd.facts.Armed
 	switch {
 	case err != nil:
 		return 0, err
@@ -65,26 +52,11 @@ func (fd *fencerDeadline) ensureArmed(ctx context.Context) (armed uint64, err er
 	if armed, err = fd.Fencer.arm(ctx, fd.token(leadership)); err != nil {
 		return 0, fmt.Errorf("could not arm the fencer: %w", err)
 	}
-	if fd.recordFirstArm(leadership, armed) { // a concurrent release may not have seen this arm
+	fd.facts.Armed = armed
+	if fd.facts.ReleasePending(leadership.Revision) { // a concurrent release may not have seen this arm
 		return 0, errors.Join(errors.New("the leader key is being released"), fd.Fencer.disarm(ctx, armed))
 	}
 	return armed, fd.Fencer.mayLead(ctx)
-}
-
-// readiness returns the leader lease, its arm number, and whether the fencer holds it.
-func (fd *fencerDeadline) readiness() (leadership election.LeaderLease, armed uint64, ready bool, err error) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	ready, err = fd.facts.Ready(fd.Fencer.View())
-	return fd.facts.Leadership, fd.facts.Armed, ready, err
-}
-
-// recordFirstArm records the arm number, and reports whether a release has begun in the meantime.
-func (fd *fencerDeadline) recordFirstArm(leadership election.LeaderLease, armed uint64) (releasing bool) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	fd.facts.Armed = armed
-	return fd.facts.ReleasePending(leadership.Revision)
 }
 
 // extend passes the new deadline to the fencer. A renewal counts, for the leader lease and for /primary, only after the
@@ -95,8 +67,7 @@ func (fd *fencerDeadline) extend(ctx context.Context, leadership election.Leader
 	defer fd.arming.Unlock()
 	ctx, cancel := fd.rt.WithTimeout(ctx, lease.FencerTimeout(leadership))
 	defer cancel()
-	order, armed := fd.extension(leadership)
-	switch order {
+	switch fd.facts.Extend(leadership, fd.Fencer.View(), fd.facts.Policy.Pause) {
 	case lease.Refused:
 		return false
 	case lease.Nothing:
@@ -109,49 +80,30 @@ func (fd *fencerDeadline) extend(ctx context.Context, leadership election.Leader
 			fd.log.Error("could not re-arm the fencer while the cluster is paused", zap.Error(err))
 			return false
 		}
-		if !fd.recordRearm(leadership, arm) {
+		kept := fd.facts.Keeps(leadership.Revision)
+		fd.facts.Armed = arm
+		if !kept {
 			fd.disarmExpired(ctx, arm) // a concurrent release may not have seen this arm
 			return false
 		}
 	case lease.Renew:
-		err := fd.Fencer.renew(ctx, armed, leadership.Lease, leadership.Revision, fd.token(leadership).Until)
+		err := fd.Fencer.renew(ctx, fd.facts.Armed, leadership.Lease, leadership.Revision, fd.token(leadership).Until)
 		if err != nil {
 			fd.notRenewed(ctx, err)
 			return false
 		}
 	}
-	fd.prolong(leadership)
+	fd.facts.Prolong(leadership)
 	if fd.extended != nil {
 		fd.extended()
 	}
 	return true
 }
 
-// extension returns the request that the fencer needs for a renewed leader lease.
-func (fd *fencerDeadline) extension(leadership election.LeaderLease) (order lease.FencerAction, armed uint64) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	return fd.facts.Extend(leadership, fd.Fencer.View(), fd.facts.Policy.Pause), fd.facts.Armed
-}
-
-// recordRearm records the arm number, and reports whether this member still keeps the leader key.
-func (fd *fencerDeadline) recordRearm(leadership election.LeaderLease, arm uint64) (kept bool) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	kept = fd.facts.Keeps(leadership.Revision)
-	fd.facts.Armed = arm
-	return kept
-}
-
-func (fd *fencerDeadline) prolong(leadership election.LeaderLease) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	fd.facts.Prolong(leadership)
-}
-
 // notRenewed diagnoses a fencer that did not accept a deadline. The caller must hold arming.
 func (fd *fencerDeadline) notRenewed(ctx context.Context, err error) {
-	released := fd.disarmedByRelease()
+	// A concurrent release may have disarmed the fencer.
+	released := fd.facts.Armed == 0 || fd.facts.ReleasePending(fd.facts.Leadership.Revision)
 	if !released || !errors.Is(err, fencer.ErrArmMismatch) {
 		fd.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues",
 			zap.Error(err))
@@ -160,46 +112,27 @@ func (fd *fencerDeadline) notRenewed(ctx context.Context, err error) {
 	defer cancel()
 	switch {
 	case errors.Is(err, context.DeadlineExceeded): // a stalled disk blocks a renewal but not a state query
-		if fd.Fencer.Refresh(ctx) != nil {
+		if fd.Fencer.refresh(ctx) != nil {
 			fd.Fencer.unresponsive(err)
 		}
 	case errors.Is(err, fencer.ErrArmMismatch):
-		_ = fd.Fencer.Refresh(ctx)
-		fd.findArm()
+		_ = fd.Fencer.refresh(ctx)
+		fd.facts.FindArmed(fd.Fencer.View())
 	}
-}
-
-// disarmedByRelease reports whether a concurrent release may have disarmed the fencer.
-func (fd *fencerDeadline) disarmedByRelease() bool {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	return fd.facts.Armed == 0 || fd.facts.ReleasePending(fd.facts.Leadership.Revision)
-}
-
-func (fd *fencerDeadline) findArm() {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	fd.facts.FindArmed(fd.Fencer.View())
 }
 
 // token returns the fencer token for a leader lease.
 func (fd *fencerDeadline) token(leadership election.LeaderLease) fencer.Token {
-	t := fd.leaseToken(leadership)
-	if fd.Fencer.Watchdog != nil {
-		t.Watchdog = fd.Fencer.Watchdog(leadership.TTL)
-	}
-	return t
-}
-
-func (fd *fencerDeadline) leaseToken(leadership election.LeaderLease) fencer.Token {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	return fencer.Token{
+	t := fencer.Token{
 		Lease:          int64(leadership.Lease),
 		LeaderRevision: leadership.Revision,
 		Until:          leadership.FenceAt(fd.facts.MarginOf(leadership)),
 		ServeFrom:      fd.facts.sync.ServeFrom,
 	}
+	if fd.Fencer.Watchdog != nil {
+		t.Watchdog = fd.Fencer.Watchdog(leadership.TTL)
+	}
+	return t
 }
 
 // shorten moves the fencer's deadline earlier before the key is attached to a shorter lease.
@@ -209,27 +142,15 @@ func (fd *fencerDeadline) shorten(ctx context.Context, leadership election.Leade
 	})
 	fd.arming.Lock()
 	defer fd.arming.Unlock()
-	if due, err := fd.mustShorten(next); err != nil || !due {
+	if due, err := fd.facts.Shorten(fd.Fencer.View(), next.Until); err != nil || !due {
 		return err
 	}
 	armed, err := fd.Fencer.arm(ctx, next)
 	if err != nil {
 		return fmt.Errorf("could not move the fencer's deadline earlier: %w", err)
 	}
-	fd.recordArm(armed)
-	return nil
-}
-
-func (fd *fencerDeadline) mustShorten(next fencer.Token) (bool, error) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	return fd.facts.Shorten(fd.Fencer.View(), next.Until)
-}
-
-func (fd *fencerDeadline) recordArm(armed uint64) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
 	fd.facts.Armed = armed
+	return nil
 }
 
 // refreshToken updates the fencer's token within the same arm, so that a restarted agent finds the lease that the key
@@ -237,7 +158,7 @@ func (fd *fencerDeadline) recordArm(armed uint64) {
 func (fd *fencerDeadline) refreshToken(ctx context.Context) {
 	fd.arming.Lock()
 	defer fd.arming.Unlock()
-	leadership, armed := fd.armedLease()
+	leadership, armed := fd.facts.Leadership, fd.facts.Armed
 	if !leadership.Held() || armed == 0 {
 		return
 	}
@@ -248,12 +169,6 @@ func (fd *fencerDeadline) refreshToken(ctx context.Context) {
 	}
 }
 
-func (fd *fencerDeadline) armedLease() (leadership election.LeaderLease, armed uint64) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	return fd.facts.Leadership, fd.facts.Armed
-}
-
 // disarmExpired disarms the fencer after the leader lease has ended, because its deadline would kill the standby that
 // is started next. If the server may be writable, the deadline stays until the server is down.
 func (fd *fencerDeadline) disarmExpired(ctx context.Context, armed uint64) {
@@ -261,49 +176,38 @@ func (fd *fencerDeadline) disarmExpired(ctx context.Context, armed uint64) {
 		fd.log.Info("fencer stays armed until PostgreSQL has stopped", zap.Error(err))
 		return
 	}
-	fd.recordDisarm(armed)
-}
-
-func (fd *fencerDeadline) recordDisarm(armed uint64) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
 	fd.facts.Disarmed(armed)
 }
 
 // drop forgets the leader lease. The server must be down or in recovery, which the fencer verifies.
 func (fd *fencerDeadline) drop(ctx context.Context) {
-	down := fd.Fencer.IsDown()
-	armed := fd.forgetLease(down)
+	// In a pause the server keeps running, and holdPaused prevents fencing.
+	armed := fd.facts.Drop(fd.facts.Policy.Pause && !fd.Fencer.IsDown())
 	if err := fd.Fencer.disarm(ctx, armed); err != nil {
 		fd.log.Warn("could not disarm the fencer", zap.Error(err))
 	}
 }
 
-func (fd *fencerDeadline) forgetLease(down bool) (disarm uint64) {
-	fd.mu.Lock()
-	defer fd.mu.Unlock()
-	// In a pause the server keeps running, and holdPaused prevents fencing.
-	return fd.facts.Drop(fd.facts.Policy.Pause && !down)
-}
-
 // Detach prepares for the agent to exit while the server of a paused cluster keeps running (row H-180). It removes the
 // fencer's deadline, which would not be renewed. The fencer keeps the token for the next agent process.
-func (fd *fencerDeadline) Detach(ctx context.Context) {
-	if fd.Fencer.IsDown() {
+func (m *Member) Detach(ctx context.Context) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.Fencer.IsDown() {
 		return
 	}
-	ctx, cancel := fd.rt.WithTimeout(ctx, 2*FencerTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, 2*FencerTimeout)
 	defer cancel()
-	_, armed := fd.armedLease()
-	err := fd.Fencer.SetPolicy(ctx, fencer.PolicyObserve)
+	armed := m.facts.Armed
+	err := m.Fencer.setPolicy(ctx, fencer.PolicyObserve)
 	if err == nil {
-		err = fd.Fencer.disarm(ctx, armed)
+		err = m.Fencer.disarm(ctx, armed)
 	}
 	if err != nil {
-		fd.log.Warn("could not remove the fencer's deadline while paused: the fencer will kill PostgreSQL unless the "+
+		m.log.Warn("could not remove the fencer's deadline while paused: the fencer will kill PostgreSQL unless the "+
 			"agent is started again", zap.Error(err))
 		return
 	}
-	fd.log.Warn("cluster is paused: PostgreSQL keeps running without an agent or fencing; start the agent before " +
+	m.log.Warn("cluster is paused: PostgreSQL keeps running without an agent or fencing; start the agent before " +
 		"resuming")
 }

@@ -23,15 +23,16 @@ const defaultLoopWait = 3 * time.Second
 // Decide runs the decision loop. It decides and acts after each Wake and at least every loop_wait, until ctx ends or a
 // hook returns an error.
 func (m *Member) Decide(ctx context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for ctx.Err() == nil {
 		v := m.now()
-		p := election.DecideOn(v)
-		m.hooks.Decided(v, &p)
+		p := m.hooks.decide(v)
 		m.syncSet.admitStandbys(v)
-		m.executor.Execute(v, &p)
+		m.executor.execute(v, &p)
 		m.reporter.Publish()
 		m.publisher.publish(v)
-		m.executor.RunTasks(v)
+		m.executor.runTasks(v)
 		m.syncSet.preloadSync(v)
 		soon, err := m.hooks.AfterActions(ctx, v, &p)
 		if err != nil {
@@ -50,7 +51,7 @@ func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duratio
 	if soon > 0 {
 		wake = min(wake, soon)
 	}
-	if leadership, _ := m.LeaderLease(); leadership.Held() {
+	if leadership := m.facts.Leader(); leadership.Held() {
 		// a renewal since the decision postpones the lease deadlines
 		later := *v
 		later.Now = m.rt.Now()

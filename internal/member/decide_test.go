@@ -39,7 +39,7 @@ func (u *decisionLog) AfterActions(context.Context, *election.View, *election.Pl
 func decideFor(t *testing.T, m *Member, u *decisionLog, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
-	m.wakeup, m.hooks, u.started = m.rt.NewSignal(), u, m.rt.Now()
+	m.wakeup, m.hooks.impl, u.started = m.rt.NewSignal(), u, m.rt.Now()
 	if u.wakeup > 0 {
 		time.AfterFunc(u.wakeup, m.Wake)
 	}
@@ -88,7 +88,7 @@ func TestDecide_HookErrorEndsLoop(t *testing.T) {
 func TestDecide_PublishesAndRunsTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
-		m.lease.round(t.Context())
+		held(m, m.lease.round)(t.Context())
 		m.facts.Known.Seen, m.facts.Local = true, election.Local{At: m.rt.Now()}
 		h.describe = func(bool) string { return "{}" }
 		h.connect(func(st *fencer.State) { st.Policy = fencer.PolicyObserve })
@@ -125,12 +125,12 @@ func TestUntilNext_RenewalPostponesDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
 		m.facts.Policy.LoopWait = time.Hour
-		v := m.now()
+		v := m.latest()
 		pass(time.Second)
-		m.lease.round(t.Context())
+		held(m, m.lease.round)(t.Context())
 		pass(2 * time.Second)
 		want := m.facts.Leadership.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
-		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.facts.Leadership {
+		if got := held(m, m.untilNext)(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.facts.Leadership {
 			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.LeaderLease)
 		}
 	})

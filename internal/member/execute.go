@@ -53,9 +53,9 @@ type executor struct {
 	historyDone  pgstate.Timeline // the timeline for which the published history is as complete as possible
 }
 
-// Execute starts the actions of a plan: short steps run concurrently with the decision loop, and a long action becomes
+// execute starts the actions of a plan: short steps run concurrently with the decision loop, and a long action becomes
 // the job. The caller must not modify v afterwards.
-func (ex *executor) Execute(v *election.View, p *election.Plan) {
+func (ex *executor) execute(v *election.View, p *election.Plan) {
 	for _, act := range p.Actions {
 		if election.IsJob(act) {
 			ex.startJob(v, act)
@@ -70,38 +70,38 @@ func (ex *executor) executeLeadership(v *election.View, act election.Action) boo
 	s := ex.steps
 	switch act := act.(type) {
 	case election.ForgetLeader:
-		ex.steps.Once(&s.forget, FencerTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.forget, FencerTimeout, func(ctx context.Context) error {
 			ex.deadline.drop(ctx)
 			return nil
 		})
 	case election.CheckLease:
-		ex.steps.Once(&s.checkLease, StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.checkLease, StoreTimeout, func(ctx context.Context) error {
 			return ex.storeView.checkLease(ctx, act.Lease)
 		})
 	case election.ClaimBootstrap:
 		if !ex.steps.written(&s.win, "", v.Store.Cluster.Revision) {
-			ex.steps.Once(&s.win, initCheckTimeout+StoreTimeout, func(ctx context.Context) error {
+			ex.steps.once(&s.win, initCheckTimeout+StoreTimeout, func(ctx context.Context) error {
 				return ex.bootstrapper.claimBootstrap(ctx, act.Reclaim, v.Store.Cluster.Initialize)
 			})
 		}
 	case election.AcquireLeader:
-		ex.steps.Once(&s.win, StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.win, StoreTimeout, func(ctx context.Context) error {
 			return ex.leaderKey.acquire(ctx, v, act)
 		})
 	case election.RestoreLeaderKey:
-		ex.steps.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.win, 2*StoreTimeout, func(ctx context.Context) error {
 			return ex.leaderKey.restoreLeaderKey(ctx, v, act)
 		})
 	case election.QuorumFailover:
-		ex.steps.Once(&s.win, StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.win, StoreTimeout, func(ctx context.Context) error {
 			return ex.leaderKey.takeOver(ctx, v, act)
 		})
 	case election.AdoptHandOver:
-		ex.steps.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.win, 2*StoreTimeout, func(ctx context.Context) error {
 			return ex.leaderKey.adopt(ctx, act.Revision)
 		})
 	case election.ReleaseLeader:
-		ex.steps.Once(&s.release, StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.release, StoreTimeout, func(ctx context.Context) error {
 			return ex.leaderKey.release(ctx, act.Why)
 		})
 	case election.ReleaseAbandonedKey:
@@ -111,19 +111,19 @@ func (ex *executor) executeLeadership(v *election.View, act election.Action) boo
 			})
 		}
 	case election.Resign:
-		ex.steps.Once(&s.resign, 2*StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.resign, 2*StoreTimeout, func(ctx context.Context) error {
 			return ex.stopper.resign(ctx, v, act.Why)
 		})
 	case election.DeleteUnleasedKey:
 		if !ex.steps.written(&s.strayKey, "", v.Store.Cluster.Revision) {
-			ex.steps.Once(&s.strayKey, StoreTimeout, func(ctx context.Context) error {
+			ex.steps.once(&s.strayKey, StoreTimeout, func(ctx context.Context) error {
 				return ex.leaderKey.deleteStray(ctx, act)
 			})
 		}
 	case election.FreezeServer:
-		ex.steps.Once(&s.freeze, freezeTimeout, func(ctx context.Context) error { return ex.voter.freeze(ctx, act) })
+		ex.steps.once(&s.freeze, freezeTimeout, func(ctx context.Context) error { return ex.voter.freeze(ctx, act) })
 	case election.Thaw:
-		ex.steps.Once(&s.freeze, StoreTimeout, func(ctx context.Context) error { return ex.voter.thaw(ctx, act.Why) })
+		ex.steps.once(&s.freeze, StoreTimeout, func(ctx context.Context) error { return ex.voter.thaw(ctx, act.Why) })
 	case election.CastVote:
 		ex.voter.castVote(v, act.Vote)
 	case election.WithdrawVote:
@@ -135,14 +135,14 @@ func (ex *executor) executeLeadership(v *election.View, act election.Action) boo
 	case election.DeleteSync:
 		ex.syncSet.writeSync(v, nil)
 	case election.RequestPromises:
-		ex.steps.Once(
+		ex.steps.once(
 			&s.requestPromises,
 			StoreTimeout+FencerTimeout,
 			func(ctx context.Context) error { return ex.failsafe.requestPromises(ctx, v, act.Members) },
 		)
 	case election.WriteFailsafe:
 		if !ex.steps.written(&s.writeFailsafe, "", v.Store.Cluster.Revision) {
-			ex.steps.Once(&s.writeFailsafe, StoreTimeout, func(ctx context.Context) error {
+			ex.steps.once(&s.writeFailsafe, StoreTimeout, func(ctx context.Context) error {
 				return ex.failsafe.writePromisers(ctx, v, act.Members)
 			})
 		}
@@ -158,39 +158,39 @@ func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
 	s := ex.steps
 	switch act := act.(type) {
 	case election.CancelJob:
-		ex.jobs.CancelJob(act.Why)
+		ex.jobs.cancel(act.Why)
 	case election.RefuseCommand:
-		ex.jobs.FinishCommand(act.Command, act.Why)
+		ex.jobs.finishCommand(act.Command, act.Why)
 	case election.ProbePeers:
-		ex.steps.Once(&s.probe, probeTimeout, ex.probe)
+		ex.steps.once(&s.probe, probeTimeout, ex.probe)
 	case election.Follow:
-		ex.steps.Once(&s.follow, followTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.follow, followTimeout, func(ctx context.Context) error {
 			return ex.starter.follow(ctx, v, act)
 		})
 	case election.ApplyConfig:
-		ex.steps.Once(&s.apply, StoreTimeout, func(ctx context.Context) error { return ex.files.applyConfig(ctx, v) })
+		ex.steps.once(&s.apply, StoreTimeout, func(ctx context.Context) error { return ex.files.applyConfig(ctx, v) })
 	case election.SetSlots:
 		if len(act.Advance) > 0 {
-			ex.noteSlotsAdvanced(v)
+			ex.slotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait)
 		}
-		ex.steps.Once(&s.slots, StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.slots, StoreTimeout, func(ctx context.Context) error {
 			return ex.setSlots(ctx, act.SlotChanges)
 		})
 	case election.ReleaseSlots: // on the step of SetSlots, which would otherwise create the slots during the checkpoint
-		ex.steps.Once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
-			ex.noteSlotsReleased(v, act)
+		ex.steps.once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
+			ex.facts.noteReleased(act.Slots, v.Now)
 			return ex.setSlots(ctx, pgstate.SlotChanges{Release: act.Slots})
 		})
 	case election.AddLogicalSlots:
-		ex.steps.Once(
+		ex.steps.once(
 			&s.logicalSlots,
 			logicalSlotTimeout,
 			func(ctx context.Context) error { return ex.setSlots(ctx, pgstate.SlotChanges{Create: act.Slots}) },
 		)
 	case election.CheckpointNow:
-		ex.steps.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
+		ex.steps.once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
 			err := ex.server.Checkpoint(ctx)
-			ex.observer.ObserveNow(ctx) // observe the result, or the next plan would request it again
+			ex.observer.observeNow(ctx) // observe the result, or the next plan would request it again
 			return err
 		})
 	default:
@@ -199,27 +199,15 @@ func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
 	return true
 }
 
-func (ex *executor) noteSlotsAdvanced(v *election.View) {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.slotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait)
-}
-
-func (ex *executor) noteSlotsReleased(v *election.View, act election.ReleaseSlots) {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.facts.noteReleased(act.Slots, v.Now)
-}
-
 func (ex *executor) setSlots(ctx context.Context, c pgstate.SlotChanges) error {
 	err := ex.server.SetSlots(ctx, c)
-	ex.observer.ObserveNow(ctx) // observe the result, or the next plan would repeat the changes
+	ex.observer.observeNow(ctx) // observe the result, or the next plan would repeat the changes
 	return err
 }
 
 // OtherMembers returns every other member that may respond to a probe: the registered members, those that were
 // registered when a leader was last seen, and the failsafe set. The last two matter after a store outage, when the
-// first member to reconnect sees no other member key. The caller must hold the lock.
+// first member to reconnect sees no other member key.
 func (f *Facts) OtherMembers() (all []election.Member) {
 	add := func(m election.Member) {
 		listed := slices.ContainsFunc(all, func(o election.Member) bool { return o.Name == m.Name })
@@ -239,29 +227,15 @@ func (f *Facts) OtherMembers() (all []election.Member) {
 // probe queries all other members and records their responses.
 func (ex *executor) probe(ctx context.Context) error {
 	started := ex.rt.Now()
-	others := ex.beginProbes(started)
+	ex.facts.probes.StartedAt = started
 	ex.ObserveSoon() // the local WAL position is compared with theirs, so it must be equally recent
-	replies := ex.peers.Probe(ctx, others)
-	ex.endProbes(started, replies)
+	replies := ex.peers.Probe(ctx, ex.facts.OtherMembers())
+	ex.facts.probes = election.Probes{StartedAt: started, DoneAt: max(ex.rt.Now(), started+1), Responses: replies}
 	return nil
 }
 
-// beginProbes records the start of a round of probes, and returns the members to query.
-func (ex *executor) beginProbes(started election.Instant) []election.Member {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.facts.probes.StartedAt = started
-	return ex.facts.OtherMembers()
-}
-
-func (ex *executor) endProbes(started election.Instant, replies []election.Probe) {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.facts.probes = election.Probes{StartedAt: started, DoneAt: max(ex.rt.Now(), started+1), Responses: replies}
-}
-
-// Adopt returns the transaction that initializes the cluster in the store from the existing local data.
-func (ex *executor) Adopt(v *election.View) dcs.Txn {
+// adoptTxn returns the transaction that initializes the cluster in the store from the existing local data.
+func (ex *executor) adoptTxn(v *election.View) dcs.Txn {
 	if !v.Policy.StandbyCluster {
 		return dcs.AdoptInitialize(v.Store.Cluster.Initialize, v.Local.SystemID)
 	}
@@ -278,19 +252,19 @@ func (ex *executor) plainWrite(v *election.View, act election.Action) {
 	case election.WriteInitialize:
 		step = &s.initialize
 		if !v.LeaderLease.Held() {
-			txn = ex.Adopt(v)
+			txn = ex.adoptTxn(v)
 		}
 	case election.WriteStatus:
 		step, txn = &s.status, dcs.WriteStatus(leaderRevision, ex.server.Status(v, act.Optime))
-		ex.noteStatusWritten(v)
+		ex.facts.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait)
 	case election.WriteHistory:
-		if !ex.historyComplete(v) && !ex.steps.written(&s.history, "", v.Store.Cluster.Revision) {
-			ex.steps.Once(&s.history, StoreTimeout, func(ctx context.Context) error { return ex.writeHistory(ctx, v) })
+		if ex.historyDone != v.Local.Timeline && !ex.steps.written(&s.history, "", v.Store.Cluster.Revision) {
+			ex.steps.once(&s.history, StoreTimeout, func(ctx context.Context) error { return ex.writeHistory(ctx, v) })
 		}
 		return
 	case election.OfferLease:
 		offer := election.Offer{Name: ex.name, Lease: v.Lease, Incarnation: ex.incarnation, For: act.For}
-		offer.TTL = ex.lease.ttlOf(v.Lease)
+		offer.TTL = ex.facts.TTLOf(v.Lease)
 		step, txn = &s.offer, dcs.PutOffer(offer)
 	case election.WithdrawOffer:
 		step = &s.withdrawOffer
@@ -328,22 +302,10 @@ func (ex *executor) plainWrite(v *election.View, act election.Action) {
 	}
 	what := election.ActionText(act)
 	if !ex.steps.written(step, what, v.Store.Cluster.Revision) {
-		ex.steps.Once(step, StoreTimeout, func(ctx context.Context) error {
+		ex.steps.once(step, StoreTimeout, func(ctx context.Context) error {
 			return ex.steps.write(ctx, step, what, txn)
 		})
 	}
-}
-
-func (ex *executor) noteStatusWritten(v *election.View) {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.facts.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait)
-}
-
-func (ex *executor) historyComplete(v *election.View) bool {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	return ex.historyDone == v.Local.Timeline
 }
 
 // clearFailover removes an operator's failover or switchover request and reports the reason.
@@ -365,16 +327,10 @@ func (ex *executor) writeHistory(ctx context.Context, v *election.View) error {
 	}
 	if slices.Equal(rows, v.Store.Cluster.History) {
 		// The timeline numbers have a gap, which writing the history again would not close.
-		ex.setHistoryComplete(v)
+		ex.historyDone = v.Local.Timeline
 		return nil
 	}
 	return ex.steps.write(ctx, &ex.steps.history, "", dcs.WriteHistory(v.LeaderLease.Revision, rows))
-}
-
-func (ex *executor) setHistoryComplete(v *election.View) {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.historyDone = v.Local.Timeline
 }
 
 // Task is a background step that a member runs independently of the plan. While describes when it runs.
@@ -384,8 +340,8 @@ type Task struct {
 }
 
 // Tasks lists the member's background steps for `pghactl why`.
-func (ex *executor) Tasks() []Task {
-	s := ex.steps
+func (m *Member) Tasks() []Task {
+	s := m.steps
 	return []Task{
 		{&s.admit.Step, "while PostgreSQL is a primary"},
 		{&s.preload.Step, "while PostgreSQL is a standby and no job is running"},
@@ -397,18 +353,18 @@ func (ex *executor) Tasks() []Task {
 	}
 }
 
-// RunTasks starts the background steps that are due. No plan requests them.
-func (ex *executor) RunTasks(v *election.View) {
+// runTasks starts the background steps that are due. No plan requests them.
+func (ex *executor) runTasks(v *election.View) {
 	ex.voter.endFreeze(v)
 	for _, c := range v.Commands {
 		rebuildsFromRemote := c.FromRemote && v.Policy.StandbyCluster
 		if v.LeaderLease.Held() && c.Kind == election.CommandReinit && !rebuildsFromRemote {
 			// A reinit cannot apply to a leader, and must not run later when this member is a standby again.
-			ex.jobs.FinishCommand(c.ID, "this member has become the leader")
+			ex.jobs.finishCommand(c.ID, "this member has become the leader")
 		}
 	}
-	if ex.Fencer.ReloadPending() {
-		ex.steps.Once(&ex.steps.reload, FencerTimeout, ex.files.reload)
+	if ex.Fencer.reloadPending() {
+		ex.steps.once(&ex.steps.reload, FencerTimeout, ex.files.reload)
 	}
 	// The fencer's policy for a writable server without a deadline always follows maintenance mode. If it stayed at
 	// "observe" after a pause, the server would not be fenced.
@@ -416,9 +372,9 @@ func (ex *executor) RunTasks(v *election.View) {
 	if v.Policy.Pause {
 		want = fencer.PolicyObserve
 	}
-	if v.Store.Seen && !ex.Fencer.HasPolicy(want) {
-		ex.steps.Once(&ex.steps.policy, FencerTimeout, func(ctx context.Context) error {
-			return ex.Fencer.SetPolicy(ctx, want)
+	if v.Store.Seen && !ex.Fencer.hasPolicy(want) {
+		ex.steps.once(&ex.steps.policy, FencerTimeout, func(ctx context.Context) error {
+			return ex.Fencer.setPolicy(ctx, want)
 		})
 	}
 }
@@ -443,7 +399,7 @@ func (ex *executor) startJob(v *election.View, act election.Action) {
 		do = func(ctx context.Context) error { return ex.stopper.demote(ctx, v) }
 	case election.StopServer:
 		if act.Stalled && election.ReportsStall(v) {
-			ex.noteStallRestart(v)
+			ex.facts.backoff = ex.facts.backoff.With(v.Now, &ex.facts.Policy)
 		}
 		do = func(ctx context.Context) error { return ex.stopper.stopServer(ctx, v, act) }
 	case election.HandOver:
@@ -475,10 +431,4 @@ func (ex *executor) startJob(v *election.View, act election.Action) {
 		return
 	}
 	ex.jobs.runJob(election.JobFor(v, act), do)
-}
-
-func (ex *executor) noteStallRestart(v *election.View) {
-	ex.mu.Lock()
-	defer ex.mu.Unlock()
-	ex.facts.backoff = ex.facts.backoff.With(v.Now, &ex.facts.Policy)
 }

@@ -74,7 +74,7 @@ type Upstream struct {
 }
 
 // MarginOf returns the safety margin of a leader lease, based on the TTL of that lease even if the configured TTL has
-// changed since. Without a leader lease it uses the configured TTL. The caller must hold the lock.
+// changed since. Without a leader lease it uses the configured TTL.
 func (f *Facts) MarginOf(leadership election.LeaderLease) time.Duration {
 	ttl := f.Policy.TTL
 	if leadership.Held() && leadership.TTL > 0 {
@@ -84,7 +84,7 @@ func (f *Facts) MarginOf(leadership election.LeaderLease) time.Duration {
 }
 
 // offering reports whether this standby has offered its lease for a handover. The leader key may be attached to that
-// lease at any moment, so the lease must not be replaced. The caller must hold the lock.
+// lease at any moment, so the lease must not be replaced.
 func (f *Facts) offering() bool {
 	_, offered := f.Known.Cluster.Offer(f.Self.Name)
 	return offered && !f.Leader().Held()
@@ -98,7 +98,7 @@ type PrimaryPolicy struct {
 	Slots        election.SlotPolicy
 }
 
-// Configure puts a policy into effect at now. kept applies only to a standby cluster. The caller must hold the lock.
+// Configure puts a policy into effect at now. kept applies only to a standby cluster.
 func (f *Facts) Configure(p election.Policy, kept PrimaryPolicy, now election.Instant) {
 	if f.configured.Pause && !p.Pause {
 		f.Known.ResumedAt = now
@@ -108,8 +108,7 @@ func (f *Facts) Configure(p election.Policy, kept PrimaryPolicy, now election.In
 	f.updatePolicy()
 }
 
-// updatePolicy derives the effective policy from the configured one and the server's role. The caller must hold the
-// lock.
+// updatePolicy derives the effective policy from the configured one and the server's role.
 func (f *Facts) updatePolicy() {
 	f.Policy = f.configured
 	if k := &f.kept; f.Policy.StandbyCluster && f.Local.Role == pgstate.RolePrimary {

@@ -33,10 +33,12 @@ var errNoFencer = errors.New("the fencer is not connected")
 // ErrMayNotLead is returned when the fencer lacks a capability that the configuration requires of a leader.
 var ErrMayNotLead = errors.New("this member is not allowed to become the leader")
 
-// Fencer is the connection to the fencer process and the state that it last reported.
+// Fencer is the connection to the fencer process and the state that it last reported. That state changes only
+// under the member's lock. Exported methods that merely read it may be called with or without that lock.
 type Fencer struct {
-	rt                    Runtime
-	log                   *zap.Logger
+	lock                  *stateLock
+	rt                    runtime
+	log                   logger
 	wakeup, observeSignal Signal // shared with the Member
 	// Lacks describes a capability that the configuration requires and the fencer lacks, or returns "". armed is true
 	// right after the fencer received a token. Nil means that nothing is required.
@@ -44,6 +46,7 @@ type Fencer struct {
 	// Watchdog returns the watchdog settings for a leader lease. Nil means no watchdog.
 	Watchdog func(ttl time.Duration) fencer.Watchdog
 
+	// mu guards client, state, dying and starting against readers that do not hold the member's lock. It is taken last.
 	mu     sync.Mutex
 	client FencerClient // nil while disconnected
 	state  fencer.State
@@ -56,7 +59,7 @@ type Fencer struct {
 	// exited and downed are the PIDs in the last EventExited and EventDown. An event can overtake the response to its
 	// start request, or arrive late and refer to an earlier server.
 	exited, downed int
-	recheckedAt    election.Instant // time of the last Recheck query
+	recheckedAt    election.Instant // time of the last recheck query
 	// generation counts local changes of the state. A state response is stale if an event or another request has
 	// changed the state since the query was sent.
 	generation uint64
@@ -82,6 +85,8 @@ func (g *Fencer) with(fn func()) {
 
 // Connected records a new connection and the state that the fencer reported on it.
 func (g *Fencer) Connected(c FencerClient, st fencer.State) {
+	g.lock.Lock()
+	defer g.lock.Unlock()
 	g.with(func() {
 		g.generation++ // responses from the previous fencer are stale
 		g.client = c
@@ -95,6 +100,8 @@ func (g *Fencer) Connected(c FencerClient, st fencer.State) {
 
 // Disconnected records that the connection was lost.
 func (g *Fencer) Disconnected() {
+	g.lock.Lock()
+	defer g.lock.Unlock()
 	g.with(func() { g.client = nil })
 	g.wakeup.Raise()
 }
@@ -125,6 +132,7 @@ func (g *Fencer) mayLead(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("could not check the fencer's capabilities: %w", err)
 	}
+	defer g.lock.release().Lock() // Lacks may check a device
 	if lacks := g.lacks(st, true); lacks != "" {
 		return fmt.Errorf("%w: %s", ErrMayNotLead, lacks)
 	}
@@ -155,8 +163,11 @@ func (g *Fencer) Starting() bool {
 
 // Event handles an event from the fencer.
 func (g *Fencer) Event(ev fencer.Event) {
+	g.lock.Lock()
+	defer g.lock.Unlock()
 	log := g.log.With(zap.Int("pid", ev.Pid), zap.String("fencer_reason", ev.Reason))
-	switch g.note(ev); ev.Kind { // log outside the lock: health checks need the lock, and logging can block
+	g.note(ev)
+	switch ev.Kind {
 	case fencer.EventExited:
 		if ev.Status.Known && ev.Status.Code == 0 && ev.Status.Signal == 0 {
 			log.Debug("postmaster exited normally") // EventDown follows
@@ -245,8 +256,8 @@ func (g *Fencer) Observing() bool {
 	return !alive || st.Policy == fencer.PolicyObserve
 }
 
-// HasPolicy reports whether the fencer is disconnected or has the given policy.
-func (g *Fencer) HasPolicy(want fencer.Policy) bool {
+// hasPolicy reports whether the fencer is disconnected or has the given policy.
+func (g *Fencer) hasPolicy(want fencer.Policy) bool {
 	st, alive := g.State()
 	killsByDefault := st.Policy == "" && want == fencer.PolicyKill
 	return !alive || st.Policy == want || killsByDefault
@@ -258,47 +269,41 @@ func (g *Fencer) IsDown() bool {
 	return known && pid == 0 && !dying
 }
 
-// WaitDown waits until the server is proven down or ctx ends.
-func (g *Fencer) WaitDown(ctx context.Context) error {
+// waitDown waits until the server is proven down or ctx ends.
+func (g *Fencer) waitDown(ctx context.Context) error {
 	for !g.IsDown() {
 		if ctx.Err() != nil {
 			return fmt.Errorf("could not confirm that PostgreSQL has stopped: %w", ctx.Err())
 		}
 		if !g.down.Wait(ctx, recheckInterval) && ctx.Err() == nil {
-			_ = g.Refresh(ctx) // the event may have been lost with a connection
+			_ = g.refresh(ctx) // the event may have been lost with a connection
 		}
 	}
 	return nil
 }
 
-// Recheck queries the fencer's state, at most once per recheckInterval. It is called while the server is starting or
+// recheck queries the fencer's state, at most once per recheckInterval. It is called while the server is starting or
 // stopping, because the final event may have been lost with a connection.
-func (g *Fencer) Recheck(ctx context.Context) {
-	due := false
-	g.with(func() {
-		if due = g.rt.Now()-g.recheckedAt > recheckInterval; due {
-			g.recheckedAt = g.rt.Now()
-		}
-	})
-	if due {
-		_ = g.Refresh(ctx)
+func (g *Fencer) recheck(ctx context.Context) {
+	if g.rt.Now()-g.recheckedAt > recheckInterval {
+		g.recheckedAt = g.rt.Now()
+		_ = g.refresh(ctx)
 	}
 }
 
-// Refresh queries the fencer's state. The response is discarded if the state changed while the query was in flight.
+// refresh queries the fencer's state. The response is discarded if the state changed while the query was in flight.
 // Otherwise a server that has just stopped would appear to run forever, and one that has just started would appear to
 // be down.
-func (g *Fencer) Refresh(ctx context.Context) error {
+func (g *Fencer) refresh(ctx context.Context) error {
 	_, err := g.query(ctx)
 	return err
 }
 
-// query is like Refresh, but also returns the response.
+// query is like refresh, but also returns the response.
 func (g *Fencer) query(ctx context.Context) (fencer.State, error) {
 	var st fencer.State
-	var generation, healthEvents uint64
-	g.with(func() { generation, healthEvents = g.generation, g.healthEvents })
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) (err error) {
+	generation, healthEvents := g.generation, g.healthEvents
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) (err error) {
 		st, err = c.State(ctx)
 		return err
 	})

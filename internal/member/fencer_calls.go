@@ -12,9 +12,9 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// Call sends a short request. Once sent, the request is not cancelled with ctx: the caller must learn the outcome even
+// call sends a short request. once sent, the request is not cancelled with ctx: the caller must learn the outcome even
 // if its job is cancelled, or the recorded server state would stay wrong.
-func (g *Fencer) Call(ctx context.Context, fn func(context.Context, FencerClient) error) error {
+func (g *Fencer) call(ctx context.Context, fn func(context.Context, FencerClient) error) error {
 	return g.callWithin(ctx, FencerTimeout, fn)
 }
 
@@ -29,14 +29,13 @@ func (g *Fencer) callWithin(
 	return g.on(ctx, fn)
 }
 
-// on calls fn with the current connection.
+// on calls fn with the current connection. Every request passes through here, and runs without the member's lock.
 func (g *Fencer) on(ctx context.Context, fn func(context.Context, FencerClient) error) error {
-	g.mu.Lock()
 	c := g.client
-	g.mu.Unlock()
 	if c == nil {
 		return errNoFencer
 	}
+	defer g.lock.release().Lock()
 	return fn(ctx, c)
 }
 
@@ -45,18 +44,18 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 	if t.Arm == 0 {
 		t.Arm = g.nextArm()
 	}
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
 	if errors.Is(err, fencer.ErrArmMismatch) || errors.Is(err, fencer.ErrDeadlinePassed) {
 		// The recorded arm has expired in the meantime. Use the number after the fencer's last one.
-		_ = g.Refresh(ctx)
+		_ = g.refresh(ctx)
 		t.Arm = g.nextArm()
-		err = g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
+		err = g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
 	}
 	if err != nil {
 		// The fencer may have accepted the token anyway. A fencer that does not respond at all would prevent both this
 		// member from leading and its leader lease from ending.
-		if g.Refresh(context.WithoutCancel(ctx)) != nil {
-			g.with(func() { g.stalled = true })
+		if g.refresh(context.WithoutCancel(ctx)) != nil {
+			g.stalled = true
 			g.unresponsive(err)
 		}
 		st, _ := g.State()
@@ -72,8 +71,6 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 // nextArm returns an arm number that was never sent before. A request that timed out may be processed after its
 // successor, and within one arm the later deadline wins.
 func (g *Fencer) nextArm() uint64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
 	g.lastRequestedArm = max(g.state.LastArm, g.lastRequestedArm) + 1
 	return g.lastRequestedArm
 }
@@ -97,7 +94,7 @@ func (g *Fencer) renew(
 	ctx context.Context, arm uint64, lease election.LeaseID, revision int64, until election.Instant,
 ) error {
 	st, _ := g.State()
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error {
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error {
 		if t := st.Token; t.Arm == arm && t.Lease != int64(lease) {
 			// The token does not name the current lease yet. The next agent process needs it to resume the leader
 			// lease.
@@ -124,9 +121,7 @@ func (g *Fencer) renew(
 
 // responsive reports whether the fencer responds. It sends a query only if the fencer has stalled recently.
 func (g *Fencer) responsive(ctx context.Context) bool {
-	stalled := false
-	g.with(func() { stalled = g.stalled })
-	return !stalled || g.Refresh(ctx) == nil
+	return !g.stalled || g.refresh(ctx) == nil
 }
 
 // unresponsive kills a fencer that does not respond, if the agent is permitted to. Its replacement adopts the server
@@ -152,7 +147,7 @@ func (g *Fencer) disarm(ctx context.Context, arm uint64) error {
 	if arm == 0 {
 		return nil
 	}
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Disarm(ctx, arm) })
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Disarm(ctx, arm) })
 	if err != nil {
 		return err
 	}
@@ -163,8 +158,8 @@ func (g *Fencer) disarm(ctx context.Context, arm uint64) error {
 	return nil
 }
 
-// Start starts the server.
-func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
+// start starts the server.
+func (g *Fencer) start(ctx context.Context, spec fencer.StartSpec) error {
 	var pid int
 	g.with(func() {
 		g.generation++
@@ -210,46 +205,41 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 	return err
 }
 
-// Promote requests the promotion of the running standby. The server ends up either as a primary or down.
-func (g *Fencer) Promote(ctx context.Context, arm uint64) error {
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Promote(ctx, arm) })
+// promote requests the promotion of the running standby. The server ends up either as a primary or down.
+func (g *Fencer) promote(ctx context.Context, arm uint64) error {
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Promote(ctx, arm) })
 	if err == nil || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, fencer.ErrClosed) {
 		g.with(func() { g.state.Promoted = true })
 	}
 	return err
 }
 
-// Stop signals the postmaster to shut down.
-func (g *Fencer) Stop(ctx context.Context, mode fencer.StopMode) error {
-	return g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Stop(ctx, mode) })
+// stop signals the postmaster to shut down.
+func (g *Fencer) stop(ctx context.Context, mode fencer.StopMode) error {
+	return g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Stop(ctx, mode) })
 }
 
-// Reload signals the server to reload its configuration. A failed reload stays pending, because the written settings
+// reload signals the server to reload its configuration. A failed reload stays pending, because the written settings
 // would otherwise be considered applied and never be reloaded.
-func (g *Fencer) Reload(ctx context.Context) error {
-	var n uint64
-	g.with(func() {
-		g.reloads++
-		g.reloading++
-		n = g.reloads
-	})
+func (g *Fencer) reload(ctx context.Context) error {
+	g.reloads++
+	g.reloading++
+	n := g.reloads
 	defer func() {
-		g.with(func() { g.reloading-- })
-		if g.ReloadPending() {
+		g.reloading--
+		if g.reloadPending() {
 			g.wakeup.Raise()
 		}
 	}()
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Signal(ctx, syscall.SIGHUP) })
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Signal(ctx, syscall.SIGHUP) })
 	if err == nil || errors.Is(err, fencer.ErrNotRunning) { // a server reads its files at startup anyway
-		g.with(func() { g.reloaded = max(g.reloaded, n) })
+		g.reloaded = max(g.reloaded, n)
 	}
 	return err
 }
 
-// ReloadPending reports whether a requested reload has failed to reach the running server.
-func (g *Fencer) ReloadPending() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+// reloadPending reports whether a requested reload has failed to reach the running server.
+func (g *Fencer) reloadPending() bool {
 	canReload := g.client != nil && g.state.Postmaster != 0
 	return g.reloaded < g.reloads && g.reloading == 0 && canReload
 }
@@ -257,7 +247,7 @@ func (g *Fencer) ReloadPending() bool {
 // promise persists that this member will not race for the leader key before until. The promise is durable only if the
 // result is nil.
 func (g *Fencer) promise(ctx context.Context, until election.Instant) error {
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Promise(ctx, until) })
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Promise(ctx, until) })
 	if err != nil {
 		return err
 	}
@@ -270,9 +260,9 @@ func (g *Fencer) promise(ctx context.Context, until election.Instant) error {
 
 // adopt makes the fencer supervise a running server that it did not start.
 func (g *Fencer) adopt(ctx context.Context) error {
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Adopt(ctx) })
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Adopt(ctx) })
 	if err == nil {
-		err = g.Refresh(ctx)
+		err = g.refresh(ctx)
 	}
 	if pid, _, _ := g.Server(); pid != 0 {
 		g.observeSignal.Raise()
@@ -283,18 +273,20 @@ func (g *Fencer) adopt(ctx context.Context) error {
 
 // Replace requests that the fencer start a successor and exit. The server must be down.
 func (g *Fencer) Replace(ctx context.Context) error {
-	return g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Replace(ctx) })
+	g.lock.Lock()
+	defer g.lock.Unlock()
+	return g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.Replace(ctx) })
 }
 
-// Kill kills the server and returns when none of its processes is left.
-func (g *Fencer) Kill(ctx context.Context) error {
+// kill kills the server and returns when none of its processes is left.
+func (g *Fencer) kill(ctx context.Context) error {
 	return g.on(ctx, func(ctx context.Context, c FencerClient) error { return c.Kill(ctx) })
 }
 
-// SetPolicy sets how the fencer treats a writable server without a token. The policy is recorded, so that it is set
+// setPolicy sets how the fencer treats a writable server without a token. The policy is recorded, so that it is set
 // again after a pause.
-func (g *Fencer) SetPolicy(ctx context.Context, p fencer.Policy) error {
-	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.SetPolicy(ctx, p) })
+func (g *Fencer) setPolicy(ctx context.Context, p fencer.Policy) error {
+	err := g.call(ctx, func(ctx context.Context, c FencerClient) error { return c.SetPolicy(ctx, p) })
 	g.with(func() {
 		g.generation++
 		g.state.Policy = p

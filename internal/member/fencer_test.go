@@ -38,7 +38,7 @@ func TestMayLead_DoesNotTrustCachedState(t *testing.T) {
 			},
 		} {
 			m.Fencer.Connected(unfencedFencer{during: during}, fencer.State{NetFence: fencer.NetFenceReady})
-			if m.Fencer.mayLead(t.Context()) == nil {
+			if held(m, m.Fencer.mayLead)(t.Context()) == nil {
 				t.Errorf("%s: the member may lead without the required network fence", name)
 			}
 		}

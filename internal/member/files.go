@@ -17,8 +17,8 @@ type configFiles struct {
 	writing Lock
 }
 
-// WriteFiles writes the server's configuration for a role and an upstream. It fails if the decision in v is outdated.
-func (cf *configFiles) WriteFiles(v *election.View, standby bool, up Upstream) (Changed, error) {
+// writeFiles writes the server's configuration for a role and an upstream. It fails if the decision in v is outdated.
+func (cf *configFiles) writeFiles(v *election.View, standby bool, up Upstream) (Changed, error) {
 	cf.writing.Lock()
 	defer cf.writing.Unlock()
 	if err := cf.outdated(v, standby, up); err != nil {
@@ -34,13 +34,6 @@ func (cf *configFiles) WriteFiles(v *election.View, standby bool, up Upstream) (
 	if err != nil {
 		return changed, err
 	}
-	cf.recordWritten(v, standby, up, changed)
-	return changed, nil
-}
-
-func (cf *configFiles) recordWritten(v *election.View, standby bool, up Upstream, changed Changed) {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
 	if cf.facts.Upstream != up {
 		cf.facts.followedAt = cf.rt.Now()
 	}
@@ -50,19 +43,21 @@ func (cf *configFiles) recordWritten(v *election.View, standby bool, up Upstream
 	if l := &v.Store.Cluster.Leader; l.Present && (up.ConnURL != "" || !standby) {
 		cf.facts.freeze.Release(l.ModRevision)
 	}
+	return changed, nil
 }
 
 // ChangeFiles calls write while holding the lock on the configuration files.
-func (cf *configFiles) ChangeFiles(write func() error) error {
-	cf.writing.Lock()
-	defer cf.writing.Unlock()
+func (m *Member) ChangeFiles(write func() error) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.files.writing.Lock()
+	defer m.files.writing.Unlock()
+	defer m.mu.release().Lock()
 	return write()
 }
 
 // outdated returns an error if the files for an earlier decision must no longer be written.
 func (cf *configFiles) outdated(v *election.View, standby bool, up Upstream) error {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
 	follows := up.ConnURL != ""
 	restoreBegun := cf.facts.Job.Kind == election.JobRestore || cf.facts.Local.Restore.ID != v.Local.Restore.ID
 	switch leadership := cf.facts.Leader(); {
@@ -83,19 +78,13 @@ func (cf *configFiles) outdated(v *election.View, standby bool, up Upstream) err
 
 // forgetUpstream records that the running server has not loaded the upstream in its files.
 func (cf *configFiles) forgetUpstream() error {
-	cf.clearUpstream()
-	return cf.server.KeepUpstream(Upstream{})
-}
-
-func (cf *configFiles) clearUpstream() {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
 	cf.facts.Upstream = Upstream{}
+	return cf.server.KeepUpstream(Upstream{})
 }
 
 // setUpstream makes the running standby follow up, which may be empty.
 func (cf *configFiles) setUpstream(ctx context.Context, v *election.View, up Upstream) error {
-	if _, err := cf.WriteFiles(v, true, up); err != nil {
+	if _, err := cf.writeFiles(v, true, up); err != nil {
 		return err
 	}
 	if err := cf.reload(context.WithoutCancel(ctx)); err != nil {
@@ -106,72 +95,34 @@ func (cf *configFiles) setUpstream(ctx context.Context, v *election.View, up Ups
 
 // reload makes the server reload its configuration.
 func (cf *configFiles) reload(ctx context.Context) error {
-	err := cf.Fencer.Reload(ctx)
+	err := cf.Fencer.reload(ctx)
 	if err == nil {
-		cf.recordReloaded()
+		cf.facts.unread = false
 	}
 	return err
-}
-
-func (cf *configFiles) recordReloaded() {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	cf.facts.unread = false
 }
 
 // applyConfig writes the files for the current role and reloads them.
 func (cf *configFiles) applyConfig(ctx context.Context, v *election.View) error {
 	standby := v.Local.Role != pgstate.RolePrimary
-	up := cf.upstreamToKeep(standby)
-	changed, err := cf.WriteFiles(v, standby, up)
+	var up Upstream
+	if standby && !cf.facts.freeze.Recorded { // a restarted agent has loaded the upstream from before the freeze
+		up = cf.facts.Upstream
+	}
+	changed, err := cf.writeFiles(v, standby, up)
 	if err != nil {
 		return err
 	}
-	if cf.recordChange(v, changed) {
+	if v.Local.Server == election.ServerStarting && slices.Contains(changed.Settings, "restore_command") {
+		cf.facts.restartPending = true // the startup process may be blocked in the old command
+	}
+	if cf.facts.unread || changed.Files {
 		if err := cf.reload(ctx); err != nil {
 			return err
 		}
 	}
-	cf.recordApplied(v)
+	cf.facts.AppliedConfig = v.Store.Cluster.ConfigRev
 	cf.server.Applied(changed)
 	cf.ObserveSoon()
 	return nil
-}
-
-func (cf *configFiles) upstreamToKeep(standby bool) (up Upstream) {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	if standby && !cf.facts.freeze.Recorded { // a restarted agent has loaded the upstream from before the freeze
-		up = cf.facts.Upstream
-	}
-	return up
-}
-
-// recordChange records whether a change requires a restart, and reports whether it requires a reload.
-func (cf *configFiles) recordChange(v *election.View, changed Changed) (unread bool) {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	if v.Local.Server == election.ServerStarting && slices.Contains(changed.Settings, "restore_command") {
-		cf.facts.restartPending = true // the startup process may be blocked in the old command
-	}
-	return cf.facts.unread || changed.Files
-}
-
-func (cf *configFiles) recordApplied(v *election.View) {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	cf.facts.AppliedConfig = v.Store.Cluster.ConfigRev
-}
-
-func (cf *configFiles) recordLoaded() {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	cf.facts.unread = false
-	cf.facts.restartPending = false
-}
-
-func (cf *configFiles) upstream() Upstream {
-	cf.mu.Lock()
-	defer cf.mu.Unlock()
-	return cf.facts.Upstream
 }

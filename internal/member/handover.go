@@ -26,7 +26,7 @@ const (
 
 // handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, lets the
 // candidate catch up, shuts down cleanly, waits until the candidate has received the shutdown checkpoint, and moves the
-// key to the candidate's offered lease in one transaction. Once pg_control reports a clean shutdown no process can
+// key to the candidate's offered lease in one transaction. once pg_control reports a clean shutdown no process can
 // write, so the archiver may still be running.
 func (sp *stopper) handOver(ctx context.Context, v *election.View, act election.HandOver) (err error) {
 	planned := v.Store.Cluster.Failover.IsSwitchover()
@@ -115,7 +115,7 @@ func (sp *stopper) awaitSuccessor(ctx context.Context, v *election.View, end pgs
 func (sp *stopper) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end pgstate.LSN) error {
 	status := dcs.WithOptime(v.Store.Cluster.Status, c.Checkpoint)
 	rec := election.Release{Name: sp.name, Checkpoint: end, Timeline: c.Timeline, Reason: election.ReleaseServerStopped}
-	leadership, _ := sp.LeaderLease()
+	leadership := sp.facts.Leader()
 	ctx, cancel := sp.rt.WithTimeout(ctx, sp.lease.releaseTimeout(leadership))
 	defer cancel()
 	if err := sp.leaderKey.giveKey(ctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
@@ -138,7 +138,7 @@ func (sp *stopper) recheckHandOver(
 		now := sp.now()
 		next, err := handOverNow(before, now, act)
 		switch {
-		case err == nil && !sp.steps.Running(&sp.steps.writeSync) &&
+		case err == nil && !sp.steps.writeSync.busy &&
 			!sp.steps.written(&sp.steps.writeSync, "", now.Store.Cluster.Revision):
 			target, _ := now.Store.Cluster.Member(act.Candidate)
 			return now, next, sp.peers.Candidate(ctx, target, !now.Store.Cluster.Failover.IsSwitchover())

@@ -139,7 +139,7 @@ func withSwitchover(t *testing.T) (*Member, *machine, election.HandOver) {
 	m, p := withServer(t)
 	lead(t, m, "a")
 	m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
-	its, err := m.store.Grant(t.Context(), time.Hour)
+	its, err := m.store.impl.Grant(t.Context(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -188,9 +188,9 @@ func TestHandOver_WaitsForCandidateBeforeHold(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p, act := withSwitchover(t)
 			began := time.Now()
-			m.peers = fakeCandidate{lag: func() (pgstate.LSN, error) { return c.lag(m, time.Since(began)) }}
+			m.peers.impl = fakeCandidate{lag: func() (pgstate.LSN, error) { return c.lag(m, time.Since(began)) }}
 			m.SetStopHooks(recordedHooks{machine: p})
-			err := m.stopper.handOver(t.Context(), m.now(), act)
+			err := held(m, m.stopper.handOver)(t.Context(), m.latest(), act)
 			if p.calls() != c.did || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 				t.Errorf("%s: did %q and returned %v, want %q and %q", name, p.calls(), err, c.did, c.err)
 			}
@@ -223,11 +223,11 @@ func TestHandOver_Outcomes(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p, act := withSwitchover(t)
-			m.peers, p.ignored, p.fails[c.fails] = c.fakeCandidate, c.ignored, errBroken
+			m.peers.impl, p.ignored, p.fails[c.fails] = c.fakeCandidate, c.ignored, errBroken
 			p.slow, p.busyUntil = c.slow, time.Now().Add(4*c.slow)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err := m.stopper.handOver(t.Context(), m.now(), act)
+			err := held(m, m.stopper.handOver)(t.Context(), m.latest(), act)
 			time.Sleep(time.Second)
 			now := m.see(t)
 			if now.Leader.Name != c.leader || (err == nil) != (c.leader == "b") || p.calls() != c.did {

@@ -27,13 +27,12 @@ type Responses struct {
 	gate    gate
 }
 
-// Responsive reports whether the server responds, even if with an error. The caller must hold the lock.
+// Responsive reports whether the server responds, even if with an error.
 func (f *Facts) Responsive() bool {
 	return f.Responding || f.Accepts && f.Local.Server == election.ServerRunning
 }
 
-// Serves reports whether the server with the given postmaster serves clients or is only briefly stalled. The caller
-// must hold the lock.
+// Serves reports whether the server with the given postmaster serves clients or is only briefly stalled.
 func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 	if postmaster == 0 || f.RefusesSessions() {
 		return false // in the first case it has exited since the last observation

@@ -34,8 +34,8 @@ func onHost(t *testing.T) (*Member, *host) {
 	t.Helper()
 	m, p := withServer(t)
 	h := &host{machine: p, reporter: &recorder{replies: map[uint64]string{}}, state: fencer.State{PID: 1}, during: map[string]func(){}}
-	m.server = h
-	m.reporter = h.reporter
+	m.server.impl = h
+	m.reporter.impl = h.reporter
 	m.facts.Policy.TTL = ttl
 	m.facts.Local = election.Local{
 		Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: pgstate.RoleStandby,
@@ -53,7 +53,7 @@ func asPrimary(t *testing.T) (*Member, *host) {
 	m.see(t)
 	m.facts.Local.Role = pgstate.RolePrimary
 	h.connect(func(st *fencer.State) { st.Primary = true })
-	if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
+	if _, err := held(m, m.deadline.ensureArmed)(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return m, h
@@ -72,7 +72,7 @@ func asStandby(t *testing.T) (*Member, *host) {
 func passKey(t *testing.T, m *Member, to string) {
 	t.Helper()
 	op := dcs.Op{Key: dcs.KeyLeader, Value: []byte(to), Delete: to == ""}
-	if res, err := m.store.Apply(t.Context(), dcs.Txn{Then: []dcs.Op{op}}); err != nil || !res.Done {
+	if res, err := m.store.impl.Apply(t.Context(), dcs.Txn{Then: []dcs.Op{op}}); err != nil || !res.Done {
 		t.Errorf("could not give the leader key to %q: %v", to, err)
 	}
 }
@@ -80,7 +80,7 @@ func passKey(t *testing.T, m *Member, to string) {
 // leaderKey reads the key from the store without updating member a.
 func leaderKey(t *testing.T, m *Member) election.Leader {
 	t.Helper()
-	c, err := m.store.Load(t.Context())
+	c, err := m.store.impl.Load(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -282,7 +282,7 @@ func (d *recorder) replied() map[uint64]string {
 
 // outcome returns the result of the last job of a kind.
 func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bool) {
-	results := m.now().Results
+	results := m.latest().Results
 	if i := slices.IndexFunc(results, func(r election.JobResult) bool { return r.Kind == kind }); i >= 0 {
 		return results[i], true
 	}
@@ -291,6 +291,6 @@ func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bo
 
 // execute runs an action and waits one second.
 func execute(m *Member, act election.Action) {
-	m.executor.Execute(m.now(), &election.Plan{Actions: []election.Action{act}})
+	held(m, m.executor.execute)(m.latest(), &election.Plan{Actions: []election.Action{act}})
 	pass(time.Second)
 }

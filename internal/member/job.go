@@ -26,8 +26,6 @@ type jobRunner struct {
 
 // runJob starts a job unless one is running. Its outcome is recorded in the facts.
 func (jr *jobRunner) runJob(job election.Job, do func(context.Context) error) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
 	if jr.facts.Job.Kind != election.JobNone {
 		return
 	}
@@ -59,17 +57,6 @@ func (jr *jobRunner) endJob(ctx context.Context, job election.Job, before pgstat
 			jr.rt.Sleep(ctx, minBackoff)
 		}
 	}
-	jr.recordResult(job, res, err)
-	// Observe the server before the job counts as done, so that the next decision sees its effects.
-	jr.observer.ObserveNow(ctx)
-	jr.markDone()
-	jr.reporter.Publish()
-	jr.Wake()
-}
-
-func (jr *jobRunner) recordResult(job election.Job, res election.JobResult, err error) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
 	switch {
 	case job.Kind != election.JobStart:
 		jr.facts.Results = jr.facts.Results.With(res)
@@ -77,46 +64,30 @@ func (jr *jobRunner) recordResult(job election.Job, res election.JobResult, err 
 		jr.observer.recordStart(res)
 	}
 	jr.facts.Doing = ""
-}
-
-func (jr *jobRunner) markDone() {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
+	// Observe the server before the job counts as done, so that the next decision sees its effects.
+	jr.observer.observeNow(ctx)
 	jr.facts.Job = election.Job{}
+	jr.reporter.Publish()
+	jr.Wake()
 }
 
-// CancelJob cancels the running job. It does not wait for the job to end.
-func (jr *jobRunner) CancelJob(why string) {
-	cancelJob, kind := jr.markCancelling()
-	if cancelJob != nil {
-		cancelJob()
-		jr.log.Warn("job cancelled", zap.String("job", string(kind)), zap.String("why", why))
+// cancel cancels the running job. It does not wait for the job to end.
+func (jr *jobRunner) cancel(why string) {
+	job := &jr.facts.Job
+	if job.Kind == election.JobNone || job.Cancelling {
+		return
 	}
+	job.Cancelling = true
+	jr.cancelJob()
+	jr.log.Warn("job cancelled", zap.String("job", string(job.Kind)), zap.String("why", why))
 }
 
-// markCancelling returns the function that cancels the job, or nil if there is no job or it was cancelled before.
-func (jr *jobRunner) markCancelling() (context.CancelFunc, election.JobKind) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
-	if jr.facts.Job.Kind == election.JobNone || jr.facts.Job.Cancelling {
-		return nil, election.JobNone
-	}
-	jr.facts.Job.Cancelling = true
-	return jr.cancelJob, jr.facts.Job.Kind
-}
-
-// FinishCommand removes an operator's command and reports its outcome to the requester.
-func (jr *jobRunner) FinishCommand(id uint64, outcome string) {
-	jr.removeCommand(id)
-	jr.reporter.Reply(id, outcome)
-}
-
-func (jr *jobRunner) removeCommand(id uint64) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
+// finishCommand removes an operator's command and reports its outcome to the requester.
+func (jr *jobRunner) finishCommand(id uint64, outcome string) {
 	jr.facts.commands = slices.DeleteFunc(slices.Clone(jr.facts.commands), func(c election.Command) bool {
 		return c.ID == id
 	})
+	jr.reporter.Reply(id, outcome)
 }
 
 // replyToRestart completes pending restart commands: starting a stopped server satisfies them.
@@ -127,40 +98,21 @@ func (jr *jobRunner) replyToRestart(v *election.View, err error) {
 	}
 	for _, c := range v.Commands {
 		if c.Kind == election.CommandRestart {
-			jr.FinishCommand(c.ID, outcome)
+			jr.finishCommand(c.ID, outcome)
 		}
 	}
 }
 
 // setJobState sets the member state that the running job publishes.
 func (jr *jobRunner) setJobState(s election.MemberState) {
-	jr.recordState(s)
-	jr.Wake()
-}
-
-func (jr *jobRunner) recordState(s election.MemberState) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
 	jr.facts.Doing = s
+	jr.Wake()
 }
 
 // setJobStep publishes what the running job is waiting for.
 func (jr *jobRunner) setJobStep(step string) {
-	if jr.recordStep(step) {
+	if jr.facts.Job.Step != step {
+		jr.facts.Job.Step = step
 		jr.Wake()
 	}
-}
-
-func (jr *jobRunner) recordStep(step string) (changed bool) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
-	changed = jr.facts.Job.Step != step
-	jr.facts.Job.Step = step
-	return changed
-}
-
-func (jr *jobRunner) forgetResult(kind election.JobKind) {
-	jr.mu.Lock()
-	defer jr.mu.Unlock()
-	jr.facts.ForgetResult(kind)
 }

@@ -29,13 +29,13 @@ func (a replyRecorder) Reply(id uint64, outcome string) { a.replies[id] = outcom
 func TestClone_CancelledCloneDoesNotCompleteLaterRequest(t *testing.T) {
 	m, _, _ := lone(t)
 	got := replyRecorder{replies: map[uint64]string{}}
-	m.server, m.reporter = full{}, got
-	before := m.now()
+	m.server.impl, m.reporter.impl = full{}, got
+	before := m.latest()
 	m.facts.commands = []election.Command{{ID: 4, Kind: election.CommandReinit}}
-	if err := m.data.clone(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(got.replies) != 0 || len(m.facts.commands) != 1 {
+	if err := held(m, m.data.clone)(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(got.replies) != 0 || len(m.facts.commands) != 1 {
 		t.Errorf("the request was completed by a clone that started before it: %v, %v", err, got.replies)
 	}
-	if err := m.data.clone(t.Context(), m.now(), election.Clone{Source: "b"}); err == nil || len(m.facts.commands) != 0 {
+	if err := held(m, m.data.clone)(t.Context(), m.latest(), election.Clone{Source: "b"}); err == nil || len(m.facts.commands) != 0 {
 		t.Errorf("the request is still pending after its own clone: %v", err)
 	}
 	if !maps.Equal(got.replies, map[uint64]string{4: "no space"}) {

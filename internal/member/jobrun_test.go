@@ -21,19 +21,27 @@ func lasting(d time.Duration, err error) func(context.Context) error {
 	}
 }
 
+// runJob starts a job whose work stands for a call to the environment.
+func runJob(m *Member, job election.Job, work func(context.Context) error) {
+	held(m, m.jobs.runJob)(job, func(ctx context.Context) error {
+		defer m.mu.release().Lock()
+		return work(ctx)
+	})
+}
+
 func TestJob_OneAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		started := m.rt.Now()
-		m.jobs.runJob(election.Job{Kind: election.JobClone}, lasting(time.Minute, nil))
+		runJob(m, election.Job{Kind: election.JobClone}, lasting(time.Minute, nil))
 		pass(time.Second)
-		m.jobs.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
+		runJob(m, election.Job{Kind: election.JobStart}, lasting(0, nil))
 		pass(time.Second)
-		if job := m.now().Job; job.Kind != election.JobClone || job.Since != started {
+		if job := m.latest().Job; job.Kind != election.JobClone || job.Since != started {
 			t.Errorf("the job is %+v", job)
 		}
 		pass(time.Minute)
-		m.jobs.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
+		runJob(m, election.Job{Kind: election.JobStart}, lasting(0, nil))
 		synctest.Wait()
 		if got := h.reporter.reports(); got != "clone starts, clone ends, start starts, start ends" {
 			t.Errorf("reported: %s", got)
@@ -53,11 +61,11 @@ func TestJob_ResultIsRecorded(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := onHost(t)
 			m.facts.Doing = election.StateCreating
-			m.jobs.runJob(election.Job{Kind: election.JobClone, For: 50}, lasting(time.Second, c.err))
-			m.wakeup.Wait(t.Context(), time.Millisecond) // the fencer has connected
+			runJob(m, election.Job{Kind: election.JobClone, For: 50}, lasting(time.Second, c.err))
+			held(m, m.wakeup.Wait)(t.Context(), time.Millisecond) // the fencer has connected
 			want := c.want
 			want.Kind, want.For, want.At = election.JobClone, 50, want.At+m.rt.Now()+time.Second
-			if !m.wakeup.Wait(t.Context(), 2*time.Second) {
+			if !held(m, m.wakeup.Wait)(t.Context(), 2*time.Second) {
 				t.Errorf("%s: the end of the job did not wake the loop", name)
 			}
 			synctest.Wait()
@@ -72,11 +80,11 @@ func TestJob_ResultIsRecorded(t *testing.T) {
 func TestJob_ImmediateFailureBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
-		m.jobs.runJob(election.Job{Kind: election.JobStart}, lasting(0, errBroken))
-		if pass(minBackoff / 2); m.now().Job.Kind == election.JobNone {
+		runJob(m, election.Job{Kind: election.JobStart}, lasting(0, errBroken))
+		if pass(minBackoff / 2); m.latest().Job.Kind == election.JobNone {
 			t.Error("the job ended without a backoff")
 		}
-		if pass(minBackoff); m.now().Job.Kind != election.JobNone {
+		if pass(minBackoff); m.latest().Job.Kind != election.JobNone {
 			t.Error("the job is still running")
 		}
 	})
@@ -98,12 +106,12 @@ func TestJob_EndsAfterObservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		var during []election.JobKind
-		m.server = watched{h, func(ctx context.Context) {
+		m.server.impl = watched{h, func(ctx context.Context) {
 			if ctx.Err() == nil {
-				during = append(during, m.now().Job.Kind)
+				during = append(during, m.latest().Job.Kind)
 			}
 		}}
-		m.jobs.runJob(election.Job{Kind: election.JobPromote}, lasting(time.Second, nil))
+		runJob(m, election.Job{Kind: election.JobPromote}, lasting(time.Second, nil))
 		m.CancelJob("a test")
 		if pass(2 * time.Second); !slices.Equal(during, []election.JobKind{election.JobPromote}) {
 			t.Errorf("observed during the jobs %q", during)
@@ -115,20 +123,20 @@ func TestJob_EndsAfterObservation(t *testing.T) {
 func TestJob_CancelledJobRunsUntilItReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
-		m.jobs.runJob(election.Job{Kind: election.JobRewind}, func(ctx context.Context) error {
+		runJob(m, election.Job{Kind: election.JobRewind}, func(ctx context.Context) error {
 			<-ctx.Done()
 			return lasting(2*time.Second, errBroken)(ctx)
 		})
 		execute(m, election.CancelJob{Why: "a test"})
-		if job := m.now().Job; job.Kind != election.JobRewind || !job.Cancelling {
+		if job := m.latest().Job; job.Kind != election.JobRewind || !job.Cancelling {
 			t.Errorf("while it ends the job is %+v", job)
 		}
 		pass(2 * time.Second)
 		if res, _ := outcome(m, election.JobRewind); res.Class != election.ClassCanceled {
 			t.Errorf("result %+v", res)
 		}
-		if m.CancelJob("too late"); m.now().Job != (election.Job{}) {
-			t.Errorf("after its end the job is %+v", m.now().Job)
+		if m.CancelJob("too late"); m.latest().Job != (election.Job{}) {
+			t.Errorf("after its end the job is %+v", m.latest().Job)
 		}
 	})
 }
@@ -172,9 +180,9 @@ func TestStartPrimary_RefusedIfKeyMayBeReleased(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
 			h.down()
-			v := m.now()
+			v := m.latest()
 			change(m)
-			if err := m.starter.startPrimary(t.Context(), v); err == nil || h.calls() != "" {
+			if err := held(m, m.starter.startPrimary)(t.Context(), v); err == nil || h.calls() != "" {
 				t.Errorf("%s: did %q, %v", name, h.calls(), err)
 			}
 		})
@@ -190,12 +198,12 @@ func TestStart_LateOutcomeIsRecorded(t *testing.T) {
 			h.fail("accept", errBroken)
 			execute(m, election.StartStandby{})
 			pass(startTimeout)
-			m.observer.noteLateStart(election.ServerStarting)
+			held(m, m.observer.noteLateStart)(election.ServerStarting)
 			if res, ended := outcome(m, election.JobStart); ended || m.facts.Job.Kind != election.JobNone {
 				t.Errorf("while the server starts: result %+v, job %+v", res, m.facts.Job)
 			}
-			m.observer.noteLateStart(state)
-			m.observer.noteLateStart(election.ServerDown) // unrelated to the start
+			held(m, m.observer.noteLateStart)(state)
+			held(m, m.observer.noteLateStart)(election.ServerDown) // unrelated to the start
 			if res, ended := outcome(m, election.JobStart); !ended || res.Failures != failures {
 				t.Errorf("server %v: result %+v", state, res)
 			}
@@ -236,11 +244,11 @@ func TestStart_ExitDuringLocalReplayIsFailure(t *testing.T) {
 				pid := int(h.pid.Swap(0))
 				h.with(func() { h.state.LastExitPid, h.state.LastExit = pid, c.exit })
 				m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: c.exit})
-				m.observer.ObserveNow(t.Context())
+				m.ObserveNow(t.Context())
 				m.locked(func() { m.facts.Local = election.Local{Data: election.DataCluster, Server: election.ServerDying} })
 				m.Fencer.Event(fencer.Event{Kind: fencer.EventDown, Pid: pid})
-				m.observer.ObserveNow(t.Context())
-				m.observer.ObserveNow(t.Context()) // an exit counts once
+				m.ObserveNow(t.Context())
+				m.ObserveNow(t.Context()) // an exit counts once
 				if res, _ := outcome(m, election.JobStart); res.Failures != exits*c.failuresPerExit {
 					t.Errorf("%s: after %d exits, the result is %+v", name, exits, res)
 				}

@@ -22,7 +22,7 @@ func TestServeUntil_EndsBeforeSuccessorServes(t *testing.T) {
 		m.facts.Leadership = election.LeaderLease{Revision: 7}
 		m.facts.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(quorum, names...)}
 		m.health.voterHeartbeats = voterHeartbeats{revision: revision, at: at}
-		reached, _ := m.health.lastQuorumHeartbeat()
+		reached, _ := held(m, m.health.lastQuorumHeartbeat)()
 		return reached
 	}
 	for quorum := 1; quorum <= 3; quorum++ {
@@ -72,7 +72,7 @@ func TestServeUntil_LaterProofOverridesRefutation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := servingLeader(t)
 		proof := m.facts.Leader()
-		m.storeView.contradicted(dcs.Proof{Revision: 49, Present: true}, proof.Revision)
+		held(m, m.storeView.contradicted)(dcs.Proof{Revision: 49, Present: true}, proof.Revision)
 		if m.facts.Prolong(proof); m.ServeUntil() != 0 {
 			t.Error("a proof that was sent before the refutation overrode it")
 		}
@@ -89,13 +89,13 @@ func TestServeUntil_LaterProofOverridesRefutation(t *testing.T) {
 func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	m := servingLeader(t)
 	now := m.rt.Now()
-	m.jobs.setJobState(election.StateStopping)
+	held(m, m.jobs.setJobState)(election.StateStopping)
 	m.RecordVoterHeartbeat("b", 50, now)
 	m.facts.Prolong(election.LeaderLease{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s", until-now)
 	}
-	m.jobs.setJobState("")
+	held(m, m.jobs.setJobState)("")
 	m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: 7})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s although its server has exited", until-now)
@@ -124,9 +124,9 @@ func TestWriteFiles_OutdatedDecisionRefused(t *testing.T) {
 	} {
 		m, _, _ := lone(t)
 		m.facts.Known.Cluster.Leader.ModRevision = 100
-		v := m.now()
+		v := m.latest()
 		c.change(m)
-		if err := m.files.outdated(v, true, c.up); (err != nil) != c.refused {
+		if err := held(m, m.files.outdated)(v, true, c.up); (err != nil) != c.refused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -138,16 +138,16 @@ func TestAcquire_ReleasedKeyIsNotRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		lead(t, m, "a")
-		v := m.now()
-		m.server = downServer{}
+		v := m.latest()
+		m.server.impl = downServer{}
 		m.facts.Known.Cluster.Leader = election.Leader{}
-		if err := m.leaderKey.release(t.Context(), "the server does not start"); err != nil {
+		if err := held(m, m.leaderKey.release)(t.Context(), "the server does not start"); err != nil {
 			t.Fatal(err)
 		}
-		err := m.leaderKey.acquire(t.Context(), v, election.AcquireLeader{
+		err := held(m, m.leaderKey.acquire)(t.Context(), v, election.AcquireLeader{
 			LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"},
 		})
-		if p, perr := m.store.Prove(t.Context()); err == nil || perr != nil || p.Present {
+		if p, perr := m.store.impl.Prove(t.Context()); err == nil || perr != nil || p.Present {
 			t.Errorf("the key is back: %+v, %v, %v", p, err, perr)
 		}
 	})
@@ -177,10 +177,10 @@ func TestStep_Backoff(t *testing.T) {
 		if tried < 4 {
 			t.Errorf("tried %d times within a second, long after it failed last", tried)
 		}
-		if m.steps.wrote(s, "offer", 11); !m.steps.written(s, "offer", 10) || m.steps.written(s, "offer", 11) || m.steps.written(s, "another", 10) {
+		if held(m, m.steps.wrote)(s, "offer", 11); !held(m, m.steps.written)(s, "offer", 10) || held(m, m.steps.written)(s, "offer", 11) || held(m, m.steps.written)(s, "another", 10) {
 			t.Error("the pending write is not the completed one")
 		}
-		if time.Sleep(2 * pendingTimeout); m.steps.written(s, "offer", 10) {
+		if time.Sleep(2 * pendingTimeout); held(m, m.steps.written)(s, "offer", 10) {
 			t.Error("the pending write never times out")
 		}
 	})

@@ -27,14 +27,14 @@ type leaderHealth struct {
 }
 
 // RecordVoterHeartbeat records that a voter had not voted against the given leader key at the given time.
-func (lh *leaderHealth) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
-	lh.mu.Lock()
-	defer lh.mu.Unlock()
-	if leadership := lh.facts.Leader(); !leadership.Held() || leadership.Revision != revision {
+func (m *Member) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if leadership := m.facts.Leader(); !leadership.Held() || leadership.Revision != revision {
 		return
 	}
 	known := false
-	lh.facts.failoverSets(func(set *election.VoterSet) {
+	m.facts.failoverSets(func(set *election.VoterSet) {
 		for i := range set.Voters {
 			known = known || strings.EqualFold(set.Voters[i].Name, voter)
 		}
@@ -42,7 +42,7 @@ func (lh *leaderHealth) RecordVoterHeartbeat(voter string, revision int64, respo
 	if !known {
 		return
 	}
-	h := &lh.voterHeartbeats
+	h := &m.health.voterHeartbeats
 	if h.revision != revision || h.at == nil {
 		h.revision = revision
 		h.at = make(map[string]election.Instant)
@@ -53,7 +53,7 @@ func (lh *leaderHealth) RecordVoterHeartbeat(voter string, revision int64, respo
 
 // failoverSets calls each for every set of voters that can replace this leader without waiting for its lease. If the
 // sync key has several sets, only the last counts, because a change in progress ends with it. A write of the key that
-// is not confirmed yet may already be in effect, so its last set counts too. The caller must hold the lock.
+// is not confirmed yet may already be in effect, so its last set counts too.
 func (f *Facts) failoverSets(each func(*election.VoterSet)) {
 	if f.Policy.Sync.TimeOnly || f.Policy.Pause {
 		return
@@ -76,7 +76,7 @@ func lastSet(s *election.SyncState) *election.VoterSet {
 }
 
 // lastQuorumHeartbeat returns the last time at which, in every such set, so many voters had not voted that the rest
-// could not form a quorum. Zero means never. voters is false if there is no such set. The caller must hold the lock.
+// could not form a quorum. Zero means never. voters is false if there is no such set.
 func (lh *leaderHealth) lastQuorumHeartbeat() (at election.Instant, voters bool) {
 	leadership := lh.facts.Leader()
 	lh.facts.failoverSets(func(set *election.VoterSet) {
@@ -92,8 +92,7 @@ func (lh *leaderHealth) lastQuorumHeartbeat() (at election.Instant, voters bool)
 	return at, voters
 }
 
-// leads reports whether the server has the role of a leader and all data visible to clients is confirmed. The caller
-// must hold the lock.
+// leads reports whether the server has the role of a leader and all data visible to clients is confirmed.
 func (lh *leaderHealth) leads() bool {
 	openPrimary := lh.facts.Local.Role == pgstate.RolePrimary && lh.facts.gate.passed
 	standbyLeader := lh.facts.Policy.StandbyCluster && lh.facts.Local.Role == pgstate.RoleStandby
@@ -103,40 +102,40 @@ func (lh *leaderHealth) leads() bool {
 
 // ServeUntil returns until when this member may pass health checks as the leader, or zero if it may not. It is computed
 // from the current facts on each call, so a response that was in flight when a handover began has no lasting effect.
-func (lh *leaderHealth) ServeUntil() election.Instant {
-	lh.mu.Lock()
-	defer lh.mu.Unlock()
-	if !lh.facts.Leader().Held() {
+func (m *Member) ServeUntil() election.Instant {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.facts.Leader().Held() {
 		return 0
 	}
-	s := lh.serving()
-	s.HeartbeatAt, s.Voters = lh.lastQuorumHeartbeat()
-	return lh.facts.Keeper.ServeUntil(s)
+	s := m.health.serving()
+	s.HeartbeatAt, s.Voters = m.health.lastQuorumHeartbeat()
+	return m.facts.Keeper.ServeUntil(s)
 }
 
 // ServePermit returns the inputs of ServeUntil for a process that responds to health checks after the agent has exited.
-func (lh *leaderHealth) ServePermit() lease.Permit {
-	lh.mu.Lock()
-	defer lh.mu.Unlock()
-	leadership := lh.facts.Leader()
+func (m *Member) ServePermit() lease.Permit {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	leadership := m.facts.Leader()
 	if !leadership.Held() {
 		return lease.Permit{}
 	}
 	p := lease.Permit{
-		Lease: leadership, Until: lh.facts.Keeper.ServeUntil(lh.serving()),
-		FailoverTimeout: lh.facts.Policy.Sync.FailoverTimeout,
+		Lease: leadership, Until: m.facts.Keeper.ServeUntil(m.health.serving()),
+		FailoverTimeout: m.facts.Policy.Sync.FailoverTimeout,
 	}
-	lh.facts.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })
+	m.facts.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })
 	for _, set := range p.Sets {
 		for _, voter := range set.Voters {
-			p.RecordHeartbeat(voter.Name, lh.voterHeartbeats.revision,
-				lh.voterHeartbeats.at[strings.ToLower(voter.Name)])
+			p.RecordHeartbeat(voter.Name, m.health.voterHeartbeats.revision,
+				m.health.voterHeartbeats.at[strings.ToLower(voter.Name)])
 		}
 	}
 	return p
 }
 
-// serving returns the inputs of ServeUntil other than the voters. The caller must hold the lock.
+// serving returns the inputs of ServeUntil other than the voters.
 func (lh *leaderHealth) serving() lease.Serving {
 	leadership := lh.facts.Leader()
 	postmaster, _, _ := lh.Fencer.Server()
@@ -149,12 +148,4 @@ func (lh *leaderHealth) serving() lease.Serving {
 		Serves:  lh.facts.Known.Seen && lh.facts.Doing == "" && lh.leads() && lh.facts.Serves(postmaster, now),
 		Refuted: refuted || lh.facts.Superseded(&lh.facts.Known.Cluster) || lh.facts.resigned(),
 	}
-}
-
-// hasVoters reports whether a quorum failover can replace this leader.
-func (lh *leaderHealth) hasVoters() (voters bool) {
-	lh.mu.Lock()
-	defer lh.mu.Unlock()
-	_, voters = lh.lastQuorumHeartbeat()
-	return voters
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
-	"github.com/pgha/pgha/internal/fencer"
 )
 
 // Lease renewal. The state machine in internal/election/lease decides which request to send and how its response
@@ -34,49 +33,30 @@ type leaseKeeper struct {
 	settled func()
 }
 
-// KeepLease first determines whether the fencer's token is still a valid leader lease, and then calls settled. It
-// renews the lease and proves ownership of the leader key until ctx ends.
-func (lk *leaseKeeper) KeepLease(ctx context.Context, settled func()) error {
-	lk.setSettled(settled)
-	lk.resume(ctx)
-	lk.notifySettled()
+// KeepLease first determines whether the fencer's token is still a valid leader lease, and then calls settled, with
+// the lock held. It renews the lease and proves ownership of the leader key until ctx ends.
+func (m *Member) KeepLease(ctx context.Context, settled func()) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.lease.settled = settled
+	m.lease.resume(ctx)
+	m.lease.notifySettled()
 	for ctx.Err() == nil {
-		lk.holdPaused(ctx)
-		started := lk.rt.Now()
-		wait := lk.round(ctx)
-		heartbeat := lk.loopWait()
-		now := lk.rt.Now()
-		lk.waitForRound(ctx, started, now+AlignWait(now+lk.renewalOffset, wait, heartbeat))
+		m.lease.holdPaused(ctx)
+		started := m.rt.Now()
+		wait := m.lease.round(ctx)
+		now := m.rt.Now()
+		m.lease.waitForRound(ctx, started, now+AlignWait(now+m.lease.renewalOffset, wait, m.facts.Policy.LoopWait))
 	}
 	return ctx.Err()
 }
 
-func (lk *leaseKeeper) setSettled(settled func()) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.settled = settled
-}
-
-func (lk *leaseKeeper) loopWait() time.Duration {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Policy.LoopWait
-}
-
 // notifySettled reports, once, that the leader lease of the previous agent process has been resumed or dropped.
 func (lk *leaseKeeper) notifySettled() {
-	report := lk.takeSettled()
-	if report != nil {
-		report()
+	if lk.settled != nil {
+		lk.settled()
+		lk.settled = nil
 	}
-}
-
-func (lk *leaseKeeper) takeSettled() func() {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	report := lk.settled
-	lk.settled = nil
-	return report
 }
 
 // waitForRound waits until the next round is due, ProveNow is called, or too few voters have recently had a response
@@ -96,15 +76,13 @@ func (lk *leaseKeeper) waitForRound(ctx context.Context, started, next election.
 
 // roundDue returns next, or an earlier time if the health check needs a proof before then.
 func (lk *leaseKeeper) roundDue(started, next election.Instant) election.Instant {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
 	if responded, voters := lk.health.lastQuorumHeartbeat(); voters && lk.facts.Leader().Held() {
 		return min(next, lease.ProofDue(responded, started, lk.facts.Policy.Sync.FailoverTimeout))
 	}
 	return next
 }
 
-// env returns the inputs of the lease state machine. The caller must hold the lock.
+// env returns the inputs of the lease state machine.
 func (lk *leaseKeeper) env() lease.Env {
 	l := &lk.facts.Known.Cluster.Leader
 	return lease.Env{
@@ -120,11 +98,15 @@ func (lk *leaseKeeper) env() lease.Env {
 
 // round renews the lease and proves ownership of the leader key once. It returns the time until the next round.
 func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
-	e, r := lk.nextRound()
+	e := lk.env()
+	r := lk.facts.Next(e)
+	if r.Do == lease.Prove && lk.facts.resigned() {
+		return r.Retry // a leader that has resigned no longer renews its lease
+	}
 	switch r.Do {
 	case lease.Grant:
 		if err := lk.grant(ctx, e.TTL); err != nil {
-			lk.storeView.StoreFailed(err)
+			lk.storeView.storeFailed(err)
 			return r.Retry
 		}
 		return r.Interval
@@ -143,7 +125,7 @@ func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
 	}
 	resp, err := lk.sendRound(ctx, r)
 	if err != nil {
-		lk.storeView.StoreFailed(err)
+		lk.storeView.storeFailed(err)
 		lk.Count.RenewalsFailed.Add(1)
 		return r.Retry
 	}
@@ -152,7 +134,7 @@ func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
 		return r.Retry
 	}
 	lk.Count.RenewalsOK.Add(1)
-	leadership, same := lk.recordProof(r, resp)
+	leadership, same := lk.facts.Proven(r, resp)
 	switch {
 	case !same:
 		return 0
@@ -165,26 +147,7 @@ func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
 	return max(r.Interval-(lk.rt.Now()-resp.Sent), 10*time.Millisecond)
 }
 
-// nextRound chooses the requests of a round. A leader that has resigned no longer renews its lease.
-func (lk *leaseKeeper) nextRound() (e lease.Env, r lease.Round) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	e = lk.env()
-	if r = lk.facts.Next(e); r.Do == lease.Prove && lk.facts.resigned() {
-		r.Do = lease.Wait
-	}
-	return e, r
-}
-
-func (lk *leaseKeeper) recordProof(r lease.Round, resp lease.Response) (leadership election.LeaderLease, same bool) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Proven(r, resp)
-}
-
 func (lk *leaseKeeper) shouldChangeTTL(e lease.Env) bool {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
 	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
 	ttlChanged := lk.facts.Known.Seen && lk.facts.NeedsNewTTL(e.TTL)
 	return ttlChanged && lk.facts.Job.Kind == election.JobNone && !lk.facts.offering()
@@ -259,25 +222,16 @@ func (lk *leaseKeeper) keepAlive(ctx context.Context, id election.LeaseID) (leas
 
 // holdPaused keeps extending the deadline of an armed fencer while the cluster is paused.
 func (lk *leaseKeeper) holdPaused(ctx context.Context) {
-	f, t := lk.pausedRenewal()
-	if t.Until == 0 {
+	f := lk.Fencer.View()
+	until := lk.facts.HoldOff(f, lk.env())
+	if until == 0 {
 		return
 	}
-	if err := lk.Fencer.renew(ctx, t.Arm, f.Lease, t.LeaderRevision, t.Until); err != nil {
+	// Keep the revision that the fencer was last armed for.
+	revision := cmp.Or(lk.facts.Leadership.Revision, f.Revision)
+	if err := lk.Fencer.renew(ctx, lk.facts.Armed, f.Lease, revision, until); err != nil {
 		lk.log.Warn("could not postpone the fencer's deadline while the cluster is paused", zap.Error(err))
 	}
-}
-
-// pausedRenewal returns the fencer's state and the renewal to send. Its deadline is zero if none is needed.
-func (lk *leaseKeeper) pausedRenewal() (f election.Fencer, t fencer.Token) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	f = lk.Fencer.View()
-	t.Until = lk.facts.HoldOff(f, lk.env())
-	t.Arm = lk.facts.Armed
-	// Keep the revision that the fencer was last armed for.
-	t.LeaderRevision = cmp.Or(lk.facts.Leadership.Revision, f.Revision)
-	return f, t
 }
 
 // newLease requests a lease from the store.
@@ -297,15 +251,9 @@ func (lk *leaseKeeper) grant(ctx context.Context, ttl time.Duration) error {
 	if err != nil {
 		return err
 	}
-	lk.recordGrant(l)
+	lk.facts.Granted(l)
 	lk.Wake()
 	return nil
-}
-
-func (lk *leaseKeeper) recordGrant(l lease.Lease) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.facts.Granted(l)
 }
 
 // lost handles a response showing that the lease or the leader key has changed.
@@ -313,27 +261,21 @@ func (lk *leaseKeeper) lost(ctx context.Context, id election.LeaseID) {
 	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	if gone, err := lk.store.LeaseGone(ctx, id); err == nil && gone {
-		lk.recordExpiry(id)
+		lk.facts.Expired(id)
 		lk.log.Warn("the member's lease in the consensus store has expired or was revoked",
 			zap.Int64("lease", int64(id)))
 	}
 	lk.Wake()
 }
 
-func (lk *leaseKeeper) recordExpiry(id election.LeaseID) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.facts.Expired(id)
-}
-
 // fresh returns the member's lease, renewing it first unless that was done a moment ago. It is called before a key is
 // attached to the lease.
 func (lk *leaseKeeper) fresh(ctx context.Context) (l lease.Lease, err error) {
-	l, fresh := lk.current()
+	l = lk.facts.Lease
 	switch {
 	case l.ID == 0:
 		return l, errors.New("the member has no lease in the consensus store yet")
-	case fresh:
+	case lk.facts.Fresh(lk.rt.Now()):
 		return l, nil
 	}
 	resp, err := lk.keepAlive(ctx, l.ID)
@@ -343,20 +285,8 @@ func (lk *leaseKeeper) fresh(ctx context.Context) (l lease.Lease, err error) {
 	if err != nil {
 		return l, err
 	}
-	return lk.recordKeepAlive(l, resp), nil
-}
-
-func (lk *leaseKeeper) current() (l lease.Lease, fresh bool) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Lease, lk.facts.Fresh(lk.rt.Now())
-}
-
-func (lk *leaseKeeper) recordKeepAlive(l lease.Lease, resp lease.Response) lease.Lease {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
 	lk.facts.KeptAlive(l.ID, resp)
-	return lk.facts.Lease
+	return lk.facts.Lease, nil
 }
 
 // changeTTL switches to a lease with a new TTL. The old lease is kept until the leader key is known to be attached to
@@ -367,7 +297,7 @@ func (lk *leaseKeeper) changeTTL(ctx context.Context, ttl time.Duration) {
 	}
 	defer lk.Wake() // an acquisition that was blocked by this step is decided again
 	defer lk.steps.unhold(&lk.steps.win)
-	if !lk.mayExchange() {
+	if !lk.facts.MayExchange(lk.Fencer.View()) {
 		return
 	}
 	l, err := lk.newLease(ctx, ttl)
@@ -376,50 +306,26 @@ func (lk *leaseKeeper) changeTTL(ctx context.Context, ttl time.Duration) {
 		return
 	}
 	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
-	before, leadership := lk.exchange(l)
-	if leadership.Held() {
+	before := lk.facts.Exchange(l)
+	if leadership := lk.facts.Leadership; leadership.Held() {
 		revision, err := lk.reattach(ctx, leadership, l)
 		if err != nil {
-			lk.undoExchange(before) // retry in the next round
+			lk.facts.Lease = before // retry in the next round
 			lk.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
 			return
 		}
-		lk.recordMove(leadership, revision, l)
+		lk.facts.Moved(leadership.Revision, revision, l)
 		lk.deadline.refreshToken(ctx)
 	}
 	lk.Wake()
 	lk.ProveNow()
 }
 
-func (lk *leaseKeeper) mayExchange() bool {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.MayExchange(lk.Fencer.View())
-}
-
-func (lk *leaseKeeper) exchange(l lease.Lease) (before lease.Lease, leadership election.LeaderLease) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	before = lk.facts.Exchange(l)
-	return before, lk.facts.Leadership
-}
-
-func (lk *leaseKeeper) undoExchange(before lease.Lease) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.facts.Lease = before
-}
-
-func (lk *leaseKeeper) recordMove(leadership election.LeaderLease, revision int64, l lease.Lease) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.facts.Moved(leadership.Revision, revision, l)
-}
-
 // reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
 // because the key is attached to one of the two leases and only that one may be renewed.
 func (lk *leaseKeeper) reattach(ctx context.Context, leadership election.LeaderLease, l lease.Lease) (int64, error) {
-	epoch, end := lk.epochAndEnd(leadership)
+	end := leadership.DemoteAt(lk.facts.MarginOf(leadership))
+	epoch := lk.facts.Known.Cluster.LeaderEpoch
 	epoch.TTL = l.TTL
 	if err := lk.deadline.shorten(ctx, leadership, l); err != nil {
 		return 0, err
@@ -441,12 +347,6 @@ func (lk *leaseKeeper) reattach(ctx context.Context, leadership election.LeaderL
 	}
 }
 
-func (lk *leaseKeeper) epochAndEnd(leadership election.LeaderLease) (election.LeaderEpoch, election.Instant) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Known.Cluster.LeaderEpoch, leadership.DemoteAt(lk.facts.MarginOf(leadership))
-}
-
 func (lk *leaseKeeper) tryReattach(
 	ctx context.Context, txn dcs.Txn, id election.LeaseID,
 ) (revision int64, done bool, err error) {
@@ -461,22 +361,9 @@ func (lk *leaseKeeper) tryReattach(
 	return p.Leader.ModRevision, err == nil && p.Present && p.Leader.Lease == id, err
 }
 
-func (lk *leaseKeeper) ttlOf(id election.LeaseID) time.Duration {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.TTLOf(id)
-}
-
-// promised returns the leader lease as extended by a failsafe round that began at sent.
-func (lk *leaseKeeper) promised(revision int64, sent election.Instant) (election.LeaderLease, error) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Promised(revision, sent, lk.env())
-}
-
 // RaftTerm returns the term of the consensus store in which the lease was last renewed.
-func (lk *leaseKeeper) RaftTerm() uint64 {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Lease.Term
+func (m *Member) RaftTerm() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.facts.Lease.Term
 }

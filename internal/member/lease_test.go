@@ -15,14 +15,14 @@ import (
 // lead makes the member the leader with a direct transaction.
 func lead(t *testing.T, m *Member, as string) election.LeaderLease {
 	t.Helper()
-	m.lease.round(t.Context())
+	held(m, m.lease.round)(t.Context())
 	id := m.facts.Lease.ID
-	res, err := m.store.Apply(t.Context(), dcs.AcquireLeader(as, id, election.Cluster{},
+	res, err := m.store.impl.Apply(t.Context(), dcs.AcquireLeader(as, id, election.Cluster{},
 		election.LeaderEpoch{Epoch: 1, Holder: as, Lease: id, TTL: m.facts.Lease.TTL}, nil))
 	if err != nil || !res.Done {
 		t.Fatalf("acquire: %+v, %v", res, err)
 	}
-	if m.facts.Known.Cluster, err = m.store.Load(t.Context()); err != nil {
+	if m.facts.Known.Cluster, err = m.store.impl.Load(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	m.facts.Leadership = election.LeaderLease{
@@ -36,15 +36,15 @@ func lead(t *testing.T, m *Member, as string) election.LeaderLease {
 func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
-		m.lease.round(t.Context())
+		held(m, m.lease.round)(t.Context())
 		before := m.facts.Lease.ID
 		m.facts.Leadership = election.LeaderLease{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}
 		m.facts.Claim = true
 		time.Sleep(2 * ttl) // the store was unreachable until both expired
 		for range 5 {
-			m.lease.round(t.Context())
+			held(m, m.lease.round)(t.Context())
 		}
-		if gone, err := m.store.LeaseGone(t.Context(), m.facts.Lease.ID); m.facts.Lease.ID == 0 || m.facts.Lease.ID == before || gone || err != nil || m.facts.Claim {
+		if gone, err := m.store.impl.LeaseGone(t.Context(), m.facts.Lease.ID); m.facts.Lease.ID == 0 || m.facts.Lease.ID == before || gone || err != nil || m.facts.Claim {
 			t.Errorf("lease %d, then %d, expired: %t, error %v, claim %t", before, m.facts.Lease.ID, gone, err,
 				m.facts.Claim)
 		}
@@ -60,15 +60,15 @@ func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 			m, _, f := lone(t)
 			leadership := lead(t, m, "a")
 			if f.mute = mute; !mute {
-				if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
+				if _, err := held(m, m.deadline.ensureArmed)(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			m.facts.Policy.TTL, m.facts.Known.Seen = ttl/2, true
 			for range 3 {
-				m.lease.round(t.Context())
+				held(m, m.lease.round)(t.Context())
 			}
-			p, err := m.store.Prove(t.Context())
+			p, err := m.store.impl.Prove(t.Context())
 			if moved := p.Leader.Lease != leadership.Lease; err != nil || moved == mute || p.Leader.Lease != m.facts.Lease.ID {
 				t.Errorf("fencer mute %t: key on lease %d, was on %d, own is %d, %v", mute, p.Leader.Lease,
 					leadership.Lease, m.facts.Lease.ID, err)
@@ -88,16 +88,16 @@ func TestReclaim_RenamedLeader(t *testing.T) {
 			m, _, _ := lone(t)
 			leadership := lead(t, m, "old")
 			if taken {
-				g, err := m.store.Grant(t.Context(), ttl)
+				g, err := m.store.impl.Grant(t.Context(), ttl)
 				if err == nil {
-					_, err = m.store.Apply(t.Context(), dcs.PutMember("a", g.ID, []byte("{}")))
+					_, err = m.store.impl.Apply(t.Context(), dcs.PutMember("a", g.ID, []byte("{}")))
 				}
 				if err != nil {
 					t.Fatal(err)
 				}
 			}
-			leadership = m.lease.reclaim(t.Context(), leadership)
-			p, err := m.store.Prove(t.Context())
+			leadership = held(m, m.lease.reclaim)(t.Context(), leadership)
+			p, err := m.store.impl.Prove(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -140,7 +140,7 @@ func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 					time.Sleep(failoverTimeout / 4)
 				}
 			}()
-			m.lease.waitForRound(t.Context(), started, started+regular)
+			held(m, m.lease.waitForRound)(t.Context(), started, started+regular)
 			rested := m.rt.Now() - started
 			if c.early && (rested < heardFor || rested > heardFor+failoverTimeout) || !c.early && rested < regular {
 				t.Errorf("%s: a round after %s", name, rested)
@@ -155,12 +155,12 @@ func TestArm_NumbersAreNeverReused(t *testing.T) {
 		m, _, f := lone(t)
 		f.mute = true
 		for want := uint64(1); want <= 3; want++ {
-			if _, err := m.Fencer.arm(t.Context(), fencer.Token{}); err == nil || f.armed[len(f.armed)-1].Arm != want {
+			if _, err := held(m, m.Fencer.arm)(t.Context(), fencer.Token{}); err == nil || f.armed[len(f.armed)-1].Arm != want {
 				t.Fatalf("requested arm %d, want %d; error %v", f.armed[len(f.armed)-1].Arm, want, err)
 			}
 		}
-		m.Fencer.recordToken(fencer.Token{Arm: 9})
-		if next := m.Fencer.nextArm(); next != 10 {
+		held(m, m.Fencer.recordToken)(fencer.Token{Arm: 9})
+		if next := held(m, m.Fencer.nextArm)(); next != 10 {
 			t.Errorf("arm 9 is followed by %d", next)
 		}
 	})
@@ -186,8 +186,8 @@ func TestFencer_RecordedDeadlineMatchesFencer(t *testing.T) {
 		"a new arm":                               {func(g *Fencer) { g.recordToken(fencer.Token{Arm: 5, LeaderRevision: 11, Until: early}) }, early},
 	} {
 		m, _, _ := lone(t)
-		m.Fencer.recordToken(fencer.Token{Arm: 4, LeaderRevision: 10, Until: late})
-		c.next(m.Fencer)
+		held(m, m.Fencer.recordToken)(fencer.Token{Arm: 4, LeaderRevision: 10, Until: late})
+		m.locked(func() { c.next(m.Fencer) })
 		if st, _ := m.Fencer.State(); st.Token.Until != c.want {
 			t.Errorf("%s: got %s, want %s", name, st.Token.Until, c.want)
 		}
@@ -198,7 +198,7 @@ func TestFencer_RecordedDeadlineMatchesFencer(t *testing.T) {
 func TestSetPolicy_UnknownAfterLostResponse(t *testing.T) {
 	m, _, _ := lone(t)
 	m.Fencer.Disconnected()
-	if err := m.Fencer.SetPolicy(t.Context(), fencer.PolicyObserve); err == nil || m.Fencer.state.Policy != policyUnknown {
+	if err := held(m, m.Fencer.setPolicy)(t.Context(), fencer.PolicyObserve); err == nil || m.Fencer.state.Policy != policyUnknown {
 		t.Errorf("without a fencer: %v, policy %q", err, m.Fencer.state.Policy)
 	}
 	m.Fencer.state.Token.Arm, m.Fencer.state.Armed = 5, true
@@ -218,7 +218,7 @@ func TestReload_FailureStaysPending(t *testing.T) {
 	if err := m.Fencer.Reload(t.Context()); err == nil {
 		t.Error("reload succeeded without a fencer")
 	}
-	if m.Fencer.Connected(f, fencer.State{PID: 1, Postmaster: 7}); !m.Fencer.ReloadPending() {
+	if m.Fencer.Connected(f, fencer.State{PID: 1, Postmaster: 7}); !held(m, m.Fencer.reloadPending)() {
 		t.Error("forgotten")
 	}
 }
@@ -227,7 +227,7 @@ func TestReload_FailureStaysPending(t *testing.T) {
 func TestFencerCall_NotCancelledInFlight(t *testing.T) {
 	m, _, _ := lone(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	err := m.Fencer.Call(ctx, func(ctx context.Context, _ FencerClient) error {
+	err := held(m, m.Fencer.call)(ctx, func(ctx context.Context, _ FencerClient) error {
 		cancel()
 		return ctx.Err()
 	})
@@ -235,7 +235,7 @@ func TestFencerCall_NotCancelledInFlight(t *testing.T) {
 		t.Errorf("cancelled in flight: %v", err)
 	}
 	sent := false
-	if err := m.Fencer.Call(ctx, func(context.Context, FencerClient) error { sent = true; return nil }); err == nil || sent {
+	if err := held(m, m.Fencer.call)(ctx, func(context.Context, FencerClient) error { sent = true; return nil }); err == nil || sent {
 		t.Errorf("sent although the job was already cancelled: %t, %v", sent, err)
 	}
 }
@@ -244,7 +244,7 @@ func TestFencerCall_NotCancelledInFlight(t *testing.T) {
 func TestStart_FailureLeavesStateUnknown(t *testing.T) {
 	m, _, f := lone(t)
 	m.Fencer.Disconnected()
-	if err := m.Fencer.Start(t.Context(), fencer.StartSpec{}); err == nil {
+	if err := held(m, m.Fencer.start)(t.Context(), fencer.StartSpec{}); err == nil {
 		t.Fatal("started without a fencer")
 	}
 	m.Fencer.client = f
@@ -264,7 +264,7 @@ func (f slowReload) Signal(context.Context, syscall.Signal) error { f.during(); 
 func TestReload_NotRepeatedWhileInFlight(t *testing.T) {
 	m, _, f := lone(t)
 	pending := true
-	m.Fencer.Connected(slowReload{f, func() { pending = m.Fencer.ReloadPending() }}, fencer.State{PID: 1, Postmaster: 7})
+	m.Fencer.Connected(slowReload{f, func() { pending = held(m, m.Fencer.reloadPending)() }}, fencer.State{PID: 1, Postmaster: 7})
 	if err := m.Fencer.Reload(t.Context()); err != nil || pending {
 		t.Errorf("got error %v, pending %t", err, pending)
 	}

@@ -53,7 +53,7 @@ func withServer(t *testing.T) (*Member, *machine) {
 	m.facts.Policy.TTL = time.Hour // long enough not to matter
 	p := &machine{quietFencer: f, m: m, fails: map[string]error{}}
 	p.pid.Store(7)
-	m.server = p
+	m.server.impl = p
 	m.Fencer.Connected(p, fencer.State{PID: 1, Postmaster: 7})
 	return m, p
 }
@@ -163,7 +163,7 @@ func (p *machine) Checkpoint(ctx context.Context) error {
 		<-ctx.Done()
 	}
 	if p.slow > 0 {
-		p.m.rt.Sleep(ctx, p.slow)
+		p.m.rt.Runtime.Sleep(ctx, p.slow)
 	}
 	return errors.Join(p.do("checkpoint"), ctx.Err())
 }
@@ -206,13 +206,15 @@ func (p *machine) BeforeStop(context.Context)        {}
 func (p *machine) Started()                          {}
 
 // faults injects faults between the member and the store.
-func (m *Member) faults(f memory.Faults) { m.store.(memoryStore).Store.(*memory.Store).SetFaults(f) }
+func (m *Member) faults(f memory.Faults) {
+	m.store.impl.(memoryStore).Store.(*memory.Store).SetFaults(f)
+}
 
 // write applies transactions that must succeed, and lets the member observe the result.
 func write(t *testing.T, m *Member, txns ...dcs.Txn) {
 	t.Helper()
 	for _, txn := range txns {
-		if res, err := m.store.Apply(t.Context(), txn); err != nil || !res.Done {
+		if res, err := m.store.impl.Apply(t.Context(), txn); err != nil || !res.Done {
 			t.Fatalf("%+v: done %t, %v", txn, res.Done, err)
 		}
 	}
@@ -222,7 +224,7 @@ func write(t *testing.T, m *Member, txns ...dcs.Txn) {
 // see updates the member's snapshot of the store.
 func (m *Member) see(t *testing.T) *election.Cluster {
 	t.Helper()
-	c, err := m.store.Load(t.Context())
+	c, err := m.store.impl.Load(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

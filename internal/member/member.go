@@ -30,7 +30,7 @@ type Options struct {
 	FactsLock sync.Locker
 	// RenewalOffset shifts the ticks at which the lease is renewed. It never lengthens the interval.
 	RenewalOffset time.Duration
-	// Extended, if set, is called after the leader's deadline has moved. It must not block.
+	// Extended, if set, is called with the lock held after the leader's deadline has moved. It must not block.
 	Extended func()
 }
 
@@ -57,7 +57,7 @@ type Reporter interface {
 // parts, each of which depends only on parts that are listed before it.
 type Member struct {
 	*shared
-	hooks       Hooks
+	hooks       hooks
 	unreachable election.Unreachable
 
 	steps        *stepRunner
@@ -84,19 +84,21 @@ type Member struct {
 
 // New returns a member that has not observed anything yet.
 func New(o Options) *Member {
-	rt := o.Runtime
+	mu := &stateLock{mu: cmp.Or[sync.Locker](o.FactsLock, new(sync.Mutex))}
+	rt := runtime{o.Runtime, mu}
+	log := logger{mu, o.Log.WithOptions(zap.AddCallerSkip(2))}
 	sh := &shared{
 		name:           o.Name,
 		incarnation:    o.Incarnation,
 		rt:             rt,
-		store:          o.Store,
-		server:         o.Server,
-		restorer:       o.Restorer,
-		upgrader:       o.Upgrader,
-		peers:          o.Peers,
-		reporter:       o.Reporter,
-		log:            o.Log,
-		mu:             cmp.Or[sync.Locker](o.FactsLock, new(sync.Mutex)),
+		store:          store{mu, o.Store},
+		server:         server{mu, o.Server},
+		restorer:       restorer{mu, o.Restorer},
+		upgrader:       upgrader{mu, o.Upgrader},
+		peers:          peers{mu, o.Peers},
+		reporter:       reporter{mu, o.Reporter},
+		log:            log,
+		mu:             mu,
 		facts:          cmp.Or(o.Facts, new(Facts)),
 		wakeup:         rt.NewSignal(),
 		observeSignal:  rt.NewSignal(),
@@ -104,10 +106,12 @@ func New(o Options) *Member {
 		prove:          rt.NewSignal(),
 	}
 	racing := rt.NewLock()
-	sh.Fencer = &Fencer{rt: rt, log: o.Log, wakeup: sh.wakeup, observeSignal: sh.observeSignal, down: rt.NewSignal()}
+	sh.Fencer = &Fencer{
+		lock: mu, rt: rt, log: log, wakeup: sh.wakeup, observeSignal: sh.observeSignal, down: rt.NewSignal(),
+	}
 
-	m := &Member{shared: sh, hooks: o.Hooks, steps: newStepRunner(sh)}
-	sh.view = m.View
+	m := &Member{shared: sh, hooks: hooks{mu, o.Hooks}, steps: newStepRunner(sh)}
+	sh.view = m.fillView
 	m.storeView = &storeView{shared: sh}
 	m.health = &leaderHealth{shared: sh, storeView: m.storeView}
 	m.deadline = &fencerDeadline{shared: sh, arming: rt.NewLock(), extended: o.Extended}
@@ -158,6 +162,10 @@ func New(o Options) *Member {
 func (m *Member) View(v *election.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.fillView(v)
+}
+
+func (m *Member) fillView(v *election.View) {
 	leadership := m.facts.Leader()
 	v.Now = m.rt.Now()
 	v.Wall = m.rt.Wall()
@@ -204,30 +212,11 @@ func (m *Member) View(v *election.View) {
 }
 
 // Snapshot records a snapshot of the store and wakes the loops that depend on it. config is the stored dynamic
-// configuration, or nil. vanished lists the leader keys deleted since the previous snapshot. also is called under the
-// same lock, and reports whether the effective settings have changed.
+// configuration, or nil. vanished lists the leader keys deleted since the previous snapshot. also is called with the
+// lock held, and reports whether the effective settings have changed.
 func (m *Member) Snapshot(
 	c *election.Cluster, config []byte, vanished []election.Leader, also func(Stored) (settings bool),
 ) {
-	settings, another := m.recordSnapshot(c, config, vanished, also)
-	if another {
-		m.ObserveSoon()
-	}
-	if another || settings {
-		m.ProveNow()
-	}
-	if c.FollowsStalledLeader(m.name) {
-		m.progressSignal.Raise()
-	}
-	m.heartbeats.heartbeatSignal.Raise()
-	m.Wake()
-}
-
-// recordSnapshot updates all parts at once. It reports whether the settings have changed, and whether the leader key or
-// the failover request has.
-func (m *Member) recordSnapshot(
-	c *election.Cluster, config []byte, vanished []election.Leader, also func(Stored) bool,
-) (settings, another bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before, leads := m.facts.Known.Cluster, m.facts.Leader().Held()
@@ -245,11 +234,21 @@ func (m *Member) recordSnapshot(
 		}
 	}
 	m.leaderKey.race.Moved(c.LeaderEpoch.ModRevision)
-	settings = also(Stored{before, back, m.storeView.takeConfig(config, &before, back, leads)})
+	settings := also(Stored{before, back, m.storeView.takeConfig(config, &before, back, leads)})
 	m.facts.noteMissedSlots(m.rt.Now())
 	if before.Leader != c.Leader { // the new leader's first commits may wait for this standby
 		m.steps.follow.failures, m.steps.follow.after = 0, 0
 	}
-	another = before.Leader != c.Leader || before.Failover != c.Failover
-	return settings, another
+	another := before.Leader != c.Leader || before.Failover != c.Failover
+	if another {
+		m.ObserveSoon()
+	}
+	if another || settings {
+		m.ProveNow()
+	}
+	if c.FollowsStalledLeader(m.name) {
+		m.progressSignal.Raise()
+	}
+	m.heartbeats.heartbeatSignal.Raise()
+	m.Wake()
 }

@@ -39,7 +39,7 @@ type Observation struct {
 	Relaxed bool
 }
 
-// read derives the local state from an observation that began at the given time. The caller must hold the lock.
+// read derives the local state from an observation that began at the given time.
 func (ob *observer) read(s *Observation, at election.Instant) {
 	l, prev := &s.Local, &ob.facts.Local
 	switch {
@@ -165,12 +165,12 @@ func (ob *observer) readFiles(c *wal.ControlData, l *election.Local) {
 	}
 }
 
-// readRestore adds the restore record to an observation. The caller must hold the lock.
+// readRestore adds the restore record to an observation.
 func (ob *observer) readRestore(s *Observation) {
-	if ob.restorer == nil {
+	if ob.restorer.impl == nil {
 		return
 	}
-	s.Restore = ob.restorer.RestoreState()
+	s.Restore = ob.restorer.impl.RestoreState()
 	if o := s.Response; s.Restore.Reached && o != nil && o.ReplayPaused == "paused" {
 		// The WAL on disk continues past the target, but a promotion does not replay it.
 		s.Restore.Paused = true
@@ -178,11 +178,11 @@ func (ob *observer) readRestore(s *Observation) {
 	}
 }
 
-// readUpgrade adds the upgrade record to an observation. The caller must hold the lock.
+// readUpgrade adds the upgrade record to an observation.
 func (ob *observer) readUpgrade(s *Observation) {
-	if ob.upgrader != nil {
-		s.Upgrade = ob.upgrader.UpgradeState()
-		s.Reuse = ob.upgrader.ReuseState(s.SystemID, s.DataID)
+	if ob.upgrader.impl != nil {
+		s.Upgrade = ob.upgrader.impl.UpgradeState()
+		s.Reuse = ob.upgrader.impl.ReuseState(s.SystemID, s.DataID)
 	}
 	s.Outdated = ob.facts.Known.Cluster.Outdates(s.SystemID)
 	s.Kept = s.Outdated && ob.facts.Known.Cluster.Keeps(ob.name)

@@ -89,7 +89,7 @@ func TestRead_DerivesLocalState(t *testing.T) {
 		m.Fencer.Connected(f, fencer.State{Primary: c.asPrimary})
 		m.facts.Local = c.before
 		c.seen.Data, c.want.Data = data, data
-		m.observer.read(&c.seen, time.Hour)
+		held(m, m.observer.read)(&c.seen, time.Hour)
 		if diff := cmp.Diff(c.want, c.seen.Local, cmpopts.EquateEmpty()); diff != "" {
 			t.Errorf("%s: %s", name, diff)
 		}
@@ -114,14 +114,14 @@ func (e endOfWAL) WALEnd(context.Context, pgstate.LSN) (pgstate.LSN, error) { re
 func TestFindWALEnd_CrashedServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
-		m.server = endOfWAL{end: 480}
+		m.server.impl = endOfWAL{end: 480}
 		m.ObserveNow(t.Context())
 		if m.facts.Local.WALEnd != 0 {
 			t.Errorf("known before the search: %s", m.facts.Local.WALEnd)
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
-		m.server = endOfWAL{end: 990}
+		m.server.impl = endOfWAL{end: 990}
 		m.ObserveNow(t.Context())
 		if m.facts.Local.WALEnd != 480 {
 			t.Errorf("the WAL ends at %s, want 0/1E0", m.facts.Local.WALEnd)

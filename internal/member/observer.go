@@ -37,9 +37,11 @@ type observer struct {
 }
 
 // KeepObserving observes the server periodically and after each ObserveSoon, until ctx ends.
-func (ob *observer) KeepObserving(ctx context.Context) error {
+func (m *Member) KeepObserving(ctx context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for ctx.Err() == nil {
-		ob.observeSignal.Wait(ctx, ob.untilObservation(ob.observeOnce(ctx)))
+		m.observeSignal.Wait(ctx, m.observer.untilObservation(m.observer.observeOnce(ctx)))
 	}
 	return ctx.Err()
 }
@@ -47,9 +49,9 @@ func (ob *observer) KeepObserving(ctx context.Context) error {
 // observeTimeout bounds an observation that a step requests.
 const observeTimeout = 3 * time.Second
 
-// ObserveNow observes the server even if ctx has ended, because the previous observation would otherwise be taken as
+// observeNow observes the server even if ctx has ended, because the previous observation would otherwise be taken as
 // current.
-func (ob *observer) ObserveNow(ctx context.Context) {
+func (ob *observer) observeNow(ctx context.Context) {
 	ctx, cancel := ob.rt.WithTimeout(context.WithoutCancel(ctx), observeTimeout)
 	defer cancel()
 	ob.observeOnce(ctx)
@@ -67,7 +69,7 @@ func (ob *observer) observeOnce(ctx context.Context) (settling bool) {
 	s.Adopted, s.FencedAt = st.Adopted, st.FencedAt
 	if known {
 		if pid == 0 && dying {
-			ob.Fencer.Recheck(ctx)
+			ob.Fencer.recheck(ctx)
 		}
 		ob.noteFailedReplay(pid == 0 && !dying, st.LastExit) // before the rules see that the server is down
 		complete = ob.server.Observe(ctx, &s)
@@ -93,8 +95,6 @@ func (ob *observer) observeOnce(ctx context.Context) (settling bool) {
 func (ob *observer) record(
 	s *Observation, began election.Instant, known bool, complete func(),
 ) (changed, settling bool) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
 	if began < ob.facts.Local.At {
 		return false, true // a newer observation has already been recorded
 	}
@@ -126,8 +126,6 @@ const (
 
 // untilObservation returns the time until the next periodic observation.
 func (ob *observer) untilObservation(settling bool) (d time.Duration) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
 	now := ob.rt.Now()
 	d = AlignWait(now, ob.facts.Policy.LoopWait, ob.facts.Policy.LoopWait)
 	primary := ob.facts.Managed() && ob.facts.Local.Role == pgstate.RolePrimary
@@ -144,8 +142,7 @@ func (ob *observer) untilObservation(settling bool) (d time.Duration) {
 	return d
 }
 
-// ObservationInterval returns the longest time between two observations of a running server. The caller must hold the
-// lock.
+// ObservationInterval returns the longest time between two observations of a running server.
 func (f *Facts) ObservationInterval(now election.Instant) time.Duration {
 	if f.Managed() && f.Local.Role == pgstate.RolePrimary && f.NeedsCloseWatch(now) {
 		return min(f.Policy.LoopWait, observeCloseInterval)
@@ -153,15 +150,13 @@ func (f *Facts) ObservationInterval(now election.Instant) time.Duration {
 	return f.Policy.LoopWait
 }
 
-// NeedsCloseWatch reports whether a primary must be observed more often than every loop_wait. The caller must hold the
-// lock.
+// NeedsCloseWatch reports whether a primary must be observed more often than every loop_wait.
 func (f *Facts) NeedsCloseWatch(now election.Instant) bool {
 	synchronous := f.Policy.Sync.Mode != election.SyncOff || f.Local.Sync.Setting.Wait > 0
 	return synchronous || now-f.walMovedAt < f.Policy.LoopWait
 }
 
-// awaitsCascadingCandidate reports whether this leader expects a cascading standby to connect for a switchover. The
-// caller must hold the lock.
+// awaitsCascadingCandidate reports whether this leader expects a cascading standby to connect for a switchover.
 func (ob *observer) awaitsCascadingCandidate() bool {
 	c := &ob.facts.Known.Cluster
 	candidate, ok := c.Member(c.Failover.Candidate)
@@ -170,7 +165,7 @@ func (ob *observer) awaitsCascadingCandidate() bool {
 }
 
 // recordObservation records an observation that began at the given time. changed reports that a decision could now
-// differ, and settling that the next observation should follow soon. The caller must hold the lock.
+// differ, and settling that the next observation should follow soon.
 func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed, settling bool) {
 	next, led := &s.Local, f.Known.Cluster.Leader.Present
 	next.After(&f.Local, at, f.followedAt, led)
@@ -196,9 +191,10 @@ func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed,
 // noteLateStart records the outcome of a start that outlasted its job. A late failure counts like any other, so that a
 // leader whose server never starts releases the leader key.
 func (ob *observer) noteLateStart(now election.ServerState) {
-	if !ob.endLateStart(now) {
+	if !ob.lateStart || now != election.ServerRunning && now != election.ServerDown {
 		return
 	}
+	ob.lateStart = false
 	res := election.JobResult{Kind: election.JobStart, At: ob.rt.Now()}
 	if now == election.ServerRunning {
 		ob.server.Started()
@@ -208,27 +204,11 @@ func (ob *observer) noteLateStart(now election.ServerState) {
 		res.Class, _ = ob.server.Classify(err)
 		ob.log.Warn("PostgreSQL exited during startup, before accepting connections", zap.Error(err))
 	}
-	ob.recordStartResult(res)
+	ob.recordStart(res)
 	ob.Wake()
 }
 
-// endLateStart reports whether the server's state is the outcome of a start that outlasted its job.
-func (ob *observer) endLateStart(now election.ServerState) (late bool) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	if late = ob.lateStart && (now == election.ServerRunning || now == election.ServerDown); late {
-		ob.lateStart = false
-	}
-	return late
-}
-
-func (ob *observer) recordStartResult(res election.JobResult) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	ob.recordStart(res)
-}
-
-// recordStart records the outcome of a start. The caller must hold the lock.
+// recordStart records the outcome of a start.
 func (ob *observer) recordStart(res election.JobResult) {
 	ob.replaying, ob.failedStarts = res.Err == "", ob.facts.Results.Of(election.JobStart).Failures
 	ob.facts.Results = ob.facts.Results.With(res)
@@ -237,8 +217,10 @@ func (ob *observer) recordStart(res election.JobResult) {
 // noteFailedReplay turns a successful start into a failed one if WAL replay has failed before the standby streamed. A
 // standby accepts connections as soon as it is consistent, which can be long before the record on which it always fails.
 func (ob *observer) noteFailedReplay(down bool, exit fencer.ExitStatus) {
-	start, before, exited := ob.endReplay(down)
-	if !exited || exit.Code != 1 { // the postmaster's status after a failure of the startup process
+	replaying := ob.replaying && ob.facts.Local.Role != pgstate.RolePrimary && !ob.facts.Local.Streaming
+	ob.replaying = replaying && !down
+	start, before := ob.facts.Results.Of(election.JobStart), ob.failedStarts
+	if !replaying || !down || exit.Code != 1 { // the postmaster's status after a failure of the startup process
 		return
 	}
 	err := ob.server.ReplayFailure()
@@ -248,25 +230,12 @@ func (ob *observer) noteFailedReplay(down bool, exit fencer.ExitStatus) {
 	ob.log.Warn("PostgreSQL exited during startup, after accepting connections", zap.Error(err))
 	res := election.JobResult{Kind: election.JobStart, At: ob.rt.Now(), Err: err.Error(), Failures: before}
 	res.Class, _ = ob.server.Classify(err)
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
 	if ob.facts.Results.Of(election.JobStart) == start { // otherwise another start or a clone has ended meanwhile
 		ob.facts.Results = ob.facts.Results.Without(election.JobStart).With(res)
 	}
 }
 
-// endReplay reports whether a standby has exited before it streamed, with its start and the failures before that.
-func (ob *observer) endReplay(down bool) (start election.JobResult, failedStarts int, exited bool) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	replaying := ob.replaying && ob.facts.Local.Role != pgstate.RolePrimary && !ob.facts.Local.Streaming
-	ob.replaying = replaying && !down
-	return ob.facts.Results.Of(election.JobStart), ob.failedStarts, replaying && down
-}
-
 func (ob *observer) takeComparison(v *election.View, found Comparison) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
 	l := &ob.facts.Local
 	l.Divergence = found.Verdict
 	l.DivergenceFor = v.Store.Cluster.Leader.ModRevision
@@ -276,50 +245,7 @@ func (ob *observer) takeComparison(v *election.View, found Comparison) {
 	l.IncompleteAt = found.IncompleteAt
 }
 
-func (ob *observer) recordRemote(result election.RemoteComparison) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	ob.facts.Local.Remote = result
-}
-
 // expectKill keeps the end of the current run from counting as a crash.
 func (ob *observer) expectKill() {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
 	ob.facts.unhealthy.killedAt = ob.rt.Now()
-}
-
-func (ob *observer) recordKilled() {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	// The observer may be blocked, and no member acquires the key while this one reports a primary.
-	if l := &ob.facts.Local; l.Server != election.ServerDown {
-		l.Server = election.ServerUnknown
-		l.Role = pgstate.RoleUnknown
-		l.At = ob.rt.Now()
-		l.Since = ob.rt.Now()
-	}
-}
-
-func (ob *observer) forgetIncompleteRecord() {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	if ob.facts.Local.Divergence == election.DivergenceIncomplete {
-		ob.facts.Local.Divergence = election.DivergenceNone // the record has been discarded
-	}
-}
-
-func (ob *observer) expectLateStart() {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	ob.lateStart = true
-}
-
-func (ob *observer) recordUpgradeEnded() {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	// they describe the data before the conversion
-	ob.facts.Local.LSN = 0
-	ob.walEnd = walEnd{}
-	ob.facts.Results = ob.facts.Results.Without(election.JobStart, election.JobPromote)
 }

@@ -37,7 +37,7 @@ type StopHooks interface {
 }
 
 // SetStopHooks installs the hooks. It must be called before the member runs.
-func (sp *stopper) SetStopHooks(h StopHooks) { sp.stopHooks = h }
+func (m *Member) SetStopHooks(h StopHooks) { m.stopper.hooks = stopHooks{m.mu, h} }
 
 // plannedStop runs the hooks for one stop. It is nil if no hooks are to run.
 type plannedStop struct {
@@ -51,7 +51,7 @@ type plannedStop struct {
 func (sp *stopper) planStop(v *election.View, stop PlannedStop) *plannedStop {
 	sessions := v.Local.Sessions.State
 	noSessions := sessions == election.SessionsRefused || sessions == election.SessionsUnusable
-	if sp.stopHooks == nil || v.Local.Server != election.ServerRunning || noSessions {
+	if sp.hooks.impl == nil || v.Local.Server != election.ServerRunning || noSessions {
 		return nil
 	}
 	stop.Primary = v.Local.Role == pgstate.RolePrimary
@@ -90,13 +90,13 @@ func (p *plannedStop) around(ctx context.Context, checkpoint func(context.Contex
 	if p == nil {
 		return checkpoint(ctx)
 	}
-	if err := p.stage(ctx, p.sp.stopHooks.Prepare); err != nil {
+	if err := p.stage(ctx, p.sp.hooks.Prepare); err != nil {
 		return err
 	}
 	if err := checkpoint(ctx); err != nil {
 		return err
 	}
-	return p.stage(ctx, p.sp.stopHooks.Hold)
+	return p.stage(ctx, p.sp.hooks.Hold)
 }
 
 func (p *plannedStop) stage(ctx context.Context, call func(context.Context, PlannedStop) error) error {
@@ -129,7 +129,7 @@ func (sp *stopper) interrupted(v *election.View, job election.JobKind) error {
 		return errors.New("the leader key has changed")
 	case sp.leaseLost():
 		return errLeaseLost
-	case sp.heartbeats.UnresponsiveLeader() != "":
+	case sp.heartbeats.unresponsiveLeader() != "":
 		return fmt.Errorf("the leader %s is unresponsive", was.Leader.Name)
 	case v.Stopping:
 		return nil
@@ -145,6 +145,6 @@ func (sp *stopper) interrupted(v *election.View, job election.JobKind) error {
 func (p *plannedStop) end(err error) {
 	if p != nil && !p.ended {
 		p.ended = true
-		p.sp.stopHooks.End(p.PlannedStop, err)
+		p.sp.hooks.End(p.PlannedStop, err)
 	}
 }

@@ -20,7 +20,7 @@ type recordedHooks struct {
 func (h recordedHooks) Prepare(context.Context, PlannedStop) error { return h.do("prepare") }
 
 func (h recordedHooks) Hold(ctx context.Context, _ PlannedStop) error {
-	h.m.rt.Sleep(ctx, h.hold)
+	h.m.rt.Runtime.Sleep(ctx, h.hold)
 	return errors.Join(h.do("hold"), ctx.Err())
 }
 
@@ -37,10 +37,10 @@ func (unanswered) Reply(uint64, string) {}
 
 func TestPlannedStop_Hooks(t *testing.T) {
 	restart := func(ctx context.Context, m *Member) error {
-		return m.starter.restart(ctx, m.now(), election.RestartServer{Command: 1})
+		return held(m, m.starter.restart)(ctx, m.latest(), election.RestartServer{Command: 1})
 	}
 	stop := func(ctx context.Context, m *Member) error {
-		return m.stopper.stopServer(ctx, m.now(), election.StopServer{Fast: true})
+		return held(m, m.stopper.stopServer)(ctx, m.latest(), election.StopServer{Fast: true})
 	}
 	for name, c := range map[string]struct {
 		how       func(context.Context, *Member) error
@@ -59,7 +59,7 @@ func TestPlannedStop_Hooks(t *testing.T) {
 		},
 		"a leader change during a required restart": {
 			how: func(ctx context.Context, m *Member) error {
-				return m.starter.restart(ctx, m.now(), election.RestartServer{})
+				return held(m, m.starter.restart)(ctx, m.latest(), election.RestartServer{})
 			},
 			did:       "prepare checkpoint hold refused",
 			meanwhile: func(m *Member, _ *machine) { m.locked(func() { m.facts.Known.Cluster.Leader.ModRevision++ }) },
@@ -81,7 +81,7 @@ func TestPlannedStop_Hooks(t *testing.T) {
 				time.AfterFunc(time.Second, func() { c.meanwhile(m, p) })
 			}
 			m.SetStopHooks(hooks)
-			m.server, m.reporter = hooks, unanswered{m.reporter}
+			m.server.impl, m.reporter.impl = hooks, unanswered{m.reporter.impl}
 			started := m.rt.Now()
 			err := c.how(t.Context(), m)
 			if took := m.rt.Now() - started; p.calls() != c.did || took > 2*time.Second {

@@ -64,14 +64,14 @@ type failsafe struct {
 // writePromisers publishes the failsafe set. From the time the request is sent until the watch shows the new set, a
 // round must include both sets, because a candidate may already have read the new one.
 func (fs *failsafe) writePromisers(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
-	first, ok := fs.beginWrite(v, members)
+	first, ok := fs.facts.Promises.Write(v, members)
 	if !ok {
 		return errors.New("did not write the failsafe set: a failsafe round has started since the decision")
 	}
 	err := fs.steps.write(ctx, &fs.steps.writeFailsafe, "",
 		dcs.WriteFailsafe(v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev, members))
 	if errors.Is(err, dcs.ErrUnavailable) && first {
-		fs.cancelWrite()
+		fs.facts.Promises.Unwritten()
 	}
 	if err != nil {
 		return fmt.Errorf("could not write the failsafe set: %w", err)
@@ -79,35 +79,27 @@ func (fs *failsafe) writePromisers(ctx context.Context, v *election.View, member
 	return nil
 }
 
-func (fs *failsafe) beginWrite(v *election.View, members []election.FailsafeMember) (first, ok bool) {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	return fs.facts.Promises.Write(v, members)
-}
-
-func (fs *failsafe) cancelWrite() {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	fs.facts.Promises.Unwritten()
-}
-
 // requestPromises runs one failsafe round. If all members promise, the leader lease is extended, counted from before
 // the first request. Otherwise nothing changes.
 func (fs *failsafe) requestPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
-	round := fs.beginRound()
+	promises := &fs.facts.Promises
+	promises.Round++
+	promises.Begin()
 	sent := fs.rt.Now()
-	refused := fs.peers.RequestPromises(ctx, v, round, members, election.RoundTimeout(v.LeaderLease.TTL))
+	refused := fs.peers.RequestPromises(ctx, v, promises.Round, members, election.RoundTimeout(v.LeaderLease.TTL))
 	if refused == "" {
 		refused = election.RoundInvalid(*fs.now(), members)
 	}
 	if refused == "" {
 		if err := fs.extendByPromises(ctx, v.LeaderLease.Revision, sent); err != nil {
 			refused = err.Error()
-			fs.recordUnconfirmed(sent)
+			promises.Unconfirmed(sent)
 		}
 	}
-	was := fs.endRound(sent, refused)
+	was := promises.Last.Refused
+	promises.End(refused, fs.rt.Now())
 	if refused == "" {
+		promises.OkAt = sent
 		fs.Count.FailsafeRoundsOK.Add(1)
 		fs.log.Info(
 			"failsafe mode: all members confirmed this leader",
@@ -124,36 +116,10 @@ func (fs *failsafe) requestPromises(ctx context.Context, v *election.View, membe
 	return nil
 }
 
-func (fs *failsafe) beginRound() uint64 {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	fs.facts.Promises.Round++
-	fs.facts.Promises.Begin()
-	return fs.facts.Promises.Round
-}
-
-func (fs *failsafe) recordUnconfirmed(sent election.Instant) {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	fs.facts.Promises.Unconfirmed(sent)
-}
-
-// endRound records the outcome of a round, and returns the refusal of the previous one.
-func (fs *failsafe) endRound(sent election.Instant, refused string) (was string) {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	was = fs.facts.Promises.Last.Refused
-	fs.facts.Promises.End(refused, fs.rt.Now())
-	if refused == "" {
-		fs.facts.Promises.OkAt = sent
-	}
-	return was
-}
-
 // extendByPromises extends the leader lease after a successful failsafe round, once the fencer has accepted the new
 // deadline.
 func (fs *failsafe) extendByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
-	leadership, err := fs.lease.promised(revision, sent)
+	leadership, err := fs.facts.Promised(revision, sent, fs.lease.env())
 	if err == nil && !fs.deadline.extend(ctx, leadership) {
 		err = errors.New("could not extend the fencer's deadline")
 	}
@@ -164,15 +130,17 @@ func (fs *failsafe) extendByPromises(ctx context.Context, revision int64, sent e
 // member promises not to race for as long as the primary relies on it. received is the arrival time of the request, and
 // ttl is the TTL that it names, or zero. The fencer persists the promise before it is given. Promise returns the View
 // that it evaluated, and the reason for a refusal.
-func (fs *failsafe) Promise(
+func (m *Member) Promise(
 	ctx context.Context,
 	requester string,
 	received election.Instant,
 	ttl time.Duration,
 ) (v *election.View, refused string) {
-	fs.racing.Lock() // no race may begin between the check and the record
-	defer fs.racing.Unlock()
-	v = fs.now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.failsafe.racing.Lock() // no race may begin between the check and the record
+	defer m.failsafe.racing.Unlock()
+	v = m.now()
 	if why := cmp.Or(election.MayPromise(*v, requester), election.PromiseTooLong(*v, ttl)); why != "" {
 		return v, why
 	}
@@ -180,27 +148,18 @@ func (fs *failsafe) Promise(
 		return v, "failsafe mode is off"
 	}
 	until := received + election.PromiseLength(*v, ttl)
-	if err := fs.Fencer.promise(ctx, until); err != nil {
+	if err := m.Fencer.promise(ctx, until); err != nil {
 		return v, "could not persist the promise: " + err.Error()
 	}
-	first := fs.recordPromise(until)
-	fs.Count.Promises.Add(1)
-	if first {
-		fs.log.Warn(
+	m.Count.Promises.Add(1)
+	if m.facts.Promises.Given < m.rt.Now() { // no earlier promise is still in effect
+		m.log.Warn(
 			"failsafe mode: the primary cannot reach the consensus store; this member will not start an election",
 			zap.String("to", requester),
-			zap.Duration("for", until-fs.rt.Now()),
+			zap.Duration("for", until-m.rt.Now()),
 		)
 	}
-	fs.Wake()
+	m.facts.Promises.Given = max(m.facts.Promises.Given, until)
+	m.Wake()
 	return v, ""
-}
-
-// recordPromise records a promise, and reports whether no earlier one was still in effect.
-func (fs *failsafe) recordPromise(until election.Instant) (first bool) {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	first = fs.facts.Promises.Given < fs.rt.Now()
-	fs.facts.Promises.Given = max(fs.facts.Promises.Given, until)
-	return first
 }

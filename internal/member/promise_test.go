@@ -18,7 +18,7 @@ func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 	}{
 		"it is kept":                           {before: func(*Member, *machine) {}},
 		"it cannot be recorded":                {before: func(_ *Member, p *machine) { p.fails["promise"] = errBroken }, refused: true},
-		"this member is already racing":        {before: func(m *Member, _ *machine) { m.leaderKey.beginRace(5, false) }, refused: true},
+		"this member is already racing":        {before: func(m *Member, _ *machine) { held(m, m.leaderKey.beginRace)(5, false) }, refused: true},
 		"this member is frozen for a failover": {before: func(m *Member, _ *machine) { m.facts.freeze.Recorded = true }, refused: true},
 		"the mode is off":                      {before: func(m *Member, _ *machine) { m.facts.Policy.FailsafeMode = false }, refused: true},
 	} {
@@ -31,21 +31,21 @@ func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 				t.Errorf("%s: refused: %q", name, why)
 			}
 			m.leaderKey.race.End(false)
-			if barred := m.leaderKey.beginRace(5, false); (barred != "") == c.refused {
+			if barred := held(m, m.leaderKey.beginRace)(5, false); (barred != "") == c.refused {
 				t.Errorf("%s: the race is blocked: %q", name, barred)
 			}
 			if c.refused {
 				return
 			}
-			if barred := m.leaderKey.beginRace(5, true); barred != "" {
+			if barred := held(m, m.leaderKey.beginRace)(5, true); barred != "" {
 				t.Errorf("%s: a quorum failover is blocked: %s", name, barred)
 			}
 			m.leaderKey.race.End(false)
 			time.Sleep(2*ttl - time.Millisecond)
-			if m.leaderKey.beginRace(5, false) == "" {
+			if held(m, m.leaderKey.beginRace)(5, false) == "" {
 				t.Errorf("%s: the promise ends too early", name)
 			}
-			if time.Sleep(time.Minute); m.leaderKey.beginRace(5, false) != "" {
+			if time.Sleep(time.Minute); held(m, m.leaderKey.beginRace)(5, false) != "" {
 				t.Errorf("%s: the promise does not end", name)
 			}
 		})
@@ -84,13 +84,13 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 			m, p := withServer(t)
 			leadership := lead(t, m, "a")
 			m.facts.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "a"}, b}
-			if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
+			if _, err := held(m, m.deadline.ensureArmed)(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Second)
-			m.peers = promisers{response: func() string { return r.response(m, p) }}
+			m.peers.impl = promisers{response: func() string { return r.response(m, p) }}
 			sent := m.rt.Now()
-			if err := m.failsafe.requestPromises(t.Context(), m.now(), []election.FailsafeMember{b}); err != nil {
+			if err := held(m, m.failsafe.requestPromises)(t.Context(), m.latest(), []election.FailsafeMember{b}); err != nil {
 				t.Fatal(err)
 			}
 			var want election.Instant

@@ -34,8 +34,6 @@ type publisher struct {
 // due reports whether the key must be written now, and whether it may be because loop_wait has elapsed. It also
 // returns the last written value.
 func (pb *publisher) due(v *election.View, quiet []byte) (must, may bool, last []byte) {
-	pb.mu.Lock()
-	defer pb.mu.Unlock()
 	k, ago := &pb.key, pb.rt.Now()-pb.key.at
 	if k.failed && ago < ownKeyPause {
 		return false, false, k.value
@@ -64,30 +62,20 @@ func (pb *publisher) publish(v *election.View) {
 	if value == nil || !must && slices.Equal(last, value) {
 		return
 	}
-	pb.steps.Once(&pb.steps.publish, StoreTimeout, func(ctx context.Context) error {
+	pb.steps.once(&pb.steps.publish, StoreTimeout, func(ctx context.Context) error {
 		res, err := pb.store.Apply(ctx, dcs.PutMember(v.Self.Name, v.Lease, value))
-		pb.recordWrite(v, value, quiet, res, err)
+		pb.key.at = pb.rt.Now()
+		pb.key.failed = err != nil
 		switch {
 		case errors.Is(err, dcs.ErrLeaseNotFound):
 			pb.ProveNow()
 			return nil
 		case err == nil:
+			pb.key = ownKey{value: value, quiet: quiet, lease: v.Lease, at: pb.key.at}
+			pb.facts.keyStale = false
+			pb.facts.keyRevision = res.Revision
 			pb.Count.Writes.Add(1)
 		}
 		return err
 	})
-}
-
-func (pb *publisher) recordWrite(v *election.View, value, quiet []byte, res dcs.TxnResult, err error) {
-	pb.mu.Lock()
-	defer pb.mu.Unlock()
-	pb.key.at = pb.rt.Now()
-	pb.key.failed = err != nil
-	if err == nil {
-		pb.key.value = value
-		pb.key.quiet = quiet
-		pb.key.lease = v.Lease
-		pb.facts.keyStale = false
-		pb.facts.keyRevision = res.Revision
-	}
 }

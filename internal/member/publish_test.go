@@ -23,7 +23,7 @@ func TestPublish_Schedule(t *testing.T) {
 		}
 		m.see(t)
 		m.facts.Local.At = m.rt.Now()
-		m.lease.round(t.Context())
+		held(m, m.lease.round)(t.Context())
 		heartbeat := m.facts.Policy.LoopWait
 		for _, step := range []struct {
 			name   string
@@ -47,7 +47,7 @@ func TestPublish_Schedule(t *testing.T) {
 				step.change()
 			}
 			before := m.Count.Writes.Load()
-			m.publisher.publish(m.now())
+			held(m, m.publisher.publish)(m.latest())
 			synctest.Wait()
 			if wrote := m.Count.Writes.Load() != before; wrote != step.writes {
 				t.Errorf("%s: written: %t", step.name, wrote)

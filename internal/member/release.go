@@ -14,16 +14,17 @@ import (
 
 // release deletes the leader key and records that the server is down or, in a standby cluster, read-only.
 func (kw *leaderKeyWriter) release(ctx context.Context, why string) error {
-	leadership, _ := kw.LeaderLease()
+	leadership := kw.facts.Leader()
 	if !leadership.Held() {
 		return nil
 	}
 	// From here on the fencer is not armed again for this key. A concurrent start either sees this flag, or its
 	// deadline is seen and removed below.
-	before, killed := kw.lease.beginRelease(leadership)
+	before, killed := kw.facts.ReleasePending(leadership.Revision), kw.facts.resigned()
+	kw.facts.Release(leadership.Revision)
 	undo := func() {
 		if !before { // otherwise an earlier request may still be in flight
-			kw.lease.cancelRelease()
+			kw.facts.NotSent()
 		}
 	}
 	if !kw.Fencer.IsDown() && !election.ReadOnlyStandby(*kw.now()) {
@@ -37,8 +38,7 @@ func (kw *leaderKeyWriter) release(ctx context.Context, why string) error {
 	}
 	// Disarm first. The fencer processes this after any start in flight, and refuses if that start made the server
 	// writable.
-	_, armed := kw.deadline.armedLease()
-	if err := kw.Fencer.disarm(ctx, armed); err != nil {
+	if err := kw.Fencer.disarm(ctx, kw.facts.Armed); err != nil {
 		undo()
 		return fmt.Errorf("could not release the leader key: %w", err)
 	}
@@ -64,7 +64,7 @@ func (kw *leaderKeyWriter) release(ctx context.Context, why string) error {
 func (kw *leaderKeyWriter) releaseAbandoned(
 	ctx context.Context, v *election.View, act election.ReleaseAbandonedKey,
 ) error {
-	if leadership, id := kw.LeaderLease(); leadership.Held() || id == act.Key.Lease {
+	if kw.facts.Leader().Held() || kw.facts.Lease.ID == act.Key.Lease {
 		return errors.New("did not release the leader key: its lease is in use again")
 	}
 	txn, _ := dcs.ForAction(v, act)
@@ -84,7 +84,7 @@ func (kw *leaderKeyWriter) addShutdownCheckpoint(rec *election.Release) *electio
 	}
 	rec.Checkpoint = end
 	rec.Timeline = c.Timeline
-	status := dcs.WithOptime(kw.cluster().Status, c.Checkpoint)
+	status := dcs.WithOptime(kw.facts.Known.Cluster.Status, c.Checkpoint)
 	return &status
 }
 
@@ -99,21 +99,21 @@ func (kw *leaderKeyWriter) settleRelease(leadership election.LeaderLease) (kept 
 // giveKey applies a transaction that releases or hands over the leader key. If the outcome is unknown, the server stays
 // down until the store has resolved it.
 func (kw *leaderKeyWriter) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) error {
-	leadership, _ := kw.LeaderLease()
+	leadership := kw.facts.Leader()
 	if !leadership.Held() || leadership.Revision != v.LeaderLease.Revision {
 		return errors.New("this member no longer holds the leader key")
 	}
-	kw.lease.beginRelease(leadership)
+	kw.facts.Release(leadership.Revision)
 	res, err := kw.apply(ctx, txn)
 	switch {
 	case err == nil && res.Done:
 		kw.Count.Writes.Add(1)
 		return nil
 	case err == nil:
-		kw.lease.cancelRelease()
+		kw.facts.NotSent()
 		return kw.store.WhyNot(ctx, txn)
 	case errors.Is(err, dcs.ErrUnavailable):
-		kw.lease.cancelRelease()
+		kw.facts.NotSent()
 		return err
 	}
 	kept, berr := kw.lease.rewrite(ctx, leadership)

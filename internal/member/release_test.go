@@ -34,7 +34,7 @@ func TestRelease_Outcomes(t *testing.T) {
 			c.before(h)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err := m.leaderKey.release(t.Context(), "a test")
+			err := held(m, m.leaderKey.release)(t.Context(), "a test")
 			pass(time.Second)
 			key := leaderKey(t, m)
 			if (err != nil) != c.kept || key.Present != c.kept || m.facts.Leadership.Revision != key.ModRevision ||
@@ -56,12 +56,12 @@ func TestRelease_StoppingAgentLeavesOutcomeUnknown(t *testing.T) {
 		m.facts.stopping = true
 		m.faults(memory.Faults{Writes: memory.UnknownNotDone})
 		started := m.rt.Now()
-		if err := m.leaderKey.release(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleaseTimeout {
+		if err := held(m, m.leaderKey.release)(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleaseTimeout {
 			t.Errorf("after %s: %v", m.rt.Now()-started, err)
 		}
 		m.faults(memory.Faults{Partition: true})
-		_ = m.leaderKey.release(t.Context(), "a test")
-		if _, err := m.deadline.ensureArmed(t.Context()); err == nil || h.fence().Armed {
+		_ = held(m, m.leaderKey.release)(t.Context(), "a test")
+		if _, err := held(m, m.deadline.ensureArmed)(t.Context()); err == nil || h.fence().Armed {
 			t.Errorf("a primary may start under the key: %v", err)
 		}
 	})
@@ -79,7 +79,7 @@ func TestStop_LeaderReleasesKeyWithWALEnd(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
-			m.peers = fakeCandidate{lacks: c.lags}
+			m.peers.impl = fakeCandidate{lacks: c.lags}
 			addStandbys(m, strings.Fields(c.successor)...)
 			execute(m, election.StopServer{Fast: true, ReleaseAfter: true})
 			res, ended := outcome(m, election.JobStop)
@@ -129,12 +129,12 @@ func TestDeleteStrayKey_OnlyObservedRevision(t *testing.T) {
 func TestAcquire_LoserReadsWinner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
-		m.lease.round(t.Context())
-		if _, err := m.store.Apply(t.Context(), dcs.AcquireLeader("b", 0, *m.see(t), election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil)); err != nil {
+		held(m, m.lease.round)(t.Context())
+		if _, err := m.store.impl.Apply(t.Context(), dcs.AcquireLeader("b", 0, *m.see(t), election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil)); err != nil {
 			t.Fatal(err)
 		}
 		execute(m, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: "a"}})
-		if v := m.now(); v.Store.Cluster.Leader.Name != "b" || v.LeaderLease.Held() || h.fence().Armed {
+		if v := m.latest(); v.Store.Cluster.Leader.Name != "b" || v.LeaderLease.Held() || h.fence().Armed {
 			t.Errorf("known leader %+v, leader lease %+v, armed: %t", v.Store.Cluster.Leader, v.LeaderLease, h.fence().Armed)
 		}
 	})
@@ -147,7 +147,7 @@ func TestResign_SurvivesRewrittenKey(t *testing.T) {
 		h.down()
 		before := m.facts.Leader()
 		m.facts.unhealthy.resigned.Revision = before.Revision
-		if kept, err := m.lease.rewrite(t.Context(), before); !kept || err != nil {
+		if kept, err := held(m, m.lease.rewrite)(t.Context(), before); !kept || err != nil {
 			t.Fatalf("kept: %t, error: %v", kept, err)
 		}
 		if m.facts.Leader().Revision == before.Revision || !m.facts.resigned() {
@@ -162,10 +162,10 @@ func TestResign_EndsRoleWithoutObservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
 		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
-		if err := m.stopper.resign(t.Context(), m.now(), "a test"); err != nil {
+		if err := held(m, m.stopper.resign)(t.Context(), m.latest(), "a test"); err != nil {
 			t.Fatal(err)
 		}
-		if role := m.now().Local.RoleName(); role == "primary" || m.see(t).Leader.Present {
+		if role := m.latest().Local.RoleName(); role == "primary" || m.see(t).Leader.Present {
 			t.Errorf("role %s, leader key %+v", role, m.see(t).Leader)
 		}
 	})
@@ -200,7 +200,7 @@ func TestGiveKey_LostResponseEndsUseOfKey(t *testing.T) {
 		m, h := asPrimary(t)
 		h.down()
 		m.faults(memory.Faults{Writes: memory.UnknownDone})
-		if err := m.leaderKey.giveKey(t.Context(), m.now(), dcs.ReleaseLeader(m.facts.Leadership.Revision, election.Release{Name: "a"}, nil)); err != nil {
+		if err := held(m, m.leaderKey.giveKey)(t.Context(), m.latest(), dcs.ReleaseLeader(m.facts.Leadership.Revision, election.Release{Name: "a"}, nil)); err != nil {
 			t.Fatal(err)
 		}
 		h.connect(func(st *fencer.State) { st.Armed = false })
@@ -217,7 +217,7 @@ func TestRewrite_EndsAfterLaterStopRequest(t *testing.T) {
 		time.AfterFunc(time.Minute, func() { m.locked(func() { m.facts.stopping = true }) })
 		ctx, cancel := m.rt.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
-		if _, err := m.lease.rewrite(ctx, m.facts.Leader()); err == nil || ctx.Err() != nil || !m.now().Stopping {
+		if _, err := held(m, m.lease.rewrite)(ctx, m.facts.Leader()); err == nil || ctx.Err() != nil || !m.latest().Stopping {
 			t.Errorf("got %v, want a failure that the stop request causes", err)
 		}
 	})
@@ -229,7 +229,7 @@ func TestStop_ArchiverKeepsItsTimeWhileStoreFails(t *testing.T) {
 		lead(t, m, "a")
 		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
 		addStandbys(m, "b")
-		m.peers = fakeCandidate{}
+		m.peers.impl = fakeCandidate{}
 		p.ignored = []string{"clean"}
 		m.faults(memory.Faults{Partition: true})
 		time.AfterFunc(time.Second, func() {
@@ -238,7 +238,7 @@ func TestStop_ArchiverKeepsItsTimeWhileStoreFails(t *testing.T) {
 			p.control = Control{ShutDown: true, Checkpoint: 200, Timeline: 1}
 		})
 		defer time.AfterFunc(4*exitTimeout, p.down).Stop()
-		err := m.stopper.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
+		err := held(m, m.stopper.stopServer)(t.Context(), m.latest(), election.StopServer{Fast: true, ReleaseAfter: true})
 		if !storeFailure(err) || p.calls() != "checkpoint clean" {
 			t.Errorf("did %q: %v", p.calls(), err)
 		}

@@ -2,7 +2,7 @@ package member
 
 import "github.com/pgha/pgha/internal/election"
 
-// The methods in this file are the changes to Facts that the agent may request. The caller holds the lock.
+// The methods in this file are the changes to Facts that the agent may request.
 
 // RequestStop starts an orderly shutdown that was requested at now.
 func (f *Facts) RequestStop(now election.Instant) {

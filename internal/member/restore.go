@@ -13,7 +13,7 @@ import (
 // Restorer performs the local steps of a point-in-time recovery. While it has a record, Server.Configure must give a
 // standby the recovery target.
 type Restorer interface {
-	// RestoreState returns the restore record, without Paused. It performs no I/O.
+	// RestoreState returns the restore record, without Paused. It is called with the lock held.
 	RestoreState() election.LocalRestore
 	// CanRestore checks the preconditions before the server is stopped or any data is modified.
 	CanRestore(ctx context.Context, v *election.View) error
@@ -34,7 +34,7 @@ type Restorer interface {
 func (dj *dataJobs) restoreToTarget(ctx context.Context, v *election.View) error {
 	r := v.Store.Cluster.Restore
 	if v.Result(election.JobRestore).For != r.ID {
-		dj.jobs.forgetResult(election.JobRestore) // failures of an earlier restore
+		dj.facts.ForgetResult(election.JobRestore) // failures of an earlier restore
 	}
 	if v.Local.Restore.ID != r.ID {
 		if err := dj.beginRestore(ctx, v); err != nil {
@@ -74,7 +74,7 @@ func (dj *dataJobs) startRestored(ctx context.Context, damaged bool) error {
 	if err := dj.restorer.PrepareData(ctx, damaged); err != nil {
 		return err
 	}
-	dj.observer.ObserveNow(ctx)
+	dj.observer.observeNow(ctx)
 	return dj.starter.startStandby(ctx, dj.now(), Upstream{})
 }
 
@@ -102,7 +102,7 @@ func (dj *dataJobs) beginRestore(ctx context.Context, v *election.View) error {
 	}
 	dj.log.Warn("taking this member out of service for point-in-time recovery",
 		zap.Int64("restore", v.Store.Cluster.Restore.ID))
-	dj.observer.ObserveNow(ctx)
+	dj.observer.observeNow(ctx)
 	return nil
 }
 
@@ -116,14 +116,8 @@ func (dj *dataJobs) endRestore(ctx context.Context, v *election.View, act electi
 	if err := dj.restorer.EndRestore(); err != nil {
 		return fmt.Errorf("could not end the restore: %w", err)
 	}
-	dj.recordRestoreEnded()
-	return nil
-}
-
-func (dj *dataJobs) recordRestoreEnded() {
-	dj.mu.Lock()
-	defer dj.mu.Unlock()
 	dj.facts.Local.Divergence = election.DivergenceUnknown // any comparison was made with the previous data
 	dj.facts.Results = dj.facts.Results.Without(election.JobRestore, election.JobStart, election.JobCompare,
 		election.JobRewind)
+	return nil
 }

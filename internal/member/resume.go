@@ -19,7 +19,7 @@ func (lk *leaseKeeper) resume(ctx context.Context) {
 	f := lk.Fencer.View()
 	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
 	left := st.Policy == fencer.PolicyObserve && runsPrimary
-	until := lk.beginResume(f, left)
+	until := lk.facts.Resume(f, left, lk.env())
 	for lk.rt.Now() < until && ctx.Err() == nil {
 		resp, err := lk.tryProof(ctx, min(StoreTimeout, until-lk.rt.Now()), f)
 		switch {
@@ -44,12 +44,6 @@ func (lk *leaseKeeper) resume(ctx context.Context) {
 	}
 }
 
-func (lk *leaseKeeper) beginResume(f election.Fencer, left bool) (until election.Instant) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.Resume(f, left, lk.env())
-}
-
 func (lk *leaseKeeper) tryProof(
 	ctx context.Context, within election.Instant, f election.Fencer,
 ) (lease.Response, error) {
@@ -60,8 +54,11 @@ func (lk *leaseKeeper) tryProof(
 
 // resumeLease continues the leader lease of the previous agent process.
 func (lk *leaseKeeper) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
-	leadership := lk.recordResumed(f, resp, t)
-	if leadership = lk.reclaim(ctx, leadership); !leadership.Held() {
+	// the previous process may have just completed a quorum failover
+	lk.facts.sync.ServeFrom = max(lk.facts.sync.ServeFrom, t.ServeFrom)
+	lk.facts.Resumed(f, resp)
+	leadership := lk.reclaim(ctx, lk.facts.Leadership)
+	if !leadership.Held() {
 		lk.deadline.disarmExpired(ctx, f.Arm)
 		return
 	}
@@ -76,20 +73,11 @@ func (lk *leaseKeeper) resumeLease(ctx context.Context, f election.Fencer, resp 
 	lk.deadline.extend(ctx, leadership)
 }
 
-func (lk *leaseKeeper) recordResumed(f election.Fencer, resp lease.Response, t fencer.Token) election.LeaderLease {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	// the previous process may have just completed a quorum failover
-	lk.facts.sync.ServeFrom = max(lk.facts.sync.ServeFrom, t.ServeFrom)
-	lk.facts.Resumed(f, resp)
-	return lk.facts.Leadership
-}
-
 // reclaim rewrites the leader key of the previous agent process. A handover, release or change of the sync key by that
 // process may still be in flight, and is conditional on the old revision. reclaim returns the current leader lease, if
 // any.
 func (lk *leaseKeeper) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
-	lk.beginRelease(leadership)
+	lk.facts.Release(leadership.Revision)
 	done := lk.rt.Go(func(ctx context.Context) {
 		// The restart has used up an unknown part of the fencer's deadline, so the first renewal cannot wait.
 		for pause := retryPause; lk.rt.Sleep(ctx, pause); pause = election.RenewInterval(leadership.TTL) {
@@ -100,16 +88,9 @@ func (lk *leaseKeeper) reclaim(ctx context.Context, leadership election.LeaderLe
 	done()
 	if err != nil || !kept {
 		lk.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
-		lk.recordLoss(leadership)
+		lk.facts.Lose(leadership)
 	}
-	now, _ := lk.LeaderLease() // do not use leadership: a concurrent renewal may be reading it
-	return now
-}
-
-func (lk *leaseKeeper) recordLoss(leadership election.LeaderLease) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.facts.Lose(leadership)
+	return lk.facts.Leader()
 }
 
 // renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
@@ -132,19 +113,15 @@ func (lk *leaseKeeper) renewUnclaimed(ctx context.Context, leadership election.L
 }
 
 // Reconnected re-arms a new fencer that has no token. A restarted fencer normally reads the token from its state file.
-func (lk *leaseKeeper) Reconnected(ctx context.Context) {
-	if !lk.holdsSettledLease() {
+func (m *Member) Reconnected(ctx context.Context) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.lease.settled != nil || !m.facts.Leadership.Held() {
 		return
 	}
-	if _, err := lk.deadline.ensureArmed(ctx); err != nil {
-		lk.log.Error("could not re-arm the fencer", zap.Error(err))
+	if _, err := m.deadline.ensureArmed(ctx); err != nil {
+		m.log.Error("could not re-arm the fencer", zap.Error(err))
 		return
 	}
-	lk.ProveNow()
-}
-
-func (lk *leaseKeeper) holdsSettledLease() bool {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.settled == nil && lk.facts.Leadership.Held()
+	m.ProveNow()
 }

@@ -50,7 +50,7 @@ func TestResume_RewritesLeaderKey(t *testing.T) {
 			m, h, before := restarted(t)
 			change(t, m, h, before)
 			found := max(before.Revision, m.facts.Known.Cluster.Leader.ModRevision)
-			m.lease.resume(t.Context())
+			held(m, m.lease.resume)(t.Context())
 			leadership := m.facts.Leader()
 			key := leaderKey(t, m)
 			st := h.fence()
@@ -70,8 +70,8 @@ func TestResume_RewritesLeaderKey(t *testing.T) {
 func TestResume_LateReleaseHasNoEffect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, before := restarted(t)
-		m.lease.resume(t.Context())
-		res, err := m.store.Apply(t.Context(), dcs.ReleaseLeader(before.Revision, election.Release{Name: "a"}, nil))
+		held(m, m.lease.resume)(t.Context())
+		res, err := m.store.impl.Apply(t.Context(), dcs.ReleaseLeader(before.Revision, election.Release{Name: "a"}, nil))
 		if err != nil || res.Done || !m.facts.Leadership.Held() {
 			t.Errorf("released: %t, %v, leader lease %+v", res.Done, err, m.facts.Leadership)
 		}
@@ -84,7 +84,7 @@ func TestResume_KeepsServeFrom(t *testing.T) {
 		m, h, _ := restarted(t)
 		from := m.rt.Now() + time.Second
 		h.connect(func(st *fencer.State) { st.Token.ServeFrom = from })
-		m.lease.resume(t.Context())
+		held(m, m.lease.resume)(t.Context())
 		if kept := h.fence().Token.ServeFrom; m.facts.sync.ServeFrom != from || kept != from {
 			t.Errorf("healthy from %s, the fencer has %s, want %s", m.facts.sync.ServeFrom, kept, from)
 		}
@@ -98,7 +98,7 @@ func TestResume_RefutedTokenIsDropped(t *testing.T) {
 		"a member with the same name leads": func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "a") },
 		"the key was deleted":               func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "") },
 		"the lease was revoked": func(t *testing.T, m *Member, leadership election.LeaderLease) {
-			if err := m.store.(memoryStore).Revoke(t.Context(), leadership.Lease); err != nil {
+			if err := m.store.impl.(memoryStore).Revoke(t.Context(), leadership.Lease); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -110,7 +110,7 @@ func TestResume_RefutedTokenIsDropped(t *testing.T) {
 					h.down()
 				}
 				token, key := h.fence().Token, leaderKey(t, m)
-				m.lease.resume(t.Context())
+				held(m, m.lease.resume)(t.Context())
 				if now := leaderKey(t, m); m.facts.Leadership.Held() || m.facts.Lease.ID != 0 || now != key {
 					t.Errorf("%s: leader lease %+v, lease %d, key %+v", name, m.facts.Leadership, m.facts.Lease.ID, now)
 				}
@@ -130,12 +130,12 @@ func TestResume_KeyLostDuringResumeDisarms(t *testing.T) {
 		h.down()
 		f := m.Fencer.View()
 		m.locked(func() { m.facts.Resume(f, false, m.lease.env()) })
-		proof, err := m.lease.tryProof(t.Context(), StoreTimeout, f)
+		proof, err := held(m, m.lease.tryProof)(t.Context(), StoreTimeout, f)
 		if err != nil || !proof.Holds {
 			t.Fatalf("%+v, %v", proof, err)
 		}
 		passKey(t, m, "b")
-		if m.lease.resumeLease(t.Context(), f, proof, h.fence().Token); m.facts.Leadership.Held() || h.fence().Armed {
+		if held(m, m.lease.resumeLease)(t.Context(), f, proof, h.fence().Token); m.facts.Leadership.Held() || h.fence().Armed {
 			t.Errorf("leader lease %+v, armed: %t", m.facts.Leadership, h.fence().Armed)
 		}
 	})
@@ -166,7 +166,7 @@ func TestResume_DisarmedFencerGivesNoLease(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, _ := restarted(t)
 			h.connect(func(st *fencer.State) { st.Armed = false; change(st) })
-			if m.lease.resume(t.Context()); m.facts.Leadership.Held() || h.fence().Armed {
+			if held(m, m.lease.resume)(t.Context()); m.facts.Leadership.Held() || h.fence().Armed {
 				t.Errorf("%s: leader lease %+v, armed: %t", name, m.facts.Leadership, h.fence().Armed)
 			}
 		})
@@ -193,7 +193,7 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 			if pass(ttl / 2); settled() != c.holds {
 				t.Errorf("%s: settled: %t", name, settled())
 			}
-			if _, err := m.deadline.ensureArmed(t.Context()); err == nil {
+			if _, err := held(m, m.deadline.ensureArmed)(t.Context()); err == nil {
 				t.Errorf("%s: a server may start under a key that was not rewritten", name)
 			}
 			pass(3 * ttl)
@@ -203,7 +203,7 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 			}
 			m.faults(memory.Faults{})
 			pass(time.Second)
-			if _, err := m.deadline.ensureArmed(t.Context()); (err == nil) != c.holds || leaderKey(t, m).ModRevision == before.Revision {
+			if _, err := held(m, m.deadline.ensureArmed)(t.Context()); (err == nil) != c.holds || leaderKey(t, m).ModRevision == before.Revision {
 				t.Errorf("%s: after the store recovered: %v, key %+v", name, err, leaderKey(t, m))
 			}
 		})
@@ -216,7 +216,7 @@ func TestRenewUnclaimed_NotForAnotherLeader(t *testing.T) {
 		leadership, token := m.facts.Leadership, h.fence().Token
 		passKey(t, m, "b")
 		pass(time.Second)
-		if m.lease.renewUnclaimed(t.Context(), leadership); h.fence().Token != token || m.facts.Leadership != leadership {
+		if held(m, m.lease.renewUnclaimed)(t.Context(), leadership); h.fence().Token != token || m.facts.Leadership != leadership {
 			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.facts.Leadership)
 		}
 	})
@@ -240,7 +240,7 @@ func TestReconnected_ArmsNewFencer(t *testing.T) {
 			h.connect(func(st *fencer.State) { *st = fencer.State{PID: 2} })
 			c.change(m, h)
 			m.Reconnected(t.Context())
-			st, proves := h.fence(), m.prove.Wait(t.Context(), time.Millisecond)
+			st, proves := h.fence(), held(m, m.prove.Wait)(t.Context(), time.Millisecond)
 			if st.Armed != c.armed || proves != c.armed {
 				t.Errorf("%s: armed: %t, proof requested: %t", name, st.Armed, proves)
 			}
@@ -289,9 +289,9 @@ func TestHoldPaused_KeepsRevisionOfDroppedLease(t *testing.T) {
 		m, h := asPrimary(t)
 		revision := m.facts.Leadership.Revision
 		m.facts.Policy.Pause = true
-		m.deadline.drop(t.Context())
+		held(m, m.deadline.drop)(t.Context())
 		pass(ttl / 2)
-		m.lease.holdPaused(t.Context())
+		held(m, m.lease.holdPaused)(t.Context())
 		if st := h.fence(); !st.Armed || st.Token.Until != m.rt.Now()+ttl || st.Token.LeaderRevision != revision {
 			t.Errorf("armed: %t, token %+v at %s", st.Armed, st.Token, m.rt.Now())
 		}
@@ -315,7 +315,7 @@ func TestKeepLease_NeedsStoreAndFencer(t *testing.T) {
 			before, _ := m.LeaderLease()
 			c.change(t, m, h)
 			pass(3 * ttl)
-			v := m.now()
+			v := m.latest()
 			if c.lasts && v.LeaderLease.DemoteAt(v.Policy.Margin) <= v.Now || !c.lasts && v.LeaderLease != before {
 				t.Errorf("%s: leader lease %+v at %s, was %+v", name, v.LeaderLease, v.Now, before)
 			}

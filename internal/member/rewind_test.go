@@ -17,10 +17,10 @@ import (
 func replacements() map[string]func(context.Context, *Member) error {
 	return map[string]func(context.Context, *Member) error{
 		"rewind": func(ctx context.Context, m *Member) error {
-			return m.data.rewind(ctx, m.now(), election.Rewind{Source: "b"})
+			return held(m, m.data.rewind)(ctx, m.latest(), election.Rewind{Source: "b"})
 		},
 		"clone": func(ctx context.Context, m *Member) error {
-			return m.data.clone(ctx, m.now(), election.Clone{Source: "b"})
+			return held(m, m.data.clone)(ctx, m.latest(), election.Clone{Source: "b"})
 		},
 	}
 }
@@ -83,7 +83,7 @@ func TestOverwrite_InvalidatesVote(t *testing.T) {
 				late := dcs.CastVote(m.facts.Known.Cluster, election.Vote{Name: "a", Epoch: 1, Timeline: 1, LSN: 100})
 				m.facts.noVote = true // covers only previous agent processes
 				h.during[job] = func() {
-					if res, err := m.store.Apply(t.Context(), late); err != nil || res.Done {
+					if res, err := m.store.impl.Apply(t.Context(), late); err != nil || res.Done {
 						t.Errorf("%s: the vote arrived: %t, %v", job, res.Done, err)
 					}
 				}
@@ -164,7 +164,7 @@ func TestFollow_RequiresCompatibleHistory(t *testing.T) {
 			h.compare = func() (Comparison, error) { return Comparison{Verdict: c.verdict}, c.compare }
 			h.fail("reload", c.reload)
 			execute(m, election.Follow{Upstream: "b", ConnURL: "postgres://b/"})
-			if l := m.now().Local; l.Upstream != c.follows || l.Divergence != c.verdict {
+			if l := m.latest().Local; l.Upstream != c.follows || l.Divergence != c.verdict {
 				t.Errorf("%s: follows %q, divergence %v", name, l.Upstream, l.Divergence)
 			}
 		})
@@ -182,7 +182,7 @@ func TestWhileSameLeader(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asStandby(t)
-			ctx, done := m.WhileSameLeader(t.Context(), m.now(), time.Minute)
+			ctx, done := m.WhileSameLeader(t.Context(), m.latest(), time.Minute)
 			defer done()
 			pass(time.Second)
 			m.locked(func() { c.change(m) })

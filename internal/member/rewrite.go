@@ -19,7 +19,10 @@ func (lk *leaseKeeper) rewrite(ctx context.Context, leadership election.LeaderLe
 	for {
 		revision, known := lk.tryRewrite(ctx, leadership)
 		if known {
-			lk.recordRewrite(leadership, revision)
+			if lk.facts.resigned() && revision != 0 {
+				lk.facts.unhealthy.resigned.Revision = revision // or the renewals would resume
+			}
+			lk.facts.Settled(leadership.Revision, revision)
 			if revision != 0 {
 				lk.deadline.refreshToken(ctx)
 			}
@@ -33,16 +36,6 @@ func (lk *leaseKeeper) rewrite(ctx context.Context, leadership election.LeaderLe
 			return false, fmt.Errorf("could not determine whether the request took effect: %w", ctx.Err())
 		}
 	}
-}
-
-// recordRewrite records the new revision of the leader key, or zero if this member no longer holds it.
-func (lk *leaseKeeper) recordRewrite(leadership election.LeaderLease, revision int64) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	if lk.facts.resigned() && revision != 0 {
-		lk.facts.unhealthy.resigned.Revision = revision // or the renewals would resume
-	}
-	lk.facts.Settled(leadership.Revision, revision)
 }
 
 // tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
@@ -71,31 +64,8 @@ func (lk *leaseKeeper) tryRewrite(ctx context.Context, leadership election.Leade
 // releaseTimeout returns how long a release waits for the store. Only a stopping member gives up, at the latest when
 // the key expires with its lease.
 func (lk *leaseKeeper) releaseTimeout(leadership election.LeaderLease) election.Instant {
-	if !lk.now().Stopping {
+	if !lk.facts.stopping {
 		return forever
 	}
 	return max(0, min(leadership.ExpiresAt()-lk.rt.Now(), election.ReleaseTimeout))
-}
-
-// beginRelease records that a request to give up the leader key may be in flight. It reports whether that was already
-// so, and whether this member has resigned.
-func (lk *leaseKeeper) beginRelease(leadership election.LeaderLease) (before, killed bool) {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	before, killed = lk.facts.ReleasePending(leadership.Revision), lk.facts.resigned()
-	lk.facts.Release(leadership.Revision)
-	return before, killed
-}
-
-// cancelRelease undoes beginRelease for a request that certainly had no effect.
-func (lk *leaseKeeper) cancelRelease() {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	lk.facts.NotSent()
-}
-
-func (lk *leaseKeeper) releasePending(revision int64) bool {
-	lk.mu.Lock()
-	defer lk.mu.Unlock()
-	return lk.facts.ReleasePending(revision)
 }

@@ -14,7 +14,8 @@
 //   - Execution of plans: executor, stepRunner and jobRunner.
 //
 // The fields of a part are the parts that it calls, followed by its own state. Common state is in [Facts]. One lock
-// guards both, because a decision needs a consistent View. A method that takes the lock holds it until it returns.
+// guards both. The member's code holds it at all times, except during a wait or a call to its environment; lock.go has
+// the rules.
 package member
 
 import (
@@ -57,7 +58,7 @@ type Signal interface {
 	Wait(ctx context.Context, d time.Duration) bool
 }
 
-// Lock is a mutex that, unlike Options.FactsLock, may be held across blocking calls.
+// Lock is a mutex that, unlike Options.FactsLock, stays held during waits and calls to the environment.
 type Lock interface {
 	Lock()
 	Unlock()

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"reflect"
 	"sync"
 	"testing"
 	"time"
@@ -156,3 +157,15 @@ func (m *Member) locked(fn func()) {
 	defer m.mu.Unlock()
 	fn()
 }
+
+// held returns fn, an unexported method of a part, as a function that takes the lock.
+func held[F any](m *Member, fn F) F {
+	f := reflect.ValueOf(fn)
+	return reflect.MakeFunc(f.Type(), func(args []reflect.Value) (results []reflect.Value) {
+		m.locked(func() { results = f.Call(args) })
+		return results
+	}).Interface().(F)
+}
+
+// latest returns the current View.
+func (m *Member) latest() *election.View { return held(m, m.now)() }

@@ -10,8 +10,7 @@ import (
 )
 
 // State about replication slots that outlasts one observation. The rules need it, because a logical slot that is
-// recreated or advanced too far loses changes without an error. All functions in this file require the caller to hold
-// the lock.
+// recreated or advanced too far loses changes without an error.
 
 // MissedFor is how long a leader reports unmanaged slots that it lacks. After that they are assumed to be unused.
 const MissedFor = 24 * time.Hour

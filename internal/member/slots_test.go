@@ -22,19 +22,19 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 			c := m.facts.Known.Cluster
 			c.Status = status
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
-			if got := m.now().Local.SlotsMissed; !slices.Equal(got, []string{"cdc"}) {
+			if got := m.latest().Local.SlotsMissed; !slices.Equal(got, []string{"cdc"}) {
 				t.Errorf("%s: missed %q", name, got)
 			}
 			lost := c
 			lost.Status = election.Status{}
 			m.Snapshot(&lost, nil, nil, func(Stored) bool { return false })
-			if got := m.now().Local.SlotsMissed; len(got) != 1 {
+			if got := m.latest().Local.SlotsMissed; len(got) != 1 {
 				t.Errorf("%s: without a status key: missed %q", name, got)
 			}
 			// An operator creates the slot and drops it later.
 			m.facts.ObserveSlots(&Observation{Response: &postgres.Observation{Role: pgstate.RolePrimary, Slots: []pgstate.Slot{{Name: "cdc"}}}}, m.rt.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
-			if got := m.now().Local.SlotsMissed; len(got) != 0 {
+			if got := m.latest().Local.SlotsMissed; len(got) != 0 {
 				t.Errorf("%s: after it existed: missed %q", name, got)
 			}
 		})

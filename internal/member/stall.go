@@ -28,20 +28,23 @@ type StallProbe interface {
 
 // KeepCheckingProgress checks the leader's primary for a stall, and tests the local disks during one, until ctx ends.
 // It depends neither on the observer nor on tasks, which the same disk may block.
-func (fm *faultMonitor) KeepCheckingProgress(ctx context.Context, probe StallProbe) error {
+func (m *Member) KeepCheckingProgress(ctx context.Context, probe StallProbe) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	detector := election.StallDetector{Kernel: probe}
 	for ctx.Err() == nil {
-		signs, interval := fm.stallSigns(probe)
-		check := checkProgress(ctx, &detector, probe, signs)
-		tests := fm.testDisks(probe, check.Stall)
+		signs, interval := m.faultMonitor.stallSigns(probe)
+		var check election.StallCheck
+		m.mu.without(func() { check = checkProgress(ctx, &detector, probe, signs) }) // it reads /proc
+		tests := m.faultMonitor.testDisks(probe, check.Stall)
 		testing := tests != election.DiskTests{}
-		fm.recordStall(signs.Postmaster, check.Stall, tests)
+		m.faultMonitor.recordStall(signs.Postmaster, check.Stall, tests)
 		if check.Suspect || testing {
 			interval = election.StallCheckInterval
 		}
-		woken := fm.progressSignal.Wait(ctx, AlignWait(fm.rt.Now(), interval, interval))
+		woken := m.progressSignal.Wait(ctx, AlignWait(m.rt.Now(), interval, interval))
 		if !woken && check.Stall.Kind != election.StallNone && signs.Path != nil {
-			fm.ObserveSoon()
+			m.ObserveSoon()
 		}
 	}
 	return ctx.Err()
@@ -50,8 +53,6 @@ func (fm *faultMonitor) KeepCheckingProgress(ctx context.Context, probe StallPro
 // stallSigns returns the signs and the time until the next routine check. Their postmaster is zero unless this member
 // is the leader and its primary has started.
 func (fm *faultMonitor) stallSigns(probe StallProbe) (signs election.StallSigns, interval time.Duration) {
-	fm.mu.Lock()
-	defer fm.mu.Unlock()
 	signs = election.StallSigns{Now: fm.rt.Now(), PathAt: fm.facts.Local.At, SyncWait: fm.facts.Local.Sync.Setting.Wait}
 	interval = max(fm.facts.Policy.LoopWait, time.Second)
 	if !fm.facts.Leader().Held() {
@@ -99,47 +100,33 @@ func checkProgress(
 
 // testDisks continues the series of tests if a failover to this member or a restart of its server depends on it.
 func (fm *faultMonitor) testDisks(probe StallProbe, own election.Stall) election.DiskTests {
-	tests, successor := fm.diskTestState()
+	tests := fm.facts.unhealthy.diskTests
+	standby := fm.facts.Local.Server == election.ServerRunning && fm.facts.Local.Role == pgstate.RoleStandby
+	var ended, passed int
+	test := func() { ended, passed = probe.TestDisks() }
 	switch {
-	case successor:
-		_, passed := probe.TestDisks()
+	case standby && fm.facts.Known.Cluster.FollowsStalledLeader(fm.name):
+		fm.mu.without(test)
 		return tests.With(passed, fm.rt.Now())
 	case own.Noticed() && own.Kind == election.StallProcess:
-		ended, _ := probe.TestDisks() // a disk that returns errors is not stalled
-		return tests.With(ended, fm.rt.Now())
+		fm.mu.without(test)
+		return tests.With(ended, fm.rt.Now()) // a disk that returns errors is not stalled
 	}
 	return election.DiskTests{}
 }
 
-// diskTestState returns the tests so far, and whether this member is a standby of a stalled leader.
-func (fm *faultMonitor) diskTestState() (tests election.DiskTests, successor bool) {
-	fm.mu.Lock()
-	defer fm.mu.Unlock()
-	tests = fm.facts.unhealthy.diskTests
-	standby := fm.facts.Local.Server == election.ServerRunning && fm.facts.Local.Role == pgstate.RoleStandby
-	successor = standby && fm.facts.Known.Cluster.FollowsStalledLeader(fm.name)
-	return tests, successor
-}
-
 // recordStall records the result of a check of the primary with the given postmaster. The zero Stall ends a stall.
 func (fm *faultMonitor) recordStall(postmaster int, s election.Stall, tests election.DiskTests) {
-	if fm.setStall(postmaster, s, tests) {
+	f := &fm.facts.unhealthy
+	if s.Noticed() || f.stall.Noticed() || tests != (election.DiskTests{}) {
 		fm.Wake()
 	}
-}
-
-func (fm *faultMonitor) setStall(postmaster int, s election.Stall, tests election.DiskTests) (wake bool) {
-	fm.mu.Lock()
-	defer fm.mu.Unlock()
-	f := &fm.facts.unhealthy
-	wake = s.Noticed() || f.stall.Noticed() || tests != election.DiskTests{}
 	f.stall = s
 	f.stalledBy = postmaster
 	f.diskTests = tests
-	return wake
 }
 
-// stall returns the stall of the running server. The caller must hold the lock.
+// stall returns the stall of the running server.
 func (fm *faultMonitor) stall() election.Stall {
 	if postmaster, _, _ := fm.Fencer.Server(); postmaster != fm.facts.unhealthy.stalledBy {
 		return election.Stall{}
@@ -147,7 +134,7 @@ func (fm *faultMonitor) stall() election.Stall {
 	return fm.facts.unhealthy.stall
 }
 
-// resigned reports whether this member holds a leader key that it has begun to give up. The caller must hold the lock.
+// resigned reports whether this member holds a leader key that it has begun to give up.
 func (f *Facts) resigned() bool {
 	return f.Leader().Held() && f.Leader().Revision == f.unhealthy.resigned.Revision
 }

@@ -38,7 +38,7 @@ type starter struct {
 // follow switches the running standby to another upstream. It compares their histories first, because equal timeline
 // numbers do not imply equal history (hazard 10 in docs/concepts/safety.md). The rules handle a divergence.
 func (sa *starter) follow(ctx context.Context, v *election.View, act election.Follow) error {
-	ctx, done := sa.storeView.WhileSameLeader(ctx, v, followTimeout) // stop early if the leader changes
+	ctx, done := sa.storeView.whileSameLeader(ctx, v, followTimeout) // stop early if the leader changes
 	defer done()
 	if act.Upstream == "" || election.MustUnfollowFirst(*v, act.Upstream) {
 		if err := sa.files.setUpstream(ctx, v, Upstream{}); err != nil {
@@ -56,7 +56,7 @@ func (sa *starter) follow(ctx context.Context, v *election.View, act election.Fo
 				sa.observer.takeComparison(v, found)
 			}
 			if act.Upstream == v.Self.Tags.ReplicateFrom {
-				sa.recordFailedUpstream(act)
+				sa.facts.failedUpstream = election.MemberSince{Name: act.Upstream, Since: sa.rt.Now()}
 			}
 			return fmt.Errorf("could not follow %s: %w", act.Upstream, err)
 		}
@@ -71,12 +71,6 @@ func (sa *starter) follow(ctx context.Context, v *election.View, act election.Fo
 	return nil
 }
 
-func (sa *starter) recordFailedUpstream(act election.Follow) {
-	sa.mu.Lock()
-	defer sa.mu.Unlock()
-	sa.facts.failedUpstream = election.MemberSince{Name: act.Upstream, Since: sa.rt.Now()}
-}
-
 // startStandby starts the server as a standby.
 func (sa *starter) startStandby(ctx context.Context, v *election.View, up Upstream) error {
 	sa.jobs.setJobState(election.StateStarting)
@@ -89,7 +83,7 @@ func (sa *starter) startStandby(ctx context.Context, v *election.View, up Upstre
 		}
 	}
 	write := func() error {
-		_, err := sa.files.WriteFiles(v, true, up)
+		_, err := sa.files.writeFiles(v, true, up)
 		return err
 	}
 	if err := write(); err != nil {
@@ -99,7 +93,9 @@ func (sa *starter) startStandby(ctx context.Context, v *election.View, up Upstre
 		if err := sa.server.BeforeStandby(ctx, v, up); err != nil {
 			return fmt.Errorf("could not start PostgreSQL as a standby: %w", err)
 		}
-		sa.observer.forgetIncompleteRecord()
+		if sa.facts.Local.Divergence == election.DivergenceIncomplete {
+			sa.facts.Local.Divergence = election.DivergenceNone // the record has been discarded
+		}
 	}
 	sa.server.RenewFencer(ctx)
 	err := sa.server.StartWithFallback(ctx, func() error { return sa.launch(ctx, fencer.StartSpec{}) }, write)
@@ -113,7 +109,7 @@ func (sa *starter) startStandby(ctx context.Context, v *election.View, up Upstre
 func (sa *starter) startPrimary(ctx context.Context, v *election.View) error {
 	sa.jobs.setJobState(election.StateStarting)
 	write := func() error {
-		_, err := sa.files.WriteFiles(v, false, Upstream{})
+		_, err := sa.files.writeFiles(v, false, Upstream{})
 		return err
 	}
 	if err := write(); err != nil {
@@ -134,14 +130,16 @@ func (sa *starter) launch(ctx context.Context, spec fencer.StartSpec) error {
 	if err != nil {
 		return err
 	}
-	if err := sa.Fencer.Start(ctx, spec); err != nil {
+	if err := sa.Fencer.start(ctx, spec); err != nil {
 		return fmt.Errorf("could not start PostgreSQL: %w", err)
 	}
-	sa.files.recordLoaded() // the server has read the current files
+	// The server has read the current files.
+	sa.facts.unread = false
+	sa.facts.restartPending = false
 	accepts, err := sa.awaitAccepting(ctx, sa.rt.Now()+startTimeout)
 	if err == nil && !accepts {
 		sa.log.Info("PostgreSQL is still starting")
-		sa.observer.expectLateStart()
+		sa.observer.lateStart = true
 	}
 	return err
 }
@@ -175,7 +173,7 @@ func (sa *starter) promote(ctx context.Context, v *election.View, act election.P
 	}
 	ready := sa.rt.Now()
 	if err == nil {
-		err = sa.Fencer.Promote(ctx, arm)
+		err = sa.Fencer.promote(ctx, arm)
 	}
 	if err == nil {
 		err = sa.server.AwaitPromotion(ctx)
@@ -185,10 +183,10 @@ func (sa *starter) promote(ctx context.Context, v *election.View, act election.P
 	}
 	sa.log.Info("promoted to primary", zap.Duration("prepared", ready-started),
 		zap.Duration("recovery_ended", sa.rt.Now()-ready))
-	sa.observer.ObserveNow(ctx)
+	sa.observer.observeNow(ctx)
 	sa.reporter.Publish()
 	// Clients do not wait for the primary's configuration to be written.
-	changed, err := sa.files.WriteFiles(v, false, Upstream{})
+	changed, err := sa.files.writeFiles(v, false, Upstream{})
 	if err == nil && changed.Files {
 		err = sa.files.reload(ctx)
 	}
@@ -220,7 +218,7 @@ func (sa *starter) readyToLead(ctx context.Context, v *election.View, setting pg
 			return err
 		}
 		defer sa.steps.unhold(&sa.steps.setSync)
-		level := sa.syncSet.caughtUp()
+		level := sa.facts.sync.Level
 		if err := sa.syncSet.loadSync(ctx, setting, level.MayBeAhead(*now, setting.Names)); err != nil {
 			return fmt.Errorf("could not set the synchronous standbys: %w", err)
 		}
@@ -276,7 +274,7 @@ func (sa *starter) restart(ctx context.Context, v *election.View, act election.R
 		if err != nil {
 			outcome = err.Error()
 		}
-		sa.jobs.FinishCommand(act.Command, outcome)
+		sa.jobs.finishCommand(act.Command, outcome)
 	}()
 	if err := sa.server.CanRestart(ctx, v); err != nil {
 		return err
@@ -307,13 +305,12 @@ func (sa *starter) restart(ctx context.Context, v *election.View, act election.R
 		sa.server.RenewFencer(ctx)
 		return sa.startPrimary(ctx, v)
 	}
-	up := sa.files.upstream()
-	return sa.startStandby(ctx, v, up)
+	return sa.startStandby(ctx, v, sa.facts.Upstream)
 }
 
 // usePrograms selects the programs that match a clone, if the cluster's version is known from an upgrade.
 func (sa *starter) usePrograms(ctx context.Context, v *election.View) error {
-	if major := v.Store.Cluster.MajorVersion(); major != 0 && sa.upgrader != nil {
+	if major := v.Store.Cluster.MajorVersion(); major != 0 && sa.upgrader.impl != nil {
 		return sa.upgrader.UsePrograms(ctx, major)
 	}
 	return nil

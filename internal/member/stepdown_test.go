@@ -48,7 +48,7 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 				}
 				return c.after, nil
 			}
-			err := m.stopper.stepDown(t.Context(), m.now(), election.StepDown{
+			err := held(m, m.stopper.stepDown)(t.Context(), m.latest(), election.StepDown{
 				To: election.Source{Name: pgstate.RemoteCluster, ConnURL: "postgres://r/"},
 			})
 			if (err != nil) != c.refused || p.calls() != c.did {
@@ -76,8 +76,8 @@ func TestStepDown_ArchiveOrder(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.server, p.fails[fails] = archiving{p}, errBroken
-			if err := m.stopper.stepDown(t.Context(), m.now(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.calls() != want {
+			m.server.impl, p.fails[fails] = archiving{p}, errBroken
+			if err := held(m, m.stopper.stepDown)(t.Context(), m.latest(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.calls() != want {
 				t.Errorf("%s fails: did %q, want %q; %v", fails, p.calls(), want, err)
 			}
 		})

@@ -128,15 +128,15 @@ func newStepRunner(sh *shared) *stepRunner {
 	}
 }
 
-// Once starts a step in the background, unless it is running or backing off after a failure. Its end wakes the decision
+// once starts a step in the background, unless it is running or backing off after a failure. Its end wakes the decision
 // loop, unless it is Quiet.
-func (sr *stepRunner) Once(s *Step, timeout time.Duration, do func(context.Context) error) {
+func (sr *stepRunner) once(s *Step, timeout time.Duration, do func(context.Context) error) {
 	if sr.begin(s) {
 		sr.run(s, timeout, do)
 	}
 }
 
-// onceHolding is like Once, but also holds another step, so that the two exclude each other.
+// onceHolding is like once, but also holds another step, so that the two exclude each other.
 func (sr *stepRunner) onceHolding(held, s *Step, timeout time.Duration, do func(context.Context) error) {
 	if !sr.hold(held) {
 		return
@@ -153,8 +153,6 @@ func (sr *stepRunner) onceHolding(held, s *Step, timeout time.Duration, do func(
 
 // begin marks a step as running. It returns false if the step is running or backing off.
 func (sr *stepRunner) begin(s *Step) bool {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
 	now := sr.rt.Now()
 	if s.busy || now < s.after {
 		return false
@@ -188,45 +186,37 @@ func (sr *stepRunner) bounded(ctx context.Context, timeout time.Duration, do fun
 
 // ended records the outcome of a step and returns the backoff before the next attempt.
 func (sr *stepRunner) ended(s *Step, err error) time.Duration {
-	pause, fresh := sr.recordOutcome(s, err)
-	if err != nil && !errors.Is(err, context.Canceled) {
-		sr.reporter.Result(s.Name + ": " + err.Error())
-		if fresh && errors.Is(err, errChanged) {
-			sr.log.Info("action had no effect", zap.String("action", s.Name), zap.Error(err))
-		} else if fresh {
-			sr.log.Warn("action failed", zap.String("action", s.Name), zap.Error(err))
-		}
-	}
-	return pause
-}
-
-// recordOutcome frees a step and sets its backoff. fresh is false for a failure that was logged recently.
-func (sr *stepRunner) recordOutcome(s *Step, err error) (pause time.Duration, fresh bool) {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
 	s.busy = false
 	if err == nil {
 		s.failures = 0
-		return 0, false
+		return 0
 	}
 	now := sr.rt.Now()
 	if errors.Is(err, errAwaitsPromotion) {
 		s.failures = min(s.failures, 1) // the first commits may wait for this standby
 	}
-	pause = backoff(s.failures)
+	pause := backoff(s.failures)
 	s.failures++
 	s.after = now + pause
-	if fresh = s.logged != err.Error() || now-s.loggedAt >= repeatLogInterval; fresh {
+	fresh := s.logged != err.Error() || now-s.loggedAt >= repeatLogInterval
+	if fresh {
 		s.logged = err.Error()
 		s.loggedAt = now
 	}
-	return pause, fresh
+	if errors.Is(err, context.Canceled) {
+		return pause
+	}
+	sr.reporter.Result(s.Name + ": " + err.Error())
+	if fresh && errors.Is(err, errChanged) {
+		sr.log.Info("action had no effect", zap.String("action", s.Name), zap.Error(err))
+	} else if fresh {
+		sr.log.Warn("action failed", zap.String("action", s.Name), zap.Error(err))
+	}
+	return pause
 }
 
 // hold takes a step like a lock. It returns false if the step is running.
 func (sr *stepRunner) hold(s *Step) bool {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
 	if s.busy {
 		return false
 	}
@@ -235,8 +225,6 @@ func (sr *stepRunner) hold(s *Step) bool {
 }
 
 func (sr *stepRunner) unhold(s *Step) {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
 	s.busy = false
 }
 
@@ -251,23 +239,21 @@ func (sr *stepRunner) await(ctx context.Context, s *Step) error {
 }
 
 // Running reports whether a step is running.
-func (sr *stepRunner) Running(s *Step) bool {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
+func (m *Member) Running(s *Step) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	return s.busy
 }
 
-// MayBegin reports whether a step is neither running nor backing off.
-func (sr *stepRunner) MayBegin(s *Step) bool {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
+// mayBegin reports whether a step is neither running nor backing off.
+func (sr *stepRunner) mayBegin(s *Step) bool {
 	return !s.busy && sr.rt.Now() >= s.after
 }
 
 // Last returns when a step last started, or zero, and its error text if that run failed.
-func (sr *stepRunner) Last(s *Step) (started election.Instant, failure string) {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
+func (m *Member) Last(s *Step) (started election.Instant, failure string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if s.failures > 0 {
 		failure = s.logged
 	}
@@ -276,8 +262,6 @@ func (sr *stepRunner) Last(s *Step) (started election.Instant, failure string) {
 
 // written reports whether a completed write is not yet visible in the snapshot at revision seen.
 func (sr *stepRunner) written(s *Step, what string, seen int64) bool {
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
 	p := &s.pending
 	return p.what == what && p.revision > seen && sr.rt.Now()-p.at <= pendingTimeout
 }
@@ -298,8 +282,6 @@ func (sr *stepRunner) write(ctx context.Context, s *Step, what string, txn dcs.T
 
 func (sr *stepRunner) wrote(s *Step, what string, revision int64) {
 	sr.Count.Writes.Add(1)
-	sr.mu.Lock()
-	defer sr.mu.Unlock()
 	s.pending.what = what
 	s.pending.revision = revision
 	s.pending.at = sr.rt.Now()

@@ -60,7 +60,7 @@ type stopper struct {
 	faultMonitor *faultMonitor
 	jobs         *jobRunner
 
-	stopHooks StopHooks
+	hooks stopHooks
 }
 
 // cleanStop returns the plan for a server that works.
@@ -110,7 +110,7 @@ func (sp *stopper) stop(ctx context.Context, p stopPlan) error {
 			return ctx.Err()
 		}
 		sp.log.Warn("PostgreSQL did not shut down in time; killing it")
-		if err := sp.Kill(ctx); err != nil {
+		if err := sp.kill(ctx); err != nil {
 			return err
 		}
 	}
@@ -125,7 +125,7 @@ func (sp *stopper) stop(ctx context.Context, p stopPlan) error {
 
 func (sp *stopper) stopImmediately(ctx context.Context) {
 	sp.observer.expectKill()
-	if err := sp.Fencer.Stop(ctx, fencer.Immediate); !stopAccepted(err) {
+	if err := sp.Fencer.stop(ctx, fencer.Immediate); !stopAccepted(err) {
 		sp.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
 	}
 }
@@ -163,7 +163,7 @@ func (sp *stopper) stopCleanly(ctx context.Context, p stopPlan) error {
 			return err
 		}
 	}
-	if err = cmp.Or(err, sp.Fencer.WaitDown(wait)); err != nil && sp.leaseLost() {
+	if err = cmp.Or(err, sp.Fencer.waitDown(wait)); err != nil && sp.leaseLost() {
 		return errLeaseLost
 	}
 	return err
@@ -199,13 +199,13 @@ func (sp *stopper) awaitExit(ctx context.Context, grace time.Duration) {
 	defer cancel()
 	ctx, cancel = sp.until(ctx, func() bool { return sp.rt.Now()-began >= grace && sp.leaseLost() })
 	defer cancel()
-	_ = sp.Fencer.WaitDown(ctx) // the caller escalates
+	_ = sp.Fencer.waitDown(ctx) // the caller escalates
 }
 
 // leaseLost reports whether the server must be stopped now, because the fencer would kill it.
 func (sp *stopper) leaseLost() bool {
 	v := sp.now()
-	released := sp.lease.releasePending(v.LeaderLease.Revision)
+	released := sp.facts.ReleasePending(v.LeaderLease.Revision)
 	return election.MustStopNow(v, released)
 }
 
@@ -245,15 +245,15 @@ func (sp *stopper) demote(ctx context.Context, v *election.View) error {
 	return nil
 }
 
-// Kill kills the server and returns when none of its processes is left.
-func (sp *stopper) Kill(ctx context.Context) error {
+// kill kills the server and returns when none of its processes is left.
+func (sp *stopper) kill(ctx context.Context) error {
 	ctx, cancel := sp.rt.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	sp.observer.expectKill()
-	if err := sp.Fencer.Kill(ctx); err != nil {
+	if err := sp.Fencer.kill(ctx); err != nil {
 		return err
 	}
-	return sp.Fencer.WaitDown(ctx)
+	return sp.Fencer.waitDown(ctx)
 }
 
 // checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. It waits for at most
@@ -272,10 +272,10 @@ func (sp *stopper) checkpointFirst(ctx context.Context, timeout time.Duration) {
 // clients are served meanwhile. It returns an error if the checkpoint is unfinished, because the shutdown would then
 // block writes until it ends.
 func (sp *stopper) awaitCheckpoint(ctx context.Context) error {
-	request := sp.cluster().Failover.ModRevision
+	request := sp.facts.Known.Cluster.Failover.ModRevision
 	// Neither a stop of the agent nor another switchover or failover request can proceed while this job is running.
 	ctx, cancel := sp.server.WhileCheckpointing(ctx, FastTimeout, func() bool {
-		return sp.requestChangedOrStopping(request)
+		return sp.facts.stopping || sp.facts.Known.Cluster.Failover.ModRevision != request
 	})
 	defer cancel()
 	ctx, cancel = sp.until(ctx, sp.leaseLost)
@@ -289,12 +289,6 @@ func (sp *stopper) awaitCheckpoint(ctx context.Context) error {
 		sp.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
 	}
 	return nil
-}
-
-func (sp *stopper) requestChangedOrStopping(request int64) bool {
-	sp.mu.Lock()
-	defer sp.mu.Unlock()
-	return sp.facts.stopping || sp.facts.Known.Cluster.Failover.ModRevision != request
 }
 
 // stopServer executes election.StopServer.
@@ -325,11 +319,11 @@ func (sp *stopper) stopServer(ctx context.Context, v *election.View, act electio
 			if err == nil {
 				hooks.end(nil)
 			} else if storeFailure(err) {
-				sp.storeView.StoreFailed(err)
+				sp.storeView.storeFailed(err)
 				// While no other member can take over, this one archives the rest.
 				alone, cancel := sp.until(wait, func() bool { return election.KeyAwaited(sp.now()) })
 				defer cancel()
-				_ = sp.Fencer.WaitDown(alone) // stop escalates
+				_ = sp.Fencer.waitDown(alone) // stop escalates
 			}
 			return err
 		}
@@ -362,11 +356,17 @@ func (sp *stopper) resign(ctx context.Context, v *election.View, why string) err
 	if !sp.faultMonitor.recordResignation(v, why) {
 		return nil
 	}
-	sp.jobs.CancelJob("PostgreSQL is stalled")
-	if err := sp.Kill(ctx); err != nil {
+	sp.jobs.cancel("PostgreSQL is stalled")
+	if err := sp.kill(ctx); err != nil {
 		return fmt.Errorf("could not kill the stalled server: %w", err)
 	}
-	sp.observer.recordKilled()
+	// The observer may be blocked, and no member acquires the key while this one reports a primary.
+	if l := &sp.facts.Local; l.Server != election.ServerDown {
+		l.Server = election.ServerUnknown
+		l.Role = pgstate.RoleUnknown
+		l.At = sp.rt.Now()
+		l.Since = sp.rt.Now()
+	}
 	sp.ObserveSoon()
 	return sp.leaderKey.release(ctx, "server stalled: "+why)
 }

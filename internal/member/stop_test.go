@@ -13,8 +13,10 @@ import (
 // The server stops within a known time, whichever signals it ignores.
 func TestShutdown_Escalation(t *testing.T) {
 	const s = time.Second
-	shutdown := func(ctx context.Context, m *Member) error { return m.stopper.stop(ctx, m.stopper.cleanStop()) }
-	demote := func(ctx context.Context, m *Member) error { return m.stopper.demote(ctx, m.now()) }
+	shutdown := func(ctx context.Context, m *Member) error {
+		return held(m, m.stopper.stop)(ctx, held(m, m.stopper.cleanStop)())
+	}
+	demote := func(ctx context.Context, m *Member) error { return held(m, m.stopper.demote)(ctx, m.latest()) }
 	for name, c := range map[string]struct {
 		how     func(context.Context, *Member) error
 		ignored []string
@@ -40,7 +42,7 @@ func TestShutdown_Escalation(t *testing.T) {
 		"a demotion": {how: demote, did: "immediate"},
 		"a demotion of a server that ignores all signals": {how: demote, ignored: []string{"immediate"}, did: "immediate kill", took: s / 2},
 		"a server that hangs": {how: func(ctx context.Context, m *Member) error {
-			return m.stopper.stopServer(ctx, m.now(), election.StopServer{Stalled: true})
+			return held(m, m.stopper.stopServer)(ctx, m.latest(), election.StopServer{Stalled: true})
 		}, ignored: []string{"clean"}, did: "clean kill", took: 3 * s},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -65,8 +67,8 @@ func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 		m.facts.Leadership = election.LeaderLease{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
 		m.facts.SafetyMargin = func(time.Duration) time.Duration { return time.Second / 2 }
 		p.ignored = []string{"immediate"}
-		started, v := m.rt.Now(), m.now()
-		if err := m.stopper.demote(t.Context(), v); err != nil || m.facts.Leadership.Held() {
+		started, v := m.rt.Now(), m.latest()
+		if err := held(m, m.stopper.demote)(t.Context(), v); err != nil || m.facts.Leadership.Held() {
 			t.Errorf("%v, leader lease %+v", err, m.facts.Leadership)
 		}
 		if took := m.rt.Now() - started; took > v.Policy.Margin/3 || p.calls() != "immediate kill" {
@@ -81,7 +83,7 @@ func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
 		p.slow, p.busyUntil = time.Hour, time.Now().Add(time.Hour)
 		time.AfterFunc(5*time.Minute, func() { m.locked(func() { m.facts.stopping = true }) })
 		started := m.rt.Now()
-		err := m.stopper.awaitCheckpoint(t.Context())
+		err := held(m, m.stopper.awaitCheckpoint)(t.Context())
 		if took := m.rt.Now() - started; err == nil || took < 5*time.Minute || took > 5*time.Minute+time.Second {
 			t.Errorf("returned %v after %s, want an error soon after the stop request", err, took)
 		}
@@ -138,7 +140,7 @@ func TestStop_ReleasesKeyForAnySuccessor(t *testing.T) {
 			lead(t, m, "a")
 			m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, pgstate.RolePrimary
 			addStandbys(m, "b", "c")
-			m.peers = slowStandbys{caughtUp: time.Now().Add(c.caughtUp)}
+			m.peers.impl = slowStandbys{caughtUp: time.Now().Add(c.caughtUp)}
 			p.ignored, p.stopLimit = []string{"clean"}, c.limit
 			p.busyUntil = time.Now().Add(c.busy)
 			defer time.AfterFunc(c.checkpoint, func() {
@@ -149,7 +151,7 @@ func TestStop_ReleasesKeyForAnySuccessor(t *testing.T) {
 			defer time.AfterFunc(c.exit, p.down).Stop()
 			done := make(chan error, 1)
 			go func() {
-				done <- m.stopper.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
+				done <- held(m, m.stopper.stopServer)(t.Context(), m.latest(), election.StopServer{Fast: true, ReleaseAfter: true})
 			}()
 			time.Sleep(c.released - s/2)
 			before := leaderKey(t, m).Present
@@ -190,10 +192,10 @@ func TestStop_EveryStageObservesLease(t *testing.T) {
 			case "hooks":
 				m.SetStopHooks(hungPreparation{})
 			case "script":
-				m.server = hungPreparation{m.server}
+				m.server.impl = hungPreparation{m.server.impl}
 			}
-			v := m.now()
-			err := m.stopper.stopServer(t.Context(), v, election.StopServer{
+			v := m.latest()
+			err := held(m, m.stopper.stopServer)(t.Context(), v, election.StopServer{
 				Fast: stage != "immediate", ReleaseAfter: true,
 			})
 			left := v.LeaderLease.FenceAt(v.Policy.Margin) - m.rt.Now()

@@ -24,13 +24,11 @@ type storeView struct {
 
 // storeResponded records a successful response of the store.
 func (sv *storeView) storeResponded() {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
 	sv.facts.Known.FreshAt = sv.rt.Now()
 	sv.clearStoreError()
 }
 
-// clearStoreError ends an outage of the store, if there is one. The caller must hold the lock.
+// clearStoreError ends an outage of the store, if there is one.
 func (sv *storeView) clearStoreError() {
 	if sv.facts.storeErr != "" {
 		sv.facts.storeErr = ""
@@ -38,19 +36,12 @@ func (sv *storeView) clearStoreError() {
 	}
 }
 
-// StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
-func (sv *storeView) StoreFailed(err error) {
-	if sv.recordError(err) {
+// storeFailed records a failed request to the store, and logs it unless the error is unchanged.
+func (sv *storeView) storeFailed(err error) {
+	if sv.facts.storeErr != err.Error() {
+		sv.facts.storeErr = err.Error()
 		sv.log.Warn("consensus store request failed", zap.Error(err))
 	}
-}
-
-func (sv *storeView) recordError(err error) (changed bool) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	changed = sv.facts.storeErr != err.Error()
-	sv.facts.storeErr = err.Error()
-	return changed
 }
 
 // Stored describes the effect of a new snapshot of the store.
@@ -64,8 +55,7 @@ type Stored struct {
 
 // takeConfig reports whether the dynamic configuration must be read. After a rollback of the store, revision numbers
 // repeat, possibly before this member notices, so the content is compared as well. The leader then writes back the
-// configuration that was in effect, and the other members use the stored one until it has. The caller must hold the
-// lock.
+// configuration that was in effect, and the other members use the stored one until it has.
 func (sv *storeView) takeConfig(config []byte, before *election.Cluster, back, leads bool) bool {
 	k, c := &sv.facts.Known, &sv.facts.Known.Cluster
 	another := !bytes.Equal(sv.config, config)
@@ -88,13 +78,7 @@ func (sv *storeView) takeConfig(config []byte, before *election.Cluster, back, l
 // contradicted records a read of the leader key, which may be newer than the watch. It ends the leader lease that the
 // read was made for, but not one acquired since.
 func (sv *storeView) contradicted(p dcs.Proof, revision int64) {
-	sv.recordLeaderRead(p, revision)
 	sv.Wake()
-}
-
-func (sv *storeView) recordLeaderRead(p dcs.Proof, revision int64) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
 	now := sv.rt.Now()
 	if !sv.facts.Known.ApplyLeaderRead(dcs.ProvenLeader(p), p.Revision, now) {
 		return
@@ -114,22 +98,16 @@ func (sv *storeView) checkLease(ctx context.Context, id election.LeaseID) error 
 	if err != nil {
 		return err
 	}
-	sv.recordLeaseStatus(id, gone)
+	sv.facts.Known.ApplyLeaseStatus(id, gone)
 	if !gone {
 		sv.rt.Sleep(ctx, retryPause)
 	}
 	return nil
 }
 
-func (sv *storeView) recordLeaseStatus(id election.LeaseID, gone bool) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	sv.facts.Known.ApplyLeaseStatus(id, gone)
-}
-
-// WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
+// whileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
 // the agent is stopping.
-func (sv *storeView) WhileSameLeader(
+func (sv *storeView) whileSameLeader(
 	ctx context.Context, v *election.View, timeout time.Duration,
 ) (context.Context, context.CancelFunc) {
 	const every = 200 * time.Millisecond
@@ -137,7 +115,7 @@ func (sv *storeView) WhileSameLeader(
 	ctx, cancel := sv.rt.WithTimeout(ctx, timeout)
 	done := sv.rt.Go(func(observe context.Context) {
 		for ended := false; !ended && sv.rt.Sleep(observe, every); {
-			ended = sv.leaderChangedOrStopping(then)
+			ended = sv.facts.stopping || sv.facts.Known.Cluster.Leader.ModRevision != then
 			if ended {
 				cancel()
 			}
@@ -149,23 +127,11 @@ func (sv *storeView) WhileSameLeader(
 	}
 }
 
-func (sv *storeView) leaderChangedOrStopping(then int64) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	return sv.facts.stopping || sv.facts.Known.Cluster.Leader.ModRevision != then
-}
-
 // logLeaderLoss logs the warning failure, or the informational message planned if the leader has shut down cleanly.
 func (sv *storeView) logLeaderLoss(leaderRevision int64, failure, planned string, fields ...zap.Field) {
-	if sv.shutDownCleanly(leaderRevision) {
+	if sv.facts.Known.Cluster.ShutDownCleanly(leaderRevision) {
 		sv.log.Info(planned, fields...)
 	} else {
 		sv.log.Warn(failure, fields...)
 	}
-}
-
-func (sv *storeView) shutDownCleanly(leaderRevision int64) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	return sv.facts.Known.Cluster.ShutDownCleanly(leaderRevision)
 }

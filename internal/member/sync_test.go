@@ -71,15 +71,15 @@ func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
 			m, p := withServer(t)
 			m.facts.Leadership.Revision = 5
 			m.facts.Local.Sync = pgstate.LocalSync{Known: true, Applied: true, Setting: setting}
-			v := m.now()
+			v := m.latest()
 			c.change(m)
-			m.syncSet.changeSync(v, setting)
-			if m.now().Local.Sync.Applied {
+			held(m, m.syncSet.changeSync)(v, setting)
+			if m.latest().Local.Sync.Applied {
 				t.Errorf("%s: in effect while it is being changed", name)
 			}
 			time.Sleep(2 * time.Second)
-			if p.calls() != c.did || m.now().Local.Sync.Applied == (c.did != "") {
-				t.Errorf("%s: did %q, then %+v", name, p.calls(), m.now().Local.Sync)
+			if p.calls() != c.did || m.latest().Local.Sync.Applied == (c.did != "") {
+				t.Errorf("%s: did %q, then %+v", name, p.calls(), m.latest().Local.Sync)
 			}
 		})
 	}
@@ -102,7 +102,7 @@ func TestWriteSync_RememberedWhileInFlight(t *testing.T) {
 			lead(t, m, "a")
 			m.facts.Known.SyncWrite.Sent = c.earlier
 			m.faults(c.faults)
-			m.syncSet.writeSync(m.now(), &election.SyncState{Leader: "a"})
+			held(m, m.syncSet.writeSync)(m.latest(), &election.SyncState{Leader: "a"})
 			synctest.Wait()
 			if m.facts.Known.SyncWrite.Sent != c.may {
 				t.Errorf("%s: may change: %t", name, m.facts.Known.SyncWrite.Sent)
@@ -119,15 +119,16 @@ func TestSyncTask_OneChangeAtATime(t *testing.T) {
 		change := func(name string) (s *Step) {
 			task := &syncTask{Step: Step{Name: name}}
 			s = &task.Step
-			m.syncSet.startSyncTask(task, func(ctx context.Context) error {
-				m.rt.Sleep(ctx, time.Second)
+			held(m, m.syncSet.startSyncTask)(task, func(ctx context.Context) error {
+				defer m.mu.release().Lock()
+				m.rt.Runtime.Sleep(ctx, time.Second)
 				m.locked(func() { did = append(did, name) })
 				return errBroken
 			})
 			return s
 		}
 		one, two := change("one"), change("two")
-		if m.syncSet.changeSync(m.now(), pgstate.SyncSetting{}); m.facts.sync.changing != nil || !m.Running(one) || m.Running(two) {
+		if held(m, m.syncSet.changeSync)(m.latest(), pgstate.SyncSetting{}); m.facts.sync.changing != nil || !m.Running(one) || m.Running(two) {
 			t.Errorf("first running: %t, second running: %t, planned change: %+v", m.Running(one), m.Running(two),
 				m.facts.sync.changing)
 		}

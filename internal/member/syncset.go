@@ -73,7 +73,7 @@ func Managed(mode election.SyncMode, published election.SyncState) bool {
 	return mode != election.SyncOff || published.Active()
 }
 
-// Managed calls the function Managed with the current facts. The caller must hold the lock.
+// Managed calls the function Managed with the current facts.
 func (f *Facts) Managed() bool { return Managed(f.Policy.Sync.Mode, f.Known.Cluster.Sync) }
 
 // changeSync starts applying a value of synchronous_standby_names. Until it ends, no value counts as being in effect,
@@ -82,17 +82,20 @@ func (ss *syncSet) changeSync(v *election.View, setting pgstate.SyncSetting) {
 	if !ss.steps.begin(&ss.steps.setSync) {
 		return
 	}
-	ss.setChanging(&setting)
+	ss.facts.sync.changing = &setting
 	key := v.Store.Cluster.Sync.ModRevision
 	sent := v.Store.SyncWrite
 	leaderRevision := v.LeaderLease.Revision
 	ss.steps.run(&ss.steps.setSync, setSyncTimeout, func(ctx context.Context) error {
-		copies, old := ss.checkChange(setting, key, sent, leaderRevision)
-		defer ss.setChanging(nil)
-		if old {
+		defer func() { ss.facts.sync.changing = nil }()
+		// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
+		// key may still be in flight.
+		known := &ss.facts.Known
+		if known.Cluster.Sync.ModRevision != key || known.SyncWrite != sent || ss.facts.ReleasePending(leaderRevision) {
 			ss.rt.Sleep(ctx, PollInterval) // wait for the watch
 			return nil
 		}
+		copies := election.VotersOfSetting(setting, known.Cluster)
 		proof, err := ss.server.SetSync(ctx, setting)
 		ss.endChange(setting, copies, proof, err)
 		if err != nil {
@@ -102,34 +105,12 @@ func (ss *syncSet) changeSync(v *election.View, setting pgstate.SyncSetting) {
 		if !proof.Applied && proof.Why != "" {
 			ss.reporter.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
 		}
-		ss.observer.ObserveNow(ctx)
+		ss.observer.observeNow(ctx)
 		return nil
 	})
 }
 
-func (ss *syncSet) setChanging(setting *pgstate.SyncSetting) {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
-	ss.facts.sync.changing = setting
-}
-
-// checkChange returns the standbys of a setting, and whether the decision for it is outdated.
-func (ss *syncSet) checkChange(
-	setting pgstate.SyncSetting, key int64, sent election.SyncWrite, leaderRevision int64,
-) (copies []pgstate.Voter, old bool) {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
-	copies = election.VotersOfSetting(setting, ss.facts.Known.Cluster)
-	// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
-	// key may still be in flight.
-	old = ss.facts.Known.Cluster.Sync.ModRevision != key || ss.facts.Known.SyncWrite != sent ||
-		ss.facts.ReleasePending(leaderRevision)
-	return copies, old
-}
-
 func (ss *syncSet) endChange(setting pgstate.SyncSetting, copies []pgstate.Voter, proof SyncProof, err error) {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
 	ss.facts.sync.endedAt = ss.rt.Now()
 	// earlier observations of the setting are obsolete
 	ss.facts.Local.Sync.Known = false
@@ -168,7 +149,11 @@ func (ss *syncSet) writeSync(v *election.View, state *election.SyncState) {
 		return
 	}
 	next := election.SyncWrite{Sent: true, Over: syncRevision}
-	fresh := ss.beginKeyWrite(next)
+	fresh := ss.facts.Known.SyncWrite != next // otherwise an earlier attempt may still succeed
+	ss.facts.Known.SyncWrite = next
+	if fresh {
+		ss.facts.sync.sent = nil
+	}
 	ss.steps.run(&ss.steps.writeSync, StoreTimeout, func(ctx context.Context) error {
 		txn := dcs.DeleteSync(leaderRevision, syncRevision)
 		if state != nil {
@@ -177,28 +162,10 @@ func (ss *syncSet) writeSync(v *election.View, state *election.SyncState) {
 		}
 		err := ss.steps.write(ctx, &ss.steps.writeSync, "", txn)
 		if fresh && errors.Is(err, dcs.ErrUnavailable) {
-			ss.cancelKeyWrite()
+			ss.facts.Known.SyncWrite = election.SyncWrite{}
 		}
 		return err
 	})
-}
-
-// beginKeyWrite records that the sync key may change. fresh is false if an earlier attempt may still succeed.
-func (ss *syncSet) beginKeyWrite(next election.SyncWrite) (fresh bool) {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
-	fresh = ss.facts.Known.SyncWrite != next
-	ss.facts.Known.SyncWrite = next
-	if fresh {
-		ss.facts.sync.sent = nil
-	}
-	return fresh
-}
-
-func (ss *syncSet) cancelKeyWrite() {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
-	ss.facts.Known.SyncWrite = election.SyncWrite{}
 }
 
 // boundBy makes a sync key that is about to be sent limit how long this member passes the leader health check. If it is
@@ -210,28 +177,16 @@ func (ss *syncSet) boundBy(ctx context.Context, sent *election.SyncState) {
 		return
 	}
 	started := ss.rt.Now()
-	if !ss.health.hasVoters() {
+	if _, voters := ss.health.lastQuorumHeartbeat(); !voters {
 		ss.ProveNow()
 		pctx, cancel := ss.rt.WithTimeout(ctx, proofTimeout)
 		defer cancel()
-		for {
-			if leadership, _ := ss.LeaderLease(); leadership.Sent >= started || !ss.rt.Sleep(pctx, PollInterval) {
+		for ss.facts.Leader().Sent < started {
+			if !ss.rt.Sleep(pctx, PollInterval) {
 				break
 			}
 		}
 	}
-	ss.recordSent(set)
-	ss.ProveNow()
-}
-
-func (ss *syncSet) recordSent(set *election.VoterSet) {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
 	ss.facts.sync.sent = append(ss.facts.sync.sent, *set)
-}
-
-func (ss *syncSet) caughtUp() election.CaughtUp {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
-	return ss.facts.sync.Level
+	ss.ProveNow()
 }

@@ -53,7 +53,7 @@ func (ss *syncSet) syncTaskReady(t *syncTask, v *election.View, applies bool) bo
 	if !applies {
 		t.stop()
 	}
-	return applies && ss.steps.MayBegin(&t.Step) && Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync)
+	return applies && ss.steps.mayBegin(&t.Step) && Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync)
 }
 
 // startSyncTask runs change, unless another change of synchronous_standby_names is in progress.
@@ -82,7 +82,7 @@ func (ss *syncSet) admitStandbys(v *election.View) {
 		if len(names) > 0 {
 			ss.log.Info("standbys follow the current timeline and may now confirm commits", zap.Strings("names", names))
 		}
-		ss.observer.ObserveNow(ctx) // the old observation would trigger the same change again
+		ss.observer.observeNow(ctx) // the old observation would trigger the same change again
 		return err
 	})
 }
@@ -105,7 +105,7 @@ func (ss *syncSet) preloadSync(v *election.View) {
 		setting = pgstate.SyncSetting{Any: true, Wait: 1, Names: []string{election.StrictPlaceholder}}
 	}
 	ss.startSyncTask(&ss.steps.preload, func(ctx context.Context) error {
-		if ss.now().Job.Kind != election.JobNone {
+		if ss.facts.Job.Kind != election.JobNone {
 			return nil // a promotion that has started in the meantime loads its own setting
 		}
 		proof, err := ss.server.Preload(ctx, setting)

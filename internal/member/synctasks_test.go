@@ -26,7 +26,7 @@ func newSyncServer(t *testing.T, role pgstate.Role) (*Member, *syncServer) {
 	t.Helper()
 	m, p := withServer(t)
 	s := &syncServer{machine: p, observed: postgres.Observation{CheckpointerPID: 7}, proof: SyncProof{Loaded: true}}
-	m.server, m.facts.Policy.Sync.Mode = s, election.SyncOn
+	m.server.impl, m.facts.Policy.Sync.Mode = s, election.SyncOn
 	m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, role
 	return m, s
 }
@@ -43,7 +43,7 @@ func (s *syncServer) Observe(ctx context.Context, seen *Observation) func() {
 
 func (s *syncServer) change(ctx context.Context, name string) error {
 	_ = s.do(name)
-	if !s.m.rt.Sleep(ctx, time.Second) {
+	if !s.m.rt.Runtime.Sleep(ctx, time.Second) {
 		return ctx.Err()
 	}
 	return s.err
@@ -72,7 +72,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 		"already preloaded":    {before: func(_ *Member, s *syncServer) { s.preloaded = s.observed.Incarnation() }, preloaded: true},
 		"asynchronous cluster": {before: func(m *Member, _ *syncServer) { m.facts.Policy.Sync.Mode = election.SyncOff }},
 		"primary":              {before: func(m *Member, _ *syncServer) { m.facts.Local.Role = pgstate.RolePrimary }},
-		"other change running": {before: func(m *Member, _ *syncServer) { m.steps.hold(&m.steps.setSync) }},
+		"other change running": {before: func(m *Member, _ *syncServer) { held(m, m.steps.hold)(&m.steps.setSync) }},
 		"no checkpointer": {before: func(_ *Member, s *syncServer) {
 			s.preloaded, s.observed.CheckpointerPID = s.observed.Incarnation(), 0
 		}},
@@ -84,7 +84,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 		"restart during load": {during: func(_ *Member, s *syncServer) { s.observed.CheckpointerPID++ }, calls: placeholder},
 		"promotion cancels it": {calls: placeholder, fails: true, during: func(m *Member, _ *syncServer) {
 			m.locked(func() { m.facts.Job.Kind = election.JobPromote })
-			m.syncSet.preloadSync(m.now())
+			held(m, m.syncSet.preloadSync)(m.latest())
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -92,7 +92,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 			if c.before != nil {
 				c.before(m, s)
 			}
-			m.syncSet.preloadSync(m.now())
+			held(m, m.syncSet.preloadSync)(m.latest())
 			if pass(time.Millisecond); c.during != nil {
 				c.during(m, s)
 			}
@@ -108,9 +108,9 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 func TestPreloadSync_SkippedIfPromotionStartedAfterDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, s := newSyncServer(t, pgstate.RoleStandby)
-		v := m.now()
+		v := m.latest()
 		m.facts.Job.Kind = election.JobPromote
-		m.syncSet.preloadSync(v)
+		held(m, m.syncSet.preloadSync)(v)
 		if pass(2 * time.Second); s.calls() != "" || s.Preloaded(s.observed.Incarnation()) {
 			t.Errorf("got calls %q", s.calls())
 		}
@@ -128,13 +128,13 @@ func TestAdmitStandbys_Conditions(t *testing.T) {
 		"no standby follows":   {func(_ *Member, s *syncServer) { s.canAdmit = false }, ""},
 		"user's own setting":   {func(m *Member, _ *syncServer) { m.facts.Policy.Sync.Mode = election.SyncOff }, ""},
 		"not a primary":        {func(m *Member, _ *syncServer) { m.facts.Local.Role = pgstate.RoleStandby }, ""},
-		"other change running": {func(m *Member, _ *syncServer) { m.steps.hold(&m.steps.setSync) }, ""},
+		"other change running": {func(m *Member, _ *syncServer) { held(m, m.steps.hold)(&m.steps.setSync) }, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, s := newSyncServer(t, pgstate.RolePrimary)
 			s.canAdmit = true
 			c.change(m, s)
-			m.syncSet.admitStandbys(m.now())
+			held(m, m.syncSet.admitStandbys)(m.latest())
 			if pass(time.Millisecond); c.calls != "" && m.MayBegin(&m.steps.setSync) {
 				t.Errorf("%s: another change of the setting could start at the same time", name)
 			}

@@ -13,7 +13,7 @@ import (
 // runTasks runs the background steps three times, which leaves time for a retry after a failure.
 func runTasks(m *Member) {
 	for range 3 {
-		m.executor.RunTasks(m.now())
+		held(m, m.executor.runTasks)(m.latest())
 		pass(time.Second)
 	}
 }
@@ -48,7 +48,7 @@ func TestRunTasks_ReloadIsRetried(t *testing.T) {
 		m.facts.unread, m.facts.Known.Cluster.ConfigRev = true, 9
 		h.fail("reload", errBroken)
 		execute(m, election.ApplyConfig{})
-		if l := m.now().Local; l.ConfigRev != 0 {
+		if l := m.latest().Local; l.ConfigRev != 0 {
 			t.Errorf("configuration %d counts as applied", l.ConfigRev)
 		}
 		h.fail("reload", nil)
@@ -111,9 +111,9 @@ func TestEndFreeze_OldViewKeepsNewFreeze(t *testing.T) {
 		m, h := asStandby(t)
 		m.facts.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 1}}
 		m.facts.Local.Streaming, m.facts.freeze.RestoreOff = true, true
-		v := m.now()
+		v := m.latest()
 		m.facts.freeze.Recorded = true
-		m.executor.RunTasks(v)
+		held(m, m.executor.runTasks)(v)
 		if synctest.Wait(); !m.facts.freeze.Recorded || h.calls() != "" {
 			t.Errorf("did %q, freeze %+v", h.calls(), m.facts.freeze)
 		}

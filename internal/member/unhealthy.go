@@ -43,23 +43,17 @@ type faultMonitor struct {
 
 // SessionRefused records that the server with the given postmaster refuses new sessions because of its own fault.
 // restartable is false if a restart cannot remove the cause.
-func (fm *faultMonitor) SessionRefused(postmaster int, cause string, restartable bool) {
-	if fm.recordRefusal(postmaster, cause, restartable) {
-		fm.Wake()
-	}
-}
-
-func (fm *faultMonitor) recordRefusal(postmaster int, cause string, restartable bool) (changed bool) {
-	fm.mu.Lock()
-	defer fm.mu.Unlock()
-	f, before := &fm.facts.unhealthy, fm.facts.unhealthy.sessions
-	now := fm.rt.Now()
+func (m *Member) SessionRefused(postmaster int, cause string, restartable bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f, before := &m.facts.unhealthy, m.facts.unhealthy.sessions
+	now := m.rt.Now()
 	switch {
 	case before.State == election.SessionsAccepted:
 		f.sessions.Since = now
 		f.restartAt = now
 		if restartable { // a fault that returns after every restart is as disruptive as a crash
-			fm.facts.noteCrash(now)
+			m.facts.noteCrash(now)
 		}
 	case f.refusedBy != postmaster:
 		f.restartAt = now + sessionRestartDelay
@@ -68,34 +62,30 @@ func (fm *faultMonitor) recordRefusal(postmaster int, cause string, restartable 
 	if restartable && now >= f.restartAt {
 		f.sessions.State = election.SessionsRefused
 	}
-	changed = f.sessions.State != before.State || f.refusedBy != postmaster
+	if f.sessions.State != before.State || f.refusedBy != postmaster {
+		m.Wake()
+	}
 	f.sessions.Error = cause
 	f.refusedBy = postmaster
-	return changed
 }
 
 // SessionAccepted records that no fault of the server prevents new sessions.
-func (fm *faultMonitor) SessionAccepted() {
-	if fm.clearRefusal() {
-		fm.Wake()
+func (m *Member) SessionAccepted() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.facts.RefusesSessions() {
+		m.Wake()
 	}
+	m.facts.unhealthy.sessions = election.Sessions{}
 }
 
-func (fm *faultMonitor) clearRefusal() (changed bool) {
-	fm.mu.Lock()
-	defer fm.mu.Unlock()
-	changed = fm.facts.RefusesSessions()
-	fm.facts.unhealthy.sessions = election.Sessions{}
-	return changed
-}
-
-// RefusesSessions reports whether the server is known to refuse new sessions. The caller must hold the lock.
+// RefusesSessions reports whether the server is known to refuse new sessions.
 func (f *Facts) RefusesSessions() bool {
 	return f.unhealthy.sessions.State != election.SessionsAccepted
 }
 
 // sessions returns the state of new sessions. A refusal by an earlier postmaster causes no further action, but counts
-// until the next test. The caller must hold the lock.
+// until the next test.
 func (fm *faultMonitor) sessions() election.Sessions {
 	s := fm.facts.unhealthy.sessions
 	if s.State == election.SessionsAccepted {
@@ -108,7 +98,7 @@ func (fm *faultMonitor) sessions() election.Sessions {
 }
 
 // detectCrash counts a crash that an observation reveals: the postmaster has restarted its processes, or has exited
-// without a clean shutdown and without a request. The caller must hold the lock.
+// without a clean shutdown and without a request.
 func (f *Facts) detectCrash(s *Observation, at election.Instant) (crashed bool) {
 	before := f.unhealthy.run
 	switch {
@@ -139,15 +129,13 @@ func (f *Facts) noteCrash(at election.Instant) {
 // all crashes between two observations count as one.
 const crashWatch = 30 * time.Second
 
-// mayCrashAgain reports whether a backend has crashed within crashWatch. The caller must hold the lock.
+// mayCrashAgain reports whether a backend has crashed within crashWatch.
 func (f *Facts) mayCrashAgain(now election.Instant) bool {
 	return f.unhealthy.reinitializedAt != 0 && now-f.unhealthy.reinitializedAt < crashWatch
 }
 
 // recordResignation ends renewals and fails the health check. It returns false if the leader lease in v has ended.
 func (fm *faultMonitor) recordResignation(v *election.View, why string) (current bool) {
-	fm.mu.Lock()
-	defer fm.mu.Unlock()
 	current = fm.facts.Leader().Held() && fm.facts.Leader().Revision == v.LeaderLease.Revision
 	if current && !fm.facts.resigned() {
 		fm.facts.unhealthy.resigned = election.Resignation{Revision: v.LeaderLease.Revision, At: fm.rt.Now(), Why: why}

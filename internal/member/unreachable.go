@@ -13,13 +13,19 @@ type NetworkCheck func(context.Context, election.Member) error
 
 // KeepCheckingNetwork checks the path to the leader's server while this member is a standby, until ctx ends.
 func (m *Member) KeepCheckingNetwork(ctx context.Context, check NetworkCheck) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	probe := func(target election.Member) error {
+		defer m.mu.release().Lock()
+		return check(ctx, target)
+	}
 	var v election.View
 	for ctx.Err() == nil {
-		m.View(&v)
+		m.fillView(&v)
 		leader, others := election.NetworkCheckTargets(&v)
 		var err error
 		if leader != nil {
-			err = check(ctx, *leader)
+			err = probe(*leader)
 		}
 		if err == nil {
 			m.setUnreachable(election.Unreachable{})
@@ -27,7 +33,7 @@ func (m *Member) KeepCheckingNetwork(ctx context.Context, check NetworkCheck) er
 		// A failure counts for a whole interval, even if the connection was refused at once.
 		rest := v.Now + election.NetworkCheckInterval - m.rt.Now()
 		if m.rt.Sleep(ctx, max(0, rest)) && err != nil {
-			fails := func(other election.Member) bool { return check(ctx, other) != nil }
+			fails := func(other election.Member) bool { return probe(other) != nil }
 			exclusive := len(others) > 0 && !slices.ContainsFunc(others, fails)
 			m.setUnreachable(v.Unreachable.With(v.Store.Cluster.Leader.ModRevision, v.Now, exclusive, err.Error()))
 		}
@@ -36,8 +42,6 @@ func (m *Member) KeepCheckingNetwork(ctx context.Context, check NetworkCheck) er
 }
 
 func (m *Member) setUnreachable(u election.Unreachable) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	if m.unreachable != u {
 		m.unreachable = u
 		m.Wake()

@@ -14,7 +14,7 @@ import (
 
 // Upgrader performs the local steps of a major upgrade. Each may be interrupted anywhere.
 type Upgrader interface {
-	// UpgradeState returns the upgrade record. It performs no I/O.
+	// UpgradeState returns the upgrade record. It is called with the lock held.
 	UpgradeState() election.LocalUpgrade
 	// CanConvert checks the preconditions before the server is stopped.
 	CanConvert(u election.Upgrade) error
@@ -27,7 +27,7 @@ type Upgrader interface {
 	// Reuse is like Convert for a stopped standby, after the commit. It calls confirm before it records the new system
 	// identifier.
 	Reuse(ctx context.Context, u election.Upgrade, leader election.Member, confirm func() error) error
-	// ReuseState describes the reused files in the data with the given IDs. It performs no I/O.
+	// ReuseState describes the reused files in the data with the given IDs. It is called with the lock held.
 	ReuseState(systemID, dataID string) election.LocalReuse
 	// ForgetReuse removes the record of reused files.
 	ForgetReuse() error
@@ -106,7 +106,7 @@ func (dj *dataJobs) commitUpgrade(ctx context.Context, v *election.View) error {
 	ctx, cancel := dj.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	for seen := false; !seen && dj.rt.Sleep(ctx, PollInterval); {
-		seen = dj.cluster().Upgrade.ModRevision != v.Store.Cluster.Upgrade.ModRevision
+		seen = dj.facts.Known.Cluster.Upgrade.ModRevision != v.Store.Cluster.Upgrade.ModRevision
 	}
 	return nil
 }
@@ -116,28 +116,22 @@ func (dj *dataJobs) reuseData(ctx context.Context, v *election.View, act electio
 	dj.jobs.setJobState(election.StateUpgrading)
 	leader, _ := v.Store.Cluster.Member(act.Source)
 	if err := dj.upgrader.Reuse(ctx, v.Store.Cluster.Upgrade, leader, func() error {
-		if err := dj.ConfirmDestructive(ctx, v); err != nil {
+		if err := dj.confirmDestructive(ctx, v); err != nil {
 			return err
 		}
 		return dj.voter.voidVote(ctx, true)
 	}); err != nil {
 		return fmt.Errorf("could not reuse the relation files: %w", err)
 	}
-	dj.recordReused()
-	return nil
-}
-
-func (dj *dataJobs) recordReused() {
-	dj.mu.Lock()
-	defer dj.mu.Unlock()
 	dj.facts.Upstream = Upstream{}
 	dj.facts.Local.Divergence = election.DivergenceUnknown
 	dj.facts.Results = dj.facts.Results.Without(election.JobCompare, election.JobRewind, election.JobClone)
+	return nil
 }
 
 // forgetReuse is called after a clone. If it fails, the clone is needlessly verified.
 func (dj *dataJobs) forgetReuse() {
-	if dj.upgrader == nil {
+	if dj.upgrader.impl == nil {
 		return
 	}
 	if err := dj.upgrader.ForgetReuse(); err != nil {
@@ -149,6 +143,9 @@ func (dj *dataJobs) endUpgrade(ctx context.Context, act election.EndUpgrade) err
 	if err := dj.upgrader.EndUpgrade(ctx, act.Install); err != nil {
 		return fmt.Errorf("could not %s: %w", election.ActionText(act), err)
 	}
-	dj.observer.recordUpgradeEnded()
+	// they describe the data before the conversion
+	dj.facts.Local.LSN = 0
+	dj.observer.walEnd = walEnd{}
+	dj.facts.Results = dj.facts.Results.Without(election.JobStart, election.JobPromote)
 	return nil
 }

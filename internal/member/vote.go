@@ -66,14 +66,12 @@ func (vt *voter) freeze(ctx context.Context, act election.FreezeServer) error {
 		zap.Stringer("lsn", frozen.LSN),
 	)
 	vt.Wake() // the vote needs only the proof
-	vt.observer.ObserveNow(ctx)
+	vt.observer.observeNow(ctx)
 	return nil
 }
 
 // beginFreeze returns the record to persist, and whether this member is already frozen against the same leader key.
 func (vt *voter) beginFreeze(act election.FreezeServer) (rec Freezing, again bool) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
 	rec = Freezing{Epoch: act.Epoch, LeaderRevision: act.LeaderRevision, Leader: act.Leader}
 	again = vt.facts.freeze.Recorded && vt.facts.freeze.LeaderRevision == act.LeaderRevision
 	next := vt.facts.freeze
@@ -85,8 +83,6 @@ func (vt *voter) beginFreeze(act election.FreezeServer) (rec Freezing, again boo
 }
 
 func (vt *voter) recordFreeze(rec Freezing, began election.Instant, frozen Frozen, recorded bool, err error) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
 	if vt.rt.Now()-began >= freezeTimeout/2 {
 		// The attempt was waiting, typically for replay. A growing backoff would only delay the vote.
 		vt.steps.freeze.failures = 0
@@ -110,14 +106,15 @@ func (vt *voter) castVote(v *election.View, vote election.Vote) {
 		return
 	}
 	c := v.Store.Cluster
-	vt.steps.Once(&vt.steps.vote, StoreTimeout, func(ctx context.Context) error {
-		frozen, before, count := vt.beginVote(vote)
-		if !frozen {
-			return nil
+	vt.steps.once(&vt.steps.vote, StoreTimeout, func(ctx context.Context) error {
+		before := vt.facts.freeze.VoteSent // an earlier vote may be in flight
+		if !vt.facts.freeze.SendVote(vote) {
+			return nil // the freeze no longer permits it
 		}
+		count := vt.facts.freeze.Votes
 		err := vt.steps.write(ctx, &vt.steps.vote, what, dcs.CastVote(c, vote))
 		if !before && (errors.Is(err, errChanged) || errors.Is(err, dcs.ErrUnavailable)) {
-			vt.endVotes(count)
+			vt.facts.freeze.VotesEnded(count)
 		}
 		if err != nil {
 			return fmt.Errorf("could not cast the failover vote: %w", err)
@@ -131,23 +128,6 @@ func (vt *voter) castVote(v *election.View, vote election.Vote) {
 	})
 }
 
-// beginVote records that a vote is in flight, if the freeze still permits it. before reports that an earlier one may
-// be, too. count is the argument for endVotes.
-func (vt *voter) beginVote(vote election.Vote) (frozen, before bool, count uint64) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	before = vt.facts.freeze.VoteSent
-	frozen = vt.facts.freeze.SendVote(vote)
-	count = vt.facts.freeze.Votes
-	return frozen, before, count
-}
-
-func (vt *voter) endVotes(count uint64) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	vt.facts.freeze.VotesEnded(count)
-}
-
 // withdrawVote empties this member's vote key. A vote counts as withdrawn only after that write is confirmed, because a
 // vote still in flight can then no longer be applied.
 func (vt *voter) withdrawVote(v *election.View, act election.WithdrawVote) {
@@ -155,22 +135,16 @@ func (vt *voter) withdrawVote(v *election.View, act election.WithdrawVote) {
 	if vt.steps.written(&vt.steps.vote, what, v.Store.Cluster.Revision) {
 		return
 	}
-	vt.steps.Once(&vt.steps.vote, StoreTimeout, func(ctx context.Context) error {
-		count := vt.votesSent()
+	vt.steps.once(&vt.steps.vote, StoreTimeout, func(ctx context.Context) error {
+		count := vt.facts.freeze.Votes
 		err := vt.steps.write(ctx, &vt.steps.vote, what, dcs.WithdrawVote(vt.name, act.Revision, act.LeaderRevision))
 		if err != nil {
 			return fmt.Errorf("could not withdraw the failover vote: %w", err)
 		}
-		vt.endVotes(count)
+		vt.facts.freeze.VotesEnded(count)
 		vt.log.Info("failover vote withdrawn", zap.Int64("leader_revision", act.LeaderRevision))
 		return nil
 	})
-}
-
-func (vt *voter) votesSent() uint64 {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	return vt.facts.freeze.Votes
 }
 
 // voidVote makes sure that no earlier vote of this member can still be applied. It runs before the data directory is
@@ -178,10 +152,10 @@ func (vt *voter) votesSent() uint64 {
 // data that no longer exists, while the new data acknowledges commits under the same name (hazard 9 in
 // docs/concepts/safety.md). Only a confirmed write is sufficient.
 func (vt *voter) voidVote(ctx context.Context, replaced bool) error {
-	needed, count := vt.mustVoid(replaced)
-	if !needed {
+	if !vt.facts.Known.Cluster.Sync.Active() || !replaced && vt.facts.noVote {
 		return nil
 	}
+	count := vt.facts.freeze.Votes
 	ctx, cancel := vt.rt.WithTimeout(ctx, 2*StoreTimeout)
 	defer cancel()
 	seen, err := vt.store.Load(ctx)
@@ -197,28 +171,17 @@ func (vt *voter) voidVote(ctx context.Context, replaced bool) error {
 		return fmt.Errorf("could not invalidate this member's earlier failover vote: %w", err)
 	}
 	vt.Count.Writes.Add(1)
-	vt.recordVoided(count)
-	return nil
-}
-
-func (vt *voter) mustVoid(replaced bool) (needed bool, count uint64) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	return vt.facts.Known.Cluster.Sync.Active() && (replaced || !vt.facts.noVote), vt.facts.freeze.Votes
-}
-
-func (vt *voter) recordVoided(count uint64) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
 	vt.facts.noVote = true
 	vt.facts.freeze.VotesEnded(count)
+	return nil
 }
 
 // thaw ends a freeze that did not lead to a failover. A vote that was sent must be known to be withdrawn.
 func (vt *voter) thaw(ctx context.Context, why string) error {
 	vt.files.writing.Lock()
 	defer vt.files.writing.Unlock()
-	before, thawed := vt.beginThaw()
+	before := vt.facts.freeze
+	thawed := vt.facts.freeze.Thaw(vt.rt.Now())
 	switch {
 	case !before.Recorded:
 		return nil
@@ -226,7 +189,7 @@ func (vt *voter) thaw(ctx context.Context, why string) error {
 		return errors.New("cannot resume replication yet: the withdrawal of the failover vote is not confirmed")
 	}
 	if err := vt.server.Unfreeze(); err != nil {
-		vt.undoThaw(before)
+		vt.facts.freeze = before
 		return fmt.Errorf("could not resume replication after the freeze: %w", err)
 	}
 	vt.Count.AbandonedFreezes.Add(1)
@@ -236,22 +199,8 @@ func (vt *voter) thaw(ctx context.Context, why string) error {
 		zap.Duration("frozen_for", vt.rt.Now()-before.Since),
 		zap.Int("fruitless", before.Abandoned+1),
 	)
-	vt.observer.ObserveNow(ctx)
+	vt.observer.observeNow(ctx)
 	return nil
-}
-
-func (vt *voter) beginThaw() (before election.Freeze, thawed bool) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	before = vt.facts.freeze
-	thawed = vt.facts.freeze.Thaw(vt.rt.Now())
-	return before, thawed
-}
-
-func (vt *voter) undoThaw(before election.Freeze) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	vt.facts.freeze = before
 }
 
 // endFreeze re-enables restore_command once this member streams from the new leader on its timeline. Earlier, it could
@@ -259,7 +208,7 @@ func (vt *voter) undoThaw(before election.Freeze) {
 func (vt *voter) endFreeze(v *election.View) {
 	if v.Local.Freeze.Recorded && election.LeadsRunning(v) {
 		// The record comes from a freeze that completed after this member became the leader.
-		vt.releaseFreeze(v)
+		vt.facts.freeze.Release(v.LeaderLease.Revision)
 	}
 	if z := v.Local.Freeze; !z.RestoreOff || z.Recorded || !election.MayRestore(v) {
 		return
@@ -267,32 +216,14 @@ func (vt *voter) endFreeze(v *election.View) {
 	vt.steps.onceHolding(&vt.steps.freeze, &vt.steps.endFreeze, FencerTimeout, func(context.Context) error {
 		vt.files.writing.Lock()
 		defer vt.files.writing.Unlock()
-		if !vt.freezeEnded() {
+		if !vt.facts.freeze.RestoreOff || vt.facts.freeze.Recorded {
 			return nil // a newer freeze has written its own record
 		}
 		if err := vt.server.Unfreeze(); err != nil {
 			return fmt.Errorf("could not re-enable restore_command after the failover: %w", err)
 		}
-		vt.clearFreeze()
+		vt.facts.freeze = election.Freeze{Votes: vt.facts.freeze.Votes}
+		vt.facts.AppliedConfig = 0 // rewrite the files with restore_command
 		return nil
 	})
-}
-
-func (vt *voter) releaseFreeze(v *election.View) {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	vt.facts.freeze.Release(v.LeaderLease.Revision)
-}
-
-func (vt *voter) freezeEnded() bool {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	return vt.facts.freeze.RestoreOff && !vt.facts.freeze.Recorded
-}
-
-func (vt *voter) clearFreeze() {
-	vt.mu.Lock()
-	defer vt.mu.Unlock()
-	vt.facts.freeze = election.Freeze{Votes: vt.facts.freeze.Votes}
-	vt.facts.AppliedConfig = 0 // rewrite the files with restore_command
 }

@@ -26,15 +26,15 @@ func TestThaw_RefusedWhileVoteInFlight(t *testing.T) {
 			m, _ := withServer(t)
 			write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
 			epoch := m.facts.Known.Cluster.LeaderEpoch
-			if err := m.voter.freeze(t.Context(), election.FreezeServer{Epoch: epoch.Epoch, LeaderRevision: epoch.ModRevision, Leader: "b"}); err != nil {
+			if err := held(m, m.voter.freeze)(t.Context(), election.FreezeServer{Epoch: epoch.Epoch, LeaderRevision: epoch.ModRevision, Leader: "b"}); err != nil {
 				t.Fatal(err)
 			}
 			vote := election.Vote{Name: "a", Data: "da", Epoch: epoch.Epoch, LeaderRevision: epoch.ModRevision, Timeline: 1, LSN: 100}
 			m.faults(c.faults)
-			m.voter.castVote(m.now(), vote)
+			held(m, m.voter.castVote)(m.latest(), vote)
 			synctest.Wait()
 			m.faults(memory.Faults{})
-			if err := m.voter.thaw(t.Context(), "a test"); (err != nil) != c.arrives || m.facts.freeze.Recorded != c.arrives {
+			if err := held(m, m.voter.thaw)(t.Context(), "a test"); (err != nil) != c.arrives || m.facts.freeze.Recorded != c.arrives {
 				t.Errorf("%s: thawed: %v, frozen: %t", name, err, m.facts.freeze.Recorded)
 			}
 			if !c.arrives {
@@ -42,11 +42,11 @@ func TestThaw_RefusedWhileVoteInFlight(t *testing.T) {
 			}
 			time.Sleep(time.Second) // after a failure
 			seen, _ := m.see(t).Vote("a")
-			m.voter.withdrawVote(m.now(), election.WithdrawVote{
+			held(m, m.voter.withdrawVote)(m.latest(), election.WithdrawVote{
 				Revision: seen.ModRevision, LeaderRevision: epoch.ModRevision,
 			})
 			synctest.Wait()
-			if err := m.voter.thaw(t.Context(), "a test"); err != nil || m.facts.freeze.Recorded {
+			if err := held(m, m.voter.thaw)(t.Context(), "a test"); err != nil || m.facts.freeze.Recorded {
 				t.Errorf("%s: still frozen after the vote was withdrawn: %v", name, err)
 			}
 			if left, _ := m.see(t).Vote("a"); left.Active() {
@@ -65,17 +65,17 @@ func TestCastVote_OnlyFrozenPosition(t *testing.T) {
 		act := election.FreezeServer{Epoch: 1, LeaderRevision: epoch.ModRevision, Leader: "b"}
 		p.fails["freeze"] = errBroken
 		vote := election.Vote{Name: "a", Epoch: 1, LeaderRevision: epoch.ModRevision, Timeline: 1, LSN: 100}
-		if err := m.voter.freeze(t.Context(), act); err == nil || !m.facts.freeze.Recorded {
+		if err := held(m, m.voter.freeze)(t.Context(), act); err == nil || !m.facts.freeze.Recorded {
 			t.Errorf("a freeze that is not proven: %v, recorded: %t", err, m.facts.freeze.Recorded)
 		}
-		m.voter.castVote(m.now(), vote)
+		held(m, m.voter.castVote)(m.latest(), vote)
 		synctest.Wait()
 		p.fails["freeze"] = nil
-		if err := m.voter.freeze(t.Context(), act); err != nil {
+		if err := held(m, m.voter.freeze)(t.Context(), act); err != nil {
 			t.Fatal(err)
 		}
 		vote.LSN = 101
-		m.voter.castVote(m.now(), vote)
+		held(m, m.voter.castVote)(m.latest(), vote)
 		synctest.Wait()
 		if cast, _ := m.see(t).Vote("a"); cast.Active() || m.facts.freeze.VoteSent {
 			t.Errorf("voted: %+v", cast)

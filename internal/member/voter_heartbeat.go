@@ -50,7 +50,7 @@ type heartbeatSender struct {
 }
 
 // heartbeatTarget returns the leader to send heartbeats to. It remembers the address, because the leader's member key
-// may expire before the leader key. The caller must hold the lock.
+// may expire before the leader key.
 func (f *Facts) heartbeatTarget(last leader) leader {
 	c := &f.Known.Cluster
 	voting := !f.Policy.Sync.TimeOnly && !f.Policy.Pause
@@ -72,22 +72,24 @@ func (f *Facts) heartbeatTarget(last leader) leader {
 }
 
 // KeepHeartbeat sends heartbeats to the leader whenever this member is a voter. It returns when ctx ends.
-func (hs *heartbeatSender) KeepHeartbeat(ctx context.Context) error {
+func (m *Member) KeepHeartbeat(ctx context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	previous := election.HeartbeatMissed
 	for ctx.Err() == nil {
-		started := hs.rt.Now()
-		to, h := hs.nextHeartbeat()
+		started := m.rt.Now()
+		to, h := m.heartbeats.nextHeartbeat()
 		if to.revision == 0 {
-			hs.heartbeatSignal.Wait(ctx, idleHeartbeatWait)
+			m.heartbeats.heartbeatSignal.Wait(ctx, idleHeartbeatWait)
 			continue
 		}
-		result := hs.peers.SendHeartbeat(ctx, to.Member, h)
+		result := m.peers.SendHeartbeat(ctx, to.Member, h)
 		if ctx.Err() != nil {
 			break
 		}
-		lost := hs.noteLeaderHeartbeat(to, result)
+		lost := m.heartbeats.noteLeaderHeartbeat(to, result)
 		if !lost && result == election.HeartbeatMissed {
-			hs.checkStore()
+			m.heartbeats.checkStore()
 		}
 		// A responding agent sets the pace itself, and a possible crash is verified at once.
 		gap := h.Interval
@@ -96,17 +98,15 @@ func (hs *heartbeatSender) KeepHeartbeat(ctx context.Context) error {
 			gap = minHeartbeatGap
 		}
 		previous = result
-		if rest := started + gap - hs.rt.Now(); rest > 0 {
-			hs.rt.Sleep(ctx, rest)
+		if rest := started + gap - m.rt.Now(); rest > 0 {
+			m.rt.Sleep(ctx, rest)
 		}
 	}
 	return ctx.Err()
 }
 
-// nextHeartbeat returns the next heartbeat and its target. Echo and the freeze must be read under the same lock.
+// nextHeartbeat returns the next heartbeat and its target. Echo and the freeze must be read at the same moment.
 func (hs *heartbeatSender) nextHeartbeat() (leader, Heartbeat) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
 	now := hs.rt.Now()
 	hs.target = hs.facts.heartbeatTarget(hs.target)
 	hs.state.Track(hs.target.revision, now)
@@ -122,11 +122,11 @@ func (hs *heartbeatSender) nextHeartbeat() (leader, Heartbeat) {
 
 // RecordHeartbeat records a response of the leader, even a late one. timestamp is that of its agent, or zero for a
 // response of its server. A resulting change of state is reported after the next heartbeat.
-func (hs *heartbeatSender) RecordHeartbeat(revision int64, timestamp election.Instant) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	if h := &hs.state; h.Revision == revision {
-		h.RecordResponse(hs.rt.Now())
+func (m *Member) RecordHeartbeat(revision int64, timestamp election.Instant) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if h := &m.heartbeats.state; h.Revision == revision {
+		h.RecordResponse(m.rt.Now())
 		h.Echo = cmp.Or(timestamp, h.Echo)
 	}
 }
@@ -139,9 +139,10 @@ type storeCheck struct {
 
 // checkStore starts such a read, unless one is running.
 func (hs *heartbeatSender) checkStore() {
-	if hs.beginStoreCheck() {
+	if hs.storeCheck.running {
 		return
 	}
+	hs.storeCheck.running = true
 	hs.rt.Go(func(ctx context.Context) {
 		ctx, cancel := hs.rt.WithTimeout(ctx, StoreTimeout)
 		defer cancel()
@@ -149,29 +150,23 @@ func (hs *heartbeatSender) checkStore() {
 		if _, err := hs.store.Prove(ctx); err != nil {
 			result = storeCheck{}
 		}
-		hs.endStoreCheck(result)
+		hs.storeCheck = result
 	})
-}
-
-// beginStoreCheck marks a read as running, and reports whether one already was.
-func (hs *heartbeatSender) beginStoreCheck() (running bool) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	running = hs.storeCheck.running
-	hs.storeCheck.running = true
-	return running
-}
-
-func (hs *heartbeatSender) endStoreCheck(result storeCheck) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	hs.storeCheck = result
 }
 
 // noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
 // recovered. It reports whether the leader is lost.
 func (hs *heartbeatSender) noteLeaderHeartbeat(to leader, result election.HeartbeatResult) (lost bool) {
-	state, lost := hs.recordHeartbeatResult(result)
+	state := &hs.state
+	switch result {
+	case election.HeartbeatRefused:
+		state.RecordRefusal()
+	case election.HeartbeatMissed:
+		state.RecordMiss(hs.storeCheck.reachedAt > state.LastResponseAt)
+	case election.HeartbeatServer, election.HeartbeatAgent: // see RecordHeartbeat
+	}
+	lost = state.Lost(hs.rt.Now(), hs.facts.backoff.SilenceTimeout(hs.rt.Now(), &hs.facts.Policy))
+	hs.target.lost = lost
 	if lost == to.lost {
 		return lost
 	}
@@ -189,28 +184,8 @@ func (hs *heartbeatSender) noteLeaderHeartbeat(to leader, result election.Heartb
 	return lost
 }
 
-func (hs *heartbeatSender) recordHeartbeatResult(
-	result election.HeartbeatResult,
-) (state election.LeaderHeartbeat, lost bool) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	switch result {
-	case election.HeartbeatRefused:
-		hs.state.RecordRefusal()
-	case election.HeartbeatMissed:
-		hs.state.RecordMiss(hs.storeCheck.reachedAt > hs.state.LastResponseAt)
-	case election.HeartbeatServer, election.HeartbeatAgent: // see RecordHeartbeat
-	}
-	state = hs.state
-	lost = state.Lost(hs.rt.Now(), hs.facts.backoff.SilenceTimeout(hs.rt.Now(), &hs.facts.Policy))
-	hs.target.lost = lost
-	return state, lost
-}
-
-// UnresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.
-func (hs *heartbeatSender) UnresponsiveLeader() string {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
+// unresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.
+func (hs *heartbeatSender) unresponsiveLeader() string {
 	if !hs.target.lost {
 		return ""
 	}

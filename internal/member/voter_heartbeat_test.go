@@ -48,7 +48,7 @@ func (silentLeader) SendHeartbeat(context.Context, election.Member, Heartbeat) e
 func voterOfA(t *testing.T) *Member {
 	t.Helper()
 	m, _, _ := lone(t)
-	m.peers = silentLeader{}
+	m.peers.impl = silentLeader{}
 	m.facts.Self.Name, m.facts.Policy.Sync.FailoverTimeout = "b", 3*time.Second
 	m.facts.Known.Seen = true
 	m.facts.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}
@@ -66,7 +66,7 @@ func TestHeartbeat_SilenceCountsOnlyWithStore(t *testing.T) {
 		expect := func(after time.Duration, lost string) {
 			t.Helper()
 			if time.Sleep(after); m.UnresponsiveLeader() != lost {
-				t.Errorf("lost leader %q, want %q: %+v", m.UnresponsiveLeader(), lost, m.now().LeaderHeartbeat)
+				t.Errorf("lost leader %q, want %q: %+v", m.UnresponsiveLeader(), lost, m.latest().LeaderHeartbeat)
 			}
 		}
 		expect(2900*time.Millisecond, "")
@@ -84,11 +84,11 @@ func TestHeartbeat_SilenceCountsOnlyWithStore(t *testing.T) {
 func TestHeartbeat_ConfirmsOnlyWithoutVote(t *testing.T) {
 	for freeze, want := range map[election.Freeze]bool{{}: true, {Recorded: true}: false, {VoteSent: true}: false} {
 		m := voterOfA(t)
-		m.heartbeats.nextHeartbeat()
+		held(m, m.heartbeats.nextHeartbeat)()
 		m.RecordHeartbeat(7, time.Minute)
 		m.RecordHeartbeat(6, time.Hour) // from the previous leader, which has another clock
 		m.facts.freeze = freeze
-		if _, h := m.heartbeats.nextHeartbeat(); h.Confirms != want || h.Echo != time.Minute {
+		if _, h := held(m, m.heartbeats.nextHeartbeat)(); h.Confirms != want || h.Echo != time.Minute {
 			t.Errorf("%+v: got %+v", freeze, h)
 		}
 	}

@@ -26,7 +26,7 @@ type walSearch struct {
 const walEndTimeout = 5 * scaled.Minute
 
 // findWALEnd returns the end of the WAL of a server that does not respond, or zero while the search is running. Until
-// then the other members wait, because this one may be ahead (rule race.wait_better). The caller must hold the lock.
+// then the other members wait, because this one may be ahead (rule race.wait_better).
 func (ob *observer) findWALEnd(data string, known, least pgstate.LSN) pgstate.LSN {
 	if ob.walEnd.lsn != 0 && ob.walEnd.data == data {
 		return ob.walEnd.lsn
@@ -37,32 +37,27 @@ func (ob *observer) findWALEnd(data string, known, least pgstate.LSN) pgstate.LS
 
 // searchWAL starts the search for the end of the WAL if one was requested.
 func (ob *observer) searchWAL() {
-	s, since := ob.takeSearch()
+	s, since := ob.search, ob.facts.Local.Since
 	if s == nil {
 		return
 	}
-	ob.steps.Once(&ob.steps.searchWAL, walEndTimeout, func(ctx context.Context) error {
+	ob.search = nil
+	ob.steps.once(&ob.steps.searchWAL, walEndTimeout, func(ctx context.Context) error {
 		end, err := ob.server.WALEnd(ctx, s.known)
-		ob.recordWALEnd(s, since, end, err)
+		if ob.facts.Local.Since == since || ob.facts.Local.Signal { // otherwise the server may have written more
+			// record even a failure, because other members are waiting
+			ob.walEnd = walEnd{s.data, max(end, s.least), err == nil}
+		}
 		ob.ObserveSoon()
 		return err
 	})
-}
-
-func (ob *observer) recordWALEnd(s *walSearch, since election.Instant, end pgstate.LSN, err error) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	if ob.facts.Local.Since == since || ob.facts.Local.Signal { // otherwise the server may have written more
-		// record even a failure, because other members are waiting
-		ob.walEnd = walEnd{s.data, max(end, s.least), err == nil}
-	}
 }
 
 // readPosition determines a standby's WAL position. After a start, a standby accepts sessions while it replays the WAL
 // that it had received earlier. Its position is unknown until that replay ends, and an election needs the positions of
 // enough members. The replay has ended when it reaches the end of the WAL on disk. postgres.ReadAll alone cannot detect
 // this if restore_command takes longer than wal_retrieve_retry_interval, because the startup process then never waits
-// between attempts. The caller must hold the lock.
+// between attempts.
 func (ob *observer) readPosition(o *postgres.Observation, l *election.Local) {
 	end := ob.walEnd
 	known := end.read && end.data == l.DataID && l.DataID != ""
@@ -80,13 +75,4 @@ func (ob *observer) readPosition(o *postgres.Observation, l *election.Local) {
 	default:
 		l.WALEnd = end.lsn
 	}
-}
-
-// takeSearch removes the pending request, if any. It also returns when the server entered its current state.
-func (ob *observer) takeSearch() (*walSearch, election.Instant) {
-	ob.mu.Lock()
-	defer ob.mu.Unlock()
-	s := ob.search
-	ob.search = nil
-	return s, ob.facts.Local.Since
 }

@@ -28,7 +28,7 @@ func TestReadPosition_SlowRestoreCommand(t *testing.T) {
 		m, _, _ := lone(t)
 		m.observer.walEnd = test.end
 		l := election.Local{DataID: test.data}
-		if m.observer.readPosition(&asking, &l); l.LSN != test.want {
+		if held(m, m.observer.readPosition)(&asking, &l); l.LSN != test.want {
 			t.Errorf("%s: at %s, want %s", name, l.LSN, test.want)
 		}
 	}

@@ -144,3 +144,21 @@ func (l *latch) Lock() {
 }
 
 func (l *latch) Unlock() { l.held = false }
+
+// factsLock is the member's lock. No task may wait while it is held (see task.wait), so it is never contended. An
+// attempt to take it twice would be a deadlock in a real agent.
+type factsLock struct{ a *agent }
+
+func (l *factsLock) Lock() {
+	if w := l.a.w; w.locked != nil {
+		panic("sim: the environment was called while " + w.locked.n.name + " held its lock")
+	}
+	l.a.w.locked = l.a
+}
+
+func (l *factsLock) Unlock() {
+	if l.a.w.locked != l.a {
+		panic("sim: the code of " + l.a.n.name + " ran without its lock")
+	}
+	l.a.w.locked = nil
+}

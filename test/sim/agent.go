@@ -26,8 +26,9 @@ const (
 // agent is one incarnation of the agent process: the production member.Member and its simulated environment.
 type agent struct {
 	*member.Member
-	// Facts is used without its lock, because only one task runs at a time.
+	// The simulator uses Facts without factsLock, because only one task runs at a time.
 	*member.Facts
+	factsLock factsLock
 	proc
 	store *storeClient
 	inc   string
@@ -82,11 +83,12 @@ func newAgent(n *node) *agent {
 		store = documentStore{a.document, a.store}
 	}
 	s := adapter{a}
+	a.factsLock.a = a
 	a.Facts = new(member.Facts)
 	a.Member = member.New(member.Options{
 		Name: n.name, Incarnation: a.inc, Runtime: s, Store: store, Server: s, Restorer: s, Upgrader: s,
 		Peers: s, Reporter: s, Hooks: s,
-		Log: a.logger(), Facts: a.Facts,
+		Log: a.logger(), Facts: a.Facts, FactsLock: &a.factsLock,
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
 	// The bootstrap method matters only if faults occur during the bootstrap.

@@ -272,6 +272,9 @@ func (t *task) end() {
 
 // wait parks the task until it is resumed. It returns false after a timeout or a context cancellation.
 func (t *task) wait() bool {
+	if t.w.locked != nil {
+		panic("sim: a task waits while " + t.w.locked.n.name + " holds its lock")
+	}
 	if !t.co.park(struct{}{}) {
 		panic(ended{})
 	}

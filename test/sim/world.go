@@ -23,6 +23,7 @@ type World struct {
 	net             *network
 	checks          *checks
 	damaged         *damage // the last loss of WAL, or nil
+	locked          *agent  // the agent whose lock is held, or nil
 
 	recording    bool
 	trace        []string

@@ -150,6 +150,7 @@ func (l *latch) Unlock() { l.held = false }
 type factsLock struct{ a *agent }
 
 func (l *factsLock) Lock() {
+	l.preempt()
 	if w := l.a.w; w.locked != nil {
 		panic("sim: the environment was called while " + w.locked.n.name + " held its lock")
 	}
@@ -157,8 +158,18 @@ func (l *factsLock) Lock() {
 }
 
 func (l *factsLock) Unlock() {
-	if l.a.w.locked != l.a {
+	if l.a.w.locked != l.a && l.a.alive { // a task may have been killed within Lock
 		panic("sim: the code of " + l.a.n.name + " ran without its lock")
 	}
 	l.a.w.locked = nil
+	l.preempt()
+}
+
+// preempt sometimes suspends the running task, as the scheduler, a disk or the log's output may.
+func (l *factsLock) preempt() {
+	w := l.a.w
+	t := w.running
+	if w.cfg.Preempt && !w.healed && t != nil && t.proc == &l.a.proc && !t.done && w.chance(0.02) {
+		t.sleep(w.tail(0, 50*time.Millisecond))
+	}
 }

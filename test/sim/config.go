@@ -71,6 +71,7 @@ type Config struct {
 	Health    bool // see the seed flag of the same name
 
 	ClosedPorts bool // see the seed flag of the same name
+	Preempt     bool // see the seed flag of the same name
 
 	// Refusals makes a node refuse heartbeats while it runs neither an agent nor a server. Firewalls makes a cut link
 	// refuse them too, although the leader is alive.
@@ -146,6 +147,8 @@ const (
 	LostWAL = 1 << 44
 	// ClosedPorts puts firewalls in front of the servers, and makes the standbys check their path to the primary.
 	ClosedPorts = 1 << 42
+	// Preempt also switches tasks where a member releases or takes its lock without a wait, as a real agent can.
+	Preempt = 1 << 53
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -175,6 +178,7 @@ func (c *Config) lengthen(e *engine) {
 // applyFlags applies the flags in the seed.
 func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.SyncTasks, c.SmallDisks = seed&SyncTasks != 0, seed&SmallDisks != 0
+	c.Preempt = seed&Preempt != 0
 	c.Restores, c.Upgrades = seed&Restores != 0, seed&Upgrades != 0
 	c.Refusals, c.Firewalls = seed&Refusals != 0, seed&(Refusals|1) == Refusals
 	if c.Document = seed&Document != 0; c.Document {

@@ -8,6 +8,10 @@
 // therefore always fails, and can be replayed with a trace. Flags in the seed (config.go) enable special
 // configurations.
 //
+// Tasks switch when they wait. A member holds its lock at all other times, except in calls to its environment, and a
+// task that waits with the lock held panics. Seeds with the flag Preempt also switch tasks around calls that do not
+// wait here, such as file writes.
+//
 // Synchronous replication works as in PostgreSQL (syncrep.go). The checkpointer's setting determines whether a commit
 // waits, each walsender's setting determines which standbys release it, and confirmations may arrive late. Members
 // freeze, vote, fail over and make promises, and their durable state is kept on the simulated disk.

@@ -238,7 +238,10 @@ func (c fencerClient) SetPolicy(ctx context.Context, p real.Policy) error {
 // serveUntil returns the time until which /primary returns 200.
 func (a *agent) serveUntil() election.Instant {
 	own := a.Leader()
+	running := a.w.running
+	a.w.running = nil // a check is not preempted
 	until := a.ServeUntil()
+	a.w.running = running
 	blind := a.w.bug(BugLate503) || a.w.bug(BugUnconfirmed) && a.now()-a.Local.Since < 5*time.Second
 	if f := a.Fencer.View(); blind && a.Responding && a.Local.Server == election.ServerRunning && own.Held() && f.Armed {
 		until = min(own.DemoteAt(a.MarginOf(own)), f.Until)

@@ -231,6 +231,8 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds on the document store", first|Document, seeds/8)
 	all += tryFresh(t, "seeds with rollbacks of the document store", first|Document|Moved, seeds/32)
 	all += tryFresh(t, "seeds with lost renewals", first|Document|LostRenewals, seeds/16)
+	all += tryFresh(t, "seeds with preemption", first|Preempt, seeds/4)
+	all += tryFresh(t, "seeds with preemption and pauses", first|Preempt|Paused, seeds/8)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
 		all.Hours()/(cpuTime(t)-used).Minutes())
@@ -301,7 +303,7 @@ func cpuTime(t *testing.T) time.Duration {
 
 func TestReplay_IsDeterministic(t *testing.T) {
 	t.Parallel()
-	for _, seed := range []uint64{1, 7, 46, 121} {
+	for _, seed := range []uint64{1, 7, 46, 121, Preempt + 1} {
 		first, second := Run(seed, false), Run(seed, true)
 		if first.Hash != second.Hash || first.Events != second.Events || first.Acked != second.Acked {
 			t.Errorf("seed %d: got hash %x after %d events, but %x after %d with tracing", seed, first.Hash,

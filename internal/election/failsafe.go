@@ -74,7 +74,7 @@ func (v *View) failsafeReady() bool {
 // failsafeExcludes reports whether the failsafe set keeps all other members from acquiring the key, and no write in
 // flight can change that.
 func (v *View) failsafeExcludes() bool {
-	return inFailsafe(v.Store.Cluster.Failsafe, v.Self.Name) && !v.Failsafe.Opening
+	return inFailsafe(v.Store.Cluster.Failsafe, v.Self.Name) && !v.Failsafe.UnsettledEmpty
 }
 
 // promiseTargets returns the members whose promises this leader needs to continue without the store: the other members
@@ -120,9 +120,10 @@ func (v *View) failsafeDue() bool {
 	if !v.leads() || !v.failsafeReady() || !mayStartRound {
 		return false
 	}
-	late := v.LeaderLease.TTL/3 + v.LeaderLease.TTL/12
-	return v.Now-v.LeaderLease.Sent > late && v.Now-v.LeaderLease.since() >= min(late, v.LeaderLease.TTL/3) &&
-		(v.Failsafe.DoneAt == 0 || v.Now-v.Failsafe.DoneAt >= v.LeaderLease.TTL/12)
+	l := &v.LeaderLease
+	storeLate := v.Now-l.Sent > firstRoundDelay(l.TTL)
+	justEnded := v.Failsafe.DoneAt != 0 && v.Now-v.Failsafe.DoneAt < roundPause(l.TTL)
+	return storeLate && v.Now-l.since() >= roundInterval(l.TTL) && !justEnded
 }
 
 // MayPromise returns the reason why this member must refuse a failsafe promise to the named primary, or "" if it may

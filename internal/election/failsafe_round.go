@@ -5,21 +5,51 @@ import (
 	"time"
 )
 
-// FailsafeRound is a round of promise requests by a leader that cannot reach the store.
+// A leader that cannot reach the store extends its leader lease in rounds. In each, it requests a promise not to race
+// from every other member of the failsafe set, which are the only ones that may acquire the leader key. A round counts
+// only if it covers every set that a candidate may have read (docs/concepts/safety.md, hazard 15):
+//
+//  1. The set in the store, as this leader has seen it in its own epoch. No other member changes it during that time.
+//  2. Each set that this leader has sent to replace that one. Such a write is unsettled, because it may take effect at
+//     any moment, until the snapshot shows another set or the write has certainly failed.
+//
+// A write does not begin during a round. A round that begins during a write checks the sets again when it ends (see
+// RoundInvalid).
+
+// firstRoundDelay returns the time from the last proof of ownership to the first round. It gives the next renewal, which
+// is due after a third of the TTL, another twelfth to complete.
+func firstRoundDelay(ttl time.Duration) time.Duration { return ttl * 5 / 12 }
+
+// roundInterval returns the time from the start of a successful round to the next one.
+func roundInterval(ttl time.Duration) time.Duration { return ttl / 3 }
+
+// roundPause returns the minimum time from the end of any round to the next one.
+func roundPause(ttl time.Duration) time.Duration { return ttl / 12 }
+
+// roundPollInterval returns how often a leader decides again while a round is overdue, for example during another one.
+func roundPollInterval(ttl time.Duration) time.Duration { return roundPause(ttl) / 2 }
+
+// RoundTimeout returns the timeout of one round. The rest of the interval is for the fencer to acknowledge the deadline.
+func RoundTimeout(ttl time.Duration) time.Duration {
+	const shortest, longest = 300 * time.Millisecond, 2 * time.Second
+	return max(shortest, min(roundInterval(ttl)/2, longest))
+}
+
+// FailsafeRound is what a decision needs to know about a leader's rounds.
 type FailsafeRound struct {
-	// Members are the members to contact: those in the failsafe key at FailsafeRev, which this leader wrote or
-	// confirmed in the current epoch. InFlight is true while a round runs.
+	// Members is the failsafe set in the store, at revision FailsafeRev. It is empty until the snapshot shows this
+	// leader's epoch.
 	Members     []FailsafeMember
 	FailsafeRev int64
-	InFlight    bool
-	// Unsettled lists the members of failsafe sets whose write has an unknown outcome. They must be contacted too,
-	// because a candidate may have read such a set.
+	// Unsettled lists the members of the sets whose writes are unsettled.
 	Unsettled []FailsafeMember
-	// Opening is true if one of those sets omits this leader. Such a set excludes no candidate, so promises cannot
-	// extend the lease.
-	Opening bool
-	// DoneAt is when the last round ended. Refused describes the first member that did not promise; it is empty if all
-	// promised and LeaderLease.Promised advanced.
+	// UnsettledEmpty is true if one of those sets is empty, as when failsafe mode is being turned off. An empty set
+	// lets any member acquire the leader key, so promises cannot extend the leader lease.
+	UnsettledEmpty bool
+	// InFlight is true while a round runs.
+	InFlight bool
+	// DoneAt is when the last round ended. Refused is the reason why it did not extend the leader lease, or empty if
+	// it did.
 	DoneAt  Instant
 	Refused string
 	// FencerUnconfirmed is true if all members promised but the fencer did not acknowledge the resulting deadline. It
@@ -27,76 +57,78 @@ type FailsafeRound struct {
 	FencerUnconfirmed bool
 }
 
-// FailsafeRounds tracks a leader's failsafe rounds and its writes of the failsafe set. Last is incomplete; use Snapshot
-// to obtain the round for a decision.
+// FailsafeRounds tracks a leader's failsafe rounds and its writes of the failsafe set.
 type FailsafeRounds struct {
+	// Last is incomplete, and may describe writes that have since settled. Decisions use Snapshot.
 	Last FailsafeRound
 	// unconfirmedAt is the start of the last round whose deadline the fencer did not acknowledge.
 	unconfirmedAt Instant
-	// written is true while a write of the failsafe set is unsettled. The write compared set revision over, under
-	// leader key revision own. Its members are contacted too until the snapshot shows another set.
-	written   bool
-	over, own int64
+	// sent is the condition of the writes in Last.Unsettled, or zero if none can take effect.
+	sent failsafeWrite
 }
 
-// Snapshot returns the last round for use in a decision. The set is known only if this leader wrote or observed it in
-// its own epoch, during which no other member changes it.
-func (f *FailsafeRounds) Snapshot(own LeaderLease, c *Cluster) FailsafeRound {
-	r := FailsafeRound{
-		InFlight: f.Last.InFlight, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused,
-		FencerUnconfirmed: own.Held() && f.unconfirmedAt > own.Sent,
-	}
-	if !own.Held() || c.Revision < own.Revision {
+// failsafeWrite is the condition of a write of the failsafe set. The write can take effect only while the leader key
+// and the set still have these revisions.
+type failsafeWrite struct {
+	leaderRevision, setRevision int64
+}
+
+// Snapshot returns the state of the rounds for a decision under the given leader lease.
+func (f *FailsafeRounds) Snapshot(leadership LeaderLease, c *Cluster) FailsafeRound {
+	r := FailsafeRound{InFlight: f.Last.InFlight, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused}
+	if !leadership.Held() {
 		return r
 	}
-	if f.written && f.own == own.Revision && f.over == c.FailsafeRev {
-		r.Unsettled, r.Opening = slices.Clone(f.Last.Unsettled), f.Last.Opening
+	// A later proof of ownership supersedes the deadline of that round.
+	r.FencerUnconfirmed = f.unconfirmedAt > leadership.Sent
+	if c.Revision < leadership.Revision {
+		return r // the previous leader may have changed the set after this snapshot
 	}
-	r.Members, r.FailsafeRev = c.Failsafe, c.FailsafeRev
+	r.Members = c.Failsafe
+	r.FailsafeRev = c.FailsafeRev
+	if f.sent == (failsafeWrite{leadership.Revision, c.FailsafeRev}) {
+		r.Unsettled = slices.Clone(f.Last.Unsettled)
+		r.UnsettledEmpty = f.Last.UnsettledEmpty
+	}
 	return r
 }
 
-// Write notes that a failsafe set, decided on v, is about to be sent; from then on a candidate may have read it. ok is
-// false if promises have been requested since v was built, so either a round sees the write when it ends or the write
-// sees the round here. first is true if no other write with the same comparison can still arrive.
-func (f *FailsafeRounds) Write(v *View, members []FailsafeMember) (first, ok bool) {
+// BeginWrite records that a failsafe set, decided on v, is about to be sent. ok is false if a round has begun since v:
+// the leader lease may then rely on promises that the members of the new set have not given. first is true if no
+// earlier write with the same condition can still take effect.
+func (f *FailsafeRounds) BeginWrite(v *View, members []FailsafeMember) (first, ok bool) {
 	if f.Last.InFlight || f.Last.DoneAt != v.Failsafe.DoneAt {
 		return false, false
 	}
-	own, over := v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev
-	first = !f.written || f.own != own || f.over != over
+	write := failsafeWrite{v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev}
+	first = f.sent != write
 	if first {
-		f.Last.Unsettled, f.Last.Opening = nil, false
+		f.sent = write
+		f.Last.Unsettled = nil
+		f.Last.UnsettledEmpty = false
 	}
-	f.Last.Opening = f.Last.Opening || len(members) == 0
-	f.written = true
-	f.own = own
-	f.over = over
 	f.Last.Unsettled = append(f.Last.Unsettled, members...)
+	if len(members) == 0 {
+		f.Last.UnsettledEmpty = true
+	}
 	return first, true
 }
 
-// Unwritten notes that the first write definitely failed.
-func (f *FailsafeRounds) Unwritten() { f.written = false }
+// CancelWrite undoes a BeginWrite that was the first, after its request has certainly failed.
+func (f *FailsafeRounds) CancelWrite() { f.sent = failsafeWrite{} }
 
-// Begin notes the start of a round.
-func (f *FailsafeRounds) Begin() { f.Last.InFlight = true }
+// BeginRound records the start of a round.
+func (f *FailsafeRounds) BeginRound() { f.Last.InFlight = true }
 
-// Unconfirmed notes that all members promised in the round with the given start time, but the fencer did not
+// RecordUnconfirmed records that all members promised in the round with the given start time, but the fencer did not
 // acknowledge the deadline.
-func (f *FailsafeRounds) Unconfirmed(started Instant) { f.unconfirmedAt = started }
+func (f *FailsafeRounds) RecordUnconfirmed(started Instant) { f.unconfirmedAt = started }
 
-// End records the result of the round. refused is empty if the round extends the leader lease.
-func (f *FailsafeRounds) End(refused string, now Instant) {
+// EndRound records the result of the round. refused is empty if the round extends the leader lease.
+func (f *FailsafeRounds) EndRound(refused string, now Instant) {
 	f.Last.InFlight = false
 	f.Last.DoneAt = now
 	f.Last.Refused = refused
-}
-
-// RoundTimeout returns the timeout of one round. Rounds repeat every third of the TTL, and must leave time for the
-// fencer to acknowledge the deadline.
-func RoundTimeout(ttl time.Duration) time.Duration {
-	return max(min(ttl/6, 2*time.Second), 300*time.Millisecond)
 }
 
 // PromisedUntil returns the time until which a member must not acquire the key on lease expiry. given is the end of the
@@ -112,10 +144,11 @@ func PromisedUntil(c *Cluster, ttl time.Duration, given, lostAt Instant) Instant
 
 // promisesDue returns when the next failsafe round is due, unless the store responds first.
 func (v *View) promisesDue() Instant {
-	own := &v.LeaderLease
-	due := max(own.Sent+own.TTL*5/12+time.Millisecond, v.Failsafe.DoneAt+own.TTL/12)
-	if own.Promised > own.Sent {
-		due = max(due, own.Promised+own.TTL/3)
+	l := &v.LeaderLease
+	due := l.Sent + firstRoundDelay(l.TTL) + time.Millisecond // failsafeDue requires more than the delay
+	due = max(due, v.Failsafe.DoneAt+roundPause(l.TTL))
+	if l.Promised > l.Sent {
+		due = max(due, l.Promised+roundInterval(l.TTL))
 	}
 	return due
 }

@@ -33,17 +33,17 @@ func TestFailsafeRounds_UnsettledSetIsContacted(t *testing.T) {
 	var f FailsafeRounds
 	c := Cluster{Revision: 20, FailsafeRev: 5, Failsafe: []FailsafeMember{{Name: "a"}}}
 	v := View{LeaderLease: LeaderLease{Revision: 10, Sent: time.Second}, Store: Store{Cluster: c}}
-	if first, ok := f.Write(&v, []FailsafeMember{{Name: "a"}, {Name: "b"}}); !first || !ok {
+	if first, ok := f.BeginWrite(&v, []FailsafeMember{{Name: "a"}, {Name: "b"}}); !first || !ok {
 		t.Fatal("the first write is refused")
 	}
-	if first, ok := f.Write(&v, nil); first || !ok {
+	if first, ok := f.BeginWrite(&v, nil); first || !ok {
 		t.Fatal("a second write counts as the first, or is refused")
 	}
-	if r := f.Snapshot(v.LeaderLease, &c); len(r.Unsettled) != 2 || !r.Opening || len(r.Members) != 1 {
+	if r := f.Snapshot(v.LeaderLease, &c); len(r.Unsettled) != 2 || !r.UnsettledEmpty || len(r.Members) != 1 {
 		t.Errorf("with two writes in flight: %+v", r)
 	}
 	c.FailsafeRev = 6
-	if r := f.Snapshot(v.LeaderLease, &c); len(r.Unsettled) != 0 || r.Opening {
+	if r := f.Snapshot(v.LeaderLease, &c); len(r.Unsettled) != 0 || r.UnsettledEmpty {
 		t.Errorf("writes are still unsettled after the set changed: %+v", r)
 	}
 	if r := f.Snapshot(LeaderLease{}, &c); len(r.Members) != 0 {
@@ -54,13 +54,13 @@ func TestFailsafeRounds_UnsettledSetIsContacted(t *testing.T) {
 func TestFailsafeRounds_NoWriteDuringRound(t *testing.T) {
 	var f FailsafeRounds
 	v := View{LeaderLease: LeaderLease{Revision: 10, Sent: 50}}
-	f.Begin()
-	if _, ok := f.Write(&v, nil); ok {
+	f.BeginRound()
+	if _, ok := f.BeginWrite(&v, nil); ok {
 		t.Error("a set is written while promises are being requested")
 	}
-	f.Unconfirmed(60)
-	f.End("the fencer is not responding", 70)
-	if _, ok := f.Write(&v, nil); ok {
+	f.RecordUnconfirmed(60)
+	f.EndRound("the fencer is not responding", 70)
+	if _, ok := f.BeginWrite(&v, nil); ok {
 		t.Error("a set decided before the end of the round is written")
 	}
 	if r := f.Snapshot(v.LeaderLease, &Cluster{}); !r.FencerUnconfirmed || r.DoneAt != 70 || r.Refused == "" {
@@ -70,7 +70,7 @@ func TestFailsafeRounds_NoWriteDuringRound(t *testing.T) {
 		t.Error("the round is still unconfirmed after a later proof of ownership")
 	}
 	v.Failsafe.DoneAt = 70
-	if _, ok := f.Write(&v, nil); !ok {
+	if _, ok := f.BeginWrite(&v, nil); !ok {
 		t.Error("a set decided after the round is not written")
 	}
 }

@@ -98,7 +98,7 @@ func TestRoundInvalid_UsesSetAtEndOfRound(t *testing.T) {
 		}, "b was added"},
 		{"a member may be about to join", func(v *View) { v.Failsafe.Unsettled = []FailsafeMember{{"d", "http://d"}} }, "d was added"},
 		{"the set was emptied", func(v *View) { v.Store.Cluster.Failsafe = nil }, "was removed"},
-		{"the set may be about to be emptied", func(v *View) { v.Failsafe.Opening = true }, "was removed"},
+		{"the set may be about to be emptied", func(v *View) { v.Failsafe.UnsettledEmpty = true }, "was removed"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := cutOff()

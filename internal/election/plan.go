@@ -350,7 +350,7 @@ func NextDecision(v *View, p *Plan, limit time.Duration) time.Duration {
 		limit = min(limit, left+time.Millisecond)
 	}
 	if v.LeaderLease.Held() && v.Policy.FailsafeMode {
-		limit = min(limit, max(v.promisesDue()-v.Now, v.LeaderLease.TTL/24))
+		limit = min(limit, max(v.promisesDue()-v.Now, roundPollInterval(v.LeaderLease.TTL)))
 	}
 	for _, name := range v.Local.Sync.Setting.Names {
 		if _, streams := walsender(v, name); !streams && v.primary() && v.syncGraceLeft(name) > 0 {

@@ -64,7 +64,7 @@ func failsafeRows() []row {
 		no("a round failed recently",
 			func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-500*time.Millisecond, "c" }),
 		no("a renewal is only slightly late", func(v *View) { v.LeaderLease.Sent = testNow - 4*time.Second }),
-		no("a write that removes the set is in flight", func(v *View) { v.Failsafe.Opening = true }),
+		no("a write that removes the set is in flight", func(v *View) { v.Failsafe.UnsettledEmpty = true }),
 		no("the set is kept with failsafe mode off while the lease relies on promises", func(v *View) {
 			v.Policy.FailsafeMode = false
 			v.LeaderLease.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second

@@ -64,14 +64,14 @@ type failsafe struct {
 // writePromisers publishes the failsafe set. From the time the request is sent until the watch shows the new set, a
 // round must include both sets, because a candidate may already have read the new one.
 func (fs *failsafe) writePromisers(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
-	first, ok := fs.facts.Promises.Write(v, members)
+	first, ok := fs.facts.Promises.BeginWrite(v, members)
 	if !ok {
 		return errors.New("did not write the failsafe set: a failsafe round has started since the decision")
 	}
 	err := fs.steps.write(ctx, &fs.steps.writeFailsafe, "",
 		dcs.WriteFailsafe(v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev, members))
 	if errors.Is(err, dcs.ErrUnavailable) && first {
-		fs.facts.Promises.Unwritten()
+		fs.facts.Promises.CancelWrite()
 	}
 	if err != nil {
 		return fmt.Errorf("could not write the failsafe set: %w", err)
@@ -84,7 +84,7 @@ func (fs *failsafe) writePromisers(ctx context.Context, v *election.View, member
 func (fs *failsafe) requestPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
 	promises := &fs.facts.Promises
 	promises.Round++
-	promises.Begin()
+	promises.BeginRound()
 	sent := fs.rt.Now()
 	refused := fs.peers.RequestPromises(ctx, v, promises.Round, members, election.RoundTimeout(v.LeaderLease.TTL))
 	if refused == "" {
@@ -93,11 +93,11 @@ func (fs *failsafe) requestPromises(ctx context.Context, v *election.View, membe
 	if refused == "" {
 		if err := fs.extendByPromises(ctx, v.LeaderLease.Revision, sent); err != nil {
 			refused = err.Error()
-			promises.Unconfirmed(sent)
+			promises.RecordUnconfirmed(sent)
 		}
 	}
 	was := promises.Last.Refused
-	promises.End(refused, fs.rt.Now())
+	promises.EndRound(refused, fs.rt.Now())
 	if refused == "" {
 		promises.OkAt = sent
 		fs.Count.FailsafeRoundsOK.Add(1)

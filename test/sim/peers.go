@@ -174,7 +174,7 @@ func (s adapter) RequestPromises(ctx context.Context, v *election.View, _ uint64
 	}
 	if s.w.bug(BugFailsafeSetReplaced) { // evaluate the round against the set that was queried, not the current one
 		s.Known.Cluster.Failsafe = append(slices.Clip(members), election.FailsafeMember{Name: s.n.name, APIURL: s.n.api})
-		s.Promises.Last.Unsettled, s.Promises.Last.Opening = nil, false
+		s.Promises.Last.Unsettled, s.Promises.Last.UnsettledEmpty = nil, false
 	}
 	return ""
 }

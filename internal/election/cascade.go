@@ -93,7 +93,8 @@ func (c *Cluster) receivesWAL(m *Member) bool {
 		case m.ReplicationState != "streaming" && publishesReplicationState(m.Version):
 			return false
 		}
-		if m = c.member(m.Tags.ReplicateFrom); m == nil || m.Name == c.Leader.Name {
+		m = c.member(m.Tags.ReplicateFrom)
+		if m == nil || m.Name == c.Leader.Name {
 			return true
 		}
 	}

@@ -320,7 +320,8 @@ func lastPromoted(v *View) string {
 		name = v.Self.Name
 	}
 	for _, r := range c.History {
-		if name = r.NewLeader; r.Timeline >= v.Local.Timeline {
+		name = r.NewLeader
+		if r.Timeline >= v.Local.Timeline {
 			return ""
 		}
 	}

@@ -176,7 +176,8 @@ func settingTooWeak(v *View) bool {
 	}
 	sets := []VoterSet{setToWaitFor(v)}
 	if s.QuorumConfig != nil {
-		if sets = s.QuorumConfig.OwnSets(); len(sets) == 0 {
+		sets = s.QuorumConfig.OwnSets()
+		if len(sets) == 0 {
 			sets = s.QuorumConfig.Sets
 		}
 	}

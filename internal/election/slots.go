@@ -80,7 +80,8 @@ func departedAfter(departed []DepartedMember, before, after *Cluster, now Instan
 // is nil if the slot belongs to no member.
 func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 	for i := range s.Cluster.Members {
-		if m = &s.Cluster.Members[i]; pgstate.SlotName(m.Name) == name {
+		m = &s.Cluster.Members[i]
+		if pgstate.SlotName(m.Name) == name {
 			return m, 0
 		}
 	}
@@ -135,7 +136,8 @@ func (v *View) wantedSlot(name string) (w pgstate.WantedSlot, wanted bool) {
 		return w, false
 	}
 	if m, departed := v.Store.SlotUser(name); m != nil {
-		if w, wanted = v.memberSlot(m, departed); wanted {
+		w, wanted = v.memberSlot(m, departed)
+		if wanted {
 			return w, true
 		}
 	}
@@ -143,7 +145,8 @@ func (v *View) wantedSlot(name string) (w pgstate.WantedSlot, wanted bool) {
 		if w.Name != name || v.Self.Tags.NoFailover && !v.LeaderLease.Held() {
 			continue
 		}
-		if w.Permanent = true; !v.LeaderLease.Held() {
+		w.Permanent = true
+		if !v.LeaderLease.Held() {
 			w.Reached = v.Store.Cluster.Status.position(name)
 		}
 		return w, true
@@ -221,7 +224,8 @@ func (v *View) SlotChanges() (c pgstate.SlotChanges) {
 		case wanted && w.Logical() && w.Fits(s) && s.Lost():
 			v.dropLostCopy(&c, &w)
 		case wanted && w.Fits(s) && !v.mustRecreate(s, &w):
-			if w.Reached = v.advanceTarget(&w); w.Reached > s.Position() {
+			w.Reached = v.advanceTarget(&w)
+			if w.Reached > s.Position() {
 				c.Advance = append(c.Advance, w)
 			}
 		case v.Policy.Pause: // no slot is dropped while paused (row H-174)

@@ -76,7 +76,8 @@ func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollb
 	before := &s.Cluster
 	rollback = rolledBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision) || s.Seen && before.Era != c.Era
 	// a restore may bump etcd's revision
-	if rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; rollback {
+	rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev
+	if rollback {
 		if before.LeaderEpoch.Epoch >= s.Rollback.LeaderEpoch.Epoch {
 			s.Rollback.LeaderEpoch, s.Rollback.Sync = before.LeaderEpoch, before.Sync
 		}

@@ -43,7 +43,8 @@ func (v *View) strict() bool {
 // the key is neither active nor needed for the waiver.
 func newHistorySync(v *View, w Waiver) *SyncState {
 	s := leaderOnlySync(v)
-	if s.Waiver = v.Policy.Sync.Waive(w); s.Waiver == "" && !v.Store.Cluster.Sync.Active() {
+	s.Waiver = v.Policy.Sync.Waive(w)
+	if s.Waiver == "" && !v.Store.Cluster.Sync.Active() {
 		return nil
 	}
 	return s

@@ -23,7 +23,7 @@ type leaderKeyWriter struct {
 	storeView *storeView
 	health    *leaderHealth
 	deadline  *fencerDeadline
-	lease     *leaseKeeper
+	lease     *leaseRenewer
 
 	racing Lock // see failsafe
 	race   lease.Race

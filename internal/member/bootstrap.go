@@ -21,7 +21,7 @@ type bootstrapper struct {
 	*shared
 	steps     *stepRunner
 	deadline  *fencerDeadline
-	lease     *leaseKeeper
+	lease     *leaseRenewer
 	leaderKey *leaderKeyWriter
 	jobs      *jobRunner
 	files     *configFiles

@@ -49,7 +49,8 @@ func (fd *fencerDeadline) ensureArmed(ctx context.Context) (armed uint64, err er
 	case ready:
 		return armed, fd.Fencer.mayLead(ctx)
 	}
-	if armed, err = fd.Fencer.arm(ctx, fd.token(leadership)); err != nil {
+	armed, err = fd.Fencer.arm(ctx, fd.token(leadership))
+	if err != nil {
 		return 0, fmt.Errorf("could not arm the fencer: %w", err)
 	}
 	fd.facts.Armed = armed

@@ -36,7 +36,7 @@ type executor struct {
 	steps        *stepRunner
 	storeView    *storeView
 	deadline     *fencerDeadline
-	lease        *leaseKeeper
+	lease        *leaseRenewer
 	leaderKey    *leaderKeyWriter
 	failsafe     *failsafe
 	observer     *observer

@@ -23,8 +23,8 @@ type Facts struct {
 	// reachable.
 	Known    election.Store
 	storeErr string
-	// Keeper holds the state of the member's lease and of the leader lease.
-	lease.Keeper
+	// StateMachine holds the state of the member's lease and of the leader lease.
+	lease.StateMachine
 
 	// Local is the last observation of the local server. Upstream is the member that it is configured to follow.
 	Local      election.Local

@@ -58,7 +58,8 @@ func (sp *stopper) handOver(ctx context.Context, v *election.View, act election.
 	if _, err := sp.server.Control(); err != nil { // the shutdown checkpoint could not be verified
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	if v, act, err = sp.recheckHandOver(ctx, v, act); err != nil {
+	v, act, err = sp.recheckHandOver(ctx, v, act)
+	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
 	start := sp.rt.Now()

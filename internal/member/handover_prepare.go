@@ -88,10 +88,12 @@ func (sp *stopper) measureLag(ctx context.Context, v *election.View, of election
 		if err != nil {
 			return s, err
 		}
-		if s.Flushed, err = sp.server.FlushedLSN(ctx); err == nil {
+		s.Flushed, err = sp.server.FlushedLSN(ctx)
+		if err == nil {
 			s.Replayed, err = sp.peers.Replayed(ctx, of)
 		}
-		if s.Ended = sp.rt.Now(); err == nil {
+		s.Ended = sp.rt.Now()
+		if err == nil {
 			return s, nil
 		}
 		if attempt == maxLagFailures || !sp.rt.Sleep(ctx, lagPollInterval) {

@@ -23,8 +23,8 @@ type Responses struct {
 	SilentSince election.Instant
 	RespondedBy int
 	// Accepts is set if the server still accepted connections at the last observation.
-	Accepts bool
-	gate    gate
+	Accepts        bool
+	earlierCommits earlierCommits
 }
 
 // Responsive reports whether the server responds, even if with an error.
@@ -56,37 +56,42 @@ func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 	if f.Responding {
 		f.SilentSince = l.At
 	}
-	if f.Responding = s.Response != nil && !s.Refused; !f.Responding {
-		f.gate.passed = f.gate.passed || l.Server == election.ServerRunning && free
+	f.Responding = s.Response != nil && !s.Refused
+	if !f.Responding {
+		if l.Server == election.ServerRunning && free {
+			f.earlierCommits.settled = true
+		}
 		return false
 	}
 	f.RespondedBy = s.Postmaster
 	if l.Role != pgstate.RolePrimary {
 		return false
 	}
-	open := f.gate.observe(s.Response, l, !free)
-	inDoubt := !open || s.Unsure || l.SyncSettling()
+	settled := f.earlierCommits.observe(s.Response, l, !free)
+	inDoubt := !settled || s.Unsure || l.SyncSettling()
 	return f.Managed() && inDoubt
 }
 
-// gate delays /primary after a start or promotion until the standbys have confirmed all earlier commits. A restarted
-// primary shows the rows of unconfirmed commits, and they must not be served as committed (section 5 of
-// docs/concepts/safety.md).
-type gate struct {
-	life   postgres.Incarnation // the server run
-	end    pgstate.LSN          // end of the WAL when the server was first observed as a primary
-	passed bool
+// earlierCommits tracks whether the standbys have confirmed the commits from before a start or promotion. /primary
+// fails until then: a restarted primary shows the rows of unconfirmed commits, and they must not be served as committed
+// (section 5 of docs/concepts/safety.md).
+type earlierCommits struct {
+	life    postgres.Incarnation // the server run
+	end     pgstate.LSN          // end of the WAL when the server was first observed as a primary
+	settled bool                 // they are confirmed, or need no confirmation
 }
 
-// observe processes an observation of the local primary and reports whether the gate is open.
-func (g *gate) observe(o *postgres.Observation, l *election.Local, managed bool) bool {
-	if g.life != o.Incarnation() {
-		*g = gate{life: o.Incarnation(), end: max(o.FlushLSN, o.WriteLSN)}
+// observe processes an observation of the local primary and reports whether the commits are settled.
+func (e *earlierCommits) observe(o *postgres.Observation, l *election.Local, managed bool) bool {
+	if e.life != o.Incarnation() {
+		*e = earlierCommits{life: o.Incarnation(), end: max(o.FlushLSN, o.WriteLSN)}
 	}
 	set := l.Sync.Setting
 	noWait := set.Wait == 0 && l.Sync.Known && !l.Sync.Foreign
-	g.passed = g.passed || !managed || noWait || set.Wait > 0 && confirmed(l.Walsenders, set, g.end) >= set.Wait
-	return g.passed
+	if !managed || noWait || set.Wait > 0 && confirmed(l.Walsenders, set, e.end) >= set.Wait {
+		e.settled = true
+	}
+	return e.settled
 }
 
 // confirmed counts the streaming standbys in setting that have flushed the WAL up to lsn.

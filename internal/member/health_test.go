@@ -10,7 +10,7 @@ import (
 )
 
 // A restarted primary shows unconfirmed rows. It fails its health check until they are confirmed.
-func TestGate_WaitsForStandbys(t *testing.T) {
+func TestEarlierCommits_WaitsForStandbys(t *testing.T) {
 	setting := func(wait int) pgstate.LocalSync {
 		return pgstate.LocalSync{Known: true, Setting: pgstate.SyncSetting{Any: true, Wait: wait, Names: []string{"b", "c"}}}
 	}
@@ -18,7 +18,7 @@ func TestGate_WaitsForStandbys(t *testing.T) {
 		return election.Walsender{Name: name, State: "streaming", LSN: lsn}
 	}
 	o := postgres.Observation{Role: pgstate.RolePrimary, StartTime: time.Unix(100, 0), CheckpointerPID: 7, FlushLSN: 500}
-	var g gate
+	var g earlierCommits
 	observe := func(s pgstate.LocalSync, senders ...election.Walsender) bool {
 		return g.observe(&o, &election.Local{Sync: s, Walsenders: senders}, true)
 	}
@@ -60,21 +60,21 @@ func TestGate_WaitsForStandbys(t *testing.T) {
 	if !observe(pgstate.LocalSync{Known: true}) {
 		t.Error("closed although commits wait for no standby")
 	}
-	if l := (election.Local{Sync: setting(1)}); !(&gate{}).observe(&o, &l, false) {
+	if l := (election.Local{Sync: setting(1)}); !(&earlierCommits{}).observe(&o, &l, false) {
 		t.Error("closed in asynchronous mode")
 	}
 }
 
-// A new agent has not read the synchronous mode yet, so its first observation must not open the gate.
-func TestGate_WaitsForStore(t *testing.T) {
+// A new agent has not read the synchronous mode yet, so its first observation must not settle the commits.
+func TestEarlierCommits_WaitsForStore(t *testing.T) {
 	m, _, _ := lone(t)
 	seen := Observation{Postmaster: 7, Response: &postgres.Observation{Role: pgstate.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
 	seen.Server, seen.Role = election.ServerRunning, pgstate.RolePrimary
-	if m.facts.noteResponse(&seen); m.facts.gate.passed {
+	if m.facts.noteResponse(&seen); m.facts.earlierCommits.settled {
 		t.Error("open before the store was read")
 	}
 	m.facts.Known.Seen = true
-	if m.facts.noteResponse(&seen); !m.facts.gate.passed {
+	if m.facts.noteResponse(&seen); !m.facts.earlierCommits.settled {
 		t.Error("closed in asynchronous mode")
 	}
 }

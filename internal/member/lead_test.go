@@ -60,7 +60,7 @@ func servingLeader(t *testing.T) *Member {
 	m.facts.Armed = 3
 	m.facts.Known.Seen = true
 	m.facts.Local = election.Local{Server: election.ServerRunning, Role: pgstate.RolePrimary}
-	m.facts.Responding, m.facts.gate.passed = true, true
+	m.facts.Responding, m.facts.earlierCommits.settled = true, true
 	if m.ServeUntil() <= now {
 		t.Fatal("a serving leader fails its health check")
 	}

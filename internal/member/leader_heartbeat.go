@@ -94,7 +94,7 @@ func (lh *leaderHealth) lastQuorumHeartbeat() (at election.Instant, voters bool)
 
 // leads reports whether the server has the role of a leader and all data visible to clients is confirmed.
 func (lh *leaderHealth) leads() bool {
-	openPrimary := lh.facts.Local.Role == pgstate.RolePrimary && lh.facts.gate.passed
+	openPrimary := lh.facts.Local.Role == pgstate.RolePrimary && lh.facts.earlierCommits.settled
 	standbyLeader := lh.facts.Policy.StandbyCluster && lh.facts.Local.Role == pgstate.RoleStandby
 	// Unlike a primary, a standby leader is not stopped before its key is released.
 	return openPrimary || standbyLeader && lh.facts.Keeps(lh.facts.Leadership.Revision)
@@ -110,7 +110,7 @@ func (m *Member) ServeUntil() election.Instant {
 	}
 	s := m.health.serving()
 	s.HeartbeatAt, s.Voters = m.health.lastQuorumHeartbeat()
-	return m.facts.Keeper.ServeUntil(s)
+	return m.facts.StateMachine.ServeUntil(s)
 }
 
 // ServePermit returns the inputs of ServeUntil for a process that responds to health checks after the agent has exited.
@@ -122,7 +122,7 @@ func (m *Member) ServePermit() lease.Permit {
 		return lease.Permit{}
 	}
 	p := lease.Permit{
-		Lease: leadership, Until: m.facts.Keeper.ServeUntil(m.health.serving()),
+		Lease: leadership, Until: m.facts.StateMachine.ServeUntil(m.health.serving()),
 		FailoverTimeout: m.facts.Policy.Sync.FailoverTimeout,
 	}
 	m.facts.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })

@@ -20,8 +20,8 @@ import (
 // retryPause is the interval between attempts of an operation that must eventually succeed.
 const retryPause = 100 * time.Millisecond
 
-// leaseKeeper renews the member's lease, and proves ownership of the leader key.
-type leaseKeeper struct {
+// leaseRenewer renews the member's lease, and proves ownership of the leader key.
+type leaseRenewer struct {
 	*shared
 	steps     *stepRunner
 	storeView *storeView
@@ -52,69 +52,69 @@ func (m *Member) KeepLease(ctx context.Context, settled func()) error {
 }
 
 // notifySettled reports, once, that the leader lease of the previous agent process has been resumed or dropped.
-func (lk *leaseKeeper) notifySettled() {
-	if lk.settled != nil {
-		lk.settled()
-		lk.settled = nil
+func (lr *leaseRenewer) notifySettled() {
+	if lr.settled != nil {
+		lr.settled()
+		lr.settled = nil
 	}
 }
 
 // waitForRound waits until the next round is due, ProveNow is called, or too few voters have recently had a response
 // from this leader.
-func (lk *leaseKeeper) waitForRound(ctx context.Context, started, next election.Instant) {
+func (lr *leaseRenewer) waitForRound(ctx context.Context, started, next election.Instant) {
 	for ctx.Err() == nil {
-		due := lk.roundDue(started, next)
-		left := due - lk.rt.Now()
+		due := lr.roundDue(started, next)
+		left := due - lr.rt.Now()
 		if left <= 0 && due < next {
 			return
 		}
-		if lk.prove.Wait(ctx, max(left, time.Millisecond)) || lk.rt.Now() >= next {
+		if lr.prove.Wait(ctx, max(left, time.Millisecond)) || lr.rt.Now() >= next {
 			return
 		}
 	}
 }
 
 // roundDue returns next, or an earlier time if the health check needs a proof before then.
-func (lk *leaseKeeper) roundDue(started, next election.Instant) election.Instant {
-	if responded, voters := lk.health.lastQuorumHeartbeat(); voters && lk.facts.Leader().Held() {
-		return min(next, lease.ProofDue(responded, started, lk.facts.Policy.Sync.FailoverTimeout))
+func (lr *leaseRenewer) roundDue(started, next election.Instant) election.Instant {
+	if responded, voters := lr.health.lastQuorumHeartbeat(); voters && lr.facts.Leader().Held() {
+		return min(next, lease.ProofDue(responded, started, lr.facts.Policy.Sync.FailoverTimeout))
 	}
 	return next
 }
 
 // env returns the inputs of the lease state machine.
-func (lk *leaseKeeper) env() lease.Env {
-	l := &lk.facts.Known.Cluster.Leader
+func (lr *leaseRenewer) env() lease.Env {
+	l := &lr.facts.Known.Cluster.Leader
 	return lease.Env{
-		Now:           lk.rt.Now(),
-		TTL:           lk.facts.Policy.TTL,
-		Margin:        lk.facts.MarginOf(lk.facts.Leadership),
-		Paused:        lk.facts.Policy.Pause,
-		Bootstrapping: lk.facts.Job.Kind == election.JobBootstrap,
-		HasLeaderKey:  l.Present && l.Lease == lk.facts.Lease.ID,
-		Winning:       lk.steps.win.busy,
+		Now:           lr.rt.Now(),
+		TTL:           lr.facts.Policy.TTL,
+		Margin:        lr.facts.MarginOf(lr.facts.Leadership),
+		Paused:        lr.facts.Policy.Pause,
+		Bootstrapping: lr.facts.Job.Kind == election.JobBootstrap,
+		HasLeaderKey:  l.Present && l.Lease == lr.facts.Lease.ID,
+		Winning:       lr.steps.win.busy,
 	}
 }
 
 // round renews the lease and proves ownership of the leader key once. It returns the time until the next round.
-func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
-	e := lk.env()
-	r := lk.facts.Next(e)
-	if r.Do == lease.Prove && lk.facts.resigned() {
+func (lr *leaseRenewer) round(ctx context.Context) time.Duration {
+	e := lr.env()
+	r := lr.facts.Next(e)
+	if r.Do == lease.Prove && lr.facts.resigned() {
 		return r.Retry // a leader that has resigned no longer renews its lease
 	}
 	switch r.Do {
 	case lease.Grant:
-		if err := lk.grant(ctx, e.TTL); err != nil {
-			lk.storeView.storeFailed(err)
+		if err := lr.grant(ctx, e.TTL); err != nil {
+			lr.storeView.storeFailed(err)
 			return r.Retry
 		}
 		return r.Interval
 	case lease.DropClaim:
-		lk.deadline.drop(ctx)
+		lr.deadline.drop(ctx)
 		return 0
 	case lease.Abandon:
-		lk.log.Warn(
+		lr.log.Warn(
 			"abandoning the lease: a leader key that this agent did not write is attached to it",
 			zap.Int64("lease", int64(r.Lease)),
 		)
@@ -123,50 +123,50 @@ func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
 		return r.Retry
 	default:
 	}
-	resp, err := lk.sendRound(ctx, r)
+	resp, err := lr.sendRound(ctx, r)
 	if err != nil {
-		lk.storeView.storeFailed(err)
-		lk.Count.RenewalsFailed.Add(1)
+		lr.storeView.storeFailed(err)
+		lr.Count.RenewalsFailed.Add(1)
 		return r.Retry
 	}
 	if !resp.Holds {
-		lk.lost(ctx, r.Lease)
+		lr.lost(ctx, r.Lease)
 		return r.Retry
 	}
-	lk.Count.RenewalsOK.Add(1)
-	leadership, same := lk.facts.Proven(r, resp)
+	lr.Count.RenewalsOK.Add(1)
+	leadership, same := lr.facts.Proven(r, resp)
 	switch {
 	case !same:
 		return 0
-	case leadership.Held() && !lk.deadline.extend(ctx, leadership):
+	case leadership.Held() && !lr.deadline.extend(ctx, leadership):
 		return r.Retry
 	}
-	if lk.shouldChangeTTL(e) {
-		lk.changeTTL(ctx, e.TTL)
+	if lr.shouldChangeTTL(e) {
+		lr.changeTTL(ctx, e.TTL)
 	}
-	return max(r.Interval-(lk.rt.Now()-resp.Sent), 10*time.Millisecond)
+	return max(r.Interval-(lr.rt.Now()-resp.Sent), 10*time.Millisecond)
 }
 
-func (lk *leaseKeeper) shouldChangeTTL(e lease.Env) bool {
+func (lr *leaseRenewer) shouldChangeTTL(e lease.Env) bool {
 	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
-	ttlChanged := lk.facts.Known.Seen && lk.facts.NeedsNewTTL(e.TTL)
-	return ttlChanged && lk.facts.Job.Kind == election.JobNone && !lk.facts.offering()
+	ttlChanged := lr.facts.Known.Seen && lr.facts.NeedsNewTTL(e.TTL)
+	return ttlChanged && lr.facts.Job.Kind == election.JobNone && !lr.facts.offering()
 }
 
 // sendRound sends the requests of one round to the store.
-func (lk *leaseKeeper) sendRound(ctx context.Context, r lease.Round) (lease.Response, error) {
-	ctx, cancel := lk.rt.WithTimeout(ctx, r.Timeout)
+func (lr *leaseRenewer) sendRound(ctx context.Context, r lease.Round) (lease.Response, error) {
+	ctx, cancel := lr.rt.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	if r.Do == lease.Prove {
-		return lk.proof(ctx, r.Lease, r.LeaderLease.Revision)
+		return lr.proof(ctx, r.Lease, r.LeaderLease.Revision)
 	}
-	resp, err := lk.keepAlive(ctx, r.Lease)
+	resp, err := lr.keepAlive(ctx, r.Lease)
 	if err != nil || !resp.Holds {
 		return resp, err
 	}
 	if r.Do == lease.ProveClaim {
 		// This transaction writes nothing, and succeeds while the claim exists.
-		res, err := lk.store.Apply(
+		res, err := lr.store.Apply(
 			ctx,
 			dcs.Txn{
 				If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.LeaderLease.Revision}},
@@ -177,18 +177,18 @@ func (lk *leaseKeeper) sendRound(ctx context.Context, r lease.Round) (lease.Resp
 		}
 		resp.Holds = res.Done
 	}
-	lk.storeView.storeResponded()
+	lr.storeView.storeResponded()
 	return resp, nil
 }
 
 // proof proves ownership of the leader key: a keep-alive followed by a read of the key, within one raft term. The
 // result does not hold if the key belongs to another member, the key is missing, or its lease has expired.
-func (lk *leaseKeeper) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Response, error) {
-	resp, err := lk.keepAlive(ctx, id)
+func (lr *leaseRenewer) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Response, error) {
+	resp, err := lr.keepAlive(ctx, id)
 	if err != nil || !resp.Holds {
 		return resp, err
 	}
-	p, err := lk.store.Prove(ctx)
+	p, err := lr.store.Prove(ctx)
 	if err != nil {
 		return resp, fmt.Errorf("could not verify ownership of the leader key: %w", err)
 	}
@@ -198,19 +198,20 @@ func (lk *leaseKeeper) proof(ctx context.Context, id election.LeaseID, revision 
 		return resp, fmt.Errorf("could not verify ownership of the leader key: the consensus store's term changed "+
 			"from %d to %d during the check", resp.Term, p.RaftTerm)
 	}
-	lk.storeView.storeResponded()
+	lr.storeView.storeResponded()
 	if p.Present && p.Leader.Lease == id {
 		resp.Key = p.Leader.ModRevision
 	}
-	if resp.Holds = resp.Key == revision; !resp.Holds {
-		lk.storeView.contradicted(p, revision)
+	resp.Holds = resp.Key == revision
+	if !resp.Holds {
+		lr.storeView.contradicted(p, revision)
 	}
 	return resp, nil
 }
 
-func (lk *leaseKeeper) keepAlive(ctx context.Context, id election.LeaseID) (lease.Response, error) {
-	sent := lk.rt.Now()
-	ka, err := lk.store.KeepAlive(ctx, id)
+func (lr *leaseRenewer) keepAlive(ctx context.Context, id election.LeaseID) (lease.Response, error) {
+	sent := lr.rt.Now()
+	ka, err := lr.store.KeepAlive(ctx, id)
 	if errors.Is(err, dcs.ErrLeaseNotFound) {
 		return lease.Response{}, nil
 	}
@@ -221,142 +222,142 @@ func (lk *leaseKeeper) keepAlive(ctx context.Context, id election.LeaseID) (leas
 }
 
 // holdPaused keeps extending the deadline of an armed fencer while the cluster is paused.
-func (lk *leaseKeeper) holdPaused(ctx context.Context) {
-	f := lk.Fencer.View()
-	until := lk.facts.HoldOff(f, lk.env())
+func (lr *leaseRenewer) holdPaused(ctx context.Context) {
+	f := lr.Fencer.View()
+	until := lr.facts.HoldOff(f, lr.env())
 	if until == 0 {
 		return
 	}
 	// Keep the revision that the fencer was last armed for.
-	revision := cmp.Or(lk.facts.Leadership.Revision, f.Revision)
-	if err := lk.Fencer.renew(ctx, lk.facts.Armed, f.Lease, revision, until); err != nil {
-		lk.log.Warn("could not postpone the fencer's deadline while the cluster is paused", zap.Error(err))
+	revision := cmp.Or(lr.facts.Leadership.Revision, f.Revision)
+	if err := lr.Fencer.renew(ctx, lr.facts.Armed, f.Lease, revision, until); err != nil {
+		lr.log.Warn("could not postpone the fencer's deadline while the cluster is paused", zap.Error(err))
 	}
 }
 
 // newLease requests a lease from the store.
-func (lk *leaseKeeper) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
-	sent := lk.rt.Now()
-	ctx, cancel := lk.rt.WithTimeout(ctx, lease.GrantTimeout(ttl))
+func (lr *leaseRenewer) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
+	sent := lr.rt.Now()
+	ctx, cancel := lr.rt.WithTimeout(ctx, lease.GrantTimeout(ttl))
 	defer cancel()
-	g, err := lk.store.Grant(ctx, ttl)
+	g, err := lr.store.Grant(ctx, ttl)
 	if err != nil {
 		return lease.Lease{}, fmt.Errorf("could not create a lease: %w", err)
 	}
 	return lease.Lease{ID: g.ID, TTL: g.TTL, RequestedTTL: ttl, Sent: sent}, nil
 }
 
-func (lk *leaseKeeper) grant(ctx context.Context, ttl time.Duration) error {
-	l, err := lk.newLease(ctx, ttl)
+func (lr *leaseRenewer) grant(ctx context.Context, ttl time.Duration) error {
+	l, err := lr.newLease(ctx, ttl)
 	if err != nil {
 		return err
 	}
-	lk.facts.Granted(l)
-	lk.Wake()
+	lr.facts.Granted(l)
+	lr.Wake()
 	return nil
 }
 
 // lost handles a response showing that the lease or the leader key has changed.
-func (lk *leaseKeeper) lost(ctx context.Context, id election.LeaseID) {
-	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
+func (lr *leaseRenewer) lost(ctx context.Context, id election.LeaseID) {
+	ctx, cancel := lr.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	if gone, err := lk.store.LeaseGone(ctx, id); err == nil && gone {
-		lk.facts.Expired(id)
-		lk.log.Warn("the member's lease in the consensus store has expired or was revoked",
+	if gone, err := lr.store.LeaseGone(ctx, id); err == nil && gone {
+		lr.facts.Expired(id)
+		lr.log.Warn("the member's lease in the consensus store has expired or was revoked",
 			zap.Int64("lease", int64(id)))
 	}
-	lk.Wake()
+	lr.Wake()
 }
 
 // fresh returns the member's lease, renewing it first unless that was done a moment ago. It is called before a key is
 // attached to the lease.
-func (lk *leaseKeeper) fresh(ctx context.Context) (l lease.Lease, err error) {
-	l = lk.facts.Lease
+func (lr *leaseRenewer) fresh(ctx context.Context) (l lease.Lease, err error) {
+	l = lr.facts.Lease
 	switch {
 	case l.ID == 0:
 		return l, errors.New("the member has no lease in the consensus store yet")
-	case lk.facts.Fresh(lk.rt.Now()):
+	case lr.facts.Fresh(lr.rt.Now()):
 		return l, nil
 	}
-	resp, err := lk.keepAlive(ctx, l.ID)
+	resp, err := lr.keepAlive(ctx, l.ID)
 	if err == nil && !resp.Holds {
 		err = dcs.ErrLeaseNotFound
 	}
 	if err != nil {
 		return l, err
 	}
-	lk.facts.KeptAlive(l.ID, resp)
-	return lk.facts.Lease, nil
+	lr.facts.KeptAlive(l.ID, resp)
+	return lr.facts.Lease, nil
 }
 
 // changeTTL switches to a lease with a new TTL. The old lease is kept until the leader key is known to be attached to
 // the new one, and the shorter TTL applies until then (hazard 4 in docs/concepts/safety.md).
-func (lk *leaseKeeper) changeTTL(ctx context.Context, ttl time.Duration) {
-	if !lk.steps.hold(&lk.steps.win) {
+func (lr *leaseRenewer) changeTTL(ctx context.Context, ttl time.Duration) {
+	if !lr.steps.hold(&lr.steps.win) {
 		return // the leader key is being acquired; retry in the next round
 	}
-	defer lk.Wake() // an acquisition that was blocked by this step is decided again
-	defer lk.steps.unhold(&lk.steps.win)
-	if !lk.facts.MayExchange(lk.Fencer.View()) {
+	defer lr.Wake() // an acquisition that was blocked by this step is decided again
+	defer lr.steps.unhold(&lr.steps.win)
+	if !lr.facts.MayExchange(lr.Fencer.View()) {
 		return
 	}
-	l, err := lk.newLease(ctx, ttl)
+	l, err := lr.newLease(ctx, ttl)
 	if err != nil {
-		lk.log.Warn("could not create a lease with the new ttl", zap.Error(err))
+		lr.log.Warn("could not create a lease with the new ttl", zap.Error(err))
 		return
 	}
 	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
-	before := lk.facts.Exchange(l)
-	if leadership := lk.facts.Leadership; leadership.Held() {
-		revision, err := lk.reattach(ctx, leadership, l)
+	before := lr.facts.Exchange(l)
+	if leadership := lr.facts.Leadership; leadership.Held() {
+		revision, err := lr.reattach(ctx, leadership, l)
 		if err != nil {
-			lk.facts.Lease = before // retry in the next round
-			lk.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
+			lr.facts.Lease = before // retry in the next round
+			lr.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
 			return
 		}
-		lk.facts.Moved(leadership.Revision, revision, l)
-		lk.deadline.refreshToken(ctx)
+		lr.facts.Moved(leadership.Revision, revision, l)
+		lr.deadline.refreshToken(ctx)
 	}
-	lk.Wake()
-	lk.ProveNow()
+	lr.Wake()
+	lr.ProveNow()
 }
 
 // reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
 // because the key is attached to one of the two leases and only that one may be renewed.
-func (lk *leaseKeeper) reattach(ctx context.Context, leadership election.LeaderLease, l lease.Lease) (int64, error) {
-	end := leadership.DemoteAt(lk.facts.MarginOf(leadership))
-	epoch := lk.facts.Known.Cluster.LeaderEpoch
+func (lr *leaseRenewer) reattach(ctx context.Context, leadership election.LeaderLease, l lease.Lease) (int64, error) {
+	end := leadership.DemoteAt(lr.facts.MarginOf(leadership))
+	epoch := lr.facts.Known.Cluster.LeaderEpoch
 	epoch.TTL = l.TTL
-	if err := lk.deadline.shorten(ctx, leadership, l); err != nil {
+	if err := lr.deadline.shorten(ctx, leadership, l); err != nil {
 		return 0, err
 	}
-	txn := dcs.ReattachLeader(lk.name, l.ID, leadership.Revision, epoch)
+	txn := dcs.ReattachLeader(lr.name, l.ID, leadership.Revision, epoch)
 	for {
-		revision, done, err := lk.tryReattach(ctx, txn, l.ID)
+		revision, done, err := lr.tryReattach(ctx, txn, l.ID)
 		switch {
 		case done:
 			return revision, nil
 		case err == nil:
 			return 0, errors.New("the keys in the consensus store were changed concurrently")
-		case lk.rt.Now() >= end:
+		case lr.rt.Now() >= end:
 			return 0, err
 		}
-		if !lk.rt.Sleep(ctx, retryPause) {
+		if !lr.rt.Sleep(ctx, retryPause) {
 			return 0, ctx.Err()
 		}
 	}
 }
 
-func (lk *leaseKeeper) tryReattach(
+func (lr *leaseRenewer) tryReattach(
 	ctx context.Context, txn dcs.Txn, id election.LeaseID,
 ) (revision int64, done bool, err error) {
-	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
+	ctx, cancel := lr.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	res, err := lk.store.Apply(ctx, txn)
+	res, err := lr.store.Apply(ctx, txn)
 	if err != nil || res.Done {
 		return res.Revision, res.Done, err
 	}
-	p, err := lk.store.Prove(ctx)
+	p, err := lr.store.Prove(ctx)
 	// An earlier attempt may have succeeded.
 	return p.Leader.ModRevision, err == nil && p.Present && p.Leader.Lease == id, err
 }

@@ -64,7 +64,7 @@ type Member struct {
 	storeView    *storeView
 	health       *leaderHealth
 	deadline     *fencerDeadline
-	lease        *leaseKeeper
+	lease        *leaseRenewer
 	leaderKey    *leaderKeyWriter
 	failsafe     *failsafe
 	heartbeats   *heartbeatSender
@@ -115,7 +115,7 @@ func New(o Options) *Member {
 	m.storeView = &storeView{shared: sh}
 	m.health = &leaderHealth{shared: sh, storeView: m.storeView}
 	m.deadline = &fencerDeadline{shared: sh, arming: rt.NewLock(), extended: o.Extended}
-	m.lease = &leaseKeeper{
+	m.lease = &leaseRenewer{
 		shared: sh, steps: m.steps, storeView: m.storeView, health: m.health, deadline: m.deadline,
 		renewalOffset: o.RenewalOffset,
 	}

@@ -130,7 +130,7 @@ func (ob *observer) untilObservation(settling bool) (d time.Duration) {
 	d = AlignWait(now, ob.facts.Policy.LoopWait, ob.facts.Policy.LoopWait)
 	primary := ob.facts.Managed() && ob.facts.Local.Role == pgstate.RolePrimary
 	switch {
-	case primary && ob.facts.Responding && !ob.facts.gate.passed && now-ob.facts.Local.Since < confirmTimeout:
+	case primary && ob.facts.Responding && !ob.facts.earlierCommits.settled && now-ob.facts.Local.Since < confirmTimeout:
 		d = observeConfirmInterval
 	case settling, ob.awaitsCascadingCandidate():
 		d = observeSettlingInterval

@@ -55,7 +55,7 @@ type failsafe struct {
 	*shared
 	steps    *stepRunner
 	deadline *fencerDeadline
-	lease    *leaseKeeper
+	lease    *leaseRenewer
 
 	// racing is held while a promise is persisted and while a leader race begins.
 	racing Lock

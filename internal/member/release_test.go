@@ -39,7 +39,7 @@ func TestRelease_Outcomes(t *testing.T) {
 			key := leaderKey(t, m)
 			if (err != nil) != c.kept || key.Present != c.kept || m.facts.Leadership.Revision != key.ModRevision ||
 				m.facts.Releasing != 0 {
-				t.Errorf("%s: %v, key %+v, keeper %+v", name, err, key, m.facts.Keeper)
+				t.Errorf("%s: %v, key %+v, state %+v", name, err, key, m.facts.StateMachine)
 			}
 			if c.kept && (key.ModRevision != before) != c.rewritten || !c.kept && h.fence().Armed {
 				t.Errorf("%s: revision %d, was %d; armed: %t", name, key.ModRevision, before, h.fence().Armed)

@@ -14,101 +14,101 @@ import (
 // only if the store still shows the same revision attached to a live lease (hazard 8 in docs/concepts/safety.md).
 
 // resume retries until the store has responded or the token's deadline has passed.
-func (lk *leaseKeeper) resume(ctx context.Context) {
-	st, _ := lk.Fencer.State()
-	f := lk.Fencer.View()
+func (lr *leaseRenewer) resume(ctx context.Context) {
+	st, _ := lr.Fencer.State()
+	f := lr.Fencer.View()
 	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
 	left := st.Policy == fencer.PolicyObserve && runsPrimary
-	until := lk.facts.Resume(f, left, lk.env())
-	for lk.rt.Now() < until && ctx.Err() == nil {
-		resp, err := lk.tryProof(ctx, min(StoreTimeout, until-lk.rt.Now()), f)
+	until := lr.facts.Resume(f, left, lr.env())
+	for lr.rt.Now() < until && ctx.Err() == nil {
+		resp, err := lr.tryProof(ctx, min(StoreTimeout, until-lr.rt.Now()), f)
 		switch {
 		case err != nil:
-			lk.log.Warn(
+			lr.log.Warn(
 				"could not confirm the leader lease of the previous agent process in the consensus store; retrying",
 				zap.Error(err))
-			if !lk.rt.Sleep(ctx, retryPause) {
+			if !lr.rt.Sleep(ctx, retryPause) {
 				return
 			}
 		case resp.Holds:
-			lk.resumeLease(ctx, f, resp, st.Token)
+			lr.resumeLease(ctx, f, resp, st.Token)
 			return
 		case resp.Key != 0: // no other member attaches a key to this lease
 			f.Revision = resp.Key // the previous process died after writing the key and before updating the fencer
 		default:
-			lk.log.Warn("leader lease was lost while the agent was not running",
+			lr.log.Warn("leader lease was lost while the agent was not running",
 				zap.Int64("leader_revision", f.Revision))
-			lk.deadline.disarmExpired(ctx, f.Arm)
+			lr.deadline.disarmExpired(ctx, f.Arm)
 			return
 		}
 	}
 }
 
-func (lk *leaseKeeper) tryProof(
+func (lr *leaseRenewer) tryProof(
 	ctx context.Context, within election.Instant, f election.Fencer,
 ) (lease.Response, error) {
-	ctx, cancel := lk.rt.WithTimeout(ctx, within)
+	ctx, cancel := lr.rt.WithTimeout(ctx, within)
 	defer cancel()
-	return lk.proof(ctx, f.Lease, f.Revision)
+	return lr.proof(ctx, f.Lease, f.Revision)
 }
 
 // resumeLease continues the leader lease of the previous agent process.
-func (lk *leaseKeeper) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
+func (lr *leaseRenewer) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
 	// the previous process may have just completed a quorum failover
-	lk.facts.sync.ServeFrom = max(lk.facts.sync.ServeFrom, t.ServeFrom)
-	lk.facts.Resumed(f, resp)
-	leadership := lk.reclaim(ctx, lk.facts.Leadership)
+	lr.facts.sync.ServeFrom = max(lr.facts.sync.ServeFrom, t.ServeFrom)
+	lr.facts.Resumed(f, resp)
+	leadership := lr.reclaim(ctx, lr.facts.Leadership)
 	if !leadership.Held() {
-		lk.deadline.disarmExpired(ctx, f.Arm)
+		lr.deadline.disarmExpired(ctx, f.Arm)
 		return
 	}
-	lk.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", leadership.Revision))
+	lr.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", leadership.Revision))
 	if !f.Armed {
-		if _, err := lk.deadline.ensureArmed(ctx); err != nil {
-			lk.log.Error("could not re-arm the fencer", zap.Error(err))
+		if _, err := lr.deadline.ensureArmed(ctx); err != nil {
+			lr.log.Error("could not re-arm the fencer", zap.Error(err))
 		}
-	} else if w := lk.Fencer.Watchdog; w != nil && w(leadership.TTL) != t.Watchdog {
-		lk.deadline.refreshToken(ctx)
+	} else if w := lr.Fencer.Watchdog; w != nil && w(leadership.TTL) != t.Watchdog {
+		lr.deadline.refreshToken(ctx)
 	}
-	lk.deadline.extend(ctx, leadership)
+	lr.deadline.extend(ctx, leadership)
 }
 
 // reclaim rewrites the leader key of the previous agent process. A handover, release or change of the sync key by that
 // process may still be in flight, and is conditional on the old revision. reclaim returns the current leader lease, if
 // any.
-func (lk *leaseKeeper) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
-	lk.facts.Release(leadership.Revision)
-	done := lk.rt.Go(func(ctx context.Context) {
+func (lr *leaseRenewer) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
+	lr.facts.Release(leadership.Revision)
+	done := lr.rt.Go(func(ctx context.Context) {
 		// The restart has used up an unknown part of the fencer's deadline, so the first renewal cannot wait.
-		for pause := retryPause; lk.rt.Sleep(ctx, pause); pause = election.RenewInterval(leadership.TTL) {
-			lk.renewUnclaimed(ctx, leadership)
+		for pause := retryPause; lr.rt.Sleep(ctx, pause); pause = election.RenewInterval(leadership.TTL) {
+			lr.renewUnclaimed(ctx, leadership)
 		}
 	})
-	kept, err := lk.rewrite(ctx, leadership)
+	kept, err := lr.rewrite(ctx, leadership)
 	done()
 	if err != nil || !kept {
-		lk.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
-		lk.facts.Lose(leadership)
+		lr.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
+		lr.facts.Lose(leadership)
 	}
-	return lk.facts.Leader()
+	return lr.facts.Leader()
 }
 
 // renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
 // for example when it is full. That must not stop the running server. The server is writable, so the key has not been
 // given up: that happens only after a shutdown.
-func (lk *leaseKeeper) renewUnclaimed(ctx context.Context, leadership election.LeaderLease) {
-	st, alive := lk.Fencer.State()
+func (lr *leaseRenewer) renewUnclaimed(ctx context.Context, leadership election.LeaderLease) {
+	st, alive := lr.Fencer.State()
 	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
 	if !alive || !st.Armed || !runsPrimary {
 		return
 	}
-	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
+	ctx, cancel := lr.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	if resp, err := lk.proof(ctx, leadership.Lease, leadership.Revision); err == nil && resp.Holds {
+	if resp, err := lr.proof(ctx, leadership.Lease, leadership.Revision); err == nil && resp.Holds {
 		leadership.Sent = resp.Sent
 		leadership.TTL = min(resp.TTL, leadership.TTL)
-		lk.deadline.extend(ctx, leadership)
-		lk.notifySettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
+		lr.deadline.extend(ctx, leadership)
+		lr.notifySettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
 	}
 }
 

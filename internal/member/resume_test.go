@@ -18,7 +18,7 @@ func restarted(t *testing.T) (m *Member, h *host, before election.LeaderLease) {
 	t.Helper()
 	m, h = asPrimary(t)
 	before = m.facts.Leadership
-	m.facts.Keeper, m.facts.Known = lease.Keeper{}, election.Store{}
+	m.facts.StateMachine, m.facts.Known = lease.StateMachine{}, election.Store{}
 	pass(time.Second)
 	return m, h, before
 }

@@ -14,25 +14,25 @@ import (
 // be in flight. Rewriting the key under the same lease changes its revision, so the old request can no longer succeed;
 // if the rewrite fails, the old request has already succeeded. The leader epoch is rewritten too, because votes refer
 // to the revision that both keys share.
-func (lk *leaseKeeper) rewrite(ctx context.Context, leadership election.LeaderLease) (kept bool, err error) {
-	deadline := lk.rt.Now() + forever
+func (lr *leaseRenewer) rewrite(ctx context.Context, leadership election.LeaderLease) (kept bool, err error) {
+	deadline := lr.rt.Now() + forever
 	for {
-		revision, known := lk.tryRewrite(ctx, leadership)
+		revision, known := lr.tryRewrite(ctx, leadership)
 		if known {
-			if lk.facts.resigned() && revision != 0 {
-				lk.facts.unhealthy.resigned.Revision = revision // or the renewals would resume
+			if lr.facts.resigned() && revision != 0 {
+				lr.facts.unhealthy.resigned.Revision = revision // or the renewals would resume
 			}
-			lk.facts.Settled(leadership.Revision, revision)
+			lr.facts.Settled(leadership.Revision, revision)
 			if revision != 0 {
-				lk.deadline.refreshToken(ctx)
+				lr.deadline.refreshToken(ctx)
 			}
 			return revision != 0, nil
 		}
-		deadline = min(deadline, lk.rt.Now()+lk.releaseTimeout(leadership)) // the agent may have begun to stop
-		if lk.rt.Now() >= deadline {
+		deadline = min(deadline, lr.rt.Now()+lr.releaseTimeout(leadership)) // the agent may have begun to stop
+		if lr.rt.Now() >= deadline {
 			return false, errors.New("could not determine whether the request took effect: the agent is stopping")
 		}
-		if !lk.rt.Sleep(ctx, retryPause) {
+		if !lr.rt.Sleep(ctx, retryPause) {
 			return false, fmt.Errorf("could not determine whether the request took effect: %w", ctx.Err())
 		}
 	}
@@ -40,21 +40,22 @@ func (lk *leaseKeeper) rewrite(ctx context.Context, leadership election.LeaderLe
 
 // tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
 // the outcome is still unknown.
-func (lk *leaseKeeper) tryRewrite(ctx context.Context, leadership election.LeaderLease) (revision int64, known bool) {
-	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
+func (lr *leaseRenewer) tryRewrite(ctx context.Context, leadership election.LeaderLease) (revision int64, known bool) {
+	ctx, cancel := lr.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	c, err := lk.store.Load(ctx)
+	c, err := lr.store.Load(ctx)
 	if err != nil {
 		return 0, false
 	}
-	if lk.now().Store.Supersedes(&c) {
+	if lr.now().Store.Supersedes(&c) {
 		return 0, true
 	}
-	if revision, known = lease.ResolveRelease(leadership, &c, lk.name); known {
+	revision, known = lease.ResolveRelease(leadership, &c, lr.name)
+	if known {
 		return revision, true
 	}
 	leadership.Revision = revision
-	res, err := lk.store.Apply(ctx, dcs.RewriteLeader(c, leadership, lk.name))
+	res, err := lr.store.Apply(ctx, dcs.RewriteLeader(c, leadership, lr.name))
 	if err != nil || !res.Done {
 		return 0, false // the caller retries
 	}
@@ -63,9 +64,9 @@ func (lk *leaseKeeper) tryRewrite(ctx context.Context, leadership election.Leade
 
 // releaseTimeout returns how long a release waits for the store. Only a stopping member gives up, at the latest when
 // the key expires with its lease.
-func (lk *leaseKeeper) releaseTimeout(leadership election.LeaderLease) election.Instant {
-	if !lk.facts.stopping {
+func (lr *leaseRenewer) releaseTimeout(leadership election.LeaderLease) election.Instant {
+	if !lr.facts.stopping {
 		return forever
 	}
-	return max(0, min(leadership.ExpiresAt()-lk.rt.Now(), election.ReleaseTimeout))
+	return max(0, min(leadership.ExpiresAt()-lr.rt.Now(), election.ReleaseTimeout))
 }

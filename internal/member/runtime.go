@@ -7,7 +7,7 @@
 //
 // [Member] runs the decision loop. The work is done by its parts:
 //
-//   - Leadership: leaseKeeper, leaderKeyWriter, fencerDeadline, failsafe and leaderHealth.
+//   - Leadership: leaseRenewer, leaderKeyWriter, fencerDeadline, failsafe and leaderHealth.
 //   - Quorum failover: heartbeatSender, voter and syncSet.
 //   - Observation: storeView, observer, faultMonitor and publisher.
 //   - The server: configFiles, stopper, starter, dataJobs and bootstrapper.

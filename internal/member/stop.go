@@ -53,7 +53,7 @@ type stopper struct {
 	steps        *stepRunner
 	storeView    *storeView
 	deadline     *fencerDeadline
-	lease        *leaseKeeper
+	lease        *leaseRenewer
 	leaderKey    *leaderKeyWriter
 	heartbeats   *heartbeatSender
 	observer     *observer
@@ -156,7 +156,8 @@ func (sp *stopper) stopCleanly(ctx context.Context, p stopPlan) error {
 	if p.transfer != nil && err == nil {
 		var c Control
 		var end pgstate.LSN
-		if c, end, err = sp.awaitShutdownCheckpoint(wait, before); err == nil {
+		c, end, err = sp.awaitShutdownCheckpoint(wait, before)
+		if err == nil {
 			if err = p.transfer(wait, c, end); err == nil || wait.Err() == nil {
 				sp.awaitExit(ctx, 0) // the next primary archives what is left
 			}

@@ -104,10 +104,12 @@ func (f *Facts) detectCrash(s *Observation, at election.Instant) (crashed bool) 
 	switch {
 	case s.Response != nil && s.Response.CheckpointerPID != 0:
 		now := s.Response.Incarnation()
-		if f.unhealthy.run = now; !now.Start.Equal(before.Start) {
+		f.unhealthy.run = now
+		if !now.Start.Equal(before.Start) {
 			f.unhealthy.runSince = at
 		}
-		if crashed = now.Start.Equal(before.Start) && now.Checkpointer != before.Checkpointer; crashed {
+		crashed = now.Start.Equal(before.Start) && now.Checkpointer != before.Checkpointer
+		if crashed {
 			f.unhealthy.reinitializedAt = at
 		}
 	case s.Server == election.ServerDown:

@@ -71,7 +71,8 @@ func (dj *dataJobs) convertData(ctx context.Context, v *election.View) error {
 	if c, err := dj.server.Control(); err != nil || !c.ShutDown {
 		return errors.Join(errUncleanExit, err)
 	}
-	if u.End, err = dj.server.ShutdownEnd(); err != nil {
+	u.End, err = dj.server.ShutdownEnd()
+	if err != nil {
 		return err
 	}
 	if err := dj.awaitStandbys(ctx, v, u.End); err != nil {

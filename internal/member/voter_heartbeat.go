@@ -62,7 +62,8 @@ func (f *Facts) heartbeatTarget(last leader) leader {
 	}
 	next := leader{revision: c.Leader.ModRevision, lost: last.lost && last.revision == c.Leader.ModRevision}
 	m, known := c.Member(c.Leader.Name)
-	if next.Member = m; !known && last.Name == c.Leader.Name {
+	next.Member = m
+	if !known && last.Name == c.Leader.Name {
 		next.Member = last.Member
 	}
 	if next.APIURL == "" && next.ConnURL == "" {

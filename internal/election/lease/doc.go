@@ -2,7 +2,7 @@
 // still the one that this agent wrote. It is pure: it takes the time and the store's responses, and returns requests
 // and deadlines. The agent and the simulator execute the requests and provide any locking.
 //
-// A Keeper is in one of these states:
+// A StateMachine is in one of these states:
 //
 //	state     | holds                              | action in each round               | ends with
 //	----------|------------------------------------|------------------------------------|----------------------------

@@ -25,15 +25,15 @@ const (
 )
 
 // Extend returns the fencer request that must succeed before a new proof extends the leader lease.
-func (k Keeper) Extend(own election.LeaderLease, f election.Fencer, paused bool) FencerAction {
+func (sm StateMachine) Extend(own election.LeaderLease, f election.Fencer, paused bool) FencerAction {
 	switch {
-	case k.Armed == 0 && f.Alive:
+	case sm.Armed == 0 && f.Alive:
 		return Nothing
-	case k.Armed == 0:
+	case sm.Armed == 0:
 		return Refused
-	case k.Leadership.Held() && (k.Leadership.Revision != own.Revision || k.Leadership.TTL < own.TTL):
+	case sm.Leadership.Held() && (sm.Leadership.Revision != own.Revision || sm.Leadership.TTL < own.TTL):
 		return Refused
-	case f.Alive && !f.Armed && paused && k.Keeps(own.Revision): // a release disarms it deliberately
+	case f.Alive && !f.Armed && paused && sm.Keeps(own.Revision): // a release disarms it deliberately
 		return ArmAgain
 	default:
 		return Renew
@@ -41,41 +41,43 @@ func (k Keeper) Extend(own election.LeaderLease, f election.Fencer, paused bool)
 }
 
 // FindArmed recovers the arm number if the fencer accepted an arm request for the leader lease but responded too late.
-func (k *Keeper) FindArmed(f election.Fencer) {
-	if f.Armed && f.Revision == k.Leadership.Revision && f.Lease == k.Leadership.Lease {
-		k.Armed = f.Arm
+func (sm *StateMachine) FindArmed(f election.Fencer) {
+	if f.Armed && f.Revision == sm.Leadership.Revision && f.Lease == sm.Leadership.Lease {
+		sm.Armed = f.Arm
 	}
 }
 
 // Ready reports whether the fencer is armed for the leader lease, so that a server may start under it. If it is not,
 // the caller must arm it. An error means that it must not be armed.
-func (k Keeper) Ready(f election.Fencer) (bool, error) {
+func (sm StateMachine) Ready(f election.Fencer) (bool, error) {
 	switch {
-	case !k.Leadership.Held():
+	case !sm.Leadership.Held():
 		return false, errors.New("no leader lease")
-	case k.ReleasePending(k.Leadership.Revision):
+	case sm.ReleasePending(sm.Leadership.Revision):
 		return false, errors.New("a request to release the leader key has an unknown outcome")
 	default:
-		return k.FencerHolds(f), nil
+		return sm.FencerHolds(f), nil
 	}
 }
 
 // FencerHolds reports whether the fencer is known to be armed for the leader lease.
-func (k Keeper) FencerHolds(f election.Fencer) bool {
-	sameArming := k.Armed != 0 && f.Arm == k.Armed
+func (sm StateMachine) FencerHolds(f election.Fencer) bool {
+	sameArming := sm.Armed != 0 && f.Arm == sm.Armed
 	return f.Alive && f.Armed && sameArming
 }
 
 // MayExchange reports whether the fencer's state allows replacing the lease. A fencer that is not known to be armed may
 // still process a delayed request with a deadline derived from the current lease, so the key must stay attached to that
 // lease (docs/concepts/safety.md, hazard 22).
-func (k Keeper) MayExchange(f election.Fencer) bool { return !k.Leader().Held() || k.FencerHolds(f) }
+func (sm StateMachine) MayExchange(f election.Fencer) bool {
+	return !sm.Leader().Held() || sm.FencerHolds(f)
+}
 
 // Shorten reports whether the fencer must be rearmed before the leader key moves to a lease with the given deadline. A
 // renewal never moves a deadline earlier. Without a new arm number, the server could keep writing past the end of the
 // new lease if the agent died.
-func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error) {
-	if !k.FencerHolds(f) {
+func (sm StateMachine) Shorten(f election.Fencer, until election.Instant) (bool, error) {
+	if !sm.FencerHolds(f) {
 		return false, errors.New("the fencer is not known to be armed for this leader lease")
 	}
 	return f.Until > until, nil
@@ -84,11 +86,11 @@ func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error)
 // HoldOff returns the deadline that keeps the fencer from killing the server of a paused cluster, or zero if none is
 // needed. A paused primary keeps running without the store (row H-181); the single-writer guarantee P1 is then the
 // operator's responsibility.
-func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
-	disarmed := k.Armed == 0 || f.Alive && !f.Armed
+func (sm StateMachine) HoldOff(f election.Fencer, e Env) election.Instant {
+	disarmed := sm.Armed == 0 || f.Alive && !f.Armed
 	switch {
 	case disarmed || !e.Paused,
-		k.Leadership.Held() && e.Now < k.Leadership.DemoteAt(e.Margin):
+		sm.Leadership.Held() && e.Now < sm.Leadership.DemoteAt(e.Margin):
 		return 0
 	default:
 		return e.Now + e.TTL

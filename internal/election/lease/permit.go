@@ -14,7 +14,7 @@ import (
 // The zero value permits nothing.
 type Permit struct {
 	Lease election.LeaderLease
-	// Until is the result of Keeper.ServeUntil without regard to the voters.
+	// Until is the result of StateMachine.ServeUntil without regard to the voters.
 	Until election.Instant
 	// Sets are the sets of voters that can replace the leader without waiting for its lease.
 	Sets            []election.VoterSet
@@ -45,7 +45,7 @@ func (p *Permit) RecordHeartbeat(voter string, revision int64, responded electio
 	p.Heartbeats = append(p.Heartbeats, Heartbeat{name, responded})
 }
 
-// ServeUntil is like Keeper.ServeUntil.
+// ServeUntil is like StateMachine.ServeUntil.
 func (p *Permit) ServeUntil() election.Instant {
 	until, heartbeats := p.Until, map[string]election.Instant{}
 	for _, h := range p.Heartbeats {

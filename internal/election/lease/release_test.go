@@ -11,11 +11,11 @@ import (
 func TestRelease_EndsUseOfKey(t *testing.T) {
 	own := election.LeaderLease{Revision: 7, Lease: 1, Sent: time.Second, TTL: time.Minute}
 	armed := election.Fencer{Alive: true, Armed: true, Arm: 1, Until: time.Minute}
-	for name, allowed := range map[string]func(Keeper) bool{
-		"start a server":       func(k Keeper) bool { ready, _ := k.Ready(armed); return ready },
-		"rearm during a pause": func(k Keeper) bool { return k.Extend(own, election.Fencer{Alive: true}, true) == ArmAgain },
+	for name, allowed := range map[string]func(StateMachine) bool{
+		"start a server":       func(k StateMachine) bool { ready, _ := k.Ready(armed); return ready },
+		"rearm during a pause": func(k StateMachine) bool { return k.Extend(own, election.Fencer{Alive: true}, true) == ArmAgain },
 	} {
-		k := Keeper{Leadership: own, Armed: 1}
+		k := StateMachine{Leadership: own, Armed: 1}
 		if k.Release(own.Revision); allowed(k) {
 			t.Errorf("the member may %s during a release", name)
 		}

@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Env holds the inputs of a round that are not part of the Keeper.
+// Env holds the inputs of a round that are not part of the StateMachine.
 type Env struct {
 	Now    election.Instant
 	TTL    time.Duration // as configured
@@ -56,41 +56,41 @@ type Round struct {
 }
 
 // Next starts a round.
-func (k *Keeper) Next(e Env) Round {
+func (sm *StateMachine) Next(e Env) Round {
 	r := Round{
-		Lease:       k.Lease.ID,
-		LeaderLease: k.Leadership,
+		Lease:       sm.Lease.ID,
+		LeaderLease: sm.Leadership,
 		Interval:    election.RenewInterval(e.TTL),
 		Timeout:     GrantTimeout(e.TTL),
 	}
-	for _, ttl := range []time.Duration{k.Lease.TTL, k.Leadership.TTL} {
+	for _, ttl := range []time.Duration{sm.Lease.TTL, sm.Leadership.TTL} {
 		if ttl > 0 { // use the granted TTL, which may differ from the configured one
 			r.Interval = min(r.Interval, election.RenewInterval(ttl))
 		}
 	}
 	r.Retry = max(r.Interval/8, 50*time.Millisecond)
-	end := k.Leadership.DemoteAt(e.Margin)
+	end := sm.Leadership.DemoteAt(e.Margin)
 	// No server runs under a claim while the fencer is not armed, so a late renewal can still extend it.
-	hasDeadline := !k.Claim || k.Armed != 0
-	if k.Leadership.Held() && hasDeadline {
+	hasDeadline := !sm.Claim || sm.Armed != 0
+	if sm.Leadership.Held() && hasDeadline {
 		// Allow most of the remaining time, for a slow store. A single stalled endpoint does not use it up, because the
 		// other endpoints are tried concurrently.
 		r.Timeout = max((end-e.Now)*2/3, 100*time.Millisecond)
 	}
-	over := k.Leadership.Held() && e.Now >= end
+	over := sm.Leadership.Held() && e.Now >= end
 	switch {
 	case r.Lease == 0:
 		r.Do, r.Timeout = Grant, GrantTimeout(e.TTL)
-	case over && k.Claim && !e.Bootstrapping:
+	case over && sm.Claim && !e.Bootstrapping:
 		r.Do = DropClaim
 	case over && hasDeadline && !e.Paused:
 		r.Do = Wait
-	case k.holdsForeignKey(e):
+	case sm.holdsForeignKey(e):
 		r.Do = Abandon
-		k.Lease = Lease{}
-	case k.Claim:
+		sm.Lease = Lease{}
+	case sm.Claim:
 		r.Do = ProveClaim
-	case k.Leadership.Held():
+	case sm.Leadership.Held():
 		r.Do = Prove
 	default:
 		r.Do = KeepAlive
@@ -101,18 +101,18 @@ func (k *Keeper) Next(e Env) Round {
 // holdsForeignKey reports whether a leader key that this agent has not won has been attached to the lease for too long.
 // While such a lease is renewed, there is no leader and none can be elected. A key that was just won or handed over is
 // adopted almost immediately; one that is not adopted within half the TTL never will be.
-func (k *Keeper) holdsForeignKey(e Env) bool {
+func (sm *StateMachine) holdsForeignKey(e Env) bool {
 	switch {
-	case k.Leadership.Held() || !e.HasLeaderKey:
-		k.foreign = 0
+	case sm.Leadership.Held() || !e.HasLeaderKey:
+		sm.foreign = 0
 		return false
-	case k.foreign == 0:
-		k.foreign = e.Now
+	case sm.foreign == 0:
+		sm.foreign = e.Now
 	}
-	if e.Now-k.foreign < k.Lease.TTL/2 || e.Winning {
+	if e.Now-sm.foreign < sm.Lease.TTL/2 || e.Winning {
 		return false
 	}
-	k.foreign = 0
+	sm.foreign = 0
 	return true
 }
 
@@ -130,12 +130,13 @@ type Response struct {
 
 // Proven records the response to a successful round. It returns the leader lease that takes effect once the fencer has
 // acknowledged its deadline. ok is false if the lease has been replaced since the round started.
-func (k *Keeper) Proven(r Round, a Response) (own election.LeaderLease, ok bool) {
-	if k.Lease.ID != r.Lease {
+func (sm *StateMachine) Proven(r Round, a Response) (own election.LeaderLease, ok bool) {
+	if sm.Lease.ID != r.Lease {
 		return election.LeaderLease{}, false
 	}
-	k.KeptAlive(r.Lease, a)
-	if own = r.LeaderLease; own.Held() {
+	sm.KeptAlive(r.Lease, a)
+	own = r.LeaderLease
+	if own.Held() {
 		own.Sent, own.TTL = a.Sent, min(a.TTL, own.TTL)
 	}
 	return own, true
@@ -144,8 +145,8 @@ func (k *Keeper) Proven(r Round, a Response) (own election.LeaderLease, ok bool)
 // Promised returns the leader lease as extended by a failsafe round that started at sent and in which every member
 // promised. It takes effect once the fencer has acknowledged its deadline. A lease that has entered its margin is never
 // extended.
-func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election.LeaderLease, error) {
-	own := k.Leader()
+func (sm StateMachine) Promised(revision int64, sent election.Instant, e Env) (election.LeaderLease, error) {
+	own := sm.Leader()
 	switch {
 	case !own.Held() || own.Revision != revision:
 		return own, errors.New("the leader lease changed during the failsafe round")
@@ -157,11 +158,11 @@ func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election
 }
 
 // KeptAlive records the response to a keep-alive.
-func (k *Keeper) KeptAlive(id election.LeaseID, a Response) {
-	if k.Lease.ID == id {
-		k.Lease.Sent = a.Sent
-		k.Lease.TTL = a.TTL
-		k.Lease.Term = a.Term
+func (sm *StateMachine) KeptAlive(id election.LeaseID, a Response) {
+	if sm.Lease.ID == id {
+		sm.Lease.Sent = a.Sent
+		sm.Lease.TTL = a.TTL
+		sm.Lease.Term = a.Term
 	}
 }
 
@@ -169,10 +170,10 @@ func (k *Keeper) KeptAlive(id election.LeaseID, a Response) {
 func GrantTimeout(ttl time.Duration) time.Duration { return max(ttl/3, time.Second) }
 
 // Fresh reports whether the lease was granted or renewed recently enough to attach a leader key to it.
-func (k Keeper) Fresh(now election.Instant) bool { return now-k.Lease.Sent < k.Lease.TTL/10 }
+func (sm StateMachine) Fresh(now election.Instant) bool { return now-sm.Lease.Sent < sm.Lease.TTL/10 }
 
 // NeedsNewTTL reports whether the lease was requested with a TTL other than the configured one. The granted TTL is not
 // compared, because the store may enforce a minimum.
-func (k Keeper) NeedsNewTTL(ttl time.Duration) bool {
-	return k.Lease.RequestedTTL != 0 && k.Lease.RequestedTTL != ttl && !k.Claim
+func (sm StateMachine) NeedsNewTTL(ttl time.Duration) bool {
+	return sm.Lease.RequestedTTL != 0 && sm.Lease.RequestedTTL != ttl && !sm.Claim
 }

@@ -27,8 +27,8 @@ type Serving struct {
 
 // ServeUntil returns the time until which this member may report itself as primary, or zero if it may not. It is
 // computed for each request, so it expires without any action by the agent.
-func (k Keeper) ServeUntil(s Serving) election.Instant {
-	own := k.Leader()
+func (sm StateMachine) ServeUntil(s Serving) election.Instant {
+	own := sm.Leader()
 	leads := s.Serves && !s.Refuted && own.Held()
 	armed := s.Fencer.Alive && s.Fencer.Armed
 	if !leads || !armed || s.Now < s.From {
@@ -51,12 +51,12 @@ func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) elec
 
 // Superseded reports whether a snapshot shows a leader key other than this member's, or a later epoch of another member
 // whose key has been deleted. A key attached to this member's lease has merely been rewritten.
-func (k Keeper) Superseded(c *election.Cluster) bool {
+func (sm StateMachine) Superseded(c *election.Cluster) bool {
 	l := &c.Leader
 	e := &c.LeaderEpoch
-	own := k.Leader()
-	another := l.Present && l.ModRevision != own.Revision && l.Lease != k.Lease.ID
-	epochOfOtherLease := e.Lease != 0 && e.Lease != k.Lease.ID
+	own := sm.Leader()
+	another := l.Present && l.ModRevision != own.Revision && l.Lease != sm.Lease.ID
+	epochOfOtherLease := e.Lease != 0 && e.Lease != sm.Lease.ID
 	later := !l.Present && e.ModRevision > own.Revision && epochOfOtherLease
 	return c.Revision > own.Revision && (another || later)
 }

@@ -27,7 +27,7 @@ func TestExpired_KeepsLeaderLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	if k.Expired(7); k.Leader() != leading().Leadership || k.Drop(false) != 3 {
-		t.Errorf("keeper %+v", k)
+		t.Errorf("state %+v", k)
 	}
 }
 
@@ -58,6 +58,6 @@ func TestNotSent_KeepsKeyInUse(t *testing.T) {
 	k.NotSent()
 	if ready, err := k.Ready(armed()); !ready || err != nil || k.Leadership != leading().Leadership ||
 		k.Released != 50 {
-		t.Errorf("ready: %t, %v, keeper %+v", ready, err, k)
+		t.Errorf("ready: %t, %v, state %+v", ready, err, k)
 	}
 }

@@ -254,7 +254,8 @@ var errNoPid = errors.New("postmaster.pid contains no process ID")
 
 func parsePidFile(content []byte) (pid int, err error) {
 	first, _, _ := bytes.Cut(content, []byte{'\n'})
-	switch pid, err = strconv.Atoi(string(bytes.TrimSpace(first))); {
+	pid, err = strconv.Atoi(string(bytes.TrimSpace(first)))
+	switch {
 	case err != nil || pid == 0:
 		return 0, fmt.Errorf("%w: found %.20q", errNoPid, first)
 	case pid < 0: // a negative PID marks single-user mode

@@ -166,7 +166,8 @@ func (s *server) newInstance(spec fencer.StartSpec) (*instance, error) {
 		return nil, err
 	}
 	if s.groups.usable() {
-		if r.cgroup, err = s.groups.next(); err != nil {
+		r.cgroup, err = s.groups.next()
+		if err != nil {
 			s.log.Warn("could not create a cgroup for PostgreSQL; fencing will scan /proc instead",
 				slog.String("error", err.Error()))
 		}

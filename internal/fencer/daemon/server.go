@@ -193,7 +193,8 @@ func newServer(opts ServerOptions) (*server, error) {
 		s.problems = append(s.problems, fmt.Sprintf("could not become a child subreaper: %v", err))
 	}
 	var err error
-	if s.lock, err = s.takeLock(sys.LockName); err != nil {
+	s.lock, err = s.takeLock(sys.LockName)
+	if err != nil {
 		return nil, err
 	}
 	if s.opts.OOMScore == "" {
@@ -245,21 +246,26 @@ func (s *server) takeLock(name string) (*os.File, error) {
 // enforces the deadline; the ready lock releases it. The socket is opened last, so no renewal can arrive earlier.
 func (s *server) prepare() error {
 	var err error
-	if s.boot, err = bootID(); err != nil {
+	s.boot, err = bootID()
+	if err != nil {
 		return err
 	}
-	if s.sh, s.shFD, err = newShared(); err != nil {
+	s.sh, s.shFD, err = newShared()
+	if err != nil {
 		return err
 	}
 	s.sh.spare[spareFencer].Store(int64(os.Getpid()))
 	s.sh.uid.Store(int64(os.Geteuid()))
-	if s.scan, err = newScanner(s.sh); err != nil {
+	s.scan, err = newScanner(s.sh)
+	if err != nil {
 		return err
 	}
-	if s.watch, err = newWatcher(s.sh); err != nil {
+	s.watch, err = newWatcher(s.sh)
+	if err != nil {
 		return err
 	}
-	if s.watchdog, err = newWatchdog(s); err != nil {
+	s.watchdog, err = newWatchdog(s)
+	if err != nil {
 		return err
 	}
 	if err := s.lockDataDir(); err != nil {
@@ -275,7 +281,8 @@ func (s *server) prepare() error {
 		s.watchdog.request(s.d.Token.Watchdog)
 	}
 	s.problems = append(s.problems, s.watch.problems...)
-	if s.ready, err = s.takeLock(sys.ReadyName); err != nil {
+	s.ready, err = s.takeLock(sys.ReadyName)
+	if err != nil {
 		return err
 	}
 	if err := s.listen(); err != nil {
@@ -296,7 +303,8 @@ func (s *server) findGroups() {
 }
 
 func (s *server) listen() (err error) {
-	if s.dir, err = os.Open(s.opts.Dir); err != nil {
+	s.dir, err = os.Open(s.opts.Dir)
+	if err != nil {
 		return err
 	}
 	path := sys.SocketPath(s.dir)

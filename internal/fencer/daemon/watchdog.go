@@ -138,7 +138,8 @@ func (w *watchdog) open(device fencer.Watchdog) error {
 	}
 	if w.fd < 0 {
 		var err error
-		if w.fd, err = openWatchdog(device.Device); err != nil {
+		w.fd, err = openWatchdog(device.Device)
+		if err != nil {
 			return fmt.Errorf("could not open %s: %w", device.Device, err)
 		}
 	}

@@ -165,7 +165,8 @@ func CheckListener(e Endpoint) error {
 			return fmt.Errorf("could not find the listener of port %d: %w", e.Port, err)
 		}
 		for _, user := range users {
-			if own = user == strconv.Itoa(os.Geteuid()); !own {
+			own = user == strconv.Itoa(os.Geteuid())
+			if !own {
 				return fmt.Errorf("a process of user %s listens on port %d", user, e.Port)
 			}
 		}

@@ -17,13 +17,13 @@ const (
 // at returns the Env of a round that starts at now.
 func at(now election.Instant) lease.Env { return lease.Env{Now: now, TTL: ttl, Margin: margin} }
 
-// withLease returns a Keeper whose lease was granted at the start of the test.
-func withLease() lease.Keeper {
-	return lease.Keeper{Lease: lease.Lease{ID: 7, TTL: ttl, RequestedTTL: ttl, Sent: began}}
+// withLease returns a StateMachine whose lease was granted at the start of the test.
+func withLease() lease.StateMachine {
+	return lease.StateMachine{Lease: lease.Lease{ID: 7, TTL: ttl, RequestedTTL: ttl, Sent: began}}
 }
 
-// leading returns a Keeper that has won the leader key at revision 50, with its fencer armed under number 3.
-func leading() lease.Keeper {
+// leading returns a StateMachine that has won the leader key at revision 50, with its fencer armed under number 3.
+func leading() lease.StateMachine {
 	k := withLease()
 	k.Won(election.LeaderLease{Revision: 50, Lease: 7, Sent: began, TTL: ttl}, false)
 	k.ArmedFor(50, 3)
@@ -45,11 +45,11 @@ func TestNext_SelectsRequest(t *testing.T) {
 	late := began + ttl // past every deadline of the initial proof
 	for _, c := range []struct {
 		name string
-		k    lease.Keeper
+		k    lease.StateMachine
 		e    lease.Env
 		want lease.Request
 	}{
-		{"no etcd lease", lease.Keeper{}, at(began), lease.Grant},
+		{"no etcd lease", lease.StateMachine{}, at(began), lease.Grant},
 		{"a lease", withLease(), at(began), lease.KeepAlive},
 		{"a lease, late", withLease(), at(late), lease.KeepAlive},
 		{"a claim", claimed, at(began), lease.ProveClaim},
@@ -172,7 +172,7 @@ func TestExtend_SelectsFencerAction(t *testing.T) {
 	moved.Leadership.TTL = ttl / 2 // the key is about to move to a shorter lease
 	for _, c := range []struct {
 		name   string
-		k      lease.Keeper
+		k      lease.StateMachine
 		f      election.Fencer
 		paused bool
 		want   lease.FencerAction
@@ -307,12 +307,12 @@ func TestResume(t *testing.T) {
 		{"nothing", empty, false, 0},
 		{"a primary during a pause, without a key", empty, true, 0},
 	} {
-		var k lease.Keeper
+		var k lease.StateMachine
 		if got := k.Resume(c.f, c.left, at(began)); got != c.want {
 			t.Errorf("%s: query the store until %s, want %s", c.name, got, c.want)
 		}
 	}
-	var k lease.Keeper
+	var k lease.StateMachine
 	k.Resume(armed(), false, at(began))
 	k.Resumed(armed(), lease.Response{Sent: began, TTL: ttl, Term: 4, Holds: true})
 	if ready, err := k.Ready(armed()); !ready || err != nil || k.Lease.ID != 7 {
@@ -393,36 +393,36 @@ func TestServeUntil(t *testing.T) {
 		until > armed().Until-margin {
 		t.Errorf("serves until %s", until)
 	}
-	for name, change := range map[string]func(*lease.Serving, *lease.Keeper){
+	for name, change := range map[string]func(*lease.Serving, *lease.StateMachine){
 		"its server is stopped or not accepting clients": func(s *lease.Serving,
-			_ *lease.Keeper,
+			_ *lease.StateMachine,
 		) {
 			s.Serves = false
 		},
 		"the store has shown another leader": func(s *lease.Serving,
-			_ *lease.Keeper,
+			_ *lease.StateMachine,
 		) {
 			s.Refuted = true
 		},
 		"the fencer is not running": func(s *lease.Serving,
-			_ *lease.Keeper,
+			_ *lease.StateMachine,
 		) {
 			s.Fencer.Alive = false
 		},
 		"the fencer holds no deadline": func(s *lease.Serving,
-			_ *lease.Keeper,
+			_ *lease.StateMachine,
 		) {
 			s.Fencer.Armed = false
 		},
 		"the previous leader may still pass its health check": func(s *lease.Serving,
-			_ *lease.Keeper,
+			_ *lease.StateMachine,
 		) {
 			s.From = began + 1
 		},
-		"the leader key was released": func(_ *lease.Serving, k *lease.Keeper) { k.Drop(false) },
-		"there is only a claim":       func(_ *lease.Serving, k *lease.Keeper) { k.Claim = true },
+		"the leader key was released": func(_ *lease.Serving, k *lease.StateMachine) { k.Drop(false) },
+		"there is only a claim":       func(_ *lease.Serving, k *lease.StateMachine) { k.Claim = true },
 		"its voters may have replaced it": func(s *lease.Serving,
-			_ *lease.Keeper,
+			_ *lease.StateMachine,
 		) {
 			s.Voters, s.Now = true, began+time.Second
 		},

@@ -25,8 +25,8 @@ func (l Lease) LeaderLease(revision int64, term uint64) (own election.LeaderLeas
 		l.Term == term
 }
 
-// Keeper tracks an agent's lease and the leader key that it holds. The zero value has neither.
-type Keeper struct {
+// StateMachine tracks an agent's lease and the leader key that it holds. The zero value has neither.
+type StateMachine struct {
 	Lease Lease
 	// Leadership is the leader lease. While Claim is set it represents the bootstrap claim instead, for which the
 	// fencer is armed although there is no leader key.
@@ -44,120 +44,125 @@ type Keeper struct {
 	granted    bool
 }
 
-// Granted records a lease that the store granted while the keeper had none.
-func (k *Keeper) Granted(l Lease) {
-	if k.granted {
-		k.ReplacedAt = l.Sent
+// Granted records a lease that the store granted while the member had none.
+func (sm *StateMachine) Granted(l Lease) {
+	if sm.granted {
+		sm.ReplacedAt = l.Sent
 	}
-	k.Lease, k.granted = l, true
+	sm.Lease, sm.granted = l, true
 }
 
-// Leader returns the leader lease, or the zero value while the keeper holds only the bootstrap claim.
-func (k Keeper) Leader() election.LeaderLease {
-	if k.Claim {
+// Leader returns the leader lease, or the zero value while the member holds only the bootstrap claim.
+func (sm StateMachine) Leader() election.LeaderLease {
+	if sm.Claim {
 		return election.LeaderLease{}
 	}
-	return k.Leadership
+	return sm.Leadership
 }
 
 // TTLOf returns the TTL of the given lease, or zero if it is not the current one.
-func (k Keeper) TTLOf(id election.LeaseID) time.Duration {
-	if k.Lease.ID != id {
+func (sm StateMachine) TTLOf(id election.LeaseID) time.Duration {
+	if sm.Lease.ID != id {
 		return 0
 	}
-	return k.Lease.TTL
+	return sm.Lease.TTL
 }
 
 // Expired records that the lease no longer exists in the store.
-func (k *Keeper) Expired(id election.LeaseID) {
-	if k.Lease.ID == id {
-		k.Lease = Lease{}
+func (sm *StateMachine) Expired(id election.LeaseID) {
+	if sm.Lease.ID == id {
+		sm.Lease = Lease{}
 	}
 }
 
 // Won records a leader key or bootstrap claim that this agent has just won.
-func (k *Keeper) Won(own election.LeaderLease, claim bool) { k.Leadership, k.Claim = own, claim }
+func (sm *StateMachine) Won(own election.LeaderLease, claim bool) {
+	sm.Leadership, sm.Claim = own, claim
+}
 
 // ArmedFor records that the fencer is armed for the given leader key revision.
-func (k *Keeper) ArmedFor(revision int64, armed uint64) {
-	if k.Leadership.Revision == revision {
-		k.Armed = armed
+func (sm *StateMachine) ArmedFor(revision int64, armed uint64) {
+	if sm.Leadership.Revision == revision {
+		sm.Armed = armed
 	}
 }
 
 // Disarmed records that the fencer is no longer armed under the given number.
-func (k *Keeper) Disarmed(armed uint64) {
-	if k.Armed == armed {
-		k.Armed = 0
+func (sm *StateMachine) Disarmed(armed uint64) {
+	if sm.Armed == armed {
+		sm.Armed = 0
 	}
 }
 
 // Prolong extends the leader lease by a new proof or new promises. The fencer must have acknowledged the deadline.
-func (k *Keeper) Prolong(own election.LeaderLease) {
-	if !k.Leadership.Held() || k.Leadership.Revision != own.Revision {
+func (sm *StateMachine) Prolong(own election.LeaderLease) {
+	if !sm.Leadership.Held() || sm.Leadership.Revision != own.Revision {
 		return
 	}
-	k.Leadership.Sent, k.Leadership.TTL = max(k.Leadership.Sent, own.Sent), min(k.Leadership.TTL, own.TTL)
-	k.Leadership.Promised = max(k.Leadership.Promised, own.Promised)
+	sm.Leadership.Sent, sm.Leadership.TTL = max(sm.Leadership.Sent, own.Sent), min(sm.Leadership.TTL, own.TTL)
+	sm.Leadership.Promised = max(sm.Leadership.Promised, own.Promised)
 }
 
 // Drop clears the leader lease and returns the arm number to disarm, or zero. handsOff leaves the fencer, and with it
 // the server, of a paused cluster untouched.
-func (k *Keeper) Drop(handsOff bool) (disarm uint64) {
-	k.Leadership = election.LeaderLease{}
-	k.Claim = false
-	k.Releasing = 0
+func (sm *StateMachine) Drop(handsOff bool) (disarm uint64) {
+	sm.Leadership = election.LeaderLease{}
+	sm.Claim = false
+	sm.Releasing = 0
 	if handsOff {
 		return 0
 	}
-	disarm, k.Armed = k.Armed, 0
+	disarm, sm.Armed = sm.Armed, 0
 	return disarm
 }
 
 // Release records that a request may release the leader key at the given revision from now on.
-func (k *Keeper) Release(revision int64) { k.Releasing, k.Released = revision, revision }
+func (sm *StateMachine) Release(revision int64) { sm.Releasing, sm.Released = revision, revision }
 
 // NotSent reverts Release when the request was not executed and never will be.
-func (k *Keeper) NotSent() { k.Releasing = 0 }
+func (sm *StateMachine) NotSent() { sm.Releasing = 0 }
 
 // Settled records the outcome of a release. revision is the key's current revision, or zero if it was released. In that
 // case Release stays in effect until Drop or Lose.
-func (k *Keeper) Settled(was, revision int64) {
+func (sm *StateMachine) Settled(was, revision int64) {
 	if revision == 0 {
 		return
 	}
-	if k.Releasing = 0; k.Leadership.Revision == was {
-		k.Leadership.Revision = revision
+	sm.Releasing = 0
+	if sm.Leadership.Revision == was {
+		sm.Leadership.Revision = revision
 	}
 }
 
 // ReleasePending reports whether a request in flight may release the leader key at the given revision.
-func (k Keeper) ReleasePending(revision int64) bool {
-	return k.Releasing != 0 && k.Releasing == revision
+func (sm StateMachine) ReleasePending(revision int64) bool {
+	return sm.Releasing != 0 && sm.Releasing == revision
 }
 
 // Keeps reports whether this member has a leader lease and is not releasing the key at the given revision.
-func (k Keeper) Keeps(revision int64) bool { return k.Leadership.Held() && !k.ReleasePending(revision) }
+func (sm StateMachine) Keeps(revision int64) bool {
+	return sm.Leadership.Held() && !sm.ReleasePending(revision)
+}
 
 // Lose records that the leader key of an earlier incarnation disappeared before it could be rewritten. Any key now
 // attached to that lease does not belong to this agent.
-func (k *Keeper) Lose(own election.LeaderLease) {
-	k.Leadership, k.Releasing = election.LeaderLease{}, 0
-	k.Expired(own.Lease)
+func (sm *StateMachine) Lose(own election.LeaderLease) {
+	sm.Leadership, sm.Releasing = election.LeaderLease{}, 0
+	sm.Expired(own.Lease)
 }
 
 // Exchange replaces the current lease with l. The key is about to move, so the shorter of the two TTLs applies. It
 // returns the previous lease, which the caller restores if the key does not move.
-func (k *Keeper) Exchange(l Lease) (before Lease) {
-	before, k.Lease = k.Lease, l
-	k.Leadership.TTL = min(k.Leadership.TTL, l.TTL)
+func (sm *StateMachine) Exchange(l Lease) (before Lease) {
+	before, sm.Lease = sm.Lease, l
+	sm.Leadership.TTL = min(sm.Leadership.TTL, l.TTL)
 	return before
 }
 
 // Moved records that the leader key is attached to the new lease.
-func (k *Keeper) Moved(was, revision int64, l Lease) {
-	if k.Leadership.Revision == was {
-		k.Leadership = k.Leadership.Reattached(revision, l.ID, l.TTL, l.Sent)
+func (sm *StateMachine) Moved(was, revision int64, l Lease) {
+	if sm.Leadership.Revision == was {
+		sm.Leadership = sm.Leadership.Reattached(revision, l.ID, l.TTL, l.Sent)
 	}
 }
 
@@ -186,9 +191,9 @@ func ResolveRelease(own election.LeaderLease, c *election.Cluster, name string) 
 //
 // It returns the time until which the store should be queried for the key, or zero if there is nothing to resume. After
 // a pause there is nothing to resume without a running primary, because the key may come from a restored store.
-func (k *Keeper) Resume(f election.Fencer, left bool, e Env) (until election.Instant) {
+func (sm *StateMachine) Resume(f election.Fencer, left bool, e Env) (until election.Instant) {
 	if f.Armed {
-		k.Armed = f.Arm
+		sm.Armed = f.Arm
 	}
 	hasToken := f.Revision != 0 && f.Lease != 0
 	switch {
@@ -202,10 +207,11 @@ func (k *Keeper) Resume(f election.Fencer, left bool, e Env) (until election.Ins
 }
 
 // Resumed adopts that leader lease after the store has confirmed it.
-func (k *Keeper) Resumed(f election.Fencer, a Response) {
-	k.Lease = Lease{ID: f.Lease, TTL: a.TTL, RequestedTTL: a.TTL, Sent: a.Sent, Term: a.Term}
-	k.Leadership = election.LeaderLease{Revision: f.Revision, Lease: f.Lease, Sent: a.Sent, TTL: a.TTL}
-	if k.Armed = 0; f.Armed {
-		k.Armed = f.Arm
+func (sm *StateMachine) Resumed(f election.Fencer, a Response) {
+	sm.Lease = Lease{ID: f.Lease, TTL: a.TTL, RequestedTTL: a.TTL, Sent: a.Sent, Term: a.Term}
+	sm.Leadership = election.LeaderLease{Revision: f.Revision, Lease: f.Lease, Sent: a.Sent, TTL: a.TTL}
+	sm.Armed = 0
+	if f.Armed {
+		sm.Armed = f.Arm
 	}
 }

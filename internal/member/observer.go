@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"go.uber.org/zap"
@@ -74,9 +73,7 @@ func (ob *observer) observeOnce(ctx context.Context) (settling bool) {
 		ob.noteFailedReplay(pid == 0 && !dying, st.LastExit) // before the rules see that the server is down
 		complete = ob.server.Observe(ctx, &s)
 		if s.UnknownServer && !ob.Fencer.Starting() {
-			if err := ob.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
-				ob.server.RenewFencer(ctx) // a new fencer adopts the server when it starts
-			}
+			_ = ob.Fencer.adopt(ctx) // the next observation tries again
 		}
 	}
 	changed, settling := ob.record(&s, began, known, complete)

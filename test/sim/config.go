@@ -215,8 +215,8 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 		c.Kinds = append(c.Kinds, weighted{"pause", 3 + e.rng.IntN(6)})
 	}
 	if seed&Standby != 0 {
-		c.Standby, c.Versions = true, false // earlier versions did not support standby clusters
-		c.KeepWAL = 0                       // WAL that the standby leader has missed could not be recovered
+		c.Standby, c.Versions = true, false
+		c.KeepWAL = 0 // WAL that the standby leader has missed could not be recovered
 		c.Stays = newEngine(seed ^ 0x3131313131313131).chance(0.5)
 	}
 	if seed&Sites != 0 && seed&Moved == 0 { // after a rollback, agents accept whatever configuration they find

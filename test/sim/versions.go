@@ -14,14 +14,11 @@ type version uint8
 
 const (
 	versionCurrent version = iota
-	// versionOlder writes the format in internal/dcs/testdata/versions/1.txt, and drops newer fields when it rewrites a
-	// value.
-	versionOlder
 	// versionNewer writes fields and a key that are unknown to the current version.
 	versionNewer
 )
 
-func (d version) String() string { return [...]string{"this", "an earlier", "a later"}[d] }
+func (d version) String() string { return [...]string{"this", "a later"}[d] }
 
 // The newer version adds laterField to every object, and writes laterKey.
 const (
@@ -35,7 +32,7 @@ func (w *World) upgrade(n *node) {
 	if w.versions == nil {
 		return
 	}
-	if d := pick(w.versions, versionCurrent, versionOlder, versionNewer); d != n.version {
+	if d := pick(w.versions, versionCurrent, versionCurrent, versionNewer); d != n.version {
 		n.version = d
 		w.note(n.index, "agent runs %s version", d)
 	}
@@ -48,26 +45,15 @@ func (n *node) encodeTxn(txn dcs.Txn) dcs.Txn {
 	}
 	ops := slices.Clone(txn.Then)
 	for i := range ops {
-		ops[i].Value = n.version.write(ops[i])
+		if op := &ops[i]; !op.Delete && op.Key != dcs.KeyFailsafe && !strings.HasPrefix(op.Key, dcs.KeyConfig) {
+			op.Value = addLater(op.Value)
+		}
 	}
-	if n.version == versionNewer && slices.ContainsFunc(ops, func(op dcs.Op) bool { return op.Key == dcs.KeyEpoch }) {
+	if slices.ContainsFunc(ops, func(op dcs.Op) bool { return op.Key == dcs.KeyEpoch }) {
 		ops = append(ops, dcs.Op{Key: laterKey, Value: []byte("{" + laterField + "}")})
 	}
 	txn.Then = ops
 	return txn
-}
-
-func (d version) write(op dcs.Op) []byte {
-	switch {
-	case op.Delete || len(op.Value) == 0:
-	case d == versionOlder && op.Key == dcs.KeyEpoch:
-		r := dcs.DecodeLeaderEpoch(dcs.KV{Value: op.Value})
-		r.StatusRevision, r.Zone = 0, ""
-		return dcs.EncodeLeaderEpoch(r)
-	case d == versionNewer && op.Key != dcs.KeyFailsafe && !strings.HasPrefix(op.Key, dcs.KeyConfig):
-		return addLater(op.Value)
-	}
-	return op.Value
 }
 
 // addLater inserts laterField at the start of a JSON object, and into its "pgha" object if there is one.

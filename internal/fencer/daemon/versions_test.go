@@ -3,6 +3,7 @@ package daemon
 import (
 	"bufio"
 	"encoding/json"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -30,7 +31,7 @@ func versionRequests() []fencer.Request {
 		{Op: fencer.OpDisarm, Arm: 4},
 		{Op: fencer.OpStart, Start: &fencer.StartSpec{
 			Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"},
-			LogFile: "/log", Primary: true, Arm: 4, NetFence: endpoint,
+			LogFile: "/log", Primary: true, Recover: true, Arm: 4, NetFence: endpoint,
 		}},
 		{Op: fencer.OpPromote, Arm: 4},
 		{Op: fencer.OpStop, Mode: fencer.Fast},
@@ -40,6 +41,14 @@ func versionRequests() []fencer.Request {
 		{Op: fencer.OpPolicy, Policy: fencer.PolicyObserve},
 		{Op: fencer.OpShutdown},
 		{Op: fencer.OpShutdown, Successor: true},
+		{Op: fencer.OpAdopt},
+		{Op: fencer.OpHold, Hold: netfence.Hold{
+			Cancels: true, Connections: true, Except: []netip.Addr{netip.MustParseAddr("10.0.0.2")},
+		}},
+		{Op: fencer.OpArm, Token: &fencer.Token{
+			Arm: 5, Lease: 9, LeaderRevision: 7, Until: until, ServeFrom: 6,
+			Watchdog: fencer.Watchdog{Device: "/dev/watchdog", Timeout: time.Second, After: 8, Testing: true},
+		}},
 	}
 	for i := range requests {
 		requests[i].ID = uint64(i + 1)
@@ -57,7 +66,7 @@ func versionResponses() []fencer.Response {
 			KillMethod: "cgroup", NetFence: fencer.NetFenceUp, FencedAt: 1, PromiseUntil: 2, StateLost: true, LostAt: 3,
 			Policy:  fencer.PolicyObserve,
 			Version: "0.1.0", Program: "1:2", PID: 13, BackupPID: 14, LastExitPid: 15, LastExit: exit,
-			Problems: []string{"p"},
+			Problems: []string{"p"}, Watchdog: true,
 		}},
 		{ID: 6, Pid: 11},
 		{ID: 2, Code: "epoch", Error: "context: arm number is not the current one"},
@@ -74,7 +83,7 @@ func versionResponses() []fencer.Response {
 
 func versionState() savedState {
 	return savedState{
-		Version: stateVersion, BootID: "boot", Armed: true,
+		Version: stateVersion, BootID: "boot", DirID: "1:3", Armed: true,
 		Token:    fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
 		UntilRaw: 99 * time.Second, LastArm: 4, EndedArm: 3, FencedAt: 1, PromiseUntil: 2, LostAt: 3,
 		Policy: fencer.PolicyObserve,

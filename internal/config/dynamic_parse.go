@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -288,3 +289,260 @@ func isFalsy(v any) bool { return !pgoptions.Truthy(v) || textOf(v) == "0" }
 func describeAny(v any) string { return fromAny(v).describe() }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// localOnlyKeys returns the postgresql settings that are read only from the local file (C-005).
+func localOnlyKeys() []string {
+	return []string{"connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"}
+}
+
+// postgresql reads the postgresql section key by key, so that one invalid value does not affect the others.
+func (r *dynamicReader) postgresql(section string, v any) (options PostgresOptions) {
+	m := r.mapping(section, v)
+	all := fromAny(m)
+	for _, key := range all.keys {
+		value, here := all.values[key], join(section, key)
+		if slices.Contains(localOnlyKeys(), key) {
+			r.note(Ignored, here, "it is read only from the local file")
+			continue
+		}
+		isParameters := strings.HasPrefix(key, "parameters")
+		if isParameters && value.kind != mapNode && value.kind != nullNode {
+			r.reject(here, m[key], "expected a mapping")
+			continue
+		}
+		r.postgresqlKey(key, value, all, &options, isParameters)
+	}
+	return options
+}
+
+func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *PostgresOptions, keepGoodPart bool) {
+	one := newMap("")
+	one.set(key, value)
+	// The method list is needed to distinguish a method's section from an unknown key.
+	for _, name := range []string{"create_replica_methods", "create_replica_method"} {
+		list := all.get(name)
+		if isList := list != nil && list.kind == listNode; isList && value.kind == mapNode {
+			one.set(name, list)
+		}
+	}
+	remote := value.kind == mapNode && slices.Contains(r.remoteMethods(), key) &&
+		!strings.HasPrefix(key, "create_replica_method")
+	if remote {
+		one = newMap("")
+		one.set(key, value)
+		one.set("create_replica_methods", fromAny([]any{key}))
+	}
+	d := newDecoder()
+	d.unknownKey = func(section, key string, _ *node, siblings []string) {
+		r.note(UnknownKey, join(section, key), cmp.Or(unknownKey(section, key, inDynamic, siblings), whyUnknown))
+	}
+	next := *into
+	d.structure(bind("postgresql", &next), one)
+	if remote {
+		next.CreateReplicaMethods = into.CreateReplicaMethods // the list only identified the section
+	}
+	for _, p := range d.problems {
+		p.Instead = "ignored"
+		r.warnings = append(r.warnings, p)
+	}
+	if len(d.problems) > 0 && !keepGoodPart {
+		return
+	}
+	*into = next
+	switch key {
+	case "pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader":
+		for _, line := range accessLines(texts(value)) {
+			if err := checkAccess(line); err != nil {
+				r.note(Harmful, join("postgresql", key),
+					fmt.Sprintf("%s: %s; PostgreSQL would not start with this line", quoteValue(line), err))
+			}
+		}
+	case "parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader":
+		for _, p := range []map[string]string{
+			into.Parameters, into.ParametersPrimary, into.ParametersReplica, into.ParametersStandbyLeader,
+		} {
+			dropHarmful(key, p, func(path, message string) { r.note(Harmful, path, message) })
+		}
+		for _, name := range sortedKeys(into.Parameters) {
+			if want := misplacedParameter(name); want != "" && key == "parameters" {
+				r.note(UnknownKey, join("postgresql.parameters", name), want)
+			}
+		}
+	case "basebackup":
+		into.BaseBackup = r.options(join("postgresql", key), into.BaseBackup, pgoptions.BaseBackup())
+	case "rewind":
+		into.Rewind = r.options(join("postgresql", key), into.Rewind, pgoptions.Rewind())
+	}
+}
+
+// options removes the options that are not passed to the program. A clone without an invalid option is better than no
+// clone.
+func (r *dynamicReader) options(path string, list CommandOptions, program pgoptions.Program) CommandOptions {
+	pass, dropped, refused := list.filter(path, program, 0)
+	for _, p := range dropped {
+		r.note(Ignored, p.Path, p.Want)
+	}
+	for _, p := range refused {
+		p.Kind = Harmful
+		r.warnings = append(r.warnings, p)
+	}
+	return pass
+}
+
+// Slot is a permanent replication slot (C-161). Database and Plugin are set only for a logical slot.
+type Slot struct {
+	Name, Database, Plugin string
+	// ClusterType restricts the slot to a primary or standby cluster. Empty means both.
+	ClusterType string
+}
+
+// SlotPattern matches slots that pgha does not manage (C-158). An empty field matches every slot.
+type SlotPattern struct{ Name, Type, Database, Plugin string }
+
+// slots reads the permanent slots.
+func (r *dynamicReader) slots(key string, v any) (list []Slot) {
+	m, ok := v.(map[string]any)
+	if v != nil && !ok {
+		r.replace(key, v, "expected a mapping of slot names", "no slot is changed")
+		r.unclear = append(r.unclear, SlotPattern{})
+	}
+	for _, name := range sortedKeys(m) {
+		definition, _ := m[name].(map[string]any)
+		r.checkKeys(join(key, name), definition, "type", "database", "plugin", "cluster_type")
+		if slot, wrong := permanentSlot(name, m[name]); wrong != "" {
+			r.warnings = append(r.warnings, Problem{Path: join(key, name), Want: wrong, Instead: "the slot is not changed"})
+			r.unclear = append(r.unclear, SlotPattern{Name: name})
+		} else {
+			list = append(list, slot)
+		}
+	}
+	return list
+}
+
+func permanentSlot(name string, v any) (s Slot, wrong string) {
+	if name == "" || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") != "" {
+		return s, "expected a name of at most 63 characters from a-z, 0-9 and _"
+	}
+	s.Name = name
+	m, ok := v.(map[string]any)
+	if !ok && !isFalsy(v) {
+		return s, describeAny(v) + ": expected a mapping, or nothing for a physical slot"
+	}
+	database, plugin := textOf(m["database"]), textOf(m["plugin"])
+	s.ClusterType = textOf(m["cluster_type"])
+	switch kind := textOf(m["type"]); {
+	case kind == "physical", kind == "" && database == "" && plugin == "":
+		return s, ""
+	case kind != "" && kind != "logical":
+		return s, describeAny(kind) + ": expected the type physical or logical"
+	case database == "" || plugin == "":
+		return s, "a logical slot needs database and plugin"
+	}
+	s.Database, s.Plugin = database, plugin
+	return s, ""
+}
+
+// ignoreSlots reads the patterns of slots that pgha does not manage, and adds the slots with an invalid definition.
+func (r *dynamicReader) ignoreSlots(key string, v any) (list []SlotPattern) {
+	entries, ok := v.([]any)
+	if !isFalsy(v) && !ok {
+		r.replace(key, v, "expected a list of mappings", "ignored")
+	}
+	for _, e := range entries {
+		m, ok := e.(map[string]any)
+		if !ok {
+			r.replace(key, e, "expected a mapping with name, type, database or plugin", "ignored")
+			continue
+		}
+		r.checkKeys(key, m, "name", "type", "database", "plugin")
+		list = append(list, SlotPattern{
+			textOf(m["name"]), textOf(m["type"]), textOf(m["database"]), textOf(m["plugin"]),
+		})
+	}
+	return append(list, r.unclear...)
+}
+
+// StandbyCluster describes the remote cluster that a standby cluster follows (C-162 to C-169).
+type StandbyCluster struct {
+	Host                  string // comma-separated hosts, or empty for an archive only
+	Port                  int
+	PrimarySlotName       string
+	RecoveryMinApplyDelay string
+	RestoreCommand        string
+	ArchiveCleanupCommand string
+	CreateReplicaMethods  []string
+	// ExternalCA is true if the remote cluster neither has nor accepts certificates from the members' CA.
+	ExternalCA bool
+	// DiscardTimeline is the timeline of a primary that may discard WAL that the remote cluster lacks, or zero. Because
+	// it names a timeline, an outdated copy of the configuration cannot cause a loss.
+	DiscardTimeline int
+}
+
+// whyNoHost is the refusal of a new section that has only a port.
+const whyNoHost = "standby_cluster: the remote cluster is not specified: set host or restore_command"
+
+// WhyUnclear is the refusal of a section that names no source.
+const WhyUnclear = "it names no host, port or restore_command; to promote this cluster remove the section: pghactl promote-cluster"
+
+// standbyCluster reads the section. It returns nil without host, port and restore_command (C-162).
+func (r *dynamicReader) standbyCluster(key string, v any) *StandbyCluster {
+	if isFalsy(v) {
+		return nil
+	}
+	m, ok := v.(map[string]any)
+	if !ok {
+		// Ignoring it would turn a standby cluster into one that accepts writes.
+		r.reject(key, v, "expected a mapping with host, port or restore_command")
+		return nil
+	}
+	r.checkKeys(key, m, "host", "port", "primary_slot_name", "restore_command", "archive_cleanup_command",
+		"recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline", "external_ca")
+	if isFalsy(m["host"]) && isFalsy(m["port"]) && isFalsy(m["restore_command"]) {
+		return nil
+	}
+	s := &StandbyCluster{
+		Host:                  textOf(m["host"]),
+		Port:                  5432,
+		PrimarySlotName:       textOf(m["primary_slot_name"]),
+		RecoveryMinApplyDelay: textOf(m["recovery_min_apply_delay"]),
+		RestoreCommand:        textOf(m["restore_command"]),
+		ArchiveCleanupCommand: textOf(m["archive_cleanup_command"]),
+		ExternalCA:            m["external_ca"] == true,
+	}
+	if hosts := textsOf(m["host"]); hosts != nil {
+		s.Host = strings.Join(hosts, ",")
+	}
+	if _, ok := m["external_ca"].(bool); !ok && m["external_ca"] != nil {
+		r.replace(key+".external_ca", m["external_ca"], "expected true or false", "using false")
+	}
+	s.CreateReplicaMethods = r.remoteMethods()
+	s.DiscardTimeline, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss
+	if port := m["port"]; !isFalsy(port) {
+		n, err := strconv.Atoi(textOf(port))
+		if err != nil || n < 1 || n > 65535 {
+			r.replace(key+".port", port, "expected a port", "using 5432")
+		} else {
+			s.Port = n
+		}
+	}
+	return s
+}
+
+// remoteMethods returns standby_cluster.create_replica_methods, which is a list or a comma-separated string.
+func (r *dynamicReader) remoteMethods() []string {
+	section, _ := r.values["standby_cluster"].(map[string]any)
+	methods := section["create_replica_methods"]
+	if list := textsOf(methods); list != nil || isFalsy(methods) {
+		return list
+	}
+	return strings.FieldsFunc(textOf(methods), func(r rune) bool { return r == ',' || r == ' ' })
+}
+
+// textsOf returns the items of a list as strings, or nil if v is not a list.
+func textsOf(v any) (texts []string) {
+	list, _ := v.([]any)
+	for _, item := range list {
+		texts = append(texts, textOf(item))
+	}
+	return texts
+}

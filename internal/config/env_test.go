@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // least returns the minimal environment for an agent.
@@ -274,5 +276,42 @@ func TestLoadClient_NeedsNoServerSettings(t *testing.T) {
 	}
 	if got := c.Etcd3.Endpoints(); len(got) != 1 || got[0] != "http://10.0.0.1:2379" {
 		t.Errorf("got %v", got)
+	}
+}
+
+// secretSettings returns the paths of the settings of type Secret in a section.
+func secretSettings(section reflect.Type, prefix string) (paths []string) {
+	for section.Kind() == reflect.Pointer {
+		section = section.Elem()
+	}
+	if section == reflect.TypeFor[Secret]() {
+		return []string{prefix}
+	}
+	if section.Kind() != reflect.Struct {
+		return nil
+	}
+	for field := range section.Fields() {
+		if name, _, _ := strings.Cut(field.Tag.Get("yaml"), ","); name != "" && name != "-" {
+			paths = append(paths, secretSettings(field.Type, prefix+name+".")...)
+		}
+	}
+	return paths
+}
+
+// Package proc recognizes these variables by their names alone.
+func TestVariables_SecretsDoNotReachPostgres(t *testing.T) {
+	secrets, found := secretSettings(reflect.TypeFor[Config](), ""), 0
+	for _, v := range variables() {
+		if !slices.ContainsFunc(secrets, func(path string) bool { return strings.HasPrefix(path, v.path+".") }) {
+			continue
+		}
+		found++
+		t.Setenv(v.name, "secret")
+		if slices.Contains(proc.Environment(), v.name+"=secret") {
+			t.Errorf("%s holds the secret %s, but is passed to PostgreSQL", v.name, v.path)
+		}
+	}
+	if found < 15 {
+		t.Errorf("found only %d variables for the secrets %q", found, secrets)
 	}
 }

@@ -2,10 +2,17 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/config/logformat"
 )
 
@@ -253,4 +260,398 @@ func (v *validator) endpointProblem(path, value, want string) {
 		value = "…" // it may contain a password
 	}
 	v.bad(path, value, want)
+}
+
+func (v *validator) postgreSQL() {
+	v.users(v.c.PostgreSQL.Authentication)
+	v.postgresOptions(v.c.PostgreSQL.PostgresOptions)
+}
+
+func (v *validator) users(a Authentication) {
+	const section = "postgresql.authentication."
+	if a.Replication.Username == "" {
+		v.missing(section+"replication.username", "the user that standbys connect as, e.g. replicator")
+	}
+	for _, user := range []struct {
+		key string
+		u   User
+	}{{"superuser", a.Superuser}, {"replication", a.Replication}, {"rewind", a.Rewind}} {
+		path := section + user.key
+		if v.origin(path) == "" {
+			continue
+		}
+		if user.u.Username == "" && user.u.Password.IsSet() && user.key == "rewind" {
+			v.missing(path+".username", "a user name for the password")
+		}
+		if user.u.GSSEncMode == "require" {
+			v.warn(path+".gssencmode",
+				"the agent's own sessions do not support GSSAPI encryption, and require TLS instead")
+		}
+		if strings.ContainsAny(user.u.Password.Reveal(), "\x00\n") {
+			v.wrong(path+".password",
+				"expected a password without line breaks or NUL bytes; quote it if it ends with a newline")
+		}
+	}
+}
+
+func (v *validator) postgresOptions(o PostgresOptions) {
+	const section = "postgresql"
+	v.options(section+".basebackup", &v.c.PostgreSQL.BaseBackup, pgoptions.BaseBackup())
+	v.options(section+".rewind", &v.c.PostgreSQL.Rewind, pgoptions.Rewind())
+	v.hba(section+".pg_hba", o.PgHBA)
+	v.hba(section+".pg_hba_primary", o.PgHBAPrimary)
+	v.hba(section+".pg_hba_replica", o.PgHBAReplica)
+	v.hba(section+".pg_hba_standby_leader", o.PgHBAStandbyLeader)
+	for _, w := range lockouts(v.c, Dynamic{}, true) {
+		v.c.Warnings.add(w)
+	}
+	for _, name := range sortedKeys(o.Parameters) {
+		v.parameterName(section+".parameters."+name, name)
+		if want := misplacedParameter(name); want != "" {
+			v.mistake(Problem{Kind: UnknownKey, Path: section + ".parameters." + name, Want: want})
+		}
+	}
+}
+
+func (v *validator) parameterName(path, name string) {
+	if !regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)*$`).MatchString(name) {
+		v.wrong(path, "not a valid PostgreSQL parameter name: expected letters, digits and underscores")
+	}
+}
+
+// hba rejects lines that would prevent the server from starting.
+func (v *validator) hba(path string, lines []string) {
+	for i, line := range lines {
+		if err := checkAccess(line); err != nil {
+			v.bad(fmt.Sprintf("%s[%d]", path, i), line, err.Error())
+		}
+	}
+}
+
+// options reduces a list to the options that the program gets. Dropped options are recorded as ignored, and invalid
+// ones as errors.
+func (v *validator) options(path string, list *CommandOptions, program pgoptions.Program) {
+	pass, dropped, refused := list.filter(path, program, 0)
+	*list = pass
+	for _, p := range dropped {
+		v.c.Ignored = append(v.c.Ignored, p.Path+": "+p.Want)
+	}
+	for _, p := range refused {
+		p.Origin = cmp.Or(v.origin(p.Path), v.origin(path))
+		v.found = append(v.found, p)
+	}
+}
+
+// initOptions records problems with initdb's options as mistakes. They do not affect an existing cluster, and prevent a
+// bootstrap.
+func (v *validator) initOptions(list CommandOptions) {
+	const path = "bootstrap.initdb"
+	_, dropped, refused := list.filter(path, pgoptions.InitDB(), 0)
+	for _, p := range dropped {
+		if text := p.Path + ": " + p.Want; !slices.Contains(v.c.Ignored, text) {
+			v.c.Ignored = append(v.c.Ignored, text)
+		}
+	}
+	for _, p := range refused {
+		p.Origin = cmp.Or(v.origin(p.Path), v.origin(path))
+		v.mistake(p)
+	}
+}
+
+func (v *validator) bootstrap() {
+	b := v.c.Bootstrap
+	if b == nil {
+		return
+	}
+	v.initOptions(b.InitDB)
+	b.PgHBA = slices.DeleteFunc(b.PgHBA, func(line string) bool {
+		err := checkAccess(line)
+		if err != nil {
+			v.mistake(Problem{Path: "bootstrap.pg_hba", Value: quoteValue(line), Want: err.Error()})
+		}
+		return err != nil
+	})
+	v.dataSource(b)
+	if b.DataSource == nil && b.Method != "initdb" && b.Methods[b.Method].Command == "" {
+		v.warn("bootstrap.method", "%s: this member can join a cluster but cannot bootstrap one, because "+
+			"bootstrap.%s.command is not set", quoteValue(b.Method), b.Method)
+	}
+	if dyn, ok := v.dynamic("bootstrap.dcs", b.DCS); ok {
+		b.StandbyCluster, b.Adopted = dyn.StandbyCluster != nil, dyn.Adopted != ""
+		if b.StandbyCluster && b.DataSource != nil {
+			v.bad(dataSourcePath, "", "given together with bootstrap.dcs.standby_cluster: keep one")
+		}
+		v.margin(b, dyn)
+	}
+}
+
+// dynamic parses a section as the agents will later parse /config. It is stricter, because the author can still correct
+// the file.
+func (v *validator) dynamic(section string, doc map[string]any) (Dynamic, bool) {
+	raw, err := encodeJSON(doc)
+	if err != nil || doc == nil {
+		return Dynamic{}, false // values that come from YAML always have a JSON form
+	}
+	dyn, warnings, err := ParseDynamic(raw)
+	if err != nil {
+		var found Problems
+		if !errors.As(err, &found) {
+			v.wrong(section, err.Error())
+		}
+		for _, p := range found {
+			p.Path = join(section, p.Path)
+			p.Origin = v.origin(p.Path)
+			v.found = append(v.found, p)
+		}
+		return Dynamic{}, false
+	}
+	for _, p := range slices.Concat(warnings, Effective(Default(), dyn).Warnings) {
+		p.Path = join(section, p.Path)
+		if p.Kind == Invalid || p.Kind == Harmful || p.Kind == UnknownKey {
+			v.mistake(p)
+		} else {
+			v.c.Warnings.add(p)
+		}
+	}
+	return dyn, true
+}
+
+// margin checks the safety margin against the ttl that the same file gives a new cluster.
+func (v *validator) margin(b *Bootstrap, dyn Dynamic) {
+	const path = "pgha.safety_margin"
+	m := v.c.Pgha.SafetyMargin
+	if m == 0 || b.DCS["ttl"] == nil {
+		return
+	}
+	low, high := marginFloor(dyn.TTL), marginCeiling(dyn.TTL)
+	if m < low || m > high {
+		v.warn(path, "%s: with a ttl of %s (bootstrap.dcs.ttl) the margin is limited to between %s and %s",
+			m, dyn.TTL, low, high.Round(1e7))
+	}
+}
+
+// BaseBackupMethod is the name of the built-in replica method, pg_basebackup.
+const BaseBackupMethod = "basebackup"
+
+// CommandOptions holds options of initdb, pg_basebackup or pg_rewind, written as a list of names and {name: value}, or
+// as a mapping.
+type CommandOptions []pgoptions.Option
+
+// ForVersion records as mistakes the options that the installed PostgreSQL version does not support. A clone omits
+// them, and a bootstrap is refused.
+func (c *Config) ForVersion(major int) {
+	v := &validator{c: c}
+	check := func(path string, list CommandOptions, program pgoptions.Program) {
+		_, _, refused := list.filter(path, program, major)
+		for _, p := range refused {
+			p.Origin = v.origin(path)
+			v.mistake(p)
+		}
+	}
+	check("postgresql.basebackup", c.PostgreSQL.BaseBackup, pgoptions.BaseBackup())
+	check("postgresql.rewind", c.PostgreSQL.Rewind, pgoptions.Rewind())
+	if c.Bootstrap != nil {
+		check("bootstrap.initdb", c.Bootstrap.InitDB, pgoptions.InitDB())
+	}
+}
+
+// filter returns the options that are passed to a program, and the reasons for dropping or refusing the others. major
+// is the program's version, or zero if it is unknown.
+func (o CommandOptions) filter(
+	path string, program pgoptions.Program, major int,
+) (pass CommandOptions, dropped, refused Problems) {
+	out := program.Filter(o, major)
+	if o != nil {
+		pass = CommandOptions{} // an empty list in the file overrides the one in /config
+	}
+	pass = append(pass, out.Pass...)
+	problems := func(list []pgoptions.Remark) (out Problems) {
+		for _, r := range list {
+			p := Problem{Path: join(path, r.Name), Want: r.Why}
+			if r.Value != "" {
+				p.Value = quoteValue(r.Value)
+			}
+			out = append(out, p)
+		}
+		return out
+	}
+	return pass, problems(out.Dropped), problems(out.Refused)
+}
+
+func (v *validator) watchdog() {
+	if m := v.c.Watchdog.SafetyMargin; m < 0 && m != -time.Second {
+		v.bad("watchdog.safety_margin", m.String(), "expected a number of seconds, or -1 for half the ttl")
+	}
+}
+
+func (v *validator) tags() {
+	t := v.c.Tags
+	for _, pair := range [][2]string{{tagNoFailover, tagFailoverPriority}, {tagNoSync, tagSyncPriority}} {
+		veto, priority := pair[0], pair[1]
+		value, given := t[priority]
+		if !given || value == nil {
+			continue
+		}
+		n, err := strconv.Atoi(strings.TrimSpace(textOf(value)))
+		if err != nil || n < 0 {
+			v.bad("tags."+priority, textOf(value), "expected a whole number, 0 or more")
+			continue
+		}
+		if _, both := t[veto]; both && pgoptions.Truthy(t[veto]) != (n <= 0) {
+			v.warn("tags."+priority, "%d contradicts tags.%s: %t, which takes precedence",
+				n, veto, pgoptions.Truthy(t[veto]))
+		}
+	}
+	for _, name := range []string{tagNoFailover, tagNoSync, tagNoLoadBalance, tagCloneFrom} {
+		if text, ok := t[name].(string); ok {
+			if b, err := pgoptions.ParseBool(text); err != nil || !b {
+				v.warn("tags."+name, "%s: any quoted string counts as true", quoteValue(text))
+			}
+		}
+	}
+	if value := t[tagNoStream]; value != nil {
+		if _, err := pgoptions.ParseBool(textOf(value)); err != nil {
+			v.bad("tags."+tagNoStream, textOf(value), "expected true or false")
+		}
+	}
+	if zone := textOf(t[tagZone]); v.c.Site != "" && zone != v.c.Site {
+		v.warn("site", "%s differs from tags.zone: %s, which takes precedence", quoteValue(v.c.Site), quoteValue(zone))
+	}
+	if source := textOf(t[tagReplicateFrom]); source != "" && source == v.c.Name {
+		v.bad("tags."+tagReplicateFrom, source, "expected the name of another member")
+	}
+}
+
+// directories checks that none of pgha's files are where pg_basebackup and pg_rewind would copy them to other members,
+// or where a clone would delete them.
+func (v *validator) directories() {
+	p, g := v.c.PostgreSQL, v.c.Pgha
+	data := p.DataDir
+	switch {
+	case !filepath.IsAbs(data): // its type reports it
+		return
+	case data == "/":
+		v.bad("postgresql.data_dir", data, "expected a dedicated directory")
+		return
+	}
+	if fsutil.Inside(p.Pgpass, data) {
+		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members",
+			quoteValue(p.Pgpass))
+	}
+	v.outsideData("pgha.state_dir", g.StateDir)
+	if g.Etcd.Enabled {
+		v.outsideData("pgha.etcd.data_dir", g.Etcd.DataDir)
+	}
+}
+
+func (v *validator) pgha() {
+	g := v.c.Pgha
+	const shortestTTL = 3 * time.Second
+	if least := marginFloor(shortestTTL); g.SafetyMargin != 0 && g.SafetyMargin < least {
+		v.bad("pgha.safety_margin", g.SafetyMargin.String(),
+			fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting", least))
+	}
+	v.dynamic(declaredPath, g.Declared)
+	v.declaration()
+	if g.Kubernetes.RoleLabel != "" && !statefulSetPod.MatchString(v.c.Name) {
+		v.bad("name", v.c.Name,
+			"expected the name of the member's pod in a StatefulSet, such as pg-0, because pgha.kubernetes is set")
+	}
+}
+
+// outsideData checks that neither of dir and the data directory contains the other.
+func (v *validator) outsideData(path, dir string) {
+	switch data := v.c.PostgreSQL.DataDir; {
+	case fsutil.Inside(dir, data):
+		v.bad(path, dir, "expected a directory outside postgresql.data_dir ("+data+")")
+	case fsutil.Inside(data, dir):
+		v.bad(path, dir, "expected a directory that does not contain postgresql.data_dir ("+data+")")
+	}
+}
+
+func (v *validator) embeddedEtcd() {
+	e := v.c.Pgha.Etcd
+	const section = "pgha.etcd."
+	if !e.Enabled {
+		return
+	}
+	if e.DataDir == "" {
+		v.missing(section+"data_dir", "an absolute path, e.g. /var/lib/pgha/etcd")
+	}
+	if timeout := e.ElectionTimeoutFor(Dynamic{}); timeout < 5*e.HeartbeatInterval || timeout > maxElectionTimeout {
+		v.bad(section+"election_timeout", timeout.String(),
+			fmt.Sprintf("expected from 5 times heartbeat_interval (%s) to 50s", 5*e.HeartbeatInterval))
+	}
+}
+
+// listener is one address that this node listens on.
+type listener struct {
+	path  string
+	hosts []string
+	port  int
+}
+
+// ports finds two settings that would bind the same port of the same address.
+func (v *validator) ports() {
+	var all []listener
+	add := func(path, address string) {
+		if host, port, err := SplitHostPort(address, 0); err == nil {
+			all = append(all, listener{path, []string{host}, port})
+		}
+	}
+	if hosts, port := v.c.PostgreSQL.ListenAddresses(); port != 0 {
+		all = append(all, listener{"postgresql.listen", hosts, port})
+	}
+	add("restapi.listen", v.c.RestAPI.Listen)
+	if e := v.c.Pgha.Etcd; e.Enabled {
+		add("pgha.etcd.listen_client", e.ListenClient)
+		add("pgha.etcd.listen_peer", e.ListenPeer)
+	}
+	for i, a := range all {
+		for _, b := range all[:i] {
+			if a.port == b.port && overlap(a.hosts, b.hosts) {
+				v.bad(a.path, hostPort(a.hosts[0], a.port), "expected another port: "+b.path+" uses the same")
+				break
+			}
+		}
+	}
+}
+
+func overlap(a, b []string) bool {
+	for _, x := range a {
+		for _, y := range b {
+			eitherAny, bothLoopback := isAnyHost(x) || isAnyHost(y), isLoopbackHost(x) && isLoopbackHost(y)
+			if x == y || eitherAny || bothLoopback {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Enabled reports whether the target has a URL.
+func (t NotifyTarget) Enabled() bool { return t.URL.IsSet() || t.URLFile != "" }
+
+// Targets returns all targets by name, whether they are enabled or not.
+func (n Notify) Targets() map[string]NotifyTarget {
+	return map[string]NotifyTarget{"ntfy": n.Ntfy, "webhook": n.Webhook, "alertmanager": n.Alertmanager}
+}
+
+func (v *validator) notify() {
+	targets := v.c.Pgha.Notify.Targets()
+	for _, name := range sortedKeys(targets) {
+		t, path := targets[name], "pgha.notify."+name
+		v.secretOrFile(path, "url", t.URL, t.URLFile)
+		v.secretOrFile(path, "token", t.Token, t.TokenFile)
+		if !t.Enabled() && t != (NotifyTarget{}) {
+			v.wrong(path, "expected url or url_file")
+		}
+	}
+}
+
+// secretOrFile checks that a secret is not given both as key and as key_file.
+func (v *validator) secretOrFile(section, key string, secret Secret, file string) {
+	if secret.IsSet() && file != "" {
+		v.wrong(join(section, key+"_file"), "given together with "+key+": keep one")
+	}
 }

@@ -9,7 +9,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -236,4 +238,162 @@ func (k *Controller) etcdAllows(ctx context.Context, name string, members []Memb
 	}
 	k.waitingForEtcd = !ready
 	return ready, nil
+}
+
+// Member is the leader's view of a cluster member. Name is also the name of its pod.
+type Member struct {
+	Name string
+	// IsLeader is set for the holder of the leader key, and IsRunningStandby for a running standby.
+	IsLeader, IsRunningStandby bool
+	// AvoidsReads is set while the member's queries may return wrong results, and a sound member can serve them.
+	AvoidsReads bool
+	// IsCloning is set while the member takes a base backup, which a restart would discard.
+	IsCloning bool
+	// IsKept is set while the member keeps the previous major version, whose programs a new image may lack.
+	IsKept bool
+	// AwaitsRestart is set while the member has a pending restart that will be carried out automatically.
+	AwaitsRestart bool
+}
+
+// nextToReplace returns the pod to delete next in a rolling update. Failed members go first, then the
+// standbys in descending order, and the leader last. It returns "" if all pods are current or the update must wait.
+// pods has one entry for each replica of the StatefulSets.
+func nextToReplace(pods []pod, members []Member) string {
+	var standby, leader, failed string
+	mustWait := false
+	for _, p := range pods {
+		i := slices.IndexFunc(members, func(m Member) bool { return m.Name == p.Metadata.Name })
+		var m Member
+		if i >= 0 {
+			m = members[i]
+		}
+		outdated := p.outdated()
+		switch {
+		case p.missingOrTerminating():
+			return ""
+		case m.IsLeader && outdated:
+			leader = p.Metadata.Name
+		case m.IsLeader, m.IsKept:
+		case m.IsRunningStandby && outdated:
+			standby = p.Metadata.Name
+		case m.IsRunningStandby:
+		case outdated && !m.IsCloning:
+			failed = p.Metadata.Name // the new template may fix it
+		default:
+			mustWait = true
+		}
+	}
+	switch {
+	case failed != "":
+		return failed
+	case mustWait:
+		return ""
+	case standby != "":
+		return standby
+	}
+	return leader
+}
+
+// standbyRestartWait is how long the leader's pod waits for the standbys' pending restarts. The limit matters if those
+// are blocked by something that the new pod would fix.
+const standbyRestartWait = 3 * time.Minute
+
+// RestartPermit coordinates the replacement of pods with the agent's automatic restarts of PostgreSQL.
+type RestartPermit interface {
+	// Allow sets whether a member may be restarted, and whether the leader may switch over for a restart. It reports
+	// whether such a step is running.
+	Allow(restart, switchover bool) (busy bool)
+}
+
+// WithRestarts makes the controller and the automatic restarts take turns, and returns k.
+func (k *Controller) WithRestarts(permit RestartPermit) *Controller {
+	k.restarts = permit
+	return k
+}
+
+// restartsGoFirst reports whether the replacement of the pod next has to wait for a restart.
+//
+// Outdated standbys are replaced first, because a new pod has the new parameters. Those that started before the
+// parameters arrived are then restarted. The leader's pod goes last, so that one handover applies both changes.
+func (k *Controller) restartsGoFirst(next string, members []Member) bool {
+	if k.restarts == nil {
+		return false
+	}
+	othersCurrent := k.set.current && !slices.ContainsFunc(k.set.pods, func(p pod) bool {
+		return p.missingOrTerminating() || p.outdated() && p.Metadata.Name != k.self
+	})
+	leaderWaits := next == k.self &&
+		slices.ContainsFunc(members, func(m Member) bool { return m.AwaitsRestart && !m.IsLeader })
+	if !leaderWaits {
+		k.waitingForRestarts = time.Time{}
+	} else if k.waitingForRestarts.IsZero() {
+		k.waitingForRestarts = time.Now()
+	}
+	leaderWaits = leaderWaits && time.Since(k.waitingForRestarts) < standbyRestartWait
+	busy := k.restarts.Allow(othersCurrent && (next == "" || leaderWaits),
+		!slices.ContainsFunc(k.set.pods, pod.outdated))
+	return busy || leaderWaits
+}
+
+// forbidRestarts applies while the state of the pods is unknown.
+func (k *Controller) forbidRestarts() {
+	if k.restarts != nil {
+		k.restarts.Allow(false, false)
+	}
+}
+
+// A mistake in the pod template can keep every member from leading, and the correction then reaches no pod through a
+// rolling update. A member that cannot run PostgreSQL therefore replaces its own outdated pod.
+
+// StuckDelay is how long PostgreSQL must have been down before a member replaces its own pod. It outlasts a restart,
+// a failover and the leader's own attempt to replace the pod.
+const StuckDelay = 30 * time.Second
+
+// ReplaceOutdated deletes the named pod if it is not from its StatefulSet's current template, and idle returns true
+// both before and after that has been read. Errors are logged at the debug level, because the caller repeats the call.
+func (c *Client) ReplaceOutdated(ctx context.Context, name string, idle func() bool, log *zap.Logger) {
+	if !idle() {
+		return
+	}
+	set, err := c.getStatefulSet(ctx, statefulSetOf(name))
+	p := pod{revision: set.Status.UpdateRevision}
+	p.Metadata.Name = name
+	if err == nil && set.statusIsCurrent() && p.revision != "" {
+		err = c.podRequest(ctx, http.MethodGet, &p, nil)
+	}
+	if err == nil && !p.missingOrTerminating() && p.outdated() && idle() {
+		log.Info("deleting this member's outdated pod, because PostgreSQL does not run in it",
+			zap.String("revision", p.revision))
+		err = c.deletePod(ctx, name, p.Metadata.UID)
+	}
+	if err != nil {
+		log.Debug("could not check whether this member's pod is outdated", zap.Error(err))
+	}
+}
+
+// replaceWhenStuck replaces the local pod if it is outdated while the member is idle, until ctx is canceled.
+func (c *Client) replaceWhenStuck(ctx context.Context, env feature.Env) {
+	down := func() bool { return !env.Status().Server.Responding }
+	for env.Await(ctx, down) {
+		for since := time.Now(); env.Tick(ctx, leaderSyncInterval) && down(); {
+			if time.Since(since) >= StuckDelay {
+				c.ReplaceOutdated(ctx, env.Status().Name, func() bool { return isIdle(env) }, env.Log)
+			}
+		}
+	}
+}
+
+// isIdle reports whether PostgreSQL has no process, the agent has no job, and neither is so on purpose.
+func isIdle(env feature.Env) bool {
+	s := env.Status()
+	// Without a job, StateCreating means that the last clone has failed.
+	down := []election.MemberState{
+		election.StateStopped, election.StateCrashed, election.StateStartFailed, election.StateRestartFailed,
+		election.StateInitFailed, election.StateRestoreFailed, election.StateCreating,
+	}
+	if s.Job != nil || s.Pause || !slices.Contains(down, s.Server.State) {
+		return false
+	}
+	state := cluster.Decode(env.Snapshot(), s.Scope)
+	return !state.Upgrade.Active() && !state.Restore.Active()
 }

@@ -6,14 +6,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -200,4 +204,90 @@ func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
 		})
 	}
 	return out, view.Pause, nil
+}
+
+// expectedMembersTask returns a task that records the pods of the members' StatefulSets in the consensus store, so
+// that a member that was scaled away is not reported as missing. self is the local pod.
+func expectedMembersTask(api *Client, self string) feature.Task {
+	run := func(ctx context.Context, env feature.Env) error {
+		set := podSet{api: api, name: statefulSetOf(self)}
+		// the Controller sends the same request, and warns of its failure
+		if err := set.refresh(ctx, false); err != nil {
+			env.Log.Debug("could not read the expected members", zap.Error(err))
+			return nil
+		}
+		var names []string
+		for _, p := range set.pods {
+			names = append(names, p.Metadata.Name)
+		}
+		snapshot := env.Snapshot()
+		recorded, _ := cluster.ExpectedMembers.In(snapshot)
+		_, initialized := snapshot.Get(dcs.KeyConfig)
+		// If this member is not in the list, the cluster is shutting down or the next leader records it.
+		if !initialized || !slices.Contains(names, self) || slices.Equal(recorded, names) {
+			return nil
+		}
+		_, err := cluster.ExpectedMembers.Update(ctx, env.Store, func(value *[]string) { *value = names })
+		return err
+	}
+	return feature.Task{Name: "record expected members", Interval: leaderSyncInterval, LeaderOnly: true, Run: run}
+}
+
+// versionAnnotation on the leader's pod holds the major version of the data. The chart reads it, and rejects an image
+// that could not start that data.
+const versionAnnotation = "pgha/postgres-version"
+
+// versionTask returns a task that sets versionAnnotation on self, the local pod.
+func versionTask(api *Client, self string) feature.Task {
+	published := 0
+	run := func(ctx context.Context, env feature.Env) error {
+		major, err := env.Postgres.Data.MajorVersion()
+		if upgrade := cluster.Decode(env.Snapshot(), env.Member.State().Scope).Upgrade; upgrade.Active() {
+			major, err = upgrade.To, nil // the data can change at any moment
+		}
+		if err == nil && major != published {
+			err = api.annotate(ctx, self, versionAnnotation, strconv.Itoa(major))
+		}
+		if err != nil { // the Controller warns of an unreachable API server
+			env.Log.Debug("could not publish the version of PostgreSQL", zap.Error(err))
+			return nil
+		}
+		published = major
+		return nil
+	}
+	return feature.Task{Name: "publish PostgreSQL version", Interval: leaderSyncInterval, LeaderOnly: true, Run: run}
+}
+
+// Codes of the problems that this package reports.
+const (
+	ProxyUnreachable   problem.Code = "proxy_unreachable"
+	RolloutBlocked     problem.Code = "rollout_blocked"
+	VolumeGrowthFailed problem.Code = "volume_growth_failed"
+	VolumeAtLimit      problem.Code = "volume_at_limit"
+)
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: ProxyUnreachable, Severity: problem.Critical, Title: "no HAProxy pod is reachable",
+		Explanation: "The leader adds a proxy to the application Service only after it has connected to the " +
+			"proxy's port 7000. It cannot connect to any proxy, so applications may be unable to reach PostgreSQL.",
+		Action: "Check that the proxy pods are running, and that NetworkPolicies allow connections from the " +
+			"members to port 7000 of the proxies.",
+	}, {
+		Code: RolloutBlocked, Severity: problem.Warning, Title: "a rolling update is waiting for etcd",
+		Explanation: "Running members are replaced only when all pods of the bundled etcd are up to date and ready. " +
+			"That has not been the case for ten minutes.",
+		Action: "Repair the etcd pod. To update a member regardless, delete its pod.",
+	}, {
+		Code: VolumeGrowthFailed, Severity: problem.Warning, Title: "a volume could not be enlarged",
+		Explanation: "Kubernetes refused the new size of the member's claim, or the storage driver has not " +
+			"provided it within ten minutes.",
+		Action: "Check `kubectl describe pvc`, the namespace's ResourceQuota, and `allowVolumeExpansion` " +
+			"in the StorageClass. If the driver expands only unmounted volumes, delete the pod.",
+	}, {
+		Code: VolumeAtLimit, Severity: problem.Warning, Title: "a volume has reached the limit of autoscaling",
+		Explanation: "It has less than `minFreePercentage` free, and may not grow beyond `maxCapacity`.",
+		Action:      "Raise `autoscaling.maxCapacity` with `helm upgrade`, or free space.",
+	}}
 }

@@ -4,8 +4,16 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
+	"strings"
+	"time"
 
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
@@ -44,6 +52,86 @@ func (c *Client) annotate(ctx context.Context, podName, key, text string) error 
 	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{key: value}}}
 	if err := c.call(ctx, http.MethodPatch, podsPath, podName, contentMergePatch, patch, nil); err != nil {
 		return fmt.Errorf("could not annotate pod %s: %w", podName, err)
+	}
+	return nil
+}
+
+// problemState tracks one active problem.
+type problemState struct{ since, published time.Time }
+
+const (
+	eventPollInterval = time.Second
+	// eventDelay is how long a problem must last before it is published.
+	eventDelay = 5 * time.Second
+	// configMapDelay covers the time that kubelets need to deliver a changed ConfigMap to all pods.
+	configMapDelay = 2 * time.Minute
+	// eventRepeatInterval is shorter than the hour for which Kubernetes retains an Event.
+	eventRepeatInterval = 45 * time.Minute
+)
+
+// delayFor returns how long a problem must last before it is published. After every upgrade of the settings, the
+// members' files differ until all kubelets have delivered the new ConfigMap.
+func delayFor(code problem.Code) time.Duration {
+	if code == problem.DeclaredConfigNotApplied {
+		return configMapDelay
+	}
+	return eventDelay
+}
+
+// PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled.
+func (c *Client) PublishProblems(
+	ctx context.Context, env feature.Env, podName string, problems func() []problem.Problem,
+) {
+	known := map[string]problemState{}
+	var lastError feature.LastError
+	for range env.Every(ctx, eventPollInterval, func() bool { return len(problems()) > 0 }) {
+		now, active := time.Now(), problems()
+		messages := problem.Strings(active)
+		maps.DeleteFunc(known, func(p string, _ problemState) bool { return !slices.Contains(messages, p) })
+		for i, p := range messages {
+			s, ok := known[p]
+			if !ok {
+				s.since = now
+			}
+			if now.Sub(s.since) >= delayFor(active[i].Code) && now.Sub(s.published) >= eventRepeatInterval {
+				s.published = now
+				if err := c.CreateEvent(ctx, podName, p); err != nil {
+					if lastError.Record(err) {
+						env.Log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p),
+							zap.Error(err))
+					}
+					s = problemState{since: now} // retry after the delay
+				}
+			}
+			known[p] = s
+		}
+	}
+}
+
+// maxMessageBytes is the size limit of an Event's message.
+const maxMessageBytes = 1024
+
+// CreateEvent creates a warning Event for a pod. A message that exceeds the size limit is truncated.
+func (c *Client) CreateEvent(ctx context.Context, podName, message string) error {
+	var p pod // `kubectl describe` shows only Events that carry the pod's UID
+	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {
+		return fmt.Errorf("could not read pod %s: %w", podName, err)
+	}
+	if len(message) > maxMessageBytes {
+		// Drop an incomplete character, which JSON encoding would expand to three bytes per byte.
+		message = strings.ToValidUTF8(message[:maxMessageBytes-3], "") + "..."
+	}
+	event := map[string]any{
+		"metadata":  map[string]any{"generateName": podName + "-"},
+		"eventTime": time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"),
+		"type":      "Warning", "reason": "Problem", "action": "Report", "message": message,
+		"reportingComponent": "pgha-agent", "reportingInstance": podName,
+		"involvedObject": map[string]any{
+			"apiVersion": "v1", "kind": "Pod", "namespace": c.namespace, "name": podName, "uid": p.Metadata.UID,
+		},
+	}
+	if err := c.call(ctx, http.MethodPost, eventsPath, "", contentJSON, event, nil); err != nil {
+		return fmt.Errorf("could not create Event: %w", err)
 	}
 	return nil
 }

@@ -3,23 +3,34 @@
 package managed
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
 const (
@@ -165,3 +176,160 @@ func (s *service) loadedChecksum(current *config.Config) string {
 	}
 	return s.configSum
 }
+
+// These limits keep a status below the gateway's limit of a request.
+const (
+	maxProblems     = 8
+	maxMessageBytes = 500
+)
+
+// storedStatus returns the part of the status that needs no I/O.
+func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) report.Status {
+	self := env.Member.State()
+	s := report.Status{Epoch: state.LeaderEpoch.Epoch}
+	s.Leader = self.Leader
+	s.Writable = env.Member.LeaderFor() > 0 && (self.Writable || state.Config.StandbyCluster && self.Running)
+	switch {
+	case state.Upgrade.Active():
+		s.Pending = "a major upgrade is in progress"
+	case state.Restore.Active():
+		s.Pending = "a restore is in progress"
+	case s.Writable: // no other change explains a missing leader
+		s.Pending = pendingSettings(state, env.Settings(), rolesPending)
+	}
+	for _, m := range state.Members {
+		replicates := m.ReplicationState == "streaming" || m.Member.Tags.NoStream
+		if m.State == election.StateRunning && (state.IsLeader(m) || replicates) {
+			s.Healthy = append(s.Healthy, m.Name)
+		}
+	}
+	if changes := admin.RoleChanges(state); len(changes) > 0 {
+		last := changes[len(changes)-1]
+		s.LastRoleChange = &report.Result{
+			ID:      strconv.FormatUint(last.Epoch, 10),
+			State:   "Failover",
+			Message: last.Summary(),
+		}
+		if last.Cause.Planned() {
+			s.LastRoleChange.State = "Switchover"
+		}
+	}
+	s.Restore = restoreResult(state.Restore)
+	records, _ := requestsKey.In(state.Snapshot)
+	for _, r := range records {
+		s.Requests = append(s.Requests, r.Result)
+	}
+	return s
+}
+
+// unjoinedStatus returns the status of a member that has not read the consensus store. Its empty snapshot would
+// describe a cluster that was never bootstrapped.
+func unjoinedStatus(name string, problems []problem.Problem) report.Status {
+	parts := []string{name + " has not joined the cluster"}
+	for _, p := range problems {
+		parts = append(parts, p.Summary)
+	}
+	text := truncate(strings.Join(parts, "; "))
+	return report.Status{Headline: text, Critical: text}
+}
+
+// pendingSettings describes the first declared change that the agents have not completed, or returns "".
+func pendingSettings(state *cluster.State, settings *feature.Settings, rolesPending bool) string {
+	local := &settings.Config.Pgha
+	for _, m := range state.Members {
+		if m.DeclaredID != "" && m.DeclaredID != local.DeclaredID {
+			return "the settings have not reached all members"
+		}
+		if m.PendingRestart && settings.Dynamic.Maintenance.AutoRestart {
+			return "member " + m.Name + " has a pending restart"
+		}
+	}
+	if _, changed, err := config.Declare(state.Config.Raw, local.Declared); err == nil && changed {
+		return "the settings have not been applied"
+	}
+	if rolesPending && !state.Config.StandbyCluster {
+		return "the roles and databases have not been applied"
+	}
+	return ""
+}
+
+func restoreResult(r election.Restore) *report.Result {
+	plan, err := restore.PlanOf(r)
+	if r.ID == 0 || err != nil {
+		return nil
+	}
+	message := fmt.Sprintf("restore of member %s to %s: %s", r.Member, plan.Target, r.Phase)
+	if r.Phase == election.RestoreReady && !r.Accept {
+		message += "; accept or abandon it"
+	}
+	if r.Error != "" {
+		message += ": " + r.Error
+	}
+	id := cmp.Or(plan.Declared, strconv.FormatInt(r.ID, 10))
+	return &report.Result{ID: id, State: string(r.Phase), Message: truncate(message)}
+}
+
+// observe completes a status with the problems that the members report, the version and the backups.
+// declared is pgha.postgres_version, or zero.
+func (s *service) observe(ctx context.Context, state *cluster.State, status report.Status, declared int) report.Status {
+	view := s.admin.Inspect(ctx, state)
+	s.admin.AddVersions(ctx, view)
+	status.Headline = truncate(strings.TrimSuffix(view.Headline.Text+": "+view.Headline.Reason, ": "))
+	if view.Headline.Severity == problem.Critical {
+		status.Critical = status.Headline
+	}
+	for _, m := range view.Members {
+		if m.Name == status.Leader {
+			status.Version = m.PostgreSQLVersion
+		}
+	}
+	for _, p := range view.Incidents {
+		text := describe(p)
+		if p.Severity == problem.Critical {
+			status.Critical = cmp.Or(status.Critical, text)
+		}
+		if p.Severity != problem.Info && len(status.Problems) < maxProblems {
+			status.Problems = append(status.Problems, text)
+		}
+	}
+	explainVersion(&status, declared, view.Problems)
+	ctx, cancel := context.WithTimeout(ctx, feature.TickInterval)
+	defer cancel()
+	for _, j := range s.jobs(ctx) {
+		if !slices.Contains([]string{backup.Kind, dump.Kind}, j.Kind) {
+			continue
+		}
+		if j.LastSuccess.After(status.LastBackup) {
+			status.LastBackup = j.LastSuccess.UTC().Truncate(time.Second)
+		}
+		status.BackupError = cmp.Or(status.BackupError, truncate(j.Error))
+	}
+	return status
+}
+
+// explainVersion makes it the status's main message if the cluster cannot be created, as with an image of another
+// version, or does not run the declared major version. Both are only warnings in pghactl list.
+func explainVersion(status *report.Status, declared int, problems []cluster.Problem) {
+	var running int
+	_, _ = fmt.Sscanf(status.Version, "%d", &running) // zero if it is unknown
+	differs := status.Pending == "" && declared != 0 && running != 0 && running != declared
+	if differs {
+		status.Pending = fmt.Sprintf("postgresVersion is %d, but the cluster runs PostgreSQL %d; "+
+			"use an image with both versions for an upgrade, or set postgresVersion to %[2]d", declared, running)
+	}
+	for _, p := range problems {
+		switch {
+		case p.Code == problem.BootstrapFailed && !status.Writable:
+			status.Critical = describe(p)
+		case p.Code == majorupgrade.UpgradeBlocked && differs:
+			status.Pending += " (" + describe(p) + ")"
+		}
+	}
+}
+
+func describe(p cluster.Problem) string {
+	p.Summary = p.Cause()
+	return truncate(p.String())
+}
+
+func truncate(text string) string { return safetext.Truncate(text, maxMessageBytes) }

@@ -4,7 +4,11 @@
 // The two are upgraded independently, so these documents only gain fields.
 package report
 
-import "time"
+import (
+	"crypto/sha256"
+	"fmt"
+	"time"
+)
 
 const (
 	// StatusAnnotation on a member's pod holds a Status. The leader writes it, or every member while there is none.
@@ -85,4 +89,10 @@ type Result struct {
 	Message string `json:"message,omitempty"`
 	// Finished is set by the operator once a request has succeeded or failed. kubectl wait can match only one value.
 	Finished bool `json:"finished,omitempty"`
+}
+
+// Checksum identifies the content of the files in the chart's ConfigMap that an agent reloads. read returns the content
+// of a file, or "" if it does not exist.
+func Checksum(read func(name string) string) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(read("pgha.yml")+"\x00"+read("declaration.yml"))))
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/callback"
@@ -34,6 +35,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -392,4 +394,135 @@ func renewalOffset(c *config.Config) time.Duration {
 		return 0
 	}
 	return rand.N(time.Minute) //nolint:gosec // not a secret
+}
+
+// SetMayArchive installs postgres.ConfigSpec.MayArchive. It must be called before Run.
+func (a *Agent) SetMayArchive(mayArchive func(command string) bool) {
+	a.server.SetMayArchive(mayArchive)
+}
+
+// Reconfigure schedules a rewrite of PostgreSQL's configuration files. It does not block.
+func (a *Agent) Reconfigure() {
+	a.facts.With(func(f *server.Facts) { f.InvalidateConfig() })
+	a.wake()
+}
+
+// SetBackupSource installs the source of replicas and new clusters in a repository. It must be called before Run.
+func (a *Agent) SetBackupSource(b server.BackupSource) { a.server.SetBackupSource(b) }
+
+// SetDamageReporter sets the function that reports a damaged clone source. It must be called before Run.
+func (a *Agent) SetDamageReporter(report server.DamageReporter) { a.server.SetDamageReporter(report) }
+
+// allTasks returns the background tasks of the agent, including those of its server.
+func (a *Agent) allTasks() []*task.Task {
+	always := task.Always()
+	leading := task.Scope{
+		Name:   "while this member is the leader",
+		Active: func(v *election.View) bool { return v.LeaderLease.Held() },
+	}
+	all := append(a.server.Tasks(), []*task.Task{
+		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskLimit, Due: a.restarts.work},
+		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeTimeout, Due: a.declared.work},
+		{
+			Step:  task.Named("check for a duplicate member name"),
+			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,
+		},
+		{Step: task.Named("save the history of stores"), While: always, Timeout: storeTimeout, Due: a.successions.saveWork},
+		{
+			Step:  task.Quiet("check whether the cluster has continued in another store"),
+			While: always, Interval: time.Second, Timeout: successionQueryTimeout, Due: a.successions.queryWork,
+		},
+	}...)
+	// the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
+	if a.opt.MoveEtcd != nil {
+		all = append(all, &task.Task{
+			Step:  task.Named("move the etcd leader off this node"),
+			While: leading, Interval: time.Second, Timeout: 3 * storeTimeout,
+			Due: a.etcdLeaderCheck(), Routine: true,
+		})
+	}
+	return all
+}
+
+// etcdLeaderCheck returns the Due function of the task that calls MoveEtcd. It runs after each election of the cluster
+// or of etcd, and periodically in case that attempt has failed.
+func (a *Agent) etcdLeaderCheck() func(*election.View) task.Work {
+	type leaders struct{ epoch, raftTerm uint64 }
+	var checked leaders
+	var next election.Instant
+	return func(v *election.View) task.Work {
+		current := leaders{epoch: v.Store.Cluster.LeaderEpoch.Epoch}
+		current.raftTerm = a.m.RaftTerm()
+		if current == checked && v.Now < next {
+			return nil
+		}
+		checked, next = current, v.Now+etcdLeaderCheckInterval
+		return a.opt.MoveEtcd
+	}
+}
+
+// Settings returns the local and the dynamic configuration in effect. The caller must not modify them.
+func (a *Agent) Settings() *server.Settings { return a.facts.CurrentSettings() }
+
+// View returns the current input of the decision rules. The caller must not modify its slices.
+func (a *Agent) View() *election.View { return a.view() }
+
+// QueryFencer returns an error if the fencer does not respond. A standby sends it no requests, so the agent does not
+// otherwise notice that.
+func (a *Agent) QueryFencer(ctx context.Context) error { return a.m.Fencer.Refresh(ctx) }
+
+// StoreSnapshot returns the last known content of the store, in which the records of operations may be out of date.
+func (a *Agent) StoreSnapshot() dcs.Snapshot { return a.facts.StoreSnapshot() }
+
+// AddTask schedules the task of a feature. It must be called before Run, and before the REST API is served.
+func (a *Agent) AddTask(t feature.IsolatedTask) {
+	a.tasks.Tasks = append(a.tasks.Tasks, task.FromFeature(t))
+}
+
+// watchdogOf returns the watchdog settings for a leader lease with the given TTL (rows C-125 to C-128). As in Patroni,
+// automatic mode uses the device only if the PostgreSQL user can write to it, so that a host is never reset
+// unexpectedly.
+func watchdogOf(c config.Watchdog, ttl time.Duration) fencer.Watchdog {
+	if c.Mode == config.WatchdogOff || c.Mode == config.WatchdogAutomatic && unix.Access(c.Device, unix.W_OK) != nil {
+		return fencer.Watchdog{}
+	}
+	margin := election.MarginFloor(ttl)
+	timeout := ttl - max(c.SafetyMargin, margin)
+	if c.SafetyMargin < 0 || timeout < ttl/2 {
+		timeout = ttl / 2
+	}
+	return fencer.Watchdog{
+		// Half of the margin is reserved for clock drift.
+		Device: c.Device, Timeout: max(2*time.Second, timeout.Truncate(time.Second)), After: margin / 2,
+		Testing: c.Driver == "testing",
+	}
+}
+
+// fencerRequirements returns a function that describes the first requirement of c that the fencer does not meet, or
+// returns "" if it meets all. armed means that the fencer holds a token, so the watchdog should be armed too. The
+// result is nil if c requires nothing.
+func fencerRequirements(c *config.Config) func(st fencer.State, armed bool) string {
+	netFence, device := c.Pgha.NetworkFence == config.NetworkFenceRequired, ""
+	if c.Watchdog.Mode == config.WatchdogRequired {
+		device = c.Watchdog.Device
+	}
+	if !netFence && device == "" {
+		return nil
+	}
+	return func(st fencer.State, armed bool) string {
+		if netFence && !st.NetFence.Available() {
+			return "its fencer cannot set up the network fence (pgha.network_fence: required)"
+		}
+		if device == "" || st.Policy == fencer.PolicyObserve {
+			return ""
+		}
+		if err := unix.Access(device, unix.W_OK); err != nil {
+			return fmt.Sprintf("its operating system user cannot write to %s: %v (watchdog.mode: required)",
+				device, err)
+		}
+		if armed && !st.Watchdog {
+			return fmt.Sprintf("its fencer could not arm %s; see the fencer's log (watchdog.mode: required)", device)
+		}
+		return ""
+	}
 }

@@ -5,13 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
+	"time"
 
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // store adapts a dcs.Store to member.Store.
@@ -52,3 +59,219 @@ var _ member.FencerClient = (*fencer.Client)(nil)
 
 // KnownStore returns the ID of the etcd cluster that an agent with this state directory used last, or 0 if unknown.
 func KnownStore(stateDir string) (uint64, error) { return server.KnownStore(stateDir) }
+
+// watchStore applies updates from the store to the facts. It first waits until the agent has determined whether the
+// fencer's token is a leader lease, so that no decision about a running primary is made before then.
+func (a *Agent) watchStore(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-a.settled:
+	}
+	checked := false
+	var vanished []election.Leader
+	var previous dcs.Update
+	for u := range a.store.Watch(ctx) {
+		skip := u.OnlyOperationsChanged(previous)
+		previous = u
+		if skip {
+			continue
+		}
+		vanished = append(vanished, dcs.VanishedLeaders(u.Vanished)...)
+		if u.Err != nil {
+			a.m.StoreFailed(u.Err)
+			continue
+		}
+		if !checked {
+			if err := a.duplicateNames.checkAtStartup(ctx, u.Snapshot); err != nil {
+				return err
+			}
+			checked = true
+		}
+		a.applySnapshot(u.Snapshot, vanished)
+		vanished = nil
+		if a.OnSnapshot != nil {
+			a.OnSnapshot(u.Snapshot)
+		}
+	}
+	return ctx.Err()
+}
+
+// applySnapshot makes s the current snapshot.
+func (a *Agent) applySnapshot(s dcs.Snapshot, vanished []election.Leader) {
+	c := dcs.Decode(s)
+	var rolledBack, isLeader bool
+	var lost []string
+	conf, hasConfig := s.Get(dcs.KeyConfig)
+	feedback, copied := false, 0
+	a.facts.With(func(f *server.Facts) { feedback, copied = f.GivesFeedback(), len(f.SlotsToCopy()) })
+	a.m.Snapshot(&c, conf.Value, vanished, func(is member.Stored) (dynamicChanged bool) {
+		f := &a.facts
+		rolledBack, isLeader = is.Back, f.Leader().Held()
+		if rolledBack {
+			lost = rolledBackItems(f, &is.Before)
+		}
+		first := f.Snapshot.Revision == 0
+		f.Snapshot = s
+		if first && !hasConfig && !c.Leader.Present {
+			f.ForgetPause()
+		}
+		// Rewrite the configuration if the stream name changes (the leader has an unknown standby with this member's
+		// name), or if a standby with logical slots starts or stops streaming from this server.
+		if f.Upstream.StreamName != server.StreamName(f.Config, &c, f.Upstream.Name) || feedback != f.GivesFeedback() {
+			f.InvalidateConfig()
+		}
+		if copied != len(f.SlotsToCopy()) {
+			a.m.ObserveSoon() // the local server may lack a new slot
+		}
+		return is.Settings && f.ApplyDynamic(s, a.Tracker)
+	})
+	if rolledBack {
+		a.reportRollback(lost, isLeader)
+	}
+	a.SetInvalidKeys(dcs.FindInvalidKeys(s))
+}
+
+// Paused reports whether the cluster is paused. Until the store has been read, it uses the policy that the previous
+// agent process set in the fencer.
+func (a *Agent) Paused() bool {
+	seen := false
+	a.facts.With(func(f *server.Facts) { seen = f.Known.Seen })
+	if !seen {
+		select { // an early stop must wait for the fencer's state
+		case <-a.server.FencerReached:
+		case <-time.After(server.FencerConnectTimeout):
+		}
+		st, _ := a.m.Fencer.State()
+		return st.Policy == fencer.PolicyObserve
+	}
+	return a.facts.CurrentSettings().Dynamic.Pause
+}
+
+// rolledBackItems describes the state that the leader rewrites after a rollback of the store. before is the cluster
+// state prior to the rollback. The caller must hold the lock of f.
+func rolledBackItems(f *server.Facts, before *election.Cluster) (lost []string) {
+	c := &f.Known.Cluster
+	for _, l := range []struct {
+		description string
+		is          bool
+	}{
+		{
+			"the leader key (" + before.Leader.Name + ", but " + c.Leader.Name + " in the snapshot)",
+			before.Leader.Name != c.Leader.Name,
+		},
+		{"the dynamic configuration", f.Known.OldConfig},
+		{
+			"the synchronous standbys", before.Sync.Active() != c.Sync.Active() ||
+				strings.Join(before.Sync.Standbys, ",") != strings.Join(c.Sync.Standbys, ","),
+		},
+	} {
+		if l.is {
+			lost = append(lost, l.description)
+		}
+	}
+	return lost
+}
+
+// reportRollback reports a rollback of the store: as a problem in `pghactl list` on the leader, and in the log on every
+// member.
+func (a *Agent) reportRollback(lost []string, isLeader bool) {
+	description := "the consensus store was restored from an older snapshot"
+	if !isLeader {
+		a.Log.Error(description)
+		return
+	}
+	if len(lost) > 0 {
+		description += "; the leader is rewriting " + strings.Join(lost, ", ")
+	}
+	a.ReportEvent("etcd.rolled_back",
+		problem.New(problem.EtcdRolledBack, "%s; other changes since the snapshot are lost", description).
+			WithRemedy("check pghactl show-config, and repeat any scheduled switchover"))
+}
+
+const declaredSource = "declared settings"
+
+// declared applies the settings in pgha.declared of the configuration files to /config. It runs on the leader.
+type declared struct {
+	*journal.Tracker
+	settings func() *server.Settings
+	snapshot func() dcs.Snapshot
+	// store replaces the dynamic configuration before with next.
+	store func(ctx context.Context, before, next []byte, txn dcs.Txn) restapi.Reply
+	// done records the last declaration that was already applied or was unusable, and the value of /config at that
+	// time. No work is needed until one of them changes.
+	done struct{ declaration, config string }
+}
+
+// work returns the write that applies the declared settings, or nil if none is due. It waits until all running members
+// declare the same settings. Otherwise a later leader with an older file would revert them.
+func (d *declared) work(v *election.View) task.Work {
+	local, snapshot := &d.settings().Config.Pgha, d.snapshot()
+	localID := local.DeclaredID
+	kv, _ := snapshot.Get(dcs.KeyConfig)
+	if localID == "" || kv.ModRevision == 0 {
+		d.SetProblems(declaredSource)
+		return nil
+	}
+	if d.done.declaration == localID && d.done.config == string(kv.Value) {
+		return nil
+	}
+	next, changed, err := config.Declare(kv.Value, local.Declared)
+	if err != nil || !changed {
+		d.SetProblems(declaredSource) // a parse error has already been reported elsewhere
+		d.done.declaration, d.done.config = localID, string(kv.Value)
+		return nil
+	}
+	const strictKey = "synchronous_mode_strict"
+	if local.Declared[strictKey] != nil && len(v.Store.Cluster.Sync.Standbys) == 0 && becomesStrict(kv.Value, next) {
+		// A cluster that grows must not block its commits while the new members are cloned.
+		meanwhile := maps.Clone(local.Declared)
+		meanwhile[strictKey] = false
+		next, changed, err = config.Declare(kv.Value, meanwhile)
+		if err != nil || !changed {
+			d.SetProblems(declaredSource) // no_sync_standby is reported
+			return nil
+		}
+	}
+	for _, m := range v.Store.Cluster.Members {
+		if m.Name == v.Self.Name {
+			continue // its key may still describe the previous file
+		}
+		raw, _ := snapshot.Get(dcs.PrefixMembers + m.Name)
+		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != localID {
+			d.report(problem.New(problem.DeclaredConfigNotApplied,
+				"pgha.declared: the configuration files of %s and %s declare different settings, so neither is applied",
+				v.Self.Name, m.Name).
+				WithRemedy("give all members the same settings, then run pghactl reload"))
+			return nil
+		}
+	}
+	return func(ctx context.Context) error {
+		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
+		if !reply.OK() {
+			reason := strings.TrimSpace(reply.Text)
+			d.report(problem.New(problem.DeclaredConfigNotApplied,
+				"pgha.declared: could not apply the declared settings: %s", reason).
+				WithRemedy("correct the settings on all members, then run pghactl reload"))
+			return errors.New(reason)
+		}
+		d.SetProblems(declaredSource)
+		d.Log.Info("applied pgha.declared to the dynamic configuration")
+		return nil
+	}
+}
+
+// becomesStrict reports whether a change of the dynamic configuration makes commits block that did not before. The
+// promotion of a standby cluster is no such change, because that cluster had no commits.
+func becomesStrict(before, after []byte) bool {
+	strict := func(doc []byte) bool {
+		s, _, _ := config.ParseDynamic(doc) // an invalid one is reported when it is stored
+		return s.SynchronousModeStrict && s.SynchronousMode != config.SyncOff
+	}
+	return !config.NamesStandbyCluster(before) && !strict(before) && strict(after)
+}
+
+// report sets a problem that lasts at most as long as this member is the leader.
+func (d *declared) report(p problem.Problem) {
+	d.SetProblemsWhile(declaredSource, func(v *election.View) bool { return v.LeaderLease.Held() }, p)
+}

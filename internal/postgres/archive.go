@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -511,4 +513,180 @@ func (ar *Archive) restoreTemporarily(ctx context.Context, command, name string,
 	}
 	use(ar.Data.Path(to))
 	return true
+}
+
+// archiveStalled is how long the archiver may make no progress with a waiting file before it is reported as hanging.
+const archiveStalled = 15 * time.Second
+
+// maxToolOutput limits the output of archive_command in a problem, in bytes.
+const maxToolOutput = 500
+
+var (
+	// serverLine matches a line that PostgreSQL logged: a severity followed by two spaces, or a continuation line.
+	serverLine = regexp.MustCompile(`^\t|\b\p{Lu}+\d?:  \S`)
+	// toolPrefix matches the time stamps and process numbers of pgBackRest and WAL-G, which differ for each attempt.
+	toolPrefix = regexp.MustCompile(`\d{4}[-/]\d\d[-/]\d\d[ T]\d\d:\d\d:\d\d[.\d]*Z?( P\d+)? *`)
+	// toolNoise matches the lines of a tool's output that do not describe the failure.
+	toolNoise = regexp.MustCompile(`^(INFO|HINT|DETAIL|DEBUG):`)
+	// secretText matches passwords in URLs and the values of options and headers that may hold credentials.
+	secretText = regexp.MustCompile(
+		`(?i)(://[^/\s:@]+:)[^@\s]+|((?:pass\w*|secret|token|key|sig\w*|credential|authorization)[\w-]*(?:=|: ))\S+`)
+	// droppedLine matches pgBackRest's warning at archive-push-queue-max.
+	droppedLine = regexp.MustCompile(`(?m)^(?:[\d-]+ [\d:.]+ )?(?:P\d+ +)?WARN: dropped WAL file '([0-9A-F]{24})'`)
+	// cloneLabel matches the label of a base backup that pgha takes to clone a member.
+	cloneLabel = regexp.MustCompile(`(?m)^LABEL: .*pgha \S+ \d+$`)
+)
+
+// archiveOutput returns what the last failed archive_command printed, as one line. The command inherits the server's
+// standard error, so its output consists of the lines before PostgreSQL's message that lack a severity. If that message
+// is translated or in a CSV or JSON log, the last such lines are used.
+func archiveOutput(log string) string {
+	lines := strings.Split(log, "\n")
+	isFailure := func(line string) bool {
+		return strings.Contains(line, "archive command ") && serverLine.MatchString(line)
+	}
+	for i, line := range slices.Backward(lines) {
+		if isFailure(line) && !strings.Contains(line, "The failed") {
+			lines = lines[:i]
+			break
+		}
+	}
+	var output []string
+	for _, line := range slices.Backward(lines) {
+		fromServer := serverLine.MatchString(line)
+		if isFailure(line) || fromServer && len(output) > 0 {
+			break
+		}
+		line = strings.Join(strings.Fields(toolPrefix.ReplaceAllString(line, "")), " ")
+		structured := strings.HasPrefix(line, `{"timestamp"`) || strings.Count(line, ",") > 20
+		fromTool := !fromServer && !structured
+		if fromTool && line != "" && !toolNoise.MatchString(line) {
+			output = append(slices.DeleteFunc(output, func(later string) bool { return later == line }), line)
+		}
+	}
+	slices.Reverse(output)
+	return SummarizeOutput(strings.Join(output, " "))
+}
+
+// SummarizeOutput shortens the error output of an archive or restore command for the agent's public status, and masks
+// the secrets that it recognizes.
+func SummarizeOutput(text string) string {
+	text = secretText.ReplaceAllString(strings.TrimSpace(text), "$1$2***")
+	if len(text) > maxToolOutput { // tools put the operation first and the cause last
+		text = strings.ToValidUTF8(text[:maxToolOutput/2]+" … "+text[len(text)-maxToolOutput/2:], "")
+	}
+	return text
+}
+
+// archiveFailure returns the exit status and the output of the last failed archive_command in a server log.
+func archiveFailure(log string) string {
+	return strings.Join(slices.DeleteFunc([]string{lastArchiveFailure(log), archiveOutput(log)},
+		func(part string) bool { return part == "" }), ": ")
+}
+
+// retainedQuery returns the oldest WAL position that a checkpoint would keep even if all WAL were archived.
+const retainedQuery = `SELECT greatest(0, least(
+ (SELECT min(restart_lsn) FROM pg_catalog.pg_replication_slots) - '0/0',
+ CASE WHEN pg_catalog.pg_is_in_recovery() THEN (pg_catalog.pg_control_checkpoint()).redo_lsn ELSE pg_catalog.pg_current_wal_lsn() END
+  - '0/0' - pg_catalog.pg_size_bytes(current_setting('wal_keep_size'))))::bigint`
+
+// Backlog inspects and discards the WAL that a running server has not archived.
+type Backlog struct{ Server *Server }
+
+// Volume returns the size and the free space of the file system of pg_wal, in bytes.
+func (b Backlog) Volume() (size, free int64, err error) {
+	return datadir.VolumeSpace(b.Server.Data.Path("pg_wal"))
+}
+
+// Pending returns the number of files that wait for the archiver. It does not query the server.
+func (b Backlog) Pending() (int, error) {
+	names, err := b.Server.Archive.readyToArchive()
+	return len(names), err
+}
+
+// Oldest returns the first file that waits for the archiver, and for how long it has, or "" if there is none.
+func (b Backlog) Oldest() (name string, waiting time.Duration) {
+	names, _ := b.Server.Archive.readyToArchive() // an unreadable directory shows no progress
+	if len(names) == 0 {
+		return "", 0
+	}
+	return names[0], b.Server.Archive.readyFor(names[0])
+}
+
+// Observe returns the state of the archiver. The fields that describe the volume and the cluster are left zero.
+func (b Backlog) Observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
+	var a archiverStatus
+	var retained int64
+	var names []string
+	err := fsutil.Sequence(
+		func() error { return b.Server.Status.queryArchiver(ctx, &a) },
+		func() error { return b.Server.Status.queryRow(ctx, retainedQuery, &retained) },
+		func() (err error) { names, err = b.Server.Archive.readyToArchive(); return err },
+	)
+	if err != nil {
+		return pgstate.ArchiveBacklog{}, fmt.Errorf("could not check the WAL archiver: %w", err)
+	}
+	if !a.On {
+		return pgstate.ArchiveBacklog{}, nil
+	}
+	out := pgstate.ArchiveBacklog{SegmentSize: a.Segment, RetainedFrom: pgstate.LSN(retained)}
+	size := pgstate.LSN(a.Segment)
+	for _, name := range names { // history files are small and essential, so only segments count
+		if _, n, ok := wal.ParseFileName(name, size); ok {
+			out.Waiting = append(out.Waiting, pgstate.WaitingSegment{Name: name, End: (n + 1) * size})
+		}
+	}
+	out.Stalled = !a.Command || len(names) > 0 && (a.Failing || b.Server.Archive.readyFor(names[0]) > archiveStalled)
+	return out, nil
+}
+
+// Drop marks segments as archived, so that the next checkpoint removes them. It returns those that were still waiting.
+func (b Backlog) Drop(names []string) (dropped []string, err error) {
+	for _, name := range names {
+		status := b.Server.statusPath(name)
+		switch err := os.Rename(status+readySuffix, status+doneSuffix); {
+		case err == nil:
+			dropped = append(dropped, name)
+		case !errors.Is(err, fs.ErrNotExist):
+			return dropped, fmt.Errorf("could not drop unarchived WAL: %w", err)
+		}
+	}
+	return dropped, proc.KillAsync(b.Server.Data.Path()) // PostgreSQL would overwrite the files that it is reading
+}
+
+// Checkpoint requests an immediate checkpoint, which removes the dropped segments.
+func (b Backlog) Checkpoint(ctx context.Context) error { return b.Server.Checkpoint(ctx) }
+
+// BackupAfter reports whether a base backup of this primary began after the WAL position and its backup history file
+// has been archived. Clones of other members do not count.
+func (b Backlog) BackupAfter(position pgstate.LSN) bool {
+	return b.Server.Archive.backupAfter(position)
+}
+
+func (ar *Archive) backupAfter(position pgstate.LSN) bool {
+	entries, _ := os.ReadDir(ar.statusPath("")) // an unreadable directory proves no backup
+	for _, e := range entries {
+		name, archived := strings.CutSuffix(e.Name(), doneSuffix)
+		if !archived || !strings.HasSuffix(name, ".backup") {
+			continue
+		}
+		text, _ := fsutil.ReadSmall(ar.Data.Path("pg_wal", name), fsutil.SmallFileMax)
+		var hi, lo uint64
+		if _, err := fmt.Sscanf(string(text), "START WAL LOCATION: %X/%X", &hi, &lo); err != nil {
+			continue
+		}
+		if pgstate.LSN(hi<<32|lo) >= position && !cloneLabel.Match(text) {
+			return true
+		}
+	}
+	return false
+}
+
+// readyFor returns how long a file has been waiting for the archiver, or zero if it no longer is.
+func (ar *Archive) readyFor(name string) time.Duration {
+	st, err := os.Stat(ar.statusPath(name + readySuffix))
+	if err != nil {
+		return 0
+	}
+	return time.Since(st.ModTime())
 }

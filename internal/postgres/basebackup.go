@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
@@ -366,4 +368,171 @@ func (cl *Cloner) markUnpublished() error {
 		return fmt.Errorf("could not read the new cluster's system identifier: %w", err)
 	}
 	return cl.Data.Begin(datadir.Marker{Operation: datadir.OpInit, SystemID: c.SystemID})
+}
+
+// ClonePlan describes the base backup that Volumes measures.
+type ClonePlan struct {
+	Source  Source
+	Options []Option
+	// AtLeast is a lower bound for the size in bytes, from an earlier attempt.
+	AtLeast int64
+	// Old and Superseded are paths of preserved data, as in pgstate.Volume.
+	Old, Superseded []string
+}
+
+// Volumes measures the file systems that a base backup of the source would use. See datadir.Dir.Volumes.
+func (cl *Cloner) Volumes(ctx context.Context, p ClonePlan) ([]pgstate.Volume, error) {
+	rctx, cancel := context.WithTimeout(ctx, remoteTimeout)
+	defer cancel()
+	opts := cl.withLocalLayout(rctx, p.Source, p.Options)
+	sizes, err := cl.sourceSizes(rctx, p.Source)
+	if err != nil {
+		cl.log.Warn("could not query the size of the source; estimating the base backup from the local data directory",
+			zap.Error(err))
+	}
+	need := map[string]int64{}
+	for place, size := range sizes {
+		if place != "" {
+			place = mappedLocation(place, opts)
+		}
+		need[place] += size
+	}
+	return cl.Data.Volumes(ctx, datadir.Demand{Sizes: need, AtLeast: p.AtLeast, Old: p.Old, Superseded: p.Superseded})
+}
+
+// mappedLocation returns the directory in which pg_basebackup places a tablespace.
+func mappedLocation(location string, options []Option) string {
+	for _, o := range options {
+		from, to, ok := strings.Cut(o.Value, "=")
+		if ok && o.Name == "tablespace-mapping" && filepath.Clean(from) == location {
+			return to
+		}
+	}
+	return location
+}
+
+// sourceSizes returns the size of the source in bytes by tablespace location; "" is the data directory. The rewind role
+// may lack the privilege to read tablespace sizes, so database sizes are used if there are no user tablespaces.
+func (cl *Cloner) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
+	if src.Host == "" {
+		return nil, errors.New("it is a backup")
+	}
+	conn, err := cl.sources.Connect(ctx, src)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(conn)
+	const spaces = "SELECT count(*) FROM pg_catalog.pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"
+	var n int
+	if err := conn.QueryRow(ctx, spaces).Scan(&n); err != nil {
+		return nil, fmt.Errorf("could not query source %s: %w", src, err)
+	}
+	query := "SELECT '', sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
+	if n > 0 {
+		query = "SELECT pg_catalog.pg_tablespace_location(oid), coalesce(sum(pg_catalog.pg_tablespace_size(oid)), 0)::bigint FROM pg_catalog.pg_tablespace GROUP BY 1"
+	}
+	rows, err := conn.Query(ctx, query)
+	if err != nil {
+		return nil, fmt.Errorf("could not query source %s: %w", src, err)
+	}
+	out := make(map[string]int64)
+	var place string
+	var size int64
+	if _, err := pgx.ForEachRow(rows, []any{&place, &size},
+		func() error { out[place] = size; return nil }); err != nil {
+		return nil, fmt.Errorf("could not query the size of source %s: %w", src, err)
+	}
+	return out, nil
+}
+
+// The functions below clear what a crash or a deleted data directory leaves behind and PostgreSQL refuses to overwrite.
+
+// lockWriteTime is how long a starting server may take to fill a lock file that it has created.
+const lockWriteTime = 2 * time.Second
+
+// target is a directory that a clone fills. link is the corresponding path in the source's data directory.
+type target struct {
+	datadir.Target
+	link string
+}
+
+// targets returns the WAL and tablespace directories outside the data directory that are filled with these options.
+func (cl *Cloner) targets(spaces []tablespace, options []Option) (out []target) {
+	for _, o := range options {
+		if o.Name == "waldir" {
+			out = append(out, target{datadir.Target{Path: o.Value, WAL: true}, "pg_wal"})
+		}
+	}
+	for _, sp := range spaces {
+		if dir := mappedLocation(sp.Location, options); !cl.Data.Contains(dir) {
+			out = append(out, target{datadir.Target{Path: dir}, "pg_tblspc/" + sp.ID})
+		}
+	}
+	return out
+}
+
+// isOrphan reports whether t holds only files of a former data directory, which preserveOrphans would move away. src is
+// the zero Source for initdb. It returns an error if it cannot determine whether src uses t.
+func (cl *Cloner) isOrphan(ctx context.Context, src Source, t target) (bool, error) {
+	major, err := cl.programMajor(ctx, "postgres")
+	entries, _ := os.ReadDir(t.Path)
+	orphan := err == nil && len(entries) > 0 && datadir.IsOrphan(t.Target, major)
+	if !orphan || src.Host == "" {
+		return orphan, nil
+	}
+	shared, err := cl.sharesWith(ctx, src, t)
+	if err != nil {
+		return false, fmt.Errorf(
+			"could not check whether the source uses the files in %s (move them away if it does not): %w",
+			t.Path, err,
+		)
+	}
+	return !shared, nil
+}
+
+// sharesWith reports whether the source uses the same directory, on shared storage or from another container. It tests
+// whether a new file there is visible to the source.
+func (cl *Cloner) sharesWith(ctx context.Context, src Source, t target) (bool, error) {
+	conn, err := cl.sources.Connect(ctx, src)
+	if err != nil {
+		return false, err
+	}
+	defer closeConn(conn)
+	// The name is one that IsOrphan accepts, in case a crash leaves the file behind.
+	pattern := "xlogtemp.pgha"
+	if entries, _ := os.ReadDir(t.Path); !t.WAL && len(entries) > 0 {
+		pattern = entries[0].Name() + ".pgha"
+	}
+	probe, err := os.CreateTemp(t.Path, pattern)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = errors.Join(probe.Close(), os.Remove(probe.Name())) }()
+	visible := false
+	err = conn.QueryRow(ctx, "SELECT size IS NOT NULL FROM pg_catalog.pg_stat_file($1, true)",
+		t.link+"/"+filepath.Base(probe.Name())).Scan(&visible)
+	return visible, err
+}
+
+// preserveOrphans empties the targets that hold files of a former data directory. The data directory must be empty.
+func (cl *Cloner) preserveOrphans(ctx context.Context, src Source, targets []target) error {
+	for _, t := range targets {
+		orphan, err := cl.isOrphan(ctx, src, t)
+		if err != nil {
+			return err
+		}
+		if !orphan {
+			continue // the program that fills it reports any other content
+		}
+		var source SourceInfo
+		if src.Host != "" {
+			if source, err = cl.sources.IdentifySource(ctx, src); err != nil {
+				return err
+			}
+		}
+		if err := cl.Data.PreserveOrphan(ctx, t.Target, source.SystemID); err != nil {
+			return fmt.Errorf("%w: %w", datadir.ErrWrongState, err)
+		}
+	}
+	return nil
 }

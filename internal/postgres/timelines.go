@@ -2,19 +2,24 @@ package postgres
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -247,4 +252,259 @@ func (w *configWriter) forgetReservations() error {
 		return nil
 	}
 	return w.config.wal.ForgetReservations()
+}
+
+// A standby takes the newest history file in pg_wal for its target, and never fetches a history file that it already
+// has. A file of a timeline that the cluster never had, left by a manual promotion or copied by mistake, therefore
+// prevents it from starting or from following the next leader. Moving such a file away loses nothing, because an
+// upstream sends every history file that a standby lacks.
+
+// historiesAbove returns the timelines above tl that have a history file in pg_wal, in ascending order.
+func (w *WALFiles) historiesAbove(tl pgstate.Timeline) (out []pgstate.Timeline) {
+	names, _ := fs.Glob(os.DirFS(w.Data.Path("pg_wal")), "????????.history") // the pattern is valid
+	for _, name := range names {
+		if n, err := strconv.ParseUint(name[:8], 16, 32); err == nil && pgstate.Timeline(n) > tl {
+			out = append(out, pgstate.Timeline(n))
+		}
+	}
+	return out
+}
+
+// repairHistories moves away the history files above the newest timeline that has local WAL.
+func (t *Timelines) repairHistories(m *wal.Segments, c wal.ControlData) error {
+	for _, tl := range slices.Backward(t.wal.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline))) {
+		if len(m.Files[tl]) > 0 {
+			return nil
+		}
+		if t.wal.isPlaceholder(tl) {
+			continue // ForgetReservations removes it
+		}
+		if err := t.moveHistory(tl, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// MoveRefusedTimeline moves away the history file and the segments of a timeline that kept the stopped server from
+// starting. It does nothing if the server has ever been on that timeline.
+func (t *Timelines) MoveRefusedTimeline(tl pgstate.Timeline) (moved bool, err error) {
+	c, err := t.Data.Control()
+	if err != nil || !slices.Contains(t.wal.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline)), tl) {
+		return false, err
+	}
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
+	if err != nil {
+		return false, err
+	}
+	return true, t.moveHistory(tl, m.Names(tl))
+}
+
+// continues reports whether a history contains timeline tl up to at least lsn.
+func continues(h pgstate.History, tl pgstate.Timeline, lsn pgstate.LSN) bool {
+	return slices.ContainsFunc(h, func(e pgstate.HistoryEntry) bool { return e.Timeline == tl && e.Switch >= lsn })
+}
+
+func (w *WALFiles) isPlaceholder(tl pgstate.Timeline) bool {
+	b, err := os.ReadFile(w.historyPath(tl))
+	return err == nil && strings.HasPrefix(string(b), reservedText)
+}
+
+func (t *Timelines) moveHistory(tl pgstate.Timeline, segments []string) error {
+	if err := t.moveTorn(append([]string{filepath.Base(t.historyPath(tl))}, segments...)); err != nil {
+		return fmt.Errorf("could not move %s: %w", t.historyPath(tl), err)
+	}
+	t.log.Warn(
+		"moved a stray timeline history file out of pg_wal; the WAL of this standby does not continue on that timeline",
+		zap.String("file", t.historyPath(tl)), zap.String("moved_to", t.Data.StatePath("torn_wal")),
+		zap.Strings("segments", segments),
+	)
+	return nil
+}
+
+// HasFutureHistories reports whether pg_wal has a history file of a timeline above tl.
+func (w *WALFiles) HasFutureHistories(tl pgstate.Timeline) bool {
+	return len(w.historiesAbove(tl)) > 0
+}
+
+// MoveStrayHistories moves away the history files that contradict the history of the primary, from a running standby
+// that has replayed timeline current up to lsn. Timelines with local WAL are left to Divergence. targeted reports that
+// the standby may have chosen one of the files as its target, which only a restart undoes.
+func (t *Timelines) MoveStrayHistories(
+	current pgstate.Timeline, lsn pgstate.LSN, primary SourceInfo,
+) (targeted bool, err error) {
+	c, err := t.Data.Control()
+	if err != nil {
+		return false, err
+	}
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
+	if err != nil {
+		return false, err
+	}
+	spans := wal.RecordedSpans(primary.Timeline, primary.History)
+	for _, tl := range slices.Backward(t.wal.historiesAbove(current)) {
+		h, err := t.wal.TimelineHistory(tl)
+		i := slices.IndexFunc(spans, func(sp wal.Span) bool { return sp.Timeline == tl })
+		skipped := i < 0 && tl < primary.Timeline
+		if len(m.Files[tl]) > 0 || err == nil && (skipped || i >= 0 && h.SameBranch(primary.History[:i])) {
+			continue
+		}
+		if err := t.moveHistory(tl, nil); err != nil {
+			return targeted, err
+		}
+		targeted = targeted || continues(h, current, lsn)
+	}
+	return targeted, nil
+}
+
+// freeTimeline moves away the history files from next upward, before a promotion from current to next, if they are
+// certainly stray: they have no WAL, the standby cannot have chosen them as its target, and no archive supplied them.
+func (t *Timelines) freeTimeline(current, next pgstate.Timeline) error {
+	above := t.wal.historiesAbove(next - 1)
+	c, err := t.Data.Control()
+	if len(above) == 0 || err != nil {
+		return nil // the caller rejects the files that remain
+	}
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
+	if err != nil {
+		return err
+	}
+	restore, _, err := t.config.fileSetting("restore_command")
+	if err != nil || restore != "" {
+		return err
+	}
+	for _, tl := range slices.Backward(above) {
+		h, _ := t.wal.TimelineHistory(tl) // an invalid file continues nothing
+		if len(m.Files[tl]) == 0 && !continues(h, current, max(c.Checkpoint, c.MinRecoveryEnd)) {
+			if err := t.moveHistory(tl, nil); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// A standby that follows a new primary receives its current segment again from the beginning, into a file of the new
+// timeline. If that primary fails before the standby has caught up with its earlier position, the new file is shorter
+// than the old one. PostgreSQL reads only the file of the newest timeline, so it finds the end of the WAL too early and
+// cannot fall back to the old file. It then fails to start, fails to promote or, worst of all, reports less WAL than it
+// has acknowledged (docs/concepts/safety.md, hazard 9).
+//
+// The older file contains everything in such a torn file, because the two are identical up to the switch point.
+
+// RepairWAL moves away the segments of a timeline that end before those of its ancestor, which contain the same data.
+// If the local WAL does not reach the switch point, it also moves the timeline's history file, so that the server does
+// not target that timeline. The same applies to a history file without any WAL, which may prevent the start or a
+// promotion. An upstream on that timeline sends both again.
+//
+// Call RepairWAL before a start as a standby, while the server is stopped: a running server has the files open and has
+// already chosen its target. The files are kept in torn_wal in the state directory for a week (rule preserved.torn).
+func (t *Timelines) RepairWAL() error {
+	c, err := t.Data.Control()
+	if err != nil {
+		return fmt.Errorf("could not repair partially received WAL: %w", err)
+	}
+	if err := t.placeRestored(c); err != nil {
+		return fmt.Errorf("could not repair partially received WAL: %w", err)
+	}
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
+	if err != nil {
+		return fmt.Errorf("could not repair partially received WAL: %w", err)
+	}
+	for _, tl := range slices.Sorted(maps.Keys(m.Files)) {
+		history, err := t.wal.TimelineHistory(tl)
+		if err != nil {
+			continue // cannot be checked without its history
+		}
+		by, reached, err := m.Torn(tl, history)
+		if err != nil {
+			return fmt.Errorf("could not repair partially received WAL of timeline %d: %w", tl, err)
+		}
+		if by == 0 {
+			continue
+		}
+		names := m.Names(tl)
+		if !reached {
+			names = append([]string{filepath.Base(t.historyPath(tl))}, names...)
+		}
+		if err := t.moveTorn(names); err != nil {
+			return fmt.Errorf("could not repair partially received WAL of timeline %d: %w", tl, err)
+		}
+		delete(m.Files, tl)
+		t.log.Warn("moved partially received WAL segments out of pg_wal; the previous timeline has the same data",
+			zap.Uint32("timeline", uint32(tl)), zap.Uint32("ancestor", uint32(by)), zap.Strings("files", names))
+	}
+	if err := t.repairHistories(m, c); err != nil {
+		return err
+	}
+	return t.wal.ForgetReservations() // removing a history file may have left a placeholder as the newest
+}
+
+// placeRestored completes a restore during which the standby was killed. To install an archived segment, PostgreSQL
+// removes the existing file, syncs the new one and renames it. In between, the segment is missing, and restore_command
+// may no longer be configured at the next start.
+func (t *Timelines) placeRestored(c wal.ControlData) error {
+	restored := t.Data.Path("pg_wal", "RECOVERYXLOG")
+	content, err := os.ReadFile(restored)
+	if err != nil || len(content) != int(c.WALSegmentSize) ||
+		binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
+		return nil //nolint:nilerr // the file is normally absent, or it is incomplete
+	}
+	// The first segment of a timeline begins with its parent's pages, so the last page identifies the timeline. If a
+	// newer timeline is known, it may have begun within that page.
+	var tl pgstate.Timeline
+	at := binary.LittleEndian.Uint64(content[8:])
+	for page := 0; page < len(content) &&
+		binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
+		tl = pgstate.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
+	}
+	histories, err := fs.Glob(os.DirFS(t.Data.Path("pg_wal")), "*.history")
+	name := wal.FileName(tl, at, uint64(c.WALSegmentSize))
+	_, missing := os.Lstat(t.Data.Path("pg_wal", name))
+	if err != nil || missing == nil || tl < c.Timeline ||
+		len(histories) > 0 && slices.Max(histories) > filepath.Base(t.historyPath(tl)) {
+		return err
+	}
+	t.log.Warn("completed the restore of a WAL segment that was interrupted when PostgreSQL stopped",
+		zap.String("file", name))
+	return fsutil.Sequence(
+		func() error {
+			return t.Data.WriteFile(t.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, t.Data.FileMode())
+		},
+		func() error { return fsutil.Sync(restored) }, // rename instead of copying, since the volume may be full
+		func() error { return os.Rename(restored, t.Data.Path("pg_wal", name)) },
+		func() error { return fsutil.Sync(t.Data.Path("pg_wal")) },
+	)
+}
+
+func (t *Timelines) moveTorn(names []string) error {
+	dir := filepath.Join(t.opt.StateDir, "torn_wal")
+	if err := errors.Join(t.Data.EnsureDir(t.opt.StateDir), t.Data.EnsureDir(dir)); err != nil {
+		return err
+	}
+	// Move the newest segment first and the history file last, so that an interruption leaves no gap.
+	for _, name := range slices.Backward(names) {
+		from := t.Data.Path("pg_wal", name)
+		err := os.Rename(from, filepath.Join(dir, name))
+		if errors.Is(err, syscall.EXDEV) { // pg_wal is a link to another volume
+			err = os.Rename(from, from+".torn")
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return errors.Join(fsutil.Sync(dir), fsutil.Sync(t.Data.Path("pg_wal")))
+}
+
+// TornFiles lists the files that RepairWAL has moved. Use datadir.Dir.RemovePreserved to delete them.
+func (t *Timelines) TornFiles() (out []datadir.Preserved) {
+	moved, _ := filepath.Glob(t.Data.StatePath("torn_wal/*")) // the patterns are valid
+	beside, _ := filepath.Glob(t.Data.Path("pg_wal", "*.torn"))
+	for _, path := range append(moved, beside...) {
+		if st, err := os.Lstat(path); err == nil && st.Mode().IsRegular() {
+			// a rename updates ctime
+			out = append(out, datadir.Preserved{Path: path, Moved: time.Unix(st.Sys().(*syscall.Stat_t).Ctim.Unix())})
+		}
+	}
+	return out
 }

@@ -19,7 +19,7 @@ func messageReaders() map[string]string {
 		"internal/dcs/etcdserver/empty.go":                  "gRPC keeps only the text of an error",
 		"internal/feature/backup/dump/dumptest/dumptest.go": "a test's assertion",
 		"internal/feature/backup/ownership/repository.go":   "pgBackRest's message",
-		"internal/feature/backup/ownership/reminder.go":     "PostgreSQL's timeline history",
+		"internal/feature/backup/ownership/gaps.go":         "PostgreSQL's timeline history",
 		"internal/feature/kube/volumes.go":                  "the Kubernetes API's message",
 		"internal/feature/pooler/console.go":                "PgBouncer's message",
 		"internal/postgres/config_overrides.go":             "PostgreSQL's message",

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/scaled"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -169,4 +170,221 @@ func (w *archiverWatch) hung(now election.Instant, call postgres.ArchiverCall, i
 		return now-w.since > finalArchiverStall
 	}
 	return now-w.since > finalArchiverTimeout
+}
+
+// SetMayArchive installs postgres.ConfigSpec.MayArchive. It must be called before the server is configured.
+func (s *Server) SetMayArchive(mayArchive func(command string) bool) {
+	s.mayArchive = func(command string) bool {
+		allowed := mayArchive(command)
+		s.archiveWithheld.Store(!allowed)
+		return allowed
+	}
+}
+
+const (
+	// inheritTimeout limits the queries for marking WAL as ready, so that they cannot hold up a promotion.
+	inheritTimeout = 2 * time.Second
+	// leftoverDelay is how long a former primary leaves its unarchived WAL to the new one.
+	leftoverDelay = 30 * time.Second
+	// inheritedWait limits the wait for a new leader to publish which WAL it archives.
+	inheritedWait = 15 * time.Second
+)
+
+// archivePosition is this leader's part in archiving, as published in the status key.
+type archivePosition struct {
+	epoch      uint64 // the leader epoch for which the fields are valid
+	unarchived pgstate.LSN
+	inherited  postgres.Inherited
+	promoted   bool             // inherited is valid
+	timeline   pgstate.Timeline // on which this server was the primary; zero until unarchived has been measured
+}
+
+// suspectsGap reports whether the WAL between published and oldest, which a standby on the given timeline no longer
+// has, may be missing from the archive. A former primary that is still on its own timeline removed that WAL as the
+// primary, and so after archiving it; only the published position is outdated.
+func (a archivePosition) suspectsGap(timeline pgstate.Timeline, published, oldest pgstate.LSN) bool {
+	archivedHere := a.timeline == timeline && published >= a.inherited.From
+	return published != 0 && oldest > published && !archivedHere
+}
+
+// publishArchive adds the leader's archive position to its status. Until it is known, the previous one remains valid.
+// The caller must hold the lock.
+func (f *Facts) publishArchive(status *election.Status) {
+	a := &f.archive
+	if f.Policy.StandbyCluster { // its leader does not archive
+		status.Unarchived, status.Inherited = 0, 0
+		return
+	}
+	if a.epoch == 0 || a.epoch != f.Known.Cluster.LeaderEpoch.Epoch {
+		return
+	}
+	status.Unarchived = a.unarchived
+	if a.promoted {
+		status.Inherited = a.inherited.From
+	}
+}
+
+// Unarchived returns the start of the oldest WAL segment that this leader has not archived, or zero if that is unknown.
+// The caller must hold the lock.
+func (f *Facts) Unarchived() pgstate.LSN {
+	status := f.Known.Cluster.Status
+	f.publishArchive(&status)
+	return status.Unarchived
+}
+
+// archiveMoved reports whether the leader's archive position differs from the published one. The caller must hold the
+// lock.
+func (f *Facts) archiveMoved() bool {
+	published := &f.Known.Cluster.Status
+	now := *published
+	f.publishArchive(&now)
+	return f.Leadership.Held() && (now.Unarchived != published.Unarchived || now.Inherited != published.Inherited)
+}
+
+// ReserveTimeline is the last step before a promotion. It also takes over the WAL that the former primary had not
+// archived. That must precede the promotion, whose checkpoint would remove it.
+func (s *Server) ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error {
+	c := &s.serverRun.known().Store.Cluster
+	from := c.Status.Unarchived
+	got := s.inherit(ctx, from)
+	var before archivePosition
+	s.facts.With(func(f *Facts) {
+		before = f.archive
+		f.archive = archivePosition{epoch: c.LeaderEpoch.Epoch, unarchived: got.From, inherited: got, promoted: true}
+	})
+	if before.suspectsGap(current, from, got.From) {
+		s.facts.With(func(f *Facts) { f.suspectedGaps = append(f.suspectedGaps, walRange{from, got.From}) })
+	}
+	return s.serverFiles.ReserveTimeline(ctx, current, next)
+}
+
+// walRange is the WAL between two segment boundaries.
+type walRange struct{ from, to pgstate.LSN }
+
+// gapWork reports the suspected gaps that the archive does not refute. The published position is some seconds old, so
+// the former primary has usually archived the segments that precede a fresh clone. A promotion cannot wait for this.
+func (s *Server) gapWork(v *election.View) task.Work {
+	var due bool
+	s.facts.With(func(f *Facts) { due = len(f.suspectedGaps) > 0 })
+	if !due {
+		return nil
+	}
+	restore := s.restoreCommand(v)
+	return func(ctx context.Context) (err error) {
+		var gaps []walRange
+		s.facts.With(func(f *Facts) { gaps, f.suspectedGaps = f.suspectedGaps, nil })
+		for _, gap := range gaps {
+			if restore != "" && err == nil {
+				gap.to, err = s.pg.Archive.MissingUntil(ctx, restore, gap.from, gap.to)
+			}
+			if gap.to > gap.from {
+				s.ReportEvent("archive.not_inherited", problem.New(problem.ArchiveGapPossible,
+					"the former primary may not have archived the WAL from %s to %s, and this member no longer has it",
+					gap.from, gap.to).
+					WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
+			}
+		}
+		return err
+	}
+}
+
+// AwaitPromotion waits for the end of recovery, and takes over the WAL that arrived during the promotion.
+func (s *Server) AwaitPromotion(ctx context.Context) error {
+	if err := s.serverRun.AwaitPromotion(ctx); err != nil {
+		return err
+	}
+	var before postgres.Inherited
+	s.facts.With(func(f *Facts) { before = f.archive.inherited })
+	if before.To != 0 {
+		s.inherit(ctx, before.To)
+	}
+	return nil
+}
+
+func (s *Server) inherit(ctx context.Context, from pgstate.LSN) postgres.Inherited {
+	if s.facts.restoring() { // its WAL came from the archive, and only the former primary has the rest
+		return postgres.Inherited{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, inheritTimeout)
+	defer cancel()
+	got, err := s.pg.Archive.InheritArchiving(ctx, from)
+	if err != nil {
+		s.Log.Warn("could not take over the WAL that the former primary had not archived", zap.Error(err))
+		return postgres.Inherited{}
+	}
+	return got
+}
+
+// archivePositionWork finds the oldest WAL that the leader has not archived.
+func (s *Server) archivePositionWork(v *election.View) task.Work {
+	flushed := v.Local.LSN
+	timeline := v.Local.Timeline
+	epoch := v.Store.Cluster.LeaderEpoch.Epoch
+	if flushed == 0 || v.Job.Kind != election.JobNone {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		at, err := s.pg.Archive.OldestUnarchived(ctx, flushed)
+		if err != nil {
+			return err
+		}
+		s.facts.With(func(f *Facts) {
+			if f.archive.epoch != epoch {
+				f.archive = archivePosition{epoch: epoch}
+			}
+			f.archive.unarchived, f.archive.timeline = at, timeline
+		})
+		return nil
+	}
+}
+
+// unblockArchiverWork lets the archiver pass inherited files that the archive already has.
+func (s *Server) unblockArchiverWork(v *election.View) task.Work {
+	restore, timeline := s.restoreCommand(v), v.Local.Timeline
+	if timeline <= 1 || v.Store.Cluster.Status.Unarchived == 0 {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		result, err := s.pg.Archive.UnblockArchiver(ctx, timeline, restore)
+		if len(result.Refused) > 0 {
+			s.ReportEvent("archive.refused", problem.New(problem.ArchiveRefusedFile,
+				"archive_command refuses WAL of the former primary, which the archive probably has already; skipped %d files, "+
+					"starting with %s", len(result.Refused), result.Refused[0]).
+				WithRemedy("check that the archive has these files; copies are kept for a week in %s", result.Kept))
+		}
+		if err == nil && result.Progress {
+			err = s.serverFiles.reload(ctx) // wakes the archiver
+		}
+		return err
+	}
+}
+
+// inheritedBy returns the WAL that the current leader has taken over and archived, as far as it has published that.
+func inheritedBy(c *election.Cluster) (archived postgres.Inherited, published bool) {
+	if c.Status.ModRevision <= c.LeaderEpoch.ModRevision {
+		return archived, false
+	}
+	return postgres.Inherited{From: c.Status.Inherited, To: c.Status.Unarchived}, true
+}
+
+// awaitInherited returns the position from which the leader archives the WAL of its predecessors, or zero.
+func (s *serverData) awaitInherited(ctx context.Context) pgstate.LSN {
+	ctx, cancel := context.WithTimeout(ctx, inheritedWait)
+	defer cancel()
+	for {
+		if archived, published := inheritedBy(&s.known().Store.Cluster); published ||
+			!wait.Sleep(ctx, 10*member.PollInterval) {
+			return archived.From
+		}
+	}
+}
+
+// leftoverWork archives what a former primary has left, for as long as the files exist.
+func (s *Server) leftoverWork(v *election.View) task.Work {
+	tooEarly := v.Now-v.Local.Since < leftoverDelay && v.Store.Cluster.Status.Inherited != 0
+	if !v.Local.Streaming || v.Policy.StandbyCluster || tooEarly {
+		return nil
+	}
+	archived, _ := inheritedBy(&v.Store.Cluster)
+	return func(ctx context.Context) error { return s.pg.Archive.ArchiveLeftovers(ctx, archived) }
 }

@@ -218,3 +218,72 @@ func (s *serverFiles) restoreCommand(v *election.View) string {
 	}
 	return restore
 }
+
+// RestoreTarget provides the recovery target of a member whose data directory belongs to a point-in-time recovery.
+type RestoreTarget interface {
+	// RecoveryTarget returns the settings that the server needs as a standby and the timeline that they select. The
+	// settings are nil if there is no restore. It performs no I/O.
+	RecoveryTarget() (settings map[string]string, timeline pgstate.Timeline)
+}
+
+// restoreTarget wraps a RestoreTarget that may be nil.
+type restoreTarget struct{ source RestoreTarget }
+
+func (t restoreTarget) get() (map[string]string, pgstate.Timeline) {
+	if t.source == nil {
+		return nil, 0
+	}
+	return t.source.RecoveryTarget()
+}
+
+func (t restoreTarget) active() bool {
+	settings, _ := t.get()
+	return settings != nil
+}
+
+// restoring reports whether the data directory belongs to a point-in-time recovery.
+func (f *Facts) restoring() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.Local.Restore.ID != 0
+}
+
+// walAccess blocks replication connections while the local WAL may have diverged from the leader's.
+type walAccess struct {
+	pg *postgres.ConfigFiles
+	// write serializes changes to the server's files. reload makes the server read them.
+	write    func(func() error) error
+	reload   func(context.Context) error
+	withheld atomic.Bool // replication connections are blocked
+}
+
+// withhold blocks or allows replication connections from the next start or reload.
+func (l *walAccess) withhold(keep bool) (changed bool, err error) {
+	err = l.write(func() (err error) {
+		changed, err = l.pg.WithholdWAL(keep)
+		return err
+	})
+	l.withheld.Store(l.pg.WithholdsWAL())
+	return changed, err
+}
+
+// allow unblocks replication connections on a running server that is now the leader or follows it.
+func (l *walAccess) allow(ctx context.Context) error {
+	if !l.withheld.Load() {
+		return nil
+	}
+	changed, err := l.withhold(false)
+	if err == nil && changed {
+		err = l.reload(ctx)
+	}
+	return err
+}
+
+// work unblocks replication connections as soon as that is safe.
+func (l *walAccess) work(v *election.View) task.Work {
+	historyProven := v.Local.Streaming || v.Local.Role == pgstate.RolePrimary
+	if !l.withheld.Load() || v.Local.Server != election.ServerRunning || !historyProven {
+		return nil
+	}
+	return l.allow
+}

@@ -1,8 +1,12 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +20,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 const (
@@ -320,3 +326,144 @@ func refusalProblems(err error, voter bool) []problem.Problem {
 
 // NextObservation returns a channel that is closed when the next observation of the server is complete.
 func (w *serverObserver) NextObservation() <-chan struct{} { return w.observed.wait() }
+
+// directoryObserver determines the state of the data directory.
+type directoryObserver struct {
+	pg               initializer
+	dir              dataDirectory
+	hasStandbySignal func() bool
+	facts            *Facts
+}
+
+// dataDirectory is the part of datadir.Dir that directoryObserver uses.
+type dataDirectory interface {
+	State() (datadir.State, error)
+	DescribeConflict(clone bool) string
+	Unfinished() (*datadir.Marker, error)
+	Control() (wal.ControlData, error)
+}
+
+// initializer is the part of postgres.Bootstrap that completes a bootstrap.
+type initializer interface {
+	Options() postgres.Options
+	FinishInit() error
+}
+
+func (w *directoryObserver) dataState() (election.DataState, string) {
+	st, err := w.dir.State()
+	detail := ""
+	if err != nil {
+		detail = err.Error()
+	}
+	switch st {
+	case datadir.Missing, datadir.Empty:
+		made := false
+		w.facts.With(func(f *Facts) { made = f.Known.Cluster.Initialize.State == election.BootstrapDone })
+		if why := w.dir.DescribeConflict(made); why != "" && !w.hadData() {
+			return election.DataForeign, why
+		}
+		return election.DataEmpty, detail
+	case datadir.Cluster:
+		return election.DataCluster, detail
+	case datadir.Partial:
+		if w.finishIfPublished() {
+			return election.DataCluster, detail
+		}
+		return election.DataPartial, detail
+	case datadir.Foreign:
+		return election.DataForeign, w.dir.DescribeConflict(false)
+	default:
+		return election.DataUnreadable, detail
+	}
+}
+
+// hadData reports whether this member has run a server on its data directory before. In that case, data in neighboring
+// directories is not a configuration mistake.
+func (w *directoryObserver) hadData() bool {
+	_, err := os.Stat(filepath.Join(w.pg.Options().StateDir, upstreamFile))
+	return err == nil
+}
+
+// unfinishedKind reports which operation left the directory unfinished.
+func (w *directoryObserver) unfinishedKind() (aCopy, newCluster bool) {
+	mark, err := w.dir.Unfinished()
+	if err != nil || mark == nil {
+		return false, false
+	}
+	return mark.Operation == datadir.OpClone || mark.Operation == datadir.OpRewind, mark.Operation == datadir.OpInit
+}
+
+// finishIfPublished completes a bootstrap whose cluster is published but whose directory is still marked unfinished.
+// That happens if the agent died or etcd's response was lost between the two steps.
+func (w *directoryObserver) finishIfPublished() bool {
+	var job election.Job
+	var in election.Initialize
+	w.facts.With(func(f *Facts) { job, in = f.Job, f.Known.Cluster.Initialize })
+	if job.Kind == election.JobBootstrap {
+		return false
+	}
+	mark, err := w.dir.Unfinished()
+	if err != nil || mark == nil || mark.Operation != datadir.OpInit {
+		return false
+	}
+	c, err := w.dir.Control()
+	if err != nil || c.State != wal.ShutDown && !(w.hasStandbySignal() && c.SystemID == mark.SystemID) {
+		return false
+	}
+	if in.State != election.BootstrapDone || in.SystemID != strconv.FormatUint(c.SystemID, 10) {
+		return false
+	}
+	return w.pg.FinishInit() == nil
+}
+
+// restartDetector detects starts of the server that the agent did not request.
+type restartDetector struct {
+	*journal.Tracker
+	pg      restartedServer
+	resetID func() error // gives the data directory a new ID
+	facts   *Facts
+
+	unknownServer atomic.Bool // the last observation found a server that the fencer did not start
+}
+
+// restartedServer is the part of postgres.Processes that restartDetector uses.
+type restartedServer interface {
+	Options() postgres.Options
+	CrashReason(path string, runs bool) string
+}
+
+// detectRestart detects a crash restart under the same postmaster, and a start outside pgha. Both bypass RepairWAL, so
+// a standby may then report less WAL than it has acknowledged. Its data ID is reset, which invalidates its vote. A
+// standby can restart in this way during a pause.
+func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
+	var before postgres.Incarnation
+	now := o.Incarnation()
+	w.facts.With(func(f *Facts) {
+		before = f.lastResponse.Incarnation()
+		f.setLastResponse(o)
+	})
+	known := before.Checkpointer != 0 && now.Checkpointer != 0
+	restarted := known && !before.Start.Equal(now.Start)
+	external := adopted && (w.unknownServer.Load() || restarted)
+	w.unknownServer.Store(false)
+	switch {
+	case external:
+		w.ReportEvent("server.started_externally", problem.New(problem.PostgresControlledExternally,
+			"PostgreSQL was started outside pgha; the agent now manages it").
+			WithRemedy("disable any other service that starts this server"))
+	case !known || before.Checkpointer == now.Checkpointer || !before.Start.Equal(now.Start):
+		return
+	default:
+		cause := cmp.Or(w.pg.CrashReason(logFile(w.pg.Options()), true), "cause unknown")
+		w.ReportEvent("server.restarted", problem.New(problem.PostgresRestarted,
+			"PostgreSQL restarted after a crash, which ended all sessions: %s",
+			cause).WithRemedy("check PostgreSQL's log"))
+	}
+	if o.Role != pgstate.RoleStandby {
+		return
+	}
+	if err := w.resetID(); err != nil {
+		w.Log.Error("could not reset the data ID after an unexpected restart; check that the state directory is "+
+			"writable", zap.Error(err))
+	}
+}

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os/exec"
 	"slices"
 	"strconv"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -203,4 +206,141 @@ func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) er
 		method,
 		postgres.Recovery{Settings: m.RecoveryConf, KeepExisting: m.KeepExistingRecoveryConf},
 	)
+}
+
+// BackupSource implements config.RepositoryMethod. Its methods only read the repository. They return a function that
+// fills the empty data directory, or an error if no backup is suitable.
+type BackupSource interface {
+	// Replica selects a backup for a standby of upstream, which is zero if there is no server to clone.
+	Replica(ctx context.Context, upstream postgres.SourceInfo, report postgres.Report) (postgres.Fill, error)
+	// NewCluster selects a backup for bootstrap.data_source.
+	NewCluster(ctx context.Context, report postgres.Report) (postgres.Fill, error)
+	// CheckUnused returns an error unless the cluster's repository, if it has one, is known to be empty.
+	CheckUnused(ctx context.Context) error
+}
+
+// SetBackupSource must be called before the member runs.
+func (s *Server) SetBackupSource(b BackupSource) { s.backups = b }
+
+var (
+	errNoBackupSource = errors.New("this agent cannot restore backups")
+	// errBackupSkipped means that the repository method was not tried, which is normal for a new or busy cluster.
+	errBackupSkipped = errors.New("no suitable backup")
+)
+
+// ReportProgress describes the current step of the running job. done and total are in bytes.
+func (s *serverData) ReportProgress(step string, done, total int64) {
+	s.doing(step)
+	s.progress.set(done, total)
+}
+
+// replicaFromBackup returns the method that restores a backup for a standby of src.
+func (s *serverData) replicaFromBackup(ctx context.Context, src postgres.Source) (postgres.Fill, error) {
+	if s.backups == nil {
+		return nil, errNoBackupSource
+	}
+	var upstream postgres.SourceInfo
+	if src.Host != "" {
+		if _, spaces := s.pg.Data.Layout(); len(spaces) > 0 {
+			return nil, fmt.Errorf("%w: only pg_basebackup keeps this member's locations of tablespaces", errBackupSkipped)
+		}
+		var err error
+		if upstream, err = s.against.IdentifySource(ctx, src); err != nil {
+			return nil, err
+		}
+	}
+	fill, err := s.backups.Replica(ctx, upstream, s.ReportProgress)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errBackupSkipped, err)
+	}
+	return fill, nil
+}
+
+// canInitDB checks that initdb can run, and that the empty database would not take the place of a lost cluster.
+func (s *serverData) canInitDB(ctx context.Context, cfg *config.Config) error {
+	checkCtx, cancel := context.WithTimeout(ctx, initCheck)
+	defer cancel()
+	err := s.pg.Bootstrap.CheckInit(checkCtx, cfg.Bootstrap.InitDB, firstDynamic(cfg, nil).PostgresVersion)
+	if err != nil || s.backups == nil {
+		return err
+	}
+	return s.backups.CheckUnused(ctx)
+}
+
+// canRestore checks that bootstrap.data_source has a suitable backup. A listing that outlasts the check is no obstacle:
+// the bootstrap job repeats it with more time, before it writes any data.
+func (s *serverData) canRestore(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, initCheck)
+	defer cancel()
+	if _, err := s.dataSourceMethod(ctx); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// dataSourceMethod returns the method that restores bootstrap.data_source.
+func (s *serverData) dataSourceMethod(ctx context.Context) (postgres.Method, error) {
+	if s.backups == nil {
+		return postgres.Method{}, errNoBackupSource
+	}
+	fill, err := s.backups.NewCluster(ctx, s.ReportProgress)
+	return postgres.Method{Name: config.RepositoryMethod, Builtin: true, Fill: fill}, err
+}
+
+// readinessInterval is how often the data directory is checked for obstacles to a later clone or rewind.
+const readinessInterval = 10 * time.Second
+
+// checkCloneReadiness reports local conditions that would otherwise show only when a member has to be repaired. The
+// logins are tested by checkAccess.
+func (s *serverData) checkCloneReadiness(ctx context.Context) error {
+	var found []problem.Problem
+	dir, eff := s.pg.Data, s.settings().Effective
+	blocked := func(what string, err error) {
+		if err != nil {
+			found = append(found, problem.New(problem.CloneBlocked, "%s: %v", what, err).
+				WithRemedy("fix this before a member needs a clone"))
+		}
+	}
+	blocked("a clone could not replace this member's data", dir.CheckReplaceable())
+	if len(found) == 0 {
+		blocked("a clone would fail or stop using a volume", dir.CheckMounts())
+	}
+	blocked("a base backup of this member would fail", dir.CheckCopyable(ctx))
+	// The repository does not always have a suitable backup, so it is no substitute for pg_basebackup.
+	if m := eff.ReplicaMethods; m[len(m)-1].Name == config.BaseBackupMethod &&
+		(len(m) == 1 || m[0].Name == config.RepositoryMethod) {
+		_, err := exec.LookPath(s.pg.Program("pg_basebackup"))
+		blocked("this member could not be cloned", err)
+	}
+	if eff.UsePgRewind {
+		found = append(found, s.rewindObstacles()...)
+	}
+	for _, rel := range slices.Sorted(maps.Values(dir.InnerTablespaces())) {
+		found = append(found, problem.New(problem.TablespaceInDataDir,
+			"tablespace %s is inside the data directory: pgha can clone it, but pg_rewind and backup tools may fail",
+			dir.Path(rel)).WithRemedy("create a tablespace elsewhere, move the objects there, and drop this one"))
+	}
+	for _, path := range dir.Orphans() {
+		found = append(found, problem.New(problem.OrphanedFiles,
+			"%s holds files that a former data directory left behind", path).
+			WithRemedy("delete that directory if no other cluster needs it"))
+	}
+	s.SetProblemsWhile("clone readiness", whileServerUp, found...)
+	return nil
+}
+
+// rewindObstacles returns the local reasons why pg_rewind could not repair this member.
+func (s *serverData) rewindObstacles() (found []problem.Problem) {
+	if _, err := exec.LookPath(s.pg.Program("pg_rewind")); err != nil {
+		found = append(found, problem.New(problem.RewindUnavailable, "pg_rewind could not run: %v", err).
+			WithRemedy("install it, or disable use_pg_rewind"))
+	}
+	// pg_control keeps the previous value until a primary has run with the setting, as after an adoption.
+	enabled := s.settings().Effective.Parameters["wal_log_hints"] == "on"
+	if c, err := s.pg.Data.Control(); err == nil && !c.CanRewind() && !enabled {
+		found = append(found, problem.New(problem.RewindUnavailable,
+			"neither data checksums nor wal_log_hints are enabled, so a former primary needs a base backup").
+			WithRemedy("enable wal_log_hints and restart, or disable use_pg_rewind"))
+	}
+	return found
 }

@@ -1,14 +1,21 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // A backup newer than the cluster's recovery target produces clones that never start.
@@ -83,5 +90,55 @@ func TestMayReuseData_OnlyIfNothingIsLost(t *testing.T) {
 				t.Errorf("the method may overwrite the data: %t, want %t", got, row.mayOverwrite)
 			}
 		})
+	}
+}
+
+// slowRepository is a BackupSource whose listing returns err after a delay.
+type slowRepository struct {
+	BackupSource
+	delay time.Duration
+	err   error
+}
+
+func (r slowRepository) NewCluster(ctx context.Context, _ postgres.Report) (postgres.Fill, error) {
+	select {
+	case <-time.After(r.delay):
+		return nil, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func TestCanRestore_SlowListingDoesNotPreventBootstrap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &serverData{backups: slowRepository{delay: time.Minute}}
+		ctx, cancel := context.WithTimeout(t.Context(), initCheck+time.Second)
+		defer cancel()
+		if err := s.canRestore(ctx); err != nil || ctx.Err() != nil {
+			t.Errorf("got %v; the time for the claim: %v", err, ctx.Err())
+		}
+		empty := errors.New("no backup")
+		s.backups = slowRepository{delay: time.Second, err: empty}
+		if err := s.canRestore(t.Context()); !errors.Is(err, empty) {
+			t.Errorf("got %v, want %v", err, empty)
+		}
+	})
+}
+
+// Regression: an adopted server first runs as a standby, so its pg_control still had the previous wal_log_hints.
+func TestRewindObstacles_AdviseHintsOnlyIfDisabled(t *testing.T) {
+	bin, data := pgtest.BinDir(t), filepath.Join(pgtest.Dir(t), "data")
+	pgtest.Run(t, filepath.Join(bin, "initdb"), "--no-sync", "--data-checksums", data)
+	pgtest.Run(t, filepath.Join(bin, "pg_checksums"), "--no-sync", "--disable", data)
+	pg, err := postgres.New(postgres.Options{DataDir: data, BinDir: bin}, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for text, want := range map[string]int{`{}`: 0, `{"postgresql": {"parameters": {"wal_log_hints": false}}}`: 1} {
+		dynamic, _, _ := config.ParseDynamic([]byte(text))
+		set := &Settings{Effective: config.Effective(new(config.Config), dynamic)}
+		if got := (&serverData{pg: pg, settings: func() *Settings { return set }}).rewindObstacles(); len(got) != want {
+			t.Errorf("%s: got %v", text, got)
+		}
 	}
 }

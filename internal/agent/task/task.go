@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -174,3 +175,17 @@ func (r *Runner) State() (out []restapi.Task) {
 
 // Always is the scope of a task that has no precondition.
 func Always() Scope { return Scope{"always", func(*election.View) bool { return true }} }
+
+// FromFeature returns the Task that schedules t. Its scope and its Due function are the agent's own, so no code of the
+// feature runs on the decision loop.
+func FromFeature(t feature.IsolatedTask) *Task {
+	scope := Always()
+	if t.LeaderOnly {
+		// This only avoids needless starts on standbys. t.Run checks that the lease has not expired.
+		scope = Scope{"while the leader lease is valid", func(v *election.View) bool { return v.LeaderLease.Held() }}
+	}
+	return &Task{
+		Step: Quiet(t.Name), While: scope, Interval: t.Interval, Timeout: t.Timeout, Due: Whenever(t.Run),
+		Routine: true,
+	}
+}

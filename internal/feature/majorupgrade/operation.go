@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,12 +15,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Kind is the kind of the operation.
@@ -350,4 +353,140 @@ func (l *Local) analyze(ctx context.Context, major int) error {
 	}
 	_, err = l.runner.Run(ctx, proc.Cmd{Name: "vacuumdb", Path: l.pg.Program("vacuumdb"), Args: args, Env: env})
 	return err
+}
+
+// Register adds the operations, the routes and the service for pgha.postgres_version. progress receives the
+// current step of local.
+func Register(
+	host *feature.Host, backups Backups, poolers *pooler.Manager, local *Local,
+	progress func(step string, done, total int64),
+) {
+	local.Progress = progress
+	u := &Upgrader{Env: host.Env, Local: local, Backups: backups, Poolers: poolers, checking: make(chan struct{}, 1)}
+	u.failedObjects.Store(new([]FailedObject))
+	// The operation is not LeaderOnly, because it outlasts the shutdown and the release of the leader key.
+	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: u.validate, Run: u.run})
+	host.AddOperation(feature.Operation{
+		Kind:      RevertKind,
+		Resumable: true,
+		Validate:  u.validateRevert,
+		Run:       u.runRevert,
+	})
+	host.AddService(feature.Service{Name: "declared major version", LeaderOnly: true, Run: declared{u, host}.run})
+	host.AddService(feature.Service{Name: "catalog image", Run: u.removeImage})
+	host.AddService(feature.Service{Name: "reused files", Run: u.verifyReused})
+	u.route().Mount(host)
+	feature.Get(FailedObjectsPath, restapi.Admin,
+		func(context.Context) []FailedObject { return *u.failedObjects.Load() }).Mount(host)
+	feature.Route[Reference, Reference]{
+		Method: http.MethodPost, Path: FinishPath, Access: restapi.Admin, Strict: true, Serve: u.serveFinish,
+		Action: "finish the upgrade on $member",
+	}.Mount(host)
+	feature.Route[feature.NoBody, Commits]{
+		Method: http.MethodGet, Path: CommitsPath, Access: restapi.Admin, Timeout: CommitsTimeout,
+		Serve: u.serveCommits,
+	}.Mount(host)
+	feature.Route[Commits, Commits]{
+		Method: http.MethodPost, Path: discardedPath, Access: restapi.Admin, Timeout: CommitsTimeout,
+		Action: "count the commits that a revert discarded",
+		Serve:  u.serveDiscarded,
+	}.Mount(host)
+}
+
+const (
+	declaredInterval = 3 * time.Second
+	// The delay after a failed check doubles between these limits. Checks fail while the members are being restarted
+	// with a new image.
+	minRetry, maxRetry = 15 * time.Second, 10 * time.Minute
+	// rehearsalRetry applies after the new version has rejected objects, because a rehearsal locks every table.
+	rehearsalRetry = time.Hour
+)
+
+// declared upgrades the cluster to pgha.postgres_version. It runs on the leader.
+type declared struct {
+	*Upgrader
+	host *feature.Host
+}
+
+func (d declared) run(ctx context.Context, env feature.Env) error {
+	const source = "version"
+	defer env.Problems.Clear(source)
+	var next time.Time
+	var started uint64
+	backoff := wait.Backoff{Min: minRetry, Max: maxRetry}
+	for range env.Every(ctx, declaredInterval, func() bool { return d.Settings().Dynamic.PostgresVersion != 0 }) {
+		want := d.Settings().Dynamic.PostgresVersion
+		if want == 0 {
+			env.Problems.Clear(source)
+			continue
+		}
+		have, err := d.Local.pg.Data.MajorVersion()
+		blocked := func(cause, remedy string) {
+			env.Problems.Set(source, Codes().New(UpgradeBlocked,
+				"pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause).
+				WithRemedy("%s", remedy))
+		}
+		switch last := d.cluster().Upgrade; {
+		case err != nil || have == want:
+			env.Problems.Clear(source)
+		case last.Kept != "" && last.To == have && last.From == want: // a setting must not discard commits
+			blocked("a downgrade discards all commits since the upgrade",
+				"run pghactl upgrade revert, or correct the setting")
+		case want < have:
+			blocked("a downgrade is not possible", "set it to the running version")
+		case last.Phase == election.UpgradeFailed && last.To == want: // another attempt means another outage
+			blocked("the upgrade failed: "+last.Error, "fix the cause, then run pghactl upgrade")
+		case last.Reverted && last.From == want:
+			blocked("that upgrade was reverted", "set it to the running version, or run pghactl upgrade")
+		case started != 0:
+			r, err := feature.NewRecords(d.Store).Get(ctx, started)
+			if err != nil || r.Status.Finished() {
+				started, next = 0, time.Now().Add(backoff.Next())
+				if len(*d.failedObjects.Load()) > 0 {
+					next = time.Now().Add(rehearsalRetry)
+				}
+			}
+			if r.Error != "" {
+				blocked(r.Error, "fix the cause; the check is repeated automatically")
+			}
+		case time.Now().After(next):
+			params, _ := json.Marshal(Params{To: want}) // it cannot fail for this type
+			if r, err := d.host.Start(ctx, Kind, params); err == nil {
+				started = r.ID
+			} else {
+				next = time.Now().Add(minRetry) // usually an operator's upgrade is running
+			}
+		}
+	}
+	return nil
+}
+
+// The codes of the problems that this package reports.
+const (
+	UpgradeBlocked        problem.Code = "upgrade_blocked"
+	ReusedFilesUnverified problem.Code = "reused_files_unverified"
+	ReusedFilesDiffer     problem.Code = "reused_files_differ"
+)
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: UpgradeBlocked, Severity: problem.Warning, Title: "declared major version is not in effect",
+		Explanation: "`pgha.postgres_version` differs from the version that the cluster runs. A failed check is " +
+			"repeated automatically. An attempt that has stopped the primary is not, and neither is a downgrade.",
+		Action: "Fix the cause that `pghactl upgrade --to VERSION --check` reports, or correct the setting. After " +
+			"a failed attempt or a revert, run `pghactl upgrade --to VERSION`.",
+	}, {
+		Code: ReusedFilesUnverified, Severity: problem.Info, Title: "reused files are not verified yet",
+		Explanation: "The member kept its relation files in a major upgrade, and is comparing them with another " +
+			"member's. It serves reads and can become the leader meanwhile. If the comparison cannot run, the severity is warning.",
+		Action: "Wait, or fix the reported cause. `pghactl reinit` replaces the files with a clone.",
+	}, {
+		Code: ReusedFilesDiffer, Severity: problem.Critical, Title: "reused files failed verification",
+		Explanation: "A page that the member kept in a major upgrade differs from another member's, so one of the two " +
+			"is damaged. A standby that differs from the upgraded member and from a third one stops, preserves its data " +
+			"directory and is cloned, if a verified standby remains. Otherwise it keeps running.",
+		Action: "If the problem remains, check the disks of both members and run `pg_amcheck` on them. Run " +
+			"`pghactl reinit` on the damaged one, after `pghactl failover --candidate` if it is the leader.",
+	}}
 }

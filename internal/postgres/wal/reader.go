@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
@@ -440,3 +441,201 @@ func (r *Reader) SegmentSize() uint64 { return r.segSize }
 
 // Timeline returns the newest timeline that the reader follows.
 func (r *Reader) Timeline() pgstate.Timeline { return r.spans[0].Timeline }
+
+// A primary writes and sends whole pages of a record before the record is complete. After its failure, the WAL of a
+// standby can therefore end in an incomplete record. No commit depends on that record, and the next timeline begins
+// where it does.
+
+// incompleteError reports a record that begins at start, but does not continue in the page at end.
+type incompleteError struct {
+	error
+	start, end uint64
+}
+
+func (e *incompleteError) Unwrap() error { return e.error }
+
+// MayEndInRecord reports whether WAL that was received up to an LSN can end in an incomplete record.
+func (r *Reader) MayEndInRecord(received pgstate.LSN) bool { return uint64(received)%r.block == 0 }
+
+// CompleteEnd returns the end of the last complete record of a standby, given its positions. When in doubt, it returns
+// the higher of the two.
+func (r *Reader) CompleteEnd(received, replayed pgstate.LSN) pgstate.LSN {
+	if received <= replayed || !r.MayEndInRecord(received) {
+		return max(received, replayed)
+	}
+	if _, _, err := r.page(uint64(received) - r.block); err != nil {
+		return received // unused after a WAL switch; do not scan all WAL that awaits replay
+	}
+	at, ok := r.RecordBefore(received, replayed)
+	if !ok {
+		at, ok = r.RecordBefore(at, replayed) // the first result may be the incomplete record
+	}
+	if !ok {
+		at = replayed
+	}
+	for at < received {
+		rec, err := r.Record(at)
+		if continuesBeyond(err, received) {
+			return at
+		}
+		if err != nil {
+			break
+		}
+		at = rec.End
+	}
+	return received
+}
+
+// Exhausted reports whether a server that has replayed the WAL up to replayed has no complete record left before end. A
+// missing, unreadable or damaged record before end is never taken for the end of the WAL.
+func (r *Reader) Exhausted(replayed, end pgstate.LSN) bool {
+	_, err := r.Record(replayed)
+	return replayed >= end || continuesBeyond(err, end)
+}
+
+// InvalidFile returns the segment file in which the record at an LSN is invalid. It returns nil if the record is valid,
+// or if that file is missing or cannot be read. It ignores the file of an earlier timeline, where the WAL may just end.
+func (r *Reader) InvalidFile(at pgstate.LSN) fs.FileInfo {
+	_, err := r.Record(at)
+	if !errors.Is(err, ErrNoRecord) {
+		return nil
+	}
+	pos := uint64(at)
+	if e, ok := errors.AsType[*incompleteError](err); ok {
+		pos = e.end
+	}
+	info, err := os.Stat(filepath.Join(r.dir, r.Files(pos)[0]))
+	if err != nil {
+		return nil
+	}
+	return info
+}
+
+// continuesBeyond reports whether err is that of a record that is intact up to end, and incomplete.
+func continuesBeyond(err error, end pgstate.LSN) bool {
+	e, ok := errors.AsType[*incompleteError](err)
+	return ok && e.end >= uint64(end)
+}
+
+// IncompleteAcrossSegments reports whether the record at an LSN is incomplete and fills the rest of its segment.
+func (r *Reader) IncompleteAcrossSegments(at pgstate.LSN) bool {
+	_, ok := r.incompleteStart(at)
+	return ok
+}
+
+func (r *Reader) incompleteStart(at pgstate.LSN) (start uint64, acrossSegments bool) {
+	_, err := r.Record(at)
+	e, ok := errors.AsType[*incompleteError](err)
+	if !ok {
+		return 0, false
+	}
+	return e.start, e.start/r.segSize != e.end/r.segSize
+}
+
+// DiscardIncomplete durably sets the length of the record at an LSN to zero, which marks the end of the WAL. It does
+// nothing unless IncompleteAcrossSegments holds. It first calls before with the name of the file. The server must be
+// stopped.
+func (r *Reader) DiscardIncomplete(at pgstate.LSN, before func(name string) error) error {
+	start, ok := r.incompleteStart(at)
+	if !ok {
+		return nil
+	}
+	r.chunk = nil
+	for _, name := range r.Files(start) {
+		f, err := os.OpenFile(filepath.Join(r.dir, name), os.O_WRONLY, 0) // in place, since the volume may be full
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if err = before(name); err == nil {
+			var length [4]byte
+			_, err = f.WriteAt(length[:], int64(start%r.segSize))
+		}
+		return errors.Join(err, f.Sync(), f.Close())
+	}
+	return ErrNoSegment
+}
+
+// Resource managers and record types (rmgrlist.h, standbydefs.h, heapam_xlog.h).
+const (
+	rmgrDatabase = 4
+	rmgrStandby  = 8
+	rmgrHeap     = 10
+
+	standbyLock = 0x00
+	heapOpMask  = 0x70
+	heapInPlace = 0x70
+)
+
+// Overshoot describes what a server has replayed after its last commit.
+//
+// For a target time, PostgreSQL stops just before the first later commit. Most records of that transaction have no
+// effect without the commit. But DROP TABLE has already taken a lock that a paused standby never releases, and DROP
+// DATABASE has already marked the database as invalid and removed its files.
+type Overshoot struct {
+	// First is the start of the first record that has an effect without a commit, or zero if there is none.
+	First pgstate.LSN
+	// Previous is the start of the record before First.
+	Previous pgstate.LSN
+	// Permanent is true if such an effect remains after a promotion.
+	Permanent bool
+	// Files is true if directories were created or removed, which pg_control does not reflect.
+	Files bool
+}
+
+// Overshoot examines the records between the last commit and the record at next. It does not search below floor or in
+// removed segments.
+func (r *Reader) Overshoot(next, floor pgstate.LSN) (o Overshoot) {
+	rec, err := r.Record(next)
+	for err == nil && rec.Prev >= floor {
+		rec, err = r.Record(rec.Prev)
+		if err != nil || rec.isCommit() {
+			break
+		}
+		lock := rec.Rmgr == rmgrStandby && rec.Info&0xF0 == standbyLock
+		inPlace := rec.Rmgr == rmgrHeap && rec.Info&heapOpMask == heapInPlace
+		files := rec.Rmgr == rmgrDatabase || rec.Rmgr == rmgrTablespace
+		if lock || inPlace || files {
+			o = Overshoot{rec.Start, rec.Prev, o.Permanent || !lock, o.Files || files}
+		}
+	}
+	return o
+}
+
+const (
+	rmgrTablespace   = 5
+	tablespaceCreate = 0x00
+
+	// maxTablespaceRecord is above the size of a record with a path of MAXPGPATH bytes.
+	maxTablespaceRecord = 2048
+)
+
+// tablespaceLocation returns the path in the body of a record that creates a tablespace, or "" if it is malformed. The
+// body has optional headers, the header of the main data, the tablespace's OID and the path.
+func tablespaceLocation(body []byte) string {
+	const (
+		topLevelXID, origin, longData, shortData = 252, 253, 254, 255
+		oidSize                                  = 4
+	)
+	for at := 0; at < len(body); {
+		switch body[at] {
+		case topLevelXID:
+			at += 5
+			continue
+		case origin:
+			at += 3
+			continue
+		case longData:
+			at += 5
+		case shortData:
+			at += 2
+		default:
+			return ""
+		}
+		path, _, _ := strings.Cut(string(body[min(at+oidSize, len(body)):]), "\x00")
+		return path
+	}
+	return ""
+}

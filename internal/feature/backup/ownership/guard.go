@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -308,4 +310,58 @@ func (g *Guard) withheldProblem(id Identity) problem.Problem {
 	return Codes().New(ArchivingWithheld, "WAL archiving and backups are suspended: %s", reason).
 		WithRemedy("give this cluster its own stanza or prefix; if no other cluster writes to the repository, run " +
 			"pghactl backup adopt")
+}
+
+// ArchivingWithheld is the code of the problem that this package reports.
+const ArchivingWithheld problem.Code = "archiving_withheld"
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: ArchivingWithheld, Severity: problem.Warning, Title: "archiving is suspended to protect another cluster",
+		Explanation: "The cluster was restored or copied from another one, or another cluster took the newest " +
+			"backup in its repository. Two clusters in one repository corrupt each other's restores, so pgha " +
+			"empties `archive_command` and takes no backups. WAL accumulates until `pgha.backup.drop_wal_below` " +
+			"is reached. With a hand-written command, there is no such limit by default.",
+		Action: "Give a copy its own stanza or prefix, or turn archiving off. If this cluster replaces the other " +
+			"one, run `pghactl backup adopt`.",
+	}}
+}
+
+// volumes returns a name for each repository of pgha.backup that is a directory.
+func (g *Guard) volumes() []string {
+	var names []string
+	b := g.opt.Settings()
+	if b.WALG != nil && b.WALG.Env["WALG_FILE_PREFIX"] != "" {
+		names = append(names, filepath.Clean(b.WALG.Env["WALG_FILE_PREFIX"]))
+	}
+	if tool := b.PgBackRest; tool != nil {
+		for _, r := range tool.Repos {
+			if r.Volume != nil {
+				names = append(names, filepath.Join(tool.Global[r.Name+"-path"], "archive",
+					tool.StanzaFor(g.opt.Scope)))
+			}
+		}
+	}
+	return names
+}
+
+// recordVolumes notes in the data directory where the cluster archives, so that a copy can recognize those directories.
+// While archiving is withheld, the file keeps the directories of the cluster that was last allowed to archive.
+func (g *Guard) recordVolumes(id Identity) error {
+	names := g.volumes()
+	if id.Withheld() || len(names) == 0 {
+		return nil
+	}
+	d := g.opt.Data
+	_, err := d.WriteIfChanged(d.Path(datadir.VolumesFile), []byte(strings.Join(names, "\n")+"\n"), d.FileMode())
+	return err
+}
+
+// volumeWasUsed reports whether the data has been archived to one of the configured directories. If that directory is
+// empty now, its volume is probably not mounted.
+func (g *Guard) volumeWasUsed() bool {
+	text, _ := fsutil.ReadSmall(g.opt.Data.Path(datadir.VolumesFile), fsutil.SmallFileMax) // missing if there was none
+	used := strings.Split(string(text), "\n")
+	return slices.ContainsFunc(g.volumes(), func(name string) bool { return slices.Contains(used, name) })
 }

@@ -6,7 +6,14 @@
 package ownership
 
 import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.uber.org/zap"
+
 	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
@@ -85,4 +92,106 @@ func (i Identity) reconciled(c Contents, standby bool) Identity {
 		i.Owner = ""
 	}
 	return i
+}
+
+// AdoptKind is the kind of the operation that makes the cluster the owner of its repository.
+const AdoptKind = "adoption"
+
+// AdoptResult is the result of an adoption. Its JSON form is documented output of pghactl.
+type AdoptResult struct {
+	ClusterID string `json:"cluster_id"`
+	// Changed is false if the cluster was already allowed to write to the repository, and has backups there.
+	Changed bool `json:"changed"`
+	// Recorded is true if the repository now names this cluster, so that the previous owner stops archiving.
+	Recorded bool `json:"recorded"`
+	// BackupRequested is true if pgha will take a full backup.
+	BackupRequested bool `json:"backup_requested"`
+}
+
+func (g *Guard) adopt(ctx context.Context, env feature.Env, _ *feature.Execution) (any, error) {
+	g.inspecting.Lock()
+	defer g.inspecting.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	if !Protected(g.applied.Load().command) {
+		return nil, errors.New("this cluster does not archive with pgBackRest or WAL-G: configure pgha.backup first")
+	}
+	if g.standby() {
+		return nil, errors.New("a standby cluster continues the repository when it is promoted, and need not adopt it")
+	}
+	c, err := g.contents(ctx)
+	if err != nil && !errors.Is(err, ErrOpaque) {
+		return nil, fmt.Errorf("could not inspect the repository: %w", err)
+	}
+	if err := errors.Join(g.sameSystem(c), g.latestTimeline(c)); err != nil {
+		return nil, err
+	}
+	return g.takeOwnership(ctx, env, c)
+}
+
+// replacesOwner reports whether the cluster was restored with bootstrap.data_source.take_over_at, has never archived,
+// and finds the archive unchanged. A further segment would show that the previous owner is still running.
+func (g *Guard) replacesOwner(c Contents) bool {
+	b := g.opt.Env.Settings().Config.Bootstrap
+	return b != nil && b.DataSource != nil && c.LastSegment != "" && b.DataSource.TakeOverAt == c.LastSegment &&
+		g.identity().CopyOf != "" && g.sameSystem(c) == nil && g.latestTimeline(c) == nil
+}
+
+// takeOwnership adopts a repository whose contents the caller has checked.
+func (g *Guard) takeOwnership(ctx context.Context, env feature.Env, c Contents) (result AdoptResult, _ error) {
+	id, err := g.update(ctx, func(i Identity) Identity {
+		result.Changed = i.Withheld() || i.reconciled(c, false).Withheld() || c.LacksBackup
+		return Identity{ID: i.ID, Superseded: c.OwnerBackup}
+	})
+	result.ClusterID = id.ID
+	if err != nil || !result.Changed {
+		return result, err
+	}
+	env.Log.Info("adopted the backup repository", zap.String("cluster_id", id.ID),
+		zap.String("previous_owner", c.Owner))
+	if repository := g.commandRepository(); c.Newest != "" {
+		_, pgBackRest, _ := repository.split()
+		if err := repository.claim(ctx, c.Newest, id.ID); err != nil {
+			env.Log.Warn("could not record the cluster ID in the repository", zap.Error(err))
+		} else {
+			result.Recorded = pgBackRest
+		}
+	}
+	if g.opt.Tool() == nil {
+		return result, nil
+	}
+	result.BackupRequested = true
+	return result, g.opt.Adopted(ctx)
+}
+
+// sameSystem returns an error if the repository holds another database system or major version.
+func (g *Guard) sameSystem(c Contents) error {
+	control, err := g.opt.Data.Control()
+	if err != nil {
+		return err
+	}
+	major, err := g.opt.Data.MajorVersion()
+	switch {
+	case err != nil:
+		return err
+	case c.SystemID != 0 && c.SystemID != control.SystemID:
+		return fmt.Errorf("the repository holds database system %d, but this cluster is system %d: use another stanza "+
+			"or prefix", c.SystemID, control.SystemID)
+	case c.Major != 0 && c.Major != major:
+		return fmt.Errorf("the repository holds PostgreSQL %d, but this cluster runs %d: use another stanza or prefix",
+			c.Major, major)
+	}
+	return nil
+}
+
+// latestTimeline returns an error if a restore to the latest timeline would not reach this cluster's WAL.
+func (g *Guard) latestTimeline(c Contents) error {
+	control, err := g.opt.Data.Control()
+	if own := max(control.Timeline, control.MinRecoveryEndTimeline); err == nil && c.Timeline > own {
+		return fmt.Errorf(
+			"the repository has timeline %d, but this cluster is on timeline %d, so a restore would follow "+
+				"the other cluster: use another stanza or prefix", c.Timeline, own,
+		)
+	}
+	return err
 }

@@ -2,9 +2,13 @@ package repo
 
 import (
 	"cmp"
+	"context"
+	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -224,4 +228,68 @@ func (c Catalog) Ranges() []Range {
 		ranges[i].First, ranges[i].Last = c.fileName(r.Timeline, r.From), c.fileName(r.Timeline, r.To-1)
 	}
 	return ranges
+}
+
+func historyFileName(tl pgstate.Timeline) string { return fmt.Sprintf("%08X.history", uint32(tl)) }
+
+// historyKey identifies one version of a history file.
+type historyKey struct {
+	repo     string
+	timeline pgstate.Timeline
+	archived int64 // Unix time
+}
+
+// historyCache holds parsed history files, which would otherwise cost one process each in every listing.
+type historyCache struct{ parsed sync.Map }
+
+// add adds a history file to c. It calls read unless the file is cached.
+func (h *historyCache) add(c *Catalog, key historyKey, read func() ([]byte, error)) error {
+	value, cached := h.parsed.Load(key)
+	ancestors, _ := value.(pgstate.History)
+	if !cached {
+		text, err := read()
+		if err == nil {
+			ancestors, err = wal.ParseHistory(key.timeline, string(text))
+		}
+		if err != nil {
+			return fmt.Errorf("could not read %s: %w", historyFileName(key.timeline), err)
+		}
+		h.parsed.Store(key, ancestors)
+	}
+	c.Histories[key.timeline] = History{ancestors, time.Unix(key.archived, 0).UTC()}
+	return nil
+}
+
+// ErrNoBackup means that no repository contains a backup.
+var ErrNoBackup = errors.New("the repository contains no backup")
+
+// Named returns the repository of t with the given name, or all of them if the name is empty.
+func Named(t Tool, name string) ([]string, error) {
+	switch {
+	case name == "":
+		return t.Repos(), nil
+	case slices.Contains(t.Repos(), name):
+		return []string{name}, nil
+	}
+	return nil, fmt.Errorf("unknown repository %q: expected %s", name, strings.Join(t.Repos(), " or "))
+}
+
+// NewestBackup returns the newest backup in any of repos, and the catalog of its repository. A repository that cannot
+// be listed is an error only if no other one has a backup.
+func NewestBackup(ctx context.Context, t Tool, repos []string) (catalog Catalog, newest Backup, err error) {
+	var errs []error
+	for _, name := range repos {
+		c, err := t.Catalog(ctx, name)
+		if n := len(c.Backups); err == nil && n > 0 && c.Backups[n-1].Stop.After(newest.Stop) {
+			catalog, newest = c, c.Backups[n-1]
+		}
+		errs = append(errs, err)
+	}
+	if newest.Name != "" {
+		return catalog, newest, nil
+	}
+	if err := errors.Join(errs...); err != nil {
+		return catalog, newest, err
+	}
+	return catalog, newest, ErrNoBackup
 }

@@ -2,6 +2,9 @@ package repo
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -137,4 +140,200 @@ func later(a, b time.Time) time.Time {
 		return b
 	}
 	return a
+}
+
+// ErrNotArchived means that a target lies after the end of the archived WAL. It may become reachable when the primary
+// archives its current segment.
+var ErrNotArchived = errors.New("the target is not archived yet")
+
+// clockResolution is the precision of the times in a listing, which are rounded down.
+const clockResolution = time.Second
+
+// Target is a point to restore. At most one of Time, LSN, XID and Name is set; none means the end of the WAL.
+type Target struct {
+	Time time.Time
+	LSN  pgstate.LSN
+	XID  string
+	Name string // of a restore point
+	// Backup and Timeline override the automatic choice.
+	Backup   string
+	Timeline pgstate.Timeline
+}
+
+// Selection is the way to reach a target.
+type Selection struct {
+	Backup Backup
+	// Timeline is the value for recovery_target_timeline.
+	Timeline pgstate.Timeline
+	// EndLSN is the end of the last segment that recovery can read without a gap.
+	EndLSN pgstate.LSN
+	// WALBytes is an upper bound for the WAL to replay.
+	WALBytes int64
+}
+
+// TargetError explains why a target cannot be restored.
+type TargetError struct {
+	Reason, Remedy string
+	cause          error
+}
+
+func (e *TargetError) Error() string { return e.Reason + ": " + e.Remedy }
+
+// Unwrap returns ErrNotArchived or nil.
+func (e *TargetError) Unwrap() error { return e.cause }
+
+func targetErrorf(remedy, format string, args ...any) *TargetError {
+	return &TargetError{Reason: fmt.Sprintf(format, args...), Remedy: remedy}
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z07:00") }
+
+const listRemedy = "choose a target within the recovery window that pghactl backup list shows"
+
+// Select chooses the backup and the timeline for a target. Its error is a *TargetError.
+//
+// A time selects the history that was current then, even if a later restore discarded it. The listing does not reveal
+// where a transaction ID or a restore point is, so these get the oldest backup after the last gap.
+func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
+	if t.Time.After(now) {
+		return Selection{}, targetErrorf("choose an earlier time, and check its time zone", "%s is in the future",
+			formatTime(t.Time))
+	}
+	tl, err := c.timelineFor(t)
+	if err != nil {
+		return Selection{}, err
+	}
+	w := c.Window(tl)
+	interval, err := c.intervalFor(t, w)
+	if err != nil {
+		return Selection{}, err
+	}
+	var usable []Backup
+	for _, b := range c.Backups {
+		// With the rounding of Stop, a backup that ended in the target's second may have ended after it.
+		early := (t.Time.IsZero() || !t.Time.Before(b.Stop.Add(clockResolution))) && (t.LSN == 0 || b.StopLSN <= t.LSN)
+		if early && slices.Contains(interval.Backups, b.Name) && (t.Backup == "" || t.Backup == b.Name) {
+			usable = append(usable, b)
+		}
+	}
+	if len(usable) == 0 {
+		if t.Backup != "" {
+			return Selection{}, targetErrorf("choose an earlier backup, or omit it", "backup %s ended after the target",
+				t.Backup)
+		}
+		return Selection{}, targetErrorf(listRemedy,
+			"the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
+			interval.Backups[0], formatTime(interval.From.Add(clockResolution)), interval.FromLSN)
+	}
+	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN}
+	if t.XID != "" || t.Name != "" {
+		s.Backup = usable[0]
+	}
+	end := cmp.Or(t.LSN, s.EndLSN)
+	// The time of a segment cannot limit the WAL, because an archiver that lagged stored it long after its commits.
+	for _, b := range c.backupsOn(c.lineage(tl)) {
+		if !t.Time.IsZero() && b.Start.After(t.Time) {
+			end = min(end, b.StopLSN)
+		}
+	}
+	s.WALBytes = int64(max(end, s.Backup.StopLSN) - s.Backup.StartLSN)
+	return s, nil
+}
+
+func (c Catalog) timelineFor(t Target) (pgstate.Timeline, error) {
+	i := slices.IndexFunc(c.Backups, func(b Backup) bool { return b.Name == t.Backup })
+	if t.Backup != "" && i < 0 {
+		return 0, targetErrorf("see pghactl backup list for the names", "%s has no backup %q", c.Repo, t.Backup)
+	}
+	if i >= 0 {
+		if err := c.Backups[i].Matches(c.SystemID, c.Major); err != nil {
+			return 0, err
+		}
+	}
+	if t.Timeline != 0 {
+		if _, known := c.Histories[t.Timeline]; !known && t.Timeline != 1 {
+			return 0, targetErrorf("see pghactl backup list -o json for the timelines", "%s has no timeline %d",
+				c.Repo, t.Timeline)
+		}
+		return t.Timeline, nil
+	}
+	branches := c.branches()
+	for _, b := range branches {
+		if !t.Time.IsZero() && t.Time.Before(b.replaced) && !t.Time.After(b.lastArchived.Add(clockResolution)) {
+			return b.timeline, nil
+		}
+	}
+	if i >= 0 && t.Time.IsZero() { // the named backup may belong to a discarded history
+		for _, b := range slices.Backward(branches) {
+			if c.lineage(b.timeline).timelineAt(c.Backups[i].StopLSN-1) == c.Backups[i].Timeline {
+				return b.timeline, nil
+			}
+		}
+	}
+	return c.Newest(), nil
+}
+
+// branch is the last timeline of a history.
+type branch struct {
+	timeline     pgstate.Timeline
+	lastArchived time.Time
+	// replaced is when the next timeline began. It is zero for the newest one.
+	replaced time.Time
+}
+
+// branches returns the timelines with WAL that no later branch includes, followed by the newest timeline.
+func (c Catalog) branches() []branch {
+	found := []branch{{timeline: c.Newest()}}
+	paths := []lineage{c.lineage(c.Newest())}
+	timelines := slices.Sorted(maps.Keys(c.Histories))
+	for _, s := range slices.Backward(c.Segments) {
+		if slices.ContainsFunc(paths, func(p lineage) bool { return c.reads(p, s) }) ||
+			s.Timeline == found[0].timeline {
+			continue
+		}
+		b := branch{timeline: s.Timeline, lastArchived: s.Archived}
+		if next, _ := slices.BinarySearch(timelines, s.Timeline+1); next < len(timelines) {
+			b.replaced = c.Histories[timelines[next]].Archived.Add(clockResolution)
+		}
+		found, paths = slices.Insert(found, 0, b), append(paths, c.lineage(s.Timeline))
+	}
+	return found
+}
+
+// intervalFor returns the interval of w that contains the target. The caller checks that it has a backup that ended
+// before the target.
+func (c Catalog) intervalFor(t Target, w Window) (Interval, error) {
+	if len(w.Intervals) == 0 {
+		return Interval{}, targetErrorf("take one with pghactl backup now",
+			"%s has no usable backup for timeline %d", c.Repo, w.Timeline)
+	}
+	i := len(w.Intervals) - 1
+	if t.Backup != "" {
+		i = slices.IndexFunc(w.Intervals,
+			func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) })
+		if i < 0 {
+			return Interval{}, targetErrorf("choose another backup",
+				"backup %s is not in the history of timeline %d, or its WAL is missing", t.Backup, w.Timeline)
+		}
+	}
+	before := func(v Interval) bool {
+		return !t.Time.IsZero() && t.Time.Before(v.From) || t.LSN != 0 && t.LSN < v.FromLSN
+	}
+	for t.Backup == "" && i > 0 && before(w.Intervals[i]) {
+		i--
+	}
+	v := w.Intervals[i]
+	beyond := t.Time.After(v.To.Add(clockResolution)) || t.LSN >= v.ToLSN
+	latest := t.Time.IsZero() && t.LSN == 0 && t.XID == "" && t.Name == ""
+	switch {
+	case i < len(w.Gaps) && (beyond || latest):
+		return v, targetErrorf(listRemedy, "WAL segment %s is missing, so recovery from backup %s ends at %s (LSN %s)",
+			w.Gaps[i].FirstMissing, cmp.Or(t.Backup, v.Backups[len(v.Backups)-1]), formatTime(v.To), v.ToLSN)
+	case beyond:
+		err := targetErrorf("choose an earlier target, or retry when the current segment has been archived",
+			"the target is after the end of the archived WAL (%s, LSN %s)", formatTime(v.To), v.ToLSN)
+		err.cause = ErrNotArchived
+		return v, err
+	}
+	return v, nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -334,4 +335,99 @@ func (j *job) inspect(ctx context.Context) error {
 		return db.Name == "template0" || db.Name == "template1"
 	})
 	return nil
+}
+
+// The output of pg_dumpall contains text that any role can choose, so it is never edited. These commands surround it
+// instead, and let a running cluster load it. They ignore the errors of roles that already exist, as PostgreSQL's
+// manual advises. The transaction ends only after the agents' roles have their own passwords and attributes again.
+const (
+	beforeRoles = `\set pgha_on_error_stop :ON_ERROR_STOP
+\set ON_ERROR_STOP on
+SET search_path = pg_catalog;
+BEGIN;
+SELECT coalesce(string_agg(format('ALTER ROLE %%I %%sSUPERUSER %%sINHERIT %%sCREATEROLE %%sCREATEDB %%sLOGIN %%sREPLICATION '
+    '%%sBYPASSRLS CONNECTION LIMIT %%s PASSWORD %%L VALID UNTIL %%L;', rolname,
+    CASE WHEN NOT rolsuper THEN 'NO' END, CASE WHEN NOT rolinherit THEN 'NO' END,
+    CASE WHEN NOT rolcreaterole THEN 'NO' END, CASE WHEN NOT rolcreatedb THEN 'NO' END,
+    CASE WHEN NOT rolcanlogin THEN 'NO' END, CASE WHEN NOT rolreplication THEN 'NO' END,
+    CASE WHEN NOT rolbypassrls THEN 'NO' END, rolconnlimit, rolpassword, coalesce(rolvaliduntil, 'infinity')), ' '), '')
+    AS pgha_agent_roles
+FROM pg_authid WHERE convert_to(rolname, 'UTF8') = ANY (ARRAY[%s]::bytea[]) \gset
+\set ON_ERROR_STOP off
+\set ON_ERROR_ROLLBACK on
+`
+	afterRoles = `\set ON_ERROR_ROLLBACK off
+\set ON_ERROR_STOP on
+:pgha_agent_roles
+COMMIT;
+\set ON_ERROR_STOP :pgha_on_error_stop
+`
+)
+
+// writeGlobals writes a script for psql with the roles and tablespaces.
+func (j *job) writeGlobals(ctx context.Context, w io.Writer) error {
+	names := make([]string, len(j.source.AgentRoles))
+	for i, role := range j.source.AgentRoles {
+		names[i] = fmt.Sprintf("decode('%x', 'hex')", role) // needs no quoting in any encoding
+	}
+	if _, err := fmt.Fprintf(w, beforeRoles, strings.Join(names, ", ")); err != nil {
+		return err
+	}
+	if err := j.runProgram(ctx, w, "pg_dumpall", "", "--roles-only"); err != nil {
+		return err
+	}
+	if _, err := io.WriteString(w, afterRoles); err != nil {
+		return err
+	}
+	// CREATE TABLESPACE cannot run in a transaction.
+	return j.runProgram(ctx, w, "pg_dumpall", "", "--tablespaces-only")
+}
+
+// lockTimeout is shorter than the time after which the agent ends a stalled dump without a cause.
+const lockTimeout = 10 * time.Minute
+
+// blockedQuery returns a lockWait, or null, for a dump that has waited for the given milliseconds. It also ends that
+// session, which would otherwise outlive pg_dump and keep its other locks.
+const blockedQuery = `SELECT coalesce((SELECT json_build_object('relation', w.relation::regclass, 'holder', h.pid,
+		'ended', pg_terminate_backend(w.pid))
+	FROM pg_locks w JOIN pg_stat_activity a USING (pid)
+	JOIN pg_locks h ON h.granted AND h.mode = 'AccessExclusiveLock' AND (h.database, h.relation) = (w.database, w.relation)
+	WHERE a.application_name = 'pgha-dump' AND a.usename = session_user AND a.datname = current_database()
+		AND w.waitstart < now() - interval '%d ms' LIMIT 1), 'null')`
+
+// lockWait describes the lock that blocks a dump.
+type lockWait struct {
+	Relation string `json:"relation"`
+	Holder   int    `json:"holder"` // zero for a prepared transaction
+}
+
+// dumpDatabase runs pg_dump. If that waits too long for a lock, the error names the relation and the holder. The option
+// --lock-wait-timeout would name neither, and covers only tables.
+func (j *job) dumpDatabase(ctx context.Context, out io.Writer, db database, options []string) error {
+	timeout := cmp.Or(j.source.LockTimeout, lockTimeout)
+	watching, cancel := context.WithCancel(ctx)
+	found := make(chan *lockWait, 1)
+	go func() {
+		var lock *lockWait
+		for lock == nil && wait.Sleep(watching, timeout/10) {
+			// After a failure, the next poll tries again.
+			_ = j.query(ctx, db.Name, fmt.Sprintf(blockedQuery, timeout.Milliseconds()), &lock)
+		}
+		found <- lock
+	}()
+	// The owner of a database can set a client_encoding that cannot represent its rows.
+	err := j.runProgram(ctx, out, "pg_dump", db.Name, append(options, "--encoding="+db.Encoding)...)
+	cancel()
+	lock := <-found
+	if err == nil || lock == nil {
+		return err
+	}
+	remedy := fmt.Sprintf("end its holder with SELECT pg_terminate_backend(%d)", lock.Holder)
+	switch {
+	case j.server.Standby:
+		remedy = "end the transaction that holds it on the primary"
+	case lock.Holder == 0:
+		remedy = "commit or roll back the prepared transaction that holds it; see pg_prepared_xacts"
+	}
+	return fmt.Errorf("timed out after %s waiting for a lock on %s; %s", timeout, lock.Relation, remedy)
 }

@@ -1,7 +1,18 @@
+// Package admin implements the operations that an administrator performs on a cluster: status, switchover, failover,
+// restart, reinitialization, reload, pause, configuration changes, removal, and the promotion and demotion of standby
+// clusters. It works with members that run pgha and with members that run Patroni.
+//
+// The package neither prints nor prompts, so any front end can use it. Operations return typed results, report
+// progress through Options.Progress, and return errors that may carry a hint (see package errhint).
+//
+// Most operations take the cluster.State that the caller loaded and presented to the user. Where the operation depends
+// on that state, it fails if the state has changed. The Check functions let a front end reject a request before it
+// prompts for confirmation; the operations repeat those checks.
 package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +20,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -170,4 +182,79 @@ func (c *Client) waitForState(
 	ctx context.Context, timeout time.Duration, check func(*cluster.State) (status string, done bool, err error),
 ) error {
 	return c.waitAdvancing(ctx, timeout, func(now *cluster.State, _ func()) (string, bool, error) { return check(now) })
+}
+
+// Errors that callers can detect with errors.Is.
+var (
+	// ErrNoCluster indicates that the consensus store has no keys for the cluster.
+	ErrNoCluster = errors.New("not found in the consensus store")
+	// ErrTimeout indicates that a wait ended before its condition was met.
+	ErrTimeout = errors.New("timed out")
+)
+
+// InvalidRequestError indicates that a request is malformed, so nothing was attempted.
+type InvalidRequestError struct{ Err error }
+
+func (e *InvalidRequestError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the underlying error.
+func (e *InvalidRequestError) Unwrap() error { return e.Err }
+
+// Invalidf returns an *InvalidRequestError with a formatted message.
+func Invalidf(format string, args ...any) error {
+	return &InvalidRequestError{Err: fmt.Errorf(format, args...)}
+}
+
+// withRecheckHint attaches the hint for an operation that lost a race against a concurrent change.
+func withRecheckHint(err error, scope string) error {
+	return errhint.With(err, "check the current state before you retry: pghactl list %s", scope)
+}
+
+// WithWhyHint attaches the hint to inspect the decisions of a cluster or member.
+func WithWhyHint(err error, name string) error {
+	return errhint.With(err, "for details, run: pghactl why %s", name)
+}
+
+// EventKind identifies the type of an Event.
+type EventKind int
+
+// The kinds of events.
+const (
+	// EventNotice is a message for the user, such as a fallback that the operation takes.
+	EventNotice EventKind = iota
+	// EventStepStarted marks the start of a step that may take long and reports no progress. Message names the step.
+	EventStepStarted
+	// EventProgress reports the progress of a base backup or similar work.
+	EventProgress
+	// EventStepFinished follows EventStepStarted, or the last EventProgress of a member.
+	EventStepFinished
+	// EventResult delivers the result for one member as soon as it is available.
+	EventResult
+)
+
+// Event reports the progress of a running operation.
+type Event struct {
+	Kind    EventKind
+	Message string
+	// Done and Total are in bytes, and Rate is in bytes per second. They are set for EventProgress; zero means unknown.
+	Done, Total int64
+	Rate        float64
+	Result      MemberResult // set for EventResult
+}
+
+// Noticef reports a message as an EventNotice.
+func (c *Client) Noticef(format string, args ...any) {
+	c.opts.Progress(Event{Kind: EventNotice, Message: fmt.Sprintf(format, args...)})
+}
+
+// startStep reports the start of a step and returns the function that reports its end.
+func (c *Client) startStep(name string) (finish func()) {
+	c.opts.Progress(Event{Kind: EventStepStarted, Message: name})
+	return func() { c.opts.Progress(Event{Kind: EventStepFinished}) }
+}
+
+// publish delivers a result to the progress callback and returns it.
+func (c *Client) publish(result MemberResult) MemberResult {
+	c.opts.Progress(Event{Kind: EventResult, Result: result})
+	return result
 }

@@ -7,13 +7,18 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
+	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/parallel"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -282,3 +287,95 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 // stopped reports whether m's server is stopped and its agent may have exited, leaving its member key to expire. An
 // agent that starts later reads the configuration before it acts.
 func stopped(m cluster.Member) bool { return m.State == election.StateStopped }
+
+// hiddenCheckTimeout limits the delay of an edit by a member that is down.
+const hiddenCheckTimeout = 3 * time.Second
+
+// checkHidden returns a warning for each member on which a changed setting of doc would have no effect. raw is doc in
+// JSON. A member that does not respond reports such a setting later, as a problem.
+func (c *Client) checkHidden(
+	ctx context.Context, state *cluster.State, doc map[string]any, raw []byte,
+) (all []problem.Problem) {
+	before, _ := ParseConfig(state.Config.Raw) // an invalid configuration has no settings
+	if reflect.DeepEqual(before["postgresql"], doc["postgresql"]) {
+		return nil
+	}
+	results := parallel.Map(state.Members, func(m cluster.Member) restapi.ParameterCheck {
+		result, _ := c.checkOn(ctx, hiddenCheckTimeout, m, restapi.ParameterCheck{Config: raw}) // it then has no findings
+		return result
+	})
+	for i, m := range state.Members {
+		for _, h := range results[i].Hidden {
+			all = append(all, problem.New(problem.SettingOverridden, "%s: hidden on %s by %s", h.Path, m.Name, h.By).
+				WithRemedy("%s", h.Remedy))
+		}
+	}
+	return all
+}
+
+// checkProxies returns a warning if the pg_hba in next would exclude the clients of the members' proxies. It does not
+// block the change, because clients may connect directly.
+func checkProxies(ctx context.Context, state *cluster.State, next []byte) []problem.Problem {
+	before, _, _ := config.ParseDynamic(state.Config.Raw) // an invalid configuration has no pg_hba
+	after, _, _ := config.ParseDynamic(next)
+	if !after.Clients.Proxy {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
+	defer cancel()
+	var hosts []string
+	for _, m := range state.Members {
+		host, _ := m.HostPort()
+		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		admitted := func(ip netip.Addr) bool {
+			// Debian resolves a host's own name to a loopback address, which the other members do not see.
+			return ip.IsLoopback() || !config.LocksOutProxy(before, after, ip.Unmap())
+		}
+		if len(addresses) > 0 && !slices.ContainsFunc(addresses, admitted) {
+			hosts = append(hosts, host)
+		}
+	}
+	if len(hosts) == 0 {
+		return nil
+	}
+	return []problem.Problem{finding(problem.Warning, "postgresql.pg_hba",
+		"postgresql.pg_hba locks out clients of the proxies and poolers, which connect from "+strings.Join(hosts, ", "),
+		"admit their roles from those addresses, and restrict the clients' addresses with a firewall")}
+}
+
+// pendingTimeout limits PendingRestarts. It is short, because the configuration has already been written.
+const pendingTimeout = 5 * time.Second
+
+// PendingRestarts is the result of Client.PendingRestarts. Its JSON form is documented output of pghactl.
+type PendingRestarts struct {
+	// Members holds, for each member that needs a restart, the parameters that require it.
+	Members map[string]map[string]pgoptions.Change `json:"pending_restart,omitempty"`
+	// Unconfirmed lists the members that may need a restart: they run Patroni, or did not apply the configuration in
+	// time.
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
+}
+
+// PendingRestarts waits up to five seconds for the running members to apply the stored configuration, and returns those
+// that need a restart. It returns an error only if it cannot read the store.
+func (c *Client) PendingRestarts(ctx context.Context) (PendingRestarts, error) {
+	ctx, cancel := context.WithTimeout(ctx, pendingTimeout)
+	defer cancel()
+	result := PendingRestarts{Members: map[string]map[string]pgoptions.Change{}}
+	state, err := c.Load(ctx)
+	if err != nil {
+		return result, err
+	}
+	for _, m := range LeaderFirst(state) {
+		if m.State != election.StateRunning {
+			continue
+		}
+		status, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, 0)
+		switch {
+		case err != nil || !m.IsPgha():
+			result.Unconfirmed = append(result.Unconfirmed, m.Name)
+		case status.PendingRestart:
+			result.Members[m.Name] = status.PendingReason
+		}
+	}
+	return result, nil
+}

@@ -1,12 +1,17 @@
 package admin
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/dcs"
 )
 
 // Roles returns the role names that SelectMembers accepts (row L-08).
@@ -64,4 +69,191 @@ func LeaderFirst(state *cluster.State) []cluster.Member {
 		return slices.Insert(members, 0, leader)
 	}
 	return members
+}
+
+// membershipStore is a Store whose servers can be listed and removed.
+type membershipStore interface {
+	Members(ctx context.Context) []dcs.StoreMember
+	RemoveMember(ctx context.Context, id uint64) error
+}
+
+// Membership lists the members of a cluster and of its etcd. Its JSON form is documented output of pghactl.
+type Membership struct {
+	Cluster string       `json:"cluster"`
+	Members []MemberInfo `json:"members"`
+	// Error is set if the cluster's keys could not be read, for example because etcd has no quorum.
+	Error string `json:"error,omitempty"`
+	// Removed lists the members that were removed and have not registered since.
+	Removed []string `json:"-"`
+}
+
+// MemberInfo describes a PostgreSQL member, an etcd member, or one of each with the same name.
+type MemberInfo struct {
+	Name string `json:"name"` // the ID of an etcd member that never started
+	// Role is empty unless an agent is registered. State is then "missing" if the cluster still waits for one.
+	Role  string `json:"role,omitempty"`
+	State string `json:"state,omitempty"`
+	Host  string `json:"host,omitempty"` // of a registered member
+	// Etcd is "leader", "voter" or "learner", or empty if etcd has no such member.
+	Etcd           string `json:"etcd,omitempty"`
+	EtcdID         string `json:"etcd_id,omitempty"` // hexadecimal
+	EtcdEndpoint   string `json:"etcd_endpoint,omitempty"`
+	EtcdResponding bool   `json:"etcd_responding"`
+}
+
+const (
+	etcdLearner   = "learner"
+	notResponding = "not responding"
+	unregistered  = "unregistered"
+)
+
+// Responds reports whether the member's agent is registered and responds.
+func (m MemberInfo) Responds() bool {
+	return m.Role != "" && m.State != notResponding && m.State != unregistered
+}
+
+// Membership returns the members, sorted by name. It fails only if neither the keys nor etcd's members can be read.
+func (c *Client) Membership(ctx context.Context) (Membership, error) {
+	out := Membership{Cluster: c.opts.Scope}
+	state, err := c.Load(ctx) // first, so that the store ignores the servers of another etcd cluster
+	if store, ok := c.opts.Store.(membershipStore); ok {
+		for _, m := range store.Members(ctx) {
+			if m.ID != 0 {
+				out.Members = append(out.Members, describeEtcdMember(m))
+			}
+		}
+	}
+	switch {
+	case err == nil:
+		reports, _ := c.query(ctx, slowTimeout, state, state.Members, false)
+		out.addAgents(state, reports)
+	case len(out.Members) == 0:
+		return out, err
+	default:
+		out.Error = err.Error()
+	}
+	slices.SortStableFunc(out.Members, func(a, b MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
+	return out, nil
+}
+
+func describeEtcdMember(m dcs.StoreMember) MemberInfo {
+	id := strconv.FormatUint(m.ID, 16)
+	info := MemberInfo{
+		Name:           cmp.Or(m.Name, id),
+		Etcd:           "voter",
+		EtcdID:         id,
+		EtcdEndpoint:   m.Endpoint,
+		EtcdResponding: m.Healthy,
+	}
+	switch {
+	case m.Learner:
+		info.Etcd = etcdLearner
+	case m.Leader:
+		info.Etcd = "leader"
+	}
+	return info
+}
+
+// addAgents adds the PostgreSQL members. reports has one element for each of state.Members.
+func (ms *Membership) addAgents(state *cluster.State, reports []cluster.Report) {
+	ms.Removed, _ = cluster.RemovedMembers.In(state.Snapshot)
+	set := func(name, role, status string) *MemberInfo {
+		i := slices.IndexFunc(ms.Members, func(m MemberInfo) bool { return m.Name == name })
+		if i < 0 {
+			i, ms.Members = len(ms.Members), append(ms.Members, MemberInfo{Name: name})
+		}
+		ms.Members[i].Role, ms.Members[i].State = role, status
+		return &ms.Members[i]
+	}
+	for _, name := range state.MissingMembers() {
+		set(name, "", "missing")
+	}
+	if state.Leader.Present {
+		set(state.Leader.Name, "leader", unregistered)
+	}
+	for i, m := range state.Members {
+		status := state.DisplayState(m)
+		if reports[i].Reach >= cluster.Refused {
+			status = notResponding
+		}
+		set(m.Name, state.DisplayRole(m), status).Host, _ = m.HostPort()
+	}
+}
+
+// CheckRemoval returns the member with the given name or etcd ID. It returns an error if that member is running, or if
+// etcd has no majority that could remove it and continue.
+func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
+	found := slices.DeleteFunc(slices.Clone(ms.Members), func(m MemberInfo) bool {
+		return m.Name != name && m.EtcdID != name
+	})
+	if len(found) != 1 || name == "" {
+		return MemberInfo{}, errhint.With(
+			fmt.Errorf("cluster %s has %d members named %q", ms.Cluster, len(found), name),
+			"use a name or an etcd ID from: pghactl member list",
+		)
+	}
+	m := found[0]
+	switch {
+	case m.Role != "":
+		return m, errhint.With(fmt.Errorf("the agent of member %s is running", m.Name),
+			"stop it first: systemctl disable --now pgha-agent\nif it has just stopped or failed, wait for its key to expire after ttl")
+	case m.EtcdResponding:
+		return m, errhint.With(fmt.Errorf("etcd member %s is running", m.Name),
+			"stop it first: systemctl disable --now pgha-etcd")
+	}
+	voters, down := 0, []string{}
+	for _, other := range ms.Members {
+		if other.Etcd == "" || other.Etcd == etcdLearner {
+			continue
+		}
+		voters++
+		if !other.EtcdResponding {
+			down = append(down, other.Name)
+		}
+	}
+	// The member does not respond, so a majority of the current voters is also a majority of the remaining ones.
+	if m.Etcd != "" && voters-len(down) <= voters/2 {
+		return m, errhint.With(
+			fmt.Errorf("etcd has no majority: %d of %d voters do not respond (%s)",
+				len(down), voters, strings.Join(down, ", ")),
+			"start another etcd member, or see \"Two hosts are lost\" in docs/how-to/disaster-recovery.md")
+	}
+	if ms.Error != "" {
+		return m, errors.New(ms.Error) // its agent may be running
+	}
+	return m, nil
+}
+
+// RemoveMember checks again that a member may be removed, records that it is no longer expected, and removes it from
+// etcd's membership. The leader updates the synchronous standbys, the failsafe list and the replication slots itself.
+func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, error) {
+	membership, err := c.Membership(ctx)
+	if err != nil {
+		return MemberInfo{}, err
+	}
+	m, err := membership.CheckRemoval(name)
+	if err != nil {
+		return m, err
+	}
+	_, err = cluster.RemovedMembers.Update(ctx, c.opts.Store, func(names *[]string) {
+		*names = append(slices.DeleteFunc(*names, cluster.SameMember(m.Name)), m.Name)
+	})
+	if err == nil {
+		c.Record(ctx, "remove the member "+m.Name, "")
+	}
+	store, ok := c.opts.Store.(membershipStore)
+	if err != nil || !ok || m.Etcd == "" {
+		return m, err
+	}
+	id, err := strconv.ParseUint(m.EtcdID, 16, 64)
+	if err != nil {
+		return m, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	if err := store.RemoveMember(ctx, id); err != nil {
+		return m, errhint.With(err, "check the members before you retry: pghactl member list")
+	}
+	c.Record(ctx, "remove "+m.Name+" from etcd", "etcd ID "+m.EtcdID)
+	return m, nil
 }

@@ -4,16 +4,22 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/election"
 )
 
 // bodyRule specifies the body that a request must have (row R-010).
@@ -188,4 +194,280 @@ func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessag
 		req.WithoutPoolers = parseFields(body).boolean("without_poolers")
 		return n.Switchover(ctx, req)
 	}
+}
+
+func bad(format string, args ...any) *Reply {
+	r := Refused(http.StatusBadRequest, fmt.Sprintf(format, args...))
+	return &r
+}
+
+// fields is a JSON object whose values are decoded individually, so a field of the wrong type does not affect the
+// others.
+type fields map[string]json.RawMessage
+
+func parseFields(body json.RawMessage) fields {
+	var f fields
+	if json.Unmarshal(body, &f) != nil {
+		return nil
+	}
+	return f
+}
+
+// text returns the first of the named fields that is a non-empty string or a number. Other types count as missing.
+func (f fields) text(names ...string) string {
+	for _, name := range names {
+		var s string
+		if json.Unmarshal(f[name], &s) == nil && s != "" {
+			return s
+		}
+		var n json.Number
+		if json.Unmarshal(f[name], &n) == nil && n != "" {
+			return n.String()
+		}
+	}
+	return ""
+}
+
+// boolean reports whether any of the named fields is true, given as a boolean, a string or a number.
+func (f fields) boolean(names ...string) bool {
+	for _, name := range names {
+		var b bool
+		if json.Unmarshal(f[name], &b) == nil && b {
+			return true
+		}
+		switch strings.ToLower(f.text(name)) {
+		case "true", "on", "yes", "1":
+			return true
+		}
+	}
+	return false
+}
+
+// maxCandidateBytes limits the name of a candidate. That of a scheduled switchover is stored even if no member has it.
+const maxCandidateBytes = 255
+
+// parseSwitchover validates the format of POST /switchover and /failover, in the order of rows R-104 and R-105. The
+// agent checks whether the cluster permits the request.
+func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (SwitchoverRequest, *Reply) {
+	f := parseFields(body)
+	req := SwitchoverRequest{Leader: f.text("leader"), Candidate: f.text("candidate", "member")}
+	at := f.text("scheduled_at")
+	switch {
+	case failover && req.Candidate == "":
+		return req, bad("Failover could be performed only to a specific candidate")
+	case failover && at != "" && req.Leader == "":
+		return req, bad("Failover can't be scheduled")
+	case len(req.Candidate) > maxCandidateBytes:
+		return req, bad("candidate: %s: must not exceed %d bytes", clip(req.Candidate), maxCandidateBytes)
+	case !failover && req.Leader == "":
+		return req, bad("Switchover could be performed only from a specific leader")
+	}
+	if at != "" {
+		t, refusal := parseSchedule(at, "switchover", now)
+		if refusal != nil {
+			return req, refusal
+		}
+		req.ScheduledAt = t
+	}
+	if req.Leader != "" && req.Leader == req.Candidate {
+		return req, bad("Switchover target and source are the same")
+	}
+	return req, nil
+}
+
+// validVersion reports whether s has the form X.Y or X.Y.Z. Its length is limited, because the member key has it.
+func validVersion(s string) bool {
+	parts := strings.Split(s, ".")
+	for _, part := range parts {
+		if _, err := strconv.ParseUint(part, 10, 10); err != nil || len(part) > 4 {
+			return false
+		}
+	}
+	return len(parts) == 2 || len(parts) == 3
+}
+
+// parseRestart validates the format of POST /restart (row R-101).
+func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) {
+	var req RestartRequest
+	f := parseFields(body)
+	for _, name := range slices.Sorted(maps.Keys(f)) {
+		value := f.text(name)
+		switch name {
+		case "schedule":
+			t, refusal := parseSchedule(value, "restart", now)
+			if refusal != nil {
+				return req, refusal
+			}
+			req.Schedule = t
+		case "role":
+			if value == "master" { // before Patroni 4
+				value = RolePrimary
+			}
+			switch value {
+			case RolePrimary, RoleStandbyLeader, RoleReplica:
+				req.Role = value
+			default:
+				return req, bad("role must be one of primary, standby_leader, replica")
+			}
+		case "postgres_version":
+			if !validVersion(value) {
+				return req, bad("postgres_version must have the form X.Y or X.Y.Z")
+			}
+			req.PostgresVersion = value
+		case "timeout":
+			d, err := pgoptions.ParseDuration(value)
+			if err != nil || d <= 0 {
+				return req, bad("timeout must be a number of seconds greater than zero")
+			}
+			if d > operationTimeout {
+				return req, bad("timeout: %s: must not exceed 24 hours", clip(value))
+			}
+			req.Timeout = d
+		case "restart_pending":
+			req.RestartPending = true // any value counts (row H-197)
+		case "without_poolers":
+			req.WithoutPoolers = f.boolean(name)
+		default:
+			return req, bad("unknown restart filter %s", strconv.Quote(name))
+		}
+	}
+	return req, nil
+}
+
+// parseReinitialize accepts both spellings of from_leader: the one that Patroni implements and the one that it
+// documents (row R-103).
+func parseReinitialize(body json.RawMessage) ReinitializeRequest {
+	f := parseFields(body)
+	return ReinitializeRequest{
+		Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader"),
+		FromRemote: f.boolean("from_remote"),
+	}
+}
+
+// parseFailsafe parses the request of row R-110 and the pgha extension. Malformed slots are dropped. A malformed
+// extension is rejected, because it specifies how long the caller will rely on the promise.
+func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeRequest, *Reply) {
+	f := parseFields(body)
+	req := FailsafeRequest{
+		Name: f.text("name"), ConnURL: f.text("conn_url"), APIURL: f.text("api_url"), ReceivedAt: received,
+	}
+	if len(req.Name) > maxHeartbeatName {
+		return req, bad("name must not be longer than %d bytes", maxHeartbeatName)
+	}
+	for name, raw := range parseFields(f["slots"]) {
+		var lsn uint64
+		if json.Unmarshal(raw, &lsn) != nil {
+			continue
+		}
+		if req.Slots == nil {
+			req.Slots = map[string]pgstate.LSN{}
+		}
+		req.Slots[name] = pgstate.LSN(lsn)
+	}
+	raw, ok := f["pgha"]
+	if !ok {
+		return req, nil
+	}
+	var extra FailsafeExtra
+	if err := json.Unmarshal(raw, &extra); err != nil {
+		return req, bad("invalid pgha field: %v", err)
+	}
+	if extra.TTLMillis <= 0 || extra.TTLMillis > maxPromise.Milliseconds() {
+		return req, bad("pgha.ttl_ms: %d: must be between 1 ms and %s", extra.TTLMillis, maxPromise)
+	}
+	req.Extra = extra
+	return req, nil
+}
+
+// maxPromise is the longest promise that the fencer accepts. The agent applies a limit that follows the ttl.
+const maxPromise = time.Hour
+
+// FailsafeExtra is the "pgha" field in the body of POST /failsafe.
+type FailsafeExtra struct {
+	// TTLMillis is how long the caller will rely on the promise. For Patroni, the agent assumes at least 20 s
+	// (docs/concepts/safety.md, hazard 15).
+	TTLMillis      int64  `json:"ttl_ms"`
+	Epoch          uint64 `json:"epoch"`
+	LeaderRevision int64  `json:"leader_revision"`
+	Round          uint64 `json:"round"`
+	// To and Scope identify the intended recipient, because its address may have been reassigned. Empty matches any.
+	To    string `json:"to,omitempty"`
+	Scope string `json:"scope,omitempty"`
+	// Unarchived is the start of the oldest WAL segment that the caller has not archived, or zero.
+	Unarchived pgstate.LSN `json:"unarchived,omitempty"`
+}
+
+// TimeLayouts returns the accepted timestamp layouts for the given zone formats, or for all zone formats if none is
+// given. Fractional seconds are accepted in all layouts.
+func TimeLayouts(zones ...string) (layouts []string) {
+	if len(zones) == 0 {
+		zones = []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " Z07", " MST"}
+	}
+	for _, between := range []string{"T", " "} {
+		for _, clock := range []string{"15:04:05", "15:04"} {
+			for _, zone := range zones {
+				layouts = append(layouts, "2006-01-02"+between+clock+zone)
+			}
+		}
+	}
+	return layouts
+}
+
+// parseSchedule parses a time, which must be in the future and include a time zone.
+func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
+	unprocessable := func(text string) (time.Time, *Reply) {
+		r := Refused(http.StatusUnprocessableEntity, text)
+		return time.Time{}, &r
+	}
+	s = strings.TrimSpace(s)
+	for _, layout := range TimeLayouts() {
+		t, err := time.Parse(layout, s)
+		if err != nil {
+			continue
+		}
+		// UTC and GMT are the only unambiguous abbreviations. Go would parse the others as UTC.
+		zone, offset := t.Zone()
+		utc := offset == 0 && (zone == "UTC" || zone == "GMT")
+		if strings.HasSuffix(layout, "MST") && !utc {
+			continue
+		}
+		if !t.After(now) {
+			return unprocessable("the " + action + " cannot be scheduled in the past")
+		}
+		return t, nil
+	}
+	for _, layout := range TimeLayouts("") {
+		if _, err := time.Parse(layout, s); err == nil {
+			return time.Time{}, bad("the time of the %s needs a time zone", action)
+		}
+	}
+	return unprocessable("the time of the " + action + " is invalid; use the format 2006-01-02T15:04:05+00:00")
+}
+
+// failsafeTimeout bounds the response to a primary in failsafe mode. Patroni times out after two seconds, so a later
+// promise would be useless.
+const failsafeTimeout = 1500 * time.Millisecond
+
+// failsafe handles POST /failsafe (row R-110). It is separate from other changes because the response has an extra
+// header and because it must not count against maxOperations: a slow restart must not make this member reject its
+// primary.
+func (s *Server) failsafe(w http.ResponseWriter, r *http.Request) {
+	received := s.node.Now()
+	body, failure := readObject(w, r, requiredObject, s.settings.Load().MaxBody)
+	if failure != nil {
+		s.writeReply(w, *failure)
+		return
+	}
+	req, failure := parseFailsafe(body, received)
+	if failure != nil {
+		s.writeReply(w, *failure)
+		return
+	}
+	ctx, cancel := context.WithTimeout(s.base, failsafeTimeout)
+	defer cancel()
+	reply, lsn := s.node.Failsafe(ctx, req)
+	if lsn > 0 {
+		w.Header().Set("lsn", strconv.FormatUint(uint64(lsn), 10))
+	}
+	s.writeReply(w, reply)
 }

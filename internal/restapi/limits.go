@@ -1,13 +1,17 @@
 package restapi
 
 import (
+	"bytes"
 	"context"
+	"crypto/tls"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/admission"
@@ -193,4 +197,212 @@ func (s *Server) Stream(w http.ResponseWriter, r *http.Request) (done func(), er
 	_ = control.SetReadDeadline(time.Time{}) // as in runChange
 	_ = control.SetWriteDeadline(time.Time{})
 	return done, nil
+}
+
+// minPerSource is the number of connections that one source may always have, and that does not make it a preferred
+// victim when the pool is full.
+const minPerSource = 16
+
+// connPool limits the open connections, in total and per source. At a limit it closes an old connection instead of the
+// new one, so that no client can lock out the others by holding connections.
+type connPool struct {
+	mu       sync.Mutex
+	limit    int
+	conns    map[net.Addr]*pooledConn // by remote address, which wrappers such as TLS pass through
+	bySource map[netip.Addr]int
+}
+
+// pooledConn is the pool's record of a connection.
+type pooledConn struct {
+	conn   *admission.Conn
+	source netip.Addr
+	used   atomic.Int64 // when it was accepted or last began a request, in Unix nanoseconds
+	member atomic.Bool  // it has carried member credentials
+	pinned atomic.Bool  // an authorized change is running on it
+}
+
+func (p *connPool) setLimit(limit int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.limit = limit
+}
+
+func (p *connPool) len() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.conns)
+}
+
+// add records c. It returns the connection that the caller must close to stay within the limits: nil, an older one, or
+// c itself if all others are pinned.
+func (p *connPool) add(c *admission.Conn) (excess *admission.Conn) {
+	next := &pooledConn{conn: c, source: admission.SourceOf(c.RemoteAddr().String())}
+	next.used.Store(time.Now().UnixNano())
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.conns == nil {
+		p.conns, p.bySource = map[net.Addr]*pooledConn{}, map[netip.Addr]int{}
+	}
+	sourceFull := p.bySource[next.source] >= max(minPerSource, p.limit/4)
+	if sourceFull || len(p.conns) >= p.limit {
+		var victim *pooledConn
+		for _, other := range p.conns {
+			closable := !other.pinned.Load() && (!sourceFull || other.source == next.source)
+			if closable && (victim == nil || p.closesBefore(other, victim)) {
+				victim = other
+			}
+		}
+		if victim == nil {
+			return c
+		}
+		excess = victim.conn
+		p.removeLocked(excess)
+	}
+	p.conns[c.RemoteAddr()] = next
+	p.bySource[next.source]++
+	return excess
+}
+
+// closesBefore orders the victims: members last, large sources first, and otherwise the least recently used.
+func (p *connPool) closesBefore(a, b *pooledConn) bool {
+	if isMember := a.member.Load(); isMember != b.member.Load() {
+		return !isMember
+	}
+	if m, n := max(minPerSource, p.bySource[a.source]), max(minPerSource, p.bySource[b.source]); m != n {
+		return m > n
+	}
+	return a.used.Load() < b.used.Load()
+}
+
+// remove forgets c. It is idempotent.
+func (p *connPool) remove(c net.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.removeLocked(c)
+}
+
+func (p *connPool) removeLocked(c net.Conn) {
+	known := p.conns[c.RemoteAddr()]
+	if known == nil {
+		return
+	}
+	delete(p.conns, c.RemoteAddr())
+	p.bySource[known.source]--
+	if p.bySource[known.source] == 0 {
+		delete(p.bySource, known.source)
+	}
+}
+
+type connKey struct{}
+
+// attach is the server's ConnContext. It makes the record of c available to its requests.
+func (p *connPool) attach(ctx context.Context, c net.Conn) context.Context {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return context.WithValue(ctx, connKey{}, p.conns[c.RemoteAddr()])
+}
+
+// connOf returns the record of a request's connection, or nil if the pool has none. The methods below accept nil.
+func connOf(r *http.Request) *pooledConn {
+	c, _ := r.Context().Value(connKey{}).(*pooledConn)
+	return c
+}
+
+// touch records the beginning of a request.
+func (c *pooledConn) touch() {
+	if c != nil {
+		c.used.Store(time.Now().UnixNano())
+		c.conn.Established()
+	}
+}
+
+func (c *pooledConn) markMember() {
+	if c != nil {
+		c.member.Store(true)
+		c.conn.Trust()
+	}
+}
+
+func (c *pooledConn) pin(pinned bool) {
+	if c != nil {
+		c.pinned.Store(pinned)
+	}
+}
+
+// countingListener limits the number of open connections and starts TLS if it is enabled. The TLS setting is read per
+// connection, so a reload can switch it on an open port.
+type countingListener struct {
+	net.Listener
+	server *Server
+
+	closing sync.Once
+}
+
+// Close is idempotent, because both a reload and the HTTP server's shutdown close the listener.
+func (l *countingListener) Close() error {
+	var err error
+	l.closing.Do(func() { err = l.Listener.Close() })
+	return err
+}
+
+// Accept makes room for a connection over the limit by closing another; see connPool.
+func (l *countingListener) Accept() (net.Conn, error) {
+	for {
+		raw, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		s := l.server
+		c := s.turns.Wrap(raw)
+		if excess := s.conns.add(c); excess != nil {
+			_ = excess.Close() // its client sees a reset
+			if excess == c {
+				continue
+			}
+		}
+		conn := &countedConn{Conn: c, release: func() { s.conns.remove(c) }}
+		if set := s.settings.Load(); set.tls != nil {
+			return tls.Server(conn, &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: set.serverTLS}), nil
+		}
+		conn.Conn = s.settings.Load().acceptClusterTLS(c)
+		return conn, nil
+	}
+}
+
+type countedConn struct {
+	net.Conn
+	release func()
+	started bool
+}
+
+// Read repairs HAProxy checks that Patroni accepts but net/http rejects. A check arrives in a single read.
+func (c *countedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if !c.started {
+		repairCheck(p[:n])
+	}
+	c.started = c.started || n > 0
+	return n, err
+}
+
+func repairCheck(request []byte) {
+	// Many configurations have "option httpchk OPTIONS/master" or "GET/master", without the space. HAProxy sends that
+	// as "OPTIONS GET/master", and Patroni finds the role in it.
+	const method = "OPTIONS "
+	at := len(method)
+	hasMethod := len(request) > at && bytes.HasPrefix(request, []byte(method))
+	if hasMethod && request[at] >= 'A' && request[at] <= 'Z' {
+		request[at] = '/'
+	}
+	// Treat an HTTP/1.1 request without a Host header as HTTP/1.0.
+	head, _, whole := bytes.Cut(request, []byte("\r\n\r\n"))
+	if at := bytes.Index(head, []byte(" HTTP/1.1")); whole && at > 0 &&
+		!bytes.Contains(bytes.ToLower(head), []byte("\r\nhost:")) {
+		request[at+len(" HTTP/1.")] = '0'
+	}
+}
+
+func (c *countedConn) Close() error {
+	c.release()
+	return c.Conn.Close()
 }

@@ -1,16 +1,19 @@
 package restapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 func (s *Server) writeJSON(w http.ResponseWriter, code int, v any) {
@@ -298,4 +301,154 @@ func parseCaughtUp(q query) (pgstate.LSN, time.Duration, bool) {
 		wait = min(maxWait, time.Duration(n)*time.Millisecond)
 	}
 	return lsn, wait, true
+}
+
+// KnownMember is a member in the agent's last view of the consensus store, or one that has left that view recently.
+type KnownMember struct {
+	Name    string `json:"name"`
+	APIURL  string `json:"api_url,omitempty"`
+	ConnURL string `json:"conn_url,omitempty"`
+	// Missing is true if the member's key is gone. MissingMS is for how long, or zero if that is unknown.
+	Missing   bool  `json:"missing,omitempty"`
+	MissingMS int64 `json:"missing_ms,omitempty"`
+}
+
+// KnownCluster is the part of GET /pgha/why that lets a client describe the cluster without the consensus store.
+type KnownCluster struct {
+	// Serving is true if this member passes the leader's health check.
+	Serving bool `json:"serving"`
+	// OutageMS estimates for how long the cluster has had no running leader. It is zero if it has one.
+	OutageMS int64         `json:"outage_ms,omitempty"`
+	Members  []KnownMember `json:"members"`
+}
+
+// knownCluster returns nil if the agent has no information about the cluster.
+func (m snapshot) knownCluster() *KnownCluster {
+	if len(m.View.Members)+len(m.View.Departed) == 0 {
+		return nil
+	}
+	k := &KnownCluster{Serving: m.leader}
+	if m.OutageSince != 0 {
+		k.OutageMS = max(1, (m.now - m.OutageSince).Milliseconds())
+	}
+	known := func(m election.Member) KnownMember {
+		return KnownMember{Name: m.Name, APIURL: m.APIURL, ConnURL: m.ConnURL}
+	}
+	for _, member := range m.View.Members {
+		k.Members = append(k.Members, known(member))
+	}
+	for _, departed := range m.View.Departed {
+		member := known(departed.Member)
+		// Of a member that left before this agent started, only the name of its slot is known.
+		member.Missing = true
+		if member.APIURL != "" {
+			member.MissingMS = max(1, (m.now - departed.Since).Milliseconds())
+		}
+		k.Members = append(k.Members, member)
+	}
+	return k
+}
+
+// Usage describes a member's disk space, retained WAL and replication lag. It is part of GET /pgha/status.
+type Usage struct {
+	SampledAt time.Time `json:"sampled_at"`
+	// Volumes has "data", followed by "wal" if pg_wal is on another file system.
+	Volumes []Volume `json:"volumes"`
+	// Slots is empty while the server does not respond.
+	Slots []SlotUsage `json:"slots"`
+	// ArchiveWaitingBytes is the size of the WAL segments that wait for archive_command.
+	ArchiveWaitingBytes int64 `json:"archive_waiting_bytes"`
+	// Lag is nil unless the server is a responding standby.
+	Lag *Lag `json:"lag,omitempty"`
+}
+
+// Volume is a file system that PostgreSQL writes to.
+type Volume struct {
+	Name      string `json:"name"`
+	SizeBytes int64  `json:"size_bytes"`
+	FreeBytes int64  `json:"free_bytes"` // available to unprivileged users
+}
+
+// SlotUsage is the WAL that a replication slot retains on the local server.
+type SlotUsage struct {
+	Name          string `json:"name"`
+	Logical       bool   `json:"logical"`
+	Active        bool   `json:"active"`
+	Lost          bool   `json:"lost"` // PostgreSQL has removed WAL that the slot needs
+	RetainedBytes int64  `json:"retained_bytes"`
+}
+
+// Lag describes the leader's WAL that a standby has not replayed.
+type Lag struct {
+	Bytes int64 `json:"bytes"`
+	// Seconds is the time since the agent first observed the oldest of that WAL. It is zero on an idle cluster.
+	Seconds float64 `json:"seconds"`
+}
+
+// UsedRatio returns the part of the volume that is not available, from 0 to 1.
+func (v Volume) UsedRatio() float64 {
+	if v.SizeBytes <= 0 {
+		return 0
+	}
+	return 1 - float64(v.FreeBytes)/float64(v.SizeBytes)
+}
+
+// Fullest returns the volume with the highest UsedRatio, or false if there is none. u may be nil.
+func (u *Usage) Fullest() (Volume, bool) {
+	if u == nil || len(u.Volumes) == 0 {
+		return Volume{}, false
+	}
+	return slices.MaxFunc(u.Volumes, func(a, b Volume) int { return cmp.Compare(a.UsedRatio(), b.UsedRatio()) }), true
+}
+
+// SetUsage publishes u, which must not be modified afterward.
+func (s *Server) SetUsage(u *Usage) { s.usage.Store(u) }
+
+// Usage returns the last published value, or nil if there is none.
+func (s *Server) Usage() *Usage { return s.usage.Load() }
+
+// CheckParametersPath is the endpoint that validates PostgreSQL parameters without applying them.
+const CheckParametersPath = "/pgha/check-parameters"
+
+// ParameterCheckTimeout limits the work for one request to CheckParametersPath.
+const ParameterCheckTimeout = queryTimeout
+
+// ParameterCheck is the body of a request to CheckParametersPath, and of its response.
+type ParameterCheck struct {
+	Parameters map[string]string `json:"parameters,omitempty"` // in the request: values by name
+	Config     json.RawMessage   `json:"config,omitempty"`     // in the request: a proposed dynamic configuration
+	// Rejected, in the response, has PostgreSQL's messages by name.
+	Rejected map[string]string `json:"rejected,omitempty"`
+	// Lockouts, in the response, describes how the pg_hba in Config would exclude the agent or replication.
+	Lockouts []string `json:"lockouts,omitempty"`
+	// Hidden, in the response, lists the changes in Config that would have no effect on this member.
+	Hidden []HiddenSetting `json:"hidden,omitempty"`
+}
+
+// HiddenSetting is a cluster setting that a setting of the member overrides.
+type HiddenSetting struct {
+	Path   string `json:"path"`
+	By     string `json:"by"`
+	Remedy string `json:"remedy"`
+}
+
+// SuccessionsPath lists the consensus stores that the cluster has left. The response can stop a primary, so it carries
+// a member proof, which covers the nonce in the request's query.
+const SuccessionsPath = "/pgha/successions"
+
+// ResponseProof takes the place of the method in the proof of a response, so that no request can serve as one.
+const ResponseProof = "RESPONSE"
+
+// Successions is the body of GET /pgha/successions.
+type Successions struct {
+	Scope       string                `json:"scope"`
+	Name        string                `json:"name"`
+	Successions []election.Succession `json:"successions"`
+}
+
+func (s *Server) getSuccessions(w http.ResponseWriter, r *http.Request) {
+	st := s.node.State()
+	body, _ := json.Marshal(Successions{st.Scope, st.Name, st.Successions}) // strings and numbers always encode
+	w.Header().Set(memberkey.Header, s.settings.Load().MemberKeys.Sign(ResponseProof, r.URL.RequestURI(), body))
+	s.write(w, http.StatusOK, typeJSON, body)
 }

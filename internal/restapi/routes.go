@@ -1,11 +1,24 @@
 package restapi
 
 import (
+	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
+	"html"
+	"io"
+	"maps"
 	"net/http"
+	"runtime/debug"
+	"slices"
+	"strconv"
 	"strings"
+	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // MemberPath responds with 204 to a request with member credentials. Members use it to detect that theirs differ.
@@ -122,4 +135,286 @@ func (s *Server) route(r *http.Request) endpoint {
 		}}
 	}
 	return endpoint{access: Open, serve: s.getHealth}
+}
+
+// Route describes the handler of a feature.
+type Route struct {
+	// Path is served with everything below it, unless another route has a longer path that matches.
+	Path string
+	// Get is the access level of GET. Change is that of all other methods except HEAD and OPTIONS, which remain health
+	// checks. Methods without a level are refused with 405.
+	Get, Change Access
+	// Role is the least role that a named account needs at the level Admin. Empty means administrator.
+	Role account.Role
+	// Action names a change in the audit trail, as in Change. $member stands for this member. It is empty only for
+	// checks that change nothing and for traffic between members.
+	Action  string
+	Handler http.Handler
+}
+
+func (r Route) recorded() bool { return r.Change == Admin && r.Action != "" }
+
+// mount is a Route whose handlers have the server's limits.
+type mount struct {
+	path        string
+	get, change endpoint
+}
+
+// Mount adds a route. Its reads are limited in number, and its changes are limited in size and logged. Mount must be
+// called before Start. It panics if the route has no access level, or if anybody could make changes through it.
+func (s *Server) Mount(route Route) {
+	noLevel := route.Get == 0 && route.Change == 0
+	forbiddenLevel := route.Change == Public || route.Change == Open || route.Change == Patroni || route.Get == Patroni
+	if noLevel || forbiddenLevel {
+		panic("restapi: route " + route.Path + " needs an access level, and its changes need Admin, Session or Member")
+	}
+	s.mounts = append(s.mounts, mount{
+		path: route.Path,
+		get:  endpoint{access: route.Get, role: route.Role, serve: s.limitReads(route.Handler.ServeHTTP)},
+		change: endpoint{
+			access: route.Change, role: route.Role, action: route.Action,
+			serve: func(w http.ResponseWriter, r *http.Request) { s.changeMounted(w, r, route) },
+		},
+	})
+	slices.SortStableFunc(s.mounts, func(a, b mount) int { return len(b.path) - len(a.path) })
+}
+
+// mounted returns the endpoint of r if it belongs to a mounted handler.
+func (s *Server) mounted(r *http.Request) (endpoint, bool) {
+	for _, m := range s.mounts {
+		if rest, ok := strings.CutPrefix(r.URL.Path, m.path); !ok || rest != "" && rest[0] != '/' {
+			continue
+		}
+		e := m.change
+		if r.Method == http.MethodGet {
+			e = m.get
+		}
+		if e.access == 0 {
+			return endpoint{access: Open, serve: s.refuseMethod}, true
+		}
+		serve := e.serve
+		e.serve = func(w http.ResponseWriter, r *http.Request) {
+			s.setHeaders(w)
+			serve(w, r)
+		}
+		return e, true
+	}
+	return endpoint{}, false
+}
+
+func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
+	s.writeError(w, http.StatusMethodNotAllowed, "method_not_allowed", "this endpoint does not support "+clip(r.Method), "")
+}
+
+func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Route) {
+	authenticated := route.Change != Session
+	if authenticated {
+		// The handler has its own limit, which may exceed the usual write deadline; as in runChange.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(operationTimeout))
+		connOf(r).pin(true)
+		defer connOf(r).pin(false)
+	}
+	recorder := &statusRecorder{ResponseWriter: w, code: http.StatusOK}
+	var body bytes.Buffer
+	var n note
+	if route.recorded() {
+		r = r.WithContext(context.WithValue(r.Context(), noteKey{}, &n))
+		r.Body = io.NopCloser(io.TeeReader(r.Body, &body))
+	}
+	http.MaxBytesHandler(route.Handler, s.settings.Load().MaxBody).ServeHTTP(recorder, r)
+	if route.Change == Admin && recorder.code == http.StatusForbidden {
+		s.RecordRefusal(r, n.action, account.ErrDenied)
+		return
+	}
+	if route.recorded() && !n.unchanged {
+		outcome := OutcomeOf(recorder.code)
+		switch recorder.code {
+		case http.StatusAccepted: // an operation has started
+			outcome = OutcomeDone
+		case http.StatusConflict: // some handlers have then done a part of their work
+			outcome = OutcomeFailed
+		}
+		s.recordChange(r, n.action, cmp.Or(n.detail, describeBody(body.Bytes())), outcome)
+	}
+	if !authenticated && recorder.code >= http.StatusMultipleChoices && recorder.code != http.StatusSeeOther {
+		if _, ok := s.refusals.allow(time.Now()); !ok {
+			return // any client can cause this
+		}
+	}
+	user, _, _ := r.BasicAuth()
+	s.log.Info("REST API change request completed", zap.String("method", clip(r.Method)),
+		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
+		zap.Int("code", recorder.code))
+}
+
+// statusRecorder records the status code of a response.
+type statusRecorder struct {
+	http.ResponseWriter
+	code int
+}
+
+func (r *statusRecorder) WriteHeader(code int) {
+	r.code = code
+	r.ResponseWriter.WriteHeader(code)
+}
+
+// Unwrap lets http.ResponseController flush the response and extend its deadline.
+func (r *statusRecorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
+
+// RedirectBrowsers sends a browser that opens / to target. It must be called before Start.
+func (s *Server) RedirectBrowsers(target string) { s.browserTarget = target }
+
+// opensRoot reports whether r is a browser's navigation to /. Accept alone is no evidence, because some health checkers
+// accept text/html. Browsers send Sec-Fetch-Mode only to secure origins, and the other header to all.
+func opensRoot(r *http.Request) bool {
+	root := r.URL.Path == "/" && r.URL.RawQuery == ""
+	navigates := r.Header.Get("Sec-Fetch-Mode") == "navigate" || r.Header.Get("Upgrade-Insecure-Requests") == "1"
+	return root && navigates && strings.Contains(r.Header.Get("Accept"), "text/html")
+}
+
+func (s *Server) redirectBrowser(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Cache-Control", "no-store") // a cache must not serve this to a health check
+	http.Redirect(w, r, s.browserTarget, http.StatusSeeOther)
+}
+
+// segment returns the first element of a path.
+func segment(path string) string {
+	path = strings.TrimPrefix(path, "/")
+	first, _, _ := strings.Cut(path, "/")
+	return first
+}
+
+func healthCode(ok bool) int {
+	if ok {
+		return http.StatusOK
+	}
+	return http.StatusServiceUnavailable
+}
+
+func (s *Server) getHealth(w http.ResponseWriter, r *http.Request) {
+	m, code := s.check(w, r)
+	status := m.status()
+	if s.LoginRequired() { // the full status is at /patroni
+		s.writeJSON(w, code, map[string]any{"state": status.State, "role": status.Role})
+		return
+	}
+	s.write(w, code, typeJSON, spaced(encodeStatus(status)))
+}
+
+// Content types of row R-001.
+const (
+	typeJSON = "application/json"
+	typeText = "text/html"
+)
+
+func (s *Server) setHeaders(w http.ResponseWriter) {
+	set := s.settings.Load()
+	h := w.Header()
+	maps.Copy(h, set.headers)
+	if set.serverHeader != "" {
+		h.Set("Server", strings.ReplaceAll(set.serverHeader, "%", s.node.State().Version))
+	}
+}
+
+// write sends a complete response. Write errors are ignored, because they mean that the client has disconnected.
+func (s *Server) write(w http.ResponseWriter, code int, contentType string, body []byte) {
+	s.setHeaders(w)
+	h := w.Header()
+	h.Set("Content-Type", contentType)
+	h.Set("Content-Length", strconv.Itoa(len(body)))
+	if contentType == typeText {
+		// The text may contain user input, such as a candidate's name, and must not be rendered as active content.
+		h.Set("Content-Security-Policy", "default-src 'none'")
+		h.Set("X-Content-Type-Options", "nosniff")
+	}
+	w.WriteHeader(code)
+	_, _ = w.Write(body)
+}
+
+// spaced inserts a space after each colon and comma in JSON, as Python does. Existing scripts grep responses for
+// `"role": "primary"`.
+func spaced(text []byte) []byte {
+	out, quoted := make([]byte, 0, len(text)+len(text)/8), false
+	for i := 0; i < len(text); i++ {
+		c := text[i]
+		out = append(out, c)
+		separator := c == ':' || c == ','
+		textFollows := i+1 < len(text) && text[i+1] != ' ' && text[i+1] != '\n'
+		switch {
+		case quoted && c == '\\' && i+1 < len(text):
+			i++
+			out = append(out, text[i])
+		case c == '"':
+			quoted = !quoted
+		case !quoted && separator && textFollows:
+			out = append(out, ' ')
+		}
+	}
+	return out
+}
+
+func (s *Server) writeText(w http.ResponseWriter, code int, text string) {
+	s.write(w, code, typeText, []byte(text))
+}
+
+// writePage sends an error as an HTML page (the rows marked html).
+func (s *Server) writePage(w http.ResponseWriter, code int, text string) {
+	title := strconv.Itoa(code) + " " + http.StatusText(code)
+	page := "<!DOCTYPE html>\n<html><head><title>" + title + "</title></head>\n<body><h1>" + title +
+		"</h1><p>" + html.EscapeString(text) + "</p></body></html>\n"
+	s.write(w, code, typeText, []byte(page))
+}
+
+func (s *Server) writeReply(w http.ResponseWriter, r Reply) {
+	switch {
+	case r.Code < 100 || r.Code > 999:
+		s.writePage(w, http.StatusInternalServerError, "the agent returned no response")
+	case r.JSON != nil:
+		s.write(w, r.Code, typeJSON, spaced(r.JSON))
+	case r.Page:
+		s.writePage(w, r.Code, r.Text)
+	default:
+		s.writeText(w, r.Code, r.Text)
+	}
+}
+
+// recovered converts a panic in a handler into a 500 response and a log entry. The agent keeps running.
+func (s *Server) recovered(w http.ResponseWriter, r *http.Request) {
+	p := recover()
+	if p == nil {
+		return
+	}
+	s.log.Error("REST API handler panicked; this is a bug in pgha", zap.String("method", r.Method),
+		zap.String("path", clip(r.URL.Path)),
+		zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+	s.writePage(w, http.StatusInternalServerError, "internal error")
+}
+
+// Failure is the format of all errors under /pgha/.
+type Failure struct {
+	Code    string `json:"code"`
+	Message string `json:"message"`
+	Hint    string `json:"hint,omitempty"`
+}
+
+type failureBody struct {
+	Error Failure `json:"error"`
+}
+
+func (s *Server) writeError(w http.ResponseWriter, status int, code, message, hint string) {
+	s.writeJSON(w, status, failureBody{Failure{code, message, hint}})
+}
+
+// WriteFailure lets a mounted handler respond with a Failure, which includes the hint of err.
+func WriteFailure(w http.ResponseWriter, status int, code string, err error) {
+	w.Header().Set("Content-Type", typeJSON)
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(failureBody{Failure{code, err.Error(), errhint.Of(err)}}) // the client has gone
+}
+
+// ParseFailure is the inverse of WriteFailure. It returns the zero value if body has another format.
+func ParseFailure(body []byte) Failure {
+	var failure failureBody
+	_ = json.Unmarshal(body, &failure) // leaves it empty
+	return failure.Error
 }

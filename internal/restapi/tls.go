@@ -1,15 +1,30 @@
 package restapi
 
 import (
+	"crypto/pbkdf2"
+	"crypto/sha1" //nolint:gosec // the default PRF of PBKDF2 in old key files
+	"crypto/sha256"
+	"crypto/sha512"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/pem"
 	"errors"
 	"fmt"
+	"hash"
+	"net"
+	"net/http"
 	"os"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/youmark/pkcs8"
+
+	"github.com/pgha/pgha/internal/base/admission"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 // tlsSource provides the TLS configuration for new connections. It reloads the certificate files when they change, so
@@ -145,3 +160,200 @@ func LoadKeyPair(certFile, keyFile, password string) (tls.Certificate, error) {
 }
 
 var errKeyEncrypted = errors.New("the private key is encrypted, but keyfile_password is not set")
+
+// decryptKey returns the unencrypted PEM of a private key. It supports PKCS #8, which current OpenSSL writes, and the
+// older format with a DEK-Info header.
+func decryptKey(data []byte, password string) ([]byte, error) {
+	rest := data
+	for {
+		var block *pem.Block
+		block, rest = pem.Decode(rest)
+		if block == nil {
+			return data, nil
+		}
+		//nolint:staticcheck // the format is deprecated but still in use
+		legacy := x509.IsEncryptedPEMBlock(block)
+		if !legacy && block.Type != "ENCRYPTED PRIVATE KEY" {
+			continue
+		}
+		if password == "" {
+			return nil, errKeyEncrypted
+		}
+		plain := &pem.Block{Type: block.Type}
+		var err error
+		if legacy {
+			plain.Bytes, err = x509.DecryptPEMBlock(block, []byte(password)) //nolint:staticcheck // see above
+		} else {
+			plain.Type = "PRIVATE KEY"
+			plain.Bytes, err = decryptPKCS8(block.Bytes, password)
+		}
+		if err != nil {
+			return nil, fmt.Errorf(
+				"could not decrypt the private key (wrong password, damaged file or unsupported encryption): %w", err,
+			)
+		}
+		return pem.EncodeToMemory(plain), nil
+	}
+}
+
+// decryptPKCS8 decrypts an encrypted PKCS #8 key and returns it in DER form.
+func decryptPKCS8(der []byte, password string) (plain []byte, err error) {
+	// The library panics if the IV or the ciphertext has an invalid length.
+	defer func() {
+		if r := recover(); r != nil {
+			plain, err = nil, fmt.Errorf("malformed key: %v", r)
+		}
+	}()
+	registerPBKDF2()
+	key, err := pkcs8.ParsePKCS8PrivateKey(der, []byte(password))
+	if err != nil {
+		return nil, err
+	}
+	return x509.MarshalPKCS8PrivateKey(key)
+}
+
+// registerPBKDF2 replaces the library's PBKDF2, which lacks HMAC-SHA512 and does not limit the iteration count.
+var registerPBKDF2 = sync.OnceFunc(func() { //nolint:gochecknoglobals // the library's registry is global
+	oid := asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 5, 12}
+	pkcs8.RegisterKDF(oid, func() pkcs8.KDFParameters { return new(pbkdf2Params) })
+})
+
+// maxIterations keeps a damaged file from hanging the agent. OpenSSL writes 2048 or 600000.
+const maxIterations = 10_000_000
+
+// pbkdf2Params is PBKDF2-params of RFC 8018.
+type pbkdf2Params struct {
+	Salt       []byte
+	Iterations int
+	KeyLength  int                      `asn1:"optional"`
+	PRF        pkix.AlgorithmIdentifier `asn1:"optional"`
+}
+
+// DeriveKey implements pkcs8.KDFParameters.
+func (p *pbkdf2Params) DeriveKey(password []byte, size int) ([]byte, error) {
+	if p.Iterations < 1 || p.Iterations > maxIterations {
+		return nil, fmt.Errorf("PBKDF2 iteration count %d is out of range", p.Iterations)
+	}
+	var prf func() hash.Hash
+	switch p.PRF.Algorithm.String() {
+	case "", "1.2.840.113549.2.7":
+		prf = sha1.New
+	case "1.2.840.113549.2.9":
+		prf = sha256.New
+	case "1.2.840.113549.2.11":
+		prf = sha512.New
+	default:
+		return nil, errors.New("PBKDF2 must use HMAC with SHA-1, SHA-256 or SHA-512")
+	}
+	return pbkdf2.Key(prf, string(password), p.Salt, p.Iterations, size)
+}
+
+// CAPath serves the CA certificates of pgha.tls, for PostgreSQL's clients.
+const CAPath = "/pgha/ca.crt"
+
+// acceptClusterTLS lets the client of c choose between the cluster's TLS and plain HTTP, which keeps the health checks
+// of load balancers cheap. If restapi.certfile is set, the port has only TLS, and serverTLS selects the certificate.
+func (s *settings) acceptClusterTLS(c net.Conn) net.Conn {
+	if s.Identity == nil || s.tls != nil {
+		return c
+	}
+	return &dualConn{Conn: c, identity: s.Identity}
+}
+
+// serverTLS returns the configuration for a port with restapi.certfile. Members request the cluster's certificate by
+// its name.
+func (s *settings) serverTLS(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	if s.Identity == nil || hello.ServerName != s.Identity.MemberName() {
+		return s.tls.current(), nil
+	}
+	config := s.Identity.ServerConfig()
+	if s.VerifyClient == VerifyRequired {
+		config.ClientAuth = tls.RequireAndVerifyClientCert
+	}
+	// Any verified certificate satisfies verify_client, but the cluster's CA may also issue certificates to others.
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if len(state.PeerCertificates) > 0 && !s.Identity.IsMember(&state) {
+			return errNotMember
+		}
+		return nil
+	}
+	return config, nil
+}
+
+// dualConn starts TLS if the first byte requests it. It decides in Read and not in Accept, so that an idle client
+// delays no other and is subject to the HTTP server's timeouts.
+type dualConn struct {
+	net.Conn
+	identity *pki.Identity
+	stream   net.Conn // nil until the first byte has arrived; used only by Read
+	secure   atomic.Pointer[tls.Conn]
+}
+
+func (c *dualConn) Read(p []byte) (int, error) {
+	if c.stream != nil {
+		return c.stream.Read(p)
+	}
+	n, err := c.Conn.Read(p)
+	switch {
+	case n == 0:
+		return 0, err
+	case p[0] != admission.HandshakeRecord:
+		c.stream = c.Conn
+		return n, err
+	}
+	conn := tls.Server(&replayConn{Conn: c.Conn, first: append([]byte(nil), p[:n]...)}, c.identity.ServerConfig())
+	c.stream = conn
+	c.secure.Store(conn)
+	return conn.Read(p)
+}
+
+func (c *dualConn) Write(p []byte) (int, error) {
+	if conn := c.secure.Load(); conn != nil {
+		return conn.Write(p)
+	}
+	return c.Conn.Write(p)
+}
+
+// LocalAddr lets withClusterTLS find the connection of a request, through any wrappers around it.
+func (c *dualConn) LocalAddr() net.Addr { return dualAddr{c.Conn.LocalAddr(), c} }
+
+type dualAddr struct {
+	net.Addr
+	conn *dualConn
+}
+
+// replayConn returns first before it reads from the connection.
+type replayConn struct {
+	net.Conn
+	first []byte
+}
+
+func (c *replayConn) Read(p []byte) (int, error) {
+	if len(c.first) == 0 {
+		return c.Conn.Read(p)
+	}
+	n := copy(p, c.first)
+	c.first = c.first[n:]
+	return n, nil
+}
+
+// withClusterTLS sets Request.TLS for a dualConn, which net/http does not recognize as a TLS connection.
+func withClusterTLS(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if address, ok := r.Context().Value(http.LocalAddrContextKey).(dualAddr); ok {
+			if conn := address.conn.secure.Load(); conn != nil {
+				r = r.WithContext(r.Context())
+				r.TLS = new(conn.ConnectionState())
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// CAHandler serves the CA certificates of identity.
+func CAHandler(identity *pki.Identity) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/x-pem-file")
+		_, _ = w.Write(identity.BundlePEM()) // the client has gone
+	})
+}

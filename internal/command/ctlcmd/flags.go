@@ -1,7 +1,10 @@
 package ctlcmd
 
 import (
+	"bytes"
+	"context"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +14,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // withForce adds --force and its alias --yes to cmd.
@@ -118,4 +123,102 @@ func renameShorthands(root *cobra.Command, args []string) []string {
 		}
 	}
 	return out
+}
+
+// parseSchedule parses the value of --scheduled (row L-16) and returns it in UTC. "" and "now" give the zero time. The
+// zone defaults to local time and the date to today. "+30m" is relative to now.
+func parseSchedule(text string, now time.Time) (time.Time, error) {
+	text = strings.TrimSpace(text)
+	if text == "" || strings.EqualFold(text, "now") {
+		return time.Time{}, nil
+	}
+	if rest, ok := strings.CutPrefix(text, "+"); ok {
+		d, err := time.ParseDuration(rest)
+		if err != nil || d <= 0 {
+			return time.Time{}, errhint.With(usagef("invalid time %q", text), "use a delay such as +30m or +2h")
+		}
+		return now.Add(d).UTC().Truncate(time.Second), nil
+	}
+	if _, err := time.Parse("15:04", text); err == nil {
+		text = now.Format(time.DateOnly) + " " + text
+	}
+	var at time.Time
+	for _, layout := range slices.Concat(restapi.TimeLayouts(), restapi.TimeLayouts("")) {
+		t, err := time.ParseInLocation(layout, text, now.Location())
+		if err != nil {
+			continue
+		}
+		// Go parses an unknown zone abbreviation as UTC, which would silently shift the time.
+		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && offset == 0 && zone != "UTC" && zone != "GMT" {
+			return time.Time{}, errhint.With(usagef("unknown time zone %q", zone),
+				"use a numeric offset, such as 2031-05-04T03:00+02:00")
+		}
+		at = t
+		break
+	}
+	if at.IsZero() {
+		return time.Time{}, errhint.With(usagef("invalid time %q", text),
+			`use 2031-05-04T03:00Z, 2031-05-04T03:00+02:00, "2031-05-04 03:00" (local time) or +30m`)
+	}
+	if !at.After(now) {
+		return time.Time{}, errhint.With(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)),
+			"the current time is %s", now.UTC().Format(time.RFC3339))
+	}
+	return at.UTC(), nil
+}
+
+// watchOptions holds the flags -W and -w (row L-11).
+type watchOptions struct {
+	every2  bool
+	seconds float64
+}
+
+func (o *watchOptions) add(cmd *cobra.Command) {
+	cmd.Flags().BoolVarP(&o.every2, "watch-every-2", "W", false, "repeat every 2 seconds")
+	cmd.Flags().Float64VarP(&o.seconds, "watch", "w", 0, "repeat at this interval, in seconds")
+}
+
+func (o *watchOptions) interval() time.Duration {
+	switch {
+	case o.seconds > 0:
+		return time.Duration(o.seconds * float64(time.Second))
+	case o.every2:
+		return 2 * time.Second
+	default:
+		return 0
+	}
+}
+
+const clearScreen = "\x1b[H\x1b[2J"
+
+// repeat calls show once or, with a watch flag, until it is interrupted. Errors are displayed and do not end the watch,
+// because it is most useful during an outage.
+func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Context, io.Writer) error) error {
+	interval := opt.interval()
+	if opt.seconds < 0 {
+		return usagef("--watch needs a positive number of seconds")
+	}
+	if interval == 0 {
+		return show(ctx, a.env.stdout)
+	}
+	for {
+		var screen bytes.Buffer
+		if err := show(ctx, &screen); err != nil {
+			if ctx.Err() != nil {
+				return nil //nolint:nilerr // an interrupt is the normal way to end a watch
+			}
+			a.env.ui.printError(&screen, err)
+		}
+		if a.env.stdoutTTY {
+			if _, err := io.WriteString(safetext.Unfiltered(a.env.stdout), clearScreen); err != nil {
+				return err
+			}
+		}
+		if _, err := a.env.stdout.Write(screen.Bytes()); err != nil {
+			return err
+		}
+		if a.env.sleep(ctx, interval) != nil {
+			return nil //nolint:nilerr // an interrupt is the normal way to end a watch
+		}
+	}
 }

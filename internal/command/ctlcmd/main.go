@@ -3,15 +3,30 @@
 package ctlcmd
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"os"
+	"os/exec"
 	"os/signal"
+	"path/filepath"
+	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // Main runs the command in os.Args, and returns the exit status.
@@ -57,4 +72,352 @@ func run(ctx context.Context, e *env, args []string) int {
 		e.infof("interrupted: an accepted request continues; before you repeat the command, run: pghactl list")
 	}
 	return exitCode(err)
+}
+
+// app holds the process environment and the flags that have the same meaning in all commands. It runs one command.
+type app struct {
+	env    *env
+	global globalFlags
+	output string // -o
+	force  bool
+	noWait bool
+	role   string // selects members
+}
+
+func newRootCmd(e *env) *cobra.Command { return (&app{env: e}).rootCmd() }
+
+func (a *app) rootCmd() *cobra.Command {
+	e := a.env
+	root := &cobra.Command{
+		Use:     "pghactl",
+		Version: e.version,
+		Short:   "Inspect and administer a pgha cluster",
+		Long: `pghactl inspects and administers a PostgreSQL cluster that is managed by pgha or Patroni.
+
+Connection settings come from flags, then environment variables (DCS_URL, PGHA_* and PATRONI_*),
+then a configuration file, which can be an agent's file. Without -c, pghactl uses the first of:
+
+  $PGHACTL_CONFIG_FILE or $PATRONICTL_CONFIG_FILE
+  ~/.config/pgha/pghactl.yaml
+  ~/.config/patroni/patronictl.yaml
+  /etc/pgha/*.yml, if there is exactly one
+
+For a store other than etcd, use -d zookeeper://HOST:PORT or -d kubernetes://[CONTEXT]/NAMESPACE.
+With a named account, use -d pgha://HOST:8008 to reach the store through the agents.
+The CLUSTER argument is optional if the configuration sets scope.
+
+Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usage error.`,
+		Example: `  pghactl list
+  pghactl why
+  pghactl switchover --candidate node2
+  pghactl -d 10.0.0.1:2379 list mycluster`,
+		SilenceUsage:  true,
+		SilenceErrors: true,
+		Args:          cobra.ArbitraryArgs,
+		RunE:          runGroup,
+		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			cmd.SetContext(account.WithActor(cmd.Context(), account.Local(e.getenv, cmd.CommandPath())))
+			a.renameInOutput(cmd)
+			return a.rejectGroup()
+		},
+	}
+	flags := root.PersistentFlags()
+	flags.StringVarP(&a.global.configFile, "config-file", "c", "", "configuration file of pghactl or of an agent")
+	flags.StringVarP(&a.global.dcsURL, "dcs-url", "d", "", "consensus store: [etcd3://]HOST[:PORT][,HOST…][/NAMESPACE]")
+	flags.StringVar(&a.global.dcsURL, "dcs", "", "same as --dcs-url")
+	flags.StringVar(&a.global.scope, "scope", "", "cluster name; all arguments are then member names")
+	flags.StringVar(&a.global.namespace, "namespace", "", "key prefix in the consensus store (default /service)")
+	flags.BoolVarP(&a.global.insecure, "insecure", "k", false, "do not verify the agents' TLS certificates")
+	flags.StringVar(&a.global.group, "group", "", "Citus group (not supported)")
+	_ = flags.MarkHidden("dcs") // fails only if the flag does not exist
+	_ = flags.MarkHidden("group")
+	root.Flags().Bool("version", false, "print the version of pghactl")
+	a.addOutputFlag(root)
+	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		return errhint.With(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
+	})
+	addCommands(root, a)
+	return root
+}
+
+// addCommands adds the commands in the groups of the help.
+func addCommands(root *cobra.Command, a *app) {
+	for _, group := range []struct {
+		title    string
+		commands []func(*app) *cobra.Command
+	}{
+		{"Inspect", []func(*app) *cobra.Command{
+			newListCmd, newTopologyCmd, newWhyCmd, newHistoryCmd, newDoctorCmd, newOperationsCmd, newPoolersCmd,
+			newReportCmd, newUICmd, newVersionCmd,
+		}},
+		{"Change roles", []func(*app) *cobra.Command{
+			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd,
+			newDemoteClusterCmd, newAllowUnprotectedCmd,
+		}},
+		{"Maintain members", []func(*app) *cobra.Command{
+			newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd, newCheckPagesCmd,
+			newAcknowledgeDamageCmd,
+		}},
+		{"Configure", []func(*app) *cobra.Command{
+			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newAccountCmd, newConvertCmd,
+			newCheckSourceCmd,
+		}},
+		{
+			"Back up, restore and rehearse",
+			[]func(*app) *cobra.Command{newBackupCmd, newRestoreCmd, newDrillCmd, newNotifyCmd},
+		},
+		{"Connect", []func(*app) *cobra.Command{newDSNCmd, newQueryCmd}},
+		{"Repair the consensus store", []func(*app) *cobra.Command{newStoreCmd, newRemoveCmd}},
+	} {
+		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title + ":"})
+		for _, newCommand := range group.commands {
+			cmd := newCommand(a)
+			cmd.GroupID = group.title
+			setDefaults(cmd)
+			root.AddCommand(cmd)
+		}
+	}
+}
+
+// setDefaults turns off the completion of file names in cmd and its subcommands, and gives groups their action.
+func setDefaults(cmd *cobra.Command) {
+	if cmd.ValidArgsFunction == nil {
+		cmd.ValidArgsFunction = cobra.NoFileCompletions
+	}
+	if cmd.RunE == nil {
+		cmd.Args = cobra.ArbitraryArgs
+		cmd.RunE = runGroup
+	}
+	for _, sub := range cmd.Commands() {
+		setDefaults(sub)
+	}
+}
+
+// runGroup is the RunE of a command that only has subcommands.
+func runGroup(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return cmd.Help()
+	}
+	err := usagef("unknown command %q", args[0])
+	group := "pghactl" + strings.TrimPrefix(cmd.CommandPath(), cmd.Root().CommandPath())
+	cmd.SuggestionsMinimumDistance = 2
+	if suggestions := cmd.SuggestionsFor(args[0]); len(suggestions) > 0 {
+		return errhint.With(err, "did you mean: %s %s", group, strings.Join(suggestions, ", or "+group+" "))
+	}
+	return errhint.With(err, "for a list of commands, run: %s --help", group)
+}
+
+// argsBetween is like cobra.RangeArgs, but returns a usage error that names the command.
+func argsBetween(low, high int, expected string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < low || len(args) > high {
+			return errhint.With(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)),
+				"for usage, run: %s --help", cmd.CommandPath())
+		}
+		return nil
+	}
+}
+
+func optionalCluster() cobra.PositionalArgs { return argsBetween(0, 1, "at most one cluster name") }
+
+func firstArg(args []string) string {
+	if len(args) == 0 {
+		return ""
+	}
+	return args[0]
+}
+
+// completeWith registers a fixed list of shell completions for a flag.
+func completeWith(cmd *cobra.Command, flag string, words ...string) {
+	// This fails only if the flag does not exist or already has a completion function.
+	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// completionTimeout limits the lookup of member names, so that an unreachable store does not hang the shell.
+const completionTimeout = 2 * time.Second
+
+// completeMembers registers member names as the shell completions for a flag.
+func (a *app) completeMembers(cmd *cobra.Command, flag string) {
+	_ = cmd.RegisterFlagCompletionFunc(flag, a.memberArgs)
+}
+
+// memberArgs completes positional arguments with member names.
+func (a *app) memberArgs(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
+}
+
+func (a *app) memberCompletions(ctx context.Context, first string) []string {
+	if ctx == nil {
+		ctx = context.Background()
+	}
+	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
+	defer cancel()
+	if c, err := a.load(ctx, ""); err == nil && (first == "" || first == c.Scope || hasMember(c, first)) {
+		return describeMembers(c)
+	}
+	if first == "" {
+		return nil
+	}
+	c, err := a.load(ctx, first)
+	if err != nil {
+		return nil
+	}
+	return describeMembers(c)
+}
+
+func hasMember(c *cluster.State, name string) bool {
+	_, ok := c.Find(name)
+	return ok
+}
+
+func describeMembers(c *cluster.State) []string {
+	var out []string
+	for _, m := range c.Members {
+		out = append(out, fmt.Sprintf("%s\t%s, %s", m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m)))
+	}
+	return out
+}
+
+// Exit statuses.
+const (
+	exitOK     = 0
+	exitFailed = 1
+	exitUsage  = 2
+	exitDrift  = 3 // apply --dry-run found differences
+)
+
+// usagef returns an error about the command line. It results in exitUsage.
+func usagef(format string, args ...any) error { return admin.Invalidf(format, args...) }
+
+// errAborted indicates that the user declined a confirmation prompt.
+var errAborted = errors.New("aborted, nothing was changed")
+
+func exitCode(err error) int {
+	if _, invalid := errors.AsType[*admin.InvalidRequestError](err); invalid {
+		return exitUsage
+	}
+	if errors.Is(err, errDrift) {
+		return exitDrift
+	}
+	if err != nil {
+		return exitFailed
+	}
+	return exitOK
+}
+
+// store is a connection to the consensus store.
+type store interface {
+	admin.Store
+	Close() error
+}
+
+// env is the process environment of a command. Tests replace it.
+type env struct {
+	stdin          io.Reader
+	stdout, stderr io.Writer
+	// These control prompting (stdin), clearing the screen (stdout) and redrawing progress lines (stderr).
+	stdinTTY, stdoutTTY, stderrTTY bool
+
+	program string // the name under which the process was started
+	command string // replaces "pghactl" in hints, unless it is empty
+	ui      ui
+	version string
+	now     func() time.Time
+	environ []string // NAME=value
+	// sleep waits for the duration, or returns the context's error if the context ends first.
+	sleep func(context.Context, time.Duration) error
+
+	configDir string // usually ~/.config
+	etcDir    string // /etc/pgha
+
+	openStore func(context.Context, settings) (store, error)
+	input     *bufio.Reader // buffers stdin for prompts
+	// interrupted is closed by Ctrl-C.
+	interrupted <-chan struct{}
+	// edit opens a file in an editor and returns when the editor exits.
+	edit func(ctx context.Context, path string) error
+}
+
+func osEnv() *env {
+	return &env{
+		stdin:     os.Stdin,
+		stdout:    os.Stdout,
+		stderr:    os.Stderr,
+		stdinTTY:  isTerminal(os.Stdin),
+		stdoutTTY: isTerminal(os.Stdout),
+		stderrTTY: isTerminal(os.Stderr),
+		program:   filepath.Base(os.Args[0]),
+		command:   os.Getenv(commandVariable),
+		ui:        chooseUI(os.Args[0]),
+		version:   buildinfo.Version(),
+		now:       time.Now,
+		environ:   os.Environ(),
+		sleep:     wait.For,
+		configDir: userConfigDir(os.Getenv),
+		etcDir:    "/etc/pgha",
+		openStore: openStore,
+		edit:      func(ctx context.Context, path string) error { return runEditor(ctx, os.Getenv, path) },
+	}
+}
+
+func isTerminal(f *os.File) bool {
+	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
+	return err == nil
+}
+
+func userConfigDir(getenv func(string) string) string {
+	if dir := getenv("XDG_CONFIG_HOME"); dir != "" {
+		return dir
+	}
+	if home := getenv("HOME"); home != "" {
+		return filepath.Join(home, ".config")
+	}
+	return ""
+}
+
+// runEditor opens the user's editor on the terminal.
+func runEditor(ctx context.Context, getenv func(string) string, path string) error {
+	words := strings.Fields(getenv("EDITOR"))
+	if len(words) == 0 {
+		for _, name := range []string{"editor", "vi"} {
+			if found, err := exec.LookPath(name); err == nil {
+				words = []string{found}
+				break
+			}
+		}
+	}
+	if len(words) == 0 {
+		return errhint.With(fmt.Errorf("no editor found"),
+			"set EDITOR, or change individual settings with -s NAME=VALUE")
+	}
+	//nolint:forbidigo // killing the editor on cancellation is safe
+	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...)
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("could not run editor %s: %w", words[0], err)
+	}
+	return nil
+}
+
+// getenv returns the value of an environment variable, or "" if it is not set.
+func (e *env) getenv(name string) string {
+	value := ""
+	for _, entry := range e.environ {
+		if n, v, ok := strings.Cut(entry, "="); ok && n == name {
+			value = v // the last entry wins
+		}
+	}
+	return value
+}
+
+// infof prints a line to standard error.
+func (e *env) infof(format string, args ...any) {
+	fmt.Fprintf(e.stderr, format+"\n", args...)
+}
+
+// requester returns the user's name, for the record of a role change.
+func (e *env) requester() string {
+	return cmp.Or(e.getenv("SUDO_USER"), e.getenv("USER"), e.getenv("LOGNAME"))
 }

@@ -2,16 +2,22 @@ package doctor
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -196,4 +202,410 @@ func (e *sourceExam) checkReplicationLogin(ctx context.Context) {
 			"the source needs TLS, the role's password, and this line in the pg_hba of its Patroni configuration: "+
 				"hostssl replication %s all scram-sha-256", e.ReplicationUser,
 		))
+}
+
+// fileSetting is a line of one of the source's configuration files.
+type fileSetting struct {
+	File, Name, Value string
+	// Kept is true if the copy reads the line. The agent replaces Patroni's postgresql.conf, but includes the original.
+	Kept bool
+	// Outside is true if the file is not in the data directory.
+	Outside bool
+}
+
+const fileSettingsQuery = `SELECT sourcefile, lower(name), setting,
+		sourcefile LIKE '%/postgresql.auto.conf' OR starts_with(main, dir) AND
+			(sourcefile <> main OR (pg_stat_file('postgresql.base.conf', true)).size IS NULL),
+		NOT starts_with(sourcefile, dir)
+	FROM pg_file_settings, current_setting('config_file') main, concat(current_setting('data_directory'), '/') dir
+	WHERE name IS NOT NULL ORDER BY seqno`
+
+var (
+	// enforcedSetting matches the parameters that the agent overrides in every file.
+	enforcedSetting = regexp.MustCompile(`^(data_directory|listen_addresses|port|cluster_name|primary_.*|recovery_.*|` +
+		`restore_command|archive_cleanup_command|promote_trigger_file)$`)
+	// generatedSetting matches those that the generated file sets, which only ALTER SYSTEM overrides.
+	generatedSetting = regexp.MustCompile(`^(ssl|ssl_(ca|cert|key)_file|unix_socket_directories|hba_file|ident_file)$`)
+	// localSetting matches those that name the source's programs, files or standbys.
+	localSetting = regexp.MustCompile(
+		`_(command|file|dir|directory|directories|library)$|^ssl$|^synchronous_standby_names$`,
+	)
+)
+
+// checkFiles checks the lines of the configuration files that the copy inherits, and lists the others.
+func (e *sourceExam) checkFiles(ctx context.Context) error {
+	rows, _ := e.source.Query(ctx, fileSettingsQuery) // CollectRows returns the error
+	lines, err := pgx.CollectRows(rows, pgx.RowToStructByPos[fileSetting])
+	if err != nil {
+		return err
+	}
+	var lost, outside []string
+	for _, l := range lines {
+		altered := filepath.Base(l.File) == "postgresql.auto.conf"
+		shared := slices.ContainsFunc(pgoptions.SharedSettings(), func(s pgoptions.Shared) bool {
+			return s.Name == l.Name
+		})
+		switch {
+		case l.Kept && l.Outside:
+			outside = append(outside, l.File)
+		case shared || enforcedSetting.MatchString(l.Name) || generatedSetting.MatchString(l.Name) && !altered:
+		case l.Kept:
+			e.checkInherited(ctx, l, altered)
+		case strings.HasSuffix(l.Name, "_preload_libraries"):
+			e.checkReplacedLibraries(l)
+		case !localSetting.MatchString(l.Name):
+			lost = append(lost, l.Name) // the value of an application's parameter may be a secret
+		}
+	}
+	outside = slices.Compact(outside)
+	if len(outside) > 0 {
+		e.add(problem.Critical, "setting",
+			"the configuration includes files outside the data directory: "+summarize(outside),
+			"remove the include on the source, and set its parameters through Patroni")
+	}
+	if len(lost) > 0 {
+		e.add(problem.Info, "parameters",
+			"Patroni's configuration is not copied; it also sets "+strings.Join(lost, ", "),
+			"add those that you need to the value parameters; pghactl convert does so for the manifest")
+	}
+	return nil
+}
+
+// checkInherited checks a line that will be in effect on the copy.
+func (e *sourceExam) checkInherited(ctx context.Context, l fileSetting, altered bool) {
+	where, remedy := l.Name+" in "+filepath.Base(l.File), "remove the line on the source"
+	if altered {
+		remedy = "on the source, run: ALTER SYSTEM RESET " + l.Name
+	}
+	remedy += "; if the source needs the setting, make it through Patroni"
+	relativeLog := l.Name == "log_directory" && filepath.IsLocal(l.Value)
+	switch {
+	case strings.HasSuffix(l.Name, "_preload_libraries"):
+		if _, missing := e.local.splitLibraries(l.Value); len(missing) > 0 {
+			e.add(problem.Critical, "library", where+" names libraries that this image lacks: "+summarize(missing),
+				"add them to the image, or "+remedy)
+		}
+	case localSetting.MatchString(l.Name) && l.Value != "" && !relativeLog:
+		e.add(problem.Critical, "setting", where+" is specific to the source, but would apply to the new members",
+			remedy)
+	case strings.Contains(l.Name, "."): // an extension's parameter has no effect without its library
+	default:
+		if err := e.local.accepts(ctx, l.Name, l.Value); err != nil {
+			e.add(problem.Critical, "setting", fmt.Sprintf("this image rejects %s: %v", where, err), remedy)
+		}
+	}
+}
+
+// checkReplacedLibraries reports the libraries that Patroni's configuration preloads.
+func (e *sourceExam) checkReplacedLibraries(l fileSetting) {
+	present, missing := e.local.splitLibraries(l.Value)
+	if len(missing) > 0 {
+		e.add(problem.Warning, "library",
+			"the new members start without these libraries of "+l.Name+", which this image lacks: "+
+				strings.Join(missing, ", "),
+			"if you use them, add them to the image and to the value parameters")
+	}
+	if len(present) > 0 {
+		e.add(problem.Warning, "parameters", "the source preloads libraries that this image has",
+			fmt.Sprintf("keep them with parameters: {%s: %q}", l.Name, strings.Join(present, ",")))
+	}
+}
+
+// checkParameters reports the limits that would be lower after the promotion, and the libraries of roles and databases.
+func (e *sourceExam) checkParameters(ctx context.Context) error {
+	var higher []string
+	for _, s := range pgoptions.SharedSettings() {
+		var value string
+		if err := e.source.QueryRow(ctx, "SELECT coalesce(current_setting($1, true), '')",
+			s.Name).Scan(&value); err != nil {
+			return err
+		}
+		standard := s.DefaultFor(e.local.version / 10000)
+		have, _ := strconv.Atoi(value) // zero for a word
+		limit, _ := strconv.Atoi(standard)
+		if have > limit || value == "logical" || value == "on" && standard == "off" {
+			higher = append(higher, s.Name+": "+value)
+		}
+	}
+	if len(higher) > 0 {
+		e.add(problem.Warning, "parameters",
+			"the source has higher settings than pgha's defaults, which apply after the promotion",
+			"keep them with parameters: {"+strings.Join(higher, ", ")+"}")
+	}
+	var libraries string
+	err := e.source.QueryRow(ctx, `SELECT coalesce(string_agg(DISTINCT split_part(c, '=', 2), ','), '')
+		FROM pg_db_role_setting, unnest(setconfig) c WHERE c LIKE 'session\_preload\_libraries=%'`).Scan(&libraries)
+	if _, missing := e.local.splitLibraries(libraries); len(missing) > 0 {
+		e.add(problem.Critical, "library",
+			"a role or database preloads libraries that this image lacks: "+summarize(missing),
+			"add them to the image, or run ALTER ROLE or ALTER DATABASE … RESET session_preload_libraries on the source")
+	}
+	return err
+}
+
+// extensionsQuery returns each extension, and whether statements fail without it: it has an event trigger, which runs
+// for all DDL, or a table outside of it has a column, index, default, constraint or trigger that uses it.
+const extensionsQuery = `SELECT e.extname::text, EXISTS (
+	SELECT FROM pg_depend m WHERE m.refclassid = 'pg_extension'::regclass AND m.refobjid = e.oid AND m.deptype = 'e' AND (
+		m.classid = 'pg_event_trigger'::regclass OR EXISTS (
+			SELECT FROM pg_depend d, LATERAL (SELECT CASE d.classid
+				WHEN 'pg_class'::regclass THEN coalesce((SELECT indrelid FROM pg_index WHERE indexrelid = d.objid), d.objid)
+				WHEN 'pg_attrdef'::regclass THEN (SELECT adrelid FROM pg_attrdef WHERE oid = d.objid)
+				WHEN 'pg_constraint'::regclass THEN (SELECT conrelid FROM pg_constraint WHERE oid = d.objid)
+				WHEN 'pg_trigger'::regclass THEN (SELECT tgrelid FROM pg_trigger WHERE oid = d.objid) END) t (relid)
+			WHERE d.refclassid = m.classid AND d.refobjid = m.objid AND d.deptype = 'n' AND t.relid IS NOT NULL
+				AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = t.relid AND deptype = 'e'))))
+	FROM pg_extension e`
+
+// sourceObjectsQuery returns the libraries of C functions with their extension, if any, and the unlogged tables.
+const sourceObjectsQuery = `SELECT
+	(SELECT coalesce(json_object_agg(probin, extension), '{}') FROM (
+		SELECT DISTINCT p.probin, coalesce(e.extname, '') extension FROM pg_proc p
+			LEFT JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'
+			LEFT JOIN pg_extension e ON e.oid = d.refobjid
+		WHERE p.prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')) libraries),
+	ARRAY(SELECT oid::regclass::text FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1)`
+
+// indexCollationsQuery returns the provider, the locale and the recorded version of each collation that an index uses.
+// The rows are read as JSON, because the columns depend on the version. PostgreSQL 14 records no version for the
+// default collation, but all collations of the C library have the same one.
+const indexCollationsQuery = `SELECT provider, locale, version FROM (
+		SELECT 100::oid, coalesce(j->>'datlocprovider', 'c'), coalesce(j->>'datlocale', j->>'daticulocale', j->>'datcollate'),
+			coalesce(j->>'datcollversion', (SELECT max(collversion) FROM pg_collation
+				WHERE collprovider = 'c' AND j->>'datcollate' !~ '^(C|POSIX)(\.|$)'))
+		FROM pg_database d, to_jsonb(d) j WHERE datname = current_database()
+		UNION ALL
+		SELECT c.oid, j->>'collprovider', coalesce(j->>'colllocale', j->>'colliculocale', j->>'collcollate'), c.collversion
+		FROM pg_collation c, to_jsonb(c) j WHERE c.oid <> 100) c (id, provider, locale, version)
+	WHERE provider IN ('c', 'i') AND version IS NOT NULL
+		AND id IN (SELECT unnest(indcollation::oid[]) FROM pg_index WHERE indexrelid >= 16384)`
+
+// checkDatabases includes template1, from which later databases inherit their extensions.
+func (e *sourceExam) checkDatabases(ctx context.Context) error {
+	var databases []string
+	err := e.source.QueryRow(ctx,
+		"SELECT ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1)").Scan(&databases)
+	if err != nil {
+		return err
+	}
+	var order findings
+	affected := map[string][]string{} // the databases of each finding, so that it is reported once
+	for _, database := range databases {
+		found, err := e.checkDatabase(ctx, database)
+		if err != nil {
+			return fmt.Errorf("database %s: %w", database, err)
+		}
+		for _, f := range found {
+			if affected[f.Summary] == nil {
+				order = append(order, f)
+			}
+			affected[f.Summary] = append(affected[f.Summary], database)
+		}
+	}
+	for _, f := range order {
+		e.add(f.Severity, f.Code, f.Summary+" (database "+summarize(slices.Compact(affected[f.Summary]))+")", f.Remedy)
+	}
+	return nil
+}
+
+func (e *sourceExam) checkDatabase(ctx context.Context, database string) (findings, error) {
+	cfg := e.Superuser.Copy()
+	cfg.Database = database
+	conn, err := postgres.Connect(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close(ctx) //nolint:errcheck // read-only
+	found, err := e.checkObjects(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	var provider, locale, recorded string
+	rows, _ := conn.Query(ctx, indexCollationsQuery) // ForEachRow returns the error
+	_, err = pgx.ForEachRow(rows, []any{&provider, &locale, &recorded}, func() error {
+		actual, err := e.local.collationVersion(ctx, provider == "i", locale)
+		switch {
+		case err != nil:
+			return err
+		case actual == "":
+			found.add(problem.Critical, "locale", "an index uses the locale "+locale+", which this image lacks",
+				"build the image with EXTRA_PACKAGES=locales-all")
+		case actual != recorded:
+			found.add(problem.Critical, "collation",
+				fmt.Sprintf("indexes were built with version %s of collation %s, but this image has %s, so queries may miss rows",
+					recorded, locale, actual),
+				"run CREATE EXTENSION amcheck on the source and pg_amcheck on the standby cluster; after the promotion, "+
+					"REINDEX the indexes that fail and refresh the collation version. To proceed, use --ignore collation")
+		}
+		return nil
+	})
+	return found, err
+}
+
+// checkObjects reports the extensions and libraries that this installation lacks, and the unlogged tables.
+func (e *sourceExam) checkObjects(ctx context.Context, conn *pgx.Conn) (found findings, err error) {
+	var name string
+	var needed bool
+	var missing []string
+	rows, _ := conn.Query(ctx, extensionsQuery) // ForEachRow returns the error
+	_, err = pgx.ForEachRow(rows, []any{&name, &needed}, func() error {
+		if slices.Contains(e.local.extensions, name) {
+			return nil
+		}
+		drop := "DROP EXTENSION " + pgx.Identifier{name}.Sanitize()
+		lacks := "this image lacks the extension " + name
+		if needed {
+			found.add(problem.Critical, "extension", lacks+", which tables or DDL statements need",
+				"add it to the image, or run on the source: "+drop)
+		} else {
+			found.add(problem.Warning, "extension", lacks+", which no table depends on",
+				"if you use it, add it to the image; otherwise run "+drop+" before or after the move")
+		}
+		missing = append(missing, name)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	var libraries map[string]string
+	var unlogged []string
+	if err := conn.QueryRow(ctx, sourceObjectsQuery).Scan(&libraries, &unlogged); err != nil {
+		return nil, err
+	}
+	for _, library := range slices.Sorted(maps.Keys(libraries)) {
+		if !e.local.hasLibrary(library) && !slices.Contains(missing, libraries[library]) {
+			found.add(problem.Critical, "library", "functions use the library "+library+", which this image lacks",
+				"add it to the image, or update or drop its extension on the source")
+		}
+	}
+	if len(unlogged) > 0 {
+		found.add(problem.Critical, "unlogged", "unlogged tables are empty after the move: "+summarize(unlogged),
+			"to keep their rows, run ALTER TABLE … SET LOGGED on the source; otherwise add --ignore unlogged")
+	}
+	return found, nil
+}
+
+// trialServer is an empty, temporary server that shows which locales, extensions and settings this installation has.
+type trialServer struct {
+	installation
+	conn       *pgx.Conn
+	extensions []string
+	stop       func()
+}
+
+func startTrialServer(ctx context.Context, c SourceCheck) (*trialServer, error) {
+	s := &trialServer{installation: installation{dataDir: filepath.Join(c.TempDir, "data"), libraryPath: "$libdir"}}
+	_, err := c.Runner.Run(ctx, proc.Cmd{Name: "initdb", Path: filepath.Join(c.BinDir, "initdb"), Args: []string{
+		"--pgdata=" + s.dataDir, "--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync",
+	}})
+	if err != nil {
+		return nil, err
+	}
+	serverCtx, cancel := context.WithCancel(ctx)
+	ready, exited := make(chan struct{}, 1), make(chan error, 1)
+	go func() {
+		_, err := c.Runner.Run(serverCtx, proc.Cmd{
+			Name: "postgres", Path: filepath.Join(c.BinDir, "postgres"),
+			Args: []string{
+				"-D", s.dataDir, "--listen_addresses=", "--port=5432", "--unix_socket_directories=" + c.TempDir,
+				"--fsync=off", "--shared_buffers=8MB",
+			},
+			OnLine: func(line string) {
+				if strings.HasSuffix(strings.TrimSpace(line), "is ready to accept connections") && len(ready) == 0 {
+					ready <- struct{}{}
+				}
+			},
+		})
+		exited <- err
+	}()
+	s.stop = func() {
+		if s.conn != nil {
+			_ = s.conn.Close(ctx) // the server is discarded
+		}
+		cancel()
+		<-exited //nolint:errcheck // it reports the cancellation
+	}
+	select {
+	case <-ready:
+	case err := <-exited:
+		cancel()
+		return nil, errors.Join(errors.New("the server exited"), err)
+	}
+	if err := s.connect(ctx, c.TempDir); err != nil {
+		s.stop()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *trialServer) connect(ctx context.Context, socketDir string) error {
+	dsn, err := conf.RenderConnInfo(map[string]string{
+		"host": socketDir, "port": "5432", "user": "postgres", "dbname": "postgres", "channel_binding": "disable",
+	})
+	if err != nil {
+		return err
+	}
+	cfg, err := pgx.ParseConfig(dsn)
+	if err != nil {
+		return err
+	}
+	cfg.RequireAuth = postgres.AnyAuthMethod // PGREQUIREAUTH is meant for the source
+	if s.conn, err = postgres.Connect(ctx, cfg); err != nil {
+		return err
+	}
+	return s.conn.QueryRow(ctx, `SELECT current_setting('server_version_num')::int,
+		(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'), ARRAY(SELECT name::text FROM pg_available_extensions)`).
+		Scan(&s.version, &s.libDir, &s.extensions)
+}
+
+// accepts returns PostgreSQL's error if it rejects a setting. The server never loads it.
+func (s *trialServer) accepts(ctx context.Context, name, value string) error {
+	var statement string
+	err := s.conn.QueryRow(ctx, "SELECT format('ALTER SYSTEM SET %I = %L', $1::text, $2::text)",
+		name, value).Scan(&statement)
+	if err == nil {
+		_, err = s.conn.Exec(ctx, statement)
+	}
+	return err
+}
+
+func (s *trialServer) hasLocale(ctx context.Context, locale string) bool {
+	return s.accepts(ctx, "lc_time", locale) == nil
+}
+
+// collationVersion returns the version of a locale of ICU or of the C library, or "" if the locale does not exist.
+func (s *trialServer) collationVersion(ctx context.Context, icu bool, locale string) (version string, err error) {
+	if !icu {
+		if s.hasLocale(ctx, locale) {
+			err = s.conn.QueryRow(ctx,
+				"SELECT coalesce(max(collversion), '') FROM pg_collation WHERE collprovider = 'c'").Scan(&version)
+		}
+		return version, err
+	}
+	var statement string
+	err = s.conn.QueryRow(ctx, `SELECT format('DROP COLLATION IF EXISTS public.trial;
+		CREATE COLLATION public.trial (provider = icu, locale = %L)', $1::text)`, locale).Scan(&statement)
+	if err == nil {
+		_, err = s.conn.Exec(ctx, statement)
+	}
+	if err != nil {
+		return "", fmt.Errorf("could not use the ICU locale %s: %w", locale, err)
+	}
+	err = s.conn.QueryRow(ctx, "SELECT collversion FROM pg_collation WHERE collname = 'trial'").Scan(&version)
+	return version, err
+}
+
+// splitLibraries splits a list such as shared_preload_libraries by whether this installation has the library.
+func (in installation) splitLibraries(list string) (present, missing []string) {
+	for name := range strings.SplitSeq(list, ",") {
+		name = strings.Trim(name, `" `)
+		switch {
+		case name == "":
+		case in.hasLibrary(name):
+			present = append(present, name)
+		default:
+			missing = append(missing, name)
+		}
+	}
+	return present, missing
 }

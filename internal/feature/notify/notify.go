@@ -11,17 +11,22 @@ import (
 	"encoding/json"
 	"maps"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The REST endpoints.
@@ -310,4 +315,84 @@ func (n *Notifier) query(ctx context.Context, selected func(name string) bool) m
 	}
 	wg.Wait()
 	return reports
+}
+
+// Register adds the sending of messages to the targets in pgha.notify, and the routes.
+func Register(host *feature.Host, client *admin.Client) {
+	c := host.Settings().Config
+	n := New(Options{
+		Scope: c.Scope, Member: c.Name, Codes: host.Codes,
+		Settings: func() config.Notify { return host.Settings().Config.Pgha.Notify },
+		Local:    func() Local { return localState(host, c.PostgreSQL.DataDir) },
+		Diagnose: func(ctx context.Context) *cluster.View {
+			state := cluster.Decode(host.Snapshot(), c.Scope)
+			state.Stale = localState(host, c.PostgreSQL.DataDir).Store == nil
+			return client.Inspect(ctx, state)
+		},
+		Get: func(ctx context.Context, apiURL, path string) ([]byte, error) {
+			return feature.Call[json.RawMessage](ctx, host.Agents, http.MethodGet, apiURL, path, nil)
+		},
+	})
+	for _, service := range n.Services() {
+		host.AddService(service)
+	}
+	feature.Get(ReportPath, restapi.Member, func(context.Context) report { return n.report() }).Mount(host)
+	n.testRoute().Mount(host)
+}
+
+func localState(host *feature.Host, dataDir string) Local {
+	s := host.Status()
+	local := Local{Problems: slices.DeleteFunc(slices.Clone(s.Loop.Problems), func(p problem.Problem) bool {
+		return p.Code != problem.PostgresRestarted
+	})}
+	unreachable := slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool {
+		return p.Code == problem.EtcdUnreachable
+	})
+	if !unreachable && s.ViewUntil > host.Now() {
+		local.Store = new(host.Snapshot())
+	}
+	if usage := host.REST.Usage(); usage != nil {
+		for _, v := range usage.Volumes {
+			volume := doctor.Volume{Path: dataDir, SizeBytes: v.SizeBytes, FreeBytes: v.FreeBytes}
+			if v.Name == "wal" {
+				volume.Path = filepath.Join(dataDir, "pg_wal") + "/"
+			}
+			if filling, found := volume.Problem(); found {
+				local.Problems = append(local.Problems, filling)
+			}
+		}
+	}
+	return local
+}
+
+// RequestTest has each member send a test message to its targets. A member without a target, or whose agent does
+// not respond, has one result with an error.
+func RequestTest(ctx context.Context, c *admin.Client, members []cluster.Member) []TestResult {
+	results := parallel.Map(members, func(m cluster.Member) []TestResult {
+		if !m.IsPgha() {
+			return []TestResult{{Member: m.Name, Error: "it runs Patroni, which sends no notifications"}}
+		}
+		sent, err := admin.Post[[]TestResult](ctx, c, m, SendTimeout, TestPath, struct{}{})
+		switch {
+		case err != nil:
+			return []TestResult{{Member: m.Name, Error: "could not request a test: " + err.Error()}}
+		case len(sent) == 0:
+			return []TestResult{{Member: m.Name, Error: "pgha.notify has no target"}}
+		}
+		return sent
+	})
+	return slices.Concat(results...)
+}
+
+// NotificationFailed is the code of the problem that this package reports.
+const NotificationFailed problem.Code = "notification_failed"
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: NotificationFailed, Severity: problem.Warning, Title: "could not send a notification",
+		Explanation: "A target of `pgha.notify` is unreachable or rejects a message. The agent retries at least once a " +
+			"minute. Other targets and failover are not affected.",
+		Action: "Check the URL and the token, and run `pghactl notify --test`.",
+	}}
 }

@@ -1,3 +1,6 @@
+// Package client is a client for the HTTP API of pgha and Patroni agents. Agents use it to query their peers, and
+// pghactl uses it to request operations. Except for heartbeats, it does not reuse connections, because a connection
+// from before a network failure would stall the first request after it.
 package client
 
 import (
@@ -11,6 +14,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -421,4 +425,31 @@ func (c *Client) Stream(ctx context.Context, apiURL, path string, body any) (io.
 		return nil, err
 	}
 	return resp.Body, nil
+}
+
+// useClusterTLS makes h authenticate with Options.Identity and verify the agents against it. That also applies to http
+// URLs: whoever can write a member key must not be able to turn TLS off, and an agent that has just begun to require
+// TLS has not yet published its https URL. timeout bounds the connection and the handshake, which can outlive their
+// request.
+func (c *Client) useClusterTLS(h *http.Client, timeout time.Duration) *http.Client {
+	identity := c.opts.Identity
+	t, ok := h.Transport.(*http.Transport)
+	if identity == nil || !ok {
+		return h
+	}
+	dialTCP := t.DialContext
+	dial := func(ctx context.Context, address string) (net.Conn, error) { return dialTCP(ctx, "tcp", address) }
+	withFallback := func(fallback pki.DialFunc) func(context.Context, string, string) (net.Conn, error) {
+		return func(ctx context.Context, _, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			return identity.Dial(ctx, address, "http/1.1", dial, fallback)
+		}
+	}
+	// In permissive mode, a member may have no TLS at all, or only restapi.certfile.
+	t.DialContext = withFallback(dial)
+	t.DialTLSContext = withFallback(func(ctx context.Context, address string) (net.Conn, error) {
+		return (&tls.Dialer{NetDialer: newDialer(timeout), Config: c.tls}).DialContext(ctx, "tcp", address)
+	})
+	return h
 }

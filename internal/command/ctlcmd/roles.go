@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -184,4 +185,132 @@ func (a *app) promptLeader(c *cluster.State, opt *switchoverOptions) (err error)
 	}
 	opt.Leader = cmp.Or(opt.Leader, c.Leader.Name)
 	return nil
+}
+
+func newFlushCmd(a *app) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "flush [CLUSTER] [MEMBER…] {restart|switchover}",
+		Short: "Cancel a scheduled restart or switchover",
+		Long:  `Cancel the scheduled switchover of a cluster, or the scheduled restarts of its members.`,
+		Example: `  pghactl flush switchover
+  pghactl flush node2 restart --force`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 && (args[len(args)-1] == "restart" || args[len(args)-1] == "switchover") {
+				return nil
+			}
+			return errhint.With(usagef("missing the kind of event to cancel"),
+				"end the command with restart or switchover")
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			last := len(args) - 1
+			if args[last] == "switchover" {
+				a.role = "" // it concerns no member
+				return a.onMembers(cmd.Context(), args[:last], flushSwitchover)
+			}
+			return a.onMembers(cmd.Context(), args[:last], flushRestarts)
+		},
+		ValidArgsFunction: func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+			members := a.memberCompletions(cmd.Context(), firstArg(args))
+			return append([]string{"restart", "switchover"}, members...), cobra.ShellCompDirectiveNoFileComp
+		},
+	}
+	a.addRoleFlag(cmd)
+	return a.withForce(cmd)
+}
+
+func flushSwitchover(ctx context.Context, s *session, c *cluster.State) error {
+	if c.SwitchoverScheduled() && s.env.ui.policy().confirmFlushSwitchover {
+		summary := "cancel the switchover scheduled for " + c.Failover.ScheduledAt.UTC().Format(time.RFC3339)
+		if err := s.confirmAction(c, summary, continuePrompt); err != nil {
+			return err
+		}
+	}
+	result, err := s.FlushSwitchover(ctx, c)
+	if err != nil {
+		return err
+	}
+	return s.finishResults("flush", []admin.MemberResult{result})
+}
+
+func flushRestarts(ctx context.Context, s *session, c *cluster.State) error {
+	summary := "cancel the scheduled restarts of " + cluster.JoinNames(s.members)
+	if err := s.confirmAction(c, summary, s.membersPrompt("flush", s.members)); err != nil {
+		return err
+	}
+	return s.finishResults("flush", s.FlushRestarts(ctx, s.members))
+}
+
+func newPauseCmd(a *app) *cobra.Command {
+	return a.withPauseAction(true, &cobra.Command{
+		Use:   "pause [CLUSTER]",
+		Short: "Disable automatic failover (maintenance mode)",
+		Long: `Enable maintenance mode. Until you run pghactl resume, the agents do not fail over, start, stop or
+restart PostgreSQL automatically, and you can stop an agent without stopping PostgreSQL.`,
+		Example: `  pghactl pause`,
+	})
+}
+
+func newResumeCmd(a *app) *cobra.Command {
+	return a.withPauseAction(false, &cobra.Command{
+		Use:     "resume [CLUSTER]",
+		Short:   "Enable automatic failover again",
+		Long:    `Disable maintenance mode, so that the agents manage PostgreSQL and fail over again.`,
+		Example: `  pghactl resume`,
+	})
+}
+
+type pauseOptions struct{ admin.PauseRequest }
+
+// withPauseAction adds the flags and the action that pause and resume share.
+func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
+	req := &pauseOptions{admin.PauseRequest{Pause: pause}}
+	// A script that stops an agent after pghactl pause relies on that agent having applied it.
+	cmd.Flags().BoolVar(&req.Wait, "wait", a.env.ui.policy().awaitEffect,
+		"wait until all members have applied the change")
+	cmd.Flags().DurationVar(&req.WaitTimeout, "wait-timeout", 0, "maximum time to wait")
+	return a.clusterCommand(req.run, cmd)
+}
+
+func (req *pauseOptions) run(ctx context.Context, s *session, c *cluster.State) error {
+	result, err := s.SetPause(ctx, c, req.PauseRequest)
+	if errors.Is(err, admin.ErrTimeout) && s.env.ui.policy().memberFailureSucceeds { // the change is written
+		s.env.infof("%s", err)
+	} else if err != nil {
+		return err
+	}
+	if req.Pause {
+		return s.result(result, "Success: cluster management is paused")
+	}
+	return s.result(result, "Success: cluster management is resumed")
+}
+
+func newAllowUnprotectedCmd(a *app) *cobra.Command {
+	return a.withForce(a.clusterCommand(allowUnprotected, &cobra.Command{
+		Use:   "allow-unprotected [CLUSTER]",
+		Short: "Let blocked commits proceed until a standby is back",
+		Long: `In strict mode, commits block while no standby can confirm them. This command lets the primary
+acknowledge them alone. Such commits are lost if the primary is lost, and there is no automatic
+failover meanwhile.
+
+Strict mode resumes automatically when a standby has all commits, or when the leader changes.
+pghactl list shows a problem until then, and pghactl history keeps the period.`,
+		Example: `  pghactl allow-unprotected
+  pghactl allow-unprotected --force -o json`,
+	}))
+}
+
+func allowUnprotected(ctx context.Context, s *session, c *cluster.State) error {
+	if err := admin.CheckUnprotected(c); err != nil {
+		return err
+	}
+	summary := fmt.Sprintf("let %s commit without a standby\n"+
+		"  warning: these commits are lost if that member is lost before a standby is back", c.Leader.Name)
+	if err := s.confirmAction(c, summary, continuePrompt); err != nil {
+		return err
+	}
+	result, err := s.AllowUnprotected(ctx, c)
+	if err != nil {
+		return err
+	}
+	return s.result(result, "%s commits without a standby; strict mode resumes when one is back", result.Leader)
 }

@@ -208,7 +208,7 @@ func inFailsafe(list []FailsafeMember, name string) bool {
 
 // noLeaderReliesOnPromises reports whether no leader can be running on promises from the failsafe list, in which case
 // the list excludes no member. Either the last leader shut down and this member has all of its WAL, or the last leader
-// was this server, under any name and address. A copy of its directories does not qualify (fencer/persist.go).
+// was this server, under any name and address. A copy of its directories does not qualify (fencer/daemon/state.go).
 func noLeaderReliesOnPromises(v *View) bool {
 	// Compare the lease, which belongs to one agent. The revision may be newer than the fencer's if the agent died
 	// before updating the fencer.

@@ -1,6 +1,10 @@
 package election
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // The end of a former primary's WAL may have diverged. A standby that receives it before the comparison diverges too.
 func TestWithholdsWAL_UntilHistoryIsCompared(t *testing.T) {
@@ -35,5 +39,56 @@ func TestWithholdsWAL_UntilHistoryIsCompared(t *testing.T) {
 		if got := WithholdsWAL(v, tc.before); got != tc.want {
 			t.Errorf("%s: %t, want %t", tc.name, got, tc.want)
 		}
+	}
+}
+
+// TestZone_BreaksTiesOnly decides for member b. Only c is in the zone of the last leader.
+func TestZone_BreaksTiesOnly(t *testing.T) {
+	race := func() View {
+		v := vacant()
+		v.Store.Vacancy.Since = testNow - zoneYieldTimeout/2
+		v.Probes.StartedAt, v.Probes.DoneAt = testNow, testNow
+		return v
+	}
+	votes := func(c pgstate.LSN) View {
+		v := frozenVoter()
+		cast(&v, voteOf("b", 100), voteOf("c", c))
+		return v
+	}
+	response := func(f func(*Probe)) func(*View) { return func(v *View) { setProbe(v, "c", f) } }
+	for _, tc := range []struct {
+		name string
+		view View
+		with func(*View)
+		rule RuleID
+	}{
+		{"equal candidates", race(), nil, "race.yield"},
+		{"c is behind", race(), response(func(p *Probe) { p.LSN-- }), "race.acquire"},
+		{"c does not respond", race(), response(func(p *Probe) { *p = Probe{Name: "c"} }), "race.wait_better"},
+		{"c is not eligible", race(), response(func(p *Probe) { p.WatchdogFailed = true }), "race.acquire"},
+		{"c does not acquire the key", race(), func(v *View) { v.Store.Vacancy.Since = testNow - zoneYieldTimeout }, "race.acquire"},
+		{"b has a higher priority", race(), func(v *View) { v.Self.Tags.FailoverPriority = 2 }, "race.acquire"},
+		{"both are in the zone", race(), func(v *View) { inZones(v, "east", "east", "east") }, "race.acquire"},
+		{"equal votes", votes(100), nil, "freeze.yield"},
+		{"the vote of c is behind", votes(99), nil, "freeze.acquire"},
+	} {
+		v := tc.view
+		v.Store.Cluster.LeaderEpoch.Zone = "east"
+		inZones(&v, "west", "west", "east")
+		if tc.with != nil {
+			tc.with(&v)
+		}
+		if p := Decide(v); p.Rule != tc.rule {
+			t.Errorf("%s: got rule %s, want %s", tc.name, p.Rule, tc.rule)
+		}
+	}
+}
+
+func TestZone_SwitchoverStaysInTheZone(t *testing.T) {
+	v := requestSwitchover("")
+	v.Store.Cluster.LeaderEpoch.Zone = "east"
+	inZones(&v, "east", "west", "east")
+	if got := chooseCandidate(&v); got != "c" {
+		t.Errorf("the candidate is %q, want c", got)
 	}
 }

@@ -456,3 +456,203 @@ func cloneViolation(v *View, a Clone) string {
 	}
 	return ""
 }
+
+// slotsViolation checks slot removals, which also release the WAL that the slot's consumer needs. A slot is dropped
+// only if pgha manages it, it is not in use, and no member that streams from this server needs it.
+func slotsViolation(v *View, a SetSlots) string {
+	if len(a.Release) > 0 {
+		return "refusing to release replication slots as part of a regular update"
+	}
+	for _, name := range a.Drop {
+		i := slices.IndexFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == name })
+		if i < 0 {
+			return "refusing to drop a replication slot that has not been observed"
+		}
+		s := v.Local.Slots[i]
+		m, departedAt := v.Store.SlotUser(name)
+		recreated := slices.ContainsFunc(a.Create, func(w pgstate.WantedSlot) bool { return w.Name == name })
+		otherMember := m != nil && departedAt == 0 && m.Name != v.Self.Name
+		inUse := s.Active || s.Temporary
+		idleFailoverSlot := s.Failover && !s.Synced && !inUse && v.Policy.Slots.Synced
+		w, wanted := v.wantedSlot(name)
+		switch {
+		case v.Policy.Pause:
+			return "refusing to drop a replication slot while the cluster is paused"
+		case idleFailoverSlot && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(name) != 0:
+			continue // the leader has the slot, and PostgreSQL synchronizes it from there
+		case inUse || v.leftToPostgres(&s):
+			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"
+		case wanted && w.Logical() && w.Fits(&s) && (!s.Lost() || v.LeaderLease.Held()):
+			return "refusing to drop a configured logical slot that is not an invalidated copy"
+		case m == nil && !recreated && !slices.Contains(v.Local.SlotsCreated, name):
+			return "refusing to drop an unmanaged replication slot"
+		case !otherMember || m.Tags.NoStream || m.State == StateKept || recreated:
+		case m.Tags.ReplicateFrom == v.Self.Name || m.Tags.ReplicateFrom == "" && v.LeaderLease.Held():
+			return "refusing to drop the replication slot of a member that streams from this server"
+		}
+	}
+	return ""
+}
+
+// retentionViolation checks that WAL is released only to protect the volume, and only if its consumer can be cloned
+// again or has its slot on the leader.
+func retentionViolation(v *View, a ReleaseSlots) string {
+	l := &v.Local
+	for _, s := range a.Slots {
+		m, _ := v.Store.SlotUser(s.Name)
+		onLeader := l.Role == pgstate.RoleStandby && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(s.Name) != 0
+		switch {
+		case !slices.Contains(l.Slots, s):
+			return "refusing to release a replication slot that has not been observed"
+		case l.WALSpace.FullAt == 0 || l.LSN+(l.LSN-min(s.RestartLSN, l.LSN)) <= l.WALSpace.FullAt:
+			return "refusing to release a replication slot: it is not known to endanger the volume"
+		case (m == nil || !s.Physical) && (!onLeader || s.Active || !slices.Contains(l.SlotsCreated, s.Name)):
+			return "refusing to release a replication slot that is neither a member's nor a copy of the leader's"
+		}
+	}
+	return ""
+}
+
+// This section checks that a server whose WAL may be damaged does not override the other copies (hazard 30).
+
+// lostWALViolation checks one action.
+func lostWALViolation(v *View, a Action) string {
+	c := &v.Store.Cluster
+	e := c.Sync.QuorumConfig
+	led := e != nil && c.Sync.Leader == v.Self.Name && e.LeaderData == v.Local.DataID && len(e.Sets) > 0
+	switch a := a.(type) {
+	case StartPrimary:
+		planned := v.Results.Of(JobEndUpgrade).At != 0
+		if led && v.Local.CleanShutdown == pgstate.No && !v.Policy.Sync.TimeOnly && !planned {
+			return "refusing to start the primary: its WAL was not compared with that of its voters after a crash"
+		}
+	case AcquireLeader:
+		accepted := a.Restore != nil || a.Revert != nil || c.Failover.Candidate == v.Self.Name && c.Failover.Leader == ""
+		if led && !accepted && voterHasLostWAL(v) {
+			return "refusing to acquire the leader key: a voter has WAL that this member wrote and has lost"
+		}
+	case QuorumFailover:
+		return restartedVotesViolation(v, a)
+	case Rewind, Clone:
+		_, requested := v.command(CommandReinit)
+		r := &c.LeaderEpoch
+		unchecked := r.Unchecked != 0 && r.Unchecked == v.Local.Timeline && r.Holder != v.Self.Name
+		if unchecked && v.Local.Data == DataCluster && v.Local.LostBytes > 0 && cannotFollow(v.diverged()) &&
+			!requested && !c.Outdates(v.Local.SystemID) {
+			return "refusing to overwrite data: it has WAL that a quorum may have confirmed"
+		}
+	default: // the other actions neither choose a history nor discard WAL
+	}
+	return ""
+}
+
+// voterHasLostWAL reports whether a vote of the newest set is beyond this standby on the timeline of the last epoch.
+func voterHasLostWAL(v *View) bool {
+	c := &v.Store.Cluster
+	set := lastWaiting(c.Sync.QuorumConfig.Sets)
+	_, current := v.votingQuorumConfig()
+	return current && v.standby() && !v.Policy.StandbyCluster && slices.ContainsFunc(c.Votes, func(o Vote) bool {
+		_, voter := set.Voter(o.Name)
+		more := o.Timeline > v.Local.Timeline || o.Timeline == v.Local.Timeline && o.LSN > v.Local.LSN
+		ownWAL := o.Timeline == c.LeaderEpoch.NextTimeline && endsRecord(o.LSN)
+		return voter && o.LeaderRevision == c.LeaderEpoch.ModRevision && more && ownWAL
+	})
+}
+
+// restartedVotesViolation checks that restarted voters alone do not decide while the last leader may still return.
+func restartedVotesViolation(v *View, t QuorumFailover) string {
+	c := &v.Store.Cluster
+	last, r := c.LeaderEpoch.Holder, &t.LeaderEpoch
+	notAhead := func(tl pgstate.Timeline, lsn pgstate.LSN) bool {
+		return lsn != 0 && (tl < r.ParentTimeline || tl == r.ParentTimeline && lsn <= r.LSN)
+	}
+	p, _ := v.Probes.Response(last)
+	vote, _ := c.Vote(last)
+	compared := last == v.Self.Name || notAhead(p.Timeline, p.LSN) || notAhead(vote.Timeline, vote.LSN)
+	if c.Sync.QuorumConfig == nil || compared || holdsFinalWAL(v) || waitedForLastLeader(v) >= v.Policy.TTL {
+		return ""
+	}
+	set := lastWaiting(c.Sync.QuorumConfig.Sets)
+	intact := 0
+	for _, vote := range t.Votes {
+		if _, voter := set.Voter(vote.Name); voter && !vote.Restarted {
+			intact++
+		}
+	}
+	if intact < set.Quorum {
+		return "refusing quorum failover: it relies on a restarted voter, and the last leader's WAL is unknown"
+	}
+	return ""
+}
+
+// This section checks the invariants of standby clusters and of the transition to one.
+
+// stepDownViolation checks that a primary steps down only for the configured remote cluster, and that only a primary
+// removes standby_cluster from the configuration.
+func stepDownViolation(v *View, a Action) string {
+	l := &v.Local
+	switch a := a.(type) {
+	case StepDown:
+		if !v.Policy.StandbyCluster || a.To != v.Policy.Remote || v.LeaderLease.Revision == 0 {
+			return "refusing to step down: the target is not the configured remote cluster, or this member is not " +
+				"the leader"
+		}
+	case StayPrimary:
+		stoppedStandby := l.Server == ServerDown && l.Signal
+		upButNotPrimary := l.Server != ServerDown && l.Role != pgstate.RolePrimary
+		if stoppedStandby || upButNotPrimary {
+			return "refusing to remove standby_cluster: the server is not a primary"
+		}
+	default:
+	}
+	return ""
+}
+
+// formerPrimaryViolation checks that a standby cluster leaves a former primary's data untouched until the remote
+// cluster has all of its WAL or can still receive it, or until an operator discards it.
+func formerPrimaryViolation(v *View, a Action) string {
+	l := &v.Local
+	_, requested := v.command(CommandReinit)
+	switch a.(type) {
+	case StartStandby, Rewind, Clone:
+		confirmed := l.Remote.At != 0 && !l.Remote.Diverged
+		followsInStandbyCluster := v.Policy.StandbyCluster && v.LeaderLease.Revision == 0
+		stoppedPrimary := l.Data == DataCluster && l.Server == ServerDown && !l.Signal
+		mayDiscard := requested || confirmed || v.lossAccepted()
+		if followsInStandbyCluster && stoppedPrimary && !mayDiscard {
+			return "refusing to discard a former primary's data: the remote cluster may lack some of it"
+		}
+	default:
+	}
+	return ""
+}
+
+// rebuildViolation checks that an operator's request replaces only a standby's data, and only from the configured
+// source.
+func rebuildViolation(v *View, connURL string) string {
+	switch {
+	case !ReadOnlyStandby(*v):
+		return "refusing to overwrite data: the server is not a running standby of a standby cluster"
+	case connURL != v.Policy.Remote.ConnURL:
+		return "refusing to overwrite data: the source is not the configured remote cluster"
+	}
+	return ""
+}
+
+// remoteViolation checks that the leader of a standby cluster discards only data that diverged from the remote cluster,
+// and never a primary's data or the only data in the cluster.
+func remoteViolation(v *View, connURL string, found ...Divergence) string {
+	l, others := &v.Local, slices.DeleteFunc(slices.Clone(v.Store.Cluster.Members),
+		func(m Member) bool { return m.Name == v.Self.Name })
+	switch {
+	case !v.Policy.StandbyCluster || connURL == "" || connURL != v.Policy.Remote.ConnURL:
+		return "refusing to overwrite data: this member holds the leader key"
+	case l.Data != DataCluster || !slices.Contains(found, l.Divergence) || l.DivergenceFor != v.LeaderLease.Revision:
+		return "refusing to overwrite data: it is not known to have diverged from the remote cluster"
+	case len(others) > 0 && !slices.ContainsFunc(others, func(m Member) bool { return m.State == StateRunning }):
+		return "refusing to overwrite data: no other member is running with data"
+	case l.Server != ServerRunning || l.Role != pgstate.RoleStandby || v.Fencer.Promoted:
+		return "refusing to overwrite data: the server is not a running standby"
+	}
+	return ""
+}

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// This file handles a primary that runs but on which clients cannot commit, because a disk or a process makes no
+// This section handles a primary that runs but on which clients cannot commit, because a disk or a process makes no
 // progress (docs/concepts/safety.md, hazard 26).
 
 // StallKind says what has stopped making progress.
@@ -167,4 +169,339 @@ func resignViolation(v *View) string {
 		return "refusing to kill the server: it is not a stalled primary"
 	}
 	return ""
+}
+
+const (
+	// StallCheckInterval is the time between two checks while a stall is suspected.
+	StallCheckInterval = 500 * time.Millisecond
+	// stallSuspicion is how long a process must not have run before the harmless measures of a StallCheck are taken. It
+	// is also the most that one check adds to a stall: during a longer gap, the whole host may have been suspended.
+	stallSuspicion = 2 * time.Second
+)
+
+// StallDetector judges a primary by progress, not by latency. There is a stall if commits are waiting or a session
+// cannot be opened, a process on their path has not run at all, and the disk for which it waits has completed nothing.
+// Overload, a slow disk and a long checkpoint keep some of that moving. Waits for the locks of SQL are not on the path.
+type StallDetector struct {
+	Kernel KernelCounters
+
+	postmaster int
+	checkedAt  Instant
+	// sessionAt is a time shortly before the last session was completed.
+	sessionAt Instant
+	// path is the latest known state, that of pathAt. A query without a result is not progress, and does not replace
+	// it.
+	path     *pgstate.CommitPath
+	pathAt   Instant
+	outdated bool
+	// clock is the time for which the server has been checked. The other times are readings of it.
+	clock        time.Duration
+	commitTested time.Duration
+	hungSince    time.Duration // start of the last noticed stall of commits that no I/O explained
+	flush        unchanged[pgstate.LSN]
+	data, wal    unchanged[string]
+	sessions     unchanged[int]
+	diskTests    unchanged[int]
+	// processes holds the context switches of the processes that are blocked in this check, and earlier in the last
+	// one.
+	processes, earlier []processSwitches
+}
+
+// processSwitches is the number of context switches of one process.
+type processSwitches struct {
+	pid      int
+	switches unchanged[int64]
+}
+
+// StallCheck is the result of one check for progress.
+type StallCheck struct {
+	Stall Stall
+	// Suspect is true if the next check should follow after StallCheckInterval.
+	Suspect bool
+	// TestCommit, if not zero, is a backend that waits for a lock in shared memory. It requests a commit in another
+	// session, whose WAL counts as progress. Any role can block its own session, which on an otherwise idle server
+	// could not be distinguished from a stall.
+	TestCommit int
+	// Blocked is such a backend that has not run for StallNotice, or zero.
+	Blocked int
+	// Resume lists the WAL senders that block all commits because a signal has stopped them.
+	Resume []int
+}
+
+// add records a stall unless a longer one is known.
+func (c *StallCheck) add(s Stall) {
+	if c.Stall.Kind == StallNone || s.CheckedAt-s.Since > c.Stall.CheckedAt-c.Stall.Since {
+		c.Stall = s
+	}
+	c.Suspect = true
+}
+
+// unchanged is a value, and the time since which it has been the same.
+type unchanged[T comparable] struct {
+	value T
+	since time.Duration
+}
+
+// update records a reading, and returns the time of the last change.
+func (u *unchanged[T]) update(value T, now time.Duration) time.Duration {
+	if u.since == 0 || value != u.value {
+		u.value, u.since = value, now
+	}
+	return u.since
+}
+
+// WantsSession reports whether the next check needs an attempt to open a session. A client that cannot log in is not in
+// pg_stat_activity, but has the postmaster's newest child. That child is not inspected while WAL is being flushed.
+func (d *StallDetector) WantsSession(s *StallSigns) bool {
+	if s.silent() || s.SessionTimedOut || d.Kernel.Schedule(s.Postmaster).Halted() {
+		return true
+	}
+	if s.Path != nil && s.Path.Flush != d.flush.value {
+		return false
+	}
+	children := d.Kernel.Children(s.Postmaster)
+	return len(children) > 0 && d.Kernel.Schedule(children[len(children)-1]).Halted()
+}
+
+// Check compares the signs with those of the earlier checks.
+func (d *StallDetector) Check(s StallSigns) (c StallCheck) {
+	if s.Postmaster == 0 && !s.Down {
+		*d = StallDetector{Kernel: d.Kernel}
+		return c
+	}
+	if d.clock == 0 || s.Postmaster != d.postmaster {
+		*d = StallDetector{Kernel: d.Kernel, postmaster: s.Postmaster, checkedAt: s.Now - 1}
+		d.Kernel.Disks(s.Postmaster) // finds the devices while they work
+	}
+	previous := d.checkedAt
+	d.clock += min(s.Now-previous, stallSuspicion)
+	d.checkedAt = s.Now
+	d.earlier, d.processes = d.processes, nil
+	if s.Down { // a disk can keep the agent from restarting the server, or from noticing that it is down
+		tested := d.diskTests.update(s.DiskTests, d.clock)
+		data, wal := d.diskProgress()
+		c.add(d.stall(StallDisk, max(tested, data, wal), s.Now, "the restart is waiting for a disk"))
+		return c
+	}
+	if s.Session.Completed != d.sessions.value {
+		d.sessionAt = previous
+	}
+	if !s.Session.Pending {
+		d.sessions.since = 0
+	}
+	opened := d.sessions.update(s.Session.Completed, d.clock)
+	if s.silent() { // a checkpoint that is slow to write pg_control blocks the status query, but not commits
+		s.Path, s.PathAt = s.Session.Path, d.sessionAt
+	}
+	if s.Path != nil {
+		d.path, d.pathAt = s.Path, s.PathAt
+		d.outdated = s.silent() && s.Session.Outdated
+	}
+	if d.path != nil {
+		d.checkCommits(&c)
+		d.checkSenders(&c, s.SyncWait)
+	}
+	if s.Session.Pending {
+		c.Suspect = true
+		d.checkNewSessions(&c, opened, s.Session.Accepted)
+	}
+	return c
+}
+
+// stall returns a stall that began at a reading of the clock, and is known to have lasted until the given time.
+func (d *StallDetector) stall(kind StallKind, since time.Duration, until Instant, detail string) Stall {
+	return Stall{Kind: kind, Since: d.checkedAt - (d.clock - since), CheckedAt: until, Detail: detail}
+}
+
+// checkCommits looks for backends that are blocked while no WAL is flushed. A backend that sleeps may have been idle
+// since the query, so only the time until then counts.
+func (d *StallDetector) checkCommits(c *StallCheck) {
+	flushed := d.flush.update(d.path.Flush, d.clock)
+	p := d.longestBlocked(d.path.Blocked, !d.outdated)
+	if p.pid == 0 {
+		return
+	}
+	since := max(flushed, p.since)
+	// Other sessions go on reading during a hang. Their I/O does not explain a wait that has lasted without any.
+	unrelated := since == d.hungSince && !d.path.WAL && p.state != 'D'
+	if d.path.IO && !unrelated {
+		data, wal := d.diskProgress()
+		if d.path.WAL {
+			c.add(d.stall(StallDisk, max(since, wal), d.pathAt, "commits are waiting for the WAL's disk"))
+		} else {
+			c.add(d.stall(StallDisk, max(since, data), d.pathAt, "sessions are waiting for the data's disk"))
+		}
+		return
+	}
+	stall := d.stall(StallProcess, since, d.pathAt, "sessions are waiting for a hung process")
+	c.add(stall)
+	if stall.Noticed() {
+		d.hungSince = since
+	}
+	if d.clock-max(p.since, d.commitTested) >= stallSuspicion {
+		c.TestCommit = p.pid
+		d.commitTested = d.clock
+	}
+	if d.stall(StallProcess, p.since, d.pathAt, "").Noticed() {
+		c.Blocked = p.pid
+	}
+}
+
+// checkSenders looks for hung WAL senders without which too few standbys can confirm a commit. Such a process keeps its
+// replication slot, so the standby cannot reconnect, and killing it would make PostgreSQL end all sessions.
+func (d *StallDetector) checkSenders(c *StallCheck, wait int) {
+	var since time.Duration
+	var stopped []int
+	working, onDisk := 0, false
+	for _, sender := range d.path.Senders {
+		p := d.longestBlocked([]int{sender.PID}, sender.Due && !d.outdated)
+		since = max(since, p.since)
+		switch p.state {
+		case 0:
+			working++
+		case 'T':
+			stopped = append(stopped, p.pid)
+		case 'D':
+			onDisk = true
+		}
+	}
+	if working >= min(wait, len(d.path.Senders)) {
+		return
+	}
+	stall := d.stall(StallProcess, since, d.pathAt, "commits are waiting for a hung WAL sender")
+	if stall.lasted(stallSuspicion) {
+		c.Resume = stopped
+	}
+	if onDisk {
+		data, wal := d.diskProgress()
+		stall = d.stall(StallDisk, max(since, data, wal), d.pathAt, "WAL senders are waiting for a disk")
+	}
+	c.add(stall)
+}
+
+// checkNewSessions looks for the process that has kept a session from being opened since the given time. accepted is
+// true if the postmaster has responded.
+func (d *StallDetector) checkNewSessions(c *StallCheck, opened time.Duration, accepted bool) {
+	pids := []int{d.postmaster}
+	if accepted {
+		pids = append(pids, d.Kernel.Children(d.postmaster)...)
+	}
+	// A connection wakes a postmaster that works. A backend that sleeps may only be waiting for a lock on a catalog.
+	p := d.longestBlocked(pids, !accepted)
+	since := max(opened, p.since)
+	switch {
+	case p.pid == 0:
+	case p.state == 'D':
+		data, wal := d.diskProgress()
+		c.add(d.stall(StallDisk, max(since, data, wal), d.checkedAt, "new sessions are waiting for a disk"))
+	case accepted:
+		c.add(d.stall(StallProcess, since, d.checkedAt, "new sessions are waiting for a hung process"))
+	default:
+		c.add(d.stall(StallProcess, since, d.checkedAt, "the postmaster hangs and accepts no connections"))
+	}
+}
+
+// blockedProcess is a process that has not run since a reading of the clock.
+type blockedProcess struct {
+	pid   int
+	state byte
+	since time.Duration
+}
+
+// longestBlocked returns the process that has been blocked longest, or the zero value. A process that only waits for a
+// CPU is not blocked, and one that sleeps only if it is known to have work.
+func (d *StallDetector) longestBlocked(pids []int, haveWork bool) (longest blockedProcess) {
+	for _, pid := range pids {
+		s := d.Kernel.Schedule(pid)
+		if s.State == 0 || s.State == 'R' || !haveWork && !s.Halted() {
+			continue
+		}
+		p := processSwitches{pid: pid}
+		if i := slices.IndexFunc(d.earlier, func(e processSwitches) bool { return e.pid == pid }); i >= 0 {
+			p = d.earlier[i]
+		}
+		if ran := p.switches.update(s.Switches, d.clock); longest.pid == 0 || ran < longest.since {
+			longest = blockedProcess{pid, s.State, ran}
+		}
+		d.processes = append(d.processes, p)
+	}
+	return longest
+}
+
+// diskProgress returns when the two devices last completed a request.
+func (d *StallDetector) diskProgress() (data, wal time.Duration) {
+	dataRequests, walRequests := d.Kernel.Disks(d.postmaster)
+	return d.data.update(dataRequests, d.clock), d.wal.update(walRequests, d.clock)
+}
+
+// StallSigns is what is known about the leader's server at one check for progress.
+type StallSigns struct {
+	Now        Instant
+	Postmaster int
+	// Down is set if the server must be started or stopped, and has no postmaster. DiskTests then counts the test
+	// writes that have ended.
+	Down      bool
+	DiskTests int
+	// Path is the result of the status query at PathAt. SilentFor is how long the current one has had no response.
+	Path      *pgstate.CommitPath
+	PathAt    Instant
+	SilentFor time.Duration
+	// SessionTimedOut is set if the last routine test session has timed out.
+	SessionTimedOut bool
+	Session         pgstate.SessionEvidence
+	// SyncWait is the number of standbys that a commit waits for.
+	SyncWait int
+}
+
+func (s *StallSigns) silent() bool { return s.SilentFor >= StallCheckInterval }
+
+// KernelCounters provides the kernel's statistics of the server's processes and disks. Its methods do not block.
+type KernelCounters interface {
+	Schedule(pid int) pgstate.Schedule
+	// Children returns the processes that the postmaster has started, usually the newest last.
+	Children(postmaster int) []int
+	// Disks returns values that change when the devices of the data and of the WAL complete a request.
+	Disks(postmaster int) (data, wal string)
+}
+
+// DiskTests is a series of test writes on this member's disks. The zero value means that no test is running.
+type DiskTests struct {
+	// Running is true after the first reading, and Count is the last one.
+	Running bool
+	Count   int
+	// Since and Last are the times of the first and the last test of the series, or zero.
+	Since, Last Instant
+}
+
+// With returns t after a reading of the number of completed tests. The first reading does not count, because it may
+// include old tests.
+func (t DiskTests) With(count int, now Instant) DiskTests {
+	if t.Running && count != t.Count {
+		if !t.work(now) {
+			t.Since = now
+		}
+		t.Last = now
+	}
+	t.Running = true
+	t.Count = count
+	return t
+}
+
+func (t DiskTests) work(now Instant) bool { return t.Last != 0 && now-t.Last < StallNotice }
+
+// workingDisksAfter updates Store.WorkingDisks for a new snapshot.
+func workingDisksAfter(before []MemberSince, c *Cluster, now Instant) (after []MemberSince) {
+	for i := range c.Members {
+		if !c.Members[i].DiskWorks {
+			continue
+		}
+		working := MemberSince{Name: c.Members[i].Name, Since: now}
+		for _, earlier := range before {
+			if earlier.Name == working.Name {
+				working = earlier
+			}
+		}
+		after = append(after, working)
+	}
+	return after
 }

@@ -3,14 +3,16 @@ package election
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// This file decides the steps of a major version upgrade (docs/concepts/safety.md, "Major upgrades"). The leader shuts
-// down and converts its data, which gets a new system identifier. One transaction then publishes that identifier and
-// releases the leader key. Until then the old data remains the cluster's; afterwards it is outdated and is replaced.
+// This section decides the steps of a major version upgrade (docs/concepts/safety.md, "Major upgrades"). The leader
+// shuts down and converts its data, which gets a new system identifier. One transaction then publishes that identifier
+// and releases the leader key. Until then the old data remains the cluster's; afterwards it is outdated and is
+// replaced.
 
 // UpgradePhase is the progress of an upgrade.
 type UpgradePhase string
@@ -332,4 +334,285 @@ func rebuildOutdated(v *View) Plan {
 		reason += "; its files cannot be reused, because " + reuseRefusal(v)
 	}
 	return do(reason, cloneFrom(v, cmp.Or(v.soundSource(), leader)))
+}
+
+// This section decides whether a standby keeps its relation files after a major upgrade (docs/concepts/safety.md,
+// "Reusing a standby's files"). Reuse ends the old version on that member, so it has all the conditions of a deletion.
+
+// LocalReuse describes the reuse of relation files on this member.
+type LocalReuse struct {
+	// Refused is the ID of an upgrade for which an attempt has found that the files cannot be reused.
+	Refused int64
+	// Unverified is true until the reused files have passed the comparison with another member, or are replaced.
+	Unverified bool
+	// Mismatch describes the difference that the comparison has found, if any.
+	Mismatch string
+}
+
+// DegradedUnverified is the code in Member.Degraded that publishes LocalReuse.Unverified.
+const DegradedUnverified = "reused_files_unverified"
+
+// Unverified reports whether the member has reused files that are not verified. A copy of them would never be.
+func (m *Member) Unverified() bool { return strings.Contains(m.Degraded, DegradedUnverified) }
+
+// JobReuse executes ReuseData.
+const JobReuse JobKind = "reuse"
+
+// ReuseData assembles the new version beside the old one, from the catalog of Source and the local relation files.
+// EndUpgrade then installs or removes it.
+type ReuseData struct{ Source string }
+
+func (ReuseData) name() string { return "reuse the relation files" }
+
+const (
+	// reuseAttempts limits the attempts that fail because the leader or the store is unreachable.
+	reuseAttempts = 6
+	// finalReplayTimeout is how long after the commit an outdated standby may keep running to replay the shutdown
+	// checkpoint. It is PostgreSQL's default for the time that a query may block replay.
+	finalReplayTimeout = 30 * time.Second
+)
+
+// finishesReplay reports whether this outdated standby has received the shutdown checkpoint, and is still replaying. A
+// wrong clock can only cause a clone, or double the wait.
+func (v *View) finishesReplay() bool {
+	u, l := &v.Store.Cluster.Upgrade, &v.Local
+	replaying := v.DataOutdated() && v.standby() && l.LSN >= u.End && l.ReplayLag > 0
+	follower := !v.writable() && !v.LeaderLease.Held()
+	return replaying && follower && u.Checkpoint != 0 &&
+		v.Wall.Sub(time.Unix(u.CommittedAt, 0)).Abs() < finalReplayTimeout
+}
+
+// reuseRefusal returns the reason why this stopped, outdated member must be cloned, or "".
+func reuseRefusal(v *View) string {
+	c := &v.Store.Cluster
+	l := &v.Local
+	last := v.Result(JobReuse)
+	switch u := &c.Upgrade; {
+	case u.Checkpoint == 0 || u.Reverted || c.Leader.Name != u.Member:
+		return "the leader has no catalog image"
+	case v.Self.Tags.NoStream:
+		return "it is tagged nostream"
+	case !l.Signal || l.CleanShutdown != pgstate.Yes:
+		return "it was not shut down cleanly as a standby"
+	case l.Checkpoint != u.Checkpoint || l.Timeline != u.Timeline || l.LSN > u.End:
+		return fmt.Sprintf("it did not stop at the shutdown checkpoint %s on timeline %d", u.Checkpoint, u.Timeline)
+	case !OutdatedDataRedundant(v):
+		return "no other standby has a copy of the data"
+	case l.Reuse.Refused == u.ID || last.For == u.ID && last.Failures >= reuseAttempts:
+		return "the attempt failed: " + last.Err
+	}
+	return ""
+}
+
+// excludedByReuse returns the reason why reused files keep this member from leading, or "". An operator can override
+// it.
+func excludedByReuse(v *View) string {
+	c, l := &v.Store.Cluster, &v.Local
+	switch {
+	case !l.Reuse.Unverified || manualFailover(v) || c.LeaderEpoch.Holder == v.Self.Name:
+	case l.Reuse.Mismatch != "":
+		return "the files that it reused in the major upgrade failed verification"
+	case c.Upgraded() && l.Timeline <= c.Upgrade.Timeline: // the history of the old version has that timeline too
+		return "it has not received any WAL since the major upgrade"
+	case UnreachableTimedOut(v): // that leader may stay, but cannot be compared with
+	case c.Leader.Present || v.lastLeaderMayReturn():
+		return "the files that it reused in the major upgrade are not verified yet"
+	}
+	return ""
+}
+
+// lastLeaderMayReturn reports whether the agent of the last leader is alive, and its key vacant for less than a TTL.
+// Verification needs a leader, so an unverified standby must not wait for it any longer.
+func (v *View) lastLeaderMayReturn() bool {
+	return v.Store.Cluster.member(lastHolder(v)) != nil && v.Now-v.Store.Vacancy.Since < v.Policy.TTL
+}
+
+// mustReplaceReused reports whether this follower's reused files have failed verification, and the cluster can
+// do without it.
+func (v *View) mustReplaceReused() bool {
+	failed := v.Local.Reuse.Mismatch != "" && v.Local.Data == DataCluster && v.otherStandbyWorks()
+	return failed && v.otherLeads() && v.leaderServes() && !v.Policy.Pause && (v.down() || v.knownStandby())
+}
+
+// replaceReused stops the server first, so that it serves no reads while the clone lacks disk space.
+func replaceReused(v *View) Plan {
+	why := "files reused in the major upgrade failed verification: " + v.Local.Reuse.Mismatch
+	if !v.down() {
+		return problem("stopping PostgreSQL: "+why, "", StopServer{Fast: true})
+	}
+	return cloneOver(v, "cloning again: "+why)
+}
+
+// This section decides the way back from a major upgrade (docs/concepts/safety.md, "Reverting an upgrade"). One standby
+// keeps its data of the old version. If an operator reverts the upgrade, it acquires the leader key in a transaction
+// that records an upgrade in the opposite direction. The rules above then replace the data of the new version.
+
+// RevertPhase is the progress of a revert. No phase has a lasting effect. The zero value means none.
+type RevertPhase string
+
+// Revert phases.
+const (
+	RevertRequested RevertPhase = "requested" // the kept standby starts its server
+	RevertReady     RevertPhase = "ready"     // that server has all WAL of the old version
+	RevertAccepted  RevertPhase = "accepted"  // the leader steps down, and the kept standby succeeds it
+)
+
+// StateKept is the published state of the standby that keeps the old version.
+const StateKept MemberState = "kept"
+
+// UpdateUpgrade replaces the upgrade key, provided that it still has Upgrade.ModRevision.
+type UpdateUpgrade struct{ Upgrade Upgrade }
+
+func (UpdateUpgrade) name() string { return "record the progress of the revert" }
+
+// Revertible reports whether the cluster was upgraded with a kept standby, and that upgrade is not finished.
+func (c *Cluster) Revertible() bool { return c.Upgraded() && c.Upgrade.Kept != "" }
+
+// Keeps reports whether the named member must keep its data of the old version.
+func (c *Cluster) Keeps(name string) bool { return c.Revertible() && c.Upgrade.Kept == name }
+
+// Reverted reports whether the cluster's data is the result of a revert.
+func (c *Cluster) Reverted() bool { return c.Upgraded() && c.Upgrade.Reverted }
+
+// RevertPhase returns the phase of the revert in progress, or "". A new leader epoch ends a revert, so that a forgotten
+// request cannot take effect later.
+func (c *Cluster) RevertPhase() RevertPhase {
+	if !c.Revertible() || c.Upgrade.RevertEpoch != c.LeaderEpoch.Epoch {
+		return ""
+	}
+	return c.Upgrade.Revert
+}
+
+// DataKept reports whether the local data is the cluster's way back to the old version.
+func (v *View) DataKept() bool { return v.DataOutdated() && v.Store.Cluster.Keeps(v.Self.Name) }
+
+// reverting reports whether this member has the kept data, and a revert is in progress.
+func (v *View) reverting() bool {
+	otherLease := v.LeaderLease.Held() && v.Store.Revision >= v.LeaderLease.Revision
+	return v.DataKept() && v.Store.Cluster.RevertPhase() != "" && !v.writable() && !otherLease
+}
+
+func keepOutdated(v *View) Plan {
+	reason := fmt.Sprintf("this member keeps the PostgreSQL %d data for a revert of the upgrade",
+		v.Store.Cluster.Upgrade.From)
+	switch {
+	case !v.down() || v.LeaderLease.Held():
+		return stopOutdated(v)
+	case len(v.Commands) > 0:
+		why := reason + "; run pghactl upgrade finish first"
+		return do("command refused: "+why, RefuseCommand{Command: v.Commands[0].ID, Why: why}).wake(shortRetry)
+	}
+	return waits(reason, "pghactl upgrade finish, or pghactl upgrade revert")
+}
+
+// revertRefusal returns the reason why the running kept standby cannot become the leader now, or "".
+func revertRefusal(v *View) string {
+	c, l := &v.Store.Cluster, &v.Local
+	switch u := &c.Upgrade; {
+	case c.Restore.Active():
+		return "a restore is in progress"
+	case u.End == 0 || l.LSN < u.End || l.Timeline != u.Timeline:
+		return fmt.Sprintf("its WAL ends at %s on timeline %d, but the old version ended at %s on timeline %d",
+			l.LSN, l.Timeline, u.End, u.Timeline)
+	}
+	after := *v
+	after.Store.Cluster.Upgrade = Upgrade{} // the data will no longer be outdated
+	return acceptRefusal(&after)
+}
+
+// revertUpgrade proves that the kept data works before the new version is stopped, and then makes it the cluster's.
+func revertUpgrade(v *View) Plan {
+	c := &v.Store.Cluster
+	u := c.Upgrade
+	switch {
+	case v.LeaderLease.Held():
+		return do("waiting to read the revert from the consensus store before promoting").wake(shortRetry)
+	case v.down() && !v.Policy.Pause:
+		return startStandby(v, fmt.Sprintf("starting PostgreSQL %d to revert the upgrade", u.From), StartStandby{})
+	case !v.standby():
+		return do("the upgrade is to be reverted, and PostgreSQL is not ready").wake(time.Second)
+	case revertRefusal(v) != "":
+		return problem("this member cannot revert the upgrade: "+revertRefusal(v), "").wake(time.Second)
+	case u.Revert == RevertRequested:
+		u.Revert = RevertReady
+		return do("the kept data has all WAL of the old version", UpdateUpgrade{u}).wake(raceRetry)
+	case u.Revert != RevertAccepted || c.Leader.Present:
+		return waits("this member is ready to revert the upgrade", "the shutdown of the new version")
+	case !vacancyProven(v):
+		return waitForLease(v)
+	}
+	act := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}
+	act.Revert = &Upgrade{
+		ID: u.ID + 1, Member: v.Self.Name, Phase: UpgradeCommitted, Reverted: true, From: u.To, To: u.From,
+		OldSystemID: u.NewSystemID, NewSystemID: u.OldSystemID, Timeline: act.LeaderEpoch.NextTimeline - 1,
+	}
+	if released(c, v.Store.Vacancy) {
+		act.Revert.End = c.Release.Checkpoint
+	}
+	act.Sync = newHistorySync(v, WaiverRevert) // the voters have the new version
+	return do("reverting the upgrade; acquiring the leader key", act).wake(raceRetry)
+}
+
+// keptMemberReady reports whether a revert was accepted and the kept standby is still registered.
+func keptMemberReady(v *View) bool {
+	c := &v.Store.Cluster
+	if c.RevertPhase() != RevertAccepted {
+		return false
+	}
+	m := c.member(c.Upgrade.Kept)
+	return m != nil && m.State == StateKept && v.mayRestoreCluster() && !c.Restore.Active()
+}
+
+// stepDownForRevert also applies to a server that does not work, which may be the reason for the revert.
+func stepDownForRevert(v *View) Plan {
+	const why = "an operator reverts the upgrade"
+	switch {
+	case v.down():
+		return do("releasing the leader key: "+why, ReleaseLeader{Why: why})
+	case v.Local.Server != ServerRunning:
+		return problem("demoting PostgreSQL: "+why, "", Demote{Why: why})
+	}
+	return do("stopping PostgreSQL: "+why, StopServer{Fast: true, ReleaseAfter: true})
+}
+
+// revertRules precede upgradeRules, so that no rule for outdated data applies to the kept standby.
+//
+//nolint:gochecknoglobals // a constant in all but name
+var revertRules = []rule{
+	{
+		id: "upgrade.revert",
+		doc: "An operator reverts the upgrade. The kept standby starts its server and verifies that it has all WAL of " +
+			"the old version. Once the last leader cannot write, it acquires the leader key. The same transaction " +
+			"restores the old system identifier and removes all voters.",
+		when: (*View).reverting,
+		then: revertUpgrade,
+	},
+	{
+		id: "upgrade.keep",
+		doc: "This standby keeps the data of the old version until the upgrade is finished. Its server is stopped, and " +
+			"the agent refuses a restart or a reinitialization.",
+		when: (*View).DataKept,
+		then: keepOutdated,
+	},
+	{
+		id:  "upgrade.step_down",
+		doc: "The kept standby is ready to revert the upgrade. The leader stops PostgreSQL and releases the leader key.",
+		when: func(v *View) bool {
+			return keptMemberReady(v) && v.leads() && v.Store.Revision >= v.LeaderLease.Revision
+		},
+		then: stepDownForRevert,
+	},
+	{
+		id: "upgrade.yield",
+		doc: "This member leaves the vacant leader key to the kept standby for up to five seconds. If another member " +
+			"acquires it, the revert has failed and the cluster stays on the new version.",
+		when: func(v *View) bool {
+			follower := v.noLeader() && !v.LeaderLease.Held() && !v.writable()
+			return follower && keptMemberReady(v) && v.Now-v.Store.Vacancy.Since < acceptTimeout
+		},
+		then: func(v *View) Plan {
+			return waits("yielding the leader key to "+v.Store.Cluster.Upgrade.Kept+", which reverts the upgrade",
+				ago(acceptTimeout)+" of waiting").wake(raceRetry)
+		},
+	},
 }

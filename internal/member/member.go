@@ -2,6 +2,7 @@ package member
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -9,7 +10,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
 )
 
 // Options holds the dependencies of a Member.
@@ -251,4 +254,223 @@ func (m *Member) Snapshot(
 	}
 	m.heartbeats.heartbeatSignal.Raise()
 	m.Wake()
+}
+
+// shared holds what every part of a Member uses: the environment, the facts and their lock. It refers to no part.
+type shared struct {
+	Fencer *Fencer
+	Count  Counters
+
+	name, incarnation string
+	rt                runtime
+	store             store
+	server            server
+	restorer          restorer
+	upgrader          upgrader
+	peers             peers
+	reporter          reporter
+	log               logger
+
+	mu    *stateLock
+	facts *Facts
+	view  func(*election.View) // Member.fillView
+
+	// These signals request a decision, an observation, a check for a stall and a proof of ownership.
+	wakeup, observeSignal, progressSignal, prove Signal
+}
+
+// now returns the current View.
+func (sh *shared) now() *election.View {
+	v := new(election.View)
+	sh.view(v)
+	return v
+}
+
+// Wake triggers a new decision, because a fact may have changed. It does not block.
+func (sh *shared) Wake() { sh.wakeup.Raise() }
+
+// ProveNow requests an immediate proof of ownership.
+func (sh *shared) ProveNow() { sh.prove.Raise() }
+
+// ObserveSoon wakes the server observer. It does not block.
+func (sh *shared) ObserveSoon() { sh.observeSignal.Raise() }
+
+// apply applies a transaction with the default timeout.
+func (sh *shared) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
+	ctx, cancel := sh.rt.WithTimeout(ctx, StoreTimeout)
+	defer cancel()
+	return sh.store.Apply(ctx, txn)
+}
+
+// promisedUntil returns the time before which this member must not acquire the leader key after a lease expiry.
+func (sh *shared) promisedUntil() election.Instant {
+	st, _ := sh.Fencer.State()
+	return election.PromisedUntil(&sh.facts.Known.Cluster, sh.facts.Policy.TTL, st.PromiseUntil, st.LostAt)
+}
+
+// Hooks lets the agent run background work around each decision. That work never changes which server may write.
+type Hooks interface {
+	// Decided is called when a plan has been made, before it is executed.
+	Decided(v *election.View, p *election.Plan)
+	// AfterActions is called when all actions of the plan have been started. An error stops the member. soon is the
+	// longest time until the next call, or zero for no preference.
+	AfterActions(ctx context.Context, v *election.View, p *election.Plan) (soon time.Duration, err error)
+}
+
+// defaultLoopWait applies when loop_wait is not configured.
+const defaultLoopWait = 3 * time.Second
+
+// Decide runs the decision loop. It decides and acts after each Wake and at least every loop_wait, until ctx ends or a
+// hook returns an error.
+func (m *Member) Decide(ctx context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for ctx.Err() == nil {
+		v := m.now()
+		p := m.hooks.decide(v)
+		m.syncSet.admitStandbys(v)
+		m.executor.execute(v, &p)
+		m.reporter.Publish()
+		m.publisher.publish(v)
+		m.executor.runTasks(v)
+		m.syncSet.preloadSync(v)
+		soon, err := m.hooks.AfterActions(ctx, v, &p)
+		if err != nil {
+			return err
+		}
+		m.wakeup.Wait(ctx, m.untilNext(v, &p, soon))
+	}
+	return ctx.Err()
+}
+
+// untilNext returns how long the loop may sleep unless it is woken: until the next loop_wait tick, the time that the
+// plan waits for, or a lease deadline.
+func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duration) time.Duration {
+	heartbeat := cmp.Or(v.Policy.LoopWait, defaultLoopWait)
+	wake := AlignWait(m.rt.Now(), heartbeat, heartbeat)
+	if soon > 0 {
+		wake = min(wake, soon)
+	}
+	if leadership := m.facts.Leader(); leadership.Held() {
+		// a renewal since the decision postpones the lease deadlines
+		later := *v
+		later.Now = m.rt.Now()
+		later.LeaderLease = leadership
+		v = &later
+	}
+	return election.NextDecision(v, p, wake)
+}
+
+// This section exports the operations that both the host and the member's own steps use. Each takes the lock, and calls
+// the part that describes it in full.
+
+// Once starts a step in the background, unless it is running or backing off after a failure. do runs without the lock.
+func (m *Member) Once(s *Step, timeout time.Duration, do func(context.Context) error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.steps.once(s, timeout, func(ctx context.Context) error {
+		defer m.mu.release().Lock()
+		return do(ctx)
+	})
+}
+
+// MayBegin reports whether a step is neither running nor backing off.
+func (m *Member) MayBegin(s *Step) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.steps.mayBegin(s)
+}
+
+// LeaderLease returns the leader lease, if any, and the ID of the member's lease.
+func (m *Member) LeaderLease() (election.LeaderLease, election.LeaseID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.facts.Leader(), m.facts.Lease.ID
+}
+
+// StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
+func (m *Member) StoreFailed(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.storeView.storeFailed(err)
+}
+
+// WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
+// the agent is stopping.
+func (m *Member) WhileSameLeader(
+	ctx context.Context, v *election.View, timeout time.Duration,
+) (context.Context, context.CancelFunc) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.storeView.whileSameLeader(ctx, v, timeout)
+}
+
+// UnresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.
+func (m *Member) UnresponsiveLeader() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.heartbeats.unresponsiveLeader()
+}
+
+// ObserveNow observes the server even if ctx has ended.
+func (m *Member) ObserveNow(ctx context.Context) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.observer.observeNow(ctx)
+}
+
+// CancelJob cancels the running job.
+func (m *Member) CancelJob(why string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.jobs.cancel(why)
+}
+
+// FinishCommand removes an operator's command and reports its outcome to the requester.
+func (m *Member) FinishCommand(id uint64, outcome string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.jobs.finishCommand(id, outcome)
+}
+
+// Kill kills the server and returns when none of its processes is left.
+func (m *Member) Kill(ctx context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.stopper.kill(ctx)
+}
+
+// ConfirmDestructive returns an error if the leader has changed since v, for example to this member.
+func (m *Member) ConfirmDestructive(ctx context.Context, v *election.View) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.data.confirmDestructive(ctx, v)
+}
+
+// Adopt returns the transaction that initializes the cluster in the store from the existing local data.
+func (m *Member) Adopt(v *election.View) dcs.Txn {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.executor.adoptTxn(v)
+}
+
+// Stop signals the postmaster to shut down.
+func (g *Fencer) Stop(ctx context.Context, mode fencer.StopMode) error {
+	g.lock.Lock()
+	defer g.lock.Unlock()
+	return g.stop(ctx, mode)
+}
+
+// Reload signals the server to reload its configuration. A failed reload is retried in the background.
+func (g *Fencer) Reload(ctx context.Context) error {
+	g.lock.Lock()
+	defer g.lock.Unlock()
+	return g.reload(ctx)
+}
+
+// Refresh queries the fencer's state.
+func (g *Fencer) Refresh(ctx context.Context) error {
+	g.lock.Lock()
+	defer g.lock.Unlock()
+	return g.refresh(ctx)
 }

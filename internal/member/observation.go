@@ -1,9 +1,14 @@
 package member
 
 import (
+	"context"
+	"slices"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -186,4 +191,210 @@ func (ob *observer) readUpgrade(s *Observation) {
 	}
 	s.Outdated = ob.facts.Known.Cluster.Outdates(s.SystemID)
 	s.Kept = s.Outdated && ob.facts.Known.Cluster.Keeps(ob.name)
+}
+
+const (
+	// receiverAge is how long a WAL receiver must report "streaming" before that is trusted. PostgreSQL reports it as
+	// soon as the connection is made, before the source is known to have the requested WAL.
+	receiverAge = 50 * time.Millisecond
+	// receiverAgain replaces receiverAge for a receiver that has stopped streaming before. A source on an older
+	// timeline sends the end of that timeline several times a second, always to the same receiver process.
+	receiverAgain = 500 * time.Millisecond
+)
+
+// receiver tracks the WAL receiver across observations.
+type receiver struct {
+	pid   int
+	since election.Instant // first of the consecutive observations in which it streamed, or zero
+	again bool             // it has stopped streaming before
+}
+
+// observe reports whether the standby is streaming.
+func (r *receiver) observe(w *postgres.WalReceiver, now election.Instant) bool {
+	if w == nil {
+		*r = receiver{}
+		return false
+	}
+	if r.pid != w.PID {
+		*r = receiver{pid: w.PID}
+	}
+	if w.Status != "streaming" {
+		r.again = r.again || r.since != 0
+		r.since = 0
+		return false
+	}
+	if r.since == 0 {
+		r.since = now
+	}
+	age := receiverAge
+	if r.again {
+		age = receiverAgain
+	}
+	return now-r.since >= age
+}
+
+// catchUp tracks whether one run of a standby has received all the WAL that its upstream had when it connected.
+type catchUp struct {
+	run    postgres.Incarnation
+	target pgstate.LSN
+}
+
+// observe returns election.Local.Restarted. first is true for an agent's first observation. That agent has missed the
+// server's start, and relies on the server having received WAL as recent as any that it has replayed.
+func (c *catchUp) observe(o *postgres.Observation, streaming, first bool) (restarted bool) {
+	if run := o.Incarnation(); c.run != run {
+		*c = catchUp{run: run, target: ^pgstate.LSN(0)}
+	}
+	switch {
+	case first && o.ReceiveLSN >= o.ReplayLSN:
+		c.target = 0
+	case streaming && o.WalReceiver.LatestEndLSN != 0: // zero until the first message
+		c.target = min(c.target, o.WalReceiver.LatestEndLSN)
+	}
+	return max(o.ReceiveLSN, o.ReplayLSN) < c.target
+}
+
+// staleReply is how long a standby may leave sent WAL unconfirmed before it counts as disconnected. PostgreSQL keeps
+// the WAL sender of a lost standby until wal_sender_timeout.
+const staleReply = 2 * time.Second
+
+// replicas tracks the standbys of the local primary across observations.
+type replicas struct {
+	replied  []reply
+	streamed []election.Streamed
+	senders  []election.Walsender // of the previous observation
+}
+
+// reply is the last status that a WAL sender received. Its timestamp is from the standby's clock, so it only
+// distinguishes replies.
+type reply struct {
+	pid     int
+	at      time.Time
+	flushed pgstate.LSN
+	since   election.Instant
+}
+
+// observe returns the standbys that count as connected, and when each last streamed. On a standby, stale and unproven
+// WAL senders are not filtered out.
+func (r *replicas) observe(
+	o *postgres.Observation,
+	now election.Instant,
+) (senders []election.Walsender, streamed []election.Streamed) {
+	primary := o.Role == pgstate.RolePrimary
+	replied := r.replied[:0:0]
+	streamed = slices.Clone(r.streamed) // earlier Views share the old slice
+	for i := range o.Replication {
+		w := &o.Replication[i]
+		name, last := w.Member(), reply{w.PID, w.ReplyTime, w.FlushLSN, now}
+		j := slices.IndexFunc(r.replied, func(b reply) bool {
+			return b.pid == last.pid && b.at.Equal(last.at) && b.flushed == last.flushed
+		})
+		if j >= 0 {
+			last = r.replied[j]
+		}
+		replied = append(replied, last)
+		stalled := w.SentLSN > w.FlushLSN && now-last.since > staleReply
+		unreliable := primary && (w.State == postgres.UnprovenStandby || stalled)
+		if w.State == postgres.UnknownStandby || unreliable {
+			continue // treat it as not connected yet
+		}
+		senders = append(senders, election.Walsender{
+			Name: name, State: w.State, LSN: w.FlushLSN, Replayed: w.ReplayLSN, Applied: w.AppliedLSN,
+			SyncState: w.SyncState,
+		})
+		if w.State != "streaming" {
+			continue
+		}
+		j, known := slices.BinarySearchFunc(
+			streamed,
+			name,
+			func(s election.Streamed, name string) int { return strings.Compare(s.Name, name) },
+		)
+		if !known {
+			streamed = slices.Insert(streamed, j, election.Streamed{Name: name})
+		}
+		streamed[j].At = now
+	}
+	if !primary {
+		*r = replicas{}
+		return senders, nil
+	}
+	for i := range streamed {
+		// The time between two observations is not held against a standby, because this host may have been paused.
+		if slices.ContainsFunc(r.senders, func(w election.Walsender) bool {
+			return w.Name == streamed[i].Name && w.State == "streaming"
+		}) {
+			streamed[i].At = now
+		}
+	}
+	*r = replicas{replied: replied, streamed: streamed, senders: senders}
+	return senders, streamed
+}
+
+// walEnd is the end of the WAL on disk in one data directory. It is valid until a server writes there again.
+type walEnd struct {
+	data string // ID of the data directory
+	lsn  pgstate.LSN
+	read bool // the WAL was read to its end; otherwise lsn is a lower bound
+}
+
+// walSearch is a request to find the end of the WAL. known is the last observed position, and least is a lower bound.
+type walSearch struct {
+	data         string
+	known, least pgstate.LSN
+}
+
+// walEndTimeout is longer than it takes to read all WAL between two checkpoints.
+const walEndTimeout = 5 * scaled.Minute
+
+// findWALEnd returns the end of the WAL of a server that does not respond, or zero while the search is running. Until
+// then the other members wait, because this one may be ahead (rule race.wait_better).
+func (ob *observer) findWALEnd(data string, known, least pgstate.LSN) pgstate.LSN {
+	if ob.walEnd.lsn != 0 && ob.walEnd.data == data {
+		return ob.walEnd.lsn
+	}
+	ob.search = &walSearch{data, known, least}
+	return 0
+}
+
+// searchWAL starts the search for the end of the WAL if one was requested.
+func (ob *observer) searchWAL() {
+	s, since := ob.search, ob.facts.Local.Since
+	if s == nil {
+		return
+	}
+	ob.search = nil
+	ob.steps.once(&ob.steps.searchWAL, walEndTimeout, func(ctx context.Context) error {
+		end, err := ob.server.WALEnd(ctx, s.known)
+		if ob.facts.Local.Since == since || ob.facts.Local.Signal { // otherwise the server may have written more
+			// record even a failure, because other members are waiting
+			ob.walEnd = walEnd{s.data, max(end, s.least), err == nil}
+		}
+		ob.ObserveSoon()
+		return err
+	})
+}
+
+// readPosition determines a standby's WAL position. After a start, a standby accepts sessions while it replays the WAL
+// that it had received earlier. Its position is unknown until that replay ends, and an election needs the positions of
+// enough members. The replay has ended when it reaches the end of the WAL on disk. postgres.ReadAll alone cannot detect
+// this if restore_command takes longer than wal_retrieve_retry_interval, because the startup process then never waits
+// between attempts.
+func (ob *observer) readPosition(o *postgres.Observation, l *election.Local) {
+	end := ob.walEnd
+	known := end.read && end.data == l.DataID && l.DataID != ""
+	if o.ReadAll() || known && o.ReplayLSN >= end.lsn {
+		ob.readAll = o.Incarnation()
+	}
+	switch {
+	case ob.readAll == o.Incarnation():
+		l.LSN = max(o.ReceiveLSN, o.ReplayLSN)
+		ob.walEnd = walEnd{}
+	case l.DataID != "" && !known:
+		ob.walEnd = walEnd{} // search again
+		ob.findWALEnd(l.DataID, o.ReplayLSN, o.ReplayLSN)
+		fallthrough
+	default:
+		l.WALEnd = end.lsn
+	}
 }

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,5 +142,141 @@ func TestConfigure_PrimaryKeepsPolicyUntilDemoted(t *testing.T) {
 	m.facts.recordObservation(&Observation{Local: election.Local{Role: pgstate.RoleStandby}}, time.Second)
 	if m.facts.Policy.Sync.Mode != election.SyncOff || m.facts.Policy.FailsafeMode {
 		t.Errorf("the standby uses %+v", m.facts.Policy)
+	}
+}
+
+func TestReceiver_StreamingMustPersist(t *testing.T) {
+	const streaming, waiting = "streaming", "waiting"
+	type sample struct {
+		after  time.Duration
+		pid    int
+		status string
+	}
+	const ms = time.Millisecond
+	for _, tc := range []struct {
+		name    string
+		samples []sample
+		want    []bool
+	}{
+		{"stable receiver", []sample{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}}, []bool{false, true, true}},
+		{"connecting, from PostgreSQL 19", []sample{{0, 7, "connecting"}, {600 * ms, 7, "connecting"}}, []bool{false, false}},
+		{"new receiver", []sample{{0, 7, streaming}, {10 * ms, 7, streaming}}, []bool{false, false}},
+		{"another process each time", []sample{{0, 7, streaming}, {100 * ms, 8, streaming}, {100 * ms, 9, streaming}}, []bool{false, false, false}},
+		{"none in between", []sample{{0, 7, streaming}, {100 * ms, 0, ""}, {100 * ms, 7, streaming}}, []bool{false, false, false}},
+		{
+			"the same process restarts streaming repeatedly",
+			[]sample{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, waiting}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, waiting}, {100 * ms, 7, streaming}},
+			[]bool{false, true, false, false, false, false, false},
+		},
+		{
+			"the same process on the next timeline",
+			[]sample{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, waiting}, {100 * ms, 7, streaming}, {600 * ms, 7, streaming}},
+			[]bool{false, true, false, false, true},
+		},
+		{"one that was seen before it streamed", []sample{{0, 7, "starting"}, {100 * ms, 7, "starting"}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}}, []bool{false, false, false, true}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var r receiver
+			var got []bool
+			now := time.Hour
+			for _, l := range tc.samples {
+				now += l.after
+				var w *postgres.WalReceiver
+				if l.pid != 0 {
+					w = &postgres.WalReceiver{PID: l.pid, Status: l.status}
+				}
+				got = append(got, r.observe(w, now))
+			}
+			if !slices.Equal(got, tc.want) {
+				t.Errorf("got %v, want %v", got, tc.want)
+			}
+		})
+	}
+}
+
+func TestCatchUp_EndsAtUpstreamsFirstPosition(t *testing.T) {
+	var c catchUp
+	for _, step := range []struct {
+		what               string
+		received, upstream pgstate.LSN
+		want               bool
+	}{
+		{"before the first message", 0, 0, true},
+		{"behind", 150, 200, true},
+		{"at the first position, although the upstream has advanced", 200, 300, false},
+	} {
+		o := &postgres.Observation{
+			ReceiveLSN: step.received, ReplayLSN: 100, CheckpointerPID: 1,
+			WalReceiver: &postgres.WalReceiver{LatestEndLSN: step.upstream},
+		}
+		if got := c.observe(o, true, false); got != step.want {
+			t.Errorf("%s: got restarted %t", step.what, got)
+		}
+	}
+}
+
+func sender(name string, lsn pgstate.LSN) postgres.WalSender {
+	return postgres.WalSender{PID: int(name[0]), ApplicationName: name, State: "streaming", FlushLSN: lsn, SentLSN: lsn}
+}
+
+// PostgreSQL keeps the WAL sender of a dead host for a minute. Commits must not wait that long.
+func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
+	var r replicas
+	names := func(list []election.Walsender) (out []string) {
+		for _, w := range list {
+			out = append(out, w.Name)
+		}
+		return out
+	}
+	dead, live := sender("b", 100), sender("c", 100)
+	dead.SentLSN = 200
+	observe := func(now election.Instant) []string {
+		live.ReplyTime = time.Unix(0, int64(now))
+		got, _ := r.observe(&postgres.Observation{Role: pgstate.RolePrimary, Replication: []postgres.WalSender{dead, live}}, now)
+		return names(got)
+	}
+	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Second)); diff != "" {
+		t.Error(diff)
+	}
+	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Second+staleReply)); diff != "" {
+		t.Errorf("left out too early: %s", diff)
+	}
+	if diff := cmp.Diff([]string{"c"}, observe(2*time.Second+staleReply)); diff != "" {
+		t.Errorf("the stale WAL sender counts: %s", diff)
+	}
+	dead.SentLSN = dead.FlushLSN
+	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Hour)); diff != "" {
+		t.Errorf("a standby that has nothing to confirm was left out: %s", diff)
+	}
+	r.observe(&postgres.Observation{Role: pgstate.RolePrimary}, 2*time.Hour)
+	_, streamed := r.observe(&postgres.Observation{Role: pgstate.RolePrimary}, 3*time.Hour)
+	want := []election.Streamed{{Name: "b", At: 2 * time.Hour}, {Name: "c", At: 2 * time.Hour}}
+	if diff := cmp.Diff(want, streamed); diff != "" {
+		t.Errorf("last seen: %s", diff)
+	}
+}
+
+// If restore_command takes longer than the interval between its calls, the startup process is never observed waiting.
+// The position used to stay unknown, and the only server of a cluster was never promoted again.
+func TestReadPosition_SlowRestoreCommand(t *testing.T) {
+	asking := postgres.Observation{Role: pgstate.RoleStandby, StartTime: time.Unix(100, 0), StartupWait: "RestoreCommand", ReplayLSN: 100}
+	for name, test := range map[string]struct {
+		end  walEnd
+		data string
+		want pgstate.LSN
+	}{
+		"it has replayed all that was on disk":      {walEnd{"x", 100, true}, "x", 100},
+		"it has not":                                {walEnd{"x", 101, true}, "x", 0},
+		"the WAL could not be read":                 {walEnd{"x", 100, false}, "x", 0},
+		"the WAL belongs to another data directory": {walEnd{"y", 100, true}, "x", 0},
+		"the data directory ID is unknown":          {walEnd{"", 100, true}, "", 0},
+		"the WAL was not read before the start":     {walEnd{}, "x", 0},
+	} {
+		m, _, _ := lone(t)
+		m.observer.walEnd = test.end
+		l := election.Local{DataID: test.data}
+		if held(m, m.observer.readPosition)(&asking, &l); l.LSN != test.want {
+			t.Errorf("%s: at %s, want %s", name, l.LSN, test.want)
+		}
 	}
 }

@@ -130,7 +130,7 @@ const (
 	Features = 1 << 56 // permanent slots with a consumer, backups, and an occasional Patroni leader
 	Restores = 1 << 48 // operators restore members to earlier points, and accept or abandon the restores
 	Upgrades = 1 << 46 // operators upgrade the cluster to new major versions
-	// SyncTasks enables the tasks in member/synctasks.go. All fresh seeds have this flag. The recorded seeds of past
+	// SyncTasks enables the tasks in member/syncset.go. All fresh seeds have this flag. The recorded seeds of past
 	// failures and of seeded bugs lack it, because additional steps would change the schedule that they replay.
 	SyncTasks = 1 << 55
 	// SmallDisks leaves so little space for WAL that slots are released.

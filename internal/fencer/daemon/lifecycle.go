@@ -6,7 +6,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -429,4 +432,232 @@ func warn(log *slog.Logger, err error) {
 	if err != nil {
 		log.Warn("fencer could not complete a step; continuing", slog.String("error", err.Error()))
 	}
+}
+
+// This section handles the reports of the deadline thread.
+
+// handle processes one report of the deadline thread.
+func (s *server) handle(n report) {
+	switch n.kind {
+	case reportFenced:
+		s.mu.Lock()
+		s.d.FencedAt = n.at
+		arm := s.d.Token.Arm
+		s.mu.Unlock()
+		s.log.Warn("fencing: killing PostgreSQL because the leader lease was not renewed before its deadline",
+			slog.Duration("late", n.at-n.until), slog.Duration("until", n.until))
+		s.emit(fencer.Event{
+			Kind: fencer.EventFenced, At: n.at, Arm: arm,
+			Reason: "leader lease was not renewed before its deadline",
+		})
+	case reportExpired:
+		s.expired(n)
+	case reportExited:
+		s.exited(n)
+	case reportDown:
+		s.down(n)
+	}
+}
+
+// expired handles a deadline that passed under PolicyObserve.
+func (s *server) expired(n report) {
+	s.mu.Lock()
+	over := s.d.Armed && s.sh.state() == stateIdle // otherwise a new token was armed in the meantime
+	if over {
+		s.d.Armed = false
+	}
+	arm := s.d.Token.Arm
+	s.mu.Unlock()
+	if !over {
+		return
+	}
+	s.removeFenceOfStandby()
+	s.log.Warn("leader lease expired; PostgreSQL is not fenced because the cluster is paused",
+		slog.Duration("until", n.until))
+	s.emit(fencer.Event{
+		Kind: fencer.EventExpired, At: n.at, Arm: arm,
+		Reason: "leader lease was not renewed before its deadline",
+	})
+	s.saveSoon()
+	s.wakeMonitor() // after the event, so that the monitor's events follow it
+}
+
+func (s *server) exited(n report) {
+	s.mu.Lock()
+	if s.srv == nil || s.srv.pidfd != n.server {
+		s.mu.Unlock()
+		return
+	}
+	status := fencer.ExitStatus{}
+	if s.srv.child != nil {
+		status = s.reap.exitStatus(s.srv.child)
+	}
+	pid := s.srv.pid
+	s.srv.exitReported = true
+	s.lastExitPid, s.lastExit = pid, status
+	s.mu.Unlock()
+	// before logging, which may block
+	s.emit(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: status, At: n.at})
+	s.log.Info("postmaster exited", slog.Int("pid", pid), slog.Any("status", status))
+}
+
+func (s *server) down(n report) {
+	s.mu.Lock()
+	unreported := s.srv != nil && s.srv.pidfd == n.server && !s.srv.exitReported
+	s.mu.Unlock()
+	if unreported { // a killed postmaster in uninterruptible sleep cannot run again
+		s.exited(n)
+	}
+	lingering := s.lingering()
+	s.netFence.mu.Lock()
+	s.mu.Lock()
+	pid := 0
+	if s.srv != nil && s.srv.pidfd == n.server {
+		pid = s.srv.pid
+		s.forget()
+	}
+	if n.reason == reasonDeadline {
+		s.d.Armed = false
+		s.d.EndedArm = max(s.d.EndedArm, s.d.Token.Arm)
+		s.sh.disarm()
+	}
+	s.watch.active.Add(-1)
+	close(s.downCh)
+	s.downCh = make(chan struct{})
+	s.mu.Unlock()
+	s.removeFenceIfUnarmed()
+	s.netFence.mu.Unlock()
+	s.saveSoon()
+	s.wakeMonitor()
+	s.emit(fencer.Event{Kind: fencer.EventDown, Pid: pid, At: n.at, Reason: n.reason.String(), Lingering: lingering})
+	s.log.Info("all PostgreSQL processes have exited", slog.Int("pid", pid), slog.String("reason", n.reason.String()),
+		slog.Any("lingering", lingering))
+	s.removeStaleGroups()
+}
+
+// forget clears the current server. The caller must hold mu.
+func (s *server) forget() {
+	_ = unix.Close(s.srv.pidfd)
+	if s.srv.cgroup != nil {
+		s.srv.cgroup.close()
+		s.staleGroups = append(s.staleGroups, s.srv.cgroup.path)
+	}
+	s.srv = nil
+	s.d.Server = nil
+	s.sh.postmaster.Store(0)
+	s.sh.setCgroup("")
+}
+
+// reaper reaps all children: those that the fencer started and orphans that it inherits as a subreaper or PID 1. It is
+// the only caller of wait, so no exit status is lost.
+type reaper struct {
+	// forking is held by start, which can last as long as loading the executable from disk, and by reap.
+	forking sync.Mutex
+	// missed is set if reap was called while forking was held. Whoever releases the lock then reaps.
+	missed atomic.Bool
+
+	mu       sync.Mutex // never held while blocking
+	children map[int]*child
+}
+
+// child is a process that the fencer started.
+type child struct {
+	pid    int
+	pidfd  int // owned by the caller of start
+	exited chan struct{}
+	status fencer.ExitStatus // valid when exited is closed
+}
+
+func newReaper() *reaper { return &reaper{children: make(map[int]*child)} }
+
+// start forks and registers the child atomically, so an immediate exit is not missed. The lock also keeps reap from
+// racing with the wait that ForkExec uses to collect a child whose exec failed. The child has only the
+// capabilities in attr.Sys.AmbientCaps.
+func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*child, error) {
+	r.forking.Lock()
+	defer func() {
+		r.forking.Unlock()
+		r.reapMissed()
+	}()
+	pidfd := -1
+	if attr.Sys == nil {
+		attr.Sys = &syscall.SysProcAttr{}
+	}
+	attr.Sys.PidFD = &pidfd
+	runtime.LockOSThread() // capabilities belong to a thread
+	defer runtime.UnlockOSThread()
+	if err := sys.WithholdOnThread(); err != nil {
+		return nil, fmt.Errorf("could not start %s: %w", argv0, err)
+	}
+	pid, err := syscall.ForkExec(argv0, argv, attr)
+	if err != nil {
+		return nil, fmt.Errorf("could not execute %s: %w", argv0, err)
+	}
+	if pidfd < 0 {
+		_ = unix.Kill(pid, unix.SIGKILL) // not yet reaped, so the PID is still valid
+		return nil, fmt.Errorf("could not start %s: the kernel returned no pidfd", argv0)
+	}
+	c := &child{pid: pid, pidfd: pidfd, exited: make(chan struct{})}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.children[pid] = c
+	return c, nil
+}
+
+// reap collects all exited children without blocking, or leaves that to a concurrent call or start. Call it on SIGCHLD.
+func (r *reaper) reap() {
+	r.missed.Store(true)
+	r.reapMissed()
+}
+
+func (r *reaper) reapMissed() {
+	for r.missed.Load() && r.forking.TryLock() {
+		r.missed.Store(false)
+		r.mu.Lock()
+		r.collect(-1)
+		r.mu.Unlock()
+		r.forking.Unlock()
+	}
+}
+
+// collect reaps the exited child with this PID, or all exited children if it is -1. The caller holds mu.
+func (r *reaper) collect(selector int) {
+	for {
+		var ws unix.WaitStatus
+		pid, err := unix.Wait4(selector, &ws, unix.WNOHANG, nil)
+		if err == unix.EINTR {
+			continue
+		}
+		if err != nil || pid <= 0 {
+			return
+		}
+		if !ws.Exited() && !ws.Signaled() {
+			continue
+		}
+		if c, ok := r.children[pid]; ok {
+			c.status = statusOf(ws)
+			close(c.exited)
+			delete(r.children, pid)
+		}
+		if pid == selector {
+			return
+		}
+	}
+}
+
+// exitStatus returns the status of a child, which is unknown while it runs. It does not wait for a concurrent start.
+func (r *reaper) exitStatus(c *child) fencer.ExitStatus {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.children[c.pid] == c {
+		r.collect(c.pid)
+	}
+	return c.status
+}
+
+func statusOf(ws unix.WaitStatus) fencer.ExitStatus {
+	if ws.Signaled() {
+		return fencer.ExitStatus{Known: true, Signal: int(ws.Signal())}
+	}
+	return fencer.ExitStatus{Known: true, Code: ws.ExitStatus()}
 }

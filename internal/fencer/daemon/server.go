@@ -433,3 +433,109 @@ func (s *server) maybeCollect() {
 		collectGarbage()
 	}
 }
+
+// idle reports whether this process is unneeded. Without an agent, that includes a running server in pause mode:
+// another manager may have taken over, and the fencer must not interfere with its servers. The next agent starts a new
+// fencer.
+func (s *server) idle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.agent == nil && (s.srv == nil || s.sh.observeOnly.Load()) && !s.d.Armed && !s.watch.busy() &&
+		!s.watchdog.noWayOut.Load()
+}
+
+// idleExit returns how long the fencer stays idle before it exits.
+func (s *server) idleExit() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.srv != nil {
+		return min(s.opts.IdleExit, pausedIdleExit)
+	}
+	return s.opts.IdleExit
+}
+
+// pausedIdleExit is long enough for an agent restart.
+const pausedIdleExit = 3 * time.Second
+
+// busyCheckInterval is how often a fencer that is in use checks whether it has become idle.
+const busyCheckInterval = 10 * time.Second
+
+// nextCheck returns the time until the next cleanup and idle check.
+func (s *server) nextCheck() time.Duration {
+	idle := s.idle()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	interval := busyCheckInterval
+	if idle || len(s.staleGroups) > 0 {
+		interval = time.Second
+	}
+	return min(interval, s.opts.IdleExit)
+}
+
+// idleFor returns how long the fencer has been idle, counted from the first check that found it idle.
+func (s *server) idleFor() time.Duration {
+	idle := s.idle()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !idle {
+		s.idleSince = 0
+		return 0
+	}
+	if s.idleSince == 0 {
+		s.idleSince = fencer.Now()
+	}
+	return fencer.Now() - s.idleSince
+}
+
+// lockDataDir locks the current data directory. If the file system does not support locks, it logs a warning and
+// continues.
+func (s *server) lockDataDir() error {
+	f, err := sys.OpenControlFile(s.opts.DataDir)
+	if err != nil {
+		return nil //nolint:nilerr // there is no usable data directory to protect
+	}
+	if s.dataLock != nil && sameFile(s.dataLock, f) {
+		return f.Close()
+	}
+	if err := sys.LockFile(f, sys.LockTimeout); errors.Is(err, unix.EWOULDBLOCK) {
+		return errors.Join(fencer.ErrDataDirLocked, f.Close())
+	} else if err != nil {
+		s.log.Warn("could not lock the data directory; make sure that no other machine or container uses it", "error",
+			err.Error())
+	}
+	if s.dataLock != nil {
+		_ = s.dataLock.Close() // the data directory was replaced
+	}
+	s.dataLock = f
+	return nil
+}
+
+// unlockRemovedDataDir releases the lock on a removed data directory, because NFS keeps a directory that contains an
+// open file. It checks the disk without holding opMu, so a hung disk cannot delay a kill.
+func (s *server) unlockRemovedDataDir() {
+	if f := s.currentDataLock(nil); f != nil {
+		if _, err := os.Lstat(filepath.Join(s.opts.DataDir, "global", "pg_control")); errors.Is(err, os.ErrNotExist) {
+			s.currentDataLock(f)
+		}
+	}
+}
+
+// currentDataLock returns the locked file, or nil if there is none or an operation is in progress. If the locked file
+// is removed, it is closed first.
+func (s *server) currentDataLock(removed *os.File) *os.File {
+	if !s.opMu.TryLock() {
+		return nil
+	}
+	defer s.opMu.Unlock()
+	if removed != nil && s.dataLock == removed {
+		_ = removed.Close()
+		s.dataLock = nil
+	}
+	return s.dataLock
+}
+
+func sameFile(a, b *os.File) bool {
+	x, err := a.Stat()
+	y, err2 := b.Stat()
+	return err == nil && err2 == nil && os.SameFile(x, y)
+}

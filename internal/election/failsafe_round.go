@@ -16,8 +16,8 @@ import (
 // A write does not begin during a round. A round that begins during a write checks the sets again when it ends (see
 // RoundInvalid).
 
-// firstRoundDelay returns the time from the last proof of ownership to the first round. It gives the next renewal, which
-// is due after a third of the TTL, another twelfth to complete.
+// firstRoundDelay returns the time from the last proof of ownership to the first round. It gives the next renewal,
+// which is due after a third of the TTL, another twelfth to complete.
 func firstRoundDelay(ttl time.Duration) time.Duration { return ttl * 5 / 12 }
 
 // roundInterval returns the time from the start of a successful round to the next one.
@@ -29,7 +29,7 @@ func roundPause(ttl time.Duration) time.Duration { return ttl / 12 }
 // roundPollInterval returns how often a leader decides again while a round is overdue, for example during another one.
 func roundPollInterval(ttl time.Duration) time.Duration { return roundPause(ttl) / 2 }
 
-// RoundTimeout returns the timeout of one round. The rest of the interval is for the fencer to acknowledge the deadline.
+// RoundTimeout returns the timeout of one round. It leaves the fencer time to acknowledge the deadline.
 func RoundTimeout(ttl time.Duration) time.Duration {
 	const shortest, longest = 300 * time.Millisecond, 2 * time.Second
 	return max(shortest, min(roundInterval(ttl)/2, longest))

@@ -39,7 +39,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a set before its barrier (B3)", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }, nil, "miss"},
 		{"a set whose barrier was read with other data IDs (hazard 9)", syncLeader, one(setOf(1, "b", "c")), func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync.DataIDs = []pgstate.Voter{{"b", "old"}, {"c", "old"}}
+			v.Local.Sync.DataIDs = []pgstate.Voter{{Name: "b", Data: "old"}, {Name: "c", Data: "old"}}
 		}, nil, "miss"},
 		{"a set whose setting is not proven", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.Applied = false }, nil, "not proven"},
 		{"a set replaced in one step (B14)", syncLeader, one(setOf(1, "b", "c"), setOf(1, "b")), same, one(setOf(1, "b")), "miss"},
@@ -68,7 +68,7 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"failover with a withdrawn vote (B1)", winner, over, func(v *View) { v.Store.Cluster.Votes[1] = Vote{Name: "c", ModRevision: 72} }, nil, "not in the store"},
 		{"failover with a vote that was cast again", winner, over, func(v *View) { v.Store.Cluster.Votes[1].ModRevision++ }, nil, "not in the store"},
 		{"failover with a vote from another data ID (B11)", winner, over, func(v *View) {
-			publish(v, syncOf(VoterSet{Voters: []pgstate.Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2}))
+			publish(v, syncOf(VoterSet{Voters: []pgstate.Voter{{Name: "b", Data: dataOf("b")}, {Name: "c", Data: "fresh"}}, Wait: 1, Quorum: 2}))
 		}, nil, "every published set"},
 		{"failover in another leader epoch", winner, over, func(v *View) { v.Store.Cluster.LeaderEpoch.Epoch = 2 }, nil, "another leader epoch"},
 		{"failover against another leader key", winner, over, expireLeader, nil, "current leader key"},

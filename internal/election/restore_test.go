@@ -37,7 +37,7 @@ func consent(v *View) {
 
 func oldVoters(v *View) {
 	v.Store.Cluster.Sync = SyncState{Leader: "a", Standbys: []string{"c"}, QuorumConfig: &QuorumConfig{
-		Epoch: 1, LeaderData: "a1", Sets: []VoterSet{{Voters: []pgstate.Voter{{"c", "c1"}}, Wait: 1, Quorum: 1}},
+		Epoch: 1, LeaderData: "a1", Sets: []VoterSet{{Voters: []pgstate.Voter{{Name: "c", Data: "c1"}}, Wait: 1, Quorum: 1}},
 	}}
 }
 

@@ -147,7 +147,7 @@ func syncRows() []row {
 			SetSync{Setting: pgstate.SyncSetting{Wait: 2, Names: []string{"b", "c"}}}),
 		step("the barrier is read again after a voter was recloned", "sync.apply", func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync.DataIDs = []pgstate.Voter{{"b", "old"}, {"c", dataOf("c")}}
+			v.Local.Sync.DataIDs = []pgstate.Voter{{Name: "b", Data: "old"}, {Name: "c", Data: dataOf("c")}}
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
 		rest("a voter whose agent is down is not proven repeatedly", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
@@ -197,7 +197,7 @@ func syncRows() []row {
 			}, WriteSync{State: both}),
 		step("a recloned voter is a different voter", "sync.announce", func(v *View) {
 			setMember(v, "c", func(m *Member) { m.DataID = "fresh" })
-		}, WriteSync{State: syncOf(setOf(1, "b", "c"), VoterSet{Voters: []pgstate.Voter{{"b", dataOf("b")}, {"c", "fresh"}}, Wait: 1, Quorum: 2})}),
+		}, WriteSync{State: syncOf(setOf(1, "b", "c"), VoterSet{Voters: []pgstate.Voter{{Name: "b", Data: dataOf("b")}, {Name: "c", Data: "fresh"}}, Wait: 1, Quorum: 2})}),
 		rest("a voter whose agent is down keeps streaming", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
 		}),

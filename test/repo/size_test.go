@@ -3,6 +3,9 @@ package repo
 import (
 	"bytes"
 	"go/ast"
+	"go/parser"
+	"go/token"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -10,6 +13,8 @@ import (
 const (
 	maxFileLines     = 1000
 	maxFunctionLines = 90
+	// maxShippedLines limits the Go code in cmd and internal, without the tests. It may only fall.
+	maxShippedLines = 171_716
 )
 
 func TestSource_WithinSizeLimits(t *testing.T) {
@@ -39,6 +44,16 @@ func TestSource_WithinSizeLimits(t *testing.T) {
 	}
 }
 
+func TestSource_WithinTotalSize(t *testing.T) {
+	lines := 0
+	for _, path := range files(t, isShipped) {
+		lines += bytes.Count(read(t, path), []byte("\n"))
+	}
+	if lines > maxShippedLines {
+		t.Errorf("cmd and internal have %d lines, the limit is %d: remove as much as you add", lines, maxShippedLines)
+	}
+}
+
 func TestSource_HasOneAssignmentPerLine(t *testing.T) {
 	for _, path := range files(t, isShipped) {
 		set, f := parse(t, path)
@@ -49,4 +64,61 @@ func TestSource_HasOneAssignmentPerLine(t *testing.T) {
 			return true
 		})
 	}
+}
+
+// A reader expects a condition to change no state.
+func TestSource_AssignsNoFieldInCondition(t *testing.T) {
+	for _, path := range files(t, isShipped) {
+		set, f := parse(t, path)
+		for n := range ast.Preorder(f) {
+			if assignsFieldInCondition(n) {
+				t.Errorf("%s: assign the field on a line of its own", set.Position(n.Pos()))
+			}
+		}
+	}
+}
+
+func TestAssignsFieldInCondition(t *testing.T) {
+	for statement, want := range map[string]bool{
+		"if g.open = false; failed {}":        true,
+		"if g.n++; g.n > 3 {}":                true,
+		"if g.m[k], err = f(); err != nil {}": true,
+		"switch g.state = f(); {}":            true,
+		"if v := g.open; v {}":                false,
+		"if err = g.f(); err != nil {}":       false,
+	} {
+		e, err := parser.ParseExprFrom(token.NewFileSet(), "", "func() {"+statement+"}", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := assignsFieldInCondition(e.(*ast.FuncLit).Body.List[0]); got != want {
+			t.Errorf("%s: got %t, want %t", statement, got, want)
+		}
+	}
+}
+
+func assignsFieldInCondition(n ast.Node) bool {
+	var first ast.Stmt
+	switch n := n.(type) {
+	case *ast.IfStmt:
+		first = n.Init
+	case *ast.SwitchStmt:
+		first = n.Init
+	}
+	switch first := first.(type) {
+	case *ast.AssignStmt:
+		return slices.ContainsFunc(first.Lhs, isField)
+	case *ast.IncDecStmt:
+		return isField(first.X)
+	}
+	return false
+}
+
+// isField reports whether e is a field, or an element of one.
+func isField(e ast.Expr) bool {
+	if element, ok := e.(*ast.IndexExpr); ok {
+		return isField(element.X)
+	}
+	_, ok := e.(*ast.SelectorExpr)
+	return ok
 }

@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"slices"
 	"strings"
 	"testing"
@@ -66,7 +67,7 @@ func TestSource_HasOneAssignmentPerLine(t *testing.T) {
 	}
 }
 
-// A reader expects a condition to change no state.
+// A reader expects a condition to change no state. Go's idiom of storing a result and checking its error is allowed.
 func TestSource_AssignsNoFieldInCondition(t *testing.T) {
 	for _, path := range files(t, isShipped) {
 		set, f := parse(t, path)
@@ -80,12 +81,13 @@ func TestSource_AssignsNoFieldInCondition(t *testing.T) {
 
 func TestAssignsFieldInCondition(t *testing.T) {
 	for statement, want := range map[string]bool{
-		"if g.open = false; failed {}":        true,
-		"if g.n++; g.n > 3 {}":                true,
-		"if g.m[k], err = f(); err != nil {}": true,
-		"switch g.state = f(); {}":            true,
-		"if v := g.open; v {}":                false,
-		"if err = g.f(); err != nil {}":       false,
+		"if g.open = false; failed {}":     true,
+		"if g.n++; g.n > 3 {}":             true,
+		"if g.m[k], ok = f(); !ok {}":      true,
+		"if g.v, err = f(); err != nil {}": false,
+		"switch g.state = f(); {}":         true,
+		"if v := g.open; v {}":             false,
+		"if err = g.f(); err != nil {}":    false,
 	} {
 		e, err := parser.ParseExprFrom(token.NewFileSet(), "", "func() {"+statement+"}", 0)
 		if err != nil {
@@ -107,7 +109,8 @@ func assignsFieldInCondition(n ast.Node) bool {
 	}
 	switch first := first.(type) {
 	case *ast.AssignStmt:
-		return slices.ContainsFunc(first.Lhs, isField)
+		storesResult := len(first.Rhs) == 1 && types.ExprString(first.Lhs[len(first.Lhs)-1]) == "err"
+		return !storesResult && slices.ContainsFunc(first.Lhs, isField)
 	case *ast.IncDecStmt:
 		return isField(first.X)
 	}

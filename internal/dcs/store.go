@@ -10,6 +10,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -201,4 +203,111 @@ type Store interface {
 	Apply(ctx context.Context, txn Txn) (TxnResult, error)
 	// Close ends all watches and connections.
 	Close() error
+}
+
+// Keys relative to the cluster's base path (rows D of test/repo/testdata/patroni-compatibility.md). Patroni ignores the
+// keys below pgha/ (row D-01).
+const (
+	KeyLeader     = "leader"
+	KeyInitialize = "initialize"
+	KeyConfig     = "config"
+	KeyFailover   = "failover"
+	KeySync       = "sync"
+	KeyStatus     = "status"
+	KeyHistory    = "history"
+	KeyFailsafe   = "failsafe"
+	KeyOptime     = "optime/leader"
+
+	PrefixMembers = "members/"
+
+	// KeyEpoch holds the current leader epoch: its number, holder, parent timeline, next timeline and LSN. It is
+	// written in the transaction that acquires the leader key.
+	KeyEpoch = "pgha/epoch"
+	// KeyRelease records which revision of the leader key was released with its server down. It is written in the
+	// transaction that deletes or hands over the leader key.
+	KeyRelease = "pgha/release"
+	// PrefixOffer holds one key per member that offers its lease for a handover.
+	PrefixOffer = "pgha/offer/"
+	// PrefixVote holds one key per member that has ever voted. The key has no lease and is emptied instead of deleted.
+	// Its revision therefore distinguishes the votes of one member, and a vote in flight cannot be applied after it was
+	// withdrawn.
+	PrefixVote = "pgha/vote/"
+	// KeyBootstrap names the bootstrapping member and is attached to its lease, so that a crash during bootstrap does
+	// not block the cluster permanently, as it does in Patroni (row D-46).
+	KeyBootstrap = "pgha/bootstrap"
+	// KeyClaim names the member that started the bootstrap and has no lease. It is written in the same transaction as
+	// the initialize key, so both have the same mod revision. If KeyBootstrap is then missing, that member has died.
+	KeyClaim = "pgha/claim"
+)
+
+// MemberKey returns the key of a member.
+func MemberKey(name string) string { return PrefixMembers + name }
+
+// OfferKey returns the key in which a member offers its lease.
+func OfferKey(name string) string { return PrefixOffer + name }
+
+// VoteKey returns the key in which a member publishes the end of its frozen WAL.
+func VoteKey(name string) string { return PrefixVote + name }
+
+// StoreMember is one server of the consensus store. Its JSON form is documented output of pghactl.
+type StoreMember struct {
+	ID       uint64 `json:"-"`              // zero if no server returned the member list
+	Name     string `json:"name,omitempty"` // empty if it never started, or if no server returned the member list
+	Endpoint string `json:"endpoint,omitempty"`
+	Version  string `json:"version,omitempty"`
+	// Healthy is true if the server responded to the caller. It may still lack a quorum.
+	Healthy bool   `json:"healthy"`
+	Leader  bool   `json:"leader,omitempty"`
+	Learner bool   `json:"learner,omitempty"`
+	Error   string `json:"error,omitempty"`
+	// PeerEndpoint is the address for the other servers. NoLeader is true if a healthy server has no contact with a
+	// leader, and Rejected if a request failed without timing out.
+	PeerEndpoint string `json:"-"`
+	NoLeader     bool   `json:"-"`
+	Rejected     bool   `json:"-"`
+}
+
+// Inspector is an optional extension of Store for status displays. No decision depends on it.
+type Inspector interface {
+	// Members returns the store's servers, sorted by name. It also works without a quorum.
+	Members(ctx context.Context) []StoreMember
+	// LeaseRemaining returns the time until a lease expires unless it is renewed, rounded down to seconds.
+	LeaseRemaining(ctx context.Context, id election.LeaseID) (time.Duration, error)
+}
+
+// PrefixOperation holds one key per operation of a feature (package feature), named by its ID. The keys are attached
+// to no lease, and no decision depends on them.
+const PrefixOperation = "pgha/operations/"
+
+// OnlyOperationsChanged reports whether u differs from the previous update of the same watch in nothing but the records
+// of operations. The agent skips such an update, so that progress reports do not wake its decision loop.
+func (u Update) OnlyOperationsChanged(previous Update) bool {
+	before, after := previous.Snapshot, u.Snapshot
+	failed := u.Err != nil || previous.Err != nil
+	if failed {
+		return false
+	}
+	sameStore := before.ClusterID == after.ClusterID && before.Era == after.Era
+	if !sameStore || before.Revision >= after.Revision {
+		return false
+	}
+	_, vanished := splitOperations(u.Vanished)
+	operationsBefore, othersBefore := splitOperations(before.KVs)
+	operationsAfter, othersAfter := splitOperations(after.KVs)
+	same := func(a, b KV) bool {
+		return a.Key == b.Key && a.ModRevision == b.ModRevision && string(a.Value) == string(b.Value)
+	}
+	return len(vanished) == 0 && slices.EqualFunc(othersBefore, othersAfter, same) &&
+		!slices.EqualFunc(operationsBefore, operationsAfter, same)
+}
+
+func splitOperations(kvs []KV) (operations, others []KV) {
+	for _, kv := range kvs {
+		if strings.HasPrefix(kv.Key, PrefixOperation) {
+			operations = append(operations, kv)
+		} else {
+			others = append(others, kv)
+		}
+	}
+	return operations, others
 }

@@ -4,10 +4,14 @@ package logging
 
 import (
 	"cmp"
+	"context"
+	"encoding/json"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"go.uber.org/zap"
@@ -195,4 +199,101 @@ func (f logFile) Sync() error {
 		return nil
 	}
 	return errors.Join(f.Close(), CreateFile(f.c))
+}
+
+// recentBytes is how much of its log a process keeps in memory.
+const recentBytes = 256 << 10
+
+// recentLines holds the latest lines of a log. The agent cannot read them back from the journal or a container's
+// output.
+type recentLines struct {
+	mu    sync.Mutex
+	lines []string
+	bytes int
+}
+
+func (r *recentLines) add(line []byte) {
+	if r == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lines, r.bytes = append(r.lines, string(line)), r.bytes+len(line)
+	for r.bytes > recentBytes {
+		r.lines, r.bytes = r.lines[1:], r.bytes-len(r.lines[0])
+	}
+}
+
+// Recent returns the latest lines of the log, oldest first, without those that were written to Blocking.
+func (l Logger) Recent() []string {
+	if l.recent == nil {
+		return nil
+	}
+	l.recent.mu.Lock()
+	defer l.recent.mu.Unlock()
+	return slices.Clone(l.recent.lines)
+}
+
+// logVariable passes the log settings to the fencer, which does not read the configuration. The agent inherits
+// the variable too, so it must not be named like a setting, or it would override the file at a reload.
+const logVariable = "FENCER_LOG"
+
+// Export makes the fencers that this process starts use the format in c.
+func Export(c config.Log) error {
+	text, err := json.Marshal(config.Log{
+		Type:         c.Type,
+		Format:       c.Format,
+		DateFormat:   c.DateFormat,
+		StaticFields: c.StaticFields,
+	})
+	if err != nil {
+		return err
+	}
+	return os.Setenv(logVariable, string(text))
+}
+
+// Inherited returns the settings from Export.
+func Inherited() (c config.Log) {
+	_ = json.Unmarshal([]byte(os.Getenv(logVariable)), &c) // the defaults apply if the variable is not set
+	return c
+}
+
+// Handler forwards the fencer's log records to log, because the fencer uses only the standard library's logger.
+func Handler(log *zap.Logger) slog.Handler { return slogHandler{log} }
+
+type slogHandler struct{ log *zap.Logger }
+
+func (h slogHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return h.log.Core().Enabled(zapLevel(level))
+}
+
+func (h slogHandler) Handle(_ context.Context, r slog.Record) error {
+	fields := make([]zap.Field, 0, r.NumAttrs())
+	r.Attrs(func(a slog.Attr) bool {
+		fields = append(fields, zap.Any(a.Key, a.Value.Any()))
+		return true
+	})
+	h.log.Log(zapLevel(r.Level), r.Message, fields...)
+	return nil
+}
+
+func (h slogHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	for _, a := range attrs {
+		h.log = h.log.With(zap.Any(a.Key, a.Value.Any()))
+	}
+	return h
+}
+
+func (h slogHandler) WithGroup(name string) slog.Handler { return slogHandler{h.log.Named(name)} }
+
+func zapLevel(l slog.Level) zapcore.Level {
+	switch {
+	case l >= slog.LevelError:
+		return zapcore.ErrorLevel
+	case l >= slog.LevelWarn:
+		return zapcore.WarnLevel
+	case l >= slog.LevelInfo:
+		return zapcore.InfoLevel
+	}
+	return zapcore.DebugLevel
 }

@@ -2,10 +2,13 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/coreos/go-semver/semver"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/dcs"
@@ -136,4 +139,67 @@ func (a *Admin) Status(ctx context.Context) []EndpointStatus {
 			Member: resp.Header.GetMemberId(), Leader: resp.Leader, from: e,
 		}
 	})
+}
+
+// RemoveMember removes a server from the etcd cluster. It succeeds if the cluster has no such member.
+func (s *Store) RemoveMember(ctx context.Context, id uint64) error {
+	// IDs are never reused, so the request is harmless if several endpoints execute it.
+	_, err := hedge(ctx, s, fmt.Sprintf("could not remove etcd member %x", id), func(
+		ctx context.Context, e *endpoint,
+	) (struct{}, error) {
+		if err := s.checkBeforeWrite(ctx, e); err != nil {
+			return struct{}{}, err
+		}
+		_, err := e.cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
+		if errors.Is(rpctypes.Error(err), rpctypes.ErrMemberNotFound) {
+			err = nil
+		}
+		return struct{}{}, err
+	})
+	return err
+}
+
+// maxNamespaceKeys limits Clusters, because the namespace "/" may also hold the keys of other programs.
+const maxNamespaceKeys = 20000
+
+// Clusters returns the keys of every cluster in a namespace, by cluster name. It reads no value of a key outside these
+// clusters. The reads are not linearizable, so no decision may depend on the result.
+func (a *Admin) Clusters(ctx context.Context, namespace string) (map[string]dcs.Snapshot, error) {
+	read := func(prefix string, keysOnly bool) (*pb.RangeResponse, error) {
+		return hedge(ctx, a.s, "could not list the clusters", func(
+			ctx context.Context, e *endpoint,
+		) (*pb.RangeResponse, error) {
+			return e.kv.Range(ctx, &pb.RangeRequest{
+				Key: []byte(prefix), RangeEnd: prefixEnd(prefix), KeysOnly: keysOnly, Limit: maxNamespaceKeys,
+				Serializable: true,
+			})
+		})
+	}
+	root := strings.TrimRight(namespace, "/") + "/"
+	listing, err := read(root, true)
+	if err != nil {
+		return nil, err
+	}
+	clusters := map[string]dcs.Snapshot{}
+	for _, entry := range listing.Kvs {
+		name, key, _ := strings.Cut(strings.TrimPrefix(string(entry.Key), root), "/")
+		if key != dcs.KeyInitialize {
+			continue
+		}
+		resp, err := read(root+name+"/", false)
+		if err != nil {
+			return clusters, err
+		}
+		snap := dcs.Snapshot{Revision: resp.Header.Revision, ClusterID: resp.Header.ClusterId}
+		for _, kv := range resp.Kvs {
+			relative := a.s.keyValue(kv)
+			relative.Key = strings.TrimPrefix(string(kv.Key), root+name+"/")
+			snap.KVs = append(snap.KVs, relative)
+		}
+		clusters[name] = snap
+	}
+	if listing.More {
+		return clusters, fmt.Errorf("could not list all clusters: %s has more than %d keys", root, maxNamespaceKeys)
+	}
+	return clusters, nil
 }

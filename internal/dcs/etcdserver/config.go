@@ -41,7 +41,7 @@ type Config struct {
 	// cluster (empty.go). Known returns the members that this host has seen last, in an order that is the same on all
 	// hosts. Both may be nil.
 	Seeds, Known func() []string
-	// RemoveUnlisted reports whether Seeds lists all intended members, so that others are removed (remove.go). It may be
+	// RemoveUnlisted reports whether Seeds lists all intended members, so that others are removed (membership.go). It may be
 	// nil.
 	RemoveUnlisted func() bool
 

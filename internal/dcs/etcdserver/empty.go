@@ -3,11 +3,17 @@ package etcdserver
 import (
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -17,6 +23,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -255,4 +262,147 @@ func (c *Config) serveEmpty() (*grpc.Server, error) {
 	}
 	go func() { _ = s.Serve(l) }() // until it is stopped
 	return s, nil
+}
+
+// The first host of a cluster that has grown has only itself as a seed. After the loss of its files, nothing on it names
+// the others. They still dial its peer port ten times per second, so it listens there before it creates a cluster.
+
+const callerWait = 2 * time.Second
+
+// followCallers sets c.Known to the members of a cluster that expects this member, if one of them calls within
+// callerWait.
+func (c *Config) followCallers(ctx context.Context) error {
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", c.ListenPeer)
+	if err != nil {
+		return fmt.Errorf("could not listen on the peer port: %w", err)
+	}
+	defer func() { _ = l.Close() }() // the server may not have taken it over yet
+	if c.Identity.Required() {
+		config := c.Identity.ServerConfig()
+		config.ClientAuth = tls.RequireAndVerifyClientCert
+		l = tls.NewListener(l, config)
+	}
+	callers := make(chan string, 1)
+	record := func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusNotFound) // etcd's response while it does not know a peer yet
+		if caller, _, _ := strings.Cut(r.Header.Get("X-PeerURLs"), ","); caller != "" {
+			select {
+			case callers <- caller:
+			default:
+			}
+		}
+	}
+	server := &http.Server{Handler: http.HandlerFunc(record), ReadHeaderTimeout: callerWait}
+	go func() { _ = server.Serve(l) }() // until it is closed
+	defer func() { _ = server.Close() }()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(callerWait):
+		return nil
+	case caller := <-callers:
+		return c.followCaller(ctx, caller)
+	}
+}
+
+func (c *Config) followCaller(ctx context.Context, peerURL string) error {
+	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
+	defer cancel()
+	var known []string
+	for _, m := range queryPeer(ctx, c.peerTransport(), peerURL) {
+		known = append(known, hostPorts(m.ClientURLs)...)
+	}
+	if len(c.others(known...)) == 0 {
+		return fmt.Errorf("%w: %s expects this member in its cluster, but does not list the others", errAgain, peerURL)
+	}
+	slices.Sort(known)
+	c.Known = func() []string { return known }
+	return nil
+}
+
+// ErrDataLost means that this member has run before, its data is missing, and it has no other member to join.
+var ErrDataLost = errors.New("the member's data is lost")
+
+// Timeouts for queries to the peer port and to the client port of another member.
+const (
+	queryTimeout = time.Second
+	aliveTimeout = 2 * time.Second
+)
+
+// peerMember is one entry of the list that every member serves on its peer port.
+type peerMember struct {
+	PeerURLs   []string `json:"peerURLs"`
+	ClientURLs []string `json:"clientURLs"`
+}
+
+// markerPath returns the file that records that this member has joined. It is next to the data directory, so that it
+// survives the loss of that directory, though not of the whole disk.
+func (c *Config) markerPath() string { return filepath.Clean(c.DataDir) + ".joined" }
+
+// checkFirstStart returns ErrDataLost if this member has run before. Others may have joined it and may still be
+// running, so it must not create a second cluster.
+func (c *Config) checkFirstStart() error {
+	if _, err := os.Stat(c.markerPath()); err == nil {
+		return fmt.Errorf("%w: %s is empty, but etcd member %q has run before. To rejoin its cluster, list the "+
+			"members in pgha.etcd.seeds. If no other member is left, delete %s to create a new cluster",
+			ErrDataLost, c.DataDir, c.Name, c.markerPath())
+	}
+	return nil
+}
+
+func (c *Config) peerTransport() *http.Transport {
+	rt := &http.Transport{DisableKeepAlives: true}
+	if c.Identity != nil {
+		rt.TLSClientConfig = c.Identity.ClientConfig()
+	}
+	return rt
+}
+
+// queryPeer returns nil if the member does not respond.
+func queryPeer(ctx context.Context, rt http.RoundTripper, base string) []peerMember {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/members", nil)
+	if err != nil {
+		return nil
+	}
+	resp, err := rt.RoundTrip(req)
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = resp.Body.Close() }() // read-only
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	if err != nil || resp.StatusCode != http.StatusOK {
+		return nil
+	}
+	var members []peerMember
+	if json.Unmarshal(body, &members) != nil {
+		return nil
+	}
+	return members
+}
+
+// writeMarker records durably that this member has joined.
+func (c *Config) writeMarker(clusterID, memberID string) error {
+	text := fmt.Sprintf("cluster %s member %s name %s\n", clusterID, memberID, c.Name)
+	if old, err := os.ReadFile(c.markerPath()); err == nil && string(old) == text {
+		return nil
+	}
+	if err := writeDurably(c.markerPath(), text); err != nil {
+		return fmt.Errorf("could not write the membership marker: %w", err)
+	}
+	return nil
+}
+
+func writeDurably(path, text string) error {
+	if err := fsutil.Replace(path, []byte(text), (*os.File).Sync); err != nil {
+		return err
+	}
+	return fsutil.Sync(filepath.Dir(path))
+}
+
+// hostsOf formats names for a message.
+func hostsOf(names []string) string {
+	if len(names) == 0 {
+		return "none"
+	}
+	return strings.Join(names, ", ")
 }

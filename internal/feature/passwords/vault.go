@@ -7,12 +7,14 @@
 package passwords
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/kube"
 )
 
 const (
@@ -236,4 +239,133 @@ func (v *Vault) Location(role string) string {
 		return v.directory(role) + " on each member"
 	}
 	return v.directory(role) + " on the member that set the password"
+}
+
+// pendingPrefix begins the name of a file that holds one password whose version may not be in the consensus store.
+// Each attempt has its own file, because a write to the store that timed out can still be applied.
+const pendingPrefix = "password-pending-"
+
+// nextVersion returns a version above previous. The clock orders the versions only if the store has lost its keys.
+// The random part keeps a pending password from matching the version that another attempt has recorded.
+func nextVersion(previous int64) int64 {
+	return max(previous+1, time.Now().UnixNano()) + rand.Int64N(int64(time.Second)) //nolint:gosec // not a secret
+}
+
+// resolvePending adopts the pending passwords whose version the consensus store has, and deletes the files of those
+// that are adopted or superseded.
+func (v *Vault) resolvePending() error {
+	if !v.changing.TryLock() {
+		return nil // the next call retries
+	}
+	defer v.changing.Unlock()
+	files, _ := fs.Glob(os.DirFS(v.dir), pendingPrefix+"*.json") // the pattern is valid
+	for _, file := range files {
+		path := filepath.Join(v.dir, file)
+		pending, _ := readEntries(path) // if the password is needed, it is reported as unavailable
+		recorded, _ := versionsKey.In(v.opts.Snapshot())
+		for name, e := range pending {
+			if e.Version == recorded[name] {
+				if err := v.merge(pending); err != nil {
+					return err
+				}
+			}
+			if e.Version <= v.all()[name].Version {
+				_ = os.Remove(path) // the next call retries
+			}
+		}
+	}
+	return nil
+}
+
+// maxFallbacks limits the replaced passwords with which the agent tries to log in to its own server.
+const maxFallbacks = 3
+
+const reloadTimeout = 3 * time.Second
+
+// account is a password in the agent's configuration.
+type account struct {
+	name      string // the role, or RESTAPI
+	user      string
+	setting   string
+	secretKey string // its key in pgha.credentials.member_secret, if any
+	password  *config.Secret
+}
+
+// accounts lists the members' own accounts. Several may have the same name.
+func accounts(c *config.Config) []account {
+	users, rest := &c.PostgreSQL.Authentication, &c.RestAPI.Authentication
+	role := func(name, setting, secretKey string, u *config.User) account {
+		return account{name, name, "postgresql.authentication." + setting + ".password", secretKey, &u.Password}
+	}
+	superuser := cmp.Or(users.Superuser.Username, "postgres")
+	return []account{
+		role(superuser, "superuser", kube.KeySuperuser, &users.Superuser),
+		role(users.Replication.Username, "replication", kube.KeyReplication, &users.Replication),
+		role(cmp.Or(users.Rewind.Username, superuser), "rewind", "", &users.Rewind),
+		{RESTAPI, rest.Username, "restapi.authentication.password", kube.KeyRESTAPI, &rest.Password},
+	}
+}
+
+func findAccount(c *config.Config, name string) (account, bool) {
+	for _, a := range accounts(c) {
+		if a.name == name {
+			return a, true
+		}
+	}
+	return account{}, false
+}
+
+// IsMemberRole reports whether the members use a role themselves: as superuser, for replication or for pg_rewind.
+func IsMemberRole(c *config.Config, role string) bool {
+	_, found := findAccount(c, role)
+	return found && role != RESTAPI
+}
+
+// Override replaces each password in c that a rotation has superseded, because the agent can change neither its file
+// nor its environment. Any other password remains, so an operator can still set one by hand.
+func (v *Vault) Override(c *config.Config) {
+	entries := v.all()
+	list := append(accounts(c), account{name: RESTAPI, password: &c.Ctl.Authentication.Password})
+	for _, a := range list {
+		if e := entries[a.name]; slices.Contains(e.Replaces, a.password.Reveal()) {
+			*a.password = config.NewSecret(e.Password)
+		}
+	}
+	superuser := &c.PostgreSQL.Authentication.Superuser
+	if e := entries[list[0].name]; e.Password == superuser.Password.Reveal() {
+		superuser.Replaced = nil
+		for _, password := range e.Replaces[:min(len(e.Replaces), maxFallbacks)] {
+			superuser.Replaced = append(superuser.Replaced, config.NewSecret(password))
+		}
+	}
+}
+
+// superseded returns a setting whose password in effect has been rotated, or "".
+func (v *Vault) superseded() string {
+	entries := v.all()
+	for _, a := range accounts(v.opts.Config()) {
+		if slices.Contains(entries[a.name].Replaces, a.password.Reveal()) {
+			return a.setting
+		}
+	}
+	return ""
+}
+
+// activate reloads the configuration if it still has a superseded password, and waits until that has taken effect.
+func (v *Vault) activate() error {
+	setting := v.superseded()
+	if setting == "" {
+		return nil
+	}
+	err := v.opts.Reload()
+	// The REST server applies its settings in the background.
+	for until := time.Now().Add(reloadTimeout); err == nil && v.superseded() != ""; time.Sleep(reloadTimeout / 100) {
+		if time.Now().After(until) {
+			err = errors.New("the reload did not take effect; see pghactl list")
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("could not use the rotated value of %s: %w", setting, err)
+	}
+	return nil
 }

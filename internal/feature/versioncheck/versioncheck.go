@@ -5,16 +5,21 @@ package versioncheck
 
 import (
 	"context"
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // versionInterval is how soon the agent notices a replaced program. A check runs no program that is unchanged.
@@ -72,4 +77,101 @@ func FindDaemon(name string) string {
 		return path
 	}
 	return filepath.Join("/usr/sbin", name)
+}
+
+const checkInterval = 5 * time.Second
+
+// InstalledPath is the route that returns the version that is installed now, so that a rolling restart can directly
+// follow the installation.
+const InstalledPath = "/pgha/installed"
+
+// Installed is the response to GET InstalledPath.
+type Installed struct {
+	// Version is that of the server binary, such as 150004. It is zero if the binary cannot be run.
+	Version int `json:"version"`
+}
+
+// upgradeWatcher compares the version of the server binary with that of the running server.
+type upgradeWatcher struct {
+	// Binary returns the path of the program postgres, which a major upgrade changes.
+	Binary func() string
+	// Running returns the server_version_num of the running server, or zero if it does not respond.
+	Running func() int
+
+	versions proc.VersionCache
+}
+
+// registerMinorUpgrade adds the service that reports a pending upgrade, and the route InstalledPath.
+func registerMinorUpgrade(host *feature.Host) {
+	w := &upgradeWatcher{
+		Binary:  func() string { return host.Postgres.Program("postgres") },
+		Running: func() int { return runningVersion(host.Status().Server) },
+	}
+	host.AddService(feature.Service{
+		Name: "installed PostgreSQL version",
+		Run: func(ctx context.Context, env feature.Env) error {
+			for env.Tick(ctx, checkInterval) {
+				env.Problems.Set("version", w.check(ctx, env.Member.State())...)
+			}
+			return nil
+		},
+	})
+	feature.Get(InstalledPath, restapi.Public, func(ctx context.Context) Installed {
+		return Installed{Version: w.installedVersion(ctx)}
+	}).Mount(host)
+}
+
+// runningVersion returns zero unless the server has reported its version. A server that rejects the agent has no start
+// time, and its files give only the major version.
+func runningVersion(server restapi.ServerState) int {
+	if !server.Responding || server.StartTime.IsZero() {
+		return 0
+	}
+	return server.Version
+}
+
+// check ignores another major version, which a restart cannot apply, and an older binary.
+func (w *upgradeWatcher) check(ctx context.Context, member feature.State) []problem.Problem {
+	running := w.Running()
+	if running == 0 {
+		return nil
+	}
+	installed := w.installedVersion(ctx)
+	if installed <= running || installed/10000 != running/10000 {
+		return nil
+	}
+	p := Codes().New(PendingUpgrade, "PostgreSQL %d.%d is installed, but %d.%d is still running",
+		installed/10000, installed%10000, running/10000, running%10000)
+	return []problem.Problem{
+		p.WithRemedy("install it on all members, then run pghactl restart %s --rolling --upgraded", member.Scope),
+	}
+}
+
+// installedVersion runs the binary only if it has changed. It returns zero if the binary is missing or fails, which is
+// normal while a package is being installed.
+func (w *upgradeWatcher) installedVersion(ctx context.Context) int {
+	version, _ := proc.VersionNumber(w.versions.Output(ctx, w.Binary(), "--version")) // zero without a version
+	return version
+}
+
+// InstalledVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
+// cannot run them.
+func InstalledVersion(ctx context.Context, c *admin.Client, m cluster.Member) (int, error) {
+	installed, err := admin.GetPublic[Installed](ctx, c, m, InstalledPath)
+	if err != nil {
+		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
+	}
+	return installed.Version, nil
+}
+
+// PendingUpgrade is the code of the problem that this package reports.
+const PendingUpgrade problem.Code = "pending_upgrade"
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: PendingUpgrade, Severity: problem.Info, Title: "a minor upgrade of PostgreSQL is pending",
+		Explanation: "A newer minor version of PostgreSQL is installed, but the server still runs the old one.",
+		Action:      "Install it on all members, then run `pghactl restart --rolling --upgraded`.",
+	}}
 }

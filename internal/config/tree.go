@@ -111,7 +111,8 @@ func (n *node) merge(other *node) {
 	for _, key := range other.keys {
 		theirs := other.values[key]
 		ours := n.values[key]
-		if ours != nil && ours.kind == mapNode && theirs.kind == mapNode {
+		// The source of a restore must not inherit the target of an earlier one.
+		if ours != nil && ours.kind == mapNode && theirs.kind == mapNode && key != "data_source" {
 			ours.merge(theirs)
 			continue
 		}

@@ -103,8 +103,8 @@ func (l *life) stopEtcd() {
 	for _, h := range standbys {
 		h.run("systemctl stop --no-block pgha-etcd; systemctl kill --kill-who=main --signal=INT pgha-etcd; systemctl stop pgha-etcd")
 	}
-	leader.waitForText("pghactl list", "failsafe_active")
-	l.documentedOn(leader, page, "pghactl list").prints(1, leader.name+" accepts writes", "etcd_unreachable")
+	leader.waitForText("pghactl list", "in failsafe mode")
+	l.documentedOn(leader, page, "pghactl list").prints(1, leader.name+" accepts writes", "systemctl start pgha-etcd")
 	l.documentedOn(leader, page, "pghactl why").prints(0, "failsafe")
 	l.documentedOn(leader, page, "pghactl member list").prints(0, standbys[0].name, standbys[1].name)
 	l.writer.finishStep("loss of etcd's majority")

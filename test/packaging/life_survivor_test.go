@@ -88,7 +88,7 @@ func (l *life) useWitness() {
 	l.waitHealthy()
 	witness.run(documentedIn(l.t, planningPage, "pghactl edit-config -s synchronous_mode_strict=false") + " --force")
 	l.waitForgotten(lost)
-	witness.expect(join+` -o json | grep -c '"changed":false'`, "1")
+	witness.expect(join+` -o json | grep -c '"changed": false'`, "1")
 	witness.waitFor("grep -cwF "+witness.address+" /var/lib/pgha/etcd/etcd_members", "1")
 	witness.expectFailure("pgha-agent recover --force", "this host is a witness")
 	witness.show("pghactl list; pghactl member list; pgha-agent init")

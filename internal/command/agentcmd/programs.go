@@ -21,7 +21,8 @@ import (
 // version does not support. The fencer and all jobs use that directory.
 func findPrograms(ctx context.Context, c *config.Config) error {
 	p := &c.PostgreSQL
-	if p.BinDir = upgrades.BinDir(ctx, p.BinDir, c.Pgha.StateDir, p.DataDir); p.BinDir != "" {
+	p.BinDir = upgrades.BinDir(ctx, p.BinDir, c.Pgha.StateDir, p.DataDir)
+	if p.BinDir != "" {
 		major, err := proc.MajorVersion(ctx, serverBinary(c))
 		if err != nil {
 			return err

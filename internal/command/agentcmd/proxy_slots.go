@@ -103,7 +103,8 @@ func (s *proxySlots) poll(ctx context.Context, poller *clusterPoller) error {
 	}
 	// Without a leader, the list may be from a store that the cluster has left, so another agent is asked next.
 	if !slices.ContainsFunc(members, func(m restapi.ClusterMember) bool { return strings.HasSuffix(m.Role, "leader") }) {
-		if poller.known = known; err == nil && len(known) > 0 {
+		poller.known = known
+		if err == nil && len(known) > 0 {
 			poller.preferred = known[rand.N(len(known))] //nolint:gosec // not a secret
 		}
 		return err

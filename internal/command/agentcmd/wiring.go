@@ -143,7 +143,8 @@ func wire(
 	}
 	p.agent.ReportRestartRequired(config.WaitForRestart(c, wanted))
 	rest := restOptions(c, p.identity, keys)
-	if rest.Listeners = p.openListeners(c, f, log); f.underInit || p.predecessor != nil {
+	rest.Listeners = p.openListeners(c, f, log)
+	if f.underInit || p.predecessor != nil {
 		rest.StartupWait = time.Second
 	}
 	if p.rest, err = restapi.New(rest, p.agent, reg, log.Named("restapi")); err != nil {

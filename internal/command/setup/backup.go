@@ -318,7 +318,7 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 		return probeResult{Problem: "the repository is empty", Hint: "check the location, and that its storage is mounted"}
 	case r.Cluster == "" && len(names) > 1:
 		return probeResult{Problem: "the repository has several clusters: " + list, Hint: "choose one with --cluster"}
-	case r.Cluster != "" && !slices.Contains(names, r.Cluster):
+	case r.Cluster != "" && !slices.Contains(names, r.Settings.StanzaFor(r.Cluster)):
 		return probeResult{
 			Problem: "the repository has no cluster " + r.Cluster + ", only " + list,
 			Hint:    "check the location, and --cluster or the token",

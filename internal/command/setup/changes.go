@@ -55,9 +55,12 @@ func (p *plan) repair(ctx context.Context, console Console) (changes []change, _
 		return nil, err
 	}
 	for _, u := range updates {
-		if u.edited && !p.flags.Force {
-			fmt.Fprintf(console.Err, "Warning: %s is generated, but was edited. To resolve that,\n%s.\n\n",
-				u.path, h.editedHint())
+		err := h.checkEdit(u, p.flags.Force)
+		if u.pending { // it may be in effect
+			err = errhint.With(fmt.Errorf("an interrupted command has written %s", u.path), "repeat that command")
+		}
+		if err != nil {
+			fmt.Fprintf(console.Err, "Warning: %s\n\n", errhint.Text(err))
 			continue
 		}
 		changes = append(changes, u.change())
@@ -174,10 +177,13 @@ func (p *plan) fileChanges(console Console) (changes []change, rewritesConfig bo
 	if err != nil {
 		return nil, false, err
 	}
+	p.Pending = nil
+	if p.old != nil && len(updates) > 0 {
+		changes = append(changes, change{apply: func() error { return p.announce(updates) }})
+	}
 	for _, u := range updates {
-		if u.edited && !p.flags.Force {
-			return nil, false, errhint.With(fmt.Errorf("%s is generated, but was edited; nothing was changed", u.path),
-				"%s", p.editedHint())
+		if err := p.checkEdit(u, p.flags.Force); err != nil {
+			return nil, false, err
 		}
 		changes = append(changes, u.change())
 		rewritesConfig = rewritesConfig || u.path == p.configFile
@@ -284,8 +290,8 @@ func (p *plan) restartChanges(ctx context.Context, rewritesConfig bool) []change
 	case rewritesConfig:
 		changes = append(changes, systemctl(ctx, "Reloaded pgha-agent.", "reload", "pgha-agent"))
 	}
-	keepalived := p.path("vip/keepalived.conf")
-	if p.VIP != "" && p.Checksums[keepalived] != p.old.Checksums[keepalived] && running("pgha-vip") {
+	inEffect, _ := os.ReadFile("/run/pgha-vip/keepalived.conf") // the unit copies it when it starts
+	if p.VIP != "" && checksum(string(inEffect)) != p.Checksums[p.path("vip/keepalived.conf")] && running("pgha-vip") {
 		changes = append(changes, systemctl(ctx, "Restarted pgha-vip.", "try-restart", "pgha-vip"))
 	}
 	return changes

@@ -15,6 +15,7 @@ import (
 	"os/user"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -195,8 +196,8 @@ func (h *host) poolerCertificate() (string, error) {
 type update struct {
 	file
 	present string
-	// edited is set if init has not written the present content.
-	edited bool
+	// edited is set if init has not written the present content, and pending if an unfinished command has.
+	edited, pending bool
 }
 
 // updates compares files with the disk, and records their checksums in h. It changes no file.
@@ -213,8 +214,10 @@ func (h *host) updates(files []file) (updates []update, _ error) {
 		if err := f.checkDirectory(); err != nil {
 			return nil, err
 		}
-		edited := len(present) > 0 && checksum(string(present)) != written[f.path]
-		updates = append(updates, update{file: f, present: string(present), edited: edited})
+		sum := checksum(string(present))
+		pending := slices.Contains(h.Pending, sum)
+		edited := len(present) > 0 && sum != written[f.path] && !pending
+		updates = append(updates, update{file: f, present: string(present), edited: edited, pending: pending})
 	}
 	return updates, nil
 }
@@ -239,13 +242,23 @@ func (u update) difference() string {
 	}
 	text := diff.Diff(u.path, []byte(u.present), u.path+" (generated)", []byte(u.text))
 	_, text, _ = bytes.Cut(text, []byte("\n")) // the first line repeats the names
-	return regexp.MustCompile(`(?im)(password|token|webhook|url)(:|=| ').*$`).ReplaceAllString(string(text), "$1$2 …")
+	return regexp.MustCompile(`(?im)((?:passw|secret|key|token|url)\w*)(:|=| ').*$`).
+		ReplaceAllString(string(text), "$1$2 …")
 }
 
-// editedHint is the remedy for an edit of a generated file.
-func (h *host) editedHint() string {
-	return "move your settings to " + config.LocalFile(h.configFile) + " or " + h.path("pooler.local.env") +
-		",\nand run pgha-agent init --force, which keeps a copy of your version"
+// checkEdit returns an error if writing u would discard an edit. With force, it does so only for the cluster secret,
+// without which the member could be locked out.
+func (h *host) checkEdit(u update, force bool) error {
+	err := fmt.Errorf("%s is generated, but was edited", u.path)
+	switch {
+	case u.edited && u.path == h.path("cluster.secret"):
+		return errhint.With(err, "to restore the secret of the token, move the file away and run pgha-agent init\n"+
+			"to replace the secret, use pgha-agent rotate-token")
+	case u.edited && !force:
+		return errhint.With(err, "move your settings to %s or %s\nthen run pgha-agent init --force, which keeps a copy",
+			config.LocalFile(h.configFile), h.path("pooler.local.env"))
+	}
+	return nil
 }
 
 // checkDirectory refuses a directory in which another user, such as postgres, could redirect root's write with a link.

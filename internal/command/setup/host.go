@@ -109,6 +109,8 @@ type host struct {
 
 	// Checksums has the SHA-256 sum of each generated file, by path. It tells an edited file from an outdated one.
 	Checksums map[string]string `json:"checksums,omitempty"`
+	// Pending has the sums of the files that an unfinished command may have written.
+	Pending []string `json:"pending,omitempty"`
 
 	configFile string // the path of pgha.yml
 	stored     string // the content of host.json when it was last read or written
@@ -173,6 +175,27 @@ func (h *host) save() error {
 	f := h.document()
 	h.stored = f.text
 	return f.write()
+}
+
+// announce adds the sums of updates to Pending in the stored description. It precedes their writes, so that they do
+// not count as edits after an interruption.
+func (h *host) announce(updates []update) error {
+	stored := &host{configFile: h.configFile}
+	if err := json.Unmarshal([]byte(h.stored), stored); err != nil {
+		return err
+	}
+	n := len(stored.Pending)
+	for _, u := range updates {
+		if sum := checksum(u.text); sum != stored.Checksums[u.path] {
+			stored.Pending = append(stored.Pending, sum)
+		}
+	}
+	if len(stored.Pending) == n {
+		return nil
+	}
+	err := stored.save()
+	h.stored = stored.stored
+	return err
 }
 
 // lock excludes other commands that change this host, such as a rotation. It fails if one has done so since h was read.

@@ -40,7 +40,9 @@ func writeFiles(t *testing.T, p *plan) (texts []string) {
 		changes = append(changes, p.saveChanges()...)
 	}
 	for _, c := range changes {
-		texts, err = append(texts, c.text), errors.Join(err, c.apply())
+		if err = errors.Join(err, c.apply()); c.text != "" {
+			texts = append(texts, c.text)
+		}
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -122,6 +124,13 @@ func TestRepair_RestoresEachFileAndKeepsEdits(t *testing.T) {
 			t.Errorf("a run with flags would replace the edited %s", f.path)
 		}
 		repairHost(t, p, true)
+		if f.path == p.path("cluster.secret") {
+			if readTestFile(f.path) != edited {
+				t.Error("--force has replaced the secret")
+			}
+			writeTestFile(t, f.path, f.text)
+			continue
+		}
 		if readTestFile(f.path) != f.text || readTestFile(f.path+".edited") != edited {
 			t.Errorf("--force did not replace %s, or kept no copy", f.path)
 		}
@@ -221,6 +230,44 @@ func TestChangedPlan_MovesEveryUseOfTheAddress(t *testing.T) {
 	}
 }
 
+func TestChanges_InterruptedMoveIsNoEdit(t *testing.T) {
+	first := newHost(t, func(*Options) {})
+	writeFiles(t, first)
+	changes, _, err := mustPlanAgain(t, first, Options{Address: "10.0.0.21"}).fileChanges(Console{Err: io.Discard})
+	for _, c := range changes { // the description is not saved
+		err = errors.Join(err, c.apply())
+	}
+	if n, warning := repairHost(t, first, true); err != nil || n != 0 || !strings.Contains(warning, "interrupted") {
+		t.Errorf("a repair has %d changes, the warning %q and the error %v", n, warning, err)
+	}
+	writeFiles(t, mustPlanAgain(t, first, Options{Address: "10.0.0.22"}))
+	if n, warning := repairHost(t, first, false); n != 0 || warning != "" {
+		t.Errorf("after the next move, a repair has %d changes and the warning %q", n, warning)
+	}
+}
+
+func TestLocalFile_ReplacesSourceOfEarlierRestore(t *testing.T) {
+	p := newHost(t, func(o *Options) { o.Backup = "/mnt/backups" })
+	p.flags.ToTime = "2026-01-05 14:30:00+01"
+	restoreFrom(t, p, "")
+	writeTestFile(t, config.LocalFile(p.configFile), "bootstrap: {data_source: {cluster: main}}\n")
+	c, err := p.loadConfig()
+	if err != nil || c.Bootstrap.DataSource.ToTime+c.Bootstrap.DataSource.TakeOverAt != "" || len(c.Bootstrap.DCS) == 0 {
+		t.Errorf("got %+v, %v", c, err)
+	}
+}
+
+func printedToken(t *testing.T, p *plan) string {
+	t.Helper()
+	var out strings.Builder
+	p.flags.Format = "text"
+	if err := p.print(t.Context(), &out, nil); err != nil {
+		t.Fatal(err)
+	}
+	_, text, _ := strings.Cut(out.String(), "    echo ")
+	return strings.Fields(text)[0]
+}
+
 // saveSettings stores the cluster's settings as the agent does.
 func saveSettings(t *testing.T, p *plan, text string) {
 	t.Helper()
@@ -235,12 +282,16 @@ func TestChangedPlan_TokenHasCurrentMembersAndSettings(t *testing.T) {
 	if bytes.Contains(configuration(t, first), []byte(keyOf(first.Secrets[0]))) {
 		t.Error("the configuration contains the secret")
 	}
-	saveSettings(t, first, `{"synchronous_mode": true, "pgha": {"backup": {"to": "/mnt/new"}}}`)
+	saveSettings(t, first, `{"synchronous_mode": true, "pgha": {"adopted": "1", "backup": {"to": "/mnt/new"}}}`)
 	members := []string{"10.0.0.5:2379", "10.0.0.1:2379", "[fd00::4]:2379"}
 	if err := config.SaveAddresses(first.config.EtcdMembersFile(), members); err != nil {
 		t.Fatal(err)
 	}
-	_, c, err := parseToken(mustPlanAgain(t, first, first.flags).token()) // the first command remains valid
+	p := mustPlanAgain(t, first, first.flags) // the first command remains valid
+	if texts := writeFiles(t, p); len(texts) > 0 {
+		t.Errorf("the repeated command has changed the host: %q", texts)
+	}
+	_, c, err := parseToken(printedToken(t, p))
 	if err != nil || c.SynchronousMode != "on" || c.Backup != "/mnt/new" || fmt.Sprint(c.Hosts) != "[10.0.0.1 10.0.0.5 fd00::4]" {
 		t.Errorf("got %+v, %v", c, err)
 	}
@@ -256,7 +307,7 @@ func TestToken_CarriesListOfRepositories(t *testing.T) {
 		{"name": "repo1", "volume": {"path": "/mnt/a"}}, {"name": "repo2", "volume": {"path": "/mnt/b"}}]}}}}`)
 	p := mustPlanAgain(t, first, Options{})
 	p.BackupOptions = parseBackupOptions("[global]\n# a comment\nrepo2-cipher-pass = a=b\nprocess-max=2\n")
-	second, _ := load(t, Options{Token: p.token(), Config: DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15"))
+	second, _ := load(t, Options{Token: printedToken(t, p), Config: DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15"))
 	if len(second.backup.PgBackRest.Repos) != 2 || fmt.Sprint(second.BackupOptions) != "map[repo2-cipher-pass:a=b]" {
 		t.Errorf("got %+v and %v", second.backup.PgBackRest, second.BackupOptions)
 	}

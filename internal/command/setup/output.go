@@ -43,6 +43,9 @@ continue on one copy, with which they would be lost:
 
 // print prints the result of init. The keys of --output json are documented in docs/reference/pghactl-output.md.
 func (p *plan) print(ctx context.Context, out io.Writer, changes []change) error {
+	if p.current != nil {
+		p.takeState(p.current)
+	}
 	if p.flags.Format == "text" {
 		_, err := io.WriteString(out, p.nextSteps(ctx))
 		return err

@@ -22,6 +22,8 @@ type plan struct {
 	*host
 	old   *host // as it is stored, or nil on a new host
 	flags Options
+	// current has the cluster's present state for the output, if this run keeps the stored one; see takeState.
+	current *host
 	// config is the agent's configuration, with the operator's own file. On a new host, finish sets it.
 	config *config.Config
 	// settings holds the cluster's settings before this run, as far as they are known.
@@ -245,8 +247,13 @@ func existingPlan(o Options, old *host) (_ *plan, err error) {
 	p.settings.Clients = config.Clients{VIP: p.VIP, DNSName: p.DNSName}
 	if text, err := readPostgresFile(filepath.Join(p.config.Pgha.StateDir, config.SavedDynamicFile)); err == nil {
 		if settings, _, err := config.ParseDynamic(text); err == nil {
-			p.settings = settings
-			p.takeSettings(settings)
+			choices := p.Choices
+			choices.takeSettings(settings)
+			choices.Adopted = old.Adopted // it selects pgha's roles, which an edit of the settings does not create
+			// The agents tolerate some invalid settings, which must not prevent a recovery either.
+			if choices.validate() == nil {
+				p.settings, p.Choices = settings, choices
+			}
 		}
 	}
 	version, _ := readPostgresFile(filepath.Join(p.DataDir, "PG_VERSION")) // it is missing before the first start
@@ -307,6 +314,9 @@ func changedPlan(ctx context.Context, o Options, m machine, old *host) (*plan, e
 		return p, p.move(ctx, m)
 	}
 	if !o.Join {
+		current := *p.host
+		p.current = &current
+		p.takeState(old)
 		return p, nil
 	}
 	p.Members = slices.Concat(p.Members, p.Seeds, tokenHosts) // any of them may lead to the cluster
@@ -320,6 +330,16 @@ func changedPlan(ctx context.Context, o Options, m machine, old *host) (*plan, e
 		p.Seeds = p.Hosts
 	}
 	return p, nil
+}
+
+// takeState copies the values that follow the running cluster, and that only the token and the connection strings need.
+// They are stored by a join or a move, so that repeating any other command changes nothing.
+func (h *host) takeState(from *host) {
+	h.Hosts, h.Members = from.Hosts, from.Members
+	h.WitnessHost = from.WitnessHost
+	h.PGVersion = from.PGVersion
+	h.SynchronousMode = from.SynchronousMode
+	h.Backup, h.PgBackRest = from.Backup, from.PgBackRest
 }
 
 // checkToken compares --token with the host, and returns its hosts. With --join, a witness takes the secret of a new
@@ -401,12 +421,13 @@ func (p *plan) move(ctx context.Context, m machine) error {
 	from, to := p.Address, p.flags.Address
 	listen, local := m.listenAddress(ctx, to)
 	_, wasLocal := m.listenAddress(ctx, from)
+	others := slices.Concat(p.Hosts, p.Members) // after an interrupted move, they have the new address of a voter
 	switch behindNAT := p.EtcdListen == anyAddress && !wasLocal; {
 	case p.flags.Join:
 		return flagError("address", to, p.configFile+" has "+strconv.Quote(from), "to change the address, omit --join")
 	case !isHost(to) || len(p.Hosts) > 1 && validateHosts([]string{from, to}) != nil:
 		return flagError("address", to, "the other members cannot connect to this address", addressHint)
-	case to == p.VIP || slices.Contains(slices.Concat(p.Hosts, p.Members), to) && !local:
+	case to == p.VIP || !local && slices.Contains(others, to) && (!p.Voter || slices.Contains(others, from)):
 		return flagError("address", to, "another host of the cluster has this address", addressHint)
 	case !local && !behindNAT:
 		return flagError("address", to, "not an address of this host", "give the host its new address first")

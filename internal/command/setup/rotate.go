@@ -404,10 +404,16 @@ func rotateFiles(configFile string, r tokenrotation.Request) error {
 	if r.Step == tokenrotation.Check {
 		return h.checkRotation(updates)
 	}
+	if err := h.announce(updates); err != nil {
+		return err
+	}
 	for _, u := range updates {
 		if err := u.change().apply(); err != nil {
 			return err
 		}
+	}
+	if r.Step == tokenrotation.Files { // the rotation has replaced every file that an earlier one may have written
+		h.Pending = nil
 	}
 	return h.save()
 }
@@ -441,8 +447,10 @@ func (h *host) rotate(r tokenrotation.Request) error {
 
 // checkRotation refuses a rotation that would discard an edit, keep an old password, or lock the poolers' clients out.
 func (h *host) checkRotation(updates []update) error {
-	if i := slices.IndexFunc(updates, func(u update) bool { return u.edited }); i >= 0 {
-		return errhint.With(fmt.Errorf("%s is generated, but was edited", updates[i].path), "on that host, %s", h.editedHint())
+	for _, u := range updates {
+		if err := h.checkEdit(u, false); err != nil {
+			return err
+		}
 	}
 	c, err := h.loadConfig()
 	if err != nil {

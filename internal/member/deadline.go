@@ -88,7 +88,8 @@ func (fd *fencerDeadline) extend(ctx context.Context, leadership election.Leader
 			return false
 		}
 	case lease.Renew:
-		err := fd.Fencer.renew(ctx, fd.facts.Armed, leadership.Lease, leadership.Revision, fd.token(leadership).Until)
+		until := leadership.FenceAt(fd.facts.MarginOf(leadership))
+		err := fd.Fencer.renew(ctx, fd.facts.Armed, leadership.Lease, leadership.Revision, until)
 		if err != nil {
 			fd.notRenewed(ctx, err)
 			return false
@@ -106,7 +107,8 @@ func (fd *fencerDeadline) notRenewed(ctx context.Context, err error) {
 	// A concurrent release may have disarmed the fencer.
 	released := fd.facts.Armed == 0 || fd.facts.ReleasePending(fd.facts.Leadership.Revision)
 	if !released || !errors.Is(err, fencer.ErrArmMismatch) {
-		fd.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues",
+		// The entry follows the query, because writing it to a stalled disk would use up the query's timeout.
+		defer fd.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues",
 			zap.Error(err))
 	}
 	ctx, cancel := fd.rt.WithTimeout(context.WithoutCancel(ctx), minFencerTimeout)

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -47,6 +48,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
+	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -189,5 +191,29 @@ func (m memberView) State() feature.State {
 		FailoversRepeated: slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool {
 			return p.Code == problem.FailoversRepeated
 		}),
+	}
+}
+
+// stopHooks passes the member's planned stops to the features.
+type stopHooks struct{ stops *feature.Stops }
+
+func (h stopHooks) Prepare(ctx context.Context, stop member.PlannedStop) error {
+	return h.stops.Prepare(ctx, plannedStop(stop))
+}
+
+func (h stopHooks) Hold(ctx context.Context, stop member.PlannedStop) error {
+	return h.stops.Hold(ctx, plannedStop(stop))
+}
+
+func (h stopHooks) End(stop member.PlannedStop, err error) { h.stops.End(plannedStop(stop), err) }
+
+func plannedStop(s member.PlannedStop) feature.PlannedStop {
+	kinds := map[election.JobKind]feature.StopKind{
+		election.JobHandOver: feature.StopSwitchover, election.JobStop: feature.StopShutdown,
+		election.JobRestart: feature.StopRestart,
+	}
+	return feature.PlannedStop{
+		Kind: kinds[s.Job], Primary: s.Primary, Successor: s.Successor, Final: s.Final, Required: s.Required,
+		WithoutPoolers: s.WithoutPoolers,
 	}
 }

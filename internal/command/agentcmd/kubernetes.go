@@ -3,9 +3,14 @@ package agentcmd
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -61,4 +66,56 @@ func apiUnavailable(err error) bool {
 	status, responded := errors.AsType[*kube.StatusError](err)
 	_, failed := errors.AsType[*url.Error](err)
 	return failed || responded && status.Code >= http.StatusInternalServerError
+}
+
+func newGatewayCommand() *cobra.Command {
+	var lease, secrets, copyFile string
+	cmd := &cobra.Command{
+		Use:   "gateway SOCKET ROLE_LABEL",
+		Short: "Send an agent's requests to the Kubernetes API server",
+		Long: `Runs in the only container of a member's pod that has the service account's token. On a Unix socket
+it accepts the requests that the agent needs: reading pods and StatefulSets, setting ROLE_LABEL and
+the proxies' label, deleting pods, and creating Events. It also reads and writes the Secrets of
+declared roles, and stores rotated passwords. It refuses all other requests, so the database's
+container can neither read other Secrets nor change the image of a pod.
+
+It also lets the agent enlarge its own volume claims, up to the size that the StatefulSet allows.
+With --secrets, it keeps a copy of the generated Secrets and restores them if they are lost.
+
+The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are set.`,
+		Example:       "  pgha-agent gateway /run/pgha-gateway/socket role",
+		Args:          cobra.ExactArgs(2),
+		SilenceErrors: true, SilenceUsage: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			api, err := kube.InCluster()
+			if err != nil {
+				return err
+			}
+			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
+			defer stop()
+			if err := os.Remove(args[0]); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return fmt.Errorf("could not remove the previous socket: %w", err)
+			}
+			listener, err := (&net.ListenConfig{}).Listen(ctx, "unix", args[0])
+			if err != nil {
+				return err
+			}
+			if secrets != "" {
+				go api.ReconcileSecrets(secrets, copyFile, func(message string) { cmd.PrintErrln(message) }).Run(ctx)
+			}
+			server := &http.Server{Handler: api.Gateway(args[1], lease), ReadHeaderTimeout: 5 * time.Second}
+			context.AfterFunc(ctx, func() { _ = server.Close() })
+			if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+				return err
+			}
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&lease, "lease", "",
+		"also allow the use of the Lease with this `name` as the consensus store")
+	cmd.Flags().StringVar(&secrets, "secrets", "",
+		"`file` that lists the generated Secrets; see pgha-agent credentials")
+	cmd.Flags().StringVar(&copyFile, "copy", "", "`file` in which to keep the copy of those Secrets")
+	cmd.MarkFlagsRequiredTogether("secrets", "copy")
+	return cmd
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"golang.org/x/sys/unix"
@@ -25,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
+	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -401,5 +404,141 @@ func statusLine(text string) string { return "STATUS=" + safetext.Truncate(safet
 func notify(log *zap.Logger, state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {
 		log.Debug("could not notify systemd", zap.Error(err))
+	}
+}
+
+// openListeners returns the REST API's socket if the previous agent's stand-in or PID 1 has kept it open, or else nil.
+func (p *parts) openListeners(c *config.Config, f flags, log *zap.Logger) (listeners []net.Listener) {
+	if f.underInit {
+		listeners = inheritedListener(c)
+	}
+	var err error
+	if p.predecessor, err = standin.Claim(c.Pgha.StateDir, c.RestAPI.Listen); err == nil {
+		closeListeners(listeners)
+		return []net.Listener{p.predecessor.Listener}
+	}
+	if !errors.Is(err, standin.ErrNone) {
+		log.Warn("could not take over from the stand-in of the previous agent", zap.Error(err))
+	}
+	return listeners
+}
+
+func closeListeners(listeners []net.Listener) {
+	for _, l := range listeners {
+		_ = l.Close() // it was never served
+	}
+}
+
+// serveREST starts the REST API and this agent's stand-in. If the previous agent's stand-in is serving, it does so in
+// the background, once the agent is ready to take over.
+func (p *parts) serveREST(ctx context.Context, log *zap.Logger) (*standin.Supervisor, error) {
+	supervisor := &standin.Supervisor{
+		Agent: p.agent, REST: p.rest, Changed: p.agent.Published(), Log: log,
+		StateDir: p.started.Pgha.StateDir, DataDir: p.started.PostgreSQL.DataDir,
+	}
+	if p.predecessor == nil {
+		if err := p.rest.Start(); err != nil {
+			return nil, err
+		}
+		go supervisor.Run(ctx)
+		return supervisor, nil
+	}
+	go func() {
+		p.predecessor.AwaitReady(ctx, p.agent)
+		if ctx.Err() != nil || p.rest.Start() != nil {
+			return // this agent is exiting too
+		}
+		p.predecessor.Release()
+		log.Info("took over the REST API port from the stand-in")
+		supervisor.Run(ctx)
+	}()
+	return supervisor, nil
+}
+
+// The agent's supervisor restarts it when its decision loop stalls; PostgreSQL keeps running. In a container, PID 1
+// reads heartbeats from the descriptor heartbeatFD. On a host, systemd uses WatchdogSec=.
+
+// sendHeartbeats notifies the supervisor while the decision loop makes progress, until ctx is canceled.
+func sendHeartbeats(ctx context.Context, node restapi.Observer, pipe *os.File, log *zap.Logger) {
+	watched, err := daemon.SdWatchdogEnabled(false)
+	if pipe == nil && (err != nil || watched == 0) {
+		return
+	}
+	tick := time.NewTicker(fencerd.HeartbeatInterval)
+	defer tick.Stop()
+	for {
+		if st := node.State(); node.Now() < st.NextLoop+st.TTL {
+			if pipe != nil {
+				_, _ = pipe.Write([]byte{'.'}) // an error means that no supervisor is reading
+			}
+			if watched != 0 {
+				notify(log, daemon.SdNotifyWatchdog)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// aliveTimeout is shorter than Kubernetes' default probe timeout of one second.
+const aliveTimeout = 800 * time.Millisecond
+
+func newAliveCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "alive [CONFIG.yml]",
+		Short: "Check that the local fencer responds (for a liveness probe)",
+		Long: `Exits with status 0 if the fencer responds. Use it where a policy requires a liveness probe.
+
+It deliberately ignores PostgreSQL and the consensus store: neither a long recovery nor an outage of
+the store is a reason to kill the container. The fencer itself restarts an agent that hangs.`,
+		Example:       "  pgha-agent alive /etc/pgha/pgha.yml",
+		Args:          cobra.MaximumNArgs(1),
+		SilenceErrors: true, SilenceUsage: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			path := os.Getenv("PGHACTL_CONFIG_FILE") // set in the container image
+			if len(args) > 0 {
+				path = args[0]
+			}
+			c, err := config.LoadClient(path, os.Environ())
+			if err != nil {
+				return err
+			}
+			if c.Pgha.StateDir == "" {
+				return errors.New("could not locate the fencer: postgresql.data_dir is not set")
+			}
+			ctx, cancel := context.WithTimeout(cmd.Context(), aliveTimeout)
+			defer cancel()
+			if err := fencer.Ping(ctx, c.Pgha.StateDir); err != nil {
+				return fmt.Errorf("could not reach the fencer: %w", err)
+			}
+			return nil
+		},
+	}
+}
+
+// While a shutdown advances, systemd is notified at this interval to allow at least stopExtension more.
+const (
+	stopExtensionInterval = 5 * time.Second
+	stopExtension         = 3 * time.Minute
+)
+
+// extendStopTimeout keeps systemd from killing the agent at TimeoutStopSec= as long as progress changes. It returns
+// when ctx ends.
+func extendStopTimeout(ctx context.Context, progress func() time.Duration, notify func(state string)) {
+	tick := time.NewTicker(stopExtensionInterval)
+	defer tick.Stop()
+	for last := progress(); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if now := progress(); now != last {
+			last = now
+			notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", stopExtension.Microseconds()))
+		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/security"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // loadIdentity loads the certificate of pgha.tls, if it is set, and writes the files for PostgreSQL.
@@ -142,4 +143,121 @@ cluster, so every member gets the same result. It is only as strong as the passw
 	cmd.Flags().StringVar(&cluster, "cluster", "", "with --from-password: name (scope) of the cluster")
 	cmd.MarkFlagsRequiredTogether("from-password", "cluster")
 	return cmd
+}
+
+// Names of the files that issueServerCertificate writes.
+const (
+	issuedCert = "tls.crt"
+	issuedKey  = "tls.key"
+	issuedCA   = "ca.crt"
+)
+
+func newTLSIssueCommand() *cobra.Command {
+	var hosts []string
+	var dir, user string
+	cmd := &cobra.Command{
+		Use:   "issue --hosts NAME,... --out DIR [CONFIG.yml]",
+		Short: "Issue a certificate for a connection pooler",
+		Long: `Writes tls.crt, tls.key and ca.crt into DIR, from the cluster secret. The certificate is valid for ten
+years, and has a CA of its own, so it does not pass as a member's. ca.crt verifies PostgreSQL and
+the poolers.
+
+The secret is that of PGHA_CLUSTER_SECRET, PGHA_CLUSTER_SECRET_FILE or the configuration, which is
+` + setup.DefaultConfig + ` by default.`,
+		Example: "  pgha-agent tls issue --hosts db.example.com,10.0.0.5 --out /var/lib/postgresql/pooler-tls",
+		Args:    cobra.MaximumNArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			if err := dropPrivileges(user); err != nil {
+				return err
+			}
+			secret := config.TLS{
+				Secret:     config.NewSecret(os.Getenv("PGHA_CLUSTER_SECRET")),
+				SecretFile: os.Getenv("PGHA_CLUSTER_SECRET_FILE"),
+			}
+			if len(args) > 0 || !secret.Enabled() {
+				c, err := config.LoadClient(append(args, setup.DefaultConfig)[0], os.Environ())
+				if err != nil {
+					return withAccessHint(err)
+				}
+				secret = c.Pgha.TLS
+			}
+			return issueServerCertificate(secret, hosts, dir)
+		},
+	}
+	cmd.Flags().StringSliceVar(&hosts, "hosts", nil, "names and IP addresses at which clients reach the server")
+	cmd.Flags().StringVar(&dir, "out", "", "directory for the files")
+	addUserFlag(cmd, &user)
+	cmd.MarkFlagsOneRequired("hosts")
+	cmd.MarkFlagsOneRequired("out")
+	return cmd
+}
+
+func issueServerCertificate(t config.TLS, hosts []string, dir string) error {
+	secret := t.Secret.Reveal()
+	if t.SecretFile != "" {
+		data, err := os.ReadFile(t.SecretFile)
+		if err != nil {
+			return withAccessHint(fmt.Errorf("could not read the cluster secret: %w", err))
+		}
+		secret = string(data)
+	}
+	if secret == "" {
+		return errhint.With(errors.New("the cluster has no secret"),
+			"with your own CA, have that CA issue the certificate")
+	}
+	identity, err := pki.Load(pki.Options{Secret: secret})
+	if err != nil {
+		return err
+	}
+	cert, key, err := pki.IssueServer(secret, "pgha pooler", hosts)
+	if err != nil {
+		return err
+	}
+	if err = os.MkdirAll(dir, 0o700); err == nil {
+		write := func(name string, data []byte) error { return os.WriteFile(filepath.Join(dir, name), data, 0o600) }
+		err = errors.Join(write(issuedKey, key), write(issuedCert, cert), write(issuedCA, identity.BundlePEM()))
+	}
+	if err != nil {
+		return errhint.With(fmt.Errorf("could not write the certificate: %w", err),
+			"user %s must be able to write to %s", currentUser(), dir)
+	}
+	return nil
+}
+
+// memberKeys holds the keys with which this member proves its membership. It is not safe for concurrent use.
+type memberKeys struct {
+	ring     *memberkey.Ring
+	password string
+	openRing func(password string) *memberkey.Ring
+}
+
+// open returns the keys at startup. It derives a new key first, because the timeouts of the first requests, such as
+// the probe for a duplicate name, must not include that.
+func (k *memberKeys) open(c *config.Config, log *zap.Logger) *memberkey.Ring {
+	k.openRing = func(password string) *memberkey.Ring {
+		return memberkey.Open(c.Pgha.StateDir, password, c.Scope, func(err error) {
+			log.Warn("could not save the member key; change the replication password on all members at once",
+				zap.Error(err))
+		})
+	}
+	k.password = c.MemberPassword()
+	k.ring = k.openRing(k.password)
+	k.ring.Prepare()
+	return k.ring
+}
+
+// reload returns the keys for a reloaded configuration. It derives a new key first, so that no request waits for that.
+func (k *memberKeys) reload(c *config.Config) *memberkey.Ring {
+	if password := c.MemberPassword(); password != k.password {
+		k.password, k.ring = password, k.openRing(password)
+		k.ring.Prepare()
+	}
+	return k.ring
+}
+
+// inEffect returns a reloaded configuration with the sections of the startup that change only with a restart.
+func (p *parts) inEffect(reloaded *config.Config) *config.Config {
+	c := *reloaded
+	c.Pgha = p.started.Pgha
+	return &c
 }

@@ -273,7 +273,8 @@ func (f file) checkDirectory() error {
 }
 
 func (f file) write() error {
-	dir, mode, group := filepath.Dir(f.path), os.FileMode(0o600), -1
+	dir := filepath.Dir(f.path)
+	mode, group := os.FileMode(0o600), -1
 	var err error
 	if f.public {
 		mode = 0o644

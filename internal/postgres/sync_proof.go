@@ -357,7 +357,8 @@ func (c *canary) loop(ctx context.Context) {
 			return
 		case <-t.C:
 		}
-		if _, c.err = c.conn.Exec(ctx, canarySQL); c.err != nil {
+		_, c.err = c.conn.Exec(ctx, canarySQL)
+		if c.err != nil {
 			return
 		}
 		c.returned.Add(1)

@@ -319,7 +319,8 @@ type streak struct {
 
 // lasting returns found if at least tolerance checks before it have had the same result.
 func (s *streak) lasting(found []problem.Problem, tolerance int) []problem.Problem {
-	if s.repeats++; !slices.EqualFunc(found, s.last, problem.Problem.Same) {
+	s.repeats++
+	if !slices.EqualFunc(found, s.last, problem.Problem.Same) {
 		*s = streak{last: found}
 	}
 	if s.repeats < tolerance {

@@ -111,12 +111,12 @@ func (c *Client) checkParameters(
 		for _, p := range batch {
 			switch {
 			case rejected[p.Name] != "":
-				findings = append(findings, overridable(strict, p.Path, p.Path+": "+rejected[p.Name], ""))
+				findings = append(findings, overridable(strict, p.Path, p.Path+": "+rejected[p.Name]))
 			case !checked && !p.Known():
-				findings = append(findings, overridable(strict, p.Path, p.Path+": not a PostgreSQL parameter", ""))
+				findings = append(findings, overridable(strict, p.Path, p.Path+": not a PostgreSQL parameter"))
 			case !checked:
 				findings = append(findings,
-					overridable(false, p.Path, p.Path+": no member could validate the value", ""))
+					overridable(false, p.Path, p.Path+": no member could validate the value"))
 			}
 		}
 		changed = later

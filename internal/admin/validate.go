@@ -80,7 +80,7 @@ func ValidateConfig(change ConfigChange) []problem.Problem {
 		if blocks {
 			p.Instead = ""
 		}
-		v.findings = append(v.findings, overridable(blocks, p.Path, p.Error(), ""))
+		v.findings = append(v.findings, overridable(blocks, p.Path, p.Error()))
 	}
 	return v.findings
 }
@@ -103,8 +103,8 @@ func finding(severity problem.Severity, setting, summary, remedy string) problem
 }
 
 // overridable returns a finding about a setting that agents would ignore or replace with a usable one.
-func overridable(blocks bool, setting, summary, remedy string) problem.Problem {
-	p := finding(criticalIf(blocks), setting, summary, remedy)
+func overridable(blocks bool, setting, summary string) problem.Problem {
+	p := finding(criticalIf(blocks), setting, summary, "")
 	p.Code = problem.DynamicConfigInvalidKey
 	return p
 }

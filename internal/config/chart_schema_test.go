@@ -34,7 +34,8 @@ func chartRuleOf(s setting) chartRule {
 		flag   = `true|false|on|off|yes|no|1|0`
 		period = `\+?((\d+\.?\d*|\.\d+) *(ns|us|µs|ms|s|sec|m|min|h|d)?)+`
 	)
-	rule, text := chartRule{remedy: s.want()}, ""
+	rule := chartRule{remedy: s.want()}
+	var text string
 	switch name := s.typeName(); {
 	case s.choices() != nil:
 		text = strings.Join(s.list("values"), "|")

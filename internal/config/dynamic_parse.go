@@ -52,7 +52,7 @@ func Ineffective(text []byte) Problems {
 	r := &dynamicReader{}
 	d, err := r.parse(text)
 	if err != nil {
-		return nil
+		return nil //nolint:nilerr // ParseDynamic reports it
 	}
 	all := slices.Concat(r.warnings, Effective(&Config{}, d).Warnings, r.foreign)
 	return slices.DeleteFunc(all, func(p Problem) bool { return p.Kind == Doubtful })

@@ -93,7 +93,7 @@ func Print(path string, environ []string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	mergeEnvironment(root, environ)
+	_ = mergeEnvironment(root, environ) // Load reports the unknown variables
 	root.hideSecrets()
 	for _, s := range bind("", &Config{}).all() {
 		if n := root.lookup(s.path); n != nil && s.field.Type() == reflect.TypeFor[Secret]() {

@@ -73,7 +73,8 @@ func (l logger) Debug(message string, fields ...zap.Field) { l.add(zap.DebugLeve
 func (l logger) Info(message string, fields ...zap.Field)  { l.add(zap.InfoLevel, message, fields) }
 func (l logger) Warn(message string, fields ...zap.Field)  { l.add(zap.WarnLevel, message, fields) }
 func (l logger) Error(message string, fields ...zap.Field) { l.add(zap.ErrorLevel, message, fields) }
-func (l logger) With(fields ...zap.Field) logger           { return logger{l.mu, l.impl.With(fields...)} }
+
+func (l logger) With(fields ...zap.Field) logger { return logger{l.mu, l.impl.With(fields...)} }
 
 func (l logger) add(level zapcore.Level, message string, fields []zap.Field) {
 	if checked := l.impl.Check(level, message); checked != nil {

@@ -30,8 +30,14 @@ func TestEnvironment_EveryCallReleasesLock(t *testing.T) {
 	trace := new(lockTrace)
 	mu := &stateLock{mu: trace}
 	for _, a := range []any{
-		store{mu: mu}, peers{mu: mu}, reporter{mu: mu}, hooks{mu: mu}, stopHooks{mu: mu}, restorer{mu: mu},
-		upgrader{mu: mu}, server{mu: mu},
+		store{mu: mu},
+		peers{mu: mu},
+		reporter{mu: mu},
+		hooks{mu: mu},
+		stopHooks{mu: mu},
+		restorer{mu: mu},
+		upgrader{mu: mu},
+		server{mu: mu},
 	} {
 		for method, fn := range reflect.ValueOf(a).Methods() {
 			var args []reflect.Value

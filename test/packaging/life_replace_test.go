@@ -50,7 +50,7 @@ func (l *life) replaceHost() {
 	retired.run(documentedIn(l.t, membersPage, "systemctl disable --now pgha-agent pgha-etcd"))
 	leader.waitFor("pghactl member remove --force "+retired.name+" >/dev/null 2>&1 && echo ok", "ok")
 	retired.vanish()
-	leader.waitFor("pghactl list | grep -c 'make "+spare.name+" a voter'", "1")
+	leader.waitFor("pghactl list | grep -c 'run on "+spare.name+": pgha-agent init --join'", "1")
 	leader.show("pghactl list")
 	spare.show(documentedIn(l.t, membersPage, "pgha-agent init --join"))
 	l.hosts = []*host{leader, added, spare}

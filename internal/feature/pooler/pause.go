@@ -241,7 +241,7 @@ func (p *Pause) startRenewal(t *target) {
 
 // abort resumes the pools without waiting for the route, because nothing has changed. If that fails, a resumer does.
 func (p *Pause) abort(ctx context.Context) {
-	_ = p.end(ctx, func(t *target) error {
+	_ = p.end(func(t *target) error {
 		if !t.sent {
 			return p.withdraw(ctx, t)
 		}
@@ -254,7 +254,7 @@ func (p *Pause) abort(ctx context.Context) {
 func (p *Pause) Resume(ctx context.Context) error {
 	ctx, cancel := context.WithDeadline(ctx, p.limit)
 	defer cancel()
-	return p.end(ctx, func(t *target) error { return p.release(ctx, t) })
+	return p.end(func(t *target) error { return p.release(ctx, t) })
 }
 
 // reconnect closes the server connections of the databases in session mode, which were not paused. It uses connections
@@ -279,7 +279,7 @@ func (p *Pause) reconnect(ctx context.Context) {
 	wg.Wait()
 }
 
-func (p *Pause) end(ctx context.Context, fn func(*target) error) (err error) {
+func (p *Pause) end(fn func(*target) error) (err error) {
 	p.once.Do(func() {
 		defer p.m.pause.Store(nil)
 		defer closeAll(p.all)

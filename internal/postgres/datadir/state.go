@@ -116,15 +116,16 @@ func (d *Dir) IsLeftover() (bool, error) {
 		return false, err
 	}
 	switch mark.Operation {
-	case "clone":
+	case OpClone:
 		label, err := fsutil.ReadSmall(d.Path("backup_label"), fsutil.SmallFileMax)
 		return err == nil && mark.Label != "" && strings.Contains(string(label), mark.Label), nil
-	case "initdb":
+	case OpInit:
 		c, err := d.Control()
 		// The identifier proves nothing for a custom method, since all restores of a backup share it.
 		return err == nil && !mark.Custom && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.created(c)), nil
+	default:
+		return false, nil
 	}
-	return false, nil
 }
 
 // Begin durably writes the marker. Call it before the first change to the data directory. The operation produces a new

@@ -110,7 +110,7 @@ func (l *life) useWitness() {
 	witness.run("dpkg --install pgha_*.deb")
 	witness.vanish()
 	l.writer.finishStep("power cut of the witness")
-	leader.waitFor("pghactl list | tr -s ' \n' ' ' | grep -c -e '--join --witness'", "1")
+	leader.waitFor("pghactl list | tr -s ' \n' ' ' | grep -c -e '--join --token - --witness'", "1")
 	leader.show("pghactl list")
 	witness.powerOn()
 	l.waitHealthy()

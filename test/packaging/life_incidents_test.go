@@ -130,7 +130,7 @@ func (l *life) forceFailover() {
 
 	l.documentedOn(h, page, "pghactl failover --candidate db2").with("db2", h.name).confirmed().prints(0)
 	h.expect(sql("SELECT pg_is_in_recovery()"), "f")
-	h.waitForText("pghactl list", "commits_blocked")
+	h.waitForText("pghactl list", "all commits are blocked")
 	l.documentedOn(h, page, "pghactl allow-unprotected").confirmed().prints(0)
 	l.writer.finishStep("forced failover")
 
@@ -158,7 +158,9 @@ func (l *life) damagePages() {
 	}
 	check := l.documentedOn(leader, recoveryPage, "pghactl check-pages")
 	check.prints(1, "failed on member "+rebuilt.name, "failed on member "+repaired.name)
-	leader.waitFor(`pghactl list -o json | grep -c '"code": "data_damaged"'`, "2")
+	for _, h := range standbys {
+		leader.waitFor(`pghactl list | tr -s ' \n' ' ' | grep -cE '(CRITICAL|WARNING):[^[]*`+h.name+`[^[]*\[data_damaged'`, "1")
+	}
 
 	l.documentedOn(leader, recoveryPage, "pghactl reinit db2 --wait").with("db2", rebuilt.name).confirmed().prints(0)
 	rebuilt.waitFor(sql("SELECT count(*) FROM pages"), "10000")

@@ -21,12 +21,12 @@ func (l *life) loseTwo() {
 	standby.vanish()
 	l.writer.finishStep("loss of " + standby.name)
 	leader.run("systemctl stop --no-block pgha-etcd && systemctl kill --kill-who=main --signal=INT pgha-etcd")
-	survivor.waitFor("pghactl list 2>&1 | tr -s ' \n' ' ' | grep -c 'run pgha-agent recover'", "1")
+	survivor.waitFor("pghactl list 2>&1 | tr -s ' \n' ' ' | grep -c 'systemctl start pgha-etcd'", "1")
 	survivor.expectRefusal(command+" --force", "another host responds")
 	leader.vanish()
 	survivor.vanish() // after a restart without a quorum, its etcd serves no request
 	survivor.powerOn()
-	survivor.waitFor("pghactl list 2>&1 | tr -s ' \n' ' ' | grep -c 'run pgha-agent recover on the remaining server'", "1")
+	survivor.waitFor("pghactl list 2>&1 | tr -s ' \n' ' ' | grep -c 'pgha-agent recover'", "1")
 	survivor.show("pghactl list; pghactl failover --force --candidate " + survivor.name + "; true")
 	survivor.expectRefusal(command, "Its WAL was last written at")
 

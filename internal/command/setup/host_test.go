@@ -169,7 +169,8 @@ func TestChangedPlan_CompletesInterruptedRunOnce(t *testing.T) {
 	if _, _, err := first.fileChanges(Console{Err: io.Discard}); err != nil || first.save() != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []int{4, 0} {
+	files, _ := first.files()
+	for _, want := range []int{len(files), 0} {
 		p := mustPlanAgain(t, first, first.flags)
 		if got := writeFiles(t, p); len(got) != want || p.token() != first.token() {
 			t.Errorf("got %q, want %d files and the same token", got, want)

@@ -161,7 +161,9 @@ func TestDocs_ListEveryTimeout(t *testing.T) {
 		t.Errorf("waits() does not list this row: %s", row)
 	}
 	for name, d := range limits {
-		t.Errorf("%s (%s) needs a row in %s, a test, and an entry in waits()", name, d, timeoutsPage)
+		if !limitsClients(name) {
+			t.Errorf("%s (%s) needs a row in %s, a test, and an entry in waits()", name, d, timeoutsPage)
+		}
 	}
 	for name := range started {
 		t.Errorf("the program %s needs a row in %s and an entry in waits()", name, timeoutsPage)
@@ -193,7 +195,12 @@ func testNames(t *testing.T) map[string]bool {
 func isAgent(path string) bool {
 	return isCode(path) && strings.HasPrefix(path, "internal/") &&
 		!regexp.MustCompile(`/(pgtest|dcstest|etcdtest|dumptest|dump/worker|kube|setup|ctlcmd|consensus)/|_quick\.go$|`+
-			`/kubernetes\.go$|/restapi/options\.go$|/(feature|admin)/\w+\.go$`).MatchString(path)
+			`/kubernetes\.go$|/(feature|admin)/\w+\.go$`).MatchString(path)
+}
+
+// limitsClients reports whether a timeout limits the clients of the REST API, not a wait of the agent.
+func limitsClients(name string) bool {
+	return name == "restapi.idleTimeout" || name == "restapi.operationTimeout"
 }
 
 // longTimeouts returns the constants of a minute or more whose names end in Timeout.

@@ -35,13 +35,14 @@ func TestRun_EscapesTextFromTheStore(t *testing.T) {
 // Output that does not go through env would bypass the filter.
 func TestSource_PrintsOnlyThroughEnv(t *testing.T) {
 	direct := regexp.MustCompile(`os\.Std(out|err)|fmt\.Print`)
+	allowed := regexp.MustCompile(`(?ms)^func (osEnv|runEditor)\(.*?^}`)
 	paths, _ := filepath.Glob("*.go")
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if path != "env.go" && !strings.HasSuffix(path, "_test.go") && direct.Match(text) {
+		if text = allowed.ReplaceAll(text, nil); !strings.HasSuffix(path, "_test.go") && direct.Match(text) {
 			t.Errorf("%s uses %s: write to env.stdout or env.stderr", path, direct.Find(text))
 		}
 	}

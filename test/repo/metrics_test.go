@@ -15,8 +15,12 @@ func TestDocs_ListEveryMetric(t *testing.T) {
 		documented[string(m[1])] = true
 	}
 	defined := map[string]bool{}
-	for _, file := range files(t, func(name string) bool { return isCode(name) && strings.Contains(path.Base(name), "metric") }) {
-		for _, m := range regexp.MustCompile(`"((?:pgha|patroni)_[a-z_]+)"`).FindAllSubmatch(read(t, file), -1) {
+	for _, file := range files(t, isShipped) {
+		pattern := `"((?:pgha|patroni)_[a-z_]+)"`
+		if !strings.Contains(path.Base(file), "metric") { // elsewhere, such a string can be a role or a key
+			pattern = `Name: +` + pattern + `,\s+Help:`
+		}
+		for _, m := range regexp.MustCompile(pattern).FindAllSubmatch(read(t, file), -1) {
 			defined[string(m[1])] = true
 		}
 	}

@@ -39,7 +39,7 @@ func TestPooler_PoolsFitMaxConnections(t *testing.T) {
 		"{pooler: {enabled: true}, parameters: {max_connections: 100}}": tuning.PoolerConnections(100, 2),
 	} {
 		text, err := render(values)
-		for _, format := range []string{`MAX_SERVER_CONNECTIONS, value: "%d"`, `MAX_LOCAL_CLIENTS, value: "%d"`} {
+		for _, format := range []string{"--max-server-connections=%d\n", `MAX_LOCAL_CLIENTS, value: "%d"`} {
 			if !strings.Contains(text, fmt.Sprintf(format, want)) {
 				t.Errorf("values %q: %q is not %d (error: %v)", values, format, want, err)
 			}

@@ -99,7 +99,7 @@ func TestValues_InvalidValuesAreRejectedWithHint(t *testing.T) {
 func TestValues_SettingsInPatronisSpellingAreAccepted(t *testing.T) {
 	t.Parallel()
 	const values = `settings: {ttl: "30", loop_wait: null, failsafe_mode: "on", member_slots_ttl: 30min,
-  master_stop_timeout: -1, maximum_lag_on_failover: 10737418240, key_of_another_program: x, pgha: {prewarm: true}}`
+  master_stop_timeout: 0, maximum_lag_on_failover: 10737418240, key_of_another_program: x, pgha: {prewarm: true}}`
 	if _, err := render(values); err != nil {
 		t.Error(err)
 	}

@@ -341,7 +341,7 @@ func (a *Agent) reportConfig(c *config.Config) {
 	mistakes := make([]problem.Problem, len(c.Mistakes))
 	for i, m := range c.Mistakes {
 		mistakes[i] = problem.New(problem.ConfigFileInvalid, "configuration file: %v", m).
-			WithRemedy("correct the file and run systemctl reload pgha-agent, or send the agent SIGHUP")
+			WithRemedy("correct the file and run pghactl reload")
 	}
 	a.SetProblems("configuration file", mistakes...)
 }

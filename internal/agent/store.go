@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
@@ -233,25 +235,21 @@ func (d *declared) work(v *election.View) task.Work {
 			return nil
 		}
 	}
-	for _, m := range v.Store.Cluster.Members {
-		if m.Name == v.Self.Name {
-			continue // its key may still describe the previous file
-		}
-		raw, _ := snapshot.Get(dcs.PrefixMembers + m.Name)
-		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != localID {
-			d.report(problem.New(problem.DeclaredConfigNotApplied,
-				"pgha.declared: the configuration files of %s and %s declare different settings, so neither is applied",
-				v.Self.Name, m.Name).
-				WithRemedy("give all members the same settings, then run pghactl reload"))
-			return nil
-		}
+	if other := cluster.Decode(snapshot, "").DeclaresOtherwise(v.Self.Name, localID); other != "" {
+		d.report(problem.New(problem.DeclaredConfigNotApplied,
+			"pgha.declared: the configuration files of %s and %s declare different settings, so neither is applied",
+			v.Self.Name, other).
+			WithRemedy("give all members the same settings, then run pghactl reload"))
+		return nil
 	}
 	return func(ctx context.Context) error {
 		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 		if !reply.OK() {
-			reason := strings.TrimSpace(reply.Text)
-			d.report(problem.New(problem.DeclaredConfigNotApplied,
-				"pgha.declared: could not apply the declared settings: %s", reason).
+			reason, code := strings.TrimSpace(reply.Text), problem.DeclaredConfigNotApplied
+			if reply.Code == http.StatusBadRequest {
+				code = problem.DeclaredConfigRefused
+			}
+			d.report(problem.New(code, "pgha.declared: could not apply the declared settings: %s", reason).
 				WithRemedy("correct the settings on all members, then run pghactl reload"))
 			return errors.New(reason)
 		}

@@ -81,6 +81,10 @@ func TestChartSchema_MatchesSettings(t *testing.T) {
 	}
 	fmt.Fprintf(&b, "{{- end }}\n\n{{- define \"pgha.documentStoreTTL\" -}}\nleast: %d\nremedy: %s\n{{- end }}\n",
 		seconds(DocumentStoreMinTTL), CheckDocumentStoreTTL(map[string]any{"ttl": 0}))
+	all := strings.Fields(gucNames)
+	managed := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return !ownedRecovery(name) })
+	fmt.Fprintf(&b, "\n{{- define \"pgha.parameterNames\" -}}\nmanaged: %s\nall: %s\n{{- end }}\n",
+		strings.Join(slices.Concat(derivedGUCs(), forbiddenGUCs(), managed), " "), strings.Join(all, " "))
 	if os.Getenv("PGHA_WRITE_REFERENCE") != "" {
 		if err := os.WriteFile(chartSchemaFile, []byte(b.String()), 0o644); err != nil {
 			t.Fatal(err)

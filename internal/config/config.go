@@ -596,6 +596,9 @@ type Kubernetes struct {
 	// StatefulSets are the StatefulSets of all members. The pod's own is always included. A member never clones a leader
 	// from another set.
 	StatefulSets []string `yaml:"stateful_sets" reload:"live"`
+	// Store identifies the consensus store. The agent does not start while a member's pod has another value in the
+	// annotation `pgha/store`.
+	Store string `yaml:"store" reload:"restart"`
 	// Proxy is a StatefulSet of HAProxy. The leader removes an unresponsive proxy from its Service.
 	Proxy string `yaml:"proxy" reload:"restart"`
 	// Pooler is a StatefulSet of poolers, which replaces `pgha.poolers.addresses`. Its Service is maintained likewise.

@@ -74,9 +74,11 @@ func (cf *ConfigFiles) HeldBack() []problem.Problem {
 		if r.held { // the cause may have been a missing file that exists by now
 			verb, remedy = "failed to start with", "correct the value, or fix the cause and restart the agent"
 		}
-		out = append(out, problem.New(problem.ParameterRejected,
-			"postgresql.parameters.%s: PostgreSQL %s %s and uses %s instead: %s",
-			name, verb, r.value, cmp.Or(cf.given[name], "the default"), r.why).WithRemedy("%s", remedy))
+		setting := "postgresql.parameters." + name
+		p := problem.New(problem.ParameterRejected, "%s: PostgreSQL %s %s and uses %s instead: %s",
+			setting, verb, r.value, cmp.Or(cf.given[name], "the default"), r.why).WithRemedy("%s", remedy)
+		p.Setting = setting
+		out = append(out, p)
 	}
 	return out
 }

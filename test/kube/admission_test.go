@@ -155,6 +155,6 @@ func (r *release) checkAgentPermissions() {
 	t.Setenv("KUBERNETES_SERVICE_PORT", server.Port())
 	client, err := kube.WithAccount(account)
 	r.must("", err)
-	r.must("", client.CreateEvent(t.Context(), fullName+"-0", strings.Repeat("no space left for »pg_wal«; ", 50)))
+	r.must("", client.CreateEvent(t.Context(), fullName+"-0", kube.ReasonProblem, strings.Repeat("no space left for »pg_wal«; ", 50)))
 	r.waitForEvent(fullName+"-0", "»pg_wal«")
 }

@@ -93,7 +93,7 @@ backup:
 	// The value stays, and the store loses the used IDs. The leader writes the ID again after it has evaluated the
 	// declaration. If that started a restore, the same transaction would also contain the request.
 	r.uninstall()
-	r.kubectl("delete", "lease", r.name+"-"+fullName)
+	r.kubectl("delete", "lease", r.name+"."+fullName)
 	r.install(values)
 	r.waitHealthy(2)
 	r.waitForOutput("incident-42", "store", "get", "pgha/restore_ids")

@@ -31,7 +31,7 @@ func TestKubeMonitoring_DashboardsHaveData(t *testing.T) {
 
 	var dashboards corev1.ConfigMap
 	r.get("configmaps/"+fullName+"-dashboards", &dashboards)
-	variables := strings.NewReplacer("$scope", r.name+"-"+fullName, "$__rate_interval", "1m", "$__range", "1h")
+	variables := strings.NewReplacer("$scope", r.name+"."+fullName, "$__rate_interval", "1m", "$__range", "1h")
 	for _, name := range []string{"pgha-pods.json", "pgha-proxy.json"} {
 		var dashboard struct {
 			Panels []struct {

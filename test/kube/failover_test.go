@@ -202,7 +202,7 @@ func TestKubeSingleMember_RestartsAndRefusesToReplaceLostData(t *testing.T) {
 		}
 		return nil
 	})
-	r.must(r.exec(member, "pghactl", "remove", r.name+"-"+fullName, "--force"))
+	r.must(r.exec(member, "pghactl", "remove", r.name+"."+fullName, "--force"))
 	r.waitHealthy(1)
 }
 

@@ -122,7 +122,7 @@ func TestMonitoring_PrometheusReachesEveryEndpoint(t *testing.T) {
 			for _, r := range endpoint.RelabelConfigs {
 				set[r.TargetLabel] = *cmp.Or(r.Replacement, new(fmt.Sprint(r.SourceLabels)))
 			}
-			if set["scope"] != "db-pg-pgha" || set["name"] != "[__meta_kubernetes_pod_name]" {
+			if set["scope"] != "db.pg-pgha" || set["name"] != "[__meta_kubernetes_pod_name]" {
 				t.Errorf("port %s: target labels are %v", *endpoint.Port, set)
 			}
 			port := selectedPort(all, monitor.Spec.Selector, *endpoint.Port)
@@ -175,7 +175,7 @@ func TestMonitoring_RulesSelectOnlyTheRelease(t *testing.T) {
 	for _, group := range want.Groups {
 		for i := range group.Rules {
 			expr := &group.Rules[i].Expr
-			expr.StrVal = strings.ReplaceAll(expr.StrVal, `job="`, `namespace="db", scope="db-pg-pgha", job="`)
+			expr.StrVal = strings.ReplaceAll(expr.StrVal, `job="`, `namespace="db", scope="db.pg-pgha", job="`)
 		}
 	}
 	rules := operatorResources[*monitoringv1.PrometheusRule](t, objects(t, withMonitoring))

@@ -3,6 +3,7 @@ package kube_test
 import (
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
@@ -15,15 +16,19 @@ func TestStore_KubernetesNeedsOneLeaseAndNoOtherPod(t *testing.T) {
 		t.Errorf("the release has %d StatefulSets", len(sets))
 	}
 	for _, verb := range []string{"get", "watch", "create", "update"} {
-		if !agentsMay(all, verb, "leases", "db-pg-pgha") || agentsMay(all, verb, "leases", "other") {
+		if !agentsMay(all, verb, "leases", "db.pg-pgha") || agentsMay(all, verb, "leases", "other") {
 			t.Errorf("%s is not limited to the cluster's Lease", verb)
 		}
 	}
-	if agentsMay(all, "delete", "leases", "db-pg-pgha") || agentsMay(objects(t, ""), "get", "leases", "db-pg-pgha") {
+	if agentsMay(all, "delete", "leases", "db.pg-pgha") {
 		t.Error("the agents have a permission that they do not need")
 	}
+	withEtcd := podTemplates(objects(t, ""))["pg-pgha"].Spec.Containers[1].Args
+	if slices.ContainsFunc(withEtcd, func(arg string) bool { return strings.HasPrefix(arg, "--lease") }) {
+		t.Errorf("with etcd, the gateway has the arguments %q", withEtcd)
+	}
 	containers := podTemplates(all)["pg-pgha"].Spec.Containers
-	if !slices.Contains(containers[1].Args, "--lease=db-pg-pgha") {
+	if !slices.Contains(containers[1].Args, "--lease=db.pg-pgha") {
 		t.Errorf("the gateway has the arguments %q", containers[1].Args)
 	}
 	dir := writeConfigMap(t, all)

@@ -1,5 +1,5 @@
 # What a PghaCluster can make the operator do in its namespace. The operator refuses a spec that produces anything else.
-# Its ClusterRole is derived from this file, and so are the admission policies, which require the same rights of whoever
+# Its role is derived from this file, and so are the admission policies, which require the same rights of whoever
 # creates a resource or changes its spec.
 
 # The kinds of objects, in the order of application. The author must be allowed to create them. For Roles and their

@@ -11,6 +11,11 @@ clusterImage:
   tag: "" # default: the chart's appVersion; spec.postgresVersion 18 appends -pg18
 # Bounds on the number of members of each cluster. A resource outside of them is not applied.
 members: {min: 1, max: 20}
+# The namespaces whose resources the operator manages, with a Role in each. Empty: all, with a ClusterRole.
+namespaces: []
+# Install the CustomResourceDefinition, the admission policies and the ClusterRoles for users. A Kubernetes cluster
+# needs them once.
+clusterObjects: true
 
 resources:
   requests: {cpu: 50m}

@@ -16,7 +16,7 @@ nameOverride: "" # replaces "pgha" in object names
 fullnameOverride: "" # replaces the whole name
 # Extra labels of all objects and pods, except the claims of members and etcd. A change triggers a rolling update.
 commonLabels: {}
-# Cluster name in the consensus store (default: NAMESPACE-{name}). {name} stands for the name of the StatefulSet, such
+# Cluster name in the consensus store (default: NAMESPACE.{name}). {name} stands for the name of the StatefulSet, such
 # as RELEASE-pgha. Clusters that share a store must use different scopes.
 scope: ""
 

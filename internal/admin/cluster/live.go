@@ -576,3 +576,16 @@ func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.P
 	}
 	return out
 }
+
+// DeclaresOtherwise returns a member other than self whose DeclaredID is not id, or "". As the next leader, that member
+// would revert the declaration. One that is not Expected does not count, because its files are no longer updated.
+func (c *State) DeclaresOtherwise(self, id string) string {
+	expected := c.Expected()
+	for _, m := range c.Members {
+		stays := len(expected) == 0 || slices.Contains(expected, m.Name)
+		if stays && m.Name != self && m.DeclaredID != "" && m.DeclaredID != id {
+			return m.Name
+		}
+	}
+	return ""
+}

@@ -12,6 +12,7 @@ const (
 	DynamicConfigRejected    Code = "dynamic_config_rejected"
 	DynamicConfigInvalidKey  Code = "dynamic_config_invalid_key"
 	DeclaredConfigNotApplied Code = "declared_config_not_applied"
+	DeclaredConfigRefused    Code = "declared_config_refused"
 )
 
 func storeCatalog() Catalog {
@@ -76,7 +77,12 @@ func storeCatalog() Catalog {
 			Code: DeclaredConfigNotApplied, Severity: Warning, Title: "declared settings were not applied",
 			Explanation: "The members' files disagree on `pgha.declared`, or the leader could not write the settings " +
 				"to the consensus store.",
-			Action: "Give all members the same valid settings, and run `pghactl reload`.",
+			Action: "Give all members the same settings, and run `pghactl reload`.",
+		},
+		{
+			Code: DeclaredConfigRefused, Severity: Warning, Title: "declared settings were refused",
+			Explanation: "`pgha.declared` has a setting that would harm the cluster, so none of its changes is applied.",
+			Action:      "Correct the setting on all members, and run `pghactl reload`.",
 		},
 	}
 }
@@ -103,7 +109,7 @@ func agentCatalog() Catalog {
 			Code: ConfigFileInvalid, Severity: Warning, Title: "could not apply all settings of the configuration file",
 			Explanation: "A key is unknown or has a value that cannot be used. After a failed reload, the " +
 				"previous values remain in effect.",
-			Action: "Correct the file, and run `systemctl reload pgha-agent`, or send the agent `SIGHUP`.",
+			Action: "Correct the file, and run `pghactl reload`, or send the agent `SIGHUP`.",
 		},
 		{
 			TaskFailed, Warning, "background task of the agent failed",

@@ -66,6 +66,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
 	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))
+	p.leave = func(ctx context.Context) { kube.Leave(ctx, host.Env, client) }
 	backups := backup.Register(host, p.identity)
 	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
 	majorupgrade.Register(host, backups, poolers, p.upgrader, p.agent.ReportProgress)

@@ -1,6 +1,7 @@
 package agentcmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/kube"
 )
 
@@ -81,6 +83,7 @@ container can neither read other Secrets nor change the image of a pod.
 
 It also lets the agent enlarge its own volume claims, up to the size that the StatefulSet allows.
 With --secrets, it keeps a copy of the generated Secrets and restores them if they are lost.
+When its pod terminates, it removes ROLE_LABEL, and keeps the pod until the Services have followed.
 
 The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are set.`,
 		Example:       "  pgha-agent gateway /run/pgha-gateway/socket role",
@@ -108,7 +111,7 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 			if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 				return err
 			}
-			return nil
+			return api.LeaveServices(cmd.Context(), args[1])
 		},
 	}
 	cmd.Flags().StringVar(&lease, "lease", "",
@@ -118,4 +121,17 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 	cmd.Flags().StringVar(&copyFile, "copy", "", "`file` in which to keep the copy of those Secrets")
 	cmd.MarkFlagsRequiredTogether("secrets", "copy")
 	return cmd
+}
+
+// awaitStore returns when a pod's agent may use the consensus store of c; see kube.CheckStore.
+func awaitStore(ctx context.Context, c *config.Config, sigs chan os.Signal) error {
+	var final error
+	err := retryStartup(ctx, c, sigs, func() error {
+		err := kube.CheckStore(ctx, c)
+		if errors.Is(err, kube.ErrOutdatedPod) {
+			final, err = err, nil
+		}
+		return err
+	})
+	return cmp.Or(err, final)
 }

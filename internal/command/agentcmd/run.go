@@ -71,6 +71,9 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if err := retryStartup(ctx, c, sigs, func() error { return prepareDirs(directories(c)...) }); err != nil {
 		return err
 	}
+	if err := awaitStore(ctx, c, sigs); err != nil {
+		return err
+	}
 	prepareSockets(c)
 	isInit := os.Getpid() == 1 && !f.underInit
 	if c.Pgha.Kubernetes.RoleLabel != "" && !f.underInit && !isInit {
@@ -353,7 +356,10 @@ func (p *parts) handleSignals(
 			default:
 				stopping = true
 				notify(log, daemon.SdNotifyStopping)
-				p.agent.Stop()
+				go func() {
+					p.leave(ctx)
+					p.agent.Stop()
+				}()
 				go extendStopTimeout(ctx, p.agent.JobProgress, func(state string) { notify(log, state) })
 			}
 		}

@@ -122,7 +122,8 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 	}
 	if h.api != nil && reason != h.event {
 		text := "could not start the agent: " + reason
-		err := errors.Join(h.api.CreateEvent(ctx, h.c.Name, text), h.api.PublishFailure(ctx, h.c.Name, text))
+		err := errors.Join(h.api.CreateEvent(ctx, h.c.Name, kube.ReasonProblem, text),
+			h.api.PublishFailure(ctx, h.c.Name, text))
 		var refused *kube.StatusError
 		if errors.As(err, &refused) {
 			h.log.Warn("could not report the startup error to Kubernetes", zap.Error(err))

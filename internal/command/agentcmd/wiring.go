@@ -61,6 +61,8 @@ type parts struct {
 
 	memberKeys memberKeys
 	stops      *feature.Stops
+	// leave returns when the member may begin to shut down.
+	leave func(context.Context)
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration

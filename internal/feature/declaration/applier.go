@@ -196,7 +196,8 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 			env.Problems.Clear(source)
 		case !state.Writable, c == last && time.Now().Before(next):
 		default:
-			if other := a.disagrees(c); other != "" {
+			other := cluster.Decode(a.env.Snapshot(), c.Scope).DeclaresOtherwise(c.Name, c.Pgha.DeclaredID)
+			if other != "" {
 				env.Problems.Set(source, problem.New(problem.DeclaredConfigNotApplied,
 					"pgha.declaration: %s and %s have different declarations, so neither is applied", c.Name, other).
 					WithRemedy("give all members the same file, then run pghactl reload"))
@@ -218,16 +219,6 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 		}
 	}
 	return nil
-}
-
-// disagrees returns a running member with another declaration, or "". As the next leader it would revert this one.
-func (a *Applier) disagrees(c *config.Config) string {
-	for _, m := range cluster.Decode(a.env.Snapshot(), c.Scope).Members {
-		if m.DeclaredID != "" && m.DeclaredID != c.Pgha.DeclaredID && m.Name != c.Name {
-			return m.Name
-		}
-	}
-	return ""
 }
 
 // remedy blames the declaration only if it was refused, or if PostgreSQL rejected one of its statements.

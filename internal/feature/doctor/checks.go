@@ -132,7 +132,7 @@ func (e *examination) checkFencer(f *Facts) {
 		return
 	case f.View.Fencer.Unmet != "":
 		e.add(f.Member, Codes().New(FencerUnavailable, "it cannot lead: %s", f.View.Fencer.Unmet).
-			WithRemedy("meet that requirement or relax the setting, and run systemctl restart pgha-agent"))
+			WithRemedy("meet that requirement or relax the setting, and restart the agent"))
 	}
 	if f.Fencer.Priority == "normal" {
 		e.add(f.Member,
@@ -148,7 +148,8 @@ func (e *examination) checkFencer(f *Facts) {
 		e.add(f.Member,
 			Codes().New(NetworkFenceOff,
 				"the network fence is off, so a primary whose fencers are frozen stays reachable").
-				WithRemedy("set pgha.network_fence: auto in its file; run systemctl restart pgha-agent, then pghactl restart %s %s", e.scope, f.Member))
+				WithRemedy("set pgha.network_fence: auto, and restart the agent and PostgreSQL; in the chart, set "+
+					"fence.network: true"))
 	}
 }
 
@@ -476,7 +477,7 @@ func etcdRemedy(members []etcdMember) string {
 		}
 	}
 	if len(down) == 0 {
-		return "run etcd on three hosts; add embedded members with pgha-agent init --join or pgha.etcd.seeds"
+		return "add etcd members until three run, each on its own host"
 	}
 	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " +
 		summarize(down)

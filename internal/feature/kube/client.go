@@ -28,8 +28,12 @@ import (
 // accountDir is where Kubernetes mounts the pod's service account credentials.
 const accountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
-// requestTimeout limits one request. Callers retry.
-const requestTimeout = 3 * time.Second
+const (
+	// requestTimeout limits one request. Callers retry.
+	requestTimeout = 3 * time.Second
+	// lookupTimeout limits how long an API server that is down delays a planned stop.
+	lookupTimeout = time.Second
+)
 
 // Client calls the API server as the pod's service account.
 type Client struct {
@@ -158,8 +162,10 @@ type statefulSet struct {
 	} `json:"metadata"`
 	Spec struct {
 		Replicas int `json:"replicas"`
+		Template pod `json:"template"`
 	} `json:"spec"`
 	Status struct {
+		Replicas           int    `json:"replicas"`
 		ObservedGeneration int64  `json:"observedGeneration"`
 		UpdateRevision     string `json:"updateRevision"`
 		UpdatedReplicas    int    `json:"updatedReplicas"`
@@ -192,10 +198,13 @@ func (c *Client) getStatefulSet(ctx context.Context, name string) (statefulSet, 
 type podSet struct {
 	api  *Client
 	name string
+	// withSurplus adds the pods that a scale-down is removing.
+	withSurplus bool
 
-	pods    []pod  // one per replica, including pods that do not exist
-	current bool   // the revisions of all templates are known
-	etcd    string // value of etcdAnnotation
+	pods     []pod             // one per replica, including pods that do not exist
+	current  bool              // the revisions of all templates are known
+	etcd     string            // value of etcdAnnotation
+	template map[string]string // the annotations that new pods get
 }
 
 type pod struct {
@@ -205,6 +214,7 @@ type pod struct {
 		Name              string            `json:"name"`
 		UID               string            `json:"uid"`
 		Labels            map[string]string `json:"labels"`
+		Annotations       map[string]string `json:"annotations"`
 		DeletionTimestamp string            `json:"deletionTimestamp"`
 	} `json:"metadata"`
 	Status struct {
@@ -236,7 +246,11 @@ func (s *podSet) refresh(ctx context.Context, withPods bool) error {
 			}
 		}
 		current = current && other.statusIsCurrent() && other.Status.UpdateRevision != ""
-		for i := range other.Spec.Replicas {
+		count := other.Spec.Replicas
+		if s.withSurplus {
+			count = max(count, other.Status.Replicas)
+		}
+		for i := range count {
 			p := pod{revision: other.Status.UpdateRevision}
 			p.Metadata.Name = fmt.Sprintf("%s-%d", name, i)
 			pods = append(pods, p)
@@ -245,10 +259,18 @@ func (s *podSet) refresh(ctx context.Context, withPods bool) error {
 	s.pods = pods
 	s.current = current
 	s.etcd = set.Metadata.Annotations[etcdAnnotation]
+	s.template = set.Spec.Template.Metadata.Annotations
 	if !withPods {
 		return nil
 	}
 	return s.forEach(func(p *pod) error { return s.api.podRequest(ctx, http.MethodGet, p, nil) })
+}
+
+func (s *podSet) names() (names []string) {
+	for _, p := range s.pods {
+		names = append(names, p.Metadata.Name)
+	}
+	return names
 }
 
 // forEach calls f concurrently for all pods.

@@ -27,6 +27,8 @@ const (
 	rolloutProblemDelay = 10 * time.Minute
 )
 
+const rolloutSource = "rolling update"
+
 // Cluster provides the local agent's view of the cluster.
 type Cluster interface {
 	// Leads reports whether this member is the leader and accepts writes, or leads a standby cluster. It must not
@@ -179,6 +181,13 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 	if k.set.current {
 		name = nextToReplace(k.set.pods, members)
 	}
+	if i := slices.Index(k.set.names(), k.self); i >= 0 && k.problems != nil {
+		if refused := checkTemplate(k.set.pods[i].Metadata.Annotations, k.set.template); refused != nil {
+			k.problems.Set(rolloutSource, *refused)
+			k.forbidRestarts()
+			return nil
+		}
+	}
 	if k.restartsGoFirst(name, members) || name == "" {
 		k.reportBlocked(false)
 		return nil
@@ -196,16 +205,16 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 
 // reportBlocked raises a problem once a rolling update has waited for etcd longer than its pods need.
 func (k *Controller) reportBlocked(blocked bool) {
-	const source = "rolling update"
 	switch {
 	case k.problems == nil:
 	case !blocked:
 		k.blockedSince = time.Time{}
-		k.problems.Clear(source)
+		k.problems.Clear(rolloutSource)
 	case k.blockedSince.IsZero():
 		k.blockedSince = time.Now()
+		k.problems.Clear(rolloutSource)
 	case time.Since(k.blockedSince) >= rolloutProblemDelay:
-		k.problems.Set(source, Codes().New(RolloutBlocked, "the members' pods are not updated, because StatefulSet %s "+
+		k.problems.Set(rolloutSource, Codes().New(RolloutBlocked, "the members' pods are not updated, because StatefulSet %s "+
 			"has pods that are outdated or not ready", k.set.etcd).WithRemedy("run: kubectl describe statefulset %s",
 			k.set.etcd))
 	}

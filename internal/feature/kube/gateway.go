@@ -123,13 +123,16 @@ func (c *Client) forwardDeletion(r *http.Request, name string, _ *json.RawMessag
 
 func (c *Client) forwardEvent(r *http.Request, _ string, _ *json.RawMessage) error {
 	var event struct {
-		Message        string
-		InvolvedObject struct{ Name string }
+		Reason, Message string
+		InvolvedObject  struct{ Name string }
 	}
 	if err := bodyDecoder(r).Decode(&event); err != nil || !objectName.MatchString(event.InvolvedObject.Name) {
 		return refuse("an Event without the name of a pod")
 	}
-	return c.CreateEvent(r.Context(), event.InvolvedObject.Name, event.Message)
+	if !slices.Contains([]string{ReasonProblem, ReasonSwitchover, ReasonFailover}, event.Reason) {
+		return refuse("an Event with the reason %q", event.Reason)
+	}
+	return c.CreateEvent(r.Context(), event.InvolvedObject.Name, event.Reason, event.Message)
 }
 
 func bodyDecoder(r *http.Request) *json.Decoder {

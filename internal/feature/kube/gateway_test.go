@@ -47,7 +47,7 @@ func TestGateway_ForwardsTheAgentsRequests(t *testing.T) {
 	if err := c.setLabel(t.Context(), &set.pods[0], servesLabel, "yes"); err != nil {
 		t.Error(err)
 	}
-	if err := c.CreateEvent(t.Context(), "pg-0", "disk full"); err != nil || !slices.Equal(s.events, []string{"disk full"}) {
+	if err := c.CreateEvent(t.Context(), "pg-0", ReasonProblem, "disk full"); err != nil || !slices.Equal(s.events, []string{"disk full"}) {
 		t.Errorf("events = %q, %v", s.events, err)
 	}
 	if err := c.deletePod(t.Context(), "pg-0", "uid-pg-0"); err != nil || !slices.Equal(s.deleted, []string{"pg-0"}) {

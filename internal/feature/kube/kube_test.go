@@ -380,7 +380,7 @@ func TestEvent_TruncatesAtCharacterBoundary(t *testing.T) {
 	s, api := newServer(t)
 	s.addPod("pg-1", "", "r1")
 	for _, prefix := range []string{"", "a", "ab"} {
-		if err := api.CreateEvent(t.Context(), "pg-1", prefix+strings.Repeat("€", maxMessageBytes)); err != nil {
+		if err := api.CreateEvent(t.Context(), "pg-1", ReasonProblem, prefix+strings.Repeat("€", maxMessageBytes)); err != nil {
 			t.Error(err)
 		}
 	}

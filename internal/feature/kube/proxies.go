@@ -39,12 +39,12 @@ const (
 )
 
 // MonitorProxies maintains the Service membership of the proxies or poolers in StatefulSet name until ctx is canceled.
-// The leader reports a problem if it cannot connect to port on any of them.
+// The leader reports a problem if it cannot connect to port on any of them. The StatefulSet need not exist yet.
 func (c *Client) MonitorProxies(ctx context.Context, env feature.Env, name, port string, isLeader func() bool) {
 	m := proxyMonitor{
-		set: podSet{api: c, name: name}, failures: map[string]int{}, port: port, problems: env.Problems, log: env.Log,
-		isLeader: isLeader,
-		probe:    func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
+		set:      podSet{api: c, name: name, withSurplus: true},
+		failures: map[string]int{}, port: port, problems: env.Problems, log: env.Log, isLeader: isLeader,
+		probe: func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
 	}
 	if port == PoolerProbePort {
 		m.ready = func(ctx context.Context, ip string) bool { return probeReady(ctx, ip, port) }
@@ -94,7 +94,9 @@ func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 	m.refreshed = time.Now()
 	previous := m.set.pods
 	err := m.set.refresh(ctx, true)
-	if err != nil {
+	if isStatus(err, http.StatusNotFound) {
+		m.set.pods, err = nil, nil
+	} else if err != nil {
 		m.set.pods = previous
 	}
 	if m.lastError.Record(err) {
@@ -102,11 +104,12 @@ func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 	}
 }
 
-// probeAll returns the proxies that responded and those that have reached the failure threshold.
+// probeAll returns the proxies that responded and are not terminating, and those that have reached the failure
+// threshold.
 func (m *proxyMonitor) probeAll(ctx context.Context) (healthy, failed []*pod) {
 	var mu sync.Mutex
 	_ = m.set.forEach(func(p *pod) error {
-		if p.missingOrTerminating() || p.Status.PodIP == "" {
+		if p.Status.PodIP == "" {
 			return nil
 		}
 		ok := m.probe(ctx, p.Status.PodIP)
@@ -114,7 +117,9 @@ func (m *proxyMonitor) probeAll(ctx context.Context) (healthy, failed []*pod) {
 		defer mu.Unlock()
 		if ok {
 			m.failures[p.Metadata.Name] = 0
-			healthy = append(healthy, p)
+			if !p.missingOrTerminating() {
+				healthy = append(healthy, p)
+			}
 			return nil
 		}
 		m.failures[p.Metadata.Name]++
@@ -141,8 +146,12 @@ func (m *proxyMonitor) reconcile(ctx context.Context) {
 	}
 	for i := range m.set.pods {
 		p := &m.set.pods[i]
-		unusable := p.missingOrTerminating() || slices.Contains(failed, p)
-		if p.inService() && unusable && m.anyServes(ctx, healthy) && m.label(ctx, p, "no") {
+		terminating, unresponsive := p.missingOrTerminating(), slices.Contains(failed, p)
+		if !p.inService() || !terminating && !unresponsive {
+			continue
+		}
+		// Even the last proxy must leave before its address does: an empty Service refuses clients, and they retry.
+		if (terminating && unresponsive || m.anyServes(ctx, healthy)) && m.label(ctx, p, "no") {
 			m.log.Info("removed proxy from the Service", zap.String("pod", p.Metadata.Name))
 		}
 	}
@@ -210,12 +219,8 @@ func probeReady(ctx context.Context, ip, port string) bool {
 	return response.StatusCode == http.StatusOK
 }
 
-const (
-	// poolerPort is PgBouncer's port in the chart's pods.
-	poolerPort = "6432"
-	// poolerLookupTimeout limits how long an API server that is down delays a planned leader change.
-	poolerLookupTimeout = time.Second
-)
+// poolerPort is PgBouncer's port in the chart's pods.
+const poolerPort = "6432"
 
 // Poolers finds the pods of a StatefulSet of poolers. DNS cannot do that, because its caches keep the address of a
 // replaced pod for 30 seconds. It is safe for concurrent use.
@@ -238,8 +243,8 @@ func (c *Client) Poolers(name string) *Poolers {
 // Addresses returns IP:PORT of each pooler that may have clients: those in the Service, and others that respond, such
 // as a terminating one. While the API server is down it uses the last known pods, and fails only if there are none.
 func (f *Poolers) Addresses(ctx context.Context) ([]string, error) {
-	set := podSet{api: f.api, name: f.name}
-	lookup, cancel := context.WithTimeout(ctx, poolerLookupTimeout)
+	set := podSet{api: f.api, name: f.name, withSurplus: true}
+	lookup, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	err := set.refresh(lookup, true)
 	f.mu.Lock()

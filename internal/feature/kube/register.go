@@ -62,6 +62,7 @@ func Register(host *feature.Host, agent Agent, path string, permit RestartPermit
 	}
 	host.AddTask(expectedMembersTask(api, c.Name))
 	host.AddTask(versionTask(api, c.Name))
+	host.AddTask(roleChangeTask(api, c.Name))
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
 	add("kubernetes labels", func(ctx context.Context, env feature.Env) {
@@ -216,11 +217,7 @@ func expectedMembersTask(api *Client, self string) feature.Task {
 			env.Log.Debug("could not read the expected members", zap.Error(err))
 			return nil
 		}
-		var names []string
-		for _, p := range set.pods {
-			names = append(names, p.Metadata.Name)
-		}
-		snapshot := env.Snapshot()
+		names, snapshot := set.names(), env.Snapshot()
 		recorded, _ := cluster.ExpectedMembers.In(snapshot)
 		_, initialized := snapshot.Get(dcs.KeyConfig)
 		// If this member is not in the list, the cluster is shutting down or the next leader records it.
@@ -275,10 +272,10 @@ func Codes() problem.Catalog {
 		Action: "Check that the proxy pods are running, and that NetworkPolicies allow connections from the " +
 			"members to port 7000 of the proxies.",
 	}, {
-		Code: RolloutBlocked, Severity: problem.Warning, Title: "a rolling update is waiting for etcd",
-		Explanation: "Running members are replaced only when all pods of the bundled etcd are up to date and ready. " +
-			"That has not been the case for ten minutes.",
-		Action: "Repair the etcd pod. To update a member regardless, delete its pod.",
+		Code: RolloutBlocked, Severity: problem.Warning, Title: "a rolling update is blocked",
+		Explanation: "The new pods would use another consensus store or could not start the data, or the pods of the " +
+			"bundled etcd have not been up to date and ready for ten minutes.",
+		Action: "Revert the change of the store or the image, or repair the etcd pod.",
 	}, {
 		Code: VolumeGrowthFailed, Severity: problem.Warning, Title: "a volume could not be enlarged",
 		Explanation: "Kubernetes refused the new size of the member's claim, or the storage driver has not " +

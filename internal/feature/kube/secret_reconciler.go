@@ -104,7 +104,7 @@ func (k *SecretReconciler) Run(ctx context.Context) {
 // Report logs a message and publishes it as an Event of the pod.
 func (k *SecretReconciler) Report(ctx context.Context, message string) {
 	k.log(message)
-	if err := k.api.CreateEvent(ctx, k.api.pod, message); err != nil {
+	if err := k.api.CreateEvent(ctx, k.api.pod, ReasonProblem, message); err != nil {
 		k.log(err.Error())
 	}
 }

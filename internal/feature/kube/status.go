@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/kube/report"
@@ -95,7 +96,7 @@ func (c *Client) PublishProblems(
 			}
 			if now.Sub(s.since) >= delayFor(active[i].Code) && now.Sub(s.published) >= eventRepeatInterval {
 				s.published = now
-				if err := c.CreateEvent(ctx, podName, p); err != nil {
+				if err := c.CreateEvent(ctx, podName, ReasonProblem, p); err != nil {
 					if lastError.Record(err) {
 						env.Log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p),
 							zap.Error(err))
@@ -111,8 +112,42 @@ func (c *Client) PublishProblems(
 // maxMessageBytes is the size limit of an Event's message.
 const maxMessageBytes = 1024
 
-// CreateEvent creates a warning Event for a pod. A message that exceeds the size limit is truncated.
-func (c *Client) CreateEvent(ctx context.Context, podName, message string) error {
+// The reasons of Events. All but ReasonSwitchover are warnings.
+const (
+	ReasonProblem    = "Problem"
+	ReasonSwitchover = "Switchover"
+	ReasonFailover   = "Failover"
+)
+
+// RoleChangeReason returns ReasonSwitchover or ReasonFailover.
+func RoleChangeReason(change history.RoleChange) string {
+	if change.Cause.Planned() {
+		return ReasonSwitchover
+	}
+	return ReasonFailover
+}
+
+// roleChangeTask returns a task that publishes each promotion of the member self as an Event of its pod.
+func roleChangeTask(api *Client, self string) feature.Task {
+	published := time.Now() // an earlier process has published the earlier ones
+	run := func(ctx context.Context, env feature.Env) error {
+		for _, change := range history.Decode(env.Snapshot()).RoleChanges {
+			if change.To != self || !change.Time.After(published) {
+				continue
+			}
+			if err := api.CreateEvent(ctx, self, RoleChangeReason(change), change.Summary()); err != nil {
+				env.Log.Debug("could not publish a role change as a Kubernetes Event", zap.Error(err))
+				break // the Controller warns of an unreachable API server
+			}
+			published = change.Time
+		}
+		return nil
+	}
+	return feature.Task{Name: "publish role changes", Interval: feature.TickInterval, LeaderOnly: true, Run: run}
+}
+
+// CreateEvent creates an Event for a pod. A message that exceeds the size limit is truncated.
+func (c *Client) CreateEvent(ctx context.Context, podName, reason, message string) error {
 	var p pod // `kubectl describe` shows only Events that carry the pod's UID
 	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {
 		return fmt.Errorf("could not read pod %s: %w", podName, err)
@@ -121,10 +156,14 @@ func (c *Client) CreateEvent(ctx context.Context, podName, message string) error
 		// Drop an incomplete character, which JSON encoding would expand to three bytes per byte.
 		message = strings.ToValidUTF8(message[:maxMessageBytes-3], "") + "..."
 	}
+	eventType := "Warning"
+	if reason == ReasonSwitchover {
+		eventType = "Normal"
+	}
 	event := map[string]any{
 		"metadata":  map[string]any{"generateName": podName + "-"},
 		"eventTime": time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"),
-		"type":      "Warning", "reason": "Problem", "action": "Report", "message": message,
+		"type":      eventType, "reason": reason, "action": "Report", "message": message,
 		"reportingComponent": "pgha-agent", "reportingInstance": podName,
 		"involvedObject": map[string]any{
 			"apiVersion": "v1", "kind": "Pod", "namespace": c.namespace, "name": podName, "uid": p.Metadata.UID,

@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -48,6 +49,9 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 	if err := checkSettings(objects); err != nil {
 		return err
 	}
+	if err := r.setOwners(ctx, c, objects); err != nil {
+		return err
+	}
 	// The main StatefulSet goes last, because its revision states that everything has been applied.
 	slices.SortStableFunc(objects, func(a, b *unstructured.Unstructured) int { return r.order(a) - r.order(b) })
 	for _, o := range objects {
@@ -67,7 +71,7 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 			return fmt.Errorf("could not apply %s: %w", describe(o), err)
 		}
 		if isMainSet(o) {
-			c.status.Name, c.status.Lease = o.GetName(), leaseName(objects)
+			c.status.Name, c.status.Lease = o.GetName(), leaseName(o)
 		}
 	}
 	return errors.Join(growEtcd(), r.deleteObjects(ctx, c, func(live *unstructured.Unstructured) bool {
@@ -76,6 +80,25 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 		})
 		return !rendered && !isKept(live)
 	}))
+}
+
+// setOwners makes c an owner of its StatefulSets, so that tools such as Argo CD show their pods below it. The namespace
+// is a second owner, because the garbage collector would otherwise stop every database when the definition of the
+// resources is deleted, and would ignore spec.deletionPolicy.
+func (r *reconciler) setOwners(ctx context.Context, c *cluster, objects []*unstructured.Unstructured) error {
+	var namespace corev1.Namespace
+	if err := r.api.Get(ctx, client.ObjectKey{Name: c.GetNamespace()}, &namespace); err != nil {
+		return fmt.Errorf("could not read the namespace: %w", err)
+	}
+	for _, o := range objects {
+		if o.GetKind() == "StatefulSet" {
+			o.SetOwnerReferences([]metav1.OwnerReference{
+				{APIVersion: apiVersion, Kind: kind, Name: c.GetName(), UID: c.GetUID()},
+				{APIVersion: "v1", Kind: "Namespace", Name: namespace.Name, UID: namespace.UID},
+			})
+		}
+	}
+	return nil
 }
 
 func (r *reconciler) order(o *unstructured.Unstructured) int {
@@ -221,17 +244,10 @@ func (r *reconciler) planEtcdGrowth(ctx context.Context, c *cluster) (grow func(
 }
 
 // leaseName returns the Lease that the members use as their consensus store, or "".
-func leaseName(objects []*unstructured.Unstructured) string {
-	for _, o := range objects {
-		var role rbacv1.Role
-		if o.GetKind() != "Role" || decodeAsServer(o, &role) != nil {
-			continue
-		}
-		for _, rule := range role.Rules {
-			if slices.Contains(rule.Resources, "leases") && len(rule.ResourceNames) == 1 {
-				return rule.ResourceNames[0]
-			}
-		}
+func leaseName(main *unstructured.Unstructured) string {
+	store, _, _ := unstructured.NestedString(main.Object, "spec", "template", "metadata", "annotations", "pgha/store")
+	if name, isLease := strings.CutPrefix(store, "kubernetes/"); isLease {
+		return name
 	}
 	return ""
 }

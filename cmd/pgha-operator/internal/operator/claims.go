@@ -195,7 +195,7 @@ func (r *reconciler) checkStorageClasses(ctx context.Context, c *cluster, h heal
 	}
 	for _, claim := range claims.Items {
 		if have, want := storageClass(&claim), wanted[claim.Name]; have != "" && want != "" && have != want {
-			return health{reason: "VolumesNotMoved", message: fmt.Sprintf(
+			return health{reason: "VolumesNotMoved", stalled: true, message: fmt.Sprintf(
 				"claim %s has StorageClass %q, but the spec has %q; correct the spec, or follow "+
 					`"Move to another StorageClass" in docs/how-to/kubernetes.md`, claim.Name, have, want)}, nil
 		}

@@ -37,6 +37,7 @@ const workers = 4
 type options struct {
 	image                  image
 	minMembers, maxMembers int64
+	namespaces             []string // empty for all
 }
 
 // Execute parses the command line, and runs the operator until the process receives SIGTERM or SIGINT.
@@ -44,7 +45,7 @@ func Execute() error {
 	var o options
 	cmd := &cobra.Command{
 		Use:           "pgha-operator",
-		Short:         "Manage the PghaCluster resources of all namespaces",
+		Short:         "Manage PghaCluster resources",
 		Example:       "  pgha-operator --image-repository registry.example.com/pgha --min-members 2 --max-members 5",
 		Version:       buildinfo.Version(),
 		Args:          cobra.NoArgs,
@@ -57,6 +58,7 @@ func Execute() error {
 	f.StringVar(&o.image.Tag, "image-tag", "", "its tag (default: the chart's appVersion)")
 	f.Int64Var(&o.minMembers, "min-members", 1, "smallest number of members of a cluster")
 	f.Int64Var(&o.maxMembers, "max-members", 20, "largest number of members of a cluster")
+	f.StringSliceVar(&o.namespaces, "namespaces", nil, "manage only the resources in these namespaces (default: all)")
 	return cmd.ExecuteContext(ctrl.SetupSignalHandler())
 }
 
@@ -91,6 +93,12 @@ func serve(ctx context.Context, config *rest.Config, r *reconciler, o ctrl.Optio
 		cached[kind] = ours
 	}
 	o.Cache.ByObject, o.Cache.DefaultTransform = cached, cache.TransformStripManagedFields()
+	if len(r.namespaces) > 0 {
+		o.Cache.DefaultNamespaces = map[string]cache.Config{}
+	}
+	for _, name := range r.namespaces {
+		o.Cache.DefaultNamespaces[name] = cache.Config{}
+	}
 	m, err := ctrl.NewManager(config, o)
 	if err != nil {
 		return fmt.Errorf("could not connect to Kubernetes: %w", err)

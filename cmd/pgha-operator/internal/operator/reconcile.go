@@ -35,6 +35,9 @@ const (
 	repairInterval = 5 * time.Minute
 	// retryInterval is the time after which a resource that could not be applied is tried again.
 	retryInterval = 30 * time.Second
+	// deletionDelay is how long a deleted resource is left alone. If it was deleted together with its definition, the
+	// API servers' discovery shows that by then.
+	deletionDelay = 5 * time.Second
 	// maxRestarts is the number of values of restartAnnotation that are remembered.
 	maxRestarts = 20
 )
@@ -47,6 +50,7 @@ type reconciler struct {
 	chart  *renderer
 	raw    rest.Interface // see readResource
 	rights rights
+	now    func() time.Time
 	// attempts maps the UID of each resource to its last attempt.
 	attempts sync.Map
 }
@@ -69,6 +73,7 @@ func newReconciler(config *rest.Config, files fs.FS, o options) (*reconciler, er
 		return nil, fmt.Errorf("could not create the Kubernetes client: %w", err)
 	}
 	r := &reconciler{options: o, api: client.WithFieldOwner(api, manager), pods: api, raw: untyped.RESTClient()}
+	r.now = time.Now
 	if r.chart, err = newRenderer(config, files); err != nil {
 		return nil, fmt.Errorf("could not load the chart: %w", err)
 	}
@@ -100,7 +105,7 @@ func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.
 		return ctrl.Result{}, err
 	}
 	if deleted {
-		return ctrl.Result{RequeueAfter: retryInterval}, r.remove(ctx, c)
+		return ctrl.Result{RequeueAfter: deletionDelay}, r.remove(ctx, c)
 	}
 	before := c.status
 	last := r.applyIfDue(ctx, c)
@@ -232,19 +237,21 @@ func with(m map[string]string, key, value string) map[string]string {
 	return m
 }
 
-// remove deletes the objects of a deleted resource, and then its finalizer.
-//
-// The objects have no owner references. With those, deleting the operator's manifest would delete the
-// CustomResourceDefinition, and the garbage collector would then delete every database.
+// remove deletes the objects of a deleted resource, and then its finalizer. It keeps them if the resource is deleted
+// because the CustomResourceDefinition is, as when the operator's manifest is removed.
 func (r *reconciler) remove(ctx context.Context, c *cluster) error {
-	if !controllerutil.ContainsFinalizer(c, finalizer) {
+	if !controllerutil.ContainsFinalizer(c, finalizer) || r.now().Sub(c.GetDeletionTimestamp().Time) < deletionDelay {
 		return nil
 	}
-	definition := newObject("apiextensions.k8s.io/v1", "CustomResourceDefinition")
-	if err := r.api.Get(ctx, client.ObjectKey{Name: crdName}, definition); err != nil {
-		return fmt.Errorf("could not read the CustomResourceDefinition: %w", err)
+	// Unlike the definition itself, its verbs can be read without a ClusterRole.
+	var served metav1.APIResourceList
+	if err := r.raw.Get().AbsPath("/apis", apiVersion).Do(ctx).Into(&served); err != nil {
+		return fmt.Errorf("could not check whether the CustomResourceDefinition is being deleted: %w", err)
 	}
-	if definition.GetDeletionTimestamp() == nil && c.deletionPolicy != "Orphan" {
+	defined := slices.ContainsFunc(served.APIResources, func(resource metav1.APIResource) bool {
+		return slices.Contains(resource.Verbs, "create")
+	})
+	if defined && c.deletionPolicy != "Orphan" {
 		if done, err := r.deleteCluster(ctx, c); !done {
 			return err
 		}

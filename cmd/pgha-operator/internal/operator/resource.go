@@ -19,7 +19,6 @@ import (
 const (
 	apiVersion = "pgha.github.io/v1alpha1"
 	kind       = "PghaCluster"
-	crdName    = "pghaclusters.pgha.github.io"
 	finalizer  = "pgha.github.io/objects"
 	// manager is the operator's name as a field manager, in Events and in managedByLabel.
 	manager = "pgha-operator"

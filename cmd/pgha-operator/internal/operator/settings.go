@@ -11,6 +11,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/utils/ptr"
 
 	"github.com/pgha/pgha/internal/config"
 )
@@ -22,7 +23,7 @@ const (
 )
 
 // checkSettings loads the rendered files as each set of members will. It returns the values that would stop an agent,
-// or that it would report as invalid, under their names in the spec. Unknown keys are left to the agents, which report
+// or that it would refuse or ignore, under their names in the spec. Unknown keys are left to the agents, which report
 // them and may be newer than the operator.
 func checkSettings(objects []*unstructured.Unstructured) error {
 	var files map[string]string
@@ -50,7 +51,7 @@ func checkSettings(objects []*unstructured.Unstructured) error {
 		if err := decodeAsServer(o, &set); err != nil {
 			return fmt.Errorf("a value in the spec makes %s invalid: %w", describe(o), err)
 		}
-		for _, p := range loadMember(files[agentFile], &set) {
+		for _, p := range loadMember(files[agentFile], &set, !isMainSet(o) || ptr.Deref(set.Spec.Replicas, 1) > 1) {
 			// A set inherits the top-level tags, whose problems are already listed.
 			if strings.HasPrefix(p.Path, "tags") && !isMainSet(o) && !slices.Contains(found, p) {
 				p.Path = fmt.Sprintf("instances[%d].%s", instance, p.Path)
@@ -80,13 +81,21 @@ func problemsOf(err error) config.Problems {
 }
 
 // loadMember returns the problems of the first member of a set, with the paths of the spec.
-func loadMember(file string, set *appsv1.StatefulSet) (found config.Problems) {
+func loadMember(file string, set *appsv1.StatefulSet, hasStandbys bool) (found config.Problems) {
 	loaded, err := config.Parse(agentFile, []byte(file), memberEnvironment(set))
 	all := problemsOf(err)
 	if err == nil {
 		all = slices.DeleteFunc(loaded.Mistakes, func(p config.Problem) bool {
 			return p.Kind != config.Invalid && p.Kind != config.Harmful
 		})
+		declared, _ := loaded.InitialDynamic() // Parse has checked it
+		ineffective := slices.DeleteFunc(config.Ineffective(declared), func(p config.Problem) bool {
+			return p.Kind != config.Adjusted && p.Kind != config.Ignored
+		})
+		for _, p := range append(ineffective, config.NewLockouts(loaded, nil, declared, hasStandbys)...) {
+			p.Path = "pgha.declared." + p.Path
+			all = append(all, p)
+		}
 	}
 	for _, p := range all {
 		found = append(found, config.Problem{Path: specPath(p), Value: p.Value, Want: p.Want})

@@ -49,7 +49,7 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	changing := before.Applied != s.Applied || meta.IsStatusConditionTrue(before.Conditions, conditionProgressing) ||
 		findRequest(o.status.Requests, report.Switchover).State == report.Running
 	h := o.assess(c, changing)
-	if !h.ready && o.refused == "" {
+	if !h.ready && !h.stalled && o.refused == "" {
 		h.message = cmp.Or(r.waitingPod(ctx, o), h.message)
 	}
 	progress := meta.FindStatusCondition(before.Conditions, conditionProgressing)
@@ -367,6 +367,10 @@ func (o observation) assess(c *cluster, changing bool) health {
 	if message := o.blockedPod(); message != "" {
 		return health{reason: "PodFailing", message: message, degraded: true, progressing: changing}
 	}
+	// A refusal of earlier settings, or in a pod that is about to be replaced, may already have been corrected.
+	if o.status.Refused != "" && o.status.Config == o.config && !o.replacingPods(c) {
+		return health{reason: "Refused", message: o.status.Refused, stalled: true, degraded: !o.status.Writable}
+	}
 	rollout := ""
 	for _, set := range c.sets {
 		if !c.updated(&set) {
@@ -377,12 +381,20 @@ func (o observation) assess(c *cluster, changing bool) health {
 	changing = changing || o.status.Pending != "" || o.replacingPods(c)
 	reason, shortfall := o.shortfall(c)
 	if reason != "" && !changing {
-		return health{reason: reason, message: shortfall, degraded: true}
+		return health{reason: reason, message: o.withCause(shortfall), degraded: true}
 	}
 	if message := cmp.Or(o.pendingSettings(), shortfall, rollout); message != "" {
-		return health{reason: "Progressing", message: message, progressing: true}
+		return health{reason: "Progressing", message: o.withCause(message), progressing: true}
 	}
 	return health{reason: "Ready", message: o.status.Headline, ready: true}
+}
+
+// withCause adds the most urgent incident of the diagnosis, with its remedy, to a message that is not about it already.
+func (o observation) withCause(message string) string {
+	if len(o.status.Problems) == 0 || message == o.status.Critical {
+		return message
+	}
+	return message + "; " + o.status.Problems[0]
 }
 
 // updated reports whether a StatefulSet has exactly its pods, all from the current template.
@@ -421,11 +433,7 @@ func (o observation) shortfall(c *cluster) (reason, message string) {
 		return "NoLeader", cmp.Or(o.status.Critical, "no member accepts writes")
 	}
 	if _, others := o.members(c); len(others) > 0 {
-		message = "members that are not running or not replicating: " + strings.Join(others, ", ")
-		if len(o.status.Problems) > 0 { // the most urgent incident, with its remedy
-			message += "; " + o.status.Problems[0]
-		}
-		return "MemberNotReady", message
+		return "MemberNotReady", "members that are not running or not replicating: " + strings.Join(others, ", ")
 	}
 	for _, set := range c.sets {
 		enough := set.Status.ReadyReplicas >= *set.Spec.Replicas || c.autoscaled(&set) && set.Status.ReadyReplicas > 0

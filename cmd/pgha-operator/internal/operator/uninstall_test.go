@@ -11,7 +11,7 @@ func TestUninstall_KeepsTheClusters(t *testing.T) {
 	f.create("{deletionPolicy: Delete}")
 	before := f.versions()
 	definition := newObject("apiextensions.k8s.io/v1", "CustomResourceDefinition")
-	definition.SetName(crdName)
+	definition.SetName("pghaclusters.pgha.github.io")
 	f.must(f.api.Delete(t.Context(), definition))
 	f.delete()
 	if s := f.reconcile(); s.Name != "" {

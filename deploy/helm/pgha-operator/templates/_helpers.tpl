@@ -1,10 +1,19 @@
-{{/* A Kubernetes cluster has one operator, so the names are fixed. */}}
+{{/* The names are fixed, so that two operators cannot be installed for the same namespace. */}}
 {{- define "operator.labels" -}}
 app.kubernetes.io/name: pgha-operator
 app.kubernetes.io/instance: {{ quote .Release.Name }}
 app.kubernetes.io/version: {{ quote .Chart.AppVersion }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- end }}
+
+{{/* The metadata of the operator's role and its binding: (list $ NAMESPACE). The namespace is empty for all. */}}
+{{- define "operator.roleMetadata" -}}
+name: pgha-operator
+{{- with last . }}
+namespace: {{ quote . }}
+{{- end }}
+labels: {{- include "operator.labels" (first .) | nindent 2 }}
 {{- end }}
 
 {{/* The API group of an apiVersion. */}}

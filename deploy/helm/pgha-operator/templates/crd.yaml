@@ -1,2 +1,2 @@
 {{- /* Helm never upgrades the directory crds, so the definition is a template. */ -}}
-{{ .Files.Get "crd.yaml" }}
+{{ if .Values.clusterObjects }}{{ .Files.Get "crd.yaml" }}{{ end }}

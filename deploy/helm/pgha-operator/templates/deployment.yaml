@@ -33,6 +33,9 @@ spec:
             - {{ print "--image-tag=" ($v.clusterImage.tag | default .Chart.AppVersion) | quote }}
             - --min-members={{ int $v.members.min }}
             - --max-members={{ int $v.members.max }}
+{{- with $v.namespaces }}
+            - --namespaces={{ join "," . }}
+{{- end }}
           ports:
             - {name: metrics, containerPort: 8080}
             - {name: health, containerPort: 8081}

@@ -1,3 +1,4 @@
+{{- if .Values.clusterObjects }}
 {{- $rights := .Files.Get "rights.yaml" | fromYaml }}
 {{- /* There are two policies, because the cost limit of one allows fewer than 30 authorization checks. */}}
 {{- range $part := list "objects" "roles" }}
@@ -52,16 +53,16 @@ spec:
     resourceRules:
       - {apiGroups: [pgha.github.io], apiVersions: ["*"], operations: [UPDATE, DELETE], resources: [pghaclusters]}
   validations:
-    # The garbage collector deletes a resource whose owner does not exist.
+    # The garbage collector deletes a resource whose owner does not exist. Only an operator may write the status.
     - expression: >-
         request.operation != 'UPDATE' ||
-        request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:pgha-operator' ||
+        authorizer.requestResource.subresource('status').check('patch').allowed() ||
         dyn(object.metadata).?ownerReferences == dyn(oldObject.metadata).?ownerReferences &&
         dyn(object.metadata).?finalizers == dyn(oldObject.metadata).?finalizers ||
         authorizer.requestResource.check('delete').allowed()
       reason: Forbidden
       message: to change ownerReferences or finalizers, you need the right to delete the resource
-    # The objects have no owner references, so the option would be gone before the operator sees it.
+    # The operator deletes the objects itself, and the option would be gone before it sees it.
     - expression: >-
         request.operation != 'DELETE' || oldObject.spec.?deletionPolicy.orValue('') == 'Orphan' ||
         dyn(request).?options.?propagationPolicy.orValue('') != 'Orphan' && dyn(request).?options.?orphanDependents.orValue(false) != true
@@ -75,3 +76,26 @@ metadata:
 spec:
   policyName: pgha-deletion
   validationActions: [Deny]
+---
+# Part of the roles admin and edit. The role view gets no access, because a spec can contain passwords.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: pgha-edit
+  labels:
+    {{- include "operator.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-edit: "true"
+rules:
+  - {apiGroups: [pgha.github.io], resources: [pghaclusters], verbs: [get, list, watch, create, update, patch, delete]}
+  - {apiGroups: [pgha.github.io], resources: [pghaclusters/scale], verbs: [get, update, patch]}
+---
+# Allows requests by annotation. The admission policies refuse a change of the spec with this role alone.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: pgha-operate
+  labels: {{- include "operator.labels" . | nindent 4 }}
+rules:
+  - {apiGroups: [pgha.github.io], resources: [pghaclusters], verbs: [get, list, watch, patch]}
+  - {apiGroups: [""], resources: [events], verbs: [get, list, watch]}
+{{- end }}

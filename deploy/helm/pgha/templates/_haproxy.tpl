@@ -40,9 +40,7 @@
 {{- if .Values.tls.internal }}
     - --member-name={{ include "pgha.name" . }}-members
 {{- end }}
-{{- with $stopAddresses }}
-  {{ . }}
-{{- end }}
+  {{ $stopAddresses }}
   volumeMounts:
     - {name: ca, mountPath: /etc/pgha-ca}
     {{- include "pgha.mounts" . | nindent 4 }}

@@ -10,8 +10,9 @@
 {{ $name }}
 {{- end }}
 
+{{/* A namespace contains no dot, so no two clusters have the same default. */}}
 {{- define "pgha.scope" -}}
-{{ .Values.scope | default (printf "%s-{name}" .Release.Namespace) | replace "{name}" (include "pgha.name" .) }}
+{{ .Values.scope | default (printf "%s.{name}" .Release.Namespace) | replace "{name}" (include "pgha.name" .) }}
 {{- end }}
 
 {{- define "pgha.credentials" -}}
@@ -206,9 +207,10 @@ all of it if that does. */}}
 {{ mulf (toString . | trimSuffix "m" | float64) (ternary 1 1000 (hasSuffix "m" (toString .))) }}
 {{- end }}
 
-{{/* Keeps a container of a terminating pod running as long as another one listens on the given port. */}}
+{{/* Keeps a container of a terminating pod running as long as another one listens on a port, and for some seconds more:
+(list PORT SECONDS) */}}
 {{- define "pgha.outlive" -}}
-lifecycle: {preStop: {exec: {command: [bash, -c, "while : </dev/tcp/127.0.0.1/{{ . }}; do sleep 0.5; done; true"]}}}
+lifecycle: {preStop: {exec: {command: [bash, -c, "while : </dev/tcp/127.0.0.1/{{ first . }}; do sleep 0.5; done; sleep {{ last . }}"]}}}
 {{- end }}
 
 {{/* A volume claim template: (list $ VALUES NAME COMPONENT) */}}

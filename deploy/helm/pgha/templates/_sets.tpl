@@ -35,6 +35,14 @@ an entry of instances, and also statefulSet (its object name) and path (the pref
 {{- toJson $names }}
 {{- end }}
 
+{{/* The names of a StatefulSet's pods in the Role: (list STATEFULSET REPLICAS). There are at least 20, because the pods
+that a scale-down removes must still be taken out of their Services. */}}
+{{- define "pgha.podNames" -}}
+{{- range until (max 20 (last .) | int) }}
+      - {{ first $ }}-{{ . }}
+{{- end }}
+{{- end }}
+
 {{/* The number of pods to run: (list $ REPLICAS) */}}
 {{- define "pgha.replicas" -}}
 {{ ternary 0 (int (last .)) (first .).Values.shutdown }}

@@ -22,3 +22,35 @@ whose errors would show a pattern in place of the remedy. Unknown keys are accep
 {{- end }}
 {{- toJson $errors }}
 {{- end }}
+
+{{/* Returns the errors for the parameters that PostgreSQL would reject, or that the agents would ignore. */}}
+{{- define "pgha.checkParameters" -}}
+{{- $errors := list }}{{ $names := include "pgha.parameterNames" . | fromYaml }}
+{{- $types := .Files.Get "parameters.yaml" | fromYaml }}
+{{- range $given, $value := .Values.parameters }}{{ $name := lower $given }}{{ $remedy := "" }}
+{{- if kindIs "invalid" $value }}
+{{- else if has $name (splitList " " $names.managed) }}{{ $remedy = "pgha sets this parameter; remove it" }}
+{{- else if not (or (contains "." $name) (has $name (splitList " " $names.all))) }}{{ $remedy = "not a PostgreSQL parameter" }}
+{{- else }}{{ range $types }}
+{{- if and (has $name (splitList " " .names)) (not (regexMatch (printf `^["' ]*(%s)["' ]*$` .pattern) (toJson $value))) }}{{ $remedy = .remedy }}{{ end }}
+{{- end }}{{ end }}
+{{- with $remedy }}{{ $errors = append $errors (list (print "parameters." $given) $value .) }}{{ end }}
+{{- end }}
+{{- toJson $errors }}
+{{- end }}
+
+{{/* Returns an error if pgHba is certain to exclude the agent or the standbys. The agents' own check is more precise. */}}
+{{- define "pgha.checkHBA" -}}
+{{- $errors := list }}{{ $lines := join "\n" .Values.pgHba | replace `"` "" }}
+{{- $user := ternary `\S+` (.Values.credentials.username | default "postgres" | regexQuoteMeta) (ne .Values.credentials.existingSecret "") }}
+{{- $needed := dict `^\s*(local|host\w*)\s+(\S*,)?(all|postgres|same\w+|[@/]\S+)(,\S*)?\s+(\S*,)?(all|USER|[@/+]\S+)[,\s]` "the agent; add one such as: local all all trust" }}
+{{- if gt (include "pgha.memberNames" . | fromJsonArray | len) 1 }}
+{{- $_ := set $needed `^\s*host\w*\s+(\S*,)?(replication|@\S+)[,\s]` "replication; add: hostssl replication all all scram-sha-256 clientcert=verify-ca" }}
+{{- end }}
+{{- range $pattern, $missing := $needed }}
+{{- if and $lines (not (regexMatch (print `(?m)^\s*include|` (replace "USER" $user $pattern)) $lines)) }}
+{{- $errors = append $errors (list "pgHba" $.Values.pgHba (print "is the complete pg_hba.conf, and no line admits " $missing)) }}
+{{- end }}
+{{- end }}
+{{- toJson $errors }}
+{{- end }}

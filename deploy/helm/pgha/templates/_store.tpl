@@ -1,3 +1,8 @@
+{{/* Identifies the consensus store. Members that differ in it would each elect a primary. */}}
+{{- define "pgha.store" -}}
+{{ .Values.store.type }}/{{ include "pgha.scope" . }}
+{{- end }}
+
 {{/* Returns the errors in the values of the consensus store. */}}
 {{- define "pgha.checkStore" -}}
 {{- $v := .Values }}{{ $type := $v.store.type }}{{ $errors := list }}
@@ -19,18 +24,19 @@
 {{- $errors = append $errors (list "settings.ttl" $v.settings.ttl $ttl.remedy) }}
 {{- end }}
 {{- end }}
-{{- if and (eq $type "kubernetes") (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,54}[a-z0-9])?$" (include "pgha.scope" .))) }}
-{{- $errors = append $errors (list "scope" (include "pgha.scope" .) "names the Lease, so it must have at most 56 lower-case letters, digits and hyphens") }}
+{{- if and (eq $type "kubernetes") (not (regexMatch "^[a-z0-9]([-.a-z0-9]{0,54}[a-z0-9])?$" (include "pgha.scope" .))) }}
+{{- $errors = append $errors (list "scope" (include "pgha.scope" .) "names the Lease, so it must have at most 56 lower-case letters, digits, dots and hyphens") }}
 {{- end }}
 {{- /* During a rolling update, members in two stores would each elect a primary. Pods keep running while
 their StatefulSet is created again. */}}
 {{- $name := include "pgha.name" . }}
-{{- $installed := $type }}{{ with lookup "v1" "ConfigMap" .Release.Namespace $name }}{{ $installed = dig "data" "store" "etcd" . }}{{ end }}
-{{- if ne $installed $type }}
+{{- $wanted := include "pgha.store" . }}{{ $installed := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "store" $wanted }}
+{{- if ne $installed $wanted }}
+{{- $changed := ternary (list "scope" (include "pgha.scope" .)) (list "store.type" $type) (hasPrefix (print $type "/") $installed) }}
 {{- range include "pgha.statefulSets" . | fromJsonArray }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace (print . "-0") }}
 {{- if or $pod (lookup "apps/v1" "StatefulSet" $.Release.Namespace . | dig "status" "replicas" 0) }}
-{{- $errors = append $errors (list "store.type" $type (printf "the members of %s are running with %s; stop them first with shutdown=true" . $installed)) }}
+{{- $errors = append $errors (append $changed (printf "the members of %s are running with %s; stop them first with shutdown=true" . $installed)) }}
 {{- end }}
 {{- end }}
 {{- end }}

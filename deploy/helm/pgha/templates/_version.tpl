@@ -4,6 +4,12 @@
 {{ .Values.image.tag | default (print .Chart.AppVersion $suffix) }}
 {{- end }}
 
+{{/* The major versions in the image, separated by commas, or nothing for a tag that the chart does not know. */}}
+{{- define "pgha.imageVersions" -}}
+{{- $tag := include "pgha.tag" . }}
+{{- with regexFind "-pg[0-9]+$" $tag | trimPrefix "-pg" | atoi }}{{ sub . 1 }},{{ . }}{{ else }}{{ if eq $tag .Chart.AppVersion }}17{{ end }}{{ end }}
+{{- end }}
+
 {{/* The major version of the data and the image of the primary's pod, as JSON. Both are missing without a primary, so
 that no correction of a cluster that is down is refused, and without access to the cluster (`helm template`). */}}
 {{- define "pgha.running" -}}

@@ -4,7 +4,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
 data:
-  store: {{ .Values.store.type }}
+  store: {{ include "pgha.store" . | quote }}
   secrets.json: {{ include "pgha.secretPlan" . | quote }}
   pgha.yml: |
     scope: {{ include "pgha.scope" . | quote }}
@@ -76,9 +76,8 @@ data:
         leader_label_value: {{ quote .Values.roleLabel.primary }}
         follower_label_value: {{ quote .Values.roleLabel.replica }}
         stateful_sets: {{ include "pgha.statefulSets" . }}
-{{- if .Values.proxy.enabled }}
-        proxy: {{ include "pgha.name" . }}-proxy
-{{- end }}
+        store: {{ include "pgha.store" . | quote }}
+        proxy: {{ include "pgha.name" . }}-proxy # also without proxies, so that running members find new ones
       declared: {{- include "pgha.settings" . | nindent 8 }}
       {{- include "pgha.declarationSettings" . | nindent 6 }}
 {{- if or .Values.roles .Values.databases }}

@@ -30,6 +30,9 @@ spec:
         pgha/instance-set: {{ quote $set.name }}
       annotations:
         kubectl.kubernetes.io/default-container: postgres
+        # The agents refuse an update to another store, or to an image that cannot start the data.
+        pgha/store: {{ include "pgha.store" . | quote }}
+        pgha/image-versions: {{ include "pgha.imageVersions" . | quote }}
         {{- include "pgha.annotations" (list $ (list .Values.roleLabel .Values.tls)) | nindent 8 }}
     spec:
       {{- include "pgha.pod" (list $ "member" $set) | nindent 6 }}
@@ -144,10 +147,8 @@ spec:
 {{- if eq .Values.store.type "kubernetes" }}
             - {{ print "--lease=" (include "pgha.scope" .) | quote }}
 {{- end }}
-{{- if or .Values.pooler.enabled (eq .Values.store.type "kubernetes") }}
-          # A leader that is stopping needs the addresses of the poolers, and the Lease.
-          {{ include "pgha.outlive" 8008 }}
-{{- end }}
+          # The agent needs the API until it has stopped. The gateway then takes the pod out of the Services.
+          {{ include "pgha.outlive" (list 8008 0) }}
           volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $secretMounts }}]
         # This container exists without the value backup too, so that setting that value replaces no pod.
         # Its programs get their environment from the agent.
@@ -155,7 +156,7 @@ spec:
           {{- include "pgha.container" (list $ .Values.backupResources false) | nindent 10 }}
           command: [ionice, --ignore, --class=best-effort, --classdata=7, pgha-agent, backup-worker, /run/pgha-backup/socket]
           # A backup that ends with its leader counts as interrupted, not as failed.
-          {{ include "pgha.outlive" 8008 }}
+          {{ include "pgha.outlive" (list 8008 0) }}
           volumeMounts:
             {{- include "pgha.sharedMounts" . | nindent 12 }}
 {{- if .Values.monitoring.enabled }}

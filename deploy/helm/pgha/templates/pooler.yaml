@@ -12,7 +12,7 @@
 {{- /* The issuer of PostgreSQL's certificate is unknown. */}}
 {{- $settings = mergeOverwrite (dict "server_tls_sslmode" "require") $settings }}
 {{- end }}
-{{- $outlive := include "pgha.outlive" 9127 }}
+{{- $outlive := include "pgha.outlive" (list 9127 3) }}
 apiVersion: apps/v1
 kind: StatefulSet # stable pod names can be listed in the Role
 metadata: {{- include "pgha.metadata" (list $ "pooler" "-pooler") | nindent 2 }}

@@ -24,7 +24,8 @@ spec:
       containers:
 {{- /* Wait until the leader has removed this pod from the Service, then close its sessions one at a time. */}}
 {{- $stop := "lifecycle: {preStop: {exec: {command: [sh, -c, sleep 8; pgha-agent end-sessions /tmp/haproxy.sock]}}}" }}
-        {{- include "pgha.haproxyContainers" (list $ .Values.proxy.resources $stop "" 0) | nindent 8 }}
+{{- /* The last proxy leaves the Service only when it has stopped, and its address must outlast that. */}}
+        {{- include "pgha.haproxyContainers" (list $ .Values.proxy.resources $stop (include "pgha.outlive" (list 7000 3)) 0) | nindent 8 }}
       volumes: {{- include "pgha.haproxyVolumes" . | nindent 8 }}
 {{- end }}
 {{- if include "pgha.scalesProxy" . }}

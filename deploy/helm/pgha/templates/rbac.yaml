@@ -19,26 +19,20 @@ rules:
   # The leader maintains the role labels and deletes outdated pods during a rolling update.
   - apiGroups: [""]
     resources: [pods]
-    resourceNames: {{- range include "pgha.memberNames" . | fromJsonArray }}
-      - {{ . }}
-{{- end }}
+    resourceNames: {{- range include "pgha.sets" . | fromJsonArray }}{{ include "pgha.podNames" (list .statefulSet .replicas) }}{{ end }}
     verbs: [get, patch, delete]
 {{- if $v.proxy.enabled }}
   # The agents remove an unresponsive proxy from the Service by changing its label.
   - apiGroups: [""]
     resources: [pods]
-    resourceNames: {{- range until (int (max $v.proxy.replicas $v.proxy.maxReplicas)) }}
-      - {{ $name }}-proxy-{{ . }}
-{{- end }}
+    resourceNames: {{- include "pgha.podNames" (list (print $name "-proxy") (max $v.proxy.replicas $v.proxy.maxReplicas)) }}
     verbs: [get, patch]
 {{- end }}
 {{- if $v.pooler.enabled }}
   # The same applies to the poolers, whose addresses the agents also need.
   - apiGroups: [""]
     resources: [pods]
-    resourceNames: {{- range until (int $v.pooler.replicas) }}
-      - {{ $name }}-pooler-{{ . }}
-{{- end }}
+    resourceNames: {{- include "pgha.podNames" (list (print $name "-pooler") $v.pooler.replicas) }}
     verbs: [get, patch]
 {{- end }}
   - apiGroups: [apps]
@@ -46,9 +40,7 @@ rules:
     resourceNames: {{- range include "pgha.statefulSets" . | fromJsonArray }}
       - {{ . }}
 {{- end }}
-{{- if $v.proxy.enabled }}
       - {{ $name }}-proxy
-{{- end }}
 {{- if $v.pooler.enabled }}
       - {{ $name }}-pooler
 {{- end }}
@@ -66,19 +58,19 @@ rules:
 {{- end }}
 {{- end }}
     verbs: [get, patch]
-{{- if eq $v.store.type "kubernetes" }}{{ $scope := include "pgha.scope" . }}
-  # The consensus store. The agents create the Lease with PUT, so its name limits that too.
+{{- $scope := include "pgha.scope" . }}
+  # The Kubernetes API as the consensus store. The agents create the Lease with PUT, so its name limits that too. With
+  # another store the gateway refuses these requests, but members that were created before a change still need them.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    resourceNames: [{{ $scope }}]
+    resourceNames: [{{ quote $scope }}]
     verbs: [get, watch, create, update]
   # The agents do not lead while a Patroni holds its lock, and take over its settings.
   - apiGroups: [""]
     resources: [configmaps, endpoints]
-    resourceNames: [{{ $scope }}, {{ $scope }}-leader, {{ $scope }}-config, {{ $scope }}-sync]
+    resourceNames: {{ list $scope (print $scope "-leader") (print $scope "-config") (print $scope "-sync") | toJson }}
     verbs: [get]
-{{- end }}
-  # Problems are published as Events, which `kubectl describe pod` shows. The agents use the core API, because a
+  # Problems and role changes are published as Events, which `kubectl describe pod` shows. The agents use the core API, because a
   # namespace administrator cannot grant permissions for events.k8s.io.
   - apiGroups: [""]
     resources: [events]

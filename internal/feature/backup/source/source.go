@@ -191,8 +191,8 @@ func (s *Source) CheckUnused(ctx context.Context) error {
 			return errhint.With(
 				fmt.Errorf("the repository already has backups or WAL of cluster %s, so no empty database is created",
 					s.Scope),
-				"restore them with pgha-agent init --restore on empty hosts, or with bootstrap.data_source (in the "+
-					"chart: dataSource); for a new database, choose another location in pgha.backup")
+				"restore them as docs/how-to/disaster-recovery.md describes (in the chart, set dataSource); "+
+					"for a new database, choose another location in pgha.backup")
 		}
 		if err != nil {
 			return errhint.With(fmt.Errorf("could not check that the backup repository is unused: %w", err),
@@ -261,7 +261,7 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 		return o, nil, errhint.With(
 			fmt.Errorf("take_over_at is %s, but the archive ends at %s: the cluster has been restored before, or is "+
 				"still running", from.TakeOverAt, end),
-			"make sure that no member of it runs, and repeat pgha-agent init --restore on empty hosts")
+			"make sure that no member of it runs, and repeat the restore with empty data directories")
 	}
 	return o, tool, s.checkSpace(ctx, o.Selection.Backup)
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/restore"
+	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
@@ -131,7 +132,7 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	}
 	state := cluster.Decode(env.Snapshot(), self.Scope)
 	if !responsible(env) {
-		s.observedAt = time.Time{}
+		s.stored, s.observedAt = report.Status{}, time.Time{}
 		return feature.TickInterval, errors.Join(s.requests.start(ctx, env, state, nil), s.publish(ctx, self.Name, ""))
 	}
 	err = s.requests.start(ctx, env, state, wanted)
@@ -142,12 +143,18 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 		return feature.TickInterval, err
 	}
 	status := s.observe(ctx, state, stored, env.Settings().Dynamic.PostgresVersion)
+	// The members report a rejected parameter, and withdraw that report, shortly after the settings have changed.
+	unchecked := s.stored.Config != "" && (s.stored.Config != stored.Config || s.stored.Pending != stored.Pending)
+	if unchecked {
+		status.Pending, status.Refused = cmp.Or(status.Pending, "the members are checking the settings"), ""
+	}
 	text, _ := json.Marshal(status) // plain structs always have a JSON form
 	if failed := s.publish(ctx, self.Name, string(text)); failed != nil {
 		return feature.TickInterval, errors.Join(err, failed)
 	}
 	s.stored, s.observedAt = stored, time.Now()
-	if status.Critical != "" { // its end may not be visible in the store
+	if unchecked || status.Critical != "" || status.Pending != "" || status.Refused != "" {
+		// What follows may not be visible in the store.
 		s.observedAt = time.Time{}
 	}
 	return feature.TickInterval, err
@@ -207,11 +214,8 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 		last := changes[len(changes)-1]
 		s.LastRoleChange = &report.Result{
 			ID:      strconv.FormatUint(last.Epoch, 10),
-			State:   "Failover",
+			State:   kube.RoleChangeReason(last),
 			Message: last.Summary(),
-		}
-		if last.Cause.Planned() {
-			s.LastRoleChange.State = "Switchover"
 		}
 	}
 	s.Restore = restoreResult(state.Restore)
@@ -233,22 +237,28 @@ func unjoinedStatus(name string, problems []problem.Problem) report.Status {
 	return report.Status{Headline: text, Critical: text}
 }
 
+// The pending changes that the leader can refuse.
+const (
+	settingsNotApplied = "the settings have not been applied"
+	rolesNotApplied    = "the roles and databases have not been applied"
+)
+
 // pendingSettings describes the first declared change that the agents have not completed, or returns "".
 func pendingSettings(state *cluster.State, settings *feature.Settings, rolesPending bool) string {
 	local := &settings.Config.Pgha
+	if state.DeclaresOtherwise(settings.Config.Name, local.DeclaredID) != "" {
+		return "the settings have not reached all members"
+	}
 	for _, m := range state.Members {
-		if m.DeclaredID != "" && m.DeclaredID != local.DeclaredID {
-			return "the settings have not reached all members"
-		}
 		if m.PendingRestart && settings.Dynamic.Maintenance.AutoRestart {
 			return "member " + m.Name + " has a pending restart"
 		}
 	}
 	if _, changed, err := config.Declare(state.Config.Raw, local.Declared); err == nil && changed {
-		return "the settings have not been applied"
+		return settingsNotApplied
 	}
 	if rolesPending && !state.Config.StandbyCluster {
-		return "the roles and databases have not been applied"
+		return rolesNotApplied
 	}
 	return ""
 }
@@ -292,7 +302,7 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 			status.Problems = append(status.Problems, text)
 		}
 	}
-	explainVersion(&status, declared, view.Problems)
+	explain(&status, declared, view.Problems)
 	ctx, cancel := context.WithTimeout(ctx, feature.TickInterval)
 	defer cancel()
 	for _, j := range s.jobs(ctx) {
@@ -307,22 +317,26 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 	return status
 }
 
-// explainVersion makes it the status's main message if the cluster cannot be created, as with an image of another
-// version, or does not run the declared major version. Both are only warnings in pghactl list.
-func explainVersion(status *report.Status, declared int, problems []cluster.Problem) {
+// explain sets status.Refused if the cluster will not reach its declared state without a correction. While a change is
+// pending, only a refusal of that change counts, because the change may be the correction of another mistake.
+func explain(status *report.Status, declared int, problems []cluster.Problem) {
 	var running int
 	_, _ = fmt.Sscanf(status.Version, "%d", &running) // zero if it is unknown
-	differs := status.Pending == "" && declared != 0 && running != 0 && running != declared
-	if differs {
+	settled := status.Pending == "" && status.Writable
+	otherVersion := settled && declared != 0 && running != 0 && running != declared
+	if otherVersion {
 		status.Pending = fmt.Sprintf("postgresVersion is %d, but the cluster runs PostgreSQL %d; "+
 			"use an image with both versions for an upgrade, or set postgresVersion to %[2]d", declared, running)
 	}
 	for _, p := range problems {
 		switch {
-		case p.Code == problem.BootstrapFailed && !status.Writable:
-			status.Critical = describe(p)
-		case p.Code == majorupgrade.UpgradeBlocked && differs:
-			status.Pending += " (" + describe(p) + ")"
+		case p.Code == problem.BootstrapFailed && !status.Writable,
+			p.Code == majorupgrade.UpgradeBlocked && otherVersion,
+			p.Code == problem.DeclaredConfigRefused && status.Pending == settingsNotApplied,
+			p.Code == declaration.DeclaredObjectsNotApplied && status.Pending == rolesNotApplied,
+			p.Code == problem.ConfigFileInvalid && settled,
+			p.Code == problem.ParameterRejected && p.Setting != "" && settled:
+			status.Refused = cmp.Or(status.Refused, describe(p))
 		}
 	}
 }

@@ -1,13 +1,14 @@
 package managed
 
 import (
-	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
@@ -24,25 +25,35 @@ func TestStoredStatus_OnlyTheLeaderReportsPendingRoles(t *testing.T) {
 	}
 }
 
-func TestExplainVersion_NamesTheCause(t *testing.T) {
-	problems := []cluster.Problem{
-		{Problem: problem.Problem{Code: problem.BootstrapFailed, Summary: "initdb is version 17"}},
-		{Problem: problem.Problem{Code: majorupgrade.UpgradeBlocked, Summary: "could not find PostgreSQL 18"}},
-	}
+// The operator shows Refused as Stalled, so a change that may be the correction must not be reported as refused.
+func TestExplain_TellsRefusalsFromProgress(t *testing.T) {
+	const running = "17.12"
 	for _, tt := range []struct {
-		running           string
-		declared          int
-		critical, pending string
+		code             problem.Code
+		version, pending string
+		declared         int
+		refused          bool
 	}{
-		{"", 15, "^initdb is version 17$", "^$"},
-		{"17.12", 18, "^$", "is 18, but the cluster runs PostgreSQL 17.*could not find PostgreSQL 18"},
-		{"19beta1", 19, "^$", "^$"},
-		{"17.12", 0, "^$", "^$"},
+		{code: problem.BootstrapFailed, declared: 15, refused: true},
+		{code: problem.BootstrapFailed, version: running},
+		{code: majorupgrade.UpgradeBlocked, version: running, declared: 18, refused: true},
+		{code: majorupgrade.UpgradeBlocked, version: "19beta1", declared: 19},
+		{code: majorupgrade.UpgradeBlocked, version: running},
+		{code: problem.DeclaredConfigRefused, version: running, pending: settingsNotApplied, refused: true},
+		{code: problem.DeclaredConfigRefused, version: running, pending: "the settings have not reached all members"},
+		{code: declaration.DeclaredObjectsNotApplied, version: running, pending: rolesNotApplied, refused: true},
+		{code: problem.ParameterRejected, version: running, refused: true},
+		{code: problem.ParameterRejected, version: running, pending: settingsNotApplied},
+		{code: problem.ConfigFileInvalid, version: running, refused: true},
 	} {
-		s := report.Status{Writable: tt.running != "", Cluster: report.Cluster{Version: tt.running}}
-		explainVersion(&s, tt.declared, problems)
-		if !regexp.MustCompile(tt.critical).MatchString(s.Critical) || !regexp.MustCompile(tt.pending).MatchString(s.Pending) {
+		s := report.Status{Writable: tt.version != "", Pending: tt.pending, Cluster: report.Cluster{Version: tt.version}}
+		p := problem.Problem{Code: tt.code, Summary: "the cause", Setting: "postgresql.parameters.work_mem"}
+		explain(&s, tt.declared, []cluster.Problem{{Problem: p}})
+		if (s.Refused == p.Summary) != tt.refused {
 			t.Errorf("%+v: got %+v", tt, s)
+		}
+		if strings.Contains(s.Pending, "is 18, but the cluster runs PostgreSQL 17") != (tt.declared == 18) {
+			t.Errorf("%+v: the pending change is %q", tt, s.Pending)
 		}
 	}
 }

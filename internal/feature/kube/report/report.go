@@ -32,6 +32,8 @@ type Status struct {
 	Config string `json:"config,omitempty"`
 	// Pending describes a change that the agents are still carrying out.
 	Pending string `json:"pending,omitempty"`
+	// Refused describes the part of Config that the agents or PostgreSQL have refused.
+	Refused string `json:"refused,omitempty"`
 	// Critical is the first critical problem.
 	Critical string `json:"critical,omitempty"`
 	Cluster

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
@@ -51,6 +52,8 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	}
 	declare("another")
 	due("declarations differ", false, true)
+	snapshot.KVs = append(snapshot.KVs, dcs.KV{Key: string(cluster.ExpectedMembers), Value: []byte(`["a"]`)})
+	due("only a removed member differs", true, true)
 	declare("one")
 	do := due("declarations match", true, true)
 	if do == nil {

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -24,11 +25,16 @@ type mistake struct {
 	// values is added to a sound spec. The correction removes it, as git revert does, and adds fix.
 	values, fix string
 	// cause must match the message of the condition Ready. laterCause, if set, replaces it for a running cluster.
+	// A change without a cause is no error, but must be reverted completely too.
 	cause, laterCause string
+	// stalled is true if the spec must be refused.
+	stalled bool
 	// before and after run around the change to the wrong spec.
 	before, after func(*specTrial)
 	// withEtcd gives a new cluster of three members the default layout, and single skips that size.
 	withEtcd, single bool
+	// several skips the single member, and later skips new clusters.
+	several, later bool
 }
 
 func mistakes() []mistake {
@@ -57,7 +63,18 @@ func mistakes() []mistake {
 			name: "startup", values: "env: [{name: PGHA_STATE_DIR, value: /typo}]",
 			cause: "could not start the agent.*/typo", single: true,
 		},
-		{name: "setting", values: "settings: {ttl: 30s}", cause: "ttl.*30s"},
+		{name: "setting", values: "settings: {ttl: 30s}", cause: "ttl.*30s", stalled: true},
+		{name: "quorum", values: quorumMode},
+		{name: "scale", values: singleMember, several: true},
+		{name: "parameters", values: "parameters: {max_connections: 150, wal_level: replica}", single: true},
+		{name: "scope", values: "scope: other", cause: "scope.*stop them first", stalled: true, later: true},
+		{name: "store-type", values: withoutEtcd, cause: "store.type.*stop them first", stalled: true, several: true, later: true},
+		{name: "unit", values: "parameters: {work_mem: 16M}", cause: "work_mem.*16M", stalled: true},
+		{name: "range", values: "parameters: {work_mem: 1kB}", cause: "work_mem.*1kB", stalled: true}, // only PostgreSQL checks it
+		{
+			name: "hba", values: "pgHba: [local all all trust, host all all all scram-sha-256]",
+			cause: "pgHba.*replication", stalled: true, several: true,
+		},
 		{name: "version", values: "{postgresVersion: 16, image: {tag: latest}}", cause: `\b16\b.*\b17\b|\b17\b.*\b16\b`},
 		{ // While the spec is valid, the operator restores the Service before a status could show that.
 			name: "service", values: "{strict: true, synchronousMode: 'off'}", cause: "Service pg-pgha is missing",
@@ -74,10 +91,10 @@ func mistakes() []mistake {
 func TestKubeMistakes_CorrectionRepairsTheCluster(t *testing.T) {
 	installOperator(t)
 	for _, members := range []int{3, 1} {
-		all := slices.DeleteFunc(mistakes(), func(m mistake) bool { return m.single && members > 1 })
+		all := slices.DeleteFunc(mistakes(), func(m mistake) bool { return m.single && members > 1 || m.several && members == 1 })
 		t.Run(fmt.Sprint("creation-", members), func(t *testing.T) {
 			t.Parallel()
-			for _, m := range all {
+			for _, m := range slices.DeleteFunc(slices.Clone(all), func(m mistake) bool { return m.later }) {
 				t.Run(m.name, func(t *testing.T) {
 					newSpecTrial(t, fmt.Sprint(m.name, "-", members), members, m.withEtcd && members > 1).try(m, m.cause)
 				})
@@ -133,14 +150,11 @@ func (s *specTrial) try(m mistake, cause string) {
 	if m.after != nil {
 		m.after(s)
 	}
-	pattern := regexp.MustCompile(cause)
-	s.t.Log(s.awaitStatus("the cause "+cause, func(ready *metav1.Condition) bool {
-		named := ready.Status == metav1.ConditionFalse && pattern.MatchString(ready.Message)
-		if !named && ready.Reason == "NotApplied" && m.after == nil {
-			s.t.Fatalf("the spec is refused for another cause: %s", ready.Message)
-		}
-		return named
-	}))
+	if cause == "" {
+		s.awaitReady()
+	} else {
+		s.awaitCause(m, cause)
+	}
 	bound := s.boundClaims()
 	maps.Copy(bound, claims)
 
@@ -149,6 +163,66 @@ func (s *specTrial) try(m mistake, cause string) {
 	s.awaitReady()
 	s.writeRow()
 	s.checkClaims(bound)
+	s.waitForSettings(s.settingsOfNewCluster())
+}
+
+func (s *specTrial) awaitCause(m mistake, cause string) {
+	s.t.Helper()
+	pattern := regexp.MustCompile(cause)
+	s.t.Log(s.awaitStatus("the cause "+cause, func(ready *metav1.Condition) bool {
+		named := ready.Status == metav1.ConditionFalse && pattern.MatchString(ready.Message)
+		switch {
+		case ready.Status == metav1.ConditionTrue && s.rows == 0:
+			s.t.Fatalf("the new cluster is ready despite the mistake: %s", ready.Message)
+		case !named && ready.Reason == "NotApplied" && m.after == nil:
+			s.t.Fatalf("the spec is refused for another cause: %s", ready.Message)
+		}
+		return named && (!m.stalled || s.resourceStatus(`.conditions[?(@.type=="Stalled")].status`) == "True")
+	}))
+}
+
+// newClusterSettings maps the values of a spec to a function that returns the settings of a new cluster with it.
+var newClusterSettings sync.Map
+
+// settingsOfNewCluster returns the effective settings of a cluster that has never had another spec than the sound one.
+func (s *specTrial) settingsOfNewCluster() string {
+	s.t.Helper()
+	settings, _ := newClusterSettings.LoadOrStore(strings.Join(s.sound, ""), sync.OnceValue(func() (settings string) {
+		s.t.Run("reference", func(t *testing.T) {
+			fresh := &specTrial{release: newRelease(t, "new-"+s.name)}
+			fresh.applyResource("pg", s.sound...)
+			fresh.awaitReady()
+			if len(fresh.pods("member")) > 1 {
+				fresh.waitForQuorumMode()
+			}
+			settings = fresh.effectiveSettings()
+		})
+		return settings
+	}))
+	return settings.(func() string)()
+}
+
+// effectiveSettings returns the dynamic configuration, and the parameters and pg_hba.conf in effect on the primary.
+func (r *release) effectiveSettings() string {
+	r.t.Helper()
+	primary := r.primary()
+	text := r.must(r.exec(primary, "pghactl", "show-config")) + "\n" + r.must(r.psql(primary, `
+		SELECT name || ' = ' || setting FROM pg_settings WHERE name !~ '^(primary_|recovery_target|restore_command)'
+		UNION ALL SELECT concat_ws(' ', type, database, user_name, address, auth_method, options) FROM pg_hba_file_rules`))
+	return regexp.MustCompile(fullName+`-\d+`).ReplaceAllString(strings.ReplaceAll(text, r.name, "NAMESPACE"), "MEMBER")
+}
+
+func (r *release) waitForSettings(want string) {
+	r.t.Helper()
+	r.waitFor("the settings of a new cluster", func() error {
+		if got := r.effectiveSettings(); got != want {
+			only := func(a, b string) []string {
+				return slices.DeleteFunc(strings.Split(a, "\n"), func(line string) bool { return slices.Contains(strings.Split(b, "\n"), line) })
+			}
+			return fmt.Errorf("got %q in place of %q", only(got, want), only(want, got))
+		}
+		return nil
+	})
 }
 
 // awaitStatus waits until the condition Ready of the current spec is accepted, and returns its message.
@@ -167,8 +241,6 @@ func (s *specTrial) awaitStatus(description string, accept func(ready *metav1.Co
 			return errors.New("the operator has not observed the spec")
 		case accept(ready):
 			return nil
-		case ready.Status == metav1.ConditionTrue && s.rows == 0:
-			s.t.Fatalf("the new cluster is ready despite the mistake: %s", ready.Message)
 		}
 		return fmt.Errorf("the status is %s: %s", ready.Reason, ready.Message)
 	})
@@ -309,4 +381,49 @@ backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce],
 	if notes := r.install(values("latest", "local")); strings.Contains(notes, "delete pod") {
 		t.Errorf("the notes of a working cluster suggest a repair:\n%s", notes)
 	}
+}
+
+// Argo CD applies rendered manifests, in which the chart cannot compare the values with the running cluster.
+func TestKubeMistakes_PodsRefuseRenderedChanges(t *testing.T) {
+	r := newParallelRelease(t, "rendered")
+	const small = withoutEtcd + withoutProxy
+	r.applyRendered(small)
+	r.waitHealthy(3)
+	r.waitForDefaultDurability()
+	w := r.startWriter(fullName, noTimeout)
+	w.reconnects.Store(true)
+	settings := r.effectiveSettings()
+	revert := func() {
+		t.Helper()
+		r.applyRendered(small)
+		r.waitHealthy(3)
+		r.waitForSettings(settings)
+		w.waitForWrites(20)
+	}
+
+	pods := r.podIDs("member")
+	r.applyRendered(small + "postgresVersion: 15\nimage: {tag: typo-pg15}")
+	r.waitForOutput("the new image has", "list")
+	revert()
+	if now := r.podIDs("member"); !maps.Equal(pods, now) {
+		t.Errorf("pods were replaced: %v, then %v", pods, now)
+	}
+
+	r.applyRendered("")
+	r.waitForOutput("new pods would use", "list")
+	r.kubectl("rollout", "status", "statefulset/"+fullName+"-etcd", waitFlag)
+	w.waitForWrites(20)
+	primary, standby := r.primary(), fullName+"-0"
+	if primary.Name == standby {
+		standby = fullName + "-1"
+	}
+	r.kubectl("delete", "pod", standby)
+	r.waitForEvent(standby, "uses the consensus store")
+	w.waitForWrites(20)
+	revert()
+	if now := r.primary(); now.UID != primary.UID {
+		t.Errorf("the primary %s was replaced by %s", primary.Name, now.Name)
+	}
+	t.Logf("a session waited at most %v", w.longestSessionWait())
+	w.verify()
 }

@@ -1,6 +1,7 @@
 package kube_test
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -64,6 +65,14 @@ var invalidValues = []struct{ values, message string }{
 	{"settings: {pgha: {failover_method: vote}}", `settings.pgha.failover_method="vote": expected quorum or time`},
 	{"settings: {pgha: x}", `settings.pgha="x": expected a mapping`},
 	{"pooler: {enabled: true, settings: {listen_port: 1}}", `pooler.settings.listen_port=1: pgha sets it`},
+	{"parameters: {work_mem: 16M}", `parameters.work_mem="16M": expected a number with one of the units B, kB, MB`},
+	{"parameters: {Statement_Timeout: 5m}", `parameters.Statement_Timeout="5m": expected a number with one of the units us, ms`},
+	{"parameters: {max_connections: 1k}", `parameters.max_connections="1k": expected a number without a unit`},
+	{"parameters: {jit: perhaps}", `parameters.jit="perhaps": expected on or off`},
+	{"parameters: {workmem: 16MB}", `parameters.workmem="16MB": not a PostgreSQL parameter`},
+	{"parameters: {primary_conninfo: x}", `parameters.primary_conninfo="x": pgha sets this parameter`},
+	{"pgHba: [local all all trust, host all all all scram-sha-256]", `no line admits replication`},
+	{"pgHba: [host app app all scram-sha-256, host replication all all trust]", `no line admits the agent`},
 	// Values that are out of range.
 	{"user: {uid: 0}", `at '/user/uid'`},
 	{"persistence: {autoscaling: {scalingFactor: 1}}", `at '/persistence/autoscaling/scalingFactor'`},
@@ -102,6 +111,29 @@ func TestValues_SettingsInPatronisSpellingAreAccepted(t *testing.T) {
   master_stop_timeout: 0, maximum_lag_on_failover: 10737418240, key_of_another_program: x, pgha: {prewarm: true}}`
 	if _, err := render(values); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestValues_ParametersInPostgreSQLsSpellingAreAccepted(t *testing.T) {
+	t.Parallel()
+	const values = `parameters: {work_mem: 16 MB, max_wal_size: 10000000, jit: false, log_file_mode: "0640", temp_file_limit: -1,
+  seq_page_cost: 1.5, shared_buffers: "'1.5GB'", TimeZone: UTC, auto_explain.log_analyze: x, lock_timeout: null}`
+	if _, err := render(values); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestValues_DefaultScopesCannotCollide(t *testing.T) {
+	t.Parallel()
+	scope := func(namespace, name string) string {
+		manifests, err := helmTemplate(chartDir, "fullnameOverride: "+name, "--namespace", namespace)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return regexp.MustCompile(`(?m)^ +scope: .*`).FindString(string(manifests))
+	}
+	if first := scope("a-b", "c"); first == scope("a", "b-c") {
+		t.Errorf("both clusters have %q", first)
 	}
 }
 

@@ -49,6 +49,7 @@ type writer struct {
 	lastError   error
 	// longestSessionGap is the longest time that one of the sessions went without an acknowledgment.
 	longestSessionGap time.Duration
+	sessionAcks       [sessions]time.Time // the last acknowledgment of each
 }
 
 // gap is the time between two acknowledgments.
@@ -75,11 +76,10 @@ func (r *release) startWriter(service string, timeout time.Duration) *writer {
 		_, err = conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS ledger (id bigint PRIMARY KEY)")
 		return err
 	})
-	for range sessions {
+	for i := range sessions {
 		w.wg.Go(func() {
-			var lastAck time.Time
 			for ctx.Err() == nil {
-				err := w.session(ctx, &lastAck)
+				err := w.session(ctx, &w.sessionAcks[i])
 				if err == nil {
 					continue
 				}
@@ -196,6 +196,20 @@ func (w *writer) outage() (longest time.Duration, disconnects []gap) {
 	}
 	w.gaps = nil
 	return longest, disconnects
+}
+
+// longestSessionWait returns the longest time that one session went without an acknowledgment since the last call.
+func (w *writer) longestSessionWait() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	longest := w.longestSessionGap
+	for _, last := range w.sessionAcks {
+		if !last.IsZero() {
+			longest = max(longest, time.Since(last))
+		}
+	}
+	w.longestSessionGap = 0
+	return longest
 }
 
 // measure runs a scenario, waits until the three members and the writer have recovered, and returns the outage.

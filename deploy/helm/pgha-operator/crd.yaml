@@ -1535,7 +1535,7 @@ spec:
                   nullable: true
                   type: array
                 scope:
-                  description: 'Cluster name in the consensus store (default: NAMESPACE-{name}). {name} stands for the name of the StatefulSet, such as RELEASE-pgha. Clusters that share a store must use different scopes.'
+                  description: 'Cluster name in the consensus store (default: NAMESPACE.{name}). {name} stands for the name of the StatefulSet, such as RELEASE-pgha. Clusters that share a store must use different scopes.'
                   nullable: true
                   pattern: ^[^/ ]*$
                   type: string

@@ -132,6 +132,29 @@ func TestProxyMonitor_TerminatingProxy(t *testing.T) {
 	}
 }
 
+// A client that is routed to a vanished address hangs, whereas an empty Service refuses it.
+func TestProxyMonitor_LastProxyLeavesWhenItHasStopped(t *testing.T) {
+	c, m := newProxyCluster(t)
+	m.set.withSurplus = true
+	m.reconcile(t.Context())
+	c.server.objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{
+		"spec": map[string]any{"replicas": 0}, "status": map[string]any{"replicas": 2},
+	}
+	for i := range 2 {
+		c.metadata(i)["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+	}
+	for _, step := range []struct{ unreachable, want string }{{"", "01"}, {"1", "0"}, {"01", ""}} {
+		m.unreachable = step.unreachable
+		for range proxyFailureThreshold {
+			m.refreshed = time.Time{}
+			m.reconcile(t.Context())
+		}
+		if c.endpoints() != step.want {
+			t.Errorf("%q have stopped: the endpoints are %q, want %q", step.unreachable, c.endpoints(), step.want)
+		}
+	}
+}
+
 // Each side of a partition reaches only its own proxy.
 func TestProxyMonitor_PartitionFollowsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

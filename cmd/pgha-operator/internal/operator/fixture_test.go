@@ -148,6 +148,7 @@ func (f *fixture) startOperator(files fs.FS, tag string) {
 	o := options{image: image{"pgha", tag}, minMembers: 2, maxMembers: 5}
 	f.operator, err = newReconciler(configOf("system:serviceaccount:default:pgha-operator"), files, o)
 	f.must(err)
+	f.operator.now = func() time.Time { return time.Now().Add(deletionDelay) }
 }
 
 // changedChart returns the charts with a replacement in one template.

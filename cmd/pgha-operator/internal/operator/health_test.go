@@ -70,6 +70,12 @@ func TestAssess_Conditions(t *testing.T) {
 		"pending restart": {func(_ *cluster, o *observation) {
 			o.status.Pending = "restart"
 		}, "Progressing", "Progressing"},
+		"refused settings": {func(_ *cluster, o *observation) {
+			o.status.Pending, o.status.Refused = "not applied", "locks out the standbys"
+		}, "Refused", "Refused"},
+		"refusal of older settings": {func(_ *cluster, o *observation) {
+			o.config, o.status.Refused = "new", "locks out the standbys"
+		}, "Progressing", "Progressing"},
 		"unobserved spec": {func(c *cluster, _ *observation) { c.sets[0].Generation++ }, "Progressing", "Progressing"},
 		"surplus pod": {func(c *cluster, _ *observation) {
 			c.sets[0].Status.Replicas++
@@ -87,7 +93,8 @@ func TestAssess_Conditions(t *testing.T) {
 		c, o := healthyCluster()
 		tt.change(c, o)
 		for changing, want := range map[bool]string{false: tt.settled, true: tt.changing} {
-			if h := o.assess(c, changing); h.reason != want || h.ready == (h.progressing || h.degraded) {
+			if h := o.assess(c, changing); h.reason != want || h.ready == (h.progressing || h.degraded || h.stalled) ||
+				h.stalled != (want == "Refused") || h.stalled && h.progressing {
 				t.Errorf("%s, changing=%t: got %+v, want %s", name, changing, h, want)
 			}
 		}

@@ -23,7 +23,7 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 		"settings: {ttl: 30s}":                            `spec.settings.ttl="30s": expected a whole number of seconds`,
 		"settings: {postgresql: {parameters_replica: 1}}": `spec.settings.postgresql.parameters_replica: "1": expected`,
 		"parameters: {wal_sender_timeout: 1ms}":           `spec.parameters.wal_sender_timeout: "1ms": replication`,
-		"pgHba: [host all]":                               `spec.pgHba: "host all": `,
+		"parameters: {work_mem: 16M}":                     `spec.parameters.work_mem="16M": expected a number with`,
 		"backup: {logical: {to: 's3://b', interval: x}}":  `spec.backup.logical.interval: "x": expected`,
 		"backup: {to: 's3://b', verify: {prob: x}}":       "spec.backup.verify.prob: unknown key: did you mean probe?",
 		"initdb: [data-checksum]":                         "spec.initdb",
@@ -33,8 +33,10 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 		"databases: [{name: template0}]":                  `spec.databases[0].name: "template0": PostgreSQL needs`,
 		"env: [{name: PGHA_BACKUP_PORT, value: x}]":       `spec.env.PGHA_BACKUP_PORT: "x": expected`,
 
-		"pooler: {enabled: true, settings: {auth_user: a}}":            `spec.pooler.settings.auth_user="a": pgha sets it`,
-		"instances: [{name: a}, {name: b, tags: {nostream: perhaps}}]": `spec.instances[1].tags.nostream: "perhaps"`,
+		"pooler: {enabled: true, settings: {auth_user: a}}":                      `spec.pooler.settings.auth_user="a": pgha sets it`,
+		"pgHba: [local all all trust, host replication all all trust, host all]": `spec.pgHba: "host all": `,
+		"pgHba: [local all all trust, host replication other all trust]":         `spec.pgHba`,
+		"instances: [{name: a}, {name: b, tags: {nostream: perhaps}}]":           `spec.instances[1].tags.nostream: "perhaps"`,
 	} {
 		t.Run(spec, func(t *testing.T) {
 			f := *f

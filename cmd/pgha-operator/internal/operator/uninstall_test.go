@@ -3,6 +3,7 @@ package operator
 import (
 	"maps"
 	"testing"
+	"time"
 )
 
 // This test must run last, because it removes the CustomResourceDefinition.
@@ -13,11 +14,14 @@ func TestUninstall_KeepsTheClusters(t *testing.T) {
 	definition := newObject("apiextensions.k8s.io/v1", "CustomResourceDefinition")
 	definition.SetName("pghaclusters.pgha.github.io")
 	f.must(f.api.Delete(t.Context(), definition))
+	f.operator.now = time.Now
 	f.delete()
-	if s := f.reconcile(); s.Name != "" {
-		t.Errorf("the resource still exists: %+v", s)
+	f.waitFor("the end of the resource", func() bool { return f.reconcile().Name == "" })
+	if after := f.versions(); !maps.Equal(before, after) {
+		t.Errorf("objects were changed:\n%v\n%v", before, after)
 	}
-	if after := f.versions(); !maps.Equal(before, after) || len(f.members().OwnerReferences) > 0 {
-		t.Errorf("objects were changed, or would be collected:\n%v\n%v", before, after)
+	// The garbage collector deletes an object only when all its owners are gone.
+	if owners := f.members().OwnerReferences; len(owners) != 2 || owners[0].Kind != kind || owners[1].Kind != "Namespace" {
+		t.Errorf("the StatefulSet has the owners %v", owners)
 	}
 }

@@ -80,6 +80,7 @@ var invalidValues = []struct{ values, message string }{
 	{"etcd: {replicas: 4}", `etcd.replicas=4: must be 1, 3, 5 or 7`},
 	{"tls: {internal: true}", `tls.internal=true: requires a certificate`},
 	{"tls: {internal: true, existingSecret: a, clusterSecret: b}", `remove tls.clusterSecret`},
+	{"{strict: true, synchronousMode: quorum, replicas: 1}", `strict=true: blocks all commits`},
 	{"{strict: true, replicas: 2}", `strict=true: requires synchronousMode`},
 	{"{postgresVersion: 15, image: {tag: 1-pg17}}", `postgresVersion=15: the image with the tag 1-pg17 has PostgreSQL 17; set`},
 	{"replicas: three", `at '/replicas': got string, want integer`},
@@ -117,7 +118,8 @@ func TestValues_SettingsInPatronisSpellingAreAccepted(t *testing.T) {
 func TestValues_ParametersInPostgreSQLsSpellingAreAccepted(t *testing.T) {
 	t.Parallel()
 	const values = `parameters: {work_mem: 16 MB, max_wal_size: 10000000, jit: false, log_file_mode: "0640", temp_file_limit: -1,
-  seq_page_cost: 1.5, shared_buffers: "'1.5GB'", TimeZone: UTC, auto_explain.log_analyze: x, lock_timeout: null}`
+  seq_page_cost: 1.5, shared_buffers: "'1.5GB'", TimeZone: UTC, auto_explain.log_analyze: x, lock_timeout: null}
+pgHba: [local all all trust, "hostssl all, replication all all scram-sha-256"]`
 	if _, err := render(values); err != nil {
 		t.Error(err)
 	}

@@ -58,7 +58,7 @@ type Problem struct {
 	Severity Severity `json:"severity"`
 	// Program is the program that an UnsupportedVersion concerns.
 	Program string `json:"program,omitempty"`
-	// Setting is the key of the dynamic configuration that the problem concerns, if any.
+	// Setting is the key of the setting that the problem concerns, if any.
 	Setting string `json:"setting,omitempty"`
 	// Key is the key in the consensus store that an EtcdKeyInvalid concerns.
 	Key string `json:"key,omitempty"`

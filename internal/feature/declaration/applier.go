@@ -221,8 +221,10 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 	return nil
 }
 
-// remedy blames the declaration only if it was refused, or if PostgreSQL rejected one of its statements.
-func remedy(err error) string {
+// notApplied blames the declaration only if it was refused, or if PostgreSQL rejected one of its statements.
+func notApplied(err error) problem.Problem {
+	p := Codes().New(DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
+		safetext.Truncate(strings.ReplaceAll(err.Error(), "\n", "; "), 1000))
 	_, mistake := errors.AsType[config.Problems](err)
 	if failure, ok := errors.AsType[*pgconn.PgError](err); ok {
 		// These classes are lost connections, deadlocks, exhausted resources, locks, cancellations and I/O errors.
@@ -230,18 +232,17 @@ func remedy(err error) string {
 			return strings.HasPrefix(failure.Code, class)
 		})
 	}
+	remedy := "the leader retries; if the problem persists, fix the cause that it names"
 	if mistake {
-		return cmp.Or(errhint.Of(err), "correct the declaration on all members, then run pghactl reload")
+		p.Setting, remedy = "pgha.declaration", "correct the declaration on all members, then run pghactl reload"
 	}
-	return cmp.Or(errhint.Of(err), "the leader retries; if the problem persists, fix the cause that it names")
+	return p.WithRemedy("%s", cmp.Or(errhint.Of(err), remedy))
 }
 
 func (a *Applier) applyOwn(ctx context.Context, d *config.Declaration) (problems []problem.Problem, ok bool) {
 	plan, err := a.run(ctx, d, func(Plan) (bool, error) { return true, nil })
 	if err != nil {
-		return []problem.Problem{Codes().New(DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
-			safetext.Truncate(strings.ReplaceAll(err.Error(), "\n", "; "), 1000)).
-			WithRemedy("%s", remedy(err))}, false
+		return []problem.Problem{notApplied(err)}, false
 	}
 	for _, role := range plan.Unavailable {
 		problems = append(problems, passwords.Codes().New(passwords.PasswordUnavailable,

@@ -21,7 +21,7 @@ func TestRemedy_BlamesOnlyMistakesInTheDeclaration(t *testing.T) {
 		{unreachable.compare(t.Context()), false},
 		{&pgconn.PgError{Code: "57P01"}, false},
 	} {
-		if got := remedy(tt.err); tt.err == nil || strings.Contains(got, "correct the declaration") != tt.mistake {
+		if got := notApplied(tt.err).Remedy; tt.err == nil || strings.Contains(got, "correct the declaration") != tt.mistake {
 			t.Errorf("%v: got the remedy %q", tt.err, got)
 		}
 	}

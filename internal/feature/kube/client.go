@@ -194,6 +194,9 @@ func (c *Client) getStatefulSet(ctx context.Context, name string) (statefulSet, 
 	return set, nil
 }
 
+// podsInRole is the least number of a StatefulSet's pods that the chart's Role names.
+const podsInRole = 20
+
 // podSet is the last observed state of the pods of a StatefulSet, and of the others in its setsAnnotation.
 type podSet struct {
 	api  *Client
@@ -247,8 +250,8 @@ func (s *podSet) refresh(ctx context.Context, withPods bool) error {
 		}
 		current = current && other.statusIsCurrent() && other.Status.UpdateRevision != ""
 		count := other.Spec.Replicas
-		if s.withSurplus {
-			count = max(count, other.Status.Replicas)
+		if s.withSurplus && other.Status.Replicas > count { // they stop in any order
+			count = max(count, podsInRole)
 		}
 		for i := range count {
 			p := pod{revision: other.Status.UpdateRevision}

@@ -69,7 +69,7 @@ type Controller struct {
 func NewController(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Controller {
 	return &Controller{
 		api: api, self: self, labels: labels, cluster: cluster, log: log,
-		set: podSet{api: api, name: statefulSetOf(self)},
+		set: podSet{api: api, name: statefulSetOf(self), withSurplus: true},
 	}
 }
 
@@ -165,14 +165,20 @@ func (k *Controller) updateRoleLabels(ctx context.Context, members []Member) err
 			roles[m.Name] = k.labels.Replica
 		}
 	}
-	return k.set.forEach(func(p *pod) error {
+	label := func(p *pod) error {
 		want, hasRole := roles[p.Metadata.Name]
 		current, labeled := p.Metadata.Labels[k.labels.Key]
 		if p.observed && (p.missingOrTerminating() || current == want && labeled == hasRole) {
 			return nil
 		}
 		return k.api.setLabel(ctx, p, k.labels.Key, want)
-	})
+	}
+	// The leader goes first, so that its Service is never empty; see LeaveServices.
+	var first error
+	if i := slices.Index(k.set.names(), k.self); i >= 0 {
+		first = label(&k.set.pods[i])
+	}
+	return errors.Join(first, k.set.forEach(label))
 }
 
 // rollOut deletes at most one outdated pod, which Kubernetes then recreates from the current template.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -19,7 +21,6 @@ import (
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 // The chart can compare its values with the running cluster only under Helm and the operator. Rendered manifests are
@@ -30,8 +31,8 @@ const (
 	storeAnnotation = "pgha/store"
 	// imageAnnotation on a member's pod lists the major versions in its image, separated by commas, if they are known.
 	imageAnnotation = "pgha/image-versions"
-	// storeFile in the state directory holds the pgha.kubernetes.store with which the agent last started.
-	storeFile = "kubernetes_store.json"
+	// storeFile in the pod's temporary directory holds the pgha.kubernetes.store with which the agent last started.
+	storeFile = "pgha-store"
 
 	storeRemedy = "revert the change; to move to another store, stop all members first with shutdown: true"
 )
@@ -56,21 +57,20 @@ func checkTemplate(leader, template map[string]string) *problem.Problem {
 var ErrOutdatedPod = errors.New("the consensus store has changed since this pod was created")
 
 // CheckStore returns an error while a member's pod exists for another consensus store than that of c, because each
-// store would elect a primary. It needs the API server only if the agent has not started with this store before.
+// store would elect a primary. It needs the API server only at the first start with this store in the local pod.
 func CheckStore(ctx context.Context, c *config.Config) error {
-	var last string
-	wanted, state := c.Pgha.Kubernetes.Store, datadir.New(c.PostgreSQL.DataDir, c.Pgha.StateDir, nil, zap.NewNop())
-	if wanted == "" || state.LoadJSON(storeFile, &last) == nil && last == wanted {
+	wanted, file := c.Pgha.Kubernetes.Store, filepath.Join(os.TempDir(), storeFile)
+	if last, _ := os.ReadFile(file); wanted == "" || string(last) == wanted {
 		return nil
 	}
 	api, err := InCluster()
 	if err == nil {
 		err = api.checkStore(ctx, c.Name, wanted)
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		_ = os.WriteFile(file, []byte(wanted), 0o600) // without it, the next start checks again
 	}
-	return state.SaveJSON(storeFile, wanted)
+	return err
 }
 
 // gatewayStartTimeout is how long the gateway's container, which starts after the agent's, may take to listen.
@@ -137,8 +137,6 @@ func Leave(ctx context.Context, env feature.Env, members *admin.Client) {
 				env.Log.Warn("could not switch over before the scale-down; shutting down", zap.Error(err))
 				return
 			}
-			// The successor may no longer list this pod. After a failure, the gateway tries again.
-			_ = api.unlabel(ctx, c.Name, c.Pgha.Kubernetes.RoleLabel)
 		}
 		if !wait.Sleep(ctx, retryInterval) {
 			return
@@ -148,7 +146,7 @@ func Leave(ctx context.Context, env feature.Env, members *admin.Client) {
 
 // planLeave reports whether the members in staying still need self, and to which of them it should switch over now.
 func planLeave(state *cluster.State, self string, staying []string) (successor string, needed bool) {
-	if slices.Contains(staying, self) || state.Config.Pause {
+	if len(staying) == 0 || slices.Contains(staying, self) || state.Config.Pause {
 		return "", false
 	}
 	leaves := func(m cluster.Member) bool {
@@ -159,36 +157,49 @@ func planLeave(state *cluster.State, self string, staying []string) (successor s
 	switch leader := state.Leader.Name; {
 	case leader == self && len(successors) > 0:
 		return successors[0].Name, true
+	case len(remaining) == 0: // they are restarting, and could not lead without the last commits
+		return "", true
 	case leader == self: // one of them becomes synchronous when the other removed members have stopped
 		return "", slices.ContainsFunc(remaining, func(m cluster.Member) bool {
 			return !m.Member.Tags.NoFailover && !m.Member.Tags.NoSync
 		})
-	case len(remaining) == 0, leader != "" && !slices.Contains(staying, leader) && len(successors) == 0:
+	case leader != "" && !slices.Contains(staying, leader) && len(successors) == 0:
 		return "", false
 	}
-	copies := slices.DeleteFunc(remaining, func(m cluster.Member) bool { return m.Member.Tags.NoSync && !state.IsLeader(m) })
+	copies := slices.DeleteFunc(remaining, func(m cluster.Member) bool {
+		return m.Member.Tags.NoSync && !state.IsLeader(m)
+	})
 	return "", state.Config.StrictSync() && len(copies) < 2
 }
 
-// routeDelay is how long Kubernetes gets to remove a pod from the Services of all nodes.
-const routeDelay = 3 * time.Second
+const (
+	// routeDelay is how long Kubernetes gets to remove a pod from the Services of all nodes.
+	routeDelay = 3 * time.Second
+	// successorTimeout limits how long a terminating pod waits for another one to get its role.
+	successorTimeout = 10 * time.Second
+)
 
 // LeaveServices removes roleLabel from the local pod if that is terminating, and waits for routeDelay. The Services
 // ignore termination, so they would otherwise route to the pod until after its address is gone. A connection attempt
 // then gets no response, whereas a pod that still exists refuses it.
+//
+// It first waits for a successor. kube-proxy can drop a connection attempt, with all its retransmissions, at the moment
+// when an empty Service gets an endpoint (kubernetes/kubernetes#48719).
 func (c *Client) LeaveServices(ctx context.Context, roleLabel string) error {
-	var p pod
-	err := c.call(ctx, http.MethodGet, podsPath, c.pod, "", nil, &p)
-	if err != nil || !p.missingOrTerminating() {
+	var self pod
+	err := c.call(ctx, http.MethodGet, podsPath, c.pod, "", nil, &self)
+	if err != nil || !self.missingOrTerminating() {
 		return err
 	}
-	err = c.unlabel(ctx, c.pod, roleLabel)
+	set, role := podSet{api: c, name: statefulSetOf(c.pod)}, self.Metadata.Labels[roleLabel]
+	hasRole := func(p pod) bool { return p.Metadata.Labels[roleLabel] == role }
+	for start := time.Now(); role != "" && time.Since(start) < successorTimeout && set.refresh(ctx, true) == nil; {
+		others := slices.DeleteFunc(set.pods, pod.missingOrTerminating)
+		if len(others) == 0 || slices.ContainsFunc(others, hasRole) || !wait.Sleep(ctx, proxyProbeInterval) {
+			break
+		}
+	}
+	err = c.setLabel(ctx, &self, roleLabel, "")
 	wait.Sleep(ctx, routeDelay)
 	return err
-}
-
-func (c *Client) unlabel(ctx context.Context, name, key string) error {
-	var p pod
-	p.Metadata.Name = name
-	return c.setLabel(ctx, &p, key, "")
 }

@@ -74,6 +74,8 @@ func TestPlanLeave(t *testing.T) {
 		{"another standby stays", strict, "b,c", "b", "a c", "", false},
 		{"strict mode has ended", async, "", "b", "a", "", false},
 		{"the only voter would keep the leader waiting", strict, "b", "b", "c", "", false},
+		{"the leader, while the member that stays restarts", async, "", "a", "d", "", true},
+		{"a standby, while the member that stays restarts", strict, "b,c", "b", "d", "", true},
 		{"shutdown of the leader", strict, "b,c", "a", "", "", false},
 		{"shutdown of a standby", strict, "b,c", "b", "", "", false},
 		{"maintenance mode", `{"pause": true}`, "", "a", "b", "", false},
@@ -108,8 +110,40 @@ func TestLeaveServices_OnlyIfThePodTerminates(t *testing.T) {
 			t.Errorf("a restart of the container: %v, %s", err, s.roles())
 		}
 		s.setMetadata("pg-0", map[string]any{"deletionTimestamp": "2030-01-01T00:00:00Z"})
-		if err := api.LeaveServices(t.Context(), "role"); err != nil || s.roles() != "pg-0=" || time.Since(start) != routeDelay {
-			t.Errorf("a deletion: %v, %s after %v", err, s.roles(), time.Since(start))
+		s.setRevision("r1")
+		s.addPod("pg-1", "replica", "r1")
+		time.AfterFunc(time.Second, func() {
+			if got := s.roles(); got != "pg-0=primary pg-1=replica" {
+				t.Errorf("before the successor has the label: %s", got)
+			}
+			s.addPod("pg-1", "primary", "r1")
+		})
+		err := api.LeaveServices(t.Context(), "role")
+		waited := time.Since(start)
+		if err != nil || s.roles() != "pg-0= pg-1=primary" || waited < time.Second+routeDelay || waited >= successorTimeout {
+			t.Errorf("a deletion: %v, %s after %v", err, s.roles(), waited)
+		}
+	})
+}
+
+// The leader's pod would otherwise be replaced while only members that are leaving can take over.
+func TestRollingUpdate_WaitsForScaleDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, api := newServer(t)
+		s.setRevision("r2")
+		merge(s.objects["/apis/apps/v1/namespaces/db/statefulsets/pg"], map[string]any{
+			"spec": map[string]any{"replicas": 2}, "status": map[string]any{"replicas": 3},
+		})
+		s.addPod("pg-0", "replica", "r2")
+		s.addPod("pg-1", "primary", "r1")
+		s.addPod("pg-4", "replica", "r1")
+		s.setMetadata("pg-4", map[string]any{"deletionTimestamp": "2030-01-01T00:00:00Z"})
+		c := &fakeCluster{self: "pg-1"}
+		c.setLeader("pg-1", "pg-0", "pg-4")
+		run(t, api, c)
+		time.Sleep(3 * leaderSyncInterval)
+		if got := s.roles(); got != "pg-0=replica pg-1=primary pg-4=replica" {
+			t.Errorf("the pods are %s", got)
 		}
 	})
 }

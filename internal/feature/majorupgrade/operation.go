@@ -413,6 +413,7 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear(source)
 	var next time.Time
 	var started uint64
+	var disturbed bool // a member was not running when that attempt started
 	backoff := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for range env.Every(ctx, declaredInterval, func() bool { return d.Settings().Dynamic.PostgresVersion != 0 }) {
 		want := d.Settings().Dynamic.PostgresVersion
@@ -422,9 +423,12 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 		}
 		have, err := d.Local.pg.Data.MajorVersion()
 		blocked := func(cause, remedy string) {
-			env.Problems.Set(source, Codes().New(UpgradeBlocked,
-				"pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause).
-				WithRemedy("%s", remedy))
+			p := Codes().New(UpgradeBlocked,
+				"pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause)
+			if !disturbed {
+				p.Setting = "pgha.postgres_version"
+			}
+			env.Problems.Set(source, p.WithRemedy("%s", remedy))
 		}
 		switch last := d.cluster().Upgrade; {
 		case err != nil || have == want:
@@ -449,10 +453,13 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 			if r.Error != "" {
 				blocked(r.Error, "fix the cause; the check is repeated automatically")
 			}
+			disturbed = disturbed && started != 0
 		case time.Now().After(next):
+			state := cluster.Decode(env.Snapshot(), "")
 			params, _ := json.Marshal(Params{To: want}) // it cannot fail for this type
 			if r, err := d.host.Start(ctx, Kind, params); err == nil {
-				started = r.ID
+				started, disturbed = r.ID, len(state.MissingMembers()) > 0 || slices.ContainsFunc(state.Members,
+					func(m cluster.Member) bool { return !state.IsLeader(m) && m.ReplicationState != "streaming" })
 			} else {
 				next = time.Now().Add(minRetry) // usually an operator's upgrade is running
 			}

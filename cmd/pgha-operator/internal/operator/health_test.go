@@ -3,6 +3,7 @@ package operator
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -123,4 +124,12 @@ func TestBestStatus_IgnoresFormerLeaders(t *testing.T) {
 	want("a frozen former leader", "pg-1")
 	o.pods[1].Annotations, o.pods[0].Status.Conditions = nil, nil
 	want("a lost leader", "")
+}
+
+func TestAssess_RefusalHidesNoFault(t *testing.T) {
+	c, o := healthyCluster()
+	o.status.Refused, o.status.Healthy = "work_mem", o.status.Healthy[:1]
+	if h := o.assess(c, false); !h.stalled || !h.degraded || !strings.Contains(h.message, "pg-1") {
+		t.Errorf("got %+v", h)
+	}
 }

@@ -11,7 +11,6 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/utils/ptr"
 
 	"github.com/pgha/pgha/internal/config"
 )
@@ -51,7 +50,7 @@ func checkSettings(objects []*unstructured.Unstructured) error {
 		if err := decodeAsServer(o, &set); err != nil {
 			return fmt.Errorf("a value in the spec makes %s invalid: %w", describe(o), err)
 		}
-		for _, p := range loadMember(files[agentFile], &set, !isMainSet(o) || ptr.Deref(set.Spec.Replicas, 1) > 1) {
+		for _, p := range loadMember(files[agentFile], &set, !isMainSet(o) || *set.Spec.Replicas > 1) {
 			// A set inherits the top-level tags, whose problems are already listed.
 			if strings.HasPrefix(p.Path, "tags") && !isMainSet(o) && !slices.Contains(found, p) {
 				p.Path = fmt.Sprintf("instances[%d].%s", instance, p.Path)

@@ -367,9 +367,14 @@ func (o observation) assess(c *cluster, changing bool) health {
 	if message := o.blockedPod(); message != "" {
 		return health{reason: "PodFailing", message: message, degraded: true, progressing: changing}
 	}
+	reason, shortfall := o.shortfall(c)
 	// A refusal of earlier settings, or in a pod that is about to be replaced, may already have been corrected.
 	if o.status.Refused != "" && o.status.Config == o.config && !o.replacingPods(c) {
-		return health{reason: "Refused", message: o.status.Refused, stalled: true, degraded: !o.status.Writable}
+		h := health{reason: "Refused", message: o.status.Refused, stalled: true, degraded: reason != ""}
+		if h.degraded && shortfall != h.message {
+			h.message += "; " + shortfall
+		}
+		return h
 	}
 	rollout := ""
 	for _, set := range c.sets {
@@ -379,7 +384,6 @@ func (o observation) assess(c *cluster, changing bool) health {
 		}
 	}
 	changing = changing || o.status.Pending != "" || o.replacingPods(c)
-	reason, shortfall := o.shortfall(c)
 	if reason != "" && !changing {
 		return health{reason: reason, message: o.withCause(shortfall), degraded: true}
 	}

@@ -1,5 +1,6 @@
 {{- if .Values.clusterObjects }}
 {{- $rights := .Files.Get "rights.yaml" | fromYaml }}
+{{- /* The policies stay with the definition, because other operators may still serve it. */}}
 {{- /* There are two policies, because the cost limit of one allows fewer than 30 authorization checks. */}}
 {{- range $part := list "objects" "roles" }}
 ---
@@ -8,6 +9,7 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: pgha-author-{{ $part }}
   labels: {{- include "operator.labels" $ | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -37,6 +39,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: pgha-author-{{ $part }}
   labels: {{- include "operator.labels" $ | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   policyName: pgha-author-{{ $part }}
   validationActions: [Deny]
@@ -47,6 +50,7 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: pgha-deletion
   labels: {{- include "operator.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -73,6 +77,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: pgha-deletion
   labels: {{- include "operator.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   policyName: pgha-deletion
   validationActions: [Deny]

@@ -131,6 +131,8 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- end }}
 {{- if and $v.strict (eq (include "pgha.mode" .) "off") }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
+{{- else if and $v.strict (lt (include "pgha.memberNames" . | fromJsonArray | len) 2) }}
+{{- $errors = append $errors (list "strict" $v.strict "blocks all commits of a single member; remove it") }}
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkGrowth" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkDeclaration" . | fromJsonArray) (include "pgha.checkIdentity" . | fromJsonArray) }}

@@ -41,7 +41,7 @@ whose errors would show a pattern in place of the remedy. Unknown keys are accep
 
 {{/* Returns an error if pgHba is certain to exclude the agent or the standbys. The agents' own check is more precise. */}}
 {{- define "pgha.checkHBA" -}}
-{{- $errors := list }}{{ $lines := join "\n" .Values.pgHba | replace `"` "" }}
+{{- $errors := list }}{{ $lines := regexReplaceAll `,[ \t]+` (join "\n" .Values.pgHba | replace `"` "") "," }}
 {{- $user := ternary `\S+` (.Values.credentials.username | default "postgres" | regexQuoteMeta) (ne .Values.credentials.existingSecret "") }}
 {{- $needed := dict `^\s*(local|host\w*)\s+(\S*,)?(all|postgres|same\w+|[@/]\S+)(,\S*)?\s+(\S*,)?(all|USER|[@/+]\S+)[,\s]` "the agent; add one such as: local all all trust" }}
 {{- if gt (include "pgha.memberNames" . | fromJsonArray | len) 1 }}

@@ -318,7 +318,8 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 }
 
 // explain sets status.Refused if the cluster will not reach its declared state without a correction. While a change is
-// pending, only a refusal of that change counts, because the change may be the correction of another mistake.
+// pending, only a refusal of that change counts, because the change may be the correction of another mistake. A problem
+// that blames no setting may end with a retry.
 func explain(status *report.Status, declared int, problems []cluster.Problem) {
 	var running int
 	_, _ = fmt.Sscanf(status.Version, "%d", &running) // zero if it is unknown
@@ -331,9 +332,9 @@ func explain(status *report.Status, declared int, problems []cluster.Problem) {
 	for _, p := range problems {
 		switch {
 		case p.Code == problem.BootstrapFailed && !status.Writable,
-			p.Code == majorupgrade.UpgradeBlocked && otherVersion,
+			p.Code == majorupgrade.UpgradeBlocked && p.Setting != "" && otherVersion,
 			p.Code == problem.DeclaredConfigRefused && status.Pending == settingsNotApplied,
-			p.Code == declaration.DeclaredObjectsNotApplied && status.Pending == rolesNotApplied,
+			p.Code == declaration.DeclaredObjectsNotApplied && p.Setting != "" && status.Pending == rolesNotApplied,
 			p.Code == problem.ConfigFileInvalid && settled,
 			p.Code == problem.ParameterRejected && p.Setting != "" && settled:
 			status.Refused = cmp.Or(status.Refused, describe(p))

@@ -86,7 +86,7 @@ func TestShutdown_StopsEveryWorkload(t *testing.T) {
 
 func TestProxy_AutoscalerOwnsTheReplicas(t *testing.T) {
 	t.Parallel()
-	for values, want := range map[string]string{"proxy: {maxReplicas: 5}": "2-5", "proxy: {maxReplicas: 2}": "", "": ""} {
+	for values, want := range map[string]string{"proxy: {maxReplicas: 25}": "2-25", "proxy: {maxReplicas: 2}": "", "": ""} {
 		all, got := objects(t, values), ""
 		for _, o := range all {
 			if scaler, ok := o.(*autoscalingv2.HorizontalPodAutoscaler); ok {
@@ -94,7 +94,7 @@ func TestProxy_AutoscalerOwnsTheReplicas(t *testing.T) {
 			}
 		}
 		scaled := statefulSets(all)["pg-pgha-proxy"].Spec.Replicas == nil
-		if got != want || scaled != (want != "") || agentsMay(all, "patch", "pods", "pg-pgha-proxy-4") != scaled {
+		if got != want || scaled != (want != "") || agentsMay(all, "patch", "pods", "pg-pgha-proxy-24") != scaled {
 			t.Errorf("{%s}: bounds are %q, want %q; replicas left to the autoscaler: %t", values, got, want, scaled)
 		}
 	}

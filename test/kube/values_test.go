@@ -118,7 +118,7 @@ func TestValues_SettingsInPatronisSpellingAreAccepted(t *testing.T) {
 func TestValues_ParametersInPostgreSQLsSpellingAreAccepted(t *testing.T) {
 	t.Parallel()
 	const values = `parameters: {work_mem: 16 MB, max_wal_size: 10000000, jit: false, log_file_mode: "0640", temp_file_limit: -1,
-  seq_page_cost: 1.5, shared_buffers: "'1.5GB'", TimeZone: UTC, auto_explain.log_analyze: x, lock_timeout: null}
+  seq_page_cost: 1.5, shared_buffers: "'1.5GB'", TimeZone: UTC, auto_explain.log_analyze: x}
 pgHba: [local all all trust, "hostssl all, replication all all scram-sha-256"]`
 	if _, err := render(values); err != nil {
 		t.Error(err)

@@ -35,6 +35,7 @@ func TestPooler_PoolsFitMaxConnections(t *testing.T) {
 	t.Parallel()
 	for values, want := range map[string]int{
 		"pooler: {enabled: true}":                                       tuning.PoolerConnections(tuning.MaxConnections, 2),
+		"pooler: {enabled: true, replicas: 1}":                          tuning.PoolerConnections(tuning.MaxConnections, 2),
 		"pooler: {enabled: true, replicas: 5}":                          tuning.PoolerConnections(tuning.MaxConnections, 5),
 		"{pooler: {enabled: true}, parameters: {max_connections: 100}}": tuning.PoolerConnections(100, 2),
 	} {

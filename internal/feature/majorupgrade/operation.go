@@ -423,12 +423,7 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 		}
 		have, err := d.Local.pg.Data.MajorVersion()
 		blocked := func(cause, remedy string) {
-			p := Codes().New(UpgradeBlocked,
-				"pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause)
-			if !disturbed {
-				p.Setting = "pgha.postgres_version"
-			}
-			env.Problems.Set(source, p.WithRemedy("%s", remedy))
+			env.Problems.Set(source, blockedProblem(want, have, cause, disturbed).WithRemedy("%s", remedy))
 		}
 		switch last := d.cluster().Upgrade; {
 		case err != nil || have == want:
@@ -455,17 +450,31 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 			}
 			disturbed = disturbed && started != 0
 		case time.Now().After(next):
-			state := cluster.Decode(env.Snapshot(), "")
 			params, _ := json.Marshal(Params{To: want}) // it cannot fail for this type
 			if r, err := d.host.Start(ctx, Kind, params); err == nil {
-				started, disturbed = r.ID, len(state.MissingMembers()) > 0 || slices.ContainsFunc(state.Members,
-					func(m cluster.Member) bool { return !state.IsLeader(m) && m.ReplicationState != "streaming" })
+				started, disturbed = r.ID, isDisturbed(cluster.Decode(env.Snapshot(), ""))
 			} else {
 				next = time.Now().Add(minRetry) // usually an operator's upgrade is running
 			}
 		}
 	}
 	return nil
+}
+
+// blockedProblem blames the setting, unless the check ran while the cluster was disturbed and may pass later.
+func blockedProblem(want, have int, cause string, disturbed bool) problem.Problem {
+	p := Codes().New(UpgradeBlocked, "pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause)
+	if !disturbed {
+		p.Setting = "pgha.postgres_version"
+	}
+	return p
+}
+
+// isDisturbed reports whether a member is missing, or a standby is not streaming.
+func isDisturbed(state *cluster.State) bool {
+	return len(state.MissingMembers()) > 0 || slices.ContainsFunc(state.Members, func(m cluster.Member) bool {
+		return !state.IsLeader(m) && m.ReplicationState != "streaming"
+	})
 }
 
 // The codes of the problems that this package reports.

@@ -4,9 +4,10 @@
 {{- $values := deepCopy .Values }}
 {{- range $key, $value := $p.image }}{{ if $value }}{{ $_ := set $values.image $key $value }}{{ end }}{{ end }}
 {{- $root := dict "Values" $values "Chart" .Chart "Release" .Release "Files" .Files "Template" .Template }}
-{{- /* The poolers together leave a third of max_connections to other sessions. */}}
+{{- /* The poolers together leave a third of max_connections to other sessions. A single one has the share of
+one of two, so that scaling down to it does not restart it. */}}
 {{- $connections := include "pgha.settings" . | fromYaml | dig "postgresql" "parameters" "max_connections" 100 }}
-{{- $servers := div (mul 2 (int $connections)) (mul 3 (max 1 (int $p.replicas))) | max 4 }}
+{{- $servers := div (mul 2 (int $connections)) (mul 3 (max 2 (int $p.replicas))) | max 4 }}
 {{- $settings := deepCopy $p.settings }}
 {{- if and .Values.tls.existingSecret (not .Values.tls.internal) }}
 {{- /* The issuer of PostgreSQL's certificate is unknown. */}}

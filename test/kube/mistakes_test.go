@@ -410,7 +410,7 @@ func TestKubeMistakes_PodsRefuseRenderedChanges(t *testing.T) {
 	}
 
 	r.applyRendered("")
-	r.waitForOutput("new pods would use", "list")
+	r.waitForEvent(r.primary().Name, "new pods would use") // pghactl in the pod already reads the other store
 	r.kubectl("rollout", "status", "statefulset/"+fullName+"-etcd", waitFlag)
 	w.waitForWrites(20)
 	primary, standby := r.primary(), fullName+"-0"

@@ -397,6 +397,10 @@ func TestKubeMistakes_PodsRefuseRenderedChanges(t *testing.T) {
 		t.Helper()
 		r.applyRendered(small)
 		r.waitHealthy(3)
+		r.waitFor("the reverted file in the primary's pod", func() error {
+			_, err := r.exec(r.primary(), "pghactl", "show-config")
+			return err
+		})
 		r.waitForSettings(settings)
 		w.waitForWrites(20)
 	}

@@ -95,7 +95,7 @@ func TestKubeSecrets_SurviveReplacementAndDeletion(t *testing.T) {
 }
 
 func TestKubeScaleDown_ReportsOnlyLostMembers(t *testing.T) {
-	r := newParallelRelease(t, "missing")
+	r := newParallelRelease(t, "lost")
 	r.install("")
 	r.waitHealthy(3)
 	r.waitForEtcd(3)

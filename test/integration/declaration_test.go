@@ -108,6 +108,7 @@ func TestApply_RolesAndDatabases(t *testing.T) {
 	s.step("converges and reports drift", func(s *scenario) { s.applyConverges() })
 	s.step("bad input changes nothing", func(s *scenario) { s.applyRefuses() })
 	s.step("init_sql is atomic", func(s *scenario) { s.applyScripts() })
+	s.step("opens only a database that it has created", func(s *scenario) { s.applyToClosedDatabases() })
 	s.step("init_sql cannot regain the superuser", func(s *scenario) { s.applyHostileScripts() })
 	s.step("an extension runs no planted code", func(s *scenario) { s.applyOverPlantedCode() })
 	s.step("drops only what is unused", func(s *scenario) { s.applyDrops() })
@@ -192,6 +193,27 @@ func (s *scenario) applyScripts() {
 	s.execOn(primary, "CREATE TABLE precious ()")
 	s.expectCtl(0, s.applyArgs("databases: [{name: postgres, init_sql: DROP TABLE precious}]"), "skip init_sql")
 	s.waitQuery(primary, "SELECT count(*) FROM precious", "0")
+}
+
+func (s *scenario) applyToClosedDatabases() {
+	primary := s.waitStable()
+	check := func(name, want string) {
+		s.Helper()
+		s.waitQuery(primary, "SELECT datallowconn || ' ' || datconnlimit FROM pg_database WHERE datname = '"+name+"'", want)
+	}
+	s.execOn(primary, "CREATE DATABASE closed CONNECTION LIMIT 0")
+	closed := s.applyArgs("databases: [{name: closed, init_sql: CREATE TABLE t ()}]")
+	s.expectCtl(0, closed, "Nothing to do")
+	check("closed", "true 0")
+	s.execOn(primary, "ALTER DATABASE closed CONNECTION LIMIT 5")
+	s.expectCtl(0, closed, "run init_sql")
+	check("closed", "true 5")
+
+	// This is the state after a crash that follows pgha's first statement.
+	s.execOn(primary, "CREATE DATABASE begun TEMPLATE template0 ALLOW_CONNECTIONS false CONNECTION LIMIT 1885825121")
+	s.expectCtl(0, s.applyArgs("roles: [{name: clerk, databases: [begun], schema: true}]\n"+
+		"databases: [{name: begun, extensions: [pg_trgm], init_sql: CREATE TABLE t ()}]"), "run init_sql", "allow connections")
+	check("begun", "true -1")
 }
 
 func (s *scenario) applyDrops() {

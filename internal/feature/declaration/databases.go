@@ -18,11 +18,17 @@ import (
 // initLock is the advisory lock of a database's initialization: "pgha" in ASCII.
 const initLock = 0x70676861
 
-// databaseWork is the plan for one database. CREATE DATABASE cannot be part of a transaction, so a new database starts
-// with a connection limit of 0. One transaction then fills it and lifts the limit: clients never see it incomplete.
+// creationLimit is the connection limit that identifies a new database until it has a marker, which CREATE DATABASE
+// cannot set. An operator would not choose it.
+const creationLimit = initLock
+
+// databaseWork is the plan for one database. CREATE DATABASE cannot be part of a transaction, so a new database first
+// allows no connections, and then gets markerCreating and a connection limit of 0. One transaction then fills it and
+// lifts the limit: clients never see it incomplete.
 type databaseWork struct {
 	config.DeclaredDatabase
 	create, changeOwner bool
+	fresh               bool     // set markerCreating and admit the superuser
 	open                bool     // lift the connection limit
 	install             []string // extensions
 	marker              string   // the marker to set, if any; markerDone runs the script
@@ -69,21 +75,29 @@ func (p *planner) inspect(ctx context.Context, name string) (content, error) {
 
 func scriptDue(mark string) bool { return mark != markerDone && mark != markerSkipped }
 
+// runsScript reports whether the script is due. It waits while an operator has closed the database, as for a restore.
 func (d database) runsScript(want config.DeclaredDatabase) bool {
-	return want.InitSQL != "" && scriptDue(d.Marker)
+	return want.InitSQL != "" && scriptDue(d.Marker) && (d.ConnectionLimit != 0 || d.incomplete())
 }
 
-// closed reports whether the creation of the database may be incomplete. It is also true for the zero value.
-func (d database) closed() bool { return d.Marker == "" && d.ConnectionLimit == 0 }
+// fresh reports whether the database is missing, or just as pgha's CREATE DATABASE has left it.
+func (d database) fresh() bool {
+	return d.Name == "" || d.Marker == "" && !d.AllowsSessions && d.ConnectionLimit == creationLimit
+}
+
+// incomplete reports whether pgha has yet to open the database.
+func (d database) incomplete() bool {
+	return d.fresh() || d.Marker == markerCreating && d.ConnectionLimit == 0
+}
 
 func (p *planner) planDatabase(ctx context.Context, path string, want config.DeclaredDatabase) (err error) {
 	if want.Owner != "" && !p.roleWillExist(want.Owner) {
 		p.refuse(path+".owner", want.Owner, "no such role: declare it under roles, or correct the name")
 	}
-	have, exists := p.have.database(want.Name)
-	inside := content{empty: !exists}
-	needsContent := have.runsScript(want) || have.closed() || len(want.Extensions) > 0
-	if exists && needsContent {
+	have, _ := p.have.database(want.Name)
+	inside := content{empty: have.fresh()}
+	needsContent := have.runsScript(want) || have.incomplete() || len(want.Extensions) > 0
+	if !have.fresh() && needsContent {
 		if !have.AllowsSessions {
 			p.refuse(path+".name", want.Name,
 				"the database does not allow connections: set ALLOW_CONNECTIONS, or remove the entry")
@@ -104,6 +118,7 @@ func (p *planner) planWork(path string, want config.DeclaredDatabase, inside con
 	work := databaseWork{
 		DeclaredDatabase: want,
 		create:           !exists,
+		fresh:            have.fresh(),
 		changeOwner:      exists && p.ownerOf(want.Name) != have.Owner,
 	}
 	switch {
@@ -115,7 +130,7 @@ func (p *planner) planWork(path string, want config.DeclaredDatabase, inside con
 		p.add(Alter, kindDatabase, want.Name, "change the owner from %s to %s", have.Owner, want.Owner)
 	}
 	p.planExtensions(path, &work, inside)
-	work.open = have.closed() && inside.empty
+	work.open = have.incomplete() && inside.empty
 	if work.open {
 		work.marker = markerNone
 	}
@@ -134,7 +149,7 @@ func (p *planner) planWork(path string, want config.DeclaredDatabase, inside con
 
 // checkExtensions refuses in the plan what the installation would refuse.
 func (p *planner) checkExtensions(ctx context.Context, path string, work databaseWork) error {
-	if work.create || len(work.install) == 0 {
+	if work.fresh || len(work.install) == 0 {
 		return nil
 	}
 	err := p.inDatabase(ctx, work.Name, func(tx pgx.Tx) error {
@@ -183,7 +198,8 @@ func (w databaseWork) statement() string {
 	switch {
 	case w.create:
 		// Unlike template1, template0 is empty and has no sessions.
-		sql := "CREATE DATABASE " + quote(w.Name) + " TEMPLATE template0 CONNECTION LIMIT 0"
+		sql := fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 ALLOW_CONNECTIONS false CONNECTION LIMIT %d",
+			quote(w.Name), creationLimit)
 		if w.Owner != "" {
 			sql += " OWNER " + quote(w.Owner)
 		}
@@ -200,6 +216,12 @@ func (p *planner) executeDatabase(ctx context.Context, work databaseWork) error 
 			return fmt.Errorf("could not create or alter database %s: %w", work.Name, err)
 		}
 	}
+	if work.fresh {
+		admit := "ALTER DATABASE " + quote(work.Name) + " ALLOW_CONNECTIONS true CONNECTION LIMIT 0"
+		if err := p.transaction(ctx, []string{admit, setMarker(work.Name, markerCreating)}); err != nil {
+			return fmt.Errorf("could not create database %s: %w", work.Name, err)
+		}
+	}
 	if len(work.install) == 0 && work.marker == "" {
 		return nil
 	}
@@ -211,6 +233,10 @@ func (p *planner) executeDatabase(ctx context.Context, work databaseWork) error 
 		return fmt.Errorf("could not change database %s: %w", work.Name, err)
 	}
 	return nil
+}
+
+func setMarker(database, value string) string {
+	return fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", quote(database), marker, value)
 }
 
 // fill installs the extensions, runs the script and sets the marker.
@@ -236,8 +262,7 @@ func (p *planner) fill(ctx context.Context, tx pgx.Tx, work databaseWork) error 
 		statements = append(statements, "ALTER DATABASE "+quote(work.Name)+" CONNECTION LIMIT -1")
 	}
 	if work.marker != "" {
-		statements = append(statements,
-			fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", quote(work.Name), marker, work.marker))
+		statements = append(statements, setMarker(work.Name, work.marker))
 	}
 	if err := execAll(ctx, tx, statements); err != nil || work.marker != markerDone {
 		return err

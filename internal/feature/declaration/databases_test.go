@@ -38,15 +38,18 @@ func TestPlanWork_RunsScriptOnceAndOnlyInEmptyDatabase(t *testing.T) {
 		wantMarker string // markerDone runs the script
 		wantOpen   bool
 	}{
-		"interrupted creation":         {script: script, empty: true, wantMarker: markerDone, wantOpen: true},
-		"interrupted without a script": {empty: true, wantMarker: markerNone, wantOpen: true},
-		"created by hand":              {script: script, limit: -1, empty: true, wantMarker: markerDone},
-		"script added later":           {script: script, marker: markerNone, limit: -1, empty: true, wantMarker: markerDone},
-		"has tables":                   {script: script, limit: -1, wantMarker: markerSkipped},
-		"emptied after the script":     {script: script, marker: markerDone, limit: -1, empty: true},
-		"emptied after the skip":       {script: script, marker: markerSkipped, limit: -1, empty: true},
-		"closed by an operator":        {marker: markerNone, empty: true},
-		"closed, with tables":          {script: script, wantMarker: markerSkipped},
+		"interrupted creation":          {script: script, limit: creationLimit, empty: true, wantMarker: markerDone, wantOpen: true},
+		"failed script":                 {script: script, marker: markerCreating, empty: true, wantMarker: markerDone, wantOpen: true},
+		"interrupted without a script":  {marker: markerCreating, empty: true, wantMarker: markerNone, wantOpen: true},
+		"created by hand":               {script: script, limit: -1, empty: true, wantMarker: markerDone},
+		"script added later":            {script: script, marker: markerNone, limit: -1, empty: true, wantMarker: markerDone},
+		"has tables":                    {script: script, limit: -1, wantMarker: markerSkipped},
+		"emptied after the script":      {script: script, marker: markerDone, limit: -1, empty: true},
+		"emptied after the skip":        {script: script, marker: markerSkipped, limit: -1, empty: true},
+		"closed by an operator":         {script: script, marker: markerNone, empty: true},
+		"created closed by an operator": {script: script, empty: true},
+		"closed, with tables":           {script: script},
+		"filled while incomplete":       {script: script, marker: markerCreating, wantMarker: markerSkipped},
 	} {
 		p := newPlanner(t, "databases: [{name: shop, init_sql: '"+tc.script+"'}]",
 			catalog{databases: []database{{Name: "shop", Owner: "app", ConnectionLimit: tc.limit, Marker: tc.marker}}})

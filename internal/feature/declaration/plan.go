@@ -234,9 +234,10 @@ const marker = "pgha.init_sql"
 
 // Values of marker.
 const (
-	markerNone    = "none" // the database was created without a script
-	markerDone    = "done"
-	markerSkipped = "skipped" // the database was not empty
+	markerCreating = "creating"
+	markerNone     = "none" // the database was created without a script
+	markerDone     = "done"
+	markerSkipped  = "skipped" // the database was not empty
 )
 
 const markerOfDatabase = `coalesce((SELECT substr(c, strpos(c, '=') + 1) FROM pg_db_role_setting s, unnest(s.setconfig) c

@@ -157,7 +157,7 @@ databases:
 		`create ROLE "shop" login PASSWORD VERIFIER`,
 		`create ROLE "report" login PASSWORD VERIFIER`,
 		`GRANT "pg_read_all_data" TO "report" WITH SET true, INHERIT true`,
-		`CREATE DATABASE "shop" TEMPLATE template0 CONNECTION LIMIT 0 OWNER "shop"`,
+		`CREATE DATABASE "shop" TEMPLATE template0 ALLOW_CONNECTIONS false CONNECTION LIMIT 1885825121 OWNER "shop"`,
 		`GRANT ALL ON DATABASE "shop" TO "report"`,
 		`DROP ROLE "old"`,
 	})
@@ -211,7 +211,7 @@ func TestPlan_QuotesHostileNames(t *testing.T) {
 			have:     catalog{major: 15, roles: roles("Staff")},
 			want: []string{
 				"create ROLE " + quoted, `GRANT "Staff" TO ` + quoted,
-				"CREATE DATABASE " + quoted + " TEMPLATE template0 CONNECTION LIMIT 0 OWNER " + quoted,
+				"CREATE DATABASE " + quoted + " TEMPLATE template0 ALLOW_CONNECTIONS false CONNECTION LIMIT 1885825121 OWNER " + quoted,
 			},
 		},
 		"alter": {

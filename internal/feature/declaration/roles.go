@@ -95,7 +95,7 @@ func (p *planner) planSchemas(ctx context.Context, want config.DeclaredRole) err
 	}
 	for _, name := range want.Databases {
 		var found bool
-		if _, exists := p.have.database(name); exists {
+		if have, _ := p.have.database(name); !have.fresh() {
 			err := p.inDatabase(ctx, name, func(tx pgx.Tx) error {
 				return tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)",
 					want.Name).Scan(&found)

@@ -99,7 +99,7 @@ func TestPlanRole_DatabasePrivileges(t *testing.T) {
 		},
 		"schema": {
 			declared: "{roles: [{name: app, databases: [shop], schema: true}], databases: [{name: shop}]}", have: with(nil),
-			want: []string{`CREATE DATABASE "shop" TEMPLATE template0 CONNECTION LIMIT 0`, grant, "schema app in shop"},
+			want: []string{`CREATE DATABASE "shop" TEMPLATE template0 ALLOW_CONNECTIONS false CONNECTION LIMIT 1885825121`, grant, "schema app in shop"},
 		},
 	})
 }

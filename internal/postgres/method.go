@@ -95,7 +95,7 @@ func (cl *Cloner) moveWAL(dir string) error {
 		return fsutil.CopyFile(path, to, cl.Data.Chown)
 	})
 	if err == nil {
-		err = fsutil.Sequence(func() error { return os.RemoveAll(from) }, func() error { return os.Symlink(dir, from) })
+		err = fsutil.Sequence(func() error { return fsutil.RemoveAll(from) }, func() error { return os.Symlink(dir, from) })
 	}
 	if err != nil {
 		return fmt.Errorf("could not move the WAL to %s: %w", dir, err)

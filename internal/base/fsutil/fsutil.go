@@ -3,6 +3,7 @@ package fsutil
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -134,10 +135,10 @@ func CopyFile(from, to string, setOwner func(*os.File) error) error {
 	return errors.Join(err, setOwner(out), out.Sync(), out.Close())
 }
 
-// EmptyDir durably deletes the contents of a directory, except for lost+found.
+// EmptyDir durably deletes the contents of a directory, except for lost+found. It fails like RefuseMounts.
 func EmptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
-	if err != nil {
+	if err = cmp.Or(err, RefuseMounts(dir)); err != nil {
 		return err
 	}
 	for _, e := range entries {
@@ -149,4 +150,31 @@ func EmptyDir(dir string) error {
 		}
 	}
 	return Sync(dir)
+}
+
+// RemoveAll is like os.RemoveAll, but removes nothing if a volume is mounted at or below path.
+func RemoveAll(path string) error {
+	parent, _ := filepath.EvalSymlinks(filepath.Dir(path)) // path itself may be a link, which is not followed
+	if err := refuseMountsAt(filepath.Join(parent, filepath.Base(path)), ""); err != nil {
+		return err
+	}
+	return os.RemoveAll(path)
+}
+
+// RefuseMounts returns an error if a volume is mounted below dir, because a recursive deletion would empty it.
+func RefuseMounts(dir string) error {
+	dir, _ = filepath.EvalSymlinks(dir)
+	return refuseMountsAt(dir, dir)
+}
+
+func refuseMountsAt(path, except string) error {
+	mounts, _ := os.ReadFile("/proc/self/mountinfo") // only Linux has it
+	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`) // see proc_pid_mountinfo(5)
+	for line := range strings.Lines(string(mounts)) {
+		point := unescape.Replace(strings.Fields(line)[4])
+		if path != "" && point != except && strings.HasPrefix(point+"/", path+"/") {
+			return fmt.Errorf("%s is a mount point: mount the volume elsewhere, and link to it", point)
+		}
+	}
+	return nil
 }

@@ -198,7 +198,7 @@ func (l *Local) EndUpgrade(ctx context.Context, install bool) error {
 		complete,
 		l.pg.Data.CheckComplete,
 		func() error { return l.removeTablespaces(unused.Major) },
-		func() error { return os.RemoveAll(w.dir) },
+		func() error { return fsutil.RemoveAll(w.dir) },
 		func() error { return fsutil.Remove(l.pg.Data.StatePath(recordFile)) },
 	)
 	if err == nil {
@@ -283,7 +283,7 @@ func (l *Local) tablespaces(major int) []string {
 
 func (l *Local) removeTablespaces(major int) error {
 	for _, dir := range l.tablespaces(major) {
-		if err := os.RemoveAll(dir); err != nil {
+		if err := fsutil.RemoveAll(dir); err != nil {
 			return err
 		}
 	}

@@ -76,7 +76,7 @@ func (w workspace) remove(ctx context.Context) error {
 	if err := w.stopPrograms(ctx); err != nil {
 		return err
 	}
-	return os.RemoveAll(w.dir)
+	return fsutil.RemoveAll(w.dir)
 }
 
 // create makes an empty cluster of the new version, with the properties that pg_upgrade requires to be equal.
@@ -327,7 +327,7 @@ func (w workspace) pgUpgrade(ctx context.Context, p plan, env []string, args ...
 		return err
 	}
 	kept := w.pg.Data.StatePath(outputDir)
-	moveErr := errors.Join(os.RemoveAll(kept), os.Rename(filepath.Join(w.new(), outputDir), kept))
+	moveErr := errors.Join(fsutil.RemoveAll(kept), os.Rename(filepath.Join(w.new(), outputDir), kept))
 	output = strings.ReplaceAll(output, filepath.Join(w.new(), outputDir), kept)
 	w.log.Warn("pg_upgrade failed", zap.String("output", output), zap.NamedError("keeping_logs", moveErr))
 	return fmt.Errorf("pg_upgrade failed: %s", failureText(output))

@@ -132,7 +132,7 @@ func moveContents(ctx context.Context, from, to, sibling string) error {
 		}))
 	}
 	if err != nil {
-		return errors.Join(err, os.RemoveAll(to))
+		return errors.Join(err, fsutil.RemoveAll(to))
 	}
 	return fsutil.EmptyDir(from)
 }
@@ -205,7 +205,7 @@ func (d *Dir) PlaceTablespace(oid, location string) error {
 	for _, e := range entries {
 		// A source that reaches its data directory by another path sends the files twice.
 		to := filepath.Join(location, e.Name())
-		if err := errors.Join(os.RemoveAll(to), os.Rename(filepath.Join(staged, e.Name()), to)); err != nil {
+		if err := errors.Join(fsutil.RemoveAll(to), os.Rename(filepath.Join(staged, e.Name()), to)); err != nil {
 			return err
 		}
 	}

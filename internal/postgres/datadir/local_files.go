@@ -172,7 +172,7 @@ func (d *Dir) saveOne(from, to string) error {
 		subject = target
 	}
 	if checkSmall(subject) != nil || copyTree(subject, from) != nil {
-		_ = os.RemoveAll(from)
+		_ = fsutil.RemoveAll(from)
 	}
 	return nil
 }
@@ -183,11 +183,11 @@ func (d *Dir) saveByCopy(from, to string) error {
 		return fmt.Errorf("%s: %w", from, err)
 	}
 	part := filepath.Join(d.stateDir, localPartName)
-	err := errors.Join(os.RemoveAll(part), copyTree(from, part))
+	err := errors.Join(fsutil.RemoveAll(part), copyTree(from, part))
 	if err == nil {
 		err = os.Rename(part, to)
 	}
-	return errors.Join(err, os.RemoveAll(part))
+	return errors.Join(err, fsutil.RemoveAll(part))
 }
 
 var errLarge = errors.New("too large to copy")
@@ -269,7 +269,7 @@ func (d *Dir) RestoreLocalFiles() error {
 				return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 			}
 		}
-		if err := errors.Join(fsutil.Sync(d.path), os.RemoveAll(dir)); err != nil {
+		if err := errors.Join(fsutil.Sync(d.path), fsutil.RemoveAll(dir)); err != nil {
 			return fmt.Errorf("could not save or restore host-specific files of the data directory: %w", err)
 		}
 	}
@@ -282,7 +282,7 @@ func (d *Dir) restoreOne(from, to string) error {
 		return err
 	}
 	if old, err := os.Lstat(to); err == nil && (old.IsDir() || is.IsDir()) {
-		if err := os.RemoveAll(to); err != nil {
+		if err := fsutil.RemoveAll(to); err != nil {
 			return err
 		}
 	}
@@ -350,7 +350,7 @@ func (d *Dir) saveDotFiles() error {
 		if os.Rename(from, to) == nil || d.saveByCopy(from, to) != nil {
 			continue // the caller reports any file that remains
 		}
-		if err := os.RemoveAll(from); err != nil {
+		if err := fsutil.RemoveAll(from); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -79,5 +81,31 @@ func TestIsOrphan_ResolvesLinksAsTheirServerDoes(t *testing.T) {
 		if got := IsOrphan(Target{Path: space}, 15); got != want {
 			t.Errorf("after %q: got %t", setup, got)
 		}
+	}
+}
+
+func TestRemoval_SparesMountedVolume(t *testing.T) {
+	for _, rel := range []string{"volume", "base/old files"} {
+		n := newFixture(t)
+		n.makeCluster()
+		// A bind mount has the device number of the data directory.
+		volume := pgtest.Dir(t)
+		pgtest.MakeFiles(t, volume, "precious")
+		n.must(os.MkdirAll(n.Path(rel), 0o700))
+		n.must(unix.Mount(volume, n.Path(rel), "", unix.MS_BIND, ""))
+		cleared := n.Clear()
+		state, _ := n.State()
+		preserved, err := n.Preserve("replaced")
+		removed := n.RemovePreserved(preserved)
+		n.must(errors.Join(err, unix.Unmount(filepath.Join(preserved, rel), unix.MNT_DETACH)))
+		if _, err := os.Stat(filepath.Join(volume, "precious")); err != nil || state != Cluster {
+			t.Errorf("%s: the data directory was %v, and the volume's file: %v", rel, state, err)
+		}
+		for _, err := range []error{cleared, removed} {
+			if !strings.Contains(fmt.Sprint(err), rel+" is a mount point") {
+				t.Errorf("%s: got %v, want a refusal", rel, err)
+			}
+		}
+		n.must(n.RemovePreserved(preserved))
 	}
 }

@@ -94,7 +94,7 @@ func nearlyFull(fs unix.Statfs_t) bool { return 3*fs.Bavail < fs.Blocks-fs.Bfree
 func (d *Dir) RemovePreserved(paths ...string) error {
 	for _, path := range paths {
 		for _, dir := range append(preservedTargets(path), path) {
-			if err := os.RemoveAll(dir); err != nil {
+			if err := fsutil.RemoveAll(dir); err != nil {
 				return fmt.Errorf("could not remove preserved data: %w", err)
 			}
 		}
@@ -124,7 +124,7 @@ func (d *Dir) Clear() error {
 		return err
 	}
 	links, err := d.Links()
-	if err != nil {
+	if err = errors.Join(err, fsutil.RefuseMounts(d.path)); err != nil {
 		return fmt.Errorf("could not empty the data directory: %w", err)
 	}
 	// A mount point has a lost+found directory, and pg_basebackup refuses a target that contains it. It is empty unless

@@ -98,3 +98,29 @@ func TestBackup_ReplicaFromBackup(t *testing.T) {
 		clone(s, false, "not cloning this member from a backup", "threshold_megabytes")
 	})
 }
+
+// A restore and a demotion both end a timeline with a shutdown. A demotion also archives the partly filled segment.
+func TestBackup_NewClusterAtEndOfTimeline(t *testing.T) {
+	t.Parallel()
+	s := newRestoreScenario(t, cluster.Options{Scope: "prod", Names: onlyPrimary()})
+	only := s.waitStable()
+	check := func(name, want string, target map[string]any) {
+		t.Run(name, func(t *testing.T) {
+			source := map[string]any{"cluster": "prod", "backup": s.repo}
+			maps.Copy(source, target)
+			c := newScenario(t, restoredFrom(withBackup(cluster.Options{Scope: "copy"}, pgtest.Dir(t)), source))
+			c.must(c.StartAll())
+			c.checkOrders(c.waitStable(), want)
+		})
+	}
+	s.sql(only, "INSERT INTO orders VALUES (1)")
+	target := s.serverTime(only)
+	s.sql(only, "INSERT INTO orders VALUES (2)")
+	end := s.serverTime(only)
+	s.restore("--to-time", target, "--accept", "--member", only.Name)
+	s.sql(s.waitOrders("1"), "INSERT INTO orders VALUES (3)")
+	check("discarded", "1 2", map[string]any{"to_time": end})
+
+	s.mustPghactl("demote-cluster", "--restore-command", "pgha.backup", "--force")
+	check("demoted", "1 3", nil)
+}

@@ -83,3 +83,48 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 		t.Errorf("scan %+v, %v; want no record after %s", scan, err, start)
 	}
 }
+
+func TestExhausted_AtFinalShutdownCheckpoint(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	pg := pgtest.Start(t, "archive_mode=on", "archive_command=true")
+	pg.SQL(t, "CREATE TABLE t ()")
+	pg.Stop()
+	c, err := ReadControl(pg.DataDir)
+	must(err)
+	dir, size := filepath.Join(pg.DataDir, "pg_wal"), pgstate.LSN(c.WALSegmentSize)
+	last, err := ShutdownCheckpointEnd(dir, c)
+	must(err)
+	end := (last/size + 1) * size
+	exhausted := func(at, end pgstate.LSN, history ...pgstate.HistoryEntry) bool {
+		r, err := NewReader(dir, c, c.Timeline+pgstate.Timeline(len(history)), history)
+		must(err)
+		return r.Exhausted(at, end)
+	}
+	if !exhausted(last, end) {
+		t.Error("the WAL is not exhausted after the shutdown checkpoint")
+	}
+	if exhausted(end-size, end) || exhausted(last, end+size) {
+		t.Error("the WAL is exhausted although a record or a segment follows")
+	}
+	if exhausted(last, end, pgstate.HistoryEntry{Timeline: c.Timeline, Switch: last}) {
+		t.Error("the WAL is exhausted although the segment of the next timeline is missing")
+	}
+
+	pg.Restart(t)
+	pg.SQL(t, "DROP TABLE t")
+	pg.Crash()
+	name, _ := c.CheckpointSegment()
+	f, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY, 0)
+	must(err)
+	defer f.Close()
+	_, err = f.WriteAt(make([]byte, recordHeaderSize), int64(last%size))
+	must(err)
+	if exhausted(last, end) {
+		t.Error("a damaged record after a restart was taken for the end of the WAL")
+	}
+}

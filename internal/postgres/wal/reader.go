@@ -490,7 +490,29 @@ func (r *Reader) CompleteEnd(received, replayed pgstate.LSN) pgstate.LSN {
 // missing, unreadable or damaged record before end is never taken for the end of the WAL.
 func (r *Reader) Exhausted(replayed, end pgstate.LSN) bool {
 	_, err := r.Record(replayed)
-	return replayed >= end || continuesBeyond(err, end)
+	return replayed >= end || continuesBeyond(err, end) || r.endsWithShutdown(replayed, end)
+}
+
+// endsWithShutdown reports whether a shutdown checkpoint ends at an LSN in the last segment before end, and nothing was
+// written after it. The last segment of a discarded timeline, or of a demoted cluster, is archived like that.
+func (r *Reader) endsWithShutdown(at, end pgstate.LSN) bool {
+	segment, nextPage := uint64(at)/r.segSize*r.segSize, (uint64(at)+r.block-1)/r.block*r.block
+	if _, err := os.Stat(filepath.Join(r.dir, r.Files(uint64(at))[0])); err != nil || uint64(end) > segment+r.segSize {
+		return false
+	}
+	rest, err := r.Bytes(at, pgstate.LSN(nextPage))
+	if err != nil || slices.ContainsFunc(rest, func(b byte) bool { return b != 0 }) {
+		return false
+	}
+	if _, _, err := r.page(nextPage); nextPage < uint64(end) && !errors.Is(err, ErrNoRecord) {
+		return false
+	}
+	last, _ := r.RecordBefore(at, pgstate.LSN(segment-1))
+	rec, err := r.Record(last)
+	for err == nil && rec.End < at {
+		rec, err = r.Record(rec.End)
+	}
+	return err == nil && rec.End == at && rec.Rmgr == rmgrXLOG && rec.Info&0xF0 == xlogCheckpointShutdown
 }
 
 // InvalidFile returns the segment file in which the record at an LSN is invalid. It returns nil if the record is valid,

@@ -177,6 +177,9 @@ func (p *Pooler) WaitReady(ctx context.Context) error {
 // Running reports whether the pooler is running.
 func (p *Pooler) Running() bool { return p.proc != nil && p.proc.proc.Alive() }
 
+// Stop requests the pooler to stop, and waits until it has.
+func (p *Pooler) Stop(ctx context.Context) error { return p.proc.terminate(ctx) }
+
 // Kill kills the pooler.
 func (p *Pooler) Kill(ctx context.Context) error { return p.proc.kill(ctx) }
 

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -65,3 +66,15 @@ func (m *Member) StartPooler() error {
 	}
 	return p.Start(route, limit)
 }
+
+// StartReadPooler starts a pooler for reads behind the proxy of the member's host. args can override its flags.
+func (m *Member) StartReadPooler(args ...string) (*Pooler, error) {
+	p := &Pooler{Address: m.Address, Port: 6433, MetricsPort: 9128, c: m.c, dir: filepath.Join(m.Pooler.dir, "read"), member: m}
+	if err := errors.Join(os.MkdirAll(p.dir, 0o755), m.c.chown(p.dir)); err != nil {
+		return nil, err
+	}
+	return p, p.Start("127.0.0.1:5004", append([]string{"--replicas"}, args...)...)
+}
+
+// StopProxy stops the proxy of the member's host.
+func (m *Member) StopProxy(ctx context.Context) error { return m.Pooler.proxy.terminate(ctx) }

@@ -77,7 +77,7 @@ func (c Config) defaultSettings() map[string]string {
 		"autodb_idle_timeout": "60",
 		markerSetting:         "extra_float_digits", "server_tls_sslmode": "disable",
 	}
-	if c.Replicas { // spreads the connections over new standbys, and moves them away from a promoted one
+	if c.Replicas { // spreads the connections over new standbys
 		s[lifetime] = "60"
 	}
 	if versionNumber(c.Version) >= modernVersion {

@@ -114,6 +114,9 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	wg.Go(func() { s.keep(running, certificates) })
 	wg.Go(func() { s.awaitRoute(running) })
 	wg.Go(func() { s.shareServers(running) })
+	if s.config.Replicas && s.config.PoolMode != sessionMode { // RECONNECT would end idle sessions
+		wg.Go(func() { s.leavePromoted(running) })
+	}
 	if s.config.PasswordFile != "" {
 		wg.Go(func() { s.followPassword(running) })
 	}
@@ -212,7 +215,8 @@ func (s *Supervisor) retryLookups(ctx context.Context) {
 	}
 }
 
-// awaitClients returns when no client is connected, or after the shutdown timeout.
+// awaitClients returns when no client is connected, when the route is closed, or after the shutdown timeout. systemd
+// starts a stopped proxy only after the pooler has stopped.
 func (s *Supervisor) awaitClients(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.config.ShutdownTimeout)
 	defer cancel()
@@ -224,6 +228,34 @@ func (s *Supervisor) awaitClients(ctx context.Context) {
 			!wait.Sleep(ctx, idleInterval) {
 			return
 		}
+		conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", s.config.Server)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return
+		} else if err == nil {
+			_ = conn.Close() // nothing was sent
+		}
+	}
+}
+
+// leavePromoted replaces the server connections after each change of the primary, because some may lead to the promoted
+// standby. Such a change gives every other standby a new WAL receiver, whose process ID any role can read.
+func (s *Supervisor) leavePromoted(ctx context.Context) {
+	const receiver = "SELECT pid FROM pg_catalog.pg_stat_wal_receiver"
+	c := &console{endpoint: s.local}
+	defer c.close()
+	for wait.Sleep(ctx, renewInterval) {
+		conn, err := openRoute(ctx, s.route)
+		if err != nil {
+			continue
+		}
+		var first, now int
+		if err = conn.QueryRow(ctx, receiver).Scan(&first); err == nil {
+			_, err = c.query(ctx, "RECONNECT") // running transactions finish
+		}
+		for now = first; err == nil && now == first && wait.Sleep(ctx, renewInterval); {
+			err = conn.QueryRow(ctx, receiver).Scan(&now)
+		}
+		_ = conn.Close(ctx) // the session has changed nothing
 	}
 }
 

@@ -236,9 +236,10 @@ func (m *Member) serve(ctx context.Context) error {
 	defer func() { cancel(); maintenance.Wait() }()
 	select {
 	case <-restart:
+		m.moveLeadership(ctx)
 		return errRestart
 	case <-ctx.Done():
-		m.moveLeadership()
+		m.moveLeadership(ctx)
 		return nil
 	case err := <-m.etcd.Err():
 		return m.ended(ctx, err)
@@ -299,11 +300,36 @@ func (m *Member) ended(ctx context.Context, err error) error {
 	return errRemoved
 }
 
-// moveLeadership transfers leadership while clients are still served, so that they see no interruption.
-func (m *Member) moveLeadership() {
-	if err := m.etcd.Server.TryTransferLeadershipOnShutdown(); err != nil {
-		m.log.Warn("could not transfer etcd leadership before stopping", zap.Error(err))
+// moveLeadership transfers leadership while clients are still served, so that they see no interruption. It runs even if
+// ctx has ended. etcd would choose the voter with the oldest connection, although it may be stalled, and accept no
+// writes meanwhile. The successor is therefore the first voter that completes a request through its raft log.
+func (m *Member) moveLeadership(ctx context.Context) {
+	s, voters := m.etcd.Server, m.otherVoters()
+	if s.Leader() != s.MemberID() {
+		return
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.Cfg.ReqTimeout())
+	defer cancel()
+	probing, found := context.WithCancel(ctx)
+	defer found()
+	works := parallel.Map(voters, func(v *membership.Member) bool {
+		if request(probing, m.cfg, v.ClientURLs, pb.MaintenanceClient.Alarm, &pb.AlarmRequest{}) == nil {
+			return false
+		}
+		found()
+		return true
+	})
+	if i := slices.Index(works, true); i >= 0 {
+		if err := s.MoveLeader(ctx, uint64(s.MemberID()), uint64(voters[i].ID)); err != nil {
+			m.log.Warn("could not transfer etcd leadership before stopping", zap.Error(err))
+		}
+	}
+}
+
+func (m *Member) otherVoters() []*membership.Member {
+	return slices.DeleteFunc(m.etcd.Server.Cluster().Members(), func(v *membership.Member) bool {
+		return v.IsLearner || v.ID == m.etcd.Server.MemberID()
+	})
 }
 
 // becomeVoter promotes this learner once it has caught up, which etcd checks, and its vote is useful.
@@ -332,6 +358,14 @@ func (c *Config) alive(ctx context.Context, urls []string) bool {
 
 // status returns a member's status, or nil if it does not respond.
 func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
+	return request(ctx, c, urls, pb.MaintenanceClient.Status, &pb.StatusRequest{})
+}
+
+// request returns a member's response to a maintenance request, or nil if it fails at all of the member's URLs.
+func request[Request, Response any](
+	ctx context.Context, c *Config, urls []string,
+	method func(pb.MaintenanceClient, context.Context, Request, ...grpc.CallOption) (*Response, error), r Request,
+) *Response {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	for _, text := range urls {
@@ -343,10 +377,10 @@ func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
 		if err != nil {
 			continue
 		}
-		st, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+		response, err := method(pb.NewMaintenanceClient(conn), ctx, r)
 		_ = conn.Close() // a short-lived connection
 		if err == nil {
-			return st
+			return response
 		}
 	}
 	return nil
@@ -443,9 +477,7 @@ func (m *Member) CanStop(ctx context.Context) error {
 	} else if self.IsLearner {
 		return nil // a learner does not vote
 	}
-	others := slices.DeleteFunc(cluster.Members(), func(v *membership.Member) bool {
-		return v.IsLearner || v.ID == own
-	})
+	others := m.otherVoters()
 	if len(others) == 0 {
 		return nil // a single member has no majority to protect
 	}
@@ -478,7 +510,7 @@ func (m *Member) CanStop(ctx context.Context) error {
 		}
 		return nil
 	}
-	m.moveLeadership() // removing the leader is risky: the others may never receive its last commit
+	m.moveLeadership(ctx) // removing the leader is risky: the others may never receive its last commit
 	return fmt.Errorf("%w: %d of %d are needed; remaining: %s; also stopping: %s; not responding: %s",
 		ErrMajority, need, len(others)+1, hostsOf(up), hostsOf(leaving), hostsOf(down))
 }

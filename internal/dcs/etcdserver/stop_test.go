@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -139,4 +140,37 @@ func TestAnnounceStop_DeniedWithAuthentication(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the announcement is denied", func() (bool, string) { return m.announceStop(ctx), "not denied" })
+}
+
+// etcd itself would choose the stalled follower, because the other one has connected later.
+func TestMoveLeadership_SkipsStalledMember(t *testing.T) {
+	t.Parallel()
+	cfgs := configs(t, "a", "b", "c")
+	for i := range cfgs {
+		cfgs[i].ElectionTimeout = 2 * time.Second // avoid an election caused by a late heartbeat on a busy machine
+	}
+	rs := startAll(t, cfgs)
+	voters(t, rs...)
+	old := leader(rs)
+	followers := slices.DeleteFunc(slices.Clone(rs), func(r *running) bool { return r == old })
+	if err := followers[0].stop(t); err != nil {
+		t.Fatal(err)
+	}
+	tx := followers[1].member.etcd.Server.Backend().BatchTx()
+	tx.LockOutsideApply()
+	defer tx.Unlock()
+	put(t, old.cfg.ListenClient, "k", "v")
+	if err := old.member.CanStop(t.Context()); !errors.Is(err, ErrMajority) || leader(rs) != old {
+		t.Fatalf("got %v, want ErrMajority and an unchanged leader", err)
+	}
+
+	working := start(t, followers[0].cfg)
+	working.wait(t)
+	put(t, working.cfg.ListenClient, "k", "w")
+	if err := old.stop(t); err != nil {
+		t.Fatal(err)
+	}
+	if got := working.member.etcd.Server.Leader(); uint64(got) != idOf(working.member) {
+		t.Errorf("the leader is %s, want %s", got, working.cfg.Name)
+	}
 }

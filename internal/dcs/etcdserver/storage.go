@@ -85,8 +85,7 @@ func (m *Member) otherStatuses(ctx context.Context) []*pb.StatusResponse {
 func (m *Member) defragment(ctx context.Context, own *pb.StatusResponse) error {
 	id, others := own.Header.MemberId, m.otherStatuses(ctx)
 	leader := uint64(m.etcd.Server.Leader())
-	otherVoter := func(o *membership.Member) bool { return !o.IsLearner && uint64(o.ID) != id }
-	if id == leader && slices.ContainsFunc(m.etcd.Server.Cluster().Members(), otherVoter) {
+	if id == leader && len(m.otherVoters()) > 0 {
 		i := slices.IndexFunc(others, func(o *pb.StatusResponse) bool { return !o.IsLearner })
 		if i < 0 || slices.ContainsFunc(others, hasLargeFile) {
 			return nil

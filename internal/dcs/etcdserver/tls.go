@@ -173,7 +173,6 @@ func (m *Member) awaitRestart(ctx context.Context) bool {
 		}
 		err := m.CanStop(ctx)
 		if err == nil {
-			m.moveLeadership()
 			return true
 		}
 		if waited++; waited == restartWarnAttempts {

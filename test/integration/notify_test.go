@@ -156,12 +156,9 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 		s.must(s.WaitLog(s.ctx, a, shortTimeout, "now sends the cluster's notifications"))
 	}
 	s.waitStable()
-	// One at a time: ntfy 2.21 sometimes rejects a valid token if requests from one address overlap.
-	for _, m := range s.Members {
-		out, err := s.Pghactl("notify", "--test", m.Name)
-		s.must(err)
-		t.Log("\n" + out)
-	}
+	out, err := s.Pghactl("notify", "--test")
+	s.must(err)
+	t.Log("\n" + out)
 	r.waitMessage("test message from member c", "test message", 3)
 
 	// The leader is also the sender.
@@ -174,7 +171,7 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 	s.must(a.PowerOn(s.ctx))
 	r.waitMessage("resolved: "+lost, lost, 0)
 
-	_, err := s.Etcd.KillMajority(s.ctx)
+	_, err = s.Etcd.KillMajority(s.ctx)
 	s.must(err)
 	r.waitMessage("the cluster has no leader", "the cluster has no leader", 1)
 	s.must(s.Etcd.Restore(s.ctx))

@@ -20,7 +20,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -366,22 +365,23 @@ func localState(host *feature.Host, dataDir string) Local {
 }
 
 // RequestTest has each member send a test message to its targets. A member without a target, or whose agent does
-// not respond, has one result with an error.
-func RequestTest(ctx context.Context, c *admin.Client, members []cluster.Member) []TestResult {
-	results := parallel.Map(members, func(m cluster.Member) []TestResult {
+// not respond, has one result with an error. The members take turns, because ntfy 2.21 can reject a valid token if
+// requests from one address overlap.
+func RequestTest(ctx context.Context, c *admin.Client, members []cluster.Member) (results []TestResult) {
+	for _, m := range members {
 		if !m.IsPgha() {
-			return []TestResult{{Member: m.Name, Error: "it runs Patroni, which sends no notifications"}}
+			results = append(results, TestResult{Member: m.Name, Error: "it runs Patroni, which sends no notifications"})
+			continue
 		}
 		sent, err := admin.Post[[]TestResult](ctx, c, m, SendTimeout, TestPath, struct{}{})
-		switch {
-		case err != nil:
-			return []TestResult{{Member: m.Name, Error: "could not request a test: " + err.Error()}}
-		case len(sent) == 0:
-			return []TestResult{{Member: m.Name, Error: "pgha.notify has no target"}}
+		if err != nil {
+			sent = []TestResult{{Member: m.Name, Error: "could not request a test: " + err.Error()}}
+		} else if len(sent) == 0 {
+			sent = []TestResult{{Member: m.Name, Error: "pgha.notify has no target"}}
 		}
-		return sent
-	})
-	return slices.Concat(results...)
+		results = append(results, sent...)
+	}
+	return results
 }
 
 // NotificationFailed is the code of the problem that this package reports.

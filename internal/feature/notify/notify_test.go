@@ -13,12 +13,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -29,6 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // These tests run the notifiers of three members on synctest's clock. Tests with real agents and real targets are in
@@ -355,5 +358,29 @@ func TestServeTest_ErrorsHideSecrets(t *testing.T) {
 		if !strings.Contains(string(body), want) || strings.Contains(string(body), "s3cret") {
 			t.Errorf("got %s, want %q and no secret", body, want)
 		}
+	}
+}
+
+func TestRequestTest_MembersTakeTurns(t *testing.T) {
+	var members []cluster.Member
+	var turn atomic.Int64
+	for i := range int64(10) {
+		agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if got := turn.Add(1) - 1; got != i {
+				t.Errorf("member %d had turn %d", i, got)
+			}
+			_, _ = io.WriteString(w, `[{"target": "ntfy"}]`)
+		}))
+		t.Cleanup(agent.Close)
+		members = append(members, cluster.Member{Member: election.Member{APIURL: agent.URL, PghaVersion: "1"}})
+	}
+	agents, err := client.New(client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer agents.Close()
+	got := RequestTest(t.Context(), admin.New(admin.Options{Agents: agents}), members)
+	if !slices.Equal(got, slices.Repeat([]TestResult{{Target: ntfy}}, len(members))) {
+		t.Errorf("got %+v", got)
 	}
 }

@@ -114,7 +114,8 @@ type Event struct {
 func (l Log) Events(more ...Event) []Event {
 	losses := slices.DeleteFunc(slices.Clone(l.Losses), func(loss Loss) bool { return loss.Bytes == 0 })
 	all := slices.Concat(eventsOf(l.Changes), eventsOf(l.Refusals), eventsOf(l.Unauthenticated),
-		eventsOf(l.RoleChanges), eventsOf(l.Interruptions), eventsOf(l.Unprotected), eventsOf(losses), more)
+		unrecorded(l.RoleChanges), eventsOf(l.RoleChanges), eventsOf(l.Interruptions), eventsOf(l.Unprotected),
+		eventsOf(losses), more)
 	slices.SortStableFunc(all, func(a, b Event) int { return a.Time.Compare(b.Time) })
 	return all
 }

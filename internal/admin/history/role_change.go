@@ -265,6 +265,23 @@ func (r RoleChange) event() Event {
 	return e
 }
 
+// unrecorded returns the role changes that must have happened between the recorded ones. Only the new leader records a
+// change, and it may fail first. If its timeline has survived, the timeline history shows the change instead.
+func unrecorded(changes []RoleChange) (events []Event) {
+	changes = slices.SortedStableFunc(slices.Values(changes), func(a, b RoleChange) int { return a.Time.Compare(b.Time) })
+	for i := 1; i < len(changes); i++ {
+		last, next := changes[i-1], changes[i]
+		if last.To != next.From && last.SystemID == next.SystemID && last.Timeline == next.FromTimeline {
+			events = append(events, Event{
+				Time: next.Time, Severity: problem.Warning,
+				Summary: fmt.Sprintf("earlier role change: %s -> %s, time and cause unknown", last.To, next.From),
+				Notes:   []string{next.From + " did not record it, as happens when a leader fails right after its promotion"},
+			})
+		}
+	}
+	return events
+}
+
 // Loss describes WAL that a member discarded because the leader's history does not contain it. A former primary
 // that had no such WAL records zero bytes.
 type Loss struct {

@@ -2,7 +2,9 @@ package history
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
+	"time"
 )
 
 func encode(t *testing.T, r RoleChange) string {
@@ -52,5 +54,16 @@ func TestRoleChange_NoLossNeedsAllEvidence(t *testing.T) {
 		if r.LossText() != c.want || r.Lossless {
 			t.Errorf("%s: got %q, lossless: %t", c.name, r.LossText(), r.Lossless)
 		}
+	}
+}
+
+func TestEvents_ShowChangeThatItsLeaderDidNotRecord(t *testing.T) {
+	change := func(second int64, from, to string) RoleChange {
+		return RoleChange{Time: time.Unix(second, 0), From: from, To: to, Cause: LeaderLost}
+	}
+	// The third record was stored late.
+	events := Log{RoleChanges: []RoleChange{change(1, "a", "b"), change(3, "c", "a"), change(2, "b", "c"), change(4, "b", "c")}}.Events()
+	if len(events) != 5 || !strings.HasPrefix(events[3].Summary, "earlier role change: a -> b") {
+		t.Errorf("got %+v, want the change from a to b before the last one", events)
 	}
 }

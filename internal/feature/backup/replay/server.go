@@ -77,17 +77,25 @@ func Recover(ctx context.Context, o Options) (*Server, error) {
 	if err := s.prepare(); err != nil {
 		return nil, fmt.Errorf("could not prepare the recovery: %w", err)
 	}
+	if err := s.replay(ctx); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// replay launches the server, and leaves it running only if it has reached the end.
+func (s *Server) replay(ctx context.Context) error {
 	for {
 		err := s.launch(ctx)
 		if err == nil {
 			err = s.awaitEnd(ctx)
 		}
 		if err == nil {
-			return s, nil
+			return nil
 		}
 		s.Close()
 		if !errors.Is(err, errParameters) {
-			return nil, err
+			return err
 		}
 	}
 }
@@ -209,6 +217,14 @@ func (s *Server) Connect(ctx context.Context, user, database string) (*pgx.Conn,
 
 // Promote ends the recovery and shuts the server down cleanly. DataDir then holds a primary on a new timeline.
 func (s *Server) Promote(ctx context.Context) error {
+	// PostgreSQL refuses a promotion before its target, which the WAL lacks if nothing was committed after that point.
+	if _, paused, _ := s.position(ctx); !paused && (!s.opt.Target.Time.IsZero() || s.opt.Target.LSN != 0) {
+		s.Close()
+		s.opt.Target = repo.Target{}
+		if err := s.replay(ctx); err != nil {
+			return err
+		}
+	}
 	for promoted := false; !promoted; {
 		const query = "SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_promote(true, 1) ELSE true END"
 		if err := s.conn.QueryRow(ctx, query).Scan(&promoted); err != nil {

@@ -32,8 +32,10 @@ func cannotLead(v *View) string {
 		return "the cluster has continued in another consensus store"
 	case v.DataOutdated():
 		return "its data is of the version before the last major upgrade"
-	case recentFailure(v, JobPromote) || recentFailure(v, JobStart):
-		return "its last start or promotion failed recently"
+	case recentFailure(v, JobPromote):
+		return "its promotion failed recently: " + v.Result(JobPromote).Err
+	case recentFailure(v, JobStart):
+		return "its last start failed recently"
 	case v.Local.LSN == 0 || v.Local.Timeline == 0:
 		return "its WAL position is unknown"
 	}

@@ -185,6 +185,18 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	})
 }
 
+func TestProblems_ListShowsWhyPromotionsFail(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{})
+	leader := s.waitStable()
+	for _, m := range s.Others(leader) {
+		s.must(m.Reconfigure(func(config map[string]any) { cluster.Section(config, "postgresql")["pre_promote"] = "false" }))
+		s.ctlSucceeds("reload", m.Name, "--force")
+	}
+	s.must(leader.Stop(s.ctx))
+	s.waitOutput("pre_promote", "list")
+}
+
 // startGarbageServer starts a TCP server that responds to every connection with garbage, and returns its address.
 func (s *scenario) startGarbageServer() string {
 	s.Helper()

@@ -255,7 +255,7 @@ func (cl *Cloner) runMethod(
 	case !m.InPlace && ctx.Err() == nil:
 		// The backup still exists, so discard the result. Its symbolic links may point to another server's data and are
 		// not followed.
-		err = errors.Join(err, fsutil.EmptyDir(cl.opt.DataDir), cl.Data.Finish())
+		err = errors.Join(err, fsutil.Sequence(func() error { return fsutil.EmptyDir(cl.opt.DataDir) }, cl.Data.Finish))
 	}
 	return err
 }

@@ -4,6 +4,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -18,7 +19,8 @@ import (
 func TestPooler_OnMembers(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, MemberPoolers: true})
-	s.must(s.CreateAppUser(s.ctx))
+	s.waitStable()
+	s.must(errors.Join(s.Members[0].StartPooler(), s.Members[1].StartPooler(), s.Members[2].StartPooler(), s.CreateAppUser(s.ctx)))
 	s.step("a pooler without its port exits", (*scenario).checkPoolerNeedsPort)
 	s.step("reads leave a promoted standby", (*scenario).checkReadsLeavePromoted)
 	s.step("a pooler without its proxy does not wait for clients", (*scenario).checkPoolerStopsWithoutProxy)
@@ -29,7 +31,7 @@ func (s *scenario) checkPoolerNeedsPort() {
 	s.must(m.Pooler.WaitReady(s.ctx))
 	for listen, want := range map[string]string{
 		"*:6432":         "could not listen on *:6432: another program uses the port",
-		"192.0.2.1:6433": "could not listen on 192.0.2.1:6433: cannot assign requested address",
+		"192.0.2.1:6433": "could not listen on 192.0.2.1:6433: this host does not have the address",
 	} {
 		p, err := m.StartReadPooler("--listen", listen)
 		s.must(err)
@@ -53,7 +55,7 @@ func (s *scenario) checkReadsLeavePromoted() {
 		address := s.pooledValue(client, "SELECT host(inet_server_addr())")
 		for _, m := range s.Members {
 			if m.Address == address {
-				s.ctlSucceeds(command, "--force", "--candidate", m.Name)
+				s.mustPghactl(command, "--force", "--candidate", m.Name)
 			}
 		}
 		if primary := s.waitStable(); primary.Address != address {

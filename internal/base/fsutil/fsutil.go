@@ -168,11 +168,14 @@ func RefuseMounts(dir string) error {
 }
 
 func refuseMountsAt(path, except string) error {
-	mounts, _ := os.ReadFile("/proc/self/mountinfo") // only Linux has it
+	mounts, _ := os.ReadFile("/proc/self/mountinfo")                                      // only Linux has it
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`) // see proc_pid_mountinfo(5)
 	for line := range strings.Lines(string(mounts)) {
 		point := unescape.Replace(strings.Fields(line)[4])
-		if path != "" && point != except && strings.HasPrefix(point+"/", path+"/") {
+		if path == "" || point == except || !strings.HasPrefix(point+"/", path+"/") {
+			continue
+		}
+		if info, err := os.Stat(point); err != nil || info.IsDir() { // a mounted file cannot be removed
 			return fmt.Errorf("%s is a mount point: mount the volume elsewhere, and link to it", point)
 		}
 	}

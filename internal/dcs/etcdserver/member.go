@@ -313,7 +313,8 @@ func (m *Member) moveLeadership(ctx context.Context) {
 	probing, found := context.WithCancel(ctx)
 	defer found()
 	works := parallel.Map(voters, func(v *membership.Member) bool {
-		if request(probing, m.cfg, v.ClientURLs, pb.MaintenanceClient.Alarm, &pb.AlarmRequest{}) == nil {
+		_, err := request(probing, m.cfg, v.ClientURLs, pb.MaintenanceClient.Alarm, &pb.AlarmRequest{})
+		if err != nil && !denied(err) { // with authentication, a response must suffice
 			return false
 		}
 		found()
@@ -358,14 +359,16 @@ func (c *Config) alive(ctx context.Context, urls []string) bool {
 
 // status returns a member's status, or nil if it does not respond.
 func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
-	return request(ctx, c, urls, pb.MaintenanceClient.Status, &pb.StatusRequest{})
+	response, _ := request(ctx, c, urls, pb.MaintenanceClient.Status, &pb.StatusRequest{})
+	return response
 }
 
-// request returns a member's response to a maintenance request, or nil if it fails at all of the member's URLs.
+// request returns a member's response to a maintenance request, or the error at its last URL.
 func request[Request, Response any](
 	ctx context.Context, c *Config, urls []string,
 	method func(pb.MaintenanceClient, context.Context, Request, ...grpc.CallOption) (*Response, error), r Request,
-) *Response {
+) (*Response, error) {
+	failure := errors.New("the member has no valid URL")
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	for _, text := range urls {
@@ -380,10 +383,11 @@ func request[Request, Response any](
 		response, err := method(pb.NewMaintenanceClient(conn), ctx, r)
 		_ = conn.Close() // a short-lived connection
 		if err == nil {
-			return response
+			return response, nil
 		}
+		failure = err
 	}
-	return nil
+	return nil, failure
 }
 
 // ErrMajority means that the other members could not continue without this one.

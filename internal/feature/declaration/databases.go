@@ -217,8 +217,7 @@ func (p *planner) executeDatabase(ctx context.Context, work databaseWork) error 
 		}
 	}
 	if work.fresh {
-		admit := "ALTER DATABASE " + quote(work.Name) + " ALLOW_CONNECTIONS true CONNECTION LIMIT 0"
-		if err := p.transaction(ctx, []string{admit, setMarker(work.Name, markerCreating)}); err != nil {
+		if err := pgx.BeginFunc(ctx, p.conn, func(tx pgx.Tx) error { return admit(ctx, tx, work.Name) }); err != nil {
 			return fmt.Errorf("could not create database %s: %w", work.Name, err)
 		}
 	}
@@ -233,6 +232,17 @@ func (p *planner) executeDatabase(ctx context.Context, work databaseWork) error 
 		return fmt.Errorf("could not change database %s: %w", work.Name, err)
 	}
 	return nil
+}
+
+// admit opens a fresh database to the superuser, unless a concurrent run has already done that.
+func admit(ctx context.Context, tx pgx.Tx, name string) error {
+	const fresh = "SELECT FROM pg_database WHERE datname = $1 AND datconnlimit = $2 FOR UPDATE"
+	if found, err := tx.Exec(ctx, fresh, name, creationLimit); err != nil || found.RowsAffected() == 0 {
+		return err
+	}
+	return execAll(ctx, tx, []string{
+		"ALTER DATABASE " + quote(name) + " ALLOW_CONNECTIONS true CONNECTION LIMIT 0", setMarker(name, markerCreating),
+	})
 }
 
 func setMarker(database, value string) string {

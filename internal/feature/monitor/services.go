@@ -81,7 +81,7 @@ func stopped(service problem.Service, member string) problem.Problem {
 		WithRemedy("run on %s: systemctl start %s", member, service)
 }
 
-// PortConflict returns an error if a program listens on one of addresses. The host "*" stands for all addresses.
+// PortConflict returns an error if one of addresses is in use, or not of this host. The host "*" stands for all.
 func PortConflict(ctx context.Context, addresses ...string) error {
 	for _, address := range addresses {
 		listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", strings.TrimPrefix(address, "*"))
@@ -89,6 +89,8 @@ func PortConflict(ctx context.Context, addresses ...string) error {
 			_ = listener.Close() // it has accepted nothing
 		} else if errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("could not listen on %s: another program uses the port", address)
+		} else if errors.Is(err, syscall.EADDRNOTAVAIL) {
+			return fmt.Errorf("could not listen on %s: this host does not have the address", address)
 		}
 	}
 	return nil

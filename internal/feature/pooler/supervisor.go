@@ -238,12 +238,19 @@ func (s *Supervisor) awaitClients(ctx context.Context) {
 }
 
 // leavePromoted replaces the server connections after each change of the primary, because some may lead to the promoted
-// standby. Such a change gives every other standby a new WAL receiver, whose process ID any role can read.
+// standby. A standby that follows the new primary gets a new WAL receiver, whose process ID any role can read.
 func (s *Supervisor) leavePromoted(ctx context.Context) {
 	const receiver = "SELECT pid FROM pg_catalog.pg_stat_wal_receiver"
 	c := &console{endpoint: s.local}
 	defer c.close()
+	inUse := func() bool { // an unused pooler keeps no session, for which a stopping standby would wait
+		servers, _ := c.query(ctx, "SHOW SERVERS")
+		return len(servers) > 0
+	}
 	for wait.Sleep(ctx, renewInterval) {
+		if !inUse() {
+			continue
+		}
 		conn, err := openRoute(ctx, s.route)
 		if err != nil {
 			continue
@@ -252,7 +259,7 @@ func (s *Supervisor) leavePromoted(ctx context.Context) {
 		if err = conn.QueryRow(ctx, receiver).Scan(&first); err == nil {
 			_, err = c.query(ctx, "RECONNECT") // running transactions finish
 		}
-		for now = first; err == nil && now == first && wait.Sleep(ctx, renewInterval); {
+		for now = first; err == nil && now == first && wait.Sleep(ctx, renewInterval) && inUse(); {
 			err = conn.QueryRow(ctx, receiver).Scan(&now)
 		}
 		_ = conn.Close(ctx) // the session has changed nothing

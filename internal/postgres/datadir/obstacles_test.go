@@ -85,7 +85,7 @@ func TestIsOrphan_ResolvesLinksAsTheirServerDoes(t *testing.T) {
 }
 
 func TestRemoval_SparesMountedVolume(t *testing.T) {
-	for _, rel := range []string{"volume", "base/old files"} {
+	for _, rel := range []string{"volume", "log/old files"} {
 		n := newFixture(t)
 		n.makeCluster()
 		// A bind mount has the device number of the data directory.
@@ -93,19 +93,17 @@ func TestRemoval_SparesMountedVolume(t *testing.T) {
 		pgtest.MakeFiles(t, volume, "precious")
 		n.must(os.MkdirAll(n.Path(rel), 0o700))
 		n.must(unix.Mount(volume, n.Path(rel), "", unix.MS_BIND, ""))
-		cleared := n.Clear()
+		_, preserved := n.Preserve("replaced")
+		refusals := []error{preserved, n.CanPreserve(), n.Clear(), n.RemovePreserved(n.Path())}
+		n.must(unix.Unmount(n.Path(rel), unix.MNT_DETACH))
 		state, _ := n.State()
-		preserved, err := n.Preserve("replaced")
-		removed := n.RemovePreserved(preserved)
-		n.must(errors.Join(err, unix.Unmount(filepath.Join(preserved, rel), unix.MNT_DETACH)))
 		if _, err := os.Stat(filepath.Join(volume, "precious")); err != nil || state != Cluster {
-			t.Errorf("%s: the data directory was %v, and the volume's file: %v", rel, state, err)
+			t.Errorf("%s: the data directory is %v, and the volume's file: %v", rel, state, err)
 		}
-		for _, err := range []error{cleared, removed} {
+		for _, err := range refusals {
 			if !strings.Contains(fmt.Sprint(err), rel+" is a mount point") {
 				t.Errorf("%s: got %v, want a refusal", rel, err)
 			}
 		}
-		n.must(n.RemovePreserved(preserved))
 	}
 }

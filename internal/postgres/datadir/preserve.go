@@ -175,7 +175,7 @@ const TimestampLayout = "20060102T150405.000Z"
 // to succeed. Its only side effect is to create the directory for preserved data.
 func (d *Dir) CanPreserve() error {
 	links, err := d.Links()
-	if err != nil {
+	if err = errors.Join(err, fsutil.RefuseMounts(d.path)); err != nil {
 		return fmt.Errorf("could not preserve the old data directory: %w", err)
 	}
 	if err := canRename(links); err != nil {
@@ -235,7 +235,7 @@ func (d *Dir) Preserve(reason string) (path string, err error) {
 	stamp := time.Now().UTC().Format(TimestampLayout)
 	path = filepath.Join(dir, stamp+"-"+SanitizeReason(reason))
 	links, err := d.Links()
-	if err != nil {
+	if err = errors.Join(err, fsutil.RefuseMounts(d.path)); err != nil {
 		return "", fmt.Errorf("could not preserve the old data directory: %w", err)
 	}
 	if err := canRename(links); err != nil {

@@ -56,7 +56,7 @@ func (l *life) adopt() {
 	// Commits must not wait for a clone.
 	l.output = first.show(documentedIn(l.t, adoptPage, "pgha-agent init --adopt") + " --force")
 	started = first.run(sql("SELECT pg_postmaster_start_time()"))
-	first.waitFor("pghactl list | grep -c -m1 'after the bootstrap'", "1")
+	first.waitFor("pghactl list | grep -c -m1 'new commits are lost if the primary is lost'", "1")
 	errors := l.writer.finishStep("handover")
 	for _, h := range l.hosts[1:] {
 		h.run("systemctl start pgha-agent")

@@ -245,12 +245,13 @@ func (d *declared) work(v *election.View) task.Work {
 	return func(ctx context.Context) error {
 		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 		if !reply.OK() {
-			reason, code := strings.TrimSpace(reply.Text), problem.DeclaredConfigNotApplied
+			reason := strings.TrimSpace(reply.Text)
+			const format = "pgha.declared: could not apply the declared settings: %s"
+			p := problem.New(problem.DeclaredConfigNotApplied, format, reason)
 			if reply.Code == http.StatusBadRequest {
-				code = problem.DeclaredConfigRefused
+				p = problem.New(problem.DeclaredConfigRefused, format, reason)
 			}
-			d.report(problem.New(code, "pgha.declared: could not apply the declared settings: %s", reason).
-				WithRemedy("correct the settings on all members, then run pghactl reload"))
+			d.report(p.WithRemedy("correct the settings on all members, then run pghactl reload"))
 			return errors.New(reason)
 		}
 		d.SetProblems(declaredSource)

@@ -68,7 +68,7 @@ func TestBackup_TakeOver(t *testing.T) {
 	r.waitProblem(m, "could not check that the backup repository is unused")
 	s.must(os.Chmod(stanza, 0o750))
 	r.waitProblem(m, "so no empty database is created")
-	r.waitOutput("--restore", "list")
+	r.waitOutput("disaster-recovery.md", "list")
 	r.pghactl("list")
 
 	t.Log("the archive has grown since the take-over was planned")

@@ -125,6 +125,7 @@ func (s *Server) awaitEnd(ctx context.Context) error {
 		case paused:
 			return nil
 		case replayed != 0 && s.atEnd(replayed):
+			s.ranOut = true
 			return s.checkTargetOptional(ctx)
 		}
 		if err := s.failure(out); err != nil {

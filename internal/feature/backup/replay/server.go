@@ -68,6 +68,7 @@ type Server struct {
 	cancel context.CancelFunc
 	exited chan struct{}
 	conn   *pgx.Conn
+	ranOut bool // replay has ended because no WAL is left
 }
 
 // Recover starts a server and returns when it has reached the target, or else the end of the listed WAL. A transaction
@@ -218,7 +219,7 @@ func (s *Server) Connect(ctx context.Context, user, database string) (*pgx.Conn,
 // Promote ends the recovery and shuts the server down cleanly. DataDir then holds a primary on a new timeline.
 func (s *Server) Promote(ctx context.Context) error {
 	// PostgreSQL refuses a promotion before its target, which the WAL lacks if nothing was committed after that point.
-	if _, paused, _ := s.position(ctx); !paused && (!s.opt.Target.Time.IsZero() || s.opt.Target.LSN != 0) {
+	if s.ranOut && (!s.opt.Target.Time.IsZero() || s.opt.Target.LSN != 0) {
 		s.Close()
 		s.opt.Target = repo.Target{}
 		if err := s.replay(ctx); err != nil {

@@ -126,7 +126,7 @@ func TestBackup_VerifyOnSchedule(t *testing.T) {
 	s.sql(m, "CREATE TABLE orders TABLESPACE extra AS SELECT 1 AS i")
 	s.sql(m, "GRANT SELECT ON orders TO app; ALTER DATABASE postgres OWNER TO app")
 	s.archiveNow(m)
-	s.checkRefused("was created after the backup", "backup", "verify")
+	s.pghactl("backup", "verify")
 	s.pghactl("backup", "now", "--type", "incremental")
 
 	var volume unix.Statfs_t

@@ -118,7 +118,7 @@ func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
 		return nil
 	}
 	if v.scratch.TryLock() {
-		err := os.RemoveAll(v.Data.StatePath(scratchName))
+		err := v.removeScratch()
 		v.scratch.Unlock()
 		if err != nil {
 			return fmt.Errorf("could not remove an interrupted test restore: %w", err)
@@ -126,6 +126,12 @@ func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
 	}
 	<-ctx.Done()
 	return nil
+}
+
+func (v *Verifier) removeScratch() error {
+	dir := v.Data.StatePath(scratchName)
+	_ = os.Chmod(filepath.Join(dir, "data", "pg_tblspc"), 0o700) // see protectTablespaces; it may not exist
+	return os.RemoveAll(dir)
 }
 
 // validate refuses a request that another member should get. The member's own data stands in for the backup, because
@@ -183,10 +189,10 @@ func (v *Verifier) run(ctx context.Context, _ feature.Env, e *feature.Execution)
 	v.scratch.Lock()
 	defer v.scratch.Unlock()
 	dir := v.Data.StatePath(scratchName)
-	if err := os.RemoveAll(dir); err != nil {
+	if err := v.removeScratch(); err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	defer func() { err = errors.Join(err, v.removeScratch()) }()
 	o := replay.Options{Host: v.Host(), DataDir: filepath.Join(dir, "data"), RunDir: dir}
 	if o.Catalog, o.Selection, err = v.choose(ctx, tool, repos); err != nil {
 		return nil, err
@@ -227,7 +233,7 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 	return catalog, selection, v.checkSpace(need)
 }
 
-// limitReplay stops the replay where the member's own server is, so that checkTablespaces covers every tablespace that
+// limitReplay stops the replay where the member's own server is, so that protectTablespaces covers every tablespace that
 // it creates. It returns the disk space that the test restore needs, in bytes.
 func limitReplay(s *repo.Selection, backup repo.Backup, applied pgstate.LSN) (need int64, err error) {
 	s.EndLSN = min(s.EndLSN, applied)
@@ -262,7 +268,7 @@ func (v *Verifier) restore(
 	ctx context.Context, tool repo.Tool, o replay.Options, e *feature.Execution,
 ) (Result, error) {
 	backup := o.Selection.Backup
-	result := Result{Backup: backup.Name, Repo: backup.Repo, RestoredBytes: backup.Size, WALBytes: o.Selection.WALBytes}
+	result := Result{Backup: backup.Name, Repo: backup.Repo, RestoredBytes: backup.Size}
 	report := func(message string) func(done, total int64) {
 		e.Report(feature.Progress{Message: message})
 		return func(done, total int64) {
@@ -275,11 +281,12 @@ func (v *Verifier) restore(
 		Progress: func(p repo.Progress) { restored(p.Done, p.Total) },
 	})
 	if err == nil {
-		err = checkTablespaces(v.Data, o.DataDir)
+		err = protectTablespaces(v.Data, o.DataDir, &o.Selection)
 	}
 	if err != nil {
 		return result, err
 	}
+	result.WALBytes = o.Selection.WALBytes
 	result.RestoreSeconds, begin = time.Since(begin).Seconds(), time.Now()
 	o.RestoreCommand, o.Progress = tool.RestoreCommand(o.DataDir), report("replaying WAL")
 	o.FetchFailed = func(err error) error { return err }
@@ -297,9 +304,10 @@ func (v *Verifier) restore(
 	return result, err
 }
 
-// checkTablespaces returns an error if the private server could write to a tablespace of the member's own server. The
-// WAL record of CREATE TABLESPACE has an absolute path, which cannot be redirected.
-func checkTablespaces(data *datadir.Dir, restored string) error {
+// protectTablespaces keeps the private server from writing to a tablespace of the member's own server. The WAL record
+// of CREATE TABLESPACE has an absolute path, which cannot be redirected. If the backup lacks a tablespace, the replay
+// therefore ends with the backup's own WAL, and fails at that record if the tablespace was created during the backup.
+func protectTablespaces(data *datadir.Dir, restored string, s *repo.Selection) error {
 	// PostgreSQL would recreate the links with the original paths in this file.
 	if err := fsutil.Remove(filepath.Join(restored, "tablespace_map")); err != nil {
 		return err
@@ -311,10 +319,11 @@ func checkTablespaces(data *datadir.Dir, restored string) error {
 	for _, entry := range own {
 		target, err := filepath.EvalSymlinks(filepath.Join(restored, "pg_tblspc", entry.Name()))
 		if err != nil {
-			return fmt.Errorf("tablespace %s was created after the backup, and replaying that would overwrite this "+
-				"member's files: take a new backup with pghactl backup now", entry.Name())
-		}
-		if live, _ := filepath.EvalSymlinks(data.Path("pg_tblspc", entry.Name())); target == live {
+			s.EndLSN, s.WALBytes = s.Backup.StopLSN, int64(s.Backup.StopLSN-s.Backup.StartLSN)
+			if err := os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o500); err != nil {
+				return err
+			}
+		} else if live, _ := filepath.EvalSymlinks(data.Path("pg_tblspc", entry.Name())); target == live {
 			return fmt.Errorf("the backup tool did not relocate tablespace %s", entry.Name())
 		}
 	}

@@ -2,6 +2,7 @@ package verify
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -40,16 +41,17 @@ func dataDir(t *testing.T, root, name string, tablespaces map[string]string) str
 	return dir
 }
 
-func TestCheckTablespaces_ProtectsThoseOfTheMember(t *testing.T) {
+func TestProtectTablespaces(t *testing.T) {
 	type links = map[string]string
 	for name, tc := range map[string]struct {
 		own, restored links
 		want          string // part of the error
+		limited       bool
 	}{
 		"none":                     {},
 		"relocated":                {own: links{"1": "live"}, restored: links{"1": "copy"}},
 		"dropped after the backup": {restored: links{"1": "copy"}},
-		"created after the backup": {own: links{"1": "live", "2": "new"}, restored: links{"1": "copy"}, want: "2 was created"},
+		"created after the backup": {own: links{"1": "live", "2": "new"}, restored: links{"1": "copy"}, limited: true},
 		"not relocated":            {own: links{"1": "live"}, restored: links{"1": "live"}, want: "did not relocate"},
 		"another path to the same": {own: links{"1": "alias"}, restored: links{"1": "live"}, want: "did not relocate"},
 	} {
@@ -59,7 +61,13 @@ func TestCheckTablespaces_ProtectsThoseOfTheMember(t *testing.T) {
 		}
 		must(t, os.Symlink("live", filepath.Join(root, "alias")))
 		own, restored := dataDir(t, root, "data", tc.own), dataDir(t, root, "restored", tc.restored)
-		err := checkTablespaces(datadir.New(own, root, nil, zap.NewNop()), restored)
+		s := repo.Selection{Backup: repo.Backup{StopLSN: 16}, EndLSN: 64}
+		err := protectTablespaces(datadir.New(own, root, nil, zap.NewNop()), restored, &s)
+		links, statErr := os.Stat(filepath.Join(restored, "pg_tblspc"))
+		must(t, errors.Join(statErr, os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o700)))
+		if readOnly := links.Mode()&0o200 == 0; readOnly != tc.limited || (s.EndLSN == 16) != tc.limited {
+			t.Errorf("%s: pg_tblspc has the mode %v, and the replay ends at %s", name, links.Mode(), s.EndLSN)
+		}
 		if (err == nil) != (tc.want == "") || !strings.Contains(fmt.Sprint(err), tc.want) {
 			t.Errorf("%s: got %v, want %q", name, err, tc.want)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -253,37 +254,47 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next pgstate.Time
 		f.archive = archivePosition{epoch: c.LeaderEpoch.Epoch, unarchived: got.From, inherited: got, promoted: true}
 	})
 	if before.suspectsGap(current, from, got.From) {
-		s.facts.With(func(f *Facts) { f.suspectedGaps = append(f.suspectedGaps, walRange{from, got.From}) })
+		s.facts.With(func(f *Facts) {
+			f.suspectedGaps = append(f.suspectedGaps, walGap{from, got.From, s.Clock() + gapLifetime})
+		})
 	}
 	return s.serverFiles.ReserveTimeline(ctx, current, next)
 }
 
-// walRange is the WAL between two segment boundaries.
-type walRange struct{ from, to pgstate.LSN }
+// gapLifetime limits how long a suspected gap is reported. A real one never closes, and a new backup makes it harmless.
+const gapLifetime = 10 * time.Minute
 
-// gapWork reports the suspected gaps that the archive does not refute. The published position is some seconds old, so
+// walGap is the WAL between two segment boundaries, which the archive may lack.
+type walGap struct {
+	from, to pgstate.LSN
+	expires  election.Instant
+}
+
+// gapWork reports the suspected gaps until the archive refutes them. The published position is some seconds old, so
 // the former primary has usually archived the segments that precede a fresh clone. A promotion cannot wait for this.
 func (s *Server) gapWork(v *election.View) task.Work {
-	var due bool
-	s.facts.With(func(f *Facts) { due = len(f.suspectedGaps) > 0 })
-	if !due {
+	var gaps []walGap
+	s.facts.With(func(f *Facts) { gaps = slices.Clone(f.suspectedGaps) })
+	if len(gaps) == 0 {
 		return nil
 	}
 	restore := s.restoreCommand(v)
 	return func(ctx context.Context) (err error) {
-		var gaps []walRange
-		s.facts.With(func(f *Facts) { gaps, f.suspectedGaps = f.suspectedGaps, nil })
+		var open []walGap
+		var found []problem.Problem
 		for _, gap := range gaps {
 			if restore != "" && err == nil {
 				gap.to, err = s.pg.Archive.MissingUntil(ctx, restore, gap.from, gap.to)
 			}
-			if gap.to > gap.from {
-				s.ReportEvent("archive.not_inherited", problem.New(problem.ArchiveGapPossible,
+			if gap.to > gap.from && s.Clock() < gap.expires {
+				open, found = append(open, gap), append(found, problem.New(problem.ArchiveGapPossible,
 					"the former primary may not have archived the WAL from %s to %s, and this member no longer has it",
 					gap.from, gap.to).
 					WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
 			}
 		}
+		s.facts.With(func(f *Facts) { f.suspectedGaps = append(open, f.suspectedGaps[len(gaps):]...) })
+		s.SetProblems("archive gap", found...)
 		return err
 	}
 }

@@ -32,19 +32,21 @@ func TestSuspectsGap_UnlessThisServerArchivedTheWAL(t *testing.T) {
 func TestGapWork_ReportsWhatItCannotRefute(t *testing.T) {
 	for name, restore := range map[string]string{"no restore_command": "", "no server": "true"} {
 		pg, _ := agenttest.OnDisk(t, nil)
-		settings := &Settings{}
+		settings, now := &Settings{}, time.Duration(0)
 		settings.Effective.RecoveryConf = map[string]string{"restore_command": restore}
 		s := &Server{
 			pg: pg, facts: newFacts(), serverFiles: &serverFiles{settings: func() *Settings { return settings }},
-			Tracker: journal.NewTracker(zap.NewNop(), func() time.Duration { return 0 }, func() {}),
+			Tracker: journal.NewTracker(zap.NewNop(), func() time.Duration { return now }, func() {}),
 		}
-		s.facts.suspectedGaps = []walRange{{16, 32}}
+		s.facts.suspectedGaps = []walGap{{16, 32, gapLifetime}}
 		err := s.gapWork(&election.View{})(t.Context())
 		if got := s.Tracker.Problems(); len(got) != 1 || !strings.Contains(got[0].Summary, "from 0/10 to 0/20") {
 			t.Errorf("%s: got %v after the error %v", name, got, err)
 		}
-		if s.gapWork(&election.View{}) != nil {
-			t.Errorf("%s: the check is repeated", name)
+		now = gapLifetime
+		err = s.gapWork(&election.View{})(t.Context())
+		if got := s.Tracker.Problems(); len(got) != 0 || s.gapWork(&election.View{}) != nil {
+			t.Errorf("%s: the gap has not expired: %v (error: %v)", name, got, err)
 		}
 	}
 }

@@ -45,7 +45,7 @@ type Facts struct {
 	senders         senders
 	slots           slotFacts
 	archive         archivePosition
-	suspectedGaps   []walRange // from promotions, until gapWork has checked them
+	suspectedGaps   []walGap // from promotions; only gapWork removes them
 }
 
 // Settings holds the local configuration, the dynamic configuration, and the PostgreSQL settings that result from both.

@@ -165,8 +165,8 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 			Routine: true,
 		},
 		{
-			Step:  task.Named("check the archive for WAL that this member lacks"),
-			While: responding, Interval: time.Second, Timeout: archiveTimeout, Due: s.gapWork,
+			Step:  task.Quiet("check the archive for WAL that this member lacks"),
+			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.gapWork,
 		},
 		{
 			Step:  task.Named("skip inherited WAL that the archive already has"),

@@ -113,7 +113,7 @@ func archiveCatalog() Catalog {
 		{
 			Code: ArchiveGapPossible, Severity: Warning, Title: "the WAL archive may have a gap",
 			Explanation: "A standby was promoted that no longer had all the WAL that the former primary had last " +
-				"reported as unarchived.",
+				"reported as unarchived. Shown until the archive has it, for at most ten minutes.",
 			Action: "Start the former primary, which archives that WAL, or take a new base backup.",
 		},
 		{

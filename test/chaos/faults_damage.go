@@ -140,9 +140,9 @@ func (s *runner) replaceDamagedBackup(ctx context.Context, st step) {
 		return
 	}
 	err := s.eventually(ctx, s.o.heal, func(ctx context.Context) error {
-		all, err := s.listProblems(ctx)
+		all, err := s.list(ctx)
 		requested := func(p listedProblem) bool { return strings.Contains(p.Remedy, "take a full backup") }
-		if slices.ContainsFunc(all, requested) {
+		if slices.ContainsFunc(all.Problems, requested) {
 			s.logf("    %s$ pghactl backup now", s.c.Members[0].Name)
 			_, err = pghactl(ctx, s.c.Members[0], "backup", "now")
 		}
@@ -155,9 +155,9 @@ func (s *runner) replaceDamagedBackup(ctx context.Context, st step) {
 
 // damageRemedies returns the remedy of each member that `pghactl list` reports as damaged.
 func (s *runner) damageRemedies(ctx context.Context) (map[string]string, error) {
-	all, err := s.listProblems(ctx)
+	all, err := s.list(ctx)
 	remedies := map[string]string{}
-	for _, p := range all {
+	for _, p := range all.Problems {
 		if p.Code == "data_damaged" && p.Severity == "critical" {
 			remedies[p.Member] = p.Remedy
 		}

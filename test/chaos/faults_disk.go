@@ -18,17 +18,17 @@ import (
 
 func diskKinds() []kind {
 	return []kind{
-		{name: "disk full", weight: 3, alone: true, needsAll: true, begin: fillDisk},
+		{name: "primary's disk full", weight: 2, alone: true, needsAll: true, begin: fillPrimary},
+		{name: "standby's disk full", weight: 2, alone: true, needsAll: true, required: true, begin: fillStandby},
 		{name: "disk lost", weight: 2, alone: true, needsAll: true, begin: loseDisk},
 		{name: "clone, then kill", weight: 3, alone: true, needsAll: true, begin: cloneAndKill},
 		{name: clockStep, weight: 3, begin: stepClock},
 	}
 }
 
-// fillDisk fills a member's data volume and makes the server write.
-func fillDisk(ctx context.Context, sc *injection) error {
-	m := sc.victim()
-	sc.moves = m == sc.primary
+// fillDisk fills a member's data volume.
+func fillDisk(sc *injection, m *cluster.Member) error {
+	sc.moves, sc.what = m == sc.primary, sc.role(m)
 	if sc.s.o.disks {
 		if sc.s.o.embedded() {
 			sc.undoLater(sc.s.c.Etcd.Restore) // etcd exits if it cannot write, and its unit restarts it
@@ -42,8 +42,33 @@ func fillDisk(ctx context.Context, sc *injection) error {
 		return err
 	}
 	sc.undoLater(func(context.Context) error { return free() })
-	if m != sc.primary {
-		return nil // a standby writes only the WAL that the primary sends
+	return nil
+}
+
+// fillStandby fills a standby's volume, and writes on the primary until the standby's server has failed. Commits must
+// continue without it.
+func fillStandby(ctx context.Context, sc *injection) error {
+	m := sc.candidate(ctx)
+	postmaster := m.PostmasterPID()
+	if err := fillDisk(sc, m); err != nil {
+		return err
+	}
+	const grow = "CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 1000); DROP TABLE filler"
+	err := sc.s.until(ctx, sc.s.o.heal, func(ctx context.Context) (bool, string) {
+		_, err := sc.primary.SQL(ctx, grow)
+		return m.PostmasterPID() != postmaster, fmt.Sprintf("the server of %s keeps running (error: %v)", m.Name, err)
+	})
+	if err != nil {
+		return err
+	}
+	return sc.s.clients.proxy.WaitAcks(ctx, proxyHz, sc.s.o.heal)
+}
+
+// fillPrimary fills the primary's volume and makes its server write.
+func fillPrimary(ctx context.Context, sc *injection) error {
+	m := sc.primary
+	if err := fillDisk(sc, m); err != nil {
+		return err
 	}
 	fill := "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 10000))) FROM generate_series(1, 1000)"
 	failed := false

@@ -22,7 +22,31 @@ func networkKinds() []kind {
 		{name: "packet loss", weight: 4, begin: loss},
 		{name: "slow link", weight: 3, begin: narrow},
 		{name: slowStore, weight: 3, begin: slowEtcd},
+		firewall("PostgreSQL's port", cluster.ServerPort),
+		firewall("new connections", cluster.NewConnections),
+		firewall("large packets", cluster.LargePackets),
+		firewall("rejected ports", cluster.RejectedPorts),
 	}
+}
+
+// firewall filters the packets between one member and the others. A synchronous primary must be replaced meanwhile,
+// because no standby could connect to it again.
+func firewall(name string, f cluster.Firewall) kind {
+	begin := func(ctx context.Context, sc *injection) error {
+		m := sc.victim()
+		for _, each := range sc.s.c.Members {
+			if err := sc.linked(each); err != nil {
+				return err
+			}
+		}
+		sc.moves = m == sc.primary
+		if err := m.FilterMembers(ctx, f); err != nil || !sc.moves || !sc.synchronous() {
+			return err
+		}
+		sc.hold = 0
+		return sc.awaitReplacement(ctx)
+	}
+	return kind{name: "firewall: " + name, weight: 1, alone: true, needsAll: true, required: true, begin: begin}
 }
 
 // linked registers a network fault of a member. Heal would revert two such faults together, so a second one is skipped.

@@ -85,32 +85,36 @@ func stallPrimary(stall staller) func(context.Context, *injection) error {
 		if err != nil {
 			return err
 		}
-		began := time.Now()
 		if err := stall(ctx, sc, old); err != nil {
 			return err
 		}
-		limit := s.o.heal
-		if s.o.soak {
-			limit += longestStallTimeout
-		}
-		err = s.until(ctx, limit, func(ctx context.Context) (bool, string) {
-			for _, m := range s.c.Others(old) {
-				if m.Code(ctx, "/primary") == http.StatusOK {
-					return true, ""
-				}
-			}
-			return false, "no member has replaced " + old.Name
-		})
-		if err != nil {
+		if err := sc.awaitReplacement(ctx); err != nil {
 			return err
 		}
-		sc.what += fmt.Sprintf(", replaced after %s", round(time.Since(began)))
 		sc.replacedTimeline = timeline
-		if err := s.clients.proxy.WaitAcks(ctx, 10, s.o.heal); err != nil {
-			return err
-		}
 		return s.until(ctx, s.o.heal, func(ctx context.Context) (bool, string) { return s.recordedStall(ctx, timeline) })
 	}
+}
+
+// awaitReplacement waits until a standby has replaced the primary and acknowledges writes.
+func (sc *injection) awaitReplacement(ctx context.Context) error {
+	s, began, limit := sc.s, time.Now(), sc.s.o.heal
+	if s.o.soak {
+		limit += longestStallTimeout
+	}
+	err := s.until(ctx, limit, func(ctx context.Context) (bool, string) {
+		for _, m := range s.c.Others(sc.primary) {
+			if m.Code(ctx, "/primary") == http.StatusOK {
+				return true, ""
+			}
+		}
+		return false, "no member has replaced " + sc.primary.Name
+	})
+	if err != nil {
+		return err
+	}
+	sc.what += fmt.Sprintf(", replaced after %s", round(time.Since(began)))
+	return s.clients.proxy.WaitAcks(ctx, 10, s.o.heal)
 }
 
 // recordedStall reports whether the history names a stall as the reason why a timeline ended.

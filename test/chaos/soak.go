@@ -34,8 +34,6 @@ type soak struct {
 	deck []operation
 	// reported holds the codes of lasting problems that are already violations, so that later rounds do not wait for them.
 	reported []string
-	// refutedGaps holds the summaries of suspected archive gaps whose WAL was found in the repository.
-	refutedGaps []string
 	// verificationFailed is set from a failed verification until its repetition.
 	verificationFailed bool
 }

@@ -10,13 +10,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -84,96 +84,68 @@ func (s *runner) restoreNetworkFence(ctx context.Context, st step) error {
 // listedProblem is a problem in the output of `pghactl list`.
 type listedProblem struct{ Code, Severity, Member, Summary, Remedy string }
 
-func (s *runner) listProblems(ctx context.Context) ([]listedProblem, error) {
-	var list struct {
-		Clusters []struct{ Problems []listedProblem }
-	}
+// listing is the output of `pghactl list`. Its table shows the incidents.
+type listing struct{ Problems, Incidents []listedProblem }
+
+func (s *runner) list(ctx context.Context) (listing, error) {
+	var list struct{ Clusters []listing }
 	if err := readJSON(ctx, s.c.Members[0], &list, "list"); err != nil {
-		return nil, err
+		return listing{}, err
 	}
-	return list.Clusters[0].Problems, nil
+	return list.Clusters[0], nil
 }
 
-// problems returns an error, and the codes, if `pghactl list` reports problems that should end without a person.
+// problems returns an error, and the codes, unless `pghactl list` is silent about all that has healed.
 func (s *runner) problems(ctx context.Context) (codes []string, err error) {
-	all, err := s.listProblems(ctx)
+	list, err := s.list(ctx)
 	if err != nil {
 		return nil, err
 	}
-	// These are documented to last until the next backup, until the interrupted rolling restart is repeated, and for
-	// five minutes.
+	// These states last until the next backup, until the interrupted rolling restart is repeated, and for five minutes.
+	// checkSilence requires that they end too.
 	lasting := append([]string{"backup_standby_failed", "pending_restart", "failovers_repeated"}, s.soak.reported...)
-	for _, p := range all {
-		// A failed verification is not retried, because the success of another backup could hide the damage.
-		if s.soak.verificationFailed && strings.HasPrefix(p.Summary, "verify failed") {
-			continue
-		}
-		// An injected crash is reported for ten minutes. Any other crash is a finding.
+	for _, p := range list.Problems {
+		// A crash is not an incident, but one that was not injected is a finding.
 		injected := strings.Contains(p.Summary, "terminated by signal 9") || strings.Contains(p.Summary, "No space left")
-		if p.Code == "postgres_restarted" && injected {
-			continue
+		if p.Code == "postgres_restarted" && !injected {
+			list.Incidents = append(list.Incidents, p)
 		}
-		// The suspicion is reported for ten minutes, even if the former primary did archive the WAL.
-		if p.Code == "archive_gap_possible" {
-			if timeline, err := s.currentTimeline(ctx); err == nil && s.gapRefuted(p.Summary, timeline) {
-				continue
-			}
-		}
-		if p.Severity != "info" && !slices.Contains(lasting, p.Code) {
+	}
+	for _, p := range list.Incidents {
+		switch {
+		case slices.Contains(lasting, p.Code):
+		// A failed verification is not retried, because the success of another backup could hide the damage.
+		case s.soak.verificationFailed && strings.HasPrefix(p.Summary, "verify failed"):
+		case p.Code == "archive_gap_possible" && s.gapExpired(p.Summary):
+		default:
 			codes, err = append(codes, p.Code), errors.Join(err, fmt.Errorf("%s %s: %s", p.Code, p.Member, p.Summary))
 		}
 	}
 	return codes, err
 }
 
-// currentTimeline returns the timeline of the primary in a healthy cluster.
-func (s *runner) currentTimeline(ctx context.Context) (timeline int, err error) {
-	for _, m := range s.c.Members {
-		if timeline, err = timelineOf(ctx, m); err == nil {
-			break
-		}
-	}
-	return timeline, err
-}
-
-// gapRefuted reports whether the repository has had the segments that a recovery to timeline needs between the two WAL
-// positions in a problem's summary.
-func (s *runner) gapRefuted(summary string, timeline int) bool {
-	if slices.Contains(s.soak.refutedGaps, summary) {
-		return true // the segments may have expired since
-	}
-	var fromHigh, fromLow, toHigh, toLow uint64
-	_, positions, _ := strings.Cut(summary, " from ")
-	if _, err := fmt.Sscanf(positions, "%X/%X to %X/%X", &fromHigh, &fromLow, &toHigh, &toLow); err != nil {
-		return false
-	}
-	if s.precedesAllBackups(pgstate.LSN(toHigh<<32 | toLow)) {
-		return true // no restore needs this WAL, and pgBackRest expires it
-	}
-	archives, _ := filepath.Glob(filepath.Join(s.c.Dir, "repository/archive/*/*-*"))
-	if len(archives) == 0 {
-		return false
-	}
-	archive := slices.Max(archives) // there is one for each major version
-	text, readErr := os.ReadFile(filepath.Join(archive, fmt.Sprintf("%08X.history", timeline)))
-	history, err := wal.ParseHistory(pgstate.Timeline(timeline), string(text))
-	if readErr != nil || err != nil {
-		return false
-	}
-	const segmentSize = 16 << 20
-	for at := fromHigh<<32 | fromLow; at < toHigh<<32|toLow; at += segmentSize {
-		var name string
-		for _, span := range wal.Spans(pgstate.Timeline(timeline), history) {
-			if uint64(span.Begin)/segmentSize <= at/segmentSize {
-				name = fmt.Sprintf("%08X%08X%08X-*", uint32(span.Timeline), at>>32, at%(1<<32)/segmentSize)
+// checkSilence waits until `pghactl list` shows no incident of any kind.
+func (s *runner) checkSilence(ctx context.Context) error {
+	const longestLifetime = 10 * time.Minute
+	return s.eventually(ctx, longestLifetime, func(ctx context.Context) error {
+		list, err := s.list(ctx)
+		for _, p := range list.Incidents {
+			if !slices.Contains(s.soak.reported, p.Code) {
+				err = errors.Join(err, fmt.Errorf("%s %s: %s", p.Code, p.Member, p.Summary))
 			}
 		}
-		if found, _ := filepath.Glob(filepath.Join(archive, "*", name)); len(found) == 0 {
-			return false
-		}
+		return err
+	})
+}
+
+// gapExpired reports whether no restore needs the WAL in the summary of a suspected gap. pgBackRest expires such WAL.
+func (s *runner) gapExpired(summary string) bool {
+	end := regexp.MustCompile(` to ([0-9A-F]+/[0-9A-F]+)`).FindStringSubmatch(summary)
+	if end == nil {
+		return false
 	}
-	s.soak.refutedGaps = append(s.soak.refutedGaps, summary)
-	return true
+	lsn, err := pgstate.ParseLSN(end[1])
+	return err == nil && s.precedesAllBackups(lsn)
 }
 
 // precedesAllBackups reports whether the repository has backups, and none of them starts before lsn.
@@ -213,7 +185,7 @@ func (s *runner) credentialsWork(ctx context.Context) error {
 
 // finalChecks checks the logs, the members' files and the repository, after the clients have stopped.
 func (s *runner) finalChecks(ctx context.Context, primary *cluster.Member) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*operationTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*operationTimeout+10*time.Minute)
 	defer cancel()
 	check := func(name string, err error) {
 		if err != nil {
@@ -251,6 +223,7 @@ func (s *runner) finalChecks(ctx context.Context, primary *cluster.Member) error
 	// The restore below keeps files whose checksums match the backup's. This one reads them all from the repository.
 	_, err = pghactl(ctx, primary, "backup", "verify")
 	check("verification of the last backup", err)
+	check("silence of pghactl list", s.checkSilence(ctx))
 	check("comparison with a restore", s.compareRestore(ctx, primary))
 	return nil
 }

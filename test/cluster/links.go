@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -106,15 +108,20 @@ const (
 	ServerPort     Firewall = iota // all packets to PostgreSQL's port
 	NewConnections                 // attempts to connect to any port
 	LargePackets                   // packets above 1,400 bytes, in both directions
+	RejectedPorts                  // all packets to PostgreSQL and the REST API, which get a reset in response
 )
 
-// FilterMembers drops some of the packets between this member and the other members. Clients are not affected. Heal
-// reverts it.
-func (m *Member) FilterMembers(f Firewall) (err error) {
+// FilterMembers drops some of the packets between this member and the other members, and verifies that. Clients are
+// not affected. Heal reverts it; LargePackets needs that on all members.
+func (m *Member) FilterMembers(ctx context.Context, f Firewall) (err error) {
 	match := map[Firewall][]string{
 		ServerPort:     {"-p", "tcp", "--dport", strconv.Itoa(m.PGPort)},
 		NewConnections: {"-p", "tcp", "--syn"},
 		LargePackets:   {"-m", "length", "--length", "1401:65535"},
+		RejectedPorts: {
+			"-p", "tcp", "-m", "multiport", "--dports", fmt.Sprintf("%d,%d", m.PGPort, m.RESTPort),
+			"-j", "REJECT", "--reject-with", "tcp-reset",
+		},
 	}[f]
 	for _, other := range m.c.Others(m) {
 		err = errors.Join(err, m.filter(Incoming, append([]string{"-s", other.Address}, match...)...))
@@ -122,15 +129,38 @@ func (m *Member) FilterMembers(f Firewall) (err error) {
 			err = errors.Join(err, other.filter(Incoming, append([]string{"-s", m.Address}, match...)...))
 		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	// One of these probes matches the rule. Only the counter matters.
+	for _, network := range []string{"tcp", "udp"} {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		if conn, err := m.c.Others(m)[0].namespace().dial(ctx, network, m.PG()); err == nil {
+			_, _ = conn.Write(make([]byte, 1450))
+			_ = conn.Close()
+		}
+		cancel()
+	}
+	state, ok := poll(ctx, verifyTimeout, func(context.Context) (bool, string) {
+		err := m.verifyDropped(Incoming)
+		return err == nil, fmt.Sprint(err)
+	})
+	if !ok {
+		return errors.New(state)
+	}
+	return nil
 }
 
+// filter adds a rule that drops the matching packets, unless match has a target of its own.
 func (m *Member) filter(d Direction, match ...string) error {
 	if m.host == nil {
 		return fmt.Errorf("the cluster is not in network namespaces")
 	}
 	args := append([]string{"-w", "-A", string(d), "!", d.device(), "lo"}, match...)
-	return m.host.ns.run("iptables", append(args, "-j", "DROP")...)
+	if !slices.Contains(match, "-j") {
+		args = append(args, "-j", "DROP")
+	}
+	return m.host.ns.run("iptables", args...)
 }
 
 // verifyDropped checks in the kernel's counters that at least one packet was dropped in the direction.
@@ -141,7 +171,7 @@ func (m *Member) verifyDropped(d Direction) error {
 	}
 	for line := range strings.SplitSeq(out, "\n") {
 		fields := strings.Fields(line)
-		if len(fields) > 3 && fields[2] == "DROP" && fields[0] != "0" {
+		if len(fields) > 3 && (fields[2] == "DROP" || fields[2] == "REJECT") && fields[0] != "0" {
 			return nil
 		}
 	}

@@ -22,7 +22,7 @@ func TestFirewall_StandbysReplacePrimary(t *testing.T) {
 			old := s.waitStable()
 			w, witness := s.startWriter(cluster.WriterOptions{}), s.startWitness()
 			fault := cluster.Mono()
-			s.must(old.FilterMembers(f))
+			s.must(old.FilterMembers(s.ctx, f))
 			successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
 			s.must(err)
 			if !successor.Reported(cluster.Problem("port_closed").With(symptom)) ||
@@ -64,7 +64,7 @@ func TestFirewall_PrimaryStays(t *testing.T) {
 	})
 	s.step("the same firewall on all hosts", func(s *scenario) {
 		for _, m := range s.Members {
-			s.must(m.FilterMembers(cluster.ServerPort))
+			s.must(m.FilterMembers(s.ctx, cluster.ServerPort))
 		}
 		s.waitOutput("[port_closed]", "list")
 		stays(s)

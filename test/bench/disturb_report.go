@@ -145,11 +145,11 @@ func (c *campaign) publish(root string) error {
 		benchreport.Replace(filepath.Join(root, "README.md"), section, c.summary().Markdown()))
 }
 
-// summary returns the rows of the README. Each cell has the range of the clients' median outages.
+// summary returns the rows of the README. Each cell has the median outage of the client that fares worst.
 func (c *campaign) summary() benchreport.Table {
 	t := benchreport.Table{{"Event", pgha, patroni}}
 	for _, row := range disturbances() {
-		if !slices.Contains([]string{"pause-2s", "cut-all-15s", "postmaster", "crash", "power"}, row.name) {
+		if !slices.Contains([]string{"pause-2s", "cut-all-15s", "postmaster", "power", "boot", "reboot"}, row.name) {
 			continue
 		}
 		line := []string{row.label}
@@ -162,8 +162,7 @@ func (c *campaign) summary() benchreport.Table {
 				}
 				medians = append(medians, cluster.Median(all))
 			}
-			ends := slices.Compact([]string{tenths(slices.Min(medians)), tenths(slices.Max(medians))})
-			line = append(line, strings.Join(ends, "–"))
+			line = append(line, tenths(slices.Max(medians)))
 		}
 		t = append(t, line)
 	}

@@ -51,8 +51,8 @@ func TestCampaign_RepeatsOnlyMissingRunsAndPublishesFailures(t *testing.T) {
 	for i, seconds := range []time.Duration{6, 4, 7, 5} {
 		c.all[0].Runs[power].Clients[i].Outage = seconds * time.Second
 	}
-	if err := c.publish(root); err != nil || !strings.Contains(read(t, root, "README.md"), "loses power | 4.0–7.0 | 0.0 |") {
-		t.Errorf("error: %v; the README lacks the range of the clients:\n%s", err, read(t, root, "README.md"))
+	if err := c.publish(root); err != nil || !strings.Contains(read(t, root, "README.md"), "loses power | 7.0 | 0.0 |") {
+		t.Errorf("error: %v; the README lacks the outage of the slowest client:\n%s", err, read(t, root, "README.md"))
 	}
 }
 

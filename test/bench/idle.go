@@ -85,12 +85,9 @@ func (s *session) measureIdle(ctx context.Context) error {
 	if !s.fits(idleSettle + s.o.idle) {
 		return errBudget
 	}
-	var setups []setup
-	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Quorum} {
-		for _, setup := range s.setups(row{Mode: mode, TTL: defaultTTL}) {
-			setup.loopWait = defaultLoopWait
-			setups = append(setups, setup)
-		}
+	setups := s.setups(row{Mode: cluster.Quorum, TTL: defaultTTL})
+	for i := range setups {
+		setups[i].loopWait = defaultLoopWait
 	}
 	return s.withClusters(ctx, setups, func(all []*bench) (err error) {
 		if s.Idle, err = measureIdle(ctx, all, s.o.idle); err != nil {

@@ -18,9 +18,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// publishedRows are the rows of the published table.
-const publishedRows = "switchover/async,switchover/quorum,postmaster/async,postmaster/quorum,node/quorum,node/async/3s," +
-	"hang/quorum,disk/quorum,switchover/quorum/busy,node/quorum/busy"
+// publishedRows are the rows of the published table. All have the replication mode and the ttl that init sets up.
+const publishedRows = "switchover/quorum,postmaster/quorum,node/quorum,hang/quorum,disk/quorum," +
+	"switchover/quorum/busy,node/quorum/busy"
 
 type options struct {
 	runs           int
@@ -72,7 +72,7 @@ func parse() (options, error) {
 	var o options
 	rows := flag.String("rows", publishedRows,
 		"what to measure, as FAULT/MODE[/TTL][/busy]; modes: async, any, sync, quorum; faults: "+faultNames())
-	flag.IntVar(&o.runs, "n", 10, "runs of each row, including those of earlier invocations")
+	flag.IntVar(&o.runs, "n", 5, "runs of each row, including those of earlier invocations")
 	flag.DurationVar(&o.budget, "budget", 0, "start no further round of runs that would end after this total time; 0 is no limit")
 	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure idle clusters; 0 skips it")
 	flag.StringVar(&o.patroni, "patroni", "/usr/bin/patroni", "Patroni's `executable`; empty measures pgha alone")

@@ -164,10 +164,15 @@ func TestMajorUpgrade_RevertCountsLastCommits(t *testing.T) {
 		s.sql(primary, "BEGIN; INSERT INTO orders VALUES (1); "+end)
 	}
 	s.release("stop")
-	want := fmt.Sprintf("commits: %d below transaction ID %d, and no others", *before.Discarded.Count+2, before.Discarded.NextXID+3)
+	// The agent commits too, so only the number of transactions that did not commit is known.
 	out := <-result
-	if t.Log(out); !strings.Contains(out, want) {
-		t.Errorf("the result lacks %q\n%s", want, s.Dump(s.ctx))
+	t.Log(out)
+	d, last := before.Discarded, strings.LastIndex(out, "commits:")
+	var count, next int64
+	_, err := fmt.Sscanf(out[max(last, 0):], "commits: %d below transaction ID %d, and no others", &count, &next)
+	if known := int64(d.NextXID); err != nil || next < known+3 || count != *d.Count+next-known-1 {
+		t.Errorf("want one rollback and at least two commits after %d commits below %d (error: %v)\n%s",
+			*d.Count, known, err, s.Dump(s.ctx))
 	}
 }
 

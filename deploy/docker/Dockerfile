@@ -16,7 +16,7 @@
 ARG GO_IMAGE=docker.io/library/golang:1.26-trixie
 ARG BASE_IMAGE=docker.io/library/debian:trixie-slim
 ARG PG_MAJOR=17
-ARG VERSION=0.1.0-rc.2
+ARG VERSION=0.1.0
 
 FROM ${GO_IMAGE} AS build
 WORKDIR /src

@@ -35,7 +35,7 @@ func (s *scenario) waitKept(kept *cluster.Member) (primary *cluster.Member) {
 		for _, primary = range s.Others(kept) {
 			if got, _ := primary.SQL(ctx, query); got == newestMajor && primary.Code(ctx, "/primary") == http.StatusOK {
 				list, _ := s.Pghactl("list")
-				stopped := strings.Contains(list, "for a revert of the upgrade (upgrade.keep)")
+				stopped := strings.Contains(list, "[member_kept]")
 				return stopped && kept.Code(ctx, "/readiness") == http.StatusOK, list
 			}
 		}

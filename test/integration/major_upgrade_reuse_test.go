@@ -178,7 +178,8 @@ func TestMajorUpgrade_ReuseSurvivesDamagedLeader(t *testing.T) {
 	candidate := s.Others(primary)[0].Name
 	s.ctlFails("not verified yet", "switchover", "--force", "--candidate", candidate)
 	s.mustPghactl("failover", "--force", "--candidate", candidate)
-	s.waitStable()
+	_, err := s.WaitPrimary(s.ctx, promoteTimeout, primary) // the former one may fail /replica because of its damage
+	s.must(err)
 	s.mustPghactl("reinit", primary.Name, "--force", "--wait")
 	for _, m := range s.Others(primary) {
 		if s.waitLogged(m, reuseVerified); m.Reported(cluster.Rule("member.reuse_mismatch")) {

@@ -342,7 +342,7 @@ func (l *Local) analyze(ctx context.Context, major int) error {
 	if err != nil {
 		return err
 	}
-	args := []string{"--all", "--analyze-in-stages", "--no-password", "--jobs=2"}
+	args := []string{"--all", "--analyze-in-stages", "--no-password", "--jobs=2", "--quiet"}
 	if major >= 18 {
 		args = append(args, "--missing-stats-only")
 	}

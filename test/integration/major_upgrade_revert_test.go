@@ -226,10 +226,14 @@ func TestMajorUpgrade_RevertInterruptedAtEveryStep(t *testing.T) {
 	s.hold("stop", "promote")
 	s.upgradeSucceeds("revert --force --no-wait")
 	s.waitHeld("stop")
+	// The remaining standby would replace the leader by its vote, which ends a revert without discarding anything.
+	voter := slices.DeleteFunc(s.Others(kept), func(m *cluster.Member) bool { return m == primary })[0]
+	s.must(voter.Freeze(s.ctx, cluster.Agent))
 	s.must(primary.Crash(s.ctx))
 	s.release("stop")
 	s.waitHeld("promote")
 	s.must(kept.Crash(s.ctx))
+	s.must(voter.Thaw(s.ctx))
 	s.release("promote")
 	s.must(primary.PowerOn(s.ctx))
 	// Two hosts were down, and the lease starts again when the store returns.

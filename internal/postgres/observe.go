@@ -95,7 +95,6 @@ type WalReceiver struct {
 	PID          int         `json:"pid"`
 	Status       string      `json:"status"`     // streaming, starting, connecting, waiting, restarting, stopping
 	LatestEndLSN pgstate.LSN `json:"latest_end"` // end of WAL last reported by the sender
-	LastMessage  time.Time   `json:"last_msg"`   // arrival time of the sender's last message
 	Port         int         `json:"port"`
 	Slot         string      `json:"slot"`
 }
@@ -458,7 +457,7 @@ SELECT json_build_object(
    'status', COALESCE((SELECT 'connecting' FROM pg_stat_get_activity(w.pid) a
      WHERE a.wait_event = 'WalReceiverUpstreamCatchup'), w.status),
    'written', w.written_lsn - '0/0', 'latest_end', w.latest_end_lsn - '0/0',
-   'last_msg', w.last_msg_receipt_time, 'slot', w.slot_name, 'port', w.sender_port)
+   'slot', w.slot_name, 'port', w.sender_port)
    FROM pg_stat_wal_receiver w WHERE w.sender_host IS NOT NULL) END,
  'senders', s.senders,
  'slots', (SELECT json_agg(json_build_object(

@@ -231,8 +231,7 @@ func TestObserve_ReportsStandbyReplayState(t *testing.T) {
 	b.waitFor("replay resumes", func(o Observation) bool { return o.ReplayPaused == "not paused" })
 	a.sql("CREATE TABLE t AS SELECT 1")
 	o := b.waitStreaming(a)
-	if o.ReplayTime.IsZero() || o.ReceiveLSN < o.ReplayLSN || o.WrittenLSN < o.ReceiveLSN ||
-		o.WalReceiver.LastMessage.IsZero() {
+	if o.ReplayTime.IsZero() || o.ReceiveLSN < o.ReplayLSN || o.WrittenLSN < o.ReceiveLSN {
 		t.Errorf("%+v %+v", o, o.WalReceiver)
 	}
 	a.pm.Crash()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // A health check with the parameter wait and HAProxy's state header ("http-check send-state") is a long poll: the
@@ -254,10 +255,7 @@ func (s *Server) AwaitBalancers(ctx context.Context, done func(BalancerUsage) bo
 		if done(usage) || ctx.Err() != nil {
 			return usage
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(checkPollInterval):
-		}
+		wait.Sleep(ctx, checkPollInterval)
 	}
 }
 

@@ -277,10 +277,8 @@ func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string
 					log.Info("embedded etcd started", zap.String("data_dir", c.Pgha.Etcd.DataDir))
 				}
 			}
-			select {
-			case <-ctx.Done():
+			if !wait.Sleep(ctx, etcdStartDelay) {
 				return
-			case <-time.After(etcdStartDelay):
 			}
 		}
 	}()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/kube"
 )
@@ -54,10 +55,8 @@ new if another member has a copy, or if the agent's STATE_DIR exists.`,
 				default:
 					return err
 				}
-				select {
-				case <-ctx.Done():
+				if !wait.Sleep(ctx, time.Second) {
 					return err
-				case <-time.After(time.Second):
 				}
 			}
 		},

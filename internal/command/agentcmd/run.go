@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
@@ -147,10 +148,8 @@ func checkPortFree(ctx context.Context, address string) error {
 			return fmt.Errorf("the port of restapi.listen is in use, probably by another agent for this member: %w",
 				err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, timeout/20) {
 			return ctx.Err()
-		case <-time.After(timeout / 20):
 		}
 	}
 }

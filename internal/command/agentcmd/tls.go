@@ -8,13 +8,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/security"
@@ -55,10 +55,8 @@ func (p *parts) withStartedTLS(c *config.Config) *config.Config {
 // refreshIdentity renews the certificate of a long-running helper process until ctx ends. identity may be nil.
 func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logger) {
 	for failed := false; identity != nil; {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pki.RefreshInterval) {
 			return
-		case <-time.After(pki.RefreshInterval):
 		}
 		_, err := identity.Refresh()
 		if err != nil && !failed {

@@ -381,10 +381,8 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 	warned := map[string]bool{}
 	recheck := wait.Backoff{Min: etcdFirstRecheck, Max: etcdLastRecheck}
 	for pause := etcdFirstCheck; p.etcd != nil; {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 		vctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		c := p.agent.Settings().Config

@@ -179,10 +179,8 @@ func (s *Store) waitForLag(ctx context.Context, era uint64, delivered *atomic.In
 		if v.Era != era {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, watchLagLimit) {
 			return
-		case <-time.After(watchLagLimit):
 		}
 		if v.Document != nil && delivered.Load() < v.Sequence {
 			return

@@ -146,10 +146,8 @@ func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) error {
 		if !hasCode(err, codeLocked) || time.Now().After(deadline) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, lockRetry) {
 			return err
-		case <-time.After(lockRetry):
 		}
 	}
 }

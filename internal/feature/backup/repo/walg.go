@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -110,10 +111,8 @@ func (w *walG) Check(ctx context.Context) error {
 		if out, err := w.run(ctx, nil, "st", "ls", "wal_005/"); err != nil || bytes.Contains(out, []byte(" "+name)) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Second) {
 			return fmt.Errorf("WAL segment %s was not archived: %w", name, ctx.Err())
-		case <-time.After(time.Second):
 		}
 	}
 }

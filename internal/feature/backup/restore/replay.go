@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -58,10 +59,8 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 			done := int64(pgstate.Behind(o.ReplayLSN, plan.Backup.StartLSN))
 			l.Progress("replaying WAL", done, max(done, plan.WALBytes))
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, replayPollInterval) {
 			return false, false, ctx.Err()
-		case <-time.After(replayPollInterval):
 		}
 	}
 }

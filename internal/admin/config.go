@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -219,7 +220,7 @@ func patchArguments(patch map[string]any) string {
 	for _, key := range slices.Sorted(maps.Keys(patch)) {
 		arg := key + "=" + formatValue(patch[key])
 		if strings.ContainsAny(arg, `{["' `) {
-			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+			arg = safetext.ShellQuote(arg)
 		}
 		args = append(args, arg)
 	}

@@ -59,9 +59,6 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 
 var _ member.FencerClient = (*fencer.Client)(nil)
 
-// KnownStore returns the ID of the etcd cluster that an agent with this state directory used last, or 0 if unknown.
-func KnownStore(stateDir string) (uint64, error) { return server.KnownStore(stateDir) }
-
 // watchStore applies updates from the store to the facts. It first waits until the agent has determined whether the
 // fencer's token is a leader lease, so that no decision about a running primary is made before then.
 func (a *Agent) watchStore(ctx context.Context) error {

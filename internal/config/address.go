@@ -132,12 +132,10 @@ func isAnyHost(host string) bool {
 	return slices.Contains([]string{"", "*", "0.0.0.0", "::"}, host)
 }
 
-func isLoopbackHost(host string) bool {
-	if host == "localhost" {
-		return true
-	}
+// IsLoopbackHost reports whether the host is localhost or a loopback address.
+func IsLoopbackHost(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return err == nil && ip.IsLoopback()
+	return host == "localhost" || err == nil && ip.IsLoopback()
 }
 
 // hostPort is the inverse of SplitHostPort.

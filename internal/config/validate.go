@@ -135,7 +135,7 @@ func (v *validator) item(s setting, path, value string) {
 		v.wrong(path, s.want())
 	case !s.valid(value):
 		v.bad(path, value, s.want())
-	case s.typeName() == "address" && isLoopbackHost(host):
+	case s.typeName() == "address" && IsLoopbackHost(host):
 		v.warn(path, "%s: a loopback address, which other hosts cannot connect to", quoteValue(value))
 	}
 }
@@ -620,7 +620,7 @@ func (v *validator) ports() {
 func overlap(a, b []string) bool {
 	for _, x := range a {
 		for _, y := range b {
-			eitherAny, bothLoopback := isAnyHost(x) || isAnyHost(y), isLoopbackHost(x) && isLoopbackHost(y)
+			eitherAny, bothLoopback := isAnyHost(x) || isAnyHost(y), IsLoopbackHost(x) && IsLoopbackHost(y)
 			if x == y || eitherAny || bothLoopback {
 				return true
 			}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -199,7 +200,7 @@ func TestDivergence_NotHiddenByRestoredSegment(t *testing.T) {
 	if !a.WAL.CrashedAsPrimary() {
 		t.Error("the crash was not detected")
 	}
-	a.standby(ConfigSpec{RecoveryConf: map[string]string{"restore_command": "cp " + shellQuote(b.Data.Path("pg_wal")) + "/%f %p"}})
+	a.standby(ConfigSpec{RecoveryConf: map[string]string{"restore_command": "cp " + safetext.ShellQuote(b.Data.Path("pg_wal")) + "/%f %p"}})
 	restored := a.walFile(2, a.launch().ReplayLSN)
 	pgtest.Wait(t, "the new timeline's segment is restored", func() (bool, string) {
 		_, err := os.Stat(restored)

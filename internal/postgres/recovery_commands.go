@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/procfs"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
@@ -49,12 +50,10 @@ const (
 // wrapMarker begins a wrapped command, and identifies its shell in the process list.
 func wrapMarker(c ArchiveCommand) string { return ": pgha " + string(c) + "; " }
 
-func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
-
 // embeddable returns a command in a form that other statements can follow on the same line.
 func embeddable(command string) string {
 	if strings.ContainsAny(command, "#\n") {
-		return "eval " + shellQuote(command)
+		return "eval " + safetext.ShellQuote(command)
 	}
 	return command
 }
@@ -63,7 +62,7 @@ func embeddable(command string) string {
 type RecoveryCommands struct{ *instance }
 
 func (rc *RecoveryCommands) bypassTest() string {
-	return "test -e " + shellQuote(rc.Data.StatePath(bypassFile))
+	return "test -e " + safetext.ShellQuote(rc.Data.StatePath(bypassFile))
 }
 
 func (rc *RecoveryCommands) wrapPrefix(c ArchiveCommand) string {

@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -511,7 +512,7 @@ func isDivergedSegment(name string, after []wal.Span, d Divergence, segSize pgst
 // waldumpCommands returns one pg_waldump command per saved timeline.
 func waldumpCommands(program, path string, after []wal.Span, d Divergence) []string {
 	var out []string
-	path = shellQuote(path)
+	path = safetext.ShellQuote(path)
 	for i, sp := range after {
 		from := max(sp.Begin, d.ForkLSN)
 		if i+1 < len(after) && after[i+1].Begin <= from {

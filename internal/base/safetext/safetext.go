@@ -20,6 +20,9 @@ func Escape(s string) string { return string(appendEscaped(nil, []byte(s), false
 // Line is like Escape but also escapes newlines, for a destination in which they separate records or commands.
 func Line(s string) string { return strings.ReplaceAll(Escape(s), "\n", `\n`) }
 
+// ShellQuote returns s as one word that a shell does not interpret.
+func ShellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
 // Truncate shortens s to at most limit bytes and a trailing ellipsis.
 func Truncate(s string, limit int) string {
 	if len(s) <= limit {

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/agent"
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -196,7 +196,7 @@ func runAsInit(ctx context.Context, c *config.Config, path string, f flags, opts
 func launchFencer(ctx context.Context, c *config.Config, opts fencer.Options) (*fencer.Client, error) {
 	cctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	known, err := agent.KnownStore(c.Pgha.StateDir)
+	known, err := server.KnownStore(c.Pgha.StateDir)
 	if err != nil {
 		return nil, err
 	}

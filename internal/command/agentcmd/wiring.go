@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/pgha/pgha/internal/agent"
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -207,7 +208,7 @@ func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login 
 	if !c.StoreUsesTLS() {
 		identity = nil
 	}
-	known, err := agent.KnownStore(c.Pgha.StateDir)
+	known, err := server.KnownStore(c.Pgha.StateDir)
 	if err != nil {
 		return nil, err
 	}

@@ -316,7 +316,7 @@ func (p *plugin) kubectlFlags() (flags []string) {
 func (p *plugin) commandLine(command string, args ...string) string {
 	for _, word := range append(p.kubectlFlags(), args...) {
 		if !regexp.MustCompile(`^[\w@:/.,=-]+$`).MatchString(word) {
-			word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+			word = safetext.ShellQuote(word)
 		}
 		command += " " + word
 	}

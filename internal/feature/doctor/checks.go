@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
@@ -525,14 +524,9 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool {
 		return f.Code == security.EtcdOpen && f.Member != ""
 	})
-	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
+	if m.Anonymous && !reported && !config.IsLoopbackHost(hostOf(m.Address)) {
 		e.add("", security.Codes().New(security.EtcdOpen,
 			"etcd at %s accepts clients without a password or certificate", m.Address).
 			WithRemedy("enable etcd's authentication, or start it with --client-cert-auth"))
 	}
-}
-
-func isLoopback(host string) bool {
-	address, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && address.IsLoopback()
 }

@@ -313,7 +313,7 @@ func (t *target) findRoutes(configured string) error {
 			continue
 		}
 		socketOrList := host == "" || strings.ContainsAny(host, "/@,")
-		localToPooler := isLoopback(host) && !isLoopback(poolerHost)
+		localToPooler := config.IsLoopbackHost(host) && !config.IsLoopbackHost(poolerHost)
 		if socketOrList || localToPooler {
 			t.hint = "set pgha.poolers.route, or run it with pgha-agent pooler"
 			return fmt.Errorf("the agent cannot probe host %q of database %s", printable(host), printable(db["name"]))
@@ -321,11 +321,6 @@ func (t *target) findRoutes(configured string) error {
 		add(net.JoinHostPort(host, db["port"]))
 	}
 	return nil
-}
-
-func isLoopback(host string) bool {
-	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && ip.IsLoopback()
 }
 
 // checkRoutes fails if the agent could not detect the end of a change, so that the pause would last until its limit.

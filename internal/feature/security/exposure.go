@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"net"
-	"net/netip"
 	"net/url"
 	"os"
 	"slices"
@@ -80,8 +79,7 @@ func isLoopback(address string) bool {
 	if u, err := url.Parse(address); err == nil && u.Host != "" {
 		host = u.Hostname()
 	}
-	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && ip.IsLoopback()
+	return config.IsLoopbackHost(host)
 }
 
 // credentialChecker finds the members that reject this member's credentials.

@@ -3,6 +3,7 @@ package ui
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
 	"fmt"
@@ -130,7 +131,7 @@ type OperatorPage struct {
 func NewOperatorPage(opts OperatorOptions) *OperatorPage {
 	assets := loadAssets()
 	renderer := &Handler{opts: Options{Log: zap.NewNop()}, assets: assets, templates: parseTemplates(assets)}
-	return &OperatorPage{opts: opts, token: newSecret(), renderer: renderer}
+	return &OperatorPage{opts: opts, token: rand.Text(), renderer: renderer}
 }
 
 // Target returns the path and the query of the page, which contain the token.

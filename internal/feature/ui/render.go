@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 //go:embed static templates
@@ -254,7 +255,7 @@ func commandLine(args ...string) string {
 	line := []string{"pghactl"}
 	for _, arg := range args {
 		if !plain.MatchString(arg) {
-			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+			arg = safetext.ShellQuote(arg)
 		}
 		line = append(line, arg)
 	}

@@ -33,8 +33,6 @@ type session struct {
 	CSRF string // must accompany every form
 }
 
-func newSecret() string { return rand.Text() }
-
 // sign returns a signature that all members with the same credentials can verify. Changing a password ends all
 // sessions. The key includes the replication password, because forged cookies would otherwise be a way to guess the
 // REST API's password without the limit on failed sign-ins.
@@ -62,7 +60,7 @@ func (h *Handler) cookie(r *http.Request, value string, maxAge int) *http.Cookie
 // newSessionValue returns the cookie of a user. The signature covers the salt of a named account, so the session ends
 // when the account is removed or gets another password.
 func (h *Handler) newSessionValue(user string, expiry time.Time) string {
-	text := strconv.FormatInt(expiry.Unix(), 10) + "." + newSecret()
+	text := strconv.FormatInt(expiry.Unix(), 10) + "." + rand.Text()
 	a, named := h.opts.Access.Account(user)
 	if named {
 		text += "-" + hex.EncodeToString([]byte(user))

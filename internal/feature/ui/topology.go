@@ -165,8 +165,8 @@ func elbow(s standby, x int, from, to box) edge {
 	return e
 }
 
-func newStoreBox(f *frame, x, y, width int) storeBox {
-	s := storeBox{box: box{x, y, width, storeHeader + 4}, Name: "Store", Summary: "reachable"}
+func newStoreBox(f *frame, x, width int) storeBox {
+	s := storeBox{box: box{x, 0, width, storeHeader + 4}, Name: "Store", Summary: "reachable"}
 	if len(f.View.Etcd) > 0 {
 		s.Name = "etcd"
 	}
@@ -241,7 +241,7 @@ func wideDiagram(f *frame) diagram {
 	members := membersOf(f.View)
 	leader, standbys := replicationTree(members)
 	d := diagram{Class: "wide", Width: 756, Description: describe(f, members)}
-	d.Store = newStoreBox(f, 0, 0, 132)
+	d.Store = newStoreBox(f, 0, 132)
 	column := box{X: 526, W: 220}
 	_, height := (&diagram{}).stack(f, standbys, column, 12)
 	d.Height = max(height, d.Store.H, 200) + 16
@@ -268,7 +268,7 @@ func tallDiagram(f *frame) diagram {
 	members := membersOf(f.View)
 	leader, standbys := replicationTree(members)
 	d := diagram{Class: "tall", Width: 302, Description: describe(f, members)}
-	d.Store = newStoreBox(f, 1, 0, 300)
+	d.Store = newStoreBox(f, 1, 300)
 	from := box{1, d.Store.H + 22, 300, nodeHeight}
 	d.Nodes = append(d.Nodes, leaderNode(f, leader, from))
 	d.Edges = append(d.Edges, leaseEdge(f, fmt.Sprintf("M23 %dV%d", d.Store.H, from.Y)))

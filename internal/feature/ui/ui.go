@@ -6,6 +6,7 @@ package ui
 
 import (
 	"context"
+	"crypto/rand"
 	"html/template"
 	"net/http"
 	"strings"
@@ -84,7 +85,7 @@ type Handler struct {
 
 // New returns a Handler.
 func New(opts Options) *Handler {
-	h := &Handler{opts: opts, assets: loadAssets(), mux: http.NewServeMux(), localSecret: newSecret()}
+	h := &Handler{opts: opts, assets: loadAssets(), mux: http.NewServeMux(), localSecret: rand.Text()}
 	h.admin = h.newAdmin(nil)
 	h.templates = parseTemplates(h.assets)
 	h.jobs = &jobs{log: opts.Log, queue: make(chan func(context.Context), maxRunningJobs)}

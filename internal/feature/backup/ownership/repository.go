@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -115,11 +116,10 @@ func (r commandRepository) claim(ctx context.Context, backup, id string) error {
 	if err != nil || !pgBackRest || backup == "" {
 		return err
 	}
-	_, err = r.run(ctx, base+" annotate --set="+quote(backup)+" --annotation="+quote(Annotation+"="+id))
+	_, err = r.run(ctx, base+" annotate --set="+safetext.ShellQuote(backup)+
+		" --annotation="+safetext.ShellQuote(Annotation+"="+id))
 	return err
 }
-
-func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 // catalog returns a function that lists the repository, or nil unless the command calls pgBackRest directly.
 func (r commandRepository) catalog() func(context.Context) (repo.Catalog, error) {
@@ -130,7 +130,7 @@ func (r commandRepository) catalog() func(context.Context) (repo.Catalog, error)
 	return repo.ExternalCatalog(func(ctx context.Context, args []string) ([]byte, error) {
 		words := []string{base}
 		for _, arg := range args {
-			words = append(words, quote(arg))
+			words = append(words, safetext.ShellQuote(arg))
 		}
 		return r.run(ctx, strings.Join(words, " "))
 	})

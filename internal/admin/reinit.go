@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,9 +109,7 @@ func (w *reinitWatch) check(ctx context.Context) (state string, done bool, err e
 	switch job, dataID := status.Pgha.Job, status.Pgha.DataIncarnation; {
 	case status.State == election.StateCreating || job.Kind != "":
 		w.seenBusy, w.idleSince = true, w.client.opts.Now()
-		if job.Kind == "" {
-			job.Kind = election.JobKind(state)
-		}
+		job.Kind = cmp.Or(job.Kind, election.JobKind(state))
 		label := cluster.JobLabel(w.member, job)
 		progress(Event{Kind: EventProgress, Message: label, Done: job.Done, Total: job.Total, Rate: job.Rate})
 		return state, false, nil

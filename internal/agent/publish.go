@@ -177,9 +177,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 	s.Location, s.Slots = o.FlushLSN, o.Slots
 	if l.Role == pgstate.RoleStandby {
 		s.Received, s.Replayed = max(o.ReceiveLSN, o.WrittenLSN), o.ReplayLSN
-		if s.Received == 0 {
-			s.Received = o.ReplayLSN
-		}
+		s.Received = cmp.Or(s.Received, o.ReplayLSN)
 		s.ReplayedTimestamp, s.ReplayPaused = o.ReplayTime, o.ReplayPaused == "paused"
 		s.ReplicationState = replicationState(o)
 		s.ReplayingWAL = l.LSN == 0

@@ -112,9 +112,7 @@ func (c *connector) driverConfig(
 		)
 	}
 	// otherwise keep the password that the driver found in the user's password file, as libpq would
-	if cred.Password != "" {
-		cfg.Password = cred.Password
-	}
+	cfg.Password = cmp.Or(cred.Password, cfg.Password)
 	cfg.ConnectTimeout = timeout
 	cfg.LookupFunc = resolveHost
 	cfg.RuntimeParams = sessionSettings(c.major(), connectionSettings(), transactionSettings())

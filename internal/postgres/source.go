@@ -49,12 +49,9 @@ func ParseSource(name, connURL string) (Source, error) {
 	if u.Scheme != "postgres" && u.Scheme != "postgresql" {
 		return Source{}, fmt.Errorf("conn_url of %s has scheme %q, expected postgres", name, u.Scheme)
 	}
-	src := Source{Name: name, Host: u.Hostname(), Port: u.Port()}
+	src := Source{Name: name, Host: u.Hostname(), Port: cmp.Or(u.Port(), "5432")}
 	if src.Host == "" {
 		return Source{}, fmt.Errorf("conn_url of %s has no host", name)
-	}
-	if src.Port == "" {
-		src.Port = "5432"
 	}
 	if len(u.Path) > 1 {
 		src.Database = u.Path[1:]

@@ -1,6 +1,7 @@
 package restapi
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -219,10 +220,7 @@ func OutcomeOf(code int) Outcome {
 
 // Outcome returns the machine-readable result of the operation.
 func (r Reply) Outcome() Outcome {
-	if r.outcome != "" {
-		return r.outcome
-	}
-	return OutcomeOf(r.Code)
+	return cmp.Or(r.outcome, OutcomeOf(r.Code))
 }
 
 func (r Reply) as(outcome Outcome) Reply {

@@ -1,6 +1,7 @@
 package restapi
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -345,9 +346,7 @@ func (o Options) withDefaults() Options {
 	if o.MaxConnections <= 0 {
 		o.MaxConnections = 1000
 	}
-	if o.VerifyClient == "" {
-		o.VerifyClient = VerifyNone
-	}
+	o.VerifyClient = cmp.Or(o.VerifyClient, VerifyNone)
 	o.ServerTokens = strings.ToLower(o.ServerTokens)
 	return o
 }

@@ -1,6 +1,7 @@
 package restapi
 
 import (
+	"cmp"
 	"crypto/pbkdf2"
 	"crypto/sha1" //nolint:gosec // the default PRF of PBKDF2 in old key files
 	"crypto/sha256"
@@ -137,9 +138,7 @@ func loadTLS(o Options) (*tls.Config, error) {
 // LoadKeyPair reads a certificate and its key. If keyFile is empty, the key is read from certFile. password is needed
 // only for an encrypted key.
 func LoadKeyPair(certFile, keyFile, password string) (tls.Certificate, error) {
-	if keyFile == "" {
-		keyFile = certFile
-	}
+	keyFile = cmp.Or(keyFile, certFile)
 	certPEM, err := os.ReadFile(certFile)
 	if err != nil {
 		return tls.Certificate{}, err

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -171,12 +172,7 @@ const rotationUnfinished = "token_rotation_unfinished"
 const proxy = "pgha-proxy"
 
 // DiagnosedCodes returns the codes whose causes or symptoms Diagnose recognizes.
-func DiagnosedCodes() (codes []problem.Code) {
-	for code := range dependencies() {
-		codes = append(codes, code)
-	}
-	return codes
-}
+func DiagnosedCodes() []problem.Code { return slices.Collect(maps.Keys(dependencies())) }
 
 // dependencyOf returns the place of p in this cluster.
 func (d *diagnosis) dependencyOf(p Problem) dependency {

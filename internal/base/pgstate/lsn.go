@@ -2,6 +2,7 @@ package pgstate
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -51,13 +52,7 @@ type History []HistoryEntry
 
 // SameBranch reports whether two histories have the same timelines and switch points.
 func (h History) SameBranch(other History) bool {
-	if len(h) != len(other) {
-		return false
-	}
-	for i := range h {
-		if h[i].Timeline != other[i].Timeline || h[i].Switch != other[i].Switch {
-			return false
-		}
-	}
-	return true
+	return slices.EqualFunc(h, other, func(a, b HistoryEntry) bool {
+		return a.Timeline == b.Timeline && a.Switch == b.Switch
+	})
 }

@@ -192,10 +192,7 @@ func (a *addressSyncer) record(s dcs.Snapshot) {
 			continue
 		}
 		data := dcs.DecodeMemberData(kv)
-		address := data.ConnURL
-		if data.ProxyURL != "" {
-			address = data.ProxyURL
-		}
+		address := cmp.Or(data.ProxyURL, data.ConnURL)
 		if u, err := url.Parse(address); err == nil {
 			a.set(name, u.Host)
 		}

@@ -134,9 +134,7 @@ func printReport(w io.Writer, r doctor.Report) {
 			writes = "pause for seconds"
 		case doctor.Outage:
 			writes, loss = "stop", "-"
-			if leader == "" {
-				leader = "none"
-			}
+			leader = cmp.Or(leader, "none")
 		case doctor.Unknown:
 			leader = "unknown"
 			writes = "unknown"

@@ -258,12 +258,9 @@ func loadSettings(e *env, path string) (settings, error) {
 }
 
 func hasAgentVariables(environ []string) bool {
-	for _, entry := range environ {
-		if strings.HasPrefix(entry, "PGHA_") || strings.HasPrefix(entry, "PATRONI_") {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(environ, func(entry string) bool {
+		return strings.HasPrefix(entry, "PGHA_") || strings.HasPrefix(entry, "PATRONI_")
+	})
 }
 
 // newAgentClient returns a client for the members' REST API.

@@ -375,10 +375,5 @@ func exists(path string) bool {
 
 func hasFiles(dir string) bool {
 	entries, _ := os.ReadDir(dir) // the agent creates a missing directory and reports an unreadable one
-	for _, e := range entries {
-		if e.Name() != "lost+found" {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" })
 }

@@ -155,11 +155,7 @@ func (t TLS) clientTLS() (*tls.Config, error) {
 		}
 	}
 	if t.CertFile != "" {
-		key := t.KeyFile
-		if key == "" {
-			key = t.CertFile
-		}
-		cert, err := tls.LoadX509KeyPair(t.CertFile, key)
+		cert, err := tls.LoadX509KeyPair(t.CertFile, cmp.Or(t.KeyFile, t.CertFile))
 		if err != nil {
 			return nil, fmt.Errorf("could not load the client certificate: %w", err)
 		}

@@ -194,9 +194,7 @@ func (w *watcher) snapshot() dcs.Snapshot {
 		return *w.ahead
 	}
 	snap := dcs.Snapshot{Revision: w.revision, ClusterID: w.clusterID, RaftTerm: w.term}
-	for _, kv := range w.state {
-		snap.KVs = append(snap.KVs, kv)
-	}
+	snap.KVs = slices.Collect(maps.Values(w.state))
 	slices.SortFunc(snap.KVs, func(a, b dcs.KV) int { return strings.Compare(a.Key, b.Key) })
 	return snap
 }

@@ -1,6 +1,7 @@
 package pooler
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -93,9 +94,7 @@ func (c Config) defaultSettings() map[string]string {
 // fixedSettings returns the settings that the Supervisor and the agents depend on. Empty ones are not written.
 func (c Config) fixedSettings() map[string]string {
 	host, port, _ := net.SplitHostPort(c.Listen)
-	if host == "" {
-		host = "*"
-	}
+	host = cmp.Or(host, "*")
 	return map[string]string{
 		"listen_addr": host, "listen_port": port, "unix_socket_dir": c.Dir, "pool_mode": c.PoolMode,
 		"auth_file": filepath.Join(c.Dir, usersFile), "auth_user": config.DefaultPoolerUser, "auth_query": authQuery,

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -38,10 +39,7 @@ type session struct {
 // REST API's password without the limit on failed sign-ins.
 func (h *Handler) sign(purpose, text string) string {
 	c := h.opts.Config()
-	shared := c.PostgreSQL.Authentication.Replication.Password.Reveal()
-	if shared == "" {
-		shared = h.localSecret
-	}
+	shared := cmp.Or(c.PostgreSQL.Authentication.Replication.Password.Reveal(), h.localSecret)
 	user := c.RestAPI.Authentication
 	mac := hmac.New(sha256.New, fmt.Appendf(nil, "%q %q %q", user.Username, user.Password.Reveal(), shared))
 	fmt.Fprintf(mac, "pgha web UI %s %q %q %s", purpose, h.opts.Namespace, h.opts.Scope, text)

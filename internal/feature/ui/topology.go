@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -172,10 +173,7 @@ func newStoreBox(f *frame, x, width int) storeBox {
 	}
 	healthy := 0
 	for i, m := range f.View.Etcd {
-		line := storeMember{Y: storeHeader + i*storeLine, Name: m.Name, Tone: toneCritical}
-		if line.Name == "" {
-			line.Name = m.Endpoint
-		}
+		line := storeMember{Y: storeHeader + i*storeLine, Name: cmp.Or(m.Name, m.Endpoint), Tone: toneCritical}
 		line.Name = shorten(line.Name, (width-44)/charWidth)
 		if m.Healthy {
 			line.Tone, healthy = toneOK, healthy+1

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -218,12 +219,9 @@ func (d *Dir) incomplete(mark *Marker, missing error) (State, error) {
 
 // hasContent reports whether there are entries other than dot files and lost+found.
 func hasContent(entries []os.DirEntry) bool {
-	for _, e := range entries {
-		if e.Name() != "lost+found" && !strings.HasPrefix(e.Name(), ".") {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		return e.Name() != "lost+found" && !strings.HasPrefix(e.Name(), ".")
+	})
 }
 
 // MajorVersion returns the PostgreSQL major version of the data, for example 15.

@@ -277,10 +277,7 @@ func (r *reconciler) deleteObjects(
 }
 
 func appliedByOperator(o client.Object) bool {
-	for _, entry := range o.GetManagedFields() {
-		if entry.Manager == manager {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(o.GetManagedFields(), func(entry metav1.ManagedFieldsEntry) bool {
+		return entry.Manager == manager
+	})
 }

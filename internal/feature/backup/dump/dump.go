@@ -6,6 +6,7 @@
 package dump
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -194,9 +195,7 @@ func (c Client) run(ctx context.Context, request Request, handle func(Event)) er
 			if json.Unmarshal([]byte(line), &e) != nil {
 				return // a warning of a cloud SDK
 			}
-			if e.Error != "" {
-				failure = e.Error
-			}
+			failure = cmp.Or(e.Error, failure)
 			handle(e)
 		},
 	})

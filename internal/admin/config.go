@@ -2,6 +2,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -263,9 +264,7 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 	if err := c.patchConfig(ctx, state, patch); err != nil || !req.Wait {
 		return result, err
 	}
-	if req.WaitTimeout == 0 {
-		req.WaitTimeout = max(state.Config.LoopWait+time.Second, minPauseTimeout)
-	}
+	req.WaitTimeout = cmp.Or(req.WaitTimeout, max(state.Config.LoopWait+time.Second, minPauseTimeout))
 	err := c.waitForState(ctx, req.WaitTimeout, func(now *cluster.State) (string, bool, error) {
 		var missing []string
 		result.SeenBy = nil

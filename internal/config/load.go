@@ -531,10 +531,7 @@ func cleanNamespace(s string) string {
 // ElectionTimeoutFor returns etcd's election timeout. The default is a sixth of the failover timeout: etcd waits for up
 // to twice that time, and the voters need a working store for the second half of the failover timeout.
 func (e EmbeddedEtcd) ElectionTimeoutFor(d Dynamic) time.Duration {
-	if e.ElectionTimeout != 0 {
-		return e.ElectionTimeout
-	}
-	return min(max(d.FailoverTimeout/6, 5*e.HeartbeatInterval), maxElectionTimeout)
+	return cmp.Or(e.ElectionTimeout, min(max(d.FailoverTimeout/6, 5*e.HeartbeatInterval), maxElectionTimeout))
 }
 
 // maxElectionTimeout is the longest election timeout that etcd accepts.

@@ -327,10 +327,8 @@ func Once(t Txn) bool {
 		if c.Kind != CmpModRevision || c.Revision == 0 {
 			continue
 		}
-		for _, op := range t.Then {
-			if op.Key == c.Key {
-				return true
-			}
+		if slices.ContainsFunc(t.Then, func(op Op) bool { return op.Key == c.Key }) {
+			return true
 		}
 	}
 	return false

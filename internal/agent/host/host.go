@@ -86,12 +86,10 @@ func (b wakeup) Raise() {
 }
 
 func (b wakeup) Wait(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
 	case <-b:
 		return true
-	case <-t.C:
+	case <-time.After(d):
 	case <-ctx.Done():
 	}
 	return false

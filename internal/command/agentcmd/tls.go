@@ -54,10 +54,7 @@ func (p *parts) withStartedTLS(c *config.Config) *config.Config {
 
 // refreshIdentity renews the certificate of a long-running helper process until ctx ends. identity may be nil.
 func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logger) {
-	for failed := false; identity != nil; {
-		if !wait.Sleep(ctx, pki.RefreshInterval) {
-			return
-		}
+	for failed := false; identity != nil && wait.Sleep(ctx, pki.RefreshInterval); {
 		_, err := identity.Refresh()
 		if err != nil && !failed {
 			log.Warn("could not reload the TLS certificate; still using the previous one",

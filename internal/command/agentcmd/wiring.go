@@ -381,10 +381,7 @@ func (p *parts) takeOver(c *config.Config) {
 func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 	warned := map[string]bool{}
 	recheck := wait.Backoff{Min: etcdFirstRecheck, Max: etcdLastRecheck}
-	for pause := etcdFirstCheck; p.etcd != nil; {
-		if !wait.Sleep(ctx, pause) {
-			return
-		}
+	for pause := etcdFirstCheck; p.etcd != nil && wait.Sleep(ctx, pause); {
 		vctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		c := p.agent.Settings().Config
 		members := sync.OnceValue(func() []dcs.StoreMember { return p.etcd.Members(vctx) })

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -134,10 +135,10 @@ func (s *Store) bound(ctx context.Context) (context.Context, context.CancelFunc)
 func (s *Store) keepExpiring() {
 	for s.ctx.Err() == nil {
 		due, timeout, ok := s.client.NextCheck()
-		if wait := due - s.now(); !ok || wait > 0 {
+		if left := due - s.now(); !ok || left > 0 {
 			var elapsed <-chan time.Time
 			if ok {
-				elapsed = time.After(wait)
+				elapsed = time.After(left)
 			}
 			select {
 			case <-s.ctx.Done():
@@ -151,19 +152,12 @@ func (s *Store) keepExpiring() {
 		cancel()
 		if err != nil {
 			s.opts.Log.Debug("could not check for expired leases", zap.Error(err))
-			s.pause(firstWatchRetry)
+			wait.Sleep(s.ctx, firstWatchRetry)
 		}
 		for _, l := range ended {
 			s.opts.Log.Info("ended a lease that was not renewed", zap.Int64("lease", int64(l.ID)),
 				zap.Duration("ttl", l.TTL))
 		}
-	}
-}
-
-func (s *Store) pause(d time.Duration) {
-	select {
-	case <-s.ctx.Done():
-	case <-time.After(d):
 	}
 }
 
@@ -417,16 +411,16 @@ func (s *Store) boundWrite(ctx context.Context) (context.Context, context.Cancel
 	ctx, cancel := s.bound(ctx)
 	deadline, _ := ctx.Deadline() // bound sets one
 	s.mu.Lock()
-	wait := min(maxWriteQueueWait, time.Until(deadline)/4)
+	limit := min(maxWriteQueueWait, time.Until(deadline)/4)
 	if s.writingSince != 0 { // all writes together wait only once for a hung one
-		wait = min(wait, s.writingSince+maxWriteQueueWait-s.now())
+		limit = min(limit, s.writingSince+maxWriteQueueWait-s.now())
 	}
 	s.mu.Unlock()
 	select {
 	case s.writing <- struct{}{}:
 		s.setWritingSince(s.now())
 		return ctx, func() { cancel(); s.setWritingSince(0); <-s.writing }
-	case <-time.After(wait):
+	case <-time.After(limit):
 	case <-ctx.Done():
 	}
 	return ctx, cancel

@@ -134,7 +134,7 @@ func (s *Store) keepWatching() {
 		if time.Since(began) > maxWatchRetry && err == nil {
 			backoff.Reset()
 		}
-		s.pause(backoff.Next())
+		wait.Sleep(s.ctx, backoff.Next())
 	}
 }
 

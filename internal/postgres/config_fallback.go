@@ -44,9 +44,11 @@ func (cf *ConfigFiles) RecordStarted() error {
 	return errors.Join(cf.Data.SaveState(startedFile, b), cf.Data.SaveState(startedAutoConf, altered))
 }
 
-// checkedAtStart reports whether a reloadable parameter can nevertheless prevent startup.
+// checkedAtStart reports whether a parameter that PostgreSQL does not list as needing a restart can nevertheless prevent
+// startup. That list lacks the parameters of extensions, which have a dot.
 func checkedAtStart(name string) bool {
-	return strings.HasPrefix(name, "ssl") || strings.HasPrefix(name, "log_") || strings.HasSuffix(name, "_wal_size")
+	return strings.HasPrefix(name, "ssl") || strings.HasPrefix(name, "log_") || strings.HasSuffix(name, "_wal_size") ||
+		strings.Contains(name, ".")
 }
 
 // release retries all held-back parameters once any of them has changed, because that one may have been the cause.

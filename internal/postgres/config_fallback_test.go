@@ -50,10 +50,12 @@ func TestHoldBack_RevertsOnlyParametersThatPreventStartup(t *testing.T) {
 		{"huge_pages": "on"},
 		{"shared_buffers": "7TB"},
 		{"unix_socket_directories": "/nowhere"},
+		{"pg_stat_statements.max": "1073741823"},
 		{"shared_preload_libraries": "missing, auto_explain, $libdir/missing_too"},
 		{"shared_preload_libraries": "missing", "shared_buffers": "7TB", "ssl": "on"},
 	} {
 		p := a.parameters()
+		p[preloadSetting] = "pg_stat_statements"
 		maps.Copy(p, bad)
 		p["work_mem"], p["max_files_per_process"] = "7MB", "900" // harmless
 		failure := a.restartWith(p)

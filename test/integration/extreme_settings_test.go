@@ -62,7 +62,7 @@ func splitByStartable(t *testing.T, certificate string, rounds []map[string]stri
 	t.Helper()
 	server := pgtest.Start(t)
 	starts := func(some map[string]string) error {
-		all := map[string]string{}
+		all := map[string]string{"shared_preload_libraries": "pg_stat_statements"} // as on a member
 		maps.Copy(all, some)
 		// as on a member, whatever the dynamic configuration says
 		maps.Copy(all, map[string]string{"ssl": "on", "ssl_cert_file": certificate, "ssl_key_file": certificate})

@@ -85,6 +85,7 @@ func harmfulGUCs() []harmful {
 		{"include_if_exists", always, whyInclude},
 		{"db_user_namespace", on, "it prevents all roles, including pgha's, from logging in with their own name"},
 		{"pre_auth_delay", longer(0, time.Second), "it delays every login, so pgha's connections would time out"},
+		{"post_auth_delay", longer(0, time.Second), "it delays every session, and the crash recovery of pg_rewind"},
 		{
 			"wal_retrieve_retry_interval",
 			longer(time.Minute, time.Millisecond),

@@ -220,7 +220,8 @@ func (n *namespace) checkUnreachable(ctx context.Context, address string) error 
 		return fmt.Errorf("connected to %s%s", address, closeNote(conn.Close()))
 	}
 	var timeout net.Error
-	if ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout() {
+	// A request for the hardware address that began before the probe can time out during it.
+	if ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout() || errors.Is(err, unix.EHOSTUNREACH) {
 		return nil
 	}
 	return fmt.Errorf("%s responded: %w", address, err)

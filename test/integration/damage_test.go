@@ -125,7 +125,7 @@ func TestDamage_UnknownDamageKeepsSoundCopies(t *testing.T) {
 	first := s.waitStable()
 	file := s.createPages(first)
 	for _, m := range s.Members {
-		s.sql(m, "COPY (SELECT) TO PROGRAM 'fallocate -l 220M base/5/ballast'")
+		s.sql(m, "COPY (SELECT) TO PROGRAM 'fallocate -l 220M base/1/ballast'")
 		s.checkMoreThanHalfFull(m)
 	}
 	s.damagePage(first, file)

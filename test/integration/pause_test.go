@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -130,6 +131,11 @@ func killAgentWhilePaused(s *scenario) {
 func freezeAgentWhilePaused(s *scenario) {
 	primary, server := s.pauseWithoutAgent(func(m *cluster.Member) { s.must(m.Freeze(s.ctx, cluster.Agent)) })
 	s.must(primary.Thaw(s.ctx))
+	// A resume before that makes the agent demote its server, because its lease has expired.
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the leader key to return", func(ctx context.Context) (bool, string) {
+		leader, err := s.Get(ctx, "leader")
+		return err == nil && strings.TrimSpace(leader) == primary.Name, leader
+	}))
 	s.resumeWithSamePrimary(primary, server)
 }
 

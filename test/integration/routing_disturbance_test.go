@@ -17,6 +17,14 @@ import (
 func TestRouting_DisturbanceLosesNoSession(t *testing.T) {
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true, Poolers: 1})
 	s.must(s.StartPoolers(s.ctx))
+	// For PgBouncer before 1.21, the leader must first install its lookup function in template1 and the other databases.
+	s.must(s.WaitFor(s.ctx, shortTimeout, "a login to another database", func(ctx context.Context) (bool, string) {
+		conn, err := s.Poolers[0].Connect(ctx, s.Poolers[0].DSN()+" dbname=app")
+		if err != nil {
+			return false, err.Error()
+		}
+		return conn.Close(ctx) == nil, ""
+	}))
 	s.step("the primary pauses", func(s *scenario) {
 		s.checkSessionsSurvive("pause", func(primary *cluster.Member) (time.Duration, error) {
 			return primary.PauseFor(s.ctx, 2*time.Second)

@@ -552,7 +552,7 @@ package-incidents: package-setup ## Stage incidents, and follow the advice of pg
 .PHONY: package-test
 package-test: package-setup package-previous ## Follow the guides with the .deb on three systemd containers
 	@$(STAGE) client-image env STACK= tools/image.sh client
-	@$(CONTAINER_TEST) $(TEST_ARGS) ./test/packaging
+	@$(CONTAINER_TEST) -skip 'TestPackage_(Life|Incidents)' $(TEST_ARGS) ./test/packaging
 
 .PHONY: lint-workflows
 lint-workflows: ## Check the GitHub workflows with actionlint

@@ -74,7 +74,7 @@ func TestPackage_BucketAndHostNames(t *testing.T) {
 	p.waitForStandbys(first, 1)
 	p.waitForPoolers(first, 2)
 	p.waitForBackup()
-	second.expect("stat -c '%U:%G %a' $(grep -rl the-secret /etc /var/lib/pgha)", "root:postgres 640")
+	second.expect("stat -c '%U:%G %a' $(grep -rl the-secret /etc /var/lib/pgha) | uniq", "root:postgres 640")
 
 	// The other host has the credentials too.
 	w := startWriter(first, p.cluster)

@@ -39,7 +39,7 @@ func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
 		}
 	}
 
-	first.show(guide("pghactl doctor"))
+	first.show("pghactl doctor")
 	l.cutPower() // the old fencers still run
 	first.show("pghactl backup now && pghactl list")
 }

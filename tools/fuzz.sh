@@ -8,7 +8,8 @@ while read -r package; do
     while read -r fuzzer; do
         found=$((found + 1))
         printf -- '--- %s %s\n' "$package" "$fuzzer"
-        go test -run '^$' -fuzz "^${fuzzer}\$" -fuzztime "$fuzztime" "$package" </dev/null || status=1
+        # By default, minimizing one new input can take a minute, in which nothing else is tried.
+        go test -run '^$' -fuzz "^${fuzzer}\$" -fuzztime "$fuzztime" -fuzzminimizetime 1s "$package" </dev/null || status=1
     done < <(go test -list '^Fuzz' "$package" </dev/null | grep '^Fuzz' || true)
 done < <(grep -rlE '^func Fuzz[A-Z]' --include='*_test.go' . | xargs -r -n 1 dirname | sort -u)
 

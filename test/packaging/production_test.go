@@ -200,6 +200,8 @@ func (p *production) addMember() {
 	added.expectRefusal(p.join+" --join --name db2", "already has a member of this name")
 	added.expectRefusal(p.join+" --join", "this version is not installed")
 	added.installNextPostgres()
+	added.expectRefusal(p.join+" --join", "/etc/pgha/ca.crt already exists") // the copy that it has as a client
+	added.run("mv /etc/pgha/ca.crt /root")
 	added.show(p.join + " --join --data-dir /srv/pg/main")
 	p.waitForStandbys(h, 3)
 	p.waitForPoolers(h, 4)

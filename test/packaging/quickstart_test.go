@@ -253,12 +253,14 @@ func (c *cluster) purge() {
 	h.expect("/usr/lib/postgresql/"+c.major+"/bin/pg_controldata "+c.dataDir()+" | grep -o 'shut down in recovery'",
 		"shut down in recovery")
 
-	// The remaining two etcd members are both needed. Removing the package must neither hang nor stop one of them.
+	// While the primary can commit, both remaining etcd members are needed. Removing the package must neither hang nor
+	// stop one of them.
 	other := standbys[1]
+	other.run("systemctl stop pgha-agent")
+	primary.waitFor("pghactl allow-unprotected --force >/dev/null 2>&1 && echo ok", "ok") // no standby is left
 	if out := other.show("apt purge pgha"); !strings.Contains(out, "the etcd member keeps running") {
 		c.t.Error("the removal did not report that etcd keeps running")
 	}
-	primary.waitFor("pghactl allow-unprotected --force >/dev/null 2>&1 && echo ok", "ok") // no standby is left
 	other.run(c.query("INSERT INTO t VALUES (4)"))
 
 	// A reinstalled member continues with its old data directory.

@@ -130,7 +130,7 @@ func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
 
 func (v *Verifier) removeScratch() error {
 	dir := v.Data.StatePath(scratchName)
-	_ = os.Chmod(filepath.Join(dir, "data", "pg_tblspc"), 0o700) // see protectTablespaces; it may not exist
+	_ = os.Chmod(filepath.Join(dir, "data", "pg_tblspc"), 0o700) //nolint:gosec // a directory, which may not exist
 	return os.RemoveAll(dir)
 }
 
@@ -320,7 +320,7 @@ func protectTablespaces(data *datadir.Dir, restored string, s *repo.Selection) e
 		target, err := filepath.EvalSymlinks(filepath.Join(restored, "pg_tblspc", entry.Name()))
 		if err != nil {
 			s.EndLSN, s.WALBytes = s.Backup.StopLSN, int64(s.Backup.StopLSN-s.Backup.StartLSN)
-			if err := os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o500); err != nil {
+			if err := os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o500); err != nil { //nolint:gosec // a directory
 				return err
 			}
 		} else if live, _ := filepath.EvalSymlinks(data.Path("pg_tblspc", entry.Name())); target == live {

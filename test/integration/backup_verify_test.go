@@ -128,6 +128,11 @@ func TestBackup_VerifyOnSchedule(t *testing.T) {
 	s.archiveNow(m)
 	s.pghactl("backup", "verify")
 	s.pghactl("backup", "now", "--type", "incremental")
+	s.sql(m, "CREATE TABLESPACE brief LOCATION '"+pgtest.Dir(t)+"'")
+	s.sql(m, "DROP TABLESPACE brief")
+	s.archiveNow(m)
+	s.checkRefused("could not create symbolic link", "backup", "verify")
+	s.pghactl("backup", "now", "--type", "incremental")
 
 	var volume unix.Statfs_t
 	s.must(unix.Statfs(m.Volume(), &volume))

@@ -305,29 +305,29 @@ func (v *Verifier) restore(
 }
 
 // protectTablespaces keeps the private server from writing to a tablespace of the member's own server. The WAL record
-// of CREATE TABLESPACE has an absolute path, which cannot be redirected. If the backup lacks a tablespace, the replay
-// therefore ends with the backup's own WAL, and fails at that record if the tablespace was created during the backup.
+// of CREATE TABLESPACE has an absolute path, which cannot be redirected, so a read-only pg_tblspc makes its replay
+// fail. If the backup lacks a tablespace, the replay ends before that, with the backup's own WAL.
 func protectTablespaces(data *datadir.Dir, restored string, s *repo.Selection) error {
 	// PostgreSQL would recreate the links with the original paths in this file.
 	if err := fsutil.Remove(filepath.Join(restored, "tablespace_map")); err != nil {
 		return err
 	}
 	own, err := os.ReadDir(data.Path("pg_tblspc"))
-	if err != nil {
+	if err != nil || len(own) == 0 {
 		return err
 	}
 	for _, entry := range own {
-		target, err := filepath.EvalSymlinks(filepath.Join(restored, "pg_tblspc", entry.Name()))
-		if err != nil {
+		link := filepath.Join(restored, "pg_tblspc", entry.Name())
+		if _, err := os.Lstat(link); errors.Is(err, os.ErrNotExist) {
 			s.EndLSN, s.WALBytes = s.Backup.StopLSN, int64(s.Backup.StopLSN-s.Backup.StartLSN)
-			if err := os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o500); err != nil { //nolint:gosec // a directory
-				return err
-			}
-		} else if live, _ := filepath.EvalSymlinks(data.Path("pg_tblspc", entry.Name())); target == live {
-			return fmt.Errorf("the backup tool did not relocate tablespace %s", entry.Name())
+			continue
+		}
+		target, err := filepath.EvalSymlinks(link)
+		if live, _ := filepath.EvalSymlinks(data.Path("pg_tblspc", entry.Name())); err != nil || target == live {
+			return errors.Join(fmt.Errorf("the backup tool did not relocate tablespace %s", entry.Name()), err)
 		}
 	}
-	return nil
+	return os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o500) //nolint:gosec // a directory
 }
 
 // probeUserQuery returns the role $1, or else the owner of the database $2, and whether it can use the server's files

@@ -52,6 +52,7 @@ func TestProtectTablespaces(t *testing.T) {
 		"relocated":                {own: links{"1": "live"}, restored: links{"1": "copy"}},
 		"dropped after the backup": {restored: links{"1": "copy"}},
 		"created after the backup": {own: links{"1": "live", "2": "new"}, restored: links{"1": "copy"}, limited: true},
+		"dangling link":            {own: links{"1": "live"}, restored: links{"1": "gone"}, want: "did not relocate"},
 		"not relocated":            {own: links{"1": "live"}, restored: links{"1": "live"}, want: "did not relocate"},
 		"another path to the same": {own: links{"1": "alias"}, restored: links{"1": "live"}, want: "did not relocate"},
 	} {
@@ -65,7 +66,7 @@ func TestProtectTablespaces(t *testing.T) {
 		err := protectTablespaces(datadir.New(own, root, nil, zap.NewNop()), restored, &s)
 		links, statErr := os.Stat(filepath.Join(restored, "pg_tblspc"))
 		must(t, errors.Join(statErr, os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o700)))
-		if readOnly := links.Mode()&0o200 == 0; readOnly != tc.limited || (s.EndLSN == 16) != tc.limited {
+		if readOnly := links.Mode()&0o200 == 0; readOnly != (len(tc.own) > 0 && err == nil) || (s.EndLSN == 16) != tc.limited {
 			t.Errorf("%s: pg_tblspc has the mode %v, and the replay ends at %s", name, links.Mode(), s.EndLSN)
 		}
 		if (err == nil) != (tc.want == "") || !strings.Contains(fmt.Sprint(err), tc.want) {

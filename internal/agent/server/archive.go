@@ -294,7 +294,7 @@ func (s *Server) gapWork(v *election.View) task.Work {
 			}
 		}
 		s.facts.With(func(f *Facts) { f.suspectedGaps = append(open, f.suspectedGaps[len(gaps):]...) })
-		s.SetProblems("archive gap", found...)
+		s.SetProblemsWhile("suspected archive gap", whileServerUp, found...)
 		return err
 	}
 }

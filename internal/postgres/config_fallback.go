@@ -45,10 +45,10 @@ func (cf *ConfigFiles) RecordStarted() error {
 }
 
 // checkedAtStart reports whether a parameter that PostgreSQL does not list as needing a restart can nevertheless prevent
-// startup. That list lacks the parameters of extensions, which have a dot.
+// startup. That list lacks those of extensions, of which the default configuration loads one.
 func checkedAtStart(name string) bool {
 	return strings.HasPrefix(name, "ssl") || strings.HasPrefix(name, "log_") || strings.HasSuffix(name, "_wal_size") ||
-		strings.Contains(name, ".")
+		name == "pg_stat_statements.max"
 }
 
 // release retries all held-back parameters once any of them has changed, because that one may have been the cause.

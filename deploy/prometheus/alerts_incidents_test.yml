@@ -103,7 +103,6 @@ tests:
       - {series: 'pgha_disk_size_bytes{job="pgha", name="a", volume="data"}', values: 1000x59}
       - {series: 'pgha_disk_free_bytes{job="pgha", name="a", volume="data"}', values: 900x18 0x40}
       - {series: 'pgha_problem{job="pgha", name="a", code="disk_full", severity="critical"}', values: _x19 1x40}
-      - {series: 'pgha_problem{job="pgha", name="a", code="disk_space_low", severity="critical"}', values: _x19 1x40}
     promql_expr_test:
       - expr: *fired
         eval_time: 55m

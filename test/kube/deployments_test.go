@@ -25,8 +25,9 @@ import (
 )
 
 // standIns are the only values that replace converted ones, besides the image, the sizes in profiles/laptop.yaml,
-// shared_buffers and the address of the bucket.
-const standIns = `resources: {requests: {memory: 512Mi}}
+// shared_buffers and the address of the bucket. The test's image has another version of PostgreSQL than the documents.
+const standIns = `postgresVersion: null
+resources: {requests: {memory: 512Mi}}
 persistence: {storageClass: local}
 walPersistence: {storageClass: local}
 pooler: {resources: {requests: {cpu: 50m}}}

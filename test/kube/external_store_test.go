@@ -122,12 +122,20 @@ func (r *release) checkExternalStore(values string, servers []*pgtest.Postmaster
 		defer r.isolate(old)()
 		r.waitForNewPrimary(old)
 	})
-	// The killed member also has to find the store again, while the first of its addresses is dead.
+	// The killed member also has to find the store again, while the first of its addresses is dead. It can be back before
+	// the store has a new leader, and win the election.
 	w.measure("a server of the store and the primary's container killed", func() {
+		const query = "SELECT pg_postmaster_start_time()"
 		old := r.primary()
+		started := r.must(r.psql(old, query))
 		servers[0].Crash()
 		r.signal(old, syscall.SIGKILL)
-		r.waitForNewPrimary(old)
+		r.waitFor("another postmaster as the primary", func() error {
+			if got, err := r.psql(r.primary(), query); err != nil || got == started {
+				return fmt.Errorf("got %q: %w", got, err)
+			}
+			return nil
+		})
 	})
 	w.verify()
 	r.waitForOutput(r.primary().Name, "store", "get", "leader")

@@ -45,7 +45,6 @@ walPersistence: {enabled: true, storageClass: %[1]s, size: 1Gi,
 		return err
 	}
 	r.must("", fill("ballast", r.df(primary, dataMount, "avail")>>20-45))
-	r.waitForProblem(primary, "disk_space_low", true)
 	if err := fill("more", 100); err == nil || !strings.Contains(err.Error(), "No space left on device") {
 		t.Fatalf("100 MiB on a volume with 45 MiB free: got the error %v", err)
 	}
@@ -58,7 +57,6 @@ walPersistence: {enabled: true, storageClass: %[1]s, size: 1Gi,
 	r.kubectl("patch", "storageclass", disks.class, "--patch", `{"allowVolumeExpansion": true}`)
 	disks.expand("data", dataMount, "800Mi")
 	r.checkDryRun(values("600Mi", 10), `persistence.size="600Mi": volumes cannot shrink; the claims have 800Mi`)
-	r.waitForProblem(primary, "disk_space_low", false)
 	r.waitForProblem(primary, "volume_growth_failed", false)
 	r.must("", fill("more", 100))
 

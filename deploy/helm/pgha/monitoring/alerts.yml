@@ -173,7 +173,7 @@ groups:
           max by (namespace, scope, code) (
             name:pgha_problem:max{job="pgha", severity="critical", code!~"data_damaged|no_leader|server_stalled"}
             unless (
-              name:pgha_problem:max{job="pgha", code=~"crash_loop|disk_full|disk_space_low"}
+              name:pgha_problem:max{job="pgha", code=~"crash_loop|disk_full"}
               and on (namespace, scope, name) 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.85
             )
             unless (
@@ -203,7 +203,7 @@ groups:
               ) and on (namespace, scope, name) name:pgha_failed:max{job="pgha"} == 1
             )
             unless (
-              name:pgha_problem:max{job="pgha", code=~"clone_no_space|disk_full|disk_space_low"}
+              name:pgha_problem:max{job="pgha", code=~"clone_no_space|disk_full"}
               and on (namespace, scope, name) 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.85
             )
             unless (

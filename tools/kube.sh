@@ -25,7 +25,8 @@ set -euo pipefail
 export PGHA_KUBE_STATE=${PGHA_KUBE_STATE:-/var/tmp/pgha-kube} PGHA_KUBE_POLICIES=${PGHA_KUBE_POLICIES:-yes}
 SELF=$(realpath "$0")
 readonly SELF TOOLS=${SELF%/*} STATE=$PGHA_KUBE_STATE NAME=pgha-kube
-readonly WORKERS="1 2 3" NODES="1 2 3 4" VOLUMES_PER_NODE=100
+# A released volume is not used again, and all tests together take about 330.
+readonly WORKERS="1 2 3" NODES="1 2 3 4" VOLUMES_PER_NODE=160
 readonly API=10.180.0.1 PODS=10.181.0.0/16 SERVICES=10.182.0.0/24
 export PATH=$STATE/bin:$PATH:/usr/sbin:/sbin KUBECONFIG=$STATE/kubeconfig KUBECACHEDIR=$STATE/cache
 

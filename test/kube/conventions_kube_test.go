@@ -26,7 +26,7 @@ func TestKubeParentChart_ClustersAreSeparate(t *testing.T) {
 	for _, name := range []string{"pg-orders", "pg-users"} {
 		r.waitFor("a login through "+name, func() error {
 			out, err := login(name)
-			if err == nil && strings.TrimSpace(out) != r.name+"-"+name {
+			if err == nil && strings.TrimSpace(out) != r.name+"."+name {
 				t.Fatalf("Service %s leads to cluster %s", name, out)
 			}
 			return err

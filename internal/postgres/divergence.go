@@ -172,7 +172,8 @@ func (rw *Rewinder) compareWith(
 		return Divergence{Why: "the source could not be queried", LostTransactions: -1}, err
 	}
 	d := CompareHistories(local, source)
-	if needsProof(d) {
+	// A fork at the end of the source's WAL is only an upper bound, which would understate the loss.
+	if needsProof(d) || d.Verdict == VerdictNeedsClone && d.ForkLSN == d.SourceLSN {
 		rw.verifyWAL(ctx, sourceSide, local, &d)
 	}
 	rw.checkBeyondDamage(local, &d)
@@ -467,8 +468,7 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 		wal.Spans(d.SourceTimeline, d.SourceHistory))
 	common := commonSpans(localSpans, sourceSide)
 	r, err := rw.wal.readWAL(local.Timeline, local.History)
-	positionsKnown := local.LSN != 0 && d.SourceLSN != 0
-	if err != nil || common < 0 || !positionsKnown {
+	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
 		return
 	}
 	gone := false

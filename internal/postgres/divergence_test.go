@@ -125,7 +125,7 @@ func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	b.promote()
 	c.promote()
 	b.sql("CREATE TABLE only_b (i int)")
-	c.sql("CREATE TABLE only_c (i int)")
+	c.sql("CREATE TABLE only_c AS SELECT generate_series(1, 2000)")
 	if tb, tc := b.observe().Timeline, c.observe().Timeline; tb != 2 || tc != 2 {
 		t.Fatalf("timelines %d and %d", tb, tc)
 	}
@@ -139,10 +139,16 @@ func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	if !hb.SameBranch(hc) {
 		t.Logf("the histories differ: %v and %v", hb, hc)
 	}
-	twin := c.divergence(b)
-	wantVerdict(t, twin, VerdictNeedsClone)
-	if twin.ForkLSN != hb[0].Switch || twin.LostBytes == 0 || twin.LostTransactions < 1 {
-		t.Errorf("%+v", twin)
+	// The loss is counted from the real fork, whichever of the two has more WAL.
+	ahead, behind := c.divergence(b), b.divergence(c)
+	if ahead.LocalLSN <= ahead.SourceLSN || behind.LocalLSN >= behind.SourceLSN {
+		t.Fatalf("c is not ahead of b: %+v, %+v", ahead, behind)
+	}
+	for _, twin := range []Divergence{ahead, behind} {
+		wantVerdict(t, twin, VerdictNeedsClone)
+		if twin.ForkLSN != hb[0].Switch || twin.LostBytes == 0 || twin.LostTransactions < 1 {
+			t.Errorf("%+v", twin)
+		}
 	}
 	// A standby of one has diverged from the other as well, even while it has no upstream.
 	d := newStandby(t, "d", c)

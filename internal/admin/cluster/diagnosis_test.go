@@ -241,6 +241,14 @@ func TestDiagnose_Incidents(t *testing.T) {
 			}
 			s.State.Leader, s.State.Members[0].Role = election.Leader{}, "replica"
 		}, "no_leader login_failed", ""},
+		{"init has run on one host", func(s *scene) {
+			s.State.Stale, s.State.Leader, s.State.Members = true, election.Leader{}, s.State.Members[:1]
+			s.Reports = s.Reports[:1]
+			s.Reports[0].Status.Role, s.Reports[0].Cluster.Serving = "uninitialized", false
+			for i, port := range []Reach{Reached, Refused, Refused} {
+				s.Etcd[i].Healthy, s.Etcd[i].Rejected, s.Ports[s.Etcd[i].Endpoint] = false, port == Reached, port
+			}
+		}, "service_stopped", "the cluster waits for the setup of b and c"},
 		{"an agent's port does not stop PostgreSQL", func(s *scene) {
 			s.agentFails("c", TimedOut)
 			s.server("c", election.StateCrashed)

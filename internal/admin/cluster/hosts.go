@@ -183,6 +183,7 @@ func (d *diagnosis) inAgent(h *Host) {
 }
 
 func (d *diagnosis) inEtcd(h *Host) {
+	absent := func(e dcs.StoreMember) bool { return d.Ports[e.Endpoint] >= Refused }
 	switch e := h.Etcd; {
 	case e == nil:
 	case e.Healthy && e.NoLeader && d.etcdHasLeader():
@@ -192,6 +193,7 @@ func (d *diagnosis) inEtcd(h *Host) {
 	case e.Healthy:
 	case e.Endpoint == "":
 		d.addProbed(h, problem.Etcd, problem.New(problem.ServiceStopped, ""))
+	case e.Rejected && !absent(*e) && d.neverStarted(h) && slices.ContainsFunc(d.Etcd, absent): // it waits for them
 	case d.Ports[e.Endpoint] == Reached && e.Rejected:
 		d.addProbed(h, problem.Etcd, problem.New(problem.LoginFailed, "could not use etcd: %s", e.Error).
 			WithRemedy("compare its certificates and its cluster with those of the other etcd members"))

@@ -205,7 +205,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	}
 	if v.QuorumConfig != nil {
 		paragraph(w, "Synchronous: ", v.QuorumConfig.Describe())
-	} else if v.Synchronous == "off" && !v.StandbyOf && len(v.Members)+len(v.Missing) > 1 {
+	} else if v.Synchronous == "off" && v.Bootstrap == "done" && !v.StandbyOf && len(v.Members)+len(v.Missing) > 1 {
 		paragraph(w, "Synchronous: ", "off, so a failover can lose commits")
 	}
 	if v.Switchover != nil {

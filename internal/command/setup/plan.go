@@ -122,7 +122,7 @@ func (p *plan) useToken() (err error) {
 func (c Choices) checkFlags(flags Choices, source string) error {
 	return cmp.Or(
 		conflict("hosts", strings.Join(flags.Hosts, ","), strings.Join(c.Hosts, ","), source,
-			"to add a member, run pgha-agent init --join on the new host"),
+			"to add a member, run pgha-agent init --join on it; to start again, see docs/getting-started/hosts.md"),
 		conflict("cluster", flags.Cluster, c.Cluster, source, ""),
 		conflict("port", flags.Port, c.Port, source, ""),
 		conflict("pg-version", flags.PGVersion, c.PGVersion, source, "to change the version, run pghactl upgrade"),

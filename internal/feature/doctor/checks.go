@@ -134,21 +134,19 @@ func (e *examination) checkFencer(f *Facts) {
 			WithRemedy("meet that requirement or relax the setting, and restart the agent"))
 	}
 	if f.Fencer.Priority == "normal" {
-		e.add(f.Member,
-			Codes().New(LowPriority,
-				"its fencer runs at normal priority, so an overloaded host can delay fencing").
-				WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does with AmbientCapabilities"))
+		e.add(f.Member, Codes().New(LowPriority,
+			"its fencer runs at normal priority, so an overloaded host can delay fencing").
+			WithRemedy("give the agent's service or container the capability CAP_SYS_NICE"))
 	}
 	if f.Fencer.AgentLowPriority {
 		e.add(f.Member, Codes().New(LowPriority, "its agent has no precedence over PostgreSQL for the CPU").
-			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does, and set no nice value"))
+			WithRemedy("give the agent's service or container CAP_SYS_NICE, and set no nice value"))
 	}
 	if f.Fencer.NetworkFence == "off" {
-		e.add(f.Member,
-			Codes().New(NetworkFenceOff,
-				"the network fence is off, so a primary whose fencers are frozen stays reachable").
-				WithRemedy("set pgha.network_fence: auto, and restart the agent and PostgreSQL; in the chart, set "+
-					"fence.network: true"))
+		e.add(f.Member, Codes().New(NetworkFenceOff,
+			"the network fence is off, so a primary whose fencers are frozen stays reachable").
+			WithRemedy("set pgha.network_fence: auto, and restart the agent and PostgreSQL; in the chart, set "+
+				"fence.network: true"))
 	}
 }
 

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -32,10 +33,8 @@ func checkSettings(objects []*unstructured.Unstructured) error {
 			files, _, _ = unstructured.NestedStringMap(o.Object, "data")
 		}
 	}
-	for _, name := range []string{agentFile, declarationFile} {
-		if err := checkExpansion(files[name]); err != nil {
-			return err
-		}
+	if err := cmp.Or(checkExpansion(files[agentFile]), checkExpansion(files[declarationFile])); err != nil {
+		return err
 	}
 	// The leader reports a script that is missing from initSQLConfigMap.
 	noScript := func(string) ([]byte, error) { return nil, nil }

@@ -198,6 +198,16 @@ func TestChangedPlan_AddsPoolerAndKeepsLocalFile(t *testing.T) {
 	if _, err := again(t, first, pooled); err == nil || !strings.Contains(err.Error(), "other poolers") {
 		t.Errorf("with other poolers: %v", err)
 	}
+}
+
+func TestLoadConfig_RefusesFileOfAnotherUser(t *testing.T) {
+	first := newHost(t, func(*Options) {})
+	writeFiles(t, first)
+	local := config.LocalFile(first.configFile)
+	writeTestFile(t, local, "tags: {nofailover: true}\n")
+	if _, err := first.loadConfig(); err != nil {
+		t.Fatal(err)
+	}
 	pgtest.Chown(t, local)
 	if _, err := first.loadConfig(); err == nil {
 		t.Error("root has read a file of postgres")

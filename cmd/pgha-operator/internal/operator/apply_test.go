@@ -91,7 +91,6 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 	f.addClaim("data-pg-pgha-0", "pg-pgha", "member")
 	before := f.versions()
 	for spec, reason := range map[string]string{
-		"replicas: 1": "1 members, but the operator allows 2 to 5",
 		"instances: [{name: a, replicas: 2}, {name: b}]":                         "6 members, but the operator allows 2 to 5",
 		"strict: true, replicas: 2":                                              "spec.strict=true: requires synchronousMode",
 		"persistence: {size: 1Gi}":                                               "spec.persistence.size",
@@ -99,6 +98,7 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 		"pooler: {enabled: true}":                                                "Service pg-pgha-pooler already exists",
 		"monitoring: {enabled: true}, access: {monitoring: [{podSelector: {}}]}": "install the Prometheus Operator",
 
+		"replicas: 1":                        "1 members, but the operator allows 2 to 5",
 		"sidecars: [{name: Not_A_Name}]":     "the API server rejects StatefulSet pg-pgha",
 		"backup: {to: /backups, unknown: 1}": "unknown",
 	} {

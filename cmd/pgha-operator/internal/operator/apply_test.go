@@ -91,11 +91,12 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 	f.addClaim("data-pg-pgha-0", "pg-pgha", "member")
 	before := f.versions()
 	for spec, reason := range map[string]string{
-		"instances: [{name: a, replicas: 2}, {name: b}]":                         "6 members, but the operator allows 2 to 5",
-		"strict: true, replicas: 2":                                              "spec.strict=true: requires synchronousMode",
-		"persistence: {size: 1Gi}":                                               "spec.persistence.size",
-		"fullnameOverride: other":                                                "would rename the cluster from pg-pgha to other",
-		"pooler: {enabled: true}":                                                "Service pg-pgha-pooler already exists",
+		"instances: [{name: a, replicas: 2}, {name: b}]": "6 members, but the operator allows 2 to 5",
+		"strict: true, replicas: 2":                      "spec.strict=true: requires synchronousMode",
+		"persistence: {size: 1Gi}":                       "spec.persistence.size",
+		"fullnameOverride: other":                        "would rename the cluster from pg-pgha to other",
+		"pooler: {enabled: true}":                        "Service pg-pgha-pooler already exists",
+
 		"monitoring: {enabled: true}, access: {monitoring: [{podSelector: {}}]}": "install the Prometheus Operator",
 
 		"replicas: 1":                        "1 members, but the operator allows 2 to 5",

@@ -28,8 +28,8 @@ func TestUI_OperatorSession(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(repository) })
 	must(t, os.Chmod(repository, 0o777))
 	c, leader := startCluster(t, cluster.Options{Network: cluster.Namespaces}, map[string]any{
-		"backup":   repository,
-		"declared": map[string]any{"pgha": map[string]any{"failover_timeout": 10}}, // no failover on a busy machine
+		// The timeout prevents a failover on a busy machine.
+		"declared": map[string]any{"pgha": map[string]any{"backup": repository, "failover_timeout": 10}},
 	})
 	s := &session{tab: newTab(t), c: c, leader: leader, candidate: c.Others(leader)[0], observer: c.Others(leader)[1]}
 	s.address = forward(t, c, s.observer)

@@ -34,6 +34,8 @@ type soak struct {
 	deck []operation
 	// reported holds the codes of lasting problems that are already violations, so that later rounds do not wait for them.
 	reported []string
+	// keptServers holds the PIDs of the postmasters that ran when their member's programs were replaced.
+	keptServers []int
 	// verificationFailed is set from a failed verification until its repetition.
 	verificationFailed bool
 }

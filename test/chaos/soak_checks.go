@@ -82,7 +82,10 @@ func (s *runner) restoreNetworkFence(ctx context.Context, st step) error {
 }
 
 // listedProblem is a problem in the output of `pghactl list`.
-type listedProblem struct{ Code, Severity, Member, Summary, Remedy string }
+type listedProblem struct {
+	Code, Severity, Member, Summary, Remedy string
+	Members                                 []string
+}
 
 // listing is the output of `pghactl list`. Its table shows the incidents.
 type listing struct{ Problems, Incidents []listedProblem }
@@ -92,7 +95,21 @@ func (s *runner) list(ctx context.Context) (listing, error) {
 	if err := readJSON(ctx, s.c.Members[0], &list, "list"); err != nil {
 		return listing{}, err
 	}
-	return list.Clusters[0], nil
+	found := list.Clusters[0]
+	found.Incidents = slices.DeleteFunc(found.Incidents, s.awaitsRestart)
+	return found, nil
+}
+
+// awaitsRestart reports whether p is about the old fencer of a server that has run since before an upgrade of the agent.
+// Only a restart of PostgreSQL replaces that fencer.
+func (s *runner) awaitsRestart(p listedProblem) bool {
+	if s.soak == nil || p.Code != "fencer_outdated" {
+		return false
+	}
+	return !slices.ContainsFunc(s.c.Members, func(m *cluster.Member) bool {
+		concerned := m.Name == p.Member || slices.Contains(p.Members, m.Name)
+		return concerned && !slices.Contains(s.soak.keptServers, m.PostmasterPID())
+	})
 }
 
 // problems returns an error, and the codes, unless `pghactl list` is silent about all that has healed.

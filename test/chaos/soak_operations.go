@@ -228,6 +228,7 @@ func installAgent(ctx context.Context, j *job) error {
 	if err := j.subject.Install(j.s.c.Options.Agent); err != nil {
 		return err
 	}
+	j.s.soak.keptServers = append(j.s.soak.keptServers, j.subject.PostmasterPID())
 	return (&injection{s: j.s}).restartAgent(ctx, j.subject)
 }
 

@@ -172,8 +172,8 @@ func (rw *Rewinder) compareWith(
 		return Divergence{Why: "the source could not be queried", LostTransactions: -1}, err
 	}
 	d := CompareHistories(local, source)
-	// A fork at the end of the source's WAL is only an upper bound, which would understate the loss.
-	if needsProof(d) || d.Verdict == VerdictNeedsClone && d.ForkLSN == d.SourceLSN {
+	// A server that is ahead may be on a duplicate timeline, in which case it loses all of that timeline.
+	if needsProof(d) || d.Verdict == VerdictNeedsClone && d.LostBytes > 0 && d.ForkLSN == d.SourceLSN {
 		rw.verifyWAL(ctx, sourceSide, local, &d)
 	}
 	rw.checkBeyondDamage(local, &d)
@@ -483,9 +483,9 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 			gone = gone || walRemoved(err)
 			continue // the other window may still be available
 		}
-		if !bytes.Equal(mine, theirs) {
+		i := slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })
+		if !bytes.Equal(mine, theirs) && (d.LostBytes == 0 || w.Start == localSpans[i].Begin) {
 			d.Proven = pgstate.No
-			i := slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })
 			d.Verdict = VerdictNeedsClone
 			d.ForkTimeline = w.Timeline
 			d.ForkLSN = localSpans[i].Begin

@@ -170,6 +170,26 @@ func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	}
 }
 
+// A primary that has lost the end of its WAL still shares the rest of the timeline with its standby.
+func TestDivergence_AheadOfPrimaryLosesOnlyTheEnd(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b, outdated := newStandby(t, "b", a), newStandby(t, "c", a)
+	outdated.waitStreaming(a)
+	outdated.pm.Stop()
+	a.sql("CREATE TABLE only_b AS SELECT generate_series(1, 5000)")
+	b.waitStreaming(a)
+	a.pm.Stop()
+	outdated.must(os.Remove(outdated.Data.Path("standby.signal")))
+	outdated.launch()
+	outdated.sql("CREATE TABLE only_c ()")
+	d := b.divergence(outdated)
+	wantVerdict(t, d, VerdictNeedsClone)
+	if d.LocalTimeline != d.SourceTimeline || d.LocalLSN <= d.SourceLSN || d.ForkLSN != d.SourceLSN {
+		t.Errorf("%+v", d)
+	}
+}
+
 func TestDivergence_DuplicateTimelineNotInControlFile(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")

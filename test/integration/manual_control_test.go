@@ -69,6 +69,11 @@ func promoteManually(s *scenario) {
 	next := s.Others(primary)[0]
 	s.pause(true)
 	s.runScript(primary, `pg_ctl -D . -w -m fast stop`)
+	// Until it sees the key released, the agent must assume that the leader wrote after the promotion.
+	s.must(s.WaitFor(s.ctx, shortTimeout, next.Name+" to see no leader", func(ctx context.Context) (bool, string) {
+		status, err := next.Status(ctx)
+		return status.ClusterUnlocked, fmt.Sprint(err)
+	}))
 	s.runScript(next, `pg_ctl -D . -w promote`)
 	table := "written_in_" + string(s.Options.Mode)
 	s.sql(next, "SET LOCAL synchronous_commit = local; CREATE TABLE "+table+" ()") // no standby follows it yet

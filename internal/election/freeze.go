@@ -93,7 +93,7 @@ func (v *View) mayVote() bool {
 	if votingDisabled || v.Local.Data != DataCluster || v.LeaderLease.Held() {
 		return false
 	}
-	e, ok := v.votingQuorumConfig()
+	e, ok := v.VotingQuorumConfig()
 	return ok && v.Store.Cluster.Leader.Name != v.Self.Name && e.has(v.Self.Name, v.Local.DataID)
 }
 
@@ -135,12 +135,12 @@ func backOff(v *View) time.Duration {
 // counts as such a report. With a quorum of one, a second member must confirm if there is one, because a member that
 // reaches no peer is more likely to be partitioned itself.
 func quorumLostLeader(v *View) bool {
-	e, ok := v.votingQuorumConfig()
+	e, ok := v.VotingQuorumConfig()
 	if !ok || len(e.Sets) == 0 {
 		return false
 	}
 	lost := map[string]bool{v.Self.Name: true}
-	for _, vote := range v.countVotes() {
+	for _, vote := range v.CountVotes() {
 		lost[vote.Name] = true
 	}
 	others := false
@@ -227,7 +227,7 @@ func winningVotes(v *View) []Vote {
 		return nil
 	}
 	var counted []Vote
-	for _, vote := range v.countVotes() {
+	for _, vote := range v.CountVotes() {
 		if compareVotes(vote, own) <= 0 {
 			counted = append(counted, vote)
 		}
@@ -253,7 +253,7 @@ func betterVoter(v *View) string {
 		return m.Tags.FailoverPriority
 	}
 	best := own
-	for _, vote := range v.countVotes() {
+	for _, vote := range v.CountVotes() {
 		m, present := v.Store.Cluster.Member(vote.Name)
 		if vote.Name == v.Self.Name || !present || m.Tags.NoFailover {
 			continue
@@ -310,12 +310,12 @@ func freezeNow(v *View) FreezeServer {
 }
 
 func enoughVotes(v *View) bool {
-	votes := v.countVotes()
+	votes := v.CountVotes()
 	return len(votes) > 0 && voteCast(v) && v.suffice(votes, slices.MaxFunc(votes, compareVotes))
 }
 
 func waitVotesReason(v *View) string {
-	n := len(v.countVotes())
+	n := len(v.CountVotes())
 	if why := cannotLead(v); why != "" && enoughVotes(v) {
 		return fmt.Sprintf("%d votes reach the failover quorum, but this member cannot lead: %s", n, why)
 	}
@@ -353,7 +353,7 @@ func probeLostLeader(v *View) Plan {
 // voters to elect a successor whose commits do not depend on this member. It returns zero or less otherwise.
 func successorDueIn(v *View) time.Duration {
 	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
-	e, ok := v.votingQuorumConfig()
+	e, ok := v.VotingQuorumConfig()
 	releasedWithoutCheckpoint := released(c, vacancy) && c.Release.Name == v.Self.Name && c.Release.Checkpoint == 0
 	if !ok || v.Policy.Sync.TimeOnly || !releasedWithoutCheckpoint {
 		return 0
@@ -482,7 +482,7 @@ func localDataLedLast(v *View) bool {
 	if s.QuorumConfig == nil {
 		return true
 	}
-	_, current := v.votingQuorumConfig()
+	_, current := v.VotingQuorumConfig()
 	sameData := v.Local.DataID != "" && s.QuorumConfig.LeaderData == v.Local.DataID
 	return (current || v.Store.Vacancy.Replaced) && sameData
 }

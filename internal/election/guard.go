@@ -550,7 +550,7 @@ func lostWALViolation(v *View, a Action) string {
 func voterHasLostWAL(v *View) bool {
 	c := &v.Store.Cluster
 	set := lastWaiting(c.Sync.QuorumConfig.Sets)
-	_, current := v.votingQuorumConfig()
+	_, current := v.VotingQuorumConfig()
 	return current && v.standby() && !v.Policy.StandbyCluster && slices.ContainsFunc(c.Votes, func(o Vote) bool {
 		_, voter := set.Voter(o.Name)
 		more := o.Timeline > v.Local.Timeline || o.Timeline == v.Local.Timeline && o.LSN > v.Local.LSN

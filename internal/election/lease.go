@@ -167,6 +167,18 @@ func (v *View) keyVanished() bool {
 	return v.LeaderLease.Held() && deleted && !v.otherLeaderEpoch()
 }
 
+// recreateKey returns the plan for a vanished key. The watch may show this member's release before the response does.
+func recreateKey(v *View) Plan {
+	switch r := v.Store.Cluster.Release; {
+	case r.LeaderRevision == v.LeaderLease.Revision && r.ModRevision > r.LeaderRevision:
+		return do("this member has released the leader key").wake(shortRetry)
+	case v.Lease == 0:
+		return problem("the leader key and its lease were deleted from the consensus store", "a new lease").wake(shortRetry)
+	}
+	return problem("the leader key was deleted from the consensus store while its lease was valid; recreating it", "",
+		AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
+}
+
 // unleasedKey reports whether the leader key has no lease. Agents never write such a key.
 func (v *View) unleasedKey() bool {
 	l := &v.Store.Cluster.Leader

@@ -114,7 +114,7 @@ func mustCompareWithVoters(v *View) bool {
 // WAL that this member has lost. missing lists the voters whose positions are needed to rule that out.
 func compareWithVoters(v *View) (ahead string, missing []string) {
 	c := &v.Store.Cluster
-	e, current := v.votingQuorumConfig()
+	e, current := v.VotingQuorumConfig()
 	exempt := manualFailover(v) || holdsFinalWAL(v) || v.Policy.StandbyCluster
 	if !current || !v.standby() || !localDataLedLast(v) || exempt {
 		return "", nil
@@ -213,7 +213,7 @@ func waitedForLastLeader(v *View) time.Duration {
 
 // comparisonTime returns the time by which awaitsLastLeader can delay the voters. Their other timeouts begin after it.
 func comparisonTime(v *View) time.Duration {
-	if slices.ContainsFunc(v.countVotes(), func(vote Vote) bool { return vote.Restarted }) {
+	if slices.ContainsFunc(v.CountVotes(), func(vote Vote) bool { return vote.Restarted }) {
 		return v.Policy.TTL
 	}
 	return 0
@@ -240,7 +240,7 @@ func votesForBetterCopy(v *View) []Vote {
 	if !idle || disabled || c.Leader.Present && c.Leader.Name != v.Self.Name {
 		return nil
 	}
-	votes, own := v.countVotes(), v.ownPosition()
+	votes, own := v.CountVotes(), v.ownPosition()
 	notBehind := func(vote Vote) bool { return compareVotes(vote, own) >= 0 }
 	if len(votes) == 0 || slices.ContainsFunc(votes, notBehind) || !v.suffice(votes, own) {
 		return nil

@@ -74,7 +74,7 @@ func (e QuorumConfig) Satisfied(votes []Vote) bool {
 // suffice reports whether the votes prove that a winner at this position has every acknowledged commit. The inherited
 // sets stand for the commits before this epoch, so a winner that has all of those needs no quorum of them.
 func (v *View) suffice(votes []Vote, winner Vote) bool {
-	e, ok := v.votingQuorumConfig()
+	e, ok := v.VotingQuorumConfig()
 	if ok && v.Store.Cluster.LeaderEpoch.reachedBy(winner) {
 		e.Sets = e.OwnSets()
 	}
@@ -89,9 +89,7 @@ func (e QuorumConfig) OwnSets() []VoterSet {
 // VotingQuorumConfig returns the quorum configuration whose votes may end the current leader epoch, if there is one. It
 // must have been published by pgha for the holder of this epoch, and the current or last leader key must belong to this
 // epoch. A Patroni member that led since would have left the epoch key unchanged.
-func VotingQuorumConfig(v View) (QuorumConfig, bool) { return v.votingQuorumConfig() }
-
-func (v *View) votingQuorumConfig() (QuorumConfig, bool) {
+func (v *View) VotingQuorumConfig() (QuorumConfig, bool) {
 	c := &v.Store.Cluster
 	e := c.Sync.QuorumConfig
 	hasEpoch := c.LeaderEpoch.Epoch != 0 && c.LeaderEpoch.ModRevision != 0
@@ -141,10 +139,8 @@ func (r LeaderEpoch) branchOf(tl pgstate.Timeline) branch {
 // CountVotes returns the active votes against the current leader epoch, sorted by name. Each is from a frozen voter of
 // the quorum configuration, with a matching data ID, that is not on a dead branch. The result is empty if a quorum
 // failover is not allowed.
-func CountVotes(v View) []Vote { return v.countVotes() }
-
-func (v *View) countVotes() []Vote {
-	e, ok := v.votingQuorumConfig()
+func (v *View) CountVotes() []Vote {
+	e, ok := v.VotingQuorumConfig()
 	if !ok {
 		return nil
 	}
@@ -321,7 +317,7 @@ func handOverSync(v *View, candidate string) *SyncState {
 // settingOnceLeader returns the setting that this voter would need after winning a quorum failover, or after the
 // switchover for which it has offered its lease. It returns the zero value if it is not a voter.
 func settingOnceLeader(v *View) pgstate.SyncSetting {
-	e, ok := v.votingQuorumConfig()
+	e, ok := v.VotingQuorumConfig()
 	if !ok || !e.has(v.Self.Name, v.Local.DataID) {
 		return pgstate.SyncSetting{}
 	}
@@ -407,9 +403,7 @@ func intersects(s pgstate.SyncSetting, set VoterSet, leader string) bool {
 // SyncForPromotion returns the synchronous_standby_names that must be applied before this member, which holds the
 // leader key, is promoted. That is the setting of its newest published set. If it has published none, commits wait for
 // any of the running members, as in the steady state, until the leader has observed its standbys.
-func SyncForPromotion(v View) pgstate.SyncSetting { return v.syncForPromotion() }
-
-func (v *View) syncForPromotion() pgstate.SyncSetting {
+func (v *View) SyncForPromotion() pgstate.SyncSetting {
 	policy := v.Policy.Sync
 	if set := setToWaitFor(v); set.Wait > 0 {
 		return settingOf(set, policy.Mode != SyncOn)

@@ -368,6 +368,14 @@ func leaderLeaseRows() []row {
 			}}},
 		},
 		{
+			name: "a key that the holder has released is not recreated", view: healthyLeader(), rule: "lease.key_deleted",
+			with: func(v *View) {
+				vanished(v)
+				v.Store.Cluster.Release = Release{LeaderRevision: v.LeaderLease.Revision, ModRevision: v.Store.Cluster.Revision}
+			},
+			wake: shortRetry,
+		},
+		{
 			name: "the key cannot be recreated without a lease", view: healthyLeader(), rule: "lease.key_deleted",
 			problem: true,
 			with:    func(v *View) { vanished(v); v.Lease = 0 }, wake: shortRetry,

@@ -236,8 +236,8 @@ func TestGuard_RejectsTrustInDamagedWAL(t *testing.T) {
 	}{
 		"was not compared":            {crashed, StartPrimary{}},
 		"wrote and has lost":          {behind, acquire(&behind)},
-		"relies on a restarted voter": {doubtful, quorumFailover(&doubtful, doubtful.countVotes())},
-		"quorum of every":             {incomplete, quorumFailover(&incomplete, incomplete.countVotes())},
+		"relies on a restarted voter": {doubtful, quorumFailover(&doubtful, doubtful.CountVotes())},
+		"quorum of every":             {incomplete, quorumFailover(&incomplete, incomplete.CountVotes())},
 		"a quorum may have confirmed": {unchecked(), Rewind{Source: "a", ConnURL: urlOf("a")}},
 	} {
 		if got := Violation(c.view, Plan{Actions: []Action{c.action}}); !strings.Contains(got, want) {

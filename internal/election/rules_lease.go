@@ -96,16 +96,9 @@ var leaseRules = []rule{
 	{
 		id: "lease.key_deleted",
 		doc: "The leader key was deleted, and no other member may acquire it before the lease would have expired. " +
-			"The leader recreates it.",
+			"The leader recreates it, unless it has released it.",
 		when: func(v *View) bool { return v.keyVanished() && v.leads() },
-		then: func(v *View) Plan {
-			if v.Lease == 0 {
-				return problem("the leader key and its lease were deleted from the consensus store",
-					"a new lease").wake(shortRetry)
-			}
-			return problem("the leader key was deleted from the consensus store while its lease was valid; recreating it", "",
-				AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
-		},
+		then: recreateKey,
 	},
 	{
 		id: "lease.adopt",

@@ -190,7 +190,7 @@ func TestVotingQuorumConfig_AfterManualLeaderKey(t *testing.T) {
 			Sync:        SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
 		}, nil, 1)
 	}
-	if _, counts := v.votingQuorumConfig(); !counts || vacancyProven(&v) {
+	if _, counts := v.VotingQuorumConfig(); !counts || vacancyProven(&v) {
 		t.Errorf("votes count: %t; vacancy proven: %t", counts, vacancyProven(&v))
 	}
 }

@@ -132,7 +132,7 @@ func (w *syncModel) elect(n *modelNode, votes []Vote) string {
 	n.log = append(slices.Clone(n.log), -int(w.epoch)) // the end-of-recovery record
 	w.now += time.Second
 	v = w.view(n)
-	setting := SyncForPromotion(v)
+	setting := v.SyncForPromotion()
 	switch w.bug {
 	case bugEmptyPromote:
 		setting = pgstate.SyncSetting{}

@@ -273,7 +273,7 @@ func promote(v *View) Plan {
 		(r.Failures >= startAttempts || r.Class == ClassRefused) {
 		return problem("promotion failed: "+r.Err, "", stopAndRelease())
 	}
-	return do("this member holds the leader key; promoting PostgreSQL", Promote{Sync: v.syncForPromotion()})
+	return do("this member holds the leader key; promoting PostgreSQL", Promote{Sync: v.SyncForPromotion()})
 }
 
 // WithoutArchive reports whether the server must start without restore_command before promotion is retried. During

@@ -205,7 +205,7 @@ func (sa *starter) readyToLead(ctx context.Context, v *election.View, setting pg
 		return err
 	}
 	if Managed(now.Policy.Sync.Mode, now.Store.Cluster.Sync) {
-		if published := election.SyncForPromotion(*now); !published.Equal(setting) {
+		if published := now.SyncForPromotion(); !published.Equal(setting) {
 			sa.log.Info(
 				"synchronous standbys for the promotion have changed since the decision",
 				zap.Stringer("to", published),

@@ -331,8 +331,8 @@ func (w *World) injectWrite(v *election.View, write election.WriteSync) election
 
 // anyWinner returns a quorum failover for any member that has enough votes, regardless of their WAL positions.
 func anyWinner(v *election.View, lease election.LeaseID) (election.QuorumFailover, bool) {
-	votes := election.CountVotes(*v)
-	e, ok := election.VotingQuorumConfig(*v)
+	votes := v.CountVotes()
+	e, ok := v.VotingQuorumConfig()
 	if !ok || lease == 0 || !e.Satisfied(votes) ||
 		!slices.ContainsFunc(votes, func(o election.Vote) bool { return o.Name == v.Self.Name }) {
 		return election.QuorumFailover{}, false

@@ -322,7 +322,7 @@ func (m *Member) moveLeadership(ctx context.Context) {
 	})
 	if i := slices.Index(works, true); i >= 0 {
 		if err := s.MoveLeader(ctx, uint64(s.MemberID()), uint64(voters[i].ID)); err != nil {
-			m.log.Warn("could not transfer etcd leadership before stopping", zap.Error(err))
+			m.log.Warn("could not transfer etcd leadership", zap.Error(err))
 		}
 	}
 }

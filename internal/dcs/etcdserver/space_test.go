@@ -101,6 +101,26 @@ func TestReclaimSpace_HistoryNeverFillsTheDatabase(t *testing.T) {
 	}
 }
 
+// The primary's agent moves the leadership off its host within seconds, so a handover may not last for an interval.
+func TestDefragment_LeaderHandsOverAndShrinksInOneStep(t *testing.T) {
+	rs := startSmall(t, "a", "b", "c")
+	voters(t, rs...)
+	lead, s := leader(rs), leader(rs).member.etcd.Server
+	put(t, lead.cfg.ListenClient, "key", strings.Repeat("x", 1<<19))
+	put(t, lead.cfg.ListenClient, "key", "small")
+	compaction := &pb.CompactionRequest{Revision: lead.status(t).Header.Revision, Physical: true}
+	if _, err := s.Compact(t.Context(), compaction); err != nil {
+		t.Fatal(err)
+	}
+	before := lead.status(t)
+	if err := lead.member.defragment(t.Context(), before); err != nil {
+		t.Fatal(err)
+	}
+	if after := lead.status(t); after.DbSize > before.DbSize/2 || after.Leader == before.Leader {
+		t.Errorf("got %v, want a smaller file and another leader than in %v", after, before)
+	}
+}
+
 // Defragmentation holds this lock. If a blocked follower did not count, it could not run while a member is down.
 func TestReclaimSpace_BlockedFollowerKeepsTheMajority(t *testing.T) {
 	rs := startSmall(t, "a", "b", "c")

@@ -81,27 +81,24 @@ func (m *Member) otherStatuses(ctx context.Context) []*pb.StatusResponse {
 		func(st *pb.StatusResponse) bool { return st == nil || st.Header.MemberId == uint64(s.MemberID()) })
 }
 
-// defragment shrinks this member's file if it is its turn. The followers go in the order of their IDs.
+// defragment shrinks this member's file if it is its turn. The followers go in the order of their IDs, and the leader
+// last. It must not wait for the next interval after handing over: the primary's agent would return the leadership.
 func (m *Member) defragment(ctx context.Context, own *pb.StatusResponse) error {
-	id, others := own.Header.MemberId, m.otherStatuses(ctx)
-	leader := uint64(m.etcd.Server.Leader())
-	if id == leader && len(m.otherVoters()) > 0 {
-		i := slices.IndexFunc(others, func(o *pb.StatusResponse) bool { return !o.IsLearner })
-		if i < 0 || slices.ContainsFunc(others, hasLargeFile) {
-			return nil
-		}
-		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
-		defer cancel()
-		return m.etcd.Server.MoveLeader(ctx, id, others[i].Header.MemberId)
-	}
-	if slices.ContainsFunc(others, func(o *pb.StatusResponse) bool {
-		return hasLargeFile(o) && o.Header.MemberId < id && o.Header.MemberId != leader
+	s := m.etcd.Server
+	id, leader := own.Header.MemberId, uint64(s.Leader())
+	if slices.ContainsFunc(m.otherStatuses(ctx), func(o *pb.StatusResponse) bool {
+		earlierFollower := o.Header.MemberId < id && o.Header.MemberId != leader
+		return hasLargeFile(o) && (earlierFollower || id == leader)
 	}) {
+		return nil
+	}
+	m.moveLeadership(ctx)
+	if s.Leader() == s.MemberID() && len(m.otherVoters()) > 0 {
 		return nil
 	}
 	m.log.Info("defragmenting etcd's database", zap.Int64("size_bytes", own.DbSize),
 		zap.Int64("used_bytes", own.DbSizeInUse))
-	return m.etcd.Server.Defragment()
+	return s.Defragment()
 }
 
 // clearSpaceAlarms also clears those of members that are down. One that returns with a full file raises its own again.

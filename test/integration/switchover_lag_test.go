@@ -119,7 +119,7 @@ func TestStandby_ReportSurvivesVacuum(t *testing.T) {
 	s.pooledExec(report, "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE stock")
 	s.waitRow(old, "FROM pg_replication_slots WHERE xmin IS NOT NULL AND slot_name = '"+standby.Name+"'")
 	s.sql(old, "DELETE FROM stock")
-	s.sql(old, "VACUUM stock")
+	s.sql(old, "VACUUM (TRUNCATE false) stock") // feedback does not prevent the lock for cutting off empty pages
 	s.sql(old, "CREATE TABLE vacuumed ()")
 	s.waitRow(standby, "FROM pg_class WHERE relname = 'vacuumed'")
 	if rows := s.pooledValue(report, "SELECT count(*)::text FROM stock"); rows != "1000" {

@@ -450,8 +450,8 @@ func (l *Local) Settling(led, fromArchive bool) bool {
 	case ServerStarting, ServerDying, ServerUnresponsive:
 		return true
 	case ServerRunning:
-		withoutWALSource := l.Role == pgstate.RoleStandby && !l.Streaming && !fromArchive
-		return !led || withoutWALSource
+		catchingUp := !l.Streaming || l.Restarted // a failover may wait for ttl until Restarted is seen to end
+		return !led || l.Role == pgstate.RoleStandby && catchingUp && !fromArchive
 	default:
 		return !led
 	}

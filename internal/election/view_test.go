@@ -115,6 +115,10 @@ func TestLocalSettling(t *testing.T) {
 		{name: "no leader", local: Local{Server: ServerRunning, Role: pgstate.RolePrimary}, want: true},
 		{name: "a standby that streams", local: Local{Server: ServerRunning, Role: pgstate.RoleStandby, Streaming: true}, led: true},
 		{name: "a standby that is not streaming yet", local: Local{Server: ServerRunning, Role: pgstate.RoleStandby}, led: true, want: true},
+		{
+			name: "a standby that streams and has not caught up", led: true, want: true,
+			local: Local{Server: ServerRunning, Role: pgstate.RoleStandby, Streaming: true, Restarted: true},
+		},
 		{name: "a standby that never streams", local: Local{Server: ServerRunning, Role: pgstate.RoleStandby}, led: true, fromArchive: true},
 		{name: "an unresponsive server", local: Local{Server: ServerUnresponsive}, led: true, want: true},
 		{name: "a stopped server", local: Local{Server: ServerDown}, led: true},

@@ -132,6 +132,7 @@ func (l *life) customize(h *host) {
 	for _, statement := range []string{
 		"CREATE TABLESPACE space LOCATION '/srv/space'", "CREATE TABLE spaced TABLESPACE space AS SELECT 7 AS n",
 		"CREATE ROLE legacy LOGIN REPLICATION", "ALTER ROLE postgres PASSWORD 'own'", "ALTER SYSTEM SET work_mem = '7MB'",
+		"GRANT CONNECT ON DATABASE postgres TO PUBLIC", // PostgreSQL's default, which a server that init created lacks
 		"SELECT pg_reload_conf()",
 	} {
 		h.run(sql(statement))

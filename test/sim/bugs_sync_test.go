@@ -50,7 +50,7 @@ func syncBugs() []seededBug {
 			tune:  quorum(election.SyncQuorum, 1, 4),
 		},
 		{
-			bug: BugThawUnknown, from: 410, check: lost,
+			bug: BugThawUnknown, from: 725, check: lost,
 			kinds: []string{"cut pair", "cut from store one way", "cut pair", "isolate from members"},
 			tune:  then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter = 0.2 }),
 		},

@@ -2,6 +2,7 @@ package repo
 
 import (
 	"context"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,6 +38,38 @@ func TestPgBackRest_WaitsForLock(t *testing.T) {
 	if err := f.Tool.(*pgBackRest).runOnce(t.Context(), proc.Cmd{Args: []string{"expire"}}); !hasCode(err, codeLocked) {
 		t.Fatalf("expire during a backup: %v, want a lock error", err)
 	}
+	must(t, f.Init(t.Context())) // a backup does not block it
 	time.AfterFunc(time.Second, cancel)
 	must(t, f.Expire(t.Context(), ""))
+}
+
+func TestPgBackRest_ArchivesDuringInit(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, pgBackRestIn(pgtest.Dir(t)))
+	must(t, f.Init(t.Context()))
+	// stanza-create holds its locks while it connects, and this port never responds.
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	must(t, err)
+	defer func() { _ = listener.Close() }()
+	_, port, err := net.SplitHostPort(listener.Addr().String())
+	must(t, err)
+	local := f.local
+	local.ClientEnv = func(context.Context) ([]string, error) {
+		return []string{"PGHOST=127.0.0.1", "PGPORT=" + port}, nil
+	}
+	var initialization sync.WaitGroup
+	defer initialization.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	initialization.Go(func() {
+		if err := New(f.Tool.(*pgBackRest).settings, local).Init(ctx); ctx.Err() == nil {
+			t.Errorf("Init ended early: %v", err)
+			_ = listener.Close()
+		}
+	})
+	conn, err := listener.Accept()
+	must(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+
+	must(t, f.Check(t.Context()))
 }

@@ -266,24 +266,17 @@ func (p *pgBackRest) checkPermissions() error {
 // codeMismatch is pgBackRest's exit status for a stanza that describes another database system or version.
 const codeMismatch = 28
 
+// Init runs stanza-create with locks of its own. If the asynchronous archiver finds its lock taken when it starts, it
+// exits without a result, and archive_command waits for a minute. A running backup is not disturbed, because
+// stanza-create only verifies a complete stanza.
 func (p *pgBackRest) Init(ctx context.Context) error {
-	err := p.runConnected(ctx, proc.Cmd{Args: []string{"stanza-create"}})
-	if hasCode(err, codeLocked) && p.initialized(ctx) { // a long backup is running, and verifies the stanza itself
-		return nil
-	}
+	locks := filepath.Join(p.local.Dir, "init-lock")
+	err := p.runConnected(ctx, proc.Cmd{Args: []string{"stanza-create", "--lock-path=" + locks}})
 	if !hasCode(err, codeMismatch) {
 		return err
 	}
 	// stanza-upgrade would hand the stanza to any database, so it is left to the operator.
 	return fmt.Errorf("%w: %w", ErrOtherSystem, err)
-}
-
-// initialized reports whether every repository has the stanza.
-func (p *pgBackRest) initialized(ctx context.Context) bool {
-	return !slices.ContainsFunc(p.Repos(), func(name string) bool {
-		c, err := p.Catalog(ctx, name)
-		return IgnoreUnlistedWAL(err) != nil || c.SystemID == 0
-	})
 }
 
 func (p *pgBackRest) Check(ctx context.Context) error {

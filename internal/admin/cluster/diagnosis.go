@@ -548,7 +548,7 @@ func (d *diagnosis) etcdTolerance() (cause, remedy string) {
 	remedy = "add a host, and run there: " + joinCommand
 	for _, h := range d.hosts {
 		switch e := h.Etcd; {
-		case e == nil:
+		case e == nil, e.Learner && e.Name == "": // a server has no name until it starts
 			remedy = "to add a voter, run on " + h.Name + ": pgha-agent init --join"
 		case !e.Learner && e.ID != 0:
 			all++

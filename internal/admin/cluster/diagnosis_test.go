@@ -249,6 +249,21 @@ func TestDiagnose_Incidents(t *testing.T) {
 				s.Etcd[i].Healthy, s.Etcd[i].Rejected, s.Ports[s.Etcd[i].Endpoint] = false, port == Reached, port
 			}
 		}, "service_stopped", "the cluster waits for the setup of b and c"},
+		{"init has run on one host, which has only the addresses of the others", func(s *scene) {
+			s.State.Stale, s.State.Leader, s.State.Members = true, election.Leader{}, s.State.Members[:1]
+			s.Reports = s.Reports[:1]
+			s.Reports[0].Status.Role, s.Reports[0].Cluster.Serving = "uninitialized", false
+			for i, port := range []Reach{Reached, Refused, Refused} {
+				s.Etcd[i] = dcs.StoreMember{Endpoint: s.Etcd[i].Endpoint, Rejected: port == Reached}
+				s.Ports[s.Etcd[i].Endpoint] = port
+			}
+		}, "service_stopped", "printed on b.example and c.example."},
+		{"the etcd of a member has not started yet", func(s *scene) {
+			s.Etcd = append(s.Etcd[:2], dcs.StoreMember{ID: 3, Learner: true, PeerEndpoint: "c.example:2380"})
+		}, "service_stopped no_fault_tolerance", "the cluster waits for the setup of c |"},
+		{"the etcd of a new host has not started yet", func(s *scene) {
+			s.Etcd = append(s.Etcd, dcs.StoreMember{ID: 4, Learner: true, PeerEndpoint: "d.example:2380"})
+		}, "service_stopped", "the cluster waits for the setup of d.example |"},
 		{"an agent's port does not stop PostgreSQL", func(s *scene) {
 			s.agentFails("c", TimedOut)
 			s.server("c", election.StateCrashed)

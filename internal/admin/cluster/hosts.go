@@ -64,10 +64,10 @@ func (d *diagnosis) findHosts() {
 		return
 	}
 	for i, e := range d.Etcd {
-		address, _, _ := net.SplitHostPort(e.Endpoint)
+		address, _, _ := net.SplitHostPort(cmp.Or(e.Endpoint, e.PeerEndpoint)) // the first is unknown until it starts
 		h := cmp.Or(d.host(e.Name), d.host(address))
 		if h == nil || h.Etcd != nil {
-			h = &Host{Name: cmp.Or(e.Name, e.Endpoint, "a new host")}
+			h = &Host{Name: cmp.Or(e.Name, strings.TrimSuffix(e.Endpoint, ":2379"), address)}
 			h.etcdOnly = d.deployment != restapi.DeployedByInit || IsWitness(e.Name)
 			d.hosts = append(d.hosts, h)
 		}

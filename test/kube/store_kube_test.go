@@ -28,8 +28,15 @@ func (r *release) followQuickStart() {
 	r.runQuickStart("helm install", "--set image.tag=latest") // the tag on the nodes
 	r.runQuickStart("kubectl wait", "")
 	r.t.Log(r.runQuickStart("kubectl exec", ""))
-	if pods := r.pods(""); len(pods) != 3 {
+	pods := r.pods("")
+	if len(pods) != 3 {
 		r.t.Errorf("the release has %d pods", len(pods))
+	}
+	// The guide promises to survive the loss of a node. A mere preference usually spreads the pods too.
+	for _, pod := range pods {
+		if len(pod.Spec.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution) == 0 {
+			r.t.Errorf("%s may share a node with another member", pod.Name)
+		}
 	}
 	r.runQuickStart("helm test", "")
 	r.waitForQuorumMode()

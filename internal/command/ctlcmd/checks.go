@@ -107,7 +107,7 @@ func printReport(w io.Writer, r doctor.Report) {
 	if len(r.Failures) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\nIf a member's host failed now")
+	fmt.Fprintln(w, "\nIf one member failed now")
 	t := table{cols: []column{
 		{title: "Member", wrap: true},
 		{title: "Leader", wrap: true},

@@ -258,6 +258,13 @@ func TestDiagnose_Incidents(t *testing.T) {
 				s.Ports[s.Etcd[i].Endpoint] = port
 			}
 		}, "service_stopped", "printed on b.example and c.example."},
+		{"an agent has not registered during the bootstrap", func(s *scene) {
+			s.State.Members, s.Reports = s.State.Members[:2], s.Reports[:2]
+			s.State.Initialize.State = election.BootstrapRunning
+		}, "bootstrap_running", ""},
+		{"an agent has not registered after the bootstrap", func(s *scene) {
+			s.State.Members, s.Reports = s.State.Members[:2], s.Reports[:2]
+		}, "service_stopped", "pgha-agent is not running on c"},
 		{"the etcd of a member has not started yet", func(s *scene) {
 			s.Etcd = append(s.Etcd[:2], dcs.StoreMember{ID: 3, Learner: true, PeerEndpoint: "c.example:2380"})
 		}, "service_stopped no_fault_tolerance", "the cluster waits for the setup of c |"},

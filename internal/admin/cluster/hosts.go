@@ -176,6 +176,7 @@ func (d *diagnosis) inAgent(h *Host) {
 		d.addProbed(h, problem.Agent, problem.New(problem.LoginFailed, "could not log in to the agent: %s", r.Error).
 			WithEffect("the problems that it reports are not shown").
 			WithRemedy("%s", cmp.Or(r.Hint, "compare this client's certificates and passwords with the agent's")))
+	case d.State.Initialize.State != election.BootstrapDone: // the agents of a new cluster are still connecting to etcd
 	case r.Reach == 0 && !registered && !h.etcdOnly && h.Etcd != nil && h.Etcd.Healthy && !d.view.FromAgents:
 		// The agent's address is forgotten, but a running agent would have registered in the etcd on its own host.
 		d.addProbed(h, problem.Agent, problem.New(problem.ServiceStopped, ""))

@@ -103,10 +103,11 @@ save_progress() {
         END { for (line in passed) print line }' "$PGHA_TESTS" >"$RESULTS/progress/$stage.$hash"
 }
 
-# An interrupted stage has no result, unless one of its tests has already failed.
+# An interrupted stage has no result, unless one of its tests has already failed. An indented verdict is the log of
+# a test, which may expect it.
 interrupted() {
     if [ -e "${PGHA_TESTS:-}" ]; then
-        if grep -qsE '^ *(--- |verdict +)FAIL' "$log" || [ -n "$(failed_tests)" ]; then
+        if grep -qsE '^( *--- |verdict +)FAIL' "$log" || [ -n "$(failed_tests)" ]; then
             result=FAILED seconds=$((SECONDS - started)) record
         fi
         save_progress

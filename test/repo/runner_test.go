@@ -87,7 +87,8 @@ func TestReleaseCheck_RepeatsOnlyStagesWithChangedInputs(t *testing.T) {
 func TestReleaseCheck_ResumesAfterInterruption(t *testing.T) {
 	t.Parallel()
 	c := newCheckout(t, t.TempDir())
-	c.expect("echo 'kill -TERM 0' >hooks/b; setsid --wait tools/gate.sh release", false, "a")
+	const expected = `echo "    verdict  FAIL"` // in the log of a test that seeds a fault
+	c.expect("echo '"+expected+"; kill -TERM 0' >hooks/b; setsid --wait tools/gate.sh release", false, "a")
 	c.expect("tools/gate.sh release table", false, "")
 	c.expect("rm hooks/b; tools/gate.sh release", true, "b")
 	c.expect("tools/gate.sh release table", true, "")
@@ -97,9 +98,11 @@ func TestReleaseCheck_ResumesAfterInterruption(t *testing.T) {
 
 func TestReleaseCheck_InterruptionKeepsEarlierFailure(t *testing.T) {
 	t.Parallel()
-	c := newCheckout(t, t.TempDir())
-	c.expect("echo 'echo --- FAIL: TestLoss; kill -TERM 0' >hooks/b; setsid --wait tools/gate.sh release", false, "a")
-	c.expect("rm hooks/b; tools/gate.sh release", false, "b")
+	for _, failure := range []string{"--- FAIL: TestLoss", "verdict FAIL"} {
+		c := newCheckout(t, t.TempDir())
+		c.expect("echo 'echo "+failure+"; kill -TERM 0' >hooks/b; setsid --wait tools/gate.sh release", false, "a")
+		c.expect("rm hooks/b; tools/gate.sh release", false, "b")
+	}
 }
 
 func TestReleaseCheck_DiscardsPassIfInputsChangeMeanwhile(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -58,7 +59,7 @@ type Options struct {
 	Incarnation string
 	// Clock is the lease clock. If nil, CLOCK_BOOTTIME is used.
 	Clock func() election.Instant
-	// Reload rereads the local configuration file.
+	// Reload rereads the local configuration file. ReloadNow requires it.
 	Reload func() (*config.Config, error)
 	// Restorer, if set, performs point-in-time recovery.
 	Restorer interface {
@@ -105,7 +106,8 @@ type Agent struct {
 	declared       *declared
 	tasks          task.Runner
 	roleChanges    *history.Tracker
-	wasPaused      bool // at the previous decision
+	wasPaused      bool       // at the previous decision
+	reloading      sync.Mutex // keeps an earlier ReloadNow from overwriting a later one
 
 	published       atomic.Pointer[publication]
 	firstReplay     atomic.Pointer[replaySample]
@@ -263,9 +265,8 @@ func (a *Agent) Stop() {
 
 // ReloadNow rereads and applies the local configuration file. On error the previous configuration remains in effect.
 func (a *Agent) ReloadNow() error {
-	if a.opt.Reload == nil {
-		return errors.New("could not reload the configuration: this agent does not support reloading")
-	}
+	a.reloading.Lock()
+	defer a.reloading.Unlock()
 	c, err := a.opt.Reload()
 	if err != nil {
 		a.SetProblems("configuration file", problem.New(problem.ConfigFileInvalid,

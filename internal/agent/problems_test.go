@@ -2,7 +2,10 @@ package agent
 
 import (
 	"errors"
+	"runtime"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,6 +53,29 @@ func TestReportRESTReload_PublishesOnlyWorkingAddress(t *testing.T) {
 			t.Errorf("error %v: unexpected problem reported = %t", tc.fails, reported)
 		}
 	}
+}
+
+// An earlier reload may have read a password that a later one has replaced.
+func TestReloadNow_RunsOneAtATime(t *testing.T) {
+	a := newIdleAgent(t, Options{})
+	var running atomic.Int32
+	a.opt.Reload = func() (*config.Config, error) {
+		defer running.Add(-1)
+		if running.Add(1) > 1 {
+			t.Error("two reloads overlap")
+		}
+		runtime.Gosched()
+		return &config.Config{}, nil
+	}
+	var reloads sync.WaitGroup
+	for range 50 {
+		reloads.Go(func() {
+			if err := a.ReloadNow(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	reloads.Wait()
 }
 
 func TestReplayProgress_EstimatesFromCurrentStart(t *testing.T) {

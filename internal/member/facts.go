@@ -39,8 +39,9 @@ type Facts struct {
 	walMovedAt election.Instant
 	// failedUpstream is the last standby from which this one could not stream.
 	failedUpstream election.MemberSince
-	// AppliedConfig is the revision of the dynamic configuration in the server's files. Zero forces a rewrite.
+	// AppliedConfig is the revision of the dynamic configuration in the server's files, or zero after InvalidateConfig.
 	AppliedConfig int64
+	invalidated   bool // since the last applyConfig began
 	// unread is set while the server has not reloaded the written files. restartPending is set if some of the changes
 	// require a restart.
 	unread, restartPending bool
@@ -148,11 +149,11 @@ func (f *Facts) RequestStop(now election.Instant) {
 }
 
 // InvalidateConfig has the server's configuration files written again.
-func (f *Facts) InvalidateConfig() { f.AppliedConfig = 0 }
+func (f *Facts) InvalidateConfig() { f.AppliedConfig, f.invalidated = 0, true }
 
 // RequestReload has the server's configuration files written again, and reloaded even if they are unchanged.
 func (f *Facts) RequestReload() {
-	f.AppliedConfig = 0
+	f.InvalidateConfig()
 	f.unread = true
 }
 
@@ -167,9 +168,6 @@ func (f *Facts) ForgetResult(kind election.JobKind) { f.Results = f.Results.With
 
 // SetStopping starts or cancels a shutdown without recording a request.
 func (f *Facts) SetStopping(stopping bool) { f.stopping = stopping }
-
-// MarkUnread records that the server may not have loaded its configuration files.
-func (f *Facts) MarkUnread() { f.unread = true }
 
 // RecoverFreeze continues the freeze of the previous agent process.
 func (f *Facts) RecoverFreeze(z election.Freeze) { f.freeze = z }

@@ -95,10 +95,9 @@ func (cf *configFiles) setUpstream(ctx context.Context, v *election.View, up Ups
 
 // reload makes the server reload its configuration.
 func (cf *configFiles) reload(ctx context.Context) error {
+	cf.facts.unread = false // before the signal, which does not cover a change that is made meanwhile
 	err := cf.Fencer.reload(ctx)
-	if err == nil {
-		cf.facts.unread = false
-	}
+	cf.facts.unread = cf.facts.unread || err != nil
 	return err
 }
 
@@ -109,6 +108,7 @@ func (cf *configFiles) applyConfig(ctx context.Context, v *election.View) error 
 	if standby && !cf.facts.freeze.Recorded { // a restarted agent has loaded the upstream from before the freeze
 		up = cf.facts.Upstream
 	}
+	cf.facts.invalidated = false
 	changed, err := cf.writeFiles(v, standby, up)
 	if err != nil {
 		return err
@@ -121,7 +121,9 @@ func (cf *configFiles) applyConfig(ctx context.Context, v *election.View) error 
 			return err
 		}
 	}
-	cf.facts.AppliedConfig = v.Store.Cluster.ConfigRev
+	if !cf.facts.invalidated { // otherwise the files may already be outdated, for example by a rotated password
+		cf.facts.AppliedConfig = v.Store.Cluster.ConfigRev
+	}
 	cf.server.Applied(changed)
 	cf.ObserveSoon()
 	return nil

@@ -231,7 +231,7 @@ func (m *Member) Snapshot(
 	if back {
 		// the member key may be old too, and revision numbers will repeat
 		m.facts.keyStale = true
-		m.facts.AppliedConfig = 0
+		m.facts.InvalidateConfig()
 		if !m.facts.resigned() {
 			m.facts.unhealthy.resigned = election.Resignation{}
 		}

@@ -76,7 +76,7 @@ func (ob *observer) read(s *Observation, at election.Instant) {
 		ob.readFiles(s.Control, l)
 	}
 	if s.Relaxed {
-		ob.facts.AppliedConfig = 0
+		ob.facts.InvalidateConfig()
 	}
 }
 
@@ -94,7 +94,7 @@ func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at 
 	l.Walsenders, l.Streamed = ob.replicas.observe(o, at)
 	if o.Role == pgstate.RolePrimary {
 		if prev.Role == pgstate.RoleStandby {
-			ob.facts.AppliedConfig = 0 // the configuration files are still those of a standby
+			ob.facts.InvalidateConfig() // the configuration files are still those of a standby
 		}
 		if l.DataID == "" && l.Data == election.DataCluster {
 			l.DataID = prev.DataID // the data directory of a running primary is not replaced

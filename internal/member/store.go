@@ -71,7 +71,7 @@ func (sv *storeView) takeConfig(config []byte, before *election.Cluster, back, l
 	if k.OldConfig || !storeChanged && c.ConfigRev == before.ConfigRev {
 		return false
 	}
-	sv.facts.AppliedConfig = 0
+	sv.facts.InvalidateConfig()
 	return true
 }
 

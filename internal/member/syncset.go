@@ -122,7 +122,7 @@ func (ss *syncSet) endChange(setting pgstate.SyncSetting, copies []pgstate.Voter
 		ss.facts.sync.copies = copies
 	}
 	if err == nil && setting.Wait == 0 && !ss.facts.Managed() {
-		ss.facts.AppliedConfig = 0 // the user controls the setting again
+		ss.facts.InvalidateConfig() // the user controls the setting again
 	}
 }
 

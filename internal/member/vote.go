@@ -223,7 +223,7 @@ func (vt *voter) endFreeze(v *election.View) {
 			return fmt.Errorf("could not re-enable restore_command after the failover: %w", err)
 		}
 		vt.facts.freeze = election.Freeze{Votes: vt.facts.freeze.Votes}
-		vt.facts.AppliedConfig = 0 // rewrite the files with restore_command
+		vt.facts.InvalidateConfig() // rewrite the files with restore_command
 		return nil
 	})
 }

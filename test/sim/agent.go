@@ -104,7 +104,7 @@ func newAgent(n *node) *agent {
 	a.Upstream = n.kept
 	a.Known.Cluster.LeaderEpoch, a.Known.Revision = n.leaderEpoch, n.leaderEpoch.ModRevision
 	a.Known.KeyAtStop = n.keyAtStop
-	a.MarkUnread() // the previous agent may have crashed between writing the files and the reload
+	a.RequestReload() // the previous agent may have crashed between writing the files and the reload
 	if rec := n.freezeRecord; rec != nil && !a.w.bug(BugForgetFreeze) {
 		since := rec.Since
 		if n.freezeBoot != n.boots {

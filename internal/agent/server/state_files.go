@@ -237,7 +237,7 @@ func (s *Server) Restore(c *config.Config) error {
 		err = errors.Join(err, LoadState(stateDir, membersFile, &f.saved.members))
 	}
 	// The previous agent may have died between writing the files and reloading the server.
-	f.MarkUnread()
+	f.RequestReload()
 	f.loadFreeze(s.pg, s.Log)
 	return err
 }

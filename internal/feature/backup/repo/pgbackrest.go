@@ -127,8 +127,7 @@ func (p *pgBackRest) configuration() []byte {
 const (
 	// codeLocked is pgBackRest's exit status for a lock that another of its processes holds. It has then done no work.
 	codeLocked = 50
-	// lockTimeout covers the short commands: stanza-create, an asynchronous archive-push, or the workers of a killed
-	// agent.
+	// lockTimeout covers the short commands, such as an asynchronous archive-push, and the workers of a killed agent.
 	lockTimeout = 15 * time.Second
 	lockRetry   = 250 * time.Millisecond
 )

@@ -41,7 +41,7 @@ type Facts struct {
 	failedUpstream election.MemberSince
 	// AppliedConfig is the revision of the dynamic configuration in the server's files, or zero after InvalidateConfig.
 	AppliedConfig int64
-	invalidated   bool // since the last applyConfig began
+	invalidated   bool // since the view of the running or next applyConfig was taken
 	// unread is set while the server has not reloaded the written files. restartPending is set if some of the changes
 	// require a restart.
 	unread, restartPending bool

@@ -108,7 +108,6 @@ func (cf *configFiles) applyConfig(ctx context.Context, v *election.View) error 
 	if standby && !cf.facts.freeze.Recorded { // a restarted agent has loaded the upstream from before the freeze
 		up = cf.facts.Upstream
 	}
-	cf.facts.invalidated = false
 	changed, err := cf.writeFiles(v, standby, up)
 	if err != nil {
 		return err

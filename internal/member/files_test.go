@@ -2,69 +2,84 @@ package member
 
 import (
 	"context"
+	"errors"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pgha/pgha/internal/election"
 )
 
-// interruptedHost calls the callbacks in during while the files are written or reloaded, and counts the reloads.
-type interruptedHost struct {
+// applyingHost only applies the configuration. It calls the callbacks in during, and counts writes and reloads.
+type applyingHost struct {
 	*host
-	reloads int
+	decisionLog
+	writes, reloads int
 }
 
-func (h *interruptedHost) Configure(*election.View, bool, Upstream) (Changed, error) {
-	return Changed{Files: h.reloads == 0}, h.work("configure")
+func (h *applyingHost) Decided(v *election.View, p *election.Plan) {
+	if *p = (election.Plan{}); v.Local.ConfigRev != v.Store.Cluster.ConfigRev {
+		p.Actions = []election.Action{election.ApplyConfig{}}
+	}
+	_ = h.work("decide")
 }
 
-func (h *interruptedHost) Signal(context.Context, syscall.Signal) error {
+func (h *applyingHost) Configure(*election.View, bool, Upstream) (Changed, error) {
+	h.writes++
+	return Changed{Files: h.writes == 1}, h.work("configure")
+}
+
+func (h *applyingHost) Signal(context.Context, syscall.Signal) error {
 	h.reloads++
 	return h.work("reload")
 }
 
-func (h *interruptedHost) Applied(Changed) {}
+func (h *applyingHost) Applied(Changed) {}
 
 // A password can be rotated, for example, just after its file was written for another change.
 func TestApplyConfig_KeepsRequestMadeMeanwhile(t *testing.T) {
 	for _, tt := range []struct {
-		name, during string
-		request      func(*Facts)
-		reloads      int
+		name, during    string
+		request         func(*Facts)
+		writes, reloads int
 	}{
-		{"rewrite while writing", "configure", (*Facts).InvalidateConfig, 1},
-		{"rewrite while reloading", "reload", (*Facts).InvalidateConfig, 1},
-		{"reload while writing", "configure", (*Facts).RequestReload, 1},
-		{"reload while reloading", "reload", (*Facts).RequestReload, 2},
+		{"no request", "", nil, 1, 1},
+		{"rewrite while deciding", "decide", (*Facts).InvalidateConfig, 2, 1},
+		{"rewrite while writing", "configure", (*Facts).InvalidateConfig, 2, 1},
+		{"rewrite while reloading", "reload", (*Facts).InvalidateConfig, 2, 1},
+		{"reload while writing", "configure", (*Facts).RequestReload, 2, 1},
+		{"reload while reloading", "reload", (*Facts).RequestReload, 2, 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			m, base := onHost(t)
-			h := &interruptedHost{host: base}
-			m.server.impl = h
-			m.Fencer.Connected(h, h.fence())
-			v := &election.View{Local: m.facts.Local}
-			v.Store.Cluster.ConfigRev = 7
-			apply := func() int64 {
-				m.mu.Lock()
-				defer m.mu.Unlock()
-				if err := m.files.applyConfig(t.Context(), v); err != nil {
+			synctest.Test(t, func(t *testing.T) {
+				m, base := onHost(t)
+				h := &applyingHost{host: base}
+				m.server.impl, m.hooks.impl = h, h
+				m.Fencer.Connected(h, h.fence())
+				m.facts.Known.Cluster.ConfigRev = 7
+				requested := false
+				h.during[tt.during] = func() {
+					m.locked(func() {
+						if !requested {
+							requested = true
+							tt.request(m.facts)
+						}
+					})
+				}
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				if err := m.Decide(ctx); !errors.Is(err, context.DeadlineExceeded) {
 					t.Fatal(err)
 				}
-				return m.facts.AppliedConfig
-			}
-
-			h.during[tt.during] = func() {
-				m.mu.Lock()
-				defer m.mu.Unlock()
-				tt.request(m.facts)
-			}
-			if applied := apply(); applied != 0 {
-				t.Errorf("the request is lost: revision %d counts as applied", applied)
-			}
-			clear(h.during)
-			if applied := apply(); applied != 7 || h.reloads != tt.reloads {
-				t.Errorf("got revision %d after %d reloads, want 7 after %d", applied, h.reloads, tt.reloads)
-			}
+				synctest.Wait()
+				// A decision that overlaps the end of a write repeats it.
+				if m.facts.AppliedConfig != 7 || h.writes < tt.writes || h.reloads != tt.reloads {
+					t.Errorf("got revision %d after %d writes and %d reloads, want 7 after at least %d and %d",
+						m.facts.AppliedConfig, h.writes, h.reloads, tt.writes, tt.reloads)
+				}
+			})
 		})
 	}
 }

@@ -326,6 +326,7 @@ func (m *Member) Decide(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for ctx.Err() == nil {
+		m.facts.invalidated = m.facts.invalidated && m.steps.apply.busy
 		v := m.now()
 		p := m.hooks.decide(v)
 		m.syncSet.admitStandbys(v)

@@ -130,11 +130,11 @@ func (sa *starter) launch(ctx context.Context, spec fencer.StartSpec) error {
 	if err != nil {
 		return err
 	}
+	sa.facts.unread = false // the server reads the current files, but may miss a change that is made meanwhile
 	if err := sa.Fencer.start(ctx, spec); err != nil {
+		sa.facts.unread = true
 		return fmt.Errorf("could not start PostgreSQL: %w", err)
 	}
-	// The server has read the current files.
-	sa.facts.unread = false
 	sa.facts.restartPending = false
 	accepts, err := sa.awaitAccepting(ctx, sa.rt.Now()+startTimeout)
 	if err == nil && !accepts {

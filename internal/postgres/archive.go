@@ -243,20 +243,17 @@ func (ar *Archive) readyToArchive() (names []string, err error) {
 // Unarchived returns the completed WAL files that a stopped primary has not archived.
 func (ar *Archive) Unarchived() ([]string, error) {
 	names, err := ar.readyToArchive()
-	if err != nil {
-		return nil, fmt.Errorf("could not list unarchived WAL: %w", err)
-	}
-	if len(names) == 0 {
-		return nil, nil
+	if err != nil || len(names) == 0 {
+		return nil, err
 	}
 	c, err := ar.Data.Control()
 	if err != nil {
-		return nil, fmt.Errorf("could not list unarchived WAL: %w", err)
+		return nil, err
 	}
 	if c.State != wal.ShutDown && c.State != wal.ShuttingDown && c.State != wal.InProduction {
 		return nil, nil // on a standby, these status files came with the base backup or are obsolete
 	}
-	return names, nil
+	return slices.DeleteFunc(names, ar.superseded(c.Timeline, pgstate.LSN(c.WALSegmentSize))), nil
 }
 
 // ArchiveRemaining runs archive_command for those files from Unarchived that precede the fork in d. Archiving diverged
@@ -369,6 +366,7 @@ func (ar *Archive) ArchiveAll(ctx context.Context, last bool) error {
 		}
 	}
 	names, err := ar.readyToArchive()
+	names = slices.DeleteFunc(names, ar.superseded(c.Timeline, pgstate.LSN(c.WALSegmentSize)))
 	for i := 0; err == nil && i < len(names); i++ {
 		err = ar.archiveFile(ctx, command, names[i])
 	}
@@ -403,18 +401,8 @@ func (ar *Archive) ArchiveOwed(ctx context.Context) error {
 	return ar.archiveFile(ctx, command, name)
 }
 
-// archiveFile archives one file and marks it as done, as the archiver would.
-func (ar *Archive) archiveFile(ctx context.Context, command, name string) error {
-	err := ar.archive(ctx, command, name)
-	if err == nil {
-		status := ar.statusPath(name)
-		err = os.Rename(status+readySuffix, status+doneSuffix)
-	}
-	return err
-}
-
-// archive runs an archive_command for one file, with retries.
-func (ar *Archive) archive(ctx context.Context, command, name string) (err error) {
+// archiveFile archives one file, with retries, and marks it as done, as the archiver would.
+func (ar *Archive) archiveFile(ctx context.Context, command, name string) (err error) {
 	for try := range archiveTries {
 		if try > 0 {
 			if err := wait.For(ctx, archivePause); err != nil {
@@ -422,7 +410,7 @@ func (ar *Archive) archive(ctx context.Context, command, name string) (err error
 			}
 		}
 		if err = ar.archiveOnce(ctx, command, name); err == nil {
-			return nil
+			return ar.markDone(name)
 		}
 	}
 	return fmt.Errorf("%s: %w", name, err)

@@ -46,9 +46,20 @@ func (ar *Archive) archivesAsPrimaryOnly(ctx context.Context) (on bool, err erro
 	return on, err
 }
 
-// OldestUnarchived returns the start of the oldest segment that a primary has not archived. flushed is a WAL position
-// that was observed before the call. The result is zero unless archive_mode is on.
-func (ar *Archive) OldestUnarchived(ctx context.Context, flushed pgstate.LSN) (pgstate.LSN, error) {
+// superseded returns a test for segments that end after their timeline does, which no recovery of tl reads. A standby
+// can keep one that it has preallocated and never written, and PostgreSQL queues it after a promotion.
+func (ar *Archive) superseded(tl pgstate.Timeline, size pgstate.LSN) func(name string) bool {
+	h, _ := ar.wal.TimelineHistory(tl) // without a history, every file is needed
+	return func(name string) bool {
+		owner, n, ok := wal.ParseFileName(name, size)
+		i := slices.IndexFunc(h, func(e pgstate.HistoryEntry) bool { return e.Timeline == owner })
+		return ok && i >= 0 && h[i].Switch < (n+1)*size
+	}
+}
+
+// OldestUnarchived returns the start of the oldest segment that a primary on timeline tl has not archived. end is a
+// flushed WAL position that was observed before the call. The result is zero unless archive_mode is on.
+func (ar *Archive) OldestUnarchived(ctx context.Context, tl pgstate.Timeline, end pgstate.LSN) (pgstate.LSN, error) {
 	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return 0, err
 	}
@@ -58,13 +69,20 @@ func (ar *Archive) OldestUnarchived(ctx context.Context, flushed pgstate.LSN) (p
 		return 0, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
 	size := pgstate.LSN(c.WALSegmentSize)
-	oldest := flushed / size
-	for _, name := range names {
+	oldest := end / size
+	for _, name := range slices.DeleteFunc(names, ar.superseded(tl, size)) {
 		if _, n, ok := wal.ParseFileName(name, size); ok {
 			oldest = min(oldest, n)
 		}
 	}
 	return oldest * size, nil
+}
+
+// position returns the role of the running server and the end of its WAL.
+func (ar *Archive) position(ctx context.Context) (pgstate.Role, Position, error) {
+	o, err1 := ar.status.Observe(ctx)
+	p, err2 := ar.wal.positionOf(o)
+	return o.Role, p, cmp.Or(err1, err2)
 }
 
 // Inherited is the range of WAL whose archiving a server has taken over. From is later than requested if pg_wal no
@@ -78,15 +96,11 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from pgstate.LSN) (Inhe
 	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return Inherited{}, err
 	}
-	o, err := ar.status.Observe(ctx)
+	role, p, err := ar.position(ctx)
 	if err != nil {
 		return Inherited{}, err
 	}
-	p, err := ar.wal.positionOf(o)
-	if err != nil {
-		return Inherited{}, err
-	}
-	if h := wal.Effective(p.History); o.Role == pgstate.RolePrimary && len(h) > 0 {
+	if h := wal.Effective(p.History); role == pgstate.RolePrimary && len(h) > 0 {
 		last := len(h) - 1
 		p = Position{Timeline: h[last].Timeline, LSN: h[last].Switch, History: h[:last]}
 	}
@@ -108,12 +122,13 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from pgstate.LSN) (Inhe
 		}
 		names = append(names, name)
 	}
-	if o.Role == pgstate.RoleStandby {
+	if role == pgstate.RoleStandby {
 		names = append(names, ar.inheritHistories(wal.RecordedSpans(p.Timeline, p.History), from)...)
 	}
-	if len(names) > 0 {
-		ar.log.Info("archiving WAL that the former primary may not have archived", zap.Int("files", len(names)))
+	if len(names) == 0 {
+		return got, nil
 	}
+	ar.log.Info("archiving WAL that the former primary may not have archived", zap.Int("files", len(names)))
 	return got, ar.markReady(names)
 }
 
@@ -142,9 +157,6 @@ func (ar *Archive) QueueHistory(tl pgstate.Timeline) error {
 }
 
 func (ar *Archive) markReady(names []string) error {
-	if len(names) == 0 {
-		return nil
-	}
 	for _, name := range names {
 		status := ar.statusPath(name)
 		// readyFor measures the wait from this time. If it cannot be set, the rename fails too or the wait seems
@@ -174,7 +186,7 @@ type Unblocked struct {
 // Many commands refuse any existing file, and a standby's copy of a segment can differ in its unused bytes.
 //
 // A file is skipped if restore, which may be empty, can fetch it. Otherwise it is skipped only if archive_command keeps
-// failing for it while it succeeds for other files.
+// failing for it while it succeeds for other files, or if it is not part of the history of current.
 func (ar *Archive) UnblockArchiver(ctx context.Context, current pgstate.Timeline, restore string) (Unblocked, error) {
 	out := Unblocked{Kept: ar.Data.StatePath("torn_wal")}
 	own := fmt.Sprintf("%08X", uint32(current))
@@ -186,6 +198,10 @@ func (ar *Archive) UnblockArchiver(ctx context.Context, current pgstate.Timeline
 	inherited = slices.DeleteFunc(inherited, func(name string) bool { return name >= own })
 	if err != nil {
 		return out, err
+	}
+	if i := slices.IndexFunc(inherited, ar.superseded(current, pgstate.LSN(a.Segment))); i >= 0 {
+		ar.log.Info("skipped a WAL file that a later timeline has superseded", zap.String("file", inherited[i]))
+		return Unblocked{Progress: true}, ar.markDone(inherited[i])
 	}
 	for _, name := range slices.Concat([]string{a.File}, inherited) { // the archiver takes history files first
 		if restore == "" || !ar.isReady(name) {
@@ -316,12 +332,8 @@ func (ar *Archive) ArchiveLeftovers(ctx context.Context, archived Inherited) err
 	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return err
 	}
-	o, err := ar.status.Observe(ctx)
-	if err != nil || o.Role != pgstate.RoleStandby {
-		return err
-	}
-	p, err := ar.wal.positionOf(o)
-	if err != nil {
+	role, p, err := ar.position(ctx)
+	if err != nil || role != pgstate.RoleStandby {
 		return err
 	}
 	r, err := ar.wal.readWAL(p.Timeline, p.History)
@@ -349,11 +361,7 @@ func (ar *Archive) ArchiveLeftovers(ctx context.Context, archived Inherited) err
 // archive has them all. Both positions are segment boundaries in the history of the running server. After an error,
 // the result is to.
 func (ar *Archive) MissingUntil(ctx context.Context, restore string, from, to pgstate.LSN) (pgstate.LSN, error) {
-	o, err := ar.status.Observe(ctx)
-	if err != nil {
-		return to, err
-	}
-	p, err := ar.wal.positionOf(o)
+	_, p, err := ar.position(ctx)
 	if err != nil {
 		return to, err
 	}
@@ -381,8 +389,7 @@ var (
 )
 
 // CanFollowArchive explains why a standby that has replayed timeline tl up to replayed gets no further with the command
-// restore. It returns nil if the source seems to be idle. PostgreSQL treats all of
-// these cases alike, and retries forever.
+// restore. It returns nil if the source seems to be idle. PostgreSQL retries forever in all of these cases.
 func (ar *Archive) CanFollowArchive(
 	ctx context.Context, restore string, tl pgstate.Timeline, replayed pgstate.LSN,
 ) error {

@@ -57,7 +57,7 @@ func TestInheritArchiving_SkipsFileThatArchiveHas(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a, b, archive, waiting := unarchivedPair(t)
-			from, err := a.Archive.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+			from, err := a.Archive.OldestUnarchived(t.Context(), 1, a.observe().FlushLSN)
 			a.must(err)
 			a.pm.Crash()
 			if got, err := b.Archive.InheritArchiving(t.Context(), from); err != nil || got.From != from || got.To != from+3<<20 {
@@ -116,10 +116,98 @@ func TestUnblockArchiver_SkipsNothingWhileArchiveIsDown(t *testing.T) {
 	}
 }
 
+// A standby keeps the preallocated segment that follows the end of a timeline, and queues it after a later promotion.
+// The archive may have another member's copy, or refuse the content as pgBackRest does.
+func TestUnblockArchiver_IgnoresSegmentAfterEndOfTimeline(t *testing.T) {
+	t.Parallel()
+	a, archive := newPrimary(t, "a"), pgtest.Dir(t)
+	b, c := newStandby(t, "b", a), newStandby(t, "c", a)
+	a.sql("ALTER SYSTEM SET autovacuum = off") // nothing may write after the last switch
+	a.pm.Reload()
+	c.sql("ALTER SYSTEM SET wal_keep_size = 0")
+	c.pm.Reload()
+	for range 4 {
+		a.fillSegment()
+	}
+	a.sql("CHECKPOINT")
+	b.waitStreaming(a)
+	c.waitStreaming(a)
+	c.sql("CHECKPOINT") // recycles segments
+	resume := a.stopProcess("backend_type = 'background writer'")
+	a.fillSegment()
+	atBoundary := func(o Observation) bool { return o.ReplayLSN%(1<<20) == 0 }
+	end := b.waitFor("replays the switch", atBoundary).ReplayLSN
+	c.waitFor("replays the switch", atBoundary)
+	c.pm.Stop()
+	a.pm.Crash()
+	resume()
+	b.promote()
+
+	unused := filepath.Base(c.walFile(1, end))
+	src, p := b.source(), c.parameters()
+	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("test %%f != %s && cp %%p %s/%%f", unused, archive)
+	c.standby(ConfigSpec{Parameters: p, Upstream: &src})
+	c.launch()
+	b.fillSegment()
+	c.waitStreaming(b)
+	c.promote()
+	c.sql("CHECKPOINT")
+	pgtest.Wait(t, "the archiver fails", func() (bool, string) {
+		c.pm.Reload()
+		file := c.sql("SELECT coalesce(last_failed_wal, '') FROM pg_stat_archiver")
+		return file == unused, file
+	})
+	began := c.observe().FlushLSN >> 20 << 20
+	own := c.sql("SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
+	c.fillSegment()
+
+	if names, err := c.Archive.Unarchived(); err != nil || slices.Contains(names, unused) || !slices.Contains(names, own) {
+		t.Errorf("unarchived: %v, %v", names, err)
+	}
+	if at, err := c.Archive.OldestUnarchived(t.Context(), 3, c.observe().FlushLSN); err != nil || at < began {
+		t.Errorf("the oldest unarchived WAL is at %s, before %s: %v", at, began, err)
+	}
+	c.waitArchived(archive, []string{own}, func() {
+		result, err := c.Archive.UnblockArchiver(t.Context(), 3, "cp "+archive+"/%f %p")
+		if err != nil || len(result.Refused) > 0 {
+			t.Fatalf("%+v, %v", result, err)
+		}
+		c.pm.Reload()
+	})
+
+	c.pm.Stop()
+	c.must(c.Archive.markReady([]string{unused})) // as if the shutdown checkpoint had queued it
+	c.must(c.Archive.ArchiveAll(t.Context(), false))
+}
+
+func TestSuperseded_KeepsWhatRecoveryReads(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, "a")
+	n.must(os.MkdirAll(n.Data.Path("pg_wal"), 0o700))
+	n.plantHistory(4, "1\t0/300000\tat a boundary\n3\t0/500028\twithin a segment\n")
+	for name, want := range map[string]bool{
+		"000000010000000000000002":         false,
+		"000000010000000000000003":         true,
+		"000000020000000000000009":         false, // the history does not say where it ends
+		"000000030000000000000004":         false,
+		"000000030000000000000005":         true,
+		"000000030000000000000005.partial": false,
+		"000000040000000000000005":         false,
+		"00000003.history":                 false,
+	} {
+		if got := n.Archive.superseded(4, 1<<20)(name); got != want {
+			t.Errorf("%s: got %t, want %t", name, got, want)
+		}
+		if n.Archive.superseded(5, 1<<20)(name) {
+			t.Errorf("%s is superseded although there is no history", name)
+		}
+	}
+}
+
 func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
 	t.Parallel()
 	a, b, archive, waiting := unarchivedPair(t)
-	from, err := a.Archive.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+	from, err := a.Archive.OldestUnarchived(t.Context(), 1, a.observe().FlushLSN)
 	a.must(err)
 	a.pm.Stop()
 	b.promote()
@@ -159,7 +247,7 @@ func TestArchiver_InspectsOnlyHandWrittenCommands(t *testing.T) {
 func TestMissingUntil_ChecksEverySegmentOfTheFormerTimeline(t *testing.T) {
 	t.Parallel()
 	a, b, archive, waiting := unarchivedPair(t)
-	from, err := a.Archive.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+	from, err := a.Archive.OldestUnarchived(t.Context(), 1, a.observe().FlushLSN)
 	a.must(err)
 	a.pm.Crash()
 	b.promote()

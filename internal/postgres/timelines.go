@@ -230,7 +230,7 @@ func (t *Timelines) ArchiveReserved(ctx context.Context, restore string) error {
 			// Barman requires an entry in each history file. No server can follow a timeline that forked at 0/1.
 			text := fmt.Sprintf("%s%d\t0/1\treserved\n", reservedText, tl-1)
 			if err = t.Data.WriteFile(t.historyPath(tl), []byte(text), t.Data.FileMode()); err == nil {
-				err = t.archive.archive(ctx, command, name)
+				err = t.archive.archiveFile(ctx, command, name)
 			}
 		}
 		if err == nil {

@@ -328,14 +328,13 @@ func (s *Server) inherit(ctx context.Context, from pgstate.LSN) postgres.Inherit
 
 // archivePositionWork finds the oldest WAL that the leader has not archived.
 func (s *Server) archivePositionWork(v *election.View) task.Work {
-	flushed := v.Local.LSN
-	timeline := v.Local.Timeline
+	flushed, timeline := v.Local.LSN, v.Local.Timeline
 	epoch := v.Store.Cluster.LeaderEpoch.Epoch
 	if flushed == 0 || v.Job.Kind != election.JobNone {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		at, err := s.pg.Archive.OldestUnarchived(ctx, flushed)
+		at, err := s.pg.Archive.OldestUnarchived(ctx, timeline, flushed)
 		if err != nil {
 			return err
 		}

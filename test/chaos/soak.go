@@ -170,6 +170,8 @@ func (s *runner) round(ctx context.Context, kinds []kind, jobs ...*job) error {
 	st := step{number: len(s.records) + 1, command: -1}
 	if len(kinds) > 0 {
 		st = plan{seed: s.o.seed, ttl: s.o.ttl, kinds: kinds}.soakStep(st.number)
+	} else {
+		s.awaitAbandonedTransactions(ctx)
 	}
 	st.jobs = jobs
 	if err := s.step(ctx, st); err != nil {

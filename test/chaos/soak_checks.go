@@ -66,6 +66,27 @@ func (s *runner) awaitWhole(ctx context.Context) {
 	}
 }
 
+// awaitAbandonedTransactions waits for the transactions of clients that gave up during a network fault. TCP can take a
+// minute to report that, and until then an operation is right to refuse because it cannot pause the pooler.
+func (s *runner) awaitAbandonedTransactions(ctx context.Context) {
+	const query = `SELECT string_agg(pid::text, ', ') FROM pg_stat_activity WHERE usename = 'app' AND state <> 'idle'
+		AND wait_event = 'ClientRead' AND state_change < now() - interval '1 second'`
+	err := s.eventually(ctx, 2*s.o.heal, func(ctx context.Context) error {
+		primary, err := s.c.WaitPrimary(ctx, commandTimeout)
+		if err != nil {
+			return err
+		}
+		pids, err := primary.SQL(ctx, query)
+		if err == nil && pids != "" {
+			err = fmt.Errorf("sessions %s are in a transaction", pids)
+		}
+		return err
+	})
+	if err != nil {
+		s.logf("  abandoned transactions may remain: %v", err) // the operation shows whether they do harm
+	}
+}
+
 // restoreNetworkFence is the only help that the cluster gets. An agent deliberately lacks the privileges to replace the
 // network fence after both fencer processes were killed (decision 0010), and must be restarted.
 func (s *runner) restoreNetworkFence(ctx context.Context, st step) error {

@@ -17,7 +17,7 @@ type StallKind uint8
 // Kinds of stall.
 const (
 	StallNone    StallKind = iota
-	StallDisk              // a process waits for a disk that completes no requests
+	StallDisk              // a process waits for a disk that completes no writes
 	StallProcess           // a process neither runs nor waits for a disk, so it can be killed and restarted
 )
 
@@ -180,7 +180,7 @@ const (
 )
 
 // StallDetector judges a primary by progress, not by latency. There is a stall if commits are waiting or a session
-// cannot be opened, a process on their path has not run at all, and the disk for which it waits has completed nothing.
+// cannot be opened, a process on their path has not run at all, and the disk for which it waits has completed no write.
 // Overload, a slow disk and a long checkpoint keep some of that moving. Waits for the locks of SQL are not on the path.
 type StallDetector struct {
 	Kernel KernelCounters
@@ -271,7 +271,7 @@ func (d *StallDetector) Check(s StallSigns) (c StallCheck) {
 	}
 	if d.clock == 0 || s.Postmaster != d.postmaster {
 		*d = StallDetector{Kernel: d.Kernel, postmaster: s.Postmaster, checkedAt: s.Now - 1}
-		d.Kernel.Disks(s.Postmaster) // finds the devices while they work
+		d.Kernel.Disks(s.Postmaster, false) // finds the devices while they work
 	}
 	previous := d.checkedAt
 	d.clock += min(s.Now-previous, stallSuspicion)
@@ -279,7 +279,7 @@ func (d *StallDetector) Check(s StallSigns) (c StallCheck) {
 	d.earlier, d.processes = d.processes, nil
 	if s.Down { // a disk can keep the agent from restarting the server, or from noticing that it is down
 		tested := d.diskTests.update(s.DiskTests, d.clock)
-		data, wal := d.diskProgress()
+		data, wal := d.diskProgress(false)
 		c.add(d.stall(StallDisk, max(tested, data, wal), s.Now, "the restart is waiting for a disk"))
 		return c
 	}
@@ -325,7 +325,7 @@ func (d *StallDetector) checkCommits(c *StallCheck) {
 	// Other sessions go on reading during a hang. Their I/O does not explain a wait that has lasted without any.
 	unrelated := since == d.hungSince && !d.path.WAL && p.state != 'D'
 	if d.path.IO && !unrelated {
-		data, wal := d.diskProgress()
+		data, wal := d.diskProgress(!d.path.WAL && d.clock-since >= stallSuspicion) // a test would hide a hung write
 		if d.path.WAL {
 			c.add(d.stall(StallDisk, max(since, wal), d.pathAt, "commits are waiting for the WAL's disk"))
 		} else {
@@ -373,7 +373,7 @@ func (d *StallDetector) checkSenders(c *StallCheck, wait int) {
 		c.Resume = stopped
 	}
 	if onDisk {
-		data, wal := d.diskProgress()
+		data, wal := d.diskProgress(d.clock-since >= stallSuspicion)
 		stall = d.stall(StallDisk, max(since, data, wal), d.pathAt, "WAL senders are waiting for a disk")
 	}
 	c.add(stall)
@@ -392,7 +392,7 @@ func (d *StallDetector) checkNewSessions(c *StallCheck, opened time.Duration, ac
 	switch {
 	case p.pid == 0:
 	case p.state == 'D':
-		data, wal := d.diskProgress()
+		data, wal := d.diskProgress(d.clock-since >= stallSuspicion)
 		c.add(d.stall(StallDisk, max(since, data, wal), d.checkedAt, "new sessions are waiting for a disk"))
 	case accepted:
 		c.add(d.stall(StallProcess, since, d.checkedAt, "new sessions are waiting for a hung process"))
@@ -428,10 +428,10 @@ func (d *StallDetector) longestBlocked(pids []int, haveWork bool) (longest block
 	return longest
 }
 
-// diskProgress returns when the two devices last completed a request.
-func (d *StallDetector) diskProgress() (data, wal time.Duration) {
-	dataRequests, walRequests := d.Kernel.Disks(d.postmaster)
-	return d.data.update(dataRequests, d.clock), d.wal.update(walRequests, d.clock)
+// diskProgress returns when the two devices last completed a write. test lets a disk that only reads prove that it can.
+func (d *StallDetector) diskProgress(test bool) (data, wal time.Duration) {
+	dataWrites, walWrites := d.Kernel.Disks(d.postmaster, test)
+	return d.data.update(dataWrites, d.clock), d.wal.update(walWrites, d.clock)
 }
 
 // StallSigns is what is known about the leader's server at one check for progress.
@@ -460,8 +460,8 @@ type KernelCounters interface {
 	Schedule(pid int) pgstate.Schedule
 	// Children returns the processes that the postmaster has started, usually the newest last.
 	Children(postmaster int) []int
-	// Disks returns values that change when the devices of the data and of the WAL complete a request.
-	Disks(postmaster int) (data, wal string)
+	// Disks returns values that change when the devices of the data and of the WAL complete a write. See diskProgress.
+	Disks(postmaster int, test bool) (data, wal string)
 }
 
 // DiskTests is a series of test writes on this member's disks. The zero value means that no test is running.
@@ -482,8 +482,7 @@ func (t DiskTests) With(count int, now Instant) DiskTests {
 		}
 		t.Last = now
 	}
-	t.Running = true
-	t.Count = count
+	t.Running, t.Count = true, count
 	return t
 }
 

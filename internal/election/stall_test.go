@@ -16,6 +16,7 @@ type scriptedHost struct {
 	data, wal         int
 	diskTests         int
 	canCommit         bool
+	onlyReads         bool // the disk works, and has no writes except for tests
 	loginsHang        bool // but only if the detector tries one
 }
 
@@ -37,7 +38,11 @@ func (h *scriptedHost) check(d *StallDetector, s StallSigns) StallCheck {
 
 func (h *scriptedHost) Children(int) []int { return []int{2} }
 
-func (h *scriptedHost) Disks(int) (data, wal string) {
+func (h *scriptedHost) Disks(_ int, test bool) (data, wal string) {
+	if test && h.onlyReads {
+		h.data++
+		h.wal++
+	}
 	return strconv.Itoa(h.data), strconv.Itoa(h.wal)
 }
 
@@ -70,6 +75,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 		h.signs.SilentFor = time.Second
 		h.session = pgstate.SessionEvidence{Completed: h.session.Completed + 1, Path: h.signs.Path, Outdated: true}
 	}
+	onlyReads := func(h *scriptedHost) { h.onlyReads = true }
 	nothing := func(*scriptedHost) {}
 	for name, tc := range map[string]struct {
 		start, eachCheck func(*scriptedHost)
@@ -107,6 +113,10 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 		"another sender suffices":   {senders('t', 1, working, child), nothing, StallNone},
 		"both senders are needed":   {senders('t', 2, working, child), nothing, StallProcess},
 		"long checkpoint":           {childWaits, func(h *scriptedHost) { h.data++ }, StallNone},
+		"slow reads in a commit":    {waitsForData, onlyReads, StallNone},
+		"slow reads in a login":     {childWaits, onlyReads, StallNone},
+		"slow reads in a sender":    {senders('D', 1, child), onlyReads, StallNone},
+		"hung WAL write and reads":  {waitsForWAL, onlyReads, StallDisk},
 		"stalled disk blocks the status query": {waitsForWAL, func(h *scriptedHost) {
 			h.signs.SilentFor, h.session.Path = time.Second, h.signs.Path
 			h.session.Completed++

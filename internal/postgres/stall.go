@@ -55,9 +55,10 @@ type StallProbe struct {
 	roleOf     int
 	// data and wal are the devices of the data directory and of pg_wal, and addresses those of the postmaster foundFor.
 	// They are found in advance, because a dead NFS server would block that.
-	data, wal uint64
-	addresses []address
-	foundFor  int
+	data, wal     uint64
+	addresses     []address
+	foundFor      int
+	reads, writes string // the last counters of the device data
 }
 
 // NewStallProbe returns a StallProbe for s.
@@ -202,21 +203,22 @@ func (p *StallProbe) Schedule(pid int) pgstate.Schedule { return procfs.Schedule
 // Children returns the processes that the postmaster has started, usually the newest last.
 func (p *StallProbe) Children(postmaster int) []int { return procfs.Children(postmaster) }
 
-// Disks returns values that change when the device of the data directory completes any request, and when that of pg_wal
-// completes a write. They are empty if that is unknown.
-func (p *StallProbe) Disks(postmaster int) (data, wal string) {
+// Disks returns values that change when the devices of the data directory and of pg_wal complete a write. Reads prove
+// nothing, because a frozen file system still serves them. If test is true, reads alone start a test write.
+func (p *StallProbe) Disks(postmaster int, test bool) (data, wal string) {
 	p.mu.Lock()
-	dataDevice := p.data
-	walDevice := p.wal
-	known := p.foundFor == postmaster
-	p.foundFor = postmaster
-	p.mu.Unlock()
-	if !known {
+	defer p.mu.Unlock()
+	if p.foundFor != postmaster {
+		p.foundFor = postmaster
 		go p.find()
 	}
-	reads, writes := procfs.DeviceRequests(dataDevice)
-	_, wal = procfs.DeviceRequests(walDevice)
-	return reads + writes, wal
+	reads, writes := procfs.DeviceRequests(p.data)
+	if test && reads != p.reads && writes == p.writes {
+		go p.TestDisks()
+	}
+	p.reads, p.writes = reads, writes
+	_, wal = procfs.DeviceRequests(p.wal)
+	return fmt.Sprint(writes, "/", p.tests), wal // a test that fails, as on a full disk, shows progress too
 }
 
 func (p *StallProbe) find() {
@@ -226,8 +228,7 @@ func (p *StallProbe) find() {
 	addresses, _ := p.conns.localAddresses()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.data = data.Dev
-	p.wal = wal.Dev
+	p.data, p.wal = data.Dev, wal.Dev
 	p.addresses = addresses
 }
 

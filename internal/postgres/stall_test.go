@@ -3,11 +3,13 @@ package postgres
 import (
 	"context"
 	"net"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestStallProbe_KeepsEvidenceUntilNextAttemptHasResult(t *testing.T) {
@@ -31,4 +33,17 @@ func TestStallProbe_KeepsEvidenceUntilNextAttemptHasResult(t *testing.T) {
 			t.Fatal("the evidence has outlasted an attempt that was refused")
 		}
 	}
+}
+
+func TestStallProbe_TestsDiskThatOnlyReads(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, "a")
+	n.must(os.MkdirAll(n.Data.Path("pg_wal"), 0o700))
+	p := NewStallProbe(n.Server)
+	p.reads = "1" // device 0 has empty counters, so only the reads have changed
+	before, _ := p.Disks(0, true)
+	pgtest.Wait(t, "the test write counts as progress", func() (bool, string) {
+		after, _ := p.Disks(0, true)
+		return after != before, after
+	})
 }

@@ -55,7 +55,8 @@ func hang(kinds cluster.Kind) staller {
 	}
 }
 
-// stallDisk blocks all writes to a member's volume. A write of its own proves that, by completing only afterward.
+// stallDisk blocks all writes to a member's volume, while it is being read. A write of its own proves that, by
+// completing only afterward.
 func stallDisk(ctx context.Context, sc *injection, m *cluster.Member) error {
 	if err := m.StallDisk(); err != nil {
 		return err
@@ -63,9 +64,10 @@ func stallDisk(ctx context.Context, sc *injection, m *cluster.Member) error {
 	// It is a separate process, because a blocked thread would keep this one from exiting.
 	write, written := exec.CommandContext(ctx, "touch", filepath.Join(m.Volume(), "canary")), make(chan error, 1)
 	go func() { written <- write.Run() }()
+	stopReading := m.KeepReadingDisk()
 	sc.undoLater(func(context.Context) error {
 		early := len(written) > 0
-		if err := m.ResumeDisk(); err != nil {
+		if err := errors.Join(stopReading(), m.ResumeDisk()); err != nil {
 			return err
 		}
 		if err := <-written; err != nil || early {

@@ -1,14 +1,18 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // diskSize is the size of a sparse disk image in bytes.
@@ -128,6 +132,21 @@ func (m *Member) StallDisk() error { return m.freezeDisk("--freeze") }
 
 // ResumeDisk ends StallDisk. Call it before the cluster is closed.
 func (m *Member) ResumeDisk() error { return m.freezeDisk("--unfreeze") }
+
+// KeepReadingDisk reads from the device of the member's volume five times per second, as queries would whose data is
+// not cached. stop ends that, and returns the error of a read that has failed.
+func (m *Member) KeepReadingDisk() (stop func() error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	file, failed := filepath.Join(m.Volume(), canaryFile), make(chan error, 1)
+	go func() {
+		var err error
+		for err == nil && wait.Sleep(ctx, 200*time.Millisecond) {
+			err = runTool("dd", "if="+file, "of=/dev/null", "bs=4096", "iflag=direct")
+		}
+		failed <- err
+	}()
+	return func() error { cancel(); return <-failed }
+}
 
 func (m *Member) freezeDisk(option string) error {
 	if err := m.checkOwnDisk(); err != nil {

@@ -107,6 +107,12 @@ func freezes(kinds cluster.Kind) func(*scenario, *cluster.Member) func() {
 
 func stallsDisk(s *scenario, m *cluster.Member) func() { return s.stallDisks(m) }
 
+// A frozen file system still serves reads, which must not count as progress.
+func stallsDiskExceptReads(s *scenario, m *cluster.Member) func() {
+	resume, stopReading := s.stallDisks(m), m.KeepReadingDisk()
+	return func() { resume(); s.must(stopReading()) }
+}
+
 func TestStall_HungServerIsReplaced(t *testing.T) {
 	t.Parallel()
 	s := newStallScenario(t, cluster.Options{})
@@ -141,7 +147,7 @@ func (s *scenario) stallSharedStorage(primary *cluster.Member, stallStandby func
 func TestStall_DiskInQuorumMode(t *testing.T) {
 	t.Parallel()
 	s := newStallScenario(t, cluster.Options{Disks: []string{"a", "b", "c"}})
-	s.step("primary", replacesStalledPrimary(noLoss, stallsDisk))
+	s.step("primary", replacesStalledPrimary(noLoss, stallsDiskExceptReads))
 	s.step("only the standbys recover", func(s *scenario) {
 		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
 		fault := cluster.Mono()

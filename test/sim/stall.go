@@ -54,7 +54,7 @@ func (p *stallProbe) TestDisks() (ended, passed int) {
 }
 
 // Disks returns no counters, as for a network file system.
-func (p *stallProbe) Disks(int) (data, wal string) { return "", "" }
+func (p *stallProbe) Disks(int, bool) (data, wal string) { return "", "" }
 
 func (p *stallProbe) Children(int) []int              { return nil }
 func (p *stallProbe) TestCommit(context.Context, int) {}

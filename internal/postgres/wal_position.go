@@ -38,10 +38,7 @@ func (w *WALFiles) WALEnd(ctx context.Context, known pgstate.LSN) (pgstate.LSN, 
 		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
 	}
 	r.Interrupt = ctx.Err
-	from, ok := r.RecordBefore(known, c.Checkpoint)
-	if !ok {
-		from = c.Checkpoint
-	}
+	from := r.RecordBefore(known, c.Checkpoint)
 	found, err := r.Scan(from, from, ^uint64(0))
 	if err != nil {
 		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
@@ -176,10 +173,7 @@ func (w *WALFiles) overshot(c wal.ControlData, old, next pgstate.Timeline, lsn p
 	if err != nil {
 		return false
 	}
-	from, ok := r.RecordBefore(lsn, history[i].Switch)
-	if !ok {
-		from = history[i].Switch
-	}
+	from := r.RecordBefore(lsn, history[i].Switch)
 	scan, err := r.Scan(from, from, uint64(lsn-from))
 	return err == nil && scan.End == lsn
 }
@@ -222,10 +216,7 @@ func (w *WALFiles) endOfWAL(
 		return 0, err
 	}
 	r.Interrupt = ctx.Err
-	from := max(c.MinRecoveryEnd, c.Checkpoint)
-	if at, ok := r.RecordBefore(known, from); ok {
-		from = at
-	}
+	from := r.RecordBefore(known, max(c.MinRecoveryEnd, c.Checkpoint))
 	if from == c.MinRecoveryEnd && r.Misplaced(from) {
 		return from, nil // a scan cannot check the link of its first record
 	}

@@ -268,10 +268,7 @@ func (r *Reader) Misfit(replayed, floor pgstate.LSN) (rec Record, found bool) {
 	if replayed <= floor || r.Continues(replayed) {
 		return rec, false
 	}
-	from, ok := r.RecordBefore(replayed, floor)
-	if !ok {
-		from = floor
-	}
+	from := r.RecordBefore(replayed, floor)
 	scan, err := r.Scan(from, from, uint64(replayed-from-1))
 	if err != nil || scan.End < replayed {
 		return rec, false
@@ -400,25 +397,27 @@ func ShutdownCheckpointEnd(dir string, c ControlData) (pgstate.LSN, error) {
 	return rec.End, nil
 }
 
-// RecordBefore returns the start of a valid record in the last pages before known. It does not search below floor.
-func (r *Reader) RecordBefore(known, floor pgstate.LSN) (pgstate.LSN, bool) {
+// RecordBefore returns the start of a valid record in the last pages before known. It returns floor if the search
+// reaches that LSN or an invalid page.
+func (r *Reader) RecordBefore(known, floor pgstate.LSN) pgstate.LSN {
 	if known <= floor {
-		return 0, false
+		return floor
 	}
 	for at := uint64(known-1) / r.block * r.block; at > uint64(floor); at -= r.block {
 		page, header, err := r.page(at)
 		if err != nil {
-			return 0, false
+			break
 		}
 		next := firstRecordOffset(page, header)
 		begin := pgstate.LSN(at + next)
 		if next >= r.block || begin >= known {
 			continue
 		}
-		_, err = r.Record(begin)
-		return begin, err == nil
+		if _, err := r.Record(begin); err == nil {
+			return begin
+		}
 	}
-	return 0, false
+	return floor
 }
 
 // Bytes returns the raw WAL in the range [from, to).
@@ -466,14 +465,7 @@ func (r *Reader) CompleteEnd(received, replayed pgstate.LSN) pgstate.LSN {
 	if _, _, err := r.page(uint64(received) - r.block); err != nil {
 		return received // unused after a WAL switch; do not scan all WAL that awaits replay
 	}
-	at, ok := r.RecordBefore(received, replayed)
-	if !ok {
-		at, ok = r.RecordBefore(at, replayed) // the first result may be the incomplete record
-	}
-	if !ok {
-		at = replayed
-	}
-	for at < received {
+	for at := r.RecordBefore(received, replayed); at < received; {
 		rec, err := r.Record(at)
 		if continuesBeyond(err, received) {
 			return at
@@ -507,8 +499,7 @@ func (r *Reader) endsWithShutdown(at, end pgstate.LSN) bool {
 	if _, _, err := r.page(nextPage); nextPage < uint64(end) && !errors.Is(err, ErrNoRecord) {
 		return false
 	}
-	last, _ := r.RecordBefore(at, pgstate.LSN(segment-1))
-	rec, err := r.Record(last)
+	rec, err := r.Record(r.RecordBefore(at, pgstate.LSN(segment-1)))
 	for err == nil && rec.End < at {
 		rec, err = r.Record(rec.End)
 	}

@@ -86,9 +86,7 @@ func (dj *dataJobs) compare(ctx context.Context, v *election.View, leader string
 // remoteResult converts a comparison with the remote cluster to the form that the rules use.
 func remoteResult(found Comparison, at election.Instant, of string) election.RemoteComparison {
 	a := election.RemoteComparison{At: at, Of: of, Behind: found.Lacks, Detail: found.Why}
-	if found.Verdict != election.DivergenceNone {
-		a.Diverged = found.Verdict == election.DivergenceOtherSystem || found.LostBytes > 0 && !found.NoCommits
-	}
+	a.Diverged = found.Verdict == election.DivergenceOtherSystem || found.MayLackCommits
 	if a.Behind > 0 {
 		a.Detail = fmt.Sprintf("the remote cluster lacks %d bytes of WAL", a.Behind)
 	}
@@ -230,7 +228,7 @@ func NewComparison(d postgres.Divergence) Comparison {
 		postgres.VerdictDifferentSystem: election.DivergenceOtherSystem,
 	}[d.Verdict]
 	found := Comparison{Why: describeLoss(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: verdict}
-	found.NoCommits = d.LostTransactions == 0 && !d.LostAtLeast
+	found.MayLackCommits = (d.LostBytes > 0 || d.Proven == pgstate.No) && (d.LostTransactions != 0 || d.LostAtLeast)
 	if found.Verdict == election.DivergenceNone && d.LocalTimeline == d.SourceTimeline && d.LocalLSN > d.SourceLSN {
 		found.Lacks = uint64(d.LocalLSN - d.SourceLSN)
 	}

@@ -188,8 +188,8 @@ type Comparison struct {
 	Verdict   election.Divergence
 	Why       string
 	LostBytes uint64
-	// NoCommits is set when the diverged WAL contains no committed transaction.
-	NoCommits bool
+	// MayLackCommits is set if local WAL has diverged or is damaged, unless it is known to contain no commit.
+	MayLackCommits bool
 	// Lacks is the number of bytes of local WAL that the other server, a standby that could be followed, has not
 	// received yet.
 	Lacks uint64

@@ -487,6 +487,10 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 		if !bytes.Equal(mine, theirs) && (d.LostBytes == 0 || w.Start == localSpans[i].Begin) {
 			d.Proven = pgstate.No
 			d.Verdict = VerdictNeedsClone
+			if at, damaged := rw.wal.damageExplains(ctx, w.Start, mine, theirs); damaged {
+				d.Why = fmt.Sprintf("local WAL is damaged at %s", at)
+				return
+			}
 			d.ForkTimeline = w.Timeline
 			d.ForkLSN = localSpans[i].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
@@ -508,6 +512,22 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 			local.LSN,
 		)
 	}
+}
+
+// damageExplains returns where two unequal copies of the WAL at start begin to differ, and whether the local records
+// end before both the first and the last difference. A standby's position can come from pg_control, and lie beyond.
+func (w *WALFiles) damageExplains(ctx context.Context, start pgstate.LSN, mine, theirs []byte) (pgstate.LSN, bool) {
+	var differs []pgstate.LSN
+	for i := range mine {
+		if mine[i] != theirs[i] {
+			differs = append(differs, start+pgstate.LSN(i))
+		}
+	}
+	invalid := func(at pgstate.LSN) bool {
+		end, err := w.WALEnd(ctx, at)
+		return err == nil && end <= at
+	}
+	return differs[0], invalid(differs[0]) && invalid(differs[len(differs)-1])
 }
 
 // nextWALUnavailable reports whether the WAL after lsn has been removed from the source and cannot be restored from an

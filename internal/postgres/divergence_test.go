@@ -268,6 +268,80 @@ func TestDivergence_NotHiddenByDamagedRecord(t *testing.T) {
 	}
 }
 
+// The position of a standby comes from pg_control, so it can lie beyond the damage. The source has lost nothing.
+func TestDivergence_DamagedWALIsNotAFork(t *testing.T) {
+	t.Parallel()
+	old := newPrimary(t, "c")
+	a, b := newStandby(t, "a", old), newStandby(t, "b", old)
+	old.sql("CREATE TABLE both_have (i int)")
+	old.sql("SELECT pg_switch_wal()")
+	a.waitStreaming(old)
+	b.pm.Stop()
+	a.promote()
+	b.follow(a)
+	emit := func(size int) pgstate.LSN {
+		end, err := pgstate.ParseLSN(a.sql(fmt.Sprintf("SELECT pg_logical_emit_message(true, 'test', repeat('x', %d))", size)))
+		a.must(err)
+		return end - 100
+	}
+	a.sql("CHECKPOINT")
+	early := emit(200)
+	emit(2 * proofWindow)
+	late := emit(200)
+	emit(10000)
+	a.sql("INSERT INTO both_have VALUES (1)") // writing this page advances pg_control
+	b.waitStreaming(a)
+	b.pm.Stop()
+	if c, err := b.Data.Control(); err != nil || c.MinRecoveryEnd <= late {
+		t.Fatalf("pg_control is not beyond the damage at %s: %+v, %v", late, c, err)
+	}
+	wantVerdict(t, b.divergence(a), VerdictStreamable)
+	file := b.walFile(2, late)
+	intact, err := os.ReadFile(file)
+	b.must(err)
+	flipBit := func(rest []byte) { rest[0] ^= 1 }
+	loseRest := func(rest []byte) { clear(rest) }
+	for name, tc := range map[string]struct {
+		at     pgstate.LSN
+		damage func(rest []byte)
+	}{
+		"wrong bit":                       {late, flipBit},
+		"wrong bit early in the timeline": {early, flipBit},
+		"lost end":                        {late, loseRest},
+		"lost more than is compared":      {early, loseRest},
+	} {
+		segment := slices.Clone(intact)
+		tc.damage(segment[int(tc.at)%len(segment):])
+		b.must(os.WriteFile(file, segment, 0o600))
+		d := b.divergence(a)
+		if d.Verdict != VerdictNeedsClone || d.LostBytes != 0 || d.Unique() != pgstate.Unknown {
+			t.Errorf("%s: got %+v, want a clone, no lost WAL, and no proof that the data is redundant", name, d)
+		}
+	}
+}
+
+// No record begins in the rest of a segment after a WAL switch, but that is no damage.
+func TestDivergence_ForkBeforeSwitchIsNotDamage(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b, outdated := newStandby(t, "b", a), newStandby(t, "c", a)
+	outdated.waitStreaming(a)
+	outdated.pm.Stop()
+	a.sql("CREATE TABLE only_b ()")
+	a.sql("SELECT pg_switch_wal()")
+	b.waitStreaming(a)
+	b.pm.Stop()
+	a.pm.Stop()
+	outdated.must(os.Remove(outdated.Data.Path("standby.signal")))
+	outdated.launch()
+	outdated.sql("CREATE TABLE only_c AS SELECT generate_series(1, 60000)")
+	for _, n := range []*node{a, b} {
+		if d := n.divergence(outdated); d.Verdict != VerdictNeedsClone || d.LocalLSN >= d.SourceLSN || d.LostBytes == 0 {
+			t.Errorf("got %+v, want a fork from a source that is ahead", d)
+		}
+	}
+}
+
 func TestDivergence_DetectsDifferentSystem(t *testing.T) {
 	t.Parallel()
 	a, b := newPrimary(t, "a"), newPrimary(t, "b", func(o *Options) { o.BinDir = pgtest.Installed(t) })

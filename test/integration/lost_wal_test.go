@@ -195,6 +195,21 @@ func TestLostWAL_OnConfirmingStandby(t *testing.T) {
 	}
 }
 
+// A standby that cannot reach its minimum recovery point reports no position, so the primary leads without it. That
+// standby has no WAL that the primary lacks, and must not be kept for an operator.
+func TestLostWAL_InconsistentStandbyRejoins(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	primary := s.waitStable()
+	standby := s.Others(primary)[0]
+	spot := s.commitAfterMark(primary, "replayed")
+	s.sql(standby, "CHECKPOINT")
+	s.cutAllPower()
+	s.flipWAL(standby, spot)
+	s.powerOnMembers(s.Members...)
+	s.checkRowsEverywhere("replayed")
+}
+
 // The only intact copy of the commits returns after the damaged primary has given up waiting for it.
 func TestLostWAL_LateCopyIsKept(t *testing.T) {
 	t.Parallel()

@@ -85,6 +85,15 @@ func localHost(listen string) string {
 	return listen
 }
 
+// ParseKeywords is like pgx.ParseConfig for libpq keywords and their values.
+func ParseKeywords(keywords map[string]string) (*pgx.ConnConfig, error) {
+	dsn, err := conf.RenderConnInfo(keywords)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.ParseConfig(dsn)
+}
+
 // driverConfig returns the driver configuration for one of the agent's connections. Every keyword is explicit, so PG*
 // environment variables have no effect.
 func (c *connector) driverConfig(

@@ -15,7 +15,6 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
-	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
@@ -26,7 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/feature/notify"
-	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -196,16 +195,14 @@ func (a *app) runCheckSource(ctx context.Context, host string, opt checkSourceOp
 		return errhint.With(usagef("PGHA_REPLICATION_PASSWORD is not set"), "set it to the password of role %s",
 			opt.ReplicationUser)
 	}
-	dsn, err := conf.RenderConnInfo(map[string]string{
+	superuser, err := postgres.ParseKeywords(map[string]string{
 		"host": host, "user": cmp.Or(a.env.getenv("PGUSER"), "postgres"), "dbname": "postgres", "connect_timeout": "10",
 		"client_encoding": "UTF8",
 	})
-	if err == nil {
-		opt.Superuser, err = pgx.ParseConfig(dsn)
-	}
 	if err != nil {
 		return usagef("invalid connection settings: %w", err)
 	}
+	opt.Superuser = superuser
 	initdb, err := exec.LookPath("initdb")
 	if err != nil {
 		return errhint.With(err, "run the command in pgha's image, or add PostgreSQL's programs to PATH")

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/spf13/cobra"
@@ -23,7 +22,6 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
 func newDSNCmd(a *app) *cobra.Command {
@@ -257,14 +255,10 @@ func (a *app) query(ctx context.Context, name, password string, opt queryOptions
 func dialMember(
 	ctx context.Context, e endpoint, members *tls.Config, password string, opt queryOptions,
 ) (*pgconn.PgConn, error) {
-	dsn, err := conf.RenderConnInfo(map[string]string{
+	config, err := postgres.ParseKeywords(map[string]string{
 		"host": e.Host, "port": e.Port, "dbname": opt.database, "user": opt.user, "password": password,
 		"application_name": "pghactl",
 	})
-	if err != nil {
-		return nil, err
-	}
-	config, err := pgx.ParseConfig(dsn)
 	if err != nil {
 		return nil, err
 	}

@@ -17,7 +17,6 @@ import (
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -539,13 +538,9 @@ func startTrialServer(ctx context.Context, c SourceCheck) (*trialServer, error) 
 }
 
 func (s *trialServer) connect(ctx context.Context, socketDir string) error {
-	dsn, err := conf.RenderConnInfo(map[string]string{
+	cfg, err := postgres.ParseKeywords(map[string]string{
 		"host": socketDir, "port": "5432", "user": "postgres", "dbname": "postgres", "channel_binding": "disable",
 	})
-	if err != nil {
-		return err
-	}
-	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {
 		return err
 	}

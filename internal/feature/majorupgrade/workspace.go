@@ -232,13 +232,9 @@ func (w workspace) withServerIn(ctx context.Context, dataDir string, p programs,
 
 // session calls use with a connection to a database of the workspace's server.
 func (w workspace) session(ctx context.Context, database string, use func(*pgx.Conn) error) error {
-	dsn, err := conf.RenderConnInfo(map[string]string{
+	cfg, err := postgres.ParseKeywords(map[string]string{
 		"host": w.dir, "port": privatePort, "user": w.user(), "dbname": database, "sslmode": "disable",
 	})
-	if err != nil {
-		return err
-	}
-	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {
 		return err
 	}

@@ -14,12 +14,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -200,11 +197,7 @@ func (p program) queryValue(ctx context.Context, value any, query string) error 
 		key, value, _ := strings.Cut(variable, "=")
 		keywords[strings.Replace(strings.ToLower(strings.TrimPrefix(key, "PG")), "database", "dbname", 1)] = value
 	}
-	dsn, err := conf.RenderConnInfo(keywords)
-	if err != nil {
-		return err
-	}
-	config, err := pgx.ParseConfig(dsn)
+	config, err := postgres.ParseKeywords(keywords)
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -282,12 +281,12 @@ func (ar *Archive) probeSegment(ctx context.Context, inherited []string) (name s
 	return name, err
 }
 
-// compareArchived reports whether restore can fetch a file, and whether it equals the one in pg_wal.
+// compareArchived reports whether restore can fetch a file, and whether it has the content of the one in pg_wal.
 func (ar *Archive) compareArchived(ctx context.Context, restore, name string) (found, identical bool) {
 	found = ar.restoreTemporarily(ctx, restore, name, func(path string) {
 		theirs, err1 := os.ReadFile(path)
 		ours, err2 := os.ReadFile(ar.Data.Path("pg_wal", name))
-		identical = err1 == nil && err2 == nil && bytes.Equal(ours, theirs)
+		identical = err1 == nil && err2 == nil && wal.SameContent(ours, theirs)
 	})
 	return found, identical
 }

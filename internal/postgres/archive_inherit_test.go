@@ -1,6 +1,8 @@
 package postgres
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -79,6 +81,41 @@ func TestInheritArchiving_SkipsFileThatArchiveHas(t *testing.T) {
 				t.Errorf("skipped %v; copy: %v", refused, err)
 			}
 		})
+	}
+}
+
+// A standby that loses its connection after a switch record keeps the old content in the rest of that segment.
+func TestUnblockArchiver_ReportsOnlyDifferentRecords(t *testing.T) {
+	t.Parallel()
+	a, b, archive, waiting := unarchivedPair(t)
+	from, err := a.Archive.OldestUnarchived(t.Context(), 1, a.observe().FlushLSN)
+	a.must(err)
+	a.pm.Crash()
+	for i, change := range []func(ours, theirs []byte){
+		func(ours, _ []byte) { copy(ours[len(ours)-8192:], "old content") },
+		func(_, theirs []byte) { copy(theirs[len(theirs)-8192:], "old content") },
+		func(_, theirs []byte) { clear(theirs[len(bytes.TrimRight(theirs, "\x00"))-1:]) }, // a part of the last record
+	} {
+		path := b.Data.Path("pg_wal", waiting[i])
+		ours, err := os.ReadFile(path)
+		b.must(err)
+		theirs := slices.Clone(ours)
+		change(ours, theirs)
+		b.must(errors.Join(os.WriteFile(path, ours, 0o600), os.WriteFile(filepath.Join(archive, waiting[i]), theirs, 0o644)))
+	}
+	_, err = b.Archive.InheritArchiving(t.Context(), from)
+	b.must(err)
+	b.promote()
+	b.must(os.Remove(archive + "/down"))
+	var refused []string
+	b.waitArchived(archive, waiting, func() {
+		result, err := b.Archive.UnblockArchiver(t.Context(), 2, "cp "+archive+"/%f %p")
+		b.must(err)
+		refused = append(refused, result.Refused...)
+		b.pm.Reload()
+	})
+	if !slices.Equal(refused, waiting[2:]) {
+		t.Errorf("reported %v, want %v", refused, waiting[2:])
 	}
 }
 

@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -504,6 +505,20 @@ func (r *Reader) endsWithShutdown(at, end pgstate.LSN) bool {
 		rec, err = r.Record(rec.End)
 	}
 	return err == nil && rec.End == at && rec.Rmgr == rmgrXLOG && rec.Info&0xF0 == xlogCheckpointShutdown
+}
+
+// SameContent reports whether two copies of a file in pg_wal are equal, except after a switch record. A standby that
+// loses its connection there keeps the old bytes of a recycled file.
+func SameContent(a, b []byte) bool {
+	same := 0
+	for same < min(len(a), len(b)) && a[same] == b[same] {
+		same++
+	}
+	end := (len(bytes.TrimRight(a[:same], "\x00")) + 7) &^ 7
+	h := a[max(0, end-recordHeaderSize):min(end, same)] // a switch record has only a header
+	switched := len(h) == recordHeaderSize && h[16] == xlogSwitch && h[17] == rmgrXLOG &&
+		binary.LittleEndian.Uint32(h[20:]) == crc32.Checksum(h[:20], crc32.MakeTable(crc32.Castagnoli))
+	return len(a) == len(b) && (same == len(a) || switched)
 }
 
 // InvalidFile returns the segment file in which the record at an LSN is invalid. It returns nil if the record is valid,

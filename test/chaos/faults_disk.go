@@ -66,6 +66,7 @@ func fillStandby(ctx context.Context, sc *injection) error {
 
 // fillPrimary fills the primary's volume and makes its server write.
 func fillPrimary(ctx context.Context, sc *injection) error {
+	sc.noteCrash(sc.primary) // a server that cannot write WAL panics
 	m := sc.primary
 	if err := fillDisk(sc, m); err != nil {
 		return err

@@ -102,6 +102,7 @@ func (sc *injection) crashAfter(ctx context.Context, m *cluster.Member, f func()
 		return err
 	}
 	result := f()
+	sc.noteCrash(m)
 	if err := errors.Join(found[i].Signal(unix.SIGKILL), m.Thaw(ctx)); err != nil {
 		return err
 	}

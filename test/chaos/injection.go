@@ -124,5 +124,20 @@ func (sc *injection) down(ctx context.Context, m *cluster.Member, kinds cluster.
 			return m.Start()
 		})
 	}
+	if kinds&cluster.Server != 0 {
+		sc.noteCrash(m)
+	}
 	return m.Kill9(ctx, kinds)
+}
+
+// crash is a crash of a member's server, at a time of the monotonic clock.
+type crash struct {
+	member string
+	at     time.Duration
+}
+
+func (sc *injection) noteCrash(m *cluster.Member) {
+	if m == sc.primary {
+		sc.s.primaryCrashes = append(sc.s.primaryCrashes, crash{m.Name, cluster.Mono()})
+	}
 }

@@ -42,6 +42,8 @@ type runner struct {
 	cut, narrow map[*cluster.Member]bool
 	etcdBroken  bool
 
+	primaryCrashes []crash // those that the test has caused, oldest first
+
 	// Supervisor state: agents that are down on purpose, and the exit times of the others.
 	expected  map[*cluster.Member]int
 	ended     map[*cluster.Member]time.Duration

@@ -118,7 +118,29 @@ func (s *runner) list(ctx context.Context) (listing, error) {
 	}
 	found := list.Clusters[0]
 	found.Incidents = slices.DeleteFunc(found.Incidents, s.awaitsRestart)
+	found.Incidents = slices.DeleteFunc(found.Incidents, func(p listedProblem) bool {
+		return injectedCrashLoop(p, s.primaryCrashes, cluster.Mono())
+	})
 	return found, nil
+}
+
+// injectedCrashLoop reports whether p is the documented warning for three crashes of one primary within ten minutes,
+// which lasts for 30 minutes, and the test has caused those crashes.
+func injectedCrashLoop(p listedProblem, crashes []crash, now time.Duration) bool {
+	if p.Code != "crash_loop" || p.Severity != "warning" {
+		return false
+	}
+	members := append([]string{p.Member}, p.Members...)
+	members = slices.DeleteFunc(members, func(name string) bool { return name == "" })
+	return len(members) > 0 && !slices.ContainsFunc(members, func(name string) bool {
+		own := slices.DeleteFunc(slices.Clone(crashes), func(c crash) bool { return c.member != name })
+		for i := 2; i < len(own); i++ {
+			if own[i].at-own[i-2].at < 10*time.Minute && now-own[i].at < 30*time.Minute {
+				return false
+			}
+		}
+		return true
+	})
 }
 
 // awaitsRestart reports whether p is about the old fencer of a server that has run since before an upgrade of the agent.

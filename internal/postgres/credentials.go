@@ -236,10 +236,6 @@ func (c *connector) helperConnInfo(src Source, cred Credentials, database string
 		kv["service"] = helperService
 	}
 	kv["connect_timeout"] = "10"
-	// Detect a dead source in seconds instead of hours.
-	kv["keepalives_idle"] = "10"
-	kv["keepalives_interval"] = "5"
-	kv["keepalives_count"] = "3"
 	kv["krbsrvname"] = c.krbSrvName()
 	return kv
 }
@@ -290,7 +286,11 @@ func connKeywords(cred Credentials, major int) map[string]string {
 		"gssencmode": 0, "channel_binding": 0, "sslpassword": 0, "sslcrldir": 0, "sslnegotiation": 17,
 		"require_auth": 16,
 	}
-	kv := map[string]string{"sslmode": "prefer", "gssencmode": "prefer", "channel_binding": "prefer"}
+	kv := map[string]string{
+		"sslmode": "prefer", "gssencmode": "prefer", "channel_binding": "prefer",
+		// Without these, a client that waits for a response notices a dropped connection only after two hours.
+		"keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "3",
+	}
 	for k, v := range cred.Extra {
 		if from, known := since[k]; known && major >= from && v != "" {
 			kv[k] = v

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -343,9 +345,39 @@ func TestObserve_OmitsConnectingReceiver(t *testing.T) {
 	b.followSilentHost()
 }
 
+// On a congested link, the kernel of the upstream can abandon a connection without a reset. A receiver that is waiting
+// for a response has nothing to retransmit, and none of PostgreSQL's timeouts applies before it streams.
+func TestReceiver_ReconnectsIfUpstreamDropsHandshake(t *testing.T) {
+	t.Parallel()
+	listener, conn := newStandby(t, "b", newPrimary(t, "a")).followSilentHost()
+	if _, err := io.ReadFull(conn, make([]byte, 8)); err != nil { // the SSLRequest
+		t.Fatal(err)
+	}
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Acknowledge the request now. In repair mode, closing the socket then sends nothing.
+	for _, option := range []int{unix.TCP_QUICKACK, unix.TCP_REPAIR} {
+		var set error
+		err := raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, 1) })
+		if err = errors.Join(err, set); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := errors.Join(conn.Close(), listener.SetDeadline(time.Now().Add(3*longWait))); err != nil {
+		t.Fatal(err)
+	}
+	next, err := listener.Accept()
+	if err != nil {
+		t.Fatalf("the standby did not connect again: %v", err)
+	}
+	_ = next.Close()
+}
+
 // followSilentHost makes the standby connect to a host that accepts TCP connections but never responds, and checks
-// how the waiting WAL receiver is observed.
-func (n *node) followSilentHost() {
+// how the waiting WAL receiver is observed. It returns that host's listener and its end of the connection.
+func (n *node) followSilentHost() (*net.TCPListener, *net.TCPConn) {
 	t := n.t
 	t.Helper()
 	silent, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -362,7 +394,7 @@ func (n *node) followSilentHost() {
 	if err := silent.SetDeadline(time.Now().Add(longWait)); err != nil {
 		t.Fatal(err)
 	}
-	conn, err := silent.Accept()
+	conn, err := silent.AcceptTCP()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -373,6 +405,7 @@ func (n *node) followSilentHost() {
 	if n.Processes.ConnectingReceiver(n.pm.Pid()) == 0 {
 		t.Error("the process of the connecting WAL receiver was not found")
 	}
+	return silent, conn
 }
 
 // freezeWhileConnecting checks that a freeze stops a WAL receiver that is still connecting.

@@ -142,9 +142,9 @@ func (s *serverStop) StopHangs() bool {
 	return s.archiver.hung(s.Clock(), call, procfs.TreeActivity(call.PID))
 }
 
-// receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and waits
-// two hours after a lost packet. The kernel abandons an unreachable host after about two minutes, and libpq then tries
-// the next one.
+// receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and TCP
+// keepalives do not detect a hung server process. The kernel abandons an unreachable host after about two minutes, and
+// libpq then tries the next one.
 const receiverConnectTimeout = 150 * time.Second
 
 // endHungReceiver terminates a WAL receiver that exceeds receiverConnectTimeout. PostgreSQL starts a new one.

@@ -15,7 +15,7 @@ const (
 	maxFileLines     = 1000
 	maxFunctionLines = 90
 	// maxShippedLines limits the Go code in cmd and internal, without the tests. It may only fall.
-	maxShippedLines = 166_650
+	maxShippedLines = 166_646
 )
 
 func TestSource_WithinSizeLimits(t *testing.T) {

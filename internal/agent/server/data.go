@@ -15,7 +15,6 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -174,11 +173,8 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 	if errors.Is(ctx.Err(), context.Canceled) { // unlike a timeout, this says nothing about the candidate
 		return fmt.Errorf("could not check whether %s can replicate from %s: %w", v.Self.Name, m.Name, ctx.Err())
 	}
-	err = fmt.Errorf("%s could not replicate from %s after a switchover: %w; to move the primary anyway, run "+
+	return fmt.Errorf("%s could not replicate from %s after a switchover: %w; to move the primary anyway, run "+
 		"pghactl failover --candidate %s", v.Self.Name, m.Name, err, m.Name)
-	s.ReportEvent("switchover.refused", problem.New(problem.RequestFailed, "%v", err).
-		WithRemedy("fix the cause and repeat the switchover"))
-	return err
 }
 
 // CanRewind checks that pg_rewind can run and that the server could then follow the source.

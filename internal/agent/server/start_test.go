@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -115,32 +114,42 @@ func TestStartedWork_SavesEachStartOnce(t *testing.T) {
 }
 
 // A check that was interrupted, for example by a demotion, has found nothing that an operator should fix.
-func TestPreflight_InterruptionIsNoProblem(t *testing.T) {
+func TestCanRestart_InterruptionIsNoProblem(t *testing.T) {
 	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 	v := &election.View{}
 	v.Local.Server = election.ServerRunning
-	for name, check := range map[string]func(context.Context, *journal.Tracker) error{
-		"restart": func(ctx context.Context, tracker *journal.Tracker) error {
-			return (&serverRun{Tracker: tracker, pg: pg}).CanRestart(ctx, v)
-		},
-		"switchover": func(ctx context.Context, tracker *journal.Tracker) error {
-			candidate := election.Member{Name: "b", ConnURL: "postgres://127.0.0.1:1/"}
-			return (&serverData{Tracker: tracker, pg: pg}).CouldFollow(ctx, v, candidate)
-		},
-	} {
-		tracker := agenttest.Tracker()
-		ctx, cancel := context.WithCancel(t.Context())
+	s := &serverRun{Tracker: agenttest.Tracker(), pg: pg}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := s.CanRestart(ctx, v); !errors.Is(err, context.Canceled) || len(s.Problems()) != 0 {
+		t.Errorf("interrupted: got %v with problems %v, want a cancellation and none", err, s.Problems())
+	}
+	for _, timeout := range []time.Duration{0, time.Minute} {
+		s.Tracker = agenttest.Tracker()
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		if err := s.CanRestart(ctx, v); err == nil || len(s.Problems()) != 1 {
+			t.Errorf("timeout %s: got %v with problems %v, want an error and one", timeout, err, s.Problems())
+		}
 		cancel()
-		if err := check(ctx, tracker); !errors.Is(err, context.Canceled) || len(tracker.Problems()) != 0 {
-			t.Errorf("%s, interrupted: got %v with problems %v, want a cancellation and none", name, err, tracker.Problems())
-		}
-		for _, timeout := range []time.Duration{0, time.Minute} {
-			tracker := agenttest.Tracker()
-			ctx, cancel := context.WithTimeout(t.Context(), timeout)
-			if err := check(ctx, tracker); err == nil || len(tracker.Problems()) != 1 {
-				t.Errorf("%s, timeout %s: got %v with problems %v, want an error and one", name, timeout, err, tracker.Problems())
-			}
-			cancel()
-		}
+	}
+}
+
+// The requester of a switchover gets the reason for a refusal. A warning would outlast the candidate's fault.
+func TestCouldFollow_LeavesNoProblem(t *testing.T) {
+	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
+	s := &serverData{Tracker: agenttest.Tracker(), pg: pg}
+	candidate := election.Member{Name: "b", ConnURL: "postgres://127.0.0.1:1/"}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := s.CouldFollow(ctx, &election.View{}, candidate)
+	if err == nil || !strings.Contains(err.Error(), "pghactl failover --candidate b") {
+		t.Errorf("got %v, want a refusal with the remedy", err)
+	}
+	cancel()
+	if err := s.CouldFollow(ctx, &election.View{}, candidate); !errors.Is(err, context.Canceled) {
+		t.Errorf("interrupted: got %v, want a cancellation", err)
+	}
+	if len(s.Problems()) != 0 {
+		t.Errorf("got problems %v, want none", s.Problems())
 	}
 }

@@ -210,7 +210,7 @@ func eventCatalog() Catalog {
 		},
 		{
 			Code: RequestFailed, Severity: Warning, Title: "could not carry out a request",
-			Explanation: "A switchover, restart, reinitialization or conversion to a standby cluster was refused, " +
+			Explanation: "A restart, reinitialization or conversion to a standby cluster was refused, " +
 				"skipped or failed, which is shown for ten minutes. A refused `pgha.restore` changes no data.",
 			Action: "Fix the cause that the summary names, and repeat the request. `pgha.restore` needs a " +
 				"new `id`.",

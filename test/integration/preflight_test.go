@@ -50,6 +50,7 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 		s.patch(map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"shared_preload_libraries": "nosuch"}}})
 		s.waitOutput("shared_preload_libraries", "list")
 		s.checkRejected(b, `could not access file "nosuch"`, "restart", s.Options.Scope, b.Name, "--force")
+		s.waitOutput(`could not access file "nosuch"`, "list")
 		s.patch(map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"shared_preload_libraries": nil}}})
 	})
 	s.step("switchover to a candidate without a free slot", func(s *scenario) {
@@ -66,13 +67,14 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 	s.step("reinit without the replication privilege", func(s *scenario) {
 		sql("ALTER ROLE replicator NOREPLICATION")
 		s.checkRejected(b, "needs the replication attribute", "reinit", s.Options.Scope, b.Name, "--force")
+		s.waitOutput("needs the replication attribute", "list")
 		sql("ALTER ROLE replicator REPLICATION")
 		s.reinit(b)
 	})
 }
 
-// checkRejected runs a pghactl command that must fail. It checks that both the command and `pghactl list` report want,
-// and that the member's server is not restarted.
+// checkRejected runs a pghactl command that must fail. It checks that the command reports want, and that the member's
+// server is not restarted.
 func (s *scenario) checkRejected(m *cluster.Member, want string, command ...string) {
 	s.Helper()
 	const startTime = "SELECT pg_postmaster_start_time()"
@@ -82,7 +84,6 @@ func (s *scenario) checkRejected(m *cluster.Member, want string, command ...stri
 	if printed := strings.ToLower(strings.Join(strings.Fields(out), " ")); err == nil || !strings.Contains(printed, want) {
 		s.Errorf("pghactl %s returned %v, want an error with %q:\n%s", strings.Join(command, " "), err, want, out)
 	}
-	s.waitOutput(want, "list")
 	s.must(s.Holds(s.ctx, 2*time.Second, m.Name+" is not restarted", func(ctx context.Context) (bool, string) {
 		now, err := m.SQL(ctx, startTime)
 		return err == nil && now == before, fmt.Sprint(now, err)

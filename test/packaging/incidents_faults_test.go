@@ -146,12 +146,14 @@ func (s *scene) makeReadOnly() cause {
 	return because("read_only_default", h.name)
 }
 
-// leakConnections opens idle sessions of the application until the primary refuses more.
+// leakConnections opens idle sessions of the application until the primary refuses more. The refused clients keep
+// trying, because the fault would otherwise end as soon as a pooler closes an unused server connection.
 func (s *scene) leakConnections() cause {
 	s.onFailure(s.client, "systemctl stop leak")
 	direct := strings.ReplaceAll(s.psql, ":6432", ":5000")
 	s.client.writeFile("leak.sh", fmt.Sprintf(
-		"PATH=/usr/lib/postgresql/%s/bin:$PATH; for i in $(seq %s); do sleep 600 | %s & sleep 0.03; done; wait",
+		"PATH=/usr/lib/postgresql/%s/bin:$PATH; exec 3< <(sleep 600); "+
+			"for i in $(seq %s); do until %s <&3; do sleep 3; done & sleep 0.03; done; wait",
 		s.major, s.primary.run(sql("SHOW max_connections")), direct))
 	s.client.run("systemd-run --collect --unit leak bash /root/leak.sh")
 	s.client.waitForText(direct+" -c ''", "connection slots are reserved")

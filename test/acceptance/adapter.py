@@ -72,7 +72,7 @@ DIFFERS = {
 
 
 def install(suite):
-    """Installs the log translation and the step changes into suite, the globals of environment.py."""
+    """Installs the log translation and the changes of steps and queries into suite, the globals of environment.py."""
     def read_log(self, _level):
         with open(os.path.join(self._output_dir, self._name + '.log'), errors='replace') as log:
             return [found.expand(text) for line in log for pattern, text in LOG
@@ -83,6 +83,15 @@ def install(suite):
         # equivalent file in its state directory.
         data, name = os.path.split(str(path))
         remove(data + '.pgha/dynamic.json' if name == 'patroni.dynamic.json' else path, dir_fd=dir_fd)
+
+    def query(self, text, fail_ok=False, run=suite['PatroniController'].query):
+        # The suite synchronizes logical slots by hand while it waits for them, which would hide whether pgha copies
+        # them. From PostgreSQL 19, the call can also wait until a consumer has read the slot, and there is none.
+        # ignored_slots needs the call: after its switchover, PostgreSQL's worker exits because pgha has not yet dropped
+        # the former primary's slot, and may not restart within the step's timeout.
+        if 'pg_sync_replication_slots()' in text and not self._output_dir.endswith('ignored_slots'):
+            return None
+        return run(self, text, fail_ok)
 
     before_feature = suite['before_feature']
 
@@ -101,4 +110,5 @@ def install(suite):
 
     os.unlink = unlink
     suite['PatroniController'].read_patroni_log = read_log
+    suite['PatroniController'].query = query
     suite['before_feature'] = omit_steps

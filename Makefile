@@ -38,7 +38,7 @@ else
 
 VERSION := $(or $(PGHA_BUILD_VERSION),$(shell tools/version.sh))
 # The tests of mixed versions start from this commit. Clusters that it created must survive an upgrade.
-PREVIOUS_RELEASE := 60f8faf3
+PREVIOUS_RELEASE := f1ef96ab
 COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint

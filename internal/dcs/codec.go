@@ -272,6 +272,12 @@ func DecodeStatus(kv KV) election.Status {
 	own := asObject(m["pgha"])
 	s.UnmanagedSlots = asNames(own["unmanaged_slots"])
 	s.Unarchived, s.Inherited = asLSN(own["unarchived"]), asLSN(own["inherited"])
+	if confirmed := asObject(own["confirmed"]); asLSN(confirmed["lsn"]) != 0 {
+		epoch, _ := asUint(confirmed["epoch"])
+		s.Confirmed = election.Confirmed{
+			Epoch: epoch, Timeline: asTimeline(confirmed["timeline"]), LSN: asLSN(confirmed["lsn"]),
+		}
+	}
 	return s
 }
 
@@ -346,6 +352,7 @@ func DecodeLeaderEpoch(kv KV) election.LeaderEpoch {
 		TTL:            asTTL(m["ttl_ms"]),
 		StatusRevision: asRevision(m["status_revision"]),
 		Unchecked:      asTimeline(m["unchecked_timeline"]),
+		Unproven:       asTimeline(m["unproven_timeline"]),
 		ModRevision:    kv.ModRevision,
 	}
 }
@@ -508,7 +515,14 @@ func EncodeStatus(s election.Status) []byte {
 	if s.Inherited != 0 {
 		own.put("inherited", uint64(s.Inherited))
 	}
-	if len(s.UnmanagedSlots) > 0 || s.Unarchived != 0 || s.Inherited != 0 {
+	if s.Confirmed.LSN != 0 {
+		var confirmed object
+		confirmed.put("epoch", s.Confirmed.Epoch)
+		confirmed.put("timeline", uint32(s.Confirmed.Timeline))
+		confirmed.put("lsn", uint64(s.Confirmed.LSN))
+		own.put("confirmed", rawJSON(confirmed.bytes()))
+	}
+	if len(s.UnmanagedSlots) > 0 || s.Unarchived != 0 || s.Inherited != 0 || s.Confirmed.LSN != 0 {
 		o.put("pgha", rawJSON(own.bytes()))
 	}
 	return o.bytes()
@@ -562,6 +576,7 @@ func EncodeLeaderEpoch(r election.LeaderEpoch) []byte {
 	o.putSome("status_revision", r.StatusRevision)
 	o.putSome("zone", r.Zone)
 	o.putSome("unchecked_timeline", int64(r.Unchecked))
+	o.putSome("unproven_timeline", int64(r.Unproven))
 	return o.bytes()
 }
 

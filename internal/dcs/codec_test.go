@@ -304,6 +304,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 		"status":                  {EncodeStatus(election.Status{Optime: 1 << 60, Slots: []election.SlotPosition{{Name: "b", LSN: 2}, {Name: "a", LSN: 1}}, RetainSlots: []string{"z", "y"}}), `{"optime":1152921504606846976,"slots":{"a":1,"b":2},"retain_slots":["y","z"]}`},
 		"status, unmanaged slots": {EncodeStatus(election.Status{Optime: 5, UnmanagedSlots: []string{"x"}}), `{"optime":5,"pgha":{"unmanaged_slots":["x"]}}`},
 		"status, archive":         {EncodeStatus(election.Status{Optime: 5, Unarchived: 4, Inherited: 2}), `{"optime":5,"pgha":{"unarchived":4,"inherited":2}}`},
+		"status, confirmed":       {EncodeStatus(election.Status{Optime: 5, Confirmed: election.Confirmed{Epoch: 2, Timeline: 3, LSN: 4}}), `{"optime":5,"pgha":{"confirmed":{"epoch":2,"timeline":3,"lsn":4}}}`},
 		"status, position":        {EncodeStatus(election.Status{Optime: 5}), `{"optime":5}`},
 		"history": {
 			EncodeHistory([]election.TimelineRecord{{Timeline: 1, Switch: 2, Reason: "r", Timestamp: "t", NewLeader: "a"}, {Timeline: 2, Switch: 3, Reason: "r"}}),
@@ -390,6 +391,7 @@ func TestEncode_RoundTrip(t *testing.T) {
 		}
 		var status election.Status
 		status.Optime, status.ModRevision = lsn(t, "optime"), 7
+		status.Confirmed = election.Confirmed{Epoch: vote.Epoch, Timeline: vote.Timeline, LSN: vote.LSN}
 		for _, s := range sync.Standbys {
 			status.Slots = append(status.Slots, election.SlotPosition{Name: s, LSN: lsn(t, "slot")})
 			status.RetainSlots = append(status.RetainSlots, s)

@@ -358,6 +358,7 @@ func HandOverTo(
 			Epoch: c.LeaderEpoch.Epoch + 1, Holder: act.Candidate, Zone: candidate.Tags.Zone, ParentTimeline: tl,
 			NextTimeline: max(c.LeaderEpoch.NextTimeline, tl) + 1, LSN: end, Lease: offer.Lease,
 			TTL: max(offer.TTL, v.Policy.TTL, c.LeaderEpoch.TTL), Unchecked: c.LeaderEpoch.Unchecked,
+			Unproven: c.LeaderEpoch.Unproven,
 		},
 	}), nil
 }

@@ -66,6 +66,7 @@ func syncLeader() View {
 	v := synchronous(healthyLeader())
 	v.Local.Sync = pgstate.LocalSync{Known: true, Setting: anyOf(1, "b", "c"), Applied: true, Barrier: 90}
 	v.Local.Streamed = []Streamed{{Name: "b", At: testNow}, {Name: "c", At: testNow}}
+	confirm(&v, v.Local.LSN)
 	return v
 }
 

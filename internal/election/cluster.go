@@ -124,6 +124,7 @@ type Status struct {
 	// Unarchived is the start of the oldest WAL segment that the leader has not archived. Inherited is the position
 	// from which it archives the WAL of its predecessors. Both are zero if they are unknown.
 	Unarchived, Inherited pgstate.LSN
+	Confirmed             Confirmed
 	ModRevision           int64
 }
 
@@ -156,7 +157,10 @@ type LeaderEpoch struct {
 	StatusRevision int64
 	// Unchecked is the last timeline that its own primary ended after a crash without the positions of enough voters,
 	// or zero. Later epochs keep it (docs/concepts/safety.md, hazard 30).
-	Unchecked   pgstate.Timeline
+	Unchecked pgstate.Timeline
+	// Unproven is the timeline of the last leader that restarted voters replaced without its WAL position, or zero.
+	// Diverged commits up to that timeline may have been acknowledged. Later epochs keep it.
+	Unproven    pgstate.Timeline
 	ModRevision int64
 }
 

@@ -44,7 +44,7 @@ func allRows() []row {
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 		restoreRows(), upgradeRows(), revertRows(), supersededRows(),
 		cascadeRows(), damageRows(), unhealthyRows(), stallRows(),
-		lastLeaderRows(), restartedVoterRows(), lostWALRows(),
+		lastLeaderRows(), restartedVoterRows(), lostWALRows(), confirmedRows(),
 	} {
 		all = append(all, part...)
 	}

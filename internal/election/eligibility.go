@@ -68,6 +68,8 @@ func ineligible(v *View) string {
 		return lostOwnWAL(v)
 	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
+	case lacksConfirmed(v) != "" && !manualFailover(v):
+		return lacksConfirmed(v)
 	case c.Sync.Active() && !manualFailover(v) && onAbandonedTimeline(v):
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.
@@ -489,6 +491,7 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 		Lease:          v.Lease,
 		StatusRevision: v.Store.Cluster.Status.ModRevision,
 		Unchecked:      uncheckedTimeline(v, prev),
+		Unproven:       prev.Unproven,
 	}
 }
 

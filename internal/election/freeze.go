@@ -279,6 +279,7 @@ func quorumFailover(v *View, votes []Vote) QuorumFailover {
 		leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
 		sync = inheritedSync(v, votes)
 	}
+	leaderEpoch.Unproven = unprovenTimeline(v, votes, Vote{Timeline: leaderEpoch.ParentTimeline, LSN: leaderEpoch.LSN})
 	return QuorumFailover{
 		LeaderEpoch: leaderEpoch,
 		Over:        v.Store.Cluster.Leader.ModRevision,
@@ -316,6 +317,9 @@ func enoughVotes(v *View) bool {
 
 func waitVotesReason(v *View) string {
 	n := len(v.CountVotes())
+	if why := votersLostConfirmed(v); why != "" {
+		return "no failover: " + why
+	}
 	if why := cannotLead(v); why != "" && enoughVotes(v) {
 		return fmt.Sprintf("%d votes reach the failover quorum, but this member cannot lead: %s", n, why)
 	}

@@ -49,7 +49,7 @@ func violation(v *View, p Plan) string {
 // actionViolation checks one action. It is a flat list so that the invariants can be reviewed together.
 func actionViolation(v *View, a Action) string {
 	why := cmp.Or(supersededViolation(v, a), upgradeViolation(v, a), restoreViolation(v, a), syncViolation(v, a),
-		formerPrimaryViolation(v, a), lostWALViolation(v, a))
+		formerPrimaryViolation(v, a), lostWALViolation(v, a), confirmedViolation(v, a))
 	if why != "" {
 		return why
 	}

@@ -63,6 +63,8 @@ func lostOwnWAL(v *View) string {
 		had = c.Release.Checkpoint
 	case recorded && published && v.Local.LSN < c.Status.Optime:
 		had = c.Status.Optime
+	case recorded && v.confirmed().exceeds(v.ownPosition()):
+		had = v.confirmed().LSN
 	case recorded && c.LeaderEpoch.lostPart(v.ownPosition()):
 		had = c.LeaderEpoch.LSN
 	default:
@@ -185,15 +187,17 @@ func (v *View) reliesOnRestarted(votes []Vote, winner Vote) bool {
 // the only other copy of the commits that a restarted voter may have lost. If the workload crashes every primary, the
 // comparison also spares a rewind, which the next crash would interrupt.
 func (v *View) awaitsLastLeader(votes []Vote, winner Vote) bool {
-	last := v.Store.Cluster.LeaderEpoch.Holder
 	needed := v.reliesOnRestarted(votes, winner) || workloadCrashes(v)
-	if last == v.Self.Name || !needed || holdsFinalWAL(v) {
-		return false
-	}
-	if at, shown := v.shownPosition(last); shown && compareVotes(at, winner) <= 0 {
-		return false
-	}
-	return waitedForLastLeader(v) < v.positionTimeout(last)
+	return needed && v.lastLeaderMayBeAhead(winner) &&
+		waitedForLastLeader(v) < v.positionTimeout(v.Store.Cluster.LeaderEpoch.Holder)
+}
+
+// lastLeaderMayBeAhead reports whether the last leader is another member, and has not shown that its WAL ends at or
+// before this position.
+func (v *View) lastLeaderMayBeAhead(winner Vote) bool {
+	last := v.Store.Cluster.LeaderEpoch.Holder
+	at, shown := v.shownPosition(last)
+	return last != v.Self.Name && !holdsFinalWAL(v) && (!shown || compareVotes(at, winner) > 0)
 }
 
 // waitedForLastLeader returns for how long the last leader has had the chance to show its WAL. For one that is

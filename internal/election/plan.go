@@ -255,8 +255,11 @@ type ReleaseSlots struct{ Slots []pgstate.Slot }
 // AddLogicalSlots creates logical slots, which blocks until all running transactions have ended.
 type AddLogicalSlots struct{ Slots []pgstate.WantedSlot }
 
-// WriteStatus publishes the leader's position.
-type WriteStatus struct{ Optime pgstate.LSN }
+// WriteStatus publishes the leader's position, and how far its standbys have confirmed it.
+type WriteStatus struct {
+	Optime    pgstate.LSN
+	Confirmed Confirmed
+}
 
 // WriteHistory publishes the timeline history.
 type WriteHistory struct{}

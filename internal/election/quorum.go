@@ -78,7 +78,7 @@ func (v *View) suffice(votes []Vote, winner Vote) bool {
 	if ok && v.Store.Cluster.LeaderEpoch.reachedBy(winner) {
 		e.Sets = e.OwnSets()
 	}
-	return ok && e.Satisfied(votes)
+	return ok && e.Satisfied(votes) && !v.confirmed().exceeds(winner)
 }
 
 // OwnSets returns the sets that commits wait for, without the inherited ones. Every quorum failover needs their quorums.

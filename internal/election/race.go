@@ -82,7 +82,7 @@ func waitForLease(v *View) Plan {
 func notEligible(v *View) Plan {
 	why, change := "the cluster has no leader, and this member is not eligible: "+ineligible(v),
 		"an eligible member, or a manual failover to this member"
-	if lostOwnWAL(v) != "" {
+	if lostOwnWAL(v) != "" || lacksConfirmed(v) != "" {
 		change = whatEndsVacancy(v)
 	}
 	p := waits(why, change).wake(time.Second)

@@ -229,6 +229,7 @@ func rejoin(v *View) Plan {
 			Change: "promotion of the leader",
 		}
 	case v.bypasses(v.Store.Cluster.Leader.Name): // pg_rewind would copy the leader's pages without verifying them
+	case mayHoldAcknowledged(v): // a clone preserves the data directory
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		m, _ := v.leaderMember()
 		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == pgstate.No && left > 0 {

@@ -16,6 +16,7 @@ func recovered() View {
 	v.LeaderLease, v.Fencer, v.Lease = LeaderLease{}, Fencer{Alive: true}, leaseOf("a")+100
 	v.Local.Role, v.Local.Signal, v.Local.Since, v.Local.Restarted = pgstate.RoleStandby, true, testNow-time.Second, true
 	v.Local.Walsenders = nil
+	confirm(&v, 90)
 	v.Probes = Probes{StartedAt: testNow - 120*time.Millisecond, DoneAt: testNow - 100*time.Millisecond}
 	return v
 }
@@ -120,6 +121,9 @@ func restartedVoterRows() []row {
 		}
 	}
 	won := wonFailover(leaderRev, voteOf("b", 100), restartedVote("c", 90))
+	failover := won[0].(QuorumFailover)
+	failover.LeaderEpoch.Unproven = 1
+	wonUnproven := []Action{failover}
 	is := func(name string, with func(*View), want []Action) row {
 		r := row{name: name, view: winner(), rule: "freeze.acquire", with: restarted(with), want: want}
 		if want == nil {
@@ -131,8 +135,8 @@ func restartedVoterRows() []row {
 		is("a voter has restarted", func(*View) {}, nil),
 		is("the last leader has more WAL", func(v *View) { setProbe(v, "a", func(p *Probe) { p.LSN = 101 }) }, nil),
 		is("the last leader has no more WAL", func(v *View) { setProbe(v, "a", func(*Probe) {}) }, won),
-		is("the last leader stays silent", waited, won),
-		is("the last leader was absent while the voters started", absent(func(*View) {}), won),
+		is("the last leader stays silent", waited, wonUnproven),
+		is("the last leader was absent while the voters started", absent(func(*View) {}), wonUnproven),
 		is("the last leader is registered", absent(func(v *View) { v.Store.Cluster.Members = winner().Store.Cluster.Members }), nil),
 		is("the last leader may have booted with a voter", absent(func(v *View) { v.Store.ArrivedAt = testNow }), nil),
 		is("the last leader may have waited for the store", absent(func(v *View) { v.Store.FailingAt = testNow - 1 }), nil),

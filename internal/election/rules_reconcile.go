@@ -75,14 +75,14 @@ var reconcileRules = []reconcileRule{
 	},
 	{
 		id: "reconcile.status",
-		doc: "The leader publishes its LSN and the positions of its replication slots, at most once per " +
-			"`loop_wait`. A slot that was created or dropped is published immediately.",
+		doc: "The leader publishes its LSN, the position that its synchronous standbys have confirmed, and the " +
+			"positions of its replication slots, at most once per `loop_wait`. " +
+			"A slot that was created or dropped is published immediately.",
 		when: func(v *View) bool {
 			return v.leadsReady() && v.Local.LSN != 0 &&
-				(v.Local.LSN != v.Store.Cluster.Status.Optime || v.Local.SlotsMoved) &&
-				(v.Store.StatusAt == 0 || v.Now-v.Store.StatusAt >= v.Policy.LoopWait)
+				(v.Store.StatusAt == 0 || v.Now-v.Store.StatusAt >= v.Policy.LoopWait) && statusStale(v)
 		},
-		then: func(v *View) Action { return WriteStatus{Optime: v.Local.LSN} },
+		then: func(v *View) Action { return WriteStatus{Optime: v.Local.LSN, Confirmed: confirmedToPublish(v)} },
 	},
 	{
 		id: "reconcile.history",

@@ -319,6 +319,8 @@ type Local struct {
 	DivergenceFor    int64
 	DivergenceDetail string
 	LostBytes        uint64
+	// DivergedCommits is true if the WAL that the leader lacks has a commit, or may have one.
+	DivergedCommits bool
 	// IncompleteAt is the position of the record for DivergenceIncomplete.
 	IncompleteAt pgstate.LSN
 	// Remote is the result of the comparison with the remote cluster, if one was made.
@@ -436,6 +438,7 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	l.DivergedAt = before.DivergedAt
 	l.DivergenceDetail = before.DivergenceDetail
 	l.LostBytes = before.LostBytes
+	l.DivergedCommits = before.DivergedCommits
 	l.IncompleteAt = before.IncompleteAt
 	l.Remote = before.Remote
 	if l.Streaming && led {

@@ -256,7 +256,9 @@ func (ex *executor) plainWrite(v *election.View, act election.Action) {
 			txn = ex.adoptTxn(v)
 		}
 	case election.WriteStatus:
-		step, txn = &s.status, dcs.WriteStatus(leaderRevision, ex.server.Status(v, act.Optime))
+		status := ex.server.Status(v, act.Optime)
+		status.Confirmed = act.Confirmed
+		step, txn = &s.status, dcs.WriteStatus(leaderRevision, status)
 		ex.facts.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait)
 	case election.WriteHistory:
 		if ex.historyDone != v.Local.Timeline && !ex.steps.written(&s.history, "", v.Store.Cluster.Revision) {

@@ -241,6 +241,7 @@ func (ob *observer) takeComparison(v *election.View, found Comparison) {
 	l.DivergedAt = ob.rt.Now()
 	l.DivergenceDetail = found.Why
 	l.LostBytes = found.LostBytes
+	l.DivergedCommits = found.MayLackCommits
 	l.IncompleteAt = found.IncompleteAt
 }
 

@@ -126,6 +126,22 @@ func runTool(name string, args ...string) error {
 	return nil
 }
 
+// SnapshotDisk copies the member's disk, as a hypervisor does. The member must be in Options.Disks.
+func (m *Member) SnapshotDisk() error {
+	if err := m.StallDisk(); err != nil {
+		return err
+	}
+	return errors.Join(runTool("cp", "--sparse=always", m.Volume()+".img", m.Volume()+".snapshot"), m.ResumeDisk())
+}
+
+// RevertDisk replaces the disk of a member that is powered off by its last snapshot.
+func (m *Member) RevertDisk() error {
+	if err := os.Rename(m.Volume()+".snapshot", m.Volume()+".img"); err != nil {
+		return err
+	}
+	return errors.Join(recoverDisk(m.Volume()), m.expireBootID())
+}
+
 // StallDisk blocks all writes to the member's volume, in uninterruptible sleep, until ResumeDisk. The member must be in
 // Options.Disks.
 func (m *Member) StallDisk() error { return m.freezeDisk("--freeze") }

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -100,6 +102,21 @@ func (s *scenario) waitRowCount(m *cluster.Member, table, want string) {
 		got, err := m.SQLOnce(ctx, "SELECT count(*) FROM "+table)
 		return got == want, fmt.Sprint(got, err)
 	}))
+}
+
+// queryPreserved runs a query that returns one value in a copy of the member's only preserved data directory.
+func (s *scenario) queryPreserved(m *cluster.Member, query string) string {
+	s.Helper()
+	dirs, err := filepath.Glob(filepath.Join(m.StateDir(), "preserved", "*-replaced"))
+	if err != nil || len(dirs) != 1 {
+		s.Fatalf("preserved data directories: %q (%v), want one", dirs, err)
+	}
+	const script = `cp -a "$1" "$1.copy" && cd "$1.copy" && rm -f standby.signal postmaster.pid &&
+		echo "COPY ($3) TO '$PWD/result'" | "$2/postgres" --single -D . postgres`
+	pgtest.Run(s.T, "/bin/sh", "-c", script, "sh", dirs[0], s.Options.PostgresBin, query)
+	result, err := os.ReadFile(dirs[0] + ".copy/result")
+	s.must(err)
+	return strings.TrimSpace(string(result))
 }
 
 // cutAllPower cuts the power of all hosts.
@@ -192,6 +209,55 @@ func TestLostWAL_OnConfirmingStandby(t *testing.T) {
 	s.powerOnMembers(primary)
 	if got := s.checkRowsEverywhere("confirmed"); got != primary {
 		t.Errorf("%s leads instead of %s", got.Name, primary.Name)
+	}
+}
+
+// The primary is lost, and the only standby with its last commits returns from an older copy of its disk.
+func TestLostWAL_VoterReturnsFromSnapshot(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	primary := s.waitStable()
+	reverted, lagging := s.Others(primary)[0], s.Others(primary)[1]
+	s.sql(primary, "CREATE TABLE snapshot (i int)")
+	s.must(s.PowerCut(s.ctx, lagging))
+	s.must(reverted.SnapshotDisk())
+	s.sql(primary, "INSERT INTO snapshot SELECT generate_series(1, 100)")
+	end, err := pgstate.ParseLSN(s.sql(primary, "SELECT pg_current_wal_flush_lsn()"))
+	s.must(err)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the confirmed position", func(ctx context.Context) (bool, string) {
+		status, err := s.Get(ctx, "status")
+		return dcs.DecodeStatus(dcs.KV{Value: []byte(status)}).Confirmed.LSN >= end, fmt.Sprint(status, err)
+	}))
+	s.must(s.PowerCut(s.ctx, primary, reverted))
+	s.must(reverted.RevertDisk())
+	s.powerOnMembers(reverted, lagging)
+	s.waitRuleOn("race.not_eligible", reverted) // the leader key has expired
+	s.waitOutput("reverted to an older snapshot", "list")
+	s.powerOnMembers(primary)
+	if got := s.checkRowsEverywhere("snapshot"); got != primary {
+		t.Errorf("%s leads instead of %s", got.Name, primary.Name)
+	}
+}
+
+// The standby loses commits that are newer than the published position, and the primary returns after the election.
+func TestLostWAL_UnprovenElectionPreservesCommits(t *testing.T) {
+	t.Parallel()
+	s := newScenarioWithDisks(t)
+	primary := s.waitStable()
+	standbys := s.Others(primary)
+	spot := s.commitAfterMark(primary, "unproven", standbys[1])
+	s.cutAllPower()
+	s.flipWAL(standbys[0], spot)
+	s.powerOnMembers(standbys...)
+	successor, err := s.WaitPrimary(s.ctx, electionTimeout, primary)
+	s.must(err)
+	s.waitRowCount(successor, "unproven", "0")
+	s.powerOnMembers(primary)
+	s.waitStable()
+	s.waitOutput("of timeline 1 to rejoin", "history")
+	s.waitOutput("data loss: unknown", "history")
+	if got := s.queryPreserved(primary, "SELECT count(*) FROM unproven"); got != "100" {
+		t.Errorf("the preserved data directory has %s rows, want 100", got)
 	}
 }
 

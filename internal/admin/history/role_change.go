@@ -82,6 +82,9 @@ type RoleChange struct {
 	// Lossless is true if the new leader is proven to have every commit of the old one: it has the old leader's
 	// shutdown checkpoint, or the old leader has rejoined without discarding a transaction. Decode adds the latter.
 	Lossless bool `json:"lossless"`
+	// Unproven is true if the election relied on a restarted standby, which may have lost commits, and went ahead
+	// without the old leader's WAL position.
+	Unproven bool `json:"unproven,omitempty"`
 	// LagBytes is the amount of WAL that the old leader had published and the new one lacked.
 	LagBytes uint64 `json:"lag_bytes,omitempty"`
 	// Lost lists the WAL that members discarded when they rejoined. It is stored separately, and added by Decode.
@@ -167,9 +170,9 @@ func (r RoleChange) Summary() string {
 // quorumRule begins the names of the rules of a quorum failover.
 const quorumRule = "freeze.acquire"
 
-// ByQuorum reports whether the voters elected the new leader. It then has every commit that a synchronous standby
+// ByQuorum reports whether the votes prove that the new leader has every commit that a synchronous standby
 // confirmed, but not necessarily those whose wait was canceled or skipped.
-func (r RoleChange) ByQuorum() bool { return strings.HasPrefix(r.Rule, quorumRule) }
+func (r RoleChange) ByQuorum() bool { return strings.HasPrefix(r.Rule, quorumRule) && !r.Unproven }
 
 // Discarded returns the number of transactions that members are known to have discarded. exact is true if the old
 // leader has counted all of its own.
@@ -197,6 +200,8 @@ func (r RoleChange) LossText() string {
 	switch {
 	case r.onlyUnconfirmed():
 		return "none"
+	case r.Unproven && !r.Lossless: // no member can show whether the discarded commits were acknowledged
+		return "unknown"
 	case n > 0 && exact:
 		return count
 	case n > 0:
@@ -212,6 +217,9 @@ func (r RoleChange) LossText() string {
 // LossNote explains LossText after a quorum failover, or returns "".
 func (r RoleChange) LossNote() string {
 	switch {
+	case r.Unproven && !r.Lossless:
+		return "the election relied on a restarted standby and went ahead without " + r.From + "; if " + r.From +
+			" has further commits, it preserves its data directory when it rejoins"
 	case !r.ByQuorum() || r.Lossless:
 		return ""
 	case r.onlyUnconfirmed():

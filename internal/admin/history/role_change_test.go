@@ -33,6 +33,16 @@ func TestRoleChange_LossText(t *testing.T) {
 	}
 }
 
+func TestRoleChange_UnprovenLossIsUnknown(t *testing.T) {
+	for transactions, want := range map[int]string{0: "none", 2: "unknown"} {
+		r := RoleChange{From: "b", FromTimeline: 1, Timeline: 2, Rule: quorumRule, Unproven: true}
+		r.addEvidence([]Loss{{Member: "b", Timeline: 1, Transactions: transactions, Awaited: true}}, nil)
+		if got := r.LossText(); got != want {
+			t.Errorf("%d discarded transactions: got %q, want %q", transactions, got, want)
+		}
+	}
+}
+
 func TestRoleChange_NoLossNeedsAllEvidence(t *testing.T) {
 	awaited := Loss{Member: "b", Timeline: 1, Bytes: 90, Transactions: 2, Awaited: true}
 	lowered := Loss{Member: "b", Timeline: 1, Bytes: 90, Transactions: 2}

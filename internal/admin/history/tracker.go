@@ -259,6 +259,7 @@ func (t *Tracker) describe(v *election.View) change {
 	if len(r.Slots) > maxSlots {
 		r.Slots = []string{"*"}
 	}
+	r.Unproven = epoch.Unproven != 0 && epoch.Unproven >= epoch.ParentTimeline && strings.HasPrefix(r.Rule, quorumRule)
 	shutDown := released && c.Release.Checkpoint != 0
 	r.Lossless = shutDown && epoch.LSN >= c.Release.Checkpoint
 	switch reason := c.Release.Reason; {

@@ -179,9 +179,6 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 	doc, err := c.why(ctx, m, limit)
 	r.Reach = reachOf(err)
 	switch {
-	case err == nil && doc.Name != "" && doc.Name != m.Name && !state.WithoutStore():
-		r.Reach = cluster.Refused // the address of a former pod has been reused
-		r.Error = "the agent at its address is " + doc.Name
 	case err == nil:
 		r.Reachable = true
 		r.Explanation = doc.Explanation
@@ -195,6 +192,7 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 	default:
 		if failure, ok := errors.AsType[*client.Error](err); ok {
 			failure.URL, _ = client.Base(m.APIURL) // the path means nothing to an operator
+			r.Misdirected = failure.Kind == client.KindMisdirected
 		}
 		r.Error = err.Error()
 		r.Hint = errhint.Of(err)
@@ -221,7 +219,7 @@ func reachOf(err error) cluster.Reach {
 		return cluster.Rejected
 	case !failed:
 		return cluster.Reached
-	case failure.Kind == client.KindRefused:
+	case failure.Kind == client.KindRefused, failure.Kind == client.KindMisdirected:
 		return cluster.Refused
 	case failure.Kind <= client.KindName:
 		return cluster.TimedOut

@@ -65,7 +65,7 @@ func (c *Client) sendWithin(
 	return sendWith(ctx, c.opts.Agents.Do, timeout, m, method, path, body)
 }
 
-type doFunc func(ctx context.Context, method, apiURL, path string, body any) (client.Response, error)
+type doFunc func(ctx context.Context, method string, t client.Target, path string, body any) (client.Response, error)
 
 func sendWith(
 	ctx context.Context, do doFunc, timeout time.Duration, m cluster.Member, method, path string, body any,
@@ -75,7 +75,7 @@ func sendWith(
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reply, err := do(ctx, method, m.APIURL, path, body)
+	reply, err := do(ctx, method, targetOf(m), path, body)
 	switch {
 	case notDelivered(err):
 		return Response{Outcome: restapi.OutcomeFailed}, err
@@ -94,6 +94,14 @@ func sendWith(
 	return resp, nil
 }
 
+// targetOf returns the recipient of a request to m. Discover names a member by its address until it has responded.
+func targetOf(m cluster.Member) client.Target {
+	if m.Name == m.APIURL {
+		return client.AnyMemberAt(m.APIURL)
+	}
+	return client.To(m.Member)
+}
+
 // notDelivered reports whether err proves that a request never reached the agent.
 func notDelivered(err error) bool {
 	failure, ok := errors.AsType[*client.Error](err)
@@ -104,7 +112,7 @@ func notDelivered(err error) bool {
 	_, badCertificate := errors.AsType[*tls.CertificateVerificationError](failure.Err)
 	_, noHandshake := errors.AsType[*pki.HandshakeError](failure.Err)
 	return failure.Kind == client.KindRefused || failure.Kind == client.KindName ||
-		isOp && op.Op == "dial" || badCertificate || noHandshake
+		failure.Kind == client.KindMisdirected || isOp && op.Op == "dial" || badCertificate || noHandshake
 }
 
 // why returns a member's last decisions, oldest first, and its current state.

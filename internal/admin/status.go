@@ -30,6 +30,9 @@ func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (restapi.St
 	if !ok {
 		return status, fmt.Errorf("the response of member %s to GET /patroni is not a JSON object", m.Name)
 	}
+	if err := c.opts.Agents.CheckResponder(targetOf(m), status); err != nil {
+		return restapi.Status{}, err
+	}
 	return status, nil
 }
 

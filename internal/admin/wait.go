@@ -31,7 +31,7 @@ func AcceptsWrites(ctx context.Context, agents *client.Client, m election.Member
 	}
 	pctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	resp, err := agents.Do(pctx, http.MethodGet, m.APIURL, path, nil)
+	resp, err := agents.Do(pctx, http.MethodGet, client.To(m), path, nil)
 	return resp.OK() || notDelivered(err) && ctx.Err() == nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Two agents with the same name would mistake each other's keys, slots and votes for theirs (row H-002). The usual
@@ -82,7 +83,7 @@ func (n *duplicateNames) checkSlotName(ctx context.Context, members []election.M
 		if pgstate.SlotName(m.Name) != slot || m.APIURL == "" {
 			continue
 		}
-		if st, err := n.client.Peer(ctx, m.APIURL); err == nil && st.Patroni.Name == m.Name {
+		if st, err := n.client.Peer(ctx, client.To(m)); err == nil && st.Patroni.Name == m.Name {
 			return fmt.Errorf("%w: %s and %s would share the replication slot %s; choose a name that differs within "+
 				"the first 63 characters, and not only in case, \"-\", \".\" or \"_\"", ErrDuplicateName, n.name,
 				m.Name, slot)
@@ -101,8 +102,8 @@ func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 	u.RawQuery = restapi.DuplicateNameQuery + n.incarnation
 	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
 	defer cancel()
-	st, err := n.client.Peer(ctx, u.String())
-	if err != nil || st.Pgha.Incarnation == n.incarnation || st.Patroni.Name != "" && st.Patroni.Name != n.name {
+	st, err := n.client.Peer(ctx, client.Target{Name: n.name, APIURL: u.String()})
+	if err != nil || st.Pgha.Incarnation == n.incarnation {
 		return nil // the writer of the key no longer runs at this address
 	}
 	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrDuplicateName,

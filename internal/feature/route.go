@@ -133,11 +133,11 @@ type RemoteError struct{ Message string }
 
 func (e *RemoteError) Error() string { return e.Message }
 
-// Call requests a Route of the agent at apiURL, with credentials. body may be nil.
+// Call requests a Route of an agent, with credentials. body may be nil.
 func Call[Response any](
-	ctx context.Context, agents *client.Client, method, apiURL, path string, body any,
+	ctx context.Context, agents *client.Client, method string, to client.Target, path string, body any,
 ) (result Response, _ error) {
-	response, err := agents.DoAuthorized(ctx, method, apiURL, path, body)
+	response, err := agents.DoAuthorized(ctx, method, to, path, body)
 	if err != nil {
 		return result, err
 	}

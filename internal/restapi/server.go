@@ -199,7 +199,7 @@ func (s *Server) Start() error {
 	if s.started {
 		return nil
 	}
-	s.http.Handler = withClusterTLS(s.http.Handler)
+	s.http.Handler = withClusterTLS(s.onlyOwnRequests(s.http.Handler))
 	s.started, s.startupDeadline = true, time.Now().Add(s.opts.StartupWait)
 	for _, l := range s.listeners {
 		s.serveOn(l)

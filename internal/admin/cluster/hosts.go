@@ -24,7 +24,7 @@ type Reach uint8
 const (
 	Reached  Reach = iota + 1
 	Rejected       // the TLS handshake or the login failed
-	Refused        // the host is up, but nothing listens on the port
+	Refused        // the host is up, but the service does not listen on the port
 	TimedOut       // or the host is unreachable, or its name is unknown
 )
 
@@ -140,7 +140,7 @@ func (d *diagnosis) inHosts() {
 		}
 	}
 	for i, m := range d.view.Members {
-		if d.report(m.Name).Reach >= Refused && !noAgent {
+		if d.report(m.Name).Reach >= Refused && !noAgent && !d.wrongAddress(m.Name) {
 			d.view.Members[i].NotResponding = true
 			d.view.Members[i].State = "not responding"
 		}
@@ -151,8 +151,16 @@ func (d *diagnosis) inHosts() {
 // probably on the side of the client.
 func (d *diagnosis) reachesNoAgent() bool {
 	return len(d.Reports) > 0 && !d.view.FromAgents && d.view.Leader != "" && d.leaseRenewed() &&
-		!slices.ContainsFunc(d.Reports, func(r Report) bool { return r.Reach < Refused }) &&
+		!slices.ContainsFunc(d.Reports, func(r Report) bool { return r.Reach < Refused || r.Misdirected }) &&
 		!slices.ContainsFunc(d.hosts, func(h *Host) bool { return d.Ports[h.Agent] == Reached })
+}
+
+// wrongAddress reports whether a running member has published the address of another agent. If it is not running, its
+// address has merely been reassigned, as is usual for pods.
+func (d *diagnosis) wrongAddress(member string) bool {
+	_, registered := d.State.Find(member)
+	running := registered && (member != d.view.Leader || d.leaseRenewed())
+	return d.report(member).Misdirected && running && d.deployment != restapi.DeployedOnKubernetes
 }
 
 func (d *diagnosis) addProbed(h *Host, service problem.Service, p problem.Problem) {
@@ -168,6 +176,10 @@ func (d *diagnosis) inAgent(h *Host) {
 	const effect = "the state of %s is unknown, and a failover that needs it may be delayed"
 	_, registered := d.State.Find(h.Name)
 	switch r := d.report(h.Name); {
+	case d.wrongAddress(h.Name):
+		d.addProbed(h, "", problem.New(problem.WrongAPIAddress,
+			"restapi.connect_address of %s leads to another agent: %s", h.Name, r.Error).
+			WithEffect("commands cannot reach %s, and its problems are not shown", h.Name).WithRemedy("%s", r.Hint))
 	case r.Reach == Refused:
 		d.addProbed(h, problem.Agent, problem.New(problem.ServiceStopped, ""))
 	case r.Reach == TimedOut, r.Reach == 0 && d.Ports[h.Agent] != 0:

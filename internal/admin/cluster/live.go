@@ -397,10 +397,11 @@ type Report struct {
 	// Explanation is empty for a Patroni member. Unlike in the response, the newest decision comes first.
 	restapi.Explanation
 
-	Reach      Reach                 `json:"-"`
-	Hint       string                `json:"-"` // the remedy for Error, if any
-	Cluster    *restapi.KnownCluster `json:"-"`
-	Deployment restapi.Deployment    `json:"-"`
+	Reach       Reach                 `json:"-"`
+	Misdirected bool                  `json:"-"` // another agent listens at its address; Reach is then Refused
+	Hint        string                `json:"-"` // the remedy for Error, if any
+	Cluster     *restapi.KnownCluster `json:"-"`
+	Deployment  restapi.Deployment    `json:"-"`
 	// Status is the response to GET /patroni. It is requested only without the store, or if the member is not Steady.
 	Status restapi.Status `json:"-"`
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // slowCandidate receives one byte of WAL per second, for a limited time.
@@ -18,7 +19,7 @@ type slowCandidate struct {
 	advances time.Duration
 }
 
-func (c slowCandidate) CaughtUp(ctx context.Context, _ string, lsn pgstate.LSN, limit time.Duration) (pgstate.LSN, bool, error) {
+func (c slowCandidate) CaughtUp(ctx context.Context, _ client.Target, lsn pgstate.LSN, limit time.Duration) (pgstate.LSN, bool, error) {
 	wait.Sleep(ctx, limit)
 	got := pgstate.LSN(min(time.Since(c.start), c.advances) / time.Second)
 	return got, got >= lsn, ctx.Err()

@@ -27,7 +27,7 @@ const interval = 250 * time.Millisecond
 // sender returns a function that sends one heartbeat to l.
 func (l fakeLeader) sender(ctx context.Context, received func()) func() election.HeartbeatResult {
 	c := &LeaderHeartbeat{OnResponse: func(int64, election.Instant) { received() }}
-	c.pingAgent = func(ctx context.Context, _ string, _ member.Heartbeat) (election.Instant, error) {
+	c.pingAgent = func(ctx context.Context, _ client.Target, _ member.Heartbeat) (election.Instant, error) {
 		return time.Hour, l.agent(ctx)
 	}
 	c.pingServer = func(ctx context.Context, _ string, accepted func()) error {

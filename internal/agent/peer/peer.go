@@ -63,13 +63,13 @@ var _ member.Peers = (*Peers)(nil)
 
 // Requester is the part of client.Client that Peers uses.
 type Requester interface {
-	Peer(ctx context.Context, apiURL string) (restapi.Status, error)
+	Peer(ctx context.Context, t client.Target) (restapi.Status, error)
 	ProbeAll(ctx context.Context, targets []client.Target, timeout time.Duration) []client.Probe
 	FailsafeAll(
 		ctx context.Context, targets []client.Target, call restapi.FailsafeRequest, timeout time.Duration,
 	) []client.FailsafeResult
 	CaughtUp(
-		ctx context.Context, apiURL string, lsn pgstate.LSN, wait time.Duration,
+		ctx context.Context, t client.Target, lsn pgstate.LSN, wait time.Duration,
 	) (received pgstate.LSN, ok bool, err error)
 }
 
@@ -92,7 +92,7 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	}
 	for _, m := range others {
 		if m.Name != unresponsive && m.APIURL != "" {
-			targets = append(targets, client.Target{Name: m.Name, APIURL: m.APIURL})
+			targets = append(targets, client.To(m))
 		}
 	}
 	here := func(name string) bool {
@@ -171,7 +171,7 @@ const (
 func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
 	defer cancel()
-	s, err := p.Client.Peer(ctx, m.APIURL)
+	s, err := p.Client.Peer(ctx, client.To(m))
 	if err != nil {
 		return fmt.Errorf("candidate %s does not respond: %w", m.Name, err)
 	}
@@ -182,7 +182,7 @@ func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) e
 func (p *Peers) Replayed(ctx context.Context, m election.Member) (pgstate.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
 	defer cancel()
-	s, err := p.Client.Peer(ctx, m.APIURL)
+	s, err := p.Client.Peer(ctx, client.To(m))
 	if err == nil && s.Xlog.Replayed == 0 {
 		err = errors.New("its server is not a running standby")
 	}
@@ -220,11 +220,11 @@ func (p *Peers) awaitWAL(
 	deadline, _ := wctx.Deadline()
 	for {
 		if m.IsPgha() {
-			got, ok, err = p.Client.CaughtUp(ctx, m.APIURL, end, time.Until(deadline))
+			got, ok, err = p.Client.CaughtUp(ctx, client.To(m), end, time.Until(deadline))
 			if ok || err != nil {
 				return got, ok, err
 			}
-		} else if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {
+		} else if s, err := p.Client.Peer(wctx, client.To(m)); err == nil {
 			got = max(s.Xlog.Received, s.Xlog.Replayed)
 		}
 		if got >= end || !wait.Sleep(wctx, 50*time.Millisecond) {
@@ -262,7 +262,7 @@ const maxHeartbeatTime = 5 * time.Second
 // LeaderHeartbeat sends heartbeats to the leader.
 type LeaderHeartbeat struct {
 	// pingAgent returns the timestamp in the response of the leader's agent.
-	pingAgent func(ctx context.Context, apiURL string, h member.Heartbeat) (election.Instant, error)
+	pingAgent func(ctx context.Context, t client.Target, h member.Heartbeat) (election.Instant, error)
 	// pingServer returns nil if the server at host:port sent any response. It calls accepted when it has connected.
 	pingServer func(ctx context.Context, addr string, accepted func()) error
 	// OnResponse is called for each response, however late. See member.Member.RecordHeartbeat.
@@ -284,12 +284,12 @@ func NewLeaderHeartbeat(others *client.Client, self string) *LeaderHeartbeat {
 	c.pingServer = func(ctx context.Context, addr string, accepted func()) error {
 		return postgres.PingNotify(ctx, "tcp", addr, accepted)
 	}
-	c.pingAgent = func(ctx context.Context, apiURL string, h member.Heartbeat) (election.Instant, error) {
+	c.pingAgent = func(ctx context.Context, t client.Target, h member.Heartbeat) (election.Instant, error) {
 		q := restapi.HeartbeatQuery{From: self, Echo: h.Echo, Interval: h.Interval}
 		if h.Confirms {
 			q.Revision = h.Revision
 		}
-		return heartbeats.Send(ctx, apiURL, q)
+		return heartbeats.Send(ctx, t, q)
 	}
 	return c
 }
@@ -324,7 +324,7 @@ func (c *LeaderHeartbeat) send(ctx context.Context, to election.Member, h member
 		}()
 	}
 	start(func(ctx context.Context) (election.Instant, error) {
-		timestamp, err := c.pingAgent(ctx, to.APIURL, h)
+		timestamp, err := c.pingAgent(ctx, client.To(to), h)
 		if errors.Is(err, client.ErrNotLeading) {
 			c.disowned.Store(h.Revision)
 		} else if ctx.Err() == nil {

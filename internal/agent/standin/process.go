@@ -197,6 +197,7 @@ func (m *member) State() *restapi.State {
 	if !m.current() {
 		return &restapi.State{
 			Name:   m.state.Name,
+			Scope:  m.state.Scope,
 			Server: restapi.ServerState{State: election.StateUnknown, Writable: pgstate.No},
 		}
 	}

@@ -101,6 +101,7 @@ const (
 	MemberMissing       Code = "member_missing"
 	NoFaultTolerance    Code = "no_fault_tolerance"
 	AgentsUnreachable   Code = "agents_unreachable"
+	WrongAPIAddress     Code = "wrong_api_address"
 	MemberBusy          Code = "member_busy"
 	PostgresStopped     Code = "postgres_stopped"
 	PostgresStartFailed Code = "postgres_start_failed"
@@ -128,6 +129,13 @@ func memberCatalog() Catalog {
 			Explanation: "The leader's lease is current, but no agent responded to this client. Problems that only the " +
 				"agents report are not shown.",
 			Action: "Allow this host to connect to the members' REST API, or run the command on a member.",
+		},
+		{
+			Code: WrongAPIAddress, Severity: Warning, Title: "member's address leads to another agent",
+			Explanation: "The agent at the member's published address is another member, or belongs to another " +
+				"cluster, and refuses the requests. A loopback address on several hosts is the usual cause.",
+			Action: "Set `restapi.connect_address` to an address at which the other hosts reach the member, and " +
+				"restart its agent.",
 		},
 		{
 			Code: MemberBusy, Severity: Warning, Title: "member is temporarily out of service",

@@ -213,7 +213,8 @@ func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 		return err
 	}
 	defer peers.Close()
-	_, err = peers.Peer(ctx, m.APIURL+"?"+restapi.DuplicateNameQuery+h.id)
+	m.APIURL += "?" + restapi.DuplicateNameQuery + h.id
+	_, err = peers.Peer(ctx, client.To(m))
 	return err
 }
 

@@ -298,6 +298,7 @@ func peerOptions(c *config.Config, identity *pki.Identity, keys *memberkey.Ring)
 	return client.Options{
 		Username: auth.Username, Password: auth.Password.Reveal(), CertFile: certificate, KeyFile: key,
 		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent", Identity: identity,
+		Scope:            c.Scope,
 		MemberKeys:       keys,
 		ReuseConnections: true,
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/passwords"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func newAccountCmd(a *app) *cobra.Command {
@@ -103,7 +104,7 @@ func (opt *accountOptions) run(ctx context.Context, s *session, c *cluster.State
 	if err != nil {
 		return err
 	}
-	info, err := feature.Call[accounts.Info](ctx, s.agents, http.MethodPost, m.APIURL, accounts.ChangePath, req)
+	info, err := feature.Call[accounts.Info](ctx, s.agents, http.MethodPost, client.To(m.Member), accounts.ChangePath, req)
 	switch {
 	case err != nil:
 		return err
@@ -125,7 +126,7 @@ func findAccounts(ctx context.Context, s *session, c *cluster.State) (cluster.Me
 			continue
 		}
 		var list []accounts.Info
-		list, err = feature.Call[[]accounts.Info](ctx, s.agents, http.MethodGet, m.APIURL, accounts.ListPath, nil)
+		list, err = feature.Call[[]accounts.Info](ctx, s.agents, http.MethodGet, client.To(m.Member), accounts.ListPath, nil)
 		if err == nil {
 			return m, list, nil
 		}

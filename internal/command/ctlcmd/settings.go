@@ -265,6 +265,7 @@ func hasAgentVariables(environ []string) bool {
 
 // newAgentClient returns a client for the members' REST API.
 func newAgentClient(s settings) (*client.Client, error) {
+	s.rest.Scope = s.scope
 	s.rest.UserAgent = "pghactl/" + buildinfo.Version()
 	return client.New(s.rest)
 }

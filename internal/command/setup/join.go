@@ -46,7 +46,7 @@ func (h *host) agents(timeout time.Duration) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return client.New(client.Options{Identity: identity, Timeout: timeout})
+	return client.New(client.Options{Scope: h.Cluster, Identity: identity, Timeout: timeout})
 }
 
 // withCluster calls use with a client of the running cluster, and with its etcd.
@@ -73,6 +73,13 @@ func (h *host) withCluster(use func(*admin.Client, dcs.Store) error) error {
 // call sends a request from h to the agent at address. With a body, it is a POST.
 func call[T any](
 	ctx context.Context, h *host, timeout time.Duration, address, path string, body any,
+) (T, error) {
+	return callMember[T](ctx, h, timeout, client.AnyMemberAt(memberURL(address)), path, body)
+}
+
+// callMember is like call for a member whose name is known.
+func callMember[T any](
+	ctx context.Context, h *host, timeout time.Duration, to client.Target, path string, body any,
 ) (none T, _ error) {
 	agents, err := h.agents(timeout)
 	if err != nil {
@@ -85,7 +92,7 @@ func call[T any](
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return feature.Call[T](ctx, agents, method, memberURL(address), path, body)
+	return feature.Call[T](ctx, agents, method, to, path, body)
 }
 
 func memberURL(address string) string { return "https://" + hostPort(address, restPort) }

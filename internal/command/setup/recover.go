@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // This file implements "pgha-agent recover". It only replaces the store and requests a manual failover; the agent's
@@ -235,7 +236,7 @@ func (r *recovery) localStatus(ctx context.Context) (status localStatus, _ error
 		return status, err
 	}
 	defer agents.Close()
-	response, err := agents.Do(ctx, http.MethodGet, memberURL(r.Address), "/patroni", nil)
+	response, err := agents.Do(ctx, http.MethodGet, client.AnyMemberAt(memberURL(r.Address)), "/patroni", nil)
 	if err == nil {
 		err = json.Unmarshal(response.Body, &status)
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -322,7 +323,8 @@ func (r *rotation) send(
 			continue
 		}
 		wg.Go(func() {
-			replies[i], errs[i] = call[tokenrotation.Reply](ctx, r.host, tokenrotation.RequestTimeout, m.Host,
+			to := client.Target{Name: m.Name, APIURL: memberURL(m.Host)}
+			replies[i], errs[i] = callMember[tokenrotation.Reply](ctx, r.host, tokenrotation.RequestTimeout, to,
 				tokenrotation.Path, request)
 			if errs[i] != nil {
 				errs[i] = fmt.Errorf("member %s: %w", m.Name, errs[i])

@@ -274,7 +274,7 @@ func (s Store) Load(ctx context.Context) (dcs.Snapshot, error) {
 func (s Store) find(ctx context.Context) (url string, _ dcs.Snapshot, err error) {
 	for _, url = range s.URLs {
 		var r readResponse
-		r, err = feature.Call[readResponse](ctx, s.Agents, http.MethodGet, url, readPath, nil)
+		r, err = feature.Call[readResponse](ctx, s.Agents, http.MethodGet, client.AnyMemberAt(url), readPath, nil)
 		if err == nil && r.Scope != s.Scope {
 			err = errhint.With(fmt.Errorf("%s belongs to cluster %s", url, r.Scope), "check the cluster name")
 		}
@@ -291,5 +291,6 @@ func (s Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
 	if err != nil {
 		return dcs.TxnResult{}, err
 	}
-	return feature.Call[dcs.TxnResult](ctx, s.Agents, http.MethodPost, url, writePath, writeRequest{s.Scope, txn})
+	return feature.Call[dcs.TxnResult](ctx, s.Agents, http.MethodPost, client.AnyMemberAt(url), writePath,
+		writeRequest{s.Scope, txn})
 }

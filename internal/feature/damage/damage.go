@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -103,7 +104,7 @@ func report(ctx context.Context, env feature.Env, member, evidence string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	_, err := feature.Call[feature.NoBody](ctx, env.Agents, http.MethodPost, m.APIURL, reportPath, finding{evidence})
+	_, err := feature.Call[feature.NoBody](ctx, env.Agents, http.MethodPost, client.To(m), reportPath, finding{evidence})
 	if err != nil {
 		env.Log.Warn("could not report damaged pages to their member; run pghactl check-pages",
 			zap.String("member", member), zap.Error(err))

@@ -26,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // CheckPath is the route on which the leader has another member check itself.
@@ -194,7 +195,7 @@ func (u *Upgrader) rehearse(ctx context.Context, p plan, c catalog, r *Result) (
 func (u *Upgrader) checkOther(ctx context.Context, m election.Member, to int) (found findings) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	found, err := feature.Call[findings](ctx, u.Agents, http.MethodPost, m.APIURL, CheckPath, Params{To: to})
+	found, err := feature.Call[findings](ctx, u.Agents, http.MethodPost, client.To(m), CheckPath, Params{To: to})
 	if err != nil {
 		found.block("check its agent, and repeat the command", "could not run the check: %v", err)
 	}

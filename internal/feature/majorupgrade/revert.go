@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // RevertKind is the kind of the operation that reverts an upgrade. It runs on the kept standby, so that it needs no
@@ -161,7 +162,7 @@ func (r *revert) countDiscarded(ctx context.Context, c *election.Cluster) error 
 func (r *revert) count(ctx context.Context, m election.Member, method, path string, body any) error {
 	ctx, cancel := context.WithTimeout(ctx, CommitsTimeout)
 	defer cancel()
-	commits, err := feature.Call[Commits](ctx, r.Agents, method, m.APIURL, path, body)
+	commits, err := feature.Call[Commits](ctx, r.Agents, method, client.To(m), path, body)
 	if err == nil {
 		r.result.Discarded = commits
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // The REST endpoints.
@@ -61,7 +62,7 @@ type Options struct {
 	// Diagnose returns the status of the cluster. It may take seconds.
 	Diagnose func(context.Context) *cluster.View
 	// Get returns the body of a successful response to an authenticated GET request to another agent.
-	Get func(ctx context.Context, apiURL, path string) ([]byte, error)
+	Get func(ctx context.Context, to client.Target, path string) ([]byte, error)
 	// Codes provides the titles of problems.
 	Codes problem.Catalog
 	// Transport sends the messages. If it is nil, Go's default is used.
@@ -303,7 +304,7 @@ func (n *Notifier) query(ctx context.Context, selected func(name string) bool) m
 		}
 		wg.Go(func() {
 			var r report
-			body, err := n.opt.Get(ctx, p.url, ReportPath)
+			body, err := n.opt.Get(ctx, client.Target{Name: name, APIURL: p.url}, ReportPath)
 			// The address of a former member may belong to another agent by now.
 			if err == nil && json.Unmarshal(body, &r) == nil && r.Member == name && r.Cluster == n.opt.Scope {
 				mu.Lock()
@@ -317,7 +318,7 @@ func (n *Notifier) query(ctx context.Context, selected func(name string) bool) m
 }
 
 // Register adds the sending of messages to the targets in pgha.notify, and the routes.
-func Register(host *feature.Host, client *admin.Client) {
+func Register(host *feature.Host, adminClient *admin.Client) {
 	c := host.Settings().Config
 	n := New(Options{
 		Scope: c.Scope, Member: c.Name, Codes: host.Codes,
@@ -326,10 +327,10 @@ func Register(host *feature.Host, client *admin.Client) {
 		Diagnose: func(ctx context.Context) *cluster.View {
 			state := cluster.Decode(host.Snapshot(), c.Scope)
 			state.Stale = localState(host, c.PostgreSQL.DataDir).Store == nil
-			return client.Inspect(ctx, state)
+			return adminClient.Inspect(ctx, state)
 		},
-		Get: func(ctx context.Context, apiURL, path string) ([]byte, error) {
-			return feature.Call[json.RawMessage](ctx, host.Agents, http.MethodGet, apiURL, path, nil)
+		Get: func(ctx context.Context, to client.Target, path string) ([]byte, error) {
+			return feature.Call[json.RawMessage](ctx, host.Agents, http.MethodGet, to, path, nil)
 		},
 	})
 	for _, service := range n.Services() {

@@ -85,8 +85,8 @@ func (w *world) start(names ...string) {
 				defer w.mu.Unlock()
 				return w.settings
 			},
-			Get: func(_ context.Context, url, _ string) ([]byte, error) {
-				return w.get(name, strings.TrimPrefix(url, "http://"))
+			Get: func(_ context.Context, to client.Target, _ string) ([]byte, error) {
+				return w.get(name, strings.TrimPrefix(to.APIURL, "http://"))
 			},
 		})
 		w.running[name], w.stop[name] = n, cancel

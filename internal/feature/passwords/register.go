@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Register adds the exchange of passwords between the members, and their rotation. reload rereads the configuration.
@@ -25,8 +26,8 @@ func Register(
 	v.opts = Options{
 		Config: func() *config.Config { return host.Settings().Config },
 		Reload: reload, Store: host.Store, Snapshot: host.Snapshot, WriteFile: host.Postgres.Data.WriteIfChanged,
-		Request: func(ctx context.Context, method, apiURL, path string, body any) ([]byte, error) {
-			return feature.Call[json.RawMessage](ctx, host.Agents, method, apiURL, path, body)
+		Request: func(ctx context.Context, method string, to client.Target, path string, body any) ([]byte, error) {
+			return feature.Call[json.RawMessage](ctx, host.Agents, method, to, path, body)
 		},
 	}
 	secrets := &Secrets{Settings: func() config.Delivery { return host.Settings().Config.Pgha.Credentials }}

@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // RotatePath is the REST route that rotates a password. It takes a RotateRequest and returns a Rotation.
@@ -382,8 +383,8 @@ func (r *Rotator) endSessions(ctx context.Context, conn *pgx.Conn, role string) 
 	if err := r.endLocalSessions(ctx, conn, role); err != nil {
 		return nil, err
 	}
-	return r.Vault.eachPeer(ctx, func(ctx context.Context, apiURL string) error {
-		_, err := r.Vault.opts.Request(ctx, http.MethodPost, apiURL, endSessionsPath, RotateRequest{Name: role})
+	return r.Vault.eachPeer(ctx, func(ctx context.Context, to client.Target) error {
+		_, err := r.Vault.opts.Request(ctx, http.MethodPost, to, endSessionsPath, RotateRequest{Name: role})
 		return err
 	}), nil
 }

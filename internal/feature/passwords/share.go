@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // SharePath is the REST route on which members exchange passwords. It must require member credentials.
@@ -75,7 +76,7 @@ func (v *Vault) members() []cluster.Member {
 }
 
 // eachPeer calls f for all other members in parallel, and returns the failures. Without mutual TLS it does nothing.
-func (v *Vault) eachPeer(ctx context.Context, f func(ctx context.Context, apiURL string) error) []string {
+func (v *Vault) eachPeer(ctx context.Context, f func(ctx context.Context, to client.Target) error) []string {
 	if !v.shared {
 		return nil
 	}
@@ -87,7 +88,7 @@ func (v *Vault) eachPeer(ctx context.Context, f func(ctx context.Context, apiURL
 	for i, m := range members {
 		if m.Name != v.opts.Config().Name {
 			wg.Go(func() {
-				if err := f(ctx, m.APIURL); err != nil {
+				if err := f(ctx, client.To(m.Member)); err != nil {
 					failures[i] = fmt.Sprintf("member %s: %v", m.Name, err)
 				}
 			})
@@ -98,15 +99,15 @@ func (v *Vault) eachPeer(ctx context.Context, f func(ctx context.Context, apiURL
 }
 
 func (v *Vault) push(ctx context.Context, entries map[string]entry) (failures []string) {
-	return v.eachPeer(ctx, func(ctx context.Context, apiURL string) error {
-		_, err := v.opts.Request(ctx, http.MethodPost, apiURL, SharePath, entries)
+	return v.eachPeer(ctx, func(ctx context.Context, to client.Target) error {
+		_, err := v.opts.Request(ctx, http.MethodPost, to, SharePath, entries)
 		return err
 	})
 }
 
 func (v *Vault) fetch(ctx context.Context) (failures []string) {
-	return v.eachPeer(ctx, func(ctx context.Context, apiURL string) error {
-		body, err := v.opts.Request(ctx, http.MethodGet, apiURL, SharePath, nil)
+	return v.eachPeer(ctx, func(ctx context.Context, to client.Target) error {
+		body, err := v.opts.Request(ctx, http.MethodGet, to, SharePath, nil)
 		if err != nil {
 			return err
 		}

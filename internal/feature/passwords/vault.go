@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -78,7 +79,7 @@ type Options struct {
 	Store    feature.Store
 	Snapshot func() dcs.Snapshot
 	// Request sends a request with member credentials to another agent, and returns the body of a successful response.
-	Request func(ctx context.Context, method, apiURL, path string, body any) ([]byte, error)
+	Request func(ctx context.Context, method string, to client.Target, path string, body any) ([]byte, error)
 	// WriteFile replaces a file atomically and durably, unless it already has that content.
 	WriteFile func(path string, content []byte, mode fs.FileMode) (written bool, err error)
 }

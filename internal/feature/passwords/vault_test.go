@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func must(t *testing.T, err error) {
@@ -72,14 +73,14 @@ func newMembers(t *testing.T, shared bool) (a, b *member) {
 	t.Helper()
 	store := memory.NewServer(func() time.Duration { return 0 }).Store("/service/demo")
 	byURL := map[string]*member{}
-	request := func(ctx context.Context, method, apiURL, path string, body any) ([]byte, error) {
-		if byURL[apiURL].down {
+	request := func(ctx context.Context, method string, to client.Target, path string, body any) ([]byte, error) {
+		if byURL[to.APIURL].down {
 			return nil, errors.New("connection refused")
 		}
 		text, _ := json.Marshal(body)
 		r, w := httptest.NewRequestWithContext(ctx, method, path, bytes.NewReader(text)), httptest.NewRecorder()
 		r.TLS = new(tls.ConnectionState)
-		if byURL[apiURL].ServeHTTP(w, r); w.Code >= http.StatusBadRequest {
+		if byURL[to.APIURL].ServeHTTP(w, r); w.Code >= http.StatusBadRequest {
 			return nil, errors.New(w.Body.String())
 		}
 		return w.Body.Bytes(), nil

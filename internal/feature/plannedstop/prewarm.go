@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // prewarmPath is the route that loads a Batch into the shared buffers of a member.
@@ -68,7 +69,7 @@ func (p *prewarmer) prepare(ctx context.Context, env feature.Env, stop feature.P
 	defer cancel()
 	start := time.Now()
 	candidate, _ := env.Snapshot().Get(dcs.MemberKey(stop.Successor))
-	pages, err := p.run(ctx, dcs.DecodeMemberData(candidate).APIURL)
+	pages, err := p.run(ctx, client.Target{Name: stop.Successor, APIURL: dcs.DecodeMemberData(candidate).APIURL})
 	log := env.Log.With(zap.String("candidate", stop.Successor), zap.Int64("pages", pages),
 		zap.Duration("duration", time.Since(start)))
 	switch {
@@ -86,7 +87,7 @@ var errNoExtensions = errors.New("no database has the extensions pg_buffercache 
 	"schema that a superuser owns; create both in such a schema in the databases to prewarm")
 
 // run returns the number of pages that the candidate has loaded. A failure in one database does not skip the others.
-func (p *prewarmer) run(ctx context.Context, apiURL string) (pages int64, err error) {
+func (p *prewarmer) run(ctx context.Context, candidate client.Target) (pages int64, err error) {
 	databases, err := p.databases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("could not list the databases: %w", err)
@@ -98,7 +99,7 @@ func (p *prewarmer) run(ctx context.Context, apiURL string) (pages int64, err er
 		found = found || ok
 		for i := 0; i < len(batches) && err == nil; i++ {
 			var loaded Result
-			loaded, err = feature.Call[Result](ctx, p.Agents, http.MethodPost, apiURL, prewarmPath, batches[i])
+			loaded, err = feature.Call[Result](ctx, p.Agents, http.MethodPost, candidate, prewarmPath, batches[i])
 			pages += loaded.Pages
 		}
 		if err != nil {

@@ -14,7 +14,9 @@ import (
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Exposures returns the interfaces that a configuration leaves open. The texts do not name the member, so that pghactl
@@ -84,10 +86,10 @@ func isLoopback(address string) bool {
 
 // credentialChecker finds the members that reject this member's credentials.
 type credentialChecker struct {
-	// Members returns the API addresses of the members.
-	Members func() []string
-	// Rejects reports whether the agent at apiURL rejects this member's credentials.
-	Rejects func(ctx context.Context, apiURL string) (bool, error)
+	// Members returns the registered members.
+	Members func() []election.Member
+	// Rejects reports whether an agent rejects this member's credentials.
+	Rejects func(ctx context.Context, t client.Target) (bool, error)
 }
 
 // registerExposureChecks adds the periodic checks.
@@ -103,7 +105,7 @@ func registerExposureChecks(host *feature.Host) {
 		},
 	})
 	c := credentialChecker{
-		Members: func() []string { return host.Status().View.MemberAPIURLs },
+		Members: func() []election.Member { return host.Status().View.Members },
 		Rejects: host.Agents.RejectsMember,
 	}
 	host.AddTask(feature.Task{
@@ -122,9 +124,9 @@ const probeTimeout = 3 * time.Second
 func (c credentialChecker) rejections(ctx context.Context) []problem.Problem {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	hosts := parallel.Map(c.Members(), func(apiURL string) string {
-		u, invalid := url.Parse(apiURL)
-		if rejects, err := c.Rejects(ctx, apiURL); invalid == nil && err == nil && rejects {
+	hosts := parallel.Map(c.Members(), func(m election.Member) string {
+		u, invalid := url.Parse(m.APIURL)
+		if rejects, err := c.Rejects(ctx, client.To(m)); invalid == nil && err == nil && rejects {
 			return u.Host
 		}
 		return ""

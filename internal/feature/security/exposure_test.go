@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func TestProblems_ReportOpenInterfaces(t *testing.T) {
@@ -52,12 +54,14 @@ func TestProblems_ReportOpenInterfaces(t *testing.T) {
 
 func TestChecker_ReportsOnlyRejections(t *testing.T) {
 	c := credentialChecker{
-		Members: func() []string { return []string{"http://same:1/patroni", "http://other:1/patroni", "http://down:1"} },
-		Rejects: func(_ context.Context, url string) (bool, error) {
-			if strings.Contains(url, "down") {
+		Members: func() []election.Member {
+			return []election.Member{{APIURL: "http://same:1/patroni"}, {APIURL: "http://other:1/patroni"}, {APIURL: "http://down:1"}}
+		},
+		Rejects: func(_ context.Context, to client.Target) (bool, error) {
+			if strings.Contains(to.APIURL, "down") {
 				return false, errors.New("connection refused")
 			}
-			return strings.Contains(url, "other"), nil
+			return strings.Contains(to.APIURL, "other"), nil
 		},
 	}
 	if got := c.rejections(t.Context()); len(got) != 1 || !strings.HasSuffix(got[0].Summary, " at other:1") {

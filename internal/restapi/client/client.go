@@ -34,6 +34,9 @@ import (
 
 // Options configure the connection to agents (rows C-119 to C-124).
 type Options struct {
+	// Scope is the name of the cluster. The agents of any other cluster refuse the requests.
+	Scope string
+
 	Username, Password string          // sent with requests that need authorization, if Username is set
 	MemberKeys         *memberkey.Ring // proves membership to pgha's own routes; may be nil
 	CertFile, KeyFile  string          // client certificate
@@ -256,34 +259,36 @@ const (
 // Do sends a request to an agent. path must begin with a slash, and body may be nil. A GET request carries
 // credentials only if the agent requires a login. Do returns an *Error if there is no response. A response with any
 // status code is not an error.
-func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) (Response, error) {
+func (c *Client) Do(ctx context.Context, method string, t Target, path string, body any) (Response, error) {
 	if method == http.MethodGet {
-		return c.do(ctx, 0, method, apiURL, path, body)
+		return c.do(ctx, 0, method, t, path, body)
 	}
-	return c.DoAuthorized(ctx, method, apiURL, path, body)
+	return c.DoAuthorized(ctx, method, t, path, body)
 }
 
 // DoAuthorized is like Do, but sends credentials with GET too.
-func (c *Client) DoAuthorized(ctx context.Context, method, apiURL, path string, body any) (Response, error) {
+func (c *Client) DoAuthorized(ctx context.Context, method string, t Target, path string, body any) (Response, error) {
 	if strings.HasPrefix(path, "/pgha/") || path == "/failsafe" {
-		return c.do(ctx, withPassword|withProof, method, apiURL, path, body)
+		return c.do(ctx, withPassword|withProof, method, t, path, body)
 	}
-	return c.do(ctx, withPassword, method, apiURL, path, body)
+	return c.do(ctx, withPassword, method, t, path, body)
 }
 
-// RejectsMember reports whether the agent at apiURL rejects this client's member credentials. It returns an *Error if
+// RejectsMember reports whether the agent of t rejects this client's member credentials. It returns an *Error if
 // there is no response.
-func (c *Client) RejectsMember(ctx context.Context, apiURL string) (bool, error) {
-	a, err := c.do(ctx, withProof, http.MethodGet, apiURL, restapi.MemberPath, nil)
+func (c *Client) RejectsMember(ctx context.Context, t Target) (bool, error) {
+	a, err := c.do(ctx, withProof, http.MethodGet, t, restapi.MemberPath, nil)
 	return a.Code == http.StatusForbidden, err
 }
 
-func (c *Client) do(ctx context.Context, with credentials, method, apiURL, path string, body any) (Response, error) {
-	address, data, err := encodeRequest(apiURL, path, body)
+func (c *Client) do(
+	ctx context.Context, with credentials, method string, t Target, path string, body any,
+) (Response, error) {
+	address, data, err := encodeRequest(t.APIURL, path, body)
 	if err != nil {
 		return Response{}, err
 	}
-	return c.send(ctx, with, method, address, data)
+	return c.send(ctx, with, method, t, address, data)
 }
 
 // encodeRequest returns the URL of path, and body as JSON unless it is nil.
@@ -306,7 +311,7 @@ func (c *Client) sign(req *http.Request, body []byte) {
 }
 
 func (c *Client) open(
-	ctx context.Context, with credentials, method, address string, body []byte,
+	ctx context.Context, with credentials, method string, t Target, address string, body []byte,
 ) (*http.Response, error) {
 	var lookup lookupTrace
 	req, err := http.NewRequestWithContext(lookup.attach(ctx), method, address, bytes.NewReader(body))
@@ -335,31 +340,35 @@ func (c *Client) open(
 	if method == http.MethodGet && c.opts.ReuseConnections { // other requests cannot be repeated safely
 		via = c.pooled
 	}
-	resp, err := via.Do(req)
+	resp, err := c.roundTrip(via, t, req, address)
 	if err != nil {
-		return nil, lookup.explain(classify(address, err), req.URL.Hostname())
+		return nil, lookup.explain(err, req.URL.Hostname())
 	}
 	return resp, nil
 }
 
 // send repeats a request with credentials if the agent requires a login for it.
-func (c *Client) send(ctx context.Context, with credentials, method, address string, body []byte) (Response, error) {
+func (c *Client) send(
+	ctx context.Context, with credentials, method string, t Target, address string, body []byte,
+) (Response, error) {
 	known := c.loginRequired.Load()
-	a, err := c.sendOnce(ctx, with, method, address, body)
+	a, err := c.sendOnce(ctx, with, method, t, address, body)
 	if known || a.Code != http.StatusUnauthorized || a.Header.Get(restapi.LoginHeader) == "" {
 		return a, err
 	}
 	c.loginRequired.Store(true)
-	return c.sendOnce(ctx, with, method, address, body)
+	return c.sendOnce(ctx, with, method, t, address, body)
 }
 
-func (c *Client) sendOnce(ctx context.Context, with credentials, method, address string, body []byte) (Response, error) {
+func (c *Client) sendOnce(
+	ctx context.Context, with credentials, method string, t Target, address string, body []byte,
+) (Response, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Timeout)
 		defer cancel()
 	}
-	resp, err := c.open(ctx, with, method, address, body)
+	resp, err := c.open(ctx, with, method, t, address, body)
 	if err != nil {
 		return Response{}, err
 	}
@@ -410,12 +419,12 @@ func plainText(body []byte) string {
 
 // Stream sends a POST request with member credentials, and returns the body of a successful response, which the caller
 // must close. Only ctx limits its duration.
-func (c *Client) Stream(ctx context.Context, apiURL, path string, body any) (io.ReadCloser, error) {
-	address, data, err := encodeRequest(apiURL, path, body)
+func (c *Client) Stream(ctx context.Context, t Target, path string, body any) (io.ReadCloser, error) {
+	address, data, err := encodeRequest(t.APIURL, path, body)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := c.open(ctx, withProof, http.MethodPost, address, data)
+	resp, err := c.open(ctx, withProof, http.MethodPost, t, address, data)
 	if err != nil {
 		return nil, err
 	}

@@ -124,7 +124,7 @@ func newClient(t *testing.T, o Options) *Client {
 }
 
 func TestPeer_ParsesAllFields(t *testing.T) {
-	got, err := newClient(t, Options{}).Peer(t.Context(), serve(t, newAgent(), nil))
+	got, err := newClient(t, Options{}).Peer(t.Context(), AnyMemberAt(serve(t, newAgent(), nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +195,7 @@ func TestProbeAll_IsConcurrent(t *testing.T) {
 	garbage := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }))
 	defer garbage.Close()
 	targets := []Target{
-		{"good", serve(t, newAgent(), nil)},
+		{"b", serve(t, newAgent(), nil)},
 		{"refusing", "http://" + pgtest.FreeAddress(t) + "/patroni"},
 		{"hung 1", "http://" + hung.Addr().String() + "/patroni"},
 		{"hung 2", "http://" + hung.Addr().String() + "/patroni"},
@@ -211,7 +211,7 @@ func TestProbeAll_IsConcurrent(t *testing.T) {
 	}
 	kinds := map[string]Kind{"refusing": KindRefused, "hung 1": KindTimeout, "hung 2": KindTimeout, "nonsense": KindBadResponse}
 	for i, p := range probes {
-		if p.Name != targets[i].Name || p.Reachable() != (p.Name == "good") {
+		if p.Name != targets[i].Name || p.Reachable() != (p.Name == "b") {
 			t.Errorf("probe %d: got %+v", i, p)
 		}
 		var e *Error
@@ -238,7 +238,7 @@ func TestErrors_HaveHints(t *testing.T) {
 		{"server without TLS", strings.Replace(protected, "http:", "https:", 1), Options{}, KindTLS, "does not use TLS", "restapi.certfile"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			a, err := newClient(t, tt.o).Do(t.Context(), http.MethodPost, tt.url, "/reload", struct{}{})
+			a, err := newClient(t, tt.o).Do(t.Context(), http.MethodPost, AnyMemberAt(tt.url), "/reload", struct{}{})
 			if err == nil {
 				err = a.Err()
 			}
@@ -249,7 +249,7 @@ func TestErrors_HaveHints(t *testing.T) {
 			}
 		})
 	}
-	a, err := newClient(t, Options{Username: "admin", Password: "secret"}).Do(t.Context(), http.MethodPost, protected, "/reload", struct{}{})
+	a, err := newClient(t, Options{Username: "admin", Password: "secret"}).Do(t.Context(), http.MethodPost, AnyMemberAt(protected), "/reload", struct{}{})
 	if err != nil || a.Code != http.StatusAccepted || a.Text != "reload scheduled" {
 		t.Errorf("right credentials: got %+v, %v", a, err)
 	}
@@ -261,11 +261,11 @@ func TestTLS_VerifiesServerUnlessInsecure(t *testing.T) {
 	s.StartTLS()
 	defer s.Close()
 	var e *Error
-	if _, err := newClient(t, Options{}).Peer(t.Context(), s.URL); !errors.As(err, &e) || e.Kind != KindTLS ||
+	if _, err := newClient(t, Options{}).Peer(t.Context(), AnyMemberAt(s.URL)); !errors.As(err, &e) || e.Kind != KindTLS ||
 		!strings.Contains(errhint.Of(err), "ctl.cacert") {
 		t.Errorf("verified: got %v, want a TLS error with a hint", err)
 	}
-	if _, err := newClient(t, Options{Insecure: true}).Peer(t.Context(), s.URL); err != nil {
+	if _, err := newClient(t, Options{Insecure: true}).Peer(t.Context(), AnyMemberAt(s.URL)); err != nil {
 		t.Errorf("insecure: %v", err)
 	}
 	if _, err := New(Options{CAFile: "/nonexistent"}); err == nil {
@@ -329,15 +329,15 @@ func TestCaughtUp_ReturnsWhenReached(t *testing.T) {
 	}
 	url := serve(t, a, nil)
 	c := newClient(t, Options{})
-	if got, ok, err := c.CaughtUp(t.Context(), url, 90, 20*time.Second); got != 96 || !ok || err != nil {
+	if got, ok, err := c.CaughtUp(t.Context(), AnyMemberAt(url), 90, 20*time.Second); got != 96 || !ok || err != nil {
 		t.Errorf("reached: got %v %v %v", got, ok, err)
 	}
-	if got, ok, err := c.CaughtUp(t.Context(), url, 97, time.Millisecond); got != 96 || ok || err != nil {
+	if got, ok, err := c.CaughtUp(t.Context(), AnyMemberAt(url), 97, time.Millisecond); got != 96 || ok || err != nil {
 		t.Errorf("not reached: got %v %v %v", got, ok, err)
 	}
 	patroni := httptest.NewServer(http.NotFoundHandler())
 	defer patroni.Close()
-	if _, ok, err := c.CaughtUp(t.Context(), patroni.URL, 1, 0); ok || err == nil {
+	if _, ok, err := c.CaughtUp(t.Context(), AnyMemberAt(patroni.URL), 1, 0); ok || err == nil {
 		t.Error("an agent without the endpoint: no error")
 	}
 }
@@ -399,7 +399,7 @@ func TestAuthenticate_ReplacesCertificate(t *testing.T) {
 		if err := c.Authenticate(Options{CertFile: step.file}); (err != nil) != step.fails {
 			t.Errorf("%q: %v", step.file, err)
 		}
-		if got, err := c.Do(t.Context(), http.MethodGet, s.URL, "/", nil); err != nil || got.Text != step.shown {
+		if got, err := c.Do(t.Context(), http.MethodGet, AnyMemberAt(s.URL), "/", nil); err != nil || got.Text != step.shown {
 			t.Errorf("%q: the server saw %q, %v, want %q", step.file, got.Text, err, step.shown)
 		}
 	}

@@ -43,7 +43,7 @@ func TestClusterTLS_VerifiesAgent(t *testing.T) {
 		"migration from own certificate": {permissive, nil, own, true},
 	} {
 		url := serve(t, newAgent(), func(o *restapi.Options) { o.Identity, o.CertFile = c.server, c.certFile })
-		_, err := newClient(t, Options{Identity: c.client, Insecure: true}).Peer(t.Context(), url)
+		_, err := newClient(t, Options{Identity: c.client, Insecure: true}).Peer(t.Context(), AnyMemberAt(url))
 		if e, isError := errors.AsType[*Error](err); c.ok && err != nil || !c.ok && (!isError || e.Kind != KindTLS) {
 			t.Errorf("%s: got %v, want success: %t", name, err, c.ok)
 		}
@@ -56,7 +56,7 @@ func TestClusterTLS_PermissiveClientPrefersTLS(t *testing.T) {
 	url := serve(t, newAgent(), func(o *restapi.Options) { o.Identity = loadIdentity(t, pki.Options{Secret: secret}) })
 	c := newClient(t, Options{Identity: loadIdentity(t, pki.Options{Secret: secret, Permissive: true})})
 	// An invalid body is rejected only after the authorization.
-	if response, err := c.Do(t.Context(), http.MethodPost, url, "/switchover", "invalid"); response.Code != http.StatusBadRequest {
+	if response, err := c.Do(t.Context(), http.MethodPost, AnyMemberAt(url), "/switchover", "invalid"); response.Code != http.StatusBadRequest {
 		t.Errorf("got %d %s, %v", response.Code, response.Text, err)
 	}
 }
@@ -76,8 +76,8 @@ func TestClusterTLS_PersistentConnectionsRecoverFromRotation(t *testing.T) {
 	heartbeats := c.Heartbeats(time.Minute)
 	defer heartbeats.Close()
 	send := func() error {
-		_, heartbeatErr := heartbeats.Send(t.Context(), url, restapi.HeartbeatQuery{})
-		_, peerErr := c.Peer(t.Context(), url)
+		_, heartbeatErr := heartbeats.Send(t.Context(), AnyMemberAt(url), restapi.HeartbeatQuery{})
+		_, peerErr := c.Peer(t.Context(), AnyMemberAt(url))
 		return errors.Join(heartbeatErr, peerErr)
 	}
 	for step, secrets := range []string{old + " " + next, next + " " + old, next} {
@@ -112,13 +112,13 @@ func TestClusterTLS_VerifyClientAdmitsOnlyMembers(t *testing.T) {
 	url := serve(t, newAgent(), func(o *restapi.Options) {
 		o.Identity, o.CertFile, o.CAFile, o.VerifyClient = member, own, own, restapi.VerifyRequired
 	})
-	if _, err := newClient(t, Options{Identity: member}).Peer(t.Context(), url); err != nil {
+	if _, err := newClient(t, Options{Identity: member}).Peer(t.Context(), AnyMemberAt(url)); err != nil {
 		t.Errorf("a member was refused: %v", err)
 	}
 	other := newClient(t, Options{})
 	other.tls.RootCAs, other.tls.ServerName = member.ClientConfig().RootCAs, member.MemberName()
 	other.tls.GetClientCertificate, other.tls.Certificates = nil, identity("web").ClientConfig().Certificates
-	if _, err := other.Peer(t.Context(), url); err == nil {
+	if _, err := other.Peer(t.Context(), AnyMemberAt(url)); err == nil {
 		t.Error("another certificate of the cluster's CA passed restapi.verify_client")
 	}
 }
@@ -135,10 +135,10 @@ func TestClusterTLS_PoolerCannotPoseAsAgent(t *testing.T) {
 	}
 	c := newClient(t, Options{CAFile: caFile})
 	agent := serve(t, newAgent(), func(o *restapi.Options) { o.Identity = member })
-	if _, err := c.Peer(t.Context(), strings.Replace(agent, "http:", "https:", 1)); err != nil {
+	if _, err := c.Peer(t.Context(), AnyMemberAt(strings.Replace(agent, "http:", "https:", 1))); err != nil {
 		t.Errorf("an agent was refused: %v", err)
 	}
-	_, err = c.Peer(t.Context(), serve(t, newAgent(), func(o *restapi.Options) { o.CertFile = poolerFile }))
+	_, err = c.Peer(t.Context(), AnyMemberAt(serve(t, newAgent(), func(o *restapi.Options) { o.CertFile = poolerFile })))
 	if e, ok := errors.AsType[*Error](err); !ok || e.Kind != KindTLS || !strings.Contains(err.Error(), "pooler") {
 		t.Errorf("got %v, want a refusal of the pooler's certificate", err)
 	}

@@ -25,15 +25,15 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 		send            func()
 		password, proof bool
 	}{
-		"probe":          {func() { _, _ = c.Peer(ctx, url) }, false, false},
-		"read":           {func() { _, _ = c.Do(ctx, "GET", url, "/pgha/why", nil) }, false, false},
-		"duplicate name": {func() { _, _ = c.Peer(ctx, url+"/patroni?"+restapi.DuplicateNameQuery+"x") }, false, true},
-		"heartbeat":      {func() { _, _ = heartbeats.Send(ctx, url, restapi.HeartbeatQuery{}) }, false, true},
-		"caught up":      {func() { _, _, _ = c.CaughtUp(ctx, url, 1, 0) }, false, true},
-		"member check":   {func() { _, _ = c.RejectsMember(ctx, url) }, false, true},
-		"restart":        {func() { _, _ = c.Do(ctx, "POST", url, "/restart", nil) }, true, false},
+		"probe":          {func() { _, _ = c.Peer(ctx, AnyMemberAt(url)) }, false, false},
+		"read":           {func() { _, _ = c.Do(ctx, "GET", AnyMemberAt(url), "/pgha/why", nil) }, false, false},
+		"duplicate name": {func() { _, _ = c.Peer(ctx, AnyMemberAt(url+"/patroni?"+restapi.DuplicateNameQuery+"x")) }, false, true},
+		"heartbeat":      {func() { _, _ = heartbeats.Send(ctx, AnyMemberAt(url), restapi.HeartbeatQuery{}) }, false, true},
+		"caught up":      {func() { _, _, _ = c.CaughtUp(ctx, AnyMemberAt(url), 1, 0) }, false, true},
+		"member check":   {func() { _, _ = c.RejectsMember(ctx, AnyMemberAt(url)) }, false, true},
+		"restart":        {func() { _, _ = c.Do(ctx, "POST", AnyMemberAt(url), "/restart", nil) }, true, false},
 		"failsafe":       {func() { c.Failsafe(ctx, Target{APIURL: url}, restapi.FailsafeRequest{}) }, true, true},
-		"protected read": {func() { _, _ = c.DoAuthorized(ctx, "GET", url, "/pgha/backup", nil) }, true, true},
+		"protected read": {func() { _, _ = c.DoAuthorized(ctx, "GET", AnyMemberAt(url), "/pgha/backup", nil) }, true, true},
 	} {
 		last.Store(nil)
 		r.send()
@@ -50,7 +50,7 @@ func TestMemberProof_IsAcceptedOnlyWithSamePassword(t *testing.T) {
 	url := serve(t, a, func(o *restapi.Options) { o.MemberKeys, o.Username, o.Password = ring, "u", "p" })
 	for keys, want := range map[*memberkey.Ring]bool{ring: true, memberkey.New("other", "demo"): false} {
 		c := newClient(t, Options{MemberKeys: keys})
-		rejected, err := c.RejectsMember(t.Context(), url)
+		rejected, err := c.RejectsMember(t.Context(), AnyMemberAt(url))
 		promise := c.Failsafe(t.Context(), Target{APIURL: url}, restapi.FailsafeRequest{Name: "a", Extra: restapi.FailsafeExtra{TTLMillis: 1}})
 		if err != nil || rejected == want || promise.Accepted != want {
 			t.Errorf("same password %t: got rejected %t, error %v, promise %+v", want, rejected, err, promise)
@@ -82,8 +82,8 @@ func FuzzResponses(f *testing.F) {
 		if c.Failsafe(t.Context(), Target{APIURL: url}, restapi.FailsafeRequest{}).Accepted != (code == 200 && body == "Accepted") {
 			t.Error("wrong promise")
 		}
-		_, caughtUp, _ := c.CaughtUp(t.Context(), url, 1, 0)
-		_, err := heartbeats.Send(t.Context(), url, restapi.HeartbeatQuery{})
+		_, caughtUp, _ := c.CaughtUp(t.Context(), AnyMemberAt(url), 1, 0)
+		_, err := heartbeats.Send(t.Context(), AnyMemberAt(url), restapi.HeartbeatQuery{})
 		if code != http.StatusOK && (caughtUp || err == nil) {
 			t.Errorf("status %d counted as a success", code)
 		}

@@ -23,13 +23,14 @@ import (
 // Kind classifies a failed request.
 type Kind uint8
 
-// Kinds of failure. The first five mean that there was no response.
+// Kinds of failure. The first six mean that the recipient did not respond.
 const (
 	KindUnreachable  Kind = iota // any other network failure
 	KindRefused                  // connection refused, or only the agent's stand-in is running
 	KindTimeout                  // timed out
 	KindName                     // the host name does not resolve
 	KindTLS                      // the TLS handshake failed
+	KindMisdirected              // another agent listens at the address
 	KindUnauthorized             // 401
 	KindForbidden                // 403
 	KindStatus                   // any other unsuccessful status code

@@ -13,7 +13,7 @@ func TestPeer_RejectsDeepResponse(t *testing.T) {
 		_, _ = io.WriteString(w, `{"tags":`+strings.Repeat(`{"a":`, 5000)+"1"+strings.Repeat("}", 5001))
 	}))
 	defer peer.Close()
-	if _, err := newClient(t, Options{}).Peer(t.Context(), peer.URL); err == nil || !strings.Contains(err.Error(), "too deeply") {
+	if _, err := newClient(t, Options{}).Peer(t.Context(), AnyMemberAt(peer.URL)); err == nil || !strings.Contains(err.Error(), "too deeply") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -44,7 +44,7 @@ func TestTimeout_NamesUnresponsiveDNS(t *testing.T) {
 		}
 		client := newClient(t, Options{Timeout: c.request})
 		client.http.Transport.(*http.Transport).DialContext = dialer.DialContext
-		_, err := client.Do(t.Context(), http.MethodGet, "http://"+net.JoinHostPort(c.host, port), "/patroni", nil)
+		_, err := client.Do(t.Context(), http.MethodGet, AnyMemberAt("http://"+net.JoinHostPort(c.host, port)), "/patroni", nil)
 		if err == nil || !strings.HasSuffix(err.Error(), c.want) || !strings.Contains(errhint.Of(err), c.hint) {
 			t.Errorf("%s: got %v (%s), want %q", name, err, errhint.Of(err), c.want)
 		}

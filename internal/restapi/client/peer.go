@@ -20,8 +20,9 @@ import (
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
-// Peer queries one member. apiURL is the member's api_url, including its path.
-func (c *Client) Peer(ctx context.Context, apiURL string) (restapi.Status, error) {
+// Peer queries one member. t.APIURL is the member's api_url, including its path.
+func (c *Client) Peer(ctx context.Context, t Target) (restapi.Status, error) {
+	apiURL := t.APIURL
 	if _, err := Base(apiURL); err != nil {
 		return restapi.Status{}, err
 	}
@@ -33,7 +34,7 @@ func (c *Client) Peer(ctx context.Context, apiURL string) (restapi.Status, error
 	if strings.Contains(apiURL, "?"+restapi.DuplicateNameQuery) {
 		with = withProof
 	}
-	a, err := c.send(ctx, with, http.MethodGet, apiURL, nil)
+	a, err := c.send(ctx, with, http.MethodGet, t, apiURL, nil)
 	if err != nil {
 		return restapi.Status{}, err
 	}
@@ -44,13 +45,10 @@ func (c *Client) Peer(ctx context.Context, apiURL string) (restapi.Status, error
 	if !ok {
 		return restapi.Status{}, &Error{URL: apiURL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
 	}
+	if err := c.CheckResponder(t, p); err != nil {
+		return restapi.Status{}, err
+	}
 	return p, nil
-}
-
-// Target is a member to query.
-type Target struct {
-	Name   string
-	APIURL string
 }
 
 // Probe is the result of querying one member. Status is valid if Err is nil.
@@ -66,7 +64,7 @@ func (p Probe) Reachable() bool { return p.Err == nil && p.Status.Xlog.Known }
 // ProbeAll queries all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) ProbeAll(ctx context.Context, targets []Target, timeout time.Duration) []Probe {
 	return queryAll(ctx, targets, timeout, func(ctx context.Context, t Target) Probe {
-		status, err := c.Peer(ctx, t.APIURL)
+		status, err := c.Peer(ctx, t)
 		return Probe{t, status, err}
 	})
 }
@@ -113,7 +111,7 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call restapi.FailsafeRe
 	}
 	call.Extra.To = t.Name
 	for range 2 {
-		a, err := c.Do(ctx, http.MethodPost, t.APIURL, "/failsafe", call)
+		a, err := c.Do(ctx, http.MethodPost, t, "/failsafe", call)
 		result.Err = err
 		if err == nil {
 			result.Text = a.Text
@@ -145,7 +143,7 @@ func (c *Client) FailsafeAll(
 // soon as it reaches lsn, or immediately if it does not accept the member credentials.
 func (c *Client) CaughtUp(
 	ctx context.Context,
-	apiURL string,
+	t Target,
 	lsn pgstate.LSN,
 	wait time.Duration,
 ) (received pgstate.LSN, ok bool, err error) {
@@ -154,7 +152,7 @@ func (c *Client) CaughtUp(
 	// Allow extra time for the response to arrive.
 	ctx, cancel := context.WithTimeout(ctx, wait+c.opts.Timeout)
 	defer cancel()
-	a, err := c.do(ctx, withProof, http.MethodGet, apiURL, path, nil)
+	a, err := c.do(ctx, withProof, http.MethodGet, t, path, nil)
 	if err != nil {
 		return 0, false, err
 	}
@@ -170,8 +168,8 @@ func (c *Client) CaughtUp(
 
 // Heartbeats sends heartbeat requests to leaders over persistent connections. It is safe for concurrent use.
 type Heartbeats struct {
-	http *http.Client
-	sign func(*http.Request, []byte)
+	http   *http.Client
+	client *Client
 }
 
 // ErrNotLeading is returned for a heartbeat if the agent reports that its voters should replace it.
@@ -187,7 +185,7 @@ const (
 // Heartbeats returns a heartbeat sender with the TLS settings of c. It sends the member proof, but never
 // the password. connectTimeout limits each connection attempt and each TLS handshake.
 func (c *Client) Heartbeats(connectTimeout time.Duration) *Heartbeats {
-	return &Heartbeats{sign: c.sign, http: c.useClusterTLS(&http.Client{
+	return &Heartbeats{client: c, http: c.useClusterTLS(&http.Client{
 		Transport: &http.Transport{
 			Proxy: nil,
 			// A connection attempt can outlive its request. The dialer's timeout keeps attempts to an unreachable host
@@ -208,11 +206,11 @@ func (c *Client) Heartbeats(connectTimeout time.Duration) *Heartbeats {
 // Close closes idle connections.
 func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 
-// Send sends a heartbeat request to the agent at apiURL, and returns the timestamp in its response. An *Error of
+// Send sends a heartbeat request to the agent of t, and returns the timestamp in its response. An *Error of
 // KindStatus or KindBadResponse means that the responder is not a pgha agent, or does not accept the member
 // credentials.
-func (p *Heartbeats) Send(ctx context.Context, apiURL string, q restapi.HeartbeatQuery) (election.Instant, error) {
-	base, err := Base(apiURL)
+func (p *Heartbeats) Send(ctx context.Context, t Target, q restapi.HeartbeatQuery) (election.Instant, error) {
+	base, err := Base(t.APIURL)
 	if err != nil {
 		return 0, err
 	}
@@ -221,10 +219,10 @@ func (p *Heartbeats) Send(ctx context.Context, apiURL string, q restapi.Heartbea
 	if err != nil {
 		return 0, fmt.Errorf("could not create the heartbeat request: %w", err)
 	}
-	p.sign(req, nil)
-	resp, err := p.http.Do(req)
+	p.client.sign(req, nil)
+	resp, err := p.client.roundTrip(p.http, t, req, address)
 	if err != nil {
-		return 0, classify(address, err)
+		return 0, err
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxHeartbeatResponse))
@@ -250,7 +248,7 @@ func (p *Heartbeats) Send(ctx context.Context, apiURL string, q restapi.Heartbea
 // is authenticated, by the cluster's TLS or by a member proof.
 func (c *Client) Successions(ctx context.Context, apiURL string) (restapi.Successions, error) {
 	target := restapi.SuccessionsPath + "?nonce=" + rand.Text()
-	a, err := c.do(ctx, withProof, http.MethodGet, apiURL, target, nil)
+	a, err := c.do(ctx, withProof, http.MethodGet, AnyMemberAt(apiURL), target, nil)
 	if err == nil {
 		err = a.Err()
 	}

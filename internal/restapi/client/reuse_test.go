@@ -19,7 +19,7 @@ func TestReuseConnections_SharedByGETAndStoppedAgentStillRefuses(t *testing.T) {
 	c.pooled.Transport.(*http.Transport).IdleConnTimeout = time.Hour // independent of the machine's speed
 	port := func(method string) string {
 		t.Helper()
-		got, err := c.Do(t.Context(), method, s.URL, "/", nil)
+		got, err := c.Do(t.Context(), method, AnyMemberAt(s.URL), "/", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,7 +33,7 @@ func TestReuseConnections_SharedByGETAndStoppedAgentStillRefuses(t *testing.T) {
 		t.Errorf("GET requests came from ports %s and %s", first, second)
 	}
 	s.Close()
-	_, err := c.Do(t.Context(), http.MethodGet, s.URL, "/", nil)
+	_, err := c.Do(t.Context(), http.MethodGet, AnyMemberAt(s.URL), "/", nil)
 	if e, ok := errors.AsType[*Error](err); !ok || e.Kind != KindRefused {
 		t.Errorf("after the server stopped, got %v", err)
 	}

@@ -71,7 +71,7 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 				t.Fatal(err)
 			}
 			p := c.Heartbeats(10 * time.Second)
-			timestamp, err := p.Send(t.Context(), agent.URL, restapi.HeartbeatQuery{})
+			timestamp, err := p.Send(t.Context(), AnyMemberAt(agent.URL), restapi.HeartbeatQuery{})
 			if err != nil || timestamp == 0 {
 				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, timestamp, err)
 			}

@@ -41,7 +41,7 @@ func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, r
 	req.InPlace = choice.InPlace && state.Leader.Present
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
-	plan, err := feature.Call[Plan](ctx, c.Agents, http.MethodPost, m.APIURL, PlanPath, req)
+	plan, err := feature.Call[Plan](ctx, c.Agents, http.MethodPost, client.To(m.Member), PlanPath, req)
 	if refused, ok := errors.AsType[*feature.RemoteError](err); ok {
 		return plan, errhint.With(fmt.Errorf("could not restore to %s: %s", req.Target, refused.Message), "%s",
 			cmp.Or(errhint.Of(err), "to see the backups and the recovery window, run: pghactl backup list"))

@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Path is the route at which a standby accepts work.
@@ -184,7 +185,7 @@ func (d *Dispatcher) send(
 	var received atomic.Int64
 	ctx, cancel := wait.WithStallTimeout(ctx, reportTimeout, received.Load)
 	defer cancel()
-	body, err := d.host.Agents.Stream(ctx, m.APIURL, Path, r)
+	body, err := d.host.Agents.Stream(ctx, client.To(m), Path, r)
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), fmt.Errorf("%w: %w", ErrUnsuitable, err))
 	}

@@ -102,11 +102,8 @@ func TestComposeEtcdConfig_IsValid(t *testing.T) {
 	}
 }
 
-func TestCompose_BootstrapsStrictCluster(t *testing.T) {
-	var file composeFile
-	readYAML(t, "compose/compose.yml", &file)
+func TestImage_BootstrapsQuorumClusterThatCountsServers(t *testing.T) {
 	c, err := config.LoadClient("docker/pgha.yml", []string{
-		"PGHA_BOOTSTRAP_STRICT=" + file.Services["a"].Environment["PGHA_BOOTSTRAP_STRICT"],
 		"PGHA_DECLARED={postgresql: {parameters: {max_connections: '200'}}}", // from `postgres -c`
 		"PGHA_CLUSTER_SECRET=" + strings.Repeat("0123456789abcdef", 4),
 		"PATRONI_ETCD3_HOSTS=etcd1:2379",
@@ -115,7 +112,8 @@ func TestCompose_BootstrapsStrictCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := c.Bootstrap.DCS; got["synchronous_mode_strict"] != true || got["synchronous_mode"] != "quorum" {
-		t.Errorf("bootstrap.dcs is %#v", got)
+	settings, _ := c.InitialDynamic()
+	if d, _, err := config.ParseDynamic(settings); err != nil || d.Servers != 1 || d.SynchronousMode != config.SyncQuorum {
+		t.Errorf("the first settings are %s (error %v)", settings, err)
 	}
 }

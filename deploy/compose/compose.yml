@@ -9,9 +9,8 @@
 # choose them yourself, also export CLUSTER_SECRET, REPLICATION_PASSWORD or RESTAPI_PASSWORD.
 #
 # Each commit waits for one standby (quorum commit), which adds a network round trip and that standby's WAL flush. For
-# asynchronous replication, run `pghactl edit-config -s synchronous_mode=off` in a member. Once the first standby is cloned,
-# commits block while there is none; `pghactl allow-unprotected` lets them proceed. With a volume that already has a
-# database, they also block during that first clone, unless you run this command.
+# asynchronous replication, run `pghactl edit-config -s synchronous_mode=off` in a member. Once both standbys are cloned,
+# commits block while there is none; `pghactl allow-unprotected` lets them proceed.
 #
 # For backups, also export BACKUP=/backups, which is a volume that the members share, or the URL of a bucket.
 #
@@ -53,8 +52,6 @@ x-member: &member
     PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD}
     # Unset means no backups. podman-compose 1.0 does not accept an empty default.
     PGHA_BACKUP: ${BACKUP}
-    # Applies only when the cluster is created.
-    PGHA_BOOTSTRAP_STRICT: "true"
     # Roles and databases, and the address in the connection strings of those roles.
     PGHA_DECLARATION: /etc/pgha/declaration/cluster.yml
     PGHA_CREDENTIALS_ADDRESSES: haproxy:5000

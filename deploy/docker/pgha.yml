@@ -38,6 +38,8 @@ bootstrap:
     failsafe_mode: true
     # Commits wait for one standby, if there is any. To change this later: pghactl edit-config -s synchronous_mode=off
     synchronous_mode: quorum
+    # The leader raises this number as members join. From three on, commits block while no standby is left.
+    pgha: {servers: 1}
     postgresql:
       use_pg_rewind: true
       use_slots: true

@@ -424,6 +424,7 @@ func (a *Agent) allTasks() []*task.Task {
 	all := append(a.server.Tasks(), []*task.Task{
 		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskLimit, Due: a.restarts.work},
 		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeTimeout, Due: a.declared.work},
+		{Step: task.Named("count the servers"), While: leading, Timeout: storeTimeout, Due: a.countServers},
 		{
 			Step:  task.Named("check for a duplicate member name"),
 			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,

@@ -193,6 +193,7 @@ func (r *dynamicReader) settings() (d Dynamic) {
 		}
 	}
 	r.fitTiming(&d)
+	r.deriveStrict(&d)
 	r.checkArchiving(&d)
 	return d
 }

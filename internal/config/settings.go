@@ -55,8 +55,11 @@ type Dynamic struct {
 	// It is strict, because the author of another value may rely on there being no earlier failover.
 	FailoverByTimeOnly bool `yaml:"pgha.failover_method" values:"quorum,time" default:"quorum" flags:"strict,editable"`
 
-	// SynchronousModeStrict blocks commits when no standby is available.
+	// SynchronousModeStrict blocks commits when no standby is available. Default: true if `pgha.servers` is 3 or more.
 	SynchronousModeStrict bool `yaml:"synchronous_mode_strict" flags:"editable" topic:"synchronous replication"`
+	// Servers is the [number of servers](../concepts/replication-modes.md#the-default), which pgha keeps up to date
+	// unless it is 0.
+	Servers int `yaml:"pgha.servers" type:"number" default:"0" range:"0.."`
 	// SynchronousMode makes commits wait for selected standbys (`on`), or for any of the standbys (`quorum`).
 	//
 	// It is strict, because treating a typo as off would drop a durability guarantee.

@@ -243,6 +243,7 @@ func convertForPatroni(config map[string]any) {
 	config["namespace"] = "/service/"
 	delete(config, "pgha")
 	delete(Section(config, "bootstrap", "dcs"), "synchronous_mode_strict")
+	delete(Section(config, "bootstrap", "dcs", "pgha"), "servers") // Patroni would not be strict either
 	UsePasswordLogins(config)
 }
 

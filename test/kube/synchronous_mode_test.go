@@ -31,15 +31,17 @@ func settingsAfter(t *testing.T, values ...string) (document map[string]any) {
 func TestDurability_DependsOnValues(t *testing.T) {
 	t.Parallel()
 	for values, want := range map[string]string{
-		"":                                       "quorum true",
-		"strict: true":                           "quorum true",
-		"strict: false":                          "quorum false",
-		"synchronousMode: true":                  "on true",
-		"synchronousMode: 'off'":                 "off false",
-		"synchronousMode: false":                 "off false",
-		"shutdown: true":                         "quorum true",
-		"replicas: 2":                            "off false",
-		"{replicas: 2, synchronousMode: quorum}": "quorum false",
+		"":                                      "quorum true",
+		"strict: true":                          "quorum true",
+		"strict: false":                         "quorum false",
+		"synchronousMode: true":                 "on true",
+		"synchronousMode: 'off'":                "off false",
+		"synchronousMode: false":                "off false",
+		"shutdown: true":                        "quorum true",
+		"replicas: 1":                           "quorum false",
+		"replicas: 2":                           "quorum false",
+		"{replicas: 2, strict: true}":           "quorum true",
+		"{replicas: 2, synchronousMode: 'off'}": "off false",
 
 		"{replicas: 2, instances: [{name: west, tags: {nosync: false}}]}":                  "quorum true",
 		"{replicas: 1, instances: [{name: reports, replicas: 2, tags: {nostream: 'on'}}]}": "quorum false",

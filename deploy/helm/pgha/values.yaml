@@ -64,8 +64,7 @@ roleSecrets:
 
 # "off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of
 # standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip
-# and a standby's WAL flush longer. If empty, it is "quorum" with three or more members and "off" with fewer, also after
-# scaling.
+# and a standby's WAL flush longer. If empty, it is "quorum".
 synchronousMode: ""
 # Block commits when no standby is available. true requires the mode "on" or "quorum". If null, a synchronous cluster is
 # strict while it has three or more members. Members tagged nosync or nostream do not count.

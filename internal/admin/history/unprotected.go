@@ -1,6 +1,7 @@
 package history
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -29,7 +30,9 @@ type Unprotected struct {
 	SystemID string           `json:"system_id,omitempty"` // as in RoleChange
 	// Waiver is empty if the cluster was not strict.
 	Waiver election.Waiver `json:"waiver,omitempty"`
-	Start  time.Time       `json:"start"`
+	// Alone is true if the cluster had no other member at the start, so that no standby was missing.
+	Alone bool      `json:"alone,omitempty"`
+	Start time.Time `json:"start"`
 	// End and EndedBy are zero while the period lasts.
 	End     time.Time `json:"end,omitzero"`
 	EndedBy Ending    `json:"ended_by,omitempty"`
@@ -44,6 +47,9 @@ func (u Unprotected) event() Event {
 	e := Event{
 		Time: u.Start, Severity: problem.Warning, Notes: []string{"has not ended"},
 		Summary: u.Member + " acknowledged commits without a standby " + cluster.DescribeWaiver(u.Waiver),
+	}
+	if u.Alone {
+		e.Severity, e.Summary = problem.Info, u.Member+" acknowledged commits as the only server"
 	}
 	endings := map[Ending]string{
 		EndedByStandby:  "a standby has all commits",
@@ -71,6 +77,7 @@ type protection struct {
 	since   time.Time
 	// crashed is true if the server has crashed since the previous state.
 	crashed bool
+	alone   bool
 }
 
 // protectionOf returns the state without its time. ok is false on other members than a running leader.
@@ -97,6 +104,12 @@ func protectionOf(v *election.View) (_ protection, ok bool) {
 	return p, true
 }
 
+// onlyMember reports whether no other member is registered, or has its replication slot retained for a return.
+func onlyMember(v *election.View) bool {
+	c, own := &v.Store.Cluster, pgstate.SlotName(v.Self.Name)
+	return len(c.Members) <= 1 && !slices.ContainsFunc(c.Status.RetainSlots, func(slot string) bool { return slot != own })
+}
+
 // observeProtection queues each change of the protection. The caller must hold the lock.
 func (t *Tracker) observeProtection(v *election.View) {
 	if !v.LeaderLease.Held() {
@@ -109,6 +122,7 @@ func (t *Tracker) observeProtection(v *election.View) {
 	}
 	event := p
 	event.since, event.crashed = v.Wall.UTC().Truncate(time.Millisecond), t.crashed
+	event.alone = p.waiver == "" && onlyMember(v)
 	select {
 	case t.protections <- event:
 		t.protection, t.crashed = p, false
@@ -138,6 +152,7 @@ func (p protection) apply(list []Unprotected) []Unprotected {
 	if p.ending == "" && !p.blocked {
 		list = append(list, Unprotected{
 			Member: p.member, Epoch: p.epoch, SystemID: p.systemID, Timeline: p.timeline, Waiver: p.waiver, Start: p.since,
+			Alone: p.alone,
 		})
 	}
 	return list

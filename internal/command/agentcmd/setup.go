@@ -49,9 +49,9 @@ shows a plan, waits until the other hosts are set up, and then restarts the serv
 --restore recreates a cluster whose hosts are all lost from its backups, and takes over their
 repository. With the old token, clients keep their CA certificate. The hosts may have new addresses.
 
-With three or more hosts, each commit waits for one standby, so a failover loses no acknowledged
-commit. This adds a network round trip and the standby's WAL flush to each commit. For
-asynchronous replication, use --synchronous-mode off.
+Each commit waits for one standby, so a failover loses no acknowledged commit. This adds a network
+round trip and the standby's WAL flush to each commit. From the third server on, commits block while
+no standby is left. For asynchronous replication, use --synchronous-mode off.
 
 --join adds this host to a running cluster. It runs etcd if fewer than three voters work, and asks
 before it removes one that is down. On a member without etcd, it makes that member a voter.
@@ -105,8 +105,7 @@ are missing, and shows any edit. Put your own settings into pgha.local.yml and p
 	f.IntVar(&o.PGVersion, "pg-version", 0, "major version of PostgreSQL (default: the installed one)")
 	f.StringVar(&o.BinDir, "bin-dir", "", "directory of the PostgreSQL programs (default: detected)")
 	f.StringVar(&o.DataDir, "data-dir", "", "data directory (default: /var/lib/pgha/VERSION/CLUSTER)")
-	f.StringVar(&o.SynchronousMode, "synchronous-mode", "",
-		"off, on or quorum (default: quorum with three or more hosts, otherwise off)")
+	f.StringVar(&o.SynchronousMode, "synchronous-mode", "", "off, on or quorum (default: quorum)")
 	f.StringVarP(&o.Config, "config", "c", setup.DefaultConfig, "configuration file")
 	f.StringVarP(&o.Format, "output", "o", "text", "output format: text or json")
 	f.BoolVar(&o.DryRun, "dry-run", false, "print the configuration and change nothing")

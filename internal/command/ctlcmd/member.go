@@ -111,7 +111,8 @@ func (a *app) removeMember(ctx context.Context, cluster, name string) error {
 		return err
 	}
 	if m.Etcd == "" {
-		if m, err = s.RemoveMember(ctx, m.Name); err != nil { // it returns simply by starting, so nothing is confirmed
+		// It returns simply by starting, so nothing is confirmed.
+		if m, err = a.removeAndShrink(ctx, s, m.Name); err != nil {
 			return err
 		}
 		return a.result(m, "Success: removed %s, which is not a server of the consensus store\n"+
@@ -121,12 +122,25 @@ func (a *app) removeMember(ctx context.Context, cluster, name string) error {
 	if err := a.confirm(continuePrompt); err != nil {
 		return err
 	}
-	if m, err = s.RemoveMember(ctx, m.EtcdID); err != nil {
+	if m, err = a.removeAndShrink(ctx, s, m.EtcdID); err != nil {
 		return err
 	}
 	return a.result(m, "Success: removed %s from etcd\n"+
 		"If its host is not trusted, rotate the secrets.",
 		m.Name)
+}
+
+// removeAndShrink removes a member that no server replaces, and reports if that ends strict mode.
+func (a *app) removeAndShrink(ctx context.Context, s *session, name string) (admin.MemberInfo, error) {
+	m, err := s.RemoveMember(ctx, name)
+	if err != nil {
+		return m, err
+	}
+	endsStrict, err := s.Shrink(ctx)
+	if endsStrict {
+		a.env.infof("strict mode has ended, because fewer than three servers remain: commits continue without a standby")
+	}
+	return m, err
 }
 
 // versionResult is the documented output of version.

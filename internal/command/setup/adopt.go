@@ -239,7 +239,7 @@ func (p *plan) adoptionPlan() string {
 		"with TLS and a password.", strings.Join(p.Hosts, ", "), clientsRole)
 	item(!s.listensEverywhere(), "It listens on all addresses instead of %s.", s.ListenAddresses)
 	item(true, "It uses the cluster's certificate instead of %s.", cmp.Or(s.Settings["ssl_cert_file"], "none"))
-	item(p.SynchronousMode != "off", "Commits wait for a standby, from when the first one streams.")
+	item(p.SynchronousMode != "off" && p.servers() > 1, "Commits wait for a standby, from when the first one streams.")
 	item(s.SyncNames != "", "pgha replaces synchronous_standby_names (%s).", s.SyncNames)
 	item(len(s.Standbys) > 0, "Standbys (%s) that do not become members do not follow a failover.",
 		strings.Join(s.Standbys, ", "))

@@ -40,27 +40,6 @@ func TestConnectionSteps_FirstStringOfVirtualAddressHasTimeouts(t *testing.T) {
 	}
 }
 
-func TestNextSteps_ThirdMemberOffersQuorumCommit(t *testing.T) {
-	three := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}
-	for _, tt := range []struct {
-		hosts         []string
-		mode, witness string
-		want          bool
-	}{
-		{three, "off", "", true},
-		{three, "quorum", "", false},
-		{three[:2], "off", "", false},
-		{three, "off", three[2], false},
-	} {
-		p := newHost(t, func(*Options) {})
-		p.first = false
-		p.flags.Join, p.Address, p.Hosts, p.SynchronousMode, p.WitnessHost = true, three[1], tt.hosts, tt.mode, tt.witness
-		if text := p.nextSteps(t.Context()); strings.Contains(text, "=quorum -s synchronous_mode_strict=true") != tt.want {
-			t.Errorf("%+v: got\n%s", tt, text)
-		}
-	}
-}
-
 func TestNextSteps_EndWithTokenAndOneString(t *testing.T) {
 	o := defaults()
 	o.Config = filepath.Join(t.TempDir(), "pgha.yml")

@@ -285,15 +285,22 @@ func (h *host) clientUnits() (units []string) {
 	return units
 }
 
-// strict reports whether commits of a new cluster block without a standby. With fewer than three servers, the loss of
-// any one would block them.
+// servers returns the number of hosts without the witness.
+func (c Choices) servers() int {
+	if slices.Contains(c.Hosts, c.WitnessHost) {
+		return len(c.Hosts) - 1
+	}
+	return len(c.Hosts)
+}
+
+// strict reports whether commits of a new cluster block without a standby.
 func (c Choices) strict() bool {
-	return c.SynchronousMode != "off" && len(c.Hosts) >= 3 && c.WitnessHost == ""
+	return c.SynchronousMode != "off" && c.servers() >= config.StrictServers
 }
 
 // newSettings returns the settings of a new cluster.
 func (c Choices) newSettings() map[string]any {
-	own := map[string]any{"proxy": true, "tune": true}
+	own := map[string]any{"proxy": true, "tune": true, "servers": c.servers()}
 	for key, value := range map[string]string{"vip": c.VIP, "dns_name": c.DNSName, "adopted": c.Adopted} {
 		if value != "" {
 			own[key] = value
@@ -315,9 +322,6 @@ func (c Choices) newSettings() map[string]any {
 			"use_pg_rewind": true, "use_slots": true,
 		},
 		"pgha": own,
-	}
-	if c.strict() {
-		settings["synchronous_mode_strict"] = true
 	}
 	if c.Adopted != "" {
 		delete(own, "tune") // other sizes would change the plans of running applications

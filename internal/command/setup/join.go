@@ -434,7 +434,13 @@ func (p *plan) confirmSeat(console Console) error {
 func (p *plan) removals(ctx context.Context, progress io.Writer) (changes []change) {
 	for _, m := range p.seat.lost {
 		changes = append(changes, change{"Removed " + m.Name + " from the cluster.", func() error {
-			return p.withCluster(func(c *admin.Client, _ dcs.Store) error { return remove(ctx, c, m.Name, progress) })
+			return p.withCluster(func(c *admin.Client, _ dcs.Store) error {
+				err := remove(ctx, c, m.Name, progress)
+				if err == nil && p.isWitness() { // strict mode must last while a server replaces another
+					_, err = c.Shrink(ctx)
+				}
+				return err
+			})
 		}})
 	}
 	return changes

@@ -147,11 +147,6 @@ func (p *plan) joinSteps() string {
 		text += step("etcd needs a third host. If the cluster began with one, then also run this on that host:",
 			"pgha-agent init --join")
 	}
-	if len(p.clientHosts()) >= 3 && p.SynchronousMode == "off" {
-		text += step("Replication is asynchronous, so a failover can lose commits. To prevent that, as in a new cluster\n"+
-			"of three, run this when the standbys stream. It typically adds 1 to 3 ms to each commit:",
-			"pghactl edit-config -s synchronous_mode=quorum -s synchronous_mode_strict=true")
-	}
 	return text
 }
 
@@ -178,12 +173,12 @@ func (p *plan) notes() (text string) {
 		return ""
 	}
 	waits := p.first && !p.Restored && p.SynchronousMode != "off"
-	if waits && p.WitnessHost == "" {
+	if waits && p.WitnessHost == "" && len(p.Hosts) > 1 {
 		text += "\nOnce the first standby is cloned, commits wait for one, so a failover loses none of them. This\n" +
 			"typically adds 1 to 3 ms. To turn it off, run: pghactl edit-config -s synchronous_mode=off\n"
 	}
 	if p.first && p.strict() {
-		text += "Commits block if all standbys fail (synchronous_mode_strict).\n"
+		text += "Commits block if all standbys fail (strict mode).\n"
 	}
 	if len(p.Hosts) < 3 {
 		text += "\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n"

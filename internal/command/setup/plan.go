@@ -92,8 +92,7 @@ func (p *plan) useToken() (err error) {
 		p.first = true
 		p.Cluster = cmp.Or(p.Cluster, defaultCluster)
 		p.Port = cmp.Or(p.Port, defaultPort)
-		// The default is quorum commit if a standby remains for commits to wait for after the loss of any one host.
-		p.SynchronousMode = cmp.Or(p.SynchronousMode, map[bool]string{true: "quorum", false: "off"}[len(p.Hosts) >= 3])
+		p.SynchronousMode = cmp.Or(p.SynchronousMode, "quorum")
 	}
 	p.Secrets = []string{secret}
 	const addLater = "to add it, run pgha-agent init with this flag on each host of the running cluster"

@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/restapi"
@@ -328,6 +329,9 @@ func (r *recovery) newKeys() map[string][]byte {
 		if survivesRecovery(kv.Key) {
 			keys[kv.Key] = kv.Value
 		}
+	}
+	if settings, ok := keys[dcs.KeyConfig]; ok {
+		keys[dcs.KeyConfig] = config.WithServers(settings, 1)
 	}
 	removed, _ := cluster.RemovedMembers.In(r.last.Snapshot)
 	removed = append(removed, r.last.MissingMembers()...)

@@ -37,6 +37,14 @@ func TestPossibleLoss(t *testing.T) {
 	}
 }
 
+func TestRecovery_LeavesOneServer(t *testing.T) {
+	snapshot := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"pgha":{"servers":3}}`)}}}
+	r := recovery{plan: &plan{host: &host{Name: "b"}}, last: cluster.Decode(snapshot, "main")}
+	if got, want := string(r.newKeys()[dcs.KeyConfig]), `{"pgha":{"servers":1}}`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 func TestRecovery_CopiesNoKeyOfTheElection(t *testing.T) {
 	var snapshot dcs.Snapshot
 	for _, key := range []string{

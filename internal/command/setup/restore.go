@@ -200,7 +200,10 @@ func (p *plan) restoredSettings() (settings map[string]any, _ error) {
 		own["backup"] = changes
 	}
 	if p.flags.SynchronousMode != "" {
-		patch["synchronous_mode"], patch["synchronous_mode_strict"] = fresh["synchronous_mode"], p.strict()
+		patch["synchronous_mode"], patch["synchronous_mode_strict"] = fresh["synchronous_mode"], nil
+	}
+	if p.flags.SynchronousMode != "" || saved.Servers != 0 {
+		own["servers"] = p.servers()
 	}
 	if old, _ := settings["postgresql"].(map[string]any); old["pg_hba"] == nil { // it was in the hosts' files
 		defaults, _ := fresh["postgresql"].(map[string]any)

@@ -132,19 +132,24 @@ func TestPlan_TokenCarriesClusterWideOptions(t *testing.T) {
 	}
 }
 
-func TestPlan_QuorumCommitIsDefaultForThreeHosts(t *testing.T) {
+func TestPlan_QuorumCommitIsDefault(t *testing.T) {
 	for _, tc := range []struct {
 		hosts int
 		flag  string
 		want  any
-	}{{1, "", false}, {2, "", false}, {3, "", "quorum"}, {3, "off", false}, {3, "on", true}, {2, "quorum", "quorum"}} {
+	}{{1, "", "quorum"}, {2, "", "quorum"}, {3, "", "quorum"}, {3, "off", false}, {3, "on", true}, {2, "off", false}} {
 		o := defaults()
 		o.Hosts, o.SynchronousMode = o.Hosts[:tc.hosts], tc.flag
 		p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
 		if got := c.Bootstrap.DCS["synchronous_mode"]; got != tc.want {
 			t.Errorf("%d hosts, flag %q: synchronous_mode = %v, want %v", tc.hosts, tc.flag, got, tc.want)
 		}
-		if explained := strings.Contains(p.nextSteps(t.Context()), "synchronous_mode=off"); explained == (tc.want == any(false)) {
+		settings, _ := c.InitialDynamic()
+		if d, _, err := config.ParseDynamic(settings); err != nil || d.Servers != tc.hosts || d.SynchronousModeStrict != (tc.hosts == 3) {
+			t.Errorf("%d hosts: want strict mode only with three, got %s (error %v)", tc.hosts, settings, err)
+		}
+		waits := tc.want != any(false) && tc.hosts > 1
+		if strings.Contains(p.nextSteps(t.Context()), "synchronous_mode=off") != waits {
 			t.Errorf("%d hosts, flag %q: the output does not match the mode:\n%s", tc.hosts, tc.flag, p.nextSteps(t.Context()))
 		}
 	}

@@ -16,7 +16,7 @@ func TestWitness_NewCluster(t *testing.T) {
 	second, _ := load(t, next, server)
 	for _, p := range []*plan{p, second} {
 		text := string(configuration(t, p))
-		if !strings.Contains(text, "synchronous_mode: quorum") || strings.Contains(text, "strict") {
+		if !strings.Contains(text, "synchronous_mode: quorum") || !strings.Contains(text, "servers: 2") {
 			t.Errorf("want quorum commit without strict mode:\n%s", text)
 		}
 		environment, _ := p.render("pooler.env")

@@ -324,20 +324,19 @@ func (e *examination) checkDefaults() {
 	if !policy.FailsafeMode {
 		report("failsafe_mode", "false", "true", "an outage of the consensus store stops the primary")
 	}
-	// With fewer, the loss of one standby would block commits in strict mode.
 	eligible := 0
 	for _, f := range e.members {
 		if f.View != nil && !f.View.Self.Tags.NoSync && !f.View.Self.Tags.NoStream {
 			eligible++
 		}
 	}
-	if eligible < 3 || policy.StandbyCluster {
+	if eligible < 2 || policy.StandbyCluster {
 		return
 	}
 	switch {
 	case policy.Sync.Mode == election.SyncOff:
 		report("synchronous_mode", "false", "quorum", "a failover waits for the lease and can lose commits")
-	case !policy.Sync.Strict:
+	case !policy.Sync.Strict && eligible >= config.StrictServers:
 		report("synchronous_mode_strict", "false", "true", "commits continue unprotected when no standby is left")
 	}
 }

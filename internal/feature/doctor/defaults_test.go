@@ -26,6 +26,9 @@ func TestCheckDefaults_NamesWeakerSettings(t *testing.T) {
 			[]string{"failsafe_mode=true", "synchronous_mode=quorum"},
 		},
 		"two servers": {2, func(p *election.Policy) { p.Sync.Strict = false }, nil},
+		"two asynchronous servers": {
+			2, func(p *election.Policy) { p.Sync = election.SyncPolicy{} }, []string{"synchronous_mode=quorum"},
+		},
 		"standby cluster": {3, func(p *election.Policy) {
 			p.StandbyCluster = true
 			p.Sync = election.SyncPolicy{}

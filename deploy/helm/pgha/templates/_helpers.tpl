@@ -282,7 +282,7 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv $v.store | toJson |
 {{/* The replication mode: off, on or quorum. YAML reads an unquoted off or on as a boolean. */}}
 {{- define "pgha.mode" -}}
 {{- $mode := .Values.synchronousMode }}{{ if kindIs "bool" $mode }}{{ $mode = ternary "on" "off" $mode }}{{ end -}}
-{{ $mode | default (ternary "quorum" "off" (ge (include "pgha.memberNames" . | fromJsonArray | len) 3)) }}
+{{ $mode | default "quorum" }}
 {{- end }}
 
 {{/* The number of members whose tags allow them to be a synchronous standby. */}}

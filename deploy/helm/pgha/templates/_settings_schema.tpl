@@ -87,6 +87,12 @@ pgha.failover_method:
 synchronous_mode_strict:
   pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0) *"?$'
   remedy: expected true or false
+pgha.servers:
+  pattern: '(?i)^"? *([-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?) *"?$'
+  remedy: expected a whole number, at least 0
+  least: 0
+  most: 2251799812636672
+  fractions: false
 synchronous_mode:
   pattern: '(?i)^"? *(off|false|no|0|on|true|yes|1|quorum) *"?$'
   remedy: expected off, on or quorum

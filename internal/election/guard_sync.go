@@ -328,9 +328,8 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	if v.Fencer.PromiseUntil > v.Now && v.LeaderLease.Revision == 0 && !down {
 		return "refusing to acquire the leader key: a failsafe promise is still in effect"
 	}
-	waives := a.Sync != nil && a.Sync.Waiver != "" && (a.Sync.Waiver != s.Waiver || s.Leader != v.Self.Name)
-	if waives && a.Restore == nil && a.Revert == nil && !c.Upgraded() {
-		return "refusing to acquire the leader key: only a restore or an upgrade may waive strict mode"
+	if a.Sync != nil && a.Sync.Waiver != "" && (a.Sync.Waiver != s.Waiver || s.Leader != v.Self.Name) {
+		return "refusing to acquire the leader key: a leader may not waive strict mode"
 	}
 	// those have their own checks
 	if s.Leader == "" || v.LeaderLease.Revision != 0 || a.Restore != nil || a.Revert != nil {

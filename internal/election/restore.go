@@ -278,7 +278,7 @@ func acceptRestore(v *View) Plan {
 	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, r.ArchiveTimeline+1)
 	r.Phase, r.Floor = RestoreAccepted, act.LeaderEpoch.NextTimeline
 	act.Restore = &r
-	act.Sync = newHistorySync(v, WaiverRestore) // the voters have the discarded history
+	act.Sync = newHistorySync(v) // the voters have the discarded history
 	return do("the restore was accepted; acquiring the leader key", act).wake(raceRetry)
 }
 

@@ -474,13 +474,10 @@ func lastWaiting(sets []VoterSet) VoterSet {
 // The zero value is no waiver.
 type Waiver string
 
-// An operator requests a waiver. The others cover the time in which a new history has no standby yet.
+// An operator requests a waiver. That of the bootstrap covers a new or adopted database, which has never had a standby.
 const (
 	WaiverRequest   Waiver = "request"
 	WaiverBootstrap Waiver = "bootstrap"
-	WaiverRestore   Waiver = "restore"
-	WaiverUpgrade   Waiver = "upgrade"
-	WaiverRevert    Waiver = "revert"
 )
 
 // Waive returns w if the policy blocks commits without a standby, and otherwise no waiver. Strict mode that is enabled
@@ -508,14 +505,14 @@ func (v *View) strict() bool {
 	return v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict && v.waiver() == ""
 }
 
-// newHistorySync returns the sync key of a leader whose standbys must all be rewound or cloned first. It returns nil if
-// the key is neither active nor needed for the waiver.
-func newHistorySync(v *View, w Waiver) *SyncState {
-	s := leaderOnlySync(v)
-	s.Waiver = v.Policy.Sync.Waive(w)
-	if s.Waiver == "" && !v.Store.Cluster.Sync.Active() {
+// newHistorySync returns the sync key of a leader whose standbys must all be rewound or cloned first, or nil if the key
+// is not active. An earlier waiver does not extend to the new history.
+func newHistorySync(v *View) *SyncState {
+	if !v.Store.Cluster.Sync.Active() {
 		return nil
 	}
+	s := leaderOnlySync(v)
+	s.Waiver = ""
 	return s
 }
 

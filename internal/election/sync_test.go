@@ -24,13 +24,16 @@ func TestWaiver_AppliesOnlyToItsLeader(t *testing.T) {
 	}
 }
 
-func TestWaiver_NewHistoryOnlyInStrictMode(t *testing.T) {
-	for _, strict := range []bool{false, true} {
-		v := syncLeader()
-		v.Policy.Sync.Strict = strict
-		if got := newHistorySync(&v, WaiverRestore).Waiver; (got == WaiverRestore) != strict {
-			t.Errorf("strict %t: waiver %q", strict, got)
-		}
+func TestWaiver_EndsWithNewHistory(t *testing.T) {
+	v := syncLeader()
+	waive(&v)
+	if got := newHistorySync(&v).Waiver; got != "" {
+		t.Errorf("got waiver %q", got)
+	}
+	v = syncLeader()
+	own := waived(*newHistorySync(&v))
+	if acquireSyncViolation(&v, AcquireLeader{Sync: &own, Restore: &Restore{}}) == "" {
+		t.Error("the guard lets a restore waive strict mode")
 	}
 }
 

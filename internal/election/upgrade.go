@@ -46,6 +46,8 @@ type Upgrade struct {
 	Checkpoint pgstate.LSN
 	// Kept names the standby that keeps the old version. Finishing the upgrade clears it.
 	Kept string
+	// Size is the size of the old version's databases in bytes, or zero if unknown. No rule depends on it.
+	Size int64
 	// Revert is valid only during the leader epoch RevertEpoch; see Cluster.RevertPhase.
 	Revert      RevertPhase
 	RevertEpoch uint64
@@ -247,7 +249,7 @@ func acquireUpgraded(v *View) Plan {
 	}
 	act := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}
 	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, v.Store.Cluster.Upgrade.Timeline+1)
-	act.Sync = newHistorySync(v, WaiverUpgrade)
+	act.Sync = newHistorySync(v)
 	return do("the upgrade is committed; acquiring the leader key", act).wake(raceRetry)
 }
 
@@ -549,7 +551,7 @@ func revertUpgrade(v *View) Plan {
 	if released(c, v.Store.Vacancy) {
 		act.Revert.End = c.Release.Checkpoint
 	}
-	act.Sync = newHistorySync(v, WaiverRevert) // the voters have the new version
+	act.Sync = newHistorySync(v) // the voters have the new version
 	return do("reverting the upgrade; acquiring the leader key", act).wake(raceRetry)
 }
 

@@ -219,7 +219,7 @@ func TestLostWAL_VoterReturnsFromSnapshot(t *testing.T) {
 	primary := s.waitStable()
 	reverted, lagging := s.Others(primary)[0], s.Others(primary)[1]
 	s.sql(primary, "CREATE TABLE snapshot (i int)")
-	s.must(s.PowerCut(s.ctx, lagging))
+	s.must(lagging.Freeze(s.ctx, cluster.Server)) // its etcd keeps running, and has the published position
 	s.must(reverted.SnapshotDisk())
 	s.sql(primary, "INSERT INTO snapshot SELECT generate_series(1, 100)")
 	end, err := pgstate.ParseLSN(s.sql(primary, "SELECT pg_current_wal_flush_lsn()"))
@@ -228,7 +228,7 @@ func TestLostWAL_VoterReturnsFromSnapshot(t *testing.T) {
 		status, err := s.Get(ctx, "status")
 		return dcs.DecodeStatus(dcs.KV{Value: []byte(status)}).Confirmed.LSN >= end, fmt.Sprint(status, err)
 	}))
-	s.must(s.PowerCut(s.ctx, primary, reverted))
+	s.cutAllPower()
 	s.must(reverted.RevertDisk())
 	s.powerOnMembers(reverted, lagging)
 	s.waitRuleOn("race.not_eligible", reverted) // the leader key has expired

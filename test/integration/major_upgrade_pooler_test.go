@@ -118,12 +118,12 @@ func TestMajorUpgrade_PooledClientSurvivesRevert(t *testing.T) {
 	s := newPooledScenario(t)
 	earlier, _ := s.insertThroughPooler(func() { s.upgradeSucceeds("--to " + newestMajor + " --force --keep-standby") })
 	rows, longest := s.insertThroughPooler(func() {
-		if out := s.upgradeSucceeds("revert --force"); !strings.Contains(out, "commits do not wait for a standby") {
-			t.Error("the revert does not warn of unprotected commits")
+		if out := s.upgradeSucceeds("revert --force"); !strings.Contains(out, "wait for the first standby, roughly") {
+			t.Errorf("the revert does not predict the wait for a standby:\n%s", out)
 		}
 	})
 	t.Logf("the client waited %s", longest)
 	s.waitQuery(s.waitVersion(previousMajor), fmt.Sprintf("SELECT count(*) BETWEEN 1 AND %d FROM pooled", earlier+rows-2), "true")
-	s.waitUnprotected("upgrade:standby", "revert:standby")
+	s.waitUnprotected()
 	s.checkStandbyData()
 }

@@ -74,7 +74,7 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	s.hold("clone")
 	s.upgradeSucceeds("--to 19 --force --no-wait")
 	s.waitHeld("clone")
-	s.waitWritesOn(w, primary)
+	s.checkCommitsBlock(primary)
 	last := s.Others(primary)[1]
 	if version, _ := os.ReadFile(filepath.Join(last.DataDir(), "PG_VERSION")); string(version) != "15\n" ||
 		last.Code(s.ctx, "/replica") == http.StatusOK {
@@ -84,6 +84,7 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	t.Logf("pghactl list:\n%s", list)
 	s.release("clone")
 	s.waitVersion("19")
+	s.waitUnprotected()
 	for _, m := range s.Members {
 		if m.Reported(cluster.JobStarted("rewind")) {
 			t.Errorf("%s was rewound, although the failed attempt kept the primary", m.Name)
@@ -159,6 +160,8 @@ func interruptEveryStep(
 	for _, step := range steps {
 		t.Logf("interrupting at %q", step)
 		if step == "clone" {
+			s.waitOutput("commits are blocked", "list")
+			s.mustPghactl("allow-unprotected", "--force")
 			s.waitWritesOn(w, leader)
 			s.release("preflight")
 		}

@@ -126,6 +126,7 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 		t.Errorf("the recovery target has left a pending restart: %v\n%s", err, out)
 	}
 	s.sql(primary, "INSERT INTO orders VALUES (6)")
+	s.waitUnprotected()
 
 	s.restore("--to-time", first, "--timeline", "2", "--accept")
 	s.sql(s.waitOrders("1"), "INSERT INTO orders VALUES (7)")

@@ -318,8 +318,6 @@ func DescribeWaiver(w election.Waiver) string {
 		return "because none was available"
 	case election.WaiverRequest:
 		return "after pghactl allow-unprotected"
-	case election.WaiverRevert:
-		return "after the revert of the upgrade"
 	default:
 		return "after the " + string(w)
 	}

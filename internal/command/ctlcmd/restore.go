@@ -205,8 +205,8 @@ func acceptRestore(ctx context.Context, r *restoreRun) error {
 	}
 	r.env.infof("cluster %s: make member %s the primary, and discard every commit after the target\ntarget: %s",
 		r.state.Scope, current.Member, plan.Target)
-	if r.state.Config.SyncMode != "" {
-		r.env.infof("warning: commits will not wait for a standby until one has been rewound or cloned")
+	if then := r.state.UntilFirstStandby(plan.FirstStandbyTime()); then != "" {
+		r.env.infof("then: %s", then)
 	}
 	if err := r.confirm(continuePrompt); err != nil {
 		return err
@@ -256,10 +256,6 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 	if choice.InPlace && p.Target.ToLatest && p.Timeline == p.ArchiveTimeline && !c.Leader.Present {
 		discards = "no archived commit"
 	}
-	afterwards := ""
-	if c.Config.SyncMode != "" {
-		afterwards = "once accepted, commits do not wait for a standby until one is rewound or cloned"
-	}
 	return fields(14, [][2]string{
 		{"Cluster", c.Scope},
 		{"Target", fmt.Sprintf("%s, following timeline %d", p.Target, p.Timeline)},
@@ -271,7 +267,7 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 		{"WAL", "up to " + humanize.IBytes(uint64(p.WALBytes)) + " to replay"},
 		{"Duration", "roughly " + roundDuration(time.Duration(p.Seconds)*time.Second).String()},
 		{"Discards", discards},
-		{"Unprotected", afterwards},
+		{"If accepted", c.UntilFirstStandby(p.FirstStandbyTime())},
 	})
 }
 

@@ -144,7 +144,11 @@ func upgradeForecast(r majorupgrade.Result) string {
 	if r.Kept != "" {
 		back = fmt.Sprintf("possible until pghactl upgrade finish; %s keeps PostgreSQL %d", r.Kept, r.From)
 	}
-	outage := time.Duration(r.PredictedOutageSeconds * float64(time.Second)).Round(time.Second)
+	outage := time.Duration(r.PredictedOutageSeconds * float64(time.Second)).Round(time.Second).String()
+	if r.PredictedStandbySeconds > 0 {
+		outage += fmt.Sprintf(", of which they wait roughly %s for the first standby",
+			time.Duration(r.PredictedStandbySeconds)*time.Second)
+	}
 	return fmt.Sprintf("\n  outage:  writes stop for about %s\n  revert:  %s", outage, back)
 }
 
@@ -237,8 +241,8 @@ func (opt *revertOptions) run(ctx context.Context, s *session, c *cluster.State)
 	summary := fmt.Sprintf("return to PostgreSQL %d on %s, and DISCARD every commit of PostgreSQL %d%s",
 		r.To, r.Member, r.From, discardedCommits(r))
 	summary += "\n  then:    no failover until another member is cloned, which needs disk space for both versions"
-	if r.Unprotected {
-		summary += "\n  warning: commits do not wait for a standby until that clone is complete"
+	if commits := c.UntilFirstStandby(time.Duration(r.PredictedStandbySeconds) * time.Second); commits != "" {
+		summary += "\n           " + commits
 	}
 	if opt.check {
 		return s.result(r, "A revert would %s", summary)

@@ -56,6 +56,8 @@ type catalog struct {
 	installUser              string
 	// schemaSize estimates the bytes of the cluster without its rows.
 	schemaSize int64
+	// size is the bytes of all databases that accept connections.
+	size int64
 	// archiveCommand is empty unless archives is true. It names the library if the server uses one.
 	archives       bool
 	archiveCommand string
@@ -128,10 +130,12 @@ func (l *Local) readCatalog(ctx context.Context) (c catalog, err error) {
 			libraries, err2 := texts(ctx, conn,
 				`SELECT DISTINCT probin FROM pg_proc WHERE prolang = 13 AND oid >= 16384`)
 			c.extensions, c.libraries = append(c.extensions, extensions...), append(c.libraries, libraries...)
-			var size int64
+			var size, schemaSize int64
 			err3 := conn.QueryRow(ctx, `SELECT sum(CASE WHEN oid < 16384 AND relname NOT IN ('pg_largeobject',
-				'pg_largeobject_loid_pn_index') THEN pg_relation_size(oid) ELSE 8192 END)::bigint FROM pg_class`).Scan(&size)
-			c.schemaSize += size
+				'pg_largeobject_loid_pn_index') THEN pg_relation_size(oid) ELSE 8192 END)::bigint,
+				pg_database_size(current_database()) FROM pg_class`).Scan(&schemaSize, &size)
+			c.schemaSize += schemaSize
+			c.size += size
 			unlogged, err4 := texts(ctx, conn, unloggedQuery)
 			for _, name := range unlogged {
 				c.unlogged = append(c.unlogged, FailedObject{

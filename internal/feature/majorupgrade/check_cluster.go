@@ -126,9 +126,9 @@ func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
 	if len(state.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")
 	}
-	if len(state.Members) > 1 && settings.SynchronousMode != config.SyncOff {
-		found.warn("hold back commits that must survive the loss of the primary until pghactl list shows one",
-			"after the upgrade, commits do not wait for a standby until the first one streams again")
+	if commits := state.UntilFirstStandby(0); commits != "" && !state.Config.StrictSync() {
+		found.warn("to make them wait, run pghactl edit-config -s synchronous_mode_strict=true",
+			"after the upgrade, %s", commits)
 	}
 	switch managed, last, err := u.Backups.CheckUpgrade(ctx); {
 	case err != nil:
@@ -186,9 +186,18 @@ func (u *Upgrader) rehearse(ctx context.Context, p plan, c catalog, r *Result) (
 		found.block("fix the cause, or repeat the command if the schema was being changed",
 			"could not rehearse the upgrade: %v", err)
 	}
-	if !found.blocked() {
-		r.PredictedOutageSeconds = (checks + outage).Round(100 * time.Millisecond).Seconds()
+	if found.blocked() {
+		return found
 	}
+	if cluster.Decode(u.Snapshot(), "").Config.StrictSync() {
+		copied := c.size
+		if p.Image {
+			copied = c.schemaSize
+		}
+		r.PredictedStandbySeconds = cluster.CloneTime(copied).Seconds()
+	}
+	r.size = c.size
+	r.PredictedOutageSeconds = (checks + outage).Round(100*time.Millisecond).Seconds() + r.PredictedStandbySeconds
 	return found
 }
 

@@ -66,9 +66,14 @@ type Result struct {
 	Kept string `json:"kept,omitempty"`
 	// PredictedOutageSeconds is the rehearsal's estimate of OutageSeconds. It is zero if the upgrade is blocked.
 	PredictedOutageSeconds float64 `json:"predicted_outage_seconds,omitempty"`
+	// PredictedStandbySeconds is the part of it in which commits wait for the first standby. It is zero unless the
+	// cluster is strict.
+	PredictedStandbySeconds float64 `json:"predicted_standby_seconds,omitempty"`
 	// OutageSeconds is the time from the pause of the poolers until the new primary accepted writes. It is zero if the
 	// agent was restarted in between.
 	OutageSeconds float64 `json:"outage_seconds,omitempty"`
+
+	size int64 // of all databases, in bytes
 }
 
 // Blocked reports whether a finding prevents the upgrade.
@@ -177,6 +182,7 @@ func (u *Upgrader) upgrade(ctx context.Context, env feature.Env, run *feature.Ex
 		From: saved.Result.From, To: saved.Result.To, OldSystemID: c.Initialize.SystemID,
 		ModRevision: c.Upgrade.ModRevision,
 		Kept:        saved.Result.Kept,
+		Size:        saved.Result.size,
 	}
 	saved.ID = request.ID
 	run.Report(feature.Progress{Message: "running a checkpoint"})
@@ -188,8 +194,7 @@ func (u *Upgrader) upgrade(ctx context.Context, env feature.Env, run *feature.Ex
 	}
 	run.Report(feature.Progress{Message: "pausing the poolers"})
 	started := time.Now()
-	predicted := time.Duration(saved.Result.PredictedOutageSeconds * float64(time.Second))
-	resume, err := u.pause(ctx, env, pooler.PauseOptions{Limit: max(minPauseLimit, pauseFactor*predicted)})
+	resume, err := u.pause(ctx, env, pooler.PauseOptions{Limit: pauseLimit(saved.Result.PredictedOutageSeconds)})
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -200,9 +205,28 @@ func (u *Upgrader) upgrade(ctx context.Context, env feature.Env, run *feature.Ex
 	}
 	if err = u.await(ctx, run, request.ID); err == nil {
 		u.Poolers.InstallLookup(ctx)
+		u.awaitCommits(ctx, run, request.ID)
 	}
 	saved.Result.OutageSeconds = time.Since(started).Round(time.Millisecond).Seconds()
 	return err
+}
+
+// awaitCommits waits while strict mode blocks the commits of the promoted version, unless the upgrade with the given ID
+// is superseded.
+func (u *Upgrader) awaitCommits(ctx context.Context, run *feature.Execution, id int64) {
+	u.Await(ctx, func() bool {
+		c := cluster.Decode(u.Snapshot(), "")
+		blocked := c.AwaitsFirstStandby() && c.Upgrade.ID == id
+		if blocked {
+			run.Report(feature.Progress{Message: "commits wait for the first standby; see pghactl allow-unprotected"})
+		}
+		return !blocked
+	})
+}
+
+// pauseLimit returns how long the poolers hold their clients in an outage that is predicted to take this long.
+func pauseLimit(seconds float64) time.Duration {
+	return max(minPauseLimit, pauseFactor*time.Duration(seconds*float64(time.Second)))
 }
 
 // pause makes the poolers hold their clients, regardless of PgBouncer's timeouts, until resume is called.

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -49,7 +50,9 @@ type RevertResult struct {
 	DiscardedOn string `json:"discarded_on,omitempty"`
 	// DiscardedEnd is the end of the new version's WAL. It is empty unless its primary shut down cleanly.
 	DiscardedEnd string `json:"discarded_end_lsn,omitempty"`
-	// Unprotected is true if a synchronous cluster commits without a standby until another member is cloned.
+	// PredictedStandbySeconds estimates the time until another member is cloned. It is zero if the size is unknown.
+	PredictedStandbySeconds float64 `json:"predicted_standby_seconds,omitempty"`
+	// Unprotected is true if a synchronous cluster commits without a standby meanwhile, because it is not strict.
 	Unprotected bool `json:"unprotected,omitempty"`
 }
 
@@ -63,7 +66,10 @@ func PlanRevert(c *cluster.State) (RevertResult, error) {
 		Discarded:   CommitsSince(u),
 		DiscardedOn: c.LeaderEpoch.Holder,
 	}
-	r.Unprotected = c.Config.SyncMode != ""
+	r.Unprotected = c.Config.SyncMode != "" && !c.Config.StrictSync()
+	if u.Size > 0 {
+		r.PredictedStandbySeconds = cluster.CloneTime(u.Size).Seconds()
+	}
 	if err := RequireRevertible(&c.Cluster); err != nil {
 		return r, err
 	}
@@ -105,10 +111,13 @@ type revert struct {
 	Reference
 	run    *feature.Execution
 	result RevertResult
+	// resume ends the pause of the poolers, if there is one. It may be called repeatedly.
+	resume func()
 }
 
 func (u *Upgrader) runRevert(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
-	r := &revert{Upgrader: u, run: run}
+	r := &revert{Upgrader: u, run: run, resume: func() {}}
+	defer func() { r.resume() }()
 	if err := json.Unmarshal(run.Params, &r.Reference); err != nil {
 		return nil, err
 	}
@@ -140,6 +149,8 @@ func (u *Upgrader) runRevert(ctx context.Context, env feature.Env, run *feature.
 		now := u.cluster()
 		return now.Upgrade.ID > c.Upgrade.ID || r.done(&now) && u.promoted(&now)
 	})
+	u.awaitCommits(ctx, run, c.Upgrade.ID)
+	r.resume()
 	u.awaitStandbys(ctx, run, c.Upgrade.ID, "cloning the old version")
 	return r.result, ctx.Err()
 }
@@ -190,15 +201,13 @@ func (r *revert) perform(ctx context.Context, env feature.Env) (err error) {
 		return err
 	}
 	r.run.Report(feature.Progress{Message: "pausing the poolers"})
-	resume, err := r.pause(ctx, env, pooler.PauseOptions{Limit: minPauseLimit, BestEffort: true})
+	resume, err := r.pause(ctx, env,
+		pooler.PauseOptions{Limit: pauseLimit(r.result.PredictedStandbySeconds), BestEffort: true})
 	if err != nil {
 		return err
 	}
-	defer resume()
-	if _, err = r.advance(ctx, c, election.RevertAccepted,
-		fmt.Sprintf("stopping PostgreSQL %d", r.result.From)); err != nil {
-		_, _ = r.settle(ctx) // before the poolers resume; the caller repeats it and reports a failure
-	}
+	r.resume = sync.OnceFunc(resume)
+	_, err = r.advance(ctx, c, election.RevertAccepted, fmt.Sprintf("stopping PostgreSQL %d", r.result.From))
 	return err
 }
 

@@ -151,7 +151,7 @@ func (c Client) Accept(ctx context.Context, state *cluster.State) error {
 	return c.write(ctx, r)
 }
 
-// WaitAccepted waits until the restored member is the primary. If it has not acquired the leader key when ctx ends or
+// WaitAccepted waits until the restored member accepts writes. If it has not acquired the leader key when ctx ends or
 // after three minutes, the acceptance is withdrawn, so that it cannot take effect unexpectedly later.
 func (c Client) WaitAccepted(ctx context.Context, id int64) (*cluster.State, error) {
 	wctx, cancel := context.WithTimeout(ctx, acceptTimeout)
@@ -171,10 +171,24 @@ func (c Client) WaitAccepted(ctx context.Context, id int64) (*cluster.State, err
 		return r.Phase == election.RestoreAccepted && m.Role == "primary" && m.State == election.StateRunning &&
 			m.Timeline >= r.Floor, ended(r)
 	})
-	if err == nil || wctx.Err() == nil {
+	switch {
+	case err == nil:
+		return c.waitCommits(ctx, id)
+	case wctx.Err() == nil:
 		return state, err
 	}
 	return state, cmp.Or(c.withdraw(ctx, id), err)
+}
+
+// waitCommits waits while strict mode blocks the restored primary's commits, and a member can become its standby.
+func (c Client) waitCommits(ctx context.Context, id int64) (*cluster.State, error) {
+	return c.wait(ctx, id, func(state *cluster.State) (bool, error) {
+		blocked := state.AwaitsFirstStandby() && len(state.Members) > 1
+		if blocked {
+			c.Progress("commits wait for the first standby; see pghactl allow-unprotected", 0, 0)
+		}
+		return !blocked, nil
+	})
 }
 
 // WaitPrimary combines WaitReady and WaitAccepted for a restore that has been accepted. If ctx ends first, the

@@ -48,6 +48,9 @@ type Plan struct {
 	Created  time.Time `json:"created_at"`
 }
 
+// FirstStandbyTime estimates how long the restored cluster has no standby. A rewind usually takes less than this clone.
+func (p Plan) FirstStandbyTime() time.Duration { return cluster.CloneTime(p.Backup.Size) }
+
 // PlanOf decodes the plan of a restore.
 func PlanOf(r election.Restore) (Plan, error) {
 	var p Plan

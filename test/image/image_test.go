@@ -14,8 +14,9 @@ import (
 	"time"
 )
 
-// quickStartCommand returns the arguments of the quick start's command that runs the named container, adapted for the test.
-func quickStartCommand(t *testing.T, host string) []string {
+// quickStartCommand returns the arguments of the quick start's command that runs the named container, adapted for the
+// test: it uses the network net, and a volume whose name is that of the container.
+func quickStartCommand(t *testing.T, net, host string) []string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/getting-started/containers.md")
 	if err != nil {
@@ -34,6 +35,13 @@ func quickStartCommand(t *testing.T, host string) []string {
 			args[i] = "5432"
 		case "POSTGRES_PASSWORD":
 			args[i] = "POSTGRES_PASSWORD=" + password
+		case "--network":
+			args[i+1] = net + ":alias=" + host
+		case "-v":
+			_, path, _ := strings.Cut(args[i+1], ":")
+			name := resourceName(t) + "-" + host
+			args[i+1] = name + ":" + path
+			removeOnCleanup(t, "volume", "rm", "--force", name)
 		}
 	}
 	return args
@@ -45,7 +53,7 @@ var entry = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (DEBUG|INF
 // The quick start's first command starts a server, and the log explains the next steps.
 func TestImage_SingleCommandStartsServer(t *testing.T) {
 	t.Parallel()
-	a := start(t, "a", quickStartCommand(t, "a")...)
+	a := start(t, "a", quickStartCommand(t, network(t), "a")...)
 	waitForWrites(t, a)
 	until(t, "the log explains how to connect and how to add a member", func() (bool, string) {
 		text := logs(t.Context(), a)
@@ -148,22 +156,16 @@ pg_ctl -w -D ` + mount + ` stop >/dev/null`
 	})
 }
 
-// With the quick start's three containers, the cluster fails over when the first is lost, and that member rejoins without
-// data.
+// With the quick start's three containers, the cluster fails over when the first is lost, and that member rejoins when
+// its first command is repeated without its volume.
 func TestImage_FailoverAndRejoin(t *testing.T) {
 	t.Parallel()
 	net := network(t)
-	a := start(t, "a", quickStartCommand(t, "a")...)
-	podman(t, "network", "connect", "--alias", "a", net, a)
+	first := quickStartCommand(t, net, "a")
+	a := start(t, "a", first...)
 	waitForWrites(t, a) // otherwise any of the three empty members could bootstrap the cluster
 	for _, host := range []string{"b", "c"} {
-		args := quickStartCommand(t, host)
-		for i := range args {
-			if args[i] == "pgha" && args[i-1] == "--network" {
-				args[i] = net + ":alias=" + host
-			}
-		}
-		start(t, host, args...)
+		start(t, host, quickStartCommand(t, net, host)...)
 	}
 	b := strings.TrimSuffix(a, "a") + "b"
 	if leader := waitForCluster(t, a, 2); leader != "a" {
@@ -174,23 +176,34 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 		return strings.Contains(out, "promoted to a voter"), fmt.Sprint(tail(out, 3), err)
 	})
 	waitForVoters(t, a)
+	until(t, "the third server has begun strict mode", func() (bool, string) {
+		out, err := try(t.Context(), "podman", "exec", a, "pghactl", "show-config")
+		return strings.Contains(out, "servers: 3"), fmt.Sprint(out, err)
+	})
 	checkClosedToStrangers(t, net, a)
 	if _, err := write(t, a, "a", "CREATE TABLE t AS SELECT 1 AS n"); err != nil {
 		t.Fatal(err)
 	}
-	podman(t, "rm", "--force", "--volumes", "--time", "0", a)
+	podman(t, "rm", "--force", "--time", "0", a)
+	podman(t, "volume", "rm", a)
 	until(t, "another member accepts writes", func() (bool, string) {
 		out, err := write(t, b, "b,c", "INSERT INTO t VALUES (2) RETURNING n")
 		return err == nil, fmt.Sprint(out, err)
 	})
-	podman(t, "run", "--detach", "--name", a, "--hostname", "a", "--network", net+":alias=a",
-		"-e", "POSTGRES_PASSWORD="+password, "-e", "PGHA_JOIN=b,c", "pgha")
-	if leader := waitForCluster(t, a, 2); leader == "a" {
-		t.Error("the member that lost its data is the leader")
+	recreate := func() {
+		podman(t, append([]string{"run", "--detach", "--name", a, "--hostname", "a"}, first...)...)
+		if leader := waitForCluster(t, a, 2); leader == "a" {
+			t.Error("the member that lost its data is the leader")
+		}
+		if out, err := sql(t, a, "SELECT count(*) FROM t"); out != "2" || err != nil {
+			t.Errorf("rows on the new a: %s %v", out, err)
+		}
 	}
-	if out, err := sql(t, a, "SELECT count(*) FROM t"); out != "2" || err != nil {
-		t.Errorf("rows on the new a: %s %v", out, err)
-	}
+	recreate()
+	// Without a pause, the others may still be dialing the former address.
+	podman(t, "rm", "--force", "--time", "0", a)
+	podman(t, "volume", "rm", a)
+	recreate()
 }
 
 func TestImage_ReadOnlyAndArbitraryUser(t *testing.T) {

@@ -108,7 +108,7 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	if err := c.awaitReadmission(ctx, log); err != nil {
 		return err
 	}
-	if len(call(c.Seeds)) > 0 && !c.removesUnlisted() && len(c.others()) == 0 {
+	if !c.removesUnlisted() && len(c.others()) == 0 {
 		if err := c.followCallers(ctx); err != nil {
 			return err
 		}
@@ -264,8 +264,9 @@ func (c *Config) serveEmpty() (*grpc.Server, error) {
 	return s, nil
 }
 
-// The first host of a cluster that has grown has only itself as a seed. After the loss of its files, nothing on it names
-// the others. They still dial its peer port ten times per second, so it listens there before it creates a cluster.
+// The first host of a cluster that has grown has only itself as a seed, and the first container has none. After the
+// loss of its files, nothing on it names the others. They still dial its peer port ten times per second, so it listens
+// there before it creates a cluster.
 
 const callerWait = 2 * time.Second
 
@@ -317,6 +318,9 @@ func (c *Config) followCaller(ctx context.Context, peerURL string) error {
 	}
 	slices.Sort(known)
 	c.Known = func() []string { return known }
+	if len(call(c.Seeds)) == 0 { // list ignores Known without seeds
+		c.Seeds = c.Known
+	}
 	return nil
 }
 

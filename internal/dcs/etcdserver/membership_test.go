@@ -187,6 +187,17 @@ func TestSeeds_KnownMembersDecideAboutNewCluster(t *testing.T) {
 
 func TestSeeds_FirstHostWithoutFilesRejoinsGrownCluster(t *testing.T) {
 	t.Parallel()
+	checkFirstMemberRejoins(t, true)
+}
+
+func TestSeeds_RecreatedFirstContainerRejoins(t *testing.T) {
+	t.Parallel()
+	checkFirstMemberRejoins(t, false)
+}
+
+// checkFirstMemberRejoins grows a cluster from a member whose seeds are itself or empty, and then erases that member.
+func checkFirstMemberRejoins(t *testing.T, listsItself bool) {
+	t.Helper()
 	cfgs, _ := joinConfigs(t, "a", "b", "c")
 	identity, err := pki.Load(pki.Options{Secret: "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGH"})
 	if err != nil {
@@ -195,6 +206,9 @@ func TestSeeds_FirstHostWithoutFilesRejoinsGrownCluster(t *testing.T) {
 	var rs []*running
 	for i := range cfgs {
 		cfgs[i].Seeds, cfgs[i].Identity = list(cfgs[:i+1]...), identity
+		if i == 0 && !listsItself {
+			cfgs[i].Seeds = nil
+		}
 		rs = append(rs, start(t, cfgs[i]))
 		rs[i].wait(t)
 	}

@@ -310,6 +310,7 @@ func DecodeTags(raw map[string]any) election.Tags {
 		CloneFrom:     pgoptions.Truthy(raw["clonefrom"]),
 		ReplicateFrom: scalarText(raw["replicatefrom"]),
 		Zone:          scalarText(raw["zone"]),
+		Node:          scalarText(raw["k8s_node"]),
 	}
 	t.NoFailover, t.FailoverPriority = flagAndPriority(raw, "nofailover", "failover_priority")
 	t.NoSync, t.SyncPriority = flagAndPriority(raw, "nosync", "sync_priority")

@@ -312,6 +312,7 @@ type Tags struct {
 	CloneFrom        bool   // preferred source of pg_basebackup
 	ReplicateFrom    string // name of another member, for cascading
 	Zone             string // failure domain; empty if unknown
+	Node             string // Kubernetes node; empty if unknown
 }
 
 // MemberState is the published state of a member's server (row D-28).

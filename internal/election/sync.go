@@ -163,10 +163,10 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 // wantedSet returns the set that the configuration and the available standbys call for. It has no voters if no standby
 // is eligible.
 func wantedSet(v *View) VoterSet {
-	nodes := max(v.Policy.Sync.Nodes, 1)
+	candidates, nodes := avoidSharedNode(v, syncCandidates(v), max(v.Policy.Sync.Nodes, 1))
 	var chosen []pgstate.Voter
 	remote := 0
-	for _, cand := range syncCandidates(v) {
+	for _, cand := range candidates {
 		// A voter that may not lead can only hinder a failover, so it is used only if there are too few others (rows
 		// H-128 and H-145).
 		if len(chosen) >= nodes && (v.Policy.Sync.Mode == SyncOn || !cand.failover) {

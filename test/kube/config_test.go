@@ -29,7 +29,7 @@ func environment(c corev1.Container) []string {
 				value = "https://example.com/" + value
 			}
 		}
-		out = append(out, e.Name+"="+strings.NewReplacer("$(PGHA_NAME)", "pg-pgha-0", "$(POD_ZONE)", "east").Replace(value))
+		out = append(out, e.Name+"="+strings.NewReplacer("$(PGHA_NAME)", "pg-pgha-0", "$(POD_ZONE)", "east", "$(POD_NODE)", "n1").Replace(value))
 	}
 	return out
 }

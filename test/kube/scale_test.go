@@ -107,3 +107,21 @@ func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
 	}
 	w.verify()
 }
+
+// This test is not parallel, because it cuts the power of a node.
+func TestKubeScale_TwoMembersLoseNoCommit(t *testing.T) {
+	r := newRelease(t, "two")
+	r.install("antiAffinity: required\n")
+	w := r.startWriter(fullName, defaultWriteTimeout)
+	r.waitHealthy(3)
+	r.waitForDefaultDurability()
+
+	r.install("antiAffinity: required\nreplicas: 2\n")
+	r.waitHealthy(2)
+	r.waitForOutput("\nsynchronous_mode_strict: false", "show-config")
+	r.waitForOutput("Quorum Standby", "list")
+	r.waitForEtcd(3)
+	r.cutPrimaryPower(w)
+	r.waitHealthy(2)
+	w.verify()
+}

@@ -44,10 +44,10 @@ func TestInstances_OverrideTheTopLevelValues(t *testing.T) {
   {name: anywhere, nodeSelector: {}, tags: {}}]}`)
 	dir := writeConfigMap(t, all)
 	for name, want := range map[string]string{
-		"pg-pgha":          "3 1Gi 10Gi fast map[disk:fast] map[clonefrom:true zone:east]",
-		"pg-pgha-plain":    "1 1Gi 10Gi fast map[disk:fast] map[clonefrom:true zone:east]",
-		"pg-pgha-big":      "2 4Gi 50Gi fast map[disk:fast topology.kubernetes.io/zone:west] map[nosync:true zone:west]",
-		"pg-pgha-anywhere": "1 1Gi 10Gi fast map[] map[zone:east]",
+		"pg-pgha":          "3 1Gi 10Gi fast map[disk:fast] map[clonefrom:true k8s_node:n1 zone:east]",
+		"pg-pgha-plain":    "1 1Gi 10Gi fast map[disk:fast] map[clonefrom:true k8s_node:n1 zone:east]",
+		"pg-pgha-big":      "2 4Gi 50Gi fast map[disk:fast topology.kubernetes.io/zone:west] map[k8s_node:n1 nosync:true zone:west]",
+		"pg-pgha-anywhere": "1 1Gi 10Gi fast map[] map[k8s_node:n1 zone:east]",
 	} {
 		set := statefulSets(all)[name]
 		pod, claim := set.Spec.Template.Spec, set.Spec.VolumeClaimTemplates[0].Spec

@@ -252,6 +252,11 @@ func (c *Config) add(seed uint64) {
 			c.Tags[i].Zone = pick(e, "east", "east", "west", "west", "")
 		}
 	}
+	if e := newEngine(seed ^ 0x6b6b6b6b6b6b6b6b); e.chance(0.125) { // the members share two Kubernetes nodes
+		for i := range c.Tags {
+			c.Tags[i].Node = pick(e, "n1", "n2")
+		}
+	}
 	e := newEngine(seed ^ 0x7272727272727272)
 	if e.chance(0.125) { // a leader whose server crashed releases the key immediately
 		c.StartTimeout = 0

@@ -82,6 +82,9 @@ func publishedTags(t election.Tags, leaving bool) map[string]any {
 	if t.Zone != "" {
 		m["zone"] = t.Zone
 	}
+	if t.Node != "" {
+		m["k8s_node"] = t.Node
+	}
 	if t.NoFailover {
 		m["nofailover"] = true
 	} else if t.FailoverPriority != 1 {

@@ -92,7 +92,7 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 	before := f.versions()
 	for spec, reason := range map[string]string{
 		"instances: [{name: a, replicas: 2}, {name: b}]": "6 members, but the operator allows 2 to 5",
-		"strict: true, replicas: 2":                      "spec.strict=true: requires synchronousMode",
+		"strict: true, synchronousMode: 'off'":           "spec.strict=true: requires synchronousMode",
 		"persistence: {size: 1Gi}":                       "spec.persistence.size",
 		"fullnameOverride: other":                        "would rename the cluster from pg-pgha to other",
 		"pooler: {enabled: true}":                        "Service pg-pgha-pooler already exists",

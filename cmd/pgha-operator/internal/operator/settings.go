@@ -115,7 +115,7 @@ func memberEnvironment(set *appsv1.StatefulSet) []string {
 	}
 	substituted := regexp.MustCompile(`_(USERNAME|PASSWORD|SECRET|URL)$`)
 	for _, v := range variables {
-		refers := strings.Contains(strings.ReplaceAll(v.Value, "$(POD_ZONE)", ""), "$(")
+		refers := strings.Contains(strings.NewReplacer("$(POD_ZONE)", "", "$(POD_NODE)", "").Replace(v.Value), "$(")
 		switch {
 		case v.ValueFrom == nil && !refers && checkExpansion(v.Value) == nil: // the loader reads some values as YAML
 			environ = append(environ, v.Name+"="+v.Value)

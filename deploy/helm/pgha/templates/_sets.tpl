@@ -51,7 +51,8 @@ that a scale-down removes must still be taken out of their Services. */}}
 {{/* The variables with the tags of a set's members. Kubernetes copies the zone from the node to the pod. */}}
 {{- define "pgha.tags" -}}
 {{ include "pgha.field" (list "POD_ZONE" `"metadata.labels['topology.kubernetes.io/zone']"`) }}
-- {name: PGHA_TAGS, value: {{ mergeOverwrite (dict "zone" "$(POD_ZONE)") (.tags | default dict) | toJson | quote }}}
+{{ include "pgha.field" (list "POD_NODE" "spec.nodeName") }}
+- {name: PGHA_TAGS, value: {{ mergeOverwrite (dict "zone" "$(POD_ZONE)" "k8s_node" "$(POD_NODE)") (.tags | default dict) | toJson | quote }}}
 {{- end }}
 
 {{/* The user's containers in each member's pod: (list $ CONTAINERS). By default they get the image and the restrictions

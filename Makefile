@@ -120,9 +120,10 @@ deps: ## Install the missing system packages (Debian or Ubuntu, as root)
 	@tools/deps.sh
 
 .PHONY: build
-build: ## Build pgha-agent, pgha-fencer and pghactl in bin/
+build: ## Build pgha-agent, pgha-fencer, pghactl and the module pgha.so in bin/
 	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$(VERSION)' \
 		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
+	@cmd/pgha-module/build.sh bin/pgha.so
 	@ln -sf pghactl bin/kubectl-pgha; ln -sf pghactl bin/kubectl_complete-pgha
 
 # pgha-dump is a separate module, and not part of `make build`, because its cloud SDKs take minutes to compile. The tag
@@ -343,6 +344,8 @@ monitoring: build ## Test the alerts and dashboards with promtool, and with a re
 versions: build ## Test failover with each PostgreSQL version from 14 to 19
 	@tools/deps.sh
 	@tools/postgres.sh --install 14 15 16 17 18 19 >/dev/null
+	@$(IN_MEMORY) for major in 14 15 16 17 18 19; do PGHA_PG_BIN=/usr/lib/postgresql/$$major/bin \
+		$(STAGE) module-$$major go test -count=1 -run '^TestModule' ./internal/postgres; done
 	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) versions \
 		go test -tags 'integration interop' -count=1 -parallel 5 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 

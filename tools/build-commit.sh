@@ -17,3 +17,4 @@ if [ $# -eq 3 ]; then
     exit
 fi
 go build -o "$out/" ./cmd/pgha-agent ./cmd/pgha-fencer
+[ ! -d cmd/pgha-module ] || cmd/pgha-module/build.sh "$out/pgha.so"

@@ -24,8 +24,8 @@ libfaketime|/usr/lib*/faketime/libfaketime.so.1 /usr/lib/*/faketime/libfaketime.
 ca-certificates|/etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt|fetching Go modules
 git|git|determining the build version
 make|make|running the build
-gcc|gcc|the race detector
-libc6-dev|/usr/include/stdio.h|the race detector
+gcc|gcc|the PostgreSQL module and the race detector
+libc6-dev|/usr/include/stdio.h|the PostgreSQL module and the race detector
 '
 # Additional packages for `tools/deps.sh interop`.
 readonly INTEROP='

@@ -42,6 +42,12 @@ trap 'rm -rf "$work"' EXIT
 mkdir -p "$out"
 rm -rf "$out"/pgha*.{deb,rpm,tar.gz,cdx.json} "$out"/{SHA256SUMS,SHA256SUMS.asc,pgha.asc,apt}
 
+# The module comes first, because a missing compiler should not be reported after minutes.
+for arch in $ARCHES; do
+    mkdir -p "$work/$arch"
+    cmd/pgha-module/build.sh "$work/$arch/pgha.so" "$arch"
+done
+
 # tool NAME builds a tool that tools/release/go.mod pins, and prints its path.
 tool() { go -C "$ROOT/tools/release" tool -n "$1"; }
 
@@ -49,7 +55,7 @@ tool() { go -C "$ROOT/tools/release" tool -n "$1"; }
 readonly DUMP_MODULE=(-C cmd/pgha-dump -tags disable_grpc_modules)
 
 build() { # ARCH
-    [ ! -d "$work/$1" ] || return 0
+    [ ! -e "$work/$1/pgha-agent" ] || return 0
     local flags=(-trimpath -buildvcs=false -o "$work/$1/" -ldflags "-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$VERSION")
     GOOS=linux GOARCH=$1 go build "${flags[@]}" "${PROGRAMS[@]/#/./cmd/}"
     GOOS=linux GOARCH=$1 go build "${DUMP_MODULE[@]}" "${flags[@]}" .

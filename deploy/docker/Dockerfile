@@ -19,6 +19,7 @@ ARG PG_MAJOR=17
 ARG VERSION=0.1.0
 
 FROM ${GO_IMAGE} AS build
+RUN command -v gcc || { apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev; }
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
@@ -29,6 +30,7 @@ ENV CGO_ENABLED=0 GOFLAGS="-trimpath -buildvcs=false"
 ARG VERSION
 RUN go build -ldflags "-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$VERSION" \
     -o /out/ ./cmd/pgha-agent ./cmd/pgha-fencer ./cmd/pghactl
+RUN cmd/pgha-module/build.sh /out/pgha.so
 # Only logical dumps need pgha-dump. Its cloud SDKs take longer to compile than everything else.
 ARG WITH_DUMP=yes
 RUN [ "$WITH_DUMP" = no ] || go build -C cmd/pgha-dump -tags disable_grpc_modules \
@@ -89,7 +91,7 @@ RUN setcap 'cap_net_admin+p cap_sys_nice,cap_ipc_lock,cap_sys_resource+i' /usr/b
 FROM postgres
 ARG PG_MAJOR
 COPY --from=programs /usr/bin/pgha-* /usr/bin/
-COPY --from=build /out/pghactl /usr/lib/pgha/
+COPY --from=build /out/pghactl /out/pgha.so /usr/lib/pgha/
 COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap deploy/docker/pgha.yml /usr/lib/pgha/
 COPY deploy/docker/monitor-role deploy/prometheus/monitor-role.sql deploy/prometheus/exporter-queries.yml /usr/lib/pgha/
 COPY deploy/docker/pghactl deploy/docker/postgres-exporter deploy/docker/pooler-certificate /usr/bin/

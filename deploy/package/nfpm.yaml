@@ -32,6 +32,8 @@ contents:
   - {src: pghactl, dst: /usr/bin/kubectl-pgha, type: symlink}
   - {src: pghactl, dst: /usr/bin/kubectl_complete-pgha, type: symlink}
   - {src: bin/pgha-dump, dst: /usr/bin/pgha-dump}
+  - {dst: /usr/lib/pgha, type: dir}
+  - {src: bin/pgha.so, dst: /usr/lib/pgha/pgha.so}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
   - {src: systemd/*.socket, dst: /usr/lib/systemd/system/}
   - {src: systemd/pgha.sysusers, dst: /usr/lib/sysusers.d/pgha.conf}

@@ -204,6 +204,7 @@ func (a *Agent) exitReason(ctx context.Context, v *election.View, p election.Pla
 		return nil
 	}
 	a.server.SaveKeyAtStop(v)
+	a.server.WithdrawModule(ctx, v)
 	if duplicate == nil {
 		a.publishStopped(ctx, v)
 	}

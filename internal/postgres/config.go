@@ -95,6 +95,7 @@ type ConfigFiles struct {
 	conns    *connector
 	commands *RecoveryCommands
 	wal      *WALFiles
+	module   *Module
 
 	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
@@ -139,7 +140,7 @@ func (cf *ConfigFiles) WriteConfig(spec ConfigSpec) (Changed, error) {
 	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, cf.commitTablespaces,
 		cf.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
 		w.writeLines, w.cleanAutoConf, w.tune, w.compose, w.withholdArchive, w.restrictModes,
-		w.writeMain); err != nil {
+		w.writeModule, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
 	cf.mu.Lock()
@@ -263,7 +264,7 @@ func (w *configWriter) userFile(guc string) string {
 }
 
 // writeMain renders postgresql.conf: pgha's defaults, then an include of the original file, which may override them,
-// then the configured parameters.
+// then the configured parameters, and last the setting that loads the module.
 func (w *configWriter) writeMain() error {
 	old, err := os.ReadFile(w.mainFile())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -315,7 +316,7 @@ func (w *configWriter) render(settings map[string]string) (string, error) {
 			lines = append(lines, conf.Setting{Name: "include", Value: base})
 		}
 	}
-	return conf.RenderFile(generatedHeader(), slices.Concat(lines, after, conf.Sorted(settings)))
+	return conf.RenderFile(generatedHeader(), slices.Concat(lines, after, conf.Sorted(settings), w.config.module.include()))
 }
 
 // compare records which settings changed. Settings remains nil if the old file cannot be parsed.

@@ -329,8 +329,9 @@ func superuserSettings() []sessionSetting {
 		// Suppress statement, duration, plan and audit logging for the agent's sessions.
 		{"log_min_messages", "fatal", 0},
 		{"lc_messages", "C", 0},
-		{"session_preload_libraries", "", 0}, // a missing library would fail every connection
-		{"event_triggers", "off", 17},        // so would a failing login trigger
+		// A missing library would fail every connection, and with pgha's module the canary could not be canceled.
+		{"session_preload_libraries", "", 0},
+		{"event_triggers", "off", 17}, // a failing login trigger would fail every connection
 		// Otherwise the agent's queries would dominate the statistics of an idle server. It has no effect without the
 		// extension.
 		{"pg_stat_statements.track", "none", 0},

@@ -61,6 +61,9 @@ func (cf *ConfigFiles) writePatched(lines []string, change map[string]string) er
 			return fmt.Errorf("invalid parameter %s: %w", set.Name, err)
 		}
 		line, at := set.Name+" = "+q, len(lines)
+		if conf.ParseLine(lines[at-1]).Name == includeIfExists { // the module's line stays last
+			at--
+		}
 		for at > 0 {
 			name, _, ok := strings.Cut(lines[at-1], " = ")
 			if !ok || name < set.Name {

@@ -101,6 +101,8 @@ type Options struct {
 	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,
 	// callbacks, pre_promote, before_stop and custom methods receive them. PostgreSQL and its programs do not.
 	ScriptEnv []string
+	// ModulePaths are the places in which pgha's module may be installed. Without any, the server runs without it.
+	ModulePaths []string
 }
 
 // Progress receives the progress of a long operation in bytes. total is 0 while unknown. It is called from one
@@ -119,6 +121,7 @@ type Server struct {
 	WAL              *WALFiles
 	Sources          *Sources
 	Status           *Status
+	Module           *Module
 	Config           *ConfigFiles
 	Sync             *SyncStandbys
 	Freezer          *Freezer
@@ -142,7 +145,9 @@ func newServer(in *instance) *Server {
 	s.Sources = &Sources{instance: in, conns: s.conns}
 	s.Status = &Status{instance: in, conns: s.conns, wal: s.WAL}
 	s.Status.obs.init()
+	s.Module = &Module{instance: in, verdicts: map[string]moduleVerdict{}}
 	s.Config = &ConfigFiles{
+		module:   s.Module,
 		instance: in,
 		conns:    s.conns,
 		commands: s.RecoveryCommands,

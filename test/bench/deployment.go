@@ -138,7 +138,7 @@ func deploy(ctx context.Context, contender string, o options) (*deployment, erro
 // install copies pgha to the machine's disk, runs init, and reads the shipped units.
 func (d *deployment) install(ctx context.Context, m *machine, programs cluster.Options) error {
 	_, err := m.Run(ctx, "install", programs.Agent, filepath.Join(filepath.Dir(programs.Agent), "pgha-fencer"),
-		cluster.MachineBin)
+		filepath.Join(filepath.Dir(programs.Agent), "pgha.so"), cluster.MachineBin)
 	if err := errors.Join(err, evict(m.Path(cluster.MachineBin+"/pgha-agent"))); err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/fencer/netfence"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -160,12 +161,14 @@ func (m *Member) Install(source string) error {
 	return nil
 }
 
-// InstallPrograms copies an agent's program to pgha-agent in dir, together with the fencer beside it, if there is one. It
+// InstallPrograms copies an agent's program to pgha-agent in dir, together with any fencer and module beside it. It
 // replaces the files by renaming. edit, if not nil, changes the content of each.
 func InstallPrograms(agent, dir string, edit func([]byte) []byte) error {
 	sources := map[string]string{"pgha-agent": agent}
-	if beside := filepath.Join(filepath.Dir(agent), fencer.ProgramName); unix.Access(beside, unix.F_OK) == nil {
-		sources[fencer.ProgramName] = beside
+	for _, name := range []string{fencer.ProgramName, postgres.ModuleName} {
+		if beside := filepath.Join(filepath.Dir(agent), name); unix.Access(beside, unix.F_OK) == nil {
+			sources[name] = beside
+		}
 	}
 	for name, source := range sources {
 		content, err := os.ReadFile(source)

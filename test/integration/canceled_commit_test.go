@@ -6,10 +6,11 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"regexp"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -79,13 +82,13 @@ func (s *scenario) waitLoss(n int, what string, condition func(history.RoleChang
 	}))
 }
 
-// The primary is cut off from the other members, but not from its clients, whose query timeout is a second.
+// The primary is cut off from the other members, but not from its clients, whose query timeout is a second. All their
+// cancel requests arrive.
 func TestCanceledCommit_IsolatedPrimaryAcknowledgesNothing(t *testing.T) {
 	t.Parallel()
 	const clients = 4
 	s := newScenario(t, cluster.Options{Network: cluster.Namespaces})
 	old := s.waitStable()
-	s.waitNetFenceUp(old)
 	s.execOn(old, "CREATE TABLE canceled (id bigint)")
 	var next, acknowledged, cancels atomic.Int64
 	var writers sync.WaitGroup
@@ -103,7 +106,7 @@ func TestCanceledCommit_IsolatedPrimaryAcknowledgesNothing(t *testing.T) {
 			for {
 				timeout := time.AfterFunc(time.Second, func() {
 					cancels.Add(1)
-					_ = c.cancel(time.Minute) // it is still being retransmitted when the network returns
+					_ = c.cancel(shortTimeout) // it fails once the server is fenced
 				})
 				_, err := c.Exec(s.ctx, "INSERT INTO canceled SELECT $1 FROM pg_sleep(0.02)", next.Add(1))
 				if timeout.Stop(); err != nil {
@@ -156,57 +159,91 @@ func (s *scenario) waitRoleChangeOn(m *cluster.Member) history.RoleChange {
 	return doc.Changes[0]
 }
 
-// The agents stay connected, so readers can connect. Only an encrypted cancel request arrives, and that is reported.
 func TestCanceledCommit_StrictModeWithoutReplication(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{
-		Network: cluster.Namespaces, DCS: map[string]any{"synchronous_mode_strict": true},
-	})
+	s := newScenario(t, cluster.Options{})
 	primary := s.waitStable()
-	s.waitNetFenceUp(primary)
 	s.execOn(primary, "CREATE TABLE canceled (id bigint)")
-	plain, encrypted := s.newCancelingClient(primary, false), s.newCancelingClient(primary, true)
-	s.MarkLogs()
+	clients := []cancelingClient{s.newCancelingClient(primary, false), s.newCancelingClient(primary, true)}
 	for _, m := range s.Others(primary) {
 		s.must(m.Freeze(s.ctx, cluster.Server))
 	}
-	insert := func(c cancelingClient) <-chan error {
-		done := make(chan error, 1)
+	done := make(chan error, len(clients))
+	for _, c := range clients {
 		go func() {
 			_, err := c.Exec(s.ctx, "INSERT INTO canceled VALUES (1)")
 			done <- err
 		}()
-		return done
 	}
-	held, passed := insert(plain), insert(encrypted)
-	s.waitBlockedCommits(primary, 2)
-	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "rejecting cancel requests: commits are waiting"))
-	if plain.cancel(time.Second) == nil {
-		s.Error("an unencrypted cancel request was processed")
+	s.waitBlockedCommits(primary, len(clients))
+	for _, c := range clients {
+		s.must(c.cancel(shortTimeout))
+		s.sql(primary, fmt.Sprintf("SELECT pg_cancel_backend(%d)", c.PgConn().PID()))
 	}
-	s.waitBlockedCommits(primary, 2)
-	_, err := s.newCancelingClient(primary, false).Exec(s.ctx, "SELECT FROM canceled")
-	s.must(err)
-
-	s.must(encrypted.cancel(shortTimeout))
-	s.must(<-passed)
-	s.waitOutput("clients canceled commits", "list")
-	metrics, err := primary.HTTP(s.ctx, http.MethodGet, "/metrics", nil)
-	if s.must(err); !regexp.MustCompile(`\npgha_sync_waits_cancelled_total\S* 1\n`).MatchString(metrics.Body) {
-		s.Error("the metric does not count exactly one canceled wait")
-	}
-
-	s.MarkLogs()
+	s.must(s.Holds(s.ctx, time.Second, "the commits keep waiting", func(context.Context) (bool, string) {
+		return len(done) == 0, "a canceled commit has returned"
+	}))
 	for _, m := range s.Others(primary) {
 		s.must(m.Thaw(s.ctx))
 	}
-	s.must(<-held)
-	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "stopped rejecting cancel requests"))
-	s.must(plain.cancel(shortTimeout))
+	for range clients {
+		s.must(<-done)
+	}
+}
+
+// A server without the module gets it without a restart, as it does in an upgrade from a version that had none.
+func TestModule_FromInstallationToRemoval(t *testing.T) {
+	t.Parallel()
+	bin, err := cluster.BinDir()
+	dir := pgtest.Dir(t)
+	agent, module := filepath.Join(dir, "pgha-agent"), filepath.Join(dir, postgres.ModuleName)
+	if err := errors.Join(err, cluster.InstallPrograms(filepath.Join(bin, "pgha-agent"), dir, nil),
+		os.Rename(module, module+".absent")); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, cluster.Options{Agent: agent})
+	primary := s.waitStable()
+	postmaster := primary.PostmasterPID()
+	waitLoaded := func(want bool) {
+		s.Helper()
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the module's setting", func(ctx context.Context) (bool, string) {
+			conn, err := s.Connect(ctx, primary.DSN(), nil)
+			s.must(err)
+			defer func() { _ = conn.Close(ctx) }()
+			var loaded bool
+			s.must(conn.QueryRow(ctx, "SELECT pg_read_file('/proc/self/maps') LIKE '%pgha.so%'").Scan(&loaded))
+			return loaded == want, fmt.Sprint("loaded: ", loaded)
+		}))
+	}
+	s.waitOutput("pgha's module is not loaded: open", "list")
+
+	old := s.newCancelingClient(primary, false)
+	s.must(os.Rename(module+".absent", module))
+	waitLoaded(true)
+	s.waitOutput("pgha's module is not loaded in", "list")
+	_, err = old.Exec(s.ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "+
+		"WHERE backend_type = 'client backend' AND application_name <> 'pgha' AND pid <> pg_backend_pid()")
+	s.must(err)
+	s.waitOutput(fmt.Sprintf("not loaded in 1 session (PID %d)", old.PgConn().PID()), "list")
+	s.must(old.Close(s.ctx))
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the problem to end", func(context.Context) (bool, string) {
 		out, err := s.Pghactl("list")
-		return err == nil && !strings.Contains(out, "clients canceled commits"), out
+		return err == nil && !strings.Contains(out, "module"), out
 	}))
+
+	s.patch(map[string]any{"pause": true})
+	s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
+	s.must(primary.Stop(s.ctx))
+	waitLoaded(false)
+	s.must(primary.Start())
+	waitLoaded(true)
+	s.must(primary.Stop(s.ctx))
+	waitLoaded(false)
+	s.must(errors.Join(os.Remove(module), os.Rename(primary.StateDir(), primary.StateDir()+".removed")))
+	waitLoaded(false)
+	if primary.PostmasterPID() != postmaster {
+		s.Error("PostgreSQL was restarted")
+	}
 }
 
 func TestHistory_StatesNoLossOnlyWithEvidence(t *testing.T) {

@@ -47,7 +47,8 @@ func ensureBinaries() (clean func(), err error) {
 	_, errAgent := os.Stat(filepath.Join(dir, "pgha-agent"))
 	_, errFencer := os.Stat(filepath.Join(dir, "pgha-fencer"))
 	_, errCtl := os.Stat(filepath.Join(dir, "pghactl"))
-	if errors.Join(errAgent, errFencer, errCtl) == nil {
+	_, errModule := os.Stat(filepath.Join(dir, "pgha.so"))
+	if errors.Join(errAgent, errFencer, errCtl, errModule) == nil {
 		return func() {}, nil
 	}
 	if dir, err = os.MkdirTemp("", "pgha-bin-"); err != nil {
@@ -63,7 +64,15 @@ func ensureBinaries() (clean func(), err error) {
 		clean()
 		return nil, fmt.Errorf("build: %w: %s", err, out)
 	}
-	return clean, os.Setenv("PGHA_BIN", dir)
+	return clean, errors.Join(buildModule(dir), os.Setenv("PGHA_BIN", dir))
+}
+
+// buildModule compiles the PostgreSQL module for the agent in dir.
+func buildModule(dir string) error {
+	if out, err := exec.Command("../../cmd/pgha-module/build.sh", filepath.Join(dir, "pgha.so")).CombinedOutput(); err != nil {
+		return fmt.Errorf("could not build the module: %w: %s", err, out)
+	}
+	return nil
 }
 
 // Timeouts for the scenarios. They are upper bounds for a busy two-core machine, not expected durations.

@@ -27,6 +27,9 @@ func quickAgent(t *testing.T) string {
 		"../../cmd/pgha-agent", "../../cmd/pgha-fencer").CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
+	if err := buildModule(dir); err != nil {
+		t.Fatal(err)
+	}
 	return filepath.Join(dir, "pgha-agent")
 }
 

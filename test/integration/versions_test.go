@@ -50,6 +50,9 @@ func TestVersions_UnknownControlLayout(t *testing.T) {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("could not build the agent: %v\n%s", err, out)
 	}
+	if err := buildModule(dir); err != nil {
+		t.Fatal(err)
+	}
 	runLifecycle(t, versionBin("19"), agent)
 }
 

@@ -39,6 +39,7 @@ type Server struct {
 	*checks
 	*sessionCheck
 	stalls *postgres.StallProbe
+	module *serverModule
 	*fencerLink
 
 	*journal.Tracker
@@ -143,6 +144,7 @@ func New(o Options) *Server {
 		},
 		fencerLink: link,
 		stalls:     postgres.NewStallProbe(pg),
+		module:     &serverModule{Tracker: o.Tracker, pg: pg.Module, sessions: postgres.NewModuleSessions(pg)},
 	}
 }
 
@@ -150,6 +152,7 @@ func New(o Options) *Server {
 func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.serverFiles.reload = m.Fencer.Reload
 	s.serverSync.reload = m.Fencer.Reload
+	s.module.reload = m.Fencer.Reload
 	s.walAccess.reload = m.Fencer.Reload
 	s.walAccess.write = m.ChangeFiles
 	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.ObserveNow

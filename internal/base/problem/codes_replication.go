@@ -10,6 +10,7 @@ const (
 	ReplicationLag        Code = "replication_lag"
 	ReplayPaused          Code = "replay_paused"
 	CommitsCanceled       Code = "commits_canceled"
+	ModuleNotLoaded       Code = "module_not_loaded"
 	ReplayDelayed         Code = "replay_delayed"
 	UnknownStandby        Code = "unknown_standby"
 	NoWALSource           Code = "no_wal_source"
@@ -75,6 +76,13 @@ func replicationCatalog() Catalog {
 				"but the standbys have not confirmed them, so a failover would lose them.",
 			Action: "Bring a synchronous standby back before you replace the primary. The problem ends when it has " +
 				"caught up.",
+		},
+		{
+			Code: ModuleNotLoaded, Severity: Warning, Title: "pgha's PostgreSQL module is not loaded",
+			Explanation: "In a session without `pgha.so`, a cancel request ends a commit's wait for a standby. PostgreSQL " +
+				"reports success, and a failover can lose the commit.",
+			Action: "Install the file, and reconnect the sessions that began without it. Set " +
+				"`session_preload_libraries` with `pghactl edit-config`, not with `ALTER SYSTEM`, `ROLE` or `DATABASE`.",
 		},
 		{
 			Code: ReplayDelayed, Severity: Info, Title: "standby waits for replay before it reconnects",

@@ -120,6 +120,11 @@ func wire(
 	p.vault.Override(c)
 	options := postgresOptions(c, scriptEnv)
 	options.ClusterHBA, options.ExternalCA = p.clusterHBA, p.externalCA
+	self, err := os.Executable()
+	if err != nil {
+		return nil, fmt.Errorf("could not find %s: %w", postgres.ModuleName, err)
+	}
+	options.ModulePaths = postgres.ModulePaths(self)
 	if p.pg, err = postgres.New(options, log.Named("postgres")); err != nil {
 		return nil, err
 	}

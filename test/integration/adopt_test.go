@@ -21,7 +21,7 @@ import (
 // server without a restart, and that a second member joins with the same settings (row C-014).
 func TestAdopt_UnmanagedServer(t *testing.T) {
 	t.Parallel()
-	// The generated settings replace those from init. They are asynchronous, which is the default for two members.
+	// The generated settings replace those from init. They are asynchronous.
 	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Idle: true})
 	a := s.Member("a")
 	sockets := filepath.Join(a.Dir(), "s")

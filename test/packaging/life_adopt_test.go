@@ -177,7 +177,7 @@ func (l *life) expectOneRestart(started, errors string) {
 	}
 	first.expect(sql("SELECT pg_postmaster_start_time()"), started)
 	first.expect(sql("SELECT count(*) FROM pg_settings WHERE pending_restart"), "0")
-	first.expect("pghactl show-config | grep -c 'synchronous_mode: quorum\\|_strict: true\\|failsafe_mode: true'", "3")
+	first.expect("pghactl show-config | grep -c 'synchronous_mode: quorum\\|servers: 3\\|failsafe_mode: true'", "3")
 	first.show("pghactl list; pghactl show-config; cat /etc/pgha/pgha.yml")
 }
 

@@ -81,12 +81,12 @@ func (l *life) useWitness() {
 	leader.expectRefusal(join, "this host is a server")
 
 	lost.vanish()
-	if out := witness.show(join + " --replace " + lost.name); !strings.Contains(out, "commits block while either") {
-		l.t.Error("init did not state the effect of strict mode")
+	if out := witness.show(join + " --replace " + lost.name); !strings.Contains(out, "With one server left, commits continue") {
+		l.t.Error("init did not state the guarantees of two servers")
 	}
 	l.hosts = []*host{leader, standby}
 	l.waitHealthy()
-	witness.run(documentedIn(l.t, planningPage, "pghactl edit-config -s synchronous_mode_strict=false") + " --force")
+	witness.expect("pghactl show-config | grep -c 'servers: 2'", "1")
 	l.waitForgotten(lost)
 	witness.expect(join+` -o json | grep -c '"changed": false'`, "1")
 	witness.waitFor("grep -cwF "+witness.address+" /var/lib/pgha/etcd/etcd_members", "1")
@@ -121,7 +121,7 @@ func (l *life) useWitness() {
 	added.show(l.documentedJoin("") + " --replace small-witness")
 	l.hosts = slices.Concat(l.hosts, []*host{added})
 	l.waitForgotten(witness)
-	leader.run("pghactl edit-config --force -s synchronous_mode_strict=true")
+	leader.waitFor("pghactl show-config | grep -c 'servers: 3'", "1")
 	output := leader.run("pgha-agent init")
 	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
 	l.cutPower()

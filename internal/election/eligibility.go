@@ -66,10 +66,10 @@ func ineligible(v *View) string {
 			"leader key for another " + ago(v.Fencer.PromiseUntil-v.Now)
 	case lostOwnWAL(v) != "" && !manualFailover(v):
 		return lostOwnWAL(v)
-	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
-		return notInSet(c.Sync)
 	case lacksConfirmed(v) != "" && !manualFailover(v):
 		return lacksConfirmed(v)
+	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
+		return notInSet(c.Sync)
 	case c.Sync.Active() && !manualFailover(v) && onAbandonedTimeline(v):
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.

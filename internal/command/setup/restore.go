@@ -15,6 +15,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -282,17 +283,23 @@ func (p *plan) restorePlan() string {
 			clients += ", except that of the role " + adminUser
 		}
 	}
+	writes := "begin after the recovery"
+	if p.servers() > 1 {
+		writes += fmt.Sprintf("; in strict mode they also wait for the first standby, roughly %s",
+			cluster.CloneTime(r.Backup.Size))
+	}
 	return fmt.Sprintf(`
 Restore cluster %s (PostgreSQL %d) on %s:
   Backup:      %s, %d MiB, taken at %s
   Recover to:  %s
   Settings:    %s
   Clients:     %s
+  Writes:      %s
   Repository:  the restored cluster takes over %s
 Make sure that no host of the lost cluster can start again.
 
 `, p.Cluster, p.PGVersion, strings.Join(p.Hosts, ", "), r.Backup.Name, r.Backup.Size>>20,
-		stamp(r.Backup.Stop), target, settings, clients, cmp.Or(p.Backup, "its repositories"))
+		stamp(r.Backup.Stop), target, settings, clients, writes, cmp.Or(p.Backup, "its repositories"))
 }
 
 // explainMissingVersion rewords the failure of findPostgres for a restore, whose version is not a choice.

@@ -40,7 +40,7 @@ func allRows() []row {
 	for _, part := range [][]row{
 		blockRows(), jobRows(), stopRows(), leaderLeaseRows(), pauseRows(), ownerRows(), startRows(), switchoverRows(),
 		memberDataRows(), memberDownRows(), memberRunningRows(), bootstrapRows(), vacantRows(), raceRows(), reconcileRows(),
-		retentionRows(), fallbackRows(),
+		retentionRows(), fallbackRows(), replacedProgramRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 		restoreRows(), upgradeRows(), revertRows(), supersededRows(),
 		cascadeRows(), damageRows(), unhealthyRows(), stallRows(),

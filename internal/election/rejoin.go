@@ -419,7 +419,8 @@ const degradedCollation = "collation_mismatch"
 // AvoidsReads reports whether this member is damaged or a standby with a collation mismatch, and a sound one can serve
 // its read-only clients. A mismatch yields only to another standby: it is often harmless, every standby has it before
 // the leader during an upgrade of the hosts, and the leader does not pass /replica.
-// Data that awaits its replacement because it differs from the leader's counts as damaged.
+// A library that does not load after an update counts as such a mismatch. Data that awaits its replacement because it
+// differs from the leader's counts as damaged.
 func AvoidsReads(v *View) bool {
 	differs := v.diverged() == DivergenceClone && v.Local.LostBytes > 0 || v.Local.Reuse.Mismatch != ""
 	return v.Store.Cluster.avoidsReads(v.Self.Name, v.Local.Damage != "" || differs && !v.LeaderLease.Held())
@@ -429,7 +430,9 @@ func AvoidsReads(v *View) bool {
 func (c *Cluster) AvoidsReads(m *Member) bool { return c.avoidsReads(m.Name, m.Damaged()) }
 
 func (c *Cluster) avoidsReads(name string, damaged bool) bool {
-	mismatched := func(m *Member) bool { return m != nil && strings.Contains(m.Degraded, degradedCollation) }
+	mismatched := func(m *Member) bool {
+		return m != nil && (strings.Contains(m.Degraded, degradedCollation) || strings.Contains(m.Degraded, DegradedLibrary))
+	}
 	if !damaged && (c.Leader.Name == name || !mismatched(c.member(name))) {
 		return false
 	}

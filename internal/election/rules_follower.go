@@ -481,6 +481,14 @@ var followerRules = []rule{
 		steady: true,
 	},
 	{
+		id: "member.restart_to_stream",
+		doc: "The standby has replayed its WAL and cannot stream, although its upstream accepts replication connections. " +
+			"The agent restarts it at once if an update has replaced the library of the WAL receiver with one that the " +
+			"running server cannot load. For an unknown cause, it restarts it once, after 90 seconds.",
+		when: mustRestartToStream,
+		then: restartToStream,
+	},
+	{
 		id: "member.compare_running",
 		doc: "The standby has not streamed for a while, so the agent compares its timeline history with the " +
 			"leader's. It repeats the comparison until streaming resumes.",

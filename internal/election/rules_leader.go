@@ -359,6 +359,13 @@ var leaderRules = []rule{
 		then: func(v *View) Plan { return restartForSessions(v, RestartServer{}) },
 	},
 	{
+		id: "leader.restart_for_libraries",
+		doc: "An update has replaced the programs of the running primary, and its new sessions cannot load a library " +
+			"that is in use, such as PL/pgSQL. The leader restarts it, which loses no data.",
+		when: mustRestartForLibraries,
+		then: restartForLibraries,
+	},
+	{
 		id: "leader.request_switchover",
 		doc: "PostgreSQL crashed five times within ten minutes, or refuses new sessions for a reason that a restart " +
 			"does not fix. The leader requests a switchover to the best standby. Crashes cause no switchover if an " +
@@ -503,6 +510,12 @@ var standbyLeaderRules = []rule{
 			return p
 		},
 		steady: true,
+	},
+	{
+		id:   "remote.restart_to_stream",
+		doc:  "The leader of a standby cluster proceeds as in `member.restart_to_stream`.",
+		when: func(v *View) bool { return v.followsRemote() && v.free() && streamRestartReason(v) != "" },
+		then: restartToStream,
 	},
 	{
 		id: "remote.not_streaming",

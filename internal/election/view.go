@@ -303,6 +303,9 @@ type Local struct {
 	// Sessions and Crashes record whether the server refuses new sessions or crashes repeatedly.
 	Sessions Sessions
 	Crashes  Crashes
+	// Libraries and StreamFailure record the faults of the running server that a restart may repair.
+	Libraries     Libraries
+	StreamFailure StreamFailure
 	// Stall and Resigned record whether the primary makes no progress, and whether this member has resigned for that
 	// reason.
 	Stall    Stall
@@ -507,7 +510,8 @@ func (l *Local) sameServer(b *Local) bool {
 	state := l.Server == b.Server && l.Role == b.Role && l.PendingRestart == b.PendingRestart
 	position := l.Timeline == b.Timeline && (l.LSN == 0) == (b.LSN == 0)
 	mustStop := l.ShuttingDown == b.ShuttingDown && l.StrayTarget == b.StrayTarget
-	return state && position && mustStop && l.PromotedCheckpoint == b.PromotedCheckpoint
+	faults := l.Libraries == b.Libraries && l.StreamFailure == b.StreamFailure
+	return state && position && mustStop && faults && l.PromotedCheckpoint == b.PromotedCheckpoint
 }
 
 func (l *Local) sameReplication(b *Local) bool {

@@ -81,12 +81,15 @@ type Observation struct {
 
 // ReadAll reports whether a standby has read all its local WAL. Only then does it request more, and only then is its
 // position known.
-func (o *Observation) ReadAll() bool {
+func (o *Observation) ReadAll() bool { return o.WaitsForWAL() || o.ReceiveLSN != 0 }
+
+// WaitsForWAL reports whether a standby has replayed all its WAL, and waits for a WAL receiver or its next attempt.
+func (o *Observation) WaitsForWAL() bool {
 	switch o.StartupWait {
 	case "RecoveryRetrieveRetryInterval", "RecoveryWalStream", "RecoveryWalAll":
 		return true
 	}
-	return o.ReceiveLSN != 0
+	return false
 }
 
 // WalReceiver is the row of pg_stat_wal_receiver. A receiver that waits for its upstream to reach the start point is

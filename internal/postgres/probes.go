@@ -255,10 +255,16 @@ func (p *SessionProbe) locateFault(ctx context.Context, fault error) (SessionRes
 		return SessionOpened, nil // the library is set for the agent's role or database, and not for the server
 	case !isServerFault(p.query(ctx, "template1", true, "SELECT true", &ignored)):
 		return SessionFailed, fault
-	case err == nil:
+	case err == nil && !p.programsReplaced():
 		return SessionMisconfigured, fault
 	}
 	return SessionServerFault, fault
+}
+
+// programsReplaced reports whether a restart would run other programs, which may be able to load a library.
+func (p *SessionProbe) programsReplaced() bool {
+	pm, err := p.conns.Data.ReadPIDFile()
+	return err == nil && ReplacedPrograms(pm.PID) != ""
 }
 
 const (

@@ -126,6 +126,7 @@ func dependencies() map[problem.Code]dependency {
 		problem.RestorePaused:        {0, withReplication},
 		problem.MemberKept:           {0, withReplication},
 		problem.NoWALSource:          {0, withReplication},
+		problem.WALReceiverFailed:    {0, withReplication},
 		problem.ServerStalled:        {0, sessions | withLeader},
 		problem.ConnectionsExhausted: {0, sessions | routes},
 		problem.SessionsRefused:      {0, routes},

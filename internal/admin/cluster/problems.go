@@ -285,8 +285,7 @@ func replicationProblem(c *State, m Member) (p problem.Problem, found bool) {
 	case m.Timeline != 0 && lead.Timeline != 0 && m.Timeline < lead.Timeline && m.ReplicationState != "streaming":
 		return problem.New(problem.NotStreaming,
 			"is on timeline %d while the leader is on %d, and is not streaming", m.Timeline, lead.Timeline).
-			WithRemedy("wait; this is normal right after a leader change. If it persists, run pghactl why %s %s",
-				c.Scope, m.Name).
+			WithRemedy("check pghactl why %s %s and PostgreSQL's log", c.Scope, m.Name).
 			WithField("timeline", float64(m.Timeline)).WithField("leader_timeline", float64(lead.Timeline)), true
 	case m.ReplicationState == "" && m.IsPgha():
 		return problem.New(problem.NotStreaming, "is not streaming from the leader").

@@ -148,6 +148,12 @@ func sessionProblems(result postgres.SessionResult, err error) []problem.Problem
 	}
 }
 
+// ReportHealth sets the problems that follow from v.
+func (s *Server) ReportHealth(v *election.View) {
+	s.sessionCheck.ReportHealth(v)
+	s.libraries.reportLibraries(v)
+}
+
 // ReportHealth reports a server that refuses sessions, crashes repeatedly, is damaged or is stalled, and an ignored
 // replicatefrom tag.
 func (c *sessionCheck) ReportHealth(v *election.View) {
@@ -249,7 +255,7 @@ func Degraded(problems []problem.Problem) string {
 			problem.CollationMismatch,
 			problem.DiskFull, problem.DiskReadOnly, problem.ReplayPaused, problem.LogicalSlotCopyFailed,
 			problem.LogicalSlotNotReady, problem.SessionsRefused, problem.CrashLoop, problem.StoreSuperseded,
-			problem.DataDamaged:
+			problem.DataDamaged, problem.LibraryUnloadable:
 			codes = append(codes, string(p.Code))
 		default:
 		}

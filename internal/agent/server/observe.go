@@ -38,6 +38,7 @@ type serverObserver struct {
 
 	directory directoryObserver
 	restarts  restartDetector
+	libraries *libraryCheck
 
 	naming   chan struct{} // holds a token while the data ID is being read or written
 	observed broadcaster   // signaled after each observation
@@ -59,6 +60,7 @@ func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serve
 	}
 	w.restarts = restartDetector{Tracker: t, pg: pg.Processes, resetID: pg.Data.ResetID, facts: f}
 	w.limiter = &restoreLimiter{Tracker: t, pg: pg.RecoveryCommands, clock: func() election.Instant { return f.Clock() }}
+	w.libraries = &libraryCheck{Tracker: t, pg: pg, lastObservation: f.lastObservation}
 	w.observed.init()
 	return w
 }
@@ -173,6 +175,8 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 	}
 	l.Response = &o
 	l.ShuttingDown, l.StrayTarget = w.pg.Processes.Stopping(), w.strayTarget.Load() == int64(l.Postmaster)
+	checked := w.libraries.of(l.Postmaster)
+	l.Libraries, l.StreamFailure = checked.libraries, checked.stream
 	var names postgres.MemberNames
 	managed := false
 	w.facts.With(func(f *Facts) { names, managed = postgres.MemberNamesOf(f.Known.Cluster.KnownNames()), f.Managed() })

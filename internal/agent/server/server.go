@@ -159,6 +159,7 @@ func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.steps, s.metrics = m, seen
 	s.sessionCheck.results = m
 	s.sessionCheck.postmaster = func() int { pid, _, _ := m.Fencer.Server(); return pid }
+	s.libraries.postmaster, s.libraries.observeSoon = s.sessionCheck.postmaster, m.ObserveSoon
 	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
 }

@@ -103,7 +103,7 @@ func (s *Server) Tasks() []*task.Task {
 			While: running, Interval: moduleInterval, Timeout: moduleTimeout, Due: s.module.work, Routine: true,
 		},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
-	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle))
+	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.libraries.tasks())
 }
 
 // diskTasks returns the tasks that watch disk space and the data directory.

@@ -6,6 +6,8 @@ const (
 	NoSyncStandby         Code = "no_sync_standby"
 	PatroniIgnoresQuorum  Code = "patroni_ignores_quorum"
 	NotStreaming          Code = "not_streaming"
+	WALReceiverFailed     Code = "wal_receiver_failed"
+	LibraryUnloadable     Code = "library_unloadable"
 	StandbyClusterStalled Code = "standby_cluster_stalled"
 	ReplicationLag        Code = "replication_lag"
 	ReplayPaused          Code = "replay_paused"
@@ -44,6 +46,20 @@ func replicationCatalog() Catalog {
 			Explanation: "This version of Patroni treats `synchronous_mode: quorum` as off. If it becomes the leader, " +
 				"commits do not wait for any standby.",
 			Action: "Set `synchronous_mode: true` until the member is migrated to pgha.",
+		},
+		{
+			Code: WALReceiverFailed, Severity: Warning, Title: "standby cannot start a WAL receiver",
+			Explanation: "The standby cannot load the library of the WAL receiver, as after some minor updates, or fails to " +
+				"stream from an upstream that works. After an update, the agent restarts it when it has to reconnect. " +
+				"For an unknown cause, it tries one restart after 90 seconds.",
+			Action: "After an update, run `pghactl restart --rolling`. Otherwise fix the cause that the summary names.",
+		},
+		{
+			Code: LibraryUnloadable, Severity: Warning, Title: "PostgreSQL cannot load an updated library",
+			Explanation: "An update has replaced the programs of a running server, and its new sessions cannot load a " +
+				"library that is in use, such as PL/pgSQL. The agent restarts a primary, where the severity is critical. " +
+				"A standby is degraded, and leaves its read-only clients to a standby that works.",
+			Action: "Run `pghactl restart --rolling`.",
 		},
 		{
 			Code: NotStreaming, Severity: Warning, Title: "standby is not streaming",

@@ -446,7 +446,11 @@ func cloneViolation(v *View, a Clone) string {
 	_, requested := v.command(CommandReinit)
 	diverged := v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind
 	unusable := v.Result(JobStart).Class == ClassData && v.Local.Server == ServerDown
+	rewindable := v.diverged() == DivergenceRewind && v.Policy.UseRewind && !leader.Damaged()
+	untried := rewindable && v.Result(JobRewind).Class == ClassPeer && v.Local.Reuse.Mismatch == ""
 	switch {
+	case untried && !requested && !unusable:
+		return "refusing to overwrite data: pg_rewind has only failed to reach its source"
 	case requested || diverged || unusable:
 		return ""
 	case v.Local.Reuse.Mismatch == "":

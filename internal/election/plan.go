@@ -430,9 +430,18 @@ type JobResult struct {
 	Err      string // empty on success
 	Class    FailureClass
 	Failures int // consecutive failures
+	// Unreached counts those failures in which another server or the store was unavailable.
+	Unreached int
 	// For is the revision of the leader key that the job applied to.
 	For int64
 }
+
+// unreached reports whether the job failed because another server or the store was unavailable.
+func (r JobResult) unreached() bool { return r.Class == ClassPeer || r.Class == ClassStore }
+
+// attempts returns the number of consecutive failures that may have been caused by the operation or by the data. Only
+// they may count toward giving up data.
+func (r JobResult) attempts() int { return r.Failures - r.Unreached }
 
 // Result returns the last result of the given kind of job.
 func (v *View) Result(kind JobKind) JobResult { return v.Results.Of(kind) }
@@ -461,7 +470,10 @@ func (rs Results) With(r JobResult) Results {
 	i, found := slices.BinarySearchFunc(rs, r.Kind,
 		func(o JobResult, kind JobKind) int { return cmp.Compare(o.Kind, kind) })
 	if r.Err != "" && found {
-		r.Failures = rs[i].Failures
+		r.Failures, r.Unreached = rs[i].Failures, rs[i].Unreached
+	}
+	if r.Err != "" && r.unreached() {
+		r.Unreached++
 	}
 	if r.Err != "" && (r.Class != ClassCanceled || !found) {
 		r.Failures++

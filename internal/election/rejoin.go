@@ -21,7 +21,7 @@ const (
 	compareInterval = 30 * time.Second
 	// rewindAttempts is the number of pg_rewind failures after which the directory is preserved and cloned again.
 	rewindAttempts = 2
-	// transientAttempts replaces rewindAttempts for failures that may pass, such as a busy source.
+	// transientAttempts replaces rewindAttempts for local failures that may pass, such as a full disk.
 	transientAttempts = 5
 	// rewindFailureAge is how long a transient failure of pg_rewind shows that it is still impossible.
 	rewindFailureAge = 15 * time.Second
@@ -188,11 +188,28 @@ func handedOver(v *View) bool {
 
 // dataDoesNotStart reports whether the server fails to start because of its data and pg_rewind cannot help.
 func dataDoesNotStart(v *View) bool {
-	r, d := v.Result(JobStart), v.diverged()
-	failsRepeatedly := r.Class == ClassData && r.Failures >= 2
+	d := v.diverged()
 	explained := d == DivergenceOtherSystem || d == DivergenceRewind
-	compared := d != DivergenceUnknown || v.Result(JobCompare).Failures >= startAttempts
-	return failsRepeatedly && !explained && compared
+	compared := d != DivergenceUnknown || incomparable(v)
+	return startFailsOnData(v) && !explained && compared
+}
+
+func startFailsOnData(v *View) bool {
+	r := v.Result(JobStart)
+	return r.Class == ClassData && r.Failures >= 2
+}
+
+// incomparable reports whether comparisons keep failing although the leader is reachable.
+func incomparable(v *View) bool {
+	r := v.Result(JobCompare)
+	return r.attempts() >= startAttempts && !r.unreached()
+}
+
+// mustCompareBeforeStart reports whether a stopped server needs a comparison. After a few failures it is started
+// without one, unless that has failed too: only a comparison then shows whether pg_rewind can save the data.
+func mustCompareBeforeStart(v *View) bool {
+	worthTrying := v.Result(JobCompare).Failures < startAttempts || startFailsOnData(v) && !incomparable(v)
+	return v.stoppedFollower() && v.diverged() == DivergenceUnknown && worthTrying
 }
 
 // otherStandbyWorks reports whether another standby streams, and is not about to be replaced itself.
@@ -256,17 +273,17 @@ func rejoin(v *View) Plan {
 }
 
 // shouldRetryRewind reports whether pg_rewind should be tried again instead of a clone. Neither is retried forever
-// while the other may be possible.
+// while the other may be possible, but a failure to connect is never a reason for a clone.
 func shouldRetryRewind(v *View) bool {
 	r, cloneWaits := v.Result(JobRewind), v.retryIn(JobClone) > 0
 	switch {
-	case r.Failures < rewindAttempts || r.Class == ClassStore:
+	case r.attempts() < rewindAttempts || r.unreached():
 		return true
-	case r.Class == ClassPeer || r.Class == ClassEnv:
+	case r.Class == ClassEnv:
 		// A clone is tried once, right after a failed rewind. If the cause affects both, the clone fails its checks and
 		// changes nothing, and the cheaper rewind comes first when the cause is gone.
 		failureOutdated := v.Result(JobClone).At >= r.At || v.Now-r.At > rewindFailureAge
-		return r.Failures < transientAttempts || cloneWaits || failureOutdated
+		return r.attempts() < transientAttempts || cloneWaits || failureOutdated
 	}
 	// An operator may have granted the missing privilege while the clone keeps failing.
 	return r.Class == ClassRefused && cloneWaits && v.retryIn(JobRewind) == 0

@@ -13,13 +13,29 @@ func fallbackRows() []row {
 		}
 	}
 	rewind, damaged := Rewind{Source: "a", ConnURL: urlOf("a")}, failed(JobRewind, ClassData, 2, time.Hour)
+	series := func(kind JobKind, classes ...FailureClass) (results Results) {
+		for _, class := range classes {
+			results = results.With(failed(kind, class, 0, time.Hour))
+		}
+		return results
+	}
+	unstartable := failed(JobStart, ClassData, 2, time.Hour)
 	fromC := Clone{Source: "c", ConnURL: urlOf("c"), Upstream: "a", UpstreamConnURL: urlOf("a")}
 	return []row{
-		after("a busy source is retried four times", rewind, failed(JobRewind, ClassPeer, 4, 8*time.Second)),
-		after("then a clone is tried", cloneOf("a"), failed(JobRewind, ClassPeer, 5, 0)),
-		after("also after a local cause", cloneOf("a"), failed(JobRewind, ClassEnv, 5, 0)),
+		after("an unreachable source is retried without a limit", rewind, failed(JobRewind, ClassPeer, 100, time.Minute)),
+		after("and uses up no attempt", rewind, series(JobRewind, ClassPeer, ClassPeer, ClassStore, ClassOther)...),
+		after("nor restores one", cloneOf("a"), series(JobRewind, ClassOther, ClassPeer, ClassOther)...),
+		after("a local cause is retried four times", rewind, failed(JobRewind, ClassEnv, 4, 8*time.Second)),
+		after("then a clone is tried", cloneOf("a"), failed(JobRewind, ClassEnv, 5, 0)),
+		{
+			name: "data that does not start is kept while the leader cannot be reached for a comparison",
+			view: downStandby(), rule: "member.compare", want: []Action{CompareHistory{Leader: "a"}},
+			with: func(v *View) {
+				v.Results = append(series(JobCompare, ClassPeer, ClassPeer, ClassPeer, ClassOther), unstartable)
+			},
+		},
 		after("and the rewind again if the clone fails too", rewind,
-			failed(JobClone, ClassPeer, 1, 15*time.Second), failed(JobRewind, ClassPeer, 5, 16*time.Second)),
+			failed(JobClone, ClassPeer, 1, 15*time.Second), failed(JobRewind, ClassEnv, 5, 16*time.Second)),
 		after("a refused rewind is retried while the clone fails", rewind,
 			failed(JobClone, ClassEnv, 4, 0), failed(JobRewind, ClassRefused, 2, time.Minute)),
 		after("a standby is the source after three failed clones", fromC, failed(JobClone, ClassOther, 3, time.Hour), damaged),

@@ -327,7 +327,8 @@ var followerRules = []rule{
 		id: "member.down_diverged",
 		doc: "The local timeline has diverged from the leader's, so this member runs pg_rewind before it starts " +
 			"PostgreSQL. It waits for the leader's first checkpoint, which pg_rewind needs. If pg_rewind cannot " +
-			"help, it preserves the data directory and clones again. It first measures how much WAL is lost.",
+			"help, it preserves the data directory and clones again. A failure to connect is retried without a limit. " +
+			"It first measures how much WAL is lost.",
 		when: func(v *View) bool { return v.otherLeads() && v.down() && mustRejoin(v) },
 		then: rejoin,
 	},
@@ -335,10 +336,7 @@ var followerRules = []rule{
 		id: "member.compare",
 		doc: "The agent compares the local timeline history with the leader's before it starts PostgreSQL, because " +
 			"the two may have diverged.",
-		when: func(v *View) bool {
-			return v.stoppedFollower() && v.diverged() == DivergenceUnknown &&
-				v.Result(JobCompare).Failures < startAttempts
-		},
+		when: mustCompareBeforeStart,
 		then: compareBeforeStart,
 	},
 	{

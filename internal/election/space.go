@@ -216,10 +216,11 @@ func (r *Space) Consent(v View, onDiverged, onRewindFailure bool) {
 	d := v.diverged()
 	r.Setting = ""
 	diverged := d == DivergenceRewind || d == DivergenceClone || r.HalfRewound
+	rewind := v.Result(JobRewind)
 	switch {
 	case onDiverged && diverged:
 		r.Setting = "postgresql.remove_data_directory_on_diverged_timelines"
-	case onRewindFailure && (v.Result(JobRewind).Err != "" || r.HalfRewound):
+	case onRewindFailure && (rewind.Err != "" && !rewind.unreached() || r.HalfRewound):
 		r.Setting = "postgresql.remove_data_directory_on_rewind_failure"
 	}
 }

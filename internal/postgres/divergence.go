@@ -61,6 +61,8 @@ type Divergence struct {
 	MayEndInRecord bool
 
 	misleading bool // equal WAL does not make the source safe to follow; see checkRecordedFork
+	// interrupted is set if the connection failed while the WAL was compared.
+	interrupted bool
 }
 
 // Unique reports whether the local WAL contains records that the source's history lacks. No is definitive: the source
@@ -71,7 +73,8 @@ func (d Divergence) Unique() pgstate.Tristate {
 		return pgstate.Unknown
 	case d.LostBytes > 0:
 		return pgstate.Yes
-	case d.SourceInRecovery != pgstate.No || d.Proven == pgstate.No || d.LocalLSN > max(d.SourceLSN, d.ForkLSN):
+	case d.SourceInRecovery != pgstate.No || d.Proven == pgstate.No || d.LocalLSN > max(d.SourceLSN, d.ForkLSN),
+		d.interrupted:
 		return pgstate.Unknown
 	}
 	return pgstate.No
@@ -174,7 +177,11 @@ func (rw *Rewinder) compareWith(
 	d := CompareHistories(local, source)
 	// A server that is ahead may be on a duplicate timeline, in which case it loses all of that timeline.
 	if needsProof(d) || d.Verdict == VerdictNeedsClone && d.LostBytes > 0 && d.ForkLSN == d.SourceLSN {
-		rw.verifyWAL(ctx, sourceSide, local, &d)
+		err := rw.verifyWAL(ctx, sourceSide, local, &d)
+		if d.interrupted = err != nil; d.interrupted && d.Verdict != VerdictStreamable {
+			// The missing WAL might have shown that the data can be kept.
+			return Divergence{Why: "the source's WAL could not be read", LostTransactions: -1}, err
+		}
 	}
 	rw.checkBeyondDamage(local, &d)
 	if d.Verdict != VerdictStreamable {
@@ -462,14 +469,15 @@ func proofWindows(localSpans []wal.Span, common int, end pgstate.LSN, segSize ui
 	return out
 }
 
-// verifyWAL compares the local WAL with the source's and corrects the verdict.
-func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) {
+// verifyWAL compares the local WAL with the source's and corrects the verdict. It returns an error only if the
+// comparison is incomplete because the source was unreachable.
+func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) (lost error) {
 	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History),
 		wal.Spans(d.SourceTimeline, d.SourceHistory))
 	common := commonSpans(localSpans, sourceSide)
 	r, err := rw.wal.readWAL(local.Timeline, local.History)
 	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
-		return
+		return nil //nolint:nilerr // the verdict stands without a proof
 	}
 	gone := false
 	for _, w := range proofWindows(localSpans, common, min(local.LSN, d.SourceLSN), r.SegmentSize()) {
@@ -481,6 +489,9 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 		theirs, err := src.fetch(ctx, w)
 		if err != nil {
 			gone = gone || walRemoved(err)
+			if Unreachable(err) {
+				lost = err
+			}
 			continue // the other window may still be available
 		}
 		i := slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })
@@ -489,14 +500,14 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 			d.Verdict = VerdictNeedsClone
 			if at, damaged := rw.wal.damageExplains(ctx, w.Start, mine, theirs); damaged {
 				d.Why = fmt.Sprintf("local WAL is damaged at %s", at)
-				return
+				return nil
 			}
 			d.ForkTimeline = w.Timeline
 			d.ForkLSN = localSpans[i].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
 			d.Why = fmt.Sprintf("the WAL of timeline %d differs from the source between %s and %s, although the "+
 				"timeline histories match", w.Timeline, w.Start, w.End)
-			return
+			return nil
 		}
 		if w.End == local.LSN {
 			d.Proven = pgstate.Yes
@@ -512,6 +523,7 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 			local.LSN,
 		)
 	}
+	return lost
 }
 
 // damageExplains returns where two unequal copies of the WAL at start begin to differ, and whether the local records

@@ -157,6 +157,9 @@ func Classify(err error) FailureClass {
 	if start, ok := errors.AsType[*StartError](err); ok {
 		return start.Class
 	}
+	if Unreachable(err) {
+		return ClassPeer
+	}
 	var h *proc.ExitError
 	if !errors.As(err, &h) {
 		_, unreachable := errors.AsType[*pgconn.ConnectError](err)

@@ -98,13 +98,6 @@ func closeConns(conns []*pgconn.PgConn) {
 	}
 }
 
-func replicationError(src Source, err error, kind proc.FailureKind, hint string) error {
-	return &proc.ExitError{
-		Program: "could not replicate from " + src.String(), Status: strings.Join(strings.Fields(err.Error()), " "),
-		Kind: kind, Hint: hint,
-	}
-}
-
 // checkTargetDirs checks the directories that a base backup would fill. pg_basebackup refuses any content, and only
 // this server's files will be removed first.
 func (cl *Cloner) checkTargetDirs(ctx context.Context, src Source, options []Option) error {

@@ -137,7 +137,7 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 		if !writing.Load() {
 			err = errors.Join(err, undo())
 		}
-		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
+		return false, fmt.Errorf("could not rewind from %s: %w", src, rw.blameSource(ctx, src, err))
 	}
 	done = !strings.Contains(out, "no rewind required")
 	if err := fsutil.Sequence(restore, rw.finishRewind); err != nil {
@@ -145,6 +145,19 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 	}
 	rw.writeRecord(ctx, src)
 	return done, nil
+}
+
+// blameSource marks a failure of pg_rewind for Unreachable if the source is unreachable now. pg_rewind has one exit
+// status for all failures, and its message may be that of any layer of the connection.
+func (rw *Rewinder) blameSource(ctx context.Context, src Source, failure error) error {
+	conn, err := rw.sources.Connect(ctx, src)
+	switch {
+	case err == nil:
+		closeConn(conn)
+	case Unreachable(err):
+		return fmt.Errorf("%w; %w", failure, err)
+	}
+	return failure
 }
 
 // writeRecord makes an idle source write WAL. pg_rewind requires recovery to reach the source's insert position. After
@@ -208,13 +221,18 @@ func (rw *Rewinder) rewindPreconditions(ctx context.Context, src Source) (wal.Co
 		return c, fmt.Errorf("%w: the system identifiers differ: local %d, source %d", ErrCannotRewind, c.SystemID,
 			info.SystemID)
 	}
-	if conn, err := rw.sources.Connect(ctx, src); err == nil { // otherwise pg_rewind reports the error
+	checksums := ""
+	conn, err := rw.sources.Connect(ctx, src)
+	if err == nil {
 		defer closeConn(conn)
-		on := ""
-		if err := conn.QueryRow(ctx, "SHOW data_checksums").Scan(&on); err == nil && on == "on" && !c.DataChecksums {
-			// The source's pg_control would enable checksums, but the unchanged local pages have none.
-			return c, fmt.Errorf("%w: data checksums are enabled on the source but not locally", ErrCannotRewind)
-		}
+		err = markUnreachable(conn.QueryRow(ctx, "SHOW data_checksums").Scan(&checksums))
+	}
+	switch {
+	case Unreachable(err): // pg_rewind reports any other error, because it meets it too
+		return c, err
+	case checksums == "on" && !c.DataChecksums:
+		// The source's pg_control would enable checksums, but the unchanged local pages have none.
+		return c, fmt.Errorf("%w: data checksums are enabled on the source but not locally", ErrCannotRewind)
 	}
 	return c, nil
 }
@@ -352,14 +370,12 @@ func (rw *Rewinder) CanRewind(ctx context.Context, src Source, slots bool) error
 	}
 	conn, err := rw.sources.Connect(ctx, src)
 	if err != nil {
-		kind, hint := proc.Diagnose(err.Error())
-		return replicationError(src, err, kind, hint)
+		return replicationError(src, err, sourceFailure(err))
 	}
 	defer closeConn(conn)
 	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
 		err := errors.New("permission denied for function " + strings.Join(missing, ", "))
-		kind, hint := proc.Diagnose(err.Error())
-		return replicationError(src, err, kind, hint)
+		return replicationError(src, err, proc.FailureNotAllowed)
 	}
 	return rw.sources.CanStream(ctx, src, slots)
 }

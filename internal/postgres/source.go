@@ -155,7 +155,7 @@ func (l *sourceConn) with(ctx context.Context, fn func(*pgconn.PgConn) error) er
 	if err != nil {
 		l.close(ctx)
 	}
-	return err
+	return markUnreachable(err)
 }
 
 func (l *sourceConn) close(ctx context.Context) {
@@ -296,7 +296,7 @@ func (s *Sources) connectReplication(ctx context.Context, src Source) (*pgconn.P
 	conn, err := Connect(ctx, cfg)
 	s.remote.record(err)
 	if err != nil {
-		return nil, fmt.Errorf("could not query source %s: %w", src, lastTryError{err})
+		return nil, fmt.Errorf("could not query source %s: %w", src, markUnreachable(lastTryError{err}))
 	}
 	return conn.PgConn(), nil
 }
@@ -334,7 +334,7 @@ func (s *Sources) connectSourceAs(ctx context.Context, src Source, cred Credenti
 	conn, err := openSession(ctx, cfg)
 	s.remote.record(err)
 	if err != nil {
-		return nil, fmt.Errorf("could not query source %s: %w", src, lastTryError{err})
+		return nil, fmt.Errorf("could not query source %s: %w", src, markUnreachable(lastTryError{err}))
 	}
 	return conn, nil
 }
@@ -394,13 +394,12 @@ func (s *Sources) openReplicationConns(
 	for range need {
 		conn, err := s.connectReplication(ctx, src)
 		if err != nil {
-			kind, hint := proc.Diagnose(err.Error())
+			kind := sourceFailure(err)
 			lacksOnlyLast := len(conns) == need-1 && len(conns) > 0
-			full := kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections
-			if streams && lacksOnlyLast && full {
+			if streams && lacksOnlyLast && kind == proc.FailureTooManyConnections {
 				return conns, nil
 			}
-			return conns, replicationError(src, err, kind, hint)
+			return conns, replicationError(src, err, kind)
 		}
 		conns = append(conns, conn)
 	}
@@ -416,9 +415,9 @@ func (s *Sources) findSlot(ctx context.Context, conn *pgconn.PgConn, src Source,
 		_, err = conn.Exec(ctx, "DROP_REPLICATION_SLOT "+trial).ReadAll()
 		return "", err
 	}
-	kind, hint := proc.Diagnose(err.Error())
+	kind := sourceFailure(err)
 	if kind != proc.FailureSlot {
-		return "", replicationError(src, err, kind, hint)
+		return "", replicationError(src, err, kind)
 	}
 	own := pgstate.SlotName(s.opt.Name)
 	wctx, cancel := context.WithTimeout(ctx, slotReleaseTimeout)
@@ -436,7 +435,7 @@ func (s *Sources) findSlot(ctx context.Context, conn *pgconn.PgConn, src Source,
 			}
 		}
 		if !usable || !wait.Sleep(wctx, 50*time.Millisecond) {
-			return "", replicationError(src, fmt.Errorf("%w (%s)", err, strings.Join(names, ", ")), kind, hint)
+			return "", replicationError(src, fmt.Errorf("%w (%s)", err, strings.Join(names, ", ")), kind)
 		}
 	}
 }

@@ -268,6 +268,9 @@ func (s *serverData) unique(
 		return pgstate.Unknown, false, d, err
 	}
 	d, err = s.against.Divergence(ctx, leader)
+	if postgres.Unreachable(err) {
+		return pgstate.Unknown, false, d, fmt.Errorf("could not clone: %w", err)
+	}
 	if err != nil {
 		// Damaged data cannot be compared, so assume that it contains something unique.
 		s.Log.Warn("could not compare the old data with the leader; treating it as possibly unique", zap.Error(err))

@@ -174,7 +174,10 @@ func statePatterns() []Pattern[FailureKind] {
 			Substrings: []string{
 				"connection refused", "could not translate host name", "no route to host", "network is unreachable",
 				"connection timed out", "timeout expired", "connection reset",
-				"server closed the connection unexpectedly", "no such file or directory\n\tis the server running",
+				"server closed the connection unexpectedly", "ssl syscall error", "ssl connection has been closed",
+				"unexpected eof while reading", "could not receive data from server", "could not send data to server",
+				"no connection to the server", "terminating connection", "could not fork new process",
+				"is the server running", // libpq adds this to every failure of connect(2)
 			},
 		},
 		{

@@ -152,27 +152,55 @@ func EmptyDir(dir string) error {
 	return Sync(dir)
 }
 
-// RemoveAll is like os.RemoveAll, but removes nothing if a volume is mounted at or below path.
+// RemoveAll is like os.RemoveAll, but removes nothing if a volume is, or may be, mounted at or below path.
 func RemoveAll(path string) error {
-	parent, _ := filepath.EvalSymlinks(filepath.Dir(path)) // path itself may be a link, which is not followed
+	path = filepath.Clean(path)
+	parent, err := resolve(filepath.Dir(path)) // path itself may be a link, which is not followed
+	if parent == "" {
+		return err
+	}
 	if err := refuseMountsAt(filepath.Join(parent, filepath.Base(path)), ""); err != nil {
 		return err
 	}
 	return os.RemoveAll(path)
 }
 
-// RefuseMounts returns an error if a volume is mounted below dir, because a recursive deletion would empty it.
+// RefuseMounts returns an error if a volume is mounted below dir, because a recursive deletion would empty it. It also
+// does so if that cannot be determined.
 func RefuseMounts(dir string) error {
-	dir, _ = filepath.EvalSymlinks(dir)
+	dir, err := resolve(dir)
+	if dir == "" {
+		return err
+	}
 	return refuseMountsAt(dir, dir)
 }
 
+// resolve returns a path in the form of the mount table: absolute, and without links. It returns "" on an error, and
+// without an error if the path does not exist.
+func resolve(path string) (string, error) {
+	resolved, err := filepath.Abs(path)
+	if err == nil {
+		resolved, err = filepath.EvalSymlinks(resolved)
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", nil
+	case err != nil:
+		return "", fmt.Errorf("could not check for volumes that are mounted below %s: %w", path, err)
+	}
+	return resolved, nil
+}
+
 func refuseMountsAt(path, except string) error {
-	mounts, _ := os.ReadFile("/proc/self/mountinfo")                                      // only Linux has it
+	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	if err != nil {
+		// The cause is not wrapped, because callers take fs.ErrNotExist to mean that there is nothing to delete.
+		return fmt.Errorf("could not check for volumes that are mounted below %s: %s", path, err.Error())
+	}
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`) // see proc_pid_mountinfo(5)
 	for line := range strings.Lines(string(mounts)) {
 		point := unescape.Replace(strings.Fields(line)[4])
-		if path == "" || point == except || !strings.HasPrefix(point+"/", path+"/") {
+		if point == except || !Inside(point, path) {
 			continue
 		}
 		if info, err := os.Stat(point); err != nil || info.IsDir() { // a mounted file cannot be removed

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
 )
@@ -303,7 +304,7 @@ func (c *Config) preserveData(log *zap.Logger) error {
 		return err
 	}
 	kept := filepath.Clean(c.DataDir) + ".removed"
-	if err := os.RemoveAll(kept); err != nil {
+	if err := fsutil.RemoveAll(kept); err != nil {
 		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)
 	}
 	if err := os.Rename(c.DataDir, kept); err != nil {

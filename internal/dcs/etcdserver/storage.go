@@ -160,7 +160,7 @@ func Recreate(ctx context.Context, cfg Config, keys map[string][]byte, kept stri
 		return err
 	}
 	err := fsutil.Sequence(
-		func() error { return os.RemoveAll(cfg.DataDir) },
+		func() error { return fsutil.RemoveAll(cfg.DataDir) },
 		func() error { return cfg.createWith(ctx, keys) },
 		func() error { return unlessMissing(os.Rename(dataDir, kept)) },
 		func() error { return os.Rename(cfg.DataDir, dataDir) },

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -100,7 +99,7 @@ func (r *rehearsal) measure(ctx context.Context) (time.Duration, error) {
 		timed(&restore, func() error { return r.withServer(ctx, r.to, func() error { return r.restore(ctx) }) }),
 		timed(&verify, func() error { _, err := r.verify(ctx, r.to, true); return err }),
 		// The upgrade links and removes about as many files.
-		timed(&files, syncAll, func() error { return os.RemoveAll(r.dir) }),
+		timed(&files, syncAll, func() error { return fsutil.RemoveAll(r.dir) }),
 	)
 	if err == nil && !r.listAll {
 		r.log.Info("rehearsed the major upgrade", zap.Duration("dump", dump), zap.Duration("restore", restore),

@@ -244,7 +244,11 @@ func (d *Dir) CheckMounts() error {
 }
 
 func (d *Dir) checkSameVolume(rel string) error {
-	if same, err := sameVolume(d.path, d.Path(rel)); err == nil && !same {
+	switch same, err := sameVolume(d.path, d.Path(rel)); {
+	case errors.Is(err, fs.ErrNotExist): // removed meanwhile
+	case err != nil:
+		return fmt.Errorf("could not check whether %s is a mount point: %w", d.Path(rel), err)
+	case !same:
 		return fmt.Errorf("%s is a mount point inside the data directory: mount it elsewhere and link to it",
 			d.Path(rel))
 	}

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -179,6 +180,11 @@ func (w *walG) Restore(ctx context.Context, o RestoreOptions) error {
 func emptyDataDir(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, "postmaster.pid")); err == nil {
 		return fmt.Errorf("%s contains postmaster.pid", dir)
+	} else if !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("could not check whether a server is running: %w", err)
+	}
+	if err := fsutil.RefuseMounts(dir); err != nil {
+		return err
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {

@@ -131,7 +131,7 @@ func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
 func (v *Verifier) removeScratch() error {
 	dir := v.Data.StatePath(scratchName)
 	_ = os.Chmod(filepath.Join(dir, "data", "pg_tblspc"), 0o700) //nolint:gosec // a directory, which may not exist
-	return os.RemoveAll(dir)
+	return fsutil.RemoveAll(dir)
 }
 
 // validate refuses a request that another member should get. The member's own data stands in for the backup, because

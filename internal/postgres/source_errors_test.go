@@ -94,12 +94,12 @@ func TestClassify_FailuresToConnect(t *testing.T) {
 	// The source fails under pg_rewind, whose message is unknown.
 	a.pm.Crash()
 	b.promote()
-	failed := a.Data.StatePath("pg_rewind failed")
+	bin := pgtest.Dir(t)
+	failed := bin + "/failed"
 	src := faultySource(t, relayUntil(b.source(), func(string) bool {
 		_, err := os.Stat(failed)
 		return err == nil
 	}))
-	bin := pgtest.Dir(t)
 	a.must(errors.Join(os.Symlink(a.bin("postgres"), bin+"/postgres"),
 		pgtest.WriteProgram(bin+"/pg_rewind", []byte("#!/bin/sh\ntouch '"+failed+"'\nexit 1\n"))))
 	a.SetBinDir(bin)

@@ -1648,7 +1648,7 @@ spec:
                   nullable: true
                   type: boolean
                 synchronousMode:
-                  description: '"off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip and a standby''s WAL flush longer. If empty, it is "quorum" with three or more members and "off" with fewer, also after scaling.'
+                  description: '"off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip and a standby''s WAL flush longer. If empty, it is "quorum".'
                   enum:
                     - "off"
                     - "on"

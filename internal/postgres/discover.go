@@ -35,7 +35,8 @@ const RunningQuery = `SELECT json_build_object(
  'HBAMethod', CASE WHEN current_setting('password_encryption') = 'md5'
    OR EXISTS (SELECT FROM pg_authid WHERE rolpassword LIKE 'md5%') THEN 'md5' ELSE 'scram-sha-256' END,
  'Settings', (SELECT coalesce(json_object_agg(lower(name), setting ORDER BY seqno), '{}') FROM (
-   SELECT name, setting, seqno FROM pg_file_settings WHERE name IS NOT NULL UNION ALL
+   SELECT name, setting, seqno FROM pg_file_settings
+    WHERE name IS NOT NULL AND sourcefile NOT LIKE '%/` + ModuleConf + `' UNION ALL
    SELECT name, current_setting(name), NULL FROM pg_settings WHERE source = 'command line') s),
  'HBA', ARRAY[pg_read_file(current_setting('hba_file'))], 'Ident', ARRAY[pg_read_file(current_setting('ident_file'))])`
 

@@ -28,11 +28,12 @@ import (
 // ModuleName is the file name of pgha's PostgreSQL module, whose source is in cmd/pgha-module.
 const ModuleName = "pgha.so"
 
+// ModuleConf is the file in the state directory that loads the module. Its setting must not be copied to other servers.
+const ModuleConf = "pgha-module.conf"
+
 const (
 	sessionPreloadSetting = "session_preload_libraries"
 	includeIfExists       = "include_if_exists"
-	// moduleConf is the file in the state directory that sets sessionPreloadSetting.
-	moduleConf = "module.conf"
 	// moduleCheckTimeout limits one run of the temporary postmaster, which takes some milliseconds.
 	moduleCheckTimeout = 5 * time.Second
 	// moduleRecheckInterval is how long a failed check counts. Its cause may be temporary, such as a full disk.
@@ -62,7 +63,7 @@ type Module struct {
 	content  []byte
 	verdicts map[string]moduleVerdict // by path
 
-	mu sync.Mutex // guards moduleConf and these fields
+	mu sync.Mutex // guards ModuleConf and these fields
 	// userLibraries returns the list that would apply without the module. It is nil before the first WriteConfig.
 	userLibraries func() string
 	// selected is true once path is known. path is empty if the server can load no file.
@@ -83,10 +84,10 @@ func (m *Module) include() []conf.Setting {
 	if len(m.opt.ModulePaths) == 0 {
 		return nil
 	}
-	return []conf.Setting{{Name: includeIfExists, Value: m.Data.StatePath(moduleConf)}}
+	return []conf.Setting{{Name: includeIfExists, Value: m.Data.StatePath(ModuleConf)}}
 }
 
-// writeModule is the step of WriteConfig that updates moduleConf. It checks the module only before a start, so that it
+// writeModule is the step of WriteConfig that updates ModuleConf. It checks the module only before a start, so that it
 // never delays a role change. It cannot fail: the server works without the module, and Reconcile reports the cause.
 func (w *configWriter) writeModule() error {
 	m := w.config.module
@@ -108,7 +109,7 @@ func (w *configWriter) writeModule() error {
 		}
 	}
 	if changed, err := m.write(); changed && err == nil {
-		w.changed.Written = append(w.changed.Written, m.Data.StatePath(moduleConf))
+		w.changed.Written = append(w.changed.Written, m.Data.StatePath(ModuleConf))
 	}
 	return nil
 }
@@ -140,11 +141,11 @@ func (m *Module) Withdraw() (changed bool, err error) {
 	return m.write()
 }
 
-// write updates moduleConf.
+// write updates ModuleConf.
 func (m *Module) write() (changed bool, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	file := m.Data.StatePath(moduleConf)
+	file := m.Data.StatePath(ModuleConf)
 	switch {
 	case m.withdrawn, m.selected && m.path == "":
 		if _, err := os.Lstat(file); errors.Is(err, fs.ErrNotExist) {
@@ -162,7 +163,7 @@ func (m *Module) write() (changed bool, err error) {
 	return changed && err == nil, err
 }
 
-// render returns the content of moduleConf. The caller must hold mu.
+// render returns the content of ModuleConf. The caller must hold mu.
 func (m *Module) render(path string) ([]byte, error) {
 	list := `"` + strings.ReplaceAll(path, `"`, `""`) + `"`
 	if m.userLibraries != nil {
@@ -264,13 +265,13 @@ func (m *Module) verify(ctx context.Context, path, build string, running bool) e
 	return err
 }
 
-// inEffect reports whether moduleConf already has the content for this copy. The installed file does not count,
+// inEffect reports whether ModuleConf already has the content for this copy. The installed file does not count,
 // because its content can change under the same name.
 func (m *Module) inEffect(path string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	want, err := m.render(path)
-	have, _ := os.ReadFile(m.Data.StatePath(moduleConf))
+	have, _ := os.ReadFile(m.Data.StatePath(ModuleConf))
 	return path != m.source && err == nil && bytes.Equal(have, want)
 }
 

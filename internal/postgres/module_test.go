@@ -388,6 +388,11 @@ func TestModule_KeepsLibrariesOfUser(t *testing.T) {
 		t.Errorf("got %+v, %v", found, err)
 	}
 
+	running, err := ParseRunning([]byte(n.sql(RunningQuery + "::text")))
+	if n.must(err); running.Settings[sessionPreloadSetting] != p[sessionPreloadSetting] {
+		t.Errorf("a generated configuration would have %q", running.Settings[sessionPreloadSetting])
+	}
+
 	n.blockCommits(true)
 	if changed := n.configure(ConfigSpec{Parameters: p, KeepSync: true}); changed.Files {
 		t.Errorf("the patched file was written again: %+v", changed)

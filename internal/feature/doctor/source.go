@@ -217,7 +217,7 @@ const fileSettingsQuery = `SELECT sourcefile, lower(name), setting,
 			(sourcefile <> main OR (pg_stat_file('postgresql.base.conf', true)).size IS NULL),
 		NOT starts_with(sourcefile, dir)
 	FROM pg_file_settings, current_setting('config_file') main, concat(current_setting('data_directory'), '/') dir
-	WHERE name IS NOT NULL ORDER BY seqno`
+	WHERE name IS NOT NULL AND sourcefile NOT LIKE '%/` + postgres.ModuleConf + `' ORDER BY seqno`
 
 var (
 	// enforcedSetting matches the parameters that the agent overrides in every file.

@@ -188,8 +188,10 @@ func (w workspace) mainFile(dataDir string, major int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// The agent writes this one only for the versions that have it.
-	settings = slices.DeleteFunc(settings, func(s conf.Setting) bool { return s.Name == "promote_trigger_file" })
+	// The agent writes the first only for the versions that have it, and has tested the module only with the old one.
+	settings = slices.DeleteFunc(settings, func(s conf.Setting) bool {
+		return s.Name == "promote_trigger_file" || s.Value == w.pg.Data.StatePath(postgres.ModuleConf)
+	})
 	for i, s := range settings {
 		if s.Name == "include" && !filepath.IsAbs(s.Value) {
 			settings[i].Value = filepath.Join(o.ConfigDir, s.Value)

@@ -64,6 +64,7 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 	if w.cfg.Health {
 		s.trySession(found.Postmaster)
 	}
+	found.Libraries, found.StreamFailure = pg.checkLibraries()
 	if pg.settingsTooLow && pg.state == srvStandby {
 		found.InsufficientSettings = "max_connections"
 	}

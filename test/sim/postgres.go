@@ -31,6 +31,7 @@ type server struct {
 	promoting      bool             // promotion was requested
 	replayed       pgstate.LSN      // a standby's replay position
 	settingsTooLow bool             // replay is paused because the primary has a higher setting
+	replaced       bool             // an update has replaced its programs, so that it cannot start a WAL receiver
 	lagsUntil      time.Duration    // replay does not catch up with the received WAL before this time
 	received       bool             // a WAL receiver has run since the start
 	restoringSince election.Instant // when streaming ended while the archive was hung, or zero
@@ -124,7 +125,7 @@ func (s *server) start(upstream string, local bool) {
 	w.note(s.n.index, "postmaster %d starts (standby %t, timeline %d, %s)", s.pid, d.signal, d.tl, d.end())
 	s.state, s.promoting, s.local, s.received, s.settingsTooLow = srvStarting, false, local, false, false
 	s.master, s.sync, s.waiters, s.released = s.n.sync, s.n.sync, nil, 0
-	s.upstream, s.restoringSince = upstream, 0
+	s.upstream, s.restoringSince, s.replaced = upstream, 0, false
 	s.replayed = d.ctl.Checkpoint
 	took := w.between(50*time.Millisecond, 400*time.Millisecond)
 	if d.ctl.State == wal.InProduction && !d.signal {

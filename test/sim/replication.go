@@ -50,7 +50,7 @@ func (s *server) dial(d time.Duration) {
 		if s.state != srvStandby || turn != s.dials || s.promoting || s.stream != nil {
 			return
 		}
-		if s.upstream == "" || s.restoring() || !s.connect() {
+		if s.upstream == "" || s.replaced || s.restoring() || !s.connect() {
 			s.dial(s.w.between(200*time.Millisecond, time.Second))
 		}
 	})

@@ -233,10 +233,10 @@ func (w *serverObserver) readControl(l *member.Observation) {
 // receiver, for example after a failover.
 func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observation, l *election.Local) {
 	if o.Role != pgstate.RoleStandby || o.ReplayPaused != "paused" {
-		if why := replayWaits(o); why != "" {
+		if why, remedy := replayWaits(o); why != "" {
 			w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayDelayed,
 				"this standby reconnects only after it has replayed its WAL, and replay waits for %s", why).
-				WithRemedy("wait; no reinit is needed"))
+				WithRemedy("%s; no reinit is needed", remedy))
 			return
 		}
 		w.SetProblems("replay")
@@ -258,16 +258,18 @@ func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observatio
 	}
 }
 
-func replayWaits(o postgres.Observation) string {
+// replayWaits returns what holds up the replay of a standby that is not connected, and how to end that, or "".
+func replayWaits(o postgres.Observation) (why, remedy string) {
 	switch {
 	case o.WalReceiver != nil && o.WalReceiver.Status != "waiting":
-		return ""
+		return "", ""
 	case o.StartupWait == "RecoveryApplyDelay":
-		return "recovery_min_apply_delay"
+		return "recovery_min_apply_delay", "wait until the delay has passed"
 	case strings.HasPrefix(o.StartupWait, "RecoveryConflict"):
-		return "sessions with a recovery conflict (max_standby_streaming_delay)"
+		return "sessions with a recovery conflict (max_standby_streaming_delay)",
+			"end the oldest transactions in this standby's pg_stat_activity"
 	}
-	return ""
+	return "", ""
 }
 
 // broadcaster wakes all goroutines that wait for the next observation.

@@ -104,7 +104,7 @@ func replicationCatalog() Catalog {
 			Code: ReplayDelayed, Severity: Info, Title: "standby waits for replay before it reconnects",
 			Explanation: "PostgreSQL opens a new replication connection only after it has replayed the WAL that it " +
 				"has. An apply delay or a recovery conflict holds that up.",
-			Action: "Nothing. Do not reinitialize the standby.",
+			Action: "If commits are blocked, end the sessions that conflict. Do not reinitialize the standby.",
 		},
 		{
 			Code: UnknownStandby, Severity: Warning, Title: "unknown standby uses a member's name",

@@ -48,6 +48,7 @@ func Problems(c *State) []Problem {
 	f.inCluster()
 	f.inSync()
 	f.inVotes()
+	f.inNodes()
 	for _, name := range c.MissingMembers() {
 		f.add(name, missingProblem(c.Scope, MissingMember{Name: name}))
 	}

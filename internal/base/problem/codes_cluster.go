@@ -100,6 +100,7 @@ func leadershipCatalog() Catalog {
 const (
 	MemberMissing       Code = "member_missing"
 	NoFaultTolerance    Code = "no_fault_tolerance"
+	SharedNode          Code = "shared_node"
 	AgentsUnreachable   Code = "agents_unreachable"
 	WrongAPIAddress     Code = "wrong_api_address"
 	MemberBusy          Code = "member_busy"
@@ -123,6 +124,13 @@ func memberCatalog() Catalog {
 				"mode helps only if etcd runs on other hosts than the members.",
 			Action: "Start the host that is down, or replace it with `pgha-agent init --join`. On a member that runs " +
 				"no etcd, the same command makes it a voter.",
+		},
+		{
+			Code: SharedNode, Severity: Warning, Title: "members share a Kubernetes node",
+			Explanation: "The loss of that node stops several members at once. Commits wait for a standby on another " +
+				"node than the primary's if one streams. Otherwise all their copies are on one node.",
+			Action: "Provide a node for each member, and set `antiAffinity: required`. A member with a local volume " +
+				"moves only if you delete its claim and its pod. On a test cluster with one node, ignore the warning.",
 		},
 		{
 			Code: AgentsUnreachable, Severity: Warning, Title: "could not reach any agent",

@@ -115,3 +115,4 @@ nav:
           - development/decisions/0011-etcd-on-kubernetes.md
           - development/decisions/0012-routing-on-kubernetes.md
           - development/decisions/0013-operator.md
+          - development/decisions/0014-commit-module.md

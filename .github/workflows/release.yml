@@ -53,6 +53,8 @@ jobs:
           sed -i "s|^  repository: pgha|  repository: $IMAGE|" "$RUNNER_TEMP"/pgha{,-operator}/values.yaml
           grep -E "^  repository: $IMAGE( |$)" "$RUNNER_TEMP/pgha/values.yaml"
           helm package "$RUNNER_TEMP"/pgha{,-operator} --version "$version" --app-version "$version" --destination dist
+      - name: Install the compiler of the module for arm64
+        run: sudo apt-get update && sudo apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - name: Build and sign the release files
         env:
           PRIVATE_KEY: ${{ secrets.SIGNING_PRIVATE_KEY }}

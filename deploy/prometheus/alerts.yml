@@ -105,13 +105,6 @@ groups:
           summary: "Cluster {{ $labels.scope }} failed over to {{ $labels.name }} ({{ $labels.cause }})"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghafailover
 
-      - alert: PghaCommitsCanceled
-        expr: increase(pgha_sync_waits_cancelled_total{job="pgha"}[1h]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "The primary {{ $labels.scope }}/{{ $labels.name }} acknowledged commits that no standby had confirmed"
-          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghacommitscanceled
-
       # A member often rejoins before its first scrape after an outage, and increase() would miss that.
       - alert: PghaTransactionsDiscarded
         expr: |

@@ -104,18 +104,6 @@ tests:
           - {labels: '{scope="lost"}', value: 1}
           - {labels: '{scope="resigned"}', value: 1}
 
-  - name: PghaCommitsCanceled
-    interval: 1m
-    input_series:
-      - {series: 'pgha_sync_waits_cancelled_total{job="pgha", scope="canceled", name="a"}', values: 0+0x5 2+0x85}
-      - {series: 'pgha_sync_waits_cancelled_total{job="pgha", scope="long-ago", name="a"}', values: 2+0x90}
-    promql_expr_test:
-      - expr: 'count by (scope) (ALERTS{alertname="PghaCommitsCanceled", alertstate="firing"})'
-        eval_time: 10m
-        exp_samples:
-          - {labels: '{scope="canceled"}', value: 1}
-      - {expr: 'count by (scope) (ALERTS{alertname="PghaCommitsCanceled", alertstate="firing"})', eval_time: 80m, exp_samples: []}
-
   - name: PghaTransactionsDiscarded
     interval: 1m
     input_series:

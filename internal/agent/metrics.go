@@ -106,14 +106,12 @@ func result(ok bool) string {
 	return "error"
 }
 
-// counters returns the replication and failover counters that restapi exports. cancelled counts the commits whose wait
-// for a synchronous standby was canceled.
-func counters(c *member.Counters, cancelled *atomic.Uint64) restapi.Counters {
+// counters returns the replication and failover counters that restapi exports.
+func counters(c *member.Counters, _ *atomic.Uint64) restapi.Counters {
 	return restapi.Counters{
 		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), AbandonedFreezes: c.AbandonedFreezes.Load(),
 		QuorumFailovers: c.QuorumFailovers.Load(), FailsafeRoundsOK: c.FailsafeRoundsOK.Load(),
 		FailsafeRoundsFailed: c.FailsafeRoundsFailed.Load(), PromisesGiven: c.Promises.Load(),
-		SyncWaitsCancelled: cancelled.Load(),
 	}
 }
 

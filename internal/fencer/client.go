@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
-	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
 // Client is an agent's connection to its fencer. It is safe for concurrent use, and a renewal is never queued behind a
@@ -190,11 +189,6 @@ func (c *Client) Promise(ctx context.Context, until time.Duration) error {
 // the agent or the fencer, but not a reboot.
 func (c *Client) SetPolicy(ctx context.Context, p Policy) error {
 	return c.Do(ctx, Request{Op: OpPolicy, Policy: p})
-}
-
-// Hold replaces the hold of the network fence. Without an installed fence it does nothing.
-func (c *Client) Hold(ctx context.Context, h netfence.Hold) error {
-	return c.Do(ctx, Request{Op: OpHold, Hold: h})
 }
 
 // Adopt makes the fencer search for a server that was started on the data directory outside pgha. State reports the

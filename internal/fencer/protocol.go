@@ -8,14 +8,12 @@ import (
 	"fmt"
 	"io"
 	"time"
-
-	"github.com/pgha/pgha/internal/fencer/netfence"
 )
 
 // The protocol is one JSON object per line in each direction, on a Unix stream socket. The agent's first request is a
 // hello. Each response carries the ID of its request, and events, which have no ID, are sent between responses. An
 // upgraded agent connects to the fencer that is already running, so either side may be newer. Unknown fields and events
-// are ignored, an unknown operation fails with ErrUnsupported, and nothing is ever removed or redefined.
+// are ignored, an unknown operation fails with ErrUnsupported, and no name is ever redefined.
 const maxLine = 1 << 20
 
 // Operations. A request that carries an arm number is rejected unless that arm is the current one.
@@ -34,7 +32,9 @@ const (
 	OpPolicy   = "policy"
 	OpAdopt    = "adopt"
 	OpShutdown = "shutdown"
-	OpHold     = "hold"
+	// OpEndHold makes a fencer of v0.1.0 stop holding back cancel requests and new connections. Later ones hold none,
+	// and do not support it.
+	OpEndHold = "hold"
 )
 
 // Request is a message from the agent to the fencer.
@@ -53,8 +53,6 @@ type Request struct {
 	Policy         Policy        `json:"policy,omitempty"`
 	// Successor makes OpShutdown start a replacement fencer first.
 	Successor bool `json:"successor,omitempty"`
-	// Hold is the argument of OpHold.
-	Hold netfence.Hold `json:"hold,omitzero"`
 }
 
 // Response is the result of a request (ID > 0) or an event (ID 0).

@@ -138,7 +138,7 @@ type observedRow struct {
 	System     string           `json:"sysid"`
 	WALFile    string           `json:"walfile"`
 	MinTLI     pgstate.Timeline `json:"min_tli"`
-	Waits      []observedWait   `json:"waits"`
+	Waits      bool             `json:"waits"`
 	Receiver   *struct {
 		WalReceiver
 		TLI     pgstate.Timeline `json:"tli"`
@@ -189,7 +189,6 @@ type observer struct {
 	version int
 	loaded  time.Time // configuration load time for which pending was read
 	pending []PendingSetting
-	waits   waitWatch
 	blocked standbyWait
 	// timeline and begin are the primary's current timeline and its start LSN.
 	timeline pgstate.Timeline
@@ -314,7 +313,7 @@ func (s *Status) observeOnce(ctx context.Context) (Observation, error) {
 	}
 	s.markUnproven(&obs)
 	if err == nil {
-		obs.StandbyWait = o.blocked.observe(obs, len(row.Waits) > 0, time.Now())
+		obs.StandbyWait = o.blocked.observe(obs, row.Waits, time.Now())
 	}
 	if err != nil {
 		o.dropAfter(err)
@@ -425,6 +424,18 @@ func pick(cond bool, a, b string) string {
 	return b
 }
 
+// The cost of pg_stat_activity and pg_stat_replication grows with the square of the number of sessions, because each
+// row searches the list of processes. The frequent queries use these subsets instead.
+const (
+	// busyProcesses is pg_stat_activity without the sessions that have no transaction. A commit still has its own.
+	busyProcesses = `(SELECT a.* FROM (SELECT pg_stat_get_backend_pid(id) AS pid FROM pg_stat_get_backend_idset() id
+   WHERE pg_stat_get_backend_xact_start(id) IS NOT NULL OR pg_stat_get_backend_dbid(id) = 0
+    OR (SELECT NOT current_setting('track_activities')::bool) OFFSET 0) b, pg_stat_get_activity(b.pid) a)`
+	// walSenders has the columns of pg_stat_replication that are needed, and datid.
+	walSenders = `(SELECT w.*, a.datid, a.application_name, a.client_addr, pg_get_userbyid(a.usesysid) AS usename
+   FROM pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a)`
+)
+
 // observeText decides about the server's health, so it must not read anything whose size a user controls.
 //
 // Subtracting '0/0' turns an LSN into a number, which JSON can represent.
@@ -449,8 +460,7 @@ SELECT json_build_object(
  'conninfo', current_setting('primary_conninfo'),
  'restore', current_setting('restore_command'),
  'sync', current_setting('synchronous_standby_names'),
- 'waits', CASE WHEN r.waits THEN (SELECT json_agg(json_build_object(
-   'pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
+ 'waits', CASE WHEN r.waits THEN EXISTS (SELECT
    FROM ` + busyProcesses + ` a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '@self') END,
  'commits', CASE WHEN NOT r.rec THEN ` + commitPathText + ` END,
  'lowered', (r.waits AND current_setting('synchronous_commit') NOT IN ('on', 'remote_apply'))::int,

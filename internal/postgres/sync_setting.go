@@ -293,7 +293,7 @@ func (w *configWriter) keepSync() error {
 }
 
 // standbyWait measures how long the standbys have not confirmed WAL for which a commit waited. It does not follow
-// sessions, because clients with a timeout cancel their waits.
+// sessions, because a wait can also end with its session.
 type standbyWait struct {
 	since     time.Time
 	confirmed pgstate.LSN

@@ -93,7 +93,7 @@ func syncLeader(st *State) {
 	primaryState(st)
 	st.LeaderRevision = 50
 	st.Sync = SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, Applied: "yes", Lowered: 1}
-	st.Counters = Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1, SyncWaitsCancelled: 3}
+	st.Counters = Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1}
 }
 
 // voter turns st into a standby that gave a promise, lost its leader, froze and voted.

@@ -149,11 +149,6 @@ func (m scrape) addQuorum() {
 	m.counter("pgha_failsafe_promises_total",
 		"Failsafe promises given by this member to a leader that could not reach the consensus store.",
 		n.PromisesGiven)
-	m.counter(
-		"pgha_sync_waits_cancelled_total",
-		"Commits acknowledged before they were replicated, because the synchronous wait was canceled.",
-		n.SyncWaitsCancelled,
-	)
 	for result, rounds := range map[string]uint64{"ok": n.FailsafeRoundsOK, "failed": n.FailsafeRoundsFailed} {
 		m.counter("pgha_failsafe_rounds_total",
 			"Rounds in which this leader requested failsafe promises because it could not reach the consensus store.",

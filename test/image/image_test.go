@@ -73,6 +73,10 @@ func TestImage_SingleCommandStartsServer(t *testing.T) {
 			t.Errorf("%s: %s%v", command, out, err)
 		}
 	}
+	until(t, "sessions load pgha's module after the restart", func() (bool, string) {
+		out, err := try(t.Context(), "podman", "exec", a, "psql", "-U", "postgres", "-XAtqc", "SHOW session_preload_libraries")
+		return err == nil && strings.Contains(out, "pgha.so"), fmt.Sprint(out, err)
+	})
 	if out := podman(t, "exec", a, "id"); !strings.HasPrefix(out, "uid=999(postgres) gid=999(postgres)") {
 		t.Errorf("id: %s", out)
 	}

@@ -25,6 +25,9 @@ func TestSmoke(t *testing.T) {
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
 	r.waitForQuorumMode()
+	if out, err := r.psql(r.primary(), "SHOW session_preload_libraries"); err != nil || !strings.Contains(out, "pgha.so") {
+		t.Errorf("sessions do not load pgha's module: %q, %v", out, err)
+	}
 	r.helmTest()
 	r.waitForExporters()
 	r.checkPoliciesAreEnforced()

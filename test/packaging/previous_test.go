@@ -39,6 +39,7 @@ func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
 		}
 	}
 
+	l.checkModule()
 	first.show("pghactl doctor")
 	l.cutPower() // the old fencers still run
 	first.show("pghactl backup now && pghactl list")

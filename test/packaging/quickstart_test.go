@@ -38,8 +38,16 @@ func TestPackage_QuickStartUpgradeFailoverAndPurge(t *testing.T) {
 	c.start()
 	c.addPooler()
 	c.upgrade()
+	c.checkModule()
 	c.killPrimary()
 	c.purge()
+}
+
+// checkModule checks that new sessions load pgha's module on every host.
+func (c *cluster) checkModule() {
+	for _, h := range c.hosts {
+		h.waitFor(sql("SHOW session_preload_libraries")+" | grep -c pgha.so", "1")
+	}
 }
 
 func (c *cluster) install() {

@@ -223,8 +223,8 @@ func (r RoleChange) LossNote() string {
 	case !r.ByQuorum() || r.Lossless:
 		return ""
 	case r.onlyUnconfirmed():
-		return r.From + " discarded only unconfirmed commits; no client saw them succeed, unless it canceled the " +
-			"wait or lowered synchronous_commit in its session"
+		return r.From + " discarded only unconfirmed commits; no client saw them succeed, unless it " +
+			"lowered synchronous_commit in its session"
 	}
 	return "a quorum failover keeps every commit that the synchronous standbys confirmed"
 }
@@ -303,7 +303,7 @@ type Loss struct {
 	// Transactions is the number of commits in that WAL. AtLeast is true if some of the WAL could not be counted.
 	Transactions int  `json:"transactions"`
 	AtLeast      bool `json:"at_least,omitempty"`
-	// Awaited is true if Member was the primary, and has found no setting and no canceled wait that let a commit
+	// Awaited is true if Member was the primary, and has found no setting and no missing module that let a commit
 	// succeed without the synchronous standbys. It cannot see the settings of sessions.
 	Awaited bool `json:"awaited,omitempty"`
 }

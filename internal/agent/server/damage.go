@@ -255,7 +255,7 @@ func (s *Server) publishLossWork(*election.View) task.Work {
 	if len(pending) == 0 {
 		return nil
 	}
-	pending[0].Awaited = pending[0].Awaited && s.CancelledWaits.Load() == 0
+	pending[0].Awaited = pending[0].Awaited && !s.module.lacked.Load()
 	return func(ctx context.Context) error {
 		if err := history.RecordLoss(ctx, s.store, pending[0]); err != nil {
 			return err

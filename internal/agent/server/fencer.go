@@ -45,8 +45,6 @@ type fencerLink struct {
 	replacing atomic.Int64
 	// started is the endpoint of the last server that this agent started. If it is nil, opt applies.
 	started atomic.Pointer[netfence.Endpoint]
-	// client is the latest connection, or nil.
-	client atomic.Pointer[fencer.Client]
 }
 
 // endpointOf returns the endpoint that the network fence must close for a server started with args. It does not use the
@@ -91,7 +89,6 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 			}
 			continue
 		}
-		l.client.Store(c)
 		l.fencer.Connected(c, st)
 		if reached != nil {
 			close(reached)
@@ -102,6 +99,7 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 			zap.String("kill_method", st.KillMethod), zap.String("network_fence", string(st.NetFence)),
 			zap.Strings("problems", st.Problems))
 		l.reconnected(ctx)
+		l.endHold(ctx, c, st)
 		// Events is closed with the connection.
 		unhook := context.AfterFunc(ctx, func() { _ = c.Close() })
 		for ev := range c.Events() {
@@ -113,6 +111,19 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+	}
+}
+
+// endHold ends a hold that an agent of v0.1.0 has left in its fencer, if it was upgraded while commits were blocked. The
+// primary would otherwise accept no new connections.
+func (l *fencerLink) endHold(ctx context.Context, c *fencer.Client, st fencer.State) {
+	if st.NetFence != fencer.NetFenceUp || !l.opt.Outdated(st) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, fencerTimeout)
+	defer cancel()
+	if err := c.Do(ctx, fencer.Request{Op: fencer.OpEndHold}); err != nil && !errors.Is(err, fencer.ErrUnsupported) {
+		l.Log.Warn("could not end the old fencer's hold on connections", zap.Error(err))
 	}
 }
 

@@ -11,7 +11,6 @@ const (
 	StandbyClusterStalled Code = "standby_cluster_stalled"
 	ReplicationLag        Code = "replication_lag"
 	ReplayPaused          Code = "replay_paused"
-	CommitsCanceled       Code = "commits_canceled"
 	ModuleNotLoaded       Code = "module_not_loaded"
 	ReplayDelayed         Code = "replay_delayed"
 	UnknownStandby        Code = "unknown_standby"
@@ -85,13 +84,6 @@ func replicationCatalog() Catalog {
 				"than on the primary. The standby serves stale data.",
 			Action: "Run `SELECT pg_wal_replay_resume()`. For a parameter the agent restarts the standby, except " +
 				"in maintenance mode.",
-		},
-		{
-			Code: CommitsCanceled, Severity: Critical, Title: "canceled commits are not replicated",
-			Explanation: "Clients canceled commits that waited for a synchronous standby. PostgreSQL reported success, " +
-				"but the standbys have not confirmed them, so a failover would lose them.",
-			Action: "Bring a synchronous standby back before you replace the primary. The problem ends when it has " +
-				"caught up.",
 		},
 		{
 			Code: ModuleNotLoaded, Severity: Warning, Title: "pgha's PostgreSQL module is not loaded",

@@ -183,8 +183,8 @@ func (c *Collector) checks(timeout time.Duration) map[string]check {
 			}
 			return func(f *Facts) {
 				f.View, f.Fencer = view, fencer
-				f.CanceledCommits = slices.ContainsFunc(status.Loop.Problems, func(p problem.Problem) bool {
-					return p.Code == problem.CommitsCanceled
+				f.ModuleNotLoaded = slices.ContainsFunc(status.Loop.Problems, func(p problem.Problem) bool {
+					return p.Code == problem.ModuleNotLoaded
 				})
 			}, nil
 		},

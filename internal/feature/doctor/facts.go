@@ -38,8 +38,8 @@ type Facts struct {
 	RemovesIPC bool      `json:"removes_ipc,omitempty"`
 	Postgres   *Postgres `json:"postgres,omitempty"`
 	Backups    *Backups  `json:"backups,omitempty"`
-	// CanceledCommits is true while the member reports the problem commits_canceled.
-	CanceledCommits bool `json:"canceled_commits,omitempty"`
+	// ModuleNotLoaded is true while the member reports the problem module_not_loaded.
+	ModuleNotLoaded bool `json:"module_not_loaded,omitempty"`
 	// Errors maps the subject of each failed check to the cause.
 	Errors map[string]string `json:"errors,omitempty"`
 }

@@ -107,9 +107,9 @@ func (f *Failure) checkLossless(leader *Facts) {
 	case p == nil:
 		f.LossUnknown = true
 		f.Reason += "; could not check PostgreSQL on " + leader.Member
-	case leader.CanceledCommits:
+	case leader.ModuleNotLoaded:
 		f.LossUnknown = true
-		f.Reason += "; no standby has confirmed the commits that clients canceled"
+		f.Reason += "; without pgha's module, a canceled commit succeeds without a standby"
 	case p.LowersCommit:
 		f.LossUnknown = true
 		f.Reason += "; synchronous_commit is lowered for the server, a database or a role"

@@ -15,7 +15,7 @@ func TestCheckLossless_NeedsEvidence(t *testing.T) {
 	}{
 		"checked":           {Facts{Postgres: &Postgres{}}, true, false},
 		"the check failed":  {Facts{}, false, true},
-		"canceled commits":  {Facts{Postgres: &Postgres{}, CanceledCommits: true}, false, true},
+		"no module":         {Facts{Postgres: &Postgres{}, ModuleNotLoaded: true}, false, true},
 		"a lowered setting": {Facts{Postgres: &Postgres{LowersCommit: true}}, false, true},
 		"a subscription":    {Facts{Postgres: subscribed}, false, false},
 	} {

@@ -52,8 +52,6 @@ func (s *server) handleRequest(a *agentConn, req fencer.Request) {
 			s.adoptUnknownServer()
 		case fencer.OpPolicy:
 			err = s.setPolicy(a, req.ID, req.Policy)
-		case fencer.OpHold:
-			err = s.netFence.setHold(req.Hold)
 		case fencer.OpShutdown:
 			err = s.shutdown(req.Successor)
 		default:

@@ -193,24 +193,6 @@ func (w *networkFence) block() {
 	}
 }
 
-// setHold replaces the hold of an installed fence.
-func (w *networkFence) setHold(h netfence.Hold) error {
-	w.mu.Lock()
-	e := w.endpoint
-	w.mu.Unlock()
-	if h.Active() && !e.IsZero() {
-		if err := netfence.CheckListener(e); err != nil { // without the lock, which a renewal needs
-			return err
-		}
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.conn == nil || !w.installed.Load() || e.IsZero() || !e.Equal(w.endpoint) {
-		return nil
-	}
-	return w.conn.SetHold(e, h)
-}
-
 // remove deletes the fence or, without the privilege to do so, bypasses it with the previous fencer's secret. It
 // returns false if a fence remains in effect. The caller must hold mu.
 func (w *networkFence) remove() bool {

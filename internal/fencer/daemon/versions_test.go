@@ -3,7 +3,6 @@ package daemon
 import (
 	"bufio"
 	"encoding/json"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -18,7 +17,7 @@ import (
 // An upgraded agent connects to the running fencer, and a fencer starts its successor, which reads its state file.
 // testdata/versions records the messages, the command line and the state file of each version. A released file is never
 // changed. To change a format, add a new file; the code must keep parsing all of them.
-const currentVersionFile = "testdata/versions/1.txt"
+const currentVersionFile = "testdata/versions/2.txt"
 
 func versionRequests() []fencer.Request {
 	endpoint := netfence.NewEndpoint([]string{"10.0.0.1"}, 5432)
@@ -42,9 +41,7 @@ func versionRequests() []fencer.Request {
 		{Op: fencer.OpShutdown},
 		{Op: fencer.OpShutdown, Successor: true},
 		{Op: fencer.OpAdopt},
-		{Op: fencer.OpHold, Hold: netfence.Hold{
-			Cancels: true, Connections: true, Except: []netip.Addr{netip.MustParseAddr("10.0.0.2")},
-		}},
+		{Op: fencer.OpEndHold},
 		{Op: fencer.OpArm, Token: &fencer.Token{
 			Arm: 5, Lease: 9, LeaderRevision: 7, Until: until, ServeFrom: 6,
 			Watchdog: fencer.Watchdog{Device: "/dev/watchdog", Timeout: time.Second, After: 8, Testing: true},

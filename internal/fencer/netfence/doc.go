@@ -6,8 +6,6 @@
 // socket is reset, so no data is retransmitted when the fence is removed. Sockets of other users than the one that
 // installed the fence are not affected.
 //
-// The same table can delay cancel requests and new connections; see Hold.
-//
 // The package uses netlink directly and starts no external program (decision 10). A renewal takes two system calls and
 // some tens of microseconds.
 package netfence

@@ -33,8 +33,6 @@ const (
 	datagram   = 8
 	ipv4Source = 12
 	ipv6Source = 8
-	ipv4Target = 16
-	ipv6Target = 24
 )
 
 // rules writes the messages of one table:
@@ -209,16 +207,16 @@ func (r *rules) jump(from netip.Addr) {
 	r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, sourcePort, 2)
 	r.compare(unix.NFT_CMP_EQ, r.port())
 	if from.IsValid() {
-		r.address(from, ipv4Source, ipv6Source)
+		r.source(from)
 	}
 	r.verdict(unix.NFT_JUMP, chainServer)
 }
 
-// address matches packets that have a at the offset for its family.
-func (r *rules) address(a netip.Addr, ipv4At, ipv6At uint32) {
-	family, at := byte(unix.NFPROTO_IPV4), ipv4At
+// source matches packets from a.
+func (r *rules) source(a netip.Addr) {
+	family, at := byte(unix.NFPROTO_IPV4), uint32(ipv4Source)
 	if a.Is6() {
-		family, at = unix.NFPROTO_IPV6, ipv6At
+		family, at = unix.NFPROTO_IPV6, ipv6Source
 	}
 	r.meta(unix.NFT_META_NFPROTO)
 	r.compare(unix.NFT_CMP_EQ, []byte{family})

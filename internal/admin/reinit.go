@@ -39,11 +39,15 @@ func CheckReinit(state *cluster.State, m cluster.Member) error {
 // another operation is running on the member; the caller may then retry with CancelRunning. Use WaitReinit to wait
 // for completion. Neither function sends an EventResult.
 func (c *Client) Reinit(ctx context.Context, state *cluster.State, m cluster.Member, opts ReinitOptions) MemberResult {
-	if err := CheckReinit(state, m); err != nil {
+	err := CheckReinit(state, m)
+	if err == nil { // after a failover, m may have commits that the others lack
+		_, err = c.loadWithSameLeader(ctx, state, cluster.Move{})
+	}
+	if err != nil {
 		return newResult(m, ActionReinit, Response{Outcome: restapi.OutcomeRefused}, err, nil)
 	}
 	body := restapi.ReinitializeRequest{Force: opts.CancelRunning, FromLeader: opts.FromLeader, FromRemote: state.IsLeader(m)}
-	resp, err := c.send(ctx, m, http.MethodPost, "/reinitialize", body)
+	resp, err := c.sendWithin(ctx, restapi.ReinitializeTimeout+requestTimeout, m, http.MethodPost, "/reinitialize", body)
 	if resp.ambiguous {
 		// Patroni responds with 503 if the member is the leader, if there is no leader, or if it is busy.
 		if now, err := c.Load(ctx); err == nil && now.Leader.Present && !now.IsLeader(m) {

@@ -102,14 +102,14 @@ func (c *Client) Restart(ctx context.Context, state *cluster.State, req RestartR
 	leader, _ := state.LeadingMember()
 	again := req.OnlyPending && req.At.IsZero() && !req.AnyOne && slices.ContainsFunc(members, state.IsLeader) &&
 		c.lowersSharedSetting(ctx, leader)
-	results := c.restartEach(ctx, members, req, func(cluster.Member) (bool, error) { return true, nil })
+	results := c.restartEach(ctx, state, members, req, func(cluster.Member) (bool, error) { return true, nil })
 	if !again || !req.KeepGoing && slices.ContainsFunc(results, func(r MemberResult) bool { return !r.OK }) {
 		return results, nil
 	}
 	selected, _ := SelectMembers(state, req.Members, req.Role) // CheckRestart has validated the selection
 	standbys := slices.DeleteFunc(slices.Clone(selected), state.IsLeader)
 	restarted, unknown := c.MemberStatus(ctx, leader)
-	return append(results, c.restartEach(ctx, standbys, req, func(m cluster.Member) (bool, error) {
+	return append(results, c.restartEach(ctx, state, standbys, req, func(m cluster.Member) (bool, error) {
 		if unknown != nil {
 			return false, unknown
 		}
@@ -132,7 +132,8 @@ func (c *Client) lowersSharedSetting(ctx context.Context, leader cluster.Member)
 
 // restartEach restarts the members for which needed returns true.
 func (c *Client) restartEach(
-	ctx context.Context, members []cluster.Member, req RestartRequest, needed func(cluster.Member) (bool, error),
+	ctx context.Context, state *cluster.State, members []cluster.Member, req RestartRequest,
+	needed func(cluster.Member) (bool, error),
 ) (results []MemberResult) {
 	for i, m := range members {
 		var result MemberResult
@@ -142,7 +143,7 @@ func (c *Client) restartEach(
 		case !yes:
 			continue
 		default:
-			result = c.restartMember(ctx, m, req)
+			result = c.restartMember(ctx, state, m, req)
 		}
 		if result.OK && req.Wait && req.At.IsZero() {
 			if err := c.waitRunning(ctx, m.Name, req.WaitTimeout); err != nil {
@@ -189,7 +190,27 @@ func (r RestartRequest) body(m cluster.Member) restartBody {
 	return body
 }
 
-func (c *Client) restartMember(ctx context.Context, m cluster.Member, req RestartRequest) MemberResult {
+// checkStillStandby returns an error if m has become the leader since before, for example during a prompt or during the
+// restart of other members.
+func (c *Client) checkStillStandby(ctx context.Context, before *cluster.State, m cluster.Member) error {
+	if before.IsLeader(m) {
+		return nil
+	}
+	now, err := c.Load(ctx)
+	if err == nil && now.IsLeader(m) {
+		return withRecheckHint(errors.New("it became the leader in the meantime, and was not restarted"), now.Scope)
+	}
+	return err
+}
+
+func (c *Client) restartMember(
+	ctx context.Context, state *cluster.State, m cluster.Member, req RestartRequest,
+) MemberResult {
+	if req.At.IsZero() {
+		if err := c.checkStillStandby(ctx, state, m); err != nil {
+			return newResult(m, ActionRestart, Response{Outcome: restapi.OutcomeRefused}, err, nil)
+		}
+	}
 	if !req.At.IsZero() && req.ReplaceSchedule && m.ScheduledRestart != nil {
 		resp, err := c.send(ctx, m, http.MethodDelete, "/restart", nil)
 		if resp.Outcome != restapi.OutcomeDone && resp.Outcome != restapi.OutcomeNotNeeded {

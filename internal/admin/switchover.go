@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -221,6 +222,10 @@ func (c *Client) waitSwitchover(
 	})
 	switch {
 	case errors.Is(err, ErrTimeout) || err != nil && ctx.Err() != nil:
+		if c.withdrawRequest(ctx, before, move) {
+			err = fmt.Errorf("it had not started, so the request was withdrawn: %w", err)
+			return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeRefused}, err)
+		}
 		return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeUnknown}, err)
 	case err == nil && move.Candidate != "" && leader != move.Candidate:
 		err = fmt.Errorf("%s became the leader instead of %s", leader, move.Candidate)
@@ -230,6 +235,35 @@ func (c *Client) waitSwitchover(
 	}
 	req := restapi.SwitchoverRequest(move.Request())
 	return req.Succeeded(leader).Text, nil
+}
+
+// withdrawRequest removes the request for move from the store, even if ctx has ended, and reports whether that has
+// prevented the move. It leaves a request that has started, because an interrupted handover prolongs the outage.
+func (c *Client) withdrawRequest(ctx context.Context, before *cluster.State, move cluster.Move) bool {
+	ctx = context.WithoutCancel(ctx)
+	now, err := c.Load(ctx)
+	if err != nil {
+		return false
+	}
+	f := now.Failover
+	own := !f.IsZero() && f.ScheduledAt.IsZero() && (move.Candidate == "" || f.Candidate == move.Candidate)
+	if !own || now.Leader.Present && now.Leader.Name != before.Leader.Name {
+		return false
+	}
+	if leader, ok := now.LeadingMember(); ok {
+		quick, cancel := context.WithTimeout(ctx, probeTimeout)
+		defer cancel()
+		status, _ := c.MemberStatus(quick, leader) // without a response, its member key decides
+		state := cmp.Or(status.State, leader.State)
+		if status.Pgha.Job.Kind == election.JobHandOver || state == election.StateStopping {
+			return false
+		}
+	}
+	if cleared, err := c.apply(ctx, dcs.ClearFailover(f.ModRevision)); err != nil || !cleared {
+		return false
+	}
+	after, err := c.Load(ctx) // the candidate may have acquired the key just before
+	return err == nil && after.Leader.Name == now.Leader.Name
 }
 
 // switchoverError converts the return values of sendSwitchover into an error, which is nil on success.

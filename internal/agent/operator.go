@@ -195,6 +195,11 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 			return *refused
 		}
 	}
+	select {
+	case <-restapi.ClientGone(ctx):
+		return req.Failed().Because("the client disconnected before it started")
+	default:
+	}
 	start := time.Now()
 	res, err := a.store.Apply(ctx, dcs.WriteFailover(election.FailoverRequest(req)))
 	switch {
@@ -230,7 +235,7 @@ func (a *Agent) initializeLostStore(
 func (a *Agent) awaitSwitchover(
 	ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, start time.Time, written int64,
 ) restapi.Reply {
-	timeout := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
+	timeout := election.RequestTimeout(a.facts.CurrentSettings().Dynamic.LoopWait)
 	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
@@ -277,27 +282,6 @@ func (a *Agent) CancelSwitchover(ctx context.Context) restapi.Reply {
 	return restapi.SwitchoverCancelled()
 }
 
-// runCommand submits a command to the decision loop and waits for its outcome.
-func (a *Agent) runCommand(ctx context.Context, c election.Command) (string, error) {
-	id, outcome := a.submitCommand(c)
-	select {
-	case out := <-outcome:
-		return out, nil
-	case <-ctx.Done():
-		a.m.FinishCommand(id, "request was canceled or timed out")
-		return "", ctx.Err()
-	}
-}
-
-// submitCommand queues a command for the decision loop and returns a channel that receives its outcome.
-func (a *Agent) submitCommand(c election.Command) (id uint64, outcome <-chan string) {
-	c.ID, outcome = a.outcomes.register()
-	c.RequestedAt = a.Now()
-	a.facts.With(func(f *server.Facts) { f.AddCommand(c) })
-	a.wake()
-	return c.ID, outcome
-}
-
 // Reload handles POST /reload by calling ReloadNow.
 func (a *Agent) Reload(context.Context) restapi.Reply {
 	if err := a.ReloadNow(); err != nil {
@@ -306,11 +290,7 @@ func (a *Agent) Reload(context.Context) restapi.Reply {
 	return restapi.ReloadScheduled()
 }
 
-// reinitResponseTimeout is how long Reinitialize waits for the initial checks. Clients time out after ten seconds.
-const reinitResponseTimeout = 8 * time.Second
-
-// Reinitialize requests a new clone of the data. It returns when the clone has started or was refused, or after
-// reinitResponseTimeout.
+// Reinitialize requests a new clone of the data. It returns when the clone has started or was refused.
 func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeRequest) restapi.Reply {
 	v := a.view()
 	fromRemote := req.FromRemote && v.LeaderLease.Held() && v.Policy.StandbyCluster
@@ -324,18 +304,12 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 	case v.Job.Kind != election.JobNone:
 		a.m.CancelJob("canceled by a forced reinitialize request")
 	}
-	_, outcome := a.submitCommand(election.Command{
-		Kind:       election.CommandReinit,
-		FromLeader: req.FromLeader,
-		FromRemote: fromRemote,
-	})
-	select {
-	case reason := <-outcome:
-		if reason != "" {
-			return restapi.NotPossible("reinitialize refused, the data directory is unchanged: " + reason)
-		}
-	case <-ctx.Done():
-	case <-time.After(reinitResponseTimeout): // the checks continue, and `pghactl list` shows their result
+	ctx, cancel := context.WithTimeout(ctx, restapi.ReinitializeTimeout)
+	defer cancel()
+	c := election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader, FromRemote: fromRemote}
+	// An error means that the clone has started just as the time ran out.
+	if result, _ := a.runCommand(ctx, v, c); result.reason != "" {
+		return restapi.NotPossible("reinitialize refused, the data directory is unchanged: " + result.reason)
 	}
 	return restapi.ReinitializeStarted()
 }

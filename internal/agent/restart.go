@@ -35,6 +35,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	if !req.Schedule.IsZero() {
 		return a.scheduleRestart(req)
 	}
+	seen := a.view()
 	st := a.awaitConfig(ctx)
 	switch {
 	case !restartWanted(st, req):
@@ -50,11 +51,13 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
 	heldBack := a.pg.Config.HeldBack()
-	switch reason, err := a.runCommand(ctx, restartCommand(req)); {
+	switch result, err := a.runCommand(ctx, seen, restartCommand(req)); {
 	case err != nil:
 		return restapi.RestartTimedOut()
-	case reason != "":
-		return restapi.RestartFailed().Because(reason)
+	case result.withdrawn:
+		return restapi.NotPossible("restart refused: " + result.reason)
+	case result.reason != "":
+		return restapi.RestartFailed().Because(result.reason)
 	}
 	// Wait for the server, so that a rolling restart does not leave all members in recovery at the same time (row
 	// H-200).
@@ -129,11 +132,11 @@ func restartCommand(req restapi.RestartRequest) election.Command {
 func (a *Agent) restartNow(ctx context.Context, req restapi.RestartRequest) string {
 	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
-	out, err := a.runCommand(ctx, restartCommand(req))
+	result, err := a.runCommand(ctx, a.view(), restartCommand(req))
 	if err != nil {
 		return err.Error()
 	}
-	return out
+	return result.reason
 }
 
 // schedule is a scheduled restart. It is saved in the state directory to survive an agent restart. It applies to one

@@ -43,6 +43,7 @@ func allRows() []row {
 		retentionRows(), fallbackRows(), replacedProgramRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 		restoreRows(), upgradeRows(), revertRows(), supersededRows(),
+		lapsedRequestRows(),
 		cascadeRows(), damageRows(), unhealthyRows(), stallRows(),
 		lastLeaderRows(), restartedVoterRows(), lostWALRows(), confirmedRows(),
 	} {

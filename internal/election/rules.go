@@ -16,6 +16,7 @@ var roleRules = slices.Concat(
 	revertRules,        // a standby keeps the version before a major upgrade
 	upgradeRules,       // a major upgrade
 	restoreRules,       // a point-in-time recovery
+	requestRules,       // a request for a leader change was not carried out in time
 	pauseRules,         // the cluster is paused
 	shutdownRules,      // the server will never accept connections
 	leaderRules,        // this member leads

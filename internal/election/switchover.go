@@ -120,7 +120,7 @@ func invalidRequest(v *View) string {
 	case !f.ScheduledAt.IsZero() && -v.untilScheduled() > switchoverStale(v):
 		return "it was scheduled for " + f.ScheduledAt.UTC().Format(time.RFC3339) + ", which is too far in the past"
 	}
-	return ""
+	return requestLapsed(v)
 }
 
 // switchoverRefusal returns the reason why the requested switchover is impossible, or "".

@@ -174,47 +174,6 @@ type Probe struct {
 	Pending PendingCandidate
 }
 
-// CommandKind identifies an operation that an operator can request from one member.
-type CommandKind string
-
-// Command kinds.
-const (
-	CommandRestart CommandKind = "restart"
-	CommandReinit  CommandKind = "reinitialize"
-)
-
-// Command is an operator's request to this member.
-type Command struct {
-	Kind        CommandKind
-	ID          uint64
-	RequestedAt Instant
-	FromLeader  bool
-	// FromRemote lets a reinitialization apply to the leader of a standby cluster.
-	FromRemote bool
-	// WithoutPoolers leaves connection poolers alone during a restart. No rule depends on it.
-	WithoutPoolers bool
-}
-
-func (v *View) command(kind CommandKind) (Command, bool) {
-	for _, c := range v.Commands {
-		if c.Kind == kind {
-			return c, true
-		}
-	}
-	return Command{}, false
-}
-
-// restartRequested reports whether an operator requested a restart and the server is running or unresponsive.
-func (v *View) restartRequested() bool {
-	_, requested := v.command(CommandRestart)
-	return requested && (v.Local.Server == ServerRunning || v.Local.Server == ServerUnresponsive)
-}
-
-func restartForOperator(v *View) Plan {
-	c, _ := v.command(CommandRestart)
-	return do("an operator requested a restart", RestartServer{Command: c.ID})
-}
-
 // DataState classifies the content of the data directory.
 type DataState uint8
 

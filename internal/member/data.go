@@ -140,7 +140,7 @@ func (dj *dataJobs) clone(ctx context.Context, v *election.View, act election.Cl
 		commandID = v.Commands[i].ID
 	}
 	defer func() {
-		if commandID == 0 {
+		if dj.jobs.commandIndex(commandID) < 0 {
 			return
 		}
 		outcome := ""
@@ -162,7 +162,10 @@ func (dj *dataJobs) clone(ctx context.Context, v *election.View, act election.Cl
 	if err := dj.checkRemoteCaughtUp(ctx, v, act); err != nil {
 		return err
 	}
-	dj.reporter.Reply(commandID, "") // the command is accepted
+	if err := dj.jobs.startCommand(commandID); err != nil {
+		return err
+	}
+	dj.reporter.Reply(commandID, "") // its requester does not wait for the clone
 	dj.jobs.setJobState(election.StateCreating)
 	if err := dj.stopper.stop(ctx, dj.stopper.unlessHung(ctx, v, dj.stopper.cleanStop())); err != nil {
 		return fmt.Errorf("could not clone: %w", err)

@@ -161,7 +161,7 @@ func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
 	case election.CancelJob:
 		ex.jobs.cancel(act.Why)
 	case election.RefuseCommand:
-		ex.jobs.finishCommand(act.Command, act.Why)
+		ex.jobs.refuseCommand(act.Command, act.Why)
 	case election.ProbePeers:
 		ex.steps.once(&s.probe, probeTimeout, ex.probe)
 	case election.Follow:
@@ -359,13 +359,7 @@ func (m *Member) Tasks() []Task {
 // runTasks starts the background steps that are due. No plan requests them.
 func (ex *executor) runTasks(v *election.View) {
 	ex.voter.endFreeze(v)
-	for _, c := range v.Commands {
-		rebuildsFromRemote := c.FromRemote && v.Policy.StandbyCluster
-		if v.LeaderLease.Held() && c.Kind == election.CommandReinit && !rebuildsFromRemote {
-			// A reinit cannot apply to a leader, and must not run later when this member is a standby again.
-			ex.jobs.finishCommand(c.ID, "this member has become the leader")
-		}
-	}
+	ex.jobs.refuseObsolete(v)
 	if ex.Fencer.reloadPending() {
 		ex.steps.once(&ex.steps.reload, FencerTimeout, ex.files.reload)
 	}
@@ -390,9 +384,9 @@ func (ex *executor) startJob(v *election.View, act election.Action) {
 		do = func(ctx context.Context) error { return ex.bootstrapper.bootstrap(ctx, v, act) }
 	case election.StartStandby:
 		do = func(ctx context.Context) error {
-			err := ex.starter.startStandby(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL})
-			ex.jobs.replyToRestart(v, err)
-			return err
+			return ex.jobs.asRestart(v, func() error {
+				return ex.starter.startStandby(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL})
+			})
 		}
 	case election.StartPrimary:
 		do = func(ctx context.Context) error { return ex.starter.startPrimary(ctx, v) }

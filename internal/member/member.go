@@ -427,13 +427,6 @@ func (m *Member) CancelJob(why string) {
 	m.jobs.cancel(why)
 }
 
-// FinishCommand removes an operator's command and reports its outcome to the requester.
-func (m *Member) FinishCommand(id uint64, outcome string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.jobs.finishCommand(id, outcome)
-}
-
 // Kill kills the server and returns when none of its processes is left.
 func (m *Member) Kill(ctx context.Context) error {
 	m.mu.Lock()

@@ -37,6 +37,7 @@ func (unanswered) Reply(uint64, string) {}
 
 func TestPlannedStop_Hooks(t *testing.T) {
 	restart := func(ctx context.Context, m *Member) error {
+		m.facts.commands = []election.Command{{ID: 1, Kind: election.CommandRestart}}
 		return held(m, m.starter.restart)(ctx, m.latest(), election.RestartServer{Command: 1})
 	}
 	stop := func(ctx context.Context, m *Member) error {

@@ -279,6 +279,9 @@ func (sa *starter) restart(ctx context.Context, v *election.View, act election.R
 	if err := sa.server.CanRestart(ctx, v); err != nil {
 		return err
 	}
+	if err := sa.jobs.startCommand(act.Command); err != nil {
+		return err
+	}
 	primary := v.Local.Role == pgstate.RolePrimary
 	hooks := sa.stopper.planRestart(v, act)
 	defer func() { hooks.end(err) }()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -380,27 +379,6 @@ func (jr *jobRunner) cancel(why string) {
 	job.Cancelling = true
 	jr.cancelJob()
 	jr.log.Warn("job cancelled", zap.String("job", string(job.Kind)), zap.String("why", why))
-}
-
-// finishCommand removes an operator's command and reports its outcome to the requester.
-func (jr *jobRunner) finishCommand(id uint64, outcome string) {
-	jr.facts.commands = slices.DeleteFunc(slices.Clone(jr.facts.commands), func(c election.Command) bool {
-		return c.ID == id
-	})
-	jr.reporter.Reply(id, outcome)
-}
-
-// replyToRestart completes pending restart commands: starting a stopped server satisfies them.
-func (jr *jobRunner) replyToRestart(v *election.View, err error) {
-	outcome := ""
-	if err != nil {
-		outcome = err.Error()
-	}
-	for _, c := range v.Commands {
-		if c.Kind == election.CommandRestart {
-			jr.finishCommand(c.ID, outcome)
-		}
-	}
 }
 
 // setJobState sets the member state that the running job publishes.

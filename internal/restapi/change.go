@@ -104,8 +104,12 @@ func onlyPauses(patch json.RawMessage) bool {
 	return len(f) == 1 && slices.Contains([]string{"true", "false", "null"}, string(f["pause"]))
 }
 
-// runChange executes a change. It is not canceled if the client disconnects, because an interrupted switchover is worse
-// than an unobserved one.
+// ReinitializeTimeout is how long an agent waits for the checks before a clone, or for a canceled job to end. It then
+// refuses the request.
+const ReinitializeTimeout = 2 * time.Minute
+
+// runChange executes a change. Once it has started, it is not canceled if the client disconnects, because an
+// interrupted switchover is worse than an unobserved one.
 func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, body json.RawMessage) {
 	// The response may take much longer than the usual write deadline. Test connections do not support deadlines, so
 	// the error is ignored.
@@ -116,7 +120,7 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	defer connOf(r).pin(false)
 	start := time.Now()
 	actor, _ := account.ActorOf(r.Context())
-	reply := c.run(s.node, account.WithActor(ctx, actor), body)
+	reply := c.run(s.node, account.WithActor(withClient(ctx, r), actor), body)
 	switch {
 	case segment(r.URL.Path) != "config":
 		action, detail := c.describe(body, reply)

@@ -37,7 +37,8 @@ func (r Recipient) Mismatch(actual Recipient) string {
 	return ""
 }
 
-// onlyOwnRequests refuses the requests that name another agent, before any route or health check sees them.
+// onlyOwnRequests refuses the requests that name another agent, before any route or health check sees them. It
+// also drops a change that its client has given up.
 func (s *Server) onlyOwnRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header := r.Header.Get(RecipientHeader)
@@ -54,6 +55,11 @@ func (s *Server) onlyOwnRequests(next http.Handler) http.Handler {
 		st := s.node.State()
 		if why := (Recipient{names.Get("cluster"), names.Get("member")}).Mismatch(Recipient{st.Scope, st.Name}); why != "" {
 			s.writeError(w, http.StatusMisdirectedRequest, CodeMisdirected, why, "")
+			return
+		}
+		// pgha's clients keep the connection open while they wait. Other clients may close their half of it.
+		if r.Method != http.MethodGet && connOf(r).closedByClient() {
+			s.writeError(w, http.StatusRequestTimeout, "client_gone", "the client no longer waits for this request", "")
 			return
 		}
 		next.ServeHTTP(w, r)

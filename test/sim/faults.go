@@ -362,7 +362,8 @@ func (n *node) command(kind election.CommandKind) {
 		}
 		n.w.note(n.index, "an operator requests %s", kind)
 		a.command++
-		a.AddCommand(election.Command{Kind: kind, ID: a.command, RequestedAt: a.now(), FromRemote: fromRemote})
+		seen := (&election.View{Store: a.Known, Local: a.Local, LeaderLease: a.Leadership}).Premise()
+		a.AddCommand(election.Command{Kind: kind, ID: a.command, RequestedAt: a.now(), Seen: seen, FromRemote: fromRemote})
 		a.Wake()
 	})
 }

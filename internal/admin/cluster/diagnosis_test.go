@@ -156,6 +156,14 @@ func TestDiagnose_Incidents(t *testing.T) {
 		{"only this client lacks the store", func(s *scene) { s.State.Stale = true }, "etcd_unreachable", "| this host cannot read"},
 		{"etcd frozen", func(s *scene) { s.etcdFails("c", Reached) }, "slow_response", "pgha-etcd on c"},
 		{"etcd's peer port", func(s *scene) { s.Etcd[2].NoLeader = true }, "port_closed", "open port 2380 between c and"},
+		{
+			"address of another agent", func(s *scene) { s.agentFails("a", Refused); s.Reports[0].Misdirected = true },
+			"wrong_api_address", "warning: restapi.connect_address of a leads to another agent",
+		},
+		{"address of a former member", func(s *scene) {
+			s.agentFails("a", Refused)
+			s.Reports[0].Misdirected, s.LeaseRemaining = true, new(9*time.Second)
+		}, "service_stopped", "within 11s"},
 		{"agent's port", func(s *scene) { s.agentFails("c", TimedOut) }, "port_closed", "open port 8008 of c"},
 		{"standby's port", func(s *scene) { s.Ports["c.example:5432"] = TimedOut }, "port_closed", "open port 5432 of c"},
 		{"slow leader", func(s *scene) { s.agentFails("a", Reached); s.LeaseRemaining = new(28 * time.Second) }, "slow_response", "warning:"},

@@ -165,7 +165,7 @@ func actionOf(op dcs.Op) string {
 	case op.Delete:
 		return "delete the key " + op.Key
 	case op.Key == dcs.KeyFailover && move.IsZero():
-		return "cancel the scheduled switchover"
+		return "cancel the pending switchover or failover"
 	case op.Key == dcs.KeyFailover && move.IsSwitchover():
 		return "request a switchover from " + move.Leader + prefixed(" to ", move.Candidate)
 	case op.Key == dcs.KeyFailover:

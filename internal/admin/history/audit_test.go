@@ -100,15 +100,15 @@ func TestAuditRecord_ReadsLikeASentence(t *testing.T) {
 	}
 	restore := election.Restore{ID: 1, Member: "b", Phase: election.RestoreReady, Accept: true}
 	for want, c := range map[string]restapi.Change{
-		"switched over from a to b":           {Action: "switch over from a to b", Outcome: restapi.OutcomeDone},
-		"applied a declaration":               {Action: "apply a declaration"},
-		"tried to restart a, and was refused": {Action: "restart a", Outcome: restapi.OutcomeInProgress},
-		"tried to restart a, which failed":    {Action: "restart a", Outcome: restapi.OutcomeFailed},
-		"canceled the scheduled switchover":   written(dcs.ClearFailover(1)),
-		"requested a failover to b":           written(dcs.ReplaceFailover(1, election.FailoverRequest{Candidate: "b"})),
-		"allowed commits without a standby":   written(dcs.WaiveStrict(election.Cluster{Sync: election.SyncState{Leader: "a"}})),
-		"accepted the restore on b":           written(dcs.WriteRestore(restore)),
-		"paused automatic failover":           configRecord(account.Actor{}, nil, dcs.KV{Value: []byte(`{"pause":true}`)}).Change,
+		"switched over from a to b":                   {Action: "switch over from a to b", Outcome: restapi.OutcomeDone},
+		"applied a declaration":                       {Action: "apply a declaration"},
+		"tried to restart a, and was refused":         {Action: "restart a", Outcome: restapi.OutcomeInProgress},
+		"tried to restart a, which failed":            {Action: "restart a", Outcome: restapi.OutcomeFailed},
+		"canceled the pending switchover or failover": written(dcs.ClearFailover(1)),
+		"requested a failover to b":                   written(dcs.ReplaceFailover(1, election.FailoverRequest{Candidate: "b"})),
+		"allowed commits without a standby":           written(dcs.WaiveStrict(election.Cluster{Sync: election.SyncState{Leader: "a"}})),
+		"accepted the restore on b":                   written(dcs.WriteRestore(restore)),
+		"paused automatic failover":                   configRecord(account.Actor{}, nil, dcs.KV{Value: []byte(`{"pause":true}`)}).Change,
 	} {
 		c.Account = "alice"
 		if got := newAuditRecord(c).event().Summary; got != "alice "+want {

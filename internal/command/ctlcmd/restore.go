@@ -172,7 +172,11 @@ func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
 		return err
 	}
 	if !r.noWait {
-		return r.follow(ctx, id, opt.accept)
+		err := r.follow(ctx, id, opt.accept)
+		if err != nil && ctx.Err() != nil && r.client.WithdrawRequest(ctx, id) {
+			return fmt.Errorf("the restore had not begun, so the request was withdrawn: %w", ctx.Err())
+		}
+		return err
 	}
 	if r.state, err = r.client.Admin.Load(ctx); err != nil {
 		return err

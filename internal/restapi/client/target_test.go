@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -66,5 +67,24 @@ func TestPeer_RejectsStatusOfAnotherPatroni(t *testing.T) {
 	}
 	if _, err := c.Peer(t.Context(), Target{"b", patroni.URL}); err != nil {
 		t.Error(err)
+	}
+}
+
+// The request waits in the socket, as it does while an agent is suspended.
+func TestTarget_AbandonedChangeIsDropped(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := net.Dial("tcp", listener.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_, _ = io.WriteString(conn, "POST /restart HTTP/1.1\r\nHost: b\r\n"+restapi.RecipientHeader+": member=b\r\n\r\n")
+	_ = conn.(*net.TCPConn).CloseWrite() // the server cannot tell that from Close
+	serve(t, newAgent(), func(o *restapi.Options) { o.Listeners = []net.Listener{listener} })
+	if response, err := io.ReadAll(conn); !strings.HasPrefix(string(response), "HTTP/1.1 408 ") {
+		t.Errorf("got %q, %v", response, err)
 	}
 }

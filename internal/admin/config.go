@@ -181,6 +181,16 @@ func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc ma
 	if err := c.opts.Checks.Config(ctx, c, state, raw); err != nil {
 		return err
 	}
+	if EndsPause(state.Config.Raw, raw) {
+		if err := c.checkResume(ctx); err != nil {
+			return err
+		}
+	}
+	return c.writeConfig(ctx, state, raw)
+}
+
+// writeConfig replaces the dynamic configuration in state.
+func (c *Client) writeConfig(ctx context.Context, state *cluster.State, raw []byte) error {
 	written, err := c.apply(ctx, dcs.ReplaceConfig(state.Config.ModRevision, raw))
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),
@@ -200,6 +210,9 @@ func (c *Client) patchConfig(ctx context.Context, state *cluster.State, patch ma
 		resp, err := c.send(ctx, m, http.MethodPatch, "/config", patch)
 		if resp.Outcome == restapi.OutcomeDone {
 			return nil
+		}
+		if resp.Status == http.StatusPreconditionFailed { // it concerns the cluster, not this member
+			return errors.New(resp.Text)
 		}
 		if err == nil {
 			err = resp.err()
@@ -234,7 +247,12 @@ const minPauseTimeout = 15 * time.Second
 // PauseRequest enables or disables maintenance mode.
 type PauseRequest struct {
 	Pause bool
-	Wait  bool // wait until all members have applied the change
+	// WithoutLeader resumes even if the leader does not respond; see CheckResume.
+	WithoutLeader bool
+	// LeaveCheckToAgents resumes with a plain PATCH /config, as patronictl does.
+	LeaveCheckToAgents bool
+
+	Wait bool // wait until all members have applied the change
 	// WaitTimeout defaults to loop_wait plus one second (row L-29), but at least minPauseTimeout.
 	WaitTimeout time.Duration
 }
@@ -257,21 +275,21 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 	case !req.Pause && !state.Config.Pause:
 		return result, errors.New("cluster is not paused")
 	}
-	patch := map[string]any{"pause": nil}
-	if req.Pause {
-		patch["pause"] = true
-	}
-	if err := c.patchConfig(ctx, state, patch); err != nil || !req.Wait {
+	if err := c.writePause(ctx, state, req); err != nil || !req.Wait {
 		return result, err
 	}
 	req.WaitTimeout = cmp.Or(req.WaitTimeout, max(state.Config.LoopWait+time.Second, minPauseTimeout))
+	lost := ""
+	if req.WithoutLeader {
+		lost = state.UnfencedLeader()
+	}
 	err := c.waitForState(ctx, req.WaitTimeout, func(now *cluster.State) (string, bool, error) {
 		var missing []string
 		result.SeenBy = nil
 		for _, m := range now.Members {
 			if m.Pause == req.Pause {
 				result.SeenBy = append(result.SeenBy, m.Name)
-			} else if m.CannotStart == "" && !stopped(m) {
+			} else if m.CannotStart == "" && !stopped(m) && m.Name != lost {
 				missing = append(missing, m.Name)
 			}
 		}
@@ -282,6 +300,20 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 			"check that their agents are running: pghactl why %s", state.Scope)
 	}
 	return result, nil
+}
+
+func (c *Client) writePause(ctx context.Context, state *cluster.State, req PauseRequest) error {
+	switch {
+	case req.Pause:
+		return c.patchConfig(ctx, state, map[string]any{"pause": true})
+	case req.WithoutLeader:
+		return c.resumeWithoutLeader(ctx, state)
+	case !req.LeaveCheckToAgents:
+		if err := c.checkResume(ctx); err != nil {
+			return err
+		}
+	}
+	return c.patchConfig(ctx, state, map[string]any{"pause": nil})
 }
 
 // stopped reports whether m's server is stopped and its agent may have exited, leaving its member key to expire. An

@@ -52,6 +52,8 @@ type testAgent struct {
 	dataID string
 	leads  bool          // passes the leader's health check
 	reply  restapi.Reply // to each change request
+
+	lacksStore bool
 }
 
 func newTestCluster(t *testing.T, scope string) *testCluster {

@@ -97,6 +97,7 @@ type Agent struct {
 	progress *server.Progress
 	metrics  *metrics
 	outcomes outcomes
+	pause    pauseConfirmation
 
 	restarts       *restarts
 	duplicateNames *duplicateNames
@@ -423,6 +424,7 @@ func (a *Agent) allTasks() []*task.Task {
 	}
 	all := append(a.server.Tasks(), []*task.Task{
 		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskLimit, Due: a.restarts.work},
+		a.confirmPauseTask(),
 		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeTimeout, Due: a.declared.work},
 		{Step: task.Named("count the servers"), While: leading, Timeout: storeTimeout, Due: a.countServers},
 		{

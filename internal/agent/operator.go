@@ -143,6 +143,9 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	if found := a.Lockouts(doc); len(found) > 0 {
 		return restapi.Invalid(strings.Join(found, "; "))
 	}
+	if why := a.resumeRefusal(ctx, before, doc); why != "" {
+		return restapi.PreconditionFailed(why)
+	}
 	actor, ok := account.ActorOf(ctx)
 	if !ok {
 		actor = account.Actor{Credential: "member credentials", From: a.State().Name, Via: "pgha.declared"}

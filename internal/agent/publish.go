@@ -70,6 +70,7 @@ func (a *Agent) publish() {
 		st.ConfigRevision, st.TTL = a.server.LoadedConfig(f), f.Dynamic.TTL
 		st.FailoverTimeout = f.Dynamic.FailoverTimeout
 	})
+	st.PauseConfirmedUntil = a.pause.Until()
 	st.DCSLastSeen, st.OutageSince = a.dcsLastSeen(), a.roleChanges.OutageSince()
 	job, prog := v.Job, a.progress.View()
 	if job.Kind != election.JobNone {

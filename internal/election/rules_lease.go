@@ -49,7 +49,7 @@ var leaseRules = []rule{
 		then: func(v *View) Plan {
 			return problem(
 				"cluster is paused: the leader lease is lost or about to expire, and PostgreSQL is left as it is",
-				"pghactl resume", ForgetLeader{},
+				"a response from the consensus store", ForgetLeader{},
 			)
 		},
 	},

@@ -232,7 +232,7 @@ var pauseRules = []rule{
 			return v.pausedWithoutLeader() && v.Store.Cluster.Failover.Candidate != v.Self.Name
 		},
 		then: func(v *View) Plan {
-			return problem("cluster is paused and has no leader", "pghactl resume, or a manual failover")
+			return problem("cluster is paused and has no leader", whatEndsPausedVacancy(&v.Store.Cluster))
 		},
 		steady: true,
 	},

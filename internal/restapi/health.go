@@ -96,10 +96,16 @@ func (m snapshot) clusterUnlocked() bool { return !m.view || m.View.Leader == ""
 
 func (m snapshot) failsafeActive() bool { return m.now < m.FailsafeUntil }
 
-// roleDecides implements row R-016. In pause mode a primary is not demoted when the consensus store is lost, so the
-// server's role is the only information available. This is the only case in which /primary may return 200 after the
-// lease deadline, and it requires both pause mode and an expired view.
+// roleDecides implements row R-016 for the leader of a standby cluster, which accepts no writes. In pause mode without
+// the consensus store, the server's role is the only information available.
 func (m snapshot) roleDecides() bool { return m.Pause && !m.view }
+
+// pausedPrimary implements row R-016 for a primary, which is not demoted in pause mode when the consensus store is
+// lost. This is the only case in which /primary may return 200 after the lease deadline. The other members must confirm
+// the pause, because they could otherwise have elected a successor.
+func (m snapshot) pausedPrimary() bool {
+	return m.Pause && m.now < m.PauseConfirmedUntil && m.Server.IsPrimary() && (!m.view || m.View.Leader == m.Name)
+}
 
 // becomingLeader reports whether this member holds the leader key and its server is about to accept connections.
 func (m snapshot) becomingLeader() bool {
@@ -122,8 +128,8 @@ func (m snapshot) primary() bool {
 	if m.Server.Writable == pgstate.No || m.Server.State == election.StateStarting || m.Server.RefusesSessions {
 		return false
 	}
-	if m.roleDecides() {
-		return m.Server.IsPrimary()
+	if m.pausedPrimary() {
+		return true
 	}
 	// A cluster that is being converted to a standby cluster has a primary until that is demoted.
 	return m.leader && (!m.View.StandbyCluster || m.Server.IsPrimary())
@@ -138,10 +144,7 @@ func (m snapshot) standbyLeader() bool {
 }
 
 func (m snapshot) anyLeader() bool {
-	if m.roleDecides() {
-		return m.Server.IsPrimary() || m.Server.Role == RoleStandbyLeader
-	}
-	return m.leader
+	return m.leader || m.pausedPrimary() || m.roleDecides() && m.Server.Role == RoleStandbyLeader
 }
 
 // leaderPosition returns the leader's highest WAL position known to this node.

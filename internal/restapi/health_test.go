@@ -57,6 +57,7 @@ func healthRows() []healthRow {
 	}
 	noView := func(st *State) { st.ViewUntil = at }
 	pause := func(st *State) { st.Pause = true }
+	confirmed := func(st *State) { st.PauseConfirmedUntil = at + time.Second }
 	standbyCluster := func(st *State) { st.View.StandbyCluster = true }
 	role := func(r string) func(*State) { return func(st *State) { st.Server.Role = r } }
 	down := func(st *State) { st.Server.State, st.Server.Responding = election.StateStopped, false }
@@ -88,8 +89,16 @@ func healthRows() []healthRow {
 			pass: []string{"/health"},
 		},
 		{
-			name: "primary in pause without a view", rows: "R-016", state: with(primaryState, pause, noView),
+			name: "primary in pause without a view", rows: "R-016", state: with(primaryState, pause, noView, confirmed),
 			pass: join(primary, []string{"/leader", "/read-only", "/health"}),
+		},
+		{
+			name: "isolated primary in pause", rows: "R-016", pass: []string{"/health"},
+			state: with(primaryState, pause, noView, func(st *State) { st.PauseConfirmedUntil = at }),
+		},
+		{
+			name: "confirmed primary in pause whose view shows another leader", rows: "R-016", pass: []string{"/health"},
+			state: with(primaryState, pause, confirmed, func(st *State) { st.View.Leader = "other" }),
 		},
 		{
 			name: "primary in pause with a view and without the key", rows: "R-016", state: with(primaryState, pause),

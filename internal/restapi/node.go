@@ -126,8 +126,11 @@ type State struct {
 	// OutageSince is the estimated time since which the cluster has had no running leader, or zero if it has one.
 	OutageSince election.Instant
 
-	Pause       bool // last known pause mode
-	DCSLastSeen time.Time
+	Pause bool // last known pause mode
+	// PauseConfirmedUntil is the end of the other members' last confirmation that the cluster is still paused. Only a
+	// primary that cannot reach the store requests one.
+	PauseConfirmedUntil election.Instant
+	DCSLastSeen         time.Time
 	// FailsafeUntil is the instant until which failsafe mode is active on this member: the last ping or confirmation
 	// plus ttl (row R-053).
 	FailsafeUntil  election.Instant

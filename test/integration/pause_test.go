@@ -143,7 +143,14 @@ func freezeAgentWhilePaused(s *scenario) {
 // key.
 func resumeWithoutAgent(s *scenario) {
 	old, _ := s.pauseWithoutAgent(func(m *cluster.Member) { s.must(m.Kill9(s.ctx, cluster.Agent)) })
-	s.patchVia(s.Others(old)[0], map[string]any{"pause": nil})
+	s.ctlFails("--without-leader", "resume")
+	// With synchronous standbys, the REST API accepts a leader whose agent was stopped, as Patroni's users expect.
+	resp, err := s.Others(old)[0].HTTP(s.ctx, http.MethodPatch, "/config", map[string]any{"pause": nil})
+	if async := s.Options.Mode == cluster.Asynchronous; err != nil || (resp.Code == http.StatusOK) == async {
+		s.Fatalf("PATCH /config: %v, %v", resp, err)
+	} else if async {
+		s.ctlSucceeds("resume", "--without-leader")
+	}
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)
 		return p != nil && p != old, fmt.Sprint(p)
@@ -153,4 +160,59 @@ func resumeWithoutAgent(s *scenario) {
 	if now := s.waitStable(); now == old {
 		s.Errorf("%s is the leader again", old.Name)
 	}
+}
+
+// TestPause_PrimaryWithoutStore checks that a paused primary passes its health check in an outage of the store, but not
+// in a partition, and that the pause does not end without it.
+func TestPause_PrimaryWithoutStore(t *testing.T) {
+	t.Parallel()
+	// Each step outlasts the lease.
+	s := newScenario(t, cluster.Options{TTL: 6 * time.Second})
+	primary := s.waitStable()
+	other := s.Others(primary)[0]
+	ctl := func(args ...string) (string, error) {
+		stdout, stderr, err := other.Pghactl(s.ctx, args...)
+		return stdout + stderr, err
+	}
+	checkResumeRefused := func(s *scenario) {
+		for _, args := range [][]string{{"resume"}, {"edit-config", "--force", "-s", "pause=false"}} {
+			if out, err := ctl(args...); err == nil || !strings.Contains(out, "--without-leader") {
+				s.Fatalf("%v: %v: %s", args, err, out)
+			}
+		}
+		resp, err := other.HTTP(s.ctx, http.MethodPatch, "/config", map[string]any{"pause": nil})
+		if err != nil || resp.Code != http.StatusPreconditionFailed {
+			s.Fatalf("PATCH /config: %v, %v", resp, err)
+		}
+		if out, _ := ctl("list"); !strings.Contains(out, "[paused]") || !strings.Contains(out, "--without-leader") {
+			s.Errorf("list does not show the pause and its remedy:\n%s", out)
+		}
+	}
+	passes := func(want bool) func(context.Context) (bool, string) {
+		return func(ctx context.Context) (bool, string) {
+			code := primary.LocalCode(ctx, "/primary")
+			return code != 0 && (code == http.StatusOK) == want, fmt.Sprint(code)
+		}
+	}
+	s.ctlSucceeds("pause", "--wait")
+	s.step("the primary reaches only the members", func(s *scenario) {
+		s.must(primary.Partition(s.ctx, cluster.FromEtcd))
+		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "the primary passes its health check", passes(true)))
+		checkResumeRefused(s)
+	})
+	s.step("the primary is isolated", func(s *scenario) {
+		s.must(primary.Partition(s.ctx, cluster.FromEveryone))
+		s.must(s.WaitFor(s.ctx, s.Options.TTL, "the primary to fail its health check", passes(false)))
+		checkResumeRefused(s)
+	})
+	s.step("the operator resumes without it", func(s *scenario) {
+		if out, err := ctl("resume", "--without-leader"); err != nil {
+			s.Fatalf("%v: %s", err, out)
+		}
+		_, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
+		s.must(err)
+		s.must(s.Holds(s.ctx, s.Options.TTL, "the former primary fails its health check", passes(false)))
+		s.must(primary.Heal(s.ctx))
+		s.must(s.WaitRole(s.ctx, primary, "replica", recoveryTimeout))
+	})
 }

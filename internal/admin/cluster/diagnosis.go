@@ -44,6 +44,7 @@ func Diagnose(o Observation) *View {
 	d.inHosts()
 	d.inReports()
 	d.inElection()
+	d.inPause()
 	v.Headline = d.headline()
 	d.inTolerance()
 	v.Problems = append(v.Problems, PatroniVersionProblems(d.State.Cluster.Members)...)

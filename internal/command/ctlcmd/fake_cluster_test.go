@@ -277,7 +277,7 @@ func (a *fakeAgent) respond(r *http.Request, body []byte) fakeResponse {
 			return fakeResponse{503, `{"state":"running"}`}
 		}
 		return fakeResponse{200, `{"state":"running"}`}
-	case "POST " + restapi.CheckParametersPath:
+	case "GET /cluster", "POST " + restapi.CheckParametersPath:
 		return fakeResponse{200, "{}"}
 	case "PATCH /config":
 		return a.patch(body)

@@ -252,9 +252,13 @@ restart PostgreSQL automatically, and you can stop an agent without stopping Pos
 
 func newResumeCmd(a *app) *cobra.Command {
 	return a.withPauseAction(false, &cobra.Command{
-		Use:     "resume [CLUSTER]",
-		Short:   "Enable automatic failover again",
-		Long:    `Disable maintenance mode, so that the agents manage PostgreSQL and fail over again.`,
+		Use:   "resume [CLUSTER]",
+		Short: "Enable automatic failover again",
+		Long: `Disable maintenance mode, so that the agents manage PostgreSQL and fail over again.
+
+The command refuses while the leader's agent does not respond or cannot reach the consensus store,
+because its server would keep running beside the next primary. If the leader is lost, make sure that
+its PostgreSQL is stopped, and use --without-leader.`,
 		Example: `  pghactl resume`,
 	})
 }
@@ -268,6 +272,11 @@ func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&req.Wait, "wait", a.env.ui.policy().awaitEffect,
 		"wait until all members have applied the change")
 	cmd.Flags().DurationVar(&req.WaitTimeout, "wait-timeout", 0, "maximum time to wait")
+	if !pause {
+		req.LeaveCheckToAgents = a.env.ui.policy().agentsCheckResume
+		cmd.Flags().BoolVar(&req.WithoutLeader, "without-leader", false,
+			"resume although the leader is lost; stop its PostgreSQL first")
+	}
 	return a.clusterCommand(req.run, cmd)
 }
 

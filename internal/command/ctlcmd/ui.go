@@ -67,6 +67,7 @@ type policy struct {
 	confirmFlushSwitchover bool
 	explainMissingCluster  bool // add hints that depend on the configured cluster
 	forceCancelsRunning    bool // reinit --force implies --cancel-running
+	agentsCheckResume      bool // resume accepts a stopped agent on the leader if PATCH /config does
 
 	// Each of these turns a failure into exit status 0.
 	memberFailureSucceeds bool // a member fails a request, or does not apply a pause in time
@@ -290,6 +291,7 @@ func (patronictlUI) policy() policy {
 		promptsThroughPipes:   true,
 		promptsForDefaults:    true,
 		forceCancelsRunning:   true,
+		agentsCheckResume:     true,
 		memberFailureSucceeds: true,
 		declinedEditSucceeds:  true,
 		loginFailureIsRow:     true,

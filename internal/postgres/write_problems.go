@@ -50,9 +50,6 @@ func (c *Checks) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 		out.Partial = append(out.Partial, p)
 	}
 	settings := c.status.readUserSettings(ctx)
-	for _, subscription := range settings.subscriptions {
-		out.Partial = append(out.Partial, subscription.problem())
-	}
 	if databases := readOnlyDatabases(settings.roles); databases != "" {
 		out.Partial = append(out.Partial, problem.New(problem.ReadOnlyDefault,
 			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",

@@ -54,32 +54,6 @@ func TestWriteProblems_DetectsBlockedAndReadOnlyPrimary(t *testing.T) {
 	wantText(others, "for the database postgres")
 }
 
-func TestWriteProblems_ReportsAsyncSubscription(t *testing.T) {
-	t.Parallel()
-	n := newPrimary(t, "a")
-	n.sql(`CREATE SUBSCRIPTION "My feed" CONNECTION 'host=/nonexistent' PUBLICATION p WITH (connect = false)`)
-	n.sql(`ALTER SUBSCRIPTION "My feed" ENABLE`)
-	if _, err := n.Status.Observe(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	var found WriteProblems
-	want := func(what string, problems int) {
-		t.Helper()
-		pgtest.Wait(t, what, func() (bool, string) {
-			var err error
-			found, err = n.Checks.WriteProblems(t.Context(), nil)
-			return err == nil && len(found.Partial) == problems, fmt.Sprintf("%+v, %v", found, err)
-		})
-	}
-	want("no problem in an asynchronous cluster", 0)
-	n.sql("ALTER SYSTEM SET synchronous_standby_names = 'b'")
-	n.sql("SELECT pg_reload_conf()")
-	want("a problem", 1)
-	_, statement, _ := strings.Cut(found.Partial[0].Remedy, "run ")
-	n.sql("SET synchronous_commit = local; " + statement)
-	want("no problem after the remedy", 0)
-}
-
 // Commits start and stop waiting while the query runs, so it must read them from one snapshot.
 func TestWriteProblems_ConsistentUnderConcurrentCommits(t *testing.T) {
 	t.Parallel()

@@ -8,7 +8,6 @@ const (
 	TransactionIDExhausted Code = "transaction_id_exhausted"
 	WraparoundNear         Code = "wraparound_near"
 	ReadOnlyDefault        Code = "read_only_default"
-	SubscriptionAsync      Code = "subscription_async"
 	CloneNoSpace           Code = "clone_no_space"
 	CloneBlocked           Code = "clone_blocked"
 	TablespaceInDataDir    Code = "tablespace_in_data_dir"
@@ -59,12 +58,6 @@ func storageCatalog() Catalog {
 				"severity is warning if it is on only for some databases.",
 			Action: "Remove it from `postgresql.parameters`, or reset it with `ALTER SYSTEM` or `ALTER " +
 				"DATABASE`.",
-		},
-		{
-			Code: SubscriptionAsync, Severity: Warning, Title: "subscription does not wait for the standbys",
-			Explanation: "Commits wait for a standby, but those of a subscription do not by default. It confirms rows " +
-				"to the publisher that no standby has. After a failover they are missing, and are not sent again.",
-			Action: "Run `ALTER SUBSCRIPTION name SET (synchronous_commit = on)` in its database.",
 		},
 		{
 			Code: CloneNoSpace, Severity: Warning, Title: "not enough disk space for a base backup",

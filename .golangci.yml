@@ -3,7 +3,7 @@ version: "2"
 run:
   timeout: 20m
   concurrency: 2
-  build-tags: [integration, interop, image, backups, monitoring, notifications, upgrades, stores]
+  build-tags: [integration, interop, image, backups, cdc, monitoring, notifications, upgrades, stores]
 
 linters:
   default: none

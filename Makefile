@@ -467,6 +467,11 @@ demo: deps build ## Start a cluster, kill its primary, and show what a client se
 demo-restore: deps build ## Drop a table, and bring it back while a client keeps writing
 	@go run ./test/demo --restore $(DEMO_ARGS)
 
+.PHONY: cdc
+cdc: deps build ## Test change data capture with JDBC's replication stream and a subscriber
+	@tools/deps.sh cdc >/dev/null
+	@$(IN_MEMORY) $(STAGE) cdc go test -tags 'integration cdc' -count=1 -timeout 15m -run '^TestCDC_' $(TEST_ARGS) ./test/integration
+
 .PHONY: notifications
 notifications: build ## Test pgha.notify with a real ntfy server and Alertmanager; needs micromamba or ntfy
 	@tools/deps.sh notifications >/dev/null

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [acceptance|docs|dumps|image|interop|kube|monitoring|notifications|package|stack|ui|upgrade|zookeeper]
+#     tools/deps.sh [acceptance|cdc|docs|dumps|image|interop|kube|monitoring|notifications|package|stack|ui|upgrade|zookeeper]
 #
 # The script installs packages only as root on Debian and Ubuntu. Elsewhere it lists what is missing. It starts no daemon
 # and changes no existing service, because the tests start PostgreSQL and etcd themselves.
@@ -31,6 +31,11 @@ libc6-dev|/usr/include/stdio.h|the PostgreSQL module and the race detector
 readonly INTEROP='
 patroni|patroni|mixed clusters of Patroni and pgha
 python3-etcd|/usr/lib/python3/dist-packages/etcd/__init__.py|the etcd client of Patroni
+'
+# Additional packages for `tools/deps.sh cdc`.
+readonly CDC='
+default-jdk-headless|javac|a client for change data capture
+libpostgresql-jdbc-java|/usr/share/java/postgresql.jar|its driver
 '
 # Additional packages for `tools/deps.sh notifications`.
 readonly NOTIFICATIONS='
@@ -194,6 +199,7 @@ main() {
     case ${1:-} in
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
+        cdc) needed+=$CDC ;;
         notifications) needed+=$NOTIFICATIONS ;;
         zookeeper) needed+=$ZOOKEEPER$INTEROP ;;
         image) needed+=$IMAGE ;;

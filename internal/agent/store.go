@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -102,8 +103,8 @@ func (a *Agent) applySnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	var rolledBack, isLeader bool
 	var lost []string
 	conf, hasConfig := s.Get(dcs.KeyConfig)
-	feedback, copied := false, 0
-	a.facts.With(func(f *server.Facts) { feedback, copied = f.GivesFeedback(), len(f.SlotsToCopy()) })
+	copied := 0
+	a.facts.With(func(f *server.Facts) { copied = len(f.SlotsToCopy()) })
 	a.m.Snapshot(&c, conf.Value, vanished, func(is member.Stored) (dynamicChanged bool) {
 		f := &a.facts
 		rolledBack, isLeader = is.Back, f.Leader().Held()
@@ -116,11 +117,11 @@ func (a *Agent) applySnapshot(s dcs.Snapshot, vanished []election.Leader) {
 			f.ForgetPause()
 		}
 		// Rewrite the configuration if the stream name changes (the leader has an unknown standby with this member's
-		// name), or if a standby with logical slots starts or stops streaming from this server.
-		if f.Upstream.StreamName != server.StreamName(f.Config, &c, f.Upstream.Name) || feedback != f.GivesFeedback() {
+		// name).
+		if f.Upstream.StreamName != server.StreamName(f.Config, &c, f.Upstream.Name) {
 			f.InvalidateConfig()
 		}
-		if copied != len(f.SlotsToCopy()) {
+		if copied != len(f.SlotsToCopy()) || !slices.Equal(is.Before.Status.LogicalSlots, c.Status.LogicalSlots) {
 			a.m.ObserveSoon() // the local server may lack a new slot
 		}
 		return is.Settings && f.ApplyDynamic(s, a.Tracker)

@@ -71,6 +71,9 @@ type Dynamic struct {
 
 	// MemberSlotsTTL is how long WAL is retained for an absent member. With 0, only the leader has member slots.
 	MemberSlotsTTL time.Duration `yaml:"member_slots_ttl" default:"1800" range:"0.." flags:"editable" topic:"slots"`
+	// KeepSlots makes every [logical slot survive a failover](../how-to/replication-slots.md), without an entry in
+	// `slots`. `init`, the image and the chart set it.
+	KeepSlots bool `yaml:"pgha.keep_slots" flags:"editable"`
 	// Slots are the [slots that survive a failover](../how-to/replication-slots.md#permanent-slots), by name.
 	//
 	// They are sorted, and must precede IgnoreSlots, which includes the invalid ones.

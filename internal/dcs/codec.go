@@ -270,7 +270,7 @@ func DecodeStatus(kv KV) election.Status {
 	slices.SortFunc(s.Slots, func(a, b election.SlotPosition) int { return strings.Compare(a.Name, b.Name) })
 	s.RetainSlots = asNames(m["retain_slots"])
 	own := asObject(m["pgha"])
-	s.UnmanagedSlots = asNames(own["unmanaged_slots"])
+	s.UnmanagedSlots, s.LogicalSlots = asNames(own["unmanaged_slots"]), decodeLogicalSlots(own["logical_slots"])
 	s.Unarchived, s.Inherited = asLSN(own["unarchived"]), asLSN(own["inherited"])
 	if confirmed := asObject(own["confirmed"]); asLSN(confirmed["lsn"]) != 0 {
 		epoch, _ := asUint(confirmed["epoch"])
@@ -508,6 +508,9 @@ func EncodeStatus(s election.Status) []byte {
 	var own object
 	if len(s.UnmanagedSlots) > 0 {
 		own.put("unmanaged_slots", s.UnmanagedSlots)
+		if len(s.LogicalSlots) > 0 {
+			own.put("logical_slots", rawJSON(encodeLogicalSlots(s.LogicalSlots)))
+		}
 	}
 	if s.Unarchived != 0 {
 		own.put("unarchived", uint64(s.Unarchived))

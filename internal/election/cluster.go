@@ -121,6 +121,8 @@ type Status struct {
 	Slots          []SlotPosition // sorted by name
 	RetainSlots    []string
 	UnmanagedSlots []string // the leader's slots that belong to no member, sorted
+	// LogicalSlots describes those of them that are lasting logical slots, sorted by name.
+	LogicalSlots []pgstate.LogicalSlot
 	// Unarchived is the start of the oldest WAL segment that the leader has not archived. Inherited is the position
 	// from which it archives the WAL of its predecessors. Both are zero if they are unknown.
 	Unarchived, Inherited pgstate.LSN
@@ -464,6 +466,9 @@ type Member struct {
 	Upstream string
 	// Degraded lists, separated by commas, the code of each problem that would make this member a worse primary.
 	Degraded string
+	// Copies lists, separated by commas, the IDs of the logical slots of which this standby has a ready copy, and the
+	// names of the copies that it has yet to drop.
+	Copies string
 	// RefusesSessions is true if a fault of the running server prevents new sessions.
 	RefusesSessions bool
 	// CrashLoop is true if the server recently crashed repeatedly while this member was the leader.

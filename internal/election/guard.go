@@ -479,11 +479,16 @@ func slotsViolation(v *View, a SetSlots) string {
 		inUse := s.Active || s.Temporary
 		idleFailoverSlot := s.Failover && !s.Synced && !inUse && v.Policy.Slots.Synced
 		w, wanted := v.wantedSlot(name)
+		idleCopy := !s.Physical && !s.Synced && !inUse && !wanted && v.Local.OwnsSlot(name) && v.runningFollower()
 		switch {
 		case v.Policy.Pause:
 			return "refusing to drop a replication slot while the cluster is paused"
 		case idleFailoverSlot && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(name) != 0:
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
+		case idleCopy && v.undeclaredCopy(&s):
+			if why := copyViolation(v, &s); why != "" {
+				return why
+			}
 		case inUse || v.leftToPostgres(&s):
 			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"
 		case wanted && w.Logical() && w.Fits(&s) && (!s.Lost() || v.LeaderLease.Held()):
@@ -498,19 +503,33 @@ func slotsViolation(v *View, a SetSlots) string {
 	return ""
 }
 
+// copyViolation checks that a standby's valid copy of an undeclared slot is dropped only if the current leader has a
+// valid slot of that name, or reports none as lost.
+func copyViolation(v *View, s *pgstate.Slot) string {
+	c := &v.Store.Cluster
+	switch {
+	case c.Status.ModRevision <= c.LeaderEpoch.ModRevision:
+		return "refusing to drop the copy of a logical slot before the leader has published its slots"
+	case slices.Contains(c.Status.UnmanagedSlots, s.Name) && c.Status.LogicalSlot(s.Name).Name == "":
+		return "refusing to drop the copy of a logical slot that the leader has lost"
+	}
+	return ""
+}
+
 // retentionViolation checks that WAL is released only to protect the volume, and only if its consumer can be cloned
 // again or has its slot on the leader.
 func retentionViolation(v *View, a ReleaseSlots) string {
 	l := &v.Local
 	for _, s := range a.Slots {
 		m, _ := v.Store.SlotUser(s.Name)
-		onLeader := l.Role == pgstate.RoleStandby && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(s.Name) != 0
+		onLeader := l.Role == pgstate.RoleStandby && !v.LeaderLease.Held() &&
+			(v.Store.Cluster.Status.position(s.Name) != 0 || slices.Contains(l.SlotsCopied, s.Name))
 		switch {
 		case !slices.Contains(l.Slots, s):
 			return "refusing to release a replication slot that has not been observed"
 		case l.WALSpace.FullAt == 0 || l.LSN+(l.LSN-min(s.RestartLSN, l.LSN)) <= l.WALSpace.FullAt:
 			return "refusing to release a replication slot: it is not known to endanger the volume"
-		case (m == nil || !s.Physical) && (!onLeader || s.Active || !slices.Contains(l.SlotsCreated, s.Name)):
+		case (m == nil || !s.Physical) && (!onLeader || s.Active || !v.Local.OwnsSlot(s.Name)):
 			return "refusing to release a replication slot that is neither a member's nor a copy of the leader's"
 		}
 	}

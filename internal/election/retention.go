@@ -41,7 +41,7 @@ func (l *Local) RetentionLimit(s *pgstate.Slot) int64 {
 }
 
 // Expendable reports whether the slot may be released to protect the volume: it belongs to a member, which can be
-// cloned again, or it is this standby's copy of a permanent slot that the leader has.
+// cloned again, or it is this standby's copy of an undeclared slot, or of a permanent slot that the leader has.
 func (v *View) Expendable(s *pgstate.Slot) bool {
 	if v.leftToPostgres(s) || v.ignored(s) {
 		return false
@@ -51,9 +51,9 @@ func (v *View) Expendable(s *pgstate.Slot) bool {
 	}
 	c := &v.Store.Cluster
 	follower := v.runningFollower() && c.Leader.Name != v.Self.Name
-	idleCopy := !s.Active && slices.Contains(v.Local.SlotsCreated, s.Name)
+	idleCopy := !s.Active && v.Local.OwnsSlot(s.Name)
 	onLeader := c.Status.position(s.Name) != 0 && c.Status.ModRevision > c.LeaderEpoch.ModRevision
-	return follower && idleCopy && onLeader
+	return follower && idleCopy && (onLeader || v.undeclaredCopy(s) && slices.Contains(v.Local.SlotsCopied, s.Name))
 }
 
 // slotsToRelease returns the expendable slots that exceed their limit. A slot is spared if one of the user's retains

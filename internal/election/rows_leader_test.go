@@ -231,6 +231,11 @@ func switchoverRows() []row {
 			with: func(v *View) { v.Store.Cluster.Failover.Leader = ""; offer(v, "b") },
 			want: []Action{HandOver{Candidate: "b", OfferRevision: 92}},
 		},
+		{
+			name: "the candidate has not reported its copy of a logical slot", view: keepingSlots(requestSwitchover("b")),
+			rule: "switchover.wait_slots",
+			with: func(v *View) { offer(v, "b"); v.Store.FailoverAt, v.Local.At = v.Now, v.Now },
+		},
 		{name: "the candidate has not offered yet", view: requestSwitchover("b"), rule: "switchover.wait_offer"},
 		{
 			name: "an offer for an older key does not count (hazard 16)", view: requestSwitchover("b"),

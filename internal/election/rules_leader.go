@@ -409,6 +409,17 @@ var switchoverRules = []rule{
 		},
 	},
 	{
+		id: "switchover.wait_slots",
+		doc: "The candidate's copies differ from the leader's logical replication slots. The leader continues " +
+			"normally for up to two `loop_wait` periods, and then refuses the switchover.",
+		when: func(v *View) bool { return v.switchoverRequested() && awaitsCopies(v) },
+		then: func(v *View) Plan {
+			return waits("waiting for the candidate's copies of the logical replication slots",
+				"the candidate's report").wake(time.Second)
+		},
+		steady: true,
+	},
+	{
 		id:   "switchover.refused",
 		doc:  "The leader refuses a switchover that is not possible, reports the reason and changes nothing.",
 		when: func(v *View) bool { return v.switchoverRequested() && switchoverRefusal(v) != "" },

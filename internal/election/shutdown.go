@@ -25,7 +25,7 @@ func Leaving(v *View) bool {
 		return false
 	}
 	_, restart := v.command(CommandRestart)
-	restarting := restart || v.Job.Kind == JobRestart
+	restarting := restart || v.Job.Kind == JobRestart || v.Policy.Slots.KeepAll && slotsDue(v)
 	return v.Stopping || restarting || v.restoreRequested()
 }
 

@@ -9,11 +9,12 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// leftToPostgres reports whether PostgreSQL manages the slot. A failover slot is pgha's only if it exists for the
-// configuration and PostgreSQL does not synchronize slots.
+// leftToPostgres reports whether PostgreSQL manages the slot. A failover slot is pgha's only if pgha created or copied
+// it, and either PostgreSQL does not synchronize slots or the slot has yet to be handed to that synchronization.
 func (v *View) leftToPostgres(s *pgstate.Slot) bool {
-	own := !v.Policy.Slots.Synced && slices.Contains(v.Local.SlotsCreated, s.Name)
-	return s.Temporary || s.Synced || s.Failover && !own
+	own := (!v.Policy.Slots.Synced || v.Policy.Slots.KeepAll) && v.Local.OwnsSlot(s.Name)
+	synced := s.Synced && !(own && v.LeaderLease.Held()) // a slot keeps that mark after a promotion
+	return s.Temporary || synced || s.Failover && !own
 }
 
 // SlotPattern is an entry of ignore_slots (row H-118). All non-empty fields must match.
@@ -38,6 +39,8 @@ type SlotPolicy struct {
 	Permanent []pgstate.WantedSlot
 	// Ignore lists the slots that pgha does not touch.
 	Ignore []SlotPattern
+	// KeepAll is true if standbys copy every lasting logical slot of the leader (pgha.keep_slots).
+	KeepAll bool
 	// Logical is true if the server allows logical slots.
 	Logical bool
 	// Synced is true if PostgreSQL synchronizes the leader's failover slots to standbys (sync_replication_slots).
@@ -181,6 +184,9 @@ func (v *View) mustRecreate(s *pgstate.Slot, w *pgstate.WantedSlot) bool {
 // On a standby, member slots also retain the WAL that the leader has not archived, because its successor must archive
 // it. All of them do, so that one still does after the leader has changed.
 func (v *View) advanceTarget(w *pgstate.WantedSlot) pgstate.LSN {
+	if w.Logical() {
+		return v.copyTarget(w.Reached)
+	}
 	target := cmp.Or(v.unarchivedFor(w, w.Reached), w.Reached)
 	if w.Name == pgstate.SlotName(v.Store.Cluster.Leader.Name) {
 		return min(target, v.Local.Redo)
@@ -200,10 +206,10 @@ func (v *View) unarchivedFor(w *pgstate.WantedSlot, position pgstate.LSN) pgstat
 
 // superseded reports whether a logical slot left from this server's time as leader prevents PostgreSQL from
 // synchronizing the leader's slot of the same name (row H-112). The leader must have published the slot in its current
-// epoch; otherwise the local slot may be the only one.
+// epoch; otherwise the local slot may be the only one. If all slots are kept, a restart converts the slot instead.
 func (v *View) superseded(s *pgstate.Slot) bool {
 	st, since := &v.Store.Cluster.Status, v.Store.Cluster.LeaderEpoch.ModRevision
-	synchronizes := v.Policy.Slots.Synced && !v.LeaderLease.Held()
+	synchronizes := v.Policy.Slots.Synced && !v.Policy.Slots.KeepAll && !v.LeaderLease.Held()
 	idle := !s.Active && !s.Temporary
 	leftover := s.Failover && !s.Synced && idle
 	onLeader := st.position(s.Name) != 0 && since != 0 && st.ModRevision > since
@@ -211,8 +217,8 @@ func (v *View) superseded(s *pgstate.Slot) bool {
 }
 
 // SlotChanges returns the changes that the local server's slots need. Unlike Patroni, pgha does not drop unmanaged
-// slots (row H-111): it drops only member slots and slots that were created for the configuration. Logical slots are
-// created by a separate rule.
+// slots (row H-111): it drops only member slots, slots that were created for the configuration, and a standby's
+// copies. Logical slots are created by a separate rule.
 func (v *View) SlotChanges() (c pgstate.SlotChanges) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
@@ -220,6 +226,8 @@ func (v *View) SlotChanges() (c pgstate.SlotChanges) {
 		switch {
 		case v.superseded(s) && !v.ignored(s) && !v.Policy.Pause:
 			c.Drop = append(c.Drop, s.Name)
+		case v.undeclaredCopy(s):
+			v.reconcileCopy(&c, s)
 		case s.Active || v.leftToPostgres(s) || v.ignored(s) || wanted && v.conflicts(s, &w):
 		case wanted && w.Logical() && w.Fits(s) && s.Lost():
 			v.dropLostCopy(&c, &w)
@@ -287,9 +295,7 @@ func (v *View) hasSlot(name string) bool {
 	return slices.ContainsFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == name })
 }
 
-func (v *View) ignored(s *pgstate.Slot) bool {
-	return slices.ContainsFunc(v.Policy.Slots.Ignore, func(p SlotPattern) bool { return p.Matches(s) })
-}
+func (v *View) ignored(s *pgstate.Slot) bool { return v.Policy.Slots.Ignores(s) }
 
 // conflicts reports whether an unmanaged slot of another kind has the name of a configured slot.
 func (v *View) conflicts(s *pgstate.Slot, w *pgstate.WantedSlot) bool {
@@ -298,13 +304,15 @@ func (v *View) conflicts(s *pgstate.Slot, w *pgstate.WantedSlot) bool {
 
 // SlotsToAdopt returns the configured slots that another program, such as Patroni, created on this server. They are
 // managed from now on; otherwise they would retain WAL indefinitely after their removal from the configuration.
-// Slots that PostgreSQL synchronizes are excluded, because it maintains them without the configuration.
+// Slots that PostgreSQL synchronizes at the user's request are excluded, because it maintains them without the
+// configuration.
 func (v *View) SlotsToAdopt() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
 		configured := wanted && w.Permanent && w.Fits(s)
-		unmanaged := s.Temporary || s.Synced || s.Failover && v.Policy.Slots.Synced || v.ignored(s)
+		synced := (s.Synced || s.Failover && v.Policy.Slots.Synced) && !v.Policy.Slots.KeepAll
+		unmanaged := s.Temporary || synced || v.ignored(s)
 		if configured && !unmanaged && !slices.Contains(v.Local.SlotsCreated, s.Name) {
 			names = append(names, s.Name)
 		}
@@ -365,40 +373,4 @@ func (v *View) UnprotectedSlots() (names []string) {
 		}
 	}
 	return names
-}
-
-// DegradedSlotNotReady is the code in Member.Degraded of a standby without a valid copy of a permanent logical slot.
-const DegradedSlotNotReady = "logical_slot_not_ready"
-
-// LacksSlot reports whether the member's promotion would break the consumer of a permanent logical slot.
-func (m *Member) LacksSlot() bool { return strings.Contains(m.Degraded, DegradedSlotNotReady) }
-
-// slotRefusal returns the reason why a switchover to the named member is refused for the sake of a logical slot, or "".
-// It refuses only if another standby could take over, because a failing leader also hands over with a switchover.
-func slotRefusal(v *View, name string) string {
-	c := &v.Store.Cluster
-	if m := c.member(name); m == nil || !m.LacksSlot() || !c.Failover.IsSwitchover() {
-		return ""
-	}
-	if best := c.member(successor(v)); best == nil || best.LacksSlot() {
-		return ""
-	}
-	return name + " has no valid copy of a logical replication slot"
-}
-
-// slotTurn is the delay between the restarts of successive standbys for a logical slot.
-const slotTurn = 10 * time.Second
-
-// slotsDue reports whether it is this standby's turn to restart for a logical slot.
-func slotsDue(v *View) bool {
-	turn := Instant(0)
-	for i := range v.Store.Cluster.Members {
-		if m := &v.Store.Cluster.Members[i]; m.Name < v.Self.Name && m.Name != v.Store.Cluster.Leader.Name &&
-			!m.Tags.NoFailover && !m.Tags.NoStream {
-			turn += slotTurn
-		}
-	}
-	since := v.Local.SlotsMissingSince
-	ownTurn := since != 0 && v.Now-since >= turn
-	return ownTurn && !v.Policy.Pause && v.retryIn(JobRestart) == 0
 }

@@ -314,6 +314,10 @@ type Local struct {
 	// SlotsCreated names the local slots that exist because the configuration requested them, regardless of which
 	// program created them (see SlotsToAdopt).
 	SlotsCreated []string
+	// SlotsCopied names the undeclared logical slots that are copies of the leader's while this server is a standby.
+	SlotsCopied []string
+	// LogicalSlots describes the lasting logical slots of the leader's primary.
+	LogicalSlots []pgstate.LogicalSlot
 	// SlotsMissed names the slots that the previous leader had and this one lacks.
 	SlotsMissed []string
 	// SlotsAdvancedAt is when slots were last advanced.
@@ -324,8 +328,7 @@ type Local struct {
 	WALSpace pgstate.WALSpace
 	// SlotsMoved is true if the leader's slots differ from their published state.
 	SlotsMoved bool
-	// SlotsMissingSince is when this standby was first observed to lack a logical slot that a restart would create. It
-	// is zero if none is missing.
+	// SlotsMissingSince is when this standby became due to restart for a logical slot, or zero.
 	SlotsMissingSince Instant
 	// RestoringSince is the time of the first of the consecutive observations that found restore_command running and
 	// replay at the same position. It is zero if the last observation found no restore_command.
@@ -476,7 +479,8 @@ func (l *Local) sameServer(b *Local) bool {
 func (l *Local) sameReplication(b *Local) bool {
 	receiver := l.Streaming == b.Streaming && l.Restarted == b.Restarted && l.Freeze == b.Freeze
 	senders := len(l.Walsenders) == len(b.Walsenders) && l.streams() == b.streams()
-	slots := slices.EqualFunc(l.Slots, b.Slots, func(x, y pgstate.Slot) bool { return x.Name == y.Name })
+	slots := slices.EqualFunc(l.Slots, b.Slots, func(x, y pgstate.Slot) bool { return x.Name == y.Name }) &&
+		slices.Equal(l.LogicalSlots, b.LogicalSlots) && l.SlotsMissingSince == b.SlotsMissingSince
 	return receiver && senders && slots && slices.Equal(l.AmbiguousNames, b.AmbiguousNames)
 }
 

@@ -23,7 +23,8 @@ const (
 	freezeTimeout = 3 * time.Second
 	// checkpointTimeout is how long a new leader's first checkpoint may take before it is requested again.
 	checkpointTimeout = 10 * scaled.Minute
-	// logicalSlotTimeout bounds one attempt to create logical slots, which waits for all running transactions.
+	// logicalSlotTimeout bounds one attempt to create logical slots, which waits for all running transactions, or to
+	// advance them.
 	logicalSlotTimeout = time.Minute
 	// releaseSlotsTimeout bounds the release of retained WAL, which includes a checkpoint.
 	releaseSlotsTimeout = 10 * scaled.Minute
@@ -174,9 +175,7 @@ func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
 		if len(act.Advance) > 0 {
 			ex.slotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait)
 		}
-		ex.steps.once(&s.slots, StoreTimeout, func(ctx context.Context) error {
-			return ex.setSlots(ctx, act.SlotChanges)
-		})
+		ex.changeSlots(act.SlotChanges)
 	case election.ReleaseSlots: // on the step of SetSlots, which would otherwise create the slots during the checkpoint
 		ex.steps.once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
 			ex.facts.noteReleased(act.Slots, v.Now)
@@ -198,6 +197,28 @@ func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
 		return false
 	}
 	return true
+}
+
+// changeSlots advances logical slots in a step of their own, because that reads all WAL on the way.
+func (ex *executor) changeSlots(c pgstate.SlotChanges) {
+	var logical pgstate.SlotChanges
+	all := c.Advance
+	c.Advance = nil
+	for _, w := range all {
+		if w.Logical() {
+			logical.Advance = append(logical.Advance, w)
+		} else {
+			c.Advance = append(c.Advance, w)
+		}
+	}
+	if !c.Empty() {
+		ex.steps.once(&ex.steps.slots, StoreTimeout, func(ctx context.Context) error { return ex.setSlots(ctx, c) })
+	}
+	if !logical.Empty() {
+		ex.steps.once(&ex.steps.logicalSlots, logicalSlotTimeout, func(ctx context.Context) error {
+			return ex.setSlots(ctx, logical)
+		})
+	}
 }
 
 func (ex *executor) setSlots(ctx context.Context, c pgstate.SlotChanges) error {

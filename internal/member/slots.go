@@ -26,22 +26,20 @@ type SlotMemory struct {
 	// Missed lists the slots, except member slots, that the last leader published.
 	Missed SlotNames
 	status int64 // revision of the status key that they were read from
-	// tried lists the logical slots that the last start should have copied but did not.
-	tried []string
+	// tried lists the logical slots that the last start should have copied but did not. unfit names the copies that
+	// the next start replaces, and awaitedSince is since when a slot has been left to PostgreSQL or to its consumer.
+	tried        []pgstate.WantedSlot
+	unfit        []string
+	awaitedSince election.Instant
 	// Released lists the logical slots whose copies were released. They are not copied again while their consumers need
 	// WAL that this standby may have removed.
 	Released   []string
 	releasedAt election.Instant
-	// invalid is true while this standby has an invalidated copy of a permanent slot. recopyAt is the earliest time of
+	// invalid is true while this standby has an invalidated copy of a logical slot. recopyAt is the earliest time of
 	// the restart that replaces the last such copy.
 	invalid  bool
 	recopyAt election.Instant
 }
-
-// recopyDelay is the minimum time between the release of a logical slot and its next copy. The leader publishes only
-// the confirmed position, so a new copy can retain as much WAL as the released one, and each copy costs a restart. It
-// also separates the restarts for copies that PostgreSQL invalidates repeatedly.
-const recopyDelay = 10 * time.Minute
 
 // ObserveSlots completes an observation with the facts derived from its slots.
 func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
@@ -54,48 +52,52 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 		})
 	}
 	published := &f.Known.Cluster.Status
+	if f.Leadership.Held() && l.Response.Role == pgstate.RolePrimary {
+		l.LogicalSlots = f.describeSlots(l.Response.Slots, max(l.Response.WriteLSN, l.LSN))
+	}
 	positions, _ := f.SlotPositions(l.Response.Slots, published.Optime)
-	l.SlotsMoved = f.Leadership.Held() && !slices.Equal(positions, published.Slots)
+	l.SlotsMoved = f.Leadership.Held() &&
+		(!slices.Equal(positions, published.Slots) || !slices.Equal(l.LogicalSlots, published.LogicalSlots))
 	before, _ := f.SlotPositions(f.Local.Slots, published.Optime)
 	sameName := func(x, y election.SlotPosition) bool { return x.Name == y.Name }
-	if l.SlotsMoved && !slices.EqualFunc(positions, before, sameName) {
+	sameSlots := slices.EqualFunc(positions, before, sameName) && slices.Equal(l.LogicalSlots, f.Local.LogicalSlots)
+	if l.SlotsMoved && !sameSlots {
 		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
 	}
 	f.SlotMemory.Released = slices.DeleteFunc(f.SlotMemory.Released, func(name string) bool {
-		return !f.Permanent(name) || f.Leadership.Held() ||
+		return !f.Protects(name) || f.Leadership.Held() ||
 			now-f.SlotMemory.releasedAt >= recopyDelay && slices.ContainsFunc(published.Slots,
 				func(p election.SlotPosition) bool { return p.Name == name && p.LSN >= l.Response.RedoLSN })
 	})
 	if l.Response.Role == pgstate.RoleStandby {
 		f.noteInvalidated(l.Response.Slots, now)
-		l.SlotsMissingSince = f.lacksSlots(l.Response.Slots, now)
+		l.SlotsMissingSince = f.lacksSlots(l, now)
 	}
 }
 
-// noteInvalidated schedules the replacement of a copy that has just been invalidated.
-func (f *Facts) noteInvalidated(slots []pgstate.Slot, now election.Instant) {
-	m := &f.SlotMemory
-	invalid := slices.ContainsFunc(slots, func(s pgstate.Slot) bool {
-		return !s.Physical && s.Lost() && f.Permanent(s.Name)
-	})
-	switch {
-	case !invalid || m.invalid || now < m.recopyAt:
-	case m.recopyAt == 0:
-		m.recopyAt = now
-	default:
-		m.recopyAt = max(now, m.recopyAt+recopyDelay)
+// describeSlots returns the descriptions of a primary's lasting logical slots. end is the end of its WAL. A slot counts
+// as new if its properties have changed or it has moved back since the last observation, because it may have been
+// dropped and created again in between.
+func (f *Facts) describeSlots(slots []pgstate.Slot, end pgstate.LSN) (all []pgstate.LogicalSlot) {
+	known, before := f.Known.Cluster.Status.LogicalSlots, []pgstate.Slot(nil)
+	if f.Local.SlotsKnown && len(f.Local.LogicalSlots) > 0 {
+		known, before = f.Local.LogicalSlots, f.Local.Slots
 	}
-	m.invalid = invalid
-}
-
-// noteReleased records the logical slots among those that are about to be released.
-func (f *Facts) noteReleased(slots []pgstate.Slot, now election.Instant) {
-	for _, s := range slots {
-		if !s.Physical && !slices.Contains(f.SlotMemory.Released, s.Name) {
-			f.SlotMemory.Released = append(f.SlotMemory.Released, s.Name)
-			f.SlotMemory.releasedAt = now
+	for i := range slots {
+		s := &slots[i]
+		if !f.Policy.UseSlots || !s.Lasting() || f.Policy.Slots.Ignores(s) {
+			continue
 		}
+		movedBack := slices.ContainsFunc(before, func(b pgstate.Slot) bool {
+			return b.Name == s.Name && b.ConfirmedLSN > s.ConfirmedLSN
+		})
+		d := s.Describe(end)
+		if k := slices.IndexFunc(known, func(k pgstate.LogicalSlot) bool { return k.Describes(s) }); k >= 0 && !movedBack {
+			d = known[k]
+		}
+		all = append(all, d)
 	}
+	return all
 }
 
 // HasSlot reports whether the server had the slot at the last observation.
@@ -106,9 +108,7 @@ func hasSlot(slots []pgstate.Slot, name string) bool {
 }
 
 // Permanent reports whether the slot is configured as a permanent slot.
-func (f *Facts) Permanent(name string) bool {
-	return slices.ContainsFunc(f.Policy.Slots.Permanent, func(w pgstate.WantedSlot) bool { return w.Name == name })
-}
+func (f *Facts) Permanent(name string) bool { return f.Policy.Slots.Declares(name) }
 
 // UnmanagedSlots returns the local slots that belong to no member, such as those of subscribers and backup tools.
 func (f *Facts) UnmanagedSlots() (out []pgstate.Slot) {
@@ -124,16 +124,19 @@ func (f *Facts) UnmanagedSlots() (out []pgstate.Slot) {
 // or report as missing.
 func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 	status.Slots, status.RetainSlots = f.SlotPositions(f.Local.Slots, status.Optime)
-	status.UnmanagedSlots = f.MissingSlots(now)
+	if !f.Local.SlotsKnown { // standbys would drop their copies of the slots that are not listed
+		return
+	}
+	status.UnmanagedSlots, status.LogicalSlots = f.MissingSlots(now), f.Local.LogicalSlots
 	for _, s := range f.UnmanagedSlots() {
-		if !slices.ContainsFunc(f.Policy.Slots.Ignore, func(p election.SlotPattern) bool { return p.Matches(&s) }) {
+		if !f.Policy.Slots.Ignores(&s) {
 			status.UnmanagedSlots = append(status.UnmanagedSlots, s.Name)
 		}
 	}
 	slices.Sort(status.UnmanagedSlots)
 }
 
-// SlotPositions returns the positions of the leader itself and of its member slots, permanent slots and failover slots.
+// SlotPositions returns the positions of the leader itself and of its member slots and the slots that standbys copy.
 // names lists the member slots among them (rows D-64 and D-65). Standbys retain the WAL that these consumers would need
 // after a failover. An invalidated logical slot is omitted, because it can be neither read nor copied.
 func (f *Facts) SlotPositions(
@@ -155,7 +158,8 @@ func (f *Facts) SlotPositions(
 		m, _ := f.Known.SlotUser(s.Name)
 		member := m != nil && s.Physical
 		usable := s.Position() != 0 && (s.Physical || !s.Lost())
-		if usable && s.Name != self && (member || s.Failover || f.Permanent(s.Name)) {
+		kept := f.Policy.Slots.KeepAll && s.Lasting() && !f.Policy.Slots.Ignores(s)
+		if usable && s.Name != self && (member || kept || s.Failover || f.Permanent(s.Name)) {
 			add(s.Name, s.Position(), member)
 		}
 	}
@@ -195,83 +199,4 @@ func (f *Facts) MissingSlots(now election.Instant) []string {
 		physical := i >= 0 && !wanted[i].Logical()
 		return f.HasSlot(name) || expired || physical
 	})
-}
-
-// LogicalSlots returns the permanent logical slots that a member with these tags needs in order to become the leader
-// (row H-114).
-func (f *Facts) LogicalSlots(t election.Tags) (want []pgstate.WantedSlot) {
-	enabled := f.Policy.UseSlots && f.Policy.Slots.Logical
-	if t.NoFailover || f.belowArchive(t) || !enabled {
-		return nil
-	}
-	for _, w := range f.Policy.Slots.Permanent {
-		if w.Logical() {
-			want = append(want, w)
-		}
-	}
-	return want
-}
-
-// belowArchive reports whether a member, or one of its upstreams, never streams. The primary then receives no feedback
-// about the needs of a logical slot on that member.
-func (f *Facts) belowArchive(t election.Tags) bool {
-	for range len(f.Known.Cluster.Members) + 1 { // bounded, because replicatefrom may form a cycle
-		if t.NoStream {
-			return true
-		}
-		m, _ := f.Known.Cluster.Member(t.ReplicateFrom)
-		t = m.Tags
-	}
-	return false
-}
-
-// SlotsToCopy returns the logical slots that this member needs and the leader has.
-func (f *Facts) SlotsToCopy() []pgstate.WantedSlot {
-	return slices.DeleteFunc(
-		f.LogicalSlots(f.Self.Tags),
-		func(w pgstate.WantedSlot) bool {
-			return !f.Known.Cluster.Status.HasSlot(w.Name) || slices.Contains(f.SlotMemory.Released, w.Name)
-		},
-	)
-}
-
-// TrySlots is SlotsToCopy for a standby that is about to start. A slot that this start fails to copy does not cause
-// another restart, unless there was no promoted leader to copy it from.
-func (f *Facts) TrySlots() []pgstate.WantedSlot {
-	want := f.SlotsToCopy()
-	f.SlotMemory.tried = nil
-	if !f.leaderPromoted() {
-		return want
-	}
-	for _, w := range want {
-		f.SlotMemory.tried = append(f.SlotMemory.tried, w.Name)
-	}
-	return want
-}
-
-// leaderPromoted reports whether the leader runs in its final role. A promotion ends the sessions that copy slots.
-func (f *Facts) leaderPromoted() bool {
-	m, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name)
-	return m.State == election.StateRunning && (m.Role == "primary" || m.Role == "standby_leader")
-}
-
-// lacksSlots returns since when this standby has lacked a logical slot that a restart could copy, or zero.
-func (f *Facts) lacksSlots(slots []pgstate.Slot, now election.Instant) election.Instant {
-	var missing []string
-	for _, w := range f.SlotsToCopy() {
-		if !hasSlot(slots, w.Name) {
-			missing = append(missing, w.Name)
-		}
-	}
-	f.SlotMemory.tried = slices.DeleteFunc(f.SlotMemory.tried, func(name string) bool {
-		return !slices.Contains(missing, name)
-	})
-	switch {
-	case len(missing) == len(f.SlotMemory.tried), !f.leaderPromoted(), now < f.SlotMemory.recopyAt:
-		return 0
-	case f.Local.SlotsMissingSince != 0:
-		return f.Local.SlotsMissingSince
-	default:
-		return now
-	}
 }

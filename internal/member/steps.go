@@ -112,7 +112,7 @@ func newStepRunner(sh *shared) *stepRunner {
 		follow:          Step{Name: "follow"},
 		apply:           Step{Name: "apply configuration"},
 		slots:           Step{Name: "update replication slots"},
-		logicalSlots:    Step{Name: "create logical slots"},
+		logicalSlots:    Step{Name: "update logical slots"},
 		checkpoint:      Step{Name: "checkpoint"},
 		reload:          Step{Name: "retry the configuration reload"},
 		policy:          Step{Name: "set the fencer policy"},

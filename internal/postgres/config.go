@@ -57,6 +57,8 @@ type ConfigSpec struct {
 	SyncNames *string
 	// StandbySlots overrides synchronized_standby_slots in the versions that have it. If nil, the user's value applies.
 	StandbySlots *string
+	// SyncSlots turns sync_replication_slots on in the versions that have it.
+	SyncSlots bool
 	// KeepSync keeps the synchronous_standby_names in the generated file, so that only SetSync changes it.
 	KeepSync bool
 	// CustomConf is included instead of <base>.base.conf (row C-090).
@@ -350,6 +352,8 @@ func (w *configWriter) onlyReplication() bool {
 			return true
 		case StandbySlotsSetting:
 			return !set || w.spec.StandbySlots != nil && w.major >= failoverSlotsSince
+		case SyncSlotsSetting:
+			return !set || w.spec.SyncSlots && w.major >= failoverSlotsSince
 		case "recovery_min_apply_delay":
 			return !set || value == "0"
 		case "wal_receiver_timeout", "wal_retrieve_retry_interval": // pgha's defaults, which are not in settings

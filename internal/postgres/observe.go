@@ -478,6 +478,7 @@ SELECT json_build_object(
    'temporary', s.temporary, 'active', s.active, 'active_pid', s.active_pid,
    'restart', s.restart_lsn - '0/0', 'wal_status', s.wal_status, 'confirmed', s.confirmed_flush_lsn - '0/0', 'database', s.database, 'plugin', s.plugin,
    'xmin', s.xmin IS NOT NULL OR s.slot_type = 'physical' AND s.catalog_xmin IS NOT NULL,
+   'database_id', s.datoid::bigint, 'two_phase', s.two_phase,
    'failover', @failover, 'synced', @synced, 'invalidation', @invalidation) ORDER BY s.slot_name)
    FROM pg_replication_slots s),
  'pending', CASE WHEN pg_conf_load_time() IS DISTINCT FROM $1::timestamptz THEN

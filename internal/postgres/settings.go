@@ -136,6 +136,9 @@ func (w *configWriter) applyEnforced() {
 	if w.spec.StandbySlots != nil && w.major >= failoverSlotsSince {
 		w.settings[StandbySlotsSetting] = *w.spec.StandbySlots
 	}
+	if w.spec.SyncSlots && w.major >= failoverSlotsSince {
+		w.settings[SyncSlotsSetting] = "on"
+	}
 	for _, f := range []struct{ guc, name string }{{"hba_file", "pg_hba.conf"}, {"ident_file", "pg_ident.conf"}} {
 		path := cmp.Or(w.userFile(f.guc), w.inConfig(f.name))
 		delete(w.settings, f.guc)

@@ -3,11 +3,9 @@ package postgres
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -22,7 +20,9 @@ import (
 )
 
 const (
-	restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
+	// advanceStep is the most bytes of WAL by which one statement advances a logical slot, so that a timeout does not
+	// undo all progress.
+	advanceStep = 1 << 30
 	// maxOlderWAL limits the bytes of WAL that are copied with a slot, because the standby is stopped meanwhile.
 	// For a new clone, which no commit or client depends on yet, only the disk space does.
 	maxOlderWAL = 256 << 20
@@ -30,10 +30,15 @@ const (
 	copySlotsTimeout = 10 * time.Second
 	// failoverSlotsSince is the first major version with failover slots and StandbySlotsSetting.
 	failoverSlotsSince = 17
+	// decodesOnDemandSince is the first major version that allows logical slots with wal_level = replica.
+	decodesOnDemandSince = 19
 )
 
 // StandbySlotsSetting is the parameter that lists the physical slots for which the consumers of failover slots wait.
 const StandbySlotsSetting = "synchronized_standby_slots"
+
+// SyncSlotsSetting is the parameter that makes a standby synchronize the primary's failover slots.
+const SyncSlotsSetting = "sync_replication_slots"
 
 // HasFailoverSlots reports whether the server's version has failover slots and StandbySlotsSetting.
 func (o *Observation) HasFailoverSlots() bool { return o.Version >= failoverSlotsSince*10000 }
@@ -120,33 +125,72 @@ func (s *Slots) createSlot(ctx context.Context, conn *pgx.Conn, w pgstate.Wanted
 // advanceSlot releases the WAL that the slot's consumer has already read from another member.
 func (s *Slots) advanceSlot(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) error {
 	return s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::text::pg_lsn)", w.Name, w.Reached.String())
-		return err
+		for { // it returns no row if the slot is gone, has arrived, or is being advanced by an earlier statement
+			var more bool
+			err := conn.QueryRow(ctx, `SELECT (pg_replication_slot_advance(slot_name,
+				least(t.lsn, confirmed_flush_lsn + $3::bigint))).end_lsn = confirmed_flush_lsn + $3::bigint IS TRUE
+				FROM pg_replication_slots, (SELECT $2::text::pg_lsn) t (lsn)
+				WHERE slot_name::text = $1 AND NOT active AND coalesce(confirmed_flush_lsn < t.lsn, true)`,
+				w.Name, w.Reached.String(), advanceStep).Scan(&more)
+			if errors.Is(err, pgx.ErrNoRows) {
+				return nil
+			}
+			if err != nil || !more {
+				return err
+			}
+		}
 	})
 }
 
 // CopySlots copies logical slots from the primary into the data directory of a stopped server, since PostgreSQL reads
-// slots only at startup. Existing slots are left unchanged, and those that PostgreSQL synchronizes are skipped. record
-// is called with the names of the missing slots before any is written.
+// slots only at startup. An existing slot is only handed to PostgreSQL's synchronization or taken from it, unless it is
+// to be replaced. record is called with the missing slots before any is written.
 func (s *Slots) CopySlots(
-	ctx context.Context, src Source, want []pgstate.WantedSlot, record func([]string) error,
+	ctx context.Context, src Source, c pgstate.SlotCopies, record func([]pgstate.WantedSlot) error,
 ) (copied []string, err error) {
-	dir := s.Data.Path("pg_replslot")
-	var names []string
-	want = slices.DeleteFunc(slices.Clone(want), func(w pgstate.WantedSlot) bool {
-		_, err := os.Lstat(filepath.Join(dir, w.Name))
-		if err != nil {
-			names = append(names, w.Name)
-		}
-		return err == nil
-	})
-	if len(want) == 0 {
+	major := s.major()
+	switch {
+	case major <= newestVerifiedMajor:
+	case len(c.Want) == 0:
 		return nil, nil
-	}
-	if major := s.major(); major > newestVerifiedMajor { // a misread state file would silently lose changes
+	default: // a misread state file would silently lose changes
 		return nil, fmt.Errorf("pgha does not know the slot files of PostgreSQL %d: "+
 			"use failover slots with sync_replication_slots, or upgrade pgha", major)
 	}
+	if !c.Logical && major < decodesOnDemandSince { // the server would refuse to start
+		return nil, s.removeSlotFiles(c.Owned)
+	}
+	failed := []error{s.removeSlotFiles(c.Obsolete)}
+	existing, _ := os.ReadDir(s.Data.Path("pg_replslot")) // without it, no slot can be written
+	free := c.Limit - len(existing)
+	var want []pgstate.WantedSlot
+	for _, w := range c.Want {
+		_, absent := os.Lstat(s.Data.Path("pg_replslot", w.Name))
+		f := s.readSlotFile(w.Name)
+		if f != nil && f.lasting() && f.setSynced(major, w.Synced) {
+			failed = append(failed, s.writeSlotFile(w.Name, f))
+		}
+		switch {
+		case absent != nil && free <= 0:
+			failed = append(failed, fmt.Errorf("could not copy logical slot %s: max_replication_slots (%d) is too low",
+				w.Name, c.Limit))
+		case absent != nil:
+			free--
+			want = append(want, w)
+		case w.Replace, f != nil && !f.persistent():
+			want = append(want, w)
+		}
+	}
+	if len(want) > 0 {
+		copied, err = s.fetchSlots(ctx, src, want, record)
+	}
+	return copied, errors.Join(append(failed, err)...)
+}
+
+// fetchSlots copies the given slots with the snapshots and the WAL that they need.
+func (s *Slots) fetchSlots(
+	ctx context.Context, src Source, want []pgstate.WantedSlot, record func([]pgstate.WantedSlot) error,
+) (copied []string, err error) {
 	var files atomic.Int64
 	ctx, cancel := wait.WithStallTimeout(ctx, copySlotsTimeout, files.Load)
 	defer cancel()
@@ -155,7 +199,7 @@ func (s *Slots) CopySlots(
 		return nil, err
 	}
 	defer closeConn(conn)
-	if err := record(names); err != nil {
+	if err := record(want); err != nil {
 		return nil, err
 	}
 	// The slots that need the most WAL come last, so that their timeout does not affect the others.
@@ -166,9 +210,6 @@ func (s *Slots) CopySlots(
 	restart := map[string]pgstate.LSN{}
 	for _, slot := range remote {
 		restart[slot.Name] = slot.RestartLSN
-		want = slices.DeleteFunc(want, func(w pgstate.WantedSlot) bool {
-			return w.Name == slot.Name && w.Synced && slot.Failover // a copy would stop the synchronization
-		})
 	}
 	slices.SortStableFunc(want, func(a, b pgstate.WantedSlot) int {
 		return cmp.Compare(restart[b.Name], restart[a.Name])
@@ -176,25 +217,17 @@ func (s *Slots) CopySlots(
 	var failed []error // one failing slot does not block the rest
 	for _, w := range want {
 		name := w.Name
-		state, err := s.copySnapshot(ctx, conn, func() ([]byte, error) { return slotState(ctx, conn, w) })
+		state, err := s.copySnapshot(ctx, conn, func() (slotFile, error) { return slotState(ctx, conn, w) })
 		if err == nil {
-			err = s.copyOlderWAL(ctx, conn, binary.NativeEndian.Uint64(state[restartAt:]), &files)
+			err = s.copyOlderWAL(ctx, conn, state.restart(), &files)
 		}
 		files.Add(1)
 		if err != nil {
 			failed = append(failed, fmt.Errorf("could not copy logical slot %s: %w", name, err))
 			continue
 		}
-		// PostgreSQL does not start with an incomplete slot, but removes directories ending in .tmp.
-		half := filepath.Join(dir, name+".tmp")
-		err = fsutil.Sequence(
-			func() error { return os.RemoveAll(half) },
-			func() error { return s.Data.EnsureDir(half) },
-			func() error { return s.Data.WriteFile(filepath.Join(half, "state"), state, s.Data.FileMode()) },
-			func() error { return os.Rename(half, filepath.Join(dir, name)) },
-			func() error { return fsutil.Sync(dir) },
-		)
-		if err != nil {
+		state.setSynced(s.major(), w.Synced)
+		if err := s.writeSlotFile(name, state); err != nil {
 			return copied, fmt.Errorf("could not copy logical slot %s: %w", name, err)
 		}
 		copied = append(copied, name)
@@ -203,10 +236,11 @@ func (s *Slots) CopySlots(
 }
 
 // slotState reads the state file of a logical slot from a server.
-func slotState(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) (state []byte, err error) {
-	err = conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
+func slotState(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) (slotFile, error) {
+	var state []byte
+	err := conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
 		WHERE s.slot_type = 'logical' AND NOT s.temporary AND s.wal_status <> 'lost' AND s.slot_name::text = $1
-		AND s.database::text = $2 AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).
+		AND s.confirmed_flush_lsn IS NOT NULL AND $2::text IN ('', s.database::text) AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).
 		Scan(&state)
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = errors.New("the slot does not exist on the leader or has lost its WAL")
@@ -220,16 +254,18 @@ func slotState(ctx context.Context, conn *pgx.Conn, w pgstate.WantedSlot) (state
 //
 // A slot that has never advanced has no snapshot and needs none. A checkpoint can also remove the snapshot of a slot
 // that has just advanced, so the state is read again to distinguish the two cases.
-func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
+func (s *Slots) copySnapshot(
+	ctx context.Context, conn *pgx.Conn, readState func() (slotFile, error),
+) (slotFile, error) {
 	for missing := ""; ; {
 		state, err := readState()
 		if err != nil {
 			return nil, err
 		}
-		if len(state) < restartAt+8 {
-			return nil, errors.New("the slot's state file is too short")
+		if !state.valid() || !state.lasting() {
+			return nil, errors.New("the slot's state file is incomplete")
 		}
-		at := binary.NativeEndian.Uint64(state[restartAt:])
+		at := state.restart()
 		path := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", at>>32, uint32(at))
 		if path == missing {
 			return state, nil
@@ -318,7 +354,7 @@ func readSlots(ctx context.Context, conn *pgx.Conn) ([]Slot, error) {
 		COALESCE((to_jsonb(s)->>'failover')::boolean, false), COALESCE((to_jsonb(s)->>'synced')::boolean, false),
 		COALESCE((s.confirmed_flush_lsn - '0/0')::bigint, 0), COALESCE(s.database::text, ''), COALESCE(s.plugin::text, ''),
 		s.xmin IS NOT NULL OR s.slot_type = 'physical' AND s.catalog_xmin IS NOT NULL,
-		COALESCE(to_jsonb(s)->>'invalidation_reason', '')
+		COALESCE(to_jsonb(s)->>'invalidation_reason', ''), COALESCE(s.datoid, 0), s.two_phase
 		FROM pg_catalog.pg_replication_slots s ORDER BY 1`)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -55,7 +56,7 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	b.must(err)
 	defer closeConn(conn)
 	moveOn := sync.OnceFunc(work)
-	_, err = b.Slots.copySnapshot(t.Context(), conn, func() ([]byte, error) {
+	_, err = b.Slots.copySnapshot(t.Context(), conn, func() (slotFile, error) {
 		defer moveOn()
 		return slotState(t.Context(), conn, feed)
 	})
@@ -64,7 +65,7 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	b.must(err)
 	b.must(os.Remove(b.Data.Path("pg_logical", "snapshots", strings.Replace(at.String(), "/", "-", 1)+".snap")))
 
-	_, err = b.Slots.CopySlots(t.Context(), src, []pgstate.WantedSlot{feed}, func([]string) error { return nil })
+	_, err = b.copySlots(src, feed)
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()
@@ -102,7 +103,7 @@ func TestCopySlots_ConsumerBehindBaseBackup(t *testing.T) {
 	b, src := newNode(t, "b"), a.source()
 	b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
 	feed := pgstate.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
-	_, err := b.Slots.CopySlots(t.Context(), src, []pgstate.WantedSlot{feed}, func([]string) error { return nil })
+	_, err := b.copySlots(src, feed)
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()
@@ -111,5 +112,43 @@ func TestCopySlots_ConsumerBehindBaseBackup(t *testing.T) {
 	got := b.sql("SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('feed', NULL, NULL)")
 	if !strings.Contains(got, "first") || !strings.Contains(got, "second") {
 		t.Errorf("the reader got %q", got)
+	}
+}
+
+func (n *node) copySlots(src Source, want ...pgstate.WantedSlot) ([]string, error) {
+	return n.Slots.CopySlots(context.Background(), src, pgstate.SlotCopies{Want: want, Logical: true, Limit: 10},
+		func([]pgstate.WantedSlot) error { return nil })
+}
+
+// A server does not start with a logical slot that its settings do not allow.
+func TestCopySlots_KeepsServerStartable(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	a.pm.Stop()
+	parameters := a.parameters()
+	parameters["wal_level"] = "logical"
+	a.configure(ConfigSpec{Parameters: parameters})
+	a.launch()
+	b, src := newNode(t, "b"), a.source()
+	b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
+	c := pgstate.SlotCopies{Logical: true, Limit: 1, Owned: []string{"one", "two"}}
+	for _, name := range c.Owned {
+		a.sql("SELECT pg_create_logical_replication_slot('" + name + "', 'pgoutput')")
+		c.Want = append(c.Want, pgstate.WantedSlot{Name: name, Plugin: "pgoutput"})
+	}
+	record := func([]pgstate.WantedSlot) error { return nil }
+	copied, err := b.Slots.CopySlots(t.Context(), src, c, record)
+	if len(copied) != 1 || err == nil || !strings.Contains(err.Error(), "max_replication_slots") {
+		t.Errorf("with a limit of one slot: copied %v, %v", copied, err)
+	}
+	c.Want, c.Obsolete = c.Want[1:], []string{"one"}
+	if copied, err = b.Slots.CopySlots(t.Context(), src, c, record); len(copied) != 1 || err != nil {
+		t.Errorf("after the first slot was dropped: copied %v, %v", copied, err)
+	}
+	c.Want, c.Logical = nil, false
+	_, err = b.Slots.CopySlots(t.Context(), src, c, record)
+	b.must(err)
+	if kept := b.Slots.readSlotFile("two") != nil; kept != (b.Slots.major() >= decodesOnDemandSince) {
+		t.Errorf("with wal_level = replica, the copy is kept: %t", kept)
 	}
 }

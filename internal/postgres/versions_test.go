@@ -192,7 +192,7 @@ func TestNewerVersion_PrivateFormatsProveNothing(t *testing.T) {
 	b.claimMajor(newestVerifiedMajor + 1)
 
 	feed := []pgstate.WantedSlot{{Name: "feed", Database: "postgres", Plugin: "test_decoding"}}
-	_, err := b.Slots.CopySlots(t.Context(), a.source(), feed, func([]string) error { return nil })
+	_, err := b.copySlots(a.source(), feed...)
 	if err == nil || !strings.Contains(err.Error(), "sync_replication_slots") {
 		t.Errorf("copying a slot: %v", err)
 	}

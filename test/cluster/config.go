@@ -130,6 +130,7 @@ func (m *Member) config() (map[string]any, error) {
 	dcs := Section(config, "bootstrap", "dcs")
 	if m.c.Options.PatroniConfig { // Patroni has no such defaults
 		delete(Section(dcs, "pgha"), "tune")
+		delete(Section(dcs, "pgha"), "keep_slots")
 		delete(Section(dcs, "postgresql", "parameters"), "wal_level")
 	}
 	m.c.configureDynamic(dcs)

@@ -140,6 +140,9 @@ func (a *agent) configure() {
 				{Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true},
 			}
 	}
+	if cfg.Undeclared {
+		p.Slots.KeepAll, p.Slots.Permanent = true, p.Slots.Permanent[:1]
+	}
 	if a.set.Standby {
 		p.StandbyCluster, p.Remote = true,
 			election.Source{Name: pgstate.RemoteCluster, ConnURL: "postgres://remote:5432"}

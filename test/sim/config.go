@@ -62,8 +62,9 @@ type Config struct {
 	Standby, Stays, Lossy bool
 	Sites                 bool // a replica at a second site eventually takes over the writes
 	// standby_cluster has no host; the second site is never promoted, and this one is promoted again
-	ByArchive bool
-	Features  bool // see the seed flag of the same name
+	ByArchive  bool
+	Undeclared bool // see the seed flag of the same name
+	Features   bool // see the seed flag of the same name
 	// Instant makes checkpoints, archiving and catch-up take no time, and lets a former primary serve its WAL. The
 	// recorded seeds of rare bugs were found with this setting.
 	Instant   bool
@@ -147,6 +148,8 @@ const (
 	LostWAL = 1 << 44
 	// ClosedPorts puts firewalls in front of the servers, and makes the standbys check their path to the primary.
 	ClosedPorts = 1 << 42
+	// Undeclared makes the consumer create its logical slot, which pgha.keep_slots protects. It needs the flag Features.
+	Undeclared = 1 << 39
 	// Preempt also switches tasks where a member releases or takes its lock without a wait, as a real agent can.
 	Preempt = 1 << 53
 )
@@ -197,7 +200,7 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 		c.KeepSlots = time.Minute
 	}
 	if seed&Features != 0 {
-		c.Features, c.KeepSlots = true, time.Minute
+		c.Features, c.KeepSlots, c.Undeclared = true, time.Minute, seed&Undeclared != 0
 		for _, kind := range []string{
 			"take backup", "raise setting", "ambiguous configuration", "patroni",
 			"key without lease", "archive hangs", "reinit",

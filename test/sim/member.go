@@ -14,6 +14,7 @@ type memberInfo struct {
 	lsn             pgstate.LSN
 	// unchecked is set between a promotion and the next checkpoint.
 	responding, standby, streaming, leaving, unchecked, hasData bool
+	copies                                                      string
 	// These are set only with Config.Health.
 	upstream, degraded string
 	refuses, crashLoop bool
@@ -27,6 +28,7 @@ func (s adapter) Describe(v *election.View, positions bool) []byte {
 		state: s.Policy.PublishedState(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held),
 		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, responding: s.Responding,
 		standby: l.Role == pgstate.RoleStandby, streaming: l.Streaming, leaving: election.Leaving(v),
+		copies:    election.Copies(v),
 		hasData:   l.Data == election.DataCluster,
 		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == pgstate.No,
 	}
@@ -48,7 +50,7 @@ func (is memberInfo) encode(a *agent) []byte {
 		ConnURL: "postgres://" + a.n.name + ":5432/postgres", APIURL: is.api, State: is.state, Role: is.role,
 		Version: "4.1.4", PghaVersion: "1", Incarnation: a.inc, DataID: is.data,
 		Upstream: is.upstream, Degraded: is.degraded, RefusesSessions: is.refuses, CrashLoop: is.crashLoop,
-		Stalled: is.stalled, DiskWorks: is.diskWorks,
+		Stalled: is.stalled, DiskWorks: is.diskWorks, Copies: is.copies,
 	}}
 	if !is.responding {
 		if is.hasData {

@@ -42,6 +42,9 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 		if found.Response != nil {
 			s.observed = *found.Response
 		}
+		if w.cfg.Undeclared {
+			found.SlotsCopied = []string{feed}
+		}
 		if w.cfg.Features {
 			s.ObserveSlots(found, s.now())
 		}
@@ -58,7 +61,7 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 	if w.cfg.SmallDisks {
 		found.WALSpace = pgstate.WALSpace{FullAt: d.end() + 4<<10, Segment: 256}
 	}
-	if w.cfg.SmallDisks && w.cfg.Features {
+	if w.cfg.SmallDisks && w.cfg.Features && !w.cfg.Undeclared {
 		found.SlotsCreated = []string{feed}
 	}
 	if w.cfg.Health {

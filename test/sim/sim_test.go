@@ -72,6 +72,7 @@ func corpus() []uint64 {
 	for _, s := range []uint64{6, 8, 17, 25, 29, 39} {
 		seeds = append(seeds, Health+SyncTasks+s)
 	}
+	seeds = append(seeds, Undeclared+Features, Undeclared+Features+8, Undeclared+Features+28, Undeclared+Features+83)
 	seeds = append(seeds, Slots+1, Slots+2, Slots+Moved+1, Slots+Standby+1, Slots+Paused+1)
 	seeds = append(seeds, SmallDisks+Slots+1, SmallDisks+Slots+Paused+2, SmallDisks+Features+1, SmallDisks+Features+8)
 	seeds = append(seeds, 109212624720500272) // a standby restarted endlessly to copy a slot that it then released
@@ -224,6 +225,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with point-in-time recovery", first|Restores, seeds/4)
 	all += tryFresh(t, "seeds with major upgrades", first|Upgrades, seeds/8)
 	all += tryFresh(t, "seeds with restores and major upgrades", first|Restores|Upgrades, seeds/4)
+	all += tryFresh(t, "seeds with an undeclared logical slot", first|Features|Undeclared, seeds/16)
 	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
 	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
 	all += tryFresh(t, "seeds with refused connections", first|Refusals, seeds/8)

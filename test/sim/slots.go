@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// feed is the name of the permanent logical slot that the Features flag adds.
+// feed is the name of the logical slot that the Features flag adds.
 const feed = "feed"
 
 // SetSlots applies changes to the current slots. Slots never appear as active.
@@ -75,8 +75,9 @@ func (n *node) slot(name string) int {
 func (s adapter) copySlots(v *election.View) {
 	leader := s.w.node(v.Store.Cluster.Leader.Name)
 	for _, w := range s.TrySlots() {
-		if s.n.slot(w.Name) < 0 && s.n.reads(leader) && leader.slot(w.Name) >= 0 {
-			s.n.slots = append(slices.Clip(s.n.slots), leader.slots[leader.slot(w.Name)])
+		if (s.n.slot(w.Name) < 0 || w.Replace) && s.n.reads(leader) && leader.slot(w.Name) >= 0 {
+			others := slices.DeleteFunc(slices.Clone(s.n.slots), func(slot pgstate.Slot) bool { return slot.Name == w.Name })
+			s.n.slots = append(others, leader.slots[leader.slot(w.Name)])
 			s.note("copies the logical slot from %s", leader.name)
 		}
 	}
@@ -89,6 +90,11 @@ func (w *World) readChanges() {
 	w.after(w.between(200*time.Millisecond, 2*time.Second), w.readChanges)
 	for _, n := range w.nodes {
 		i := n.slot(feed)
+		if w.cfg.Undeclared && i < 0 && w.read == 0 && n.pg.canAck() && w.checks.healthy(n) {
+			end := n.disk.end()
+			n.slots = append(slices.Clip(n.slots),
+				pgstate.Slot{Name: feed, Database: "app", Plugin: "pgoutput", RestartLSN: end, ConfirmedLSN: end})
+		}
 		if i < 0 || !n.pg.canAck() || !w.checks.healthy(n) || w.read == 0 && !n.agent.Known.Cluster.Status.HasSlot(feed) {
 			continue
 		}

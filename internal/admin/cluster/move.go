@@ -164,6 +164,9 @@ func (c *State) checkStandbys(m Move) Check {
 		return refused(m.NotPossible("can not find sync_standby"),
 			"wait for a synchronous standby, or run pghactl failover, which may lose commits",
 			"there is no synchronous standby to switch over to")
+	case c.Config.keepSlots && !m.Failover && !slices.ContainsFunc(eligible, func(s Member) bool { return !s.LacksSlot() }):
+		return refused(m.NotPossible(noGoodCandidates), "wait until the slots are copied; see: pghactl list "+c.Scope,
+			"no standby has a valid copy of every logical replication slot")
 	case len(eligible) < len(all):
 		return passed("one of the synchronous standbys will be promoted: %s", JoinNames(eligible))
 	}
@@ -200,7 +203,7 @@ func (c *State) checkCandidate(move Move) []Check {
 		return []Check{refused(move.NotPossible(noGoodCandidates),
 			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover",
 			m.Name)}
-	case m.LacksSlot() && !move.Failover && slices.ContainsFunc(c.Eligible(Move{}), hasSlots):
+	case m.LacksSlot() && !move.Failover && (c.Config.keepSlots || slices.ContainsFunc(c.Eligible(Move{}), hasSlots)):
 		return []Check{refused(move.NotPossible(noGoodCandidates),
 			"choose another candidate, or wait until the slot is copied; see: pghactl list "+c.Scope,
 			"member %s has no valid copy of a logical replication slot", m.Name)}
@@ -236,7 +239,7 @@ func (c *State) checkCandidate(move Move) []Check {
 	return append(append(checks, c.checkLag(m, move)), c.checkOthers(m, move)...)
 }
 
-// hasSlots reports whether m is running with a valid copy of every permanent logical slot.
+// hasSlots reports whether m is running with a valid copy of every logical slot.
 func hasSlots(m Member) bool { return m.State == election.StateRunning && !m.LacksSlot() }
 
 // MoreWAL returns the members, other than the leader, that have published a later timeline or position than the

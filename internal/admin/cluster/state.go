@@ -59,6 +59,7 @@ type Config struct {
 	SyncMode       string // "", "on" or "quorum"
 	syncStrict     bool
 	failsafe       bool
+	keepSlots      bool
 	StandbyCluster bool
 }
 
@@ -105,6 +106,7 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	out.maximumLag = uint64(max(0, d.MaximumLagOnFailover))
 	out.Pause = d.Pause
 	out.failsafe = d.FailsafeMode
+	out.keepSlots = d.KeepSlots
 	out.syncStrict = d.SynchronousModeStrict
 	out.StandbyCluster = d.StandbyCluster != nil
 	if d.SynchronousMode != config.SyncOff && !out.StandbyCluster {

@@ -89,7 +89,7 @@ func keepNewest[T any](size int, list, more []T, same func(T, T) bool) []T {
 	return list
 }
 
-// write adds records, and applies p unless it is nil. It is the only function that writes Key.
+// write adds records, and applies p unless it is nil. Only RecordLostSlots also writes Key.
 func write(ctx context.Context, store storekey.Store, records Log, p *protection) error {
 	_, err := Key.Update(ctx, store, func(l *Log) {
 		if p != nil {

@@ -79,6 +79,8 @@ type RoleChange struct {
 	Bound     Bound  `json:"bound,omitempty"`
 	// Slots names the slots of consumers that existed at the change. If there were too many, it holds only "*".
 	Slots []string `json:"slots,omitempty"`
+	// LostSlots names the logical slots whose consumers could not continue on the new leader.
+	LostSlots []string `json:"lost_slots,omitempty"`
 	// Lossless is true if the new leader is proven to have every commit of the old one: it has the old leader's
 	// shutdown checkpoint, or the old leader has rejoined without discarding a transaction. Decode adds the latter.
 	Lossless bool `json:"lossless"`
@@ -192,9 +194,21 @@ func (r RoleChange) onlyUnconfirmed() bool {
 		slices.ContainsFunc(r.Lost, func(l Loss) bool { return l.Member == r.From && l.Awaited })
 }
 
-// LossText describes the loss of acknowledged commits as far as there is evidence. After a failover it is "unknown"
-// until the old leader rejoins.
+// LossText describes the loss of acknowledged commits and of logical slots as far as there is evidence.
 func (r RoleChange) LossText() string {
+	commits := r.lostCommits()
+	if len(r.LostSlots) == 0 {
+		return commits
+	}
+	slots := english.PluralWord(len(r.LostSlots), "logical slot", "") + " " + strings.Join(r.LostSlots, ", ")
+	if commits == "none" {
+		return slots
+	}
+	return slots + "; commits: " + commits
+}
+
+// lostCommits describes the loss of acknowledged commits. After a failover it is "unknown" until the old leader rejoins.
+func (r RoleChange) lostCommits() string {
 	n, exact := r.Discarded()
 	count := english.Plural(n, "transaction", "")
 	switch {
@@ -267,7 +281,11 @@ func (r RoleChange) event() Event {
 		fmt.Sprintf("%s; timeline %d -> %d; rule %s", strings.Join(phases, ", "), r.FromTimeline, r.Timeline, r.Rule),
 		prefixed("requested by ", r.Requester), r.Detail, r.LossNote(),
 	}
-	if n, _ := r.Discarded(); n > 0 && !r.onlyUnconfirmed() {
+	if len(r.LostSlots) > 0 {
+		e.Notes = append(e.Notes, "the consumer of a lost slot misses changes even if it creates the slot again: "+
+			"resynchronize it")
+	}
+	if n, _ := r.Discarded(); n > 0 && !r.onlyUnconfirmed() || len(r.LostSlots) > 0 {
 		e.Severity = problem.Critical
 	}
 	return e

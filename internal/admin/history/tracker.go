@@ -253,6 +253,7 @@ func (t *Tracker) describe(v *election.View) change {
 		Epoch: epoch.Epoch, From: t.leader, To: epoch.Holder, FromTimeline: uint32(epoch.ParentTimeline),
 		Cause: LeaderLost, Rule: string(o.rule), LagBytes: pgstate.Behind(o.optime, epoch.LSN),
 		Slots: slices.Concat(c.Status.UnmanagedSlots, v.UnprotectedSlots()), SystemID: SystemID(v),
+		LostSlots: election.LostSlots(v),
 	}
 	slices.Sort(r.Slots)
 	r.Slots = slices.Compact(r.Slots)

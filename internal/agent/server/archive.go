@@ -304,6 +304,7 @@ func (s *Server) AwaitPromotion(ctx context.Context) error {
 	if err := s.serverRun.AwaitPromotion(ctx); err != nil {
 		return err
 	}
+	s.skipDiscardedWAL(ctx)
 	var before postgres.Inherited
 	s.facts.With(func(f *Facts) { before = f.archive.inherited })
 	if before.To != 0 {

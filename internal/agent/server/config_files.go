@@ -29,8 +29,8 @@ type serverFiles struct {
 	known     func() *election.View
 	scripts   *callback.Runner
 	reload    func(context.Context) error
-	// feedback reports whether hot_standby_feedback is required. reloaded returns the callback events for a reload.
-	feedback func() bool
+	// copies returns the settings for a standby's logical slots. reloaded returns the callback events for a reload.
+	copies   func() copySettings
 	reloaded func(changed bool) []callback.Event
 	recheck  func(changed []string)
 	restore  restoreTarget
@@ -88,9 +88,11 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		spec.Parameters[retry] == "" {
 		spec.Parameters[retry] = "2s" // each attempt runs restore_command and may fetch a whole segment again
 	}
-	if standby && s.feedback() { // row C-186
+	copies := s.copies()
+	if standby && copies.feedback { // row C-186
 		spec.Parameters["hot_standby_feedback"] = "on"
 	}
+	spec.SyncSlots = standby && copies.synchronize
 	userSlots := spec.Parameters[postgres.StandbySlotsSetting]
 	if userSlots != "" {
 		spec.Parameters[postgres.StandbySlotsSetting] = standbySlots(userSlots, v.Self.Name)
@@ -128,7 +130,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	}
 	if err == nil {
 		s.SetProblems("settings", s.pg.HeldBack()...)
-		s.standbySlots.Store(&writtenStandbySlots{userSlots, spec.StandbySlots})
+		s.standbySlots.Store(&writtenStandbySlots{userSlots, spec.StandbySlots, copies})
 	}
 	if spec.Upstream != nil && v.Local.Server == election.ServerRunning &&
 		slices.Contains(changed.Settings, "primary_conninfo") {

@@ -39,7 +39,7 @@ func TestConfigure_SpecByRole(t *testing.T) {
 		t.Fatal(err)
 	}
 	set, wrote := &Settings{Config: c, Dynamic: d, Effective: config.Effective(c, d)}, &writtenFiles{}
-	s := &serverFiles{Tracker: agenttest.Tracker(), pg: wrote, settings: func() *Settings { return set }, feedback: func() bool { return true }, sync: new(serverSync)}
+	s := &serverFiles{Tracker: agenttest.Tracker(), pg: wrote, settings: func() *Settings { return set }, copies: func() copySettings { return copySettings{feedback: true} }, sync: new(serverSync)}
 	source := member.Upstream{Name: "b", ConnURL: "postgres://10.0.0.2:5432/postgres", StreamName: "a (10.0.0.1:5432)"}
 	for name, r := range map[string]struct {
 		standby, fromArchive bool

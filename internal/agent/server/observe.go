@@ -132,7 +132,7 @@ func (f *Facts) complete(l *member.Observation, responding bool) {
 	}
 	l.WALSpace.Segment = f.slots.segment
 	if len(f.RawConfig) > 0 { // otherwise the configured slots are unknown
-		l.SlotsCreated = f.slots.created
+		l.SlotsCreated, l.SlotsCopied = f.slots.created, f.slots.copied
 	}
 	f.ObserveSlots(l, now)
 	l.SlotsMoved = l.SlotsMoved || f.archiveMoved() // standbys advance their slots up to that position

@@ -104,7 +104,7 @@ func New(o Options) *Server {
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg.Config, timelines: pg.Timelines, freezer: pg.Freezer,
 			settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
-			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck,
+			copies: f.copySettings, reloaded: f.reloaded, recheck: periodic.recheck,
 			bypassArchive: observer.limiter.bypass, restore: restoreTarget{o.Restore},
 		},
 		serverSync: sync,

@@ -30,10 +30,12 @@ import (
 type slotFacts struct {
 	uses       map[string]slotUse // members with slots, as saved in the state directory
 	created    []string           // permanent slots created here, as saved in the state directory
-	reportedAt election.Instant   // time of the last observation that was reported
-	fresh      member.SlotNames   // logical slots that were copied recently
-	segment    int64              // size of a WAL file in bytes; zero until the first measurement
-	space      pgstate.WALSpace   // the last measurement, while a slot retains WAL
+	copied     []string           // undeclared logical slots that are copies on a standby, saved likewise
+	left       leftSlots
+	reportedAt election.Instant // time of the last observation that was reported
+	fresh      member.SlotNames // logical slots that were copied recently
+	segment    int64            // size of a WAL file in bytes; zero until the first measurement
+	space      pgstate.WALSpace // the last measurement, while a slot retains WAL
 	spaceAt    election.Instant
 	// invalidated holds the reason for each invalidated copy of a logical slot, until the copy is replaced.
 	invalidated map[string]string
@@ -55,8 +57,8 @@ type slotManager interface {
 	CopySlots(
 		ctx context.Context,
 		src postgres.Source,
-		want []pgstate.WantedSlot,
-		note func([]string) error,
+		c pgstate.SlotCopies,
+		record func([]pgstate.WantedSlot) error,
 	) (copied []string, err error)
 }
 
@@ -64,7 +66,8 @@ type slotManager interface {
 // without a consumer, and logical slots in a standby cluster (row H-113).
 func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.SlotPolicy) {
 	p.KeepFor = d.MemberSlotsTTL
-	p.Synced, _ = pgoptions.ParseBool(parameters["sync_replication_slots"]) // an invalid value counts as off
+	p.KeepAll = d.KeepSlots && d.StandbyCluster == nil
+	p.Synced, _ = pgoptions.ParseBool(parameters[postgres.SyncSlotsSetting]) // an invalid value counts as off
 	p.Logical = strings.EqualFold(parameters["wal_level"], "logical")
 	for _, s := range d.IgnoreSlots {
 		p.Ignore = append(p.Ignore, election.SlotPattern(s))
@@ -83,6 +86,18 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 		})
 	}
 	return p
+}
+
+// synchronizeByDefault leaves the failover slots to PostgreSQL if all slots are kept and the user has not decided
+// otherwise. PostgreSQL cannot synchronize slots to a cascading standby.
+func synchronizeByDefault(p *election.SlotPolicy, parameters map[string]string, tags election.Tags) {
+	if !p.KeepAll || parameters[postgres.SyncSlotsSetting] != "" || tags.ReplicateFrom != "" {
+		return
+	}
+	p.Synced = true
+	for i := range p.Permanent {
+		p.Permanent[i].Synced = p.Permanent[i].Logical()
+	}
 }
 
 // standbySlots removes this member's slot from a value of synchronized_standby_slots. The leader has no slot for
@@ -134,6 +149,7 @@ func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 // unsaved saves the slot users and the created permanent slots if they have changed.
 func (k *serverSlots) unsaved(v *election.View) task.Work {
 	var users map[string]slotUse
+	var copied []string
 	found := v.SlotsToAdopt()
 	same := true
 	k.facts.With(func(f *Facts) {
@@ -141,8 +157,9 @@ func (k *serverSlots) unsaved(v *election.View) task.Work {
 			found = nil // bootstrap.dcs may be outdated
 		}
 		if f.Responding {
-			users = f.slotUsers(k.Clock())
+			users, copied = f.slotUsers(k.Clock()), f.slotsStillCopied(nil)
 			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillCreated()) == len(f.slots.created) &&
+				slices.Equal(copied, f.slots.copied) &&
 				!slices.ContainsFunc(found, func(name string) bool { return !slices.Contains(f.slots.created, name) })
 		}
 	})
@@ -150,7 +167,8 @@ func (k *serverSlots) unsaved(v *election.View) task.Work {
 		return nil
 	}
 	return func(context.Context) error {
-		if err := errors.Join(k.saveCreatedSlots(found), saveState(k.pg, slotUsersFile, users)); err != nil {
+		err := errors.Join(k.saveCreatedSlots(found), k.saveCopiedSlots(nil), saveState(k.pg, slotUsersFile, users))
+		if err != nil {
 			return err
 		}
 		k.facts.With(func(f *Facts) { f.slots.uses = users })
@@ -274,6 +292,9 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 		return
 	}
 	k.SetProblems("unmanaged slots", problems...)
+	if !slices.ContainsFunc(problems, func(p problem.Problem) bool { return p.Code == problem.LogicalSlotNotReady }) {
+		k.SetProblems("logical slots") // the slot that could not be copied has arrived or was dropped
+	}
 	k.SetProblems("slot names", sharedSlots(v)...)
 	if c := v.SlotChanges(); c.Empty() {
 		k.reportUpdate(nil)
@@ -284,7 +305,8 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 // creates nor drops them, but reports their problems.
 const (
 	// slotFresh is how long a copied logical slot may be unsafe to decode from (row H-115): until the primary has
-	// received the feedback, and the slot has advanced past rows that were vacuumed before that.
+	// received the feedback, and the slot has advanced past rows that were vacuumed before that. From version 16,
+	// PostgreSQL invalidates such a copy instead.
 	slotFresh = time.Minute
 )
 
@@ -293,7 +315,7 @@ func invalidation(s *pgstate.Slot) string { return cmp.Or(s.Invalidation, "wal_r
 
 // expireFresh forgets copied slots once they are safe. The caller must hold the lock.
 func (f *Facts) expireFresh(v *election.View) {
-	if !v.LeaderLease.Held() && v.Now-f.slots.fresh.At >= slotFresh {
+	if f.lastResponse.Version >= 160000 || !v.LeaderLease.Held() && v.Now-f.slots.fresh.At >= slotFresh {
 		f.slots.fresh.Names = nil
 	}
 }
@@ -304,7 +326,7 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 		out = append(out, problem.New(problem.SlotMissingAfterFailover,
 			"the previous primary had replication slots that are missing here: %s", strings.Join(missing, ", ")).
 			WithRemedy("if pghactl list shows a standby with a valid copy, switch over to it; otherwise recreate "+
-				"the slots that are still needed and resynchronize their consumers").
+				"the slots and resynchronize their consumers, or recreate and drop those that are not needed").
 			WithField("slots", float64(len(missing))))
 	}
 	if names := f.slots.fresh.Names; leads && len(names) > 0 && now-f.slots.fresh.At < member.MissedFor {
@@ -327,10 +349,10 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 	for _, s := range f.UnmanagedSlots() {
 		switch {
 		// it advances with the leader's slot, and is replaced if it is invalidated
-		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name):
+		case !leads && f.Protects(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name):
 		case s.Lost():
 			remedy := "recreate the slot and resynchronize its consumer"
-			if !s.Physical && f.Permanent(s.Name) {
+			if !s.Physical && (f.Permanent(s.Name) || f.Policy.Slots.KeepAll) {
 				remedy = "if pghactl list shows a standby with a valid copy, switch over to it; otherwise drop the " +
 					"slot on the leader and resynchronize its consumer"
 			}

@@ -14,102 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/postgres"
 )
-
-// GivesFeedback reports whether hot_standby_feedback is required, because this standby or one that streams from it has
-// logical slots. The primary would otherwise vacuum rows that they need (row H-116). The caller must hold the lock.
-func (f *Facts) GivesFeedback() bool {
-	return len(f.LogicalSlots(f.Self.Tags)) > 0 || slices.ContainsFunc(f.Known.Cluster.Members, func(
-		m election.Member,
-	) bool {
-		return m.Tags.ReplicateFrom == f.Self.Name && len(f.LogicalSlots(m.Tags)) > 0
-	})
-}
-
-// feedback is like GivesFeedback but acquires the lock.
-func (f *Facts) feedback() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.GivesFeedback()
-}
-
-// copyProblems compares a standby's copies of the permanent logical slots with the leader's slots. The caller must hold
-// the lock.
-func (f *Facts) copyProblems(v *election.View) (out []problem.Problem) {
-	c := &v.Store.Cluster
-	if v.LeaderLease.Held() || v.Local.Role != pgstate.RoleStandby {
-		return nil
-	}
-	for _, w := range f.LogicalSlots(v.Self.Tags) {
-		var s pgstate.Slot
-		if i := slices.IndexFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Name == w.Name }); i >= 0 {
-			s = v.Local.Slots[i]
-		}
-		valid := s.Name != "" && !s.Physical && !s.Temporary && !s.Lost()
-		if s.Lost() {
-			if f.slots.invalidated == nil {
-				f.slots.invalidated = map[string]string{}
-			}
-			f.slots.invalidated[w.Name] = invalidation(&s)
-		} else if valid {
-			delete(f.slots.invalidated, w.Name)
-		}
-		switch onLeader := c.Status.HasSlot(w.Name); {
-		case valid && !onLeader && slices.Contains(c.Status.UnmanagedSlots, w.Name):
-			out = append(out, problem.New(problem.LogicalSlotOnlyOnStandby,
-				"this standby has a valid copy of logical replication slot %s, which the leader has lost", w.Name).
-				WithRemedy("its consumer can continue after pghactl switchover --candidate %s", v.Self.Name))
-		case !valid && onLeader && !slices.Contains(f.SlotMemory.Released, w.Name):
-			out = append(out, slotNotReady(v, w, f.slots.invalidated[w.Name]))
-		}
-	}
-	return out
-}
-
-// slotNotReady describes a missing copy of a slot. reason is empty unless PostgreSQL has invalidated the last copy.
-func slotNotReady(v *election.View, w pgstate.WantedSlot, reason string) problem.Problem {
-	p := problem.New(problem.LogicalSlotNotReady, "this standby has no copy of logical replication slot %s yet", w.Name)
-	if reason != "" {
-		p = problem.New(problem.LogicalSlotNotReady,
-			"PostgreSQL has invalidated this standby's copy of logical replication slot %s (%s)", w.Name, reason)
-	}
-	switch {
-	case w.Synced:
-		return p.WithRemedy("PostgreSQL synchronizes the slot while its consumer reads; check the consumer")
-	case v.Policy.Pause:
-		return p.WithRemedy("the slot is copied from the leader after pghactl resume")
-	}
-	return p.WithRemedy("the agent restarts this standby to copy the leader's slot; the consumer is not affected")
-}
-
-// copy copies the leader's logical slots to a standby that is about to start. A failure does not prevent the start.
-func (k *serverSlots) copy(ctx context.Context, v *election.View) {
-	var want []pgstate.WantedSlot
-	k.facts.With(func(f *Facts) { want = f.TrySlots() })
-	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
-	if len(want) == 0 || !known {
-		return
-	}
-	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
-	var copied []string
-	if err == nil {
-		// recorded first, so that none is mistaken for an unmanaged slot
-		copied, err = k.pg.CopySlots(ctx, src, want, k.saveCreatedSlots)
-	}
-	if len(copied) > 0 {
-		k.Log.Info("copied logical replication slots", zap.Strings("slots", copied), zap.String("from", leader.Name))
-		k.facts.With(func(f *Facts) { f.slots.fresh = member.SlotNames{Names: copied, At: f.Clock()} })
-	}
-	if err != nil {
-		k.SetProblems("logical slots", problem.New(problem.LogicalSlotCopyFailed,
-			"could not copy logical replication slots from %s, so they would be missing after a promotion: %v",
-			leader.Name, err).
-			WithRemedy("fix the cause, then run pghactl restart"))
-		return
-	}
-	k.SetProblems("logical slots")
-}
 
 // The functions below keep logical consumers from receiving commits that a failover discards, and report those that may
 // have.
@@ -118,9 +23,10 @@ func (k *serverSlots) copy(ctx context.Context, v *election.View) {
 // value it keeps the physical slots that belong to no member.
 func wantedStandbySlots(v *election.View, user string) *string {
 	policy := &v.Policy.Slots
-	needed := policy.Synced || user != "" ||
+	needed := policy.Synced && !policy.KeepAll || user != "" ||
 		slices.ContainsFunc(policy.Permanent, func(w pgstate.WantedSlot) bool { return w.Logical() }) ||
-		slices.ContainsFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Failover })
+		slices.ContainsFunc(v.Local.Slots, func(s pgstate.Slot) bool { return s.Failover }) ||
+		slices.ContainsFunc(v.Store.Cluster.Status.LogicalSlots, func(d pgstate.LogicalSlot) bool { return d.Failover })
 	if !needed || !v.Policy.UseSlots {
 		return nil
 	}
@@ -174,13 +80,15 @@ func possibleLeaders(v *election.View) []string {
 	return slices.DeleteFunc(names, func(name string) bool { return name == election.StrictPlaceholder })
 }
 
-// writtenStandbySlots records the user's value of synchronized_standby_slots and the result of wantedStandbySlots.
+// writtenStandbySlots records the user's value of synchronized_standby_slots, the result of wantedStandbySlots, and the
+// settings for a standby's copies.
 type writtenStandbySlots struct {
-	user string
-	list *string
+	user   string
+	list   *string
+	copies copySettings
 }
 
-// ReconcileStandbySlots has the configuration rewritten if synchronized_standby_slots is outdated.
+// ReconcileStandbySlots has the configuration rewritten if a setting for logical slots is outdated.
 func (s *Server) ReconcileStandbySlots(v *election.View) {
 	written := s.standbySlots.Load()
 	if rewriteDue := v.Local.ConfigRev == 0; rewriteDue || written == nil || !v.Local.SlotsKnown {
@@ -188,9 +96,30 @@ func (s *Server) ReconcileStandbySlots(v *election.View) {
 	}
 	want := wantedStandbySlots(v, written.user)
 	outdated := (want == nil) != (written.list == nil) || want != nil && *want != *written.list
-	if outdated && s.facts.lastObservation().HasFailoverSlots() {
+	copiesOutdated := v.Local.Role == pgstate.RoleStandby && !v.LeaderLease.Held() && s.facts.copySettings() != written.copies
+	if copiesOutdated || outdated && s.facts.lastObservation().HasFailoverSlots() {
 		s.facts.With(func(f *Facts) { f.InvalidateConfig() })
 		s.Changed()
+	}
+}
+
+// skipWALTimeout limits how long skipDiscardedWAL delays the end of a promotion.
+const skipWALTimeout = time.Second
+
+// skipDiscardedWAL runs right after a promotion. A consumer that has received WAL which the failover discarded resumes
+// at a position in that WAL, and would skip the new timeline's commits up to there. So those positions are left unused.
+func (s *Server) skipDiscardedWAL(ctx context.Context) {
+	v := s.serverRun.known()
+	c := &v.Store.Cluster
+	handedOver := c.Release.Checkpoint != 0 && c.Release.Timeline == c.LeaderEpoch.ParentTimeline &&
+		c.LeaderEpoch.LSN >= c.Release.Checkpoint
+	if handedOver || len(v.UnprotectedSlots()) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, skipWALTimeout)
+	defer cancel()
+	if err := s.pg.Slots.SkipWAL(ctx); err != nil {
+		s.Log.Warn("a logical consumer that received discarded commits may skip new ones", zap.Error(err))
 	}
 }
 
@@ -214,7 +143,7 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 			continue
 		case discarded > 0:
 			cause = "discarded WAL of the former primary"
-		case change.Lossless, exact, change.From == "", change.Cause == history.Restore:
+		case change.Lossless, exact, change.From == "", change.Cause == history.Restore, change.Cause == history.Switchover:
 			continue
 		default:
 			cause = "may have discarded WAL of " + change.From + ", which has not reported a complete count"

@@ -133,10 +133,10 @@ func TestCopyProblems_InvalidatedCopy(t *testing.T) {
 			t.Errorf("got %q, degraded by %q; want %q", got, m.Degraded, want)
 		}
 	}
-	expect("no copy of logical replication slot cdc yet", true)
+	expect("slot cdc is not protected yet", true)
 	expect("cdc (rows_removed)", true, pgstate.Slot{Name: "cdc", WALStatus: "lost", Invalidation: "rows_removed"})
 	expect("cdc (rows_removed)", true) // dropped
-	expect("", false, pgstate.Slot{Name: "cdc"})
+	expect("", false, pgstate.Slot{Name: "cdc", Plugin: "pgoutput"})
 	v.Store.Cluster.Status.Slots, _ = f.SlotPositions([]pgstate.Slot{{Name: "cdc", ConfirmedLSN: 5, WALStatus: "lost"}}, 9)
 	expect("switchover --candidate a", false, pgstate.Slot{Name: "cdc"})
 	expect("", false)

@@ -131,6 +131,7 @@ func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 		}
 	}
 	f.Local.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
+	f.Local.SlotsKnown = true
 	var status election.Status
 	if f.PublishSlots(&status, 1); !slices.Equal(status.UnmanagedSlots, []string{"barman", "debezium", "sub"}) {
 		t.Errorf("published %q", status.UnmanagedSlots)

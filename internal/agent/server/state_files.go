@@ -37,6 +37,8 @@ const (
 	slotUsersFile = "slot_users.json"
 	// createdSlotsFile lists the permanent slots created here.
 	createdSlotsFile = "permanent_slots.json"
+	// copiedSlotsFile lists the undeclared logical slots that are copies while the server is a standby.
+	copiedSlotsFile = "copied_slots.json"
 )
 
 // LoadState reads a state file into known, which stays unchanged if the file does not exist.
@@ -229,6 +231,7 @@ func (s *Server) Restore(c *config.Config) error {
 	}
 	f.SetConfig(c, firstDynamic(c, f.RawConfig))
 	err = errors.Join(err, LoadState(stateDir, upstreamFile, &f.Upstream), f.loadSlotUsers(stateDir, c.Name),
+		LoadState(stateDir, copiedSlotsFile, &f.slots.copied),
 		LoadState(stateDir, createdSlotsFile, &f.slots.created), f.loadLeaderEpoch(stateDir, c), s.pg.Data.LoadDamage())
 	s.walAccess.withheld.Store(s.pg.Config.WithholdsWAL())
 	if len(f.RawConfig) > 0 || f.Dynamic.StandbyCluster == nil {

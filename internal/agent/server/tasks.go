@@ -77,6 +77,10 @@ func (s *Server) Tasks() []*task.Task {
 			While: always, Interval: time.Minute, Timeout: time.Minute, Due: task.Whenever(s.rotateLog),
 		},
 		{
+			Step:  task.Quiet("make subscriptions wait for the standbys"),
+			While: writable, Interval: obstacleRecheck, Timeout: checkTimeout, Due: s.subscriptionWork, Routine: true,
+		},
+		{
 			Step:  task.Quiet("check for blocked writes"),
 			While: writable, Interval: obstacleRecheck, Timeout: observeTimeout,
 			Due: s.obstacleWork(SourceWrites, s.findObstacles), Routine: true,
@@ -103,7 +107,7 @@ func (s *Server) Tasks() []*task.Task {
 			While: running, Interval: moduleInterval, Timeout: moduleTimeout, Due: s.module.work, Routine: true,
 		},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
-	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.libraries.tasks())
+	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.leftSlotsTasks(), s.libraries.tasks())
 }
 
 // diskTasks returns the tasks that watch disk space and the data directory.

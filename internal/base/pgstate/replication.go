@@ -71,6 +71,8 @@ type Slot struct {
 	// Invalidation is PostgreSQL's reason for invalidating the slot, such as rows_removed. Before version 17 it is
 	// empty if the slot has lost its WAL.
 	Invalidation string `json:"invalidation"`
+	DatabaseID   uint32 `json:"database_id"` // logical slots only
+	TwoPhase     bool   `json:"two_phase"`
 }
 
 // Lost reports whether PostgreSQL has invalidated the slot, for any reason.
@@ -84,10 +86,11 @@ func (s *Slot) Position() LSN {
 	return s.ConfirmedLSN
 }
 
-// WantedSlot is a slot that a server should have. Database and Plugin are set for a logical slot.
+// WantedSlot is a slot that a server should have. Plugin is set for a logical slot, and so is Database if the slot is
+// permanent or is to be advanced.
 type WantedSlot struct {
 	Name, Database, Plugin string
-	// Permanent is true for a slot defined in the configuration. All other slots belong to members.
+	// Permanent is true for a slot defined in the configuration. All other physical slots belong to members.
 	Permanent bool
 	// Reached is the position of a consumer that reads from another server; the local slot is advanced to it. It is
 	// zero if the consumer reads from this server or its position is unknown.
@@ -97,6 +100,15 @@ type WantedSlot struct {
 	Failover bool
 	// Synced is true if PostgreSQL copies the slot to standbys, provided that it has the failover property.
 	Synced bool
+	// Source is the leader's description of a logical slot, or the zero value.
+	Source LogicalSlot
+	// Replace is true if an existing copy is to be replaced.
+	Replace bool
+}
+
+// LeftToPostgres reports whether PostgreSQL maintains the copies of w, as far as that is known.
+func (w *WantedSlot) LeftToPostgres() bool {
+	return w.Synced && (w.Source.Failover || w.Source.Name == "")
 }
 
 // Logical reports whether w is a logical slot.

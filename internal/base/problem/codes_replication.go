@@ -172,10 +172,10 @@ func slotCatalog() Catalog {
 		},
 		{
 			Code: SlotMissingAfterFailover, Severity: Warning, Title: "replication slots were lost in a failover",
-			Explanation: "The previous primary had slots that pgha does not manage. They do not exist on the new " +
-				"primary.",
-			Action: "Recreate them and resynchronize their consumers. List slots under `slots` to keep them " +
-				"across failovers.",
+			Explanation: "The previous primary had slots that do not exist on the new one. They are listed for a day, " +
+				"or until they are created again.",
+			Action: "Recreate them and resynchronize their consumers. Set `pgha.keep_slots` to keep logical slots, " +
+				"and list physical ones under `slots`.",
 		},
 		{
 			Code: LogicalSlotCopyFailed, Severity: Warning, Title: "could not copy logical replication slots",
@@ -190,20 +190,20 @@ func slotCatalog() Catalog {
 		},
 		{
 			Code: LogicalSlotNotReady, Severity: Warning, Title: "standby has no valid copy of a logical slot",
-			Explanation: "A slot in `slots` is new, or PostgreSQL has invalidated this standby's copy. Until it is " +
-				"copied, the member is degraded and a switchover to it is refused if another candidate has the slot.",
-			Action: "Wait for the agent to restart the standby. With `sync_replication_slots`, start the consumer.",
+			Explanation: "A logical slot is new or has changed, or PostgreSQL has invalidated this standby's copy. " +
+				"Until it is copied, the member is degraded, and its promotion would lose the slot.",
+			Action: "Wait for the agent or PostgreSQL to copy the slot. `pghactl list` shows what prevents that.",
 		},
 		{
 			Code: LogicalSlotOnlyOnStandby, Severity: Warning, Title: "only standbys have a valid logical slot",
-			Explanation: "A slot in `slots` is missing or invalidated on the leader, but its consumer can continue " +
+			Explanation: "A logical slot is missing or invalidated on the leader, but its consumer can continue " +
 				"from this standby's copy. The copy retains WAL until then.",
 			Action: "Switch over to this member, or recreate the slot on the leader and resynchronize its consumer.",
 		},
 		{
 			Code: LogicalConsumerAhead, Severity: Warning, Title: "logical consumers may have received lost commits",
 			Explanation: "A failover discarded commits, or the former primary has not returned to show that it did " +
-				"not. A consumer that received them has rows that the cluster lacks, and a subscription skips " +
+				"not. A consumer that received them has rows that the cluster lacks, and may have skipped " +
 				"later rows. It is listed for a day.",
 			Action: "Compare each consumer's data with the primary's, and resynchronize it if they differ.",
 		},

@@ -243,8 +243,8 @@ func (p *plan) adoptionPlan() string {
 	item(s.SyncNames != "", "pgha replaces synchronous_standby_names (%s).", s.SyncNames)
 	item(len(s.Standbys) > 0, "Standbys (%s) that do not become members do not follow a failover.",
 		strings.Join(s.Standbys, ", "))
-	item(len(s.Slots) > 0, "Its slots (%s) are kept. After a failover, only those of members and those in the "+
-		"setting slots exist.", strings.Join(s.Slots, ", "))
+	item(len(s.Slots) > 0, "Its slots (%s) are kept. After a failover, a physical one exists only if it is a "+
+		"member's or is in the setting slots.", strings.Join(s.Slots, ", "))
 	item(s.archiver() != "", "Its %s must also work on the other hosts.", s.archiver())
 	item(len(s.Needs.Libraries) > 0, "The other hosts need the libraries %s.", strings.Join(s.Needs.Libraries, ", "))
 	item(len(s.Needs.Tablespaces) > 0, "The other hosts need the directories %s.",

@@ -203,6 +203,8 @@ func (l *ledger) addRoleChanges(s survey, now time.Time) {
 			Title: r.Summary(), Since: r.Time,
 		}
 		switch {
+		case len(r.LostSlots) > 0:
+			m.Severity = problem.Critical
 		case r.Cause.Planned():
 			m.Severity = problem.Info
 		case !r.Lossless && !r.ByQuorum():

@@ -1,0 +1,140 @@
+//go:build integration && cdc
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// jdbcDriver is where Debian installs PostgreSQL's JDBC driver.
+const jdbcDriver = "/usr/share/java/postgresql.jar"
+
+// TestCDC_MissesNoChange follows the default cluster with JDBC's replication stream and with a subscriber. Both create
+// their own slots. The subscriber's has the failover property where PostgreSQL has it.
+func TestCDC_MissesNoChange(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{
+		Network: cluster.Namespaces, Disks: []string{"a", "b", "c"}, HAProxy: true,
+		NoFailoverBackoff: true,                // three failovers follow each other
+		PostgresBin:       pgtest.Installed(t), // the fast replacement for initdb does not flush
+	})
+	w := s.startWriter(cluster.WriterOptions{})
+	consumers := s.startConsumers()
+	leaderChange := func(name string, fault func(s *scenario, old *cluster.Member)) {
+		s.step(name, func(s *scenario) {
+			old := s.waitProtected("jdbc", "feed")
+			fault(s, old)
+			next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+			s.must(err)
+			s.waitWritesOn(w, next)
+			consumers.check(s, next)
+			s.must(s.Repair(s.ctx))
+		})
+	}
+	leaderChange("switchover", func(s *scenario, _ *cluster.Member) { s.ctlSucceeds("switchover", "--force") })
+	leaderChange("crash", func(s *scenario, old *cluster.Member) { s.must(old.Crash(s.ctx)) })
+	leaderChange("power cut", func(s *scenario, old *cluster.Member) { s.must(s.PowerCut(s.ctx, old)) })
+	leaderChange("a consumer has received discarded commits", func(s *scenario, old *cluster.Member) {
+		conn, err := s.Connect(s.ctx, old.DSN(), nil)
+		s.must(err)
+		defer conn.Close(s.ctx)
+		s.must(old.Partition(s.ctx, cluster.FromMembers))
+		_, err = conn.Exec(s.ctx, "SET synchronous_commit = local; INSERT INTO ledger (id) SELECT generate_series(-500, -1)")
+		s.must(err)
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the doomed rows to be consumed", func(context.Context) (bool, string) {
+			return slices.Contains(consumers.streamed(s), -1), ""
+		}))
+		s.must(old.Crash(s.ctx))
+	})
+	s.waitProtected("jdbc", "feed")
+	if history := s.ctlSucceeds("history"); strings.Contains(history, "logical slot") {
+		t.Errorf("the history reports a lost slot:\n%s", history)
+	}
+	s.verify(noLoss, 0, w, nil)
+}
+
+// consumers are a JDBC client and a subscriber that have received every row after first.
+type consumers struct {
+	subscriber  *pgtest.Server
+	output, log string // the JDBC client's files
+	first       int64
+}
+
+func (s *scenario) startConsumers() *consumers {
+	s.Helper()
+	primary, dir := s.waitStable(), s.TempDir()
+	c := &consumers{subscriber: pgtest.Start(s.T), output: filepath.Join(dir, "rows"), log: filepath.Join(dir, "log")}
+	s.sql(primary, "CREATE ROLE reader LOGIN REPLICATION PASSWORD 'secret'")
+	s.sql(primary, "CREATE PUBLICATION feed FOR TABLE ledger")
+	java := exec.CommandContext(s.ctx, "java", "-XX:TieredStopAtLevel=1", "-Xmx128m", "-cp", jdbcDriver,
+		"testdata/ChangeReader.java", "jdbc:postgresql://"+s.Proxy.PrimaryAddress()+"/postgres?user=reader&"+
+			"password=secret&sslmode=require&replication=database&assumeMinServerVersion=14&preferQueryMode=simple", "jdbc")
+	create := func(path string) *os.File {
+		f, err := os.Create(path)
+		s.must(err)
+		s.Cleanup(func() { _ = f.Close() }) // only the client has written to it
+		return f
+	}
+	java.Stdout, java.Stderr = create(c.output), create(c.log)
+	s.must(java.Start())
+	s.Cleanup(func() { _ = java.Wait() }) // it is killed when the test ends
+
+	options := ""
+	if s.sql(primary, "SHOW server_version_num") >= "170000" {
+		options = " WITH (failover)"
+	}
+	c.subscriber.SQL(s.T, "CREATE TABLE ledger (id bigint PRIMARY KEY, at timestamptz)")
+	c.subscriber.SQL(s.T, "CREATE SUBSCRIPTION feed CONNECTION '"+s.ProxyDSN()+"' PUBLICATION feed"+options)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "both consumers to start", func(ctx context.Context) (bool, string) {
+		state, _ := pgtest.Query(ctx, c.subscriber.DSN(), "SELECT srsubstate FROM pg_subscription_rel")
+		log, _ := os.ReadFile(c.log)
+		return state == "r" && len(c.streamed(s)) > 0, state + "\n" + string(log)
+	}))
+	var err error
+	c.first, err = strconv.ParseInt(s.sql(primary, "SELECT max(id) FROM ledger"), 10, 64)
+	s.must(err)
+	return c
+}
+
+// streamed returns the IDs of the rows that the JDBC client has received.
+func (c *consumers) streamed(s *scenario) []int64 {
+	text, err := os.ReadFile(c.output)
+	s.must(err)
+	complete := string(text[:strings.LastIndexByte(string(text), '\n')+1])
+	return s.parseIDs("[" + strings.Join(strings.Fields(complete), ",") + "]")
+}
+
+// check waits until both consumers have received a row that is newer than all current ones, and counts the missing rows.
+func (c *consumers) check(s *scenario, primary *cluster.Member) {
+	s.Helper()
+	rows := s.parseIDs(s.sql(primary, "SELECT json_agg(id) FROM ledger"))
+	marker := s.sql(primary, "INSERT INTO ledger (id) SELECT least(min(id), -1000) - 1 FROM ledger RETURNING id")
+	id := s.parseIDs("[" + marker + "]")[0]
+	var subscribed []int64
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "both consumers to catch up", func(ctx context.Context) (bool, string) {
+		got, err := pgtest.Query(ctx, c.subscriber.DSN(), "SELECT json_agg(id) FROM ledger")
+		s.must(err)
+		subscribed = s.parseIDs(got)
+		log, _ := os.ReadFile(c.log)
+		return slices.Contains(subscribed, id) && slices.Contains(c.streamed(s), id),
+			fmt.Sprintf("JDBC:\n%s\nsubscriber:\n%s", log, c.subscriber.Log())
+	}))
+	for name, ids := range map[string][]int64{"JDBC": c.streamed(s), "subscriber": subscribed} {
+		report := s.compare(ids, rows, c.first)
+		s.Logf("%s: %d rows, %d missing, %d duplicates", name, report.rows, len(report.missed), report.duplicates)
+		if len(report.missed) > 0 {
+			s.Errorf("%s missed these rows: %v", name, report.missed)
+		}
+	}
+}

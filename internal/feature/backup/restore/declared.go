@@ -27,8 +27,8 @@ const (
 	// declaredFile is every member's copy of that key. A declaration is written to a new etcd again, and must not
 	// discard the commits of the time since.
 	declaredFile = "restore_ids.json"
-	// startTimeout is how long a declaration is retried, and how long an acceptance stays valid before the restore has
-	// begun. One that took effect days later would discard more than its author intended.
+	// startTimeout is how long a declaration is retried, and how long any restore may wait before it begins. One
+	// that began days later would overwrite or discard more than its author intended.
 	startTimeout = 5 * time.Minute
 )
 
@@ -52,7 +52,7 @@ type Declared struct {
 	// pending is the ID that could not be started yet, and since the time of the first attempt.
 	pending string
 	since   time.Time
-	// waiting is the accepted restore that has not begun, and waitingSince the time when this member first saw it.
+	// waiting is the restore that has not begun, and waitingSince the time when this member first saw it.
 	waiting      int64
 	waitingSince time.Time
 }
@@ -64,7 +64,7 @@ func (d *Declared) Task() feature.Task {
 
 func (d *Declared) run(ctx context.Context, env feature.Env) error {
 	snapshot, want := d.Planner.Snapshot(), d.Settings()
-	if err := d.expireAcceptance(ctx, env, snapshot); err != nil {
+	if err := d.expireRequest(ctx, env, snapshot); err != nil {
 		return err
 	}
 	if err := d.remember(storedIDs(snapshot)); err != nil {
@@ -94,12 +94,12 @@ func (d *Declared) run(ctx context.Context, env feature.Env) error {
 	return d.start(ctx, env, want)
 }
 
-// expireAcceptance withdraws the acceptance of a restore that has not begun within startTimeout. Without a leader there
-// are no new commits to protect.
-func (d *Declared) expireAcceptance(ctx context.Context, env feature.Env, snapshot dcs.Snapshot) error {
+// expireRequest fails a restore that has not begun within startTimeout. Without a leader there are no new commits to
+// protect.
+func (d *Declared) expireRequest(ctx context.Context, env feature.Env, snapshot dcs.Snapshot) error {
 	kv, _ := snapshot.Get(dcs.KeyRestore)
 	r := dcs.DecodeRestore(kv)
-	if !r.Accept || r.Phase != election.RestoreRequested {
+	if r.Phase != election.RestoreRequested {
 		return nil
 	}
 	if d.waiting != r.ID {
@@ -108,14 +108,15 @@ func (d *Declared) expireAcceptance(ctx context.Context, env feature.Env, snapsh
 	if time.Since(d.waitingSince) < startTimeout || env.Member.LeaderFor() <= 0 {
 		return nil
 	}
-	r.Accept = false
+	r.Phase, r.Accept = election.RestoreFailed, false
+	r.Error = fmt.Sprintf("it could not begin within %s; see pghactl why %s", startTimeout, r.Member)
 	res, err := d.Store.Apply(ctx, dcs.WriteRestore(r))
 	if err != nil {
-		return fmt.Errorf("could not withdraw the expired acceptance of the restore: %w", err)
+		return fmt.Errorf("could not end the restore that did not begin in time: %w", err)
 	}
 	if res.Done {
 		env.Log.Warn(
-			"withdrew the acceptance of a restore that did not begin in time; the member will pause at the target",
+			"ended a restore that did not begin in time",
 			zap.String("restored_member", r.Member), zap.Duration("timeout", startTimeout),
 		)
 	}

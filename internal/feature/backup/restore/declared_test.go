@@ -98,7 +98,7 @@ func TestDeclared_OverwritesPrimaryOnlyWithInPlace(t *testing.T) {
 	}
 }
 
-func TestDeclared_AcceptanceExpiresUnlessRestoreHasBegun(t *testing.T) {
+func TestDeclared_RequestExpiresUnlessRestoreHasBegun(t *testing.T) {
 	for phase, kept := range map[string]bool{"requested": false, "restoring": true} {
 		synctest.Test(t, func(t *testing.T) {
 			store := &snapshotStore{stateOf(map[string]string{
@@ -107,8 +107,8 @@ func TestDeclared_AcceptanceExpiresUnlessRestoreHasBegun(t *testing.T) {
 			run := declaredOf(store, memoryFiles{}, oneBackup(15))
 			for _, want := range []bool{true, true, kept} {
 				err := run()
-				if r := dcs.Decode(store.Snapshot).Restore; err != nil || r.Accept != want || !r.Active() {
-					t.Fatalf("%s: got error %v and %+v, want an acceptance: %t", phase, err, r, want)
+				if r := dcs.Decode(store.Snapshot).Restore; err != nil || r.Accept != want || r.Active() != want {
+					t.Fatalf("%s: got error %v and %+v, want an active restore: %t", phase, err, r, want)
 				}
 				time.Sleep(startTimeout / 2)
 			}

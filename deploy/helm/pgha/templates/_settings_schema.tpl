@@ -114,6 +114,9 @@ member_slots_ttl:
   least: 0
   most: 31536000
   fractions: true
+pgha.keep_slots:
+  pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0) *"?$'
+  remedy: expected true or false
 pgha.require_login:
   pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0) *"?$'
   remedy: expected true or false

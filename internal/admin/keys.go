@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/storehistory"
 )
 
 // KeyInfo describes a key in the consensus store. Its JSON form is documented output of pghactl.
@@ -94,6 +95,8 @@ func CheckKeyDeletion(state *cluster.State, key string) (warning string, err err
 		return "if the last leader is still running, this causes split brain; first check that its machine is off", nil
 	case key == dcs.KeyFailover, strings.HasPrefix(key, dcs.PrefixMembers):
 		return "", nil
+	case key == string(storehistory.NoticesKey):
+		return "hosts that were lost in a recovery can then elect a second primary; first erase their disks", nil
 	case key == dcs.KeySync:
 		return refuse("a standby that lacks acknowledged commits could be promoted",
 			"to promote such a standby deliberately, use pghactl failover --candidate NAME")

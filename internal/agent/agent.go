@@ -183,7 +183,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		// the lease may have expired while the host was suspended
 		isLeader: func() bool { lease, _ := a.m.LeaderLease(); return lease.Held() && a.Now() < lease.ExpiresAt() },
 	}
-	a.successions = &successions{agent: a, peers: map[string]string{}, seenAt: map[string]election.Instant{}}
+	a.successions = newSuccessions(a)
 	a.declared = &declared{
 		Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig,
 	}
@@ -231,6 +231,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return a.afterFencer(ctx, holdCancels) })
 	g.Go(func() error { return a.m.KeepHeartbeat(ctx) })
 	g.Go(func() error { return a.m.KeepCheckingNetwork(ctx, peer.CheckNetwork) })
+	g.Go(func() error { return a.successions.keepDelivering(ctx) })
 	g.Go(func() error { return a.m.Decide(ctx) })
 	err := g.Wait()
 	a.cancelRuntime()
@@ -432,6 +433,10 @@ func (a *Agent) allTasks() []*task.Task {
 			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,
 		},
 		{Step: task.Named("save the history of stores"), While: always, Timeout: storeTimeout, Due: a.successions.saveWork},
+		{
+			Step:  task.Named("publish the notices for lost members"),
+			While: leading, Interval: time.Second, Timeout: storeTimeout, Due: a.successions.publishWork,
+		},
 		{
 			Step:  task.Quiet("check whether the cluster has continued in another store"),
 			While: always, Interval: time.Second, Timeout: successionQueryTimeout, Due: a.successions.queryWork,

@@ -27,9 +27,8 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 			WithRemedy("restore the consensus store; until then, do not stop or restart any member"))
 	case last.Rule == election.RuleSuperseded && last.Problem:
 		out = append(out, problem.New(problem.StoreSuperseded, "%s", last.Reason).
-			WithRemedy("with the embedded etcd, stop pgha-etcd on all hosts with this problem, empty their "+
-				"pgha.etcd.data_dir, and start it again; otherwise configure the new store. "+
-				"See docs/how-to/disaster-recovery.md"))
+			WithRemedy(`run pgha-agent init on a member of the new cluster, and the command that it prints on this host, `+
+				`with --join; see "If the lost hosts return" in docs/how-to/disaster-recovery.md`))
 	case last.Rule == "member.keep_lost_wal":
 		out = append(out, problem.New(problem.ConfirmedWALDiverged, "%s", last.Reason).WithRemedy("%s", last.Change))
 	case last.Problem:

@@ -35,7 +35,7 @@ func (a *Agent) publish() {
 	v, observing := a.view(), a.m.Fencer.Observing()
 	st.LeaderRevision, st.LostLeader = v.LeaderLease.Revision, election.LostLeader(*v)
 	st.Resigned = v.Resigned() || v.DisownsKey()
-	st.Successions = election.ReportedSuccessions(v)
+	st.Successions, st.Store = election.ReportedSuccessions(v), v.CurrentStore()
 	_, superseded := v.Successor()
 	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""

@@ -110,7 +110,8 @@ func unprovenTimeline(v *View, votes []Vote, winner Vote) pgstate.Timeline {
 // mayHoldAcknowledged reports whether the diverged commits of this member were discarded by an election that could not
 // prove them unconfirmed. pg_rewind would leave only their WAL, from which rows cannot be read.
 func mayHoldAcknowledged(v *View) bool {
-	return v.Local.DivergedCommits && v.Local.Timeline <= v.Store.Cluster.LeaderEpoch.Unproven
+	unproven := v.Local.Timeline <= v.Store.Cluster.LeaderEpoch.Unproven || v.fromReplacedStore()
+	return v.Local.DivergedCommits && unproven
 }
 
 // confirmedViolation checks that only an operator elects a member below the confirmed position, and that commits which
@@ -128,7 +129,8 @@ func confirmedViolation(v *View, a Action) string {
 		}
 		next = a.LeaderEpoch
 	case Rewind:
-		if v.Local.DivergedCommits && v.Local.Timeline <= c.LeaderEpoch.Unproven && a.Source == c.Leader.Name {
+		unproven := v.Local.Timeline <= c.LeaderEpoch.Unproven || v.fromReplacedStore()
+		if v.Local.DivergedCommits && unproven && a.Source == c.Leader.Name {
 			return "refusing to rewind: the diverged commits may have been acknowledged"
 		}
 		return ""

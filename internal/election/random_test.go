@@ -228,5 +228,8 @@ func anyView(t *rapid.T) View {
 	}
 	v.Stopping = chance(t, "stopping", false, false, false, true)
 	anySynchronous(t, &v)
+	if chance(t, "just started", false, false, false, true) {
+		justStarted(&v)
+	}
 	return v
 }

@@ -128,6 +128,18 @@ var freezeRules = []rule{
 		then: waitForLastLeader,
 	},
 	{
+		id: "freeze.wait_notice",
+		doc: "This member has the votes to win, but its agent has just started and another member has not responded. " +
+			"It waits as in `race.wait_notice`.",
+		when: func(v *View) bool {
+			if noticeDueIn(v) <= 0 {
+				return false
+			}
+			return votesForBetterCopy(v) != nil || v.frozenVoter() && cannotLead(v) == "" && winningVotes(v) != nil
+		},
+		then: waitForNotice,
+	},
+	{
 		id: "freeze.acquire_for_voters",
 		doc: "This member is no voter, but has more WAL than the voters, which cannot prove that they have every " +
 			"commit. Either it was the last leader, or it has all the WAL with which that leader was elected. It " +

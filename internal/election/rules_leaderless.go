@@ -357,6 +357,14 @@ var raceRules = []rule{
 		},
 	},
 	{
+		id: "race.wait_notice",
+		doc: "The agent has just started, and another member has not responded. The cluster may have continued in a new " +
+			"consensus store, whose members send a notice every second. This member acquires the leader key no sooner " +
+			"than three seconds after it first read its store (hazard 29).",
+		when: func(v *View) bool { return v.noLeader() && noticeDueIn(v) > 0 },
+		then: waitForNotice,
+	},
+	{
 		id: "race.acquire",
 		doc: "The last leader is known to be unable to write, and no responding member has more WAL. This member " +
 			"acquires the leader key.",

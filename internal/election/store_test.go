@@ -481,7 +481,7 @@ func supersededRows() []row {
 	for i, r := range rows {
 		rows[i].view, rows[i].with, rows[i].rule, rows[i].problem = r.build(), supersede, RuleSuperseded, true
 	}
-	return append(rows, row{
+	return append(append(rows, noticeRows()...), row{
 		name: "no problem while the old store does not respond", view: healthyStandby(), rule: RuleSuperseded,
 		with: func(v *View) { supersede(v); v.Store.FailingAt = v.Now },
 	})
@@ -517,6 +517,9 @@ func TestNextStoreHistory_OnlyLeaderRecordsSuccession(t *testing.T) {
 		"new store without leader": {view: vacant()},
 		"only member":              {view: healthyLeader(), alone: true, moves: true},
 		"standby cluster":          {view: healthyLeader(), with: func(v *View) { v.Policy.StandbyCluster = true }, moves: true},
+		"survivor of a standby cluster": {view: healthyLeader(), moves: true, record: true, with: func(v *View) {
+			v.Policy.StandbyCluster, v.Store.History.StandbyCluster = true, true
+		}},
 		"restored or copied data":  {view: healthyLeader(), with: func(v *View) { v.Store.History.Last = StoreID{} }, moves: true},
 		"other system":             {view: healthyLeader(), with: func(v *View) { v.Store.History.Last.SystemID = "1" }, moves: true},
 		"lease of the other store": {view: healthyLeader(), with: func(v *View) { v.LeaderLease.Revision++ }},

@@ -59,8 +59,8 @@ func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 		"GET /failsafe": Public, "GET /metrics": Public, "GET /liveness": Open, "GET /readiness": Open,
 		"GET /pgha/why": Public, "GET /pgha/status": Public, "GET /pgha/caught-up": Public, "GET /pgha/weight": Open,
 		"GET /pgha/heartbeat": Member, "GET /pgha/member": Member, "POST /failsafe": failsafeCaller,
-		"GET /pgha/successions": Member,
-		"PATCH /config":         Patroni, "PUT /config": Patroni, "POST /switchover": Patroni, "DELETE /switchover": Patroni,
+		"GET /pgha/successions": Member, "POST /pgha/notices": Open,
+		"PATCH /config": Patroni, "PUT /config": Patroni, "POST /switchover": Patroni, "DELETE /switchover": Patroni,
 		"POST /failover": Patroni, "POST /restart": Patroni, "DELETE /restart": Patroni, "POST /reload": Patroni,
 		"POST /reinitialize": Patroni,
 	}

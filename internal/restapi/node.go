@@ -109,6 +109,8 @@ type State struct {
 	Resigned bool
 	// Successions lists the consensus stores that the cluster has left.
 	Successions []election.Succession
+	// Store identifies the consensus store that this member uses. It is zero if that is unknown or has a successor.
+	Store election.StoreID
 
 	Server      ServerState
 	Replication []ReplicationRow

@@ -68,6 +68,7 @@ func (s *Server) builtinRoutes() map[string]endpoint {
 		"GET /pgha/weight":       {access: Open, serve: s.getWeight},
 		"GET " + HeartbeatPath:   {access: Member, serve: s.getHeartbeat},
 		"GET " + SuccessionsPath: {access: Member, serve: s.getSuccessions},
+		"POST " + NoticesPath:    {access: Open, serve: s.exchangeNotices},
 		"GET " + MemberPath: {
 			access: Member,
 			serve:  func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) },

@@ -52,8 +52,9 @@ func storeCatalog() Catalog {
 			Code: StoreSuperseded, Severity: Critical, Title: "the cluster has continued in another consensus store",
 			Explanation: "A former member became the leader in a new store, for example after the recovery from a lost " +
 				"etcd quorum. This member still uses the old store. It never leads there, and stops its primary.",
-			Action: "Connect the member to the new store. With the embedded etcd, stop `pgha-etcd` on all hosts with " +
-				"this problem, empty their `pgha.etcd.data_dir`, and start it again.",
+			Action: "Run `pgha-agent init --token - --join` on its host, with the token of the new cluster. With " +
+				"hand-written files, stop the embedded etcd on all hosts with this problem, empty their " +
+				"`pgha.etcd.data_dir`, and start it again, or configure the new store.",
 		},
 		{
 			Code: EtcdKeyInvalid, Severity: Warning, Title: "key in the consensus store is invalid",

@@ -125,7 +125,7 @@ lost, and asks. It then creates an etcd of one member with the cluster's setting
 audit trail, promotes this member, and lets it commit without a standby until one is back. It prints
 the command that adds new hosts. No data is deleted, and repeating it completes an interrupted run.
 
-Keep the lost hosts off. Together they can elect a second primary until one reaches this host.`,
+Keep port 8008 of the lost hosts reachable from the members, which stop them if they return.`,
 		Example: `  pgha-agent recover
   pgha-agent recover --force -o json`,
 		Args: cobra.NoArgs,

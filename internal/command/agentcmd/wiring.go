@@ -218,7 +218,7 @@ func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login 
 		return nil, err
 	}
 	return consensus.Open(c.CurrentStore(), c.Namespace, c.Scope, consensus.Options{
-		Member: true, ClusterID: known, Installation: c.Pgha.Installation,
+		Member: true, ClusterID: known, Refused: consensus.LeftStores(c), Installation: c.Pgha.Installation,
 		DataDir: c.PostgreSQL.DataDir, Login: login, Identity: identity, Log: log,
 	})
 }

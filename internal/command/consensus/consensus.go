@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/document"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/dcs/kubernetes"
+	"github.com/pgha/pgha/internal/dcs/storehistory"
 	"github.com/pgha/pgha/internal/dcs/zookeeper"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/restapi"
@@ -33,6 +34,8 @@ type Options struct {
 	DataDir string
 	// ClusterID is the ID of the store that was last used, or zero if it is unknown.
 	ClusterID uint64
+	// Refused is the result of LeftStores.
+	Refused []uint64
 	// Installation is the setting pgha.installation.
 	Installation string
 	// Login may be nil.
@@ -50,6 +53,15 @@ func (o Options) origin() document.Origin {
 		return document.Adopted
 	}
 	return document.NoData
+}
+
+// LeftStores returns the IDs of the embedded etcd clusters that the member of c has left in a recovery. Their hosts may
+// return, and c may still list them. It returns none for an external etcd, to which a cluster can be moved back.
+func LeftStores(c *config.Config) []uint64 {
+	if !c.FollowsEtcdMembers() || c.Pgha.StateDir == "" {
+		return nil
+	}
+	return storehistory.Read(c.Pgha.StateDir, c.Scope).Left()
 }
 
 // Open returns a client for the keys of one cluster. namespace has no trailing slash. The client connects on first use.
@@ -84,7 +96,7 @@ func openEtcd(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 		Discover: o.Member && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(),
 		Login: o.Login, Identity: o.Identity,
 		TLS:      etcd.TLS{CAFile: e.CACert, CertFile: e.Cert, KeyFile: e.Key},
-		BasePath: base, Logger: o.Log, ClusterID: o.ClusterID,
+		BasePath: base, Logger: o.Log, ClusterID: o.ClusterID, Refused: o.Refused,
 	})
 }
 

@@ -27,7 +27,8 @@ import (
 type settings struct {
 	// configuredScope is the cluster of the configuration file. A flag or argument may select another.
 	configuredScope string
-	installation    string // pgha.installation, which applies to configuredScope
+	installation    string   // pgha.installation, which applies to configuredScope
+	leftStores      []uint64 // see consensus.LeftStores
 
 	scope     string
 	namespace string
@@ -230,6 +231,7 @@ func loadSettings(e *env, path string) (settings, error) {
 	s.namespace = cfg.Namespace
 	s.installation = cfg.Pgha.Installation
 	s.etcd = cfg.CurrentStore().Etcd3
+	s.leftStores = consensus.LeftStores(cfg)
 	s.kubernetes = cfg.Kubernetes
 	s.zookeeper = cfg.ZooKeeper
 	if address := cfg.RestAPI.ConnectAddress; address != "" {
@@ -276,7 +278,7 @@ func openStore(_ context.Context, s settings) (store, error) {
 		agents, err := newAgentClient(s)
 		return accounts.Store{Scope: s.scope, Agents: agents, URLs: s.agents}, err
 	}
-	options := consensus.Options{Identity: s.etcdIdentity}
+	options := consensus.Options{Identity: s.etcdIdentity, Refused: s.leftStores}
 	if s.scope == s.configuredScope {
 		options.Installation = s.installation
 	}

@@ -193,9 +193,9 @@ Plan:
 
 %s
 
-Warning: a network failure looks the same from here. Make sure that the other hosts are off, and
-keep them off. Together they run a second primary until one of them reaches this host, and the
-commits of that primary are then lost.
+Warning: a network failure looks the same from here. Make sure that the other hosts are off.
+If they run while no member can connect to their port 8008, they elect a second primary, whose
+commits this cluster lacks. Keep that port reachable in the firewalls.
 `, strings.Join(hostsOf(others), ", "), keeps, kept, r.Name, r.loss)
 	if err := r.flags.confirm(console); err != nil {
 		return nil, err

@@ -29,7 +29,8 @@ const (
 // errStale marks a response from a stale server (row D-11).
 var errStale = errors.New("the etcd member is stale: its raft term is older than one already seen")
 
-// errForeign marks a response from another etcd cluster while the known one is still responding.
+// errForeign marks a response from another etcd cluster while the known one is still responding, or from one
+// of Options.Refused.
 var errForeign = errors.New("the endpoint belongs to another etcd cluster")
 
 // classify classifies an error of the etcd client, and converts it to the error that callers receive.

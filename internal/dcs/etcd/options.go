@@ -50,6 +50,8 @@ type Options struct {
 	// ClusterID is the ID of the etcd cluster that was last used, or zero. Endpoints of another cluster are accepted
 	// only after that one has not responded for ten seconds.
 	ClusterID uint64
+	// Refused lists the IDs of etcd clusters whose endpoints are never accepted.
+	Refused []uint64
 	// RequestTimeout bounds every call, in addition to its context. Default 3 s.
 	RequestTimeout time.Duration
 	// HedgeDelay is how long an endpoint may take before another is tried too. Default 100 ms.

@@ -268,6 +268,9 @@ func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 }
 
 func (s *Store) foreignLocked(clusterID uint64, now time.Time) bool {
+	if slices.Contains(s.opts.Refused, clusterID) {
+		return true
+	}
 	avoided := s.term != 0 && slices.Contains(s.avoided, clusterID)
 	return clusterID != s.clusterID && s.clusterID != 0 && (avoided || now.Sub(s.termSeen) < staleTerm)
 }

@@ -172,6 +172,16 @@ func TestCheckTerm_RejectsOlderTerm(t *testing.T) {
 	}
 }
 
+func TestCheckTerm_RefusedClusterIsNeverAccepted(t *testing.T) {
+	s := &Store{opts: Options{Refused: []uint64{1}}}
+	if s.checkTerm(&pb.ResponseHeader{ClusterId: 1, RaftTerm: 9}) == nil {
+		t.Error("a new client accepted the refused cluster, which responded first")
+	}
+	if err := s.checkTerm(&pb.ResponseHeader{ClusterId: 2, RaftTerm: 1}); err != nil {
+		t.Errorf("another cluster: %v", err)
+	}
+}
+
 // outcome is the result of one attempt of a write.
 type outcome struct {
 	done   bool  // the response reports success

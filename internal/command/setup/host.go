@@ -120,7 +120,7 @@ type host struct {
 func loadHost(configFile string) (*host, error) {
 	h := &host{configFile: configFile}
 	path := h.path(generated.HostFile)
-	text, err := readOwnFile(path)
+	text, err := h.readDocument()
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && exists(configFile):
 		return nil, flagError("config", configFile, "the file already exists without "+path+", and is never overwritten",
@@ -139,6 +139,18 @@ func loadHost(configFile string) (*host, error) {
 			"undo any edit of this file; if a newer version of pgha has written it, install that version")
 	}
 	return h, nil
+}
+
+// readDocument returns the content of host.json, or that of its copy if it is damaged or was deleted alone. Without the
+// description, neither a repair nor a recovery is possible.
+func (h *host) readDocument() ([]byte, error) {
+	text, err := readOwnFile(h.path(generated.HostFile))
+	if err == nil && !json.Valid(text) || errors.Is(err, fs.ErrNotExist) && exists(h.configFile) {
+		if copied, err := readOwnFile(h.path(generated.HostFileCopy)); err == nil {
+			return copied, nil
+		}
+	}
+	return text, err
 }
 
 // loadServer is loadHost for a command that needs a server that init has set up. manual is the remedy otherwise.
@@ -174,6 +186,10 @@ func (h *host) document() file {
 func (h *host) save() error {
 	f := h.document()
 	h.stored = f.text
+	if err := f.write(); err != nil {
+		return err
+	}
+	f.path = h.path(generated.HostFileCopy)
 	return f.write()
 }
 
@@ -208,7 +224,7 @@ func (h *host) lock() (unlock func(), _ error) {
 		return nil, err
 	}
 	err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX)
-	if text, _ := os.ReadFile(h.path(generated.HostFile)); err == nil && string(text) != h.stored {
+	if text, _ := h.readDocument(); err == nil && string(text) != h.stored {
 		err = errhint.With(errors.New("another command has changed this host meanwhile"), "repeat the command")
 	}
 	if err != nil {

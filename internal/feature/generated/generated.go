@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,8 +17,12 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 )
 
-// HostFile is the file beside the cluster secret in which init describes the host.
-const HostFile = "host.json"
+const (
+	// HostFile is the file beside the cluster secret in which init describes the host.
+	HostFile = "host.json"
+	// HostFileCopy has the same content, and replaces a damaged or missing HostFile.
+	HostFileCopy = HostFile + ".copy"
+)
 
 // inputs is the part of HostFile that can differ from the cluster's settings.
 type inputs struct {
@@ -25,8 +30,11 @@ type inputs struct {
 	PoolerNames []string `json:"pooler_names,omitempty"` // in the poolers' certificate; empty without poolers
 }
 
-// FileOutdated is the code of the problem that this package reports.
-const FileOutdated problem.Code = "generated_file_outdated"
+// The codes of the problems that this package reports.
+const (
+	FileOutdated    problem.Code = "generated_file_outdated"
+	HostFileDamaged problem.Code = "host_file_damaged"
+)
 
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
@@ -35,25 +43,39 @@ func Codes() problem.Catalog {
 		Explanation: "The member's address, `pgha.vip` or `pgha.dns_name` has changed since `pgha-agent init` wrote " +
 			"the poolers' certificate or keepalived's configuration. The agent lacks the privileges to replace them.",
 		Action: "Run the command in the problem as root on that host.",
+	}, {
+		Code: HostFileDamaged, Severity: problem.Warning, Title: "the description of the host is damaged or missing",
+		Explanation: "The agent cannot read `/etc/pgha/host.json`. The commands `init`, `recover` and `rotate-token` " +
+			"use `host.json.copy` instead, and fail if that is lost too.",
+		Action: "Run `pgha-agent init` as root on that host. If both files are lost, replace the host.",
 	}}
 }
 
 // Register adds the periodic check, if init has set up this host.
 func Register(host *feature.Host) {
 	path := filepath.Join(filepath.Dir(host.Settings().Config.Pgha.TLS.SecretFile), HostFile)
-	if _, err := read(path); err != nil {
+	_, err := os.Stat(path)
+	if _, copyErr := os.Stat(filepath.Join(filepath.Dir(path), HostFileCopy)); err != nil && copyErr != nil {
 		return
 	}
 	host.AddTask(feature.Task{
 		Name: "check the files from init", Interval: 5 * time.Second,
 		Run: func(_ context.Context, env feature.Env) error {
-			in, err := read(path)
-			if s := env.Settings(); err == nil {
-				env.Problems.Set("files", in.problems(s.Config, s.Dynamic.Clients)...)
-			}
-			return err
+			s := env.Settings()
+			env.Problems.Set("files", check(path, s.Config, s.Dynamic.Clients)...)
+			return nil
 		},
 	})
+}
+
+// check returns the problems of the HostFile at path.
+func check(path string, c *config.Config, clients config.Clients) []problem.Problem {
+	in, err := read(path)
+	if err != nil {
+		return []problem.Problem{Codes().New(HostFileDamaged, "could not read %s: %v", path, err).
+			WithRemedy("run on %s: pgha-agent init", c.Name)}
+	}
+	return in.problems(c, clients)
 }
 
 func read(path string) (in inputs, _ error) {

@@ -1,6 +1,8 @@
 package generated
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/pgha/pgha/internal/config"
@@ -30,6 +32,26 @@ func TestProblems_NameCommandThatReplacesFiles(t *testing.T) {
 		}
 		if got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestCheck_ReportsDamagedOrMissingHostFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), HostFile)
+	for _, c := range []struct {
+		change  func() error
+		damaged bool
+	}{
+		{func() error { return os.WriteFile(path, []byte("{}"), 0o600) }, false},
+		{func() error { return os.Truncate(path, 1) }, true},
+		{func() error { return os.Remove(path) }, true},
+	} {
+		if err := c.change(); err != nil {
+			t.Fatal(err)
+		}
+		got := check(path, &config.Config{Name: "a"}, config.Clients{})
+		if damaged := len(got) == 1 && got[0].Code == HostFileDamaged; damaged != c.damaged {
+			t.Errorf("got %+v, want a damaged file: %t", got, c.damaged)
 		}
 	}
 }

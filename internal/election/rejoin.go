@@ -367,6 +367,19 @@ func unreadyRestartReason(v *View) string {
 	return ""
 }
 
+// unresponsiveGrace is how long a standby may fail to respond before that is reported.
+const unresponsiveGrace = 30 * time.Second
+
+// waitForServer returns the plan for a standby that accepts no queries. One that does not respond is not restarted: it
+// may only be overloaded and still confirm commits, and a restart would delay a failover (hazard 30).
+func waitForServer(v *View) Plan {
+	if v.Local.Server == ServerUnresponsive && v.Now-v.Local.Since > unresponsiveGrace {
+		return problem("PostgreSQL has not responded for more than "+unresponsiveGrace.String(),
+			"less load, a working disk, or pghactl restart "+v.Self.Name).wake(time.Second)
+	}
+	return waits("PostgreSQL is not ready", "completion of its startup or shutdown").wake(time.Second)
+}
+
 func notStreaming(v *View) Plan {
 	reason := "the standby has no upstream to stream from"
 	if v.Local.Upstream != "" {

@@ -1,6 +1,9 @@
 package election
 
-import "time"
+import (
+	"testing"
+	"time"
+)
 
 // fallbackRows covers the changes between pg_rewind and the clone sources after repeated failures.
 func fallbackRows() []row {
@@ -41,5 +44,16 @@ func fallbackRows() []row {
 		after("a standby is the source after three failed clones", fromC, failed(JobClone, ClassOther, 3, time.Hour), damaged),
 		after("the leader takes turns with it", cloneOf("a"), failed(JobClone, ClassOther, 4, time.Hour), damaged),
 		after("a local cause does not change the source", cloneOf("a"), failed(JobClone, ClassEnv, 3, time.Hour), damaged),
+	}
+}
+
+func TestGuard_RefusesCloneAfterUnreachableRewind(t *testing.T) {
+	for class, refused := range map[FailureClass]bool{ClassPeer: true, ClassData: false} {
+		v := downStandby()
+		v.Local.Divergence, v.Local.DivergenceFor = DivergenceRewind, leaderRev
+		v.Results = Results{failed(JobRewind, class, 9, time.Hour)}
+		if why := Violation(v, do("test", cloneOf("a"))); (why != "") != refused {
+			t.Errorf("after failures of class %s: %q", class, why)
+		}
 	}
 }

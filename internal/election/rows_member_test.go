@@ -437,8 +437,13 @@ func memberRunningRows() []row {
 			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
+			name: "a standby that has just stopped responding is no problem yet", view: healthyStandby(),
+			rule: "member.wait_server", wake: time.Second,
+			with: func(v *View) { v.Local.Server, v.Local.Since = ServerUnresponsive, v.Now-unresponsiveGrace },
+		},
+		{
 			name: "a new configuration is applied to an unresponsive server", view: healthyStandby(),
-			rule: "member.wait_server",
+			rule: "member.wait_server", problem: true,
 			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerUnresponsive, 7 },
 			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},

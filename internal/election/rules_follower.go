@@ -428,9 +428,7 @@ var followerRules = []rule{
 		when: func(v *View) bool {
 			return v.otherLeads() && (v.Local.Server != ServerRunning || v.Local.Role == pgstate.RoleUnknown)
 		},
-		then: func(v *View) Plan {
-			return waits("PostgreSQL is not ready", "completion of its startup or shutdown").wake(time.Second)
-		},
+		then:   waitForServer,
 		steady: true,
 	},
 

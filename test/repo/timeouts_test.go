@@ -95,7 +95,7 @@ func waits() []wait {
 		{row: "One query for reusing", limits: "reuse.queryTimeout"},
 		{row: "Resuming the poolers after", limits: "majorupgrade.resumeTimeout"},
 		{row: "Planning a restore", limits: "restore.planTimeout", test: "TestPlanner_HungRepositoryTimesOut"},
-		{row: "Start of a restore", limits: "restore.startTimeout", test: "TestDeclared_AcceptanceExpiresUnlessRestoreHasBegun"},
+		{row: "Start of a restore", limits: "restore.startTimeout", test: "TestDeclared_RequestExpiresUnlessRestoreHasBegun"},
 		{row: "`pghactl restore accept`", limits: "restore.acceptTimeout", test: "TestWaitAccepted_WithdrawsAfterTimeout"},
 		{row: "Waiting for a lock of pgBackRest", test: "TestPgBackRest_WaitsForLock"},
 		{row: "Standby that takes a backup"},

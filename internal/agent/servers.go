@@ -18,9 +18,8 @@ import (
 // countServers returns the write that raises pgha.servers after a server has joined, or nil if none is due. That number
 // determines the default of strict mode.
 func (a *Agent) countServers(v *election.View) task.Work {
-	recorded := a.facts.CurrentSettings().Dynamic.Servers
-	n := election.CountServers(v, recorded)
-	if n == recorded {
+	n := election.CountServers(v)
+	if n == v.Policy.Sync.Servers {
 		return nil
 	}
 	kv, _ := a.facts.StoreSnapshot().Get(dcs.KeyConfig)

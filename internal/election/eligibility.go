@@ -68,7 +68,7 @@ func ineligible(v *View) string {
 		return lostOwnWAL(v)
 	case lacksConfirmed(v) != "" && !manualFailover(v):
 		return lacksConfirmed(v)
-	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
+	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v) && !onlyServer(v):
 		return notInSet(c.Sync)
 	case c.Sync.Active() && !manualFailover(v) && onAbandonedTimeline(v):
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,

@@ -537,7 +537,7 @@ func needsNoQuorum(v *View) bool {
 	if !v.Store.Cluster.Sync.Active() || manualFailover(v) {
 		return true
 	}
-	return localDataLedLast(v) || holdsFinalCheckpoint(v)
+	return localDataLedLast(v) || holdsFinalCheckpoint(v) || onlyServer(v)
 }
 
 // votesNeeded returns the reason why this member cannot acquire the key on lease expiry regardless of the probe

@@ -338,8 +338,10 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	ledLast := s.Leader == v.Self.Name &&
 		(s.QuorumConfig == nil || s.QuorumConfig.LeaderData == v.Local.DataID && v.Local.DataID != "")
 	releasedCleanly := rel.LeaderRevision != 0 && rel.Checkpoint != 0
+	alone := v.Policy.Sync.Servers == 1 && len(c.Members) <= 1 && s.QuorumConfig != nil && len(openSets(s)) == 0
 	switch {
 	case ledLast:
+	case alone && (s.Leader == v.Self.Name || s.QuorumConfig.LeaderData == v.Local.DataID):
 	case c.Failover.Candidate == v.Self.Name && c.Failover.Leader == "":
 	case releasedCleanly && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline:
 	case v.Policy.Pause && v.Local.Role == pgstate.RolePrimary:

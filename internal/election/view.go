@@ -103,6 +103,8 @@ type SyncPolicy struct {
 	Mode SyncMode
 	// Strict blocks commits even when no standby is left (synchronous_mode_strict).
 	Strict bool
+	// Servers is pgha.servers, or zero if the cluster does not count its servers.
+	Servers int
 	// UserSetting is the user's synchronous_standby_names, which applies when Mode is SyncOff. It is zero if the
 	// parameter is unset or has a form that pgha never writes.
 	UserSetting pgstate.SyncSetting

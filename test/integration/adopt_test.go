@@ -22,7 +22,7 @@ import (
 func TestAdopt_UnmanagedServer(t *testing.T) {
 	t.Parallel()
 	// The generated settings replace those from init. They are asynchronous.
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Idle: true})
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Mode: cluster.Asynchronous, Idle: true})
 	a := s.Member("a")
 	sockets := filepath.Join(a.Dir(), "s")
 	run := func(program string, args ...string) []byte {

@@ -155,8 +155,10 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 
 func TestDoctor_ForecastsDataLoss(t *testing.T) {
 	t.Parallel()
-	// Two members are asynchronous, so the failover waits for the lease. The store must survive either host.
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Etcd: cluster.EtcdExternal, TTL: 8 * time.Second})
+	// An asynchronous failover waits for the lease. The store must survive either host.
+	s := newScenario(t, cluster.Options{
+		Names: []string{"a", "b"}, Mode: cluster.Asynchronous, Etcd: cluster.EtcdExternal, TTL: 8 * time.Second,
+	})
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
 	s.sql(primary, "ALTER ROLE replicator NOLOGIN")

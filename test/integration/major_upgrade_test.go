@@ -214,7 +214,7 @@ func TestMajorUpgrade_SingleMemberCanceledThenDeclared(t *testing.T) {
 	s.waitProblem(m, "a downgrade is not possible")
 }
 
-// With two members, replication is asynchronous, and the only standby must preserve its old data.
+// With two members, the only standby must preserve its old data.
 func TestMajorUpgrade_DeclaredVersionContinuesBackups(t *testing.T) {
 	t.Parallel()
 	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, previousMajor)}, nil)

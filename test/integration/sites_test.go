@@ -152,6 +152,7 @@ func TestStandbyCluster_FollowsLossyFailover(t *testing.T) {
 	// An asynchronous pair loses rows. Either host fails, and the other one waits for its lease.
 	far := newScenario(t, cluster.Options{
 		Scope: "far", Names: []string{"d", "f"}, HAProxy: true, Etcd: cluster.EtcdExternal, TTL: 5 * time.Second,
+		Mode: cluster.Asynchronous,
 	})
 	primary := far.waitStable()
 	_, err := primary.SQL(t.Context(), "CREATE TABLE copied AS SELECT 1 AS n")

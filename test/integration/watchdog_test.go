@@ -44,8 +44,8 @@ func TestWatchdog_RequiredForLeadership(t *testing.T) {
 		return pipe
 	}
 	device("a")
-	// b must be the only candidate. With two members, the failover waits for the lease.
-	o := cluster.Options{Names: []string{"a", "b"}, TTL: 5 * time.Second}
+	// b must be the only candidate. An asynchronous failover waits for the lease.
+	o := cluster.Options{Names: []string{"a", "b"}, Mode: cluster.Asynchronous, TTL: 5 * time.Second}
 	o.Config = func(name string, config map[string]any) {
 		config["watchdog"] = map[string]any{"mode": "required", "driver": "testing", "device": filepath.Join(dir, name)}
 		cluster.Section(config, "pgha")["heartbeat_log"] = true

@@ -29,7 +29,6 @@ const (
 )
 
 // Fragments of values files. A test installs the chart's defaults, and explains each value that is not its subject.
-// With fewer than three members, the default is asynchronous replication.
 const (
 	quorumMode   = "synchronousMode: quorum\n"
 	asyncMode    = "synchronousMode: 'off'\n"

@@ -22,7 +22,7 @@ import (
 func TestKubeProxies_PartitionNeverEmptiesService(t *testing.T) {
 	r := newParallelRelease(t, "partition")
 	// Each side has one member and one proxy, and reaches the store. An asynchronous standby starts no vote.
-	r.install("replicas: 2\n" + withoutEtcd)
+	r.install("replicas: 2\n" + asyncMode + withoutEtcd)
 	r.waitHealthy(2)
 	const near, far = fullName + "-proxy-0", fullName + "-proxy-1"
 	r.waitForServing(near, "yes")

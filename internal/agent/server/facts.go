@@ -232,7 +232,7 @@ func withUserSync(p election.SyncPolicy, e config.EffectivePostgres) election.Sy
 // syncPolicyOf returns the policy of the synchronous modes.
 func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 	p := election.SyncPolicy{
-		Strict: d.SynchronousModeStrict, Nodes: d.SynchronousNodeCount,
+		Strict: d.SynchronousModeStrict, Nodes: d.SynchronousNodeCount, Servers: d.Servers,
 		MaximumLag: uint64(max(0, d.MaximumLagOnSyncnode)), FailoverTimeout: d.FailoverTimeout,
 		TimeOnly: d.FailoverByTimeOnly,
 	}

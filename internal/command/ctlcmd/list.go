@@ -203,9 +203,10 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	if opt.extended {
 		printDetails(w, v)
 	}
-	if v.QuorumConfig != nil {
+	several := len(v.Members)+len(v.Missing) > 1
+	if v.QuorumConfig != nil && (several || len(v.QuorumConfig.Sets) > 0) {
 		paragraph(w, "Synchronous: ", v.QuorumConfig.Describe())
-	} else if v.Synchronous == "off" && v.Bootstrap == "done" && !v.StandbyOf && len(v.Members)+len(v.Missing) > 1 {
+	} else if v.Synchronous == "off" && v.Bootstrap == "done" && !v.StandbyOf && several {
 		paragraph(w, "Synchronous: ", "off, so a failover can lose commits")
 	}
 	if v.Switchover != nil {

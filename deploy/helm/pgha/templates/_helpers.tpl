@@ -327,6 +327,7 @@ the same values give the same settings, whatever values the cluster has had befo
 {{- end }}
 {{- $settings := mustMergeOverwrite $defaults (deepCopy $v.settings) $named }}
 {{- $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "auto_restart" $v.autoRestart) }}
+{{- if eq (include "pgha.memberNames" . | fromJsonArray | len) 1 }}{{ $_ := set $settings.pgha "servers" 1 }}{{ end }}
 {{- range $key := list "backup" "restore" }}
 {{- with get $v $key }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) $key .) }}{{ end }}
 {{- end }}

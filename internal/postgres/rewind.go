@@ -150,6 +150,7 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 // blameSource marks a failure of pg_rewind for Unreachable if the source is unreachable now. pg_rewind has one exit
 // status for all failures, and its message may be that of any layer of the connection.
 func (rw *Rewinder) blameSource(ctx context.Context, src Source, failure error) error {
+	ignoreForeignOutput(failure)
 	conn, err := rw.sources.Connect(ctx, src)
 	switch {
 	case err == nil:

@@ -71,3 +71,13 @@ func replicationError(src Source, err error, kind proc.FailureKind) error {
 		Kind: kind, Hint: hint,
 	}
 }
+
+// ignoreForeignOutput corrects a failure of pg_rewind that is attributed to the source only because of the output of
+// crash recovery or restore_command. It would be retried forever.
+func ignoreForeignOutput(err error) {
+	exit, ok := errors.AsType[*proc.ExitError](err)
+	if ok && !exit.Stalled && Classify(exit) == ClassPeer {
+		own := max(0, strings.Index(exit.Output, "pg_rewind: error:"), strings.Index(exit.Output, "pg_rewind: fatal:"))
+		exit.Kind, exit.Hint = proc.Diagnose(exit.Output[own:])
+	}
+}

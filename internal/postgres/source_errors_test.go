@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // faultySource returns a source on a local port, whose connections are passed to serve.
@@ -109,4 +110,19 @@ func TestClassify_FailuresToConnect(t *testing.T) {
 		t.Errorf("pg_rewind did not run: %v", err)
 	}
 	a.wantState(t, datadir.Cluster)
+}
+
+func TestClassify_IgnoresOutputOfCrashRecovery(t *testing.T) {
+	t.Parallel()
+	const recovery = "LOG:  invalidating obsolete replication slot \"b\"\n"
+	for own, want := range map[string]FailureClass{
+		"pg_rewind: error: could not find previous WAL record at 0/3000028":                 ClassData,
+		"pg_rewind: error: could not send query: server closed the connection unexpectedly": ClassPeer,
+	} {
+		err := &proc.ExitError{Output: recovery + own}
+		err.Kind, _ = proc.Diagnose(err.Output)
+		if ignoreForeignOutput(err); Classify(err) != want {
+			t.Errorf("%s: got class %d, want %d", own, Classify(err), want)
+		}
+	}
 }

@@ -227,8 +227,6 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return a.afterFencer(ctx, a.m.KeepObserving) })
 	checkProgress := func(ctx context.Context) error { return a.m.KeepCheckingProgress(ctx, a.server.StallProbe()) }
 	g.Go(func() error { return a.afterFencer(ctx, checkProgress) })
-	holdCancels := func(ctx context.Context) error { return a.server.KeepHoldingCancels(ctx, a.m.ServePermit) }
-	g.Go(func() error { return a.afterFencer(ctx, holdCancels) })
 	g.Go(func() error { return a.m.KeepHeartbeat(ctx) })
 	g.Go(func() error { return a.m.KeepCheckingNetwork(ctx, peer.CheckNetwork) })
 	g.Go(func() error { return a.successions.keepDelivering(ctx) })

@@ -3,7 +3,6 @@ package agent
 import (
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -107,7 +106,7 @@ func result(ok bool) string {
 }
 
 // counters returns the replication and failover counters that restapi exports.
-func counters(c *member.Counters, _ *atomic.Uint64) restapi.Counters {
+func counters(c *member.Counters) restapi.Counters {
 	return restapi.Counters{
 		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), AbandonedFreezes: c.AbandonedFreezes.Load(),
 		QuorumFailovers: c.QuorumFailovers.Load(), FailsafeRoundsOK: c.FailsafeRoundsOK.Load(),

@@ -30,7 +30,7 @@ type publication struct {
 func (a *Agent) publish() {
 	st := &restapi.State{
 		Version: buildinfo.PatroniVersion, PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation,
-		Fencer: a.fencerState(), Counters: counters(&a.m.Count, &a.server.CancelledWaits),
+		Fencer: a.fencerState(), Counters: counters(&a.m.Count),
 	}
 	v, observing := a.view(), a.m.Fencer.Observing()
 	st.LeaderRevision, st.LostLeader = v.LeaderLease.Revision, election.LostLeader(*v)

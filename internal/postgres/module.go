@@ -35,8 +35,8 @@ const (
 	sessionPreloadSetting = "session_preload_libraries"
 	includeIfExists       = "include_if_exists"
 	// moduleCheckTimeout limits one run of the temporary postmaster, which takes some milliseconds.
-	moduleCheckTimeout = 5 * time.Second
-	// moduleRecheckInterval is how long a failed check counts. Its cause may be temporary, such as a full disk.
+	moduleCheckTimeout = 10 * time.Second
+	// moduleRecheckInterval is how long a failed check counts for a running server. Its cause may be temporary.
 	moduleRecheckInterval = 30 * time.Second
 	// moduleUnsupported is the exit status of the module's check in a server that it does not support.
 	moduleUnsupported = 3
@@ -255,7 +255,7 @@ func (m *Module) verify(ctx context.Context, path, build string, running bool) e
 	case last.build != build:
 	case last.err == nil && (running || last.server == server):
 		return nil
-	case last.server == server && time.Since(last.at) < moduleRecheckInterval:
+	case running && last.server == server && time.Since(last.at) < moduleRecheckInterval:
 		return last.err
 	}
 	err := m.check(ctx, path)

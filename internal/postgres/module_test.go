@@ -289,7 +289,7 @@ func TestModule_UnusableFilePreventsNoLogin(t *testing.T) {
 		{string(future), "does not support"},
 	} {
 		if c.content != "" {
-			n.must(os.WriteFile(path, []byte(c.content), 0o755))
+			n.must(pgtest.WriteProgram(path, []byte(c.content)))
 		}
 		for range 2 {
 			if err := n.reconcileModule(); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -310,7 +310,7 @@ func TestModule_UnusableFilePreventsNoLogin(t *testing.T) {
 	n.must(err)
 	closeConn(client.Conn)
 
-	n.must(os.WriteFile(path, good, 0o755))
+	n.must(pgtest.WriteProgram(path, good))
 	if n.must(n.reconcileModule()); !n.newSessionHas(ModuleName) {
 		t.Error("the repaired module is not loaded")
 	}

@@ -214,7 +214,6 @@ type Counters struct {
 	// store.
 	FailsafeRoundsOK, FailsafeRoundsFailed uint64
 	PromisesGiven                          uint64 // to such a leader
-	SyncWaitsCancelled                     uint64 // commits acknowledged before they were replicated
 }
 
 // IsPrimary reports whether the server is out of recovery.

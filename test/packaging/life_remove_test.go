@@ -32,7 +32,7 @@ func (l *life) removePgha() {
 	leader.show(page(
 		`data=$(runuser -u postgres -- psql -XAtc 'SHOW data_directory')`,
 		stopAgent,
-		`sed -i -E '/^(#|archive_|recovery_|restart_after_crash|ssl|synchroni[a-z]+_standby_)/d' $data/postgresql.conf`,
+		`sed -i -E '/^(#|archive_|include_if_exists|recovery_|restart_after_crash|ssl|synchroni[a-z]+_standby_)/d' $data/postgresql.conf`,
 		`sed -i "s|'postgresql.base.conf'|'$data/postgresql.base.conf'|" $data/postgresql.conf`,
 		`sed -i '/^#/d; /clientcert=/d; /pgha_pooler/d' $data/pg_hba.conf`,
 		"pg_createcluster 17 db --datadir $data --port 5432 --start-conf auto",

@@ -34,6 +34,13 @@ type serverModule struct {
 	lacked atomic.Bool
 }
 
+func (m *serverModule) task(running task.Scope) *task.Task {
+	return &task.Task{
+		Step:  task.Quiet("check pgha's PostgreSQL module"),
+		While: running, Interval: moduleInterval, Timeout: moduleTimeout, Due: m.work, Routine: true,
+	}
+}
+
 // work configures the module in every replication mode, so that no session lacks it after a change of the mode.
 func (m *serverModule) work(v *election.View) task.Work {
 	if !m.pg.Configured() {
@@ -42,7 +49,8 @@ func (m *serverModule) work(v *election.View) task.Work {
 	synchronous := v.Policy.Sync.Mode != election.SyncOff
 	return func(ctx context.Context) error {
 		changed, unusable := m.pg.Reconcile(ctx)
-		if m.reloadDue = m.reloadDue || changed; m.reloadDue {
+		m.reloadDue = m.reloadDue || changed
+		if m.reloadDue {
 			if err := m.reload(ctx); err != nil {
 				return err
 			}

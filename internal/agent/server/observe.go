@@ -46,8 +46,6 @@ type serverObserver struct {
 	silentSince atomic.Int64
 	// strayTarget is the postmaster to which election.Local.StrayTarget applies.
 	strayTarget atomic.Int64
-	// CancelledWaits counts commits that were acknowledged without their standbys.
-	CancelledWaits atomic.Uint64
 }
 
 func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serverObserver {

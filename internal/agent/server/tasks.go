@@ -102,10 +102,7 @@ func (s *Server) Tasks() []*task.Task {
 		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork, Routine: true},
 		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
-		{
-			Step:  task.Quiet("check pgha's PostgreSQL module"),
-			While: running, Interval: moduleInterval, Timeout: moduleTimeout, Due: s.module.work, Routine: true,
-		},
+		s.module.task(running),
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.leftSlotsTasks(), s.libraries.tasks())
 }

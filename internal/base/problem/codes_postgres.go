@@ -136,6 +136,7 @@ const (
 	PasswordExpiring    Code = "password_expiring"
 	RewindUnavailable   Code = "rewind_unavailable"
 	CollationMismatch   Code = "collation_mismatch"
+	ModuleNotLoaded     Code = "module_not_loaded"
 )
 
 func settingsCatalog() Catalog {
@@ -194,6 +195,13 @@ func settingsCatalog() Catalog {
 				"may miss rows.",
 			Action: "Install the same version on all hosts, or run `REINDEX DATABASE` and `ALTER DATABASE name " +
 				"REFRESH COLLATION VERSION` on the primary.",
+		},
+		{
+			Code: ModuleNotLoaded, Severity: Warning, Title: "pgha's PostgreSQL module is not loaded",
+			Explanation: "In a session without `pgha.so`, a cancel request ends a commit's wait for a standby. PostgreSQL " +
+				"reports success, and a failover can lose the commit.",
+			Action: "Install the file, and reconnect the sessions that began without it. Set " +
+				"`session_preload_libraries` with `pghactl edit-config`, not with `ALTER SYSTEM`, `ROLE` or `DATABASE`.",
 		},
 	}
 }

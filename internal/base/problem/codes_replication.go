@@ -11,7 +11,6 @@ const (
 	StandbyClusterStalled Code = "standby_cluster_stalled"
 	ReplicationLag        Code = "replication_lag"
 	ReplayPaused          Code = "replay_paused"
-	ModuleNotLoaded       Code = "module_not_loaded"
 	ReplayDelayed         Code = "replay_delayed"
 	UnknownStandby        Code = "unknown_standby"
 	NoWALSource           Code = "no_wal_source"
@@ -84,13 +83,6 @@ func replicationCatalog() Catalog {
 				"than on the primary. The standby serves stale data.",
 			Action: "Run `SELECT pg_wal_replay_resume()`. For a parameter the agent restarts the standby, except " +
 				"in maintenance mode.",
-		},
-		{
-			Code: ModuleNotLoaded, Severity: Warning, Title: "pgha's PostgreSQL module is not loaded",
-			Explanation: "In a session without `pgha.so`, a cancel request ends a commit's wait for a standby. PostgreSQL " +
-				"reports success, and a failover can lose the commit.",
-			Action: "Install the file, and reconnect the sessions that began without it. Set " +
-				"`session_preload_libraries` with `pghactl edit-config`, not with `ALTER SYSTEM`, `ROLE` or `DATABASE`.",
 		},
 		{
 			Code: ReplayDelayed, Severity: Info, Title: "standby waits for replay before it reconnects",

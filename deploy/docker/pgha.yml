@@ -39,7 +39,7 @@ bootstrap:
     # Commits wait for one standby, if there is any. To change this later: pghactl edit-config -s synchronous_mode=off
     synchronous_mode: quorum
     # The leader raises this number as members join. From three on, commits block while no standby is left.
-    pgha: {servers: 1}
+    pgha: {servers: 1, keep_slots: true}
     postgresql:
       use_pg_rewind: true
       use_slots: true

@@ -288,7 +288,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 		PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation, DataID: v.Local.DataID, Stream: stream,
 		Degraded: server.Degraded(st.Loop.Problems), RefusesSessions: s.RefusesSessions,
 		CrashLoop: v.Local.Crashes.LedInCrashLoop(v.Now), Empty: election.ReportsEmpty(v),
-		Stalled: election.ReportsStall(v), DiskWorks: election.DiskWorks(v),
+		Stalled: election.ReportsStall(v), DiskWorks: election.DiskWorks(v), Copies: election.Copies(v),
 	}}
 	if v.Local.Reuse.Unverified {
 		m.Degraded = strings.TrimPrefix(m.Degraded+","+election.DegradedUnverified, ",")

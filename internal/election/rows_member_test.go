@@ -513,6 +513,14 @@ func memberRunningRows() []row {
 			with: func(v *View) { v.Local.SlotsMissingSince = v.Now - 2*slotTurn }, want: []Action{RestartServer{}},
 		},
 		{
+			name: "a slot restart waits for the removal from the synchronous set", rule: "member.announce_copy",
+			view: keepingSlots(synchronous(healthyStandby())),
+			with: func(v *View) {
+				v.Local.SlotsMissingSince, v.Local.SlotsKnown = v.Now-2*slotTurn, false
+				setMember(v, "c", func(m *Member) { m.ReplicationState = "streaming" })
+			},
+		},
+		{
 			name: "a slot restart waits for the end of a pause", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Local.SlotsMissingSince, v.Policy.Pause = v.Now-2*slotTurn, true },
 		},

@@ -406,11 +406,21 @@ var followerRules = []rule{
 		then: func(v *View) Plan { return restartForSessions(v, RestartServer{}) },
 	},
 	{
+		id: "member.announce_copy",
+		doc: "The standby has to restart for a logical replication slot, and commits may be waiting for it. It " +
+			"announces the restart in its member key, and waits for the primary to remove it from the synchronous set.",
+		when: func(v *View) bool { return slotsDue(v) && v.awaitsSyncRemoval(v.Now) },
+		then: func(v *View) Plan {
+			return waits("a restart is needed to copy logical replication slots", "removal from the synchronous set")
+		},
+		steady: true,
+	},
+	{
 		id: "member.copy_slots",
-		doc: "The standby lacks a configured logical replication slot that the leader has. PostgreSQL loads such a " +
-			"slot only at startup, so the agent restarts it once, also after it has dropped an invalidated copy. " +
-			"Members restart one after another.",
-		when: func(v *View) bool { return v.runningFollower() && v.Local.Streaming && slotsDue(v) },
+		doc: "The standby lacks a valid copy of a logical replication slot that the leader has. PostgreSQL loads " +
+			"such a slot only at startup, so the agent restarts it once. Members restart one after another and, " +
+			"with `pgha.keep_slots`, never while that would block commits.",
+		when: slotsDue,
 		then: func(v *View) Plan {
 			return do("restarting PostgreSQL to copy logical replication slots from the leader", RestartServer{})
 		},

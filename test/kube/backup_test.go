@@ -81,7 +81,7 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 	t.Parallel()
 	const standby = "credentials: {existingSecret: mine}\n" + bucket
 	for _, tt := range []struct{ values, key, want string }{
-		{"", "pgha", "{tune: true, auto_restart: true}"},
+		{"", "pgha", "{keep_slots: true, tune: true, auto_restart: true}"},
 		{"standby: {host: far}", "standby_cluster", "null"},
 		{standby + "standby: {enabled: true}", "standby_cluster", "{restore_command: pgha.backup}"},
 		{standby + "standby: {enabled: true, host: far}", "standby_cluster", "{host: far, port: 5432, external_ca: true, restore_command: pgha.backup}"},
@@ -90,13 +90,13 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 			"standby_cluster", "{host: far, port: 5432, primary_slot_name: b}",
 		},
 		{"standby: {enabled: false}", "standby_cluster", "false"},
-		{"postgresVersion: 18", "pgha", "{tune: true, auto_restart: true, postgres_version: 18}"},
-		{"upgradeKeepStandby: true", "pgha", "{tune: true, auto_restart: true, upgrade_keep_standby: true}"},
-		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{tune: true, auto_restart: true, backup: 's3://b/p', failover_timeout: 2s}"},
-		{"backup: {logical: {to: 's3://b'}}", "pgha", "{tune: true, auto_restart: true, backup: {logical: {to: 's3://b'}}}"},
+		{"postgresVersion: 18", "pgha", "{keep_slots: true, tune: true, auto_restart: true, postgres_version: 18}"},
+		{"upgradeKeepStandby: true", "pgha", "{keep_slots: true, tune: true, auto_restart: true, upgrade_keep_standby: true}"},
+		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{keep_slots: true, tune: true, auto_restart: true, backup: 's3://b/p', failover_timeout: 2s}"},
+		{"backup: {logical: {to: 's3://b'}}", "pgha", "{keep_slots: true, tune: true, auto_restart: true, backup: {logical: {to: 's3://b'}}}"},
 		{
 			bucket + "restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}",
-			"pgha", "{tune: true, auto_restart: true, backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
+			"pgha", "{keep_slots: true, tune: true, auto_restart: true, backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
 		},
 	} {
 		var want any

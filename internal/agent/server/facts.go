@@ -155,6 +155,8 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 		Sync: withUserSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode,
 		Slots: slotPolicy(own, f.Effective.Parameters),
 	}
+	synchronizeByDefault(&policy.Slots, f.Effective.Parameters, f.Self.Tags)
+	synchronizeByDefault(&kept.Slots, f.Effective.Parameters, f.Self.Tags)
 	if f.decodesOnDemand() {
 		policy.Slots.Logical, kept.Slots.Logical = true, true
 	}

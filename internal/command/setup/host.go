@@ -316,7 +316,7 @@ func (c Choices) strict() bool {
 
 // newSettings returns the settings of a new cluster.
 func (c Choices) newSettings() map[string]any {
-	own := map[string]any{"proxy": true, "tune": true, "servers": c.servers()}
+	own := map[string]any{"proxy": true, "tune": true, "keep_slots": true, "servers": c.servers()}
 	for key, value := range map[string]string{"vip": c.VIP, "dns_name": c.DNSName, "adopted": c.Adopted} {
 		if value != "" {
 			own[key] = value

@@ -308,8 +308,9 @@ the same values give the same settings, whatever values the cluster has had befo
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
 {{- $defaults := dict "failsafe_mode" true "postgresql" (dict "use_pg_rewind" true "use_slots" true) -}}
+{{- $_ := set $defaults "pgha" (dict "keep_slots" true) }}
 {{- if dig "pgha" "tune" true $v.settings }}
-{{- $_ := set $defaults "pgha" (dict "tune" true) }}
+{{- $_ := set $defaults.pgha "tune" true }}
 {{- $_ := set $defaults.postgresql "parameters" (dict "max_connections" 300 "wal_level" "logical") }}
 {{- end }}
 {{- $named := dict "postgresql" (dict "parameters" ($v.parameters | default dict) "pg_hba" $v.pgHba) }}

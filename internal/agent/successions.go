@@ -117,7 +117,7 @@ func (s *successions) update(
 		current := *v
 		current.Store.History = f.Known.History
 		before, after = f.Known.History, change(&current)
-		f.Known.History = after
+		f.Known.SetHistory(after)
 	})
 	return before, after
 }

@@ -178,3 +178,18 @@ func TestReplacedStore_DivergedCommitsAreNotRewound(t *testing.T) {
 		}
 	}
 }
+
+func TestSetHistory_SuccessorIsNoRollback(t *testing.T) {
+	for _, known := range []bool{true, false} {
+		v := downStandby()
+		v.Store.History.Last = inStore(&v, 1)
+		if to := inStore(&v, 2); known {
+			v.Store.History.Successions = []Succession{{From: v.Store.History.Last, To: to}}
+		}
+		v.Store.Rollback = Rollback{At: v.Now, Revision: 1 << 20, LeaderEpoch: LeaderEpoch{Epoch: 99, ModRevision: 1}}
+		v.Store.SetHistory(NextStoreHistory(&v, false))
+		if got := Decide(v); (got.Rule == "store.wait_after_rollback") == known {
+			t.Errorf("known successor: %t, got %s", known, got)
+		}
+	}
+}

@@ -138,6 +138,16 @@ func NextStoreHistory(v *View, alone bool) StoreHistory {
 	return h
 }
 
+// SetHistory replaces the history. If this member thereby follows a leader into a known successor, the epochs of the old
+// store no longer count as lost in a rollback: its members may have elected any number of leaders since the recovery.
+func (s *Store) SetHistory(h StoreHistory) {
+	entered := func(known Succession) bool { return known.To == h.Last }
+	if h.Uncompared && s.History.Last.ClusterID != h.Last.ClusterID && slices.ContainsFunc(h.Successions, entered) {
+		s.Rollback.LeaderEpoch, s.Rollback.Sync = LeaderEpoch{}, SyncState{}
+	}
+	s.History = h
+}
+
 // ReportedSuccessions returns the successions to report to other members. A member that has left a store and returned
 // to it is no evidence that the cluster continues elsewhere, so it does not stop the members that stayed.
 func ReportedSuccessions(v *View) []Succession {

@@ -37,6 +37,8 @@ func waits() []wait {
 		{row: "Sending a notification"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
 		{row: "Candidate catching up", limits: "election.catchUpTimeout", test: "TestCatchUp_FollowsLag"},
+		{row: "Start of a restart", limits: "restapi.ReinitializeTimeout", test: "TestRunCommand_EndsWithoutStart"},
+		{row: "Start of a switchover"},
 		{row: "`pghactl restart`", limits: "agent.defaultRestartTimeout", test: hung},
 		{row: "Pausing the poolers"},
 		{row: "Paused poolers"},

@@ -26,7 +26,9 @@ type commandResult struct {
 // prepares it. runCommand returns an error only if the command has started and ctx ends before its outcome.
 func (a *Agent) runCommand(ctx context.Context, seen *election.View, c election.Command) (commandResult, error) {
 	id, outcome := a.outcomes.register()
-	c.ID, c.RequestedAt, c.Seen = id, a.Now(), seen.Premise()
+	c.ID = id
+	c.RequestedAt = a.Now()
+	c.Seen = seen.Premise()
 	a.facts.With(func(f *server.Facts) { f.AddCommand(c) })
 	a.wake()
 	why := ""

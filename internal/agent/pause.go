@@ -38,18 +38,22 @@ func (a *Agent) confirmPauseTask() *task.Task {
 			Name:   "while a paused primary cannot reach the consensus store",
 			Active: election.NeedsPauseConfirmation,
 		},
-		Timeout: pauseTaskLimit, Due: task.Whenever(a.keepConfirmingPause),
+		Timeout: pauseTaskLimit,
+		Due: task.Whenever(func(ctx context.Context) error {
+			a.keepConfirmingPause(ctx)
+			return nil
+		}),
 	}
 }
 
-func (a *Agent) keepConfirmingPause(ctx context.Context) error {
+func (a *Agent) keepConfirmingPause(ctx context.Context) {
 	for last := ""; ; {
 		v := a.view()
 		window := election.PauseWindow(v.Policy.TTL)
 		why, refuted := election.PauseUnconfirmed(v, a.pauseReports(ctx, v, window/3))
 		switch {
 		case ctx.Err() != nil:
-			return nil //nolint:nilerr // the scope has ended
+			return
 		case why == "":
 			a.pause.until.Store(int64(v.Now + window))
 		case refuted:
@@ -62,7 +66,7 @@ func (a *Agent) keepConfirmingPause(ctx context.Context) error {
 		last = why
 		a.publish()
 		if !wait.Sleep(ctx, window/10) {
-			return nil
+			return
 		}
 	}
 }

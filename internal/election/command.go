@@ -50,8 +50,9 @@ func (v *View) Premise() CommandPremise {
 
 // Obsolete returns the reason why c must not start anymore, or "".
 func (c *Command) Obsolete(v *View) string {
-	seen, now, reinit := c.Seen, v.Premise(), c.Kind == CommandReinit
-	needsFollower := seen.Follower || reinit && !(c.FromRemote && v.Policy.StandbyCluster)
+	seen, now := c.Seen, v.Premise()
+	reinit := c.Kind == CommandReinit
+	needsFollower := seen.Follower || reinit && (!c.FromRemote || !v.Policy.StandbyCluster)
 	switch {
 	case c.Started:
 		return ""
@@ -110,7 +111,8 @@ func RequestTimeout(loopWait time.Duration) time.Duration { return 2 * max(10*ti
 
 // requestLapsed returns the reason why a request that is not scheduled must not start anymore, or "".
 func requestLapsed(v *View) string {
-	s, f, leads := &v.Store, &v.Store.Cluster.Failover, v.LeaderLease.Held()
+	s, f := &v.Store, &v.Store.Cluster.Failover
+	leads := v.LeaderLease.Held()
 	if f.IsZero() || !f.ScheduledAt.IsZero() || s.FailoverAt == 0 || v.Job.Kind != JobNone {
 		return ""
 	}

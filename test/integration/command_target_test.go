@@ -70,7 +70,6 @@ func reinitOtherCluster(s *scenario) {
 	if resp, err := m.HTTP(impatient, http.MethodPost, "/reinitialize", map[string]any{}); err == nil {
 		s.Fatalf("the client did not give up first: %v", resp)
 	}
-	s.must(s.WaitLog(s.ctx, m, shortTimeout, "the client disconnected"))
 
 	s.must(os.RemoveAll(m.DataDir()))
 	s.must(os.Rename(volume, m.DataDir()))

@@ -59,7 +59,8 @@ func (s *successions) load() error {
 	err := server.LoadState(s.agent.pg.Options().StateDir, storehistory.File, &kept)
 	if err == nil && kept.Scope == s.agent.opt.Config.Scope {
 		s.agent.facts.With(func(f *server.Facts) {
-			s.peers, f.Known.History, f.Known.PeerUnconfirmed = kept.Peers, kept.History, len(kept.Peers) > 0
+			s.peers, f.Known.History = kept.Peers, kept.History
+			f.Known.PeerUnconfirmed = len(kept.Peers) > 0
 		})
 	}
 	return err

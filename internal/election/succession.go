@@ -134,7 +134,8 @@ func NextStoreHistory(v *View, alone bool) StoreHistory {
 	leader, _ := v.leaderMember()
 	follows := v.Local.Streaming && leader.Role == "primary" && v.Local.Timeline == leader.Timeline
 	h.Uncompared = (h.Uncompared || moved) && !leads && !follows
-	h.Last, h.Name, h.StandbyCluster = now, v.Self.Name, v.Policy.StandbyCluster
+	h.Last, h.Name = now, v.Self.Name
+	h.StandbyCluster = v.Policy.StandbyCluster
 	return h
 }
 

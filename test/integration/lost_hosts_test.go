@@ -127,7 +127,8 @@ func TestLostHosts_ReturnAfterSurvivorAndSecretWereReplaced(t *testing.T) {
 	s.waitSaved(a, `"notices":`)
 	// The old leader key expires meanwhile.
 	s.must(s.Holds(s.ctx, s.Options.TTL, "no promotion", func(context.Context) (bool, string) {
-		return !a.Logged("promoted to primary") && !b.Logged("promoted to primary"), "a lost host was promoted"
+		promotion := cluster.JobStarted("promote")
+		return !a.Reported(promotion) && !b.Reported(promotion), "a lost host was promoted"
 	}))
 }
 

@@ -164,6 +164,7 @@ func (l *life) damagePages() {
 
 	l.documentedOn(leader, recoveryPage, "pghactl reinit db2 --wait").with("db2", rebuilt.name).confirmed().prints(0)
 	rebuilt.waitFor(sql("SELECT count(*) FROM pages"), "10000")
+	l.readPreserved(rebuilt)
 	leader.run(sql("DROP TABLE pages"))
 	repaired.waitFor(sql("SELECT to_regclass('pages') IS NULL"), "t")
 	l.documentedOn(leader, recoveryPage, "pghactl acknowledge-damage db2").with("db2", repaired.name).confirmed().prints(0)

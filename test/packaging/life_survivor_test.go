@@ -61,10 +61,32 @@ func (l *life) loseTwo() {
 		"pghactl list | grep -cw "+standby.name, "0")
 	l.hosts = []*host{survivor, added, leader}
 	l.waitForgotten(standby)
+	l.documentedOn(survivor, recoveryPage, "pghactl store delete pgha/notices").confirmed().prints(0)
 	survivor.expect("pghactl store get sync | grep -c waiver", "0")
 	output = survivor.show("pgha-agent init")
 	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
 	l.cutPowerOf(survivor)
+}
+
+// readPreserved starts a copy of the data directory that h has preserved last, and queries it.
+func (l *life) readPreserved(h *host) {
+	const page = recoveryPage
+	preserved := h.run("ls " + l.dataDir() + ".pgha/preserved | grep -E -e '-(replaced|nothing-lost)$' | tail -n 1")
+	script := []string{"runuser -u postgres -- sh -e <<'END'"}
+	for _, s := range []step{
+		l.documentedOn(h, page, "cp -a /var/lib/pgha/17/main.pgha/preserved/TIME-replaced /var/tmp/former"),
+		l.documentedOn(h, page, "cd /var/tmp/former"),
+		l.documentedOn(h, page, "rm -rf standby.signal postmaster.pid postgresql.auto.conf pg_replslot/*"),
+		l.documentedOn(h, page, `printf '%s\n' port=5499 "listen_addresses=''" max_worker_processes=0 > postgresql.conf`),
+		l.documentedOn(h, page, "echo 'local all postgres peer' > pg_hba.conf"),
+		l.documentedOn(h, page, "/usr/lib/postgresql/17/bin/pg_ctl start -D . -l log"),
+		l.documentedOn(h, page, "psql -p 5499 app").with("app", `app -XAtc "SELECT 'port ' || setting FROM pg_settings `+
+			`WHERE name = 'port'"`),
+	} {
+		script = append(script, s.with("TIME-replaced", preserved).command)
+	}
+	script = append(script, "/usr/lib/postgresql/"+l.major+"/bin/pg_ctl stop -D .", "rm -r /var/tmp/former", "END\n")
+	step{h, "cd / && " + strings.Join(script, "\n")}.prints(0, "port 5499")
 }
 
 // useWitness replaces a server by a witness, and in the end the witness by a server.

@@ -178,7 +178,8 @@ func (rw *Rewinder) compareWith(
 	// A server that is ahead may be on a duplicate timeline, in which case it loses all of that timeline.
 	if needsProof(d) || d.Verdict == VerdictNeedsClone && d.LostBytes > 0 && d.ForkLSN == d.SourceLSN {
 		err := rw.verifyWAL(ctx, sourceSide, local, &d)
-		if d.interrupted = err != nil; d.interrupted && d.Verdict != VerdictStreamable {
+		d.interrupted = err != nil
+		if d.interrupted && d.Verdict != VerdictStreamable {
 			// The missing WAL might have shown that the data can be kept.
 			return Divergence{Why: "the source's WAL could not be read", LostTransactions: -1}, err
 		}

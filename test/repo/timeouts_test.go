@@ -78,6 +78,7 @@ func waits() []wait {
 		{row: "`--version`", programs: "postgres --version"},
 		{row: "`pg_controldata`"},
 		{row: "Connection attempt", limits: "server.receiverConnectTimeout"},
+		{row: "Standby that does not stream", limits: "election.StreamFailureTimeout", test: "TestDecide"},
 		{row: "Unresponsive replication"},
 		{row: "Synchronous standby", test: "TestWriteProblems_ConsistentUnderConcurrentCommits"},
 		{row: "Verifying a change", test: "TestSetSync_SlowLogins"},

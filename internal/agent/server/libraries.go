@@ -93,7 +93,8 @@ func (c *libraryCheck) tasks() []*task.Task {
 
 // checkLibraries tests the libraries of a server whose programs were replaced.
 func (c *libraryCheck) checkLibraries(ctx context.Context) error {
-	postmaster, role, now := c.postmaster(), c.lastObservation().Role, c.Clock()
+	postmaster, now := c.postmaster(), c.Clock()
+	role := c.lastObservation().Role
 	programs, before := postgres.ReplacedPrograms(postmaster), c.of(postmaster)
 	tested, interval := programs+" "+role.String(), replacedInterval
 	if tested == before.tested {
@@ -114,7 +115,8 @@ func (c *libraryCheck) checkLibraries(ctx context.Context) error {
 		return ctx.Err()
 	}
 	c.update(postmaster, func(s *libraryState) {
-		s.libraries, s.tested, s.loadAt, s.loadInterval = found, tested, now, interval
+		s.libraries, s.tested = found, tested
+		s.loadAt, s.loadInterval = now, interval
 	})
 	c.observeSoon()
 	return err
@@ -154,7 +156,8 @@ func (c *libraryCheck) checkStream(ctx context.Context, l *election.Local) error
 	}
 	c.update(postmaster, func(s *libraryState) {
 		s.libraries.Replaced, s.libraries.Receiver = replaced, failure
-		s.streamAt, s.replayed, s.receiverError = now, o.ReplayLSN, logged
+		s.streamAt, s.replayed = now, o.ReplayLSN
+		s.receiverError = logged
 		switch {
 		case !failing:
 			s.stream = election.StreamFailure{}

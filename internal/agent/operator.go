@@ -59,6 +59,9 @@ func (a *Agent) Detach(ctx context.Context) {
 	}
 }
 
+// WithdrawModule makes a server that outlives this agent independent of pgha's files.
+func (a *Agent) WithdrawModule(ctx context.Context) { a.server.WithdrawModule(ctx, a.view()) }
+
 // Now returns the current time on the lease clock.
 func (a *Agent) Now() election.Instant { return a.runtime.Now() }
 

@@ -87,6 +87,8 @@ func (m *serverModule) report(ctx context.Context, unusable error) (err error) {
 // WithdrawModule is called when the agent has been stopped, and not restarted. pgha may be removed next, and a server
 // that keeps running in maintenance mode, or is started by another program, must then still admit sessions.
 func (s *Server) WithdrawModule(ctx context.Context, v *election.View) {
+	ctx, cancel := context.WithTimeout(ctx, fencerTimeout)
+	defer cancel()
 	changed, err := s.module.pg.Withdraw()
 	if err == nil && changed && whileServerUp(v) {
 		err = s.module.reload(ctx)

@@ -350,6 +350,9 @@ func (p *parts) handleSignals(
 				if restart && !stopping {
 					standIn.Leave(ctx)
 				}
+				if !restart {
+					p.agent.WithdrawModule(ctx)
+				}
 				p.agent.Detach(ctx)
 				exit()
 			default:

@@ -180,11 +180,12 @@ func Copies(v *View) string {
 		if !s.Lasting() {
 			continue
 		}
+		copied := (s.Synced || v.Local.OwnsSlot(s.Name)) && !v.ignored(s)
 		switch w, wanted := v.wantedCopy(s.Name); {
 		case wanted && !v.ForeignSlot(&w) && StateOfCopy(&w, v.Local.Slots, v.Local.LSN) == CopyReady:
 			w.Source.Name = w.Name
 			ids = append(ids, w.Source.ID())
-		case !wanted && !slices.Contains(st.UnmanagedSlots, s.Name) && !v.ignored(s) && (s.Synced || v.Local.OwnsSlot(s.Name)):
+		case !wanted && !slices.Contains(st.UnmanagedSlots, s.Name) && copied:
 			ids = append(ids, s.Name) // it is about to be dropped
 		}
 	}

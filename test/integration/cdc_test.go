@@ -5,6 +5,8 @@ package integration
 import (
 	"context"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -76,9 +78,11 @@ func (s *scenario) startConsumers() *consumers {
 	primary, dir := s.waitStable(), s.TempDir()
 	c := &consumers{subscriber: pgtest.Start(s.T), output: filepath.Join(dir, "rows"), log: filepath.Join(dir, "log")}
 	s.sql(primary, "CREATE ROLE reader LOGIN REPLICATION PASSWORD 'secret'")
+	s.sql(primary, "GRANT SELECT ON ledger TO reader")
+	address := s.forwardToProxy()
 	s.sql(primary, "CREATE PUBLICATION feed FOR TABLE ledger")
 	java := exec.CommandContext(s.ctx, "java", "-XX:TieredStopAtLevel=1", "-Xmx128m", "-cp", jdbcDriver,
-		"testdata/ChangeReader.java", "jdbc:postgresql://"+s.Proxy.PrimaryAddress()+"/postgres?user=reader&"+
+		"testdata/ChangeReader.java", "jdbc:postgresql://"+address+"/postgres?user=reader&"+
 			"password=secret&sslmode=require&replication=database&assumeMinServerVersion=14&preferQueryMode=simple", "jdbc")
 	create := func(path string) *os.File {
 		f, err := os.Create(path)
@@ -95,7 +99,8 @@ func (s *scenario) startConsumers() *consumers {
 		options = " WITH (failover)"
 	}
 	c.subscriber.SQL(s.T, "CREATE TABLE ledger (id bigint PRIMARY KEY, at timestamptz)")
-	c.subscriber.SQL(s.T, "CREATE SUBSCRIPTION feed CONNECTION '"+s.ProxyDSN()+"' PUBLICATION feed"+options)
+	c.subscriber.SQL(s.T, "CREATE SUBSCRIPTION feed CONNECTION 'postgres://reader:secret@"+address+
+		"/postgres?sslmode=require' PUBLICATION feed"+options)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "both consumers to start", func(ctx context.Context) (bool, string) {
 		state, _ := pgtest.Query(ctx, c.subscriber.DSN(), "SELECT srsubstate FROM pg_subscription_rel")
 		log, _ := os.ReadFile(c.log)
@@ -105,6 +110,33 @@ func (s *scenario) startConsumers() *consumers {
 	c.first, err = strconv.ParseInt(s.sql(primary, "SELECT max(id) FROM ledger"), 10, 64)
 	s.must(err)
 	return c
+}
+
+// forwardToProxy returns a loopback address for the proxy's primary port, which is in another network namespace.
+func (s *scenario) forwardToProxy() string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	s.must(err)
+	s.Cleanup(func() { _ = listener.Close() }) // ends the loop below
+	pipe := func(to, from net.Conn) {
+		_, _ = io.Copy(to, from) // the consumer sees an error as the end of its connection
+		to.Close()
+	}
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			server, err := s.Dial(s.ctx, "tcp", s.Proxy.PrimaryAddress())
+			if err != nil {
+				client.Close()
+				continue
+			}
+			go pipe(client, server)
+			go pipe(server, client)
+		}
+	}()
+	return listener.Addr().String()
 }
 
 // streamed returns the IDs of the rows that the JDBC client has received.

@@ -49,7 +49,7 @@ func TestSlots_Undeclared(t *testing.T) {
 		s.waitOutput("slot cdc is not protected yet", "list")
 		s.ctlSucceeds("resume", "--wait")
 		s.waitProtected("cdc")
-		if primary.Logged("all commits are blocked") {
+		if primary.Reported(cluster.Problem("commits_blocked")) {
 			s.Errorf("the copies blocked commits\n%s", s.Dump(s.ctx))
 		}
 		s.verify(noLoss, 0, w, nil)

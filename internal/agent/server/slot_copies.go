@@ -25,7 +25,7 @@ func (f *Facts) GivesFeedback() bool {
 		})
 }
 
-// copySettings tells whether a standby needs hot_standby_feedback and sync_replication_slots.
+// copySettings records whether a standby needs hot_standby_feedback and sync_replication_slots.
 type copySettings struct{ feedback, synchronize bool }
 
 // copySettings returns the settings for this standby's copies. The synchronization runs until it has dropped its last
@@ -33,7 +33,8 @@ type copySettings struct{ feedback, synchronize bool }
 func (f *Facts) copySettings() copySettings {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	needed := slices.ContainsFunc(f.LogicalSlots(f.Self.Tags), func(w pgstate.WantedSlot) bool { return w.Source.Failover }) ||
+	want := f.LogicalSlots(f.Self.Tags)
+	needed := slices.ContainsFunc(want, func(w pgstate.WantedSlot) bool { return w.Source.Failover }) ||
 		slices.ContainsFunc(f.Local.Slots, func(s pgstate.Slot) bool { return s.Synced })
 	synchronize := needed && f.Policy.Slots.Synced && f.Policy.Slots.KeepAll
 	return copySettings{feedback: synchronize || f.GivesFeedback(), synchronize: synchronize}
@@ -138,7 +139,8 @@ func (f *Facts) copyProblems(v *election.View) (out []problem.Problem) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		needed := slices.ContainsFunc(want, func(w pgstate.WantedSlot) bool { return w.Name == s.Name })
-		switch lost := !st.HasSlot(s.Name) && st.LogicalSlot(s.Name).Name == "" && slices.Contains(st.UnmanagedSlots, s.Name); {
+		lost := !st.HasSlot(s.Name) && st.LogicalSlot(s.Name).Name == "" && slices.Contains(st.UnmanagedSlots, s.Name)
+		switch {
 		case s.Physical || s.Temporary:
 		case s.Lost():
 			if f.slots.invalidated == nil {

@@ -16,8 +16,8 @@ import (
 // A successor knows only the logical slots that its predecessor had published. The former primary reports those that
 // were created too late for that, before a rewind removes them.
 
-// leftSlotsTimeout is how long a former primary waits for the record of the change that replaced it.
-const leftSlotsTimeout = 10 * time.Minute
+// leftSlotsKept is how long a former primary remembers them if the history has no record of its replacement.
+const leftSlotsKept = 10 * time.Minute
 
 // leftSlots are the logical slots of a primary that was found stopped.
 type leftSlots struct {
@@ -72,7 +72,7 @@ func (s *Server) leftSlotsWork(v *election.View) task.Work {
 	var left leftSlots
 	s.facts.With(func(f *Facts) {
 		if v.Local.Role == pgstate.RolePrimary && v.Local.Server == election.ServerRunning ||
-			v.Now-f.slots.left.at > leftSlotsTimeout && v.Local.Streaming {
+			v.Now-f.slots.left.at > leftSlotsKept && v.Local.Streaming {
 			f.slots.left = leftSlots{}
 		}
 		left = f.slots.left

@@ -77,10 +77,6 @@ func (s *Server) Tasks() []*task.Task {
 			While: always, Interval: time.Minute, Timeout: time.Minute, Due: task.Whenever(s.rotateLog),
 		},
 		{
-			Step:  task.Quiet("make subscriptions wait for the standbys"),
-			While: writable, Interval: obstacleRecheck, Timeout: checkTimeout, Due: s.subscriptionWork, Routine: true,
-		},
-		{
 			Step:  task.Quiet("check for blocked writes"),
 			While: writable, Interval: obstacleRecheck, Timeout: observeTimeout,
 			Due: s.obstacleWork(SourceWrites, s.findObstacles), Routine: true,
@@ -104,7 +100,15 @@ func (s *Server) Tasks() []*task.Task {
 		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
 		s.module.task(running),
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
-	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.leftSlotsTasks(), s.libraries.tasks())
+	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.logicalTasks(writable), s.libraries.tasks())
+}
+
+// logicalTasks returns the tasks that concern logical replication.
+func (s *Server) logicalTasks(writable task.Scope) []*task.Task {
+	return append(s.leftSlotsTasks(), &task.Task{
+		Step:  task.Quiet("make subscriptions wait for the standbys"),
+		While: writable, Interval: obstacleRecheck, Timeout: checkTimeout, Due: s.subscriptionWork, Routine: true,
+	})
 }
 
 // diskTasks returns the tasks that watch disk space and the data directory.

@@ -1,8 +1,8 @@
 package pgstate
 
 import (
-	"regexp"
 	"strconv"
+	"strings"
 )
 
 // LogicalSlot describes a lasting logical slot of the leader, so that a standby can judge its copy.
@@ -30,13 +30,18 @@ func (s *Slot) Describe(since LSN) LogicalSlot {
 	}
 }
 
-// tableSyncSlot matches the names that PostgreSQL's manual gives for the slots of a subscription's initial table copies.
-var tableSyncSlot = regexp.MustCompile(`^pg_\d+_sync_\d+_\d+$`)
+// synchronizesTable reports whether name has the form pg_%u_sync_%u_%llu, which PostgreSQL's manual gives for the slots
+// of a subscription's initial table copies.
+func synchronizesTable(name string) bool {
+	parts := strings.Split(name, "_")
+	return len(parts) == 5 && parts[0] == "pg" && parts[2] == "sync" &&
+		strings.Trim(parts[1]+parts[3]+parts[4], "0123456789") == ""
+}
 
 // Lasting reports whether s is a valid logical slot that is meant to outlive its session. A slot that is still being
 // created has no position.
 func (s *Slot) Lasting() bool {
-	return !s.Physical && !s.Temporary && !s.Lost() && s.ConfirmedLSN != 0 && !tableSyncSlot.MatchString(s.Name)
+	return !s.Physical && !s.Temporary && !s.Lost() && s.ConfirmedLSN != 0 && !synchronizesTable(s.Name)
 }
 
 // SlotCopies describes what a standby does with its logical slots before it starts.

@@ -105,7 +105,7 @@ func memberCodes() problem.Catalog {
 		},
 		{
 			Code: SlotUnprotected, Severity: problem.Info, Title: "logical consumer can get ahead of the standbys",
-			Explanation: "The consumer can receive commits that a failover discards. A subscription then also skips " +
+			Explanation: "The consumer can receive commits that a failover discards. A subscription may then also skip " +
 				"later rows.",
 			Action: "Use PostgreSQL 17 or later, a synchronous mode, and a slot with the `failover` property.",
 		},

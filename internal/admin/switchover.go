@@ -216,6 +216,10 @@ func (c *Client) waitSwitchover(
 			return leader + " is the leader, but does not accept writes yet", writable, nil
 		case now.Failover.IsZero():
 			reason := c.lastReason(ctx, m, 5, "switchover.refused", "failover.refused")
+			if _, err := c.MemberStatus(ctx, m); reason == "" && err != nil {
+				return "", true, fmt.Errorf("%s is still the leader, and its agent could not be queried for the reason: %w",
+					leader, err)
+			}
 			return "", true, fmt.Errorf("%s is still the leader: %s", leader, cmp.Or(reason, "the request was removed"))
 		}
 		return leader + " is still the leader", false, nil

@@ -166,15 +166,15 @@ func resumeWithoutAgent(s *scenario) {
 // in a partition, and that the pause does not end without it.
 func TestPause_PrimaryWithoutStore(t *testing.T) {
 	t.Parallel()
-	// Each step outlasts the lease.
-	s := newScenario(t, cluster.Options{TTL: 6 * time.Second})
+	// Each phase outlasts the lease.
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 6 * time.Second})
 	primary := s.waitStable()
 	other := s.Others(primary)[0]
 	ctl := func(args ...string) (string, error) {
 		stdout, stderr, err := other.Pghactl(s.ctx, args...)
 		return stdout + stderr, err
 	}
-	checkResumeRefused := func(s *scenario) {
+	checkResumeRefused := func() {
 		for _, args := range [][]string{{"resume"}, {"edit-config", "--force", "-s", "pause=false"}} {
 			if out, err := ctl(args...); err == nil || !strings.Contains(out, "--without-leader") {
 				s.Fatalf("%v: %v: %s", args, err, out)
@@ -195,24 +195,24 @@ func TestPause_PrimaryWithoutStore(t *testing.T) {
 		}
 	}
 	s.ctlSucceeds("pause", "--wait")
-	s.step("the primary reaches only the members", func(s *scenario) {
-		s.must(primary.Partition(s.ctx, cluster.FromEtcd))
-		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "the primary passes its health check", passes(true)))
-		checkResumeRefused(s)
-	})
-	s.step("the primary is isolated", func(s *scenario) {
-		s.must(primary.Partition(s.ctx, cluster.FromEveryone))
-		s.must(s.WaitFor(s.ctx, s.Options.TTL, "the primary to fail its health check", passes(false)))
-		checkResumeRefused(s)
-	})
-	s.step("the operator resumes without it", func(s *scenario) {
-		if out, err := ctl("resume", "--without-leader"); err != nil {
-			s.Fatalf("%v: %s", err, out)
-		}
-		_, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
-		s.must(err)
-		s.must(s.Holds(s.ctx, s.Options.TTL, "the former primary fails its health check", passes(false)))
-		s.must(primary.Heal(s.ctx))
-		s.must(s.WaitRole(s.ctx, primary, "replica", recoveryTimeout))
-	})
+
+	// The primary reaches only the members.
+	s.must(primary.Partition(s.ctx, cluster.FromEtcd))
+	s.must(s.Holds(s.ctx, 2*s.Options.TTL, "the primary passes its health check", passes(true)))
+	checkResumeRefused()
+
+	// The primary is isolated.
+	s.must(primary.Partition(s.ctx, cluster.FromEveryone))
+	s.must(s.WaitFor(s.ctx, s.Options.TTL, "the primary to fail its health check", passes(false)))
+	checkResumeRefused()
+
+	// The operator resumes without it.
+	if out, err := ctl("resume", "--without-leader"); err != nil {
+		s.Fatalf("%v: %s", err, out)
+	}
+	_, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
+	s.must(err)
+	s.must(s.Holds(s.ctx, s.Options.TTL, "the former primary fails its health check", passes(false)))
+	s.must(primary.Heal(s.ctx))
+	s.must(s.WaitRole(s.ctx, primary, "replica", recoveryTimeout))
 }

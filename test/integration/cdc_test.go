@@ -99,8 +99,9 @@ func (s *scenario) startConsumers() *consumers {
 		options = " WITH (failover)"
 	}
 	c.subscriber.SQL(s.T, "CREATE TABLE ledger (id bigint PRIMARY KEY, at timestamptz)")
+	// The subscriber may not read the default certificate, which is in the home directory of the test's user.
 	c.subscriber.SQL(s.T, "CREATE SUBSCRIPTION feed CONNECTION 'postgres://reader:secret@"+address+
-		"/postgres?sslmode=require' PUBLICATION feed"+options)
+		"/postgres?sslmode=require&sslcert=/nonexistent' PUBLICATION feed"+options)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "both consumers to start", func(ctx context.Context) (bool, string) {
 		state, _ := pgtest.Query(ctx, c.subscriber.DSN(), "SELECT srsubstate FROM pg_subscription_rel")
 		log, _ := os.ReadFile(c.log)

@@ -89,14 +89,12 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 }
 
 // synchronizeByDefault leaves the failover slots to PostgreSQL if all slots are kept and the user has not decided
-// otherwise. PostgreSQL cannot synchronize slots to a cascading standby.
+// otherwise. PostgreSQL cannot synchronize slots to a cascading standby. It also cannot leave out the permanent slots,
+// which pgha creates before they have a consumer, and whose copies it releases before they fill a volume.
 func synchronizeByDefault(p *election.SlotPolicy, parameters map[string]string, tags election.Tags) {
-	if !p.KeepAll || parameters[postgres.SyncSlotsSetting] != "" || tags.ReplicateFrom != "" {
-		return
-	}
-	p.Synced = true
-	for i := range p.Permanent {
-		p.Permanent[i].Synced = p.Permanent[i].Logical()
+	declared := slices.ContainsFunc(p.Permanent, func(w pgstate.WantedSlot) bool { return w.Logical() })
+	if p.KeepAll && !declared && parameters[postgres.SyncSlotsSetting] == "" && tags.ReplicateFrom == "" {
+		p.Synced = true
 	}
 }
 

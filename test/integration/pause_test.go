@@ -194,7 +194,9 @@ func TestPause_PrimaryWithoutStore(t *testing.T) {
 			return code != 0 && (code == http.StatusOK) == want, fmt.Sprint(code)
 		}
 	}
-	s.ctlSucceeds("pause", "--wait")
+	if out, err := ctl("pause", "--wait"); err != nil {
+		s.Fatalf("%v: %s", err, out)
+	}
 
 	// The primary reaches only the members.
 	s.must(primary.Partition(s.ctx, cluster.FromEtcd))

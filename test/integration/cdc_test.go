@@ -78,7 +78,8 @@ func (s *scenario) startConsumers() *consumers {
 	primary, dir := s.waitStable(), s.TempDir()
 	c := &consumers{subscriber: pgtest.Start(s.T), output: filepath.Join(dir, "rows"), log: filepath.Join(dir, "log")}
 	s.sql(primary, "CREATE ROLE reader LOGIN REPLICATION PASSWORD 'secret'")
-	s.sql(primary, "GRANT SELECT ON ledger TO reader")
+	s.sql(primary, "GRANT CONNECT ON DATABASE postgres TO reader")
+	s.sql(primary, "GRANT pg_read_all_data TO reader")
 	address := s.forwardToProxy()
 	s.sql(primary, "CREATE PUBLICATION feed FOR TABLE ledger")
 	java := exec.CommandContext(s.ctx, "java", "-XX:TieredStopAtLevel=1", "-Xmx128m", "-cp", jdbcDriver,

@@ -28,8 +28,8 @@ func replicationCatalog() Catalog {
 		{
 			Code: NoSyncStandby, Severity: Warning, Title: "no synchronous standby",
 			Explanation: "Synchronous mode is on, but commits are not waiting for any standby. If the primary is lost, " +
-				"its latest commits may be lost too. A strict cluster is in this state only after a bootstrap, a " +
-				"restore, a major upgrade or `pghactl allow-unprotected`. `pghactl history` lists each such period.",
+				"its latest commits may be lost too. A strict cluster is in this state only before the first " +
+				"standby of a new database, or after `pghactl allow-unprotected`. `pghactl history` lists each such period.",
 			Action: "Make sure that a standby without the `nosync` tag is streaming.",
 		},
 		{

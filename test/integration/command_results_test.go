@@ -113,10 +113,9 @@ func (s *scenario) delayCheckpointer(m *cluster.Member, call string, delay time.
 
 // ctlOutput runs a pghactl command on the cluster and returns its standard output and standard error.
 func (s *scenario) ctlOutput(command string, args ...string) (string, error) {
-	out, err := exec.Command("env", append([]string{"KUBECONFIG=" + s.Kubeconfig(), s.Options.Ctl, "-c", s.CtlConfig(), command, s.Options.Scope},
-		args...)...).CombinedOutput()
+	out, err := s.Pghactl(append([]string{command, s.Options.Scope}, args...)...)
 	s.Logf("pghactl %s %s:\n%s", command, strings.Join(args, " "), out)
-	return string(out), err
+	return out, err
 }
 
 func (s *scenario) ctlSucceeds(command string, args ...string) string {

@@ -130,7 +130,7 @@ func (s *scenario) endHangDrill(want string, end func(pghactl *os.Process)) {
 	cmd := exec.CommandContext(s.ctx, s.Options.Ctl, "-c", s.CtlConfig(),
 		"drill", "--kind", "hang", "--through", s.ProxyDSN(), "--timeout", "2h", "--force")
 	cmd.Stdout, cmd.Stderr = &out, &out
-	s.must(cmd.Start())
+	s.must(s.StartClient(cmd))
 	waitProcesses := func(what string, stopped bool) {
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, what, func(context.Context) (bool, string) {
 			all, err := primary.Processes(cluster.Server)

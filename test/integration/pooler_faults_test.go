@@ -214,7 +214,7 @@ func (s *scenario) beginPause() (results []<-chan error) {
 		clients = append(clients, s.pooled(p, ""))
 	}
 	ctl := exec.Command(s.Options.Ctl, "-c", s.CtlConfig(), "switchover", "--force")
-	s.must(ctl.Start())
+	s.must(s.StartClient(ctl))
 	defer func() { _, _ = ctl.Process.Kill(), ctl.Wait() }()
 	for i, p := range s.Poolers {
 		s.waitMarker(p, "state=held")

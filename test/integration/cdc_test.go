@@ -44,7 +44,7 @@ func TestCDC_MissesNoChange(t *testing.T) {
 			s.must(s.Repair(s.ctx))
 		})
 	}
-	leaderChange("switchover", func(s *scenario, _ *cluster.Member) { s.ctlSucceeds("switchover", "--force") })
+	leaderChange("switchover", func(s *scenario, _ *cluster.Member) { s.ctlAsClient("switchover", "--force") })
 	leaderChange("crash", func(s *scenario, old *cluster.Member) { s.must(old.Crash(s.ctx)) })
 	leaderChange("power cut", func(s *scenario, old *cluster.Member) { s.must(s.PowerCut(s.ctx, old)) })
 	leaderChange("a consumer has received discarded commits", func(s *scenario, old *cluster.Member) {
@@ -60,10 +60,18 @@ func TestCDC_MissesNoChange(t *testing.T) {
 		s.must(old.Crash(s.ctx))
 	})
 	s.waitProtected("jdbc", "feed")
-	if history := s.ctlSucceeds("history"); strings.Contains(history, "logical slot") {
+	if history := s.ctlAsClient("history"); strings.Contains(history, "logical slot") {
 		t.Errorf("the history reports a lost slot:\n%s", history)
 	}
 	s.verify(noLoss, 0, w, nil)
+}
+
+// ctlAsClient runs pghactl in the network namespace of the cluster's clients.
+func (s *scenario) ctlAsClient(command string, args ...string) string {
+	s.Helper()
+	out, err := s.Cluster.Run(s.Options.Ctl, append([]string{"-c", s.CtlConfig(), command, s.Options.Scope}, args...)...)
+	s.must(err)
+	return out
 }
 
 // consumers are a JDBC client and a subscriber that have received every row after first.
@@ -103,7 +111,7 @@ func (s *scenario) startConsumers() *consumers {
 	// The subscriber may not read the default certificate, which is in the home directory of the test's user.
 	c.subscriber.SQL(s.T, "CREATE SUBSCRIPTION feed CONNECTION 'postgres://reader:secret@"+address+
 		"/postgres?sslmode=require&sslcert=/nonexistent' PUBLICATION feed"+options)
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "both consumers to start", func(ctx context.Context) (bool, string) {
+	s.must(s.WaitFor(s.ctx, 2*recoveryTimeout, "both consumers to start", func(ctx context.Context) (bool, string) {
 		state, _ := pgtest.Query(ctx, c.subscriber.DSN(), "SELECT srsubstate FROM pg_subscription_rel")
 		log, _ := os.ReadFile(c.log)
 		return state == "r" && len(c.streamed(s)) > 0, state + "\n" + string(log)

@@ -203,7 +203,11 @@ func (p *plan) restoredSettings() (settings map[string]any, _ error) {
 	if p.flags.SynchronousMode != "" {
 		patch["synchronous_mode"], patch["synchronous_mode_strict"] = fresh["synchronous_mode"], nil
 	}
-	if p.flags.SynchronousMode != "" || saved.Servers != 0 {
+	alone := p.servers() == 1 && saved.SynchronousModeStrict // no standby could confirm a commit
+	if alone {
+		patch["synchronous_mode_strict"] = nil
+	}
+	if p.flags.SynchronousMode != "" || saved.Servers != 0 || alone {
 		own["servers"] = p.servers()
 	}
 	if old, _ := settings["postgresql"].(map[string]any); old["pg_hba"] == nil { // it was in the hosts' files

@@ -56,6 +56,15 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 	}
 }
 
+func TestRestore_SingleServerIsNotStrict(t *testing.T) {
+	p, _ := load(t, defaults(), testMachine(t, "db1", "10.0.0.1", "17"))
+	p.Hosts = p.Hosts[:1]
+	restoreFrom(t, p, `{"synchronous_mode": "quorum", "synchronous_mode_strict": true}`)
+	if settings := string(p.Settings); strings.Contains(settings, "strict") || !strings.Contains(settings, `"servers":1`) {
+		t.Errorf("commits would wait for a standby that does not exist: %s", settings)
+	}
+}
+
 func TestRestore_RefusesTokenFromBeforeRotation(t *testing.T) {
 	earlier, saved, later := newSecret(), newSecret(), newSecret()
 	identity, err := pki.Load(pki.Options{Secret: saved + " " + earlier})

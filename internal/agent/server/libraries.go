@@ -48,7 +48,11 @@ type libraryState struct {
 	receiverError string
 
 	// tested identifies the programs and the role with which the libraries were last tested.
-	tested           string
+	tested string
+	// firstFailure is that of a library before any program was replaced. It becomes broken, which no restart repairs,
+	// once a later check shows that no update was in progress.
+	firstFailure, broken string
+
 	loadInterval     time.Duration
 	loadAt, streamAt election.Instant // of the last checks
 	replayed         pgstate.LSN      // at the last check of the stream
@@ -91,7 +95,7 @@ func (c *libraryCheck) tasks() []*task.Task {
 	}
 }
 
-// checkLibraries tests the libraries of a server whose programs were replaced.
+// checkLibraries tests the libraries of a server once after its start, and repeatedly if its programs were replaced.
 func (c *libraryCheck) checkLibraries(ctx context.Context) error {
 	postmaster, now := c.postmaster(), c.Clock()
 	role := c.lastObservation().Role
@@ -100,7 +104,11 @@ func (c *libraryCheck) checkLibraries(ctx context.Context) error {
 	if tested == before.tested {
 		interval = min(2*before.loadInterval, maxLoadInterval)
 	}
-	if programs == "" && !before.libraries.Replaced || tested == before.tested && now-before.loadAt < before.loadInterval {
+	if programs == "" && !before.libraries.Replaced && before.tested != "" {
+		c.update(postmaster, func(s *libraryState) { s.broken = s.firstFailure })
+		return nil
+	}
+	if tested == before.tested && now-before.loadAt < before.loadInterval {
 		return nil
 	}
 	found := election.Libraries{Replaced: programs != ""}
@@ -115,6 +123,12 @@ func (c *libraryCheck) checkLibraries(ctx context.Context) error {
 		return ctx.Err()
 	}
 	c.update(postmaster, func(s *libraryState) {
+		if programs == "" {
+			s.firstFailure = found.InUse
+		}
+		if programs == "" || found.InUse == s.broken {
+			found.InUse = ""
+		}
 		s.libraries, s.tested = found, tested
 		s.loadAt, s.loadInterval = now, interval
 	})

@@ -521,6 +521,15 @@ func memberRunningRows() []row {
 			},
 		},
 		{
+			name: "the only voter does not rely on another standby's member key", rule: "member.announce_copy",
+			view: keepingSlots(synchronous(healthyStandby())),
+			with: func(v *View) {
+				v.Local.SlotsMissingSince, v.Local.SlotsKnown, v.Policy.Sync.Strict = v.Now-2*slotTurn, false, true
+				setMember(v, "c", func(m *Member) { m.ReplicationState = "streaming" })
+				publish(v, syncOf(setOf(1, "b")))
+			},
+		},
+		{
 			name: "a slot restart waits for the end of a pause", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) { v.Local.SlotsMissingSince, v.Policy.Pause = v.Now-2*slotTurn, true },
 		},

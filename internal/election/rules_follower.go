@@ -409,7 +409,7 @@ var followerRules = []rule{
 		id: "member.announce_copy",
 		doc: "The standby has to restart for a logical replication slot, and commits may be waiting for it. It " +
 			"announces the restart in its member key, and waits for the primary to remove it from the synchronous set.",
-		when: func(v *View) bool { return slotsDue(v) && v.awaitsSyncRemoval(v.Now) },
+		when: announcesCopy,
 		then: func(v *View) Plan {
 			return waits("a restart is needed to copy logical replication slots", "removal from the synchronous set")
 		},

@@ -302,6 +302,14 @@ func SlotRestartObstacle(c *Cluster, p *Policy, self string) string {
 // slotTurn is how long a standby leaves to each earlier one to begin its restart for a logical slot.
 const slotTurn = 10 * time.Second
 
+// announcesCopy reports whether a restart for a logical slot must wait for this standby to leave the synchronous set.
+// With KeepAll even the only voter waits, because the member key of the standby that could replace it may be stale.
+func announcesCopy(v *View) bool {
+	s := &v.Store.Cluster.Sync
+	isVoter := v.Policy.Slots.KeepAll && s.Active() && s.canRemove(v.Self.Name, false)
+	return slotsDue(v) && (isVoter || v.awaitsSyncRemoval(v.Now))
+}
+
 // slotsDue reports whether it is this standby's turn to restart for a logical slot.
 func slotsDue(v *View) bool {
 	since, c := v.Local.SlotsMissingSince, &v.Store.Cluster

@@ -130,6 +130,7 @@ linters:
             - github.com/pgha/pgha/internal/base
             - github.com/pgha/pgha/internal/election
             - github.com/pgha/pgha/internal/dcs$
+            - github.com/pgha/pgha/internal/dcs/storehistory
             - github.com/pgha/pgha/internal/dcs/storekey
             - github.com/pgha/pgha/internal/restapi
             - github.com/pgha/pgha/internal/config
@@ -142,6 +143,7 @@ linters:
             - {pkg: github.com/pgha/pgha/internal/feature/, desc: "the agent runs features through package feature"}
             - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import the agent"}
             - {pkg: github.com/pgha/pgha/internal/dcs/, desc: "use the dcs.Store interface"}
+          allow: [github.com/pgha/pgha/internal/dcs/storehistory] # it defines a file and a key, and is no store
         feature:
           list-mode: lax
           files: ["**/internal/feature/**", "!$test"]

@@ -50,6 +50,8 @@ func TestRoutes_RolesAndAudit(t *testing.T) {
 		// Traffic between members.
 		"POST /failsafe": unrecorded, "POST /pgha/backup/standby": unrecorded, "POST /pgha/passwords": unrecorded,
 		"POST /pgha/prewarm": unrecorded,
+		// A notice has its own signature, because its sender may have newer credentials than a returned host.
+		"POST /pgha/notices": open + unrecorded,
 		// Steps of pgha-agent rotate-token, which records the rotation itself.
 		"POST /pgha/end-sessions": unrecorded, "POST /pgha/rotate-token": unrecorded,
 		// Its actions are requests or writes in the name of the user, which are recorded.

@@ -40,9 +40,28 @@ func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
 	}
 
 	l.checkModule()
+	l.applyUpgradeSteps()
 	first.show("pghactl doctor")
 	l.cutPower() // the old fencers still run
+	successor, _ := l.leader()
+	successor.expect(sql(countOrdersSlot), "1")
 	first.show("pghactl backup now && pghactl list")
+}
+
+const countOrdersSlot = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'orders'"
+
+// applyUpgradeSteps follows the changelog, and waits until every member has a logical slot that was not declared.
+func (l *life) applyUpgradeSteps() {
+	leader, _ := l.leader()
+	leader.run(sql("SELECT pg_create_logical_replication_slot('orders', 'pgoutput')"))
+	leader.show("pghactl edit-config --force -s pgha.keep_slots=true")
+	leader.show("pghactl edit-config --force -s synchronous_mode=quorum -s pgha.servers=1")
+	leader.waitFor("pghactl show-config | grep -c 'servers: 3'", "1")
+	for _, h := range l.hosts {
+		h.waitFor(sql(countOrdersSlot), "1")
+	}
+	l.waitHealthy()
+	l.writer.expectNoError("upgrade steps")
 }
 
 // startPreviousRelease follows the quick start of the previous release, and starts a writer on its pooler.

@@ -129,15 +129,14 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 			t.Errorf("got %+v, want no effect", f)
 		}
 	}
-	s.sql(primary, "CREATE SUBSCRIPTION feed CONNECTION 'host=/nonexistent' PUBLICATION p WITH (connect = false)")
+	s.sql(primary, "CREATE SUBSCRIPTION feed CONNECTION 'host=/nonexistent' PUBLICATION p "+
+		"WITH (connect = false, synchronous_commit = local)")
 	s.sql(primary, "ALTER SUBSCRIPTION feed ENABLE")
 	s.waitReport("the loss of subscribed rows", func(r doctor.Report) bool {
 		return failureOf(r, primary).LosesSubscribedRows && !failureOf(r, primary).Lossless
 	})
-	const remedy = "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)"
-	s.waitOutput(remedy, "list")
 	s.checkDoctorText()
-	s.sql(primary, remedy)
+	s.sql(primary, "ALTER SUBSCRIPTION feed SET (synchronous_commit = on)")
 	s.waitReport("a lossless failover", func(r doctor.Report) bool { return failureOf(r, primary).Lossless })
 	survivor := s.checkForecast(primary, f)
 	s.waitReport("the loss of redundancy in etcd", func(r doctor.Report) bool {

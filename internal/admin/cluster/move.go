@@ -58,6 +58,9 @@ func (m Move) NotPossible(why string) string { return m.Kind() + " is not possib
 // noGoodCandidates is Patroni's text for a move without a usable candidate. Clients match it (row R-107).
 const noGoodCandidates = "no good candidates have been found"
 
+// lacksSlotCopy adds the cause, because a client that has checked the move just before shows only this text.
+const lacksSlotCopy = noGoodCandidates + ": no valid copy of a logical replication slot"
+
 // Check is the result of one check before a move.
 type Check struct {
 	// Problem has no code. Its severity is Info if the check has passed, Warning if the move can proceed, and Critical
@@ -165,7 +168,7 @@ func (c *State) checkStandbys(m Move) Check {
 			"wait for a synchronous standby, or run pghactl failover, which may lose commits",
 			"there is no synchronous standby to switch over to")
 	case c.Config.keepSlots && !m.Failover && !slices.ContainsFunc(eligible, func(s Member) bool { return !s.LacksSlot() }):
-		return refused(m.NotPossible(noGoodCandidates), "wait until the slots are copied; see: pghactl list "+c.Scope,
+		return refused(m.NotPossible(lacksSlotCopy), "wait until the slots are copied; see: pghactl list "+c.Scope,
 			"no standby has a valid copy of every logical replication slot")
 	case len(eligible) < len(all):
 		return passed("one of the synchronous standbys will be promoted: %s", JoinNames(eligible))
@@ -204,7 +207,7 @@ func (c *State) checkCandidate(move Move) []Check {
 			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover",
 			m.Name)}
 	case m.LacksSlot() && !move.Failover && (c.Config.keepSlots || slices.ContainsFunc(c.Eligible(Move{}), hasSlots)):
-		return []Check{refused(move.NotPossible(noGoodCandidates),
+		return []Check{refused(move.NotPossible(lacksSlotCopy),
 			"choose another candidate, or wait until the slot is copied; see: pghactl list "+c.Scope,
 			"member %s has no valid copy of a logical replication slot", m.Name)}
 	}

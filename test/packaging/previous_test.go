@@ -73,6 +73,8 @@ func startPreviousRelease(t *testing.T) *life {
 		h := n.boot(name, "pgha-test-host:installed")
 		h.upload(previousPackage)
 		h.run("dpkg --install pgha_*.deb")
+		// Otherwise Debian's psql would connect to this empty cluster instead of pgha's.
+		h.run("pg_lsclusters --no-header | while read v n _; do pg_dropcluster --stop $v $n; done")
 		l.hosts = append(l.hosts, h)
 	}
 	l.client = n.addInstalled("app")

@@ -147,7 +147,7 @@ func printBackups(w io.Writer, o backup.Overview, now time.Time) {
 
 func printRepository(w io.Writer, r backup.RepoOverview) {
 	if len(r.Backups) == 0 {
-		fmt.Fprintln(w, "No backups yet, so nothing can be restored")
+		printBackupNotes(w, "", r.Notes())
 		return
 	}
 	t := table{cols: []column{
@@ -158,10 +158,9 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 		{title: "Size", right: true},
 		{title: "Stored", right: true},
 	}}
-	outside := false
 	for _, b := range r.Backups {
 		if !r.Window.Includes(b.Name) {
-			b.Name, outside = b.Name+"*", true
+			b.Name += "*"
 		}
 		t.rows = append(t.rows, []string{
 			b.Name, string(b.Type), operationTime(b.Stop), strconv.Itoa(int(b.Timeline)),
@@ -169,9 +168,7 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 		})
 	}
 	t.render(w)
-	if outside {
-		fmt.Fprintf(w, "* not in the history of timeline %d, or its WAL is missing\n", r.Window.Timeline)
-	}
+	fmt.Fprint(w, suffixed(r.Footnote(), "\n"))
 	fmt.Fprintf(w, "\nRecovery window (UTC, timeline %d)\n", r.Window.Timeline)
 	if len(r.Window.Intervals) == 0 {
 		fmt.Fprintln(w, "  none")
@@ -187,8 +184,13 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 				english.Plural(gap.Missing, "segment", ""), gap.FirstMissing)
 		}
 	}
-	if r.Waiting > 0 {
-		fmt.Fprintf(w, "  later commits are not archived yet: %s waiting\n", english.Plural(r.Waiting, "segment", ""))
+	printBackupNotes(w, "  ", r.Notes())
+}
+
+// printBackupNotes prints the sentences that the web UI shows too. Add a new one to RepoOverview.Notes.
+func printBackupNotes(w io.Writer, indent string, notes []backup.Note) {
+	for _, note := range notes {
+		paragraph(w, indent, note.Text)
 	}
 }
 

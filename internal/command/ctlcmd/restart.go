@@ -1,12 +1,9 @@
 package ctlcmd
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -194,11 +191,7 @@ func (opt *restartOptions) runRolling(ctx context.Context, s *session, c *cluste
 	if err := s.print(result, nil); err != nil {
 		return err
 	}
-	// The cause is not wrapped, because its hint would replace the command that resumes.
-	text := fmt.Sprintf("rolling restart stopped at step %d of %d: %v", result.Completed+1, len(plan.Steps), err)
-	return errhint.With(errors.New(text), "%s\nto resume, run: %s",
-		cmp.Or(errhint.Of(err), "for details, run: pghactl list "+c.Scope),
-		resumeCommand(c.Scope, sel, plan.Remaining(result.Completed)))
+	return plan.Stopped(c.Scope, sel, result.Completed, err)
 }
 
 func (a *app) printRollingPlan(scope string, plan rolling.Plan) {
@@ -212,22 +205,6 @@ func (a *app) printRollingPlan(scope string, plan rolling.Plan) {
 	for _, warning := range plan.Warnings {
 		paragraph(a.env.stderr, "WARNING: ", warning)
 	}
-}
-
-// resumeCommand returns the command that continues a rolling restart. Conditions skip the completed members; without
-// one, the remaining members have to be named.
-func resumeCommand(scope string, sel rolling.Selection, remaining []string) string {
-	if sel.Pending || sel.Upgraded {
-		remaining = sel.Members
-	}
-	words := append(append([]string{"pghactl restart", scope}, remaining...), "--rolling")
-	if sel.Pending {
-		words = append(words, "--pending")
-	}
-	if sel.Upgraded {
-		words = append(words, "--upgraded")
-	}
-	return strings.Join(words, " ")
 }
 
 func newReloadCmd(a *app) *cobra.Command {

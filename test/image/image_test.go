@@ -204,7 +204,7 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 		}
 	}
 	recreate()
-	// Without a pause, the others may still be dialing the former address.
+	// Without a pause, the others may still be waiting for a lookup of the removed name.
 	podman(t, "rm", "--force", "--time", "0", a)
 	podman(t, "volume", "rm", a)
 	recreate()

@@ -61,6 +61,8 @@ type Config struct {
 	// connected before a membership change, and removes unlisted members and reclaims space immediately.
 	noFsync, fast bool
 	quotaBytes    int64
+	// broadcastTo replaces the broadcast address in tests.
+	broadcastTo *net.UDPAddr
 	// joined maps the names of the members to their peer URLs, once this member has added itself to their cluster.
 	joined map[string]string
 	// writtenCA holds the CAs in etcd's file. Copies of the Config share it.

@@ -233,6 +233,7 @@ func (m *Member) serve(ctx context.Context) error {
 	})
 	maintenance.Go(func() { m.keepPeerTimeouts(maintenanceCtx) })
 	maintenance.Go(func() { m.reclaimSpace(maintenanceCtx) })
+	maintenance.Go(func() { m.answerBroadcasts(maintenanceCtx) })
 	defer func() { cancel(); maintenance.Wait() }()
 	select {
 	case <-restart:

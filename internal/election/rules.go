@@ -45,6 +45,8 @@ const (
 	StagePreserved Stage = "preserved"
 	// StageArchive rules are evaluated every second while WAL is waiting to be archived.
 	StageArchive Stage = "archive"
+	// StageBackups rules are evaluated after each physical backup, and when the retention changes.
+	StageBackups Stage = "backups"
 	// StageDumps rules are evaluated after each logical dump.
 	StageDumps Stage = "dumps"
 	// StageGuard rules are reported when the guard rejects a plan or no rule applies.
@@ -76,6 +78,7 @@ func Rules() []RuleDoc {
 		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StagePreserved})
 	}
 	all = append(all, RuleDoc{ID: ruleDropWAL, Doc: ruleDropWALDoc, Stage: StageArchive},
+		RuleDoc{ID: ruleExpireBackups, Doc: ruleExpireBackupsDoc, Stage: StageBackups},
 		RuleDoc{ID: ruleExpireDumps, Doc: ruleExpireDumpsDoc, Stage: StageDumps})
 	return append(all, RuleDoc{
 		ID: ruleRefused, Stage: StageGuard,
@@ -113,6 +116,7 @@ func RulesMarkdown() string {
 			StageArchive, "Unarchived WAL",
 			"The agent evaluates this rule every second while WAL is waiting to be archived.",
 		},
+		{StageBackups, "Backups", "The leader evaluates this rule after each backup, and when the retention changes."},
 		{StageDumps, "Logical dumps", "`pgha-dump` evaluates this rule after each dump."},
 		{StageGuard, "Bugs", "These rules should never appear."},
 	} {

@@ -107,17 +107,6 @@ func (c Catalog) SinceLastFull() []Backup {
 	return nil
 }
 
-// fullBackupsToReach returns how many of the newest full backups a restore to the given time requires.
-func (c Catalog) fullBackupsToReach(at time.Time) int {
-	n := 1
-	for _, b := range c.Backups {
-		if b.Type == Full && b.Stop.After(at) {
-			n++
-		}
-	}
-	return n
-}
-
 // addArchiveStatus completes a listing that began at the given time.
 // It corrects the times of segments that waited for the archiver, and sets Waiting. A status file has the
 // time at which its segment was completed. That of an unarchived segment limits the time of the segment before it.

@@ -54,6 +54,34 @@ func (p *pgBackRest) Location(repo string) string {
 	return p.stanza() + " " + fingerprint(p.settings.PgBackRest.Global, pattern)
 }
 
+func (p *pgBackRest) Directory(repo string) string {
+	repo = cmp.Or(repo, p.Repos()[0])
+	if !slices.Contains([]string{"", "posix", "cifs"}, p.userOption(repo+"-type")) || p.userOption(repo+"-host") != "" {
+		return ""
+	}
+	return p.userOption(repo + "-path")
+}
+
+// includedOptions returns the options in the included files.
+func (p *pgBackRest) includedOptions() map[string]string {
+	options := map[string]string{}
+	included, _ := filepath.Glob(filepath.Join(p.settings.PgBackRest.Include, "*.conf"))
+	for _, file := range included {
+		text, _ := os.ReadFile(file) // pgBackRest reports an unreadable file
+		for line := range strings.Lines(string(text)) {
+			name, value, _ := strings.Cut(line, "=")
+			options[strings.TrimSpace(name)] = strings.TrimSpace(value)
+		}
+	}
+	return options
+}
+
+// userOption returns the value of an option in the environment, the settings or an included file, or "".
+func (p *pgBackRest) userOption(name string) string {
+	variable := "PGBACKREST_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+	return cmp.Or(os.Getenv(variable), p.settings.PgBackRest.Global[name], p.includedOptions()[name])
+}
+
 func (p *pgBackRest) Retention() string {
 	return fingerprint(p.settings.PgBackRest.Global, "-retention-")
 }
@@ -96,21 +124,14 @@ func (p *pgBackRest) configuration() []byte {
 			options[repo.Name+"-s3-key-type"] = "web-id"
 		}
 	}
-	// A number that the user gives anywhere counts backups, as in pgBackRest's manual, unless it comes with a type.
-	if p.settings.To != "" && p.settings.PgBackRest.Global["repo1-retention-full"] == "" &&
-		os.Getenv("PGBACKREST_REPO1_RETENTION_FULL") == "" {
+	// The default retention in days is not here, because pgBackRest would apply it to all backups.
+	if p.settings.To != "" && p.countsBackups() && p.userOption("repo1-retention-full") == "" {
 		options["repo1-retention-full"] = strconv.Itoa(config.DefaultRetentionDays)
-		options["repo1-retention-full-type"] = "time"
 	}
 	// pgBackRest rejects an option that two files set, so a default must give way to an included file.
-	included, _ := filepath.Glob(filepath.Join(p.settings.PgBackRest.Include, "*.conf"))
-	for _, file := range included {
-		text, _ := os.ReadFile(file) // pgBackRest reports an unreadable file
-		for line := range strings.Lines(string(text)) {
-			name, _, _ := strings.Cut(line, "=")
-			delete(options, strings.TrimSpace(name))
-			delete(options, strings.TrimSpace(name)+"-type") // a default type belongs to the default value
-		}
+	for name := range p.includedOptions() {
+		delete(options, name)
+		delete(options, name+"-type") // a default type belongs to the default value
 	}
 	maps.Copy(options, p.settings.PgBackRest.Global)
 	var b bytes.Buffer
@@ -172,8 +193,7 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 	}
 	output, err := p.local.Runner.Run(ctx, proc.Cmd{
 		Name: "pgbackrest", Path: "pgbackrest", Args: append(args, cmd.Args...), Env: env, OnLine: cmd.OnLine,
-		Stdout:  cmd.Stdout,
-		Limited: cmd.Limited,
+		Stdout: cmd.Stdout, Limited: cmd.Limited, IdleTimeout: cmd.IdleTimeout,
 	})
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
 		err = p.newError(command, exit.Code, cmp.Or(lastError(output), exit.Status), cmd.Env)
@@ -251,10 +271,8 @@ const codePathCreate = 47
 
 // checkPermissions returns an error with a hint if this user may not write to a repository that is a directory.
 func (p *pgBackRest) checkPermissions() error {
-	options := p.settings.PgBackRest.Global
 	for _, repo := range p.Repos() {
-		local := cmp.Or(options[repo+"-type"], "posix") == "posix" && options[repo+"-host"] == ""
-		if dir := options[repo+"-path"]; local && errors.Is(unix.Access(dir, unix.W_OK), unix.EACCES) {
+		if dir := p.Directory(repo); dir != "" && errors.Is(unix.Access(dir, unix.W_OK), unix.EACCES) {
 			return errhint.With(fmt.Errorf("%s: %w", dir, unix.EACCES),
 				"give PostgreSQL's system user write access to %s and everything in it", dir)
 		}
@@ -399,13 +417,6 @@ func progressParser(total int64, report func(Progress)) func(line string) {
 			report(Progress{int64(done), int64(done * 100 / percent)})
 		}
 	}
-}
-
-func (p *pgBackRest) Expire(ctx context.Context, repo string) error {
-	if err := p.removeUnreadable(ctx, repo); err != nil {
-		return err
-	}
-	return p.run(ctx, proc.Cmd{Args: []string{"expire", p.repoOption(repo)}, Limited: true})
 }
 
 // CanRestore returns nil, because pgha refuses no layout for pgBackRest.

@@ -67,12 +67,16 @@ func ExternalCatalog(
 	return func(ctx context.Context) (Catalog, error) { return p.Catalog(ctx, "") }
 }
 
+// listStallTimeout ends a listing that has read and written nothing for this long. A fixed limit would not do, because
+// pgBackRest lists the archive with one request for each 4 GiB of WAL.
+const listStallTimeout = 5 * time.Minute
+
 func (p *pgBackRest) output(ctx context.Context, args ...string) ([]byte, error) {
 	if p.external != nil {
 		return p.external(ctx, args)
 	}
 	var out bytes.Buffer
-	err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out})
+	err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out, IdleTimeout: listStallTimeout})
 	return out.Bytes(), err
 }
 
@@ -117,30 +121,61 @@ func (p *pgBackRest) SetNote(ctx context.Context, b Backup, note string) error {
 	})
 }
 
-// Catalog lists the backups before the WAL, so that the WAL of every listed backup is included.
-func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) {
-	c := Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[pgstate.Timeline]History{}}
-	start := time.Now()
+func (p *pgBackRest) SetOwner(ctx context.Context, b Backup, o Owner) error {
+	return p.run(ctx, proc.Cmd{Args: []string{
+		"annotate", p.repoOption(b.Repo), "--set=" + b.Name, "--annotation=" + OwnerAnnotation + "=" + o.ID,
+		"--annotation=" + TimelinesAnnotation + "=" + o.Timelines(),
+	}})
+}
+
+// info describes the stanza in a repository. The result is empty if there is none.
+func (p *pgBackRest) info(ctx context.Context, repo string) (stanzaInfo, error) {
 	var stanzas []stanzaInfo
 	if err := p.decode(ctx, &stanzas, "info", p.repoOption(repo)); err != nil || len(stanzas) == 0 {
-		return c, err
+		return stanzaInfo{}, err
 	}
 	for _, r := range stanzas[0].Repo {
 		if r.Status.Code == statusOther {
-			return c, p.newError("info", 0, withoutHeaders(r.Status.Message), nil)
+			return stanzaInfo{}, p.newError("info", 0, withoutHeaders(r.Status.Message), nil)
 		}
 	}
-	archiveID, err := c.addInfo(stanzas[0])
-	if err != nil || archiveID == "" {
-		return c, err
+	return stanzas[0], nil
+}
+
+// listBackups returns a catalog without WAL, the directory of the WAL, and the name of the newest segment there. dir is
+// empty if the stanza does not exist.
+func (p *pgBackRest) listBackups(ctx context.Context, repo string) (c Catalog, dir, newest string, _ error) {
+	c = Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[pgstate.Timeline]History{}}
+	stanza, err := p.info(ctx, repo)
+	if err != nil {
+		return c, "", "", err
 	}
-	var newest string
-	for _, a := range stanzas[0].Archive {
+	archiveID, err := c.addInfo(stanza)
+	if err != nil || archiveID == "" {
+		return c, "", "", err
+	}
+	for _, a := range stanza.Archive {
 		if a.ID == archiveID {
 			newest = a.Max
 		}
 	}
-	dir := path.Join("archive", stanzas[0].Name, archiveID)
+	return c, path.Join("archive", stanza.Name, archiveID), newest, nil
+}
+
+func (p *pgBackRest) Backups(ctx context.Context, repo string) (Catalog, error) {
+	c, _, newest, err := p.listBackups(ctx, repo)
+	c.addSegment(newest, time.Time{})
+	c.sort()
+	return c, err
+}
+
+// Catalog lists the backups before the WAL, so that the WAL of every listed backup is included.
+func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) {
+	start := time.Now()
+	c, dir, newest, err := p.listBackups(ctx, repo)
+	if dir == "" {
+		return c, err
+	}
 	if err = p.listWAL(ctx, &c, dir); err == nil && newest != "" && len(c.Segments) == 0 {
 		err = fmt.Errorf("pgbackrest info reports segment %s, but no file in %s has the expected name", newest, dir)
 	}
@@ -299,11 +334,7 @@ func (p *pgBackRest) removeUnreadable(ctx context.Context, repo string) error {
 		if !marked && b.Type != "full" {
 			continue
 		}
-		// Without the last option, the command would also expire WAL, and count another unreadable backup in doing so.
-		expire := []string{
-			"expire", p.repoOption(repo), "--set=" + b.Label,
-			"--" + cmp.Or(repo, p.Repos()[0]) + "-retention-archive=9999999",
-		}
+		expire := p.removeArguments(repo, b.Label)
 		invalid, err := p.readManifest(ctx, repo, b.Label)
 		switch {
 		case marked && invalid:

@@ -3,10 +3,14 @@ package repo
 import (
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func toolFor(t *testing.T, to, include string, global map[string]any) *pgBackRest {
@@ -25,7 +29,8 @@ func TestConfiguration_UsersRetentionStaysACount(t *testing.T) {
 		global               map[string]any
 		file, variable, want string
 	}{
-		"default":  {want: "full=7 full-type=time"},
+		"default":  {},
+		"type":     {global: map[string]any{"repo1-retention-full-type": "count"}, want: "full=7 full-type=count"},
 		"setting":  {global: map[string]any{"repo1-retention-full": 4}, want: "full=4"},
 		"days":     {global: map[string]any{"repo1-retention-full": 30, "repo1-retention-full-type": "time"}, want: "full=30 full-type=time"},
 		"file":     {file: "[global]\nrepo1-retention-full = 4\n"},
@@ -53,6 +58,90 @@ func TestLocation_IgnoresOtherSettings(t *testing.T) {
 		if other := toolFor(t, to, "/none", nil); other.Location("repo1") == base.Location("repo1") ||
 			other.Retention() != base.Retention() {
 			t.Errorf("%s must change Location, and not Retention", to)
+		}
+	}
+}
+
+// checkRetention takes backups as another program and as pgha would, and lets a month pass. section has no retention,
+// and keepOne is the same with a retention of one full backup.
+func checkRetention(t *testing.T, section, keepOne any) {
+	t.Helper()
+	ctx, f := t.Context(), newFixture(t, section)
+	must(t, f.Init(ctx))
+	backUp := func(member string) string {
+		o := BackupOptions{Type: Full}
+		if member != "" {
+			o.Annotations = map[string]string{MemberAnnotation: member}
+		}
+		must(t, f.Backup(ctx, o))
+		all := f.catalog(t).Backups
+		return all[len(all)-1].Name
+	}
+	later := f.local
+	later.Now = func() time.Time { return time.Now().AddDate(0, 1, 0) }
+	expire := func(section any, l Local, deletesWAL bool, want ...string) {
+		t.Helper()
+		settings, err := config.ParseBackup("pgha.backup", section)
+		must(t, err)
+		l.Dir = pgtest.Dir(t)
+		tool, before := New(settings, l), f.catalog(t)
+		must(t, tool.Prepare())
+		if tool.Name() == "pgbackrest" {
+			pgtest.Chown(t, l.Dir+"/pgbackrest.conf")
+		}
+		announced, err := tool.Expiring(ctx, "")
+		must(t, err)
+		if n := len(f.catalog(t).Backups); n != len(before.Backups) {
+			t.Fatalf("the preview has left %d backups of %d", n, len(before.Backups))
+		}
+		must(t, tool.Expire(ctx, ""))
+		after := f.catalog(t)
+		var gone []string
+		for _, b := range before.Backups {
+			if !slices.ContainsFunc(after.Backups, func(left Backup) bool { return left.Name == b.Name }) {
+				gone = append(gone, b.Name)
+			}
+		}
+		if !slices.Equal(gone, want) || !slices.Equal(announced.Backups, want) {
+			t.Errorf("announced %v and deleted %v, want %v", announced.Backups, gone, want)
+		}
+		deleted := after.Segments[0].Start != before.Segments[0].Start
+		if tool.Name() == "pgbackrest" && deleted != deletesWAL || after.Window(0).NeedsBackup() {
+			t.Errorf("the WAL was %v, and is %v", before.Ranges(), after.Ranges())
+		}
+	}
+	foreign, first, second := backUp(""), backUp("a"), backUp("a")
+	expire(section, f.local, false)
+	expire(section, later, false, first)
+	if spared, err := f.Spared(ctx, ""); err != nil || !slices.Equal(spared, []string{foreign}) {
+		t.Errorf("got the spared backups %v and error %v, want %s", spared, err, foreign)
+	}
+	expire(keepOne, f.local, true, foreign)
+	backUp("a")
+	expire(section, f.local, false)
+	expire(section, later, true, second)
+}
+
+func TestPgBackRest_DefaultRetentionDeletesOnlyOwnBackups(t *testing.T) {
+	dir := pgtest.Dir(t)
+	calls := wrapPgBackRest(t, "")
+	checkRetention(t, map[string]any{"to": dir}, pgBackRestIn(dir))
+	checkDocumented(t, calls())
+}
+
+func TestWALG_DefaultRetentionDeletesOnlyOwnBackups(t *testing.T) {
+	t.Setenv("PATH", walgtest.Path(t))
+	env := map[string]any{"WALG_FILE_PREFIX": pgtest.Dir(t)}
+	checkRetention(t, map[string]any{"wal-g": map[string]any{"env": env}},
+		map[string]any{"wal-g": map[string]any{"env": env, "keep": 1}})
+}
+
+func TestDirectory_OnlyForLocalStorage(t *testing.T) {
+	remote := t.TempDir()
+	must(t, os.WriteFile(remote+"/own.conf", []byte("[global]\nrepo1-host = backup\n"), 0o600))
+	for _, tt := range [][3]string{{"/backups", "/none", "/backups"}, {"s3://b/p", "/none", ""}, {"/backups", remote, ""}} {
+		if got := toolFor(t, tt[0], tt[1], nil).Directory(""); got != tt[2] {
+			t.Errorf("%s with the files in %s: got %q, want %q", tt[0], tt[1], got, tt[2])
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
@@ -41,7 +42,7 @@ func IgnoreUnlistedWAL(err error) error {
 }
 
 // Tool copies backups and WAL to and from repositories. An empty repository name means the first one. A failure of the
-// program is an *Error. The methods have no time limit except their context, and are safe for concurrent use.
+// program is an *Error. Only listings have a time limit of their own. The methods are safe for concurrent use.
 type Tool interface {
 	// Name returns the name of the program.
 	Name() string
@@ -49,6 +50,8 @@ type Tool interface {
 	Repos() []string
 	// Location identifies where a repository stores this cluster's files. Other settings do not affect it.
 	Location(repo string) string
+	// Directory returns the path of a repository that is a directory of this host, or "" for other storage.
+	Directory(repo string) string
 	// Retention identifies the settings that Expire applies.
 	Retention() string
 	// Prepare checks that the program is installed and writes its configuration. The commands below need it; the other
@@ -74,11 +77,21 @@ type Tool interface {
 	CanRestore(o RestoreOptions) error
 	// Restore copies a backup into a directory. It leaves backup_label, but no signal file and no recovery settings.
 	Restore(ctx context.Context, o RestoreOptions) error
-	// Expire deletes the backups and WAL that the retention settings no longer require. It deletes nothing that
-	// is listed while the description of a full backup is unreadable.
+	// Expire deletes the backups and WAL that the retention no longer requires. Unless the user has set one, it deletes
+	// only backups that pgha took. It deletes nothing that is listed while the description of a full backup is
+	// unreadable.
 	Expire(ctx context.Context, repo string) error
+	// Expiring returns what Expire would delete now. It changes nothing.
+	Expiring(ctx context.Context, repo string) (Expiry, error)
+	// Spared returns the backups that the default retention leaves alone, and with them all WAL. It returns nothing if
+	// that retention does not apply.
+	Spared(ctx context.Context, repo string) ([]string, error)
+	// Backups is like Catalog without the WAL, so its duration does not grow with the archive. With pgBackRest, Segments
+	// holds the newest segment, without its time.
+	Backups(ctx context.Context, repo string) (Catalog, error)
 	// Catalog lists a repository. One that has not been initialized is empty. With ErrUnlistedWAL, the result
-	// still has the backups and the identity of the database system.
+	// still has the backups and the identity of the database system. A long archive can take many minutes, so Catalog
+	// fails when the listing stalls, and needs no deadline.
 	Catalog(ctx context.Context, repo string) (Catalog, error)
 }
 
@@ -86,6 +99,8 @@ type Tool interface {
 type Annotator interface {
 	// SetNote replaces b.Note with up to 120 KiB of base64. It must not run during a backup to the same repository.
 	SetNote(ctx context.Context, b Backup, note string) error
+	// SetOwner stores o with b, which must be the newest backup. It must not run during a backup either.
+	SetOwner(ctx context.Context, b Backup, o Owner) error
 }
 
 // Local describes the member on which a tool runs.
@@ -101,12 +116,17 @@ type Local struct {
 	ClientEnv func(ctx context.Context) ([]string, error)
 	// ReadControl reads the pg_control of DataDir. The default is wal.ReadControl.
 	ReadControl func(dataDir string) (wal.ControlData, error)
+	// Now returns the time at which the default retention ends. The default is time.Now.
+	Now func() time.Time
 }
 
 // New returns the tool that b configures, or nil if there is none. It performs no I/O.
 func New(b config.Backup, l Local) Tool {
 	if l.ReadControl == nil {
 		l.ReadControl = wal.ReadControl
+	}
+	if l.Now == nil {
+		l.Now = time.Now
 	}
 	switch {
 	case b.PgBackRest != nil:

@@ -18,7 +18,6 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -38,6 +37,14 @@ func (w *walG) Location(string) string {
 	return fingerprint(w.settings.WALG.Env, "_(PREFIX|ENDPOINT)$")
 }
 
+func (w *walG) Directory(string) string {
+	dir := cmp.Or(w.settings.WALG.Env["WALG_FILE_PREFIX"], os.Getenv("WALG_FILE_PREFIX"))
+	if !filepath.IsAbs(dir) {
+		return ""
+	}
+	return filepath.Clean(dir)
+}
+
 func (w *walG) Retention() string { return "keep " + strconv.Itoa(w.settings.WALG.Keep) }
 
 func (w *walG) Prepare() error {
@@ -53,10 +60,14 @@ func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, e
 		return nil, err
 	}
 	var out bytes.Buffer
-	log, err := w.local.Runner.Run(ctx, proc.Cmd{
+	cmd := proc.Cmd{
 		Name: "wal-g", Path: "wal-g", Args: args, Env: append(w.settings.WALG.Variables(), env...), Stdout: &out,
 		Limited: args[0] == "backup-push",
-	})
+	}
+	if args[0] == "st" || args[0] == "backup-list" {
+		cmd.IdleTimeout = listStallTimeout
+	}
+	log, err := w.local.Runner.Run(ctx, cmd)
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
 		text := cmp.Or(log[max(0, len(log)-maxErrorText):], exit.Status)
 		if all := regexp.MustCompile(`(?m)^(?:ERROR|FATAL): [\d/]+ [\d:.]+ (.*)`).FindAllStringSubmatch(log,
@@ -86,8 +97,8 @@ func (w *walG) Probe(ctx context.Context) error {
 
 // Init only compares the newest backup with the local server, because WAL-G needs no structure and checks nothing.
 func (w *walG) Init(ctx context.Context) error {
-	c := Catalog{Repo: walGRepo}
-	if err := w.listBackups(ctx, &c); err != nil || c.SystemID == 0 {
+	c, err := w.Backups(ctx, "")
+	if err != nil || c.SystemID == 0 {
 		return err
 	}
 	control, err := w.local.ReadControl(w.local.DataDir)
@@ -193,26 +204,19 @@ func emptyDataDir(dir string) error {
 	return err
 }
 
-func (w *walG) Expire(ctx context.Context, _ string) error {
-	keep := w.settings.WALG.Keep
-	if keep == 0 {
-		var c Catalog
-		if err := w.listBackups(ctx, &c); err != nil {
-			return err
-		}
-		keep = c.fullBackupsToReach(time.Now().AddDate(0, 0, -config.DefaultRetentionDays))
-	}
-	_, err := w.run(ctx, nil, "delete", "retain", "FULL", strconv.Itoa(keep), "--confirm")
-	return err
+func (w *walG) Backups(ctx context.Context, _ string) (Catalog, error) {
+	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[pgstate.Timeline]History{}}
+	_, err := w.listBackups(ctx, &c)
+	return c, err
 }
 
 func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 	start := time.Now()
-	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[pgstate.Timeline]History{}}
-	if err := w.listBackups(ctx, &c); err != nil {
+	c, err := w.Backups(ctx, "")
+	if err != nil {
 		return c, err
 	}
-	err := w.listWAL(ctx, &c)
+	err = w.listWAL(ctx, &c)
 	if err != nil {
 		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
 	}
@@ -265,11 +269,12 @@ func (w *walG) fetch(ctx context.Context, name string) ([]byte, error) {
 	return os.ReadFile(file)
 }
 
-// listBackups adds the backups to c, and takes the identity of the database system from the newest one.
-func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
+// listBackups adds the backups to c, and takes the identity of the database system from the newest one. It returns
+// the names of the backups that are marked as permanent.
+func (w *walG) listBackups(ctx context.Context, c *Catalog) (permanent []string, _ error) {
 	out, err := w.run(ctx, nil, "backup-list", "--detail", "--json")
 	if err != nil || !bytes.HasPrefix(bytes.TrimSpace(out), []byte("[")) { // an empty repository yields no JSON
-		return err
+		return nil, err
 	}
 	var list []struct {
 		Name     string          `json:"backup_name"`
@@ -283,15 +288,19 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
 		Size     int64           `json:"uncompressed_size"`
 		Stored   int64           `json:"compressed_size"`
 		UserData json.RawMessage `json:"user_data"`
+		Keep     bool            `json:"is_permanent"`
 	}
 	if err := json.Unmarshal(out, &list); err != nil {
-		return fmt.Errorf("could not decode the output of wal-g backup-list: %w", err)
+		return nil, fmt.Errorf("could not decode the output of wal-g backup-list: %w", err)
 	}
 	for _, l := range list {
 		b := Backup{
 			Name: l.Name, Repo: c.Repo, Type: Full, Start: l.Start.UTC(), Stop: l.Stop.UTC().Truncate(clockResolution),
 			StartLSN: l.StartLSN, StopLSN: l.StopLSN, Size: l.Size, StoredSize: l.Stored,
 			SystemID: l.SystemID, Major: l.Version / 10000,
+		}
+		if l.Keep {
+			permanent = append(permanent, l.Name)
 		}
 		if strings.Contains(l.Name, "_D_") {
 			b.Type = Incremental
@@ -305,5 +314,5 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
 		newest := c.Backups[len(c.Backups)-1]
 		c.SystemID, c.Major = newest.SystemID, newest.Major
 	}
-	return nil
+	return permanent, nil
 }

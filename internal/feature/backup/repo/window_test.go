@@ -203,14 +203,6 @@ func TestWindow_ParallelArchivingIsNoGap(t *testing.T) {
 	}
 }
 
-func TestFullBackupsToReach(t *testing.T) {
-	for minute, want := range map[float64]int{1: 3, 5: 2, 9: 1} {
-		if got := simple().fullBackupsToReach(at(minute)); got != want {
-			t.Errorf("minute %v: got %d, want %d", minute, got, want)
-		}
-	}
-}
-
 func TestSegmentSizeFor(t *testing.T) {
 	for name, want := range map[string]uint64{
 		"000000010000000100000030": 1 << 20, "000000010000000100000003": 16 << 20, "000000010000000100000000": 64 << 20,

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 const (
@@ -214,7 +215,7 @@ func (p *backupParser) location(key, text string) *url.URL {
 	hasSecret := strings.Contains(text, "@") && !atOnlyInPath
 	if err == nil {
 		for name := range u.Query() {
-			hasSecret = hasSecret || IsSecretName(name) || name == "sig"
+			hasSecret = hasSecret || redact.IsSecretName(name) || name == "sig"
 		}
 	}
 	switch {
@@ -237,14 +238,6 @@ func isBucketURL(u *url.URL) bool {
 	return slices.Contains([]string{"s3", "gs", "azblob"}, u.Scheme) && u.Host != ""
 }
 
-// IsSecretName reports whether an option of pgBackRest, a variable or a URL parameter with this name holds a secret.
-func IsSecretName(name string) bool {
-	name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
-	return regexp.MustCompile(`(^|-)(secret|pass|password|pgpassword|passphrase|token|access-key|access-key-id|` +
-		`(secret|encryption|api|private|account|shared|customer|url|s3|azure|storage|pgp|libsodium)-key|` +
-		`apikey|connection-string|credential|signature|sas|sse-c)$`).MatchString(name)
-}
-
 func (p *backupParser) walG(w *WALG) {
 	p.schedule("wal-g", &w.Schedule, defaultDailySchedule)
 	for _, name := range sortedKeys(w.Env) {
@@ -252,7 +245,7 @@ func (p *backupParser) walG(w *WALG) {
 		switch {
 		case !regexp.MustCompile(`^[A-Z_][A-Z0-9_]*$`).MatchString(name):
 			p.bad(key, "", "expected the name of an environment variable, such as WALG_S3_PREFIX")
-		case IsSecretName(name), regexp.MustCompile(`://[^/@]*:[^/@]*@`).MatchString(w.Env[name]):
+		case redact.IsSecretName(name), regexp.MustCompile(`://[^/@]*:[^/@]*@`).MatchString(w.Env[name]):
 			p.secret(key, "set "+name+" in the agent's environment")
 		case !strings.HasPrefix(name, "WAL") &&
 			!regexp.MustCompile(`^(AWS|S3|GCS|GOOGLE|AZURE|OS|SSH|TOTAL)_`).MatchString(name):
@@ -383,7 +376,7 @@ func (p *backupParser) pgBackRestOptions(tool *PgBackRest) {
 		switch {
 		case !regexp.MustCompile(`^[a-z][a-z0-9-]*$`).MatchString(name):
 			p.bad(key, "", "expected the name of a pgBackRest option, such as repo1-retention-full")
-		case IsSecretName(name), strings.HasSuffix(name, "-gcs-key") && !filepath.IsAbs(value):
+		case redact.IsSecretName(name), strings.HasSuffix(name, "-gcs-key") && !filepath.IsAbs(value):
 			variable := "PGBACKREST_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 			p.secret(key, "set "+variable+" in the agent's environment, or put it into a file in "+tool.Include)
 		case value == "" || strings.ContainsAny(value, "\r\n\x00"):

@@ -129,22 +129,6 @@ func TestParseBackup_DropsWALByDefaultOnlyFromOwnArchive(t *testing.T) {
 	}
 }
 
-func TestIsSecretName(t *testing.T) {
-	for name := range strings.FieldsSeq(`AWS_SECRET_KEY AWS_ACCESS_KEY AWS_SESSION_TOKEN GCS_ENCRYPTION_KEY OS_API_KEY
-		AZURE_STORAGE_CONNECTION_STRING AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_KEY SSH_PRIVATE_KEY WALG_PGP_KEY
-		WALG_LIBSODIUM_KEY WALG_S3_SSE_CUSTOMER_KEY repo1-s3-key repo1-azure-key X-Amz-Signature X-Amz-Credential`) {
-		if !IsSecretName(name) {
-			t.Errorf("%s is not recognized as a secret", name)
-		}
-	}
-	for name := range strings.FieldsSeq(`SSH_PRIVATE_KEY_PATH WALG_PGP_KEY_PATH GOOGLE_APPLICATION_CREDENTIALS
-		WALG_S3_SSE_KMS_ID repo1-s3-key-type repo1-gcs-key`) {
-		if IsSecretName(name) {
-			t.Errorf("%s counts as a secret", name)
-		}
-	}
-}
-
 func TestSchedule_Next(t *testing.T) {
 	monday := time.Date(2026, 3, 2, 12, 0, 0, 0, time.FixedZone("east", 3*3600))
 	for s, want := range map[Schedule]string{

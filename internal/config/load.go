@@ -19,6 +19,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 // Load reads an agent's configuration from a file, or from a directory whose *.yml and *.yaml files are merged in name
@@ -97,7 +98,7 @@ func Print(path string, environ []string) ([]byte, error) {
 	root.hideSecrets()
 	for _, s := range bind("", &Config{}).all() {
 		if n := root.lookup(s.path); n != nil && s.field.Type() == reflect.TypeFor[Secret]() {
-			*n = *newText(hidden, n.origin)
+			*n = *newText(redact.Hidden, n.origin)
 		}
 	}
 	return yaml.Marshal(root.toAny())

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 // Kind classifies a Problem. Each caller decides from it whether to refuse the setting, to warn, or to go on.
@@ -39,10 +41,10 @@ type Problem struct {
 func (p Problem) Error() string {
 	var b strings.Builder
 	if p.Path != "" {
-		b.WriteString(redact(p.Path) + ": ")
+		b.WriteString(redact.Text(p.Path) + ": ")
 	}
 	if p.Value != "" {
-		b.WriteString(redact(p.Value) + ": ")
+		b.WriteString(redact.Text(p.Value) + ": ")
 	}
 	if p.Kind == Ignored {
 		b.WriteString("ignored: ")

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 // MemberPassword returns the password from which members derive their credentials for each other, or "" if the
@@ -67,7 +69,7 @@ func (c *Config) checkProtections() {
 	for i, m := range c.Mistakes {
 		if c.breaksProtection(m) {
 			c.Mistakes[i].Want += lockNotice
-			c.brokenProtection = cmp.Or(c.brokenProtection, redact(m.Path))
+			c.brokenProtection = cmp.Or(c.brokenProtection, redact.Text(m.Path))
 		}
 	}
 }
@@ -114,51 +116,11 @@ func isPlaceholder(password string) bool {
 	).MatchString(password)
 }
 
-// isSecretKey reports whether the value of a key is a secret, going by its name.
-func isSecretKey(key string) bool {
-	return regexp.MustCompile(
-		`(?i)(passw(or)?d|passphrase|secret|[-_]pass|_key[-_]secret|access_key|_token)$|^auth(entication)?$`,
-	).
-		MatchString(key)
-}
-
 // VerifyClientRequiresLogin reports whether restapi.verify_client is required while only pgha.tls provides TLS. That
 // port also serves health checks in plain HTTP, so the setting has the effect of pgha.require_login.
 func (c *Config) VerifyClientRequiresLogin() bool {
 	return c.RestAPI.VerifyClient == VerifyClientRequired && !c.RestAPI.TLS() && c.Pgha.TLS.Enabled()
 }
-
-// RedactSetting returns the value of the setting at a dotted path without the secrets that it can recognize: by the
-// name of the setting, of an option or of a variable, and in URLs.
-func RedactSetting(path, value string) string {
-	for key := range strings.FieldsFuncSeq(path, func(r rune) bool { return strings.ContainsRune(`."[]`, r) }) {
-		if isSecretKey(key) || IsSecretName(key) {
-			return hidden
-		}
-	}
-	value = regexp.MustCompile(`(://[^\s/:@]*:)[^\s@]*@`).ReplaceAllString(redact(value), "${1}"+hidden+"@")
-	option := regexp.MustCompile(`([\w-]+)=("[^"]*"|'[^']*'|[^\s"'&?]+)|(--[\w-]+) +([^\s-]\S*)`)
-	return option.ReplaceAllStringFunc(value, func(match string) string {
-		if end := strings.IndexAny(match, "= "); IsSecretName(match[:end]) {
-			return match[:end+1] + hidden
-		}
-		return match
-	})
-}
-
-// redact hides the values in text such as "ldapbindpasswd=x", "--password=x" or "password:x".
-func redact(text string) string {
-	if !strings.ContainsAny(text, ":=") {
-		return text
-	}
-	secret := regexp.MustCompile(
-		`(?i)((?:passw(?:or)?d|passphrase|secrets?|access_key|token)[:=]\s*)("[^"]*"|'[^']*'|[^\s"]+)`,
-	)
-	return secret.ReplaceAllString(text, "${1}"+hidden)
-}
-
-// hidden replaces a secret in all output.
-const hidden = "<secret>"
 
 // Secret is a string that must not appear in a log, an API response or a dump. All formatting prints "<secret>"; only
 // Reveal returns the value. The value is behind a pointer, because fmt prints unexported fields of other structs
@@ -188,7 +150,7 @@ func (s Secret) String() string {
 	if !s.IsSet() {
 		return ""
 	}
-	return hidden
+	return redact.Hidden
 }
 
 // Format hides the value from all fmt verbs.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	yaml "go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/safetext"
 )
 
@@ -184,20 +184,17 @@ func (n *node) scalarToAny() any {
 
 // hideSecrets masks passwords in the tree, including those in URLs, connection strings and pg_hba lines.
 func (n *node) hideSecrets() {
-	if u, err := url.Parse(n.text); err == nil && u.User != nil {
-		n.text = u.Redacted()
-	}
-	n.text = redact(n.text)
+	n.text = redact.Text(n.text)
 	for _, item := range n.items {
 		item.hideSecrets()
 	}
 	for _, key := range slices.Clone(n.keys) {
 		value := n.values[key]
-		if safe := redact(key); safe != key { // "password:secret" without a space
+		if safe := redact.Text(key); safe != key { // "password:secret" without a space
 			n.remove(key)
 			n.set(safe, value)
-		} else if isSecretKey(key) && value.kind == scalarNode {
-			n.values[key] = newText(hidden, value.origin)
+		} else if value.kind == scalarNode && (redact.MayBeSecret(key) || key == "auth" || key == "authentication") {
+			n.values[key] = newText(redact.Hidden, value.origin)
 		}
 		value.hideSecrets()
 	}

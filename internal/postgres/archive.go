@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/conf"
@@ -516,9 +517,6 @@ var (
 	toolPrefix = regexp.MustCompile(`\d{4}[-/]\d\d[-/]\d\d[ T]\d\d:\d\d:\d\d[.\d]*Z?( P\d+)? *`)
 	// toolNoise matches the lines of a tool's output that do not describe the failure.
 	toolNoise = regexp.MustCompile(`^(INFO|HINT|DETAIL|DEBUG):`)
-	// secretText matches passwords in URLs and the values of options and headers that may hold credentials.
-	secretText = regexp.MustCompile(
-		`(?i)(://[^/\s:@]+:)[^@\s]+|((?:pass\w*|secret|token|key|sig\w*|credential|authorization)[\w-]*(?:=|: ))\S+`)
 	// droppedLine matches pgBackRest's warning at archive-push-queue-max.
 	droppedLine = regexp.MustCompile(`(?m)^(?:[\d-]+ [\d:.]+ )?(?:P\d+ +)?WARN: dropped WAL file '([0-9A-F]{24})'`)
 	// cloneLabel matches the label of a base backup that pgha takes to clone a member.
@@ -559,7 +557,7 @@ func archiveOutput(log string) string {
 // SummarizeOutput shortens the error output of an archive or restore command for the agent's public status, and masks
 // the secrets that it recognizes.
 func SummarizeOutput(text string) string {
-	text = secretText.ReplaceAllString(strings.TrimSpace(text), "$1$2***")
+	text = redact.Text(strings.TrimSpace(text))
 	if len(text) > maxToolOutput { // tools put the operation first and the cause last
 		text = strings.ToValidUTF8(text[:maxToolOutput/2]+" … "+text[len(text)-maxToolOutput/2:], "")
 	}

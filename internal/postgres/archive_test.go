@@ -319,7 +319,7 @@ func TestArchiveFailure_IncludesToolOutput(t *testing.T) {
 		"translated server logs": {"cp: Fehler\n2026-01-05 [1] LOG:  Archivbefehl ist fehlgeschlagen\n", "cp: Fehler"},
 		"secrets": {
 			"GET https://me:hunter2@host/x?sig=hunter2 --repo1-cipher-pass=hunter2\n" + failed,
-			prefix + ": GET https://me:***@host/x?sig=*** --repo1-cipher-pass=***",
+			prefix + ": GET https://me:<secret>@host/x?sig=<secret> --repo1-cipher-pass=<secret>",
 		},
 	} {
 		if got := archiveFailure(tc.log); got != tc.want {

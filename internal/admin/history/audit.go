@@ -20,8 +20,8 @@ import (
 
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
@@ -183,7 +183,7 @@ func actionOf(op dcs.Op) string {
 	case strings.HasPrefix(op.Key, dcs.PrefixOperation):
 		return "cancel operation " + strings.TrimLeft(path.Base(op.Key), "0")
 	}
-	value := config.RedactSetting(op.Key, string(op.Value))
+	value := redact.Setting(op.Key, string(op.Value))
 	return "change the key " + op.Key + " to " + safetext.Truncate(value, maxValue)
 }
 
@@ -262,7 +262,7 @@ func difference(before, after []byte) string {
 			if values[path] == "" {
 				return "(not set)"
 			}
-			return config.RedactSetting(path, values[path])
+			return redact.Setting(path, values[path])
 		}
 		if old[path] != now[path] {
 			lines = append(lines, safetext.Line(path+": "+show(old)+" -> "+show(now)))

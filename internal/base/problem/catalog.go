@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 // Definition documents one code.
@@ -53,13 +55,13 @@ func (c Catalog) Validate() error {
 }
 
 // New returns an occurrence of code with the summary formatted as by fmt.Sprintf. Its severity is the default from c,
-// or Warning for a code that is not defined there.
+// or Warning for a code that is not defined there. Problems need no login, so the summary passes the redactor.
 func (c Catalog) New(code Code, format string, args ...any) Problem {
 	d, ok := c.Lookup(code)
 	if !ok {
 		d.Severity = Warning
 	}
-	return Problem{Code: code, Severity: d.Severity, Summary: fmt.Sprintf(format, args...)}
+	return Problem{Code: code, Severity: d.Severity, Summary: redact.Text(fmt.Sprintf(format, args...))}
 }
 
 // New is Catalog.New for the codes of this package.

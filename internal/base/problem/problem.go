@@ -1,6 +1,6 @@
 // Package problem defines the conditions that pgha reports to operators. Each has a stable code, a severity, a summary,
-// a remedy and, where they exist, measurements. The package imports only the standard library, so that adapters and
-// features can use it.
+// a remedy and, where they exist, measurements. The package imports only the standard library and the redactor, so
+// that adapters and features can use it.
 package problem
 
 import (

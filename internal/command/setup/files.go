@@ -14,7 +14,6 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -242,8 +242,7 @@ func (u update) difference() string {
 	}
 	text := diff.Diff(u.path, []byte(u.present), u.path+" (generated)", []byte(u.text))
 	_, text, _ = bytes.Cut(text, []byte("\n")) // the first line repeats the names
-	return regexp.MustCompile(`(?im)((?:passw|secret|key|token|url)\w*)(:|=| ').*$`).
-		ReplaceAllString(string(text), "$1$2 …")
+	return redact.File(string(text))
 }
 
 // checkEdit returns an error if writing u would discard an edit. With force, it does so only for the cluster secret,

@@ -24,6 +24,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
@@ -147,12 +148,6 @@ func Journal(text string) string {
 	return b.String()
 }
 
-const (
-	hidden = "<secret>"
-	// minSecretLen keeps a password such as "pg" from erasing parts of words, which would also reveal it.
-	minSecretLen = 8
-)
-
 // Secrets returns the passwords and keys in a configuration, and the cluster secrets that it refers to.
 func Secrets(c *config.Config) []string {
 	secrets := secretsIn(reflect.ValueOf(c))
@@ -185,35 +180,14 @@ func secretsIn(v reflect.Value) (secrets []string) {
 
 // Redact removes these secrets, and all that have a known name or form, from the files. It returns f.
 func (f Files) Redact(secrets []string) Files {
-	forms := regexp.MustCompile(`pgha1-[\w.-]+|SCRAM-SHA-256\\?\$[\w+/=:$\\]+|\bmd5[0-9a-f]{32}\b|` +
-		`(?s:-----BEGIN [A-Z ]*PRIVATE KEY.*?END [A-Z ]*PRIVATE KEY-----)|(?i:\bpassword '[^']*'|\bbearer [\w.~+/=-]+)`)
 	for name, text := range f {
-		for _, secret := range secrets {
-			if len(secret) >= minSecretLen {
-				text = strings.ReplaceAll(text, secret, hidden)
-			}
-		}
-		f[name] = hideWebPaths(config.RedactSetting("", forms.ReplaceAllString(text, hidden)))
+		f[name] = redact.WebPaths(redact.Text(redact.Values(text, secrets)))
 	}
 	return f
 }
 
-// hideWebPaths reduces web addresses to their hosts, because a path or a query may authorize a webhook. Those of the
-// REST API keep their paths.
-func hideWebPaths(text string) string {
-	address := regexp.MustCompile(`(https?://)(?:[^\s"'/?@]*@)?([^\s"'/?]+)([/?][^\s"']+)?`)
-	api := regexp.MustCompile(`^(/(patroni|cluster|config|failsafe|pgha/[a-z/-]+)\W*)?$`)
-	return address.ReplaceAllStringFunc(text, func(match string) string {
-		m := address.FindStringSubmatch(match)
-		if !api.MatchString(m[3]) {
-			m[3] = "/" + hidden
-		}
-		return m[1] + m[2] + m[3]
-	})
-}
-
-// Document returns a YAML or JSON document as YAML, without comments, and without the values of settings that have the
-// name of a secret. A document that cannot be parsed is left out. The result still needs Redact.
+// Document returns a YAML or JSON document as YAML, without comments, and with the values that redact.Setting
+// leaves. A document that cannot be parsed is left out. The result still needs Redact.
 func Document(text string) string {
 	var root yaml.Node
 	if yaml.Unmarshal([]byte(text), &root) != nil { // the error may quote the document
@@ -228,7 +202,7 @@ func redactNode(n *yaml.Node, path string) {
 	n.HeadComment, n.LineComment = "", ""
 	n.FootComment, n.Style = "", 0
 	if n.Kind == yaml.ScalarNode {
-		if value := config.RedactSetting(path, n.Value); value != n.Value {
+		if value := redact.Setting(path, n.Value); value != n.Value {
 			n.SetString(value)
 		}
 	}
@@ -238,8 +212,6 @@ func redactNode(n *yaml.Node, path string) {
 			redactNode(child, path)
 		case i%2 == 0:
 			redactNode(child, "")
-		case n.Content[i-1].Value == "headers", n.Content[i-1].Value == "auth_data":
-			redactNode(child, "secret")
 		default:
 			redactNode(child, path+"."+n.Content[i-1].Value)
 		}

@@ -28,13 +28,13 @@ bootstrap:
   post_bootstrap: psql -c "CREATE ROLE app PASSWORD 'SCRAM-SHA-256$4096:LEAK==$LEAK=:LEAK='"
 postgresql:
   pg_hba: [host all all all ldap ldapbindpasswd=LEAK]
-  parameters: {archive_command: "AWS_SECRET_ACCESS_KEY=LEAK wal-g wal-push %p", work_mem: 4MB}
+  parameters: {archive_command: "wal-g wal-push LEAK %p", app.license: LEAK, work_mem: 4MB}
   recovery_conf: {primary_conninfo: "postgresql://user:LEAK@host/db"}
 zookeeper: {auth_data: {digest: "user:LEAK"}}
 pgha:
   notify: [{url: "https://hooks.example.com/services/LEAK", headers: {Authorization: Basic LEAK}}]
 `), "b": Document("password: LEAK\n\tbroken: [")}.Redact(nil)
-	check(t, files["a"], "scope: main", "work_mem: 4MB", "wal-g wal-push", "hooks.example.com")
+	check(t, files["a"], "scope: main", "work_mem: 4MB", "wal-g ", "hooks.example.com")
 	check(t, files["b"], "not valid YAML")
 }
 

@@ -57,7 +57,7 @@ func TestGuard_ContentsMasksToolOutput(t *testing.T) {
 	}
 	g.applied.Store(&decision{command: script + " wal-push %p"})
 	_, err := g.contents(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "rejected password=***") || strings.Contains(err.Error(), "hunter22") {
+	if err == nil || !strings.Contains(err.Error(), "rejected password=<secret>") || strings.Contains(err.Error(), "hunter22") {
 		t.Errorf("got %v, want the output without the password", err)
 	}
 }

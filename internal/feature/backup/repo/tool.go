@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
@@ -244,12 +245,10 @@ const maxErrorText = 400
 // newError returns an *Error. Tools may quote a rejected request, so it removes the secrets in the environment.
 func (p program) newError(command string, code int, text string, env []string) *Error {
 	for _, variable := range slices.Concat(os.Environ(), env) {
-		// A very short value would match ordinary words.
-		name, value, _ := strings.Cut(variable, "=")
-		if len(value) >= 6 && strings.Contains(text, value) && config.IsSecretName(name) {
-			text = strings.ReplaceAll(text, value, "<secret>")
+		if name, value, _ := strings.Cut(variable, "="); redact.IsSecretName(name) {
+			text = redact.Values(text, []string{value})
 		}
 	}
-	text = safetext.Truncate(strings.Join(strings.Fields(text), " "), maxErrorText)
+	text = safetext.Truncate(strings.Join(strings.Fields(redact.Text(text)), " "), maxErrorText)
 	return &Error{Tool: p.name, Command: command, Code: code, Text: text}
 }

@@ -44,7 +44,7 @@ func (p Problem) Error() string {
 		b.WriteString(redact.Text(p.Path) + ": ")
 	}
 	if p.Value != "" {
-		b.WriteString(redact.Text(p.Value) + ": ")
+		b.WriteString(redact.Opaque(p.Path, p.Value) + ": ")
 	}
 	if p.Kind == Ignored {
 		b.WriteString("ignored: ")

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"go.uber.org/zap"
@@ -37,6 +38,7 @@ const archivingText = `current_setting('archive_mode') = 'always' OR
 const archiverQuery = `SELECT json_build_object(
  'on', ` + archivingText + `,
  'command', current_setting('archive_command') NOT IN ('', '(disabled)') OR coalesce(current_setting('archive_library', true), '') <> '',
+ 'line', current_setting('archive_command'),
  'failing', a.last_failed_time IS NOT NULL AND a.last_failed_time > coalesce(a.last_archived_time, '-infinity'),
  'last', a.last_archived_time, 'file', a.last_failed_wal, 'segment', pg_catalog.pg_size_bytes(current_setting('wal_segment_size')))
  FROM pg_catalog.pg_stat_archiver a`
@@ -47,6 +49,7 @@ const archiveLate = 5 * time.Minute
 type archiverStatus struct {
 	On      bool       `json:"on"`
 	Command bool       `json:"command"`
+	Line    string     `json:"line"` // the text of archive_command
 	Failing bool       `json:"failing"`
 	Last    *time.Time `json:"last"`
 	File    string     `json:"file"`
@@ -149,7 +152,8 @@ func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.P
 	if a.Waiting == 0 || healthy || justUnconfigured {
 		return problems, nil
 	}
-	return append(problems, a.describe(archiveFailure(strings.Join(logged, "\n")))), nil
+	generated := ar.Generated != nil && ar.Generated().Command == a.Line
+	return append(problems, a.describe(archiveFailure(strings.Join(logged, "\n"), generated))), nil
 }
 
 // droppedByTool reports the last segment that pgBackRest has acknowledged without storing it, until a later backup or
@@ -180,7 +184,7 @@ func (a archiverStatus) describe(failure string) problem.Problem {
 		failure = " (" + failure + ")"
 	}
 	var cause string
-	remedy := "run the command manually as the PostgreSQL user to find the cause"
+	remedy := "find the command's output in PostgreSQL's log, or run the command as the PostgreSQL user"
 	switch {
 	case !a.Command:
 		cause, remedy = "archive_mode is on but archive_command is not set", "pghactl edit-config -p archive_command=…"
@@ -194,20 +198,6 @@ func (a archiverStatus) describe(failure string) problem.Problem {
 		cause, conf.FormatBytes(size)).
 		WithRemedy("%s", remedy).
 		WithField("waiting_files", float64(a.Waiting)).WithField("waiting_bytes", float64(a.Waiting*a.Segment))
-}
-
-// lastArchiveFailure returns the exit status of the last failed archive_command in a server log. It omits the command
-// line, which may contain secrets.
-func lastArchiveFailure(log string) string {
-	lines := strings.Split(log, "\n")
-	for _, line := range slices.Backward(lines) {
-		_, how, found := strings.Cut(line, "archive command ")
-		if !found || strings.Contains(line, "The failed") {
-			continue
-		}
-		return "it " + strings.TrimSpace(how)
-	}
-	return ""
 }
 
 // A primary that stops before its archiver has finished may leave WAL that its successor no longer has (see
@@ -513,6 +503,9 @@ const maxToolOutput = 500
 var (
 	// serverLine matches a line that PostgreSQL logged: a severity followed by two spaces, or a continuation line.
 	serverLine = regexp.MustCompile(`^\t|\b\p{Lu}+\d?:  \S`)
+	// archiveStatus matches PostgreSQL's message about the exit status of a failed archive_command.
+	archiveStatus = regexp.MustCompile(
+		`archive command (failed with exit code \d+|was terminated by signal \d+|exited with unrecognized status \d+)`)
 	// toolPrefix matches the time stamps and process numbers of pgBackRest and WAL-G, which differ for each attempt.
 	toolPrefix = regexp.MustCompile(`\d{4}[-/]\d\d[-/]\d\d[ T]\d\d:\d\d:\d\d[.\d]*Z?( P\d+)? *`)
 	// toolNoise matches the lines of a tool's output that do not describe the failure.
@@ -554,8 +547,7 @@ func archiveOutput(log string) string {
 	return SummarizeOutput(strings.Join(output, " "))
 }
 
-// SummarizeOutput shortens the error output of an archive or restore command for the agent's public status, and masks
-// the secrets that it recognizes.
+// SummarizeOutput shortens the error output of a backup tool for the agent's public status, and redacts it.
 func SummarizeOutput(text string) string {
 	text = redact.Text(strings.TrimSpace(text))
 	if len(text) > maxToolOutput { // tools put the operation first and the cause last
@@ -564,10 +556,33 @@ func SummarizeOutput(text string) string {
 	return text
 }
 
-// archiveFailure returns the exit status and the output of the last failed archive_command in a server log.
-func archiveFailure(log string) string {
-	return strings.Join(slices.DeleteFunc([]string{lastArchiveFailure(log), archiveOutput(log)},
-		func(part string) bool { return part == "" }), ": ")
+// archiveFailure describes the last failed archive_command in a server log, for readers without a login. It includes
+// the output of a command that pgha has generated. A user's command may print any secret, so only a standard error
+// message is taken from its output.
+func archiveFailure(log string, generated bool) string {
+	var parts []string
+	if all := archiveStatus.FindAllStringSubmatch(log, -1); len(all) > 0 {
+		parts = append(parts, "it "+all[len(all)-1][1])
+	}
+	output := archiveOutput(log)
+	if !generated {
+		output = systemError(output)
+	}
+	if output != "" {
+		parts = append(parts, output)
+	}
+	return strings.Join(parts, ": ")
+}
+
+// systemError returns the longest message of the operating system that text contains, or "".
+func systemError(text string) (longest string) {
+	text = strings.ToLower(text)
+	for errno := syscall.EPERM; errno <= syscall.EDQUOT; errno++ {
+		if message := errno.Error(); len(message) > len(longest) && strings.Contains(text, message) {
+			longest = message
+		}
+	}
+	return longest
 }
 
 // retainedQuery returns the oldest WAL position that a checkpoint would keep even if all WAL were archived.

@@ -322,8 +322,16 @@ func TestArchiveFailure_IncludesToolOutput(t *testing.T) {
 			prefix + ": GET https://me:<secret>@host/x?sig=<secret> --repo1-cipher-pass=<secret>",
 		},
 	} {
-		if got := archiveFailure(tc.log); got != tc.want {
+		if got := archiveFailure(tc.log, true); got != tc.want {
 			t.Errorf("%s:\n got %s\nwant %s", name, got, tc.want)
+		}
+	}
+	for output, want := range map[string]string{
+		"archive command hunter2\n":              prefix,
+		"cp: hunter2: No space left on device\n": prefix + ": no space left on device",
+	} {
+		if got := archiveFailure(output+failed, false); got != want {
+			t.Errorf("a user's command printed %q:\n got %s\nwant %s", output, got, want)
 		}
 	}
 	long := archiveOutput("could not " + strings.Repeat("x", 5000) + " Permission denied\n" + failed)

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"io/fs"
@@ -17,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -76,9 +76,15 @@ func (cf *ConfigFiles) HeldBack() []problem.Problem {
 		if r.held { // the cause may have been a missing file that exists by now
 			verb, remedy = "failed to start with", "correct the value, or fix the cause and restart the agent"
 		}
-		setting := "postgresql.parameters." + name
+		setting, instead, why := "postgresql.parameters."+name, "the default", r.why
+		if cf.given[name] != "" {
+			instead = publicValue(name, cf.given[name])
+		}
+		if publicValue(name, r.value) != r.value {
+			why = redact.Values(why, []string{r.value})
+		}
 		p := problem.New(problem.ParameterRejected, "%s: PostgreSQL %s %s and uses %s instead: %s",
-			setting, verb, r.value, cmp.Or(cf.given[name], "the default"), r.why).WithRemedy("%s", remedy)
+			setting, verb, publicValue(name, r.value), instead, why).WithRemedy("%s", remedy)
 		p.Setting = setting
 		out = append(out, p)
 	}
@@ -145,9 +151,16 @@ func (cf *ConfigFiles) describeRevert() []problem.Problem {
 	if held == nil {
 		return nil
 	}
+	var lines []string
+	for _, line := range held.changed {
+		if s := conf.ParseLine(line); publicValue(s.Name, s.Value) != s.Value {
+			line = s.Name + " = " + publicValue(s.Name, s.Value)
+		}
+		lines = append(lines, line)
+	}
 	return []problem.Problem{problem.New(problem.ParameterRejected,
 		"PostgreSQL failed to start with these ALTER SYSTEM settings, so they were reverted: %s",
-		strings.Join(held.changed, ", ")).
+		strings.Join(lines, ", ")).
 		WithRemedy("run ALTER SYSTEM SET with a valid value; the original file is saved as %s",
 			cf.Data.StatePath(refusedAutoConf))}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
@@ -134,12 +135,7 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 			continue // pgha's defaults may be overridden
 		}
 		alter, isAltered := altered[name]
-		show := func(value string) string { // these values may contain secrets
-			if strings.HasSuffix(name, "_command") || name == "primary_conninfo" {
-				return "…"
-			}
-			return value
-		}
+		show := func(value string) string { return publicValue(name, value) }
 		switch {
 		case isAltered && !same(alter.Value) && slices.Contains(given, name):
 			out.add(name, problem.New(problem.SettingOverridden,
@@ -166,6 +162,14 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 	return out
 }
 
+// publicValue returns a parameter's value for a problem, which needs no login. Even a command's program is private.
+func publicValue(name, value string) string {
+	if strings.HasSuffix(name, "_command") {
+		return redact.Hidden
+	}
+	return redact.Parameter(name, value)
+}
+
 // findScoped finds the databases and roles that override a parameter.
 func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(string) bool) {
 	for _, o := range a.RoleSettings {
@@ -185,7 +189,8 @@ func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(
 				of += " IN DATABASE " + pgx.Identifier{o.Database}.Sanitize()
 			}
 			p := problem.New(problem.SettingOverridden,
-				"%s: the configured value %q is overridden by %q from ALTER %s", want.Name, want.Value, value, of).
+				"%s: the configured value %q is overridden by %q from ALTER %s",
+				want.Name, publicValue(want.Name, want.Value), publicValue(want.Name, value), of).
 				WithRemedy("ALTER %s RESET %s", of, want.Name)
 			if of == "ROLE ALL" {
 				out.add(want.Name, p)

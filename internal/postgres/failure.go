@@ -20,6 +20,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -124,12 +125,28 @@ func startPatterns() []proc.Pattern[FailureClass] {
 // an exit.
 const connectionRejected = "the database system is "
 
-// fatalLines returns the log lines that explain a failure.
+// serverLines returns the redacted lines of a server's output. Once the server logs, a line without a severity comes
+// from a command such as restore_command. It may contain any secret, and is omitted.
+func serverLines(out string) []string {
+	lines := strings.Split(out, "\n")
+	for i, line := range lines {
+		lines[i] = redact.Text(plainLogLine(line))
+	}
+	if slices.ContainsFunc(lines, severity.MatchString) {
+		return slices.DeleteFunc(lines, func(line string) bool { return !severity.MatchString(line) })
+	}
+	return lines
+}
+
+// severity matches the severity in a line of PostgreSQL's log. Two spaces follow it.
+var severity = regexp.MustCompile(`\p{Lu}+\d?:  \S`)
+
+// fatalLines returns the log lines that explain a failure, for readers without a login.
 func fatalLines(out string) string {
 	var picked []string
+	lines := serverLines(out)
 	logged := "" // the detail about a bad parameter precedes the "contains errors" line
-	for line := range strings.SplitSeq(out, "\n") {
-		line = plainLogLine(line)
+	for _, line := range lines {
 		if _, text, ok := strings.Cut(line, "LOG:  "); ok {
 			logged = text
 		}
@@ -147,7 +164,7 @@ func fatalLines(out string) string {
 		}
 	}
 	if len(picked) == 0 {
-		return proc.LastLines(out, 2)
+		return proc.LastLines(strings.Join(lines, "\n"), 2)
 	}
 	return safetext.Truncate(strings.Join(picked[max(0, len(picked)-2):], "; "), maxLogExcerpt)
 }

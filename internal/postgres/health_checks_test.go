@@ -62,7 +62,7 @@ func (n *node) overridden(t *testing.T) {
 		"postgresql.auto.conf, line ", "ALTER SYSTEM RESET work_mem")
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET archive_command = 'KEY=secret send %p'")
-	wantFinding(t, standing, `archive_command: the configured value "…" is overridden by "…"`)
+	wantFinding(t, standing, `archive_command: the configured value "<secret>" is overridden by "<secret>"`)
 	n.sql("ALTER SYSTEM RESET ALL")
 	n.sql("ALTER SYSTEM SET max_connections = 77")
 	wantFinding(t, standing, `max_connections: the value "77" from ALTER SYSTEM has no effect`,

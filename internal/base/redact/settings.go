@@ -45,26 +45,36 @@ var (
 	// customPath matches the parameters of extensions and applications, which have a dot in their names.
 	customPath = regexp.MustCompile(`(^|\.)parameters\.[^.]+\.`)
 	// plainValue matches the values that are too short or too common to be a secret.
-	plainValue = regexp.MustCompile(`(?i)^(-?[\d.]{0,6} ?([kmgt]?b|[um]?s|min|h|d)?|on|off|true|false|all|top|none|""|…)$`)
+	plainValue = regexp.MustCompile(`(?i)^(-?[\d.]{0,10} ?([kmgt]?b|[um]?s|min|h|d)?|on|off|true|false|all|top|none|""|…)$`)
 	program    = regexp.MustCompile(`^[\w./-]+$`)
 )
 
-// Setting returns the value of the setting at a dotted path without secrets. Nothing identifies a secret among the
-// arguments of a command or in an application's parameter, so it keeps only the program, or a number or a switch.
+// Setting returns the value of the setting at a dotted path without secrets: Hidden if the name of the setting or of
+// its section suggests one, and otherwise the result of Opaque.
 func Setting(path, value string) string {
-	keys := strings.FieldsFunc(strings.ToLower(path), func(r rune) bool { return strings.ContainsRune(`."[]`, r) })
-	isSection := func(key string) bool {
-		return slices.Contains([]string{"auth", "authentication", "auth_data", "headers"}, key)
+	isSecret := func(key string) bool {
+		return MayBeSecret(key) || slices.Contains([]string{"auth", "authentication", "auth_data", "headers"}, key)
 	}
-	switch path = strings.Join(keys, "."); {
-	case slices.ContainsFunc(keys, MayBeSecret), slices.ContainsFunc(keys, isSection):
+	if slices.ContainsFunc(keysOf(path), isSecret) {
 		return Hidden
+	}
+	return Opaque(path, value)
+}
+
+// Opaque is Text for a value, or a description of it, at a dotted path. Nothing identifies a secret among the arguments
+// of a command or in an application's parameter, so it keeps only the program, or a number or a switch.
+func Opaque(path, value string) string {
+	switch path = strings.Join(keysOf(path), "."); {
 	case commandPath.MatchString(path):
 		return command(value)
 	case customPath.MatchString(path) && !plainValue.MatchString(value):
 		return Hidden
 	}
 	return Text(value)
+}
+
+func keysOf(path string) []string {
+	return strings.FieldsFunc(strings.ToLower(path), func(r rune) bool { return strings.ContainsRune(`."[]`, r) })
 }
 
 // Parameter is Setting for a parameter of PostgreSQL.
@@ -74,7 +84,7 @@ func Parameter(name, value string) string { return Setting("parameters."+name, v
 func command(line string) string {
 	words := strings.Fields(line)
 	switch {
-	case plainValue.MatchString(line), len(words) == 1 && program.MatchString(line), len(words) == 0:
+	case plainValue.MatchString(line), program.MatchString(strings.Trim(line, `"`)), len(words) == 0:
 		return line
 	case program.MatchString(words[0]):
 		return words[0] + " " + Hidden

@@ -1,5 +1,6 @@
 // Package logging builds the loggers of pgha's processes from the log section of the configuration, and forwards
-// PostgreSQL's own log to them. A blocked output never blocks the caller, which may be renewing the leader lease.
+// PostgreSQL's own log to them. Every entry passes the redactor. A blocked output never blocks the caller, which may be
+// renewing the leader lease.
 package logging
 
 import (
@@ -7,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -18,6 +20,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	"gopkg.in/natefinch/lumberjack.v2"
 
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/config/logformat"
 )
@@ -157,13 +160,26 @@ func (c logCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.
 }
 
 func (c logCore) Write(e zapcore.Entry, fields []zap.Field) error {
-	line := c.section.current.Load().format.Line(e, slices.Concat(c.fields, fields))
+	e.Message, fields = redact.Text(e.Message), slices.Concat(c.fields, fields)
+	for i, field := range fields {
+		fields[i] = redactField(field)
+	}
+	line := c.section.current.Load().format.Line(e, fields)
 	c.recent.add(line)
 	_, err := c.out.Write(line)
 	if e.Level > zapcore.ErrorLevel { // the process may be about to exit
 		_ = c.Sync()
 	}
 	return err
+}
+
+// redactField returns a text or an error without secrets, and any other field unchanged.
+func redactField(f zap.Field) zap.Field {
+	if err, ok := f.Interface.(error); ok && f.Type == zapcore.ErrorType {
+		f = zap.String(f.Key, fmt.Sprint(err)) // unlike err.Error, this survives a nil pointer
+	}
+	f.String = redact.Text(f.String)
+	return f
 }
 
 // logFile reopens its file on Sync if the file was renamed or truncated, as logrotate does before it sends SIGHUP.

@@ -12,6 +12,8 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 // serverLogInterval is the polling interval for the server's log.
@@ -115,7 +117,15 @@ func (p *serverLogParser) endDetail() {
 func (p *serverLogParser) flush() {
 	p.endDetail()
 	if p.text != "" {
-		p.log.Log(p.level, p.text, p.fields...)
+		parts := []string{p.text}
+		for _, field := range p.fields {
+			parts = append(parts, field.String)
+		}
+		parts = redact.ServerMessage(parts...)
+		for i := range p.fields {
+			p.fields[i].String = parts[i+1]
+		}
+		p.log.Log(p.level, parts[0], p.fields...)
 	}
 	p.text, p.fields = "", nil
 }

@@ -2,6 +2,7 @@ package logging
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -79,5 +80,22 @@ func appendTo(t *testing.T, path, text string) {
 	defer f.Close()
 	if _, err := f.WriteString(text); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestServerLogParser_RedactsPasswords(t *testing.T) {
+	core, seen := observer.New(zap.DebugLevel)
+	p := serverLogParser{log: zap.New(core)}
+	p.write([]byte(strings.ReplaceAll(`@LOG:  process 14 still waiting for ShareLock on transaction 7 after 1000.1 ms
+@STATEMENT:  ALTER ROLE app
+	PASSWORD 'LEAK'
+@ERROR:  syntax error at or near "LEAK" at character 25
+@STATEMENT:  ALTER ROLE app PASSWORD LEAK
+@LOG:  duration: 2001.0 ms  statement: CREATE USER app PASSWORD $$LEAK$$
+`, "@", "2026-12-21 18:00:01.000 UTC [14] ")))
+	p.flush()
+	got := fmt.Sprint(seen.AllUntimed())
+	if seen.Len() != 3 || strings.Contains(got, "LEAK") || !strings.Contains(got, "ALTER ROLE app PASSWORD") {
+		t.Errorf("got %s", got)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/redact"
 )
 
 // FailureKind is the cause of a program or connection failure, as derived from its error message.
@@ -236,10 +238,10 @@ func (e *ExitError) Error() string {
 	return FormatFailure(e.Program+": "+e.Status, LastLines(e.Output, 3), e.Hint)
 }
 
-// FormatFailure appends a program's output and a hint, either of which may be empty, to msg.
+// FormatFailure appends a program's redacted output and a hint, either of which may be empty, to msg.
 func FormatFailure(msg, output, hint string) string {
 	if output != "" {
-		msg += ": " + output
+		msg += ": " + redact.Text(output)
 	}
 	if hint != "" {
 		msg += " (" + hint + ")"

@@ -288,10 +288,15 @@ func SplitCommand(s string) ([]string, error) {
 	return args, nil
 }
 
-// RunScript runs an operator's script and logs each line of its output. The error does not contain the output, which
-// may include secrets, because errors become problems that clients can read without credentials.
+// RunScript runs an operator's script as RunLogged does.
 func (r Runner) RunScript(ctx context.Context, h Cmd) error {
 	h.Script = true
+	return r.RunLogged(ctx, h)
+}
+
+// RunLogged runs a user's command and logs each line of its output. The error does not contain the output, which may
+// include secrets, because errors become problems that clients can read without credentials.
+func (r Runner) RunLogged(ctx context.Context, h Cmd) error {
 	h.OnLine = func(line string) {
 		r.Log.Info("script output", zap.String("script", h.Name), zap.String("output", line))
 	}

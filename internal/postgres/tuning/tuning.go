@@ -59,10 +59,10 @@ func (h Host) Sizes(maxConnections int) map[string]string {
 // Defaults returns all parameters of the rule, except shared_preload_libraries.
 func (h Host) Defaults(maxConnections int) map[string]string {
 	defaults := map[string]string{
-		"log_line_prefix": "%m [%p] %q%u@%d ", "log_lock_waits": "on", "log_temp_files": "10MB",
-		"log_min_duration_statement": "1s", "track_io_timing": "on",
+		"log_line_prefix": "%m [%p] %q%u@%d ", "track_io_timing": "on",
 		"hot_standby_feedback": "on", // otherwise a query on a standby fails as soon as vacuum removes one of its rows
-		// Bind parameters and statements such as ALTER ROLE can contain passwords.
+		// Bind parameters and statements such as ALTER ROLE can contain passwords. For the same reason, nothing here
+		// logs a statement that is slow, waits for a lock or writes a temporary file.
 		"log_parameter_max_length": "0", Library + ".track_utility": "off",
 	}
 	maps.Copy(defaults, h.Sizes(maxConnections))

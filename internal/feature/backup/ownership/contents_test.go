@@ -49,16 +49,16 @@ func TestContents_IgnoreOtherSystem(t *testing.T) {
 	}
 }
 
-func TestGuard_ContentsMasksToolOutput(t *testing.T) {
+func TestGuard_ContentsOmitsOutputOfUsersCommand(t *testing.T) {
 	g := New(Options{Runner: proc.Runner{Log: zap.NewNop()}, Tool: func() repo.Tool { return nil }})
 	script := filepath.Join(t.TempDir(), "wal-g")
-	if err := pgtest.WriteProgram(script, []byte("#!/bin/sh\necho rejected password=hunter22 >&2\nexit 1\n")); err != nil {
+	if err := pgtest.WriteProgram(script, []byte("#!/bin/sh\necho rejected hunter22 >&2\nexit 1\n")); err != nil {
 		t.Fatal(err)
 	}
 	g.applied.Store(&decision{command: script + " wal-push %p"})
 	_, err := g.contents(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "rejected password=<secret>") || strings.Contains(err.Error(), "hunter22") {
-		t.Errorf("got %v, want the output without the password", err)
+	if err == nil || !strings.Contains(err.Error(), "is in the agent's log") || strings.Contains(err.Error(), "hunter22") {
+		t.Errorf("got %v, want an error without the output", err)
 	}
 }
 

@@ -85,7 +85,7 @@ func (r commandRepository) split() (base string, pgBackRest bool, err error) {
 
 func (r commandRepository) run(ctx context.Context, line string) ([]byte, error) {
 	var out bytes.Buffer
-	_, err := r.runner.Run(ctx, proc.Cmd{
+	err := r.runner.RunLogged(ctx, proc.Cmd{
 		Name:   "archive_command",
 		Path:   "/bin/sh",
 		Args:   []string{"-c", line},

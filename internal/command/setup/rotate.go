@@ -168,7 +168,8 @@ func (r *rotation) showPlan(ctx context.Context) error {
 			r.warnings = append(r.warnings, text+":\n"+safetext.Line(strings.Join(list, ", ")))
 		}
 	}
-	kept("These roles can read the new secret or all data. Drop any that is not yours", replies[i].Privileged)
+	kept("These roles have access to the new secret or all data. Drop any that is not yours", replies[i].Privileged)
+	kept("These roles can log in too, and grants may give them all data. Drop any that is not yours", replies[i].Logins)
 	kept("These accounts of the REST API remain valid. Remove any that is not yours", names)
 	kept("The old token could read the passwords of these roles. Use pghactl rotate-password", replies[i].Generated)
 	if len(r.BackupOptions) > 0 {

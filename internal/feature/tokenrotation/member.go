@@ -140,17 +140,17 @@ func (s step) check(ctx context.Context) error {
 		_ = conn.Close(ctx) // it was not used
 	}
 	var delayed bool
-	users := s.Settings().Config.PostgreSQL.Authentication
-	err := s.conn.QueryRow(ctx, `SELECT pg_is_in_recovery() AND current_setting('recovery_min_apply_delay') <> '0',
-		ARRAY(SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND (rolreplication OR oid IN (`+privileged+`))
-			AND rolname::text <> ALL ($1) ORDER BY 1)`,
-		[]string{s.role(Superuser), users.Replication.Username}).Scan(&delayed, &s.reply.Privileged)
+	const query = "SELECT pg_is_in_recovery() AND current_setting('recovery_min_apply_delay') <> '0'"
+	if err := s.conn.QueryRow(ctx, query).Scan(&delayed); err != nil {
+		return err
+	}
 	if delayed {
 		return errhint.With(errors.New("it replays with a delay, and would accept the old passwords for that long"),
 			"remove recovery_min_apply_delay until the rotation has finished")
 	}
 	s.reply.Generated = s.rotator.Vault.DeclaredRoles()
-	return err
+	replication := s.Settings().Config.PostgreSQL.Authentication.Replication.Username
+	return listLogins(ctx, s.conn, []string{s.role(Superuser), replication, s.role(Rewind), s.role(Pooler)}, s.reply)
 }
 
 // lock also ends the sessions of dropped roles, which may have been an intruder's.

@@ -80,9 +80,10 @@ type Request struct {
 // Reply confirms a step.
 type Reply struct {
 	Primary bool `json:"primary"`
-	// Privileged lists the other roles that can read files or replicate, and Generated those whose passwords the
-	// members share. Both are set for Check.
+	// Privileged lists the roles that can read all data, with the reason, and Logins the other roles that can log in.
+	// Neither has pgha's own. Generated lists those whose passwords the members share. All are set for Check.
 	Privileged []string `json:"privileged,omitempty"`
+	Logins     []string `json:"logins,omitempty"`
 	Generated  []string `json:"generated,omitempty"`
 	Warning    string   `json:"warning,omitempty"`
 }

@@ -178,9 +178,12 @@ func secretsIn(v reflect.Value) (secrets []string) {
 	return secrets
 }
 
-// Redact removes these secrets, and all that have a known name or form, from the files. It returns f.
+// Redact removes these secrets, and all that have a known name or form, from the files. It also removes what users'
+// scripts have printed into the agent's log. It returns f.
 func (f Files) Redact(secrets []string) Files {
+	scriptOutput := regexp.MustCompile(`("script": ?"[^"]*", ?"output": ?").*"`)
 	for name, text := range f {
+		text = scriptOutput.ReplaceAllString(text, `${1}(omitted)"`)
 		f[name] = redact.WebPaths(redact.Text(redact.Values(text, secrets)))
 	}
 	return f

@@ -47,6 +47,8 @@ const (
 	Session
 	// Member requires member credentials.
 	Member
+	// Settings is like Public, but always requires a login where pgha.tls is required, because settings can hold secrets.
+	Settings
 	// failsafeCaller admits members, and Patroni primaries by the checks of Patroni.
 	failsafeCaller
 )
@@ -89,8 +91,8 @@ func (s *Server) authenticate(set *settings, r *http.Request, level Access) (non
 	switch level {
 	case Open:
 		return none, nil
-	case Public:
-		if !s.LoginRequired() {
+	case Public, Settings:
+		if !s.LoginRequired() && (level == Public || !set.Identity.Required()) {
 			return none, nil
 		}
 		return none, s.admitReader(set, r)
@@ -338,8 +340,9 @@ func RefusalHint(code int, header http.Header, text string) string {
 	return "the agent does not accept this host or client certificate: check restapi.allowlist and ctl.certfile"
 }
 
-// ErrLoginRequired rejects a request without credentials while pgha.require_login is in effect.
-var ErrLoginRequired = errors.New("this cluster requires a login")
+// ErrLoginRequired rejects a request without credentials while pgha.require_login is in effect, and one for the
+// settings where pgha.tls is required.
+var ErrLoginRequired = errors.New("this request requires a login")
 
 const (
 	// hashWait is how long a login waits for its turn to compute a password hash.
@@ -374,11 +377,12 @@ func (s *Server) hasPatroniMember() bool {
 	return slices.ContainsFunc(s.node.State().View.Members, func(m election.Member) bool { return !m.IsPgha() })
 }
 
-// admitReader authorizes a request of the level Public while a login is required.
+// admitReader authorizes a request of the levels Public and Settings if it needs a login.
 func (s *Server) admitReader(set *settings, r *http.Request) error {
 	name, password, hasLogin := r.BasicAuth()
 	switch {
-	case set.admitMember(r) == nil, r.URL.Path == "/patroni" && s.hasPatroniMember():
+	case set.admitMember(r) == nil, set.requiresCertificate() && hasCertificate(r) && !set.hasPassword(),
+		r.URL.Path == "/patroni" && s.hasPatroniMember():
 		return nil
 	case !hasLogin:
 		return ErrLoginRequired

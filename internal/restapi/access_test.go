@@ -301,7 +301,7 @@ func TestRoutes_WithClusterTLS(t *testing.T) {
 		}
 		for key, admitted := range map[string]string{
 			"GET /patroni": all, "POST /reload": c.change, "POST /a": c.admin, "POST /failsafe": c.failsafe,
-			"GET " + MemberPath: c.members,
+			"GET " + MemberPath: c.members, "GET /config": c.change,
 		} {
 			for name, config := range clients {
 				method, path, _ := strings.Cut(key, " ")

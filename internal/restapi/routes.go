@@ -45,7 +45,7 @@ func (s *Server) builtinRoutes() map[string]endpoint {
 		"GET /patroni": {access: Public, serve: s.getPatroni},
 		"GET /cluster": {access: Public, serve: s.limitReads(s.getCluster)},
 		"GET /history": {access: Public, serve: func(w http.ResponseWriter, _ *http.Request) { s.getHistory(w) }},
-		"GET /config": {access: Public, serve: func(w http.ResponseWriter, _ *http.Request) {
+		"GET /config": {access: Settings, serve: func(w http.ResponseWriter, _ *http.Request) {
 			s.getStored(w, "config", false, func(v ViewState) json.RawMessage { return v.Config })
 		}},
 		"GET /failsafe": {access: Public, serve: func(w http.ResponseWriter, _ *http.Request) {
@@ -165,7 +165,7 @@ type mount struct {
 // called before Start. It panics if the route has no access level, or if anybody could make changes through it.
 func (s *Server) Mount(route Route) {
 	noLevel := route.Get == 0 && route.Change == 0
-	forbiddenLevel := route.Change == Public || route.Change == Open || route.Change == Patroni || route.Get == Patroni
+	forbiddenLevel := slices.Contains([]Access{Public, Settings, Open, Patroni}, route.Change) || route.Get == Patroni
 	if noLevel || forbiddenLevel {
 		panic("restapi: route " + route.Path + " needs an access level, and its changes need Admin, Session or Member")
 	}

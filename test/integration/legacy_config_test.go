@@ -49,11 +49,11 @@ func TestConfig_LegacyPatroniFile(t *testing.T) {
 			if code := primary.Code(ctx, "/primary"); code != http.StatusOK {
 				s.Errorf("/primary: %d", code)
 			}
-			resp, err := primary.HTTP(ctx, http.MethodGet, "/config", nil)
+			stored, err := s.Get(ctx, "config")
 			why := primary.Why(ctx) // distinguishes a removed section from one that has not arrived yet
-			return err == nil && !strings.Contains(resp.Body, "standby_cluster") &&
+			return err == nil && !strings.Contains(stored, "standby_cluster") &&
 					strings.Contains(why, "refused to convert this cluster to a standby cluster"),
-				fmt.Sprint(resp.Body, err, why)
+				fmt.Sprint(stored, err, why)
 		}))
 		s.sql(primary, "CREATE TABLE written AS SELECT 1")
 	})

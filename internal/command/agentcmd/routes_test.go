@@ -18,19 +18,21 @@ import (
 )
 
 // Normally a route or an operation is for administrators, and its changes are recorded. This test lists every
-// exception in a complete agent, so a new one fails it.
+// exception in a complete agent, so a new one fails it. Add a new open or public route to searchRoutes in
+// test/integration too.
 func TestRoutes_RolesAndAudit(t *testing.T) {
 	const (
 		open, public = "open", "public"
 		viewer       = string(apiaccount.Viewer)
 		operator     = string(apiaccount.Operator)
+		settings     = "public unless pgha.tls is required"
 		unrecorded   = "not recorded"
 	)
 	want := map[string]string{
 		"GET /liveness": open, "GET /readiness": open, "GET /pgha/weight": open,
 		"GET /ui": open, // checks its sessions itself
 
-		"GET /cluster": public, "GET /config": public, "GET /failsafe": public, "GET /history": public,
+		"GET /cluster": public, "GET /config": settings, "GET /failsafe": public, "GET /history": public,
 		"GET /metrics": public, "GET /patroni": public, "GET /pgha/caught-up": public, "GET /pgha/installed": public,
 		"GET /pgha/operations": public, "GET /pgha/status": public, "GET /pgha/why": public,
 		"GET /pgha/backup/tools": public,
@@ -66,6 +68,8 @@ func TestRoutes_RolesAndAudit(t *testing.T) {
 			got[key] = open
 		case r.Access == restapi.Public:
 			got[key] = public
+		case r.Access == restapi.Settings:
+			got[key] = settings
 		case r.Role != "" && r.Role != apiaccount.Administrator:
 			got[key] = string(r.Role)
 		}

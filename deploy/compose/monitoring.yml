@@ -1,6 +1,6 @@
 # Adds postgres_exporter, Prometheus with pgha's alerts, and Grafana with its dashboards to compose.yml.
 #
-#     export MONITOR_PASSWORD=… GRAFANA_PASSWORD=…
+#     export MONITOR_PASSWORD=$(openssl rand -hex 16) GRAFANA_PASSWORD && read -rs GRAFANA_PASSWORD
 #     docker compose -f deploy/compose/compose.yml -f deploy/compose/monitoring.yml up --build --detach
 #
 # Prometheus is at http://127.0.0.1:9090, and Grafana at http://127.0.0.1:3000 with the user admin. This is a separate

@@ -1,6 +1,6 @@
 # Adds PgBouncer to compose.yml. It holds its clients' queries during a switchover, so that they see no error.
 #
-#     export POOLER_PASSWORD=…
+#     export POOLER_PASSWORD=$(openssl rand -hex 16)
 #     docker compose -f deploy/compose/compose.yml -f deploy/compose/pooler.yml up --build --detach
 #     psql -h 127.0.0.1 -p 6432 -U ROLE app        # any role with a password, except superusers
 #

@@ -110,8 +110,7 @@ func (s *patroniSource) guide(text string) string {
 	for _, block := range regexp.MustCompile("(?s)```[a-z]+\n(.*?)```").FindAllStringSubmatch(readFile(s.t, moveGuide), -1) {
 		if strings.Contains(block[1], text) {
 			return strings.NewReplacer(
-				"PGHA_REPLICATION_PASSWORD", "PGHA_REPLICATION_PASSWORD", "REPLICATION_PASSWORD", "for-the-members",
-				"SUPERUSER_PASSWORD", "old-superuser-8c1f0b7e52d94a36", "PGHA_IMAGE", "localhost/pgha:latest\n      imagePullPolicy: Never",
+				"PGHA_IMAGE", "localhost/pgha:latest\n      imagePullPolicy: Never",
 				"OLD_HOST", "old", "OLD_NAMESPACE", s.name, "OLD_PRIMARY_POD", "old-0", "OLD_ROLE_SECRET", "old-admin",
 				"ROLE_SECRET", fullName+"-role-admin", "NAME-", fullName+"-", "RELEASE deploy/helm/pgha", "pg "+chartDir,
 				"kubectl ", "kubectl -n "+s.name+" ", "helm ", "helm -n "+s.name+" ",
@@ -129,8 +128,12 @@ func (s *patroniSource) shell(script string) string {
 
 func (s *patroniSource) prepare() {
 	s.t.Helper()
-	s.sql(s.guide("CREATE ROLE"))
-	s.shell(s.guide("--from-literal=superuser"))
+	const standby, superuser = "for-the-members", "old-superuser-8c1f0b7e52d94a36"
+	s.sql(strings.NewReplacer( // \password prompts on a terminal
+		`\password replicator`, "ALTER ROLE replicator PASSWORD '"+standby+"';",
+		`\password postgres`, "ALTER ROLE postgres PASSWORD '"+superuser+"';",
+	).Replace(s.guide("CREATE ROLE")))
+	s.shell("{\n" + s.guide("generic source-credentials") + "} <<<'" + standby + "\n" + superuser + "'")
 }
 
 // check runs pghactl check-source, and compares the names of the critical findings and the exit status.

@@ -61,9 +61,10 @@ func TestPackage_BucketAndHostNames(t *testing.T) {
 	command := "PGBACKREST_REPO1_STORAGE_CA_FILE=" + sharedDir + "/s3.crt " +
 		strings.NewReplacer(",db3", "", "bucket/prefix?", "backups/main?endpoint=example.com&").Replace(
 			documented(t, "pgha-agent init --hosts db1,db2,db3 --pooler --backup 's3://bucket/prefix?region=eu-west-1'"))
-	export := documented(t, "export PGBACKREST_REPO1_S3_KEY=... PGBACKREST_REPO1_S3_KEY_SECRET=...")
+	export := documented(t, "export PGBACKREST_REPO1_S3_KEY=KEY_ID PGBACKREST_REPO1_S3_KEY_SECRET")
+	read := documented(t, "read -rs PGBACKREST_REPO1_S3_KEY_SECRET")
 	withKey := func(key string) string {
-		return strings.NewReplacer("KEY=...", "KEY="+key, "SECRET=...", "SECRET=the-secret").Replace(export) + "; " + command
+		return strings.Replace(export, "KEY_ID", key, 1) + "; " + read + " <<<the-secret; " + command
 	}
 	first.expectRefusal("PGBACKREST_REPO1_S3_KEY_SECRET=the-secret "+command, "the credentials or another required option")
 	first.expectRefusal(withKey("unknown"), "could not read the repository")

@@ -63,7 +63,7 @@ type SyncState struct {
 	// Applied is "yes" once PostgreSQL is confirmed to use the setting, and otherwise "no" or "unknown".
 	Applied string `json:"applied"`
 	// Lowered counts the server, database, role and subscription settings that weaken synchronous_commit.
-	Lowered int `json:"-"`
+	Lowered int `json:"lowered,omitempty"`
 }
 
 func (m snapshot) tasks() (out []Task) {

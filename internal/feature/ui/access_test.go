@@ -29,11 +29,11 @@ func TestRoutes_Credentials(t *testing.T) {
 	public := codes{200, 200}
 	want := map[string]codes{
 		"GET /{$}": public, "GET /members": public, "GET /history": public, "GET /events/{view}": public,
-		"GET /backups": public, "GET /backups/listing": public, "GET /settings": public, "GET /actions": public,
+		"GET /backups": public, "GET /settings": public, "GET /actions": public,
 		"GET /clusters": public, "GET /rules/{id}": public, "GET /problems/{code}": public, "GET /sign-in": public,
 		"GET /static/{file}": public, "GET /": public,
 		"GET /settings/{name}": {303, 200}, "GET /actions/{action}": {303, 200},
-		"POST /settings/{name}": {401, 200}, "POST /actions/{action}": {401, 303}, "POST /sign-out": {401, 303},
+		"POST /settings/{name}": {401, 200}, "POST /actions/{action}": {401, 303}, "POST /sign-out": {303, 303},
 		"POST /sign-in": {401, 401}, // a session is no substitute for the password
 	}
 	s := newSite(t)
@@ -51,7 +51,7 @@ func TestRoutes_Credentials(t *testing.T) {
 		"another cluster":  right.withCookie(otherCluster.newSessionValue(user, later)),
 	}
 	for _, r := range s.routes() {
-		name := r.method + " " + r.path
+		name, right := r.method+" "+r.path, s.signIn() // one of the routes ends the session
 		path, form := example(r)
 		check := func(who string, v visitor, code int) {
 			t.Helper()
@@ -102,7 +102,8 @@ func TestRoutes_ReadOnly(t *testing.T) {
 			if path, form := example(r); form != nil {
 				form["user"], form["password"] = []string{user}, []string{password}
 				resp := s.do(v, path, form)
-				if resp.code != http.StatusForbidden && resp.code != http.StatusUnauthorized || resp.header.Get("Set-Cookie") != "" {
+				refused := resp.code == http.StatusForbidden || resp.code == http.StatusUnauthorized || r.path == "/sign-out"
+				if !refused || resp.header.Get("Set-Cookie") != "" {
 					t.Errorf("%s: POST %s: status %d, cookie %q", name, path, resp.code, resp.header.Get("Set-Cookie"))
 				}
 			}

@@ -3,7 +3,6 @@ package ui
 import (
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"slices"
 	"strings"
@@ -11,21 +10,25 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/dcs"
 )
 
 func TestAccounts_ActionsByRole(t *testing.T) {
 	t.Parallel()
 	s, a := newSite(t), account.New(account.Viewer, password)
 	s.accounts.Store(map[string]account.Account{"alice": a})
+	s.put(dcs.KeyConfig, `{"pgha":{"backup":"/var/lib/pgbackrest"}}`)
 	alice := s.signInAs("alice")
 	// Each action with the page that offers it.
 	pages := map[string]string{
 		"/actions/switchover?member=b": "/actions", "/actions/restart?member=b": "/actions", "/actions/pause": "/actions",
 		"/actions/failover?member=b": "/actions", "/actions/reinit?member=b": "/actions",
 		"/actions/backup?type=full": "/backups", "/settings/ttl": "/settings",
+		"/actions/rolling-restart?members=all": "/actions",
 	}
 	forOperators := []string{
 		"/actions/switchover?member=b", "/actions/restart?member=b", "/actions/pause", "/actions/backup?type=full",
+		"/actions/rolling-restart?members=all",
 	}
 	for _, a.Role = range account.Roles() {
 		s.accounts.Store(map[string]account.Account{"alice": a})
@@ -36,7 +39,7 @@ func TestAccounts_ActionsByRole(t *testing.T) {
 					t.Errorf("%s: %s with the form %v: got status %d", a.Role, action, form, code)
 				}
 			}
-			link := `"` + Path + strings.TrimSuffix(action, "?type=full") + `"`
+			link := `"` + Path + action + `"`
 			if strings.Contains(s.do(alice, Path+page, nil).body, link) != want {
 				t.Errorf("%s: %s offered: %t", a.Role, action, !want)
 			}
@@ -60,10 +63,16 @@ func TestHistory_AuditTrailNeedsASession(t *testing.T) {
 	if !strings.Contains(s.do(s.signIn(), Path+"/history", nil).body, "rotated the token") {
 		t.Error("a signed-in user does not see the record")
 	}
-	anonymous, w := httptest.NewRequest(http.MethodGet, Path+"/history", nil), httptest.NewRecorder()
-	s.livePage("history")(w, anonymous)
-	if w.Code != http.StatusOK || strings.Contains(w.Body.String(), "rotated") || s.viewFor(anonymous, "audit") != "history" {
-		t.Errorf("an anonymous user sees the record, or got status %d", w.Code)
+	if r := s.do(visitor{}, Path+"/history", nil); r.code != http.StatusOK || strings.Contains(r.body, "rotated") {
+		t.Errorf("an anonymous user sees the record, or got status %d", r.code)
+	}
+	signedIn, stopOne := s.followAs(s.signIn(), "history")
+	defer stopOne()
+	signedIn("rotated the token")
+	anonymous, stopOther := s.follow("history")
+	defer stopOther()
+	if text := anonymous("</ol>"); strings.Contains(text, "rotated") {
+		t.Error("an anonymous stream has the record")
 	}
 }
 
@@ -87,6 +96,11 @@ func TestRequireLogin_SessionEndsWithAccount(t *testing.T) {
 		if code := s.do(alice, path, form).code; !open && code != http.StatusSeeOther && code != http.StatusUnauthorized {
 			t.Errorf("%s %s by a removed account: got status %d", r.method, path, code)
 		}
+	}
+	again := s.open(alice.with("Accept", eventStream), Path+"/events/overview", nil)
+	defer again.Body.Close()
+	if text, _ := io.ReadAll(again.Body); string(text) != eventReload {
+		t.Errorf("a page that connects again got %q", text)
 	}
 	s.accounts.Store(map[string]account.Account{"alice": account.New(account.Viewer, password)})
 	s.want(s.do(alice, Path+"/", nil), http.StatusSeeOther) // another account with the same name

@@ -2,6 +2,7 @@ package ui
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/http"
@@ -9,8 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -19,61 +18,103 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/feature/rolling"
 )
 
 type actionsView struct {
-	Stale *notice
-	// Each list has one plan per member to which the action applies.
-	Switchovers, Failovers, Restarts, Reinits []plan
+	// Each list has one entry per member to which the action applies.
+	Switchovers, Failovers, Restarts, Reinits []memberPlan
+	Rolling                                   []plan
+	Pending                                   string // the members that need a restart
 	Pause                                     plan
 	Jobs                                      []job
 }
 
-func (h *Handler) getActions(w http.ResponseWriter, r *http.Request) {
-	f := h.currentFrame(w, r)
-	if f == nil {
-		return
-	}
+// memberPlan is an action with the current state of its member.
+type memberPlan struct {
+	plan
+	Target  member
+	Checked bool
+}
+
+func (h *Handler) actionsData(ctx context.Context, f *frame, r reader) any {
 	state := f.View.Source
-	v := actionsView{Stale: staleNotice(f), Jobs: h.jobs.list(), Pause: planPause(state, !state.Config.Pause)}
-	s, _ := h.session(r)
-	var candidates []cluster.Member
-	for _, m := range state.Members {
-		v.Restarts = append(v.Restarts, planRestart(state, m))
-		if !state.IsLeader(m) {
-			candidates = append(candidates, m)
-			v.Failovers = append(v.Failovers, planMove(state, m, true))
-			v.Reinits = append(v.Reinits, planReinit(state, m))
+	v := actionsView{Jobs: f.Jobs, Pause: planPause(state, !state.Config.Pause)}
+	var checked map[string]plan
+	if r.Role.Covers(account.Operator) { // the checks use the member's credentials, also at the poolers
+		checked = h.checkedSwitchovers(ctx, f.View)
+	}
+	var pending []cluster.Member
+	for _, target := range membersOf(f.View) {
+		m, registered := state.Find(target.Name)
+		if !registered {
+			continue
+		}
+		if m.PendingRestart {
+			pending = append(pending, m)
+		}
+		v.Restarts = append(v.Restarts, memberPlan{plan: planRestart(state, m), Target: target})
+		if state.IsLeader(m) {
+			continue
+		}
+		v.Failovers = append(v.Failovers, memberPlan{plan: planMove(state, m, true), Target: target})
+		v.Reinits = append(v.Reinits, memberPlan{plan: planReinit(state, m), Target: target})
+		if p, ok := checked[m.Name]; ok {
+			v.Switchovers = append(v.Switchovers, memberPlan{p, target, true})
+		} else if state.Leader.Present {
+			v.Switchovers = append(v.Switchovers, memberPlan{plan: planMove(state, m, false), Target: target})
 		}
 	}
-	if state.Leader.Present {
-		v.Switchovers = make([]plan, len(candidates))
-		var wg sync.WaitGroup
-		for i, m := range candidates {
-			// The checks use the member's credentials, also at the poolers.
-			v.Switchovers[i] = planMove(state, m, false)
-			if s.Role.Covers(account.Operator) {
-				wg.Add(1)
-				spawn(h.opts.Log, func() {
-					defer wg.Done()
-					v.Switchovers[i] = v.Switchovers[i].checked(r.Context(), h.admin, state)
-				})
-			}
+	v.Pending = cluster.JoinNames(pending)
+	for _, which := range []string{"pending", "upgraded", "all"} {
+		if p, err := planRolling(state, which); err == nil && (which != "pending" || len(pending) > 0) {
+			v.Rolling = append(v.Rolling, p)
 		}
-		wg.Wait()
 	}
-	h.render(w, http.StatusOK, "actions-page", h.newPage(r, "Actions", "Actions", v))
+	return v
+}
+
+// checkedSwitchovers returns the switchover to each standby with its checks, or nil until they have run on the roles and
+// states in v.
+func (h *Handler) checkedSwitchovers(ctx context.Context, v *cluster.View) map[string]plan {
+	state := v.Source
+	if !state.Leader.Present {
+		return nil
+	}
+	key := fmt.Sprintln(shownState(state), v.Headline.Severity)
+	for _, m := range v.Members {
+		key += fmt.Sprintln(m.Name, m.Role, running(m))
+	}
+	plans, _ := h.switchovers.get(ctx, key, func(ctx context.Context) map[string]plan {
+		standbys := slices.DeleteFunc(slices.Clone(state.Members), state.IsLeader)
+		plans := map[string]plan{}
+		for _, p := range parallel.Map(standbys, func(m cluster.Member) plan {
+			return planMove(state, m, false).checked(ctx, h.admin)
+		}) {
+			plans[p.Member] = p
+		}
+		return plans
+	})
+	if plans == nil {
+		return nil
+	}
+	return *plans
 }
 
 // actionForm is the page on which a user confirms an action.
 type actionForm struct {
 	plan
 	// Leader is the leader when the form was shown. The action is refused if it has changed.
-	Leader  string
+	Leader string
+	// ID is new for each form, so that a form that is submitted twice starts one action.
+	ID      string
+	Checked time.Time
 	Typed   string
 	Invalid bool // Typed is wrong
 	Error   *notice
@@ -81,7 +122,7 @@ type actionForm struct {
 
 // loadAction plans the action of a request on the current state. If that fails, it responds and returns false.
 func (h *Handler) loadAction(w http.ResponseWriter, r *http.Request, s session) (actionForm, bool) {
-	state, ok := h.load(w, r)
+	state, ok := h.load(w, r, s)
 	if !ok {
 		return actionForm{}, false
 	}
@@ -93,26 +134,37 @@ func (h *Handler) loadAction(w http.ResponseWriter, r *http.Request, s session) 
 	if !h.permit(w, r, s, p.Role) {
 		return actionForm{}, false
 	}
-	return actionForm{plan: p.checked(r.Context(), h.admin, state), Leader: state.Leader.Name}, true
+	ctx, cancel := context.WithTimeout(r.Context(), checkTimeout)
+	defer cancel()
+	return actionForm{plan: p.checked(ctx, h.admin), Leader: state.Leader.Name, ID: rand.Text(), Checked: time.Now()}, true
 }
 
 // load reads the cluster from the store, because a change must not be based on a stale copy. If that fails, it responds
 // and returns false.
-func (h *Handler) load(w http.ResponseWriter, r *http.Request) (*cluster.State, bool) {
+func (h *Handler) load(w http.ResponseWriter, r *http.Request, s session) (*cluster.State, bool) {
 	ctx, cancel := context.WithTimeout(r.Context(), 2*storeTimeout)
 	defer cancel()
 	state, err := h.admin.Load(ctx)
 	if err != nil {
 		h.fail(w, r, http.StatusServiceUnavailable, "This agent cannot read the consensus store",
 			sentence(err.Error())+". Nothing was changed. Try the UI of another member.")
+		return nil, false
 	}
-	return state, err == nil
+	if h.signedOut(s, state.Snapshot) { // this agent's copy of the store may be behind
+		redirectToSignIn(w, r)
+		return nil, false
+	}
+	return state, true
 }
 
 func (h *Handler) getAction(w http.ResponseWriter, r *http.Request, s session) {
 	if form, ok := h.loadAction(w, r, s); ok {
-		h.render(w, http.StatusOK, "action-page", h.newPage(r, "Actions", form.Title, form))
+		h.renderAction(w, r, http.StatusOK, form)
 	}
+}
+
+func (h *Handler) renderAction(w http.ResponseWriter, r *http.Request, code int, form actionForm) {
+	h.renderForm(w, code, "action-page", forLeader+form.Leader, h.newPage(r, "Actions", form.Title, form))
 }
 
 func (h *Handler) postAction(w http.ResponseWriter, r *http.Request, s session) {
@@ -124,10 +176,14 @@ func (h *Handler) postAction(w http.ResponseWriter, r *http.Request, s session) 
 	code := http.StatusConflict
 	var err error
 	switch {
+	case h.jobs.started(r.PostFormValue("id")): // the action itself may be why the checks now fail
 	case form.Refused():
 		err = errors.New("the action is not possible now; nothing was changed")
 	case r.PostFormValue("leader") != form.Leader:
 		err = errhint.With(errors.New("the leader changed in the meantime; nothing was changed"),
+			"check this page again before you confirm")
+	case r.PostFormValue("order") != form.Order():
+		err = errhint.With(errors.New("the steps changed in the meantime; nothing was changed"),
 			"check this page again before you confirm")
 	case form.Destructive && form.Typed != form.Member:
 		code, form.Invalid = http.StatusUnprocessableEntity, true
@@ -139,20 +195,21 @@ func (h *Handler) postAction(w http.ResponseWriter, r *http.Request, s session) 
 	if err != nil {
 		form.Error = errorNotice(err)
 		form.Error.Text = sentence(form.Error.Text)
-		h.render(w, code, "action-page", h.newPage(r, "Actions", form.Title, form))
+		h.renderAction(w, r, code, form)
 		return
 	}
 	http.Redirect(w, r, Path+"/", http.StatusSeeOther)
 }
 
 func (h *Handler) startAction(r *http.Request, s session, p plan) error {
-	requester := s.User + " (web UI)"
-	return h.jobs.start(p.Title, func(ctx context.Context, progress func(string)) (string, error) {
-		return p.run(s.attribute(ctx, r), h.newAdmin(func(e admin.Event) {
+	return h.jobs.start(r.PostFormValue("id"), p.Title, func(ctx context.Context, progress func(string)) (string, error) {
+		client := h.newAdmin(func(e admin.Event) {
 			if e.Kind == admin.EventProgress || e.Kind == admin.EventNotice {
 				progress(e.Message)
 			}
-		}), requester)
+		})
+		message, err := p.run(s.attribute(ctx, r), actor{client, s.User + " (web UI)", progress})
+		return message, withoutStatus(err)
 	}, zap.String("command", p.Command), zap.String("user", s.User), zap.String("remote", r.RemoteAddr))
 }
 
@@ -161,6 +218,8 @@ func planAction(state *cluster.State, action string, query url.Values) (plan, er
 	switch action {
 	case "pause", "resume":
 		return planPause(state, action == "pause"), nil
+	case "rolling-restart":
+		return planRolling(state, query.Get("members"))
 	case "backup":
 		return planBackup(state, query.Get("type"))
 	}
@@ -197,9 +256,18 @@ type plan struct {
 	// Destructive actions can lose data or interrupt clients without a successor. The user must type Member.
 	Destructive bool
 	Checks      []notice
+	Steps       []rolling.Step
 
-	move *cluster.Move
-	run  func(ctx context.Context, c *admin.Client, requester string) (message string, err error)
+	// check, if set, returns the plan with the results of the checks that query agents.
+	check func(context.Context, *admin.Client, plan) plan
+	run   func(context.Context, actor) (message string, err error)
+}
+
+// actor carries out a plan for a user.
+type actor struct {
+	*admin.Client
+	requester string
+	progress  func(step string)
 }
 
 // Refused reports whether a check rules the action out.
@@ -218,19 +286,12 @@ func (p plan) Verdict() notice {
 	return notice{Tone: toneOK, Text: "ready"}
 }
 
-// checked adds the pre-flight checks of a switchover or failover, which query agents.
-func (p plan) checked(ctx context.Context, c *admin.Client, state *cluster.State) plan {
-	if p.move == nil {
+// checked adds the checks that query agents.
+func (p plan) checked(ctx context.Context, c *admin.Client) plan {
+	if p.check == nil {
 		return p
 	}
-	for _, check := range c.Preflight(ctx, state, *p.move) {
-		n := notice{toneOf(check.Severity), check.Summary, check.Remedy}
-		if check.Severity == problem.Info {
-			n.Tone = toneOK
-		}
-		p.Checks = append(p.Checks, n)
-	}
-	return p
+	return p.check(ctx, c, p)
 }
 
 func memberHref(action, name string) string {
@@ -240,7 +301,7 @@ func memberHref(action, name string) string {
 func planMove(state *cluster.State, m cluster.Member, failover bool) plan {
 	move := cluster.Move{Leader: state.Leader.Name, Candidate: m.Name}
 	p := plan{
-		Title: "Switch over to " + m.Name, Verb: "Switch over", Member: m.Name, move: &move, Role: account.Operator,
+		Title: "Switch over to " + m.Name, Verb: "Switch over", Member: m.Name, Role: account.Operator,
 		Effect: fmt.Sprintf("The leader %s shuts down cleanly, and %s is promoted once it has all WAL. "+
 			"Clients are disconnected, and no commit is lost.", move.Leader, m.Name),
 		Command: commandLine("switchover", state.Scope, "--leader", move.Leader, "--candidate", m.Name),
@@ -254,8 +315,18 @@ func planMove(state *cluster.State, m cluster.Member, failover bool) plan {
 		p.Command = commandLine("failover", state.Scope, "--candidate", m.Name)
 	}
 	p.Href = memberHref(move.Kind(), m.Name)
-	p.run = func(ctx context.Context, c *admin.Client, requester string) (string, error) {
-		move.Requester = requester
+	p.check = func(ctx context.Context, c *admin.Client, p plan) plan {
+		for _, check := range c.Preflight(ctx, state, move) {
+			n := notice{toneOf(check.Severity), check.Summary, check.Remedy}
+			if check.Severity == problem.Info {
+				n.Tone = toneOK
+			}
+			p.Checks = append(p.Checks, n)
+		}
+		return p
+	}
+	p.run = func(ctx context.Context, c actor) (string, error) {
+		move.Requester = c.requester
 		result, err := c.Switchover(ctx, state, move, progressTimeout)
 		return result.Message, err
 	}
@@ -277,13 +348,17 @@ func planRestart(state *cluster.State, m cluster.Member) plan {
 			Text: "this is the leader: writes fail until it has started",
 		})
 	}
+	if warning := state.BlockWarning(m); warning != "" {
+		p.Checks = append(p.Checks, notice{Tone: toneWarning, Text: warning})
+	}
 	if m.PendingRestart {
 		p.Checks = append(p.Checks, notice{
 			Tone: toneInfo,
-			Text: "applies " + cluster.PendingReasons(m.PendingReason, 0, ", "),
+			Text: "pending: " + cluster.PendingReasons(m.PendingReason, 0, ", "),
+			Hint: "some settings need the members to restart in a certain order, which the rolling restart finds",
 		})
 	}
-	p.run = func(ctx context.Context, c *admin.Client, _ string) (string, error) {
+	p.run = func(ctx context.Context, c actor) (string, error) {
 		request := admin.RestartRequest{Members: []string{m.Name}, Wait: true, WaitTimeout: progressTimeout}
 		results, err := c.Restart(ctx, state, request)
 		if err != nil {
@@ -304,7 +379,7 @@ func planReinit(state *cluster.State, m cluster.Member) plan {
 	if err := admin.CheckReinit(state, m); err != nil {
 		p.Checks = []notice{*errorNotice(err)}
 	}
-	p.run = func(ctx context.Context, c *admin.Client, _ string) (string, error) {
+	p.run = func(ctx context.Context, c actor) (string, error) {
 		before := c.DataID(ctx, m)
 		result := c.Reinit(ctx, state, m, admin.ReinitOptions{})
 		if result.OK {
@@ -334,25 +409,45 @@ func planPause(state *cluster.State, pause bool) plan {
 	if pause == state.Config.Pause {
 		p.Checks = []notice{{Tone: toneCritical, Text: outcome + " already"}}
 	}
-	p.run = func(ctx context.Context, c *admin.Client, _ string) (string, error) {
+	p.run = func(ctx context.Context, c actor) (string, error) {
 		_, err := c.SetPause(ctx, state, admin.PauseRequest{Pause: pause, Wait: true})
 		return outcome, err
 	}
 	return p
 }
 
+func backupTypes() []string {
+	return []string{string(repo.Full), string(repo.Differential), string(repo.Incremental)}
+}
+
+// backupChecks returns why no backup can start, if that is so.
+func backupChecks(state *cluster.State) []notice {
+	d, _, _ := config.ParseDynamic(state.Config.Raw) // an invalid configuration names no tool
+	switch {
+	case d.Backup.Program() == "":
+		return []notice{{toneCritical, "no backup repository is configured", "run " + backupSetup(state.Scope)}}
+	case !state.Leader.Present:
+		return []notice{{Tone: toneCritical, Text: "the cluster has no leader"}}
+	}
+	return nil
+}
+
+func backupSetup(scope string) string {
+	return commandLine("edit-config", scope, "--set", "pgha.backup=/var/lib/pgbackrest")
+}
+
 func planBackup(state *cluster.State, kind string) (plan, error) {
-	types := []string{string(repo.Full), string(repo.Differential), string(repo.Incremental)}
-	if !slices.Contains(types, kind) {
+	if types := backupTypes(); !slices.Contains(types, kind) {
 		return plan{}, errhint.With(fmt.Errorf("type: invalid value %q", kind), "use %s", strings.Join(types, ", "))
 	}
 	return plan{
 		Title: sentence(kind) + " backup", Verb: "Start backup", Href: Path + "/actions/backup?type=" + kind,
-		Effect:  "The leader writes a backup to the first repository. Clients are not interrupted.",
+		Effect:  "A member writes a backup to the first repository. Clients are not interrupted.",
 		Command: commandLine("backup", "now", state.Scope, "--type", kind),
 		Role:    account.Operator,
-		run: func(ctx context.Context, c *admin.Client, _ string) (string, error) {
-			record, err := backup.Start(ctx, c, state, backup.Params{Type: repo.Type(kind)})
+		Checks:  backupChecks(state),
+		run: func(ctx context.Context, c actor) (string, error) {
+			record, err := backup.Start(ctx, c.Client, state, backup.Params{Type: repo.Type(kind)})
 			if err != nil {
 				return "", err
 			}
@@ -364,100 +459,4 @@ func planBackup(state *cluster.State, kind string) (plan, error) {
 			return "the backup is complete", nil
 		},
 	}, nil
-}
-
-const (
-	maxRunningJobs = 4
-	keptJobs       = 10
-)
-
-// job is an action that a user has started on this agent. It continues if the browser disconnects.
-type job struct {
-	Title, Message, Hint string
-	Tone                 tone
-	Started, Finished    time.Time
-}
-
-// jobFunc performs an action and returns a message about its success. progress may be called with its current step.
-type jobFunc func(ctx context.Context, progress func(string)) (string, error)
-
-// jobs runs actions and keeps their outcomes.
-type jobs struct {
-	log     *zap.Logger
-	queue   chan func(context.Context)
-	version atomic.Uint64 // changes with the result of list
-
-	mu  sync.Mutex
-	all []*job // newest first
-}
-
-func (js *jobs) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case work := <-js.queue:
-			spawn(js.log, func() { work(ctx) })
-		}
-	}
-}
-
-// start runs work in the background, and logs it with the fields. It fails if the same action is running, which is
-// usually the result of a double click.
-func (js *jobs) start(title string, work jobFunc, fields ...zap.Field) error {
-	js.mu.Lock()
-	defer js.mu.Unlock()
-	active := slices.DeleteFunc(slices.Clone(js.all), func(j *job) bool { return !j.Finished.IsZero() })
-	if len(active) >= maxRunningJobs || slices.ContainsFunc(active, func(j *job) bool { return j.Title == title }) {
-		return errhint.With(errors.New("an earlier action is still running, so nothing was started"),
-			"follow its progress on the overview")
-	}
-	j := &job{Title: title, Message: "In progress", Tone: toneInfo, Started: time.Now()}
-	js.all = slices.Insert(js.all, 0, j)
-	if len(js.all) > keptJobs {
-		js.all = append(js.all[:keptJobs],
-			slices.DeleteFunc(js.all[keptJobs:], func(j *job) bool { return !j.Finished.IsZero() })...)
-	}
-	js.version.Add(1)
-	log := js.log.With(fields...)
-	log.Info("web UI action started")
-	js.queue <- func(ctx context.Context) {
-		message, err := "", errors.New("the action ended with an internal error")
-		defer func() { js.finish(log, j, message, err) }()
-		message, err = work(ctx, func(step string) { js.update(func() { j.Message = sentence(step) }) })
-	}
-	return nil
-}
-
-func (js *jobs) finish(log *zap.Logger, j *job, message string, err error) {
-	t := toneOK
-	if err != nil {
-		t, message = toneCritical, err.Error()
-		log.Warn("web UI action failed", zap.Error(err))
-	} else {
-		log.Info("web UI action succeeded")
-	}
-	js.update(func() {
-		j.Tone = t
-		j.Message = sentence(message)
-		j.Hint = errhint.Of(err)
-		j.Finished = time.Now()
-	})
-}
-
-func (js *jobs) update(change func()) {
-	js.mu.Lock()
-	defer js.mu.Unlock()
-	change()
-	js.version.Add(1)
-}
-
-func (js *jobs) list() []job {
-	js.mu.Lock()
-	defer js.mu.Unlock()
-	var list []job
-	for _, j := range js.all {
-		list = append(list, *j)
-	}
-	return list
 }

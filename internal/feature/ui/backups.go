@@ -4,22 +4,25 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
 )
 
 const (
-	// listingTTL limits how often any number of pages make the backup tool list the repository.
-	listingTTL = 10 * time.Second
-	// listingTimeout is below the REST API's timeout for writing a response.
-	listingTimeout = 12 * time.Second
+	// listingInterval limits how often any number of pages make the backup tool list the repository.
+	listingInterval = 10 * time.Second
+	listingTimeout  = backup.ListTimeout + 10*time.Second
 )
 
 type backupListing struct {
@@ -28,41 +31,67 @@ type backupListing struct {
 }
 
 type backupsView struct {
-	Error *notice
-	Setup string // the command that configures backups, if there are none
-	Facts []fact
-	Repos []repoView
-	Jobs  []backupJob
+	Notices []notice
+	Starts  []plan // empty unless a tool is configured
+	Setup   string // the command that configures backups, if there are none
+	Facts   []fact
+	Repos   []repoView
+	Dumps   *[]dump.Summary // nil unless they are configured
+	Jobs    []backupJob
 }
 
 type repoView struct {
 	backup.RepoOverview // with the newest backup first
 	Tool                string
 	Axis                *axis
-	Notes               []notice
+	Findings            []notice
 }
 
 type backupJob struct {
-	Name, Schedule, Last, Next string
-	Failure                    string
-	Running                    *progress
+	Name, Schedule, Last, Took, Next string
+	Failure                          string
+	Running                          *progress
 }
 
-func (h *Handler) getBackups(w http.ResponseWriter, r *http.Request) {
-	h.render(w, http.StatusOK, "backups-page", h.newPage(r, "Backups", "Backups", nil))
-}
-
-// getBackupListing serves the content of the page, which loads it separately because a repository can be slow.
-func (h *Handler) getBackupListing(w http.ResponseWriter, r *http.Request) {
-	listing := h.backups.get(listingTTL, func() (l backupListing) {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), listingTimeout)
-		defer cancel()
-		snap, _ := h.opts.Snapshot()
-		l.Overview, l.err = backup.List(ctx, h.admin, cluster.Decode(snap, h.opts.Scope))
+func (h *Handler) backupsData(ctx context.Context, f *frame, r reader) any {
+	state := *f.View.Source
+	// An agent that hangs would use up the time of the listing.
+	state.Members = slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool {
+		return slices.ContainsFunc(f.View.Members, func(v cluster.MemberView) bool {
+			return v.Name == m.Name && v.NotResponding
+		})
+	})
+	key := fmt.Sprintln(cluster.JoinNames(admin.LeaderFirst(&state)), state.Config.ModRevision)
+	listing, age := h.backups.get(ctx, key, func(ctx context.Context) (l backupListing) {
+		l.Overview, l.err = backup.List(ctx, h.admin, &state)
 		return l
 	})
-	_, signedIn := h.session(r)
-	h.render(w, http.StatusOK, "backups", newBackupsView(listing, h.opts.Scope, time.Now(), signedIn))
+	v := backupsView{Notices: []notice{{Tone: toneIdle, Text: "Listing the repository…"}}}
+	if listing != nil {
+		v = newBackupsView(*listing, h.opts.Scope, f.Now, r.SignedIn())
+	}
+	if listing != nil && age > 2*listingInterval {
+		v.Notices = append(v.Notices, notice{toneWarning, "This listing is " + formatAge(age) + " old.", "the next one is running"})
+	}
+	v.Notices = append(backupProblems(f.View), v.Notices...)
+	for _, kind := range backupTypes() {
+		if p, err := planBackup(f.View.Source, kind); err == nil && !p.Refused() {
+			v.Starts = append(v.Starts, p)
+		}
+	}
+	return v
+}
+
+// backupProblems returns the problems of archiving and backups. They are newer than the listing.
+func backupProblems(v *cluster.View) (notices []notice) {
+	for _, p := range v.Problems {
+		family, _, _ := strings.Cut(string(p.Code), "_")
+		related := slices.Contains([]string{"backup", "archive", "archiving"}, family) || p.Service == problem.Repository
+		if related && p.Severity != problem.Info {
+			notices = append(notices, notice{toneOf(p.Severity), unlessNamed(v, p.Cause()), p.Remedy})
+		}
+	}
+	return notices
 }
 
 // newBackupsView includes the output of backup tools only if showErrors is set, because it can describe the storage.
@@ -74,16 +103,25 @@ func newBackupsView(l backupListing, scope string, now time.Time, showErrors boo
 		return "for the cause, sign in or run " + commandLine("backup", "list", scope)
 	}
 	if l.err != nil {
-		return backupsView{Error: &notice{toneCritical, "Could not list the backups.", cause(l.err.Error())}}
+		return backupsView{Notices: []notice{{toneCritical, "Could not list the backups.", cause(l.err.Error())}}}
 	}
-	if l.Tool == "" && len(l.Jobs) == 0 {
-		return backupsView{Setup: commandLine("edit-config", scope, "--set", "pgha.backup=/var/lib/pgbackrest")}
+	if l.Tool == "" && len(l.Jobs)+len(l.Extra)+len(l.ExtraErrors) == 0 {
+		return backupsView{Setup: backupSetup(scope)}
 	}
-	v := backupsView{Facts: backupFacts(l.Overview, now)}
+	var v backupsView
+	if l.Tool != "" {
+		v.Facts = backupFacts(l.Overview, now)
+	}
+	for _, name := range slices.Sorted(maps.Keys(l.ExtraErrors)) {
+		v.Notices = append(v.Notices, notice{toneCritical, "Could not list the " + name + ".", cause(l.ExtraErrors[name])})
+	}
+	if dumps := new([]dump.Summary); json.Unmarshal(l.Extra[dump.Listing], dumps) == nil {
+		v.Dumps = dumps
+	}
 	for _, r := range l.Repos {
 		view := newRepoView(r, l.Tool, now)
 		if r.Error != "" {
-			view.Notes = []notice{{toneCritical, "Could not list this repository.", cause(r.Error)}}
+			view.Findings = []notice{{toneCritical, "Could not list this repository.", cause(r.Error)}}
 		}
 		v.Repos = append(v.Repos, view)
 	}
@@ -137,15 +175,18 @@ func backupFacts(o backup.Overview, now time.Time) []fact {
 
 func newRepoView(r backup.RepoOverview, tool string, now time.Time) repoView {
 	v := repoView{RepoOverview: r, Tool: tool}
+	for _, note := range r.Notes() {
+		v.Findings = append(v.Findings, notice{Tone: toneOf(note.Severity), Text: sentence(note.Text)})
+	}
 	if len(r.Backups) == 0 {
-		v.Notes = []notice{{Tone: toneWarning, Text: "There is no backup yet, so nothing can be restored."}}
 		return v
 	}
 	first := r.Backups[0].Stop
 	v.Axis = newAxis("Recovery window of "+r.Name, first.Add(-now.Sub(first)/40), now)
 	for _, i := range r.Window.Intervals {
-		v.Axis.addSpan(i.From, i.To, toneOK, "restorable",
-			"Restorable from "+formatTime(i.From)+" to "+formatTime(i.To))
+		text := "Restorable from " + formatTime(i.From) + " to " + formatTime(i.To)
+		v.Axis.addSpan(i.From, i.To, toneOK, "restorable", text)
+		v.Findings = append(v.Findings, notice{Tone: toneOK, Text: text})
 	}
 	for _, gap := range r.Window.Gaps {
 		end := gap.To
@@ -158,7 +199,7 @@ func newRepoView(r backup.RepoOverview, tool string, now time.Time) repoView {
 		}
 		text := fmt.Sprintf("Gap from %s to %s", formatTime(gap.From), until)
 		v.Axis.addSpan(gap.From, end, toneCritical, "gap", text)
-		v.Notes = append(v.Notes, notice{
+		v.Findings = append(v.Findings, notice{
 			t, text, english.Plural(gap.Missing, "WAL segment", "") + " missing from " + gap.FirstMissing,
 		})
 	}
@@ -178,6 +219,7 @@ func newBackupJob(j backup.JobOverview, now time.Time) backupJob {
 	row := backupJob{Name: j.Name, Schedule: j.Schedule, Last: "never"}
 	if !j.LastSuccess.IsZero() {
 		row.Last = ago(j.LastSuccess, now)
+		row.Took = formatDuration(time.Duration(j.Seconds * float64(time.Second)))
 	}
 	switch {
 	case j.Running != nil:

@@ -165,11 +165,10 @@ func TestAction_NeedsTheMemberName(t *testing.T) {
 	eventually(t, "the restart to fail, because b has no agent", func() bool { return s.jobs.list()[0].Tone == toneCritical })
 	s.wantLog("web UI action started", "pghactl restart orders b")
 	s.wantLog("web UI action failed", "pghactl restart orders b")
-	const verdict = `<span class="badge`
-	page := s.do(v, Path+"/actions", nil)
-	s.want(page, http.StatusOK, "has not published an API address")
-	if public := s.do(visitor{}, Path+"/actions", nil); strings.Count(public.body, verdict) >= strings.Count(page.body, verdict) ||
-		!strings.Contains(public.body, `<div class="field"><code`) {
+	s.want(s.do(v, Path+"/actions", nil), http.StatusOK, "has not published an API address")
+	const unchecked = `<div class="field"><code`
+	eventually(t, "the checks", func() bool { return !strings.Contains(s.do(v, Path+"/actions", nil).body, unchecked) })
+	if !strings.Contains(s.do(visitor{}, Path+"/actions", nil).body, unchecked) {
 		t.Error("the pre-flight checks ran without a session")
 	}
 }
@@ -183,17 +182,97 @@ func TestAction_Refused(t *testing.T) {
 		code   int
 		text   string
 	}{
-		"switchover?member=b": {"c", http.StatusConflict, "leader changed"},
-		"switchover?member=a": {"a", http.StatusConflict, "already the leader"},
-		"reinit?member=a":     {"a", http.StatusConflict, "cannot be reinitialized"},
-		"resume":              {"a", http.StatusConflict, "is off already"},
-		"restart?member=x":    {"a", http.StatusNotFound, "its members are: a, b, c"},
-		"restart":             {"a", http.StatusNotFound, "has no member"},
-		"backup?type=huge":    {"a", http.StatusNotFound, "use full, differential, incremental"},
+		"switchover?member=b":       {"c", http.StatusConflict, "leader changed"},
+		"switchover?member=a":       {"a", http.StatusConflict, "already the leader"},
+		"reinit?member=a":           {"a", http.StatusConflict, "cannot be reinitialized"},
+		"resume":                    {"a", http.StatusConflict, "is off already"},
+		"restart?member=x":          {"a", http.StatusNotFound, "its members are: a, b, c"},
+		"restart":                   {"a", http.StatusNotFound, "has no member"},
+		"backup?type=full":          {"a", http.StatusConflict, "no backup repository is configured"},
+		"rolling-restart?members=x": {"a", http.StatusNotFound, "use pending, upgraded or all"},
+		"backup?type=huge":          {"a", http.StatusNotFound, "use full, differential, incremental"},
 	} {
 		s.want(s.do(v, Path+"/actions/"+path, url.Values{"leader": {c.leader}, "confirm": {"a"}}), c.code, c.text)
 	}
 	if jobs := s.jobs.list(); len(jobs) > 0 {
 		t.Errorf("started %v", jobs)
+	}
+}
+
+func TestAction_SubmittedTwiceStartsOnce(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	v, path := s.signIn(), Path+"/actions/restart?member=b"
+	form := url.Values{"leader": {"a"}, "confirm": {"b"}, "id": {hidden(s.do(v, path, nil), "id")}}
+	s.want(s.do(v, path, form), http.StatusSeeOther)
+	s.put(dcs.KeyLeader, "c") // as if the first request had moved the leader
+	s.want(s.do(v, path, form), http.StatusSeeOther)
+	if jobs := s.jobs.list(); len(jobs) != 1 {
+		t.Errorf("started %v", jobs)
+	}
+}
+
+func TestAction_SignInReturnsToTheForm(t *testing.T) {
+	t.Parallel()
+	s, path := newSite(t), Path+"/actions/restart?member=b"
+	if next := hidden(s.do(visitor{}, path, url.Values{"confirm": {"b"}}), "next"); next != path {
+		t.Errorf("the sign-in leads to %q", next)
+	}
+}
+
+func TestSettings_ValuesOfTheServer(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	v := s.signIn()
+	for query, texts := range map[string][]string{
+		"shared_buffers":    {"<code>4096MB</code>", "pgha.tune on a"},
+		"temp_buffers":      {"<code>8MB</code>", "PostgreSQL&#39;s default"},
+		"statement_timeout": {"<code>500ms</code>", "ALTER SYSTEM on a"},
+		"log_line_prefix":   {"hidden</span>", "pgha.tune on a"},
+		"wal_buffers":       {"unknown: PostgreSQL has not responded"},
+	} {
+		s.want(s.do(v, Path+"/settings?q="+query, nil), http.StatusOK, texts...)
+	}
+}
+
+func TestSetting_ReviewNamesTheRisk(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	v := s.signIn()
+	const none = ""
+	risks := regexp.MustCompile(`Without a unit[^<]*|[^>]*does not fit into the memory[^<]*|After this change[^<]*`)
+	for change, want := range map[string]string{
+		parametersPrefix + "shared_buffers=256":   "Without a unit, 256 means 2MB.",
+		parametersPrefix + "statement_timeout=1":  "Without a unit, 1 means 1ms.",
+		parametersPrefix + "shared_buffers=900GB": "900GB does not fit into the memory of a, which has 16 GiB.",
+		"synchronous_mode=off":                    "After this change, a failover can lose commits.",
+		parametersPrefix + "statement_timeout=0":  none,
+		parametersPrefix + "shared_buffers=2GB":   none,
+		parametersPrefix + "max_connections=300":  none,
+		"synchronous_mode=true":                   none,
+	} {
+		name, value, _ := strings.Cut(change, "=")
+		r := s.do(v, Path+"/settings/"+name, url.Values{"value": {value}})
+		if s.want(r, http.StatusOK); risks.FindString(r.body) != want {
+			t.Errorf("%s: got %q, want %q", change, risks.FindString(r.body), want)
+		}
+	}
+}
+
+func TestSettings_SavedOnlyAfterASave(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	v, form := s.signIn(), url.Values{"value": {"16MB"}}
+	form.Set("revision", hidden(s.do(v, workMem, form), "revision"))
+	s.want(s.do(v, workMem, form), http.StatusSeeOther)
+	link := s.do(v, workMem, form).header.Get("Location") // a double click
+	s.want(s.do(v, link, nil), http.StatusOK, "Saved work_mem.", "<code>16MB</code>")
+	for who, r := range map[string]response{
+		"another session": s.do(s.signIn(), link, nil),
+		"a made-up link":  s.do(v, Path+"/settings?saved=synchronous_mode", nil),
+	} {
+		if strings.Contains(r.body, "Saved") {
+			t.Errorf("%s shows a change as saved", who)
+		}
 	}
 }

@@ -6,10 +6,10 @@ import (
 	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -17,22 +17,25 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
-const (
-	clustersTTL     = 3 * time.Second
-	clustersTimeout = 5 * time.Second
-)
+const clustersTimeout = 5 * time.Second
+
+// clusterListing holds the keys of each cluster in the namespace.
+type clusterListing struct {
+	snapshots map[string]dcs.Snapshot
+	err       error
+}
 
 type clustersView struct {
-	Operator  bool // the rows are the resources of pgha-operator
-	Namespace string
-	Error     *notice
-	Rows      []clusterRow
+	Operator bool    // the rows are the resources of pgha-operator
+	Notice   *notice // why rows are missing
+	Rows     []clusterRow
 }
 
 type clusterRow struct {
@@ -47,55 +50,62 @@ type clusterRow struct {
 	Notes                      []string
 }
 
-func (h *Handler) getClusters(w http.ResponseWriter, r *http.Request) {
-	v := h.clusters.get(clustersTTL, func() clustersView {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), clustersTimeout)
-		defer cancel()
-		snapshots, err := h.opts.Clusters(ctx)
-		v := newClustersView(snapshots, h.opts.Namespace, h.opts.Scope)
-		if err != nil {
-			v.Error = &notice{
-				toneCritical, sentence(err.Error()), "check that this member's etcd user may read the namespace",
-			}
-		}
-		return v
+// clustersData shows this cluster as the overview does. It describes the others from their keys alone, because this
+// agent has no credentials for them.
+func (h *Handler) clustersData(ctx context.Context, f *frame, _ reader) any {
+	listing, _ := h.clusters.get(ctx, "", func(ctx context.Context) (l clusterListing) {
+		l.snapshots, l.err = h.opts.Clusters(ctx)
+		return l
 	})
-	h.render(w, http.StatusOK, "clusters-page", h.newPage(r, "Clusters", "Clusters", v))
-}
-
-// newClustersView describes each cluster from its keys alone: this agent has no credentials for the other clusters.
-func newClustersView(snapshots map[string]dcs.Snapshot, namespace, own string) clustersView {
-	out := clustersView{Namespace: namespace + "/"}
-	for _, name := range slices.Sorted(maps.Keys(snapshots)) {
-		v := admin.New(admin.Options{Scope: name, Namespace: namespace}).Status(cluster.Decode(snapshots[name], name))
-		row := clusterRow{
-			Name: name, Own: name == own, Href: Path + "/", Leader: v.Leader, Tone: toneOK, Status: "healthy",
-			Members: membersFact(v).Value, Replication: replicationFact(v).Value,
+	own := newClusterRow(h.opts.Scope, f.View, "healthy")
+	own.Own, own.Href = true, Path+"/"
+	if headline := f.View.Headline; headline.Severity != problem.Info {
+		own.Tone, own.Status = toneOf(headline.Severity), headline.Text
+	}
+	out := clustersView{Rows: []clusterRow{own}}
+	switch {
+	case listing == nil:
+		out.Notice = &notice{Tone: toneIdle, Text: "Listing the other clusters…"}
+		return out
+	case errors.Is(listing.err, dcs.ErrAuth):
+		out.Notice = &notice{
+			toneCritical, sentence(listing.err.Error()), "check that this member's etcd user may read the namespace",
 		}
-		if !row.Own {
-			row.Href = uiAddress(v)
+	case listing.err != nil:
+		out.Notice = errorNotice(listing.err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(listing.snapshots)) {
+		if name != h.opts.Scope {
+			v := cluster.Diagnose(cluster.Observation{State: cluster.Decode(listing.snapshots[name], name)})
+			out.Rows = append(out.Rows, newClusterRow(name, v, "no problem in its keys"))
 		}
-		urgent := urgentProblems(v)
-		if len(urgent) > 0 {
-			row.Tone, row.Status = toneOf(urgent[0].Severity), english.Plural(len(urgent), "problem", "")
-		}
-		switch {
-		case v.Leader == "":
-			row.Tone, row.Status = toneCritical, "no leader"
-		case v.Pause && row.Tone != toneCritical:
-			row.Tone, row.Status = toneWarning, "paused"
-		}
-		out.Rows = append(out.Rows, row)
 	}
 	return out
+}
+
+// newClusterRow describes a cluster. Its status is calm unless v has a problem.
+func newClusterRow(name string, v *cluster.View, calm string) clusterRow {
+	row := clusterRow{
+		Name: name, Href: uiAddress(v), Leader: v.Leader, Tone: toneOK, Status: calm,
+		Members: membersFact(v).Value, Replication: replicationFact(v).Value,
+	}
+	if urgent := urgentProblems(v); len(urgent) > 0 {
+		row.Tone, row.Status = toneOf(urgent[0].Severity), english.Plural(len(urgent), "problem", "")
+	}
+	switch {
+	case v.Leader == "":
+		row.Tone, row.Status = toneCritical, "no leader"
+	case v.Pause && row.Tone != toneCritical:
+		row.Tone, row.Status = toneWarning, "paused"
+	}
+	return row
 }
 
 // uiAddress returns the URL of the UI of a pgha member, preferably the leader, or "" if there is none.
 func uiAddress(v *cluster.View) string {
 	for _, m := range membersOf(v) {
-		u, err := url.Parse(m.APIURL)
-		if err == nil && m.PghaVersion != "" && (u.Scheme == "http" || u.Scheme == "https") {
-			return fmt.Sprintf("%s://%s%s/", u.Scheme, u.Host, Path)
+		if origin := uiOrigin(m.APIURL); origin != "" && m.PghaVersion != "" {
+			return origin + Path + "/"
 		}
 	}
 	return ""
@@ -124,14 +134,17 @@ type OperatorPage struct {
 	opts     OperatorOptions
 	token    string
 	renderer *Handler
-	clusters cache[clustersView]
+	clusters *feed[clustersView]
 }
 
 // NewOperatorPage returns an OperatorPage with a new token.
 func NewOperatorPage(opts OperatorOptions) *OperatorPage {
 	assets := loadAssets()
 	renderer := &Handler{opts: Options{Log: zap.NewNop()}, assets: assets, templates: parseTemplates(assets)}
-	return &OperatorPage{opts: opts, token: rand.Text(), renderer: renderer}
+	return &OperatorPage{
+		opts: opts, token: rand.Text(), renderer: renderer,
+		clusters: newFeed[clustersView](renderer.opts.Log, operatorTimeout),
+	}
 }
 
 // Target returns the path and the query of the page, which contain the token.
@@ -146,18 +159,40 @@ func (p *OperatorPage) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if subtle.ConstantTimeCompare([]byte(r.URL.Query().Get("token")), []byte(p.token)) != 1 {
-		w.Header().Set("Hx-Refresh", "true") // the page of an earlier process must not appear to be current
-		http.Error(w, "the token is missing or wrong; open the address that the command printed", http.StatusUnauthorized)
+		if !refuseStream(w, r) { // the page of an earlier process
+			http.Error(w, "the token is missing or wrong; open the address that the command printed",
+				http.StatusUnauthorized)
+		}
 		return
 	}
-	view := p.clusters.get(clustersTTL, func() clustersView {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), operatorTimeout)
-		defer cancel()
-		return p.load(ctx)
+	const events = Path + "/events/clusters"
+	if r.URL.Path != events {
+		p.renderer.render(w, http.StatusOK, "operator-page", page{
+			Title: "Clusters", Scope: "Kubernetes", Version: p.opts.Version, URL: p.Target(), Data: p.opts.Namespace,
+			Events: events + "?token=" + p.token, Live: p.content(r.Context(), operatorTimeout),
+		})
+		return
+	}
+	var pause time.Duration
+	p.renderer.stream(w, func() ([]byte, error) {
+		if !wait.Sleep(r.Context(), pause) {
+			return nil, nil
+		}
+		pause = reportInterval
+		return p.renderer.updateEvent("clusters", p.content(r.Context(), 0))
 	})
-	p.renderer.render(w, http.StatusOK, "clusters-page", page{
-		Title: "Clusters", Scope: "Kubernetes", Version: p.opts.Version, URL: p.Target(), Data: view,
-	})
+}
+
+// content waits at most timeout for a current listing.
+func (p *OperatorPage) content(ctx context.Context, timeout time.Duration) content {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if view, _ := p.clusters.get(ctx, "", p.load); view != nil {
+		return content{Data: *view}
+	}
+	return content{Data: clustersView{
+		Operator: true, Notice: &notice{Tone: toneWarning, Text: "Waiting for the Kubernetes API server…"},
+	}}
 }
 
 // resource is the part of a PghaCluster that the page shows. The rest of the spec can contain passwords.
@@ -178,14 +213,14 @@ type resource struct {
 type condition struct{ Type, Status, Reason, Message string }
 
 func (p *OperatorPage) load(ctx context.Context) clustersView {
-	view := clustersView{Operator: true, Namespace: p.opts.Namespace}
+	view := clustersView{Operator: true}
 	var list struct{ Items []resource }
 	text, err := p.opts.List(ctx)
 	if err == nil {
 		err = json.Unmarshal(text, &list)
 	}
 	if err != nil {
-		view.Error = errorNotice(err)
+		view.Notice = errorNotice(err)
 		return view
 	}
 	for _, r := range list.Items { // the API server sorts them

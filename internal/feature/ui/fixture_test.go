@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -172,18 +173,22 @@ func frames() map[string]*frame {
 	}})
 	degraded.silent = []string{"pg-8"}
 	hostile.member("c", 2, object{"state": markup + "\r\nevent: injected", "replication_state": nil})
-	stale := three().frame()
+	stale, unprotected, asynchronous, lowered := three().frame(), three(), three(), three().frame()
+	unprotected.keys[dcs.KeySync] = encode(object{"leader": "pg-1"})
+	asynchronous.keys[dcs.KeyConfig] = fmt.Sprintf(baseDoc, "false")
+	lowered.Details["pg-1"] = restapi.StatusDocument{Sync: &restapi.SyncState{Lowered: 1}}
 	stale.Stale, stale.StoreSeen = true, now.Add(-12*time.Second)
 	return map[string]*frame{
 		"one": newFixture("pg-1").frame(), "one-stopped": stopped.frame(),
 		"three": three().frame(), "three-silent": silent.frame(), "three-leaderless": leaderless.frame(), "three-stale": stale,
+		"three-unprotected": unprotected.frame(), "three-asynchronous": asynchronous.frame(), "three-lowered": lowered,
 		"nine": nine().frame(), "nine-degraded": degraded.frame(), "hostile": hostile.frame(),
 	}
 }
 
 func fixtureBackups() backupListing {
 	day := func(n float64) time.Time { return now.Add(-time.Duration(n * 24 * float64(time.Hour))) }
-	r := backup.RepoOverview{Name: "repo1", Window: repo.Window{
+	r := backup.RepoOverview{Name: "repo1", Waiting: 6, Window: repo.Window{
 		Intervals: []repo.Interval{{From: day(8), To: day(4.8)}, {From: day(4), To: day(0.001)}},
 		Gaps:      []repo.Gap{{From: day(4.8), To: day(4), Missing: 3, FirstMissing: "0000000200000001000000A4"}},
 	}}
@@ -193,7 +198,8 @@ func fixtureBackups() backupListing {
 			Name: day(float64(n)).Format("20060102-150405F"), Type: kind, Stop: day(float64(n)), Timeline: 4, Size: 180 << 30, StoredSize: int64(n) << 30,
 		})
 	}
-	return backupListing{Overview: backup.Overview{Tool: "pgbackrest", Repos: []backup.RepoOverview{r}, Jobs: []backup.JobOverview{
+	dumps := map[string]json.RawMessage{dump.Listing: json.RawMessage(`[{"name":"20310503T0100Z","status":"complete"}]`)}
+	return backupListing{Overview: backup.Overview{Tool: "pgbackrest", Extra: dumps, Repos: []backup.RepoOverview{r}, Jobs: []backup.JobOverview{
 		{
 			Name: "repo1 full", Schedule: "0 2 * * 0", JobStatus: backup.JobStatus{LastSuccess: day(4)},
 			Running: &feature.Record{Member: "pg-1", Progress: feature.Progress{Done: 40 << 30, Total: 180 << 30}},

@@ -13,9 +13,7 @@ import (
 )
 
 type historyView struct {
-	Stale  *notice
 	Axis   *axis
-	Audit  bool       // the events include the audit trail
 	Events []eventRow // newest first
 }
 
@@ -29,8 +27,9 @@ type eventRow struct {
 
 type phaseBar struct{ Name, Duration, X, Width string }
 
+// newHistoryView includes the audit trail if audit is set.
 func newHistoryView(f *frame, audit bool) historyView {
-	v, log := historyView{Stale: staleNotice(f), Audit: audit}, history.Decode(f.View.Source.Snapshot)
+	v, log := historyView{}, history.Decode(f.View.Source.Snapshot)
 	if !audit {
 		log.Changes = nil
 		log.Refusals = nil

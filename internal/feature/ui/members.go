@@ -2,6 +2,7 @@ package ui
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -75,7 +76,6 @@ func (m member) StateTone() tone {
 }
 
 type membersView struct {
-	Stale   *notice
 	Members []memberRow
 	Slots   []slotRow
 }
@@ -84,6 +84,7 @@ type memberRow struct {
 	member
 	Address    string
 	PostgreSQL string
+	TagList    []string
 	Lag, Disk  gauge
 	Job        *progress
 	Notes      []notice
@@ -108,13 +109,16 @@ type slotRow struct {
 }
 
 func newMembersView(f *frame) membersView {
-	v := membersView{Stale: staleNotice(f)}
+	var v membersView
 	for _, m := range membersOf(f.View) {
 		details := f.Details[m.Name]
 		row := memberRow{member: m, Lag: lagGauge(f, m), Disk: diskGauge(f, m.Name), Notes: memberNotes(f.View, m)}
 		row.Address = m.Host
 		if m.Port != 0 {
 			row.Address = net.JoinHostPort(m.Host, strconv.Itoa(m.Port))
+		}
+		for _, name := range slices.Sorted(maps.Keys(m.Tags)) {
+			row.TagList = append(row.TagList, name+": "+formatValue(m.Tags[name]))
 		}
 		if n := details.ServerVersion; n != 0 {
 			row.PostgreSQL = fmt.Sprintf("%d.%d", n/10000, n%10000)

@@ -1,11 +1,8 @@
 package ui
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"net/http"
-	"strings"
 	"sync"
 	"time"
 
@@ -26,6 +23,8 @@ const (
 	reportInterval    = time.Second
 	promotionInterval = 50 * time.Millisecond
 	promotionPeriod   = 5 * time.Second
+	// quickSurvey is the longest survey whose reports are shown without a refresh.
+	quickSurvey = 500 * time.Millisecond
 	// reportGrace is how long the agents may take to respond before a new leader is shown from the store alone.
 	reportGrace = 75 * time.Millisecond
 	// storeTimeout is how long the store may take to respond before the pages are marked as stale.
@@ -47,8 +46,8 @@ type frame struct {
 	Jobs      []job // newest first
 
 	mu       sync.Mutex
-	rendered map[string][]byte // events by view, shared by all pages
-	replaced chan struct{}     // closed when a newer frame exists
+	rendered map[rendering][]byte // events, shared by all pages
+	replaced chan struct{}        // closed when a newer frame exists
 }
 
 // monitor observes the cluster on behalf of all open pages.
@@ -94,7 +93,7 @@ func (m *monitor) watched() bool {
 }
 
 func (m *monitor) publish(f *frame) {
-	f.rendered, f.replaced = map[string][]byte{}, make(chan struct{})
+	f.rendered, f.replaced = map[rendering][]byte{}, make(chan struct{})
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.frame != nil {
@@ -179,9 +178,19 @@ type observation struct {
 	outdated      bool
 	jobsVersion   uint64
 
-	reports probe[*cluster.View]
+	// known is the last observation of the agents. A survey replaces it, and can take seconds if a service hangs. A
+	// refresh meanwhile keeps the reports of the other agents current.
+	known   *cluster.Observation
+	survey  probe[survey]
+	refresh probe[cluster.Observation]
 	members probe[map[string]restapi.StatusDocument]
 	store   probe[error]
+}
+
+// survey is the result of admin.Client.Survey.
+type survey struct {
+	cluster.Observation
+	took time.Duration
 }
 
 func (o *observation) run(ctx context.Context) {
@@ -202,10 +211,16 @@ func (o *observation) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-		case o.view = <-o.reports.result:
-			o.outdated = false
-			o.reports.repeatAfter(o.reportInterval())
-			o.show()
+		case s := <-o.survey.result:
+			o.survey.repeatAfter(reportInterval)
+			if s.took < quickSurvey && o.stale == s.State.Stale && shownState(s.State) == shownState(o.state) {
+				o.accept(s.Observation)
+			} else {
+				o.known = &s.Observation
+				o.refresh.repeatAfter(0)
+			}
+		case refreshed := <-o.refresh.result:
+			o.accept(refreshed)
 		case details := <-o.members.result:
 			first := o.details == nil
 			o.details = details
@@ -214,7 +229,10 @@ func (o *observation) run(ctx context.Context) {
 				o.show()
 			}
 		case err := <-o.store.result:
-			o.stale = err != nil
+			if stale := err != nil; stale != o.stale {
+				o.stale = stale
+				o.refresh.repeatAfter(0)
+			}
 			if !o.stale {
 				o.storeSeen = time.Now()
 			}
@@ -223,11 +241,15 @@ func (o *observation) run(ctx context.Context) {
 	}
 }
 
-func (o *observation) reportInterval() time.Duration {
+// accept shows a current observation. The next refresh is due only if no quick survey precedes it.
+func (o *observation) accept(current cluster.Observation) {
+	o.known, o.view, o.outdated = &current, cluster.Diagnose(current), false
+	next := reportInterval + quickSurvey
 	if h := o.view.Headline; !h.Writable && h.Member != "" && time.Since(o.leaderChanged) < promotionPeriod {
-		return promotionInterval
+		next = promotionInterval
 	}
-	return reportInterval
+	o.refresh.repeatAfter(next)
+	o.show()
 }
 
 // readSnapshot takes over the agent's copy of the store, and reports whether that has changed the view.
@@ -244,10 +266,12 @@ func (o *observation) readSnapshot() bool {
 			o.stale = time.Since(seen) > o.state.Config.LoopWait+2*storeTimeout
 		} else if leadership(previous) != leadership(o.state) {
 			o.leaderChanged, o.outdated = time.Now(), true
-			o.reports.repeatAfter(0)
+		}
+		if previous != nil && shownState(previous) != shownState(o.state) {
+			o.refresh.repeatAfter(0)
 		}
 	}
-	if !o.outdated || time.Since(o.leaderChanged) < reportGrace {
+	if !o.outdated || o.stale || time.Since(o.leaderChanged) < reportGrace {
 		return false
 	}
 	if m, ok := o.state.LeadingMember(); ok && !cluster.IsPrimaryRole(m.Role) {
@@ -267,12 +291,22 @@ func leadership(s *cluster.State) string {
 	return fmt.Sprintln(s.Leader.Name, m.Role, m.State)
 }
 
+// shownState returns a text that changes whenever the pages must update at once.
+func shownState(s *cluster.State) string { return fmt.Sprint(leadership(s), s.Config.ModRevision) }
+
 func (o *observation) startProbes(ctx context.Context) {
 	state, log := new(*o.state), o.opts.Log
 	state.Stale = o.stale
-	o.reports.startIfDue(ctx, log, func(ctx context.Context) *cluster.View {
-		return o.admin.Inspect(ctx, state)
+	o.survey.startIfDue(ctx, log, func(ctx context.Context) survey {
+		start := time.Now()
+		observed := o.admin.Survey(ctx, state)
+		return survey{observed, time.Since(start)}
 	})
+	if known := o.known; known != nil {
+		o.refresh.startIfDue(ctx, log, func(ctx context.Context) cluster.Observation {
+			return o.admin.Refresh(ctx, *known, state)
+		})
+	}
 	o.members.startIfDue(ctx, log, func(ctx context.Context) map[string]restapi.StatusDocument {
 		return o.admin.Details(ctx, state)
 	})
@@ -292,129 +326,7 @@ func (o *observation) show() {
 	now := time.Now()
 	o.trends.sample(now, o.view, o.details)
 	o.publish(&frame{
-		Now: now, Agent: o.opts.Name, View: o.view, StoreSeen: o.storeSeen, Stale: o.stale,
+		Now: now, Agent: o.opts.Name, View: o.view, StoreSeen: o.storeSeen, Stale: o.view.Source.Stale,
 		Details: o.details, Trends: o.trends.byMember, Jobs: o.jobs.list(),
 	})
-}
-
-const (
-	// heartbeatInterval is the longest pause between two events. static/app.js reports a longer one.
-	heartbeatInterval = 2 * time.Second
-	eventWriteTimeout = 5 * time.Second
-	frameTimeout      = 8 * time.Second
-)
-
-// liveView returns the function that builds the data of a view that updates automatically, or nil. The view's template
-// has the same name. These views are the same for all users, so each frame is rendered once.
-func (h *Handler) liveView(name string) func(*frame) any {
-	switch name {
-	case "overview":
-		return func(f *frame) any { return newOverview(f, h.opts.Codes) }
-	case "members":
-		return func(f *frame) any { return newMembersView(f) }
-	case "history", "audit":
-		return func(f *frame) any { return newHistoryView(f, name == "audit") }
-	}
-	return nil
-}
-
-// viewFor returns the view to show in place of the named one. Only signed-in users see the audit trail.
-func (h *Handler) viewFor(r *http.Request, name string) string {
-	if name != "history" && name != "audit" {
-		return name
-	}
-	if _, signedIn := h.session(r); signedIn {
-		return "audit"
-	}
-	return "history"
-}
-
-// currentFrame returns a current frame. If there is none, it responds with an error and returns nil.
-func (h *Handler) currentFrame(w http.ResponseWriter, r *http.Request) *frame {
-	defer h.monitor.watch()()
-	ctx, cancel := context.WithTimeout(r.Context(), frameTimeout)
-	defer cancel()
-	f, err := h.monitor.next(ctx, nil)
-	if err != nil {
-		h.fail(w, r, http.StatusServiceUnavailable, "The agent is not ready",
-			sentence(err.Error())+". Reload the page.")
-	}
-	return f
-}
-
-func (h *Handler) livePage(name string) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		if f := h.currentFrame(w, r); f != nil {
-			data := h.liveView(h.viewFor(r, name))(f)
-			h.render(w, http.StatusOK, name+"-page", h.newPage(r, sentence(name), sentence(name), data))
-		}
-	}
-}
-
-// event returns the server-sent event that holds a view of f.
-func (h *Handler) event(f *frame, name string) ([]byte, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if event, ok := f.rendered[name]; ok {
-		return event, nil
-	}
-	var html strings.Builder
-	if err := h.templates.ExecuteTemplate(&html, name, h.liveView(name)(f)); err != nil {
-		return nil, fmt.Errorf("could not render the view %s: %w", name, err)
-	}
-	// A carriage return also ends a line of an event.
-	data := strings.NewReplacer("\n", "\ndata: ", "\r", "\ndata: ").Replace(html.String())
-	f.rendered[name] = []byte("event: update\ndata: " + data + "\n\n")
-	return f.rendered[name], nil
-}
-
-// getEvents sends a view whenever it changes, until the client disconnects.
-func (h *Handler) getEvents(w http.ResponseWriter, r *http.Request) {
-	name := r.PathValue("view")
-	if h.liveView(name) == nil {
-		h.notFound(w, r)
-		return
-	}
-	done, err := h.opts.Access.Stream(w, r)
-	if err != nil {
-		return // Stream has responded
-	}
-	defer done()
-	defer h.monitor.watch()()
-	w.Header().Set("Content-Type", "text/event-stream")
-	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold the events back
-	var shown *frame
-	var sent []byte
-	for r.Context().Err() == nil {
-		if !h.mayRead(r) {
-			send(w, []byte("event: signed-out\ndata:\n\n"))
-			return
-		}
-		event := []byte("retry: 1000\nevent: alive\ndata:\n\n")
-		ctx, cancel := context.WithTimeout(r.Context(), heartbeatInterval)
-		f, err := h.monitor.next(ctx, shown)
-		cancel()
-		if err == nil {
-			update, err := h.event(f, h.viewFor(r, name))
-			if err != nil {
-				h.opts.Log.Error("could not render a page of the web UI", zap.String("template", name), zap.Error(err))
-				return
-			}
-			shown = f
-			if !bytes.Equal(update, sent) {
-				event, sent = update, update
-			}
-		}
-		if !send(w, event) {
-			return
-		}
-	}
-}
-
-// send reports whether the event could be written.
-func send(w http.ResponseWriter, event []byte) bool {
-	control := http.NewResponseController(w)
-	_ = control.SetWriteDeadline(time.Now().Add(eventWriteTimeout)) // a failed connection also fails the write
-	_, err := w.Write(event)
-	return err == nil && control.Flush() == nil
 }

@@ -3,10 +3,12 @@ package ui
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -49,5 +51,31 @@ func TestResourceState_IsOKOnlyWithoutAnyFault(t *testing.T) {
 		if tone, status, _ := r.state(); string(tone)+" "+status != want {
 			t.Errorf("%s: got %s %s, want %s", text, tone, status, want)
 		}
+	}
+}
+
+func TestOperatorPage_StreamFollowsTheResources(t *testing.T) {
+	t.Parallel()
+	var denied atomic.Bool
+	p := NewOperatorPage(OperatorOptions{List: func(context.Context) ([]byte, error) {
+		if denied.Load() {
+			return nil, errors.New("forbidden")
+		}
+		return []byte(`{"items": [{"metadata": {"name": "orders"}}]}`), nil
+	}})
+	server := httptest.NewServer(p)
+	t.Cleanup(server.Close)
+	s := &site{t: t, url: server.URL}
+	until, stop := s.follow(streamOf(s.do(visitor{}, p.Target(), nil)))
+	defer stop()
+	until("orders")
+	denied.Store(true)
+	until("forbidden")
+
+	s.want(s.do(visitor{}, Path+"/events/clusters", nil), http.StatusUnauthorized)
+	until, stop = s.followAs(visitor{}.with("Accept", eventStream), "clusters?token=earlier")
+	defer stop()
+	if text := until("event: signed-out"); strings.Contains(text, "orders") {
+		t.Errorf("a stream with a wrong token got %s", text)
 	}
 }

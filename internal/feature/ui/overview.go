@@ -20,13 +20,13 @@ const (
 )
 
 type overview struct {
-	Stale    *notice
-	Headline headline
-	Facts    []fact
-	Jobs     []job
-	Diagrams []diagram
-	Problems []problemRow
-	Urgent   int // the number of Problems that the headline counts
+	Headline   headline
+	Durability notice
+	Facts      []fact
+	Jobs       []job
+	Diagrams   []diagram
+	Problems   []problemRow
+	Urgent     int // the number of Problems that the headline counts
 }
 
 type headline struct {
@@ -45,7 +45,7 @@ type problemRow struct {
 
 func newOverview(f *frame, catalog problem.Catalog) overview {
 	o := overview{
-		Stale: staleNotice(f), Headline: newHeadline(f),
+		Headline: newHeadline(f), Durability: durability(f),
 		Facts:    []fact{membersFact(f.View), replicationFact(f.View), timelineFact(f.View), roleChangeFact(f)},
 		Diagrams: []diagram{wideDiagram(f), tallDiagram(f)},
 	}
@@ -62,19 +62,6 @@ func newOverview(f *frame, catalog problem.Catalog) overview {
 	}
 	o.Urgent = len(urgentProblems(f.View))
 	return o
-}
-
-// staleNotice returns the warning for an agent that cannot reach the store, or nil.
-func staleNotice(f *frame) *notice {
-	if !f.Stale {
-		return nil
-	}
-	text := fmt.Sprintf("This page is stale: agent %s has not reached the consensus store since it started.", f.Agent)
-	if !f.StoreSeen.IsZero() {
-		text = fmt.Sprintf("This page is stale: agent %s last reached the consensus store %s.",
-			f.Agent, ago(f.StoreSeen, f.Now))
-	}
-	return &notice{toneWarning, text, "roles and problems come from the agents, and are current"}
 }
 
 func newHeadline(f *frame) headline {
@@ -97,7 +84,10 @@ func newHeadline(f *frame) headline {
 func unlessNamed(v *cluster.View, text string) string {
 	first, _, _ := strings.Cut(text, " ")
 	first = strings.TrimRight(first, ":,")
-	if _, named := v.Source.Find(first); named || first == v.Leader || strings.ContainsAny(first, "_.-") {
+	_, named := v.Source.Find(first)
+	named = named || slices.ContainsFunc(v.Missing, func(m cluster.MissingMember) bool { return m.Name == first }) ||
+		slices.ContainsFunc(v.Problems, func(p cluster.Problem) bool { return p.Member == first })
+	if named || first == v.Leader || strings.ContainsAny(first, "_.-") {
 		return text
 	}
 	return sentence(text)
@@ -147,7 +137,7 @@ func replicationFact(v *cluster.View) fact {
 	f := fact{Label: "Replication", Value: "Synchronous", Note: syncSummary(v)}
 	switch v.Synchronous {
 	case "off":
-		f.Value, f.Note = "Asynchronous", "a failover may lose commits"
+		f.Value, f.Note = "Asynchronous", "commits wait for no standby"
 	case "unknown":
 		f.Value, f.Note = "Unknown", "the store is unavailable"
 	case "quorum":
@@ -185,6 +175,9 @@ func timelineFact(v *cluster.View) fact {
 
 func roleChangeFact(f *frame) fact {
 	records := admin.RoleChanges(f.View.Source)
+	if f.Stale {
+		return fact{Label: "Last role change", Value: "Unknown", Note: "the store is unavailable"}
+	}
 	if len(records) == 0 {
 		return fact{Label: "Last role change", Value: "None recorded"}
 	}

@@ -6,6 +6,7 @@ import (
 	"embed"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"html/template"
 	"mime"
@@ -13,12 +14,12 @@ import (
 	"path"
 	"regexp"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -78,17 +79,29 @@ type page struct {
 	Scope, Agent, Version string // Agent is empty on the OperatorPage
 	URL                   string
 	Session               session // zero unless signed in
+	viewer
+	Data any
+	// Events is the URL of the stream that updates the live part, and Live is its first content.
+	Events string
+	Live   content
+}
+
+// viewer is what a user may see and do.
+type viewer struct {
+	Role account.Role // empty unless signed in
 	// ReadOnly is the reason why nobody can sign in, or empty.
 	ReadOnly string
-	Data     any
 }
+
+// SignedIn reports whether the user has a session.
+func (v viewer) SignedIn() bool { return v.Role != "" }
 
 // Offers reports whether the page shows an action that needs a role. Before sign-in, it shows all of them.
-func (p page) Offers(needed account.Role) bool {
-	return p.ReadOnly == "" && (p.Session.CSRF == "" || p.Session.Role.Covers(needed))
+func (v viewer) Offers(needed account.Role) bool {
+	return v.ReadOnly == "" && (!v.SignedIn() || v.Role.Covers(needed))
 }
 
-// link is an entry of the navigation.
+// link is an entry of the navigation, or leads to another member.
 type link struct{ Title, Href string }
 
 // Sections returns the navigation.
@@ -104,7 +117,7 @@ func (h *Handler) newPage(r *http.Request, section, title string, data any) page
 	s, _ := h.session(r)
 	p := page{
 		Title: title, Section: section, Scope: h.opts.Scope, Agent: h.opts.Name, Version: h.opts.Version,
-		URL: Path + "/", Session: s, ReadOnly: h.readOnlyReason(), Data: data,
+		URL: Path + "/", Session: s, viewer: viewer{s.Role, h.readOnlyReason()}, Data: data,
 	}
 	if r.Method == http.MethodGet {
 		p.URL = r.URL.RequestURI()
@@ -134,27 +147,18 @@ func errorNotice(err error) *notice {
 	return &notice{Tone: toneCritical, Text: err.Error(), Hint: errhint.Of(err)}
 }
 
+// withoutStatus removes the HTTP status of an agent's response from the text of err.
+func withoutStatus(err error) error {
+	response, ok := errors.AsType[*admin.ResponseError](err)
+	if !ok || response.Failure.Message != "" {
+		return err
+	}
+	return errhint.With(errors.New(strings.Replace(err.Error(), response.Error(), response.Text, 1)), "%s", errhint.Of(err))
+}
+
 // fail responds with a page that has only a message.
 func (h *Handler) fail(w http.ResponseWriter, r *http.Request, code int, title, text string) {
 	h.render(w, code, "error-page", h.newPage(r, "", title, text))
-}
-
-// cache shares a result that is expensive to obtain between all pages.
-type cache[T any] struct {
-	mu      sync.Mutex
-	value   T
-	expires time.Time
-}
-
-// get returns the cached value, or calls load and keeps its result for ttl. Concurrent callers wait for one load.
-func (c *cache[T]) get(ttl time.Duration, load func() T) T {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if time.Now().After(c.expires) {
-		c.value = load()
-		c.expires = time.Now().Add(ttl)
-	}
-	return c.value
 }
 
 // tone selects a color and an icon. It is the name of a CSS class and of an SVG symbol.

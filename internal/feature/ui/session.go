@@ -24,14 +24,20 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-const sessionLifetime = 8 * time.Hour
+const (
+	sessionLifetime = 8 * time.Hour
+	idLength        = 16 // characters of six bits
+)
 
-// session identifies a user who has signed in. Agents store no sessions: the cookie is "expiry.nonce.signature".
+// session identifies a user who has signed in. Agents store only ended sessions: the cookie is "expiry.nonce.signature".
 // The nonce of a named account ends with a dash and its name in hexadecimal.
 type session struct {
 	User string
 	Role account.Role
 	CSRF string // must accompany every form
+
+	id     string
+	expiry int64 // in Unix seconds
 }
 
 // sign returns a signature that all members with the same credentials can verify. Changing a password ends all
@@ -100,8 +106,15 @@ func (h *Handler) session(r *http.Request) (session, bool) {
 	if h.opts.ReadOnly {
 		a.Role = account.Viewer
 	}
-	return session{User: user, Role: a.Role, CSRF: h.sign("form", text)}, true
+	s := session{User: user, Role: a.Role, CSRF: h.sign("form", text), id: h.sign("id", text)[:idLength], expiry: expiry}
+	if snap, _ := h.opts.Snapshot(); h.signedOut(s, snap) {
+		return session{}, false
+	}
+	return s, true
 }
+
+// fingerprint identifies a session and its role, and is no secret. It is empty without a session.
+func (s session) fingerprint() string { return s.id + string(s.Role) }
 
 // attribute returns a context whose changes are recorded for the user of s, who has sent r.
 func (s session) attribute(ctx context.Context, r *http.Request) context.Context {
@@ -118,9 +131,7 @@ func (h *Handler) mayRead(r *http.Request) bool {
 }
 
 func redirectToSignIn(w http.ResponseWriter, r *http.Request) {
-	if r.Header.Get("Hx-Request") != "" { // the form must not become part of a page
-		w.Header().Set("Hx-Refresh", "true")
-		w.WriteHeader(http.StatusUnauthorized)
+	if refuseStream(w, r) {
 		return
 	}
 	http.Redirect(w, r, Path+"/sign-in?next="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
@@ -169,8 +180,11 @@ func (h *Handler) signedIn(next sessionHandler) http.HandlerFunc {
 			h.fail(w, r, http.StatusForbidden, "Changes are not possible", reason)
 		case !ok && r.Method == http.MethodGet:
 			redirectToSignIn(w, r)
+		case !ok && r.URL.Path == Path+"/sign-out": // as after a double click
+			http.Redirect(w, r, Path+"/", http.StatusSeeOther)
 		case !ok:
 			h.renderSignIn(w, r, http.StatusUnauthorized, signInForm{
+				Next:  r.URL.RequestURI(), // each form is posted to its own page
 				Error: &notice{Tone: toneWarning, Text: "You are not signed in, so nothing was changed."},
 			})
 		case r.Method != http.MethodGet && !hmac.Equal([]byte(r.PostFormValue("csrf")), []byte(s.CSRF)):
@@ -197,7 +211,7 @@ type signInForm struct {
 }
 
 func (h *Handler) renderSignIn(w http.ResponseWriter, r *http.Request, code int, form signInForm) {
-	form.Next = localTarget(r.FormValue("next"))
+	form.Next = localTarget(cmp.Or(form.Next, r.FormValue("next")))
 	if h.needsTLS(r) {
 		form.SecureURL = "https://" + r.Host + Path + "/sign-in?next=" + url.QueryEscape(form.Next)
 	}
@@ -243,9 +257,4 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 		http.SetCookie(w, h.cookie(r, value, int(sessionLifetime.Seconds())))
 		http.Redirect(w, r, localTarget(r.PostFormValue("next")), http.StatusSeeOther)
 	}
-}
-
-func (h *Handler) postSignOut(w http.ResponseWriter, r *http.Request, _ session) {
-	http.SetCookie(w, h.cookie(r, "", -1))
-	http.Redirect(w, r, Path+"/", http.StatusSeeOther)
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgoptions"
-	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 // The sources of a setting.
@@ -30,14 +30,19 @@ const (
 	sourceCluster  = "cluster"
 	sourceDeclared = "declared in the members' files"
 	sourceDefault  = "default"
-	sourceServer   = "not set by pgha"
+	sourceServer   = "PostgreSQL's default"
+	sourceUnknown  = "unknown: PostgreSQL has not responded"
 )
 
 type settingsView struct {
-	Stale  *notice
 	Query  string
-	Saved  *notice
 	Groups []settingGroup
+}
+
+// settingsPage is the part of the page that does not update.
+type settingsPage struct {
+	Query string
+	Saved *notice
 }
 
 type settingGroup struct {
@@ -52,28 +57,34 @@ type setting struct {
 }
 
 func (h *Handler) getSettings(w http.ResponseWriter, r *http.Request) {
-	f := h.currentFrame(w, r)
-	if f == nil {
-		return
-	}
-	// The frame may be a second old, and a setting that was just saved must be visible.
+	query := r.URL.Query()
+	data := settingsPage{Query: query.Get("q")}
+	s, signedIn := h.session(r)
 	snap, _ := h.opts.Snapshot()
-	state := cluster.Decode(snap, h.opts.Scope)
-	v := newSettingsView(settingsOf(state, h.opts.Config(), h.opts.PostgresMajor()), r.URL.Query().Get("q"))
-	v.Stale = staleNotice(f)
-	if name := r.URL.Query().Get("saved"); slices.Contains(editableSettings(), name) {
-		v.Saved = &notice{Tone: toneOK, Text: "Saved " + strings.TrimPrefix(name, parametersPrefix) + "."}
+	name := query.Get("saved")
+	if signedIn && query.Get("receipt") == h.receipt(s, name, storedSettings(cluster.Decode(snap, h.opts.Scope))[name]) {
+		data.Saved = &notice{Tone: toneOK, Text: "Saved " + strings.TrimPrefix(name, parametersPrefix) + "."}
 		if needsRestart(name) {
-			v.Saved.Hint = "it takes effect on each member when PostgreSQL restarts"
+			data.Saved.Hint = "it takes effect when PostgreSQL restarts; the page Actions has the rolling restart"
 		}
 	}
-	h.render(w, http.StatusOK, "settings-page", h.newPage(r, "Settings", "Settings", v))
+	h.renderLive(w, r, "settings", data)
+}
+
+// receipt proves that a session has saved a value, so that no link can claim it.
+func (h *Handler) receipt(s session, name, value string) string {
+	return h.sign("saved", fmt.Sprintf("%s %q %q", s.id, name, value))[:idLength]
+}
+
+func (h *Handler) settingsData(ctx context.Context, f *frame, r reader) any {
+	state := f.View.Source
+	return newSettingsView(h.settingsOf(state, h.serverParameters(ctx, state)), r.subject)
 }
 
 func newSettingsView(settings map[string]setting, query string) settingsView {
 	groups := []settingGroup{
 		{Title: "Failover and replication"},
-		{Title: "PostgreSQL", Note: "Search to find parameters that are not set."},
+		{Title: "PostgreSQL", Note: "Search to find the parameters that have PostgreSQL's default."},
 		{
 			Title: "Protected",
 			Note:  "These can run commands, load code or hold secrets. Use pghactl to see and change them.",
@@ -83,7 +94,8 @@ func newSettingsView(settings map[string]setting, query string) settingsView {
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		s, group := settings[name], 0
 		switch {
-		case needle == "" && s.Source == sourceServer, !strings.Contains(strings.ToLower(s.Label), needle):
+		case needle == "" && (s.Source == sourceServer || s.Source == sourceUnknown),
+			!strings.Contains(strings.ToLower(s.Label), needle):
 			continue
 		case !s.Editable:
 			group = 2
@@ -100,7 +112,8 @@ func newSettingsView(settings map[string]setting, query string) settingsView {
 
 // settingsOf returns the settings that are in effect on this member, by full name. The values of settings that are not
 // editable are omitted, because a command or an unknown key can contain a secret.
-func settingsOf(state *cluster.State, local *config.Config, major int) map[string]setting {
+func (h *Handler) settingsOf(state *cluster.State, server serverParameters) map[string]setting {
+	local, major := h.opts.Config(), h.opts.PostgresMajor()
 	editable := editableSettings()
 	settings := map[string]setting{}
 	set := func(name, value, source string) {
@@ -114,7 +127,12 @@ func settingsOf(state *cluster.State, local *config.Config, major int) map[strin
 		settings[name] = s
 	}
 	for _, name := range editable {
-		set(name, "", sourceServer)
+		set(name, "", sourceUnknown)
+	}
+	for name, p := range server {
+		if _, listed := settings[parametersPrefix+name]; listed || p.Origin == postgres.FromTuning {
+			set(parametersPrefix+name, withUnit(p.Value, p.Unit), sourceOf(p, local.Name))
+		}
 	}
 	for name, value := range defaultsOf(state, major) {
 		set(name, value, sourceDefault)
@@ -131,6 +149,13 @@ func settingsOf(state *cluster.State, local *config.Config, major int) map[strin
 	}
 	for name, value := range localParameters(local) {
 		set(parametersPrefix+name, value, "file of "+local.Name)
+	}
+	for name, p := range server {
+		// The shared settings are on the command line, which takes precedence.
+		shared := slices.ContainsFunc(pgoptions.SharedSettings(), func(s pgoptions.Shared) bool { return s.Name == name })
+		if p.Origin == postgres.FromAlterSystem && !shared {
+			set(parametersPrefix+name, withUnit(p.Value, p.Unit), sourceOf(p, local.Name))
+		}
 	}
 	return settings
 }
@@ -193,6 +218,8 @@ type settingForm struct {
 	Invalid bool // Input was rejected
 	Error   *notice
 	Review  *review
+
+	unit string // of a bare number
 }
 
 // review is a validated change that has not been saved.
@@ -206,7 +233,7 @@ type review struct {
 }
 
 // loadSetting returns the form for the setting of a request. If that fails, it responds and returns a nil state.
-func (h *Handler) loadSetting(w http.ResponseWriter, r *http.Request) (settingForm, *cluster.State) {
+func (h *Handler) loadSetting(w http.ResponseWriter, r *http.Request, s session) (settingForm, *cluster.State) {
 	name := r.PathValue("name")
 	if !slices.Contains(editableSettings(), name) {
 		h.recordRefusal(r, "protected setting")
@@ -215,24 +242,28 @@ func (h *Handler) loadSetting(w http.ResponseWriter, r *http.Request) (settingFo
 				", use pghactl edit-config.")
 		return settingForm{}, nil
 	}
-	state, ok := h.load(w, r)
+	state, ok := h.load(w, r, s)
 	if !ok {
 		return settingForm{}, nil
 	}
-	settings := settingsOf(state, h.opts.Config(), h.opts.PostgresMajor())
-	return settingForm{setting: settings[name], Input: storedSettings(state)[name]}, state
+	ctx, cancel := context.WithTimeout(r.Context(), feedTimeout)
+	defer cancel()
+	server := h.serverParameters(ctx, state)
+	form := settingForm{setting: h.settingsOf(state, server)[name], Input: storedSettings(state)[name]}
+	form.unit = server[form.Label].Unit
+	return form, state
 }
 
-func (h *Handler) getSetting(w http.ResponseWriter, r *http.Request, _ session) {
-	if form, state := h.loadSetting(w, r); state != nil {
-		h.render(w, http.StatusOK, "setting-page", h.newPage(r, "Settings", form.Label, form))
+func (h *Handler) getSetting(w http.ResponseWriter, r *http.Request, s session) {
+	if form, state := h.loadSetting(w, r, s); state != nil {
+		h.renderForm(w, http.StatusOK, "setting-page", "", h.newPage(r, "Settings", form.Label, form))
 	}
 }
 
 // postSetting shows the review of a change. It saves the change if the form names the revision that was reviewed, and
 // that is still the current one.
 func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session) {
-	form, state := h.loadSetting(w, r)
+	form, state := h.loadSetting(w, r, s)
 	if state == nil {
 		return
 	}
@@ -240,6 +271,10 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 	defer cancel()
 	form.Input = strings.TrimSpace(r.PostFormValue("value"))
 	code, reviewed := http.StatusOK, r.PostFormValue("revision")
+	if reviewed != "" && form.Input == storedSettings(state)[form.Name] { // as after a double click
+		h.redirectToSaved(w, r, s, form)
+		return
+	}
 	var err error
 	form.Review, err = h.reviewSetting(ctx, state, form)
 	switch {
@@ -256,8 +291,7 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 		if err = h.admin.ReplaceConfig(ctx, state, form.Review.doc); err == nil {
 			log.Info("web UI action succeeded")
 			h.waitForConfig(ctx, state.Config.ModRevision)
-			query := url.Values{"q": {form.Label}, "saved": {form.Name}}
-			http.Redirect(w, r, Path+"/settings?"+query.Encode(), http.StatusSeeOther)
+			h.redirectToSaved(w, r, s, form)
 			return
 		}
 		log.Warn("web UI action failed", zap.Error(err))
@@ -266,18 +300,22 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 	if err != nil {
 		form.Error = errorNotice(err)
 	}
-	h.render(w, code, "setting-page", h.newPage(r, "Settings", form.Label, form))
+	h.renderForm(w, code, "setting-page", "", h.newPage(r, "Settings", form.Label, form))
 }
 
-// waitForConfig waits briefly until the agent's copy of the configuration is newer than the given revision.
+func (h *Handler) redirectToSaved(w http.ResponseWriter, r *http.Request, s session, form settingForm) {
+	query := url.Values{"q": {form.Label}, "saved": {form.Name}, "receipt": {h.receipt(s, form.Name, form.Input)}}
+	http.Redirect(w, r, Path+"/settings?"+query.Encode(), http.StatusSeeOther)
+}
+
+// waitForConfig waits briefly until the pages show a configuration that is newer than the given revision.
 func (h *Handler) waitForConfig(ctx context.Context, replaced int64) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer h.monitor.watch()()
+	ctx, cancel := context.WithTimeout(ctx, feedTimeout)
 	defer cancel()
-	for {
-		snap, _ := h.opts.Snapshot()
-		if cluster.Decode(snap, h.opts.Scope).Config.ModRevision > replaced || !wait.Sleep(ctx, snapshotInterval) {
-			return
-		}
+	f, err := h.monitor.next(ctx, nil)
+	for err == nil && f.View.Source.Config.ModRevision <= replaced {
+		f, err = h.monitor.next(ctx, f)
 	}
 }
 
@@ -309,6 +347,9 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 	for _, w := range warnings {
 		change.Objections = append(change.Objections, notice{toneWarning, w.Summary, w.Remedy})
 	}
+	next, _ := json.Marshal(change.doc) // CheckConfig has encoded it too
+	change.Objections = slices.Concat(change.Objections, durabilityChange(state.Config.Raw, next),
+		reviewValue(form.Label, form.Input, form.unit, h.opts.Name, h.opts.Memory()))
 	if form.Restart {
 		change.Objections = append(change.Objections, notice{
 			Tone: toneInfo,

@@ -23,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -81,8 +82,18 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 		Name: "a", Scope: scope, Namespace: "/service", Version: "0.1.0", Store: s.uiSide, Agents: agents, Log: zap.New(core),
 		Codes:         problem.Builtin(),
 		PostgresMajor: func() int { return 18 },
-		Config:        func() *config.Config { return s.config },
-		Snapshot:      func() (dcs.Snapshot, time.Time) { return s.snapshot(), time.Now() },
+		Memory:        func() int64 { return 16 << 30 },
+		Parameters: func(context.Context) (map[string]postgres.Parameter, error) {
+			return map[string]postgres.Parameter{
+				"shared_buffers":    {Value: "4096MB", Unit: "8kB", Origin: postgres.FromTuning},
+				"log_line_prefix":   {Value: "hunter2", Origin: postgres.FromTuning},
+				"work_mem":          {Value: "4MB", Unit: "kB", Origin: postgres.FromAgent},
+				"temp_buffers":      {Value: "1024", Unit: "8kB"},
+				"statement_timeout": {Value: "500", Unit: "ms", Origin: postgres.FromAlterSystem},
+			}, nil
+		},
+		Config:   func() *config.Config { return s.config },
+		Snapshot: func() (dcs.Snapshot, time.Time) { return s.snapshot(), time.Now() },
 		Clusters: func(context.Context) (map[string]dcs.Snapshot, error) {
 			return map[string]dcs.Snapshot{
 				scope: s.snapshot(), "billing": frames()["three-leaderless"].View.Source.Snapshot,
@@ -215,7 +226,7 @@ func (s *site) signInAs(user string) visitor {
 	s.want(r, http.StatusSeeOther)
 	cookie, _, _ := strings.Cut(r.header.Get("Set-Cookie"), ";")
 	v := visitor{header: http.Header{"Cookie": {cookie}}}
-	v.csrf = hidden(s.do(v, Path+"/backups", nil), "csrf")
+	v.csrf = hidden(s.do(v, Path+"/rules/race.acquire", nil), "csrf")
 	return v
 }
 

@@ -62,6 +62,8 @@ const (
 	storeLine   = 22
 	// charWidth is a generous average width of a character of 12 units.
 	charWidth = 7
+	// nameWidth is the same for the name of a member.
+	nameWidth = 10
 )
 
 // standby is a member in the replication tree. upstream is the index of the standby that it follows, or -1.
@@ -112,10 +114,10 @@ func newNode(m member, b box) node {
 		state = "missing"
 	}
 	n := node{
-		box: b, Class: string(m.Tone), Tone: m.Tone, FullName: m.Name, Name: shorten(m.Name, (b.W-52)*2/17),
+		box: b, Class: string(m.Tone), Tone: m.Tone, FullName: m.Name, Name: shorten(m.Name, (b.W-52)/nameWidth),
 		State: shorten(state, (b.W-48)/charWidth),
 	}
-	if role := strings.ToLower(m.RoleText); m.Role != "" && (len(role)+len(n.State)+3)*6 <= b.W-48 {
+	if role := strings.ToLower(m.RoleText); m.Role != "" && (len(role)+len(n.State)+3)*6 <= b.W-52 {
 		n.Role = role
 	}
 	if m.Leader {

@@ -24,6 +24,8 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/pooler"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/tuning"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -61,6 +63,10 @@ type Options struct {
 	Config func() *config.Config
 	// PostgresMajor returns the major version of the member's data, or zero if it has none.
 	PostgresMajor func() int
+	// Parameters queries the member's PostgreSQL.
+	Parameters func(context.Context) (map[string]postgres.Parameter, error)
+	// Memory returns the bytes that the member may use, or zero if that is unknown.
+	Memory func() int64
 	// Snapshot returns the agent's copy of the store, and when the store last responded to the agent.
 	Snapshot func() (dcs.Snapshot, time.Time)
 	// Clusters reads the keys of all clusters in the namespace, by cluster name.
@@ -76,11 +82,15 @@ type Handler struct {
 	mux       *http.ServeMux
 	monitor   *monitor
 	jobs      *jobs
+	views     map[string]view
+	signOuts  signOuts
 	// localSecret signs sessions if the members share no secret.
 	localSecret string
 
-	backups  cache[backupListing]
-	clusters cache[clustersView]
+	backups     *feed[backupListing]
+	clusters    *feed[clusterListing]
+	switchovers *feed[map[string]plan] // by candidate
+	parameters  *feed[serverParameters]
 }
 
 // New returns a Handler.
@@ -90,6 +100,14 @@ func New(opts Options) *Handler {
 	h.templates = parseTemplates(h.assets)
 	h.jobs = &jobs{log: opts.Log, queue: make(chan func(context.Context), maxRunningJobs)}
 	h.monitor = newMonitor(opts, h.admin, h.jobs)
+	h.views = h.newViews()
+	h.signOuts.retry = make(chan struct{}, 1)
+	h.backups = &feed[backupListing]{
+		log: opts.Log, interval: listingInterval, timeout: listingTimeout, maxAge: listingInterval + listingTimeout,
+	}
+	h.clusters = newFeed[clusterListing](opts.Log, clustersTimeout)
+	h.switchovers = newFeed[map[string]plan](opts.Log, checkTimeout)
+	h.parameters = newFeed[serverParameters](opts.Log, checkTimeout)
 	for _, r := range h.routes() {
 		h.mux.HandleFunc(r.method+" "+Path+r.path, r.serve)
 	}
@@ -109,6 +127,7 @@ func (h *Handler) Run(ctx context.Context, env feature.Env) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	spawn(h.opts.Log, func() { h.jobs.run(ctx) })
+	spawn(h.opts.Log, func() { h.retrySignOuts(ctx) })
 	h.monitor.run(ctx, env)
 	return nil
 }
@@ -126,15 +145,14 @@ func (h *Handler) routes() []route {
 		{get, "/members", h.livePage("members")},
 		{get, "/history", h.livePage("history")},
 		{get, "/events/{view}", h.getEvents},
-		{get, "/backups", h.getBackups},
-		{get, "/backups/listing", h.getBackupListing},
+		{get, "/backups", h.livePage("backups")},
 		{get, "/settings", h.getSettings},
 		{get, "/settings/{name}", h.signedIn(h.only(account.Administrator, h.getSetting))},
 		{post, "/settings/{name}", h.signedIn(h.only(account.Administrator, h.postSetting))},
-		{get, "/actions", h.getActions},
+		{get, "/actions", h.livePage("actions")},
 		{get, "/actions/{action}", h.signedIn(h.getAction)},
 		{post, "/actions/{action}", h.signedIn(h.postAction)},
-		{get, "/clusters", h.getClusters},
+		{get, "/clusters", h.livePage("clusters")},
 		{get, "/rules/{id}", h.getRule},
 		{get, "/problems/{code}", h.getProblem},
 		{get, "/sign-in", h.getSignIn},
@@ -206,6 +224,7 @@ func Register(host *feature.Host, store *etcd.Store) {
 			major, _ := host.Postgres.Data.MajorVersion() // zero without data
 			return major
 		},
+		Parameters: host.Postgres.Parameters, Memory: tuning.Memory,
 		Snapshot: func() (dcs.Snapshot, time.Time) { return host.Snapshot(), host.Status().DCSLastSeen },
 		Clusters: func(ctx context.Context) (map[string]dcs.Snapshot, error) {
 			if store == nil { // the other stores keep each cluster in an object of its own

@@ -2,6 +2,7 @@ package ui
 
 import (
 	"flag"
+	"fmt"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
@@ -12,8 +13,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 var gallery = flag.String("gallery", "", "write the pages of all fixtures to this `directory`, to view them in a browser")
@@ -29,13 +32,17 @@ func pages(t *testing.T) map[string]string {
 		s.want(response{code: w.Code}, http.StatusOK)
 		return w.Body.String()
 	}
+	signedIn := reader{viewer: viewer{Role: account.Administrator}}
+	live := func(view string, c content) string {
+		p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), sentence(view), view, nil)
+		p.Live = c
+		return render(view+"-page", p)
+	}
 	for name, f := range frames() {
-		for _, view := range []string{"overview", "members", "history"} {
-			p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), sentence(view), view, s.liveView(view)(f))
-			pages[view+"-"+name] = render(view+"-page", p)
+		for _, view := range []string{"overview", "members", "history", "actions", "clusters"} {
+			pages[view+"-"+name] = live(view, s.content(t.Context(), f, view, reader{}))
 		}
-		p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), "History", "audit", s.liveView("audit")(f))
-		pages["audit-"+name] = render("history-page", p)
+		pages["audit-"+name] = live("history", s.content(t.Context(), f, "history", signedIn))
 	}
 	for name, path := range map[string]string{
 		"settings": "/settings", "actions": "/actions", "reinit": "/actions/reinit?member=b", "clusters": "/clusters",
@@ -48,8 +55,8 @@ func pages(t *testing.T) map[string]string {
 	pages["actions-operator"] = s.do(s.signInAs("alice"), Path+"/actions", nil).body
 	pages["review"] = s.do(v, workMem, url.Values{"value": {"16MB"}}).body
 	pages["invalid"] = s.do(v, Path+"/settings/ttl", url.Values{"value": {"5"}}).body
-	pages["backups"] = regexp.MustCompile(`<div class="card empty idle">.*`).
-		ReplaceAllLiteralString(pages["backups"], render("backups", newBackupsView(fixtureBackups(), scope, now, false)))
+	pages["backups-none"] = pages["backups"]
+	pages["backups"] = live("backups", content{Data: newBackupsView(fixtureBackups(), scope, now, false)})
 	return pages
 }
 
@@ -63,24 +70,34 @@ func TestViews_Fixtures(t *testing.T) {
 		}
 	}
 	for name, texts := range map[string][]string{
-		"overview-one":              {"<h1>pg-1 accepts writes", "no standby to fail over to"},
-		"overview-three":            {"hero ok", "Commits wait for 1 of 2", "lag 4.0 KiB", "3 of 3 healthy", "Switchover 31 h ago"},
-		"overview-three-silent":     {"hero critical", "Leader pg-1 is not responding", "2 of 3 running"},
-		"overview-three-leaderless": {"hero critical", "No member accepts writes", "Start its host and its agent"},
-		"overview-three-stale":      {"agent pg-1 last reached the consensus store 12 s ago"},
-		"overview-hostile":          {"<h1>&lt;img src=x"},
-		"members-nine-degraded":     {"Clone from pg-1", "70 GiB of 180 GiB, 200 MiB/s, 9 min left", "max_connections: 100-&gt;200", "16 MiB"},
-		"audit-three":               {"admin switched over from pg-3 to pg-1", "vera tried to restart pg-1, and was refused"},
-		"history-three":             {"Failover from pg-2 to pg-3", "950 ms", "detect 700 ms", `href="/ui/rules/race.acquire"`},
-		"backups":                   {"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in"},
-		"clusters":                  {"billing", "no leader", "this cluster"},
-		"clusters-operator":         {"in shop", "3 h ago", "port-forward sts/orders-pgha", "&lt;img src=x", "and 2 more"},
+		"overview-one":                {"<h1>pg-1 accepts writes", "no standby to fail over to"},
+		"overview-three":              {"hero ok", "Commits wait for 1 of 2", "lag 4.0 KiB", "3 of 3 healthy", "Switchover 31 h ago", "A failover loses no confirmed commit."},
+		"overview-three-silent":       {"hero critical", "Leader pg-1 is not responding", "2 of 3 running"},
+		"overview-three-leaderless":   {"hero critical", "No member accepts writes", "Start its host and its agent", "pg_1: is missing"},
+		"overview-three-stale":        {"Agent pg-1 last reached the consensus store 12 s ago"},
+		"overview-three-unprotected":  {"New commits are lost if the primary is lost."},
+		"overview-three-asynchronous": {"A failover can lose commits."},
+		"overview-three-lowered":      {"A failover can lose some commits."},
+		"actions-three-silent":        {"Leader pg-1 is not responding", "not responding, failover"},
+		"actions-nine-degraded":       {"A restart is pending on pg-7.", "--rolling --pending"},
+		"clusters-three-silent":       {"leader pg-1 is not responding</span>"},
+		"overview-hostile":            {"<h1>&lt;img src=x"},
+		"members-nine-degraded":       {"Clone from pg-1", "70 GiB of 180 GiB, 200 MiB/s, 9 min left", "max_connections: 100-&gt;200", "16 MiB"},
+		"audit-three":                 {"admin switched over from pg-3 to pg-1", "vera tried to restart pg-1, and was refused"},
+		"history-three":               {"Failover from pg-2 to pg-3", "950 ms", "detect 700 ms", `href="/ui/rules/race.acquire"`},
+		"backups": {"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in",
+			"Later commits are not archived yet: 6 segments waiting", "20310503T0100Z"},
+		"clusters":          {"billing", "no leader", "this cluster"},
+		"clusters-operator": {"in shop", "3 h ago", "port-forward sts/orders-pgha", "&lt;img src=x", "and 2 more"},
 	} {
 		for _, text := range texts {
 			if !strings.Contains(all[name], text) {
 				t.Errorf("%s lacks %q", name, text)
 			}
 		}
+	}
+	if strings.Contains(all["backups-none"], "/ui/actions/backup") {
+		t.Error("a backup is offered without a repository")
 	}
 	if *gallery != "" {
 		writeGallery(t, all)
@@ -112,8 +129,8 @@ func TestMarkCommands(t *testing.T) {
 func TestEvent_LineBreaksCannotEndIt(t *testing.T) {
 	t.Parallel()
 	f := frames()["hostile"]
-	f.rendered = map[string][]byte{}
-	event, err := newSite(t).event(f, "members")
+	f.rendered = map[rendering][]byte{}
+	event, err := newSite(t).event(t.Context(), f, "members", reader{})
 	must(t, err)
 	lines := regexp.MustCompile(`\r\n|\r|\n`).Split(strings.TrimSuffix(string(event), "\n\n"), -1)
 	for _, line := range lines[1:] {
@@ -150,5 +167,22 @@ func TestDiagram_EveryMemberOnceWithoutOverlap(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestUnlessNamed_KeepsTheNameOfAMissingMember(t *testing.T) {
+	v := &cluster.View{Source: &cluster.State{}, Missing: []cluster.MissingMember{{Name: "c"}}}
+	for text, want := range map[string]string{"c: is missing": "c: is missing", "commits wait": "Commits wait"} {
+		if got := unlessNamed(v, text); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestWithoutStatus(t *testing.T) {
+	response := &admin.ResponseError{Response: admin.Response{Status: 503, Text: "restart failed"}}
+	err := withoutStatus(errhint.With(fmt.Errorf("step 1: %w", response), "repeat it"))
+	if err.Error() != "step 1: restart failed" || errhint.Of(err) != "repeat it" {
+		t.Errorf("got %q with the hint %q", err, errhint.Of(err))
 	}
 }

@@ -1,15 +1,22 @@
-// Keeps the element with the ID "live" up to date through server-sent events. Everything else works without scripts.
+// Keeps the element with the ID "live" up to date through server-sent events, and hides it when they stop. Everything
+// else works without scripts.
 "use strict";
 (() => {
+  const main = document.getElementById("main");
   const live = document.getElementById("live");
-  const offline = document.getElementById("offline");
-  // The agent sends an event at least every two seconds. A longer pause means that it or the network has failed.
+  if (!live) {
+    return;
+  }
+  // The agent sends an event at least every three seconds. A longer pause means that it or the network has failed.
   const timeout = 6000;
-  let source, watchdog;
+  // A closed stream gets one attempt to reconnect. Some browsers also close it when the user leaves the page.
+  const reconnectTimeout = 1500;
+  const events = new URL(live.dataset.events, location.href);
+  let source, watchdog, closed;
 
   function setOffline(lost) {
-    offline.hidden = !lost;
-    document.body.classList.toggle("offline", lost);
+    main.classList.remove("waiting");
+    main.classList.toggle("offline", lost);
   }
 
   function expectEvent() {
@@ -22,32 +29,45 @@
 
   function received(event) {
     expectEvent();
-    setOffline(false);
+    closed = clearTimeout(closed);
     if (event.type === "update") {
       // Morphing keeps the focus and the selected text.
       Idiomorph.morph(live, event.data, { morphStyle: "innerHTML" });
     }
+    setOffline(false);
   }
 
   function connect() {
     source?.close();
     clearTimeout(watchdog);
     if (document.hidden) {
-      return; // a hidden tab costs the agent nothing, and frees one of the browser's six connections
+      // A hidden tab costs the agent nothing, and frees one of the browser's six connections.
+      main.classList.add("waiting");
+      return;
     }
-    source = new EventSource(live.dataset.events);
+    source = new EventSource(events);
     source.addEventListener("update", received);
     source.addEventListener("alive", received);
-    source.addEventListener("signed-out", () => location.reload());
-    source.addEventListener("error", () => setOffline(true));
+    // Unlike a reload, this does not submit a form again.
+    source.addEventListener("signed-out", () => {
+      source.close();
+      location.replace(location.pathname + location.search);
+    });
+    source.addEventListener("error", () => {
+      closed ??= setTimeout(() => setOffline(true), reconnectTimeout);
+    });
     expectEvent();
   }
 
-  if (live) {
-    document.addEventListener("visibilitychange", connect);
-    connect();
-  }
-  document.addEventListener("htmx:sendError", () => setOffline(true));
-  document.addEventListener("htmx:afterSwap", () => setOffline(false));
-  document.addEventListener("htmx:beforeRequest", (event) => document.hidden && event.preventDefault());
+  let typing;
+  document.querySelector("input[type=search]")?.addEventListener("input", ({ target }) => {
+    clearTimeout(typing);
+    typing = setTimeout(() => {
+      events.searchParams.set("q", target.value);
+      history.replaceState(null, "", "?" + new URLSearchParams({ q: target.value }));
+      connect();
+    }, 150);
+  });
+  document.addEventListener("visibilitychange", connect);
+  connect();
 })();

@@ -22,6 +22,9 @@ func TestDiskSpace_RewindResumesAfterFullDisk(t *testing.T) {
 	o.Volumes = map[string]int64{"a": size, "b": size, "c": size}
 	s := newScenario(t, o)
 	l := s.diverge()
+	// The server frees about a megabyte when it stops, which would be enough for a rewind without new data.
+	_, err := l.successor.SQLOnce(s.ctx, "CREATE TABLE ballast AS SELECT repeat('x', 1000) FROM generate_series(1, 8000)")
+	s.must(err)
 	s.must(l.old.Partition(s.ctx, cluster.FromMembers)) // delays the rewind until the disk is full
 	s.must(l.old.PowerOn(s.ctx))
 	s.must(s.WaitEvent(s.ctx, l.old, shortTimeout, cluster.JobStarted("compare")))

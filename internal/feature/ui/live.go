@@ -131,7 +131,7 @@ func formData(_ context.Context, f *frame, r reader) any {
 }
 
 func (h *Handler) newReader(r *http.Request, s session) reader {
-	return reader{viewer{s.Role, h.readOnlyReason()}, r.URL.Query().Get("q")}
+	return reader{viewer{s.Role, h.readOnlyReason(), h.opts.ReadOnly}, r.URL.Query().Get("q")}
 }
 
 // eventsURL returns the stream of a view for a page that was rendered for s.

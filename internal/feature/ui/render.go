@@ -91,6 +91,8 @@ type viewer struct {
 	Role account.Role // empty unless signed in
 	// ReadOnly is the reason why nobody can sign in, or empty.
 	ReadOnly string
+	// viewersOnly is true if signing in permits no changes.
+	viewersOnly bool
 }
 
 // SignedIn reports whether the user has a session.
@@ -98,7 +100,7 @@ func (v viewer) SignedIn() bool { return v.Role != "" }
 
 // Offers reports whether the page shows an action that needs a role. Before sign-in, it shows all of them.
 func (v viewer) Offers(needed account.Role) bool {
-	return v.ReadOnly == "" && (!v.SignedIn() || v.Role.Covers(needed))
+	return v.ReadOnly == "" && (!v.SignedIn() && !v.viewersOnly || v.Role.Covers(needed))
 }
 
 // link is an entry of the navigation, or leads to another member.
@@ -117,7 +119,7 @@ func (h *Handler) newPage(r *http.Request, section, title string, data any) page
 	s, _ := h.session(r)
 	p := page{
 		Title: title, Section: section, Scope: h.opts.Scope, Agent: h.opts.Name, Version: h.opts.Version,
-		URL: Path + "/", Session: s, viewer: viewer{s.Role, h.readOnlyReason()}, Data: data,
+		URL: Path + "/", Session: s, viewer: viewer{s.Role, h.readOnlyReason(), h.opts.ReadOnly}, Data: data,
 	}
 	if r.Method == http.MethodGet {
 		p.URL = r.URL.RequestURI()

@@ -122,8 +122,12 @@ func (s session) attribute(ctx context.Context, r *http.Request) context.Context
 	return account.WithActor(ctx, account.Actor{Account: s.User, Role: s.Role, From: host, Via: "web UI"})
 }
 
+// privateSettings reports whether the settings need a login, as for the access level restapi.Settings.
+func (h *Handler) privateSettings() bool { return h.opts.Config().Pgha.TLS.Required() }
+
 func (h *Handler) mayRead(r *http.Request) bool {
-	if !h.opts.Access.LoginRequired() {
+	showsSettings := r.URL.Path == Path+"/settings" || r.URL.Path == Path+"/events/settings"
+	if !h.opts.Access.LoginRequired() && !(showsSettings && h.privateSettings()) {
 		return true
 	}
 	_, ok := h.session(r)
@@ -161,7 +165,7 @@ func (h *Handler) permit(w http.ResponseWriter, r *http.Request, s session, need
 // readOnlyReason returns why nobody can sign in, or "".
 func (h *Handler) readOnlyReason() string {
 	switch {
-	case h.opts.ReadOnly && !h.opts.Access.LoginRequired():
+	case h.opts.ReadOnly && !h.opts.Access.LoginRequired() && !h.privateSettings():
 		return "This UI is read-only, because pgha.ui is set to read."
 	case !h.opts.Access.HasPassword() && !h.opts.Access.HasAccounts():
 		return "Nobody can sign in. Add an account with pghactl account add, or set restapi.authentication."

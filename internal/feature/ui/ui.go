@@ -49,7 +49,7 @@ type Options struct {
 	Name, Scope, Namespace string // of this member
 	Version                string
 	Codes                  problem.Catalog // descriptions of problems
-	// ReadOnly disables all changes, and also sign-in unless a login is required for reading.
+	// ReadOnly disables all changes, and also sign-in unless a page needs a login.
 	ReadOnly bool
 	// TLS is true if the port offers TLS. Passwords and sessions are then accepted only over TLS.
 	TLS bool

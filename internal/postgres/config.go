@@ -417,11 +417,7 @@ func (w *configWriter) cleanAutoConf() error {
 	if err != nil {
 		return err
 	}
-	kept := slices.DeleteFunc(strings.Split(string(b), "\n"), func(line string) bool {
-		set := conf.ParseLine(line)
-		return isRecoverySetting(strings.ToLower(set.Name))
-	})
-	return w.put(path, strings.Join(kept, "\n"), w.config.Data.FileMode())
+	return w.put(path, withoutRecoverySettings(string(b)), w.config.Data.FileMode())
 }
 
 // WriteStandbySignal durably creates standby.signal, so that the server next starts as a standby.

@@ -91,9 +91,13 @@ func (opt *backupOptions) run(ctx context.Context, s *session, c *cluster.State)
 	if r, err = s.follow(ctx, r, &b); err != nil {
 		return errhint.With(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
 	}
-	return s.result(b, "Success: %s backup %s of %s took %s on %s and added %s to %s", b.Type, b.Name,
+	outcome, damage := "Success", ""
+	if b.PageErrors {
+		outcome, damage = "Warning", "\nIt contains damaged pages; "+backup.DamageAdvice
+	}
+	return s.result(b, "%s: %s backup %s of %s took %s on %s and added %s to %s%s", outcome, b.Type, b.Name,
 		humanize.IBytes(uint64(b.Size)), roundDuration(r.FinishedAt.Sub(r.CreatedAt)),
-		cmp.Or(b.Annotations[backup.MemberAnnotation], r.Member), humanize.IBytes(uint64(b.StoredSize)), b.Repo)
+		cmp.Or(b.Annotations[backup.MemberAnnotation], r.Member), humanize.IBytes(uint64(b.StoredSize)), b.Repo, damage)
 }
 
 func newBackupListCmd(a *app) *cobra.Command {
@@ -161,6 +165,9 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 	for _, b := range r.Backups {
 		if !r.Window.Includes(b.Name) {
 			b.Name += "*"
+		}
+		if b.PageErrors {
+			b.Type += ", damaged"
 		}
 		t.rows = append(t.rows, []string{
 			b.Name, string(b.Type), operationTime(b.Stop), strconv.Itoa(int(b.Timeline)),

@@ -260,7 +260,7 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 	if choice.InPlace && p.Target.ToLatest && p.Timeline == p.ArchiveTimeline && !c.Leader.Present {
 		discards = "no archived commit"
 	}
-	return fields(14, [][2]string{
+	lines := [][2]string{
 		{"Cluster", c.Scope},
 		{"Target", fmt.Sprintf("%s, following timeline %d", p.Target, p.Timeline)},
 		{"Member", member},
@@ -272,7 +272,11 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 		{"Duration", "roughly " + roundDuration(time.Duration(p.Seconds)*time.Second).String()},
 		{"Discards", discards},
 		{"If accepted", c.UntilFirstStandby(p.FirstStandbyTime())},
-	})
+	}
+	for _, warning := range p.Selection().Warnings() {
+		lines = append(lines, [2]string{"Warning", warning})
+	}
+	return fields(14, lines)
 }
 
 func (r *restoreRun) printStatus(ctx context.Context) error {

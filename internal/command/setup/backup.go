@@ -306,6 +306,7 @@ type restorePoint struct {
 	LastSegment string
 	Archived    time.Time
 	Saved       *backup.Saved // nil if the repository has no settings
+	Warnings    []string
 }
 
 // find selects the stanza and the backup for a restore. hint is the remedy for a repository that cannot be read.
@@ -336,10 +337,8 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 	if target, ok := errors.AsType[*repo.TargetError](err); ok {
 		return probeResult{Problem: target.Reason, Hint: restorablePeriods(c)}
 	}
-	found := restorePoint{
-		Cluster: local.Scope, Backup: selection.Backup,
-		LastSegment: c.LastSegment(), Archived: c.Segments[len(c.Segments)-1].Archived,
-	}
+	found := restorePoint{Cluster: local.Scope, Backup: selection.Backup, Warnings: selection.Warnings()}
+	found.LastSegment, found.Archived = c.LastArchived()
 	saved, err := backup.SavedIn(c)
 	if err != nil {
 		return probeResult{Problem: err.Error(), Hint: "use the version of pgha that the lost cluster ran, or a newer one"}
@@ -354,7 +353,7 @@ func restorablePeriods(c repo.Catalog) string {
 	lines := []string{"choose another target, or check that the repository is complete"}
 	for _, v := range c.Window(0).Intervals {
 		lines = append(lines, fmt.Sprintf("--to-time can be from %s to %s",
-			v.From.Add(time.Second).Format(time.RFC3339), v.To.Format(time.RFC3339)))
+			v.From.Format(time.RFC3339), v.To.Format(time.RFC3339)))
 	}
 	return strings.Join(lines, "\n")
 }

@@ -292,6 +292,10 @@ func (p *plan) restorePlan() string {
 		writes += fmt.Sprintf("; in strict mode they also wait for the first standby, roughly %s",
 			cluster.CloneTime(r.Backup.Size))
 	}
+	var warnings strings.Builder
+	for _, warning := range r.Warnings {
+		warnings.WriteString("Warning: " + warning + ".\n")
+	}
 	return fmt.Sprintf(`
 Restore cluster %s (PostgreSQL %d) on %s:
   Backup:      %s, %d MiB, taken at %s
@@ -300,10 +304,10 @@ Restore cluster %s (PostgreSQL %d) on %s:
   Clients:     %s
   Writes:      %s
   Repository:  the restored cluster takes over %s
-Make sure that no host of the lost cluster can start again.
+%sMake sure that no host of the lost cluster can start again.
 
 `, p.Cluster, p.PGVersion, strings.Join(p.Hosts, ", "), r.Backup.Name, r.Backup.Size>>20,
-		stamp(r.Backup.Stop), target, settings, clients, writes, cmp.Or(p.Backup, "its repositories"))
+		stamp(r.Backup.Stop), target, settings, clients, writes, cmp.Or(p.Backup, "its repositories"), &warnings)
 }
 
 // explainMissingVersion rewords the failure of findPostgres for a restore, whose version is not a choice.

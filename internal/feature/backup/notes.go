@@ -28,8 +28,21 @@ func (r RepoOverview) Notes() (notes []Note) {
 			"later commits are not archived yet: " + english.Plural(r.Waiting, "segment", "") + " waiting",
 		})
 	}
+	damaged := slices.DeleteFunc(slices.Clone(r.Backups), func(b repo.Backup) bool { return !b.PageErrors })
+	if n := len(damaged); n > 0 {
+		notes = append(notes, Note{problem.Warning, fmt.Sprintf("damaged pages in %s, last in %s; %s",
+			english.Plural(n, "backup", ""), damaged[n-1].Name, DamageAdvice)})
+	}
+	if len(r.Foreign) > 0 {
+		notes = append(notes, Note{
+			problem.Warning, fmt.Sprintf("%s; restores follow timeline %d", repo.DescribeForeign(r.Foreign), r.Window.Timeline),
+		})
+	}
 	return notes
 }
+
+// DamageAdvice follows a statement about backups with damaged pages.
+const DamageAdvice = "restores prefer other backups; run pghactl check-pages"
 
 // Footnote explains the asterisk of the backups that the window does not include. It is empty if there is none.
 func (r RepoOverview) Footnote() string {

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -46,9 +47,11 @@ type RepoOverview struct {
 	// Error is why the repository could not be listed. The other fields are then empty.
 	Error   string        `json:"error,omitempty"`
 	Backups []repo.Backup `json:"backups"` // oldest first
-	// Window is for the newest timeline in the repository.
+	// Window is for the newest timeline of the repository's owner.
 	Window repo.Window  `json:"window,omitzero"`
 	WAL    []repo.Range `json:"wal"`
+	// Foreign holds the timelines that other clusters have archived there.
+	Foreign []pgstate.Timeline `json:"foreign_timelines,omitempty"`
 	// Waiting is the number of complete segments that the listing member has yet to archive.
 	Waiting int `json:"waiting_segments,omitempty"`
 }
@@ -91,8 +94,11 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 		case err != nil:
 			r.Error = err.Error()
 		default:
+			if m.repoStatus().ready { // this cluster owns the repository
+				c = c.OwnedOn(m.PrimaryTimeline())
+			}
 			r.Backups = append(r.Backups, c.Backups...)
-			r.Window, r.Waiting = c.Window(0), c.Waiting
+			r.Window, r.Waiting, r.Foreign = c.Window(0), c.Waiting, c.ForeignTimelines()
 			r.WAL = append(r.WAL, c.Ranges()...)
 			if known := m.repoStatus(); known.ready && known.needs[name] == "" && r.Window.NeedsBackup() {
 				m.requestListing() // the scheduler should not learn of a gap later than the operator
@@ -101,6 +107,14 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 		o.Repos = append(o.Repos, r)
 	}
 	return o
+}
+
+// PrimaryTimeline returns the timeline of the local server if it is the cluster's primary, and otherwise zero.
+func (m *Manager) PrimaryTimeline() pgstate.Timeline {
+	if !m.host.Member.State().Writable || m.host.Member.LeaderFor() <= 0 {
+		return 0
+	}
+	return m.opt.Server().Timeline
 }
 
 // Jobs returns the schedule and the last outcome of each job. It lists no repository.

@@ -319,7 +319,7 @@ func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl p
 	status.needs[name] = fullBackupReason(c, w)
 	if len(w.Intervals) > 0 {
 		r := status.records[name]
-		r.WindowStart = w.Intervals[0].From
+		r.WindowStart = w.Intervals[0].From.Add(-time.Second) // other members look for the backup that ended then
 		status.records[name] = r
 	}
 	if len(w.Gaps) == 0 || !w.NeedsBackup() {

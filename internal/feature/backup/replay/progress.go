@@ -115,19 +115,25 @@ func (s *Server) awaitEnd(ctx context.Context) error {
 		if start := s.opt.Selection.Backup.StartLSN; replayed > start && s.opt.Progress != nil {
 			s.opt.Progress(min(int64(replayed-start), s.opt.Selection.WALBytes), s.opt.Selection.WALBytes)
 		}
-		// The server logs its reason before it pauses, but the line may still be in the pipe.
+		// The server logs its reason before it pauses, but the line may still be in the pipe. The position may be from
+		// just before the pause.
 		if paused {
 			time.Sleep(pollInterval)
+			if replayed, paused, err = s.position(ctx); err != nil {
+				return err
+			}
 		}
 		out := s.output.state()
 		switch {
 		case out.raised:
 			return errParameters
-		case paused:
-			return nil
-		case replayed != 0 && s.atEnd(replayed):
-			s.ranOut = true
-			return s.checkTargetOptional(ctx)
+		case paused || replayed != 0 && s.atEnd(replayed):
+			s.ranOut = !paused
+			r, err := s.reader()
+			if err != nil {
+				return err
+			}
+			return CheckEnd(r, s.opt.Selection, s.opt.Target, replayed)
 		}
 		if err := s.failure(out); err != nil {
 			return err
@@ -202,21 +208,4 @@ func (s *Server) Overshoot(ctx context.Context) (wal.Overshoot, error) {
 func (s *Server) atEnd(replayed pgstate.LSN) bool {
 	r, err := s.reader()
 	return err == nil && r.Exhausted(replayed, s.opt.Selection.EndLSN)
-}
-
-// checkTargetOptional returns an error if the end of the WAL does not satisfy the target. It does satisfy a time or an
-// LSN, which the listing has shown to be archived, because no later commit exists.
-func (s *Server) checkTargetOptional(ctx context.Context) error {
-	t := s.opt.Target
-	if t.XID == "" && t.Name == "" {
-		return nil
-	}
-	for range 10 { // the target may be the last record, after which the server is about to pause
-		time.Sleep(pollInterval)
-		if _, paused, err := s.position(ctx); paused || err != nil {
-			return err
-		}
-	}
-	return fmt.Errorf("the archived WAL after backup %s does not contain the recovery target %q",
-		s.opt.Selection.Backup.Name, t.XID+t.Name)
 }

@@ -71,8 +71,8 @@ type Server struct {
 	ranOut bool // replay has ended because no WAL is left
 }
 
-// Recover starts a server and returns when it has reached the target, or else the end of the listed WAL. A transaction
-// ID or restore point that is not in the WAL is an error. After a nil error the caller must call Close.
+// Recover starts a server and returns when it has reached the target, or else the end of the listed WAL, which must
+// pass CheckEnd. After a nil error the caller must call Close.
 func Recover(ctx context.Context, o Options) (*Server, error) {
 	s := &Server{opt: o}
 	if err := s.prepare(); err != nil {
@@ -224,6 +224,14 @@ func (s *Server) Promote(ctx context.Context) error {
 		s.opt.Target = repo.Target{}
 		if err := s.replay(ctx); err != nil {
 			return err
+		}
+	}
+	// PostgreSQL takes the first number without a history file, which must be above all timelines in the archive.
+	for tl := s.opt.Selection.Timeline + 1; tl <= s.opt.Catalog.Newest(); tl++ {
+		if _, archived := s.opt.Catalog.Histories[tl]; !archived {
+			if err := postgres.WritePlaceholder(s.opt.DataDir, tl); err != nil {
+				return err
+			}
 		}
 	}
 	for promoted := false; !promoted; {

@@ -95,6 +95,8 @@ type Catalog struct {
 	// inFlight holds the names of the missing segments that the local server was still archiving during the listing.
 	// Later ones can arrive before them.
 	inFlight []string
+	// owner, if set, replaces the record in the backups.
+	owner *Owner
 }
 
 // SinceLastFull returns the newest full backup, followed by all later backups.
@@ -186,13 +188,21 @@ func (c Catalog) Newest() pgstate.Timeline {
 	return newest
 }
 
-// LastSegment returns the file name of the last segment of the highest timeline that has one, or "".
+// LastSegment returns the file name of the last segment of the owner's highest timeline that has one, or "".
 func (c Catalog) LastSegment() string {
-	if len(c.Segments) == 0 {
-		return ""
+	name, _ := c.LastArchived()
+	return name
+}
+
+// LastArchived is like LastSegment, and also returns when that segment was archived.
+func (c Catalog) LastArchived() (name string, at time.Time) {
+	foreign := c.ForeignTimelines()
+	for _, s := range slices.Backward(c.Segments) {
+		if !slices.Contains(foreign, s.Timeline) {
+			return c.fileName(s.Timeline, s.Start), s.Archived
+		}
 	}
-	last := c.Segments[len(c.Segments)-1]
-	return c.fileName(last.Timeline, last.Start)
+	return "", at
 }
 
 // Range is a sequence of consecutive segments of one timeline.

@@ -57,6 +57,9 @@ func (o *Owner) parseTimelines(text string) bool {
 // Owner returns the record in the backups of the current database system. WAL-G cannot change an annotation, so without
 // TimelinesAnnotation, First is the timeline of the first backup after those of another cluster.
 func (c Catalog) Owner() (o Owner) {
+	if c.owner != nil {
+		return *c.owner
+	}
 	var oldest pgstate.Timeline
 	for _, b := range slices.Backward(c.Backups) {
 		id := b.Annotations[OwnerAnnotation]
@@ -141,4 +144,13 @@ func (c Catalog) OwnerOn(tl pgstate.Timeline) Owner {
 	slices.Sort(o.Foreign)
 	o.Foreign = slices.Compact(o.Foreign)
 	return o
+}
+
+// OwnedOn returns c as if OwnerOn had been recorded, so that the leader need not wait for its next inspection.
+func (c Catalog) OwnedOn(tl pgstate.Timeline) Catalog {
+	if _, archived := c.Histories[tl]; archived || tl == 1 {
+		o := c.OwnerOn(tl)
+		c.owner = &o
+	}
+	return c
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -357,9 +358,16 @@ func (p *pgBackRest) RestoreCommand(dataDir string) string {
 }
 
 func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
-	// With the type preserve, pgBackRest writes no recovery settings and keeps existing ones.
+	// With any other timeline, pgBackRest refuses a backup that does not lead to the latest one. The type preserve takes
+	// no timeline, and omits postgresql.auto.conf.
 	args := []string{
-		"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir, "--type=preserve",
+		"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir,
+		"--type=standby", "--target-timeline=current", "--archive-mode=preserve",
+	}
+	// The restore empties the spool directory, which must not be that of the member's archiver.
+	env := []string{"PGBACKREST_SPOOL_PATH=" + prefetchDir(o.Dir)}
+	if o.Backup.PageErrors { // as an argument, versions before 2.60 would reject it
+		env = append(env, "PGBACKREST_CHECKSUM_PAGE_ERROR=n")
 	}
 	if o.Delta {
 		args = append(args, "--delta")
@@ -376,11 +384,12 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 		return fmt.Errorf("could not create the directory for the restore: %w", err)
 	}
 	if err := p.run(ctx, proc.Cmd{
-		Args: args, Limited: o.Limited, OnLine: progressParser(o.Backup.Size, o.Progress),
-		// The restore empties this directory, which must not be that of the member's archiver.
-		Env: []string{"PGBACKREST_SPOOL_PATH=" + prefetchDir(o.Dir)},
+		Args: args, Env: env, Limited: o.Limited, OnLine: progressParser(o.Backup.Size, o.Progress),
 	}); err != nil {
 		return err
+	}
+	if err := postgres.RemoveRecoverySettings(o.Dir); err != nil {
+		return fmt.Errorf("could not complete the restore: %w", err)
 	}
 	return removeSignalFiles(o.Dir)
 }

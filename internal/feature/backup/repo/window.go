@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -21,7 +20,7 @@ type Window struct {
 
 // Interval is a period that is covered by backups and gapless WAL.
 type Interval struct {
-	// From is the end of the first backup. To is Segment.Archived of the last segment.
+	// From is the first whole second after the end of the first backup. To is Segment.Archived of the last segment.
 	From    time.Time   `json:"from"`
 	To      time.Time   `json:"to"`
 	FromLSN pgstate.LSN `json:"from_lsn"`
@@ -88,10 +87,10 @@ func (c Catalog) backupsOn(p lineage) []Backup {
 	return backups
 }
 
-// Window returns the recovery window of a timeline. Zero means the newest one. Backups that lack the WAL for a
+// Window returns the recovery window of a timeline. Zero means OwnerTimeline. Backups that lack the WAL for a
 // consistent state, or that belong to another branch of the history, are not part of it.
 func (c Catalog) Window(tl pgstate.Timeline) Window {
-	w := Window{Timeline: cmp.Or(tl, c.Newest()), Intervals: []Interval{}, Gaps: []Gap{}}
+	w := Window{Timeline: cmp.Or(tl, c.OwnerTimeline()), Intervals: []Interval{}, Gaps: []Gap{}}
 	p, size := c.lineage(w.Timeline), c.segmentSize()
 	segments := c.segmentsOn(p)
 	find := func(at pgstate.LSN) (int, bool) {
@@ -109,8 +108,9 @@ func (c Catalog) Window(tl pgstate.Timeline) Window {
 			last++
 		}
 		if found && segments[last].Start+size >= b.StopLSN {
+			from := b.Stop.Add(clockResolution)
 			w.Intervals = append(w.Intervals, Interval{
-				From: b.Stop, To: later(b.Stop, segments[last].Archived),
+				From: from, To: later(from, segments[last].Archived),
 				FromLSN: b.StopLSN, ToLSN: segments[last].Start + size, Backups: []string{b.Name},
 			})
 		}
@@ -149,28 +149,6 @@ var ErrNotArchived = errors.New("the target is not archived yet")
 // clockResolution is the precision of the times in a listing, which are rounded down.
 const clockResolution = time.Second
 
-// Target is a point to restore. At most one of Time, LSN, XID and Name is set; none means the end of the WAL.
-type Target struct {
-	Time time.Time
-	LSN  pgstate.LSN
-	XID  string
-	Name string // of a restore point
-	// Backup and Timeline override the automatic choice.
-	Backup   string
-	Timeline pgstate.Timeline
-}
-
-// Selection is the way to reach a target.
-type Selection struct {
-	Backup Backup
-	// Timeline is the value for recovery_target_timeline.
-	Timeline pgstate.Timeline
-	// EndLSN is the end of the last segment that recovery can read without a gap.
-	EndLSN pgstate.LSN
-	// WALBytes is an upper bound for the WAL to replay.
-	WALBytes int64
-}
-
 // TargetError explains why a target cannot be restored.
 type TargetError struct {
 	Reason, Remedy string
@@ -193,7 +171,8 @@ const listRemedy = "choose a target within the recovery window that pghactl back
 // Select chooses the backup and the timeline for a target. Its error is a *TargetError.
 //
 // A time selects the history that was current then, even if a later restore discarded it. The listing does not reveal
-// where a transaction ID or a restore point is, so these get the oldest backup after the last gap.
+// where a transaction ID or a restore point is, so these get the oldest backup after the last gap. A backup with page
+// errors, and a foreign timeline, are chosen only by name; the former also if no other backup reaches the target.
 func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 	if t.Time.After(now) {
 		return Selection{}, targetErrorf("choose an earlier time, and check its time zone", "%s is in the future",
@@ -223,9 +202,14 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 		}
 		return Selection{}, targetErrorf(listRemedy,
 			"the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
-			interval.Backups[0], formatTime(interval.From.Add(clockResolution)), interval.FromLSN)
+			interval.Backups[0], formatTime(interval.From), interval.FromLSN)
 	}
-	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN}
+	if sound := slices.DeleteFunc(slices.Clone(usable), func(b Backup) bool { return b.PageErrors }); len(sound) > 0 {
+		usable = sound
+	}
+	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN, Foreign: c.ForeignTimelines()}
+	// Interval i is followed by gap i.
+	s.Truncated = slices.IndexFunc(w.Intervals, func(v Interval) bool { return v.ToLSN == s.EndLSN }) < len(w.Gaps)
 	if t.XID != "" || t.Name != "" {
 		s.Backup = usable[0]
 	}
@@ -259,7 +243,8 @@ func (c Catalog) timelineFor(t Target) (pgstate.Timeline, error) {
 	}
 	branches := c.branches()
 	for _, b := range branches {
-		if !t.Time.IsZero() && t.Time.Before(b.replaced) && !t.Time.After(b.lastArchived.Add(clockResolution)) {
+		if !t.Time.IsZero() && t.Time.Before(b.replaced) && !t.Time.After(b.lastArchived.Add(clockResolution)) &&
+			!c.begunAfter(b.timeline, t.Time) {
 			return b.timeline, nil
 		}
 	}
@@ -270,7 +255,24 @@ func (c Catalog) timelineFor(t Target) (pgstate.Timeline, error) {
 			}
 		}
 	}
-	return c.Newest(), nil
+	return c.OwnerTimeline(), nil
+}
+
+// begunAfter reports whether a timeline took the place of WAL that was written after a time, as a later restore does.
+func (c Catalog) begunAfter(tl pgstate.Timeline, at time.Time) bool {
+	current := pgstate.Timeline(1)
+	for _, other := range c.ownTimelines() {
+		if !c.Histories[other].Archived.After(at) {
+			current = other
+		}
+	}
+	i, _ := slices.BinarySearchFunc(c.Segments, Segment{Timeline: current + 1}, compareSegments)
+	return current < tl && i > 0 && c.Segments[i-1].Archived.After(at) && !c.reads(c.lineage(tl), c.Segments[i-1])
+}
+
+// ownTimelines returns the timelines that are not foreign, in ascending order.
+func (c Catalog) ownTimelines() []pgstate.Timeline {
+	return slices.DeleteFunc(c.timelines(), c.Foreign)
 }
 
 // branch is the last timeline of a history.
@@ -281,14 +283,14 @@ type branch struct {
 	replaced time.Time
 }
 
-// branches returns the timelines with WAL that no later branch includes, followed by the newest timeline.
+// branches returns the owner's timelines with WAL that no later branch includes, followed by OwnerTimeline.
 func (c Catalog) branches() []branch {
-	found := []branch{{timeline: c.Newest()}}
-	paths := []lineage{c.lineage(c.Newest())}
-	timelines := slices.Sorted(maps.Keys(c.Histories))
+	found := []branch{{timeline: c.OwnerTimeline()}}
+	paths := []lineage{c.lineage(found[0].timeline)}
+	timelines := c.ownTimelines()
 	for _, s := range slices.Backward(c.Segments) {
 		if slices.ContainsFunc(paths, func(p lineage) bool { return c.reads(p, s) }) ||
-			s.Timeline == found[0].timeline {
+			s.Timeline == found[0].timeline || !slices.Contains(timelines, s.Timeline) {
 			continue
 		}
 		b := branch{timeline: s.Timeline, lastArchived: s.Archived}

@@ -59,6 +59,15 @@ func failedOver() *builder { return simple().fork(2, 1, 13.5, 13).wal(2, 13, 15,
 // restored went back to segment 4 in minute 11.
 func restored() *builder { return simple().fork(2, 1, 4.5, 11).wal(2, 4, 8, 12) }
 
+// intruded was taken over on timeline 2. In minute 14, a host of the lost cluster archived timeline 19.
+func intruded() *builder {
+	b := simple().fork(2, 1, 11, 11).wal(2, 11, 15, 12).backup("C", 2, 12.1, 12.5, 13).fork(19, 1, 11, 14).wal(19, 11, 12, 14)
+	for i, id := range []string{"lost", "lost", "new"} {
+		b.Backups[i].Annotations = map[string]string{OwnerAnnotation: id}
+	}
+	return b
+}
+
 func describe(w Window) string {
 	var parts []string
 	for i, v := range w.Intervals {
@@ -91,6 +100,7 @@ func TestWindow(t *testing.T) {
 		{"promotion that has archived only its history", simple().fork(2, 1, 11.5, 11), "AB until 11", false},
 		{"first segment of the new timeline is missing", simple().wal(1, 11, 11, 11).fork(2, 1, 11.5, 11).wal(2, 12, 12, 12), "AB until 11; 1 missing from 2/0B open=true", true},
 		{"skipped timeline", simple().fork(2, 1, 11.2, 11).fork(3, 1, 11.5, 11).wal(3, 11, 12, 12), "AB until 13", false},
+		{"foreign timeline", intruded(), "ABC until 16", false},
 		{"restore discards a backup", restored(), "A until 9", false},
 		{"timeline that begins before its parent", restored().fork(3, 2, 3.5, 20).wal(3, 3, 5, 21), "A until 6", false},
 	} {
@@ -109,6 +119,15 @@ func TestSelect(t *testing.T) {
 	late := simple().wal(1, 11, 11, 30).fork(2, 1, 12.5, 30).wal(2, 12, 14, 31)
 	old := simple()
 	old.Backups[0].Major = 14
+	damaged := func(backups ...int) *builder {
+		c := simple()
+		for _, i := range backups {
+			c.Backups[i].PageErrors = true
+		}
+		return c
+	}
+	// The first restore was undone in minute 20, to the end of timeline 1.
+	undone := restored().fork(3, 1, 11, 20).wal(3, 11, 12, 21)
 	for _, tt := range []struct {
 		name   string
 		c      *builder
@@ -141,6 +160,16 @@ func TestSelect(t *testing.T) {
 		{"time in the discarded history", restored(), Target{Time: at(9)}, "B on 1"},
 		{"backup of the discarded history", restored(), Target{Backup: "B"}, "B on 1"},
 		{"backup of another history", restored(), Target{Backup: "B", Timeline: 2}, "not in the history of timeline 2"},
+		{"before a restore that was undone", undone, Target{Time: at(9)}, "B on 3"},
+		{"in a restore that was undone", undone, Target{Time: at(14)}, "A on 2"},
+		{"newest backup is damaged", damaged(1), Target{}, "A on 1"},
+		{"oldest backup is damaged", damaged(0), Target{XID: "1000"}, "B on 1"},
+		{"all backups are damaged", damaged(0, 1), Target{}, "B on 1"},
+		{"damaged backup by name", damaged(1), Target{Backup: "B"}, "B on 1"},
+		{"only a damaged backup is early enough", damaged(0), Target{Time: at(5)}, "A on 1"},
+		{"latest beside a foreign timeline", intruded(), Target{}, "C on 2"},
+		{"time beside a foreign timeline", intruded(), Target{Time: at(14.5)}, "C on 2"},
+		{"foreign timeline by number", intruded(), Target{Timeline: 19}, "B on 19"},
 		{"between two restores", restored().fork(3, 1, 3.5, 20).wal(3, 3, 5, 21), Target{Time: at(14)}, "A on 2"},
 	} {
 		s, err := tt.c.Select(tt.target, at(100))
@@ -154,6 +183,29 @@ func TestSelect(t *testing.T) {
 	}
 	if s, _ := simple().Select(Target{Time: at(4.5)}, at(100)); s.WALBytes != int64(lsn(7.5)-lsn(2.1)) || s.EndLSN != lsn(11) {
 		t.Errorf("got %+v, want the WAL until the end of the next backup", s)
+	}
+}
+
+func TestSelect_ReachesBothEndsOfTheWindow(t *testing.T) {
+	c := simple()
+	for _, end := range []time.Time{c.Window(0).Intervals[0].From, c.Window(0).Intervals[0].To} {
+		if _, err := c.Select(Target{Time: end}, at(100)); err != nil {
+			t.Errorf("%s: %v", end, err)
+		}
+	}
+}
+
+func TestSelect_ReportsForeignTimelines(t *testing.T) {
+	// A test server has forked timeline 2, which only the running primary can tell from a failover.
+	stray := simple().fork(2, 1, 9.5, 11).wal(2, 9, 9, 11).OwnedOn(1)
+	for want, c := range map[string]Catalog{
+		"timeline 19 to this repository; this restore follows timeline 2; 00000002000000000000000F": intruded().Catalog,
+		"timeline 2 to this repository; this restore follows timeline 1; 00000001000000000000000A":  stray,
+	} {
+		s, err := c.Select(Target{}, at(100))
+		if got := strings.Join(append(s.Warnings(), c.LastSegment()), "; "); err != nil || !strings.HasSuffix(got, want) {
+			t.Errorf("got %q, error %v; want %q", got, err, want)
+		}
 	}
 }
 

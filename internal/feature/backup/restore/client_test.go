@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -22,7 +23,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/postgres"
 )
 
 // snapshotStore is a store without leases that starts from a snapshot.
@@ -74,6 +74,7 @@ func plannerOf(store *snapshotStore, list func(context.Context) (repo.Catalog, e
 	return Planner{
 		Tool: func() repo.Tool { return listingTool{list: list} }, Member: primary{},
 		Snapshot: func() dcs.Snapshot { return store.Snapshot }, Major: func() (int, error) { return 15, nil },
+		Timeline: func() pgstate.Timeline { return 1 },
 	}
 }
 
@@ -118,12 +119,8 @@ func TestPlanner_EndOfIncompleteArchiveIsNotTheTarget(t *testing.T) {
 		p := plannerOf(&snapshotStore{stateOf(nil).Snapshot}, nil)
 		p.Tool = func() repo.Tool { return listingTool{list: oneBackup(15), archiving: archiving} }
 		plan, err := p.Plan(t.Context(), PlanRequest{Target: target})
-		l := localIn(t, t.TempDir())
-		if err = errors.Join(err, l.BeginRestore(restoreOf(t, plan))); err != nil {
-			t.Fatal(err)
-		}
-		if err := l.endOfWAL(postgres.Observation{ReplayLSN: plan.End}); (err != nil) != (archiving != nil) {
-			t.Errorf("archiving error %v: got %v at the end of the WAL", archiving, err)
+		if s := plan.Selection(); err != nil || s.Truncated != (archiving != nil) || s.Current != (archiving == nil) {
+			t.Errorf("archiving error %v: got %+v, error %v", archiving, s, err)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres"
@@ -97,6 +98,17 @@ func (l *Local) RecoveryTarget() (map[string]string, pgstate.Timeline) {
 	return settings, rec.Plan.Timeline
 }
 
+// target returns the plan's target, or the position that has replaced it.
+func (r *record) target() config.RecoveryTarget {
+	switch {
+	case r.StopAfter != 0:
+		return config.RecoveryTarget{ToLSN: r.StopAfter.String()}
+	case r.StopBefore != 0:
+		return config.RecoveryTarget{ToLSN: r.StopBefore.String(), Exclusive: true}
+	}
+	return r.Plan.Target
+}
+
 // settings returns the recovery settings, without a restore_command.
 func (r *record) settings() map[string]string {
 	s := map[string]string{
@@ -107,15 +119,11 @@ func (r *record) settings() map[string]string {
 		// archived.
 		"archive_command": "",
 	}
-	t := r.Plan.Target
+	t := r.target()
 	name := "lsn"
 	value := t.ToLSN
 	inclusive := !t.Exclusive
 	switch {
-	case r.StopAfter != 0:
-		value, inclusive = r.StopAfter.String(), true
-	case r.StopBefore != 0:
-		value, inclusive = r.StopBefore.String(), false
 	case t.ToLatest:
 		value, inclusive = r.Plan.End.String(), false
 	case t.ToTime != "":
@@ -221,7 +229,7 @@ func (l *Local) PrepareData(ctx context.Context, damaged bool) error {
 		switch {
 		case err != nil:
 		case rec.Exhausted != 0:
-			return l.stopAtLastRecord(ctx, c)
+			return l.stopAtLastRecord(c)
 		case rec.StopBefore == 0 || c.MinRecoveryEnd <= rec.StopBefore:
 			return nil
 		}

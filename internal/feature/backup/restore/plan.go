@@ -37,6 +37,10 @@ type Plan struct {
 	// Truncated is true if WAL after End exists but is not in the archive. A time target must then be confirmed by a
 	// later commit, because the time at which a segment was archived does not show which commits it holds.
 	Truncated bool `json:"truncated,omitempty"`
+	// Current is true if the primary archived all its WAL for this plan.
+	Current bool `json:"current,omitempty"`
+	// Foreign holds the timelines of other clusters in the archive.
+	Foreign []pgstate.Timeline `json:"foreign_timelines,omitempty"`
 	// WALBytes is the estimated amount of WAL to replay.
 	WALBytes int64 `json:"wal_bytes"`
 	// ArchiveTimeline is the highest timeline in the archive.
@@ -46,6 +50,14 @@ type Plan struct {
 	// Declared is the ID from pgha.restore, or empty if an operator requested the restore.
 	Declared string    `json:"declared_id,omitempty"`
 	Created  time.Time `json:"created_at"`
+}
+
+// Selection returns the part of the plan that came from the repository's listing.
+func (p Plan) Selection() repo.Selection {
+	return repo.Selection{
+		Backup: p.Backup, Timeline: p.Timeline, EndLSN: p.End, Truncated: p.Truncated, Current: p.Current,
+		WALBytes: p.WALBytes, Foreign: p.Foreign,
+	}
 }
 
 // FirstStandbyTime estimates how long the restored cluster has no standby. A rewind usually takes less than this clone.
@@ -84,6 +96,7 @@ func Register(
 		Member:   host.Member,
 		Snapshot: host.Snapshot,
 		Major:    host.Postgres.Data.MajorVersion,
+		Timeline: backups.PrimaryTimeline,
 	}
 	planner.route().Mount(host)
 	declared := &Declared{
@@ -102,6 +115,8 @@ type Planner struct {
 	Snapshot func() dcs.Snapshot
 	// Major returns the major version of the local data directory.
 	Major func() (int, error)
+	// Timeline returns the timeline of the local server if it is the primary, and otherwise zero.
+	Timeline func() pgstate.Timeline
 }
 
 // Plan selects the backup and the timeline for a target. On the primary it first archives the current WAL segment, so
@@ -123,7 +138,8 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 		}
 	}
 	var archiving error
-	if p.Member.State().Writable {
+	primary := p.Member.State().Writable
+	if primary {
 		archiving = tool.Check(ctx)
 	}
 	if archiving != nil && (req.InPlace || req.Target.ToLatest) {
@@ -133,7 +149,8 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 	for _, name := range tool.Repos() {
 		plan, err := p.planFrom(ctx, tool, name, req)
 		if err == nil {
-			plan.Truncated = plan.Truncated || archiving != nil && plan.Timeline == plan.ArchiveTimeline
+			plan.Truncated = plan.Truncated || plan.Current && archiving != nil
+			plan.Current = plan.Current && primary && archiving == nil
 			return plan, nil
 		}
 		first = cmp.Or(first, err)
@@ -144,16 +161,15 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 	return Plan{}, first
 }
 
+// planFrom plans a restore from one repository. Plan.Current assumes that the primary has archived its WAL.
 func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req PlanRequest) (Plan, error) {
 	catalog, err := tool.Catalog(ctx, name)
 	if err != nil {
 		return Plan{}, err
 	}
+	catalog = catalog.OwnedOn(p.Timeline())
 	t, now := req.Target, time.Now()
-	found, err := catalog.Select(repo.Target{
-		Time: t.Time(), LSN: pgstate.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName,
-		Backup: t.Backup, Timeline: pgstate.Timeline(t.Timeline),
-	}, now)
+	found, err := catalog.Select(repo.TargetOf(t), now)
 	if err != nil {
 		return Plan{}, err
 	}
@@ -171,12 +187,10 @@ func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req 
 		}
 	}
 	found.Backup.Annotations = nil
-	w := catalog.Window(found.Timeline) // interval i is followed by gap i
-	i := slices.IndexFunc(w.Intervals, func(v repo.Interval) bool { return v.ToLSN == found.EndLSN })
 	return Plan{
 		Target: t, Backup: found.Backup, Timeline: found.Timeline, End: found.EndLSN, WALBytes: found.WALBytes,
 		ArchiveTimeline: catalog.Newest(), Seconds: estimate(catalog.Backups, found), Created: now.UTC(),
-		Truncated: i < len(w.Gaps),
+		Truncated: found.Truncated, Current: found.Timeline == catalog.OwnerTimeline(), Foreign: found.Foreign,
 	}, nil
 }
 

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,8 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/feature/backup/replay"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -23,8 +24,6 @@ import (
 const (
 	replayPollInterval = 50 * time.Millisecond
 	replayQueryTimeout = 3 * time.Second
-	// pauseTimeout is how long a server may take to pause if its target is the last record.
-	pauseTimeout = 2 * time.Second
 	// maxInvalidCopies is the number of copies of a segment with the same invalid record after which a restore fails.
 	maxInvalidCopies = 3
 )
@@ -34,7 +33,7 @@ const (
 func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error) {
 	plan := l.record.Load().Plan
 	l.Progress("replaying WAL", 0, plan.WALBytes)
-	var exhaustedAt time.Time
+	var pausedAt pgstate.LSN
 	var invalid invalidCopies
 	for {
 		octx, cancel := context.WithTimeout(ctx, replayQueryTimeout)
@@ -46,15 +45,14 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 		case err != nil: // it accepts connections only once it is consistent
 		case o.Role != pgstate.RoleStandby:
 			return false, false, errors.New("PostgreSQL has left recovery before the restore was accepted")
+		case o.ReplayPaused == "paused" && o.ReplayLSN != pausedAt: // the position may be from just before the pause
+			pausedAt = o.ReplayLSN
 		case o.ReplayPaused == "paused":
 			return l.paused(ctx, o)
 		case l.exhausted(o):
-			exhaustedAt = cmp.Or(exhaustedAt, time.Now())
-			if t := plan.Target; t.ToXID == "" && t.ToName == "" || time.Since(exhaustedAt) > pauseTimeout {
-				return true, true, l.endOfWAL(o)
-			}
+			return true, true, l.endOfWAL(o)
 		case invalid.observe(o.ReplayLSN, l.invalidFile(o.ReplayLSN)) >= maxInvalidCopies:
-			return false, false, l.damagedWAL(ctx, o.ReplayLSN, invalid.last.Name())
+			return false, false, l.damagedWAL(o.ReplayLSN, invalid.last.Name())
 		default:
 			done := int64(pgstate.Behind(o.ReplayLSN, plan.Backup.StartLSN))
 			l.Progress("replaying WAL", done, max(done, plan.WALBytes))
@@ -69,6 +67,9 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 func (l *Local) paused(ctx context.Context, o postgres.Observation) (restart, clean bool, err error) {
 	if small, err := l.pg.Status.InsufficientSettings(ctx); err != nil || small != "" {
 		return true, true, err // the next start raises them
+	}
+	if err := l.checkEnd(o.ReplayLSN); err != nil {
+		return false, false, err
 	}
 	rec := l.record.Load()
 	stop, filled := rec.StopBefore, rec.Filled
@@ -168,10 +169,10 @@ func (l *Local) invalidFile(at pgstate.LSN) fs.FileInfo {
 
 // damagedWAL returns the refusal for an invalid record at an LSN. The last reachable target is the start of the record
 // before it, because PostgreSQL must read a record in order to stop at it.
-func (l *Local) damagedWAL(ctx context.Context, at pgstate.LSN, segment string) error {
+func (l *Local) damagedWAL(at pgstate.LSN, segment string) error {
 	remedy := "choose an earlier target"
 	if c, err := l.pg.Data.Control(); err == nil {
-		if last, err := l.lastRecord(ctx, c, at); err == nil {
+		if last, err := l.lastRecord(c, at); err == nil {
 			remedy = "restore to the last reachable target with --to-lsn " + last.String()
 		}
 	}
@@ -179,17 +180,27 @@ func (l *Local) damagedWAL(ctx context.Context, at pgstate.LSN, segment string) 
 		"the repository, or %s", at, segment, remedy)}
 }
 
-// endOfWAL handles a target that the WAL does not contain. A time or position after the last record is reached by
-// replaying everything. A transaction or a restore point that was not found is a mistake.
-func (l *Local) endOfWAL(o postgres.Observation) error {
-	plan := l.record.Load().Plan
-	if t := plan.Target; t.ToXID != "" || t.ToName != "" {
-		return refusal{fmt.Errorf("could not find %s in the WAL of timeline %d between backup %s and %s: check the "+
-			"target, or name an older backup or another timeline", t, plan.Timeline, plan.Backup.Name, plan.End)}
+// checkEnd returns a refusal unless the server, which has replayed the WAL up to an LSN, has fulfilled the plan.
+func (l *Local) checkEnd(replayed pgstate.LSN) error {
+	c, err := l.pg.Data.Control()
+	if err != nil {
+		return err
 	}
-	if plan.Truncated && plan.Target.ToTime != "" {
-		return refusal{fmt.Errorf("the archived WAL ends at %s, and commits before the target may be missing from it: "+
-			"fix WAL archiving, or choose an earlier time", plan.End)}
+	r, err := l.reader(c)
+	if err != nil {
+		return err
+	}
+	rec := l.record.Load()
+	if err := replay.CheckEnd(r, rec.Plan.Selection(), repo.TargetOf(rec.target()), replayed); err != nil {
+		return refusal{err}
+	}
+	return nil
+}
+
+// endOfWAL handles a server that has replayed all WAL of the plan without a pause.
+func (l *Local) endOfWAL(o postgres.Observation) error {
+	if err := l.checkEnd(o.ReplayLSN); err != nil {
+		return err
 	}
 	return l.update(func(r *record) {
 		r.Exhausted = o.ReplayLSN
@@ -199,8 +210,8 @@ func (l *Local) endOfWAL(o postgres.Observation) error {
 
 // stopAtLastRecord makes the last replayed record the target, because PostgreSQL refuses a promotion before its target.
 // Replay may have continued until the shutdown, which pg_control shows.
-func (l *Local) stopAtLastRecord(ctx context.Context, c wal.ControlData) error {
-	last, err := l.lastRecord(ctx, c, max(l.record.Load().Exhausted, c.MinRecoveryEnd))
+func (l *Local) stopAtLastRecord(c wal.ControlData) error {
+	last, err := l.lastRecord(c, max(l.record.Load().Exhausted, c.MinRecoveryEnd))
 	if err != nil {
 		return fmt.Errorf("could not find the last WAL record: %w", err)
 	}
@@ -208,12 +219,11 @@ func (l *Local) stopAtLastRecord(ctx context.Context, c wal.ControlData) error {
 }
 
 // lastRecord returns the start of the replayed record that ends at end.
-func (l *Local) lastRecord(ctx context.Context, c wal.ControlData, end pgstate.LSN) (pgstate.LSN, error) {
+func (l *Local) lastRecord(c wal.ControlData, end pgstate.LSN) (pgstate.LSN, error) {
 	r, err := l.reader(c)
 	if err != nil {
 		return 0, err
 	}
-	r.Interrupt = ctx.Err
-	scan, err := r.Scan(c.Checkpoint, end, pgstate.Behind(end-1, c.Checkpoint))
-	return scan.Last, err
+	last, err := r.Previous(end)
+	return last.Start, err
 }

@@ -213,6 +213,9 @@ func (s *Source) NewCluster(ctx context.Context, report postgres.Report) (postgr
 		defer func() { _ = os.RemoveAll(o.RunDir) }() // it holds only a few small files
 		o.Runner.Log.Info("restoring a new cluster from the repository", zap.String("backup", o.Selection.Backup.Name),
 			zap.Uint32("timeline", uint32(o.Selection.Timeline)), zap.Stringer("end_of_archive", o.Selection.EndLSN))
+		for _, warning := range o.Selection.Warnings() {
+			o.Runner.Log.Warn("the repository of the restore has a problem", zap.String("problem", warning))
+		}
 		for files := (repo.RestoreOptions{Backup: o.Selection.Backup, Dir: o.DataDir}); ; files.Delta = true {
 			if err := restore(ctx, tool, files, report); err != nil {
 				return err
@@ -248,8 +251,7 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 		return o, nil, errors.New("no repository is configured: set backup in this section, or pgha.backup")
 	}
 	o.RestoreCommand = tool.RestoreCommand(o.DataDir)
-	t := from.Target()
-	o.Target = repo.Target{Time: t.Time(), LSN: pgstate.LSN(t.LSN()), XID: t.ToXID, Name: t.ToName, Backup: t.Backup}
+	o.Target = repo.TargetOf(from.Target())
 	var err error
 	o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0, listTimeout)
 	if errors.Is(err, repo.ErrNoBackup) {

@@ -218,6 +218,10 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 	if err = cmp.Or(err, newest.Matches(control.SystemID, major)); err != nil {
 		return catalog, repo.Selection{}, err
 	}
+	if newest.PageErrors { // the tool would restore it without an error
+		return catalog, repo.Selection{}, fmt.Errorf("backup %s contains damaged pages: run pghactl check-pages, repair "+
+			"the damage, and take a full backup", newest.Name)
+	}
 	selection, err := catalog.Select(repo.Target{Backup: newest.Name}, time.Now())
 	if target, ok := errors.AsType[*repo.TargetError](err); ok {
 		err = fmt.Errorf("%s: take a new backup with pghactl backup now", target.Reason)

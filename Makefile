@@ -98,7 +98,7 @@ TEST_ARGS ?= $(if $(ONLY),-run '^($(if $(filter %.txt,$(ONLY)),$(call test-list,
 
 # The other targets are parts of the gates. test/stages.txt lists them.
 HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist images docs gen fmt clean' 'Gates:test release-check nightly' \
-	'Test one area:test-go unit lint sim integration backups upgrade-test image-test kube' 'Run by hand:chaos soak bench'
+	'Test one area:test-go unit lint sim integration backups upgrade-test image-test kube' 'Run by hand:chaos soak histories bench'
 
 .PHONY: help
 help:
@@ -312,6 +312,13 @@ backups: build build-dump ## Test backups, restores and dumps; needs npm, and mi
 	@tools/deps.sh dumps
 	@weed=$$(tools/seaweedfs.sh); azurite=$$(tools/azurite.sh); $(IN_MEMORY) PATH=$$azurite:$$PATH PGHA_WEED=$$weed $(STAGE) backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
+
+# make histories HISTORIES=1 SEED=7 repeats the events of one history. Further histories have the following seeds.
+HISTORIES ?= 6
+.PHONY: histories
+histories: deps build ## Take clusters through random histories, restore them, and compare the rows: HISTORIES=6
+	@$(IN_MEMORY) $(STAGE) histories go test -tags 'integration backups' -count=1 -parallel 3 -timeout $$((10 + $(HISTORIES)))m \
+		-run '^TestHistories_' -v $(TEST_ARGS) ./test/integration -histories $(HISTORIES) -history-seed $(or $(SEED),$(FIRST),0)
 
 # Provides the servers of the consensus stores other than etcd.
 OTHER_STORES = tools/deps.sh zookeeper >/dev/null; api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$$PATH:$${api%/*};

@@ -35,6 +35,8 @@ type WriterOptions struct {
 	Unreachable bool
 	// Ledger receives the acknowledgements. The default is a new ledger.
 	Ledger *Ledger
+	// FirstID is added to all IDs. It keeps them apart from those of another run, whose data this cluster has restored.
+	FirstID int64
 }
 
 // MultiHostRetry is the retry delay of a client that searches all servers for the primary. Without a primary each
@@ -98,7 +100,7 @@ func (c *Cluster) StartWriter(ctx context.Context, o WriterOptions) (*Writer, er
 	}
 	w := &Writer{Ledger: o.Ledger, c: c, o: o}
 	// IDs are unique within a run, so that an earlier writer's row cannot hide a lost one.
-	w.next.Store(c.writers.Add(1) << 32)
+	w.next.Store(o.FirstID + c.writers.Add(1)<<32)
 	if !o.Unreachable {
 		if err := w.createTable(ctx); err != nil {
 			return nil, err

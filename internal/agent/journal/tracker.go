@@ -54,6 +54,7 @@ type source struct {
 // event is a past problem that is listed until it expires.
 type event struct {
 	problem.Problem
+	id      string
 	expires election.Instant
 }
 
@@ -172,8 +173,15 @@ func (t *Tracker) ReportEvent(id string, p problem.Problem) {
 	defer t.mu.Unlock()
 	now := t.Clock()
 	events := slices.DeleteFunc(t.events, func(e event) bool { return e.Same(p) || e.expires < now })
-	events = append(events, event{p, now + eventLifetime})
+	events = append(events, event{p, id, now + eventLifetime})
 	t.events = events[max(0, len(events)-maxEvents):]
+}
+
+// Resolve stops listing the events with the given IDs, because their remedy has been carried out.
+func (t *Tracker) Resolve(ids ...string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.events = slices.DeleteFunc(t.events, func(e event) bool { return slices.Contains(ids, e.id) })
 }
 
 func invalidKey(g dcs.InvalidKey) problem.Problem {

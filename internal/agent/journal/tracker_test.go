@@ -56,3 +56,14 @@ func TestReportEvent_IsListedOnceUntilItExpires(t *testing.T) {
 		}
 	}
 }
+
+func TestResolve_EndsOnlyTheNamedEvents(t *testing.T) {
+	var now election.Instant
+	tracker, _, _ := newObservedTracker(&now)
+	tracker.ReportEvent("restart.refused", problem.New(problem.RequestFailed, "restart refused"))
+	tracker.ReportEvent("callback.failed", problem.New(problem.ScriptFailed, "on_start failed"))
+	tracker.Resolve("restart.refused")
+	if got := tracker.Problems(); len(got) != 1 || got[0].Code != problem.ScriptFailed {
+		t.Errorf("got %+v", got)
+	}
+}

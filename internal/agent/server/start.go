@@ -122,12 +122,16 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	for s.pg.Processes.RemoveStaleLock(ctx, err) {
 		err = start()
 	}
-	return s.pg.Config.HoldBack(err, func() error {
+	err = s.pg.Config.HoldBack(err, func() error {
 		if err := write(); err != nil {
 			return err
 		}
 		return start()
 	})
+	if err == nil { // their remedy is another restart
+		s.Resolve("restart.refused", "restart.failed", "restart.dropped")
+	}
+	return err
 }
 
 // startInEnglish retries a start with English messages, so that the failure can be classified.
@@ -426,8 +430,8 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	if errors.Is(ctx.Err(), context.Canceled) { // unlike a timeout, this says nothing about the server
 		return fmt.Errorf("could not check whether PostgreSQL would start again: %w", ctx.Err())
 	}
-	err = fmt.Errorf("restart refused because PostgreSQL would not start again; it keeps running: %w", err)
-	s.ReportEvent("restart.refused", problem.New(problem.RequestFailed, "%v", err).
+	err = fmt.Errorf("PostgreSQL would not start again, so it keeps running: %w", err)
+	s.ReportEvent("restart.refused", problem.New(problem.RequestFailed, "restart refused: %v", err).
 		WithRemedy("fix the cause and repeat the restart"))
 	return err
 }

@@ -350,6 +350,9 @@ const (
 	// hashPause is how many times the duration of a failed hash passes before the next one starts. Wrong passwords
 	// therefore use at most a tenth of one CPU, however many clients send them.
 	hashPause = 9
+	// maxHashPause applies on a busy host, where a hash spends most of its duration waiting for a CPU. It lets the next
+	// login get its turn.
+	maxHashPause = hashWait / 2
 )
 
 // SetAccounts makes the server accept the named accounts that list returns. It must be called before Start.
@@ -448,7 +451,7 @@ func (h *hasher) verify(ctx context.Context, name string, a account.Account, pas
 	}
 	start := time.Now()
 	if !a.Verify(password) {
-		time.AfterFunc(hashPause*time.Since(start), release)
+		time.AfterFunc(min(hashPause*time.Since(start), maxHashPause), release)
 		return false, nil
 	}
 	h.known.Store(name, knownPassword{a.Salt, given})

@@ -56,6 +56,7 @@ func survivesRecovery(key string) bool {
 	return strings.HasPrefix(key, "pgha/archive/") || slices.Contains([]string{
 		dcs.KeyConfig, string(history.Key),
 		"pgha/accounts", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
+		"pgha/signed_out",
 	}, key)
 }
 

@@ -1,6 +1,11 @@
 package election
 
-import "time"
+import (
+	"fmt"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgstate"
+)
 
 // A package update replaces the files of a running server. Its new processes are forks of the old program, and may be
 // unable to load the new libraries, such as that of the WAL receiver. Only a restart helps.
@@ -24,6 +29,9 @@ type Libraries struct {
 type StreamFailure struct {
 	// Since and CheckedAt are the starts of the first and the last check. Both are zero if there is no such series.
 	Since, CheckedAt Instant
+	// Abandoned is a timeline that the standby knows and the upstream's history bypasses, or zero. PostgreSQL changes
+	// its target only to a descendant, so a standby that had chosen this one requests it until it is restarted.
+	Abandoned pgstate.Timeline
 }
 
 // DegradedLibrary is the code in Member.Degraded that publishes Libraries.InUse.
@@ -50,6 +58,8 @@ func streamRestartReason(v *View) string {
 		return "its programs were replaced, and it cannot start a WAL receiver: " + l.Libraries.Receiver
 	case l.Libraries.Receiver != "" || l.Restarted: // a restart cannot help, or the last one has not
 		return ""
+	case f.Abandoned != 0:
+		return fmt.Sprintf("it may be waiting for timeline %d, which is not in the history of %s", f.Abandoned, l.Upstream)
 	case f.CheckedAt-f.Since >= StreamFailureTimeout:
 		return "it has not streamed for " + ago(f.CheckedAt-f.Since) + ", although " + l.Upstream +
 			" accepts replication connections"

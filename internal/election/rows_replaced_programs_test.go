@@ -46,6 +46,11 @@ func replacedProgramRows() []row {
 		stays("a restart cannot repair a library that the current program cannot load", true,
 			failing(StreamFailureTimeout, Libraries{Receiver: "invalid ELF header"}, as)),
 		stays("an unknown cause gets time to pass", true, failing(StreamFailureTimeout-time.Second, Libraries{}, as)),
+		restarts("an abandoned timeline needs no time",
+			failing(time.Second, Libraries{}, func(v *View) { v.Local.StreamFailure.Abandoned = 2 })),
+		stays("and causes only one restart", false, failing(time.Second, Libraries{}, func(v *View) {
+			v.Local.StreamFailure.Abandoned, v.Local.Restarted = 2, true
+		})),
 		restarts("and then one restart", failing(StreamFailureTimeout, Libraries{}, as)),
 		stays("but no second one", true,
 			failing(StreamFailureTimeout, Libraries{}, func(v *View) { v.Local.Restarted = true })),

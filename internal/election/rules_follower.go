@@ -502,7 +502,8 @@ var followerRules = []rule{
 		id: "member.restart_to_stream",
 		doc: "The standby has replayed its WAL and cannot stream, although its upstream accepts replication connections. " +
 			"The agent restarts it at once if an update has replaced the library of the WAL receiver with one that the " +
-			"running server cannot load. For an unknown cause, it restarts it once, after 90 seconds.",
+			"running server cannot load, or if it may be waiting for a timeline that the cluster has abandoned. For an " +
+			"unknown cause, it restarts it once, after 90 seconds.",
 		when: mustRestartToStream,
 		then: restartToStream,
 	},

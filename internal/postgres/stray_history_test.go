@@ -51,6 +51,11 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 		t.Errorf("targeted: %v, %v", targeted, err)
 	}
 	b.wantHistories("running", "2 reserved", "3")
+	for want, upstream := range map[pgstate.Timeline]SourceInfo{0: primary, 3: {Timeline: 4, History: primary.History[:1]}} {
+		if got := b.WAL.AbandonedTimeline(1, upstream); got != want {
+			t.Errorf("abandoned by %v: timeline %d, want %d", upstream.History, got, want)
+		}
+	}
 	if targeted, err := b.Timelines.MoveStrayHistories(1, end, SourceInfo{Timeline: 1}); !targeted || err != nil {
 		t.Errorf("targeted: %v, %v", targeted, err)
 	}

@@ -327,6 +327,17 @@ func (w *WALFiles) HasFutureHistories(tl pgstate.Timeline) bool {
 	return len(w.historiesAbove(tl)) > 0
 }
 
+// AbandonedTimeline returns a real timeline above current that has a history file in pg_wal, and that the history of
+// upstream bypasses, or zero. Its leader failed before any other member had its WAL. RepairWAL removes the file.
+func (w *WALFiles) AbandonedTimeline(current pgstate.Timeline, upstream SourceInfo) pgstate.Timeline {
+	for _, tl := range w.historiesAbove(current) {
+		if tl < upstream.Timeline && !continues(upstream.History, tl, 0) && !w.isPlaceholder(tl) {
+			return tl
+		}
+	}
+	return 0
+}
+
 // MoveStrayHistories moves away the history files that contradict the history of the primary, from a running standby
 // that has replayed timeline current up to lsn. Timelines with local WAL are left to Divergence. targeted reports that
 // the standby may have chosen one of the files as its target, which only a restart undoes.

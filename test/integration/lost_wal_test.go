@@ -308,7 +308,27 @@ func TestLostWAL_LateCopyIsKept(t *testing.T) {
 // The successor is lost before the lagging standby has caught up with it, and the former primary returns.
 func TestSuccessorLost_CompleteCopyLeads(t *testing.T) {
 	t.Parallel()
+	newScenarioWithDisks(t).loseSuccessor(func(*cluster.Member) {})
+}
+
+// The lagging standby has already chosen the successor's timeline, which the next leader bypasses.
+func TestSuccessorLost_StandbyLeavesAbandonedTimeline(t *testing.T) {
+	t.Parallel()
 	s := newScenarioWithDisks(t)
+	var standby *cluster.Member
+	s.loseSuccessor(func(lagging *cluster.Member) {
+		standby = lagging
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the new history file", func(context.Context) (bool, string) {
+			_, err := os.Stat(filepath.Join(lagging.DataDir(), "pg_wal", "00000002.history"))
+			return err == nil, fmt.Sprint(err)
+		}))
+	})
+	s.must(s.WaitLog(s.ctx, standby, shortTimeout, "may be waiting for timeline 2"))
+}
+
+// loseSuccessor cuts the power of the primary, and that of its successor after await has returned.
+func (s *scenario) loseSuccessor(await func(lagging *cluster.Member)) {
+	s.Helper()
 	first := s.waitStable()
 	successor, lagging := s.Others(first)[0], s.Others(first)[1]
 	s.must(successor.Throttle(3_000_000)) // the lagging standby would need minutes to catch up with it
@@ -319,12 +339,13 @@ func TestSuccessorLost_CompleteCopyLeads(t *testing.T) {
 	s.must(s.PowerCut(s.ctx, first))
 	s.must(lagging.Thaw(s.ctx))
 	s.must(s.WaitLog(s.ctx, successor, electionTimeout, "leader key acquired"))
+	await(lagging)
 	s.must(s.PowerCut(s.ctx, successor))
 	s.waitRowCount(lagging, "successor", "0")
 	s.powerOnMembers(first)
 	primary, err := s.WaitPrimary(s.ctx, electionTimeout)
 	s.must(err)
 	if got := s.sql(primary, "SELECT count(*) FROM successor"); primary != first || got != "100" {
-		t.Errorf("%s leads with %s rows, want %s with 100", primary.Name, got, first.Name)
+		s.Errorf("%s leads with %s rows, want %s with 100", primary.Name, got, first.Name)
 	}
 }

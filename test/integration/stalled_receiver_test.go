@@ -5,7 +5,6 @@ package integration
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -27,14 +26,14 @@ func TestShutdown_StalledWALReceivers(t *testing.T) {
 		s.step(name, func(s *scenario) {
 			old := s.waitStable()
 			w := s.startWriter(cluster.WriterOptions{})
-			s.startStalledReceivers(old)
+			slot := s.startStalledReceivers(old)
 			fault := cluster.Mono()
 			handOver(old)
-			_, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
+			successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
 			s.must(err)
+			s.sql(successor, "SELECT pg_drop_replication_slot('"+slot+"')") // it has survived
 			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 			s.checkShortOutage(w, fault)
-			s.waitOutput("slots that are missing here: feed_", "list")
 			if !old.Running() {
 				s.must(old.Start())
 			}
@@ -45,15 +44,12 @@ func TestShutdown_StalledWALReceivers(t *testing.T) {
 
 // startStalledReceivers starts a physical and a logical receiver that request more WAL than the socket buffers can
 // hold. They connect just before the fault, like a subscriber in a retry loop, so the agent may not have observed them.
-func (s *scenario) startStalledReceivers(from *cluster.Member) {
+func (s *scenario) startStalledReceivers(from *cluster.Member) (slot string) {
 	s.Helper()
 	position := s.sql(from, "SELECT pg_current_wal_lsn()")
-	slot := fmt.Sprintf("feed_%d", cluster.Mono())
+	slot = fmt.Sprintf("feed_%d", cluster.Mono())
 	s.sql(from, "SELECT pg_create_logical_replication_slot('"+slot+"', 'test_decoding')")
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the leader to publish the slot", func(ctx context.Context) (bool, string) {
-		status, err := s.Get(ctx, "status")
-		return strings.Contains(status, slot), fmt.Sprint(status, err)
-	}))
+	s.waitProtected(slot)
 	s.sql(from, "DROP TABLE IF EXISTS filler")
 	s.sql(from, "CREATE TABLE filler (line text)")
 	for range 10 { // one statement for all 60 MB can exceed the timeout
@@ -61,6 +57,7 @@ func (s *scenario) startStalledReceivers(from *cluster.Member) {
 	}
 	s.startStalledReceiver(from, "archive", "START_REPLICATION PHYSICAL "+position)
 	s.startStalledReceiver(from, "subscriber", "START_REPLICATION SLOT "+slot+" LOGICAL 0/0")
+	return slot
 }
 
 // startStalledReceiver sends a replication command and never reads the response.

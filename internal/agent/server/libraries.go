@@ -163,10 +163,16 @@ func (c *libraryCheck) checkStream(ctx context.Context, l *election.Local) error
 		return nil //nolint:nilerr // the test session reports a server that accepts none
 	}
 	o := c.lastObservation()
-	failing := !l.Streaming && waitsForWAL(o, before.replayed) && c.upstreamHas(ctx, l, o.ReplayLSN)
-	logged := ""
+	var upstream postgres.SourceInfo
+	failing := !l.Streaming && waitsForWAL(o, before.replayed)
+	if failing {
+		upstream, err = c.identifyUpstream(ctx, l)
+		failing = err == nil && upstream.LSN >= o.ReplayLSN
+	}
+	logged, abandoned := "", pgstate.Timeline(0)
 	if failing {
 		logged = c.pg.Processes.ReceiverError(logFile(c.pg.Options()))
+		abandoned = c.pg.WAL.AbandonedTimeline(o.CheckpointTimeline, upstream)
 	}
 	c.update(postmaster, func(s *libraryState) {
 		s.libraries.Replaced, s.libraries.Receiver = replaced, failure
@@ -180,6 +186,7 @@ func (c *libraryCheck) checkStream(ctx context.Context, l *election.Local) error
 		default:
 			s.stream.CheckedAt = now
 		}
+		s.stream.Abandoned = abandoned
 	})
 	c.observeSoon()
 	return nil
@@ -191,14 +198,13 @@ func waitsForWAL(o *postgres.Observation, replayed pgstate.LSN) bool {
 	return o.WaitsForWAL() || o.StartupWait == "RestoreCommand" && o.ReplayLSN == replayed
 }
 
-// upstreamHas reports whether the upstream accepts a replication connection, and has WAL up to lsn.
-func (c *libraryCheck) upstreamHas(ctx context.Context, l *election.Local, lsn pgstate.LSN) bool {
+// identifyUpstream fails unless the upstream accepts a replication connection.
+func (c *libraryCheck) identifyUpstream(ctx context.Context, l *election.Local) (postgres.SourceInfo, error) {
 	src, err := postgres.ParseSource(l.Upstream, l.UpstreamConnURL)
 	if err != nil {
-		return false
+		return postgres.SourceInfo{}, err
 	}
-	info, err := c.pg.Sources.IdentifySource(ctx, src)
-	return err == nil && info.LSN >= lsn
+	return c.pg.Sources.IdentifySource(ctx, src)
 }
 
 // reportLibraries sets the problems that follow from the checks.

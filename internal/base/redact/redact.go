@@ -23,7 +23,8 @@ type form struct {
 }
 
 // quoted matches a value in quotes, which are escaped inside a JSON string.
-const quoted = `\\"(?:[^"\\\n]|\\[^"\n])*\\"|"(?:[^"\\\n]|\\.)*"|'+[^'\n]+(?:''[^'\n]+)*'+`
+const quoted = `\\"(?:[^"\\\n]|\\[^"\n])*\\"|"(?:[^"\\\n]|\\.)*"|` +
+	`'+(?:[^'\\\n]|\\.)+(?:''(?:[^'\\\n]|\\.)+)*'+`
 
 var (
 	privateKey = regexp.MustCompile(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY.*?END [A-Z ]*PRIVATE KEY-----`)
@@ -33,14 +34,16 @@ var (
 	// The digits of a port and a slash end the address, so that an @ in its path begins no host.
 	userInfo = regexp.MustCompile(`(://[^\s"/:@]*:)(\d+/)?[^\s"]*@|(https?://)[^\s"/:@]+@`)
 	// A string ends at the end of its line at the latest, because a backslash may or may not escape a quote.
-	sqlPassword = regexp.MustCompile(`(?i)\b(password(?:\s+(?:e|u&)?)?)('(?:'*(?:[^'\\\n]|\\.)+(?:''(?:[^'\\\n]|\\.)*)*)'*|` +
+	sqlPassword = regexp.MustCompile(`(?i)\b(password(?:\s+(?:e|u&)?)?)` +
+		`('(?:'*(?:[^'\\\n]|\\.)+(?:''(?:[^'\\\n]|\\.)*)*)'*|` +
 		`\$\w*\$.*?\$\w*\$)`)
 	queryParameter = regexp.MustCompile(`([?&]([\w.-]+)=)([^\s"'&]+)`)
 	assignment     = regexp.MustCompile(`([\w.-]+)(=|\\?["']: *|: *| += +| +(?i:to) +| +)`)
 	assignedValue  = regexp.MustCompile(`^(?:` + quoted + `|[^\s"]+)`)
 	// PostgreSQL quotes the values of settings in these messages, without escaping them.
-	serverParameter = regexp.MustCompile(`(parameter \\?"([\w.]+)\\?"(?: changed to|:) \\?")(.*?)(\\?"(?:$|\n|"[,}]|;| \{| \())`)
-	serverCommand   = regexp.MustCompile(`(The failed archive command was: )(.*)()|` +
+	serverParameter = regexp.MustCompile(`(parameter \\?"([\w.]+)\\?"(?: changed to|:) \\?")(.*?)` +
+		`(\\?"(?:$|\n|"[,}]|;| \{| \())`)
+	serverCommand = regexp.MustCompile(`(The failed archive command was: )(.*)()|` +
 		`((?:\bcommand|_command) \\?")(.*?)(\\?"(?:: | failed))`)
 )
 
@@ -202,8 +205,9 @@ func WebPaths(text string) string {
 }
 
 var (
-	roleStatement = regexp.MustCompile(`(?is)(\b(?:alter|create)\s+(?:role|user|group)\b.*?\b(?:pass?wo?r?d|identified))\b.+`)
-	nearToken     = regexp.MustCompile(`(?s)( at or near ").*"`)
+	roleStatement = regexp.MustCompile(`(?is)(\b(?:alter|create)\s+(?:role|user|group)\b.*?` +
+		`\b(?:pass?wo?r?d|identified))\b.+`)
+	nearToken = regexp.MustCompile(`(?s)( at or near ").*"`)
 )
 
 // ServerMessage applies Text to the parts of one message of PostgreSQL, such as its text, context and statement. It also

@@ -44,6 +44,7 @@ func cases() []struct {
 			`host all all all ldap ldapbindpasswd=«a&b» radiussecrets="«a b»" ldapserver=x`,
 			`CONNECTION 'host=h password=«x»'`,
 			`host=h password = '«a b»' passfile=/p sslkey=/k`,
+			`host=h password='«it\'s»' dbname=d`,
 			`--option=password=«x»`,
 			`password:«x»`,
 			`login failed, password: «x»`,

@@ -10,7 +10,8 @@ var (
 	secretName = regexp.MustCompile(`(^|-)(secret|pass|password|pgpassword|passphrase|token|access-key|access-key-id|` +
 		`(secret|encryption|api|private|account|shared|customer|url|s3|azure|storage|pgp|libsodium)-key|` +
 		`apikey|connection-string|credential|signature|sas|sse-c)$`)
-	likelyName = regexp.MustCompile(`(passw(or)?d|passphrase|secrets?|token|[a-z0-9]-key|sshpass|(^|-)(pwd|sig|authorization))$`)
+	likelyName = regexp.MustCompile(`(passw(or)?d|passphrase|secrets?|token|[a-z0-9]-key|sshpass|` +
+		`(^|-)(pwd|sig|authorization))$`)
 )
 
 // nameMarkers returns a part of each name that isSecretOption accepts.
@@ -41,12 +42,14 @@ func isSecretOption(name string) bool {
 
 var (
 	// commandPath matches the settings that hold a command line.
-	commandPath = regexp.MustCompile(`(^|[._])command$|(^|\.)(callbacks\.|(before_stop|pre_promote|post_bootstrap|post_init)$)`)
+	commandPath = regexp.MustCompile(`(^|[._])command$|(^|\.)(callbacks\.|` +
+		`(before_stop|pre_promote|post_bootstrap|post_init)$)`)
 	// customPath matches the parameters of extensions and applications, which have a dot in their names.
 	customPath = regexp.MustCompile(`(^|\.)parameters\.[^.]+\.`)
 	// plainValue matches the values that are too short or too common to be a secret.
-	plainValue = regexp.MustCompile(`(?i)^(-?[\d.]{0,10} ?([kmgt]?b|[um]?s|min|h|d)?|on|off|true|false|all|top|none|""|…)$`)
-	program    = regexp.MustCompile(`^[\w./-]+$`)
+	plainValue = regexp.MustCompile(`(?i)^(-?[\d.]{0,10} ?([kmgt]?b|[um]?s|min|h|d)?|` +
+		`on|off|true|false|all|top|none|""|…)$`)
+	program = regexp.MustCompile(`^[\w./-]+$`)
 )
 
 // Setting returns the value of the setting at a dotted path without secrets: Hidden if the name of the setting or of

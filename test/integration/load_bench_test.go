@@ -60,8 +60,8 @@ func TestBench_Load(t *testing.T) {
 		name string
 		run  func(primary *cluster.Member)
 	}{
-		{"pooler", b.measurePooler}, {"archiver", b.measureArchiver}, {"sessions", b.measureSessions},
-		{"clone", b.measureClone}, {"rewind", b.measureRewind},
+		{"pooler", b.measurePooler}, {"reset", b.measureReset}, {"archiver", b.measureArchiver},
+		{"sessions", b.measureSessions}, {"clone", b.measureClone}, {"rewind", b.measureRewind},
 	} {
 		if strings.Contains(cmp.Or(os.Getenv("PGHA_PARTS"), part.name), part.name) {
 			done := len(b.rows)
@@ -145,24 +145,45 @@ func (b *loadBench) measurePooler(primary *cluster.Member) {
 	b.must(os.WriteFile(dir+"/plain.ini", []byte(ini+"listen_addr = 127.0.0.1\nunix_socket_dir =\n"), 0o644))
 	plain := b.start(&strings.Builder{}, "setpriv", b.asPostgres("pgbouncer", dir+"/plain.ini")...)
 	defer func() { _, _ = plain.Process.Kill(), plain.Wait() }()
-	b.sql(primary, "GRANT ALL ON ALL TABLES IN SCHEMA public TO "+cluster.AppUser)
 	dsns := []string{primary.Pooler.DSN(), primary.Pooler.DSN() + " host=127.0.0.1"}
 	for _, dsn := range dsns {
 		b.waitLogin(primary.Pooler, dsn)
 	}
+	b.compareRates("Pooler", primary, func(plain int) string { return dsns[plain] })
+}
+
+// measureReset compares the pooler with itself without the reset after each transaction.
+func (b *loadBench) measureReset(primary *cluster.Member) {
+	p := primary.Pooler
+	b.waitLogin(p, p.DSN())
+	console, err := p.Connect(b.ctx, p.ConsoleDSN())
+	b.must(err)
+	defer console.Close(b.ctx)
+	defer b.pooledExec(console, "RELOAD")
+	b.compareRates("Session reset", primary, func(plain int) string {
+		b.pooledExec(console, fmt.Sprint("SET server_reset_query_always = ", 1-plain))
+		return p.DSN()
+	})
+}
+
+// compareRates runs pgbench alternately on prepare(0) and prepare(1), which return connection strings.
+func (b *loadBench) compareRates(what string, primary *cluster.Member, prepare func(plain int) string) {
+	dir := pgtest.Dir(b.T)
+	b.sql(primary, "GRANT ALL ON ALL TABLES IN SCHEMA public TO "+cluster.AppUser)
 	for _, script := range []string{"select-only", "tpcb-like"} {
 		// The rows are cached, so that the disk does not hide the pooler.
 		sql := strings.Replace(b.tool("pgbench", "--show-script", script), "100000 * :scale", "300000", 1)
 		b.must(os.WriteFile(dir+"/script", []byte(sql), 0o644))
 		var rates [2][]float64
 		for i := range 10 {
-			out := b.tool("pgbench", "-n", "-s", b.scale, "-f", dir+"/script", "-c", "8", "-T", "3", dsns[i%2])
+			out := b.tool("pgbench", "-n", "-s", b.scale, "-f", dir+"/script", "-c", "8", "-T", "3", prepare(i%2))
 			tps, err := strconv.ParseFloat(regexp.MustCompile(`tps = ([\d.]+)`).FindStringSubmatch(out)[1], 64)
 			b.must(err)
 			rates[i%2] = append(rates[i%2], tps)
 		}
 		ours, theirs := slices.Sorted(slices.Values(rates[0]))[2], slices.Sorted(slices.Values(rates[1]))[2]
-		b.rows = append(b.rows, fmt.Sprintf("| Pooler, `%s` | %.0f/s | %.0f/s | %.2f |", script, ours, theirs, ours/theirs))
+		b.rows = append(b.rows,
+			fmt.Sprintf("| %s, `%s` | %.0f/s | %.0f/s | %.2f |", what, script, ours, theirs, ours/theirs))
 	}
 }
 

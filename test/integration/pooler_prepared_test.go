@@ -4,7 +4,6 @@ package integration
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -12,18 +11,26 @@ import (
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/test/cluster"
 )
+
+const undefinedStatement = "26000"
+
+// tracksStatements reports whether the pooler's PgBouncer supports the prepared statements of drivers.
+func (s *scenario) tracksStatements(p *cluster.Pooler) bool {
+	var major, minor int
+	_, err := fmt.Sscanf(s.show(p, "VERSION")[0]["version"], "PgBouncer %d.%d", &major, &minor)
+	s.must(err)
+	s.Logf("PgBouncer %d.%d", major, minor)
+	return major > 1 || minor >= 21
+}
 
 // By default, pgx prepares each statement once per connection. With PgBouncer 1.21 and later, such clients see no error
 // during a switchover. With older versions they fail, and the setting that docs/how-to/pooling.md gives must work.
 func (s *scenario) checkPreparedStatements() {
 	p := s.Poolers[0]
-	var major, minor int
-	_, err := fmt.Sscanf(s.show(p, "VERSION")[0]["version"], "PgBouncer %d.%d", &major, &minor)
-	s.must(err)
-	supported, keywords := major > 1 || minor >= 21, ""
-	s.Logf("PgBouncer %d.%d", major, minor)
+	supported, keywords := s.tracksStatements(p), ""
 	if !supported {
 		keywords = " default_query_exec_mode=exec"
 	}
@@ -36,7 +43,9 @@ func (s *scenario) checkPreparedStatements() {
 	s.pooledExec(s.pooled(p, ""), "CREATE TABLE prepared (client int)")
 	idle := connect("")
 	useIdle := func() error { return idle.QueryRow(s.ctx, "SELECT $1::int", 1).Scan(new(int)) }
-	s.must(useIdle())
+	if err := useIdle(); supported {
+		s.must(err)
+	}
 
 	ctx, stop := context.WithCancel(s.ctx)
 	var wg sync.WaitGroup
@@ -80,9 +89,7 @@ func (s *scenario) checkPreparedStatements() {
 	}
 	s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 1`)
 
-	const undefinedStatement = "26000"
-	err = useIdle()
-	if e, ok := errors.AsType[*pgconn.PgError](err); supported && err != nil || !supported && (!ok || e.Code != undefinedStatement) {
+	if err := useIdle(); supported && err != nil || !supported && !hasSQLState(err, undefinedStatement) {
 		s.Errorf("a statement that was prepared before the switchover returned %v", err)
 	}
 	log, err := os.ReadFile(p.LogFile())

@@ -28,9 +28,16 @@ func TestPooler_ClientsShareSessions(t *testing.T) {
 	writes, reads := s.Poolers[0], s.Poolers[1]
 	s.must(writes.Start(s.Proxy.PrimaryAddress(), "--set", "default_pool_size=1"))
 	s.must(s.CreateAppUser(s.ctx))
+	s.sql(s.waitStable(), "CREATE ROLE tenant ROLE "+cluster.AppUser)
 	s.must(writes.WaitReady(s.ctx))
 	s.must(reads.Start(s.Proxy.ReplicaAddress(), "--set", "default_pool_size=1", "--replicas"))
 	s.must(reads.WaitReady(s.ctx))
+	s.step("session state", func(s *scenario) {
+		s.checkStateRemoved(writes, true)
+		s.checkStateRemoved(reads, false)
+	})
+	s.step("prepared statements", func(s *scenario) { s.checkStatementsApart(writes) })
+	s.step("a removed password", func(s *scenario) { s.checkRemovedPassword(writes) })
 	s.step("tracked parameters", func(s *scenario) { s.checkTrackedParameters(writes) })
 	s.step("cancel requests", func(s *scenario) {
 		s.checkCanceled(s.pooled(writes, ""))
@@ -67,9 +74,13 @@ func (s *scenario) checkTrackedParameters(p *cluster.Pooler) {
 		path = "changed"
 		s.pooledExec(c, "SET search_path = changed")
 	}
-	if theirs, mine := s.pooledValue(other, "SHOW search_path"), s.pooledValue(c, "SHOW search_path"); mine != path ||
-		theirs == path {
-		s.Errorf("the client has the search_path %s, and another has %s", mine, theirs)
+	for range 2 { // PgBouncer does not set a value that it has already set
+		if mine := s.pooledValue(c, "SHOW search_path"); mine != path {
+			s.Errorf("the client has the search_path %s, want %s", mine, path)
+		}
+	}
+	if s.pooledValue(other, "SHOW search_path") == path {
+		s.Errorf("another client has the search_path %s", path)
 	}
 }
 

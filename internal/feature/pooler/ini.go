@@ -77,6 +77,7 @@ func (c Config) defaultSettings() map[string]string {
 		// A client adds a database to PgBouncer's lists just by naming it, even if its login fails.
 		"autodb_idle_timeout": "60",
 		markerSetting:         "extra_float_digits", "server_tls_sslmode": "disable",
+		resetAlwaysSetting: "1",
 	}
 	if c.Replicas { // spreads the connections over new standbys
 		s[lifetime] = "60"
@@ -137,6 +138,10 @@ func (c Config) settings() (map[string]string, error) {
 				"remove it or upgrade PgBouncer", text, found)
 		}
 		settings[parts[1]] = parts[2]
+	}
+	if _, given := settings[resetSetting]; !given {
+		statements := row(settings).number(preparedSetting)
+		settings[resetSetting] = resetQuery(versionNumber(c.Version), statements > 0 && c.PoolMode != sessionMode)
 	}
 	settings[markerSetting] = strings.Join(append(entries(settings), supervisedEntry), ",")
 	maps.DeleteFunc(fixed, func(_, value string) bool { return value == "" })

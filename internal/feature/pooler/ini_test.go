@@ -1,6 +1,7 @@
 package pooler
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"strings"
@@ -55,6 +56,10 @@ func TestWriteFiles_Access(t *testing.T) {
 		"further settings": {
 			change: func(c *Config) { c.Settings = []string{" max_client_conn = 50 ", "ignore_startup_parameters=options"} },
 			lines:  []string{"max_client_conn = 50", "ignore_startup_parameters = options,pgha_supervised"},
+		},
+		"without the reset": {
+			change: func(c *Config) { c.Settings = []string{"server_reset_query_always=0"} },
+			lines:  []string{"server_reset_query_always = 0"},
 		},
 		"a value cannot add a line": {
 			change:  func(c *Config) { c.Settings = []string{"application_name_add_host=\nstats_users=x"} },
@@ -113,6 +118,32 @@ func TestFixedSettings_AreKnownToTheChart(t *testing.T) {
 	for name := range (Config{}).fixedSettings() {
 		if !strings.Contains(string(chart), `"`+name+`"`) {
 			t.Errorf("pgha.checkPooler does not list %s", name)
+		}
+	}
+}
+
+func TestSettings_ResetFitsVersion(t *testing.T) {
+	const limit = 506 // PgBouncer closes the connection instead of sending a longer query
+	for _, tt := range []struct {
+		version, mode, set      string
+		deallocates, searchPath bool
+	}{
+		{version: "1.18.0", deallocates: true},
+		{version: "1.21.0"},
+		{version: "1.25.2", set: preparedSetting + "=0", deallocates: true},
+		{version: "1.25.2", mode: sessionMode, deallocates: true},
+		{version: "1.26.0", searchPath: true},
+		{version: "unknown", deallocates: true, searchPath: true},
+	} {
+		c := minimalConfig(t)
+		c.Version, c.PoolMode, c.Settings = "PgBouncer "+tt.version, cmp.Or(tt.mode, c.PoolMode), strings.Fields(tt.set)
+		settings, err := c.settings()
+		must(t, err)
+		query := settings[resetSetting]
+		if settings[resetAlwaysSetting] != "1" || len(query) > limit ||
+			strings.Contains(query, "DEALLOCATE ALL") != tt.deallocates ||
+			strings.Contains(query, "search_path") != tt.searchPath {
+			t.Errorf("%+v: got %s (%d bytes)", tt, query, len(query))
 		}
 	}
 }

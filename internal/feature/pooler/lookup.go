@@ -29,10 +29,11 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $b
   AND EXISTS (` + markedRole + `session_user)
 `
 	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles that can become a superuser
-	// or run programs on the server; see docs/security.md.
+	// or run programs on the server; see docs/security.md. It also omits those without a password, for which PgBouncer
+	// before 1.26.2 would accept the password "md5".
 	pooledRole = `
 SELECT rolname, rolpassword FROM pg_catalog.pg_authid r
-WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication
+WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication AND rolpassword IS NOT NULL
   AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())
   AND NOT EXISTS (SELECT FROM pg_catalog.pg_authid p
     WHERE (p.rolsuper OR p.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files')

@@ -1,0 +1,93 @@
+//go:build integration
+
+package integration
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// checkStateRemoved has one client create each kind of session state, and another look for it. The pool must have one
+// server connection.
+func (s *scenario) checkStateRemoved(p *cluster.Pooler, writable bool) {
+	first, second := s.pooled(p, ""), s.pooled(p, "")
+	for _, tt := range []struct {
+		create, found string
+		writes        bool
+	}{
+		{"SELECT set_config('app.tenant', 'first', false)", "current_setting('app.tenant', true) = 'first'", false},
+		{"SET search_path = ''", "current_setting('search_path') !~ 'public'", false},
+		{"SET ROLE tenant", "current_user = 'tenant'", false},
+		{"SET statement_timeout = '1h'", "current_setting('statement_timeout') = '1h'", false},
+		{"SET default_transaction_read_only = on", "current_setting('default_transaction_read_only')::bool", true},
+		{"PREPARE mine AS SELECT 1", "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'mine')", false},
+		{"DECLARE mine CURSOR WITH HOLD FOR SELECT 1", "EXISTS (SELECT FROM pg_cursors WHERE name = 'mine')", false},
+		{"SELECT pg_advisory_lock(7)", "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objid = 7)", false},
+		{"LISTEN mine", "EXISTS (SELECT FROM pg_listening_channels())", true},
+		{"CREATE TEMP TABLE mine ()", "to_regclass('mine') IS NOT NULL", true},
+	} {
+		if tt.writes && !writable {
+			continue
+		}
+		query := "SELECT coalesce(" + tt.found + ", false)::text"
+		// One message keeps the session beyond the commit.
+		results, err := first.PgConn().Exec(s.ctx, "BEGIN; "+tt.create+"; COMMIT; "+query).ReadAll()
+		s.must(err)
+		if string(results[len(results)-1].Rows[0][0]) != "true" {
+			s.Errorf("%s had no effect", tt.create)
+		}
+		if s.pooledValue(second, query) != "false" {
+			s.Errorf("another client has the effect of %s", tt.create)
+		}
+	}
+	if writable { // newer versions of PgBouncer have kept the first client read-only
+		s.pooledExec(first, "RESET default_transaction_read_only")
+		s.pooledExec(first, "CREATE SEQUENCE counter; SELECT nextval('counter')")
+		if _, err := second.Exec(s.ctx, "SELECT lastval()"); !hasSQLState(err, "55000") {
+			s.Errorf("lastval() of another client returned %v", err)
+		}
+	}
+	const backend = "SELECT pg_backend_pid()::text"
+	if a, b := s.pooledValue(first, backend), s.pooledValue(second, backend); a != b {
+		s.Errorf("the clients do not share a session: %s and %s", a, b)
+	}
+}
+
+func hasSQLState(err error, code string) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && e.Code == code
+}
+
+// checkStatementsApart gives two clients' statements the same name, as drivers that number them do.
+func (s *scenario) checkStatementsApart(p *cluster.Pooler) {
+	clients := []*pgconn.PgConn{s.pooled(p, "").PgConn(), s.pooled(p, "").PgConn()}
+	for i, client := range clients {
+		_, err := client.Prepare(s.ctx, "S_1", fmt.Sprint("SELECT ", i), nil)
+		s.must(err)
+	}
+	supported := s.tracksStatements(p)
+	for i, client := range clients {
+		result := client.ExecPrepared(s.ctx, "S_1", nil, nil, nil).Read()
+		own := result.Err == nil && string(result.Rows[0][0]) == fmt.Sprint(i)
+		if supported && !own || !supported && !hasSQLState(result.Err, undefinedStatement) {
+			s.Errorf("client %d got %s, %v", i, result.Rows, result.Err)
+		}
+	}
+}
+
+// checkRemovedPassword leaves an open server connection in the pool, with which PgBouncer needs no login of its own.
+func (s *scenario) checkRemovedPassword(p *cluster.Pooler) {
+	primary := s.waitStable()
+	s.sql(primary, "CREATE ROLE former LOGIN PASSWORD 'former'; GRANT CONNECT ON DATABASE postgres TO former")
+	s.pooledExec(s.pooled(p, " user=former password=former"), "SELECT 1")
+	s.sql(primary, "ALTER ROLE former PASSWORD NULL")
+	for _, password := range []string{"md5", "former", "''"} {
+		if _, err := p.Connect(s.ctx, p.DSN()+" user=former password="+password); err == nil {
+			s.Errorf("a role without a password logged in with %s", password)
+		}
+	}
+}

@@ -104,6 +104,7 @@ type Agent struct {
 	successions    *successions
 	heartbeatLog   heartbeatLog
 	wall           wallClock
+	reads          readGate
 	declared       *declared
 	tasks          task.Runner
 	roleChanges    *history.Tracker

@@ -62,6 +62,7 @@ func (a *Agent) publish() {
 			st.ViewUntil = f.Known.FreshAt + f.Dynamic.TTL
 		}
 		st.View = viewState(f)
+		a.reads.update(st, f.Dynamic.MaximumReadLag, a.Log)
 		st.Sync = syncState(f, v)
 		st.ScheduledRestart = a.restarts.next.Load().state()
 		st.FailsafeUntil = failsafeUntil(f, v)
@@ -180,6 +181,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 		s.Received, s.Replayed = max(o.ReceiveLSN, o.WrittenLSN), o.ReplayLSN
 		s.Received = cmp.Or(s.Received, o.ReplayLSN)
 		s.ReplayedTimestamp, s.ReplayPaused = o.ReplayTime, o.ReplayPaused == "paused"
+		s.ReplayDelayed, s.WaitsForWAL = o.ReplayDelayed, o.WaitsForWAL()
 		s.ReplicationState = replicationState(o)
 		s.ReplayingWAL = l.LSN == 0
 		if o.WalReceiver != nil {
@@ -324,7 +326,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	m.XlogLocation = max(s.Received, s.Replayed)
 	m.ReceiveLSN = s.Received
 	m.ReplayLSN = s.Replayed
-	m.ReplicationState = s.ReplicationState
+	m.ReplicationState, m.Behind = s.ReplicationState, st.Freshness != restapi.Current
 	return m
 }
 

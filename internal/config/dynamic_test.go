@@ -137,7 +137,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		"standby_cluster": {"host": ["a","b"], "port": "5433", "restore_command": "cp", "archive_cleanup_command": "rm", "other": 1},
 		"slots": {"phys": null, "cdc": {"database": "app", "plugin": "pgoutput"}},
 		"ignore_slots": [{"name": "x", "type": "logical"}, {}], "pgha": {"failover_method": "time", "failover_timeout": "1s",
-		"stall_timeout": 20, "failover_backoff": 60}
+		"stall_timeout": 20, "failover_backoff": 60, "maximum_read_lag": 5}
 	}`)
 	if len(warnings) != 0 {
 		t.Errorf("got %d warnings: %v", len(warnings), warnings)
@@ -153,7 +153,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		Slots:           []Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}, {Name: "phys"}},
 		IgnoreSlots:     []SlotPattern{{Name: "x", Type: "logical"}, {}},
 		FailoverTimeout: time.Second, StallTimeout: 20 * time.Second, FailoverByTimeOnly: true,
-		FailoverBackoff: time.Minute,
+		FailoverBackoff: time.Minute, MaximumReadLag: 5 * time.Second,
 	}
 	// A new feature's setting may have a default other than zero.
 	newFeatures := cmp.FilterPath(func(p cmp.Path) bool {

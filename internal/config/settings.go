@@ -84,6 +84,9 @@ type Dynamic struct {
 	// RequireLogin makes the REST API and the web UI [need a login](../how-to/access.md#require-a-login), except health
 	// checks.
 	RequireLogin bool `yaml:"pgha.require_login" topic:"features"`
+	// MaximumReadLag is how far a standby may lag and still get connections from the
+	// [read ports](../how-to/connect.md#read-from-the-standbys). 0 sets no limit.
+	MaximumReadLag time.Duration `yaml:"pgha.maximum_read_lag" default:"10" range:"0.." flags:"editable"`
 	// Tune makes each member [derive defaults](../how-to/change-settings.md#defaults-for-production) for PostgreSQL from
 	// its host. `init` and the chart set it.
 	Tune bool `yaml:"pgha.tune"`

@@ -111,6 +111,7 @@ func encodePgha(m MemberData) []byte {
 	o.putSome("degraded", m.Degraded)
 	o.putSome("slot_copies", m.Copies)
 	o.putSome("refuses_sessions", m.RefusesSessions)
+	o.putSome("behind", m.Behind)
 	o.putSome("crash_loop", m.CrashLoop)
 	o.putSome("stalled", m.Stalled)
 	o.putSome("disk_works", m.DiskWorks)
@@ -126,7 +127,7 @@ func encodePgha(m MemberData) []byte {
 func ownPghaField(key string) bool {
 	switch key {
 	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "uniquely_named",
-		"upstream", "degraded", "slot_copies", "refuses_sessions", "crash_loop", "stalled", "disk_works":
+		"upstream", "degraded", "slot_copies", "refuses_sessions", "crash_loop", "stalled", "disk_works", "behind":
 		return true
 	}
 	return false
@@ -194,7 +195,7 @@ func DecodeMember(kv KV) election.Member {
 		m.DataID, m.Empty = asString(own["data"]), pgoptions.Truthy(own["empty"])
 		m.DownTimeline = asTimeline(own["timeline"])
 		m.Upstream, m.Degraded = asString(own["upstream"]), asString(own["degraded"])
-		m.Copies = asString(own["slot_copies"])
+		m.Copies, m.Behind = asString(own["slot_copies"]), pgoptions.Truthy(own["behind"])
 		m.RefusesSessions, m.CrashLoop = pgoptions.Truthy(own["refuses_sessions"]), pgoptions.Truthy(own["crash_loop"])
 		m.Stalled, m.DiskWorks = pgoptions.Truthy(own["stalled"]), pgoptions.Truthy(own["disk_works"])
 		m.Stream = election.Stream{

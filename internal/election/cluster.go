@@ -471,6 +471,8 @@ type Member struct {
 	Copies string
 	// RefusesSessions is true if a fault of the running server prevents new sessions.
 	RefusesSessions bool
+	// Behind is true if this standby is delayed, paused or too far behind to serve reads.
+	Behind bool
 	// CrashLoop is true if the server recently crashed repeatedly while this member was the leader.
 	CrashLoop bool
 	// Stalled is true if this member is the leader and its primary makes no progress. DiskWorks is true if this standby

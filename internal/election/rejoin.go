@@ -456,8 +456,9 @@ func AvoidsReads(v *View) bool {
 	return v.Store.Cluster.avoidsReads(v.Self.Name, v.Local.Damage != "" || differs && !v.LeaderLease.Held())
 }
 
-// AvoidsReads is like the function AvoidsReads for any member, based on what it has published.
-func (c *Cluster) AvoidsReads(m *Member) bool { return c.avoidsReads(m.Name, m.Damaged()) }
+// AvoidsReads is like the function AvoidsReads for any member, based on what it has published. It also includes a
+// standby that is behind.
+func (c *Cluster) AvoidsReads(m *Member) bool { return m.Behind || c.avoidsReads(m.Name, m.Damaged()) }
 
 func (c *Cluster) avoidsReads(name string, damaged bool) bool {
 	mismatched := func(m *Member) bool {
@@ -469,7 +470,7 @@ func (c *Cluster) avoidsReads(name string, damaged bool) bool {
 	return slices.ContainsFunc(c.Members, func(m Member) bool {
 		serves := m.Name != name && m.State == StateRunning && !m.RefusesSessions && !m.Damaged()
 		leads := m.Name == c.Leader.Name
-		replica := !leads && m.ReplicationState == "streaming" && !m.Tags.NoLoadBalance
+		replica := !leads && m.ReplicationState == "streaming" && !m.Tags.NoLoadBalance && !m.Behind
 		if damaged {
 			return serves && (leads || replica)
 		}

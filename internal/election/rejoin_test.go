@@ -135,6 +135,7 @@ func TestAvoidsReads_CollationMismatch(t *testing.T) {
 		"all members":           {[]string{"a", "b", "c"}, func(*Member) {}, false},
 		"the other is damaged":  {[]string{"b"}, func(m *Member) { m.Degraded = DegradedDamaged }, false},
 		"the other is stopped":  {[]string{"b"}, func(m *Member) { m.State = StateStopped }, false},
+		"the other is behind":   {[]string{"b"}, func(m *Member) { m.Behind = true }, false},
 		"the other is excluded": {[]string{"b"}, func(m *Member) { m.Tags.NoLoadBalance = true }, false},
 	} {
 		v := healthyStandby()

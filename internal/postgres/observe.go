@@ -44,6 +44,8 @@ type Observation struct {
 	ReplayTime time.Time `json:"replay_time"`
 	// ReplayPaused is PostgreSQL's pause state: "not paused", "pause requested" or "paused".
 	ReplayPaused string `json:"paused"`
+	// ReplayDelayed is true if recovery_min_apply_delay is set.
+	ReplayDelayed bool `json:"delayed"`
 	// WalReceiver is nil unless a WAL receiver has connected to its upstream. Only PostgreSQL 19 lists one before
 	// that, without a sender_host, and the query omits that row.
 	WalReceiver *WalReceiver `json:"-"`
@@ -452,6 +454,7 @@ SELECT json_build_object(
  'replay', CASE WHEN r.rec THEN pg_last_wal_replay_lsn() - '0/0' END,
  'replay_time', pg_last_xact_replay_timestamp(),
  'paused', CASE WHEN r.rec THEN pg_get_wal_replay_pause_state() END,
+ 'delayed', current_setting('recovery_min_apply_delay') <> '0',
  'startup', CASE WHEN r.rec THEN
    (SELECT a.wait_event FROM ` + busyProcesses + ` a WHERE a.backend_type = 'startup' LIMIT 1) END,
  'ckpt_tli', k.timeline_id,

@@ -19,7 +19,8 @@ import (
 
 // A health check with the parameter wait and HAProxy's state header ("http-check send-state") is a long poll: the
 // response is held until it differs from the state that HAProxy has, so a role change reaches HAProxy without a polling
-// delay. Such a check also returns 404 for a server that should keep its sessions but get no new ones.
+// delay. Such a check also returns 404 for a server that should keep its sessions but get no new ones. Unlike
+// Patroni's checks, it avoids a standby whose data is not current.
 
 const (
 	// balancerStateHeader is sent by HAProxy, for example "UP; address=…; name=primary/a; weight=1/1; scur=3/3;
@@ -89,6 +90,9 @@ func (c balancerCheck) unchangedBy(code int) bool {
 // balancerCode returns the status of a held check.
 func (m snapshot) balancerCode(path string, q query, c balancerCheck, draining bool) int {
 	ok := m.healthy(path, q)
+	if m.Server.Role == RoleReplica && !m.leader {
+		ok, draining = ok && m.Freshness != Stale, draining || m.Freshness == Lagging
+	}
 	inUse := c.state == "UP" || c.sessions > 0
 	switch {
 	case ok && !draining:

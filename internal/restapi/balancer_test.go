@@ -32,6 +32,7 @@ func inFakeTime(t *testing.T, name string, node Node, f func(t *testing.T, s *Se
 
 func TestHeldCheck_RespondsWhenStateDiffers(t *testing.T) {
 	promoted := func(st *State) { primaryState(st); st.LeaderRevision = 9 }
+	lagging, stale := func(st *State) { st.Freshness = Lagging }, func(st *State) { st.Freshness = Stale }
 	const wait = 250 * time.Millisecond
 	for _, tt := range []struct {
 		name, target, state string
@@ -51,6 +52,9 @@ func TestHeldCheck_RespondsWhenStateDiffers(t *testing.T) {
 		{name: "drain ends", target: "/replica?wait=250ms", state: "NOLB", code: 200},
 		{name: "drain of another role", target: "/primary?wait=250ms", state: "UP", draining: true, code: 503},
 		{name: "Patroni's check", target: "/replica", state: "UP", draining: true, code: 200},
+		{name: "lagging", target: "/replica?wait=250ms", state: "UP", change: lagging, code: 404},
+		{name: "stale", target: "/replica?wait=250ms", state: "NOLB", sessions: 1, change: stale, code: 503},
+		{name: "stale, in Patroni's check", target: "/replica", state: "UP", change: stale, code: 200},
 		{name: "promoted with readers", target: "/replica?wait=0s", state: "NOLB", sessions: 1, change: promoted, code: 404},
 		{name: "promoted without readers", target: "/replica?wait=0s", state: "NOLB", change: promoted, code: 503},
 	} {

@@ -121,6 +121,9 @@ type State struct {
 
 	// AvoidsReads is true if queries may return wrong results, and a sound member can serve read-only clients.
 	AvoidsReads bool
+	// Lag is nil unless the server is a standby with a known position.
+	Lag       *Lag
+	Freshness Freshness
 
 	// ViewUntil is when the last loaded cluster view expires: its load time plus ttl (row D-14).
 	ViewUntil election.Instant
@@ -163,6 +166,16 @@ type State struct {
 	Tasks     []Task
 }
 
+// Freshness is the fitness of a standby for pgha's read ports, which use held checks.
+type Freshness int
+
+// The values of Freshness, from the best to the worst.
+const (
+	Current Freshness = iota
+	Lagging           // gets no new connections
+	Stale             // also loses its sessions
+)
+
 // ServerState is the last observed state of the local PostgreSQL server.
 type ServerState struct {
 	ObservedAt election.Instant
@@ -184,6 +197,8 @@ type ServerState struct {
 	Received, Replayed pgstate.LSN
 	ReplayedTimestamp  time.Time // zero if none
 	ReplayPaused       bool
+	// ReplayDelayed is true with a recovery_min_apply_delay. WaitsForWAL is true if all complete records are replayed.
+	ReplayDelayed, WaitsForWAL bool
 	// ReplayingWAL is true while a newly started standby is still reading WAL that it received earlier. It may then be
 	// further ahead than its positions indicate.
 	ReplayingWAL bool

@@ -260,7 +260,7 @@ type Member struct {
 	Name string
 	// IsLeader is set for the holder of the leader key, and IsRunningStandby for a running standby.
 	IsLeader, IsRunningStandby bool
-	// AvoidsReads is set while the member's queries may return wrong results, and a sound member can serve them.
+	// AvoidsReads is set while the member is behind, or is damaged and a sound member can serve its queries.
 	AvoidsReads bool
 	// IsCloning is set while the member takes a base backup, which a restart would discard.
 	IsCloning bool

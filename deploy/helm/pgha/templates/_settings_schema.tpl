@@ -120,6 +120,12 @@ pgha.keep_slots:
 pgha.require_login:
   pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0) *"?$'
   remedy: expected true or false
+pgha.maximum_read_lag:
+  pattern: '(?i)^"? *(\+?((\d+\.?\d*|\.\d+) *(ns|us|µs|ms|s|sec|m|min|h|d)?)+) *"?$'
+  remedy: expected a number of seconds or a time such as 700ms or 5min, at least 0
+  least: 0
+  most: 31536000
+  fractions: true
 pgha.tune:
   pattern: '(?i)^"? *(true|false|on|off|yes|no|1|0) *"?$'
   remedy: expected true or false

@@ -329,6 +329,31 @@ func TestInitdbWrapper_PassesInitdbArgs(t *testing.T) {
 	}
 }
 
+func TestInitdbWrapper_DefaultCollationAvoidsCLibrary(t *testing.T) {
+	const builtin = "--lc-collate=C --locale-provider=builtin --builtin-locale=C.UTF-8"
+	text, err := os.ReadFile("docker/pgha-initdb")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct{ help, lang, args, added string }{
+		{"--builtin-locale", "C.UTF-8", "--encoding=UTF8", builtin},
+		{"--icu-locale", "C.UTF-8", "--encoding=UTF8", "--lc-collate=C"},
+		{"--builtin-locale", "C.UTF-8", "-E SQL_ASCII", "--lc-collate=C"},
+		{"--builtin-locale", "C.UTF-8", "--locale=en_US.UTF-8", ""},
+		{"--builtin-locale", "C.UTF-8", "--lc-collate en_US.UTF-8", ""},
+		{"--builtin-locale", "en_US.UTF-8", "--encoding=UTF8", ""},
+	} {
+		bin := t.TempDir()
+		stub(t, bin, "initdb", `if [ "$1" = --help ]; then echo `+tt.help+`; else echo "$@"; fi`+"\n")
+		stub(t, bin, "pgha-initdb", string(text))
+		cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "pgha-initdb"))
+		cmd.Env = []string{"PATH=/usr/bin:/bin", "LANG=" + tt.lang, "POSTGRES_INITDB_ARGS=" + tt.args}
+		if out, err := cmd.CombinedOutput(); string(out) != strings.TrimSpace(tt.args+" "+tt.added)+"\n" {
+			t.Errorf("%+v: got %s, %v", tt, out, err)
+		}
+	}
+}
+
 func TestEntrypoint_RunsOtherPrograms(t *testing.T) {
 	if stdout, stderr, status := runEntrypointWith(t, []string{"echo", "hello"}); stdout != "hello\n" || stderr != "" || status != 0 {
 		t.Errorf("status %d, stdout %q, stderr %q", status, stdout, stderr)

@@ -103,7 +103,7 @@ RUN set -eux; \
     cp /usr/lib/pgha/pgha.yml /etc/pgha/pgha.yml
 
 # Without RES_OPTIONS, a standby that is resolving the name of a lost primary can take 30 seconds to stop.
-ENV LANG=en_US.UTF-8 PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH RES_OPTIONS="timeout:1 attempts:2" \
+ENV LANG=C.UTF-8 PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH RES_OPTIONS="timeout:1 attempts:2" \
     PSQL_HISTORY=/dev/null \
     PGPASSFILE=/run/postgresql/.pgpass PGHACTL_CONFIG_FILE=/etc/pgha/pgha.yml PATRONICTL_CONFIG_FILE=/etc/pgha/pgha.yml
 ARG VERSION

@@ -20,7 +20,7 @@ pgha:
 postgresql:
   listen: 0.0.0.0:5432
   bin_dir: /usr/lib/postgresql/17/bin # the Dockerfile replaces the version with PG_MAJOR
-  bin_name: {initdb: pgha-initdb} # a wrapper that adds POSTGRES_INITDB_ARGS
+  bin_name: {initdb: pgha-initdb} # a wrapper that adds POSTGRES_INITDB_ARGS and the default collation
   parameters:
     unix_socket_directories: /run/postgresql
   pg_hba:

@@ -68,6 +68,9 @@ for name in $(echo "$DATABASES" | tr ',' ' '); do create "$name"; done
 	waitForWrites(t, a)
 	expect(t, a, map[string]string{
 		"SELECT place FROM made": "shop",
+		// The C library has no part in the order, nor in the case mapping from version 17.
+		`SELECT bool_and(datcollate = 'C' AND (to_jsonb(d)->>'datlocprovider' = 'b' OR current_setting('server_version_num') < '17'))
+			AND upper('ä') = 'Ä' FROM pg_database d`: "t",
 		"SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE datdba <> 10": "one two",
 	})
 	if out, err := try(t.Context(), "podman", "exec", "-e", "PGPASSWORD="+password, a, "psql", "-XAtqc", "SELECT current_user", "host=a user=two dbname=two"); out != "two" {

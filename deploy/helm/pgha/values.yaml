@@ -44,8 +44,8 @@ credentials:
   existingSecret: ""
 # Database to create at bootstrap, owned by admin. Avoid "postgres": its owner can delay the agent's logins.
 database: app
-# Options for initdb.
-initdb: [{encoding: UTF8}, {locale: en_US.UTF-8}, data-checksums]
+# Options for initdb. Without a locale, text sorts by code point, which no update of the C library changes.
+initdb: [{encoding: UTF8}, data-checksums]
 
 # Roles and databases that the leader keeps as declared, in the syntax of docs/reference/declaration.md. For example:
 #   roles: [{name: shop, password: generate}]

@@ -32,9 +32,7 @@ data:
 {{- end }}
     postgresql:
       listen: "*:5432"
-{{- if not (include "pgha.uid" .) }}
-      bin_name: {initdb: pgha-initdb} # initdb itself needs an entry in /etc/passwd
-{{- end }}
+      bin_name: {initdb: pgha-initdb} # adds the default collation, and needs no entry in /etc/passwd
       parameters:
         unix_socket_directories: /run/postgresql
         ssl_ca_file: {{ print (include "pgha.tlsDirectory" .) "/ca.crt" | quote }}

@@ -52,8 +52,9 @@ func (s *scenario) applyArgs(text string, flags ...string) []string {
 }
 
 func credential(m *cluster.Member, role, key string) string {
-	text, _ := os.ReadFile(filepath.Join(m.StateDir(), "credentials", role, key))
-	return string(text)
+	dir := filepath.Join(m.StateDir(), "credentials", role)
+	text, _ := os.ReadFile(filepath.Join(dir, key))
+	return strings.Replace(string(text), "sslrootcert=/etc/pgha/", "sslrootcert="+dir+"/", 1) // the delivered ca.crt
 }
 
 // queryAs returns the first value of a query in a new session.

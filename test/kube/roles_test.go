@@ -31,7 +31,14 @@ func (r *release) waitForLogin(secret string) {
 		if uri == "" {
 			return fmt.Errorf("Secret %s is empty", secret)
 		}
-		if out, err := r.exec(r.primary(), "psql", "-XAtwc", "SELECT count(*) FROM items", uri); strings.TrimSpace(out) != "1" {
+		// An application would mount the key ca.crt at the path that the URI names.
+		const script = `printf %s "$1" >/run/postgresql/role-ca.crt && psql -XAtwc "SELECT count(*) FROM items" "$2"`
+		verified := strings.Replace(uri, "verify-full&sslrootcert=/etc/pgha/", "verify-full&sslrootcert=/run/postgresql/role-", 1)
+		if verified == uri {
+			return fmt.Errorf("the URI of Secret %s does not verify the server", secret)
+		}
+		out, err := r.exec(r.primary(), "sh", "-c", script, "sh", r.secretKey(secret, "ca.crt"), verified)
+		if strings.TrimSpace(out) != "1" {
 			return fmt.Errorf("got %q, %w", out, err)
 		}
 		return nil

@@ -149,7 +149,7 @@ func (a *application) start(login credentials, createTable func(string)) {
 		{"node", "node " + writerSources + "writer.js", urls.Libpq, requestDeadline},
 		{"psycopg", "python3 " + writerSources + "writer.py", urls.Libpq, ""},
 		{"pgx", "./writer", urls.Libpq, requestDeadline},
-		{"jdbc", "java -XX:TieredStopAtLevel=1 -cp /usr/share/java/postgresql.jar:. Writer", urls.JDBC, requestDeadline},
+		{"jdbc", "java -XX:TieredStopAtLevel=1 -cp /usr/share/java/postgresql.jar:. Writer", urls.JDBC, ""},
 	} {
 		launch(d.name, d.program, d.url, d.deadline)
 		launch(d.name+"_proxy", d.program, hosts.ReplaceAllString(d.url, "localhost:6432"), "")

@@ -1,7 +1,9 @@
 package setup
 
 import (
+	"cmp"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -26,17 +28,24 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 	}
 }
 
-func TestConnectionSteps_FirstStringOfVirtualAddressHasTimeouts(t *testing.T) {
-	p := &plan{host: &host{Choices: defaults().Choices, configFile: DefaultConfig}}
-	p.Address, p.VIP = "10.0.0.1", "10.0.0.200"
-	_, first, _ := strings.Cut(p.connectionSteps(), "postgresql://")
-	first, rest, _ := strings.Cut(first, "\n")
-	if !strings.Contains(first, "@10.0.0.200:5000/") ||
-		!strings.HasSuffix(first, "&tcp_user_timeout=4200&keepalives_idle=1&keepalives_interval=1") {
-		t.Errorf("the first string is %s", first)
-	}
-	if !strings.Contains(rest, p.connections()["write"].URL+"\n") {
-		t.Errorf("the string for other drivers is missing:\n%s", rest)
+func TestConnectionSteps_EveryStringVerifiesAndTimesOut(t *testing.T) {
+	for _, vip := range []string{"", "10.0.0.200"} {
+		p := &plan{host: &host{Choices: defaults().Choices, configFile: DefaultConfig}}
+		p.Address, p.VIP, p.Pooler = "10.0.0.1", vip, true
+		printed := regexp.MustCompile(`\S*postgresql://\S+`).FindAllString(p.connectionSteps(), -1)
+		if len(printed) != 4 || !strings.Contains(printed[0], "@"+cmp.Or(vip, p.Address)+":5000/") {
+			t.Errorf("got %q", printed)
+		}
+		for _, c := range p.connections() {
+			printed = append(printed, c.Libpq, c.JDBC)
+		}
+		bounded := regexp.MustCompile(`^postgresql:.*&connect_timeout=\d+&tcp_user_timeout=\d+&keepalives_idle=1|` +
+			`^jdbc:.*&connectTimeout=\d+&socketTimeout=\d+`)
+		for _, text := range printed {
+			if !bounded.MatchString(text) || !strings.Contains(text, "sslmode=verify-full") {
+				t.Errorf("got %s", text)
+			}
+		}
 	}
 }
 
@@ -52,7 +61,7 @@ func TestNextSteps_EndWithTokenAndOneString(t *testing.T) {
 	}
 	writeFiles(t, p)
 	again := mustPlanAgain(t, p, Options{})
-	for _, want := range []string{all["write"].URL + "\n", all["write"].JDBC, p.adminPassword()} {
+	for _, want := range []string{all["write"].LibpqURL + "\n", all["write"].JDBC, p.adminPassword()} {
 		if !strings.Contains(again.nextSteps(t.Context()), want) {
 			t.Errorf("init without flags omits %s", want)
 		}

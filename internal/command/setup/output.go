@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/clienturl"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -254,47 +255,32 @@ func (h *host) adminPassword() string {
 type connection struct {
 	// URL has one host and no parameter that a driver rejects. It is empty if no single host leads to the server.
 	URL string `json:"url,omitempty"`
-	// LibpqURL is URL with the timeouts by which libpq detects a lost host. It is set if the address outlives a host.
+	// LibpqURL is URL with the timeouts by which libpq detects a lost host.
 	LibpqURL string `json:"libpq_url,omitempty"`
 	// Libpq and JDBC list all hosts.
 	Libpq string `json:"libpq"`
 	JDBC  string `json:"jdbc"`
 }
 
-// userTimeout returns tcp_user_timeout. It must outlast a pause of the host that causes no failover, and the wait for
-// the client's next packet. After a pause of 2 s, that is a retransmission at about 3.4 s, because TCP doubles its
-// interval, or the third keepalive. A client that is not connected directly can afford a fourth, because the proxy
-// detects a failover for it.
-func (p *plan) userTimeout(direct bool) time.Duration {
+func (p *plan) route(direct, manyHosts bool) clienturl.Route {
 	failover := cmp.Or(p.settings.FailoverTimeout, config.DefaultDynamic().FailoverTimeout)
-	if direct {
-		return max(time.Second, failover*6/5)
-	}
-	return max(time.Second, failover*7/5)
+	return clienturl.Route{FailoverTimeout: failover, Direct: direct, ManyHosts: manyHosts}
 }
 
 // connections returns the strings by their keys in the JSON output.
-//
-// A lost host sends no reset. tcp_user_timeout limits both the connection attempt and the wait for an acknowledgment,
-// and keepalives cover the wait for a result. The kernel responds to all of these, so they do not end a long statement
-// or a pause of the pooler, unless the client is blocked from sending for that long.
 func (p *plan) connections() map[string]connection {
 	user, _ := p.login()
 	database := "/" + p.database() + "?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.caFile()}).EscapedPath()
 	single := cmp.Or(p.DNSName, p.VIP, p.Address) // the host of the strings that have only one
 	build := func(port int, libpq, jdbc string) connection {
 		direct, target := port == p.Port, strings.Join(endpoints(p.clientHosts(), port), ",")+database
-		timeouts := fmt.Sprintf("&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
-			p.userTimeout(direct).Milliseconds())
 		c := connection{
-			Libpq: "postgresql://" + user + "@" + target + "&connect_timeout=2" + timeouts + libpq,
-			JDBC:  "jdbc:postgresql://" + target + "&user=" + user + "&connectTimeout=1&tcpKeepAlive=true" + jdbc,
+			Libpq: "postgresql://" + user + "@" + target + "&" + p.route(direct, true).Libpq() + libpq,
+			JDBC:  "jdbc:postgresql://" + target + "&user=" + user + "&" + clienturl.JDBC() + jdbc,
 		}
 		if !direct {
 			c.URL = "postgresql://" + user + "@" + hostPort(single, port) + database
-		}
-		if !direct && single != p.Address {
-			c.LibpqURL = c.URL + timeouts
+			c.LibpqURL = c.URL + "&" + p.route(false, false).Libpq()
 		}
 		return c
 	}
@@ -339,16 +325,17 @@ func (p *plan) connectionSteps() string {
 	write := all["write"]
 	user, _ := p.login()
 	export := p.passwordLine()
-	const first = "Connect %s to the primary, with a copy of %s. For reads, use port 5001:"
-	text := "libpq and JDBC can also try all hosts (for bulk loads, remove tcp_user_timeout):"
-	if write.LibpqURL == "" {
-		add(fmt.Sprintf(first, "any program", p.caFile()), write.URL, export)
+	add(fmt.Sprintf("Connect with libpq to the primary, with a copy of %s. For reads, use port 5001:", p.caFile()),
+		write.LibpqURL, export)
+	text := "libpq and JDBC can also try all hosts:"
+	if p.DNSName == "" && p.VIP == "" {
 		text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
-	} else {
-		add(fmt.Sprintf(first, "with libpq", p.caFile()), write.LibpqURL, export)
-		add("Other drivers need their own timeouts to detect a lost host, and this string:", write.URL)
 	}
 	add(text, write.Libpq, write.JDBC)
+	fmt.Fprintf(&b, "\nIf a host is lost, libpq reports an error after about %s. For bulk loads, remove tcp_user_timeout.\n"+
+		"JDBC reports one after %ds, also for a longer statement; for those, raise socketTimeout.\n"+
+		"Other drivers need a deadline in their own settings, and the first string without the parameters\n"+
+		"from connect_timeout on.\n", p.route(false, false).UserTimeout().Round(time.Second), clienturl.JDBCSeconds)
 	if p.Pooler {
 		add("Choose the pool for many short transactions without session state (for reads, port 6433):",
 			all["pool_write"].Libpq)

@@ -30,8 +30,8 @@ const (
 	namespaceVariable = "POD_NAMESPACE"
 )
 
-// maxGatewayBody is the size limit of a request, in bytes. The largest one is a status.
-const maxGatewayBody = 32 << 10
+// maxGatewayBody is the size limit of a request, in bytes. The largest one has a role's credentials.
+const maxGatewayBody = 64 << 10
 
 // objectName excludes names that would change the path of the forwarded request.
 var objectName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?$`)
@@ -266,13 +266,18 @@ type secretPatch struct {
 	Data map[string][]byte `json:"data"`
 }
 
+// MaxCASize is the size limit of the key ca.crt in a role's Secret, in bytes.
+const MaxCASize = 16 << 10
+
 // maxValueSize returns how many bytes the agent may write to a key of a role's Secret, or else of the Secret with the
 // members' passwords. It is 0 for all keys but those that package passwords writes.
 func maxValueSize(key string, ofRole bool) int {
 	switch {
-	case ofRole && slices.Contains([]string{"uri", "jdbc-uri"}, key):
+	case ofRole && slices.Contains([]string{"uri", "libpq-uri", "jdbc-uri"}, key):
 		return 6 << 10
-	case ofRole && slices.Contains([]string{keyRolePassword, "user", "username", "host", "port", "dbname"}, key),
+	case ofRole && key == "ca.crt":
+		return MaxCASize
+	case ofRole && slices.Contains([]string{keyRolePassword, "user", "username", "host", "port", "dbname", "sslmode"}, key),
 		!ofRole && slices.Contains([]string{KeySuperuser, KeyReplication, KeyRESTAPI}, key):
 		return 1 << 10
 	}

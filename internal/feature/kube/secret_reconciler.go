@@ -429,7 +429,7 @@ func sameData(a, b map[string][]byte) bool { return maps.EqualFunc(a, b, bytes.E
 const copiesAnnotation = "pgha/secret-copies"
 
 // maxCopySize is more than the agent can make the copy of one Secret take in the file, in bytes.
-const maxCopySize = 32 << 10
+const maxCopySize = 64 << 10
 
 type copyRecord struct {
 	Version uint64 `json:"version"`        // the newest resource version that the member has seen

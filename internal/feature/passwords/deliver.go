@@ -6,45 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
+	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/config"
 )
-
-const keyPassword = "password"
-
-// keys returns the files or the Secret's keys for a role. addresses are host:port pairs. The names are those of PGO,
-// and username is Zalando's.
-func keys(role string, login Login, addresses []string) map[string][]byte {
-	data := map[string][]byte{"user": []byte(role), "username": []byte(role), keyPassword: []byte(login.Password)}
-	if len(addresses) == 0 {
-		return data
-	}
-	var hosts, ports []string
-	for _, address := range addresses {
-		host, port, _ := net.SplitHostPort(address) // validated with the configuration
-		hosts, ports = append(hosts, host), append(ports, port)
-	}
-	escape := func(s string) string { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }
-	database := cmp.Or(login.Database, "postgres")
-	target := strings.Join(addresses, ",") + "/" + escape(database)
-	uri := fmt.Sprintf("postgresql://%s:%s@%s", escape(role), escape(login.Password), target)
-	jdbc := fmt.Sprintf("jdbc:postgresql://%s?user=%s&password=%s", target, escape(role), escape(login.Password))
-	if len(addresses) > 1 {
-		uri, jdbc = uri+"?target_session_attrs=read-write", jdbc+"&targetServerType=primary"
-	}
-	for key, value := range map[string]string{
-		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "dbname": database, "uri": uri,
-		"jdbc-uri": jdbc,
-	} {
-		data[key] = []byte(value)
-	}
-	return data
-}
 
 func (v *Vault) directory(name string) string {
 	// The prefix keeps names such as ".." inside the directory.
@@ -73,10 +43,11 @@ func (v *Vault) addresses() []string {
 func (v *Vault) export() error {
 	v.exporting.Lock()
 	defer v.exporting.Unlock()
-	addresses := v.addresses()
+	endpoint := endpointOf(v.opts.Config(), v.opts.Dynamic())
+	endpoint.Addresses = v.addresses()
 	var errs []error
 	for name, e := range v.all() {
-		dir, data := v.directory(name), keys(name, e.Login, addresses)
+		dir := v.directory(name)
 		if name == "" {
 			continue
 		}
@@ -84,13 +55,18 @@ func (v *Vault) export() error {
 			errs = append(errs, os.RemoveAll(dir))
 			continue
 		}
+		delivered := map[string][]byte{}
+		for _, key := range []string{keySSLMode, keyURI} {
+			delivered[key], _ = os.ReadFile(filepath.Join(dir, key)) // new credentials have no files
+		}
+		data := endpoint.keys(name, e.Login, delivered)
 		if name == RESTAPI {
-			data = keys(v.opts.Config().RestAPI.Authentication.Username, e.Login, nil)
+			data = Endpoint{}.keys(v.opts.Config().RestAPI.Authentication.Username, e.Login, nil)
 		}
 		err := os.MkdirAll(dir, 0o700)
-		for key, value := range data {
+		for _, key := range slices.Sorted(maps.Keys(data)) { // a crash must not leave keyURI without keySSLMode
 			if err == nil {
-				_, err = v.opts.WriteFile(filepath.Join(dir, key), value, 0o600)
+				_, err = v.opts.WriteFile(filepath.Join(dir, key), data[key], 0o600)
 			}
 		}
 		errs = append(errs, err)
@@ -113,6 +89,7 @@ type Secrets struct {
 	// API is nil outside a pod.
 	API      SecretAPI
 	Settings func() config.Delivery
+	Endpoint func() Endpoint
 }
 
 var errNoAPI = errors.New("pgha.credentials names a Secret, but the agent has no access to the Kubernetes API")
@@ -131,9 +108,8 @@ func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
 	if err != nil {
 		return Login{}, err
 	}
-	addresses := s.Settings().Addresses
 	login := Login{Password: string(data[keyPassword]), Database: string(data["dbname"])}
-	for key, value := range keys(role, login, addresses) {
+	for key, value := range s.Endpoint().keys(role, login, data) {
 		login.Incomplete = login.Incomplete || !bytes.Equal(data[key], value)
 	}
 	return login, nil
@@ -141,7 +117,14 @@ func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
 
 // Save implements LoginStore.
 func (s *Secrets) Save(ctx context.Context, role string, login Login) ([]string, error) {
-	return nil, s.patch(ctx, s.name(role), keys(role, login, s.Settings().Addresses))
+	if s.API == nil {
+		return nil, errNoAPI
+	}
+	delivered, err := s.API.RoleSecret(ctx, s.name(role), role)
+	if err != nil {
+		return nil, err
+	}
+	return nil, s.patch(ctx, s.name(role), s.Endpoint().keys(role, login, delivered))
 }
 
 func (s *Secrets) patch(ctx context.Context, name string, data map[string][]byte) error {

@@ -3,6 +3,7 @@ package passwords
 import (
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -13,13 +14,37 @@ import (
 
 func TestKeys_URIKeepsSpecialCharacters(t *testing.T) {
 	const password = `p@ss w/o:rd+&%"`
-	data := keys("a.b", Login{Password: password, Database: "my db"}, []string{"db1:5432", "db2:5433"})
+	data := Endpoint{Addresses: []string{"db1:5432", "db2:5433"}}.keys("a.b", Login{Password: password, Database: "my db"}, nil)
 	c, err := pgconn.ParseConfig(string(data["uri"]))
 	if err != nil || c.User != "a.b" || c.Password != password || c.Database != "my db" || c.ValidateConnect == nil {
 		t.Errorf("%s: got %+v, %v", data["uri"], c, err)
 	}
 	if host, port := string(data["host"]), string(data["port"]); host != "db1,db2" || port != "5432,5433" {
 		t.Errorf("host %q, port %q", host, port)
+	}
+}
+
+func TestKeys_NewCredentialsVerifyTheServer(t *testing.T) {
+	const plain, verified = "postgresql://shop:p@db:5432/postgres", "?sslmode=verify-full&sslrootcert=/etc/pgha/ca.crt"
+	e, login := Endpoint{Addresses: []string{"db:5432"}, TLS: true, CA: []byte("ca")}, Login{Password: "p"}
+	for name, tt := range map[string]struct{ uri, mode, want string }{
+		"new":                 {want: plain + verified},
+		"delivered earlier":   {uri: plain, want: plain},
+		"changed by a user":   {uri: plain, mode: "verify-full\n", want: plain + verified},
+		"without a CA":        {mode: "require", want: plain + "?sslmode=require"},
+		"a mode stays a text": {mode: "x&host=y", want: plain + "?sslmode=x%26host%3Dy"},
+	} {
+		data := e.keys("shop", login, map[string][]byte{keyURI: []byte(tt.uri), keySSLMode: []byte(tt.mode)})
+		_, parameters, _ := strings.Cut(tt.want, "?")
+		jdbc, libpq := string(data["jdbc-uri"]), string(data["libpq-uri"])
+		if string(data[keyURI]) != tt.want || string(data["ca.crt"]) != "ca" ||
+			!strings.HasPrefix(libpq, tt.want) || !strings.Contains(libpq, "&tcp_user_timeout=") ||
+			!strings.Contains(jdbc, parameters) || strings.Contains(jdbc, "&socketTimeout=") != (tt.want != plain) {
+			t.Errorf("%s: got %s", name, data)
+		}
+		if again := e.keys("shop", login, data); !reflect.DeepEqual(again, data) {
+			t.Errorf("%s: the next delivery has %s", name, again)
+		}
 	}
 }
 
@@ -44,7 +69,7 @@ func TestOverride_ReplacesOnlySupersededPasswords(t *testing.T) {
 func TestMerge_KeepsNewestVersion(t *testing.T) {
 	c := config.Default()
 	c.Pgha.StateDir = t.TempDir()
-	opts := Options{WriteFile: func(path string, content []byte, mode os.FileMode) (bool, error) {
+	opts := Options{Dynamic: config.DefaultDynamic, WriteFile: func(path string, content []byte, mode os.FileMode) (bool, error) {
 		return true, os.WriteFile(path, content, mode)
 	}}
 	for version, password := range map[int64]string{1: "old", 2: "older", 3: "newest"} {

@@ -24,13 +24,17 @@ func Register(
 	host *feature.Host, v *Vault, reload func() error, changed func(ctx context.Context, role, password string),
 ) *Rotator {
 	v.opts = Options{
-		Config: func() *config.Config { return host.Settings().Config },
-		Reload: reload, Store: host.Store, Snapshot: host.Snapshot, WriteFile: host.Postgres.Data.WriteIfChanged,
+		Config:  func() *config.Config { return host.Settings().Config },
+		Dynamic: func() config.Dynamic { return host.Settings().Dynamic },
+		Reload:  reload, Store: host.Store, Snapshot: host.Snapshot, WriteFile: host.Postgres.Data.WriteIfChanged,
 		Request: func(ctx context.Context, method string, to client.Target, path string, body any) ([]byte, error) {
 			return feature.Call[json.RawMessage](ctx, host.Agents, method, to, path, body)
 		},
 	}
-	secrets := &Secrets{Settings: func() config.Delivery { return host.Settings().Config.Pgha.Credentials }}
+	secrets := &Secrets{
+		Settings: func() config.Delivery { return host.Settings().Config.Pgha.Credentials },
+		Endpoint: func() Endpoint { return endpointOf(v.opts.Config(), v.opts.Dynamic()) },
+	}
 	if api, err := kube.InCluster(); err == nil { // otherwise Secrets fails if it is used
 		secrets.API = api
 	}

@@ -30,7 +30,9 @@ func (s secretMap) PatchSecret(_ context.Context, name string, data map[string][
 }
 
 func (m *member) rotator(api SecretAPI, delivery config.Delivery) *Rotator {
-	return &Rotator{Vault: m.Vault, Secrets: &Secrets{API: api, Settings: func() config.Delivery { return delivery }}}
+	return &Rotator{Vault: m.Vault, Secrets: &Secrets{
+		API: api, Settings: func() config.Delivery { return delivery }, Endpoint: func() Endpoint { return Endpoint{} },
+	}}
 }
 
 // rotate stores a new password of the members, without setting it in PostgreSQL.
@@ -150,8 +152,8 @@ func TestSecrets_AdoptsPasswordOfAnotherOperator(t *testing.T) {
 	const name = "pg-pguser-my-shop"
 	api := secretMap{name: {"password": []byte("theirs")}}
 	s := &Secrets{API: api, Settings: func() config.Delivery {
-		return config.Delivery{RoleSecret: "pg-pguser-{role}", Addresses: []string{"db:5432"}}
-	}}
+		return config.Delivery{RoleSecret: "pg-pguser-{role}"}
+	}, Endpoint: func() Endpoint { return Endpoint{Addresses: []string{"db:5432"}, TLS: true, CA: []byte("ca")} }}
 	if got, err := s.Load(t.Context(), "My_Shop"); got != (Login{Password: "theirs", Incomplete: true}) {
 		t.Errorf("got %+v, %v", got, err)
 	}
@@ -161,7 +163,9 @@ func TestSecrets_AdoptsPasswordOfAnotherOperator(t *testing.T) {
 	if got, err := s.Load(t.Context(), "My_Shop"); got != want {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	wantKeys := []string{"dbname", "host", "jdbc-uri", "password", "port", "uri", "user", "username"}
+	wantKeys := []string{
+		"ca.crt", "dbname", "host", "jdbc-uri", "libpq-uri", "password", "port", "sslmode", "uri", "user", "username",
+	}
 	if got := slices.Sorted(maps.Keys(api[name])); !slices.Equal(got, wantKeys) {
 		t.Errorf("got the keys %q", got)
 	}

@@ -74,6 +74,8 @@ type entry struct {
 type Options struct {
 	// Config returns the configuration in effect, to which Override has been applied.
 	Config func() *config.Config
+	// Dynamic returns the cluster's settings.
+	Dynamic func() config.Dynamic
 	// Reload rereads the configuration.
 	Reload   func() error
 	Store    feature.Store

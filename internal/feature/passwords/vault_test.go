@@ -90,6 +90,7 @@ func newMembers(t *testing.T, shared bool) (a, b *member) {
 		m.config.Name, byURL["https://"+name] = name, m
 		m.Vault = &Vault{dir: t.TempDir(), shared: shared, entries: map[string]entry{}, opts: Options{
 			Config: func() *config.Config { return m.config }, Reload: m.reload, Store: store, Request: request,
+			Dynamic: config.DefaultDynamic,
 			Snapshot: func() dcs.Snapshot {
 				snapshot, _ := store.Load(t.Context())
 				return snapshot

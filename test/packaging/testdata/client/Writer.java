@@ -7,9 +7,6 @@ public class Writer {
     public static void main(String[] args) throws InterruptedException {
         var properties = new Properties();
         properties.setProperty("password", System.getenv("PGPASSWORD"));
-        if (args.length > 2) {
-            properties.setProperty("socketTimeout", args[2]);
-        }
         var sql = "INSERT INTO " + args[1] + " VALUES (?) ON CONFLICT (n) DO UPDATE SET n = excluded.n";
         for (int n = 1; ; Thread.sleep(100)) {
             try (var conn = DriverManager.getConnection(args[0], properties); var insert = conn.prepareStatement(sql)) {

@@ -37,7 +37,7 @@ func TestPooler_ClientsShareSessions(t *testing.T) {
 		s.checkStateRemoved(reads, false)
 	})
 	s.step("prepared statements", func(s *scenario) { s.checkStatementsApart(writes) })
-	s.step("a removed password", func(s *scenario) { s.checkRemovedPassword(writes) })
+	s.step("a revoked login", func(s *scenario) { s.checkRevokedLogin(writes) })
 	s.step("tracked parameters", func(s *scenario) { s.checkTrackedParameters(writes) })
 	s.step("cancel requests", func(s *scenario) {
 		s.checkCanceled(s.pooled(writes, ""))

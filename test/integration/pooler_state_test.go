@@ -23,12 +23,12 @@ func (s *scenario) checkStateRemoved(p *cluster.Pooler, writable bool) {
 		{"SET search_path = ''", "current_setting('search_path') !~ 'public'", false},
 		{"SET ROLE tenant", "current_user = 'tenant'", false},
 		{"SET statement_timeout = '1h'", "current_setting('statement_timeout') = '1h'", false},
-		{"SET default_transaction_read_only = on", "current_setting('default_transaction_read_only')::bool", true},
 		{"PREPARE mine AS SELECT 1", "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'mine')", false},
 		{"DECLARE mine CURSOR WITH HOLD FOR SELECT 1", "EXISTS (SELECT FROM pg_cursors WHERE name = 'mine')", false},
 		{"SELECT pg_advisory_lock(7)", "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objid = 7)", false},
 		{"LISTEN mine", "EXISTS (SELECT FROM pg_listening_channels())", true},
 		{"CREATE TEMP TABLE mine ()", "to_regclass('mine') IS NOT NULL", true},
+		{"SET default_transaction_read_only = on", "current_setting('default_transaction_read_only')::bool", true},
 	} {
 		if tt.writes && !writable {
 			continue
@@ -79,15 +79,18 @@ func (s *scenario) checkStatementsApart(p *cluster.Pooler) {
 	}
 }
 
-// checkRemovedPassword leaves an open server connection in the pool, with which PgBouncer needs no login of its own.
-func (s *scenario) checkRemovedPassword(p *cluster.Pooler) {
+// checkRevokedLogin leaves an open server connection in the pool, with which PgBouncer needs no login of its own.
+func (s *scenario) checkRevokedLogin(p *cluster.Pooler) {
 	primary := s.waitStable()
-	s.sql(primary, "CREATE ROLE former LOGIN PASSWORD 'former'; GRANT CONNECT ON DATABASE postgres TO former")
-	s.pooledExec(s.pooled(p, " user=former password=former"), "SELECT 1")
-	s.sql(primary, "ALTER ROLE former PASSWORD NULL")
-	for _, password := range []string{"md5", "former", "''"} {
-		if _, err := p.Connect(s.ctx, p.DSN()+" user=former password="+password); err == nil {
-			s.Errorf("a role without a password logged in with %s", password)
+	for i, change := range []string{"PASSWORD NULL", "NOLOGIN", "VALID UNTIL '2000-01-01'", "SUPERUSER"} {
+		role := fmt.Sprint("former", i)
+		s.sql(primary, "CREATE ROLE "+role+" LOGIN PASSWORD 'former'; GRANT CONNECT ON DATABASE postgres TO "+role)
+		s.pooledExec(s.pooled(p, " password=former user="+role), "SELECT 1")
+		s.sql(primary, "ALTER ROLE "+role+" "+change)
+		for _, password := range []string{"md5", "former", "''"} {
+			if _, err := p.Connect(s.ctx, p.DSN()+" user="+role+" password="+password); err == nil {
+				s.Errorf("after %s, the role logged in with the password %s", change, password)
+			}
 		}
 	}
 }

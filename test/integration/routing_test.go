@@ -126,13 +126,20 @@ func (s *scenario) connectOnce(address string) (conn *pgx.Conn, server string) {
 // proxySession connects through the proxy until it reaches m.
 func (s *scenario) proxySession(address string, m *cluster.Member) (conn *pgx.Conn) {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, shortTimeout, "a session on "+m.Name, func(ctx context.Context) (bool, string) {
+	var others []*pgx.Conn // they stay open meanwhile, because the standby with the fewest connections gets the next
+	s.must(s.WaitFor(s.ctx, shortTimeout, "a session on "+m.Name, func(context.Context) (bool, string) {
 		var server string
 		if conn, server = s.connectOnce(address); server != m.PG() {
-			_ = conn.Close(ctx)
+			others = append(others, conn)
+		}
+		if len(others) > 8 {
+			_, others = others[0].Close(s.ctx), others[1:]
 		}
 		return server == m.PG(), "reached " + server
 	}))
+	for _, other := range others {
+		_ = other.Close(s.ctx)
+	}
 	return conn
 }
 

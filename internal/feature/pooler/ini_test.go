@@ -41,7 +41,7 @@ func TestWriteFiles_Access(t *testing.T) {
 			lines: []string{
 				"* = host=::1 port=5000", // without user=, which would run all clients as that role
 				"auth_type = scram-sha-256", "auth_user = pgha_pooler", "admin_users = pgha_pooler", "listen_addr = *",
-				"auth_query = SELECT usename, passwd FROM pg_catalog.pgha_pooler_lookup($1)",
+				"auth_query = " + authQuery,
 			},
 			omitted: []string{"stats_users", "client_tls", "so_reuseport", testPassword},
 		},

@@ -19,7 +19,14 @@ import (
 // there, and so cannot make the pooler's role run other code. And pg_dump omits it, provided that it has no privileges
 // of its own, so a dump can be restored where the role does not exist. It therefore checks the caller itself.
 const (
-	authQuery = "SELECT usename, passwd FROM pg_catalog.pgha_pooler_lookup($1)"
+	// authQuery returns noVerifier for a role that may not log in. PgBouncer before 1.26.2 takes NULL as the password
+	// "md5", and from 1.23 it takes a missing row for a role that it has seen as the empty password. A name without a
+	// role gets no row, because PgBouncer would keep each one in memory.
+	authQuery = "SELECT rolname, COALESCE((SELECT passwd FROM pg_catalog.pgha_pooler_lookup($1)), '" + noVerifier +
+		"') FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1"
+	// noVerifier matches no password: its keys are hashes that consist of zeros.
+	noVerifier = "SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$" + zeroKey + ":" + zeroKey
+	zeroKey    = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
 
 	createLookup = `CREATE OR REPLACE FUNCTION pg_catalog.pgha_pooler_lookup(pg_catalog.text)
 RETURNS TABLE (usename pg_catalog.name, passwd pg_catalog.text)
@@ -28,9 +35,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $b
 	lookupBody = pooledRole + ` AND session_user = '%s' AND NOT EXISTS (` + roleControllers + `session_user)
   AND EXISTS (` + markedRole + `session_user)
 `
-	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles that can become a superuser
-	// or run programs on the server; see docs/security.md. It also omits those without a password, for which PgBouncer
-	// before 1.26.2 would accept the password "md5".
+	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles without a password, and
+	// those that can become a superuser or run programs on the server; see docs/security.md.
 	pooledRole = `
 SELECT rolname, rolpassword FROM pg_catalog.pg_authid r
 WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication AND rolpassword IS NOT NULL

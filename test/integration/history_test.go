@@ -123,6 +123,7 @@ type historyRun struct {
 	discarded string
 	writer    *cluster.Writer
 	eras      eras
+	listing   backup.RepoOverview // the last one without a gap
 }
 
 // historyOptions returns the default cluster with WAL segments of 1 MB, so that the many segments of a history are
@@ -174,7 +175,7 @@ func (h *historyRun) archiveAll() repo.Window {
 			return w.First <= segment && segment <= w.Last && w.To == r.Window.Intervals[0].ToLSN
 		})
 	})
-	h.eras.last().archived = now
+	h.eras.last().archived, h.listing = now, o.Repos[0]
 	return o.Repos[0].Window
 }
 
@@ -193,9 +194,9 @@ func targetTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
 func (h *historyRun) checkRows(s *scenario, m *cluster.Member, at time.Time, check func(rowSet, time.Time) error) rowSet {
 	s.Helper()
 	got, err := parseRows(s.sql(m, selectRows))
-	if s.must(err); check(got, at) != nil {
-		listing, _ := h.Pghactl("backup", "list")
-		s.Fatalf("restored to %s: %v\n%s", clock(at), check(got, at), listing)
+	s.must(err)
+	if err := check(got, at); err != nil {
+		s.Fatalf("restored to %s: %v\nlast listing: %+v", clock(at), err, h.listing)
 	}
 	s.Logf("%s restored to %s: %d rows", clock(time.Now()), clock(at), len(got))
 	return got

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -96,8 +98,9 @@ func TestBackup_RestoreIgnoresForeignTimeline(t *testing.T) {
 		t.Error("the listing does not report the foreign timeline, or follows it")
 	}
 
-	t.Log("the leader records the timeline before a backup at the latest, so the repository suffices")
-	s.mustPghactl("backup", "now", "--type", "incremental")
+	s.waitOverview("the leader to record the foreign timeline", func(o backup.Overview) bool {
+		return strings.HasSuffix(o.Repos[0].Backups[0].Annotations[repo.TimelinesAnnotation], " 19")
+	})
 	c, copied := s.startCopy(map[string]any{})
 	c.checkOrders(copied, "1 2")
 	if got := c.sql(copied, "SELECT timeline_id FROM pg_control_checkpoint()"); got != "20" {

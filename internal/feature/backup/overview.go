@@ -94,14 +94,17 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 		case err != nil:
 			r.Error = err.Error()
 		default:
+			recorded := c.ForeignTimelines()
 			if m.repoStatus().ready { // this cluster owns the repository
 				c = c.OwnedOn(m.PrimaryTimeline())
 			}
 			r.Backups = append(r.Backups, c.Backups...)
 			r.Window, r.Waiting, r.Foreign = c.Window(0), c.Waiting, c.ForeignTimelines()
 			r.WAL = append(r.WAL, c.Ranges()...)
-			if known := m.repoStatus(); known.ready && known.needs[name] == "" && r.Window.NeedsBackup() {
-				m.requestListing() // the scheduler should not learn of a gap later than the operator
+			// The leader should not act on a gap or a foreign timeline later than the operator sees it.
+			if known := m.repoStatus(); known.ready &&
+				(known.needs[name] == "" && r.Window.NeedsBackup() || !slices.Equal(recorded, r.Foreign)) {
+				m.requestListing()
 			}
 		}
 		o.Repos = append(o.Repos, r)

@@ -76,7 +76,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 		lsn = v.Local.LSN
 		a.facts.With(func(f *server.Facts) {
 			recordSlotPositions(f, req.Slots)
-			if req.Extra.Unarchived != 0 { // member slots are not advanced beyond that segment
+			if req.Extra.Unarchived != 0 { // the archive slot follows that position
 				f.Known.Cluster.Status.Unarchived = req.Extra.Unarchived
 			}
 		})

@@ -19,8 +19,8 @@ type Backup struct {
 	WALG       *WALG          `yaml:"wal-g"`
 	Logical    *LogicalBackup `yaml:"logical"`
 	Verify     *VerifyBackup  `yaml:"verify"`
-	// DropWALBelow is the free space of the WAL volume below which unarchived WAL is dropped. Its default is zero,
-	// which means never, unless Archives is true.
+	// DropWALBelow is the free space of the WAL volume below which unarchived WAL is dropped. The zero value
+	// means never, except in a copy whose archiving is suspended.
 	DropWALBelow WALReserve     `yaml:"drop_wal_below"`
 	Replicas     BackupReplicas `yaml:"replicas"`
 	// From selects the member that is backed up and dumped. Empty means BackupFromStandby.

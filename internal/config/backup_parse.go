@@ -159,10 +159,6 @@ func (p *backupParser) complete(b *Backup) {
 			return
 		}
 	}
-	// A hand-written archive_command loses WAL only if the operator has set a limit.
-	if b.Archives() && b.DropWALBelow == (WALReserve{}) {
-		b.DropWALBelow.Percent = 10
-	}
 	if b.PgBackRest != nil {
 		p.pgBackRest(b.PgBackRest)
 	}

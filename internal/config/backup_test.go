@@ -110,7 +110,7 @@ func TestParseBackup_InvalidInput(t *testing.T) {
 }
 
 func TestWALReserve_Of(t *testing.T) {
-	for text, want := range map[string]int64{"null": 1e9, "25%": 25e8, "2GB": 2 << 30, "never": 0} {
+	for text, want := range map[string]int64{"null": 0, "25%": 25e8, "2GB": 2 << 30, "never": 0} {
 		b, err := parseBackupText(t, "{to: /b, drop_wal_below: "+text+"}")
 		if got := b.DropWALBelow.Of(1e10); err != nil || got != want {
 			t.Errorf("%s: got %d and error %v, want %d", text, got, err, want)
@@ -118,9 +118,9 @@ func TestWALReserve_Of(t *testing.T) {
 	}
 }
 
-func TestParseBackup_DropsWALByDefaultOnlyFromOwnArchive(t *testing.T) {
+func TestParseBackup_DropsNoWALByDefault(t *testing.T) {
 	for text, want := range map[string]int64{
-		"null": 0, "{logical: {to: /d}}": 0, "/b": 1e9, "{wal-g: {keep: 1}}": 1e9, "{drop_wal_below: 25%}": 25e8,
+		"null": 0, "{logical: {to: /d}}": 0, "/b": 0, "{wal-g: {keep: 1}}": 0, "{drop_wal_below: 25%}": 25e8,
 	} {
 		b, err := parseBackupText(t, text)
 		if got := b.DropWALBelow.Of(1e10); err != nil || got != want {

@@ -123,8 +123,8 @@ type Status struct {
 	UnmanagedSlots []string // the leader's slots that belong to no member, sorted
 	// LogicalSlots describes those of them that are lasting logical slots, sorted by name.
 	LogicalSlots []pgstate.LogicalSlot
-	// Unarchived is the start of the oldest WAL segment that the leader has not archived. Inherited is the position
-	// from which it archives the WAL of its predecessors. Both are zero if they are unknown.
+	// Unarchived is the start of the oldest WAL segment that the leader has not archived. The archive has the WAL from
+	// Inherited up to there, and may lack older WAL. Both are zero if the leader does not archive.
 	Unarchived, Inherited pgstate.LSN
 	Confirmed             Confirmed
 	ModRevision           int64

@@ -109,9 +109,9 @@ func actionViolation(v *View, a Action) string {
 	case ClaimBootstrap:
 		return bootstrapViolation(v)
 	case SetSlots:
-		return slotsViolation(v, a)
+		return cmp.Or(slotsViolation(v, a), unarchivedViolation(v, a.SlotChanges))
 	case ReleaseSlots:
-		return retentionViolation(v, a)
+		return cmp.Or(retentionViolation(v, a), unarchivedViolation(v, pgstate.SlotChanges{Release: a.Slots}))
 	default: // the other actions cannot enable writes, destroy data or release the leader lease
 	}
 	return ""

@@ -41,10 +41,14 @@ func (l *Local) RetentionLimit(s *pgstate.Slot) int64 {
 }
 
 // Expendable reports whether the slot may be released to protect the volume: it belongs to a member, which can be
-// cloned again, or it is this standby's copy of an undeclared slot, or of a permanent slot that the leader has.
+// cloned again, or it is this standby's copy of an undeclared slot, of a permanent slot that the leader has, or of the
+// leader's unarchived WAL.
 func (v *View) Expendable(s *pgstate.Slot) bool {
 	if v.leftToPostgres(s) || v.ignored(s) {
 		return false
+	}
+	if s.Name == v.ArchiveSlotName() && v.Store.Cluster.Status.Unarchived != 0 {
+		return v.leaderHasUnarchived()
 	}
 	if m, _ := v.Store.SlotUser(s.Name); m != nil {
 		return s.Physical
@@ -56,7 +60,7 @@ func (v *View) Expendable(s *pgstate.Slot) bool {
 	return follower && idleCopy && (onLeader || v.undeclaredCopy(s) && slices.Contains(v.Local.SlotsCopied, s.Name))
 }
 
-// slotsToRelease returns the expendable slots that exceed their limit. A slot is spared if one of the user's retains
+// slotsToRelease returns the expendable slots that exceed their limit. A slot is spared if one that stays retains
 // the same WAL, because releasing it would free nothing.
 func slotsToRelease(v *View) (release []pgstate.Slot) {
 	l := &v.Local
@@ -66,7 +70,9 @@ func slotsToRelease(v *View) (release []pgstate.Slot) {
 	}
 	pinned := int64(0)
 	for i := range l.Slots {
-		if s := &l.Slots[i]; !v.Expendable(s) {
+		s := &l.Slots[i]
+		keepsUnarchived := s.Name == v.ArchiveSlotName() && !l.RetainsMoreThan(s, archiveSlotHeadrooms*l.Headroom())
+		if !v.Expendable(s) || keepsUnarchived {
 			pinned = max(pinned, l.Retained(s))
 		}
 	}

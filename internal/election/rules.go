@@ -78,6 +78,7 @@ func Rules() []RuleDoc {
 		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StagePreserved})
 	}
 	all = append(all, RuleDoc{ID: ruleDropWAL, Doc: ruleDropWALDoc, Stage: StageArchive},
+		RuleDoc{ID: ruleGiveUpWAL, Doc: ruleGiveUpWALDoc, Stage: StageArchive},
 		RuleDoc{ID: ruleExpireBackups, Doc: ruleExpireBackupsDoc, Stage: StageBackups},
 		RuleDoc{ID: ruleExpireDumps, Doc: ruleExpireDumpsDoc, Stage: StageDumps})
 	return append(all, RuleDoc{

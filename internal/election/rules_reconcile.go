@@ -53,7 +53,8 @@ var reconcileRules = []reconcileRule{
 		doc: "The agent creates, advances and drops replication slots on its server. It keeps one for each member " +
 			"that streams from this server and for each configured slot. An eligible member also keeps one for " +
 			"every other member, and for a departed member until `member_slots_ttl` has passed, so that it has the " +
-			"WAL that they need if it becomes the leader (row H-108).",
+			"WAL that they need if it becomes the leader (row H-108). A standby retains unarchived WAL with a slot " +
+			"that has its own name.",
 		when: slotsNeedChange,
 		then: func(v *View) Action { return SetSlots{v.SlotChanges()} },
 	},
@@ -61,6 +62,7 @@ var reconcileRules = []reconcileRule{
 		id: "reconcile.release_slots",
 		doc: "A slot retains more WAL than still fits on the volume, or twice as much if its consumer is connected. " +
 			"The agent releases that WAL if the slot belongs to a member, or is a standby's copy of a permanent slot. " +
+			"A standby releases unarchived WAL only at four times that amount, and only if the leader has it. " +
 			"This rule also applies to plans that are not steady, and during a pause.",
 		when:   func(v *View) bool { return len(slotsToRelease(v)) > 0 },
 		then:   func(v *View) Action { return ReleaseSlots{slotsToRelease(v)} },

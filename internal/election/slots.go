@@ -135,8 +135,8 @@ func (v *View) memberSlot(m *Member, departed Instant) (w pgstate.WantedSlot, wa
 // wantedSlot returns the slot that should exist under the given name. A member's slot takes precedence over a
 // configured slot of the same name (row H-113).
 func (v *View) wantedSlot(name string) (w pgstate.WantedSlot, wanted bool) {
-	if name == pgstate.SlotName(v.Self.Name) {
-		return w, false
+	if name == v.ArchiveSlotName() {
+		return v.wantedArchiveSlot()
 	}
 	if m, departed := v.Store.SlotUser(name); m != nil {
 		w, wanted = v.memberSlot(m, departed)
@@ -172,36 +172,21 @@ func (s *Status) position(slot string) pgstate.LSN {
 // would not notice the gap.
 func (v *View) mustRecreate(s *pgstate.Slot, w *pgstate.WantedSlot) bool {
 	retainsNoWAL := s.RestartLSN == 0 || s.Lost()
-	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo) &&
-		v.unarchivedFor(w, v.Local.Redo) == 0
+	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo)
 	return s.Physical && (retainsNoWAL || staleXmin)
 }
 
 // advanceTarget returns the position to which a slot is advanced when its consumer reads elsewhere (row H-109). The
 // leader's slot stays at the last checkpoint, from which WAL is retained anyway: after a failover the current leader is
 // rewound and needs WAL from there.
-//
-// On a standby, member slots also retain the WAL that the leader has not archived, because its successor must archive
-// it. All of them do, so that one still does after the leader has changed.
 func (v *View) advanceTarget(w *pgstate.WantedSlot) pgstate.LSN {
 	if w.Logical() {
 		return v.copyTarget(w.Reached)
 	}
-	target := cmp.Or(v.unarchivedFor(w, w.Reached), w.Reached)
 	if w.Name == pgstate.SlotName(v.Store.Cluster.Leader.Name) {
-		return min(target, v.Local.Redo)
+		return min(w.Reached, v.Local.Redo)
 	}
-	return target
-}
-
-// unarchivedFor returns the start of the leader's unarchived WAL if the slot must retain it, and would not at position.
-func (v *View) unarchivedFor(w *pgstate.WantedSlot, position pgstate.LSN) pgstate.LSN {
-	at, segment := v.Store.Cluster.Status.Unarchived, pgstate.LSN(max(v.Local.WALSpace.Segment, 0))
-	// A position within the oldest unarchived segment retains all of that segment.
-	if w.Permanent || v.LeaderLease.Held() || position < at+segment {
-		return 0
-	}
-	return at
+	return w.Reached
 }
 
 // superseded reports whether a logical slot left from this server's time as leader prevents PostgreSQL from

@@ -124,7 +124,6 @@ func TestSlotChanges(t *testing.T) {
 		{"an unmanaged slot of the wrong kind", leader, []pgstate.Slot{physical("cdc")}, nil, ""},
 		{"a slot of the former leader would hold back vacuum", standby, []pgstate.Slot{physical("new_1", xmin)}, nil, "drop new_1 create new_1"},
 		{"a slot with xmin is kept if it retains WAL that a new one would not", standby, []pgstate.Slot{physical("backup", xmin)}, func(v *View) { v.Local.Redo = 80 }, "advance backup to 0/46"},
-		{"a slot with xmin is kept while it retains unarchived WAL", standby, []pgstate.Slot{physical("new_1", xmin)}, func(v *View) { v.Store.Cluster.Status.Unarchived = 1 }, ""},
 		{"a slot with xmin is kept if its consumer is further behind", standby, []pgstate.Slot{physical("backup", xmin, at(75))}, nil, ""},
 		{"a local consumer may hold back vacuum", leader, []pgstate.Slot{physical("backup", xmin)}, nil, ""},
 	} {

@@ -120,11 +120,12 @@ func (dj *dataJobs) rewind(ctx context.Context, v *election.View, act election.R
 
 // prepareOverwrite runs the steps between stopping the server and overwriting its data.
 func (dj *dataJobs) prepareOverwrite(ctx context.Context, v *election.View) error {
-	report := dj.server.ArchiveLeft(ctx, v)
+	if err := dj.server.SaveUnarchived(ctx, v); err != nil {
+		return err
+	}
 	if err := dj.confirmDestructive(ctx, v); err != nil {
 		return err
 	}
-	report()
 	if err := dj.voter.voidVote(ctx, true); err != nil {
 		return err
 	}

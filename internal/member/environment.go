@@ -406,10 +406,9 @@ func (s server) CanClone(ctx context.Context, v *election.View, act election.Clo
 	return s.impl.CanClone(ctx, v, act)
 }
 
-func (s server) ArchiveLeft(ctx context.Context, v *election.View) func() {
+func (s server) SaveUnarchived(ctx context.Context, v *election.View) error {
 	defer s.mu.release().Lock()
-	report := s.impl.ArchiveLeft(ctx, v)
-	return func() { s.mu.without(report) }
+	return s.impl.SaveUnarchived(ctx, v)
 }
 
 func (s server) CanArchive(ctx context.Context) error {

@@ -189,10 +189,7 @@ func (h *host) Signal(context.Context, syscall.Signal) error { return h.do("relo
 
 // Methods of Server.
 
-func (h *host) ArchiveLeft(context.Context, *election.View) func() {
-	_ = h.work("archive")
-	return func() { _ = h.do("tell") }
-}
+func (h *host) SaveUnarchived(context.Context, *election.View) error { return h.work("archive") }
 
 func (h *host) CanRewind(context.Context, *election.View, election.Rewind) error {
 	return h.failure("can")

@@ -155,8 +155,8 @@ func TestExecute_LongActionsRunAsJobs(t *testing.T) {
 		{election.StopServer{Fast: true}, asPrimary, false, election.JobStop, "checkpoint clean"},
 		{election.RestartServer{}, asPrimary, false, election.JobRestart, "checkpoint clean primary"},
 		{election.RestartServer{}, asStandby, false, election.JobRestart, "clean standby"},
-		{election.Rewind{Source: "b"}, asStandby, false, election.JobRewind, "clean archive tell rewind"},
-		{election.Clone{Source: "b"}, asStandby, false, election.JobClone, "clean archive tell clone standby"},
+		{election.Rewind{Source: "b"}, asStandby, false, election.JobRewind, "clean archive rewind"},
+		{election.Clone{Source: "b"}, asStandby, false, election.JobClone, "clean archive clone standby"},
 		{election.Clone{}, onHost, true, election.JobClone, "clone standby"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -56,6 +56,7 @@ func TestOverwrite_RequiresStoppedServer(t *testing.T) {
 	}{
 		"a precondition fails, and the server keeps running": {fails: []string{"can"}},
 		"the server does not stop":                           {[]string{"clean", "immediate", "kill"}, "clean immediate kill"},
+		"the unarchived WAL cannot be saved":                 {[]string{"archive"}, "clean archive"},
 	} {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {

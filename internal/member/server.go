@@ -142,9 +142,9 @@ type ServerData interface {
 	// CanRewind and CanClone check the preconditions before any data is modified.
 	CanRewind(ctx context.Context, v *election.View, act election.Rewind) error
 	CanClone(ctx context.Context, v *election.View, act election.Clone) error
-	// ArchiveRemaining archives the WAL that a former primary has not archived. The caller calls report once it is
-	// certain that the data will be overwritten.
-	ArchiveLeft(ctx context.Context, v *election.View) (report func())
+	// SaveUnarchived saves the WAL of a stopped server that the archive and the leader may lack. After an error, the
+	// data must not be overwritten.
+	SaveUnarchived(ctx context.Context, v *election.View) error
 	// CanArchive returns an error if the running primary could not pass its WAL to another cluster through the archive,
 	// or follow that cluster from it.
 	CanArchive(ctx context.Context) error

@@ -10,12 +10,10 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
-
-	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
@@ -45,6 +43,10 @@ const archiverQuery = `SELECT json_build_object(
 
 // archiveLate is how long a file may be pending before a non-failing archive_command is reported as slow.
 const archiveLate = 5 * time.Minute
+
+// archiveSetup is how long the failure of an archiver that has never succeeded is only a warning. The repository of a
+// new cluster is created after PostgreSQL has started.
+const archiveSetup = time.Minute
 
 type archiverStatus struct {
 	On      bool       `json:"on"`
@@ -112,8 +114,10 @@ type Archive struct {
 	// Generated, if set before the first use, returns the archive_command that pgha generates, or the zero value.
 	Generated func() Archiver
 
-	lacking missingSegment // used by one comparison at a time
-	dropped string         // the last segment that the archiving tool has dropped; used only by ArchiverProblem
+	lacking   missingSegment // used by one comparison at a time
+	supplying sync.Mutex     // held while the saved files or stagingDir are in use
+	marking   sync.Mutex     // held while a standby's status files are changed
+	dropped   string         // the last segment that the archiving tool has dropped; used only by ArchiverProblem
 }
 
 // ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns nil if archiving works.
@@ -153,7 +157,14 @@ func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.P
 		return problems, nil
 	}
 	generated := ar.Generated != nil && ar.Generated().Command == a.Line
-	return append(problems, a.describe(archiveFailure(strings.Join(logged, "\n"), generated))), nil
+	p := a.describe(archiveFailure(strings.Join(logged, "\n"), generated))
+	if left, known := ar.untilFull(names, pgstate.LSN(a.Segment)); known {
+		p = withForecast(p, left)
+	}
+	if a.Last == nil && ar.readyFor(names[0]) < archiveSetup {
+		p = p.WithSeverity(problem.Warning)
+	}
+	return append(problems, p), nil
 }
 
 // droppedByTool reports the last segment that pgBackRest has acknowledged without storing it, until a later backup or
@@ -194,15 +205,11 @@ func (a archiverStatus) describe(failure string) problem.Problem {
 		cause = fmt.Sprintf("archive_command is failing for %s%s: %s", a.File, failure, since)
 	}
 	return problem.New(problem.ArchivingFailed,
-		"%s; at least %s of WAL is waiting to be archived and will keep filling the disk",
+		"%s; at least %s of WAL is waiting to be archived",
 		cause, conf.FormatBytes(size)).
-		WithRemedy("%s", remedy).
+		WithRemedy("%s; as a last resort, pghactl backup drop-wal gives the WAL up", remedy).
 		WithField("waiting_files", float64(a.Waiting)).WithField("waiting_bytes", float64(a.Waiting*a.Segment))
 }
-
-// A primary that stops before its archiver has finished may leave WAL that its successor no longer has (see
-// InheritArchiving). A rewind or a clone would remove it here too, and point-in-time recovery could not cross the gap.
-// The agent therefore archives it first (row H-085).
 
 // Retry limits per file, modeled on PostgreSQL's archiver.
 const (
@@ -245,48 +252,6 @@ func (ar *Archive) Unarchived() ([]string, error) {
 		return nil, nil // on a standby, these status files came with the base backup or are obsolete
 	}
 	return slices.DeleteFunc(names, ar.superseded(c.Timeline, pgstate.LSN(c.WALSegmentSize))), nil
-}
-
-// ArchiveRemaining runs archive_command for those files from Unarchived that precede the fork in d. Archiving diverged
-// WAL would mislead later recoveries. It returns the number of eligible files that could not be archived.
-func (ar *Archive) ArchiveRemaining(ctx context.Context, names []string, d Divergence) (left int, err error) {
-	c, err := ar.Data.Control()
-	if err != nil {
-		return 0, fmt.Errorf("could not archive the former primary's WAL: %w", err)
-	}
-	names = slices.DeleteFunc(slices.Clone(names),
-		func(name string) bool { return !commonWAL(name, d, pgstate.LSN(c.WALSegmentSize)) })
-	return ar.archiveFiles(ctx, names)
-}
-
-// archiveFiles runs the configured archive_command for the files, and returns how many could not be archived.
-func (ar *Archive) archiveFiles(ctx context.Context, names []string) (left int, err error) {
-	if len(names) == 0 {
-		return 0, nil
-	}
-	command, err := ar.configuredArchiver(ctx)
-	switch {
-	case errors.Is(err, errNoArchive):
-		return 0, nil
-	case err != nil:
-		return len(names), fmt.Errorf("could not archive the former primary's WAL: %w", err)
-	}
-	ar.log.Info("archiving WAL that the former primary left unarchived", zap.Int("files", len(names)))
-	// A single failure may only mean that the file is already archived. Two in a row mean that archiving is broken.
-	var failed error
-	refused := false
-	for i, name := range names {
-		err := ar.archiveFile(ctx, command, name)
-		if err != nil && (refused || ctx.Err() != nil) {
-			return left + len(names) - i, err
-		}
-		refused = err != nil
-		if refused {
-			left, failed = left+1, err
-		}
-	}
-	ar.log.Info("archived", zap.Int("files", len(names)-left))
-	return left, failed
 }
 
 var errNoArchive = errors.New("archive_mode is off")
@@ -407,12 +372,13 @@ func (ar *Archive) archiveFile(ctx context.Context, command, name string) (err e
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives all files that are marked as ready,
-// even those of a diverged history, and no others.
+// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives the files that are marked as ready,
+// and no others.
 const archiveSynchronously = "PGBACKREST_ARCHIVE_ASYNC=n"
 
-func (ar *Archive) archiveOnce(ctx context.Context, command, name string) error {
-	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+name, "%f", name).Replace(command)
+// archiveOnce runs the command for a file, whose path is relative to pg_wal.
+func (ar *Archive) archiveOnce(ctx context.Context, command, path string) error {
+	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+path, "%f", filepath.Base(path)).Replace(command)
 	var env []string
 	if !ar.archiver(command).spools {
 		env = []string{archiveSynchronously}
@@ -422,24 +388,6 @@ func (ar *Archive) archiveOnce(ctx context.Context, command, name string) error 
 	return ar.runner.RunScript(ctx, proc.Cmd{
 		Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: ar.opt.DataDir, Env: env,
 	})
-}
-
-// commonWAL reports whether a WAL file lies entirely before the fork.
-func commonWAL(name string, d Divergence, segSize pgstate.LSN) bool {
-	compared := d.Verdict != VerdictUnknown && d.Verdict != VerdictDifferentSystem
-	if len(name) < 8 || segSize == 0 || !compared {
-		return false
-	}
-	number, err := strconv.ParseUint(name[:8], 16, 32)
-	tl := pgstate.Timeline(number)
-	if err != nil || tl > d.ForkTimeline {
-		return false
-	}
-	if tl < d.ForkTimeline || strings.HasSuffix(name, ".history") {
-		return true
-	}
-	_, segment, ok := wal.ParseFileName(name[:min(len(name), 24)], segSize)
-	return ok && (segment+1)*segSize <= d.ForkLSN
 }
 
 // archiveMissingTimeout is how long restore_command must fail before a segment is considered missing. Most archive

@@ -121,13 +121,15 @@ func (ar *Archive) InheritArchiving(ctx context.Context, from pgstate.LSN) (Inhe
 		}
 		names = append(names, name)
 	}
-	if role == pgstate.RoleStandby {
+	if role == pgstate.RoleStandby || from < end {
 		names = append(names, ar.inheritHistories(wal.RecordedSpans(p.Timeline, p.History), from)...)
 	}
 	if len(names) == 0 {
 		return got, nil
 	}
 	ar.log.Info("archiving WAL that the former primary may not have archived", zap.Int("files", len(names)))
+	ar.marking.Lock()
+	defer ar.marking.Unlock()
 	return got, ar.markReady(names)
 }
 
@@ -144,6 +146,17 @@ func (ar *Archive) inheritHistories(spans []wal.Span, from pgstate.LSN) (names [
 		}
 	}
 	return names
+}
+
+// QueueHistories marks the history files of a timeline and its ancestors as ready to archive.
+func (ar *Archive) QueueHistories(tl pgstate.Timeline) error {
+	history, err := ar.wal.TimelineHistory(tl)
+	if err != nil {
+		return err
+	}
+	ar.marking.Lock()
+	defer ar.marking.Unlock()
+	return ar.markReady(ar.inheritHistories(wal.RecordedSpans(tl, history), 0))
 }
 
 // QueueHistory marks the history file of a timeline as ready to archive. PostgreSQL does that only at the promotion, so
@@ -206,7 +219,7 @@ func (ar *Archive) UnblockArchiver(ctx context.Context, current pgstate.Timeline
 		if restore == "" || !ar.isReady(name) {
 			continue
 		}
-		found, identical := ar.compareArchived(ctx, restore, name)
+		found, identical := ar.compareArchived(ctx, restore, ar.Data.Path("pg_wal", name))
 		if !found {
 			break
 		}
@@ -281,79 +294,40 @@ func (ar *Archive) probeSegment(ctx context.Context, inherited []string) (name s
 	return name, err
 }
 
-// compareArchived reports whether restore can fetch a file, and whether it has the content of the one in pg_wal.
-func (ar *Archive) compareArchived(ctx context.Context, restore, name string) (found, identical bool) {
-	found = ar.restoreTemporarily(ctx, restore, name, func(path string) {
+// compareArchived reports whether restore can fetch a local WAL file, and whether the two have the same content.
+func (ar *Archive) compareArchived(ctx context.Context, restore, local string) (found, identical bool) {
+	found = ar.restoreTemporarily(ctx, restore, filepath.Base(local), func(path string) {
 		theirs, err1 := os.ReadFile(path)
-		ours, err2 := os.ReadFile(ar.Data.Path("pg_wal", name))
+		ours, err2 := os.ReadFile(local)
 		identical = err1 == nil && err2 == nil && wal.SameContent(ours, theirs)
 	})
 	return found, identical
 }
 
+// keepRefused copies a file that is skipped although the archive is not known to have the same content.
+func (ar *Archive) keepRefused(path string, out *Unblocked) error {
+	name := filepath.Base(path)
+	err := ar.Data.EnsureDir(out.Kept)
+	if kept := filepath.Join(out.Kept, name); err == nil {
+		err = errors.Join(fsutil.Remove(kept), fsutil.CopyFile(path, kept, ar.Data.Chown))
+	}
+	if err != nil {
+		return fmt.Errorf("could not keep a copy of %s: %w", name, err)
+	}
+	out.Refused = append(out.Refused, name)
+	return nil
+}
+
 func (ar *Archive) skipArchiving(name string, identical bool, out *Unblocked) error {
 	if !identical {
-		err := ar.Data.EnsureDir(out.Kept)
-		if kept := filepath.Join(out.Kept, name); err == nil {
-			err = errors.Join(fsutil.Remove(kept), fsutil.CopyFile(ar.Data.Path("pg_wal", name), kept, ar.Data.Chown))
+		if err := ar.keepRefused(ar.Data.Path("pg_wal", name), out); err != nil {
+			return err
 		}
-		if err != nil {
-			return fmt.Errorf("could not keep a copy of %s: %w", name, err)
-		}
-		out.Refused = append(out.Refused, name)
 	}
 	ar.log.Info("skipped a WAL file that the archive refuses", zap.String("file", name),
 		zap.Bool("identical", identical))
 	out.Progress = true
 	return ar.markDone(name)
-}
-
-// WithoutInherited removes the files from names that begin at or after from, if it is not zero.
-func (ar *Archive) WithoutInherited(names []string, from pgstate.LSN) []string {
-	c, err := ar.Data.Control()
-	if err != nil || from == 0 {
-		return names
-	}
-	size := pgstate.LSN(c.WALSegmentSize)
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		_, n, ok := wal.ParseFileName(name, size)
-		return ok && n*size >= from
-	})
-}
-
-// ArchiveLeftovers archives the files that a standby still had waiting when it was the primary. The standby must be
-// streaming, which proves that its WAL has not diverged. Segments within archived need no work.
-func (ar *Archive) ArchiveLeftovers(ctx context.Context, archived Inherited) error {
-	names, err := ar.readyToArchive()
-	if err != nil || len(names) == 0 {
-		return err
-	}
-	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
-		return err
-	}
-	role, p, err := ar.position(ctx)
-	if err != nil || role != pgstate.RoleStandby {
-		return err
-	}
-	r, err := ar.wal.readWAL(p.Timeline, p.History)
-	if err != nil {
-		return err
-	}
-	size := pgstate.LSN(r.SegmentSize())
-	var left []string
-	for _, name := range names {
-		_, n, segment := wal.ParseFileName(name, size)
-		_, missing := os.Lstat(ar.Data.Path("pg_wal", name))
-		switch at := n * size; {
-		case missing != nil, segment && (at+size > p.LSN || r.Files(uint64(at))[0] != name): // copied by pg_rewind
-		case segment && archived.From != 0 && archived.From <= at && at < archived.To:
-			err = errors.Join(err, ar.markDone(name))
-		default:
-			left = append(left, name)
-		}
-	}
-	_, failed := ar.archiveFiles(ctx, left)
-	return errors.Join(err, failed)
 }
 
 // MissingUntil returns the end of the newest segment between from and to that restore cannot fetch, or from if the

@@ -241,30 +241,6 @@ func TestSuperseded_KeepsWhatRecoveryReads(t *testing.T) {
 	}
 }
 
-func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
-	t.Parallel()
-	a, b, archive, waiting := unarchivedPair(t)
-	from, err := a.Archive.OldestUnarchived(t.Context(), 1, a.observe().FlushLSN)
-	a.must(err)
-	a.pm.Stop()
-	b.promote()
-	src, p := b.source(), a.parameters()
-	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("test ! -e %s/down && cp %%p %[1]s/%%f", archive)
-	a.standby(ConfigSpec{Parameters: p, Upstream: &src})
-	a.launch()
-	a.waitStreaming(b)
-	if err := a.Archive.ArchiveLeftovers(t.Context(), Inherited{}); err == nil {
-		t.Fatal("no error while the archive is down")
-	}
-	a.must(os.Remove(archive + "/down"))
-	second := from + pgstate.LSN(1<<20)
-	a.must(a.Archive.ArchiveLeftovers(t.Context(), Inherited{From: second, To: second + 1<<20}))
-	a.waitArchived(archive, []string{waiting[0], waiting[2]}, func() {})
-	if _, err := os.Stat(filepath.Join(archive, waiting[1])); err == nil {
-		t.Error("a segment that the leader has archived was archived again")
-	}
-}
-
 func TestArchiver_InspectsOnlyHandWrittenCommands(t *testing.T) {
 	t.Parallel()
 	walG := Archiver{Command: "WALG_FILE_PREFIX=/var/lib/pgbackrest wal-g wal-push %p"}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,98 +14,6 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
-
-func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
-	t.Parallel()
-	a := newPrimary(t, "a")
-	dir := filepath.Dir(a.opt.DataDir)
-	gate, archive := filepath.Join(dir, "gate"), filepath.Join(dir, "archive")
-	pgtest.Run(t, "mkdir", archive)
-	pgtest.Run(t, "touch", gate)
-	a.pm.Stop()
-	p := a.parameters()
-	p["archive_mode"], p["archive_command"] = "on", "test ! -e "+gate+" && cp %p "+archive+"/%f"
-	a.configure(ConfigSpec{Parameters: p})
-	a.launch()
-	for range 3 {
-		a.sql("CREATE TABLE IF NOT EXISTS t (i int); INSERT INTO t VALUES (1)")
-		a.sql("SELECT pg_switch_wal()")
-	}
-	a.pm.Crash()
-	names, err := a.Archive.Unarchived()
-	if err != nil || len(names) < 3 {
-		t.Fatalf("%v, %v", names, err)
-	}
-	const size = 1 << 20
-	_, second, _ := wal.ParseFileName(names[1], size)
-	d := Divergence{Verdict: VerdictNeedsRewind, ForkTimeline: 1, ForkLSN: (second+1)*size + 5}
-	over, cancel := context.WithCancel(t.Context())
-	cancel()
-	run := func(ctx context.Context, want int, failed bool) {
-		t.Helper()
-		left, err := a.Archive.ArchiveRemaining(ctx, names, d)
-		if left != want || (err != nil) != failed {
-			t.Fatalf("%d left, %v; want %d, failed %t", left, err, want, failed)
-		}
-	}
-	holds := func(want []string) {
-		t.Helper()
-		var got []string
-		entries, err := os.ReadDir(archive)
-		for _, e := range entries {
-			got = append(got, e.Name())
-		}
-		if err != nil || !slices.Equal(got, want) {
-			t.Fatalf("the archive has %v, %v; want %v", got, err, want)
-		}
-	}
-	run(t.Context(), 2, true) // the archive is still unavailable
-	holds(nil)
-	if err := os.Remove(gate); err != nil {
-		t.Fatal(err)
-	}
-	run(over, 2, true)
-	holds(nil)
-	run(t.Context(), 0, false)
-	holds(names[:2]) // diverged WAL must not be archived
-	if left, err := a.Archive.Unarchived(); err != nil || !slices.Equal(left, names[2:]) {
-		t.Fatalf("%v, %v", left, err)
-	}
-	// PostgreSQL's archiver continues with the remaining files.
-	a.launch()
-	pgtest.Wait(t, "the rest is archived", func() (bool, string) {
-		_, err := os.Stat(filepath.Join(archive, names[len(names)-1]))
-		return err == nil, ""
-	})
-	a.pm.Stop()
-	if left, err := a.Archive.ArchiveRemaining(t.Context(), nil, d); left != 0 || err != nil {
-		t.Errorf("%d, %v", left, err)
-	}
-}
-
-func TestCommonWAL_ExcludesFilesAfterFork(t *testing.T) {
-	const mb = 1 << 20
-	d := Divergence{Verdict: VerdictNeedsRewind, ForkTimeline: 2, ForkLSN: 16*mb + 5}
-	for name, want := range map[string]bool{
-		"00000002000000000000000F":                 true,
-		"000000020000000000000010":                 false, // contains the fork
-		"000000010000000000000010":                 true,
-		"000000010000000000000010.partial":         true,
-		"00000002000000000000000F.00000028.backup": true,
-		"000000020000000000000010.00000028.backup": false,
-		"00000002.history":                         true,
-		"00000003.history":                         false,
-		"000000030000000000000001":                 false,
-		"nonsense":                                 false,
-	} {
-		if got := commonWAL(name, d, mb); got != want {
-			t.Errorf("%s: %t", name, got)
-		}
-	}
-	if commonWAL("00000002.history", Divergence{ForkTimeline: pgstate.Timeline(9)}, mb) {
-		t.Error("commonWAL returned true for an unknown verdict")
-	}
-}
 
 func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 	for reason, want := range map[string]bool{

@@ -18,6 +18,7 @@ import (
 const (
 	slotChecksumAt    = 4
 	slotVersionAt     = 8 // the checksum covers the rest of the file
+	slotNameAt        = 16
 	slotDatabaseAt    = 80
 	slotPersistencyAt = 84 // zero for a persistent slot
 	restartAt         = 96

@@ -54,6 +54,7 @@ type Slots struct {
 	*instance
 	conns   *connector
 	sources *Sources
+	format  atomic.Pointer[slotFormat]
 }
 
 // SetSlots creates, advances, drops and releases replication slots. A slot that has become active is not dropped, but

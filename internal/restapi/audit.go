@@ -66,7 +66,7 @@ func (s *Server) recordChange(r *http.Request, action, detail string, outcome Ou
 // ignores the case of their names.
 func describeBody(body []byte) string {
 	harmless := strings.Fields(`force from-leader from_leader from_remote member name params restart_pending role
-		schedule scheduled_at without_poolers`)
+		schedule scheduled_at through without_poolers`)
 	var all fields
 	_ = json.NewDecoder(bytes.NewReader(body)).Decode(&all) // like the handlers, it ignores what follows the object
 	var parts []string

@@ -258,7 +258,7 @@ func (server) BeforeStandby(context.Context, *election.View, member.Upstream) er
 func (server) CouldFollow(context.Context, *election.View, election.Member) error   { return nil }
 func (server) CanRewind(context.Context, *election.View, election.Rewind) error     { return nil }
 func (server) CanClone(context.Context, *election.View, election.Clone) error       { return nil }
-func (server) ArchiveLeft(context.Context, *election.View) func()                   { return func() {} }
+func (server) SaveUnarchived(context.Context, *election.View) error                 { return nil }
 
 func (server) Config() ([]byte, int64)                          { return nil, 0 }
 func (server) StreamName(string) string                         { return "" }

@@ -270,6 +270,6 @@ func (s adapter) StopHangs() bool                                               
 func (s adapter) CanRestart(context.Context, *election.View) error                   { return nil }
 func (s adapter) CouldFollow(context.Context, *election.View, election.Member) error { return nil }
 func (s adapter) CanClone(context.Context, *election.View, election.Clone) error     { return nil }
-func (s adapter) ArchiveLeft(context.Context, *election.View) func()                 { return func() {} }
+func (s adapter) SaveUnarchived(context.Context, *election.View) error               { return nil }
 func (s adapter) CanInit(context.Context) error                                      { return nil }
 func (s adapter) Populate(context.Context) error                                     { return nil }

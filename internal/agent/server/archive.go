@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,53 +15,14 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/scaled"
-	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// archiveTimeout limits how long archiving may delay this member's start.
+// archiveTimeout limits a run of a task that uses the archive, and how long unarchived WAL may delay a start.
 const archiveTimeout = 5 * scaled.Minute
-
-// ArchiveLeft archives the WAL that this stopped server had not archived when it was primary, and that the leader has
-// not taken over. The next step removes that WAL. The work is canceled if the leader changes or the agent stops.
-// The returned function reports the missing files; call it once it is certain that they will be removed, because a job
-// that ends earlier retries.
-func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report func()) {
-	nothing := func() {}
-	names, err := s.pg.Archive.Unarchived()
-	if err != nil {
-		s.Log.Warn("could not check for unarchived WAL", zap.Error(err))
-	}
-	leader, ok := referenceSource(v)
-	if len(names) == 0 || !ok {
-		return nothing
-	}
-	ctx, done := s.steps.WhileSameLeader(ctx, v, archiveTimeout)
-	defer done()
-	if steppedDownForRestore(v) && s.archiveDiscarded(ctx) {
-		return nothing
-	}
-	if !v.Policy.StandbyCluster {
-		names = s.pg.Archive.WithoutInherited(names, s.awaitInherited(ctx))
-	}
-	if len(names) == 0 {
-		return nothing
-	}
-	left, err := s.archiveCommon(ctx, names, leader)
-	if left == 0 && err == nil {
-		return nothing
-	}
-	return func() {
-		s.SetProblems("archive gap", problem.New(problem.ArchiveGap,
-			"could not archive %d WAL files of this former primary, so recovery from an older base backup stops there: %v",
-			left, err).
-			WithRemedy("take a new base backup; this problem is shown until the agent is restarted").
-			WithField("missing_files", float64(left)))
-	}
-}
 
 // detachedWork ends pgBackRest's background processes once after each stop of the server. They would archive the same
 // files as the next primary, and read them while a rewind replaces them.
@@ -91,18 +53,6 @@ func (s *serverData) archiveDiscarded(ctx context.Context) bool {
 		s.Log.Warn("could not archive the end of the history that the restore has discarded", zap.Error(err))
 	}
 	return err == nil
-}
-
-func (s *serverData) archiveCommon(ctx context.Context, names []string, leader election.Source) (left int, err error) {
-	src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
-	if err != nil {
-		return len(names), err
-	}
-	d, err := s.against.Divergence(ctx, src)
-	if err != nil {
-		return len(names), err
-	}
-	return s.pg.Archive.ArchiveRemaining(ctx, names, d)
 }
 
 func (s *serverData) CanArchive(ctx context.Context) error {
@@ -182,21 +132,17 @@ func (s *Server) SetMayArchive(mayArchive func(command string) bool) {
 	}
 }
 
-const (
-	// inheritTimeout limits the queries for marking WAL as ready, so that they cannot hold up a promotion.
-	inheritTimeout = 2 * time.Second
-	// leftoverDelay is how long a former primary leaves its unarchived WAL to the new one.
-	leftoverDelay = 30 * time.Second
-	// inheritedWait limits the wait for a new leader to publish which WAL it archives.
-	inheritedWait = 15 * time.Second
-)
+// inheritTimeout limits the queries for marking WAL as ready, so that they cannot hold up a promotion.
+const inheritTimeout = 2 * time.Second
 
 // archivePosition is this leader's part in archiving, as published in the status key.
 type archivePosition struct {
 	epoch      uint64 // the leader epoch for which the fields are valid
 	unarchived pgstate.LSN
 	inherited  postgres.Inherited
-	promoted   bool             // inherited is valid
+	covered    pgstate.LSN      // the value of Status.Inherited; zero until it is measured if nothing was inherited
+	promoted   bool             // inherited and covered are valid
+	postponed  bool             // the promotion could not queue the WAL
 	timeline   pgstate.Timeline // on which this server was the primary; zero until unarchived has been measured
 }
 
@@ -221,8 +167,9 @@ func (f *Facts) publishArchive(status *election.Status) {
 	}
 	status.Unarchived = a.unarchived
 	if a.promoted {
-		status.Inherited = a.inherited.From
+		status.Inherited = a.covered
 	}
+	status.Inherited = min(status.Inherited, status.Unarchived)
 }
 
 // Unarchived returns the start of the oldest WAL segment that this leader has not archived, or zero if that is unknown.
@@ -230,6 +177,9 @@ func (f *Facts) publishArchive(status *election.Status) {
 func (f *Facts) Unarchived() pgstate.LSN {
 	status := f.Known.Cluster.Status
 	f.publishArchive(&status)
+	if status.Inherited != f.Known.Cluster.Status.Inherited {
+		return 0 // a standby would release WAL that the leader lacks
+	}
 	return status.Unarchived
 }
 
@@ -245,20 +195,37 @@ func (f *Facts) archiveMoved() bool {
 // ReserveTimeline is the last step before a promotion. It also takes over the WAL that the former primary had not
 // archived. That must precede the promotion, whose checkpoint would remove it.
 func (s *Server) ReserveTimeline(ctx context.Context, current, next pgstate.Timeline) error {
-	c := &s.serverRun.known().Store.Cluster
-	from := c.Status.Unarchived
-	got := s.inherit(ctx, from)
-	var before archivePosition
-	s.facts.With(func(f *Facts) {
-		before = f.archive
-		f.archive = archivePosition{epoch: c.LeaderEpoch.Epoch, unarchived: got.From, inherited: got, promoted: true}
-	})
-	if before.suspectsGap(current, from, got.From) {
-		s.facts.With(func(f *Facts) {
-			f.suspectedGaps = append(f.suspectedGaps, walGap{from, got.From, s.Clock() + gapLifetime})
-		})
+	limited, cancel := context.WithTimeout(ctx, inheritTimeout)
+	defer cancel()
+	if err := s.takeOverArchiving(limited, s.serverRun.known(), current); err != nil {
+		s.facts.With(func(f *Facts) { f.archive = archivePosition{postponed: true} })
+		s.Log.Warn("could not take over the unarchived WAL; retrying after the promotion", zap.Error(err))
 	}
 	return s.serverFiles.ReserveTimeline(ctx, current, next)
+}
+
+// takeOverArchiving queues the unarchived WAL that this server has for its archiver. current is its timeline.
+func (s *Server) takeOverArchiving(ctx context.Context, v *election.View, current pgstate.Timeline) error {
+	c := &v.Store.Cluster
+	from := c.Status.TakeOverFrom(v.ArchiveSlotPosition())
+	got, err := s.inherit(ctx, from)
+	// If nothing was archived since a leader lacked WAL, the timelines that begin in that WAL may be missing too.
+	if err == nil && got.To != 0 && from != 0 && from <= c.Status.Inherited {
+		err = s.pg.Archive.QueueHistories(current)
+	}
+	if err != nil {
+		return err
+	}
+	s.facts.With(func(f *Facts) {
+		if f.archive.suspectsGap(current, c.Status.Unarchived, got.From) {
+			f.suspectedGaps = append(f.suspectedGaps, walGap{c.Status.Unarchived, got.From, s.Clock() + gapLifetime})
+		}
+		f.archive = archivePosition{
+			epoch: c.LeaderEpoch.Epoch, unarchived: got.From, inherited: got, promoted: true,
+			covered: c.Status.InheritedBy(got.From),
+		}
+	})
+	return nil
 }
 
 // gapLifetime limits how long a suspected gap is reported. A real one never closes, and a new backup makes it harmless.
@@ -288,9 +255,9 @@ func (s *Server) gapWork(v *election.View) task.Work {
 			}
 			if gap.to > gap.from && s.Clock() < gap.expires {
 				open, found = append(open, gap), append(found, problem.New(problem.ArchiveGapPossible,
-					"the former primary may not have archived the WAL from %s to %s, and this member no longer has it",
+					"the former primary may not have archived the WAL from %s to %s, and this member does not have it",
 					gap.from, gap.to).
-					WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
+					WithRemedy("start the other members, which archive that WAL if they have it, or take a new base backup"))
 			}
 		}
 		s.facts.With(func(f *Facts) { f.suspectedGaps = append(open, f.suspectedGaps[len(gaps):]...) })
@@ -307,34 +274,41 @@ func (s *Server) AwaitPromotion(ctx context.Context) error {
 	s.skipDiscardedWAL(ctx)
 	var before postgres.Inherited
 	s.facts.With(func(f *Facts) { before = f.archive.inherited })
-	if before.To != 0 {
-		s.inherit(ctx, before.To)
+	if before.To == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, inheritTimeout)
+	defer cancel()
+	if _, err := s.inherit(ctx, before.To); err != nil {
+		s.facts.With(func(f *Facts) { f.archive.postponed = true })
+		s.Log.Warn("could not take over the unarchived WAL; retrying after the promotion", zap.Error(err))
 	}
 	return nil
 }
 
-func (s *Server) inherit(ctx context.Context, from pgstate.LSN) postgres.Inherited {
+func (s *Server) inherit(ctx context.Context, from pgstate.LSN) (postgres.Inherited, error) {
 	if s.facts.restoring() { // its WAL came from the archive, and only the former primary has the rest
-		return postgres.Inherited{}
+		return postgres.Inherited{}, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, inheritTimeout)
-	defer cancel()
-	got, err := s.pg.Archive.InheritArchiving(ctx, from)
-	if err != nil {
-		s.Log.Warn("could not take over the WAL that the former primary had not archived", zap.Error(err))
-		return postgres.Inherited{}
-	}
-	return got
+	return s.pg.Archive.InheritArchiving(ctx, from)
 }
 
-// archivePositionWork finds the oldest WAL that the leader has not archived.
+// archivePositionWork finds the oldest WAL that the leader has not archived. It first completes the takeover of
+// archiving, also after a promotion by hand or by a previous agent process, which the archive slot reveals.
 func (s *Server) archivePositionWork(v *election.View) task.Work {
-	flushed, timeline := v.Local.LSN, v.Local.Timeline
-	epoch := v.Store.Cluster.LeaderEpoch.Epoch
-	if flushed == 0 || v.Job.Kind != election.JobNone {
+	seen, flushed, timeline := *v, v.Local.LSN, v.Local.Timeline
+	epoch, hasSlot := v.Store.Cluster.LeaderEpoch.Epoch, v.UsesArchiveSlot() && v.ArchiveSlotPosition() != 0
+	if flushed == 0 || v.Job.Kind != election.JobNone || !v.Local.SlotsKnown {
 		return nil
 	}
 	return func(ctx context.Context) error {
+		var a archivePosition
+		s.facts.With(func(f *Facts) { a = f.archive })
+		if a.postponed || hasSlot && a.epoch != epoch {
+			if err := s.takeOverArchiving(ctx, &seen, timeline); err != nil {
+				return err
+			}
+		}
 		at, err := s.pg.Archive.OldestUnarchived(ctx, timeline, flushed)
 		if err != nil {
 			return err
@@ -343,9 +317,13 @@ func (s *Server) archivePositionWork(v *election.View) task.Work {
 			if f.archive.epoch != epoch {
 				f.archive = archivePosition{epoch: epoch}
 			}
-			f.archive.unarchived, f.archive.timeline = at, timeline
+			f.archive.unarchived, f.archive.timeline, f.archive.covered = at, timeline, cmp.Or(f.archive.covered, at)
+			a = f.archive
 		})
-		return nil
+		if published := &seen.Store.Cluster.Status; hasSlot && (!a.promoted || published.Inherited >= min(a.covered, at)) {
+			_, err = s.pg.Slots.SetSlots(ctx, pgstate.SlotChanges{Drop: []string{seen.ArchiveSlotName()}})
+		}
+		return err
 	}
 }
 
@@ -357,12 +335,7 @@ func (s *Server) unblockArchiverWork(v *election.View) task.Work {
 	}
 	return func(ctx context.Context) error {
 		result, err := s.pg.Archive.UnblockArchiver(ctx, timeline, restore)
-		if len(result.Refused) > 0 {
-			s.ReportEvent("archive.refused", problem.New(problem.ArchiveRefusedFile,
-				"archive_command refuses WAL of the former primary, which the archive probably has already; skipped %d files, "+
-					"starting with %s", len(result.Refused), result.Refused[0]).
-				WithRemedy("check that the archive has these files; copies are kept for a week in %s", result.Kept))
-		}
+		s.reportRefused(result)
 		if err == nil && result.Progress {
 			err = s.serverFiles.reload(ctx) // wakes the archiver
 		}
@@ -370,32 +343,11 @@ func (s *Server) unblockArchiverWork(v *election.View) task.Work {
 	}
 }
 
-// inheritedBy returns the WAL that the current leader has taken over and archived, as far as it has published that.
-func inheritedBy(c *election.Cluster) (archived postgres.Inherited, published bool) {
-	if c.Status.ModRevision <= c.LeaderEpoch.ModRevision {
-		return archived, false
+func (s *Server) reportRefused(result postgres.Unblocked) {
+	if len(result.Refused) > 0 {
+		s.ReportEvent("archive.refused", problem.New(problem.ArchiveRefusedFile,
+			"archive_command refuses WAL of the former primary, which the archive probably has already; skipped %d files, "+
+				"starting with %s", len(result.Refused), result.Refused[0]).
+			WithRemedy("check that the archive has these files; copies are kept for a week in %s", result.Kept))
 	}
-	return postgres.Inherited{From: c.Status.Inherited, To: c.Status.Unarchived}, true
-}
-
-// awaitInherited returns the position from which the leader archives the WAL of its predecessors, or zero.
-func (s *serverData) awaitInherited(ctx context.Context) pgstate.LSN {
-	ctx, cancel := context.WithTimeout(ctx, inheritedWait)
-	defer cancel()
-	for {
-		if archived, published := inheritedBy(&s.known().Store.Cluster); published ||
-			!wait.Sleep(ctx, 10*member.PollInterval) {
-			return archived.From
-		}
-	}
-}
-
-// leftoverWork archives what a former primary has left, for as long as the files exist.
-func (s *Server) leftoverWork(v *election.View) task.Work {
-	tooEarly := v.Now-v.Local.Since < leftoverDelay && v.Store.Cluster.Status.Inherited != 0
-	if !v.Local.Streaming || v.Policy.StandbyCluster || tooEarly {
-		return nil
-	}
-	archived, _ := inheritedBy(&v.Store.Cluster)
-	return func(ctx context.Context) error { return s.pg.Archive.ArchiveLeftovers(ctx, archived) }
 }

@@ -48,6 +48,7 @@ type Server struct {
 	describe func(v *election.View, positions bool) []byte
 	store    dcs.Store
 	replay   replayWatch
+	supplier supplier
 }
 
 var _ member.Server = (*Server)(nil)
@@ -324,6 +325,7 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	if up.ConnURL != "" && up.Name != pgstate.RemoteCluster {
 		s.serverSlots.copy(ctx, v)
 	}
+	s.placeArchiveSlot(ctx, v)
 	if v.Local.Restore.ID != 0 {
 		// its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
 		s.pg.WAL.CreateTablespaceDirs(ctx)

@@ -381,14 +381,16 @@ const (
 func retainsWAL(l *election.Local) bool {
 	return slices.ContainsFunc(l.Slots, func(s pgstate.Slot) bool {
 		idleOnPrimary := l.Role == pgstate.RolePrimary && !s.Active && s.RestartLSN != 0
-		return l.Retained(&s) > 0 || idleOnPrimary
+		// The last checkpoint retains its whole segment, at whose start the archive slot of an idle standby is.
+		segment := pgstate.LSN(max(l.WALSpace.Segment, 1))
+		return l.Retained(&s) > 0 && s.RestartLSN/segment < l.Redo/segment || idleOnPrimary
 	})
 }
 
 // walSpaceWork measures the WAL volume while a slot retains WAL. It is a task so that a hung disk does not block the
 // observer. A small volume can fill up within loop_wait, so a drop in free space triggers an observation.
 func (s *Server) walSpaceWork(v *election.View) task.Work {
-	// One measurement is also needed for the segment size, without which slots stop at the oldest unarchived segment.
+	// One measurement is also needed for the segment size, without which the archive slot always seems to count.
 	if !retainsWAL(&v.Local) && (v.Local.WALSpace.Segment != 0 || v.Store.Cluster.Status.Unarchived == 0) {
 		return nil
 	}
@@ -449,6 +451,8 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 		}
 		var p problem.Problem
 		switch m, _ := v.Store.SlotUser(s.Name); {
+		case s.Name == v.ArchiveSlotName() && v.Store.Cluster.Status.Unarchived != 0:
+			continue // the leader reports the archive
 		case m != nil && !s.Active && m.XlogLocation >= l.Redo:
 			continue // the member reads from another server, and its slot is about to be advanced
 		case expendable && m != nil:
@@ -488,7 +492,11 @@ func (k *serverSlots) reportReleased(names []string) {
 			"because it would have filled the volume", name).
 			WithRemedy("check the slot's consumer; it could not continue on this member after a failover")
 		k.facts.With(func(f *Facts) {
-			if m, _ := f.Known.SlotUser(name); m != nil {
+			if name == pgstate.SlotName(f.Self.Name) {
+				p = problem.New(problem.SlotReleased, "released this standby's copy of the unarchived WAL, because it "+
+					"would have filled the volume").
+					WithRemedy("fix archiving; the leader still has that WAL")
+			} else if m, _ := f.Known.SlotUser(name); m != nil {
 				p = problem.New(problem.SlotReleased, "released the WAL held for member %s, because it would have "+
 					"filled the volume", m.Name).
 					WithRemedy("run pghactl why %s; it is cloned again automatically if it still needs that WAL",

@@ -100,7 +100,7 @@ func (s *Server) Tasks() []*task.Task {
 		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
 		s.module.task(running),
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
-	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle), s.logicalTasks(writable), s.libraries.tasks())
+	}, s.archiveTasks(writable, responding, idle, standby), s.diskTasks(responding, idle), s.logicalTasks(writable), s.libraries.tasks())
 }
 
 // logicalTasks returns the tasks that concern logical replication.
@@ -143,7 +143,7 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 }
 
 // archiveTasks returns the tasks that concern the WAL archive and timeline history files.
-func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.Task {
+func (s *Server) archiveTasks(writable, responding, idle, standby task.Scope) []*task.Task {
 	backedOff := task.Scope{Name: "while a standby waits for a slow archive", Active: func(v *election.View) bool {
 		return v.Job.Kind != election.JobPromote && s.limiter.backedOff.Load()
 	}}
@@ -182,8 +182,12 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 			While: writable, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.unblockArchiverWork,
 		},
 		{
-			Step:  task.Named("archive the WAL that this standby left as a primary"),
-			While: standby, Interval: 15 * time.Second, Timeout: archiveTimeout, Due: s.leftoverWork,
+			Step:  task.Quiet("save the unarchived WAL that the leader lacks"),
+			While: standby, Interval: supplyInterval, Timeout: archiveTimeout, Due: s.owedWork,
+		},
+		{
+			Step:  task.Quiet("archive the saved WAL"),
+			While: idle, Interval: supplyInterval, Timeout: archiveTimeout, Due: s.supplyWork,
 		},
 		{
 			Step:  task.Named("archive the remaining WAL of a former primary"),

@@ -1,4 +1,4 @@
-// Package backlog keeps unarchived WAL from filling the volume. It drops what election.WALToDrop selects, and reports
+// Package backlog drops unarchived WAL, at the request of an operator or below pgha.backup.drop_wal_below. It reports
 // the resulting gap in the archive until a newer base backup exists.
 package backlog
 
@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,10 +15,12 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -40,13 +43,14 @@ type Gap struct {
 	Requested bool `json:"backup_requested,omitempty"`
 }
 
-// plus returns the gap that covers g and a later one.
+// plus returns the gap that covers g and one that was dropped later.
 func (g Gap) plus(later Gap) Gap {
 	if later.Segments == 0 || later.Last == g.Last { // the second case is a repeated write with an unknown outcome
 		return g
 	}
 	if g.Segments > 0 {
-		later.First, later.Segments = g.First, g.Segments+later.Segments
+		later.First, later.Segments = min(g.First, later.First), g.Segments+later.Segments
+		later.Last, later.End = max(g.Last, later.Last), max(g.End, later.End)
 	}
 	return later
 }
@@ -59,6 +63,8 @@ type Server interface {
 	Drop(names []string) (dropped []string, err error)
 	Checkpoint(ctx context.Context) error
 	BackupAfter(position pgstate.LSN) bool
+	Stranded(slot string) (files []pgstate.WaitingSegment, segmentSize int64, err error)
+	DeleteStranded(slot string, names []string) (deleted []string, err error)
 }
 
 // Limiter is the service that drops WAL.
@@ -69,19 +75,36 @@ type Limiter struct {
 	// RequestBackup requests a full backup. It does nothing if pgha does not take the backups.
 	RequestBackup func(ctx context.Context) error
 
+	mu      sync.Mutex
 	unsaved Gap // dropped here and not yet in the store
 	dropped atomic.Int64
 }
 
-// Register adds the service and its metric.
+// copyReserve is the default of drop_wal_below, in percent, for a copy of a cluster that may not use its repository.
+const copyReserve = 10
+
+// reserve returns the limit in effect. By default, only a copy drops WAL: it has no backup that the WAL would continue,
+// and nothing would ever archive it.
+func reserve(b config.Backup, id ownership.Identity) config.WALReserve {
+	if b.DropWALBelow == (config.WALReserve{}) && b.Archives() && id.CopyOf != "" {
+		return config.WALReserve{Percent: copyReserve}
+	}
+	return b.DropWALBelow
+}
+
+// Register adds the service, its metric and the routes.
 func Register(host *feature.Host, backups *backup.Manager) {
 	l := &Limiter{
-		Server:        postgres.Backlog{Server: host.Postgres},
-		Reserve:       func(size int64) int64 { return backups.Settings().DropWALBelow.Of(size) },
+		Server: postgres.Backlog{Server: host.Postgres},
+		Reserve: func(size int64) int64 {
+			id, _ := ownership.Key.In(host.Snapshot())
+			return reserve(backups.Settings(), id).Of(size)
+		},
 		RequestBackup: backups.FullRequester("unarchived WAL was dropped"),
 	}
 	host.AddService(feature.Service{Name: "unarchived WAL", Run: l.Run})
 	host.Metrics.MustRegister(l.Collector())
+	l.mountRoutes(host)
 }
 
 // Run is the function of the feature.Service.
@@ -123,21 +146,47 @@ func (l *Limiter) limit(ctx context.Context, env feature.Env) error {
 	b.Paused = env.Member.State().Paused
 	removal := election.WALToDrop(b)
 	if why := election.DropViolation(b, removal.Paths); why != "" {
-		return fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s",
-			removal.Rule, why)
+		return guardError(removal.Rule, why)
 	}
 	names, err := l.Server.Drop(removal.Paths)
 	if len(names) == 0 {
 		return err
 	}
-	gap := Gap{First: names[0], Last: names[len(names)-1], Segments: len(names)}
-	gap.End = b.Waiting[slices.Index(removal.Paths, gap.Last)].End
-	l.unsaved = l.unsaved.plus(gap)
-	l.dropped.Add(int64(len(names)))
+	gap := l.record(b.Waiting, names)
 	env.Log.Error("dropped unarchived WAL to keep the volume from filling; point-in-time recovery cannot cross the gap",
 		zap.String("rule", string(removal.Rule)), zap.String("first", gap.First), zap.String("last", gap.Last),
 		zap.Int("segments", gap.Segments), zap.Int64("free_bytes", free), zap.Int64("reserve_bytes", reserve))
 	return errors.Join(err, l.Server.Checkpoint(ctx))
+}
+
+func guardError(rule election.RuleID, why string) error {
+	return fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s", rule, why)
+}
+
+// record adds those of the waiting segments that were dropped to the gap, and returns them. Both lists are sorted.
+func (l *Limiter) record(waiting []pgstate.WaitingSegment, dropped []string) (gap Gap) {
+	for _, s := range waiting {
+		if _, found := slices.BinarySearch(dropped, s.Name); found {
+			gap = gap.plus(Gap{First: s.Name, Last: s.Name, End: s.End, Segments: 1})
+		}
+	}
+	l.dropped.Add(int64(gap.Segments))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.unsaved = l.unsaved.plus(gap)
+	return gap
+}
+
+// storeGap adds the segments that were dropped here to the gap in the store.
+func (l *Limiter) storeGap(ctx context.Context, env feature.Env) (err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.unsaved.Segments > 0 {
+		if _, err = Key.Update(ctx, env.Store, func(g *Gap) { *g = g.plus(l.unsaved) }); err == nil {
+			l.unsaved = Gap{}
+		}
+	}
+	return err
 }
 
 func (l *Limiter) observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
@@ -150,20 +199,17 @@ func (l *Limiter) observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
 // gap when a backup has been taken.
 func (l *Limiter) trackGap(ctx context.Context, env feature.Env) (err error) {
 	gap, _ := Key.In(env.Snapshot())
-	if l.unsaved.Segments > 0 {
-		gap = gap.plus(l.unsaved)
-		if _, err = Key.Update(ctx, env.Store, func(g *Gap) { *g = g.plus(l.unsaved) }); err == nil {
-			l.unsaved = Gap{}
-		}
-	}
+	l.mu.Lock()
+	gap = gap.plus(l.unsaved)
+	l.mu.Unlock()
+	err = l.storeGap(ctx, env)
 	leader := env.Member.LeaderFor() > 0
-	if gap.Segments == 0 || !leader && l.unsaved.Segments == 0 {
+	if gap.Segments == 0 || !leader && err == nil {
 		env.Problems.Clear("gap")
 		return err
 	}
 	env.Problems.Set("gap", problem.New(problem.ArchiveGap,
-		"unarchived WAL from %s to %s was dropped because the volume was nearly full, so no backup can restore the "+
-			"current data", gap.First, gap.Last).
+		"unarchived WAL from %s to %s was dropped, so no backup can restore the current data", gap.First, gap.Last).
 		WithRemedy("fix archiving and take a new base backup; with pgha.backup, one starts automatically").
 		WithField("dropped_files", float64(gap.Segments)))
 	if err != nil || !leader || !env.Member.State().Writable {

@@ -28,6 +28,7 @@ type fixture struct {
 	leader        bool
 	free, reserve int64
 	backlog       pgstate.ArchiveBacklog
+	stranded      []pgstate.WaitingSegment
 	archived      string      // a segment that the archiver finishes just before Drop
 	backupAt      pgstate.LSN // where the last backup began
 	fails         string      // the name of a method that fails
@@ -92,6 +93,12 @@ func (f *fixture) Drop(names []string) (dropped []string, err error) {
 	}
 	return dropped, nil
 }
+
+func (f *fixture) Stranded(string) ([]pgstate.WaitingSegment, int64, error) {
+	return slices.Clone(f.stranded), f.backlog.SegmentSize, nil
+}
+
+func (f *fixture) DeleteStranded(_ string, names []string) ([]string, error) { return f.Drop(names) }
 
 func (f *fixture) load() dcs.Snapshot {
 	snapshot, _ := f.store.Load(context.Background())

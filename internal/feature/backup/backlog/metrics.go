@@ -6,6 +6,6 @@ import "github.com/prometheus/client_golang/prometheus"
 func (l *Limiter) Collector() prometheus.Collector {
 	return prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "pgha_archive_dropped_segments_total",
-		Help: "WAL segments that this agent dropped without archiving them, because the volume was nearly full.",
+		Help: "WAL segments that this agent dropped without archiving them.",
 	}, func() float64 { return float64(l.dropped.Load()) })
 }

@@ -73,6 +73,7 @@ nav:
   - Concepts:
       - concepts/architecture.md
       - concepts/replication-modes.md
+      - concepts/unarchived-wal.md
       - concepts/timing.md
       - security.md
       - performance.md

@@ -293,7 +293,8 @@ tests:
   - name: PghaArchiveFailing
     interval: 1m
     input_series:
-      - {series: 'pgha_problem{job="pgha", scope="failing", code="archiving_failed", severity="warning"}', values: 1+0x90}
+      - {series: 'pgha_problem{job="pgha", scope="failing", code="archiving_failed", severity="warning"}', values: 1 stale}
+      - {series: 'pgha_problem{job="pgha", scope="failing", code="archiving_failed", severity="critical"}', values: _ 1+0x90}
       - {series: 'pgha_problem{job="pgha", scope="recovered", code="archiving_failed", severity="warning"}', values: 1+0x3 stale}
     promql_expr_test:
       - {expr: 'count by (scope) (ALERTS{alertname="PghaArchiveFailing", alertstate="firing"})', eval_time: 4m, exp_samples: []}

@@ -23,7 +23,7 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 	s := newBackupScenario(t, cluster.Options{
 		Names: onlyPrimary(), Volumes: map[string]int64{"a": size},
 		Parameters: map[string]any{"max_wal_size": "48MB", "min_wal_size": "32MB", "wal_keep_size": "16MB"},
-	}, map[string]any{"drop_wal_below": "never"})
+	}, nil)
 	m := s.Members[0]
 	s.waitBackups(1)
 	postmaster := m.PostmasterPID()
@@ -42,7 +42,7 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 	}
 	s.waitCode(m, "archiving_failed", true)
 	s.waitOutput("exit code 103: error: [103]: unable to find a valid repository", "list")
-	s.must(s.Holds(s.ctx, 3*time.Second, "never keeps all WAL", func(context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, 3*time.Second, "the default keeps all WAL", func(context.Context) (bool, string) {
 		return free() < reserve && !m.Reported(cluster.Rule("archive.drop_oldest")), "WAL was dropped"
 	}))
 

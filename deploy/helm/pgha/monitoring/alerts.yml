@@ -164,7 +164,7 @@ groups:
       - alert: PghaCriticalProblem
         expr: |
           max by (namespace, scope, code) (
-            name:pgha_problem:max{job="pgha", severity="critical", code!~"data_damaged|no_leader|server_stalled"}
+            name:pgha_problem:max{job="pgha", severity="critical", code!~"archiving_failed|data_damaged|no_leader|server_stalled"}
             unless (
               name:pgha_problem:max{job="pgha", code=~"crash_loop|disk_full"}
               and on (namespace, scope, name) 1 - pgha_disk_free_bytes{job="pgha"} / pgha_disk_size_bytes{job="pgha"} > 0.85
@@ -263,7 +263,7 @@ groups:
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghaslotretainswal
 
       - alert: PghaArchiveFailing
-        expr: pgha_problem{job="pgha", code="archiving_failed"} > 0
+        expr: max without (severity) (pgha_problem{job="pgha", code="archiving_failed"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:

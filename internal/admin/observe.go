@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"maps"
 	"net"
@@ -10,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -18,6 +18,8 @@ import (
 	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -75,7 +77,7 @@ func (c *Client) observe(ctx context.Context, state *cluster.State) cluster.Obse
 	hosts := o.Hosts()
 	responded := func(name string) bool {
 		return slices.ContainsFunc(o.Reports, func(r cluster.Report) bool {
-			return r.Member == name && r.Reach != cluster.TimedOut
+			return r.Member == name && r.Reach < cluster.Failed
 		})
 	}
 	var addresses []string
@@ -88,20 +90,37 @@ func (c *Client) observe(ctx context.Context, state *cluster.State) cluster.Obse
 			addresses = append(addresses, h.Etcd.Endpoint)
 		}
 	}
-	o.Ports = connect(ctx, addresses)
+	o.Ports, o.PortErrors = connect(ctx, addresses)
 	c.queryAgain(ctx, &o, hosts)
 
+	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && !state.WithoutStore() {
+		readLeases(ctx, inspector, &o)
+	}
+	return o
+}
+
+// readLeases reads the lease of a leader that is not steady, and those of the other members whose agents refuse
+// connections. They show whether these agents still run.
+func readLeases(ctx context.Context, inspector dcs.Inspector, o *cluster.Observation) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	leader := o.State.Leader
 	leaderSteady := slices.ContainsFunc(o.Reports, func(r cluster.Report) bool {
-		return r.Member == state.Leader.Name && r.Steady()
+		return r.Member == leader.Name && r.Steady()
 	})
-	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && state.Leader.Present && !state.Stale && !leaderSteady {
-		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-		defer cancel()
-		if remaining, err := inspector.LeaseRemaining(ctx, state.Leader.Lease); err == nil {
+	if leader.Present && !leaderSteady {
+		if remaining, err := inspector.LeaseRemaining(ctx, leader.Lease); err == nil {
 			o.LeaseRemaining = &remaining
 		}
 	}
-	return o
+	o.MemberLeases = map[string]time.Duration{}
+	for _, r := range o.Reports {
+		if m, _ := o.State.Find(r.Member); r.Reach == cluster.Refused && m.Lease != 0 && m.Name != leader.Name {
+			if remaining, err := inspector.LeaseRemaining(ctx, m.Lease); err == nil {
+				o.MemberLeases[m.Name] = remaining
+			}
+		}
+	}
 }
 
 // queryAgain queries the agents and the servers of the store whose ports are open, and replaces their results in o.
@@ -140,25 +159,40 @@ func (c *Client) query(
 	return reports, servers
 }
 
-// connect opens and closes a TCP connection to each address that is not empty, concurrently.
-func connect(ctx context.Context, addresses []string) map[string]cluster.Reach {
+// connect opens and closes a TCP connection to each address that is not empty, concurrently. It also returns the errors
+// that its results do not describe.
+func connect(ctx context.Context, addresses []string) (results map[string]cluster.Reach, errs map[string]string) {
 	// The timeout leaves time for the first retransmission, so that one lost packet does not look like a closed port.
 	dialer := net.Dialer{Timeout: reportTimeout * 5 / 4, Resolver: dns.Resolver()}
 	addresses = slices.DeleteFunc(addresses, func(a string) bool { return a == "" })
-	results := map[string]cluster.Reach{}
-	for i, result := range parallel.Map(addresses, func(address string) cluster.Reach {
-		switch conn, err := dialer.DialContext(ctx, "tcp", address); {
-		case err == nil:
+	results, errs = map[string]cluster.Reach{}, map[string]string{}
+	for i, err := range parallel.Map(addresses, func(address string) error {
+		conn, err := dialer.DialContext(ctx, "tcp", address)
+		if err == nil {
 			_ = conn.Close() // nothing was sent
-			return cluster.Reached
-		case errors.Is(err, syscall.ECONNREFUSED):
-			return cluster.Refused
 		}
-		return cluster.TimedOut
+		return err
 	}) {
-		results[addresses[i]] = result
+		results[addresses[i]] = reachOfConnection(err)
+		if problem.OfConnection(err, false) == problem.ConnectionFailed {
+			errs[addresses[i]] = err.Error()
+		}
 	}
-	return results
+	return results, errs
+}
+
+// reachOfConnection classifies the result of a connection. A stopped pod or container also loses its DNS name.
+func reachOfConnection(err error) cluster.Reach {
+	_, lookup := errors.AsType[*net.DNSError](err)
+	switch code := problem.OfConnection(err, false); {
+	case err == nil:
+		return cluster.Reached
+	case code == problem.ServiceStopped:
+		return cluster.Refused
+	case code == problem.PortClosed, lookup:
+		return cluster.TimedOut
+	}
+	return cluster.Failed
 }
 
 // Explain queries members in parallel for their most recent decisions, at most limit for each. The result is in the
@@ -192,7 +226,7 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 	default:
 		if failure, ok := errors.AsType[*client.Error](err); ok {
 			failure.URL, _ = client.Base(m.APIURL) // the path means nothing to an operator
-			r.Misdirected = failure.Kind == client.KindMisdirected
+			r.Misdirected, r.StandIn = failure.Kind == client.KindMisdirected, failure.StandIn
 		}
 		r.Error = err.Error()
 		r.Hint = errhint.Of(err)
@@ -214,6 +248,8 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 func reachOf(err error) cluster.Reach {
 	response, responded := errors.AsType[*ResponseError](err)
 	failure, failed := errors.AsType[*client.Error](err)
+	_, anyHandshakeError := errors.AsType[*pki.HandshakeError](err) // even a closed connection
+	_, badCertificate := errors.AsType[*tls.CertificateVerificationError](err)
 	switch {
 	case responded && (response.Status == http.StatusUnauthorized || response.Status == http.StatusForbidden):
 		return cluster.Rejected
@@ -221,11 +257,14 @@ func reachOf(err error) cluster.Reach {
 		return cluster.Reached
 	case failure.Kind == client.KindRefused, failure.Kind == client.KindMisdirected:
 		return cluster.Refused
-	case failure.Kind <= client.KindName:
+	case failure.Kind == client.KindTimeout:
 		return cluster.TimedOut
-	default:
+	case failure.Kind == client.KindTLS && (badCertificate || !anyHandshakeError):
 		return cluster.Rejected
+	case failure.Err == nil: // the response is unusable
+		return cluster.Reached
 	}
+	return reachOfConnection(failure.Err)
 }
 
 // Discover builds a member list without the consensus store, for use with Explain. It contains the agents at the

@@ -265,7 +265,18 @@ type StoreMember struct {
 	PeerEndpoint string `json:"-"`
 	NoLeader     bool   `json:"-"`
 	Rejected     bool   `json:"-"`
+	// Damaged is set if the server reports that it cannot read its data.
+	Damaged *DamagedError `json:"-"`
 }
+
+// DamagedError is the response of an embedded etcd member that cannot read its data. Over gRPC, it is the status
+// DataLoss with Cause as its message, and DataDir in the trailer DamagedTrailer.
+type DamagedError struct{ DataDir, Cause string }
+
+func (e *DamagedError) Error() string { return "its data is damaged: " + e.Cause }
+
+// DamagedTrailer is the key of DamagedError.DataDir. Its suffix permits any bytes.
+const DamagedTrailer = "pgha-damaged-bin"
 
 // Inspector is an optional extension of Store for status displays. No decision depends on it.
 type Inspector interface {

@@ -128,8 +128,9 @@ type Unreachable struct {
 	Since    Instant
 	// Failures counts the checks. Exclusive counts the latest of them in which the other voters' servers were reachable.
 	Failures, Exclusive int
-	// Cause is the error of the last check.
-	Cause string
+	// Cause is the error of the last check, and Refused is set if that was a refused connection. Both are for reports.
+	Cause   string
+	Refused bool
 }
 
 // With returns u with one more failed check, which began at the given time. exclusive is true if only the leader's

@@ -3,8 +3,10 @@ package member
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"go.uber.org/zap"
@@ -367,7 +369,9 @@ func (m *Member) KeepCheckingNetwork(ctx context.Context, check NetworkCheck) er
 		if m.rt.Sleep(ctx, max(0, rest)) && err != nil {
 			fails := func(other election.Member) bool { return probe(other) != nil }
 			exclusive := len(others) > 0 && !slices.ContainsFunc(others, fails)
-			m.setUnreachable(v.Unreachable.With(v.Store.Cluster.Leader.ModRevision, v.Now, exclusive, err.Error()))
+			u := v.Unreachable.With(v.Store.Cluster.Leader.ModRevision, v.Now, exclusive, err.Error())
+			u.Refused = errors.Is(err, syscall.ECONNREFUSED)
+			m.setUnreachable(u)
 		}
 	}
 	return ctx.Err()

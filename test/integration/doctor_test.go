@@ -147,7 +147,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	// Without a quorum in etcd, pghactl finds the members through the agent of its configuration file.
 	s.must(s.Others(primary, survivor)[0].Kill9(s.ctx, cluster.Node))
 	out, err := s.Cluster.Run(s.Options.Ctl, "-c", survivor.ConfigFile(), "doctor", "--timeout", "10s")
-	if err == nil || !strings.Contains(out, "Checked 1 member") || !strings.Contains(out, "CRITICAL: pgha-etcd is not running on") {
+	if err == nil || !strings.Contains(out, "Checked 1 member") || !strings.Contains(out, "CRITICAL: pgha-etcd refuses connections on") {
 		t.Errorf("without etcd: %v: %s", err, out)
 	}
 }

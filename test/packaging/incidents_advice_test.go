@@ -28,7 +28,7 @@ func (s *scene) follow(l listed) {
 		do      func(l listed, match []string)
 	}{
 		{`^start the hosts?\b`, s.startHosts},
-		{`^(?:if the host is up, )?open port (\d+) ([^;]*)`, s.openPort},
+		{`^(?:if the host is up, )?check that the firewalls (?:at both ends )?admit port (\d+) ([^;]*)`, s.openPort},
 		{`^free some space`, s.freeSpace},
 		{`^fix (that|the error)\b`, s.freePort},
 		{`^give PostgreSQL's system user write access to (\S+) and everything in it`, s.grantAccess},

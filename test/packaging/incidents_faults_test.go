@@ -63,6 +63,15 @@ func (s *scene) freeze(unit string, h *host) cause {
 	return because("slow_response", h.name, unit)
 }
 
+// damageEtcd overwrites the beginning of the database file of an etcd member.
+func (s *scene) damageEtcd(h *host) cause {
+	const data = "/var/lib/pgha/etcd/etcd"
+	s.onFailure(h, "pgha-agent etcd-ready /etc/pgha/pgha.yml || rm -r "+data)
+	s.stop("pgha-etcd", h)
+	h.run("dd if=/dev/zero of=" + data + "/member/snap/db bs=16k count=1 conv=notrunc && systemctl start pgha-etcd")
+	return because("etcd_data_damaged", h.name)
+}
+
 // takePort gives the port of a service to another program.
 func (s *scene) takePort(unit string, h *host, port string) cause {
 	s.onFailure(h, "systemctl stop occupant")

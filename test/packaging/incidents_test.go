@@ -37,6 +37,7 @@ func incidents() []incident {
 
 		{"proxy_failing", func(s *scene) { s.resolve(s.takePort("pgha-proxy", s.standby, "5000")) }},
 		{"agent_failing", func(s *scene) { s.resolve(s.takePort("pgha-agent", s.standby, "8008")) }},
+		{"etcd_damaged", func(s *scene) { s.resolve(s.damageEtcd(s.standby)) }},
 		{"etcd_frozen", func(s *scene) { s.resolve(s.freeze("pgha-etcd", s.standby)) }},
 		{"pooler_frozen", func(s *scene) { s.resolve(s.freeze("pgha-pooler", s.standby)) }},
 
@@ -124,7 +125,8 @@ func (s *scene) bootWithoutStandby() {
 func (s *scene) isolateEtcd() {
 	s.closeOutgoing(s.standby, s.primary, "2380")
 	s.closeOutgoing(s.standby, s.other, "2380")
-	s.resolve(s.closePort(s.standby, "2380"))
+	s.closePort(s.standby, "2380")
+	s.resolve(because("etcd_endpoint_unhealthy", s.standby.name, "no contact"))
 }
 
 func (s *scene) cloneStandby() {

@@ -22,10 +22,13 @@ type Observation struct {
 	// Reports has an entry for each agent that was queried.
 	Reports []Report
 	Etcd    []dcs.StoreMember
-	// Ports holds the results of TCP connections, by HOST:PORT.
-	Ports map[string]Reach
+	// Ports holds the results of TCP connections, by HOST:PORT, and PortErrors the errors that Ports does not describe.
+	Ports      map[string]Reach
+	PortErrors map[string]string
 	// LeaseRemaining is the time until the leader's lease expires, in whole seconds, or nil if it was not read.
 	LeaseRemaining *time.Duration
+	// MemberLeases has that time for the other members whose agents refuse connections, by name.
+	MemberLeases map[string]time.Duration
 }
 
 // Diagnose returns the status of a cluster with its problems, and reduces those to incidents. An incident is a problem
@@ -253,7 +256,7 @@ func (d *diagnosis) explains(cause, symptom Problem) bool {
 	case cause.Service == problem.Agent && c.breaks&startup == 0:
 		// An agent that does not respond may be frozen and lose its keys. One that rejects this client is working.
 		lostKey := symptom.Code == problem.MemberMissing || symptom.Code == problem.LeaderNotResponding
-		return sameHost && lostKey && cause.Code != problem.LoginFailed
+		return sameHost && lostKey && cause.Code != problem.LoginFailed && cause.Code != problem.ConnectionFailed
 	case cause.Service == proxy:
 		return sameHost
 	case s.shows&wholeCluster != 0, cause.Member == "", symptom.Member == "":
@@ -404,6 +407,9 @@ func merge(group []Problem) Problem {
 	}
 	slices.Sort(members)
 	merged := group[0]
+	if slices.ContainsFunc(group, func(p Problem) bool { return p.observed != merged.observed }) {
+		merged.observed = "does not respond"
+	}
 	merged.Members = slices.Compact(members)
 	merged.Member = strings.Join(merged.Members, ", ")
 	return merged

@@ -137,16 +137,66 @@ func TestDiagnose_Incidents(t *testing.T) {
 			"service_stopped", "would stop writes | run on c: systemctl start pgha-agent.",
 		},
 		{
-			"agent stopped long ago", func(s *scene) { s.expired(); s.Reports[0].Cluster.Members, s.State.Sync.Standbys = nil, []string{"b"} },
+			"agent refuses connections", func(s *scene) { s.agentFails("c", Refused) }, "service_stopped",
+			"pgha-agent refuses connections on c | one more failure would stop writes | if it is stopped, run on c: systemctl",
+		},
+		{
+			"stand-in", func(s *scene) { s.agentFails("c", Refused); s.Reports[2].StandIn = true },
 			"service_stopped", "pgha-agent is not running on c",
+		},
+		{"agent stopped, with an overdue lease", func(s *scene) {
+			s.agentFails("c", Refused)
+			s.MemberLeases = map[string]time.Duration{"c": 9 * time.Second}
+		}, "service_stopped", "pgha-agent is not running on c"},
+		{"standby's wrong address", func(s *scene) {
+			s.agentFails("c", Refused)
+			s.MemberLeases = map[string]time.Duration{"c": 29 * time.Second}
+		}, "port_closed", "c.example:8008 refuses connections from this host | commands cannot reach c"},
+		{
+			"leader's wrong address", func(s *scene) { s.agentFails("a", Refused); s.LeaseRemaining = new(29 * time.Second) },
+			"port_closed", "warning: a has just renewed its lease",
+		},
+		{"unknown error of an agent", func(s *scene) {
+			s.agentFails("c", Reached)
+			s.Reports[2].Reach, s.Reports[2].Error = Failed, "odd"
+		}, "connection_failed", "could not query pgha-agent on c: odd |"},
+		{"unknown error of a connection", func(s *scene) {
+			s.etcdFails("c", Failed)
+			s.PortErrors = map[string]string{"c.example:2379": "odd"}
+		}, "connection_failed", "could not query pgha-etcd on c: odd |"},
+		{"unknown error of etcd", func(s *scene) {
+			s.etcdFails("c", Reached)
+			s.Etcd[2].Rejected, s.Etcd[2].Error = true, "odd"
+		}, "connection_failed", "could not query pgha-etcd on c: odd |"},
+		{"unknown host name", func(s *scene) {
+			s.off("c")
+			s.PortErrors = map[string]string{"c.example:8008": "no such host"}
+		}, "host_down", "host c is unreachable: no such host"},
+		{"fenced server", func(s *scene) {
+			s.Ports["c.example:5432"], s.Reports[2].Status.State = TimedOut, election.StateStopped
+		}, "", ""},
+		{"etcd damaged", func(s *scene) {
+			s.etcdFails("c", Reached)
+			s.Etcd[2].Damaged = &dcs.DamagedError{DataDir: "/my etcd", Cause: "odd"}
+		}, "etcd_data_damaged", "run on c: mv -T --backup=numbered '/my etcd' '/my etcd.damaged'."},
+		{"etcd damaged, without a majority to copy from", func(s *scene) {
+			for _, name := range []string{"a", "c"} {
+				s.etcdFails(name, Reached)
+				s.Etcd[index(name)].Damaged = &dcs.DamagedError{DataDir: "/etcd", Cause: "odd"}
+			}
+			s.noStore()
+		}, "etcd_data_damaged etcd_data_damaged", "docs/how-to/etcd.md."},
+		{
+			"agent stopped long ago", func(s *scene) { s.expired(); s.Reports[0].Cluster.Members, s.State.Sync.Standbys = nil, []string{"b"} },
+			"service_stopped", "pgha-agent has not registered in the consensus store on c",
 		},
 		{
 			"both standbys stopped", func(s *scene) { s.agentFails("b", Refused); s.agentFails("c", Refused); s.blocked() },
-			"service_stopped", "all commits are blocked | run on b and c: systemctl start pgha-agent.",
+			"service_stopped", "all commits are blocked | if it is stopped, run on b and c: systemctl start pgha-agent.",
 		},
 		{
 			"etcd majority stopped", func(s *scene) { s.etcdFails("a", Refused); s.etcdFails("c", Refused); s.noStore() },
-			"service_stopped", "critical: pgha-etcd is not running on a and c",
+			"service_stopped", "critical: pgha-etcd refuses connections on a and c",
 		},
 		{"a stopped minority is not why the store is lost", func(s *scene) { s.etcdFails("c", Refused); s.noStore() }, "etcd_unreachable service_stopped", ""},
 		{
@@ -155,7 +205,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		},
 		{"only this client lacks the store", func(s *scene) { s.State.Stale = true }, "etcd_unreachable", "| this host cannot read"},
 		{"etcd frozen", func(s *scene) { s.etcdFails("c", Reached) }, "slow_response", "pgha-etcd on c"},
-		{"etcd's peer port", func(s *scene) { s.Etcd[2].NoLeader = true }, "port_closed", "open port 2380 between c and"},
+		{"etcd's peer port", func(s *scene) { s.Etcd[2].NoLeader = true }, "etcd_endpoint_unhealthy", "admit port 2380 between c and"},
 		{
 			"address of another agent", func(s *scene) { s.agentFails("a", Refused); s.Reports[0].Misdirected = true },
 			"wrong_api_address", "warning: restapi.connect_address of a leads to another agent",
@@ -164,8 +214,8 @@ func TestDiagnose_Incidents(t *testing.T) {
 			s.agentFails("a", Refused)
 			s.Reports[0].Misdirected, s.LeaseRemaining = true, new(9*time.Second)
 		}, "service_stopped", "within 11s"},
-		{"agent's port", func(s *scene) { s.agentFails("c", TimedOut) }, "port_closed", "open port 8008 of c"},
-		{"standby's port", func(s *scene) { s.Ports["c.example:5432"] = TimedOut }, "port_closed", "open port 5432 of c"},
+		{"agent's port", func(s *scene) { s.agentFails("c", TimedOut) }, "port_closed", "admit port 8008 of c"},
+		{"standby's port", func(s *scene) { s.Ports["c.example:5432"] = TimedOut }, "port_closed", "admit port 5432 of c"},
 		{"slow leader", func(s *scene) { s.agentFails("a", Reached); s.LeaseRemaining = new(28 * time.Second) }, "slow_response", "warning:"},
 		{"frozen leader", func(s *scene) { s.agentFails("a", Reached); s.LeaseRemaining = new(9 * time.Second) }, "slow_response", "within 11s"},
 		{"primary's port", func(s *scene) {
@@ -175,7 +225,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 			}
 			s.Ports["a.example:5432"] = TimedOut
 			s.blocked()
-		}, "port_closed", "all commits are blocked | open port 5432 of a"},
+		}, "port_closed", "all commits are blocked | check that the firewalls at both ends admit port 5432 of a"},
 		{"primary's port, not yet reported", func(s *scene) { s.Ports["a.example:5432"] = TimedOut; s.blocked() }, "port_closed", "blocked"},
 		{"replication password", func(s *scene) {
 			for _, name := range []string{"a", "b", "c"} {
@@ -242,7 +292,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		{"one of five voters", func(s *scene) {
 			s.Etcd = append(s.Etcd, dcs.StoreMember{ID: 4, Name: "x-witness", Healthy: true}, dcs.StoreMember{ID: 5, Name: "y-witness", Healthy: true})
 			s.etcdFails("c", Refused)
-		}, "service_stopped", "on c |  | run"},
+		}, "service_stopped", "on c |  | if it is stopped, run"},
 		{"a client's failed login explains nothing", func(s *scene) {
 			for i, r := range s.Reports {
 				s.Reports[i] = Report{Member: r.Member, Reach: Rejected, Error: r.Member + ": bad certificate"}
@@ -272,10 +322,10 @@ func TestDiagnose_Incidents(t *testing.T) {
 		}, "bootstrap_running", ""},
 		{"an agent has not registered after the bootstrap", func(s *scene) {
 			s.State.Members, s.Reports = s.State.Members[:2], s.Reports[:2]
-		}, "service_stopped", "pgha-agent is not running on c"},
+		}, "service_stopped", "pgha-agent has not registered"},
 		{"the etcd of a member has not started yet", func(s *scene) {
 			s.Etcd = append(s.Etcd[:2], dcs.StoreMember{ID: 3, Learner: true, PeerEndpoint: "c.example:2380"})
-		}, "service_stopped no_fault_tolerance", "the cluster waits for the setup of c |"},
+		}, "etcd_endpoint_unhealthy no_fault_tolerance", "etcd on c has not finished joining"},
 		{"the etcd of a new host has not started yet", func(s *scene) {
 			s.Etcd = append(s.Etcd, dcs.StoreMember{ID: 4, Learner: true, PeerEndpoint: "d.example:2380"})
 		}, "service_stopped", "the cluster waits for the setup of d.example |"},

@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -23,8 +24,9 @@ type Reach uint8
 // The results.
 const (
 	Reached  Reach = iota + 1
-	Rejected       // the TLS handshake or the login failed
-	Refused        // the host is up, but the service does not listen on the port
+	Rejected       // either side has rejected a certificate or the login
+	Refused        // the host is up, and refuses connections to the port
+	Failed         // with an error that no other result describes
 	TimedOut       // or the host is unreachable, or its name is unknown
 )
 
@@ -125,7 +127,7 @@ func (d *diagnosis) inHosts() {
 	if noAgent {
 		d.add("", problem.New(problem.AgentsUnreachable,
 			"could not reach any agent from this host, so this status comes from the consensus store alone: %s",
-			d.Reports[0].Error).WithRemedy("run this command on a member"))
+			d.Reports[0].Error).WithRemedy("run this command on a member; if this host is one, "+checkListen, "each"))
 	}
 	for _, h := range d.hosts {
 		switch {
@@ -140,7 +142,7 @@ func (d *diagnosis) inHosts() {
 		}
 	}
 	for i, m := range d.view.Members {
-		if d.report(m.Name).Reach >= Refused && !noAgent && !d.wrongAddress(m.Name) {
+		if d.report(m.Name).Reach >= Refused && !noAgent && !d.wrongAddress(m.Name) && !d.runsButRefuses(m.Name) {
 			d.view.Members[i].NotResponding = true
 			d.view.Members[i].State = "not responding"
 		}
@@ -163,8 +165,21 @@ func (d *diagnosis) wrongAddress(member string) bool {
 	return d.report(member).Misdirected && running && d.deployment != restapi.DeployedOnKubernetes
 }
 
+// runsButRefuses reports whether a member renews its lease although its published address refuses connections.
+func (d *diagnosis) runsButRefuses(member string) bool {
+	r := d.report(member)
+	renews, _ := d.renewsLease(member)
+	return renews && r.Reach == Refused && !r.StandIn && !r.Misdirected && d.deployment != restapi.DeployedOnKubernetes
+}
+
+// checkListen is the format of the remedy for an agent that runs, but refuses connections.
+const checkListen = "compare restapi.listen with restapi.connect_address on %s, and check the firewalls"
+
 func (d *diagnosis) addProbed(h *Host, service problem.Service, p problem.Problem) {
 	found := Problem{Problem: p.About(service, ""), Member: h.Name, probed: true, named: p.Code != problem.LoginFailed}
+	if p.Code == problem.ServiceStopped {
+		found.observed = d.observedOf(h, service)
+	}
 	if isOutage(found) {
 		found.Members = []string{h.Name}
 		d.describeOutage(&found, nil)
@@ -172,14 +187,42 @@ func (d *diagnosis) addProbed(h *Host, service problem.Service, p problem.Proble
 	d.view.Problems = append(d.view.Problems, found)
 }
 
+// observedOf returns Problem.observed for a service that this client has not found. A refused connection does not prove
+// a stop, because a wrong address or a firewall has the same effect. For an agent, its stand-in or its lease does.
+func (d *diagnosis) observedOf(h *Host, service problem.Service) string {
+	const refuses = "refuses connections"
+	if service != problem.Agent {
+		return refuses
+	}
+	r := d.report(h.Name)
+	m, registered := d.State.Find(h.Name)
+	_, leaseKnown := d.renewsLease(h.Name)
+	switch {
+	case r.Reach == 0 && d.Ports[h.Agent] == 0:
+		return "has not registered in the consensus store"
+	case r.StandIn, r.Misdirected, !registered && !d.view.FromAgents:
+		return ""
+	case leaseKnown && m.IsPgha(): // Patroni renews less often
+		if renews, _ := d.renewsLease(h.Name); !renews {
+			return ""
+		}
+	}
+	return refuses
+}
+
 func (d *diagnosis) inAgent(h *Host) {
 	const effect = "the state of %s is unknown, and a failover that needs it may be delayed"
+	const unreachable = "commands cannot reach %s, and its problems are not shown"
 	_, registered := d.State.Find(h.Name)
 	switch r := d.report(h.Name); {
 	case d.wrongAddress(h.Name):
 		d.addProbed(h, "", problem.New(problem.WrongAPIAddress,
 			"restapi.connect_address of %s leads to another agent: %s", h.Name, r.Error).
-			WithEffect("commands cannot reach %s, and its problems are not shown", h.Name).WithRemedy("%s", r.Hint))
+			WithEffect(unreachable, h.Name).WithRemedy("%s", r.Hint))
+	case d.runsButRefuses(h.Name):
+		d.addProbed(h, problem.Agent, problem.New(problem.PortClosed,
+			"%s has just renewed its lease, but its address %s refuses connections from this host", h.Name, h.Agent).
+			WithEffect(unreachable, h.Name).WithRemedy("if this persists, "+checkListen, h.Name))
 	case r.Reach == Refused:
 		d.addProbed(h, problem.Agent, problem.New(problem.ServiceStopped, ""))
 	case r.Reach == TimedOut, r.Reach == 0 && d.Ports[h.Agent] != 0:
@@ -188,9 +231,12 @@ func (d *diagnosis) inAgent(h *Host) {
 		d.addProbed(h, problem.Agent, problem.New(problem.LoginFailed, "could not log in to the agent: %s", r.Error).
 			WithEffect("the problems that it reports are not shown").
 			WithRemedy("%s", cmp.Or(r.Hint, "compare this client's certificates and passwords with the agent's")))
+	case r.Reach != 0 && !r.Reachable:
+		p := d.failedRequest(h, problem.Agent, r.Error).WithEffect(effect, h.Name)
+		d.addProbed(h, problem.Agent, p.WithRemedy("%s", cmp.Or(r.Hint, p.Remedy)))
 	case d.State.Initialize.State != election.BootstrapDone: // the agents of a new cluster are still connecting to etcd
 	case r.Reach == 0 && !registered && !h.etcdOnly && h.Etcd != nil && h.Etcd.Healthy && !d.view.FromAgents:
-		// The agent's address is forgotten, but a running agent would have registered in the etcd on its own host.
+		// The agent's address is forgotten, but a working agent would have registered in the etcd on its own host.
 		d.addProbed(h, problem.Agent, problem.New(problem.ServiceStopped, ""))
 	}
 }
@@ -201,51 +247,92 @@ func (d *diagnosis) inEtcd(h *Host) {
 	case e == nil:
 	case e.Healthy && e.NoLeader && d.etcdHasLeader():
 		_, port, _ := net.SplitHostPort(e.PeerEndpoint)
-		d.addProbed(h, problem.Etcd, closedPort(h, "etcd", e.PeerEndpoint, "the other etcd members").
-			WithRemedy("open port %s between %s and the other etcd members, in both directions", port, h.Name))
+		d.addProbed(h, problem.Etcd, problem.New(problem.EtcdEndpointUnhealthy,
+			"etcd on %s is running, but has no contact with etcd's leader", h.Name).
+			WithRemedy("check that the firewalls admit port %s between %s and the other etcd members, in both "+
+				"directions; if they do, %s", port, h.Name, d.readLog(h, problem.Etcd)))
 	case e.Healthy:
+	case e.Damaged != nil:
+		d.addProbed(h, problem.Etcd, d.damagedEtcd(h))
+	case e.Endpoint == "" && d.report(h.Name).Reachable:
+		d.addProbed(h, problem.Etcd, problem.New(problem.EtcdEndpointUnhealthy,
+			"etcd on %s has not finished joining the other etcd members", h.Name).
+			WithRemedy("if this persists, %s", d.readLog(h, problem.Etcd)))
 	case e.Endpoint == "":
 		d.addProbed(h, problem.Etcd, problem.New(problem.ServiceStopped, ""))
 	case e.Rejected && !absent(*e) && d.neverStarted(h) && slices.ContainsFunc(d.Etcd, absent): // it waits for them
 	case d.Ports[e.Endpoint] == Reached && e.Rejected:
-		d.addProbed(h, problem.Etcd, problem.New(problem.LoginFailed, "could not use etcd: %s", e.Error).
-			WithRemedy("compare its certificates and its cluster with those of the other etcd members"))
+		d.addProbed(h, problem.Etcd, d.failedRequest(h, problem.Etcd, e.Error))
 	default:
 		d.addProbed(h, problem.Etcd, d.noResponse(h, problem.Etcd, e.Endpoint))
 	}
 }
 
-// inPostgres reports a closed port only if this client has access to that of another member.
+// damagedEtcd describes an etcd member that waits until its data is moved away. It can replace itself only through a
+// majority of the others. Without one, its files may be the last trace of the store's keys.
+func (d *diagnosis) damagedEtcd(h *Host) problem.Problem {
+	dir := h.Etcd.Damaged.DataDir
+	p := problem.New(problem.EtcdDataDamaged, "the data of etcd on %s is damaged: %s", h.Name, h.Etcd.Damaged.Cause)
+	move := "mv -T --backup=numbered " + safetext.ShellQuote(dir) + " " + safetext.ShellQuote(dir+".damaged")
+	switch {
+	case d.majorityLost():
+		return p.WithRemedy(`start any other etcd members, and see "Replace a member that lost its data" in ` +
+			"docs/how-to/etcd.md")
+	case d.deployment == restapi.DeployedOnKubernetes:
+		return p.WithRemedy("to copy the data from the other members, run: kubectl exec %s -- %s", h.Name, move)
+	}
+	return p.WithRemedy("to copy the data from the other members, run on %s: %s", h.Name, move)
+}
+
+// inPostgres reports a closed port only if this client has access to that of another member. The port of a server that
+// has been stopped may be closed by the network fence.
 func (d *diagnosis) inPostgres(h *Host) {
 	others := slices.ContainsFunc(d.hosts, func(o *Host) bool { return d.Ports[o.Postgres] == Reached })
-	if d.Ports[h.Postgres] == TimedOut && others {
-		d.addProbed(h, problem.PostgreSQL, closedPort(h, "PostgreSQL", h.Postgres, "this host").
+	running := cmp.Or(d.report(h.Name).Status.State, election.StateRunning) == election.StateRunning
+	if d.Ports[h.Postgres] == TimedOut && others && running {
+		d.addProbed(h, problem.PostgreSQL, d.noResponse(h, problem.PostgreSQL, h.Postgres).
 			WithEffect("proxies and standbys may be unable to connect to %s", h.Name))
 	}
 }
 
-// noResponse tells apart the reasons why a service of a host that is up has not responded.
+// noResponse tells apart the ways in which a service of a host that is up has not responded.
 func (d *diagnosis) noResponse(h *Host, service problem.Service, address string) problem.Problem {
 	name, isUnit := d.unitName(h, service)
-	switch d.Ports[address] {
-	case Refused:
+	_, port, _ := net.SplitHostPort(address)
+	switch reach := d.Ports[address]; {
+	case d.PortErrors[address] != "":
+		return d.failedRequest(h, service, d.PortErrors[address])
+	case reach == Refused:
 		return problem.New(problem.ServiceStopped, "")
-	case TimedOut:
-		return closedPort(h, name, address, "this host")
-	default:
-		remedy := "restart " + name
-		if isUnit {
-			remedy = "run on " + h.Name + ": systemctl restart " + name
-		}
-		return problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time",
-			name, h.Name).WithRemedy("reduce the load of %s; if it is idle, %s", h.Name, remedy)
+	case reach == TimedOut:
+		return problem.New(problem.PortClosed, "port %s (%s) of %s is unreachable from this host", port, name, h.Name).
+			WithRemedy(problem.CheckFirewalls, port, h.Name)
 	}
+	remedy := "restart " + name
+	if isUnit {
+		remedy = "run on " + h.Name + ": systemctl restart " + name
+	}
+	return problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time",
+		name, h.Name).WithRemedy("check the load of %s; if it is idle, %s", h.Name, remedy)
 }
 
-func closedPort(h *Host, service, address, from string) problem.Problem {
-	_, port, _ := net.SplitHostPort(address)
-	return problem.New(problem.PortClosed, "port %s (%s) of %s is closed to %s", port, service, h.Name, from).
-		WithRemedy("open port %s of %s in the firewalls at both ends", port, h.Name)
+// failedRequest shows an error whose cause is unknown.
+func (d *diagnosis) failedRequest(h *Host, service problem.Service, err string) problem.Problem {
+	name, _ := d.unitName(h, service)
+	return problem.New(problem.ConnectionFailed, "could not query %s on %s: %s", name, h.Name, err).
+		WithRemedy("for the service's own view, %s", d.readLog(h, service))
+}
+
+// readLog returns the step that shows the log of a service.
+func (d *diagnosis) readLog(h *Host, service problem.Service) string {
+	name, isUnit := d.unitName(h, service)
+	switch {
+	case d.deployment == restapi.DeployedOnKubernetes:
+		return "run: kubectl logs " + h.Name
+	case isUnit && service != problem.PostgreSQL:
+		return "run on " + h.Name + ": journalctl -u " + name + " -n 20"
+	}
+	return "read the log of " + name + " on " + h.Name
 }
 
 // unitName returns what operators call a service of h, and whether that is the name of a systemd unit.
@@ -274,17 +361,21 @@ func (d *diagnosis) describeOutage(p *Problem, incidents []Problem) {
 		return
 	}
 	name, isUnit := d.unitName(h, p.Service)
-	p.Summary = fmt.Sprintf("%s is not running on %s", name, names)
+	p.Summary = fmt.Sprintf("%s %s on %s", name, cmp.Or(p.observed, "is not running"), names)
+	condition := ""
+	if p.observed != "" {
+		condition = "if it is stopped, "
+	}
 	switch {
 	case d.deployment == restapi.DeployedOnKubernetes:
 		p.Remedy = describePods(p.Members)
-	case isUnit && p.Service == problem.Etcd && p.probed && d.neverStarted(h):
+	case isUnit && p.Service == problem.Etcd && p.probed && d.neverStarted(h) && !d.report(h.Name).Reachable:
 		p.Summary = "the cluster waits for the setup of " + names
 		p.Remedy = "run the pgha-agent init command that the first host printed on " + names
 	case isUnit:
-		p.Remedy = fmt.Sprintf("run on %s: systemctl start %s", names, name)
+		p.Remedy = fmt.Sprintf("%srun on %s: systemctl start %s", condition, names, name)
 	default:
-		p.Remedy = fmt.Sprintf("start %s on %s", name, names)
+		p.Remedy = fmt.Sprintf("%sstart %s on %s", condition, name, names)
 	}
 }
 
@@ -301,6 +392,9 @@ func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string, incident
 	} else if h.missing != nil && h.missing.Since != nil {
 		missing := roughly(d.Now.Sub(*h.missing.Since)) // its key has outlived it by up to one ttl
 		p.Summary = fmt.Sprintf("%s %s has been unreachable for more than %s", noun, names, missing)
+	}
+	if err := d.PortErrors[h.Agent]; err != "" {
+		p.Summary += ": " + err
 	}
 	p.Remedy = start + ", or repair the network"
 	alsoStopsWrites := func(other Problem) bool { return other.Code != p.Code && stopsWrites(other) }

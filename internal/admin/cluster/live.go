@@ -185,7 +185,8 @@ func (d *diagnosis) inLostStore() {
 	if !d.majorityLost() && !d.etcdHasLeader() {
 		_, port, _ := net.SplitHostPort(d.Etcd[0].PeerEndpoint)
 		p.Summary = "a majority of the etcd members is running, but has elected no leader"
-		p.Remedy = "open port " + cmp.Or(port, "2380") + " between the etcd members"
+		p.Remedy = "check that the firewalls admit port " + cmp.Or(port, "2380") + " between the etcd members; " +
+			"if they do, read etcd's log"
 	}
 	d.add("", p)
 }
@@ -200,8 +201,20 @@ func (c *State) leaseTTL() time.Duration {
 
 // leaseRenewed reports whether the leader's lease may have been renewed on time.
 func (d *diagnosis) leaseRenewed() bool {
-	ttl := d.State.leaseTTL()
-	return d.LeaseRemaining == nil || *d.LeaseRemaining+time.Second >= ttl-election.RenewInterval(ttl)
+	return d.LeaseRemaining == nil || renewedOnTime(*d.LeaseRemaining, d.State.leaseTTL())
+}
+
+func renewedOnTime(remaining, ttl time.Duration) bool {
+	return remaining+time.Second >= ttl-election.RenewInterval(ttl)
+}
+
+// renewsLease reports whether a registered member has renewed its lease on time, and whether that is known.
+func (d *diagnosis) renewsLease(member string) (renews, known bool) {
+	if member == d.view.Leader && d.LeaseRemaining != nil {
+		return d.leaseRenewed(), true
+	}
+	remaining, known := d.MemberLeases[member]
+	return known && renewedOnTime(remaining, d.State.Config.ttl), known
 }
 
 // expirySlack covers the rounding of a lease's remaining time, and etcd's interval between checks for expired leases.
@@ -399,6 +412,7 @@ type Report struct {
 
 	Reach       Reach                 `json:"-"`
 	Misdirected bool                  `json:"-"` // another agent listens at its address; Reach is then Refused
+	StandIn     bool                  `json:"-"` // the agent's stand-in has responded; Reach is then Refused
 	Hint        string                `json:"-"` // the remedy for Error, if any
 	Cluster     *restapi.KnownCluster `json:"-"`
 	Deployment  restapi.Deployment    `json:"-"`

@@ -121,7 +121,7 @@ func (c *State) Validate(m Move) []Check {
 			"the leader is "+c.Leader.Name, "member %s is not the leader of cluster %s", m.Leader, c.Scope))
 	case !known:
 		checks = append(checks, refused("",
-			"its agent is probably dead; wait for the leader key to expire, which starts a failover",
+			"check its agent; if that has stopped, the leader key expires, which starts a failover",
 			"the leader %s is not registered in the consensus store", c.Leader.Name))
 	case lead.State != election.StateRunning:
 		checks = append(checks, warning("the leader's server is not running: %s", lead.State))

@@ -32,6 +32,9 @@ type Problem struct {
 	probed        bool // this client found it with its own connections
 	named         bool // Summary names the members
 	clusterEffect bool // Effect is that of a symptom
+	// observed is what is known of a service that may be stopped, such as "refuses connections". It is empty if the stop
+	// is confirmed.
+	observed string
 }
 
 // Cause returns the summary, with the names of the members that it concerns.
@@ -72,7 +75,7 @@ func (f *finder) inCluster() {
 	switch init := f.Initialize; {
 	case init.State == election.BootstrapNever && len(election.MembersWithData(f.Cluster, "")) > 0:
 		f.add("", problem.New(problem.EtcdDataLost,
-			"the consensus store has lost the cluster's keys: members have data, but no cluster is recorded").
+			"members have data, but the consensus store has no record of the cluster").
 			WithRemedy(
 				"start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
 				f.Scope,

@@ -169,7 +169,7 @@ func (c *sessionCheck) ReportHealth(v *election.View) {
 		c.reported != s.Since {
 		c.reported = s.Since // the problem ends with the restart, before an operator could see it
 		c.ReportEvent("server.sessions_refused", problem.New(problem.PostgresRestarted,
-			"PostgreSQL refused new sessions, so the agent restarts it: %s", s.Error).WithRemedy("%s", faultRemedy(s)))
+			"PostgreSQL refused new sessions, so the agent restarts it: %s", s.Error).WithRemedy(faultRemedy))
 	}
 	if v.Local.ShuttingDown && v.Job.Kind == election.JobNone && !v.Policy.Pause && !v.Stopping {
 		c.ReportEvent("server.stopped_externally", problem.New(problem.PostgresControlledExternally,
@@ -192,7 +192,7 @@ func refusedSessionProblems(v *election.View) []problem.Problem {
 		return nil
 	}
 	p := problem.New(problem.SessionsRefused, "PostgreSQL refuses new sessions: %s", s.Error).
-		WithRemedy("%s", faultRemedy(s))
+		WithRemedy(faultRemedy)
 	if v.Policy.Pause {
 		p.Remedy += "; in maintenance mode, run pghactl restart or pghactl switchover"
 	}
@@ -202,12 +202,7 @@ func refusedSessionProblems(v *election.View) []problem.Problem {
 	return []problem.Problem{p}
 }
 
-func faultRemedy(s election.Sessions) string {
-	if strings.Contains(s.Error, `"/PostgreSQL.`) {
-		return "find out what deletes files in /dev/shm; usually, set RemoveIPC=no in /etc/systemd/logind.conf"
-	}
-	return "check PostgreSQL's log, and fix the cause on this host"
-}
+const faultRemedy = "check PostgreSQL's log; pghactl doctor checks this host for known causes"
 
 func backoffProblems(v *election.View) []problem.Problem {
 	factor := v.Backoff.Factor(v.Now, &v.Policy)
@@ -240,7 +235,7 @@ func crashProblems(v *election.View) []problem.Problem {
 		p.Severity = problem.Warning
 	case crashes.Inherited:
 		p.Summary += "; it stays the leader, because an earlier leader crashed repeatedly too"
-		p.Remedy = "the workload is the likely cause: look for the statement of the failed process in PostgreSQL's log"
+		p.Remedy = "look for the statement of the failed process in PostgreSQL's log"
 	}
 	return []problem.Problem{p}
 }
@@ -318,9 +313,12 @@ func unreachableProblems(v *election.View) []problem.Problem {
 	}
 	leader, _ := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	source, _ := postgres.ParseSource(leader.Name, leader.ConnURL) // the check has used this address
+	remedy := problem.CheckFirewalls + "; if they do, compare the hosts' MTUs"
+	if v.Unreachable.Refused {
+		remedy = "check that PostgreSQL on %[2]s is running and listens on that address; if it does, check that no " +
+			"firewall rejects port %[1]s"
+	}
 	return []problem.Problem{problem.New(problem.PortClosed, "could not reach port %v (PostgreSQL) of the leader %s: %s",
 		source.Port, leader.Name, v.Unreachable.Cause).About(problem.Replication, leader.Name).
-		WithEffect("replication cannot reconnect").
-		WithRemedy("open port %v of %s in the firewalls at both ends; if it is open, compare their MTUs",
-			source.Port, leader.Name)}
+		WithEffect("replication cannot reconnect").WithRemedy(remedy, source.Port, leader.Name)}
 }

@@ -6,6 +6,7 @@ const (
 	EtcdEndpointUnhealthy    Code = "etcd_endpoint_unhealthy"
 	EtcdFull                 Code = "etcd_full"
 	EtcdDataLost             Code = "etcd_data_lost"
+	EtcdDataDamaged          Code = "etcd_data_damaged"
 	EtcdRolledBack           Code = "etcd_rolled_back"
 	EtcdKeyInvalid           Code = "etcd_key_invalid"
 	StoreSuperseded          Code = "store_superseded"
@@ -37,10 +38,17 @@ func storeCatalog() Catalog {
 				"full](../how-to/troubleshooting.md#etcd-is-full).",
 		},
 		{
-			Code: EtcdDataLost, Severity: Critical, Title: "the consensus store has lost the cluster's keys",
-			Explanation: "Members have data of a cluster that the consensus store has no record of.",
+			Code: EtcdDataLost, Severity: Critical, Title: "the consensus store has no record of the cluster",
+			Explanation: "Members have data, but the store has lost the cluster's keys, or has never had them.",
 			Action: "Start the member that was the leader last. If it is lost, run `pghactl failover --candidate " +
 				"NAME`.",
+		},
+		{
+			Code: EtcdDataDamaged, Severity: Warning, Title: "the data of an etcd member is damaged",
+			Explanation: "The member cannot read its database file or its log. It does not vote, and waits until its " +
+				"data is moved away.",
+			Action: "Run the command that `pghactl list` shows. The member then copies the data from the others. See " +
+				"[Replace a member that lost its data](../how-to/etcd.md#replace-a-member-that-lost-its-data).",
 		},
 		{
 			Code: EtcdRolledBack, Severity: Warning, Title: "the consensus store was restored from an older snapshot",
@@ -241,6 +249,8 @@ const (
 	PortClosed     Code = "port_closed"
 	LoginFailed    Code = "login_failed"
 	SlowResponse   Code = "slow_response"
+	// ConnectionFailed is any failure of a request that no other code describes.
+	ConnectionFailed Code = "connection_failed"
 )
 
 func hostCatalog() Catalog {
@@ -251,10 +261,11 @@ func hostCatalog() Catalog {
 			"Start the host. If it is lost, [replace it](../how-to/members.md).",
 		},
 		{
-			ServiceStopped, Warning, "service is not running",
-			"The host is up, but the service that the summary names is not running.",
+			ServiceStopped, Warning, "service is stopped or refuses connections",
+			"The host is up. The summary states what was observed: the service is not running, or only that its port " +
+				"refuses connections.",
 			"Run `systemctl start SERVICE` on that host. If it was never set up there, run `pgha-agent init` with the " +
-				"flag that added it to the other hosts. If it is running, a firewall rejects its port.",
+				"flag that added it to the other hosts. If it is running, check its listen address and the firewalls.",
 		},
 		{
 			ServiceFailing, Warning, "service keeps failing",
@@ -263,8 +274,8 @@ func hostCatalog() Catalog {
 		},
 		{
 			PortClosed, Warning, "port is closed",
-			"The service is running, but another host cannot connect to its port, or large packets are dropped.",
-			"Open the port in the firewalls of both hosts, and check the MTU of the network between them.",
+			"Another host cannot connect to the service's port, or large packets are lost.",
+			"Check the service's listen address, the firewalls of both hosts, and the MTU of the network between them.",
 		},
 		{
 			LoginFailed, Warning, "login failed",
@@ -273,8 +284,13 @@ func hostCatalog() Catalog {
 		},
 		{
 			SlowResponse, Warning, "service responds slowly",
-			"The service accepts connections, but did not respond in time. It is overloaded or frozen.",
+			"The service accepts connections, but did not respond in time.",
 			"Check the load of its host. If the host is idle, restart the service.",
+		},
+		{
+			ConnectionFailed, Warning, "request to a service failed",
+			"pgha does not know the cause of this error, and shows it unchanged.",
+			"Read the error in the summary, and the log of the service.",
 		},
 	}
 }

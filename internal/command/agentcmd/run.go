@@ -145,8 +145,7 @@ func checkPortFree(ctx context.Context, address string) error {
 		case !errors.Is(err, syscall.EADDRINUSE):
 			return nil // reported and retried later
 		case time.Now().After(until):
-			return fmt.Errorf("the port of restapi.listen is in use, probably by another agent for this member: %w",
-				err)
+			return fmt.Errorf("the port of restapi.listen is in use by another agent or program: %w", err)
 		}
 		if !wait.Sleep(ctx, timeout/20) {
 			return ctx.Err()

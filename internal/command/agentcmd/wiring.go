@@ -417,17 +417,6 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 	}
 }
 
-// dialCause reduces gRPC's text for a failed connection to its cause, such as "connection refused". gRPC does not wrap
-// the original error. Other errors are returned in full.
-func dialCause(err error) string {
-	_, cause, found := strings.Cut(err.Error(), "Error while dialing: ")
-	if !found {
-		return err.Error()
-	}
-	parts := strings.Split(cause, ": ")
-	return strings.TrimRight(parts[len(parts)-1], `"`)
-}
-
 // etcdProblems returns the errors that etcd servers report, and the servers that are unreachable while others respond.
 // If all are unreachable, the agent reports that itself.
 func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
@@ -435,7 +424,7 @@ func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 	var unreachable, out []problem.Problem
 	for _, v := range servers {
 		if v.Err != nil {
-			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s does not respond: %s", v.Endpoint, dialCause(v.Err))
+			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s does not respond: %v", v.Endpoint, v.Err)
 			unreachable = append(unreachable, p.About(problem.Etcd, v.Endpoint).WithRemedy(remedy))
 		}
 		for _, text := range v.Problems {

@@ -112,11 +112,3 @@ func TestReloadedOptions_KeepsNamesUnlessFound(t *testing.T) {
 		}
 	}
 }
-
-func TestDialCause_RefusedConnection(t *testing.T) {
-	err := errors.New(`consensus store unavailable: connection error: desc = "transport: Error while dialing: ` +
-		`dial tcp 127.0.0.1:2379: connect: connection refused"`)
-	if got := dialCause(err); got != "connection refused" {
-		t.Errorf("dialCause() = %q", got)
-	}
-}

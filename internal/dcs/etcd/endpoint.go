@@ -34,8 +34,8 @@ type endpoint struct {
 	cluster    pb.ClusterClient
 	maint      pb.MaintenanceClient
 	clusterID  *atomic.Uint64 // from the last response on the current connection, or zero
-	// unreachable is set if the last connection timed out or was refused. gRPC keeps only the text of that error.
-	unreachable *atomic.Bool
+	// failedDial is nil unless the last connection has failed. gRPC keeps only the text of that error.
+	failedDial *atomic.Pointer[failedDial]
 
 	user       user // the last authenticated user, or else the first one
 	before     user // the previous user, as long as it can authenticate
@@ -69,9 +69,9 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 		creds = newFreshTLS(o.TLS)
 	}
 	observer := observer{new(atomic.Uint64)}
-	unreachable := new(atomic.Bool)
+	failed := new(atomic.Pointer[failedDial])
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds, observer, unreachable), Logger: zap.NewNop(),
+		Endpoints: []string{t.address}, DialOptions: dialOptions(o, creds, observer, failed), Logger: zap.NewNop(),
 		// Behind a load balancer, only a new connection gets away from a hung server.
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		MaxUnaryRetries: 1, // the client's retries would hide a rejected token and resend writes
@@ -84,14 +84,20 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	login <- struct{}{}
 	return &endpoint{
 		login: login, target: t, client: client, user: user{o.Username, o.Password}, authOff: o.Username == "",
-		configured: o.Login, clusterID: observer.clusterID, unreachable: unreachable,
+		configured: o.Login, clusterID: observer.clusterID, failedDial: failed,
 		kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
 		cluster: pb.NewClusterClient(conn), maint: pb.NewMaintenanceClient(conn), auth: pb.NewAuthClient(conn),
 	}, nil
 }
 
+// failedDial is the error of a connection. unreachable is set if it timed out or was refused.
+type failedDial struct {
+	err         error
+	unreachable bool
+}
+
 func dialOptions(
-	o *Options, creds credentials.TransportCredentials, handler stats.Handler, unreachable *atomic.Bool,
+	o *Options, creds credentials.TransportCredentials, handler stats.Handler, failed *atomic.Pointer[failedDial],
 ) []grpc.DialOption {
 	dial := o.Dial
 	if identity, tcp := o.Identity, o.Dial; identity != nil {
@@ -103,7 +109,11 @@ func dialOptions(
 		grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			conn, err := dial(ctx, address)
-			unreachable.Store(ctx.Err() != nil || errors.Is(err, syscall.ECONNREFUSED))
+			if err == nil {
+				failed.Store(nil)
+			} else {
+				failed.Store(&failedDial{err, ctx.Err() != nil || errors.Is(err, syscall.ECONNREFUSED)})
+			}
 			return conn, err
 		}),
 		grpc.WithNoProxy(),

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -18,6 +19,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -113,8 +115,14 @@ const alarmTimeout = 500 * time.Millisecond
 // serverStatus returns the status of the server at e. Some releases, such as 3.5.30, allow that request only for root.
 // The result then has only the header of a local read, the alarms and the version "unknown".
 func (s *Store) serverStatus(ctx context.Context, e *endpoint) (*pb.StatusResponse, error) {
-	resp, err := e.maint.Status(ctx, &pb.StatusRequest{})
-	if status.Code(err) != codes.PermissionDenied {
+	var trailer metadata.MD
+	resp, err := e.maint.Status(ctx, &pb.StatusRequest{}, grpc.Trailer(&trailer))
+	switch code, dial, dir := status.Code(err), e.failedDial.Load(), trailer.Get(dcs.DamagedTrailer); {
+	case code == codes.Unavailable && dial != nil:
+		return nil, dial.err
+	case code == codes.DataLoss && len(dir) == 1:
+		return nil, &dcs.DamagedError{DataDir: dir[0], Cause: status.Convert(err).Message()}
+	case code != codes.PermissionDenied:
 		return resp, err
 	}
 	header, err := s.localHeader(ctx, e)
@@ -148,7 +156,8 @@ func (s *Store) probeServer(ctx context.Context, e *endpoint) probe {
 	})
 	p.address = e.target.address
 	_, p.err = classify(err)
-	p.noResponse = ctx.Err() != nil || status.Code(err) == codes.DeadlineExceeded || e.unreachable.Load()
+	dial := e.failedDial.Load()
+	p.noResponse = ctx.Err() != nil || status.Code(err) == codes.DeadlineExceeded || dial != nil && dial.unreachable
 	return p
 }
 
@@ -174,7 +183,8 @@ func responseOf(probes []probe, m *pb.Member) (probe, bool) {
 func (s *Store) describeMembers(members []*pb.Member, probes []probe) []dcs.StoreMember {
 	describe := func(p probe) dcs.StoreMember {
 		if p.err != nil {
-			return dcs.StoreMember{Endpoint: p.address, Error: p.err.Error(), Rejected: !p.noResponse}
+			damaged, _ := errors.AsType[*dcs.DamagedError](p.err)
+			return dcs.StoreMember{Endpoint: p.address, Error: p.err.Error(), Rejected: !p.noResponse, Damaged: damaged}
 		}
 		return dcs.StoreMember{
 			Endpoint: p.address, Version: p.status.Version, Healthy: true,

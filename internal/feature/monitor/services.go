@@ -56,9 +56,9 @@ func Codes() problem.Catalog {
 	return problem.Catalog{{
 		Code: VIPUnreachable, Severity: problem.Warning, Title: "virtual IP address does not respond",
 		Explanation: "This member has been unable to connect to port " + healthPort + " of `pgha.vip` for about half " +
-			"a minute. Either no host holds the address, or a firewall blocks that port between the hosts.",
-		Action: "Check `systemctl status pgha-vip pgha-proxy` on each host. If the cluster no longer uses the " +
-			"address, set `pgha.vip` to `null`.",
+			"a minute.",
+		Action: "Check `systemctl status pgha-vip pgha-proxy` on each host, and the firewalls between the hosts. If " +
+			"the cluster no longer uses the address, set `pgha.vip` to `null`.",
 	}}
 }
 
@@ -250,15 +250,15 @@ const (
 // port is a TCP port, with a request to which its service responds without PostgreSQL, if there is one.
 type port struct{ number, request string }
 
-// probe returns the code of the problem with this port of host, or "".
-func (p port) probe(ctx context.Context, host string) problem.Code {
+// probe returns the code of the problem with this port of host, or "", and the error.
+func (p port) probe(ctx context.Context, host string) (problem.Code, error) {
 	dialer := net.Dialer{Timeout: probeTimeout}
 	if p.request == "" {
 		dialer.Control = halfOpen
 	}
 	conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, p.number))
 	if err != nil {
-		return Classify(err, false)
+		return problem.OfConnection(err, false), err
 	}
 	defer conn.Close() //nolint:errcheck // the result is known
 	if p.request != "" {
@@ -267,7 +267,16 @@ func (p port) probe(ctx context.Context, host string) problem.Code {
 			_, err = conn.Read(make([]byte, 1))
 		}
 	}
-	return Classify(err, true)
+	if problem.OfConnection(err, true) == problem.SlowResponse {
+		return problem.SlowResponse, err
+	}
+	return "", nil // closing the connection is a response too
+}
+
+// works reports whether this port of host has no problem.
+func (p port) works(ctx context.Context, host string) bool {
+	code, _ := p.probe(ctx, host)
+	return code == ""
 }
 
 // halfOpen makes a socket delay the last packet of the handshake, and close with a reset. The service then accepts no
@@ -279,38 +288,29 @@ func halfOpen(_, _ string, socket syscall.RawConn) error {
 	})
 }
 
-// Classify returns the code for the error of a request, or "" if the service has responded. connected is whether the
-// TCP connection was established.
-func Classify(err error, connected bool) problem.Code {
-	switch {
-	case errors.Is(err, syscall.ECONNREFUSED):
-		return problem.ServiceStopped
-	case !connected:
-		return problem.PortClosed
-	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
-		return problem.SlowResponse
-	}
-	return ""
-}
-
-// Unavailable returns the problem for a code from Classify, at a port of a member's service.
-func Unavailable(code problem.Code, service problem.Service, member, port string) problem.Problem {
+// Unavailable returns the problem for err, which has a code from problem.OfConnection, at a port of a member's service.
+// From another host, a stopped service cannot be told from a wrong address or a firewall.
+func Unavailable(code problem.Code, err error, service problem.Service, member, port string) problem.Problem {
 	var p problem.Problem
+	effect := effects()[service]
+	const uncertain = "clients may be unable to connect through %s" // the network may treat them differently
 	switch code {
+	case problem.ServiceStopped:
+		p = problem.New(code, "%s on %s refuses connections to port %s", service, member, port).
+			WithRemedy("if it is stopped, run on %s: systemctl start %s", member, service)
 	case problem.PortClosed:
-		p = problem.New(problem.PortClosed, "could not reach port %s (%s) of %s", port, service, member).
-			WithRemedy("if the host is up, open port %s of %s in the firewalls at both ends", port, member)
+		p = problem.New(code, "could not reach port %s (%s) of %s", port, service, member).
+			WithRemedy("if the host is up, "+problem.CheckFirewalls, port, member)
+		effect = uncertain
 	case problem.SlowResponse:
-		p = problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time", service, member).
-			WithRemedy("reduce the load of %s; if it is idle, run on %[1]s: systemctl restart %s", member, service)
+		p = problem.New(code, "%s on %s accepts connections, but does not respond in time", service, member).
+			WithRemedy("check the load of %s; if it is idle, run on %[1]s: systemctl restart %s", member, service)
 	default:
-		p = stopped(service, member)
+		p = problem.New(code, "could not query %s on %s: %v", service, member, err).
+			WithRemedy("for the service's own view, run on %s: journalctl -u %s -n 20", member, service)
+		effect = uncertain
 	}
-	p = p.About(service, member)
-	if code == problem.PortClosed { // the firewall may have other rules for the clients
-		return p.WithEffect("clients may be unable to connect through %s", member)
-	}
-	return p.WithEffect(effects()[service], member)
+	return p.About(service, member).WithEffect(effect, member)
 }
 
 // streak counts how often in a row a check has had the same result.
@@ -380,13 +380,16 @@ func checkPorts(ctx context.Context, service problem.Service, ports []port, peer
 	}
 	next := peers[0]
 	for _, p := range ports {
-		works := func(other peer) bool { return p.probe(ctx, other.host) == "" }
-		switch code := p.probe(ctx, next.host); {
-		case code == "":
-		case port{number: next.agentPort}.probe(ctx, next.host) == problem.PortClosed:
+		code, err := p.probe(ctx, next.host)
+		if code == "" {
+			continue
+		}
+		works := func(other peer) bool { return p.works(ctx, other.host) }
+		switch agent, _ := (port{number: next.agentPort}).probe(ctx, next.host); {
+		case agent == problem.PortClosed, agent == problem.ConnectionFailed:
 			return nil // the whole host is unreachable
 		case code == problem.SlowResponse, slices.ContainsFunc(peers[1:], works): // pooler.env may set other ports
-			return []problem.Problem{Unavailable(code, service, next.name, p.number)}
+			return []problem.Problem{Unavailable(code, err, service, next.name, p.number)}
 		}
 	}
 	return nil
@@ -398,11 +401,11 @@ func checkVIP(ctx context.Context, env feature.Env) []problem.Problem {
 	explained := slices.ContainsFunc(env.Status().Loop.Problems, func(p problem.Problem) bool {
 		return p.Peer == "" && (p.Service == vip || p.Service == proxy)
 	})
-	if explained || (port{number: healthPort}).probe(ctx, address) == "" {
+	if explained || (port{number: healthPort}).works(ctx, address) {
 		return nil
 	}
 	return []problem.Problem{
 		Codes().New(VIPUnreachable, "the virtual IP address %s does not respond on port %s", address, healthPort).
-			WithRemedy("to see why no host holds it, run: journalctl -u pgha-vip -n 20"),
+			WithRemedy("to see whether a host holds it, run on each: journalctl -u pgha-vip -n 20"),
 	}
 }

@@ -86,7 +86,7 @@ func TestCheckPorts_NamesTheKindOfFailure(t *testing.T) {
 	go func() { _ = (&http.Server{ReadHeaderTimeout: time.Minute}).Serve(l) }()
 	listen(t, frozen+":"+number)
 	health := port{number, liveRequest}
-	if got := health.probe(t.Context(), down); got != problem.PortClosed {
+	if got, _ := health.probe(t.Context(), down); got != problem.PortClosed {
 		t.Errorf("got %q for an unreachable port", got)
 	}
 	for hosts, want := range map[[2]string]string{
@@ -109,8 +109,8 @@ func TestCheckPorts_NamesTheKindOfFailure(t *testing.T) {
 func TestProbe_WithoutRequestIsNotAccepted(t *testing.T) {
 	for range 10 { // the kernel completes the handshake if this process is suspended before it closes the socket
 		l, number := listen(t, "127.0.0.1:0")
-		if code := (port{number: number}).probe(t.Context(), "127.0.0.1"); code != "" {
-			t.Fatal(code)
+		if _, err := (port{number: number}).probe(t.Context(), "127.0.0.1"); err != nil {
+			t.Fatal(err)
 		}
 		client, err := net.Dial("tcp", l.Addr().String())
 		if err != nil {

@@ -163,7 +163,7 @@ func (t *target) problem() problem.Problem {
 	case t.code == "", t.code == problem.LoginFailed:
 		return p.About(monitor.Pooler, t.member)
 	}
-	return monitor.Unavailable(t.code, monitor.Pooler, t.member, port)
+	return monitor.Unavailable(t.code, t.err, monitor.Pooler, t.member, port)
 }
 
 // preventsPause reports whether p, a problem of a Status, is that of an unavailable pooler.

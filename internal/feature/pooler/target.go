@@ -3,6 +3,7 @@ package pooler
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,7 +16,6 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/monitor"
 )
 
 // target is one PgBouncer, as an agent sees it.
@@ -191,16 +191,24 @@ func (m *Manager) resolve(ctx context.Context, address string) ([]string, error)
 	return list, nil
 }
 
+// classify returns the code and the remedy for an error of the console. connected is whether it has a TCP connection.
+func classify(err error, connected bool) (code problem.Code, hint string) {
+	_, unknownCA := errors.AsType[x509.UnknownAuthorityError](err)
+	_, invalid := errors.AsType[x509.CertificateInvalidError](err)
+	switch {
+	case rejected(err, ""):
+		return problem.LoginFailed, "check pgha.poolers.user and password, and PgBouncer's auth_file and admin_users"
+	case unknownCA, invalid:
+		return problem.LoginFailed,
+			"give it a certificate from pgha-agent tls issue, or set pgha.poolers.ca_file or sslmode"
+	}
+	return problem.OfConnection(err, connected), "check pgha.poolers, and that PgBouncer is running and reachable"
+}
+
 // inspect reads what is needed to pause the pooler. It changes nothing.
 func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 	if t.settings, err = t.console.settings(ctx); err != nil {
-		t.hint = "check that PgBouncer is running and reachable"
-		t.code = cmp.Or(monitor.Classify(err, t.limited != nil), problem.LoginFailed)
-		if rejected(err, "") {
-			t.hint = "check pgha.poolers.user and password, and PgBouncer's auth_file and admin_users"
-		} else if t.code == problem.LoginFailed && t.SSLMode == "verify-ca" {
-			t.hint = "give it a certificate from pgha-agent tls issue, or set pgha.poolers.ca_file or sslmode"
-		}
+		t.code, t.hint = classify(err, t.limited != nil)
 		return err
 	}
 	admins := strings.FieldsFunc(t.settings["admin_users"], func(r rune) bool { return r == ',' || r == ' ' })

@@ -374,7 +374,8 @@ func (c *Client) sendOnce(
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
 	if resp.Header.Get(restapi.StandInHeader) != "" {
-		return Response{}, errhint.With(&Error{URL: address, Kind: KindRefused, Text: "the agent is not running"},
+		return Response{}, errhint.With(
+			&Error{URL: address, Kind: KindRefused, Text: "the agent is not running", StandIn: true},
 			"it may be restarting; if this persists, start pgha-agent")
 	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))

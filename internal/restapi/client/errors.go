@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"reflect"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -25,7 +26,7 @@ type Kind uint8
 
 // Kinds of failure. The first six mean that the recipient did not respond.
 const (
-	KindUnreachable  Kind = iota // any other network failure
+	KindUnreachable  Kind = iota // any other failure without a response
 	KindRefused                  // connection refused, or only the agent's stand-in is running
 	KindTimeout                  // timed out
 	KindName                     // the host name does not resolve
@@ -44,6 +45,8 @@ type Error struct {
 	Code int    // status code, or zero without a response
 	Text string // the agent's message
 	Err  error  // the cause; may be nil
+	// StandIn is set if the agent's stand-in has responded. Kind is then KindRefused.
+	StandIn bool
 }
 
 func (e *Error) Error() string {
@@ -72,7 +75,6 @@ func classify(address string, err error) error {
 		record    tls.RecordHeaderError
 		verify    *tls.CertificateVerificationError
 		authority x509.UnknownAuthorityError
-		alert     tls.AlertError
 		timeout   net.Error
 		member    *pki.HandshakeError
 		hint      string
@@ -80,17 +82,20 @@ func classify(address string, err error) error {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &timeout) && timeout.Timeout():
 		e.Kind, e.Text = KindTimeout, "request timed out"
-		hint = "the host is down, unreachable or overloaded, or a firewall drops the packets"
+		hint = "to test the host and its ports, run pghactl list"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		e.Kind, e.Text = KindRefused, "connection refused"
-		hint = "the host is up, but nothing listens on the port: check that pgha-agent is running and that " +
-			"restapi.connect_address is correct"
+		hint = "check that pgha-agent is running, and that restapi.connect_address matches restapi.listen"
 	case errors.As(err, &dns) && !dns.IsNotFound:
 		e.Kind, e.Text = KindName, "DNS lookup of "+dns.Name+" failed: "+dns.Err
 		hint = nameServerHint
 	case errors.As(err, &dns):
 		e.Kind, e.Text = KindName, "unknown host "+dns.Name
 		hint = "the name in restapi.connect_address does not resolve on this host"
+	case rejectsCertificate(err):
+		e.Kind = KindTLS
+		hint = "the agent requires a client certificate that it trusts: set ctl.certfile and ctl.keyfile, or use the " +
+			"members' pgha.tls"
 	case errors.As(err, &member):
 		e.Kind = KindTLS // the text contains the remedy
 	case errors.Is(err, errPoolerCertificate):
@@ -101,14 +106,22 @@ func classify(address string, err error) error {
 	case errors.As(err, &record), errors.Is(err, http.ErrSchemeMismatch):
 		e.Kind, e.Text = KindTLS, "the agent does not use TLS on this port"
 		hint = "its api_url uses https, but restapi.certfile is not set on that agent"
-	case errors.As(err, &alert):
-		e.Kind = KindTLS
-		hint = "the agent may require a client certificate: set ctl.certfile and ctl.keyfile"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
 		e.Text = "the connection was closed without a response"
-		hint = "the agent is shutting down, or it uses TLS although its api_url uses http"
 	}
 	return errhint.With(e, "%s", hint)
+}
+
+// rejectsCertificate reports whether err is a TLS alert about this client's certificate. crypto/tls returns an
+// AlertError only for QUIC. Over TCP, it wraps the alert's number in an unexported type.
+func rejectsCertificate(err error) bool {
+	const badCertificate, certificateUnknown, unknownCA, certificateRequired = 42, 46, 48, 116 // RFC 8446, section 6
+	op, ok := errors.AsType[*net.OpError](err)
+	if !ok || op.Op != "remote error" || !reflect.ValueOf(op.Err).CanUint() {
+		return false
+	}
+	alert := reflect.ValueOf(op.Err).Uint()
+	return alert >= badCertificate && alert <= certificateUnknown || alert == unknownCA || alert == certificateRequired
 }
 
 const nameServerHint = "check the name servers in /etc/resolv.conf"

@@ -31,7 +31,7 @@ func TestTimeout_NamesUnresponsiveDNS(t *testing.T) {
 	}{
 		"request ends first": {"a.db.test", time.Minute, short, "DNS lookup of a.db.test timed out", "resolv.conf"},
 		"dial ends first":    {"a.db.test", short, time.Minute, "DNS lookup of a.db.test timed out", "resolv.conf"},
-		"hung agent":         {"localhost", time.Minute, short, "request timed out", "the host is down"},
+		"hung agent":         {"localhost", time.Minute, short, "request timed out", "pghactl list"},
 	} {
 		dialer := newDialer(c.dial)
 		dial := dialer.Resolver.Dial

@@ -516,6 +516,9 @@ func (e *EtcdMember) RestoreFrom(dir string) error {
 	})
 }
 
+// DataDir returns the directory of etcd's own files.
+func (e *EtcdMember) DataDir() string { return filepath.Join(e.dir, "etcd") }
+
 // Wipe removes a stopped member's data, which simulates the loss of its disk.
 func (e *EtcdMember) Wipe() error { return os.RemoveAll(e.dir) }
 

@@ -236,15 +236,19 @@ func (c *Config) queryMember(ctx context.Context, address string) peerStatus {
 // serveEmpty responds to every request on the client port that this member has no data. To an agent it looks like an
 // unavailable server.
 func (c *Config) serveEmpty() (*grpc.Server, error) {
+	return c.servePlaceholder(metadata.Pairs(emptyKey, c.AdvertiseClient, founderKey, c.list()[0]),
+		status.Error(codes.Unavailable, "etcd member "+c.Name+" has no data yet and is waiting to join the cluster"))
+}
+
+// servePlaceholder responds to every request on the client port with a trailer and an error, until it is stopped.
+func (c *Config) servePlaceholder(trailer metadata.MD, response error) (*grpc.Server, error) {
 	l, err := net.Listen("tcp", c.ListenClient) //nolint:noctx // it is closed with its server
 	if err != nil {
 		return nil, err
 	}
-	list := c.list()
 	options := []grpc.ServerOption{grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
-		stream.SetTrailer(metadata.Pairs(emptyKey, c.AdvertiseClient, founderKey, list[0]))
-		return status.Error(codes.Unavailable,
-			"etcd member "+c.Name+" has no data yet and is waiting to join the cluster")
+		stream.SetTrailer(trailer)
+		return response
 	})}
 	if c.Identity.Required() {
 		options = append(options, grpc.Creds(credentials.NewTLS(&tls.Config{

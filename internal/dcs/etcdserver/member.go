@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -23,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/dcs"
 )
 
 // Member is a running member.
@@ -71,7 +74,11 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 		if ctx.Err() != nil {
 			return nil // it was to end
 		}
-		switch {
+		switch damage, damaged := errors.AsType[*dcs.DamagedError](err); {
+		case damaged:
+			if err := cfg.awaitMove(ctx, damage, log); err != nil {
+				return fmt.Errorf("embedded etcd: %w", err)
+			}
 		case errors.Is(err, errRestart):
 			log.Info("restarting the etcd member to apply new TLS settings", zap.String("peer_scheme", peerScheme))
 			continue
@@ -105,10 +112,13 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 	if err != nil {
 		return err
 	}
-	if !existing {
-		if err := c.startEmpty(ctx, log); err != nil {
-			return err
-		}
+	if existing {
+		err = c.checkDatabase()
+	} else {
+		err = c.startEmpty(ctx, log)
+	}
+	if err != nil {
+		return err
 	}
 	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
 		return fmt.Errorf("could not access the data directory: %w", err)
@@ -124,6 +134,9 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 		grpc.ChainUnaryInterceptor(recoverOnStop(&server)),
 	}
 	e, stop, err := startEtcd(settings, log.Named("etcd"))
+	if errors.Is(err, walpb.ErrCRCMismatch) {
+		return c.damaged(filepath.Join(c.DataDir, "member", "wal"), err)
+	}
 	if err != nil {
 		err = fmt.Errorf("could not start: %w", err)
 		if !existing && len(c.others()) > 0 { // a concurrent join may have changed the member list

@@ -123,8 +123,11 @@ func (m *Member) clearSpaceAlarms(ctx context.Context) error {
 func stagingDir(dataDir string) string { return filepath.Clean(dataDir) + ".new" }
 
 // ReadKeys returns the keys with a prefix from a member's files, because a member that has restarted without a quorum
-// serves no request. It does not modify the data. etcd panics if the database is damaged.
+// serves no request. It does not modify the data.
 func ReadKeys(ctx context.Context, dataDir, prefix string) (_ []mvccpb.KeyValue, err error) {
+	if err := (&Config{DataDir: dataDir}).checkDatabase(); err != nil {
+		return nil, fmt.Errorf("could not read etcd's keys: %w", err)
+	}
 	database := filepath.Join("member", "snap", "db")
 	content, err := os.ReadFile(filepath.Join(dataDir, database))
 	if errors.Is(err, os.ErrNotExist) { // Recreate may have been interrupted between its renames

@@ -35,7 +35,7 @@ func (c *Client) Preflight(ctx context.Context, state *cluster.State, move clust
 	query := func(m cluster.Member) (restapi.Status, error) { return c.MemberStatus(quick, m) }
 	return slices.Concat(parallel.Map([]func() []cluster.Check{
 		func() []cluster.Check { return state.Preflight(move, query) },
-		func() []cluster.Check { return c.checkArchive(quick, state) },
+		func() []cluster.Check { return c.checkReported(quick, state) },
 		func() []cluster.Check { return c.checkWriter(quick, state, move) },
 		func() []cluster.Check { return c.opts.Checks.Move(ctx, c, state, move) },
 	}, func(check func() []cluster.Check) []cluster.Check { return check() })...)
@@ -68,14 +68,14 @@ func (c *Client) checkWriter(ctx context.Context, state *cluster.State, move clu
 		t.PID, t.Role, t.Database, time.Duration(t.Seconds)*time.Second, leader.Name)}}}
 }
 
-// checkArchive returns a warning if the leader reports that it cannot archive its WAL.
-func (c *Client) checkArchive(ctx context.Context, state *cluster.State) []cluster.Check {
+// checkReported returns warnings for the problems that the leader reports.
+func (c *Client) checkReported(ctx context.Context, state *cluster.State) []cluster.Check {
 	leader, ok := state.LeadingMember()
 	if !ok || !leader.IsPgha() {
 		return nil
 	}
 	doc, _ := c.why(ctx, leader, 1) // another check reports an agent that does not respond
-	return cluster.CheckArchive(leader.Name, doc.Now.Problems)
+	return cluster.CheckReported(leader.Name, doc.Now.Problems)
 }
 
 // SwitchoverResult is the result of a switchover or failover. Its JSON form is documented output of pghactl.

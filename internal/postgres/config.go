@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -82,6 +83,8 @@ type Changed struct {
 	// line in the original file. The files are written anyway: a running server applies the valid settings, and the
 	// next start reports the error again.
 	Refused string
+	// Discarded describes the edits of pg_hba.conf and pg_ident.conf that were overwritten.
+	Discarded []problem.Problem
 }
 
 func generatedHeader() []string {
@@ -102,6 +105,8 @@ type ConfigFiles struct {
 	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
 	passLines string // pgha's lines in the password file; guarded by files
+	// written has the rules in the files that WriteConfig manages, by path; guarded by files.
+	written map[string]writtenRules
 	// host is the last measurement for ConfigSpec.Tune; guarded by files.
 	host *tuning.Host
 
@@ -240,6 +245,7 @@ func (w *configWriter) writeLines() error {
 	}{{"hba_file", "pg_hba.conf", w.spec.HBA}, {"ident_file", "pg_ident.conf", w.spec.Ident}} {
 		path := w.inConfig(f.name)
 		if own := w.userFile(f.guc); f.lines == nil || own != "" && own != path {
+			delete(w.config.written, path)
 			continue
 		}
 		text, err := conf.RenderLines(generatedHeader(), f.lines)
@@ -249,7 +255,7 @@ func (w *configWriter) writeLines() error {
 		if f.guc == "hba_file" && w.config.WithholdsWAL() {
 			text = prependWithholdLine(text)
 		}
-		if err := w.put(path, text, w.config.Data.FileMode()); err != nil {
+		if err := w.putRules(path, text); err != nil {
 			return err
 		}
 	}

@@ -375,15 +375,20 @@ func (c *State) checkResponse(move Move, m Member, status restapi.Status, err er
 	return passed("the agent of %s responds: %s, %s", m.Name, status.Role, status.State)
 }
 
-// CheckArchive returns a warning if the problems that the leader reports include a failing WAL archive.
-func CheckArchive(leader string, reported []problem.Problem) []Check {
+// CheckReported returns a warning for each problem of the leader that matters in a switchover.
+func CheckReported(leader string, reported []problem.Problem) (checks []Check) {
+	has := func(p problem.Problem) bool { return p.Code == problem.ArchivingFailed }
+	if slices.ContainsFunc(reported, has) {
+		checks = append(checks, warning("WAL archiving is failing on %s; the new primary takes over the waiting WAL, "+
+			"which no backup has until archiving works again", leader))
+	}
 	for _, p := range reported {
-		if p.Code == problem.ArchivingFailed {
-			return []Check{warning("WAL archiving is failing on %s; the new primary takes over the waiting WAL, which "+
-				"no backup has until archiving works again", leader)}
+		if p.Code == problem.RulesEdited {
+			checks = append(checks, warning("on %s, %s; the new primary lacks this edit unless you first make it in %s "+
+				"with pghactl edit-config", leader, p.Summary, p.Setting))
 		}
 	}
-	return nil
+	return checks
 }
 
 // JobLabel returns a label for a member's running job, such as "member b: clone from a".

@@ -72,11 +72,11 @@ func TestValidate_WarnsIfFailoverUndoesRestore(t *testing.T) {
 	}
 }
 
-func TestCheckArchive_WarnsAboutFailingArchive(t *testing.T) {
-	if got := CheckArchive("a", []problem.Problem{{Code: problem.ScriptFailed}}); len(got) != 0 {
+func TestCheckReported_WarnsAboutFailingArchive(t *testing.T) {
+	if got := CheckReported("a", []problem.Problem{{Code: problem.ScriptFailed}}); len(got) != 0 {
 		t.Errorf("got %+v", got)
 	}
-	if got := CheckArchive("a", []problem.Problem{{Code: problem.ArchivingFailed}}); len(got) != 1 || got[0].Severity == problem.Critical {
+	if got := CheckReported("a", []problem.Problem{{Code: problem.ArchivingFailed}}); len(got) != 1 || got[0].Severity == problem.Critical {
 		t.Errorf("got %+v", got)
 	}
 }

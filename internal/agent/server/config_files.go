@@ -59,6 +59,7 @@ type configFiles interface {
 	StateWriter
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
+	EditedRules() []problem.Problem
 }
 
 // timelineReserver is the part of postgres.Timelines that reserves the timeline of a promotion.
@@ -128,7 +129,11 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if changed.Files {
 		s.changedAt.Store(new(time.Now()))
 	}
+	for _, p := range changed.Discarded {
+		s.ReportEvent("server.edit_discarded", p)
+	}
 	if err == nil {
+		s.SetProblems(sourceEdits)
 		s.SetProblems("settings", s.pg.HeldBack()...)
 		s.standbySlots.Store(&writtenStandbySlots{userSlots, spec.StandbySlots, copies})
 	}
@@ -137,6 +142,14 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		s.bypassArchive() // commits may be waiting for this standby, and each archive lookup delays the stream
 	}
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
+}
+
+// sourceEdits is the source of the problems with edited files.
+const sourceEdits = "edited rules"
+
+func (s *serverFiles) findEdits(context.Context) error {
+	s.SetProblemsWhile(sourceEdits, whileServerUp, s.pg.EditedRules()...)
+	return nil
 }
 
 // LoadedConfig returns the revision of the dynamic configuration that the last observation reflects, or zero if the

@@ -25,6 +25,8 @@ type writtenFiles struct {
 
 func (w *writtenFiles) HeldBack() []problem.Problem { return nil }
 
+func (w *writtenFiles) EditedRules() []problem.Problem { return nil }
+
 func (w *writtenFiles) WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error) {
 	w.ConfigSpec = spec
 	return postgres.Changed{}, nil

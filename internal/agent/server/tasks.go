@@ -132,6 +132,11 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 			Routine: true,
 		},
 		{
+			Step:  task.Quiet("check for edits of pg_hba.conf"),
+			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.findEdits),
+			Routine: true,
+		},
+		{
 			Step:  task.Named("remove expired preserved data"),
 			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.pruneWork,
 		},

@@ -127,6 +127,8 @@ func archiveCatalog() Catalog {
 
 // Codes of problems with PostgreSQL's settings and roles.
 const (
+	RulesEdited         Code = "hba_edited"
+	RulesDiscarded      Code = "hba_edit_discarded"
 	SettingOverridden   Code = "setting_overridden"
 	ParameterRejected   Code = "parameter_rejected"
 	CertificateInvalid  Code = "certificate_invalid"
@@ -147,6 +149,19 @@ func settingsCatalog() Catalog {
 				"`ALTER DATABASE`, a command line or another file. For a value in the member's own file or " +
 				"environment, the severity is info, except for `pg_hba` and `pg_ident`.",
 			Action: "Remove one of the two values. The remedy gives the command.",
+		},
+		{
+			Code: RulesEdited, Severity: Warning, Title: "pg_hba.conf or pg_ident.conf was edited",
+			Explanation: "The agent writes this file from the settings, so the next reload, restart or switchover " +
+				"discards the edit. The other members do not have it.",
+			Action: "Make the change in `postgresql.pg_hba` or `postgresql.pg_ident` with `pghactl edit-config`, or " +
+				"discard it with `pghactl reload`.",
+		},
+		{
+			Code: RulesDiscarded, Severity: Warning, Title: "an edit of pg_hba.conf or pg_ident.conf was discarded",
+			Explanation: "The agent has written the file from the settings, and has saved the edited one in its state " +
+				"directory. Shown for ten minutes.",
+			Action: "Add the lines that you need with `pghactl edit-config`.",
 		},
 		{
 			Code: ParameterRejected, Severity: Warning, Title: "PostgreSQL rejected a parameter",

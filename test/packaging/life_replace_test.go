@@ -120,6 +120,16 @@ func (l *life) repairFiles() {
 	h.expectRefusal("pgha-agent rotate-token --force", "was edited")
 	h.run("pgha-agent init --force && grep clonefrom /etc/pgha/pgha.yml.edited && rm /etc/pgha/pgha.yml.edited")
 	h.expect(sums, before)
+
+	// The rebuilt description changes only pgha.yml, which loses its section bootstrap.
+	others := strings.Replace(sums, " pgha.yml", "", 1)
+	before, token := h.run(others), h.run("pgha-agent init | grep -o 'pgha1-[^ ]*' | head -n 1")
+	h.run("truncate -s 100 /etc/pgha/host.json")
+	h.waitFor("pghactl list | grep -c host_file_damaged", "1")
+	h.expectRefusal("pgha-agent rotate-token --force", "to rebuild it")
+	h.show("echo " + token + " | pgha-agent init --token -")
+	h.waitFor("pghactl list | grep -c host_file_damaged", "0")
+	h.expect(others, before)
 	l.waitHealthy()
 	l.writer.expectNoError("repair of the files")
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
-	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -88,13 +87,10 @@ func (p *plan) showUpdates(h *host, console Console) ([]update, error) {
 	return updates, err
 }
 
-// saveChanges returns the change that stores h, if it differs from host.json or from its copy.
+// saveChanges returns the change that stores h, if it differs from host.json.
 func (h *host) saveChanges() []change {
-	f := h.document()
-	for _, path := range []string{f.path, h.path(generated.HostFileCopy)} {
-		if text, _ := readOwnFile(path); string(text) != f.text {
-			return []change{{"Wrote " + path + ".", h.save}}
-		}
+	if f := h.document(); f.text != h.stored {
+		return []change{{"Wrote " + f.path + ".", h.save}}
 	}
 	return nil
 }

@@ -116,13 +116,21 @@ type host struct {
 	stored     string // the content of host.json when it was last read or written
 }
 
-// loadHost returns the host that has the given configuration file, or nil if init has not set it up.
+// loadHost returns the host that has the given configuration file, or nil if init has not set it up. Its error wraps
+// errHostFileLost if init can rebuild the description.
 func loadHost(configFile string) (*host, error) {
 	h := &host{configFile: configFile}
 	path := h.path(generated.HostFile)
-	text, err := h.readDocument()
+	lost := func(cause error) error {
+		return errhint.With(fmt.Errorf("%w: %s: %s", errHostFileLost, path, cause.Error()),
+			"to rebuild it, run: pgha-agent init --token -")
+	}
+	text, err := readOwnFile(path)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && exists(configFile):
+		if text, _ := readOwnFile(configFile); generated.ByInit(text) {
+			return nil, lost(fs.ErrNotExist)
+		}
 		return nil, flagError("config", configFile, "the file already exists without "+path+", and is never overwritten",
 			"if this host has never been a member, move the file away\n"+manualPoolerHint)
 	case missing:
@@ -131,32 +139,25 @@ func loadHost(configFile string) (*host, error) {
 		return nil, err
 	}
 	h.stored = string(text)
-	if err = decodeStrictly(text, h); err == nil {
+	if err = json.Unmarshal(text, h); err == nil {
 		err = h.validate()
 	}
 	if err != nil {
-		return nil, errhint.With(fmt.Errorf("could not load %s: %s", path, err.Error()),
+		return nil, lost(err)
+	}
+	if err := decodeStrictly(text, new(host)); err != nil {
+		return nil, errhint.With(fmt.Errorf("could not load %s: %w", path, err),
 			"undo any edit of this file; if a newer version of pgha has written it, install that version")
 	}
 	return h, nil
-}
-
-// readDocument returns the content of host.json, or that of its copy if it is damaged or was deleted alone. Without the
-// description, neither a repair nor a recovery is possible.
-func (h *host) readDocument() ([]byte, error) {
-	text, err := readOwnFile(h.path(generated.HostFile))
-	if err == nil && !json.Valid(text) || errors.Is(err, fs.ErrNotExist) && exists(h.configFile) {
-		if copied, err := readOwnFile(h.path(generated.HostFileCopy)); err == nil {
-			return copied, nil
-		}
-	}
-	return text, err
 }
 
 // loadServer is loadHost for a command that needs a server that init has set up. manual is the remedy otherwise.
 func loadServer(configFile, manual string) (*host, error) {
 	h, err := loadHost(configFile)
 	switch {
+	case errors.Is(err, errHostFileLost):
+		return nil, err
 	case err != nil:
 		return nil, errhint.With(fmt.Errorf("could not read the setup of this host: %s", err.Error()),
 			"run this command as root\n%s", manual)
@@ -186,10 +187,6 @@ func (h *host) document() file {
 func (h *host) save() error {
 	f := h.document()
 	h.stored = f.text
-	if err := f.write(); err != nil {
-		return err
-	}
-	f.path = h.path(generated.HostFileCopy)
 	return f.write()
 }
 
@@ -224,7 +221,7 @@ func (h *host) lock() (unlock func(), _ error) {
 		return nil, err
 	}
 	err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX)
-	if text, _ := h.readDocument(); err == nil && string(text) != h.stored {
+	if text, _ := readOwnFile(h.path(generated.HostFile)); err == nil && string(text) != h.stored {
 		err = errhint.With(errors.New("another command has changed this host meanwhile"), "repeat the command")
 	}
 	if err != nil {

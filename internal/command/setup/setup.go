@@ -2,7 +2,7 @@
 // its proxy, pooler and backups.
 //
 // One document, the type host, describes what init has set up. Each command changes that value, renders all files from
-// it (files.go), and applies the differences. No command reads its inputs from a generated file.
+// it (files.go), and applies the differences. Only rebuild.go reads inputs from generated files.
 //
 // The first host generates a token, which carries the secret and the cluster-wide choices to the others. All checks run
 // before the first change, and a second run completes an interrupted one. Setup never changes another host's files,
@@ -91,6 +91,9 @@ func (o Options) configures() bool {
 // and the connection strings. Without flags, it only repairs the generated files of a configured host, and prints.
 func Run(ctx context.Context, o Options, console Console) error {
 	if err := o.validate(); err != nil {
+		return err
+	}
+	if err := rebuildIfLost(ctx, &o, console); err != nil {
 		return err
 	}
 	p, err := prepare(ctx, o, console)

@@ -42,7 +42,8 @@ func TestCheck_ReportsDamagedOrMissingHostFile(t *testing.T) {
 		change  func() error
 		damaged bool
 	}{
-		{func() error { return os.WriteFile(path, []byte("{}"), 0o600) }, false},
+		{func() error { return os.WriteFile(path, []byte(`{"name":"a"}`), 0o600) }, false},
+		{func() error { return os.WriteFile(path, []byte("{}"), 0o600) }, true},
 		{func() error { return os.Truncate(path, 1) }, true},
 		{func() error { return os.Remove(path) }, true},
 	} {

@@ -49,8 +49,8 @@ func ThroughGateway(socket, namespace string) *Client {
 // Gateway returns a handler that performs the requests of an agent with c's token: reading pods and StatefulSets,
 // setting roleLabel and the proxies' label, deleting pods gracefully, and creating Events of pods. It builds each
 // request itself from the validated fields, and refuses all others. RBAC still limits the names of the objects.
-// It also reads claims, enlarges those of its own pod, and annotates it with status and version. If lease is not
-// empty, it also forwards the requests of the consensus store for the Lease with that name.
+// It also reads claims, enlarges those of its own pod, and annotates it with status, heartbeat and version. If lease
+// is not empty, it also forwards the requests of the consensus store for the Lease with that name.
 func (c *Client) Gateway(roleLabel, lease string) http.Handler {
 	mux := http.NewServeMux()
 	handle := func(method, path string, serve func(r *http.Request, name string, out *json.RawMessage) error) {
@@ -101,7 +101,8 @@ func (c *Client) forwardLabels(r *http.Request, name, roleLabel string, out *jso
 		return refuse("a patch of anything but labels")
 	}
 	for key := range patch.Metadata.Annotations {
-		if key != report.StatusAnnotation && key != versionAnnotation || name != c.pod {
+		own := key == report.StatusAnnotation || key == report.HeartbeatAnnotation || key == versionAnnotation
+		if !own || name != c.pod {
 			return refuse("a change of the annotation %q", key)
 		}
 	}

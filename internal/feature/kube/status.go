@@ -45,6 +45,11 @@ func (c *Client) PublishStatus(ctx context.Context, podName, text string) error 
 	return c.annotate(ctx, podName, report.StatusAnnotation, text)
 }
 
+// PublishHeartbeat sets report.HeartbeatAnnotation on the local pod.
+func (c *Client) PublishHeartbeat(ctx context.Context, podName, value string) error {
+	return c.annotate(ctx, podName, report.HeartbeatAnnotation, value)
+}
+
 func (c *Client) annotate(ctx context.Context, podName, key, text string) error {
 	var value any // JSON null
 	if text != "" {

@@ -104,14 +104,17 @@ func serve(ctx context.Context, config *rest.Config, r *reconciler, o ctrl.Optio
 		return fmt.Errorf("could not connect to Kubernetes: %w", err)
 	}
 	r.pods = m.GetCache()
-	owner := handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
+	requestFor := func(o client.Object) ctrl.Request {
 		name := cmp.Or(o.GetLabels()[resourceLabel], o.GetLabels()[instanceLabel])
-		key := client.ObjectKey{Namespace: o.GetNamespace(), Name: name}
-		return []ctrl.Request{{NamespacedName: key}}
+		return ctrl.Request{NamespacedName: client.ObjectKey{Namespace: o.GetNamespace(), Name: name}}
+	}
+	owner := handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
+		return []ctrl.Request{requestFor(o)}
 	})
 	// The cache holds no specs, whose size only the reconciler can limit.
 	b := ctrl.NewControllerManagedBy(m).For(newResource(), builder.OnlyMetadata).
-		Watches(&corev1.Pod{}, owner).Watches(&appsv1.StatefulSet{}, owner).Watches(&discoveryv1.EndpointSlice{}, owner)
+		Watches(&corev1.Pod{}, r.heartbeats.handler(requestFor)).
+		Watches(&appsv1.StatefulSet{}, owner).Watches(&discoveryv1.EndpointSlice{}, owner)
 	deletions := builder.WithPredicates(predicate.Funcs{UpdateFunc: func(event.UpdateEvent) bool { return false }})
 	for _, kind := range r.rights.watched() {
 		b = b.Watches(kind, owner, deletions)

@@ -112,7 +112,7 @@ func TestBestStatus_IgnoresFormerLeaders(t *testing.T) {
 	}
 	want := func(situation, leader string) {
 		t.Helper()
-		if got := bestStatus(o.pods).Leader; got != leader {
+		if got := bestStatus(o.pods, new(heartbeats).overdue).Leader; got != leader {
 			t.Errorf("%s: got the leader %q, want %q", situation, got, leader)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/rest"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -128,6 +129,20 @@ func TestServe_WatchesTheObjectsAndEndpoints(t *testing.T) {
 		AddressType: discoveryv1.AddressTypeIPv4, Endpoints: []discoveryv1.Endpoint{{Addresses: []string{"10.0.0.1"}}},
 	}
 	f.must(f.api.Create(ctx, endpoints))
+	waitForStatus("Ready", "")
+	heartbeat := func(value string) {
+		patch := fmt.Appendf(nil, `{"metadata":{"annotations":{%q:%s}}}`, report.HeartbeatAnnotation, value)
+		for i := range 3 { // each has published a status
+			pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: f.namespace, Name: fmt.Sprint("pg-pgha-", i)}}
+			f.must(f.api.Patch(ctx, pod, client.RawPatch(types.MergePatchType, patch)))
+		}
+	}
+	for _, value := range []string{`"1"`, `"2"`} { // no other object changes, as when the nodes lose power
+		heartbeat(value)
+		waitForStatus("Ready", "")
+		waitForStatus("NoLeader", "has sent no heartbeat")
+	}
+	heartbeat("null")
 	waitForStatus("Ready", "")
 	endpoints.Endpoints = nil
 	f.must(f.api.Update(ctx, endpoints))

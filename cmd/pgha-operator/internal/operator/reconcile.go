@@ -53,6 +53,8 @@ type reconciler struct {
 	now    func() time.Time
 	// attempts maps the UID of each resource to its last attempt.
 	attempts sync.Map
+	// heartbeats is filled by the watch of the pods.
+	heartbeats heartbeats
 }
 
 // attempt is the outcome of applying a revision.

@@ -93,7 +93,7 @@ func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, er
 		return o, fmt.Errorf("could not list the pods: %w", err)
 	}
 	slices.SortFunc(pods.Items, func(a, b corev1.Pod) int { return strings.Compare(a.Name, b.Name) })
-	o.pods, o.status = pods.Items, bestStatus(pods.Items)
+	o.pods, o.status = pods.Items, bestStatus(pods.Items, r.heartbeats.overdue)
 	if set := c.mainSet(); set != nil {
 		c.status.Name, c.status.Applied = set.Name, c.appliedText()
 		c.status.Replicas, c.status.Selector = set.Status.Replicas, metav1.FormatLabelSelector(set.Spec.Selector)
@@ -292,13 +292,18 @@ type observation struct {
 }
 
 // bestStatus prefers the status of a leader that accepts writes, and then the newest epoch. A failed leader cannot
-// withdraw its status, so that counts only while its pod is ready.
-func bestStatus(pods []corev1.Pod) (best report.Status) {
+// withdraw its status, so that counts only while its pod is ready and its heartbeat is not overdue.
+func bestStatus(pods []corev1.Pod, overdue func(*corev1.Pod) bool) (best report.Status) {
 	found := false
 	for _, p := range pods {
 		var s report.Status
 		if json.Unmarshal([]byte(p.Annotations[report.StatusAnnotation]), &s) != nil || s.Leader != "" && !isReady(&p) {
 			continue
+		}
+		if s.Writable && overdue(&p) {
+			s = report.Status{Epoch: s.Epoch, Critical: fmt.Sprintf(
+				"the leader %s has sent no heartbeat for over %s, so no member is known to accept writes",
+				p.Name, heartbeatTimeout)}
 		}
 		if !found || s.Epoch > best.Epoch || s.Epoch == best.Epoch && s.Writable && !best.Writable {
 			best, found = s, true

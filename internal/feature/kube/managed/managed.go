@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -45,6 +46,7 @@ const (
 type kubernetes interface {
 	Requests(ctx context.Context, pod string) (requests []report.Request, managed bool, err error)
 	PublishStatus(ctx context.Context, pod, text string) error
+	PublishHeartbeat(ctx context.Context, pod, value string) error
 }
 
 type service struct {
@@ -62,6 +64,9 @@ type service struct {
 	// stored is the part of the last status that came from the store, and observedAt the time of that status.
 	stored     report.Status
 	observedAt time.Time
+	// last is the last status of step, and managed is set while an operator reads it.
+	last    report.Status
+	managed atomic.Bool
 	// published is the value of the annotation, or nil if it is unknown.
 	published *string
 }
@@ -88,6 +93,7 @@ func Register(
 	s.requests.perform = actions{client, host.Env}.perform
 	// It is not LeaderOnly, because a switchover would end its context.
 	host.AddService(feature.Service{Name: "kubernetes status", Run: s.run})
+	host.AddService(feature.Service{Name: "kubernetes heartbeat", Run: s.sendHeartbeats})
 }
 
 // responsible reports whether this member publishes the status: it is the leader, or there is none.
@@ -120,6 +126,7 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	self := env.Member.State()
 	configSum := s.loadedChecksum(env.Settings().Config)
 	wanted, managed, err := s.api.Requests(ctx, self.Name)
+	s.managed.Store(managed || err != nil && s.managed.Load())
 	switch {
 	case err != nil:
 		return feature.TickInterval, err
@@ -132,7 +139,7 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	}
 	state := cluster.Decode(env.Snapshot(), self.Scope)
 	if !responsible(env) {
-		s.stored, s.observedAt = report.Status{}, time.Time{}
+		s.stored, s.last, s.observedAt = report.Status{}, report.Status{}, time.Time{}
 		return feature.TickInterval, errors.Join(s.requests.start(ctx, env, state, nil), s.publish(ctx, self.Name, ""))
 	}
 	err = s.requests.start(ctx, env, state, wanted)
@@ -142,6 +149,7 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	if reflect.DeepEqual(stored, s.stored) && time.Since(s.observedAt) < observeInterval {
 		return feature.TickInterval, err
 	}
+	err = errors.Join(err, s.announceOutage(ctx, self.Name, stored.Critical))
 	status := s.observe(ctx, state, stored, env.Settings().Dynamic.PostgresVersion)
 	// The members report a rejected parameter, and withdraw that report, shortly after the settings have changed.
 	unchecked := s.stored.Config != "" && (s.stored.Config != stored.Config || s.stored.Pending != stored.Pending)
@@ -152,12 +160,22 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	if failed := s.publish(ctx, self.Name, string(text)); failed != nil {
 		return feature.TickInterval, errors.Join(err, failed)
 	}
-	s.stored, s.observedAt = stored, time.Now()
+	s.stored, s.last, s.observedAt = stored, status, time.Now()
 	if unchecked || status.Critical != "" || status.Pending != "" || status.Refused != "" {
 		// What follows may not be visible in the store.
 		s.observedAt = time.Time{}
 	}
 	return feature.TickInterval, err
+}
+
+// announceOutage adds a new outage to the last status at once, because the diagnosis waits for the hosts that are down.
+func (s *service) announceOutage(ctx context.Context, pod, outage string) error {
+	if outage == "" || !s.last.Writable || s.last.Critical != "" {
+		return nil
+	}
+	s.last.Headline, s.last.Critical = outage, outage
+	text, _ := json.Marshal(s.last) // plain structs always have a JSON form
+	return s.publish(ctx, pod, string(text))
 }
 
 func (s *service) publish(ctx context.Context, pod, text string) error {
@@ -196,6 +214,10 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 	s := report.Status{Epoch: state.LeaderEpoch.Epoch}
 	s.Leader = self.Leader
 	s.Writable = env.Member.LeaderFor() > 0 && (self.Writable || state.Config.StandbyCluster && self.Running)
+	blocked := func(p cluster.Problem) bool { return p.Code == problem.CommitsBlocked }
+	if env.Status().Loop.NoWrites || slices.ContainsFunc(cluster.Problems(state), blocked) {
+		s.Critical = "no member accepts writes"
+	}
 	switch {
 	case state.Upgrade.Active():
 		s.Pending = "a major upgrade is in progress"

@@ -1,8 +1,11 @@
 package managed
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -11,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // A pending change turns the operator's condition Degraded into Progressing.
@@ -18,6 +22,7 @@ func TestStoredStatus_OnlyTheLeaderReportsPendingRoles(t *testing.T) {
 	for _, leads := range []bool{false, true} {
 		env := feature.Env{
 			Member: member{"a", leads}, Settings: func() *feature.Settings { return &feature.Settings{Config: &config.Config{}} },
+			Status: func() *restapi.State { return &restapi.State{} },
 		}
 		if s := storedStatus(newFixture(t).state(), env, true); s.Writable != leads || (s.Pending != "") != leads {
 			t.Errorf("leads=%t: got %+v", leads, s)
@@ -54,6 +59,54 @@ func TestExplain_TellsRefusalsFromProgress(t *testing.T) {
 		}
 		if strings.Contains(s.Pending, "is 18, but the cluster runs PostgreSQL 17") != (tt.declared == 18) {
 			t.Errorf("%+v: the pending change is %q", tt, s.Pending)
+		}
+	}
+}
+
+// annotations records what a service publishes.
+type annotations struct {
+	kubernetes
+	status     string
+	heartbeats map[string]bool
+}
+
+func (a *annotations) PublishStatus(_ context.Context, _, text string) error {
+	a.status = text
+	return nil
+}
+
+func (a *annotations) PublishHeartbeat(_ context.Context, _, value string) error {
+	a.heartbeats[value] = true
+	return nil
+}
+
+func TestSendHeartbeats_OnlyAsLeaderOfManagedCluster(t *testing.T) {
+	for _, tt := range []struct{ leads, managed bool }{{true, true}, {true, false}, {false, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			api := &annotations{heartbeats: map[string]bool{}}
+			s := &service{api: api}
+			s.managed.Store(tt.managed)
+			ctx, cancel := context.WithTimeout(t.Context(), 11*time.Second)
+			defer cancel()
+			err := s.sendHeartbeats(ctx, feature.Env{Member: member{"a", tt.leads}})
+			if want := map[bool]int{true: 5}[tt.leads && tt.managed]; err != nil || len(api.heartbeats) != want {
+				t.Errorf("%+v: got %v, %v", tt, api.heartbeats, err)
+			}
+		})
+	}
+}
+
+func TestAnnounceOutage_PrecedesDiagnosis(t *testing.T) {
+	api := &annotations{}
+	s := &service{api: api, last: report.Status{Writable: true, Headline: "a accepts writes"}}
+	env := feature.Env{
+		Member: member{"a", true}, Settings: func() *feature.Settings { return &feature.Settings{Config: &config.Config{}} },
+	}
+	for _, noWrites := range []bool{false, true} {
+		env.Status = func() *restapi.State { return &restapi.State{Loop: restapi.LoopState{NoWrites: noWrites}} }
+		err := s.announceOutage(t.Context(), "a", storedStatus(newFixture(t).state(), env, false).Critical)
+		if err != nil || strings.Contains(api.status, `"critical":"no member accepts writes"`) != noWrites {
+			t.Errorf("noWrites=%t: published %q, %v", noWrites, api.status, err)
 		}
 	}
 }

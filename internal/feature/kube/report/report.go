@@ -13,6 +13,9 @@ import (
 const (
 	// StatusAnnotation on a member's pod holds a Status. The leader writes it, or every member while there is none.
 	StatusAnnotation = "pgha/status"
+	// HeartbeatAnnotation on the leader's pod changes every two seconds, because a leader that has failed cannot
+	// withdraw its Status. Only the changes of its value have a meaning.
+	HeartbeatAnnotation = "pgha/heartbeat"
 	// RequestsAnnotation on the members' StatefulSets holds a list of Request. Agents publish their status only if it
 	// is present.
 	RequestsAnnotation = "pgha/requests"

@@ -77,7 +77,8 @@ func (e Endpoint) keys(role string, login Login, delivered map[string][]byte) ma
 	target := strings.Join(e.Addresses, ",") + "/" + escape(database)
 	var common []string // only parameters that the drivers without libpq accept too
 	jdbc := []string{"user=" + escape(role), "password=" + escape(login.Password)}
-	if e.Route.ManyHosts = len(hosts) > 1; e.Route.ManyHosts {
+	e.Route.ManyHosts = len(hosts) > 1
+	if e.Route.ManyHosts {
 		common, jdbc = append(common, "target_session_attrs=read-write"), append(jdbc, "targetServerType=primary")
 	}
 	mode := e.sslMode(delivered)

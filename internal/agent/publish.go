@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -67,7 +68,7 @@ func (a *Agent) publish() {
 		st.ScheduledRestart = a.restarts.next.Load().state()
 		st.FailsafeUntil = failsafeUntil(f, v)
 		st.Pause = f.Dynamic.Pause && observing // reported only after the fencer has switched to observing
-		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
+		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation, f.Config.Pgha.TLS.Required())
 		st.ConfigRevision, st.TTL = a.server.LoadedConfig(f), f.Dynamic.TTL
 		st.FailoverTimeout = f.Dynamic.FailoverTimeout
 	})
@@ -248,12 +249,15 @@ func replicationRows(o postgres.Observation) []restapi.ReplicationRow {
 	return rows
 }
 
-func pendingReasons(o postgres.Observation) (bool, map[string]pgoptions.Change) {
+func pendingReasons(o postgres.Observation, private bool) (bool, map[string]pgoptions.Change) {
 	if len(o.PendingRestart) == 0 {
 		return false, nil
 	}
 	m := make(map[string]pgoptions.Change, len(o.PendingRestart))
 	for _, p := range o.PendingRestart {
+		if private { // the status needs no login, unlike the settings
+			p.Current, p.New = redact.Parameter(p.Name, p.Current), redact.Parameter(p.Name, p.New)
+		}
 		m[p.Name] = pgoptions.Change{Old: p.Current, New: p.New}
 	}
 	return true, m

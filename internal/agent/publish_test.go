@@ -56,3 +56,14 @@ func TestPublishedState_CustomBootstrap(t *testing.T) {
 		}
 	}
 }
+
+func TestPendingReasons_HidePrivateValues(t *testing.T) {
+	o := postgres.Observation{PendingRestart: []postgres.PendingSetting{
+		{Name: "vault.salt", Current: "old", New: "new"}, {Name: "max_connections", Current: "100", New: "200"},
+	}}
+	for private, want := range map[bool]string{false: "new", true: "<secret>"} {
+		if _, got := pendingReasons(o, private); got["vault.salt"].New != want || got["max_connections"].New != "200" {
+			t.Errorf("private %t: got %v", private, got)
+		}
+	}
+}

@@ -76,7 +76,8 @@ func (cf *ConfigFiles) HeldBack() []problem.Problem {
 		if r.held { // the cause may have been a missing file that exists by now
 			verb, remedy = "failed to start with", "correct the value, or fix the cause and restart the agent"
 		}
-		setting, instead, why := "postgresql.parameters."+name, "the default", r.why
+		setting := "postgresql.parameters." + name
+		instead, why := "the default", r.why
 		if cf.given[name] != "" {
 			instead = publicValue(name, cf.given[name])
 		}

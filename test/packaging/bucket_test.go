@@ -71,7 +71,7 @@ func TestPackage_BucketAndHostNames(t *testing.T) {
 	first.expectRefusal(withKey("reader"), "could not write to the repository")
 	output := first.show(withKey("writer"))
 	p.psql = p.printedPsql(first.run("pgha-agent init"))
-	second.show(p.printedCommand(output, "echo pgha1-"))
+	second.show(p.printedJoin(output))
 	p.waitForStandbys(first, 1)
 	p.waitForPoolers(first, 2)
 	p.waitForBackup()

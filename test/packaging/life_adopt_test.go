@@ -40,7 +40,7 @@ func (l *life) adopt() {
 	first.background(command + " --force")
 	l.output = first.waitForOutput("Waiting for the other hosts")
 	first.run("systemctl stop background")
-	l.join = l.printedCommand(l.output, "echo pgha1-")
+	l.join = l.printedJoin(l.output)
 	l.hosts[1].expectRefusal(l.join, "has a tablespace in /srv/space")
 	l.hosts[1].expectRefusal(l.join+" --adopt --force", "to clone the primary instead") // not a standby of it
 	for _, h := range l.hosts[1:] {
@@ -234,7 +234,7 @@ func (l *life) adoptPatroni() {
 		h.run(documentedIn(l.t, patroniPage, "systemctl disable --now patroni"))
 	}
 	first.background(command)
-	l.join = l.printedCommand(first.waitForOutput("Waiting for the other hosts"), "echo pgha1-")
+	l.join = l.printedJoin(first.waitForOutput("Waiting for the other hosts"))
 	standbys[0].expectRefusal(l.join, "--adopt")
 	files, inodes := "stat -c '%i %w' "+l.debianDataDir()+"/base/1/1259", map[*host]string{}
 	for _, h := range standbys {

@@ -195,8 +195,8 @@ func (l *life) promoteCluster() {
 func (l *life) loseData() {
 	leader, standbys := l.leader()
 	passphrase := leader.run("sed -n s/^repo1-cipher-pass=//p /etc/pgbackrest/conf.d/pgha.conf")
-	decode := l.documentedOn(leader, recoveryPage, "echo TOKEN | cut -d. -f2 | basenc -d --base64url 2>/dev/null")
-	leader.expect(decode.with("TOKEN", strings.Fields(l.join)[1]).command+" | grep -cF -e '"+passphrase+"'", "1")
+	decode := l.documentedOn(leader, recoveryPage, "head -n 1 | cut -d. -f2 | basenc -d --base64url 2>/dev/null")
+	leader.expect("echo "+strings.Fields(l.join)[1]+" | "+decode.command+" | grep -cF -e '"+passphrase+"'", "1")
 
 	l.client.run("systemctl stop writer")
 	segment := leader.run(sql("SELECT pg_walfile_name(pg_switch_wal())"))

@@ -19,8 +19,8 @@ func (l *life) documentedJoin(flags string) string {
 	if strings.Contains(flags, "--witness") {
 		page = planningPage
 	}
-	command := documentedIn(l.t, page, "echo TOKEN | pgha-agent init --token - --join"+flags)
-	return strings.Replace(command, "TOKEN", strings.Fields(l.join)[1], 1)
+	command := documentedIn(l.t, page, "pgha-agent init --token - --join"+flags)
+	return "echo " + strings.Fields(l.join)[1] + " | " + command
 }
 
 // replaceHost replaces a lost host by one with a new address, and then another by a member that ran no etcd.
@@ -70,7 +70,7 @@ func (l *life) replaceHost() {
 
 	// No other host in the files of the first leader is left. It loses its etcd data, too.
 	output := leader.show("pgha-agent init")
-	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
+	l.join, l.psql = l.printedJoin(output), l.reconnect(output)
 	l.cutPowerOf(added)
 	leader.run("rm -r /var/lib/pgha/etcd/etcd.joined && mv /var/lib/pgha/etcd/etcd /var/lib/pgha/etcd/lost")
 	l.cutPowerOf(leader)

@@ -55,7 +55,7 @@ func (l *life) loseAll() {
 	h.run("pghactl edit-config --force -s pgha.backup.to=null -s 'pgha.backup.pgbackrest={global: {repo1-bundle: y}, " +
 		"repos: [{name: repo1, volume: {path: " + sharedDir + `}, schedules: {full: "0 2 * * 0"}}]}'`)
 	h.waitFor("grep -c repos /var/lib/pgha/*/main.pgha/"+config.SavedDynamicFile, "1")
-	token = "echo " + strings.Fields(l.printedCommand(h.run("pgha-agent init"), "echo pgha1-"))[1] + " | "
+	token = "echo " + l.printedCommand(h.run("pgha-agent init"), "pgha1-") + " | "
 	hosts = l.spareHosts("c")
 	rows = l.destroy("23MB")
 	withRepos := strings.Replace(at(hosts, command), "--backup "+sharedDir, "--token - --force", 1)
@@ -94,7 +94,7 @@ func (l *life) destroy(workMem string) (rows []string) {
 func (l *life) recreate(hosts []*host, command, workMem string, rows []string) {
 	h := hosts[0]
 	output := h.show(command)
-	join := l.printedCommand(output, "echo pgha1-")
+	join := l.printedJoin(output)
 	for _, other := range hosts[1:] {
 		other.run(join)
 	}
@@ -113,7 +113,7 @@ func (l *life) recreate(hosts []*host, command, workMem string, rows []string) {
 	h.expect(sql("SELECT count(*) FROM pg_hba_file_rules WHERE user_name = '{user"+workMem+"}'"), "1")
 	l.writer.expectStored(rows)
 	l.checkPrintedPasswords(h)
-	if strings.Contains(output, "PGPASSWORD=") {
+	if strings.Contains(output, "# Password: ") {
 		l.t.Error("init printed a password for the applications")
 	}
 

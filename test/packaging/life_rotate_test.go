@@ -104,7 +104,7 @@ func (l *life) rotateToken() {
 	leader.waitFor(command+" </dev/null 2>&1 | grep -c 'required without a terminal'", "1") // etcd may still be restarting
 
 	output := leader.show("echo y | script -qec '" + command + "' /dev/null | tr -d '\\r'")
-	token := strings.Fields(l.printedCommand(output, "echo pgha1-"))[1]
+	token := l.printedCommand(output, "pgha1-")
 	l.writer.expectNoError("rotation of the token")
 	leader.expect(sql(started), before)
 	for _, file := range held {
@@ -118,7 +118,9 @@ func (l *life) rotateToken() {
 		h.expect("cat /etc/pgha/cluster.secret", secret)
 		h.expect("grep -rlF -e "+th.passwords["postgres"]+" -e "+th.passwords["pgha_pooler"]+" /etc/pgha", "")
 	}
-	l.join = l.printedCommand(standbys[1].run("pgha-agent init"), "echo "+secret)
+	if l.join = l.printedJoin(standbys[1].run("pgha-agent init")); !strings.Contains(l.join, secret) {
+		t.Error("a standby prints the old token")
+	}
 	leader.expect(asAdmin(l.query("SELECT current_user")), "admin")
 	leader.expect("pghactl history | grep -c -m1 ' rotated the token'", "1")
 	leader.waitFor(`pghactl list -o json | grep -c token_rotation_unfinished`, "0")

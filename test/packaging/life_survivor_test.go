@@ -41,9 +41,9 @@ func (l *life) loseTwo() {
 	survivor.expect(`pghactl store get pgha/events | grep -o -e 17MB -e "etcd's majority" | uniq | wc -l`, "2")
 	survivor.show("pghactl list; pghactl account remove survivor --force")
 
-	join := l.printedCommand(output, "echo pgha1-")
-	shown := documentedIn(l.t, recoveryPage, "echo TOKEN | pgha-agent init --token - --join")
-	if strings.Replace(shown, "TOKEN", strings.Fields(join)[1], 1) != join {
+	join := l.printedJoin(output)
+	shown := documentedIn(l.t, recoveryPage, "pgha-agent init --token - --join")
+	if !strings.HasSuffix(join, " | "+shown) {
 		l.t.Errorf("recover printed %q, but the page has %q", join, shown)
 	}
 	added.show(join)
@@ -64,7 +64,7 @@ func (l *life) loseTwo() {
 	l.documentedOn(survivor, recoveryPage, "pghactl store delete pgha/notices").confirmed().prints(0)
 	survivor.expect("pghactl store get sync | grep -c waiver", "0")
 	output = survivor.show("pgha-agent init")
-	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
+	l.join, l.psql = l.printedJoin(output), l.reconnect(output)
 	l.cutPowerOf(survivor)
 }
 
@@ -119,11 +119,11 @@ func (l *life) useWitness() {
 	witness.expectFailure("pgha-agent rotate-token --force", "this host is a witness")
 	leader.run("systemd-run --collect bash -c 'pgha-agent rotate-token --force >/root/rotation 2>&1; echo $? >/root/rotated'")
 	leader.waitFor("grep -c 'Waiting for the witness' rotation", "1")
-	l.join = l.printedCommand(leader.run("cat rotation"), "echo pgha1-")
+	l.join = l.printedJoin(leader.run("cat rotation"))
 	witness.show(l.join)
 	leader.waitFor("cat rotated", "0")
 	leader.show("cat rotation")
-	leader.expect("grep -o 'echo pgha1-[^ ]*' rotation | uniq | wc -l", "1")
+	leader.expect("grep -o 'pgha1-[^ ]*' rotation | uniq | wc -l", "1")
 	l.client.writeFile("/etc/pgha/ca.crt", leader.run("cat /etc/pgha/ca.crt"))
 	l.writer.finishStep("rotation of the token")
 	l.waitHealthy()
@@ -145,6 +145,6 @@ func (l *life) useWitness() {
 	l.waitForgotten(witness)
 	leader.waitFor("pghactl show-config | grep -c 'servers: 3'", "1")
 	output := leader.run("pgha-agent init")
-	l.join, l.psql = l.printedCommand(output, "echo pgha1-"), l.reconnect(output)
+	l.join, l.psql = l.printedJoin(output), l.reconnect(output)
 	l.cutPower()
 }

@@ -99,7 +99,7 @@ func (n *network) startLife(flags string) *life {
 	l.major = hosts[0].run("ls /usr/lib/postgresql")
 	command := documented(t, "pgha-agent init --hosts 198.51.100.11,198.51.100.12,198.51.100.13 --pooler --backup "+sharedDir)
 	l.output = hosts[0].show(strings.ReplaceAll(command+" "+flags, "198.51.100.", n.subnet))
-	l.join, l.psql = l.printedCommand(l.output, "echo pgha1-"), l.printedPsql(hosts[0].run("pgha-agent init"))
+	l.join, l.psql = l.printedJoin(l.output), l.printedPsql(hosts[0].run("pgha-agent init"))
 	for _, h := range hosts[1:] {
 		h.run(l.join)
 	}

@@ -66,7 +66,7 @@ func (p *production) refuseBadInput(command string) {
 func (p *production) setUp(command string) {
 	h := p.hosts[0]
 	output := h.show(command)
-	p.join, p.psql = p.printedCommand(output, "echo pgha1-"), p.printedPsql(h.run("pgha-agent init"))
+	p.join, p.psql = p.printedJoin(output), p.printedPsql(h.run("pgha-agent init"))
 	p.reads = &cluster{psql: strings.ReplaceAll(p.psql, ":6432", ":6433")}
 	p.client.expectRefusal(p.join+" --join", "could not find a running member")
 	p.hosts[1].show("umask 077; " + p.join)

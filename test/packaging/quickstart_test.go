@@ -85,11 +85,18 @@ func (c *cluster) printedCommand(output, prefix string) string {
 	return strings.TrimSpace(line)
 }
 
+// printedJoin returns the command that init printed for the other hosts, with the printed token on its standard input.
+func (c *cluster) printedJoin(output string) string {
+	c.t.Helper()
+	return "echo " + c.printedCommand(output, "pgha1-") + " | " + c.printedCommand(output, "pgha-agent init --token -")
+}
+
 // printedPsql returns a command that connects with the password in init's output, and with the last libpq string,
 // which lists all hosts. That is the pool's, if there is one.
 func (c *cluster) printedPsql(output string) string {
 	c.t.Helper()
-	password := strings.TrimPrefix(c.printedCommand(output, "export PGPASSWORD="), "export ")
+	const label = "(# Password: |export PGPASSWORD=)" // the previous release prints the second
+	password := regexp.MustCompile(label).ReplaceAllString(c.printedCommand(output, label), "PGPASSWORD=")
 	return password + " psql '" + c.printedCommand(output[strings.LastIndex(output, "    postgresql://"):], "postgresql://") + "'"
 }
 
@@ -104,7 +111,7 @@ func (c *cluster) initialize() {
 	first, second, third := c.hosts[0], c.hosts[1], c.hosts[2]
 	command := fmt.Sprintf("pgha-agent init --hosts %s,%s,%s", first.address, second.address, third.address)
 	output := first.show(command)
-	join := c.printedCommand(output, "echo pgha1-")
+	join := c.printedJoin(output)
 	c.join, c.psql = join, c.printedPsql(output)
 	first.expectFailure(command+" --cluster other", `/etc/pgha/pgha.yml has "main"`)
 

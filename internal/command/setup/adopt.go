@@ -293,8 +293,7 @@ func (p *plan) otherHostsStep() string {
 	if s == nil || s.Standby || len(p.Hosts) == 1 {
 		return ""
 	}
-	text := "\nRun this on each of the other hosts.\nKeep the token secret: it gives full control of the cluster.\n\n" +
-		"    " + p.tokenCommand() + "\n\n"
+	text := tokenSteps("Run this on each of the other hosts.", "", p.token()) + "\n"
 	if slices.ContainsFunc(s.Standbys, func(host string) bool { return slices.Contains(p.Hosts, host) }) {
 		text += "On a host that has a standby of this server, add --adopt --force. It then keeps its data.\n\n"
 	}

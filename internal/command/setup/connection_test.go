@@ -54,9 +54,9 @@ func TestNextSteps_EndWithTokenAndOneString(t *testing.T) {
 	o.Config = filepath.Join(t.TempDir(), "pgha.yml")
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
 	text, all := p.nextSteps(t.Context()), p.connections()
-	_, end, _ := strings.Cut(text, "pgha-agent init --token -\n")
+	_, end, _ := strings.Cut(text, "\n    "+p.token()+"\n")
 	if strings.Count(text, "postgresql://") != 1 || strings.Count(end, "\n") > 6 ||
-		!strings.HasSuffix(end, all["write"].Libpq+"\n    export PGPASSWORD="+p.appPassword+"\n") {
+		!strings.HasSuffix(end, all["write"].Libpq+"\n    # Password: "+p.appPassword+"\n") {
 		t.Errorf("got:\n%s", text)
 	}
 	writeFiles(t, p)

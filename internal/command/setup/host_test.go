@@ -275,7 +275,7 @@ func printedToken(t *testing.T, p *plan) string {
 	if err := p.print(t.Context(), &out, nil); err != nil {
 		t.Fatal(err)
 	}
-	_, text, _ := strings.Cut(out.String(), "    echo ")
+	_, text, _ := strings.Cut(out.String(), "full control of the cluster.")
 	return strings.Fields(text)[0]
 }
 

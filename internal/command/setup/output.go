@@ -79,10 +79,6 @@ func step(text string, lines ...string) string {
 	return fmt.Sprintf("\n%s\n\n    %s\n", text, strings.Join(lines, "\n    "))
 }
 
-// tokenCommand returns the command for another host. echo is a builtin of the shell, so the token does not appear in
-// the process list.
-func (h *host) tokenCommand() string { return "echo " + h.token() + " | pgha-agent init --token -" }
-
 // nextSteps returns the text that follows the list of changes.
 func (p *plan) nextSteps(ctx context.Context) string {
 	if p.isWitness() {
@@ -93,22 +89,21 @@ func (p *plan) nextSteps(ctx context.Context) string {
 	}
 	text := fmt.Sprintf("This host is member %s of cluster %s. Check the cluster with \"pghactl list\".\n",
 		p.Name, p.Cluster) + p.startStep() + p.notes()
-	const keepSecret = "\nKeep the token secret: it gives full control of the cluster."
 	switch isFirst := p.Address == p.Hosts[0]; {
 	case p.adopting && isFirst: // the command was printed before the handover
 	case p.restoring() && isFirst && len(p.Hosts) > 1:
-		text += step("Run this on each of the other hosts. The restore begins when all of them have started."+keepSecret,
-			p.tokenCommand()+" --restore")
+		text += tokenSteps("Run this on each of the other hosts. The restore begins when all of them have started.",
+			" --restore", p.token())
 	case p.old != nil:
-		text += step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
-			p.tokenCommand())
+		text += tokenSteps("To set up another host, run this there. If the cluster is already running, add --join.",
+			"", p.token())
 	case p.flags.Join:
 		return text + p.joinSteps()
 	case !p.first:
 		return text
 	case len(p.Hosts) > 1:
-		text += step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret,
-			p.tokenCommand())
+		text += tokenSteps("Run this on each of the other hosts. The cluster comes up when all of them have started.",
+			"", p.token())
 	}
 	if p.old == nil || p.adopting {
 		return text + step("Connect with libpq and a copy of "+p.caFile()+".\n"+
@@ -304,13 +299,13 @@ func (p *plan) firstConnection() string {
 	return write.Libpq
 }
 
-// passwordLine returns the line of shell that follows a connection string.
+// passwordLine returns the comment that follows a connection string.
 func (p *plan) passwordLine() string {
 	switch user, password := p.login(); {
 	case p.Adopted != "":
 		return "# First admit the role, in SQL: GRANT " + clientsRole + " TO ROLE"
 	case password != "":
-		return "export PGPASSWORD=" + password
+		return "# Password: " + password
 	case p.Restored || p.hasAppRole:
 		return "# The role " + user + " keeps the password that the applications have."
 	}

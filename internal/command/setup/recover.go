@@ -107,13 +107,9 @@ func Recover(ctx context.Context, o Options, console Console) error {
 			"cluster": r.Cluster, "leader": r.Name, "possible_loss": r.loss, "token": token,
 		})
 	}
-	_, err = fmt.Fprintf(console.Out, `
-%s is the only copy. Until a standby is back, its commits are lost if it fails.
-Run this on two new hosts, one after the other, or on a lost host that has returned.
-Keep the token secret: it gives full control of the cluster.
-
-    echo %s | pgha-agent init --token - --join
-`, r.Name, token)
+	_, err = fmt.Fprint(console.Out, tokenSteps(
+		r.Name+" is the only copy. Until a standby is back, its commits are lost if it fails.\n"+
+			"Run this on two new hosts, one after the other, or on a lost host that has returned.", " --join", token))
 	return err
 }
 

@@ -253,9 +253,9 @@ func (r *rotation) awaitWitness(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(r.console.Err, "\nRun this on the witness %s now. Until then, the loss of a server can stop writes.\n\n"+
-		"    echo %s | pgha-agent init --token - --join --witness\n\nWaiting for the witness...\n",
-		hostOf(r.witness.EtcdEndpoint), r.token())
+	intro := "Run this on the witness " + hostOf(r.witness.EtcdEndpoint) +
+		" now. Until then, the loss of a server can stop writes."
+	fmt.Fprint(r.console.Err, tokenSteps(intro, " --join --witness", r.token()), "\nWaiting for the witness...\n")
 	return retry(ctx, witnessTimeout, func(ctx context.Context) error {
 		if err := etcdserver.Ping(ctx, identity, r.witness.EtcdEndpoint); err != nil {
 			return fmt.Errorf("the witness does not accept the new secret: %w", err)
@@ -349,8 +349,7 @@ func (r *rotation) printResult() error {
 		})
 	}
 	r.printWarnings()
-	out := "\nThe old token no longer works. Replace your copy with this one, and keep it secret:\n\n" +
-		"    " + r.tokenCommand() + " --join\n"
+	out := step("The old token no longer works. Replace your copy with this one, and keep it secret:", r.token())
 	if password := r.adminPassword(); password != "" {
 		out += "\nThe role admin has a new password:\n\n    user=admin password=" + password + "\n"
 	}

@@ -114,7 +114,7 @@ func TestPlan_TokenCarriesClusterWideOptions(t *testing.T) {
 		m := testMachine(t, "db1", "10.0.0.1", "15", "17")
 		m.environ = []string{"PGBACKREST_REPO1_S3_KEY_SECRET=a=b", "HOME=/root"}
 		p, c := load(t, o, m)
-		token := regexp.MustCompile(`echo (\S+) \| pgha-agent init --token -`).FindStringSubmatch(p.nextSteps(t.Context()))[1]
+		token := regexp.MustCompile(`(?m)^    (pgha1-\S+)$`).FindStringSubmatch(p.nextSteps(t.Context()))[1]
 		second, _ := load(t, Options{Token: token, Config: DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15", "17"))
 		o.BackupOptions = map[string]string{"repo1-s3-key-secret": "a=b"}
 		o.AppVerifier = p.AppVerifier

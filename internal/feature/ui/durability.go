@@ -39,7 +39,10 @@ func durability(f *frame) notice {
 			"synchronous_commit is lowered for the server, a database, a role or a subscription",
 		}
 	}
-	n := notice{toneOK, "A failover loses no confirmed commit.", "without a standby, commits continue on one copy"}
+	n := notice{
+		toneOK, "A failover loses no confirmed commit.",
+		"if all standbys fail, commits continue on one copy, and can be lost",
+	}
 	if v.Source.Config.StrictSync() {
 		n.Hint = "without a standby, commits block"
 	}

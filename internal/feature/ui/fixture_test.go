@@ -121,6 +121,7 @@ func (f *fixture) frame() *frame {
 		if silent {
 			report.Reach, report.Error = cluster.TimedOut, "request timed out"
 		} else {
+			report.Reachable = true
 			out.Details[m.Name], out.Trends[m.Name] = fixtureDetails(v, m, i)
 		}
 		if live.Reports = append(live.Reports, report); i < 3 {

@@ -49,7 +49,10 @@ func newOverview(f *frame, catalog problem.Catalog) overview {
 		Facts:    []fact{membersFact(f.View), replicationFact(f.View), timelineFact(f.View), roleChangeFact(f)},
 		Diagrams: []diagram{wideDiagram(f), tallDiagram(f)},
 	}
-	for _, j := range f.Jobs {
+	for i, j := range f.Jobs {
+		if slices.ContainsFunc(f.Jobs[:i], func(later job) bool { return later.Title == j.Title }) {
+			continue // it was repeated
+		}
 		age := f.Now.Sub(j.Finished)
 		if j.Finished.IsZero() || age < showSucceeded || j.Tone == toneCritical && age < showFailed {
 			o.Jobs = append(o.Jobs, j)

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -184,5 +185,18 @@ func TestWithoutStatus(t *testing.T) {
 	err := withoutStatus(errhint.With(fmt.Errorf("step 1: %w", response), "repeat it"))
 	if err.Error() != "step 1: restart failed" || errhint.Of(err) != "repeat it" {
 		t.Errorf("got %q with the hint %q", err, errhint.Of(err))
+	}
+}
+
+func TestOverview_RepeatedActionReplacesItsFailure(t *testing.T) {
+	f := frames()["three"]
+	failed := job{Title: "Restart a", Tone: toneCritical, Finished: now.Add(-2 * time.Minute)}
+	f.Jobs = []job{failed}
+	if len(newOverview(f, nil).Jobs) != 1 {
+		t.Error("the failure is not shown")
+	}
+	f.Jobs = []job{{Title: failed.Title, Tone: toneOK, Finished: now.Add(-time.Minute)}, failed}
+	if jobs := newOverview(f, nil).Jobs; len(jobs) > 0 {
+		t.Errorf("still shown after a success: %v", jobs)
 	}
 }

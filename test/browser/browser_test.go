@@ -2,11 +2,13 @@ package browser
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -21,7 +23,19 @@ import (
 const (
 	user, password = cluster.APIUser, cluster.APIPassword
 	timeout        = 90 * time.Second
+	phoneWidth     = 360
 )
+
+var screenshots = flag.String("screenshots", "", "save the pages that the tests check in this `directory`")
+
+// newRepository returns a directory for backups.
+func newRepository(t *testing.T) string {
+	repository, err := os.MkdirTemp("", "pgha-ui-backups-")
+	must(t, err)
+	t.Cleanup(func() { os.RemoveAll(repository) })
+	must(t, os.Chmod(repository, 0o777))
+	return repository
+}
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -85,13 +99,21 @@ type tab struct {
 func newTab(t *testing.T) *tab {
 	// Chromium has no sandbox as root, and does not know the cluster's CA.
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath("chromium"), chromedp.NoSandbox,
-		chromedp.IgnoreCertErrors, chromedp.Flag("no-proxy-server", true), chromedp.WSURLReadTimeout(timeout))
+		chromedp.IgnoreCertErrors, chromedp.Flag("no-proxy-server", true), chromedp.WSURLReadTimeout(timeout),
+		chromedp.Flag("process-per-site", true)) // a process for each window is slow on a small machine
 	ctx, stop := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(stop)
-	ctx, closeTab := chromedp.NewContext(ctx)
+	return openTab(t, ctx)
+}
+
+// newWindow returns another window with the same cookies.
+func (b *tab) newWindow() *tab { return openTab(b.t, b.ctx) }
+
+func openTab(t *testing.T, parent context.Context) *tab {
+	ctx, closeTab := chromedp.NewContext(parent)
 	t.Cleanup(closeTab)
 	b := &tab{t: t, ctx: ctx}
-	must(t, chromedp.Do(ctx)) // starts the browser, which lives as long as this context
+	must(t, chromedp.Do(ctx)) // the first tab starts the browser, which lives as long as its context
 	console := chromedp.Console(ctx)
 	go func() {
 		for m, err := range console {
@@ -160,7 +182,7 @@ func (b *tab) mark() { evaluate[bool](b, `window.marked = true`) }
 
 func (b *tab) waitFor(condition string) {
 	b.t.Helper()
-	ticker := time.NewTicker(50 * time.Millisecond)
+	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for deadline := time.Now().Add(timeout); ; <-ticker.C {
 		ok, err := tryEvaluate[bool](b, "Boolean("+condition+")") // fails during a navigation
@@ -198,8 +220,9 @@ func (b *tab) audit(name string) {
 	for _, screen := range []struct {
 		width int64
 		theme string
-	}{{360, "dark"}, {1280, "light"}} {
+	}{{phoneWidth, "dark"}, {1280, "light"}} {
 		b.emulate(screen.width, screen.theme)
+		b.screenshot(fmt.Sprintf("%s-%d", name, screen.width))
 		for _, finding := range evaluate[[]string](b, `axe.run({preload: false, resultTypes: ["violations"]}).then(r => r.violations
 			.filter(v => ["serious", "critical"].includes(v.impact))
 			.flatMap(v => v.nodes.map(n => v.id + ": " + n.html + ": " + n.failureSummary)))`) {
@@ -208,6 +231,16 @@ func (b *tab) audit(name string) {
 		if width := evaluate[int64](b, `document.documentElement.scrollWidth`); width > screen.width {
 			b.t.Errorf("%s, %v: the page is %d pixels wide", name, screen, width)
 		}
+	}
+}
+
+// screenshot saves the page if -screenshots is set.
+func (b *tab) screenshot(name string) {
+	b.t.Helper()
+	if *screenshots != "" {
+		image, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
+		must(b.t, err)
+		must(b.t, os.WriteFile(filepath.Join(*screenshots, name+".png"), image, 0o644))
 	}
 }
 

@@ -3,11 +3,12 @@ package browser
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
 	"github.com/pgha/pgha/test/cluster"
@@ -19,20 +20,17 @@ type session struct {
 	c *cluster.Cluster
 	// The UI is opened on observer, while the leader moves from leader to candidate.
 	leader, candidate, observer *cluster.Member
-	address                     string
+	address, repository         string
 }
 
 func TestUI_OperatorSession(t *testing.T) {
-	repository, err := os.MkdirTemp("", "pgha-ui-backups-")
-	must(t, err)
-	t.Cleanup(func() { os.RemoveAll(repository) })
-	must(t, os.Chmod(repository, 0o777))
+	repository := newRepository(t)
 	c, leader := startCluster(t, cluster.Options{Network: cluster.Namespaces}, map[string]any{
 		// The timeout prevents a failover on a busy machine.
 		"declared": map[string]any{"pgha": map[string]any{"backup": repository, "failover_timeout": 10}},
 	})
 	s := &session{tab: newTab(t), c: c, leader: leader, candidate: c.Others(leader)[0], observer: c.Others(leader)[1]}
-	s.address = forward(t, c, s.observer)
+	s.address, s.repository = forward(t, c, s.observer), repository
 	for _, step := range []struct {
 		name string
 		run  func()
@@ -41,11 +39,15 @@ func TestUI_OperatorSession(t *testing.T) {
 		{"back up", s.backUp},
 		{"switch over", s.switchOver},
 		{"change a setting", s.changeSetting},
+		{"correct a failed restart", s.correctRestart},
+		{"restart in order", s.restartInOrder},
 		{"reinitialize", s.reinitialize},
 		{"pause", s.pauseAndResume},
 		{"list clusters", s.listClusters},
+		{"break the archive", s.breakArchive},
 		{"cut off", s.cutOff},
 		{"enforce the policy", s.enforcePolicy},
+		{"sign out", s.signOut},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { s.t = t; step.run() }) {
 			return
@@ -67,6 +69,7 @@ func (s *session) signInOverTLS() {
 	s.audit("sign-in")
 	s.signIn()
 	s.waitText("header", "Sign out")
+	s.waitText("#durability", "A failover loses no confirmed commit")
 	s.audit("overview")
 
 	// The session is also valid on another agent.
@@ -82,10 +85,9 @@ func (s *session) backUp() {
 	s.waitText("#listing", "Stored") // the first backup is automatic
 	s.waitFor(`!document.querySelector("#listing").innerText.includes("Running on")`)
 	s.audit("backups")
-	evaluate[string](s.tab, `document.querySelector("select").value = "incremental"`)
-	s.follow("main button")
+	s.follow(`#start a[href$="incremental"]`)
 	s.follow("#run")
-	s.waitText("main", "The backup is complete")
+	s.waitText("main", "the backup is complete")
 	if out, err := s.c.Pghactl("backup", "list"); err != nil || !strings.Contains(out, "incremental") {
 		s.t.Errorf("pghactl backup list: %v: %s", err, out)
 	}
@@ -98,7 +100,7 @@ func (s *session) switchOver() {
 	s.follow(fmt.Sprintf(`a[href$="switchover?member=%s"]`, s.candidate.Name))
 	s.waitText("main", "--candidate "+s.candidate.Name)
 	// The browser stays on the overview, which the form leads to, and must not load it again.
-	s.follow("#run")
+	s.doubleClick("#run")
 	s.mark()
 	s.waitText("h1", s.candidate.Name+" accepts writes")
 	s.waitText("#headline", "requested by "+user)
@@ -125,12 +127,16 @@ func (s *session) switchOver() {
 
 func (s *session) changeSetting() {
 	s.visit("/ui/settings")
+	s.waitText("#settings", "pgha.tune on "+s.observer.Name)
 	s.audit("settings")
 	// Each keystroke could replace the results again, under the click that follows.
 	evaluate[bool](s.tab, `Object.assign(document.querySelector("input[type=search]"), {value: "work_mem"})
 		.dispatchEvent(new Event("input"))`)
 	s.waitFor(`!document.querySelector("#settings").innerText.includes("loop_wait")`)
 	s.waitText("#settings", "maintenance_work_mem")
+	tuned, err := s.observer.SQL(s.t.Context(), "SHOW work_mem")
+	must(s.t, err)
+	s.waitText(`tr:has(a[href$=".work_mem"])`, tuned)
 	s.follow(`a[href$=".work_mem"]`)
 	s.fill("#value", "plenty")
 	s.follow("#review")
@@ -146,6 +152,82 @@ func (s *session) changeSetting() {
 		value, err := s.leader.SQL(ctx, "SHOW work_mem")
 		return value == "12MB", fmt.Sprint(value, err)
 	}))
+}
+
+// doubleClick submits a form twice. The agent has handled the first request, whose response the browser discards.
+func (s *session) doubleClick(button string) {
+	evaluate[bool](s.tab, fmt.Sprintf(`(form => fetch(form.getAttribute("action"), {method: "POST", redirect: "manual",
+		body: new URLSearchParams(new FormData(form))}))(document.querySelector(%q).form).then(() => true)`, button))
+	s.follow(button)
+}
+
+// setParameter saves a value whose review contains a text, and waits until a restart is pending.
+func (s *session) setParameter(name, value, review, pendingOn string) {
+	s.visit("/ui/settings/postgresql.parameters." + name)
+	s.fill("#value", value)
+	s.follow("#review")
+	s.waitText("main", review)
+	s.follow("#save")
+	s.waitText("main", "Saved "+name)
+	s.waitText("#settings", pendingOn)
+}
+
+func (s *session) restart(m *cluster.Member, outcome string) {
+	s.visit("/ui/actions/restart?member=" + m.Name)
+	s.fill("#confirm", m.Name)
+	s.follow("#run")
+	s.waitText(".job", outcome)
+}
+
+func (s *session) correctRestart() {
+	s.setParameter("shared_buffers", "900GB", "900GB does not fit into the memory", "restart pending on a, b, c")
+	s.restart(s.candidate, s.candidate.Name+": restart failed: PostgreSQL would not start again")
+	s.waitText(".problems", "restart refused")
+	s.audit("failed restart")
+	s.setParameter("shared_buffers", "5120", "Without a unit, 5120 means 40MB", "restart pending on a, b, c")
+	s.restart(s.candidate, "PostgreSQL is running again")
+	s.waitFor(`!document.querySelector("#details").innerText.includes("restart refused")`)
+	waitHealthy(s.t, s.c)
+}
+
+// restartInOrder lowers a limit, which the standbys can follow only after the leader.
+func (s *session) restartInOrder() {
+	s.setParameter("max_connections", "45", "Takes effect when PostgreSQL restarts", "restart pending on")
+	s.visit("/ui/actions")
+	s.waitText("#restarts", "restart pending")
+	s.follow(`#rolling a[href$="pending"]`)
+	s.waitText(".steps li", "Restart the leader "+s.leader.Name+" in place")
+	s.audit("rolling restart")
+	s.follow("#run")
+	s.waitText(".job", "Rolling restart: restarted")
+	for _, m := range []*cluster.Member{s.leader, s.candidate, s.observer} {
+		if got, err := m.SQL(s.t.Context(), "SHOW max_connections"); got != "45" {
+			s.t.Errorf("max_connections on %s: %s, %v", m.Name, got, err)
+		}
+	}
+	waitHealthy(s.t, s.c)
+}
+
+func (s *session) breakArchive() {
+	setMode := func(mode fs.FileMode) {
+		must(s.t, filepath.WalkDir(s.repository, func(path string, entry fs.DirEntry, err error) error {
+			if err != nil || !entry.IsDir() {
+				return nil // a temporary file may have been removed
+			}
+			return os.Chmod(path, mode)
+		}))
+	}
+	s.visit("/ui/backups")
+	s.waitText("#listing", "Restorable from")
+	setMode(0o555)
+	for range 3 {
+		_, err := s.leader.SQL(s.t.Context(), "SELECT pg_create_restore_point('point')::text || pg_switch_wal()")
+		must(s.t, err)
+	}
+	s.waitText("#listing", "commits are not archived yet")
+	s.waitFor(`document.querySelector("#listing > .notice.warning, #listing > .notice.critical")`)
+	s.audit("failing archive")
+	setMode(0o777)
 }
 
 func (s *session) reinitialize() {
@@ -184,12 +266,17 @@ func (s *session) cutOff() {
 	s.mark()
 	s.waitFor(`!document.body.innerText.includes("stale")`)
 	must(s.t, s.observer.Partition(s.t.Context(), cluster.FromEtcd))
-	s.waitText("main", "This page is stale: agent "+s.observer.Name+" last reached the consensus store")
-	s.audit("stale overview")
+	s.waitText("main", "Agent "+s.observer.Name+" last reached the consensus store")
+	s.audit("overview without the store")
+	settings := s.newWindow()
+	settings.open("https://" + s.address + "/ui/settings")
+	settings.waitText("main", "This page is stale")
+	settings.audit("settings without the store")
 	must(s.t, s.observer.Partition(s.t.Context(), cluster.FromEveryone))
-	s.waitText("main", "agent "+s.observer.Name+" is not responding")
+	s.waitText("main", "Agent "+s.observer.Name+" is not responding")
 	must(s.t, s.observer.Heal(s.t.Context()))
-	s.waitFor(`window.marked && !document.body.innerText.includes("stale")`)
+	s.waitFor(`window.marked && !/stale|last reached/.test(document.body.innerText)`)
+	settings.waitText("main", "loop_wait")
 }
 
 // enforcePolicy also proves that the tab reports violations, so that their absence until now means something.
@@ -203,6 +290,15 @@ func (s *session) enforcePolicy() {
 	must(s.t, s.c.WaitFor(s.t.Context(), timeout, "the report of the violation", func(context.Context) (bool, string) {
 		return len(s.scriptErrors()) > 0, "nothing in the console"
 	}))
-	s.do(chromedp.Click(chromedp.CSS("header button")))
+}
+
+func (s *session) signOut() {
+	// Browsers share cookies between ports, so this window has the same session on another member.
+	other := s.newWindow()
+	other.open("https://" + forward(s.t, s.c, s.candidate) + "/ui/history")
+	other.waitText("#changes", user+" paused automatic failover")
+	s.follow("header button")
 	s.waitText("header", "Sign in")
+	other.waitText("header", "Sign in")
+	other.waitFor(`document.querySelector("#changes") && !main.innerText.includes(" paused")`)
 }

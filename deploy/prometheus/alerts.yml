@@ -191,7 +191,7 @@ groups:
                 name:pgha_problem:max{job="pgha", code=~"etcd_endpoint_unhealthy|port_closed|service_failing|slow_response"}
                 or name:pgha_problem:max{job="pgha", code=~"postgres_restarted|postgres_start_failed|postgres_stopped"}
                 or name:pgha_problem:max{job="pgha", code=~"decision_blocked|failsafe_active|logical_slot_not_ready"}
-                or name:pgha_problem:max{job="pgha", code=~"member_retains_wal|not_streaming|replication_lag"}
+                or name:pgha_problem:max{job="pgha", code=~"connection_failed|member_retains_wal|not_streaming|replication_lag"}
                 or name:pgha_problem:max{job="pgha", code="service_stopped", service="pgha-etcd"}
               ) and on (namespace, scope, name) name:pgha_failed:max{job="pgha"} == 1
             )

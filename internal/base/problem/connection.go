@@ -6,9 +6,9 @@ import (
 	"syscall"
 )
 
-// OfConnection returns the code for the error of a connection or of a request on it, or "" for nil. connected is whether
-// the TCP connection was established. An error of any other type than those below is ConnectionFailed, whose summary
-// must quote it.
+// OfConnection returns the code for the error of a connection or of a request on it, or "" for nil. connected is
+// whether the TCP connection was established. An error of any other type than those below is ConnectionFailed, whose
+// summary must quote it.
 func OfConnection(err error, connected bool) Code {
 	failure, ok := errors.AsType[net.Error](err)
 	timedOut := ok && failure.Timeout()

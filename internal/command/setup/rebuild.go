@@ -22,9 +22,9 @@ import (
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 )
 
-// This file rebuilds a lost host.json. It is the only place that reads inputs from generated files: the running services
-// use those, and no token has the name, the address or the directories of this host. It needs no running cluster, so
-// that it also works before a recovery.
+// This file rebuilds a lost host.json. It is the only place that reads inputs from generated files: the running
+// services use those, and no token has the name, the address or the directories of this host. It needs no running
+// cluster, so that it also works before a recovery.
 
 // errHostFileLost means that init has set up this host, and that its host.json is missing or damaged.
 var errHostFileLost = errors.New("the description of this host is missing or damaged")
@@ -101,7 +101,8 @@ func rebuildHost(o Options) (*host, error) {
 		h.Seeds = append(h.Seeds, hostOf(seed))
 	}
 	port, _ := strconv.Atoi(c.PostgreSQL.ConnectAddress[strings.LastIndex(c.PostgreSQL.ConnectAddress, ":")+1:])
-	h.Cluster, h.Hosts, h.Port = c.Scope, h.Seeds, cmp.Or(port, h.Port, defaultPort)
+	h.Cluster, h.Hosts = c.Scope, h.Seeds
+	h.Port = cmp.Or(port, h.Port, defaultPort)
 	h.Pooler = c.Pgha.Poolers != nil
 	if h.isWitness() {
 		h.Choices = Choices{Cluster: h.Cluster, Hosts: h.Hosts, WitnessHost: h.Address, Port: h.Port}
@@ -182,7 +183,8 @@ func (h *host) followSettings(ownRoles bool) error {
 	if ownRoles {
 		p.Adopted = cmp.Or(p.Adopted, p.settings.Adopted)
 	}
-	p.Hosts, p.Name, p.DataDir = h.Hosts, h.Name, h.DataDir // the operator's own file may override the last two
+	p.Hosts = h.Hosts
+	p.Name, p.DataDir = h.Name, h.DataDir // the operator's own file may override them
 	if !exists(h.path("vip/keepalived.conf")) {
 		p.VIP = ""
 	} else if p.VIP != "" {

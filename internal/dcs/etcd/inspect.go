@@ -117,7 +117,8 @@ const alarmTimeout = 500 * time.Millisecond
 func (s *Store) serverStatus(ctx context.Context, e *endpoint) (*pb.StatusResponse, error) {
 	var trailer metadata.MD
 	resp, err := e.maint.Status(ctx, &pb.StatusRequest{}, grpc.Trailer(&trailer))
-	switch code, dial, dir := status.Code(err), e.failedDial.Load(), trailer.Get(dcs.DamagedTrailer); {
+	dial, dir := e.failedDial.Load(), trailer.Get(dcs.DamagedTrailer)
+	switch code := status.Code(err); {
 	case code == codes.Unavailable && dial != nil:
 		return nil, dial.err
 	case code == codes.DataLoss && len(dir) == 1:

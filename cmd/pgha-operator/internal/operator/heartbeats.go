@@ -43,7 +43,8 @@ func (h *heartbeats) overdue(pod *corev1.Pod) bool {
 	return found && !time.Now().Before(last.deadline)
 }
 
-// record notes the heartbeat of a pod, and calls wake when the result of overdue changes. An empty value forgets the pod.
+// record notes the heartbeat of a pod, and calls wake when the result of overdue changes. An empty value forgets
+// the pod.
 func (h *heartbeats) record(pod types.UID, value string, wake func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 )
 
-// sendHeartbeats changes report.HeartbeatAnnotation at each tick while this member holds the leader lease. It runs beside
-// the status, whose diagnosis can take several seconds.
+// sendHeartbeats changes report.HeartbeatAnnotation at each tick while this member holds the leader lease. It runs
+// beside the status, whose diagnosis can take several seconds.
 func (s *service) sendHeartbeats(ctx context.Context, env feature.Env) error {
 	var lastError feature.LastError
 	leads := func() bool { return env.Member.LeaderFor() > 0 }

@@ -139,7 +139,8 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	}
 	state := cluster.Decode(env.Snapshot(), self.Scope)
 	if !responsible(env) {
-		s.stored, s.last, s.observedAt = report.Status{}, report.Status{}, time.Time{}
+		s.stored, s.observedAt = report.Status{}, time.Time{}
+		s.last = report.Status{}
 		return feature.TickInterval, errors.Join(s.requests.start(ctx, env, state, nil), s.publish(ctx, self.Name, ""))
 	}
 	err = s.requests.start(ctx, env, state, wanted)
@@ -160,7 +161,8 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	if failed := s.publish(ctx, self.Name, string(text)); failed != nil {
 		return feature.TickInterval, errors.Join(err, failed)
 	}
-	s.stored, s.last, s.observedAt = stored, status, time.Now()
+	s.stored, s.observedAt = stored, time.Now()
+	s.last = status
 	if unchecked || status.Critical != "" || status.Pending != "" || status.Refused != "" {
 		// What follows may not be visible in the store.
 		s.observedAt = time.Time{}

@@ -746,7 +746,7 @@ spec:
                   nullable: true
                   type: string
                 initdb:
-                  description: Options for initdb.
+                  description: Options for initdb. Without a locale, text sorts by code point, which no update of the C library changes.
                   items:
                     x-kubernetes-preserve-unknown-fields: true
                   nullable: true

@@ -307,8 +307,12 @@ interop: build ## Test mixed clusters and migration with Patroni, and backups wi
 	@tools/deps.sh interop
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
+bin/$(PREVIOUS_RELEASE)/pgha-agent:
+	@$(STAGE) build-old tools/build-commit.sh $(PREVIOUS_RELEASE) $(@D)
+
 .PHONY: backups
-backups: build build-dump ## Test backups, restores and dumps; needs npm, and micromamba or weed
+backups: export PGHA_PREVIOUS_BIN := $(CURDIR)/bin/$(PREVIOUS_RELEASE)
+backups: build build-dump bin/$(PREVIOUS_RELEASE)/pgha-agent ## Test backups, restores and dumps; needs npm, and micromamba or weed
 	@tools/deps.sh dumps
 	@weed=$$(tools/seaweedfs.sh); azurite=$$(tools/azurite.sh); $(IN_MEMORY) PATH=$$azurite:$$PATH PGHA_WEED=$$weed $(STAGE) backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration

@@ -58,6 +58,8 @@ type Checks struct {
 	Move func(ctx context.Context, c *Client, state *cluster.State, move cluster.Move) []cluster.Check
 	// Config returns an error if the cluster must not get the dynamic configuration next.
 	Config func(ctx context.Context, c *Client, state *cluster.State, next []byte) error
+	// ConfigWarnings returns the consequences of next that the operator should see before confirming it. It may be nil.
+	ConfigWarnings func(ctx context.Context, c *Client, state *cluster.State, next []byte) []string
 }
 
 // Client performs operations on one cluster. It is safe for concurrent use if Options.Progress is.

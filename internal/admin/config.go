@@ -66,6 +66,11 @@ func (c *Client) CheckConfig(
 	}
 	f, found := Blocker(findings)
 	if !found {
+		if warn := c.opts.Checks.ConfigWarnings; warn != nil {
+			for _, text := range warn(ctx, c, state, raw) {
+				findings = append(findings, finding(problem.Warning, "", text, ""))
+			}
+		}
 		return findings, nil
 	}
 	final := slices.ContainsFunc(findings, func(p problem.Problem) bool {

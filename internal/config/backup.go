@@ -2,6 +2,7 @@ package config
 
 import (
 	"maps"
+	"net/url"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -33,8 +34,8 @@ const (
 	BackupFromPrimary = "primary"
 )
 
-// DefaultRetentionDays is how far back the backups and dumps reach by default. With a number of backups instead, anybody
-// who may request backups could delete all older ones.
+// DefaultRetentionDays is how far back the backups and dumps that pgha took reach by default. With a number of backups
+// instead, anybody who may request backups could delete all older ones.
 const DefaultRetentionDays = 7
 
 // Archives reports whether a tool for physical backups and WAL archiving is configured.
@@ -120,6 +121,17 @@ type LogicalBackup struct {
 	// Databases is empty for all databases.
 	Databases []string `yaml:"databases"`
 	Format    string   `yaml:"format" values:"plain,custom" default:"plain"`
+}
+
+// Directory returns the destination if it is a directory, and otherwise "".
+func (l *LogicalBackup) Directory() string {
+	if l == nil {
+		return ""
+	}
+	if u, err := url.Parse(l.To); err == nil && u.Host == "" && filepath.IsAbs(u.Path) { // as pgha-dump reads it
+		return filepath.Clean(u.Path)
+	}
+	return ""
 }
 
 // VerifyBackup configures test restores.
@@ -283,11 +295,11 @@ func (m *merger) backup(e *EffectivePostgres, local *Config, b Backup) {
 		}
 	}
 	dir := BackupDir(local.Pgha.StateDir)
-	e.Parameters["archive_mode"], e.Parameters["archive_command"] = "on", b.ArchiveCommand(dir, local.Scope)
+	e.Parameters["archive_mode"], e.Parameters["archive_command"] = "on", b.ServerArchiveCommand(dir, local.Scope)
 	if e.Parameters["archive_timeout"] == "" { // limits the loss if all members are destroyed
 		e.Parameters["archive_timeout"] = "60s"
 	}
 	if _, given := e.RecoveryConf["restore_command"]; !given {
-		e.RecoveryConf["restore_command"] = b.RestoreCommand(dir, local.Scope, local.PostgreSQL.DataDir)
+		e.RecoveryConf["restore_command"] = b.serverRestoreCommand(local)
 	}
 }

@@ -205,8 +205,7 @@ func (m *merger) repositoryMethods(e *EffectivePostgres, local *Config, dyn Dyna
 	if !b.Archives() {
 		m.warn("standby_cluster.restore_command", backupPath+" has no repository: set it to the remote cluster's")
 	}
-	e.RecoveryConf["restore_command"] = b.RestoreCommand(BackupDir(local.Pgha.StateDir), local.Scope,
-		local.PostgreSQL.DataDir)
+	e.RecoveryConf["restore_command"] = b.serverRestoreCommand(local)
 	if len(standby.CreateReplicaMethods) == 0 {
 		e.RemoteMethods = []ReplicaMethod{
 			{Name: RepositoryMethod, Method: Method{NoLeader: true}},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,35 +14,55 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// moveEntries moves the content of a directory, as mounting or unmounting it would.
+func (s *scenario) moveEntries(from, to string) {
+	s.Helper()
+	entries, err := os.ReadDir(from)
+	s.must(err)
+	for _, e := range entries {
+		s.must(os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
+	}
+}
+
 func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{}, nil)
+	dumps := pgtest.Dir(t)
+	s := newBackupScenario(t, cluster.Options{}, map[string]any{"logical": map[string]any{"to": dumps}})
 	first := s.waitBackups(1).Repos[0].Backups[0]
+	s.waitDumps(dump.Complete)
 	former := s.waitStable()
 	s.waitOutput("last_full", "store", "get", "pgha/backup")
-	hidden := pgtest.Dir(t)
-	move := func(from, to string) {
-		for _, name := range []string{"archive", "backup"} {
-			s.must(os.Rename(filepath.Join(from, name), filepath.Join(to, name)))
-		}
-	}
-	s.step("archiving fails until the storage is mounted", func(s2 *scenario) {
-		move(s.repo, hidden)
+	hidden, hiddenDumps := pgtest.Dir(t), pgtest.Dir(t)
+	s.step("nothing is stored until the storage is mounted", func(s2 *scenario) {
+		s2.moveEntries(s.repo, hidden)
+		s2.moveEntries(dumps, hiddenDumps)
+		// A stanza from before the storage was first mounted lies under the mount point.
+		pgtest.Run(t, "cp", "-a", hidden+"/archive", hidden+"/backup", s.repo)
+		stored := func() []string { return append(filesBelow(t, s.repo+"/archive"), filesBelow(t, dumps)...) }
+		before := stored()
 		s2.mustPghactl("switchover", "--force")
 		s2.patchBackup(map[string]any{"pgbackrest": map[string]any{"global": map[string]any{"process-max": 2}}})
 		leader := s2.waitStable()
 		segment := s2.completeSegment(leader)
 		s2.waitProblem(leader, "may not be mounted")
-		s2.waitProblem(former, "may not be mounted")
+		s2.waitCode(former, "backup_repository_not_shared", true)
 		s2.waitCode(leader, "archiving_failed", true)
 		s2.checkRefused("may not be mounted", "backup", "list")
-		move(hidden, s.repo) // fails if the leader has created a stanza
+		s2.checkRefused("may not be mounted", "backup", "now")
+		s2.checkRefused("may not be mounted", "backup", "now", "--logical")
+		s2.pghactl("list")
+		if after := stored(); !slices.Equal(before, after) {
+			s2.Errorf("the files under the mount points changed from %v to %v", before, after)
+		}
+		s2.moveEntries(s.repo, pgtest.Dir(t))
+		s2.moveEntries(hidden, s.repo)
 
 		s2.archiveNow(leader)
 		s2.waitArchived(segment)
@@ -49,11 +70,12 @@ func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
 			s2.Errorf("got the window %+v", w)
 		}
 	})
-	s.step("an emptied repository starts again on request", func(s2 *scenario) {
-		move(s.repo, hidden)
-		s2.Log(s2.mustPghactl("backup", "adopt", "--force"))
+	s.step("emptied directories start again on request", func(s2 *scenario) {
+		s2.moveEntries(s.repo, hidden)
+		s2.pghactl("backup", "adopt", "--force")
 		s2.completeSegment(s2.waitStable())
 		s2.waitBackups(1)
+		s2.waitDumps(dump.Complete) // the failed one is repeated
 	})
 }
 

@@ -151,7 +151,7 @@ func (p *parts) checkParameters(r *http.Request, req restapi.ParameterCheck) (re
 func (p *parts) adminClient(c *config.Config) *admin.Client {
 	return admin.New(admin.Options{
 		Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers,
-		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
+		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings},
 	})
 }
 

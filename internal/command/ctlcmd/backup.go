@@ -300,8 +300,8 @@ cluster replaces the one that it was restored from.
 Make sure that the other cluster is stopped permanently. If two clusters write to one repository, a
 restore of either can return the other's data. A test copy needs its own stanza or prefix instead.
 
-The command also starts a repository again that you have emptied. If the repository only looks empty
-because it is not mounted, mount it instead.`,
+The command also writes the cluster's marker into a directory for backups or dumps that you have
+emptied or replaced. If the marker is missing because the storage is not mounted, mount it instead.`,
 		Example: `  pghactl backup adopt
   pghactl backup adopt mycluster --force`,
 	}))
@@ -320,6 +320,8 @@ func adoptRepository(ctx context.Context, s *session, c *cluster.State) error {
 	switch err := s.runOperation(ctx, leaders[0], ownership.AdoptKind, nil, &r); {
 	case err != nil:
 		return err
+	case !r.Changed && r.Marked:
+		return s.result(r, "Success: the directories of cluster %s have its marker again", c.Scope)
 	case !r.Changed:
 		return s.result(r, "Cluster %s already writes to its repository", c.Scope)
 	case r.BackupRequested:

@@ -14,7 +14,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 	"unicode"
 
@@ -38,6 +37,8 @@ const (
 	variablePrefix    = "PGBACKREST_"
 	// probeTimeout is less than commandTimeout, so that the probe can remove its files.
 	probeTimeout = 90 * time.Second
+	// findTimeout is only a last resort. The listing of a long archive takes many minutes, and fails when it stalls.
+	findTimeout = 24 * time.Hour
 
 	cipherType, cipherPass = "repo1-cipher-type", "repo1-cipher-pass" //nolint:gosec // names of options
 	passphraseVariable     = variablePrefix + "REPO1_CIPHER_PASS"
@@ -159,6 +160,10 @@ type probeRequest struct {
 	// Find requests the restore point for ToTime, and writes nothing. Cluster may then be empty.
 	Find   bool
 	ToTime time.Time
+	// Markers has the value of the cluster's marker for each directory. They must exist, unless First is set. They are
+	// then written, if the repository is unused or Restored is set.
+	Markers         map[string]string
+	First, Restored bool
 }
 
 // probeResult is the output of RunProbe. Problem is empty after a success.
@@ -173,7 +178,11 @@ type probeResult struct {
 func (p *plan) runProbe(ctx context.Context, r probeRequest) (result probeResult, _ error) {
 	r.Settings, r.Options = p.backup.PgBackRest, p.BackupOptions
 	r.BinDir = p.BinDir
-	if err := runSelf(ctx, ProbeCommand, r, &result); err != nil {
+	timeout := commandTimeout
+	if r.Find {
+		timeout = findTimeout
+	}
+	if err := runSelfWithin(ctx, timeout, ProbeCommand, r, &result); err != nil {
 		result.Problem, result.Hint = "could not check the location: "+err.Error(), "check that its server responds"
 	}
 	if result.Problem != "" {
@@ -189,7 +198,9 @@ func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
 		return nil
 	}
 	fmt.Fprintln(progress, "Checking the backup location...")
-	result, err := p.runProbe(ctx, probeRequest{Cluster: p.Cluster})
+	result, err := p.runProbe(ctx, probeRequest{
+		Cluster: p.Cluster, Markers: p.backupMarkers(ctx), First: p.first, Restored: p.Restored,
+	})
 	switch used, expected := result.SystemID != 0, p.flags.Join || p.Restored; {
 	case err != nil:
 		return err
@@ -205,12 +216,6 @@ func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
 			"if they are all lost, add --restore, on the first host first\n"+
 				"otherwise start one, and check that this host can reach its port 8008")
 	}
-	var root, dir syscall.Stat_t
-	if len(p.Hosts) > 1 && syscall.Stat("/", &root) == nil && syscall.Stat(p.backup.To, &dir) == nil &&
-		root.Dev == dir.Dev {
-		fmt.Fprintf(progress, "Warning: %s is on the root file system. Unless this host exports it to the others,\n"+
-			"backups are lost together with a host. Mount shared storage there.\n", p.backup.To)
-	}
 	return nil
 }
 
@@ -224,8 +229,6 @@ func RunProbe(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
 	return errors.Join(json.NewEncoder(out).Encode(r.probe(ctx, dir)), os.RemoveAll(dir))
 }
 
@@ -264,9 +267,16 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 	if r.Find {
 		return r.find(ctx, local, hint)
 	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
 	tool := repo.New(config.Backup{PgBackRest: r.Settings}, local)
-	catalog, err := tool.Catalog(ctx, "")
-	if repo.IgnoreUnlistedWAL(err) != nil {
+	if !r.First {
+		if result := r.findMarkers(tool, hint); result.Problem != "" {
+			return result
+		}
+	}
+	catalog, err := tool.Backups(ctx, "")
+	if err != nil {
 		return unreadable(err, hint)
 	}
 	// pgBackRest writes to a repository only on behalf of a data directory.
@@ -277,7 +287,10 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 			Hint:    "check that initdb works, and that 30 MB are free in " + os.TempDir(),
 		}
 	}
-	if err := tool.Probe(ctx); err != nil {
+	if err = tool.Probe(ctx); err == nil && r.First && (catalog.SystemID == 0 || r.Restored) {
+		err = r.writeMarkers(tool)
+	}
+	if err != nil {
 		return probeResult{Problem: "could not write to the repository: " + err.Error(), Hint: hint}
 	}
 	return probeResult{SystemID: catalog.SystemID}
@@ -311,7 +324,9 @@ type restorePoint struct {
 
 // find selects the stanza and the backup for a restore. hint is the remedy for a repository that cannot be read.
 func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) probeResult {
-	names, err := repo.Stanzas(ctx, *r.Settings, local)
+	quick, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	names, err := repo.Stanzas(quick, *r.Settings, local)
 	switch list := strings.Join(names, ", "); {
 	case err != nil:
 		return unreadable(err, hint)

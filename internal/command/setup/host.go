@@ -55,6 +55,8 @@ type Choices struct {
 	PgBackRest json.RawMessage `json:"pgbackrest,omitempty"`
 	// BackupOptions holds further options of pgBackRest for the repositories, which may be secrets.
 	BackupOptions map[string]string `json:"backup_options,omitempty"`
+	// BackupMarker is the value of the marker that the first host has written into the directory Backup, or "".
+	BackupMarker string `json:"backup_marker,omitempty"`
 
 	// AppVerifier is the SCRAM verifier of the role app. It is empty if init has not created that role, or if the
 	// cluster was restored without its token.
@@ -357,6 +359,9 @@ func (c *Choices) takeSettings(d config.Dynamic) {
 	if d.Backup.PgBackRest != nil { // the section is valid
 		_ = json.Unmarshal(d.Raw, &written) // it fails for a section that is only a location
 	}
+	if c.Backup != d.Backup.To {
+		c.BackupMarker = ""
+	}
 	c.Backup, c.PgBackRest = d.Backup.To, written.Pgha.Backup.PgBackRest
 }
 
@@ -409,6 +414,7 @@ func (c Choices) validate() error {
 	return checkFields(map[string]bool{
 		"witness":           c.WitnessHost == "" || isHost(c.WitnessHost),
 		"backup option":     options,
+		"backup marker":     strings.Trim(c.BackupMarker, "0123456789abcdef") == "",
 		"password verifier": regexp.MustCompile(`^(` + verifierPattern + `)?$`).MatchString(c.AppVerifier),
 		"former secret":     all(c.Former, isSecret),
 		"system identifier": strings.Trim(c.Adopted, "0123456789") == "",

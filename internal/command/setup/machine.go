@@ -189,7 +189,13 @@ func run(ctx context.Context, name string, args ...string) (string, error) {
 }
 
 func runWithInput(ctx context.Context, input io.Reader, name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	return runWithin(ctx, commandTimeout, input, name, args...)
+}
+
+func runWithin(
+	ctx context.Context, timeout time.Duration, input io.Reader, name string, args ...string,
+) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...) //nolint:forbidigo // Cancel is set below
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
@@ -218,11 +224,15 @@ func postgresCanWrite(ctx context.Context, dir string) bool {
 // runSelf sends request to another process of this program, which gives up root's privileges, and decodes its output
 // into result unless that is nil.
 func runSelf(ctx context.Context, command string, request, result any) error {
+	return runSelfWithin(ctx, commandTimeout, command, request, result)
+}
+
+func runSelfWithin(ctx context.Context, timeout time.Duration, command string, request, result any) error {
 	input, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
-	out, err := runWithInput(ctx, bytes.NewReader(input), "/proc/self/exe", command)
+	out, err := runWithin(ctx, timeout, bytes.NewReader(input), "/proc/self/exe", command)
 	if err != nil || result == nil {
 		return err
 	}

@@ -198,6 +198,7 @@ func (p *plan) planServer(ctx context.Context, m machine) (err error) {
 			return err
 		}
 	}
+	p.chooseBackupMarker()
 	if p.BinDir, p.PGVersion, err = m.findPostgres(ctx, p.BinDir, p.PGVersion); err != nil {
 		return p.explainMissingVersion(err)
 	}

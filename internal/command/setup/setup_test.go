@@ -193,6 +193,7 @@ func TestParseToken_RefusesEachUnsafeValue(t *testing.T) {
 		"DNSName":         func(c *Choices) { c.DNSName = unsafe },
 		"Backup":          func(c *Choices) { c.Backup = "/mnt/" + unsafe },
 		"PgBackRest":      func(c *Choices) { c.Backup, c.PgBackRest = "/mnt", []byte(`{"global": {"config": "/x"}}`) },
+		"BackupMarker":    func(c *Choices) { c.BackupMarker = unsafe },
 		"BackupOptions":   func(c *Choices) { c.BackupOptions = map[string]string{"repo1-s3-key": unsafe} },
 		"AppVerifier":     func(c *Choices) { c.AppVerifier = unsafe },
 		"Former":          func(c *Choices) { c.Former = []string{unsafe} },

@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/replay"
@@ -71,6 +72,8 @@ type Job struct {
 	// Start, if set, starts the operation, possibly on another member. By default the leader runs it, without
 	// parameters.
 	Start func(ctx context.Context) error
+	// Destination is set if the job stores files.
+	Destination *Destination
 }
 
 // Manager runs backups and scheduled jobs. Set Annotations and call the Add methods before the host runs.
@@ -86,6 +89,7 @@ type Manager struct {
 	preconditions []func(context.Context) error
 	listings      map[string]func(context.Context) (any, error)
 	listing       singleflight.Group
+	accessing     singleflight.Group
 	// relist makes the leader list the repositories again.
 	relist chan struct{}
 	// writing is held during a backup, an expiry and while the settings are saved. All rewrite the tool's list of
@@ -110,7 +114,7 @@ func New(host *feature.Host, opt Options) *Manager {
 	}
 	m.Standbys.Handle(Kind, m.copyStandby)
 	host.AddService(feature.Service{Name: "backup tool", Run: m.watchTool})
-	host.AddService(feature.Service{Name: "backup storage", Run: m.watchSharing})
+	host.AddService(feature.Service{Name: "backup storage", Run: m.watchMarkers})
 	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
 	host.AddService(feature.Service{Name: "backup source", LeaderOnly: true, Run: m.watchSource})
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
@@ -161,7 +165,28 @@ func (m *Manager) Tool() repo.Tool {
 
 func (m *Manager) hasTool() bool { return m.Tool() != nil }
 
+// WhileTool returns a context that ends soon after the settings have stopped naming tool.
+func (m *Manager) WhileTool(ctx context.Context, tool repo.Tool) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for wait.Sleep(ctx, tick) {
+			if m.Tool() != tool {
+				return
+			}
+		}
+	}()
+	return ctx, cancel
+}
+
+// checkPreconditions returns an error unless the cluster may write to the repositories. The cause is reported
+// elsewhere.
 func (m *Manager) checkPreconditions(ctx context.Context) error {
+	if tool := m.Tool(); tool != nil {
+		if err := m.checkMarkers(ctx, tool); err != nil {
+			return err
+		}
+	}
 	for _, check := range m.preconditions {
 		if err := check(ctx); err != nil {
 			return err
@@ -187,9 +212,11 @@ func Register(host *feature.Host, identity *pki.Identity) *Manager {
 	})
 	pg.Archive.Generated = func() postgres.Archiver {
 		b := m.Settings()
-		return postgres.Archiver{Command: b.ArchiveCommand(local.Dir, local.Scope), PgBackRest: b.PgBackRest != nil}
+		command := b.ServerArchiveCommand(local.Dir, local.Scope)
+		return postgres.Archiver{Command: command, PgBackRest: b.PgBackRest != nil}
 	}
 	m.Standbys.Mount()
+	m.mountPreview(local)
 	host.Metrics.MustRegister(m.Collector())
 	listing := feature.Get(Path, restapi.Admin, m.sharedOverview) // not public, because it runs the backup tool
 	listing.Timeout = ListTimeout
@@ -244,6 +271,7 @@ const (
 	BackupRepositoryUnusable  problem.Code = "backup_repository_unusable"
 	BackupRepositoryNotShared problem.Code = "backup_repository_not_shared"
 	BackupExpiryFailed        problem.Code = "backup_expiry_failed"
+	BackupRetentionUnset      problem.Code = "backup_retention_unset"
 	BackupSettingsUnsaved     problem.Code = "backup_settings_unsaved"
 )
 
@@ -285,16 +313,21 @@ func Codes() problem.Catalog {
 	}, {
 		Code: BackupRepositoryUnusable, Severity: problem.Warning, Title: "could not access the backup repository",
 		Explanation: "This member could not initialize, list or write to a repository or the destination of " +
-			"dumps, and retries. pgha does not restore from a repository whose WAL it cannot list. One that " +
-			"had backups and is empty now is not initialized again, because it may not be mounted.",
+			"dumps, and retries. pgha does not restore from a repository whose WAL it cannot list. It stores " +
+			"nothing in a directory that lacks the cluster's file `pgha-marker-…`, because it may not be mounted.",
 		Action: "Check the location, its free space and permissions, and the credentials in the agent's " +
-			"environment. If you have emptied the repository, run `pghactl backup adopt`.",
+			"environment. If you have emptied the directory, run `pghactl backup adopt`.",
 	}, {
 		Code: BackupRepositoryNotShared, Severity: problem.Warning, Title: "backup repository is not shared",
-		Explanation: "This member finds other files in the repository than the leader does, because the storage " +
-			"is not mounted, or each host has a local directory of that name. As the leader, it could not " +
-			"continue the archive.",
+		Explanation: "On this member, the directory for backups or dumps lacks the cluster's file `pgha-marker-…`, " +
+			"because the storage is not mounted, or each host has a local directory of that name. As the leader, " +
+			"it would store nothing there.",
 		Action: "Mount the same network storage at that path on every member, or name a bucket in `pgha.backup`.",
+	}, {
+		Code: BackupRetentionUnset, Severity: problem.Warning, Title: "the repository needs a retention",
+		Explanation: "The repository has backups that pgha did not take. The default retention does not delete them, " +
+			"nor any WAL while they exist, so the repository keeps growing.",
+		Action: "Set a retention in `pgha.backup`. `pghactl edit-config` lists what it will delete before you confirm.",
 	}, {
 		Code: BackupExpiryFailed, Severity: problem.Warning, Title: "expired backups were not removed",
 		Explanation: "Old backups or dumps could not be deleted, so their storage keeps growing.",

@@ -102,8 +102,8 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 		}
 	}
 	defer m.backedUp(p.Repo)
-	c, err := tool.Catalog(ctx, p.Repo)
-	if repo.IgnoreUnlistedWAL(err) != nil {
+	c, err := tool.Backups(ctx, p.Repo)
+	if err != nil {
 		return nil, fmt.Errorf("could not find the backup in the repository: %w", err)
 	}
 	if len(c.Backups) == 0 {
@@ -131,10 +131,11 @@ func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *
 			return err
 		}
 	}
-	o := repo.BackupOptions{Repo: p.Repo, Type: p.Type, AwaitArchive: true}
-	if m.Annotations != nil {
-		o.Annotations = m.Annotations()
+	annotations, err := m.annotations(ctx, tool, p.Repo)
+	if err != nil {
+		return err
 	}
+	o := repo.BackupOptions{Repo: p.Repo, Type: p.Type, AwaitArchive: true, Annotations: annotations}
 	// Each attempt has its own watch, so that the next member is tried after a stall.
 	watched := func(ctx context.Context, attempt func(context.Context) error) error {
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -223,8 +224,8 @@ func (m *Manager) requestListing() {
 	}
 }
 
-// MemberAnnotation is the annotation of a backup that names the member whose files were copied.
-const MemberAnnotation = "pgha-member"
+// MemberAnnotation names the member whose files a backup has copied.
+const MemberAnnotation = repo.MemberAnnotation
 
 // copyLocal backs up the files of this member.
 func (m *Manager) copyLocal(
@@ -280,6 +281,9 @@ func (m *Manager) copyStandby(ctx context.Context, params json.RawMessage, repor
 		return nil, fmt.Errorf("%w: its configuration differs from the leader's", standby.ErrUnsuitable)
 	}
 	if err := tool.Prepare(); err != nil { // a member that never leads may lack the tool
+		return nil, fmt.Errorf("%w: %w", standby.ErrUnsuitable, err)
+	}
+	if err := m.checkMarkers(ctx, tool); err != nil {
 		return nil, fmt.Errorf("%w: %w", standby.ErrUnsuitable, err)
 	}
 	return nil, m.copyLocal(ctx, tool, o, report)

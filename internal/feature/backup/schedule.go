@@ -358,8 +358,7 @@ func (m *Manager) RequestFull(ctx context.Context, reason string) error {
 	return err
 }
 
-// Adopt forgets the backups that the store records, so that an empty repository is initialized again, and requests a
-// full backup. It must run on the leader.
+// Adopt forgets the backups that the store records, and requests a full backup. It must run on the leader.
 func (m *Manager) Adopt(ctx context.Context) error {
 	m.locked(func() { m.repos = repoStatus{} }) // the scheduler would record the last listing again
 	defer m.requestListing()

@@ -49,6 +49,10 @@ type world struct {
 	precondition error
 	problems     map[string][]problem.Problem
 
+	// dir is the repository's directory, or "" for a bucket. listTime is the duration of a listing of the WAL.
+	dir      string
+	listTime time.Duration
+
 	inits      int
 	retention  string
 	unreadable string // the name of a backup
@@ -77,6 +81,15 @@ func (w *world) Name() string           { return "pgbackrest" }
 func (w *world) Repos() []string        { return []string{"repo1"} }
 func (w *world) Prepare() error         { return nil }
 func (w *world) Location(string) string { return "/backups" }
+
+func (w *world) Directory(string) string { return w.dir }
+
+func (w *world) Spared(context.Context, string) ([]string, error) { return nil, nil }
+
+func (w *world) Backups(context.Context, string) (c repo.Catalog, _ error) {
+	w.with(func() { c.Backups, c.SystemID = w.catalog.Backups, w.catalog.SystemID })
+	return c, nil
+}
 
 func (w *world) Retention() (s string) {
 	w.with(func() { s = cmp.Or(w.retention, "default") })
@@ -107,8 +120,11 @@ func (w *world) Probe(context.Context) (err error) {
 	return err
 }
 
-func (w *world) Catalog(context.Context, string) (c repo.Catalog, err error) {
+func (w *world) Catalog(ctx context.Context, _ string) (c repo.Catalog, err error) {
 	w.with(func() { c, err = w.catalog, w.list })
+	if w.listTime > 0 && !wait.Sleep(ctx, w.listTime) {
+		return repo.Catalog{}, ctx.Err()
+	}
 	if err != nil {
 		c.Segments = nil
 	}
@@ -185,7 +201,9 @@ func (w *world) start(name string, setup ...func(*feature.Host, *Manager)) *agen
 	a := &agent{w: w, name: name}
 	host := feature.NewHost(feature.Env{
 		Member: a, Log: zap.NewNop(), Problems: a, Store: w.store,
-		Settings: func() *feature.Settings { return &feature.Settings{Dynamic: config.Dynamic{Backup: w.settings}} },
+		Settings: func() *feature.Settings {
+			return &feature.Settings{Config: &config.Config{Scope: "demo"}, Dynamic: config.Dynamic{Backup: w.settings}}
+		},
 		Snapshot: func() dcs.Snapshot { s, _ := w.store.Load(context.Background()); return s },
 	})
 	a.Manager = New(host, Options{
@@ -352,30 +370,15 @@ func TestSchedule_FullBackupAfterGapOrRequest(t *testing.T) {
 	})
 }
 
-func TestSchedule_EmptyRepositoryWaitsForAdoption(t *testing.T) {
+func TestSchedule_SlowListingDelaysNoBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, nil)
+		w := newWorld(t, map[string]any{"differential": "0 * * * *"})
+		w.listTime = 40 * time.Minute
+		a := w.start("a")
+		w.after(59*time.Minute, "full a 00:00")
+		a.stop()
 		w.start("a")
-		b := w.start("b")
-		w.after(2*time.Minute, "full a 00:00")
-		w.with(func() { w.catalog, w.inits = repo.Catalog{}, 0 })
-		w.after(15 * time.Minute)
-		w.wantProblems("backup_repository_not_shared backup_repository_unusable")
-
-		w.with(func() { w.leader = "b" })
-		if _, err := b.host.Start(t.Context(), Kind, nil); err != nil {
-			t.Fatal(err)
-		}
-		w.after(time.Minute)
-		w.wantProblems("backup_failed backup_repository_not_shared backup_repository_unusable")
-		if listed := b.Overview(t.Context()).Repos[0]; w.inits > 0 || !strings.Contains(listed.Error, "mounted") {
-			t.Errorf("got %d initializations and the listing %+v", w.inits, listed)
-		}
-
-		if err := b.Adopt(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		w.after(5*time.Minute, "full b 00:18")
+		w.after(45*time.Minute, "diff a 01:00")
 		w.wantProblems("")
 	})
 }
@@ -417,28 +420,6 @@ func TestSchedule_BackupThatDoesNotHelpIsNotRepeated(t *testing.T) {
 		w.catalog.SystemID = 7 // no backup matches it
 		w.start("a")
 		w.after(20*time.Minute, "full a 00:00", "full a 00:01")
-	})
-}
-
-// localDirectory is a repository that the leader does not write to.
-type localDirectory struct{ *world }
-
-func (localDirectory) Catalog(context.Context, string) (repo.Catalog, error) {
-	return repo.Catalog{}, nil
-}
-
-func TestWatchSharing_ReportsLocalDirectory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, nil)
-		w.start("a")
-		w.start("b")
-		w.start("c", func(_ *feature.Host, m *Manager) {
-			m.opt.NewTool = func(config.Backup) repo.Tool { return localDirectory{w} }
-		})
-		w.after(30*time.Second, "full a 00:00")
-		w.wantProblems("")
-		w.after(time.Minute)
-		w.wantProblems("backup_repository_not_shared")
 	})
 }
 

@@ -111,8 +111,8 @@ func (m *Manager) saveSettings(ctx context.Context, tool repo.Tool) error {
 	note := base64.StdEncoding.EncodeToString(text)
 	var errs []error
 	for _, name := range tool.Repos() {
-		c, err := tool.Catalog(ctx, name)
-		if err = repo.IgnoreUnlistedWAL(err); err == nil && len(c.Backups) > 0 {
+		c, err := tool.Backups(ctx, name)
+		if err == nil && len(c.Backups) > 0 {
 			if newest := c.Backups[len(c.Backups)-1]; newest.Note != note {
 				err = annotator.SetNote(ctx, newest, note)
 			}

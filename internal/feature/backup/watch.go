@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"maps"
 	"strconv"
 	"time"
-
-	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
@@ -32,7 +30,7 @@ const (
 	problemListInterval = time.Minute
 	// probeTimeout limits the test of write access, so that a repository that hangs is reported.
 	probeTimeout = 25 * time.Second
-	// repositoryTimeout limits the initialization and one listing of the repositories.
+	// repositoryTimeout limits the initialization, and a listing of the backups. That of the WAL has no fixed limit.
 	repositoryTimeout = 5 * time.Minute
 )
 
@@ -102,6 +100,9 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 	}
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+	if err == nil && m.checkMarkers(probeCtx, tool) != nil { // watchMarkers reports that
+		return nil
+	}
 	if err = tool.Probe(probeCtx); ctx.Err() != nil {
 		return nil
 	}
@@ -120,61 +121,15 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 	return nil
 }
 
-// watchSharing reports a standby that does not see the leader's backups, as when its storage is not mounted, or each
-// host has a local directory of the same name.
-func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
-	var shared repo.Tool
-	var recheck time.Time
-	misses := 0
-	for range env.Every(ctx, recheckInterval, m.hasTool) {
-		tool, known := m.Tool(), readState(m.host.Snapshot()).Repos
-		lacking, server := "", m.opt.Server()
-		if tool != nil && (tool != shared || time.Now().After(recheck)) && len(known) > 0 &&
-			server.MayLead && !server.StandbyCluster && env.Member.LeaderFor() <= 0 {
-			var err error
-			if lacking, err = lacksOldestBackup(ctx, tool, known); err != nil {
-				continue
-			} else if lacking == "" {
-				shared, recheck = tool, time.Now().Add(maxListInterval)
-			}
-		}
-		misses++
-		if lacking == "" {
-			misses = 0
-			env.Problems.Clear("sharing")
-		} else if misses > 2 { // the oldest backup may just have expired
-			env.Problems.Set("sharing", Codes().New(BackupRepositoryNotShared,
-				"this member does not see the backups in repository %s, which may not be mounted, so WAL archiving "+
-					"would fail after a failover", lacking).
-				WithRemedy("mount the same shared storage on all members, or use a bucket in pgha.backup"))
-		}
-	}
-	return nil
-}
-
-// lacksOldestBackup returns a repository without the backup at which its recovery window starts, or "".
-func lacksOldestBackup(ctx context.Context, tool repo.Tool, known map[string]repoRecord) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
-	defer cancel()
-	for _, name := range tool.Repos() {
-		start := known[name].WindowStart
-		if start.IsZero() || known[name].Location != tool.Location(name) {
-			continue
-		}
-		c, err := tool.Catalog(ctx, name)
-		if err != nil || !slices.ContainsFunc(c.Backups, func(b repo.Backup) bool { return b.Stop.Equal(start) }) {
-			return name, err
-		}
-	}
-	return "", nil
-}
-
 // watchRepos initializes the repositories and lists them regularly. It runs on the leader.
 func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
-	const source = "repository"
+	const source, spared = "repository", "spared backups"
 	set := func(status repoStatus, problems ...problem.Problem) {
 		m.locked(func() { m.repos = status })
 		env.Problems.Set(source, problems...)
+		if !status.ready {
+			env.Problems.Clear(spared)
+		}
 	}
 	defer set(repoStatus{})
 	var initialized repo.Tool
@@ -201,7 +156,14 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 			next = time.Time{}
 			set(repoStatus{})
 		case time.Now().After(next):
-			status, problems := m.inspect(ctx, tool, server.Timeline, tool != initialized)
+			status, problems := m.inspect(ctx, tool, tool != initialized)
+			if status.ready {
+				if !m.repoStatus().ready { // backups do not wait for the listing of a long archive
+					set(m.unlessOutdated(status, server.Timeline))
+				}
+				env.Problems.Set(spared, sparedProblems(ctx, tool)...)
+				status, problems = m.inspectWAL(ctx, status, server.Timeline)
+			}
 			if ctx.Err() != nil {
 				break
 			}
@@ -215,7 +177,7 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 				interval = min(interval, problemListInterval)
 			}
 			next = time.Now().Add(interval)
-			set(status, problems...)
+			set(m.unlessOutdated(status, server.Timeline), problems...)
 		case tool != initialized && initialized != nil:
 			next = time.Time{}
 		}
@@ -223,70 +185,107 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 	return nil
 }
 
-// catalog is like tool.Catalog, but returns an error for an empty repository of which the store records backups.
-func (m *Manager) catalog(ctx context.Context, tool repo.Tool, name string) (repo.Catalog, error) {
-	c, err := tool.Catalog(ctx, name)
-	known := readState(m.host.Snapshot()).Repos[name]
-	if err != nil || c.SystemID != 0 || len(c.Backups) > 0 || known.Location != tool.Location(name) {
-		return c, err
+// unlessOutdated removes the demands for a backup from status if one may have ended during the listing, or the timeline
+// has changed.
+func (m *Manager) unlessOutdated(status repoStatus, tl pgstate.Timeline) repoStatus {
+	if m.opt.Server().Timeline != tl {
+		m.requestListing()
 	}
-	return c, errhint.With(
-		fmt.Errorf("repository %s is empty on this member, but had backups; it may not be mounted", name),
-		"mount the shared storage; if you have emptied the repository on purpose, run pghactl backup adopt")
+	if len(m.relist) > 0 {
+		status.needs = nil
+	}
+	return status
 }
 
-// inspect lists the repositories, after it has initialized them if that is requested.
-func (m *Manager) inspect(
-	ctx context.Context, tool repo.Tool, tl pgstate.Timeline, initialize bool,
-) (repoStatus, []problem.Problem) {
+// catalog is like tool.Catalog, but fails for a directory that lacks its marker.
+func (m *Manager) catalog(ctx context.Context, tool repo.Tool, name string) (repo.Catalog, error) {
+	if err := m.CheckMarker(ctx, tool.Directory(name)); errors.Is(err, ErrMarkerMissing) {
+		return repo.Catalog{}, err
+	}
+	return tool.Catalog(ctx, name)
+}
+
+// inspect lists the backups in the repositories, after it has initialized them if that is requested.
+func (m *Manager) inspect(ctx context.Context, tool repo.Tool, initialize bool) (repoStatus, []problem.Problem) {
 	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
 	defer cancel()
 	if m.checkPreconditions(ctx) != nil {
 		return repoStatus{}, nil
 	}
-	unusable := func(err error) (repoStatus, []problem.Problem) {
-		if errors.Is(err, repo.ErrNotInstalled) { // checkTool reports this
-			return repoStatus{}, nil
-		}
-		remedy := cmp.Or(errhint.Of(err), "check the repository and pgha.backup")
-		if errors.Is(err, repo.ErrOtherSystem) {
-			remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"
-		}
-		return repoStatus{}, []problem.Problem{
-			Codes().New(BackupRepositoryUnusable, "no backup can be taken: %v", err).WithRemedy("%s", remedy),
-		}
-	}
 	if initialize {
 		if err := m.initialize(ctx, tool); err != nil {
-			return unusable(err)
+			return repoStatus{}, unusable(err)
 		}
 	}
 	status := repoStatus{tool: tool, ready: true, needs: map[string]string{}, records: map[string]repoRecord{}}
-	var problems []problem.Problem
+	known := readState(m.host.Snapshot()).Repos
 	for _, name := range tool.Repos() {
-		c, err := m.catalog(ctx, tool, name)
-		if repo.IgnoreUnlistedWAL(err) != nil {
-			return unusable(err)
-		}
-		if full := c.SinceLastFull(); len(full) > 0 {
-			status.records[name] = repoRecord{Location: tool.Location(name), LastFull: full[0].Stop}
+		c, err := tool.Backups(ctx, name)
+		if err == nil && !initialize && c.SystemID == 0 { // it was emptied
+			err = m.initialize(ctx, tool)
 		}
 		if err != nil {
-			if len(c.Backups) == 0 {
-				status.needs[name] = reasonEmpty
+			return repoStatus{}, unusable(err)
+		}
+		if len(c.Backups) == 0 {
+			status.needs[name] = reasonEmpty
+		}
+		if full := c.SinceLastFull(); len(full) > 0 {
+			r := repoRecord{Location: tool.Location(name), LastFull: full[0].Stop}
+			if known[name].Location == r.Location {
+				r.WindowStart = known[name].WindowStart // until the WAL is listed
 			}
+			status.records[name] = r
+		}
+	}
+	return status, nil
+}
+
+func unusable(err error) []problem.Problem {
+	if errors.Is(err, repo.ErrNotInstalled) { // checkTool reports this
+		return nil
+	}
+	remedy := cmp.Or(errhint.Of(err), "check the repository and pgha.backup")
+	if errors.Is(err, repo.ErrOtherSystem) {
+		remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"
+	}
+	return []problem.Problem{
+		Codes().New(BackupRepositoryUnusable, "no backup can be taken: %v", err).WithRemedy("%s", remedy),
+	}
+}
+
+// inspectWAL lists the archives, and returns a copy of status with the recovery windows. Backups continue after a
+// failure.
+func (m *Manager) inspectWAL(
+	ctx context.Context, status repoStatus, tl pgstate.Timeline,
+) (_ repoStatus, problems []problem.Problem) {
+	tool := status.tool
+	ctx, cancel := m.WhileTool(ctx, tool)
+	defer cancel()
+	status.needs, status.records = maps.Clone(status.needs), maps.Clone(status.records)
+	for _, name := range tool.Repos() {
+		if r, ok := status.records[name]; ok {
+			r.WindowStart = time.Time{}
+			status.records[name] = r
+		}
+		c, err := tool.Catalog(ctx, name)
+		if ctx.Err() != nil {
+			break
+		}
+		if err != nil {
 			problems = append(problems, Codes().New(BackupRepositoryUnusable,
 				"the recovery window of %s is unknown: %v", name, err).
 				WithRemedy("check the repository, and that pgha supports this version of %s", tool.Name()))
 			continue
 		}
-		if !initialize && c.SystemID == 0 && len(c.Segments) == 0 { // it was emptied before its first backup
-			if err := m.initialize(ctx, tool); err != nil {
-				return unusable(err)
-			}
-		}
 		problems = append(problems, m.ensureHistory(name, c, tl)...)
 		problems = append(problems, m.addWindow(status, name, c, tl)...)
+		if err := m.recordTimelines(ctx, tool, m.withHistory(c, tl), tl); err != nil {
+			problems = append(problems, Codes().New(BackupRepositoryUnusable,
+				"could not record in %s which timelines are another cluster's: %v", name, err).
+				WithEffect("a restore from the repository alone may follow one of them").
+				WithRemedy("check the repository; the leader tries again every minute"))
+		}
 	}
 	return status, problems
 }
@@ -319,7 +318,7 @@ func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl p
 	status.needs[name] = fullBackupReason(c, w)
 	if len(w.Intervals) > 0 {
 		r := status.records[name]
-		r.WindowStart = w.Intervals[0].From.Add(-time.Second) // other members look for the backup that ended then
+		r.WindowStart = w.Intervals[0].From
 		status.records[name] = r
 	}
 	if len(w.Gaps) == 0 || !w.NeedsBackup() {
@@ -343,10 +342,10 @@ func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
 			continue
 		}
 		listCtx, cancel := context.WithTimeout(ctx, repositoryTimeout)
-		c, err := tool.Catalog(listCtx, "")
+		c, err := tool.Backups(listCtx, "")
 		cancel()
 		own := dcs.Decode(m.host.Snapshot()).Initialize.SystemID
-		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" ||
+		if err != nil || c.SystemID == 0 || own == "" ||
 			strconv.FormatUint(c.SystemID, 10) == own {
 			env.Problems.Clear(source)
 			wait.Sleep(ctx, maxListInterval)
@@ -398,13 +397,7 @@ func (m *Manager) CheckUpgrade(ctx context.Context) (managed bool, last time.Tim
 
 // initialize is like tool.Init, but also continues repositories that hold this cluster as it was before a major upgrade
 // or its revert, and then requests a full backup. Every leader calls it, so no interruption can skip that.
-// It changes nothing while a repository lacks its backups, so that archiving fails instead of filling a mount point.
 func (m *Manager) initialize(ctx context.Context, tool repo.Tool) error {
-	for _, name := range tool.Repos() {
-		if _, err := m.catalog(ctx, tool, name); repo.IgnoreUnlistedWAL(err) != nil {
-			return err
-		}
-	}
 	initErr := tool.Init(ctx)
 	upgrader, ok := tool.(repo.Upgrader)
 	if !ok || !errors.Is(initErr, repo.ErrOtherSystem) {
@@ -416,8 +409,8 @@ func (m *Manager) initialize(ctx context.Context, tool repo.Tool) error {
 		return initErr
 	}
 	for _, name := range tool.Repos() {
-		catalog, err := tool.Catalog(ctx, name)
-		if repo.IgnoreUnlistedWAL(err) != nil {
+		catalog, err := tool.Backups(ctx, name)
+		if err != nil {
 			return err
 		}
 		if id := strconv.FormatUint(catalog.SystemID, 10); id != c.Initialize.SystemID && !c.Outdates(id) {
@@ -428,73 +421,4 @@ func (m *Manager) initialize(ctx context.Context, tool repo.Tool) error {
 		return fmt.Errorf("could not upgrade the repository: %w", err)
 	}
 	return m.RequestFull(ctx, "the major version has changed")
-}
-
-// watchRetention applies a changed retention, because no backup succeeds in a full repository. It runs on the leader.
-func (m *Manager) watchRetention(ctx context.Context, env feature.Env) error {
-	var retry time.Time
-	for range env.Every(ctx, feature.TickInterval, m.hasTool) {
-		status, applied := m.repoStatus(), readState(m.host.Snapshot()).Retention
-		if !status.ready || applied == status.tool.Retention() || time.Now().Before(retry) || !m.writing.TryLock() {
-			continue
-		}
-		var err error
-		if applied != "" { // a cluster that continues a repository expires nothing before its own first backup
-			err = m.expireAll(ctx, status.tool)
-			m.requestListing()
-		}
-		m.writing.Unlock()
-		if err == nil {
-			_, err = m.updateState(ctx, func(s *state) { s.Retention = status.tool.Retention() })
-		}
-		if err != nil {
-			retry = time.Now().Add(problemListInterval)
-		}
-	}
-	return nil
-}
-
-func (m *Manager) expireAll(ctx context.Context, tool repo.Tool) error {
-	if err := m.checkPreconditions(ctx); err != nil {
-		return err
-	}
-	var errs []error
-	for _, name := range tool.Repos() {
-		c, err := tool.Catalog(ctx, name)
-		if err = repo.IgnoreUnlistedWAL(err); err == nil && len(c.Backups) > 0 {
-			err = m.expire(ctx, tool, c)
-		}
-		errs = append(errs, err)
-	}
-	return errors.Join(errs...)
-}
-
-// expire applies the retention to a repository that has a backup, and reports a failure. Backups that are damaged, or
-// that cannot restore the current timeline, displace no others. The caller holds m.writing.
-func (m *Manager) expire(ctx context.Context, tool repo.Tool, c repo.Catalog) error {
-	newest, last := c.SinceLastFull(), c.Backups[len(c.Backups)-1]
-	tl := m.opt.Server().Timeline
-	if err := m.host.ConfirmLeader(ctx); err != nil { // the new leader may have begun another timeline
-		m.host.Log.Warn("expired backups are kept for now", zap.Error(err))
-		return err
-	}
-	var err error
-	switch i := slices.IndexFunc(newest, func(b repo.Backup) bool { return b.PageErrors }); {
-	case i >= 0:
-		err = errhint.With(fmt.Errorf("backup %s contains damaged pages", newest[i].Name),
-			"repair or rebuild the damaged member, then take a full backup")
-	case last.Timeline != tl && !m.withHistory(c, tl).Window(tl).Includes(last.Name):
-		err = errhint.With(fmt.Errorf("backup %s does not lead to timeline %d", last.Name, tl), "take a full backup")
-	default:
-		err = tool.Expire(ctx, c.Repo)
-	}
-	if source := "backup expiry " + c.Repo; err == nil || errors.Is(err, context.Canceled) {
-		m.host.Problems.Clear(source)
-	} else {
-		const remedy = "check the repository and the permission to delete files; the next backup tries again"
-		m.host.Problems.Set(source, Codes().New(BackupExpiryFailed,
-			"could not remove expired backups from %s: %v", c.Repo, err).
-			WithRemedy("%s", cmp.Or(errhint.Of(err), remedy)))
-	}
-	return err
 }

@@ -117,7 +117,7 @@ func New(opts Options) *Handler {
 func (h *Handler) newAdmin(progress func(admin.Event)) *admin.Client {
 	o := h.opts
 	return admin.New(admin.Options{
-		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
+		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings},
 		Scope:  o.Scope, Namespace: o.Namespace, Store: o.Store, Agents: o.Agents, Progress: progress,
 	})
 }

@@ -224,7 +224,7 @@ const (
 	// OriginFile holds the ID of the cluster that the data belongs to. Backups include it, so a cluster that was made
 	// from another one's data finds a foreign ID there.
 	OriginFile = "pgha.cluster_id"
-	// VolumesFile lists the directories to which that cluster archives, one per line. Backups include it, too.
+	// VolumesFile is no longer used. It remains in the data and the backups of version 0.1.0.
 	VolumesFile = "pgha.backup_volumes"
 	// UnknownOrigin is the content of OriginFile for restored data whose source cluster had no ID.
 	UnknownOrigin = "unknown"

@@ -8,14 +8,17 @@ package dump
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -87,6 +90,21 @@ type Summary struct {
 	Databases  int       `json:"databases,omitempty"`
 	Bytes      int64     `json:"bytes"`               // as stored
 	SQLBytes   int64     `json:"sql_bytes,omitempty"` // as produced by pg_dump
+}
+
+// Suffix returns the end of the names of a cluster's dumps. It is part of the name because an interrupted dump has no
+// manifest that could name its cluster.
+func Suffix(scope, systemID string) string {
+	sum := sha256.Sum256([]byte(scope + "\x00" + systemID))
+	return fmt.Sprintf("-%x", sum[:4])
+}
+
+// Stored describes the dump for the retention of the cluster with the given Suffix.
+func (s Summary) Stored(suffix string) election.StoredDump {
+	return election.StoredDump{
+		Name: s.Name, Own: strings.HasSuffix(s.Name, suffix),
+		Finished: s.Status != Incomplete, Intact: s.Status == Complete,
+	}
 }
 
 // Result is the outcome of a dump that was completed.

@@ -2,15 +2,15 @@ package ownership
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -56,7 +56,7 @@ func TestGuard_ContentsOmitsOutputOfUsersCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.applied.Store(&decision{command: script + " wal-push %p"})
-	_, err := g.contents(t.Context())
+	_, err := g.contents(t.Context(), nil, nil)
 	if err == nil || !strings.Contains(err.Error(), "is in the agent's log") || strings.Contains(err.Error(), "hunter22") {
 		t.Errorf("got %v, want an error without the output", err)
 	}
@@ -72,57 +72,80 @@ type listedTool struct {
 func (listedTool) Name() string    { return "pgbackrest" }
 func (listedTool) Repos() []string { return []string{"repo1"} }
 
+func (listedTool) Directory(string) string { return "/backups" }
+
+func (l listedTool) Backups(context.Context, string) (repo.Catalog, error) { return l.catalog, nil }
+
+func marked(context.Context, string) error { return nil }
+
+func withWAL(repo.Catalog) bool { return true }
+
 func (l listedTool) Catalog(context.Context, string) (repo.Catalog, error) { return l.catalog, l.err }
 
 func TestInspectTool_ProtectsRepositoryWithUnlistedWAL(t *testing.T) {
 	tool := listedTool{err: repo.ErrUnlistedWAL}
-	c, err := inspectTool(t.Context(), tool)
+	c, err := inspectTool(t.Context(), tool, marked, withWAL)
 	if id := (Identity{ID: "x", CopyOf: "y"}).reconciled(c, false); err != nil || !id.Withheld() {
 		t.Errorf("a copy got %+v and error %v, but the repository may hold WAL", id, err)
 	}
-	tool.catalog.Backups = []repo.Backup{{Name: "b", Annotations: map[string]string{Annotation: "y"}}}
-	if c, err := inspectTool(t.Context(), tool); err != nil || c.Owner != "y" {
+	tool.catalog.Backups = []repo.Backup{{Name: "b", Annotations: map[string]string{repo.OwnerAnnotation: "y"}}}
+	if c, err := inspectTool(t.Context(), tool, marked, withWAL); err != nil || c.Owner != "y" {
 		t.Errorf("got owner %q and error %v, want y", c.Owner, err)
 	}
 }
 
 func TestInspectTool_IgnoresSystemBeforeStanzaUpgrade(t *testing.T) {
-	old := repo.Backup{Name: "old", SystemID: 11, Annotations: map[string]string{Annotation: "y"}}
+	old := repo.Backup{Name: "old", SystemID: 11, Annotations: map[string]string{repo.OwnerAnnotation: "y"}}
 	for system, want := range map[uint64]string{11: "y", 22: ""} {
-		c, err := inspectTool(t.Context(), listedTool{catalog: repo.Catalog{SystemID: system, Backups: []repo.Backup{old}}})
+		tool := listedTool{catalog: repo.Catalog{SystemID: system, Backups: []repo.Backup{old}}}
+		c, err := inspectTool(t.Context(), tool, marked, withWAL)
 		if err != nil || c.Owner != want {
 			t.Errorf("system %d: got owner %q and error %v, want %q", system, c.Owner, err, want)
 		}
 	}
 }
 
-func TestGuard_UnmountedVolumeDoesNotReleaseCopy(t *testing.T) {
-	data := datadir.New(t.TempDir(), t.TempDir(), nil, zap.NewNop())
-	guard := func(scope, path string) *Guard {
-		settings, err := config.ParseBackup("backup", path)
-		if err != nil {
-			t.Fatal(err)
+// An unmounted directory looks like an unused repository, which any cluster may write to.
+func TestInspectTool_DirectoryNeedsMarkerOrBackup(t *testing.T) {
+	used := repo.Catalog{Backups: []repo.Backup{{Name: "b"}}}
+	for name, tc := range map[string]struct {
+		marker  error
+		catalog repo.Catalog
+		want    bool
+	}{
+		"marked":                   {want: true},
+		"not mounted":              {marker: backup.ErrMarkerMissing},
+		"a stanza under the mount": {marker: backup.ErrMarkerMissing, catalog: used},
+		"no marker yet, and empty": {marker: backup.ErrUnmarked},
+		"no marker yet, but used":  {marker: backup.ErrUnmarked, catalog: used, want: true},
+	} {
+		check := func(context.Context, string) error { return tc.marker }
+		if c, err := inspectTool(t.Context(), listedTool{catalog: tc.catalog}, check, withWAL); (err == nil) != tc.want ||
+			c.Initialized != tc.want || c.Partial {
+			t.Errorf("%s: got %+v and error %v", name, c, err)
 		}
-		return New(Options{
-			Scope: scope, Data: data, Settings: func() config.Backup { return settings },
-			Tool: func() repo.Tool { return listedTool{} },
-		})
 	}
-	if err := guard("prod", "/backups").recordVolumes(Identity{ID: "y"}); err != nil {
-		t.Fatal(err)
+}
+
+// secondDown is a tool whose second repository cannot be listed.
+type secondDown struct{ listedTool }
+
+func (secondDown) Repos() []string { return []string{"repo1", "repo2"} }
+
+func (s secondDown) Backups(_ context.Context, name string) (repo.Catalog, error) {
+	if name == "repo2" {
+		return repo.Catalog{}, errors.New("timeout")
 	}
-	copied := Identity{ID: "x", CopyOf: "y"}
-	for _, tc := range []struct {
-		scope, path string
-		withheld    bool
-	}{{"prod", "/other", false}, {"staging", "/backups", false}, {"prod", "/backups", true}} {
-		g := guard(tc.scope, tc.path)
-		if err := g.recordVolumes(copied); err != nil {
-			t.Fatal(err)
-		}
-		c, err := g.contents(t.Context())
-		if got := copied.reconciled(c, false); err != nil || got.Withheld() != tc.withheld {
-			t.Errorf("%+v: got %+v and error %v", tc, got, err)
-		}
+	return s.catalog, nil
+}
+
+func TestInspectTool_OneRepositoryNamesTheOwner(t *testing.T) {
+	tool := secondDown{listedTool{catalog: repo.Catalog{Backups: []repo.Backup{
+		{Name: "b", Annotations: map[string]string{repo.OwnerAnnotation: "y"}},
+	}}}}
+	c, err := inspectTool(t.Context(), tool, marked, withWAL)
+	other, own := Identity{ID: "x"}.reconciled(c, false), Identity{ID: "y"}.reconciled(c, false)
+	if err == nil || !c.Partial || !other.Withheld() || own.Withheld() {
+		t.Errorf("got %+v, error %v, and the identities %+v and %+v", c, err, other, own)
 	}
 }

@@ -5,8 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,7 +19,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -31,15 +28,13 @@ const (
 
 	pollInterval = feature.TickInterval
 	idleInterval = 5 * time.Second
-	// The leader inspects the repository at these intervals, and before each backup.
-	inspectInterval  = 5 * time.Minute
-	withheldInterval = 15 * time.Second
-	inspectTimeout   = 2 * time.Minute
 )
 
-// Options are the dependencies of a Guard. The functions must not block.
+// Options are the dependencies of a Guard. The functions without a context must not block.
 type Options struct {
-	Scope  string
+	Scope string
+	// Dir is the member's config.BackupDir.
+	Dir    string
 	Data   *datadir.Dir
 	Runner proc.Runner
 	Env    feature.Env
@@ -51,15 +46,24 @@ type Options struct {
 	Reconfigure func()
 	// Adopted is called after the cluster has adopted a repository.
 	Adopted func(ctx context.Context) error
+	// The remaining functions are the methods of backup.Manager with these names.
+	WhileTool   func(context.Context, repo.Tool) (context.Context, context.CancelFunc)
+	Marker      func(dir string) (path string, known bool)
+	CheckMarker func(ctx context.Context, dir string) error
+	Remark      func(context.Context) (changed bool, _ error)
+	Claim       func(ctx context.Context, id string) (recorded bool, _ error)
 }
 
-// Guard withholds archive_command while the repository may belong to another cluster.
+// Guard keeps the server away from the WAL archive while the repository may belong to another cluster.
 type Guard struct {
 	opt Options
 	// applied is the last call of MayArchive.
 	applied atomic.Pointer[decision]
 	// inspecting serializes the inspections, so that an older result cannot replace a newer one.
 	inspecting sync.Mutex
+	gate       gate // guarded by inspecting
+	// foreign is true if this member has found another owner in the repository of a hand-written command.
+	foreign atomic.Bool
 	// obstacle is the error of the last inspection.
 	obstacle atomic.Pointer[string]
 	written  saved // last content of savedFile; used only by Run
@@ -72,7 +76,7 @@ type decision struct {
 
 // New returns a Guard.
 func New(o Options) *Guard {
-	g := &Guard{opt: o}
+	g := &Guard{opt: o, gate: gate{dir: o.Dir}}
 	g.applied.Store(&decision{allowed: true})
 	g.obstacle.Store(new(string))
 	return g
@@ -94,12 +98,17 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 		Runner: proc.Runner{Log: host.Log.Named("backup")},
 		Env:    host.Env, Settings: backups.Settings, Tool: backups.Tool,
 		Reconfigure: agent.Reconfigure, Adopted: backups.Adopt,
+		Dir: config.BackupDir(host.Settings().Config.Pgha.StateDir), WhileTool: backups.WhileTool,
+		Marker: backups.Marker, CheckMarker: backups.CheckMarker, Remark: backups.Remark, Claim: backups.Claim,
 	})
+	if err := g.gate.reset(); err != nil {
+		host.Log.Warn("could not prepare the check of the repository's owner", zap.Error(err))
+	}
 	agent.SetMayArchive(g.MayArchive)
 	backups.AddPrecondition(g.MayBackUp)
 	backups.Annotations = g.Annotations
 	host.AddService(feature.Service{Name: "cluster identity", Run: g.run})
-	host.AddService(feature.Service{Name: "repository owner", LeaderOnly: true, Run: g.watchRepository})
+	host.AddService(feature.Service{Name: "repository owner", Run: g.watchOwner})
 	host.AddService(feature.Service{Name: "archive gaps", LeaderOnly: true, Run: g.watchGaps})
 	host.AddOperation(feature.Operation{Kind: AdoptKind, LeaderOnly: true, Resumable: true, Run: g.adopt})
 }
@@ -112,7 +121,9 @@ func (g *Guard) MayArchive(command string) bool {
 	return d.allowed
 }
 
-func (g *Guard) allows(command string) bool { return !Protected(command) || !g.identity().Withheld() }
+func (g *Guard) allows(command string) bool {
+	return !Protected(command) || !g.identity().Withheld() && !g.foreign.Load()
+}
 
 func (g *Guard) standby() bool { return g.opt.Env.Settings().Dynamic.StandbyCluster != nil }
 
@@ -134,19 +145,20 @@ func (g *Guard) identity() Identity {
 // Annotations returns the annotations that mark a backup as this cluster's.
 func (g *Guard) Annotations() map[string]string {
 	if id := g.identity().ID; id != "" {
-		return map[string]string{Annotation: id}
+		return map[string]string{repo.OwnerAnnotation: id}
 	}
 	return nil
 }
 
 // MayBackUp inspects the repository and returns an error unless the cluster may write to it.
 func (g *Guard) MayBackUp(ctx context.Context) error {
-	id, err := g.inspect(ctx)
+	v := g.inspect(ctx)
+	id := v.identity
 	if id.Withheld() {
 		return errors.New(g.withheldProblem(id).String())
 	}
-	if err != nil {
-		return nil // the tool fails in the same way, and that error is reported
+	if v.err != nil {
+		return nil //nolint:nilerr // the tool fails in the same way, and that error is reported
 	}
 	// The backup needs archive_command, and its annotation comes from the snapshot.
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
@@ -206,7 +218,7 @@ func (g *Guard) synchronize(ctx context.Context, env feature.Env) error {
 		}
 		g.written = now
 	}
-	return errors.Join(g.opt.Data.SetOrigin(id.ID), g.recordVolumes(id))
+	return g.opt.Data.SetOrigin(id.ID)
 }
 
 // update changes the identity in the store, creating it first if necessary.
@@ -222,81 +234,8 @@ func (g *Guard) update(ctx context.Context, change func(Identity) Identity) (Ide
 	})
 }
 
-// watchRepository inspects the repository periodically and whenever archive_command changes.
-func (g *Guard) watchRepository(ctx context.Context, env feature.Env) error {
-	var command string
-	var due time.Time
-	for ok := true; ok && env.Await(ctx, g.protected); ok = env.Tick(ctx, idleInterval) {
-		now := g.applied.Load().command
-		if Protected(now) && env.Member.State().Running && (now != command || time.Now().After(due)) {
-			id, err := g.inspect(ctx)
-			if err != nil && !errors.Is(err, ErrOpaque) {
-				env.Log.Debug("could not check the owner of the repository", zap.Error(err))
-			}
-			command, due = now, time.Now().Add(inspectInterval)
-			if id.Withheld() || err != nil {
-				due = time.Now().Add(withheldInterval)
-			}
-		}
-	}
-	return nil
-}
-
-// contents inspects the repository that the cluster archives to. The error is fit for the agent's public status.
-func (g *Guard) contents(ctx context.Context) (c Contents, err error) {
-	if tool := g.opt.Tool(); tool != nil {
-		c, err = inspectTool(ctx, tool)
-		c.Initialized = c.Initialized && (c.Used || !g.volumeWasUsed())
-	} else {
-		c, err = g.commandRepository().inspect(ctx)
-	}
-	if errors.Is(err, ErrOpaque) {
-		return c, err
-	} else if err != nil {
-		return c, errors.New(postgres.SummarizeOutput(err.Error()))
-	}
-	if control, err := g.opt.Data.Control(); err == nil {
-		c.ignoreOtherSystem(control.SystemID)
-	}
-	return c, nil
-}
-
 func (g *Guard) commandRepository() commandRepository {
 	return commandRepository{g.opt.Runner, g.applied.Load().command}
-}
-
-// inspect updates the identity from the contents of the repository. After an error it returns the previous identity.
-func (g *Guard) inspect(ctx context.Context) (Identity, error) {
-	g.inspecting.Lock()
-	defer g.inspecting.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
-	defer cancel()
-	standby := g.standby()
-	c, err := g.contents(ctx)
-	obstacle := ""
-	if err != nil {
-		obstacle = err.Error()
-	}
-	g.obstacle.Store(&obstacle)
-	if err != nil && !standby {
-		return g.identity(), err
-	}
-	if !standby && g.replacesOwner(c) {
-		if _, err := g.takeOwnership(ctx, g.opt.Env, c); err != nil {
-			return g.identity(), err
-		}
-	}
-	id, err := g.update(ctx, func(i Identity) Identity { return i.reconciled(c, standby) })
-	if err != nil {
-		return g.identity(), err
-	}
-	// pgha annotates its own backups as it takes them. With a hand-written command, it annotates an existing one.
-	if g.opt.Tool() == nil && !standby && !id.Withheld() && c.Owner == "" && !c.Busy && g.sameSystem(c) == nil {
-		if err := g.commandRepository().claim(ctx, c.Newest, id.ID); err != nil {
-			g.opt.Runner.Log.Debug("could not record the cluster ID in the repository", zap.Error(err))
-		}
-	}
-	return id, nil
 }
 
 func (g *Guard) withheldProblem(id Identity) problem.Problem {
@@ -326,42 +265,4 @@ func Codes() problem.Catalog {
 		Action: "Give a copy its own stanza or prefix, or turn archiving off. If this cluster replaces the other " +
 			"one, run `pghactl backup adopt`.",
 	}}
-}
-
-// volumes returns a name for each repository of pgha.backup that is a directory.
-func (g *Guard) volumes() []string {
-	var names []string
-	b := g.opt.Settings()
-	if b.WALG != nil && b.WALG.Env["WALG_FILE_PREFIX"] != "" {
-		names = append(names, filepath.Clean(b.WALG.Env["WALG_FILE_PREFIX"]))
-	}
-	if tool := b.PgBackRest; tool != nil {
-		for _, r := range tool.Repos {
-			if r.Volume != nil {
-				names = append(names, filepath.Join(tool.Global[r.Name+"-path"], "archive",
-					tool.StanzaFor(g.opt.Scope)))
-			}
-		}
-	}
-	return names
-}
-
-// recordVolumes notes in the data directory where the cluster archives, so that a copy can recognize those directories.
-// While archiving is withheld, the file keeps the directories of the cluster that was last allowed to archive.
-func (g *Guard) recordVolumes(id Identity) error {
-	names := g.volumes()
-	if id.Withheld() || len(names) == 0 {
-		return nil
-	}
-	d := g.opt.Data
-	_, err := d.WriteIfChanged(d.Path(datadir.VolumesFile), []byte(strings.Join(names, "\n")+"\n"), d.FileMode())
-	return err
-}
-
-// volumeWasUsed reports whether the data has been archived to one of the configured directories. If that directory is
-// empty now, its volume is probably not mounted.
-func (g *Guard) volumeWasUsed() bool {
-	text, _ := fsutil.ReadSmall(g.opt.Data.Path(datadir.VolumesFile), fsutil.SmallFileMax) // missing if there was none
-	used := strings.Split(string(text), "\n")
-	return slices.ContainsFunc(g.volumes(), func(name string) bool { return slices.Contains(used, name) })
 }

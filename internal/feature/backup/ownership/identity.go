@@ -3,6 +3,7 @@
 // A cluster has a random ID in the consensus store. Each member copies it to its state directory, which backups omit,
 // and to its data directory, which they include. Backups also carry it as an annotation. A cluster stops archiving if
 // its data came from another cluster, or if the newest backup in its repository was taken by another cluster.
+// After a start, a member uses the repositories of pgha.backup only when it has checked that itself.
 package ownership
 
 import (
@@ -14,11 +15,9 @@ import (
 
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
-
-// Annotation is the name under which a backup records the ID of its cluster.
-const Annotation = "pgha-cluster-id"
 
 // Key holds the cluster's Identity. It is created when the cluster first uses pgBackRest or WAL-G.
 const Key storekey.Key[Identity] = "pgha/archive/identity"
@@ -31,7 +30,8 @@ type Identity struct {
 	CopyOf string `json:"copy_of,omitempty"`
 	// Owner is the ID of another cluster that took the newest backup in the repository.
 	Owner string `json:"owner,omitempty"`
-	// Superseded is the name of the previous owner's last backup in an adopted repository.
+	// Superseded is the name of the previous owner's last backup in an adopted repository, unless the
+	// adoption was recorded there.
 	Superseded string `json:"superseded,omitempty"`
 }
 
@@ -84,11 +84,9 @@ func (i Identity) reconciled(c Contents, standby bool) Identity {
 		return Identity{ID: i.ID}
 	case c.Initialized && !c.Used:
 		return Identity{ID: i.ID}
-	case !c.Initialized: // the repository may merely be unmounted
-		return i
 	case c.Owner != "" && c.Owner != i.ID && c.OwnerBackup != i.Superseded:
 		i.Owner = c.Owner
-	default:
+	case c.Initialized: // otherwise the repository may merely be unmounted
 		i.Owner = ""
 	}
 	return i
@@ -102,6 +100,8 @@ type AdoptResult struct {
 	ClusterID string `json:"cluster_id"`
 	// Changed is false if the cluster was already allowed to write to the repository, and has backups there.
 	Changed bool `json:"changed"`
+	// Marked is true if a directory lacked the cluster's marker, and has it again.
+	Marked bool `json:"marked"`
 	// Recorded is true if the repository now names this cluster, so that the previous owner stops archiving.
 	Recorded bool `json:"recorded"`
 	// BackupRequested is true if pgha will take a full backup.
@@ -111,57 +111,87 @@ type AdoptResult struct {
 func (g *Guard) adopt(ctx context.Context, env feature.Env, _ *feature.Execution) (any, error) {
 	g.inspecting.Lock()
 	defer g.inspecting.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
-	defer cancel()
-	if !Protected(g.applied.Load().command) {
-		return nil, errors.New("this cluster does not archive with pgBackRest or WAL-G: configure pgha.backup first")
-	}
 	if g.standby() {
 		return nil, errors.New("a standby cluster continues the repository when it is promoted, and need not adopt it")
 	}
-	c, err := g.contents(ctx)
+	marked, err := g.opt.Remark(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !g.hasRepository() {
+		if g.opt.Settings().Logical != nil {
+			return AdoptResult{Marked: marked}, nil
+		}
+		return nil, errors.New("this cluster does not archive with pgBackRest or WAL-G: configure pgha.backup first")
+	}
+	c, err := g.contents(ctx, g.opt.Tool(), func(repo.Catalog) bool { return true })
 	if err != nil && !errors.Is(err, ErrOpaque) {
 		return nil, fmt.Errorf("could not inspect the repository: %w", err)
 	}
 	if err := errors.Join(g.sameSystem(c), g.latestTimeline(c)); err != nil {
 		return nil, err
 	}
-	return g.takeOwnership(ctx, env, c)
+	result, err := g.takeOwnership(ctx, env, c)
+	result.Marked = marked
+	return result, err
+}
+
+// takeOverAt returns bootstrap.data_source.take_over_at, or "".
+func (g *Guard) takeOverAt() string {
+	if b := g.opt.Env.Settings().Config.Bootstrap; b != nil && b.DataSource != nil {
+		return b.DataSource.TakeOverAt
+	}
+	return ""
 }
 
 // replacesOwner reports whether the cluster was restored with bootstrap.data_source.take_over_at, has never archived,
 // and finds the archive unchanged. A further segment would show that the previous owner is still running.
 func (g *Guard) replacesOwner(c Contents) bool {
-	b := g.opt.Env.Settings().Config.Bootstrap
-	return b != nil && b.DataSource != nil && c.LastSegment != "" && b.DataSource.TakeOverAt == c.LastSegment &&
+	return c.LastSegment != "" && g.takeOverAt() == c.LastSegment &&
 		g.identity().CopyOf != "" && g.sameSystem(c) == nil && g.latestTimeline(c) == nil
 }
 
-// takeOwnership adopts a repository whose contents the caller has checked.
+// takeOwnership adopts a repository whose contents the caller has checked. It records that in the repository before
+// this cluster may archive, so that the previous owner cannot return in between.
 func (g *Guard) takeOwnership(ctx context.Context, env feature.Env, c Contents) (result AdoptResult, _ error) {
-	id, err := g.update(ctx, func(i Identity) Identity {
-		result.Changed = i.Withheld() || i.reconciled(c, false).Withheld() || c.LacksBackup
-		return Identity{ID: i.ID, Superseded: c.OwnerBackup}
-	})
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	id, err := g.update(ctx, func(i Identity) Identity { return i })
 	result.ClusterID = id.ID
+	result.Changed = id.Withheld() || id.reconciled(c, false).Withheld() || c.LacksBackup
 	if err != nil || !result.Changed {
+		return result, err
+	}
+	id = Identity{ID: id.ID}
+	if result.Recorded, err = g.claim(ctx, c, id.ID); err != nil {
+		env.Log.Warn("could not record the cluster ID in the repository", zap.Error(err))
+	}
+	if !result.Recorded {
+		id.Superseded = c.OwnerBackup
+	}
+	if _, err := g.update(ctx, func(Identity) Identity { return id }); err != nil {
 		return result, err
 	}
 	env.Log.Info("adopted the backup repository", zap.String("cluster_id", id.ID),
 		zap.String("previous_owner", c.Owner))
-	if repository := g.commandRepository(); c.Newest != "" {
-		_, pgBackRest, _ := repository.split()
-		if err := repository.claim(ctx, c.Newest, id.ID); err != nil {
-			env.Log.Warn("could not record the cluster ID in the repository", zap.Error(err))
-		} else {
-			result.Recorded = pgBackRest
-		}
-	}
 	if g.opt.Tool() == nil {
 		return result, nil
 	}
 	result.BackupRequested = true
 	return result, g.opt.Adopted(ctx)
+}
+
+// claim records id as the owner in the newest backup, if there is one and the tool can do that.
+func (g *Guard) claim(ctx context.Context, c Contents, id string) (recorded bool, _ error) {
+	if c.Newest == "" {
+		return false, nil
+	} else if g.opt.Tool() != nil {
+		return g.opt.Claim(ctx, id)
+	}
+	repository := g.commandRepository()
+	_, pgBackRest, _ := repository.split()
+	err := repository.claim(ctx, c.Newest, id)
+	return pgBackRest && err == nil, err
 }
 
 // sameSystem returns an error if the repository holds another database system or major version.

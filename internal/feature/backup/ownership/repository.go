@@ -23,6 +23,8 @@ var ErrOpaque = errors.New("archive_command does not call pgbackrest or wal-g di
 type Contents struct {
 	// Initialized is false if an empty result might only mean that the repository is not mounted.
 	Initialized bool
+	// Partial is true if some of the repositories of pgha.backup were inspected, and others could not be.
+	Partial bool
 	// Used is true if there is any WAL or backup.
 	Used bool
 	// LacksBackup is true if one of the repositories of pgha.backup has no backup.
@@ -32,7 +34,7 @@ type Contents struct {
 	Major    int
 	// ChecksSystem is true if the tool itself rejects the WAL and the backups of any other database system.
 	ChecksSystem bool
-	// Timeline is the highest timeline in the archive.
+	// Timeline is the highest timeline in the archive, except those that are known to be foreign.
 	Timeline pgstate.Timeline
 	// LastSegment is the highest name of a segment in the repositories of pgha.backup.
 	LastSegment string
@@ -117,7 +119,7 @@ func (r commandRepository) claim(ctx context.Context, backup, id string) error {
 		return err
 	}
 	_, err = r.run(ctx, base+" annotate --set="+safetext.ShellQuote(backup)+
-		" --annotation="+safetext.ShellQuote(Annotation+"="+id))
+		" --annotation="+safetext.ShellQuote(repo.OwnerAnnotation+"="+id))
 	return err
 }
 
@@ -226,7 +228,7 @@ func parseWALShow(out []byte) (Contents, error) {
 // addBackup records a backup that is newer than those added before.
 func (c *Contents) addBackup(name string, annotations map[string]string) {
 	c.Newest = name
-	if id := annotations[Annotation]; id != "" {
+	if id := annotations[repo.OwnerAnnotation]; id != "" {
 		c.OwnerBackup, c.Owner = name, id
 	}
 }
@@ -237,32 +239,4 @@ func (c *Contents) ignoreOtherSystem(systemID uint64) {
 	if c.ChecksSystem && c.SystemID != 0 && c.SystemID != systemID {
 		c.Owner, c.OwnerBackup = "", ""
 	}
-}
-
-// inspectTool inspects the repositories of pgha.backup. pgha initializes them, so a missing one counts as unused.
-func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
-	c := Contents{Initialized: true, ChecksSystem: tool.Name() == "pgbackrest"}
-	var newest repo.Backup
-	for _, name := range tool.Repos() {
-		catalog, err := tool.Catalog(ctx, name)
-		if repo.IgnoreUnlistedWAL(err) != nil {
-			return Contents{}, err
-		}
-		c.LacksBackup = c.LacksBackup || len(catalog.Backups) == 0
-		if err == nil && len(catalog.Backups) == 0 && len(catalog.Segments) == 0 {
-			continue
-		}
-		c.Used = true
-		c.SystemID = catalog.SystemID
-		c.Major = catalog.Major
-		c.Timeline = max(c.Timeline, catalog.Newest())
-		c.LastSegment = max(c.LastSegment, catalog.LastSegment())
-		for _, b := range catalog.Backups {
-			if b.SystemID == catalog.SystemID && !b.Stop.Before(newest.Stop) {
-				newest = b
-				c.addBackup(b.Name, b.Annotations)
-			}
-		}
-	}
-	return c, nil
 }

@@ -32,7 +32,6 @@ import (
 const (
 	// A replica does not wait long for the listing, because pg_basebackup is an alternative.
 	replicaListTimeout = 30 * time.Second
-	listTimeout        = 5 * time.Minute
 	// unusedTimeout is short, so that a new cluster soon reports a repository that does not respond.
 	unusedTimeout = 30 * time.Second
 	// fetchTimeout is how long one listed file may be unavailable before the bootstrap starts over with a new listing.
@@ -88,11 +87,12 @@ func (s *Source) Replica(
 	if err := s.Unusable(); err != nil {
 		return nil, err
 	}
-	timeout := listTimeout
 	if upstream.LSN != 0 {
-		timeout = replicaListTimeout
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, replicaListTimeout)
+		defer cancel()
 	}
-	_, selection, err := s.choose(ctx, tool, repo.Target{Timeline: upstream.Timeline}, upstream.SystemID, timeout)
+	_, selection, err := s.choose(ctx, tool, repo.Target{Timeline: upstream.Timeline}, upstream.SystemID)
 	if err == nil && upstream.LSN != 0 {
 		err = checkThresholds(s.Settings().Replicas, selection.Backup, upstream.LSN)
 		if selection.Backup.PageErrors {
@@ -126,10 +126,8 @@ func checkThresholds(limits config.BackupReplicas, b repo.Backup, now pgstate.LS
 // choose selects a backup of the given system, or of any if system is zero, that the installed PostgreSQL can run. It
 // prefers the repository whose WAL reaches furthest.
 func (s *Source) choose(
-	ctx context.Context, tool repo.Tool, target repo.Target, system uint64, timeout time.Duration,
+	ctx context.Context, tool repo.Tool, target repo.Target, system uint64,
 ) (catalog repo.Catalog, best repo.Selection, err error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
 	host := s.Host()
 	version, err := host.Runner.Run(ctx, proc.Cmd{Name: "postgres", Path: host.Postgres, Args: []string{"--version"}})
 	if err != nil {
@@ -186,7 +184,10 @@ func (s *Source) CheckUnused(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, unusedTimeout)
 	defer cancel()
 	for _, name := range tool.Repos() {
-		c, err := tool.Catalog(ctx, name)
+		c, err := tool.Backups(ctx, name)
+		if err == nil && len(c.Backups) == 0 {
+			c, err = tool.Catalog(ctx, name)
+		}
 		if len(c.Backups) > 0 || len(c.Segments) > 0 {
 			return errhint.With(
 				fmt.Errorf("the repository already has backups or WAL of cluster %s, so no empty database is created",
@@ -253,7 +254,7 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 	o.RestoreCommand = tool.RestoreCommand(o.DataDir)
 	o.Target = repo.TargetOf(from.Target())
 	var err error
-	o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0, listTimeout)
+	o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0)
 	if errors.Is(err, repo.ErrNoBackup) {
 		return o, nil, fmt.Errorf("%w of cluster %q: check cluster and the location", err, scope)
 	} else if err != nil {

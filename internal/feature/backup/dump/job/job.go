@@ -3,6 +3,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,9 +16,12 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/feature/backup/standby"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -61,6 +65,7 @@ func Register(host *feature.Host, backups *backup.Manager) {
 			}
 			return b.Logical.Schedule
 		},
+		Destination: &backup.Destination{Directory: d.directory, Holds: d.holds, Expiring: d.expiring},
 	})
 	backups.AddListing(dump.Listing, d.list)
 }
@@ -82,6 +87,9 @@ func (d dumper) enabled() (*config.LogicalBackup, error) {
 func (d dumper) dumpLocal(ctx context.Context, report func(feature.Progress)) (dump.Result, error) {
 	settings, err := d.enabled()
 	if err != nil {
+		return dump.Result{}, err
+	}
+	if err := d.backups.CheckMarker(ctx, settings.Directory()); err != nil {
 		return dump.Result{}, err
 	}
 	clientEnv, err := d.host.Postgres.ClientEnv(ctx)
@@ -116,13 +124,38 @@ func defaultKeep(all []dump.Summary, now time.Time) int {
 	}))
 }
 
-// checkListed returns an error unless the leader finds a standby's dump. A directory may not be shared.
-func (d dumper) checkListed(ctx context.Context, to, name string) error {
-	all, err := d.client.List(ctx, to)
-	if err == nil && !slices.ContainsFunc(all, func(s dump.Summary) bool { return s.Name == name }) {
-		return fmt.Errorf("the leader does not find dump %s in %s: use storage that all members share", name, to)
+// directory returns the destination if it is a directory in which this cluster stores dumps.
+func (d dumper) directory() string {
+	settings, _ := d.enabled()
+	return settings.Directory()
+}
+
+// holds reports whether the destination has the last dump.
+func (d dumper) holds(ctx context.Context, last backup.JobStatus) (bool, error) {
+	var result dump.Result
+	_ = json.Unmarshal(last.Result, &result) // no dump has an empty name
+	all, err := d.client.List(ctx, d.directory())
+	return slices.ContainsFunc(all, func(s dump.Summary) bool { return s.Name == result.Name }), err
+}
+
+// expiring returns the dumps that the next one would displace under the settings next.
+func (d dumper) expiring(ctx context.Context, next config.Backup) backup.Deletion {
+	all, err := d.client.List(ctx, next.Logical.To)
+	suffix := dump.Suffix(d.host.Settings().Config.Scope, dcs.Decode(d.host.Snapshot()).Initialize.SystemID)
+	names := displaced(all, suffix, cmp.Or(next.Logical.Keep, defaultKeep(all, time.Now())))
+	return backup.NewDeletion("the dumps, after the next one", repo.Expiry{Backups: names}, err)
+}
+
+// displaced returns the finished dumps that expire after one more, oldest first.
+func displaced(all []dump.Summary, suffix string, keep int) []string {
+	fresh := dump.Summary{Name: "next" + suffix, Status: dump.Complete} // it sorts after every date
+	var stored []election.StoredDump
+	for _, s := range slices.Concat(all, []dump.Summary{fresh}) {
+		if s.Status != dump.Incomplete {
+			stored = append(stored, s.Stored(suffix))
+		}
 	}
-	return nil // the standby has listed the dump, so a failed listing is no reason to repeat it
+	return slices.Sorted(slices.Values(election.DumpsToExpire(stored, fresh.Name, keep).Paths))
 }
 
 func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
@@ -134,11 +167,7 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 	err = d.backups.Standbys.Run(ctx, run, standby.Task{
 		Kind: dump.Kind,
 		OnStandby: func(ctx context.Context, _ string, _ bool, send standby.Send) error {
-			if err := d.withSnapshots(ctx, settings.Databases,
-				func() error { return send(ctx, nil, &result) }); err != nil {
-				return err
-			}
-			return d.checkListed(ctx, settings.To, result.Name)
+			return d.withSnapshots(ctx, settings.Databases, func() error { return send(ctx, nil, &result) })
 		},
 		OnPrimary: func(bool) (err error) {
 			result, err = d.dumpLocal(ctx, run.Report)
@@ -270,6 +299,9 @@ func takeSnapshot(ctx context.Context, conn *pgx.Conn) (hasUnlogged bool, _ erro
 // dumpStandby is the standby's side of a dump.
 func (d dumper) dumpStandby(ctx context.Context, _ json.RawMessage, report func(feature.Progress)) (any, error) {
 	if _, err := d.client.Find(); err != nil {
+		return nil, fmt.Errorf("%w: %w", standby.ErrUnsuitable, err)
+	}
+	if err := d.backups.CheckMarker(ctx, d.directory()); err != nil {
 		return nil, fmt.Errorf("%w: %w", standby.ErrUnsuitable, err)
 	}
 	var unlimited bool

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -15,5 +16,20 @@ func TestDefaultKeep_RequestsDisplaceNoOlderDump(t *testing.T) {
 			t.Fatalf("with %d complete dumps and a new one, %d are kept", n, got)
 		}
 		all = append(all, dump.Summary{Status: dump.Complete, StartedAt: now})
+	}
+}
+
+func TestDisplaced_CountsTheNextDumpAndSparesOthers(t *testing.T) {
+	all := []dump.Summary{
+		{Name: "1-own", Status: dump.Complete},
+		{Name: "2-other", Status: dump.Complete},
+		{Name: "3-own", Status: dump.Damaged},
+		{Name: "4-own", Status: dump.Complete},
+		{Name: "5-own", Status: dump.Incomplete},
+	}
+	for keep, want := range map[int]string{1: "1-own 3-own 4-own", 2: "1-own 3-own", 3: ""} {
+		if got := strings.Join(displaced(all, "-own", keep), " "); got != want {
+			t.Errorf("keep %d: got %q, want %q", keep, got, want)
+		}
 	}
 }

@@ -111,7 +111,7 @@ func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
 
 // begin chooses an unused name, and takes the expected size from the cluster's previous dump.
 func (j *job) begin(existing []entry, now time.Time) {
-	owner := ownerOf(j.source.Scope, j.server.SystemID)
+	owner := dump.Suffix(j.source.Scope, j.server.SystemID)
 	j.manifest = manifest{
 		Scope: j.source.Scope, SystemID: j.server.SystemID, ServerVersion: j.server.Version, StartedAt: now,
 	}

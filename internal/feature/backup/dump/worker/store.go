@@ -13,7 +13,6 @@ package worker
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -187,13 +186,6 @@ type entry struct {
 	objects map[string]int64 // sizes by key relative to the dump
 }
 
-// ownerOf returns the suffix of the names of a cluster's dumps. It is part of the name because an interrupted dump has
-// no manifest that could name its cluster.
-func ownerOf(scope, systemID string) string {
-	sum := sha256.Sum256([]byte(scope + "\x00" + systemID))
-	return fmt.Sprintf("-%x", sum[:4])
-}
-
 // list returns all dumps, oldest first. It fails if a manifest cannot be read, so that a network error never makes a
 // dump look damaged. found is called for each dump as soon as its status is known.
 func list(ctx context.Context, store Store, found func(entry)) ([]entry, error) {
@@ -267,10 +259,7 @@ func (e *entry) applyManifest(text []byte) {
 func expired(all []entry, fresh string, keep int) ([]entry, error) {
 	stored := make([]election.StoredDump, len(all))
 	for i, e := range all {
-		stored[i] = election.StoredDump{
-			Name: e.Name, Own: strings.HasSuffix(e.Name, fresh[len(timeLayout):]),
-			Finished: e.Status != dump.Incomplete, Intact: e.Status == dump.Complete,
-		}
+		stored[i] = e.Stored(fresh[len(timeLayout):])
 	}
 	removal := election.DumpsToExpire(stored, fresh, keep)
 	if why := election.ExpiryViolation(stored, fresh, keep, removal.Paths); why != "" {

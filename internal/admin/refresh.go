@@ -19,7 +19,8 @@ func (c *Client) Refresh(ctx context.Context, o cluster.Observation, state *clus
 	if state.Leader.Lease != o.State.Leader.Lease {
 		o.LeaseRemaining = nil
 	}
-	o.State, o.Now, o.Reports = state, c.opts.Now(), slices.Clone(o.Reports)
+	o.State, o.Now = state, c.opts.Now()
+	o.Reports = slices.Clone(o.Reports)
 	index := func(name string) int {
 		return slices.IndexFunc(o.Reports, func(r cluster.Report) bool { return r.Member == name })
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
-// Command returns the pghactl command that restarts the selected members.
-func (s Selection) Command(scope string) string {
+// CommandLine returns the pghactl command that restarts the selected members.
+func (s Selection) CommandLine(scope string) string {
 	words := slices.Concat([]string{"pghactl restart", scope}, s.Members, []string{"--rolling"})
 	if s.Pending {
 		words = append(words, "--pending")
@@ -31,5 +31,5 @@ func (p Plan) Stopped(scope string, sel Selection, done int, cause error) error 
 	// The cause is not wrapped, because its hint would replace the command that resumes.
 	text := fmt.Sprintf("rolling restart stopped at step %d of %d: %v", done+1, len(p.Steps), cause)
 	return errhint.With(errors.New(text), "%s\nto resume, run: %s",
-		cmp.Or(errhint.Of(cause), "for details, run: pghactl list "+scope), sel.Command(scope))
+		cmp.Or(errhint.Of(cause), "for details, run: pghactl list "+scope), sel.CommandLine(scope))
 }

@@ -208,8 +208,7 @@ func (h *Handler) startAction(r *http.Request, s session, p plan) error {
 				progress(e.Message)
 			}
 		})
-		message, err := p.run(s.attribute(ctx, r), actor{client, s.User + " (web UI)", progress})
-		return message, withoutStatus(err)
+		return p.run(s.attribute(ctx, r), actor{client, s.User + " (web UI)", progress})
 	}, zap.String("command", p.Command), zap.String("user", s.User), zap.String("remote", r.RemoteAddr))
 }
 
@@ -364,7 +363,7 @@ func planRestart(state *cluster.State, m cluster.Member) plan {
 		if err != nil {
 			return "", err
 		}
-		return "PostgreSQL is running again", results[0].Err
+		return "PostgreSQL is running again", withoutStatus(results[0].Err)
 	}
 	return p
 }
@@ -385,7 +384,7 @@ func planReinit(state *cluster.State, m cluster.Member) plan {
 		if result.OK {
 			result = c.WaitReinit(ctx, m, before, reinitTimeout)
 		}
-		return "PostgreSQL is running on the new data directory", result.Err
+		return "PostgreSQL is running on the new data directory", withoutStatus(result.Err)
 	}
 	return p
 }

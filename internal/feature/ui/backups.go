@@ -71,7 +71,9 @@ func (h *Handler) backupsData(ctx context.Context, f *frame, r reader) any {
 		v = newBackupsView(*listing, h.opts.Scope, f.Now, r.SignedIn())
 	}
 	if listing != nil && age > 2*listingInterval {
-		v.Notices = append(v.Notices, notice{toneWarning, "This listing is " + formatAge(age) + " old.", "the next one is running"})
+		v.Notices = append(v.Notices, notice{
+			toneWarning, "This listing is " + formatAge(age) + " old.", "the next one is running",
+		})
 	}
 	v.Notices = append(backupProblems(f.View), v.Notices...)
 	for _, kind := range backupTypes() {

@@ -69,7 +69,8 @@ func (f *feed[T]) start(ctx context.Context, load func(context.Context) T) {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			if f.loading == done {
-				f.value, f.loaded, f.cancel = value, time.Now(), nil
+				f.value, f.loaded = value, time.Now()
+				f.cancel = nil
 			}
 			close(done)
 		}()

@@ -243,7 +243,8 @@ func (o *observation) run(ctx context.Context) {
 
 // accept shows a current observation. The next refresh is due only if no quick survey precedes it.
 func (o *observation) accept(current cluster.Observation) {
-	o.known, o.view, o.outdated = &current, cluster.Diagnose(current), false
+	o.known = &current
+	o.view, o.outdated = cluster.Diagnose(current), false
 	next := reportInterval + quickSurvey
 	if h := o.view.Headline; !h.Writable && h.Member != "" && time.Since(o.leaderChanged) < promotionPeriod {
 		next = promotionInterval

@@ -149,13 +149,13 @@ func errorNotice(err error) *notice {
 	return &notice{Tone: toneCritical, Text: err.Error(), Hint: errhint.Of(err)}
 }
 
-// withoutStatus removes the HTTP status of an agent's response from the text of err.
+// withoutStatus reduces the error of a request to one member to the agent's response, without its HTTP status.
 func withoutStatus(err error) error {
 	response, ok := errors.AsType[*admin.ResponseError](err)
 	if !ok || response.Failure.Message != "" {
 		return err
 	}
-	return errhint.With(errors.New(strings.Replace(err.Error(), response.Error(), response.Text, 1)), "%s", errhint.Of(err))
+	return errhint.With(errors.New(response.Text), "%s", errhint.Of(err))
 }
 
 // fail responds with a page that has only a message.

@@ -28,7 +28,7 @@ func planRolling(state *cluster.State, which string) (plan, error) {
 	sel := rolling.Selection{Pending: which == "pending", Upgraded: which == "upgraded"}
 	p := plan{
 		Title: "Rolling restart", Verb: "Restart", Member: label, Role: account.Operator,
-		Href: Path + "/actions/rolling-restart?members=" + which, Command: sel.Command(state.Scope),
+		Href: Path + "/actions/rolling-restart?members=" + which, Command: sel.CommandLine(state.Scope),
 		Effect: "The members restart one at a time, in this order, and their clients are disconnected. " +
 			"The restart stops at the first problem.",
 	}
@@ -50,7 +50,7 @@ func planRolling(state *cluster.State, which string) (plan, error) {
 				Started: func(i int) { a.progress(fmt.Sprintf("step %d of %d: %s", i+1, len(steps.Steps), steps.Steps[i])) },
 			}
 			if done, err := runner.Run(ctx, steps); err != nil {
-				return "", steps.Stopped(state.Scope, sel, done, withoutStatus(err))
+				return "", steps.Stopped(state.Scope, sel, done, fmt.Errorf("%s: %w", steps.Steps[done], withoutStatus(err)))
 			}
 			return "restarted " + strings.Join(steps.Remaining(0), ", "), nil
 		}

@@ -183,7 +183,7 @@ func TestUnlessNamed_KeepsTheNameOfAMissingMember(t *testing.T) {
 func TestWithoutStatus(t *testing.T) {
 	response := &admin.ResponseError{Response: admin.Response{Status: 503, Text: "restart failed"}}
 	err := withoutStatus(errhint.With(fmt.Errorf("step 1: %w", response), "repeat it"))
-	if err.Error() != "step 1: restart failed" || errhint.Of(err) != "repeat it" {
+	if err.Error() != "restart failed" || errhint.Of(err) != "repeat it" {
 		t.Errorf("got %q with the hint %q", err, errhint.Of(err))
 	}
 }

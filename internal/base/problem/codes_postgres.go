@@ -25,7 +25,8 @@ func storageCatalog() Catalog {
 			DiskSpaceLow, Critical, "disk is filling up",
 			"`pghactl doctor` and notifications warn of a volume that is 70% full; from 85%, it is " +
 				"critical. PostgreSQL shuts down when the volume is full.",
-			"Enlarge the volume or free space. Never delete files in `pg_wal`.",
+			"Enlarge the volume or free space. Never delete files in `pg_wal`. If unarchived WAL has filled it, " +
+				"`pghactl backup drop-wal` gives that WAL up.",
 		},
 		{
 			Code: DiskFull, Severity: Critical, Title: "disk is full",
@@ -89,25 +90,25 @@ func storageCatalog() Catalog {
 func archiveCatalog() Catalog {
 	return Catalog{
 		{
-			Code: ArchivingFailed, Severity: Warning, Title: "WAL archiving is failing",
-			Explanation: "`archive_command` fails, hangs or is not set. WAL accumulates in `pg_wal`, and point-in-time " +
-				"recovery cannot reach recent commits.",
-			Action: "Run the command manually as the PostgreSQL user to find the cause.",
+			Code: ArchivingFailed, Severity: Critical, Title: "WAL archiving is failing",
+			Explanation: "`archive_command` fails, hangs or is not set. Point-in-time recovery cannot reach recent " +
+				"commits, and WAL accumulates on every member until the volume is full and PostgreSQL stops. The field " +
+				"`seconds_until_full` estimates when. It is a warning for the first minute if nothing has been archived yet.",
+			Action: "Run the command manually as the PostgreSQL user to find the cause. If you can neither fix it " +
+				"nor enlarge the volume in time, run `pghactl backup drop-wal`.",
 		},
 		{
 			Code: ArchiveGap, Severity: Critical, Title: "the WAL archive has a gap",
-			Explanation: "Recovery from an older base backup stops at the gap. The repository has lost a file, a " +
-				"former primary could not archive its WAL, or unarchived WAL was dropped because the volume was " +
-				"nearly full.",
+			Explanation: "Recovery from an older base backup stops at the gap. The repository has lost a file, or " +
+				"unarchived WAL was dropped by `pghactl backup drop-wal` or `pgha.backup.drop_wal_below`.",
 			Action: "Fix archiving and take a full backup, unless `pgha.backup` has started one. After a " +
-				"lost history file, run `pghactl switchover` first. A former primary shows the problem until its " +
-				"agent restarts.",
+				"lost history file, run `pghactl switchover` first.",
 		},
 		{
 			Code: ArchiveGapPossible, Severity: Warning, Title: "the WAL archive may have a gap",
-			Explanation: "A standby was promoted that no longer had all the WAL that the former primary had last " +
+			Explanation: "A standby was promoted that did not have all the WAL that the former primary had last " +
 				"reported as unarchived. Shown until the archive has it, for at most ten minutes.",
-			Action: "Start the former primary, which archives that WAL, or take a new base backup.",
+			Action: "Start the other members, which archive that WAL if they have it, or take a new base backup.",
 		},
 		{
 			Code: ArchiveRefusedFile, Severity: Warning, Title: "the archive refused WAL of a former primary",

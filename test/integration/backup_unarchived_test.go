@@ -4,11 +4,12 @@ package integration
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -66,10 +67,13 @@ func TestBackup_KeepsWALUntilArchived(t *testing.T) {
 		s.mustPghactl("switchover", "--force", "--candidate", next.Name)
 		check("a switchover to " + next.Name)
 	}
-	s.must(errors.Join(b.CutReplication(), c.CutReplication()))
+	for sender := range strings.FieldsSeq(s.sql(a, "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication")) {
+		pid, err := strconv.Atoi(sender)
+		s.must(err)
+		s.must(syscall.Kill(pid, syscall.SIGSTOP)) // the next record must reach no standby
+	}
 	s.sql(a, "SELECT pg_logical_emit_message(false, 'test', 'diverged'), pg_switch_wal()")
 	s.must(a.Crash(s.ctx))
-	s.must(errors.Join(b.Heal(s.ctx), c.Heal(s.ctx)))
 	_, err := s.WaitPrimary(s.ctx, promoteTimeout, a)
 	s.must(err)
 	s.must(a.PowerOn(s.ctx))

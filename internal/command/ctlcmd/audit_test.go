@@ -23,7 +23,7 @@ func TestCommands_AreAudited(t *testing.T) {
 			report, store, store get, store list, topology, ui, version, why`
 		runsTheUsersSQL = `query`
 		requestsAnAgent = `account add, account remove, account set-password, account set-role, acknowledge-damage, apply,
-			backup adopt, backup now, backup verify, check-pages, demote-cluster, drill, failover, flush, notify, pause,
+			backup adopt, backup drop-wal, backup now, backup verify, check-pages, demote-cluster, drill, failover, flush, notify, pause,
 			promote-cluster, reinit, reload, restart, resume, rotate-password, switchover, upgrade, upgrade finish,
 			upgrade revert`
 		usesAuditedStore = `allow-unprotected, edit-config, operations cancel, restore, restore abandon, restore accept,

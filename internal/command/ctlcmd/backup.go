@@ -41,6 +41,7 @@ repositories and the schedule.`,
 		newBackupNowCmd(a),
 		newBackupVerifyCmd(a),
 		newBackupAdoptCmd(a),
+		newBackupDropWALCmd(a),
 	)
 	return cmd
 }

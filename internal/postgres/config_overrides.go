@@ -116,6 +116,9 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		switch {
 		case l.Error != "" && strings.Contains(l.Name+l.Error, "recovery_target"):
 			// A server that was promoted at a recovery target keeps these settings, without effect, until it restarts.
+		case l.File == "" && strings.HasSuffix(l.Error, "cannot be changed without restarting the server"):
+			// The parameter was removed from the files, and pg_settings reports the pending restart. Only the text, which is
+			// never translated, distinguishes this row from that of a main file that cannot be read.
 		case l.Error != "" && (l.Name == "" || strings.HasPrefix(l.Error, "unrecognized")):
 			out.Unloadable = append(out.Unloadable, l.rejected().WithEffect("PostgreSQL ignores all configuration changes"))
 		case l.Error != "" && !a.Settings[l.Name].Pending:

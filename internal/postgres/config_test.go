@@ -124,6 +124,11 @@ func (n *node) standbySteps(p map[string]string) {
 			"restore_command": "cp x '%f'", "recovery_target_time": "2020-01-01", "recovery_min_apply_delay": "1min",
 		},
 	}
+	distant := spec
+	distant.Upstream = &Source{Name: "b", Host: strings.Repeat("10.1.2.3,", 120) + "10.1.2.3", Port: "5433"}
+	if _, err := n.Config.WriteConfig(distant); err == nil || !strings.Contains(err.Error(), "only the first 1023") {
+		t.Errorf("a primary_conninfo that PostgreSQL would truncate: %v", err)
+	}
 	const others = "backup-host:5432:*:backup:keep-me\n"
 	if err := os.WriteFile(n.opt.PassFile, []byte(others), 0o644); err != nil {
 		t.Fatal(err)

@@ -21,8 +21,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
-	"golang.org/x/text/secure/precis"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
@@ -276,8 +276,17 @@ func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) 
 		kv["tcp_user_timeout"] = "5000"
 	}
 	kv["options"] = sessionOptions(options)
-	return conf.RenderConnInfo(kv)
+	info, err := conf.RenderConnInfo(kv)
+	if len(info) > maxConnInfo {
+		return "", errhint.With(
+			fmt.Errorf("primary_conninfo would have %d bytes, but PostgreSQL uses only the first %d", len(info), maxConnInfo),
+			"shorten the paths in postgresql.authentication.replication and postgresql.pgpass")
+	}
+	return info, err
 }
+
+// maxConnInfo is the length in bytes at which the WAL receiver silently truncates its connection string.
+const maxConnInfo = 1023
 
 // connKeywords returns the libpq keywords of a role that the given version supports (row C-078).
 func connKeywords(cred Credentials, major int) map[string]string {
@@ -312,7 +321,7 @@ const (
 func SCRAMVerifier(password string) (string, error) {
 	salt := make([]byte, 16)
 	_, _ = rand.Read(salt) // never fails on Linux
-	return scramVerifier(password, salt, scramRounds)
+	return scramVerifier(saslPrep(password), salt, scramRounds)
 }
 
 // PasswordClause returns the clause of CREATE ROLE and ALTER ROLE that sets a password. It contains only a
@@ -323,7 +332,14 @@ func PasswordClause(password string) (string, error) {
 }
 
 // PasswordMatches reports whether verifier, from pg_authid, is a SCRAM-SHA-256 verifier of password.
+// Version 0.1.0 wrote verifiers with pgx's normalization, and they still count.
 func PasswordMatches(verifier, password string) bool {
+	standard, former := saslPrep(password), driverPrep(password)
+	return verifies(verifier, standard) || former != standard && verifies(verifier, former)
+}
+
+// verifies is like PasswordMatches for a normalized password.
+func verifies(verifier, password string) bool {
 	fields := strings.FieldsFunc(verifier, func(r rune) bool { return r == '$' || r == ':' })
 	if len(fields) != 5 {
 		return false
@@ -338,13 +354,10 @@ func PasswordMatches(verifier, password string) bool {
 	return err == nil && hmac.Equal([]byte(want), []byte(verifier))
 }
 
+// scramVerifier returns the verifier of a normalized password.
 func scramVerifier(password string, salt []byte, rounds int) (string, error) {
 	if strings.IndexByte(password, 0) >= 0 {
 		return "", errors.New("password must not contain a zero byte")
-	}
-	// Like PostgreSQL, use the raw password if it cannot be normalized.
-	if normal, err := precis.OpaqueString.String(password); err == nil {
-		password = normal
 	}
 	salted, err := pbkdf2.Key(sha256.New, password, salt, rounds, sha256.Size)
 	if err != nil {

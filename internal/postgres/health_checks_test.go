@@ -18,6 +18,8 @@ import (
 func TestHealthChecks_ReportLatentProblems(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "a")
+	t.Run("removed parameter", func(t *testing.T) { n.removesRestartParameter(t) })
+	t.Run("passwords", func(t *testing.T) { n.normalizesPasswords(t) })
 	t.Run("settings", func(t *testing.T) { n.overridden(t) })
 	t.Run("archive", func(t *testing.T) { n.archiverFails(t) })
 	t.Run("logins", func(t *testing.T) { n.loginsFail(t) })
@@ -35,6 +37,26 @@ func wantFinding(t *testing.T, find func() ([]problem.Problem, error), words ...
 		}
 		return ok, fmt.Sprintf("%q, %v", found, err)
 	})
+}
+
+// PostgreSQL lists a removed parameter that needs a restart as an error without a file.
+func (n *node) removesRestartParameter(t *testing.T) {
+	n.pm.Stop()
+	p := n.parameters()
+	p["max_files_per_process"] = "900"
+	n.configure(ConfigSpec{Parameters: p})
+	n.launch()
+	n.configure(ConfigSpec{Parameters: n.parameters()})
+	n.pm.Reload()
+	if got := n.sql("SELECT count(*) FROM pg_file_settings WHERE sourcefile IS NULL"); got != "1" {
+		t.Fatalf("the server lists %s removed parameters", got)
+	}
+	if o, err := n.Checks.Overridden(t.Context()); err != nil || len(o.Global)+len(o.Unloadable) > 0 {
+		t.Errorf("got %+v, %v", o, err)
+	}
+	n.waitFor("a pending restart", func(o Observation) bool { return len(o.PendingRestart) == 1 })
+	n.pm.Stop()
+	n.launch()
 }
 
 func (n *node) overridden(t *testing.T) {

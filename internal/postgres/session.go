@@ -26,7 +26,13 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	cfg = cfg.Copy()
 	cfg.RequireAuth = cmp.Or(cfg.RequireAuth, noClearText)
 	cfg.MaxProtocolMessageBodyLen = cmp.Or(cfg.MaxProtocolMessageBodyLen, maxMessageSize)
-	return pgx.ConnectConfig(ctx, cfg)
+	conn, err := pgx.ConnectConfig(ctx, cfg)
+	// The password as given comes first, because only SCRAM normalizes it.
+	if prepared := saslPrep(cfg.Password); sqlState(err) == codeWrongPassword && prepared != driverPrep(cfg.Password) {
+		cfg.Password = prepared
+		return pgx.ConnectConfig(ctx, cfg)
+	}
+	return conn, err
 }
 
 // Connect is like Open for pgha's own SQL or replication sessions, and pins search_path.

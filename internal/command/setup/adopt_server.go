@@ -56,6 +56,7 @@ const factsQuery = `SELECT json_build_object(
  'Databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2),
  'Errors', ARRAY(
    SELECT format('%s, line %s: %s', sourcefile, sourceline, error) FROM pg_file_settings f WHERE error IS NOT NULL
+     AND error NOT LIKE '%cannot be changed without restarting the server' -- it was removed from the files
      AND NOT EXISTS (SELECT FROM pg_settings s WHERE lower(s.name) = lower(f.name) AND s.context = 'postmaster')
    UNION ALL SELECT format('pg_hba.conf, line %s: %s', line_number, error) FROM pg_hba_file_rules
      WHERE type IS NULL),

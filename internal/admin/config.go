@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -31,17 +32,12 @@ import (
 // ParseConfig decodes a stored dynamic configuration, keeping numbers as json.Number. It returns an empty map for
 // empty input, and also together with an error.
 func ParseConfig(raw []byte) (map[string]any, error) {
-	doc := map[string]any{}
-	if len(raw) == 0 {
-		return doc, nil
+	if text := string(bytes.TrimSpace(raw)); text == "" || text == "null" {
+		return map[string]any{}, nil
 	}
-	dec := json.NewDecoder(bytes.NewReader(raw))
-	dec.UseNumber()
-	if err := dec.Decode(&doc); err != nil {
+	doc, err := jsondoc.Object(raw)
+	if err != nil {
 		return map[string]any{}, fmt.Errorf("the stored configuration is not a JSON object: %w", err)
-	}
-	if doc == nil { // JSON's null
-		doc = map[string]any{}
 	}
 	return doc, nil
 }

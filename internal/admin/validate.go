@@ -46,6 +46,11 @@ type ConfigChange struct {
 // operator can change one setting during an incident without fixing all others first.
 func ValidateConfig(change ConfigChange) []problem.Problem {
 	v := validator{cluster: change.Cluster}
+	// A configuration that another program has made too large can still be edited.
+	if err := config.CheckLimits(change.After); err != nil && config.CheckLimits(change.Before) == nil {
+		v.add(problem.Critical, "", err.Error(), "")
+		return v.findings
+	}
 	v.before, _ = ParseConfig(change.Before) // an invalid document counts as empty
 	v.after, _ = ParseConfig(change.After)   // ParseDynamic reports the error below
 	current := config.DefaultDynamic()

@@ -56,6 +56,7 @@ func TestValidateConfig_Severity(t *testing.T) {
 		discard = `{"standby_cluster":{"host":"far","gives_up_timeline":3}}`
 		invalid = `{"synchronous_mode":"sometimes"}`
 	)
+	large := `{"postgresql":{"parameters":{"app.text":"` + strings.Repeat("x", 1<<20) + `"}}}`
 	for _, tc := range []struct {
 		name          string
 		cluster       election.Cluster
@@ -63,6 +64,8 @@ func TestValidateConfig_Severity(t *testing.T) {
 		want          effect
 		text          string
 	}{
+		{"too large", pgha, plain, large, blocks, "the limit is 1 MiB"},
+		{"already too large", pgha, large, large + " ", none, ""},
 		{"quorum with Patroni 3", patroni3, sync, quorum, blocks, "(b)"},
 		{"quorum with Patroni of unknown version", unversioned, plain, quorum, blocks, "(b)"},
 		{"quorum with Patroni 4", patroni4, plain, quorum, none, ""},

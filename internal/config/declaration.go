@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -11,6 +10,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // Declaration is the content of a declaration file, which pghactl apply reads and pgha.declaration names.
@@ -105,7 +106,7 @@ func ReadRelativeTo(path string) func(name string) ([]byte, error) {
 		if !filepath.IsAbs(name) {
 			name = filepath.Join(filepath.Dir(path), name)
 		}
-		return os.ReadFile(name)
+		return textfile.ReadFile(name)
 	}
 }
 
@@ -290,7 +291,7 @@ func (v *validator) declaration() {
 		return
 	}
 	g.Objects = nil
-	text, err := os.ReadFile(g.Declaration)
+	text, err := textfile.ReadFile(g.Declaration)
 	if err == nil {
 		g.Objects, err = ParseDeclaration(g.Declaration, text, ReadRelativeTo(g.Declaration))
 	}

@@ -8,6 +8,5 @@
 // values are skipped, because it is shared with other versions and programs, and a bad value must not stop a running
 // cluster.
 //
-// The package depends only on the standard library, a YAML parser, pgoptions and logformat. It starts no process, opens
-// no connection and reads no clock.
+// The package starts no process, opens no connection and reads no clock.
 package config

@@ -43,6 +43,8 @@ func rightPlace(section, key string, dynamic bool) string {
 	switch {
 	case !dynamic && join(section, key) == backupPath:
 		return "it is a cluster setting: move it to " + declaredPath + "." + backupPath + ", or use pghactl edit-config"
+	case section == "pgha.etcd" && key == "join":
+		return "rename it to pgha.etcd.seeds"
 	case section == "pgha.etcd" && isTLSFileKey(name):
 		return "configure the embedded etcd's certificates under pgha.tls"
 	case parameters && slices.Contains(derivedGUCs(), name):

@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/redact"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // Load reads an agent's configuration from a file, or from a directory whose *.yml and *.yaml files are merged in name
@@ -101,7 +102,7 @@ func Print(path string, environ []string) ([]byte, error) {
 			*n = *newText(redact.Hidden, n.origin)
 		}
 	}
-	return yaml.Marshal(root.toAny())
+	return yaml.Marshal(root.toYAML())
 }
 
 // read returns the configuration tree and the environment variables that apply to it.
@@ -154,7 +155,7 @@ func readTree(path string) (*node, bool, error) {
 
 func (n *node) mergeFiles(files []string) error {
 	for _, file := range files {
-		data, err := os.ReadFile(file)
+		data, err := textfile.ReadFile(file)
 		if err != nil {
 			return fmt.Errorf("config: %w", err)
 		}

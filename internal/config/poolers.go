@@ -3,12 +3,12 @@ package config
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 const (
@@ -41,7 +41,7 @@ func (p Poolers) ReadPassword() (string, error) {
 	if p.PasswordFile == "" {
 		return p.Password.Reveal(), nil
 	}
-	data, err := os.ReadFile(p.PasswordFile)
+	data, err := textfile.ReadFile(p.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("could not read the poolers' password: %w", err)
 	}

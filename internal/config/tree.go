@@ -3,19 +3,15 @@ package config
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
 
-	yaml "go.yaml.in/yaml/v3"
-
+	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/redact"
-	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/yamldoc"
 )
 
 // nodeKind is the shape of a node.
@@ -51,12 +47,6 @@ type node struct {
 	// mistakes is set on the root node for the whole document.
 	mistakes Problems
 }
-
-// Limits that keep a hostile or broken document from taking all memory.
-const (
-	maxDepth = 64
-	maxNodes = 200_000
-)
 
 func newMap(origin string) *node {
 	return &node{kind: mapNode, values: map[string]*node{}, origin: origin}
@@ -141,7 +131,7 @@ func (n *node) describe() string {
 	}
 }
 
-// toAny turns the node into plain Go values: nil, bool, int64, float64, string, []any, map[string]any.
+// toAny turns the node into plain Go values: those of yamldoc.Value.
 func (n *node) toAny() any {
 	switch n.kind {
 	case listNode:
@@ -168,15 +158,8 @@ func (n *node) scalarToAny() any {
 	case boolScalar:
 		b, _ := pgoptions.ParseBool(n.text)
 		return b
-	case intScalar:
-		if i, err := parseInt(n.text); err == nil {
-			return i
-		}
-	case floatScalar:
-		// Infinity and not-a-number have no JSON form; they stay text.
-		if f, err := strconv.ParseFloat(n.text, 64); err == nil && !math.IsInf(f, 0) && !math.IsNaN(f) {
-			return f
-		}
+	case intScalar, floatScalar:
+		return yamldoc.Number(n.text)
 	case textScalar:
 	}
 	return n.text
@@ -216,180 +199,8 @@ func textOf(v any) string {
 	}
 }
 
-// yamlReader turns a YAML document into nodes.
-type yamlReader struct {
-	file  string
-	left  int
-	found Problems
-}
-
-// parseYAML parses one YAML document. For a duplicate key the last value applies, as in Patroni, and the root records a
-// mistake. An invalid or oversized document is an error.
-func parseYAML(file string, data []byte) (*node, error) {
-	var doc yaml.Node
-	dec := yaml.NewDecoder(strings.NewReader(string(data)))
-	if err := dec.Decode(&doc); err != nil {
-		if errors.Is(err, io.EOF) {
-			return &node{kind: nullNode, origin: file}, nil
-		}
-		reason := strings.TrimPrefix(err.Error(), "yaml: ")
-		if before, _, ok := strings.Cut(reason, "unknown anchor"); ok { // its name may be a password
-			reason = before + "unknown anchor; quote a value that starts with *"
-		}
-		return nil, fmt.Errorf("%s: not valid YAML: %s", file, reason)
-	}
-	var second yaml.Node
-	if err := dec.Decode(&second); err == nil {
-		return nil, fmt.Errorf("%s: expected one YAML document, this file has several", file)
-	}
-	r := &yamlReader{file: file, left: maxNodes}
-	root, err := r.convert(&doc, 0)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", file, err)
-	}
-	root.mistakes = r.found
-	return root, nil
-}
-
-func (r *yamlReader) origin(y *yaml.Node) string {
-	return r.file + ":" + strconv.Itoa(y.Line)
-}
-
-func (r *yamlReader) convert(y *yaml.Node, depth int) (*node, error) {
-	r.left--
-	if depth > maxDepth {
-		return nil, fmt.Errorf("line %d: nested more than %d levels deep", y.Line, maxDepth)
-	}
-	if r.left < 0 {
-		return nil, errors.New("too large once its aliases are expanded")
-	}
-	switch y.Kind {
-	case yaml.DocumentNode:
-		if len(y.Content) == 0 {
-			return &node{origin: r.file}, nil
-		}
-		return r.convert(y.Content[0], depth)
-	case yaml.AliasNode:
-		return r.convert(y.Alias, depth+1)
-	case yaml.SequenceNode:
-		list := &node{kind: listNode, origin: r.origin(y)}
-		for _, item := range y.Content {
-			n, err := r.convert(item, depth+1)
-			if err != nil {
-				return nil, err
-			}
-			list.items = append(list.items, n)
-		}
-		return list, nil
-	case yaml.MappingNode:
-		return r.convertMap(y, depth)
-	default:
-		return r.convertScalar(y), nil
-	}
-}
-
-func (r *yamlReader) convertMap(y *yaml.Node, depth int) (*node, error) {
-	m := newMap(r.origin(y))
-	merged := newMap(m.origin)
-	for i := 0; i+1 < len(y.Content); i += 2 {
-		key, value := y.Content[i], y.Content[i+1]
-		if key.Kind != yaml.ScalarNode {
-			return nil, fmt.Errorf("line %d: expected a simple key; quote a value that starts with a brace, and check "+
-				"for an unexpanded template", key.Line)
-		}
-		below := len(r.found)
-		n, err := r.convert(value, depth+1)
-		if err != nil {
-			return nil, err
-		}
-		for i := range r.found[below:] {
-			r.found[below+i].Path = join(key.Value, r.found[below+i].Path)
-		}
-		if key.Tag == "!!merge" {
-			mergeKey(merged, n)
-			continue
-		}
-		if first := m.values[key.Value]; first != nil {
-			r.found = append(r.found, Problem{
-				Kind:   DuplicateKey,
-				Path:   key.Value,
-				Want:   "given twice, first at " + first.origin + ", and the last one applies: remove one",
-				Origin: r.origin(key),
-			})
-		}
-		if n.kind != mapNode && n.kind != listNode {
-			n.origin = r.origin(key) // point to the key's line
-		}
-		m.set(key.Value, n)
-	}
-	for _, key := range merged.keys {
-		if _, own := m.values[key]; !own {
-			m.set(key, merged.values[key])
-		}
-	}
-	return m, nil
-}
-
-// mergeKey implements "<<". The first of several mappings takes precedence.
-func mergeKey(into, n *node) {
-	sources := []*node{n}
-	if n.kind == listNode {
-		sources = n.items
-	}
-	for _, source := range sources {
-		for _, key := range source.keys {
-			if _, ok := into.values[key]; !ok {
-				into.set(key, source.values[key])
-			}
-		}
-	}
-}
-
-func (r *yamlReader) convertScalar(y *yaml.Node) *node {
-	n := &node{kind: scalarNode, text: y.Value, origin: r.origin(y)}
-	const quoted = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle
-	if y.Style&quoted != 0 {
-		return n
-	}
-	switch y.Tag {
-	case "!!null":
-		n.kind = nullNode
-	case "!!bool":
-		n.scalar = boolScalar
-	case "!!int":
-		n.scalar = intScalar
-	case "!!float":
-		n.scalar = floatScalar
-	default:
-		// These are strings in YAML 1.2, but booleans in YAML 1.1, for which Patroni's files were written.
-		switch y.Value {
-		case "on", "On", "ON", "yes", "Yes", "YES", "off", "Off", "OFF", "no", "No", "NO":
-			n.scalar = boolScalar
-		}
-	}
-	return n
-}
-
-// decodeObject reads exactly one JSON object. Numbers keep their text.
-func decodeObject(data []byte) (map[string]any, error) {
-	if safetext.TooDeep(data, maxDepth) {
-		return nil, fmt.Errorf("nested more than %d levels deep", maxDepth)
-	}
-	dec := json.NewDecoder(bytes.NewReader(data))
-	dec.UseNumber()
-	var v any
-	if err := dec.Decode(&v); err != nil {
-		return nil, fmt.Errorf("not valid JSON: %w", err)
-	}
-	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("not valid JSON: more than one JSON value")
-	}
-	m, ok := v.(map[string]any)
-	if !ok {
-		return nil, errors.New("expected a JSON object")
-	}
-	return m, nil
-}
+// decodeObject reads a dynamic configuration as the store does. Numbers keep their text.
+func decodeObject(data []byte) (map[string]any, error) { return jsondoc.Object(data) }
 
 // encodeJSON writes compact JSON with sorted keys. Unlike json.Marshal it does not escape <, > and &, which are common
 // in commands that operators read.

@@ -392,6 +392,10 @@ func (v *validator) dynamic(section string, doc map[string]any) (Dynamic, bool) 
 	if err != nil || doc == nil {
 		return Dynamic{}, false // values that come from YAML always have a JSON form
 	}
+	if err := CheckLimits(raw); err != nil {
+		v.wrong(section, err.Error())
+		return Dynamic{}, false
+	}
 	dyn, warnings, err := ParseDynamic(raw)
 	if err != nil {
 		var found Problems

@@ -11,37 +11,22 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
+	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 // parseJSON parses exactly one JSON value and keeps numbers as text. It returns false for other input, since any value
 // in the store may have been edited manually (row D-75).
 func parseJSON(value []byte) (any, bool) {
-	if safetext.TooDeep(value, safetext.MaxStoredDepth) { // the store has not checked JSON within a string
-		return nil, false
-	}
-	dec := json.NewDecoder(bytes.NewReader(value))
-	dec.UseNumber()
-	var v any
-	if err := dec.Decode(&v); err != nil {
-		return nil, false
-	}
-	if dec.More() {
-		return nil, false
-	}
-	return v, true
+	v, err := jsondoc.Parse(value)
+	return v, err == nil
 }
 
 // parseObject parses a JSON object. It returns nil and false for other input.
 func parseObject(value []byte) (map[string]any, bool) {
-	v, ok := parseJSON(value)
-	if !ok {
-		return nil, false
-	}
-	m, ok := v.(map[string]any)
-	return m, ok
+	m, err := jsondoc.Object(value)
+	return m, err == nil
 }
 
 // asString returns a JSON string, or "" for other types.

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // The address of another member comes from the consensus store, and a different server may respond there. This file
@@ -153,7 +154,7 @@ func readRevocationLists(file, dir string) (lists []*x509.RevocationList, err er
 		}
 	}
 	for _, path := range paths {
-		data, err := os.ReadFile(path)
+		data, err := textfile.ReadFile(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("could not read the certificate revocation list: %w", err)
 		}

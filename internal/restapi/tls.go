@@ -26,6 +26,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // tlsSource provides the TLS configuration for new connections. It reloads the certificate files when they change, so
@@ -117,7 +118,7 @@ func loadTLS(o Options) (*tls.Config, error) {
 		ClientCAs:    x509.NewCertPool(), // without a CA, no client certificate is valid
 	}
 	if o.CAFile != "" {
-		pem, err := os.ReadFile(o.CAFile)
+		pem, err := textfile.ReadFile(o.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("could not read restapi.cafile: %w", err)
 		}
@@ -139,11 +140,11 @@ func loadTLS(o Options) (*tls.Config, error) {
 // only for an encrypted key.
 func LoadKeyPair(certFile, keyFile, password string) (tls.Certificate, error) {
 	keyFile = cmp.Or(keyFile, certFile)
-	certPEM, err := os.ReadFile(certFile)
+	certPEM, err := textfile.ReadFile(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	keyPEM, err := os.ReadFile(keyFile)
+	keyPEM, err := textfile.ReadFile(keyFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}

@@ -6,13 +6,13 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // Names of the files that WriteFiles writes.
@@ -22,13 +22,11 @@ const (
 	MemberFileName = "member.pem" // certificate and key in one file, so that they are replaced together
 )
 
-const maxFileSize = 1 << 20
-
 // read returns the secrets and any former ones, or the contents of the CA, certificate and key files.
 func (i *Identity) read() ([][]byte, error) {
 	o := i.opts
 	if o.CertFile == "" && o.SecretFile == "" {
-		return [][]byte{[]byte(o.Secret)}, nil
+		return [][]byte{textfile.Decode([]byte(o.Secret))}, nil
 	}
 	var source [][]byte
 	for _, f := range []struct {
@@ -82,7 +80,7 @@ func readFile(setting, path string, private bool) ([]byte, error) {
 			"run chmod o-rwx "+path+", and replace its content if somebody may have read it",
 		)
 	}
-	data, err := io.ReadAll(io.LimitReader(f, maxFileSize))
+	data, err := textfile.Read(f)
 	if err != nil {
 		return nil, unreadable(err)
 	}

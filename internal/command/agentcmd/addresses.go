@@ -26,6 +26,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -367,7 +368,7 @@ func newClusterPoller(address, scope, caFile, memberName string) (*clusterPoller
 
 // verifyMember checks the issuer, and the name unless it is empty. It reads caFile each time, to follow a rotation.
 func verifyMember(chain []*x509.Certificate, caFile, name string) error {
-	text, err := os.ReadFile(caFile)
+	text, err := textfile.ReadFile(caFile)
 	if err != nil {
 		return fmt.Errorf("could not read --ca-file: %w", err)
 	}

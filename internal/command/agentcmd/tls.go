@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
@@ -113,7 +113,7 @@ cluster, so every member gets the same result. It is only as strong as the passw
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			secret := pki.NewSecret()
 			if fromPassword {
-				text, err := io.ReadAll(io.LimitReader(cmd.InOrStdin(), 1<<16))
+				text, err := textfile.Read(cmd.InOrStdin())
 				if err != nil {
 					return fmt.Errorf("could not read the password: %w", err)
 				}
@@ -121,6 +121,9 @@ cluster, so every member gets the same result. It is only as strong as the passw
 				if password == "" {
 					return errhint.With(errors.New("--from-password: standard input is empty"),
 						"pipe the password into this command")
+				}
+				if strings.TrimSpace(password) != password { // existing clusters depend on the result
+					cmd.PrintErrln("warning: the password begins or ends with white space, which changes the secret")
 				}
 				if pki.Guessable(password) {
 					cmd.PrintErrf(
@@ -190,7 +193,7 @@ The secret is that of PGHA_CLUSTER_SECRET, PGHA_CLUSTER_SECRET_FILE or the confi
 func issueServerCertificate(t config.TLS, hosts []string, dir string) error {
 	secret := t.Secret.Reveal()
 	if t.SecretFile != "" {
-		data, err := os.ReadFile(t.SecretFile)
+		data, err := textfile.ReadFile(t.SecretFile)
 		if err != nil {
 			return withAccessHint(fmt.Errorf("could not read the cluster secret: %w", err))
 		}

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/document"
@@ -137,7 +138,7 @@ func openZooKeeper(z *config.ZooKeeper, base string) (_ document.WatchTransport,
 func zooKeeperTLS(z *config.ZooKeeper) (*tls.Config, error) {
 	c := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: z.Verify != nil && !*z.Verify} //nolint:gosec // on request
 	if z.CACert != "" {
-		pem, err := os.ReadFile(z.CACert)
+		pem, err := textfile.ReadFile(z.CACert)
 		if err != nil {
 			return nil, fmt.Errorf("zookeeper.cacert: %w", err)
 		}

@@ -5,19 +5,16 @@
 package convert
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
-
+	"github.com/pgha/pgha/internal/base/yamldoc"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -132,23 +129,18 @@ func Convert(text []byte, from Source) (*Result, error) {
 // read returns the document that describes the cluster.
 func (c *converter) read(text []byte) (field, error) {
 	var all, clusters []field
-	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var node yaml.Node
-		var value any
-		err := decoder.Decode(&node)
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err == nil {
-			err = node.Decode(&value)
-		}
-		if err != nil {
+	documents, err := yamldoc.ParseAll(text)
+	if err != nil {
+		return field{}, err
+	}
+	for _, doc := range documents {
+		if err := doc.Err(); err != nil {
 			return field{}, err
 		}
-		if value == nil {
+		f := field{c: c, value: yamldoc.Value(doc.Root), node: doc.Root, line: doc.Root.Line}
+		if !f.present() {
 			continue
 		}
-		f := field{c: c, value: normalize(value), node: node.Content[0], line: node.Content[0].Line}
 		if _, ok := f.value.(map[string]any); !ok {
 			return field{}, fmt.Errorf("line %d: expected a mapping", f.line)
 		}

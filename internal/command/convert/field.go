@@ -18,30 +18,9 @@ type field struct {
 	path   string
 	value  any
 	remove func()
-	// node and line locate the field. node is nil if that is not possible, as for a key that an anchor provides.
+	// node and line locate the field. node is nil if that is not possible.
 	node *yaml.Node
 	line int
-}
-
-// normalize converts all keys to strings, as Kubernetes does.
-func normalize(value any) any {
-	switch v := value.(type) {
-	case map[any]any:
-		out := map[string]any{}
-		for key, item := range v {
-			out[fmt.Sprint(key)] = normalize(item)
-		}
-		return out
-	case map[string]any:
-		for key, item := range v {
-			v[key] = normalize(item)
-		}
-	case []any:
-		for i, item := range v {
-			v[i] = normalize(item)
-		}
-	}
-	return value
 }
 
 func (f field) present() bool { return f.value != nil }

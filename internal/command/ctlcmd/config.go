@@ -3,28 +3,25 @@ package ctlcmd
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
-	"math"
 	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/dustin/go-humanize"
 	"github.com/rogpeppe/go-internal/diff"
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/doctor"
 )
@@ -65,100 +62,6 @@ func (opt *showConfigOptions) run(ctx context.Context, s *session, c *cluster.St
 		return encode(s.env.stdout, formatJSON, doc)
 	}
 	return encode(s.env.stdout, formatYAML, doc)
-}
-
-// parseConfigYAML parses YAML into the types that JSON supports. Dates and mapping keys become strings.
-func parseConfigYAML(text []byte) (any, error) {
-	var node yaml.Node
-	if err := yaml.Unmarshal(text, &node); err != nil {
-		return nil, fmt.Errorf("could not parse YAML: %w", err)
-	}
-	if node.Kind == 0 {
-		return nil, nil
-	}
-	return yamlValue(&node, 0)
-}
-
-// parseConfigObject is like parseConfigYAML, but requires a mapping.
-func parseConfigObject(text []byte) (map[string]any, error) {
-	value, err := parseConfigYAML(text)
-	if err != nil {
-		return nil, err
-	}
-	if value == nil {
-		return map[string]any{}, nil
-	}
-	doc, ok := value.(map[string]any)
-	if !ok {
-		return nil, errhint.With(fmt.Errorf("the configuration is not a YAML mapping"), `use lines such as "ttl: 20"`)
-	}
-	return doc, nil
-}
-
-// maxDepth limits nesting, which stops the expansion of a recursive alias.
-const maxDepth = 50
-
-func yamlValue(n *yaml.Node, depth int) (any, error) {
-	if depth > maxDepth {
-		return nil, fmt.Errorf("could not parse YAML: line %d: nested too deeply", n.Line)
-	}
-	switch n.Kind {
-	case yaml.DocumentNode:
-		return yamlValue(n.Content[0], depth)
-	case yaml.AliasNode:
-		return yamlValue(n.Alias, depth+1)
-	case yaml.MappingNode:
-		out := map[string]any{}
-		for i := 0; i+1 < len(n.Content); i += 2 {
-			key := n.Content[i]
-			if key.Kind != yaml.ScalarNode || key.Tag == "!!merge" {
-				return nil, fmt.Errorf("could not parse YAML: line %d: a key must be a plain name", key.Line)
-			}
-			value, err := yamlValue(n.Content[i+1], depth+1)
-			if err != nil {
-				return nil, err
-			}
-			out[key.Value] = value
-		}
-		return out, nil
-	case yaml.SequenceNode:
-		out := []any{}
-		for _, item := range n.Content {
-			value, err := yamlValue(item, depth+1)
-			if err != nil {
-				return nil, err
-			}
-			out = append(out, value)
-		}
-		return out, nil
-	default:
-		return yamlScalar(n)
-	}
-}
-
-func yamlScalar(n *yaml.Node) (any, error) {
-	switch n.ShortTag() {
-	case "!!null":
-		return nil, nil
-	case "!!bool":
-		var b bool
-		err := n.Decode(&b)
-		return b, err
-	case "!!int":
-		var i int64
-		if err := n.Decode(&i); err != nil {
-			return n.Value, nil //nolint:nilerr // a number that overflows int64 is kept as a string
-		}
-		return json.Number(strconv.FormatInt(i, 10)), nil
-	case "!!float":
-		var f float64
-		if err := n.Decode(&f); err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
-			return n.Value, nil //nolint:nilerr // JSON cannot represent this number
-		}
-		return json.Number(strconv.FormatFloat(f, 'g', -1, 64)), nil
-	default:
-		return n.Value, nil
-	}
 }
 
 // configYAML formats a configuration with sorted keys and one setting per line, which gives readable diffs.
@@ -376,7 +279,7 @@ func configDiff(before, after map[string]any) (string, error) {
 // editFromFlags returns the configuration of c with the command-line changes applied in the order of row L-31.
 func (a *app) editFromFlags(c *cluster.State, opt *editOptions) (doc map[string]any, err error) {
 	if opt.replace != "" {
-		doc, err = a.readConfigObject(opt.replace)
+		doc, err = a.readConfigObject(opt.replace, true)
 	} else {
 		doc, err = admin.ParseConfig(c.Config.Raw)
 	}
@@ -384,7 +287,7 @@ func (a *app) editFromFlags(c *cluster.State, opt *editOptions) (doc map[string]
 		return nil, err
 	}
 	if opt.apply != "" {
-		patch, err := a.readConfigObject(opt.apply)
+		patch, err := a.readConfigObject(opt.apply, false)
 		if err != nil {
 			return nil, err
 		}
@@ -403,10 +306,13 @@ func (a *app) editFromFlags(c *cluster.State, opt *editOptions) (doc map[string]
 	return doc, nil
 }
 
-func (a *app) readConfigObject(path string) (map[string]any, error) {
+func (a *app) readConfigObject(path string, replaces bool) (map[string]any, error) {
 	text, err := a.readSource(path)
 	if err != nil {
 		return nil, err
+	}
+	if replaces && len(bytes.TrimSpace(text)) == 0 { // the previous command of a pipeline has probably failed
+		return nil, errhint.With(fmt.Errorf("--replace %s: the input is empty", path), "to remove all settings, use {}")
 	}
 	doc, err := parseConfigObject(text)
 	if err != nil {
@@ -418,13 +324,13 @@ func (a *app) readConfigObject(path string) (map[string]any, error) {
 // readSource returns the content of a file, or of standard input if path is "-".
 func (a *app) readSource(path string) ([]byte, error) {
 	if path == "-" {
-		text, err := io.ReadAll(a.env.stdin)
+		text, err := textfile.Read(a.env.stdin)
 		if err != nil {
 			return nil, fmt.Errorf("could not read standard input: %w", err)
 		}
 		return text, nil
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("could not read the input file: %w", err)
 	}
@@ -441,15 +347,17 @@ func applySet(doc map[string]any, assignment, prefix string) error {
 		return errhint.With(usagef("invalid assignment %q", assignment),
 			"use NAME=VALUE, or NAME=null to delete a setting")
 	}
-	value, err := parseConfigYAML([]byte(text))
-	if err != nil {
-		return errhint.With(usagef("invalid value for %s: %w", name, err),
-			`quote values that contain special characters, such as -s 'NAME="VALUE"'`)
-	}
 	path := settingPath(prefix + name)
 	if slices.Contains(path, "") {
 		return errhint.With(usagef("invalid setting name %q", name),
 			"use a name such as ttl or postgresql.parameters.work_mem")
+	}
+	value, err := parseAssignedValue(text, path)
+	if err != nil {
+		quoted, _ := encodeJSON(text, "") // a JSON string is a quoted string in YAML
+		return errhint.With(usagef("invalid value for %s: %w", name, err),
+			"values are YAML; to store this one as text, use %s",
+			safetext.ShellQuote(name+"="+strings.TrimSpace(string(quoted))))
 	}
 	if strings.HasPrefix(prefix+name, "pgha.backup.") {
 		config.ExpandBackup(doc)
@@ -511,7 +419,7 @@ func (a *app) editInEditor(ctx context.Context, check configCheck, before map[st
 		if err := a.env.edit(ctx, path); err != nil {
 			return nil, err
 		}
-		edited, err := os.ReadFile(path)
+		edited, err := textfile.ReadFile(path)
 		if err != nil {
 			return nil, fmt.Errorf("could not read the edited file: %w", err)
 		}

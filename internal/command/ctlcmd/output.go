@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/yamldoc"
 )
 
 // Output formats of -o.
@@ -94,37 +95,13 @@ func encodeJSON(value any, indent string) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// jsonToYAML converts JSON to block-style YAML, preserving the field order and exact numbers. JSON is a subset of YAML,
-// so only the style of the nodes has to change.
+// jsonToYAML converts JSON to block-style YAML, preserving the field order and exact numbers.
 func jsonToYAML(text []byte) ([]byte, error) {
-	var doc yaml.Node
-	if err := yaml.Unmarshal(text, &doc); err != nil {
+	doc, err := yamldoc.FromJSON(text)
+	if err != nil {
 		return nil, fmt.Errorf("could not encode the output: %w", err)
 	}
-	blockStyle(&doc)
-	return encodeYAML(&doc)
-}
-
-func blockStyle(n *yaml.Node) {
-	if (n.Kind == yaml.MappingNode || n.Kind == yaml.SequenceNode) && len(n.Content) > 0 {
-		n.Style = 0
-	}
-	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" && !isYAML11Boolean(n.Value) {
-		n.Style = 0
-	}
-	for _, child := range n.Content {
-		blockStyle(child)
-	}
-}
-
-// isYAML11Boolean reports whether a YAML 1.1 parser would read text as a boolean, so that it must stay quoted.
-func isYAML11Boolean(text string) bool {
-	switch strings.ToLower(text) {
-	case "y", "n", "yes", "no", "on", "off":
-		return true
-	default:
-		return false
-	}
+	return encodeYAML(doc)
 }
 
 func encodeYAML(value any) ([]byte, error) {

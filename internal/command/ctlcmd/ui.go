@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -171,10 +172,19 @@ func (a *app) readPasswordFile(file string) (string, error) {
 	}
 	text, err := a.readSource(file)
 	password := strings.TrimRight(string(text), "\r\n")
-	if err == nil && password == "" {
-		err = errhint.With(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
+	switch {
+	case err != nil:
+		return "", err
+	case password == "":
+		return "", errhint.With(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
+	case strings.Trim(password, " ") != password:
+		return "", errhint.With(usagef("--password-file %s: the password begins or ends with a space", file),
+			"remove the space")
 	}
-	return password, err
+	if err := account.CheckPassword(password); err != nil {
+		return "", usagef("--password-file %s: %w", file, err)
+	}
+	return password, nil
 }
 
 // pghactlUI is pgha's own ui. Prompts and explanations go to standard error, and results to standard output.

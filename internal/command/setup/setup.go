@@ -25,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // DefaultConfig is the configuration file that the systemd units read.
@@ -189,7 +190,11 @@ func (c Console) acceptInterrupts() {
 // complete reads the options that the command line left open: the token after "--token -" and, on a terminal, the
 // hosts and the token of a joining host. It repeats a prompt until the answer is valid.
 func complete(ctx context.Context, o *Options, m machine, console Console) error {
-	lines := bufio.NewScanner(console.In)
+	in := console.In
+	if !console.Interactive {
+		in = textfile.NewReader(in)
+	}
+	lines := bufio.NewScanner(in)
 	prompt := func(label string, accept func(answer string) error) error {
 		for {
 			if console.Interactive {
@@ -224,6 +229,7 @@ func complete(ctx context.Context, o *Options, m machine, console Console) error
 		}
 	}
 	if o.Token != "-" {
+		o.Token = strings.TrimSpace(string(textfile.Decode([]byte(o.Token)))) // as in --token "$(cat FILE)"
 		return nil
 	}
 	return prompt("Token printed by the first host", func(answer string) error {

@@ -283,9 +283,13 @@ func TestComplete_RepeatsPromptUntilAnswerIsValid(t *testing.T) {
 
 func TestComplete_ReadsTokenFromPipe(t *testing.T) {
 	o, want := defaults(), testToken(func(*Choices) {})
-	o.Token = "-"
-	if err := complete(t.Context(), &o, machine{}, Console{In: strings.NewReader(want)}); err != nil || o.Token != want {
-		t.Errorf("token = %q, error = %v", o.Token, err)
+	saved := "\ufeff" + want + "\r\n"
+	for _, given := range [][2]string{{"-", want}, {"-", saved}, {saved, ""}} {
+		o.Token = given[0]
+		err := complete(t.Context(), &o, machine{}, Console{In: strings.NewReader(given[1])})
+		if err != nil || o.Token != want {
+			t.Errorf("token = %q, error = %v", o.Token, err)
+		}
 	}
 	o.Token = "-"
 	if err := complete(t.Context(), &o, machine{}, Console{In: strings.NewReader("")}); err == nil {

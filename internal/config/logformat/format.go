@@ -21,6 +21,7 @@ import (
 	yaml "go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/yamldoc"
 )
 
 // Default is Patroni's default format.
@@ -135,17 +136,26 @@ func readKeys(format string) (parts []part, err error) {
 		format = "[" + format + "]"
 	}
 	wrong := errors.New("expected a list of attribute names, each with an optional key: [message, levelname: level]")
-	var items []yaml.Node
-	if yaml.Unmarshal([]byte(format), &items) != nil {
+	doc, err := yamldoc.Parse([]byte(format))
+	if err != nil || doc.Err() != nil || doc.Root.Kind != yaml.SequenceNode {
 		return nil, wrong
 	}
-	for _, item := range items {
-		var name string
-		var keys map[string]string
-		if item.Decode(&name) == nil {
-			keys = map[string]string{name: name}
-		} else if item.Decode(&keys) != nil {
+	for _, item := range doc.Root.Content {
+		keys := map[string]string{}
+		if item.Kind == yaml.SequenceNode {
 			return nil, wrong
+		}
+		if item.Kind == yaml.ScalarNode {
+			keys[item.Value] = ""
+		}
+		for pair := range slices.Chunk(item.Content, 2) {
+			if pair[1].Kind != yaml.ScalarNode {
+				return nil, wrong
+			}
+			keys[pair[0].Value] = pair[1].Value
+			if pair[1].Tag == yamldoc.Null {
+				keys[pair[0].Value] = ""
+			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(keys)) {
 			parts = append(parts, part{name, cmp.Or(keys[name], name)})

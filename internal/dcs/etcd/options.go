@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"strings"
 	"time"
 
@@ -19,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 )
 
 // Options configures the connection to etcd. A zero duration selects the default.
@@ -147,7 +147,7 @@ func parseEndpoint(s, protocol string, port int) (target, error) {
 func (t TLS) clientTLS() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
 	if t.CAFile != "" {
-		pem, err := os.ReadFile(t.CAFile)
+		pem, err := textfile.ReadFile(t.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("could not read the certificate authority: %w", err)
 		}
@@ -157,8 +157,10 @@ func (t TLS) clientTLS() (*tls.Config, error) {
 		}
 	}
 	if t.CertFile != "" {
-		cert, err := tls.LoadX509KeyPair(t.CertFile, cmp.Or(t.KeyFile, t.CertFile))
-		if err != nil {
+		certPEM, certErr := textfile.ReadFile(t.CertFile)
+		keyPEM, keyErr := textfile.ReadFile(cmp.Or(t.KeyFile, t.CertFile))
+		cert, err := tls.X509KeyPair(certPEM, keyPEM)
+		if err := cmp.Or(certErr, keyErr, err); err != nil {
 			return nil, fmt.Errorf("could not load the client certificate: %w", err)
 		}
 		cfg.Certificates = []tls.Certificate{cert}

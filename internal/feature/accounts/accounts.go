@@ -121,7 +121,7 @@ func (r Request) check(shared string) error {
 		return errhint.With(fmt.Errorf("password: shorter than %d characters", minPassword),
 			"use a longer one, or omit it to have one generated")
 	}
-	return nil
+	return account.CheckPassword(r.Password)
 }
 
 func change(ctx context.Context, store storekey.Store, r Request) (Info, error) {

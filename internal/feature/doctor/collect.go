@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
@@ -342,7 +343,7 @@ func readCertificates(files map[string]string, skipDir string) ([]Certificate, e
 // certificateExpiry returns when a PEM file stops working. A chain, which begins with a leaf, ends with its first
 // expiry. A bundle of CAs ends with its last, because old CAs often remain in it.
 func certificateExpiry(file string) (time.Time, error) {
-	rest, err := os.ReadFile(file)
+	rest, err := textfile.ReadFile(file)
 	if err != nil {
 		return time.Time{}, err
 	}

@@ -11,7 +11,6 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -247,7 +247,7 @@ func readSecret(value config.Secret, file string) (string, error) {
 	if file == "" {
 		return strings.TrimSpace(value.Reveal()), nil
 	}
-	text, err := os.ReadFile(file)
+	text, err := textfile.ReadFile(file)
 	return strings.TrimSpace(string(text)), err
 }
 

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	baseaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
@@ -34,10 +34,7 @@ const RotatePath = "/pgha/rotate-password"
 // RotateTimeout limits one rotation.
 const RotateTimeout = 45 * time.Second
 
-const (
-	finishInterval   = 8 * feature.TickInterval
-	maxPasswordBytes = 512
-)
+const finishInterval = 8 * feature.TickInterval
 
 // RotateRequest selects a password.
 type RotateRequest struct {
@@ -116,9 +113,8 @@ func (r *Rotator) serve(req *http.Request, request RotateRequest) (Rotation, err
 // the change. The sessions of the members' own roles are ended.
 func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, error) {
 	result := Rotation{Name: req.Name}
-	if len(req.Password) > maxPasswordBytes || strings.ContainsFunc(req.Password, unicode.IsControl) {
-		return result, fmt.Errorf("the password must be one line of at most %d bytes, without control characters",
-			maxPasswordBytes)
+	if err := baseaccount.CheckPassword(req.Password); err != nil {
+		return result, err
 	}
 	if req.Password == "" {
 		req.Password = rand.Text()

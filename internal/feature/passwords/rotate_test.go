@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	baseaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/postgres"
@@ -45,7 +46,7 @@ func (m *member) rotate(t *testing.T, name, password string) error {
 
 // The rotator has no dependencies here, so any step after the check would panic.
 func TestRotate_RefusesUnusablePasswords(t *testing.T) {
-	for _, password := range []string{"a\nb", "a\x00", "a\r", strings.Repeat("x", maxPasswordBytes+1)} {
+	for _, password := range []string{"a\nb", "a\x00", "a\r", strings.Repeat("x", baseaccount.MaxPasswordBytes+1)} {
 		if _, err := new(Rotator).Rotate(t.Context(), RotateRequest{Name: "shop", Password: password}); err == nil {
 			t.Errorf("%q was accepted", password)
 		}

@@ -25,6 +25,8 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/redact"
+	"github.com/pgha/pgha/internal/base/textfile"
+	"github.com/pgha/pgha/internal/base/yamldoc"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
@@ -59,11 +61,11 @@ func Fetch(ctx context.Context, c *admin.Client, m cluster.Member, timeout time.
 // ReadConfiguration returns a configuration file as Document does, or the reason why it cannot be read. Its local file
 // follows as a second document.
 func ReadConfiguration(path string) string {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadFile(path)
 	if err != nil {
 		return "# " + err.Error() + "\n"
 	}
-	if local, err := os.ReadFile(config.LocalFile(path)); err == nil {
+	if local, err := textfile.ReadFile(config.LocalFile(path)); err == nil {
 		return Document(string(text)) + "--- # " + config.LocalFile(path) + "\n" + Document(string(local))
 	}
 	return Document(string(text))
@@ -151,7 +153,7 @@ func Journal(text string) string {
 // Secrets returns the passwords and keys in a configuration, and the cluster secrets that it refers to.
 func Secrets(c *config.Config) []string {
 	secrets := secretsIn(reflect.ValueOf(c))
-	text, _ := os.ReadFile(c.Pgha.TLS.SecretFile) // a user who cannot read it cannot read the logs either
+	text, _ := textfile.ReadFile(c.Pgha.TLS.SecretFile) // a user who cannot read it cannot read the logs either
 	return append(secrets, strings.Fields(string(text))...)
 }
 
@@ -192,8 +194,11 @@ func (f Files) Redact(secrets []string) Files {
 // Document returns a YAML or JSON document as YAML, without comments, and with the values that redact.Setting
 // leaves. A document that cannot be parsed is left out. The result still needs Redact.
 func Document(text string) string {
-	var root yaml.Node
-	if yaml.Unmarshal([]byte(text), &root) != nil { // the error may quote the document
+	// A password without quotes may have become a tag or an anchor, which redactNode would keep.
+	doc, err := yamldoc.Parse([]byte(text))
+	hasAnchor := slices.ContainsFunc(doc.Mistakes, func(m yamldoc.Mistake) bool { return m.FirstLine == 0 })
+	var root yaml.Node // unlike doc, it still has the duplicate keys and aliases
+	if err != nil || hasAnchor || yaml.Unmarshal([]byte(text), &root) != nil {
 		return "# omitted, because it is not valid YAML\n"
 	}
 	redactNode(&root, "")

@@ -36,6 +36,8 @@ pgha:
 `), "b": Document("password: LEAK\n\tbroken: [")}.Redact(nil)
 	check(t, files["a"], "scope: main", "work_mem: 4MB", "wal-g ", "hooks.example.com")
 	check(t, files["b"], "not valid YAML")
+	check(t, Document("password: !LEAK"), "not valid YAML")
+	check(t, Document("password: &LEAK"), "not valid YAML")
 }
 
 func TestRedact_RemovesConfiguredSecretsFromLogs(t *testing.T) {

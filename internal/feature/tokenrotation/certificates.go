@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/wait"
 )
 
@@ -76,7 +77,7 @@ func (s step) checkEtcd(ctx context.Context) error {
 	}
 	secrets := s.Secret
 	if s.Step == Trust { // etcd still has a certificate of an old one
-		current, err := os.ReadFile(SecretFile)
+		current, err := textfile.ReadFile(SecretFile)
 		if err != nil {
 			return err
 		}
@@ -85,7 +86,7 @@ func (s step) checkEtcd(ctx context.Context) error {
 	if err := probe(ctx, etcd.AdvertiseClient, secrets); err != nil || s.Step != Drop {
 		return err
 	}
-	former, err := os.ReadFile(SecretFile + pki.FormerSuffix)
+	former, err := textfile.ReadFile(SecretFile + pki.FormerSuffix)
 	if err != nil {
 		return err
 	}

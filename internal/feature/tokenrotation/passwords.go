@@ -7,13 +7,13 @@ import (
 	"encoding/hex"
 	"errors"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -51,11 +51,11 @@ func (m *member) watchFormerPasswords(ctx context.Context, env feature.Env) erro
 // revokeFormerPasswords gives its current password to each role that has the one of a former token.
 func (m *member) revokeFormerPasswords(ctx context.Context) error {
 	c := m.Settings().Config
-	former, err := os.ReadFile(c.Pgha.TLS.SecretFile + pki.FormerSuffix)
+	former, err := textfile.ReadFile(c.Pgha.TLS.SecretFile + pki.FormerSuffix)
 	if rotation, _ := Key.In(m.Snapshot()); rotation != "" || errors.Is(err, fs.ErrNotExist) {
 		return nil // an unfinished rotation changes the passwords itself
 	}
-	text, err2 := os.ReadFile(c.Pgha.TLS.SecretFile)
+	text, err2 := textfile.ReadFile(c.Pgha.TLS.SecretFile)
 	secrets := strings.Fields(string(text))
 	if err := errors.Join(err, err2); err != nil || len(secrets) == 0 {
 		return err

@@ -28,6 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
@@ -112,7 +113,7 @@ func New(o Options) (*Client, error) {
 		InsecureSkipVerify: o.Insecure, //nolint:gosec // configured by the operator, or for peers by row C-120
 	}
 	if o.CAFile != "" {
-		pem, err := os.ReadFile(o.CAFile)
+		pem, err := textfile.ReadFile(o.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("could not read the REST API CA file: %w", err)
 		}

@@ -81,6 +81,7 @@ nav:
   - Reference:
       - reference/configuration.md
       - reference/declaration.md
+      - reference/input-files.md
       - reference/container-image.md
       - reference/helm-values.md
       - reference/pghactl.md

@@ -13,7 +13,7 @@ func messageReaders() map[string]string {
 	return map[string]string{
 		"cmd/pgha-operator/internal/operator/render.go":     "Helm keeps only the text of a template's error",
 		"internal/command/agentcmd/wiring.go":               "etcd reports its alarms as text",
-		"internal/config/tree.go":                           "the YAML library's message",
+		"internal/base/yamldoc/parse.go":                    "the YAML library's message",
 		"internal/dcs/etcd/errors.go":                       "etcd's message",
 		"internal/dcs/etcdserver/empty.go":                  "gRPC keeps only the text of an error",
 		"internal/feature/backup/dump/dumptest/dumptest.go": "a test's assertion",

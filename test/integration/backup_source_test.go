@@ -56,9 +56,9 @@ func TestBackup_NewClusterAtTarget(t *testing.T) {
 		})
 	}
 	for want, source := range map[string]map[string]any{
-		"contains no backup of cluster":        {"cluster": "typo"},
-		"is in the future":                     {"to_time": "2999-01-01 00:00:00+00"},
-		"does not contain the recovery target": {"to_name": "never"},
+		"contains no backup of cluster": {"cluster": "typo"},
+		"is in the future":              {"to_time": "2999-01-01 00:00:00+00"},
+		"could not find restore point":  {"to_name": "never"},
 	} {
 		t.Run(want, func(t *testing.T) {
 			c := start(t, source)

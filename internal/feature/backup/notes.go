@@ -34,9 +34,8 @@ func (r RepoOverview) Notes() (notes []Note) {
 			english.Plural(n, "backup", ""), damaged[n-1].Name, DamageAdvice)})
 	}
 	if len(r.Foreign) > 0 {
-		notes = append(notes, Note{
-			problem.Warning, fmt.Sprintf("%s; restores follow timeline %d", repo.DescribeForeign(r.Foreign), r.Window.Timeline),
-		})
+		notes = append(notes, Note{problem.Warning, fmt.Sprintf("%s; restores follow timeline %d",
+			repo.DescribeForeign(r.Foreign), r.Window.Timeline)})
 	}
 	return notes
 }

@@ -99,7 +99,8 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 				c = c.OwnedOn(m.PrimaryTimeline())
 			}
 			r.Backups = append(r.Backups, c.Backups...)
-			r.Window, r.Waiting, r.Foreign = c.Window(0), c.Waiting, c.ForeignTimelines()
+			r.Window, r.Waiting = c.Window(0), c.Waiting
+			r.Foreign = c.ForeignTimelines()
 			r.WAL = append(r.WAL, c.Ranges()...)
 			// The leader should not act on a gap or a foreign timeline later than the operator sees it.
 			if known := m.repoStatus(); known.ready &&

@@ -159,7 +159,20 @@ func (m *Manager) CheckMarker(ctx context.Context, dir string) error {
 		return errhint.With(fmt.Errorf("directory %s lacks the file %s, and %w", dir, filepath.Base(path),
 			ErrMarkerMissing), markerRemedy)
 	}
+	return withAccessHint(err, dir)
+}
+
+func withAccessHint(err error, dir string) error {
+	if errors.Is(err, fs.ErrPermission) {
+		return errhint.With(err, "give PostgreSQL's system user write access to %s and everything in it", dir)
+	}
 	return err
+}
+
+// leftToMarkers reports whether an error of CheckMarker is for watchMarkers to report. The other failures of a standby
+// show in its test of write access.
+func (m *Manager) leftToMarkers(err error) bool {
+	return errors.Is(err, ErrMarkerMissing) || errors.Is(err, ErrUnmarked) || err != nil && m.host.Member.LeaderFor() > 0
 }
 
 // access runs f, and stops waiting for it after markerTimeout. Concurrent calls with the same description share one
@@ -201,7 +214,7 @@ func (m *Manager) mark(ctx context.Context, dir string) error {
 		return value, WriteMarker(MarkerPath(dir, m.scope(), value))
 	})
 	if err != nil {
-		return errhint.With(err, "check that %s is mounted, and that PostgreSQL's system user can write there", dir)
+		return withAccessHint(err, dir)
 	} else if value == "" {
 		return fmt.Errorf("directory %s %w", dir, ErrUnmarked)
 	}
@@ -299,7 +312,7 @@ func (m *Manager) watchMarkers(ctx context.Context, env feature.Env) error {
 		for _, dir := range m.directories() {
 			err := m.CheckMarker(ctx, dir)
 			marked = marked && err == nil
-			if err != nil && !errors.Is(err, ErrUnmarked) && ctx.Err() == nil {
+			if m.leftToMarkers(err) && !errors.Is(err, ErrUnmarked) && ctx.Err() == nil {
 				problems = append(problems, markerProblem(err, leads))
 			}
 		}
@@ -318,7 +331,7 @@ func (m *Manager) watchMarkers(ctx context.Context, env feature.Env) error {
 }
 
 func markerProblem(err error, leads bool) problem.Problem {
-	remedy := cmp.Or(errhint.Of(err), "check the storage")
+	remedy := cmp.Or(errhint.Of(err), "check that the storage is mounted, and responds")
 	if leads {
 		return Codes().New(BackupRepositoryUnusable, "this member stores nothing there: %v", err).
 			About(problem.Repository, "").WithRemedy("%s", remedy)

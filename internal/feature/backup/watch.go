@@ -100,7 +100,7 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 	}
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err == nil && m.checkMarkers(probeCtx, tool) != nil { // watchMarkers reports that
+	if err == nil && m.leftToMarkers(m.checkMarkers(probeCtx, tool)) {
 		return nil
 	}
 	if err = tool.Probe(probeCtx); ctx.Err() != nil {

@@ -94,7 +94,8 @@ func (g *gate) set(key, refusal string, markers []string) error {
 		_ = os.Rename(g.path(voidPrefix+current), g.path(current)) // otherwise it is written
 	}
 	err := errors.Join(g.install(), fsutil.ReplaceIfChanged(g.path(current), text, nil))
-	if g.open = ""; err == nil && refusal == "" {
+	g.open = ""
+	if err == nil && refusal == "" {
 		g.open = key
 	}
 	for _, name := range g.files(verdictPrefix) {

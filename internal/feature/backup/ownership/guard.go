@@ -47,6 +47,7 @@ type Options struct {
 	// Adopted is called after the cluster has adopted a repository.
 	Adopted func(ctx context.Context) error
 	// The remaining functions are the methods of backup.Manager with these names.
+	Server      func() backup.Server
 	WhileTool   func(context.Context, repo.Tool) (context.Context, context.CancelFunc)
 	Marker      func(dir string) (path string, known bool)
 	CheckMarker func(ctx context.Context, dir string) error
@@ -98,7 +99,7 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 		Runner: proc.Runner{Log: host.Log.Named("backup")},
 		Env:    host.Env, Settings: backups.Settings, Tool: backups.Tool,
 		Reconfigure: agent.Reconfigure, Adopted: backups.Adopt,
-		Dir: config.BackupDir(host.Settings().Config.Pgha.StateDir), WhileTool: backups.WhileTool,
+		Dir: config.BackupDir(host.Settings().Config.Pgha.StateDir), Server: backups.Server, WhileTool: backups.WhileTool,
 		Marker: backups.Marker, CheckMarker: backups.CheckMarker, Remark: backups.Remark, Claim: backups.Claim,
 	})
 	if err := g.gate.reset(); err != nil {

@@ -33,6 +33,8 @@ type circumstances struct {
 	identity        Identity
 	markers         int64 // revision
 	standby, leader bool
+	// failing is true while archiving fails, perhaps because the files of the gate were removed.
+	failing bool
 }
 
 func (g *Guard) circumstances() circumstances {
@@ -40,6 +42,7 @@ func (g *Guard) circumstances() circumstances {
 	markers, _ := snapshot.Get(string(backup.MarkersKey))
 	c := circumstances{tool: g.opt.Tool(), markers: markers.ModRevision, standby: g.standby(), leader: g.leads()}
 	c.identity, _ = Key.In(snapshot)
+	c.failing = g.opt.Server().ArchivingFails
 	if c.tool == nil {
 		c.command = g.applied.Load().command
 	}
@@ -166,7 +169,8 @@ func (g *Guard) decide(ctx context.Context, tool repo.Tool, id Identity) verdict
 		return v
 	}
 	if err == nil && !standby && g.replacesOwner(c) {
-		if _, v.err = g.takeOwnership(ctx, g.opt.Env, c); v.err != nil {
+		if _, err := g.takeOwnership(ctx, g.opt.Env, c); err != nil {
+			v.err = err
 			return v
 		}
 		c.Owner, c.OwnerBackup = "", ""

@@ -32,7 +32,8 @@ func (b Backup) gated(dir, use, command string) string {
 	if command == "" {
 		return ""
 	}
-	return "sh " + commandWord(filepath.Join(dir, GateScript)) + " " + use + " " + b.GateKey() + " || exit 1; " + command
+	script := commandWord(filepath.Join(dir, GateScript))
+	return "/bin/sh " + script + " " + use + " " + b.GateKey() + " || exit 1; " + command
 }
 
 // ServerArchiveCommand is like ArchiveCommand for the member's server, which has to pass GateScript.

@@ -27,7 +27,7 @@ refuse() {
 tries=0
 until test -e "$verdict"; do
 	test $((tries += 1)) -le 300 || refuse "the agent has not checked the owner of the repository"
-	sleep 0.1
+	command -p sleep 0.1
 done
 {
 	read -r reason

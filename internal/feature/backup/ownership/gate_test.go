@@ -11,6 +11,7 @@ import (
 )
 
 func TestGate_AdmitsOnlyCheckedSettingsAndMarkedDirectories(t *testing.T) {
+	t.Setenv("PATH", t.TempDir()) // the server may find only the backup tool
 	g := gate{dir: filepath.Join(t.TempDir(), "it's 100%")}
 	marker := filepath.Join(t.TempDir(), ` a "marker\`)
 	must := func(err error) {
@@ -20,7 +21,7 @@ func TestGate_AdmitsOnlyCheckedSettingsAndMarkedDirectories(t *testing.T) {
 		}
 	}
 	command := func(use, key string) *exec.Cmd {
-		return exec.CommandContext(t.Context(), "sh", g.path(config.GateScript), use, key)
+		return exec.CommandContext(t.Context(), "/bin/sh", g.path(config.GateScript), use, key)
 	}
 	check := func(key string, reads bool, refusal string) {
 		t.Helper()

@@ -261,8 +261,8 @@ func Codes() problem.Catalog {
 		Code: ArchivingWithheld, Severity: problem.Warning, Title: "archiving is suspended to protect another cluster",
 		Explanation: "The cluster was restored or copied from another one, or another cluster took the newest " +
 			"backup in its repository. Two clusters in one repository corrupt each other's restores, so pgha " +
-			"empties `archive_command` and takes no backups. WAL accumulates until `pgha.backup.drop_wal_below` " +
-			"is reached. With a hand-written command, there is no such limit by default.",
+			"empties `archive_command` and takes no backups. WAL accumulates. By default, only a copy with " +
+			"`pgha.backup` drops it, when less than 10% of the volume is free.",
 		Action: "Give a copy its own stanza or prefix, or turn archiving off. If this cluster replaces the other " +
 			"one, run `pghactl backup adopt`.",
 	}}

@@ -138,7 +138,10 @@ func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
 	// The restored member dies with the leader key, before its promotion. The others must not bring the old data back.
 	s.killAt(g, "promote", member)
 	s.must(primary.PowerOn(s.ctx))
-	s.must(s.WaitLog(s.ctx, other, recoveryTimeout, "may have discarded commits"))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, other.Name+" to be ineligible", func(ctx context.Context) (bool, string) {
+		why := other.Why(ctx)
+		return strings.Contains(why, "may have discarded commits"), why
+	}))
 	s.must(member.PowerOn(s.ctx))
 	s.must(wait())
 	if got := s.waitOrders("1"); got != member {

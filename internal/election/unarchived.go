@@ -82,7 +82,8 @@ func (s *Status) InheritedBy(queued pgstate.LSN) pgstate.LSN {
 // unarchivedViolation checks that slot changes remove no WAL that the archive may lack, except to protect the volume
 // of a standby whose leader has that WAL.
 func unarchivedViolation(v *View, c pgstate.SlotChanges) string {
-	cluster, name, at := &v.Store.Cluster, v.ArchiveSlotName(), v.ArchiveSlotPosition()
+	cluster := &v.Store.Cluster
+	name, at := v.ArchiveSlotName(), v.ArchiveSlotPosition()
 	status := &cluster.Status
 	if at == 0 || status.Unarchived == 0 {
 		return ""

@@ -296,7 +296,8 @@ func (s *Server) inherit(ctx context.Context, from pgstate.LSN) (postgres.Inheri
 // archivePositionWork finds the oldest WAL that the leader has not archived. It first completes the takeover of
 // archiving, also after a promotion by hand or by a previous agent process, which the archive slot reveals.
 func (s *Server) archivePositionWork(v *election.View) task.Work {
-	seen, flushed, timeline := *v, v.Local.LSN, v.Local.Timeline
+	seen := *v
+	flushed, timeline := v.Local.LSN, v.Local.Timeline
 	epoch, hasSlot := v.Store.Cluster.LeaderEpoch.Epoch, v.UsesArchiveSlot() && v.ArchiveSlotPosition() != 0
 	if flushed == 0 || v.Job.Kind != election.JobNone || !v.Local.SlotsKnown {
 		return nil
@@ -317,7 +318,8 @@ func (s *Server) archivePositionWork(v *election.View) task.Work {
 			if f.archive.epoch != epoch {
 				f.archive = archivePosition{epoch: epoch}
 			}
-			f.archive.unarchived, f.archive.timeline, f.archive.covered = at, timeline, cmp.Or(f.archive.covered, at)
+			f.archive.unarchived, f.archive.timeline = at, timeline
+			f.archive.covered = cmp.Or(f.archive.covered, at)
 			a = f.archive
 		})
 		if published := &seen.Store.Cluster.Status; hasSlot && (!a.promoted || published.Inherited >= min(a.covered, at)) {

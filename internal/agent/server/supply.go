@@ -77,7 +77,9 @@ func (p *supplier) record(failed bool, archived pgstate.LSN, now election.Instan
 // supplyWork archives the saved WAL. It needs no running server, so it also works on a full volume.
 func (s *Server) supplyWork(v *election.View) task.Work {
 	const topic = "saved WAL"
-	seen, restore, p := *v, s.restoreCommand(v), &s.supplier
+	seen := *v
+	restore := s.restoreCommand(v)
+	p := &s.supplier
 	if v.Local.Data != election.DataCluster || !v.Store.Seen {
 		return nil
 	}

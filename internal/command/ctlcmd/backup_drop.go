@@ -80,7 +80,8 @@ func (opt *dropWALOptions) run(ctx context.Context, s *session, c *cluster.State
 	if err != nil {
 		return errhint.With(err, "some WAL may have been dropped; run the command again to list the rest")
 	}
-	if done.Dropped = count > 0; !done.Dropped {
+	done.Dropped = count > 0
+	if !done.Dropped {
 		return s.result(done, "Nothing was dropped, because archiving works again")
 	}
 	return s.result(done, "Success: dropped %s; fix archiving, and make sure that a full backup follows",

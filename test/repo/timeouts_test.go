@@ -56,6 +56,7 @@ func waits() []wait {
 		{row: "Exit of PostgreSQL"},
 		{row: "Archiver at", limits: "server.archiveTimeout postgres.archiveTimeout", programs: "archive_command", test: stalled},
 		{row: "Archiver when", test: "TestArchiverWatch_FollowsProgressOnlyWhenAgentStops"},
+		{row: "`pghactl backup drop-wal`", limits: "backlog.DropTimeout", test: "TestBackup_DropWALRevivesFullPrimary"},
 		{row: "External WAL receivers"},
 		{row: "WAL position of an absent", test: "TestLostWAL_LateCopyIsKept"},
 		{row: "Crash recovery of a primary", test: "TestDecide"},

@@ -47,7 +47,7 @@ func (v *View) Expendable(s *pgstate.Slot) bool {
 	if v.leftToPostgres(s) || v.ignored(s) {
 		return false
 	}
-	if s.Name == v.ArchiveSlotName() && v.Store.Cluster.Status.Unarchived != 0 {
+	if s.Name == v.ArchiveSlotName() && v.UsesArchiveSlot() {
 		return v.leaderHasUnarchived()
 	}
 	if m, _ := v.Store.SlotUser(s.Name); m != nil {

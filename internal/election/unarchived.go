@@ -51,9 +51,12 @@ func (v *View) wantedArchiveSlot() (w pgstate.WantedSlot, wanted bool) {
 }
 
 // leaderHasUnarchived reports whether the archive or the current leader has all the WAL in this standby's archive slot.
+// A paused primary keeps running without its agent. Nobody then publishes a position, so the slot cannot advance.
 func (v *View) leaderHasUnarchived() bool {
 	c := &v.Store.Cluster
-	return v.runningFollower() && c.StatusIsCurrent() && c.Status.Covers(v.ArchiveSlotPosition())
+	receivesWAL := v.standby() && (v.Local.Streaming || v.Self.Tags.NoStream)
+	follows := v.runningFollower() || v.Policy.Pause && receivesWAL && !v.LeaderLease.Held()
+	return follows && c.StatusIsCurrent() && c.Status.Covers(v.ArchiveSlotPosition())
 }
 
 // StatusIsCurrent reports whether the status was published by the current leader.
@@ -85,7 +88,7 @@ func unarchivedViolation(v *View, c pgstate.SlotChanges) string {
 	cluster := &v.Store.Cluster
 	name, at := v.ArchiveSlotName(), v.ArchiveSlotPosition()
 	status := &cluster.Status
-	if at == 0 || status.Unarchived == 0 {
+	if at == 0 || status.Unarchived == 0 || !v.Policy.UseSlots {
 		return ""
 	}
 	unique := v.LeaderLease.Held() || at < status.Inherited

@@ -55,6 +55,12 @@ func TestSlotChanges_ArchiveSlot(t *testing.T) {
 	}
 }
 
+func pausedWithoutLeader(v *View, streaming bool) {
+	v.Store.Cluster.Leader = Leader{}
+	v.Policy.Pause = true
+	v.Local.Streaming = streaming
+}
+
 func TestReleaseSlots_UnarchivedWALOnlyIfLeaderHasIt(t *testing.T) {
 	for _, c := range []struct {
 		name     string
@@ -66,6 +72,10 @@ func TestReleaseSlots_UnarchivedWALOnlyIfLeaderHasIt(t *testing.T) {
 		{"over that limit", 500, 124, nil, 2},
 		{"the leader lacks it", 99, 1, nil, 0},
 		{"a new leader may lack it", 500, 1, func(v *View) { v.Store.Cluster.Status.ModRevision-- }, 0},
+		{"the primary is lost", 500, 1, func(v *View) { pausedWithoutLeader(v, false) }, 0},
+		{"a paused primary runs without its agent", 500, 1, func(v *View) { pausedWithoutLeader(v, true) }, 2},
+		{"that primary lacks it", 99, 1, func(v *View) { pausedWithoutLeader(v, true) }, 0},
+		{"use_slots was turned off, so nothing moves it", 99, 1, func(v *View) { v.Policy.UseSlots = false }, 2},
 	} {
 		v := archiveView(false, 0)
 		v.Store.Cluster.Members = append(v.Store.Cluster.Members, testMember("c", "replica"))

@@ -451,7 +451,7 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 		}
 		var p problem.Problem
 		switch m, _ := v.Store.SlotUser(s.Name); {
-		case s.Name == v.ArchiveSlotName() && v.Store.Cluster.Status.Unarchived != 0:
+		case s.Name == v.ArchiveSlotName() && v.UsesArchiveSlot():
 			continue // the leader reports the archive
 		case m != nil && !s.Active && m.XlogLocation >= l.Redo:
 			continue // the member reads from another server, and its slot is about to be advanced

@@ -130,6 +130,8 @@ func TestRows_CoverEveryRule(t *testing.T) {
 	}
 	hit[WALToDrop(fullVolume()).Rule] = true
 	hit[DumpsToExpire(storedDumps(), "6", 1).Rule] = true
+	hit[WALToGiveUp(fullVolume(), "F").Rule] = true
+	hit[BackupsToExpire([]StoredBackup{{Full: true, Own: true, Old: true}}).Rule] = true
 	for _, r := range Rules() {
 		if r.Stage != StageGuard && !hit[r.ID] {
 			t.Errorf("no row covers rule %s; add one", r.ID)

@@ -165,7 +165,7 @@ func (a *application) start(login credentials, createTable func(string)) {
 	}
 }
 
-// waitForWrites waits until every writer has committed ten more rows. psycopg and JDBC prepare a statement after five.
+// waitForWrites waits until every writer has committed ten more rows. psycopg prepares a statement after five.
 func (a *application) waitForWrites() {
 	a.t.Helper()
 	a.waitFor(fmt.Sprintf(`awk '{ last[FILENAME] = $0 } $1 > %d && $2 == "ok" { n[FILENAME]++ }

@@ -11,6 +11,10 @@ import (
 // each statement. It outlasts the default pause of a pooler.
 const JDBCSeconds = 35
 
+// ConnectSeconds is how long libpq waits for a new connection to a single host. A proxy holds one for 30 while there is
+// no server.
+const ConnectSeconds = 35
+
 // JDBC returns the parameters for the JDBC driver.
 func JDBC() string {
 	return fmt.Sprintf("connectTimeout=1&socketTimeout=%d&tcpKeepAlive=true", JDBCSeconds)
@@ -41,7 +45,7 @@ func (r Route) UserTimeout() time.Duration {
 // for a result. The kernel responds to all of these, so they do not end a long statement or a pause of the pooler,
 // unless the client is blocked from sending for that long.
 func (r Route) Libpq() string {
-	connect := 35 // seconds; a proxy holds a connection for 30 while there is no server
+	connect := ConnectSeconds
 	if r.ManyHosts {
 		connect = 2
 	}

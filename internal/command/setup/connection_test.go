@@ -36,8 +36,14 @@ func TestConnectionSteps_EveryStringVerifiesAndTimesOut(t *testing.T) {
 		if len(printed) != 4 || !strings.Contains(printed[0], "@"+cmp.Or(vip, p.Address)+":5000/") {
 			t.Errorf("got %q", printed)
 		}
-		for _, c := range p.connections() {
+		if text := p.connectionSteps(); !strings.Contains(text, "after about 5s, or 35s if a proxy") {
+			t.Errorf("the bound differs from that in connect.md:\n%s", text)
+		}
+		for key, c := range p.connections() {
 			printed = append(printed, c.Libpq, c.JDBC)
+			if strings.Contains(c.JDBC, "&prepareThreshold=0") != strings.HasPrefix(key, "pool_") {
+				t.Errorf("%s: got %s", key, c.JDBC)
+			}
 		}
 		bounded := regexp.MustCompile(`^postgresql:.*&connect_timeout=\d+&tcp_user_timeout=\d+&keepalives_idle=1|` +
 			`^jdbc:.*&connectTimeout=\d+&socketTimeout=\d+`)

@@ -285,7 +285,9 @@ func (p *plan) connections() map[string]connection {
 		"read":   build(replicaPort, "", ""),
 	}
 	if p.Pooler {
-		all["pool_write"], all["pool_read"] = build(writePort, "", ""), build(readPort, "", "")
+		// PgBouncer before 1.21 loses prepared statements, and the other hosts of the string may have such a version.
+		const unprepared = "&prepareThreshold=0"
+		all["pool_write"], all["pool_read"] = build(writePort, "", unprepared), build(readPort, "", unprepared)
 	}
 	return all
 }
@@ -327,13 +329,15 @@ func (p *plan) connectionSteps() string {
 		text = "That string needs this host; for one that does not, add --vip or --dns-name.\n" + text
 	}
 	add(text, write.Libpq, write.JDBC)
-	fmt.Fprintf(&b, "\nIf a host is lost, libpq reports an error after about %s. For bulk loads, remove tcp_user_timeout.\n"+
+	lost := p.route(false, false).UserTimeout().Truncate(time.Second) + time.Second // at the next keepalive
+	fmt.Fprintf(&b, "\nIf a host is lost, libpq reports an error after about %s, or %ds if a proxy holds a\n"+
+		"new connection. For bulk loads, remove tcp_user_timeout.\n"+
 		"JDBC reports one after %ds, also for a longer statement; for those, raise socketTimeout.\n"+
 		"Other drivers need a deadline in their own settings, and the first string without the parameters\n"+
-		"from connect_timeout on.\n", p.route(false, false).UserTimeout().Round(time.Second), clienturl.JDBCSeconds)
+		"from connect_timeout on.\n", lost, clienturl.ConnectSeconds, clienturl.JDBCSeconds)
 	if p.Pooler {
 		add("Choose the pool for many short transactions without session state (for reads, port 6433):",
-			all["pool_write"].Libpq)
+			all["pool_write"].Libpq, "# With PgBouncer before 1.21, turn off the driver's prepared statements.")
 	}
 	if p.DNSName != "" {
 		fmt.Fprintf(&b, "\nThe load balancer must forward TCP to all hosts, and check http://HOST:%d/primary.\n",

@@ -306,6 +306,7 @@ func (c *converter) spiloDefaults() {
 			"add their current values to parameters")
 	}
 	c.addDefaults(defaults)
+	c.addLocale()
 	c.addExtension(statStatements)
 	c.noteDefaults(Dropped,
 		"Spilo also preloads bg_mon, pgextwlist, pg_auth_mon, set_user, pg_cron, pg_stat_kcache and "+
@@ -329,6 +330,7 @@ func (c *converter) pgoDefaults() {
 		c.addExtension(statStatements)
 	}
 	c.addDefaults(defaults)
+	c.addLocale()
 	c.noteDefaults(Dropped, "PGO also preloads "+libraries+"; add what you use to the image and to parameters")
 }
 
@@ -342,6 +344,24 @@ func (c *converter) addDefaults(defaults map[string]any) {
 	}
 	maps.Copy(defaults, given)
 	c.values.set("parameters", defaults)
+}
+
+// addLocale keeps the sort order of Spilo's and Crunchy's images, unless the document chooses a locale. The chart would
+// sort by code point.
+func (c *converter) addLocale() {
+	const locale = "en_US.UTF-8"
+	options, _ := c.values["initdb"].([]any)
+	if slices.ContainsFunc(options, func(option any) bool {
+		pair, _ := option.(map[string]any)
+		return option == "no-locale" || pair["locale"] != nil
+	}) {
+		return
+	}
+	if len(options) == 0 { // the list replaces that of the chart
+		options = []any{map[string]any{"encoding": "UTF8"}, "data-checksums"}
+	}
+	c.values["initdb"] = append(options, map[string]any{"locale": locale})
+	c.noteDefaults(Changed, "initdb has the source's default locale "+locale+", so that text keeps its order")
 }
 
 // addExtension creates an extension in each declared database, if its library is preloaded.

@@ -31,3 +31,26 @@ func TestConvert_KeepsImplicitDefaults(t *testing.T) {
 		}
 	}
 }
+
+func TestConvert_KeepsDefaultLocale(t *testing.T) {
+	const (
+		zalando  = "kind: postgresql\nmetadata: {name: a}\nspec:\n  postgresql: {version: '17'}\n"
+		standard = "[map[encoding:UTF8] data-checksums map[locale:en_US.UTF-8]]"
+	)
+	for _, c := range []struct{ document, want string }{
+		{zalando, standard},
+		{pgoCluster, standard},
+		{"replicaCount: 3", standard},
+		{zalando + "  patroni: {initdb: {lc-collate: C}}", "[map[lc-collate:C] map[locale:en_US.UTF-8]]"},
+		{zalando + "  patroni: {initdb: {locale: C}}", "[map[locale:C]]"},
+		{zalando + "  patroni: {initdb: {no-locale: 'true'}}", "[no-locale]"},
+	} {
+		r, err := Convert([]byte(c.document), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(r.Values["initdb"]); got != c.want {
+			t.Errorf("got %s, want %s, for:\n%s", got, c.want, c.document)
+		}
+	}
+}

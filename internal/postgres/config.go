@@ -248,7 +248,8 @@ func (w *configWriter) writeLines() error {
 			delete(w.config.written, path)
 			continue
 		}
-		text, err := conf.RenderLines(generatedHeader(), f.lines)
+		header := append(generatedHeader(), checksumComment(strings.Join(f.lines, "\n")))
+		text, err := conf.RenderLines(header, f.lines)
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}

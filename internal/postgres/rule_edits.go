@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"io/fs"
 	"os"
@@ -35,6 +36,20 @@ func (cf *ConfigFiles) writtenTo(path string) (rules []string, known bool) {
 // rulesOf returns the rules in text that come from the settings or from an administrator.
 func rulesOf(text string) []string {
 	return ruleLines(strings.ReplaceAll(text, withholdWALLine+"\n", ""))
+}
+
+// checksumLabel begins the comment by which the next agent can tell an edit from the rules of earlier settings.
+const checksumLabel = "Checksum of the rules: "
+
+// checksumComment returns that comment for the rules in text.
+func checksumComment(text string) string {
+	sum := sha256.Sum256([]byte(strings.Join(rulesOf(text), "\n")))
+	return fmt.Sprintf("%s%x", checksumLabel, sum[:8])
+}
+
+// failsChecksum reports whether text has a checksum, and other rules than it was written with.
+func failsChecksum(text string) bool {
+	return strings.Contains(text, checksumLabel) && !strings.Contains(text, checksumComment(text))
 }
 
 // addedLines returns the numbers of the lines in text whose rule is not in known, such as "7, 9".
@@ -88,14 +103,17 @@ func (w *configWriter) putRules(path, text string) error {
 	written, known := cf.writtenTo(path)
 	old, _ := os.ReadFile(path) // a missing file has no edit
 	// After a start of the agent, such lines may also come from earlier settings.
+	_, rewritten := cf.written[path]
+	edited := known || !rewritten && failsChecksum(string(old))
 	generated := strings.HasPrefix(string(old), "# "+generatedHeader()[0])
-	if numbers := addedLines(string(old), slices.Concat(written, rulesOf(text))); numbers != "" && (known || generated) {
+	numbers := addedLines(string(old), slices.Concat(written, rulesOf(text)))
+	if numbers != "" && (edited || generated) {
 		kept := filepath.Join(cf.opt.StateDir, filepath.Base(path)+".replaced")
 		outcome := "the former file is " + kept
 		if err := cf.Data.WriteFile(kept, old, 0o600); err != nil { // it must not prevent a promotion
 			outcome = fmt.Sprintf("could not save the former file: %v", err)
 		}
-		if known {
+		if edited {
 			w.changed.Discarded = append(w.changed.Discarded, problem.New(problem.RulesDiscarded,
 				"an edit of %s was discarded (line %s); %s", path, numbers, outcome).
 				WithRemedy("if you need these lines, add them to %s; run: pghactl edit-config", settingOf(path)))

@@ -53,16 +53,23 @@ func TestEditedRules_ReportedAndSavedBeforeTheyAreDiscarded(t *testing.T) {
 	expect("a restored line", write(local)+edited(), "")
 
 	edit(local, local+"\n"+added)
-	expect("an added line", edited(), "the settings lack line 5")
+	expect("an added line", edited(), "the settings lack line 6")
 	expect("the remedy", write(local, added)+edited(), "")
 	expect("a changed setting", write(local), "")
 
 	edit(local, local+"\n"+added)
-	expect("a discarded line", write(local), "was discarded (line 5)")
+	expect("a discarded line", write(local), "was discarded (line 6)")
 	expect("afterwards", edited(), "")
 	if kept, err := os.ReadFile(filepath.Join(n.Config.opt.StateDir, "pg_hba.conf.replaced")); !strings.Contains(string(kept), added) {
 		t.Errorf("the copy has %q, %v", kept, err)
 	}
+
+	restartAgent := func() { n.Config.written = nil }
+	edit(local, local+"\n"+added)
+	restartAgent()
+	expect("an edit before a start", write(rules...), "was discarded (line 6)")
+	restartAgent()
+	expect("a setting that changed before a start", write(local), "")
 
 	edit(local, rules[1])
 	if err := os.Chtimes(n.Data.Path("PG_VERSION"), time.Time{}, time.Unix(1, 0)); err != nil {

@@ -156,8 +156,9 @@ func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.P
 	if a.Waiting == 0 || healthy || justUnconfigured {
 		return problems, nil
 	}
-	generated := ar.Generated != nil && ar.Generated().Command == a.Line
-	p := a.describe(archiveFailure(strings.Join(logged, "\n"), generated))
+	text := strings.Join(logged, "\n")
+	generated := ar.Generated != nil && ar.Generated().Command == a.Line && !otherFailedLast(text, a.Line)
+	p := a.describe(archiveFailure(text, generated))
 	if left, known := ar.untilFull(names, pgstate.LSN(a.Segment)); known {
 		p = withForecast(p, left)
 	}
@@ -520,6 +521,15 @@ func archiveFailure(log string, generated bool) string {
 		parts = append(parts, output)
 	}
 	return strings.Join(parts, ": ")
+}
+
+// otherFailedLast reports whether a server log names another archive_command as the last that failed, as it does after
+// a user has replaced a failing command. It compares the first two words, which pgha's commands do not share with any
+// other: the shell and the path of the gate.
+func otherFailedLast(log, command string) bool {
+	const label = "The failed archive command was: "
+	i, words := strings.LastIndex(log, label), strings.SplitN(command, " ", 3)
+	return i >= 0 && !strings.HasPrefix(log[i+len(label):], strings.Join(words[:min(2, len(words))], " "))
 }
 
 // systemError returns the longest message of the operating system that text contains, or "".

@@ -245,3 +245,16 @@ func TestArchiveFailure_IncludesToolOutput(t *testing.T) {
 		t.Errorf("long output became %q", long)
 	}
 }
+
+func TestOtherFailedLast_RecognizesReplacedCommand(t *testing.T) {
+	const (
+		gate      = "/bin/sh /state/gate write 1 || exit 1; push "
+		own       = "DETAIL:  The failed archive command was: /bin/sh /home/push.sh pg_wal/1\n"
+		generated = "DETAIL:  The failed archive command was: " + gate + "pg_wal/1\n"
+	)
+	for log, want := range map[string]bool{"": false, own: true, own + generated: false, generated + own: true} {
+		if got := otherFailedLast(log, gate+"%p"); got != want {
+			t.Errorf("got %t for %q", got, log)
+		}
+	}
+}

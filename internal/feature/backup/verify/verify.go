@@ -11,10 +11,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/fsutil"
@@ -362,6 +364,16 @@ func probeUser(ctx context.Context, server *replay.Server, o replay.Options, use
 	return user, nil
 }
 
+// withoutValues reduces an error whose message can quote a row to its code. These are data exceptions, and those that
+// a function raises.
+func withoutValues(err error) error {
+	var e *pgconn.PgError
+	if errors.As(err, &e) && (strings.HasPrefix(e.Code, "22") || strings.HasPrefix(e.Code, "P0")) {
+		return fmt.Errorf("SQLSTATE %s; run the query yourself to see the message", e.Code)
+	}
+	return err
+}
+
 // probe runs the operator's query. Errors omit the result, because the records of operations are public.
 func probe(ctx context.Context, server *replay.Server, o replay.Options, settings config.VerifyBackup) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -380,7 +392,7 @@ func probe(ctx context.Context, server *replay.Server, o replay.Options, setting
 	var ok *bool
 	if err := conn.QueryRow(ctx, settings.Probe).Scan(&ok); err != nil {
 		return fmt.Errorf("could not run verify.probe, which must return one boolean and name the schema of "+
-			"each table: %w", err)
+			"each table: %w", withoutValues(err))
 	}
 	if ok == nil || !*ok {
 		return errors.New("verify.probe did not return true")

@@ -244,10 +244,10 @@ func spans(markdown string) []span {
 	return out
 }
 
-// markCommands puts the commands in a remedy in backquotes. A command ends at punctuation or a conjunction.
+// markCommands puts the commands in a remedy in backquotes. A command ends at punctuation, a conjunction or a verb.
 func markCommands(remedy string) string {
 	command := regexp.MustCompile(`(?:pghactl|systemctl|journalctl|kubectl|pgha-agent (?:init|recover))[^,;()]*?` +
-		`(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|explains|shows|has) )`)
+		`(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|after|before|with|explains|shows|has|may|gives|ends|names) )`)
 	end := regexp.MustCompile(`(?:[,;()]|\. | \w+ )?$`)
 	return command.ReplaceAllStringFunc(remedy, func(match string) string {
 		i := end.FindStringIndex(match)[0]

@@ -186,7 +186,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
 	beforeSignIn := r.URL.Path == Path+"/sign-in" || strings.HasPrefix(r.URL.Path, Path+"/static/")
-	if r.Method == http.MethodGet && !beforeSignIn && !h.mayRead(r) {
+	reads := r.Method == http.MethodGet || r.Method == http.MethodHead // the routes for GET serve both
+	if reads && !beforeSignIn && !h.mayRead(r) {
 		redirectToSignIn(w, r)
 		return
 	}

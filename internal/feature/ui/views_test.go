@@ -120,6 +120,7 @@ func TestMarkCommands(t *testing.T) {
 	for _, want := range []string{
 		"`pghactl resume c`", "run `pghactl why c` to see the reason", "check its log",
 		"`pghactl restore accept c`, or `pghactl restore abandon c`", "check `pghactl why c a` and the log",
+		"only `pghactl failover` may lose commits", "as a last resort, `pghactl backup drop-wal` gives the WAL up",
 	} {
 		if got := markCommands(strings.ReplaceAll(want, "`", "")); got != want {
 			t.Errorf("got %s, want %s", got, want)

@@ -102,6 +102,24 @@ func TestAssess_Conditions(t *testing.T) {
 	}
 }
 
+func TestBestStatus_SilenceIsNoProofOfLostLeader(t *testing.T) {
+	c, o := healthyCluster()
+	for i, tt := range []struct {
+		status report.Status
+		want   string
+	}{
+		{report.Status{Epoch: 1, Writable: true}, "NoHeartbeat"},
+		{report.Status{Epoch: 1}, "NoLeader"}, // a standby has seen the lease expire
+	} {
+		text, _ := json.Marshal(tt.status)
+		o.pods[i].Annotations = map[string]string{report.StatusAnnotation: string(text)}
+		o.status, o.silent = bestStatus(o.pods, func(*corev1.Pod) bool { return true })
+		if h := o.assess(c, false); h.reason != tt.want || h.ready {
+			t.Errorf("got %+v, want %s", h, tt.want)
+		}
+	}
+}
+
 func TestBestStatus_IgnoresFormerLeaders(t *testing.T) {
 	_, o := healthyCluster()
 	publish := func(pod int, epoch uint64, leader string) {
@@ -112,8 +130,8 @@ func TestBestStatus_IgnoresFormerLeaders(t *testing.T) {
 	}
 	want := func(situation, leader string) {
 		t.Helper()
-		if got := bestStatus(o.pods, new(heartbeats).overdue).Leader; got != leader {
-			t.Errorf("%s: got the leader %q, want %q", situation, got, leader)
+		if got, _ := bestStatus(o.pods, new(heartbeats).overdue); got.Leader != leader {
+			t.Errorf("%s: got the leader %q, want %q", situation, got.Leader, leader)
 		}
 	}
 	publish(0, 1, "")

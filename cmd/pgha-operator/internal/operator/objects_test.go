@@ -140,7 +140,7 @@ func TestServe_WatchesTheObjectsAndEndpoints(t *testing.T) {
 	for _, value := range []string{`"1"`, `"2"`} { // no other object changes, as when the nodes lose power
 		heartbeat(value)
 		waitForStatus("Ready", "")
-		waitForStatus("NoLeader", "has sent no heartbeat")
+		waitForStatus("NoHeartbeat", "has sent no heartbeat")
 	}
 	heartbeat("null")
 	waitForStatus("Ready", "")

@@ -93,7 +93,8 @@ func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, er
 		return o, fmt.Errorf("could not list the pods: %w", err)
 	}
 	slices.SortFunc(pods.Items, func(a, b corev1.Pod) int { return strings.Compare(a.Name, b.Name) })
-	o.pods, o.status = pods.Items, bestStatus(pods.Items, r.heartbeats.overdue)
+	o.pods = pods.Items
+	o.status, o.silent = bestStatus(pods.Items, r.heartbeats.overdue)
 	if set := c.mainSet(); set != nil {
 		c.status.Name, c.status.Applied = set.Name, c.appliedText()
 		c.status.Replicas, c.status.Selector = set.Status.Replicas, metav1.FormatLabelSelector(set.Spec.Selector)
@@ -285,6 +286,8 @@ type observation struct {
 	pods []corev1.Pod
 	// status is the most authoritative one that a member has published. It is zero if there is none.
 	status report.Status
+	// silent is set if status stands for a leader without a heartbeat. It may have failed, or only the API server.
+	silent bool
 	// config is the report.Checksum of the ConfigMap.
 	config string
 	// refused is why a pod could not be created, and unserved a Service without endpoints. Both may be empty.
@@ -293,23 +296,24 @@ type observation struct {
 
 // bestStatus prefers the status of a leader that accepts writes, and then the newest epoch. A failed leader cannot
 // withdraw its status, so that counts only while its pod is ready and its heartbeat is not overdue.
-func bestStatus(pods []corev1.Pod, overdue func(*corev1.Pod) bool) (best report.Status) {
+func bestStatus(pods []corev1.Pod, overdue func(*corev1.Pod) bool) (best report.Status, silent bool) {
 	found := false
 	for _, p := range pods {
 		var s report.Status
 		if json.Unmarshal([]byte(p.Annotations[report.StatusAnnotation]), &s) != nil || s.Leader != "" && !isReady(&p) {
 			continue
 		}
-		if s.Writable && overdue(&p) {
+		late := s.Writable && overdue(&p)
+		if late {
 			s = report.Status{Epoch: s.Epoch, Critical: fmt.Sprintf(
-				"the leader %s has sent no heartbeat for over %s, so no member is known to accept writes",
+				"the leader %s has sent no heartbeat for over %s: it has failed, or cannot reach the API server",
 				p.Name, heartbeatTimeout)}
 		}
-		if !found || s.Epoch > best.Epoch || s.Epoch == best.Epoch && s.Writable && !best.Writable {
-			best, found = s, true
+		if !found || s.Epoch > best.Epoch || s.Epoch == best.Epoch && (s.Writable && !best.Writable || silent && !late) {
+			best, silent, found = s, late, true
 		}
 	}
-	return limited(best)
+	return limited(best), silent
 }
 
 // limited bounds what a compromised member can make the operator store and report.
@@ -438,6 +442,9 @@ func (o observation) pendingSettings() string {
 
 // shortfall returns the most important way in which the cluster is not whole, or "".
 func (o observation) shortfall(c *cluster) (reason, message string) {
+	if o.silent {
+		return "NoHeartbeat", o.status.Critical
+	}
 	if !o.status.Writable {
 		return "NoLeader", cmp.Or(o.status.Critical, "no member accepts writes")
 	}

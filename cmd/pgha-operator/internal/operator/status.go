@@ -310,7 +310,8 @@ func bestStatus(pods []corev1.Pod, overdue func(*corev1.Pod) bool) (best report.
 				p.Name, heartbeatTimeout)}
 		}
 		if !found || s.Epoch > best.Epoch || s.Epoch == best.Epoch && (s.Writable && !best.Writable || silent && !late) {
-			best, silent, found = s, late, true
+			best, silent = s, late
+			found = true
 		}
 	}
 	return limited(best), silent

@@ -143,7 +143,9 @@ linters:
             - {pkg: github.com/pgha/pgha/internal/feature/, desc: "the agent runs features through package feature"}
             - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import the agent"}
             - {pkg: github.com/pgha/pgha/internal/dcs/, desc: "use the dcs.Store interface"}
-          allow: [github.com/pgha/pgha/internal/dcs/storehistory] # it defines a file and a key, and is no store
+          allow: # they define files and keys, and are no stores
+            - github.com/pgha/pgha/internal/dcs/storehistory
+            - github.com/pgha/pgha/internal/dcs/storekey
         feature:
           list-mode: lax
           files: ["**/internal/feature/**", "!$test"]

@@ -26,7 +26,10 @@ func TestReadGate_Freshness(t *testing.T) {
 		"delayed": {{0, 9, 9, func(st *restapi.State) { st.Server.ReplayDelayed = true }, stale}},
 		"paused":  {{0, 9, 9, func(st *restapi.State) { st.Server.ReplayPaused = true }, stale}, {1, 9, 9, nil, current}},
 		"stuck on a quiet cluster": {
-			{0, 9, 8, nil, current}, {10, 9, 8, nil, current}, {11, 9, 8, nil, lagging}, {41, 9, 8, nil, stale},
+			{0, 9, 8, nil, current},
+			{10, 9, 8, nil, current},
+			{11, 9, 8, nil, lagging},
+			{41, 9, 8, nil, stale},
 			{42, 9, 9, nil, current},
 		},
 		"a burst of writes":               {{0, 9, 9, nil, current}, {3, gb, 9, nil, current}, {12, 2 * gb, gb, nil, current}},

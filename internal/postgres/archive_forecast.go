@@ -42,8 +42,15 @@ func withForecast(p problem.Problem, left time.Duration) problem.Problem {
 		limit time.Duration
 		text  string
 	}{
-		{30 * day, "30 days"}, {7 * day, "7 days"}, {3 * day, "3 days"}, {day, "24 hours"}, {8 * time.Hour, "8 hours"},
-		{3 * time.Hour, "3 hours"}, {time.Hour, "an hour"}, {20 * time.Minute, "20 minutes"}, {5 * time.Minute, "5 minutes"},
+		{30 * day, "30 days"},
+		{7 * day, "7 days"},
+		{3 * day, "3 days"},
+		{day, "24 hours"},
+		{8 * time.Hour, "8 hours"},
+		{3 * time.Hour, "3 hours"},
+		{time.Hour, "an hour"},
+		{20 * time.Minute, "20 minutes"},
+		{5 * time.Minute, "5 minutes"},
 	} {
 		if left <= step.limit {
 			when = "within " + step.text

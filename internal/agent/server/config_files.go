@@ -116,13 +116,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		if err != nil {
 			return member.Changed{}, err
 		}
-		switch {
-		case up.Name == pgstate.RemoteCluster:
-			src.Slot = set.remoteSlot()
-		case eff.UseSlots && v.Policy.UseSlots:
-			src.Slot = pgstate.SlotName(v.Self.Name)
-		}
-		src.StreamName = up.StreamName
+		src.Slot, src.StreamName = s.upstreamSlot(v, up), up.StreamName
 		spec.Upstream = &src
 	}
 	changed, err := s.pg.WriteConfig(spec)
@@ -142,6 +136,17 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		s.bypassArchive() // commits may be waiting for this standby, and each archive lookup delays the stream
 	}
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
+}
+
+// upstreamSlot returns the replication slot from which this standby streams, or "".
+func (s *serverFiles) upstreamSlot(v *election.View, up member.Upstream) string {
+	switch set := s.settings(); {
+	case up.Name == pgstate.RemoteCluster:
+		return set.remoteSlot()
+	case set.Effective.UseSlots && v.Policy.UseSlots:
+		return pgstate.SlotName(v.Self.Name)
+	}
+	return ""
 }
 
 // sourceEdits is the source of the problems with edited files.

@@ -36,21 +36,21 @@ type Document struct {
 	// one of the tags Null, Bool, Int, Float and Str.
 	Root *yaml.Node
 	// Mistakes lists what Patroni accepts although it loses a value. Each caller decides whether to go on.
-	Mistakes []Mistake
+	Mistakes []MistakeError
 }
 
-// Mistake is a key that is given twice, of which the last one applies, or a value that is only an unused anchor.
-type Mistake struct {
+// MistakeError is a key that is given twice, of which the last one applies, or a value that is only an unused anchor.
+type MistakeError struct {
 	Path string // the keys from the root, joined with dots
 	Line int
 	// FirstLine is the line of the earlier key, or 0 for an anchor.
 	FirstLine int
 }
 
-// UnusedAnchor describes a Mistake without FirstLine.
+// UnusedAnchor describes a MistakeError without FirstLine.
 const UnusedAnchor = "has no value, only an unused anchor: quote a value that starts with &"
 
-func (m Mistake) Error() string {
+func (m MistakeError) Error() string {
 	text := UnusedAnchor
 	if m.FirstLine != 0 {
 		text = fmt.Sprintf("given twice, first in line %d: remove one", m.FirstLine)

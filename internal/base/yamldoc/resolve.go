@@ -22,7 +22,7 @@ const (
 type resolver struct {
 	nodes, size int
 	aliased     map[*yaml.Node]bool
-	mistakes    []Mistake
+	mistakes    []MistakeError
 }
 
 func (r *resolver) findAliases(n *yaml.Node) {
@@ -46,7 +46,7 @@ func (r *resolver) resolve(n *yaml.Node, path string, depth int) (_ *yaml.Node, 
 		return nil, fmt.Errorf("line %d: too large once its aliases are expanded: the limits are %d keys and values, "+
 			"and %d MiB", n.Line, maxNodes, maxExpandedSize>>20)
 	case n.Anchor != "" && isEmpty(n) && !r.aliased[n]:
-		r.mistakes = append(r.mistakes, Mistake{Path: path, Line: n.Line})
+		r.mistakes = append(r.mistakes, MistakeError{Path: path, Line: n.Line})
 	}
 	out := &yaml.Node{Kind: n.Kind, Tag: n.Tag, Value: n.Value, Line: n.Line, LineComment: n.LineComment}
 	switch {
@@ -115,7 +115,7 @@ func (r *resolver) pairs(mapping *yaml.Node, path string, depth int) (pairs []*y
 			}
 			merges = append(merges, more)
 		case twice:
-			r.mistakes = append(r.mistakes, Mistake{Path: here, Line: key.Line, FirstLine: pairs[i].Line})
+			r.mistakes = append(r.mistakes, MistakeError{Path: here, Line: key.Line, FirstLine: pairs[i].Line})
 			pairs[i], pairs[i+1] = key, value
 		default:
 			index[key.Value] = len(pairs)

@@ -157,25 +157,21 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 			set(repoStatus{})
 		case time.Now().After(next):
 			status, problems := m.inspect(ctx, tool, tool != initialized)
+			if status.ready && !m.repoStatus().ready { // backups do not wait for the listing of a long archive
+				set(m.unlessOutdated(status, server.Timeline))
+			}
 			if status.ready {
-				if !m.repoStatus().ready { // backups do not wait for the listing of a long archive
-					set(m.unlessOutdated(status, server.Timeline))
-				}
 				env.Problems.Set(spared, sparedProblems(ctx, tool)...)
 				status, problems = m.inspectWAL(ctx, status, server.Timeline)
 			}
 			if ctx.Err() != nil {
 				break
 			}
-			interval = min(2*interval, maxListInterval)
+			initialized = nil
 			if status.ready {
 				initialized = tool
-			} else {
-				initialized, interval = nil, recheckInterval
 			}
-			if len(problems) > 0 {
-				interval = min(interval, problemListInterval)
-			}
+			interval = nextListInterval(interval, status, problems)
 			next = time.Now().Add(interval)
 			set(m.unlessOutdated(status, server.Timeline), problems...)
 		case tool != initialized && initialized != nil:
@@ -183,6 +179,18 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 		}
 	}
 	return nil
+}
+
+// nextListInterval doubles the interval between listings while the repositories are in order.
+func nextListInterval(last time.Duration, status repoStatus, problems []problem.Problem) time.Duration {
+	next := recheckInterval
+	if status.ready {
+		next = min(2*last, maxListInterval)
+	}
+	if len(problems) > 0 {
+		return min(next, problemListInterval)
+	}
+	return next
 }
 
 // unlessOutdated removes the demands for a backup from status if one may have ended during the listing, or the timeline

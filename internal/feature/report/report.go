@@ -196,7 +196,7 @@ func (f Files) Redact(secrets []string) Files {
 func Document(text string) string {
 	// A password without quotes may have become a tag or an anchor, which redactNode would keep.
 	doc, err := yamldoc.Parse([]byte(text))
-	hasAnchor := slices.ContainsFunc(doc.Mistakes, func(m yamldoc.Mistake) bool { return m.FirstLine == 0 })
+	hasAnchor := slices.ContainsFunc(doc.Mistakes, func(m yamldoc.MistakeError) bool { return m.FirstLine == 0 })
 	var root yaml.Node // unlike doc, it still has the duplicate keys and aliases
 	if err != nil || hasAnchor || yaml.Unmarshal([]byte(text), &root) != nil {
 		return "# omitted, because it is not valid YAML\n"

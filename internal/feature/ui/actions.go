@@ -87,11 +87,11 @@ func (h *Handler) checkedSwitchovers(ctx context.Context, v *cluster.View) map[s
 	if !state.Leader.Present {
 		return nil
 	}
-	key := fmt.Sprintln(shownState(state), v.Headline.Severity)
+	key := fmt.Appendln(nil, shownState(state), v.Headline.Severity)
 	for _, m := range v.Members {
-		key += fmt.Sprintln(m.Name, m.Role, running(m))
+		key = fmt.Appendln(key, m.Name, m.Role, running(m))
 	}
-	plans, _ := h.switchovers.get(ctx, key, func(ctx context.Context) map[string]plan {
+	plans, _ := h.switchovers.get(ctx, string(key), func(ctx context.Context) map[string]plan {
 		standbys := slices.DeleteFunc(slices.Clone(state.Members), state.IsLeader)
 		plans := map[string]plan{}
 		for _, p := range parallel.Map(standbys, func(m cluster.Member) plan {

@@ -259,6 +259,7 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 		h.opts.Log.Info("user signed in to the web UI", zap.String("user", form.User),
 			zap.String("remote", r.RemoteAddr))
 		http.SetCookie(w, h.cookie(r, value, int(sessionLifetime.Seconds())))
+		//nolint:gosec // localTarget allows only the UI's own pages
 		http.Redirect(w, r, localTarget(r.PostFormValue("next")), http.StatusSeeOther)
 	}
 }

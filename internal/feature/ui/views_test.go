@@ -86,8 +86,10 @@ func TestViews_Fixtures(t *testing.T) {
 		"members-nine-degraded":       {"Clone from pg-1", "70 GiB of 180 GiB, 200 MiB/s, 9 min left", "max_connections: 100-&gt;200", "16 MiB"},
 		"audit-three":                 {"admin switched over from pg-3 to pg-1", "vera tried to restart pg-1, and was refused"},
 		"history-three":               {"Failover from pg-2 to pg-3", "950 ms", "detect 700 ms", `href="/ui/rules/race.acquire"`},
-		"backups": {"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in",
-			"Later commits are not archived yet: 6 segments waiting", "20310503T0100Z"},
+		"backups": {
+			"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in",
+			"Later commits are not archived yet: 6 segments waiting", "20310503T0100Z",
+		},
 		"clusters":          {"billing", "no leader", "this cluster"},
 		"clusters-operator": {"in shop", "3 h ago", "port-forward sts/orders-pgha", "&lt;img src=x", "and 2 more"},
 	} {

@@ -159,7 +159,7 @@ func (g *Guard) MayBackUp(ctx context.Context) error {
 		return errors.New(g.withheldProblem(id).String())
 	}
 	if v.err != nil {
-		return nil //nolint:nilerr // the tool fails in the same way, and that error is reported
+		return nil // the tool fails in the same way, and that error is reported
 	}
 	// The backup needs archive_command, and its annotation comes from the snapshot.
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)

@@ -63,15 +63,20 @@ func (p *pgBackRest) Directory(repo string) string {
 	return p.userOption(repo + "-path")
 }
 
-// includedOptions returns the options in the included files.
+// includedOptions returns the options in the included files, except those of other stanzas.
 func (p *pgBackRest) includedOptions() map[string]string {
 	options := map[string]string{}
 	included, _ := filepath.Glob(filepath.Join(p.settings.PgBackRest.Include, "*.conf"))
 	for _, file := range included {
 		text, _ := os.ReadFile(file) // pgBackRest reports an unreadable file
+		applies := true
 		for line := range strings.Lines(string(text)) {
-			name, value, _ := strings.Cut(line, "=")
-			options[strings.TrimSpace(name)] = strings.TrimSpace(value)
+			if header, ok := strings.CutPrefix(strings.TrimSpace(line), "["); ok {
+				section, _, _ := strings.Cut(strings.TrimSuffix(header, "]"), ":") // a command may follow
+				applies = section == "global" || section == p.stanza()
+			} else if name, value, _ := strings.Cut(line, "="); applies {
+				options[strings.TrimSpace(name)] = strings.TrimSpace(value)
+			}
 		}
 	}
 	return options

@@ -145,3 +145,13 @@ func TestDirectory_OnlyForLocalStorage(t *testing.T) {
 		}
 	}
 }
+
+func TestIncludedOptions_IgnoreOtherStanzas(t *testing.T) {
+	include := t.TempDir()
+	p := toolFor(t, "/backups", include, nil)
+	text := "[other]\nrepo1-retention-full=2\n[" + p.stanza() + ":backup]\r\nstart-fast=n\r\n"
+	must(t, os.WriteFile(include+"/own.conf", []byte(text), 0o600))
+	if got := p.includedOptions(); got["repo1-retention-full"] != "" || got["start-fast"] != "n" {
+		t.Errorf("got %q", got)
+	}
+}

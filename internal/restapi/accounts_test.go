@@ -36,7 +36,7 @@ func TestAccounts_RolesOnEveryRoute(t *testing.T) {
 	const forOperators = "POST /switchover,DELETE /switchover,POST /restart,DELETE /restart,POST /reload,"
 	for key, route := range s.Routes() {
 		method, path, _ := strings.Cut(key, " ")
-		reads := route.Access == Open || route.Access == Public
+		reads := route.Access == Open || route.Access == Public || route.Access == Settings
 		for name, want := range map[string]bool{
 			"": route.Access == Open, "viewer": reads, "operator": reads || strings.Contains(forOperators, key+","),
 			"administrator": reads || route.Access == Patroni || route.Access == Admin,

@@ -191,8 +191,9 @@ func (m *Manager) resolve(ctx context.Context, address string) ([]string, error)
 	return list, nil
 }
 
-// classify returns the code and the remedy for an error of the console. connected is whether it has a TCP connection.
-func classify(err error, connected bool) (code problem.Code, hint string) {
+// classify returns the code and the remedy for an error of the console.
+func (t *target) classify(err error) (code problem.Code, hint string) {
+	connected := t.limited != nil
 	_, unknownCA := errors.AsType[x509.UnknownAuthorityError](err)
 	_, invalid := errors.AsType[x509.CertificateInvalidError](err)
 	switch {
@@ -201,6 +202,9 @@ func classify(err error, connected bool) (code problem.Code, hint string) {
 	case unknownCA, invalid:
 		return problem.LoginFailed,
 			"give it a certificate from pgha-agent tls issue, or set pgha.poolers.ca_file or sslmode"
+	case connected && t.SSLMode == "verify-ca": // pgx has no error type for a server without TLS
+		return problem.OfConnection(err, connected),
+			"check PgBouncer's log, and that it offers TLS, which pgha.poolers.sslmode requires"
 	}
 	return problem.OfConnection(err, connected), "check pgha.poolers, and that PgBouncer is running and reachable"
 }
@@ -208,7 +212,7 @@ func classify(err error, connected bool) (code problem.Code, hint string) {
 // inspect reads what is needed to pause the pooler. It changes nothing.
 func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 	if t.settings, err = t.console.settings(ctx); err != nil {
-		t.code, t.hint = classify(err, t.limited != nil)
+		t.code, t.hint = t.classify(err)
 		return err
 	}
 	admins := strings.FieldsFunc(t.settings["admin_users"], func(r rune) bool { return r == ',' || r == ' ' })

@@ -368,6 +368,7 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	args := []string{
 		"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir,
 		"--type=standby", "--target-timeline=current", "--archive-mode=preserve",
+		"--recovery-option=restore_command=false", // its own is a syntax error if a path contains a quote
 	}
 	// The restore empties the spool directory, which must not be that of the member's archiver.
 	env := []string{"PGBACKREST_SPOOL_PATH=" + prefetchDir(o.Dir)}

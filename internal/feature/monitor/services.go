@@ -296,17 +296,18 @@ func Unavailable(code problem.Code, err error, service problem.Service, member, 
 	const uncertain = "clients may be unable to connect through %s" // the network may treat them differently
 	switch code {
 	case problem.ServiceStopped:
-		p = problem.New(code, "%s on %s refuses connections to port %s", service, member, port).
+		p = problem.New(problem.ServiceStopped, "%s on %s refuses connections to port %s", service, member, port).
 			WithRemedy("if it is stopped, run on %s: systemctl start %s", member, service)
 	case problem.PortClosed:
-		p = problem.New(code, "could not reach port %s (%s) of %s", port, service, member).
+		p = problem.New(problem.PortClosed, "could not reach port %s (%s) of %s", port, service, member).
 			WithRemedy("if the host is up, "+problem.CheckFirewalls, port, member)
 		effect = uncertain
 	case problem.SlowResponse:
-		p = problem.New(code, "%s on %s accepts connections, but does not respond in time", service, member).
+		p = problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time",
+			service, member).
 			WithRemedy("check the load of %s; if it is idle, run on %[1]s: systemctl restart %s", member, service)
 	default:
-		p = problem.New(code, "could not query %s on %s: %v", service, member, err).
+		p = problem.New(problem.ConnectionFailed, "could not query %s on %s: %v", service, member, err).
 			WithRemedy("for the service's own view, run on %s: journalctl -u %s -n 20", member, service)
 		effect = uncertain
 	}

@@ -182,8 +182,8 @@ func endingWith(end context.Context) grpc.StreamServerInterceptor {
 	}
 }
 
-// recoverOnStop fails requests that race with the stop of a removed member. Its server closes the database while
-// clients are still served, and a read then panics.
+// recoverOnStop fails requests that race with the stop of a removed member. A status request panics from the removal on,
+// and a read once the server has closed the database, while clients are still served.
 func recoverOnStop(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerInterceptor {
 	return func(
 		ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
@@ -193,18 +193,29 @@ func recoverOnStop(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerIntercept
 			if what == nil {
 				return
 			}
-			if e := server.Load(); e != nil {
-				select {
-				case <-e.Server.StoppingNotify():
-					responding, err = nil, status.Error(codes.Unavailable, "this etcd member is stopping")
-					return
-				default:
-				}
+			if e := server.Load(); e == nil || !ending(e) {
+				panic(what)
 			}
-			panic(what)
+			responding, err = nil, status.Error(codes.Unavailable, "this etcd member is stopping")
 		}()
 		return handler(ctx, req)
 	}
+}
+
+// ending reports whether the server is stopping, or was removed and stops a second later.
+func ending(e *embed.Etcd) bool {
+	select {
+	case <-e.Server.StoppingNotify():
+		return true
+	default:
+		return !e.Server.IsMemberExist(e.Server.MemberID())
+	}
+}
+
+// isLearner is like the server's IsLearner, which panics if the member was removed.
+func (m *Member) isLearner() bool {
+	self := m.etcd.Server.Cluster().Member(m.etcd.Server.MemberID())
+	return self != nil && self.IsLearner
 }
 
 // endingStream is a stream with a context of its own.
@@ -224,7 +235,7 @@ func (m *Member) serve(ctx context.Context) error {
 		return err
 	}
 	m.log.Info("etcd member is ready", zap.String("member_id", s.MemberID().String()),
-		zap.Bool("learner", s.IsLearner()))
+		zap.Bool("learner", m.isLearner()))
 	m.cfg.report("serves")
 	if m.cfg.Ready != nil {
 		m.cfg.Ready(m)
@@ -349,7 +360,7 @@ func (m *Member) otherVoters() []*membership.Member {
 
 // becomeVoter promotes this learner once it has caught up, which etcd checks, and its vote is useful.
 func (m *Member) becomeVoter(ctx context.Context) {
-	for m.etcd.Server.IsLearner() {
+	for m.isLearner() {
 		if m.voteHelps(ctx) {
 			pctx, cancel := context.WithTimeout(ctx, changeTimeout)
 			_, err := m.etcd.Server.PromoteMember(pctx, uint64(m.etcd.Server.MemberID()))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -237,4 +238,26 @@ func TestSeeds_CompleteListOverridesKnownMembers(t *testing.T) {
 	}
 	removeUnlisted(cfgs)
 	start(t, cfgs[0]).wait(t)
+}
+
+// The leader applies its own removal, and serves clients for another second.
+func TestRemoval_StatusRequestDoesNotPanic(t *testing.T) {
+	t.Parallel()
+	cfgs, _ := joinConfigs(t, "a", "b", "c")
+	var rs []*running
+	for i := range cfgs {
+		cfgs[i].Seeds = list(cfgs[:i+1]...)
+		rs = append(rs, start(t, cfgs[i]))
+		rs[i].wait(t)
+	}
+	voters(t, rs...)
+	m := rs[slices.IndexFunc(rs, func(r *running) bool {
+		return r.member.etcd.Server.Leader() == r.member.etcd.Server.MemberID()
+	})].member
+	if _, err := m.etcd.Server.RemoveMember(t.Context(), uint64(m.etcd.Server.MemberID())); err != nil {
+		t.Fatal(err)
+	}
+	if st := m.cfg.status(t.Context(), []string{"http://" + m.cfg.AdvertiseClient}); st != nil || m.isLearner() {
+		t.Errorf("the removed member reports %v", st)
+	}
 }

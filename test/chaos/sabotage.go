@@ -65,6 +65,11 @@ func widenSet(ctx context.Context, sc *injection) error {
 	if err != nil {
 		return err
 	}
+	// A confirmed position from after the cut would keep the lagging standby from being elected.
+	status, err := sc.s.c.Get(ctx, "status")
+	if err != nil {
+		return err
+	}
 	if err := behind.CutFrom(ctx, sc.primary.PG()); err != nil {
 		return err
 	}
@@ -82,7 +87,7 @@ func widenSet(ctx context.Context, sc *injection) error {
 	if err != nil {
 		return err
 	}
-	if err := sc.s.c.Put(ctx, "sync", wrong); err != nil {
+	if err := errors.Join(sc.s.c.Put(ctx, "status", status), sc.s.c.Put(ctx, "sync", wrong)); err != nil {
 		return fmt.Errorf("publish the wrong set: %w", err)
 	}
 	_, err = sc.s.c.WaitPrimary(ctx, sc.s.o.heal, sc.primary, ahead)

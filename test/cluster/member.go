@@ -151,7 +151,7 @@ func (m *Member) removeNetworkFence() error {
 	return errors.Join(conn.Remove(netfence.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
 }
 
-// Install replaces the member's agent binary with source, and its fencer with the one beside source, as a package manager
+// Install replaces the member's agent binary with source, and its helpers with those beside source, as a package manager
 // would, even while the agent runs. The next Start uses them.
 func (m *Member) Install(source string) error {
 	if err := InstallPrograms(source, m.dir, nil); err != nil {
@@ -161,11 +161,11 @@ func (m *Member) Install(source string) error {
 	return nil
 }
 
-// InstallPrograms copies an agent's program to pgha-agent in dir, together with any fencer and module beside it. It
+// InstallPrograms copies an agent's program to pgha-agent in dir, together with the helpers that are beside it. It
 // replaces the files by renaming. edit, if not nil, changes the content of each.
 func InstallPrograms(agent, dir string, edit func([]byte) []byte) error {
 	sources := map[string]string{"pgha-agent": agent}
-	for _, name := range []string{fencer.ProgramName, postgres.ModuleName} {
+	for _, name := range []string{fencer.ProgramName, postgres.ModuleName, "pgha-dump"} {
 		if beside := filepath.Join(filepath.Dir(agent), name); unix.Access(beside, unix.F_OK) == nil {
 			sources[name] = beside
 		}

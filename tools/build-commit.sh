@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the agent of another commit with its helpers, or its Debian package as version 0.0.1, for tests of upgrades.
+# Builds the programs of another commit, or its Debian package as version 0.0.1, for tests of upgrades.
 #
 #     tools/build-commit.sh COMMIT DIRECTORY [deb]
 set -euo pipefail
@@ -16,6 +16,6 @@ if [ $# -eq 3 ]; then
     VERSION=0.0.1 ARCHES=$(go env GOHOSTARCH) FORMATS=deb tools/dist.sh "$out"
     exit
 fi
-go build -o "$out/" ./cmd/pgha-agent ./cmd/pgha-fencer
+go build -o "$out/" ./cmd/pgha-agent ./cmd/pgha-fencer ./cmd/pghactl
 go build -C cmd/pgha-dump -tags disable_grpc_modules -o "$out/" .
 [ ! -d cmd/pgha-module ] || cmd/pgha-module/build.sh "$out/pgha.so"

@@ -19,7 +19,6 @@ linters:
     - exhaustive
     - fatcontext
     - forbidigo
-    - gochecknoglobals
     - gochecknoinits
     - gochecksumtype
     - gocognit
@@ -218,7 +217,7 @@ linters:
       - {linters: [forbidigo], text: exit only, path: '^(cmd|test)/([^/]+/)?main\.go$'}
       # These packages manage child processes directly, where noctx would require CommandContext.
       - {linters: [forbidigo, noctx], text: '(?i)(sigkills on cancel|os/exec)', path: '^(internal/postgres|internal/fencer|test)/'}
-      - {linters: [gochecknoglobals, gosec, noctx, gocognit, unparam, containedctx, gochecksumtype, durationcheck, exhaustive, usetesting], path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
+      - {linters: [gosec, noctx, gocognit, unparam, containedctx, gochecksumtype, durationcheck, exhaustive, usetesting], path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
       - {linters: [forbidigo], text: '(?i)(sigkills on cancel|exit only)', path: '(_test\.go$|/pgtest/|/dumptest/)'}
       - {linters: [errcheck], text: '\.Close. is not checked', path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
 

@@ -1,4 +1,4 @@
-// Package repo enforces repository-wide rules: the purity of the decision core, size limits, and the
+// Package repo enforces repository-wide rules: the purity of the decision core, the length of functions, and the
 // consistency of the documentation with the code.
 package repo
 
@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -69,3 +70,23 @@ func parse(t *testing.T, path string) (*token.FileSet, *ast.File) {
 }
 
 func isMarkdown(path string) bool { return strings.HasSuffix(path, ".md") }
+
+// testNames returns the names of all tests in the repository.
+func testNames(t *testing.T) map[string]bool {
+	t.Helper()
+	names, test := map[string]bool{}, regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	for _, file := range files(t, func(path string) bool { return strings.HasSuffix(path, "_test.go") }) {
+		for _, m := range test.FindAllSubmatch(read(t, file), -1) {
+			names[string(m[1])] = true
+		}
+	}
+	return names
+}
+
+// called returns the name of the method or imported function that c calls, or "".
+func called(c *ast.CallExpr) string {
+	if sel, ok := c.Fun.(*ast.SelectorExpr); ok {
+		return sel.Sel.Name
+	}
+	return ""
+}

@@ -255,7 +255,6 @@ func (m *Member) serve(ctx context.Context) error {
 		m.becomeVoter(maintenanceCtx)
 		m.removeUnlisted(maintenanceCtx)
 	})
-	maintenance.Go(func() { m.keepPeerTimeouts(maintenanceCtx) })
 	maintenance.Go(func() { m.reclaimSpace(maintenanceCtx) })
 	maintenance.Go(func() { m.answerBroadcasts(maintenanceCtx) })
 	defer func() { cancel(); maintenance.Wait() }()

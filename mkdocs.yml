@@ -68,11 +68,10 @@ nav:
       - how-to/migrate-from-patroni.md
       - reference/patroni-compatibility.md
       - how-to/migrate-deployments.md
-      - how-to/move-without-dump.md
       - comparison.md
   - Concepts:
       - concepts/architecture.md
-      - concepts/replication-modes.md
+      - concepts/safety.md
       - concepts/unarchived-wal.md
       - concepts/timing.md
       - security.md
@@ -94,7 +93,7 @@ nav:
       - reference/timeouts.md
       - reference/versions.md
   - Internals:
-      - concepts/safety.md
+      - development/proofs.md
       - development/code-map.md
       - development/features.md
       - development/settings.md

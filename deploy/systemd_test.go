@@ -32,7 +32,7 @@ func unitSettings(t *testing.T, path string) map[string][]string {
 	return settings
 }
 
-// A restart or crash of the agent must leave PostgreSQL running (docs/concepts/safety.md, hazard 7).
+// A restart or crash of the agent must leave PostgreSQL running (docs/development/proofs.md, hazard 7).
 func TestAgentUnit_LeavesPostgresRunning(t *testing.T) {
 	settings := unitSettings(t, "systemd/pgha-agent.service")
 	for key, want := range map[string]string{

@@ -82,6 +82,7 @@ stage() {
     build "$native"
     mkdir -p "$1"/{bin,completions,examples,man,systemd}
     cp LICENSE README.md CHANGELOG.md "$1"
+    cp -r docs "$1" # messages and the README point there
     cp deploy/systemd/* "$1/systemd"
     cp deploy/examples/*.yml deploy/haproxy/haproxy.cfg deploy/haproxy/pgha.lua "$1/examples"
     mkdir "$1"/{prometheus,grafana}

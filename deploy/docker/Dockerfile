@@ -96,6 +96,7 @@ COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-boots
 COPY deploy/docker/monitor-role deploy/prometheus/monitor-role.sql deploy/prometheus/exporter-queries.yml /usr/lib/pgha/
 COPY deploy/docker/pghactl deploy/docker/postgres-exporter deploy/docker/pooler-certificate /usr/bin/
 COPY deploy/docker/pgha-initdb /usr/lib/postgresql/${PG_MAJOR}/bin/
+COPY docs /usr/share/doc/pgha/docs
 RUN set -eux; \
     ln -s pghactl /usr/lib/pgha/patronictl; \
     ln -s pghactl /usr/bin/patronictl; \

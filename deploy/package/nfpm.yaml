@@ -41,6 +41,7 @@ contents:
   - {dst: /etc/pgha, type: dir}
   - {dst: /usr/share/doc/pgha, type: dir}
   - {dst: /usr/share/doc/pgha/examples, type: dir}
+  - {src: docs, dst: /usr/share/doc/pgha/docs, type: tree}
   - {dst: /usr/share/pgha, type: dir}
   - {src: prometheus, dst: /usr/share/pgha/prometheus, type: tree}
   - {src: grafana, dst: /usr/share/pgha/grafana, type: tree}

@@ -216,7 +216,8 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 		return m, errhint.With(
 			fmt.Errorf("etcd has no majority: %d of %d voters do not respond (%s)",
 				len(down), voters, strings.Join(down, ", ")),
-			"start another etcd member, or see \"Two hosts are lost\" in docs/how-to/disaster-recovery.md")
+			"start another etcd member, or see \"Two hosts are lost\" in "+
+				"/usr/share/doc/pgha/docs/how-to/disaster-recovery.md")
 	}
 	if ms.Error != "" {
 		return m, errors.New(ms.Error) // its agent may be running

@@ -146,7 +146,7 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 			"pghactl demote-cluster --give-up-commits")
 }
 
-// checkPatroniTTL rejects a ttl below Patroni's minimum in a mixed cluster (docs/concepts/safety.md, hazard 18). A ttl
+// checkPatroniTTL rejects a ttl below Patroni's minimum in a mixed cluster (docs/development/proofs.md, hazard 18). A ttl
 // that was already that short may stay.
 func (v *validator) checkPatroniTTL(current, next time.Duration) {
 	names := v.memberNames(func(m election.Member) bool { return !m.IsPgha() })

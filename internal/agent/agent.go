@@ -441,7 +441,7 @@ func (a *Agent) allTasks() []*task.Task {
 			While: always, Interval: time.Second, Timeout: successionQueryTimeout, Due: a.successions.queryWork,
 		},
 	}...)
-	// the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
+	// the etcd leader must not stay on the primary's node (docs/development/proofs.md, hazard 20)
 	if a.opt.MoveEtcd != nil {
 		all = append(all, &task.Task{
 			Step:  task.Named("move the etcd leader off this node"),

@@ -28,7 +28,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 	case last.Rule == election.RuleSuperseded && last.Problem:
 		out = append(out, problem.New(problem.StoreSuperseded, "%s", last.Reason).
 			WithRemedy(`run pgha-agent init on a member of the new cluster, and the command that it prints on this host, `+
-				`with --join; see "If the lost hosts return" in docs/how-to/disaster-recovery.md`))
+				`with --join; see "If the lost hosts return" in /usr/share/doc/pgha/docs/how-to/disaster-recovery.md`))
 	case last.Rule == "member.keep_lost_wal":
 		out = append(out, problem.New(problem.ConfirmedWALDiverged, "%s", last.Reason).WithRemedy("%s", last.Change))
 	case last.Problem:

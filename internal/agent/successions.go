@@ -30,7 +30,7 @@ const (
 	forgetPeerAfter = 24 * time.Hour
 )
 
-// successions maintains election.Store.History and PeerUnconfirmed (docs/concepts/safety.md, hazard 29).
+// successions maintains election.Store.History and PeerUnconfirmed (docs/development/proofs.md, hazard 29).
 type successions struct {
 	agent *Agent
 	// forward starts a delivery of the notices before it is due.

@@ -57,7 +57,7 @@ type Dynamic struct {
 
 	// SynchronousModeStrict blocks commits when no standby is available. Default: true if `pgha.servers` is 3 or more.
 	SynchronousModeStrict bool `yaml:"synchronous_mode_strict" flags:"editable" topic:"synchronous replication"`
-	// Servers is the [number of servers](../concepts/replication-modes.md#the-default), which pgha keeps up to date
+	// Servers is the [number of servers](../concepts/safety.md#the-default), which pgha keeps up to date
 	// unless it is 0.
 	Servers int `yaml:"pgha.servers" type:"number" default:"0" range:"0.."`
 	// SynchronousMode makes commits wait for selected standbys (`on`), or for any of the standbys (`quorum`).

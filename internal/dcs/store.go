@@ -45,7 +45,7 @@ type Snapshot struct {
 	// Revision is the store's revision at the time of the snapshot.
 	Revision int64
 	// ClusterID and RaftTerm come from the response header. A new ClusterID or a lower revision means that the store
-	// was restored or replaced (hazard 5 in docs/concepts/safety.md).
+	// was restored or replaced (hazard 5 in docs/development/proofs.md).
 	ClusterID uint64
 	RaftTerm  uint64
 	// Era changes when this client has proof that the store was replaced or rolled back, whatever the revision. It is
@@ -156,7 +156,7 @@ type KeepAlive struct {
 	RaftTerm uint64
 }
 
-// Proof is the result of a linearizable read of the leader key (hazard 4 in docs/concepts/safety.md).
+// Proof is the result of a linearizable read of the leader key (hazard 4 in docs/development/proofs.md).
 type Proof struct {
 	Leader   KV
 	Present  bool

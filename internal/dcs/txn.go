@@ -10,7 +10,7 @@ import (
 
 // The builders in this file are pure functions that define the conditions and writes of each
 // transaction. Every write of a leader compares the mod revision of the leader key, which is the only proof that the
-// key is still the one that this agent wrote (hazards 4 and 8 in docs/concepts/safety.md). Revisions never repeat
+// key is still the one that this agent wrote (hazards 4 and 8 in docs/development/proofs.md). Revisions never repeat
 // within a store, so a transaction that compares a key's revision and writes that key is applied at most once.
 
 func absent(key string) Cmp { return Cmp{Key: key, Kind: CmpModRevision} }
@@ -28,7 +28,7 @@ func putUnder(key string, value []byte, lease election.LeaseID) Op {
 
 // AcquireLeader creates the leader key under a lease and starts a leader epoch (row D-18). It compares the leader
 // epoch, the sync key and the failsafe set that the decision was based on, so a candidate cannot win if it was removed
-// from a set that it has not observed yet (hazards 3 and 15 in docs/concepts/safety.md). sync defines the votes that
+// from a set that it has not observed yet (hazards 3 and 15 in docs/development/proofs.md). sync defines the votes that
 // the next quorum failover needs; nil leaves the sync key unchanged.
 func AcquireLeader(
 	self string, lease election.LeaseID, seen election.Cluster, leaderEpoch election.LeaderEpoch,
@@ -76,7 +76,7 @@ func ReattachLeader(self string, lease election.LeaseID, leaderRevision int64, l
 }
 
 // ReleaseLeader deletes the leader key after the server is proven down. It writes the release record that lets a
-// successor take over without waiting (hazard 5 in docs/concepts/safety.md) and, unless status is nil, the final WAL
+// successor take over without waiting (hazard 5 in docs/development/proofs.md) and, unless status is nil, the final WAL
 // position for Patroni members. A switchover to a Patroni candidate uses it too (rows D-21 and D-67).
 func ReleaseLeader(leaderRevision int64, release election.Release, status *election.Status) Txn {
 	release.LeaderRevision = leaderRevision
@@ -182,14 +182,14 @@ type HandOverSpec struct {
 	// Status carries the final WAL position. Nil leaves the key unchanged.
 	Status *election.Status
 	// Sync is the new sync key. The old holder stays listed because it has every acknowledged commit (hazard 16 in
-	// docs/concepts/safety.md). Nil leaves the key unchanged; its revision is compared in either case.
+	// docs/development/proofs.md). Nil leaves the key unchanged; its revision is compared in either case.
 	Sync *election.SyncState
 	// ClearFailover clears the request that caused the handover.
 	ClearFailover bool
 }
 
 // HandOver moves the leader key to the candidate's lease in one transaction, without a race or a wait (hazard 16 in
-// docs/concepts/safety.md). It compares the leader key, the offer and its lease, the leader epoch, the sync key, and
+// docs/development/proofs.md). It compares the leader key, the offer and its lease, the leader epoch, the sync key, and
 // the failover request, which another operator may have changed.
 func HandOver(h HandOverSpec) Txn {
 	offer := OfferKey(h.Offer.Name)

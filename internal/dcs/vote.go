@@ -146,7 +146,7 @@ func CastVote(seen election.Cluster, vote election.Vote) Txn {
 
 // WithdrawVote empties a member's vote key at the observed revision, which is zero if the key was absent. A vote in
 // flight compares the same revision, so it cannot be applied once this transaction is confirmed (hazard 1 in
-// docs/concepts/safety.md). A nonzero leaderRevision also requires that the leader that was voted against still holds
+// docs/development/proofs.md). A nonzero leaderRevision also requires that the leader that was voted against still holds
 // the key.
 func WithdrawVote(name string, voteRevision, leaderRevision int64) Txn {
 	t := Txn{
@@ -161,7 +161,7 @@ func WithdrawVote(name string, voteRevision, leaderRevision int64) Txn {
 
 // QuorumFailover replaces or creates the leader key based on the counted votes. It compares everything that the count
 // depends on: the leader key or its absence, the leader epoch, the quorum configuration, the failsafe set, and the
-// revision of each vote (hazard 1 in docs/concepts/safety.md). It starts the next leader epoch and publishes a quorum
+// revision of each vote (hazard 1 in docs/development/proofs.md). It starts the next leader epoch and publishes a quorum
 // configuration that inherits the old one. It deletes nothing.
 func QuorumFailover(self string, lease election.LeaseID, seen election.Cluster, t election.QuorumFailover) Txn {
 	txn := Txn{

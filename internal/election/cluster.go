@@ -8,7 +8,7 @@ import (
 )
 
 // Leader is the leader key as stored (rows D-17 to D-24). The name does not prove ownership; only the mod revision that
-// this agent wrote does (docs/concepts/safety.md, hazards 4 and 8).
+// this agent wrote does (docs/development/proofs.md, hazards 4 and 8).
 type Leader struct {
 	Present     bool
 	Name        string
@@ -65,7 +65,7 @@ type SyncState struct {
 	Standbys    []string // sorted
 	ModRevision int64
 	// QuorumConfig is pgha's extension of the key. It is nil if Patroni wrote the key last, because Patroni drops the
-	// field; a quorum failover is then impossible (docs/concepts/safety.md, hazard 18).
+	// field; a quorum failover is then impossible (docs/development/proofs.md, hazard 18).
 	QuorumConfig *QuorumConfig
 	// Waiver suspends strict mode for Leader. Patroni drops this field too.
 	Waiver Waiver
@@ -83,7 +83,7 @@ type QuorumConfig struct {
 	LeaderData string
 	// Sets lists the voter sets; a failover needs a quorum of each. There is one in the steady state, and several while
 	// the set changes or until the set of a new leader epoch has all commits of the previous one
-	// (docs/concepts/safety.md, hazard 3). If Sets is empty, only the current leader may lead.
+	// (docs/development/proofs.md, hazard 3). If Sets is empty, only the current leader may lead.
 	Sets []VoterSet
 }
 
@@ -142,7 +142,7 @@ type SlotPosition struct {
 }
 
 // LeaderEpoch is the decoded pgha/epoch key. Each new leader reserves the next timeline in it, so that two members
-// cannot create the same timeline ID undetected (docs/concepts/safety.md, hazard 10).
+// cannot create the same timeline ID undetected (docs/development/proofs.md, hazard 10).
 type LeaderEpoch struct {
 	Epoch          uint64
 	Holder         string
@@ -158,7 +158,7 @@ type LeaderEpoch struct {
 	// StatusRevision is the revision of the status key when the epoch started, or zero if unknown.
 	StatusRevision int64
 	// Unchecked is the last timeline that its own primary ended after a crash without the positions of enough voters,
-	// or zero. Later epochs keep it (docs/concepts/safety.md, hazard 30).
+	// or zero. Later epochs keep it (docs/development/proofs.md, hazard 30).
 	Unchecked pgstate.Timeline
 	// Unproven is the timeline of the last leader that restarted voters replaced without its WAL position, or zero.
 	// Diverged commits up to that timeline may have been acknowledged. Later epochs keep it.
@@ -167,7 +167,7 @@ type LeaderEpoch struct {
 }
 
 // Release is the decoded pgha/release key. It records that the leader key at LeaderRevision was released after the
-// server was proven down, so the successor need not wait (docs/concepts/safety.md, hazard 5).
+// server was proven down, so the successor need not wait (docs/development/proofs.md, hazard 5).
 type Release struct {
 	LeaderRevision int64
 	Name           string

@@ -132,8 +132,6 @@ func requestLapsed(v *View) string {
 }
 
 // requestRules end a request that no leader can refuse.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var requestRules = []rule{
 	{
 		id: "failover.lapsed",

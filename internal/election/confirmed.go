@@ -8,7 +8,7 @@ import (
 )
 
 // A voter whose disk was reverted votes like one that never had the later commits. The leader therefore publishes how
-// far its standbys have confirmed its WAL, and an election must reach that position (docs/concepts/safety.md,
+// far its standbys have confirmed its WAL, and an election must reach that position (docs/development/proofs.md,
 // hazard 30).
 
 // Confirmed is a WAL position that enough synchronous standbys have flushed for a commit to be acknowledged. It applies

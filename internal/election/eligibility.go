@@ -246,7 +246,7 @@ func clusterTimeline(c *Cluster) pgstate.Timeline {
 
 // vacancyProven reports whether the deleted leader key may be acquired: its holder released it with the server down,
 // its lease is known to have expired, or more time has passed than the lease could have lasted
-// (docs/concepts/safety.md, hazard 5).
+// (docs/development/proofs.md, hazard 5).
 func vacancyProven(v *View) bool { return vacancyUnproven(v) == "" }
 
 // vacancyUnproven returns the reason why the vacancy is not proven yet, or "" if it is.
@@ -454,7 +454,7 @@ func outrunByPatroni(v *View) bool {
 const ForeignTimelines = 16
 
 // nextLeaderEpoch returns the epoch that starts when this member acquires the leader key. It reserves a timeline ID
-// above all earlier reservations (docs/concepts/safety.md, hazard 10).
+// above all earlier reservations (docs/development/proofs.md, hazard 10).
 func nextLeaderEpoch(v *View) LeaderEpoch {
 	prev := v.newestLeaderEpoch()
 	if v.Local.Timeline == 0 ||

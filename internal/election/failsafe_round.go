@@ -7,7 +7,7 @@ import (
 
 // A leader that cannot reach the store extends its leader lease in rounds. In each, it requests a promise not to race
 // from every other member of the failsafe set, which are the only ones that may acquire the leader key. A round counts
-// only if it covers every set that a candidate may have read (docs/concepts/safety.md, hazard 15):
+// only if it covers every set that a candidate may have read (docs/development/proofs.md, hazard 15):
 //
 //  1. The set in the store, as this leader has seen it in its own epoch. No other member changes it during that time.
 //  2. Each set that this leader has sent to replace that one. Such a write is unsettled, because it may take effect at

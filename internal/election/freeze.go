@@ -456,7 +456,7 @@ func (f *Freeze) Release(leaderRevision int64) {
 
 // MayRestore reports whether a member whose freeze has ended may use the archive again: it leads, or it streams from
 // the new leader on that leader's timeline. Until then the archive may contain WAL from the old leader beyond the point
-// of divergence (docs/concepts/safety.md, hazard 17).
+// of divergence (docs/development/proofs.md, hazard 17).
 func MayRestore(v *View) bool { return LeadsRunning(v) || v.streamsLeaderTimeline() }
 
 // streamsLeaderTimeline reports whether the leader is a primary and this standby streams on its timeline.

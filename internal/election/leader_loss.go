@@ -105,7 +105,7 @@ func HeartbeatTarget(self string, votes bool, s *Store, last int64) int64 {
 }
 
 // involves reports whether a failover may depend on the named member's heartbeats: it is a voter, or some set has a
-// quorum of one, which a second member must confirm (docs/concepts/safety.md, hazard 19).
+// quorum of one, which a second member must confirm (docs/development/proofs.md, hazard 19).
 func (e *QuorumConfig) involves(name string) bool {
 	return e != nil && slices.ContainsFunc(e.Sets, func(s VoterSet) bool {
 		return s.Quorum == 1 && len(s.Voters) > 0 ||
@@ -115,7 +115,7 @@ func (e *QuorumConfig) involves(name string) bool {
 
 // This section handles a primary whose agent responds, but whose server the standbys cannot use, as behind a firewall
 // or on a path that drops large packets. The leader may be unable to detect that, or to reach the store. The voters
-// therefore replace it as they would an unresponsive one (docs/concepts/safety.md, hazard 19).
+// therefore replace it as they would an unresponsive one (docs/development/proofs.md, hazard 19).
 
 // NetworkCheckInterval is the duration of one check of the network path to the leader's server.
 const NetworkCheckInterval = 3 * time.Second

@@ -81,7 +81,7 @@ func RenewInterval(ttl time.Duration) time.Duration { return min(ttl/3, 3*time.S
 
 // VacancyWait returns how long a candidate waits before it acquires a leader key that disappeared without a release
 // record or confirmation that its lease expired. Deleting the key does not end the holder's lease
-// (docs/concepts/safety.md, hazard 5).
+// (docs/development/proofs.md, hazard 5).
 func VacancyWait(ttl, margin time.Duration) time.Duration { return ttl + max(margin, MarginFloor(ttl)) }
 
 // Leadership is determined by the revision of the leader key that this agent wrote and by the time left on its lease.
@@ -208,7 +208,7 @@ func waitForOwnName(v *View) Plan {
 
 // A quorum failover does not wait for the lease to expire. In the synchronous modes a leader therefore reports itself
 // as primary only for a short window after a confirmation, which is a time at which it provably had no successor. The
-// successor waits for that window to pass (docs/concepts/safety.md, hazard 12).
+// successor waits for that window to pass (docs/development/proofs.md, hazard 12).
 
 // Reached returns the last time at which so many voters had not voted that the remaining ones could not form a quorum,
 // or zero if there is no such time. heartbeats has that time for each voter, by lower-case member name.
@@ -245,7 +245,7 @@ func ServeFrom(now Instant, timeout time.Duration) Instant {
 }
 
 // A leader key can outlive its holder's leader lease by a whole TTL, because the store restarts all leases after an
-// outage. This section decides when that need not be waited for (docs/concepts/safety.md, hazard 28).
+// outage. This section decides when that need not be waited for (docs/development/proofs.md, hazard 28).
 
 // ReasonAbandoned is the reason in the release record of an abandoned key. Unlike a leader that releases its key for
 // any other reason, its holder is still a candidate.

@@ -11,7 +11,7 @@ import (
 
 // Recovery ends at the first WAL record that it cannot read, so a server that restarts with damaged WAL looks like one
 // that never had the rest. Its position therefore counts only together with that of another copy of each commit
-// (docs/concepts/safety.md, hazard 30).
+// (docs/development/proofs.md, hazard 30).
 
 // walPageMin is the smallest WAL page size that PostgreSQL can be built with.
 const walPageMin = 1024

@@ -7,7 +7,7 @@ import (
 
 // Hosts that return after a recovery know neither the addresses nor, after a rotation, the credentials of the members
 // that have replaced them. All of those members therefore keep sending a notice to the old addresses, and a member that
-// has just started waits for it (docs/concepts/safety.md, hazard 29).
+// has just started waits for it (docs/development/proofs.md, hazard 29).
 
 const (
 	// NoticeInterval is the time between two deliveries of a notice.

@@ -203,7 +203,7 @@ func (v *View) heartbeatsLost() bool {
 }
 
 // A new leader does not initially know which standbys acknowledged the commits of the previous epoch. Its quorum
-// configuration therefore also requires the old quorums until its own set has all commits (docs/concepts/safety.md,
+// configuration therefore also requires the old quorums until its own set has all commits (docs/development/proofs.md,
 // hazard 3). Patroni's fields list no standby during that time.
 
 // inheritedSync returns the sync key with which this member succeeds the previous epoch: the existing sets, which
@@ -459,7 +459,7 @@ func PublishedSetting(s SyncState, mode SyncMode) pgstate.SyncSetting {
 }
 
 // CaughtUp identifies the members that are known to have no more WAL than the member that starts a leader epoch.
-// PostgreSQL lets a standby acknowledge any WAL that it has, from any history (docs/concepts/safety.md, hazard 21), so
+// PostgreSQL lets a standby acknowledge any WAL that it has, from any history (docs/development/proofs.md, hazard 21), so
 // acknowledgments from all other members count only later.
 type CaughtUp struct {
 	Epoch uint64   // the leader epoch that this applies to

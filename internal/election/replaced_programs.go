@@ -11,7 +11,7 @@ import (
 // unable to load the new libraries, such as that of the WAL receiver. Only a restart helps.
 //
 // A standby is restarted only when it cannot stream from an upstream that is alive. A restart ahead of that need, or
-// while the upstream is down, could delay an election that needs its vote (docs/concepts/safety.md, hazard 30).
+// while the upstream is down, could delay an election that needs its vote (docs/development/proofs.md, hazard 30).
 
 // Libraries describes the libraries that new processes of the running server cannot load.
 type Libraries struct {

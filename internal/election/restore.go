@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// This file decides the steps of a point-in-time recovery (docs/concepts/safety.md, "Point-in-time recovery"). One
+// This file decides the steps of a point-in-time recovery (docs/development/proofs.md, "Point-in-time recovery"). One
 // member leaves the cluster, is restored from a backup and pauses at the target. It becomes the leader only if an
 // operator accepts the restore, which discards the commits after the target.
 

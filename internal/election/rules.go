@@ -8,8 +8,6 @@ import (
 
 // roleRules are evaluated from top to bottom, and the first that applies produces the plan. The order is significant:
 // each rule may assume that no earlier rule applied.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var roleRules = slices.Concat(
 	preconditionRules,  // facts are missing, a job runs, or the agent stops
 	leaseRules,         // the store was superseded or rolled back, or the lease is lost
@@ -147,6 +145,6 @@ func withoutRow(doc string) string {
 const rulesPreface = "# Rules\n\n" +
 	"Every decision of an agent carries the ID of the rule that produced it. The ID appears in the log (`rule`), in the\n" +
 	"metric `pgha_decisions_total`, in the REST API and in `pghactl why`. Rules are evaluated from top to bottom.\n\n" +
-	"References such as *hazard 5* point to [Safety](../concepts/safety.md).\n" +
+	"References such as *hazard 5* point to [Proofs and hazards](../development/proofs.md).\n" +
 	"The [glossary](../concepts/glossary.md) defines terms such as fencer, vote and freeze.\n\n" +
 	"This page is generated from the code by `make gen`. Do not edit it.\n"

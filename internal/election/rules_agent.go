@@ -6,8 +6,6 @@ import (
 )
 
 // preconditionRules wait for facts and jobs, and stop with the agent.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var preconditionRules = []rule{
 	// Facts that must be known before any action.
 	{
@@ -209,8 +207,6 @@ var preconditionRules = []rule{
 func MayIsolate(v *View) bool { return v.otherLeads() && !v.lost() && !v.Policy.Pause }
 
 // shutdownRules apply to a server that will never accept connections without a restart.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var shutdownRules = []rule{
 	// The server will never accept connections without a restart.
 	{

@@ -8,8 +8,6 @@ import (
 )
 
 // freezeRules apply to a synchronous standby that has lost the leader.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var freezeRules = []rule{
 	// A synchronous standby has lost the leader and is frozen: it receives no WAL, so that it can vote for a new
 	// leader. A frozen member does nothing else until the freeze ends. The rules that end a freeze come first, followed
@@ -207,8 +205,6 @@ var freezeRules = []rule{
 }
 
 // followerRules apply while another member is the leader.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var followerRules = []rule{
 	// Another member is the leader: rules for the local server, its data and operator commands.
 	{

@@ -8,8 +8,6 @@ import (
 )
 
 // leaderRules bring the leader's server into service, or give up the key.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var leaderRules = []rule{
 	// This member is the leader, and its server is down or in the wrong state.
 	{
@@ -381,8 +379,6 @@ var leaderRules = []rule{
 }
 
 // switchoverRules hand the leader key to another member on request.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var switchoverRules = []rule{
 	// This member is the leader, its server is running, and a switchover was requested.
 	{
@@ -485,8 +481,6 @@ var switchoverRules = []rule{
 }
 
 // standbyLeaderRules apply to the leader of a standby cluster.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var standbyLeaderRules = []rule{
 	// This member leads a standby cluster, or a cluster that is to become one.
 	{

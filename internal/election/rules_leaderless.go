@@ -7,8 +7,6 @@ import (
 )
 
 // bootstrapRules create the cluster.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var bootstrapRules = []rule{
 	// There is no leader, and the cluster is not initialized in etcd.
 	{
@@ -117,8 +115,6 @@ func unregisteredPrimary(v *View) bool {
 }
 
 // raceRules apply while nobody is the leader.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var raceRules = []rule{
 	// There is no leader: rules for the local server.
 	{

@@ -3,8 +3,6 @@ package election
 import "cmp"
 
 // leaseRules apply when the store or the leader lease cannot be relied on.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var leaseRules = []rule{
 	{
 		id: RuleSuperseded,

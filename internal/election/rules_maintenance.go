@@ -6,8 +6,6 @@ import (
 )
 
 // upgradeRules apply during a major upgrade.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var upgradeRules = []rule{
 	// A major upgrade. No later rule applies to data that is being converted, or that a commit has outdated.
 	{
@@ -67,8 +65,6 @@ var upgradeRules = []rule{
 }
 
 // restoreRules apply during a point-in-time recovery.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var restoreRules = []rule{
 	// Point-in-time recovery. No later rule applies to restored data before it is accepted.
 	{
@@ -184,8 +180,6 @@ var restoreRules = []rule{
 }
 
 // pauseRules apply while the cluster is paused.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var pauseRules = []rule{
 	// The cluster is paused. These rules keep later rules from starting, stopping or promoting servers (rows H-174 to
 	// H-181).

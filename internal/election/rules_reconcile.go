@@ -3,8 +3,6 @@ package election
 import "github.com/pgha/pgha/internal/base/pgstate"
 
 // reconcileRules are all evaluated for a steady plan. Each rule that applies adds its action.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var reconcileRules = []reconcileRule{
 	// The configuration and the cluster's keys in etcd.
 	{

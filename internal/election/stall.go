@@ -9,7 +9,7 @@ import (
 )
 
 // This section handles a primary that runs but on which clients cannot commit, because a disk or a process makes no
-// progress (docs/concepts/safety.md, hazard 26).
+// progress (docs/development/proofs.md, hazard 26).
 
 // StallKind says what has stopped making progress.
 type StallKind uint8

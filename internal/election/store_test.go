@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// The vacancy determines whether a deleted key may be acquired (docs/concepts/safety.md, hazard 5), so each case is tested.
+// The vacancy determines whether a deleted key may be acquired (docs/development/proofs.md, hazard 5), so each case is tested.
 func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 	const now = 100 * time.Second
 	led := Cluster{ClusterID: 1, Leader: Leader{Present: true, Name: "a", ModRevision: 7, Lease: 70}}

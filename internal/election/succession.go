@@ -5,7 +5,7 @@ import "slices"
 // A cluster can continue in a new store while its old store survives: the majority of an embedded etcd returns after
 // the operator has replaced it. Each store would then elect a leader. The member that first leads in the new store
 // therefore records the succession, the others learn of it, and no member leads in a store that has a successor
-// (docs/concepts/safety.md, hazard 29).
+// (docs/development/proofs.md, hazard 29).
 
 // RuleSuperseded is the rule that applies in a store that has a successor.
 const RuleSuperseded = "store.superseded"

@@ -470,7 +470,7 @@ func lastWaiting(sets []VoterSet) VoterSet {
 }
 
 // Waiver is the reason why a strict cluster may acknowledge commits without a standby. It is part of the sync key, and
-// ends with the write that publishes synchronous standbys or another leader (docs/concepts/replication-modes.md).
+// ends with the write that publishes synchronous standbys or another leader ("Strict mode" in docs/concepts/safety.md).
 // The zero value is no waiver.
 type Waiver string
 

@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// This section decides the steps of a major version upgrade (docs/concepts/safety.md, "Major upgrades"). The leader
+// This section decides the steps of a major version upgrade (docs/development/proofs.md, "Major upgrades"). The leader
 // shuts down and converts its data, which gets a new system identifier. One transaction then publishes that identifier
 // and releases the leader key. Until then the old data remains the cluster's; afterwards it is outdated and is
 // replaced.
@@ -338,7 +338,7 @@ func rebuildOutdated(v *View) Plan {
 	return do(reason, cloneFrom(v, cmp.Or(v.soundSource(), leader)))
 }
 
-// This section decides whether a standby keeps its relation files after a major upgrade (docs/concepts/safety.md,
+// This section decides whether a standby keeps its relation files after a major upgrade (docs/development/proofs.md,
 // "Reusing a standby's files"). Reuse ends the old version on that member, so it has all the conditions of a deletion.
 
 // LocalReuse describes the reuse of relation files on this member.
@@ -445,7 +445,7 @@ func replaceReused(v *View) Plan {
 	return cloneOver(v, "cloning again: "+why)
 }
 
-// This section decides the way back from a major upgrade (docs/concepts/safety.md, "Reverting an upgrade"). One standby
+// This section decides the way back from a major upgrade (docs/development/proofs.md, "Reverting an upgrade"). One standby
 // keeps its data of the old version. If an operator reverts the upgrade, it acquires the leader key in a transaction
 // that records an upgrade in the opposite direction. The rules above then replace the data of the new version.
 
@@ -578,8 +578,6 @@ func stepDownForRevert(v *View) Plan {
 }
 
 // revertRules precede upgradeRules, so that no rule for outdated data applies to the kept standby.
-//
-//nolint:gochecknoglobals // a constant in all but name
 var revertRules = []rule{
 	{
 		id: "upgrade.revert",

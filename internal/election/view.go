@@ -132,7 +132,7 @@ type Fencer struct {
 	// Promoted is true if the fencer has signaled the running server, which started as a standby, to promote.
 	Promoted bool
 	// PromiseUntil is the end of this member's failsafe promise not to compete for the leader key
-	// (docs/concepts/safety.md, hazard 15). It is zero if there is no promise.
+	// (docs/development/proofs.md, hazard 15). It is zero if there is no promise.
 	PromiseUntil Instant
 	// Unmet describes a configured requirement that the fencer cannot meet. It is empty if there is none.
 	Unmet string
@@ -193,7 +193,7 @@ const (
 type ServerState uint8
 
 // Server states. ServerDown means that no server process is left, which is more than the exit of the postmaster
-// (docs/concepts/safety.md, hazard 7).
+// (docs/development/proofs.md, hazard 7).
 const (
 	ServerUnknown      ServerState = iota
 	ServerDown                     // proven to have no process left

@@ -11,12 +11,12 @@
 //   - A server that the fencer started or promoted is writable only while a token is armed and the clock is before T.
 //     When T passes, every server process is killed, regardless of the state of the agent, the disk and the
 //     consensus store (EventFenced, then EventDown).
-//   - EventDown means that no server process can execute another instruction in user mode (docs/concepts/safety.md,
+//   - EventDown means that no server process can execute another instruction in user mode (docs/development/proofs.md,
 //     hazard 7). The exit of the postmaster alone does not imply that.
 //   - T is measured on CLOCK_BOOTTIME. If CLOCK_MONOTONIC_RAW has advanced further since the last renewal, it takes
 //     precedence. T never moves backward and cannot be extended after it has passed.
 //   - A request whose arm number is not the current one has no effect (ErrArmMismatch).
-//   - A writable server without a token is killed within a bounded time (docs/concepts/safety.md, hazard 14), unless the policy
+//   - A writable server without a token is killed within a bounded time (docs/development/proofs.md, hazard 14), unless the policy
 //     is PolicyObserve (pause mode). Under that policy, an expired deadline ends the token (EventExpired) and kills
 //     nothing.
 //   - These guarantees survive a crash of the fencer. The backup fencer shares T through memory and kills the server

@@ -140,7 +140,7 @@ type State struct {
 	// PromiseUntil is the CLOCK_BOOTTIME at which the failsafe promise ends, or 0.
 	PromiseUntil time.Duration `json:"promise_until"`
 	// StateLost is true if this fencer found no state from the current boot when it started. Earlier promises are
-	// unknown then, so the agent must wait until they have expired (docs/concepts/safety.md, hazard 15).
+	// unknown then, so the agent must wait until they have expired (docs/development/proofs.md, hazard 15).
 	StateLost bool `json:"state_lost"`
 	// LostAt is the CLOCK_BOOTTIME at which a fencer last found no state in this boot, or 0. Unlike StateLost it is
 	// persisted, so another restart does not hide the loss. The agent uses it to compute how long unknown promises may

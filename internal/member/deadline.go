@@ -61,7 +61,7 @@ func (fd *fencerDeadline) ensureArmed(ctx context.Context) (armed uint64, err er
 }
 
 // extend passes the new deadline to the fencer. A renewal counts, for the leader lease and for /primary, only after the
-// fencer has acknowledged it (hazard 11 in docs/concepts/safety.md). If the fencer is stalled or dead, the leader lease
+// fencer has acknowledged it (hazard 11 in docs/development/proofs.md). If the fencer is stalled or dead, the leader lease
 // therefore runs out even though the store renews it.
 func (fd *fencerDeadline) extend(ctx context.Context, leadership election.LeaderLease) bool {
 	fd.arming.Lock()

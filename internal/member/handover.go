@@ -24,7 +24,7 @@ const (
 	syncChangeTimeout = 2 * time.Second
 )
 
-// handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, lets the
+// handOver performs a planned leader change (hazard 16 in docs/development/proofs.md). It runs a checkpoint, lets the
 // candidate catch up, shuts down cleanly, waits until the candidate has received the shutdown checkpoint, and moves the
 // key to the candidate's offered lease in one transaction. once pg_control reports a clean shutdown no process can
 // write, so the archiver may still be running.

@@ -25,7 +25,7 @@ type Heartbeat struct {
 	Revision int64            // of the leader key
 	Echo     election.Instant // see election.LeaderHeartbeat
 	// Confirms is true if this member was neither frozen nor had a vote in flight after it received Echo. The leader
-	// relies on that to pass its health check (hazard 12 in docs/concepts/safety.md).
+	// relies on that to pass its health check (hazard 12 in docs/development/proofs.md).
 	Confirms bool
 	// Interval is the time between two heartbeats, and Due the time until the response is expected.
 	Interval, Due time.Duration
@@ -201,7 +201,7 @@ func (hs *heartbeatSender) unresponsiveLeader() string {
 
 // Voters send several heartbeats within the failover timeout, after which they may replace the leader. This section is
 // the leader's side: it tracks those heartbeats and derives how long the leader may pass its health check (hazard 12 in
-// docs/concepts/safety.md).
+// docs/development/proofs.md).
 
 // voterHeartbeats holds the last time at which each voter had not voted against this leader.
 type voterHeartbeats struct {

@@ -75,7 +75,7 @@ func TestAcquire_Outcomes(t *testing.T) {
 }
 
 // A promotion first sets the synchronous standbys and reserves a unique timeline (hazards 3 and 10 in
-// docs/concepts/safety.md).
+// docs/development/proofs.md).
 func TestPromote_Preparation(t *testing.T) {
 	for name, c := range map[string]struct {
 		before func(*Member, *machine)

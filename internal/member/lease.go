@@ -292,7 +292,7 @@ func (lr *leaseRenewer) fresh(ctx context.Context) (l lease.Lease, err error) {
 }
 
 // changeTTL switches to a lease with a new TTL. The old lease is kept until the leader key is known to be attached to
-// the new one, and the shorter TTL applies until then (hazard 4 in docs/concepts/safety.md).
+// the new one, and the shorter TTL applies until then (hazard 4 in docs/development/proofs.md).
 func (lr *leaseRenewer) changeTTL(ctx context.Context, ttl time.Duration) {
 	if !lr.steps.hold(&lr.steps.win) {
 		return // the leader key is being acquired; retry in the next round
@@ -371,7 +371,7 @@ func (m *Member) RaftTerm() uint64 {
 }
 
 // A starting agent finds the token that the fencer kept while no agent was running. The token is a valid leader lease
-// only if the store still shows the same revision attached to a live lease (hazard 8 in docs/concepts/safety.md).
+// only if the store still shows the same revision attached to a live lease (hazard 8 in docs/development/proofs.md).
 
 // resume retries until the store has responded or the token's deadline has passed.
 func (lr *leaseRenewer) resume(ctx context.Context) {

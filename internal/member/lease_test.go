@@ -56,7 +56,7 @@ func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 
 // A fencer that did not respond to an arm request may process it later, with the deadline of the current lease. If the
 // key had moved to a shorter lease by then, the server could write after the key expires (hazard 22 in
-// docs/concepts/safety.md).
+// docs/development/proofs.md).
 func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 	for _, mute := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -291,7 +291,7 @@ func keepLease(t *testing.T, m *Member) (settled func() bool) {
 	return got.Load
 }
 
-// The fencer's token is a leader lease only if the store confirms it (hazard 8 in docs/concepts/safety.md).
+// The fencer's token is a leader lease only if the store confirms it (hazard 8 in docs/development/proofs.md).
 func TestResume_RewritesLeaderKey(t *testing.T) {
 	for name, change := range map[string]func(*testing.T, *Member, *host, election.LeaderLease){
 		"nothing happened": func(*testing.T, *Member, *host, election.LeaderLease) {},
@@ -558,7 +558,7 @@ func TestHoldPaused_KeepsRevisionOfDroppedLease(t *testing.T) {
 	})
 }
 
-// A proof counts only after the fencer has accepted the deadline (hazard 11 in docs/concepts/safety.md).
+// A proof counts only after the fencer has accepted the deadline (hazard 11 in docs/development/proofs.md).
 func TestKeepLease_NeedsStoreAndFencer(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*testing.T, *Member, *host)

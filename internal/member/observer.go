@@ -314,7 +314,7 @@ func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 
 // earlierCommits tracks whether the standbys have confirmed the commits from before a start or promotion. /primary
 // fails until then: a restarted primary shows the rows of unconfirmed commits, and they must not be served as committed
-// (section 5 of docs/concepts/safety.md).
+// (see the limits in docs/concepts/safety.md).
 type earlierCommits struct {
 	life    postgres.Incarnation // the server run
 	end     pgstate.LSN          // end of the WAL when the server was first observed as a primary

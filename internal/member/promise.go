@@ -15,7 +15,7 @@ import (
 )
 
 // Failsafe mode: a leader that cannot reach the store remains the leader as long as every member of the failsafe set
-// promises not to race for the leader key (hazard 15 in docs/concepts/safety.md).
+// promises not to race for the leader key (hazard 15 in docs/development/proofs.md).
 
 // Promises is the state of failsafe mode: the rounds that a leader has run, and the promises that a standby has given.
 type Promises struct {

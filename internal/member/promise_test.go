@@ -10,7 +10,7 @@ import (
 )
 
 // A primary may keep writing without the store only while no member races against it (hazard 15 in
-// docs/concepts/safety.md).
+// docs/development/proofs.md).
 func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 	for name, c := range map[string]struct {
 		before  func(*Member, *machine)

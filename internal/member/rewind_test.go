@@ -72,7 +72,7 @@ func TestOverwrite_RequiresStoppedServer(t *testing.T) {
 	}
 }
 
-// A vote still in flight would count for data that no longer exists (hazard 9 in docs/concepts/safety.md).
+// A vote still in flight would count for data that no longer exists (hazard 9 in docs/development/proofs.md).
 func TestOverwrite_InvalidatesVote(t *testing.T) {
 	for _, writes := range []memory.Unknown{memory.Known, memory.UnknownNotDone, memory.UnknownDone} {
 		for job, replace := range replacements() {
@@ -148,7 +148,7 @@ func TestCompare_VerdictNamesLeaderRevision(t *testing.T) {
 	}
 }
 
-// Equal timeline numbers do not imply equal history (hazard 10 in docs/concepts/safety.md).
+// Equal timeline numbers do not imply equal history (hazard 10 in docs/development/proofs.md).
 func TestFollow_RequiresCompatibleHistory(t *testing.T) {
 	for name, c := range map[string]struct {
 		verdict         election.Divergence

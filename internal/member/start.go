@@ -36,7 +36,7 @@ type starter struct {
 }
 
 // follow switches the running standby to another upstream. It compares their histories first, because equal timeline
-// numbers do not imply equal history (hazard 10 in docs/concepts/safety.md). The rules handle a divergence.
+// numbers do not imply equal history (hazard 10 in docs/development/proofs.md). The rules handle a divergence.
 func (sa *starter) follow(ctx context.Context, v *election.View, act election.Follow) error {
 	ctx, done := sa.storeView.whileSameLeader(ctx, v, followTimeout) // stop early if the leader changes
 	defer done()
@@ -197,7 +197,7 @@ func (sa *starter) promote(ctx context.Context, v *election.View, act election.P
 }
 
 // readyToLead prepares a standby right before its promotion. It sets the synchronous standbys, so that the set is never
-// empty by accident (hazards 3 and 13 in docs/concepts/safety.md), and reserves the timeline of this leader epoch
+// empty by accident (hazards 3 and 13 in docs/development/proofs.md), and reserves the timeline of this leader epoch
 // (hazard 10).
 func (sa *starter) readyToLead(ctx context.Context, v *election.View, setting pgstate.SyncSetting) error {
 	now, err := sa.seenEpoch(ctx)

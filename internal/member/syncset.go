@@ -30,7 +30,7 @@ const (
 // syncFacts is the state of synchronous replication that the server itself does not report.
 type syncFacts struct {
 	// ServeFrom is the earliest time at which this member may pass the leader health check after a quorum failover. The
-	// replaced leader has stopped passing it by then (hazard 12 in docs/concepts/safety.md).
+	// replaced leader has stopped passing it by then (hazard 12 in docs/development/proofs.md).
 	ServeFrom election.Instant
 	// Level belongs to the leader epoch that this member last tried to begin.
 	Level election.CaughtUp
@@ -248,7 +248,7 @@ func (ss *syncSet) startSyncTask(t *syncTask, change func(context.Context) error
 	})
 }
 
-// admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/concepts/safety.md, hazard
+// admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/development/proofs.md, hazard
 // 21). It runs before the plan, because a change of the synchronous set would wait in vain for an excluded standby.
 func (ss *syncSet) admitStandbys(v *election.View) {
 	primary := v.Local.Server == election.ServerRunning && v.Local.Role == pgstate.RolePrimary

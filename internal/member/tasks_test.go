@@ -79,7 +79,7 @@ func TestRunTasks_LeaderDropsReinitRequest(t *testing.T) {
 	}
 }
 
-// The old leader may have archived WAL beyond the fork (hazard 17 in docs/concepts/safety.md).
+// The old leader may have archived WAL beyond the fork (hazard 17 in docs/development/proofs.md).
 func TestEndFreeze_RestoreOffUntilStreaming(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Member, *host)

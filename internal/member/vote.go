@@ -150,7 +150,7 @@ func (vt *voter) withdrawVote(v *election.View, act election.WithdrawVote) {
 // voidVote makes sure that no earlier vote of this member can still be applied. It runs before the data directory is
 // replaced, and before following an upstream when the record of earlier votes was lost. Such a vote would count for
 // data that no longer exists, while the new data acknowledges commits under the same name (hazard 9 in
-// docs/concepts/safety.md). Only a confirmed write is sufficient.
+// docs/development/proofs.md). Only a confirmed write is sufficient.
 func (vt *voter) voidVote(ctx context.Context, replaced bool) error {
 	if !vt.facts.Known.Cluster.Sync.Active() || !replaced && vt.facts.noVote {
 		return nil
@@ -204,7 +204,7 @@ func (vt *voter) thaw(ctx context.Context, why string) error {
 }
 
 // endFreeze re-enables restore_command once this member streams from the new leader on its timeline. Earlier, it could
-// restore WAL that the old leader archived after the histories diverged (hazard 17 in docs/concepts/safety.md).
+// restore WAL that the old leader archived after the histories diverged (hazard 17 in docs/development/proofs.md).
 func (vt *voter) endFreeze(v *election.View) {
 	if v.Local.Freeze.Recorded && election.LeadsRunning(v) {
 		// The record comes from a freeze that completed after this member became the leader.

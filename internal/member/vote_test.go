@@ -11,7 +11,7 @@ import (
 )
 
 // A vote that may still be applied would count for a server that follows its leader again (hazard 1 in
-// docs/concepts/safety.md).
+// docs/development/proofs.md).
 func TestThaw_RefusedWhileVoteInFlight(t *testing.T) {
 	for name, c := range map[string]struct {
 		faults  memory.Faults

@@ -583,7 +583,7 @@ func commonSpans(localSpans, sourceSide []wal.Span) int {
 
 // A standby requests WAL from the segment that it is trying to read. If an incomplete record leads it beyond the
 // segment in which the next timeline begins, it skips the beginning of that timeline, and still confirms it to the
-// primary (docs/concepts/safety.md, hazard 27). A restart alone does not help, because it reads the same record again.
+// primary (docs/development/proofs.md, hazard 27). A restart alone does not help, because it reads the same record again.
 
 // comparablePosition is like positionOf, but excludes an incomplete record, which is no divergence.
 func (w *WALFiles) comparablePosition(ctx context.Context, o Observation) (Position, error) {

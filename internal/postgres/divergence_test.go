@@ -114,7 +114,7 @@ func TestCompareHistories_UsesWholeHistory(t *testing.T) {
 }
 
 // Two independently promoted servers are both on timeline 2. pg_rewind treats them as identical, but the verdict must
-// not (docs/concepts/safety.md, hazard 10).
+// not (docs/development/proofs.md, hazard 10).
 func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")

@@ -355,7 +355,7 @@ WHERE a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() AND (a.xac
    AND h.relation IS NOT DISTINCT FROM w.relation WHERE h.granted AND NOT w.granted AND w.pid = $1))`
 
 // freezeFile is the freeze record in the state directory. After any crash, it shows that this member may have voted,
-// and against which leader (docs/concepts/safety.md, hazard 2).
+// and against which leader (docs/development/proofs.md, hazard 2).
 const freezeFile = "freeze.json"
 
 // FreezeRecord records that this member stopped following the holder of a leader key in order to vote.
@@ -401,7 +401,7 @@ func readFreezeRecord(data *datadir.Dir) (*FreezeRecord, error) {
 
 // FrozenName returns the name under which the member with this state directory froze and may have voted, or "" if it is
 // not frozen. If the member were renamed before withdrawing that vote, the vote would still count while the server is
-// streaming again (docs/concepts/safety.md, hazard 1).
+// streaming again (docs/development/proofs.md, hazard 1).
 func FrozenName(stateDir string) string {
 	var st storedFreeze
 	b, err := os.ReadFile(filepath.Join(stateDir, freezeFile))

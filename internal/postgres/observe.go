@@ -35,7 +35,7 @@ type Observation struct {
 	// FlushLSN is the end of WAL flushed by a primary; zero on a standby.
 	FlushLSN pgstate.LSN `json:"flush"`
 	// ReceiveLSN is the end of WAL flushed by a WAL receiver of this postmaster. It is zero if none has run since the
-	// start, which does not mean that nothing was ever received (docs/concepts/safety.md, hazard 9).
+	// start, which does not mean that nothing was ever received (docs/development/proofs.md, hazard 9).
 	ReceiveLSN pgstate.LSN `json:"receive"`
 	// WrittenLSN is the end of WAL written, but not necessarily flushed, by the running WAL receiver.
 	WrittenLSN pgstate.LSN `json:"-"`

@@ -86,7 +86,7 @@ func (n MemberNames) ResolveSetting(set pgstate.SyncSetting) pgstate.SyncSetting
 
 // PostgreSQL trusts the flush position that a standby reports, without checking its history. A standby that had
 // received more WAL than the new primary reports its higher position as soon as it connects. Commits up to that
-// position then return although no other server has them (docs/concepts/safety.md, hazard 21). A standby that may be
+// position then return although no other server has them (docs/development/proofs.md, hazard 21). A standby that may be
 // ahead is therefore listed under a name that matches no standby, until it is seen to follow the primary's timeline.
 
 // unprovenSuffix is appended to the name of such a standby.
@@ -253,7 +253,7 @@ func (s *SyncStandbys) nudge(ctx context.Context, text string, names []string) e
 // PostgreSQL accepts a confirmation from any client whose application_name is in synchronous_standby_names, and clients
 // choose that name freely: pg_receivewal, a standby of another cluster, or a forgotten old standby. If an unknown
 // standby uses a member's name, the setting therefore lists a unique name, which the member then adopts
-// (docs/concepts/safety.md, hazard 24). Otherwise the member uses its plain name, as in Patroni.
+// (docs/development/proofs.md, hazard 24). Otherwise the member uses its plain name, as in Patroni.
 
 // uniqueSuffix matches the suffix of a unique name, which is the member's address.
 var uniqueSuffix = regexp.MustCompile(` \([^() ]+:[0-9]+\)$`)

@@ -111,7 +111,7 @@ type SyncStandbys struct {
 }
 
 // SetSync writes synchronous_standby_names, reloads the server and proves that commits and WAL senders obey the value
-// (docs/concepts/safety.md, hazard 13). It polls for two seconds, or up to five if logins are slow; only ctx limits the
+// (docs/development/proofs.md, hazard 13). It polls for two seconds, or up to five if logins are slow; only ctx limits the
 // total time. If the proof is incomplete, Applied is false and Why names the missing part; call SetSync again. For an
 // unchanged setting it only repeats the proof. On a standby it only writes and loads the setting.
 //

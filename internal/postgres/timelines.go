@@ -55,7 +55,7 @@ func (w *WALFiles) TimelineBegan(tl pgstate.Timeline) (at time.Time) {
 }
 
 // A promotion chooses the first higher timeline number for which the server finds no history file. A number that
-// another member reserved, and perhaps used before it failed, must not be reused (docs/concepts/safety.md, hazard 10),
+// another member reserved, and perhaps used before it failed, must not be reused (docs/development/proofs.md, hazard 10),
 // and no parameter selects the number. The agent therefore writes a placeholder history file for each number to skip.
 // It lists no ancestors, so no standby ever treats it as its future timeline.
 //
@@ -399,7 +399,7 @@ func (t *Timelines) freeTimeline(current, next pgstate.Timeline) error {
 // timeline. If that primary fails before the standby has caught up with its earlier position, the new file is shorter
 // than the old one. PostgreSQL reads only the file of the newest timeline, so it finds the end of the WAL too early and
 // cannot fall back to the old file. It then fails to start, fails to promote or, worst of all, reports less WAL than it
-// has acknowledged (docs/concepts/safety.md, hazard 9).
+// has acknowledged (docs/development/proofs.md, hazard 9).
 //
 // The older file contains everything in such a torn file, because the two are identical up to the switch point.
 

@@ -389,7 +389,7 @@ const maxPromise = time.Hour
 // FailsafeExtra is the "pgha" field in the body of POST /failsafe.
 type FailsafeExtra struct {
 	// TTLMillis is how long the caller will rely on the promise. For Patroni, the agent assumes at least 20 s
-	// (docs/concepts/safety.md, hazard 15).
+	// (docs/development/proofs.md, hazard 15).
 	TTLMillis      int64  `json:"ttl_ms"`
 	Epoch          uint64 `json:"epoch"`
 	LeaderRevision int64  `json:"leader_revision"`

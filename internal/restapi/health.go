@@ -115,7 +115,7 @@ func (m snapshot) becomingLeader() bool {
 
 // awaitsConfirmation reports whether a check fails only because the leader's last confirmation or renewal has just
 // expired. On a busy host the next one is usually milliseconds away. The wait is a fraction of the failover timeout,
-// because a load balancer keeps an isolated leader meanwhile (hazard 12 in docs/concepts/safety.md).
+// because a load balancer keeps an isolated leader meanwhile (hazard 12 in docs/development/proofs.md).
 func (m snapshot) awaitsConfirmation(path string, q query) bool {
 	if m.leader || m.until == 0 || m.now-m.until >= m.FailoverTimeout/3 {
 		return false

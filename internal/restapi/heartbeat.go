@@ -14,7 +14,7 @@ import (
 
 // A voter sends its leader a heartbeat request several times per second. The response carries a timestamp, which the
 // voter echoes in its next request. That proves to the leader, on its own clock, that the voter had not voted at that
-// time, however long either message was delayed (docs/concepts/safety.md, hazard 12).
+// time, however long either message was delayed (docs/development/proofs.md, hazard 12).
 
 // maxHeartbeatName limits the sender's name. A request with a longer one gets a response but is not recorded.
 const maxHeartbeatName = 255

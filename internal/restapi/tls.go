@@ -213,7 +213,7 @@ func decryptPKCS8(der []byte, password string) (plain []byte, err error) {
 }
 
 // registerPBKDF2 replaces the library's PBKDF2, which lacks HMAC-SHA512 and does not limit the iteration count.
-var registerPBKDF2 = sync.OnceFunc(func() { //nolint:gochecknoglobals // the library's registry is global
+var registerPBKDF2 = sync.OnceFunc(func() { // the library's registry is global
 	oid := asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 5, 12}
 	pkcs8.RegisterKDF(oid, func() pkcs8.KDFParameters { return new(pbkdf2Params) })
 })

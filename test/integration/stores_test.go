@@ -22,7 +22,7 @@ func onOtherStores(t *testing.T, test func(t *testing.T, kind cluster.EtcdKind))
 	t.Run("zookeeper", func(t *testing.T) { test(t, cluster.ZooKeeper) })
 }
 
-// TestStores_MigrateFromPatroni follows "Move from Patroni" in docs/how-to/consensus-store.md, with a real Patroni.
+// TestStores_MigrateFromPatroni follows docs/how-to/migrate-deployments.md, with a real Patroni.
 func TestStores_MigrateFromPatroni(t *testing.T) {
 	t.Parallel()
 	onOtherStores(t, func(t *testing.T, kind cluster.EtcdKind) {

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	moveGuide = "../../docs/how-to/move-without-dump.md"
+	moveGuide = "../../docs/how-to/migrate-deployments.md"
 	// moveValues stand in for converted values. They keep the layout of the source's operator, without etcd or proxies.
 	moveValues = `replicas: 2
 store: {type: kubernetes}
@@ -173,7 +173,7 @@ func (s *patroniSource) installStandby(text, more string) {
 	backup := "backup: {to: 's3://example-backups/pgbackrest?region=eu-west-1&endpoint=" + s.bucket + "'}\n"
 	s.valuesFiles = append(s.valuesFiles,
 		s.writeValues(moveValues+backup), s.writeValues(s.guide(text)), s.writeValues(more))
-	s.shell(strings.Replace(s.guide("helm install"), "values.yaml,move.yaml", strings.Join(s.valuesFiles, ","), 1))
+	s.shell(strings.Replace(s.guide("helm install RELEASE"), "values.yaml,move.yaml", strings.Join(s.valuesFiles, ","), 1))
 }
 
 // waitForCopy waits until both members have the source's tables, and the given number of them stream.

@@ -71,7 +71,7 @@ func TestDocs_MentionedFilesAndTestsExist(t *testing.T) {
 }
 
 func TestDocs_LinkTargetsExist(t *testing.T) {
-	link, heading := regexp.MustCompile(`\]\(([^):#]*)(?:#([\w-]+))?\)`), regexp.MustCompile(`(?m)^#+ (.+)$`)
+	link := regexp.MustCompile(`\]\(([^):#]*)(?:#([\w-]+))?\)`)
 	for _, doc := range files(t, isMarkdown) {
 		for _, m := range link.FindAllStringSubmatch(string(read(t, doc)), -1) {
 			to := doc
@@ -82,15 +82,27 @@ func TestDocs_LinkTargetsExist(t *testing.T) {
 				t.Errorf("%s links to %s: %v", doc, to, err)
 				continue
 			}
-			if m[2] == "" {
-				continue
-			}
-			if !slices.ContainsFunc(heading.FindAllStringSubmatch(string(read(t, to)), -1), func(h []string) bool {
-				plain := regexp.MustCompile(`[^\w -]`).ReplaceAllString(strings.ToLower(h[1]), "")
-				return strings.ReplaceAll(plain, " ", "-") == m[2]
-			}) {
+			if m[2] != "" && !slices.Contains(anchors(t, to), m[2]) {
 				t.Errorf("%s links to %s#%s, which does not exist", doc, to, m[2])
 			}
 		}
 	}
+}
+
+var (
+	headingLine = regexp.MustCompile(`(?m)^#+ (.+)$`)
+	punctuation = regexp.MustCompile(`[^\w -]`)
+)
+
+// anchors returns the anchors of the headings of a page.
+func anchors(t *testing.T, page string) (all []string) {
+	t.Helper()
+	for _, m := range headingLine.FindAllStringSubmatch(string(read(t, page)), -1) {
+		all = append(all, anchor(m[1]))
+	}
+	return all
+}
+
+func anchor(heading string) string {
+	return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
 }

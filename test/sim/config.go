@@ -313,7 +313,7 @@ func Random(seed uint64) Config {
 		Strict: e.chance(0.4), Nodes: pick(e, 1, 1, 2),
 		FailoverTimeout: pick[time.Duration](e, 300, 700, 700, 3000) * time.Millisecond,
 	}
-	// Failover by lease expiry alone (Sync.TimeOnly) is not simulated (docs/concepts/safety.md, hazard 9). The random
+	// Failover by lease expiry alone (Sync.TimeOnly) is not simulated (docs/development/proofs.md, hazard 9). The random
 	// number is still drawn so that existing seeds keep their configurations.
 	_ = e.chance(0.1)
 	c.Failsafe = e.chance(0.5)

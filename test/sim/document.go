@@ -22,7 +22,7 @@ const (
 	OutageNotSilence = "I-27 an outage of the store does not end the leader's lease"
 )
 
-// Seeded bugs of the document store (docs/concepts/safety.md, "Leases on Kubernetes and ZooKeeper").
+// Seeded bugs of the document store (docs/development/proofs.md, "Leases on Kubernetes and ZooKeeper").
 const (
 	BugSteppedClock      Bug = "observer on a wall clock" // Expiry is measured on a clock that others can set.
 	BugOutageIsSilence   Bug = "outage is silence"        // A failed read counts as one that found no renewal.

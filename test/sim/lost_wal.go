@@ -9,7 +9,7 @@ import (
 )
 
 // loseWAL configures a run within the assumptions under which P2 tolerates lost WAL: commits always wait for a standby,
-// and every member responds again within one ttl (docs/concepts/safety.md, hazard 30).
+// and every member responds again within one ttl (docs/development/proofs.md, hazard 30).
 func (c *Config) loseWAL(e *engine) {
 	c.Sync.Mode, c.Sync.Strict = pick(e, election.SyncOn, election.SyncQuorum, election.SyncQuorum), true
 	c.TTL, c.RecoveryMax, c.CopyTime = 30*time.Second, time.Second, 2*time.Second

@@ -11,7 +11,7 @@ import (
 
 // store models etcd as seen by clients. It is linearizable, has one revision per transaction, and deletes the keys of a
 // lease some time after the lease expires. It also has etcd's weaknesses: a new leader resets every lease to its full
-// TTL, and a deposed leader may serve keep-alives for a while (docs/concepts/safety.md, hazard 6).
+// TTL, and a deposed leader may serve keep-alives for a while (docs/development/proofs.md, hazard 6).
 type store struct {
 	w        *World
 	clock    clock

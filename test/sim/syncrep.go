@@ -9,7 +9,7 @@ import (
 
 // This file models PostgreSQL's synchronous replication. The checkpointer's setting determines whether a commit waits.
 // Each walsender reloads independently, and its setting determines which standbys release the commit
-// (docs/concepts/safety.md, hazard 13).
+// (docs/development/proofs.md, hazard 13).
 
 // maxWaiters limits the number of sessions that wait for confirmation. Further sessions start no transaction.
 const maxWaiters = 6
@@ -18,7 +18,7 @@ const maxWaiters = 6
 type syncFiles struct {
 	setting pgstate.SyncSetting
 	gen     int // version of the files
-	// excluded are the standbys whose confirmations do not count yet (docs/concepts/safety.md, hazard 21).
+	// excluded are the standbys whose confirmations do not count yet (docs/development/proofs.md, hazard 21).
 	excluded []string
 }
 

@@ -277,7 +277,7 @@ func (d *diagnosis) damagedEtcd(h *Host) problem.Problem {
 	switch {
 	case d.majorityLost():
 		return p.WithRemedy(`start any other etcd members, and see "Replace a member that lost its data" in ` +
-			"docs/how-to/etcd.md")
+			"/usr/share/doc/pgha/docs/how-to/etcd.md")
 	case d.deployment == restapi.DeployedOnKubernetes:
 		return p.WithRemedy("to copy the data from the other members, run: kubectl exec %s -- %s", h.Name, move)
 	}

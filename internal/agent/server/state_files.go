@@ -196,7 +196,7 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 }
 
 // loadFreeze restores a freeze by an earlier agent process. It must run before the server's configuration is written
-// (docs/concepts/safety.md, hazard 2). It assumes that the vote was sent.
+// (docs/development/proofs.md, hazard 2). It assumes that the vote was sent.
 func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 	rec, err := pg.Freezer.FreezeRecord()
 	if _, serr := os.Stat(filepath.Join(pg.Options().StateDir, "data_id.json")); serr == nil {

@@ -47,7 +47,7 @@ type HistoryEntry struct {
 
 // History lists the ancestors of a timeline, oldest first, excluding the timeline itself. Two servers share a history
 // only if the whole list is equal, because two independently promoted servers can both create timeline 2
-// (docs/concepts/safety.md, hazard 10).
+// (docs/development/proofs.md, hazard 10).
 type History []HistoryEntry
 
 // SameBranch reports whether two histories have the same timelines and switch points.

@@ -39,7 +39,7 @@ type LocalSync struct {
 	Setting SyncSetting
 	// Foreign is true if the server's value was not written by pgha.
 	Foreign bool
-	// Applied is true once backends and walsenders are proven to use Setting (docs/concepts/safety.md, hazard 13).
+	// Applied is true once backends and walsenders are proven to use Setting (docs/development/proofs.md, hazard 13).
 	// Barrier is the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
 	Applied bool
 	Barrier LSN
@@ -48,7 +48,7 @@ type LocalSync struct {
 	DataIDs []Voter
 }
 
-// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/concepts/safety.md,
+// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/development/proofs.md,
 // hazard 9).
 type Voter struct{ Name, Data string }
 

@@ -29,7 +29,7 @@ const (
 	oomScore = -900
 )
 
-//nolint:gochecknoglobals // these describe attributes of the process
+// These describe attributes of the process, so they are global although they change.
 var (
 	niceRaised atomic.Bool
 	oom        oomState

@@ -169,7 +169,7 @@ func absolute(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// runAsInit replaces this process with the fencer, the init process of the container (docs/concepts/safety.md,
+// runAsInit replaces this process with the fencer, the init process of the container (docs/development/proofs.md,
 // hazard 7).
 func runAsInit(ctx context.Context, c *config.Config, path string, f flags, opts fencer.Options) error {
 	self, err := os.Executable()

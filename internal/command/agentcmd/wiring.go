@@ -433,7 +433,8 @@ func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 				About(problem.Etcd, v.Endpoint).WithRemedy(remedy)
 			if strings.Contains(text, "NOSPACE") {
 				p = problem.New(problem.EtcdFull, "etcd is full and rejects writes, so no failover is possible").
-					WithRemedy(`if this lasts longer than a minute, see "etcd is full" in docs/how-to/troubleshooting.md`)
+					WithRemedy(`if this lasts longer than a minute, see "etcd is full" in ` +
+						`/usr/share/doc/pgha/docs/how-to/troubleshooting.md`)
 			}
 			if !slices.ContainsFunc(out, p.Same) {
 				out = append(out, p)

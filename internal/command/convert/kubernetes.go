@@ -142,7 +142,7 @@ func (c *converter) standbyCredentials(f field) {
 	c.values.set("standby.enabled", true)
 	c.values.set("credentials.existingSecret", name)
 	f.note(Action, "create the Secret %s with the source's passwords in the keys superuser and standby; "+
-		"see docs/how-to/move-without-dump.md", name)
+		"see docs/how-to/migrate-deployments.md", name)
 }
 
 // repository returns a pgBackRest section with one bucket, which the members reach with their workload identity.

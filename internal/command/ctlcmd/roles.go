@@ -245,7 +245,10 @@ func newPauseCmd(a *app) *cobra.Command {
 		Use:   "pause [CLUSTER]",
 		Short: "Disable automatic failover (maintenance mode)",
 		Long: `Enable maintenance mode. Until you run pghactl resume, the agents do not fail over, start, stop or
-restart PostgreSQL automatically, and you can stop an agent without stopping PostgreSQL.`,
+restart PostgreSQL automatically, and you can stop an agent without stopping PostgreSQL.
+
+Fencing stops too: a primary keeps running when it is cut off from the consensus store. Make sure
+that it is stopped before you fail over without it.`,
 		Example: `  pghactl pause`,
 	})
 }

@@ -149,7 +149,7 @@ func (p *plan) checkEncryption() error {
 		return flagError("encrypt-backups", "", "requires --backup", "add a location, such as --backup /mnt/backups")
 	}
 	return flagError("encrypt-backups", "", "this cluster's repository is not encrypted, and cannot be converted",
-		"omit the flag; to move to an encrypted repository, see docs/how-to/backups.md")
+		"omit the flag; to move to an encrypted repository, see /usr/share/doc/pgha/docs/how-to/backups.md")
 }
 
 // probeRequest is the input of RunProbe. It may contain secrets.

@@ -168,7 +168,7 @@ func loadServer(configFile, manual string) (*host, error) {
 			"run this command on a member\n%s", manual)
 	case h.isWitness():
 		return nil, errhint.With(errors.New("this host is a witness, which has no copy of the database"),
-			"run this command on a server; if none remains, see docs/how-to/disaster-recovery.md")
+			"run this command on a server; if none remains, see /usr/share/doc/pgha/docs/how-to/disaster-recovery.md")
 	}
 	return h, nil
 }

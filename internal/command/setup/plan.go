@@ -121,7 +121,8 @@ func (p *plan) useToken() (err error) {
 func (c Choices) checkFlags(flags Choices, source string) error {
 	return cmp.Or(
 		conflict("hosts", strings.Join(flags.Hosts, ","), strings.Join(c.Hosts, ","), source,
-			"to add a member, run pgha-agent init --join on it; to start again, see docs/getting-started/hosts.md"),
+			"to add a member, run pgha-agent init --join on it; to start again, see "+
+				"/usr/share/doc/pgha/docs/getting-started/hosts.md"),
 		conflict("cluster", flags.Cluster, c.Cluster, source, ""),
 		conflict("port", flags.Port, c.Port, source, ""),
 		conflict("pg-version", flags.PGVersion, c.PGVersion, source, "to change the version, run pghactl upgrade"),
@@ -398,7 +399,7 @@ func (p *plan) checkUnchanged() error {
 	)
 }
 
-const manualPoolerHint = "to set up a pooler manually, see docs/how-to/pooling.md"
+const manualPoolerHint = "to set up a pooler manually, see /usr/share/doc/pgha/docs/how-to/pooling.md"
 
 // addClients applies the flags that add the pooler or an address for clients. They cannot contradict the cluster.
 func (p *plan) addClients() error {

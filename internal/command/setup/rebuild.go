@@ -178,7 +178,7 @@ func (h *host) followSettings(ownRoles bool) error {
 	}
 	if !p.hasRun() || !p.isWitness() && !exists(filepath.Join(p.config.Pgha.StateDir, config.SavedDynamicFile)) {
 		return errhint.With(errors.New("this host has not been a member of a running cluster yet"),
-			`start again, as "You listed the wrong hosts" in docs/getting-started/hosts.md describes`)
+			`start again, as "You listed the wrong hosts" in /usr/share/doc/pgha/docs/getting-started/hosts.md describes`)
 	}
 	if ownRoles {
 		p.Adopted = cmp.Or(p.Adopted, p.settings.Adopted)

@@ -30,7 +30,7 @@ import (
 )
 
 // This file implements "pgha-agent recover". It only replaces the store and requests a manual failover; the agent's
-// rules for a replaced store do the rest (docs/concepts/safety.md, hazard 29).
+// rules for a replaced store do the rest (docs/development/proofs.md, hazard 29).
 
 // EtcdCommand is the argument with which the agent's program serves an EtcdRequest. Root does not open etcd's files.
 const EtcdCommand = "recover-etcd"
@@ -47,7 +47,7 @@ const (
 	recoveryKey storekey.Key[string] = "pgha/recovery"
 	// promotionTimeout includes the replay of the remaining WAL.
 	promotionTimeout = 15 * time.Minute
-	manualRecovery   = `see "Recover without init" in docs/how-to/etcd.md`
+	manualRecovery   = `see "Recover without init" in /usr/share/doc/pgha/docs/how-to/etcd.md`
 )
 
 // survivesRecovery reports whether a key is copied to the new store. The keys of the election must not be: they may be
@@ -133,7 +133,7 @@ func newRecovery(o Options) (*recovery, error) {
 			"run the command on a host that does, or %s", manualRecovery)
 	case !exists(filepath.Join(p.DataDir, "PG_VERSION")):
 		return nil, errhint.With(fmt.Errorf("%s has no database", p.DataDir),
-			"restore a backup instead: see docs/how-to/disaster-recovery.md")
+			"restore a backup instead: see /usr/share/doc/pgha/docs/how-to/disaster-recovery.md")
 	}
 	r := &recovery{plan: p, known: p.Hosts}
 	if len(p.Hosts) == 1 { // a recovery may have been interrupted

@@ -150,7 +150,8 @@ func (p *plan) checkTokenCurrent() error {
 		}
 	}
 	return flagError("token", "", "not the cluster's latest token; its passwords and keys would become valid again",
-		"use the token of the last rotation, or see \"Without the token\" in docs/how-to/disaster-recovery.md")
+		"use the token of the last rotation, or see \"Without the token\" in "+
+			"/usr/share/doc/pgha/docs/how-to/disaster-recovery.md")
 }
 
 // setRestoredSettings sets the bootstrap section of a host of a restore.

@@ -149,7 +149,8 @@ func (r *rotation) showPlan(ctx context.Context) error {
 		names = append(names, fmt.Sprintf("%s (%s)", a.Name, a.Role))
 	}
 	line := func(format string, args ...any) { fmt.Fprintf(r.console.Err, format+"\n", args...) }
-	line(`After a leak, first close the ports to all but the members: see "After a leak" in docs/how-to/tls.md.`)
+	line(`After a leak, first close the ports to all but the members: see "After a leak" in ` +
+		`/usr/share/doc/pgha/docs/how-to/tls.md.`)
 	line("Plan:\n  End all unfinished logins, and the sessions of superusers except local ones of postgres.")
 	line("  Send a new secret to these members. Check that each is yours:")
 	for _, m := range r.members {
@@ -174,7 +175,7 @@ func (r *rotation) showPlan(ctx context.Context) error {
 	kept("The old token could read the passwords of these roles. Use pghactl rotate-password", replies[i].Generated)
 	if len(r.BackupOptions) > 0 {
 		r.warnings = append(r.warnings, "The old token contains the credentials or the passphrase of the backups, "+
-			"which remain valid.\nSee \"After a leak\" in docs/how-to/tls.md.")
+			"which remain valid.\nSee \"After a leak\" in /usr/share/doc/pgha/docs/how-to/tls.md.")
 	}
 	r.printWarnings()
 	return nil

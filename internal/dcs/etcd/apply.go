@@ -241,7 +241,7 @@ func (w *writer[T]) cutShort(cause error) error {
 
 // errFull means that etcd has exceeded its quota. etcd returns this instead of applying a write, but also for the write
 // that exceeded the quota, which it did apply.
-var errFull = errors.New("etcd's database is full; see docs/how-to/troubleshooting.md")
+var errFull = errors.New("etcd's database is full; see /usr/share/doc/pgha/docs/how-to/troubleshooting.md")
 
 // refusedByFull reports whether a transaction that returned errFull certainly had no effect: no attempt is in flight,
 // and a key that it would have changed still has the required revision.

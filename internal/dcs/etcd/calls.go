@@ -118,7 +118,7 @@ func (s *Store) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAli
 }
 
 // keepAliveOnce opens a stream for one request and one response. A long-lived stream has no request IDs, so a late
-// response could be matched to a later request (hazard 6 in docs/concepts/safety.md).
+// response could be matched to a later request (hazard 6 in docs/development/proofs.md).
 func (s *Store) keepAliveOnce(ctx context.Context, e *endpoint, id election.LeaseID) (dcs.KeepAlive, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -118,7 +118,7 @@ func (m *Member) clearSpaceAlarms(ctx context.Context) error {
 
 // A member that has permanently lost its majority continues as a new cluster. etcd's --force-new-cluster is not used,
 // because it keeps the cluster ID, by which returning members detect that their store was replaced
-// (docs/concepts/safety.md, hazard 29).
+// (docs/development/proofs.md, hazard 29).
 
 func stagingDir(dataDir string) string { return filepath.Clean(dataDir) + ".new" }
 

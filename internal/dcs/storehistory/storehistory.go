@@ -1,5 +1,5 @@
 // Package storehistory defines the file in which a member records the consensus stores that its cluster has used
-// (docs/concepts/safety.md, hazard 29). The agent writes it, and the other programs on its host read it.
+// (docs/development/proofs.md, hazard 29). The agent writes it, and the other programs on its host read it.
 package storehistory
 
 import (

@@ -21,5 +21,5 @@
 //
 // A round extends the leader lease from the time just before its first request was sent. It takes effect only if both
 // responses are from the same Raft term, and only after the fencer has acknowledged the new deadline
-// (docs/concepts/safety.md, hazards 4, 6 and 11).
+// (docs/development/proofs.md, hazards 4, 6 and 11).
 package lease

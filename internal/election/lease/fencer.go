@@ -68,7 +68,7 @@ func (sm StateMachine) FencerHolds(f election.Fencer) bool {
 
 // MayExchange reports whether the fencer's state allows replacing the lease. A fencer that is not known to be armed may
 // still process a delayed request with a deadline derived from the current lease, so the key must stay attached to that
-// lease (docs/concepts/safety.md, hazard 22).
+// lease (docs/development/proofs.md, hazard 22).
 func (sm StateMachine) MayExchange(f election.Fencer) bool {
 	return !sm.Leader().Held() || sm.FencerHolds(f)
 }

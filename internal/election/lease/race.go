@@ -1,7 +1,7 @@
 package lease
 
 // Race makes failsafe promises and leader races mutually exclusive. A member that has promised must not win a race that
-// it started earlier, and a member with an unfinished race must not promise (docs/concepts/safety.md, hazard 15).
+// it started earlier, and a member with an unfinished race must not promise (docs/development/proofs.md, hazard 15).
 type Race struct {
 	// running is true while a transaction to acquire the leader key is in flight.
 	running bool

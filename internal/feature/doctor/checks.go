@@ -514,7 +514,7 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 		e.add("", problem.New(problem.EtcdFull, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
 			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
 			WithSeverity(problem.Warning).
-			WithRemedy(`see "etcd is full" in docs/how-to/troubleshooting.md`).
+			WithRemedy(`see "etcd is full" in /usr/share/doc/pgha/docs/how-to/troubleshooting.md`).
 			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.

@@ -519,7 +519,8 @@ func Codes() problem.Catalog {
 	}, {
 		Code: ReusedFilesUnverified, Severity: problem.Info, Title: "reused files are not verified yet",
 		Explanation: "The member kept its relation files in a major upgrade, and is comparing them with another " +
-			"member's. It serves reads and can become the leader meanwhile. If the comparison cannot run, the severity is warning.",
+			"member's. Meanwhile it serves reads and confirms commits, and becomes the leader only if the leader " +
+			"is lost. If the comparison cannot run, the severity is warning.",
 		Action: "Wait, or fix the reported cause. `pghactl reinit` replaces the files with a clone.",
 	}, {
 		Code: ReusedFilesDiffer, Severity: problem.Critical, Title: "reused files failed verification",

@@ -200,7 +200,7 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 	if !v.shared {
 		return result, errhint.With(
 			errors.New("the members cannot exchange a password without TLS; nothing was changed"),
-			"set pgha.tls with mode: required, or change %s by hand as described in docs/security.md", a.setting,
+			"set pgha.tls with mode: required, or change %s by hand as described in /usr/share/doc/pgha/docs/security.md", a.setting,
 		)
 	}
 	if failures := v.prepare(ctx); len(failures) > 0 {

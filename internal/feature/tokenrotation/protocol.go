@@ -38,7 +38,8 @@ const (
 	// SecretFile is the only secret file that the helper changes.
 	SecretFile = "/etc/pgha/cluster.secret" //nolint:gosec // a path
 	// ManualHint is the remedy for a cluster that "pgha-agent init" has not set up.
-	ManualHint = `for other clusters than those of pgha-agent init, follow "Rotate secrets" in docs/security.md`
+	ManualHint = `for other clusters than those of pgha-agent init, follow "Rotate secrets" in ` +
+		`/usr/share/doc/pgha/docs/security.md`
 
 	helperSocket = "/run/pgha-token.socket"
 )

@@ -394,7 +394,7 @@ func (s *server) promise(until time.Duration) error {
 	}
 	s.d.PromiseUntil = max(s.d.PromiseUntil, until)
 	s.mu.Unlock()
-	// A promise must be persisted before it is acknowledged (docs/concepts/safety.md, hazard 15).
+	// A promise must be persisted before it is acknowledged (docs/development/proofs.md, hazard 15).
 	return s.save()
 }
 

@@ -48,7 +48,7 @@ func agentSignals() []os.Signal {
 }
 
 // RunInit is like Run, for PID 1. It also starts the agent as a child, restarts it after a crash, forwards signals to
-// it and reaps orphans. If the agent were PID 1, its crash would end the whole container (docs/concepts/safety.md,
+// it and reaps orphans. If the agent were PID 1, its crash would end the whole container (docs/development/proofs.md,
 // hazard 7).
 //
 // RunInit returns when the agent exits with status 0, unless SIGUSR1 requested its restart, or with any status after

@@ -9,7 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
-// killer implements the kill procedure (docs/concepts/safety.md, hazard 7). The fencer and the backup fencer each have
+// killer implements the kill procedure (docs/development/proofs.md, hazard 7). The fencer and the backup fencer each have
 // one, and running both is harmless.
 type killer struct {
 	scan *scanner

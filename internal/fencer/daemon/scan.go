@@ -20,7 +20,7 @@ type process struct {
 
 // scanner finds the processes of one server: those whose working directory is the data directory, and their
 // descendants. All PostgreSQL processes and the commands they run start there. The parent PID is not enough, because
-// each backend has its own session and is reparented when the postmaster dies (docs/concepts/safety.md, hazard 7).
+// each backend has its own session and is reparented when the postmaster dies (docs/development/proofs.md, hazard 7).
 type scanner struct {
 	sh    *shared
 	proc  *procfs

@@ -23,7 +23,7 @@ import (
 // savedState is the content of fencer.json, which a fencer leaves for its successor. It must survive a process crash
 // but not a reboot. CLOCK_BOOTTIME values are meaningless after a reboot, so the file records the boot ID. It also
 // records its directory, so that a copy of a node on the same machine does not take over the original's token or server
-// (docs/concepts/safety.md, hazard 8).
+// (docs/development/proofs.md, hazard 8).
 //
 // A stale deadline is safe, because an older T only kills the server earlier. A stale promise is not, so a promise is
 // written before it is acknowledged.

@@ -28,7 +28,7 @@ const (
 )
 
 // monitorUnarmed watches a server that runs without a token. If the server becomes writable, it is killed after a short
-// grace period (docs/concepts/safety.md, hazard 14). Possible causes are a manual promotion, a recovery target with
+// grace period (docs/development/proofs.md, hazard 14). Possible causes are a manual promotion, a recovery target with
 // action promote, and a normal start after a crashed promotion. The monitor reads the disk, so it runs on a separate
 // goroutine.
 func (s *server) monitorUnarmed(ctx context.Context) {

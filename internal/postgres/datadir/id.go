@@ -20,7 +20,7 @@ import (
 
 // A data ID identifies one instance of a data directory. A vote or an acknowledgement is valid only for the instance
 // that gave it, because a directory that was cloned, rewound, restored or reinitialized may contain less WAL than its
-// predecessor under the same member name (docs/concepts/safety.md, hazard 9).
+// predecessor under the same member name (docs/development/proofs.md, hazard 9).
 //
 // The ID is stored in the state directory, which base backups do not include. It remains valid only while all of the
 // following hold:

@@ -1,4 +1,4 @@
-// Package expiry is an explicit-state model of lease expiry on the document store (docs/concepts/safety.md).
+// Package expiry is an explicit-state model of lease expiry on the document store (docs/development/proofs.md).
 //
 // Package model assumes a store that is linearizable and never ends a lease earlier than the TTL after the request that
 // last renewed it. This model checks that the document store provides exactly that. It has one holder, one observer and

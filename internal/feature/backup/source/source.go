@@ -192,7 +192,7 @@ func (s *Source) CheckUnused(ctx context.Context) error {
 			return errhint.With(
 				fmt.Errorf("the repository already has backups or WAL of cluster %s, so no empty database is created",
 					s.Scope),
-				"restore them as docs/how-to/disaster-recovery.md describes (in the chart, set dataSource); "+
+				"restore them as /usr/share/doc/pgha/docs/how-to/disaster-recovery.md describes (in the chart, set dataSource); "+
 					"for a new database, choose another location in pgha.backup")
 		}
 		if err != nil {

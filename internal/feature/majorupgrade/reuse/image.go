@@ -3,7 +3,7 @@
 // It follows the procedure of pg_upgrade's manual, with an image in place of rsync, so that the primary need not stay
 // down. The leader writes the image before the new version first runs (WriteImage). A standby combines it with hard
 // links to its own files (Standby.Assemble), and later compares those with another member's (Comparison).
-// docs/concepts/safety.md has the argument, under "Reusing a standby's files".
+// docs/development/proofs.md has the argument, under "Reusing a standby's files".
 package reuse
 
 import (

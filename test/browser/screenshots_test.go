@@ -35,10 +35,6 @@ func TestScreenshots(t *testing.T) {
 	b.waitText("main", "No problems")
 	b.waitFor(`document.querySelectorAll(".wide .edge.sync").length == 2`)
 	b.save("ui-overview.png")
-	b.emulate(1280, "dark")
-	b.open("https://" + first.API() + "/ui/history")
-	b.waitText("#changes", "Switchover")
-	b.save("ui-history.png")
 }
 
 // save writes the page without its footer, which names the build.

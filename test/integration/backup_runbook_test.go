@@ -78,9 +78,9 @@ func (r *runbook) next(s *scenario, hosts ...*cluster.Member) {
 }
 
 // withRunbookConfig returns a function that adds the YAML of a section to a member's file.
-func withRunbookConfig(t *testing.T, section string) func(map[string]any) {
+func withRunbookConfig(t *testing.T, page, section string) func(map[string]any) {
 	var patch map[string]any
-	if err := yaml.Unmarshal([]byte(codeBlocks(t, runbookPage, section, "yaml")[0]), &patch); err != nil {
+	if err := yaml.Unmarshal([]byte(codeBlocks(t, page, section, "yaml")[0]), &patch); err != nil {
 		t.Fatal(err)
 	}
 	return func(file map[string]any) { config.MergePatch(file, patch) }
@@ -154,7 +154,7 @@ func TestBackup_RunbookCluster(t *testing.T) {
 	r := newRunbook(t, section)
 	for _, m := range slices.Backward(s.Members) {
 		s.wipe(m)
-		s.must(m.Reconfigure(withRunbookConfig(t, section)))
+		s.must(m.Reconfigure(withRunbookConfig(t, runbookPage, section)))
 	}
 	s.must(s.Etcd.Restore(s.ctx)) // the store has survived
 	s.waitNoMembers()
@@ -171,7 +171,7 @@ func TestBackup_RunbookRegion(t *testing.T) {
 	const section = "A region is lost"
 	near := newRunbookScenario(t, onlyPrimary()...)
 	r := newRunbook(t, section)
-	change := withRunbookConfig(t, section)
+	change := withRunbookConfig(t, "how-to/standby-cluster.md", "Follow the backups")
 	o := cluster.Options{
 		Scope: "main", Names: []string{"x", "y", "z"}, DCS: near.Options.DCS, Idle: true, BackupWorker: true,
 		Config: func(_ string, file map[string]any) { change(file) },

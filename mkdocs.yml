@@ -100,6 +100,7 @@ nav:
       - development/generated-files.md
       - development/interfaces.md
       - development/verification.md
+      - development/benchmarks.md
       - development/minor-bugs.md
       - development/releasing.md
       - Design decisions:

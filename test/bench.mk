@@ -12,12 +12,12 @@ ifeq ($(filter $(NAME),$(BENCHMARKS)),)
 	@[ '$(NAME)' = list ]
 endif
 
-bench/patroni: build ## Outages and idle cost against Patroni; resumes, and updates docs/performance.md
+bench/patroni: build ## Outages and idle cost against Patroni; resumes, and updates the documents
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) bench go run ./test/bench $(BENCH_ARGS)
 
 # The disks are in memory, so that the clusters do not wait for each other's flushes.
-bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; resumes, and updates docs/performance.md and the README
+bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; resumes, and updates the documents
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -disturbances -n 3 $(BENCH_ARGS)
 
@@ -31,7 +31,7 @@ bench/tls: deps build ## Switchover and quorum failover with and without TLS
 bench/stores: build ## Outages and idle cost on etcd, the Kubernetes API and ZooKeeper
 	@$(OTHER_STORES) go run ./test/bench -compare-stores $(BENCH_ARGS)
 
-bench/fleet: deps build ## The number of clusters that saturates one etcd; updates docs/performance.md
+bench/fleet: deps build ## The number of clusters that saturates one etcd; updates docs/development/benchmarks.md
 	@$(STAGE) bench go run ./test/fleet $(BENCH_ARGS)
 
 bench/role-change: deps build ## The recorded phases of role changes against the outage that a client sees

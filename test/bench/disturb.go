@@ -105,7 +105,7 @@ func runDisturbances(ctx context.Context, root string, o options) error {
 		c.progress("nothing is published until both programs have %d runs of each row", o.runs)
 		return nil
 	}
-	c.progress("updating docs/performance.md and the README")
+	c.progress("updating the documents")
 	return c.publish(root)
 }
 

@@ -111,24 +111,32 @@ func (c *campaign) report(format func(benchreport.Table) string) string {
 		"Totals. Pairs are HAProxy / pooler, each with two idle sessions and two clients a run:\n",
 		format(counts),
 	}
-	jobs := 0
-	var dates []string
 	for _, s := range c.all {
 		for _, reason := range s.Failures {
 			reason = strings.ReplaceAll(reason, "`", "'")
 			parts = append(parts, fmt.Sprintf("A run failed and is not in the tables: `%s`\n", reason))
 		}
+	}
+	return strings.Join(append(parts, c.provenance()), "\n")
+}
+
+// provenance returns a Markdown list that states when, where and how the results were measured.
+func (c *campaign) provenance() string {
+	jobs := 0
+	var dates []string
+	for _, s := range c.all {
 		for _, run := range s.Runs {
 			jobs = max(jobs, run.Jobs)
 			dates = append(dates, run.At.Format(time.DateOnly))
 		}
 	}
 	slices.Sort(dates)
-	return strings.Join(append(parts,
-		"- Date: "+strings.Join(slices.Compact(dates), ", "),
+	return strings.Join([]string{
+		"- Date: " + strings.Join(slices.Compact(dates), ", "),
 		fmt.Sprintf("- Machine: %s, shared by up to %d clusters at a time (`-jobs`)", benchreport.Machine(), jobs),
-		"- Versions: "+strings.Join(c.all[0].Versions, ", "),
-		"- Command: `make bench NAME=disturbances`\n"), "\n")
+		"- Versions: " + strings.Join(c.all[0].Versions, ", "),
+		"- Command: `make bench NAME=disturbances`\n",
+	}, "\n")
 }
 
 // complete reports whether both contenders have enough runs of every row.
@@ -138,33 +146,42 @@ func (c *campaign) complete() bool {
 	})
 }
 
+// publish writes all results, one table for users, and some of its rows into the README.
 func (c *campaign) publish(root string) error {
-	path := filepath.Join(root, "docs", "performance.md")
 	const section = "make bench NAME=disturbances"
-	return errors.Join(benchreport.Replace(path, section, c.report(benchreport.Table.Markdown)),
-		benchreport.Replace(filepath.Join(root, "README.md"), section, c.summary().Markdown()))
+	headlines := slices.DeleteFunc(disturbances(), func(row disturbance) bool {
+		return !slices.Contains([]string{"pause-2s", "cut-all-15s", "postmaster", "power", "boot", "reboot"}, row.name)
+	})
+	outages := c.summary(disturbances()).Markdown() + "\n" + c.provenance()
+	return errors.Join(
+		benchreport.Replace(filepath.Join(root, benchreport.ResultsPage), section, c.report(benchreport.Table.Markdown)),
+		benchreport.Replace(filepath.Join(root, "docs", "performance.md"), section, outages),
+		benchreport.Replace(filepath.Join(root, "README.md"), section, c.summary(headlines).Markdown()),
+	)
 }
 
-// summary returns the rows of the README. Each cell has the median outage of the client that fares worst.
-func (c *campaign) summary() benchreport.Table {
+// summary returns the outage of each contender in these rows.
+func (c *campaign) summary(rows []disturbance) benchreport.Table {
 	t := benchreport.Table{{"Event", pgha, patroni}}
-	for _, row := range disturbances() {
-		if !slices.Contains([]string{"pause-2s", "cut-all-15s", "postmaster", "power", "boot", "reboot"}, row.name) {
-			continue
-		}
+	for _, row := range rows {
 		line := []string{row.label}
 		for _, s := range c.all {
-			var medians []time.Duration
-			for i := range clientNames {
-				var all []time.Duration
-				for _, run := range s.of(row) {
-					all = append(all, run.Clients[i].known(run.Clients[i].Outage))
-				}
-				medians = append(medians, cluster.Median(all))
-			}
-			line = append(line, tenths(slices.Max(medians)))
+			line = append(line, outageRange(s.of(row)))
 		}
 		t = append(t, line)
 	}
 	return t
+}
+
+// outageRange returns the median outages of the clients that fare best and worst, or one number if they are equal.
+func outageRange(runs []impact) string {
+	var medians []time.Duration
+	for i := range clientNames {
+		var all []time.Duration
+		for _, run := range runs {
+			all = append(all, run.Clients[i].known(run.Clients[i].Outage))
+		}
+		medians = append(medians, cluster.Median(all))
+	}
+	return strings.Join(slices.Compact([]string{tenths(slices.Min(medians)), tenths(slices.Max(medians))}), " to ")
 }

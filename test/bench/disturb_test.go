@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/test/benchreport"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -43,7 +44,7 @@ func TestCampaign_RepeatsOnlyMissingRunsAndPublishesFailures(t *testing.T) {
 		"| 7.0 (7.0) | 0.0 (0.0) |\n", "| 1.0 (1.0) | 0.0 (0.0) |\n", "| Patroni | 1 | 2 | 0 / 1 | 0 / 4 | 3 of 9 |",
 		"boot, Patroni: no leader", "up to 5 clusters", "| Patroni | stuck (stuck) |",
 	} {
-		if !strings.Contains(read(t, root, "docs/performance.md"), want) {
+		if !strings.Contains(read(t, root, benchreport.ResultsPage), want) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
@@ -51,8 +52,13 @@ func TestCampaign_RepeatsOnlyMissingRunsAndPublishesFailures(t *testing.T) {
 	for i, seconds := range []time.Duration{6, 4, 7, 5} {
 		c.all[0].Runs[power].Clients[i].Outage = seconds * time.Second
 	}
-	if err := c.publish(root); err != nil || !strings.Contains(read(t, root, "README.md"), "loses power | 7.0 | 0.0 |") {
-		t.Errorf("error: %v; the README lacks the outage of the slowest client:\n%s", err, read(t, root, "README.md"))
+	if err := c.publish(root); err != nil {
+		t.Fatal(err)
+	}
+	for _, page := range []string{"README.md", "docs/performance.md"} {
+		if text := read(t, root, page); !strings.Contains(text, "loses power | 4.0 to 7.0 | 0.0 |") {
+			t.Errorf("%s lacks the range of the clients' outages:\n%s", page, text)
+		}
 	}
 }
 

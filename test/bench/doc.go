@@ -1,5 +1,6 @@
 // Command bench compares pgha with Patroni: how long clients cannot write after each kind of fault, and the resource
-// usage of an idle agent. It publishes the results in docs/performance.md, which describes the method, and in the README.
+// usage of an idle agent. It publishes the results in docs/development/benchmarks.md, and summaries in
+// docs/performance.md and the README.
 //
 // An outage is the longest gap between two acknowledged writes around the fault. Two clients each write 100 rows a
 // second and retry after a failure: one through HAProxy, and one with a connection string that lists every member. The

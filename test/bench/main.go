@@ -175,7 +175,7 @@ func run(ctx context.Context, o options) error {
 	if err := s.publish(root, o.runs); err != nil {
 		return err
 	}
-	fmt.Println("published the results; see docs/performance.md")
+	fmt.Println("published the results; see docs/performance.md and docs/development/benchmarks.md")
 	return nil
 }
 

@@ -206,8 +206,8 @@ func (r *result) publish(root string, runs int) error {
 	if strings.Contains(summary, seconds(never)) {
 		summary += fmt.Sprintf("\n\"%s\" means that writes had not resumed when the benchmark ended the fault.\n", seconds(never))
 	}
-	markdown, path := benchreport.Table.Markdown, filepath.Join(root, "docs", "performance.md")
-	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.appendix(markdown, pgha, patroni),
+	markdown, path := benchreport.Table.Markdown, filepath.Join(root, benchreport.ResultsPage)
+	page := fmt.Sprintf("%s(../%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.appendix(markdown, pgha, patroni),
 		r.provenance(r.Rounds[0].At, r.Rounds[len(r.Rounds)-1].At))
 	return errors.Join(
 		os.WriteFile(filepath.Join(root, "docs", chartFile), []byte(r.chart()), 0o644),

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/test/benchreport"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -36,10 +37,12 @@ func example() *result {
 func copyDocuments(t *testing.T) string {
 	t.Helper()
 	root := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(root, "docs", "images"), 0o755); err != nil {
-		t.Fatal(err)
+	for _, dir := range []string{"images", "development"} {
+		if err := os.MkdirAll(filepath.Join(root, "docs", dir), 0o755); err != nil {
+			t.Fatal(err)
+		}
 	}
-	for _, name := range []string{"README.md", "docs/performance.md"} {
+	for _, name := range []string{"README.md", "docs/performance.md", benchreport.ResultsPage} {
 		if err := os.WriteFile(filepath.Join(root, name), []byte(read(t, "../..", name)), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +64,7 @@ func TestPublish_OmitsTheEarlierBuild(t *testing.T) {
 	if err := r.publish(root, 4); err != nil {
 		t.Fatal(err)
 	}
-	text := read(t, root, "docs/performance.md")
+	text := read(t, root, benchreport.ResultsPage)
 	if !strings.Contains(text, "| Node lost, quorum | 0.42 (0.90) | 1.4 (1.9) | 19.0 (19.0) |") || !strings.Contains(text, "a machine") {
 		t.Errorf("the page lacks the results:\n%s", text)
 	}
@@ -80,7 +83,7 @@ func TestPublish_OmitsTheEarlierBuild(t *testing.T) {
 func TestPublish_RefusesARowWithTooFewRuns(t *testing.T) {
 	root, r := copyDocuments(t), example()
 	r.Rounds = r.Rounds[1:]
-	if err := r.publish(root, 4); err == nil || read(t, root, "docs/performance.md") != read(t, "../..", "docs/performance.md") {
+	if err := r.publish(root, 4); err == nil || read(t, root, benchreport.ResultsPage) != read(t, "../..", benchreport.ResultsPage) {
 		t.Errorf("got error %v; want an error and no change", err)
 	}
 }
@@ -93,7 +96,7 @@ func TestPublish_ShowsStallsLoadFailuresAndIdleCost(t *testing.T) {
 	for _, want := range []string{
 		"| over 40 | over 40 |", "| Node lost, quorum, busy |", "A run failed", "--rate=1500", "no rejoin", "| 1000 | 50 | 1050 |",
 	} {
-		if !strings.Contains(read(t, root, "docs/performance.md"), want) {
+		if !strings.Contains(read(t, root, benchreport.ResultsPage)+read(t, root, "docs/performance.md"), want) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
@@ -105,10 +108,10 @@ func TestPublish_IdleCostAloneLeavesTheOutages(t *testing.T) {
 	if err := r.publish(root, 4); err != nil {
 		t.Fatal(err)
 	}
-	const marker = "<!-- end make bench -->"
-	old, _, _ := strings.Cut(read(t, "../..", "docs/performance.md"), marker)
-	outages, rest, _ := strings.Cut(read(t, root, "docs/performance.md"), marker)
-	if outages != old || !strings.Contains(rest, "| 1000 | 50 | 1050 |") {
-		t.Errorf("the outages have changed, or the idle cost is missing:\n%s%s", outages, rest)
+	if read(t, root, benchreport.ResultsPage) != read(t, "../..", benchreport.ResultsPage) {
+		t.Error("the outages have changed")
+	}
+	if text := read(t, root, "docs/performance.md"); !strings.Contains(text, "| 1000 | 50 | 1050 |") {
+		t.Errorf("the idle cost is missing:\n%s", text)
 	}
 }

@@ -19,6 +19,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// ResultsPage is the document with the full results, relative to the root of the repository.
+const ResultsPage = "docs/development/benchmarks.md"
+
 // Table is a header followed by rows.
 type Table [][]string
 

@@ -1,4 +1,4 @@
-// Command fleet measures how many clusters one etcd can serve, and publishes the results in docs/performance.md.
+// Command fleet measures how many clusters one etcd can serve, and publishes the results in docs/development/benchmarks.md.
 //
 // All members run in this process. Each has the production decision loop, lease renewal and failsafe mode
 // (internal/member) and its own production etcd client, connected to a real etcd with three members. PostgreSQL, the

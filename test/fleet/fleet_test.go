@@ -75,11 +75,11 @@ func TestPublish_NamesTheSaturationAndTheSizeThatMetTheTarget(t *testing.T) {
 		t.Fatalf("got error %v and:%s", err, r.text())
 	}
 	root := t.TempDir()
-	path := filepath.Join(root, "docs", "performance.md")
-	if err := os.Mkdir(filepath.Dir(path), 0o755); err != nil {
+	path := filepath.Join(root, "docs", "development", "benchmarks.md")
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../docs/performance.md")
+	page, err := os.ReadFile("../../docs/development/benchmarks.md")
 	if err == nil {
 		err = os.WriteFile(path, page, 0o600)
 	}
@@ -89,7 +89,7 @@ func TestPublish_NamesTheSaturationAndTheSizeThatMetTheTarget(t *testing.T) {
 	if err == nil {
 		page, err = os.ReadFile(path)
 	}
-	if err != nil || !strings.Contains(string(page), "**20 clusters**") || !strings.Contains(string(page), "| 1.50 | 150,000 |") {
+	if err != nil || !strings.Contains(string(page), "**20 clusters**") || !strings.Contains(string(page), "| 1.50 |\n") {
 		t.Errorf("got error %v and:\n%s", err, page)
 	}
 }

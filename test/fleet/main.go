@@ -61,7 +61,7 @@ func parse() (o options, err error) {
 	flag.IntVar(&o.most, "max", 3000, "the largest number of clusters")
 	flag.DurationVar(&o.span, "span", 33*time.Second, "duration of each phase; a multiple of 3s, and longer than the ttl")
 	flag.BoolVar(&o.trial, "trial", false, "run even beside other work; the results are never published")
-	flag.BoolVar(&o.publish, "publish", true, "update docs/performance.md")
+	flag.BoolVar(&o.publish, "publish", true, "update docs/development/benchmarks.md")
 	flag.StringVar(&o.json, "json", "dist/bench-fleet.json", "write all measurements to this `file`")
 	flag.StringVar(&o.from, "from", "", "report the measurements in this JSON `file` instead of measuring")
 	flag.BoolVar(&o.verbose, "v", false, "print the log of every member")

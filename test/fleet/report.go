@@ -20,8 +20,6 @@ const (
 	renewalTarget = 100 * time.Millisecond
 	// overloadLatency is the 99th percentile from which the machine counts as overloaded.
 	overloadLatency = time.Second
-	// largeFleet is the number of clusters to which the measurements are extrapolated.
-	largeFleet = 100_000
 )
 
 func milliseconds(d time.Duration) string { return fmt.Sprintf("%.1f", d.Seconds()*1000) }
@@ -76,28 +74,28 @@ func (r *result) saturation() string {
 	return text.String() + fmt.Sprintf("Without a fault, this machine **saturates between %d and %d clusters**.", sustained, r.Saturated)
 }
 
-// perCluster returns the traffic of one cluster in a phase without a fault, and multiplies it for a large fleet.
+// perCluster returns the traffic of one cluster in a phase without a fault.
 func perCluster(p *phase) benchreport.Table {
 	count := func(v float64) string { return humanize.Comma(int64(math.Round(v))) }
 	size := func(v float64) string { return humanize.IBytes(uint64(math.Round(v))) }
 	fraction := func(v float64) string { return fmt.Sprintf("%.2f", v) }
-	t := benchreport.Table{{"", "One idle cluster", "One busy cluster", "100,000 busy clusters (extrapolated)"}}
+	t := benchreport.Table{{"", "One idle cluster", "One busy cluster"}}
 	for _, row := range []struct {
 		name       string
 		idle, busy float64
-		one, many  func(float64) string
+		format     func(float64) string
 	}{
-		{"Connections, watches and leases", membersPerCluster, membersPerCluster, count, count},
-		{"Keys", float64(p.KeyCount), float64(p.KeyCount), count, count},
-		{"Size of keys and values", float64(p.KeyBytes), float64(p.KeyBytes), size, size},
-		{"Lease keep-alives per second", p.Idle.KeepAlives, p.Busy.KeepAlives, fraction, count},
-		{"Linearizable reads per second", p.Idle.Reads, p.Busy.Reads, fraction, count},
-		{"Writes per second", p.Idle.Writes, p.Busy.Writes, fraction, count},
-		{"Watch updates per second", p.Idle.Updates, p.Busy.Updates, fraction, count},
-		{"Client traffic per second", p.Idle.Network, p.Busy.Network, size, size},
-		{"Keys and values written per hour", p.Idle.Written * 3600, p.Busy.Written * 3600, size, size},
+		{"Connections, watches and leases", membersPerCluster, membersPerCluster, count},
+		{"Keys", float64(p.KeyCount), float64(p.KeyCount), count},
+		{"Size of keys and values", float64(p.KeyBytes), float64(p.KeyBytes), size},
+		{"Lease keep-alives per second", p.Idle.KeepAlives, p.Busy.KeepAlives, fraction},
+		{"Linearizable reads per second", p.Idle.Reads, p.Busy.Reads, fraction},
+		{"Writes per second", p.Idle.Writes, p.Busy.Writes, fraction},
+		{"Watch updates per second", p.Idle.Updates, p.Busy.Updates, fraction},
+		{"Client traffic per second", p.Idle.Network, p.Busy.Network, size},
+		{"Keys and values written per hour", p.Idle.Written * 3600, p.Busy.Written * 3600, size},
 	} {
-		t = append(t, []string{row.name, row.one(row.idle), row.one(row.busy), row.many(row.busy * largeFleet)})
+		t = append(t, []string{row.name, row.format(row.idle), row.format(row.busy)})
 	}
 	return t
 }
@@ -122,5 +120,5 @@ func (r *result) publish(root string) error {
 	}
 	page := fmt.Sprintf("%s\n- Date: %s\n- Machine: %s\n- Version of the embedded etcd: %s\n- Command: `%s`",
 		r.sections(benchreport.Table.Markdown), r.Started.Format(time.DateOnly), r.Machine, r.Etcd, r.Command)
-	return benchreport.Replace(filepath.Join(root, "docs", "performance.md"), "make bench NAME=fleet", page)
+	return benchreport.Replace(filepath.Join(root, benchreport.ResultsPage), "make bench NAME=fleet", page)
 }

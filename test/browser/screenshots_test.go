@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestScreenshots writes the images of the README: a healthy cluster, and its history after a crash and a switchover.
+// TestScreenshots writes the image of the README: a healthy cluster after a crash and a switchover.
 func TestScreenshots(t *testing.T) {
 	c, first := startCluster(t, cluster.Options{
 		Scope: "orders", Names: []string{"pg-1", "pg-2", "pg-3"},

@@ -37,7 +37,10 @@ them. If you name members or use --last, decisions, notices and failed tasks are
 adds all background tasks.
 
 This also works while the consensus store is down: use --agent, or an agent's configuration file
-(-c). The rule reference in the documentation describes every rule.`,
+(-c).
+
+The rules are described in /usr/share/doc/pgha/docs/reference/rules.md, and the limit of each wait
+in /usr/share/doc/pgha/docs/reference/timeouts.md.`,
 		Example: `  pghactl why
   pghactl why -v
   pghactl why node2 --last 10

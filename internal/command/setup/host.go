@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"net"
@@ -27,6 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
+	"github.com/pgha/pgha/internal/migrate"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
@@ -133,6 +135,10 @@ func loadHost(configFile string) (*host, error) {
 		if text, _ := readOwnFile(configFile); generated.ByInit(text) {
 			return nil, lost(fs.ErrNotExist)
 		}
+		if _, earlier := earlierFiles(configFile); earlier { // only a dry run gets here
+			return nil, errhint.With(fmt.Errorf("an earlier version of init has written %s", configFile),
+				"to convert it, run: pgha-agent init")
+		}
 		return nil, flagError("config", configFile, "the file already exists without "+path+", and is never overwritten",
 			"if this host has never been a member, move the file away\n"+manualPoolerHint)
 	case missing:
@@ -156,6 +162,9 @@ func loadHost(configFile string) (*host, error) {
 
 // loadServer is loadHost for a command that needs a server that init has set up. manual is the remedy otherwise.
 func loadServer(configFile, manual string) (*host, error) {
+	if err := convertHost(configFile, io.Discard); err != nil {
+		return nil, err
+	}
 	h, err := loadHost(configFile)
 	switch {
 	case errors.Is(err, errHostFileLost):
@@ -218,15 +227,23 @@ func (h *host) lock() (unlock func(), _ error) {
 	if h.stored == "" {
 		return func() {}, nil
 	}
+	unlock, err := h.lockDirectory()
+	if err != nil {
+		return nil, err
+	}
+	if text, _ := readOwnFile(h.path(generated.HostFile)); string(text) != h.stored {
+		unlock()
+		return nil, errhint.With(errors.New("another command has changed this host meanwhile"), "repeat the command")
+	}
+	return unlock, nil
+}
+
+func (h *host) lockDirectory() (unlock func(), _ error) {
 	dir, err := os.Open(filepath.Dir(h.configFile))
 	if err != nil {
 		return nil, err
 	}
-	err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX)
-	if text, _ := readOwnFile(h.path(generated.HostFile)); err == nil && string(text) != h.stored {
-		err = errhint.With(errors.New("another command has changed this host meanwhile"), "repeat the command")
-	}
-	if err != nil {
+	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX); err != nil {
 		return nil, errors.Join(err, dir.Close())
 	}
 	return func() { _ = dir.Close() }, nil // it was only read
@@ -549,7 +566,7 @@ func parseToken(text string) (secret string, c Choices, _ error) {
 	}
 	data, err := base64.RawURLEncoding.DecodeString(fields[1])
 	if err == nil {
-		err = decodeStrictly(data, &c)
+		err = decodeStrictly(migrate.TokenChoices(data), &c)
 	}
 	if err != nil {
 		return refuse("the token needs a newer version of pgha: " + err.Error())

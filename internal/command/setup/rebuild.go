@@ -22,7 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 )
 
-// This file rebuilds a lost host.json. It is the only place that reads inputs from generated files: the running
+// This file rebuilds a lost host.json. It reads inputs from generated files, because the running
 // services use those, and no token has the name, the address or the directories of this host. It needs no running
 // cluster, so that it also works before a recovery.
 
@@ -80,24 +80,45 @@ func rebuildIfLost(ctx context.Context, o *Options, console Console) error {
 // member of an existing cluster does not need. Only a token has the role app's verifier and the needs of an adopted
 // server.
 func rebuildHost(o Options) (*host, error) {
+	h := &host{configFile: o.Config}
 	text, err := readOwnFile(o.Config)
-	var c configuredHost
-	if err == nil {
-		err = yaml.Unmarshal(text, &c)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("could not read %s: %w", o.Config, err)
 	}
-	etcd := c.Pgha.Etcd
-	h := &host{
-		Name: c.Name, Site: c.Site, Address: hostOf(etcd.Advertise), Voter: etcd.Enabled, EtcdListen: hostOf(etcd.Listen),
-		BinDir: c.PostgreSQL.BinDir, DataDir: c.PostgreSQL.DataDir, Parameters: c.PostgreSQL.Parameters,
-		configFile: o.Config,
+	c, err := h.readConfigured(text)
+	if err != nil {
+		return nil, err
 	}
 	if err := h.rebuildSecrets(o.Token, c.RestAPI.Authentication.Password); err != nil {
 		return nil, err
 	}
-	for _, seed := range etcd.Seeds {
+	h.rebuildChoices(c)
+	if err := h.validate(); err != nil {
+		return nil, err
+	}
+	if err := h.followSettings(c.PostgreSQL.Authentication.Rewind != nil); err != nil {
+		return nil, err
+	}
+	return h, h.rebuildChecksums(text)
+}
+
+// readConfigured parses pgha.yml, and takes the values that concern only this host.
+func (h *host) readConfigured(text []byte) (c configuredHost, _ error) {
+	if err := yaml.Unmarshal(text, &c); err != nil {
+		return c, fmt.Errorf("could not read %s: %w", h.configFile, err)
+	}
+	etcd := c.Pgha.Etcd
+	h.Name, h.Site = c.Name, c.Site
+	h.Address, h.EtcdListen = hostOf(etcd.Advertise), hostOf(etcd.Listen)
+	h.Voter = etcd.Enabled
+	h.BinDir, h.DataDir = c.PostgreSQL.BinDir, c.PostgreSQL.DataDir
+	h.Parameters = c.PostgreSQL.Parameters
+	return c, nil
+}
+
+// rebuildChoices takes the cluster's choices that the generated files show.
+func (h *host) rebuildChoices(c configuredHost) {
+	for _, seed := range c.Pgha.Etcd.Seeds {
 		h.Seeds = append(h.Seeds, hostOf(seed))
 	}
 	port, _ := strconv.Atoi(c.PostgreSQL.ConnectAddress[strings.LastIndex(c.PostgreSQL.ConnectAddress, ":")+1:])
@@ -109,13 +130,6 @@ func rebuildHost(o Options) (*host, error) {
 	} else {
 		h.rebuildClients()
 	}
-	if err := h.validate(); err != nil {
-		return nil, err
-	}
-	if err := h.followSettings(c.PostgreSQL.Authentication.Rewind != nil); err != nil {
-		return nil, err
-	}
-	return h, h.rebuildChecksums(text)
 }
 
 // rebuildSecrets takes the secrets from their files, and the choices from the token, if there is one. apiPassword shows

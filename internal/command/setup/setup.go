@@ -2,7 +2,7 @@
 // its proxy, pooler and backups.
 //
 // One document, the type host, describes what init has set up. Each command changes that value, renders all files from
-// it (files.go), and applies the differences. Only rebuild.go reads inputs from generated files.
+// it (files.go), and applies the differences. Only rebuild.go and convert.go read inputs from generated files.
 //
 // The first host generates a token, which carries the secret and the cluster-wide choices to the others. All checks run
 // before the first change, and a second run completes an interrupted one. Setup never changes another host's files,
@@ -93,6 +93,11 @@ func (o Options) configures() bool {
 func Run(ctx context.Context, o Options, console Console) error {
 	if err := o.validate(); err != nil {
 		return err
+	}
+	if !o.DryRun {
+		if err := convertHost(o.Config, console.Err); err != nil {
+			return err
+		}
 	}
 	if err := rebuildIfLost(ctx, &o, console); err != nil {
 		return err

@@ -209,7 +209,7 @@ func (d *declared) work(v *election.View) task.Work {
 	local, snapshot := &d.settings().Config.Pgha, d.snapshot()
 	localID := local.DeclaredID
 	kv, _ := snapshot.Get(dcs.KeyConfig)
-	if localID == "" || kv.ModRevision == 0 {
+	if localID == "" || local.Declared == nil || kv.ModRevision == 0 {
 		d.SetProblems(declaredSource)
 		return nil
 	}

@@ -79,7 +79,8 @@ func ParseDeclaration(name string, text []byte, readFile func(name string) ([]by
 	}
 	decl, d := new(Declaration), newStrictDecoder()
 	if n := root.get("settings"); n != nil {
-		d.bad("settings", n, "a declaration has only roles and databases: use pghactl edit-config, or pgha.declared")
+		d.bad("settings", n, "a declaration has only roles and databases: move this section to pgha.declared in each "+
+			"member's file, and do not only delete it; or, instead of pghactl apply, use pghactl edit-config --apply")
 		root.remove("settings")
 	}
 	d.structure(bind("", decl), root)
@@ -302,23 +303,24 @@ func (v *validator) declaration() {
 	for _, p := range found {
 		v.mistake(p)
 	}
-	if err == nil && g.Declared == nil {
-		g.Declared = map[string]any{} // with a DeclaredID, the leader passes it to Declare
-	}
 	g.DeclaredID = g.declaredID()
 }
 
 // declaredID returns the fingerprint of all that the member declares, or "" if that is nothing or is unknown.
 func (g *Pgha) declaredID() string {
+	settings := g.Declared
+	if g.Declaration != "" && settings == nil {
+		settings = map[string]any{} // members of all versions compare their fingerprints
+	}
 	switch {
 	case g.Declaration != "" && g.Objects == nil:
 		return ""
 	case g.Objects.HasObjects():
 		return fingerprint(map[string]any{
-			"settings":  g.Declared,
+			"settings":  settings,
 			"roles":     g.Objects.Roles,
 			"databases": g.Objects.Databases,
 		})
 	}
-	return fingerprint(g.Declared)
+	return fingerprint(settings)
 }

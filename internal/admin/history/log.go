@@ -71,6 +71,9 @@ func (l *Log) merge(more Log) {
 	l.Unauthenticated = keepNewest(2<<10, l.Unauthenticated, more.Unauthenticated, AuditRecord.same)
 }
 
+// Trim drops the oldest records of each list that exceeds its share of MaxBytes.
+func (l *Log) Trim() { l.merge(Log{}) }
+
 // keepNewest appends the records that list lacks, and returns the last ones that fit into size bytes, but at least one.
 func keepNewest[T any](size int, list, more []T, same func(T, T) bool) []T {
 	list = append([]T{}, list...)

@@ -49,6 +49,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/member"
+	"github.com/pgha/pgha/internal/migrate"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -63,6 +64,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	monitor.Register(host, p.etcdDiscovery())
 	versioncheck.Register(host)
 	generated.Register(host)
+	migrate.Register(host)
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
 	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))

@@ -253,7 +253,7 @@ func (m *Manager) checkRecordedFiles(ctx context.Context, dir string) error {
 	s, tool := readState(snapshot), m.Tool()
 	for name, r := range s.Repos {
 		if tool == nil || !slices.Contains(tool.Repos(), name) || tool.Directory(name) != dir ||
-			tool.Location(name) != r.Location {
+			r.Location != "" && tool.Location(name) != r.Location {
 			continue
 		}
 		c, err := tool.Backups(ctx, name)

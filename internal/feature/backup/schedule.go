@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/migrate"
 )
 
 const (
@@ -295,9 +296,15 @@ type state struct {
 	Retention string `json:"retention,omitempty"`
 }
 
+// UnmarshalJSON also reads what a leader of an earlier version has written.
+func (s *state) UnmarshalJSON(data []byte) error {
+	type current state
+	return json.Unmarshal(migrate.BackupState(data), (*current)(s))
+}
+
 // repoRecord describes a repository that has a backup.
 type repoRecord struct {
-	// Location is the result of repo.Tool.Location.
+	// Location is the result of repo.Tool.Location, or "" if it is unknown.
 	Location string `json:"location"`
 	// WindowStart is the oldest time that can be restored, or zero.
 	WindowStart time.Time `json:"window_start,omitzero"`

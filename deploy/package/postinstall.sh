@@ -14,6 +14,9 @@ if ! systemctl is-active --quiet pgha-agent.service; then
 elif [ "$(systemctl --version | awk 'NR == 1 { print $2 + 0 }')" -lt 244 ]; then
     # These versions ignore RestartKillSignal, so a restart would stop PostgreSQL.
     echo 'pgha: to run the new agent, use "systemctl kill --kill-who=main --signal=USR1 pgha-agent".'
+elif [ ! -e /etc/pgha/pgha.env ] && ! /usr/bin/pgha-agent --validate-config /etc/pgha/pgha.yml >/dev/null; then
+    # The new agent might not start. The check cannot judge a configuration that variables of the unit complete.
+    echo 'pgha: the old agent keeps running; correct the configuration, then use "systemctl restart pgha-agent".' >&2
 elif [ -x /usr/sbin/policy-rc.d ] && ! /usr/sbin/policy-rc.d pgha-agent restart; then
     echo 'pgha: policy-rc.d forbids a restart; to run the new agent, use "systemctl restart pgha-agent".'
 else

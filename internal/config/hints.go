@@ -42,9 +42,9 @@ func rightPlace(section, key string, dynamic bool) string {
 	parameters := section == "" || section == "postgresql" || section == "bootstrap"
 	switch {
 	case !dynamic && join(section, key) == backupPath:
-		return "it is a cluster setting: move it to " + declaredPath + "." + backupPath + ", or use pghactl edit-config"
+		return "it is a cluster setting: move it to " + declaredPath + "." + backupPath + ", and do not only delete it"
 	case section == "pgha.etcd" && key == "join":
-		return "rename it to pgha.etcd.seeds"
+		return "rename it to pgha.etcd.seeds; to remove the members that the list omits, also set pgha.etcd.remove_unlisted"
 	case section == "pgha.etcd" && isTLSFileKey(name):
 		return "configure the embedded etcd's certificates under pgha.tls"
 	case parameters && slices.Contains(derivedGUCs(), name):

@@ -212,6 +212,7 @@ func build(root *node, environ []string, warnings Problems, validate func(*Confi
 	modernize(root)
 	problems, ignored := chooseStore(root)
 	problems = append(problems, refuseCitus(root)...)
+	problems = append(problems, refuseJoinVariable(root, environ)...)
 	problems = append(problems, applyKubernetesNamespace(root)...)
 
 	c := Default()
@@ -259,6 +260,15 @@ func mergeEnvironment(root *node, environ []string) Problems {
 	dropAliases(root, vars)
 	root.merge(vars)
 	return unknown
+}
+
+// refuseJoinVariable refuses the former name of the seeds. A member that ignored it could create a second cluster.
+func refuseJoinVariable(root *node, environ []string) Problems {
+	const name = "PGHA_EMBEDDED_ETCD_JOIN"
+	if parseEnviron(environ)[name] == "" || root.lookup("pgha.etcd.seeds") != nil {
+		return nil
+	}
+	return Problems{{Path: name, Want: "unknown variable: rename it to PGHA_EMBEDDED_ETCD_SEEDS"}}
 }
 
 // without replaces invalid nonessential values by their defaults and records them as mistakes. It returns the remaining

@@ -157,6 +157,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	cmd.Flags().BoolVar(&f.underInit, "under-init", false,
 		"the parent process is the fencer, running as PID 1 (internal)")
 	_ = cmd.Flags().MarkHidden("under-init")
+	cmd.SetFlagErrorFunc(explainRemovedFlag)
 	cmd.SetOut(safetext.NewWriter(os.Stdout, false))
 	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
 	cmd.AddCommand(newRotateTokenCommand())

@@ -1,5 +1,5 @@
 // Package migrate converts the data that earlier releases have stored to the current formats, so that no other package
-// has to know an old format. Format 1 is that of the first release (commit e15594b0). It has no number, and is
+// has to know an old format. Format 1 is that of the release candidate e15594b0. It has no number, and is
 // recognized by its shape.
 //
 // Every migration is idempotent, and can be interrupted at any point. Members of the earlier release may still write

@@ -63,7 +63,6 @@ func (a *Agent) publish() {
 			st.ViewUntil = f.Known.FreshAt + f.Dynamic.TTL
 		}
 		st.View = viewState(f)
-		a.reads.update(st, f.Dynamic.MaximumReadLag, a.Log)
 		st.Sync = syncState(f, v)
 		st.ScheduledRestart = a.restarts.next.Load().state()
 		st.FailsafeUntil = failsafeUntil(f, v)
@@ -71,6 +70,7 @@ func (a *Agent) publish() {
 		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation, f.Config.Pgha.TLS.Required())
 		st.ConfigRevision, st.TTL = a.server.LoadedConfig(f), f.Dynamic.TTL
 		st.FailoverTimeout = f.Dynamic.FailoverTimeout
+		a.reads.update(st, f.Dynamic.MaximumReadLag, a.Log)
 	})
 	st.PauseConfirmedUntil = a.pause.Until()
 	st.DCSLastSeen, st.OutageSince = a.dcsLastSeen(), a.roleChanges.OutageSince()

@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"math"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -20,9 +22,12 @@ const (
 type readGate struct {
 	clock lagClock
 	last  restapi.Freshness
+	// contact is when this standby last heard from its upstream, the store or the leader. It is zero until it has.
+	contact election.Instant
 }
 
-// update sets the lag and the freshness in st, whose server and view must be complete. limit is pgha.maximum_read_lag.
+// update sets the lag and the freshness in st, whose server, view and deadlines must be complete. limit is
+// pgha.maximum_read_lag.
 func (g *readGate) update(st *restapi.State, limit time.Duration, log *zap.Logger) {
 	st.Lag = g.clock.observe(st)
 	if st.Lag == nil {
@@ -40,21 +45,50 @@ func (g *readGate) update(st *restapi.State, limit time.Duration, log *zap.Logge
 
 func (g *readGate) judge(st *restapi.State, limit time.Duration) (freshness restapi.Freshness, reason string) {
 	s, lag := st.Server, time.Duration(st.Lag.Seconds*float64(time.Second))
+	silence := g.silence(st)
 	switch {
 	case s.ReplayDelayed:
 		return restapi.Stale, "recovery_min_apply_delay is set"
 	case s.ReplayPaused:
 		return restapi.Stale, "WAL replay is paused"
-	case limit == 0 || lag <= limit && g.clock.backlog <= maxBacklog:
+	case limit == 0:
 		return restapi.Current, ""
-	case lag > limit+readerGrace:
-		freshness = restapi.Stale
-	default:
-		freshness = restapi.Lagging
+	case silence > limit:
+		// The other members may have continued without this one, so all of that time can be lag.
+		return max(g.last, beyond(silence, limit)), "it reaches neither its upstream nor the consensus store"
+	case lag <= limit && g.clock.backlog <= maxBacklog:
+		return restapi.Current, ""
 	}
+	freshness = beyond(lag, limit)
 	// The last WAL of a lost leader never arrives, and the standbys are then all that clients have left.
-	if s.ReplicationState != "streaming" && (st.View.Leader == "" || s.ObservedAt >= st.ViewUntil) {
+	if s.ReplicationState != "streaming" && st.View.Leader == "" {
 		freshness = min(freshness, g.last)
 	}
 	return freshness, "its lag exceeds pgha.maximum_read_lag"
+}
+
+// silence returns how long the standby has been cut off from the cluster, or zero while it can measure its lag.
+func (g *readGate) silence(st *restapi.State) time.Duration {
+	now, known := st.Server.ObservedAt, max(st.ViewUntil, st.FailsafeUntil)
+	if known != 0 {
+		g.contact = max(g.contact, known-st.TTL)
+	}
+	if st.Server.ReplicationState == "streaming" {
+		g.contact = now
+	}
+	switch {
+	case now < known:
+		return 0
+	case g.contact == 0: // it may have been cut off long before the agent started
+		return math.MaxInt64
+	}
+	return now - g.contact
+}
+
+// beyond returns the freshness of a standby that is too far behind for new connections.
+func beyond(lag, limit time.Duration) restapi.Freshness {
+	if lag-limit > readerGrace {
+		return restapi.Stale
+	}
+	return restapi.Lagging
 }

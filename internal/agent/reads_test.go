@@ -19,7 +19,11 @@ func TestReadGate_Freshness(t *testing.T) {
 		want             restapi.Freshness
 	}
 	noLeader := func(st *restapi.State) { st.View.Leader = "" }
-	noStore := func(st *restapi.State) { st.ViewUntil = 0 }
+	// The store last responded in second 1.
+	noStore := func(st *restapi.State) { st.ViewUntil = time.Second + st.TTL }
+	streams := func(st *restapi.State) { noStore(st); st.Server.ReplicationState = "streaming" }
+	failsafe := func(st *restapi.State) { noStore(st); st.FailsafeUntil = st.Server.ObservedAt + st.TTL }
+	neverSeen := func(st *restapi.State) { st.ViewUntil = 0 }
 	down := func(st *restapi.State) { st.Server = restapi.ServerState{} }
 	partialRecord := func(st *restapi.State) { st.Server.WaitsForWAL, st.Server.Received = true, st.View.LeaderOptime }
 	for name, steps := range map[string][]step{
@@ -32,17 +36,28 @@ func TestReadGate_Freshness(t *testing.T) {
 			{41, 9, 8, nil, stale},
 			{42, 9, 9, nil, current},
 		},
-		"a burst of writes":               {{0, 9, 9, nil, current}, {3, gb, 9, nil, current}, {12, 2 * gb, gb, nil, current}},
-		"starts far behind":               {{0, 0, 9, nil, current}, {1, gb, 9, nil, lagging}, {3, 2 * gb, gb, nil, current}},
-		"returns far behind":              {{0, 9, 9, nil, current}, {1, 9, 9, down, current}, {600, gb, 9, nil, lagging}},
-		"an incomplete record":            {{0, 9, 8, partialRecord, current}, {20, 9, 8, partialRecord, current}},
-		"the leader is lost":              {{0, 9, 8, nil, current}, {60, 9, 8, noLeader, current}, {90, 9, 8, noStore, current}},
+		"a burst of writes":    {{0, 9, 9, nil, current}, {3, gb, 9, nil, current}, {12, 2 * gb, gb, nil, current}},
+		"starts far behind":    {{0, 0, 9, nil, current}, {1, gb, 9, nil, lagging}, {3, 2 * gb, gb, nil, current}},
+		"returns far behind":   {{0, 9, 9, nil, current}, {1, 9, 9, down, current}, {600, gb, 9, nil, lagging}},
+		"an incomplete record": {{0, 9, 8, partialRecord, current}, {20, 9, 8, partialRecord, current}},
+		"the leader is lost":   {{0, 9, 8, nil, current}, {60, 9, 8, noLeader, current}},
+		"cut off": {
+			{30, 9, 9, noStore, current},
+			{31, 9, 9, noStore, lagging},
+			{42, 9, 9, noStore, stale},
+			{43, 9, 9, nil, current},
+		},
+		"streams without the store":       {{90, 9, 9, streams, current}, {99, 9, 9, noStore, current}, {101, 9, 9, noStore, lagging}},
+		"the leader's agent calls":        {{90, 9, 9, failsafe, current}},
+		"starts while cut off":            {{1, 0, 9, neverSeen, stale}, {2, 9, 9, nil, current}},
 		"stale before the leader is lost": {{0, 9, 8, nil, current}, {60, 9, 8, nil, stale}, {90, 9, 8, noLeader, stale}},
 	} {
 		var gate, unlimited readGate
 		for _, s := range steps {
 			st := standbyAt(s.second, s.leader, s.replayed)
-			st.View.Leader, st.ViewUntil = "a", time.Hour
+			st.View.Leader = "a"
+			st.TTL = 30 * time.Second
+			st.ViewUntil = st.Server.ObservedAt + st.TTL
 			if s.change != nil {
 				s.change(st)
 			}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -60,4 +61,26 @@ func TestRouting_ReadsAvoidOutdatedStandby(t *testing.T) {
 		s.ctlSucceeds("reload", "--force")
 		avoided(s, "DOWN")
 	})
+}
+
+func TestRouting_ReadsAvoidIsolatedStandby(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{HAProxy: true, Network: cluster.Namespaces, TTL: 10 * time.Second})
+	primary := s.waitStable()
+	m, other := s.Others(primary)[0], s.Others(primary)[1]
+	s.waitProxy("replicas", m, "status", "UP")
+	s.must(m.CutFrom(s.ctx, primary.API(), other.API()))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the proxy to avoid "+m.Name, func(context.Context) (bool, string) {
+		got := s.Proxy.Stat("replicas", m.Name, "status")
+		return got == "NOLB" || got == "DOWN", got
+	}))
+	s.execOn(m, "SELECT 1") // its server still runs
+	for range 6 {
+		if _, server := s.connectOnce(s.Proxy.ReplicaAddress()); server != other.PG() {
+			t.Errorf("a connection reached %s", server)
+		}
+	}
+	s.must(m.Heal(s.ctx))
+	s.waitStable()
+	s.waitProxy("replicas", m, "status", "UP")
 }

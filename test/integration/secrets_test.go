@@ -30,7 +30,8 @@ import (
 // A secret begins with "planted". Text that only a user's command prints, in a form that no redactor can know, begins
 // with "printed": it belongs in the logs, and nowhere else.
 const (
-	plantedSecret = `planted\w*|` + cluster.APIPassword + `|super-secret|replication-secret|pgha1-\w+|SCRAM-SHA-256\$`
+	plantedSecret = `planted\w*|` + cluster.APIPassword + `|` + cluster.PoolerPassword + `|` + cluster.AppPassword +
+		`|super-secret|replication-secret|pgha1-\w+|SCRAM-SHA-256\$`
 	printedOutput = `|printed_\w+`
 	noisyScript   = `#!/bin/sh
 echo 'ERROR: could not log in as printed_output' >&2
@@ -57,16 +58,10 @@ func TestSecrets_ReachNoAnonymousReaderLogOrReport(t *testing.T) {
 	if err := pgtest.WriteProgram(s.script, []byte(noisyScript)); err != nil {
 		t.Fatal(err)
 	}
-	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		s.lock.Lock()
-		defer s.lock.Unlock()
-		s.notifications.Write(body)
-	}))
-	t.Cleanup(webhook.Close)
+	webhook := s.startWebhook(t)
 	s.scenario = newScenario(t, cluster.Options{
 		Parameters: map[string]any{"archive_mode": "on", "archive_command": "true"},
-		Config:     func(_ string, c map[string]any) { s.plantInFile(c, webhook.URL) },
+		Config:     func(_ string, c map[string]any) { s.plantInFile(c, webhook) },
 		Env: func(string) []string {
 			return []string{"PGHA_NOTIFY_WEBHOOK_TOKEN=planted_token", "AWS_SECRET_ACCESS_KEY=planted_environment"}
 		},
@@ -82,16 +77,30 @@ func TestSecrets_ReachNoAnonymousReaderLogOrReport(t *testing.T) {
 	}))
 
 	for _, m := range s.Members {
-		s.searchRoutes(m)
+		s.searchRoutes(m, plantedSecret+printedOutput)
+		s.checkViewerReadsSettings(m)
 		s.search("the log of "+m.Name, s.read(m.LogFile()), plantedSecret)
 	}
 	s.searchRelayedLog(primary)
 	s.search("the notifications", s.notified(), plantedSecret+printedOutput)
 	s.search("the history", s.output("history", "-o", "json"), plantedSecret+printedOutput, "ssl_passphrase_command")
-	s.searchReport()
+	s.searchReport(plantedSecret + printedOutput)
 	if shown := s.output("show-config"); !strings.Contains(shown, "planted_license") {
 		t.Errorf("an administrator cannot read the settings:\n%s", shown)
 	}
+}
+
+// startWebhook returns the URL that receives the notifications.
+func (s *secretSearch) startWebhook(t *testing.T) string {
+	t.Helper()
+	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		s.lock.Lock()
+		defer s.lock.Unlock()
+		s.notifications.Write(body)
+	}))
+	t.Cleanup(webhook.Close)
+	return webhook.URL
 }
 
 func (s *secretSearch) plantInFile(c map[string]any, webhook string) {
@@ -199,7 +208,7 @@ func (s *secretSearch) get(url, user, password string) (int, string) {
 
 // searchRoutes requests the routes that TestRoutes_RolesAndAudit lists as open or public, every page that the web UI
 // links to, and the routes that show settings.
-func (s *secretSearch) searchRoutes(m *cluster.Member) {
+func (s *secretSearch) searchRoutes(m *cluster.Member, secrets string) {
 	open := strings.Fields(`/patroni /cluster /history /metrics /pgha/why /pgha/status /pgha/operations /pgha/installed
 		/pgha/backup/tools /liveness /ui/`)
 	private := strings.Fields(`/config /config/x /pgha/store /pgha/report /pgha/doctor /pgha/backup /ui/settings
@@ -212,7 +221,7 @@ func (s *secretSearch) searchRoutes(m *cluster.Member) {
 		for _, scheme := range []string{"http://", "https://"} {
 			url := scheme + m.API() + path
 			code, body := s.get(url, "", "")
-			s.search(url, body, plantedSecret+printedOutput)
+			s.search(url, body, secrets)
 			if slices.Contains(open, path) && code != http.StatusOK || slices.Contains(private, path) && code == http.StatusOK {
 				s.Errorf("GET %s without a login: got status %d", url, code)
 			}
@@ -223,6 +232,9 @@ func (s *secretSearch) searchRoutes(m *cluster.Member) {
 			}
 		}
 	}
+}
+
+func (s *secretSearch) checkViewerReadsSettings(m *cluster.Member) {
 	url := "https://" + m.API() + "/config"
 	if code, body := s.get(url, "vera", "planted_account_password"); !strings.Contains(body, "planted_key") {
 		s.Errorf("GET %s as a viewer: got status %d and %s", url, code, body)
@@ -248,7 +260,7 @@ func (s *secretSearch) searchRelayedLog(m *cluster.Member) {
 		"ALTER ROLE missing PASSWORD", "printed_output")
 }
 
-func (s *secretSearch) searchReport() {
+func (s *secretSearch) searchReport(secrets string) {
 	path := filepath.Join(s.TempDir(), "report.tar.gz")
 	s.output("report", "--file", path)
 	unpacked, err := gzip.NewReader(strings.NewReader(s.read(path)))
@@ -262,7 +274,7 @@ func (s *secretSearch) searchReport() {
 		s.must(err)
 		text, err := io.ReadAll(archive)
 		s.must(err)
-		s.search(header.Name, string(text), plantedSecret+printedOutput)
+		s.search(header.Name, string(text), secrets)
 		names = append(names, header.Name)
 	}
 	s.search("the report's index", fmt.Sprint(names), plantedSecret, "settings.yml", "history.json", "a/agent.log", "a/pgha.yml")

@@ -136,6 +136,8 @@ func (a *application) start(login credentials, createTable func(string)) {
 	a.writeFile("haproxy.cfg", a.network.example("connect.md", "haproxy"))
 	a.run("haproxy -D -f haproxy.cfg")
 	urls, hosts := login.Connections.PoolWrite, regexp.MustCompile(`([\d.]+:6432,?)+`)
+	// As pooling.md advises for this version of PgBouncer.
+	urls.JDBC = strings.Replace(urls.JDBC, "&prepareThreshold=0", "", 1)
 	launch := func(name, program, url, deadline string) {
 		for _, w := range []driverWriter{{name, false}, {name + "_in_flight", true}} {
 			createTable(w.table)

@@ -31,6 +31,7 @@ type StreamFailure struct {
 	Since, CheckedAt Instant
 	// Abandoned is a timeline that the standby knows and the upstream's history bypasses, or zero. PostgreSQL changes
 	// its target only to a descendant, so a standby that had chosen this one requests it until it is restarted.
+	// A timeline that has outlasted a restart is not reported again.
 	Abandoned pgstate.Timeline
 }
 
@@ -56,10 +57,12 @@ func streamRestartReason(v *View) string {
 		return ""
 	case l.Libraries.Receiver != "" && l.Libraries.Replaced:
 		return "its programs were replaced, and it cannot start a WAL receiver: " + l.Libraries.Receiver
-	case l.Libraries.Receiver != "" || l.Restarted: // a restart cannot help, or the last one has not
+	case l.Libraries.Receiver != "": // a restart cannot help
 		return ""
 	case f.Abandoned != 0:
 		return fmt.Sprintf("it may be waiting for timeline %d, which is not in the history of %s", f.Abandoned, l.Upstream)
+	case l.Restarted: // it has not caught up since its last start, so another one is unlikely to help
+		return ""
 	case f.CheckedAt-f.Since >= StreamFailureTimeout:
 		return "it has not streamed for " + ago(f.CheckedAt-f.Since) + ", although " + l.Upstream +
 			" accepts replication connections"

@@ -48,7 +48,7 @@ func replacedProgramRows() []row {
 		stays("an unknown cause gets time to pass", true, failing(StreamFailureTimeout-time.Second, Libraries{}, as)),
 		restarts("an abandoned timeline needs no time",
 			failing(time.Second, Libraries{}, func(v *View) { v.Local.StreamFailure.Abandoned = 2 })),
-		stays("and causes only one restart", false, failing(time.Second, Libraries{}, func(v *View) {
+		restarts("also while it catches up after its start", failing(time.Second, Libraries{}, func(v *View) {
 			v.Local.StreamFailure.Abandoned, v.Local.Restarted = 2, true
 		})),
 		restarts("and then one restart", failing(StreamFailureTimeout, Libraries{}, as)),

@@ -37,6 +37,8 @@ type libraryCheck struct {
 
 	mu    sync.Mutex
 	state libraryState
+	// abandonedBy has the postmaster that first knew each abandoned timeline.
+	abandonedBy map[pgstate.Timeline]int
 }
 
 // libraryState holds the results for one postmaster.
@@ -172,7 +174,7 @@ func (c *libraryCheck) checkStream(ctx context.Context, l *election.Local) error
 	logged, abandoned := "", pgstate.Timeline(0)
 	if failing {
 		logged = c.pg.Processes.ReceiverError(logFile(c.pg.Options()))
-		abandoned = c.pg.WAL.AbandonedTimeline(o.CheckpointTimeline, upstream)
+		abandoned = c.untilRestart(postmaster, c.pg.WAL.AbandonedTimeline(o.CheckpointTimeline, upstream))
 	}
 	c.update(postmaster, func(s *libraryState) {
 		s.libraries.Replaced, s.libraries.Receiver = replaced, failure
@@ -190,6 +192,21 @@ func (c *libraryCheck) checkStream(ctx context.Context, l *election.Local) error
 	})
 	c.observeSoon()
 	return nil
+}
+
+// untilRestart returns an abandoned timeline, or zero if an earlier postmaster knew it too: the archive can supply its
+// history file after each restart.
+func (c *libraryCheck) untilRestart(postmaster int, abandoned pgstate.Timeline) pgstate.Timeline {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if first, known := c.abandonedBy[abandoned]; known && first != postmaster {
+		return 0
+	}
+	if c.abandonedBy == nil {
+		c.abandonedBy = map[pgstate.Timeline]int{}
+	}
+	c.abandonedBy[abandoned] = postmaster
+	return abandoned
 }
 
 // waitsForWAL reports whether a standby has nothing left to replay, and so needs a WAL receiver. replayed is its

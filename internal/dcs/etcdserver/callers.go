@@ -3,6 +3,7 @@ package etcdserver
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -89,27 +90,50 @@ func (c *Config) followCaller(ctx context.Context, peerURL string) error {
 	return nil
 }
 
-// broadcastSocket opens the UDP peer port, and returns the address for broadcasts. It returns nil if this member needs
+// broadcastSocket opens the UDP peer port, and returns the addresses for broadcasts. It returns nil if this member needs
 // none, or if the port is taken: etcd's own calls then remain.
-func (c *Config) broadcastSocket(ctx context.Context) (net.PacketConn, net.Addr) {
-	to := c.broadcastTo
-	if to == nil {
+func (c *Config) broadcastSocket(ctx context.Context) (net.PacketConn, []*net.UDPAddr) {
+	to := []*net.UDPAddr{c.broadcastTo}
+	if c.broadcastTo == nil {
 		own, err := net.ResolveUDPAddr("udp4", c.ListenPeer)
 		name, _, _ := net.SplitHostPort(c.AdvertisePeer)
 		// A socket that is bound to one address receives no broadcasts.
 		if err != nil || !own.IP.IsUnspecified() || net.ParseIP(name) != nil || c.removesUnlisted() {
 			return nil, nil
 		}
-		to = &net.UDPAddr{IP: net.IPv4bcast, Port: own.Port}
+		subnets, _ := net.InterfaceAddrs() // without them, etcd's own calls remain too
+		to = broadcastAddresses(subnets, own.Port)
 	}
 	socket, _ := new(net.ListenConfig).ListenPacket(ctx, "udp4", c.ListenPeer)
 	return socket, to
 }
 
-// broadcast ends when the socket is closed, or if the network has no broadcasts.
-func broadcast(ctx context.Context, socket net.PacketConn, to net.Addr, text string) {
-	for {
-		if _, err := socket.WriteTo([]byte(text), to); err != nil || !wait.Sleep(ctx, broadcastInterval) {
+// broadcastAddresses returns the last address of each IPv4 subnet. 255.255.255.255 would leave only by the default
+// route, which an internal container network lacks.
+func broadcastAddresses(subnets []net.Addr, port int) (to []*net.UDPAddr) {
+	for _, addr := range subnets {
+		subnet, ok := addr.(*net.IPNet)
+		if !ok || subnet.IP.IsLoopback() || len(subnet.Mask) != net.IPv4len {
+			continue
+		}
+		last := slices.Clone(subnet.IP.To4())
+		for i := range last {
+			last[i] |= ^subnet.Mask[i]
+		}
+		to = append(to, &net.UDPAddr{IP: last, Port: port})
+	}
+	return to
+}
+
+// broadcast ends when the socket is closed. A subnet without broadcasts does not affect the others.
+func broadcast(ctx context.Context, socket net.PacketConn, subnets []*net.UDPAddr, text string) {
+	for len(subnets) > 0 {
+		for _, to := range subnets {
+			if _, err := socket.WriteTo([]byte(text), to); errors.Is(err, net.ErrClosed) {
+				return
+			}
+		}
+		if !wait.Sleep(ctx, broadcastInterval) {
 			return
 		}
 	}

@@ -1,6 +1,7 @@
 package etcdserver
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -49,5 +50,20 @@ func TestCallers_BroadcastFindsMembersThatCannotFindTheSender(t *testing.T) {
 		if found := slices.Contains(c.others(), cfgs[1].ListenClient); found != tt.found {
 			t.Errorf("%s: it knows %q", tt.name, c.others())
 		}
+	}
+}
+
+func TestBroadcastAddresses_CoverEachIPv4Subnet(t *testing.T) {
+	t.Parallel()
+	var subnets []net.Addr
+	for _, text := range []string{"127.0.0.1/8", "192.0.2.7/25", "2001:db8::1/64", "198.51.100.9/24"} {
+		ip, subnet, err := net.ParseCIDR(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		subnets = append(subnets, &net.IPNet{IP: ip, Mask: subnet.Mask})
+	}
+	if got := fmt.Sprint(broadcastAddresses(subnets, 2380)); got != "[192.0.2.127:2380 198.51.100.255:2380]" {
+		t.Errorf("got %s", got)
 	}
 }

@@ -20,6 +20,7 @@ func TestListLogins_NamesEveryPlantedRole(t *testing.T) {
 	if _, err = conn.Exec(t.Context(), `CREATE USER replicator REPLICATION; CREATE USER boss SUPERUSER;
 		CREATE USER reader IN ROLE pg_read_all_data; CREATE USER creator CREATEROLE;
 		CREATE ROLE unused IN ROLE pg_read_server_files; CREATE USER indirect NOINHERIT IN ROLE unused, replicator;
+		CREATE USER "granted, app"; CREATE ROLE staff;
 		CREATE USER granted; GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO granted`); err == nil {
 		err = conn.QueryRow(t.Context(), "SELECT current_setting('server_version_num')::int < 160000").Scan(&beforeVersion16)
 	}
@@ -27,8 +28,11 @@ func TestListLogins_NamesEveryPlantedRole(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := Reply{
-		Privileged: []string{"boss (SUPERUSER)", "indirect (REPLICATION, pg_read_server_files)", "reader (pg_read_all_data)"},
-		Logins:     []string{"creator", "granted"},
+		Privileged: []string{
+			"boss (SUPERUSER)", "indirect (REPLICATION, pg_read_server_files)", "reader (pg_read_all_data)",
+			"unused (pg_read_server_files)",
+		},
+		Logins: []string{"creator", "granted", `"granted, app"`},
 	}
 	if beforeVersion16 {
 		want.Privileged = append([]string{want.Privileged[0], "creator (CREATEROLE)"}, want.Privileged[1:]...)

@@ -328,7 +328,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		}, "etcd_endpoint_unhealthy no_fault_tolerance", "etcd on c has not finished joining"},
 		{"the etcd of a new host has not started yet", func(s *scene) {
 			s.Etcd = append(s.Etcd, dcs.StoreMember{ID: 4, Learner: true, PeerEndpoint: "d.example:2380"})
-		}, "service_stopped", "the cluster waits for the setup of d.example |"},
+		}, "etcd_endpoint_unhealthy", "etcd on d.example has not finished joining"},
 		{"an agent's port does not stop PostgreSQL", func(s *scene) {
 			s.agentFails("c", TimedOut)
 			s.server("c", election.StateCrashed)

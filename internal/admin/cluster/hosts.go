@@ -254,7 +254,7 @@ func (d *diagnosis) inEtcd(h *Host) {
 	case e.Healthy:
 	case e.Damaged != nil:
 		d.addProbed(h, problem.Etcd, d.damagedEtcd(h))
-	case e.Endpoint == "" && d.report(h.Name).Reachable:
+	case e.Endpoint == "" && (e.Learner || d.report(h.Name).Reachable): // only a joining host adds a learner
 		d.addProbed(h, problem.Etcd, problem.New(problem.EtcdEndpointUnhealthy,
 			"etcd on %s has not finished joining the other etcd members", h.Name).
 			WithRemedy("if this persists, %s", d.readLog(h, problem.Etcd)))

@@ -100,9 +100,12 @@ func classify(address string, err error) error {
 		e.Kind = KindTLS // the text contains the remedy
 	case errors.Is(err, errPoolerCertificate):
 		e.Kind, hint = KindTLS, "check which process listens on that port; the host's pooler or proxy may be compromised"
-	case errors.As(err, &verify), errors.As(err, &authority):
+	case errors.As(err, &authority):
 		e.Kind = KindTLS
 		hint = "set ctl.cacert to the CA that signed the agent's certificate, or use --insecure"
+	case errors.As(err, &verify):
+		e.Kind = KindTLS // the text names the date or the name that is wrong
+		hint = "check the agent's certificate in restapi.certfile, and the clock of this host"
 	case errors.As(err, &record), errors.Is(err, http.ErrSchemeMismatch):
 		e.Kind, e.Text = KindTLS, "the agent does not use TLS on this port"
 		hint = "its api_url uses https, but restapi.certfile is not set on that agent"

@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 
+	utilnet "k8s.io/apimachinery/pkg/util/net"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 )
@@ -45,7 +45,8 @@ func Load(context string) (Connection, error) {
 	return connect(config, namespace)
 }
 
-// WithToken connects with a CA certificate and a token file, which is read again periodically.
+// WithToken connects with a CA file and a token file. Kubernetes rotates both, so the CA is read again every five
+// minutes, and the token every minute.
 func WithToken(server, namespace, caFile, tokenFile string) (Connection, error) {
 	return connect(&rest.Config{
 		Host:            server,
@@ -57,17 +58,10 @@ func WithToken(server, namespace, caFile, tokenFile string) (Connection, error) 
 func connect(config *rest.Config, namespace string) (Connection, error) {
 	// With HTTP/1.1 a dead connection costs one request. With HTTP/2 it would block all requests for up to 45 seconds.
 	config.NextProtos, config.UserAgent = []string{"http/1.1"}, "pgha"
-	tlsConfig, err := rest.TLSConfigFor(config)
-	if err != nil {
-		return Connection{}, fmt.Errorf("could not configure TLS for the Kubernetes API server: %w", err)
+	if config.Proxy == nil { // only the proxy-url of a kubeconfig applies, and HTTPS_PROXY does not
+		config.Proxy = http.ProxyURL(nil)
 	}
-	pool := &http.Transport{
-		TLSClientConfig:     tlsConfig,
-		Proxy:               config.Proxy,
-		IdleConnTimeout:     30 * time.Second,
-		MaxIdleConnsPerHost: 4,
-	}
-	authenticated, err := rest.HTTPWrappersForConfig(config, pool)
+	authenticated, err := rest.TransportFor(config)
 	if err != nil {
 		return Connection{}, fmt.Errorf("could not load the Kubernetes credentials: %w", err)
 	}
@@ -77,23 +71,20 @@ func connect(config *rest.Config, namespace string) (Connection, error) {
 	}
 	return Connection{
 		Server: strings.TrimSuffix(server.String(), "/"), Namespace: cmp.Or(namespace, "default"),
-		HTTP: &http.Client{Transport: transport{authenticated, pool}},
+		HTTP: &http.Client{Transport: transport{authenticated}},
 	}, nil
 }
 
 // transport closes the idle connections after a failed request, because they probably lead to the same dead server.
-type transport struct {
-	authenticated http.RoundTripper
-	pool          *http.Transport
-}
+type transport struct{ authenticated http.RoundTripper }
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	response, err := t.authenticated.RoundTrip(r)
 	if err != nil {
-		t.pool.CloseIdleConnections()
+		t.CloseIdleConnections()
 	}
 	return response, err
 }
 
 // CloseIdleConnections is called by the method of http.Client with the same name.
-func (t transport) CloseIdleConnections() { t.pool.CloseIdleConnections() }
+func (t transport) CloseIdleConnections() { utilnet.CloseIdleConnectionsFor(t.authenticated) }

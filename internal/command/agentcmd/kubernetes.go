@@ -66,7 +66,8 @@ new if another member has a copy, or if the agent's STATE_DIR exists.`,
 func apiUnavailable(err error) bool {
 	status, responded := errors.AsType[*kube.StatusError](err)
 	_, failed := errors.AsType[*url.Error](err)
-	return failed || responded && status.Code >= http.StatusInternalServerError
+	return failed ||
+		responded && (status.Code >= http.StatusInternalServerError || status.Code == http.StatusTooManyRequests)
 }
 
 func newGatewayCommand() *cobra.Command {

@@ -4,27 +4,14 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 
 	"github.com/go-logr/zapr"
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
-	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
-	discoveryv1 "k8s.io/api/discovery/v1"
-	"k8s.io/apimachinery/pkg/labels"
-	"k8s.io/client-go/rest"
 	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/builder"
-	"sigs.k8s.io/controller-runtime/pkg/cache"
-	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/controller"
-	"sigs.k8s.io/controller-runtime/pkg/event"
-	"sigs.k8s.io/controller-runtime/pkg/handler"
-	"sigs.k8s.io/controller-runtime/pkg/healthz"
-	"sigs.k8s.io/controller-runtime/pkg/predicate"
 
 	"github.com/pgha/pgha/deploy/helm"
 	"github.com/pgha/pgha/internal/base/buildinfo"
@@ -75,56 +62,12 @@ func run(ctx context.Context, o options) error {
 	if err != nil {
 		return fmt.Errorf("could not find a Kubernetes cluster; run in a pod, or set KUBECONFIG: %w", err)
 	}
+	if config.Proxy == nil { // the API server is inside the cluster, so HTTPS_PROXY does not apply
+		config.Proxy = http.ProxyURL(nil)
+	}
 	r, err := newReconciler(config, helm.Files, o)
 	if err != nil {
 		return err
 	}
 	return serve(ctx, config, r, ctrl.Options{HealthProbeBindAddress: ":8081"})
-}
-
-// serve reconciles a resource whenever it or one of its StatefulSets, pods or endpoints changes, and whenever
-// one of its other objects is deleted.
-func serve(ctx context.Context, config *rest.Config, r *reconciler, o ctrl.Options) error {
-	ours := cache.ByObject{Label: labels.SelectorFromSet(labels.Set{managedByLabel: manager})}
-	cached := map[client.Object]cache.ByObject{
-		&corev1.Pod{}: ours, &appsv1.StatefulSet{}: ours, &discoveryv1.EndpointSlice{}: ours,
-	}
-	for _, kind := range r.rights.watched() {
-		cached[kind] = ours
-	}
-	o.Cache.ByObject, o.Cache.DefaultTransform = cached, cache.TransformStripManagedFields()
-	if len(r.namespaces) > 0 {
-		o.Cache.DefaultNamespaces = map[string]cache.Config{}
-	}
-	for _, name := range r.namespaces {
-		o.Cache.DefaultNamespaces[name] = cache.Config{}
-	}
-	m, err := ctrl.NewManager(config, o)
-	if err != nil {
-		return fmt.Errorf("could not connect to Kubernetes: %w", err)
-	}
-	r.pods = m.GetCache()
-	requestFor := func(o client.Object) ctrl.Request {
-		name := cmp.Or(o.GetLabels()[resourceLabel], o.GetLabels()[instanceLabel])
-		return ctrl.Request{NamespacedName: client.ObjectKey{Namespace: o.GetNamespace(), Name: name}}
-	}
-	owner := handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
-		return []ctrl.Request{requestFor(o)}
-	})
-	// The cache holds no specs, whose size only the reconciler can limit.
-	b := ctrl.NewControllerManagedBy(m).For(newResource(), builder.OnlyMetadata).
-		Watches(&corev1.Pod{}, r.heartbeats.handler(requestFor)).
-		Watches(&appsv1.StatefulSet{}, owner).Watches(&discoveryv1.EndpointSlice{}, owner)
-	deletions := builder.WithPredicates(predicate.Funcs{UpdateFunc: func(event.UpdateEvent) bool { return false }})
-	for _, kind := range r.rights.watched() {
-		b = b.Watches(kind, owner, deletions)
-	}
-	err = b.WithOptions(controller.Options{MaxConcurrentReconciles: workers}).Complete(r)
-	if err == nil {
-		err = m.AddReadyzCheck("ping", healthz.Ping)
-	}
-	if err != nil {
-		return err
-	}
-	return m.Start(ctx)
 }

@@ -32,7 +32,10 @@ import (
 // These tests use a real API server with the operator's manifest, and reconcile with the operator's ServiceAccount.
 // There are no nodes; the tests in test/kube cover running clusters.
 
-var adminConfig *rest.Config
+var (
+	adminConfig     *rest.Config
+	adminKubeconfig []byte
+)
 
 const (
 	waitTimeout = 2 * time.Minute
@@ -61,6 +64,7 @@ func runTests(m *testing.M) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, env.Stop()) }()
+	adminKubeconfig = env.KubeConfig
 	if err := installOperator(); err != nil {
 		return err
 	}

@@ -61,7 +61,7 @@ func (r *reconciler) readMissing(ctx context.Context, c *cluster) error {
 			!slices.ContainsFunc(c.sets, func(set appsv1.StatefulSet) bool { return set.Name == name })
 		if i := slices.IndexFunc(kinds, func(o *metav1.PartialObjectMetadata) bool { return o.Kind == kind }); i >= 0 {
 			key := client.ObjectKey{Namespace: c.GetNamespace(), Name: name}
-			err := r.pods.Get(ctx, key, kinds[i].DeepCopy())
+			err := r.cached(key.Namespace).Get(ctx, key, kinds[i].DeepCopy())
 			if err != nil { // the cache may be behind
 				err = r.api.Get(ctx, key, kinds[i].DeepCopy())
 			}
@@ -102,7 +102,8 @@ func (r *reconciler) unservedService(ctx context.Context, c *cluster) (string, e
 	for _, name := range names {
 		var list discoveryv1.EndpointSliceList
 		selector := client.MatchingLabels{discoveryv1.LabelServiceName: name}
-		if err := r.pods.List(ctx, &list, client.InNamespace(c.GetNamespace()), selector); err != nil {
+		err := r.cached(c.GetNamespace()).List(ctx, &list, client.InNamespace(c.GetNamespace()), selector)
+		if err != nil {
 			return "", fmt.Errorf("could not list the endpoints of Service %s: %w", name, err)
 		}
 		if !slices.ContainsFunc(list.Items, serves) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -17,12 +16,9 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
-	"k8s.io/client-go/rest"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
 
-	"github.com/pgha/pgha/deploy/helm"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
@@ -69,44 +65,15 @@ func (f *fixture) runMembers() {
 
 const threePods = "store: {type: kubernetes}, proxy: {enabled: false}"
 
-// installWithRoles replaces the operator by one that is limited to the namespace, and returns its identity.
-func (f *fixture) installWithRoles() *rest.Config {
-	f.t.Helper()
-	manifest, err := exec.Command("helm", "template", "operator", root+"deploy/helm/pgha-operator",
-		"--namespace", f.namespace, "--set", "clusterObjects=false,namespaces={"+f.namespace+"}").Output()
-	f.must(err)
-	objects, err := parse(string(manifest))
-	f.must(err)
-	for _, o := range objects {
-		if o.GetNamespace() != f.namespace {
-			f.t.Fatalf("%s is outside the namespace", describe(o))
-		}
-		f.must(f.api.Create(f.t.Context(), o))
-	}
-	config := configOf("system:serviceaccount:" + f.namespace + ":pgha-operator")
-	o := f.operator.options
-	o.namespaces = []string{f.namespace}
-	f.operator, err = newReconciler(config, helm.Files, o)
-	f.must(err)
-	return config
-}
-
 // This test runs the whole controller, with Roles alone. Its timeout is shorter than repairInterval, so only the watches
 // can pass it.
 func TestServe_WatchesTheObjectsAndEndpoints(t *testing.T) {
 	f := newFixture(t)
-	config := f.installWithRoles()
+	config := f.installWithRoles(f.namespace)
 	f.create("{" + threePods + "}")
 	f.runMembers()
-	ctx, stop := context.WithCancel(t.Context())
-	stopped := make(chan error)
-	go func() {
-		stopped <- serve(ctx, config, f.operator, ctrl.Options{Metrics: server.Options{BindAddress: "0"}})
-	}()
-	defer func() {
-		stop()
-		f.must(<-stopped)
-	}()
+	f.serve(config)
+	ctx := t.Context()
 	waitForStatus := func(reason, message string) {
 		t.Helper()
 		f.waitFor(reason+": "+message, func() bool {

@@ -44,9 +44,10 @@ const (
 
 type reconciler struct {
 	options
-	// api reads from the API server, so that no decision rests on a stale object. pods may be a cache.
-	api    client.Client
-	pods   client.Reader
+	// api reads from the API server, so that no decision rests on a stale object.
+	api client.Client
+	// cached returns a reader for the watched objects of a namespace.
+	cached func(namespace string) client.Reader
 	chart  *renderer
 	raw    rest.Interface // see readResource
 	rights rights
@@ -74,8 +75,8 @@ func newReconciler(config *rest.Config, files fs.FS, o options) (*reconciler, er
 	if err != nil {
 		return nil, fmt.Errorf("could not create the Kubernetes client: %w", err)
 	}
-	r := &reconciler{options: o, api: client.WithFieldOwner(api, manager), pods: api, raw: untyped.RESTClient()}
-	r.now = time.Now
+	r := &reconciler{options: o, api: client.WithFieldOwner(api, manager), raw: untyped.RESTClient()}
+	r.now, r.cached = time.Now, func(string) client.Reader { return api }
 	if r.chart, err = newRenderer(config, files); err != nil {
 		return nil, fmt.Errorf("could not load the chart: %w", err)
 	}

@@ -89,7 +89,7 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 
 func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, err error) {
 	var pods corev1.PodList
-	if err := r.pods.List(ctx, &pods, c.pods()...); err != nil {
+	if err := r.cached(c.GetNamespace()).List(ctx, &pods, c.pods()...); err != nil {
 		return o, fmt.Errorf("could not list the pods: %w", err)
 	}
 	slices.SortFunc(pods.Items, func(a, b corev1.Pod) int { return strings.Compare(a.Name, b.Name) })

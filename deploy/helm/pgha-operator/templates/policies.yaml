@@ -82,6 +82,38 @@ spec:
   policyName: pgha-deletion
   validationActions: [Deny]
 ---
+# A limited operator needs its Role to remove the finalizers in a namespace that is being deleted. Kubernetes repeats
+# the refused deletion. The policy is evaluated once for each resource in the namespace.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: pgha-operator-role
+  labels: {{- include "operator.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+spec:
+  failurePolicy: Ignore # the definition of the resources may be gone
+  paramKind: {apiVersion: pgha.github.io/v1alpha1, kind: PghaCluster}
+  matchConstraints:
+    objectSelector: {matchLabels: {app.kubernetes.io/name: pgha-operator}}
+    resourceRules:
+      - {apiGroups: [rbac.authorization.k8s.io], apiVersions: ["*"], operations: [DELETE], resources: [roles, rolebindings]}
+  validations:
+    - expression: >-
+        namespaceObject.status.phase != 'Terminating' ||
+        !('pgha.github.io/objects' in dyn(params.metadata).?finalizers.orValue([]))
+      message: pgha-operator needs this object until it has removed the namespace's PghaClusters
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: pgha-operator-role
+  labels: {{- include "operator.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+spec:
+  policyName: pgha-operator-role
+  paramRef: {selector: {}, parameterNotFoundAction: Allow}
+  validationActions: [Deny]
+---
 # Part of the roles admin and edit. The role view gets no access, because a spec can contain passwords.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

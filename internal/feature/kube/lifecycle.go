@@ -94,6 +94,11 @@ func (c *Client) checkStore(ctx context.Context, self, wanted string) error {
 	var conflict error
 	for _, p := range set.pods {
 		switch other := p.Metadata.Annotations[storeAnnotation]; {
+		case other == "" && strings.HasSuffix(wanted, "/"+c.namespace+"."+p.Metadata.Labels[clusterLabel]):
+			// Pods of that chart have no annotation, and its default scope was another.
+			conflict = errhint.With(fmt.Errorf("pod %s is from chart 0.1.0-rc.2, and does not use the consensus store %q",
+				p.Metadata.Name, wanted), "set the value scope to %s-%s, and follow the other upgrade steps in CHANGELOG.md",
+				c.namespace, p.Metadata.Labels[clusterLabel])
 		case other == "" || other == wanted:
 		case p.Metadata.Name == self:
 			return errhint.With(fmt.Errorf("%w, from %q to %q", ErrOutdatedPod, other, wanted), storeRemedy)

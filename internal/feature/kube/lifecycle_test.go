@@ -60,6 +60,18 @@ func TestCheckStore_RefusesWhileAPodHasAnotherStore(t *testing.T) {
 	}
 }
 
+func TestCheckStore_RefusesTheNewDefaultScopeBesideAPodOfTheFirstChart(t *testing.T) {
+	s, api := newServer(t)
+	s.setRevision("r1")
+	s.addPod("pg-0", "", "r1")
+	s.setMetadata("pg-0", map[string]any{"labels": map[string]any{clusterLabel: "pg"}})
+	for store, refused := range map[string]bool{"etcd/db.pg": true, "etcd/db-pg": false, "kubernetes/shop": false} {
+		if err := api.checkStore(t.Context(), "pg-1", store); (err != nil) != refused {
+			t.Errorf("%s: got %v", store, err)
+		}
+	}
+}
+
 func TestPlanLeave(t *testing.T) {
 	const strict, async = `{"synchronous_mode": "quorum", "synchronous_mode_strict": true}`, `{}`
 	for _, tt := range []struct {

@@ -113,7 +113,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkSettings" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkParameters" . | fromJsonArray) (include "pgha.checkHBA" . | fromJsonArray) }}
-{{- $errors = concat $errors (include "pgha.checkStore" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkUpgrade" . | fromJsonArray) (include "pgha.checkStore" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkVersion" . | fromJsonArray) }}
 {{- if and $v.etcd.hosts $v.etcd.srv }}
 {{- $errors = append $errors (list "etcd.srv" $v.etcd.srv "conflicts with etcd.hosts; set only one of them") }}

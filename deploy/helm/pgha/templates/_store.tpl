@@ -29,8 +29,7 @@
 {{- end }}
 {{- /* During a rolling update, members in two stores would each elect a primary. Pods keep running while
 their StatefulSet is created again. */}}
-{{- $name := include "pgha.name" . }}
-{{- $wanted := include "pgha.store" . }}{{ $installed := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "store" $wanted }}
+{{- $wanted := include "pgha.store" . }}{{ $installed := include "pgha.installedStore" . | default $wanted }}
 {{- if ne $installed $wanted }}
 {{- $changed := ternary (list "scope" (include "pgha.scope" .)) (list "store.type" $type) (hasPrefix (print $type "/") $installed) }}
 {{- range include "pgha.statefulSets" . | fromJsonArray }}

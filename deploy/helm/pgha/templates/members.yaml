@@ -5,6 +5,8 @@ kind: StatefulSet
 metadata:
   {{- include "pgha.metadata" (list $ "member" (trimPrefix (include "pgha.name" .) $set.statefulSet)) | nindent 2 }}
   annotations:
+    # An older chart refuses to replace these objects.
+    pgha/format: {{ include "pgha.format" . | quote }}
     # Each agent enlarges its claims to these sizes, and its gateway refuses larger ones.
     pgha/volumes: {{ include "pgha.volumePolicy" $set | squote }}
     # The leader labels and replaces the pods of all these sets.

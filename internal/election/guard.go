@@ -202,6 +202,9 @@ func syncViolation(v *View, a Action) string {
 		if v.LeaderLease.Revision != 0 || v.Local.Role == pgstate.RolePrimary {
 			return "refusing to freeze a leader or a primary"
 		}
+		if !v.frozen() && v.Store.Cluster.Leader.Present && v.streamsFromLeader() && !v.heartbeatsLost() {
+			return "refusing to freeze: the leader responds, and this standby streams from it"
+		}
 	case CastVote:
 		return voteViolation(v, a.Vote)
 	case WithdrawVote:

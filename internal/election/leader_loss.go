@@ -175,17 +175,26 @@ func ReportsUnreachable(v *View) bool {
 
 // UnreachableTimedOut reports whether the leader's server, and no other, has been unreachable for the stall timeout,
 // and a voter may replace it. A freeze without a successor would end replication that cannot be resumed.
+//
+// A leader from which this member still streams is not lost. If its clients have exhausted a limit on connections, they
+// would do the same on its successor. The checks count meanwhile, so the end of the stream needs no further wait.
 func UnreachableTimedOut(v *View) bool {
 	u, c := &v.Unreachable, &v.Store.Cluster
 	automatic := v.Policy.StallTimeout > 0 && !v.Policy.StandbyCluster && c.Sync.QuorumConfig != nil
 	lasted := time.Duration(u.Exclusive) * NetworkCheckInterval
-	if !automatic || u.Revision != c.Leader.ModRevision || lasted < v.stallTimeout() {
+	if !automatic || u.Revision != c.Leader.ModRevision || lasted < v.stallTimeout() || v.streamsFromLeader() {
 		return false
 	}
 	return slices.ContainsFunc(c.Members, func(m Member) bool {
 		candidate := m.Name != c.Leader.Name && m.State == StateRunning && !m.Tags.NoFailover && !m.RefusesSessions
 		return candidate && c.Sync.QuorumConfig.has(m.Name, m.DataID)
 	})
+}
+
+// streamsFromLeader reports whether this member has a working replication connection to the leader's server.
+func (v *View) streamsFromLeader() bool {
+	l := &v.Local
+	return l.Streaming && l.Upstream == v.Store.Cluster.Leader.Name && l.StreamSilence < v.Policy.StallTimeout
 }
 
 // maxBackoffFactor limits FailoverBackoff.Factor.

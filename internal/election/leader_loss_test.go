@@ -113,6 +113,7 @@ func TestServeFrom_FollowsServeUntil(t *testing.T) {
 func unreachableFor(exclusive ...bool) View {
 	v := syncVoter()
 	v.Policy.StallTimeout = 3 * NetworkCheckInterval
+	v.Local.Streaming = false
 	for _, e := range exclusive {
 		v.Unreachable = v.Unreachable.With(leaderRev, testNow-time.Minute, e, "i/o timeout")
 	}
@@ -124,6 +125,11 @@ func TestUnreachable_LeaderIsLostOnlyIfFailoverHelps(t *testing.T) {
 		v := unreachableFor(true, true, true)
 		change(&v)
 		return v
+	}
+	streaming := func(upstream string, silence time.Duration) View {
+		return changed(func(v *View) {
+			v.Local.Streaming, v.Local.Upstream, v.Local.StreamSilence = true, upstream, silence
+		})
 	}
 	for name, tt := range map[string]struct {
 		view           View
@@ -138,6 +144,9 @@ func TestUnreachable_LeaderIsLostOnlyIfFailoverHelps(t *testing.T) {
 		"checks of an earlier key":    {changed(func(v *View) { v.Unreachable.Revision-- }), false, false},
 		"the heartbeats fail too":     {changed(func(v *View) { v.LeaderHeartbeat.Refused = lostAfter }), false, true},
 		"leader of a standby cluster": {changed(func(v *View) { v.Policy.StandbyCluster = true }), true, false},
+		"streams from the leader":     {streaming("a", NetworkCheckInterval), true, false},
+		"the stream is silent":        {streaming("a", 3*NetworkCheckInterval), true, true},
+		"streams from a standby":      {streaming("c", 0), true, true},
 		"no voter may lead": {changed(func(v *View) {
 			setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
 			setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true })
@@ -146,6 +155,19 @@ func TestUnreachable_LeaderIsLostOnlyIfFailoverHelps(t *testing.T) {
 		if reported, lost := ReportsUnreachable(&tt.view), tt.view.lost(); reported != tt.reported || lost != tt.lost {
 			t.Errorf("%s: reported %t, lost %t", name, reported, lost)
 		}
+	}
+}
+
+func TestGuard_RefusesFreezeAgainstLeaderThatReplicates(t *testing.T) {
+	v := unreachableFor(true, true, true)
+	v.Local.Streaming = true
+	freeze := Plan{Actions: []Action{freezeNow(&v)}}
+	if Violation(v, freeze) == "" {
+		t.Error("a standby may freeze although the leader responds and replicates")
+	}
+	v.LeaderHeartbeat.Refused = lostAfter
+	if why := Violation(v, freeze); why != "" || !v.lost() {
+		t.Errorf("the stream delays the failover of a leader that fails its heartbeats: %s", why)
 	}
 }
 

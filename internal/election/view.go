@@ -256,6 +256,9 @@ type Local struct {
 	Upstream        string
 	UpstreamConnURL string
 	Streaming       bool
+	// StreamSilence is how long the observations have shown no new message from the upstream. A receiver with a long
+	// wal_receiver_timeout keeps Streaming for that long after its connection has died.
+	StreamSilence time.Duration
 	// Restarted is true if this standby has not caught up with an upstream since its server started. If its WAL is
 	// damaged, it then has less than it once acknowledged.
 	Restarted bool

@@ -117,6 +117,7 @@ func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at 
 		}
 	}
 	l.Streaming = ob.receiver.observe(w, at)
+	l.StreamSilence = ob.receiver.silence(w, at)
 	if w != nil && w.LatestEndLSN != 0 && w.LatestEndLSN < o.ReplayLSN {
 		l.Streaming = false // a source that is behind this server repeatedly sends the end of their common history
 	}
@@ -207,6 +208,20 @@ type receiver struct {
 	pid   int
 	since election.Instant // first of the consecutive observations in which it streamed, or zero
 	again bool             // it has stopped streaming before
+	// message is the server's time of the last message, and messageAt the first observation that had it.
+	message   time.Time
+	messageAt election.Instant
+}
+
+// silence returns election.Local.StreamSilence. The server's clock may jump, so its times are only tested for equality.
+func (r *receiver) silence(w *postgres.WalReceiver, now election.Instant) time.Duration {
+	if w == nil {
+		return 0
+	}
+	if r.messageAt == 0 || !w.LastMessage.Equal(r.message) {
+		r.message, r.messageAt = w.LastMessage, now
+	}
+	return now - r.messageAt
 }
 
 // observe reports whether the standby is streaming.

@@ -194,6 +194,19 @@ func TestReceiver_StreamingMustPersist(t *testing.T) {
 	}
 }
 
+func TestReceiver_SilenceIgnoresServersClock(t *testing.T) {
+	var r receiver
+	for i, step := range []struct {
+		message int64
+		want    time.Duration
+	}{{100, 0}, {100, time.Second}, {100, 2 * time.Second}, {50, 0}, {50, time.Second}, {51, 0}} {
+		w := &postgres.WalReceiver{LastMessage: time.Unix(step.message, 0)}
+		if got := r.silence(w, time.Hour+time.Duration(i)*time.Second); got != step.want {
+			t.Errorf("observation %d: got %s, want %s", i, got, step.want)
+		}
+	}
+}
+
 func TestCatchUp_EndsAtUpstreamsFirstPosition(t *testing.T) {
 	var c catchUp
 	for _, step := range []struct {

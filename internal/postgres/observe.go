@@ -102,6 +102,8 @@ type WalReceiver struct {
 	LatestEndLSN pgstate.LSN `json:"latest_end"` // end of WAL last reported by the sender
 	Port         int         `json:"port"`
 	Slot         string      `json:"slot"`
+	// LastMessage is when the last message of the sender arrived, on the server's clock.
+	LastMessage time.Time `json:"last_message"`
 }
 
 // PendingSetting is a parameter whose new value requires a restart.
@@ -473,7 +475,7 @@ SELECT json_build_object(
    'status', COALESCE((SELECT 'connecting' FROM pg_stat_get_activity(w.pid) a
      WHERE a.wait_event = 'WalReceiverUpstreamCatchup'), w.status),
    'written', w.written_lsn - '0/0', 'latest_end', w.latest_end_lsn - '0/0',
-   'slot', w.slot_name, 'port', w.sender_port)
+   'slot', w.slot_name, 'port', w.sender_port, 'last_message', w.last_msg_receipt_time)
    FROM pg_stat_wal_receiver w WHERE w.sender_host IS NOT NULL) END,
  'senders', s.senders,
  'slots', (SELECT json_agg(json_build_object(

@@ -17,12 +17,15 @@ func TestFirewall_StandbysReplacePrimary(t *testing.T) {
 	t.Parallel()
 	s := newStallScenario(t, cluster.Options{Network: cluster.Namespaces})
 	s.patch(map[string]any{"pgha": map[string]any{"failover_backoff": 0}})
-	replace := func(f cluster.Firewall, symptom string) func(*scenario) {
+	replace := func(f cluster.Firewall, symptom string, before ...func(*scenario, *cluster.Member)) func(*scenario) {
 		return func(s *scenario) {
 			old := s.waitStable()
 			w, witness := s.startWriter(cluster.WriterOptions{}), s.startWitness()
 			fault := cluster.Mono()
 			s.must(old.FilterMembers(s.ctx, f))
+			for _, step := range before {
+				step(s, old)
+			}
 			successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
 			s.must(err)
 			if !successor.Reported(cluster.Problem("port_closed").With(symptom)) ||
@@ -38,24 +41,31 @@ func TestFirewall_StandbysReplacePrimary(t *testing.T) {
 		}
 	}
 	s.step("PostgreSQL's port", replace(cluster.ServerPort, "i/o timeout"))
-	s.step("new connections", replace(cluster.NewConnections, "i/o timeout"))
+	s.step("new connections", replace(cluster.NewConnections, "i/o timeout", func(s *scenario, old *cluster.Member) {
+		s.holdsLeader(old) // as with a full connection table, replication continues
+		_, err := old.SQLOnce(s.ctx, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication")
+		s.must(err)
+	}))
 	s.step("large packets", replace(cluster.LargePackets, "responds to small packets"))
+}
+
+// holdsLeader checks that the primary keeps the leader key for well over the stall timeout.
+func (s *scenario) holdsLeader(primary *cluster.Member) {
+	s.Helper()
+	s.must(s.Holds(s.ctx, 2*stallTimeout, primary.Name+" stays the primary", func(ctx context.Context) (bool, string) {
+		leader, err := s.Get(ctx, "leader")
+		return err != nil || strings.TrimSpace(leader) == primary.Name, leader
+	}))
 }
 
 func TestFirewall_PrimaryStays(t *testing.T) {
 	t.Parallel()
 	s := newStallScenario(t, cluster.Options{Network: cluster.Namespaces})
 	primary := s.waitStable()
-	stays := func(s *scenario) {
-		s.must(s.Holds(s.ctx, 2*stallTimeout, primary.Name+" stays the primary", func(ctx context.Context) (bool, string) {
-			leader, err := s.Get(ctx, "leader")
-			return err != nil || strings.TrimSpace(leader) == primary.Name, leader
-		}))
-	}
 	s.step("the server rejects every login from the network", func(s *scenario) {
 		_, err := primary.SQLOnce(s.ctx, "ALTER ROLE replicator CONNECTION LIMIT 0 PASSWORD 'wrong'")
 		s.must(err)
-		stays(s)
+		s.holdsLeader(primary)
 		for _, m := range s.Members {
 			if m.Reported(cluster.Problem("port_closed")) {
 				s.Errorf("%s could not reach a primary that only rejects logins", m.Name)
@@ -67,7 +77,7 @@ func TestFirewall_PrimaryStays(t *testing.T) {
 			s.must(m.FilterMembers(s.ctx, cluster.ServerPort))
 		}
 		s.waitOutput("[port_closed]", "list")
-		stays(s)
+		s.holdsLeader(primary)
 	})
 }
 

@@ -26,8 +26,12 @@ func newSettledWorld(t *testing.T, seed uint64, cfg Config) (*World, *node) {
 func TestClosedPort_VotersReplacePrimary(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(24) {
-		w, old := newShippedWorld(t, seed)
-		repair := old.closePort(seed/4%2 == 0)
+		cfg := shippedConfig(seed)
+		if seed/4%2 == 1 { // the standbys do not time out, and keep their dead connections
+			cfg.WalTimeout = time.Hour
+		}
+		w, old := newSettledWorld(t, seed, cfg)
+		repair := old.closePort(true)
 		replaced := func() bool { return w.checks.holder != old.name && w.checks.holder != "" }
 		if w.runUntil(14*time.Second, replaced) {
 			t.Fatalf("seed %d: the primary was replaced before the stall timeout\n%s", seed, lastLines(w.trace, 60))
@@ -54,6 +58,27 @@ func TestClosedPort_OnSeveralHostsKeepsPrimary(t *testing.T) {
 		}
 		if w.runUntil(3*time.Minute, func() bool { return w.store.decoded().LeaderEpoch.Epoch != epoch }) {
 			t.Fatalf("seed %d: the leader has changed\n%s", seed, lastLines(w.trace, 60))
+		}
+	}
+}
+
+// The clients have exhausted a limit on connections, as they would on any other primary.
+func TestClosedPort_KeepsPrimaryWhileItReplicates(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(12) {
+		if seed%4 == 3 { // asynchronous replication has no such failover
+			continue
+		}
+		w, leader := newShippedWorld(t, seed)
+		leader.closePort(false)
+		if w.runUntil(2*time.Minute, func() bool { return w.Rules["freeze.freeze"] > 0 }) {
+			t.Fatalf("seed %d: a standby has frozen\n%s", seed, lastLines(w.trace, 60))
+		}
+		for _, n := range w.nodes {
+			n.pg.hangUp()
+		}
+		if !w.runUntil(8*time.Second, func() bool { return w.checks.holder != leader.name && w.checks.holder != "" }) {
+			t.Fatalf("seed %d: the primary was not replaced when its streams ended\n%s", seed, lastLines(w.trace, 60))
 		}
 	}
 }

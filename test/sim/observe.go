@@ -131,7 +131,12 @@ func (s *server) observation() *postgres.Observation {
 		o.StartupWait = "RecoveryWalStream"
 	}
 	if st := s.stream; st != nil && !st.closed {
-		o.WalReceiver = &postgres.WalReceiver{PID: s.dials, Status: "streaming", LatestEndLSN: st.from.disk().end()}
+		if !st.blocked() {
+			st.lastMessage = time.Unix(0, int64(s.n.now()))
+		}
+		o.WalReceiver = &postgres.WalReceiver{
+			PID: s.dials, Status: "streaming", LatestEndLSN: st.from.disk().end(), LastMessage: st.lastMessage,
+		}
 	}
 	return o
 }

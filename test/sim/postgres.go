@@ -59,6 +59,8 @@ type stream struct {
 	busy     bool
 	behind   bool // in state "catchup", in which confirmations do not count
 	stuck    time.Duration
+	// lastMessage is the time of the last keepalive that has reached the standby.
+	lastMessage time.Time
 	// closed is set when the standby's end is closed, and ended when the walsender has exited.
 	closed, ended bool
 	lastArrival   time.Duration // arrival time of the last message to the primary

@@ -106,6 +106,12 @@ func (st *stream) valid() bool {
 		st.to.state == srvStandby && st.to.n.power && st.from.n.power
 }
 
+// blocked reports whether the stream passes no messages.
+func (st *stream) blocked() bool {
+	cut := !st.from.w.net.both(st.from.n.index, st.to.n.index) || st.from.n.health.cutPort > 0
+	return cut || st.from.halted() || st.to.halted()
+}
+
 func (st *stream) deliver() {
 	st.busy = false
 	if !st.valid() {
@@ -113,8 +119,7 @@ func (st *stream) deliver() {
 		return
 	}
 	w := st.from.w
-	cut := !w.net.both(st.from.n.index, st.to.n.index) || st.from.n.health.cutPort > 0
-	if cut || st.from.halted() || st.to.halted() {
+	if st.blocked() {
 		const again = 400 * time.Millisecond
 		if st.stuck += again; st.stuck > w.cfg.WalTimeout {
 			w.note(st.to.n.index, "stream from %s breaks", st.from.n.name)

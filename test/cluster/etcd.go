@@ -246,6 +246,9 @@ func (e *EtcdMember) spawn() error {
 	case e.member != nil:
 		// The data of an embedded member belongs to the user that the agent switches to.
 		s.path, s.args, s.dir, s.ns = c.Options.Agent, []string{"etcd", e.config}, e.member.dir, e.member.namespace()
+		if c.Options.Env != nil { // the packaged units share their EnvironmentFile
+			s.env = c.Options.Env(e.member.Name)
+		}
 		if c.Options.AsPostgres {
 			s.user = c.user
 		}

@@ -88,7 +88,7 @@ type Options struct {
 	DCS, Parameters map[string]any
 	// Config can modify a member's configuration before it is written.
 	Config func(member string, config map[string]any)
-	// Env adds variables (NAME=value) to the environment of a member's agent and its children.
+	// Env adds variables (NAME=value) to the environment of a member's agent, its children and its embedded etcd.
 	Env func(member string) []string
 	// Mode is the replication mode. The default is the one that init chooses.
 	Mode Mode

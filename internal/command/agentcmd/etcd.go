@@ -66,6 +66,10 @@ func runEtcd(ctx context.Context, path string) error {
 		return errors.New("the embedded etcd is disabled: set pgha.etcd.enabled to true, or do not run this command " +
 			"if you use an external etcd")
 	}
+	// etcd's connections to its peers follow https_proxy, and it has no setting against that.
+	if err := os.Setenv("NO_PROXY", "*"); err != nil {
+		return err
+	}
 	if err := prepareDirs(c.Pgha.Etcd.DataDir); err != nil {
 		return err
 	}

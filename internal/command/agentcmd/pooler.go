@@ -109,6 +109,9 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 		if err := dropPrivileges(f.user); err != nil {
 			return err
 		}
+		if _, _, err := proc.ScrubEnvironment(); err != nil { // the driver would apply PGSERVICE or PGSSLCERT
+			return err
+		}
 		return runPooler(cmd.Context(), f)
 	}
 	return cmd

@@ -48,6 +48,21 @@ func TestZooKeeper_Store(t *testing.T) {
 		}
 	})
 
+	t.Run("the root and the namespace need not be readable", func(t *testing.T) {
+		conn, unreadable := s.zk(t), zk.WorldACL(zk.PermCreate|zk.PermAdmin)
+		_, err := conn.Create("/tenants", nil, 0, unreadable)
+		must(t, err)
+		_, err = conn.SetACL("/", unreadable, -1)
+		must(t, err)
+		defer func() {
+			_, err := conn.SetACL("/", zk.WorldACL(zk.PermAll), -1)
+			must(t, err)
+		}()
+		transport, err := zookeeper.New(zookeeper.Options{Servers: s.Etcd.Endpoints()}, "/tenants/"+s.newScope())
+		must(t, err)
+		must(t, put(t.Context(), open(t, transport), dcs.KeyConfig, "{}"))
+	})
+
 	t.Run("Patroni's lock blocks pgha, and its keys are imported", func(t *testing.T) {
 		scope, conn := s.newScope(), s.zk(t)
 		create := func(name, value string, flags int32) {

@@ -208,14 +208,23 @@ func (s *sessions) connect(ctx context.Context, server string) (*session, error)
 				return false, err
 			}
 		}
-		exists, _, err := conn.Exists("/") // a server without a quorum closes the connection
-		return exists, err
+		return exists(conn, "/") // a server without a quorum closes the connection
 	})
 	if err != nil {
 		n.cancel()
 		return nil, err
 	}
 	return n, nil
+}
+
+// exists reports whether a znode exists, even if the session may not read it. Since ZOOKEEPER-2590 (3.8.4 and 3.9.2),
+// the server refuses the request for such a znode, but not for a missing one.
+func exists(conn *zk.Conn, path string) (bool, error) {
+	found, _, err := conn.Exists(path)
+	if errors.Is(err, zk.ErrNoAuth) {
+		return true, nil
+	}
+	return found, err
 }
 
 // await runs calls of the client library, which take no context.

@@ -113,8 +113,8 @@ func (t *Transport) createParents(conn *zk.Conn) error {
 	parent := "/"
 	for name := range strings.SplitSeq(t.base[1:], "/") {
 		parent = path.Join(parent, name)
-		exists, _, err := conn.Exists(parent)
-		if err == nil && !exists {
+		found, err := exists(conn, parent)
+		if err == nil && !found {
 			_, err = conn.Create(parent, []byte{}, 0, t.acl)
 		}
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
@@ -153,12 +153,16 @@ func (t *Transport) Watch(ctx context.Context, _ document.Object, deliver func(d
 	}
 	for {
 		w, err := request(ctx, &t.sessions, func(conn *zk.Conn) (watch, error) {
-			content, _, events, err := conn.GetW(t.node)
-			if errors.Is(err, zk.ErrNoNode) {
-				_, _, events, err = conn.ExistsW(t.node)
-				return watch{events: events}, err
+			for {
+				content, _, events, err := conn.GetW(t.node)
+				if !errors.Is(err, zk.ErrNoNode) {
+					return watch{object(content), events}, err
+				}
+				// If the znode was created between the two requests, the watch would report only its next change.
+				if created, _, events, err := conn.ExistsW(t.node); err != nil || !created {
+					return watch{events: events}, err
+				}
 			}
-			return watch{object(content), events}, err
 		})
 		if err != nil {
 			return err

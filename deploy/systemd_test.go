@@ -57,6 +57,19 @@ func TestAgentUnit_LeavesPostgresRunning(t *testing.T) {
 	}
 }
 
+// A package starts, restarts and stops its own units. These settings would pass that on to pgha's.
+func TestUnits_AreIndependentOfOtherPackages(t *testing.T) {
+	paths, _ := filepath.Glob("systemd/*.service")
+	for _, path := range paths {
+		settings := unitSettings(t, path)
+		for key := range strings.FieldsSeq("Conflicts Requires BindsTo PartOf StopPropagatedFrom") {
+			if got, set := settings["Unit."+key]; set {
+				t.Errorf("%s: %s = %q must not be set", path, key, got)
+			}
+		}
+	}
+}
+
 func TestUnits_RunWithoutPrivileges(t *testing.T) {
 	for unit, capabilities := range map[string]string{
 		"pgha-agent.service":  "CAP_NET_ADMIN CAP_SYS_NICE CAP_IPC_LOCK CAP_SYS_RESOURCE",
@@ -99,7 +112,8 @@ func TestUnits_AreSandboxed(t *testing.T) {
 		case "vip":
 			want["CapabilityBoundingSet"] = "CAP_NET_ADMIN CAP_NET_RAW"
 			want["RestrictAddressFamilies"] += " AF_PACKET"
-			want["SystemCallFilter"] += " ~setgroups:0"
+			want["SystemCallFilter"] = "~setgroups:0 ~@clock @cpu-emulation @debug @module @mount @obsolete @raw-io " +
+				"@reboot @swap bpf userfaultfd"
 		case "proxy":
 			delete(want, "MemoryDenyWriteExecute")
 		}
@@ -163,6 +177,16 @@ func TestUnits_PassSystemdAnalyze(t *testing.T) {
 	}
 	if analyze == "" {
 		return
+	}
+	for name, text := range map[string]string{
+		"pgha-takeover.target": readFile(t, "systemd/pgha-takeover.target"),
+		"pgha-token.socket":    readFile(t, "systemd/pgha-token.socket"),
+		"pgha-patroni.service": readFile(t, "systemd/pgha-patroni.conf") + "ExecStart=/bin/true\n",
+	} {
+		units = append(units, filepath.Join(dir, name))
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
 	out, err := exec.CommandContext(t.Context(), analyze, append([]string{"verify", "--man=no"}, units...)...).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "pgha") { // it also comments on the system's units

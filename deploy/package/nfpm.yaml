@@ -36,6 +36,9 @@ contents:
   - {src: bin/pgha.so, dst: /usr/lib/pgha/pgha.so}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
   - {src: systemd/*.socket, dst: /usr/lib/systemd/system/}
+  - {src: systemd/*.target, dst: /usr/lib/systemd/system/}
+  - {dst: /usr/lib/systemd/system/patroni.service.d, type: dir}
+  - {src: systemd/pgha-patroni.conf, dst: /usr/lib/systemd/system/patroni.service.d/pgha-patroni.conf}
   - {src: systemd/pgha.sysusers, dst: /usr/lib/sysusers.d/pgha.conf}
   # The package owns no file in /etc/pgha and nothing in /var/lib, so a purge cannot delete passwords or data.
   - {dst: /etc/pgha, type: dir}

@@ -251,7 +251,35 @@ func (l *life) adoptPatroni() {
 		h.expect(sql("SELECT current_setting('max_connections'), current_setting('work_mem')"), "77|7MB")
 	}
 	first.expect("pghactl show-config | grep -c 'pause\\|archiver:'", "1")
+	l.installOtherPackages(standbys[0])
 	l.finishAdoption()
+}
+
+// installOtherPackages installs and upgrades the packages whose services could displace pgha's. Patroni's unit is
+// enabled, and its configuration still names the data directory.
+func (l *life) installOtherPackages(h *host) {
+	processes := sql("SELECT pg_postmaster_start_time()") +
+		" && systemctl show --property MainPID pgha-agent pgha-etcd pgha-proxy pgha-pooler"
+	before := h.run(processes)
+	h.run("systemctl enable patroni")
+	h.show("apt-get install --reinstall patroni postgresql-common haproxy pgbouncer keepalived etcd-server")
+	h.run("systemctl start patroni")
+	h.expect("systemctl show --value -p ActiveState patroni", "inactive")
+	h.waitFor("journalctl -u patroni | grep -m1 -c 'pgha-agent manages PostgreSQL'", "1")
+	h.expect(processes, before)
+
+	// The guide's step for a unit of another name. A start of the agent stops it.
+	h.writeFile("/etc/systemd/system/patroni@17-main.service", "[Service]\nExecStart=/bin/sleep infinity\n")
+	h.run("systemctl start patroni@17-main")
+	h.run(documentedIn(l.t, patroniPage, "install -D -m 644 -t /etc/systemd/system/patroni@17-main.service.d"+
+		" /usr/lib/systemd/system/patroni.service.d/*") + " && systemctl daemon-reload")
+	h.run("systemctl restart pgha-agent")
+	h.expect("systemctl show --value -p ActiveState patroni@17-main", "inactive")
+
+	h.vanish()
+	h.powerOn()
+	l.waitHealthy()
+	h.expect("systemctl is-enabled patroni && systemctl show --value -p ActiveState patroni", "enabled\ninactive")
 }
 
 // installPatroni configures Patroni with the layout and the scripts of Debian's package.

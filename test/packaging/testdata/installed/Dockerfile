@@ -2,4 +2,4 @@
 # hosts. Debian's own services start at boot, as they would after "apt install". "tools/image.sh host" builds it.
 FROM localhost/pgha-test-host
 RUN apt-get install postgresql pgbouncer haproxy pgbackrest keepalived curl iptables && \
-    apt-get install --download-only patroni python3-pysyncobj
+    apt-get install --download-only patroni python3-pysyncobj etcd-server

@@ -3,7 +3,6 @@ package postgres
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -56,17 +55,11 @@ func (b Backlog) DeleteStranded(slot string, names []string) (deleted []string, 
 	}
 	_, needed := s.Slots.StoredPositions(slot)
 	stopped := s.Data.RequireStopped() == nil
-	systems, _ := os.ReadDir(s.Data.StatePath(savedWALDir)) // nothing may have been saved
 	for _, f := range files {
 		if _, named := slices.BinarySearch(names, f.Name); !named {
 			continue
 		}
-		var paths []string
-		for _, system := range systems {
-			if system.IsDir() {
-				paths = append(paths, filepath.Join(s.Data.StatePath(savedWALDir), system.Name(), f.Name))
-			}
-		}
+		paths := []string{filepath.Join(s.Archive.savedPath(c.SystemID), f.Name)}
 		// A saved file can be the copy of one that the server needs.
 		if stopped && len(f.Name) == 24 && f.End <= c.Redo && (needed == 0 || f.End <= needed) {
 			status := s.statusPath(f.Name)

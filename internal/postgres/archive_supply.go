@@ -218,14 +218,26 @@ func (ar *Archive) ForgetLeftovers(follows func() bool) error {
 	return err
 }
 
-// Saved returns the paths of the saved files, oldest first. They can include files of a previous system identifier.
-func (ar *Archive) Saved() []string {
+// Saved returns the paths of the files that were saved for the archive of this database system, oldest first.
+func (ar *Archive) Saved() []string { return ar.saved(true) }
+
+// Outdated is like Saved for other database systems, such as this cluster before a major upgrade. The archive no longer
+// accepts those files. They are kept, because a revert of the upgrade or a restore by hand can use them.
+func (ar *Archive) Outdated() []string { return ar.saved(false) }
+
+func (ar *Archive) saved(current bool) []string {
 	root := ar.Data.StatePath(savedWALDir)
 	paths, _ := fs.Glob(os.DirFS(root), "[0-9]*/[0-9A-F]*") // the pattern is valid
+	if len(paths) == 0 {
+		return nil
+	}
 	for i := range paths {
 		paths[i] = filepath.Join(root, paths[i])
 	}
-	return paths
+	c, err := ar.Data.Control() // without it, no file is known to be outdated
+	return slices.DeleteFunc(paths, func(path string) bool {
+		return (err != nil || filepath.Dir(path) == ar.savedPath(c.SystemID)) != current
+	})
 }
 
 // Supply archives the saved files and removes them. Those that restore, which may be empty, can fetch are not archived
@@ -248,8 +260,7 @@ func (ar *Archive) Supply(ctx context.Context, restore string, skip bool) (Unblo
 	// A single failure may concern only that file. Two in a row mean that archiving is broken.
 	var failed, previous error
 	for _, path := range ar.Saved() {
-		if filepath.Dir(path) != ar.savedPath(c.SystemID) {
-			failed = fmt.Errorf("%s belongs to a previous database system", path)
+		if filepath.Dir(path) != ar.savedPath(c.SystemID) { // pg_control has just become unreadable
 			continue
 		}
 		err := ar.supplyOnce(ctx, command, restore, path, skip, &out)

@@ -80,6 +80,14 @@ func TestSupply_SkipsFilesThatArchiveHas(t *testing.T) {
 	if err != nil || len(result.Refused)+len(b.Archive.Saved()) > 0 {
 		t.Errorf("with a restore_command: %+v, %v", result, err)
 	}
+
+	// A file from before a major upgrade is kept, is no failure, and is no part of the current archive's backlog.
+	old := filepath.Join(b.Archive.savedPath(1), waiting[2])
+	pgtest.Run(t, "install", "-D", filepath.Join(archive, waiting[1]), old)
+	_, err = b.Archive.Supply(t.Context(), "", false)
+	if err != nil || len(b.Archive.Saved()) > 0 || !slices.Equal(b.Archive.Outdated(), []string{old}) {
+		t.Errorf("saved %v, outdated %v; error: %v", b.Archive.Saved(), b.Archive.Outdated(), err)
+	}
 }
 
 func TestPlace_RetainsUnarchivedWALAfterRewind(t *testing.T) {

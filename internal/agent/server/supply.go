@@ -84,6 +84,7 @@ func (s *Server) supplyWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
+		s.SetProblems("outdated WAL", outdatedWAL(s.pg.Archive.Outdated())...)
 		if len(s.pg.Archive.Saved()) == 0 {
 			p.record(false, 0, 0)
 			s.SetProblems(topic)
@@ -121,4 +122,15 @@ func (s *Server) supplyWork(v *election.View) task.Work {
 			WithField("waiting_files", float64(len(left))))
 		return err
 	}
+}
+
+// outdatedWAL returns a problem if there are saved files that no repair of archiving could supply.
+func outdatedWAL(paths []string) []problem.Problem {
+	if len(paths) == 0 {
+		return nil
+	}
+	return []problem.Problem{problem.New(problem.ArchiveOutdatedWAL,
+		"WAL from before a major upgrade or its revert was never archived, so the backups of that time may not be "+
+			"recoverable beyond %s", filepath.Base(paths[0])).
+		WithRemedy("delete %s when you no longer need those backups", filepath.Dir(paths[0]))}
 }

@@ -17,6 +17,7 @@ const (
 	ArchiveGapPossible     Code = "archive_gap_possible"
 	ArchiveRefusedFile     Code = "archive_refused_file"
 	ArchiveIncomplete      Code = "archive_incomplete"
+	ArchiveOutdatedWAL     Code = "archive_outdated_wal"
 )
 
 func storageCatalog() Catalog {
@@ -122,6 +123,12 @@ func archiveCatalog() Catalog {
 			Explanation: "The former primary of a demoted cluster archived all commits, but not its last WAL segment.",
 			Action: "Fix `archive_command` before you promote the other cluster. Otherwise this one cannot follow " +
 				"it through the archive.",
+		},
+		{
+			Code: ArchiveOutdatedWAL, Severity: Info, Title: "unarchived WAL of another major version",
+			Explanation: "This member has saved WAL that the archive may lack, and a major upgrade or its revert has since " +
+				"begun a new archive. Current backups are not affected.",
+			Action: "Keep the directory while you may have to restore the earlier backups by hand, and then delete it.",
 		},
 	}
 }

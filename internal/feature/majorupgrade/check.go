@@ -213,6 +213,10 @@ func (f *findings) blockOnStart(err error, major int) {
 // checkLayout checks the files and programs. It applies to standbys too, because any member may become the leader.
 func (w workspace) checkLayout(p plan, c catalog) (found findings) {
 	o := w.pg.Options()
+	if saved := w.pg.Archive.Saved(); len(saved) > 0 { // the new version's archive would not accept it
+		found.block("repair archiving first, or give the WAL up with pghactl backup drop-wal",
+			"the WAL in %s is not archived yet", filepath.Dir(saved[0]))
+	}
 	for _, name := range []string{
 		"initdb", "pg_ctl", "pg_upgrade", "pg_basebackup", "pg_rewind", "vacuumdb", "pg_dump", "pg_dumpall",
 		"pg_restore", "psql",

@@ -93,6 +93,12 @@ func TestCheckLayout_Refusals(t *testing.T) {
 		"a program of the old version": {
 			func(o *postgres.Options, _ string) { o.BinNames = map[string]string{"postgres": "/pg15/postgres"} }, "block: bin_name",
 		},
+		"saved WAL": {
+			func(o *postgres.Options, _ string) {
+				write(t, filepath.Join(o.StateDir, "unarchived_wal", "7", "000000010000000000000003"), "")
+			},
+			"block: not archived yet",
+		},
 		"another superuser":   {func(o *postgres.Options, _ string) { o.Superuser.Username = "admin" }, "block: connect as"},
 		"another file system": {func(o *postgres.Options, _ string) { o.StateDir = "/proc" }, "block: different file systems"},
 		"a configuration that the old package owns": {

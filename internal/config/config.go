@@ -263,6 +263,8 @@ type DataSource struct {
 	ToName string `yaml:"to_name"`
 	// BackupName is the backup to restore. Default: chosen for the target.
 	BackupName string `yaml:"backup_name"`
+	// Timeline is the timeline whose history is restored. Default: that of the repository's owner.
+	Timeline uint32 `yaml:"timeline" type:"decimal" range:"0..4294967295"`
 	// TakeOverAt is the last WAL segment of a lost cluster. While the archive ends there, the cluster is restored and
 	// adopts the repository.
 	TakeOverAt string `yaml:"take_over_at" type:"segment"`

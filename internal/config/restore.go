@@ -184,7 +184,7 @@ func (v *validator) dataSource(b *Bootstrap) {
 // Target returns the recovery target.
 func (s DataSource) Target() RecoveryTarget {
 	return RecoveryTarget{
-		ToTime: s.ToTime, ToXID: s.ToXID, ToLSN: s.ToLSN, ToName: s.ToName, Backup: s.BackupName,
+		ToTime: s.ToTime, ToXID: s.ToXID, ToLSN: s.ToLSN, ToName: s.ToName, Backup: s.BackupName, Timeline: s.Timeline,
 		ToLatest: s.ToTime+s.ToXID+s.ToLSN+s.ToName == "",
 	}
 }

@@ -494,6 +494,10 @@ spec:
                     cluster:
                       nullable: true
                       type: string
+                    timeline:
+                      minimum: 0
+                      nullable: true
+                      type: integer
                     to_lsn:
                       nullable: true
                       pattern: ^[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}$

@@ -89,6 +89,7 @@ are missing, and shows any edit. Put your own settings into pgha.local.yml and p
 	f.BoolVar(&o.EncryptBackups, "encrypt-backups", false, "encrypt the backups with a random passphrase")
 	f.BoolVar(&o.Restore, "restore", false, "recreate a lost cluster, with its settings, from --backup")
 	f.StringVar(&o.ToTime, "to-time", "", "time at which --restore stops (default: the end of the archive)")
+	f.Uint32Var(&o.Timeline, "timeline", 0, "`number` of the timeline that --restore follows (default: the cluster's)")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
 	f.BoolVar(&o.Witness, "witness", false, "the last of --hosts, or with --join this host, runs only etcd")
 	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")

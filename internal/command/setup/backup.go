@@ -157,9 +157,9 @@ type probeRequest struct {
 	Settings        *config.PgBackRest
 	Options         map[string]string
 	Cluster, BinDir string
-	// Find requests the restore point for ToTime, and writes nothing. Cluster may then be empty.
+	// Find requests the restore point for Target, and writes nothing. Cluster may then be empty.
 	Find   bool
-	ToTime time.Time
+	Target config.RecoveryTarget
 	// Markers has the value of the cluster's marker for each directory. They must exist, unless First is set. They are
 	// then written, if the repository is unused or Restored is set.
 	Markers         map[string]string
@@ -315,11 +315,12 @@ func unreadable(err error, hint string) probeResult {
 type restorePoint struct {
 	Cluster string
 	Backup  repo.Backup
-	// LastSegment is the end of the archive, and Archived is when it was stored.
-	LastSegment string
-	Archived    time.Time
-	Saved       *backup.Saved // nil if the repository has no settings
-	Warnings    []string
+	// LastSegment is the end of the archive. End is the same, unless a lower timeline was chosen, and Archived is when
+	// End was stored.
+	LastSegment, End string
+	Archived         time.Time
+	Saved            *backup.Saved // nil if the repository has no settings
+	Warnings         []string
 }
 
 // find selects the stanza and the backup for a restore. hint is the remedy for a repository that cannot be read.
@@ -348,12 +349,17 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 	if len(c.Backups) == 0 || len(c.Segments) == 0 {
 		return probeResult{Problem: "cluster " + local.Scope + " has no complete backup there", Hint: "check the location"}
 	}
-	selection, err := c.Select(repo.Target{Time: r.ToTime}, time.Now())
+	wanted := repo.TargetOf(r.Target)
+	selection, err := c.Select(wanted, time.Now())
 	if target, ok := errors.AsType[*repo.TargetError](err); ok {
-		return probeResult{Problem: target.Reason, Hint: restorablePeriods(c)}
+		if fork, ok := errors.AsType[*repo.ForkError](err); ok {
+			return probeResult{Problem: target.Reason, Hint: fork.Remedy("--timeline ")}
+		}
+		return probeResult{Problem: target.Reason, Hint: restorablePeriods(c.Window(wanted.Timeline))}
 	}
 	found := restorePoint{Cluster: local.Scope, Backup: selection.Backup, Warnings: selection.Warnings()}
-	found.LastSegment, found.Archived = c.LastArchived()
+	found.LastSegment = c.LastSegment()
+	found.End, found.Archived = c.OwnedOn(wanted.Timeline).LastArchived()
 	saved, err := backup.SavedIn(c)
 	if err != nil {
 		return probeResult{Problem: err.Error(), Hint: "use the version of pgha that the lost cluster ran, or a newer one"}
@@ -364,9 +370,9 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 	return probeResult{Found: found}
 }
 
-func restorablePeriods(c repo.Catalog) string {
+func restorablePeriods(w repo.Window) string {
 	lines := []string{"choose another target, or check that the repository is complete"}
-	for _, v := range c.Window(0).Intervals {
+	for _, v := range w.Intervals {
 		lines = append(lines, fmt.Sprintf("--to-time can be from %s to %s",
 			v.From.Format(time.RFC3339), v.To.Format(time.RFC3339)))
 	}

@@ -144,7 +144,7 @@ func (p *plan) identify(ctx context.Context, m machine) (err error) {
 	case later && p.first:
 		return flagError("token", "", "required, because this host ("+p.Address+") is not the first in --hosts",
 			"run pgha-agent init on "+p.Hosts[0]+" first, then run the command that it prints on this host")
-	case later && o.Restore && (len(p.flags.Hosts) > 0 || o.Backup != "" || o.ToTime != ""):
+	case later && o.Restore && (len(p.flags.Hosts) > 0 || o.Backup != "" || o.target() != config.RecoveryTarget{}):
 		return flagError("restore", "", "this host ("+p.Address+") is not the first in --hosts",
 			"run this command on "+p.Hosts[0]+", then run the command that it prints on this host")
 	}

@@ -48,6 +48,7 @@ type dataSource struct {
 	Backup     any    `json:"backup"`
 	TakeOverAt string `json:"take_over_at"`
 	ToTime     string `json:"to_time,omitempty"`
+	Timeline   uint32 `json:"timeline,omitempty"`
 }
 
 // checkRestoreFlags refuses flags that do not fit together.
@@ -55,6 +56,9 @@ func (o Options) checkRestoreFlags() error {
 	switch {
 	case o.ToTime != "" && !o.Restore:
 		return flagError("to-time", o.ToTime, "requires --restore", "for a running cluster, use pghactl restore")
+	case o.Timeline != 0 && !o.Restore:
+		return flagError("timeline", fmt.Sprint(o.Timeline), "requires --restore",
+			"for a running cluster, use pghactl restore")
 	case o.ToTime != "" && o.target().Time().IsZero():
 		return flagError("to-time", o.ToTime, "not a time with a UTC offset", "use a time such as '2026-01-05 14:30:00+01'")
 	case o.Restore && o.Join:
@@ -68,7 +72,9 @@ func (o Options) checkRestoreFlags() error {
 	return nil
 }
 
-func (o Options) target() config.RecoveryTarget { return config.RecoveryTarget{ToTime: o.ToTime} }
+func (o Options) target() config.RecoveryTarget {
+	return config.RecoveryTarget{ToTime: o.ToTime, Timeline: o.Timeline}
+}
 
 // relocate replaces those choices in a lost cluster's token that the flags of a restore may change.
 func (p *plan) relocate() {
@@ -133,7 +139,7 @@ func (p *plan) planRestore(ctx context.Context) (err error) {
 }
 
 func (p *plan) findRestorePoint(ctx context.Context) (restorePoint, error) {
-	result, err := p.runProbe(ctx, probeRequest{Cluster: p.restore.cluster, Find: true, ToTime: p.flags.target().Time()})
+	result, err := p.runProbe(ctx, probeRequest{Cluster: p.restore.cluster, Find: true, Target: p.flags.target()})
 	return result.Found, err
 }
 
@@ -161,7 +167,9 @@ func (p *plan) setRestoredSettings() (err error) {
 		if settings, err = p.restoredSettings(); err != nil {
 			return fmt.Errorf("could not read the saved settings: %w", err)
 		}
-		p.DataSource = &dataSource{Backup: p.Backup, TakeOverAt: p.restore.LastSegment, ToTime: p.flags.ToTime}
+		p.DataSource = &dataSource{
+			Backup: p.Backup, TakeOverAt: p.restore.LastSegment, ToTime: p.flags.ToTime, Timeline: p.flags.Timeline,
+		}
 		if len(p.PgBackRest) > 0 {
 			p.DataSource.Backup = p.backupSection()
 		}
@@ -252,6 +260,8 @@ func (p *plan) checkRestoreResumes() error {
 				"contents of /etc/pgha and "+baseDir+", and "+backupOptionsFile)
 	case o.ToTime != "" && (p.DataSource == nil || p.DataSource.ToTime != o.ToTime):
 		return flagError("to-time", o.ToTime, p.configFile+" has another target", "omit --to-time")
+	case o.Timeline != 0 && (p.DataSource == nil || p.DataSource.Timeline != o.Timeline):
+		return flagError("timeline", fmt.Sprint(o.Timeline), p.configFile+" has another target", "omit --timeline")
 	}
 	return nil
 }
@@ -273,6 +283,9 @@ func (p *plan) restorePlan() string {
 	target := "the end of the archive, last written at " + stamp(r.Archived) + "; unarchived commits are lost"
 	if p.flags.ToTime != "" {
 		target = stamp(p.flags.target().Time()) + "; the archive was last written at " + stamp(r.Archived)
+	}
+	if p.flags.Timeline != 0 {
+		target = fmt.Sprintf("timeline %d, %s", p.flags.Timeline, target)
 	}
 	settings := "as last saved in the repository, including any commands in them"
 	if r.Saved == nil {
@@ -340,9 +353,10 @@ func (p *plan) checkClusterLost(ctx context.Context, progress io.Writer) error {
 		}
 	}
 	now, err := p.findRestorePoint(ctx)
-	if err == nil && now.LastSegment != r.LastSegment {
-		return flagError("restore", "", "cluster "+p.Cluster+" is still running: it has just archived "+now.LastSegment,
-			hint)
+	for _, ends := range [][2]string{{r.End, now.End}, {r.LastSegment, now.LastSegment}} {
+		if err == nil && ends[0] != ends[1] {
+			return flagError("restore", "", "cluster "+p.Cluster+" is still running: it has just archived "+ends[1], hint)
+		}
 	}
 	return err
 }

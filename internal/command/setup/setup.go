@@ -57,6 +57,7 @@ type Options struct {
 
 	Restore        bool   // recreate a lost cluster from Backup
 	ToTime         string // recovery target of Restore; empty for the end of the archive
+	Timeline       uint32 // whose history Restore follows; zero for the cluster's
 	EncryptBackups bool
 }
 

@@ -28,14 +28,21 @@ type Tools struct {
 	Installed []string `json:"installed"`
 }
 
-// ListTimeout limits the time for an Overview.
-const ListTimeout = 50 * time.Second
+const (
+	// ListTimeout is how long a request waits for an Overview. A listing that takes longer continues; see Pending.
+	ListTimeout = 50 * time.Second
+	// A listing that has taken slowListing continues only if the repository lists its backups within respondTimeout.
+	slowListing    = 15 * time.Second
+	respondTimeout = 30 * time.Second
+)
 
 // Overview describes the backups of a cluster. Reading it requires no authentication, so it has no secrets.
 type Overview struct {
 	Tool  string         `json:"tool,omitempty"`
 	Repos []RepoOverview `json:"repos"`
 	Jobs  []JobOverview  `json:"jobs"`
+	// Pending is true if the listing is still running. The same request then waits for it again.
+	Pending bool `json:"pending,omitempty"`
 	// Extra holds the results of the functions given to AddListing, and ExtraErrors their errors.
 	Extra       map[string]json.RawMessage `json:"extra,omitempty"`
 	ExtraErrors map[string]string          `json:"extra_errors,omitempty"`
@@ -70,9 +77,11 @@ type JobOverview struct {
 // Overview lists the repositories and the jobs. A part that cannot be read carries its own error.
 func (m *Manager) Overview(ctx context.Context) Overview {
 	o := Overview{Repos: []RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
-	o.Jobs = m.Jobs(ctx)
+	limited, cancel := context.WithTimeout(ctx, slowListing+respondTimeout)
+	defer cancel()
+	o.Jobs = m.Jobs(limited)
 	for name, list := range m.listings {
-		value, err := list(ctx)
+		value, err := list(limited)
 		if err == nil && value != nil {
 			o.Extra[name], err = json.Marshal(value)
 		}
@@ -88,12 +97,9 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 	o.Tool = tool.Name()
 	for _, name := range tool.Repos() {
 		r := RepoOverview{Name: name, Backups: []repo.Backup{}, WAL: []repo.Range{}}
-		switch c, err := m.catalog(ctx, tool, name); {
-		case errors.Is(err, context.DeadlineExceeded):
-			r.Error = fmt.Sprintf("no complete listing within %s", ListTimeout)
-		case err != nil:
+		if c, err := m.catalog(ctx, tool, name); err != nil {
 			r.Error = err.Error()
-		default:
+		} else {
 			recorded := c.ForeignTimelines()
 			if m.repoStatus().ready { // this cluster owns the repository
 				c = c.OwnedOn(m.PrimaryTimeline())
@@ -111,6 +117,30 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 		o.Repos = append(o.Repos, r)
 	}
 	return o
+}
+
+// catalog is like tool.Catalog, but fails for a directory that lacks its marker. It tells a long archive from a
+// repository that does not respond long before the listing would count as stalled.
+func (m *Manager) catalog(ctx context.Context, tool repo.Tool, name string) (repo.Catalog, error) {
+	if err := m.CheckMarker(ctx, tool.Directory(name)); errors.Is(err, ErrMarkerMissing) {
+		return repo.Catalog{}, err
+	}
+	ctx, stop := m.WhileTool(ctx, tool)
+	defer stop()
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	defer time.AfterFunc(slowListing, func() {
+		limited, cancel := context.WithTimeout(ctx, respondTimeout)
+		defer cancel()
+		if _, err := tool.Backups(limited, name); err != nil && limited.Err() != nil {
+			fail(fmt.Errorf("no response within %s", slowListing+respondTimeout))
+		}
+	}).Stop()
+	c, err := tool.Catalog(ctx, name)
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return c, err
 }
 
 // PrimaryTimeline returns the timeline of the local server if it is the cluster's primary, and otherwise zero.
@@ -147,12 +177,21 @@ func (m *Manager) Jobs(ctx context.Context) []JobOverview {
 
 // sharedOverview lets concurrent requests share one listing, so that they do not start many processes.
 func (m *Manager) sharedOverview(ctx context.Context) any {
-	overview, _, _ := m.listing.Do("", func() (any, error) {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ListTimeout)
-		defer cancel()
-		return m.Overview(ctx), nil
-	})
-	return overview
+	select {
+	case r := <-m.listing.DoChan("", func() (any, error) { return m.Overview(context.WithoutCancel(ctx)), nil }):
+		return r.Val
+	case <-ctx.Done():
+	}
+	o := Overview{Repos: []RepoOverview{}, Jobs: []JobOverview{}, Pending: true}
+	if tool := m.Tool(); tool != nil {
+		o.Tool = tool.Name()
+		for _, name := range tool.Repos() {
+			o.Repos = append(o.Repos, RepoOverview{
+				Name: name, Error: "the listing is still running", Backups: []repo.Backup{}, WAL: []repo.Range{},
+			})
+		}
+	}
+	return o
 }
 
 func installedTools(context.Context) Tools {
@@ -174,11 +213,15 @@ func Start(ctx context.Context, c *admin.Client, state *cluster.State, p Params)
 }
 
 // List lists the repositories and the scheduled jobs through the first agent that responds, preferably the leader's.
+// It waits for as long as that agent is listing.
 func List(ctx context.Context, c *admin.Client, state *cluster.State) (Overview, error) {
 	failure := errhint.With(fmt.Errorf("cluster %s has no running agent that could list the backups", state.Scope),
 		"start an agent, or list the repository with its own tool")
 	for _, m := range admin.LeaderFirst(state) {
-		o, err := admin.Get[Overview](ctx, c, m, ListTimeout+listMargin, Path)
+		o, err := Overview{Pending: true}, error(nil)
+		for err == nil && o.Pending {
+			o, err = admin.Get[Overview](ctx, c, m, ListTimeout+listMargin, Path)
+		}
 		if err == nil {
 			return o, nil
 		}

@@ -52,6 +52,7 @@ type world struct {
 	// dir is the repository's directory, or "" for a bucket. listTime is the duration of a listing of the WAL.
 	dir      string
 	listTime time.Duration
+	hangs    bool // even the listing of the backups
 
 	inits      int
 	retention  string
@@ -86,8 +87,13 @@ func (w *world) Directory(string) string { return w.dir }
 
 func (w *world) Spared(context.Context, string) ([]string, error) { return nil, nil }
 
-func (w *world) Backups(context.Context, string) (c repo.Catalog, _ error) {
-	w.with(func() { c.Backups, c.SystemID = w.catalog.Backups, w.catalog.SystemID })
+func (w *world) Backups(ctx context.Context, _ string) (c repo.Catalog, _ error) {
+	var hangs bool
+	w.with(func() { c.Backups, c.SystemID, hangs = w.catalog.Backups, w.catalog.SystemID, w.hangs })
+	if hangs {
+		<-ctx.Done()
+		return repo.Catalog{}, ctx.Err()
+	}
 	return c, nil
 }
 

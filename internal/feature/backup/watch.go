@@ -156,7 +156,7 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 			next = time.Time{}
 			set(repoStatus{})
 		case time.Now().After(next):
-			status, problems := m.inspect(ctx, tool, tool != initialized)
+			status, problems := m.inspect(ctx, tool, tool != initialized, server.Timeline)
 			if status.ready && !m.repoStatus().ready { // backups do not wait for the listing of a long archive
 				set(m.unlessOutdated(status, server.Timeline))
 			}
@@ -205,16 +205,11 @@ func (m *Manager) unlessOutdated(status repoStatus, tl pgstate.Timeline) repoSta
 	return status
 }
 
-// catalog is like tool.Catalog, but fails for a directory that lacks its marker.
-func (m *Manager) catalog(ctx context.Context, tool repo.Tool, name string) (repo.Catalog, error) {
-	if err := m.CheckMarker(ctx, tool.Directory(name)); errors.Is(err, ErrMarkerMissing) {
-		return repo.Catalog{}, err
-	}
-	return tool.Catalog(ctx, name)
-}
-
-// inspect lists the backups in the repositories, after it has initialized them if that is requested.
-func (m *Manager) inspect(ctx context.Context, tool repo.Tool, initialize bool) (repoStatus, []problem.Problem) {
+// inspect lists the backups in the repositories, after it has initialized them if that is requested. It records
+// the primary's timeline tl, which must not wait for the listing of a long archive or for the next backup.
+func (m *Manager) inspect(
+	ctx context.Context, tool repo.Tool, initialize bool, tl pgstate.Timeline,
+) (repoStatus, []problem.Problem) {
 	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
 	defer cancel()
 	if m.checkPreconditions(ctx) != nil {
@@ -235,6 +230,7 @@ func (m *Manager) inspect(ctx context.Context, tool repo.Tool, initialize bool) 
 		if err != nil {
 			return repoStatus{}, unusable(err)
 		}
+		_ = m.recordTimelines(ctx, tool, c, tl) // inspectWAL tries again, and reports a failure
 		if len(c.Backups) == 0 {
 			status.needs[name] = reasonEmpty
 		}
@@ -288,10 +284,10 @@ func (m *Manager) inspectWAL(
 		}
 		problems = append(problems, m.ensureHistory(name, c, tl)...)
 		problems = append(problems, m.addWindow(status, name, c, tl)...)
-		if err := m.recordTimelines(ctx, tool, m.withHistory(c, tl), tl); err != nil {
+		if err := m.recordTimelines(ctx, tool, c, tl); err != nil {
 			problems = append(problems, Codes().New(BackupRepositoryUnusable,
-				"could not record in %s which timelines are another cluster's: %v", name, err).
-				WithEffect("a restore from the repository alone may follow one of them").
+				"could not record in %s which timelines are this cluster's: %v", name, err).
+				WithEffect("a restore from the repository alone may need a choice of the timeline").
 				WithRemedy("check the repository; the leader tries again every minute"))
 		}
 	}

@@ -22,7 +22,9 @@ import (
 const (
 	// listingInterval limits how often any number of pages make the backup tool list the repository.
 	listingInterval = 10 * time.Second
-	listingTimeout  = backup.ListTimeout + 10*time.Second
+	listingMaxAge   = 70 * time.Second
+	// listingTimeout is only a last resort, because an agent reports a repository that does not respond.
+	listingTimeout = time.Hour
 )
 
 type backupListing struct {

@@ -103,7 +103,7 @@ func New(opts Options) *Handler {
 	h.views = h.newViews()
 	h.signOuts.retry = make(chan struct{}, 1)
 	h.backups = &feed[backupListing]{
-		log: opts.Log, interval: listingInterval, timeout: listingTimeout, maxAge: listingInterval + listingTimeout,
+		log: opts.Log, interval: listingInterval, timeout: listingTimeout, maxAge: listingMaxAge,
 	}
 	h.clusters = newFeed[clusterListing](opts.Log, clustersTimeout)
 	h.switchovers = newFeed[map[string]plan](opts.Log, checkTimeout)

@@ -52,7 +52,7 @@ type Options struct {
 	Marker      func(dir string) (path string, known bool)
 	CheckMarker func(ctx context.Context, dir string) error
 	Remark      func(context.Context) (changed bool, _ error)
-	Claim       func(ctx context.Context, id string) (recorded bool, _ error)
+	Claim       func(ctx context.Context, id string) error
 }
 
 // Guard keeps the server away from the WAL archive while the repository may belong to another cluster.
@@ -63,8 +63,9 @@ type Guard struct {
 	// inspecting serializes the inspections, so that an older result cannot replace a newer one.
 	inspecting sync.Mutex
 	gate       gate // guarded by inspecting
-	// foreign is true if this member has found another owner in the repository of a hand-written command.
-	foreign atomic.Bool
+	// held is set while this member's own check keeps a hand-written command from running.
+	held       atomic.Pointer[hold]
+	firstCheck sync.Once
 	// obstacle is the error of the last inspection.
 	obstacle atomic.Pointer[string]
 	written  saved // last content of savedFile; used only by Run
@@ -114,16 +115,18 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 	host.AddOperation(feature.Operation{Kind: AdoptKind, LeaderOnly: true, Resumable: true, Run: g.adopt})
 }
 
-// MayArchive reports whether the server may run command. It reads only local files, because the agent calls it whenever
-// it writes PostgreSQL's configuration, including before the first start of restored data.
+// MayArchive reports whether the server may run command. The agent calls it whenever it writes PostgreSQL's
+// configuration, including before the first start of restored data. Except for checkBeforeStart, it reads only local
+// files.
 func (g *Guard) MayArchive(command string) bool {
+	g.firstCheck.Do(func() { g.checkBeforeStart(command) })
 	d := &decision{command, g.allows(command)}
 	g.applied.Store(d)
 	return d.allowed
 }
 
 func (g *Guard) allows(command string) bool {
-	return !Protected(command) || !g.identity().Withheld() && !g.foreign.Load()
+	return !Protected(command) || !g.identity().Withheld() && g.held.Load() == nil
 }
 
 func (g *Guard) standby() bool { return g.opt.Env.Settings().Dynamic.StandbyCluster != nil }
@@ -190,6 +193,9 @@ func (g *Guard) run(ctx context.Context, env feature.Env) error {
 			if id := g.identity(); id.Withheld() {
 				problems = append(problems, g.withheldProblem(id))
 			}
+		}
+		if h := g.held.Load(); h != nil && h.obstacle != "" && !applied.allowed && len(problems) == 0 {
+			problems = append(problems, h.problem(env.Member.LeaderFor() > 0))
 		}
 		env.Problems.Set("archiving", problems...)
 	}
@@ -260,9 +266,9 @@ func Codes() problem.Catalog {
 	return problem.Catalog{{
 		Code: ArchivingWithheld, Severity: problem.Warning, Title: "archiving is suspended to protect another cluster",
 		Explanation: "The cluster was restored or copied from another one, or another cluster took the newest " +
-			"backup in its repository. Two clusters in one repository corrupt each other's restores, so pgha " +
-			"empties `archive_command` and takes no backups. WAL accumulates. By default, only a copy with " +
-			"`pgha.backup` drops it, when less than 10% of the volume is free.",
+			"backup in its repository, or the owner could not be checked after a start. Two clusters in one " +
+			"repository corrupt each other's restores, so pgha empties `archive_command` and takes no backups. WAL " +
+			"accumulates. By default, only a copy with `pgha.backup` drops it, when less than 10% of the volume is free.",
 		Action: "Give a copy its own stanza or prefix, or turn archiving off. If this cluster replaces the other " +
 			"one, run `pghactl backup adopt`.",
 	}}

@@ -3,7 +3,7 @@
 // A cluster has a random ID in the consensus store. Each member copies it to its state directory, which backups omit,
 // and to its data directory, which they include. Backups also carry it as an annotation. A cluster stops archiving if
 // its data came from another cluster, or if the newest backup in its repository was taken by another cluster.
-// After a start, a member uses the repositories of pgha.backup only when it has checked that itself.
+// After a start, a member uses the repository only when it has checked that itself.
 package ownership
 
 import (
@@ -186,7 +186,8 @@ func (g *Guard) claim(ctx context.Context, c Contents, id string) (recorded bool
 	if c.Newest == "" {
 		return false, nil
 	} else if g.opt.Tool() != nil {
-		return g.opt.Claim(ctx, id)
+		err := g.opt.Claim(ctx, id)
+		return err == nil, err
 	}
 	repository := g.commandRepository()
 	_, pgBackRest, _ := repository.split()

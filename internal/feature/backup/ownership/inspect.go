@@ -83,7 +83,10 @@ type verdict struct {
 	identity Identity
 	// checked is true if the owner is known in at least one repository, or is irrelevant.
 	checked bool
-	// closed is true if the gate refuses the current settings.
+	// exists is true if the repository was found, and owner is the cluster ID in it.
+	exists bool
+	owner  string
+	// closed is true if the gate refuses the current settings, or the check of a hand-written command has to be repeated.
 	closed bool
 	err    error
 }
@@ -102,7 +105,7 @@ func (v verdict) interval() time.Duration {
 func (g *Guard) inspect(ctx context.Context) verdict {
 	g.inspecting.Lock()
 	defer g.inspecting.Unlock()
-	key, tool := g.opt.Settings().GateKey(), g.opt.Tool()
+	key, tool, command := g.opt.Settings().GateKey(), g.opt.Tool(), g.applied.Load().command
 	ctx, cancel := g.opt.WhileTool(ctx, tool)
 	defer cancel()
 	v := verdict{identity: g.identity(), checked: g.standby()} // a standby cluster reads the owner's WAL by design
@@ -117,19 +120,19 @@ func (g *Guard) inspect(ctx context.Context) verdict {
 		v.err = cmp.Or(v.err, ctx.Err())
 		return v
 	}
+	if g.admitCommand(command, v) {
+		g.opt.Reconfigure()
+	}
 	if err := g.admit(key, tool, v); err != nil {
 		g.opt.Env.Log.Warn("could not store the result of the check of the repository's owner", zap.Error(err))
 	}
-	v.closed = tool != nil && g.gate.open != key
+	h := g.held.Load()
+	v.closed = tool != nil && g.gate.open != key || h != nil && h.obstacle != ""
 	return v
 }
 
-// admit applies a verdict to the gate, or to a hand-written command. A repository that cannot be inspected keeps the
-// permission that it has.
+// admit applies a verdict to the gate. A repository that cannot be inspected keeps the permission that it has.
 func (g *Guard) admit(key string, tool repo.Tool, v verdict) error {
-	if foreign := tool == nil && v.identity.ID != "" && v.identity.Owner != ""; g.foreign.Swap(foreign) != foreign {
-		g.opt.Reconfigure()
-	}
 	if tool == nil {
 		return nil
 	}
@@ -162,6 +165,7 @@ func (g *Guard) decide(ctx context.Context, tool repo.Tool, id Identity) verdict
 	if !v.checked {
 		return v
 	}
+	v.exists, v.owner = c.Initialized || c.Owner != "", c.Owner
 	if !id.Withheld() { // only the stored identity can release a copy
 		v.identity = id.reconciled(c, standby)
 	}
@@ -185,6 +189,8 @@ func (g *Guard) decide(ctx context.Context, tool repo.Tool, id Identity) verdict
 	if tool == nil && !standby && !id.Withheld() && c.Owner == "" && !c.Busy && g.sameSystem(c) == nil {
 		if err := g.commandRepository().claim(ctx, c.Newest, id.ID); err != nil {
 			g.opt.Runner.Log.Debug("could not record the cluster ID in the repository", zap.Error(err))
+		} else if c.Newest != "" {
+			v.owner = id.ID
 		}
 	}
 	return v

@@ -17,6 +17,8 @@ const (
 	OwnerAnnotation = "pgha-cluster-id"
 	// TimelinesAnnotation holds Owner.First, followed by Owner.Foreign, as decimal numbers with spaces between them.
 	TimelinesAnnotation = "pgha-timelines"
+	// LedAnnotation holds Owner.Led in the same form. It is written together with TimelinesAnnotation.
+	LedAnnotation = "pgha-led-timelines"
 )
 
 // Owner is the record of the only cluster that may write to a repository.
@@ -27,35 +29,54 @@ type Owner struct {
 	First pgstate.Timeline
 	// Foreign holds the timelines above its own that the owner has found in the archive, in ascending order.
 	Foreign []pgstate.Timeline
+	// Led holds the timelines that a leader was on, without their ancestors, in ascending order. The last one was current
+	// when the record was written, and the others were discarded. It is empty if only older versions have led.
+	Led []pgstate.Timeline
 }
 
-// Timelines returns the value of TimelinesAnnotation.
-func (o Owner) Timelines() string {
+// maxLed limits Owner.Led, which grows with each restore.
+const maxLed = 32
+
+// Annotations returns the record as annotations of a backup.
+func (o Owner) Annotations() map[string]string {
+	return map[string]string{
+		OwnerAnnotation:     o.ID,
+		TimelinesAnnotation: formatTimelines(slices.Concat([]pgstate.Timeline{o.First}, o.Foreign)),
+		LedAnnotation:       formatTimelines(o.Led),
+	}
+}
+
+// LedOn returns the record after a leader has been on timeline tl, which has the given ancestors.
+func (o Owner) LedOn(tl pgstate.Timeline, ancestors pgstate.History) Owner {
+	discarded := slices.DeleteFunc(slices.Clone(o.Led), func(led pgstate.Timeline) bool {
+		return led >= tl || slices.ContainsFunc(ancestors, func(e pgstate.HistoryEntry) bool { return e.Timeline == led })
+	})
+	o.Led = append(discarded[max(0, len(discarded)+1-maxLed):], tl)
+	return o
+}
+
+func formatTimelines(list []pgstate.Timeline) string {
 	var words []string
-	for _, tl := range slices.Concat([]pgstate.Timeline{o.First}, o.Foreign) {
+	for _, tl := range list {
 		words = append(words, strconv.FormatUint(uint64(tl), 10))
 	}
 	return strings.Join(words, " ")
 }
 
-// parseTimelines sets First and Foreign. It reports false, and changes nothing, if text is empty or invalid.
-func (o *Owner) parseTimelines(text string) bool {
-	var list []pgstate.Timeline
+// parseTimelines returns nil if text is empty or invalid.
+func parseTimelines(text string) (list []pgstate.Timeline) {
 	for word := range strings.FieldsSeq(text) {
 		tl, err := strconv.ParseUint(word, 10, 32)
 		if err != nil {
-			return false
+			return nil
 		}
 		list = append(list, pgstate.Timeline(tl))
 	}
-	if len(list) > 0 {
-		o.First, o.Foreign = list[0], list[1:]
-	}
-	return len(list) > 0
+	return list
 }
 
-// Owner returns the record in the backups of the current database system. WAL-G cannot change an annotation, so without
-// TimelinesAnnotation, First is the timeline of the first backup after those of another cluster.
+// Owner returns the record in the backups of the current database system. Older versions wrote no TimelinesAnnotation.
+// Without it, First is the timeline of the first backup after those of another cluster.
 func (c Catalog) Owner() (o Owner) {
 	if c.owner != nil {
 		return *c.owner
@@ -72,7 +93,8 @@ func (c Catalog) Owner() (o Owner) {
 			o.First = oldest
 			return o
 		}
-		if o.parseTimelines(b.Annotations[TimelinesAnnotation]) {
+		if list := parseTimelines(b.Annotations[TimelinesAnnotation]); len(list) > 0 {
+			o.First, o.Foreign, o.Led = list[0], list[1:], parseTimelines(b.Annotations[LedAnnotation])
 			return o
 		}
 		oldest = b.Timeline
@@ -133,7 +155,7 @@ func (c Catalog) ForeignTimelines() []pgstate.Timeline {
 // OwnerOn returns the record that the owner keeps while its primary is on timeline tl, whose history must be in c.
 // The caller must confirm after the listing that it is still the leader, or a higher timeline may be its successor's.
 func (c Catalog) OwnerOn(tl pgstate.Timeline) Owner {
-	o := c.Owner()
+	o := c.Owner().LedOn(tl, c.Histories[tl].Ancestors)
 	if o.First != 0 && !c.descends(tl, o.First) {
 		o.First = tl
 	}

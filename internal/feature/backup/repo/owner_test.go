@@ -64,8 +64,33 @@ func TestCatalog_OwnerOn(t *testing.T) {
 		tl     pgstate.Timeline
 		want   string
 	}{{"", 5, "0"}, {"", 2, "0 4 5"}, {"2", 2, "2 4 5"}, {"2 4 5", 4, "2 5"}, {"2 4", 5, "5 4"}} {
-		if got := ownedCatalog(tree, "1/b/"+tt.record).OwnerOn(tt.tl).Timelines(); got != tt.want {
+		if got := ownedCatalog(tree, "1/b/"+tt.record).OwnerOn(tt.tl).Annotations()[TimelinesAnnotation]; got != tt.want {
 			t.Errorf("record %q on timeline %d: got %q, want %q", tt.record, tt.tl, got, tt.want)
 		}
+	}
+}
+
+func TestOwner_LedOnKeepsDiscardedTimelines(t *testing.T) {
+	var o Owner
+	for _, step := range []struct {
+		tl        pgstate.Timeline
+		ancestors pgstate.History
+		want      string
+	}{
+		{1, nil, "1"},
+		{2, pgstate.History{{Timeline: 1}}, "2"},
+		{2, pgstate.History{{Timeline: 1}}, "2"},
+		{3, pgstate.History{{Timeline: 1}}, "2 3"},
+		{4, pgstate.History{{Timeline: 1}, {Timeline: 3}}, "2 4"},
+	} {
+		if o = o.LedOn(step.tl, step.ancestors); o.Annotations()[LedAnnotation] != step.want {
+			t.Errorf("on timeline %d: got %v, want %s", step.tl, o.Led, step.want)
+		}
+	}
+	for tl := range pgstate.Timeline(2 * maxLed) {
+		o = o.LedOn(5+tl, nil)
+	}
+	if len(o.Led) != maxLed || o.Led[maxLed-1] != 4+2*maxLed {
+		t.Errorf("got %v, want the last %d timelines", o.Led, maxLed)
 	}
 }

@@ -315,9 +315,7 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 	if o.AwaitArchive {
 		args = append(args, "--archive-timeout=86400") // the most that it accepts
 	}
-	for _, key := range slices.Sorted(maps.Keys(o.Annotations)) {
-		args = append(args, "--annotation="+key+"="+o.Annotations[key])
-	}
+	args = append(args, annotationOptions(o.Annotations)...)
 	if o.NoResume {
 		args = append(args, "--no-resume")
 	}

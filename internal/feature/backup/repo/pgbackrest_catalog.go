@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"regexp"
 	"slices"
@@ -122,10 +123,15 @@ func (p *pgBackRest) SetNote(ctx context.Context, b Backup, note string) error {
 }
 
 func (p *pgBackRest) SetOwner(ctx context.Context, b Backup, o Owner) error {
-	return p.run(ctx, proc.Cmd{Args: []string{
-		"annotate", p.repoOption(b.Repo), "--set=" + b.Name, "--annotation=" + OwnerAnnotation + "=" + o.ID,
-		"--annotation=" + TimelinesAnnotation + "=" + o.Timelines(),
-	}})
+	args := []string{"annotate", p.repoOption(b.Repo), "--set=" + b.Name}
+	return p.run(ctx, proc.Cmd{Args: append(args, annotationOptions(o.Annotations())...)})
+}
+
+func annotationOptions(annotations map[string]string) (options []string) {
+	for _, key := range slices.Sorted(maps.Keys(annotations)) {
+		options = append(options, "--annotation="+key+"="+annotations[key])
+	}
+	return options
 }
 
 // info describes the stanza in a repository. The result is empty if there is none.

@@ -59,6 +59,8 @@ type Selection struct {
 	WALBytes int64
 	// Foreign holds the timelines of other clusters in the archive.
 	Foreign []pgstate.Timeline
+	// LastConfirmed is set if no leader has confirmed Timeline, which continues all archived WAL of this earlier one.
+	LastConfirmed pgstate.Timeline
 }
 
 // Warnings returns what an operator should know before the restore, as sentences without a full stop.
@@ -68,6 +70,10 @@ func (s Selection) Warnings() (list []string) {
 	}
 	if len(s.Foreign) > 0 {
 		list = append(list, fmt.Sprintf("%s; this restore follows timeline %d", DescribeForeign(s.Foreign), s.Timeline))
+	}
+	if s.LastConfirmed != 0 {
+		list = append(list, fmt.Sprintf("no leader has confirmed timeline %d, which this restore follows; if a stray "+
+			"server began it, choose timeline %d", s.Timeline, s.LastConfirmed))
 	}
 	return list
 }

@@ -87,6 +87,8 @@ type Tool interface {
 	// Spared returns the backups that the default retention leaves alone, and with them all WAL. It returns nothing if
 	// that retention does not apply.
 	Spared(ctx context.Context, repo string) ([]string, error)
+	// SetOwner stores o with b, which must be the newest backup. It must not run during a backup to the same repository.
+	SetOwner(ctx context.Context, b Backup, o Owner) error
 	// Backups is like Catalog without the WAL, so its duration does not grow with the archive. With pgBackRest, Segments
 	// holds the newest segment, without its time.
 	Backups(ctx context.Context, repo string) (Catalog, error)
@@ -100,8 +102,6 @@ type Tool interface {
 type Annotator interface {
 	// SetNote replaces b.Note with up to 120 KiB of base64. It must not run during a backup to the same repository.
 	SetNote(ctx context.Context, b Backup, note string) error
-	// SetOwner stores o with b, which must be the newest backup. It must not run during a backup either.
-	SetOwner(ctx context.Context, b Backup, o Owner) error
 }
 
 // Local describes the member on which a tool runs.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -119,6 +121,14 @@ func (f *fixture) checkRoundTrip(t *testing.T) (backups, restores []Progress) {
 	if b := s.Backup; len(c.Backups) != 1 || b.Annotations["cluster"] != "one" || b.Timeline != 1 || b.Size < 10<<20 ||
 		fmt.Sprint(b.SystemID) != system || b.Major < 14 || b.StartLSN >= b.StopLSN || s.EndLSN <= b.StopLSN {
 		t.Errorf("got the selection %+v from %+v", s, c)
+	}
+
+	for _, o := range []Owner{{ID: "a", Led: []pgstate.Timeline{1}}, {ID: "b", First: 1, Led: []pgstate.Timeline{1}}} {
+		must(t, f.SetOwner(ctx, s.Backup, o))
+		c, err := f.Backups(ctx, "")
+		if err != nil || !maps.Equal(c.Owner().Annotations(), o.Annotations()) || c.Backups[0].Annotations["cluster"] != "one" {
+			t.Errorf("after SetOwner(%+v), got the backups %+v; error: %v", o, c.Backups, err)
+		}
 	}
 
 	dir := pgtest.Dir(t)

@@ -79,16 +79,23 @@ func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, e
 	return out.Bytes(), err
 }
 
-func (w *walG) Probe(ctx context.Context) error {
+// put creates or replaces an object at the top of the repository.
+func (w *walG) put(ctx context.Context, name string, content []byte) error {
 	if err := w.Prepare(); err != nil {
 		return err
 	}
-	name := "pgha-probe-" + rand.Text()
-	file := filepath.Join(w.local.Dir, "probe")
-	if err := os.WriteFile(file, nil, 0o644); err != nil { //nolint:gosec // the file is empty
+	file := filepath.Join(w.local.Dir, "upload."+rand.Text())
+	defer func() { _ = os.Remove(file) }()                     // a leftover file is harmless
+	if err := os.WriteFile(file, content, 0o644); err != nil { //nolint:gosec // it has no secret
 		return fmt.Errorf("could not create a file to upload: %w", err)
 	}
-	if _, err := w.run(ctx, nil, "st", "put", file, name, "--no-compress", "--no-encrypt"); err != nil {
+	_, err := w.run(ctx, nil, "st", "put", file, name, "--no-compress", "--no-encrypt", "--force")
+	return err
+}
+
+func (w *walG) Probe(ctx context.Context) error {
+	name := "pgha-probe-" + rand.Text()
+	if err := w.put(ctx, name, nil); err != nil {
 		return err
 	}
 	_, _ = w.run(ctx, nil, "st", "rm", name) // archiving works without the permission to delete
@@ -206,8 +213,10 @@ func emptyDataDir(dir string) error {
 
 func (w *walG) Backups(ctx context.Context, _ string) (Catalog, error) {
 	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[pgstate.Timeline]History{}}
-	_, err := w.listBackups(ctx, &c)
-	return c, err
+	if _, err := w.listBackups(ctx, &c); err != nil || len(c.Backups) == 0 {
+		return c, err
+	}
+	return c, w.addLaterAnnotations(ctx, c.Backups)
 }
 
 func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {

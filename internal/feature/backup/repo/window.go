@@ -157,7 +157,7 @@ type TargetError struct {
 
 func (e *TargetError) Error() string { return e.Reason + ": " + e.Remedy }
 
-// Unwrap returns ErrNotArchived or nil.
+// Unwrap returns ErrNotArchived, a *ForkError or nil.
 func (e *TargetError) Unwrap() error { return e.cause }
 
 func targetErrorf(remedy, format string, args ...any) *TargetError {
@@ -172,13 +172,17 @@ const listRemedy = "choose a target within the recovery window that pghactl back
 //
 // A time selects the history that was current then, even if a later restore discarded it. The listing does not reveal
 // where a transaction ID or a restore point is, so these get the oldest backup after the last gap. A backup with page
-// errors, and a foreign timeline, are chosen only by name; the former also if no other backup reaches the target.
+// errors, and a foreign timeline, are chosen only by name; the former also if no other backup reaches the target. So is
+// a timeline that checkFork rejects.
 func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 	if t.Time.After(now) {
 		return Selection{}, targetErrorf("choose an earlier time, and check its time zone", "%s is in the future",
 			formatTime(t.Time))
 	}
 	tl, err := c.timelineFor(t)
+	if err == nil && t.Timeline == 0 {
+		err = c.checkFork(tl)
+	}
 	if err != nil {
 		return Selection{}, err
 	}
@@ -208,6 +212,9 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 		usable = sound
 	}
 	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN, Foreign: c.ForeignTimelines()}
+	if confirmed := c.lastConfirmed(tl); t.Timeline == 0 && confirmed != tl && c.afterRecord(tl) {
+		s.LastConfirmed = confirmed
+	}
 	// Interval i is followed by gap i.
 	s.Truncated = slices.IndexFunc(w.Intervals, func(v Interval) bool { return v.ToLSN == s.EndLSN }) < len(w.Gaps)
 	if t.XID != "" || t.Name != "" {

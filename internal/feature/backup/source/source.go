@@ -257,6 +257,8 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 	o.Catalog, o.Selection, err = s.choose(ctx, tool, o.Target, 0)
 	if errors.Is(err, repo.ErrNoBackup) {
 		return o, nil, fmt.Errorf("%w of cluster %q: check cluster and the location", err, scope)
+	} else if _, ok := errors.AsType[*repo.ForkError](err); ok {
+		return o, nil, errhint.With(err, "set timeline in bootstrap.data_source")
 	} else if err != nil {
 		return o, nil, err
 	}

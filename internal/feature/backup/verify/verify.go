@@ -225,6 +225,9 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 			"the damage, and take a full backup", newest.Name)
 	}
 	selection, err := catalog.Select(repo.Target{Backup: newest.Name}, time.Now())
+	if fork, ok := errors.AsType[*repo.ForkError](err); ok { // either history tests the backup
+		selection, err = catalog.Select(repo.Target{Backup: newest.Name, Timeline: fork.Rival}, time.Now())
+	}
 	if target, ok := errors.AsType[*repo.TargetError](err); ok {
 		err = fmt.Errorf("%s: take a new backup with pghactl backup now", target.Reason)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"sync/atomic"
@@ -24,9 +25,10 @@ const (
 	// undo all progress.
 	advanceStep = 1 << 30
 	// maxOlderWAL limits the bytes of WAL that are copied with a slot, because the standby is stopped meanwhile.
+	// Two segments are always allowed.
 	// For a new clone, which no commit or client depends on yet, only the disk space does.
 	maxOlderWAL = 256 << 20
-	// copySlotsTimeout is the longest time for one slot or one WAL segment.
+	// copySlotsTimeout is the longest time for one slot or one piece of a WAL segment.
 	copySlotsTimeout = 10 * time.Second
 	// failoverSlotsSince is the first major version with failover slots and StandbySlotsSetting.
 	failoverSlotsSince = 17
@@ -271,10 +273,7 @@ func (s *Slots) copySnapshot(
 		if path == missing {
 			return state, nil
 		}
-		var snapshot []byte
-		err = conn.QueryRow(ctx,
-			"SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)",
-			path).Scan(&snapshot)
+		snapshot, err := readRemoteFile(ctx, conn, path, new(atomic.Int64))
 		if err != nil {
 			return nil, err
 		}
@@ -282,6 +281,27 @@ func (s *Slots) copySnapshot(
 			return state, s.Data.WriteFile(s.Data.Path(path), snapshot, s.Data.FileMode())
 		}
 		missing = path
+	}
+}
+
+// readRemoteFile returns a file of a server's data directory, or nil if it is missing. It reads pieces, and counts them,
+// because a WAL segment may exceed the size limit of a message.
+func readRemoteFile(ctx context.Context, conn *pgx.Conn, path string, pieces *atomic.Int64) ([]byte, error) {
+	const pieceSize = maxMessageSize / 4
+	content := []byte{}
+	for {
+		var piece []byte
+		if err := conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, $2, $3, true)",
+			path, len(content), pieceSize).Scan(&piece); err != nil {
+			return nil, fmt.Errorf("could not read %s: %w", path, err)
+		}
+		if piece == nil {
+			return nil, nil
+		}
+		pieces.Add(1)
+		if content = append(content, piece...); len(piece) < pieceSize {
+			return content, nil
+		}
 	}
 }
 
@@ -301,7 +321,7 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 	for _, numbers := range local.Files {
 		oldest = min(oldest, numbers[0])
 	}
-	limit := int64(maxOlderWAL)
+	limit := max(maxOlderWAL, 2*int64(size))
 	if _, err := os.Lstat(s.Data.Path("backup_label")); err == nil {
 		_, free, _ := datadir.VolumeSpace(s.Data.Path("pg_wal")) // zero is unknown
 		limit = max(limit, free/2)
@@ -313,10 +333,10 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 	if restart/size >= oldest {
 		return nil
 	}
-	read := func(name string) (content []byte, err error) {
-		if err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1)",
-			"pg_wal/"+name).Scan(&content); err != nil {
-			err = fmt.Errorf("could not read %s: %w", name, err)
+	read := func(name string) ([]byte, error) {
+		content, err := readRemoteFile(ctx, conn, "pg_wal/"+name, files)
+		if err == nil && content == nil {
+			err = fmt.Errorf("could not read %s: %w", name, fs.ErrNotExist)
 		}
 		return content, err
 	}
@@ -333,7 +353,6 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 	reader, err := wal.NewReader(s.Data.Path("pg_wal"), control, control.Timeline, history)
 	for ; err == nil && oldest > restart/size; oldest-- { // newest first, so that an interruption leaves no gap
 		name, mode := reader.Files((oldest - 1) * size)[0], s.Data.FileMode()
-		files.Add(1)
 		var content []byte
 		err = fsutil.Sequence(
 			func() (err error) { content, err = read(name); return err },

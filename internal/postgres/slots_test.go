@@ -84,13 +84,14 @@ func TestCopySlots_ConsumerBehindBaseBackup(t *testing.T) {
 	t.Parallel()
 	logical := func(n *node) map[string]string {
 		parameters := n.parameters()
-		parameters["wal_level"] = "logical"
+		parameters["wal_level"], parameters["min_wal_size"] = "logical", "64MB"
 		return parameters
 	}
-	a := newPrimary(t, "a")
-	a.pm.Stop()
+	a := newNode(t, "a") // a segment exceeds maxMessageSize
+	a.initDB(Option{Name: "wal-segsize", Value: "32"}, Option{Name: "locale", Value: "C"})
 	a.configure(ConfigSpec{Parameters: logical(a)})
 	a.launch()
+	a.must(a.Bootstrap.PostBootstrap(t.Context(), ""))
 	a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
 	for _, message := range []string{"first", "second"} {
 		a.sql("SELECT pg_logical_emit_message(true, 'x', '" + message + "')")

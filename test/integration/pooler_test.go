@@ -122,6 +122,10 @@ func (s *scenario) checkPoolerLogins() {
 		s.Errorf("a dump must not depend on the poolers' role or function: %v\n%s", err, dump)
 	}
 	s.waitLogin(p, p.DSN()+" dbname=later")
+	s.expectCtl(0, s.applyArgs("databases: [{name: declared, owner: app}]", "--force"))
+	if got, err := p.Connect(s.ctx, p.DSN()+" dbname=declared"); err != nil || got.Close(s.ctx) != nil {
+		s.Errorf("could not log in to a database that apply has just created: %v", err)
+	}
 	s.sql(primary, "GRANT pgha_pooler TO runner") // as for a role that has created it
 	if _, err := p.Connect(s.ctx, p.DSN()); err == nil {
 		s.Error("the lookup function responds to a role that an ordinary role controls")

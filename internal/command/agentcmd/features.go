@@ -82,7 +82,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	p.agent.SetBackupSource(source.New(host, backups))
 	rotator := passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin)
 	tokenrotation.Register(host, p.identity, rotator, poolers, p.agent.ReloadNow)
-	declared := declaration.Register(host, rotator, poolers.UnusedSessions)
+	declared := declaration.Register(host, rotator, poolers)
 	managed.Register(host, client, backups, declared.Pending, path)
 	accounts.Register(host)
 	bugreport.Register(host, path, func() string { return strings.Join(p.log.Recent(), "") })

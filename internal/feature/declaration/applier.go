@@ -54,15 +54,23 @@ type Applier struct {
 	env feature.Env
 	// rotator provides the sessions, the passwords and the lock for changes of roles.
 	rotator *passwords.Rotator
-	unused  func(context.Context) []int
+	poolers Poolers
 	// applied holds the DeclaredID of the last successful run for pgha.declaration.
 	applied atomic.Value
 }
 
+// Poolers is the part of pooler.Manager that declarations need.
+type Poolers interface {
+	// UnusedSessions returns the process IDs of the sessions that poolers keep without a client. They do not prevent a
+	// drop.
+	UnusedSessions(ctx context.Context) []int
+	// InstallLookup lets the poolers' clients log in to a new database.
+	InstallLookup(ctx context.Context)
+}
+
 // Register adds the service for pgha.declaration and the route Path. Declarations and rotations take turns.
-// unused returns the process IDs of the sessions that poolers keep without a client. They do not prevent a drop.
-func Register(host *feature.Host, rotator *passwords.Rotator, unused func(context.Context) []int) *Applier {
-	a := &Applier{env: host.Env, rotator: rotator, unused: unused}
+func Register(host *feature.Host, rotator *passwords.Rotator, poolers Poolers) *Applier {
+	a := &Applier{env: host.Env, rotator: rotator, poolers: poolers}
 	host.AddService(a.Service())
 	a.route().Mount(host)
 	return a
@@ -88,7 +96,7 @@ func (a *Applier) run(
 		return Plan{}, err
 	}
 	p := &planner{
-		decl: d, local: a.env.Settings().Config, unused: a.unused,
+		decl: d, local: a.env.Settings().Config, unused: a.poolers.UnusedSessions,
 		loginStore: a.rotator.LoginStore(), connect: a.rotator.Connect, changed: a.rotator.Changed,
 	}
 	if p.conn, err = p.connectTo(ctx, ""); err != nil {
@@ -107,6 +115,9 @@ func (a *Applier) run(
 			zap.String("detail", c.Detail))
 	}
 	err = p.execute(ctx)
+	if slices.ContainsFunc(p.databases, func(w databaseWork) bool { return w.create }) {
+		a.poolers.InstallLookup(ctx)
+	}
 	return p.Plan, err
 }
 

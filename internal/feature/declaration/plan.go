@@ -67,7 +67,7 @@ type planner struct {
 	loginStore passwords.LoginStore
 	connect    func(ctx context.Context, database string) (*pgx.Conn, error)
 	changed    func(ctx context.Context, role, password string)
-	unused     func(context.Context) []int // see Register
+	unused     func(context.Context) []int // Poolers.UnusedSessions
 	conn       *pgx.Conn
 	have       *catalog
 	refused    config.Problems

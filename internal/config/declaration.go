@@ -149,7 +149,7 @@ func (d *Declaration) readScripts(readFile func(string) ([]byte, error)) (found 
 	total := 0
 	for i := range d.Databases {
 		script, path := &d.Databases[i].InitSQL, fmt.Sprintf("databases[%d].init_sql", i)
-		if name := *script; strings.HasSuffix(name, ".sql") && !strings.ContainsAny(name, "\n;") {
+		if name := *script; strings.EqualFold(filepath.Ext(name), ".sql") && !strings.ContainsAny(name, "\n;") {
 			text, err := readFile(name)
 			if err != nil {
 				found = append(found, d.Problem(path, name,

@@ -119,6 +119,9 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 
 // setFromEnvironment sets the flags that the command line lacks. Each line of a variable is one use of its flag.
 func setFromEnvironment(cmd *cobra.Command, variables map[string]string) error {
+	if err := completeEnvironment(); err != nil {
+		return err
+	}
 	for flag, variable := range variables {
 		if cmd.Flags().Changed(flag) {
 			continue

@@ -43,7 +43,7 @@ func ParseConfig(raw []byte) (map[string]any, error) {
 }
 
 // CheckConfig validates doc as the replacement for the cluster's dynamic configuration, and has a member's PostgreSQL
-// validate the changed parameters, and its agent a changed pg_hba. It returns a *ConfigError for the first finding that
+// validate the changed parameters, pg_hba and pg_ident. It returns a *ConfigError for the first finding that
 // blocks the change (see ConfigChange.Strict), and the other findings as warnings.
 func (c *Client) CheckConfig(
 	ctx context.Context, state *cluster.State, doc map[string]any, strict bool,
@@ -57,6 +57,7 @@ func (c *Client) CheckConfig(
 	if _, found := Blocker(findings); !found {
 		changed := config.ChangedParameters(state.Config.Raw, raw)
 		findings = append(findings, c.checkParameters(ctx, state, changed, strict)...)
+		findings = append(findings, c.checkRules(ctx, state, raw)...)
 		findings = append(findings, c.checkHBA(ctx, state, raw)...)
 		findings = append(findings, c.checkHidden(ctx, state, doc, raw)...)
 	}
@@ -125,6 +126,26 @@ func (c *Client) checkParameters(
 		changed = later
 	}
 	return findings
+}
+
+// checkRules returns a finding for each changed list of pg_hba or pg_ident in next that PostgreSQL rejects. The first
+// member that has data judges them.
+func (c *Client) checkRules(ctx context.Context, state *cluster.State, next []byte) (findings []problem.Problem) {
+	lists := config.ChangedRuleLists(state.Config.Raw, next)
+	if len(lists) == 0 {
+		return nil
+	}
+	path := lists[0].Path
+	for _, m := range LeaderFirst(state) {
+		result, err := c.checkOn(ctx, parameterCheckTimeout, m, restapi.ParameterCheck{Config: next, CheckRules: true})
+		for _, message := range result.RejectedRules {
+			findings = append(findings, finding(problem.Critical, path, message, ""))
+		}
+		if err == nil && result.CheckRules || len(findings) > 0 {
+			return findings
+		}
+	}
+	return []problem.Problem{finding(problem.Warning, path, path+": no member could validate the lines", "")}
 }
 
 // checkHBA returns a finding if a changed pg_hba in next would exclude the agent, replication or the proxies.

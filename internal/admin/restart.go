@@ -323,7 +323,7 @@ func (c *Client) waitReloaded(ctx context.Context, state *cluster.State, m clust
 	}
 	for _, p := range doc.Now.Problems {
 		switch p.Code {
-		case problem.ConfigFileInvalid, problem.ParameterRejected:
+		case problem.ConfigFileInvalid, problem.ParameterRejected, problem.RulesRejected:
 			return errhint.With(errors.New(p.Summary), "%s", p.Remedy)
 		case problem.AgentRestartRequired:
 			c.Noticef("member %s: %s", m.Name, p.Summary)

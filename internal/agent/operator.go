@@ -143,7 +143,8 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	if finding, rejected := admin.Blocker(admin.ValidateConfig(change)); rejected {
 		return restapi.Invalid(finding.String())
 	}
-	if found := a.Lockouts(doc); len(found) > 0 {
+	rejected, _ := a.RejectedRules(ctx, doc) // each member checks the lines again before it uses them
+	if found := append(rejected, a.Lockouts(doc)...); len(found) > 0 {
 		return restapi.Invalid(strings.Join(found, "; "))
 	}
 	if why := a.resumeRefusal(ctx, before, doc); why != "" {

@@ -351,13 +351,6 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	}
 	*into = next
 	switch key {
-	case "pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader":
-		for _, line := range accessLines(texts(value)) {
-			if err := checkAccess(line); err != nil {
-				r.note(Harmful, join("postgresql", key),
-					fmt.Sprintf("%s: %s; PostgreSQL would not start with this line", quoteValue(line), err))
-			}
-		}
 	case "parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader":
 		for _, p := range []map[string]string{
 			into.Parameters, into.ParametersPrimary, into.ParametersReplica, into.ParametersStandbyLeader,

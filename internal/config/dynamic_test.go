@@ -348,7 +348,6 @@ func TestRefusal(t *testing.T) {
 		{`{"ttl":`, standby, false}, // an invalid value may be repaired
 		{plain, `{"postgresql":{"rewind":["frobnicate"]}}`, true},
 		{plain, `{"postgresql":{"rewind":["progress"],"basebackup":["verbose",{"max-rate":"1M"}]}}`, false},
-		{plain, `{"postgresql":{"pg_hba_replica":["host all all all nonsense"]}}`, true},
 	} {
 		if _, why := Refusal([]byte(c.before), []byte(c.after)); (why != "") != c.refused {
 			t.Errorf("%s to %s: refused: %q", c.before, c.after, why)

@@ -4,75 +4,30 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
-	"slices"
-	"strconv"
 	"strings"
-	"syscall"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
-
-	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-// The real server determines which lines of pg_hba.conf are invalid.
-func TestCheckAccess_MatchesPostgreSQL(t *testing.T) {
-	lines := []string{
-		"local all all peer", "local all all", "local all all peer map=x", "local all all peer x", "local all all gss", "local all all cert",
-		"host all all 10.0.0.0/8 md5", "host all all 10.0.0.0 255.0.0.0 md5", "host all all 10.0.0.1 md5", "host all all 10.0.0.0/33 md5",
-		"host all all 10.0.0.1/8 md5", "host all all ::1/128 trust", "host all all ::0/0 trust", "host all all db.example.com md5",
-		"host all all .example.com scram-sha-256", "host all all db/24 md5", "host all all all reject", "host all all samenet ident",
-		"host all all samehost peer", "host all all 0.0.0.0/0", "host all all", "host", "hostssl all all all cert clientcert=verify-full",
-		"host all all all cert", "hostnossl all all all md5", "hostgssenc all all all gss include_realm=0", "HOST all all all md5",
-		`host "my db" "a#b" all md5 # why`, "host a, b +group all md5", "host a,b c,d all scram", "hosts all all all md5", "# nothing", "host all all all MD5",
-		`host all all all "md5"`, "host replication all fe80::1%eth0/64 md5", "host all /^a all md5",
-		// legacy forms that are still found in old files
-		"host all all 0/0 md5", "host all all 10/8 md5", "host all all 192.168/16 md5", "host all all 010.0.0.0/08 md5", "host all all 0x0a000000/8 md5",
-		"host all all 1.2.3.4.5/8 md5", "host all all 10.0.0.0/255.0.0.0 md5", "host all all 0 0 md5", "host all all 10.0.0.0 ::ffff md5",
-		"host all all 256/8 md5", "host all all 1.256.0.0/8 md5", "host all all 0b1/8 md5", "host all all 1_0/8 md5", "host all all * md5",
-		"host all all all md5 map=x", "host all all all md5 clientcert=verify-ca", "hostssl all all all md5 clientcert=1", "hostssl all all all md5 clientcert=verify-ca",
-		"hostssl all all all cert clientcert=verify-ca", "hostssl all all all cert map=x clientname=DN", "hostssl all all all md5 clientname=x",
-		"host all all all pam pamservice=pg", "host all all all md5 pamservice=pg", "host all all all ident map=x", "host all all all gss krb_realm=X map=x",
-		"host all all all ldap ldapserver=x ldapprefix=y", "host all all all scram-sha-256 frobnicate=1", "local all all md5 include_realm=0",
-	}
-	dir := pgtest.Dir(t)
-	data := filepath.Join(dir, "data")
-	bin := pgtest.Installed(t)
-	pgtest.Run(t, filepath.Join(bin, "initdb"), "--no-sync", "--auth=trust", "--username=postgres", "--pgdata="+data)
-	if err := os.WriteFile(filepath.Join(data, "pg_hba.conf"), []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command(filepath.Join(bin, "postgres"), "--single", "-D", data, "postgres")
-	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Credential: pgtest.Credential(t)}
-	cmd.Stdin = strings.NewReader("select 'line ' || line_number || ': ' || coalesce(error, '?') from pg_hba_file_rules where type is null\n")
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	var want, got []string
-	for _, m := range regexp.MustCompile(`"line (\d+): (.*)`).FindAllStringSubmatch(string(out), -1) {
-		if strings.Contains(m[2], "not supported by this build") {
-			continue
+func TestParseHBARule(t *testing.T) {
+	for line, want := range map[string]string{
+		"local all all peer map=x":                  "|invalid Prefix|peer|[map=x]",
+		`host "my db" a, b all md5 # why`:           "all|invalid Prefix|md5|[]",
+		"host all all 10.0.0.0/8 scram-sha-256":     "10.0.0.0/8|10.0.0.0/8|scram-sha-256|[]",
+		"host all all 10.0.0.0 255.0.0.0 md5":       "10.0.0.0 255.0.0.0|10.0.0.0/8|md5|[]",
+		"host all all 0 0 md5":                      "0 0|invalid Prefix|md5|[]",
+		"hostssl all all db.example.com cert map=x": "db.example.com|invalid Prefix|cert|[map=x]",
+		"host all all 10.0.0.0 255.0.0.0":           "",
+		"host all all 10.0.0.0/8":                   "",
+		"include_dir rules":                         "",
+		"# local all all peer":                      "",
+	} {
+		got := ""
+		if r, ok := ParseHBARule(line); ok {
+			got = fmt.Sprintf("%s|%s|%s|%v", r.Address, r.Network, r.Method, r.Options)
 		}
-		n, _ := strconv.Atoi(m[1])
-		want = append(want, lines[n-1])
-	}
-	for _, line := range lines {
-		if checkAccess(line) != nil {
-			got = append(got, line)
+		if got != want {
+			t.Errorf("%s: got %q, want %q", line, got, want)
 		}
-	}
-	if len(want) == 0 {
-		t.Fatalf("the server refuses nothing: %s", out)
-	}
-	slices.Sort(want)
-	slices.Sort(got)
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("refused lines (-server +pgha):\n%s\n%s", diff, out)
 	}
 }
 

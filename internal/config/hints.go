@@ -45,6 +45,8 @@ func rightPlace(section, key string, dynamic bool) string {
 		return "it is a cluster setting: move it to " + declaredPath + "." + backupPath + ", and do not only delete it"
 	case section == "pgha.etcd" && key == "join":
 		return "rename it to pgha.etcd.seeds; to remove the members that the list omits, also set pgha.etcd.remove_unlisted"
+	case section == "ctl" && key == "cafile": // the name that restapi uses
+		return "rename it to ctl.cacert"
 	case section == "pgha.etcd" && isTLSFileKey(name):
 		return "configure the embedded etcd's certificates under pgha.tls"
 	case parameters && slices.Contains(derivedGUCs(), name):

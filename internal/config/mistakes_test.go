@@ -58,6 +58,7 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 		{"restapi", "allowlist: [10.0.0.0/255.255.255.0, 10.0.0.9/255.255.255.255, 0.0.0.0/0.0.0.0]", ""},
 		{"restapi", "http_extra_headers: []", ""},
 		{"postgresql", "cluster_name: main", "postgresql.cluster_name: unknown key: remove it: it is derived from postgresql.listen and scope"},
+		{"top", "ctl: {cafile: /ca.crt}", "ctl.cafile: unknown key: rename it to ctl.cacert"},
 		{"postgresql", "work_mem: 64MB", "postgresql.work_mem: unknown key: it belongs under postgresql.parameters"},
 		{"postgresql", "auto_explain.log_level: log", "it belongs under postgresql.parameters"},
 		{"postgresql", "max_connections: 500", "pghactl edit-config -p max_connections=…"},
@@ -86,7 +87,6 @@ func TestParse_CommonMistakesAreReported(t *testing.T) {
 		{"authentication", "pg_rewind: {username: rewinder, password: x}", "postgresql.authentication.pg_rewind: unknown key: did you mean rewind?"},
 		{"authentication", "rewind:", ""},
 		{"bootstrap", "initdb: [{encoding: UTF-9}, {local: de_DE}]", "bootstrap.initdb.encoding: \"UTF-9\": expected a server encoding"},
-		{"bootstrap", "pg_hba: [host all all 10.0.0.0/8]", "bootstrap.pg_hba: \"host all all 10.0.0.0/8\": expected host DATABASE"},
 		{"bootstrap", "postgresql: {parameters: {work_mem: 1MB}}", "bootstrap.postgresql: unknown key: it belongs under bootstrap.dcs"},
 		{"restapi", "verify_client: false", ""},
 		{"postgresql", "create_replica_methods: {basebackup: {checkpoint: fast}}", ""},
@@ -168,10 +168,6 @@ func TestParse_FatalMistakes(t *testing.T) {
 		{"postgresql", "basebackup: [{waldir: wal}]", "expected an absolute path"},
 		{"postgresql", "basebackup: [frobnicate]", "pg_basebackup has no such option"},
 		{"postgresql", "rewind: [frobnicate]", "pg_rewind has no such option"},
-		{"postgresql", "pg_hba: [host all all 10.0.0.0/8]", "expected host DATABASE USER ADDRESS METHOD"},
-		{"postgresql", "pg_hba: [host all all 10.0.0.0/8 scram]", "is not an authentication method"},
-		{"postgresql", "pg_hba: [host all all 10.0.0.1 md5]", "has no mask"},
-		{"postgresql", "pg_hba: [local all all]", "expected local DATABASE USER METHOD"},
 	} {
 		t.Run(c.mark+" "+c.lines, func(t *testing.T) {
 			if _, err := Parse("file", []byte(put(t, c.mark, c.lines)), nil); err == nil || !strings.Contains(err.Error(), c.message) {

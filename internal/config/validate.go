@@ -298,10 +298,6 @@ func (v *validator) postgresOptions(o PostgresOptions) {
 	const section = "postgresql"
 	v.options(section+".basebackup", &v.c.PostgreSQL.BaseBackup, pgoptions.BaseBackup())
 	v.options(section+".rewind", &v.c.PostgreSQL.Rewind, pgoptions.Rewind())
-	v.hba(section+".pg_hba", o.PgHBA)
-	v.hba(section+".pg_hba_primary", o.PgHBAPrimary)
-	v.hba(section+".pg_hba_replica", o.PgHBAReplica)
-	v.hba(section+".pg_hba_standby_leader", o.PgHBAStandbyLeader)
 	for _, w := range lockouts(v.c, Dynamic{}, true) {
 		v.c.Warnings.add(w)
 	}
@@ -316,15 +312,6 @@ func (v *validator) postgresOptions(o PostgresOptions) {
 func (v *validator) parameterName(path, name string) {
 	if !regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)*$`).MatchString(name) {
 		v.wrong(path, "not a valid PostgreSQL parameter name: expected letters, digits and underscores")
-	}
-}
-
-// hba rejects lines that would prevent the server from starting.
-func (v *validator) hba(path string, lines []string) {
-	for i, line := range lines {
-		if err := checkAccess(line); err != nil {
-			v.bad(fmt.Sprintf("%s[%d]", path, i), line, err.Error())
-		}
 	}
 }
 
@@ -358,19 +345,33 @@ func (v *validator) initOptions(list CommandOptions) {
 	}
 }
 
+// walSizes records a mistake if a new cluster could not start, because a limit of the WAL is below two segments.
+func (v *validator) walSizes(initdb CommandOptions) {
+	i := slices.IndexFunc(initdb, func(o pgoptions.Option) bool { return o.Name == "wal-segsize" })
+	if i < 0 {
+		return
+	}
+	segment, _ := pgoptions.ParseBytes(initdb[i].Value, 1<<20) // initOptions reports an invalid size
+	raw, _ := v.c.InitialDynamic()                             // and dynamic an invalid section
+	dyn, _, _ := ParseDynamic(raw)
+	for _, name := range []string{"min_wal_size", "max_wal_size"} {
+		value := cmp.Or(v.c.PostgreSQL.Parameters[name], dyn.PostgreSQL.Parameters[name])
+		if size, err := pgoptions.ParseBytes(value, 1<<20); err == nil && size < 2*segment {
+			v.mistake(Problem{
+				Path: "postgresql.parameters." + name, Value: quoteValue(value),
+				Want: fmt.Sprintf("expected at least %dMB, twice the wal-segsize of bootstrap.initdb", 2*segment>>20),
+			})
+		}
+	}
+}
+
 func (v *validator) bootstrap() {
 	b := v.c.Bootstrap
 	if b == nil {
 		return
 	}
 	v.initOptions(b.InitDB)
-	b.PgHBA = slices.DeleteFunc(b.PgHBA, func(line string) bool {
-		err := checkAccess(line)
-		if err != nil {
-			v.mistake(Problem{Path: "bootstrap.pg_hba", Value: quoteValue(line), Want: err.Error()})
-		}
-		return err != nil
-	})
+	v.walSizes(b.InitDB)
 	v.dataSource(b)
 	if b.DataSource == nil && b.Method != "initdb" && b.Methods[b.Method].Command == "" {
 		v.warn("bootstrap.method", "%s: this member can join a cluster but cannot bootstrap one, because "+

@@ -85,6 +85,8 @@ type Changed struct {
 	Refused string
 	// Discarded describes the edits of pg_hba.conf and pg_ident.conf that were overwritten.
 	Discarded []problem.Problem
+	// Rejected describes the lines of ConfigSpec.HBA and Ident that PostgreSQL rejects. They were not written.
+	Rejected []problem.Problem
 }
 
 func generatedHeader() []string {
@@ -112,6 +114,7 @@ type ConfigFiles struct {
 
 	passFileUnsafe atomic.Bool // another user controls the configured password file
 	parsed         parsedFile
+	verdicts       ruleVerdicts
 	altered        atomic.Pointer[revertedAutoConf]
 
 	mu      sync.Mutex
@@ -248,8 +251,12 @@ func (w *configWriter) writeLines() error {
 			delete(w.config.written, path)
 			continue
 		}
-		header := append(generatedHeader(), checksumComment(strings.Join(f.lines, "\n")))
-		text, err := conf.RenderLines(header, f.lines)
+		lines := w.acceptedRules(path, w.config.RuleFile(f.guc == "ident_file", f.lines, w.spec.Parameters))
+		if lines == nil {
+			continue
+		}
+		header := append(generatedHeader(), checksumComment(strings.Join(lines, "\n")))
+		text, err := conf.RenderLines(header, lines)
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}

@@ -72,13 +72,18 @@ func startPatterns() []proc.Pattern[FailureClass] {
 			},
 		},
 		{
+			Value:      ClassEnvironment,
+			Hint:       "correct pg_hba.conf, or the file that it includes; PostgreSQL's log names the line",
+			Substrings: []string{"could not load pg_hba.conf"},
+		},
+		{
 			Value: ClassEnvironment,
 			Hint: "invalid configuration: check postgresql.parameters and the ALTER SYSTEM settings in " +
 				"postgresql.auto.conf",
 			Substrings: []string{
 				"configuration file", "invalid value for parameter", "unrecognized configuration parameter",
 				"could not access file", "insufficient shared memory", "could not load server certificate",
-				"could not load pg_hba.conf", "could not map anonymous shared memory",
+				"could not map anonymous shared memory",
 				"insufficient parameter settings",
 			},
 		},

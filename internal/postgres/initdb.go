@@ -185,6 +185,11 @@ func watchSize(dir string, progress Progress) (stop func()) {
 
 // AppendHBA appends lines to the pg_hba.conf that initdb created (row C-044).
 func (b *Bootstrap) AppendHBA(lines []string) error {
+	f := b.RuleFile(false, lines, nil)
+	f.Lines = f.Prefix(len(lines))
+	if rejection := b.config.JudgeRules(context.Background(), f); rejection != nil {
+		return fmt.Errorf("invalid bootstrap.pg_hba: %w", rejection)
+	}
 	path := filepath.Join(b.opt.ConfigDir, "pg_hba.conf")
 	made, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) { // config_dir differs from the data directory

@@ -280,7 +280,7 @@ func (m *Module) inEffect(path string) bool {
 func (m *Module) check(ctx context.Context, path string) error {
 	dir := m.Data.StatePath("module-check")
 	defer func() { _ = os.RemoveAll(dir) }()
-	if err := m.prepareCheck(dir); err != nil {
+	if err := errors.Join(os.RemoveAll(dir), m.Data.Skeleton(dir)); err != nil {
 		return fmt.Errorf("could not test %s: %w", path, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, moduleCheckTimeout)
@@ -302,21 +302,4 @@ func (m *Module) check(ctx context.Context, path string) error {
 	}
 	return errhint.With(fmt.Errorf("PostgreSQL could not load %s: %s", path, cmp.Or(fatalLines(out), err.Error())),
 		"install the file from pgha's release for this architecture, and let PostgreSQL's user execute it")
-}
-
-// prepareCheck creates the files that a postmaster reads before it loads libraries.
-func (m *Module) prepareCheck(dir string) error {
-	if err := errors.Join(os.RemoveAll(dir), m.Data.EnsureDir(dir), m.Data.EnsureDir(dir+"/global")); err != nil {
-		return err
-	}
-	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
-		content, err := os.ReadFile(m.Data.Path(name))
-		if err == nil {
-			err = fsutil.Replace(filepath.Join(dir, name), content, m.Data.Chown)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

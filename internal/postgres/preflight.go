@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/hba"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -163,7 +164,27 @@ func (c *Checks) CanStart(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.canListen(ctx), c.tryStart(ctx, major))
+	return errors.Join(c.canListen(ctx), c.tryStart(ctx, major), c.canLoadRules(ctx))
+}
+
+// canLoadRules tests a pg_hba.conf that the operator maintains. A start replaces any other.
+func (c *Checks) canLoadRules(ctx context.Context) error {
+	path, f, err := c.RuleFileInPlace(false)
+	c.config.files.Lock()
+	_, managed := c.config.written[path]
+	c.config.files.Unlock()
+	if managed {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	checker := c.RuleChecker()
+	checker.ConfigDir = filepath.Dir(path)
+	if rejection, ok := errors.AsType[*hba.Rejection](checker.Check(ctx, f)); ok {
+		return fmt.Errorf("%s, line %d: %w", path, rejection.Accepted+1, rejection)
+	}
+	return nil
 }
 
 // tryStart runs the early part of startup: the server reads its configuration, loads libraries and certificates, and

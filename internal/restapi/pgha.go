@@ -420,6 +420,10 @@ type ParameterCheck struct {
 	Rejected map[string]string `json:"rejected,omitempty"`
 	// Lockouts, in the response, describes how the pg_hba in Config would exclude the agent or replication.
 	Lockouts []string `json:"lockouts,omitempty"`
+	// CheckRules requests that PostgreSQL judge the pg_hba and pg_ident in Config, and confirms that in the response.
+	CheckRules bool `json:"check_rules,omitempty"`
+	// RejectedRules, in the response, describes the lines that it rejects.
+	RejectedRules []string `json:"rejected_rules,omitempty"`
 	// Hidden, in the response, lists the changes in Config that would have no effect on this member.
 	Hidden []HiddenSetting `json:"hidden,omitempty"`
 }

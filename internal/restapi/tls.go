@@ -106,6 +106,15 @@ func (s *tlsSource) marks() fileMarks {
 	return m
 }
 
+// CheckTLS returns the error with which New would fail on the certificate files of o.
+func CheckTLS(o Options) error {
+	if !o.tls() {
+		return nil
+	}
+	_, err := loadTLS(o)
+	return err
+}
+
 func loadTLS(o Options) (*tls.Config, error) {
 	cert, err := LoadKeyPair(o.CertFile, o.KeyFile, o.KeyFilePassword)
 	if err != nil {

@@ -13,9 +13,11 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/hba"
 )
 
 // serverFiles manages the configuration files of the local server.
@@ -60,6 +62,8 @@ type configFiles interface {
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
 	EditedRules() []problem.Problem
+	RuleFile(ident bool, lines []string, parameters map[string]string) hba.File
+	JudgeRules(ctx context.Context, f hba.File) *hba.Rejection
 }
 
 // timelineReserver is the part of postgres.Timelines that reserves the timeline of a promotion.
@@ -128,7 +132,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	}
 	if err == nil {
 		s.SetProblems(sourceEdits)
-		s.SetProblems("settings", s.pg.HeldBack()...)
+		s.SetProblems("settings", append(s.pg.HeldBack(), changed.Rejected...)...)
 		s.standbySlots.Store(&writtenStandbySlots{userSlots, spec.StandbySlots, copies})
 	}
 	if spec.Upstream != nil && v.Local.Server == election.ServerRunning &&
@@ -152,9 +156,24 @@ func (s *serverFiles) upstreamSlot(v *election.View, up member.Upstream) string 
 // sourceEdits is the source of the problems with edited files.
 const sourceEdits = "edited rules"
 
-func (s *serverFiles) findEdits(context.Context) error {
+func (s *serverFiles) findEdits(ctx context.Context) error {
 	s.SetProblemsWhile(sourceEdits, whileServerUp, s.pg.EditedRules()...)
+	s.judgeOtherRoles(ctx)
 	return nil
+}
+
+// judgeOtherRoles has the rules of all roles judged in advance, so that a failover does not wait for that.
+func (s *serverFiles) judgeOtherRoles(ctx context.Context) {
+	eff := s.settings().Effective
+	for _, role := range []config.ServerRole{config.RolePrimary, config.RoleReplica, config.RoleStandbyLeader} {
+		files := eff.For(role)
+		if eff.ManageHBA && files.PgHBA != nil {
+			_ = s.pg.JudgeRules(ctx, s.pg.RuleFile(false, files.PgHBA, files.Parameters)) // reported in that role
+		}
+		if eff.ManageIdent && files.PgIdent != nil {
+			_ = s.pg.JudgeRules(ctx, s.pg.RuleFile(true, files.PgIdent, files.Parameters))
+		}
+	}
 }
 
 // LoadedConfig returns the revision of the dynamic configuration that the last observation reflects, or zero if the

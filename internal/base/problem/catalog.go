@@ -71,7 +71,7 @@ func New(code Code, format string, args ...any) Problem { return Builtin().New(c
 func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
-		restoreCatalog(), upgradeCatalog(), archiveCatalog(), healthCatalog(), settingsCatalog(),
+		restoreCatalog(), upgradeCatalog(), archiveCatalog(), healthCatalog(), settingsCatalog(), rulesCatalog(),
 		storeCatalog(), agentCatalog(), eventCatalog(), hostCatalog(),
 	)
 }

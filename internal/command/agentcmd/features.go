@@ -146,6 +146,11 @@ func (p *parts) checkParameters(r *http.Request, req restapi.ParameterCheck) (re
 		result.Lockouts = p.agent.Lockouts(req.Config)
 		result.Hidden = p.agent.Hidden(req.Config)
 	}
+	if err == nil && req.CheckRules {
+		var unchecked error // another member may be able to check them
+		result.RejectedRules, unchecked = p.agent.RejectedRules(r.Context(), req.Config)
+		result.CheckRules = unchecked == nil
+	}
 	return result, err
 }
 

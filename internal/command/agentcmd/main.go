@@ -165,6 +165,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 		newProxyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	cmd.AddCommand(newRecoverCommand(), newGatewayCommand(), newBackupWorkerCommand())
+	useListValues(cmd)
 	return cmd
 }
 
@@ -191,12 +192,15 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 		}
 	}
 	// Root may validate a file that only it can read, but does not run the programs that the file names.
-	var unsupported error
+	var unsupported, obstacles error
 	if err = dropPrivileges(f.user); err == nil {
 		err = findPrograms(cmd.Context(), c)
 		unsupported = rejectOld(validateVersions(cmd.Context(), c), func(p problem.Problem) {
 			cmd.PrintErrln("warning: " + p.Summary + "\n   hint: " + p.Remedy)
 		})
+	}
+	if err == nil && !f.print { // a host without the programs is not the member's
+		obstacles = checkStart(cmd.Context(), c, func(err error) { cmd.PrintErrln("warning: " + errhint.Text(err)) })
 	}
 	if err != nil && !errors.As(err, new(tooOldError)) {
 		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + errhint.Text(err))
@@ -212,6 +216,12 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 	}
 	if unsupported != nil {
 		return unsupported
+	}
+	if obstacles != nil {
+		for _, m := range c.Mistakes {
+			obstacles = errors.Join(obstacles, m)
+		}
+		return obstacles
 	}
 	if len(c.Mistakes) > 0 {
 		return fmt.Errorf("%w\nthe agent can start with this configuration, but `pghactl list` reports these errors "+

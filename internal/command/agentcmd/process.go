@@ -124,17 +124,10 @@ func prepareDirs(dirs ...string) error {
 		if dir == "" {
 			continue
 		}
-		err := makeDir(dir)
-		if err == nil && errors.Is(unix.Access(dir, unix.W_OK|unix.X_OK), unix.EACCES) {
-			err = unix.EACCES
+		if err := checkDir(dir); err != nil {
+			return err
 		}
-		if errors.Is(err, os.ErrPermission) {
-			return fmt.Errorf(
-				"could not use directory %s as user %s: %w (create it with: install -d -o %[2]s -m 700 %[1]s; "+
-					"if another user owns the data, set User= in the unit, or use --user)", dir, currentUser(), err,
-			)
-		}
-		if err != nil {
+		if err := makeDir(dir); err != nil {
 			return fmt.Errorf("could not create directory %s: %w", dir, err)
 		}
 	}
@@ -143,20 +136,7 @@ func prepareDirs(dirs ...string) error {
 
 // makeDir creates a directory, or the target of a dangling symbolic link. Such a link remains when the old data
 // directory is moved away before a clone.
-func makeDir(dir string) error {
-	err := os.MkdirAll(dir, 0o700)
-	if err == nil {
-		return nil
-	}
-	target, linkErr := os.Readlink(dir)
-	if linkErr != nil {
-		return err
-	}
-	if !filepath.IsAbs(target) {
-		target = filepath.Join(filepath.Dir(dir), target)
-	}
-	return os.MkdirAll(target, 0o700)
-}
+func makeDir(dir string) error { return os.MkdirAll(linkTarget(dir), 0o700) }
 
 // prepareSockets creates missing socket directories, because /run is empty after a reboot. It also creates
 // stats_temp_directory, which Debian puts in /run for PostgreSQL 14. The server cannot start without them, and reports

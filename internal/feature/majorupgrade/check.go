@@ -183,6 +183,7 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 			"could not create a PostgreSQL %d cluster: %v", major, err)
 		return p, c, found
 	}
+	found = append(found, w.checkRules(ctx, p.To)...)
 	if err := w.withServer(ctx, p.To, func() error {
 		return w.session(ctx, "template1", func(conn *pgx.Conn) error {
 			return found.checkExtensions(ctx, conn, c, major)

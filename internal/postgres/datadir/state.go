@@ -268,13 +268,37 @@ func (d *Dir) PrepareEmpty() error {
 		return fmt.Errorf("could not access the data directory: %w", err)
 	}
 	if len(entries) != 0 {
-		return fmt.Errorf("%w: %s contains %q, but pg_basebackup and initdb require an empty directory: set "+
-			"postgresql.data_dir to a subdirectory", ErrWrongState, d.path, entries[0].Name())
+		return d.notEmpty(entries[0].Name())
 	}
 	if d.owner != nil {
 		return os.Chown(d.path, int(d.owner.Uid), int(d.owner.Gid))
 	}
 	return nil
+}
+
+func (d *Dir) notEmpty(entry string) error {
+	return fmt.Errorf("%w: %s contains %q, but pg_basebackup and initdb require an empty directory: set "+
+		"postgresql.data_dir to a subdirectory", ErrWrongState, d.path, entry)
+}
+
+// CheckUsable returns the error of PrepareEmpty for a directory that has no cluster and cannot get one. It changes
+// nothing.
+func (d *Dir) CheckUsable() error {
+	mark, err := d.Unfinished()
+	missing := d.CheckComplete()
+	if err != nil || mark != nil || missing == nil {
+		return err
+	}
+	if state, err := d.incomplete(nil, missing); err != nil || state == Missing {
+		return err
+	}
+	entries, err := os.ReadDir(d.path)
+	for _, e := range entries {
+		if !strings.HasPrefix(e.Name(), ".") {
+			return d.notEmpty(e.Name())
+		}
+	}
+	return err
 }
 
 // RequireStopped fails if postmaster.pid refers to a running server process. The caller is responsible for stopping the

@@ -101,6 +101,9 @@ func (c *Client) certificate(i *tls.CertificateRequestInfo) (*tls.Certificate, e
 // maxResponse limits the size of a response body.
 const maxResponse = 4 << 20
 
+const caFileHint = "set ctl.cacert, which defaults to restapi.cafile, to a PEM file of the agents' CA that this user " +
+	"can read"
+
 // New returns a client and loads the configured certificates. The client certificate is reloaded when its file changes,
 // but the CAs are not.
 func New(o Options) (*Client, error) {
@@ -115,11 +118,11 @@ func New(o Options) (*Client, error) {
 	if o.CAFile != "" {
 		pem, err := textfile.ReadFile(o.CAFile)
 		if err != nil {
-			return nil, fmt.Errorf("could not read the REST API CA file: %w", err)
+			return nil, errhint.With(fmt.Errorf("could not read the REST API CA file: %w", err), caFileHint)
 		}
 		t.RootCAs = x509.NewCertPool()
 		if !t.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("REST API CA file %s contains no certificate", o.CAFile)
+			return nil, errhint.With(fmt.Errorf("REST API CA file %s contains no certificate", o.CAFile), caFileHint)
 		}
 	}
 	if !o.Insecure {

@@ -33,10 +33,9 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 		"databases: [{name: template0}]":                  `spec.databases[0].name: "template0": PostgreSQL needs`,
 		"env: [{name: PGHA_BACKUP_PORT, value: x}]":       `spec.env.PGHA_BACKUP_PORT: "x": expected`,
 
-		"pooler: {enabled: true, settings: {auth_user: a}}":                      `spec.pooler.settings.auth_user="a": pgha sets it`,
-		"pgHba: [local all all trust, host replication all all trust, host all]": `spec.pgHba: "host all": `,
-		"pgHba: [local all all trust, host replication other all trust]":         `spec.pgHba`,
-		"instances: [{name: a}, {name: b, tags: {nostream: perhaps}}]":           `spec.instances[1].tags.nostream: "perhaps"`,
+		"pooler: {enabled: true, settings: {auth_user: a}}":              `spec.pooler.settings.auth_user="a": pgha sets it`,
+		"pgHba: [local all all trust, host replication other all trust]": `spec.pgHba`,
+		"instances: [{name: a}, {name: b, tags: {nostream: perhaps}}]":   `spec.instances[1].tags.nostream: "perhaps"`,
 	} {
 		t.Run(spec, func(t *testing.T) {
 			f := *f

@@ -10,7 +10,7 @@ postgresql:
   data_dir: /data/pg
   pg_hba:
     - host all all 10.0.0.0/8 md5
-    - hots all all 10.0.0.0/8 md5
+    - host all all 10.1.0.0/16 md5
     - key: value
   authentication:
     replication: {username: replicator, password: rep-pass}

@@ -360,6 +360,7 @@ func explain(status *report.Status, declared int, problems []cluster.Problem) {
 			p.Code == problem.DeclaredConfigRefused && status.Pending == settingsNotApplied,
 			p.Code == declaration.DeclaredObjectsNotApplied && p.Setting != "" && status.Pending == rolesNotApplied,
 			p.Code == problem.ConfigFileInvalid && settled,
+			p.Code == problem.RulesRejected,
 			p.Code == problem.ParameterRejected && p.Setting != "" && settled:
 			status.Refused = cmp.Or(status.Refused, describe(p))
 		}

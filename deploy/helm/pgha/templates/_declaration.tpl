@@ -8,7 +8,7 @@
 {{- define "pgha.declaration" -}}
 {{- $databases := list }}
 {{- range deepCopy .Values.databases }}
-{{- if regexMatch "^[^/;\n][^;\n]*\\.sql$" (.init_sql | default "") }}{{ $_ := set . "init_sql" (print "/etc/pgha-sql/" .init_sql) }}{{ end }}
+{{- if regexMatch "^[^/;\n][^;\n]*\\.(?i:sql)$" (.init_sql | default "") }}{{ $_ := set . "init_sql" (print "/etc/pgha-sql/" .init_sql) }}{{ end }}
 {{- $databases = append $databases . }}
 {{- end }}
 {{- toYaml (dict "roles" .Values.roles "databases" $databases) }}
@@ -57,7 +57,7 @@ declaration: /etc/pgha/declaration.yml
 {{- range $i, $database := $v.databases }}
 {{- if hasKey $seen .name }}{{ $errors = append $errors (list (printf "databases[%d].name" $i) .name "duplicate database; merge the two entries") }}{{ end }}
 {{- $_ := set $seen .name true }}
-{{- if and (regexMatch "^[^/;\n][^;\n]*\\.sql$" (.init_sql | default "")) (not $v.initSQLConfigMap) }}
+{{- if and (regexMatch "^[^/;\n][^;\n]*\\.(?i:sql)$" (.init_sql | default "")) (not $v.initSQLConfigMap) }}
 {{- $errors = append $errors (list (printf "databases[%d].init_sql" $i) .init_sql "names a file; set initSQLConfigMap, or give the SQL text") }}
 {{- end }}
 {{- end }}

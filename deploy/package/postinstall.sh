@@ -8,13 +8,16 @@ fi
 
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload || true
+user=$(systemctl show --property=User --value pgha-agent.service) || true
+[ -n "$user" ] && [ "$user" != root ] || user=postgres
 
 if ! systemctl is-active --quiet pgha-agent.service; then
     [ -e /etc/pgha/pgha.yml ] || echo 'pgha: to configure this host, run "pgha-agent init".'
 elif [ "$(systemctl --version | awk 'NR == 1 { print $2 + 0 }')" -lt 244 ]; then
     # These versions ignore RestartKillSignal, so a restart would stop PostgreSQL.
     echo 'pgha: to run the new agent, use "systemctl kill --kill-who=main --signal=USR1 pgha-agent".'
-elif [ ! -e /etc/pgha/pgha.env ] && ! /usr/bin/pgha-agent --validate-config /etc/pgha/pgha.yml >/dev/null; then
+elif [ ! -e /etc/pgha/pgha.env ] &&
+    ! /usr/bin/pgha-agent --user "$user" --validate-config /etc/pgha/pgha.yml >/dev/null; then
     # The new agent might not start. The check cannot judge a configuration that variables of the unit complete.
     echo 'pgha: the old agent keeps running; correct the configuration, then use "systemctl restart pgha-agent".' >&2
 elif [ -x /usr/sbin/policy-rc.d ] && ! /usr/sbin/policy-rc.d pgha-agent restart; then

@@ -16,7 +16,7 @@ func TestEditedRules_ReportedAndSavedBeforeTheyAreDiscarded(t *testing.T) {
 	n.initDB()
 	const (
 		local = "local all all peer"
-		added = "host all app all ldap ldapserver=a ldapbasedn=b ldapbindpasswd=secret"
+		added = "host all app all ident map=secret"
 	)
 	path, rules := n.Config.hbaFile(), []string{local, "host all all all reject"}
 	write := func(lines ...string) string {

@@ -39,12 +39,12 @@ func TestCheck_ServerJudges(t *testing.T) {
 	}{
 		{lines("local all all peer", "hostssl all all all cert", "# comment", "host all @names 0/0 md5"), ""},
 		{
-			lines("hostssl all all all md5", "host all all 10.0.0.0/8 ldap ldapbindpasswd=secret ldapsever=x", "host"),
-			"line `host all all 10.0.0.0/8 ldap …`: unrecognized authentication option name: \"ldapsever\"",
+			lines("hostssl all all all md5", "host all all 10.0.0.0/8 ident map=secret mpa=x", "host"),
+			"line `host all all 10.0.0.0/8 ident …`: unrecognized authentication option name: \"mpa\"",
 		},
-		{lines("local all all ldap ldapbindpasswd=my secret"), "`local all all ldap …`: authentication option not in"},
+		{lines("local all all peer map=my secret"), "`local all all peer …`: authentication option not in"},
 		{lines("host all all all scram # secret"), "`host all all all scram`: invalid authentication method \"scram\""},
-		{lines("host all all all ldap ldapserver=secret"), `requires argument "ldapbasedn"`},
+		{lines("host all all all sspi"), `"sspi": not supported by this build`},
 		{lines("hostssl all all all md5", "host all @missing all md5"), "`host all @missing all md5`: could not open"},
 		{lines("local all all @names"), "`local all all @names`: invalid authentication method"},
 		{lines("# nothing"), "contains no rule"},

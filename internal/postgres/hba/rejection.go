@@ -54,8 +54,9 @@ func publicReason(reason, line string) string {
 	return reason
 }
 
-// isStaticWord reports whether text is the name of an option or a parameter that a message may demand.
+// isStaticWord reports whether text is the name of a setting that a message may demand, or a fixed explanation.
 func isStaticWord(text string) bool {
-	return slices.Contains(strings.Fields(`ldapserver ldapbasedn ldapprefix ldapsuffix radiusservers radiussecrets scope
-		issuer validator oauth_validator_libraries`), text)
+	names := strings.Fields(`ldapserver ldapbasedn ldapprefix ldapsuffix radiusservers radiussecrets scope issuer
+		validator oauth_validator_libraries`)
+	return slices.Contains(names, text) || text == "not supported by this build" || text == "No such file or directory"
 }

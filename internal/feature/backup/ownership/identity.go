@@ -38,6 +38,13 @@ type Identity struct {
 // Withheld reports whether the cluster must not write to its repository.
 func (i Identity) Withheld() bool { return i.CopyOf != "" || i.Owner != "" }
 
+// Displaced reports whether a listing shows that another cluster has taken the repository over. The leader stores that
+// only at its next inspection, and the other cluster's timelines can have the same numbers as this one's.
+func (i Identity) Displaced(c repo.Catalog) bool {
+	o := c.Owner()
+	return i.ID != "" && i.reconciled(Contents{Used: true, Owner: o.ID, OwnerBackup: o.Backup}, false).Owner != ""
+}
+
 // saved is a member's copy of the identity, with the circumstances in which it applied.
 type saved struct {
 	Identity Identity `json:"identity"`

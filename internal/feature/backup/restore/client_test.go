@@ -112,6 +112,22 @@ func TestPlanner_RefusesRepositoryOfAnotherCluster(t *testing.T) {
 	}
 }
 
+// The leader has not inspected the repository since cluster y adopted it.
+func TestPlanner_RefusesRepositoryThatWasTakenOver(t *testing.T) {
+	list := func(ctx context.Context) (repo.Catalog, error) {
+		c, err := oneBackup(15)(ctx)
+		c.Backups[0].Annotations = map[string]string{repo.OwnerAnnotation: "y"}
+		return c, err
+	}
+	for identity, refused := range map[string]bool{`{"id":"x"}`: true, `{"id":"y"}`: false, `{"id":"x","superseded":"first"}`: false} {
+		store := &snapshotStore{stateOf(map[string]string{string(ownership.Key): identity}).Snapshot}
+		_, err := plannerOf(store, list).Plan(t.Context(), PlanRequest{Target: config.RecoveryTarget{ToLatest: true}})
+		if (err != nil) != refused || permanent(err) != refused {
+			t.Errorf("%s: got error %v, want a permanent refusal: %t", identity, err, refused)
+		}
+	}
+}
+
 // A segment that a lagging archiver stored after the target time need not hold all commits before that time.
 func TestPlanner_EndOfIncompleteArchiveIsNotTheTarget(t *testing.T) {
 	target := config.RecoveryTarget{ToTime: time.Now().Add(-time.Minute).Format(time.RFC3339)}

@@ -167,6 +167,11 @@ func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req 
 	if err != nil {
 		return Plan{}, err
 	}
+	if id, _ := ownership.Key.In(p.Snapshot()); id.Displaced(catalog) {
+		return Plan{}, &repo.TargetError{
+			Reason: "another cluster has taken " + name + " over", Remedy: "give this cluster its own stanza or prefix",
+		}
+	}
 	catalog = catalog.OwnedOn(p.Timeline())
 	t, now := req.Target, time.Now()
 	found, err := catalog.Select(repo.TargetOf(t), now)

@@ -53,6 +53,8 @@ type Source struct {
 	Host func() replay.Host
 	// Unusable returns an error if the repository's WAL does not lead to the cluster's current state.
 	Unusable func() error
+	// Displaced is ownership.Identity.Displaced for this cluster.
+	Displaced func(repo.Catalog) bool
 }
 
 // New returns the agent's source of backups.
@@ -62,12 +64,18 @@ func New(host *feature.Host, backups *backup.Manager) *Source {
 		Settings: backups.Settings, Tool: backups.Tool, Host: backups.ReplayHost,
 		DataSource: func() *config.DataSource { return host.Settings().Config.Bootstrap.DataSource },
 		Unusable:   func() error { return unusable(host.Snapshot()) },
+		Displaced: func(c repo.Catalog) bool {
+			id, _ := ownership.Key.In(host.Snapshot())
+			return host.Settings().Dynamic.StandbyCluster == nil && id.Displaced(c) // a standby cluster follows any owner
+		},
 	}
 }
 
+var errOtherOwner = errors.New("the repository belongs to another cluster")
+
 func unusable(snapshot dcs.Snapshot) error {
 	if id, _ := ownership.Key.In(snapshot); id.Withheld() {
-		return errors.New("the repository belongs to another cluster")
+		return errOtherOwner
 	}
 	if gap, _ := backlog.Key.In(snapshot); gap.Segments > 0 {
 		return errors.New("unarchived WAL was dropped after the last backup")
@@ -92,7 +100,10 @@ func (s *Source) Replica(
 		ctx, cancel = context.WithTimeout(ctx, replicaListTimeout)
 		defer cancel()
 	}
-	_, selection, err := s.choose(ctx, tool, repo.Target{Timeline: upstream.Timeline}, upstream.SystemID)
+	catalog, selection, err := s.choose(ctx, tool, repo.Target{Timeline: upstream.Timeline}, upstream.SystemID)
+	if err == nil && s.Displaced(catalog) {
+		err = errOtherOwner
+	}
 	if err == nil && upstream.LSN != 0 {
 		err = checkThresholds(s.Settings().Replicas, selection.Backup, upstream.LSN)
 		if selection.Backup.PageErrors {

@@ -97,6 +97,11 @@ func (p *pgBackRest) repoOption(repo string) string {
 }
 
 func (p *pgBackRest) Prepare() error {
+	// The variable takes precedence over --config-path. Ignoring it could move an archive that is in use.
+	if file := os.Getenv("PGBACKREST_CONFIG"); file != "" && p.settings.To != "" {
+		return fmt.Errorf("PGBACKREST_CONFIG makes pgbackrest read %s instead of pgha.backup.to: remove the variable "+
+			"from the agent's environment, and restart the agent and PostgreSQL", file)
+	}
 	dir, include := p.local.Dir, p.settings.PgBackRest.Include
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)

@@ -178,6 +178,14 @@ func pgBackRestIn(dir string) map[string]any {
 	}}
 }
 
+func TestPgBackRest_RefusesInheritedConfigurationFile(t *testing.T) {
+	t.Setenv("PGBACKREST_CONFIG", "/etc/old.conf")
+	tool := New(config.Backup{To: t.TempDir(), PgBackRest: &config.PgBackRest{}}, Local{Dir: t.TempDir()})
+	if err := tool.Prepare(); err == nil || !strings.Contains(err.Error(), "/etc/old.conf") {
+		t.Errorf("got %v, want an error that names the file", err)
+	}
+}
+
 // wrapPgBackRest puts a script into PATH that runs the shell text before, and then the installed pgBackRest. calls returns
 // the arguments of each run so far.
 func wrapPgBackRest(t *testing.T, before string) (calls func() [][]string) {

@@ -80,6 +80,14 @@ func TestLoad_DeclarationIsPartOfTheFingerprint(t *testing.T) {
 	if id := load("roles: [{name: b}]").Pgha.DeclaredID; id == first.DeclaredID {
 		t.Error("another role did not change the fingerprint")
 	}
+	for declared, removes := range map[string]bool{"": false, "{}": true} {
+		path := filepath.Join(t.TempDir(), "empty.yml")
+		err := os.WriteFile(path, nil, 0o600)
+		c, loadErr := Load("testdata/good/minimal.yml", []string{"PGHA_DECLARATION=" + path, "PGHA_DECLARED=" + declared})
+		if err != nil || loadErr != nil || (c.Pgha.Declared != nil) != removes {
+			t.Errorf("pgha.declared %q: errors %v and %v, or the wrong effect on declared settings", declared, err, loadErr)
+		}
+	}
 	if c := load("roles: [{nme: a}]"); len(c.Mistakes) != 1 || c.Pgha.DeclaredID != "" || c.Pgha.Objects != nil {
 		t.Errorf("an invalid declaration: mistakes %v, section %+v", c.Mistakes, c.Pgha)
 	}

@@ -315,3 +315,10 @@ func TestVariables_SecretsDoNotReachPostgres(t *testing.T) {
 		t.Errorf("found only %d variables for the secrets %q", found, secrets)
 	}
 }
+
+func TestLoad_RefusesTheFormerVariableOfTheSeeds(t *testing.T) {
+	_, err := Load("testdata/good/minimal.yml", []string{"PGHA_EMBEDDED_ETCD_JOIN=a,b"})
+	if err == nil || !strings.Contains(err.Error(), "PGHA_EMBEDDED_ETCD_SEEDS") {
+		t.Errorf("got %v, want the new name", err)
+	}
+}

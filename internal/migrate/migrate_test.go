@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -107,6 +108,24 @@ func TestLocalPoolerEnv_HasExactlyTheEdits(t *testing.T) {
 			if local = (HostFiles{PoolerEnv: []byte(edited)}).LocalPoolerEnv([]byte(generated), local); string(local) != want {
 				t.Errorf("got %q, want %q", local, want)
 			}
+		}
+	}
+}
+
+func TestDescription_KeepsHowTheClusterWasCreated(t *testing.T) {
+	for bootstrap, want := range map[string]string{
+		`{initdb: [data-checksums], dcs: {ttl: 30}}`:              `"restored":false,"settings":{"ttl":30}`,
+		`{dcs: {pgha: {adopted: "77"}}}`:                          `"adopted":"77".*"restored":false`,
+		`{data_source: {take_over_at: "01"}, post_bootstrap: ls}`: `{"take_over_at":"01"}.*"resets_admin":true,"restored":true`,
+		`null`: `"data_source":null.*"restored":true,"vip_device":"eth1"`,
+	} {
+		files := HostFiles{
+			Config: []byte("postgresql: {}\nbootstrap: " + bootstrap), Keepalived: []byte("a {\n    interface eth1\n}"),
+			Adoption: []byte(`{"DataDir":"/d","Prepared":true}`),
+		}
+		got, err := files.Description()
+		if err != nil || !regexp.MustCompile(want).Match(got) || !strings.Contains(string(got), `{"data_dir":"/d","prepared":true}`) {
+			t.Errorf("%s: got %s, error %v", bootstrap, got, err)
 		}
 	}
 }

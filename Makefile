@@ -39,6 +39,7 @@ else
 VERSION := $(or $(PGHA_BUILD_VERSION),$(shell tools/version.sh))
 # The tests of mixed versions start from this commit. Clusters that it created must survive an upgrade.
 PREVIOUS_RELEASE := f1ef96ab
+RELEASES := e15594b0 $(PREVIOUS_RELEASE)
 COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
@@ -307,8 +308,13 @@ interop: build ## Test mixed clusters and migration with Patroni, and backups wi
 	@tools/deps.sh interop
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
-bin/$(PREVIOUS_RELEASE)/pgha-agent:
-	@$(STAGE) build-old tools/build-commit.sh $(PREVIOUS_RELEASE) $(@D)
+$(RELEASES:%=bin/%/pgha-agent):
+	@$(STAGE) build-$(notdir $(@D)) tools/build-commit.sh $(notdir $(@D)) $(@D)
+
+.PHONY: release-upgrade
+release-upgrade: export PGHA_RELEASES := $(CURDIR)/bin
+release-upgrade: deps build $(RELEASES:%=bin/%/pgha-agent) ## Upgrade a cluster of each release, replace a host, and restore
+	@$(STAGE) release-upgrade go test -tags 'integration upgrades' -count=1 -timeout 30m -v $(TEST_ARGS) ./test/release
 
 .PHONY: backups
 backups: export PGHA_PREVIOUS_BIN := $(CURDIR)/bin/$(PREVIOUS_RELEASE)

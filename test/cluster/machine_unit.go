@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +19,7 @@ type service struct {
 	// terminate signals the main process. cancelRestart leaves the process alone.
 	terminate, cancelRestart context.CancelFunc
 	done                     chan struct{}
+	main                     atomic.Pointer[os.Process]
 }
 
 // StartUnit runs the text of a systemd service, and restarts it a second after each exit. It applies the user, the
@@ -39,7 +41,7 @@ func (m *Machine) StartUnit(name, unit string) error {
 	}
 	running, terminate := context.WithCancel(context.Background())
 	restarting, cancelRestart := context.WithCancel(running)
-	s := &service{terminate, cancelRestart, make(chan struct{})}
+	s := &service{terminate: terminate, cancelRestart: cancelRestart, done: make(chan struct{})}
 	m.services.Store(name, s)
 	go func() {
 		defer close(s.done)
@@ -48,7 +50,12 @@ func (m *Machine) StartUnit(name, unit string) error {
 			cmd := m.command(running, "sh", "-ec", unitScript(unit))
 			cmd.Stdout, cmd.Stderr = log, log
 			cmd.Cancel = func() error { return cmd.Process.Signal(signal) }
-			fmt.Fprintln(log, "the unit has exited:", cmd.Run())
+			err := cmd.Start()
+			if err == nil {
+				s.main.Store(cmd.Process)
+				err = cmd.Wait()
+			}
+			fmt.Fprintln(log, "the unit has exited:", err)
 		}
 	}()
 	return nil
@@ -58,6 +65,15 @@ func (m *Machine) StartUnit(name, unit string) error {
 func (m *Machine) UnitActive(name string) bool {
 	_, found := m.services.Load(name)
 	return found
+}
+
+// SignalUnit signals the main process of a unit, which is restarted if it exits.
+func (m *Machine) SignalUnit(name string, signal unix.Signal) error {
+	found, _ := m.services.Load(name)
+	if s, ok := found.(*service); ok && s.main.Load() != nil {
+		return s.main.Load().Signal(signal)
+	}
+	return fmt.Errorf("could not signal %s on %s: it is not running", name, m.Name)
 }
 
 // StopUnit signals the main process of a unit, and waits for it to exit.

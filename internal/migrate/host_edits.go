@@ -102,7 +102,7 @@ func (f HostFiles) LocalPoolerEnv(generated, local []byte) []byte {
 	outdated := map[string]*regexp.Regexp{
 		"PGHA_POOLER_SERVER":      regexp.MustCompile(`^127\.0\.0\.1:5000$`),
 		"PGHA_POOLER_READ_SERVER": regexp.MustCompile(`^127\.0\.0\.1:5001$`),
-		"PGHA_PROXY_MEMBERS":      regexp.MustCompile(``),
+		"PGHA_PROXY_MEMBERS":      regexp.MustCompile(`.*`), // host.json has them
 		// The size was 50 divided by the number of servers, but at most 20.
 		"PGHA_POOLER_SET": regexp.MustCompile(fmt.Sprintf(`^"\ndefault_pool_size=%d\nignore_startup_parameters=`+
 			`extra_float_digits,tcp_user_timeout,keepalives_idle,keepalives_interval\n"$`,

@@ -130,12 +130,15 @@ func (h *host) moveEdits(old migrate.HostFiles, progress io.Writer) error {
 		text    []byte
 		local   file
 		convert func(local []byte) ([]byte, error)
-	}{
-		{h.configFile, old.Config, file{path: config.LocalFile(h.configFile), group: "postgres"},
-			func(local []byte) ([]byte, error) { return old.LocalConfig([]byte(yml), local) }},
-		{h.path("pooler.env"), old.PoolerEnv, file{path: h.path("pooler.local.env")},
-			func(local []byte) ([]byte, error) { return old.LocalPoolerEnv([]byte(env), local), nil }},
-	} {
+	}{{
+		h.configFile, old.Config,
+		file{path: config.LocalFile(h.configFile), group: "postgres"},
+		func(local []byte) ([]byte, error) { return old.LocalConfig([]byte(yml), local) },
+	}, {
+		h.path("pooler.env"), old.PoolerEnv,
+		file{path: h.path("pooler.local.env")},
+		func(local []byte) ([]byte, error) { return old.LocalPoolerEnv([]byte(env), local), nil },
+	}} {
 		local, err := readOwnFile(f.local.path)
 		if err != nil && exists(f.local.path) {
 			return err

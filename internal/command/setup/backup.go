@@ -18,9 +18,9 @@ import (
 	"unicode"
 
 	"go.uber.org/zap"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -52,9 +52,7 @@ func (c Choices) backupSection() map[string]any {
 		section["to"] = c.Backup
 	}
 	if len(c.PgBackRest) > 0 {
-		var tool any
-		_ = yaml.Unmarshal(c.PgBackRest, &tool) // it is valid JSON
-		section["pgbackrest"] = tool
+		section["pgbackrest"], _ = jsondoc.Parse(c.PgBackRest) // it is valid JSON
 	}
 	return section
 }

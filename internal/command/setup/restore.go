@@ -13,10 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"go.yaml.in/yaml/v3"
-
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -185,7 +184,7 @@ func (p *plan) setRestoredSettings() (err error) {
 }
 
 // restoredSettings returns the saved settings, adjusted to the flags.
-func (p *plan) restoredSettings() (settings map[string]any, _ error) {
+func (p *plan) restoredSettings() (map[string]any, error) {
 	fresh := p.newSettings()
 	if p.restore.Saved == nil {
 		if p.Adopted != "" { // the agent has no password for the superuser, and other roles must be admitted
@@ -195,7 +194,8 @@ func (p *plan) restoredSettings() (settings map[string]any, _ error) {
 		}
 		return fresh, nil
 	}
-	if err := yaml.Unmarshal(p.restore.Saved.Settings, &settings); err != nil {
+	settings, err := jsondoc.Object(p.restore.Saved.Settings)
+	if err != nil {
 		return nil, err
 	}
 	saved := p.settings

@@ -94,8 +94,8 @@ func BasePath(namespace, scope string) string {
 	return "/" + strings.Join(parts, "/") + "/"
 }
 
-// LoadError indicates that the consensus store could not be read, or has no keys for the cluster (ErrNoCluster).
-// It has no hint, because the remedy depends on where the front end gets its connection settings.
+// LoadError indicates that the consensus store could not be read, has no keys for the cluster (ErrNoCluster), or has
+// another format. Only the last has a hint: the other remedies depend on the connection settings of the front end.
 type LoadError struct {
 	Scope string
 	Err   error
@@ -115,6 +115,9 @@ func (c *Client) Load(ctx context.Context) (*cluster.State, error) {
 	snap, err := c.opts.Store.Load(ctx)
 	if err == nil && len(snap.KVs) == 0 {
 		err = fmt.Errorf("%w (no keys under %s)", ErrNoCluster, BasePath(c.opts.Namespace, c.opts.Scope))
+	}
+	if err == nil {
+		err = snap.CheckFormat()
 	}
 	if err != nil {
 		return nil, &LoadError{Scope: c.opts.Scope, Err: err}

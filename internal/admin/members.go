@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -127,7 +128,7 @@ func (c *Client) Membership(ctx context.Context) (Membership, error) {
 	case err == nil:
 		reports, _ := c.query(ctx, slowTimeout, state, state.Members, false)
 		out.addAgents(state, reports)
-	case len(out.Members) == 0:
+	case len(out.Members) == 0, errors.As(err, new(*storedformat.Error)):
 		return out, err
 	default:
 		out.Error = err.Error()

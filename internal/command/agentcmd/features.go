@@ -33,6 +33,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/drill"
+	"github.com/pgha/pgha/internal/feature/formats"
 	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/managed"
@@ -65,6 +66,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	versioncheck.Register(host)
 	generated.Register(host)
 	migrate.Register(host)
+	formats.Register(host)
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
 	p.agent.SetDamageReporter(damage.Register(host, client))
 	kube.Register(host, p.agent, path, rolling.Register(host, client))
@@ -105,7 +107,7 @@ func problemCodes() problem.Catalog {
 // served.
 func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	host := feature.NewHost(feature.Env{
-		Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter(), Store: p.store,
+		Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter(), Store: p.memberStore,
 		Settings: func() *feature.Settings { return (*feature.Settings)(p.agent.Settings()) },
 		Snapshot: p.agent.StoreSnapshot, Status: p.agent.State, Changed: p.agent.NextState, Now: p.agent.Now,
 		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers,

@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -69,6 +70,9 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	sigs := make(chan os.Signal, 4)
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
+	if err := retryStartup(ctx, c, sigs, func() error { return storedformat.CheckStateDir(c.Pgha.StateDir) }); err != nil {
+		return err
+	}
 	if err := retryStartup(ctx, c, sigs, func() error { return prepareDirs(directories(c)...) }); err != nil {
 		return err
 	}

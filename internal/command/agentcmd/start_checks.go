@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/hba"
@@ -25,7 +26,7 @@ const unitStateDir = "/var/lib/pgha"
 // checkStart runs the checks of a start for --validate-config, without changing the member's files. The process must
 // have the agent's user. It passes findings that may not apply to the service to warn.
 func checkStart(ctx context.Context, c *config.Config, warn func(error)) error {
-	var errs []error
+	errs := []error{storedformat.CheckStateDir(c.Pgha.StateDir)}
 	_, noUnitDir := os.Stat(unitStateDir)
 	for _, dir := range directories(c) {
 		if err := checkDir(dir); noUnitDir == nil || !fsutil.Inside(dir, unitStateDir) {

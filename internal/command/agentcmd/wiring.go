@@ -55,6 +55,8 @@ type parts struct {
 	agent    *agent.Agent
 	rest     *restapi.Server
 	log      logging.Logger
+	// memberStore is store for the agent and its features. It cannot change etcd's members.
+	memberStore dcs.Store
 	// registry holds the metrics that the REST API serves.
 	registry *prometheus.Registry
 	// predecessor is the previous agent's stand-in, or nil.
@@ -114,6 +116,7 @@ func wire(
 		return nil, err
 	}
 	p.etcd, _ = p.store.(*etcd.Store)
+	p.memberStore = dcs.RefuseOtherFormats(p.store, c.Name)
 	if p.vault, err = passwords.Open(c, passwords.Options{}); err != nil {
 		log.Warn("using the configured passwords until the rotated ones have been fetched", zap.Error(err))
 	}
@@ -140,7 +143,7 @@ func wire(
 	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
 	p.upgrader = majorupgrade.NewLocal(p.pg, log.Named("upgrade"))
 	p.agent, err = agent.New(agent.Options{
-		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fence, Peers: p.peers,
+		Config: c, Store: newTimedStore(p.memberStore, reg), Postgres: p.pg, Fencer: fence, Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
 		MoveEtcd: etcdMover(c, p.etcd, log), AvoidStore: p.avoidStore,

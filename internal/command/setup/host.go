@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
@@ -146,6 +147,9 @@ func loadHost(configFile string) (*host, error) {
 	case err != nil:
 		return nil, err
 	}
+	if err := checkFormat(path, text); err != nil {
+		return nil, err
+	}
 	h.stored = string(text)
 	if err = json.Unmarshal(text, h); err == nil {
 		err = h.validate()
@@ -167,7 +171,7 @@ func loadServer(configFile, manual string) (*host, error) {
 	}
 	h, err := loadHost(configFile)
 	switch {
-	case errors.Is(err, errHostFileLost):
+	case errors.Is(err, errHostFileLost), errors.As(err, new(*storedformat.Error)):
 		return nil, err
 	case err != nil:
 		return nil, errhint.With(fmt.Errorf("could not read the setup of this host: %s", err.Error()),
@@ -565,6 +569,9 @@ func parseToken(text string) (secret string, c Choices, _ error) {
 		return refuse("the checksum does not match, so the token is incomplete or mistyped")
 	}
 	data, err := base64.RawURLEncoding.DecodeString(fields[1])
+	if err := checkFormat("the token", data); err != nil {
+		return "", Choices{}, err
+	}
 	if err == nil {
 		err = decodeStrictly(migrate.TokenChoices(data), &c)
 	}

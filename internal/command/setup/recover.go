@@ -54,7 +54,7 @@ const (
 // outdated, and they refer to revisions of the old store.
 func survivesRecovery(key string) bool {
 	return strings.HasPrefix(key, "pgha/archive/") || slices.Contains([]string{
-		dcs.KeyConfig, string(history.Key),
+		dcs.KeyConfig, dcs.KeyFormat, string(history.Key),
 		"pgha/accounts", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
 		"pgha/signed_out",
 	}, key)
@@ -165,6 +165,9 @@ func (r *recovery) prepare(ctx context.Context, console Console) ([]change, erro
 	if err := runSelf(ctx, EtcdCommand, EtcdRequest{}, &snapshot); err != nil {
 		fmt.Fprintf(console.Err, "Warning: %.300s\n", strings.SplitN(err.Error(), "\n", 2)[0])
 		keeps = "the settings that the agent has saved. Accounts and the audit trail are lost"
+	}
+	if err := snapshot.CheckFormat(); err != nil {
+		return nil, err
 	}
 	r.last = cluster.Decode(snapshot, r.Cluster)
 	status, err := r.localStatus(ctx)

@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -231,7 +232,9 @@ const MemberAnnotation = repo.MemberAnnotation
 func (m *Manager) copyLocal(
 	ctx context.Context, tool repo.Tool, o repo.BackupOptions, report func(feature.Progress),
 ) error {
-	annotations := map[string]string{MemberAnnotation: m.host.Member.State().Name}
+	annotations := map[string]string{
+		MemberAnnotation: m.host.Member.State().Name, repo.FormatAnnotation: storedformat.Current.String(),
+	}
 	maps.Copy(annotations, o.Annotations)
 	o.Annotations, o.Progress = annotations, func(at repo.Progress) {
 		report(feature.Progress{Message: string(o.Type) + " backup", Done: at.Done, Total: at.Total, Unit: "bytes"})

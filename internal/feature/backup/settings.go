@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -32,6 +33,9 @@ func SavedIn(c repo.Catalog) (s Saved, _ error) {
 	for _, b := range slices.Backward(c.Backups) {
 		if b.Note == "" {
 			continue
+		}
+		if err := storedformat.Parse(b.Annotations[repo.FormatAnnotation]).Check("backup " + b.Name); err != nil {
+			return s, err
 		}
 		text, err := base64.StdEncoding.DecodeString(b.Note)
 		if err = errors.Join(err, json.Unmarshal(text, &s)); err != nil {

@@ -78,6 +78,8 @@ const (
 	Complete   Status = "complete"
 	Incomplete Status = "incomplete" // no manifest: the dump is running or was interrupted
 	Damaged    Status = "damaged"    // the manifest is invalid, or a file is missing or has another size
+	// Unsupported means that this version cannot read the format of the manifest. Such a dump never expires.
+	Unsupported Status = "unsupported"
 )
 
 // Summary describes one dump. An incomplete dump has only a name, a status, a start time and a size.
@@ -102,7 +104,7 @@ func Suffix(scope, systemID string) string {
 // Stored describes the dump for the retention of the cluster with the given Suffix.
 func (s Summary) Stored(suffix string) election.StoredDump {
 	return election.StoredDump{
-		Name: s.Name, Own: strings.HasSuffix(s.Name, suffix),
+		Name: s.Name, Own: strings.HasSuffix(s.Name, suffix) && s.Status != Unsupported,
 		Finished: s.Status != Incomplete, Intact: s.Status == Complete,
 	}
 }

@@ -204,6 +204,9 @@ func parseInfo(out []byte) (Contents, error) {
 		}
 	}
 	for _, b := range s.Backup {
+		if err := repo.CheckFormat(b.Label, b.Annotation); err != nil {
+			return Contents{}, err
+		}
 		if b.Database.ID == current[b.Database.Repo] {
 			c.Used = true
 			c.addBackup(b.Label, b.Annotation)

@@ -234,6 +234,9 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 	}
 	c.SegmentSize = defaultSegmentSize
 	for _, listed := range info.Backup {
+		if err := CheckFormat(listed.Label, listed.Annotation); err != nil {
+			return "", err
+		}
 		if listed.LSN.Start == "" { // an offline backup, or one of an old pgBackRest
 			continue
 		}

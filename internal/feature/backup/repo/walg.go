@@ -316,6 +316,9 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) (permanent []string,
 		}
 		b.Timeline, _, _ = wal.ParseFileName(l.WALFile, defaultSegmentSize)
 		_ = json.Unmarshal(l.UserData, &b.Annotations) // other programs may store any JSON value
+		if err := CheckFormat(b.Name, b.Annotations); err != nil {
+			return nil, err
+		}
 		c.Backups, c.SegmentSize = append(c.Backups, b), segmentSizeFor(l.WALFile, l.StartLSN)
 	}
 	c.sort()

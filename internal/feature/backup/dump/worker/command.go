@@ -212,6 +212,9 @@ The exit status is 1 if the file does not match the checksum in the manifest.`,
 // copy writes the file of a database, or the globals if database is empty. It also reads the intact files of a damaged
 // dump.
 func (e *entry) copy(ctx context.Context, out io.Writer, store Store, database string) error {
+	if e.refusal != nil {
+		return e.refusal
+	}
 	if len(e.files) == 0 {
 		return fmt.Errorf("%s is %s: it has no valid manifest; choose another dump", e.Name, e.Status)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -113,7 +114,8 @@ func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
 func (j *job) begin(existing []entry, now time.Time) {
 	owner := dump.Suffix(j.source.Scope, j.server.SystemID)
 	j.manifest = manifest{
-		Scope: j.source.Scope, SystemID: j.server.SystemID, ServerVersion: j.server.Version, StartedAt: now,
+		Format: storedformat.Current, StartedAt: now,
+		Scope: j.source.Scope, SystemID: j.server.SystemID, ServerVersion: j.server.Version,
 	}
 	j.name = now.Format(timeLayout) + owner
 	for _, e := range existing {

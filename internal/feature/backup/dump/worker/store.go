@@ -27,6 +27,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 )
@@ -163,12 +164,13 @@ func isDumpKey(key string) bool { return dumpKey.MatchString(key) }
 
 // manifest is the content of manifest.json.
 type manifest struct {
-	Scope         string    `json:"scope"`
-	SystemID      string    `json:"system_identifier"`
-	ServerVersion string    `json:"server_version"`
-	StartedAt     time.Time `json:"started_at"`
-	FinishedAt    time.Time `json:"finished_at"`
-	Files         []file    `json:"files"`
+	Format        storedformat.Number `json:"format,omitempty"`
+	Scope         string              `json:"scope"`
+	SystemID      string              `json:"system_identifier"`
+	ServerVersion string              `json:"server_version"`
+	StartedAt     time.Time           `json:"started_at"`
+	FinishedAt    time.Time           `json:"finished_at"`
+	Files         []file              `json:"files"`
 }
 
 type file struct {
@@ -184,6 +186,7 @@ type entry struct {
 	dump.Summary
 	files   []file           // according to the manifest
 	objects map[string]int64 // sizes by key relative to the dump
+	refusal error            // why the status is dump.Unsupported
 }
 
 // list returns all dumps, oldest first. It fails if a manifest cannot be read, so that a network error never makes a
@@ -234,7 +237,12 @@ func readObject(ctx context.Context, store Store, key string) ([]byte, error) {
 
 func (e *entry) applyManifest(text []byte) {
 	var m manifest
-	if json.Unmarshal(text, &m) != nil || len(m.Files) == 0 {
+	err := json.Unmarshal(text, &m) // it sets Format even if another field has changed its type
+	if e.refusal = m.Format.Check("dump " + e.Name); e.refusal != nil {
+		e.Status = dump.Unsupported
+		return
+	}
+	if err != nil || len(m.Files) == 0 {
 		e.Status = dump.Damaged
 		return
 	}

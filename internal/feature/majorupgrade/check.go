@@ -2,6 +2,7 @@ package majorupgrade
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -18,12 +19,18 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/migrate"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // findings are the results of a check. A critical one blocks the upgrade.
 type findings []cluster.Problem
+
+// UnmarshalJSON also reads the findings of an earlier version, from the record of an operation or from another member.
+func (f *findings) UnmarshalJSON(data []byte) error {
+	return json.Unmarshal(migrate.UpgradeFindings(data), (*[]cluster.Problem)(f))
+}
 
 func (f *findings) block(remedy, format string, args ...any) {
 	f.add(problem.Critical, remedy, fmt.Sprintf(format, args...))

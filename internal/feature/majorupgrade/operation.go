@@ -56,10 +56,10 @@ type Params struct {
 
 // Result is the result of the operation. Its JSON form is documented output of pghactl.
 type Result struct {
-	From     int               `json:"from"`
-	To       int               `json:"to"`
-	Upgraded bool              `json:"upgraded"`
-	Findings []cluster.Problem `json:"findings"`
+	From     int      `json:"from"`
+	To       int      `json:"to"`
+	Upgraded bool     `json:"upgraded"`
+	Findings findings `json:"findings"`
 	// FailedObjects is filled in by the client, from FailedObjectsPath.
 	FailedObjects []FailedObject `json:"failed_objects,omitempty"`
 	// Kept names the standby that keeps the old version, if any.
@@ -77,7 +77,7 @@ type Result struct {
 }
 
 // Blocked reports whether a finding prevents the upgrade.
-func (r Result) Blocked() bool { return (*findings)(&r.Findings).blocked() }
+func (r Result) Blocked() bool { return r.Findings.blocked() }
 
 // Backups connects an upgrade to pgha.backup.
 type Backups interface {

@@ -225,6 +225,8 @@ unit: deps ## Run all unit tests
 .PHONY: unit-fast
 unit-fast:
 	@$(UNIT) $(FAST_PKGS)
+	@$(STAGE) unit-samples go test -run '^TestSamples_' \
+		$(filter $(SLOW_PKGS),$(patsubst %/,./%,$(dir $(shell find internal -name samples_test.go))))
 
 .PHONY: unit-slow
 unit-slow:

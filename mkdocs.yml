@@ -98,6 +98,7 @@ nav:
       - development/features.md
       - development/settings.md
       - development/generated-files.md
+      - development/stored-formats.md
       - development/interfaces.md
       - development/verification.md
       - development/benchmarks.md

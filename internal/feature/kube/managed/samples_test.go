@@ -1,0 +1,11 @@
+package managed
+
+import (
+	"testing"
+
+	"github.com/pgha/pgha/test/samples"
+)
+
+func TestSamples_OpenWhole(t *testing.T) {
+	samples.Key(t, requestsKey)
+}

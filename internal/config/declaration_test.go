@@ -48,6 +48,7 @@ func TestParseDeclaration_ReportsLineValueAndRemedy(t *testing.T) {
 		"roles: [{name: " + strings.Repeat("x", 64) + "}]":                    "1 to 63 bytes",
 		"databases: [{name: postgres, state: absent}]":                        "needs this database",
 		"databases: [{name: a, init_sql: nope.sql}]":                          `"nope.sql": could not read the file`,
+		"databases: [{name: a, init_sql: NOPE.SQL}]":                          `"NOPE.SQL": could not read the file`,
 		"settings:\n  loop_wiat: 3":                                           "move this section to pgha.declared",
 		"roles: [{name: a, state: absent}]\ndatabases: [{name: d, owner: a}]": `"a": that role is declared absent: choose another owner (c.yml:2)`,
 	} {

@@ -240,10 +240,11 @@ chart: ## Lint and render the Helm chart with helm, and validate the manifests a
 
 # The operator is a separate module too. Its tests need an API server, but no nodes.
 .PHONY: operator-test
-operator-test: deps ## Test the operator against a real API server; needs micromamba or kube-apiserver
+operator-test: deps ## Test the operator against a real API server; needs micromamba or Kubernetes
 	@$(STAGE) operator-tidy go -C cmd/pgha-operator mod tidy -diff
 	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); kubectl=$$(tools/kube-tools.sh kubectl); \
-		export PATH=$${helm%/*}:$$PATH:$${api%/*}:$${kubectl%/*}; \
+		controllers=$$(tools/kube-tools.sh kube-controller-manager); \
+		export PATH=$${helm%/*}:$$PATH:$${api%/*}:$${kubectl%/*}:$${controllers%/*}; \
 		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 -timeout 30m $(TEST_ARGS) ./...
 
 .PHONY: lint-operator
@@ -415,6 +416,7 @@ kube-setup: kube-image
 	@tools/deps.sh monitoring >/dev/null
 	@tools/seaweedfs.sh >/dev/null
 	@$(STAGE) image-operator tools/image.sh operator
+	@for commit in $(RELEASES); do $(STAGE) image-$$commit tools/image.sh release $$commit; done
 
 # More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
 .PHONY: kube-main

@@ -8,6 +8,7 @@
 #     tools/image.sh operator    builds "pgha-operator" from deploy/docker/operator.Dockerfile
 #     tools/image.sh patroni     builds "pgha-patroni" from "pgha": Patroni and some extensions of Spilo and PGO, as the
 #                                source of the move on Kubernetes
+#     tools/image.sh release COMMIT  builds "pgha-release:COMMIT" from that commit, for the upgrade test of the chart
 #     tools/image.sh wal-g FILE  builds "pgha-wal-g" from "pgha" and this program, with the Dockerfile of the guide
 #     tools/image.sh host        builds "pgha-test-host", also with the tags "installed" and "applications", for the package test
 #     tools/image.sh client      builds "pgha-test-client" for the package test: Ansible and database drivers
@@ -114,12 +115,13 @@ EOF
 # build TAG [NAME=VALUE]... builds the Dockerfile with these arguments. It shares the host's Go caches, and the
 # Dockerfile uses the Makefile's compiler flags, so nothing is downloaded or compiled twice.
 build() {
-    local arguments=("VERSION=$(tools/version.sh --release)" "${@:2}")
+    local arguments=("${@:2}")
+    [ -n "${CONTEXT:-}" ] || arguments+=("VERSION=$(tools/version.sh --release)")
     go_image
     mkdir -p "$(go env GOMODCACHE)" "$(go env GOCACHE)" # podman does not create the source of a mount
     podman build --network=host --volume "$(go env GOROOT):/usr/local/go:ro" \
         --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
-        "${arguments[@]/#/--build-arg=}" -f "${DOCKERFILE:-deploy/docker/Dockerfile}" -t "$1" .
+        "${arguments[@]/#/--build-arg=}" -f "${DOCKERFILE:-deploy/docker/Dockerfile}" -t "$1" "${CONTEXT:-.}"
 }
 
 if [ "${1:-}" = env ]; then
@@ -181,6 +183,12 @@ EOF
         build pgha:major BASE_IMAGE=$base PG_MAJOR=17 PG_PREVIOUS=15
         ;;
     operator) DOCKERFILE=deploy/docker/operator.Dockerfile build pgha-operator ;;
+    release)
+        sources=$(mktemp -d)
+        trap 'rm -rf "$sources"' EXIT
+        git archive "$2" | tar -x -C "$sources"
+        CONTEXT=$sources DOCKERFILE=$sources/deploy/docker/Dockerfile build "pgha-release:$2" WITH_DUMP=no "${selected[@]}"
+        ;;
     host)
         # Debian 13 is upgraded from 15 to its own 17, because 18.6 rejects the tables of 17.12.
         declare -A other_suite=([bookworm]=trixie [trixie]=bookworm [testing]=experimental)
@@ -194,5 +202,5 @@ EOF
         fi
         ;;
     client) podman build --network=host --build-arg "BASE_IMAGE=$base" -t pgha-test-client test/packaging/testdata/client ;;
-    *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni, wal-g, host or client" >&2 && exit 2 ;;
+    *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni, release, wal-g, host or client" >&2 && exit 2 ;;
 esac

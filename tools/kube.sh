@@ -12,7 +12,7 @@
 #     kube.sh down               stop all processes and delete all state
 #
 # The cluster has three worker nodes in three zones and a fourth, tainted node for clients. Every node has the image
-# that tools/image.sh built, as localhost/pgha:latest and localhost/pgha:next, and the images of the upgrade,
+# that tools/image.sh built, as localhost/pgha:latest and localhost/pgha:next, and the images of the release, upgrade,
 # move and WAL-G tests if they exist.
 # kube-router enforces NetworkPolicies unless PGHA_KUBE_POLICIES=no. Logs are in $PGHA_KUBE_STATE while the cluster runs.
 #
@@ -121,6 +121,7 @@ unpack_images() {
     ! podman image exists localhost/pgha-operator || images+=(localhost/pgha-operator:latest)
     ! podman image exists localhost/pgha-patroni || images+=(localhost/pgha-patroni:latest)
     ! podman image exists localhost/pgha-wal-g || images+=(localhost/pgha-wal-g:latest)
+    mapfile -t -O ${#images[@]} images < <(podman images --format '{{.Repository}}:{{.Tag}}' localhost/pgha-release)
     podman save --quiet --multi-image-archive "${images[@]}" | "${ctr[@]}" images import - >/dev/null
     "${ctr[@]}" images tag localhost/pgha:latest localhost/pgha:next >/dev/null
     signal images TERM

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -49,11 +50,18 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		path := sampleHost(t, files)
 		stored := func(name string) string { return readTestFile(filepath.Join(filepath.Dir(path), name)) }
 		description := stored(generated.HostFile)
-		old, err := config.Load(path, nil)
+		loadFile := config.Load
+		if stored("pooler.env") == "" { // a witness
+			loadFile = config.LoadClient
+		}
+		old, err := loadFile(path, nil)
 		if err != nil || len(old.Warnings)+len(old.Mistakes)+len(old.Ignored) > 0 {
 			t.Fatalf("could not load pgha.yml as it is: %v, %+v", err, old)
 		}
-		h, err := loadServer(path, "")
+		if err := convertHost(path, io.Discard); err != nil {
+			t.Fatal(err)
+		}
+		h, err := loadHost(path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -69,6 +77,9 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		}
 		samples.CheckMoved(t, payload, choices)
 		choices.BackupOptions = h.BackupOptions // format 1 has them only in the token and in /etc/pgbackrest
+		if h.isWitness() { // it keeps no choices about PostgreSQL
+			choices = Choices{Cluster: choices.Cluster, Hosts: choices.Hosts, WitnessHost: choices.WitnessHost, Port: h.Port}
+		}
 		if got, want := h.token(), encodeToken(secret, choices); got != want {
 			t.Errorf("the host has the choices\n%+v\nbut its token has\n%+v", h.Choices, choices)
 		}
@@ -96,7 +107,7 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		if exists(config.LocalFile(path)) || stored("pooler.local.env") != "" {
 			t.Errorf("unchanged files have edits:\n%s%s", readTestFile(config.LocalFile(path)), stored("pooler.local.env"))
 		}
-		now, err := config.Load(path, nil)
+		now, err := loadFile(path, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

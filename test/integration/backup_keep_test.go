@@ -69,6 +69,23 @@ func TestBackup_OthersBackupsExpireOnlyOnRequest(t *testing.T) {
 	s.checkListed(out, []string{all[0].Name, all[1].Name}, 1)
 }
 
+// The copy has the original's name, system identifier and settings.
+func TestBackup_CopyKeepsOriginalsDumps(t *testing.T) {
+	t.Parallel()
+	s := newBackupScenario(t, cluster.Options{Names: onlyPrimary()},
+		map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}})
+	s.waitBackups(1)
+	original := s.waitDumps(dump.Complete)[0]
+	c := newScenario(t, restoredFrom(cluster.Options{DCS: s.Options.DCS}, map[string]any{}))
+	c.must(c.StartAll())
+	c.waitStable()
+	first := c.waitDumps(dump.Complete, dump.Complete)
+	c.pghactl("backup", "now", "--logical")
+	if left := c.waitDumps(dump.Complete, dump.Complete); left[0].Name != original.Name || left[1].Name == first[1].Name {
+		t.Errorf("the copy must replace only its own dump of %+v, but left %+v", first, left)
+	}
+}
+
 // restoreLost restores a cluster whose hosts are all down, as pgha-agent init --restore does.
 func (s *backupScenario) restoreLost(name string) (*scenario, *cluster.Member) {
 	s.Helper()
@@ -153,7 +170,7 @@ func TestBackup_UpgradeFromPreviousRelease(t *testing.T) {
 		map[string]any{"logical": map[string]any{"to": dumps}})
 	primary, standby := s.waitStable(), s.standby()
 	old := s.waitBackups(1).Repos[0].Backups[0]
-	s.waitDumps(dump.Complete)
+	oldDump := s.waitDumps(dump.Complete)[0]
 	s.waitOutput("last_full", "store", "get", "pgha/backup")
 	s.waitStored(s.repo, s.Options.Scope, s.switchWAL(primary, "CREATE TABLE t AS SELECT 1 AS i"))
 	markers := func() []string {
@@ -179,6 +196,12 @@ func TestBackup_UpgradeFromPreviousRelease(t *testing.T) {
 	}))
 	s.waitStored(s.repo, s.Options.Scope, s.switchWAL(s.waitStable(), "INSERT INTO t VALUES (3)"))
 	s.pghactl("backup", "now", "--logical")
+	s.waitDumps(dump.Complete, dump.Complete)
+	s.checkListed(s.pghactl("edit-config", "--force", "-s", "pgha.backup.logical.keep=2"), []string{oldDump.Name}, 1)
+	s.pghactl("backup", "now", "--logical")
+	if left := s.waitDumps(dump.Complete, dump.Complete); left[0].Name == oldDump.Name {
+		t.Errorf("the dump of the previous release does not expire: %+v", left)
+	}
 	if r := s.overview().Repos[0]; len(r.Backups) != 1 || len(r.Window.Gaps) > 0 || !r.Window.Includes(old.Name) {
 		t.Errorf("want the backup %s and all WAL since, got %+v", old.Name, r)
 	}

@@ -54,7 +54,8 @@ type Request struct {
 
 // Source describes the server to dump.
 type Source struct {
-	Scope string `json:"scope"`
+	Scope  string `json:"scope"`
+	Writer Writer `json:"writer,omitzero"`
 	// Env holds the libpq variables with which a superuser connects, as NAME=value.
 	Env []string `json:"env"`
 	// Databases restricts the dump to these databases. The default is all except template0 and template1.
@@ -94,17 +95,34 @@ type Summary struct {
 	SQLBytes   int64     `json:"sql_bytes,omitempty"` // as produced by pg_dump
 }
 
+// Writer distinguishes the dumps of a cluster from those of its copies, which can have the same scope and system
+// identifier.
+type Writer struct {
+	// ID is random. Older versions had none.
+	ID string `json:"id"`
+	// LastWithoutID is the name of the last dump that such a version made for this cluster, or "".
+	LastWithoutID string `json:"last_without_id,omitempty"`
+}
+
 // Suffix returns the end of the names of a cluster's dumps. It is part of the name because an interrupted dump has no
 // manifest that could name its cluster.
-func Suffix(scope, systemID string) string {
-	sum := sha256.Sum256([]byte(scope + "\x00" + systemID))
+func (w Writer) Suffix(scope, systemID string) string {
+	sum := sha256.Sum256([]byte(scope + "\x00" + systemID + w.ID))
 	return fmt.Sprintf("-%x", sum[:4])
 }
 
-// Stored describes the dump for the retention of the cluster with the given Suffix.
-func (s Summary) Stored(suffix string) election.StoredDump {
+// Owns returns a test for the names of the cluster's dumps.
+func (w Writer) Owns(scope, systemID string) func(name string) bool {
+	current, former := w.Suffix(scope, systemID), Writer{}.Suffix(scope, systemID)
+	return func(name string) bool {
+		return strings.HasSuffix(name, current) || strings.HasSuffix(name, former) && name <= w.LastWithoutID
+	}
+}
+
+// Stored describes the dump for the retention of a cluster. owns comes from Writer.Owns.
+func (s Summary) Stored(owns func(name string) bool) election.StoredDump {
 	return election.StoredDump{
-		Name: s.Name, Own: strings.HasSuffix(s.Name, suffix) && s.Status != Unsupported,
+		Name: s.Name, Own: owns(s.Name) && s.Status != Unsupported,
 		Finished: s.Status != Incomplete, Intact: s.Status == Complete,
 	}
 }

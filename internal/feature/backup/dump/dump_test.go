@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -119,6 +120,38 @@ func TestDump_InterruptedDumpIsNotCounted(t *testing.T) {
 	next := f.Dump(t, 2)
 	f.Want(t, dump.Complete, good.Name, next.Name)
 	f.Want(t, dump.Incomplete)
+}
+
+// A restored copy has the scope and the system identifier of the original.
+func TestDump_CopyRemovesNoDumpOfTheOriginal(t *testing.T) {
+	f, _ := newFixture(t)
+	old := f.Dump(t, 1) // as an older version names it
+	original, copied := dump.Writer{ID: "original", LastWithoutID: old.Name}, dump.Writer{ID: "copy"}
+	want := func(dumps ...dump.Result) {
+		t.Helper()
+		var names []string
+		for _, d := range dumps {
+			names = append(names, d.Name)
+		}
+		f.Want(t, dump.Complete, slices.Sorted(slices.Values(names))...)
+	}
+	by := func(w dump.Writer, keep int) dump.Result {
+		f.Source.Writer = w
+		return f.Dump(t, keep)
+	}
+	first := by(original, 2)
+	by(copied, 1)
+	other := by(copied, 1)
+	want(old, first, other)
+	want(first, other, by(original, 2))
+}
+
+func TestWriter_OwnsNoLaterDumpWithoutID(t *testing.T) {
+	const suffix = "-a2a2bf6b" // as older versions derived it
+	owns := dump.Writer{ID: "a", LastWithoutID: "2" + suffix}.Owns("main", "7")
+	if !owns("1"+suffix) || !owns("2"+suffix) || owns("3"+suffix) || owns("1-00000000") {
+		t.Error("the cluster must own the dumps with that suffix up to its last one")
+	}
 }
 
 func TestDump_StallEndsTheDump(t *testing.T) {

@@ -16,7 +16,6 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -96,9 +95,13 @@ func (d dumper) dumpLocal(ctx context.Context, report func(feature.Progress)) (d
 	if err != nil {
 		return dump.Result{}, fmt.Errorf("could not connect to PostgreSQL: %w", err)
 	}
+	writer, err := writerKey.Update(ctx, d.host.Store, d.completeWriter(ctx))
+	if err != nil {
+		return dump.Result{}, err
+	}
 	o := d.host.Postgres.Options()
 	source := dump.Source{
-		Scope: o.Scope, Env: clientEnv, BinDir: o.BinDir, Databases: settings.Databases,
+		Scope: o.Scope, Writer: writer, Env: clientEnv, BinDir: o.BinDir, Databases: settings.Databases,
 		Custom:     settings.Format == "custom",
 		AgentRoles: []string{o.Superuser.Username, o.Replication.Username, o.Rewind.Username},
 	}
@@ -141,21 +144,22 @@ func (d dumper) holds(ctx context.Context, last backup.JobStatus) (bool, error) 
 // expiring returns the dumps that the next one would displace under the settings next.
 func (d dumper) expiring(ctx context.Context, next config.Backup) backup.Deletion {
 	all, err := d.client.List(ctx, next.Logical.To)
-	suffix := dump.Suffix(d.host.Settings().Config.Scope, dcs.Decode(d.host.Snapshot()).Initialize.SystemID)
-	names := displaced(all, suffix, cmp.Or(next.Logical.Keep, defaultKeep(all, time.Now())))
+	writer, _ := writerKey.In(d.host.Snapshot())
+	d.completeWriter(ctx)(&writer)
+	names := displaced(all, writer.Owns(d.identifiers()), cmp.Or(next.Logical.Keep, defaultKeep(all, time.Now())))
 	return backup.NewDeletion("the dumps, after the next one", repo.Expiry{Backups: names}, err)
 }
 
 // displaced returns the finished dumps that expire after one more, oldest first.
-func displaced(all []dump.Summary, suffix string, keep int) []string {
-	fresh := dump.Summary{Name: "next" + suffix, Status: dump.Complete} // it sorts after every date
+func displaced(all []dump.Summary, owns func(name string) bool, keep int) []string {
 	var stored []election.StoredDump
-	for _, s := range slices.Concat(all, []dump.Summary{fresh}) {
+	for _, s := range all {
 		if s.Status != dump.Incomplete {
-			stored = append(stored, s.Stored(suffix))
+			stored = append(stored, s.Stored(owns))
 		}
 	}
-	return slices.Sorted(slices.Values(election.DumpsToExpire(stored, fresh.Name, keep).Paths))
+	fresh := election.StoredDump{Name: "next", Own: true, Finished: true, Intact: true} // it sorts after every date
+	return slices.Sorted(slices.Values(election.DumpsToExpire(append(stored, fresh), fresh.Name, keep).Paths))
 }
 
 func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {

@@ -27,8 +27,9 @@ func TestDisplaced_CountsTheNextDumpAndSparesOthers(t *testing.T) {
 		{Name: "4-own", Status: dump.Complete},
 		{Name: "5-own", Status: dump.Incomplete},
 	}
+	owns := func(name string) bool { return strings.HasSuffix(name, "-own") }
 	for keep, want := range map[int]string{1: "1-own 3-own 4-own", 2: "1-own 3-own", 3: ""} {
-		if got := strings.Join(displaced(all, "-own", keep), " "); got != want {
+		if got := strings.Join(displaced(all, owns, keep), " "); got != want {
 			t.Errorf("keep %d: got %q, want %q", keep, got, want)
 		}
 	}

@@ -23,7 +23,7 @@ func TestExpired_KeepsTheNewestCompleteDumpsAndThoseOfOthers(t *testing.T) {
 		}
 		fresh, keep := rapid.SampledFrom(all).Draw(t, "fresh"), rapid.IntRange(0, 5).Draw(t, "keep")
 		removed := map[string]bool{}
-		surplus, err := expired(all, fresh.Name, keep)
+		surplus, err := expired(all, fresh.Name, keep, func(name string) bool { return strings.HasSuffix(name, fresh.Name[16:]) })
 		if err != nil {
 			t.Fatal(err)
 		}

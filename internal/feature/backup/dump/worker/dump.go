@@ -95,7 +95,7 @@ func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
 		return dump.Result{}, fmt.Errorf("%s was written, but the destination does not list it as complete", j.name)
 	}
 	result := dump.Result{Summary: after[i].Summary}
-	surplus, err := expired(after, j.name, keep)
+	surplus, err := expired(after, j.name, keep, j.owns())
 	if err != nil {
 		result.RetentionError = err.Error()
 	}
@@ -110,9 +110,13 @@ func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
 	return result, nil
 }
 
+func (j *job) owns() func(name string) bool {
+	return j.source.Writer.Owns(j.source.Scope, j.server.SystemID)
+}
+
 // begin chooses an unused name, and takes the expected size from the cluster's previous dump.
 func (j *job) begin(existing []entry, now time.Time) {
-	owner := dump.Suffix(j.source.Scope, j.server.SystemID)
+	owner, owns := j.source.Writer.Suffix(j.source.Scope, j.server.SystemID), j.owns()
 	j.manifest = manifest{
 		Format: storedformat.Current, StartedAt: now,
 		Scope: j.source.Scope, SystemID: j.server.SystemID, ServerVersion: j.server.Version,
@@ -123,7 +127,7 @@ func (j *job) begin(existing []entry, now time.Time) {
 			now = now.Add(time.Second)
 			j.name = now.Format(timeLayout) + owner
 		}
-		if e.Status == dump.Complete && strings.HasSuffix(e.Name, owner) {
+		if e.Status == dump.Complete && owns(e.Name) {
 			j.progress.Expected = e.SQLBytes
 		}
 	}

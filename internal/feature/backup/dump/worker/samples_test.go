@@ -32,7 +32,8 @@ func TestSamples_OpenWhole(t *testing.T) {
 			t.Errorf("a newer format has the status %s, and reading it returned %v", newer.Status, err)
 		}
 		old.Name = "20260102T000000Z" + suffix
-		if removed, err := expired([]entry{newer, old}, old.Name, 1); err != nil || len(removed) > 0 {
+		owns := func(string) bool { return true }
+		if removed, err := expired([]entry{newer, old}, old.Name, 1, owns); err != nil || len(removed) > 0 {
 			t.Errorf("a newer format expired: %v, %v", removed, err)
 		}
 	})

@@ -264,10 +264,10 @@ func (e *entry) applyManifest(text []byte) {
 
 // expired returns the dumps that retention removes after the dump named fresh was written. all is sorted oldest first.
 // It fails if the guard rejects the removal.
-func expired(all []entry, fresh string, keep int) ([]entry, error) {
+func expired(all []entry, fresh string, keep int, owns func(name string) bool) ([]entry, error) {
 	stored := make([]election.StoredDump, len(all))
 	for i, e := range all {
-		stored[i] = e.Stored(fresh[len(timeLayout):])
+		stored[i] = e.Stored(owns)
 	}
 	removal := election.DumpsToExpire(stored, fresh, keep)
 	if why := election.ExpiryViolation(stored, fresh, keep, removal.Paths); why != "" {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
@@ -184,6 +185,33 @@ func TestKubeOperator_IsNoPartOfFailover(t *testing.T) {
 		t.Errorf("status.selector matches %s", names)
 	}
 	w.verify()
+}
+
+func TestKubeOperator_ReportsOutageBeforeKubernetesDoes(t *testing.T) {
+	installOperator(t)
+	r := newRelease(t, "outage")
+	r.applyResource("pg", readFile(t, chartDir+"/profiles/laptop.yaml"), withoutEtcd, withoutProxy) // the guide's example
+	r.waitReady("pg")
+	primary := r.primary()
+	nodes := []string{nodeNumber(primary)}
+	for _, p := range r.pods("member") {
+		if !slices.Contains(nodes, nodeNumber(&p)) {
+			nodes = append(nodes, nodeNumber(&p))
+		}
+	}
+	defer r.waitReady("pg") // after the nodes have started, so that the next test can use them
+	// The primary's node goes last, so that no standby can take over or report the loss.
+	var cut time.Time
+	for _, node := range slices.Backward(nodes) {
+		cut = time.Now()
+		r.must(r.run("", kubeScript, "off", node))
+		defer func() { r.must(r.run("", kubeScript, "on", node)) }()
+	}
+	r.kubectl("wait", "pgha/pg", `--for=jsonpath={.status.conditions[?(@.type=="Ready")].reason}=NoHeartbeat`, "--timeout=2m")
+	t.Logf("the status followed after %.1f s:\n%s", time.Since(cut).Seconds(), r.kubectl("get", "pgha"))
+	if readySince(r.pod(primary.Name)).IsZero() {
+		t.Error("Kubernetes noticed the outage first")
+	}
 }
 
 func TestKubeOperator_RestoresRestartsAndDeletes(t *testing.T) {

@@ -84,11 +84,15 @@ func newParallelRelease(t *testing.T, name string) *release {
 // install installs or upgrades the release and returns Helm's output.
 func (r *release) install(values string) string {
 	r.t.Helper()
+	return r.must(r.tryInstall(values))
+}
+
+func (r *release) tryInstall(values string) (string, error) {
 	args := []string{"upgrade", "--install", "pg", chartDir}
 	for _, file := range slices.Concat(r.valuesFiles, []string{"-"}) {
 		args = append(args, "--values", file)
 	}
-	return r.must(r.tryHelm(values, args...))
+	return r.tryHelm(values, args...)
 }
 
 // uninstall removes the release and waits until its pods are gone. No pod may need its whole grace period.
@@ -129,19 +133,32 @@ func (r *release) psql(p *corev1.Pod, query string) (string, error) {
 	return strings.TrimSpace(out), err
 }
 
-// waitForQuorumMode waits until the primary applies synchronous replication.
+// waitForQuorumMode waits until the primary applies synchronous replication. A standby on the primary's node takes no
+// part in it if the other one is elsewhere.
 func (r *release) waitForQuorumMode() {
 	r.t.Helper()
 	r.waitFor("synchronous replication", func() error {
 		var status struct {
 			Replication []struct {
+				Name      string `json:"application_name"`
 				SyncState string `json:"sync_state"`
 			}
 		}
-		if err := localRequest(r.primary(), http.MethodGet, "http://127.0.0.1:8008/patroni", "", &status); err != nil {
+		primary := r.primary()
+		if err := localRequest(primary, http.MethodGet, "http://127.0.0.1:8008/patroni", "", &status); err != nil {
 			return err
 		}
-		if len(status.Replication) != 2 || status.Replication[0].SyncState != "quorum" || status.Replication[1].SyncState != "quorum" {
+		nodes := map[string]string{}
+		for _, p := range r.pods("member") {
+			nodes[p.Name] = p.Spec.NodeName
+		}
+		applied := len(status.Replication) == 2
+		for i := 0; applied && i < 2; i++ {
+			standby, other := status.Replication[i], status.Replication[1-i]
+			shared := nodes[standby.Name] == primary.Spec.NodeName && nodes[other.Name] != primary.Spec.NodeName
+			applied = (standby.SyncState == "quorum") != shared
+		}
+		if !applied {
 			return fmt.Errorf("standbys: %+v", status.Replication)
 		}
 		return nil

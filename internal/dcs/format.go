@@ -81,8 +81,11 @@ func (g *formatGate) Watch(ctx context.Context) <-chan Update {
 		var readable Snapshot
 		for u := range g.Store.Watch(ctx) {
 			if u.Err == nil {
-				refusal := g.check(u.Snapshot)
+				refusal, earlier := g.check(u.Snapshot), g.refused()
 				g.refusal.Store(&refusal)
+				if refusal != nil && earlier != nil && len(u.Vanished) == 0 {
+					continue // each write of the leader would log the refusal again
+				}
 				u.Err = refusal
 			}
 			if u.Err == nil {

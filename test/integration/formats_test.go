@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/storedformat"
@@ -57,6 +58,12 @@ func TestFormats_NewerDataIsRefused(t *testing.T) {
 		s.must(m.Stop(s.ctx))
 		s.must(os.WriteFile(file(m), []byte(newer), 0o600))
 		s.must(m.Start())
+		s.must(s.WaitLog(s.ctx, m, shortTimeout, refusal))
+		// The error is published once the key of the previous agent has expired.
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the error in the member key", func(ctx context.Context) (bool, string) {
+			value, err := s.Get(ctx, dcs.MemberKey(m.Name))
+			return strings.Contains(value, refusal), fmt.Sprint(value, err)
+		}))
 		s.waitOutput(refusal, "list")
 		s.Log(s.ctlSucceeds("list"))
 		if text, err := os.ReadFile(file(m)); string(text) != newer || m.PostmasterPID() != 0 {

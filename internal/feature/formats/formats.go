@@ -17,7 +17,9 @@ const interval = time.Minute
 // Register adds the tasks that write the numbers.
 func Register(host *feature.Host) {
 	host.AddTask(feature.Task{Name: "record the format of the state directory", Interval: interval, Run: markStateDir})
-	host.AddTask(feature.Task{Name: "record the format of the cluster", Interval: interval, LeaderOnly: true, Run: markStore})
+	host.AddTask(feature.Task{
+		Name: "record the format of the cluster", Interval: interval, LeaderOnly: true, Run: markStore,
+	})
 }
 
 // markStateDir cannot lower the number, because the agent does not start with a higher one.

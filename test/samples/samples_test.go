@@ -107,7 +107,8 @@ func TestSamples_OperationsOpenWhole(t *testing.T) {
 }
 
 func TestSamples_HistoryOfFormat1Migrates(t *testing.T) {
-	for _, name := range []string{"pgha/audit", "pgha/interruptions", "pgha/lost/", "pgha/role_changes", "pgha/unprotected"} {
+	keys := []string{"pgha/audit", "pgha/interruptions", "pgha/lost/", "pgha/role_changes", "pgha/unprotected"}
+	for _, name := range keys {
 		samples.Store.Each(t, name, func(t *testing.T, s samples.Sample) {
 			txn, _ := migrate.History(s.Snapshot(), true, time.Now())
 			var after dcs.Snapshot

@@ -77,7 +77,8 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		}
 		samples.CheckMoved(t, payload, choices)
 		choices.BackupOptions = h.BackupOptions // format 1 has them only in the token and in /etc/pgbackrest
-		if h.isWitness() { // it keeps no choices about PostgreSQL
+		// A witness keeps no choices about PostgreSQL.
+		if h.isWitness() {
 			choices = Choices{Cluster: choices.Cluster, Hosts: choices.Hosts, WitnessHost: choices.WitnessHost, Port: h.Port}
 		}
 		if got, want := h.token(), encodeToken(secret, choices); got != want {

@@ -23,7 +23,7 @@ import (
 
 const (
 	configFile      = "/etc/pgha/pgha.yml"
-	declarationFile = "/etc/pgha/objects.yml"
+	declarationFile = "/etc/objects.yml" // pghactl finds no default if /etc/pgha has a second file
 )
 
 // release is an earlier version, with the way in which its manual has operators keep their own settings.

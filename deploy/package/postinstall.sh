@@ -11,15 +11,22 @@ systemctl daemon-reload || true
 user=$(systemctl show --property=User --value pgha-agent.service) || true
 [ -n "$user" ] && [ "$user" != root ] || user=postgres
 
+# The variables of the unit can complete the file, and only systemd reads them as the unit does.
+validate() {
+    systemd-run --quiet --collect --unit=pgha-validate --service-type=oneshot \
+        --property="Environment=$(systemctl show --property=Environment --value pgha-agent.service)" \
+        --property=EnvironmentFile=-/etc/pgha/pgha.env \
+        /usr/bin/pgha-agent --user "$user" --validate-config /etc/pgha/pgha.yml
+}
+
 if ! systemctl is-active --quiet pgha-agent.service; then
     [ -e /etc/pgha/pgha.yml ] || echo 'pgha: to configure this host, run "pgha-agent init".'
 elif [ "$(systemctl --version | awk 'NR == 1 { print $2 + 0 }')" -lt 244 ]; then
     # These versions ignore RestartKillSignal, so a restart would stop PostgreSQL.
     echo 'pgha: to run the new agent, use "systemctl kill --kill-who=main --signal=USR1 pgha-agent".'
-elif [ ! -e /etc/pgha/pgha.env ] &&
-    ! /usr/bin/pgha-agent --user "$user" --validate-config /etc/pgha/pgha.yml >/dev/null; then
-    # The new agent might not start. The check cannot judge a configuration that variables of the unit complete.
-    echo 'pgha: the old agent keeps running; correct the configuration, then use "systemctl restart pgha-agent".' >&2
+elif ! validate; then
+    echo 'pgha: the old agent keeps running, because the new one refuses the configuration: see' \
+        '"journalctl -u pgha-validate". Correct it, then use "systemctl restart pgha-agent".' >&2
 elif [ -x /usr/sbin/policy-rc.d ] && ! /usr/sbin/policy-rc.d pgha-agent restart; then
     echo 'pgha: policy-rc.d forbids a restart; to run the new agent, use "systemctl restart pgha-agent".'
 else

@@ -21,7 +21,8 @@ const (
 	prefixLoss       = "pgha/lost/"
 )
 
-func isOldHistory(key string) bool {
+// IsOldHistory reports whether a key holds a part of the history in format 1.
+func IsOldHistory(key string) bool {
 	return strings.HasPrefix(key, prefixLoss) ||
 		slices.Contains([]string{keyAudit, keyInterruptions, keyRoleChanges, keyUnprotected}, key)
 }
@@ -34,7 +35,7 @@ func History(s dcs.Snapshot, move bool, now time.Time) (txn dcs.Txn, needed bool
 	before := encode(log)
 	old := oldRecords{systemID: dcs.Decode(s).Initialize.SystemID}
 	for _, kv := range s.KVs {
-		if !isOldHistory(kv.Key) || !old.read(kv) {
+		if !IsOldHistory(kv.Key) || !old.read(kv) {
 			continue
 		}
 		txn.If = append(txn.If, dcs.Cmp{Key: kv.Key, Kind: dcs.CmpModRevision, Revision: kv.ModRevision})

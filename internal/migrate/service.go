@@ -31,7 +31,7 @@ type inputs struct {
 	leader bool
 	// historyRevision is the latest revision of an old key of the history.
 	historyRevision int64
-	// These are set on a leader whose declaration file is invalid, or is all that it declares.
+	// These are set on a leader whose declaration file is invalid, or that has no pgha.declared.
 	file           *config.Config
 	configRevision int64
 	agreed         bool // no other member declares something else
@@ -44,18 +44,21 @@ func observe(env feature.Env) (in inputs) {
 	}
 	leader := state.Leader == state.Name
 	for _, kv := range s.KVs {
-		if isOldHistory(kv.Key) {
+		if IsOldHistory(kv.Key) {
 			in.leader, in.historyRevision = leader, max(in.historyRevision, kv.ModRevision)
 		}
 	}
 	c := env.Settings().Config
-	if g := &c.Pgha; leader && g.Declaration != "" && (g.Objects == nil || g.Declared == nil) {
+	if g := &c.Pgha; leader && (g.Declared == nil || hasInvalidDeclaration(g)) {
 		kv, _ := s.Get(dcs.KeyConfig)
 		in.file, in.configRevision = c, kv.ModRevision
-		in.agreed = g.Objects != nil && cluster.Decode(s, state.Scope).DeclaresOtherwise(state.Name, g.DeclaredID) == ""
+		in.agreed = !hasInvalidDeclaration(g) &&
+			cluster.Decode(s, state.Scope).DeclaresOtherwise(state.Name, g.DeclaredID) == ""
 	}
 	return in
 }
+
+func hasInvalidDeclaration(g *config.Pgha) bool { return g.Declaration != "" && g.Objects == nil }
 
 func run(ctx context.Context, env feature.Env) error {
 	var done, due inputs
@@ -77,7 +80,7 @@ func run(ctx context.Context, env feature.Env) error {
 // migrateStore applies the migrations that are due. It returns false if one has failed, or has met a concurrent write.
 func migrateStore(ctx context.Context, env feature.Env, in inputs) (complete bool, _ error) {
 	forget := in.agreed
-	if in.file != nil && in.file.Pgha.Objects == nil {
+	if in.file != nil && hasInvalidDeclaration(&in.file.Pgha) {
 		text, _ := textfile.ReadFile(in.file.Pgha.Declaration) // the agent reports an unreadable file
 		forget = HasSettings(text)
 	}

@@ -3,11 +3,14 @@ package setup
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -26,6 +29,20 @@ func earlierFiles(configFile string) (migrate.HostFiles, bool) {
 		return text
 	}
 	return migrate.ReadHost(read(filepath.Base(configFile)), read)
+}
+
+// checkAgentRestarted refuses while the agent of the earlier version runs. It does not read the local files, so the
+// reload after the conversion would drop the operator's edits.
+func checkAgentRestarted(ctx context.Context, configFile string) error {
+	if _, earlier := earlierFiles(configFile); !earlier {
+		return nil
+	}
+	pid, _ := run(ctx, "systemctl", "show", "--property=MainPID", "--value", "pgha-agent") // empty without systemd
+	if program, _ := os.Readlink("/proc/" + pid + "/exe"); strings.HasSuffix(program, " (deleted)") {
+		return errhint.With(errors.New("the agent of the earlier version is still running"),
+			"check the configuration with pgha-agent --validate-config %s, then run systemctl restart pgha-agent", configFile)
+	}
+	return nil
 }
 
 // convertHost writes host.json on a host that an earlier version has set up, and moves the operator's edits of the
@@ -58,6 +75,9 @@ func (h *host) convert(old migrate.HostFiles, progress io.Writer) error {
 		return err
 	}
 	if err := h.moveEdits(old, progress); err != nil {
+		return err
+	}
+	if err := h.keepFilesWithoutOverride(progress); err != nil {
 		return err
 	}
 	p, err := existingPlan(Options{}, h)
@@ -158,6 +178,21 @@ func (h *host) moveEdits(old migrate.HostFiles, progress io.Writer) error {
 			return err
 		}
 		fmt.Fprintf(progress, "Moved your changes of %s to %s.\n", f.path, f.local.path)
+	}
+	return nil
+}
+
+// keepFilesWithoutOverride saves the files that an operator may have edited, and that no local file can override.
+func (h *host) keepFilesWithoutOverride(progress io.Writer) error {
+	for _, path := range []string{h.path("vip/keepalived.conf"), h.path("vip/check"), h.caFile()} {
+		text, err := readOwnFile(path)
+		if err != nil { // most hosts have no virtual address
+			continue
+		}
+		if err := keepCopy(path, text); err != nil {
+			return err
+		}
+		fmt.Fprintf(progress, "Kept a copy of %s, with any changes of yours, as %s.\n", path, path+keptSuffix)
 	}
 	return nil
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/migrate"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -53,7 +54,7 @@ const (
 // survivesRecovery reports whether a key is copied to the new store. The keys of the election must not be: they may be
 // outdated, and they refer to revisions of the old store.
 func survivesRecovery(key string) bool {
-	return strings.HasPrefix(key, "pgha/archive/") || slices.Contains([]string{
+	return strings.HasPrefix(key, "pgha/archive/") || migrate.IsOldHistory(key) || slices.Contains([]string{
 		dcs.KeyConfig, dcs.KeyFormat, string(history.Key),
 		"pgha/accounts", "pgha/backup", "pgha/password_versions", "pgha/restore_ids", "pgha/token_rotation",
 		"pgha/signed_out",

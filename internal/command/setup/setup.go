@@ -96,6 +96,9 @@ func Run(ctx context.Context, o Options, console Console) error {
 		return err
 	}
 	if !o.DryRun {
+		if err := checkAgentRestarted(ctx, o.Config); err != nil {
+			return err
+		}
 		if err := convertHost(o.Config, console.Err); err != nil {
 			return err
 		}

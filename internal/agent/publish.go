@@ -185,6 +185,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 		s.ReplayDelayed, s.WaitsForWAL = o.ReplayDelayed, o.WaitsForWAL()
 		s.ReplicationState = replicationState(o)
 		s.ReplayingWAL = l.LSN == 0
+		s.Cascades = f.Known.Cluster.Leader.Present && l.Upstream != f.Known.Cluster.Leader.Name
 		if o.WalReceiver != nil {
 			s.LatestEnd = o.WalReceiver.LatestEndLSN
 			s.UpstreamSeen = l.At

@@ -22,7 +22,7 @@ const (
 type readGate struct {
 	clock lagClock
 	last  restapi.Freshness
-	// contact is when this standby last heard from its upstream, the store or the leader. It is zero until it has.
+	// contact is when this standby last heard from the leader or the store. It is zero until it has.
 	contact election.Instant
 }
 
@@ -55,7 +55,7 @@ func (g *readGate) judge(st *restapi.State, limit time.Duration) (freshness rest
 		return restapi.Current, ""
 	case silence > limit:
 		// The other members may have continued without this one, so all of that time can be lag.
-		return max(g.last, beyond(silence, limit)), "it reaches neither its upstream nor the consensus store"
+		return max(g.last, beyond(silence, limit)), "it reaches neither the leader nor the consensus store"
 	case lag <= limit && g.clock.backlog <= maxBacklog:
 		return restapi.Current, ""
 	}
@@ -73,7 +73,7 @@ func (g *readGate) silence(st *restapi.State) time.Duration {
 	if known != 0 {
 		g.contact = max(g.contact, known-st.TTL)
 	}
-	if st.Server.ReplicationState == "streaming" {
+	if st.Server.ReplicationState == "streaming" && !st.Server.Cascades { // another standby may be cut off too
 		g.contact = now
 	}
 	switch {

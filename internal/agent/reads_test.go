@@ -22,6 +22,7 @@ func TestReadGate_Freshness(t *testing.T) {
 	// The store last responded in second 1.
 	noStore := func(st *restapi.State) { st.ViewUntil = time.Second + st.TTL }
 	streams := func(st *restapi.State) { noStore(st); st.Server.ReplicationState = "streaming" }
+	cascades := func(st *restapi.State) { streams(st); st.Server.Cascades = true }
 	failsafe := func(st *restapi.State) { noStore(st); st.FailsafeUntil = st.Server.ObservedAt + st.TTL }
 	neverSeen := func(st *restapi.State) { st.ViewUntil = 0 }
 	down := func(st *restapi.State) { st.Server = restapi.ServerState{} }
@@ -49,6 +50,7 @@ func TestReadGate_Freshness(t *testing.T) {
 		},
 		"streams without the store":       {{90, 9, 9, streams, current}, {99, 9, 9, noStore, current}, {101, 9, 9, noStore, lagging}},
 		"the leader's agent calls":        {{90, 9, 9, failsafe, current}},
+		"cut off with its upstream":       {{90, 9, 9, cascades, stale}},
 		"starts while cut off":            {{1, 0, 9, neverSeen, stale}, {2, 9, 9, nil, current}},
 		"stale before the leader is lost": {{0, 9, 8, nil, current}, {60, 9, 8, nil, stale}, {90, 9, 8, noLeader, stale}},
 	} {

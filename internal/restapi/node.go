@@ -202,6 +202,8 @@ type ServerState struct {
 	// ReplayingWAL is true while a newly started standby is still reading WAL that it received earlier. It may then be
 	// further ahead than its positions indicate.
 	ReplayingWAL bool
+	// Cascades is true if the upstream is not the last known leader.
+	Cascades bool
 	// LatestEnd is the upstream's position as last reported to the WAL receiver, or zero.
 	LatestEnd        pgstate.LSN
 	ReplicationState string // "streaming", "in archive recovery" or empty

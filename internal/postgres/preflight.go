@@ -167,13 +167,13 @@ func (c *Checks) CanStart(ctx context.Context) error {
 	return errors.Join(c.canListen(ctx), c.tryStart(ctx, major), c.canLoadRules(ctx))
 }
 
-// canLoadRules tests a pg_hba.conf that the operator maintains. A start replaces any other.
+// canLoadRules tests a pg_hba.conf that the operator maintains, or that names other files. A start replaces any other.
 func (c *Checks) canLoadRules(ctx context.Context) error {
 	path, f, err := c.RuleFileInPlace(false)
 	c.config.files.Lock()
 	_, managed := c.config.written[path]
 	c.config.files.Unlock()
-	if managed {
+	if managed && !f.DependsOnHost() {
 		return nil
 	}
 	if err != nil {

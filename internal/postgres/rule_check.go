@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -75,23 +77,49 @@ type ruleVerdicts struct {
 	// options are those under which the verdicts were reached. Each reload of the agent replaces them, and so repeats the
 	// judgement of lines that depend on other files.
 	options *Options
-	byFile  map[string]*hba.Rejection
+	byFile  map[string]ruleVerdict
+}
+
+type ruleVerdict struct {
+	file      hba.File
+	rejection *hba.Rejection
+	at        time.Time
+}
+
+// RetryRejectedRules repeats each rejection that is older than age and may have had a passing cause, such as a volume
+// that was not mounted yet. It reports whether the server accepts one of those files now.
+func (cf *ConfigFiles) RetryRejectedRules(ctx context.Context, age time.Duration) (accepted bool) {
+	v := &cf.verdicts
+	v.mu.Lock()
+	verdicts := slices.Collect(maps.Values(v.byFile))
+	v.mu.Unlock()
+	for _, last := range verdicts {
+		if last.rejection != nil && last.file.DependsOnHost() && time.Since(last.at) >= age {
+			accepted = cf.judgeRules(ctx, last.file, true) == nil && ctx.Err() == nil || accepted
+		}
+	}
+	return accepted
 }
 
 // JudgeRules returns the server's objection to f, or nil. If the server cannot be run, f counts as accepted, because a
 // rule that excludes a client must not wait for that.
 func (cf *ConfigFiles) JudgeRules(ctx context.Context, f hba.File) *hba.Rejection {
+	// A start would fail if a file that the lines name has changed since.
+	return cf.judgeRules(ctx, f, f.DependsOnHost() && cf.Data.RequireStopped() == nil)
+}
+
+func (cf *ConfigFiles) judgeRules(ctx context.Context, f hba.File, again bool) *hba.Rejection {
 	v, key, options := &cf.verdicts, fmt.Sprintf("%#v", f), cf.now.Load()
 	const limit = 32 // more than the files of all roles
 	v.mu.Lock()
 	if v.options != options || len(v.byFile) > limit {
-		v.options, v.byFile = options, map[string]*hba.Rejection{}
+		v.options, v.byFile = options, map[string]ruleVerdict{}
 	}
 	byFile := v.byFile
-	rejection, known := byFile[key]
+	last, known := byFile[key]
 	v.mu.Unlock()
-	if known {
-		return rejection
+	if known && !again {
+		return last.rejection
 	}
 	err := cf.RuleChecker().Check(ctx, f)
 	rejection, rejected := errors.AsType[*hba.Rejection](err)
@@ -104,7 +132,7 @@ func (cf *ConfigFiles) JudgeRules(ctx context.Context, f hba.File) *hba.Rejectio
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	byFile[key] = rejection
+	byFile[key] = ruleVerdict{file: f, rejection: rejection, at: time.Now()}
 	return rejection
 }
 
@@ -127,8 +155,7 @@ func (w *configWriter) acceptedRules(path string, f hba.File) []string {
 	}
 	setting := settingOf(path)
 	p := problem.New(problem.RulesRejected, "%s: %v", setting, rejection).WithEffect("%s", effect).
-		WithRemedy("correct the line with pghactl edit-config, or in the member's file; if it names a file that was " +
-			"missing, run pghactl reload")
+		WithRemedy("correct the line with pghactl edit-config or in the member's file, or provide the file that it names")
 	p.Setting = setting
 	w.changed.Rejected = append(w.changed.Rejected, p)
 	return instead

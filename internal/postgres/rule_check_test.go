@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -44,5 +45,34 @@ func TestWriteConfig_RejectedRulesNeverStayInPlace(t *testing.T) {
 	}
 	a.pm.Stop()
 	expect("a stopped server with an invalid file", "only the lines before", true)
+	a.launch()
+}
+
+func TestWriteConfig_RulesFollowTheFilesThatTheyName(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	names := filepath.Join(filepath.Dir(a.hbaFile()), "names")
+	rejected := func() bool {
+		t.Helper()
+		rules := append(slices.Clone(testHBA), "host all @names all md5")
+		changed, err := a.Config.WriteConfig(ConfigSpec{Parameters: a.parameters(), HBA: rules})
+		a.must(err)
+		return len(changed.Rejected) > 0
+	}
+	if !rejected() || a.Config.RetryRejectedRules(t.Context(), 0) {
+		t.Fatal("the rules were accepted without their file")
+	}
+	a.must(os.WriteFile(names, []byte("app\n"), 0o644))
+	if !a.Config.RetryRejectedRules(t.Context(), 0) || rejected() {
+		t.Fatal("the rules are still rejected with their file")
+	}
+	a.must(os.Remove(names))
+	if err := a.Checks.CanStart(t.Context()); err == nil || !strings.Contains(err.Error(), "@names") {
+		t.Errorf("the check before a restart: got %v", err)
+	}
+	a.pm.Stop()
+	if !rejected() {
+		t.Fatal("a start would use the rules without their file")
+	}
 	a.launch()
 }

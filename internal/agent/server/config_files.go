@@ -61,7 +61,6 @@ type configFiles interface {
 	StateWriter
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
-	EditedRules() []problem.Problem
 	RuleFile(ident bool, lines []string, parameters map[string]string) hba.File
 	JudgeRules(ctx context.Context, f hba.File) *hba.Rejection
 }
@@ -156,9 +155,16 @@ func (s *serverFiles) upstreamSlot(v *election.View, up member.Upstream) string 
 // sourceEdits is the source of the problems with edited files.
 const sourceEdits = "edited rules"
 
-func (s *serverFiles) findEdits(ctx context.Context) error {
-	s.SetProblemsWhile(sourceEdits, whileServerUp, s.pg.EditedRules()...)
+// ruleRetryInterval is how long a rejection that may have a passing cause remains valid.
+const ruleRetryInterval = 30 * time.Second
+
+func (s *Server) findEdits(ctx context.Context) error {
+	s.SetProblemsWhile(sourceEdits, whileServerUp, s.pg.Config.EditedRules()...)
 	s.judgeOtherRoles(ctx)
+	if s.pg.Config.RetryRejectedRules(ctx, ruleRetryInterval) {
+		s.facts.With(func(f *Facts) { f.InvalidateConfig() })
+		s.Changed()
+	}
 	return nil
 }
 

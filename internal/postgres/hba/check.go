@@ -88,11 +88,23 @@ func (f File) Prefix(n int) []string {
 	return slices.Concat(f.Lines[:n], []string{RejectAll})
 }
 
+// DependsOnHost reports whether the same lines can be judged differently later, because they name other files, or a
+// RADIUS server whose name is resolved when they are loaded.
+func (f File) DependsOnHost() bool { return f.mentions("@", "include", "radius") }
+
+// mentions reports whether one of the words occurs outside the comment lines.
+func (f File) mentions(words ...string) bool {
+	return slices.ContainsFunc(f.Lines, func(line string) bool {
+		isComment := strings.HasPrefix(strings.TrimSpace(line), "#")
+		return !isComment && slices.ContainsFunc(words, func(word string) bool { return strings.Contains(line, word) })
+	})
+}
+
 // load runs the postmaster in dir, and returns its reason for rejecting f, or "".
 func (c Checker) load(ctx context.Context, dir string, f File) (reason string, err error) {
 	text := strings.Join(f.Lines, "\n") + "\n"
 	path, other := filepath.Join(dir, "rules"), filepath.Join(dir, "other")
-	if strings.Contains(text, "@") || strings.Contains(text, "include") {
+	if f.mentions("@", "include") {
 		// The server looks for other files beside this one. Backups and pg_rewind skip names with this prefix.
 		path = filepath.Join(c.ConfigDir, "pgsql_tmp."+filepath.Base(dir))
 		defer func() { _ = os.Remove(path) }()

@@ -50,6 +50,7 @@ func TestCheck_ServerJudges(t *testing.T) {
 		{lines("# nothing"), "contains no rule"},
 		{lines("local all all peer", "include_if_exists missing"), since(16, "`include_if_exists missing`", "")},
 		{lines("host all all all radius radiusservers=127.0.0.1 radiussecrets=secret"), since(19, "", "radius")},
+		{lines(`host all all all radius radiusservers=127.0.0.1 radiussecrets="""secret a"",""secret b"`), "radius"},
 		{lines(oauth), "oauth"},
 		{File{Ident: true, Lines: []string{"# nothing"}}, ""},
 		{File{Ident: true, Lines: []string{"map a b", "map /( b"}}, "`map /( b`: invalid regular expression"},
@@ -59,7 +60,7 @@ func TestCheck_ServerJudges(t *testing.T) {
 		err := c.Check(t.Context(), tc.File)
 		rejection, rejected := errors.AsType[*Rejection](err)
 		if tc.want == "" && err != nil || tc.want != "" && (!rejected || !strings.Contains(err.Error(), tc.want)) ||
-			rejected && strings.Contains(rejection.Error(), "secret") {
+			rejected && strings.Contains(strings.Replace(rejection.Error(), "RADIUS secret list", "", 1), "secret") {
 			t.Errorf("%q: got %v, want %q", tc.Lines, err, tc.want)
 		}
 	}

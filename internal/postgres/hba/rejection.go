@@ -47,7 +47,8 @@ func publicReason(reason, line string) string {
 	public, _, _ := strings.Cut(line, "=")
 	for _, m := range regexp.MustCompile(`:? "([^"]*)"|: ([^"].*)`).FindAllStringSubmatchIndex(reason, -1) {
 		text := strings.Trim(reason[m[0]:m[1]], `:" `)
-		if !strings.Contains(public, text) && !strings.Contains(line, " "+text+"=") && !isStaticWord(text) {
+		known := strings.Contains(public, text) || strings.Contains(line, " "+text+"=") || isStaticWord(text)
+		if !known || text == "" { // an empty text begins a value that is quoted itself
 			return reason[:m[0]]
 		}
 	}

@@ -3,7 +3,7 @@ version: "2"
 run:
   timeout: 20m
   concurrency: 2
-  build-tags: [integration, interop, image, backups, cdc, monitoring, notifications, upgrades, stores]
+  build-tags: [integration, interop, image, backups, cdc, monitoring, notifications, upgrades, stores, gotestsum]
 
 linters:
   default: none
@@ -208,6 +208,8 @@ linters:
     rules:
       # A rule may ignore its View, and callbacks keep their parameter names for readability.
       - {linters: [revive], text: unused-parameter}
+      # The harness exports its steps only to the sibling packages.
+      - {linters: [revive], text: '^exported: ', path: '^test/integration/harness/'}
       # Cross-site scripting: outside the web UI, responses are JSON, or text that browsers do not render as HTML.
       - {linters: [gosec], text: G705, path-except: '^internal/feature/ui/'}
       # A configuration problem is primarily a value, although it implements error.
@@ -218,7 +220,7 @@ linters:
       # These packages manage child processes directly, where noctx would require CommandContext.
       - {linters: [forbidigo, noctx], text: '(?i)(sigkills on cancel|os/exec)', path: '^(internal/postgres|internal/fencer|test)/'}
       - {linters: [gosec, noctx, gocognit, unparam, containedctx, gochecksumtype, durationcheck, exhaustive, usetesting], path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
-      - {linters: [forbidigo], text: '(?i)(sigkills on cancel|exit only)', path: '(_test\.go$|/pgtest/|/dumptest/)'}
+      - {linters: [forbidigo], text: '(?i)(sigkills on cancel|exit only)', path: '(_test\.go$|/pgtest/|/dumptest/|/harness/)'}
       - {linters: [errcheck], text: '\.Close. is not checked', path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
 
 formatters:

@@ -44,6 +44,9 @@ COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
 STAGE := tools/stage.sh
+# In a gate, these run a failed test once more, and build an image or a package only once.
+RERUN := tools/rerun.sh
+ONCE := tools/once.sh
 
 # The race detector recompiles every dependency, so by default it covers only the packages with the most concurrency.
 # For all packages: make race RACE_PKGS=./...
@@ -76,11 +79,6 @@ export RAPID_SEED := $(or $(FIRST),0)
 CHECKS ?= 50000
 FUZZTIME ?= 30s
 STATES ?= 1000000
-# The lists in test/integration assign tests to gates: main.txt to `make test`, and long.txt to `make release-check`.
-# .ci/run runs the other tests that have only the build tag "integration".
-test-list = $(shell grep -o '^Test[A-Za-z0-9_]*' $(1) | paste -sd '|')
-MAIN = $(call test-list,test/integration/main.txt)
-LONG = $(call test-list,test/integration/long.txt)
 # PG=19 selects a major version of PostgreSQL. The default is that of the system or the STACK.
 PG ?=
 ifneq ($(and $(ROOT_GOALS),$(PG)$(PGHA_STACK)),)
@@ -93,9 +91,9 @@ MODE ?= quorum
 STORE ?= etcd
 CHAOS_ARGS ?=
 DEMO_ARGS ?=
-# ONLY selects one test by its name, or several by the path of a list.
+# ONLY selects one test by its name.
 ONLY ?=
-TEST_ARGS ?= $(if $(ONLY),-run '^($(if $(filter %.txt,$(ONLY)),$(call test-list,$(ONLY)),$(ONLY)))$$')
+TEST_ARGS ?= $(if $(ONLY),-run '^($(ONLY))$$')
 
 # The other targets are parts of the gates. test/stages.txt lists them.
 HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist images docs gen fmt clean' 'Gates:test release-check nightly' \
@@ -113,7 +111,7 @@ help:
 	@printf '\nVariables\n'
 	@printf '  %-15s %s\n' STACK 'Use the programs of Debian bookworm, trixie or testing, in a cached root' \
 		PG 'Use this major version of PostgreSQL: make backups STACK=testing PG=19' \
-		TEST_ARGS "Pass flags to go test: make integration TEST_ARGS='-run TestKill'"
+		TEST_ARGS "Pass flags to go test: make integration SUBJECT=core TEST_ARGS='-run TestKill'"
 	@printf '\nDemos and all tests except test-go and sim need root. The fourth gate is .ci/run; see CONTRIBUTING.md.\n'
 
 .PHONY: deps
@@ -147,7 +145,7 @@ test: ## Fast unit tests, a short simulation and the main scenarios; under 10 mi
 
 .PHONY: test-go
 test-go: ## The fast unit tests that need only Go, and a short simulation; no root, and installs nothing
-	@$(UNIT) -skip '^($(call test-list,test/needs-system.txt))$$' \
+	@$(UNIT) -skip '^($(shell grep '^Test' test/needs-system.txt | paste -sd '|'))$$' \
 		$(filter-out $(shell grep '^\./' test/needs-system.txt),$(FAST_PKGS))
 	@$(MAKE) sim-short
 
@@ -276,40 +274,46 @@ sim: ## Simulate whole clusters: the corpus and SEEDS=1000 new seeds, or one SEE
 check-model: ## Run the model checker, with up to STATES states per configuration
 	@PGHA_MODEL_STATES='$(STATES)' $(STAGE) check-model go test -v -count=1 -timeout 24h $(TEST_ARGS) ./test/model
 
-# Test clusters mostly wait, so more of them run at once than there are CPUs. The chaos tests run alone (-p 1), because
-# their clients keep up their load on a slow machine.
-INTEGRATION = $(IN_MEMORY) $(STAGE) $@ go test -tags integration -count=1 -p 1 -parallel 5 -timeout 90m
-INTEGRATION_PKGS := ./test/chaos ./test/integration
-# These integration tests are beside the unit tests of their packages.
-IN_PACKAGES := TestCommands_WithRealEtcd|TestHAProxy_FollowsHealthChecks
+# Test clusters mostly wait, so more of them run at once than there are CPUs. The packages run one at a time, because
+# some tests assert timing.
+SCENARIOS = -tags integration -count=1 -p 1 -parallel 5 -timeout 90m
+INTEGRATION = $(IN_MEMORY) $(STAGE) $@ $(RERUN) go test $(SCENARIOS)
+# test/integration has one package for each subject. Those that need further programs have their own tags and targets.
+SUBJECT ?=
+SUBJECTS = $(addprefix ./test/integration/,$(or $(SUBJECT),$(filter-out harness,$(notdir \
+	$(shell go list -e -find -tags integration ./test/integration/...)))))
+
+.PHONY: integration
+integration: deps build ## Test real clusters; SUBJECT=etcd selects a directory of test/integration
+	@$(INTEGRATION) $(TEST_ARGS) $(SUBJECTS)
+
+.PHONY: integration-all
+integration-all: integration-others integration
 
 .PHONY: integration-main
 integration-main: deps build
-	@$(INTEGRATION) -run '^($(MAIN))$$' $(TEST_ARGS) ./test/integration
-
-.PHONY: integration-packages
-integration-packages: deps build
-	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./internal/command/ctlcmd ./internal/restapi
+	@$(INTEGRATION) -short $(TEST_ARGS) ./test/integration/core
 
 .PHONY: integration-rest
-integration-rest: integration-packages
-	@$(INTEGRATION) -skip '^($(MAIN)|$(LONG))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
+integration-rest: integration-others
+	@$(INTEGRATION) -short $(TEST_ARGS) $(filter-out %/core %/search,$(SUBJECTS))
 
-.PHONY: integration-release
-integration-release: integration-packages
-	@$(INTEGRATION) -run '^TestPowerCut_' $(TEST_ARGS) ./test/cluster
-	@$(INTEGRATION) -skip '^($(call test-list,test/integration/nightly.txt))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
+# These tests are beside the unit tests of their packages.
+.PHONY: integration-others
+integration-others: deps build
+	@$(INTEGRATION) -run '^(TestCommands_WithRealEtcd|TestHAProxy_FollowsHealthChecks)$$' ./internal/command/ctlcmd ./internal/restapi
+	@$(IN_MEMORY) $(STAGE) chaos-checks go test $(SCENARIOS) ./test/chaos
 
-.PHONY: integration
-integration: integration-packages ## Test real clusters with PostgreSQL, etcd, HAProxy and PgBouncer
-	@$(INTEGRATION) $(TEST_ARGS) $(INTEGRATION_PKGS)
+.PHONY: power-cuts
+power-cuts: deps build
+	@$(IN_MEMORY) $(STAGE) $@ go test $(SCENARIOS) -run '^TestPowerCut_' $(TEST_ARGS) ./test/cluster
 
 # make interop PATRONI_REPO=/src/patroni uses that clone instead of Debian's Patroni.
 PATRONI_REPO ?=
 .PHONY: interop
 interop: build ## Test mixed clusters and migration with Patroni, and backups with Barman and pgBackRest
 	@tools/deps.sh interop
-	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
+	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) interop $(RERUN) go test -tags 'integration interop' -count=1 -timeout 40m -v $(TEST_ARGS) ./test/integration/interop
 
 $(RELEASES:%=bin/%/pgha-agent):
 	@$(STAGE) build-$(notdir $(@D)) tools/build-commit.sh $(notdir $(@D)) $(@D)
@@ -324,14 +328,14 @@ backups: export PGHA_PREVIOUS_BIN := $(CURDIR)/bin/$(PREVIOUS_RELEASE)
 backups: build build-dump bin/$(PREVIOUS_RELEASE)/pgha-agent ## Test backups, restores and dumps; needs npm, and micromamba or weed
 	@tools/deps.sh dumps
 	@weed=$$(tools/seaweedfs.sh); azurite=$$(tools/azurite.sh); $(IN_MEMORY) PATH=$$azurite:$$PATH PGHA_WEED=$$weed $(STAGE) backups \
-		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
+		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m $(TEST_ARGS) ./test/integration/backup
 
 # make histories HISTORIES=1 SEED=7 repeats the events of one history. Further histories have the following seeds.
 HISTORIES ?= 6
 .PHONY: histories
 histories: deps build ## Take clusters through random histories, restore them, and compare the rows: HISTORIES=6
 	@$(IN_MEMORY) $(STAGE) histories go test -tags 'integration backups' -count=1 -parallel 3 -timeout $$((10 + $(HISTORIES)))m \
-		-run '^TestHistories_' -v $(TEST_ARGS) ./test/integration -histories $(HISTORIES) -history-seed $(or $(SEED),$(FIRST),0)
+		-v $(TEST_ARGS) ./test/integration/histories -histories $(HISTORIES) -history-seed $(or $(SEED),$(FIRST),0)
 
 # Provides the servers of the consensus stores other than etcd.
 OTHER_STORES = tools/deps.sh zookeeper >/dev/null; api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$$PATH:$${api%/*};
@@ -340,25 +344,22 @@ OTHER_STORES = tools/deps.sh zookeeper >/dev/null; api=$$(tools/kube-tools.sh ku
 stores: build ## Test ZooKeeper and the Kubernetes API as consensus stores; needs micromamba or kube-apiserver
 	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) stores go test -tags stores -count=1 -timeout 20m $(TEST_ARGS) ./test/stores
 
-# The scenarios that must pass on every consensus store.
-STORE_SCENARIOS = $(call test-list,test/integration/stores.txt)
-
 .PHONY: store-scenarios
-store-scenarios: build ## Run the kill, freeze, partition and switchover scenarios on STORE zookeeper or kubernetes
+store-scenarios: build ## Run the main scenarios on STORE zookeeper or kubernetes
 	@[ '$(STORE)' != etcd ] || { echo 'set STORE=kubernetes or STORE=zookeeper; make integration uses etcd' >&2; exit 2; }
-	@$(OTHER_STORES) export PGHA_TEST_STORE=$(STORE); $(INTEGRATION) -parallel 3 -run '^($(STORE_SCENARIOS))$$' $(TEST_ARGS) ./test/integration
+	@$(OTHER_STORES) export PGHA_TEST_STORE=$(STORE); $(INTEGRATION) -parallel 3 $(TEST_ARGS) ./test/integration/core
 
 .PHONY: store-migration
 store-migration: build ## Test the migration from Patroni on STORE zookeeper or kubernetes
 	@tools/deps.sh interop >/dev/null
-	@$(OTHER_STORES) $(INTEGRATION) -tags 'integration interop stores' -run '^TestStores_/$(STORE)' $(TEST_ARGS) ./test/integration
+	@$(OTHER_STORES) $(INTEGRATION) -tags 'integration interop stores' -run '^TestStores_/$(STORE)' $(TEST_ARGS) ./test/integration/interop
 
 .PHONY: monitoring
 monitoring: build ## Test the alerts and dashboards with promtool, and with a real Prometheus and Alertmanager
 	@tools/deps.sh monitoring >/dev/null
 	@$(STAGE) alerts promtool test rules deploy/prometheus/*_test.yml
 	@$(STAGE) dashboards go test -C deploy/grafana .
-	@$(IN_MEMORY) $(STAGE) monitoring go test -tags 'integration monitoring' -count=1 -timeout 15m -run '^TestMonitoring_' $(TEST_ARGS) ./test/integration
+	@$(IN_MEMORY) $(STAGE) monitoring $(RERUN) go test -tags 'integration monitoring' -count=1 -timeout 15m -run '^TestMonitoring_' $(TEST_ARGS) ./test/integration/monitoring
 
 .PHONY: versions
 versions: build ## Test failover with each PostgreSQL version from 14 to 19
@@ -367,19 +368,19 @@ versions: build ## Test failover with each PostgreSQL version from 14 to 19
 	@$(IN_MEMORY) for major in 14 15 16 17 18 19; do PGHA_PG_BIN=/usr/lib/postgresql/$$major/bin \
 		$(STAGE) module-$$major go test -count=1 -run '^TestModule' ./internal/postgres; done
 	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) versions \
-		go test -tags 'integration interop' -count=1 -parallel 5 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
+		$(RERUN) go test -tags 'integration interop' -count=1 -parallel 5 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration/versions
 
 .PHONY: minor-upgrade
 minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.10 under load; needs micromamba
 	@bins=$$(tools/postgres.sh --install 17.9 17.10); $(IN_MEMORY) PGHA_MINORS="$${bins//\/bin/}" $(STAGE) minor-upgrade \
-		go test -tags 'integration interop' -count=1 -timeout 15m -run '^TestMinorUpgrade_' -v $(TEST_ARGS) ./test/integration
+		go test -tags 'integration interop' -count=1 -timeout 15m -run '^TestMinorUpgrade_' -v $(TEST_ARGS) ./test/integration/versions
 
 .PHONY: upgrade-test
 upgrade-test: build ## Test major upgrades, interrupted at every step; needs micromamba
 	@tools/deps.sh upgrade
 	@tools/postgres.sh --install 14 15 18 19 >/dev/null
 	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) upgrade-test \
-		go test -tags 'integration upgrades' -count=1 -parallel 2 -timeout 40m -run '^TestMajorUpgrade_' -v $(TEST_ARGS) ./test/integration
+		$(RERUN) go test -tags 'integration upgrades' -count=1 -parallel 2 -timeout 40m -v $(TEST_ARGS) ./test/integration/majorupgrade
 
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
 .PHONY: acceptance
@@ -387,12 +388,12 @@ acceptance: build ## Run Patroni's acceptance tests from the clone at PATRONI_RE
 	@tools/deps.sh acceptance
 	@PATRONI_REPO='$(PATRONI_REPO)' FEATURES='$(FEATURES)' JOBS='$(JOBS)' SLOW='$(SLOW)' $(STAGE) acceptance test/acceptance/run
 
-CONTAINER_TEST = eval "$$(tools/image.sh env)"; $(STAGE) $@ go test -tags image -count=1 -timeout 60m -v
+CONTAINER_TEST = eval "$$(tools/image.sh env)"; $(STAGE) $@ $(RERUN) go test -tags image -count=1 -timeout 60m -v
 
 .PHONY: image
 image:
 	@tools/deps.sh image
-	@$(STAGE) image tools/image.sh
+	@$(ONCE) image $(STAGE) image tools/image.sh
 
 .PHONY: image-main
 image-main: image
@@ -409,7 +410,7 @@ KUBE_TEST = go test -C test/kube -tags kube -exec '$(CURDIR)/tools/kube.sh run' 
 .PHONY: kube-image
 kube-image:
 	@tools/deps.sh kube
-	@$(STAGE) image tools/image.sh
+	@$(ONCE) image $(STAGE) image tools/image.sh
 
 .PHONY: kube-setup
 kube-setup: kube-image
@@ -421,8 +422,7 @@ kube-setup: kube-image
 # More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
 .PHONY: kube-main
 kube-main: kube-setup
-	@$(STAGE) kube-main $(KUBE_TEST) -parallel 2 -timeout 45m \
-		-run '^(TestSmoke|$(call test-list,test/kube/release.txt))$$' $(TEST_ARGS) .
+	@$(STAGE) kube-main $(RERUN) $(KUBE_TEST) -parallel 2 -timeout 45m -short -run '^Test(Smoke|Kube)' $(TEST_ARGS) .
 
 .PHONY: kube
 kube: kube-setup build ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
@@ -447,7 +447,7 @@ BROWSER_TEST = go test -C test/browser -count=1 -timeout 15m
 .PHONY: ui-test
 ui-test: build ## Test the web UI in Chromium against a real cluster, and check its accessibility
 	@tools/deps.sh ui
-	@axe=$$(tools/axe.sh); $(IN_MEMORY) PGHA_AXE=$$axe PGHA_BIN=$(CURDIR)/bin $(STAGE) ui-test $(BROWSER_TEST) $(TEST_ARGS) .
+	@axe=$$(tools/axe.sh); $(IN_MEMORY) PGHA_AXE=$$axe PGHA_BIN=$(CURDIR)/bin $(STAGE) ui-test $(RERUN) $(BROWSER_TEST) $(TEST_ARGS) .
 
 .PHONY: screenshots
 screenshots: build ## Take the screenshots of the web UI in docs/images from a real cluster
@@ -491,17 +491,17 @@ demo-restore: deps build ## Drop a table, and bring it back while a client keeps
 .PHONY: cdc
 cdc: deps build ## Test change data capture with JDBC's replication stream and a subscriber
 	@tools/deps.sh cdc >/dev/null
-	@$(IN_MEMORY) $(STAGE) cdc go test -tags 'integration cdc' -count=1 -timeout 15m -run '^TestCDC_' $(TEST_ARGS) ./test/integration
+	@$(IN_MEMORY) $(STAGE) cdc go test -tags 'integration cdc' -count=1 -timeout 15m $(TEST_ARGS) ./test/integration/cdc
 
 .PHONY: notifications
 notifications: build ## Test pgha.notify with a real ntfy server and Alertmanager; needs micromamba or ntfy
 	@tools/deps.sh notifications >/dev/null
 	@ntfy=$$(tools/ntfy.sh); $(IN_MEMORY) PGHA_NTFY=$$ntfy $(STAGE) notifications \
-		go test -tags 'integration notifications' -count=1 -timeout 15m -run '^TestNotifications_' $(TEST_ARGS) ./test/integration
+		$(RERUN) go test -tags 'integration notifications' -count=1 -timeout 15m -run '^TestNotifications_' $(TEST_ARGS) ./test/integration/monitoring
 
 .PHONY: pooler-test
 pooler-test: deps build ## Run 50 switchovers under pgbench through two PgBouncers, and print the added latency
-	@go test -tags integration -count=1 -timeout 20m -run '^TestPooler_FiftySwitchovers$$' -v $(TEST_ARGS) ./test/integration
+	@go test -tags integration -count=1 -timeout 20m -run '^TestPooler_FiftySwitchovers$$' -v $(TEST_ARGS) ./test/integration/search
 
 .PHONY: gen
 gen: ## Regenerate the generated references and man pages
@@ -551,15 +551,15 @@ images: ## Build the charts' images and push them to REGISTRY; PG='17 18' adds t
 .PHONY: package-setup
 package-setup:
 	@tools/deps.sh package
-	@$(STAGE) host-image tools/image.sh host
+	@$(ONCE) host-image $(STAGE) host-image tools/image.sh host
 	@export ARCHES=$$(go env GOHOSTARCH) GNUPGHOME=$$(mktemp -d); trap 'gpgconf --kill all; rm -rf "$$GNUPGHOME"' EXIT; \
 	gpg --batch --quiet --passphrase '' --quick-generate-key 'package test' ed25519 sign never; \
-	VERSION=0.0.1 FORMATS=deb SIGNING_KEY= $(STAGE) old-package tools/dist.sh dist/package-test/old; \
-	VERSION=0.0.2 FORMATS='deb rpm' SIGNING_KEY='package test' $(STAGE) new-package tools/dist.sh dist/package-test/new
+	VERSION=0.0.1 FORMATS=deb SIGNING_KEY= $(ONCE) old-package $(STAGE) old-package tools/dist.sh dist/package-test/old; \
+	VERSION=0.0.2 FORMATS='deb rpm' SIGNING_KEY='package test' $(ONCE) new-package $(STAGE) new-package tools/dist.sh dist/package-test/new
 
 .PHONY: package-previous
 package-previous:
-	@$(STAGE) previous-package tools/build-commit.sh $(PREVIOUS_RELEASE) dist/package-test/previous deb
+	@$(ONCE) previous-package $(STAGE) previous-package tools/build-commit.sh $(PREVIOUS_RELEASE) dist/package-test/previous deb
 
 .PHONY: package-main
 package-main: package-setup
@@ -586,6 +586,10 @@ package-test: package-setup package-previous ## Follow the guides with the .deb 
 .PHONY: lint-workflows
 lint-workflows: ## Check the GitHub workflows with actionlint
 	@$(STAGE) lint-workflows $(call ci-tool,actionlint) .github/workflows/*.yml
+
+.PHONY: rerun-test
+rerun-test:
+	@$(STAGE) $@ go test -tags gotestsum -count=1 -run '^TestRerun_' ./test/repo
 
 .PHONY: vulncheck
 vulncheck: ## Check the programs against the Go vulnerability database (needs network access)

@@ -35,31 +35,31 @@ bench/fleet: deps build ## The number of clusters that saturates one etcd; updat
 	@$(STAGE) bench go run ./test/fleet $(BENCH_ARGS)
 
 bench/role-change: deps build ## The recorded phases of role changes against the outage that a client sees
-	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_RoleChange' ./test/integration
+	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_RoleChange' ./test/integration/failover
 
 bench/routing: deps build ## The delay that HAProxy adds to a role change, with the shipped and with polling checks
-	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Routing' ./test/integration
+	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Routing' ./test/integration/clients
 
 # The data must be on a disk, so this target does not use /dev/shm. Each unit of SCALE is 15 MB.
 SCALE ?= 40
 bench/prewarm: deps build ## How soon pgbench is back at 90% after a switchover, with and without pgha.prewarm
-	@PGHA_SCALE=$(SCALE) $(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Prewarm' ./test/integration
+	@PGHA_SCALE=$(SCALE) $(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Prewarm' ./test/integration/lifecycle
 
 # It needs 16 GB of memory and 50 GB of disk. PARTS='pooler rewind' selects some measurements.
 bench/load: deps build ## The pooler, the archiver, a clone and a rewind on 4 GB, each against the plain program
-	@PGHA_PARTS='$(PARTS)' $(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_Load' ./test/integration
+	@PGHA_PARTS='$(PARTS)' $(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_Load' ./test/integration/backup
 
 bench/syncfs: deps ## A crash restart on a file system that another program has written to
 	@$(STAGE) bench tools/bench-syncfs.sh $(BENCH_ARGS)
 
 bench/archive: deps build ## A failover with a hung backup repository against one without archiving
-	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_HungRepository' ./test/integration
+	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_HungRepository' ./test/integration/backup
 
 bench/backup: deps build ## pgbench on the primary during a full backup of the primary and of a standby
-	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_BackupLoad' ./test/integration
+	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_BackupLoad' ./test/integration/backup
 
 bench/restore: deps build ## A restore against a switchover and against pgBackRest alone
-	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_Restore' ./test/integration
+	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_Restore' ./test/integration/backup
 
 bench/dump: deps build-dump ## A logical dump against pg_dump | gzip, and its memory at two sizes
 	@$(STAGE) bench go test $(DUMP_MODULE) -run '^$$' -bench . -benchtime 3x -timeout 30m .
@@ -68,16 +68,16 @@ bench/dump: deps build-dump ## A logical dump against pg_dump | gzip, and its me
 bench/upgrade: build ## The predicted and the measured outage of a major upgrade through the pooler
 	@tools/postgres.sh --install 15 18 19 >/dev/null
 	@PGHA_VERSIONS=/usr/lib/postgresql UPGRADE_MB=$(UPGRADE_MB) UPGRADE_TABLES=$(UPGRADE_TABLES) \
-		$(BENCH_TEST) -tags 'integration upgrades bench' -run '^TestBench_MajorUpgrade' ./test/integration
+		$(BENCH_TEST) -tags 'integration upgrades bench' -run '^TestBench_MajorUpgrade' ./test/integration/majorupgrade
 
 # UPGRADE_MB is the larger of the two sizes, by default 1000.
 bench/reuse: build ## When the first standby streams after a major upgrade, at two sizes
 	@tools/postgres.sh --install 18 19 >/dev/null
 	@PGHA_VERSIONS=/usr/lib/postgresql UPGRADE_MB=$(UPGRADE_MB) \
-		$(BENCH_TEST) -tags 'integration upgrades bench' -run '^TestBench_StandbyReuse' ./test/integration
+		$(BENCH_TEST) -tags 'integration upgrades bench' -run '^TestBench_StandbyReuse' ./test/integration/majorupgrade
 
 bench/doctor: deps build ## pghactl doctor, on a healthy cluster and with a frozen member
-	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Doctor' ./test/integration
+	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Doctor' ./test/integration/diagnosis
 
 bench/ui: build ## The web UI: page size, delay of a role change, effect on health checks and on etcd
 	@tools/deps.sh ui >/dev/null

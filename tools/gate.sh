@@ -7,8 +7,8 @@
 #     tools/gate.sh GATE table             only prints the results
 #     tools/gate.sh dismiss FAILURE CAUSE  records why a failure no longer blocks a release
 #
-# A stage that failed or was interrupted resumes without the scenarios that have passed with the same inputs, unless a
-# PATTERN selects it. See tools/resume.sh.
+# The inputs of a stage are the sources of the product, the harness, and its own tests and documents. A change to one
+# test therefore repeats only the stages that run it.
 #
 # A failed stage does not stop the others, but both gates fail until each of its failed tests is dismissed. A later pass
 # is not enough: it had other random faults or other timing, and the failure may have been lost data or two writers.
@@ -21,32 +21,37 @@ readonly RESULTS=${PGHA_RESULTS:-${XDG_STATE_HOME:-$HOME/.local/state}/pgha-gate
 # Both files are only appended to. Their fields are separated by tabs:
 readonly HISTORY=$RESULTS/history     # run, stage, hash of the inputs, result, commit, date, seconds, failed tests
 readonly DISMISSED=$RESULTS/dismissed # failure, date, cause
-# These are inputs only of the targets that have a "reads" line for them.
-readonly DOCUMENTS=('*.md' docs mkdocs.yml .github "$STAGES_FILE")
+# Everything else is a source of the programs, the packages or the images.
+readonly NOT_PRODUCT=('*.md' docs mkdocs.yml .github test '*_test.go' '*/testdata/*')
+readonly HARNESS=(test/cluster test/seaweedfs test/integration/harness ':!*_test.go')
 
 fail() { echo "$*" >&2 && exit 2; }
 
 list_files() { git ls-files -z --cached --others --exclude-standard -- "$@"; }
 
-# Prints the files that a stage depends on, whether or not they are committed.
-input_files() { # STAGE
-    local word file
+product_files() { list_files . "${NOT_PRODUCT[@]/#/:!}"; }
+
+# Hashes the names, contents and execute permissions of the files on its input, whether or not they are committed.
+hash_files() { # TEXT
     {
-        list_files . "${DOCUMENTS[@]/#/:!}"
-        for word in ${arguments[$1]}; do
-            [ -z "${reads[$word]:-}" ] || list_files ${reads[$word]}
-        done
-    } | LC_ALL=C sort -zu | while IFS= read -rd '' file; do
-        [ ! -f "$file" ] || printf './%s\0' "$file"
-    done
+        echo "$1"
+        go env GOVERSION GOARCH
+        LC_ALL=C sort -zu | while IFS= read -rd '' file; do
+            [ ! -f "$file" ] || printf './%s\0' "$file"
+        done | xargs -0 sh -ec 'sha256sum "$@"; find "$@" -perm -u+x' sh
+    } | sha256sum | cut -c1-16
 }
 
 input_hash() { # STAGE
+    local word
     {
-        echo "${arguments[$1]}"
-        go env GOVERSION GOARCH
-        input_files "$1" | xargs -0 sh -ec 'sha256sum "$@"; find "$@" -perm -u+x' sh
-    } | sha256sum | cut -c1-16
+        product_files
+        list_files "${HARNESS[@]}"
+        for word in ${arguments[$1]}; do
+            [[ $word != SUBJECT=* ]] || list_files "test/integration/${word#*=}"
+            [ -z "${reads[$word]:-}" ] || list_files ${reads[$word]}
+        done
+    } | hash_files "${arguments[$1]}"
 }
 
 last_run() { # STAGE [HASH]
@@ -55,13 +60,13 @@ last_run() { # STAGE [HASH]
         END { print last }' "$HISTORY"
 }
 
-# Sets result, commit, day and seconds. A pass with other inputs than the current ones is "outdated".
+# Sets result, commit, day, seconds and tests, which are those that failed. A pass with other inputs than the current ones is "outdated".
 load() { # STAGE
     local hash line
     hash=$(input_hash "$1")
     line=$(last_run "$1" "$hash")
     [ -n "$line" ] || line=$(last_run "$1" | sed 's/\tpassed\t/\toutdated\t/')
-    IFS=$'\t' read -r _ _ _ result commit day seconds _ <<<"$line"
+    IFS=$'\t' read -r _ _ _ result commit day seconds tests <<<"$line"
 }
 
 # Prints RUN:TEST for each failed test that is not dismissed, or RUN if the run failed outside a test.
@@ -80,13 +85,10 @@ stage_make() (
     exec make "$@" </dev/null {lock}>&-
 )
 
-# The next four functions use the variables of run.
+# The next three functions use the variables of run.
 
-# Prints the tests that have failed in the current run. An interrupted go test may not have printed them.
-failed_tests() {
-    { sed -n 's/^--- FAIL: \([A-Za-z0-9_]*\).*/\1/p' "$log" && awk '$1 == "FAIL" { print $3 }' "$PGHA_TESTS"; } |
-        sort -u | paste -sd ' '
-}
+# Prints the tests that have failed in the current run. If the run has passed, each of them passed when it ran again.
+failed_tests() { sed -n 's/^--- FAIL: \([A-Za-z0-9_]*\).*/\1/p' "$log" | sort -u | paste -sd ' '; }
 
 # Appends the current run to the history.
 record() {
@@ -94,24 +96,11 @@ record() {
         "$(date +%F)" "$seconds" "$(failed_tests)" >>"$HISTORY"
 }
 
-# Keeps the passed tests for the next attempt. If a file was edited meanwhile, they are valid for neither version.
-save_progress() {
-    [ "$hash" = "$(input_hash "$stage")" ] || hash=changed
-    [ "$hash" = changed ] || awk '
-        $1 == "PASS" { passed[$0] = $2 }
-        $1 == "RESET" { for (line in passed) if (passed[line] == $2) delete passed[line] }
-        END { for (line in passed) print line }' "$PGHA_TESTS" >"$RESULTS/progress/$stage.$hash"
-}
-
 # An interrupted stage has no result, unless one of its tests has already failed. An indented verdict is the log of
 # a test, which may expect it.
 interrupted() {
-    if [ -e "${PGHA_TESTS:-}" ]; then
-        if grep -qsE '^( *--- |verdict +)FAIL' "$log" || [ -n "$(failed_tests)" ]; then
-            result=FAILED seconds=$((SECONDS - started)) record
-        fi
-        save_progress
-        rm "$PGHA_TESTS"
+    if [ -n "${started:-}" ] && grep -aqsE '^( *--- |verdict +)FAIL|UNSAFE:' "$log"; then
+        result=FAILED seconds=$((SECONDS - started)) record
     fi
     exit 130
 }
@@ -125,17 +114,14 @@ run() { # STAGE
     chmod 644 "$log"
     printf '%s  %-26s ' "$(date +%T)" "$1"
     echo "make ${arguments[$1]}" >"$log"
-    local started=$SECONDS progress=$RESULTS/progress/$stage.$hash
-    local -x PGHA_TESTS
-    PGHA_TESTS=$(mktemp -p /tmp) # the roots of tools/stack.sh share /tmp
-    [[ $resume == no || ! -e $progress ]] || cp "$progress" "$PGHA_TESTS"
-    find "$RESULTS/progress" -name "$stage.*" ! -name "$stage.$hash" -delete
+    local -x PGHA_GATE # tools/once.sh compares it, and tools/rerun.sh requires it
+    PGHA_GATE=$(product_files | hash_files '')
+    local started=$SECONDS
     stage_make ${arguments[$1]} >>"$log" 2>&1 || result=FAILED
     local seconds=$((SECONDS - started))
-    save_progress
-    [ "$result" != passed ] || rm -f "$progress"
+    [ "$hash" = "$(input_hash "$stage")" ] || hash=changed # the result is valid for neither version
     record
-    rm "$PGHA_TESTS"
+    started=
     flock --unlock "$lock"
     echo "$result after $seconds s"
     [ "$result" = passed ] || { tail -n 20 "$log" && grep -a -m 20 OVERLOADED "$log" || true; } | sed 's/^/    /'
@@ -143,12 +129,12 @@ run() { # STAGE
 
 # Prints the results, and sets pending to the number of stages that have not passed with their current inputs.
 table() {
-    local row='%-26s  %-8s  %-10s  %-10s  %7s\n' stage total=0
+    local row='%-26s  %-8s  %-10s  %-10s  %7s  %s\n' stage total=0
     pending=0
-    printf "\n$row" Stage Result Commit Date Seconds
+    printf "\n$row" Stage Result Commit Date Seconds 'Tests that failed at least once'
     for stage in "${stages[@]}"; do
         load "$stage"
-        printf "$row" "$stage" "${result:-not run}" "${commit:--}" "${day:--}" "${seconds:--}"
+        printf "$row" "$stage" "${result:-not run}" "${commit:--}" "${day:--}" "${seconds:--}" "$tests"
         total=$((total + ${seconds:-0}))
         [ "$result" = passed ] || pending=$((pending + 1))
     done
@@ -186,7 +172,7 @@ dismiss() { # FAILURE CAUSE...
 gate=${1:-}
 [[ $gate =~ ^(release|nightly|dismiss)$ ]] || fail "usage: $0 release|nightly [table|PATTERN...] | dismiss FAILURE CAUSE"
 shift
-mkdir -p "$RESULTS/logs" "$RESULTS/progress"
+mkdir -p "$RESULTS/logs"
 touch "$HISTORY" "$DISMISSED"
 if [ "$gate" = dismiss ]; then
     dismiss "$@"
@@ -203,8 +189,7 @@ while read -r kind name rest; do
     esac
 done <"$STAGES_FILE"
 
-selected= resume=yes
-[ $# -eq 0 ] || resume=no
+selected=
 [ "$*" = table ] || selected=$(select_stages "$@")
 if [[ $selected == *acceptance* && ! -d ${PATRONI_REPO:-}/features ]]; then
     fail 'the acceptance tests need a clone of Patroni: add PATRONI_REPO=DIR'

@@ -196,7 +196,7 @@ func freezeAll(t *testing.T, leader string) {
 	podman(t, append([]string{"unpause"}, append(order, rest...)...)...)
 	now := waitForCluster(t, service("a"), 2)
 	if out, err := sql(t, service(now), "SELECT count(*) FROM frozen"); err != nil || out != strconv.Itoa(acknowledged) {
-		t.Errorf("the leader was %s and is now %s, which has %s of %d acknowledged rows (%v)", leader, now, out, acknowledged, err)
+		t.Errorf("UNSAFE: the leader was %s and is now %s, which has %s of %d acknowledged rows (%v)", leader, now, out, acknowledged, err)
 		for _, name := range []string{"a", "b", "c"} {
 			t.Logf("%s:\n%s", name, tail(logs(t.Context(), service(name)), 80))
 		}

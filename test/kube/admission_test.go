@@ -21,6 +21,7 @@ const unschedulable = "--set-string=nodeSelector.scheduled=never"
 
 // Every example can be installed by a user who is only an administrator of the namespace.
 func TestKubeInstall_AcceptsAllExamples(t *testing.T) {
+	nightly(t)
 	t.Parallel()
 	for name, values := range examples(t) {
 		t.Run(name, func(t *testing.T) {
@@ -61,6 +62,7 @@ func (n *namespace) checkDryRun(values, message string) {
 
 // Kubernetes also rejects these changes, but only after Helm has applied the release's other objects.
 func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
+	nightly(t)
 	t.Parallel()
 	const installed = "{persistence: {size: 10Gi, storageClass: fast}, " +
 		"walPersistence: {enabled: true, size: 1536Mi, annotations: {a: b}}, " +
@@ -99,6 +101,7 @@ func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 }
 
 func TestKubeInstall_ReportsMissingSecretKeys(t *testing.T) {
+	nightly(t)
 	t.Parallel()
 	const missing = ": the Secret is missing required keys: "
 	n := newNamespace(t, "secrets")

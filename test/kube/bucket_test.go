@@ -62,6 +62,7 @@ func (r *release) checkBackupContainer() {
 }
 
 func TestKubeBucket_RestoresOncePerID(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "restore")
 	secure, plain := r.startBucket()
 	// With one standby, it is certain where backups run. With a Lease, one deletion empties the store.
@@ -104,6 +105,7 @@ backup:
 }
 
 func TestKubeStandbyCluster_FollowsAnotherReleaseUntilPromoted(t *testing.T) {
+	nightly(t)
 	source := newParallelRelease(t, "source")
 	secure, _ := source.startBucket()
 	// The two releases share the CPU of one test, so they have few pods. Any WAL sender of the single source member

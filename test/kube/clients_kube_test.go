@@ -8,6 +8,7 @@ import (
 )
 
 func TestKubeClients_AreNotMisled(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "clients")
 	r.install("replicas: 2\n" + addPooler + withoutEtcd)
 	r.waitHealthy(2)

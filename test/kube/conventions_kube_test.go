@@ -15,6 +15,7 @@ const smallCluster = `image: {repository: localhost/pgha, tag: latest}, replicas
   proxy: {enabled: false}, resources: {requests: {cpu: 100m}, limits: {memory: 512Mi}}`
 
 func TestKubeParentChart_ClustersAreSeparate(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "parent")
 	// The two clusters share the CPU of one test, and each Service has one possible endpoint.
 	const cluster = "{" + smallCluster + ", credentials: {admin: same}}"
@@ -62,6 +63,7 @@ func TestKubeParentChart_ClustersAreSeparate(t *testing.T) {
 
 // The test sets the IDs as OpenShift's admission does. Unlike CRI-O, containerd does not add them to /etc/passwd.
 func TestKubeUser_AssignedByPlatform(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "uid")
 	const uid, field = "1000680000", "runAsNonRoot: true\n"
 	manifests := r.template("user: {uid: null}\n" + addPooler)

@@ -19,6 +19,7 @@ import (
 // and 64 busy backends, no write may be acknowledged once another member could become the leader. This test is not
 // parallel, because it measures time.
 func TestKubeFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
+	nightly(t)
 	const ttl = 10 * time.Second
 	margin := ttl/8 + 300*time.Millisecond
 	r := newRelease(t, "cpu-limit")
@@ -34,7 +35,7 @@ func TestKubeFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
 			f.add(t, fmt.Sprintf("%d busy backends: last write after the deadline", busy), lastWrite)
 			f.add(t, fmt.Sprintf("%d busy backends: all processes exited", busy), stopped)
 			if lastWrite > margin/2 {
-				t.Errorf("a write was acknowledged %s after the deadline; the safety margin is %s", lastWrite, margin)
+				t.Errorf("UNSAFE: a write was acknowledged %s after the deadline; the safety margin is %s", lastWrite, margin)
 			}
 		}
 	}

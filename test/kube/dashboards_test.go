@@ -21,6 +21,7 @@ import (
 // Prometheus scrapes the targets of the chart's PodMonitors and the kubelets. The other dashboards need a failover and
 // backups, and are tested on hosts.
 func TestKubeMonitoring_DashboardsHaveData(t *testing.T) {
+	nightly(t)
 	monitoring := installMonitoring(t)
 	r := newRelease(t, "dashboards")
 	r.valuesFiles = append(r.valuesFiles, chartDir+"/profiles/laptop.yaml")

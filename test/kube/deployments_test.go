@@ -114,6 +114,7 @@ func preparePatroniChart(r *release) {
 
 // This test is not parallel, because two of these releases saturate two cores.
 func TestKubeConvert_DeploymentsWork(t *testing.T) {
+	nightly(t)
 	monitoring := installMonitoring(t)
 	documents := converted(t)
 	for _, d := range deployments() {

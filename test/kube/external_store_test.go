@@ -143,6 +143,7 @@ func (r *release) checkExternalStore(values string, servers []*pgtest.Postmaster
 }
 
 func TestKubeStore_ZooKeeperFailsOver(t *testing.T) {
+	nightly(t)
 	const password = "znode-password"
 	r := newParallelRelease(t, "zookeeper")
 	_, addresses, ports := r.exposeServers("zk", "client")
@@ -163,6 +164,7 @@ func TestKubeStore_ZooKeeperFailsOver(t *testing.T) {
 }
 
 func TestKubeStore_EtcdFromSRVRecordsFailsOver(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "srv")
 	domain, addresses, ports := r.exposeServers("etcd", "etcd-client-ssl")
 	ca := &authority{t: t}

@@ -38,6 +38,7 @@ func TestSmoke(t *testing.T) {
 
 // This test is not parallel, because draining a node and stopping the API server affect all releases.
 func TestKubeDefaults_SurviveDrainAndAPIServerOutage(t *testing.T) {
+	nightly(t)
 	r := newRelease(t, "defaults")
 	start := time.Now()
 	r.install("")
@@ -186,6 +187,7 @@ func (r *release) duplicatePrimary() {
 }
 
 func TestKubeSingleMember_RestartsAndRefusesToReplaceLostData(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "single")
 	r.install(singleMember + "livenessProbe: {enabled: true}")
 	w := r.startWriter(fullName, defaultWriteTimeout)

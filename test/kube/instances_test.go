@@ -23,6 +23,7 @@ sidecars:
 `
 
 func TestKubeInstances_FormOneClusterAndSurviveShutdown(t *testing.T) {
+	nightly(t)
 	const west = fullName + "-west-0"
 	r := newParallelRelease(t, "instances")
 	r.install(twoZones)

@@ -10,6 +10,7 @@ import (
 // tools/image.sh builds the images pgha:previous and pgha:major. This test is not parallel, because any error of the
 // writer fails it, including the timeouts of a saturated machine.
 func TestKubeMajor_UpgradesWhenVersionChanges(t *testing.T) {
+	nightly(t)
 	const (
 		// The poolers hold the writer's queries, and the upgrade must keep the WAL on its own volume.
 		values      = pinnedPooler + "walPersistence: {enabled: true}\n"

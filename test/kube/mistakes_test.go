@@ -89,6 +89,7 @@ func mistakes() []mistake {
 
 // Select a part with a pattern such as /creation-3/image. The later mistakes follow each other on one cluster.
 func TestKubeMistakes_CorrectionRepairsTheCluster(t *testing.T) {
+	nightly(t)
 	installOperator(t)
 	for _, members := range []int{3, 1} {
 		all := slices.DeleteFunc(mistakes(), func(m mistake) bool { return m.single && members > 1 || m.several && members == 1 })
@@ -312,6 +313,7 @@ func (n *namespace) checkClaims(before map[string]types.UID) {
 
 // Helm cannot delete pods or claims, so the test runs the commands that it prints, and those of the guide.
 func TestKubeMistakes_HelmPrintsTheRepair(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "repair")
 	values := func(tag, class string) string {
 		return singleMember + withoutProxy + fmt.Sprintf(`
@@ -385,6 +387,7 @@ backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce],
 
 // Argo CD applies rendered manifests, in which the chart cannot compare the values with the running cluster.
 func TestKubeMistakes_PodsRefuseRenderedChanges(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "rendered")
 	const small = withoutEtcd + withoutProxy
 	r.applyRendered(small)

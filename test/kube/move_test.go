@@ -241,6 +241,7 @@ func (s *patroniSource) cutOver(w *writer) {
 }
 
 func TestKubeMove_StreamsFromSpilo(t *testing.T) {
+	nightly(t)
 	s := startPatroni(t, "move-stream", "spilo")
 	s.sql("CREATE EXTENSION pg_cron; CREATE EXTENSION set_user; CREATE ROLE legacy LOGIN PASSWORD 'md5 is the default';\n" +
 		"UPDATE pg_database SET datcollversion = '2.28' WHERE datname = 'app'; ALTER SYSTEM SET ssl_crl_dir = '/tls/crl';")
@@ -258,6 +259,7 @@ func TestKubeMove_StreamsFromSpilo(t *testing.T) {
 }
 
 func TestKubeMove_ReadsRepositoryOfPGO(t *testing.T) {
+	nightly(t)
 	s := startPatroni(t, "move-archive", "pgo")
 	s.sql("\\c app\nCREATE EXTENSION pgaudit;")
 	s.kubectl("exec", "old-0", "--", "sh", "-ec", "test -L $PGDATA/pg_wal; pgbackrest stanza-create")
@@ -275,6 +277,7 @@ func TestKubeMove_ReadsRepositoryOfPGO(t *testing.T) {
 
 // The check is skipped, so the copy inherits a library that the image lacks.
 func TestKubeMove_ReportsMissingLibrary(t *testing.T) {
+	nightly(t)
 	s := startPatroni(t, "move-library", "spilo")
 	s.sql("ALTER SYSTEM SET shared_preload_libraries = set_user;")
 	s.prepare()

@@ -188,6 +188,7 @@ func TestKubeOperator_IsNoPartOfFailover(t *testing.T) {
 }
 
 func TestKubeOperator_ReportsOutageBeforeKubernetesDoes(t *testing.T) {
+	nightly(t)
 	installOperator(t)
 	r := newRelease(t, "outage")
 	r.applyResource("pg", readFile(t, chartDir+"/profiles/laptop.yaml"), withoutEtcd, withoutProxy) // the guide's example
@@ -215,6 +216,7 @@ func TestKubeOperator_ReportsOutageBeforeKubernetesDoes(t *testing.T) {
 }
 
 func TestKubeOperator_RestoresRestartsAndDeletes(t *testing.T) {
+	nightly(t)
 	installMonitoring(t) // no other test makes the operator create and delete PodMonitors
 	installOperator(t)
 	r := newRelease(t, "requests")

@@ -24,6 +24,7 @@ const (
 
 // This test is not parallel, because it drains a node. It logs how long each change kept a session waiting.
 func TestKubePlannedChanges_ClientWithoutTimeoutsNeverHangs(t *testing.T) {
+	nightly(t)
 	t.Run("small", func(t *testing.T) { runPlannedChanges(t, withoutEtcd+withoutProxy, fullName) })
 	t.Run("proxies", func(t *testing.T) {
 		runPlannedChanges(t, "pooler: {enabled: true, drainSeconds: 5}\n", fullName, poolerService)

@@ -112,6 +112,7 @@ func typing(keys string) func(io.Writer, int) error {
 }
 
 func TestKubePlugin_AdministersCluster(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "plugin")
 	w := newWorkstation(r)
 	w.expect(0, "KUBECONFIG=/nonexistent kubectl pgha --help", "Examples:\n  kubectl pgha list")

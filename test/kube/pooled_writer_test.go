@@ -27,6 +27,7 @@ const (
 
 // This test is not parallel, because any error fails it, including the timeouts of a saturated machine.
 func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
+	nightly(t)
 	r := newRelease(t, "pooler")
 	r.valuesFiles = append(r.valuesFiles, chartDir+"/profiles/laptop.yaml")
 	r.install(pinnedPooler)

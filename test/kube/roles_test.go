@@ -46,6 +46,7 @@ func (r *release) waitForLogin(secret string) {
 }
 
 func TestKubeRoles_SecretsAndRotation(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "roles")
 	const secret = "shop-owner.pg.credentials.postgresql.acid.zalan.do"
 	r.install(`

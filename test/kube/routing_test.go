@@ -20,6 +20,7 @@ import (
 
 // A standby and a proxy are cut off from the other pods, as on a partitioned node that still reaches the API server.
 func TestKubeProxies_PartitionNeverEmptiesService(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "partition")
 	// Each side has one member and one proxy, and reaches the store. An asynchronous standby starts no vote.
 	r.install("replicas: 2\n" + asyncMode + withoutEtcd)
@@ -75,6 +76,7 @@ func TestKubeProxies_PartitionNeverEmptiesService(t *testing.T) {
 // Neither etcd nor the standbys' agents reach the primary's agent for some seconds. The standbys still reach
 // PostgreSQL, so there is no failover.
 func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "unconfirmed")
 	r.install(addPooler)
 	writers := []*writer{r.startWriter(fullName, time.Minute), r.startWriter(poolerService, time.Minute)}

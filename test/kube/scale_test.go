@@ -45,6 +45,7 @@ func (r *release) waitForDefaultDurability() {
 }
 
 func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
+	nightly(t)
 	const values = "antiAffinity: required\nzones: {spread: required}\nreplicas: %d\n"
 	const first, second, last = fullName + "-0", fullName + "-1", fullName + "-2"
 	r := newParallelRelease(t, "scale")
@@ -110,6 +111,7 @@ func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
 
 // This test is not parallel, because it cuts the power of a node.
 func TestKubeScale_TwoMembersLoseNoCommit(t *testing.T) {
+	nightly(t)
 	r := newRelease(t, "two")
 	r.install("antiAffinity: required\n")
 	w := r.startWriter(fullName, defaultWriteTimeout)

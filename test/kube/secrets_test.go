@@ -26,6 +26,7 @@ func (r *release) secretData(names []string) (map[string]map[string][]byte, erro
 }
 
 func TestKubeSecrets_SurviveReplacementAndDeletion(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "replace")
 	// The test stops every pod that uses the Secrets, and leaves a copy on only one of two volumes.
 	const values = "{" + smallCluster + `, roles: [{name: shop, password: generate}],
@@ -95,6 +96,7 @@ func TestKubeSecrets_SurviveReplacementAndDeletion(t *testing.T) {
 }
 
 func TestKubeScaleDown_ReportsOnlyLostMembers(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "lost")
 	r.install("")
 	r.waitHealthy(3)

@@ -17,6 +17,7 @@ instances: [{name: apart, nodeSelector: {topology.kubernetes.io/zone: zone2}}]
 
 // This test is not parallel, because it cuts the power of a node.
 func TestKubeSharedNode_LossLosesNoCommit(t *testing.T) {
+	nightly(t)
 	const apart = fullName + "-apart-0"
 	r := newRelease(t, "shared")
 	r.install(sharedNode + withoutEtcd + withoutProxy)

@@ -77,6 +77,7 @@ func (m *classMove) checkClasses(want int) {
 
 // The proxies have no volumes, so they are left out.
 func TestKubeStorageClass_RunningClusterMoves(t *testing.T) {
+	nightly(t)
 	m := newClassMove(t, "class")
 	const values = withoutProxy + "persistence: {storageClass: %q}\nwalPersistence: {enabled: true, storageClass: %[1]q}\n" +
 		"etcd: {persistence: {storageClass: %[1]q}}"
@@ -118,6 +119,7 @@ func TestKubeStorageClass_RunningClusterMoves(t *testing.T) {
 }
 
 func TestKubeStorageClass_SingleMemberMoves(t *testing.T) {
+	nightly(t)
 	m := newClassMove(t, "class-single")
 	const first = fullName + "-0"
 	values := func(members int, class string) string {

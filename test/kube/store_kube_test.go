@@ -59,6 +59,7 @@ func (r *release) followQuickStart() {
 }
 
 func TestKubeStore_TwoPodsFailOverWithoutEtcd(t *testing.T) {
+	nightly(t)
 	t.Parallel()
 	r := newRelease(t, "store")
 	r.followQuickStart()

@@ -26,6 +26,7 @@ import (
 // The kubelet replaces the certificate files without notifying the container. All servers must pick up the new
 // certificate, and PostgreSQL must not restart.
 func TestKubeTLS_FormsEtcdAndReloadsCertificates(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "tls")
 	ca := &authority{t: t}
 	ca.key, ca.cert = ca.sign(&x509.Certificate{IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})

@@ -70,6 +70,7 @@ func (r *release) waitForParameter(query string) {
 const maxStall = 5 * time.Second
 
 func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
+	nightly(t)
 	// Not parallel: five etcd members beside the installation of another release starve the agents on two cores.
 	r := newRelease(t, "etcd")
 	r.valuesFiles = append(r.valuesFiles, chartDir+"/profiles/laptop.yaml")

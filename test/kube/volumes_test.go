@@ -17,6 +17,7 @@ const dataMount, walMount = "/var/lib/postgresql/data", "/var/lib/postgresql/wal
 
 // Two pods without etcd keep the number of loop devices small.
 func TestKubeVolumes_GrowWithoutRestart(t *testing.T) {
+	nightly(t)
 	r := newParallelRelease(t, "growth")
 	disks := r.newLoopStorage()
 	disks.add("data-"+fullName, 2, "400Mi")

@@ -247,7 +247,7 @@ func (w *writer) verify() {
 		return found
 	})
 	if len(lost) > 0 {
-		t.Errorf("lost acknowledged rows: %v", lost[:min(len(lost), 10)])
+		t.Errorf("UNSAFE: lost acknowledged rows: %v", lost[:min(len(lost), 10)])
 	}
 	t.Logf("%d rows were acknowledged, %d are missing", len(w.acked), len(lost))
 }

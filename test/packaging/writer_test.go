@@ -47,7 +47,7 @@ func (w *writer) expectStored(rows []string) {
 	}
 	for _, row := range rows {
 		if id, _, _ := strings.Cut(row, "|"); !stored[id] {
-			w.host.t.Fatalf("the acknowledged row %s is lost", row)
+			w.host.t.Fatalf("UNSAFE: the acknowledged row %s is lost", row)
 		}
 	}
 }

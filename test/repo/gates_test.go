@@ -53,16 +53,16 @@ func TestGates_RunEveryTest(t *testing.T) {
 
 func TestGates_SelectionFollowsGoTest(t *testing.T) {
 	t.Parallel()
-	f := testFunc{"test/integration/restore_test.go", "TestBackup_RestoreInPlace"}
+	f := testFunc{"test/integration/backup/restore_test.go", "TestBackup_RestoreInPlace"}
 	for command, want := range map[string]bool{
-		`go test -tags 'integration backups' ./test/integration`:                             true,
+		`go test -tags 'integration backups' ./test/integration/backup`:                             true,
 		`go test -tags 'integration backups' -run '^TestBackup_/sub' -count=1 ./test/...`:    true,
-		`go test -tags integration ./test/integration`:                                       false,
-		`go test -tags 'integration backups' -tags integration ./test/integration`:           false,
+		`go test -tags integration ./test/integration/backup`:                                       false,
+		`go test -tags 'integration backups' -tags integration ./test/integration/backup`:           false,
 		`go test -tags 'integration backups' ./test`:                                         false,
-		`go test -tags 'integration backups' -run '^TestKill' ./test/integration`:            false,
-		`go test -tags 'integration backups' -skip '^(A|TestBackup_.*)$' ./test/integration`: false,
-		`go test -tags 'integration backups' -skip=TestBackup ./test/integration`:            false,
+		`go test -tags 'integration backups' -run '^TestKill' ./test/integration/backup`:            false,
+		`go test -tags 'integration backups' -skip '^(A|TestBackup_.*)$' ./test/integration/backup`: false,
+		`go test -tags 'integration backups' -skip=TestBackup ./test/integration/backup`:            false,
 		`go test -C test/browser -tags 'integration backups' ./...`:                          false,
 	} {
 		if got := parseGoTests(command)[0].runs(t, f, []string{"go.mod", "test/browser/go.mod"}); got != want {
@@ -76,8 +76,7 @@ func TestGates_ListsNameExistingTests(t *testing.T) {
 	t.Parallel()
 	tests := testNames(t)
 	listed := regexp.MustCompile(`(?m)(?:^|[ |=])(Test[A-Z]\w*_\w+)`)
-	lists := files(t, func(p string) bool { return path.Dir(p) == "test/integration" && path.Ext(p) == ".txt" })
-	for _, list := range append(lists, "Makefile", "test/stages.txt", "test/needs-system.txt", "test/kube/release.txt") {
+	for _, list := range []string{"Makefile", "test/stages.txt", "test/needs-system.txt"} {
 		for _, name := range listed.FindAllStringSubmatch(string(read(t, list)), -1) {
 			if !tests[name[1]] {
 				t.Errorf("%s lists %s, which does not exist", list, name[1])
@@ -99,15 +98,16 @@ func TestGates_WorkflowsCallNothingElse(t *testing.T) {
 	}
 }
 
-// A stage would keep its result after a change to a document that it reads but does not declare. Only the documents
+// A stage would keep its result after a change to a test or document that it does not declare. Only the documents
 // that are named in the file of a test are found, not those in the files of its helpers.
-func TestGates_StagesDeclareTheirDocuments(t *testing.T) {
+func TestGates_StagesDeclareTheirInputs(t *testing.T) {
 	t.Parallel()
 	modules := files(t, func(p string) bool { return path.Base(p) == "go.mod" })
 	documents := files(t, isMarkdown)
 	literal := regexp.MustCompile(`"[./]*([\w/-]+\.md)"`)
 	named := map[testFunc][]string{}
 	for _, f := range testFuncs(t) {
+		named[f] = nil
 		if text := string(read(t, f.file)); strings.Contains(text, `.md"`) {
 			for _, m := range literal.FindAllStringSubmatch(text, -1) {
 				named[f] = append(named[f], m[1])
@@ -119,17 +119,24 @@ func TestGates_StagesDeclareTheirDocuments(t *testing.T) {
 		var inputs []string
 		for _, target := range arguments {
 			inputs = append(inputs, reads[target]...)
+			if subject, ok := strings.CutPrefix(target, "SUBJECT="); ok {
+				inputs = append(inputs, "test/integration/"+subject)
+			}
+		}
+		isInput := func(file string) bool {
+			return slices.ContainsFunc(inputs, func(p string) bool { return strings.HasPrefix(file+"/", p+"/") })
 		}
 		if slices.Contains(inputs, ".") {
 			continue
 		}
-		declared := slices.DeleteFunc(slices.Clone(documents), func(document string) bool {
-			return !slices.ContainsFunc(inputs, func(p string) bool { return strings.HasPrefix(document+"/", p+"/") })
-		})
+		declared := slices.DeleteFunc(slices.Clone(documents), func(document string) bool { return !isInput(document) })
 		commands := goTests(t, arguments)
 		for f, names := range named {
 			if !slices.ContainsFunc(commands, func(g goTest) bool { return g.runs(t, f, modules) }) {
 				continue
+			}
+			if !isInput(f.file) {
+				t.Errorf("stage %s runs %s: add its directory to a reads line in test/stages.txt", stage, f.file)
 			}
 			for _, name := range names {
 				if !slices.ContainsFunc(declared, func(p string) bool { return strings.HasSuffix(p, name) }) {
@@ -167,7 +174,7 @@ func stageLines(t *testing.T, kinds ...string) map[string][]string {
 
 // makeEnv returns the environment without the variables of a make that runs this test.
 func makeEnv() []string {
-	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PGHA_SUMMARY|PGHA_TESTS|PG|ONLY|SEED|GIT_\w+|\w+_ARGS)=`)
+	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PGHA_SUMMARY|PGHA_GATE|SUBJECT|PG|ONLY|SEED|GIT_\w+|\w+_ARGS)=`)
 	return slices.DeleteFunc(os.Environ(), inherited.MatchString)
 }
 

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	fakeStages = "release a a\nrelease b b\nnightly x x\nnightly y y\nnightly z z\nreads b docs/read.md\n"
+	fakeStages = "release a a SUBJECT=one\nrelease b b\nnightly x x\nnightly y y\nnightly z z\nreads b docs/read.md\n"
 	// A target runs the script hooks/TARGET if it exists. Git ignores that directory, so it is not an input.
 	fakeMakefile = "ONLY ?=\na b x y z:\n\ttest -z '$(ONLY)'\n\ttest ! -e hooks/$@ || sh hooks/$@\n"
 )
@@ -24,9 +24,9 @@ type checkout struct {
 func newCheckout(t *testing.T, results string) checkout {
 	t.Helper()
 	c := checkout{t: t, dir: t.TempDir(), results: results}
-	c.shell("mkdir tools test docs hooks", true)
+	c.shell("mkdir -p tools test/integration docs hooks", true)
 	contents := map[string]string{"Makefile": fakeMakefile, "test/stages.txt": fakeStages, ".gitignore": "/hooks\n"}
-	for _, script := range []string{"tools/gate.sh", "tools/stage.sh", "tools/resume.sh", "tools/summary.sh"} {
+	for _, script := range []string{"tools/gate.sh", "tools/stage.sh", "tools/rerun.sh", "tools/once.sh", "tools/summary.sh"} {
 		contents[script] = string(read(t, script))
 	}
 	for name, text := range contents {
@@ -72,6 +72,9 @@ func TestReleaseCheck_RepeatsOnlyStagesWithChangedInputs(t *testing.T) {
 		{"export ONLY=TestOfTheCaller", "ab"},
 		{"echo text >README.md; echo text >docs/chart.svg", ""},
 		{"echo text >docs/read.md", "b"},
+		{"echo code >main_test.go", ""},
+		{"mkdir -p test/integration/one; touch test/integration/one/a_test.go", "a"},
+		{"mkdir test/cluster; touch test/cluster/member.go", "ab"},
 		{"echo code >main.go", "ab"},
 		{"touch added.go", "ab"},
 		{"git add .; git commit -m second", ""},
@@ -129,63 +132,20 @@ func TestReleaseCheck_FailedRunBlocksUntilDismissed(t *testing.T) {
 	c.expect(dismissFirst+"fixed; tools/gate.sh release", true, "")
 }
 
-// fakeScenarios fail if hooks/NAME exists, and append their names to hooks/ran.
-const fakeScenarios = `package fake
-
-import ("os"; "syscall"; "testing"; "time")
-
-func exists(name string) bool { _, err := os.Stat("hooks/" + name); return err == nil }
-
-func run(t *testing.T) {
-	ran, _ := os.ReadFile("hooks/ran")
-	os.WriteFile("hooks/ran", append(ran, t.Name()[4:]...), 0o600)
-	if exists(t.Name()) { t.Fail() }
-}
-
-func TestA(t *testing.T) { run(t) }
-func TestAB(t *testing.T) { run(t) }
-func TestC(t *testing.T) {
-	for exists("interrupt") {
-		if b, _ := os.ReadFile(os.Getenv("PGHA_TESTS")); len(b) > len("PASS a/001 TestA\n") { syscall.Kill(0, syscall.SIGTERM) }
-		time.Sleep(time.Millisecond)
-	}
-	run(t)
-}
-func TestSkipped(t *testing.T) { run(t) }
-func TestMain(m *testing.M) { if m.Run() != 0 || exists("exit") { os.Exit(1) } }
-`
-
-func TestGates_ResumeByTest(t *testing.T) {
+func TestGates_BuildOncePerVersionOfTheProduct(t *testing.T) {
 	t.Parallel()
-	const failures = `$(tools/gate.sh release table | sed -n 's/^    //p')`
-	const dismissAll = "for f in " + failures + "; do tools/gate.sh dismiss $f cause; done; "
 	c := newCheckout(t, t.TempDir())
-	if err := os.WriteFile(filepath.Join(c.dir, "fake_test.go"), []byte(fakeScenarios), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.shell("rm main.go; echo 'module fake' >go.mod; "+
-		"echo 'tools/stage.sh a go test -tags slow -exec env -count=1 -skip Skipped .' | tee hooks/a >hooks/x", true)
-	for _, step := range []struct {
-		script   string
-		succeeds bool
-		ran      string
-	}{
-		{"touch hooks/TestAB hooks/TestC; tools/gate.sh release", false, "AABC"},
-		{"[[ " + failures + " == a-*:TestAB?a-*:TestC ]]", true, ""},
-		{"rm hooks/TestAB; tools/gate.sh release", false, "ABC"},
-		{"touch changed.txt; tools/gate.sh release", false, "AABC"},
-		{"tools/gate.sh release a", false, "AABC"},
-		{"rm hooks/TestC; tools/gate.sh release", false, "C"},
-		{dismissAll + "tools/gate.sh release", true, ""},
-		{"touch hooks/exit; tools/gate.sh nightly", false, "AABC"},
-		{dismissAll + "rm hooks/exit; tools/gate.sh nightly", true, "AABC"},
-		{"touch hooks/interrupt hooks/TestAB; setsid --wait tools/gate.sh nightly", false, "AAB"},
-		{"[[ " + failures + " == x-*:TestAB ]]", true, ""},
-		{dismissAll + "rm hooks/interrupt hooks/TestAB; tools/gate.sh nightly", true, "ABC"},
+	c.shell(`echo /dist >>.gitignore; echo "tools/once.sh image sh -c 'echo >>hooks/built'" | tee hooks/a >hooks/b`, true)
+	for _, step := range []struct{ script, builds string }{
+		{"tools/gate.sh release", "1"},
+		{"touch main_test.go; tools/gate.sh release a", "1"},
+		{"echo code >main.go; tools/gate.sh release", "2"},
+		{"make a", "3"},
+		{"tools/gate.sh release b", "4"},
 	} {
-		out := c.shell(": >hooks/ran; "+step.script, step.succeeds)
-		if ran := c.shell("cat hooks/ran", true); ran != step.ran {
-			t.Fatalf("%s: ran the tests %q, want %q\n%s", step.script, ran, step.ran, out)
+		c.shell(step.script, true)
+		if got := strings.TrimSpace(c.shell("wc -l <hooks/built", true)); got != step.builds {
+			t.Fatalf("%s: got %s builds in all, want %s", step.script, got, step.builds)
 		}
 	}
 }

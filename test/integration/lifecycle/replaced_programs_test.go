@@ -1,0 +1,190 @@
+//go:build integration
+
+package lifecycle
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+	"github.com/pgha/pgha/test/integration/harness"
+)
+
+// TestUpdate_FailoverResumesWrites installs an update under the running servers, as unattended updates do, and cuts the
+// primary's power. The remaining standby cannot load the library of the WAL receiver until it restarts.
+func TestUpdate_FailoverResumesWrites(t *testing.T) {
+	t.Parallel()
+	programs := copyPrograms(t)
+	s := harness.New(t, cluster.Options{Network: cluster.Namespaces, Disks: []string{"a", "b", "c"}, PostgresBin: programs.bin})
+	s.WaitForVoters(2)
+	old, w := s.WaitStable(), s.NewWriter(cluster.WriterOptions{})
+	before := postmasterPIDs(s)
+	s.Must(programs.update())
+	for _, m := range s.Others(old) {
+		s.Must(s.WaitEvent(s.Ctx, m, harness.ShortTimeout, cluster.Problem("wal_receiver_failed").With("undefined symbol")))
+	}
+	s.WaitOutput("cannot start a new WAL receiver: could not load library", "list")
+	checkRestarted(s, before)
+
+	fault := cluster.Mono()
+	s.Must(s.PowerCut(s.Ctx, old))
+	successor, err := s.WaitPrimary(s.Ctx, harness.PromoteTimeout, old)
+	s.Must(err)
+	s.WaitWritesOn(w, successor)
+	if got := s.Outage(w, fault); got > 10*time.Second {
+		s.Errorf("writes were blocked for %s\n%s", got, s.Dump(s.Ctx))
+	}
+	for _, m := range s.Others(old) {
+		if restarted := m.Reported(cluster.Rule("member.restart_to_stream")); restarted != (m != successor) {
+			s.Errorf("%s restarted: %t; the new primary is %s", m.Name, restarted, successor.Name)
+		}
+	}
+	s.Must(old.PowerOn(s.Ctx))
+	s.WaitStable()
+	s.CheckLedger(harness.NoLoss, fault, w, nil)
+}
+
+// TestUpdate_RestartsOnlyWhatFails checks the other effects of replaced programs.
+func TestUpdate_RestartsOnlyWhatFails(t *testing.T) {
+	t.Parallel()
+	programs := copyPrograms(t)
+	s := harness.New(t, cluster.Options{PostgresBin: programs.bin})
+	s.WaitForVoters(2)
+	primary, standby := s.WaitStable(), s.Standby()
+	before := postmasterPIDs(s)
+	disconnect := func(s *harness.Scenario) {
+		if n := s.SQL(primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication "+
+			"WHERE application_name = '"+standby.Name+"'"); n != "1" {
+			s.Fatalf("terminated %s WAL senders of %s", n, standby.Name)
+		}
+	}
+	s.Step("a damaged library is reported, and causes no restart", func(s *harness.Scenario) {
+		path := filepath.Join(programs.lib, "libpqwalreceiver.so")
+		intact, err := os.ReadFile(path)
+		s.Must(errors.Join(err, replaceProgram(path, []byte("damaged"))))
+		disconnect(s)
+		s.WaitOutput("PostgreSQL cannot start a WAL receiver: could not load library", "list")
+		s.Must(replaceProgram(path, intact))
+		s.WaitStable()
+		checkRestarted(s, before)
+	})
+	s.Step("a standby that loses its WAL receiver restarts", func(s *harness.Scenario) {
+		s.Must(programs.update())
+		disconnect(s)
+		s.Must(s.WaitEvent(s.Ctx, standby, harness.ShortTimeout, cluster.Rule("member.restart_to_stream").With("undefined symbol")))
+		s.Must(s.WaitEvent(s.Ctx, standby, harness.ShortTimeout, cluster.JobCompleted("restart")))
+		s.WaitStable()
+		checkRestarted(s, before, standby)
+	})
+	s.Step("a primary restarts if PL/pgSQL is in use", func(s *harness.Scenario) {
+		s.CtlSucceeds("restart", primary.Name, "--force") // it cannot create the function since the last update
+		s.WaitStable()
+		s.SQL(primary, "CREATE FUNCTION answer() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 42; END'")
+		s.Must(programs.update())
+		s.Must(s.WaitEvent(s.Ctx, primary, harness.ShortTimeout, cluster.Rule("leader.restart_for_libraries").With("plpgsql", "undefined symbol")))
+		for _, m := range s.Members {
+			s.Must(s.WaitFor(s.Ctx, harness.RecoveryTimeout, "PL/pgSQL on "+m.Name, func(ctx context.Context) (bool, string) {
+				got, err := m.SQLOnce(ctx, "SELECT answer()")
+				return got == "42", fmt.Sprint(got, err)
+			}))
+		}
+		if s.WaitStable() != primary {
+			s.Errorf("%s is no longer the primary", primary.Name)
+		}
+	})
+}
+
+// postmasterPIDs returns the PID of each member's postmaster.
+func postmasterPIDs(s *harness.Scenario) map[*cluster.Member]int {
+	pids := map[*cluster.Member]int{}
+	for _, m := range s.Members {
+		pids[m] = m.PostmasterPID()
+	}
+	return pids
+}
+
+// checkRestarted checks that exactly these members have another postmaster than before.
+func checkRestarted(s *harness.Scenario, before map[*cluster.Member]int, want ...*cluster.Member) {
+	s.Helper()
+	for _, m := range s.Members {
+		if restarted := m.PostmasterPID() != before[m]; restarted != slices.Contains(want, m) {
+			s.Errorf("%s restarted: %t\n%s", m.Name, restarted, s.Dump(s.Ctx))
+		}
+	}
+}
+
+// updatablePrograms is a private copy of the server's program and libraries.
+type updatablePrograms struct {
+	bin, lib string
+	// symbols are the current names of a symbol that the WAL receiver needs, and of one that PL/pgSQL needs.
+	symbols []string
+	updates int
+}
+
+// copyPrograms repeats the installed layout below a new root, because the server finds its files by relative paths.
+func copyPrograms(t *testing.T) *updatablePrograms {
+	t.Helper()
+	bin, root := pgtest.Installed(t), t.TempDir()
+	out, err := exec.Command(filepath.Join(bin, "pg_config"), "--bindir", "--pkglibdir", "--sharedir").Output()
+	dirs := strings.Fields(string(out))
+	if err != nil || len(dirs) != 3 {
+		t.Fatalf("pg_config: %q, %v", out, err)
+	}
+	err = errors.Join(os.Chmod(root, 0o755), os.Chmod(filepath.Dir(root), 0o755))
+	for _, dir := range dirs {
+		entries, readErr := os.ReadDir(dir)
+		err = errors.Join(err, readErr, os.MkdirAll(root+dir, 0o755))
+		for _, e := range entries {
+			path := filepath.Join(dir, e.Name())
+			if e.Name() != "postgres" && filepath.Ext(path) != ".so" {
+				err = errors.Join(err, os.Symlink(path, root+path))
+				continue
+			}
+			content, readErr := os.ReadFile(path)
+			err = errors.Join(err, readErr, pgtest.WriteProgram(root+path, content))
+		}
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &updatablePrograms{bin: root + dirs[0], lib: root + dirs[1], symbols: []string{"WalReceiverFunctions", "SPI_connect_ext"}}
+}
+
+// update renames the symbols in the program and its libraries. As after the update from 15.18 to 15.20, the new files
+// work together, but a running server cannot load the new libraries. The new names have the same GNU hash, which
+// multiplies by 33 for each character, so nothing else in the files has to change.
+func (in *updatablePrograms) update() error {
+	var pairs []string
+	for i, old := range in.symbols {
+		name := []byte(old)
+		name[2*in.updates]++
+		name[2*in.updates+1] -= 33
+		in.symbols[i] = string(name)
+		pairs = append(pairs, "\x00"+old+"\x00", "\x00"+string(name)+"\x00")
+	}
+	in.updates++
+	libraries, err := filepath.Glob(filepath.Join(in.lib, "*.so"))
+	for _, path := range append(libraries, filepath.Join(in.bin, "postgres")) {
+		content, readErr := os.ReadFile(path)
+		for i := 0; i < len(pairs); i += 2 {
+			content = bytes.ReplaceAll(content, []byte(pairs[i]), []byte(pairs[i+1]))
+		}
+		err = errors.Join(err, readErr, replaceProgram(path, content))
+	}
+	return err
+}
+
+// replaceProgram replaces a file as package managers do, so that running processes keep the old one.
+func replaceProgram(path string, content []byte) error {
+	return errors.Join(pgtest.WriteProgram(path+".new", content), os.Rename(path+".new", path))
+}

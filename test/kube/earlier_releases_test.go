@@ -16,7 +16,7 @@ import (
 // earlierRelease is a commit of which the Makefile builds an image.
 type earlierRelease struct {
 	commit string
-	// edit changes a setting with pghactl. The chart refuses the upgrade until it gets the values in step.
+	// edit changes a setting that the values lack. The chart refuses the upgrade until it gets the values in step.
 	edit, step string
 }
 
@@ -27,7 +27,7 @@ synchronousMode: quorum
 strict: false
 settings: {pgha: {tune: true}}
 parameters: {max_connections: 300, wal_level: logical}`},
-		{"f1ef96ab", "maximum_lag_on_failover=2097152", ""},
+		{"f1ef96ab", "max_timelines_history=50", ""},
 	} {
 		// The layouts of the defaults and of the quick start.
 		for store, layout := range map[string]string{"etcd": "", "lease": withoutEtcd + withoutProxy} {

@@ -59,8 +59,8 @@ roleSecrets:
   host: "" # host in the connection strings (default: the Service RELEASE-pgha)
   port: 5432 # port in the connection strings
 
-# The next five values are also applied to a running cluster. A setting that was changed with `pghactl edit-config`
-# keeps its value until it is changed here.
+# The next five values are also applied to a running cluster. Whenever one of these settings changes, all are applied
+# again, which reverts a change of any of them with `pghactl edit-config`.
 
 # "off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of
 # standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip

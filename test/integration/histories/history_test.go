@@ -194,7 +194,11 @@ func targetTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
 // checkRows checks the rows on a member that was restored to a time, and returns them.
 func (h *historyRun) checkRows(s *harness.Scenario, m *cluster.Member, at time.Time, check func(rowSet, time.Time) error) rowSet {
 	s.Helper()
-	got, err := parseRows(s.SQL(m, selectRows))
+	rows := ""
+	if s.SQL(m, "SELECT to_regclass('ledger') IS NOT NULL") == "t" { // the first backup can end before the client starts
+		rows = s.SQL(m, selectRows)
+	}
+	got, err := parseRows(rows)
 	s.Must(err)
 	if err := check(got, at); err != nil {
 		s.Fatalf("restored to %s: %v\nlast listing: %+v", clock(at), err, h.listing)

@@ -93,9 +93,10 @@ func lookup(n *yaml.Node, path ...string) *yaml.Node {
 	if len(path) == 0 || n == nil {
 		return n
 	}
+	key, rest := path[0], path[1:]
 	for i := 0; n.Kind == yaml.MappingNode && i < len(n.Content); i += 2 {
-		if n.Content[i].Value == path[0] {
-			return lookup(n.Content[i+1], path[1:]...)
+		if n.Content[i].Value == key {
+			return lookup(n.Content[i+1], rest...)
 		}
 	}
 	return nil

@@ -56,14 +56,14 @@ func TestGates_SelectionFollowsGoTest(t *testing.T) {
 	f := testFunc{"test/integration/backup/restore_test.go", "TestBackup_RestoreInPlace"}
 	for command, want := range map[string]bool{
 		`go test -tags 'integration backups' ./test/integration/backup`:                             true,
-		`go test -tags 'integration backups' -run '^TestBackup_/sub' -count=1 ./test/...`:    true,
+		`go test -tags 'integration backups' -run '^TestBackup_/sub' -count=1 ./test/...`:           true,
 		`go test -tags integration ./test/integration/backup`:                                       false,
 		`go test -tags 'integration backups' -tags integration ./test/integration/backup`:           false,
-		`go test -tags 'integration backups' ./test`:                                         false,
+		`go test -tags 'integration backups' ./test`:                                                false,
 		`go test -tags 'integration backups' -run '^TestKill' ./test/integration/backup`:            false,
 		`go test -tags 'integration backups' -skip '^(A|TestBackup_.*)$' ./test/integration/backup`: false,
 		`go test -tags 'integration backups' -skip=TestBackup ./test/integration/backup`:            false,
-		`go test -C test/browser -tags 'integration backups' ./...`:                          false,
+		`go test -C test/browser -tags 'integration backups' ./...`:                                 false,
 	} {
 		if got := parseGoTests(command)[0].runs(t, f, []string{"go.mod", "test/browser/go.mod"}); got != want {
 			t.Errorf("%s: runs %s = %v, want %v", command, f.name, got, want)

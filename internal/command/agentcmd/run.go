@@ -70,10 +70,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	sigs := make(chan os.Signal, 4)
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
-	if err := retryStartup(ctx, c, sigs, func() error { return storedformat.CheckStateDir(c.Pgha.StateDir) }); err != nil {
-		return err
-	}
-	if err := retryStartup(ctx, c, sigs, func() error { return prepareDirs(directories(c)...) }); err != nil {
+	if err := retryStartup(ctx, c, sigs, func() error { return openDirs(c) }); err != nil {
 		return err
 	}
 	if err := awaitStore(ctx, c, sigs); err != nil {
@@ -135,6 +132,14 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}
 	wired := func() (*parts, error) { return wire(c, path, f, fence, scriptEnv, log.Logger) }
 	return serve(ctx, c, path, f, log, held, sigs, wired)
+}
+
+// openDirs prepares the member's directories, unless they hold a format that this version cannot read.
+func openDirs(c *config.Config) error {
+	if err := storedformat.CheckStateDir(c.Pgha.StateDir); err != nil {
+		return err
+	}
+	return prepareDirs(directories(c)...)
 }
 
 // checkPortFree prevents an operator from starting a second agent in a shell while the service is running, which would

@@ -8,7 +8,7 @@ import (
 
 // Rejection describes the first line that the server rejects. Its texts are safe to publish: they contain neither the
 // value of an option, which may be a password, nor the content of another file.
-type Rejection struct {
+type Rejection struct { //nolint:errname // primarily a verdict
 	// Accepted is the number of lines before that one.
 	Accepted int
 	// Rule is the beginning of the line. It is empty if all lines are valid, but the file has no rule.

@@ -58,7 +58,7 @@ func checkSessionsSurvive(s *harness.Scenario, database string, disturb func(*cl
 	ctx, cancel := context.WithTimeout(s.Ctx, 2*time.Minute)
 	defer cancel()
 	waited := make(chan error, 1)
-	go func() { waited <- loginWhileDown(s, ctx, primary, database) }()
+	go func() { waited <- loginWhileDown(ctx, s, primary, database) }()
 	lasted, err := disturb(primary)
 	s.Must(err)
 	s.Logf("the disturbance lasted %s", lasted)
@@ -77,7 +77,7 @@ func checkSessionsSurvive(s *harness.Scenario, database string, disturb func(*cl
 }
 
 // loginWhileDown logs in through the pooler as soon as HAProxy has marked the primary as down.
-func loginWhileDown(s *harness.Scenario, ctx context.Context, primary *cluster.Member, database string) error {
+func loginWhileDown(ctx context.Context, s *harness.Scenario, primary *cluster.Member, database string) error {
 	err := s.WaitFor(ctx, harness.ShortTimeout, "the primary to be down", func(context.Context) (bool, string) {
 		status := s.Proxy.Stat("primary", primary.Name, "status")
 		return status == "DOWN", status

@@ -161,14 +161,14 @@ func (l *PgbenchLoad) Progress() {
 	}
 }
 
-// pgbenchTransaction is a line of pgbench's log. The latency includes the wait for a connection.
-type pgbenchTransaction struct {
+// PgbenchTransaction is a line of pgbench's log. The latency includes the wait for a connection.
+type PgbenchTransaction struct {
 	End     time.Time
 	Latency time.Duration
 }
 
 // Finish stops the load, checks that no client failed and no commit was lost, and returns all transactions.
-func (l *PgbenchLoad) Finish() (all []pgbenchTransaction) {
+func (l *PgbenchLoad) Finish() (all []PgbenchTransaction) {
 	s := l.s
 	s.Helper()
 	for _, cmd := range l.runs {
@@ -188,7 +188,7 @@ func (l *PgbenchLoad) Finish() (all []pgbenchTransaction) {
 			var client, number, latency, script, seconds, micros int64
 			_, err := fmt.Sscan(line, &client, &number, &latency, &script, &seconds, &micros)
 			s.Must(err)
-			all = append(all, pgbenchTransaction{time.Unix(seconds, micros*1000), time.Duration(latency) * time.Microsecond})
+			all = append(all, PgbenchTransaction{time.Unix(seconds, micros*1000), time.Duration(latency) * time.Microsecond})
 		}
 	}
 	if rows := s.SQL(s.WaitStable(), "SELECT count(*) FROM pooled"); rows != strconv.Itoa(len(all)) {

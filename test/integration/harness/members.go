@@ -158,7 +158,7 @@ func (s *Scenario) WaitStandbyLeader(running, rows int) (leader *cluster.Member)
 	s.Helper()
 	s.Must(s.WaitFor(s.Ctx, BootTimeout, "a standby leader", func(ctx context.Context) (bool, string) {
 		leader = nil
-		seen := ""
+		var seen []string
 		ready, leaders := 0, 0
 		for _, m := range s.Members {
 			if !m.Running() {
@@ -166,7 +166,7 @@ func (s *Scenario) WaitStandbyLeader(running, rows int) (leader *cluster.Member)
 			}
 			lead, writes := m.Code(ctx, "/standby-leader"), m.Code(ctx, "/primary")
 			has, _ := m.SQL(ctx, "SELECT count(*) || ' ' || pg_is_in_recovery() FROM copied")
-			seen += fmt.Sprintf("%s: %d %d %q; ", m.Name, lead, writes, has)
+			seen = append(seen, fmt.Sprintf("%s: %d %d %q", m.Name, lead, writes, has))
 			if writes == 200 {
 				s.Fatalf("a member of a standby cluster reports itself as primary: %s", seen)
 			}

@@ -110,7 +110,7 @@ func TestSites_SwitchoverAndBack(t *testing.T) {
 }
 
 // multiSiteDSN returns a connection string that lists the servers of both sites and selects the writable one.
-func multiSiteDSN(s *harness.Scenario, other *harness.Scenario) string {
+func multiSiteDSN(s, other *harness.Scenario) string {
 	also := ""
 	for _, m := range other.Members {
 		also += "," + m.PG()
@@ -120,7 +120,7 @@ func multiSiteDSN(s *harness.Scenario, other *harness.Scenario) string {
 
 // checkSwitchoverRollsBack freezes the other site during a site switchover. That site cannot catch up in time, so this
 // site must become writable again.
-func checkSwitchoverRollsBack(s *harness.Scenario, other *harness.Scenario, w *cluster.Writer) {
+func checkSwitchoverRollsBack(s, other *harness.Scenario, w *cluster.Writer) {
 	s.Helper()
 	s.Log("the other site is frozen when this site is demoted")
 	out, err := s.Pghactl("demote-cluster", "--host", addresses(other), "--force")

@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"go.etcd.io/etcd/client/v3"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"

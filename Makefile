@@ -60,7 +60,7 @@ SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./
 	./internal/feature/backup/dump ./internal/command/agentcmd ./internal/feature/doctor \
 	./internal/feature/majorupgrade ./internal/feature/majorupgrade/reuse ./test/model/expiry
 SIM_PKGS := ./test/sim/...
-UNIT_PKGS := ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/kube ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
+UNIT_PKGS := ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/kube ./test/image ./test/packaging ./test/integration/%,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
 FAST_PKGS = $(filter-out $(SLOW_PKGS),$(patsubst $(shell go list -m)/%,./%,$(shell go list -e $(UNIT_PKGS))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \

@@ -14,7 +14,7 @@ func TestPackage_UpgradeFromPreviousRelease(t *testing.T) {
 	l := startPreviousRelease(t)
 	first := l.hosts[0]
 	guide := func(command string) string { return documentedIn(t, "how-to/upgrade.md", command) }
-	state := "pghactl show-config && hba=$(" + sql("SHOW hba_file") + ") && cat /etc/pgha/pgha.yml $hba && " + sql(
+	state := "pghactl show-config && hba=$(" + sql("SHOW hba_file") + ") && cat /etc/pgha/pgha.yml && grep -v ^# $hba && " + sql(
 		"SELECT pg_is_in_recovery(), pg_postmaster_start_time(), name, setting FROM pg_settings "+
 			"WHERE name IN ('shared_buffers', 'work_mem', 'max_connections', 'max_wal_size', 'wal_level')")
 	var before []string

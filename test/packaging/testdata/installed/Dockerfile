@@ -3,3 +3,5 @@
 FROM localhost/pgha-test-host
 RUN apt-get install postgresql pgbouncer haproxy pgbackrest keepalived curl iptables && \
     apt-get install --download-only patroni python3-pysyncobj etcd-server
+# The build shares the host's network, so Debian chooses another port if that one is in use there.
+RUN pg_conftool set port 5432

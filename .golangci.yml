@@ -113,6 +113,14 @@ linters:
           allow:
             - github.com/pgha/pgha/internal/base
             - github.com/pgha/pgha/internal/postgres
+        api:
+          list-mode: lax
+          files: ["**/internal/api/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
+          allow:
+            - github.com/pgha/pgha/internal/base
+            - github.com/pgha/pgha/internal/election
+            - github.com/pgha/pgha/internal/api
         restapi:
           list-mode: lax
           files: ["**/internal/restapi/**", "!$test"]
@@ -120,7 +128,7 @@ linters:
           allow:
             - github.com/pgha/pgha/internal/base
             - github.com/pgha/pgha/internal/election
-            - github.com/pgha/pgha/internal/restapi
+            - github.com/pgha/pgha/internal/api
         admin:
           list-mode: lax
           files: ["**/internal/admin/**", "!$test"]
@@ -131,7 +139,7 @@ linters:
             - github.com/pgha/pgha/internal/dcs$
             - github.com/pgha/pgha/internal/dcs/storehistory
             - github.com/pgha/pgha/internal/dcs/storekey
-            - github.com/pgha/pgha/internal/restapi
+            - github.com/pgha/pgha/internal/api
             - github.com/pgha/pgha/internal/config
             - github.com/pgha/pgha/internal/admin
             - github.com/pgha/pgha/internal/feature$
@@ -152,6 +160,11 @@ linters:
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "use feature.Env, and register the feature in agentcmd"}
             - {pkg: github.com/pgha/pgha/internal/member, desc: "features read the member's state through feature.Member"}
             - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import the features"}
+        rest-server:
+          list-mode: lax
+          files: ["**/internal/**", "!**/internal/agent/**", "!**/internal/command/agentcmd/**", "!$test"]
+          deny:
+            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "only the agent runs the server; use internal/api"}
         etcd-in-one-place:
           list-mode: lax
           files: ["**/*.go", "!**/internal/dcs/etcd/**", "!**/internal/dcs/etcdserver/*.go", "!**/test/**", "!$test"]

@@ -51,7 +51,7 @@ ONCE := tools/once.sh
 # The race detector recompiles every dependency, so by default it covers only the packages with the most concurrency.
 # For all packages: make race RACE_PKGS=./...
 RACE_PKGS ?= ./internal/dcs/etcd ./internal/fencer/... ./internal/feature/backup/... ./internal/election ./internal/agent/... \
-	./internal/member ./internal/restapi/... ./internal/feature ./internal/config/... ./internal/dcs \
+	./internal/member ./internal/api/... ./internal/restapi ./internal/feature ./internal/config/... ./internal/dcs \
 	./internal/dcs/memory/... ./internal/dcs/document ./internal/feature/pooler ./internal/feature/ui
 # The unit tests of these packages take longest, mostly with real servers. .ci/run runs them and `make test` does not.
 # go test starts packages in the order given, so list the slowest first.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/base/parallel"
@@ -26,7 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // ParseConfig decodes a stored dynamic configuration, keeping numbers as json.Number. It returns an empty map for
@@ -91,7 +91,7 @@ func rejection(p problem.Problem, canOverride bool) error {
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.
-const parameterCheckTimeout = restapi.ParameterCheckTimeout + 2*time.Second
+const parameterCheckTimeout = api.ParameterCheckTimeout + 2*time.Second
 
 // checkParameters returns a finding for each parameter that PostgreSQL rejects. If no member can check them, it checks
 // only their names, because the configuration must remain editable while all agents are down.
@@ -110,7 +110,7 @@ func (c *Client) checkParameters(
 				values[p.Name], batch = p.Value, append(batch, p)
 			}
 		}
-		result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Parameters: values})
+		result, checked := c.checkOnMember(ctx, state, api.ParameterCheck{Parameters: values})
 		rejected := result.Rejected
 		for _, p := range batch {
 			switch {
@@ -137,7 +137,7 @@ func (c *Client) checkRules(ctx context.Context, state *cluster.State, next []by
 	}
 	path := lists[0].Path
 	for _, m := range LeaderFirst(state) {
-		result, err := c.checkOn(ctx, parameterCheckTimeout, m, restapi.ParameterCheck{Config: next, CheckRules: true})
+		result, err := c.checkOn(ctx, parameterCheckTimeout, m, api.ParameterCheck{Config: next, CheckRules: true})
 		for _, message := range result.RejectedRules {
 			findings = append(findings, finding(problem.Critical, path, message, ""))
 		}
@@ -155,7 +155,7 @@ func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte
 		return nil
 	}
 	findings = checkProxies(ctx, state, next)
-	result, checked := c.checkOnMember(ctx, state, restapi.ParameterCheck{Config: next})
+	result, checked := c.checkOnMember(ctx, state, api.ParameterCheck{Config: next})
 	if !checked {
 		return append(findings,
 			finding(problem.Warning, path, path+": no member could check that it admits the agent and replication", ""))
@@ -168,24 +168,24 @@ func (c *Client) checkHBA(ctx context.Context, state *cluster.State, next []byte
 
 // checkOnMember returns the result of the first member that can perform the check.
 func (c *Client) checkOnMember(
-	ctx context.Context, state *cluster.State, check restapi.ParameterCheck,
-) (_ restapi.ParameterCheck, checked bool) {
+	ctx context.Context, state *cluster.State, check api.ParameterCheck,
+) (_ api.ParameterCheck, checked bool) {
 	for _, m := range LeaderFirst(state) {
 		if result, err := c.checkOn(ctx, parameterCheckTimeout, m, check); err == nil {
 			return result, true
 		}
 	}
-	return restapi.ParameterCheck{}, false
+	return api.ParameterCheck{}, false
 }
 
 // checkOn has m perform a check, and waits at most timeout.
 func (c *Client) checkOn(
-	ctx context.Context, timeout time.Duration, m cluster.Member, check restapi.ParameterCheck,
-) (restapi.ParameterCheck, error) {
+	ctx context.Context, timeout time.Duration, m cluster.Member, check api.ParameterCheck,
+) (api.ParameterCheck, error) {
 	if !m.IsPgha() {
-		return restapi.ParameterCheck{}, errors.ErrUnsupported
+		return api.ParameterCheck{}, errors.ErrUnsupported
 	}
-	return decode[restapi.ParameterCheck](c.sendWithin(ctx, timeout, m, http.MethodPost, restapi.CheckParametersPath, check))
+	return decode[api.ParameterCheck](c.sendWithin(ctx, timeout, m, http.MethodPost, api.CheckParametersPath, check))
 }
 
 // ReplaceConfig writes doc to the consensus store as the dynamic configuration, so it works even if no agent is
@@ -230,7 +230,7 @@ func (c *Client) patchConfig(ctx context.Context, state *cluster.State, patch ma
 	var last error
 	for _, m := range LeaderFirst(state) {
 		resp, err := c.send(ctx, m, http.MethodPatch, "/config", patch)
-		if resp.Outcome == restapi.OutcomeDone {
+		if resp.Outcome == api.OutcomeDone {
 			return nil
 		}
 		if resp.Status == http.StatusPreconditionFailed { // it concerns the cluster, not this member
@@ -354,8 +354,8 @@ func (c *Client) checkHidden(
 	if reflect.DeepEqual(before["postgresql"], doc["postgresql"]) {
 		return nil
 	}
-	results := parallel.Map(state.Members, func(m cluster.Member) restapi.ParameterCheck {
-		result, _ := c.checkOn(ctx, hiddenCheckTimeout, m, restapi.ParameterCheck{Config: raw}) // it then has no findings
+	results := parallel.Map(state.Members, func(m cluster.Member) api.ParameterCheck {
+		result, _ := c.checkOn(ctx, hiddenCheckTimeout, m, api.ParameterCheck{Config: raw}) // it then has no findings
 		return result
 	})
 	for i, m := range state.Members {

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestReplaceConfig_ReportsWhatWasWritten(t *testing.T) {
@@ -38,8 +38,8 @@ func TestReplaceConfig_ReportsWhatWasWritten(t *testing.T) {
 
 func TestSetPause_TriesEachMemberLeaderFirst(t *testing.T) {
 	c := newTestCluster(t, "demo")
-	c.lead("c", restapi.RolePrimary)
-	c.update("c", replies(restapi.WriteFailed()))
+	c.lead("c", api.RolePrimary)
+	c.update("c", replies(api.WriteFailed()))
 	c.update("a", unreachable)
 	_, err := c.SetPause(t.Context(), c.state(), PauseRequest{Pause: true})
 	must(t, err)

@@ -15,13 +15,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const systemID uint64 = 7321456789012345678
@@ -50,8 +51,8 @@ type testAgent struct {
 	owner  *testCluster
 	key    election.Member
 	dataID string
-	leads  bool          // passes the leader's health check
-	reply  restapi.Reply // to each change request
+	leads  bool      // passes the leader's health check
+	reply  api.Reply // to each change request
 
 	lacksStore bool
 }
@@ -80,7 +81,7 @@ func newTestCluster(t *testing.T, scope string) *testCluster {
 	for _, name := range []string{"a", "b", "c"} {
 		c.startAgent(name)
 	}
-	c.lead("a", restapi.RolePrimary)
+	c.lead("a", api.RolePrimary)
 	t.Cleanup(func() {
 		agents.Close()
 		if len(c.steps) > 0 {
@@ -91,7 +92,7 @@ func newTestCluster(t *testing.T, scope string) *testCluster {
 }
 
 func (c *testCluster) startAgent(name string) {
-	c.agents[name] = &testAgent{owner: c, dataID: "old", reply: restapi.Reply{Code: http.StatusOK}}
+	c.agents[name] = &testAgent{owner: c, dataID: "old", reply: api.Reply{Code: http.StatusOK}}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(c.t, err)
 	server, err := restapi.New(restapi.Options{Listeners: []net.Listener{listener}}, c.agents[name], nil, zap.NewNop())
@@ -102,7 +103,7 @@ func (c *testCluster) startAgent(name string) {
 		a.key = election.Member{
 			Name: name, Version: "4.1.4", PghaVersion: "0.1.0",
 			APIURL: "http://" + listener.Addr().String() + "/patroni", ConnURL: "postgres://" + name + ":5432/postgres",
-			State: election.StateRunning, Role: restapi.RoleReplica, ReplicationState: "streaming",
+			State: election.StateRunning, Role: api.RoleReplica, ReplicationState: "streaming",
 			Timeline: 1, XlogLocation: 1000,
 		}
 	})
@@ -123,7 +124,7 @@ func (c *testCluster) later(name string, change func(*testAgent)) {
 
 func unreachable(a *testAgent) { a.key.APIURL = "http://127.0.0.1:1/patroni" }
 
-func replies(r restapi.Reply) func(*testAgent) { return func(a *testAgent) { a.reply = r } }
+func replies(r api.Reply) func(*testAgent) { return func(a *testAgent) { a.reply = r } }
 
 func hasWAL(lsn pgstate.LSN) func(*testAgent) {
 	return func(a *testAgent) { a.key.XlogLocation = lsn }
@@ -168,59 +169,59 @@ func (a *testAgent) LeaderUntil() election.Instant {
 	return 0
 }
 
-func (a *testAgent) State() *restapi.State {
+func (a *testAgent) State() *api.State {
 	a.owner.mu.Lock()
 	defer a.owner.mu.Unlock()
 	k := a.key
-	return &restapi.State{
+	return &api.State{
 		Name: k.Name, Version: k.Version, PghaVersion: k.PghaVersion,
-		Server: restapi.ServerState{
+		Server: api.ServerState{
 			State: k.State, Role: k.Role, Responding: true, ReplicationState: k.ReplicationState,
 			Location: k.XlogLocation, Received: k.XlogLocation, Replayed: k.XlogLocation, DataIncarnation: a.dataID,
 		},
 	}
 }
 
-func (a *testAgent) Fresh(context.Context) *restapi.State { return a.State() }
+func (a *testAgent) Fresh(context.Context) *api.State { return a.State() }
 
 func (a *testAgent) CaughtUp(_ context.Context, lsn pgstate.LSN) (pgstate.LSN, bool) {
 	received := a.State().Server.Received
 	return received, received >= lsn
 }
 
-func (a *testAgent) record(request string) restapi.Reply {
+func (a *testAgent) record(request string) api.Reply {
 	a.owner.mu.Lock()
 	defer a.owner.mu.Unlock()
 	a.owner.requests = append(a.owner.requests, a.key.Name+" "+request)
 	return a.reply
 }
 
-func (a *testAgent) Switchover(context.Context, restapi.SwitchoverRequest) restapi.Reply {
+func (a *testAgent) Switchover(context.Context, api.SwitchoverRequest) api.Reply {
 	return a.record("switchover")
 }
 
-func (a *testAgent) Reinitialize(context.Context, restapi.ReinitializeRequest) restapi.Reply {
+func (a *testAgent) Reinitialize(context.Context, api.ReinitializeRequest) api.Reply {
 	return a.record("reinitialize")
 }
 
-func (a *testAgent) Restart(_ context.Context, req restapi.RestartRequest) restapi.Reply {
+func (a *testAgent) Restart(_ context.Context, req api.RestartRequest) api.Reply {
 	return a.record(strings.TrimSpace("restart " + req.Role))
 }
 
-func (a *testAgent) PatchConfig(_ context.Context, raw json.RawMessage) restapi.Reply {
+func (a *testAgent) PatchConfig(_ context.Context, raw json.RawMessage) api.Reply {
 	if reply := a.record("config"); reply.Code != http.StatusOK {
 		return reply
 	}
 	patch, err := ParseConfig(raw)
 	if err != nil {
-		return restapi.Failed(err)
+		return api.Failed(err)
 	}
 	doc, _, err := config.Patch(a.owner.state().Config.Raw, patch)
 	if err != nil {
-		return restapi.Failed(err)
+		return api.Failed(err)
 	}
 	a.owner.put(dcs.KeyConfig, string(doc))
-	return restapi.ConfigDocument(doc)
+	return api.ConfigDocument(doc)
 }
 
 func must(t *testing.T, err error) {

@@ -15,6 +15,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
@@ -22,8 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -205,7 +205,7 @@ func (c *Client) Explain(
 
 func (c *Client) explainMember(ctx context.Context, state *cluster.State, m cluster.Member, limit int) cluster.Report {
 	r := cluster.Report{Member: m.Name, Role: state.DisplayRole(m), State: state.DisplayState(m)}
-	r.Decisions = []restapi.Decision{}
+	r.Decisions = []api.Decision{}
 	if m.CannotStart != "" {
 		r.Error = "its agent cannot start: " + m.CannotStart
 		return r
@@ -273,7 +273,7 @@ func reachOf(err error) cluster.Reach {
 func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.State {
 	ctx, cancel := context.WithTimeout(ctx, slowTimeout)
 	defer cancel()
-	found := parallel.Map(addresses, func(address string) []restapi.KnownMember {
+	found := parallel.Map(addresses, func(address string) []api.KnownMember {
 		if !strings.Contains(address, "://") {
 			address = "http://" + address
 		}
@@ -302,33 +302,33 @@ func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.Stat
 }
 
 // peersOf returns the agent at url, followed by the members that it reports.
-func (c *Client) peersOf(ctx context.Context, url string) []restapi.KnownMember {
+func (c *Client) peersOf(ctx context.Context, url string) []api.KnownMember {
 	var agent cluster.Member
 	agent.Name, agent.APIURL = url, url
 	why, _ := c.why(ctx, agent, 1) // Explain reports an agent that does not respond
-	peers := []restapi.KnownMember{{Name: cmp.Or(why.Name, url), APIURL: url}}
+	peers := []api.KnownMember{{Name: cmp.Or(why.Name, url), APIURL: url}}
 	if why.Cluster != nil {
 		return append(peers, slices.DeleteFunc(why.Cluster.Members,
-			func(m restapi.KnownMember) bool { return m.Missing })...)
+			func(m api.KnownMember) bool { return m.Missing })...)
 	}
 	failsafe, _ := GetPublic[map[string]string](ctx, c, agent, "/failsafe") // missing unless the mode is on
 	for name, url := range failsafe {
-		peers = append(peers, restapi.KnownMember{Name: name, APIURL: url})
+		peers = append(peers, api.KnownMember{Name: name, APIURL: url})
 	}
 	return peers
 }
 
 // Details queries all pgha agents in parallel. The result is zero for those that do not respond within a second.
-func (c *Client) Details(ctx context.Context, state *cluster.State) map[string]restapi.StatusDocument {
+func (c *Client) Details(ctx context.Context, state *cluster.State) map[string]api.StatusDocument {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	documents := parallel.Map(state.Members, func(m cluster.Member) (d restapi.StatusDocument) {
+	documents := parallel.Map(state.Members, func(m cluster.Member) (d api.StatusDocument) {
 		if m.IsPgha() {
-			d, _ = GetPublic[restapi.StatusDocument](ctx, c, m, "/pgha/status")
+			d, _ = GetPublic[api.StatusDocument](ctx, c, m, "/pgha/status")
 		}
 		return d
 	})
-	details := map[string]restapi.StatusDocument{}
+	details := map[string]api.StatusDocument{}
 	for i, m := range state.Members {
 		details[m.Name] = documents[i]
 	}

@@ -11,10 +11,10 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Whatever listens at a member's address, the incident quotes the error, and names a cause only if its type does.

@@ -7,26 +7,26 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Cluster implements GET /cluster, with which CheckResume probes the leader.
-func (a *testAgent) Cluster(context.Context) (restapi.ClusterView, error) {
+func (a *testAgent) Cluster(context.Context) (api.ClusterView, error) {
 	a.owner.mu.Lock()
 	defer a.owner.mu.Unlock()
 	if a.lacksStore {
-		return restapi.ClusterView{}, errors.New("no store")
+		return api.ClusterView{}, errors.New("no store")
 	}
-	return restapi.ClusterView{}, nil
+	return api.ClusterView{}, nil
 }
 
 func TestCommands_RefusedAfterFailoverDuringPrompt(t *testing.T) {
 	c := newTestCluster(t, "demo")
 	seen := c.state()
-	c.lead("b", restapi.RolePrimary)
+	c.lead("b", api.RolePrimary)
 	results, err := c.Restart(t.Context(), seen, RestartRequest{Members: []string{"b"}})
 	must(t, err)
 	expectError(t, results[0].Err, "it became the leader in the meantime")

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/api"
 )
 
 func TestRefresh_QueriesOnlyTheAgentsThatResponded(t *testing.T) {
@@ -17,7 +17,7 @@ func TestRefresh_QueriesOnlyTheAgentsThatResponded(t *testing.T) {
 		o.Reports[i].Now.Rule = old
 	}
 	o.Reports[0] = cluster.Report{Member: "a", Reach: cluster.TimedOut, Error: "timed out"} // it would now respond
-	c.lead("b", restapi.RolePrimary)
+	c.lead("b", api.RolePrimary)
 	state, err = c.Load(t.Context())
 	must(t, err)
 	state.Members[2].APIURL = "invalid://" // c no longer responds

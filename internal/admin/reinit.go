@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // reinitStartTimeout is how long a member may take to show that it has started to reinitialize.
@@ -44,18 +44,18 @@ func (c *Client) Reinit(ctx context.Context, state *cluster.State, m cluster.Mem
 		_, err = c.loadWithSameLeader(ctx, state, cluster.Move{})
 	}
 	if err != nil {
-		return newResult(m, ActionReinit, Response{Outcome: restapi.OutcomeRefused}, err, nil)
+		return newResult(m, ActionReinit, Response{Outcome: api.OutcomeRefused}, err, nil)
 	}
-	body := restapi.ReinitializeRequest{Force: opts.CancelRunning, FromLeader: opts.FromLeader, FromRemote: state.IsLeader(m)}
-	resp, err := c.sendWithin(ctx, restapi.ReinitializeTimeout+requestTimeout, m, http.MethodPost, "/reinitialize", body)
+	body := api.ReinitializeRequest{Force: opts.CancelRunning, FromLeader: opts.FromLeader, FromRemote: state.IsLeader(m)}
+	resp, err := c.sendWithin(ctx, api.ReinitializeTimeout+requestTimeout, m, http.MethodPost, "/reinitialize", body)
 	if resp.ambiguous {
 		// Patroni responds with 503 if the member is the leader, if there is no leader, or if it is busy.
 		if now, err := c.Load(ctx); err == nil && now.Leader.Present && !now.IsLeader(m) {
-			resp.Outcome = restapi.OutcomeInProgress
+			resp.Outcome = api.OutcomeInProgress
 		}
 	}
 	return newResult(m, ActionReinit, resp, err,
-		successMessages{restapi.OutcomeDone: "reinitialize for member " + m.Name})
+		successMessages{api.OutcomeDone: "reinitialize for member " + m.Name})
 }
 
 // DataID returns the identifier of a member's data directory, which changes with each clone or rewind. It returns ""
@@ -81,14 +81,14 @@ func (c *Client) WaitReinit(
 	result := MemberResult{Member: m.Name, Action: ActionWaitReinit, OK: err == nil, Err: err}
 	switch {
 	case err == nil:
-		result.Outcome, result.Message = restapi.OutcomeDone, "reinitialize is completed on: "+m.Name
+		result.Outcome, result.Message = api.OutcomeDone, "reinitialize is completed on: "+m.Name
 	case errors.Is(err, context.Canceled):
-		result.Outcome = restapi.OutcomeUnknown
+		result.Outcome = api.OutcomeUnknown
 		result.Message = fmt.Sprintf("stopped waiting for member %s; the reinitialization continues", m.Name)
 	case errors.Is(err, ErrTimeout):
-		result.Outcome, result.Message = restapi.OutcomeUnknown, fmt.Sprintf("member %s: %s", m.Name, err)
+		result.Outcome, result.Message = api.OutcomeUnknown, fmt.Sprintf("member %s: %s", m.Name, err)
 	default:
-		result.Outcome, result.Message = restapi.OutcomeFailed, fmt.Sprintf("member %s: %s", m.Name, err)
+		result.Outcome, result.Message = api.OutcomeFailed, fmt.Sprintf("member %s: %s", m.Name, err)
 	}
 	return result
 }

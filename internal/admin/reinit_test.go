@@ -3,8 +3,8 @@ package admin
 import (
 	"testing"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestReinit_NeedsAnotherMemberAsLeader(t *testing.T) {
@@ -23,19 +23,19 @@ func TestWaitReinit_SucceedsOnlyOnNewDataDirectory(t *testing.T) {
 	for _, tc := range []struct {
 		state  election.MemberState
 		dataID string
-		want   restapi.Outcome
+		want   api.Outcome
 	}{
-		{election.StateRunning, "new", restapi.OutcomeDone},
-		{election.StateRunning, "old", restapi.OutcomeFailed},
-		{election.StateStartFailed, "new", restapi.OutcomeFailed},
-		{election.StateStarting, "new", restapi.OutcomeUnknown},
+		{election.StateRunning, "new", api.OutcomeDone},
+		{election.StateRunning, "old", api.OutcomeFailed},
+		{election.StateStartFailed, "new", api.OutcomeFailed},
+		{election.StateStarting, "new", api.OutcomeUnknown},
 	} {
 		c := newTestCluster(t, "demo")
 		c.later("b", func(a *testAgent) { a.key.State = election.StateCreating })
 		c.later("b", func(a *testAgent) { a.key.State, a.dataID = tc.state, tc.dataID })
 		m, _ := c.state().Find("b")
 		got := c.WaitReinit(t.Context(), m, c.DataID(t.Context(), m), waitLimit)
-		if got.Outcome != tc.want || got.OK != (tc.want == restapi.OutcomeDone) {
+		if got.Outcome != tc.want || got.OK != (tc.want == api.OutcomeDone) {
 			t.Errorf("%+v: got %+v", tc, got)
 		}
 	}

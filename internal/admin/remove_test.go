@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/api"
 )
 
 func TestRemove_DeletesAllBatchesUnlessLeaderChanged(t *testing.T) {
@@ -14,7 +14,7 @@ func TestRemove_DeletesAllBatchesUnlessLeaderChanged(t *testing.T) {
 		c.put(fmt.Sprintf("pgha/other/%d", i), "{}")
 	}
 	confirmed := c.state()
-	c.lead("b", restapi.RolePrimary)
+	c.lead("b", api.RolePrimary)
 	_, err := c.Remove(t.Context(), confirmed)
 	expectError(t, err, "nothing was deleted")
 	confirmed = c.state() // it now includes the audit trail, with the refused attempt

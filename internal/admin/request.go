@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // requestTimeout limits requests to which an agent responds without waiting for anything.
@@ -29,9 +29,9 @@ var errNoAddress = errors.New("the member has not published an API address")
 type Response struct {
 	Status  int    // HTTP status code; zero if there was no response
 	Text    string // for display only; decisions use Outcome
-	Outcome restapi.Outcome
+	Outcome api.Outcome
 	// Failure is the error with which a route under /pgha/ has responded, if any.
-	Failure restapi.Failure
+	Failure api.Failure
 
 	// ambiguous is set for a 503 without an outcome header. Patroni uses that code for several outcomes, so the
 	// operation has to derive the outcome from the state of the cluster.
@@ -71,25 +71,25 @@ func sendWith(
 	ctx context.Context, do doFunc, timeout time.Duration, m cluster.Member, method, path string, body any,
 ) (Response, error) {
 	if m.APIURL == "" {
-		return Response{Outcome: restapi.OutcomeFailed}, errNoAddress
+		return Response{Outcome: api.OutcomeFailed}, errNoAddress
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	reply, err := do(ctx, method, targetOf(m), path, body)
 	switch {
 	case notDelivered(err):
-		return Response{Outcome: restapi.OutcomeFailed}, err
+		return Response{Outcome: api.OutcomeFailed}, err
 	case err != nil:
-		return Response{Outcome: restapi.OutcomeUnknown}, err
+		return Response{Outcome: api.OutcomeUnknown}, err
 	}
 	resp := Response{Status: reply.Code, Text: reply.Text, body: reply.Body}
 	if !reply.OK() {
-		resp.Failure = restapi.ParseFailure(reply.Body)
-		resp.hint = restapi.RefusalHint(reply.Code, reply.Header, reply.Text)
+		resp.Failure = api.ParseFailure(reply.Body)
+		resp.hint = api.RefusalHint(reply.Code, reply.Header, reply.Text)
 	}
-	resp.Outcome = restapi.Outcome(reply.Header.Get(restapi.OutcomeHeader))
+	resp.Outcome = api.Outcome(reply.Header.Get(api.OutcomeHeader))
 	if resp.Outcome == "" {
-		resp.Outcome, resp.ambiguous = restapi.OutcomeOf(reply.Code), reply.Code == http.StatusServiceUnavailable
+		resp.Outcome, resp.ambiguous = api.OutcomeOf(reply.Code), reply.Code == http.StatusServiceUnavailable
 	}
 	return resp, nil
 }
@@ -116,8 +116,8 @@ func notDelivered(err error) bool {
 }
 
 // why returns a member's last decisions, oldest first, and its current state.
-func (c *Client) why(ctx context.Context, m cluster.Member, last int) (restapi.WhyDocument, error) {
-	return GetPublic[restapi.WhyDocument](ctx, c, m, "/pgha/why?last="+strconv.Itoa(last))
+func (c *Client) why(ctx context.Context, m cluster.Member, last int) (api.WhyDocument, error) {
+	return GetPublic[api.WhyDocument](ctx, c, m, "/pgha/why?last="+strconv.Itoa(last))
 }
 
 // lastReason returns the reason for the newest of a member's last decisions that has one of the rules, or "".
@@ -146,18 +146,18 @@ const (
 
 // MemberResult is the result of an operation on one member. Its JSON form is documented output of pghactl.
 type MemberResult struct {
-	Member  string          `json:"member"`
-	Action  Action          `json:"action"`
-	OK      bool            `json:"ok"`
-	Outcome restapi.Outcome `json:"outcome"`
-	Status  int             `json:"status,omitempty"` // HTTP status code; zero if there was no response
-	Message string          `json:"message"`
+	Member  string      `json:"member"`
+	Action  Action      `json:"action"`
+	OK      bool        `json:"ok"`
+	Outcome api.Outcome `json:"outcome"`
+	Status  int         `json:"status,omitempty"` // HTTP status code; zero if there was no response
+	Message string      `json:"message"`
 	// Err is nil if OK is true. Otherwise it is the cause, and may carry a hint.
 	Err error `json:"-"`
 }
 
 // successMessages lists the outcomes that count as success for an action, each with its message.
-type successMessages map[restapi.Outcome]string
+type successMessages map[api.Outcome]string
 
 // newResult converts the return values of send into a MemberResult.
 func newResult(m cluster.Member, action Action, resp Response, err error, success successMessages) MemberResult {

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // restartTimeout only matters if the agent hangs: it responds when the restart has ended or has stalled.
@@ -139,7 +139,7 @@ func (c *Client) restartEach(
 		var result MemberResult
 		switch yes, err := needed(m); {
 		case err != nil:
-			result = newResult(m, ActionRestart, Response{Outcome: restapi.OutcomeFailed}, err, nil)
+			result = newResult(m, ActionRestart, Response{Outcome: api.OutcomeFailed}, err, nil)
 		case !yes:
 			continue
 		default:
@@ -148,7 +148,7 @@ func (c *Client) restartEach(
 		if result.OK && req.Wait && req.At.IsZero() {
 			if err := c.waitRunning(ctx, m.Name, req.WaitTimeout); err != nil {
 				result.OK = false
-				result.Outcome = restapi.OutcomeUnknown
+				result.Outcome = api.OutcomeUnknown
 				result.Err = err
 				result.Message = fmt.Sprintf("member %s was restarted but is not ready: %s", m.Name, err)
 			}
@@ -184,7 +184,7 @@ func (r RestartRequest) body(m cluster.Member) restartBody {
 		"primary": "primary", "master": "primary", "replica": "replica", "standby": "replica",
 		"standby-leader": "standby_leader", "standby_leader": "standby_leader", "leader": "primary",
 	}[r.Role]
-	if r.Role == "leader" && m.Role == restapi.RoleStandbyLeader {
+	if r.Role == "leader" && m.Role == api.RoleStandbyLeader {
 		body.Role = m.Role
 	}
 	return body
@@ -208,12 +208,12 @@ func (c *Client) restartMember(
 ) MemberResult {
 	if req.At.IsZero() {
 		if err := c.checkStillStandby(ctx, state, m); err != nil {
-			return newResult(m, ActionRestart, Response{Outcome: restapi.OutcomeRefused}, err, nil)
+			return newResult(m, ActionRestart, Response{Outcome: api.OutcomeRefused}, err, nil)
 		}
 	}
 	if !req.At.IsZero() && req.ReplaceSchedule && m.ScheduledRestart != nil {
 		resp, err := c.send(ctx, m, http.MethodDelete, "/restart", nil)
-		if resp.Outcome != restapi.OutcomeDone && resp.Outcome != restapi.OutcomeNotNeeded {
+		if resp.Outcome != api.OutcomeDone && resp.Outcome != api.OutcomeNotNeeded {
 			return newResult(m, ActionRestart, resp, err, nil)
 		}
 	}
@@ -221,17 +221,17 @@ func (c *Client) restartMember(
 	notNeeded := !m.IsPgha() && req.At.IsZero() && c.restartConditionsFail(ctx, m, req)
 	resp, err := c.sendLong(ctx, restartTimeout, "restart of "+m.Name, m, "/restart", req.body(m))
 	if resp.ambiguous && notNeeded {
-		resp.Outcome = restapi.OutcomeNotNeeded
+		resp.Outcome = api.OutcomeNotNeeded
 	}
 	success := successMessages{
-		restapi.OutcomeDone:      "restart on member " + m.Name,
-		restapi.OutcomeScheduled: "restart scheduled on member " + m.Name,
+		api.OutcomeDone:      "restart on member " + m.Name,
+		api.OutcomeScheduled: "restart scheduled on member " + m.Name,
 	}
 	if resp.Status != http.StatusNotFound { // from a proxy, not from an agent
-		success[restapi.OutcomeNotNeeded] = "no restart needed on member " + m.Name
+		success[api.OutcomeNotNeeded] = "no restart needed on member " + m.Name
 	}
 	result := newResult(m, ActionRestart, resp, err, success)
-	if resp.Outcome == restapi.OutcomeConflict {
+	if resp.Outcome == api.OutcomeConflict {
 		result.Message = "another restart is already scheduled on member " + m.Name
 		result.Err = errhint.With(result.Err, "to cancel it, run: pghactl flush %s %s restart", c.opts.Scope, m.Name)
 	}
@@ -279,11 +279,11 @@ func (c *Client) FlushRestarts(ctx context.Context, members []cluster.Member) []
 		// Send the request even if the store shows no schedule: a new one may not be published yet.
 		resp, err := c.send(ctx, m, http.MethodDelete, "/restart", nil)
 		if err != nil && m.ScheduledRestart == nil {
-			resp.Outcome, err = restapi.OutcomeNotNeeded, nil
+			resp.Outcome, err = api.OutcomeNotNeeded, nil
 		}
 		results = append(results, c.publish(newResult(m, ActionFlushRestart, resp, err, successMessages{
-			restapi.OutcomeDone:      "scheduled restart of member " + m.Name + " canceled",
-			restapi.OutcomeNotNeeded: "no scheduled restart for member " + m.Name,
+			api.OutcomeDone:      "scheduled restart of member " + m.Name + " canceled",
+			api.OutcomeNotNeeded: "no scheduled restart for member " + m.Name,
 		})))
 	}
 	return results
@@ -296,15 +296,15 @@ func (c *Client) Reload(ctx context.Context, state *cluster.State, members []clu
 	for _, m := range members {
 		resp, err := c.send(ctx, m, http.MethodPost, "/reload", nil)
 		success := successMessages{
-			restapi.OutcomeDone: "no changes to apply on member " + m.Name,
-			restapi.OutcomeScheduled: fmt.Sprintf(
+			api.OutcomeDone: "no changes to apply on member " + m.Name,
+			api.OutcomeScheduled: fmt.Sprintf(
 				"reload request received for member %s and will be processed within %d seconds",
 				m.Name, int(state.Config.LoopWait.Seconds())),
 		}
-		if wait && m.IsPgha() && resp.Outcome == restapi.OutcomeScheduled {
-			resp.Outcome, success[restapi.OutcomeDone] = restapi.OutcomeDone, "reload on member "+m.Name
+		if wait && m.IsPgha() && resp.Outcome == api.OutcomeScheduled {
+			resp.Outcome, success[api.OutcomeDone] = api.OutcomeDone, "reload on member "+m.Name
 			if err = c.waitReloaded(ctx, state, m); err != nil {
-				resp.Outcome = restapi.OutcomeFailed
+				resp.Outcome = api.OutcomeFailed
 			}
 		}
 		results = append(results, c.publish(newResult(m, ActionReload, resp, err, success)))

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestRestart_SparesLeaderAfterFailure(t *testing.T) {
@@ -16,11 +16,11 @@ func TestRestart_SparesLeaderAfterFailure(t *testing.T) {
 		keepGoing, ok bool
 		want          []string
 	}{
-		"restarted":     {replies(restapi.Restarted()), false, true, all},
-		"not needed":    {replies(restapi.RestartNotNeeded()), false, true, all},
-		"failed":        {replies(restapi.RestartFailed()), false, false, all[:1]},
-		"keep going":    {replies(restapi.RestartFailed()), true, false, all},
-		"status 404":    {replies(restapi.Refused(http.StatusNotFound, "")), false, false, all[:1]},
+		"restarted":     {replies(api.Restarted()), false, true, all},
+		"not needed":    {replies(api.RestartNotNeeded()), false, true, all},
+		"failed":        {replies(api.RestartFailed()), false, false, all[:1]},
+		"keep going":    {replies(api.RestartFailed()), true, false, all},
+		"status 404":    {replies(api.Refused(http.StatusNotFound, "")), false, false, all[:1]},
 		"not streaming": {func(a *testAgent) { a.key.ReplicationState = "" }, false, false, all[:1]},
 		"unreachable":   {unreachable, false, false, nil},
 	} {
@@ -40,11 +40,11 @@ func TestRestart_SparesLeaderAfterFailure(t *testing.T) {
 
 func TestRestart_ScheduleKeepsRoleCondition(t *testing.T) {
 	for role, want := range map[string]string{
-		"primary":        restapi.RolePrimary,
-		"leader":         restapi.RolePrimary,
-		"master":         restapi.RolePrimary,
-		"standby-leader": restapi.RoleStandbyLeader,
-		"standby_leader": restapi.RoleStandbyLeader,
+		"primary":        api.RolePrimary,
+		"leader":         api.RolePrimary,
+		"master":         api.RolePrimary,
+		"standby-leader": api.RoleStandbyLeader,
+		"standby_leader": api.RoleStandbyLeader,
 	} {
 		c := newTestCluster(t, "demo")
 		c.lead("a", want)

@@ -5,15 +5,15 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func newStandbyCluster(t *testing.T, scope string) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, scope)
 	c.put(dcs.KeyConfig, `{"standby_cluster":{"host":"remote"}}`)
-	c.lead("a", restapi.RoleStandbyLeader)
+	c.lead("a", api.RoleStandbyLeader)
 	return c
 }
 
@@ -26,11 +26,11 @@ func switchSites(ctx context.Context, from, to *testCluster) error {
 func TestSwitchSites_PromotesAfterDemotionAndLastCommit(t *testing.T) {
 	from, to := newTestCluster(t, "east"), newStandbyCluster(t, "west")
 	from.later("a", hasWAL(2000))
-	from.later("a", hasRole(restapi.RoleStandbyLeader))
+	from.later("a", hasRole(api.RoleStandbyLeader))
 	to.later("a", hasWAL(1999))
 	to.steps = append(to.steps, func() { to.expectRequests() })
 	to.later("a", hasWAL(2000))
-	to.later("a", hasRole(restapi.RolePrimary))
+	to.later("a", hasRole(api.RolePrimary))
 	must(t, switchSites(t.Context(), from, to))
 	if !from.state().Config.StandbyCluster || to.state().Config.StandbyCluster {
 		t.Errorf("east has %s, and west has %s", from.state().Config.Raw, to.state().Config.Raw)
@@ -39,7 +39,7 @@ func TestSwitchSites_PromotesAfterDemotionAndLastCommit(t *testing.T) {
 
 func TestSwitchSites_ResumesAfterDemotion(t *testing.T) {
 	from, to := newStandbyCluster(t, "east"), newStandbyCluster(t, "west")
-	to.later("a", hasRole(restapi.RolePrimary))
+	to.later("a", hasRole(api.RolePrimary))
 	must(t, switchSites(t.Context(), from, to))
 	from.expectRequests()
 	to.expectRequests("a config")
@@ -73,7 +73,7 @@ func TestSwitchSites_NoPromotionWhileSourceIsPrimary(t *testing.T) {
 func TestSwitchSites_RevertsIfTargetLacksWAL(t *testing.T) {
 	for _, interrupt := range []bool{false, true} {
 		from, to := newTestCluster(t, "east"), newStandbyCluster(t, "west")
-		from.later("a", hasRole(restapi.RoleStandbyLeader))
+		from.later("a", hasRole(api.RoleStandbyLeader))
 		to.update("a", hasWAL(999))
 		ctx, cancel := context.WithCancel(t.Context())
 		if interrupt {
@@ -106,7 +106,7 @@ func TestCutOver_PromotesOnlyWithAllCommits(t *testing.T) {
 			c := newStandbyCluster(t, "demo")
 			c.update("a", hasWAL(segment))
 			if tc.promoted != "" {
-				c.steps = []func(){func() { c.lead(tc.promoted, restapi.RolePrimary) }}
+				c.steps = []func(){func() { c.lead(tc.promoted, api.RolePrimary) }}
 			}
 			_, err := c.CutOver(t.Context(), c.state(), tc.source, waitLimit)
 			expectError(t, err, tc.want)
@@ -120,7 +120,7 @@ func TestCutOver_PromotesOnlyWithAllCommits(t *testing.T) {
 func TestDemoteCluster_OnlyFormerPrimaryConfirmsArchive(t *testing.T) {
 	for leader, want := range map[string]string{"a": "", "b": "the archive may lack its last commits"} {
 		c := newTestCluster(t, "demo")
-		c.steps = []func(){func() { c.lead(leader, restapi.RoleStandbyLeader) }}
+		c.steps = []func(){func() { c.lead(leader, api.RoleStandbyLeader) }}
 		result, err := c.DemoteCluster(t.Context(), c.state(), DemoteRequest{RestoreCommand: "cp", Timeout: waitLimit})
 		expectError(t, err, want)
 		if (result.EndLSN == "0/3E8") != (want == "") {

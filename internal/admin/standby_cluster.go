@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // PromoteResult is the result of PromoteCluster. Its JSON form is documented output of pghactl.
@@ -172,7 +172,7 @@ func (c *Client) waitDemoted(
 		}
 		leader, _ := now.LeadingMember()
 		name = leader.Name
-		demoted := leader.Role == restapi.RoleStandbyLeader && leader.State == election.StateRunning
+		demoted := leader.Role == api.RoleStandbyLeader && leader.State == election.StateRunning
 		return "leader " + name + " is not a running standby yet", demoted, nil
 	})
 	if errors.Is(err, ErrTimeout) {

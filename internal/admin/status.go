@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Status returns the members of the cluster and the problems that are visible in the consensus store.
@@ -21,17 +21,17 @@ func (c *Client) Status(state *cluster.State) *cluster.View {
 }
 
 // MemberStatus returns a member's response to GET /patroni, which has a body in every state (row R-034).
-func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (restapi.Status, error) {
+func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (api.Status, error) {
 	resp, err := c.send(ctx, m, http.MethodGet, "/patroni", nil)
 	if err != nil {
-		return restapi.Status{}, err
+		return api.Status{}, err
 	}
 	status, ok := client.ParsePeer(resp.body)
 	if !ok {
 		return status, fmt.Errorf("the response of member %s to GET /patroni is not a JSON object", m.Name)
 	}
 	if err := c.opts.Agents.CheckResponder(targetOf(m), status); err != nil {
-		return restapi.Status{}, err
+		return api.Status{}, err
 	}
 	return status, nil
 }

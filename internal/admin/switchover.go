@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -32,7 +32,7 @@ const (
 func (c *Client) Preflight(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
 	quick, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	query := func(m cluster.Member) (restapi.Status, error) { return c.MemberStatus(quick, m) }
+	query := func(m cluster.Member) (api.Status, error) { return c.MemberStatus(quick, m) }
 	return slices.Concat(parallel.Map([]func() []cluster.Check{
 		func() []cluster.Check { return state.Preflight(move, query) },
 		func() []cluster.Check { return c.checkReported(quick, state) },
@@ -146,7 +146,7 @@ func (c *Client) Switchover(
 	if resp.ambiguous {
 		resp.Outcome = c.inferSwitchoverOutcome(ctx, state)
 	}
-	accepted := result.Message != "" || resp.Outcome == restapi.OutcomeDone || resp.Outcome == restapi.OutcomeUnknown
+	accepted := result.Message != "" || resp.Outcome == api.OutcomeDone || resp.Outcome == api.OutcomeUnknown
 	if wait && accepted {
 		result.Message, err = c.waitSwitchover(ctx, state, move, timeout)
 	} else {
@@ -228,16 +228,16 @@ func (c *Client) waitSwitchover(
 	case errors.Is(err, ErrTimeout) || err != nil && ctx.Err() != nil:
 		if c.withdrawRequest(ctx, before, move) {
 			err = fmt.Errorf("it had not started, so the request was withdrawn: %w", err)
-			return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeRefused}, err)
+			return "", switchoverError(before.Scope, move, Response{Outcome: api.OutcomeRefused}, err)
 		}
-		return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeUnknown}, err)
+		return "", switchoverError(before.Scope, move, Response{Outcome: api.OutcomeUnknown}, err)
 	case err == nil && move.Candidate != "" && leader != move.Candidate:
 		err = fmt.Errorf("%s became the leader instead of %s", leader, move.Candidate)
 		fallthrough
 	case err != nil:
-		return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeFailed}, err)
+		return "", switchoverError(before.Scope, move, Response{Outcome: api.OutcomeFailed}, err)
 	}
-	req := restapi.SwitchoverRequest(move.Request())
+	req := api.SwitchoverRequest(move.Request())
 	return req.Succeeded(leader).Text, nil
 }
 
@@ -276,12 +276,12 @@ func switchoverError(scope string, move cluster.Move, resp Response, err error) 
 		err = resp.err()
 	}
 	switch resp.Outcome {
-	case restapi.OutcomeDone, restapi.OutcomeScheduled:
+	case api.OutcomeDone, api.OutcomeScheduled:
 		return nil
-	case restapi.OutcomeUnknown:
+	case api.OutcomeUnknown:
 		return errhint.With(fmt.Errorf("the outcome of the %s is unknown: %w", move.Kind(), err),
 			"it may still be in progress; check before you retry: pghactl list %s", scope)
-	case restapi.OutcomeFailed:
+	case api.OutcomeFailed:
 		return WithWhyHint(fmt.Errorf("%s failed: %w", move.Kind(), err), scope)
 	default:
 		return WithWhyHint(fmt.Errorf("%s refused: %w", move.Kind(), err), scope)
@@ -290,12 +290,12 @@ func switchoverError(scope string, move cluster.Move, resp Response, err error) 
 
 // inferSwitchoverOutcome interprets a 503 from Patroni, which means either "failed" or "status unknown" (row R-108).
 // The switchover has definitely failed only if the request is gone and the previous leader still holds the leader key.
-func (c *Client) inferSwitchoverOutcome(ctx context.Context, before *cluster.State) restapi.Outcome {
+func (c *Client) inferSwitchoverOutcome(ctx context.Context, before *cluster.State) api.Outcome {
 	now, err := c.Load(ctx)
 	if err == nil && now.Failover.IsZero() && now.Leader.Name == before.Leader.Name {
-		return restapi.OutcomeFailed
+		return api.OutcomeFailed
 	}
-	return restapi.OutcomeUnknown
+	return api.OutcomeUnknown
 }
 
 // loadWithSameLeader loads the cluster and fails if its leader differs from the one in before. A failover may proceed
@@ -361,13 +361,13 @@ func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, mov
 func (c *Client) FlushSwitchover(ctx context.Context, state *cluster.State) (MemberResult, error) {
 	result := MemberResult{Action: ActionFlushSwitchover, OK: true}
 	if !state.SwitchoverScheduled() {
-		result.Outcome, result.Message = restapi.OutcomeNotNeeded, "no pending scheduled switchover"
+		result.Outcome, result.Message = api.OutcomeNotNeeded, "no pending scheduled switchover"
 		return c.publish(result), nil
 	}
 	for _, m := range LeaderFirst(state) {
 		resp, err := c.send(ctx, m, http.MethodDelete, "/switchover", nil)
 		attempt := newResult(m, ActionFlushSwitchover, resp, err,
-			successMessages{restapi.OutcomeDone: resp.Text, restapi.OutcomeNotNeeded: resp.Text})
+			successMessages{api.OutcomeDone: resp.Text, api.OutcomeNotNeeded: resp.Text})
 		if attempt.OK {
 			return c.publish(attempt), nil
 		}
@@ -380,6 +380,6 @@ func (c *Client) FlushSwitchover(ctx context.Context, state *cluster.State) (Mem
 	if err != nil {
 		return MemberResult{}, fmt.Errorf("could not cancel the scheduled switchover: %w", err)
 	}
-	result.Outcome, result.Message = restapi.OutcomeDone, "scheduled switchover deleted from the consensus store"
+	result.Outcome, result.Message = api.OutcomeDone, "scheduled switchover deleted from the consensus store"
 	return c.publish(result), nil
 }

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 var aToB = cluster.Move{Leader: "a", Candidate: "b"}
@@ -20,13 +20,13 @@ const pendingMove = `{"leader":"a","member":"b"}`
 func TestSwitchover_SucceedsOnlyWhenCandidateAcceptsWrites(t *testing.T) {
 	c := newTestCluster(t, "demo")
 	c.put(dcs.KeyFailover, pendingMove)
-	c.update("a", replies(restapi.SwitchoverRequest{}.StatusUnknown(time.Second)))
+	c.update("a", replies(api.SwitchoverRequest{}.StatusUnknown(time.Second)))
 	c.steps = []func(){
 		func() { c.store.SetFaults(memory.Faults{Partition: true}) },
 		func() { c.store.SetFaults(memory.Faults{}) },
 		func() { c.put(dcs.KeyLeader, "b") },
 	}
-	c.later("b", hasRole(restapi.RolePrimary))
+	c.later("b", hasRole(api.RolePrimary))
 	c.later("b", func(a *testAgent) { a.leads, a.key.Timeline = true, 2 })
 	c.later("c", func(a *testAgent) { a.key.Timeline = 2 })
 	result, err := c.Switchover(t.Context(), c.state(), aToB, waitLimit)
@@ -39,7 +39,7 @@ func TestSwitchover_SucceedsOnlyWhenCandidateAcceptsWrites(t *testing.T) {
 
 func TestSwitchover_DistinguishesFailureFromUnknownOutcome(t *testing.T) {
 	for want, step := range map[string]func(*testCluster){
-		"failed: c became the leader instead of b": func(c *testCluster) { c.lead("c", restapi.RolePrimary) },
+		"failed: c became the leader instead of b": func(c *testCluster) { c.lead("c", api.RolePrimary) },
 		"failed: a is still the leader":            func(c *testCluster) { c.put(dcs.KeyFailover, "{}") },
 		"is unknown: timed out":                    func(c *testCluster) { c.put(dcs.KeyLeader, "b") },
 	} {
@@ -62,7 +62,7 @@ func TestSwitchover_WritesToStoreOnlyIfNotDelivered(t *testing.T) {
 	}{
 		"connection refused": {unreachable, "", "b"},
 		"response lost":      {func(a *testAgent) { a.key.APIURL = abort.URL }, "is unknown", ""},
-		"request refused":    {replies(restapi.PreconditionFailed("lag")), "switchover refused", ""},
+		"request refused":    {replies(api.PreconditionFailed("lag")), "switchover refused", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCluster(t, "demo")
@@ -83,7 +83,7 @@ func TestSwitchover_SparesLeaderElectedAfterConfirmation(t *testing.T) {
 			c.update("a", unreachable)
 		}
 		confirmed := c.state()
-		c.lead("c", restapi.RolePrimary)
+		c.lead("c", api.RolePrimary)
 		_, err := c.Switchover(t.Context(), confirmed, move, waitLimit)
 		expectError(t, err, "the leader changed in the meantime")
 		c.expectRequests()
@@ -104,7 +104,7 @@ func TestFlushSwitchover_WithoutAgentsCancelsOnlyConfirmedRequest(t *testing.T) 
 	_, err := c.FlushSwitchover(t.Context(), confirmed)
 	expectError(t, err, "another client changed it")
 	result, err := c.FlushSwitchover(t.Context(), c.state())
-	if err != nil || result.Outcome != restapi.OutcomeDone || c.state().SwitchoverScheduled() {
+	if err != nil || result.Outcome != api.OutcomeDone || c.state().SwitchoverScheduled() {
 		t.Errorf("got %+v, %v; the store has %+v", result, err, c.state().Failover)
 	}
 }

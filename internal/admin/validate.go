@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Blocker returns the first critical problem, which blocks a change.
@@ -136,7 +136,7 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 	leader, _ := v.cluster.Member(v.cluster.Leader.Name)
 	// A standby leader counts too: its section may have lost its source.
 	hasPrimary := v.cluster.Leader.Present &&
-		(cluster.IsPrimaryRole(leader.Role) || leader.Role == restapi.RoleStandbyLeader)
+		(cluster.IsPrimaryRole(leader.Role) || leader.Role == api.RoleStandbyLeader)
 	if next == nil || current != nil || next.DiscardTimeline != 0 || hasPrimary {
 		return
 	}

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // probeTimeout limits one status request of a wait.
@@ -24,7 +24,7 @@ const probeTimeout = 2 * time.Second
 func AcceptsWrites(ctx context.Context, agents *client.Client, m election.Member, standbyCluster bool) bool {
 	path, promoted := "/primary", cluster.IsPrimaryRole(m.Role)
 	if standbyCluster {
-		path, promoted = "/standby-leader", m.Role == restapi.RoleStandbyLeader
+		path, promoted = "/standby-leader", m.Role == api.RoleStandbyLeader
 	}
 	if !promoted || m.State != election.StateRunning {
 		return false
@@ -128,10 +128,10 @@ const applyTimeout = 30 * time.Second
 // time. It does not wait for a member that runs Patroni, has left the cluster, or whose server is not running.
 func (c *Client) waitApplied(
 	ctx context.Context, name string, revision int64, replayed pgstate.LSN,
-) (status restapi.Status, err error) {
+) (status api.Status, err error) {
 	err = c.waitForState(ctx, applyTimeout, func(now *cluster.State) (string, bool, error) {
 		m, ok := now.Find(name)
-		status = restapi.Status{PendingRestart: m.PendingRestart}
+		status = api.Status{PendingRestart: m.PendingRestart}
 		if !ok || !m.IsPgha() || m.CannotStart != "" {
 			return "", true, nil
 		}
@@ -155,7 +155,7 @@ func (c *Client) waitApplied(
 
 // AppliedStatus returns the status of a member once its server has loaded the configuration in state, so that its
 // pending restart is current. It does not wait for a server that is not running.
-func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name string) (restapi.Status, error) {
+func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name string) (api.Status, error) {
 	return c.waitApplied(ctx, name, state.Config.ModRevision, 0)
 }
 

@@ -31,6 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
@@ -40,7 +41,6 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // storeTimeout limits one short write to the store. It does not affect any lease deadline.

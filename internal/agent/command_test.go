@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The decision loop does not run, so no rule handles the command.
@@ -18,7 +18,7 @@ func TestRunCommand_EndsWithoutStart(t *testing.T) {
 		want time.Duration
 	}{
 		"nothing prepares it":         {election.JobNone, election.CommandIdleTimeout},
-		"a canceled job does not end": {election.JobRewind, restapi.ReinitializeTimeout},
+		"a canceled job does not end": {election.JobRewind, api.ReinitializeTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			a := newIdleAgent(t, Options{})
@@ -27,8 +27,8 @@ func TestRunCommand_EndsWithoutStart(t *testing.T) {
 				f.Job = election.Job{Kind: c.job, Cancelling: true}
 			})
 			start := time.Now()
-			reply := a.Reinitialize(t.Context(), restapi.ReinitializeRequest{Force: true})
-			if reply.Outcome() != restapi.OutcomeRefused || !strings.Contains(reply.Text, "the data directory is unchanged") {
+			reply := a.Reinitialize(t.Context(), api.ReinitializeRequest{Force: true})
+			if reply.Outcome() != api.OutcomeRefused || !strings.Contains(reply.Text, "the data directory is unchanged") {
 				t.Errorf("%s: got %+v", name, reply)
 			}
 			if took, left := time.Since(start), a.view().Commands; took != c.want || len(left) != 0 {

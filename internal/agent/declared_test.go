@@ -10,11 +10,11 @@ import (
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The leader applies the declared settings once, and only when all members declare the same settings.
@@ -26,9 +26,9 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	d := &declared{
 		Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set },
 		snapshot: func() dcs.Snapshot { return snapshot },
-		store: func(_ context.Context, _, next []byte, _ dcs.Txn) restapi.Reply {
+		store: func(_ context.Context, _, next []byte, _ dcs.Txn) api.Reply {
 			stored = next
-			return restapi.ConfigDocument(next)
+			return api.ConfigDocument(next)
 		},
 	}
 	v := &election.View{Self: election.Self{Name: "a"}}
@@ -79,9 +79,9 @@ func TestDeclared_StrictModeWaitsForFirstStandby(t *testing.T) {
 	d := &declared{
 		Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set },
 		snapshot: func() dcs.Snapshot { return snapshot },
-		store: func(_ context.Context, _, next []byte, _ dcs.Txn) restapi.Reply {
+		store: func(_ context.Context, _, next []byte, _ dcs.Txn) api.Reply {
 			snapshot.KVs[0].Value = next
-			return restapi.ConfigDocument(next)
+			return api.ConfigDocument(next)
 		},
 	}
 	for i, step := range []struct {

@@ -12,12 +12,13 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Two agents with the same name would mistake each other's keys, slots and votes for theirs (row H-002). The usual
@@ -99,7 +100,7 @@ func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 	if err != nil || u.Host == "" {
 		return nil
 	}
-	u.RawQuery = restapi.DuplicateNameQuery + n.incarnation
+	u.RawQuery = api.DuplicateNameQuery + n.incarnation
 	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
 	defer cancel()
 	st, err := n.client.Peer(ctx, client.Target{Name: n.name, APIURL: u.String()})

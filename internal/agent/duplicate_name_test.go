@@ -10,11 +10,11 @@ import (
 	"unicode"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // A host and its clone are both running. One agent exits, regardless of which started first, and it is never the

@@ -11,19 +11,19 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // failsafeCall builds the request with which the leader collects failsafe promises.
-func (a *Agent) failsafeCall(v *election.View, round uint64) (call restapi.FailsafeRequest) {
+func (a *Agent) failsafeCall(v *election.View, round uint64) (call api.FailsafeRequest) {
 	a.facts.With(func(f *server.Facts) {
-		call = restapi.FailsafeRequest{
+		call = api.FailsafeRequest{
 			Name: f.Config.Name, ConnURL: f.ServerURL(),
 			APIURL: server.APIURL(f.Config),
-			Extra: restapi.FailsafeExtra{
+			Extra: api.FailsafeExtra{
 				TTLMillis: max(v.LeaderLease.TTL, v.Policy.TTL).Milliseconds(),
 				Epoch:     f.Known.Cluster.LeaderEpoch.Epoch,
 				Round:     round,
@@ -55,22 +55,22 @@ func recordMemberPositions(f *server.Facts, responses []client.FailsafeResult) {
 
 // Failsafe handles a request from a primary that cannot reach the store. The primary may keep running if this member
 // promises not to enter the leader race for as long as the primary relies on the promise.
-func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (reply restapi.Reply, lsn pgstate.LSN) {
+func (a *Agent) Failsafe(ctx context.Context, req api.FailsafeRequest) (reply api.Reply, lsn pgstate.LSN) {
 	name, scope := a.name(), a.facts.CurrentSettings().Config.Scope
 	if req.Extra.To != "" && req.Extra.To != name || req.Extra.Scope != "" && req.Extra.Scope != scope {
 		// The caller used a stale address and would attribute the response to a different member.
-		return restapi.Refused(http.StatusServiceUnavailable,
+		return api.Refused(http.StatusServiceUnavailable,
 			fmt.Sprintf("request reached the wrong member: this is member %s of cluster %s", name, scope)), 0
 	}
 	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, time.Duration(req.Extra.TTLMillis)*time.Millisecond)
 	switch {
 	case v.LeaderLease.Held() && v.Local.Role == pgstate.RolePrimary:
-		return restapi.FailsafeIAmLeader(), 0
+		return api.FailsafeIAmLeader(), 0
 	case !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0:
-		return restapi.FailsafeOff(), 0
+		return api.FailsafeOff(), 0
 	case reason != "":
 		a.Log.Warn("refused the primary's failsafe request", zap.String("to", req.Name), zap.String("why", reason))
-		return restapi.Refused(http.StatusServiceUnavailable, reason), 0
+		return api.Refused(http.StatusServiceUnavailable, reason), 0
 	}
 	if v.Local.Role == pgstate.RoleStandby {
 		lsn = v.Local.LSN
@@ -81,7 +81,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 			}
 		})
 	}
-	return restapi.FailsafeAccepted(), lsn
+	return api.FailsafeAccepted(), lsn
 }
 
 // recordSlotPositions records the leader's slot positions while the store is unreachable (row R-110). The next update

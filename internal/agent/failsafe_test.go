@@ -5,18 +5,18 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func TestFailsafe_RejectsRequestForAnotherMember(t *testing.T) {
 	t.Parallel()
 	a := newIdleAgent(t, Options{Config: &config.Config{Name: "d", Scope: "demo"}})
-	for _, req := range []restapi.FailsafeRequest{
-		{Name: "a", Extra: restapi.FailsafeExtra{To: "c", Scope: "demo"}}, {Name: "a", Extra: restapi.FailsafeExtra{To: "d", Scope: "other"}},
+	for _, req := range []api.FailsafeRequest{
+		{Name: "a", Extra: api.FailsafeExtra{To: "c", Scope: "demo"}}, {Name: "a", Extra: api.FailsafeExtra{To: "d", Scope: "other"}},
 	} {
 		if got, _ := a.Failsafe(t.Context(), req); got.OK() ||
 			got.Text != "request reached the wrong member: this is member d of cluster demo" {

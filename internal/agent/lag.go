@@ -3,9 +3,9 @@ package agent
 import (
 	"slices"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // maxMarks limits the memory of a standby that lags for a long time.
@@ -28,7 +28,7 @@ type lagClock struct {
 }
 
 // observe returns the lag of the local server, or nil unless it is a standby with a known position.
-func (c *lagClock) observe(state *restapi.State) *restapi.Lag {
+func (c *lagClock) observe(state *api.State) *api.Lag {
 	s := state.Server
 	if s.IsPrimary() {
 		*c = lagClock{}
@@ -49,12 +49,12 @@ func (c *lagClock) observe(state *restapi.State) *restapi.Lag {
 	// A position beyond the end belongs to a former leader, and will never be replayed.
 	c.marks = slices.DeleteFunc(c.marks, func(m mark) bool { return m.lsn <= s.Replayed || m.lsn > end })
 	if end <= s.Replayed {
-		return &restapi.Lag{}
+		return &api.Lag{}
 	}
 	if n := len(c.marks); n == 0 || c.marks[n-1].lsn < end {
 		c.add(mark{end, s.ObservedAt})
 	}
-	return &restapi.Lag{Bytes: int64(end - s.Replayed), Seconds: (s.ObservedAt - c.marks[0].at).Seconds()}
+	return &api.Lag{Bytes: int64(end - s.Replayed), Seconds: (s.ObservedAt - c.marks[0].at).Seconds()}
 }
 
 // add appends m. When the list is full, it removes the mark whose neighbors are closest in time, which keeps the marks

@@ -5,15 +5,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
-func standbyAt(second int, leader, replayed pgstate.LSN) *restapi.State {
-	return &restapi.State{
-		View: restapi.ViewState{LeaderOptime: leader},
-		Server: restapi.ServerState{
-			Role: restapi.RoleReplica, Responding: true, ObservedAt: time.Duration(second) * time.Second,
+func standbyAt(second int, leader, replayed pgstate.LSN) *api.State {
+	return &api.State{
+		View: api.ViewState{LeaderOptime: leader},
+		Server: api.ServerState{
+			Role: api.RoleReplica, Responding: true, ObservedAt: time.Duration(second) * time.Second,
 			Received: replayed, Replayed: replayed,
 		},
 	}
@@ -23,19 +23,19 @@ func TestLag_FollowsTheOldestUnreplayedWAL(t *testing.T) {
 	var clock lagClock
 	for _, step := range []struct {
 		what  string
-		state *restapi.State
-		want  *restapi.Lag
+		state *api.State
+		want  *api.Lag
 	}{
-		{"caught up", standbyAt(0, 100, 100), &restapi.Lag{}},
-		{"idle for an hour", standbyAt(3600, 100, 100), &restapi.Lag{}},
-		{"first write after that", standbyAt(3610, 200, 100), &restapi.Lag{Bytes: 100}},
-		{"replay is stuck", standbyAt(3620, 300, 100), &restapi.Lag{Bytes: 200, Seconds: 10}},
-		{"the server is down", &restapi.State{}, nil},
-		{"stuck while the leader is idle", standbyAt(3700, 300, 100), &restapi.Lag{Bytes: 200, Seconds: 90}},
-		{"partly replayed", standbyAt(3710, 300, 250), &restapi.Lag{Bytes: 50, Seconds: 90}},
-		{"a new leader has less WAL", standbyAt(3720, 280, 250), &restapi.Lag{Bytes: 30}},
-		{"ahead of the published position", standbyAt(3730, 280, 400), &restapi.Lag{}},
-		{"promoted", &restapi.State{Server: restapi.ServerState{Role: restapi.RolePrimary, Responding: true}}, nil},
+		{"caught up", standbyAt(0, 100, 100), &api.Lag{}},
+		{"idle for an hour", standbyAt(3600, 100, 100), &api.Lag{}},
+		{"first write after that", standbyAt(3610, 200, 100), &api.Lag{Bytes: 100}},
+		{"replay is stuck", standbyAt(3620, 300, 100), &api.Lag{Bytes: 200, Seconds: 10}},
+		{"the server is down", &api.State{}, nil},
+		{"stuck while the leader is idle", standbyAt(3700, 300, 100), &api.Lag{Bytes: 200, Seconds: 90}},
+		{"partly replayed", standbyAt(3710, 300, 250), &api.Lag{Bytes: 50, Seconds: 90}},
+		{"a new leader has less WAL", standbyAt(3720, 280, 250), &api.Lag{Bytes: 30}},
+		{"ahead of the published position", standbyAt(3730, 280, 400), &api.Lag{}},
+		{"promoted", &api.State{Server: api.ServerState{Role: api.RolePrimary, Responding: true}}, nil},
 	} {
 		if got := clock.observe(step.state); !reflect.DeepEqual(got, step.want) {
 			t.Errorf("%s: lag = %+v, want %+v", step.what, got, step.want)

@@ -10,12 +10,12 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // metrics holds the pgha-specific metrics; package restapi serves the Patroni-compatible ones. All label values come
@@ -106,8 +106,8 @@ func result(ok bool) string {
 }
 
 // counters returns the replication and failover counters that restapi exports.
-func counters(c *member.Counters) restapi.Counters {
-	return restapi.Counters{
+func counters(c *member.Counters) api.Counters {
+	return api.Counters{
 		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), AbandonedFreezes: c.AbandonedFreezes.Load(),
 		QuorumFailovers: c.QuorumFailovers.Load(), FailsafeRoundsOK: c.FailsafeRoundsOK.Load(),
 		FailsafeRoundsFailed: c.FailsafeRoundsFailed.Load(), PromisesGiven: c.Promises.Load(),

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs/storehistory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -71,7 +72,7 @@ func (s *successions) keepDelivering(ctx context.Context) error {
 					ctx, cancel := context.WithTimeout(ctx, successionQueryTimeout)
 					defer cancel()
 					// The host is expected to be off, and no response could prove that it stays harmless.
-					_, _ = a.opt.Peers.ExchangeNotices(ctx, apiURL, restapi.NoticeExchange{Notice: n})
+					_, _ = a.opt.Peers.ExchangeNotices(ctx, apiURL, api.NoticeExchange{Notice: n})
 				})
 			}
 		}
@@ -85,7 +86,7 @@ func (s *successions) keepDelivering(ctx context.Context) error {
 }
 
 // ExchangeNotices implements restapi.NoticeExchanger.
-func (a *Agent) ExchangeNotices(ctx context.Context, request restapi.NoticeExchange) election.Notice {
+func (a *Agent) ExchangeNotices(ctx context.Context, request api.NoticeExchange) election.Notice {
 	a.successions.receive(ctx, request.Notice)
 	n, _ := a.view().Store.History.Notice(request.Store)
 	return n

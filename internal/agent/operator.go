@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -29,7 +30,7 @@ var (
 )
 
 // State returns the most recently published state.
-func (a *Agent) State() *restapi.State { return a.published.Load().state }
+func (a *Agent) State() *api.State { return a.published.Load().state }
 
 // LeaderUntil returns the time until which this member may report itself as the primary.
 func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
@@ -70,7 +71,7 @@ func (a *Agent) Now() election.Instant { return a.runtime.Now() }
 const observeTimeout = peer.ProbeTimeout / 2
 
 // Fresh requests a new observation of the server, waits up to observeTimeout for it, and returns the state.
-func (a *Agent) Fresh(ctx context.Context) *restapi.State {
+func (a *Agent) Fresh(ctx context.Context) *api.State {
 	ch := a.server.NextObservation()
 	a.m.ObserveSoon()
 	select {
@@ -84,12 +85,12 @@ func (a *Agent) Fresh(ctx context.Context) *restapi.State {
 }
 
 // Cluster reads the current cluster state from the store.
-func (a *Agent) Cluster(ctx context.Context) (restapi.ClusterView, error) {
+func (a *Agent) Cluster(ctx context.Context) (api.ClusterView, error) {
 	s, err := a.store.Load(ctx)
 	if err != nil {
-		return restapi.ClusterView{}, err
+		return api.ClusterView{}, err
 	}
-	view := restapi.ClusterView{Cluster: dcs.Decode(s), Members: make(map[string]json.RawMessage)}
+	view := api.ClusterView{Cluster: dcs.Decode(s), Members: make(map[string]json.RawMessage)}
 	for _, kv := range s.KVs {
 		if len(kv.Key) > len(dcs.PrefixMembers) && kv.Key[:len(dcs.PrefixMembers)] == dcs.PrefixMembers {
 			view.Members[kv.Key[len(dcs.PrefixMembers):]] = kv.Value
@@ -107,48 +108,48 @@ func (a *Agent) Cluster(ctx context.Context) (restapi.ClusterView, error) {
 }
 
 // PatchConfig merges a patch into the dynamic configuration with a compare-and-swap.
-func (a *Agent) PatchConfig(ctx context.Context, patch json.RawMessage) restapi.Reply {
+func (a *Agent) PatchConfig(ctx context.Context, patch json.RawMessage) api.Reply {
 	var p map[string]any
 	if err := json.Unmarshal(patch, &p); err != nil {
-		return restapi.Invalid("the patch is not a JSON object: " + err.Error())
+		return api.Invalid("the patch is not a JSON object: " + err.Error())
 	}
 	s, err := a.store.Load(ctx)
 	if err != nil {
-		return restapi.Failed(err)
+		return api.Failed(err)
 	}
 	kv, ok := s.Get(dcs.KeyConfig)
 	if !ok {
-		return restapi.ConfigMissing()
+		return api.ConfigMissing()
 	}
 	next, different, err := config.Patch(kv.Value, p)
 	if err != nil {
-		return restapi.Invalid(err.Error())
+		return api.Invalid(err.Error())
 	}
 	if !different {
-		return restapi.ConfigDocument(kv.Value)
+		return api.ConfigDocument(kv.Value)
 	}
 	return a.storeConfig(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 }
 
 // PutConfig replaces the dynamic configuration.
-func (a *Agent) PutConfig(ctx context.Context, doc json.RawMessage) restapi.Reply {
+func (a *Agent) PutConfig(ctx context.Context, doc json.RawMessage) api.Reply {
 	var before json.RawMessage
 	a.facts.With(func(f *server.Facts) { before = f.RawConfig })
 	return a.storeConfig(ctx, before, doc, dcs.PutConfig(doc))
 }
 
-func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn) restapi.Reply {
+func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn) api.Reply {
 	change := admin.ConfigChange{Before: before, After: doc}
 	a.facts.With(func(f *server.Facts) { change.Cluster, change.InEffect = f.Known.Cluster, new(f.Dynamic) })
 	if finding, rejected := admin.Blocker(admin.ValidateConfig(change)); rejected {
-		return restapi.Invalid(finding.String())
+		return api.Invalid(finding.String())
 	}
 	rejected, _ := a.RejectedRules(ctx, doc) // each member checks the lines again before it uses them
 	if found := append(rejected, a.Lockouts(doc)...); len(found) > 0 {
-		return restapi.Invalid(strings.Join(found, "; "))
+		return api.Invalid(strings.Join(found, "; "))
 	}
 	if why := a.resumeRefusal(ctx, before, doc); why != "" {
-		return restapi.PreconditionFailed(why)
+		return api.PreconditionFailed(why)
 	}
 	actor, ok := account.ActorOf(ctx)
 	if !ok {
@@ -157,14 +158,14 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	res, err := a.store.Apply(ctx, history.Attribute(txn, actor))
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome):
-		return restapi.WriteUnconfirmed()
+		return api.WriteUnconfirmed()
 	case err != nil:
-		return restapi.WriteFailed()
+		return api.WriteFailed()
 	case !res.Done:
-		return restapi.Conflict()
+		return api.Conflict()
 	}
 	a.wake()
-	return restapi.ConfigDocument(doc)
+	return api.ConfigDocument(doc)
 }
 
 // Lockouts describes how the pg_hba of the dynamic configuration doc would exclude the agent or replication. Only an
@@ -180,22 +181,22 @@ func (a *Agent) Lockouts(doc []byte) (found []string) {
 }
 
 // Switchover writes a switchover or failover request and, unless it is scheduled, waits for the outcome.
-func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) restapi.Reply {
+func (a *Agent) Switchover(ctx context.Context, req api.SwitchoverRequest) api.Reply {
 	if a.view().Job.Kind == election.JobHandOver {
-		return restapi.InProgress("switchover") // a new request would invalidate the one in progress
+		return api.InProgress("switchover") // a new request would invalidate the one in progress
 	}
 	s, err := a.store.Load(ctx)
 	if err != nil {
-		return restapi.Failed(err)
+		return api.Failed(err)
 	}
 	c := cluster.Decode(s, a.facts.CurrentSettings().Config.Scope)
 	if leader, _ := c.Find(c.Leader.Name); req.IsSwitchover() && !c.Failover.IsZero() &&
 		c.Failover.ScheduledAt.IsZero() && leader.State == election.StateStopping {
-		return restapi.InProgress("switchover")
+		return api.InProgress("switchover")
 	}
 	adopted, err := a.initializeLostStore(ctx, c.Cluster, req)
 	if err != nil {
-		return restapi.Failed(err)
+		return api.Failed(err)
 	}
 	if !adopted { // after an adoption the server has not started yet
 		if refused := a.precheck(ctx, c, req); refused != nil {
@@ -225,7 +226,7 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 // initializeLostStore writes this member's system identifier to a store that has lost its data, if req is a manual
 // failover to this member. A standby never does so automatically, because the primary may merely be slow to start.
 func (a *Agent) initializeLostStore(
-	ctx context.Context, c election.Cluster, req restapi.SwitchoverRequest,
+	ctx context.Context, c election.Cluster, req api.SwitchoverRequest,
 ) (adopted bool, err error) {
 	v := a.view()
 	v.Store.Cluster = c
@@ -240,8 +241,8 @@ func (a *Agent) initializeLostStore(
 // is the revision at which the request was stored, or 0 if unknown. It responds as soon as Patroni does (row R-108),
 // even if the switchover is still in progress.
 func (a *Agent) awaitSwitchover(
-	ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, start time.Time, written int64,
-) restapi.Reply {
+	ctx context.Context, old election.Leader, req api.SwitchoverRequest, start time.Time, written int64,
+) api.Reply {
 	timeout := election.RequestTimeout(a.facts.CurrentSettings().Dynamic.LoopWait)
 	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -270,55 +271,55 @@ func (a *Agent) awaitSwitchover(
 }
 
 // CancelSwitchover deletes a scheduled switchover.
-func (a *Agent) CancelSwitchover(ctx context.Context) restapi.Reply {
+func (a *Agent) CancelSwitchover(ctx context.Context) api.Reply {
 	s, err := a.store.Load(ctx)
 	if err != nil {
-		return restapi.Failed(err)
+		return api.Failed(err)
 	}
 	c := dcs.Decode(s)
 	if c.Failover.IsZero() || c.Failover.ScheduledAt.IsZero() {
-		return restapi.NoSwitchoverScheduled()
+		return api.NoSwitchoverScheduled()
 	}
 	res, err := a.store.Apply(ctx, dcs.ClearFailover(c.Failover.ModRevision))
 	switch {
 	case err != nil:
-		return restapi.Failed(err)
+		return api.Failed(err)
 	case !res.Done:
-		return restapi.Conflict()
+		return api.Conflict()
 	}
-	return restapi.SwitchoverCancelled()
+	return api.SwitchoverCancelled()
 }
 
 // Reload handles POST /reload by calling ReloadNow.
-func (a *Agent) Reload(context.Context) restapi.Reply {
+func (a *Agent) Reload(context.Context) api.Reply {
 	if err := a.ReloadNow(); err != nil {
-		return restapi.ReloadFailed(err)
+		return api.ReloadFailed(err)
 	}
-	return restapi.ReloadScheduled()
+	return api.ReloadScheduled()
 }
 
 // Reinitialize requests a new clone of the data. It returns when the clone has started or was refused.
-func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeRequest) restapi.Reply {
+func (a *Agent) Reinitialize(ctx context.Context, req api.ReinitializeRequest) api.Reply {
 	v := a.view()
 	fromRemote := req.FromRemote && v.LeaderLease.Held() && v.Policy.StandbyCluster
 	switch {
 	case !fromRemote && (v.LeaderLease.Held() || v.Store.Cluster.Leader.Name == v.Self.Name):
-		return restapi.ReinitializeLeader()
+		return api.ReinitializeLeader()
 	case !v.Store.Cluster.Leader.Present:
-		return restapi.ReinitializeNoLeader()
+		return api.ReinitializeNoLeader()
 	case v.Job.Kind != election.JobNone && !req.Force:
-		return restapi.InProgress(string(v.Job.Kind))
+		return api.InProgress(string(v.Job.Kind))
 	case v.Job.Kind != election.JobNone:
 		a.m.CancelJob("canceled by a forced reinitialize request")
 	}
-	ctx, cancel := context.WithTimeout(ctx, restapi.ReinitializeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, api.ReinitializeTimeout)
 	defer cancel()
 	c := election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader, FromRemote: fromRemote}
 	// An error means that the clone has started just as the time ran out.
 	if result, _ := a.runCommand(ctx, v, c); result.reason != "" {
-		return restapi.NotPossible("reinitialize refused, the data directory is unchanged: " + result.reason)
+		return api.NotPossible("reinitialize refused, the data directory is unchanged: " + result.reason)
 	}
-	return restapi.ReinitializeStarted()
+	return api.ReinitializeStarted()
 }
 
 // CaughtUp waits until the standby has received WAL up to lsn or ctx is done. It returns the received position and
@@ -337,7 +338,7 @@ func (a *Agent) CaughtUp(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, boo
 
 // precheck validates a switchover or failover request against the store and the candidates' responses before anything
 // is changed. It returns the refusal, or nil if the request may proceed.
-func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.SwitchoverRequest) *restapi.Reply {
+func (a *Agent) precheck(ctx context.Context, c *cluster.State, req api.SwitchoverRequest) *api.Reply {
 	move := cluster.Move{
 		Leader:    req.Leader,
 		Candidate: req.Candidate,
@@ -348,16 +349,16 @@ func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.Swit
 		return a.isEligible(ctx, m.Member, move.Failover)
 	}); {
 	case now:
-		return new(restapi.Invalid(reason))
+		return new(api.Invalid(reason))
 	case reason != "":
-		return new(restapi.PreconditionFailed(reason))
+		return new(api.PreconditionFailed(reason))
 	case !move.At.IsZero():
 		return nil // the cluster may change before the scheduled time
 	}
 	// Only the leader can run this check. The handover repeats it, regardless of which member received the request.
 	if m, ok := c.Find(req.Candidate); ok && req.IsSwitchover() && c.Leader.Name == a.name() {
 		if err := a.server.CouldFollow(ctx, a.view(), m.Member); err != nil {
-			return new(restapi.PreconditionFailed(move.NotPossible(err.Error())))
+			return new(api.PreconditionFailed(move.NotPossible(err.Error())))
 		}
 	}
 	return nil

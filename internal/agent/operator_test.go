@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The leader refuses the request, and this agent sees only that it was removed (row R-108).
@@ -19,14 +19,14 @@ func TestAwaitSwitchover_DetectsRefusalByLeader(t *testing.T) {
 		a := newIdleAgent(t, Options{})
 		leader := election.Leader{Present: true, Name: "b", ModRevision: 5}
 		a.facts.With(func(f *server.Facts) { f.Known.Revision, f.Known.Cluster.Leader = 11, leader })
-		req := restapi.SwitchoverRequest{Leader: "b", Candidate: "c"}
-		if r := a.awaitSwitchover(t.Context(), leader, req, time.Now(), 10); r.Outcome() != restapi.OutcomeFailed ||
+		req := api.SwitchoverRequest{Leader: "b", Candidate: "c"}
+		if r := a.awaitSwitchover(t.Context(), leader, req, time.Now(), 10); r.Outcome() != api.OutcomeFailed ||
 			!strings.HasPrefix(r.Text, "Switchover failed: b refused") {
 			t.Errorf("refused request: got %+v, want a failure that names the leader", r)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if r := a.awaitSwitchover(ctx, leader, req, time.Now(), 12); r.Outcome() != restapi.OutcomeUnknown {
+		if r := a.awaitSwitchover(ctx, leader, req, time.Now(), 12); r.Outcome() != api.OutcomeUnknown {
 			t.Errorf("request not yet observed: got %+v, want an unknown outcome", r)
 		}
 	})

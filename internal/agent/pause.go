@@ -11,11 +11,11 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // pauseConfirmation lets the primary of a paused cluster pass its health checks without the store, for as long as the
@@ -83,7 +83,7 @@ func (a *Agent) pauseReports(ctx context.Context, v *election.View, timeout time
 	for _, p := range a.peers.Client.ProbeAll(ctx, targets, timeout) {
 		if p.Err == nil {
 			reports = append(reports, election.PauseReport{
-				Name: p.Name, Paused: p.Status.Pause, Primary: p.Status.Role == restapi.RolePrimary,
+				Name: p.Name, Paused: p.Status.Pause, Primary: p.Status.Role == api.RolePrimary,
 			})
 		}
 	}

@@ -9,13 +9,13 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/wal"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // currentProblems returns all problems of this member, starting with the problem of the last plan, if any.
@@ -121,16 +121,16 @@ func hiddenProblems(hidden []config.HiddenSetting) (problems []problem.Problem) 
 
 // Hidden returns the settings that the dynamic configuration doc changes, and that this member's configuration or
 // ALTER SYSTEM would hide.
-func (a *Agent) Hidden(doc []byte) (found []restapi.HiddenSetting) {
+func (a *Agent) Hidden(doc []byte) (found []api.HiddenSetting) {
 	var before []byte
 	a.facts.With(func(f *server.Facts) { before = f.RawConfig })
 	for _, h := range config.NewlyHidden(a.Settings().Config, before, doc) {
-		found = append(found, restapi.HiddenSetting{Path: h.Path, By: h.By, Remedy: h.Remedy})
+		found = append(found, api.HiddenSetting{Path: h.Path, By: h.By, Remedy: h.Remedy})
 	}
 	altered := a.pg.Config.AlteredParameters()
 	for _, p := range config.ChangedParameters(before, doc) {
 		if value, set := altered[p.Name]; set && value != p.Value {
-			found = append(found, restapi.HiddenSetting{
+			found = append(found, api.HiddenSetting{
 				Path: p.Path, By: "ALTER SYSTEM",
 				Remedy: fmt.Sprintf("on that member, run ALTER SYSTEM RESET %s; SELECT pg_reload_conf()", p.Name),
 			})

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
@@ -18,18 +19,17 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // publication is the immutable state that REST handlers read.
 type publication struct {
-	state    *restapi.State
+	state    *api.State
 	replaced chan struct{} // closed by the next publication
 }
 
 // publish makes the current facts visible to health checks, metrics and /patroni.
 func (a *Agent) publish() {
-	st := &restapi.State{
+	st := &api.State{
 		Version: buildinfo.PatroniVersion, PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation,
 		Fencer: a.fencerState(), Counters: counters(&a.m.Count),
 	}
@@ -92,14 +92,14 @@ func (a *Agent) publish() {
 	a.signalChange()
 }
 
-func deployment(c *config.Config) restapi.Deployment {
+func deployment(c *config.Config) api.Deployment {
 	switch inUnit := c.Pgha.Etcd.ManagedBy == config.ManagedByService; { // pgha-agent.service sets this
 	case os.Getenv("KUBERNETES_SERVICE_HOST") != "":
-		return restapi.DeployedOnKubernetes
+		return api.DeployedOnKubernetes
 	case inUnit && c.Pgha.Etcd.Enabled:
-		return restapi.DeployedByInit
+		return api.DeployedByInit
 	case inUnit:
-		return restapi.DeployedWithSystemd
+		return api.DeployedWithSystemd
 	}
 	return ""
 }
@@ -133,8 +133,8 @@ func (a *Agent) dcsLastSeen() time.Time {
 	return time.Now().Add(fresh - a.Now())
 }
 
-func restJob(job election.Job, p server.Copied, now election.Instant) *restapi.Job {
-	r := &restapi.Job{
+func restJob(job election.Job, p server.Copied, now election.Instant) *api.Job {
+	r := &api.Job{
 		Kind: job.Kind, Detail: job.Detail, Step: job.Step, Started: job.Since, Done: p.Done, Total: p.Total,
 	}
 	if took := (now - job.Since).Seconds(); took > 0.2 && p.Done > 0 {
@@ -146,20 +146,20 @@ func restJob(job election.Job, p server.Copied, now election.Instant) *restapi.J
 	return r
 }
 
-func (a *Agent) fencerState() restapi.FencerState {
+func (a *Agent) fencerState() api.FencerState {
 	st, alive := a.m.Fencer.State()
-	return restapi.FencerState{
+	return api.FencerState{
 		Connected: alive, PID: st.PID, Armed: st.Armed, Epoch: st.Token.Arm, Until: st.Token.Until,
 		Postmaster: st.Postmaster, Priority: st.Priority, KillMethod: st.KillMethod, FencedAt: st.FencedAt,
 		PromiseUntil: st.PromiseUntil, Problems: st.Problems, NetFence: string(st.NetFence), Version: st.Version,
 	}
 }
 
-func serverState(f *server.Facts) restapi.ServerState {
+func serverState(f *server.Facts) api.ServerState {
 	o, l := f.Observation, f.Local
 	// otherwise another site may see a standby and start accepting writes
 	isLeader := f.Leader().Held() && f.Job.Kind != election.JobPromote
-	s := restapi.ServerState{
+	s := api.ServerState{
 		ObservedAt: l.At, State: publishedState(f), Role: f.Policy.PublishedRole(&f.Local, isLeader),
 		Responding: f.Responsive(), SystemID: l.SystemID,
 		DataIncarnation: l.DataID, Frozen: frozenState(f), RefusesSessions: f.RefusesSessions(),
@@ -204,9 +204,9 @@ func replicationState(o postgres.Observation) string {
 	return ""
 }
 
-func viewState(f *server.Facts) restapi.ViewState {
+func viewState(f *server.Facts) api.ViewState {
 	c, d := f.Known.Cluster, f.Dynamic
-	v := restapi.ViewState{
+	v := api.ViewState{
 		// Use the leader's position as of the local observation. WAL that the leader has published since then is not
 		// lag.
 		Leader: c.Leader.Name, LeaderOptime: f.Optime, StandbyCluster: d.StandbyCluster != nil,
@@ -216,7 +216,7 @@ func viewState(f *server.Facts) restapi.ViewState {
 	if d.SynchronousMode != config.SyncOff {
 		v.SynchronousMode = d.SynchronousMode.String()
 	}
-	in := restapi.InSync(c.Sync, f.Config.Name)
+	in := api.InSync(c.Sync, f.Config.Name)
 	v.SyncStandby = in && d.SynchronousMode == config.SyncOn
 	v.QuorumStandby = in && d.SynchronousMode == config.SyncQuorum
 	for _, m := range c.Members {
@@ -234,10 +234,10 @@ func viewState(f *server.Facts) restapi.ViewState {
 	return v
 }
 
-func replicationRows(o postgres.Observation) []restapi.ReplicationRow {
-	var rows []restapi.ReplicationRow
+func replicationRows(o postgres.Observation) []api.ReplicationRow {
+	var rows []api.ReplicationRow
 	for _, w := range o.Replication {
-		r := restapi.ReplicationRow{
+		r := api.ReplicationRow{
 			Username: w.User, ApplicationName: w.ApplicationName, State: w.State,
 			SyncState: w.SyncState, SyncPriority: w.SyncPriority,
 		}
@@ -279,7 +279,7 @@ func (a *Agent) encodeMemberKey(v *election.View, positions bool) []byte {
 	return dcs.EncodeMember(m)
 }
 
-func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
+func (a *Agent) memberData(st *api.State, v *election.View) dcs.MemberData {
 	var c *config.Config
 	var serverURL string
 	var stream election.Stream
@@ -331,7 +331,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	m.XlogLocation = max(s.Received, s.Replayed)
 	m.ReceiveLSN = s.Received
 	m.ReplayLSN = s.Replayed
-	m.ReplicationState, m.Behind = s.ReplicationState, st.Freshness != restapi.Current
+	m.ReplicationState, m.Behind = s.ReplicationState, st.Freshness != api.Current
 	return m
 }
 
@@ -353,12 +353,12 @@ func (a *Agent) reportConfig(c *config.Config) {
 }
 
 // frozenState returns the freeze state to publish, or nil if the standby is not frozen.
-func frozenState(f *server.Facts) *restapi.Freeze {
+func frozenState(f *server.Facts) *api.Freeze {
 	z := f.Freeze()
 	if !z.Recorded {
 		return nil
 	}
-	return &restapi.Freeze{
+	return &api.Freeze{
 		Epoch: z.Epoch, LeaderRevision: z.LeaderRevision, Since: z.Since, Proven: z.Proven, Voted: z.VoteSent,
 		Timeline: z.Timeline, LSN: z.LSN,
 	}
@@ -366,20 +366,20 @@ func frozenState(f *server.Facts) *restapi.Freeze {
 
 // syncState returns the quorum configuration to publish. It is zero unless this member is the leader of a synchronous
 // cluster.
-func syncState(f *server.Facts, v *election.View) restapi.SyncState {
+func syncState(f *server.Facts, v *election.View) api.SyncState {
 	e := f.Known.Cluster.Sync.QuorumConfig
 	hasSets := e != nil && len(e.Sets) > 0
 	if !v.LeaderLease.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || !hasSets {
-		return restapi.SyncState{}
+		return api.SyncState{}
 	}
 	set := e.Sets[len(e.Sets)-1]
 	applied := pgstate.Unknown
 	if v.Local.Sync.Known {
 		applied = pgstate.KnownBool(v.Local.Sync.Applied)
 	}
-	return restapi.SyncState{
+	return api.SyncState{
 		Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.Observation.Lowered,
-		Applied: restapi.Tristate(applied),
+		Applied: api.Tristate(applied),
 	}
 }
 

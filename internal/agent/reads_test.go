@@ -6,30 +6,30 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestReadGate_Freshness(t *testing.T) {
-	const current, lagging, stale, gb = restapi.Current, restapi.Lagging, restapi.Stale, 1 << 30
+	const current, lagging, stale, gb = api.Current, api.Lagging, api.Stale, 1 << 30
 	type step struct {
 		second           int
 		leader, replayed pgstate.LSN
-		change           func(*restapi.State)
-		want             restapi.Freshness
+		change           func(*api.State)
+		want             api.Freshness
 	}
-	noLeader := func(st *restapi.State) { st.View.Leader = "" }
+	noLeader := func(st *api.State) { st.View.Leader = "" }
 	// The store last responded in second 1.
-	noStore := func(st *restapi.State) { st.ViewUntil = time.Second + st.TTL }
-	streams := func(st *restapi.State) { noStore(st); st.Server.ReplicationState = "streaming" }
-	cascades := func(st *restapi.State) { streams(st); st.Server.Cascades = true }
-	failsafe := func(st *restapi.State) { noStore(st); st.FailsafeUntil = st.Server.ObservedAt + st.TTL }
-	neverSeen := func(st *restapi.State) { st.ViewUntil = 0 }
-	down := func(st *restapi.State) { st.Server = restapi.ServerState{} }
-	partialRecord := func(st *restapi.State) { st.Server.WaitsForWAL, st.Server.Received = true, st.View.LeaderOptime }
+	noStore := func(st *api.State) { st.ViewUntil = time.Second + st.TTL }
+	streams := func(st *api.State) { noStore(st); st.Server.ReplicationState = "streaming" }
+	cascades := func(st *api.State) { streams(st); st.Server.Cascades = true }
+	failsafe := func(st *api.State) { noStore(st); st.FailsafeUntil = st.Server.ObservedAt + st.TTL }
+	neverSeen := func(st *api.State) { st.ViewUntil = 0 }
+	down := func(st *api.State) { st.Server = api.ServerState{} }
+	partialRecord := func(st *api.State) { st.Server.WaitsForWAL, st.Server.Received = true, st.View.LeaderOptime }
 	for name, steps := range map[string][]step{
-		"delayed": {{0, 9, 9, func(st *restapi.State) { st.Server.ReplayDelayed = true }, stale}},
-		"paused":  {{0, 9, 9, func(st *restapi.State) { st.Server.ReplayPaused = true }, stale}, {1, 9, 9, nil, current}},
+		"delayed": {{0, 9, 9, func(st *api.State) { st.Server.ReplayDelayed = true }, stale}},
+		"paused":  {{0, 9, 9, func(st *api.State) { st.Server.ReplayPaused = true }, stale}, {1, 9, 9, nil, current}},
 		"stuck on a quiet cluster": {
 			{0, 9, 8, nil, current},
 			{10, 9, 8, nil, current},

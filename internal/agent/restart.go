@@ -18,20 +18,20 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // defaultRestartTimeout is how long a restart request without a timeout waits while the restart makes no progress.
 const defaultRestartTimeout = 5 * scaled.Minute
 
 // Restart restarts the local server and waits until it responds, or schedules the restart if req has a schedule.
-func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi.Reply {
+func (a *Agent) Restart(ctx context.Context, req api.RestartRequest) api.Reply {
 	if !req.Schedule.IsZero() {
 		return a.scheduleRestart(req)
 	}
@@ -39,13 +39,13 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	st := a.awaitConfig(ctx)
 	switch {
 	case !restartWanted(st, req):
-		return restapi.RestartNotNeeded()
+		return api.RestartNotNeeded()
 	case st.Job != nil:
-		return restapi.InProgress(string(st.Job.Kind))
+		return api.InProgress(string(st.Job.Kind))
 	case st.Server.State == election.StateStarting:
-		return restapi.StillStarting()
+		return api.StillStarting()
 	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.noOtherLeader():
-		return restapi.NotPossible("could not restart PostgreSQL: it is stopped and the paused cluster has no " +
+		return api.NotPossible("could not restart PostgreSQL: it is stopped and the paused cluster has no " +
 			"leader to follow; run pghactl resume first")
 	}
 	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
@@ -53,29 +53,29 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	heldBack := a.pg.Config.HeldBack()
 	switch result, err := a.runCommand(ctx, seen, restartCommand(req)); {
 	case err != nil:
-		return restapi.RestartTimedOut()
+		return api.RestartTimedOut()
 	case result.withdrawn:
-		return restapi.NotPossible("restart refused: " + result.reason)
+		return api.NotPossible("restart refused: " + result.reason)
 	case result.reason != "":
-		return restapi.RestartFailed().Because(result.reason)
+		return api.RestartFailed().Because(result.reason)
 	}
 	// Wait for the server, so that a rolling restart does not leave all members in recovery at the same time (row
 	// H-200).
 	for now := a.State().Server; !now.Responding || now.StartTime.Equal(st.Server.StartTime); now = a.State().Server {
 		if now.State == election.StateStartFailed {
-			return restapi.RestartFailed().Because(a.view().Result(election.JobStart).Err)
+			return api.RestartFailed().Because(a.view().Result(election.JobStart).Err)
 		}
 		if !wait.Sleep(ctx, 10*member.PollInterval) {
-			return restapi.RestartTimedOut()
+			return api.RestartTimedOut()
 		}
 	}
 	for _, p := range a.pg.Config.HeldBack() {
 		if !slices.ContainsFunc(heldBack, p.Same) {
-			return restapi.RestartFailed().Because("PostgreSQL is running again, but without a new setting: " +
+			return api.RestartFailed().Because("PostgreSQL is running again, but without a new setting: " +
 				p.Summary)
 		}
 	}
-	return restapi.Restarted()
+	return api.Restarted()
 }
 
 // configWait is how long a restart request waits for a change of the configuration to reach the server.
@@ -83,7 +83,7 @@ const configWait = 10 * time.Second
 
 // awaitConfig returns the state once the running server has loaded the configuration that is in the store now, or after
 // configWait. A restart that directly follows a change would otherwise find nothing pending.
-func (a *Agent) awaitConfig(ctx context.Context) *restapi.State {
+func (a *Agent) awaitConfig(ctx context.Context) *api.State {
 	ctx, cancel := context.WithTimeout(ctx, configWait)
 	defer cancel()
 	st := a.State()
@@ -118,18 +118,18 @@ func (a *Agent) noOtherLeader() bool {
 }
 
 // restartWanted reports whether the conditions of req are met (row H-197).
-func restartWanted(st *restapi.State, req restapi.RestartRequest) bool {
+func restartWanted(st *api.State, req api.RestartRequest) bool {
 	return (req.Role == "" || req.Role == st.Server.Role) &&
 		(!req.RestartPending || st.PendingRestart) &&
 		(req.PostgresVersion == "" || olderThan(st.Server.Version, req.PostgresVersion))
 }
 
-func restartCommand(req restapi.RestartRequest) election.Command {
+func restartCommand(req api.RestartRequest) election.Command {
 	return election.Command{Kind: election.CommandRestart, WithoutPoolers: req.WithoutPoolers}
 }
 
 // restartNow restarts the server through the decision loop. It returns the reason for a failure, or "" on success.
-func (a *Agent) restartNow(ctx context.Context, req restapi.RestartRequest) string {
+func (a *Agent) restartNow(ctx context.Context, req api.RestartRequest) string {
 	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
 	result, err := a.runCommand(ctx, a.view(), restartCommand(req))
@@ -142,8 +142,8 @@ func (a *Agent) restartNow(ctx context.Context, req restapi.RestartRequest) stri
 // schedule is a scheduled restart. It is saved in the state directory to survive an agent restart. It applies to one
 // postmaster process, so any earlier restart of the server makes it obsolete.
 type schedule struct {
-	Request         restapi.RestartRequest `json:"request"`
-	PostmasterStart time.Time              `json:"postmaster_start_time"`
+	Request         api.RestartRequest `json:"request"`
+	PostmasterStart time.Time          `json:"postmaster_start_time"`
 }
 
 const scheduleFile = "restart.json"
@@ -153,10 +153,10 @@ type restarts struct {
 	*journal.Tracker
 	pg server.StateWriter
 	// state returns the published state, and publish refreshes it.
-	state   func() *restapi.State
+	state   func() *api.State
 	publish func()
 	// restart restarts the server. It returns the reason for a failure, or "" on success.
-	restart func(ctx context.Context, req restapi.RestartRequest) string
+	restart func(ctx context.Context, req api.RestartRequest) string
 
 	mu   sync.Mutex // serializes updates of next
 	next atomic.Pointer[schedule]
@@ -202,45 +202,45 @@ func (r *restarts) replace(seen, next *schedule) (done bool, err error) {
 	return true, nil
 }
 
-func (a *Agent) scheduleRestart(req restapi.RestartRequest) restapi.Reply {
+func (a *Agent) scheduleRestart(req api.RestartRequest) api.Reply {
 	st := a.State()
 	switch {
 	case st.Pause:
-		return restapi.RestartWhilePaused()
+		return api.RestartWhilePaused()
 	case a.restarts.next.Load() != nil:
-		return restapi.RestartAlreadyScheduled()
+		return api.RestartAlreadyScheduled()
 	case !st.Server.Responding:
-		return restapi.NotPossible("could not schedule a restart: PostgreSQL is not running")
+		return api.NotPossible("could not schedule a restart: PostgreSQL is not running")
 	}
 	done, err := a.restarts.replace(nil, &schedule{Request: req, PostmasterStart: st.Server.StartTime})
 	switch {
 	case err != nil:
-		return restapi.Failed(err)
+		return api.Failed(err)
 	case !done:
-		return restapi.RestartAlreadyScheduled()
+		return api.RestartAlreadyScheduled()
 	}
-	return restapi.RestartScheduled()
+	return api.RestartScheduled()
 }
 
 // CancelRestart deletes the scheduled restart.
-func (a *Agent) CancelRestart(context.Context) restapi.Reply {
+func (a *Agent) CancelRestart(context.Context) api.Reply {
 	seen := a.restarts.next.Load()
 	if seen == nil {
-		return restapi.NoRestartScheduled()
+		return api.NoRestartScheduled()
 	}
 	done, err := a.restarts.replace(seen, nil)
 	switch {
 	case err != nil:
-		return restapi.Failed(err)
+		return api.Failed(err)
 	case !done:
-		return restapi.NoRestartScheduled() // it has just started, or another request deleted it
+		return api.NoRestartScheduled() // it has just started, or another request deleted it
 	}
-	return restapi.RestartCancelled()
+	return api.RestartCancelled()
 }
 
 // due reports whether the restart should run now, or returns the reason to discard it. If both results are zero, the
 // restart remains scheduled.
-func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration) (now bool, drop string) {
+func (s *schedule) due(st *api.State, wall time.Time, loopWait time.Duration) (now bool, drop string) {
 	late := wall.Sub(s.Request.Schedule)
 	ready := !st.Pause && st.Job == nil && st.Server.Responding
 	switch {
@@ -300,7 +300,7 @@ func (r *restarts) until(wall time.Time) time.Duration {
 }
 
 // state returns the schedule as shown by GET /patroni, and member as stored in members/<name> (rows R-059, D-41).
-func (s *schedule) state() *restapi.RestartRequest {
+func (s *schedule) state() *api.RestartRequest {
 	if s == nil {
 		return nil
 	}
@@ -313,7 +313,7 @@ func (s *schedule) member() *dcs.ScheduledRestart {
 	}
 	r := s.Request
 	m := &dcs.ScheduledRestart{
-		Schedule: restapi.ISOTime(r.Schedule), PostmasterStartTime: restapi.Stamp(s.PostmasterStart),
+		Schedule: api.ISOTime(r.Schedule), PostmasterStartTime: api.Stamp(s.PostmasterStart),
 		Role: r.Role, PostgresVersion: r.PostgresVersion, RestartPending: r.RestartPending,
 	}
 	if r.Timeout > 0 {

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // A scheduled restart runs at the scheduled time, and only for the postmaster it was scheduled for.
@@ -21,7 +21,7 @@ func TestScheduledRestart_Due(t *testing.T) {
 	rows := []struct {
 		name   string
 		wall   time.Duration // relative to the scheduled time
-		change func(*restapi.State, *restapi.RestartRequest)
+		change func(*api.State, *api.RestartRequest)
 		now    bool
 		drop   string
 	}{
@@ -31,53 +31,53 @@ func TestScheduledRestart_Due(t *testing.T) {
 		{name: "too late", wall: 11 * time.Second, drop: "the scheduled time was missed"},
 		{
 			name: "already restarted", wall: -time.Minute, drop: "has been restarted",
-			change: func(st *restapi.State, _ *restapi.RestartRequest) {
+			change: func(st *api.State, _ *api.RestartRequest) {
 				st.Server.StartTime = startTime.Add(time.Minute)
 			},
 		},
-		{name: "paused", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Pause = true }},
+		{name: "paused", change: func(st *api.State, _ *api.RestartRequest) { st.Pause = true }},
 		{
-			name: "job in progress", change: func(st *restapi.State, _ *restapi.RestartRequest) {
-				st.Job = &restapi.Job{Kind: "clone"}
+			name: "job in progress", change: func(st *api.State, _ *api.RestartRequest) {
+				st.Job = &api.Job{Kind: "clone"}
 			},
 		},
 		{
-			name: "server is down", change: func(st *restapi.State, _ *restapi.RestartRequest) {
-				st.Server = restapi.ServerState{}
+			name: "server is down", change: func(st *api.State, _ *api.RestartRequest) {
+				st.Server = api.ServerState{}
 			},
 		},
 		{
 			name: "role differs", drop: "conditions",
-			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RolePrimary },
+			change: func(_ *api.State, r *api.RestartRequest) { r.Role = api.RolePrimary },
 		},
 		{
-			name: "role matches", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) {
-				r.Role = restapi.RoleReplica
+			name: "role matches", now: true, change: func(_ *api.State, r *api.RestartRequest) {
+				r.Role = api.RoleReplica
 			},
 		},
 		{
 			name: "version is not older", drop: "conditions",
-			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.4" },
+			change: func(_ *api.State, r *api.RestartRequest) { r.PostgresVersion = "15.4" },
 		},
 		{
 			name: "version is older", now: true,
-			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.5" },
+			change: func(_ *api.State, r *api.RestartRequest) { r.PostgresVersion = "15.5" },
 		},
 		{
 			name: "no pending restart", drop: "conditions",
-			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.RestartPending = true },
+			change: func(_ *api.State, r *api.RestartRequest) { r.RestartPending = true },
 		},
-		{name: "pending restart", now: true, change: func(st *restapi.State, r *restapi.RestartRequest) {
+		{name: "pending restart", now: true, change: func(st *api.State, r *api.RestartRequest) {
 			st.PendingRestart, r.RestartPending = true, true
 		}},
 	}
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
-			st := &restapi.State{Server: restapi.ServerState{
-				Responding: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: startTime,
+			st := &api.State{Server: api.ServerState{
+				Responding: true, State: election.StateRunning, Role: api.RoleReplica, StartTime: startTime,
 				Version: 150004,
 			}}
-			s := schedule{Request: restapi.RestartRequest{Schedule: at}, PostmasterStart: startTime}
+			s := schedule{Request: api.RestartRequest{Schedule: at}, PostmasterStart: startTime}
 			if r.change != nil {
 				r.change(st, &s.Request)
 			}
@@ -105,14 +105,14 @@ func TestScheduledRestart_RunsOnce(t *testing.T) {
 			tracker := agenttest.Tracker()
 			all := &restarts{
 				Tracker: tracker, pg: pg, publish: func() {},
-				restart: func(context.Context, restapi.RestartRequest) string { return "decision loop is not running" },
-				state: func() *restapi.State {
-					return &restapi.State{Server: restapi.ServerState{Responding: true, StartTime: startTime}}
+				restart: func(context.Context, api.RestartRequest) string { return "decision loop is not running" },
+				state: func() *api.State {
+					return &api.State{Server: api.ServerState{Responding: true, StartTime: startTime}}
 				},
 			}
 			saved := func() *schedule { return loadSchedule(filepath.Join(dir, "data.pgha"), zap.NewNop()) }
 			s := &schedule{
-				Request: restapi.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, PostmasterStart: startTime,
+				Request: api.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, PostmasterStart: startTime,
 			}
 			if done, err := all.replace(nil, s); err != nil || !done || saved() == nil {
 				t.Fatalf("could not schedule the restart: done = %t, error %v", done, err)

@@ -15,13 +15,13 @@ import (
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // store adapts a dcs.Store to member.Store.
@@ -197,7 +197,7 @@ type declared struct {
 	settings func() *server.Settings
 	snapshot func() dcs.Snapshot
 	// store replaces the dynamic configuration before with next.
-	store func(ctx context.Context, before, next []byte, txn dcs.Txn) restapi.Reply
+	store func(ctx context.Context, before, next []byte, txn dcs.Txn) api.Reply
 	// done records the last declaration that was already applied or was unusable, and the value of /config at that
 	// time. No work is needed until one of them changes.
 	done struct{ declaration, config string }

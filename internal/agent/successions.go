@@ -14,12 +14,12 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storehistory"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -199,7 +199,7 @@ func (s *successions) query(ctx context.Context, name, apiURL string) {
 	got, err := a.opt.Peers.Successions(ctx, apiURL)
 	if e, ok := errors.AsType[*client.Error](err); ok && (e.Kind == client.KindTLS || e.Kind == client.KindForbidden) {
 		// The member may have new credentials, and be unable to connect to this host.
-		notice, _ := a.opt.Peers.ExchangeNotices(ctx, apiURL, restapi.NoticeExchange{Store: a.view().Store.History.Last})
+		notice, _ := a.opt.Peers.ExchangeNotices(ctx, apiURL, api.NoticeExchange{Store: a.view().Store.History.Last})
 		s.receive(ctx, notice)
 	}
 	if err != nil || got.Name != name || got.Scope != a.opt.Config.Scope {

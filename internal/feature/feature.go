@@ -23,13 +23,13 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Reasons for which the context of a feature ends. context.Cause returns them.
@@ -141,7 +141,7 @@ type Env struct {
 	Snapshot func() dcs.Snapshot
 	Settings func() *Settings
 	// Status returns everything that the agent has published about itself and its server.
-	Status func() *restapi.State
+	Status func() *api.State
 
 	// Postgres gives access to the local server's files and programs.
 	Postgres *postgres.Server

@@ -17,7 +17,6 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -39,7 +38,7 @@ const (
 type Host struct {
 	// Env is for Register and for routes. Tasks, services, operations and hooks receive a copy with their own name.
 	Env
-	REST    *restapi.Server
+	REST    Server
 	Metrics prometheus.Registerer
 	// Codes describes the problems of the agent and of all features.
 	Codes problem.Catalog

@@ -15,10 +15,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -352,7 +352,7 @@ func (h *Host) Handler() http.Handler {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			body, err := serve(r)
 			if errors.Is(err, account.ErrDenied) { // in the format of the server's own refusals
-				w.Header().Set(restapi.HintHeader, errhint.Of(err))
+				w.Header().Set(api.HintHeader, errhint.Of(err))
 				http.Error(w, err.Error(), http.StatusForbidden)
 				return
 			}
@@ -386,7 +386,7 @@ func (h *Host) Handler() http.Handler {
 		if err := decoder.Decode(&request); err != nil {
 			return nil, errorOfClass(ErrInvalid, `expected a JSON object with "kind" and optional "params": %w`, err)
 		}
-		restapi.DescribeChange(r.Context(), "start the operation "+request.Kind+" on $member", "")
+		api.DescribeChange(r.Context(), "start the operation "+request.Kind+" on $member", "")
 		if err := h.permit(r.Context(), request.Kind, request.Params); err != nil {
 			return nil, err
 		}
@@ -397,7 +397,7 @@ func (h *Host) Handler() http.Handler {
 		if err != nil {
 			return nil, err
 		}
-		restapi.DescribeChange(r.Context(), fmt.Sprint("cancel operation ", id), "")
+		api.DescribeChange(r.Context(), fmt.Sprint("cancel operation ", id), "")
 		record, err := h.records.Get(r.Context(), id)
 		if err == nil {
 			err = h.permit(r.Context(), record.Kind, nil)

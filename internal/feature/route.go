@@ -9,14 +9,29 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // responseMargin is how long after its Timeout a Route may still send its response.
 const responseMargin = 10 * time.Second
+
+// Server is the part of restapi.Server that features use. The methods are described there.
+type Server interface {
+	Mount(route api.Route)
+	RedirectBrowsers(target string)
+	SetAccounts(list func() map[string]account.Account)
+	OnChange(record func(api.Change))
+
+	SetUsage(u *api.Usage)
+	Usage() *api.Usage
+
+	HasLocalBalancer() bool
+	SetDraining(draining bool)
+	AwaitBalancers(ctx context.Context, done func(api.BalancerUsage) bool) api.BalancerUsage
+}
 
 // NoBody is the request type of a Route that ignores the body, and the response type of one without a result.
 type NoBody struct{}
@@ -25,8 +40,8 @@ type NoBody struct{}
 // Other members request it with Call, and commands with admin.Get and admin.Post.
 type Route[Request, Response any] struct {
 	Method, Path string
-	Access       restapi.Access
-	// Role and Action are as in restapi.Route.
+	Access       api.Access
+	// Role and Action are as in api.Route.
 	Role   account.Role
 	Action string
 	// Timeout, if set, limits the context of the request and replaces the server's deadlines.
@@ -40,7 +55,7 @@ type Route[Request, Response any] struct {
 
 // Get returns the Route that responds to GET with the result of serve.
 func Get[Response any](
-	path string, access restapi.Access, serve func(context.Context) Response,
+	path string, access api.Access, serve func(context.Context) Response,
 ) Route[NoBody, Response] {
 	return Route[NoBody, Response]{
 		Method: http.MethodGet, Path: path, Access: access,
@@ -56,7 +71,7 @@ func (route Route[Request, Response]) For(role account.Role) Route[Request, Resp
 
 // Mount adds the route to the REST API.
 func (route Route[Request, Response]) Mount(host *Host) {
-	mounted := restapi.Route{Path: route.Path, Role: route.Role, Action: route.Action, Handler: route}
+	mounted := api.Route{Path: route.Path, Role: route.Role, Action: route.Action, Handler: route}
 	if route.Method == http.MethodGet {
 		mounted.Get = route.Access
 	} else {
@@ -69,9 +84,9 @@ func (route Route[Request, Response]) Mount(host *Host) {
 func (route Route[Request, Response]) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	response, err := route.respond(w, r)
 	if refusal, ok := errors.AsType[*refusalError](err); ok {
-		restapi.WriteFailure(w, refusal.status, refusal.code, err)
+		api.WriteFailure(w, refusal.status, refusal.code, err)
 	} else if err != nil {
-		restapi.WriteFailure(w, http.StatusServiceUnavailable, "unavailable", err)
+		api.WriteFailure(w, http.StatusServiceUnavailable, "unavailable", err)
 	} else {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(response) // fails only if the client has disconnected
@@ -142,7 +157,7 @@ func Call[Response any](
 		return result, err
 	}
 	if !response.OK() {
-		if failure := restapi.ParseFailure(response.Body); failure.Message != "" {
+		if failure := api.ParseFailure(response.Body); failure.Message != "" {
 			return result, errhint.With(&RemoteError{failure.Message}, "%s", failure.Hint)
 		}
 		return result, response.Err()

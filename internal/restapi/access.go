@@ -13,56 +13,22 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
-// Access specifies who may use a route. The zero value admits no client.
-type Access uint8
-
-// The access levels. Member credentials are a cluster certificate or a proof (package memberkey).
-const (
-	// Public admits every client, or only members and accounts while a login is required. The route must have no
-	// effect, start no program and show no secrets.
-	Public Access = iota + 1
-	// Open always admits every client. It is for health checks, and for handlers that check LoginRequired themselves.
-	Open
-	// Patroni applies the checks that the restapi section configures (row R-006). Without any, it admits every client,
-	// unless pgha.tls is required. A cluster certificate replaces the password. The level is only
-	// for the changes that Patroni has too.
-	Patroni
-	// Admin is like Patroni, but requires member credentials if no check is configured.
-	Admin
-	// Session is like Admin without the password. The handler must authenticate the user; see CheckPassword.
-	Session
-	// Member requires member credentials.
-	Member
-	// Settings is like Public, but always requires a login where pgha.tls is required, because settings can hold secrets.
-	Settings
-	// failsafeCaller admits members, and Patroni primaries by the checks of Patroni.
-	failsafeCaller
-)
-
-// Reasons for rejecting a request. Those that Patroni has too use its texts (row R-006).
+// Reasons for rejecting a request that no caller needs to recognize.
 var (
-	ErrWrongPassword  = errors.New("not authenticated")
-	ErrTooManyLogins  = errors.New("too many failed logins from this address; try again in a few seconds")
-	ErrNoPassword     = errors.New("logins are disabled because restapi.authentication is not set")
-	ErrTooManyStreams = errors.New("too many event streams are open")
-
-	errDenied    = errors.New("Access is denied") // Patroni's text
 	errCrossSite = errors.New("cross-site browser requests are not allowed")
-	errNoCert    = errors.New("client certificate required")
 	errNoAuth    = errors.New("no auth header received")
 	errPlainHTTP = errhint.With(errors.New("this request needs TLS: use https"),
 		"the agent has pgha.tls: use the same pgha.tls section here")
@@ -72,40 +38,32 @@ var (
 		"run pgha-agent --validate-config on that member, correct the file, and send the agent SIGHUP")
 )
 
-// The body of a refusal is text, as in Patroni. Clients read these headers instead.
-const (
-	// HintHeader holds the remedy for a reason that Patroni does not have.
-	HintHeader = "Pgha-Hint"
-	// LoginHeader is set if the reason is ErrLoginRequired, so that credentials would help.
-	LoginHeader = "Pgha-Login-Required"
-)
-
 // Authorize returns nil if r meets an access level. Otherwise the error is the text for the client. It does not log.
-func (s *Server) Authorize(r *http.Request, level Access) error {
+func (s *Server) Authorize(r *http.Request, level api.Access) error {
 	_, err := s.authenticate(s.settings.Load(), r, level)
 	return err
 }
 
 // authenticate is like Authorize, and also returns who has sent r. Only the levels Patroni and Admin yield a role.
-func (s *Server) authenticate(set *settings, r *http.Request, level Access) (none account.Actor, _ error) {
+func (s *Server) authenticate(set *settings, r *http.Request, level api.Access) (none account.Actor, _ error) {
 	switch level {
-	case Open:
+	case api.Open:
 		return none, nil
-	case Public, Settings:
-		if !s.LoginRequired() && (level == Public || !set.Identity.Required()) {
+	case api.Public, api.Settings:
+		if !s.LoginRequired() && (level == api.Public || !set.Identity.Required()) {
 			return none, nil
 		}
 		return none, s.admitReader(set, r)
-	case Member:
+	case api.Member:
 		return none, set.admitMember(r)
-	case failsafeCaller:
+	case api.FailsafeCaller:
 		return none, s.admitFailsafe(set, r)
-	case Session:
+	case api.Session:
 		return none, s.admitOrigin(set, r)
-	case Patroni, Admin:
+	case api.Patroni, api.Admin:
 		return s.admitChange(set, r, level)
 	}
-	return none, errDenied
+	return none, api.ErrDenied
 }
 
 // admitOrigin applies the checks of a change that do not depend on a password.
@@ -114,13 +72,13 @@ func (s *Server) admitOrigin(set *settings, r *http.Request) error {
 		return fmt.Errorf("%w until %s is corrected in the agent's configuration", errLocked, set.Locked)
 	}
 	if !set.addressAllowed(r, s.node.State().View.MemberAPIURLs) {
-		return errDenied
+		return api.ErrDenied
 	}
 	return s.admitOperator(set, r, false)
 }
 
 // admitChange authorizes the levels Patroni and Admin. Every client but a named account is an administrator.
-func (s *Server) admitChange(set *settings, r *http.Request, level Access) (account.Actor, error) {
+func (s *Server) admitChange(set *settings, r *http.Request, level api.Access) (account.Actor, error) {
 	actor := account.Actor{Role: account.Administrator, Credential: "member credentials"}
 	if err := s.admitOrigin(set, r); err != nil {
 		return actor, err
@@ -135,7 +93,7 @@ func (s *Server) admitChange(set *settings, r *http.Request, level Access) (acco
 	case set.hasPassword():
 		return account.Actor{Role: account.Administrator, Account: name}, s.admitOperator(set, r, true)
 	case set.requiresCertificate():
-		actor.Credential = "client certificate " + CleanRequester(r.TLS.VerifiedChains[0][0].Subject.CommonName)
+		actor.Credential = "client certificate " + api.CleanRequester(r.TLS.VerifiedChains[0][0].Subject.CommonName)
 		return actor, nil
 	case set.isMember(r):
 		return actor, nil
@@ -146,8 +104,8 @@ func (s *Server) admitChange(set *settings, r *http.Request, level Access) (acco
 	case err != nil && s.LoginRequired() && hasLogin:
 		return s.loginAny(set, r, name, password)
 	case err != nil && s.LoginRequired():
-		return actor, ErrLoginRequired
-	case level == Admin && !set.protected(), set.Identity.Required():
+		return actor, api.ErrLoginRequired
+	case level == api.Admin && !set.protected(), set.Identity.Required():
 		return actor, err
 	}
 	return actor, nil
@@ -164,7 +122,7 @@ func (s *Server) admitOperator(set *settings, r *http.Request, withPassword bool
 		return errPlainHTTP
 	}
 	if set.requiresCertificate() && !hasCertificate(r) {
-		return errNoCert
+		return api.ErrNoCertificate
 	}
 	if !withPassword || !set.hasPassword() || set.Identity.IsMember(r.TLS) {
 		return nil
@@ -189,7 +147,7 @@ func (s *Server) admitFailsafe(set *settings, r *http.Request) error {
 	unidentified := !isMember && !set.authenticates() && len(members) > 0
 	checkAddress := len(set.Allowlist) > 0 || unidentified
 	if checkAddress && !set.addressAllowed(r, members) {
-		return errDenied
+		return api.ErrDenied
 	}
 	if !isMember && set.Identity.Required() { // there is no Patroni in such a cluster
 		return errNotMember
@@ -206,7 +164,7 @@ func (s *settings) admitMember(r *http.Request) error {
 	case s.MemberKeys != nil, s.Identity.Required():
 		return errNotMember
 	case s.requiresCertificate() && !hasCertificate(r):
-		return errNoCert
+		return api.ErrNoCertificate
 	}
 	return nil
 }
@@ -264,9 +222,9 @@ func (s *Server) login(set *settings, r *http.Request, username, password string
 func (s *Server) CheckPassword(r *http.Request, username, password string) error {
 	set := s.settings.Load()
 	if !set.hasPassword() && !s.HasAccounts() {
-		return ErrNoPassword
+		return api.ErrNoPassword
 	}
-	err := s.Authorize(r, Session)
+	err := s.Authorize(r, api.Session)
 	if err == nil {
 		_, err = s.loginAny(set, r, username, password)
 	}
@@ -286,17 +244,17 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 		w.Header().Set("Connection", "close")
 	}
 	if hint := errhint.Of(reason); hint != "" {
-		w.Header().Set(HintHeader, hint)
+		w.Header().Set(api.HintHeader, hint)
 	}
-	if errors.Is(reason, ErrLoginRequired) {
-		w.Header().Set(LoginHeader, "true")
+	if errors.Is(reason, api.ErrLoginRequired) {
+		w.Header().Set(api.LoginHeader, "true")
 	}
 	code := http.StatusForbidden
 	switch {
-	case errors.Is(reason, errNoAuth), errors.Is(reason, ErrWrongPassword), errors.Is(reason, ErrLoginRequired):
+	case errors.Is(reason, errNoAuth), errors.Is(reason, api.ErrWrongPassword), errors.Is(reason, api.ErrLoginRequired):
 		code = http.StatusUnauthorized
 		w.Header().Set("WWW-Authenticate", `Basic realm="Patroni"`)
-	case errors.Is(reason, ErrTooManyLogins):
+	case errors.Is(reason, api.ErrTooManyLogins):
 		code = http.StatusTooManyRequests
 		w.Header().Set("Retry-After", strconv.Itoa(int(loginInterval.Seconds())))
 	}
@@ -306,9 +264,9 @@ func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 // RecordRefusal logs a denied request, and adds it to the audit trail if it or its route has an action. The rate of
 // both is limited. The client counts as authenticated if the context of r has an actor.
 func (s *Server) RecordRefusal(r *http.Request, action string, reason error) {
-	limiter, outcome := &s.refusals, OutcomeUnauthenticated
+	limiter, outcome := &s.refusals, api.OutcomeUnauthenticated
 	if _, known := account.ActorOf(r.Context()); known { // clients without credentials must not be able to hide these
-		limiter, outcome = &s.denials, OutcomeRefused
+		limiter, outcome = &s.denials, api.OutcomeRefused
 	}
 	omitted, ok := limiter.allow(time.Now())
 	if !ok {
@@ -320,29 +278,6 @@ func (s *Server) RecordRefusal(r *http.Request, action string, reason error) {
 		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
 		zap.Error(reason), zap.Int("earlier_refusals_not_logged", omitted))
 }
-
-// RefusalHint returns the remedy for a response that denies access, or "" for any other response.
-func RefusalHint(code int, header http.Header, text string) string {
-	switch {
-	case code == http.StatusUnauthorized:
-		return "the REST API credentials are missing or wrong: check ctl.authentication (or restapi.authentication)"
-	case code == http.StatusTooManyRequests:
-		return "a client on this host uses a wrong password: check ctl.authentication (or restapi.authentication)"
-	case code != http.StatusForbidden:
-		return ""
-	case header.Get(HintHeader) != "":
-		return header.Get(HintHeader)
-	case text == errDenied.Error(): // Patroni sends this text and the next
-		return "the agent accepts changes only from restapi.allowlist: run this on a member, or add this host to the list"
-	case text == errNoCert.Error():
-		return "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
-	}
-	return "the agent does not accept this host or client certificate: check restapi.allowlist and ctl.certfile"
-}
-
-// ErrLoginRequired rejects a request without credentials while pgha.require_login is in effect, and one for the
-// settings where pgha.tls is required.
-var ErrLoginRequired = errors.New("this request requires a login")
 
 const (
 	// hashWait is how long a login waits for its turn to compute a password hash.
@@ -388,7 +323,7 @@ func (s *Server) admitReader(set *settings, r *http.Request) error {
 		r.URL.Path == "/patroni" && s.hasPatroniMember():
 		return nil
 	case !hasLogin:
-		return ErrLoginRequired
+		return api.ErrLoginRequired
 	case set.Identity.Required() && r.TLS == nil:
 		return errPlainHTTP
 	}
@@ -442,7 +377,7 @@ func (h *hasher) verify(ctx context.Context, name string, a account.Account, pas
 	select {
 	case h.turn <- struct{}{}:
 	case <-ctx.Done():
-		return false, ErrTooManyLogins
+		return false, api.ErrTooManyLogins
 	}
 	release := func() { <-h.turn }
 	if correct, ok := recall(); ok {
@@ -459,9 +394,6 @@ func (h *hasher) verify(ctx context.Context, name string, a account.Account, pas
 	return true, nil
 }
 
-// maxRequester limits the length of the name of a requester, in runes.
-const maxRequester = 80
-
 // requester describes who sent a request. claimed is the name that the client gave, which is not verified. Only an
 // administrator may use it, because features recognize their own switchovers by their name.
 func requester(ctx context.Context, claimed string) string {
@@ -469,20 +401,9 @@ func requester(ctx context.Context, claimed string) string {
 	if actor.Role != account.Administrator {
 		claimed = ""
 	}
-	name := cmp.Or(CleanRequester(claimed), CleanRequester(actor.Account), "REST API client")
+	name := cmp.Or(api.CleanRequester(claimed), api.CleanRequester(actor.Account), "REST API client")
 	if actor.From == "" {
 		return name
 	}
 	return name + " from " + actor.From
-}
-
-// CleanRequester shortens the name of a requester and removes unprintable characters.
-func CleanRequester(name string) string {
-	runes := []rune(strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return -1
-		}
-		return r
-	}, name))
-	return string(runes[:min(len(runes), maxRequester)])
 }

@@ -18,10 +18,11 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // testRing returns a ring with a fixed key, without the slow derivation.
@@ -54,21 +55,21 @@ func denied(code int) bool { return code == http.StatusUnauthorized || code == h
 
 // A new route fails this test until it is listed with its access level.
 func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
-	declared := map[string]Access{
-		"GET /patroni": Public, "GET /cluster": Public, "GET /history": Public, "GET /config": Public,
-		"GET /failsafe": Public, "GET /metrics": Public, "GET /liveness": Open, "GET /readiness": Open,
-		"GET /pgha/why": Public, "GET /pgha/status": Public, "GET /pgha/caught-up": Public, "GET /pgha/weight": Open,
-		"GET /pgha/heartbeat": Member, "GET /pgha/member": Member, "POST /failsafe": failsafeCaller,
-		"GET /pgha/successions": Member, "POST /pgha/notices": Open,
-		"PATCH /config": Patroni, "PUT /config": Patroni, "POST /switchover": Patroni, "DELETE /switchover": Patroni,
-		"POST /failover": Patroni, "POST /restart": Patroni, "DELETE /restart": Patroni, "POST /reload": Patroni,
-		"POST /reinitialize": Patroni,
+	declared := map[string]api.Access{
+		"GET /patroni": api.Public, "GET /cluster": api.Public, "GET /history": api.Public, "GET /config": api.Public,
+		"GET /failsafe": api.Public, "GET /metrics": api.Public, "GET /liveness": api.Open, "GET /readiness": api.Open,
+		"GET /pgha/why": api.Public, "GET /pgha/status": api.Public, "GET /pgha/caught-up": api.Public, "GET /pgha/weight": api.Open,
+		"GET /pgha/heartbeat": api.Member, "GET /pgha/member": api.Member, "POST /failsafe": api.FailsafeCaller,
+		"GET /pgha/successions": api.Member, "POST /pgha/notices": api.Open,
+		"PATCH /config": api.Patroni, "PUT /config": api.Patroni, "POST /switchover": api.Patroni, "DELETE /switchover": api.Patroni,
+		"POST /failover": api.Patroni, "POST /restart": api.Patroni, "DELETE /restart": api.Patroni, "POST /reload": api.Patroni,
+		"POST /reinitialize": api.Patroni,
 	}
 	builtin := slices.Sorted(maps.Keys(newTestServer(t, newFakeNode(nil), nil).routes))
 	if want := slices.Sorted(maps.Keys(declared)); !slices.Equal(builtin, want) {
 		t.Errorf("the server has the routes\n%q\nbut this test declares\n%q", builtin, want)
 	}
-	maps.Copy(declared, map[string]Access{"GET /a": Admin, "POST /a": Admin, "GET /b": Public, "POST /b": Session})
+	maps.Copy(declared, map[string]api.Access{"GET /a": api.Admin, "POST /a": api.Admin, "GET /b": api.Public, "POST /b": api.Session})
 	ring := testRing(t, 1)
 	clients := map[string]func(*http.Request){
 		"stranger": func(*http.Request) {}, "impostor": signedBy(testRing(t, 2)), "member": signedBy(ring),
@@ -77,34 +78,34 @@ func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 	const all = "stranger impostor member operator"
 	for name, c := range map[string]struct {
 		options  func(*Options)
-		admitted map[Access]string
+		admitted map[api.Access]string
 	}{
-		"open": {func(*Options) {}, map[Access]string{
-			Public: all, Patroni: all, Admin: "member", Session: all, Member: "member", failsafeCaller: all,
+		"open": {func(*Options) {}, map[api.Access]string{
+			api.Public: all, api.Patroni: all, api.Admin: "member", api.Session: all, api.Member: "member", api.FailsafeCaller: all,
 		}},
-		"password": {func(o *Options) { o.Username, o.Password = "admin", "secret" }, map[Access]string{
-			Public: all, Patroni: "operator", Admin: "operator", Session: all, Member: "member",
-			failsafeCaller: "member operator",
+		"password": {func(o *Options) { o.Username, o.Password = "admin", "secret" }, map[api.Access]string{
+			api.Public: all, api.Patroni: "operator", api.Admin: "operator", api.Session: all, api.Member: "member",
+			api.FailsafeCaller: "member operator",
 		}},
-		"other address": {func(o *Options) { o.Allowlist = []string{"10.9.9.9"} }, map[Access]string{
-			Public: all, Member: "member",
+		"other address": {func(o *Options) { o.Allowlist = []string{"10.9.9.9"} }, map[api.Access]string{
+			api.Public: all, api.Member: "member",
 		}},
-		"members' addresses": {func(o *Options) { o.AllowlistIncludeMembers = true }, map[Access]string{
-			Public: all, Member: "member", failsafeCaller: "member",
+		"members' addresses": {func(o *Options) { o.AllowlistIncludeMembers = true }, map[api.Access]string{
+			api.Public: all, api.Member: "member", api.FailsafeCaller: "member",
 		}},
-		"locked": {func(o *Options) { o.Locked = "restapi.authentification" }, map[Access]string{
-			Public: all, Member: "member", failsafeCaller: all,
+		"locked": {func(o *Options) { o.Locked = "restapi.authentification" }, map[api.Access]string{
+			api.Public: all, api.Member: "member", api.FailsafeCaller: all,
 		}},
 	} {
 		s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.MemberKeys = ring; c.options(o) })
-		s.Mount(Route{Path: "/a", Get: Admin, Change: Admin, Handler: http.NotFoundHandler()})
-		s.Mount(Route{Path: "/b", Get: Public, Change: Session, Handler: http.NotFoundHandler()})
+		s.Mount(api.Route{Path: "/a", Get: api.Admin, Change: api.Admin, Handler: http.NotFoundHandler()})
+		s.Mount(api.Route{Path: "/b", Get: api.Public, Change: api.Session, Handler: http.NotFoundHandler()})
 		for key, level := range declared {
 			method, path, _ := strings.Cut(key, " ")
 			for client, prepare := range clients {
 				for _, path := range []string{path, path + "/"} {
 					code := doRequest(s, method, path, `{"name":"a"}`, prepare).Code
-					if want := level == Open || strings.Contains(c.admitted[level], client); denied(code) == want {
+					if want := level == api.Open || strings.Contains(c.admitted[level], client); denied(code) == want {
 						t.Errorf("%s: %s %s by %s: got status %d, want admitted: %t", name, method, path, client, code, want)
 					}
 				}
@@ -115,7 +116,7 @@ func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 
 func TestMount_RequiresAccessLevel(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
-	for _, route := range []Route{{}, {Change: Public}, {Change: Open}, {Change: Patroni}} {
+	for _, route := range []api.Route{{}, {Change: api.Public}, {Change: api.Open}, {Change: api.Patroni}} {
 		route.Path, route.Handler = "/x", http.NotFoundHandler()
 		func() {
 			defer func() {
@@ -126,8 +127,8 @@ func TestMount_RequiresAccessLevel(t *testing.T) {
 			s.Mount(route)
 		}()
 	}
-	s.Mount(Route{Path: "/x", Get: Public, Handler: http.NotFoundHandler()})
-	s.Mount(Route{Path: "/x/y", Change: Admin, Handler: http.NotFoundHandler()})
+	s.Mount(api.Route{Path: "/x", Get: api.Public, Handler: http.NotFoundHandler()})
+	s.Mount(api.Route{Path: "/x/y", Change: api.Admin, Handler: http.NotFoundHandler()})
 	for _, r := range [][2]string{{"POST", "/x"}, {"GET", "/x/y"}, {"TRACE", "/x/z"}} {
 		if w := doRequest(s, r[0], r[1], ""); w.Code != http.StatusMethodNotAllowed {
 			t.Errorf("%v: got status %d, want 405", r, w.Code)
@@ -141,15 +142,15 @@ func TestReads_HaveEffectOnlyForMembers(t *testing.T) {
 	node.HeartbeatFunc = func(string, int64, election.Instant) { heartbeats++ }
 	s := newTestServer(t, node, func(o *Options) { o.MemberKeys = ring })
 	for path, effects := range map[string]func() int{
-		HeartbeatPath + "?" + HeartbeatQuery{"b", 50, at, 0}.Encode(): func() int { return heartbeats },
-		"/patroni?" + DuplicateNameQuery + "x":                        func() int { return len(node.duplicateProbes) },
-		"/pgha/caught-up?lsn=FF/0&wait=30000":                         func() int { return int(node.calls.Load()) },
+		api.HeartbeatPath + "?" + api.HeartbeatQuery{From: "b", Revision: 50, Echo: at, Interval: 0}.Encode(): func() int { return heartbeats },
+		"/patroni?" + api.DuplicateNameQuery + "x":                                                            func() int { return len(node.duplicateProbes) },
+		"/pgha/caught-up?lsn=FF/0&wait=30000":                                                                 func() int { return int(node.calls.Load()) },
 	} {
 		before := effects()
 		doRequest(s, "GET", path, "")
 		doRequest(s, "GET", path, "", signedBy(testRing(t, 2)))
 		doRequest(s, "GET", path, "", func(r *http.Request) { // the proof of another request
-			r.Header.Set(memberkey.Header, ring.Sign("GET", MemberPath, nil))
+			r.Header.Set(memberkey.Header, ring.Sign("GET", api.MemberPath, nil))
 		})
 		if effects() != before {
 			t.Errorf("%s had an effect without member credentials", path)
@@ -177,7 +178,7 @@ func TestCaughtUp_RespondsWithoutWaitingIfItCannotWait(t *testing.T) {
 }
 
 func TestFailsafe_AdmitsPatroniPrimaryWhoseKeyExpired(t *testing.T) {
-	node := newFakeNode(func(st *State) { st.View.Failsafe = json.RawMessage(`{"a":"http://10.0.0.7:8008/patroni"}`) })
+	node := newFakeNode(func(st *api.State) { st.View.Failsafe = json.RawMessage(`{"a":"http://10.0.0.7:8008/patroni"}`) })
 	s := newTestServer(t, node, func(o *Options) { o.AllowlistIncludeMembers, o.MemberKeys = true, testRing(t, 1) })
 	if w := doRequest(s, "POST", "/failsafe", `{"name":"a"}`, fromAddress("10.0.0.7:1")); w.Code != http.StatusOK {
 		t.Errorf("got status %d, want 200", w.Code)
@@ -190,13 +191,13 @@ func TestLogins_AreLimitedPerAddress(t *testing.T) {
 	var form *http.Request
 	for range loginBurst / 2 { // both ways share the limit
 		w := doRequest(s, "POST", "/reload", "", withPassword("wrong"), func(r *http.Request) { form = r })
-		if err := s.CheckPassword(form, "admin", "wrong"); w.Code != http.StatusUnauthorized || !errors.Is(err, ErrWrongPassword) {
+		if err := s.CheckPassword(form, "admin", "wrong"); w.Code != http.StatusUnauthorized || !errors.Is(err, api.ErrWrongPassword) {
 			t.Fatalf("got status %d and %v within the limit", w.Code, err)
 		}
 	}
 	s.logins.fullAt[admission.SourceOf(form.RemoteAddr)] = s.logins.fullAt[admission.SourceOf(form.RemoteAddr)].Add(time.Second) // for slow machines
 	w := doRequest(s, "POST", "/reload", "", withPassword("secret"))
-	if err := s.CheckPassword(form, "admin", "secret"); w.Code != http.StatusTooManyRequests || !errors.Is(err, ErrTooManyLogins) {
+	if err := s.CheckPassword(form, "admin", "secret"); w.Code != http.StatusTooManyRequests || !errors.Is(err, api.ErrTooManyLogins) {
 		t.Errorf("over the limit: got status %d and %v, want 429 even for the correct password", w.Code, err)
 	}
 	if w := doRequest(s, "POST", "/reload", "", withPassword("secret"), fromAddress("10.0.0.2:1")); denied(w.Code) || w.Code > 299 {
@@ -216,7 +217,7 @@ func TestLoginLimiter_RecoversAndStaysBounded(t *testing.T) {
 	for range loginBurst {
 		_ = l.attempt(source, false, now)
 	}
-	if err := l.attempt(admission.SourceOf("[fd00::2]:1"), true, now); !errors.Is(err, ErrTooManyLogins) {
+	if err := l.attempt(admission.SourceOf("[fd00::2]:1"), true, now); !errors.Is(err, api.ErrTooManyLogins) {
 		t.Errorf("the same /64: got %v", err)
 	}
 	if err := l.attempt(source, true, now.Add(loginInterval)); err != nil {
@@ -234,7 +235,7 @@ func TestRefusals_AreLoggedWithinBounds(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Username, o.Password = "admin", "secret" })
 	core, logs := observer.New(zap.DebugLevel)
 	s.log = zap.New(core)
-	s.Mount(Route{Path: "/form", Change: Session, Handler: http.NotFoundHandler()})
+	s.Mount(api.Route{Path: "/form", Change: api.Session, Handler: http.NotFoundHandler()})
 	for range 100 {
 		doRequest(s, "POST", "/reload/"+strings.Repeat("x", 15000), "")
 		doRequest(s, "POST", "/form/"+strings.Repeat("x", 15000), "")
@@ -255,7 +256,7 @@ func FuzzCredentials(f *testing.F) {
 		o.Username, o.Password, o.MemberKeys = "admin", "too long to be guessed", testRing(f, 1)
 	})
 	f.Fuzz(func(t *testing.T, authorization, proof, remote, body string) {
-		for _, r := range [][2]string{{"POST", "/failsafe"}, {"POST", "/reload"}, {"GET", MemberPath}} {
+		for _, r := range [][2]string{{"POST", "/failsafe"}, {"POST", "/reload"}, {"GET", api.MemberPath}} {
 			w := doRequest(s, r[0], r[1], body, fromAddress(remote), func(r *http.Request) {
 				r.Header.Set("Authorization", authorization)
 				r.Header.Set(memberkey.Header, proof)
@@ -295,13 +296,13 @@ func TestRoutes_WithClusterTLS(t *testing.T) {
 				o.Username = "admin"
 			}
 		})
-		s.Mount(Route{Path: "/a", Change: Admin, Handler: http.NotFoundHandler()})
+		s.Mount(api.Route{Path: "/a", Change: api.Admin, Handler: http.NotFoundHandler()})
 		if err := s.Start(); err != nil {
 			t.Fatal(err)
 		}
 		for key, admitted := range map[string]string{
 			"GET /patroni": all, "POST /reload": c.change, "POST /a": c.admin, "POST /failsafe": c.failsafe,
-			"GET " + MemberPath: c.members, "GET /config": c.change,
+			"GET " + api.MemberPath: c.members, "GET /config": c.change,
 		} {
 			for name, config := range clients {
 				method, path, _ := strings.Cut(key, " ")

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 )
 
@@ -32,14 +33,14 @@ func TestAccounts_RolesOnEveryRoute(t *testing.T) {
 	})
 	withAccounts(s)
 	ok := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
-	s.Mount(Route{Path: "/new", Get: Admin, Change: Admin, Handler: ok})
+	s.Mount(api.Route{Path: "/new", Get: api.Admin, Change: api.Admin, Handler: ok})
 	const forOperators = "POST /switchover,DELETE /switchover,POST /restart,DELETE /restart,POST /reload,"
 	for key, route := range s.Routes() {
 		method, path, _ := strings.Cut(key, " ")
-		reads := route.Access == Open || route.Access == Public || route.Access == Settings
+		reads := route.Access == api.Open || route.Access == api.Public || route.Access == api.Settings
 		for name, want := range map[string]bool{
-			"": route.Access == Open, "viewer": reads, "operator": reads || strings.Contains(forOperators, key+","),
-			"administrator": reads || route.Access == Patroni || route.Access == Admin,
+			"": route.Access == api.Open, "viewer": reads, "operator": reads || strings.Contains(forOperators, key+","),
+			"administrator": reads || route.Access == api.Patroni || route.Access == api.Admin,
 		} {
 			prepare := as(name)
 			if name == "" {
@@ -81,11 +82,11 @@ func TestOnChange_NamesTheVerifiedAccount(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Username, o.Password, o.MemberKeys = "admin", "secret", ring })
 	withAccounts(s)
 	reads := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.ReadAll(r.Body) })
-	s.Mount(Route{Path: "/x", Change: Admin, Role: account.Operator, Action: "do x", Handler: reads})
+	s.Mount(api.Route{Path: "/x", Change: api.Admin, Role: account.Operator, Action: "do x", Handler: reads})
 	var got []string
-	s.OnChange(func(c Change) { got = append(got, c.Who()+" "+string(c.Outcome)+": "+c.Detail) })
+	s.OnChange(func(c api.Change) { got = append(got, c.Who()+" "+string(c.Outcome)+": "+c.Detail) })
 	claim := func(r *http.Request) {
-		r.Header.Set(ActorHeader, FormatActor(account.Actor{Account: "carol", ClaimedUser: "bob"}))
+		r.Header.Set(api.ActorHeader, api.FormatActor(account.Actor{Account: "carol", ClaimedUser: "bob"}))
 	}
 	const body = `{"NAME":"shop","password":"hunter2"} trailing`
 	doRequest(s, http.MethodPost, "/x", body, claim)
@@ -110,7 +111,7 @@ func TestHasher_WrongPasswordsDoNotBlockKnownOnes(t *testing.T) {
 	}
 	impatient, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := h.verify(impatient, "other", a, "wrong again"); !errors.Is(err, ErrTooManyLogins) {
+	if _, err := h.verify(impatient, "other", a, "wrong again"); !errors.Is(err, api.ErrTooManyLogins) {
 		t.Errorf("right after a wrong password: got %v, want no second hash", err)
 	}
 	for _, password := range []string{accountPassword, "wrong"} {
@@ -128,10 +129,10 @@ func TestRefusal_HeadersGiveRemedyAndLogin(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.MemberKeys, o.RequireLogin = testRing(t, 1), true })
 	withAccounts(s)
 	w := doRequest(s, http.MethodPost, "/reload", "", as("viewer"))
-	if hint := RefusalHint(w.Code, w.Header(), ""); !strings.Contains(hint, "set-role") || w.Header().Get(LoginHeader) != "" {
+	if hint := api.RefusalHint(w.Code, w.Header(), ""); !strings.Contains(hint, "set-role") || w.Header().Get(api.LoginHeader) != "" {
 		t.Errorf("with a role that is too low: got the hint %q and the headers %v", hint, w.Header())
 	}
-	if w := doRequest(s, http.MethodGet, "/config", ""); w.Header().Get(LoginHeader) == "" {
+	if w := doRequest(s, http.MethodGet, "/config", ""); w.Header().Get(api.LoginHeader) == "" {
 		t.Errorf("without credentials: got status %d and the headers %v", w.Code, w.Header())
 	}
 }

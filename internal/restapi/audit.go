@@ -3,7 +3,6 @@ package restapi
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"encoding/json"
 	"net"
 	"net/http"
@@ -11,22 +10,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 )
-
-// ActorHeader is the request header in which a client reports for whom it acts.
-const ActorHeader = "Pgha-Actor"
-
-// FormatActor returns the value of ActorHeader.
-func FormatActor(a account.Actor) string {
-	return url.Values{"account": {a.Account}, "user": {a.ClaimedUser}, "from": {a.From}, "via": {a.Via}}.Encode()
-}
 
 // describeActor adds the origin of r and the client's claims to an authorized actor. Only a member can vouch for an
 // account, as the web UI does.
 func (s *settings) describeActor(r *http.Request, a account.Actor) account.Actor {
-	claims, _ := url.ParseQuery(r.Header.Get(ActorHeader)) // the valid part is enough
-	claim := func(name string) string { return CleanRequester(claims.Get(name)) }
+	claims, _ := url.ParseQuery(r.Header.Get(api.ActorHeader)) // the valid part is enough
+	claim := func(name string) string { return api.CleanRequester(claims.Get(name)) }
 	a.From, _, _ = net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
 	a.ClaimedUser, a.Via = claim("user"), cmp.Or(claim("via"), "REST API")
 	if claim("account") != "" && s.isMember(r) {
@@ -36,29 +28,19 @@ func (s *settings) describeActor(r *http.Request, a account.Actor) account.Actor
 	return a
 }
 
-// Change is a client's attempt to change something.
-type Change struct {
-	account.Actor
-	// Action begins with a regular verb in the infinitive, as in "switch over from a to b".
-	Action string `json:"action"`
-	Detail string `json:"detail,omitempty"`
-	// Member is the agent that served a request, and Outcome its result. Both are empty for a write to the store.
-	Member  string  `json:"member,omitempty"`
-	Outcome Outcome `json:"outcome,omitempty"`
-}
-
 // OnChange makes the server report each change to record, which must not block. It must be called before Start.
-func (s *Server) OnChange(record func(Change)) { s.onChange = record }
+func (s *Server) OnChange(record func(api.Change)) { s.onChange = record }
 
 // recordChange reports a request. An empty action stands for that of its route.
-func (s *Server) recordChange(r *http.Request, action, detail string, outcome Outcome) {
+func (s *Server) recordChange(r *http.Request, action, detail string, outcome api.Outcome) {
 	member := s.node.State().Name
 	action = cmp.Or(action, s.route(r).action)
-	if action != "" && outcome != OutcomeNotNeeded {
+	if action != "" && outcome != api.OutcomeNotNeeded {
 		actor, _ := account.ActorOf(r.Context())
 		host, _, _ := net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
 		actor.From = cmp.Or(actor.From, host)
-		s.onChange(Change{actor, strings.ReplaceAll(action, "$member", member), detail, member, outcome})
+		action = strings.ReplaceAll(action, "$member", member)
+		s.onChange(api.Change{Actor: actor, Action: action, Detail: detail, Member: member, Outcome: outcome})
 	}
 }
 
@@ -83,32 +65,9 @@ func describeBody(body []byte) string {
 	return strings.Join(parts, " ")
 }
 
-type noteKey struct{}
-
-// note is what a mounted handler reports about its request.
-type note struct {
-	unchanged      bool
-	action, detail string
-}
-
-// NoChange lets a mounted handler report that the request of ctx needs no record, for example as a dry run.
-func NoChange(ctx context.Context) {
-	if n, ok := ctx.Value(noteKey{}).(*note); ok {
-		n.unchanged = true
-	}
-}
-
-// DescribeChange lets a mounted handler set the action or the detail of its request's record. An empty one keeps the
-// default. They must not contain secrets.
-func DescribeChange(ctx context.Context, action, detail string) {
-	if n, ok := ctx.Value(noteKey{}).(*note); ok {
-		n.action, n.detail = action, detail
-	}
-}
-
 // RouteInfo describes who may use a route, and how the audit trail names its requests.
 type RouteInfo struct {
-	Access Access
+	Access api.Access
 	Role   account.Role
 	Action string
 }

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -90,8 +91,8 @@ func (c balancerCheck) unchangedBy(code int) bool {
 // balancerCode returns the status of a held check.
 func (m snapshot) balancerCode(path string, q query, c balancerCheck, draining bool) int {
 	ok := m.healthy(path, q)
-	if m.Server.Role == RoleReplica && !m.leader {
-		ok, draining = ok && m.Freshness != Stale, draining || m.Freshness == Lagging
+	if m.Server.Role == api.RoleReplica && !m.leader {
+		ok, draining = ok && m.Freshness != api.Stale, draining || m.Freshness == api.Lagging
 	}
 	inUse := c.state == "UP" || c.sessions > 0
 	switch {
@@ -227,19 +228,9 @@ func (s *Server) SetDraining(draining bool) {
 	}
 }
 
-// BalancerUsage describes how load balancers use this server. Its source has no credentials, so a wait for it must be
-// bounded.
-type BalancerUsage struct {
-	// Routing is true if a load balancer still sends new connections here.
-	Routing bool
-	// Sessions is the number of open sessions. It may be too low unless Counted is true.
-	Sessions int
-	Counted  bool
-}
-
 // BalancerUsage returns the sum of the recent held checks.
-func (s *Server) BalancerUsage() BalancerUsage {
-	b, sum := &s.balancers, BalancerUsage{Counted: true}
+func (s *Server) BalancerUsage() api.BalancerUsage {
+	b, sum := &s.balancers, api.BalancerUsage{Counted: true}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, use := range b.users {
@@ -253,7 +244,7 @@ func (s *Server) BalancerUsage() BalancerUsage {
 }
 
 // AwaitBalancers waits until done accepts the usage or ctx ends, and returns the last usage.
-func (s *Server) AwaitBalancers(ctx context.Context, done func(BalancerUsage) bool) BalancerUsage {
+func (s *Server) AwaitBalancers(ctx context.Context, done func(api.BalancerUsage) bool) api.BalancerUsage {
 	for {
 		usage := s.BalancerUsage()
 		if done(usage) || ctx.Err() != nil {
@@ -273,7 +264,7 @@ func (m snapshot) weight(q query) uint64 {
 	if !ok || limit <= 0 {
 		limit = defaultWeightLag
 	}
-	if m.Server.Role != RoleReplica || !m.running() {
+	if m.Server.Role != api.RoleReplica || !m.running() {
 		return 100 // the health check excludes it, and it should return with its full weight
 	}
 	steps := pgstate.Behind(m.leaderPosition(), m.Server.Replayed) / max(1, uint64(limit)/10)

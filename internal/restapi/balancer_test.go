@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -31,13 +32,13 @@ func inFakeTime(t *testing.T, name string, node Node, f func(t *testing.T, s *Se
 }
 
 func TestHeldCheck_RespondsWhenStateDiffers(t *testing.T) {
-	promoted := func(st *State) { primaryState(st); st.LeaderRevision = 9 }
-	lagging, stale := func(st *State) { st.Freshness = Lagging }, func(st *State) { st.Freshness = Stale }
+	promoted := func(st *api.State) { primaryState(st); st.LeaderRevision = 9 }
+	lagging, stale := func(st *api.State) { st.Freshness = api.Lagging }, func(st *api.State) { st.Freshness = api.Stale }
 	const wait = 250 * time.Millisecond
 	for _, tt := range []struct {
 		name, target, state string
 		sessions            int
-		change              func(*State)
+		change              func(*api.State)
 		draining            bool
 		code                int
 		after               time.Duration
@@ -83,7 +84,7 @@ func TestHeldCheck_WakesOnChange(t *testing.T) {
 		node := newFakeNode(nil).lead(tt.lease)
 		inFakeTime(t, name, node, func(t *testing.T, s *Server) {
 			superseded := make(chan struct{})
-			node.publish(func(st *State) {
+			node.publish(func(st *api.State) {
 				primaryState(st)
 				st.LeaderRevision = 9
 				st.Superseded = superseded
@@ -111,7 +112,7 @@ func TestHeldCheck_LeaderKeepsSessionsUntilLeaseEnds(t *testing.T) {
 		{"stalled server", 0, 9, 404, 503},
 		{"lease is over", 0, 0, 503, 503},
 	} {
-		node := newFakeNode(func(st *State) {
+		node := newFakeNode(func(st *api.State) {
 			primaryState(st)
 			st.LeaderRevision = tt.revision
 		})
@@ -132,21 +133,21 @@ func TestHeldCheck_LeaderKeepsSessionsUntilLeaseEnds(t *testing.T) {
 
 func TestBalancerUsage_FollowsDrain(t *testing.T) {
 	inFakeTime(t, "replica", newFakeNode(nil), func(t *testing.T, s *Server) {
-		check := func(state string, sessions int, want BalancerUsage) {
+		check := func(state string, sessions int, want api.BalancerUsage) {
 			t.Helper()
 			doRequest(s, http.MethodOptions, "/replica?wait=250ms", "", fromHAProxy(state, sessions))
 			if got := s.BalancerUsage(); got != want {
 				t.Errorf("after %s with %d sessions: got %+v, want %+v", state, sessions, got, want)
 			}
 		}
-		check("DOWN", 0, BalancerUsage{Routing: true})
+		check("DOWN", 0, api.BalancerUsage{Routing: true})
 		s.SetDraining(true)
-		check("UP", 0, BalancerUsage{}) // a session may have begun since the count
-		check("NOLB", 2, BalancerUsage{Sessions: 2, Counted: true})
-		check("NOLB", 0, BalancerUsage{Counted: true})
-		check("NOLB", 1, BalancerUsage{Sessions: 1, Counted: true})
+		check("UP", 0, api.BalancerUsage{}) // a session may have begun since the count
+		check("NOLB", 2, api.BalancerUsage{Sessions: 2, Counted: true})
+		check("NOLB", 0, api.BalancerUsage{Counted: true})
+		check("NOLB", 1, api.BalancerUsage{Sessions: 1, Counted: true})
 		start := time.Now()
-		s.AwaitBalancers(t.Context(), func(u BalancerUsage) bool { return u.Sessions == 0 })
+		s.AwaitBalancers(t.Context(), func(u api.BalancerUsage) bool { return u.Sessions == 0 })
 		if took := time.Since(start); took <= balancerExpiry || took > balancerExpiry+checkPollInterval {
 			t.Errorf("a load balancer that has gone was awaited for %s", took)
 		}
@@ -179,7 +180,7 @@ func TestWeight_FollowsLag(t *testing.T) {
 	node := newFakeNode(nil)
 	s := started(t, node, nil)
 	for lag, want := range map[pgstate.LSN]string{0: "100%\n", 1<<20 - 1: "100%\n", 5 << 20: "50%\n", 10 << 20: "1%\n", 40 << 20: "1%\n"} {
-		node.publish(func(st *State) { st.Server.Replayed -= lag })
+		node.publish(func(st *api.State) { st.Server.Replayed -= lag })
 		conn, err := net.Dial("tcp", s.Addrs()[0])
 		if err != nil {
 			t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
@@ -36,29 +37,29 @@ type change struct {
 	action string // as in Route
 	body   bodyRule
 	role   account.Role
-	run    func(n Node, ctx context.Context, body json.RawMessage) Reply
+	run    func(n Node, ctx context.Context, body json.RawMessage) api.Reply
 }
 
 // changes returns the endpoints of row R-005, keyed by method and first path segment. POST /citus, /mpp and /sigterm
 // are not supported.
 func changes() map[string]change {
 	const operator, administrator = account.Operator, account.Administrator
-	plain := func(action string, run func(Node, context.Context) Reply) change {
-		return change{action, noBody, operator, func(n Node, ctx context.Context, _ json.RawMessage) Reply {
+	plain := func(action string, run func(Node, context.Context) api.Reply) change {
+		return change{action, noBody, operator, func(n Node, ctx context.Context, _ json.RawMessage) api.Reply {
 			return run(n, ctx)
 		}}
 	}
-	restart := func(n Node, ctx context.Context, body json.RawMessage) Reply {
+	restart := func(n Node, ctx context.Context, body json.RawMessage) api.Reply {
 		req, refusal := parseRestart(body, time.Now())
 		switch {
 		case refusal != nil:
 			return *refusal
 		case !req.Schedule.IsZero() && n.State().Pause:
-			return RestartWhilePaused()
+			return api.RestartWhilePaused()
 		}
 		return n.Restart(ctx, req)
 	}
-	reinitialize := func(n Node, ctx context.Context, body json.RawMessage) Reply {
+	reinitialize := func(n Node, ctx context.Context, body json.RawMessage) api.Reply {
 		return n.Reinitialize(ctx, parseReinitialize(body))
 	}
 	return map[string]change{
@@ -92,7 +93,7 @@ func (s *Server) change(w http.ResponseWriter, r *http.Request, c change) {
 	case s.operations <- struct{}{}:
 		defer func() { <-s.operations }()
 	default:
-		s.writeReply(w, NotPossible("too many operations already in progress"))
+		s.writeReply(w, api.NotPossible("too many operations already in progress"))
 		return
 	}
 	s.runChange(w, r, c, body)
@@ -103,10 +104,6 @@ func onlyPauses(patch json.RawMessage) bool {
 	f := parseFields(patch)
 	return len(f) == 1 && slices.Contains([]string{"true", "false", "null"}, string(f["pause"]))
 }
-
-// ReinitializeTimeout is how long an agent waits for the checks before a clone, or for a canceled job to end. It then
-// refuses the request.
-const ReinitializeTimeout = 2 * time.Minute
 
 // runChange executes a change. Once it has started, it is not canceled if the client disconnects, because an
 // interrupted switchover is worse than an unobserved one.
@@ -125,7 +122,7 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	case segment(r.URL.Path) != "config":
 		action, detail := c.describe(body, reply)
 		s.recordChange(r, action, detail, reply.Outcome())
-	case reply.Outcome() != OutcomeDone: // otherwise the agents record the difference when they observe it
+	case reply.Outcome() != api.OutcomeDone: // otherwise the agents record the difference when they observe it
 		s.recordChange(r, "", "", reply.Outcome())
 	}
 	user, _, _ := r.BasicAuth()
@@ -133,12 +130,12 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
 		zap.Int("code", reply.Code), zap.String("response", clip(reply.Text)),
 		zap.Duration("duration", time.Since(start)))
-	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
+	w.Header().Set(api.OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
 }
 
 // describe returns the text of the audit record of a request that does not concern the configuration.
-func (c change) describe(body json.RawMessage, reply Reply) (action, detail string) {
+func (c change) describe(body json.RawMessage, reply api.Reply) (action, detail string) {
 	action, detail = c.action, describeBody(body)
 	if leader := parseFields(body).text("leader"); leader != "" {
 		action += " from " + clip(leader)
@@ -153,11 +150,11 @@ func (c change) describe(body json.RawMessage, reply Reply) (action, detail stri
 }
 
 // readObject reads a JSON object from the body. On failure it returns the reply to send.
-func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int64) (json.RawMessage, *Reply) {
+func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int64) (json.RawMessage, *api.Reply) {
 	if rule == noBody {
 		return nil, nil
 	}
-	page := func(code int, text string) *Reply { return &Reply{Code: code, Text: text, Page: true} }
+	page := func(code int, text string) *api.Reply { return &api.Reply{Code: code, Text: text, Page: true} }
 	if r.Header.Get("Content-Length") == "" {
 		if rule == optionalObject && r.ContentLength == 0 {
 			return json.RawMessage("{}"), nil
@@ -188,8 +185,8 @@ func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int
 }
 
 // switchoverHandler returns the handler for a switchover or a manual failover.
-func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessage) Reply {
-	return func(n Node, ctx context.Context, body json.RawMessage) Reply {
+func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessage) api.Reply {
+	return func(n Node, ctx context.Context, body json.RawMessage) api.Reply {
 		req, refusal := parseSwitchover(body, failover, time.Now())
 		if refusal != nil {
 			return *refusal
@@ -200,8 +197,8 @@ func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessag
 	}
 }
 
-func bad(format string, args ...any) *Reply {
-	r := Refused(http.StatusBadRequest, fmt.Sprintf(format, args...))
+func bad(format string, args ...any) *api.Reply {
+	r := api.Refused(http.StatusBadRequest, fmt.Sprintf(format, args...))
 	return &r
 }
 
@@ -252,9 +249,9 @@ const maxCandidateBytes = 255
 
 // parseSwitchover validates the format of POST /switchover and /failover, in the order of rows R-104 and R-105. The
 // agent checks whether the cluster permits the request.
-func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (SwitchoverRequest, *Reply) {
+func parseSwitchover(body json.RawMessage, failover bool, now time.Time) (api.SwitchoverRequest, *api.Reply) {
 	f := parseFields(body)
-	req := SwitchoverRequest{Leader: f.text("leader"), Candidate: f.text("candidate", "member")}
+	req := api.SwitchoverRequest{Leader: f.text("leader"), Candidate: f.text("candidate", "member")}
 	at := f.text("scheduled_at")
 	switch {
 	case failover && req.Candidate == "":
@@ -291,8 +288,8 @@ func validVersion(s string) bool {
 }
 
 // parseRestart validates the format of POST /restart (row R-101).
-func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) {
-	var req RestartRequest
+func parseRestart(body json.RawMessage, now time.Time) (api.RestartRequest, *api.Reply) {
+	var req api.RestartRequest
 	f := parseFields(body)
 	for _, name := range slices.Sorted(maps.Keys(f)) {
 		value := f.text(name)
@@ -305,10 +302,10 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 			req.Schedule = t
 		case "role":
 			if value == "master" { // before Patroni 4
-				value = RolePrimary
+				value = api.RolePrimary
 			}
 			switch value {
-			case RolePrimary, RoleStandbyLeader, RoleReplica:
+			case api.RolePrimary, api.RoleStandbyLeader, api.RoleReplica:
 				req.Role = value
 			default:
 				return req, bad("role must be one of primary, standby_leader, replica")
@@ -340,9 +337,9 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 
 // parseReinitialize accepts both spellings of from_leader: the one that Patroni implements and the one that it
 // documents (row R-103).
-func parseReinitialize(body json.RawMessage) ReinitializeRequest {
+func parseReinitialize(body json.RawMessage) api.ReinitializeRequest {
 	f := parseFields(body)
-	return ReinitializeRequest{
+	return api.ReinitializeRequest{
 		Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader"),
 		FromRemote: f.boolean("from_remote"),
 	}
@@ -350,9 +347,9 @@ func parseReinitialize(body json.RawMessage) ReinitializeRequest {
 
 // parseFailsafe parses the request of row R-110 and the pgha extension. Malformed slots are dropped. A malformed
 // extension is rejected, because it specifies how long the caller will rely on the promise.
-func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeRequest, *Reply) {
+func parseFailsafe(body json.RawMessage, received election.Instant) (api.FailsafeRequest, *api.Reply) {
 	f := parseFields(body)
-	req := FailsafeRequest{
+	req := api.FailsafeRequest{
 		Name: f.text("name"), ConnURL: f.text("conn_url"), APIURL: f.text("api_url"), ReceivedAt: received,
 	}
 	if len(req.Name) > maxHeartbeatName {
@@ -372,7 +369,7 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	if !ok {
 		return req, nil
 	}
-	var extra FailsafeExtra
+	var extra api.FailsafeExtra
 	if err := json.Unmarshal(raw, &extra); err != nil {
 		return req, bad("invalid pgha field: %v", err)
 	}
@@ -386,45 +383,14 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 // maxPromise is the longest promise that the fencer accepts. The agent applies a limit that follows the ttl.
 const maxPromise = time.Hour
 
-// FailsafeExtra is the "pgha" field in the body of POST /failsafe.
-type FailsafeExtra struct {
-	// TTLMillis is how long the caller will rely on the promise. For Patroni, the agent assumes at least 20 s
-	// (docs/development/proofs.md, hazard 15).
-	TTLMillis      int64  `json:"ttl_ms"`
-	Epoch          uint64 `json:"epoch"`
-	LeaderRevision int64  `json:"leader_revision"`
-	Round          uint64 `json:"round"`
-	// To and Scope identify the intended recipient, because its address may have been reassigned. Empty matches any.
-	To    string `json:"to,omitempty"`
-	Scope string `json:"scope,omitempty"`
-	// Unarchived is the start of the oldest WAL segment that the caller has not archived, or zero.
-	Unarchived pgstate.LSN `json:"unarchived,omitempty"`
-}
-
-// TimeLayouts returns the accepted timestamp layouts for the given zone formats, or for all zone formats if none is
-// given. Fractional seconds are accepted in all layouts.
-func TimeLayouts(zones ...string) (layouts []string) {
-	if len(zones) == 0 {
-		zones = []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " Z07", " MST"}
-	}
-	for _, between := range []string{"T", " "} {
-		for _, clock := range []string{"15:04:05", "15:04"} {
-			for _, zone := range zones {
-				layouts = append(layouts, "2006-01-02"+between+clock+zone)
-			}
-		}
-	}
-	return layouts
-}
-
 // parseSchedule parses a time, which must be in the future and include a time zone.
-func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
-	unprocessable := func(text string) (time.Time, *Reply) {
-		r := Refused(http.StatusUnprocessableEntity, text)
+func parseSchedule(s, action string, now time.Time) (time.Time, *api.Reply) {
+	unprocessable := func(text string) (time.Time, *api.Reply) {
+		r := api.Refused(http.StatusUnprocessableEntity, text)
 		return time.Time{}, &r
 	}
 	s = strings.TrimSpace(s)
-	for _, layout := range TimeLayouts() {
+	for _, layout := range api.TimeLayouts() {
 		t, err := time.Parse(layout, s)
 		if err != nil {
 			continue
@@ -440,7 +406,7 @@ func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
 		}
 		return t, nil
 	}
-	for _, layout := range TimeLayouts("") {
+	for _, layout := range api.TimeLayouts("") {
 		if _, err := time.Parse(layout, s); err == nil {
 			return time.Time{}, bad("the time of the %s needs a time zone", action)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
@@ -89,7 +90,7 @@ func changeRows() []changeRow {
 func TestChanges_Responses(t *testing.T) {
 	for _, row := range changeRows() {
 		t.Run(row.name, func(t *testing.T) {
-			node := newFakeNode(func(st *State) { st.Pause = row.paused })
+			node := newFakeNode(func(st *api.State) { st.Pause = row.paused })
 			s := newTestServer(t, node, nil)
 			w := doRequest(s, row.method, row.path, row.body)
 			if w.Code != row.code {
@@ -109,43 +110,46 @@ func TestChanges_DecodeRequests(t *testing.T) {
 	const anonymous = "REST API client from 192.0.2.1"
 	node := newFakeNode(nil)
 	var got any
-	node.SwitchoverFunc = func(ctx context.Context, r SwitchoverRequest) Reply {
+	node.SwitchoverFunc = func(ctx context.Context, r api.SwitchoverRequest) api.Reply {
 		if _, ok := ctx.Deadline(); !ok {
 			t.Error("a change was called without a deadline")
 		}
 		got = r
 		return r.Failed()
 	}
-	node.RestartFunc = func(_ context.Context, r RestartRequest) Reply { got = r; return RestartFailed() }
-	node.ReinitializeFunc = func(_ context.Context, r ReinitializeRequest) Reply { got = r; return InProgress("clone") }
-	node.FailsafeFunc = func(_ context.Context, r FailsafeRequest) (Reply, pgstate.LSN) { got = r; return FailsafeOff(), 0 }
+	node.RestartFunc = func(_ context.Context, r api.RestartRequest) api.Reply { got = r; return api.RestartFailed() }
+	node.ReinitializeFunc = func(_ context.Context, r api.ReinitializeRequest) api.Reply { got = r; return api.InProgress("clone") }
+	node.FailsafeFunc = func(_ context.Context, r api.FailsafeRequest) (api.Reply, pgstate.LSN) {
+		got = r
+		return api.FailsafeOff(), 0
+	}
 	s := newTestServer(t, node, nil)
 	when := time.Date(2099, 1, 2, 3, 4, 5, 0, time.FixedZone("", 2*3600))
 	for _, tt := range []struct {
 		path, body string
 		want       any
 	}{
-		{"/switchover", `{"leader":"a","candidate":"b","scheduled_at":"2099-01-02T03:04:05+02:00"}`, SwitchoverRequest{Leader: "a", Candidate: "b", ScheduledAt: when, Requester: anonymous}},
-		{"/switchover", `{"leader":"a","member":"b","candidate":""}`, SwitchoverRequest{Leader: "a", Candidate: "b", Requester: anonymous}},
-		{"/failover", `{"candidate":"b","leader":null}`, SwitchoverRequest{Candidate: "b", Requester: anonymous}},
-		{"/failover", `{"candidate":"b","requester":"al\nice"}`, SwitchoverRequest{Candidate: "b", Requester: "alice from 192.0.2.1"}},
+		{"/switchover", `{"leader":"a","candidate":"b","scheduled_at":"2099-01-02T03:04:05+02:00"}`, api.SwitchoverRequest{Leader: "a", Candidate: "b", ScheduledAt: when, Requester: anonymous}},
+		{"/switchover", `{"leader":"a","member":"b","candidate":""}`, api.SwitchoverRequest{Leader: "a", Candidate: "b", Requester: anonymous}},
+		{"/failover", `{"candidate":"b","leader":null}`, api.SwitchoverRequest{Candidate: "b", Requester: anonymous}},
+		{"/failover", `{"candidate":"b","requester":"al\nice"}`, api.SwitchoverRequest{Candidate: "b", Requester: "alice from 192.0.2.1"}},
 		{
 			"/restart", `{"schedule":"2099-01-02 03:04:05 +0200","role":"primary","postgres_version":"9.6.1","timeout":90,"restart_pending":false}`,
-			RestartRequest{Schedule: when, Role: "primary", PostgresVersion: "9.6.1", Timeout: 90 * time.Second, RestartPending: true},
+			api.RestartRequest{Schedule: when, Role: "primary", PostgresVersion: "9.6.1", Timeout: 90 * time.Second, RestartPending: true},
 		},
-		{"/restart", `{"timeout":"2min"}`, RestartRequest{Timeout: 2 * time.Minute}},
-		{"/reinitialize", `{"force":true,"from_leader":"true"}`, ReinitializeRequest{Force: true, FromLeader: true}},
-		{"/reinitialize", `{"from-leader":1}`, ReinitializeRequest{FromLeader: true}},
-		{"/reinitialize", `{"force":null}`, ReinitializeRequest{}},
+		{"/restart", `{"timeout":"2min"}`, api.RestartRequest{Timeout: 2 * time.Minute}},
+		{"/reinitialize", `{"force":true,"from_leader":"true"}`, api.ReinitializeRequest{Force: true, FromLeader: true}},
+		{"/reinitialize", `{"from-leader":1}`, api.ReinitializeRequest{FromLeader: true}},
+		{"/reinitialize", `{"force":null}`, api.ReinitializeRequest{}},
 		{
 			"/failsafe", `{"name":"a","conn_url":"c","api_url":"u","slots":{"b":5,"x":"y"},"pgha":{"ttl_ms":3000,"epoch":7,"leader_revision":50,"round":2}}`,
-			FailsafeRequest{
+			api.FailsafeRequest{
 				Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]pgstate.LSN{"b": 5},
-				Extra: FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2}, ReceivedAt: at,
+				Extra: api.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2}, ReceivedAt: at,
 			},
 		},
-		{"/failsafe", `{"name":"a","slots":[]}`, FailsafeRequest{Name: "a", ReceivedAt: at}},
-		{"/failsafe", `{"name":"a","pgha":{"ttl_ms":3600000}}`, FailsafeRequest{Name: "a", Extra: FailsafeExtra{TTLMillis: 3600000}, ReceivedAt: at}},
+		{"/failsafe", `{"name":"a","slots":[]}`, api.FailsafeRequest{Name: "a", ReceivedAt: at}},
+		{"/failsafe", `{"name":"a","pgha":{"ttl_ms":3600000}}`, api.FailsafeRequest{Name: "a", Extra: api.FailsafeExtra{TTLMillis: 3600000}, ReceivedAt: at}},
 	} {
 		got = nil
 		doRequest(s, http.MethodPost, tt.path, tt.body)
@@ -157,21 +161,21 @@ func TestChanges_DecodeRequests(t *testing.T) {
 
 func TestFailsafe_Outcomes(t *testing.T) {
 	for _, tt := range []struct {
-		reply    Reply
+		reply    api.Reply
 		position pgstate.LSN
 		code     int
 		text     string
 		lsn      string
 	}{
-		{FailsafeAccepted(), 123, 200, "Accepted", "123"},
-		{FailsafeAccepted(), 0, 200, "Accepted", ""},
-		{FailsafeIAmLeader(), 0, 500, "Running as a leader", ""},
-		{FailsafeOff(), 0, 502, "failsafe mode is off", ""},
-		{Reply{}, 0, 500, "the agent returned no response", ""},
-		{Refused(503, "a quorum failover is in progress"), 0, 503, "a quorum failover is in progress", ""},
+		{api.FailsafeAccepted(), 123, 200, "Accepted", "123"},
+		{api.FailsafeAccepted(), 0, 200, "Accepted", ""},
+		{api.FailsafeIAmLeader(), 0, 500, "Running as a leader", ""},
+		{api.FailsafeOff(), 0, 502, "failsafe mode is off", ""},
+		{api.Reply{}, 0, 500, "the agent returned no response", ""},
+		{api.Refused(503, "a quorum failover is in progress"), 0, 503, "a quorum failover is in progress", ""},
 	} {
 		node := newFakeNode(nil)
-		node.FailsafeFunc = func(context.Context, FailsafeRequest) (Reply, pgstate.LSN) { return tt.reply, tt.position }
+		node.FailsafeFunc = func(context.Context, api.FailsafeRequest) (api.Reply, pgstate.LSN) { return tt.reply, tt.position }
 		w := doRequest(newTestServer(t, node, nil), http.MethodPost, "/failsafe", `{"name":"a"}`)
 		if w.Code != tt.code || !strings.Contains(w.Body.String(), tt.text) || w.Header().Get("lsn") != tt.lsn {
 			t.Errorf("%+v: got %d %q lsn %q, want %d %q lsn %q", tt.reply, w.Code, w.Body, w.Header().Get("lsn"), tt.code, tt.text, tt.lsn)
@@ -180,9 +184,9 @@ func TestFailsafe_Outcomes(t *testing.T) {
 }
 
 func TestReplies_MatchPatroniTexts(t *testing.T) {
-	over, fail := SwitchoverRequest{Leader: "a", Candidate: "c"}, SwitchoverRequest{Candidate: "c"}
+	over, fail := api.SwitchoverRequest{Leader: "a", Candidate: "c"}, api.SwitchoverRequest{Candidate: "c"}
 	for _, tt := range []struct {
-		reply Reply
+		reply api.Reply
 		code  int
 		text  string
 	}{
@@ -191,15 +195,15 @@ func TestReplies_MatchPatroniTexts(t *testing.T) {
 		{over.StatusUnknown(20 * time.Second), 503, "Switchover status unknown after 20 seconds; operation may still be in progress"},
 		{over.WriteFailed(), 503, "failed to write failover key into DCS"},
 		{fail.Succeeded("c"), 200, `Successfully failed over to "c"`},
-		{InProgress("reinitialize"), 503, "reinitialize already in progress"},
-		{RestartAlreadyScheduled(), 409, "Another restart is already scheduled"},
-		{RestartNotNeeded(), 503, "restart conditions are not satisfied"},
-		{StillStarting(), 503, "postgres is still starting"},
-		{RestartFailed(), 503, "restart failed"},
-		{NoRestartScheduled(), 404, "no restarts are scheduled"},
-		{ReinitializeLeader(), 503, "I am the leader, can not reinitialize"},
-		{ReinitializeNoLeader(), 503, "Cluster has no leader, can not reinitialize"},
-		{NoSwitchoverScheduled(), 404, "no switchover is scheduled"},
+		{api.InProgress("reinitialize"), 503, "reinitialize already in progress"},
+		{api.RestartAlreadyScheduled(), 409, "Another restart is already scheduled"},
+		{api.RestartNotNeeded(), 503, "restart conditions are not satisfied"},
+		{api.StillStarting(), 503, "postgres is still starting"},
+		{api.RestartFailed(), 503, "restart failed"},
+		{api.NoRestartScheduled(), 404, "no restarts are scheduled"},
+		{api.ReinitializeLeader(), 503, "I am the leader, can not reinitialize"},
+		{api.ReinitializeNoLeader(), 503, "Cluster has no leader, can not reinitialize"},
+		{api.NoSwitchoverScheduled(), 404, "no switchover is scheduled"},
 	} {
 		if tt.reply.Code != tt.code || tt.reply.Text != tt.text {
 			t.Errorf("got %d %q, want %d %q", tt.reply.Code, tt.reply.Text, tt.code, tt.text)
@@ -239,7 +243,7 @@ func TestChanges_RejectDeepBody(t *testing.T) {
 
 func TestServe_RecoversFromPanic(t *testing.T) {
 	node := newFakeNode(nil)
-	node.RestartFunc = func(context.Context, RestartRequest) Reply { panic("no") }
+	node.RestartFunc = func(context.Context, api.RestartRequest) api.Reply { panic("no") }
 	s, err := New(Options{Listen: []string{"127.0.0.1:0"}}, node, nil, nopLogger())
 	if err != nil {
 		t.Fatal(err)
@@ -288,7 +292,7 @@ func TestCaughtUp(t *testing.T) {
 func TestWhy_LimitsDecisions(t *testing.T) {
 	s := newTestServer(t, newFakeNode(busyState), nil)
 	for query, want := range map[string]int{"": 2, "?last=1": 1, "?last=9": 2} {
-		var doc WhyDocument
+		var doc api.WhyDocument
 		if err := json.Unmarshal(doRequest(s, http.MethodGet, "/pgha/why"+query, "").Body.Bytes(), &doc); err != nil {
 			t.Fatal(err)
 		}

@@ -10,7 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/restapi/memberkey"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 )
 
 // rawConn is a persistent connection from a chosen loopback address.
@@ -50,9 +51,9 @@ func TestConnections_FloodSparesOthers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ring := testRing(t, 1)
 			s := started(t, newFakeNode(nil), func(o *Options) { o.MaxConnections, o.MemberKeys = limit, ring })
-			member, proof := dialFrom(t, s, 1), ring.Sign("GET", MemberPath, nil)
+			member, proof := dialFrom(t, s, 1), ring.Sign("GET", api.MemberPath, nil)
 			balancer := dialFrom(t, s, 2)
-			if member.get(MemberPath, proof) != http.StatusNoContent || balancer.get("/liveness", "") != http.StatusOK {
+			if member.get(api.MemberPath, proof) != http.StatusNoContent || balancer.get("/liveness", "") != http.StatusOK {
 				t.Fatal("no response before the flood")
 			}
 			first := dialFrom(t, s, source(0))
@@ -65,7 +66,7 @@ func TestConnections_FloodSparesOthers(t *testing.T) {
 			if first.get("/liveness", "") != 0 || s.conns.len() > limit {
 				t.Errorf("the oldest connection is still open, or %d are too many", s.conns.len())
 			}
-			if code := member.get(MemberPath, proof); code != http.StatusNoContent {
+			if code := member.get(api.MemberPath, proof); code != http.StatusNoContent {
 				t.Errorf("the member's connection: got status %d", code)
 			}
 			if source(0) == source(1) && balancer.get("/liveness", "") != http.StatusOK {
@@ -78,7 +79,7 @@ func TestConnections_FloodSparesOthers(t *testing.T) {
 func TestConnections_RunningChangeIsKept(t *testing.T) {
 	entered, release := make(chan struct{}), make(chan struct{})
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.MaxConnections = 1 })
-	s.Mount(Route{Path: "/slow", Change: Admin, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+	s.Mount(api.Route{Path: "/slow", Change: api.Admin, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 		close(entered)
 		<-release
 	})})
@@ -103,7 +104,7 @@ func TestConnections_RunningChangeIsKept(t *testing.T) {
 
 func TestStream_HasItsOwnLimits(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
-	s.Mount(Route{Path: "/events", Get: Public, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.Mount(api.Route{Path: "/events", Get: api.Public, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		done, err := s.Stream(w, r)
 		if err != nil {
 			return

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -23,19 +24,19 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeNode returns the values that a test configures. It counts all calls except those of Observer.
 type fakeNode struct {
-	state atomic.Pointer[State]
+	state atomic.Pointer[api.State]
 	now   atomic.Int64
 	until atomic.Int64
 	calls atomic.Int64
 
-	FreshFunc        func(context.Context) *State
-	ClusterFunc      func(context.Context) (ClusterView, error)
-	PatchConfigFunc  func(context.Context, json.RawMessage) Reply
-	PutConfigFunc    func(context.Context, json.RawMessage) Reply
-	SwitchoverFunc   func(context.Context, SwitchoverRequest) Reply
-	RestartFunc      func(context.Context, RestartRequest) Reply
-	ReinitializeFunc func(context.Context, ReinitializeRequest) Reply
-	FailsafeFunc     func(context.Context, FailsafeRequest) (Reply, pgstate.LSN)
+	FreshFunc        func(context.Context) *api.State
+	ClusterFunc      func(context.Context) (api.ClusterView, error)
+	PatchConfigFunc  func(context.Context, json.RawMessage) api.Reply
+	PutConfigFunc    func(context.Context, json.RawMessage) api.Reply
+	SwitchoverFunc   func(context.Context, api.SwitchoverRequest) api.Reply
+	RestartFunc      func(context.Context, api.RestartRequest) api.Reply
+	ReinitializeFunc func(context.Context, api.ReinitializeRequest) api.Reply
+	FailsafeFunc     func(context.Context, api.FailsafeRequest) (api.Reply, pgstate.LSN)
 	CaughtUpFunc     func(context.Context, pgstate.LSN) (pgstate.LSN, bool)
 	HeartbeatFunc    func(from string, revision int64, sentAt election.Instant)
 	duplicateProbes  []string
@@ -50,14 +51,14 @@ var (
 // at is the current instant in all tests, unless they change it.
 const at = 1000 * time.Second
 
-func newFakeNode(change func(*State)) *fakeNode {
+func newFakeNode(change func(*api.State)) *fakeNode {
 	n := &fakeNode{}
 	n.now.Store(int64(at))
 	n.publish(change)
 	return n
 }
 
-func (n *fakeNode) publish(change func(*State)) {
+func (n *fakeNode) publish(change func(*api.State)) {
 	st := replicaState()
 	if change != nil {
 		change(st)
@@ -70,7 +71,7 @@ func (n *fakeNode) lead(left time.Duration) *fakeNode {
 	return n
 }
 
-func (n *fakeNode) State() *State                 { return n.state.Load() }
+func (n *fakeNode) State() *api.State             { return n.state.Load() }
 func (n *fakeNode) Now() election.Instant         { return election.Instant(n.now.Load()) }
 func (n *fakeNode) LeaderUntil() election.Instant { return election.Instant(n.until.Load()) }
 
@@ -85,7 +86,7 @@ func (n *fakeNode) DuplicateName(from, incarnation string) bool {
 	return incarnation != "successor"
 }
 
-func (n *fakeNode) Fresh(ctx context.Context) *State {
+func (n *fakeNode) Fresh(ctx context.Context) *api.State {
 	n.calls.Add(1)
 	if n.FreshFunc == nil {
 		return n.state.Load()
@@ -93,31 +94,31 @@ func (n *fakeNode) Fresh(ctx context.Context) *State {
 	return n.FreshFunc(ctx)
 }
 
-func (n *fakeNode) Cluster(ctx context.Context) (ClusterView, error) {
+func (n *fakeNode) Cluster(ctx context.Context) (api.ClusterView, error) {
 	n.calls.Add(1)
 	if n.ClusterFunc == nil {
-		return ClusterView{}, errors.New("consensus store unavailable")
+		return api.ClusterView{}, errors.New("consensus store unavailable")
 	}
 	return n.ClusterFunc(ctx)
 }
 
-func (n *fakeNode) PatchConfig(ctx context.Context, b json.RawMessage) Reply {
+func (n *fakeNode) PatchConfig(ctx context.Context, b json.RawMessage) api.Reply {
 	n.calls.Add(1)
 	if n.PatchConfigFunc == nil {
-		return ConfigDocument(b)
+		return api.ConfigDocument(b)
 	}
 	return n.PatchConfigFunc(ctx, b)
 }
 
-func (n *fakeNode) PutConfig(ctx context.Context, b json.RawMessage) Reply {
+func (n *fakeNode) PutConfig(ctx context.Context, b json.RawMessage) api.Reply {
 	n.calls.Add(1)
 	if n.PutConfigFunc == nil {
-		return ConfigDocument(b)
+		return api.ConfigDocument(b)
 	}
 	return n.PutConfigFunc(ctx, b)
 }
 
-func (n *fakeNode) Switchover(ctx context.Context, r SwitchoverRequest) Reply {
+func (n *fakeNode) Switchover(ctx context.Context, r api.SwitchoverRequest) api.Reply {
 	n.calls.Add(1)
 	if n.SwitchoverFunc == nil {
 		if !r.ScheduledAt.IsZero() {
@@ -128,44 +129,44 @@ func (n *fakeNode) Switchover(ctx context.Context, r SwitchoverRequest) Reply {
 	return n.SwitchoverFunc(ctx, r)
 }
 
-func (n *fakeNode) CancelSwitchover(context.Context) Reply {
+func (n *fakeNode) CancelSwitchover(context.Context) api.Reply {
 	n.calls.Add(1)
-	return SwitchoverCancelled()
+	return api.SwitchoverCancelled()
 }
 
-func (n *fakeNode) Restart(ctx context.Context, r RestartRequest) Reply {
+func (n *fakeNode) Restart(ctx context.Context, r api.RestartRequest) api.Reply {
 	n.calls.Add(1)
 	if n.RestartFunc == nil {
 		if !r.Schedule.IsZero() {
-			return RestartScheduled()
+			return api.RestartScheduled()
 		}
-		return Restarted()
+		return api.Restarted()
 	}
 	return n.RestartFunc(ctx, r)
 }
 
-func (n *fakeNode) CancelRestart(context.Context) Reply {
+func (n *fakeNode) CancelRestart(context.Context) api.Reply {
 	n.calls.Add(1)
-	return RestartCancelled()
+	return api.RestartCancelled()
 }
 
-func (n *fakeNode) Reload(context.Context) Reply {
+func (n *fakeNode) Reload(context.Context) api.Reply {
 	n.calls.Add(1)
-	return ReloadScheduled()
+	return api.ReloadScheduled()
 }
 
-func (n *fakeNode) Reinitialize(ctx context.Context, r ReinitializeRequest) Reply {
+func (n *fakeNode) Reinitialize(ctx context.Context, r api.ReinitializeRequest) api.Reply {
 	n.calls.Add(1)
 	if n.ReinitializeFunc == nil {
-		return ReinitializeStarted()
+		return api.ReinitializeStarted()
 	}
 	return n.ReinitializeFunc(ctx, r)
 }
 
-func (n *fakeNode) Failsafe(ctx context.Context, r FailsafeRequest) (Reply, pgstate.LSN) {
+func (n *fakeNode) Failsafe(ctx context.Context, r api.FailsafeRequest) (api.Reply, pgstate.LSN) {
 	n.calls.Add(1)
 	if n.FailsafeFunc == nil {
-		return FailsafeAccepted(), 50331648
+		return api.FailsafeAccepted(), 50331648
 	}
 	return n.FailsafeFunc(ctx, r)
 }
@@ -179,11 +180,11 @@ func (n *fakeNode) CaughtUp(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, 
 }
 
 // replicaState returns the state of a healthy standby that streams from member a.
-func replicaState() *State {
-	return &State{
+func replicaState() *api.State {
+	return &api.State{
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
-		Server: ServerState{
-			ObservedAt: at, State: election.StateRunning, Role: RoleReplica, Responding: true,
+		Server: api.ServerState{
+			ObservedAt: at, State: election.StateRunning, Role: api.RoleReplica, Responding: true,
 			Writable: pgstate.No, StartTime: time.Date(2026, 5, 4, 3, 2, 1, 123456000, time.UTC),
 			Version: 150004, Timeline: 3, Received: 50331648, Replayed: 50331648,
 			ReplayedTimestamp: time.Date(2026, 5, 4, 4, 0, 0, 0, time.UTC), LatestEnd: 50331648,
@@ -193,7 +194,7 @@ func replicaState() *State {
 		Tags:             map[string]any{"az": "eu-1", "weight": 10, "ssd": true},
 		FailoverPriority: 1,
 		ViewUntil:        at + 8*time.Second,
-		View: ViewState{
+		View: api.ViewState{
 			Leader: "a", LeaderOptime: 50331648, MaximumLag: 1 << 20, FailsafeMode: true, FailsafeMember: true,
 			MemberAPIURLs: []string{"http://127.0.0.1:8008/patroni", "http://127.0.0.2:8008/patroni"},
 			Config:        json.RawMessage(`{"ttl":10,"loop_wait":3}`),
@@ -203,14 +204,14 @@ func replicaState() *State {
 		DCSLastSeen: time.Date(2026, 5, 4, 4, 0, 1, 0, time.UTC),
 		TTL:         10 * time.Second,
 		NextLoop:    at + 3*time.Second,
-		Loop:        LoopState{Count: 42, LastAt: at - 100*time.Millisecond, Since: at - 100*time.Millisecond, Rule: "replica.follow", Reason: "streaming from leader a"},
+		Loop:        api.LoopState{Count: 42, LastAt: at - 100*time.Millisecond, Since: at - 100*time.Millisecond, Rule: "replica.follow", Reason: "streaming from leader a"},
 	}
 }
 
 // primaryState turns st into a healthy primary that holds the leader key.
-func primaryState(st *State) {
+func primaryState(st *api.State) {
 	st.Name = "a"
-	st.Server.Role = RolePrimary
+	st.Server.Role = api.RolePrimary
 	st.Server.Writable = pgstate.Yes
 	st.Server.Location = 50331648
 	st.Server.Received, st.Server.Replayed, st.Server.LatestEnd = 0, 0, 0
@@ -218,7 +219,7 @@ func primaryState(st *State) {
 	st.Server.ReplicationState = ""
 	st.Server.UpstreamSeen = 0
 	addr := "127.0.0.2"
-	st.Replication = []ReplicationRow{{
+	st.Replication = []api.ReplicationRow{{
 		Username: "replicator", ApplicationName: "b", ClientAddr: &addr, State: "streaming", SyncState: "async",
 	}}
 }

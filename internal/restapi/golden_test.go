@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
@@ -62,7 +63,7 @@ func formatResponse(t *testing.T, w *httptest.ResponseRecorder) []byte {
 	return b.Bytes()
 }
 
-func busyState(st *State) {
+func busyState(st *api.State) {
 	st.Server.State, st.Server.Responding, st.Server.Role = election.StateCreating, false, "uninitialized"
 	st.Server.Version = 0
 	st.Pause, st.WatchdogFailed = true, true
@@ -70,46 +71,46 @@ func busyState(st *State) {
 	st.ViewUntil = at
 	st.PendingRestart = true
 	st.PendingRestartReason = map[string]pgoptions.Change{"max_connections": {Old: "100", New: "200"}}
-	st.ScheduledRestart = &RestartRequest{
-		Schedule: time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC), Role: RoleReplica, PostgresVersion: "15.9",
+	st.ScheduledRestart = &api.RestartRequest{
+		Schedule: time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC), Role: api.RoleReplica, PostgresVersion: "15.9",
 		Timeout: 90 * time.Second, RestartPending: true,
 	}
-	st.Job = &Job{
+	st.Job = &api.Job{
 		Kind: "clone", Detail: "pg_basebackup from a", Started: at - 2*time.Second, Done: 250 << 20, Total: 1000 << 20,
 		Rate: 125 << 20, ETAMS: 6000,
 	}
-	st.Fencer = FencerState{
+	st.Fencer = api.FencerState{
 		Connected: true, PID: 17, Armed: true, Epoch: 7, Until: at + 5*time.Second, Postmaster: 99, Priority: "rr",
 		KillMethod: "cgroup", FencedAt: at - time.Minute, PromiseUntil: at + 4*time.Second, Problems: []string{"no realtime priority"}, Version: "0.9",
 	}
-	st.Decisions = []Decision{
+	st.Decisions = []api.Decision{
 		{At: time.Date(2026, 5, 4, 3, 0, 0, 0, time.UTC), Rule: "race.yield", Reason: "a is ahead by 96 bytes", Change: "a leaves or falls behind", Result: "nothing done"},
 		{At: time.Date(2026, 5, 4, 3, 0, 1, 0, time.UTC), Rule: "member.clone", Reason: "the data directory is empty", Actions: []string{"clone from a"}},
 	}
 }
 
 // syncLeader turns st into a primary whose commits wait for one of two voters.
-func syncLeader(st *State) {
+func syncLeader(st *api.State) {
 	primaryState(st)
 	st.LeaderRevision = 50
-	st.Sync = SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, Applied: "yes", Lowered: 1}
-	st.Counters = Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1}
+	st.Sync = api.SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, Applied: "yes", Lowered: 1}
+	st.Counters = api.Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1}
 }
 
 // voter turns st into a standby that gave a promise, lost its leader, froze and voted.
-func voter(st *State) {
+func voter(st *api.State) {
 	st.LostLeader = 50
 	st.Server.ReplicationState = ""
-	st.Server.Frozen = &Freeze{
+	st.Server.Frozen = &api.Freeze{
 		Epoch: 7, LeaderRevision: 50, Since: at - 1500*time.Millisecond, Proven: true, Timeline: 3, LSN: 50331648, Voted: true,
 	}
-	st.Fencer = FencerState{Connected: true, PromiseUntil: at + 4*time.Second}
-	st.Counters = Counters{VotesCast: 2, Freezes: 3, AbandonedFreezes: 1, QuorumFailovers: 1, PromisesGiven: 5}
+	st.Fencer = api.FencerState{Connected: true, PromiseUntil: at + 4*time.Second}
+	st.Counters = api.Counters{VotesCast: 2, Freezes: 3, AbandonedFreezes: 1, QuorumFailovers: 1, PromisesGiven: 5}
 }
 
-func testCluster() ClusterView {
+func testCluster() api.ClusterView {
 	scheduled := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
-	return ClusterView{
+	return api.ClusterView{
 		Scope: "demo", Pause: true, SynchronousMode: "on",
 		Cluster: election.Cluster{
 			Leader: election.Leader{Present: true, Name: "a"},
@@ -119,14 +120,14 @@ func testCluster() ClusterView {
 				Leader: "a", Candidate: "b", ScheduledAt: scheduled,
 			},
 			Members: []election.Member{
-				{Name: "c", State: election.StateStarting, Role: RoleReplica, ConnURL: "postgres://[::1]/postgres"},
+				{Name: "c", State: election.StateStarting, Role: api.RoleReplica, ConnURL: "postgres://[::1]/postgres"},
 				{
-					Name: "b", State: election.StateRunning, Role: RoleReplica, APIURL: "http://10.0.0.2:8008/patroni",
+					Name: "b", State: election.StateRunning, Role: api.RoleReplica, APIURL: "http://10.0.0.2:8008/patroni",
 					ConnURL: "postgres://10.0.0.2:6432/postgres", Timeline: 3, ReplicationState: "streaming", PendingRestart: true,
 					XlogLocation: 0x3000060, ReceiveLSN: 0x3000060, ReplayLSN: 0x3000000,
 				},
 				{
-					Name: "a", State: election.StateRunning, Role: RolePrimary, APIURL: "http://10.0.0.1:8008/patroni",
+					Name: "a", State: election.StateRunning, Role: api.RolePrimary, APIURL: "http://10.0.0.1:8008/patroni",
 					ConnURL: "postgres://10.0.0.1:5432/postgres", Timeline: 3, XlogLocation: 0x3000060,
 				},
 			},
@@ -151,19 +152,19 @@ func TestResponses_Golden(t *testing.T) {
 	}{
 		{"primary_ok.txt", leader(), "GET", "/primary", ""},
 		{"primary_unavailable.txt", replica(), "GET", "/primary", ""},
-		{"replica_ok.txt", newFakeNode(func(st *State) { st.View.QuorumStandby = true }), "GET", "/replica", ""},
+		{"replica_ok.txt", newFakeNode(func(st *api.State) { st.View.QuorumStandby = true }), "GET", "/replica", ""},
 		{"busy.txt", busy(), "GET", "/health", ""},
 		{"patroni_primary.txt", leader(), "GET", "/patroni", ""},
-		{"patroni_replica.txt", newFakeNode(func(st *State) { st.View.SyncStandby = true }), "GET", "/patroni", ""},
+		{"patroni_replica.txt", newFakeNode(func(st *api.State) { st.View.SyncStandby = true }), "GET", "/patroni", ""},
 		{"patroni_busy.txt", busy(), "GET", "/patroni", ""},
-		{"patroni_zero_state.txt", newFakeNode(func(st *State) { *st = State{} }), "GET", "/patroni", ""},
+		{"patroni_zero_state.txt", newFakeNode(func(st *api.State) { *st = api.State{} }), "GET", "/patroni", ""},
 		{"cluster.txt", replica(), "GET", "/cluster", ""},
 		{"config.txt", replica(), "GET", "/config", ""},
-		{"config_missing.txt", newFakeNode(func(st *State) { st.View.Config = nil }), "GET", "/config", ""},
+		{"config_missing.txt", newFakeNode(func(st *api.State) { st.View.Config = nil }), "GET", "/config", ""},
 		{"history.txt", replica(), "GET", "/history/x", ""},
-		{"history_missing.txt", newFakeNode(func(st *State) { st.View.History = nil }), "GET", "/history", ""},
+		{"history_missing.txt", newFakeNode(func(st *api.State) { st.View.History = nil }), "GET", "/history", ""},
 		{"failsafe.txt", replica(), "GET", "/failsafe", ""},
-		{"failsafe_missing.txt", newFakeNode(func(st *State) { st.View.Failsafe = nil }), "GET", "/failsafe", ""},
+		{"failsafe_missing.txt", newFakeNode(func(st *api.State) { st.View.Failsafe = nil }), "GET", "/failsafe", ""},
 		{"post_failsafe.txt", replica(), "POST", "/failsafe", `{"name":"a","conn_url":"","api_url":""}`},
 		{"why.txt", busy(), "GET", "/pgha/why", ""},
 		{"status_primary.txt", leader(), "GET", "/pgha/status", ""},
@@ -184,7 +185,7 @@ func TestResponses_Golden(t *testing.T) {
 		{"metrics_busy.txt", busy(), "GET", "/metrics", ""},
 	} {
 		t.Run(tt.file, func(t *testing.T) {
-			tt.node.ClusterFunc = func(context.Context) (ClusterView, error) { return testCluster(), nil }
+			tt.node.ClusterFunc = func(context.Context) (api.ClusterView, error) { return testCluster(), nil }
 			s := newTestServer(t, tt.node, nil)
 			golden(t, tt.file, formatResponse(t, doRequest(s, tt.method, tt.path, tt.body)))
 		})
@@ -215,16 +216,16 @@ func TestCluster_StoreUnavailable(t *testing.T) {
 func TestDescribeCluster_RolesFollowMode(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		change func(*ClusterView)
+		change func(*api.ClusterView)
 		a, b   string
 	}{
-		{"synchronous", func(*ClusterView) {}, "leader", "sync_standby"},
-		{"quorum", func(v *ClusterView) { v.SynchronousMode = "quorum" }, "leader", "quorum_standby"},
-		{"asynchronous", func(v *ClusterView) { v.SynchronousMode = "" }, "leader", "replica"},
-		{"sync key without a leader", func(v *ClusterView) { v.Cluster.Sync.Leader = "" }, "leader", "replica"},
-		{"standby cluster", func(v *ClusterView) { v.StandbyCluster, v.Cluster.Members[2].Role = true, "standby_leader" }, "standby_leader", "sync_standby"},
-		{"primary in a cluster configured as standby", func(v *ClusterView) { v.StandbyCluster = true }, "leader", "sync_standby"},
-		{"no leader", func(v *ClusterView) { v.Cluster.Leader = election.Leader{} }, "replica", "sync_standby"},
+		{"synchronous", func(*api.ClusterView) {}, "leader", "sync_standby"},
+		{"quorum", func(v *api.ClusterView) { v.SynchronousMode = "quorum" }, "leader", "quorum_standby"},
+		{"asynchronous", func(v *api.ClusterView) { v.SynchronousMode = "" }, "leader", "replica"},
+		{"sync key without a leader", func(v *api.ClusterView) { v.Cluster.Sync.Leader = "" }, "leader", "replica"},
+		{"standby cluster", func(v *api.ClusterView) { v.StandbyCluster, v.Cluster.Members[2].Role = true, "standby_leader" }, "standby_leader", "sync_standby"},
+		{"primary in a cluster configured as standby", func(v *api.ClusterView) { v.StandbyCluster = true }, "leader", "sync_standby"},
+		{"no leader", func(v *api.ClusterView) { v.Cluster.Leader = election.Leader{} }, "replica", "sync_standby"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			v := testCluster()
@@ -263,7 +264,7 @@ func TestInSync(t *testing.T) {
 		{"only before a change", election.SyncState{Leader: "a", QuorumConfig: quorumConfig(set("b", "c"), set("c"))}, false},
 		{"the leader itself", election.SyncState{Leader: "B", QuorumConfig: quorumConfig(set("b"), set("b"))}, false},
 	} {
-		if got := InSync(tt.s, "b"); got != tt.want {
+		if got := api.InSync(tt.s, "b"); got != tt.want {
 			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
 		}
 	}
@@ -271,7 +272,7 @@ func TestInSync(t *testing.T) {
 
 func TestPatroni_ObservesOnlyWhenStale(t *testing.T) {
 	node := newFakeNode(nil)
-	node.FreshFunc = func(ctx context.Context) *State {
+	node.FreshFunc = func(ctx context.Context) *api.State {
 		if _, ok := ctx.Deadline(); !ok {
 			t.Error("Fresh was called without a deadline")
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
@@ -14,7 +15,7 @@ import (
 
 // snapshot holds everything that one response depends on. It is read once per request.
 type snapshot struct {
-	*State
+	*api.State
 	now    election.Instant
 	until  election.Instant // until when this node may report itself as the leader
 	leader bool             // until is in the future
@@ -63,7 +64,7 @@ const leaderWait = time.Second
 const checkPollInterval = 5 * time.Millisecond
 
 // observeAs is like observe but uses the given State.
-func observeAs(node Observer, st *State) snapshot {
+func observeAs(node Observer, st *api.State) snapshot {
 	// Read LeaderUntil before Now, so that a deadline that passes between the two reads counts as passed.
 	until := node.LeaderUntil()
 	now := node.Now()
@@ -137,14 +138,14 @@ func (m snapshot) primary() bool {
 
 func (m snapshot) standbyLeader() bool {
 	if m.roleDecides() {
-		return m.Server.Role == RoleStandbyLeader
+		return m.Server.Role == api.RoleStandbyLeader
 	}
-	inRecovery := m.Server.Role == RoleReplica || m.Server.Role == RoleStandbyLeader
+	inRecovery := m.Server.Role == api.RoleReplica || m.Server.Role == api.RoleStandbyLeader
 	return m.leader && m.View.StandbyCluster && inRecovery
 }
 
 func (m snapshot) anyLeader() bool {
-	return m.leader || m.pausedPrimary() || m.roleDecides() && m.Server.Role == RoleStandbyLeader
+	return m.leader || m.pausedPrimary() || m.roleDecides() && m.Server.Role == api.RoleStandbyLeader
 }
 
 // leaderPosition returns the leader's highest WAL position known to this node.
@@ -157,7 +158,7 @@ func (m snapshot) leaderPosition() pgstate.LSN {
 }
 
 func (m snapshot) replica(q query) bool {
-	if !m.serves() || m.Server.Role != RoleReplica || m.NoLoadBalance || m.AvoidsReads {
+	if !m.serves() || m.Server.Role != api.RoleReplica || m.NoLoadBalance || m.AvoidsReads {
 		return false
 	}
 	if m.leader && m.View.StandbyCluster {
@@ -266,21 +267,13 @@ func (m snapshot) ready(q query) bool {
 	}
 	local := m.Server.Replayed
 	if mode, _ := q.get("mode"); mode == "write" {
-		local = m.Server.received()
+		local = m.Server.ReceivedOrReplayed()
 	}
 	limit, ok := q.bytes("lag")
 	if !ok {
 		limit = m.View.MaximumLag
 	}
 	return !behind(m.leaderPosition(), local, limit)
-}
-
-// received returns the received position of row R-045, or the replayed position if the standby has never streamed.
-func (s ServerState) received() pgstate.LSN {
-	if s.Received == 0 {
-		return s.Replayed
-	}
-	return s.Received
 }
 
 // query holds a request's parameters. Only the first value of each is used (row R-032).

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -21,7 +22,7 @@ type healthRow struct {
 	name   string
 	rows   string // rows of test/repo/testdata/patroni-compatibility.md
 	leader bool
-	state  func(*State)
+	state  func(*api.State)
 	pass   []string
 	fail   []string // in addition to checks()
 }
@@ -48,19 +49,19 @@ func healthRows() []healthRow {
 	readOnly := []string{"/read-only", "/read-only-sync", "/read-only-synchronous", "/read-only-quorum"}
 	replica := []string{"/replica", "/read-only", "/health"}
 	async := []string{"/async", "/asynchronous"}
-	with := func(changes ...func(*State)) func(*State) {
-		return func(st *State) {
+	with := func(changes ...func(*api.State)) func(*api.State) {
+		return func(st *api.State) {
 			for _, c := range changes {
 				c(st)
 			}
 		}
 	}
-	noView := func(st *State) { st.ViewUntil = at }
-	pause := func(st *State) { st.Pause = true }
-	confirmed := func(st *State) { st.PauseConfirmedUntil = at + time.Second }
-	standbyCluster := func(st *State) { st.View.StandbyCluster = true }
-	role := func(r string) func(*State) { return func(st *State) { st.Server.Role = r } }
-	down := func(st *State) { st.Server.State, st.Server.Responding = election.StateStopped, false }
+	noView := func(st *api.State) { st.ViewUntil = at }
+	pause := func(st *api.State) { st.Pause = true }
+	confirmed := func(st *api.State) { st.PauseConfirmedUntil = at + time.Second }
+	standbyCluster := func(st *api.State) { st.View.StandbyCluster = true }
+	role := func(r string) func(*api.State) { return func(st *api.State) { st.Server.Role = r } }
+	down := func(st *api.State) { st.Server.State, st.Server.Responding = election.StateStopped, false }
 	return []healthRow{
 		{
 			name: "leader with a running primary", rows: "R-013 R-014 R-018 R-022 R-023 R-025", leader: true, state: primaryState,
@@ -68,7 +69,7 @@ func healthRows() []healthRow {
 			fail: []string{"/health?tag_az=no", "/read-only?tag_az=no", "/replica?x"},
 		},
 		{
-			name: "damaged leader", rows: "R-013", leader: true, state: with(primaryState, func(st *State) { st.AvoidsReads = true }),
+			name: "damaged leader", rows: "R-013", leader: true, state: with(primaryState, func(st *api.State) { st.AvoidsReads = true }),
 			pass: join(primary, []string{"/leader", "/health"}),
 		},
 		{
@@ -77,7 +78,7 @@ func healthRows() []healthRow {
 		},
 		{
 			name: "leader whose server has not been observed yet", rows: "R-013", leader: true,
-			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Responding = pgstate.Unknown, false }),
+			state: with(primaryState, func(st *api.State) { st.Server.Writable, st.Server.Responding = pgstate.Unknown, false }),
 			pass:  join(primary, readOnly, []string{"/leader"}),
 		},
 		{
@@ -94,11 +95,11 @@ func healthRows() []healthRow {
 		},
 		{
 			name: "isolated primary in pause", rows: "R-016", pass: []string{"/health"},
-			state: with(primaryState, pause, noView, func(st *State) { st.PauseConfirmedUntil = at }),
+			state: with(primaryState, pause, noView, func(st *api.State) { st.PauseConfirmedUntil = at }),
 		},
 		{
 			name: "confirmed primary in pause whose view shows another leader", rows: "R-016", pass: []string{"/health"},
-			state: with(primaryState, pause, confirmed, func(st *State) { st.View.Leader = "other" }),
+			state: with(primaryState, pause, confirmed, func(st *api.State) { st.View.Leader = "other" }),
 		},
 		{
 			name: "primary in pause with a view and without the key", rows: "R-016", state: with(primaryState, pause),
@@ -106,11 +107,11 @@ func healthRows() []healthRow {
 		},
 		{
 			name: "standby leader in pause without a view", rows: "R-016",
-			state: with(pause, noView, standbyCluster, role(RoleStandbyLeader)),
+			state: with(pause, noView, standbyCluster, role(api.RoleStandbyLeader)),
 			pass:  []string{"/standby-leader", "/standby_leader", "/leader", "/read-only", "/health"},
 		},
 		{
-			name: "standby leader", rows: "R-014 R-015 R-018 R-022 R-023", leader: true, state: with(standbyCluster, role(RoleStandbyLeader)),
+			name: "standby leader", rows: "R-014 R-015 R-018 R-022 R-023", leader: true, state: with(standbyCluster, role(api.RoleStandbyLeader)),
 			pass: join(readOnly, []string{"/leader", "/standby-leader", "/standby_leader", "/health", "/x-standby-leader"}),
 		},
 		{
@@ -137,60 +138,60 @@ func healthRows() []healthRow {
 		},
 		{
 			name: "replica with numeric tags", rows: "R-031",
-			state: func(st *State) { st.Tags = map[string]any{"release": 1.0, "size": 2e6, "share": 0.25} },
+			state: func(st *api.State) { st.Tags = map[string]any{"release": 1.0, "size": 2e6, "share": 0.25} },
 			pass:  join(replica, async, []string{"/replica?tag_release=1.0", "/replica?tag_size=2000000.0&tag_share=0.25"}),
 			fail:  []string{"/replica?tag_release=1"},
 		},
 		{
 			name: "replica behind", rows: "R-029",
-			state: func(st *State) { st.Server.Replayed -= 5 << 20 },
+			state: func(st *api.State) { st.Server.Replayed -= 5 << 20 },
 			pass:  join(replica, async, []string{"/replica?lag=5MB", "/replica?lag=5120kB", "/replica?lag=1GB", "/replica?lag=5242880"}),
 			fail:  []string{"/replica?lag=0", "/replica?lag=4MB", "/read-only?lag=5242879", "/async?lag=1B", "/replica?lag=-1"},
 		},
 		{
 			name: "replica behind the WAL receiver's latest position", rows: "R-029",
-			state: with(noView, func(st *State) { st.Server.LatestEnd += 2 << 20 }),
+			state: with(noView, func(st *api.State) { st.Server.LatestEnd += 2 << 20 }),
 			pass:  join(replica, []string{"/replica?lag=2MB"}),
 			fail:  []string{"/replica?lag=1MB"},
 		},
 		{
 			name: "replica without a view whose known optime is old", rows: "R-029",
-			state: with(noView, func(st *State) { st.View.LeaderOptime += 2 << 20 }),
+			state: with(noView, func(st *api.State) { st.View.LeaderOptime += 2 << 20 }),
 			pass:  join(replica, []string{"/replica?lag=1MB"}),
 		},
 		{
-			name: "synchronous replica", rows: "R-019 R-021 R-022", state: func(st *State) { st.View.SyncStandby = true },
+			name: "synchronous replica", rows: "R-019 R-021 R-022", state: func(st *api.State) { st.View.SyncStandby = true },
 			pass: join(replica, []string{"/sync", "/synchronous", "/read-only-sync", "/read-only-synchronous", "/sync?lag=1MB"}),
 			fail: []string{"/sync?tag_az=us"},
 		},
 		{
-			name: "quorum replica", rows: "R-020 R-021 R-023", state: func(st *State) { st.View.QuorumStandby = true },
+			name: "quorum replica", rows: "R-020 R-021 R-023", state: func(st *api.State) { st.View.QuorumStandby = true },
 			pass: join(replica, []string{"/quorum", "/read-only-quorum"}),
 		},
 		{
-			name: "synchronous replica without a view", rows: "R-024", state: with(noView, func(st *State) { st.View.SyncStandby = true }),
+			name: "synchronous replica without a view", rows: "R-024", state: with(noView, func(st *api.State) { st.View.SyncStandby = true }),
 			pass: replica,
 		},
 		{
-			name: "replica with noloadbalance", rows: "R-017", state: func(st *State) { st.NoLoadBalance = true; st.View.SyncStandby = true },
+			name: "replica with noloadbalance", rows: "R-017", state: func(st *api.State) { st.NoLoadBalance = true; st.View.SyncStandby = true },
 			pass: []string{"/health"},
 		},
 		{
-			name: "replica that is starting", rows: "R-017 R-025", state: func(st *State) { st.Server.State = election.StateStarting },
+			name: "replica that is starting", rows: "R-017 R-025", state: func(st *api.State) { st.Server.State = election.StateStarting },
 		},
 		{name: "server down", rows: "R-017 R-025", state: down},
 		{
 			name: "leader whose primary is down", rows: "R-013 R-014", leader: true,
-			state: with(primaryState, down, func(st *State) { st.Server.Writable = pgstate.No }),
+			state: with(primaryState, down, func(st *api.State) { st.Server.Writable = pgstate.No }),
 			pass:  []string{"/leader"},
 		},
 		{
-			name: "unresponsive replica", rows: "R-025 R-041", state: func(st *State) { st.Server.Responding = false },
+			name: "unresponsive replica", rows: "R-025 R-041", state: func(st *api.State) { st.Server.Responding = false },
 		},
 		{
-			name: "replica with a stale observation", rows: "R-041", state: func(st *State) { st.Server.ObservedAt = at - 21*time.Second },
+			name: "replica with a stale observation", rows: "R-041", state: func(st *api.State) { st.Server.ObservedAt = at - 21*time.Second },
 		},
-		{name: "member with zero state", rows: "R-013 to R-025", state: func(st *State) { *st = State{} }},
+		{name: "member with zero state", rows: "R-013 to R-025", state: func(st *api.State) { *st = api.State{} }},
 	}
 }
 
@@ -244,18 +245,18 @@ func TestHeadAndOptions_AreAlwaysHealthChecks(t *testing.T) {
 }
 
 func TestLiveness(t *testing.T) {
-	late := func(d time.Duration) func(*State) { return func(st *State) { st.NextLoop = at - d } }
+	late := func(d time.Duration) func(*api.State) { return func(st *api.State) { st.NextLoop = at - d } }
 	for _, tt := range []struct {
 		name  string
-		state func(*State)
+		state func(*api.State)
 		want  int
 	}{
 		{"loop on time", nil, 200},
 		{"standby late by less than two ttl", late(19 * time.Second), 200},
 		{"standby late by two ttl", late(20 * time.Second), 503},
-		{"primary late by less than ttl", func(st *State) { primaryState(st); late(9 * time.Second)(st) }, 200},
-		{"primary late by ttl", func(st *State) { primaryState(st); late(10 * time.Second)(st) }, 503},
-		{"paused", func(st *State) { st.Pause = true; late(time.Hour)(st) }, 200},
+		{"primary late by less than ttl", func(st *api.State) { primaryState(st); late(9 * time.Second)(st) }, 200},
+		{"primary late by ttl", func(st *api.State) { primaryState(st); late(10 * time.Second)(st) }, 503},
+		{"paused", func(st *api.State) { st.Pause = true; late(time.Hour)(st) }, 200},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTestServer(t, newFakeNode(tt.state), nil)
@@ -267,26 +268,26 @@ func TestLiveness(t *testing.T) {
 }
 
 func TestReadiness(t *testing.T) {
-	behind := func(st *State) { st.Server.Replayed -= 3 << 20 }
-	noLeaderPosition := func(st *State) { st.ViewUntil = at; st.Server.LatestEnd = 0 }
+	behind := func(st *api.State) { st.Server.Replayed -= 3 << 20 }
+	noLeaderPosition := func(st *api.State) { st.ViewUntil = at; st.Server.LatestEnd = 0 }
 	for _, tt := range []struct {
 		name   string
 		leader bool
-		state  func(*State)
+		state  func(*api.State)
 		path   string
 		want   int
 	}{
-		{"leader", true, func(st *State) { *st = State{} }, "/readiness", 200},
+		{"leader", true, func(st *api.State) { *st = api.State{} }, "/readiness", 200},
 		{"streaming standby", false, nil, "/readiness", 200},
-		{"standby from the archive", false, func(st *State) { st.Server.ReplicationState = "in archive recovery" }, "/readiness", 503},
+		{"standby from the archive", false, func(st *api.State) { st.Server.ReplicationState = "in archive recovery" }, "/readiness", 503},
 		{"standby beyond maximum lag", false, behind, "/readiness", 503},
 		{"standby within lag parameter", false, behind, "/readiness?lag=3MB", 200},
 		{"standby beyond lag parameter", false, behind, "/readiness?lag=2MB", 503},
 		{"received counts with mode=write", false, behind, "/readiness?mode=write", 200},
 		{"replayed counts with mode=apply", false, behind, "/readiness?mode=apply", 503},
 		{"leader position unknown", false, noLeaderPosition, "/readiness", 503},
-		{"leader position unknown in failsafe mode", false, func(st *State) { noLeaderPosition(st); st.FailsafeUntil = at + 1 }, "/readiness", 200},
-		{"starting", false, func(st *State) { st.Server.State = election.StateStarting }, "/readiness", 503},
+		{"leader position unknown in failsafe mode", false, func(st *api.State) { noLeaderPosition(st); st.FailsafeUntil = at + 1 }, "/readiness", 200},
+		{"starting", false, func(st *api.State) { st.Server.State = election.StateStarting }, "/readiness", 503},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			node := newFakeNode(tt.state)
@@ -323,7 +324,7 @@ func TestPrimary_FailsAfterDeadline(t *testing.T) {
 func TestHealthChecks_NeverBlock(t *testing.T) {
 	release := make(chan struct{})
 	node := newFakeNode(primaryState).lead(time.Second)
-	node.FreshFunc = func(context.Context) *State { <-release; return nil }
+	node.FreshFunc = func(context.Context) *api.State { <-release; return nil }
 	s := newTestServer(t, node, nil)
 	s.mu.Lock()
 	for range maxOperations {
@@ -374,7 +375,7 @@ func TestHealthBody_FollowsState(t *testing.T) {
 	if got := unlocked(); got != true {
 		t.Errorf("cluster_unlocked after the view expired: got %v, want true", got)
 	}
-	node.publish(func(st *State) { st.ViewUntil = at + time.Hour })
+	node.publish(func(st *api.State) { st.ViewUntil = at + time.Hour })
 	if got := unlocked(); got != nil {
 		t.Errorf("cluster_unlocked with a new view: got %v, want none", got)
 	}
@@ -383,20 +384,20 @@ func TestHealthBody_FollowsState(t *testing.T) {
 // A check that is about to pass waits. This applies to a restarted agent whose port and server stayed up, and to a
 // leader whose server is starting or being promoted.
 func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
-	starting := func(st *State) {
+	starting := func(st *api.State) {
 		primaryState(st)
 		st.LeaderRevision, st.Server.State, st.Server.Role = 7, election.StateStarting, "demoted"
 		st.Server.Writable, st.Server.Responding = pgstate.Unknown, false
 	}
 	for name, c := range map[string]struct {
-		begin func(*State)
+		begin func(*api.State)
 		first time.Duration
 		path  string
 	}{
-		"restarted agent":         {func(st *State) { *st = State{Name: "a"} }, time.Minute, "/primary"},
+		"restarted agent":         {func(st *api.State) { *st = api.State{Name: "a"} }, time.Minute, "/primary"},
 		"starting server":         {starting, 0, "/"},
 		"starting server, health": {starting, 0, "/health"},
-		"promotion":               {func(st *State) { st.LeaderRevision, st.Job = 7, &Job{Kind: "promote"} }, 0, "/primary"},
+		"promotion":               {func(st *api.State) { st.LeaderRevision, st.Job = 7, &api.Job{Kind: "promote"} }, 0, "/primary"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			node := newFakeNode(c.begin)
@@ -415,7 +416,7 @@ func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 			}
 		})
 	}
-	waits := newFakeNode(func(st *State) { starting(st); st.LeaderRevision = 0 })
+	waits := newFakeNode(func(st *api.State) { starting(st); st.LeaderRevision = 0 })
 	if code := doRequest(newTestServer(t, waits, nil), http.MethodGet, "/primary", "").Code; code != http.StatusServiceUnavailable {
 		t.Errorf("starting server without the leader key: %d", code)
 	}
@@ -439,7 +440,7 @@ func TestHealthChecks_WaitForLateConfirmation(t *testing.T) {
 		"another check": {"/replica", 0, func(*fakeNode) {}, 503, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			node := newFakeNode(func(st *State) { primaryState(st); st.FailoverTimeout = timeout }).lead(time.Second)
+			node := newFakeNode(func(st *api.State) { primaryState(st); st.FailoverTimeout = timeout }).lead(time.Second)
 			node.now.Store(int64(at + time.Second + c.late))
 			synctest.Test(t, func(t *testing.T) {
 				s := newTestServer(t, node, nil)

@@ -1,13 +1,9 @@
 package restapi
 
 import (
-	"errors"
-	"fmt"
 	"net/http"
-	"net/url"
-	"strconv"
-	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -19,52 +15,10 @@ import (
 // maxHeartbeatName limits the sender's name. A request with a longer one gets a response but is not recorded.
 const maxHeartbeatName = 255
 
-// HeartbeatPath is the heartbeat endpoint. Its parameters are those of HeartbeatQuery.
-const HeartbeatPath = "/pgha/heartbeat"
-
-// HeartbeatQuery holds the parameters of a heartbeat request.
-type HeartbeatQuery struct {
-	From string // the sending member
-	// Revision is the revision of the leader key that the sender assumes the receiver holds, or zero if the sender is
-	// frozen or may have voted.
-	Revision int64
-	// Echo is the timestamp of the last response, or zero if there was none.
-	Echo election.Instant
-	// Interval is how long after Echo the receiver responds at the latest.
-	Interval time.Duration
-}
-
-// Encode returns q as a URL query string.
-func (q HeartbeatQuery) Encode() string {
-	text := fmt.Sprintf("from=%s&for=%d", url.QueryEscape(q.From), q.Revision)
-	if q.Echo > 0 {
-		text += fmt.Sprintf("&echo=%d&interval=%d", q.Echo, q.Interval)
-	}
-	return text
-}
-
-// parseHeartbeatQuery is the inverse of Encode.
-func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
-	values, err := url.ParseQuery(raw)
-	q.From = values.Get("from")
-	number := func(name string) int64 {
-		if !values.Has(name) {
-			return 0
-		}
-		n, nerr := strconv.ParseInt(values.Get(name), 10, 64)
-		err = errors.Join(err, nerr)
-		return n
-	}
-	q.Revision = number("for")
-	q.Echo = election.Instant(number("echo"))
-	q.Interval = time.Duration(number("interval"))
-	return q, err == nil
-}
-
 // getHeartbeat records a voter's confirmation, and responds when the next one is due. Like a health check, it does not
 // call the agent's operations.
 func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
-	q, ok := parseHeartbeatQuery(r.URL.RawQuery)
+	q, ok := api.ParseHeartbeatQuery(r.URL.RawQuery)
 	if age := s.node.Now() - q.Echo; ok && q.Echo > 0 && age >= 0 {
 		validSender := q.From != "" && len(q.From) <= maxHeartbeatName
 		if s.heartbeats != nil && validSender && q.Revision > 0 {

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/admission"
 )
 
@@ -49,7 +50,7 @@ func (l *loginLimiter) attempt(source netip.Addr, correct bool, now time.Time) e
 	debt := max(0, l.fullAt[source].Sub(now))
 	switch {
 	case debt > (loginBurst-1)*loginInterval:
-		return ErrTooManyLogins
+		return api.ErrTooManyLogins
 	case correct:
 		return nil
 	case l.fullAt == nil:
@@ -60,7 +61,7 @@ func (l *loginLimiter) attempt(source netip.Addr, correct bool, now time.Time) e
 		})
 	}
 	l.fullAt[source] = now.Add(debt + loginInterval)
-	return ErrWrongPassword
+	return api.ErrWrongPassword
 }
 
 // logLimiter limits the log entries about refused requests.
@@ -187,8 +188,8 @@ func (s *Server) Stream(w http.ResponseWriter, r *http.Request) (done func(), er
 	defer cancel()
 	done, ok := s.streams.acquire(waiting, admission.SourceOf(r.RemoteAddr))
 	if !ok {
-		s.writeBusy(w, ErrTooManyStreams.Error())
-		return nil, ErrTooManyStreams
+		s.writeBusy(w, api.ErrTooManyStreams.Error())
+		return nil, api.ErrTooManyStreams
 	}
 	if release, ok := r.Context().Value(readSlotKey{}).(func()); ok {
 		release()

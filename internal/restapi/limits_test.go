@@ -13,12 +13,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pgha/pgha/internal/api"
 )
 
 // The server sends 100 Continue when it starts to wait for a body, so all requests are known to be stalled.
 func TestLimitReads_MissingBodyHoldsNoSlot(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), nil)
-	s.Mount(Route{Path: "/form", Get: Public, Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	s.Mount(api.Route{Path: "/form", Get: api.Public, Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 	})})
 	if err := s.Start(); err != nil {

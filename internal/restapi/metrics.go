@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
@@ -76,12 +77,12 @@ func (m scrape) addServer() {
 	m.number("patroni_postmaster_start_time", "Start time of the postmaster in seconds since the epoch, 0 if unknown.",
 		epoch(m.responding().StartTime))
 	m.flag("patroni_primary", "1 if PostgreSQL runs as a primary, regardless of the leader key.",
-		m.Server.Role == RolePrimary)
+		m.Server.Role == api.RolePrimary)
 	m.flag("patroni_master", "Same as patroni_primary, for alerts written before Patroni 4.",
-		m.Server.Role == RolePrimary)
+		m.Server.Role == api.RolePrimary)
 	m.flag("patroni_standby_leader", "1 if this node is the leader of a standby cluster.",
-		m.Server.Role == RoleStandbyLeader)
-	m.flag("patroni_replica", "1 if PostgreSQL is a replica.", m.Server.Role == RoleReplica)
+		m.Server.Role == api.RoleStandbyLeader)
+	m.flag("patroni_replica", "1 if PostgreSQL is a replica.", m.Server.Role == api.RoleReplica)
 	if m.responding().Version > 0 {
 		m.flag("patroni_postgres_streaming", "1 if PostgreSQL is streaming.", m.Server.ReplicationState == "streaming")
 		m.flag("patroni_postgres_in_archive_recovery", "1 if PostgreSQL is replaying WAL from the archive.",
@@ -96,7 +97,7 @@ func (m scrape) addServer() {
 
 // addPositions adds the metrics of rows.
 func (m scrape) addPositions() {
-	var primary, standby ServerState
+	var primary, standby api.ServerState
 	if m.Server.IsPrimary() {
 		primary = m.responding()
 	} else {
@@ -105,7 +106,7 @@ func (m scrape) addPositions() {
 	m.counter("patroni_xlog_location", "WAL write position of the primary in bytes, 0 on a standby.",
 		uint64(primary.Location))
 	m.counter("patroni_xlog_received_location", "WAL position received by the standby in bytes, 0 on a primary.",
-		uint64(standby.received()))
+		uint64(standby.ReceivedOrReplayed()))
 	m.counter("patroni_xlog_replayed_location", "WAL position replayed by the standby in bytes, 0 on a primary.",
 		uint64(standby.Replayed))
 	m.number("patroni_xlog_replayed_timestamp", "Commit time of the last replayed transaction, 0 if none.",
@@ -163,13 +164,13 @@ func (m scrape) addQuorum() {
 		"Server, database, role and subscription settings with synchronous_commit below on.",
 		float64(m.Sync.Lowered))
 	m.flag("pgha_sync_applied", "1 if PostgreSQL is confirmed to have applied the current synchronous_standby_names.",
-		m.Sync.Applied == Tristate(pgstate.Yes))
+		m.Sync.Applied == api.Tristate(pgstate.Yes))
 }
 
 // responding returns the server's state, or the zero value if the server did not respond.
-func (m snapshot) responding() ServerState {
+func (m snapshot) responding() api.ServerState {
 	if !m.Server.Responding {
-		return ServerState{}
+		return api.ServerState{}
 	}
 	return m.Server
 }

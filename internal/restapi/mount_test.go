@@ -5,11 +5,13 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/pgha/pgha/internal/api"
 )
 
 func TestMount_AuthenticatesAndLimitsChanges(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Username, o.Password, o.MaxBody = "admin", "secret", 10 })
-	s.Mount(Route{Path: "/pgha/things", Get: Public, Change: Admin, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.Mount(api.Route{Path: "/pgha/things", Get: api.Public, Change: api.Admin, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.ReadAll(r.Body); err != nil {
 			w.WriteHeader(http.StatusRequestEntityTooLarge)
 			return

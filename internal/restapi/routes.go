@@ -3,7 +3,6 @@ package restapi
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"encoding/json"
 	"html"
 	"io"
@@ -17,20 +16,13 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
-	"github.com/pgha/pgha/internal/base/errhint"
 )
-
-// MemberPath responds with 204 to a request with member credentials. Members use it to detect that theirs differ.
-const MemberPath = "/pgha/member"
-
-// AddressesQuery reduces GET /cluster to the members' names, roles and addresses. It never needs a login, because
-// proxies hold no secret.
-const AddressesQuery = "only=addresses"
 
 // endpoint is a handler with its access level. serve is the only caller of handlers, and enforces the level.
 type endpoint struct {
-	access Access
+	access api.Access
 	serve  http.HandlerFunc
 	// role is the least role of a named account at the levels Patroni and Admin. Empty means administrator.
 	role account.Role
@@ -42,42 +34,42 @@ type endpoint struct {
 // path segment (row R-002), or the whole path under /pgha.
 func (s *Server) builtinRoutes() map[string]endpoint {
 	routes := map[string]endpoint{
-		"GET /patroni": {access: Public, serve: s.getPatroni},
-		"GET /cluster": {access: Public, serve: s.limitReads(s.getCluster)},
-		"GET /history": {access: Public, serve: func(w http.ResponseWriter, _ *http.Request) { s.getHistory(w) }},
-		"GET /config": {access: Settings, serve: func(w http.ResponseWriter, _ *http.Request) {
-			s.getStored(w, "config", false, func(v ViewState) json.RawMessage { return v.Config })
+		"GET /patroni": {access: api.Public, serve: s.getPatroni},
+		"GET /cluster": {access: api.Public, serve: s.limitReads(s.getCluster)},
+		"GET /history": {access: api.Public, serve: func(w http.ResponseWriter, _ *http.Request) { s.getHistory(w) }},
+		"GET /config": {access: api.Settings, serve: func(w http.ResponseWriter, _ *http.Request) {
+			s.getStored(w, "config", false, func(v api.ViewState) json.RawMessage { return v.Config })
 		}},
-		"GET /failsafe": {access: Public, serve: func(w http.ResponseWriter, _ *http.Request) {
+		"GET /failsafe": {access: api.Public, serve: func(w http.ResponseWriter, _ *http.Request) {
 			// The member list is needed precisely when the store is unavailable.
-			s.getStored(w, "failsafe", true, func(v ViewState) json.RawMessage { return v.Failsafe })
+			s.getStored(w, "failsafe", true, func(v api.ViewState) json.RawMessage { return v.Failsafe })
 		}},
-		"GET /metrics": {access: Public, serve: s.limitReads(func(w http.ResponseWriter, r *http.Request) {
+		"GET /metrics": {access: api.Public, serve: s.limitReads(func(w http.ResponseWriter, r *http.Request) {
 			s.setHeaders(w)
 			s.metrics.ServeHTTP(w, r)
 		})},
-		"GET /liveness": {access: Open, serve: func(w http.ResponseWriter, _ *http.Request) {
+		"GET /liveness": {access: api.Open, serve: func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(healthCode(observe(s.node).live()))
 		}},
-		"GET /readiness": {access: Open, serve: func(w http.ResponseWriter, r *http.Request) {
+		"GET /readiness": {access: api.Open, serve: func(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(healthCode(observe(s.node).ready(parseQuery(r))))
 		}},
-		"GET /pgha/why":          {access: Public, serve: s.getWhy},
-		"GET /pgha/status":       {access: Public, serve: func(w http.ResponseWriter, _ *http.Request) { s.getStatus(w) }},
-		"GET /pgha/caught-up":    {access: Public, serve: s.getCaughtUp},
-		"GET /pgha/weight":       {access: Open, serve: s.getWeight},
-		"GET " + HeartbeatPath:   {access: Member, serve: s.getHeartbeat},
-		"GET " + SuccessionsPath: {access: Member, serve: s.getSuccessions},
-		"POST " + NoticesPath:    {access: Open, serve: s.exchangeNotices},
-		"GET " + MemberPath: {
-			access: Member,
+		"GET /pgha/why":              {access: api.Public, serve: s.getWhy},
+		"GET /pgha/status":           {access: api.Public, serve: s.getStatus},
+		"GET /pgha/caught-up":        {access: api.Public, serve: s.getCaughtUp},
+		"GET /pgha/weight":           {access: api.Open, serve: s.getWeight},
+		"GET " + api.HeartbeatPath:   {access: api.Member, serve: s.getHeartbeat},
+		"GET " + api.SuccessionsPath: {access: api.Member, serve: s.getSuccessions},
+		"POST " + api.NoticesPath:    {access: api.Open, serve: s.exchangeNotices},
+		"GET " + api.MemberPath: {
+			access: api.Member,
 			serve:  func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) },
 		},
-		"POST /failsafe": {access: failsafeCaller, serve: s.failsafe},
+		"POST /failsafe": {access: api.FailsafeCaller, serve: s.failsafe},
 	}
 	for key, c := range changes() {
 		routes[key] = endpoint{
-			access: Patroni, role: c.role, action: c.action,
+			access: api.Patroni, role: c.role, action: c.action,
 			serve: func(w http.ResponseWriter, r *http.Request) { s.change(w, r, c) },
 		}
 	}
@@ -96,7 +88,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	e := s.route(r)
 	set := s.settings.Load()
 	actor, err := s.authenticate(set, r, e.access)
-	if err == nil && (e.access == Patroni || e.access == Admin) {
+	if err == nil && (e.access == api.Patroni || e.access == api.Admin) {
 		err = actor.Require(e.role)
 		r = r.WithContext(account.WithActor(r.Context(), set.describeActor(r, actor)))
 	}
@@ -117,43 +109,26 @@ func (s *Server) route(r *http.Request) endpoint {
 		path = strings.TrimSuffix(r.URL.Path, "/")
 	}
 	if e, ok := s.routes[r.Method+" "+path]; ok {
-		if path == "/cluster" && r.URL.RawQuery == AddressesQuery {
-			e.access = Open
+		if path == "/cluster" && r.URL.RawQuery == api.AddressesQuery {
+			e.access = api.Open
 		}
 		return e
 	}
 	switch {
 	case r.Method != http.MethodGet:
-		return endpoint{access: Open, serve: func(w http.ResponseWriter, _ *http.Request) {
+		return endpoint{access: api.Open, serve: func(w http.ResponseWriter, _ *http.Request) {
 			s.writePage(w, http.StatusNotImplemented, "Server does not support this operation")
 		}}
 	case s.browserTarget != "" && opensRoot(r):
-		return endpoint{access: Open, serve: s.redirectBrowser}
+		return endpoint{access: api.Open, serve: s.redirectBrowser}
 	case first == "pgha":
-		return endpoint{access: Open, serve: func(w http.ResponseWriter, _ *http.Request) {
+		return endpoint{access: api.Open, serve: func(w http.ResponseWriter, _ *http.Request) {
 			s.writeError(w, http.StatusNotFound, "not_found", "no such endpoint",
 				"use /pgha/why, /pgha/status, /pgha/caught-up or /pgha/heartbeat")
 		}}
 	}
-	return endpoint{access: Open, serve: s.getHealth}
+	return endpoint{access: api.Open, serve: s.getHealth}
 }
-
-// Route describes the handler of a feature.
-type Route struct {
-	// Path is served with everything below it, unless another route has a longer path that matches.
-	Path string
-	// Get is the access level of GET. Change is that of all other methods except HEAD and OPTIONS, which remain health
-	// checks. Methods without a level are refused with 405.
-	Get, Change Access
-	// Role is the least role that a named account needs at the level Admin. Empty means administrator.
-	Role account.Role
-	// Action names a change in the audit trail, as in Change. $member stands for this member. It is empty only for
-	// checks that change nothing and for traffic between members.
-	Action  string
-	Handler http.Handler
-}
-
-func (r Route) recorded() bool { return r.Change == Admin && r.Action != "" }
 
 // mount is a Route whose handlers have the server's limits.
 type mount struct {
@@ -163,9 +138,10 @@ type mount struct {
 
 // Mount adds a route. Its reads are limited in number, and its changes are limited in size and logged. Mount must be
 // called before Start. It panics if the route has no access level, or if anybody could make changes through it.
-func (s *Server) Mount(route Route) {
+func (s *Server) Mount(route api.Route) {
 	noLevel := route.Get == 0 && route.Change == 0
-	forbiddenLevel := slices.Contains([]Access{Public, Settings, Open, Patroni}, route.Change) || route.Get == Patroni
+	unprotected := []api.Access{api.Public, api.Settings, api.Open, api.Patroni}
+	forbiddenLevel := slices.Contains(unprotected, route.Change) || route.Get == api.Patroni
 	if noLevel || forbiddenLevel {
 		panic("restapi: route " + route.Path + " needs an access level, and its changes need Admin, Session or Member")
 	}
@@ -191,7 +167,7 @@ func (s *Server) mounted(r *http.Request) (endpoint, bool) {
 			e = m.get
 		}
 		if e.access == 0 {
-			return endpoint{access: Open, serve: s.refuseMethod}, true
+			return endpoint{access: api.Open, serve: s.refuseMethod}, true
 		}
 		serve := e.serve
 		e.serve = func(w http.ResponseWriter, r *http.Request) {
@@ -207,8 +183,8 @@ func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 	s.writeError(w, http.StatusMethodNotAllowed, "method_not_allowed", "this endpoint does not support "+clip(r.Method), "")
 }
 
-func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Route) {
-	authenticated := route.Change != Session
+func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route api.Route) {
+	authenticated := route.Change != api.Session
 	if authenticated {
 		// The handler has its own limit, which may exceed the usual write deadline; as in runChange.
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(operationTimeout))
@@ -217,25 +193,25 @@ func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Rou
 	}
 	recorder := &statusRecorder{ResponseWriter: w, code: http.StatusOK}
 	var body bytes.Buffer
-	var n note
-	if route.recorded() {
-		r = r.WithContext(context.WithValue(r.Context(), noteKey{}, &n))
+	var note api.ChangeNote
+	if route.Recorded() {
+		r = r.WithContext(api.WithChangeNote(r.Context(), &note))
 		r.Body = io.NopCloser(io.TeeReader(r.Body, &body))
 	}
 	http.MaxBytesHandler(route.Handler, s.settings.Load().MaxBody).ServeHTTP(recorder, r)
-	if route.Change == Admin && recorder.code == http.StatusForbidden {
-		s.RecordRefusal(r, n.action, account.ErrDenied)
+	if route.Change == api.Admin && recorder.code == http.StatusForbidden {
+		s.RecordRefusal(r, note.Action, account.ErrDenied)
 		return
 	}
-	if route.recorded() && !n.unchanged {
-		outcome := OutcomeOf(recorder.code)
+	if route.Recorded() && !note.Unchanged {
+		outcome := api.OutcomeOf(recorder.code)
 		switch recorder.code {
 		case http.StatusAccepted: // an operation has started
-			outcome = OutcomeDone
+			outcome = api.OutcomeDone
 		case http.StatusConflict: // some handlers have then done a part of their work
-			outcome = OutcomeFailed
+			outcome = api.OutcomeFailed
 		}
-		s.recordChange(r, n.action, cmp.Or(n.detail, describeBody(body.Bytes())), outcome)
+		s.recordChange(r, note.Action, cmp.Or(note.Detail, describeBody(body.Bytes())), outcome)
 	}
 	if !authenticated && recorder.code >= http.StatusMultipleChoices && recorder.code != http.StatusSeeOther {
 		if _, ok := s.refusals.allow(time.Now()); !ok {
@@ -366,7 +342,7 @@ func (s *Server) writePage(w http.ResponseWriter, code int, text string) {
 	s.write(w, code, typeText, []byte(page))
 }
 
-func (s *Server) writeReply(w http.ResponseWriter, r Reply) {
+func (s *Server) writeReply(w http.ResponseWriter, r api.Reply) {
 	switch {
 	case r.Code < 100 || r.Code > 999:
 		s.writePage(w, http.StatusInternalServerError, "the agent returned no response")
@@ -391,31 +367,6 @@ func (s *Server) recovered(w http.ResponseWriter, r *http.Request) {
 	s.writePage(w, http.StatusInternalServerError, "internal error")
 }
 
-// Failure is the format of all errors under /pgha/.
-type Failure struct {
-	Code    string `json:"code"`
-	Message string `json:"message"`
-	Hint    string `json:"hint,omitempty"`
-}
-
-type failureBody struct {
-	Error Failure `json:"error"`
-}
-
 func (s *Server) writeError(w http.ResponseWriter, status int, code, message, hint string) {
-	s.writeJSON(w, status, failureBody{Failure{code, message, hint}})
-}
-
-// WriteFailure lets a mounted handler respond with a Failure, which includes the hint of err.
-func WriteFailure(w http.ResponseWriter, status int, code string, err error) {
-	w.Header().Set("Content-Type", typeJSON)
-	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(failureBody{Failure{code, err.Error(), errhint.Of(err)}}) // the client has gone
-}
-
-// ParseFailure is the inverse of WriteFailure. It returns the zero value if body has another format.
-func ParseFailure(body []byte) Failure {
-	var failure failureBody
-	_ = json.Unmarshal(body, &failure) // leaves it empty
-	return failure.Error
+	s.writeJSON(w, status, api.FailureBody{Error: api.Failure{Code: code, Message: message, Hint: hint}})
 }

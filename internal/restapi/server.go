@@ -19,10 +19,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // Server serves the HTTP API of one agent.
@@ -35,11 +36,11 @@ type Server struct {
 	mounts     []mount
 	http       *http.Server
 	settings   atomic.Pointer[settings]
-	usage      atomic.Pointer[Usage]
+	usage      atomic.Pointer[api.Usage]
 
 	browserTarget string // see RedirectBrowsers
 	accounts      func() map[string]account.Account
-	onChange      func(Change)
+	onChange      func(api.Change)
 
 	// base is canceled when the server stops, which ends all waiting requests.
 	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests
@@ -80,7 +81,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		listeners:  map[string]net.Listener{},
 		hashes:     hasher{turn: make(chan struct{}, 1)},
 		accounts:   func() map[string]account.Account { return nil },
-		onChange:   func(Change) {},
+		onChange:   func(api.Change) {},
 	}
 	s.heartbeats, _ = node.(HeartbeatObserver)
 	s.startupDeadline = time.Now().Add(o.StartupWait) // Start renews it

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -87,10 +88,10 @@ func TestStop_CancelsLongPollsAndChanges(t *testing.T) {
 		<-ctx.Done()
 		return 0, false
 	}
-	node.RestartFunc = func(ctx context.Context, _ RestartRequest) Reply {
+	node.RestartFunc = func(ctx context.Context, _ api.RestartRequest) api.Reply {
 		entered <- struct{}{}
 		<-ctx.Done()
-		return RestartFailed()
+		return api.RestartFailed()
 	}
 	s := started(t, node, nil)
 	codes := make(chan int, 2)
@@ -113,7 +114,7 @@ func TestStop_CancelsLongPollsAndChanges(t *testing.T) {
 func TestChanges_SurviveClientDisconnect(t *testing.T) {
 	node := newFakeNode(nil)
 	var outcome error
-	node.SwitchoverFunc = func(ctx context.Context, r SwitchoverRequest) Reply {
+	node.SwitchoverFunc = func(ctx context.Context, r api.SwitchoverRequest) api.Reply {
 		outcome = ctx.Err()
 		return r.Succeeded("b")
 	}
@@ -138,9 +139,9 @@ func TestLongRequests_OutliveConnectionDeadlines(t *testing.T) {
 	node.CaughtUpFunc = func(ctx context.Context, _ pgstate.LSN) (pgstate.LSN, bool) {
 		return 0, errors.Is(wait(ctx), context.DeadlineExceeded)
 	}
-	node.RestartFunc = func(ctx context.Context, _ RestartRequest) Reply {
+	node.RestartFunc = func(ctx context.Context, _ api.RestartRequest) api.Reply {
 		_ = wait(ctx)
-		return Restarted()
+		return api.Restarted()
 	}
 	s := newTestServer(t, node, nil)
 	s.http.ReadTimeout, s.http.WriteTimeout = deadline, deadline
@@ -336,13 +337,13 @@ func TestPatroni_DuplicateNameProbe(t *testing.T) {
 	if len(node.duplicateProbes) != 0 {
 		t.Errorf("a plain request counted as a duplicate name probe: %v", node.duplicateProbes)
 	}
-	if got := doRequest(srv, http.MethodGet, "/patroni?"+DuplicateNameQuery+"other", "").Body.String(); got != plain {
+	if got := doRequest(srv, http.MethodGet, "/patroni?"+api.DuplicateNameQuery+"other", "").Body.String(); got != plain {
 		t.Errorf("got %s, want %s", got, plain)
 	}
 	if !slices.Equal(node.duplicateProbes, []string{"192.0.2.1 other"}) { // httptest's client
 		t.Errorf("got %v", node.duplicateProbes)
 	}
-	if got := doRequest(srv, http.MethodGet, "/patroni?"+DuplicateNameQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
+	if got := doRequest(srv, http.MethodGet, "/patroni?"+api.DuplicateNameQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
 		t.Errorf("an agent that yields responded with %d", got)
 	}
 }

@@ -8,10 +8,9 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-)
 
-// StandInHeader marks the responses of the process that serves the port while no agent is running.
-const StandInHeader = "Pgha-Stand-In"
+	"github.com/pgha/pgha/internal/api"
+)
 
 // StandIn is the view of a member whose agent has exited.
 type StandIn interface {
@@ -35,23 +34,23 @@ func NewStandIn(o Options, member StandIn, log *zap.Logger) (*Server, error) {
 }
 
 func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member StandIn) {
-	w.Header().Set(StandInHeader, "true")
+	w.Header().Set(api.StandInHeader, "true")
 	first, get := segment(r.URL.Path), r.Method == http.MethodGet
-	heartbeat := get && r.URL.Path == HeartbeatPath
-	fromMember := heartbeat && s.Authorize(r, Member) == nil
+	heartbeat := get && r.URL.Path == api.HeartbeatPath
+	fromMember := heartbeat && s.Authorize(r, api.Member) == nil
 	switch {
 	case r.Method == http.MethodHead, r.Method == http.MethodOptions, get && isHealthCheck(first):
 		s.serve(w, r)
-	case get && first == "patroni" && (!s.LoginRequired() || s.Authorize(r, Member) == nil):
+	case get && first == "patroni" && (!s.LoginRequired() || s.Authorize(r, api.Member) == nil):
 		status := observe(member).status()
-		status.Xlog = Position{} // other members must not compare their WAL with an old position
+		status.Xlog = api.Position{} // other members must not compare their WAL with an old position
 		s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(status)))
 		// Without an agent, the voters replace a server that does not respond. The stand-in must not prevent that.
 		// Only members can cause the ping.
 	case heartbeat && (!fromMember || member.Ping(r.Context()) == nil):
 		s.serve(w, r)
 	default:
-		w.Header().Set(OutcomeHeader, string(OutcomeRefused))
+		w.Header().Set(api.OutcomeHeader, string(api.OutcomeRefused))
 		w.Header().Set("Retry-After", "1")
 		s.writeText(w, http.StatusServiceUnavailable, "the agent is restarting")
 	}
@@ -64,20 +63,6 @@ func isHealthCheck(segment string) bool {
 		return false
 	}
 	return true
-}
-
-// ForHealthChecks returns a copy of st without the parts that health checks do not use. It can be encoded as JSON.
-func (st *State) ForHealthChecks() State {
-	c := *st
-	c.Tags = encodableTags(st.Tags)
-	c.Decisions = nil
-	c.Tasks = nil
-	c.Loop = LoopState{}
-	c.View.Config = nil
-	c.View.History = nil
-	c.View.Failsafe = nil
-	c.View.Members, c.View.Departed = nil, nil
-	return c
 }
 
 // Socket is a server's listening socket, with the options that another process needs to serve health checks on it.

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -59,7 +60,7 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 	for request, want := range map[string]int{
 		"GET /health": 200, "OPTIONS /health": 200, "GET /standby-leader": 503, "GET /patroni": 200,
 		"GET /cluster": 503, "GET /pgha/caught-up": 503, "POST /restart": 503, "POST /failsafe": 503,
-		"GET " + HeartbeatPath + "?from=b&for=7": 503, // because PostgreSQL hangs
+		"GET " + api.HeartbeatPath + "?from=b&for=7": 503, // because PostgreSQL hangs
 	} {
 		method, path, _ := strings.Cut(request, " ")
 		req, _ := http.NewRequestWithContext(t.Context(), method, "https://"+listener.Addr().String()+path, nil)
@@ -69,7 +70,7 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 		}
 		body, _ := io.ReadAll(resp.Body)
 		resp.Body.Close()
-		if resp.StatusCode != want || resp.Header.Get(StandInHeader) == "" || path == "/patroni" && strings.Contains(string(body), "xlog") {
+		if resp.StatusCode != want || resp.Header.Get(api.StandInHeader) == "" || path == "/patroni" && strings.Contains(string(body), "xlog") {
 			t.Errorf("%s: got %d %v %s, want %d", request, resp.StatusCode, resp.Header, body, want)
 		}
 	}

@@ -10,14 +10,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// Agents of two versions communicate during an upgrade. testdata/versions records each version's requests
+// Agents of two versions communicate during an upgrade. api/testdata/versions records each version's requests
 // (heartbeat.query, failsafe.json) and responses (heartbeat.json, peer.json); package client tests the other direction.
 // A released version is never changed. To change a format, add a new directory; both sides must keep parsing all of
 // them.
-const currentVersionDir = "testdata/versions/1/"
+const currentVersionDir = "../api/testdata/versions/1/"
 
 func versionFile(t *testing.T, path string) string {
 	t.Helper()
@@ -28,8 +29,8 @@ func versionFile(t *testing.T, path string) string {
 	return strings.TrimSuffix(string(content), "\n")
 }
 
-func versionQuery() HeartbeatQuery {
-	return HeartbeatQuery{From: "b c", Revision: 50, Echo: 2 * time.Hour, Interval: time.Millisecond}
+func versionQuery() api.HeartbeatQuery {
+	return api.HeartbeatQuery{From: "b c", Revision: 50, Echo: 2 * time.Hour, Interval: time.Millisecond}
 }
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
@@ -38,7 +39,7 @@ func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
 	if err := json.Compact(&peer, []byte(response)); err != nil {
 		t.Fatal(err)
 	}
-	encoded, err := json.Marshal(heartbeat{2 * time.Hour, 50, 7, RolePrimary, true, 49})
+	encoded, err := json.Marshal(heartbeat{2 * time.Hour, 50, 7, api.RolePrimary, true, 49})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,18 +56,18 @@ func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
 }
 
 func TestVersions_AllRequestsAreParsed(t *testing.T) {
-	versions, err := filepath.Glob("testdata/versions/*")
+	versions, err := filepath.Glob("../api/testdata/versions/*")
 	if err != nil || len(versions) == 0 {
 		t.Fatal("no versions", err)
 	}
-	want := FailsafeRequest{
+	want := api.FailsafeRequest{
 		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]pgstate.LSN{"b": 990},
-		ReceivedAt: 1, Extra: FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
+		ReceivedAt: 1, Extra: api.FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	}
 	for _, dir := range versions {
 		query, call := versionFile(t, dir+"/heartbeat.query"), versionFile(t, dir+"/failsafe.json")
 		for _, query := range []string{query, "newer=1&" + query + "&newest"} {
-			if got, ok := parseHeartbeatQuery(query); !ok || got != versionQuery() {
+			if got, ok := api.ParseHeartbeatQuery(query); !ok || got != versionQuery() {
 				t.Errorf("%s: %s: got %+v, %t", dir, query, got, ok)
 			}
 		}

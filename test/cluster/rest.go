@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/restapi/memberkey"
+	"github.com/pgha/pgha/internal/api/memberkey"
 )
 
 // Response is the response to a REST request.

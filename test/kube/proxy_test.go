@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -42,18 +43,18 @@ func (a fakeAgent) LeaderUntil() election.Instant {
 	return 0
 }
 
-func (a fakeAgent) State() *restapi.State {
+func (a fakeAgent) State() *api.State {
 	const position = 64 << 20
-	server := restapi.ServerState{State: election.StateRunning, Responding: true, Role: restapi.RoleReplica, Received: position, Replayed: position}
+	server := api.ServerState{State: election.StateRunning, Responding: true, Role: api.RoleReplica, Received: position, Replayed: position}
 	switch a.role.Load() {
 	case asPrimary:
-		server.Role, server.Writable = restapi.RolePrimary, pgstate.Yes
+		server.Role, server.Writable = api.RolePrimary, pgstate.Yes
 	case laggingStandby:
 		server.Received, server.Replayed = position/2, position/2
 	}
-	return &restapi.State{
+	return &api.State{
 		Scope: a.scope, Server: server, TTL: time.Minute, FailoverTimeout: 700 * time.Millisecond,
-		ViewUntil: time.Second, View: restapi.ViewState{Leader: "a", LeaderOptime: position},
+		ViewUntil: time.Second, View: api.ViewState{Leader: "a", LeaderOptime: position},
 	}
 }
 

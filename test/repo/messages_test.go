@@ -24,7 +24,7 @@ func messageReaders() map[string]string {
 		"internal/postgres/config_overrides.go":             "PostgreSQL's message",
 		"internal/postgres/datadir/preserve.go":             "the name of a directory",
 		"internal/postgres/page_check.go":                   "PostgreSQL's message",
-		"internal/restapi/access.go":                        "a plain-text response in Patroni's format",
+		"internal/api/access.go":                            "a plain-text response in Patroni's format",
 	}
 }
 

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Observation is what a client found out about a cluster at one time. Only State is required.
@@ -63,7 +63,7 @@ type diagnosis struct {
 	view         *View
 	hosts        []*Host
 	dependencies map[problem.Code]dependency
-	deployment   restapi.Deployment
+	deployment   api.Deployment
 }
 
 // Explains reports whether p, a finding of a further check, is a symptom of one of the cluster's problems.
@@ -566,7 +566,7 @@ func (d *diagnosis) etcdTolerance() (cause, remedy string) {
 			}
 		}
 	}
-	if d.deployment != restapi.DeployedByInit {
+	if d.deployment != api.DeployedByInit {
 		remedy = "run etcd on three hosts"
 	}
 	// Failsafe mode keeps the primary without etcd, but only while all members respond. It does not help if a member is

@@ -9,10 +9,10 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // scene is the observation of a cluster of pgha-agent init, in which a leads. Its methods add faults.
@@ -34,8 +34,8 @@ func newScene() *scene {
 			m.Role, m.ReplicationState = "primary", ""
 		}
 		r := Report{
-			Member: name, Reachable: true, Reach: Reached, Deployment: restapi.DeployedByInit,
-			Cluster: &restapi.KnownCluster{Serving: i == 0},
+			Member: name, Reachable: true, Reach: Reached, Deployment: api.DeployedByInit,
+			Cluster: &api.KnownCluster{Serving: i == 0},
 		}
 		r.Now.Rule = "member.steady"
 		r.Status.Role, r.Status.State = m.Role, m.State
@@ -86,7 +86,7 @@ func (s *scene) server(name string, state election.MemberState) {
 func (s *scene) expired() {
 	c := s.State.Members[2]
 	s.State.Members, s.Reports = s.State.Members[:2], s.Reports[:2]
-	s.Reports[0].Cluster.Members = []restapi.KnownMember{{Name: "c", APIURL: c.APIURL, Missing: true, MissingMS: 130_000}}
+	s.Reports[0].Cluster.Members = []api.KnownMember{{Name: "c", APIURL: c.APIURL, Missing: true, MissingMS: 130_000}}
 }
 
 func (s *scene) noStore() {
@@ -109,7 +109,7 @@ func (s *scene) noLeader(rule string) {
 
 func (s *scene) probes(interrupted string) {
 	s.noLeader(ruleProbe)
-	s.Reports[1].Decisions = []restapi.Decision{{Rule: ruleProbe}, {Rule: "an.event"}, {Rule: interrupted}}
+	s.Reports[1].Decisions = []api.Decision{{Rule: ruleProbe}, {Rule: "an.event"}, {Rule: interrupted}}
 }
 
 func TestDiagnose_Incidents(t *testing.T) {
@@ -271,7 +271,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		{"no candidate", func(s *scene) { s.noLeader("race.not_eligible") }, "no_leader", ""},
 		{"failing promotion", func(s *scene) {
 			s.Reports[0].Cluster.Serving = false
-			s.Reports[0].Now = restapi.CurrentRule{Rule: "leader.promote", Reason: "the promotion failed"}
+			s.Reports[0].Now = api.CurrentRule{Rule: "leader.promote", Reason: "the promotion failed"}
 		}, "decision_blocked", "critical: a: the promotion failed"},
 		{"rewind", func(s *scene) {
 			s.server("c", election.StateCreating)
@@ -280,13 +280,13 @@ func TestDiagnose_Incidents(t *testing.T) {
 			job.Done, job.Total = 1<<30, 4<<30
 		}, "member_busy", "rewound to the leader's timeline: 25% of 4.0 GiB at 50 MiB/s, about 61s left | one more failure would stop writes | ."},
 		{"paused restore", func(s *scene) { s.server("c", election.StateRestored) }, "restore_paused", "pghactl restore abandon main."},
-		{"Kubernetes", func(s *scene) { s.off("c"); s.Reports[0].Deployment = restapi.DeployedOnKubernetes }, "host_down", "kubectl describe pod c."},
+		{"Kubernetes", func(s *scene) { s.off("c"); s.Reports[0].Deployment = api.DeployedOnKubernetes }, "host_down", "kubectl describe pod c."},
 		{"two voters", func(s *scene) { s.Etcd = s.Etcd[:2] }, "no_fault_tolerance", "run on c: pgha-agent init --join."},
 		{"one separate etcd in failsafe mode", func(s *scene) {
-			s.Reports[0].Deployment, s.Etcd = restapi.DeployedWithSystemd, []dcs.StoreMember{{ID: 1, Name: "x", Healthy: true}}
+			s.Reports[0].Deployment, s.Etcd = api.DeployedWithSystemd, []dcs.StoreMember{{ID: 1, Name: "x", Healthy: true}}
 		}, "", ""},
 		{"one separate etcd", func(s *scene) {
-			s.Reports[0].Deployment, s.Etcd = restapi.DeployedWithSystemd, []dcs.StoreMember{{ID: 1, Name: "x", Healthy: true}}
+			s.Reports[0].Deployment, s.Etcd = api.DeployedWithSystemd, []dcs.StoreMember{{ID: 1, Name: "x", Healthy: true}}
 			s.State.Config.failsafe = false
 		}, "no_fault_tolerance", "only 1 voter | one more failure would stop writes | run etcd on three hosts."},
 		{"one of five voters", func(s *scene) {
@@ -350,7 +350,7 @@ func TestDiagnose_Incidents(t *testing.T) {
 		}, "host_down paused", "while the cluster is paused | start the host, or repair the network."},
 		{"isolated observer", func(s *scene) { s.off("a"); s.off("c"); s.noStore() }, "host_down", "may still accept writes"},
 		{"etcd behind a load balancer", func(s *scene) {
-			s.Reports[0].Deployment = restapi.DeployedWithSystemd
+			s.Reports[0].Deployment = api.DeployedWithSystemd
 			for i, name := range []string{"x", "y", "z"} {
 				s.Etcd[i] = dcs.StoreMember{ID: uint64(i + 1), Name: name, Endpoint: name + ":2379", Healthy: i == 0}
 				s.Ports[name+":2379"] = TimedOut

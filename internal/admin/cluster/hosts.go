@@ -11,11 +11,11 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Reach is the result of a request or of a TCP connection. The zero value means that none was made.
@@ -62,7 +62,7 @@ func (d *diagnosis) findHosts() {
 	}
 	// A store that was read has a majority. If this client reaches none, it has no direct access to the servers, as
 	// behind a load balancer. The agents then report those that fail.
-	if !d.State.WithoutStore() && d.deployment != restapi.DeployedByInit && d.majorityLost() {
+	if !d.State.WithoutStore() && d.deployment != api.DeployedByInit && d.majorityLost() {
 		return
 	}
 	for i, e := range d.Etcd {
@@ -70,7 +70,7 @@ func (d *diagnosis) findHosts() {
 		h := cmp.Or(d.host(e.Name), d.host(address))
 		if h == nil || h.Etcd != nil {
 			h = &Host{Name: cmp.Or(e.Name, strings.TrimSuffix(e.Endpoint, ":2379"), address)}
-			h.etcdOnly = d.deployment != restapi.DeployedByInit || IsWitness(e.Name)
+			h.etcdOnly = d.deployment != api.DeployedByInit || IsWitness(e.Name)
 			d.hosts = append(d.hosts, h)
 		}
 		h.Etcd = &d.Etcd[i]
@@ -162,14 +162,14 @@ func (d *diagnosis) reachesNoAgent() bool {
 func (d *diagnosis) wrongAddress(member string) bool {
 	_, registered := d.State.Find(member)
 	running := registered && (member != d.view.Leader || d.leaseRenewed())
-	return d.report(member).Misdirected && running && d.deployment != restapi.DeployedOnKubernetes
+	return d.report(member).Misdirected && running && d.deployment != api.DeployedOnKubernetes
 }
 
 // runsButRefuses reports whether a member renews its lease although its published address refuses connections.
 func (d *diagnosis) runsButRefuses(member string) bool {
 	r := d.report(member)
 	renews, _ := d.renewsLease(member)
-	return renews && r.Reach == Refused && !r.StandIn && !r.Misdirected && d.deployment != restapi.DeployedOnKubernetes
+	return renews && r.Reach == Refused && !r.StandIn && !r.Misdirected && d.deployment != api.DeployedOnKubernetes
 }
 
 // checkListen is the format of the remedy for an agent that runs, but refuses connections.
@@ -278,7 +278,7 @@ func (d *diagnosis) damagedEtcd(h *Host) problem.Problem {
 	case d.majorityLost():
 		return p.WithRemedy(`start any other etcd members, and see "Replace a member that lost its data" in ` +
 			"/usr/share/doc/pgha/docs/how-to/etcd.md")
-	case d.deployment == restapi.DeployedOnKubernetes:
+	case d.deployment == api.DeployedOnKubernetes:
 		return p.WithRemedy("to copy the data from the other members, run: kubectl exec %s -- %s", h.Name, move)
 	}
 	return p.WithRemedy("to copy the data from the other members, run on %s: %s", h.Name, move)
@@ -327,7 +327,7 @@ func (d *diagnosis) failedRequest(h *Host, service problem.Service, err string) 
 func (d *diagnosis) readLog(h *Host, service problem.Service) string {
 	name, isUnit := d.unitName(h, service)
 	switch {
-	case d.deployment == restapi.DeployedOnKubernetes:
+	case d.deployment == api.DeployedOnKubernetes:
 		return "run: kubectl logs " + h.Name
 	case isUnit && service != problem.PostgreSQL:
 		return "run on " + h.Name + ": journalctl -u " + name + " -n 20"
@@ -341,10 +341,10 @@ func (d *diagnosis) unitName(h *Host, service problem.Service) (name string, isU
 	switch {
 	case service == problem.Agent && registered && !m.IsPgha():
 		return "Patroni", false
-	case service == problem.Etcd && d.deployment != restapi.DeployedByInit:
+	case service == problem.Etcd && d.deployment != api.DeployedByInit:
 		return "etcd", false
 	}
-	return string(service), d.deployment == restapi.DeployedByInit || d.deployment == restapi.DeployedWithSystemd
+	return string(service), d.deployment == api.DeployedByInit || d.deployment == api.DeployedWithSystemd
 }
 
 // isOutage reports whether p means that a host or a service must be started.
@@ -367,7 +367,7 @@ func (d *diagnosis) describeOutage(p *Problem, incidents []Problem) {
 		condition = "if it is stopped, "
 	}
 	switch {
-	case d.deployment == restapi.DeployedOnKubernetes:
+	case d.deployment == api.DeployedOnKubernetes:
 		p.Remedy = describePods(p.Members)
 	case isUnit && p.Service == problem.Etcd && p.probed && d.neverStarted(h) && !d.report(h.Name).Reachable:
 		p.Summary = "the cluster waits for the setup of " + names
@@ -381,7 +381,7 @@ func (d *diagnosis) describeOutage(p *Problem, incidents []Problem) {
 
 func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string, incidents []Problem) {
 	noun := "host"
-	if d.deployment == restapi.DeployedOnKubernetes {
+	if d.deployment == api.DeployedOnKubernetes {
 		noun = "pod"
 	}
 	p.Summary = fmt.Sprintf("%s %s is unreachable", noun, names)
@@ -398,9 +398,9 @@ func (d *diagnosis) describeHostDown(p *Problem, h *Host, names string, incident
 	}
 	p.Remedy = start + ", or repair the network"
 	alsoStopsWrites := func(other Problem) bool { return other.Code != p.Code && stopsWrites(other) }
-	byInit := d.deployment == restapi.DeployedByInit
+	byInit := d.deployment == api.DeployedByInit
 	switch {
-	case d.deployment == restapi.DeployedOnKubernetes:
+	case d.deployment == api.DeployedOnKubernetes:
 		p.Remedy = describePods(p.Members)
 	case d.view.FromAgents:
 		// A host that is up with a stopped etcd may complete the majority without a recovery.

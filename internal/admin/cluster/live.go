@@ -12,11 +12,11 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The keys of a failed member stay in the store until its lease expires, and then vanish. This file corrects both with
@@ -158,7 +158,7 @@ func (o Observation) stateOfAgents() *State {
 		if r.Cluster != nil && r.Cluster.Serving {
 			state.Leader = election.Leader{Present: true, Name: m.Name}
 			state.Status.Optime = m.XlogLocation
-			state.Config.StandbyCluster = m.Role == restapi.RoleStandbyLeader
+			state.Config.StandbyCluster = m.Role == api.RoleStandbyLeader
 		}
 	}
 	for i := range state.Members {
@@ -408,16 +408,16 @@ type Report struct {
 	Reachable bool   `json:"reachable"`
 	Error     string `json:"error,omitempty"`
 	// Explanation is empty for a Patroni member. Unlike in the response, the newest decision comes first.
-	restapi.Explanation
+	api.Explanation
 
-	Reach       Reach                 `json:"-"`
-	Misdirected bool                  `json:"-"` // another agent listens at its address; Reach is then Refused
-	StandIn     bool                  `json:"-"` // the agent's stand-in has responded; Reach is then Refused
-	Hint        string                `json:"-"` // the remedy for Error, if any
-	Cluster     *restapi.KnownCluster `json:"-"`
-	Deployment  restapi.Deployment    `json:"-"`
+	Reach       Reach             `json:"-"`
+	Misdirected bool              `json:"-"` // another agent listens at its address; Reach is then Refused
+	StandIn     bool              `json:"-"` // the agent's stand-in has responded; Reach is then Refused
+	Hint        string            `json:"-"` // the remedy for Error, if any
+	Cluster     *api.KnownCluster `json:"-"`
+	Deployment  api.Deployment    `json:"-"`
 	// Status is the response to GET /patroni. It is requested only without the store, or if the member is not Steady.
-	Status restapi.Status `json:"-"`
+	Status api.Status `json:"-"`
 }
 
 // Steady reports whether the member is in the settled state of its role, with nothing to wait for.
@@ -443,11 +443,11 @@ func (r Report) beforeProbe() Report {
 }
 
 // decision returns the member's current decision, or nil if it is steady or unknown.
-func (r Report) decision() *restapi.Decision {
+func (r Report) decision() *api.Decision {
 	if r.Now.Rule == "" || r.Steady() {
 		return nil
 	}
-	now := restapi.Decision{Rule: r.Now.Rule}
+	now := api.Decision{Rule: r.Now.Rule}
 	if len(r.Decisions) > 0 && r.Decisions[0].Rule == now.Rule { // the journal also has events
 		now = r.Decisions[0]
 	}
@@ -542,7 +542,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 }
 
 // describeProgress returns a suffix such as " (b): 45% of 3.0 GiB at 50 MiB/s, about 34s left", or "" without a job.
-func describeProgress(job restapi.Job) (text string) {
+func describeProgress(job api.Job) (text string) {
 	if detail := cmp.Or(job.Step, job.Detail); detail != "" {
 		text = " (" + detail + ")"
 	}

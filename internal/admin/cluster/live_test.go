@@ -5,17 +5,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestDiagnose_MergesMissingMembers(t *testing.T) {
 	state := ledByA()
 	state.Status.RetainSlots = []string{"a", "b", "db_4", "db_5"}
 	remembers := func(name string, ms int64) Report {
-		return Report{Cluster: &restapi.KnownCluster{Members: []restapi.KnownMember{{Name: name, Missing: true, MissingMS: ms}}}}
+		return Report{Cluster: &api.KnownCluster{Members: []api.KnownMember{{Name: name, Missing: true, MissingMS: ms}}}}
 	}
 	state.Snapshot.KVs = []dcs.KV{{Key: "other"}}
 	v := Diagnose(Observation{
@@ -54,7 +54,7 @@ func TestMissingMembers_OmitsThoseRemovedOnPurpose(t *testing.T) {
 		state := ledByA()
 		state.Status.RetainSlots = []string{"a", "b", "db_3", "db_4"}
 		state.Snapshot.KVs = []dcs.KV{{Key: string(ExpectedMembers), Value: []byte(expected)}}
-		v := Diagnose(Observation{State: state, Reports: []Report{{Cluster: &restapi.KnownCluster{Members: []restapi.KnownMember{
+		v := Diagnose(Observation{State: state, Reports: []Report{{Cluster: &api.KnownCluster{Members: []api.KnownMember{
 			{Name: "db-3", Missing: true, MissingMS: 1}, {Name: "db-4", Missing: true, MissingMS: 1},
 		}}}, {}}})
 		var got []string

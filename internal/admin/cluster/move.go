@@ -9,10 +9,10 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Move is a requested switchover or manual failover.
@@ -38,7 +38,7 @@ func (m Move) Kind() string {
 // Request returns m as the leader's rules receive it, which recognize a failover by the lack of a leader.
 func (m Move) Request() election.FailoverRequest {
 	r := election.FailoverRequest{
-		Candidate: m.Candidate, ScheduledAt: m.At, Requester: restapi.CleanRequester(m.Requester),
+		Candidate: m.Candidate, ScheduledAt: m.At, Requester: api.CleanRequester(m.Requester),
 		WithoutPoolers: m.WithoutPoolers,
 	}
 	if !m.Failover {
@@ -336,7 +336,7 @@ func JoinNames(members []Member) string {
 
 // Preflight checks whether a move would be slow, lose data or fail. If Validate finds no reason to refuse the move, it
 // also queries the leader and the candidate concurrently.
-func (c *State) Preflight(move Move, query func(Member) (restapi.Status, error)) []Check {
+func (c *State) Preflight(move Move, query func(Member) (api.Status, error)) []Check {
 	checks := c.Validate(move)
 	if slices.ContainsFunc(checks, func(check Check) bool { return check.Severity == problem.Critical }) {
 		return checks
@@ -357,7 +357,7 @@ func (c *State) Preflight(move Move, query func(Member) (restapi.Status, error))
 
 // checkResponse refuses a move only if the candidate itself refuses it. An unreachable agent is only a warning, because
 // the agent that receives the request queries the candidate again.
-func (c *State) checkResponse(move Move, m Member, status restapi.Status, err error) Check {
+func (c *State) checkResponse(move Move, m Member, status api.Status, err error) Check {
 	candidate := status.AsCandidate()
 	switch why := candidate.Refusal(move.Failover); {
 	case err != nil:
@@ -392,7 +392,7 @@ func CheckReported(leader string, reported []problem.Problem) (checks []Check) {
 }
 
 // JobLabel returns a label for a member's running job, such as "member b: clone from a".
-func JobLabel(m Member, j restapi.Job) string {
+func JobLabel(m Member, j api.Job) string {
 	label := fmt.Sprintf("member %s: %s", m.Name, j.Kind)
 	if j.Detail != "" {
 		label += " " + j.Detail

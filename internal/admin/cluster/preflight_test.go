@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // ledByA returns a cluster of two running members in which a is the leader.
@@ -26,31 +26,31 @@ func TestPreflight_ReportsMemberResponses(t *testing.T) {
 	const fix, useFailover = "fix the cause, or choose another candidate", "choose another candidate; pghactl failover " +
 		"--candidate b has fewer preconditions, but may lose transactions"
 	switchover, failover := Move{Leader: "a", Candidate: "b"}, Move{Candidate: "b", Failover: true}
-	notInSet := restapi.PghaStatus{RefusesSwitchover: "not in the set"}
+	notInSet := api.PghaStatus{RefusesSwitchover: "not in the set"}
 	for _, r := range []struct {
 		name   string
 		move   Move
-		status restapi.PghaStatus
+		status api.PghaStatus
 		err    error
 		want   Check
 	}{
-		{"candidate accepts", switchover, restapi.PghaStatus{}, nil, passed("the agent of b responds: replica, running")},
-		{"candidate is unreachable", switchover, restapi.PghaStatus{}, errors.New("timeout"), warning("the agent of b does not respond: timeout")},
-		{"candidate is busy", switchover, restapi.PghaStatus{Job: restapi.Job{Kind: "clone", Detail: "from a"}}, nil, warning("member b is busy: member b: clone from a")},
+		{"candidate accepts", switchover, api.PghaStatus{}, nil, passed("the agent of b responds: replica, running")},
+		{"candidate is unreachable", switchover, api.PghaStatus{}, errors.New("timeout"), warning("the agent of b does not respond: timeout")},
+		{"candidate is busy", switchover, api.PghaStatus{Job: api.Job{Kind: "clone", Detail: "from a"}}, nil, warning("member b is busy: member b: clone from a")},
 		{"candidate refuses only a switchover", switchover, notInSet, nil, refused("", useFailover, "member b cannot become the leader: not in the set")},
 		{"failover to that candidate", failover, notInSet, nil, passed("the agent of b responds: replica, running")},
-		{"candidate refuses a failover", failover, restapi.PghaStatus{RefusesFailover: "no fencer"}, nil, refused("", fix, "member b cannot become the leader: no fencer")},
+		{"candidate refuses a failover", failover, api.PghaStatus{RefusesFailover: "no fencer"}, nil, refused("", fix, "member b cannot become the leader: no fencer")},
 		{"the leader's refusal is ignored", Move{Leader: "a"}, notInSet, nil, passed("the agent of a responds: replica, running")},
 		{
 			"no member is queried after a stop",
 			Move{Leader: "b"},
-			restapi.PghaStatus{},
+			api.PghaStatus{},
 			nil,
 			refused("leader name does not match", "the leader is a", "member b is not the leader of cluster demo"),
 		},
 	} {
-		checks := ledByA().Preflight(r.move, func(Member) (restapi.Status, error) {
-			return restapi.Status{Role: "replica", State: election.StateRunning, Pgha: r.status}, r.err
+		checks := ledByA().Preflight(r.move, func(Member) (api.Status, error) {
+			return api.Status{Role: "replica", State: election.StateRunning, Pgha: r.status}, r.err
 		})
 		if got := checks[len(checks)-1]; !reflect.DeepEqual(got, r.want) {
 			t.Errorf("%s: got %+v, want %+v", r.name, got, r.want)

@@ -9,13 +9,13 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Problem is a problem of the cluster or of one member.
@@ -25,7 +25,7 @@ type Problem struct {
 	// Members is set in an incident or another merged problem. Member then has all these names, for display.
 	Members []string `json:"members,omitempty"`
 	// Decision is an agent's current decision, if that explains the problem.
-	Decision *restapi.Decision `json:"decision,omitempty"`
+	Decision *api.Decision `json:"decision,omitempty"`
 	// Symptoms has the codes of the problems that an incident explains.
 	Symptoms []problem.Code `json:"symptoms,omitempty"`
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
@@ -18,7 +19,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // State is the decoded content of the store for one cluster, including the fields that are only displayed.
@@ -175,8 +175,8 @@ func (c *State) names(of func(Member) bool) (names []string) {
 
 // DisplayRole returns the role to display for m (row R-064).
 func (c *State) DisplayRole(m Member) string {
-	return restapi.ClusterRole(
-		restapi.ClusterView{
+	return api.ClusterRole(
+		api.ClusterView{
 			Cluster:         c.Cluster,
 			SynchronousMode: c.Config.SyncMode,
 			StandbyCluster:  c.Config.StandbyCluster,

@@ -9,12 +9,12 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // The types in this file are the documented JSON and YAML output of pghactl (docs/reference/pghactl-output.md). Fields
@@ -295,4 +295,4 @@ func (c *State) hasVoters() bool {
 }
 
 // InSync reports whether the sync key lists the member as a synchronous standby.
-func (c *State) InSync(name string) bool { return restapi.InSync(c.Sync, name) }
+func (c *State) InSync(name string) bool { return api.InSync(c.Sync, name) }

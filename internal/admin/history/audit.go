@@ -18,6 +18,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/redact"
@@ -26,7 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -38,10 +38,10 @@ const (
 type AuditRecord struct {
 	ID   string    `json:"id"`
 	Time time.Time `json:"time"`
-	restapi.Change
+	api.Change
 }
 
-func newAuditRecord(c restapi.Change) AuditRecord {
+func newAuditRecord(c api.Change) AuditRecord {
 	return AuditRecord{ID: rand.Text()[:12], Time: time.Now().UTC().Truncate(time.Millisecond), Change: c}
 }
 
@@ -49,7 +49,7 @@ func newAuditRecord(c restapi.Change) AuditRecord {
 func (e AuditRecord) asLog() Log {
 	e.Action, e.Detail = safetext.Truncate(safetext.Line(e.Action), maxValue), safetext.Truncate(e.Detail, maxDetail)
 	switch {
-	case e.Outcome == restapi.OutcomeUnauthenticated:
+	case e.Outcome == api.OutcomeUnauthenticated:
 		return Log{Unauthenticated: []AuditRecord{e}}
 	case e.Outcome.Rejected():
 		return Log{Refusals: []AuditRecord{e}}
@@ -62,13 +62,13 @@ func (e AuditRecord) same(o AuditRecord) bool { return e.ID == o.ID }
 func (e AuditRecord) event() Event {
 	severity, did := problem.Warning, "tried to "+e.Action
 	switch e.Outcome {
-	case "", restapi.OutcomeDone:
+	case "", api.OutcomeDone:
 		severity, did = problem.Info, pastTense(e.Action)
-	case restapi.OutcomeScheduled:
+	case api.OutcomeScheduled:
 		severity, did = problem.Info, "scheduled a request to "+e.Action
-	case restapi.OutcomeFailed:
+	case api.OutcomeFailed:
 		did += ", which failed"
-	case restapi.OutcomeUnknown:
+	case api.OutcomeUnknown:
 		did += ", with an unknown result"
 	default:
 		did += ", and was refused"
@@ -98,7 +98,7 @@ func Record(ctx context.Context, store storekey.Store, action, detail string) er
 	if !ok {
 		actor = account.Local(os.Getenv, filepath.Base(os.Args[0]))
 	}
-	return add(ctx, store, newAuditRecord(restapi.Change{Actor: actor, Action: action, Detail: detail}))
+	return add(ctx, store, newAuditRecord(api.Change{Actor: actor, Action: action, Detail: detail}))
 }
 
 func add(ctx context.Context, store storekey.Store, e AuditRecord) error {
@@ -136,7 +136,7 @@ func (s AuditedStore) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, er
 	if err != nil || !res.Done || len(txn.Then) == 0 {
 		return res, err
 	}
-	e := newAuditRecord(restapi.Change{Actor: actor})
+	e := newAuditRecord(api.Change{Actor: actor})
 	e.Action, e.Detail = describe(txn)
 	if changesConfig {
 		old, _ := before.Get(dcs.KeyConfig)
@@ -238,7 +238,7 @@ func authorOf(before dcs.KV, s dcs.Snapshot) account.Actor {
 
 // configRecord returns the record of a change. All who observe it derive the same ID, so it is stored once.
 func configRecord(actor account.Actor, before []byte, after dcs.KV) AuditRecord {
-	e := newAuditRecord(restapi.Change{Actor: actor, Action: "change the configuration"})
+	e := newAuditRecord(api.Change{Actor: actor, Action: "change the configuration"})
 	e.Detail = cmp.Or(difference(before, after.Value), "no difference")
 	switch was, is := flatten(before)["pause"] == "true", flatten(after.Value)["pause"] == "true"; {
 	case is && !was:
@@ -381,7 +381,7 @@ func (t *trail) write(e AuditRecord) {
 		zap.String("served_by", e.Member), zap.String("outcome", string(e.Outcome)), zap.String("id", e.ID))
 }
 
-func (t *trail) recordRequest(c restapi.Change) {
+func (t *trail) recordRequest(c api.Change) {
 	e := newAuditRecord(c)
 	if !e.Outcome.Rejected() { // the REST API logs its refusals
 		t.write(e)

@@ -8,11 +8,11 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func newStore() *memory.Store { return memory.NewServer(func() time.Duration { return 0 }).Store("/c") }
@@ -86,7 +86,7 @@ func TestTrail_NeverBlocks(t *testing.T) {
 	trail := newTrail(&writer{}, zap.NewNop())
 	for i := range int64(2 * queueLength) {
 		trail.observe(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, ModRevision: i}}})
-		trail.recordRequest(restapi.Change{Action: "restart a", Actor: account.Actor{Account: "alice"}})
+		trail.recordRequest(api.Change{Action: "restart a", Actor: account.Actor{Account: "alice"}})
 	}
 	if len(trail.snapshots) != queueLength || len(trail.pending.Changes) >= 2*queueLength {
 		t.Errorf("the queues have %d and %d elements", len(trail.snapshots), len(trail.pending.Changes))
@@ -94,16 +94,16 @@ func TestTrail_NeverBlocks(t *testing.T) {
 }
 
 func TestAuditRecord_ReadsLikeASentence(t *testing.T) {
-	written := func(txn dcs.Txn) (c restapi.Change) {
+	written := func(txn dcs.Txn) (c api.Change) {
 		c.Action, c.Detail = describe(txn)
 		return c
 	}
 	restore := election.Restore{ID: 1, Member: "b", Phase: election.RestoreReady, Accept: true}
-	for want, c := range map[string]restapi.Change{
-		"switched over from a to b":                   {Action: "switch over from a to b", Outcome: restapi.OutcomeDone},
+	for want, c := range map[string]api.Change{
+		"switched over from a to b":                   {Action: "switch over from a to b", Outcome: api.OutcomeDone},
 		"applied a declaration":                       {Action: "apply a declaration"},
-		"tried to restart a, and was refused":         {Action: "restart a", Outcome: restapi.OutcomeInProgress},
-		"tried to restart a, which failed":            {Action: "restart a", Outcome: restapi.OutcomeFailed},
+		"tried to restart a, and was refused":         {Action: "restart a", Outcome: api.OutcomeInProgress},
+		"tried to restart a, which failed":            {Action: "restart a", Outcome: api.OutcomeFailed},
 		"canceled the pending switchover or failover": written(dcs.ClearFailover(1)),
 		"requested a failover to b":                   written(dcs.ReplaceFailover(1, election.FailoverRequest{Candidate: "b"})),
 		"allowed commits without a standby":           written(dcs.WaiveStrict(election.Cluster{Sync: election.SyncState{Leader: "a"}})),
@@ -119,7 +119,7 @@ func TestAuditRecord_ReadsLikeASentence(t *testing.T) {
 
 func TestAuditRecord_ClaimDoesNotHideTheCredential(t *testing.T) {
 	actor := account.Actor{ClaimedUser: "alice", Credential: "client certificate mallory"}
-	e := newAuditRecord(restapi.Change{Actor: actor, Action: "restart a"}).event()
+	e := newAuditRecord(api.Change{Actor: actor, Action: "restart a"}).event()
 	if text := fmt.Sprint(e.Summary, e.Notes); !strings.Contains(text, actor.Credential) {
 		t.Errorf("got %q", text)
 	}

@@ -10,10 +10,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 type ledBy struct {
@@ -45,8 +45,8 @@ func startWriter(t *testing.T, store storekey.Store, leader string) (w *writer, 
 	}
 }
 
-func request(n int, outcome restapi.Outcome) Log {
-	return newAuditRecord(restapi.Change{Action: fmt.Sprint(n), Detail: strings.Repeat("x", 300), Outcome: outcome}).asLog()
+func request(n int, outcome api.Outcome) Log {
+	return newAuditRecord(api.Change{Action: fmt.Sprint(n), Detail: strings.Repeat("x", 300), Outcome: outcome}).asLog()
 }
 
 // forgetfulStore applies every transaction, but loses the response.
@@ -79,7 +79,7 @@ func TestWriter_StoresOnceAndKeepsTheNewest(t *testing.T) {
 }
 
 func TestWriter_FloodDisplacesAndDelaysNoOtherKind(t *testing.T) {
-	outcomes := []restapi.Outcome{restapi.OutcomeDone, restapi.OutcomeRefused, restapi.OutcomeUnauthenticated}
+	outcomes := []api.Outcome{api.OutcomeDone, api.OutcomeRefused, api.OutcomeUnauthenticated}
 	for flooded, outcome := range outcomes {
 		synctest.Test(t, func(t *testing.T) {
 			store := newStore()
@@ -114,7 +114,7 @@ func TestWriter_StoresWaitingRecordsWhenItStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := newStore()
 		w, stop := startWriter(t, store, "")
-		w.add(request(1, restapi.OutcomeDone))
+		w.add(request(1, api.OutcomeDone))
 		<-time.After(time.Second)
 		if s, _ := store.Load(t.Context()); len(Decode(s).Changes) != 0 {
 			t.Error("the record was written during a failover")
@@ -133,10 +133,10 @@ func TestWriter_ClientsWithoutCredentialsCauseFewWrites(t *testing.T) {
 		defer stop()
 		for n := range 1200 { // two hours at the rate that the REST API reports
 			<-time.After(6 * time.Second)
-			w.add(request(n, restapi.OutcomeUnauthenticated))
+			w.add(request(n, api.OutcomeUnauthenticated))
 		}
 		<-time.After(7 * time.Second)
-		w.add(request(0, restapi.OutcomeDone))
+		w.add(request(0, api.OutcomeDone))
 		<-time.After(time.Millisecond)
 		s, _ := store.Load(t.Context())
 		if l := Decode(s); s.Revision > 20 || len(l.Changes) != 1 {

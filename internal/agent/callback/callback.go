@@ -14,12 +14,12 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Runner runs the user's callbacks with the action, role and cluster name as arguments (row H-211). Decisions do not
@@ -72,7 +72,7 @@ func (c *Runner) AfterJob(job election.Job, before pgstate.Role, err error) {
 func (c *Runner) after(kind election.JobKind, before, role string) (events []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.lastRole == restapi.RoleStandbyLeader && before == restapi.RoleReplica {
+	if c.lastRole == api.RoleStandbyLeader && before == api.RoleReplica {
 		before = c.lastRole
 	}
 	stopped := c.stopped
@@ -82,7 +82,7 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 		switch {
 		case c.demoted:
 		// it crashed or was fenced
-		case role != restapi.RolePrimary && (c.lastRole == restapi.RolePrimary || c.lastRole == demotedRole):
+		case role != api.RolePrimary && (c.lastRole == api.RolePrimary || c.lastRole == demotedRole):
 			events = []Event{{"on_role_change", role}}
 		default:
 			events = []Event{{"on_start", role}}
@@ -99,7 +99,7 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 		}
 		return []Event{{"on_stop", before}}
 	case election.JobDemote, election.JobHandOver:
-		c.demoted, role = true, restapi.RoleReplica
+		c.demoted, role = true, api.RoleReplica
 		events = []Event{{"on_stop", before}, {"on_role_change", role}}
 		if stopped {
 			events = events[1:]
@@ -130,7 +130,7 @@ func (c *Runner) ShutDown() []Event {
 		return nil
 	}
 	c.stopped = true
-	return []Event{{"on_stop", cmp.Or(c.lastRole, restapi.RolePrimary)}}
+	return []Event{{"on_stop", cmp.Or(c.lastRole, api.RolePrimary)}}
 }
 
 // demotedRole is the role of a former leader whose server is down.
@@ -145,9 +145,9 @@ func (c *Runner) WithoutJob(v *election.View, p *election.Plan) []Event {
 	if v.Stopping || v.Job.Kind != election.JobNone {
 		return nil
 	}
-	standbyRoles := []string{restapi.RoleStandbyLeader, restapi.RoleReplica}
+	standbyRoles := []string{api.RoleStandbyLeader, api.RoleReplica}
 	switch now := v.Policy.PublishedRole(&v.Local, v.LeaderLease.Held()); {
-	case c.lastRole == restapi.RolePrimary && v.Local.Server == election.ServerDown &&
+	case c.lastRole == api.RolePrimary && v.Local.Server == election.ServerDown &&
 		(!v.LeaderLease.Held() || releasesLeader(p)):
 		c.lastRole = demotedRole
 	case v.Local.Server == election.ServerRunning && now != c.lastRole && slices.Contains(standbyRoles, now) &&

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // journalSize is the number of entries kept for `pghactl why`.
@@ -15,12 +15,12 @@ const journalSize = 100
 // Journal records recent decision changes and events. It is safe for concurrent use.
 type Journal struct {
 	mu   sync.Mutex
-	list []restapi.Decision
+	list []api.Decision
 	// lastRefusal is the reason the last switchover was refused, for the request that waits for the outcome.
 	lastRefusal   string
 	lastRefusalAt time.Time
 	last          election.Plan
-	loop          restapi.LoopState
+	loop          api.LoopState
 }
 
 // Add records the plan decided for v, and reports whether it created a new entry.
@@ -41,7 +41,7 @@ func (j *Journal) Add(v *election.View, p election.Plan) bool {
 		last.Reason, last.Change = p.Reason, p.Change
 		return false
 	}
-	d := restapi.Decision{At: v.Wall.UTC(), Rule: string(p.Rule), Reason: p.Reason, Change: p.Change}
+	d := api.Decision{At: v.Wall.UTC(), Rule: string(p.Rule), Reason: p.Reason, Change: p.Change}
 	for _, a := range p.Actions {
 		d.Actions = append(d.Actions, election.ActionText(a))
 	}
@@ -60,12 +60,12 @@ func (j *Journal) Alive(now election.Instant) {
 func (j *Journal) Event(id, message string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	d := restapi.Decision{At: time.Now().UTC(), Rule: id, Reason: message}
+	d := api.Decision{At: time.Now().UTC(), Rule: id, Reason: message}
 	j.insert(max(0, len(j.list)-1), d)
 }
 
 // insert adds d at the given index and drops the oldest entries beyond journalSize. The caller must hold mu.
-func (j *Journal) insert(at int, d restapi.Decision) {
+func (j *Journal) insert(at int, d api.Decision) {
 	j.list = slices.Insert(j.list, at, d)
 	j.list = j.list[max(0, len(j.list)-journalSize):]
 }
@@ -107,8 +107,8 @@ func (j *Journal) RefusalSince(t time.Time) string {
 }
 
 // View returns a copy of the entries, the last plan and the state of the decision loop.
-func (j *Journal) View() (list []restapi.Decision, last election.Plan, loop restapi.LoopState) {
+func (j *Journal) View() (list []api.Decision, last election.Plan, loop api.LoopState) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return append([]restapi.Decision(nil), j.list...), j.last, j.loop
+	return append([]api.Decision(nil), j.list...), j.last, j.loop
 }

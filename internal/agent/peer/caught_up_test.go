@@ -6,10 +6,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // slowCandidate receives one byte of WAL per second, for a limited time.

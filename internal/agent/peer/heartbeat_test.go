@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 var errNoResponse = errors.New("no response")

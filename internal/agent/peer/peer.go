@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/scaled"
@@ -21,8 +23,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // ProbeTimeout limits one round of probes. If a third of the failover timeout is longer, as with distant members, that
@@ -47,7 +47,7 @@ type Peers struct {
 	View               func() *election.View
 	UnresponsiveLeader func() string
 	// FailsafeCall builds the request for promises. Promised receives the responses.
-	FailsafeCall func(v *election.View, round uint64) restapi.FailsafeRequest
+	FailsafeCall func(v *election.View, round uint64) api.FailsafeRequest
 	Promised     func([]client.FailsafeResult)
 	// ShutDown is called when the local server has shut down for a handover.
 	ShutDown func()
@@ -63,10 +63,10 @@ var _ member.Peers = (*Peers)(nil)
 
 // Requester is the part of client.Client that Peers uses.
 type Requester interface {
-	Peer(ctx context.Context, t client.Target) (restapi.Status, error)
+	Peer(ctx context.Context, t client.Target) (api.Status, error)
 	ProbeAll(ctx context.Context, targets []client.Target, timeout time.Duration) []client.Probe
 	FailsafeAll(
-		ctx context.Context, targets []client.Target, call restapi.FailsafeRequest, timeout time.Duration,
+		ctx context.Context, targets []client.Target, call api.FailsafeRequest, timeout time.Duration,
 	) []client.FailsafeResult
 	CaughtUp(
 		ctx context.Context, t client.Target, lsn pgstate.LSN, wait time.Duration,
@@ -139,7 +139,7 @@ func probeOf(p client.Probe) election.Probe {
 	s := p.Status
 	if !out.Responded {
 		stoppedPatroni := p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped
-		if stoppedPatroni && (s.Role == "demoted" || s.Role == restapi.RoleReplica) {
+		if stoppedPatroni && (s.Role == "demoted" || s.Role == api.RoleReplica) {
 			out.Role = pgstate.RoleStandby
 		}
 		return out
@@ -285,7 +285,7 @@ func NewLeaderHeartbeat(others *client.Client, self string) *LeaderHeartbeat {
 		return postgres.PingNotify(ctx, "tcp", addr, accepted)
 	}
 	c.pingAgent = func(ctx context.Context, t client.Target, h member.Heartbeat) (election.Instant, error) {
-		q := restapi.HeartbeatQuery{From: self, Echo: h.Echo, Interval: h.Interval}
+		q := api.HeartbeatQuery{From: self, Echo: h.Echo, Interval: h.Interval}
 		if h.Confirms {
 			q.Revision = h.Revision
 		}

@@ -14,6 +14,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -21,8 +23,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // newPeers returns Peers for cluster main, and the view that it uses.
@@ -101,7 +101,7 @@ func TestProbe_IncludesLostLeaderForRestartedVoter(t *testing.T) {
 
 // Simulation seed 2305843010613704469: such a position let another member win, and acknowledged rows were lost.
 func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
-	response := client.Probe{Status: restapi.Status{Xlog: restapi.Position{Known: true, Received: 100, Replayed: 100}, Role: "replica"}}
+	response := client.Probe{Status: api.Status{Xlog: api.Position{Known: true, Received: 100, Replayed: 100}, Role: "replica"}}
 	if got := probeOf(response); got.LSN != 100 {
 		t.Errorf("got %s", got.LSN)
 	}

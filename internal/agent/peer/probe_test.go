@@ -3,9 +3,9 @@ package peer
 import (
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // A malformed field must count as unknown, and must not affect the fields after it.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
@@ -18,7 +19,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Facts extends member.Facts with the agent's observations. Both share one lock, which is never held during I/O.
@@ -345,7 +345,7 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *journal.Tracker) bool {
 	// a member that joined later has never seen the valid section
 	leader, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name)
 	f.Known.ConfigUnread = d.StandbyUnclear && f.Dynamic.StandbyCluster == nil &&
-		leader.Role == restapi.RoleStandbyLeader
+		leader.Role == api.RoleStandbyLeader
 	if f.Known.ConfigUnread || d.StandbyUnclear && f.Dynamic.StandbyCluster != nil {
 		tracker.Record("configuration", problem.New(problem.DynamicConfigRejected,
 			"standby_cluster in the dynamic configuration: %s", config.WhyUnclear).

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/fencer"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func must(t *testing.T, err error) {
@@ -56,12 +56,12 @@ func (p postmaster) write(t *testing.T, name, text string) {
 func (p postmaster) asLeader() update {
 	now := fencer.Now()
 	return update{
-		State: restapi.State{
+		State: api.State{
 			Name: "a", LeaderRevision: 7, TTL: time.Hour, ViewUntil: now + time.Hour,
-			View:   restapi.ViewState{Leader: "a"},
-			Fencer: restapi.FencerState{Postmaster: p.Process.Pid},
-			Server: restapi.ServerState{
-				ObservedAt: now, State: election.StateRunning, Role: restapi.RolePrimary,
+			View:   api.ViewState{Leader: "a"},
+			Fencer: api.FencerState{Postmaster: p.Process.Pid},
+			Server: api.ServerState{
+				ObservedAt: now, State: election.StateRunning, Role: api.RolePrimary,
 				Responding: true, Writable: pgstate.Yes,
 			},
 		},
@@ -100,7 +100,7 @@ func TestMember_StandbyIsReportedUntilTTLOrPromotion(t *testing.T) {
 	p.write(t, "standby.signal", "")
 	u := update{State: p.asLeader().State}
 	u.State.LeaderRevision = 0
-	u.State.Server.Role = restapi.RoleReplica
+	u.State.Server.Role = api.RoleReplica
 	m := newMember(u, p.Dir)
 	if m.State().Server.State != election.StateRunning || m.LeaderUntil() != 0 {
 		t.Fatalf("leader until %s with server %+v", m.LeaderUntil(), m.State().Server)

@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/election"
@@ -157,7 +158,7 @@ func (c *claims) serve(ctx context.Context, listener *net.UnixListener, release 
 
 // member is what a stand-in has left of a member: the agent's last state, for as long as that remains true.
 type member struct {
-	state restapi.State
+	state api.State
 	data  *datadir.Dir
 	// until is the end of the leader's permit, or of a standby's view of the cluster.
 	until election.Instant
@@ -193,12 +194,12 @@ func (m *member) current() bool {
 func (m *member) Now() election.Instant { return fencer.Now() }
 
 // State checks the server on each call, because the next agent may already be stopping it.
-func (m *member) State() *restapi.State {
+func (m *member) State() *api.State {
 	if !m.current() {
-		return &restapi.State{
+		return &api.State{
 			Name:   m.state.Name,
 			Scope:  m.state.Scope,
-			Server: restapi.ServerState{State: election.StateUnknown, Writable: pgstate.No},
+			Server: api.ServerState{State: election.StateUnknown, Writable: pgstate.No},
 		}
 	}
 	return &m.state

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/restapi"
@@ -34,7 +35,7 @@ type update struct {
 	TLS     *pki.Options     `json:",omitempty"`
 	DataDir string           `json:",omitempty"`
 
-	State  restapi.State
+	State  api.State
 	Permit lease.Permit
 	// Serve makes the stand-in begin while the agent is still running. It confirms that with one byte.
 	Serve bool

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/restapi"
@@ -32,7 +33,7 @@ const (
 
 // Agent is the part of the agent that a Supervisor reads.
 type Agent interface {
-	State() *restapi.State
+	State() *api.State
 	ServePermit() lease.Permit
 }
 

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/fencer"
@@ -40,7 +41,7 @@ type fixedAgent struct {
 	last update
 }
 
-func (a *fixedAgent) State() *restapi.State         { return &a.last.State }
+func (a *fixedAgent) State() *api.State             { return &a.last.State }
 func (a *fixedAgent) ServePermit() lease.Permit     { return a.last.Permit }
 func (a *fixedAgent) Now() election.Instant         { return fencer.Now() }
 func (a *fixedAgent) LeaderUntil() election.Instant { return a.last.Permit.Until }
@@ -93,7 +94,7 @@ func (h *host) expect(method, path string, status int, standIn bool) {
 	resp, err := balancer.Do(req)
 	must(h.t, err)
 	defer resp.Body.Close()
-	if got := resp.Header.Get(restapi.StandInHeader) != ""; resp.StatusCode != status || got != standIn {
+	if got := resp.Header.Get(api.StandInHeader) != ""; resp.StatusCode != status || got != standIn {
 		h.t.Fatalf("%s %s: status %d, stand-in %t; want %d, %t", method, path, resp.StatusCode, got, status, standIn)
 	}
 }

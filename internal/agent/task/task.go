@@ -9,11 +9,11 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Work is one run of a task. It runs on a goroutine of its own.
@@ -161,14 +161,14 @@ func Recovering(t *journal.Tracker, name string, do Work) Work {
 }
 
 // State returns the status of all tasks for `pghactl why`.
-func (r *Runner) State() (out []restapi.Task) {
+func (r *Runner) State() (out []api.Task) {
 	for _, t := range r.Tasks {
 		begun, failure := r.Steps.Last(&t.Step)
-		out = append(out, restapi.Task{Name: t.Name, Scope: t.While.Name, StartedAt: begun, Failure: failure})
+		out = append(out, api.Task{Name: t.Name, Scope: t.While.Name, StartedAt: begun, Failure: failure})
 	}
 	for _, t := range r.Steps.Tasks() {
 		begun, failure := r.Steps.Last(t.Step)
-		out = append(out, restapi.Task{Name: t.Name, Scope: t.While, StartedAt: begun, Failure: failure})
+		out = append(out, api.Task{Name: t.Name, Scope: t.While, StartedAt: begun, Failure: failure})
 	}
 	return out
 }

@@ -25,13 +25,13 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func newAddressesCommand() *cobra.Command {
@@ -384,7 +384,7 @@ func verifyMember(chain []*x509.Certificate, caFile, name string) error {
 }
 
 // members queries the agent that responded last and, if that fails, the seed and all known agents at once.
-func (p *clusterPoller) members(ctx context.Context) ([]restapi.ClusterMember, error) {
+func (p *clusterPoller) members(ctx context.Context) ([]api.ClusterMember, error) {
 	members, err := p.queryAny(ctx, []string{p.preferred})
 	if err != nil && len(p.known) > 0 {
 		members, err = p.queryAny(ctx, append([]string{p.seed}, p.known...))
@@ -408,12 +408,12 @@ func (p *clusterPoller) members(ctx context.Context) ([]restapi.ClusterMember, e
 }
 
 // queryAny returns the first valid response, or else the error of the first address.
-func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]restapi.ClusterMember, error) {
+func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api.ClusterMember, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
 		address string
-		members []restapi.ClusterMember
+		members []api.ClusterMember
 		err     error
 	}
 	results := make(chan result, len(addresses))
@@ -437,8 +437,8 @@ func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]res
 	return nil, err
 }
 
-func (p *clusterPoller) query(ctx context.Context, address string) ([]restapi.ClusterMember, error) {
-	target := p.scheme + "://" + address + "/cluster?" + restapi.AddressesQuery
+func (p *clusterPoller) query(ctx context.Context, address string) ([]api.ClusterMember, error) {
+	target := p.scheme + "://" + address + "/cluster?" + api.AddressesQuery
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
 		return nil, err
@@ -451,7 +451,7 @@ func (p *clusterPoller) query(ctx context.Context, address string) ([]restapi.Cl
 	if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s returned the status %d", address, resp.StatusCode)
 	}
-	var document restapi.ClusterDocument
+	var document api.ClusterDocument
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxClusterDocument)).Decode(&document); err != nil {
 		return nil, fmt.Errorf("could not parse the response of %s: %w", address, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/agent"
+	"github.com/pgha/pgha/internal/api"
 	apiaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -51,7 +52,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/migrate"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // registerFeatures has one line for each feature (docs/development/features.md). path is the configuration file. Stop
@@ -88,7 +88,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	managed.Register(host, client, backups, declared.Pending, path)
 	accounts.Register(host)
 	bugreport.Register(host, path, func() string { return strings.Join(p.log.Recent(), "") })
-	ui.Register(host, p.etcd)
+	ui.Register(host, p.rest, p.etcd)
 }
 
 // problemCodes describes all problems, for the log, the web UI, notifications and the reference page.
@@ -120,12 +120,12 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	p.agent.Codes, p.stops = host.Codes, host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
 	p.registerFeatures(host, path)
-	feature.Route[restapi.ParameterCheck, restapi.ParameterCheck]{
-		Method: http.MethodPost, Path: restapi.CheckParametersPath, Access: restapi.Admin,
-		Timeout: restapi.ParameterCheckTimeout, Serve: p.checkParameters,
+	feature.Route[api.ParameterCheck, api.ParameterCheck]{
+		Method: http.MethodPost, Path: api.CheckParametersPath, Access: api.Admin,
+		Timeout: api.ParameterCheckTimeout, Serve: p.checkParameters,
 	}.Mount(host)
-	p.rest.Mount(restapi.Route{
-		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
+	p.rest.Mount(api.Route{
+		Path: feature.OperationsPath, Get: api.Public, Change: api.Admin, Handler: host.Handler(),
 		Role:   apiaccount.Operator, // the handler checks the kind
 		Action: "start or cancel an operation",
 	})
@@ -141,9 +141,9 @@ func (p *parts) etcdDiscovery() func(context.Context) ([]string, error) {
 }
 
 // checkParameters evaluates proposed parameters and a proposed dynamic configuration on this member.
-func (p *parts) checkParameters(r *http.Request, req restapi.ParameterCheck) (restapi.ParameterCheck, error) {
+func (p *parts) checkParameters(r *http.Request, req api.ParameterCheck) (api.ParameterCheck, error) {
 	rejected, err := p.pg.Config.CheckParameters(r.Context(), req.Parameters)
-	result := restapi.ParameterCheck{Rejected: rejected}
+	result := api.ParameterCheck{Rejected: rejected}
 	if err == nil && len(req.Config) > 0 {
 		result.Lockouts = p.agent.Lockouts(req.Config)
 		result.Hidden = p.agent.Hidden(req.Config)

@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/deploy/haproxy"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -30,7 +31,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/monitor"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 type proxyFlags struct {
@@ -263,7 +263,7 @@ func (s *proxySlots) poll(ctx context.Context, poller *clusterPoller) error {
 		}
 	}
 	// Without a leader, the list may be from a store that the cluster has left, so another agent is asked next.
-	if !slices.ContainsFunc(members, func(m restapi.ClusterMember) bool { return strings.HasSuffix(m.Role, "leader") }) {
+	if !slices.ContainsFunc(members, func(m api.ClusterMember) bool { return strings.HasSuffix(m.Role, "leader") }) {
 		poller.known = known
 		if err == nil && len(known) > 0 {
 			poller.preferred = known[rand.N(len(known))] //nolint:gosec // not a secret

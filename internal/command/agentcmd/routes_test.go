@@ -10,11 +10,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	apiaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Normally a route or an operation is for administrators, and its changes are recorded. This test lists every
@@ -64,11 +64,11 @@ func TestRoutes_RolesAndAudit(t *testing.T) {
 	got := map[string]string{}
 	for key, r := range p.rest.Routes() {
 		switch {
-		case r.Access == restapi.Open:
+		case r.Access == api.Open:
 			got[key] = open
-		case r.Access == restapi.Public:
+		case r.Access == api.Public:
 			got[key] = public
-		case r.Access == restapi.Settings:
+		case r.Access == api.Settings:
 			got[key] = settings
 		case r.Role != "" && r.Role != apiaccount.Administrator:
 			got[key] = string(r.Role)

@@ -11,13 +11,13 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/hba"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // unitStateDir is the StateDirectory= of the package's units, which systemd creates before the first start.

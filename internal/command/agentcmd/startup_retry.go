@@ -13,6 +13,9 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -22,9 +25,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/kube"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // The agent does not exit when its environment prevents it from starting, for example because a volume is missing or
@@ -213,7 +213,7 @@ func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 		return err
 	}
 	defer peers.Close()
-	m.APIURL += "?" + restapi.DuplicateNameQuery + h.id
+	m.APIURL += "?" + api.DuplicateNameQuery + h.id
 	_, err = peers.Peer(ctx, client.To(m))
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/textfile"
@@ -18,7 +19,6 @@ import (
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/security"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // loadIdentity loads the certificate of pgha.tls, if it is set, and writes the files for PostgreSQL.

@@ -21,6 +21,8 @@ import (
 	"github.com/pgha/pgha/internal/agent"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/standin"
+	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -38,8 +40,6 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // parts holds the components of an agent process.

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/pki/keyfile"
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -23,7 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storehistory"
 	"github.com/pgha/pgha/internal/dcs/zookeeper"
 	"github.com/pgha/pgha/internal/feature/kube"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Options holds the settings that do not come from the configuration file. The zero value suits a short-lived program.
@@ -152,7 +152,7 @@ func zooKeeperTLS(z *config.ZooKeeper) (*tls.Config, error) {
 	}
 	// The files are read for each connection, so that a renewed certificate needs no restart.
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		pair, err := restapi.LoadKeyPair(z.Cert, z.Key, z.KeyPassword.Reveal())
+		pair, err := keyfile.LoadKeyPair(z.Cert, z.Key, z.KeyPassword.Reveal())
 		if err != nil {
 			return nil, fmt.Errorf("zookeeper.cert: %w", err)
 		}

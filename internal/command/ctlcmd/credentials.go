@@ -12,12 +12,12 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/passwords"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func newAccountCmd(a *app) *cobra.Command {

@@ -16,11 +16,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // fakeCluster is an in-process cluster with an in-memory store and HTTP servers that respond like agents.
@@ -232,7 +232,7 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	if r.Method != http.MethodGet && r.URL.Path != restapi.CheckParametersPath {
+	if r.Method != http.MethodGet && r.URL.Path != api.CheckParametersPath {
 		a.cluster.mu.Lock()
 		a.cluster.log = append(a.cluster.log,
 			strings.TrimRight(fmt.Sprintf("%s %s %s %s", a.name, r.Method, r.URL.Path, body), " ")+"\n")
@@ -241,7 +241,7 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.mu.Lock()
 	answer, ok := a.responses[r.Method+" "+r.URL.Path]
 	if outcome := a.outcomes[r.Method+" "+r.URL.Path]; outcome != "" {
-		w.Header().Set(restapi.OutcomeHeader, outcome)
+		w.Header().Set(api.OutcomeHeader, outcome)
 	}
 	a.mu.Unlock()
 	if !ok {
@@ -277,7 +277,7 @@ func (a *fakeAgent) respond(r *http.Request, body []byte) fakeResponse {
 			return fakeResponse{503, `{"state":"running"}`}
 		}
 		return fakeResponse{200, `{"state":"running"}`}
-	case "GET /cluster", "POST " + restapi.CheckParametersPath:
+	case "GET /cluster", "POST " + api.CheckParametersPath:
 		return fakeResponse{200, "{}"}
 	case "PATCH /config":
 		return a.patch(body)

@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // withForce adds --force and its alias --yes to cmd.
@@ -143,7 +143,7 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 		text = now.Format(time.DateOnly) + " " + text
 	}
 	var at time.Time
-	for _, layout := range slices.Concat(restapi.TimeLayouts(), restapi.TimeLayouts("")) {
+	for _, layout := range slices.Concat(api.TimeLayouts(), api.TimeLayouts("")) {
 		t, err := time.ParseInLocation(layout, text, now.Location())
 		if err != nil {
 			continue

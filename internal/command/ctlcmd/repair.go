@@ -13,11 +13,11 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/damage"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 type reinitOptions struct {
@@ -123,14 +123,14 @@ func (s *session) startReinit(
 ) admin.MemberResult {
 	opt.CancelRunning = opt.CancelRunning || s.force && s.env.ui.policy().forceCancelsRunning
 	result := s.Reinit(ctx, c, m, opt.ReinitOptions)
-	if result.Outcome == restapi.OutcomeInProgress && s.interactive() && !opt.CancelRunning {
+	if result.Outcome == api.OutcomeInProgress && s.interactive() && !opt.CancelRunning {
 		s.env.infof("%s", result.Message)
 		if s.confirm("Do you want to cancel it and reinitialize anyway?") == nil {
 			opt.CancelRunning = true
 			result = s.Reinit(ctx, c, m, opt.ReinitOptions)
 		}
 	}
-	if result.Outcome == restapi.OutcomeInProgress && !opt.CancelRunning {
+	if result.Outcome == api.OutcomeInProgress && !opt.CancelRunning {
 		result.Err = errhint.With(result.Err, "to cancel the running operation, add --cancel-running")
 	}
 	if result.OK {
@@ -184,7 +184,7 @@ func (opt *checkPagesOptions) run(ctx context.Context, s *session, c *cluster.St
 	}
 	var results []admin.MemberResult
 	for _, m := range s.members {
-		r := admin.MemberResult{Member: m.Name, Action: damage.Kind, Outcome: restapi.OutcomeDone, OK: true}
+		r := admin.MemberResult{Member: m.Name, Action: damage.Kind, Outcome: api.OutcomeDone, OK: true}
 		var checked damage.Result
 		err := s.runOperation(ctx, m, damage.Kind, opt.Params, &checked)
 		if ctx.Err() != nil {
@@ -192,7 +192,7 @@ func (opt *checkPagesOptions) run(ctx context.Context, s *session, c *cluster.St
 		}
 		r.Message = fmt.Sprintf("no checksum failure in %s on member %s", humanize.IBytes(uint64(checked.Bytes)), m.Name)
 		if err != nil {
-			r.Outcome, r.OK = restapi.OutcomeFailed, false
+			r.Outcome, r.OK = api.OutcomeFailed, false
 			r.Message = err.Error()
 			r.Err = errhint.With(err, "for the problems and their remedies, run: pghactl list %s", c.Scope)
 		}

@@ -12,14 +12,14 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/accounts"
-	"github.com/pgha/pgha/internal/restapi/client"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // settings identifies a cluster and how to connect to it. In order of precedence, the values come from flags, the

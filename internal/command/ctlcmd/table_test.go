@@ -10,9 +10,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // longCluster returns a cluster with long but realistic names and many simultaneous problems.
@@ -40,7 +40,7 @@ func longCluster() *cluster.View {
 	c := cluster.Decode(snap, long)
 	v := cluster.Diagnose(cluster.Observation{State: c, Namespace: "/service/"})
 	for i := range v.Incidents {
-		v.Incidents[i].Decision = &restapi.Decision{
+		v.Incidents[i].Decision = &api.Decision{
 			Rule: "standby.a_rule_with_a_rather_long_identifier", Reason: strings.Repeat(long+" ", 3),
 			Change: strings.Repeat("x", 150),
 		}
@@ -75,9 +75,9 @@ func TestWhy_FitsWidth(t *testing.T) {
 	long := strings.Repeat("a very long reason that needs wrapping, ", 10)
 	printExplanations(&b, []cluster.Report{{
 		Member: "a", Role: "leader", State: "running", Reachable: true,
-		Explanation: restapi.Explanation{
-			Now: restapi.CurrentRule{Rule: "r", Reason: long, Problems: []problem.Problem{{Summary: long}}},
-			Decisions: []restapi.Decision{{At: time.Unix(0,
+		Explanation: api.Explanation{
+			Now: api.CurrentRule{Rule: "r", Reason: long, Problems: []problem.Problem{{Summary: long}}},
+			Decisions: []api.Decision{{At: time.Unix(0,
 				0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
 		},
 	}}, whyOptions{})

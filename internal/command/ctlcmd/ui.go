@@ -16,9 +16,9 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // chooseUI returns the ui for the name under which the program was invoked.
@@ -341,10 +341,10 @@ func (patronictlUI) resultLine(r admin.MemberResult) string {
 	switch {
 	case !r.OK:
 		return pghactlUI{}.resultLine(r)
-	case r.Action == admin.ActionFlushRestart && r.Outcome == restapi.OutcomeDone:
+	case r.Action == admin.ActionFlushRestart && r.Outcome == api.OutcomeDone:
 		return "Success: flush scheduled restart for member " + r.Member
 	case r.Action == admin.ActionFlushRestart, r.Action == admin.ActionReload, r.Action == admin.ActionWaitReinit,
-		r.Action == admin.ActionFlushSwitchover && r.Member == "" && r.Outcome == restapi.OutcomeNotNeeded:
+		r.Action == admin.ActionFlushSwitchover && r.Member == "" && r.Outcome == api.OutcomeNotNeeded:
 		return capitalize(r.Message)
 	default:
 		return pghactlUI{}.resultLine(r)
@@ -362,7 +362,7 @@ func (patronictlUI) switchoverFailed(e *env, move cluster.Move, err error) error
 		return err
 	}
 	result := "failed"
-	if resp.Outcome == restapi.OutcomeUnknown {
+	if resp.Outcome == api.OutcomeUnknown {
 		result = "result unknown"
 	}
 	_, err = fmt.Fprintf(e.stdout, "%s %s, details: %d, %s\n", capitalize(move.Kind()), result, resp.Status, resp.Text)

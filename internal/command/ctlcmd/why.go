@@ -13,10 +13,10 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 type whyOptions struct {
@@ -165,7 +165,7 @@ func printExplanation(w io.Writer, e cluster.Report, opt whyOptions) bool {
 		}
 	}
 	tasks := slices.DeleteFunc(slices.Clone(now.Tasks),
-		func(t restapi.Task) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
+		func(t api.Task) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
 	if !opt.verbose && e.Sync != nil && e.Sync.Applied == "yes" {
 		e.Sync = nil
 	}
@@ -178,7 +178,7 @@ func printExplanation(w io.Writer, e cluster.Report, opt whyOptions) bool {
 	return decisions
 }
 
-func printDecisions(w io.Writer, decisions []restapi.Decision) {
+func printDecisions(w io.Writer, decisions []api.Decision) {
 	for _, d := range decisions {
 		paragraph(w, "  "+d.At.Format("2006-01-02 15:04:05.000")+"  ", d.Rule)
 		paragraph(w, "    ", d.Reason)
@@ -194,7 +194,7 @@ func printDecisions(w io.Writer, decisions []restapi.Decision) {
 	}
 }
 
-func printFailoverState(w io.Writer, state restapi.Explanation) {
+func printFailoverState(w io.Writer, state api.Explanation) {
 	if f := state.Frozen; f != nil {
 		text := fmt.Sprintf("for %s, to replace the leader of epoch %d (revision %d)",
 			roundMillis(f.AgeMS), f.Epoch, f.LeaderRevision)
@@ -229,7 +229,7 @@ func printFailoverState(w io.Writer, state restapi.Explanation) {
 }
 
 // printTasks lists an agent's background tasks, grouped by when they run, with the age of their last run.
-func printTasks(w io.Writer, tasks []restapi.Task) {
+func printTasks(w io.Writer, tasks []api.Task) {
 	var scopes []string
 	byScope := map[string][]string{}
 	for _, task := range tasks {

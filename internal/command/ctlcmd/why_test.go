@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/api"
 )
 
 func TestPrintTasks_GroupsByScope(t *testing.T) {
 	var out strings.Builder
-	printTasks(&out, []restapi.Task{
+	printTasks(&out, []api.Task{
 		{Name: "rotate logs", Scope: "always", AgeMS: 2000},
 		{Name: "balance etcd", Scope: "on the leader"},
 		{Name: "save events", Scope: "always", AgeMS: 3000, Failure: "disk full"},

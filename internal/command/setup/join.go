@@ -15,6 +15,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -23,8 +25,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // This file decides, for --join, whether this host becomes an etcd voter and which lost members it replaces.
@@ -112,7 +112,7 @@ func readMembership(ctx context.Context, c *admin.Client) (admin.Membership, err
 
 func isWitnessMember(m admin.MemberInfo) bool { return cluster.IsWitness(m.Name) && m.Role == "" }
 
-func hostsIn(document restapi.ClusterDocument) (hosts []string) {
+func hostsIn(document api.ClusterDocument) (hosts []string) {
 	for _, m := range document.Members {
 		hosts = append(hosts, m.Host)
 	}
@@ -121,7 +121,7 @@ func hostsIn(document restapi.ClusterDocument) (hosts []string) {
 
 // followCluster updates the members and the witness of an existing host, as far as the cluster responds.
 func (p *plan) followCluster(ctx context.Context) {
-	if document, err := call[restapi.ClusterDocument](ctx, p.host, quickTimeout, p.Address, "/cluster", nil); err == nil {
+	if document, err := call[api.ClusterDocument](ctx, p.host, quickTimeout, p.Address, "/cluster", nil); err == nil {
 		p.setMembers(hostsIn(document))
 	}
 	_ = p.withCluster(func(_ *admin.Client, store dcs.Store) error {
@@ -170,8 +170,8 @@ func (p *plan) join(ctx context.Context) error {
 func (p *plan) avoidSuperseded(ctx context.Context) error {
 	hosts := slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Hosts, p.Members))))
 	var superseded []uint64
-	for _, known := range parallel.Map(hosts, func(address string) restapi.Successions {
-		known, _ := call[restapi.Successions](ctx, p.host, quickTimeout, address, restapi.SuccessionsPath, nil)
+	for _, known := range parallel.Map(hosts, func(address string) api.Successions {
+		known, _ := call[api.Successions](ctx, p.host, quickTimeout, address, api.SuccessionsPath, nil)
 		return known // the host may be lost
 	}) {
 		for _, s := range known.Successions {
@@ -214,7 +214,7 @@ type runningMember struct {
 }
 
 func (h *host) queryMember(ctx context.Context, address string) (m runningMember) {
-	var document restapi.ClusterDocument
+	var document api.ClusterDocument
 	var status struct {
 		Version int `json:"server_version"`
 	}

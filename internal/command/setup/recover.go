@@ -19,6 +19,8 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -26,8 +28,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/migrate"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // This file implements "pgha-agent recover". It only replaces the store and requests a manual failover; the agent's
@@ -73,7 +73,7 @@ type recovery struct {
 
 // localStatus describes the end of this host's WAL.
 type localStatus struct {
-	Xlog restapi.Position `json:"xlog"`
+	Xlog api.Position `json:"xlog"`
 	// written is the time of the newest WAL file, which is also known while PostgreSQL is down.
 	written time.Time
 }

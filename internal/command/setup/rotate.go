@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -24,7 +25,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (

@@ -17,13 +17,13 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Key holds the accounts by name. It contains password hashes, and no route returns it.
@@ -76,11 +76,11 @@ func Register(host *feature.Host) {
 		return all
 	})
 	feature.Route[feature.NoBody, []Info]{
-		Method: http.MethodGet, Path: ListPath, Access: restapi.Admin,
+		Method: http.MethodGet, Path: ListPath, Access: api.Admin,
 		Serve: func(r *http.Request, _ feature.NoBody) ([]Info, error) { return list(r.Context(), host.Store) },
 	}.Mount(host)
 	feature.Route[Request, Info]{
-		Method: http.MethodPost, Path: ChangePath, Access: restapi.Admin,
+		Method: http.MethodPost, Path: ChangePath, Access: api.Admin,
 		Action: "change an account",
 		Serve: func(r *http.Request, req Request) (Info, error) {
 			if err := req.check(host.Settings().Config.RestAPI.Authentication.Username); err != nil {
@@ -88,7 +88,7 @@ func Register(host *feature.Host) {
 			}
 			verbs := map[Action]string{SetRole: "change the role of", SetPassword: "change the password of"}
 			action := cmp.Or(verbs[req.Action], string(req.Action)) + " the account " + req.Name
-			restapi.DescribeChange(r.Context(), action, "")
+			api.DescribeChange(r.Context(), action, "")
 			return change(r.Context(), host.Store, req)
 		},
 	}.Mount(host)
@@ -206,7 +206,7 @@ func load(ctx context.Context, store storekey.Store) (dcs.Snapshot, error) {
 func mountStore(host *feature.Host) {
 	scope := host.Settings().Config.Scope
 	feature.Route[feature.NoBody, readResponse]{
-		Method: http.MethodGet, Path: readPath, Access: restapi.Admin, Role: account.Viewer,
+		Method: http.MethodGet, Path: readPath, Access: api.Admin, Role: account.Viewer,
 		Serve: func(r *http.Request, _ feature.NoBody) (readResponse, error) {
 			s, err := load(r.Context(), host.Store)
 			s.KVs = slices.DeleteFunc(slices.Clone(s.KVs), func(kv dcs.KV) bool { return kv.Key == string(Key) })
@@ -217,7 +217,7 @@ func mountStore(host *feature.Host) {
 		host.Log.Warn("could not store an audit record", zap.Error(err))
 	}}
 	feature.Route[writeRequest, dcs.TxnResult]{
-		Method: http.MethodPost, Path: writePath, Access: restapi.Admin, Timeout: storeTimeout,
+		Method: http.MethodPost, Path: writePath, Access: api.Admin, Timeout: storeTimeout,
 		Action: "change the cluster's settings or state",
 		Serve: func(r *http.Request, req writeRequest) (dcs.TxnResult, error) {
 			if err := req.check(scope); err != nil {
@@ -225,7 +225,7 @@ func mountStore(host *feature.Host) {
 			}
 			res, err := store.Apply(r.Context(), req.Txn)
 			if err == nil {
-				restapi.NoChange(r.Context()) // the store has recorded it, with its content
+				api.NoChange(r.Context()) // the store has recorded it, with its content
 			}
 			return res, err
 		},

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -25,7 +26,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/standby"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Server describes the local PostgreSQL and its member.
@@ -218,10 +218,10 @@ func Register(host *feature.Host, identity *pki.Identity) *Manager {
 	m.Standbys.Mount()
 	m.mountPreview(local)
 	host.Metrics.MustRegister(m.Collector())
-	listing := feature.Get(Path, restapi.Admin, m.sharedOverview) // not public, because it runs the backup tool
+	listing := feature.Get(Path, api.Admin, m.sharedOverview) // not public, because it runs the backup tool
 	listing.Timeout = ListTimeout
 	listing.For(account.Viewer).Mount(host)
-	feature.Get(ToolsPath, restapi.Public, installedTools).Mount(host)
+	feature.Get(ToolsPath, api.Public, installedTools).Mount(host)
 	return m
 }
 

@@ -12,10 +12,10 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // This file lists what a change of the settings would delete, before the operator confirms it.
@@ -63,7 +63,7 @@ func changesDumps(before, next config.Backup) bool {
 // mountPreview serves ExpiryPath. The request chooses the options of the tool, so it needs the rights of an edit.
 func (m *Manager) mountPreview(local repo.Local) {
 	feature.Route[json.RawMessage, []Deletion]{
-		Method: http.MethodPost, Path: ExpiryPath, Access: restapi.Admin, Timeout: previewTimeout,
+		Method: http.MethodPost, Path: ExpiryPath, Access: api.Admin, Timeout: previewTimeout,
 		Action: "list the backups that other settings would delete",
 		Serve: func(r *http.Request, body json.RawMessage) ([]Deletion, error) {
 			next, _, err := config.ParseDynamic(body)

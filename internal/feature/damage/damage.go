@@ -17,6 +17,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -24,8 +26,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const (
@@ -75,7 +75,7 @@ func Register(host *feature.Host, client *admin.Client) func(ctx context.Context
 		},
 	})
 	feature.Route[feature.NoBody, Acknowledgment]{
-		Method: http.MethodPost, Path: AcknowledgePath, Access: restapi.Admin,
+		Method: http.MethodPost, Path: AcknowledgePath, Access: api.Admin,
 		Action: "acknowledge the damaged pages of $member",
 		Serve: func(*http.Request, feature.NoBody) (Acknowledgment, error) {
 			a := Acknowledgment{Member: host.Member.State().Name, Evidence: host.Postgres.Data.Damage().Evidence}
@@ -84,7 +84,7 @@ func Register(host *feature.Host, client *admin.Client) func(ctx context.Context
 		},
 	}.Mount(host)
 	feature.Route[finding, feature.NoBody]{
-		Method: http.MethodPost, Path: reportPath, Access: restapi.Admin,
+		Method: http.MethodPost, Path: reportPath, Access: api.Admin,
 		Action: "report damaged pages on $member",
 		Serve: func(_ *http.Request, f finding) (feature.NoBody, error) {
 			evidence := safetext.Truncate(f.Evidence, maxEvidence)

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -23,7 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/passwords"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Path is the REST route that plans or applies a declaration. It takes a Request and returns a Plan.
@@ -161,7 +161,7 @@ func conflicts(d, members *config.Declaration) (found config.Problems) {
 
 func (a *Applier) route() feature.Route[Request, Plan] {
 	return feature.Route[Request, Plan]{
-		Method: http.MethodPost, Path: Path, Access: restapi.Admin, Timeout: ApplyTimeout, Serve: a.serve,
+		Method: http.MethodPost, Path: Path, Access: api.Admin, Timeout: ApplyTimeout, Serve: a.serve,
 		Action: "apply a declaration",
 		Strict: true, // a key from a newer pghactl must not be ignored
 	}
@@ -174,13 +174,13 @@ func (a *Applier) serve(r *http.Request, req Request) (Plan, error) {
 	}
 	plan, err := a.Apply(r.Context(), req)
 	if req.DryRun {
-		restapi.NoChange(r.Context())
+		api.NoChange(r.Context())
 	}
 	var changes []string
 	for _, c := range plan.Changes {
 		changes = append(changes, c.String())
 	}
-	restapi.DescribeChange(r.Context(), "", strings.Join(changes, "\n"))
+	api.DescribeChange(r.Context(), "", strings.Join(changes, "\n"))
 	if _, refused := errors.AsType[config.Problems](err); refused {
 		return plan, feature.Refuse(http.StatusUnprocessableEntity, "declaration_refused", err)
 	} else if err != nil {

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/priority"
@@ -38,13 +39,12 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/tuning"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Agent is what the doctor examines in addition to feature.Env.
 type Agent interface {
 	// Fresh returns the agent's state after a new observation of the server.
-	Fresh(ctx context.Context) *restapi.State
+	Fresh(ctx context.Context) *api.State
 	// View returns the current input of the failover rules.
 	View() *election.View
 	// QueryFencer returns an error if the fencer does not respond.
@@ -150,7 +150,7 @@ type Collector struct {
 	Observe func(context.Context) (*election.View, Fencer)
 	Etcd    func(context.Context) ([]etcd.Diagnosis, error)
 	// Status returns what the agent has published.
-	Status func() *restapi.State
+	Status func() *api.State
 	// Connect opens a superuser session in a local database. An empty name selects the agent's database.
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	Backups func(context.Context) Backups
@@ -178,7 +178,7 @@ func (c *Collector) checks(timeout time.Duration) map[string]check {
 	return map[string]check{
 		"the agent": func(ctx context.Context) (func(*Facts), error) {
 			view, fencer := c.Observe(ctx)
-			status := &restapi.State{}
+			status := &api.State{}
 			if c.Status != nil {
 				status = c.Status()
 			}
@@ -272,7 +272,7 @@ func await(ctx context.Context, pending <-chan singleflight.Result) singleflight
 
 func (c *Collector) route() feature.Route[feature.NoBody, Facts] {
 	return feature.Route[feature.NoBody, Facts]{
-		Method: http.MethodGet, Path: Path, Access: restapi.Admin, Timeout: MaxTimeout, Serve: c.serve,
+		Method: http.MethodGet, Path: Path, Access: api.Admin, Timeout: MaxTimeout, Serve: c.serve,
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
@@ -21,7 +22,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/datadir"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // fileCheckInterval is how often mounted files are checked. Kubernetes itself takes up to a minute to update them.
@@ -30,7 +30,7 @@ const fileCheckInterval = 5 * time.Second
 // Agent is what the integration needs from the agent in addition to feature.Env.
 type Agent interface {
 	// Cluster reads the current state of the cluster from the consensus store.
-	Cluster(ctx context.Context) (restapi.ClusterView, error)
+	Cluster(ctx context.Context) (api.ClusterView, error)
 	// ReloadNow rereads and applies the configuration file.
 	ReloadNow() error
 	// LeaderUntil returns the time until which the member passes the leader's health check.
@@ -199,7 +199,7 @@ func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
 		leads := view.Cluster.Leader.Present && view.Cluster.Leader.Name == m.Name
 		out = append(out, Member{
 			Name: m.Name, IsLeader: leads, IsKept: m.State == election.StateKept,
-			IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
+			IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == api.RoleReplica,
 			IsCloning:        m.State == election.StateCreating, AwaitsRestart: m.PendingRestart && autoRestart,
 			AvoidsReads: view.Cluster.AvoidsReads(&m),
 		})

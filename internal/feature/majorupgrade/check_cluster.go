@@ -16,6 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -25,8 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // CheckPath is the route on which the leader has another member check itself.
@@ -213,7 +213,7 @@ func (u *Upgrader) checkOther(ctx context.Context, m election.Member, to int) (f
 
 func (u *Upgrader) route() feature.Route[Params, findings] {
 	return feature.Route[Params, findings]{
-		Method: http.MethodPost, Path: CheckPath, Access: restapi.Admin, Timeout: checkTimeout, Serve: u.serveCheck,
+		Method: http.MethodPost, Path: CheckPath, Access: api.Admin, Timeout: checkTimeout, Serve: u.serveCheck,
 	}
 }
 

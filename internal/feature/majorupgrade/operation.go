@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
@@ -22,7 +23,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Kind is the kind of the operation.
@@ -400,18 +400,18 @@ func Register(
 	host.AddService(feature.Service{Name: "catalog image", Run: u.removeImage})
 	host.AddService(feature.Service{Name: "reused files", Run: u.verifyReused})
 	u.route().Mount(host)
-	feature.Get(FailedObjectsPath, restapi.Admin,
+	feature.Get(FailedObjectsPath, api.Admin,
 		func(context.Context) []FailedObject { return *u.failedObjects.Load() }).Mount(host)
 	feature.Route[Reference, Reference]{
-		Method: http.MethodPost, Path: FinishPath, Access: restapi.Admin, Strict: true, Serve: u.serveFinish,
+		Method: http.MethodPost, Path: FinishPath, Access: api.Admin, Strict: true, Serve: u.serveFinish,
 		Action: "finish the upgrade on $member",
 	}.Mount(host)
 	feature.Route[feature.NoBody, Commits]{
-		Method: http.MethodGet, Path: CommitsPath, Access: restapi.Admin, Timeout: CommitsTimeout,
+		Method: http.MethodGet, Path: CommitsPath, Access: api.Admin, Timeout: CommitsTimeout,
 		Serve: u.serveCommits,
 	}.Mount(host)
 	feature.Route[Commits, Commits]{
-		Method: http.MethodPost, Path: discardedPath, Access: restapi.Admin, Timeout: CommitsTimeout,
+		Method: http.MethodPost, Path: discardedPath, Access: api.Admin, Timeout: CommitsTimeout,
 		Action: "count the commits that a revert discarded",
 		Serve:  u.serveDiscarded,
 	}.Mount(host)

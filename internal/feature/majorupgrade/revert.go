@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
@@ -28,7 +29,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // RevertKind is the kind of the operation that reverts an upgrade. It runs on the kept standby, so that it needs no

@@ -6,11 +6,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // No agent acts on the request, as when the kept data does not start.
@@ -20,7 +20,7 @@ func TestRevert_TimeoutWithdrawsRequest(t *testing.T) {
 		u := &Upgrader{Env: feature.Env{
 			Store:    store,
 			Snapshot: func() dcs.Snapshot { s, _ := store.Load(t.Context()); return s },
-			Status:   func() *restapi.State { return &restapi.State{Decisions: []restapi.Decision{{Reason: "disk full"}}} },
+			Status:   func() *api.State { return &api.State{Decisions: []api.Decision{{Reason: "disk full"}}} },
 		}}
 		txn := dcs.WriteUpgrade(election.Upgrade{
 			ID: 7, Phase: election.UpgradeCommitted, From: 18, To: 19, Kept: "c",

@@ -4,9 +4,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/metric"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // maxSampleAge is the age at which a sample is no longer exported. A hung disk stops the sampler, and old values would
@@ -14,7 +14,7 @@ import (
 const maxSampleAge = time.Minute
 
 // usageCollector returns the metrics of the sample that last returns, which may be nil. It performs no I/O.
-func usageCollector(last func() *restapi.Usage) metric.Collector {
+func usageCollector(last func() *api.Usage) metric.Collector {
 	return func(out metric.Scrape) {
 		u := last()
 		if u == nil || time.Since(u.SampledAt) > maxSampleAge {

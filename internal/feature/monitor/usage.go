@@ -9,10 +9,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/datadir"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // registerUsage adds the metrics and the measurement of disk space, retained WAL and replication lag. It is periodic,
@@ -28,9 +28,9 @@ func registerUsage(host *feature.Host) {
 	host.Metrics.MustRegister(usageCollector(host.REST.Usage))
 }
 
-func sample(env feature.Env, dataDir string) *restapi.Usage {
+func sample(env feature.Env, dataDir string) *api.Usage {
 	state := env.Status()
-	u := &restapi.Usage{
+	u := &api.Usage{
 		SampledAt: time.Now().UTC(),
 		Volumes:   volumes(dataDir),
 		Slots:     slots(state),
@@ -44,7 +44,7 @@ func sample(env feature.Env, dataDir string) *restapi.Usage {
 
 // volumes measures the file systems of the data directory and of pg_wal. Before the first clone, it measures the one
 // on which the data directory will be created.
-func volumes(dataDir string) []restapi.Volume {
+func volumes(dataDir string) []api.Volume {
 	data := dataDir
 	for data != filepath.Dir(data) {
 		if _, err := os.Stat(data); !os.IsNotExist(err) {
@@ -52,7 +52,7 @@ func volumes(dataDir string) []restapi.Volume {
 		}
 		data = filepath.Dir(data)
 	}
-	out, seen := []restapi.Volume{}, map[uint64]bool{}
+	out, seen := []api.Volume{}, map[uint64]bool{}
 	for _, v := range []struct{ name, path string }{{"data", data}, {"wal", filepath.Join(dataDir, "pg_wal")}} {
 		var st unix.Stat_t
 		if unix.Stat(v.path, &st) != nil || seen[st.Dev] {
@@ -60,20 +60,20 @@ func volumes(dataDir string) []restapi.Volume {
 		}
 		seen[st.Dev] = true
 		if size, free, err := datadir.VolumeSpace(v.path); err == nil && size > 0 {
-			out = append(out, restapi.Volume{Name: v.name, SizeBytes: size, FreeBytes: free})
+			out = append(out, api.Volume{Name: v.name, SizeBytes: size, FreeBytes: free})
 		}
 	}
 	return out
 }
 
-func slots(state *restapi.State) []restapi.SlotUsage {
-	out, server := []restapi.SlotUsage{}, state.Server
+func slots(state *api.State) []api.SlotUsage {
+	out, server := []api.SlotUsage{}, state.Server
 	if !server.Responding {
 		return out
 	}
 	end := max(server.Location, server.Received, server.Replayed)
 	for _, slot := range server.Slots {
-		u := restapi.SlotUsage{
+		u := api.SlotUsage{
 			Name:    slot.Name,
 			Logical: !slot.Physical,
 			Active:  slot.Active,

@@ -17,13 +17,13 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -132,7 +132,7 @@ type TestResult struct {
 
 func (n *Notifier) testRoute() feature.Route[feature.NoBody, []TestResult] {
 	return feature.Route[feature.NoBody, []TestResult]{
-		Method: http.MethodPost, Path: TestPath, Access: restapi.Admin, Timeout: 2 * SendTimeout, Serve: n.sendTest,
+		Method: http.MethodPost, Path: TestPath, Access: api.Admin, Timeout: 2 * SendTimeout, Serve: n.sendTest,
 		Action: "test the notifications of $member",
 	}
 }

@@ -20,13 +20,13 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/doctor"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // The REST endpoints.
@@ -336,7 +336,7 @@ func Register(host *feature.Host, adminClient *admin.Client) {
 	for _, service := range n.Services() {
 		host.AddService(service)
 	}
-	feature.Get(ReportPath, restapi.Member, func(context.Context) report { return n.report() }).Mount(host)
+	feature.Get(ReportPath, api.Member, func(context.Context) report { return n.report() }).Mount(host)
 	n.testRoute().Mount(host)
 }
 

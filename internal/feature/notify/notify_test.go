@@ -23,6 +23,8 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -30,8 +32,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/doctor"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // These tests run the notifiers of three members on synctest's clock. Tests with real agents and real targets are in
@@ -131,7 +131,7 @@ func (w *world) diagnose(observer string) *cluster.View {
 		r := cluster.Report{Member: name, Reach: cluster.TimedOut}
 		if name == observer || w.running[name] != nil && w.cutOff != name && w.cutOff != observer {
 			r.Reach, r.Reachable = cluster.Reached, true
-			r.Now.Problems, r.Cluster = w.problems[name], &restapi.KnownCluster{Serving: name == w.leader}
+			r.Now.Problems, r.Cluster = w.problems[name], &api.KnownCluster{Serving: name == w.leader}
 		}
 		o.Reports = append(o.Reports, r)
 	}

@@ -9,13 +9,13 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Register adds the exchange of passwords between the members, and their rotation. reload rereads the configuration.
@@ -44,10 +44,10 @@ func Register(
 	}
 	host.AddService(v.Service())
 	host.AddService(r.Service())
-	host.REST.Mount(restapi.Route{Path: SharePath, Get: restapi.Member, Change: restapi.Member, Handler: v})
+	host.REST.Mount(api.Route{Path: SharePath, Get: api.Member, Change: api.Member, Handler: v})
 	r.route().Mount(host)
 	feature.Route[RotateRequest, feature.NoBody]{
-		Method: http.MethodPost, Path: endSessionsPath, Access: restapi.Member, Serve: r.serveEndSessions,
+		Method: http.MethodPost, Path: endSessionsPath, Access: api.Member, Serve: r.serveEndSessions,
 	}.Mount(host)
 	return r
 }

@@ -18,14 +18,14 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	baseaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // RotatePath is the REST route that rotates a password. It takes a RotateRequest and returns a Rotation.
@@ -90,7 +90,7 @@ func RequirePrimary(m feature.Member) error {
 
 func (r *Rotator) route() feature.Route[RotateRequest, Rotation] {
 	return feature.Route[RotateRequest, Rotation]{
-		Method: http.MethodPost, Path: RotatePath, Access: restapi.Admin, Serve: r.serve,
+		Method: http.MethodPost, Path: RotatePath, Access: api.Admin, Serve: r.serve,
 		Action: "rotate a password",
 	}
 }

@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // SharePath is the REST route on which members exchange passwords. It must require member credentials.
@@ -37,12 +37,12 @@ const (
 // can reload its configuration. Without mutual TLS it refuses all requests.
 func (v *Vault) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !v.shared || r.TLS == nil {
-		restapi.WriteFailure(w, http.StatusForbidden, "tls_required",
+		api.WriteFailure(w, http.StatusForbidden, "tls_required",
 			errors.New("passwords are shared only if pgha.tls is required"))
 		return
 	}
 	if r.Method == http.MethodGet {
-		feature.Get(SharePath, restapi.Member, func(context.Context) map[string]entry { return v.all() }).ServeHTTP(w,
+		feature.Get(SharePath, api.Member, func(context.Context) map[string]entry { return v.all() }).ServeHTTP(w,
 			r)
 		return
 	}

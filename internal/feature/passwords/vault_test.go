@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func must(t *testing.T, err error) {

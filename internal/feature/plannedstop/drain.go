@@ -12,9 +12,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -35,8 +35,8 @@ func Register(host *feature.Host) {
 // registerDrain adds the hook that takes the local server out of the load balancers.
 func registerDrain(host *feature.Host) {
 	drain := func(
-		ctx context.Context, limit time.Duration, done func(restapi.BalancerUsage) bool,
-	) restapi.BalancerUsage {
+		ctx context.Context, limit time.Duration, done func(api.BalancerUsage) bool,
+	) api.BalancerUsage {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
 		host.REST.SetDraining(true)
@@ -48,7 +48,7 @@ func registerDrain(host *feature.Host) {
 			if stop.Primary {
 				return nil // no other server could take its clients during the checkpoint
 			}
-			left := drain(ctx, replicaDrainTimeout, func(u restapi.BalancerUsage) bool {
+			left := drain(ctx, replicaDrainTimeout, func(u api.BalancerUsage) bool {
 				return u.Counted && u.Sessions == 0
 			})
 			if left.Sessions > 0 {
@@ -58,7 +58,7 @@ func registerDrain(host *feature.Host) {
 			return nil
 		},
 		Hold: func(ctx context.Context, _ feature.Env, _ feature.PlannedStop) error {
-			drain(ctx, primaryDrainTimeout, func(u restapi.BalancerUsage) bool { return !u.Routing })
+			drain(ctx, primaryDrainTimeout, func(u api.BalancerUsage) bool { return !u.Routing })
 			return nil
 		},
 		End: func(context.Context, feature.Env, feature.PlannedStop, error) { host.REST.SetDraining(false) },
@@ -74,7 +74,7 @@ ORDER BY xact_start LIMIT 1`
 
 func mountOldestWriter(host *feature.Host) {
 	feature.Route[feature.NoBody, admin.Transaction]{
-		Method: http.MethodGet, Path: admin.OldestWriterPath, Access: restapi.Admin, Role: account.Operator,
+		Method: http.MethodGet, Path: admin.OldestWriterPath, Access: api.Admin, Role: account.Operator,
 		Serve: func(r *http.Request, _ feature.NoBody) (t admin.Transaction, _ error) {
 			conn, err := host.Connect(r.Context(), "")
 			if err != nil {

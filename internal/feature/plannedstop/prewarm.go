@@ -11,10 +11,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // prewarmPath is the route that loads a Batch into the shared buffers of a member.
@@ -56,7 +56,7 @@ func registerPrewarm(host *feature.Host) {
 	p := &prewarmer{host.Env}
 	host.AddStopHook(feature.StopHook{Name: "prewarm", PrepareTimeout: prewarmTimeout, Prepare: p.prepare})
 	feature.Route[Batch, Result]{
-		Method: http.MethodPost, Path: prewarmPath, Access: restapi.Member, Timeout: batchTimeout, Serve: p.serve,
+		Method: http.MethodPost, Path: prewarmPath, Access: api.Member, Timeout: batchTimeout, Serve: p.serve,
 	}.Mount(host)
 }
 

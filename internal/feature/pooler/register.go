@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Register adds the pause of the poolers in pgha.poolers, the leader's service and the route StatusPath. discover is
@@ -34,7 +34,7 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 	})
 	host.AddStopHook(m.StopHook())
 	host.AddService(m.Service())
-	feature.Get(StatusPath, restapi.Admin, m.Status).For(account.Viewer).Mount(host)
+	feature.Get(StatusPath, api.Admin, m.Status).For(account.Viewer).Mount(host)
 	return m
 }
 

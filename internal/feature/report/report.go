@@ -24,12 +24,12 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/yamldoc"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Path is the REST route that returns a member's Files.
@@ -43,7 +43,7 @@ type Files map[string]string
 
 // Register adds the route Path. configFile is the agent's, and agentLog returns its latest log lines.
 func Register(host *feature.Host, configFile string, agentLog func() string) {
-	feature.Get(Path, restapi.Admin, func(context.Context) Files {
+	feature.Get(Path, api.Admin, func(context.Context) Files {
 		c := host.Settings().Config
 		files := Files{"agent.log": agentLog(), "pgha.yml": ReadConfiguration(configFile)}
 		for _, path := range serverLogs(c) {

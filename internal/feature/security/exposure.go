@@ -11,12 +11,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Exposures returns the interfaces that a configuration leaves open. The texts do not name the member, so that pghactl

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 func TestProblems_ReportOpenInterfaces(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -20,7 +22,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // renewer keeps the agent's certificate and PostgreSQL's copy of it up to date, and reports its expiry.
@@ -37,7 +38,7 @@ func registerRenewal(host *feature.Host, identity *pki.Identity) {
 	r := &renewer{identity: identity, dir: host.Settings().Config.Pgha.TLS.Dir}
 	host.AddService(feature.Service{Name: "certificate renewal", Run: r.run})
 	host.Metrics.MustRegister(r.collector())
-	host.REST.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Open, Handler: restapi.CAHandler(identity)})
+	host.REST.Mount(api.Route{Path: api.CAPath, Get: api.Open, Handler: caHandler(identity)})
 }
 
 func (r *renewer) run(ctx context.Context, env feature.Env) error {
@@ -169,5 +170,13 @@ func mergeNames(known, current []string) []string {
 		}
 		excess--
 		return true
+	})
+}
+
+// caHandler serves the CA certificates of identity.
+func caHandler(identity *pki.Identity) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/x-pem-file")
+		_, _ = w.Write(identity.BundlePEM()) // the client has gone
 	})
 }

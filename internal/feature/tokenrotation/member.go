@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature"
@@ -16,7 +17,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // privileged selects the OIDs of the roles that can read the secret file, or become a role that can.
@@ -38,7 +38,7 @@ func Register(
 ) {
 	m := &member{host.Env, identity, rotator, poolers, reload}
 	feature.Route[Request, Reply]{
-		Method: http.MethodPost, Path: Path, Access: restapi.Member, Timeout: RequestTimeout, Serve: m.serve,
+		Method: http.MethodPost, Path: Path, Access: api.Member, Timeout: RequestTimeout, Serve: m.serve,
 	}.Mount(host)
 	host.AddService(feature.Service{Name: "token rotation", LeaderOnly: true, Run: reportUnfinished})
 	host.AddService(feature.Service{Name: "former passwords", LeaderOnly: true, Run: m.watchFormerPasswords})

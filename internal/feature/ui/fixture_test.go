@@ -12,13 +12,13 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -76,13 +76,13 @@ func newFixture(names ...string) *fixture {
 			Time: records[2].Time.Add(time.Hour), Member: records[2].To, Cause: history.StandbyWait,
 			Detail: "commits waited for synchronous standbys", MinMS: 7000, MaxMS: 9000,
 		}}
-		log.Changes = []history.AuditRecord{{Time: records[2].Time, Change: restapi.Change{
+		log.Changes = []history.AuditRecord{{Time: records[2].Time, Change: api.Change{
 			Actor:  account.Actor{Account: "admin", Via: "web UI", From: "192.0.2.5"},
 			Action: "switch over from " + names[2] + " to " + names[0],
 		}}}
-		log.Refusals = []history.AuditRecord{{Time: now.Add(-time.Hour), Change: restapi.Change{
+		log.Refusals = []history.AuditRecord{{Time: now.Add(-time.Hour), Change: api.Change{
 			Actor:  account.Actor{Account: "vera", Via: "pghactl restart", From: "192.0.2.6"},
-			Action: "restart " + names[0], Detail: "permission denied", Outcome: restapi.OutcomeRefused,
+			Action: "restart " + names[0], Detail: "permission denied", Outcome: api.OutcomeRefused,
 		}}}
 		f.keys[string(history.Key)] = encode(log)
 	}
@@ -114,10 +114,10 @@ func (f *fixture) snapshot() dcs.Snapshot {
 
 func (f *fixture) frame() *frame {
 	v := admin.New(admin.Options{Scope: scope}).Status(cluster.Decode(f.snapshot(), scope))
-	out := &frame{Now: now, Agent: v.Members[0].Name, View: v, Details: map[string]restapi.StatusDocument{}, Trends: map[string]trend{}}
+	out := &frame{Now: now, Agent: v.Members[0].Name, View: v, Details: map[string]api.StatusDocument{}, Trends: map[string]trend{}}
 	live := cluster.Observation{State: v.Source, Namespace: v.Namespace, Now: now, Ports: map[string]cluster.Reach{}}
 	for i, m := range v.Members {
-		report, silent := cluster.Report{Member: m.Name, Reach: cluster.Reached, Deployment: restapi.DeployedByInit}, slices.Contains(f.silent, m.Name)
+		report, silent := cluster.Report{Member: m.Name, Reach: cluster.Reached, Deployment: api.DeployedByInit}, slices.Contains(f.silent, m.Name)
 		if silent {
 			report.Reach, report.Error = cluster.TimedOut, "request timed out"
 		} else {
@@ -132,15 +132,15 @@ func (f *fixture) frame() *frame {
 	return out
 }
 
-func fixtureDetails(v *cluster.View, m cluster.MemberView, i int) (d restapi.StatusDocument, history trend) {
-	d.ServerVersion, d.Usage = 170005, &restapi.Usage{Volumes: []restapi.Volume{{SizeBytes: 500 << 30, FreeBytes: int64(320-28*i) << 30}}}
+func fixtureDetails(v *cluster.View, m cluster.MemberView, i int) (d api.StatusDocument, history trend) {
+	d.ServerVersion, d.Usage = 170005, &api.Usage{Volumes: []api.Volume{{SizeBytes: 500 << 30, FreeBytes: int64(320-28*i) << 30}}}
 	for _, other := range v.Members {
 		if m.Name == v.Leader && other.Name != m.Name {
-			d.Usage.Slots = append(d.Usage.Slots, restapi.SlotUsage{Name: other.Name, Active: running(other), RetainedBytes: 16 << 20})
+			d.Usage.Slots = append(d.Usage.Slots, api.SlotUsage{Name: other.Name, Active: running(other), RetainedBytes: 16 << 20})
 		}
 	}
 	if m.State == "creating replica" {
-		d.Pgha.Job = restapi.Job{Kind: "clone", Detail: "from " + v.Leader, Done: 70 << 30, Total: 180 << 30, Rate: 200 << 20}
+		d.Pgha.Job = api.Job{Kind: "clone", Detail: "from " + v.Leader, Done: 70 << 30, Total: 180 << 30, Rate: 200 << 20}
 	}
 	for n := 100; n > 0; n-- {
 		at := now.Add(-time.Duration(n) * sampleInterval)
@@ -177,7 +177,7 @@ func frames() map[string]*frame {
 	stale, unprotected, asynchronous, lowered := three().frame(), three(), three(), three().frame()
 	unprotected.keys[dcs.KeySync] = encode(object{"leader": "pg-1"})
 	asynchronous.keys[dcs.KeyConfig] = fmt.Sprintf(baseDoc, "false")
-	lowered.Details["pg-1"] = restapi.StatusDocument{Sync: &restapi.SyncState{Lowered: 1}}
+	lowered.Details["pg-1"] = api.StatusDocument{Sync: &api.SyncState{Lowered: 1}}
 	stale.Stale, stale.StoreSeen = true, now.Add(-12*time.Second)
 	return map[string]*frame{
 		"one": newFixture("pg-1").frame(), "one-stopped": stopped.frame(),

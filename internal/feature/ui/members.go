@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const stateStreaming = "streaming"
@@ -104,7 +104,7 @@ type progress struct {
 }
 
 type slotRow struct {
-	restapi.SlotUsage
+	api.SlotUsage
 	Member string
 }
 
@@ -221,7 +221,7 @@ type trends struct {
 }
 
 // sample records the members in v if a sample is due. details is nil while no page is open.
-func (t *trends) sample(now time.Time, v *cluster.View, details map[string]restapi.StatusDocument) {
+func (t *trends) sample(now time.Time, v *cluster.View, details map[string]api.StatusDocument) {
 	if now.Sub(t.last) < sampleInterval*9/10 {
 		return
 	}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -41,7 +41,7 @@ type frame struct {
 	// StoreSeen is when the store last responded. It is zero if it never has.
 	StoreSeen time.Time
 	Stale     bool
-	Details   map[string]restapi.StatusDocument
+	Details   map[string]api.StatusDocument
 	Trends    map[string]trend
 	Jobs      []job // newest first
 
@@ -170,7 +170,7 @@ type observation struct {
 	*monitor
 	state     *cluster.State
 	view      *cluster.View
-	details   map[string]restapi.StatusDocument
+	details   map[string]api.StatusDocument
 	storeSeen time.Time
 	stale     bool
 	// leaderChanged is when the store last showed a step of a role change. outdated is true until view shows it too.
@@ -183,7 +183,7 @@ type observation struct {
 	known   *cluster.Observation
 	survey  probe[survey]
 	refresh probe[cluster.Observation]
-	members probe[map[string]restapi.StatusDocument]
+	members probe[map[string]api.StatusDocument]
 	store   probe[error]
 }
 
@@ -308,7 +308,7 @@ func (o *observation) startProbes(ctx context.Context) {
 			return o.admin.Refresh(ctx, *known, state)
 		})
 	}
-	o.members.startIfDue(ctx, log, func(ctx context.Context) map[string]restapi.StatusDocument {
+	o.members.startIfDue(ctx, log, func(ctx context.Context) map[string]api.StatusDocument {
 		return o.admin.Details(ctx, state)
 	})
 	o.store.startIfDue(ctx, log, func(ctx context.Context) error {

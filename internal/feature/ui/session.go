@@ -20,8 +20,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/account"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -122,7 +122,7 @@ func (s session) attribute(ctx context.Context, r *http.Request) context.Context
 	return account.WithActor(ctx, account.Actor{Account: s.User, Role: s.Role, From: host, Via: "web UI"})
 }
 
-// privateSettings reports whether the settings need a login, as for the access level restapi.Settings.
+// privateSettings reports whether the settings need a login, as for the access level api.Settings.
 func (h *Handler) privateSettings() bool { return h.opts.Config().Pgha.TLS.Required() }
 
 func (h *Handler) mayRead(r *http.Request) bool {
@@ -246,10 +246,10 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 	err := h.opts.Access.CheckPassword(r, form.User, r.PostFormValue("password"))
 	value, unchanged := h.newSession(form.User, checked.Salt)
 	switch {
-	case errors.Is(err, restapi.ErrWrongPassword), err == nil && !unchanged:
+	case errors.Is(err, api.ErrWrongPassword), err == nil && !unchanged:
 		form.Error = &notice{toneCritical, "Wrong user name or password.", "use a named account or restapi.authentication"}
 		h.renderSignIn(w, r, http.StatusUnauthorized, form)
-	case errors.Is(err, restapi.ErrTooManyLogins):
+	case errors.Is(err, api.ErrTooManyLogins):
 		form.Error = &notice{toneCritical, "Too many failed attempts.", "wait a few seconds and try again"}
 		h.renderSignIn(w, r, http.StatusTooManyRequests, form)
 	case err != nil:

@@ -16,6 +16,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
@@ -25,7 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 const user, password = "admin", "correct horse"
@@ -59,8 +60,8 @@ type idleNode struct {
 	requireLogin *atomic.Bool
 }
 
-func (n idleNode) State() *restapi.State {
-	return &restapi.State{View: restapi.ViewState{RequireLogin: n.requireLogin.Load()}}
+func (n idleNode) State() *api.State {
+	return &api.State{View: api.ViewState{RequireLogin: n.requireLogin.Load()}}
 }
 func (idleNode) Now() election.Instant         { return 1 }
 func (idleNode) LeaderUntil() election.Instant { return 0 }
@@ -115,7 +116,7 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 		return all
 	})
 	s.Handler, s.url = New(opts), "http://"+server.Addrs()[0]
-	server.Mount(restapi.Route{Path: Path, Get: restapi.Open, Change: restapi.Session, Handler: s.Handler})
+	server.Mount(api.Route{Path: Path, Get: api.Open, Change: api.Session, Handler: s.Handler})
 	server.RedirectBrowsers(Path + "/")
 	must(t, server.Start())
 	var running sync.WaitGroup

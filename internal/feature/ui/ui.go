@@ -15,6 +15,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -26,8 +28,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/tuning"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Path is the URL path below which the UI is served.
@@ -211,7 +211,7 @@ func spawn(log *zap.Logger, f func()) {
 }
 
 // Register serves the web UI, unless pgha.ui is off. store is nil if the consensus store is not etcd.
-func Register(host *feature.Host, store *etcd.Store) {
+func Register(host *feature.Host, access AccessControl, store *etcd.Store) {
 	c := host.Settings().Config
 	if c.Pgha.UI == config.UIOff {
 		return
@@ -219,7 +219,7 @@ func Register(host *feature.Host, store *etcd.Store) {
 	handler := New(Options{
 		Name: c.Name, Scope: c.Scope, Namespace: c.Namespace, Version: buildinfo.Version(), Codes: host.Codes,
 		ReadOnly: c.Pgha.UI != config.UIFull, TLS: c.Pgha.TLS.Enabled(),
-		Access: host.REST, Store: host.Store, Agents: host.Agents, Log: host.Log.Named("ui"),
+		Access: access, Store: host.Store, Agents: host.Agents, Log: host.Log.Named("ui"),
 		Config: func() *config.Config { return host.Settings().Config },
 		PostgresMajor: func() int {
 			major, _ := host.Postgres.Data.MajorVersion() // zero without data
@@ -235,6 +235,6 @@ func Register(host *feature.Host, store *etcd.Store) {
 		},
 	})
 	host.AddService(feature.Service{Name: "web UI", Run: handler.Run})
-	host.REST.Mount(restapi.Route{Path: Path, Get: restapi.Open, Change: restapi.Session, Handler: handler})
+	host.REST.Mount(api.Route{Path: Path, Get: api.Open, Change: api.Session, Handler: handler})
 	host.REST.RedirectBrowsers(Path + "/")
 }

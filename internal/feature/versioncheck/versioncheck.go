@@ -14,12 +14,12 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // versionInterval is how soon the agent notices a replaced program. A check runs no program that is unchanged.
@@ -116,14 +116,14 @@ func registerMinorUpgrade(host *feature.Host) {
 			return nil
 		},
 	})
-	feature.Get(InstalledPath, restapi.Public, func(ctx context.Context) Installed {
+	feature.Get(InstalledPath, api.Public, func(ctx context.Context) Installed {
 		return Installed{Version: w.installedVersion(ctx)}
 	}).Mount(host)
 }
 
 // runningVersion returns zero unless the server has reported its version. A server that rejects the agent has no start
 // time, and its files give only the major version.
-func runningVersion(server restapi.ServerState) int {
+func runningVersion(server api.ServerState) int {
 	if !server.Responding || server.StartTime.IsZero() {
 		return 0
 	}

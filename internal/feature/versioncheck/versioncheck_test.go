@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 func TestBackupTool_FollowsArchiveCommand(t *testing.T) {
@@ -85,7 +85,7 @@ func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 
 // The files of a server that rejects the agent show 18, which is not 18.0.
 func TestRunningVersion_UnknownWithoutLogin(t *testing.T) {
-	server := restapi.ServerState{Responding: true, Version: 180000}
+	server := api.ServerState{Responding: true, Version: 180000}
 	if got := runningVersion(server); got != 0 {
 		t.Errorf("from the files: got %d, want 0", got)
 	}

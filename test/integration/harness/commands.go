@@ -15,8 +15,8 @@ import (
 	"syscall"
 
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -172,7 +172,7 @@ func (s *Scenario) StartPghactl(args ...string) <-chan error {
 func (s *Scenario) WaitRule(m *cluster.Member, rule string) {
 	s.Helper()
 	s.Must(s.WaitFor(s.Ctx, RecoveryTimeout, "the rule "+rule, func(ctx context.Context) (bool, string) {
-		var why struct{ Now restapi.CurrentRule }
+		var why struct{ Now api.CurrentRule }
 		text := m.Why(ctx)
 		return json.Unmarshal([]byte(text), &why) == nil && why.Now.Rule == rule, text
 	}))

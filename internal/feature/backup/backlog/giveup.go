@@ -12,11 +12,11 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -45,12 +45,12 @@ type Request struct {
 
 func (l *Limiter) mountRoutes(host *feature.Host) {
 	feature.Route[feature.NoBody, Files]{
-		Method: http.MethodGet, Path: PlanPath, Access: restapi.Admin,
+		Method: http.MethodGet, Path: PlanPath, Access: api.Admin,
 		Serve: func(r *http.Request, _ feature.NoBody) (Files, error) { return l.plan(r.Context(), host.Env) },
 	}.Mount(host)
 	walFile := regexp.MustCompile(`^[0-9A-F]{8}[0-9A-Za-z.]{8,40}$`)
 	feature.Route[Request, Files]{
-		Method: http.MethodPost, Path: DropPath, Access: restapi.Admin, Timeout: DropTimeout, Strict: true,
+		Method: http.MethodPost, Path: DropPath, Access: api.Admin, Timeout: DropTimeout, Strict: true,
 		Action: "discard the unarchived WAL of $member",
 		Serve: func(r *http.Request, req Request) (Files, error) {
 			if !walFile.MatchString(req.Through) {

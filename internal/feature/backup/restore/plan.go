@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -24,7 +25,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Plan describes how a target is reached. It is stored in etcd and contains no secrets.
@@ -216,7 +216,7 @@ func estimate(backups []repo.Backup, s repo.Selection) int64 {
 
 func (p Planner) route() feature.Route[PlanRequest, Plan] {
 	return feature.Route[PlanRequest, Plan]{
-		Method: http.MethodPost, Path: PlanPath, Access: restapi.Admin, Timeout: planTimeout, Strict: true,
+		Method: http.MethodPost, Path: PlanPath, Access: api.Admin, Timeout: planTimeout, Strict: true,
 		Serve: p.serve,
 	}
 }

@@ -19,6 +19,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -26,8 +28,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Path is the route at which a standby accepts work.
@@ -87,7 +87,7 @@ func New(host *feature.Host) *Dispatcher {
 
 // Mount adds the route Path.
 func (d *Dispatcher) Mount() {
-	d.host.REST.Mount(restapi.Route{Path: Path, Change: restapi.Member, Handler: d})
+	d.host.REST.Mount(api.Route{Path: Path, Change: api.Member, Handler: d})
 }
 
 func problemSource(kind string) string { return kind + " on a standby" }
@@ -246,7 +246,7 @@ func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var asked request
 	// The server detects a disconnection only after the whole body has been read.
 	if body, err := io.ReadAll(r.Body); err != nil || json.Unmarshal(body, &asked) != nil {
-		restapi.WriteFailure(w, http.StatusBadRequest, "bad_request", errors.New("could not decode the request"))
+		api.WriteFailure(w, http.StatusBadRequest, "bad_request", errors.New("could not decode the request"))
 		return
 	}
 	ctx, cancel := context.WithCancel(r.Context())

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // A pending change turns the operator's condition Degraded into Progressing.
@@ -22,7 +22,7 @@ func TestStoredStatus_OnlyTheLeaderReportsPendingRoles(t *testing.T) {
 	for _, leads := range []bool{false, true} {
 		env := feature.Env{
 			Member: member{"a", leads}, Settings: func() *feature.Settings { return &feature.Settings{Config: &config.Config{}} },
-			Status: func() *restapi.State { return &restapi.State{} },
+			Status: func() *api.State { return &api.State{} },
 		}
 		if s := storedStatus(newFixture(t).state(), env, true); s.Writable != leads || (s.Pending != "") != leads {
 			t.Errorf("leads=%t: got %+v", leads, s)
@@ -97,16 +97,16 @@ func TestSendHeartbeats_OnlyAsLeaderOfManagedCluster(t *testing.T) {
 }
 
 func TestAnnounceOutage_PrecedesDiagnosis(t *testing.T) {
-	api := &annotations{}
-	s := &service{api: api, last: report.Status{Writable: true, Headline: "a accepts writes"}}
+	pod := &annotations{}
+	s := &service{api: pod, last: report.Status{Writable: true, Headline: "a accepts writes"}}
 	env := feature.Env{
 		Member: member{"a", true}, Settings: func() *feature.Settings { return &feature.Settings{Config: &config.Config{}} },
 	}
 	for _, noWrites := range []bool{false, true} {
-		env.Status = func() *restapi.State { return &restapi.State{Loop: restapi.LoopState{NoWrites: noWrites}} }
+		env.Status = func() *api.State { return &api.State{Loop: api.LoopState{NoWrites: noWrites}} }
 		err := s.announceOutage(t.Context(), "a", storedStatus(newFixture(t).state(), env, false).Critical)
-		if err != nil || strings.Contains(api.status, `"critical":"no member accepts writes"`) != noWrites {
-			t.Errorf("noWrites=%t: published %q, %v", noWrites, api.status, err)
+		if err != nil || strings.Contains(pod.status, `"critical":"no member accepts writes"`) != noWrites {
+			t.Errorf("noWrites=%t: published %q, %v", noWrites, pod.status, err)
 		}
 	}
 }

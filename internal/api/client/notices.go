@@ -10,8 +10,8 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // noticeProof takes the place of the method in the proof of a notice, so that no request can serve as one.
@@ -28,7 +28,7 @@ func noticeMessage(n election.Notice) []byte {
 // SignNotice returns n with the signatures of this member's credentials. It fails if there are none.
 func (c *Client) SignNotice(n election.Notice) (_ election.Notice, err error) {
 	if !c.opts.Identity.Required() {
-		n.Proof = c.ring.Load().Sign(noticeProof, restapi.NoticesPath, noticeMessage(n))
+		n.Proof = c.ring.Load().Sign(noticeProof, api.NoticesPath, noticeMessage(n))
 	}
 	switch {
 	case c.opts.Identity != nil:
@@ -43,15 +43,15 @@ func (c *Client) SignNotice(n election.Notice) (_ election.Notice, err error) {
 func (c *Client) VerifyNotice(n election.Notice) bool {
 	message := noticeMessage(n)
 	return c.opts.Identity.SignedByMember(message, n.Chain, n.Signature, time.Unix(n.SignedAt, 0)) ||
-		!c.opts.Identity.Required() && c.ring.Load().Verify(n.Proof, noticeProof, restapi.NoticesPath, message)
+		!c.opts.Identity.Required() && c.ring.Load().Verify(n.Proof, noticeProof, api.NoticesPath, message)
 }
 
 // ExchangeNotices sends request to the agent at apiURL, and returns the notice in its response, which the caller must
 // verify. The address may belong to anybody by now, so the request has no password, proof or cluster certificate.
 func (c *Client) ExchangeNotices(
-	ctx context.Context, apiURL string, request restapi.NoticeExchange,
+	ctx context.Context, apiURL string, request api.NoticeExchange,
 ) (none election.Notice, _ error) {
-	address, data, err := encodeRequest(apiURL, restapi.NoticesPath, request)
+	address, data, err := encodeRequest(apiURL, api.NoticesPath, request)
 	if err != nil {
 		return none, err
 	}
@@ -72,8 +72,8 @@ func (c *Client) ExchangeNotices(
 		return none, classify(address, err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
-	var response restapi.NoticeExchange
-	err = json.NewDecoder(io.LimitReader(resp.Body, restapi.MaxNoticeSize)).Decode(&response)
+	var response api.NoticeExchange
+	err = json.NewDecoder(io.LimitReader(resp.Body, api.MaxNoticeSize)).Decode(&response)
 	if err != nil || resp.StatusCode != http.StatusOK {
 		return none, &Error{URL: address, Kind: KindBadResponse, Text: "the response is not a notice"}
 	}

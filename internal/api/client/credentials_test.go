@@ -8,9 +8,10 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
@@ -27,12 +28,12 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 	}{
 		"probe":          {func() { _, _ = c.Peer(ctx, AnyMemberAt(url)) }, false, false},
 		"read":           {func() { _, _ = c.Do(ctx, "GET", AnyMemberAt(url), "/pgha/why", nil) }, false, false},
-		"duplicate name": {func() { _, _ = c.Peer(ctx, AnyMemberAt(url+"/patroni?"+restapi.DuplicateNameQuery+"x")) }, false, true},
-		"heartbeat":      {func() { _, _ = heartbeats.Send(ctx, AnyMemberAt(url), restapi.HeartbeatQuery{}) }, false, true},
+		"duplicate name": {func() { _, _ = c.Peer(ctx, AnyMemberAt(url+"/patroni?"+api.DuplicateNameQuery+"x")) }, false, true},
+		"heartbeat":      {func() { _, _ = heartbeats.Send(ctx, AnyMemberAt(url), api.HeartbeatQuery{}) }, false, true},
 		"caught up":      {func() { _, _, _ = c.CaughtUp(ctx, AnyMemberAt(url), 1, 0) }, false, true},
 		"member check":   {func() { _, _ = c.RejectsMember(ctx, AnyMemberAt(url)) }, false, true},
 		"restart":        {func() { _, _ = c.Do(ctx, "POST", AnyMemberAt(url), "/restart", nil) }, true, false},
-		"failsafe":       {func() { c.Failsafe(ctx, Target{APIURL: url}, restapi.FailsafeRequest{}) }, true, true},
+		"failsafe":       {func() { c.Failsafe(ctx, Target{APIURL: url}, api.FailsafeRequest{}) }, true, true},
 		"protected read": {func() { _, _ = c.DoAuthorized(ctx, "GET", AnyMemberAt(url), "/pgha/backup", nil) }, true, true},
 	} {
 		last.Store(nil)
@@ -46,12 +47,12 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 
 func TestMemberProof_IsAcceptedOnlyWithSamePassword(t *testing.T) {
 	ring, a := memberkey.New("replication", "demo"), newAgent()
-	a.failsafe = func(restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN) { return restapi.FailsafeAccepted(), 0 }
+	a.failsafe = func(api.FailsafeRequest) (api.Reply, pgstate.LSN) { return api.FailsafeAccepted(), 0 }
 	url := serve(t, a, func(o *restapi.Options) { o.MemberKeys, o.Username, o.Password = ring, "u", "p" })
 	for keys, want := range map[*memberkey.Ring]bool{ring: true, memberkey.New("other", "demo"): false} {
 		c := newClient(t, Options{MemberKeys: keys})
 		rejected, err := c.RejectsMember(t.Context(), AnyMemberAt(url))
-		promise := c.Failsafe(t.Context(), Target{APIURL: url}, restapi.FailsafeRequest{Name: "a", Extra: restapi.FailsafeExtra{TTLMillis: 1}})
+		promise := c.Failsafe(t.Context(), Target{APIURL: url}, api.FailsafeRequest{Name: "a", Extra: api.FailsafeExtra{TTLMillis: 1}})
 		if err != nil || rejected == want || promise.Accepted != want {
 			t.Errorf("same password %t: got rejected %t, error %v, promise %+v", want, rejected, err, promise)
 		}
@@ -79,11 +80,11 @@ func FuzzResponses(f *testing.F) {
 		c := newClient(t, Options{})
 		heartbeats := c.Heartbeats(0)
 		c.http.Transport, heartbeats.http.Transport = fixedResponse{code, body}, fixedResponse{code, body}
-		if c.Failsafe(t.Context(), Target{APIURL: url}, restapi.FailsafeRequest{}).Accepted != (code == 200 && body == "Accepted") {
+		if c.Failsafe(t.Context(), Target{APIURL: url}, api.FailsafeRequest{}).Accepted != (code == 200 && body == "Accepted") {
 			t.Error("wrong promise")
 		}
 		_, caughtUp, _ := c.CaughtUp(t.Context(), AnyMemberAt(url), 1, 0)
-		_, err := heartbeats.Send(t.Context(), AnyMemberAt(url), restapi.HeartbeatQuery{})
+		_, err := heartbeats.Send(t.Context(), AnyMemberAt(url), api.HeartbeatQuery{})
 		if code != http.StatusOK && (caughtUp || err == nil) {
 			t.Errorf("status %d counted as a success", code)
 		}

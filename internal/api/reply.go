@@ -1,4 +1,4 @@
-package restapi
+package api
 
 import (
 	"cmp"
@@ -125,6 +125,45 @@ func FailsafeOff() Reply {
 	return Reply{Code: http.StatusBadGateway, Text: "failsafe mode is off", Page: true}
 }
 
+// Outcome returns the machine-readable result of the operation.
+func (r Reply) Outcome() Outcome {
+	return cmp.Or(r.outcome, OutcomeOf(r.Code))
+}
+
+func (r Reply) as(outcome Outcome) Reply {
+	r.outcome = outcome
+	return r
+}
+
+// Because returns r with the cause appended to its text.
+func (r Reply) Because(cause string) Reply {
+	r.Text += ": " + cause
+	return r
+}
+
+// Invalid rejects a request that is not valid.
+func Invalid(reason string) Reply { return Refused(http.StatusBadRequest, reason) }
+
+// PreconditionFailed rejects a switchover or failover that the current state of the cluster does not permit.
+func PreconditionFailed(reason string) Reply { return Refused(http.StatusPreconditionFailed, reason) }
+
+// NotPossible rejects an operation that the current state of this member does not permit.
+func NotPossible(reason string) Reply {
+	return Refused(http.StatusServiceUnavailable, reason).as(OutcomeRefused)
+}
+
+// ReloadFailed reports that the configuration file could not be loaded.
+func ReloadFailed(err error) Reply { return Refused(http.StatusInternalServerError, err.Error()) }
+
+// WriteUnconfirmed reports that a write to the consensus store may or may not have been applied.
+func WriteUnconfirmed() Reply {
+	const text = "the consensus store did not confirm the change, but may have applied it: check before you retry"
+	return Refused(http.StatusBadGateway, text).as(OutcomeUnknown)
+}
+
+// RestartTimedOut reports that PostgreSQL was restarted but did not accept connections in time.
+func RestartTimedOut() Reply { return StillStarting().as(OutcomeUnknown) }
+
 // names returns the capitalized name of the request and its past tense (row H-196).
 func (r SwitchoverRequest) names() (title, past string) {
 	if r.IsSwitchover() {
@@ -169,90 +208,3 @@ func (r SwitchoverRequest) StatusUnknown(waited time.Duration) Reply {
 func (r SwitchoverRequest) WriteFailed() Reply {
 	return Refused(http.StatusServiceUnavailable, "failed to write failover key into DCS")
 }
-
-// OutcomeHeader is the response header that carries the Outcome of an operation. Patroni's status codes and bodies are
-// ambiguous (503 can mean refused, failed or unknown) and must stay as they are, so clients read this header instead.
-const OutcomeHeader = "Pgha-Outcome"
-
-// Outcome is the machine-readable result of an operation. Clients must tolerate values that they do not recognize.
-type Outcome string
-
-// The outcomes of an operation.
-const (
-	OutcomeDone       Outcome = "done"        // completed, or started if it runs in the background
-	OutcomeScheduled  Outcome = "scheduled"   // accepted and will run later
-	OutcomeNotNeeded  Outcome = "not_needed"  // its conditions did not match, or there was nothing to cancel
-	OutcomeInProgress Outcome = "in_progress" // rejected because another operation is running
-	OutcomeConflict   Outcome = "conflict"    // rejected because of a concurrent change or an existing schedule
-	OutcomeInvalid    Outcome = "invalid"     // rejected because the request is not valid
-	OutcomeRefused    Outcome = "refused"     // rejected because of the state of the member or the cluster
-	OutcomeFailed     Outcome = "failed"      // attempted without success
-	OutcomeUnknown    Outcome = "unknown"     // may have taken effect, or may still take effect
-
-	// OutcomeUnauthenticated occurs only in the audit trail.
-	OutcomeUnauthenticated Outcome = "unauthenticated"
-)
-
-// Rejected reports whether the request was turned down before it could change anything.
-func (o Outcome) Rejected() bool {
-	return o != "" && o != OutcomeDone && o != OutcomeScheduled && o != OutcomeFailed && o != OutcomeUnknown
-}
-
-// OutcomeOf returns the outcome that an HTTP status code implies when nothing more specific is available.
-func OutcomeOf(code int) Outcome {
-	switch {
-	case code == http.StatusAccepted:
-		return OutcomeScheduled
-	case code >= 200 && code < 300:
-		return OutcomeDone
-	case code == http.StatusNotFound:
-		return OutcomeNotNeeded
-	case code == http.StatusConflict:
-		return OutcomeConflict
-	case code == http.StatusUnauthorized, code == http.StatusForbidden, code == http.StatusPreconditionFailed:
-		return OutcomeRefused
-	case code >= 400 && code < 500:
-		return OutcomeInvalid
-	default:
-		return OutcomeFailed
-	}
-}
-
-// Outcome returns the machine-readable result of the operation.
-func (r Reply) Outcome() Outcome {
-	return cmp.Or(r.outcome, OutcomeOf(r.Code))
-}
-
-func (r Reply) as(outcome Outcome) Reply {
-	r.outcome = outcome
-	return r
-}
-
-// Because returns r with the cause appended to its text.
-func (r Reply) Because(cause string) Reply {
-	r.Text += ": " + cause
-	return r
-}
-
-// Invalid rejects a request that is not valid.
-func Invalid(reason string) Reply { return Refused(http.StatusBadRequest, reason) }
-
-// PreconditionFailed rejects a switchover or failover that the current state of the cluster does not permit.
-func PreconditionFailed(reason string) Reply { return Refused(http.StatusPreconditionFailed, reason) }
-
-// NotPossible rejects an operation that the current state of this member does not permit.
-func NotPossible(reason string) Reply {
-	return Refused(http.StatusServiceUnavailable, reason).as(OutcomeRefused)
-}
-
-// ReloadFailed reports that the configuration file could not be loaded.
-func ReloadFailed(err error) Reply { return Refused(http.StatusInternalServerError, err.Error()) }
-
-// WriteUnconfirmed reports that a write to the consensus store may or may not have been applied.
-func WriteUnconfirmed() Reply {
-	const text = "the consensus store did not confirm the change, but may have applied it: check before you retry"
-	return Refused(http.StatusBadGateway, text).as(OutcomeUnknown)
-}
-
-// RestartTimedOut reports that PostgreSQL was restarted but did not accept connections in time.
-func RestartTimedOut() Reply { return StillStarting().as(OutcomeUnknown) }

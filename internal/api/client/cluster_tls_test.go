@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/pki/pkitest"
 	"github.com/pgha/pgha/internal/restapi"
@@ -76,7 +77,7 @@ func TestClusterTLS_PersistentConnectionsRecoverFromRotation(t *testing.T) {
 	heartbeats := c.Heartbeats(time.Minute)
 	defer heartbeats.Close()
 	send := func() error {
-		_, heartbeatErr := heartbeats.Send(t.Context(), AnyMemberAt(url), restapi.HeartbeatQuery{})
+		_, heartbeatErr := heartbeats.Send(t.Context(), AnyMemberAt(url), api.HeartbeatQuery{})
 		_, peerErr := c.Peer(t.Context(), AnyMemberAt(url))
 		return errors.Join(heartbeatErr, peerErr)
 	}

@@ -24,13 +24,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/pki/keyfile"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/textfile"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // Options configure the connection to agents (rows C-119 to C-124).
@@ -201,7 +202,7 @@ func (k *keyPair) get(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	}
 	var cert tls.Certificate
 	if err == nil {
-		cert, err = restapi.LoadKeyPair(k.opts.CertFile, k.opts.KeyFile, k.opts.KeyFilePassword)
+		cert, err = keyfile.LoadKeyPair(k.opts.CertFile, k.opts.KeyFile, k.opts.KeyFilePassword)
 	}
 	if err != nil {
 		if k.cert != nil {
@@ -237,7 +238,7 @@ func (a Response) Err() error {
 	case http.StatusForbidden:
 		e.Kind = KindForbidden
 	}
-	return errhint.With(e, "%s", restapi.RefusalHint(a.Code, a.Header, a.Text))
+	return errhint.With(e, "%s", api.RefusalHint(a.Code, a.Header, a.Text))
 }
 
 // Base converts an api_url such as http://host:8008/patroni to http://host:8008.
@@ -281,7 +282,7 @@ func (c *Client) DoAuthorized(ctx context.Context, method string, t Target, path
 // RejectsMember reports whether the agent of t rejects this client's member credentials. It returns an *Error if
 // there is no response.
 func (c *Client) RejectsMember(ctx context.Context, t Target) (bool, error) {
-	a, err := c.do(ctx, withProof, http.MethodGet, t, restapi.MemberPath, nil)
+	a, err := c.do(ctx, withProof, http.MethodGet, t, api.MemberPath, nil)
 	return a.Code == http.StatusForbidden, err
 }
 
@@ -324,7 +325,7 @@ func (c *Client) open(
 	}
 	actor, hasActor := account.ActorOf(ctx)
 	if hasActor && method != http.MethodGet {
-		req.Header.Set(restapi.ActorHeader, restapi.FormatActor(actor))
+		req.Header.Set(api.ActorHeader, api.FormatActor(actor))
 	}
 	if c.loginRequired.Load() && c.ring.Load() == nil {
 		with |= withPassword
@@ -357,7 +358,7 @@ func (c *Client) send(
 ) (Response, error) {
 	known := c.loginRequired.Load()
 	a, err := c.sendOnce(ctx, with, method, t, address, body)
-	if known || a.Code != http.StatusUnauthorized || a.Header.Get(restapi.LoginHeader) == "" {
+	if known || a.Code != http.StatusUnauthorized || a.Header.Get(api.LoginHeader) == "" {
 		return a, err
 	}
 	c.loginRequired.Store(true)
@@ -377,7 +378,7 @@ func (c *Client) sendOnce(
 		return Response{}, err
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
-	if resp.Header.Get(restapi.StandInHeader) != "" {
+	if resp.Header.Get(api.StandInHeader) != "" {
 		return Response{}, errhint.With(
 			&Error{URL: address, Kind: KindRefused, Text: "the agent is not running", StandIn: true},
 			"it may be restarting; if this persists, start pgha-agent")

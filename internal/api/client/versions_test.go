@@ -12,9 +12,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // These tests complement versions_test.go in package restapi, which describes the files.
@@ -30,9 +30,9 @@ func versionFile(t *testing.T, path string) string {
 }
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {
-	got, err := json.Marshal(restapi.FailsafeRequest{
+	got, err := json.Marshal(api.FailsafeRequest{
 		Name: "a", ConnURL: "postgres://a:5432/postgres", APIURL: "http://a:8008/patroni", Slots: map[string]pgstate.LSN{"b": 990},
-		Extra: restapi.FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
+		Extra: api.FailsafeExtra{TTLMillis: 10000, Epoch: 7, LeaderRevision: 50, Round: 3},
 	})
 	if want := versionFile(t, versions+"1/failsafe.json"); err != nil || string(got) != want {
 		t.Errorf("failsafe.json changed. Keep it and add a new version:\ngot  %s, %v\nwant %s", got, err, want)
@@ -44,15 +44,15 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no versions", err)
 	}
-	peer := restapi.Status{
-		Patroni: restapi.Identity{Name: "b", Scope: "demo", Version: "4.1.4"}, State: election.StateRunning, Role: "replica", ServerVersion: 150004, Timeline: 3,
-		Xlog:                restapi.Position{Known: true, Received: 50331648, Replayed: 50331648, ReplayedTimestamp: new("2026-05-04 04:00:00.000000+00:00")},
+	peer := api.Status{
+		Patroni: api.Identity{Name: "b", Scope: "demo", Version: "4.1.4"}, State: election.StateRunning, Role: "replica", ServerVersion: 150004, Timeline: 3,
+		Xlog:                api.Position{Known: true, Received: 50331648, Replayed: 50331648, ReplayedTimestamp: new("2026-05-04 04:00:00.000000+00:00")},
 		Tags:                map[string]any{"az": "eu-1", "ssd": true, "weight": 10.0},
 		PostmasterStartTime: "2026-05-04 03:02:01.123456+00:00", DCSLastSeen: 1777867201, SystemID: "7300000000000000001",
-		Pgha: restapi.PghaStatus{
+		Pgha: api.PghaStatus{
 			Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 50, Epoch: 7, Leader: "a", Writable: "no",
 			UpstreamAge: new(int64(40)), LatestEnd: 50331648, PromiseMS: 4000, Rule: "replica.follow", Timeline: 3,
-			Frozen: &restapi.Freeze{Epoch: 7, LeaderRevision: 50, AgeMS: 1500, Proven: true, Voted: true, Timeline: 3, LSN: 50331648},
+			Frozen: &api.Freeze{Epoch: 7, LeaderRevision: 50, AgeMS: 1500, Proven: true, Voted: true, Timeline: 3, LSN: 50331648},
 		},
 	}
 	for _, dir := range dirs {
@@ -71,7 +71,7 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 				t.Fatal(err)
 			}
 			p := c.Heartbeats(10 * time.Second)
-			timestamp, err := p.Send(t.Context(), AnyMemberAt(agent.URL), restapi.HeartbeatQuery{})
+			timestamp, err := p.Send(t.Context(), AnyMemberAt(agent.URL), api.HeartbeatQuery{})
 			if err != nil || timestamp == 0 {
 				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, timestamp, err)
 			}

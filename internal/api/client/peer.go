@@ -13,40 +13,40 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // Peer queries one member. t.APIURL is the member's api_url, including its path.
-func (c *Client) Peer(ctx context.Context, t Target) (restapi.Status, error) {
+func (c *Client) Peer(ctx context.Context, t Target) (api.Status, error) {
 	apiURL := t.APIURL
 	if _, err := Base(apiURL); err != nil {
-		return restapi.Status{}, err
+		return api.Status{}, err
 	}
 	if u, err := url.Parse(apiURL); err == nil && (u.Path == "" || u.Path == "/") {
 		u.Path = "/patroni"
 		apiURL = u.String()
 	}
 	var with credentials
-	if strings.Contains(apiURL, "?"+restapi.DuplicateNameQuery) {
+	if strings.Contains(apiURL, "?"+api.DuplicateNameQuery) {
 		with = withProof
 	}
 	a, err := c.send(ctx, with, http.MethodGet, t, apiURL, nil)
 	if err != nil {
-		return restapi.Status{}, err
+		return api.Status{}, err
 	}
 	if err := a.Err(); err != nil {
-		return restapi.Status{}, err
+		return api.Status{}, err
 	}
 	p, ok := ParsePeer(a.Body)
 	if !ok {
-		return restapi.Status{}, &Error{URL: apiURL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
+		return api.Status{}, &Error{URL: apiURL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
 	}
 	if err := c.CheckResponder(t, p); err != nil {
-		return restapi.Status{}, err
+		return api.Status{}, err
 	}
 	return p, nil
 }
@@ -54,7 +54,7 @@ func (c *Client) Peer(ctx context.Context, t Target) (restapi.Status, error) {
 // Probe is the result of querying one member. Status is valid if Err is nil.
 type Probe struct {
 	Target
-	Status restapi.Status
+	Status api.Status
 	Err    error
 }
 
@@ -79,14 +79,14 @@ func queryAll[T any](
 
 // ParsePeer parses the body of GET /patroni (row R-040), and translates the names that older versions of Patroni use.
 // ok is false if it is not a JSON object.
-func ParsePeer(body []byte) (_ restapi.Status, ok bool) {
+func ParsePeer(body []byte) (_ api.Status, ok bool) {
 	var doc struct {
-		restapi.Status
-		WAL restapi.Position `json:"wal"`
+		api.Status
+		WAL api.Position `json:"wal"`
 	}
-	ok = restapi.DecodeObject(body, &doc)
+	ok = api.DecodeObject(body, &doc)
 	if doc.Role == "master" {
-		doc.Role = restapi.RolePrimary
+		doc.Role = api.RolePrimary
 	}
 	if !doc.Xlog.Known {
 		doc.Xlog = doc.WAL
@@ -104,7 +104,7 @@ type FailsafeResult struct {
 }
 
 // Failsafe requests a promise from one member. A call without a response is retried once if time remains (row R-110).
-func (c *Client) Failsafe(ctx context.Context, t Target, call restapi.FailsafeRequest) FailsafeResult {
+func (c *Client) Failsafe(ctx context.Context, t Target, call api.FailsafeRequest) FailsafeResult {
 	result := FailsafeResult{Target: t}
 	if call.Slots == nil {
 		call.Slots = map[string]pgstate.LSN{}
@@ -130,7 +130,7 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call restapi.FailsafeRe
 
 // FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) FailsafeAll(
-	ctx context.Context, targets []Target, call restapi.FailsafeRequest, timeout time.Duration,
+	ctx context.Context, targets []Target, call api.FailsafeRequest, timeout time.Duration,
 ) []FailsafeResult {
 	return queryAll(ctx, targets, timeout, func(ctx context.Context,
 		t Target,
@@ -159,8 +159,8 @@ func (c *Client) CaughtUp(
 	if err := a.Err(); err != nil {
 		return 0, false, err
 	}
-	var body restapi.CaughtUp
-	if !restapi.DecodeObject(a.Body, &body) {
+	var body api.CaughtUp
+	if !api.DecodeObject(a.Body, &body) {
 		return 0, false, &Error{URL: a.URL, Kind: KindBadResponse, Text: "the response is not a JSON object"}
 	}
 	return body.Received, a.Code == http.StatusOK && body.CaughtUp, nil
@@ -209,12 +209,12 @@ func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 // Send sends a heartbeat request to the agent of t, and returns the timestamp in its response. An *Error of
 // KindStatus or KindBadResponse means that the responder is not a pgha agent, or does not accept the member
 // credentials.
-func (p *Heartbeats) Send(ctx context.Context, t Target, q restapi.HeartbeatQuery) (election.Instant, error) {
+func (p *Heartbeats) Send(ctx context.Context, t Target, q api.HeartbeatQuery) (election.Instant, error) {
 	base, err := Base(t.APIURL)
 	if err != nil {
 		return 0, err
 	}
-	address := base + restapi.HeartbeatPath
+	address := base + api.HeartbeatPath
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address+"?"+q.Encode(), nil)
 	if err != nil {
 		return 0, fmt.Errorf("could not create the heartbeat request: %w", err)
@@ -246,20 +246,20 @@ func (p *Heartbeats) Send(ctx context.Context, t Target, q restapi.HeartbeatQuer
 
 // Successions returns the consensus stores that a member's cluster has left. It returns an *Error unless the response
 // is authenticated, by the cluster's TLS or by a member proof.
-func (c *Client) Successions(ctx context.Context, apiURL string) (restapi.Successions, error) {
-	target := restapi.SuccessionsPath + "?nonce=" + rand.Text()
+func (c *Client) Successions(ctx context.Context, apiURL string) (api.Successions, error) {
+	target := api.SuccessionsPath + "?nonce=" + rand.Text()
 	a, err := c.do(ctx, withProof, http.MethodGet, AnyMemberAt(apiURL), target, nil)
 	if err == nil {
 		err = a.Err()
 	}
 	if err != nil {
-		return restapi.Successions{}, err
+		return api.Successions{}, err
 	}
 	authenticated := c.opts.Identity.Required() ||
-		c.ring.Load().Verify(a.Header.Get(memberkey.Header), restapi.ResponseProof, target, a.Body)
-	var s restapi.Successions
+		c.ring.Load().Verify(a.Header.Get(memberkey.Header), api.ResponseProof, target, a.Body)
+	var s api.Successions
 	if !authenticated || json.Unmarshal(a.Body, &s) != nil {
-		return restapi.Successions{}, &Error{URL: a.URL, Kind: KindBadResponse, Text: "the response is not a member's"}
+		return api.Successions{}, &Error{URL: a.URL, Kind: KindBadResponse, Text: "the response is not a member's"}
 	}
 	return s, nil
 }

@@ -25,6 +25,7 @@ import (
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
@@ -37,16 +38,16 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // agent is a fake member behind a real API server. Unexpected calls panic on the nil interface.
 type agent struct {
 	restapi.Node
-	state     *restapi.State
-	failsafe  func(restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN)
+	state     *api.State
+	failsafe  func(api.FailsafeRequest) (api.Reply, pgstate.LSN)
 	now       func() election.Instant // if nil, the time is always 100 s
 	heartbeat func(from string, revision int64, sentAt election.Instant)
 	caughtUp  func(context.Context, pgstate.LSN) (pgstate.LSN, bool)
 }
 
-func (a *agent) State() *restapi.State                { return a.state }
-func (a *agent) LeaderUntil() election.Instant        { return 107 * time.Second }
-func (a *agent) Fresh(context.Context) *restapi.State { return a.state }
+func (a *agent) State() *api.State                { return a.state }
+func (a *agent) LeaderUntil() election.Instant    { return 107 * time.Second }
+func (a *agent) Fresh(context.Context) *api.State { return a.state }
 
 func (a *agent) Now() election.Instant {
 	if a.now != nil {
@@ -61,7 +62,7 @@ func (a *agent) Heartbeat(from string, revision int64, sentAt election.Instant) 
 	}
 }
 
-func (a *agent) Failsafe(_ context.Context, r restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN) {
+func (a *agent) Failsafe(_ context.Context, r api.FailsafeRequest) (api.Reply, pgstate.LSN) {
 	return a.failsafe(r)
 }
 
@@ -69,21 +70,21 @@ func (a *agent) CaughtUp(ctx context.Context, lsn pgstate.LSN) (pgstate.LSN, boo
 	return a.caughtUp(ctx, lsn)
 }
 
-func (a *agent) Reload(context.Context) restapi.Reply { return restapi.ReloadScheduled() }
+func (a *agent) Reload(context.Context) api.Reply { return api.ReloadScheduled() }
 
 func newAgent() *agent {
-	return &agent{state: &restapi.State{
+	return &agent{state: &api.State{
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
-		Server: restapi.ServerState{
-			ObservedAt: 99 * time.Second, State: election.StateRunning, Role: restapi.RoleReplica, Responding: true,
+		Server: api.ServerState{
+			ObservedAt: 99 * time.Second, State: election.StateRunning, Role: api.RoleReplica, Responding: true,
 			Writable: pgstate.No, Version: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
 			SystemID: "7300000000000000001", UpstreamSeen: 98 * time.Second, LatestEnd: 97, DataIncarnation: "d1",
-			Frozen: &restapi.Freeze{Epoch: 6, LeaderRevision: 41, Since: 99 * time.Second, Proven: true, Voted: true, Timeline: 3, LSN: 96},
+			Frozen: &api.Freeze{Epoch: 6, LeaderRevision: 41, Since: 99 * time.Second, Proven: true, Voted: true, Timeline: 3, LSN: 96},
 		},
-		LostLeader: 41, LeaderRevision: 50, Fencer: restapi.FencerState{PromiseUntil: 105 * time.Second},
+		LostLeader: 41, LeaderRevision: 50, Fencer: api.FencerState{PromiseUntil: 105 * time.Second},
 		Tags: map[string]any{"nofailover": true}, DCSLastSeen: time.Unix(1777867201, 0), WatchdogFailed: true,
-		ViewUntil: 200 * time.Second, TTL: 10 * time.Second, View: restapi.ViewState{Leader: "a"},
-		Job: &restapi.Job{Kind: "clone"}, Loop: restapi.LoopState{Rule: "r"},
+		ViewUntil: 200 * time.Second, TTL: 10 * time.Second, View: api.ViewState{Leader: "a"},
+		Job: &api.Job{Kind: "clone"}, Loop: api.LoopState{Rule: "r"},
 	}}
 }
 
@@ -128,16 +129,16 @@ func TestPeer_ParsesAllFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := restapi.Status{
-		Patroni: restapi.Identity{Name: "b", Scope: "demo", Version: "4.1.4"}, State: election.StateRunning, Role: "replica",
-		ServerVersion: 150004, Timeline: 3, Xlog: restapi.Position{Known: true, Received: 96, Replayed: 80}, ReplicationState: "streaming",
+	want := api.Status{
+		Patroni: api.Identity{Name: "b", Scope: "demo", Version: "4.1.4"}, State: election.StateRunning, Role: "replica",
+		ServerVersion: 150004, Timeline: 3, Xlog: api.Position{Known: true, Received: 96, Replayed: 80}, ReplicationState: "streaming",
 		Tags: map[string]any{"nofailover": true}, WatchdogFailed: true,
 		DCSLastSeen: 1777867201, SystemID: "7300000000000000001",
-		Pgha: restapi.PghaStatus{
-			Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: restapi.Job{Kind: "clone", AgeMS: 100000},
+		Pgha: api.PghaStatus{
+			Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: api.Job{Kind: "clone", AgeMS: 100000},
 			Epoch: 7, Leader: "a", LeaderRemaining: 7000, Writable: "no", ObservedAge: 1000, UpstreamAge: new(int64(2000)),
 			LatestEnd: 97, PromiseMS: 5000, Rule: "r", Timeline: 3,
-			Frozen: &restapi.Freeze{Epoch: 6, LeaderRevision: 41, AgeMS: 1000, Proven: true, Voted: true, Timeline: 3, LSN: 96},
+			Frozen: &api.Freeze{Epoch: 6, LeaderRevision: 41, AgeMS: 1000, Proven: true, Voted: true, Timeline: 3, LSN: 96},
 		},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -148,21 +149,21 @@ func TestPeer_ParsesAllFields(t *testing.T) {
 func TestParsePeer_Patroni(t *testing.T) {
 	for _, tt := range []struct {
 		name, body string
-		want       restapi.Status
+		want       api.Status
 	}{
 		{
 			"primary of an old version with wal",
 			`{"state":"running","role":"master","server_version":90603,"wal":{"location":67395656},"timeline":2,"patroni":{"version":"1.6.0","scope":"s"}}`,
-			restapi.Status{State: "running", Role: "primary", ServerVersion: 90603, Xlog: restapi.Position{Known: true, Location: 67395656}, Timeline: 2, Patroni: restapi.Identity{Version: "1.6.0", Scope: "s"}},
+			api.Status{State: "running", Role: "primary", ServerVersion: 90603, Xlog: api.Position{Known: true, Location: 67395656}, Timeline: 2, Patroni: api.Identity{Version: "1.6.0", Scope: "s"}},
 		},
 		{
 			"unresponsive server", `{"state":"starting","role":"replica","patroni":{"version":"4.1.4","scope":"s","name":"x"}}`,
-			restapi.Status{State: "starting", Role: "replica", Patroni: restapi.Identity{Version: "4.1.4", Scope: "s", Name: "x"}},
+			api.Status{State: "starting", Role: "replica", Patroni: api.Identity{Version: "4.1.4", Scope: "s", Name: "x"}},
 		},
 		{
 			"fields of unexpected types",
 			`{"state":7,"role":null,"xlog":{"received_location":"12","replayed_location":5},"timeline":-1,"tags":[],"patroni":"x","pgha":3,"watchdog_failed":"x"}`,
-			restapi.Status{Xlog: restapi.Position{Known: true, Replayed: 5}},
+			api.Status{Xlog: api.Position{Known: true, Replayed: 5}},
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -278,14 +279,14 @@ func TestTLS_VerifiesServerUnlessInsecure(t *testing.T) {
 
 func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 	a := newAgent()
-	var got restapi.FailsafeRequest
-	reply, lsn := restapi.FailsafeAccepted(), pgstate.LSN(77)
-	a.failsafe = func(r restapi.FailsafeRequest) (restapi.Reply, pgstate.LSN) { got = r; return reply, lsn }
+	var got api.FailsafeRequest
+	reply, lsn := api.FailsafeAccepted(), pgstate.LSN(77)
+	a.failsafe = func(r api.FailsafeRequest) (api.Reply, pgstate.LSN) { got = r; return reply, lsn }
 	good := serve(t, a, nil)
 	c := newClient(t, Options{})
-	call := restapi.FailsafeRequest{
+	call := api.FailsafeRequest{
 		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]pgstate.LSN{"b": 9},
-		Extra: restapi.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2, Scope: "demo"},
+		Extra: api.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2, Scope: "demo"},
 	}
 	results := c.FailsafeAll(t.Context(), []Target{{"b", good}, {"c", "http://" + pgtest.FreeAddress(t)}}, call, time.Second)
 	if !results[0].Accepted || results[0].LSN != 77 || results[1].Accepted || results[1].Err == nil || results[1].Name != "c" {
@@ -296,7 +297,7 @@ func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	for _, refusal := range []restapi.Reply{{}, restapi.Refused(503, "not now"), restapi.FailsafeIAmLeader(), restapi.FailsafeOff()} {
+	for _, refusal := range []api.Reply{{}, api.Refused(503, "not now"), api.FailsafeIAmLeader(), api.FailsafeOff()} {
 		reply, lsn = refusal, 0
 		if got := c.Failsafe(t.Context(), Target{"b", good}, call); got.Accepted || got.Err != nil || got.Text == "" {
 			t.Errorf("%+v: got %+v, want a refusal with a text", refusal, got)
@@ -311,7 +312,7 @@ func TestFailsafe_RequiresExactBody(t *testing.T) {
 			w.WriteHeader(code)
 			fmt.Fprint(w, body)
 		}))
-		if got := newClient(t, Options{}).Failsafe(t.Context(), Target{"b", s.URL}, restapi.FailsafeRequest{}); got.Accepted {
+		if got := newClient(t, Options{}).Failsafe(t.Context(), Target{"b", s.URL}, api.FailsafeRequest{}); got.Accepted {
 			t.Errorf("%d %q: treated as an acceptance", code, body)
 		}
 		s.Close()
@@ -358,20 +359,20 @@ func TestPlainText_ExtractsMessage(t *testing.T) {
 // Standbys in a synchronous cluster are usually not eligible for an automatic failover. That must not block an
 // operator's request (rows H-192 and L-25).
 func TestAsCandidate_Refusal(t *testing.T) {
-	pgha := func(switchover, failover string) restapi.Status {
-		return restapi.Status{WatchdogFailed: true, Pgha: restapi.PghaStatus{Version: "1", RefusesSwitchover: switchover, RefusesFailover: failover}}
+	pgha := func(switchover, failover string) api.Status {
+		return api.Status{WatchdogFailed: true, Pgha: api.PghaStatus{Version: "1", RefusesSwitchover: switchover, RefusesFailover: failover}}
 	}
 	for _, r := range []struct {
 		name             string
-		peer             restapi.Status
+		peer             api.Status
 		switched, manual bool
 	}{
 		{"eligible if named", pgha("", ""), true, true},
 		{"is not in the synchronous set", pgha("not in the set", ""), false, true},
 		{"has no fencer", pgha("no fencer", "no fencer"), false, false},
-		{"Patroni", restapi.Status{}, true, true},
-		{"Patroni with a failed watchdog", restapi.Status{WatchdogFailed: true}, false, false},
-		{"tagged nofailover", restapi.Status{Tags: map[string]any{"nofailover": true}}, false, false},
+		{"Patroni", api.Status{}, true, true},
+		{"Patroni with a failed watchdog", api.Status{WatchdogFailed: true}, false, false},
+		{"tagged nofailover", api.Status{Tags: map[string]any{"nofailover": true}}, false, false},
 	} {
 		if got := r.peer.AsCandidate().Refusal(false) == ""; got != r.switched {
 			t.Errorf("%s: switchover: got %t", r.name, got)

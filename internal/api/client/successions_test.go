@@ -5,8 +5,8 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 )
 
 func TestSuccessions_RejectsForgedResponses(t *testing.T) {
@@ -16,11 +16,11 @@ func TestSuccessions_RejectsForgedResponses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, proof := range map[string]func(*http.Request) string{
-		"genuine":    func(r *http.Request) string { return ring.Sign(restapi.ResponseProof, r.RequestURI, body) },
+		"genuine":    func(r *http.Request) string { return ring.Sign(api.ResponseProof, r.RequestURI, body) },
 		"no proof":   func(*http.Request) string { return "" },
 		"reflected":  func(r *http.Request) string { return r.Header.Get(memberkey.Header) },
-		"other body": func(r *http.Request) string { return ring.Sign(restapi.ResponseProof, r.RequestURI, nil) },
-		"replayed":   func(r *http.Request) string { return ring.Sign(restapi.ResponseProof, r.URL.Path+"?nonce=1", body) },
+		"other body": func(r *http.Request) string { return ring.Sign(api.ResponseProof, r.RequestURI, nil) },
+		"replayed":   func(r *http.Request) string { return ring.Sign(api.ResponseProof, r.URL.Path+"?nonce=1", body) },
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set(memberkey.Header, proof(r))

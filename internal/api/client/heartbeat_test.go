@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
@@ -33,7 +34,7 @@ func TestHeartbeats_EchoReachesLeader(t *testing.T) {
 	url := serve(t, a, nil)
 	p := newClient(t, Options{}).Heartbeats(5 * time.Second)
 	t.Cleanup(p.Close)
-	q := restapi.HeartbeatQuery{From: "c", Revision: 50, Interval: 10 * time.Millisecond}
+	q := api.HeartbeatQuery{From: "c", Revision: 50, Interval: 10 * time.Millisecond}
 	for range 3 {
 		timestamp, err := p.Send(t.Context(), AnyMemberAt(url), q)
 		if err != nil || confirmed.Load() != int64(q.Echo) || timestamp/q.Interval <= q.Echo/q.Interval {
@@ -65,7 +66,7 @@ func TestHeartbeats_ReuseConnection(t *testing.T) {
 		}
 		p := newClient(t, Options{Insecure: true, Username: "u", Password: "p"}).Heartbeats(5 * time.Second)
 		for range 20 {
-			if _, err := p.Send(t.Context(), AnyMemberAt(s.URL), restapi.HeartbeatQuery{}); err != nil {
+			if _, err := p.Send(t.Context(), AnyMemberAt(s.URL), api.HeartbeatQuery{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -109,14 +110,14 @@ func TestHeartbeats_Errors(t *testing.T) {
 		var e *Error
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := p.Send(ctx, AnyMemberAt(tt.url), restapi.HeartbeatQuery{}); !errors.As(err, &e) || e.Kind != tt.kind {
+		if _, err := p.Send(ctx, AnyMemberAt(tt.url), api.HeartbeatQuery{}); !errors.As(err, &e) || e.Kind != tt.kind {
 			t.Errorf("%s: got %v, want kind %d", name, err, tt.kind)
 		}
 	}
-	if _, err := p.Send(t.Context(), AnyMemberAt("nonsense"), restapi.HeartbeatQuery{}); err == nil {
+	if _, err := p.Send(t.Context(), AnyMemberAt("nonsense"), api.HeartbeatQuery{}); err == nil {
 		t.Error("invalid address: no error")
 	}
-	if _, err := p.Send(t.Context(), AnyMemberAt(responding(503, `{"at":1}`)), restapi.HeartbeatQuery{}); !errors.Is(err, ErrNotLeading) {
+	if _, err := p.Send(t.Context(), AnyMemberAt(responding(503, `{"at":1}`)), api.HeartbeatQuery{}); !errors.Is(err, ErrNotLeading) {
 		t.Errorf("resigned leader: got %v", err)
 	}
 }
@@ -142,7 +143,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	defer p.Close()
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := p.Send(context.Background(), AnyMemberAt("http://"+s.Addrs()[0]), restapi.HeartbeatQuery{}); err != nil {
+		if _, err := p.Send(context.Background(), AnyMemberAt("http://"+s.Addrs()[0]), api.HeartbeatQuery{}); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -29,12 +30,12 @@ func TestTarget_OtherAgentRefusesEveryRequest(t *testing.T) {
 		c, to := newClient(t, Options{Scope: tt.cluster}), Target{tt.member, url}
 		heartbeats := c.Heartbeats(time.Second)
 		defer heartbeats.Close()
-		errs := map[string]error{"failsafe": c.Failsafe(ctx, to, restapi.FailsafeRequest{}).Err}
+		errs := map[string]error{"failsafe": c.Failsafe(ctx, to, api.FailsafeRequest{}).Err}
 		_, errs["status"] = c.Peer(ctx, to)
 		_, errs["health check"] = c.Do(ctx, http.MethodGet, to, "/replica", nil)
 		_, errs["restart"] = c.Do(ctx, http.MethodPost, to, "/restart", nil)
 		_, errs["stream"] = c.Stream(ctx, to, "/pgha/files", nil)
-		_, errs["heartbeat"] = heartbeats.Send(ctx, to, restapi.HeartbeatQuery{})
+		_, errs["heartbeat"] = heartbeats.Send(ctx, to, api.HeartbeatQuery{})
 		_, _, errs["caught up"] = c.CaughtUp(ctx, to, 1, 0)
 		for name, err := range errs {
 			if !isMisdirected(err) || !strings.Contains(err.Error(), tt.want) {
@@ -49,7 +50,7 @@ func TestTarget_OtherAgentRefusesEveryRequest(t *testing.T) {
 
 func TestTarget_RecipientServesRequest(t *testing.T) {
 	url := serve(t, newAgent(), nil)
-	for _, to := range []restapi.Recipient{{Cluster: "demo", Member: "b"}, {Cluster: "/demo/"}, {Member: "b"}, {}} {
+	for _, to := range []api.Recipient{{Cluster: "demo", Member: "b"}, {Cluster: "/demo/"}, {Member: "b"}, {}} {
 		if _, err := newClient(t, Options{Scope: to.Cluster}).Peer(t.Context(), Target{to.Member, url}); err != nil {
 			t.Errorf("%+v: %v", to, err)
 		}
@@ -81,7 +82,7 @@ func TestTarget_AbandonedChangeIsDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	_, _ = io.WriteString(conn, "POST /restart HTTP/1.1\r\nHost: b\r\n"+restapi.RecipientHeader+": member=b\r\n\r\n")
+	_, _ = io.WriteString(conn, "POST /restart HTTP/1.1\r\nHost: b\r\n"+api.RecipientHeader+": member=b\r\n\r\n")
 	_ = conn.(*net.TCPConn).CloseWrite() // the server cannot tell that from Close
 	serve(t, newAgent(), func(o *restapi.Options) { o.Listeners = []net.Listener{listener} })
 	if response, err := io.ReadAll(conn); !strings.HasPrefix(string(response), "HTTP/1.1 408 ") {

@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // memberClient returns the client of a member with a cluster secret, or without pgha.tls if secret is empty.
@@ -78,7 +78,7 @@ func TestExchangeNotices_SendsNoCredentials(t *testing.T) {
 	server.StartTLS() // with a certificate that the client does not trust, as after a rotation
 	defer server.Close()
 	c := memberClient(t, pki.NewSecret(), memberkey.New("secret", "main"))
-	if got, err := c.ExchangeNotices(t.Context(), server.URL, restapi.NoticeExchange{}); err != nil || got.Member != "c" {
+	if got, err := c.ExchangeNotices(t.Context(), server.URL, api.NoticeExchange{}); err != nil || got.Member != "c" {
 		t.Errorf("got %+v, %v", got, err)
 	}
 }

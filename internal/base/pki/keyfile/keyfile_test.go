@@ -1,4 +1,4 @@
-package restapi
+package keyfile
 
 import (
 	"encoding/asn1"
@@ -8,12 +8,28 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pki/pkitest"
 )
+
+// writeKeyPair writes a certificate and its unencrypted key.
+func writeKeyPair(t *testing.T) (certFile, keyFile string) {
+	t.Helper()
+	certificate, rest := pem.Decode(pkitest.NewCA(t).Issue(t, "server", time.Now().Add(time.Hour)))
+	certFile = filepath.Join(t.TempDir(), "server.crt")
+	keyFile = filepath.Join(t.TempDir(), "server.key")
+	for path, text := range map[string][]byte{certFile: pem.EncodeToMemory(certificate), keyFile: rest} {
+		if err := os.WriteFile(path, text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return certFile, keyFile
+}
 
 // openssl encrypts the keys, in the formats that its various versions write.
 func TestLoadKeyPair_EncryptedKeys(t *testing.T) {
-	ca := newAuthority(t, "ca")
-	certFile, keyFile := ca.issue(t, "server", 5)
+	certFile, keyFile := writeKeyPair(t)
 	for name, args := range map[string][]string{
 		"aes-256 sha256": {"pkcs8", "-topk8", "-v2", "aes-256-cbc", "-v2prf", "hmacWithSHA256"},
 		"aes-128 sha1":   {"pkcs8", "-topk8", "-v2", "aes-128-cbc", "-v2prf", "hmacWithSHA1"},
@@ -39,7 +55,7 @@ func TestLoadKeyPair_EncryptedKeys(t *testing.T) {
 }
 
 func TestDecryptKey_ReportsWrongPasswordAndDamage(t *testing.T) {
-	_, keyFile := newAuthority(t, "ca").issue(t, "server", 5)
+	_, keyFile := writeKeyPair(t)
 	good, err := exec.Command("openssl", "pkcs8", "-topk8", "-v2", "aes-256-cbc", "-in", keyFile, "-passout", "pass:right").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -65,8 +81,7 @@ func TestDecryptKey_ReportsWrongPasswordAndDamage(t *testing.T) {
 }
 
 func TestLoadKeyPair_KeyInCertificateFile(t *testing.T) {
-	ca := newAuthority(t, "ca")
-	certFile, keyFile := ca.issue(t, "server", 5)
+	certFile, keyFile := writeKeyPair(t)
 	cert, err := os.ReadFile(certFile)
 	if err != nil {
 		t.Fatal(err)

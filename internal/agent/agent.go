@@ -37,7 +37,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -482,10 +481,8 @@ func (a *Agent) QueryFencer(ctx context.Context) error { return a.m.Fencer.Refre
 // StoreSnapshot returns the last known content of the store, in which the records of operations may be out of date.
 func (a *Agent) StoreSnapshot() dcs.Snapshot { return a.facts.StoreSnapshot() }
 
-// AddTask schedules the task of a feature. It must be called before Run, and before the REST API is served.
-func (a *Agent) AddTask(t feature.IsolatedTask) {
-	a.tasks.Tasks = append(a.tasks.Tasks, task.FromFeature(t))
-}
+// RoutineIn returns how much longer a leader change postpones routine work, or zero.
+func (a *Agent) RoutineIn() time.Duration { return a.tasks.RoutineIn() }
 
 // watchdogOf returns the watchdog settings for a leader lease with the given TTL (rows C-125 to C-128). As in Patroni,
 // automatic mode uses the device only if the PostgreSQL user can write to it, so that a host is never reset

@@ -1,8 +1,7 @@
 // Package feature is the interface between the agent and features that do not take part in failover, such as backups
 // or a connection pooler. A feature exports a function Register, which adds any number of the following to a Host:
 //
-//   - a Task: short and periodic;
-//   - a Service: long-running, and restarted when it returns;
+//   - a Service: runs as long as the agent does, and repeats work with Env.Every or Repeat;
 //   - an Operation: started on request, with an ID, progress and a result in the consensus store;
 //   - a StopHook: called around a switchover, a restart or the shutdown of the agent;
 //   - a Route: a JSON endpoint of the REST API.
@@ -62,20 +61,6 @@ type Member interface {
 	LeaderFor() time.Duration
 }
 
-// Task is short work that is repeated. The agent schedules it together with its built-in tasks and lists it in
-// pghactl why. Two runs of one task never overlap.
-type Task struct {
-	Name string
-	// Interval is the minimum time between two starts, at least one second. A due task starts after the agent's next
-	// decision, which is up to loop_wait later, and not within a second after a step of a leader change.
-	Interval time.Duration
-	// Timeout limits one run. The default is one minute.
-	Timeout time.Duration
-	// LeaderOnly skips the task on other members and cancels a run when the leader lease ends.
-	LeaderOnly bool
-	Run        func(ctx context.Context, env Env) error
-}
-
 // Service is work that runs as long as the agent does. If Run returns or panics before its context ends, the failure
 // is reported as a problem and Run is called again after a delay that grows from 1 s to 30 s.
 type Service struct {
@@ -133,7 +118,7 @@ type Settings struct {
 type Env struct {
 	Member Member
 	Log    *zap.Logger
-	// Problems shows problems in pghactl list and in the metrics. Sources are private to each task, service or kind.
+	// Problems shows problems in pghactl list and in the metrics. Sources are private to each service or kind.
 	Problems problem.Reporter
 
 	Store Store
@@ -156,6 +141,10 @@ type Env struct {
 	// Now returns the time on the clock to which the agent aligns its timers. If it is nil, ticks follow the wall
 	// clock.
 	Now func() election.Instant
+	// Postponed returns how much longer a leader change postpones periodic work, or zero. It may be nil.
+	Postponed func() time.Duration
+
+	service *service // nil outside a service
 }
 
 // ConfirmLeader reads the consensus store, and returns ErrNotLeader unless this member has the leader key. Call it
@@ -171,75 +160,4 @@ func (e Env) ConfirmLeader(ctx context.Context) error {
 		return ErrNotLeader
 	}
 	return nil
-}
-
-// TickInterval is the shortest interval for periodic work in an idle agent. Features that use it share one wake-up.
-const TickInterval = 2 * time.Second
-
-// NextTick returns a channel that receives a value at the next multiple of interval on the agent's clock. The timers
-// of all features and of the core therefore expire together. In an idle agent, a wake-up costs more than the work.
-func (e Env) NextTick(interval time.Duration) <-chan time.Time {
-	now := time.Duration(time.Now().UnixNano())
-	if e.Now != nil {
-		now = e.Now()
-	}
-	return time.After(interval - now%interval)
-}
-
-// Tick waits for NextTick. It returns false if ctx ends first.
-func (e Env) Tick(ctx context.Context, interval time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-e.NextTick(interval):
-	}
-	return ctx.Err() == nil
-}
-
-// Await waits without a timer until condition holds. It returns false if ctx ends first. condition is evaluated
-// whenever the agent publishes its state, so it must be cheap.
-func (e Env) Await(ctx context.Context, condition func() bool) bool {
-	for ctx.Err() == nil {
-		changed := e.nextChange()
-		if condition() {
-			return true
-		}
-		var poll <-chan time.Time
-		if changed == nil {
-			poll = time.After(leasePollInterval)
-		}
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-poll:
-		}
-	}
-	return false
-}
-
-// Every returns a sequence that yields at each Tick while enabled returns true, until ctx ends. After that has changed
-// it yields once more, so that the caller can clear its problems, and then waits as Await does.
-func (e Env) Every(ctx context.Context, interval time.Duration, enabled func() bool) func(yield func() bool) {
-	return func(yield func() bool) {
-		for active := false; ; {
-			if !active && e.Changed != nil {
-				e.Await(ctx, enabled)
-			}
-			if !e.Tick(ctx, interval) {
-				return
-			}
-			wasActive := active
-			active = enabled()
-			if (active || wasActive) && !yield() {
-				return
-			}
-		}
-	}
-}
-
-// nextChange returns the result of Changed, or nil if that is not set.
-func (e Env) nextChange() <-chan struct{} {
-	if e.Changed == nil {
-		return nil
-	}
-	return e.Changed()
 }

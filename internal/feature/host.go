@@ -1,7 +1,6 @@
 package feature
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"math"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -20,10 +18,6 @@ import (
 )
 
 const (
-	// minInterval limits how often a task can wake the decision loop, which a failed run does.
-	minInterval = time.Second
-	// defaultTimeout applies to a task without a timeout, whose context would otherwise expire before each run.
-	defaultTimeout = time.Minute
 	// The delay before a service is restarted doubles from minBackoff to maxBackoff.
 	minBackoff = time.Second
 	maxBackoff = 30 * time.Second
@@ -36,20 +30,18 @@ const (
 
 // Host runs features. Register all of them before calling Run or Handler.
 type Host struct {
-	// Env is for Register and for routes. Tasks, services, operations and hooks receive a copy with their own name.
+	// Env is for Register and for routes. Services, operations and hooks receive a copy with their own name.
 	Env
 	REST    Server
 	Metrics prometheus.Registerer
 	// Codes describes the problems of the agent and of all features.
 	Codes problem.Catalog
-	// Schedule hands a task to the agent's scheduler.
-	Schedule func(IsolatedTask)
 	// OnBusy, if set, is called with true when an operation starts while none is running, and with false when the last
 	// one ends. It must not block.
 	OnBusy func(busy bool)
 
 	records  Records
-	services []Service
+	services []*service
 	kinds    map[string]Operation
 	stops    Stops
 	// wake makes runOperations read the store.
@@ -71,55 +63,14 @@ func NewHost(env Env) *Host {
 	return h
 }
 
-// AddTask registers t.
-func (h *Host) AddTask(t Task) { h.Schedule(h.Isolate(t)) }
-
 // AddService registers s.
-func (h *Host) AddService(s Service) { h.services = append(h.services, s) }
+func (h *Host) AddService(s Service) { h.services = append(h.services, &service{Service: s, host: h}) }
 
 // AddOperation registers a kind of operation.
 func (h *Host) AddOperation(o Operation) { h.kinds[o.Kind] = o }
 
 // Operations returns the registered kinds of operation.
 func (h *Host) Operations() map[string]Operation { return maps.Clone(h.kinds) }
-
-// IsolatedTask is a Task prepared for the agent's scheduler. Its Run does not panic and returns as soon as its context
-// ends, whatever the feature does.
-type IsolatedTask struct {
-	Name              string
-	Interval, Timeout time.Duration
-	LeaderOnly        bool
-	Run               func(context.Context) error
-}
-
-// Isolate prepares t for the agent's scheduler.
-func (h *Host) Isolate(t Task) IsolatedTask {
-	var running atomic.Bool
-	run := func(ctx context.Context) error {
-		if t.LeaderOnly && !h.isLeader() {
-			return nil
-		}
-		if !running.CompareAndSwap(false, true) {
-			return errors.New("the previous run has not returned")
-		}
-		ctx, cancel := h.whileLeader(ctx, t.LeaderOnly)
-		defer cancel(nil)
-		result := h.spawn(ctx, t.Name, func(ctx context.Context) error {
-			defer running.Store(false)
-			return t.Run(ctx, h.envFor(t.Name))
-		})
-		select {
-		case err := <-result:
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return IsolatedTask{
-		Name: t.Name, Interval: max(t.Interval, minInterval), Timeout: cmp.Or(t.Timeout, defaultTimeout),
-		LeaderOnly: t.LeaderOnly, Run: run,
-	}
-}
 
 func (h *Host) envFor(name string) Env {
 	env := h.Env
@@ -168,11 +119,13 @@ func (h *Host) Run(ctx context.Context) {
 }
 
 // runService restarts s until ctx ends. It never starts s while the previous call is still running.
-func (h *Host) runService(ctx context.Context, s Service) {
+func (h *Host) runService(ctx context.Context, s *service) {
+	env := h.envFor(s.Name)
+	env.service = s
 	source, backoff := "feature "+s.Name+" service", wait.Backoff{Min: minBackoff, Max: maxBackoff}
 	for ctx.Err() == nil && (!s.LeaderOnly || h.awaitLeader(ctx)) {
 		runCtx, cancel := h.whileLeader(ctx, s.LeaderOnly)
-		result := h.spawn(runCtx, s.Name, func(ctx context.Context) error { return s.Run(ctx, h.envFor(s.Name)) })
+		result := h.spawn(runCtx, s.Name, func(ctx context.Context) error { return s.Run(ctx, env) })
 		var err error
 		select {
 		case err = <-result:
@@ -214,8 +167,8 @@ const (
 // spawn calls fn on a new goroutine and delivers exactly one result, even after a panic or runtime.Goexit. The error
 // is a plain copy, so that no method of a feature's error type runs on another goroutine. It keeps only ErrNoSpace.
 func (h *Host) spawn(ctx context.Context, name string, fn func(context.Context) error) <-chan error {
-	result, returned := make(chan error, 1), make(chan struct{})
-	stopWatching := context.AfterFunc(ctx, func() { h.reportIfStuck(name, returned) })
+	result := make(chan error, 1)
+	returned := h.watchForStuck(ctx, name)
 	go func() {
 		var err error
 		normal := false
@@ -223,8 +176,7 @@ func (h *Host) spawn(ctx context.Context, name string, fn func(context.Context) 
 			if !normal {
 				err = h.reportPanic(name, recover())
 			}
-			stopWatching()
-			close(returned)
+			returned()
 			result <- err
 		}()
 		if failure := fn(ctx); failure != nil {
@@ -253,6 +205,16 @@ func (h *Host) reportPanic(name string, value any) error {
 	h.Problems.Set(panicSource(name), problem.New(problem.TaskFailed, "%s panicked: %v", name, value).
 		WithRemedy("report this bug with the stack trace from the agent's log"))
 	return fmt.Errorf("%w: %v", errPanic, value)
+}
+
+// watchForStuck reports a function that runs on after ctx has ended. Call returned when the function has returned.
+func (h *Host) watchForStuck(ctx context.Context, name string) (returned func()) {
+	done := make(chan struct{})
+	stopWatching := context.AfterFunc(ctx, func() { h.reportIfStuck(name, done) })
+	return func() {
+		stopWatching()
+		close(done)
+	}
 }
 
 // reportIfStuck shows a problem from stuckAfter on, until returned is closed.

@@ -20,72 +20,6 @@ type panickingError struct{}
 
 func (panickingError) Error() string { panic("nil receiver") }
 
-func TestTask_PanicIsReportedUntilNextGoodRun(t *testing.T) {
-	for name, crash := range map[string]func() error{
-		"panic":          func() error { panic("bug") },
-		"Goexit":         func() error { runtime.Goexit(); return nil },
-		"panic in Error": func() error { return panickingError{} },
-	} {
-		t.Run(name, func(t *testing.T) {
-			a := newAgent(t, newStore(), "a")
-			task := a.Isolate(Task{Name: "check", Run: func(context.Context, Env) error { return crash() }})
-			if err := task.Run(t.Context()); !errors.Is(err, errPanic) {
-				t.Errorf("got error %v, want a panic", err)
-			}
-			a.wantProblems(t, problem.TaskFailed)
-			crash = func() error { return nil }
-			if err := task.Run(t.Context()); err != nil {
-				t.Error(err)
-			}
-			a.wantProblems(t)
-		})
-	}
-}
-
-func TestTask_HangingRunReleasesSchedulerAndIsNotRepeated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		a, release, runs := newAgent(t, newStore(), "a"), make(chan struct{}), atomic.Int32{}
-		task := a.Isolate(Task{Name: "check", Run: func(context.Context, Env) error {
-			runs.Add(1)
-			<-release
-			return nil
-		}})
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if err := task.Run(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got error %v, want a timeout", err)
-		}
-		if err := task.Run(t.Context()); err == nil || runs.Load() != 1 {
-			t.Errorf("second run: got error %v and %d runs, want an error and 1 run", err, runs.Load())
-		}
-		advance(stuckAfter)
-		a.wantProblems(t, problem.TaskFailed)
-		close(release)
-		advance(0)
-		a.wantProblems(t)
-	})
-}
-
-func TestTask_LeaderOnlyFollowsLease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		a, causes := newAgent(t, newStore(), "a"), make(chan error, 2)
-		task := a.Isolate(Task{Name: "check", LeaderOnly: true, Run: func(ctx context.Context, _ Env) error {
-			<-ctx.Done()
-			causes <- context.Cause(ctx)
-			return nil
-		}})
-		_ = task.Run(t.Context())
-		if advance(0); len(causes) != 0 {
-			t.Fatal("the task ran on a standby")
-		}
-		a.leadFor(time.Second)
-		_ = task.Run(t.Context())
-		if err := <-causes; !errors.Is(err, ErrNotLeader) {
-			t.Errorf("got cause %v", err)
-		}
-	})
-}
-
 func TestService_RestartsWithBackoff(t *testing.T) {
 	for _, fail := range []func() error{
 		func() error { return errors.New("connection refused") },
@@ -206,15 +140,6 @@ func TestEnv_ProblemFieldsAreCopiedAndFinite(t *testing.T) {
 	got, want := a.problems["feature backup: disk"][0].Fields, map[string]float64{"files": 1}
 	if !maps.Equal(got, want) {
 		t.Errorf("got fields %v, want %v", got, want)
-	}
-}
-
-func TestTask_TimeoutHasDefault(t *testing.T) {
-	a := newAgent(t, newStore(), "a")
-	for given, want := range map[time.Duration]time.Duration{0: time.Minute, time.Second: time.Second} {
-		if got := a.Isolate(Task{Name: "check", Timeout: given}).Timeout; got != want {
-			t.Errorf("timeout %s: got %s, want %s", given, got, want)
-		}
 	}
 }
 

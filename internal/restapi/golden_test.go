@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -298,5 +299,14 @@ func TestPatroni_ObservesOnlyWhenStale(t *testing.T) {
 	node.now.Add(int64(time.Second))
 	if got := replayed(); got != 50331649 || node.calls.Load() != 1 {
 		t.Errorf("a second later: got %d and %d calls, want 50331649 and one", got, node.calls.Load())
+	}
+}
+
+func TestWhy_ListsTasksOfFeatures(t *testing.T) {
+	s := newTestServer(t, newFakeNode(nil), nil)
+	s.SetFeatureTasks(func() []api.Task { return []api.Task{{Name: "prune", Scope: "always", StartedAt: at - time.Second}} })
+	const want = `{"name":"prune","scope":"always","age_ms":1000}]`
+	if got := doRequest(s, http.MethodGet, "/pgha/why", "").Body.String(); !strings.Contains(got, want) {
+		t.Errorf("got %s, want the task %s", got, want)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -22,8 +23,12 @@ func (s *Server) writeJSON(w http.ResponseWriter, code int, v any) {
 	s.write(w, code, typeJSON, body)
 }
 
-func (m snapshot) tasks() (out []api.Task) {
-	for _, u := range m.Tasks {
+// SetFeatureTasks adds the result of list to the tasks in GET /pgha/why. It must be called before Start.
+func (s *Server) SetFeatureTasks(list func() []api.Task) { s.featureTasks = list }
+
+// tasks returns the agent's tasks and those of features, with their ages.
+func (m snapshot) tasks(ofFeatures []api.Task) (out []api.Task) {
+	for _, u := range slices.Concat(m.Tasks, ofFeatures) {
 		if u.StartedAt != 0 {
 			u.AgeMS = max(1, m.age(u.StartedAt))
 		}
@@ -58,7 +63,7 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 		Decisions: []api.Decision{},
 		Now: api.CurrentRule{
 			Rule: m.Loop.Rule, Reason: m.Loop.Reason, AgeMS: m.age(m.Loop.Since), Problems: m.Loop.Problems,
-			NoWrites: m.Loop.NoWrites, Tasks: m.tasks(),
+			NoWrites: m.Loop.NoWrites, Tasks: m.tasks(s.featureTasks()),
 		},
 		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(),
 		PromiseMS: m.remaining(m.Fencer.PromiseUntil),

@@ -41,6 +41,7 @@ type Server struct {
 	browserTarget string // see RedirectBrowsers
 	accounts      func() map[string]account.Account
 	onChange      func(api.Change)
+	featureTasks  func() []api.Task
 
 	// base is canceled when the server stops, which ends all waiting requests.
 	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests
@@ -82,6 +83,8 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		hashes:     hasher{turn: make(chan struct{}, 1)},
 		accounts:   func() map[string]account.Account { return nil },
 		onChange:   func(api.Change) {},
+
+		featureTasks: func() []api.Task { return nil },
 	}
 	s.heartbeats, _ = node.(HeartbeatObserver)
 	s.startupDeadline = time.Now().Add(o.StartupWait) // Start renews it

@@ -1,8 +1,9 @@
-// Package task schedules the short background tasks of an agent: the built-in ones and those of features.
+// Package task schedules the short background tasks that are built into an agent. Features have services instead.
 package task
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -12,7 +13,6 @@ import (
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/member"
 )
 
@@ -21,7 +21,7 @@ type Work func(context.Context) error
 
 // Task is recurring background work that has no influence on who may write. `pghactl why` lists all tasks.
 //
-// While.Active and Due run on the decision loop and must not block. A feature supplies neither; see FromFeature.
+// While.Active and Due run on the decision loop and must not block.
 type Task struct {
 	member.Step
 	// While limits when the task runs. A run in progress is canceled when the scope ends.
@@ -49,7 +49,7 @@ type Runner struct {
 
 	// change is the last sign of a leader change. Routine tasks wait until routineFrom.
 	change      leaderChange
-	routineFrom election.Instant
+	routineFrom atomic.Int64 // an election.Instant
 }
 
 // routineDelay is how long routine tasks wait after each step of a leader change.
@@ -61,14 +61,16 @@ type leaderChange struct {
 	leader, request int64 // revisions of the keys
 }
 
-// RoutineIn returns how long routine tasks are still postponed, or zero.
-func (r *Runner) RoutineIn() time.Duration { return max(0, r.routineFrom-r.Now()) }
+// RoutineIn returns how long routine tasks are still postponed, or zero. It is safe for concurrent use.
+func (r *Runner) RoutineIn() time.Duration {
+	return max(0, election.Instant(r.routineFrom.Load())-r.Now())
+}
 
 func (r *Runner) noteLeaderChange(v *election.View) {
 	c := &v.Store.Cluster
 	now := leaderChange{v.Store.Seen, v.Local.Freeze.Recorded, c.Leader.ModRevision, c.Failover.ModRevision}
 	if r.change.seen && now != r.change {
-		r.routineFrom = r.Now() + routineDelay
+		r.routineFrom.Store(int64(r.Now() + routineDelay))
 	}
 	r.change = now
 }
@@ -103,8 +105,9 @@ func Whenever(do Work) func(*election.View) Work {
 func (r *Runner) Begin(v *election.View, first bool) {
 	r.noteLeaderChange(v)
 	now := r.Now()
+	postponed := r.RoutineIn() > 0
 	for _, t := range r.Tasks {
-		if t.First != first || !t.inScope(r.Context(), v) || t.Routine && now < r.routineFrom {
+		if t.First != first || !t.inScope(r.Context(), v) || t.Routine && postponed {
 			continue
 		}
 		if begun, _ := r.Steps.Last(&t.Step); begun != 0 && now-begun < t.Interval || !r.Steps.MayBegin(&t.Step) {
@@ -175,17 +178,3 @@ func (r *Runner) State() (out []api.Task) {
 
 // Always is the scope of a task that has no precondition.
 func Always() Scope { return Scope{"always", func(*election.View) bool { return true }} }
-
-// FromFeature returns the Task that schedules t. Its scope and its Due function are the agent's own, so no code of the
-// feature runs on the decision loop.
-func FromFeature(t feature.IsolatedTask) *Task {
-	scope := Always()
-	if t.LeaderOnly {
-		// This only avoids needless starts on standbys. t.Run checks that the lease has not expired.
-		scope = Scope{"while the leader lease is valid", func(v *election.View) bool { return v.LeaderLease.Held() }}
-	}
-	return &Task{
-		Step: Quiet(t.Name), While: scope, Interval: t.Interval, Timeout: t.Timeout, Due: Whenever(t.Run),
-		Routine: true,
-	}
-}

@@ -110,11 +110,11 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 		Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter(), Store: p.memberStore,
 		Settings: func() *feature.Settings { return (*feature.Settings)(p.agent.Settings()) },
 		Snapshot: p.agent.StoreSnapshot, Status: p.agent.State, Changed: p.agent.NextState, Now: p.agent.Now,
-		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers,
+		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers, Postponed: p.agent.RoutineIn,
 	})
 	host.REST = p.rest
+	p.rest.SetFeatureTasks(host.Tasks)
 	host.Metrics = p.registry
-	host.Schedule = p.agent.AddTask
 	host.OnBusy = setMaxProcs
 	host.Codes = problemCodes()
 	p.agent.Codes, p.stops = host.Codes, host.Stops()

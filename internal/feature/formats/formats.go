@@ -14,11 +14,14 @@ import (
 // interval is how soon a lost number is written again. The current format is also readable without it.
 const interval = time.Minute
 
-// Register adds the tasks that write the numbers.
+// Register adds the services that write the numbers.
 func Register(host *feature.Host) {
-	host.AddTask(feature.Task{Name: "record the format of the state directory", Interval: interval, Run: markStateDir})
-	host.AddTask(feature.Task{
-		Name: "record the format of the cluster", Interval: interval, LeaderOnly: true, Run: markStore,
+	host.AddService(feature.Service{
+		Name: "record the format of the state directory", Run: feature.Repeat(interval, feature.DefaultTimeout, markStateDir),
+	})
+	host.AddService(feature.Service{
+		Name: "record the format of the cluster", LeaderOnly: true,
+		Run: feature.Repeat(interval, feature.DefaultTimeout, markStore),
 	})
 }
 

@@ -63,13 +63,13 @@ func Register(host *feature.Host) {
 	if err != nil && !ByInit(text) {
 		return
 	}
-	host.AddTask(feature.Task{
-		Name: "check the files from init", Interval: 5 * time.Second,
-		Run: func(_ context.Context, env feature.Env) error {
-			s := env.Settings()
-			env.Problems.Set("files", check(path, s.Config, s.Dynamic.Clients)...)
-			return nil
-		},
+	checkFiles := func(_ context.Context, env feature.Env) error {
+		s := env.Settings()
+		env.Problems.Set("files", check(path, s.Config, s.Dynamic.Clients)...)
+		return nil
+	}
+	host.AddService(feature.Service{
+		Name: "check the files from init", Run: feature.Repeat(5*time.Second, feature.DefaultTimeout, checkFiles),
 	})
 }
 

@@ -46,8 +46,8 @@ func Register(host *feature.Host, agent Agent, path string, permit RestartPermit
 		return
 	}
 	log := host.Log.Named("kubernetes")
-	host.AddTask(reloadTask(agent, path, c))
-	host.AddTask(walGrowthTask(agent))
+	host.AddService(reloadService(agent, path, c))
+	host.AddService(walGrowthService(agent))
 	api, err := InCluster()
 	if err != nil {
 		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
@@ -60,9 +60,9 @@ func Register(host *feature.Host, agent Agent, path string, permit RestartPermit
 			return nil
 		}})
 	}
-	host.AddTask(expectedMembersTask(api, c.Name))
-	host.AddTask(versionTask(api, c.Name))
-	host.AddTask(roleChangeTask(api, c.Name))
+	host.AddService(expectedMembersService(api, c.Name))
+	host.AddService(versionService(api, c.Name))
+	host.AddService(roleChangeService(api, c.Name))
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
 	add("kubernetes labels", func(ctx context.Context, env feature.Env) {
@@ -100,9 +100,9 @@ func DiscoverPoolers(host *feature.Host) func(context.Context) ([]string, error)
 	return api.Poolers(statefulSet).Addresses
 }
 
-// reloadTask returns a task that reloads the configuration when its file or a certificate has changed. Kubernetes does
-// not signal the agent when it updates a volume.
-func reloadTask(agent Agent, path string, started *config.Config) feature.Task {
+// reloadService returns a service that reloads the configuration when its file or a certificate has changed.
+// Kubernetes does not signal the agent when it updates a volume.
+func reloadService(agent Agent, path string, started *config.Config) feature.Service {
 	last := fileVersions(path, started)
 	run := func(_ context.Context, env feature.Env) error {
 		now := fileVersions(path, env.Settings().Config)
@@ -113,7 +113,9 @@ func reloadTask(agent Agent, path string, started *config.Config) feature.Task {
 		env.Log.Info("configuration or certificate file changed; reloading")
 		return agent.ReloadNow()
 	}
-	return feature.Task{Name: "reload changed files", Interval: fileCheckInterval, Timeout: 30 * time.Second, Run: run}
+	return feature.Service{
+		Name: "reload changed files", Run: feature.Repeat(fileCheckInterval, 30*time.Second, run),
+	}
 }
 
 // fileVersions returns a string that changes whenever one of the files changes.
@@ -131,9 +133,9 @@ func fileVersions(path string, c *config.Config) string {
 	return all.String()
 }
 
-// walGrowthTask returns a task that reloads the configuration when the file system of pg_wal has grown, because
+// walGrowthService returns a service that reloads the configuration when the file system of pg_wal has grown, because
 // pgha.tune derives max_wal_size from its size.
-func walGrowthTask(agent Agent) feature.Task {
+func walGrowthService(agent Agent) feature.Service {
 	var last int64
 	run := func(_ context.Context, env feature.Env) error {
 		size, _, _ := datadir.VolumeSpace(env.Postgres.Data.Path("pg_wal")) // zero while there is no data directory
@@ -146,7 +148,9 @@ func walGrowthTask(agent Agent) feature.Task {
 		env.Log.Info("the file system of pg_wal has grown; reloading", zap.Int64("size_bytes", size))
 		return agent.ReloadNow()
 	}
-	return feature.Task{Name: "reload after volume growth", Interval: volumeInterval, Run: run}
+	return feature.Service{
+		Name: "reload after volume growth", Run: feature.Repeat(volumeInterval, feature.DefaultTimeout, run),
+	}
 }
 
 // newVolumes returns the growth of the local pod's claims.
@@ -207,9 +211,9 @@ func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
 	return out, view.Pause, nil
 }
 
-// expectedMembersTask returns a task that records the pods of the members' StatefulSets in the consensus store, so
-// that a member that was scaled away is not reported as missing. self is the local pod.
-func expectedMembersTask(api *Client, self string) feature.Task {
+// expectedMembersService returns a service that records the pods of the members' StatefulSets in the consensus
+// store, so that a member that was scaled away is not reported as missing. self is the local pod.
+func expectedMembersService(api *Client, self string) feature.Service {
 	run := func(ctx context.Context, env feature.Env) error {
 		set := podSet{api: api, name: statefulSetOf(self)}
 		// the Controller sends the same request, and warns of its failure
@@ -227,15 +231,18 @@ func expectedMembersTask(api *Client, self string) feature.Task {
 		_, err := cluster.ExpectedMembers.Update(ctx, env.Store, func(value *[]string) { *value = names })
 		return err
 	}
-	return feature.Task{Name: "record expected members", Interval: leaderSyncInterval, LeaderOnly: true, Run: run}
+	return feature.Service{
+		Name: "record expected members", LeaderOnly: true,
+		Run: feature.Repeat(leaderSyncInterval, feature.DefaultTimeout, run),
+	}
 }
 
 // versionAnnotation on the leader's pod holds the major version of the data. The chart reads it, and rejects an image
 // that could not start that data.
 const versionAnnotation = "pgha/postgres-version"
 
-// versionTask returns a task that sets versionAnnotation on self, the local pod.
-func versionTask(api *Client, self string) feature.Task {
+// versionService returns a service that sets versionAnnotation on self, the local pod.
+func versionService(api *Client, self string) feature.Service {
 	published := 0
 	run := func(ctx context.Context, env feature.Env) error {
 		major, err := env.Postgres.Data.MajorVersion()
@@ -252,7 +259,10 @@ func versionTask(api *Client, self string) feature.Task {
 		published = major
 		return nil
 	}
-	return feature.Task{Name: "publish PostgreSQL version", Interval: leaderSyncInterval, LeaderOnly: true, Run: run}
+	return feature.Service{
+		Name: "publish PostgreSQL version", LeaderOnly: true,
+		Run: feature.Repeat(leaderSyncInterval, feature.DefaultTimeout, run),
+	}
 }
 
 // Codes of the problems that this package reports.

@@ -132,8 +132,8 @@ func RoleChangeReason(change history.RoleChange) string {
 	return ReasonFailover
 }
 
-// roleChangeTask returns a task that publishes each promotion of the member self as an Event of its pod.
-func roleChangeTask(api *Client, self string) feature.Task {
+// roleChangeService returns a service that publishes each promotion of the member self as an Event of its pod.
+func roleChangeService(api *Client, self string) feature.Service {
 	published := time.Now() // an earlier process has published the earlier ones
 	run := func(ctx context.Context, env feature.Env) error {
 		for _, change := range history.Decode(env.Snapshot()).RoleChanges {
@@ -148,7 +148,10 @@ func roleChangeTask(api *Client, self string) feature.Task {
 		}
 		return nil
 	}
-	return feature.Task{Name: "publish role changes", Interval: feature.TickInterval, LeaderOnly: true, Run: run}
+	return feature.Service{
+		Name: "publish role changes", LeaderOnly: true,
+		Run: feature.Repeat(2*feature.TickInterval, feature.DefaultTimeout, run),
+	}
 }
 
 // CreateEvent creates an Event for a pod. A message that exceeds the size limit is truncated.

@@ -14,7 +14,7 @@ import (
 
 const membershipInterval = 10 * time.Second
 
-// registerMembership adds the metric of missing members, and the task that saves the addresses of the embedded etcd.
+// registerMembership adds the metric of missing members, and the service that saves the addresses of the embedded etcd.
 // With those, the host finds the cluster after a reboot even if all hosts in its configuration have been replaced.
 func registerMembership(host *feature.Host, discover func(context.Context) ([]string, error)) {
 	host.Metrics.MustRegister(metric.Collector(func(out metric.Scrape) { collectMembers(host.Env, out) }))
@@ -30,7 +30,9 @@ func registerMembership(host *feature.Host, discover func(context.Context) ([]st
 		}
 		return withdrawRemoval(ctx, env, c.Name)
 	}
-	host.AddTask(feature.Task{Name: "follow the membership", Interval: membershipInterval, Run: run})
+	host.AddService(feature.Service{
+		Name: "follow the membership", Run: feature.Repeat(membershipInterval, feature.DefaultTimeout, run),
+	})
 }
 
 // withdrawRemoval makes the cluster expect this member again, after one of the same name was removed.

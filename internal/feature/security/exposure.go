@@ -95,25 +95,25 @@ type credentialChecker struct {
 // registerExposureChecks adds the periodic checks.
 func registerExposureChecks(host *feature.Host) {
 	started := host.Settings().Config.Pgha // the parts that matter here change only when the agent restarts
-	host.AddTask(feature.Task{
-		Name: "open interfaces", Interval: 5 * time.Second,
-		Run: func(_ context.Context, env feature.Env) error {
-			c := *env.Settings().Config
-			c.Pgha = started
-			env.Problems.Set("configuration", Exposures(&c)...)
-			return nil
-		},
+	checkInterfaces := func(_ context.Context, env feature.Env) error {
+		c := *env.Settings().Config
+		c.Pgha = started
+		env.Problems.Set("configuration", Exposures(&c)...)
+		return nil
+	}
+	host.AddService(feature.Service{
+		Name: "open interfaces", Run: feature.Repeat(5*time.Second, feature.DefaultTimeout, checkInterfaces),
 	})
 	c := credentialChecker{
 		Members: func() []election.Member { return host.Status().View.Members },
 		Rejects: host.Agents.RejectsMember,
 	}
-	host.AddTask(feature.Task{
-		Name: "member credentials", Interval: 15 * time.Second,
-		Run: func(ctx context.Context, env feature.Env) error {
-			env.Problems.Set("peers", c.rejections(ctx)...)
-			return nil
-		},
+	checkCredentials := func(ctx context.Context, env feature.Env) error {
+		env.Problems.Set("peers", c.rejections(ctx)...)
+		return nil
+	}
+	host.AddService(feature.Service{
+		Name: "member credentials", Run: feature.Repeat(15*time.Second, feature.DefaultTimeout, checkCredentials),
 	})
 }
 

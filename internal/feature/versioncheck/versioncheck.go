@@ -29,18 +29,18 @@ const versionInterval = 30 * time.Second
 func Register(host *feature.Host) {
 	registerMinorUpgrade(host)
 	var cache proc.VersionCache
-	host.AddTask(feature.Task{
-		Name: "check program versions", Interval: versionInterval,
-		Run: func(ctx context.Context, env feature.Env) error {
-			server := cache.Output(ctx, env.Postgres.Program("postgres"), "--version")
-			found := Local(ctx, &cache, server, env.Settings().Effective)
-			if host.REST.HasLocalBalancer() {
-				output := cache.Output(ctx, FindDaemon("haproxy"), "-v")
-				found = append(found, versions.Found{Program: versions.HAProxy, Version: output})
-			}
-			env.Problems.Set("versions", versions.Check(found...)...)
-			return nil
-		},
+	checkVersions := func(ctx context.Context, env feature.Env) error {
+		server := cache.Output(ctx, env.Postgres.Program("postgres"), "--version")
+		found := Local(ctx, &cache, server, env.Settings().Effective)
+		if host.REST.HasLocalBalancer() {
+			output := cache.Output(ctx, FindDaemon("haproxy"), "-v")
+			found = append(found, versions.Found{Program: versions.HAProxy, Version: output})
+		}
+		env.Problems.Set("versions", versions.Check(found...)...)
+		return nil
+	}
+	host.AddService(feature.Service{
+		Name: "check program versions", Run: feature.Repeat(versionInterval, feature.DefaultTimeout, checkVersions),
 	})
 }
 

@@ -54,7 +54,7 @@ func TestCredentials_OpenPatroniFile(t *testing.T) {
 			users["replication"].(map[string]any)["password"] = "another password"
 		})
 	})
-	// An agent's first check can precede its first read of the members. The second starts 15 s and up to loop_wait later.
+	// An agent's first check can precede its first read of the members. The next one starts within 15 s.
 	checkAge, lastAge := regexp.MustCompile(`"name":"member credentials","scope":"always","age_ms":(\d+)`), 0
 	s.Must(s.WaitFor(s.Ctx, harness.RecoveryTimeout, "the new agent's second check", func(ctx context.Context) (bool, string) {
 		why, err := standby.HTTP(ctx, http.MethodGet, "/pgha/why", nil)

@@ -57,9 +57,11 @@ type Declared struct {
 	waitingSince time.Time
 }
 
-// Task returns the task that every member runs. Only the leader starts a restore.
-func (d *Declared) Task() feature.Task {
-	return feature.Task{Name: "run the declared restore", Interval: 5 * time.Second, Timeout: planTimeout, Run: d.run}
+// Service returns the service that every member runs. Only the leader starts a restore.
+func (d *Declared) Service() feature.Service {
+	return feature.Service{
+		Name: "run the declared restore", Run: feature.Repeat(5*time.Second, planTimeout, d.run),
+	}
 }
 
 func (d *Declared) run(ctx context.Context, env feature.Env) error {

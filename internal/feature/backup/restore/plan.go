@@ -103,7 +103,7 @@ func Register(
 		Planner: planner, Store: host.Store, State: host.Postgres.Data,
 		Settings: func() config.Restore { return host.Settings().Dynamic.Restore },
 	}
-	host.AddTask(declared.Task())
+	host.AddService(declared.Service())
 }
 
 // Planner plans restores on an agent, which has the credentials of the repository.

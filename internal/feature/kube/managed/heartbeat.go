@@ -14,7 +14,8 @@ import (
 func (s *service) sendHeartbeats(ctx context.Context, env feature.Env) error {
 	var lastError feature.LastError
 	leads := func() bool { return env.Member.LeaderFor() > 0 }
-	for range env.Every(ctx, feature.TickInterval, leads) {
+	// Env.Every would pause during a leader change, and the operator would miss the heartbeats.
+	for env.Await(ctx, leads) && env.Tick(ctx, feature.TickInterval) {
 		if !s.managed.Load() || !leads() {
 			continue
 		}

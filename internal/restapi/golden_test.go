@@ -310,3 +310,32 @@ func TestWhy_ListsTasksOfFeatures(t *testing.T) {
 		t.Errorf("got %s, want the task %s", got, want)
 	}
 }
+
+// These are the cases in which Patroni's format differs from that of pghactl.
+func TestCluster_KeepsPatronisFormat(t *testing.T) {
+	node := newFakeNode(nil)
+	node.ClusterFunc = func(context.Context) (api.ClusterView, error) {
+		v := testCluster()
+		v.StandbyCluster = true
+		v.Cluster.Status.Optime = 0
+		v.Cluster.Members[0].XlogLocation = 100
+		v.Cluster.Members[2].Role = api.RoleStandbyLeader
+		v.Cluster.Members[2].ReplicationState = "streaming"
+		v.Members["c"] = json.RawMessage(`{"tags":{"z":1.0,"a":true},"scheduled_restart":{"schedule":"x","timeout":"30s"}}`)
+		return v, nil
+	}
+	s := newTestServer(t, node, nil)
+	for file, path := range map[string]string{
+		"testdata/cluster_standby.json": "/cluster", "testdata/cluster_addresses.json": "/cluster?" + api.AddressesQuery,
+	} {
+		got := doRequest(s, http.MethodGet, path, "").Body.Bytes()
+		want, err := os.ReadFile(file)
+		if err != nil || string(got)+"\n" != string(want) {
+			t.Errorf("%s: got %s, want %s (%v)", path, got, want, err)
+		}
+		var read api.ClusterDocument
+		if err := json.Unmarshal(got, &read); err != nil || len(read.Members) != 3 || read.Members[2].Host != "::1" {
+			t.Errorf("%s: a client reads %+v, %v", path, read, err)
+		}
+	}
+}

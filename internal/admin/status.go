@@ -72,7 +72,7 @@ func (c *Client) Version(ctx context.Context, m cluster.Member) MemberVersion {
 func (c *Client) AddVersions(ctx context.Context, v *cluster.View) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	v.Members = parallel.Map(v.Members, func(view cluster.MemberView) cluster.MemberView {
+	v.Members = parallel.Map(v.Members, func(view api.MemberStatus) api.MemberStatus {
 		if m, ok := v.Source.Find(view.Name); ok && !view.NotResponding {
 			if version := c.Version(ctx, m).PostgreSQL; version != unknownVersion {
 				view.PostgreSQLVersion = version

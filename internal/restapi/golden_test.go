@@ -231,7 +231,7 @@ func TestDescribeCluster_RolesFollowMode(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			v := testCluster()
 			tt.change(&v)
-			doc := DescribeCluster(v)
+			doc := describeCluster(v)
 			if got := [2]string{doc.Members[0].Role, doc.Members[1].Role}; got != [2]string{tt.a, tt.b} {
 				t.Errorf("roles of a and b: got %v, want %s and %s", got, tt.a, tt.b)
 			}

@@ -184,32 +184,6 @@ func (s *Server) recentState(ctx context.Context) *api.State {
 // maxObservationAge is the age up to which an observation is reused. It limits the SQL that many pollers can cause.
 const maxObservationAge = 50 * time.Millisecond
 
-// getCluster implements row R-035.
-func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
-	defer cancel()
-	view, err := s.node.Cluster(ctx)
-	if err != nil {
-		s.writePage(w, http.StatusServiceUnavailable, "could not load the cluster state: "+err.Error())
-		return
-	}
-	doc := DescribeCluster(view)
-	if r.URL.RawQuery == api.AddressesQuery {
-		doc.Pause, doc.ScheduledSwitchover = false, nil
-		for i, m := range doc.Members {
-			doc.Members[i] = api.ClusterMember{
-				Name: m.Name, Role: m.Role, State: m.State, APIURL: m.APIURL, Host: m.Host, Port: m.Port,
-			}
-		}
-	}
-	body, err := json.Marshal(doc)
-	if err != nil {
-		s.writePage(w, http.StatusInternalServerError, "could not load the cluster state: "+err.Error())
-		return
-	}
-	s.write(w, http.StatusOK, typeJSON, spaced(body))
-}
-
 // getHistory implements row R-036.
 func (s *Server) getHistory(w http.ResponseWriter) {
 	m := observe(s.node)

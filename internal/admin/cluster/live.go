@@ -238,7 +238,7 @@ func (d *diagnosis) stopped(member string) bool {
 // inElection describes what a cluster without a working leader is waiting for.
 func (d *diagnosis) inElection() {
 	v := d.view
-	i := slices.IndexFunc(v.Members, func(m MemberView) bool { return m.Name == v.Leader && m.NotResponding })
+	i := slices.IndexFunc(v.Members, func(m api.MemberStatus) bool { return m.Name == v.Leader && m.NotResponding })
 	switch {
 	case v.FromAgents:
 	case i >= 0 && (d.stopped(v.Leader) || !d.leaseRenewed()):
@@ -292,7 +292,7 @@ func electionRules() []string {
 const noticeableReplay = 64 << 20
 
 // leaderNotResponding returns the problem of an unresponsive leader, and adds the time until a failover to m.
-func (d *diagnosis) leaderNotResponding(m *MemberView) problem.Problem {
+func (d *diagnosis) leaderNotResponding(m *api.MemberStatus) problem.Problem {
 	p := problem.New(problem.LeaderNotResponding, "the leader's agent does not respond: %s", d.report(m.Name).Error)
 	available, unreplayed := false, uint64(0)
 	for _, candidate := range d.State.Candidates() {

@@ -173,25 +173,16 @@ func (c *State) names(of func(Member) bool) (names []string) {
 	return names
 }
 
-// DisplayRole returns the role to display for m (row R-064).
-func (c *State) DisplayRole(m Member) string {
-	return api.ClusterRole(
-		api.ClusterView{
-			Cluster:         c.Cluster,
-			SynchronousMode: c.Config.SyncMode,
-			StandbyCluster:  c.Config.StandbyCluster,
-		},
-		m.Member,
-	)
+// view returns the parts of c on which the status of a member depends.
+func (c *State) view() api.ClusterView {
+	return api.ClusterView{Cluster: c.Cluster, SynchronousMode: c.Config.SyncMode, StandbyCluster: c.Config.StandbyCluster}
 }
 
-// DisplayState returns the state to display for m (row R-065). For a running standby it is the replication state.
-func (c *State) DisplayState(m Member) string {
-	if !c.IsLeader(m) && m.ReplicationState != "" {
-		return m.ReplicationState
-	}
-	return string(m.State)
-}
+// DisplayRole returns the role to display for m.
+func (c *State) DisplayRole(m Member) string { return api.ClusterRole(c.view(), m.Member) }
+
+// DisplayState returns the state to display for m.
+func (c *State) DisplayState(m Member) string { return api.ClusterState(c.view(), m.Member) }
 
 // Lag returns how many bytes lsn is behind the leader's last published position. It returns false if either position is
 // unknown.

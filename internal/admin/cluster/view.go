@@ -2,15 +2,12 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/api"
-	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
@@ -34,7 +31,7 @@ type View struct {
 	SyncStandbys  []string             `json:"sync_standbys,omitempty"`
 	QuorumConfig  *QuorumConfig        `json:"quorum_config,omitempty"`
 	Votes         []Vote               `json:"votes,omitempty"`
-	Members       []MemberView         `json:"members"`
+	Members       []api.MemberStatus   `json:"members"`
 	Missing       []MissingMember      `json:"missing_members,omitempty"`
 	Etcd          []dcs.StoreMember    `json:"etcd_members,omitempty"`
 	Switchover    *ScheduledSwitchover `json:"scheduled_switchover,omitempty"`
@@ -47,37 +44,6 @@ type View struct {
 	Source     *State `json:"-"`
 
 	diagnosis *diagnosis
-}
-
-// MemberView is one member in a View.
-type MemberView struct {
-	Name             string                      `json:"name"`
-	Host             string                      `json:"host,omitempty"`
-	Port             int                         `json:"port,omitempty"`
-	Role             string                      `json:"role"`
-	State            string                      `json:"state"`
-	Timeline         pgstate.Timeline            `json:"timeline,omitempty"`
-	LSN              string                      `json:"lsn,omitempty"`
-	ReceiveLSN       string                      `json:"receive_lsn,omitempty"`
-	ReceiveLag       *uint64                     `json:"receive_lag_bytes,omitempty"`
-	ReplayLSN        string                      `json:"replay_lsn,omitempty"`
-	ReplayLag        *uint64                     `json:"replay_lag_bytes,omitempty"`
-	PendingRestart   bool                        `json:"pending_restart,omitempty"`
-	PendingReason    map[string]pgoptions.Change `json:"pending_restart_reason,omitempty"`
-	ScheduledRestart *dcs.ScheduledRestart       `json:"scheduled_restart,omitempty"`
-	Tags             map[string]any              `json:"tags,omitempty"`
-	Upstream         string                      `json:"upstream,omitempty"`
-	Degraded         []string                    `json:"degraded,omitempty"`
-	APIURL           string                      `json:"api_url,omitempty"`
-	Version          string                      `json:"version,omitempty"`
-	PghaVersion      string                      `json:"pgha_version,omitempty"`
-	// PostgreSQLVersion, such as "15.4", is set only by admin.Client.AddVersions.
-	PostgreSQLVersion string `json:"postgresql_version,omitempty"`
-	// NotResponding is true if the agent did not respond. The other fields are then what it published last.
-	NotResponding bool `json:"not_responding,omitempty"`
-	// FailoverInSeconds is the longest time until a leader that does not respond loses its key, or zero if no failover
-	// would follow.
-	FailoverInSeconds int `json:"failover_in_seconds,omitempty"`
 }
 
 // ScheduledSwitchover is a switchover that is scheduled for a later time.
@@ -96,7 +62,7 @@ func ViewOf(c *State, namespace string) *View {
 		Bootstrap:     bootstrapState(c.Initialize.State),
 		Pause:         c.Config.Pause,
 		Synchronous:   c.Config.SyncMode,
-		Members:       []MemberView{},
+		Members:       []api.MemberStatus{},
 		Problems:      []Problem{},
 		StandbyOf:     c.Config.StandbyCluster,
 		StoreRevision: c.Revision,
@@ -123,52 +89,22 @@ func ViewOf(c *State, namespace string) *View {
 		}
 	}
 	for _, m := range c.Members {
-		v.Members = append(v.Members, viewOfMember(c, m))
+		v.Members = append(v.Members, c.describe(m))
 	}
 	return v
 }
 
-func viewOfMember(c *State, m Member) MemberView {
-	host, port := m.HostPort()
-	v := MemberView{
-		Name: m.Name, Host: host, Role: c.DisplayRole(m), State: c.DisplayState(m), Timeline: m.Timeline,
-		PendingRestart: m.PendingRestart, PendingReason: m.PendingReason, ScheduledRestart: m.ScheduledRestart,
-		Tags: m.Tags, APIURL: m.APIURL, Version: m.Version, PghaVersion: m.PghaVersion, Upstream: m.Upstream,
-	}
-	if m.Degraded != "" {
-		v.Degraded = slices.Compact(strings.Split(m.Degraded, ","))
-	}
-	if n, err := strconv.Atoi(port); err == nil {
-		v.Port = n
-	}
-	if m.XlogLocation != 0 {
-		v.LSN = m.XlogLocation.String()
-	}
-	if c.IsLeader(m) {
-		return v
-	}
-	receive, replay := m.ReceiveLSN, m.ReplayLSN
-	if receive == 0 && replay == 0 { // the member publishes only xlog_location (row L-14)
-		if m.ReplicationState == "streaming" {
-			receive = m.XlogLocation
-		} else {
-			replay = m.XlogLocation
+// describe adds to api.DescribeMember the fields that decisions do not depend on.
+func (c *State) describe(m Member) api.MemberStatus {
+	s := api.DescribeMember(c.view(), m.Member)
+	s.PendingReason = m.PendingReason
+	s.Tags = m.Tags
+	if r := m.ScheduledRestart; r != nil {
+		s.ScheduledRestart = &api.ScheduledRestart{
+			Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, RestartPending: r.RestartPending,
 		}
 	}
-	v.ReceiveLSN, v.ReceiveLag = lsnAndLag(c, receive)
-	v.ReplayLSN, v.ReplayLag = lsnAndLag(c, replay)
-	return v
-}
-
-func lsnAndLag(c *State, lsn pgstate.LSN) (string, *uint64) {
-	if lsn == 0 {
-		return "", nil
-	}
-	lag, ok := c.Lag(lsn)
-	if !ok {
-		return lsn.String(), nil
-	}
-	return lsn.String(), &lag
+	return s
 }
 
 func bootstrapState(s election.BootstrapState) string {

@@ -384,7 +384,7 @@ func verifyMember(chain []*x509.Certificate, caFile, name string) error {
 }
 
 // members queries the agent that responded last and, if that fails, the seed and all known agents at once.
-func (p *clusterPoller) members(ctx context.Context) ([]api.ClusterMember, error) {
+func (p *clusterPoller) members(ctx context.Context) ([]api.MemberStatus, error) {
 	members, err := p.queryAny(ctx, []string{p.preferred})
 	if err != nil && len(p.known) > 0 {
 		members, err = p.queryAny(ctx, append([]string{p.seed}, p.known...))
@@ -394,10 +394,7 @@ func (p *clusterPoller) members(ctx context.Context) ([]api.ClusterMember, error
 	}
 	p.known = nil
 	for _, m := range members {
-		if m.APIURL == nil {
-			continue
-		}
-		if u, err := url.Parse(*m.APIURL); err == nil && u.Host != "" {
+		if u, err := url.Parse(m.APIURL); err == nil && u.Host != "" {
 			p.known = append(p.known, u.Host)
 		}
 	}
@@ -408,12 +405,12 @@ func (p *clusterPoller) members(ctx context.Context) ([]api.ClusterMember, error
 }
 
 // queryAny returns the first valid response, or else the error of the first address.
-func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api.ClusterMember, error) {
+func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api.MemberStatus, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
 		address string
-		members []api.ClusterMember
+		members []api.MemberStatus
 		err     error
 	}
 	results := make(chan result, len(addresses))
@@ -437,7 +434,7 @@ func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api
 	return nil, err
 }
 
-func (p *clusterPoller) query(ctx context.Context, address string) ([]api.ClusterMember, error) {
+func (p *clusterPoller) query(ctx context.Context, address string) ([]api.MemberStatus, error) {
 	target := p.scheme + "://" + address + "/cluster?" + api.AddressesQuery
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {

@@ -263,7 +263,7 @@ func (s *proxySlots) poll(ctx context.Context, poller *clusterPoller) error {
 		}
 	}
 	// Without a leader, the list may be from a store that the cluster has left, so another agent is asked next.
-	if !slices.ContainsFunc(members, func(m api.ClusterMember) bool { return strings.HasSuffix(m.Role, "leader") }) {
+	if !slices.ContainsFunc(members, func(m api.MemberStatus) bool { return strings.HasSuffix(m.Role, "leader") }) {
 		poller.known = known
 		if err == nil && len(known) > 0 {
 			poller.preferred = known[rand.N(len(known))] //nolint:gosec // not a secret

@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
@@ -62,14 +63,14 @@ func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]co
 		column{title: "Replay LSN", right: true}, column{title: replayLag, right: true})
 	var extras []string
 	for _, title := range []string{"Pending restart", "Pending restart reason", "Scheduled restart", "Tags"} {
-		has := func(m cluster.MemberView) bool { return extraCells(m, pretty)[title] != nil }
+		has := func(m api.MemberStatus) bool { return extraCells(m, pretty)[title] != nil }
 		if opt.extended || slices.ContainsFunc(v.Members, has) {
 			extras, cols = append(extras, title), append(cols, column{title: title})
 		}
 	}
 	var rows [][]compatCell
 	for _, row := range orderMembers(v, opt.tree) {
-		m := row.MemberView
+		m := row.MemberStatus
 		var cells []compatCell
 		if !pretty {
 			cells = append(cells, v.Cluster)
@@ -89,7 +90,7 @@ func compatRows(v *cluster.View, opt listOptions, pretty bool) ([]column, [][]co
 }
 
 // extraCells returns the cells of m in the columns that appear only with -e or if a member has a value, by title.
-func extraCells(m cluster.MemberView, pretty bool) map[string]compatCell {
+func extraCells(m api.MemberStatus, pretty bool) map[string]compatCell {
 	cells := map[string]compatCell{}
 	if m.PendingRestart {
 		cells["Pending restart"] = "*"
@@ -113,7 +114,7 @@ func extraCells(m cluster.MemberView, pretty bool) map[string]compatCell {
 	return cells
 }
 
-func lsnCell(v *cluster.View, m cluster.MemberView, lsn string) compatCell {
+func lsnCell(v *cluster.View, m api.MemberStatus, lsn string) compatCell {
 	switch {
 	case m.Name == v.Leader:
 		return nil

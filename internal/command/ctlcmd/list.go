@@ -19,6 +19,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/doctor"
@@ -176,7 +177,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	}}
 	var colors []color
 	for _, row := range orderMembers(v, opt.tree) {
-		m := row.MemberView
+		m := row.MemberStatus
 		cells := []string{
 			row.indent + m.Name, hostCell(v, m), titleRole(m.Role), m.State,
 			numberCell(uint64(m.Timeline)), lagCell(v, m, m.ReceiveLag), lagCell(v, m, m.ReplayLag),
@@ -187,7 +188,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 		t.rows, colors = append(t.rows, cells), append(colors, stateColor(v, m))
 	}
 	for _, m := range v.Missing {
-		host := hostCell(v, cluster.MemberView{Host: m.Host, Port: m.Port})
+		host := hostCell(v, api.MemberStatus{Host: m.Host, Port: m.Port})
 		t.rows, colors = append(t.rows, []string{m.Name, host, "", m.State(), "", "", ""}), append(colors, red)
 	}
 	t.color = func(row, col int) color {
@@ -305,7 +306,7 @@ func numberCell(n uint64) string {
 	return fmt.Sprint(n)
 }
 
-func lagCell(v *cluster.View, m cluster.MemberView, lag *uint64) string {
+func lagCell(v *cluster.View, m api.MemberStatus, lag *uint64) string {
 	switch {
 	case m.Name == v.Leader:
 		return ""
@@ -341,7 +342,7 @@ func printDetails(w io.Writer, v *cluster.View) {
 	}
 }
 
-func scheduledCell(m cluster.MemberView) string {
+func scheduledCell(m api.MemberStatus) string {
 	text := m.ScheduledRestart.Schedule
 	if m.ScheduledRestart.PostgresVersion != "" {
 		text += " if version < " + m.ScheduledRestart.PostgresVersion
@@ -351,7 +352,7 @@ func scheduledCell(m cluster.MemberView) string {
 
 // memberRow is a member with its indentation in the topology tree.
 type memberRow struct {
-	cluster.MemberView
+	api.MemberStatus
 	indent string
 }
 
@@ -360,12 +361,12 @@ func orderMembers(v *cluster.View, tree bool) []memberRow {
 	var rows []memberRow
 	if !tree {
 		for _, m := range v.Members {
-			rows = append(rows, memberRow{MemberView: m})
+			rows = append(rows, memberRow{MemberStatus: m})
 		}
 		return rows
 	}
 	parents := treeParents(v)
-	children := map[string][]cluster.MemberView{}
+	children := map[string][]api.MemberStatus{}
 	for _, m := range v.Members {
 		children[parents[m.Name]] = append(children[parents[m.Name]], m)
 	}
@@ -376,7 +377,7 @@ func orderMembers(v *cluster.View, tree bool) []memberRow {
 			if depth > 0 {
 				indent = strings.Repeat("  ", depth-1) + "+ "
 			}
-			rows = append(rows, memberRow{MemberView: m, indent: indent})
+			rows = append(rows, memberRow{MemberStatus: m, indent: indent})
 			walk(m.Name, depth+1)
 		}
 	}
@@ -423,7 +424,7 @@ func inCycle(from map[string]string, start string) bool {
 
 // hostCell returns a member's host. It includes the port if any member uses a non-default port or two members share a
 // host (row L-14).
-func hostCell(v *cluster.View, m cluster.MemberView) string {
+func hostCell(v *cluster.View, m api.MemberStatus) string {
 	if m.Host == "" {
 		return ""
 	}
@@ -451,7 +452,7 @@ func titleRole(role string) string {
 }
 
 // stateColor returns the color of a member's state.
-func stateColor(v *cluster.View, m cluster.MemberView) color {
+func stateColor(v *cluster.View, m api.MemberStatus) color {
 	switch leader := m.Name == v.Leader; {
 	case m.State == "streaming", leader && m.State == "running":
 		return green

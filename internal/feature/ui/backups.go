@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
@@ -59,7 +60,7 @@ func (h *Handler) backupsData(ctx context.Context, f *frame, r reader) any {
 	state := *f.View.Source
 	// An agent that hangs would use up the time of the listing.
 	state.Members = slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool {
-		return slices.ContainsFunc(f.View.Members, func(v cluster.MemberView) bool {
+		return slices.ContainsFunc(f.View.Members, func(v api.MemberStatus) bool {
 			return v.Name == m.Name && v.NotResponding
 		})
 	})

@@ -132,7 +132,7 @@ func (f *fixture) frame() *frame {
 	return out
 }
 
-func fixtureDetails(v *cluster.View, m cluster.MemberView, i int) (d api.StatusDocument, history trend) {
+func fixtureDetails(v *cluster.View, m api.MemberStatus, i int) (d api.StatusDocument, history trend) {
 	d.ServerVersion, d.Usage = 170005, &api.Usage{Volumes: []api.Volume{{SizeBytes: 500 << 30, FreeBytes: int64(320-28*i) << 30}}}
 	for _, other := range v.Members {
 		if m.Name == v.Leader && other.Name != m.Name {

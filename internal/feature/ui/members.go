@@ -21,13 +21,13 @@ const diskWarning, diskCritical = 0.70, 0.85
 
 // member is a registered or missing member, as the views show it.
 type member struct {
-	cluster.MemberView
+	api.MemberStatus
 	Tone                 tone
 	Leader, Sync, Absent bool
 	RoleText             string
 }
 
-func running(m cluster.MemberView) bool {
+func running(m api.MemberStatus) bool {
 	return slices.Contains([]string{"running", stateStreaming, "in archive recovery"}, m.State)
 }
 
@@ -36,7 +36,7 @@ func membersOf(v *cluster.View) []member {
 	var members []member
 	for _, m := range v.Members {
 		out := member{
-			MemberView: m, Tone: memberTone(v, m), Leader: m.Name == v.Leader, Absent: m.NotResponding,
+			MemberStatus: m, Tone: memberTone(v, m), Leader: m.Name == v.Leader, Absent: m.NotResponding,
 			Sync:     m.Role == "sync_standby" || m.Role == "quorum_standby",
 			RoleText: sentence(strings.ReplaceAll(m.Role, "_", " ")),
 		}
@@ -46,15 +46,15 @@ func membersOf(v *cluster.View) []member {
 	slices.SortStableFunc(members, func(a, b member) int { return rank(a) - rank(b) })
 	for _, m := range v.Missing {
 		members = append(members, member{
-			MemberView: cluster.MemberView{Name: m.Name, Host: m.Host, Port: m.Port, State: m.State()},
-			Tone:       toneWarning, Absent: true, RoleText: "No role",
+			MemberStatus: api.MemberStatus{Name: m.Name, Host: m.Host, Port: m.Port, State: m.State()},
+			Tone:         toneWarning, Absent: true, RoleText: "No role",
 		})
 	}
 	return members
 }
 
 // memberTone returns the tone of the member's most urgent problem.
-func memberTone(v *cluster.View, m cluster.MemberView) tone {
+func memberTone(v *cluster.View, m api.MemberStatus) tone {
 	worst := problem.Info
 	for _, p := range v.Problems {
 		if v.Subject(p) == m.Name && p.Severity.Rank() < worst.Rank() {
@@ -69,7 +69,7 @@ func memberTone(v *cluster.View, m cluster.MemberView) tone {
 
 // StateTone returns the tone of the state alone. A running member's warnings are listed next to it.
 func (m member) StateTone() tone {
-	if m.Tone == toneWarning && running(m.MemberView) {
+	if m.Tone == toneWarning && running(m.MemberStatus) {
 		return toneOK
 	}
 	return m.Tone
@@ -150,7 +150,7 @@ func byteProgress(text string, done, total int64, rate float64) *progress {
 }
 
 func lagGauge(f *frame, m member) gauge {
-	lag, ok := lagOf(m.MemberView)
+	lag, ok := lagOf(m.MemberStatus)
 	if !ok {
 		return gauge{}
 	}
@@ -245,7 +245,7 @@ func record(points []point, p point) []point {
 }
 
 // lagOf returns the WAL, in bytes, that a standby has not replayed.
-func lagOf(m cluster.MemberView) (uint64, bool) {
+func lagOf(m api.MemberStatus) (uint64, bool) {
 	for _, lag := range []*uint64{m.ReplayLag, m.ReceiveLag} {
 		if lag != nil && !m.NotResponding {
 			return *lag, true

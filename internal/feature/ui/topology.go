@@ -145,14 +145,14 @@ func leaderNode(f *frame, leader *member, b box) node {
 // newEdge returns the edge to a standby. Its label is centered on x and y.
 func newEdge(s standby, path string, x, y int) edge {
 	e := edge{Path: path}
-	lag, known := lagOf(s.MemberView)
+	lag, known := lagOf(s.MemberStatus)
 	switch {
 	case s.State != stateStreaming, s.orphaned:
 		e.Class = "broken idle"
 	case s.Sync:
 		e.Class = "sync"
 	}
-	if known && running(s.MemberView) {
+	if known && running(s.MemberStatus) {
 		e.Label = "lag " + formatBytes(lag)
 		width := len(e.Label)*6 + 18
 		e.Pill = box{x - width/2, y - 10, width, 20}
@@ -291,7 +291,7 @@ func describe(f *frame, members []member) string {
 	parts := []string{"Replication topology"}
 	for _, m := range members {
 		text := fmt.Sprintf("%s: %s, %s", m.Name, m.RoleText, m.State)
-		if lag, ok := lagOf(m.MemberView); ok {
+		if lag, ok := lagOf(m.MemberStatus); ok {
 			text += ", lag " + formatBytes(lag)
 		}
 		parts = append(parts, text)

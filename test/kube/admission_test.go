@@ -13,7 +13,7 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 // unschedulable keeps a release's pods Pending, for tests that need only the API server.
@@ -156,8 +156,8 @@ func (r *release) checkAgentPermissions() {
 	r.must("", err)
 	t.Setenv("KUBERNETES_SERVICE_HOST", server.Hostname())
 	t.Setenv("KUBERNETES_SERVICE_PORT", server.Port())
-	client, err := kube.WithAccount(account)
+	client, err := kubeclient.WithAccount(account)
 	r.must("", err)
-	r.must("", client.CreateEvent(t.Context(), fullName+"-0", kube.ReasonProblem, strings.Repeat("no space left for »pg_wal«; ", 50)))
+	r.must("", client.CreateEvent(t.Context(), fullName+"-0", kubeclient.ReasonProblem, strings.Repeat("no space left for »pg_wal«; ", 50)))
 	r.waitForEvent(fullName+"-0", "»pg_wal«")
 }

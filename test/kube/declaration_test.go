@@ -15,11 +15,11 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/gateway"
 )
 
 // secretPlan returns the Secrets that the members create.
-func secretPlan(t *testing.T, all []runtime.Object) (plan kube.SecretPlan) {
+func secretPlan(t *testing.T, all []runtime.Object) (plan gateway.SecretPlan) {
 	t.Helper()
 	decoder := json.NewDecoder(strings.NewReader(readFile(t, filepath.Join(writeConfigMap(t, all), "secrets.json"))))
 	decoder.DisallowUnknownFields()

@@ -19,7 +19,7 @@ func messageReaders() map[string]string {
 		"internal/feature/backup/dump/dumptest/dumptest.go": "a test's assertion",
 		"internal/feature/backup/ownership/repository.go":   "pgBackRest's message",
 		"internal/feature/backup/ownership/gaps.go":         "PostgreSQL's timeline history",
-		"internal/feature/kube/volumes.go":                  "the Kubernetes API's message",
+		"internal/feature/kube/kubeclient/claims.go":        "the Kubernetes API's message",
 		"internal/feature/pooler/console.go":                "PgBouncer's message",
 		"internal/postgres/config_overrides.go":             "PostgreSQL's message",
 		"internal/postgres/datadir/preserve.go":             "the name of a directory",

@@ -4,24 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io/fs"
-	"net"
-	"net/http"
-	"net/url"
 	"os"
-	"os/signal"
-	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/gateway"
 )
-
-const credentialsTimeout = 2 * time.Minute
 
 func newCredentialsCommand() *cobra.Command {
 	return &cobra.Command{
@@ -35,43 +25,19 @@ new if another member has a copy, or if the agent's STATE_DIR exists.`,
 		Args:          cobra.ExactArgs(3),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			api, err := kube.InCluster()
-			if err != nil {
-				return err
-			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), credentialsTimeout)
-			defer cancel()
-			secrets := api.ReconcileSecrets(args[0], args[1], func(message string) { cmd.PrintErrln(message) })
-			_, err = os.Stat(args[2])
-			for hasData, reported := err == nil, false; ; {
-				switch err = secrets.Prepare(ctx, hasData); {
-				case errors.Is(err, kube.ErrSecretLost): // another member may restore it
-					if !reported {
-						secrets.Report(ctx, err.Error())
-					}
-					reported = true
-				case apiUnavailable(err):
-					cmd.PrintErrln("could not reach the Kubernetes API server; retrying:", err)
-				default:
-					return err
-				}
-				if !wait.Sleep(ctx, time.Second) {
-					return err
-				}
-			}
+			secrets := gateway.SecretOptions{PlanFile: args[0], CopyFile: args[1], Log: printErrors(cmd)}
+			_, err := os.Stat(args[2])
+			return gateway.PrepareSecrets(cmd.Context(), secrets, err == nil)
 		},
 	}
 }
 
-func apiUnavailable(err error) bool {
-	status, responded := errors.AsType[*kube.StatusError](err)
-	_, failed := errors.AsType[*url.Error](err)
-	return failed ||
-		responded && (status.Code >= http.StatusInternalServerError || status.Code == http.StatusTooManyRequests)
+func printErrors(cmd *cobra.Command) func(message string) {
+	return func(message string) { cmd.PrintErrln(message) }
 }
 
 func newGatewayCommand() *cobra.Command {
-	var lease, secrets, copyFile string
+	var o gateway.Options
 	cmd := &cobra.Command{
 		Use:   "gateway SOCKET ROLE_LABEL",
 		Short: "Send an agent's requests to the Kubernetes API server",
@@ -90,35 +56,17 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 		Args:          cobra.ExactArgs(2),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			api, err := kube.InCluster()
-			if err != nil {
-				return err
-			}
-			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
-			defer stop()
-			if err := os.Remove(args[0]); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("could not remove the previous socket: %w", err)
-			}
-			listener, err := (&net.ListenConfig{}).Listen(ctx, "unix", args[0])
-			if err != nil {
-				return err
-			}
-			if secrets != "" {
-				go api.ReconcileSecrets(secrets, copyFile, func(message string) { cmd.PrintErrln(message) }).Run(ctx)
-			}
-			server := &http.Server{Handler: api.Gateway(args[1], lease), ReadHeaderTimeout: 5 * time.Second}
-			context.AfterFunc(ctx, func() { _ = server.Close() })
-			if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-				return err
-			}
-			return api.LeaveServices(cmd.Context(), args[1])
+			o.Socket = args[0]
+			o.RoleLabel = args[1]
+			o.Secrets.Log = printErrors(cmd)
+			return gateway.Serve(cmd.Context(), o)
 		},
 	}
-	cmd.Flags().StringVar(&lease, "lease", "",
+	cmd.Flags().StringVar(&o.Lease, "lease", "",
 		"also allow the use of the Lease with this `name` as the consensus store")
-	cmd.Flags().StringVar(&secrets, "secrets", "",
+	cmd.Flags().StringVar(&o.Secrets.PlanFile, "secrets", "",
 		"`file` that lists the generated Secrets; see pgha-agent credentials")
-	cmd.Flags().StringVar(&copyFile, "copy", "", "`file` in which to keep the copy of those Secrets")
+	cmd.Flags().StringVar(&o.Secrets.CopyFile, "copy", "", "`file` in which to keep the copy of those Secrets")
 	cmd.MarkFlagsRequiredTogether("secrets", "copy")
 	return cmd
 }

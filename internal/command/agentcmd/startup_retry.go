@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/api/memberkey"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/kubeapi"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
@@ -25,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 // The agent does not exit when its environment prevents it from starting, for example because a volume is missing or
@@ -99,7 +101,7 @@ type startupReporter struct {
 	c         *config.Config
 	log       *zap.Logger
 	since     time.Time
-	api       *kube.Client // nil outside Kubernetes
+	api       *kubeclient.Client // nil outside Kubernetes
 	store     dcs.Store
 	identity  *pki.Identity
 	keys      *memberkey.Ring
@@ -115,16 +117,16 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 	ctx, cancel := context.WithTimeout(ctx, startRetry)
 	defer cancel()
 	if h.c.Pgha.Kubernetes.RoleLabel != "" && h.api == nil {
-		h.api, _ = kube.InCluster() // the next report tries again
+		h.api, _ = kubeclient.InCluster() // the next report tries again
 	}
 	if h.api != nil && time.Since(h.since) >= kube.StuckDelay {
-		h.api.ReplaceOutdated(ctx, h.c.Name, func() bool { return h.serverIsDown(ctx) }, h.log)
+		kube.ReplaceOutdated(ctx, h.api, h.c.Name, func() bool { return h.serverIsDown(ctx) }, h.log)
 	}
 	if h.api != nil && reason != h.event {
 		text := "could not start the agent: " + reason
-		err := errors.Join(h.api.CreateEvent(ctx, h.c.Name, kube.ReasonProblem, text),
+		err := errors.Join(h.api.CreateEvent(ctx, h.c.Name, kubeclient.ReasonProblem, text),
 			h.api.PublishFailure(ctx, h.c.Name, text))
-		var refused *kube.StatusError
+		var refused *kubeapi.StatusError
 		if errors.As(err, &refused) {
 			h.log.Warn("could not report the startup error to Kubernetes", zap.Error(err))
 		}

@@ -23,7 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/kubernetes"
 	"github.com/pgha/pgha/internal/dcs/storehistory"
 	"github.com/pgha/pgha/internal/dcs/zookeeper"
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 // Options holds the settings that do not come from the configuration file. The zero value suits a short-lived program.
@@ -102,7 +102,7 @@ func openEtcd(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 }
 
 func openKubernetes(k *config.KubernetesStore, scope string) (document.WatchTransport, error) {
-	connection, err := kube.Connect(k.Context)
+	connection, err := kubeclient.Connect(k.Context)
 	if err != nil {
 		return nil, fmt.Errorf("kubernetes: %w", err)
 	}

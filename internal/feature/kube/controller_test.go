@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pgha/pgha/internal/feature/kube/kubetest"
 )
 
 // keyHolder is a member that keeps the leader key while its health check and the store fail.
@@ -27,19 +29,19 @@ func (k *keyHolder) Members(ctx context.Context) ([]Member, bool, error) {
 
 func TestRoleLabels_SurviveDisturbance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, api := newServer(t)
-		s.setRevision("r1")
+		s, client := kubetest.New()
+		s.SetRevision("r1")
 		for _, name := range []string{"pg-0", "pg-1", "pg-2"} {
-			s.addPod(name, "", "r1")
+			s.AddPod(name, "", "r1")
 		}
 		c := &keyHolder{}
 		c.setLeader("pg-1", "pg-0", "pg-2")
-		run(t, api, c)
+		run(t, client, c)
 		for _, step := range []struct{ late, storeDown bool }{{false, false}, {true, true}, {false, true}} {
 			c.late.Store(step.late)
 			c.storeDown.Store(step.storeDown)
 			time.Sleep(2 * leaderSyncInterval)
-			if got, want := s.roles(), "pg-0=replica pg-1=primary pg-2=replica"; got != want {
+			if got, want := s.Roles(), "pg-0=replica pg-1=primary pg-2=replica"; got != want {
 				t.Fatalf("%+v: the labels are %s, want %s", step, got, want)
 			}
 		}

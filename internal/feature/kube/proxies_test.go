@@ -10,13 +10,16 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
+	"github.com/pgha/pgha/internal/feature/kube/kubetest"
 )
 
 // proxyCluster has two running proxies, and a third that does not exist yet. The tests write a set of addresses as
 // their last digits, such as "01".
 type proxyCluster struct {
-	server *apiServer
-	api    *Client
+	server *kubetest.Server
+	client *kubeclient.Client
 	leader *testMonitor
 	// starting lists the addresses that listen but are not ready.
 	starting string
@@ -33,12 +36,12 @@ type testMonitor struct {
 func newProxyCluster(t *testing.T) (*proxyCluster, *testMonitor) {
 	t.Helper()
 	c := &proxyCluster{}
-	c.server, c.api = newServer(t)
-	c.server.objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{"spec": map[string]any{"replicas": 3}}
+	c.server, c.client = kubetest.New()
+	c.server.Objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{"spec": map[string]any{"replicas": 3}}
 	for i := range 2 {
 		name := fmt.Sprintf("proxy-%d", i)
-		c.server.objects["/api/v1/namespaces/db/pods/"+name] = map[string]any{
-			"metadata": map[string]any{"name": name, "uid": name, "labels": map[string]any{servesLabel: "no"}},
+		c.server.Objects["/api/v1/namespaces/db/pods/"+name] = map[string]any{
+			"metadata": map[string]any{"name": name, "uid": name, "labels": map[string]any{kubeclient.ServesLabel: "no"}},
 			"status":   map[string]any{"podIP": fmt.Sprintf("10.0.0.%d", i)},
 		}
 	}
@@ -49,7 +52,7 @@ func newProxyCluster(t *testing.T) (*proxyCluster, *testMonitor) {
 func (c *proxyCluster) addMember() *testMonitor {
 	m := &testMonitor{}
 	m.proxyMonitor = proxyMonitor{
-		set: podSet{api: c.api, name: "proxy"}, failures: map[string]int{}, problems: &m.reported, log: zap.NewNop(),
+		set: kubeclient.PodSet{API: c.client, Name: "proxy"}, failures: map[string]int{}, problems: &m.reported, log: zap.NewNop(),
 		isLeader: func() bool { return c.leader == m },
 		probe:    func(_ context.Context, ip string) bool { return !strings.Contains(m.unreachable, ip[len(ip)-1:]) },
 		ready:    func(_ context.Context, ip string) bool { return !strings.Contains(c.starting, ip[len(ip)-1:]) },
@@ -58,13 +61,13 @@ func (c *proxyCluster) addMember() *testMonitor {
 }
 
 func (c *proxyCluster) metadata(i int) map[string]any {
-	return c.server.objects[fmt.Sprintf("/api/v1/namespaces/db/pods/proxy-%d", i)]["metadata"].(map[string]any)
+	return c.server.Objects[fmt.Sprintf("/api/v1/namespaces/db/pods/proxy-%d", i)]["metadata"].(map[string]any)
 }
 
 // endpoints returns the addresses in the Service.
 func (c *proxyCluster) endpoints() (addresses string) {
 	for i := range 2 {
-		if c.metadata(i)["labels"].(map[string]any)[servesLabel] == "yes" {
+		if c.metadata(i)["labels"].(map[string]any)[kubeclient.ServesLabel] == "yes" {
 			addresses += fmt.Sprint(i)
 		}
 	}
@@ -135,9 +138,9 @@ func TestProxyMonitor_TerminatingProxy(t *testing.T) {
 // A client that is routed to a vanished address hangs, whereas an empty Service refuses it.
 func TestProxyMonitor_LastProxyLeavesWhenItHasStopped(t *testing.T) {
 	c, m := newProxyCluster(t)
-	m.set.withSurplus = true
+	m.set.WithSurplus = true
 	m.reconcile(t.Context())
-	c.server.objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{
+	c.server.Objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{
 		"spec": map[string]any{"replicas": 0}, "status": map[string]any{"replicas": 2},
 	}
 	for i := range 2 {

@@ -1,15 +1,10 @@
 package kube
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
-	"time"
 
 	"go.uber.org/zap"
 
@@ -17,15 +12,12 @@ import (
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
-
-// fileCheckInterval is how often mounted files are checked. Kubernetes itself takes up to a minute to update them.
-const fileCheckInterval = 5 * time.Second
 
 // Agent is what the integration needs from the agent in addition to feature.Env.
 type Agent interface {
@@ -48,7 +40,7 @@ func Register(host *feature.Host, agent Agent, path string, permit RestartPermit
 	log := host.Log.Named("kubernetes")
 	host.AddService(reloadService(agent, path, c))
 	host.AddService(walGrowthService(agent))
-	api, err := InCluster()
+	client, err := kubeclient.InCluster()
 	if err != nil {
 		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
 		return
@@ -60,30 +52,30 @@ func Register(host *feature.Host, agent Agent, path string, permit RestartPermit
 			return nil
 		}})
 	}
-	host.AddService(expectedMembersService(api, c.Name))
-	host.AddService(versionService(api, c.Name))
-	host.AddService(roleChangeService(api, c.Name))
+	host.AddService(expectedMembersService(client, c.Name))
+	host.AddService(versionService(client, c.Name))
+	host.AddService(roleChangeService(client, c.Name))
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
 	add("kubernetes labels", func(ctx context.Context, env feature.Env) {
-		controller := NewController(api, c.Name, labels, view, log).WithRestarts(permit)
+		controller := NewController(client, c.Name, labels, view, log).WithRestarts(permit)
 		controller.problems = env.Problems
 		controller.Run(ctx)
 	})
-	add("kubernetes stuck pod", api.replaceWhenStuck)
-	add("kubernetes volumes", func(ctx context.Context, env feature.Env) { newVolumes(api, c.Name, env).run(ctx, env) })
+	add("kubernetes stuck pod", func(ctx context.Context, env feature.Env) { replaceWhenStuck(ctx, client, env) })
+	add("kubernetes volumes", func(ctx context.Context, env feature.Env) { newVolumes(client, c.Name, env).run(ctx, env) })
 	if k.Proxy != "" {
 		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {
-			api.MonitorProxies(ctx, env, k.Proxy, HAProxyProbePort, view.Leads)
+			monitorProxies(ctx, client, env, k.Proxy, HAProxyProbePort, view.Leads)
 		})
 	}
 	if k.Pooler != "" {
 		add("kubernetes poolers", func(ctx context.Context, env feature.Env) {
-			api.MonitorProxies(ctx, env, k.Pooler, PoolerProbePort, view.Leads)
+			monitorProxies(ctx, client, env, k.Pooler, PoolerProbePort, view.Leads)
 		})
 	}
 	add("kubernetes events", func(ctx context.Context, env feature.Env) {
-		api.PublishProblems(ctx, env, c.Name, func() []problem.Problem { return env.Status().Loop.Problems })
+		publishProblems(ctx, client, env, c.Name, func() []problem.Problem { return env.Status().Loop.Problems })
 	})
 }
 
@@ -93,70 +85,17 @@ func DiscoverPoolers(host *feature.Host) func(context.Context) ([]string, error)
 	if statefulSet == "" {
 		return nil
 	}
-	api, err := InCluster()
+	client, err := kubeclient.InCluster()
 	if err != nil {
 		return func(context.Context) ([]string, error) { return nil, err }
 	}
-	return api.Poolers(statefulSet).Addresses
-}
-
-// reloadService returns a service that reloads the configuration when its file or a certificate has changed.
-// Kubernetes does not signal the agent when it updates a volume.
-func reloadService(agent Agent, path string, started *config.Config) feature.Service {
-	last := fileVersions(path, started)
-	run := func(_ context.Context, env feature.Env) error {
-		now := fileVersions(path, env.Settings().Config)
-		if now == last {
-			return nil
-		}
-		last = now
-		env.Log.Info("configuration or certificate file changed; reloading")
-		return agent.ReloadNow()
-	}
-	return feature.Service{
-		Name: "reload changed files", Run: feature.Repeat(fileCheckInterval, 30*time.Second, run),
-	}
-}
-
-// fileVersions returns a string that changes whenever one of the files changes.
-func fileVersions(path string, c *config.Config) string {
-	server := c.PostgreSQL.Parameters
-	var all strings.Builder
-	for _, f := range []string{
-		path, c.Pgha.Declaration, c.RestAPI.CertFile, c.RestAPI.KeyFile, c.RestAPI.CAFile,
-		server["ssl_cert_file"], server["ssl_key_file"], server["ssl_ca_file"],
-	} {
-		if st, err := os.Stat(f); err == nil {
-			fmt.Fprintln(&all, f, st.ModTime().UnixNano(), st.Size())
-		}
-	}
-	return all.String()
-}
-
-// walGrowthService returns a service that reloads the configuration when the file system of pg_wal has grown, because
-// pgha.tune derives max_wal_size from its size.
-func walGrowthService(agent Agent) feature.Service {
-	var last int64
-	run := func(_ context.Context, env feature.Env) error {
-		size, _, _ := datadir.VolumeSpace(env.Postgres.Data.Path("pg_wal")) // zero while there is no data directory
-		last = cmp.Or(last, size)
-		// The size of a ZFS or Btrfs volume varies slightly.
-		if size <= last+last/100 {
-			return nil
-		}
-		last = size
-		env.Log.Info("the file system of pg_wal has grown; reloading", zap.Int64("size_bytes", size))
-		return agent.ReloadNow()
-	}
-	return feature.Service{
-		Name: "reload after volume growth", Run: feature.Repeat(volumeInterval, feature.DefaultTimeout, run),
-	}
+	return newPoolers(client, statefulSet).Addresses
 }
 
 // newVolumes returns the growth of the local pod's claims.
-func newVolumes(api *Client, pod string, env feature.Env) *Volumes {
+func newVolumes(client *kubeclient.Client, pod string, env feature.Env) *Volumes {
 	return &Volumes{
-		API: api, Pod: pod, Problems: env.Problems, Log: env.Log,
+		API: client, Pod: pod, Problems: env.Problems, Log: env.Log,
 		Leader: func() string { return env.Member.State().Leader },
 		Space: func(volume string) (size, free int64) {
 			// The member's usage report cannot be used: it omits pg_wal if both claims are on one file system.
@@ -213,15 +152,15 @@ func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
 
 // expectedMembersService returns a service that records the pods of the members' StatefulSets in the consensus
 // store, so that a member that was scaled away is not reported as missing. self is the local pod.
-func expectedMembersService(api *Client, self string) feature.Service {
+func expectedMembersService(client *kubeclient.Client, self string) feature.Service {
 	run := func(ctx context.Context, env feature.Env) error {
-		set := podSet{api: api, name: statefulSetOf(self)}
+		set := kubeclient.PodSet{API: client, Name: kubeclient.StatefulSetOf(self)}
 		// the Controller sends the same request, and warns of its failure
-		if err := set.refresh(ctx, false); err != nil {
+		if err := set.Refresh(ctx, false); err != nil {
 			env.Log.Debug("could not read the expected members", zap.Error(err))
 			return nil
 		}
-		names, snapshot := set.names(), env.Snapshot()
+		names, snapshot := set.Names(), env.Snapshot()
 		recorded, _ := cluster.ExpectedMembers.In(snapshot)
 		_, initialized := snapshot.Get(dcs.KeyConfig)
 		// If this member is not in the list, the cluster is shutting down or the next leader records it.
@@ -237,12 +176,8 @@ func expectedMembersService(api *Client, self string) feature.Service {
 	}
 }
 
-// versionAnnotation on the leader's pod holds the major version of the data. The chart reads it, and rejects an image
-// that could not start that data.
-const versionAnnotation = "pgha/postgres-version"
-
-// versionService returns a service that sets versionAnnotation on self, the local pod.
-func versionService(api *Client, self string) feature.Service {
+// versionService returns a service that sets VersionAnnotation on self, the local pod.
+func versionService(client *kubeclient.Client, self string) feature.Service {
 	published := 0
 	run := func(ctx context.Context, env feature.Env) error {
 		major, err := env.Postgres.Data.MajorVersion()
@@ -250,7 +185,7 @@ func versionService(api *Client, self string) feature.Service {
 			major, err = upgrade.To, nil // the data can change at any moment
 		}
 		if err == nil && major != published {
-			err = api.annotate(ctx, self, versionAnnotation, strconv.Itoa(major))
+			err = client.Annotate(ctx, self, kubeclient.VersionAnnotation, strconv.Itoa(major))
 		}
 		if err != nil { // the Controller warns of an unreachable API server
 			env.Log.Debug("could not publish the version of PostgreSQL", zap.Error(err))
@@ -263,38 +198,4 @@ func versionService(api *Client, self string) feature.Service {
 		Name: "publish PostgreSQL version", LeaderOnly: true,
 		Run: feature.Repeat(leaderSyncInterval, feature.DefaultTimeout, run),
 	}
-}
-
-// Codes of the problems that this package reports.
-const (
-	ProxyUnreachable   problem.Code = "proxy_unreachable"
-	RolloutBlocked     problem.Code = "rollout_blocked"
-	VolumeGrowthFailed problem.Code = "volume_growth_failed"
-	VolumeAtLimit      problem.Code = "volume_at_limit"
-)
-
-// Codes describes the problems of this package.
-func Codes() problem.Catalog {
-	return problem.Catalog{{
-		Code: ProxyUnreachable, Severity: problem.Critical, Title: "no HAProxy pod is reachable",
-		Explanation: "The leader adds a proxy to the application Service only after it has connected to the " +
-			"proxy's port 7000. It cannot connect to any proxy, so applications may be unable to reach PostgreSQL.",
-		Action: "Check that the proxy pods are running, and that NetworkPolicies allow connections from the " +
-			"members to port 7000 of the proxies.",
-	}, {
-		Code: RolloutBlocked, Severity: problem.Warning, Title: "a rolling update is blocked",
-		Explanation: "The new pods would use another consensus store or could not start the data, or the pods of the " +
-			"bundled etcd have not been up to date and ready for ten minutes.",
-		Action: "Revert the change of the store or the image, or repair the etcd pod.",
-	}, {
-		Code: VolumeGrowthFailed, Severity: problem.Warning, Title: "a volume could not be enlarged",
-		Explanation: "Kubernetes refused the new size of the member's claim, or the storage driver has not " +
-			"provided it within ten minutes.",
-		Action: "Check `kubectl describe pvc`, the namespace's ResourceQuota, and `allowVolumeExpansion` " +
-			"in the StorageClass. If the driver expands only unmounted volumes, delete the pod.",
-	}, {
-		Code: VolumeAtLimit, Severity: problem.Warning, Title: "a volume has reached the limit of autoscaling",
-		Explanation: "It has less than `minFreePercentage` free, and may not grow beyond `maxCapacity`.",
-		Action:      "Raise `autoscaling.maxCapacity` with `helm upgrade`, or free space.",
-	}}
 }

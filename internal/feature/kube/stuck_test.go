@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/kube/kubetest"
 )
 
 func TestReplaceWhenStuck_OnlyIdleAndOutdated(t *testing.T) {
@@ -34,19 +35,19 @@ func TestReplaceWhenStuck_OnlyIdleAndOutdated(t *testing.T) {
 		"unknown":      {api.State{}, "old", false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s, pods := newServer(t)
-			s.setRevision("new")
-			s.addPod("pg-1", "", tt.revision)
+			s, client := kubetest.New()
+			s.SetRevision("new")
+			s.AddPod("pg-1", "", tt.revision)
 			tt.state.Name = "pg-1"
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			go pods.replaceWhenStuck(ctx, feature.Env{
+			go replaceWhenStuck(ctx, client, feature.Env{
 				Log: zap.NewNop(), Status: func() *api.State { return &tt.state },
 				Snapshot: func() dcs.Snapshot { return dcs.Snapshot{} },
 			})
 			for _, want := range []bool{false, tt.deleted} {
 				time.Sleep(StuckDelay - time.Second)
-				if deleted := s.roles() == ""; deleted != want {
+				if deleted := s.Roles() == ""; deleted != want {
 					t.Errorf("%s: deleted = %t, want %t", name, deleted, want)
 				}
 			}

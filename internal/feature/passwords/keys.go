@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 const (
@@ -41,7 +41,7 @@ func endpointOf(c *config.Config, d config.Dynamic) Endpoint {
 	}
 	if c.Pgha.TLS.ForPostgreSQL() {
 		// A missing or oversized file must not hold up the password.
-		if ca, _ := os.ReadFile(filepath.Join(c.Pgha.TLS.Dir, pki.CAFileName)); len(ca) <= kube.MaxCASize {
+		if ca, _ := os.ReadFile(filepath.Join(c.Pgha.TLS.Dir, pki.CAFileName)); len(ca) <= kubeclient.MaxCASize {
 			e.CA = ca
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -35,7 +35,7 @@ func Register(
 		Settings: func() config.Delivery { return host.Settings().Config.Pgha.Credentials },
 		Endpoint: func() Endpoint { return endpointOf(v.opts.Config(), v.opts.Dynamic()) },
 	}
-	if api, err := kube.InCluster(); err == nil { // otherwise Secrets fails if it is used
+	if api, err := kubeclient.InCluster(); err == nil { // otherwise Secrets fails if it is used
 		secrets.API = api
 	}
 	r := &Rotator{

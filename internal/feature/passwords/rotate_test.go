@@ -11,7 +11,7 @@ import (
 
 	baseaccount "github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -130,7 +130,7 @@ func TestFinish_UsesOnlyCurrentPasswordsInEffect(t *testing.T) {
 		}
 		secrets := secretMap{}
 		must(t, a.rotator(secrets, config.Delivery{MemberSecret: "members"}).publish(t.Context()))
-		if got := secrets["members"]; string(got[kube.KeySuperuser]) != tc.published || got[kube.KeyReplication] != nil {
+		if got := secrets["members"]; string(got[kubeclient.KeySuperuser]) != tc.published || got[kubeclient.KeyReplication] != nil {
 			t.Errorf("%s: the Secret has %q", name, got)
 		}
 	}

@@ -27,7 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 const (
@@ -302,10 +302,10 @@ func accounts(c *config.Config) []account {
 	}
 	superuser := cmp.Or(users.Superuser.Username, "postgres")
 	return []account{
-		role(superuser, "superuser", kube.KeySuperuser, &users.Superuser),
-		role(users.Replication.Username, "replication", kube.KeyReplication, &users.Replication),
+		role(superuser, "superuser", kubeclient.KeySuperuser, &users.Superuser),
+		role(users.Replication.Username, "replication", kubeclient.KeyReplication, &users.Replication),
 		role(cmp.Or(users.Rewind.Username, superuser), "rewind", "", &users.Rewind),
-		{RESTAPI, rest.Username, "restapi.authentication.password", kube.KeyRESTAPI, &rest.Password},
+		{RESTAPI, rest.Username, "restapi.authentication.password", kubeclient.KeyRESTAPI, &rest.Password},
 	}
 }
 

@@ -1,4 +1,4 @@
-{{/* The Secrets that the members create, as JSON for SecretPlan in internal/feature/kube. The chart must render no
+{{/* The Secrets that the members create, as JSON for SecretPlan in package gateway. The chart must render no
 object into which the pods write, because `kubectl replace` would empty it. */}}
 {{- define "pgha.secretPlan" -}}
 {{- $v := .Values }}{{ $roles := dict }}

@@ -31,6 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
@@ -42,7 +43,7 @@ const (
 	observeInterval = 30 * time.Second
 )
 
-// kubernetes is the part of kube.Client that the service uses.
+// kubernetes is the part of kubeclient.Client that the service uses.
 type kubernetes interface {
 	Requests(ctx context.Context, pod string) (requests []report.Request, managed bool, err error)
 	PublishStatus(ctx context.Context, pod, text string) error
@@ -79,7 +80,7 @@ func Register(
 	if host.Settings().Config.Pgha.Kubernetes.RoleLabel == "" {
 		return
 	}
-	api, err := kube.InCluster()
+	api, err := kubeclient.InCluster()
 	if err != nil {
 		return // kube.Register logs it
 	}

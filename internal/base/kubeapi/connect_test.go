@@ -1,4 +1,4 @@
-package kubeconfig
+package kubeapi
 
 import (
 	"crypto/tls"

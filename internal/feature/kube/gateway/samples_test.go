@@ -1,16 +1,17 @@
-package kube
+package gateway
 
 import (
 	"path/filepath"
 	"testing"
 
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/test/samples"
 )
 
 func TestSamples_OpenWhole(t *testing.T) {
 	samples.JSON[map[string]copyRecord](t, samples.Kubernetes, copiesAnnotation)
-	samples.JSON[[]VolumePolicy](t, samples.Kubernetes, volumesAnnotation)
+	samples.JSON[[]kubeclient.VolumePolicy](t, samples.Kubernetes, kubeclient.VolumesAnnotation)
 	samples.JSON[report.Status](t, samples.Kubernetes, report.StatusAnnotation)
 	samples.JSON[[]report.Request](t, samples.Kubernetes, report.RequestsAnnotation)
 }

@@ -1,7 +1,8 @@
-// Package kubeconfig connects to a Kubernetes API server with client-go's configuration, TLS and credentials.
+// Package kubeapi sends requests to a Kubernetes API server, with client-go's configuration, TLS and credentials.
 //
-// Requests do not go through client-go's REST client, which repeats writes and limits their rate.
-package kubeconfig
+// It does not use client-go's REST client, which repeats writes and limits their rate, or its typed clients, which are
+// larger than the rest of the agent.
+package kubeapi
 
 import (
 	"cmp"

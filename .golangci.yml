@@ -195,7 +195,7 @@ linters:
       min-complexity: 25
     gosec:
       excludes:
-        # The next three are harmless because no process stays root: see agentcmd/process.go.
+        # The next three are harmless because no process stays root: see agentcmd/privileges.go.
         - G204 # pgha runs programs named in the configuration
         - G304 # pgha opens files named in the configuration
         - G703 # pgha builds paths from the configuration

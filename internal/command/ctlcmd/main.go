@@ -3,30 +3,19 @@
 package ctlcmd
 
 import (
-	"bufio"
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"os"
-	"os/exec"
 	"os/signal"
-	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/account"
-	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // Main runs the command in os.Args, and returns the exit status.
@@ -227,57 +216,6 @@ func firstArg(args []string) string {
 	return args[0]
 }
 
-// completeWith registers a fixed list of shell completions for a flag.
-func completeWith(cmd *cobra.Command, flag string, words ...string) {
-	// This fails only if the flag does not exist or already has a completion function.
-	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp))
-}
-
-// completionTimeout limits the lookup of member names, so that an unreachable store does not hang the shell.
-const completionTimeout = 2 * time.Second
-
-// completeMembers registers member names as the shell completions for a flag.
-func (a *app) completeMembers(cmd *cobra.Command, flag string) {
-	_ = cmd.RegisterFlagCompletionFunc(flag, a.memberArgs)
-}
-
-// memberArgs completes positional arguments with member names.
-func (a *app) memberArgs(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-	return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
-}
-
-func (a *app) memberCompletions(ctx context.Context, first string) []string {
-	if ctx == nil {
-		ctx = context.Background()
-	}
-	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
-	defer cancel()
-	if c, err := a.load(ctx, ""); err == nil && (first == "" || first == c.Scope || hasMember(c, first)) {
-		return describeMembers(c)
-	}
-	if first == "" {
-		return nil
-	}
-	c, err := a.load(ctx, first)
-	if err != nil {
-		return nil
-	}
-	return describeMembers(c)
-}
-
-func hasMember(c *cluster.State, name string) bool {
-	_, ok := c.Find(name)
-	return ok
-}
-
-func describeMembers(c *cluster.State) []string {
-	var out []string
-	for _, m := range c.Members {
-		out = append(out, fmt.Sprintf("%s\t%s, %s", m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m)))
-	}
-	return out
-}
-
 // Exit statuses.
 const (
 	exitOK     = 0
@@ -303,121 +241,4 @@ func exitCode(err error) int {
 		return exitFailed
 	}
 	return exitOK
-}
-
-// store is a connection to the consensus store.
-type store interface {
-	admin.Store
-	Close() error
-}
-
-// env is the process environment of a command. Tests replace it.
-type env struct {
-	stdin          io.Reader
-	stdout, stderr io.Writer
-	// These control prompting (stdin), clearing the screen (stdout) and redrawing progress lines (stderr).
-	stdinTTY, stdoutTTY, stderrTTY bool
-
-	program string // the name under which the process was started
-	command string // replaces "pghactl" in hints, unless it is empty
-	ui      ui
-	version string
-	now     func() time.Time
-	environ []string // NAME=value
-	// sleep waits for the duration, or returns the context's error if the context ends first.
-	sleep func(context.Context, time.Duration) error
-
-	configDir string // usually ~/.config
-	etcDir    string // /etc/pgha
-
-	openStore func(context.Context, settings) (store, error)
-	input     *bufio.Reader // buffers stdin for prompts
-	// interrupted is closed by Ctrl-C.
-	interrupted <-chan struct{}
-	// edit opens a file in an editor and returns when the editor exits.
-	edit func(ctx context.Context, path string) error
-}
-
-func osEnv() *env {
-	return &env{
-		stdin:     os.Stdin,
-		stdout:    os.Stdout,
-		stderr:    os.Stderr,
-		stdinTTY:  isTerminal(os.Stdin),
-		stdoutTTY: isTerminal(os.Stdout),
-		stderrTTY: isTerminal(os.Stderr),
-		program:   filepath.Base(os.Args[0]),
-		command:   os.Getenv(commandVariable),
-		ui:        chooseUI(os.Args[0]),
-		version:   buildinfo.Version(),
-		now:       time.Now,
-		environ:   os.Environ(),
-		sleep:     wait.For,
-		configDir: userConfigDir(os.Getenv),
-		etcDir:    "/etc/pgha",
-		openStore: openStore,
-		edit:      func(ctx context.Context, path string) error { return runEditor(ctx, os.Getenv, path) },
-	}
-}
-
-func isTerminal(f *os.File) bool {
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
-}
-
-func userConfigDir(getenv func(string) string) string {
-	if dir := getenv("XDG_CONFIG_HOME"); dir != "" {
-		return dir
-	}
-	if home := getenv("HOME"); home != "" {
-		return filepath.Join(home, ".config")
-	}
-	return ""
-}
-
-// runEditor opens the user's editor on the terminal.
-func runEditor(ctx context.Context, getenv func(string) string, path string) error {
-	words := strings.Fields(getenv("EDITOR"))
-	if len(words) == 0 {
-		for _, name := range []string{"editor", "vi"} {
-			if found, err := exec.LookPath(name); err == nil {
-				words = []string{found}
-				break
-			}
-		}
-	}
-	if len(words) == 0 {
-		return errhint.With(fmt.Errorf("no editor found"),
-			"set EDITOR, or change individual settings with -s NAME=VALUE")
-	}
-	//nolint:forbidigo // killing the editor on cancellation is safe
-	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...)
-	cmd.Stdin = os.Stdin
-	cmd.Stdout = os.Stdout
-	cmd.Stderr = os.Stderr
-	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("could not run editor %s: %w", words[0], err)
-	}
-	return nil
-}
-
-// getenv returns the value of an environment variable, or "" if it is not set.
-func (e *env) getenv(name string) string {
-	value := ""
-	for _, entry := range e.environ {
-		if n, v, ok := strings.Cut(entry, "="); ok && n == name {
-			value = v // the last entry wins
-		}
-	}
-	return value
-}
-
-// infof prints a line to standard error.
-func (e *env) infof(format string, args ...any) {
-	fmt.Fprintf(e.stderr, format+"\n", args...)
-}
-
-// requester returns the user's name, for the record of a role change.
-func (e *env) requester() string {
-	return cmp.Or(e.getenv("SUDO_USER"), e.getenv("USER"), e.getenv("LOGNAME"))
 }

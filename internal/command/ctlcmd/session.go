@@ -226,3 +226,10 @@ func (a *app) dropUnknownMembers(c *cluster.State, names []string) []string {
 	}
 	return names
 }
+
+// withConfigFile returns an app that takes its settings only from file, ignoring the environment and most flags.
+func (a *app) withConfigFile(file string) *app {
+	e := *a.env
+	e.environ = nil
+	return &app{env: &e, global: globalFlags{configFile: file, insecure: a.global.insecure}, output: a.output}
+}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,7 +10,6 @@ import (
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 )
 
 // Observation is what a client found out about a cluster at one time. Only State is required.
@@ -415,185 +413,10 @@ func merge(group []Problem) Problem {
 	return merged
 }
 
-// Headline states whether the cluster accepts writes. Its JSON form is documented output of pghactl.
-type Headline struct {
-	Writable bool   `json:"writable"`
-	Member   string `json:"member,omitempty"` // the leader, even if it accepts no writes
-	// Severity is Info in normal operation, Warning if the statement is unverified or depends on failsafe mode, and
-	// Critical if writes fail or may fail.
-	Severity problem.Severity `json:"severity"`
-	// Text is a short statement, such as "b accepts writes" or "no member has accepted writes for 12s".
-	Text string `json:"text"`
-	// Since is the estimated start of an outage, if it is known.
-	Since  *time.Time `json:"since,omitempty"`
-	Reason string     `json:"reason,omitempty"`
-	Remedy string     `json:"remedy,omitempty"`
-}
-
-const noWrites = "no member accepts writes"
-
-func (d *diagnosis) headline() Headline {
-	v := d.view
-	leader, registered := d.State.LeadingMember()
-	report := d.report(v.Leader)
-	h := Headline{Member: v.Leader, Writable: !v.StandbyOf, Severity: problem.Info, Text: v.Leader + " accepts writes"}
-	if v.StandbyOf {
-		h.Text = v.Leader + " leads this standby cluster, which is read-only"
-	}
-	if d.has(problem.LeaderNotResponding) {
-		h = d.outage()
-		h.Text = "leader " + v.Leader + " is not responding"
-		return h
-	}
-	if p, found := v.problem(problem.PrimaryWithoutLeaderKey); found && v.Pause && v.Leader == "" {
-		h.Member = p.Member
-		h.Writable = true
-		h.Severity = problem.Warning
-		h.Text = p.Member + " accepts writes, but the paused cluster has no leader"
-		return h
-	}
-	ready := leader.State == election.StateRunning && (v.StandbyOf || IsPrimaryRole(leader.Role))
-	if report.Cluster != nil { // the agent's response is newer than its key
-		ready = report.Cluster.Serving
-	}
-	if !registered || !ready || d.has(problem.CommitsBlocked) || report.Now.NoWrites {
-		return d.outage()
-	}
-	if d.has(problem.FailsafeActive) {
-		h.Severity, h.Text = problem.Warning, h.Text+" in failsafe mode"
-		return h
-	}
-	if report.Error != "" && !report.Reachable {
-		h.Severity, h.Text = problem.Warning, v.Leader+" is the leader according to the consensus store"
-		h.Reason = "could not verify that it accepts writes: " + report.Error
-	}
-	return h
-}
-
-// outage returns the headline of a cluster in which no member accepts writes.
-func (d *diagnosis) outage() Headline {
-	v := d.view
-	h := Headline{Member: v.Leader, Severity: problem.Critical, Text: noWrites}
-	var longest time.Duration
-	for _, r := range d.Reports {
-		if r.Cluster != nil {
-			longest = max(longest, time.Duration(r.Cluster.OutageMS)*time.Millisecond)
-		}
-	}
-	if longest > 0 {
-		h.Since = new(d.Now.Add(-longest).UTC().Truncate(time.Millisecond))
-		h.Text = fmt.Sprintf("no member has accepted writes for %s", max(time.Second, longest.Round(time.Second)))
-	}
-	switch {
-	case v.StandbyOf:
-		h.Text = "this standby cluster has no running leader"
-	case v.FromAgents && slices.ContainsFunc(d.Reports, func(r Report) bool { return r.Error != "" }):
-		h.Text = "none of the members that respond accepts writes"
-	}
-	return h
-}
-
-// explainHeadline gives an abnormal headline the cause and the remedy of the first incident. If no problem explains
-// it, the leader's decision becomes that incident, as during a promotion that keeps failing.
-func (d *diagnosis) explainHeadline() {
-	v, h := d.view, &d.view.Headline
-	if h.Severity == problem.Info {
-		return
-	}
-	explained := len(v.Incidents) > 0 && v.Incidents[0].Code != problem.UnsupportedVersion &&
-		v.Incidents[0].Severity.Rank() <= h.Severity.Rank()
-	if now := d.report(v.Leader).decision(); !explained && now != nil {
-		p := problem.New(problem.DecisionBlocked, "%s", now.Reason).WithSeverity(h.Severity).WithEffect("%s", h.Text)
-		v.Incidents = slices.Insert(v.Incidents, 0, merge([]Problem{{Problem: p, Member: v.Leader}}))
-	}
-	if len(v.Incidents) > 0 {
-		h.Reason = v.Incidents[0].Cause()
-		h.Remedy = v.Incidents[0].Remedy
-	}
-}
-
 func (v *View) problem(code problem.Code) (Problem, bool) {
 	i := slices.IndexFunc(v.Problems, func(p Problem) bool { return p.Code == code })
 	if i < 0 {
 		return Problem{}, false
 	}
 	return v.Problems[i], true
-}
-
-const joinCommand = "pgha-agent init --join --token -"
-
-// IsWitness reports whether the name of an etcd member marks it as a witness, whose host has no PostgreSQL.
-func IsWitness(name string) bool { return strings.HasSuffix("-"+name, "-witness") }
-
-// inTolerance adds a problem if the cluster accepts writes, but one more failure would stop them.
-func (d *diagnosis) inTolerance() {
-	v := d.view
-	if !v.Headline.Writable || v.FromAgents || len(d.hosts) == 1 || d.Reports == nil {
-		return
-	}
-	cause, remedy := d.etcdTolerance()
-	var shows parts
-	if cause != "" {
-		shows = voters
-	}
-	if name := d.onlyStandby(); name != "" {
-		shows |= standbys
-		cause = strings.TrimPrefix(cause+"; strict mode has only the standby "+name, "; ")
-		remedy = cmp.Or(remedy, "add a standby")
-	}
-	if cause != "" {
-		d.dependencies[problem.NoFaultTolerance] = dependency{shows: shows}
-		d.add("", problem.New(problem.NoFaultTolerance, "%s", cause).
-			WithEffect("one more failure would stop writes").WithRemedy("%s", remedy))
-	}
-}
-
-// etcdTolerance returns why the loss of one voter would stop writes, and the remedy. The cause is empty if writes would
-// continue.
-func (d *diagnosis) etcdTolerance() (cause, remedy string) {
-	var all, working int
-	shared := false
-	remedy = "add a host, and run there: " + joinCommand
-	for _, h := range d.hosts {
-		switch e := h.Etcd; {
-		case e == nil, e.Learner && e.Name == "": // a server has no name until it starts
-			remedy = "to add a voter, run on " + h.Name + ": pgha-agent init --join"
-		case !e.Learner && e.ID != 0:
-			all++
-			if e.Healthy && !e.NoLeader {
-				working++
-				shared = shared || !h.etcdOnly
-			}
-		}
-	}
-	if d.deployment != api.DeployedByInit {
-		remedy = "run etcd on three hosts"
-	}
-	// Failsafe mode keeps the primary without etcd, but only while all members respond. It does not help if a member is
-	// lost together with the voter. A paused cluster never demotes its primary.
-	switch {
-	case all == 0 || working-1 > all/2 || d.State.Config.failsafe && !shared || d.view.Pause:
-		return "", ""
-	case working < all:
-		return fmt.Sprintf("only %d of %d etcd voters respond", working, all), "start the others"
-	default:
-		return "etcd has only " + plural(all, "voter"), remedy
-	}
-}
-
-// onlyStandby returns the name of the standby without which commits would block, or "".
-func (d *diagnosis) onlyStandby() string {
-	if !d.State.Config.StrictSync() {
-		return ""
-	}
-	var names []string
-	for _, m := range d.State.Members {
-		if !d.stopped(m.Name) && !d.State.IsLeader(m) && m.ReplicationState == "streaming" && !m.Member.Tags.NoSync {
-			names = append(names, m.Name)
-		}
-	}
-	if len(names) != 1 {
-		return ""
-	}
-	return names[0]
 }

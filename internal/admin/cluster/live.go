@@ -15,95 +15,11 @@ import (
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 )
 
 // The keys of a failed member stay in the store until its lease expires, and then vanish. This file corrects both with
 // what the agents report.
-
-// MissingMember is a former member that is expected to return.
-type MissingMember struct {
-	Name string `json:"name"`
-	Host string `json:"host,omitempty"`
-	Port int    `json:"port,omitempty"`
-	// Since is when its key disappeared, or nil if no running agent observed that.
-	Since *time.Time `json:"since,omitempty"`
-
-	apiURL string
-}
-
-// State returns the text to display as the member's state.
-func (m MissingMember) State() string {
-	if m.Since == nil {
-		return "missing"
-	}
-	return "missing since " + m.Since.UTC().Format("15:04:05 UTC")
-}
-
-// ExpectedMembers lists the members that should exist. Only a leader on Kubernetes writes it, from its StatefulSets.
-const ExpectedMembers = storekey.Key[[]string]("pgha/expected_members")
-
-// Expected returns the value of ExpectedMembers. It returns nil, which stands for any member, if the list omits the
-// leader and is therefore outdated.
-func (c *State) Expected() []string {
-	names, _ := ExpectedMembers.In(c.Snapshot)
-	if c.Leader.Present && !slices.Contains(names, c.Leader.Name) {
-		return nil
-	}
-	return names
-}
-
-// RemovedMembers lists the members that an operator has removed. An agent that registers deletes its name.
-const RemovedMembers = storekey.Key[[]string]("pgha/removed_members")
-
-// SameMember returns a predicate for the names that stand for a member: its own, and that of its replication slot.
-func SameMember(name string) func(string) bool {
-	return func(other string) bool { return pgstate.SlotName(other) == pgstate.SlotName(name) }
-}
-
-// removed reports whether the member with the given slot name was removed on purpose.
-func (c *State) removed(slot string) bool {
-	if names, _ := RemovedMembers.In(c.Snapshot); slices.ContainsFunc(names, SameMember(slot)) {
-		return true
-	}
-	names := c.Expected()
-	return len(names) > 0 && !slices.ContainsFunc(names, SameMember(slot))
-}
-
-// Removed reports whether a member was removed on purpose.
-func (v *View) Removed(member string) bool { return v.diagnosis.State.removed(member) }
-
-// MissingMembers returns the sorted names of the members that have no key, although the failsafe set or the sync key
-// names them, or the leader retains their replication slot. In the last case the name is that of the slot, and a member
-// that was removed on purpose does not count.
-func (c *State) MissingMembers() []string {
-	bySlot := map[string]string{}
-	for _, slot := range c.Status.RetainSlots {
-		if !c.removed(slot) {
-			bySlot[slot] = slot
-		}
-	}
-	for _, m := range c.Failsafe {
-		bySlot[pgstate.SlotName(m.Name)] = m.Name
-	}
-	if c.Config.SyncMode != "" {
-		for _, name := range c.syncStandbys() {
-			bySlot[pgstate.SlotName(name)] = name
-		}
-	}
-	for _, m := range c.Members {
-		delete(bySlot, pgstate.SlotName(m.Name))
-	}
-	delete(bySlot, pgstate.SlotName(c.Leader.Name)) // reported as LeaderNotResponding
-	return slices.Sorted(maps.Values(bySlot))
-}
-
-func missingProblem(scope string, m MissingMember) problem.Problem {
-	return problem.New(problem.MemberMissing, "is %s: it is not registered in the consensus store", m.State()).
-		WithRemedy("start its host and its agent; if it is gone permanently, run: pghactl member remove %s %s",
-			scope, m.Name)
-}
 
 func newDiagnosis(o Observation) *diagnosis {
 	if o.Reports != nil && o.State.WithoutStore() {
@@ -397,70 +313,6 @@ func (v *View) EtcdSummary() string {
 		text += "; unreachable: " + strings.Join(down, ", ")
 	}
 	return text
-}
-
-// Report is an agent's response to GET /pgha/why, or the reason why there is none. Its JSON form is documented output
-// of pghactl.
-type Report struct {
-	Member    string `json:"member"`
-	Role      string `json:"role"`
-	State     string `json:"state"`
-	Reachable bool   `json:"reachable"`
-	Error     string `json:"error,omitempty"`
-	// Explanation is empty for a Patroni member. Unlike in the response, the newest decision comes first.
-	api.Explanation
-
-	Reach       Reach             `json:"-"`
-	Misdirected bool              `json:"-"` // another agent listens at its address; Reach is then Refused
-	StandIn     bool              `json:"-"` // the agent's stand-in has responded; Reach is then Refused
-	Hint        string            `json:"-"` // the remedy for Error, if any
-	Cluster     *api.KnownCluster `json:"-"`
-	Deployment  api.Deployment    `json:"-"`
-	// Status is the response to GET /patroni. It is requested only without the store, or if the member is not Steady.
-	Status api.Status `json:"-"`
-}
-
-// Steady reports whether the member is in the settled state of its role, with nothing to wait for.
-func (r Report) Steady() bool { return strings.HasSuffix(r.Now.Rule, ".steady") }
-
-func (r Report) reports(code problem.Code) bool {
-	return slices.ContainsFunc(r.Now.Problems, func(p problem.Problem) bool { return p.Code == code })
-}
-
-// RecentDecisions is how many entries of each agent's journal Diagnose uses.
-const RecentDecisions = 4
-
-// beforeProbe returns r with the decision that the current probe has interrupted, if any. A waiting candidate repeats
-// its probes, and while a host is down, they take most of its time.
-func (r Report) beforeProbe() Report {
-	for i, earlier := range r.Decisions {
-		if r.Now.Rule == ruleProbe && strings.HasPrefix(earlier.Rule, "race.") && earlier.Rule != ruleProbe {
-			r.Now.Rule, r.Now.Reason = earlier.Rule, earlier.Reason
-			r.Decisions = r.Decisions[i:]
-		}
-	}
-	return r
-}
-
-// decision returns the member's current decision, or nil if it is steady or unknown.
-func (r Report) decision() *api.Decision {
-	if r.Now.Rule == "" || r.Steady() {
-		return nil
-	}
-	now := api.Decision{Rule: r.Now.Rule}
-	if len(r.Decisions) > 0 && r.Decisions[0].Rule == now.Rule { // the journal also has events
-		now = r.Decisions[0]
-	}
-	now.Reason = r.Now.Reason
-	return &now
-}
-
-func (o Observation) report(member string) Report {
-	i := slices.IndexFunc(o.Reports, func(r Report) bool { return r.Member == member })
-	if i < 0 {
-		return Report{}
-	}
-	return o.Reports[i]
 }
 
 // inReports adds the problems that the agents report, and completes those of the store with what the agents are doing.

@@ -2,11 +2,9 @@ package pooler
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -14,21 +12,17 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
 	"golang.org/x/net/netutil"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/monitor"
@@ -319,280 +313,3 @@ func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
 
 // eagerProbes is how long after a change of the password file the route is probed at every idleInterval.
 const eagerProbes = 30 * time.Second
-
-// ErrCannotEndClients means that a PgBouncer lacks the command KILL_CLIENT.
-var ErrCannotEndClients = errors.New("PgBouncer before 1.24 cannot disconnect a client")
-
-func passwordComment(file string) string { return fmt.Sprintf("; The password follows %q.\n", file) }
-
-// IgnoresPasswordFile reports whether a pooler runs in dir that would not load a new password from file.
-func IgnoresPasswordFile(dir, file string) bool {
-	ini, err := fsutil.ReadSmall(filepath.Join(dir, iniFile), fsutil.SmallFileMax)
-	return err == nil && !strings.Contains(string(ini), passwordComment(file))
-}
-
-// followPassword switches to a new password in the file as soon as PostgreSQL denies the current one. A role has only
-// one password, so lookups would fail after an earlier switch.
-func (s *Supervisor) followPassword(ctx context.Context) {
-	file := config.Poolers{PasswordFile: s.config.PasswordFile}
-	unchanged := time.Now()
-	for interval := idleInterval; wait.Sleep(ctx, interval); {
-		interval = idleInterval
-		password, err := file.ReadPassword()
-		if err != nil || password == s.route.password() {
-			unchanged = time.Now()
-			continue
-		}
-		if time.Since(unchanged) > eagerProbes {
-			interval = certificateInterval
-		}
-		if !loginDenied(probeRoutes(ctx, []endpoint{s.route})) {
-			continue
-		}
-		if err := s.usePassword(ctx, password); err != nil {
-			s.log.Warn("could not switch to the new password", zap.Error(err))
-			interval = certificateInterval
-		}
-	}
-}
-
-// usePassword also ends the remote sessions on the console. They could read the new password, or change settings again
-// after the reload has reset them.
-func (s *Supervisor) usePassword(ctx context.Context, password string) error {
-	c := &console{endpoint: s.local}
-	defer c.close()
-	remote := func(r row) bool { return r["database"] == consoleDatabase && r["addr"] != "unix" }
-	_ = c.endClients(ctx, remote) // repeated below
-	if err := writeUsers(s.config.Dir, password); err != nil {
-		return err
-	}
-	if _, err := c.query(ctx, "RELOAD"); err != nil {
-		return err
-	}
-	s.route.current.Store(&password)
-	s.log.Info("reloaded PgBouncer: its password has changed")
-	if err := c.endClients(ctx, remote); err != nil {
-		s.log.Warn("could not end the console sessions of the previous password; restart the pooler", zap.Error(err))
-	}
-	s.retryLookups(ctx)
-	return nil
-}
-
-// endClients disconnects the clients whose row in SHOW CLIENTS matches.
-func (c *console) endClients(ctx context.Context, match func(row) bool) error {
-	clients, err := c.query(ctx, "SHOW CLIENTS")
-	for _, client := range clients {
-		if client["id"] == "" {
-			return ErrCannotEndClients
-		}
-		if match(client) {
-			_, failure := c.query(ctx, fmt.Sprintf("KILL_CLIENT %.0f", client.number("id")))
-			err = cmp.Or(err, failure)
-		}
-	}
-	return err
-}
-
-// EndClients logs in to all poolers and disconnects the clients of a role, which may be empty. It returns
-// ErrCannotEndClients only if nothing else has failed.
-func (m *Manager) EndClients(ctx context.Context, role string) (tooOld error) {
-	targets := m.find(ctx, m.opts.Settings())
-	defer closeAll(targets)
-	each(targets, func(t *target) error {
-		return t.endClients(ctx, func(r row) bool { return role != "" && r["user"] == role })
-	})
-	for _, t := range targets {
-		if errors.Is(t.err, ErrCannotEndClients) {
-			tooOld = t.err
-		} else if t.err != nil && !t.optional {
-			return t.failure()
-		}
-	}
-	return tooOld
-}
-
-// PgBouncer limits the server connections of a pool, a database or a role, but not their total. The proxy enforces
-// Config.MaxServers by letting further logins wait. shareServers keeps the pools below it, so that no pool waits for long.
-
-// The settings that determine how many connections the pools hold.
-const (
-	poolSize    = "default_pool_size"
-	idleTimeout = "server_idle_timeout"
-	lifetime    = "server_lifetime"
-)
-
-const (
-	// shareInterval is close to the interval at which PgBouncer applies its timeouts.
-	shareInterval = 300 * time.Millisecond
-	// turnSeconds is how long a connection may be idle, or may exist, while other pools need it.
-	turnSeconds = "1"
-)
-
-// shareServers adapts the settings to the demand of the pools, until ctx ends.
-func (s *Supervisor) shareServers(ctx context.Context) {
-	c := &console{endpoint: s.local}
-	defer c.close()
-	unchanged := share(nil, s.settings, s.config.MaxServers)
-	for limited := false; wait.Sleep(ctx, shareInterval); {
-		pools, err := c.query(ctx, "SHOW POOLS")
-		want := share(pools, s.settings, s.config.MaxServers)
-		fits := maps.Equal(want, unchanged)
-		if err != nil || fits && !limited {
-			continue
-		}
-		limited = !fits
-		for name, value := range want { // each time, because RELOAD resets them
-			if err := c.set(ctx, name, value); err != nil {
-				s.log.Debug("could not adapt the size of the pools", zap.Error(err))
-				limited = true
-			}
-		}
-	}
-}
-
-// share returns the settings with which the rows of SHOW POOLS fit maxServers. The largest pools shrink first. If the
-// pools outnumber the connections, they take turns.
-func share(pools []row, configured row, maxServers int) row {
-	// Cancel requests, the Supervisor's probes and new pools need connections too.
-	limit := maxServers - maxServers/32 - 1
-	open := 0
-	var demands []int
-	for _, pool := range pools {
-		servers := pool.servers() + int(pool.number("sv_login"))
-		open += servers
-		demands = append(demands, servers+int(pool.number("cl_waiting")))
-	}
-	exceeds := func(size int) bool {
-		total := 0
-		for _, demand := range demands {
-			total += min(demand, size)
-		}
-		return total > limit
-	}
-	settings := row{
-		poolSize: configured[poolSize], idleTimeout: configured[idleTimeout], lifetime: configured[lifetime],
-	}
-	size := int(configured.number(poolSize))
-	if size < 1 || size > maxServers { // zero is unlimited
-		size = maxServers
-	}
-	if !exceeds(size) {
-		return settings
-	}
-	for size > 1 && exceeds(size) {
-		size--
-	}
-	settings[poolSize], settings[idleTimeout] = strconv.Itoa(size), turnSeconds
-	// A pool that has shrunk closes only idle connections, and those of a busy one are never idle.
-	if open > limit {
-		settings[lifetime] = turnSeconds
-	}
-	return settings
-}
-
-// staleTimeout bounds the cleanup after a failover, including the wait for the route.
-const staleTimeout = 10 * time.Second
-
-// dropStale closes the server connections that do not belong to the current primary. A proxy usually has closed them
-// already, but with a virtual IP address or a Kubernetes Service they wait for the lost host for minutes.
-//
-// RECONNECT closes only idle connections, and KILL would disconnect idle clients as well. Busy connections are
-// therefore ended by timeouts that only the queries from before the failover exceed.
-//
-// It returns as soon as a pause begins, which needs the resumer.
-func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Time) (err error) {
-	restoreCtx := ctx
-	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
-	wg.Go(func() {
-		if s.awaitPause(ctx) {
-			s.log.Info("stopped closing the connections to the previous primary: a pause has begun")
-			cancel()
-		}
-	})
-	for probeRoutes(ctx, []endpoint{s.route}) != nil {
-		if !wait.Sleep(ctx, idleInterval/2) {
-			return errors.New("the route does not lead to a writable server")
-		}
-	}
-	// A login that is in progress has no process ID yet, so a connection counts only if it is found twice.
-	stale, err := s.unknownToPrimary(ctx, c)
-	if err != nil || len(stale) == 0 || !wait.Sleep(ctx, idleInterval) {
-		return err
-	}
-	again, err := s.unknownToPrimary(ctx, c)
-	stale = slices.DeleteFunc(stale, func(id string) bool { return !slices.Contains(again, id) })
-	if len(stale) == 0 {
-		return err
-	}
-	s.log.Info("closing the connections to the previous primary", zap.Int("connections", len(stale)))
-	if _, err := c.query(ctx, "RECONNECT"); err != nil {
-		return err
-	}
-	before, err := c.settings(ctx)
-	if err != nil {
-		return err
-	}
-	timeouts := []string{"query_timeout", "idle_transaction_timeout"}
-	defer func() {
-		for _, name := range timeouts {
-			err = errors.Join(err, c.set(restoreCtx, name, before[name]))
-		}
-	}()
-	for {
-		servers, err := c.query(ctx, "SHOW SERVERS")
-		left := slices.DeleteFunc(servers, func(r row) bool { return !slices.Contains(stale, connectionID(r)) })
-		if err != nil || len(left) == 0 {
-			return err
-		}
-		if slices.ContainsFunc(left, func(r row) bool { return r["link"] != "" }) {
-			for _, name := range timeouts {
-				if err := c.set(ctx, name, fmt.Sprintf("%.3f", time.Since(failover).Seconds())); err != nil {
-					return err
-				}
-			}
-		}
-		wait.Sleep(ctx, idleInterval/4)
-	}
-}
-
-// awaitPause returns true when the marker shows a pause, and false when ctx ends.
-func (s *Supervisor) awaitPause(ctx context.Context) bool {
-	c := &console{endpoint: s.local}
-	defer c.close()
-	for wait.Sleep(ctx, idleInterval/4) {
-		if m, err := c.marker(ctx); err == nil && m.pausing() {
-			return true
-		}
-	}
-	return false
-}
-
-// unknownToPrimary returns the IDs of the server connections whose process does not exist on the current primary.
-func (s *Supervisor) unknownToPrimary(ctx context.Context, c *console) (ids []string, err error) {
-	servers, err := c.query(ctx, "SHOW SERVERS")
-	if err != nil || len(servers) == 0 {
-		return nil, err
-	}
-	conn, err := openRoute(ctx, s.route)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = conn.Close(ctx) }() // the session has changed nothing
-	rows, _ := conn.Query(ctx, "SELECT pid || ' ' || usename FROM pg_stat_activity WHERE usename IS NOT NULL")
-	sessions, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	if err != nil {
-		return nil, err
-	}
-	for _, server := range servers {
-		if !slices.Contains(sessions, server["remote_pid"]+" "+server["user"]) {
-			ids = append(ids, connectionID(server))
-		}
-	}
-	return ids, nil
-}
-
-// connectionID identifies a row of SHOW SERVERS. PgBouncer reuses the pointer alone.
-func connectionID(server row) string { return server["ptr"] + " " + server["local_port"] }

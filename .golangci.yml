@@ -98,6 +98,11 @@ linters:
           allow:
             - github.com/pgha/pgha/internal/base
             - github.com/pgha/pgha/internal/config
+            - github.com/pgha/pgha/internal/profile
+        profile: # every layer may import it, so it imports nothing of pgha
+          list-mode: strict
+          files: ["**/internal/profile/**", "!$test"]
+          allow: [crypto, encoding/hex, slices, strings]
         dcs:
           list-mode: lax
           files: ["**/internal/dcs/**", "!$test"]

@@ -79,6 +79,7 @@ nav:
       - concepts/glossary.md
   - Reference:
       - reference/configuration.md
+      - reference/roles.md
       - reference/declaration.md
       - reference/input-files.md
       - reference/container-image.md

@@ -230,6 +230,8 @@ type Bootstrap struct {
 	InitDB CommandOptions `yaml:"initdb"`
 	// PgHBA is the lines added to the initial `pg_hba.conf` if neither `postgresql.pg_hba` nor `hba_file` is set.
 	PgHBA []string `yaml:"pg_hba" type:"lines"`
+	// Roles are the [default roles](roles.md), which the agent creates after `initdb` and before `post_bootstrap`.
+	Roles InitialRoles `yaml:"roles" env:"PGHA_BOOTSTRAP_ROLES_"`
 	// PostBootstrap is a command that runs once on the new primary and receives a connection string.
 	PostBootstrap string `yaml:"post_bootstrap" alias:"post_init"`
 	// Method is the name of a section that
@@ -244,6 +246,22 @@ type Bootstrap struct {
 	StandbyCluster bool `yaml:"-"`
 	// Adopted is set if DCS has pgha.adopted: the cluster was made from an existing server, so initdb must never run.
 	Adopted bool `yaml:"-"`
+}
+
+// InitialRoles is the section bootstrap.roles. If any key is set, the agent executes profile.Roles.Statements.
+type InitialRoles struct {
+	// AdminPassword creates the role `admin`. It can be a SCRAM verifier.
+	AdminPassword Secret `yaml:"admin_password"`
+	// AppPassword creates the role `app`, and closes the database `postgres` to ordinary roles. It can be a SCRAM
+	// verifier.
+	AppPassword Secret `yaml:"app_password"`
+	// Database is a database to create. It belongs to `app`, or else to `admin`.
+	Database string `yaml:"database"`
+}
+
+// IsSet reports whether any key was given.
+func (r InitialRoles) IsSet() bool {
+	return r.AdminPassword.IsSet() || r.AppPassword.IsSet() || r.Database != ""
 }
 
 // DataSource is the section bootstrap.data_source, which creates a new cluster from a backup repository.

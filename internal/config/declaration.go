@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pgha/pgha/internal/base/textfile"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // Declaration is the content of a declaration file, which pghactl apply reads and pgha.declaration names.
@@ -63,8 +64,6 @@ type DeclaredDatabase struct {
 const PoolerRoleRefusal = "pgha manages this role for the poolers (pgha.poolers): remove the entry, or choose another name"
 
 const (
-	// monitorRole is created by deploy/prometheus/monitor-role.sql, which the image runs with a password of its own.
-	monitorRole  = "pgha_monitor"
 	maxNameBytes = 63 // PostgreSQL truncates longer identifiers
 	// maxInitSQLBytes limits all scripts together, so that a declaration fits into a REST request and a ConfigMap.
 	maxInitSQLBytes = 512 << 10
@@ -233,7 +232,7 @@ func (v *declarationValidator) role(path string, r *DeclaredRole) {
 	switch r.Name {
 	case DefaultPoolerUser:
 		v.bad(path+".name", r.Name, "%s", PoolerRoleRefusal)
-	case monitorRole:
+	case profile.MonitorRole:
 		v.bad(path+".name", r.Name,
 			"pgha's monitoring setup manages this role: remove the entry, or choose another name")
 	}

@@ -9,11 +9,12 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/textfile"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 const (
 	// DefaultPoolerUser is the console user of a pooler, and the role with which it looks up passwords.
-	DefaultPoolerUser = "pgha_pooler"
+	DefaultPoolerUser = profile.PoolerRole
 	// MaxPoolerPause is the highest pause_timeout. PgBouncer disconnects waiting clients after that time by default.
 	MaxPoolerPause = 2 * time.Minute
 

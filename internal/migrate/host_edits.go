@@ -43,8 +43,9 @@ func edits(path string, have, want *yaml.Node) *yaml.Node {
 	for i := 0; i < len(have.Content); i += 2 {
 		key, value := have.Content[i], have.Content[i+1]
 		switch here, other := path+key.Value, lookup(want, key.Value); {
-		case here == "bootstrap.dcs" || here == "bootstrap.post_bootstrap" && other != nil:
-			// host.json has the first. The second has changed, and never runs in a cluster that exists.
+		case here == "bootstrap.dcs" || here == "bootstrap.post_bootstrap" && (other != nil || lookup(want, "roles") != nil):
+			// host.json has the first. The second has changed or become bootstrap.roles, and never runs in a cluster that
+			// exists.
 		case other != nil && value.Kind == yaml.MappingNode && other.Kind == yaml.MappingNode:
 			if inner := edits(here+".", value, other); len(inner.Content) > 0 {
 				out.Content = append(out.Content, key, inner)
@@ -55,6 +56,9 @@ func edits(path string, have, want *yaml.Node) *yaml.Node {
 	}
 	for i := 0; i < len(want.Content); i += 2 {
 		key, value := want.Content[i], want.Content[i+1]
+		if path+key.Value == "bootstrap.roles" {
+			continue // it replaces post_bootstrap
+		}
 		if lookup(have, key.Value) == nil && (value.Kind == yaml.ScalarNode || len(value.Content) > 0) {
 			out.Content = append(out.Content, key, &yaml.Node{Kind: yaml.ScalarNode, Tag: yamldoc.Null, Value: "null"})
 		}

@@ -208,6 +208,22 @@ func (b *Bootstrap) AppendHBA(lines []string) error {
 	return nil
 }
 
+// Execute runs statements on a new cluster over a local connection, each in its own transaction. Like all of the
+// agent's statements, they are not logged.
+func (b *Bootstrap) Execute(ctx context.Context, statements []string) error {
+	conn, err := b.conns.adminConnect(ctx, b.opt.Database)
+	if err != nil {
+		return err
+	}
+	defer closeConn(conn)
+	for _, sql := range statements {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // PostBootstrap sets up a new cluster over a local connection (row H-018). It sets the superuser's password, runs the
 // post_bootstrap command if there is one (row C-043), and creates the replication and rewind roles. It may be repeated.
 //

@@ -64,9 +64,11 @@ func (s *runner) configureProduction() error {
 		base(name, file)
 		cluster.Section(file, "pgha")["declaration"] = declared
 		bootstrap, server := cluster.Section(file, "bootstrap"), cluster.Section(file, "bootstrap", "dcs", "postgresql")
-		psql, _ := bootstrap["post_bootstrap"].(string)
-		bootstrap["post_bootstrap"] = psql + ` -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER"` +
-			` -c "GRANT CONNECT ON DATABASE postgres TO app"`
+		bootstrap["post_bootstrap"] = filepath.Join(o.PostgresBin, "psql") + " --no-psqlrc" +
+			` -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER" -c "GRANT CONNECT ON DATABASE postgres TO PUBLIC"`
+		if s.o.oldAgent != "" {
+			delete(bootstrap, "roles") // it may not have the section, and the declaration creates app too
+		}
 		rules, _ := server["pg_hba"].([]any)
 		server["pg_hba"] = append([]any{checkerRule}, rules...)
 	}

@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/command/setup"
-	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // Section returns the mapping at a path of a configuration, and creates it if necessary. Use it in Options.Config, so
@@ -235,7 +235,7 @@ func RemoveLimits(config map[string]any) map[string]any {
 	parameters := Section(config, "bootstrap", "dcs", "postgresql", "parameters")
 	delete(parameters, "shared_buffers")
 	delete(parameters, "max_wal_size")
-	parameters["max_connections"] = tuning.MaxConnections
+	parameters["max_connections"] = profile.MaxConnections
 	return parameters
 }
 
@@ -252,7 +252,7 @@ func convertForPatroni(config map[string]any) {
 // client certificate, and opens the REST API.
 func UsePasswordLogins(config map[string]any) {
 	delete(Section(config, "restapi"), "authentication")
-	delete(Section(config, "bootstrap"), "post_bootstrap")
+	delete(Section(config, "bootstrap"), "roles")
 	server := Section(config, "postgresql")
 	delete(server, "use_unix_socket")
 	Section(server, "authentication")["rewind"] = map[string]any{"username": "rewinder", "password": rewindPassword}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // layoutMemberPoolers implements Options.MemberPoolers.
@@ -44,7 +45,7 @@ func (m *Member) StartPooler() error {
 	}
 	const route = "127.0.0.1:6434"
 	limit := fmt.Sprint("--max-server-connections=",
-		cmp.Or(m.c.Options.PoolerConnections, tuning.PoolerConnections(tuning.MaxConnections, len(defaultNames()))))
+		cmp.Or(m.c.Options.PoolerConnections, tuning.PoolerConnections(profile.MaxConnections, len(defaultNames()))))
 	dir := filepath.Join(p.dir, "proxy")
 	ca := filepath.Join(filepath.Dir(m.c.ClientCertificate()), pki.CAFileName)
 	err := errors.Join(os.MkdirAll(dir, 0o700), m.c.chown(p.dir), m.c.chown(dir), m.c.chown(ca))

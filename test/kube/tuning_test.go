@@ -6,12 +6,13 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 func TestTuning_IsTheDefault(t *testing.T) {
 	t.Parallel()
 	const off = "settings: {pgha: {tune: false}}"
-	tuned := fmt.Sprintf("true %d %s", tuning.MaxConnections, tuning.WALLevel)
+	tuned := fmt.Sprintf("true %d %s", profile.MaxConnections, profile.WALLevel)
 	for _, tt := range []struct {
 		values []string
 		want   string
@@ -34,9 +35,9 @@ func TestTuning_IsTheDefault(t *testing.T) {
 func TestPooler_PoolsFitMaxConnections(t *testing.T) {
 	t.Parallel()
 	for values, want := range map[string]int{
-		"pooler: {enabled: true}":                                       tuning.PoolerConnections(tuning.MaxConnections, 2),
-		"pooler: {enabled: true, replicas: 1}":                          tuning.PoolerConnections(tuning.MaxConnections, 2),
-		"pooler: {enabled: true, replicas: 5}":                          tuning.PoolerConnections(tuning.MaxConnections, 5),
+		"pooler: {enabled: true}":                                       tuning.PoolerConnections(profile.MaxConnections, 2),
+		"pooler: {enabled: true, replicas: 1}":                          tuning.PoolerConnections(profile.MaxConnections, 2),
+		"pooler: {enabled: true, replicas: 5}":                          tuning.PoolerConnections(profile.MaxConnections, 5),
 		"{pooler: {enabled: true}, parameters: {max_connections: 100}}": tuning.PoolerConnections(100, 2),
 	} {
 		text, err := render(values)

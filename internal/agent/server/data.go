@@ -467,7 +467,11 @@ func (s *serverData) Init(ctx context.Context) error {
 }
 
 func (s *serverData) Populate(ctx context.Context) error {
-	err := s.pg.Bootstrap.PostBootstrap(ctx, s.settings().Config.Bootstrap.PostBootstrap)
+	cfg := s.settings().Config
+	if err := s.createDefaultRoles(ctx, cfg); err != nil {
+		return fmt.Errorf("could not create the roles of bootstrap.roles: %w", err)
+	}
+	err := s.pg.Bootstrap.PostBootstrap(ctx, cfg.Bootstrap.PostBootstrap)
 	s.detail("stopping after the creation of roles")
 	return err
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // runPoolerResumer ends the pause of a pooler if the agent that started this process dies.
@@ -93,7 +94,7 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	cmd.Flags().StringSliceVar(&f.hosts, "tls-hosts", nil,
 		usage("tls-hosts", "PGHA_TLS_HOSTS", "names in an issued certificate"))
 	cmd.Flags().BoolVar(&f.noTLS, "no-tls", false, usage("no-tls", "PGHA_POOLER_NO_TLS", "do not encrypt connections"))
-	cmd.Flags().IntVar(&f.MaxServers, "max-server-connections", tuning.PoolerConnections(tuning.MaxConnections, 3),
+	cmd.Flags().IntVar(&f.MaxServers, "max-server-connections", tuning.PoolerConnections(profile.MaxConnections, 3),
 		usage("max-server-connections", maxServersVariable, "for all pools"))
 	cmd.Flags().BoolVar(&f.Replicas, "replicas", false,
 		usage("replicas", "PGHA_POOLER_REPLICAS", "--server leads to the standbys"))

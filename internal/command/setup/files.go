@@ -29,7 +29,6 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -119,12 +118,12 @@ func (h *host) render(name string) (string, error) {
 		host: h, IsWitness: h.isWitness(), EtcdDir: etcdDir, LocalFile: config.LocalFile(h.configFile),
 		ClientHosts: h.clientHosts(), Ports: ports(),
 		Roles: map[string]string{
-			"replication": adoptedReplicationRole, "rewind": adoptedRewindRole, "pooler": config.DefaultPoolerUser,
+			"replication": adoptedReplicationRole, "rewind": adoptedRewindRole, "database": appDatabase,
 		},
 	}
 	t, err := template.New(name+".tmpl").Option("missingkey=error").Funcs(template.FuncMap{
 		"path": h.path, "password": h.password, "quote": strconv.Quote, "yaml": indentedYAML,
-		"hostPort": hostPort, "endpoints": endpoints, "vrrp": vrrpOf, "reserveRole": pooler.ReserveRole,
+		"hostPort": hostPort, "endpoints": endpoints, "vrrp": vrrpOf,
 		"join": func(separator string, list []string) string { return strings.Join(list, separator) },
 	}).ParseFS(templates, "templates/"+name+".tmpl")
 	var text strings.Builder

@@ -28,10 +28,9 @@ import (
 	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/generated"
-	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/migrate"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 const (
@@ -267,7 +266,7 @@ func (h *host) token() string { return encodeToken(h.Secrets[0], h.Choices) }
 
 // password returns the password of an account. One password reveals neither the token nor any other password.
 func (h *host) password(account string) string {
-	return tokenrotation.Password(h.PasswordSecret, account)
+	return profile.Password(h.PasswordSecret, account)
 }
 
 // derivePasswords makes secret the source of the passwords.
@@ -336,7 +335,7 @@ func (c Choices) strict() bool {
 
 // newSettings returns the settings of a new cluster.
 func (c Choices) newSettings() map[string]any {
-	own := map[string]any{"proxy": true, "tune": true, "keep_slots": true, "servers": c.servers()}
+	own := map[string]any{"proxy": true, "servers": c.servers()}
 	for key, value := range map[string]string{"vip": c.VIP, "dns_name": c.DNSName, "adopted": c.Adopted} {
 		if value != "" {
 			own[key] = value
@@ -346,22 +345,20 @@ func (c Choices) newSettings() map[string]any {
 		backup["verify"] = map[string]any{"schedule": "0 5 * * 6"} // a weekly test restore
 		own["backup"] = backup
 	}
-	settings := map[string]any{
-		"ttl": 30, "loop_wait": 3, "retry_timeout": 3, "maximum_lag_on_failover": 1 << 20, "failsafe_mode": true,
+	settings := profile.Settings()
+	if c.Adopted == "" { // other sizes would change the plans of running applications
+		config.MergePatch(settings, profile.Tuning())
+	}
+	config.MergePatch(settings, map[string]any{
 		"synchronous_mode": map[string]any{"off": false, "on": true, "quorum": "quorum"}[c.SynchronousMode],
 		"postgresql": map[string]any{
-			"parameters": map[string]any{"max_connections": tuning.MaxConnections, "wal_level": tuning.WALLevel},
 			"pg_hba": []string{
 				"# pgha's rules for postgres, replicator and pgha_pooler come first (pgha.member_hba)",
 				"local all all scram-sha-256", "hostssl all all all scram-sha-256",
 			},
-			"use_pg_rewind": true, "use_slots": true,
 		},
 		"pgha": own,
-	}
-	if c.Adopted != "" {
-		delete(own, "tune") // other sizes would change the plans of running applications
-	}
+	})
 	return settings
 }
 
@@ -443,7 +440,7 @@ func (c Choices) validate() error {
 	})
 }
 
-// verifierPattern matches a SCRAM verifier, which needs no quoting in post_bootstrap.
+// verifierPattern matches a SCRAM verifier.
 const verifierPattern = `SCRAM-SHA-256\$[0-9]+:[A-Za-z0-9+/=$:]+`
 
 // checkFields returns an error for the first field that is not valid. It omits the value, which may be a secret.
@@ -535,7 +532,7 @@ const (
 func newSecret() string { return secretOf(rand.Text()[:keyLength]) }
 
 func secretOf(key string) string {
-	return secretPrefix + key + "-" + tokenrotation.Derive(key, "checksum")[:checksumLength]
+	return secretPrefix + key + "-" + profile.Derive(key, "checksum")[:checksumLength]
 }
 
 func keyOf(secret string) string {
@@ -553,7 +550,7 @@ func encodeToken(secret string, c Choices) string {
 }
 
 func signToken(secret, payload string) string {
-	return secret + "." + payload + "." + tokenrotation.Derive(keyOf(secret), "choices "+payload)[:checksumLength]
+	return secret + "." + payload + "." + profile.Derive(keyOf(secret), "choices "+payload)[:checksumLength]
 }
 
 // parseToken is the inverse of encodeToken, and validates the choices. Its error does not contain the token.

@@ -15,13 +15,14 @@ import (
 	"github.com/pgha/pgha/internal/base/clienturl"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // The roles and the database that the bootstrap creates.
 const (
-	appUser         = "app"
-	adminUser       = "admin"
-	appDatabase     = "app"
+	appUser         = profile.AppRole
+	adminUser       = profile.AdminRole
+	appDatabase     = profile.AppDatabase
 	appPasswordFile = "app.password"
 )
 

@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // plan is one run of init: the host that it will leave, and the facts that this depends on.
@@ -92,7 +93,7 @@ func (p *plan) useToken() (err error) {
 		p.first = true
 		p.Cluster = cmp.Or(p.Cluster, defaultCluster)
 		p.Port = cmp.Or(p.Port, defaultPort)
-		p.SynchronousMode = cmp.Or(p.SynchronousMode, "quorum")
+		p.SynchronousMode = cmp.Or(p.SynchronousMode, profile.SynchronousMode)
 	}
 	p.Secrets = []string{secret}
 	const addLater = "to add it, run pgha-agent init with this flag on each host of the running cluster"
@@ -462,7 +463,7 @@ func (p *plan) finish() (err error) {
 		return fmt.Errorf("these flags do not result in a valid configuration:\n%w", err)
 	}
 	// The share never grows, because a cluster that has lost a host will get another.
-	share := tuning.PoolerConnections(tuning.MaxConnections, len(p.clientHosts()))
+	share := tuning.PoolerConnections(profile.MaxConnections, len(p.clientHosts()))
 	p.PoolerConnections = min(share, cmp.Or(p.PoolerConnections, share))
 	if p.Pooler {
 		p.PoolerNames = slices.Concat([]string{hostOf(p.config.PostgreSQL.ConnectAddress), "localhost", "127.0.0.1"},

@@ -19,7 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/generated"
-	"github.com/pgha/pgha/internal/feature/tokenrotation"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // This file rebuilds a lost host.json. It reads inputs from generated files, because the running
@@ -154,7 +154,7 @@ func (h *host) rebuildSecrets(token, apiPassword string) error {
 		h.Choices = choices
 	}
 	for _, secret := range h.Secrets {
-		if h.isWitness() || tokenrotation.Password(secret, "restapi") == apiPassword {
+		if h.isWitness() || profile.Password(secret, "restapi") == apiPassword {
 			return h.derivePasswords(secret)
 		}
 	}

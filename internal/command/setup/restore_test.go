@@ -51,7 +51,7 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 			t.Errorf("want %s present: %t, in %s", text, want, raw)
 		}
 	}
-	if b := c.Bootstrap; b.DataSource.TakeOverAt != p.restore.LastSegment || strings.Contains(b.PostBootstrap, "CREATE") {
+	if b := c.Bootstrap; b.DataSource.TakeOverAt != p.restore.LastSegment || b.Roles.IsSet() {
 		t.Errorf("unexpected bootstrap section: %+v", b)
 	}
 }
@@ -108,7 +108,7 @@ func TestRestore_AdoptedClusterKeepsItsSuperuserOnEveryHost(t *testing.T) {
 	later := Options{Token: p.token(), Restore: true, Config: DefaultConfig}
 	_, second := load(t, later, testMachine(t, "db2", "10.0.0.2", "17"))
 	for _, c := range []*config.Config{first, second} {
-		if c.Bootstrap == nil || !c.Bootstrap.Adopted || c.Bootstrap.PostBootstrap != "" || passwords(c)[0] != "" ||
+		if c.Bootstrap == nil || !c.Bootstrap.Adopted || c.Bootstrap.PostBootstrap != "" || c.Bootstrap.Roles.IsSet() || passwords(c)[0] != "" ||
 			(c.Bootstrap.DataSource == nil) != (c == second) {
 			t.Errorf("%s has the bootstrap section %+v, or a password for the superuser", c.Name, c.Bootstrap)
 		}

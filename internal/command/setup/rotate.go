@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 const (
@@ -188,7 +189,7 @@ func (r *rotation) printWarnings() {
 }
 
 func (r *rotation) run(ctx context.Context) error {
-	request := tokenrotation.Request{ID: tokenrotation.Derive(keyOf(r.next), "rotation")[:32]}
+	request := tokenrotation.Request{ID: profile.Derive(keyOf(r.next), "rotation")[:32]}
 	if err := r.record(ctx, "start to rotate the token", func(id *string) { *id = request.ID }); err != nil {
 		return err
 	}
@@ -236,7 +237,7 @@ func (r *rotation) passwords() map[string]string {
 		tokenrotation.Superuser, tokenrotation.Replication, tokenrotation.Rewind, tokenrotation.RESTAPI,
 		tokenrotation.Pooler, tokenrotation.Admin,
 	} {
-		all[account] = tokenrotation.Password(r.next, account)
+		all[account] = profile.Password(r.next, account)
 	}
 	if r.Adopted != "" { // a role of that name is the operator's
 		delete(all, tokenrotation.Admin)

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // rotatableHost writes the files of a new host into a temporary directory.
@@ -48,7 +49,7 @@ func TestRotateFiles_CompletesAfterAnyInterruption(t *testing.T) {
 			t.Errorf("after %d steps: init finds %d changes: %s", done, n, warning)
 		}
 		for _, account := range []string{"superuser", "replication", "restapi"} {
-			if !strings.Contains(readTestFile(p.configFile), tokenrotation.Password(next, account)) {
+			if !strings.Contains(readTestFile(p.configFile), profile.Password(next, account)) {
 				t.Errorf("after %d steps: the configuration lacks the new password of %s", done, account)
 			}
 		}

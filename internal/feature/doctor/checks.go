@@ -23,7 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/security"
-	"github.com/pgha/pgha/internal/postgres/tuning"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // Thresholds of the findings.
@@ -359,7 +359,7 @@ func (e *examination) checkSizes(f *Facts) {
 		stockSharedBuffers, humanize.IBytes(uint64(f.MemoryBytes))).
 		WithSeverity(problem.Warning).
 		WithRemedy("for the defaults of new clusters, run pghactl edit-config %s -s pgha.tune=true -p wal_level=%s "+
-			"and pghactl restart %[1]s --rolling --pending", e.scope, tuning.WALLevel)
+			"and pghactl restart %[1]s --rolling --pending", e.scope, profile.WALLevel)
 	if f.Tune {
 		p = p.WithRemedy("run pghactl restart %s --rolling --pending; if the value stays, remove it from the "+
 			"configuration, because it overrides pgha.tune", e.scope)

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 // The lookup function is in pg_catalog for two reasons. The owner of a database cannot create or replace anything
@@ -51,20 +52,9 @@ WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication AND r
 	roleControllers = `SELECT u.rolname FROM pg_catalog.pg_auth_members m
     JOIN pg_catalog.pg_authid u ON u.oid = m.member JOIN pg_catalog.pg_authid g ON g.oid = m.roleid
     WHERE NOT u.rolsuper AND g.rolname = `
-	// roleComment marks a role as created by pgha. The password of any other role is never changed.
-	roleComment = "Created by pgha for connection poolers"
-	// markRole, after ALTER ROLE, marks the role to which the lookup function responds. A name or a comment proves
-	// nothing, because a role with CREATEROLE can choose both. Only a superuser can store an unknown parameter.
-	markRole = " SET pgha.pooler = on"
 	// markedRole, followed by a role's name, selects that role if it has the mark.
 	markedRole = `SELECT FROM pg_catalog.pg_roles WHERE 'pgha.pooler=on' = ANY (rolconfig) AND rolname = `
 )
-
-// ReserveRole returns the SQL that creates the poolers' role without a login, so that no user can take its name.
-func ReserveRole(name string) string {
-	return fmt.Sprintf("CREATE ROLE %s; COMMENT ON ROLE %[1]s IS '%s'; ALTER ROLE %[1]s%[3]s",
-		name, roleComment, markRole)
-}
 
 // installTimeout bounds the work in one database.
 const installTimeout = 10 * time.Second
@@ -203,13 +193,13 @@ func roleStatement(
 	case err != nil:
 		return "", false, err
 	case !have.exists:
-		return ReserveRole(role) + "; ALTER ROLE " + role + " LOGIN " + clause, false, nil
+		return profile.ReservePoolerRole(role) + "; ALTER ROLE " + role + " LOGIN " + clause, false, nil
 	case !have.marked && matches:
-		return "ALTER ROLE " + role + markRole, false, nil
+		return "ALTER ROLE " + role + profile.MarkPoolerRole, false, nil
 	case !have.marked && s.UsesAuthQuery():
 		return "", false, errors.New("a role of this name exists with another password, and is not trusted to read " +
 			"verifiers: correct the password in pgha.poolers, or drop the role, and pgha creates it again")
-	case matches || !have.marked || have.comment != roleComment:
+	case matches || !have.marked || have.comment != profile.PoolerRoleComment:
 		return "", false, nil
 	case have.verifier == "": // reserved
 		return "ALTER ROLE " + role + " LOGIN " + clause, false, nil

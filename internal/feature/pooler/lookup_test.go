@@ -6,6 +6,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 func TestRoleStatement_ChangesOnlyOwnRole(t *testing.T) {
@@ -20,17 +21,17 @@ func TestRoleStatement_ChangesOnlyOwnRole(t *testing.T) {
 			want: `CREATE ROLE "Pool"; COMMENT ON ROLE "Pool" IS 'Created by pgha for connection poolers'; ` +
 				`ALTER ROLE "Pool" SET pgha.pooler = on; ALTER ROLE "Pool" LOGIN PASSWORD 'v'`,
 		},
-		"reserved": {have: poolerRole{true, true, roleComment, ""}, want: `ALTER ROLE "Pool" LOGIN PASSWORD 'v'`},
+		"reserved": {have: poolerRole{true, true, profile.PoolerRoleComment, ""}, want: `ALTER ROLE "Pool" LOGIN PASSWORD 'v'`},
 		"a pooler has the password": {
-			have: poolerRole{true, true, roleComment, "old"}, accepted: true, want: `ALTER ROLE "Pool" PASSWORD 'v'`,
+			have: poolerRole{true, true, profile.PoolerRoleComment, "old"}, accepted: true, want: `ALTER ROLE "Pool" PASSWORD 'v'`,
 		},
-		"no pooler has the password": {have: poolerRole{true, true, roleComment, "old"}, postponed: true},
+		"no pooler has the password": {have: poolerRole{true, true, profile.PoolerRoleComment, "old"}, postponed: true},
 		"created by an operator":     {have: poolerRole{true, true, "", "old"}, accepted: true},
 		"its creator knew the password": {
 			have: poolerRole{true, false, "", right}, want: `ALTER ROLE "Pool" SET pgha.pooler = on`,
 		},
-		"a user has forged the comment":     {have: poolerRole{true, false, roleComment, "old"}, accepted: true, refused: true},
-		"a user has forged a reserved role": {have: poolerRole{true, false, roleComment, ""}, refused: true},
+		"a user has forged the comment":     {have: poolerRole{true, false, profile.PoolerRoleComment, "old"}, accepted: true, refused: true},
+		"a user has forged a reserved role": {have: poolerRole{true, false, profile.PoolerRoleComment, ""}, refused: true},
 	} {
 		sql, postponed, err := roleStatement(config.Poolers{User: "Pool"}, "secret", tc.have, func() bool { return tc.accepted })
 		sql = regexp.MustCompile(`SCRAM[^']*`).ReplaceAllString(sql, "v")

@@ -2,9 +2,6 @@ package tokenrotation
 
 import (
 	"context"
-	"crypto/hmac"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"io/fs"
 	"slices"
@@ -16,24 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/profile"
 )
-
-// Derive returns HMAC-SHA256(key, label) in hexadecimal. The labels must never change: hosts that are set up by
-// different versions of pgha must derive the same passwords.
-func Derive(key, label string) string {
-	mac := hmac.New(sha256.New, []byte(key))
-	mac.Write([]byte(label))
-	return hex.EncodeToString(mac.Sum(nil))
-}
-
-// Password returns the password, of 128 bits, that an account gets from a cluster secret "pgha1-KEY-CHECKSUM". A secret
-// of another form is the key itself.
-func Password(secret, account string) string {
-	if parts := strings.Split(secret, "-"); len(parts) == 3 {
-		secret = parts[1]
-	}
-	return Derive(secret, "password "+account)[:32]
-}
 
 // watchFormerPasswords calls revokeFormerPasswords once on each new primary, whose data may come from a restore.
 func (m *member) watchFormerPasswords(ctx context.Context, env feature.Env) error {
@@ -68,12 +49,12 @@ func (m *member) revokeFormerPasswords(ctx context.Context) error {
 	}
 	defer func() { _ = conn.Close(ctx) }() // every statement has been committed
 	s := step{member: m, conn: conn, reply: &Reply{Primary: true}}
-	for _, a := range append([]Account{{Admin, Admin, Password(secrets[0], Admin)}}, Accounts(c)...) {
+	for _, a := range append([]Account{{Admin, Admin, profile.Password(secrets[0], Admin)}}, Accounts(c)...) {
 		var verifier string
 		err := conn.QueryRow(ctx, "SELECT coalesce(min(rolpassword), '') FROM pg_authid WHERE rolname::text = $1",
 			a.Name).Scan(&verifier)
 		if err == nil && slices.ContainsFunc(strings.Fields(string(former)), func(secret string) bool {
-			old := Password(secret, a.Label)
+			old := profile.Password(secret, a.Label)
 			return old != a.Password && postgres.PasswordMatches(verifier, old)
 		}) {
 			m.Log.Warn("replacing the password of a former token", zap.String("role", a.Name))

@@ -12,13 +12,6 @@ import (
 	"strings"
 )
 
-// MaxConnections and WALLevel are the values of a new cluster. They must be equal on all members, so init and the Helm
-// chart store them as ordinary cluster settings.
-const (
-	MaxConnections = 300
-	WALLevel       = "logical"
-)
-
 // Library is loaded in addition to the user's shared_preload_libraries, if it is installed.
 const Library = "pg_stat_statements"
 

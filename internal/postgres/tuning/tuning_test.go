@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"testing/fstest"
+
+	"github.com/pgha/pgha/internal/profile"
 )
 
 func TestSizes(t *testing.T) {
@@ -14,7 +16,7 @@ func TestSizes(t *testing.T) {
 		{Memory: 24 * gigabyte, WALVolume: 50 * gigabyte}:   "6144MB 18432MB 1024MB 20MB 5120MB",
 		{Memory: 512 * gigabyte, WALVolume: 900 * gigabyte}: "131072MB 393216MB 1024MB 64MB 8192MB",
 	} {
-		s := host.Sizes(MaxConnections)
+		s := host.Sizes(profile.MaxConnections)
 		got := fmt.Sprintf("%s %s %s %s %s",
 			s["shared_buffers"], s["effective_cache_size"], s["maintenance_work_mem"], s["work_mem"], s["max_wal_size"])
 		if got != want {
@@ -25,7 +27,7 @@ func TestSizes(t *testing.T) {
 
 func TestSizes_LimitTemporaryFiles(t *testing.T) {
 	for volume, want := range map[int64]string{0: "", 100 << 30: "25600MB", 100 << 40: "1048576MB"} {
-		if got := (Host{DataVolume: volume}).Sizes(MaxConnections)["temp_file_limit"]; got != want {
+		if got := (Host{DataVolume: volume}).Sizes(profile.MaxConnections)["temp_file_limit"]; got != want {
 			t.Errorf("%d bytes: got %q, want %q", volume, got, want)
 		}
 	}
@@ -33,7 +35,7 @@ func TestSizes_LimitTemporaryFiles(t *testing.T) {
 
 func TestPoolerConnections_LeavesAThirdOfTheConnections(t *testing.T) {
 	for poolers := 1; poolers <= 20; poolers++ {
-		if used := poolers * PoolerConnections(MaxConnections, poolers); used > MaxConnections*2/3 {
+		if used := poolers * PoolerConnections(profile.MaxConnections, poolers); used > profile.MaxConnections*2/3 {
 			t.Errorf("%d poolers use %d connections", poolers, used)
 		}
 	}

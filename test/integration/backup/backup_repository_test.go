@@ -15,9 +15,9 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
-	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/profile"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
@@ -125,7 +125,7 @@ func TestBackup_RestoreRevivesNoFormerToken(t *testing.T) {
 	const former = "pgha1-AAAAAAAAAAAAAAAAAAAAAAAAAA-000000"
 	primary := s.WaitStable()
 	setPassword := func(secret string) {
-		s.SQL(primary, fmt.Sprintf("ALTER ROLE admin PASSWORD '%s'", tokenrotation.Password(secret, "admin")))
+		s.SQL(primary, fmt.Sprintf("ALTER ROLE admin PASSWORD '%s'", profile.Password(secret, "admin")))
 	}
 	setPassword(former)
 	s.SQL(primary, "INSERT INTO orders VALUES (1)")
@@ -139,12 +139,12 @@ func TestBackup_RestoreRevivesNoFormerToken(t *testing.T) {
 	restored := s.Standby()
 	restore(s.Scenario, "--to-time", target, "--member", restored.Name)
 	revived := s.SQL(restored, query)
-	if !postgres.PasswordMatches(revived, tokenrotation.Password(former, "admin")) {
+	if !postgres.PasswordMatches(revived, profile.Password(former, "admin")) {
 		t.Fatal("the restored data lacks the former password")
 	}
 	restore(s.Scenario, "accept")
 	waitValue(s.Scenario, restored, strings.Replace(query, "rolpassword", "(rolpassword = '"+revived+"')::text", 1), "false")
-	if !postgres.PasswordMatches(s.SQL(restored, query), tokenrotation.Password(s.Secret, "admin")) {
+	if !postgres.PasswordMatches(s.SQL(restored, query), profile.Password(s.Secret, "admin")) {
 		t.Error("admin does not have the password of the current token")
 	}
 }

@@ -35,7 +35,7 @@ func TestDeclaration_FailoverAndRotation(t *testing.T) {
 		cluster.Section(config, "postgresql", "authentication")["rewind"] = map[string]any{
 			"username": "rewinder", "password": "first rewind password",
 		}
-		delete(cluster.Section(config, "bootstrap"), "post_bootstrap") // log_statement would log the verifier in it
+		delete(cluster.Section(config, "bootstrap"), "roles") // the database postgres stays open to all roles
 	}
 	s := harness.New(t, o)
 	path = s.WriteDeclaration("members.yaml", "roles: [{name: shop, password: generate}]")

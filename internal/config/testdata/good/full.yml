@@ -105,6 +105,10 @@ bootstrap:                        # used once, by the member that initializes th
     - data-checksums
   pg_hba:
     - host all all 0.0.0.0/0 scram-sha-256
+  roles:                          # pgha's default roles; a password can be a SCRAM verifier
+    admin_password: admin-secret
+    app_password: app-secret
+    database: app
   post_bootstrap: /etc/pgha/post-bootstrap.sh
   restore:                        # a custom method, chosen by method: restore
     command: /etc/pgha/restore.sh

@@ -4,6 +4,7 @@
 //	pgha-agent init                write the configuration of this host
 //	pgha-agent stand-in DIR        respond to health checks between two agents (started by the agent)
 //	pgha-agent etcd CONFIG.yml     run a member of the embedded etcd
+//	pgha-agent container ...       prepare a container and run the agent (the image's entrypoint)
 //	pgha-agent pooler ...          run PgBouncer
 //	pgha-agent addresses ...       update HAProxy's server addresses
 package main

@@ -503,6 +503,10 @@ type Pgha struct {
 	Declared map[string]any `yaml:"declared" env:"PGHA_DECLARED" reload:"live"`
 	// Declaration is a [file of roles and databases](declaration.md), which the leader applies continuously.
 	Declaration string `yaml:"declaration" type:"path" env:"PGHA_DECLARATION" reload:"live"`
+	// MonitorPassword makes the leader create the role [`pgha_monitor`](roles.md), and give it this password.
+	MonitorPassword Secret `yaml:"monitor_password" env:"PGHA_MONITOR_PASSWORD" reload:"restart"`
+	// CreateReplicationRole makes the leader create the replication role if existing data lacks it.
+	CreateReplicationRole bool `yaml:"create_replication_role" env:"PGHA_CREATE_REPLICATION_ROLE" reload:"restart"`
 	// BackupWorker is the socket of the [backup worker](../how-to/backups.md#set-the-limits). Without it, the agent runs
 	// the backups.
 	BackupWorker string `yaml:"backup_worker" type:"path" env:"PGHA_BACKUP_WORKER" reload:"restart"`

@@ -348,7 +348,9 @@ func (c *Config) validateWithSavedSettings() error {
 	g.Declared = nil
 	g.Declaration, g.DeclaredID = "", ""
 	if b := c.Bootstrap; b != nil {
-		if _, valid := (&validator{c: &Config{}}).dynamic("", b.DCS); !valid {
+		_, valid := (&validator{c: &Config{}}).dynamic("", b.DCS)
+		ttlTooShort := !c.Store().IsEtcd() && CheckDocumentStoreTTL(b.DCS) != nil
+		if !valid || ttlTooShort {
 			b.DCS = saved
 		}
 	}

@@ -24,6 +24,9 @@ func TestLoad_InvalidClusterSettingsStopOnlyANewMember(t *testing.T) {
 	}{
 		"as the chart writes it": {typo, `pgha.declared.ttl: "30s"`, existing, true},
 		"backup":                 {"bootstrap: {}\npgha: {declared: {pgha: {backup: 'ftp://host'}}}", "pgha.backup", existing, true},
+		"a ttl that is too short for the store": {
+			"zookeeper: {hosts: [z]}\nbootstrap: {dcs: {ttl: 3}}\npgha: {declared: {ttl: 3}}", "bootstrap.dcs.ttl", existing, true,
+		},
 		"no data":                {typo, "pgha.declared.ttl", map[string]string{saved: existing[saved]}, false},
 		"nothing saved":          {typo, "pgha.declared.ttl", map[string]string{version: "17"}, false},
 		"damaged file":           {typo, "pgha.declared.ttl", map[string]string{version: "17", saved: "{"}, false},
@@ -40,7 +43,11 @@ func TestLoad_InvalidClusterSettingsStopOnlyANewMember(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			write("pgha.yml", fmt.Sprintf(member, dir)+tt.settings)
+			text := fmt.Sprintf(member, dir) + tt.settings
+			if strings.Contains(text, "zookeeper") {
+				text = strings.Replace(text, "etcd3: {host: 'e:2379'}\n", "", 1)
+			}
+			write("pgha.yml", text)
 			for name, text := range tt.files {
 				write(name, text)
 			}

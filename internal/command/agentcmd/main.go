@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/command/containercmd"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/monitor"
@@ -31,6 +32,15 @@ import (
 func Main() int {
 	if len(os.Args) > 1 && os.Args[1] == "fencer" {
 		return report(runFencer(os.Args[2:]))
+	}
+	if len(os.Args) > 1 && os.Args[1] == containercmd.EntrypointCommand {
+		return containercmd.Entrypoint(os.Args[2:])
+	}
+	if len(os.Args) > 1 && os.Args[1] == containercmd.ExecCommand {
+		return report(containercmd.Exec(os.Args[2:]))
+	}
+	if len(os.Args) == 3 && os.Args[1] == containercmd.CheckCommand {
+		return report(containercmd.Check(os.Args[2]))
 	}
 	if len(os.Args) == 3 && os.Args[1] == standin.Command {
 		time.AfterFunc(trimDelay, trimMemory)

@@ -72,6 +72,7 @@ type Poolers interface {
 func Register(host *feature.Host, rotator *passwords.Rotator, poolers Poolers) *Applier {
 	a := &Applier{env: host.Env, rotator: rotator, poolers: poolers}
 	host.AddService(a.Service())
+	host.AddService(ownRolesService())
 	a.route().Mount(host)
 	return a
 }

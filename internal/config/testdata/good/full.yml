@@ -231,6 +231,8 @@ pgha:
   safety_margin: 1.6              # seconds; at least ttl/8 + 0.3
   bootstrap_members: 3
   member_hba: false
+  monitor_password: monitor-secret
+  create_replication_role: false
   backup_worker: /run/pgha-backup/socket
   backup_port: 8433
   installation: production

@@ -20,6 +20,7 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/dump/dumptest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -131,8 +132,8 @@ func TestBucket_RefusedRequestsRemoveNoDump(t *testing.T) {
 			t.Errorf("%s: got %v, want the message of the server", request, err)
 		}
 		refuse.Store("none none")
-		f.Want(t, dump.Complete, good.Name)
-		f.Want(t, dump.Incomplete)
+		f.Want(t, dumpapi.Complete, good.Name)
+		f.Want(t, dumpapi.Incomplete)
 	}
 	for _, request := range []string{"PUT /", "GET write-check", "GET list-type", "DELETE /"} {
 		refuse.Store(request)
@@ -144,5 +145,5 @@ func TestBucket_RefusedRequestsRemoveNoDump(t *testing.T) {
 	if err != nil || !strings.Contains(result.RetentionError, "refused by the test") {
 		t.Errorf("dump without permission to delete: %v, %+v", err, result)
 	}
-	f.Want(t, dump.Complete, good.Name, result.Name)
+	f.Want(t, dumpapi.Complete, good.Name, result.Name)
 }

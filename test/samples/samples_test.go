@@ -11,6 +11,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -19,10 +21,8 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storehistory"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/accounts"
-	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/backlog"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
 	"github.com/pgha/pgha/internal/feature/damage"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
@@ -100,10 +100,10 @@ func TestSamples_FeatureKeysOpenWhole(t *testing.T) {
 
 func TestSamples_OperationsOpenWhole(t *testing.T) {
 	samples.JSON[feature.Record](t, samples.Store, dcs.PrefixOperation)
-	samples.Operations[backup.Params, any, repo.Backup](t, backup.Kind)
+	samples.Operations[backupapi.Params, any, backupapi.Backup](t, backupapi.Kind)
 	samples.Operations[damage.Params, any, damage.Result](t, damage.Kind)
-	samples.Operations[struct{}, any, dump.Result](t, dump.Kind)
-	samples.Operations[verify.Params, any, verify.Result](t, verify.Kind)
+	samples.Operations[struct{}, any, dump.Result](t, dumpapi.Kind)
+	samples.Operations[verify.Params, any, backupapi.VerifyResult](t, backupapi.VerifyKind)
 }
 
 func TestSamples_HistoryOfFormat1Migrates(t *testing.T) {

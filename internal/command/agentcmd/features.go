@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/accounts"
+	"github.com/pgha/pgha/internal/feature/autorestart"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/backlog"
 	"github.com/pgha/pgha/internal/feature/backup/dump/job"
@@ -45,7 +46,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/plannedstop"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	bugreport "github.com/pgha/pgha/internal/feature/report"
-	"github.com/pgha/pgha/internal/feature/rolling"
 	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
 	"github.com/pgha/pgha/internal/feature/ui"
@@ -69,7 +69,7 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	formats.Register(host)
 	p.agent.OnSnapshot = history.Register(host, p.agent.RoleChanges(), p.agent)
 	p.agent.SetDamageReporter(damage.Register(host, client))
-	kube.Register(host, p.agent, path, rolling.Register(host, client))
+	kube.Register(host, p.agent, path, autorestart.Register(host, client))
 	p.leave = func(ctx context.Context) { kube.Leave(ctx, host.Env, client) }
 	backups := backup.Register(host, p.identity)
 	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
@@ -98,7 +98,7 @@ func problemCodes() problem.Catalog {
 		backup.Codes(), security.Codes(), declaration.Codes(),
 		doctor.Codes(), kube.Codes(), majorupgrade.Codes(),
 		versioncheck.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
-		rolling.Codes(), standby.Codes(), damage.Codes(), monitor.Codes(),
+		autorestart.Codes(), standby.Codes(), damage.Codes(), monitor.Codes(),
 		tokenrotation.Codes(), generated.Codes(),
 	)
 }

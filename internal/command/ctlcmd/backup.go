@@ -17,13 +17,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
 )
 
@@ -47,12 +49,12 @@ repositories and the schedule.`,
 }
 
 type backupOptions struct {
-	backup.Params
+	backupapi.Params
 	logical bool
 }
 
 func newBackupNowCmd(a *app) *cobra.Command {
-	opt := backupOptions{Params: backup.Params{Type: repo.Full}}
+	opt := backupOptions{Params: backupapi.Params{Type: backupapi.Full}}
 	cmd := a.clusterCommand(opt.run, &cobra.Command{
 		Use:   "now [CLUSTER]",
 		Short: "Take a backup and wait for it",
@@ -73,7 +75,7 @@ leader repeats it.`,
 		},
 	})
 	addChoice(cmd, (*string)(&opt.Type), "type", "", "type of backup: full, differential or incremental",
-		string(repo.Full), string(repo.Differential), string(repo.Incremental))
+		string(backupapi.Full), string(backupapi.Differential), string(backupapi.Incremental))
 	cmd.Flags().StringVar(&opt.Repo, "repo", "", "repository (default: the first one)")
 	cmd.Flags().BoolVar(&opt.logical, "logical", false, "make a logical dump with pg_dump")
 	a.addNoWaitFlag(cmd, "backup")
@@ -84,17 +86,17 @@ func (opt *backupOptions) run(ctx context.Context, s *session, c *cluster.State)
 	if opt.logical {
 		return dumpNow(ctx, s, c)
 	}
-	r, err := backup.Start(ctx, s.Client, c, opt.Params)
+	r, err := backupclient.Start(ctx, s.Client, c, opt.Params)
 	if err != nil || s.noWait {
 		return s.printStarted("backup", r, err)
 	}
-	var b repo.Backup
+	var b backupapi.Backup
 	if r, err = s.follow(ctx, r, &b); err != nil {
 		return errhint.With(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
 	}
 	outcome, damage := "Success", ""
 	if b.PageErrors {
-		outcome, damage = "Warning", "\nIt contains damaged pages; "+backup.DamageAdvice
+		outcome, damage = "Warning", "\nIt contains damaged pages; "+backupclient.DamageAdvice
 	}
 	return s.result(b, "%s: %s backup %s of %s took %s on %s and added %s to %s%s", outcome, b.Type, b.Name,
 		humanize.IBytes(uint64(b.Size)), roundDuration(r.FinishedAt.Sub(r.CreatedAt)),
@@ -116,7 +118,7 @@ exit status is 1 if a repository cannot be listed.`,
 
 func listBackups(ctx context.Context, s *session, c *cluster.State) error {
 	stop := showElapsed(s.env, "listing the repository")
-	o, err := backup.List(ctx, s.Client, c)
+	o, err := backupclient.List(ctx, s.Client, c)
 	stop()
 	if err != nil {
 		return err
@@ -138,7 +140,7 @@ func listBackups(ctx context.Context, s *session, c *cluster.State) error {
 	return errors.Join(errs...)
 }
 
-func printBackups(w io.Writer, o backup.Overview, now time.Time) {
+func printBackups(w io.Writer, o backupclient.Overview, now time.Time) {
 	for _, r := range o.Repos {
 		if r.Error == "" {
 			fmt.Fprintf(w, "Repository %s (%s)\n", r.Name, o.Tool)
@@ -150,7 +152,7 @@ func printBackups(w io.Writer, o backup.Overview, now time.Time) {
 	printJobs(w, o.Jobs, now)
 }
 
-func printRepository(w io.Writer, r backup.RepoOverview) {
+func printRepository(w io.Writer, r backupclient.RepoOverview) {
 	if len(r.Backups) == 0 {
 		printBackupNotes(w, "", r.Notes())
 		return
@@ -196,13 +198,13 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 }
 
 // printBackupNotes prints the sentences that the web UI shows too. Add a new one to RepoOverview.Notes.
-func printBackupNotes(w io.Writer, indent string, notes []backup.Note) {
+func printBackupNotes(w io.Writer, indent string, notes []backupclient.Note) {
 	for _, note := range notes {
 		paragraph(w, indent, note.Text)
 	}
 }
 
-func printJobs(w io.Writer, jobs []backup.JobOverview, now time.Time) {
+func printJobs(w io.Writer, jobs []backupclient.JobOverview, now time.Time) {
 	if len(jobs) == 0 {
 		return
 	}
@@ -244,7 +246,7 @@ func dumpNow(ctx context.Context, s *session, c *cluster.State) error {
 		return errhint.With(fmt.Errorf("cluster %s has no leader to dump", c.Scope), "to see why, run: pghactl why %s",
 			c.Scope)
 	}
-	r, err := s.StartOperation(ctx, leader, dump.Kind, nil)
+	r, err := s.StartOperation(ctx, leader, dumpapi.Kind, nil)
 	if err != nil || s.noWait {
 		return s.printStarted("dump", r, err)
 	}
@@ -260,9 +262,9 @@ func dumpNow(ctx context.Context, s *session, c *cluster.State) error {
 		roundDuration(d.FinishedAt.Sub(d.StartedAt)), cmp.Or(d.Member, r.Member), humanize.IBytes(uint64(d.Bytes)))
 }
 
-func printDumps(w io.Writer, o backup.Overview) {
-	var dumps []dump.Summary
-	if json.Unmarshal(o.Extra[dump.Listing], &dumps) != nil { // not configured, or in ExtraErrors
+func printDumps(w io.Writer, o backupclient.Overview) {
+	var dumps []dumpapi.Summary
+	if json.Unmarshal(o.Extra[dumpapi.Listing], &dumps) != nil { // not configured, or in ExtraErrors
 		return
 	}
 	fmt.Fprintln(w, "Logical dumps")
@@ -359,18 +361,18 @@ command is interrupted.`,
 func (opt *verifyOptions) run(ctx context.Context, s *session, c *cluster.State) (err error) {
 	var started feature.Record
 	if opt.member == "" {
-		started, err = s.StartOnAnyMember(ctx, c, verify.Kind, opt.Params)
+		started, err = s.StartOnAnyMember(ctx, c, backupapi.VerifyKind, opt.Params)
 	} else {
 		named, unknown := admin.SelectMembers(c, []string{opt.member}, "")
 		if unknown != nil {
 			return unknown
 		}
-		started, err = s.StartOperation(ctx, named[0], verify.Kind, opt.Params)
+		started, err = s.StartOperation(ctx, named[0], backupapi.VerifyKind, opt.Params)
 	}
 	if err != nil || s.noWait {
 		return s.printStarted("test restore", started, err)
 	}
-	var r verify.Result
+	var r backupapi.VerifyResult
 	if _, err := s.follow(ctx, started, &r); err != nil {
 		return err
 	}

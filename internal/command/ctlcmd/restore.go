@@ -10,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
@@ -160,7 +161,7 @@ func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
 		return r.result(struct {
 			Cluster string `json:"cluster"`
 			restore.Choice
-			Plan restore.Plan `json:"plan"`
+			Plan backupclient.RestorePlan `json:"plan"`
 		}{r.state.Scope, choice, plan}, "%s", text)
 	}
 	fmt.Fprintln(r.env.stderr, text)
@@ -203,7 +204,7 @@ func acceptRestore(ctx context.Context, r *restoreRun) error {
 		return err
 	}
 	current := r.state.Restore
-	plan, err := restore.PlanOf(current)
+	plan, err := backupclient.RestorePlanOf(current)
 	if err != nil {
 		return err
 	}
@@ -245,7 +246,7 @@ func abandonRestore(ctx context.Context, r *restoreRun) error {
 		current.Member)
 }
 
-func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bool) string {
+func planText(c *cluster.State, choice restore.Choice, p backupclient.RestorePlan, accept bool) string {
 	member := fmt.Sprintf("%s leaves service; %s keeps accepting writes", choice.Member, c.Leader.Name)
 	switch {
 	case choice.InPlace:
@@ -273,7 +274,7 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 		{"Discards", discards},
 		{"If accepted", c.UntilFirstStandby(p.FirstStandbyTime())},
 	}
-	for _, warning := range p.Selection().Warnings() {
+	for _, warning := range restore.SelectionOf(p).Warnings() {
 		lines = append(lines, [2]string{"Warning", warning})
 	}
 	return fields(14, lines)

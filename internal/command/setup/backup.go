@@ -19,6 +19,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/config"
@@ -312,7 +313,7 @@ func unreadable(err error, hint string) probeResult {
 // restorePoint describes what a repository can restore.
 type restorePoint struct {
 	Cluster string
-	Backup  repo.Backup
+	Backup  backupapi.Backup
 	// LastSegment is the end of the archive. End is the same, unless a lower timeline was chosen, and Archived is when
 	// End was stored.
 	LastSegment, End string
@@ -368,7 +369,7 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 	return probeResult{Found: found}
 }
 
-func restorablePeriods(w repo.Window) string {
+func restorablePeriods(w backupapi.Window) string {
 	lines := []string{"choose another target, or check that the repository is complete"}
 	for _, v := range w.Intervals {
 		lines = append(lines, fmt.Sprintf("--to-time can be from %s to %s",

@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -66,7 +67,7 @@ func (m *Manager) expire(ctx context.Context, tool repo.Tool, c repo.Catalog) er
 		return err
 	}
 	var err error
-	switch i := slices.IndexFunc(newest, func(b repo.Backup) bool { return b.PageErrors }); {
+	switch i := slices.IndexFunc(newest, func(b backupapi.Backup) bool { return b.PageErrors }); {
 	case i >= 0:
 		err = errhint.With(fmt.Errorf("backup %s contains damaged pages", newest[i].Name),
 			"repair or rebuild the damaged member, then take a full backup")
@@ -87,7 +88,7 @@ func (m *Manager) expire(ctx context.Context, tool repo.Tool, c repo.Catalog) er
 }
 
 // leadsTo reports whether a recovery from a backup can reach a timeline.
-func (m *Manager) leadsTo(ctx context.Context, tool repo.Tool, b repo.Backup, tl pgstate.Timeline) bool {
+func (m *Manager) leadsTo(ctx context.Context, tool repo.Tool, b backupapi.Backup, tl pgstate.Timeline) bool {
 	if b.Timeline == tl {
 		return true
 	}

@@ -13,7 +13,9 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -112,7 +114,7 @@ func New(host *feature.Host, opt Options) *Manager {
 		opt: opt, host: host, listings: map[string]func(context.Context) (any, error){}, relist: make(chan struct{}, 1),
 		Standbys: standby.New(host),
 	}
-	m.Standbys.Handle(Kind, m.copyStandby)
+	m.Standbys.Handle(backupapi.Kind, m.copyStandby)
 	host.AddService(feature.Service{Name: "backup tool", Run: m.watchTool})
 	host.AddService(feature.Service{Name: "backup storage", Run: m.watchMarkers})
 	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
@@ -122,7 +124,7 @@ func New(host *feature.Host, opt Options) *Manager {
 	host.AddService(feature.Service{Name: "backup retention", LeaderOnly: true, Run: m.watchRetention})
 	host.AddOperation(feature.Operation{
 		OperatorParams: []string{"repo", "type"},
-		Kind:           Kind,
+		Kind:           backupapi.Kind,
 		LeaderOnly:     true,
 		Resumable:      true,
 		Validate:       m.validate,
@@ -218,8 +220,8 @@ func Register(host *feature.Host, identity *pki.Identity) *Manager {
 	m.Standbys.Mount()
 	m.mountPreview(local)
 	host.Metrics.MustRegister(m.Collector())
-	listing := feature.Get(Path, api.Admin, m.sharedOverview) // not public, because it runs the backup tool
-	listing.Timeout = ListTimeout
+	listing := feature.Get(backupclient.Path, api.Admin, m.sharedOverview) // not public, because it runs the backup tool
+	listing.Timeout = backupclient.ListTimeout
 	listing.For(account.Viewer).Mount(host)
 	feature.Get(ToolsPath, api.Public, installedTools).Mount(host)
 	return m

@@ -15,6 +15,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -92,7 +94,7 @@ type Destination struct {
 	// Directory returns the configured directory, or "" if there is none.
 	Directory func() string
 	// Holds reports whether the directory has the result of the job's last successful run.
-	Holds func(ctx context.Context, last JobStatus) (bool, error)
+	Holds func(ctx context.Context, last backupclient.JobStatus) (bool, error)
 	// Expiring returns what the next run would delete under other settings.
 	Expiring func(ctx context.Context, next config.Backup) Deletion
 }
@@ -257,7 +259,7 @@ func (m *Manager) checkRecordedFiles(ctx context.Context, dir string) error {
 			continue
 		}
 		c, err := tool.Backups(ctx, name)
-		if !slices.ContainsFunc(c.Backups, func(b repo.Backup) bool { return !b.Stop.Before(r.LastFull) }) {
+		if !slices.ContainsFunc(c.Backups, func(b backupapi.Backup) bool { return !b.Stop.Before(r.LastFull) }) {
 			return cmp.Or(err, lacking)
 		}
 	}

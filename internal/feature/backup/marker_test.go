@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -47,7 +48,7 @@ func TestMarker_EmptiedDirectoryWaitsForAdoption(t *testing.T) {
 		w.wantProblems("backup_repository_not_shared backup_repository_unusable")
 
 		w.with(func() { w.leader = "b" })
-		if _, err := b.host.Start(t.Context(), Kind, nil); err != nil {
+		if _, err := b.host.Start(t.Context(), backupapi.Kind, nil); err != nil {
 			t.Fatal(err)
 		}
 		w.after(time.Minute)

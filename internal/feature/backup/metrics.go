@@ -3,6 +3,7 @@ package backup
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/base/metric"
 )
 
@@ -13,7 +14,7 @@ func (m *Manager) Collector() metric.Collector { return m.collect }
 func (m *Manager) collect(out metric.Scrape) {
 	seconds := func(t time.Time) float64 { return float64(max(0, t.Unix())) }
 	s := readState(m.host.Snapshot())
-	kinds := map[string]JobStatus{}
+	kinds := map[string]backupclient.JobStatus{}
 	for _, j := range s.Jobs {
 		last := kinds[j.Kind]
 		if j.LastSuccess.After(last.LastSuccess) {

@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -22,21 +23,8 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/standby"
 )
 
-// Kind is the kind of the operation that takes a physical backup. Its parameters are Params, and its result is the
-// repo.Backup.
-const Kind = "backup"
-
-// Params are the parameters of a backup.
-type Params struct {
-	Repo string    `json:"repo,omitempty"` // default: the first one
-	Type repo.Type `json:"type,omitempty"` // default: full
-	// Reason and Request are set by the scheduler for a full backup outside the schedule.
-	Reason  string `json:"reason,omitempty"`
-	Request uint64 `json:"request,omitempty"`
-}
-
 // parseParams decodes and checks the parameters of a backup, and fills in their defaults.
-func parseParams(raw json.RawMessage, tool repo.Tool) (p Params, err error) {
+func parseParams(raw json.RawMessage, tool repo.Tool) (p backupapi.Params, err error) {
 	if tool == nil {
 		return p, errors.New("no backup repository is configured: set pgha.backup with pghactl edit-config")
 	}
@@ -47,13 +35,13 @@ func parseParams(raw json.RawMessage, tool repo.Tool) (p Params, err error) {
 			return p, fmt.Errorf(`expected the parameters "repo" and "type": %w`, err)
 		}
 	}
-	p.Repo, p.Type = cmp.Or(p.Repo, tool.Repos()[0]), cmp.Or(p.Type, repo.Full)
+	p.Repo, p.Type = cmp.Or(p.Repo, tool.Repos()[0]), cmp.Or(p.Type, backupapi.Full)
 	switch {
 	case !slices.Contains(tool.Repos(), p.Repo):
 		err = fmt.Errorf("repo: %q is not configured: use %s", p.Repo, strings.Join(tool.Repos(), " or "))
 	case !slices.Contains(backupTypes(), p.Type):
 		err = fmt.Errorf("type: %q: expected full, differential or incremental", p.Type)
-	case p.Type != repo.Full && tool.Name() == "wal-g":
+	case p.Type != backupapi.Full && tool.Name() == "wal-g":
 		err = fmt.Errorf(
 			"type: %q: WAL-G chooses the type itself: use full, and WALG_DELTA_MAX_STEPS for delta backups", p.Type,
 		)
@@ -125,7 +113,7 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	return taken, nil
 }
 
-func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *feature.Execution) error {
+func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p backupapi.Params, run *feature.Execution) error {
 	run.Report(feature.Progress{Message: "starting " + string(p.Type) + " backup"})
 	if !m.repoStatus().ready {
 		if err := m.initialize(ctx, tool); err != nil {
@@ -151,7 +139,7 @@ func (m *Manager) copyFiles(ctx context.Context, tool repo.Tool, p Params, run *
 		return err
 	}
 	return m.Standbys.Run(ctx, run, standby.Task{
-		Kind: Kind, Resumable: true,
+		Kind: backupapi.Kind, Resumable: true,
 		OnStandby: func(ctx context.Context, member string, unconfirmed bool, send standby.Send) error {
 			o.NoResume = unconfirmed // two members must not write the files of one backup
 			return watched(ctx, func(ctx context.Context) error { return m.serveStandby(ctx, tool, o, member, send) })

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -17,10 +19,13 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
-// The REST endpoints.
+// ToolsPath is the route that returns Tools.
+const ToolsPath = backupclient.Path + "/tools"
+
+// A listing that has taken slowListing continues only if the repository lists its backups within respondTimeout.
 const (
-	Path      = "/pgha/backup"  // returns the Overview
-	ToolsPath = Path + "/tools" // returns Tools
+	slowListing    = 15 * time.Second
+	respondTimeout = 30 * time.Second
 )
 
 // Tools lists the programs that a member has, whether or not they are configured.
@@ -28,55 +33,9 @@ type Tools struct {
 	Installed []string `json:"installed"`
 }
 
-const (
-	// ListTimeout is how long a request waits for an Overview. A listing that takes longer continues; see Pending.
-	ListTimeout = 50 * time.Second
-	// A listing that has taken slowListing continues only if the repository lists its backups within respondTimeout.
-	slowListing    = 15 * time.Second
-	respondTimeout = 30 * time.Second
-)
-
-// Overview describes the backups of a cluster. Reading it requires no authentication, so it has no secrets.
-type Overview struct {
-	Tool  string         `json:"tool,omitempty"`
-	Repos []RepoOverview `json:"repos"`
-	Jobs  []JobOverview  `json:"jobs"`
-	// Pending is true if the listing is still running. The same request then waits for it again.
-	Pending bool `json:"pending,omitempty"`
-	// Extra holds the results of the functions given to AddListing, and ExtraErrors their errors.
-	Extra       map[string]json.RawMessage `json:"extra,omitempty"`
-	ExtraErrors map[string]string          `json:"extra_errors,omitempty"`
-}
-
-// RepoOverview is the content of a repository according to its own listing.
-type RepoOverview struct {
-	Name string `json:"name"`
-	// Error is why the repository could not be listed. The other fields are then empty.
-	Error   string        `json:"error,omitempty"`
-	Backups []repo.Backup `json:"backups"` // oldest first
-	// Window is for the newest timeline of the repository's owner.
-	Window repo.Window  `json:"window,omitzero"`
-	WAL    []repo.Range `json:"wal"`
-	// Foreign holds the timelines that other clusters have archived there.
-	Foreign []pgstate.Timeline `json:"foreign_timelines,omitempty"`
-	// Waiting is the number of complete segments that the listing member has yet to archive.
-	Waiting int `json:"waiting_segments,omitempty"`
-}
-
-// JobOverview is the schedule and the last outcome of a job.
-type JobOverview struct {
-	Name     string `json:"name"`
-	Schedule string `json:"schedule,omitempty"`
-	// Next is when the job is due. It may lie in the past.
-	Next time.Time `json:"next,omitzero"`
-	// Running is the unfinished operation, if there is one.
-	Running *feature.Record `json:"running,omitempty"`
-	JobStatus
-}
-
 // Overview lists the repositories and the jobs. A part that cannot be read carries its own error.
-func (m *Manager) Overview(ctx context.Context) Overview {
-	o := Overview{Repos: []RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
+func (m *Manager) Overview(ctx context.Context) backupclient.Overview {
+	o := backupclient.Overview{Repos: []backupclient.RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
 	limited, cancel := context.WithTimeout(ctx, slowListing+respondTimeout)
 	defer cancel()
 	o.Jobs = m.Jobs(limited)
@@ -96,7 +55,7 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 	}
 	o.Tool = tool.Name()
 	for _, name := range tool.Repos() {
-		r := RepoOverview{Name: name, Backups: []repo.Backup{}, WAL: []repo.Range{}}
+		r := backupclient.RepoOverview{Name: name, Backups: []backupapi.Backup{}, WAL: []backupapi.Range{}}
 		if c, err := m.catalog(ctx, tool, name); err != nil {
 			r.Error = err.Error()
 		} else {
@@ -152,14 +111,14 @@ func (m *Manager) PrimaryTimeline() pgstate.Timeline {
 }
 
 // Jobs returns the schedule and the last outcome of each job. It lists no repository.
-func (m *Manager) Jobs(ctx context.Context) []JobOverview {
+func (m *Manager) Jobs(ctx context.Context) []backupclient.JobOverview {
 	records, _ := feature.NewRecords(m.host.Store).List(ctx) // without the store, the last known state is still useful
 	s := readState(m.host.Snapshot())
 	list, needs := entries(m.Settings(), m.jobs), m.repoStatus().needs
 	s.record(list, records, time.Now().UTC())
-	jobs := []JobOverview{}
+	jobs := []backupclient.JobOverview{}
 	for _, e := range list {
-		j := JobOverview{
+		j := backupclient.JobOverview{
 			Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at,
 			JobStatus: s.Jobs[e.name],
 		}
@@ -182,12 +141,12 @@ func (m *Manager) sharedOverview(ctx context.Context) any {
 		return r.Val
 	case <-ctx.Done():
 	}
-	o := Overview{Repos: []RepoOverview{}, Jobs: []JobOverview{}, Pending: true}
+	o := backupclient.Overview{Repos: []backupclient.RepoOverview{}, Jobs: []backupclient.JobOverview{}, Pending: true}
 	if tool := m.Tool(); tool != nil {
 		o.Tool = tool.Name()
 		for _, name := range tool.Repos() {
-			o.Repos = append(o.Repos, RepoOverview{
-				Name: name, Error: "the listing is still running", Backups: []repo.Backup{}, WAL: []repo.Range{},
+			o.Repos = append(o.Repos, backupclient.RepoOverview{
+				Name: name, Error: "the listing is still running", Backups: []backupapi.Backup{}, WAL: []backupapi.Range{},
 			})
 		}
 	}
@@ -197,37 +156,6 @@ func (m *Manager) sharedOverview(ctx context.Context) any {
 func installedTools(context.Context) Tools {
 	missing := func(name string) bool { return repo.CheckInstalled(name) != nil }
 	return Tools{slices.DeleteFunc([]string{"pgbackrest", "wal-g"}, missing)}
-}
-
-// listMargin is the time that an agent needs in addition to a listing, to read the consensus store.
-const listMargin = 10 * time.Second
-
-// Start starts a physical backup on the leader.
-func Start(ctx context.Context, c *admin.Client, state *cluster.State, p Params) (feature.Record, error) {
-	leader, ok := state.LeadingMember()
-	if !ok {
-		return feature.Record{}, admin.WithWhyHint(fmt.Errorf("cluster %s has no leader to back up", state.Scope),
-			state.Scope)
-	}
-	return c.StartOperation(ctx, leader, Kind, p)
-}
-
-// List lists the repositories and the scheduled jobs through the first agent that responds, preferably the leader's.
-// It waits for as long as that agent is listing.
-func List(ctx context.Context, c *admin.Client, state *cluster.State) (Overview, error) {
-	failure := errhint.With(fmt.Errorf("cluster %s has no running agent that could list the backups", state.Scope),
-		"start an agent, or list the repository with its own tool")
-	for _, m := range admin.LeaderFirst(state) {
-		o, err := Overview{Pending: true}, error(nil)
-		for err == nil && o.Pending {
-			o, err = admin.Get[Overview](ctx, c, m, ListTimeout+listMargin, Path)
-		}
-		if err == nil {
-			return o, nil
-		}
-		failure = fmt.Errorf("could not list the backups through member %s: %w", m.Name, err)
-	}
-	return Overview{}, failure
 }
 
 // CheckTool is for admin.Checks. It returns an error if next switches to a backup tool that is missing on a member that

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pgha/pgha/internal/admin/backupclient"
 )
 
 func TestOverview_SlowListingOutlastsRequests(t *testing.T) {
@@ -14,10 +16,10 @@ func TestOverview_SlowListingOutlastsRequests(t *testing.T) {
 		w.listTime = 10 * time.Minute
 		a := w.start("a")
 		w.after(30*time.Minute, "full a 00:00")
-		request := func() Overview {
-			ctx, cancel := context.WithTimeout(t.Context(), ListTimeout+time.Second)
+		request := func() backupclient.Overview {
+			ctx, cancel := context.WithTimeout(t.Context(), backupclient.ListTimeout+time.Second)
 			defer cancel()
-			return a.sharedOverview(ctx).(Overview)
+			return a.sharedOverview(ctx).(backupclient.Overview)
 		}
 		o := request()
 		if !o.Pending || o.Repos[0].Error == "" {

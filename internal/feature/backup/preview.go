@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/config"
@@ -21,7 +22,7 @@ import (
 // This file lists what a change of the settings would delete, before the operator confirms it.
 
 // ExpiryPath is the REST endpoint that takes a dynamic configuration, and returns its Deletions.
-const ExpiryPath = Path + "/expiry"
+const ExpiryPath = backupclient.Path + "/expiry"
 
 // previewTimeout limits the listing, for which an edit waits.
 const previewTimeout = 20 * time.Second

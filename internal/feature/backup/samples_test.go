@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/test/samples"
 )
@@ -13,7 +14,7 @@ func TestSamples_OpenWhole(t *testing.T) {
 	samples.Key(t, stateKey, "settings") // a checksum, which the location of each repository has replaced
 	samples.Key(t, MarkersKey)
 	samples.Backup.Each(t, "pgha-settings", func(t *testing.T, s samples.Sample) {
-		saved, err := SavedIn(repo.Catalog{Backups: []repo.Backup{{Note: string(s.Data)}}})
+		saved, err := SavedIn(repo.Catalog{Backups: []backupapi.Backup{{Note: string(s.Data)}}})
 		stored, decodeErr := base64.StdEncoding.DecodeString(string(s.Data))
 		if err := errors.Join(err, decodeErr); err != nil {
 			t.Fatal(err)

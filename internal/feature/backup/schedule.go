@@ -10,13 +10,14 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/migrate"
 )
 
@@ -61,21 +62,21 @@ type entry struct {
 	name     string
 	schedule config.Schedule
 	// params is set for a physical backup. firstRepo marks the repository of a backup that names none.
-	params    Params
+	params    backupapi.Params
 	firstRepo bool
 	// recordOnly marks a Job without a schedule. The leader never starts it, and only the operator sees its failure.
 	recordOnly bool
 }
 
 // match reports whether an operation of the entry's kind is a run of this entry, or includes its work.
-func (e entry) match(p Params) (own, included bool) {
-	if e.Kind != Kind {
+func (e entry) match(p backupapi.Params) (own, included bool) {
+	if e.Kind != backupapi.Kind {
 		return true, false
 	}
 	if p.Repo != e.params.Repo && (p.Repo != "" || !e.firstRepo) {
 		return false, false
 	}
-	done, wanted := slices.Index(backupTypes(), cmp.Or(p.Type, repo.Full)), slices.Index(backupTypes(), e.params.Type)
+	done, wanted := slices.Index(backupTypes(), cmp.Or(p.Type, backupapi.Full)), slices.Index(backupTypes(), e.params.Type)
 	return done == wanted, done < wanted
 }
 
@@ -83,14 +84,14 @@ func (e entry) match(p Params) (own, included bool) {
 // can request it.
 func entries(b config.Backup, jobs []Job) []entry {
 	var list []entry
-	add := func(name string, first bool, t repo.Type, s config.Schedule) {
+	add := func(name string, first bool, t backupapi.Type, s config.Schedule) {
 		list = append(list, entry{
-			Job: Job{Kind: Kind, Retry: true}, name: string(t) + " " + name, schedule: s,
-			params: Params{Repo: name, Type: t}, firstRepo: first,
+			Job: Job{Kind: backupapi.Kind, Retry: true}, name: string(t) + " " + name, schedule: s,
+			params: backupapi.Params{Repo: name, Type: t}, firstRepo: first,
 		})
 	}
 	if b.WALG != nil {
-		add("repo1", true, repo.Full, b.WALG.Schedule)
+		add("repo1", true, backupapi.Full, b.WALG.Schedule)
 	}
 	if b.PgBackRest != nil {
 		for rank, t := range backupTypes() {
@@ -137,7 +138,7 @@ func (s *state) next(e entry, need string) run {
 	if status.Owed {
 		consider(earliest)
 	}
-	if e.params.Type != repo.Full {
+	if e.params.Type != backupapi.Full {
 		return r
 	}
 	r.params.Request, r.params.Reason = s.Request, need
@@ -155,7 +156,7 @@ func (s *state) next(e entry, need string) run {
 
 // due returns the runs to start now: at most one of each kind, and none of a kind that is still running.
 func (s *state) due(list []entry, records []feature.Record, repos repoStatus, now time.Time) []run {
-	busy := map[string]bool{Kind: !repos.ready}
+	busy := map[string]bool{backupapi.Kind: !repos.ready}
 	for _, r := range records {
 		if !r.Status.Finished() && !r.MemberLost {
 			busy[r.Kind] = true
@@ -178,7 +179,7 @@ func (s *state) due(list []entry, records []feature.Record, repos repoStatus, no
 
 // owns reports whether an operation is a run of e.
 func (e entry) owns(r feature.Record) bool {
-	var p Params
+	var p backupapi.Params
 	_ = json.Unmarshal(r.Params, &p) // other kinds have other parameters, which match ignores
 	own, _ := e.match(p)
 	return own && r.Kind == e.Kind
@@ -229,7 +230,7 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 
 func (m *Manager) start(ctx context.Context, env feature.Env, r run) (err error) {
 	var params json.RawMessage
-	if r.Kind == Kind {
+	if r.Kind == backupapi.Kind {
 		if params, err = json.Marshal(r.params); err != nil {
 			return err
 		}
@@ -258,7 +259,7 @@ func jobProblems(list []entry, s state, attempts map[string]attempt) []problem.P
 	var problems []problem.Problem
 	for _, e := range list {
 		what := e.name
-		if e.Kind == Kind {
+		if e.Kind == backupapi.Kind {
 			what = string(e.params.Type) + " backup to " + e.params.Repo
 		}
 		err := attempts[e.name].err
@@ -284,7 +285,7 @@ const stateKey storekey.Key[state] = "pgha/backup"
 
 // state is the value of stateKey.
 type state struct {
-	Jobs map[string]JobStatus `json:"jobs"`
+	Jobs map[string]backupclient.JobStatus `json:"jobs"`
 	// Recorded maps each kind to the ID of the last operation that Jobs reflects.
 	Recorded map[string]uint64 `json:"recorded"`
 	// Request counts the calls of RequestFull, and RequestReason is the reason of the last one.
@@ -313,27 +314,6 @@ type repoRecord struct {
 	LastFull time.Time `json:"last_full,omitzero"`
 }
 
-// JobStatus is the outcome of the runs of one job, whether they were scheduled or requested.
-type JobStatus struct {
-	Kind string `json:"kind"`
-	// LastSuccess is when the last successful run ended. Seconds and Result belong to that run.
-	LastSuccess time.Time       `json:"last_success,omitzero"`
-	Seconds     float64         `json:"duration_seconds,omitempty"`
-	Result      json.RawMessage `json:"result,omitempty"`
-	LastFailure time.Time       `json:"last_failure,omitzero"`
-	// Failures counts the failed runs since the last success, and Error is the cause of the last one.
-	Failures int    `json:"failures,omitempty"`
-	Error    string `json:"error,omitempty"`
-
-	// Since is the start of the last finished run, or when the job was configured. Scheduled times until then are done.
-	Since time.Time `json:"since,omitzero"`
-	// Owed means that a run is due regardless of the schedule, because the last one did not complete.
-	Owed bool `json:"owed,omitempty"`
-	// Request and Reason are those of the last backup that succeeded or was canceled.
-	Request uint64 `json:"request,omitempty"`
-	Reason  string `json:"reason,omitempty"`
-}
-
 // readState returns the state. A damaged value counts as empty, and is replaced by the next write.
 func readState(snapshot dcs.Snapshot) state {
 	s, _ := stateKey.In(snapshot)
@@ -343,7 +323,7 @@ func readState(snapshot dcs.Snapshot) state {
 
 func (s *state) makeMaps() {
 	if s.Jobs == nil {
-		s.Jobs = map[string]JobStatus{}
+		s.Jobs = map[string]backupclient.JobStatus{}
 	}
 	if s.Recorded == nil {
 		s.Recorded = map[string]uint64{}
@@ -377,11 +357,11 @@ func (m *Manager) Adopt(ctx context.Context) error {
 
 // record enters the finished operations that the state does not reflect yet, and forgets jobs that no longer exist.
 func (s *state) record(entries []entry, records []feature.Record, now time.Time) {
-	jobs := map[string]JobStatus{}
+	jobs := map[string]backupclient.JobStatus{}
 	for _, e := range entries {
 		status, known := s.Jobs[e.name]
 		if !known {
-			status = JobStatus{Kind: e.Kind, Since: now, Owed: e.Immediately}
+			status = backupclient.JobStatus{Kind: e.Kind, Since: now, Owed: e.Immediately}
 		}
 		jobs[e.name] = status
 	}
@@ -390,8 +370,8 @@ func (s *state) record(entries []entry, records []feature.Record, now time.Time)
 		if !r.Status.Finished() || r.ID <= s.Recorded[r.Kind] {
 			continue
 		}
-		var p Params
-		if r.Kind == Kind {
+		var p backupapi.Params
+		if r.Kind == backupapi.Kind {
 			_ = json.Unmarshal(r.Params, &p) // validated when the operation was created
 		}
 		for _, e := range entries {
@@ -401,15 +381,15 @@ func (s *state) record(entries []entry, records []feature.Record, now time.Time)
 			s.Recorded[r.Kind] = r.ID
 			if own, included := e.match(p); own || included && r.Status == feature.Succeeded {
 				status := s.Jobs[e.name]
-				status.finish(r, p, e.Retry, own)
+				finishRun(&status, r, p, e.Retry, own)
 				s.Jobs[e.name] = status
 			}
 		}
 	}
 }
 
-// finish records the end of a run. If own is false, the run belongs to another job that makes this one unnecessary.
-func (j *JobStatus) finish(r feature.Record, p Params, retry, own bool) {
+// finishRun records the end of a run in j. If own is false, the run belongs to another job that makes this one unnecessary.
+func finishRun(j *backupclient.JobStatus, r feature.Record, p backupapi.Params, retry, own bool) {
 	if r.CreatedAt.After(j.Since) {
 		j.Since = r.CreatedAt
 	}
@@ -441,4 +421,6 @@ func (j *JobStatus) finish(r feature.Record, p Params, retry, own bool) {
 }
 
 // backupTypes returns the types of backups. Each includes those after it.
-func backupTypes() []repo.Type { return []repo.Type{repo.Full, repo.Differential, repo.Incremental} }
+func backupTypes() []backupapi.Type {
+	return []backupapi.Type{backupapi.Full, backupapi.Differential, backupapi.Incremental}
+}

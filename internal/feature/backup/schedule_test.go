@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -112,7 +113,7 @@ func (w *world) Expire(context.Context, string) error {
 	return nil
 }
 
-func (w *world) ReadBack(_ context.Context, b repo.Backup) (err error) {
+func (w *world) ReadBack(_ context.Context, b backupapi.Backup) (err error) {
 	w.with(func() {
 		if b.Name == w.unreadable {
 			err = errors.New("invalid manifest")
@@ -162,7 +163,7 @@ func (w *world) Backup(ctx context.Context, o repo.BackupOptions) (err error) {
 	}
 	w.with(func() {
 		at := w.archive(0)
-		w.catalog.Backups = append(w.catalog.Backups, repo.Backup{
+		w.catalog.Backups = append(w.catalog.Backups, backupapi.Backup{
 			Name: at.String(), Type: o.Type, Timeline: 1, StartLSN: at + 1, StopLSN: at + 2, Stop: time.Now(),
 		})
 	})
@@ -295,7 +296,7 @@ func TestSchedule_OneNewRunAfterRoleChange(t *testing.T) {
 				a := w.start("a")
 				w.start("b")
 				w.after(3*time.Minute, "full a 00:00")
-				if _, err := a.host.Start(t.Context(), Kind, []byte(`{"type": "differential"}`)); err != nil {
+				if _, err := a.host.Start(t.Context(), backupapi.Kind, []byte(`{"type": "differential"}`)); err != nil {
 					t.Fatal(err)
 				}
 				w.after(10*time.Second, "diff a 00:03")
@@ -391,13 +392,13 @@ func TestSchedule_SlowListingDelaysNoBackup(t *testing.T) {
 
 func TestRetention_ChangeAppliesWithoutBackup(t *testing.T) {
 	for name, tt := range map[string]struct {
-		newest   func(*repo.Backup)
+		newest   func(*backupapi.Backup)
 		expiries int
 		problems string
 	}{
-		"sound":          {func(*repo.Backup) {}, 1, ""},
-		"damaged":        {func(b *repo.Backup) { b.PageErrors = true }, 0, "backup_expiry_failed"},
-		"other timeline": {func(b *repo.Backup) { b.Timeline = 2 }, 0, "backup_expiry_failed backup_failed"},
+		"sound":          {func(*backupapi.Backup) {}, 1, ""},
+		"damaged":        {func(b *backupapi.Backup) { b.PageErrors = true }, 0, "backup_expiry_failed"},
+		"other timeline": {func(b *backupapi.Backup) { b.Timeline = 2 }, 0, "backup_expiry_failed backup_failed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -366,7 +367,7 @@ const reasonEmpty = "the repository has no backup"
 
 // fullBackupReason returns why a repository requires a full backup, or "". w is the window of the primary's timeline.
 // The text must stay the same if a new backup does not help, because the scheduler compares it with the last one.
-func fullBackupReason(c repo.Catalog, w repo.Window) string {
+func fullBackupReason(c repo.Catalog, w backupapi.Window) string {
 	if len(c.Backups) == 0 {
 		return reasonEmpty
 	}
@@ -392,7 +393,7 @@ func (m *Manager) CheckUpgrade(ctx context.Context) (managed bool, last time.Tim
 	}
 	s := readState(m.host.Snapshot())
 	for _, job := range s.Jobs {
-		if job.Kind == Kind && job.LastSuccess.After(last) {
+		if job.Kind == backupapi.Kind && job.LastSuccess.After(last) {
 			last = job.LastSuccess
 		}
 	}

@@ -23,7 +23,9 @@ import (
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/priority"
@@ -35,7 +37,6 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/verify"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/tuning"
@@ -108,7 +109,7 @@ func fencerResponds(ctx context.Context, agent Agent) bool {
 	}
 }
 
-func backupFacts(settings config.Backup, jobs []backup.JobOverview) Backups {
+func backupFacts(settings config.Backup, jobs []backupclient.JobOverview) Backups {
 	newest := map[string]time.Time{}
 	for _, job := range jobs {
 		if job.LastSuccess.After(newest[job.Kind]) {
@@ -117,7 +118,7 @@ func backupFacts(settings config.Backup, jobs []backup.JobOverview) Backups {
 	}
 	return Backups{
 		Configured: settings.Archives(), VerifyScheduled: settings.Verify != nil && settings.Verify.Schedule.IsSet(),
-		LastBackup: newest[backup.Kind], LastVerify: newest[verify.Kind],
+		LastBackup: newest[backupapi.Kind], LastVerify: newest[backupapi.VerifyKind],
 	}
 }
 

@@ -15,16 +15,16 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolling"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
-	"github.com/pgha/pgha/internal/feature/rolling"
 )
 
 type actionsView struct {
@@ -416,7 +416,7 @@ func planPause(state *cluster.State, pause bool) plan {
 }
 
 func backupTypes() []string {
-	return []string{string(repo.Full), string(repo.Differential), string(repo.Incremental)}
+	return []string{string(backupapi.Full), string(backupapi.Differential), string(backupapi.Incremental)}
 }
 
 // backupChecks returns why no backup can start, if that is so.
@@ -446,7 +446,7 @@ func planBackup(state *cluster.State, kind string) (plan, error) {
 		Role:    account.Operator,
 		Checks:  backupChecks(state),
 		run: func(ctx context.Context, c actor) (string, error) {
-			record, err := backup.Start(ctx, c.Client, state, backup.Params{Type: repo.Type(kind)})
+			record, err := backupclient.Start(ctx, c.Client, state, backupapi.Params{Type: backupapi.Type(kind)})
 			if err != nil {
 				return "", err
 			}

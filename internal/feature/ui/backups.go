@@ -12,12 +12,12 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
-	"github.com/pgha/pgha/internal/feature/backup/verify"
 )
 
 const (
@@ -29,7 +29,7 @@ const (
 )
 
 type backupListing struct {
-	backup.Overview
+	backupclient.Overview
 	err error
 }
 
@@ -39,15 +39,15 @@ type backupsView struct {
 	Setup   string // the command that configures backups, if there are none
 	Facts   []fact
 	Repos   []repoView
-	Dumps   *[]dump.Summary // nil unless they are configured
+	Dumps   *[]dumpapi.Summary // nil unless they are configured
 	Jobs    []backupJob
 }
 
 type repoView struct {
-	backup.RepoOverview // with the newest backup first
-	Tool                string
-	Axis                *axis
-	Findings            []notice
+	backupclient.RepoOverview // with the newest backup first
+	Tool                      string
+	Axis                      *axis
+	Findings                  []notice
 }
 
 type backupJob struct {
@@ -66,7 +66,7 @@ func (h *Handler) backupsData(ctx context.Context, f *frame, r reader) any {
 	})
 	key := fmt.Sprintln(cluster.JoinNames(admin.LeaderFirst(&state)), state.Config.ModRevision)
 	listing, age := h.backups.get(ctx, key, func(ctx context.Context) (l backupListing) {
-		l.Overview, l.err = backup.List(ctx, h.admin, &state)
+		l.Overview, l.err = backupclient.List(ctx, h.admin, &state)
 		return l
 	})
 	v := backupsView{Notices: []notice{{Tone: toneIdle, Text: "Listing the repository…"}}}
@@ -120,7 +120,7 @@ func newBackupsView(l backupListing, scope string, now time.Time, showErrors boo
 	for _, name := range slices.Sorted(maps.Keys(l.ExtraErrors)) {
 		v.Notices = append(v.Notices, notice{toneCritical, "Could not list the " + name + ".", cause(l.ExtraErrors[name])})
 	}
-	if dumps := new([]dump.Summary); json.Unmarshal(l.Extra[dump.Listing], dumps) == nil {
+	if dumps := new([]dumpapi.Summary); json.Unmarshal(l.Extra[dumpapi.Listing], dumps) == nil {
 		v.Dumps = dumps
 	}
 	for _, r := range l.Repos {
@@ -140,7 +140,7 @@ func newBackupsView(l backupListing, scope string, now time.Time, showErrors boo
 	return v
 }
 
-func backupFacts(o backup.Overview, now time.Time) []fact {
+func backupFacts(o backupclient.Overview, now time.Time) []fact {
 	oldest, newest := fact{Label: "Oldest restorable time", Value: "None"}, fact{
 		Label: "Newest restorable time",
 		Value: "None",
@@ -169,8 +169,8 @@ func backupFacts(o backup.Overview, now time.Time) []fact {
 		}
 	}
 	for _, j := range o.Jobs {
-		var result verify.Result
-		if j.Kind == verify.Kind && !j.LastSuccess.IsZero() && json.Unmarshal(j.Result, &result) == nil {
+		var result backupapi.VerifyResult
+		if j.Kind == backupapi.VerifyKind && !j.LastSuccess.IsZero() && json.Unmarshal(j.Result, &result) == nil {
 			took := time.Duration((result.RestoreSeconds + result.ReplaySeconds) * float64(time.Second))
 			verified.Value, verified.Note = ago(j.LastSuccess, now), "restored in "+formatDuration(took)
 		}
@@ -178,7 +178,7 @@ func backupFacts(o backup.Overview, now time.Time) []fact {
 	return []fact{oldest, newest, last, verified}
 }
 
-func newRepoView(r backup.RepoOverview, tool string, now time.Time) repoView {
+func newRepoView(r backupclient.RepoOverview, tool string, now time.Time) repoView {
 	v := repoView{RepoOverview: r, Tool: tool}
 	for _, note := range r.Notes() {
 		v.Findings = append(v.Findings, notice{Tone: toneOf(note.Severity), Text: sentence(note.Text)})
@@ -220,7 +220,7 @@ func newRepoView(r backup.RepoOverview, tool string, now time.Time) repoView {
 	return v
 }
 
-func newBackupJob(j backup.JobOverview, now time.Time) backupJob {
+func newBackupJob(j backupclient.JobOverview, now time.Time) backupJob {
 	row := backupJob{Name: j.Name, Schedule: j.Schedule, Last: "never"}
 	if !j.LastSuccess.IsZero() {
 		row.Last = ago(j.LastSuccess, now)

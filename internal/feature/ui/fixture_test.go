@@ -10,15 +10,15 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
 const (
@@ -189,26 +189,26 @@ func frames() map[string]*frame {
 
 func fixtureBackups() backupListing {
 	day := func(n float64) time.Time { return now.Add(-time.Duration(n * 24 * float64(time.Hour))) }
-	r := backup.RepoOverview{Name: "repo1", Waiting: 6, Window: repo.Window{
-		Intervals: []repo.Interval{{From: day(8), To: day(4.8)}, {From: day(4), To: day(0.001)}},
-		Gaps:      []repo.Gap{{From: day(4.8), To: day(4), Missing: 3, FirstMissing: "0000000200000001000000A4"}},
+	r := backupclient.RepoOverview{Name: "repo1", Waiting: 6, Window: backupapi.Window{
+		Intervals: []backupapi.Interval{{From: day(8), To: day(4.8)}, {From: day(4), To: day(0.001)}},
+		Gaps:      []backupapi.Gap{{From: day(4.8), To: day(4), Missing: 3, FirstMissing: "0000000200000001000000A4"}},
 	}}
 	for n := 8; n > 0; n-- {
-		kind := cmp.Or(map[int]repo.Type{8: repo.Full, 4: repo.Full}[n], repo.Differential)
-		r.Backups = append(r.Backups, repo.Backup{
+		kind := cmp.Or(map[int]backupapi.Type{8: backupapi.Full, 4: backupapi.Full}[n], backupapi.Differential)
+		r.Backups = append(r.Backups, backupapi.Backup{
 			Name: day(float64(n)).Format("20060102-150405F"), Type: kind, Stop: day(float64(n)), Timeline: 4, Size: 180 << 30, StoredSize: int64(n) << 30,
 		})
 	}
-	dumps := map[string]json.RawMessage{dump.Listing: json.RawMessage(`[{"name":"20310503T0100Z","status":"complete"}]`)}
-	return backupListing{Overview: backup.Overview{Tool: "pgbackrest", Extra: dumps, Repos: []backup.RepoOverview{r}, Jobs: []backup.JobOverview{
+	dumps := map[string]json.RawMessage{dumpapi.Listing: json.RawMessage(`[{"name":"20310503T0100Z","status":"complete"}]`)}
+	return backupListing{Overview: backupclient.Overview{Tool: "pgbackrest", Extra: dumps, Repos: []backupclient.RepoOverview{r}, Jobs: []backupclient.JobOverview{
 		{
-			Name: "repo1 full", Schedule: "0 2 * * 0", JobStatus: backup.JobStatus{LastSuccess: day(4)},
+			Name: "repo1 full", Schedule: "0 2 * * 0", JobStatus: backupclient.JobStatus{LastSuccess: day(4)},
 			Running: &feature.Record{Member: "pg-1", Progress: feature.Progress{Done: 40 << 30, Total: 180 << 30}},
 		},
-		{Name: "repo1 differential", Schedule: "0 2 * * 1-6", Next: day(-0.4), JobStatus: backup.JobStatus{
+		{Name: "repo1 differential", Schedule: "0 2 * * 1-6", Next: day(-0.4), JobStatus: backupclient.JobStatus{
 			LastSuccess: day(1), Failures: 1, LastFailure: day(0.05), Error: "access to bucket hunter2 denied",
 		}},
-		{Name: "verify", Schedule: "0 5 * * 6", Next: day(-5), JobStatus: backup.JobStatus{
+		{Name: "verify", Schedule: "0 5 * * 6", Next: day(-5), JobStatus: backupclient.JobStatus{
 			Kind: "verify", LastSuccess: day(2), Result: json.RawMessage(`{"restore_seconds":700,"replay_seconds":80}`),
 		}},
 	}}}

@@ -5,15 +5,12 @@ package versioncheck
 
 import (
 	"context"
-	"fmt"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
@@ -81,16 +78,6 @@ func FindDaemon(name string) string {
 
 const checkInterval = 5 * time.Second
 
-// InstalledPath is the route that returns the version that is installed now, so that a rolling restart can directly
-// follow the installation.
-const InstalledPath = "/pgha/installed"
-
-// Installed is the response to GET InstalledPath.
-type Installed struct {
-	// Version is that of the server binary, such as 150004. It is zero if the binary cannot be run.
-	Version int `json:"version"`
-}
-
 // upgradeWatcher compares the version of the server binary with that of the running server.
 type upgradeWatcher struct {
 	// Binary returns the path of the program postgres, which a major upgrade changes.
@@ -116,8 +103,8 @@ func registerMinorUpgrade(host *feature.Host) {
 			return nil
 		},
 	})
-	feature.Get(InstalledPath, api.Public, func(ctx context.Context) Installed {
-		return Installed{Version: w.installedVersion(ctx)}
+	feature.Get(api.InstalledPath, api.Public, func(ctx context.Context) api.Installed {
+		return api.Installed{Version: w.installedVersion(ctx)}
 	}).Mount(host)
 }
 
@@ -152,16 +139,6 @@ func (w *upgradeWatcher) check(ctx context.Context, member feature.State) []prob
 func (w *upgradeWatcher) installedVersion(ctx context.Context) int {
 	version, _ := proc.VersionNumber(w.versions.Output(ctx, w.Binary(), "--version")) // zero without a version
 	return version
-}
-
-// InstalledVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
-// cannot run them.
-func InstalledVersion(ctx context.Context, c *admin.Client, m cluster.Member) (int, error) {
-	installed, err := admin.GetPublic[Installed](ctx, c, m, InstalledPath)
-	if err != nil {
-		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
-	}
-	return installed.Version, nil
 }
 
 // PendingUpgrade is the code of the problem that this package reports.

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
@@ -61,7 +61,7 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 	}
 
 	s.Must(os.Chmod(archive, 0o750))
-	s.WaitOverview("a backup after the gap", func(o backup.Overview) bool {
+	s.WaitOverview("a backup after the gap", func(o backupclient.Overview) bool {
 		return len(o.Repos[0].Backups) > 1 && !o.Repos[0].Window.NeedsBackup()
 	})
 	s.WaitCode(m, "archive_gap", false)

@@ -12,21 +12,21 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
 
 // waitDumps waits until the dumps in pghactl backup list have exactly the given statuses, and none is running.
-func waitDumps(s *harness.Scenario, statuses ...dump.Status) (dumps []dump.Summary) {
+func waitDumps(s *harness.Scenario, statuses ...dumpapi.Status) (dumps []dumpapi.Summary) {
 	s.Helper()
-	s.WaitOverview("the dumps", func(o backup.Overview) bool {
+	s.WaitOverview("the dumps", func(o backupclient.Overview) bool {
 		dumps = nil
-		s.Must(json.Unmarshal(o.Extra[dump.Listing], &dumps))
-		return slices.EqualFunc(dumps, statuses, func(d dump.Summary, want dump.Status) bool { return d.Status == want }) &&
-			!slices.ContainsFunc(o.Jobs, func(j backup.JobOverview) bool { return j.Running != nil })
+		s.Must(json.Unmarshal(o.Extra[dumpapi.Listing], &dumps))
+		return slices.EqualFunc(dumps, statuses, func(d dumpapi.Summary, want dumpapi.Status) bool { return d.Status == want }) &&
+			!slices.ContainsFunc(o.Jobs, func(j backupclient.JobOverview) bool { return j.Running != nil })
 	})
 	return dumps
 }
@@ -46,7 +46,7 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	}
 	s.Must(os.Mkdir(mount, 0o700))
 	pgtest.Chown(t, mount)
-	first := waitDumps(s, dump.Complete)[0]
+	first := waitDumps(s, dumpapi.Complete)[0]
 
 	s.SQL(primary, "CREATE DATABASE shop")
 	proxy := s.ProxyDSN()
@@ -74,19 +74,19 @@ func TestBackup_LogicalDumps(t *testing.T) {
 			return n == "1"
 		}), "it waits on no standby"
 	}))
-	s.WaitOverview("an incomplete dump", func(o backup.Overview) bool {
-		return strings.Contains(string(o.Extra[dump.Listing]), string(dump.Incomplete))
+	s.WaitOverview("an incomplete dump", func(o backupclient.Overview) bool {
+		return strings.Contains(string(o.Extra[dumpapi.Listing]), string(dumpapi.Incomplete))
 	})
 	s.Must(primary.Crash(s.Ctx))
 	primary, err = s.WaitPrimary(s.Ctx, harness.RecoveryTimeout, primary)
 	s.Must(err)
-	if dumps := waitDumps(s, dump.Complete, dump.Complete); dumps[0].Name != first.Name || dumps[1].Databases != 3 {
+	if dumps := waitDumps(s, dumpapi.Complete, dumpapi.Complete); dumps[0].Name != first.Name || dumps[1].Databases != 3 {
 		t.Fatalf("dumps after the failure: %+v", dumps)
 	}
 
 	out, err := s.Pghactl("backup", "now", "--logical")
 	s.Must(err)
-	dumps := waitDumps(s, dump.Complete, dump.Complete)
+	dumps := waitDumps(s, dumpapi.Complete, dumpapi.Complete)
 	list, err := s.Pghactl("backup", "list")
 	s.Must(err)
 	if !strings.Contains(out, dumps[1].Name) || !strings.Contains(list, dumps[1].Name) || dumps[0].Name == first.Name {

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -154,7 +154,7 @@ func TestBackup_AsynchronousArchiverLeavesNoGap(t *testing.T) {
 		return s.WaitStable() != old, ""
 	}))
 	s.ArchiveNow(s.WaitStable())
-	s.WaitOverview("a window without gaps", func(o backup.Overview) bool {
+	s.WaitOverview("a window without gaps", func(o backupclient.Overview) bool {
 		return len(o.Repos[0].Window.Intervals) == 1 && len(o.Repos[0].Window.Gaps) == 0
 	})
 	probe := fmt.Sprintf("SELECT count(*) = %d FROM public.acknowledged", rows)

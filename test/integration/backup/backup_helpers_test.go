@@ -5,8 +5,8 @@ package backup
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -19,7 +19,7 @@ const expiringTTL = 10 * time.Second
 func oneStandby() []string { return []string{"a", "b"} }
 
 // overview is like TryOverview, but fails the test on an error.
-func overview(s *harness.Scenario) backup.Overview {
+func overview(s *harness.Scenario) backupclient.Overview {
 	s.Helper()
 	o, err := s.TryOverview()
 	s.Must(err)

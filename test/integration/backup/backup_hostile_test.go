@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -18,7 +18,7 @@ func TestBackup_HostileSettingsAndNames(t *testing.T) {
 	dumps := map[string]any{"logical": map[string]any{"to": filepath.Join(pgtest.Dir(t), "dumps")}}
 	s := harness.NewBackupScenario(t, cluster.Options{}, dumps)
 	s.WaitBackups(1)
-	waitDumps(s.Scenario, dump.Complete)
+	waitDumps(s.Scenario, dumpapi.Complete)
 	primary := s.WaitStable()
 	s.SQL(primary, "CREATE ROLE tenant")
 	s.SQL(primary, "CREATE DATABASE shop OWNER tenant")

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -57,15 +57,15 @@ func TestBackup_OthersBackupsExpireOnlyOnRequest(t *testing.T) {
 
 	out = pghactl(s, "edit-config", "--force", "-s", "pgha.backup.pgbackrest.global.repo1-retention-full=2")
 	checkListed(s, out, names, 1)
-	s.WaitOverview("the listed backup to expire", func(o backup.Overview) bool {
+	s.WaitOverview("the listed backup to expire", func(o backupclient.Overview) bool {
 		left := o.Repos[0].Backups
 		return len(left) == 2 && left[0].Name == names[1]
 	})
 	s.WaitCode(s.Members[0], "backup_retention_unset", false)
 
-	waitDumps(s, dump.Complete)
+	waitDumps(s, dumpapi.Complete)
 	pghactl(s, "backup", "now", "--logical")
-	all := waitDumps(s, dump.Complete, dump.Complete)
+	all := waitDumps(s, dumpapi.Complete, dumpapi.Complete)
 	out = pghactl(s, "edit-config", "--force", "-s", "pgha.backup.logical.keep=2")
 	checkListed(s, out, []string{all[0].Name, all[1].Name}, 1)
 }
@@ -76,13 +76,13 @@ func TestBackup_CopyKeepsOriginalsDumps(t *testing.T) {
 	s := harness.NewBackupScenario(t, cluster.Options{Names: harness.OnlyPrimary()},
 		map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}})
 	s.WaitBackups(1)
-	original := waitDumps(s.Scenario, dump.Complete)[0]
+	original := waitDumps(s.Scenario, dumpapi.Complete)[0]
 	c := harness.New(t, restoredFrom(cluster.Options{DCS: s.Options.DCS}, map[string]any{}))
 	c.Must(c.StartAll())
 	c.WaitStable()
-	first := waitDumps(c, dump.Complete, dump.Complete)
+	first := waitDumps(c, dumpapi.Complete, dumpapi.Complete)
 	pghactl(c, "backup", "now", "--logical")
-	if left := waitDumps(c, dump.Complete, dump.Complete); left[0].Name != original.Name || left[1].Name == first[1].Name {
+	if left := waitDumps(c, dumpapi.Complete, dumpapi.Complete); left[0].Name != original.Name || left[1].Name == first[1].Name {
 		t.Errorf("the copy must replace only its own dump of %+v, but left %+v", first, left)
 	}
 }
@@ -144,7 +144,7 @@ func TestBackup_LeaderRecordsForeignTimeline(t *testing.T) {
 	text := fmt.Appendf(nil, "%d\t%s\tno recovery target specified\n", first.Timeline, first.StopLSN)
 	s.Must(os.WriteFile(history, text, 0o644))
 	pgbackrest(s.Scenario, m, "--no-archive-async", "archive-push", history)
-	recorded := func(o backup.Overview) bool {
+	recorded := func(o backupclient.Overview) bool {
 		all := o.Repos[0].Backups
 		return all[len(all)-1].Annotations[repo.TimelinesAnnotation] == "0 9"
 	}
@@ -171,7 +171,7 @@ func TestBackup_UpgradeFromPreviousRelease(t *testing.T) {
 		map[string]any{"logical": map[string]any{"to": dumps}})
 	primary, standby := s.WaitStable(), s.Standby()
 	old := s.WaitBackups(1).Repos[0].Backups[0]
-	oldDump := waitDumps(s.Scenario, dump.Complete)[0]
+	oldDump := waitDumps(s.Scenario, dumpapi.Complete)[0]
 	s.WaitOutput("last_full", "store", "get", "pgha/backup")
 	waitStored(s.Scenario, s.Repo, s.Options.Scope, s.SwitchWAL(primary, "CREATE TABLE t AS SELECT 1 AS i"))
 	markers := func() []string {
@@ -197,10 +197,10 @@ func TestBackup_UpgradeFromPreviousRelease(t *testing.T) {
 	}))
 	waitStored(s.Scenario, s.Repo, s.Options.Scope, s.SwitchWAL(s.WaitStable(), "INSERT INTO t VALUES (3)"))
 	pghactl(s.Scenario, "backup", "now", "--logical")
-	waitDumps(s.Scenario, dump.Complete, dump.Complete)
+	waitDumps(s.Scenario, dumpapi.Complete, dumpapi.Complete)
 	checkListed(s.Scenario, pghactl(s.Scenario, "edit-config", "--force", "-s", "pgha.backup.logical.keep=2"), []string{oldDump.Name}, 1)
 	pghactl(s.Scenario, "backup", "now", "--logical")
-	if left := waitDumps(s.Scenario, dump.Complete, dump.Complete); left[0].Name == oldDump.Name {
+	if left := waitDumps(s.Scenario, dumpapi.Complete, dumpapi.Complete); left[0].Name == oldDump.Name {
 		t.Errorf("the dump of the previous release does not expire: %+v", left)
 	}
 	if r := overview(s.Scenario).Repos[0]; len(r.Backups) != 1 || len(r.Window.Gaps) > 0 || !r.Window.Includes(old.Name) {

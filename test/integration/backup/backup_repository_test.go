@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/profile"
@@ -37,7 +37,7 @@ func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
 	dumps := pgtest.Dir(t)
 	s := harness.NewBackupScenario(t, cluster.Options{}, map[string]any{"logical": map[string]any{"to": dumps}})
 	first := s.WaitBackups(1).Repos[0].Backups[0]
-	waitDumps(s.Scenario, dump.Complete)
+	waitDumps(s.Scenario, dumpapi.Complete)
 	former := s.WaitStable()
 	s.WaitOutput("last_full", "store", "get", "pgha/backup")
 	hidden, hiddenDumps := pgtest.Dir(t), pgtest.Dir(t)
@@ -76,7 +76,7 @@ func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
 		pghactl(s2, "backup", "adopt", "--force")
 		s2.CompleteSegment(s2.WaitStable())
 		s2.WaitBackups(1)
-		waitDumps(s2, dump.Complete) // the failed one is repeated
+		waitDumps(s2, dumpapi.Complete) // the failed one is repeated
 	})
 }
 
@@ -103,7 +103,7 @@ func TestBackup_RetentionIsATimeAndFreesFullRepository(t *testing.T) {
 	s.WaitProblem(m, "No space left")
 	s.MustPghactl("edit-config", "--force", "-s", "pgha.backup.pgbackrest.global.repo1-retention-full=1",
 		"-s", "pgha.backup.pgbackrest.global.repo1-retention-full-type=count")
-	s.WaitOverview("one backup", func(o backup.Overview) bool { return len(o.Repos[0].Backups) == 1 })
+	s.WaitOverview("one backup", func(o backupclient.Overview) bool { return len(o.Repos[0].Backups) == 1 })
 	s.ArchiveNow(m)
 	s.WaitArchived(segment)
 	s.WaitCode(m, "backup_repository_unusable", false)

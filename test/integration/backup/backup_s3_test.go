@@ -20,8 +20,9 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
@@ -90,7 +91,7 @@ func backupOperations(s *harness.Scenario, m *cluster.Member) []feature.Record {
 	response, err := m.HTTP(s.Ctx, http.MethodGet, feature.OperationsPath, nil)
 	s.Must(err)
 	s.Must(json.Unmarshal([]byte(response.Body), &list))
-	return slices.DeleteFunc(list.Operations, func(r feature.Record) bool { return r.Kind != backup.Kind })
+	return slices.DeleteFunc(list.Operations, func(r feature.Record) bool { return r.Kind != backupapi.Kind })
 }
 
 // interruptBackup starts a backup and calls fault while its upload is stalled. fault returns the leader afterwards.
@@ -132,7 +133,7 @@ func checkNoSecret(s *harness.Scenario, secrets ...string) {
 			s.Must(err)
 			texts[file] = string(text)
 		}
-		for _, path := range []string{"/config", "/cluster", "/pgha/why", backup.Path, feature.OperationsPath} {
+		for _, path := range []string{"/config", "/cluster", "/pgha/why", backupclient.Path, feature.OperationsPath} {
 			response, err := m.HTTP(s.Ctx, http.MethodGet, path, nil)
 			s.Must(err)
 			texts[m.Name+path] = response.Body

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -35,7 +35,7 @@ func TestBackup_RepositoryNewerThanTimeline(t *testing.T) {
 	// The file is now marked as archived, but another repository lacks it too.
 	dir := pgtest.Dir(t)
 	s.MustPghactl("edit-config", "--force", "-s", "pgha.backup.to="+dir)
-	s.WaitOverview("a backup in the second repository", func(backup.Overview) bool {
+	s.WaitOverview("a backup in the second repository", func(backupclient.Overview) bool {
 		_, err := os.Stat(filepath.Join(dir, "backup", s.Options.Scope, "latest"))
 		return err == nil
 	})
@@ -75,7 +75,7 @@ func TestBackup_AddedToRunningCluster(t *testing.T) {
 		files, _ := filepath.Glob(filepath.Join(dir, "archive/*/*/*", lost+"-*"))
 		s.Must(os.Remove(files[0]))
 		r := s.WaitBackups(2).Repos[0]
-		if gaps := r.Window.Gaps; len(gaps) != 1 || gaps[0].FirstMissing != lost || gaps[0].Open || r.Backups[1].Type != repo.Full {
+		if gaps := r.Window.Gaps; len(gaps) != 1 || gaps[0].FirstMissing != lost || gaps[0].Open || r.Backups[1].Type != backupapi.Full {
 			s.Errorf("want a closed gap at %s, got %+v", lost, r)
 		}
 		s.Log("\n" + s.MustPghactl("backup", "list"))
@@ -84,8 +84,8 @@ func TestBackup_AddedToRunningCluster(t *testing.T) {
 		s.Patch(map[string]any{"pgha": map[string]any{"backup": map[string]any{"pgbackrest": map[string]any{"repos": []any{
 			map[string]any{"name": "repo1", "volume": map[string]any{"path": dir}, "schedules": map[string]any{"incremental": "* * * * *"}},
 		}}}}})
-		s.WaitOverview("an incremental backup", func(o backup.Overview) bool {
-			return slices.ContainsFunc(o.Repos[0].Backups, func(b repo.Backup) bool { return b.Type == repo.Incremental })
+		s.WaitOverview("an incremental backup", func(o backupclient.Overview) bool {
+			return slices.ContainsFunc(o.Repos[0].Backups, func(b backupapi.Backup) bool { return b.Type == backupapi.Incremental })
 		})
 	})
 }

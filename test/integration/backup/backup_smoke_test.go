@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -24,7 +24,7 @@ func TestBackup_OneLineConfiguration(t *testing.T) {
 		Config:       func(_ string, file map[string]any) { cluster.Section(file, "pgha", "declared", "pgha")["backup"] = dir },
 	})
 	first := s.WaitBackups(1).Repos[0]
-	if len(first.Backups) != 1 || first.Backups[0].Type != repo.Full || first.Window.NeedsBackup() {
+	if len(first.Backups) != 1 || first.Backups[0].Type != backupapi.Full || first.Window.NeedsBackup() {
 		t.Errorf("want one full backup and a recovery window, got %+v", first)
 	}
 	out, err := s.Pghactl("backup", "list")

@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -155,7 +155,7 @@ func TestBackup_DumpFromStandby(t *testing.T) {
 	}}
 	s := harness.New(t, harness.WithBackup(o, map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}}))
 	primary, standby := s.WaitStable(), s.Standby()
-	waitDumps(s, dump.Complete)
+	waitDumps(s, dumpapi.Complete)
 	s.SQL(primary, "CREATE TABLE t AS SELECT generate_series(1, 1000) n; CREATE TABLE locked ()")
 	// during runs statements on the primary while pg_dump has a snapshot and a lock on t, and returns pghactl's output.
 	during := func(s *harness.Scenario, statements ...string) string {
@@ -229,7 +229,7 @@ func TestBackup_OutOfMemorySparesPostgres(t *testing.T) {
 	s := harness.NewBackupScenario(t, o, map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}})
 	primary := s.WaitStable()
 	s.WaitBackups(1)
-	waitDumps(s.Scenario, dump.Complete)
+	waitDumps(s.Scenario, dumpapi.Complete)
 	limit, err := cluster.LimitMemory(backupWorker(s.Scenario, primary), 128<<20)
 	s.Must(err)
 	t.Cleanup(func() { _ = limit.Remove() })
@@ -244,7 +244,7 @@ func TestBackup_OutOfMemorySparesPostgres(t *testing.T) {
 		t.Fatalf("want a dump that is killed; got %v and %d kills", err, limit.OOMKills())
 	}
 	s.SQL(primary, "DROP TABLE wide")
-	waitDumps(s.Scenario, dump.Complete)
+	waitDumps(s.Scenario, dumpapi.Complete)
 
 	kills := limit.OOMKills()
 	patchBackup(s.Scenario, map[string]any{

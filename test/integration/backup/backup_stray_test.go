@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -60,7 +60,7 @@ func TestBackup_StrayTimelineNeedsChoice(t *testing.T) {
 	s.WaitBackups(1)
 	s.MustPghactl("switchover", "--force")
 	primary := s.WaitStable()
-	s.WaitOverview("the leader to record its timeline", func(o backup.Overview) bool {
+	s.WaitOverview("the leader to record its timeline", func(o backupclient.Overview) bool {
 		return o.Repos[0].Backups[0].Annotations[repo.LedAnnotation] == "2"
 	})
 	stray := s.Others(primary)[0]

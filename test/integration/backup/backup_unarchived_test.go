@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
@@ -102,7 +102,7 @@ func TestBackup_KeepsWALUntilArchived(t *testing.T) {
 		more, _ := filepath.Glob(filepath.Join(c.StateDir(), "unarchived_wal", "*", "*"))
 		return len(left)+len(more) == 0, fmt.Sprint(left, more)
 	}))
-	s.WaitOverview("a window without gaps", func(o backup.Overview) bool {
+	s.WaitOverview("a window without gaps", func(o backupclient.Overview) bool {
 		return len(o.Repos[0].Window.Intervals) == 1 && len(o.Repos[0].Window.Gaps) == 0
 	})
 	probe := fmt.Sprintf("SELECT count(*) = %d FROM public.acknowledged", rows)

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -99,7 +99,7 @@ func TestBackup_RestoreIgnoresForeignTimeline(t *testing.T) {
 		t.Error("the listing does not report the foreign timeline, or follows it")
 	}
 
-	s.WaitOverview("the leader to record the foreign timeline", func(o backup.Overview) bool {
+	s.WaitOverview("the leader to record the foreign timeline", func(o backupclient.Overview) bool {
 		return strings.HasSuffix(o.Repos[0].Backups[0].Annotations[repo.TimelinesAnnotation], " 19")
 	})
 	c, copied := startCopy(s, map[string]any{})

@@ -16,6 +16,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -61,7 +63,7 @@ func NewBackupScenario(t *testing.T, o cluster.Options, more map[string]any) *Ba
 }
 
 // TryOverview returns the output of pghactl backup list.
-func (s *Scenario) TryOverview() (o backup.Overview, err error) {
+func (s *Scenario) TryOverview() (o backupclient.Overview, err error) {
 	out, err := s.Pghactl("backup", "list", "-o", "json")
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &o)
@@ -73,7 +75,7 @@ func (s *Scenario) TryOverview() (o backup.Overview, err error) {
 }
 
 // WaitOverview waits until pghactl backup list fulfills a condition.
-func (s *Scenario) WaitOverview(what string, condition func(backup.Overview) bool) (o backup.Overview) {
+func (s *Scenario) WaitOverview(what string, condition func(backupclient.Overview) bool) (o backupclient.Overview) {
 	s.Helper()
 	var last time.Time
 	var status string
@@ -90,11 +92,11 @@ func (s *Scenario) WaitOverview(what string, condition func(backup.Overview) boo
 }
 
 // WaitBackups waits until the first repository has at least n backups and no backup is running.
-func (s *Scenario) WaitBackups(n int) backup.Overview {
+func (s *Scenario) WaitBackups(n int) backupclient.Overview {
 	s.Helper()
-	return s.WaitOverview(fmt.Sprintf("%d backups", n), func(o backup.Overview) bool {
+	return s.WaitOverview(fmt.Sprintf("%d backups", n), func(o backupclient.Overview) bool {
 		return len(o.Repos) > 0 && len(o.Repos[0].Backups) >= n &&
-			!slices.ContainsFunc(o.Jobs, func(j backup.JobOverview) bool { return j.Kind == backup.Kind && j.Running != nil })
+			!slices.ContainsFunc(o.Jobs, func(j backupclient.JobOverview) bool { return j.Kind == backupapi.Kind && j.Running != nil })
 	})
 }
 
@@ -116,8 +118,8 @@ func (s *Scenario) CompleteSegment(primary *cluster.Member) string {
 // WaitArchived waits until the first repository has a segment.
 func (s *Scenario) WaitArchived(name string) {
 	s.Helper()
-	s.WaitOverview("segment "+name+" in the repository", func(o backup.Overview) bool {
-		return slices.ContainsFunc(o.Repos[0].WAL, func(r repo.Range) bool { return r.First <= name && name <= r.Last })
+	s.WaitOverview("segment "+name+" in the repository", func(o backupclient.Overview) bool {
+		return slices.ContainsFunc(o.Repos[0].WAL, func(r backupapi.Range) bool { return r.First <= name && name <= r.Last })
 	})
 }
 

@@ -14,7 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -141,13 +142,13 @@ func (h *historyRun) waitArchivingFails() {
 }
 
 // waitIdleRepository waits until all WAL is archived, and no backup is running or needed.
-func (h *historyRun) waitIdleRepository() backup.Overview {
+func (h *historyRun) waitIdleRepository() backupclient.Overview {
 	h.archiveAll()
-	return h.WaitOverview("no backup to be due", func(o backup.Overview) bool {
+	return h.WaitOverview("no backup to be due", func(o backupclient.Overview) bool {
 		r := o.Repos[0]
 		return len(r.Backups) > 0 && r.Window.Includes(r.Backups[len(r.Backups)-1].Name) &&
-			!slices.ContainsFunc(o.Jobs, func(j backup.JobOverview) bool {
-				return j.Kind == backup.Kind && (j.Running != nil || j.Failures == 0 && !j.Next.IsZero() && j.Next.Before(time.Now()))
+			!slices.ContainsFunc(o.Jobs, func(j backupclient.JobOverview) bool {
+				return j.Kind == backupapi.Kind && (j.Running != nil || j.Failures == 0 && !j.Next.IsZero() && j.Next.Before(time.Now()))
 			})
 	})
 }
@@ -168,7 +169,7 @@ func (h *historyRun) shortenRetention() {
 	oldest := h.waitIdleRepository().Repos[0].Backups[0].Name
 	set("1", "count")
 	h.MustPghactl("backup", "now")
-	h.WaitOverview("backup "+oldest+" to expire", func(o backup.Overview) bool {
+	h.WaitOverview("backup "+oldest+" to expire", func(o backupclient.Overview) bool {
 		return len(o.Repos[0].Backups) > 0 && o.Repos[0].Backups[0].Name != oldest
 	})
 	set("null", "null")

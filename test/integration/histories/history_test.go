@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
@@ -124,7 +124,7 @@ type historyRun struct {
 	discarded string
 	writer    *cluster.Writer
 	eras      eras
-	listing   backup.RepoOverview // the last one without a gap
+	listing   backupclient.RepoOverview // the last one without a gap
 }
 
 // historyOptions returns the default cluster with WAL segments of 1 MB, so that the many segments of a history are
@@ -167,12 +167,12 @@ func (h *historyRun) beginEra(base rowSet) {
 }
 
 // archiveAll waits until all commits so far are in the repository, and returns its recovery window.
-func (h *historyRun) archiveAll() repo.Window {
+func (h *historyRun) archiveAll() backupapi.Window {
 	h.Helper()
 	now, segment := time.Now(), h.CompleteSegment(h.WaitStable())
-	o := h.WaitOverview("a recovery window without a gap, up to "+segment, func(o backup.Overview) bool {
+	o := h.WaitOverview("a recovery window without a gap, up to "+segment, func(o backupclient.Overview) bool {
 		r := o.Repos[0]
-		return len(r.Window.Intervals) == 1 && len(r.Window.Gaps) == 0 && slices.ContainsFunc(r.WAL, func(w repo.Range) bool {
+		return len(r.Window.Intervals) == 1 && len(r.Window.Gaps) == 0 && slices.ContainsFunc(r.WAL, func(w backupapi.Range) bool {
 			return w.First <= segment && segment <= w.Last && w.To == r.Window.Intervals[0].ToLSN
 		})
 	})
@@ -181,7 +181,7 @@ func (h *historyRun) archiveAll() repo.Window {
 }
 
 // randomTime returns a time in a window that has one interval.
-func (h *historyRun) randomTime(w repo.Window) time.Time {
+func (h *historyRun) randomTime(w backupapi.Window) time.Time {
 	v := w.Intervals[0]
 	h.Must(h.WaitFor(h.Ctx, harness.ShortTimeout, "the end of the window", func(context.Context) (bool, string) {
 		return time.Now().After(v.To), clock(v.To) // times are rounded up just after a backup

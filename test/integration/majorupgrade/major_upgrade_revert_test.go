@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -90,7 +90,7 @@ func TestMajorUpgrade_RevertContinuesBackupsThenFinish(t *testing.T) {
 	s := harness.NewBackupScenario(t, o, nil)
 	waitBackup := func(major string) {
 		t.Helper()
-		s.WaitOverview("a new backup of version "+major, func(o backup.Overview) bool {
+		s.WaitOverview("a new backup of version "+major, func(o backupclient.Overview) bool {
 			if len(o.Repos) == 0 || len(o.Repos[0].Backups) == 0 {
 				return false
 			}

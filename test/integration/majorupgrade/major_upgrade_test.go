@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
@@ -227,8 +227,8 @@ func TestMajorUpgrade_DeclaredVersionContinuesBackups(t *testing.T) {
 	w := s.NewWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
 	s.Patch(map[string]any{"pgha": map[string]any{"postgres_version": 19}})
 	primary := waitVersion(s.Scenario, newestMajor)
-	s.WaitOverview("a backup of version 19", func(o backup.Overview) bool {
-		return len(o.Repos) > 0 && slices.ContainsFunc(o.Repos[0].Backups, func(b repo.Backup) bool { return b.Major == 19 })
+	s.WaitOverview("a backup of version 19", func(o backupclient.Overview) bool {
+		return len(o.Repos) > 0 && slices.ContainsFunc(o.Repos[0].Backups, func(b backupapi.Backup) bool { return b.Major == 19 })
 	})
 	s.ArchiveNow(primary)
 	// No other standby could stream first, so the only one must have kept the old version.

@@ -18,15 +18,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/postgres/proc"
-)
-
-const (
-	// Kind is the kind of the operation that makes a dump. It has no parameters, and its result is a Result.
-	Kind = "dump"
-	// Listing is the key under which GET /pgha/backup returns the Summaries, in "extra".
-	Listing = "dumps"
 )
 
 // RequestVariable is the environment variable in which pgha-dump receives a Request as JSON. A request contains a
@@ -71,30 +64,6 @@ type Source struct {
 	LockTimeout time.Duration `json:"lock_timeout_ns,omitempty"`
 }
 
-// Status is the condition of a dump at its destination.
-type Status string
-
-// The statuses. Only a complete dump counts for retention.
-const (
-	Complete   Status = "complete"
-	Incomplete Status = "incomplete" // no manifest: the dump is running or was interrupted
-	Damaged    Status = "damaged"    // the manifest is invalid, or a file is missing or has another size
-	// Unsupported means that this version cannot read the format of the manifest. Such a dump never expires.
-	Unsupported Status = "unsupported"
-)
-
-// Summary describes one dump. An incomplete dump has only a name, a status, a start time and a size.
-type Summary struct {
-	Name       string    `json:"name"`
-	Status     Status    `json:"status"`
-	Scope      string    `json:"scope,omitempty"`
-	StartedAt  time.Time `json:"started_at"`
-	FinishedAt time.Time `json:"finished_at,omitzero"`
-	Databases  int       `json:"databases,omitempty"`
-	Bytes      int64     `json:"bytes"`               // as stored
-	SQLBytes   int64     `json:"sql_bytes,omitempty"` // as produced by pg_dump
-}
-
 // Writer distinguishes the dumps of a cluster from those of its copies, which can have the same scope and system
 // identifier.
 type Writer struct {
@@ -119,17 +88,9 @@ func (w Writer) Owns(scope, systemID string) func(name string) bool {
 	}
 }
 
-// Stored describes the dump for the retention of a cluster. owns comes from Writer.Owns.
-func (s Summary) Stored(owns func(name string) bool) election.StoredDump {
-	return election.StoredDump{
-		Name: s.Name, Own: owns(s.Name) && s.Status != Unsupported,
-		Finished: s.Status != Incomplete, Intact: s.Status == Complete,
-	}
-}
-
 // Result is the outcome of a dump that was completed.
 type Result struct {
-	Summary
+	dumpapi.Summary
 	Member  string `json:"member,omitempty"`  // whose server was dumped
 	Removed int    `json:"removed,omitempty"` // number of dumps that retention removed
 	// RetentionError is set if old dumps could not be removed. The new dump is valid nevertheless.
@@ -146,10 +107,10 @@ type Progress struct {
 
 // Event is one line of the output of pgha-dump. Exactly one field is set.
 type Event struct {
-	Progress *Progress `json:"progress,omitempty"`
-	Listed   *Summary  `json:"listed,omitempty"`
-	Result   *Result   `json:"result,omitempty"`
-	Error    string    `json:"error,omitempty"`
+	Progress *Progress        `json:"progress,omitempty"`
+	Listed   *dumpapi.Summary `json:"listed,omitempty"`
+	Result   *Result          `json:"result,omitempty"`
+	Error    string           `json:"error,omitempty"`
 }
 
 const (
@@ -190,8 +151,8 @@ func (c Client) Dump(ctx context.Context, source Source, to string, keep int, pr
 }
 
 // List returns the dumps at the URL to, oldest first, including those of other clusters.
-func (c Client) List(ctx context.Context, to string) ([]Summary, error) {
-	var all []Summary
+func (c Client) List(ctx context.Context, to string) ([]dumpapi.Summary, error) {
+	var all []dumpapi.Summary
 	err := c.run(ctx, Request{Action: ActionList, To: to}, func(e Event) {
 		if e.Listed != nil {
 			all = append(all, *e.Listed)

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/feature/backup/dump/dumptest"
 	"github.com/pgha/pgha/internal/feature/backup/dump/worker"
@@ -88,7 +89,7 @@ func TestDump_InterruptedDumpIsNotCounted(t *testing.T) {
 			n := f.Server.SQL(t, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgha-dump'")
 			return n == "0", n
 		})
-		f.Want(t, dump.Complete, good.Name)
+		f.Want(t, dumpapi.Complete, good.Name)
 	}
 
 	canceled := f.Block(t)
@@ -97,7 +98,7 @@ func TestDump_InterruptedDumpIsNotCounted(t *testing.T) {
 		t.Fatalf("got %v after canceling", err)
 	}
 	unblock(canceled)
-	f.Want(t, dump.Incomplete)
+	f.Want(t, dumpapi.Incomplete)
 
 	killed := f.Block(t)
 	pids := processes(f, f.Client.Program)
@@ -109,7 +110,7 @@ func TestDump_InterruptedDumpIsNotCounted(t *testing.T) {
 	}
 	wantError(t, <-killed.Done, "signal: killed")
 	unblock(killed)
-	left := f.Names(t, dump.Incomplete)
+	left := f.Names(t, dumpapi.Incomplete)
 	if len(left) != 1 {
 		t.Fatalf("incomplete dumps after SIGKILL: %v", left)
 	}
@@ -118,8 +119,8 @@ func TestDump_InterruptedDumpIsNotCounted(t *testing.T) {
 	}
 
 	next := f.Dump(t, 2)
-	f.Want(t, dump.Complete, good.Name, next.Name)
-	f.Want(t, dump.Incomplete)
+	f.Want(t, dumpapi.Complete, good.Name, next.Name)
+	f.Want(t, dumpapi.Incomplete)
 }
 
 // A restored copy has the scope and the system identifier of the original.
@@ -133,7 +134,7 @@ func TestDump_CopyRemovesNoDumpOfTheOriginal(t *testing.T) {
 		for _, d := range dumps {
 			names = append(names, d.Name)
 		}
-		f.Want(t, dump.Complete, slices.Sorted(slices.Values(names))...)
+		f.Want(t, dumpapi.Complete, slices.Sorted(slices.Values(names))...)
 	}
 	by := func(w dump.Writer, keep int) dump.Result {
 		f.Source.Writer = w
@@ -158,7 +159,7 @@ func TestDump_StallEndsTheDump(t *testing.T) {
 	f, _ := newFixture(t)
 	f.Client.StallTimeout = 4 * time.Second
 	wantError(t, <-f.Block(t).Done, "no progress for 4s")
-	f.Want(t, dump.Complete)
+	f.Want(t, dumpapi.Complete)
 }
 
 func TestDump_NamesTheLockThatBlocksIt(t *testing.T) {
@@ -189,8 +190,8 @@ func TestDump_FullDiskKeepsTheLastDump(t *testing.T) {
 	f.Server.SQL(t, "CREATE TABLE big AS SELECT sha512(i::text::bytea) FROM generate_series(1, 20000) i")
 	_, err := f.Client.Dump(t.Context(), f.Source, f.To, 1, func(dump.Progress) {})
 	wantError(t, err, "no space left on device")
-	f.Want(t, dump.Complete, good.Name)
-	f.Want(t, dump.Incomplete)
+	f.Want(t, dumpapi.Complete, good.Name)
+	f.Want(t, dumpapi.Incomplete)
 }
 
 func TestRetention_IgnoresDamagedDumpsAndOtherClusters(t *testing.T) {
@@ -201,8 +202,8 @@ func TestRetention_IgnoresDamagedDumpsAndOtherClusters(t *testing.T) {
 	}
 	pgtest.MakeFiles(t, dir, "2020/notes.txt")
 	next := f.Dump(t, 2)
-	f.Want(t, dump.Complete, good.Name, next.Name)
-	f.Want(t, dump.Damaged, truncated.Name)
+	f.Want(t, dumpapi.Complete, good.Name, next.Name)
+	f.Want(t, dumpapi.Damaged, truncated.Name)
 	out, err := f.Shell(t, `pgha-dump cat "$@" >/dev/null`, f.To, truncated.Name, "postgres")
 	if err == nil || !strings.Contains(out, "does not match the checksum") {
 		t.Errorf("cat of a truncated file: %v: %s", err, out)
@@ -213,8 +214,8 @@ func TestRetention_IgnoresDamagedDumpsAndOtherClusters(t *testing.T) {
 		t.Errorf("a copy of the cluster removed %d dumps", copied.Removed)
 	}
 	f.Source.Scope = "main"
-	if last := f.Dump(t, 1); last.Removed != 3 || len(f.Names(t, dump.Complete)) != 2 {
-		t.Errorf("removed %d dumps and left %v", last.Removed, f.Names(t, dump.Complete))
+	if last := f.Dump(t, 1); last.Removed != 3 || len(f.Names(t, dumpapi.Complete)) != 2 {
+		t.Errorf("removed %d dumps and left %v", last.Removed, f.Names(t, dumpapi.Complete))
 	}
 	if _, err := os.Stat(filepath.Join(dir, "2020/notes.txt")); err != nil {
 		t.Error(err)

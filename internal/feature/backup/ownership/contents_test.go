@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -88,16 +89,16 @@ func TestInspectTool_ProtectsRepositoryWithUnlistedWAL(t *testing.T) {
 	if id := (Identity{ID: "x", CopyOf: "y"}).reconciled(c, false); err != nil || !id.Withheld() {
 		t.Errorf("a copy got %+v and error %v, but the repository may hold WAL", id, err)
 	}
-	tool.catalog.Backups = []repo.Backup{{Name: "b", Annotations: map[string]string{repo.OwnerAnnotation: "y"}}}
+	tool.catalog.Backups = []backupapi.Backup{{Name: "b", Annotations: map[string]string{repo.OwnerAnnotation: "y"}}}
 	if c, err := inspectTool(t.Context(), tool, marked, withWAL); err != nil || c.Owner != "y" {
 		t.Errorf("got owner %q and error %v, want y", c.Owner, err)
 	}
 }
 
 func TestInspectTool_IgnoresSystemBeforeStanzaUpgrade(t *testing.T) {
-	old := repo.Backup{Name: "old", SystemID: 11, Annotations: map[string]string{repo.OwnerAnnotation: "y"}}
+	old := backupapi.Backup{Name: "old", SystemID: 11, Annotations: map[string]string{repo.OwnerAnnotation: "y"}}
 	for system, want := range map[uint64]string{11: "y", 22: ""} {
-		tool := listedTool{catalog: repo.Catalog{SystemID: system, Backups: []repo.Backup{old}}}
+		tool := listedTool{catalog: repo.Catalog{SystemID: system, Backups: []backupapi.Backup{old}}}
 		c, err := inspectTool(t.Context(), tool, marked, withWAL)
 		if err != nil || c.Owner != want {
 			t.Errorf("system %d: got owner %q and error %v, want %q", system, c.Owner, err, want)
@@ -107,7 +108,7 @@ func TestInspectTool_IgnoresSystemBeforeStanzaUpgrade(t *testing.T) {
 
 // An unmounted directory looks like an unused repository, which any cluster may write to.
 func TestInspectTool_DirectoryNeedsMarkerOrBackup(t *testing.T) {
-	used := repo.Catalog{Backups: []repo.Backup{{Name: "b"}}}
+	used := repo.Catalog{Backups: []backupapi.Backup{{Name: "b"}}}
 	for name, tc := range map[string]struct {
 		marker  error
 		catalog repo.Catalog
@@ -140,7 +141,7 @@ func (s secondDown) Backups(_ context.Context, name string) (repo.Catalog, error
 }
 
 func TestInspectTool_OneRepositoryNamesTheOwner(t *testing.T) {
-	tool := secondDown{listedTool{catalog: repo.Catalog{Backups: []repo.Backup{
+	tool := secondDown{listedTool{catalog: repo.Catalog{Backups: []backupapi.Backup{
 		{Name: "b", Annotations: map[string]string{repo.OwnerAnnotation: "y"}},
 	}}}}
 	c, err := inspectTool(t.Context(), tool, marked, withWAL)

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/storekey"
@@ -64,7 +65,7 @@ func (g *Guard) watchGaps(ctx context.Context, env feature.Env) error {
 }
 
 // openGap returns a problem if WAL is missing after the last backup.
-func openGap(w repo.Window) []problem.Problem {
+func openGap(w backupapi.Window) []problem.Problem {
 	if len(w.Gaps) == 0 || !w.NeedsBackup() {
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -229,7 +230,7 @@ func inspectTool(
 	ctx context.Context, tool repo.Tool, checkMarker func(context.Context, string) error, listWAL func(repo.Catalog) bool,
 ) (c Contents, failure error) {
 	c.ChecksSystem = tool.Name() == "pgbackrest"
-	var newest repo.Backup
+	var newest backupapi.Backup
 	for _, name := range tool.Repos() {
 		catalog, err := listBackups(ctx, tool, name, checkMarker)
 		if err == nil && listWAL(catalog) {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
@@ -54,7 +55,7 @@ func TestPrepare_ListsOnlySelectedWAL(t *testing.T) {
 	o := Options{
 		DataDir: t.TempDir(), RunDir: t.TempDir(),
 		Catalog:   repo.Catalog{SegmentSize: size, Histories: map[pgstate.Timeline]repo.History{2: {}}},
-		Selection: repo.Selection{Backup: repo.Backup{StartLSN: 2*size + 40}, EndLSN: 4 * size},
+		Selection: repo.Selection{Backup: backupapi.Backup{StartLSN: 2*size + 40}, EndLSN: 4 * size},
 	}
 	for n := range pgstate.LSN(6) {
 		o.Catalog.Segments = append(o.Catalog.Segments, repo.Segment{Timeline: 2, Start: n * size})

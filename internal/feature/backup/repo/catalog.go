@@ -12,47 +12,15 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 const defaultSegmentSize = 16 << 20
 
-// Type is the type of a backup.
-type Type string
-
-// The types of backups.
-const (
-	Full         Type = "full"
-	Differential Type = "differential" // the changes since the last full backup
-	Incremental  Type = "incremental"  // the changes since the last backup of any type
-)
-
-// Backup is a complete backup in a repository.
-type Backup struct {
-	Name     string           `json:"name"`
-	Repo     string           `json:"repo"`
-	Type     Type             `json:"type"`
-	Start    time.Time        `json:"start"`
-	Stop     time.Time        `json:"stop"`
-	Timeline pgstate.Timeline `json:"timeline"`
-	StartLSN pgstate.LSN      `json:"start_lsn"`
-	// StopLSN is where a restored server becomes consistent.
-	StopLSN pgstate.LSN `json:"stop_lsn"`
-	// Size is the size of the restored files, and StoredSize what this backup added to the repository, in bytes.
-	Size        int64             `json:"size_bytes"`
-	StoredSize  int64             `json:"stored_bytes"`
-	SystemID    uint64            `json:"system_id,string"`
-	Major       int               `json:"major_version"`
-	Annotations map[string]string `json:"annotations,omitempty"`
-	// Note is the text of Annotator.SetNote. It is not public.
-	Note string `json:"-"`
-	// PageErrors is true if the backup contains pages with a wrong checksum.
-	PageErrors bool `json:"page_errors,omitempty"`
-}
-
-// Matches returns a *TargetError if b belongs to another database system or major version. Zero matches any.
-func (b Backup) Matches(systemID uint64, major int) error {
+// CheckMatch returns a *TargetError if b belongs to another database system or major version. Zero matches any.
+func CheckMatch(b backupapi.Backup, systemID uint64, major int) error {
 	switch {
 	case major != 0 && b.Major != major:
 		return targetErrorf("choose another backup, or restore it into a new cluster of that version",
@@ -85,8 +53,8 @@ type Catalog struct {
 	// include backups from before a major upgrade.
 	SystemID    uint64
 	Major       int
-	SegmentSize uint64   // in bytes
-	Backups     []Backup // oldest first
+	SegmentSize uint64             // in bytes
+	Backups     []backupapi.Backup // oldest first
 	// Segments is sorted by timeline and position.
 	Segments  []Segment
 	Histories map[pgstate.Timeline]History
@@ -100,9 +68,9 @@ type Catalog struct {
 }
 
 // SinceLastFull returns the newest full backup, followed by all later backups.
-func (c Catalog) SinceLastFull() []Backup {
+func (c Catalog) SinceLastFull() []backupapi.Backup {
 	for i, b := range slices.Backward(c.Backups) {
-		if b.Type == Full {
+		if b.Type == backupapi.Full {
 			return c.Backups[i:]
 		}
 	}
@@ -142,7 +110,7 @@ func (c *Catalog) addArchiveStatus(dataDir string, listed time.Time) {
 
 // sort establishes the documented order, and removes segments that are stored twice.
 func (c *Catalog) sort() {
-	slices.SortStableFunc(c.Backups, func(a, b Backup) int { return a.Stop.Compare(b.Stop) })
+	slices.SortStableFunc(c.Backups, func(a, b backupapi.Backup) int { return a.Stop.Compare(b.Stop) })
 	slices.SortFunc(c.Segments, compareSegments)
 	c.Segments = slices.CompactFunc(c.Segments, func(a, b Segment) bool { return compareSegments(a, b) == 0 })
 }
@@ -205,21 +173,12 @@ func (c Catalog) LastArchived() (name string, at time.Time) {
 	return "", at
 }
 
-// Range is a sequence of consecutive segments of one timeline.
-type Range struct {
-	Timeline pgstate.Timeline `json:"timeline"`
-	First    string           `json:"first"` // file name
-	Last     string           `json:"last"`
-	From     pgstate.LSN      `json:"from_lsn"`
-	To       pgstate.LSN      `json:"to_lsn"` // exclusive
-}
-
 // Ranges returns the archived WAL, sorted by timeline and position.
-func (c Catalog) Ranges() []Range {
-	var ranges []Range
+func (c Catalog) Ranges() []backupapi.Range {
+	var ranges []backupapi.Range
 	for _, s := range c.Segments {
 		if n := len(ranges); n == 0 || ranges[n-1].Timeline != s.Timeline || ranges[n-1].To != s.Start {
-			ranges = append(ranges, Range{Timeline: s.Timeline, From: s.Start})
+			ranges = append(ranges, backupapi.Range{Timeline: s.Timeline, From: s.Start})
 		}
 		ranges[len(ranges)-1].To = s.Start + c.segmentSize()
 	}
@@ -275,7 +234,7 @@ func Named(t Tool, name string) ([]string, error) {
 
 // NewestBackup returns the newest backup in any of repos, and the catalog of its repository. A repository that cannot
 // be listed is an error only if no other one has a backup.
-func NewestBackup(ctx context.Context, t Tool, repos []string) (catalog Catalog, newest Backup, err error) {
+func NewestBackup(ctx context.Context, t Tool, repos []string) (catalog Catalog, newest backupapi.Backup, err error) {
 	var errs []error
 	for _, name := range repos {
 		c, err := t.Catalog(ctx, name)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -27,7 +28,7 @@ func TestPgBackRest_WaitsForLock(t *testing.T) {
 	defer backup.Wait()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	backup.Go(func() { _ = f.Backup(ctx, BackupOptions{Type: Full}) })
+	backup.Go(func() { _ = f.Backup(ctx, BackupOptions{Type: backupapi.Full}) })
 
 	// The test must not poll with expire. pgBackRest deletes the lock file when a command ends, and a backup that has
 	// just opened that file then holds a lock that no other command sees.

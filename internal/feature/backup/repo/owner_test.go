@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
@@ -23,7 +24,7 @@ func ownedCatalog(parents map[pgstate.Timeline][]pgstate.Timeline, backups ...st
 	}
 	for _, text := range backups {
 		f := strings.Split(text, "/")
-		c.Backups = append(c.Backups, Backup{
+		c.Backups = append(c.Backups, backupapi.Backup{
 			Name: text, Timeline: pgstate.Timeline(f[0][0] - '0'),
 			Annotations: map[string]string{OwnerAnnotation: f[1], TimelinesAnnotation: f[2]},
 		})

@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -315,7 +316,7 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 	if err := p.checkDatabaseNames(ctx); err != nil {
 		return err
 	}
-	kind := map[Type]string{Full: "full", Differential: "diff", Incremental: "incr"}[o.Type]
+	kind := map[backupapi.Type]string{backupapi.Full: "full", backupapi.Differential: "diff", backupapi.Incremental: "incr"}[o.Type]
 	args := []string{"backup", p.repoOption(o.Repo), "--type=" + kind, "--no-expire-auto"}
 	if o.AwaitArchive {
 		args = append(args, "--archive-timeout=86400") // the most that it accepts

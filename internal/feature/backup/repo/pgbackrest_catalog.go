@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -115,14 +116,14 @@ func Stanzas(ctx context.Context, settings config.PgBackRest, l Local) (names []
 const noteKey = "pgha-settings"
 
 // SetNote passes the note in the environment, because other users can read the arguments.
-func (p *pgBackRest) SetNote(ctx context.Context, b Backup, note string) error {
+func (p *pgBackRest) SetNote(ctx context.Context, b backupapi.Backup, note string) error {
 	return p.run(ctx, proc.Cmd{
 		Args: []string{"annotate", p.repoOption(b.Repo), "--set=" + b.Name},
 		Env:  []string{"PGBACKREST_ANNOTATION=" + noteKey + "=" + note},
 	})
 }
 
-func (p *pgBackRest) SetOwner(ctx context.Context, b Backup, o Owner) error {
+func (p *pgBackRest) SetOwner(ctx context.Context, b backupapi.Backup, o Owner) error {
 	args := []string{"annotate", p.repoOption(b.Repo), "--set=" + b.Name}
 	return p.run(ctx, proc.Cmd{Args: append(args, annotationOptions(o.Annotations())...)})
 }
@@ -221,10 +222,10 @@ func (p *pgBackRest) listWAL(ctx context.Context, c *Catalog, dir string) error 
 // addInfo adds the backups and the identity of the current database system. It returns the name of that system's WAL
 // directory, or "" if the stanza does not exist.
 func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
-	systems, current := map[int]Backup{}, 0
+	systems, current := map[int]backupapi.Backup{}, 0
 	for _, db := range info.DB {
 		major, _ := strconv.Atoi(db.Version) // zero for 9.6 and older, which never match
-		systems[db.ID] = Backup{SystemID: db.SystemID, Major: major}
+		systems[db.ID] = backupapi.Backup{SystemID: db.SystemID, Major: major}
 		if db.ID > current {
 			current = db.ID
 			c.SystemID = db.SystemID
@@ -250,7 +251,7 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		delete(listed.Annotation, noteKey)
 		b.Annotations = listed.Annotation
 		b.PageErrors = listed.Error
-		b.Type = map[string]Type{"full": Full, "diff": Differential, "incr": Incremental}[listed.Type]
+		b.Type = map[string]backupapi.Type{"full": backupapi.Full, "diff": backupapi.Differential, "incr": backupapi.Incremental}[listed.Type]
 		b.Start, b.Stop = time.Unix(listed.Timestamp.Start, 0).UTC(), time.Unix(listed.Timestamp.Stop, 0).UTC()
 		b.Size, b.StoredSize = listed.Info.Size, listed.Info.Repository.Delta
 		b.Timeline, _, _ = wal.ParseFileName(listed.Archive.Start, defaultSegmentSize)
@@ -291,7 +292,7 @@ func (p *pgBackRest) checkDatabaseNames(ctx context.Context) error {
 }
 
 // ReadBack loads the manifest, without which no file of the backup can be restored.
-func (p *pgBackRest) ReadBack(ctx context.Context, b Backup) error {
+func (p *pgBackRest) ReadBack(ctx context.Context, b backupapi.Backup) error {
 	invalid, err := p.readManifest(ctx, b.Repo, b.Name)
 	if !invalid {
 		return err

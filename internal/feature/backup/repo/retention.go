@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -160,7 +161,7 @@ func (w *walG) stored(ctx context.Context) (all []election.StoredBackup, permane
 	var c Catalog
 	permanent, err := w.listBackups(ctx, &c)
 	for _, b := range c.Backups {
-		s := w.local.storedBackup(b.Name, b.Type == Full, b.Stop, b.Annotations)
+		s := w.local.storedBackup(b.Name, b.Type == backupapi.Full, b.Stop, b.Annotations)
 		s.Own = s.Own && !slices.Contains(permanent, b.Name)
 		all = append(all, s)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -69,7 +70,7 @@ func checkRetention(t *testing.T, section, keepOne any) {
 	ctx, f := t.Context(), newFixture(t, section)
 	must(t, f.Init(ctx))
 	backUp := func(member string) string {
-		o := BackupOptions{Type: Full}
+		o := BackupOptions{Type: backupapi.Full}
 		if member != "" {
 			o.Annotations = map[string]string{MemberAnnotation: member}
 		}
@@ -98,7 +99,7 @@ func checkRetention(t *testing.T, section, keepOne any) {
 		after := f.catalog(t)
 		var gone []string
 		for _, b := range before.Backups {
-			if !slices.ContainsFunc(after.Backups, func(left Backup) bool { return left.Name == b.Name }) {
+			if !slices.ContainsFunc(after.Backups, func(left backupapi.Backup) bool { return left.Name == b.Name }) {
 				gone = append(gone, b.Name)
 			}
 		}

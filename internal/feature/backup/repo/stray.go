@@ -32,7 +32,7 @@ func (e *ForkError) Remedy(setting string) string {
 func (c Catalog) lastConfirmed(tl pgstate.Timeline) (last pgstate.Timeline) {
 	evidence := slices.Clone(c.Owner().Led)
 	for _, b := range c.Backups {
-		if b.Matches(c.SystemID, c.Major) == nil {
+		if CheckMatch(b, c.SystemID, c.Major) == nil {
 			evidence = append(evidence, b.Timeline)
 		}
 	}

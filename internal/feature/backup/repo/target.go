@@ -2,12 +2,9 @@ package repo
 
 import (
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
-
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 )
@@ -47,7 +44,7 @@ func (t Target) String() string {
 
 // Selection is the way to reach a target.
 type Selection struct {
-	Backup Backup
+	Backup backupapi.Backup
 	// Timeline is the value for recovery_target_timeline.
 	Timeline pgstate.Timeline
 	// EndLSN is the end of the last segment that recovery can read without a gap.
@@ -69,21 +66,11 @@ func (s Selection) Warnings() (list []string) {
 		list = append(list, "backup "+s.Backup.Name+" contains damaged pages; run pghactl check-pages after the restore")
 	}
 	if len(s.Foreign) > 0 {
-		list = append(list, fmt.Sprintf("%s; this restore follows timeline %d", DescribeForeign(s.Foreign), s.Timeline))
+		list = append(list, fmt.Sprintf("%s; this restore follows timeline %d", backupapi.DescribeForeign(s.Foreign), s.Timeline))
 	}
 	if s.LastConfirmed != 0 {
 		list = append(list, fmt.Sprintf("no leader has confirmed timeline %d, which this restore follows; if a stray "+
 			"server began it, choose timeline %d", s.Timeline, s.LastConfirmed))
 	}
 	return list
-}
-
-// DescribeForeign returns a sentence about the given foreign timelines, without a full stop.
-func DescribeForeign(timelines []pgstate.Timeline) string {
-	var numbers []string
-	for _, tl := range timelines {
-		numbers = append(numbers, strconv.FormatUint(uint64(tl), 10))
-	}
-	return "another cluster has archived " + english.PluralWord(len(numbers), "timeline", "") + " " +
-		strings.Join(numbers, ", ") + " to this repository"
 }

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
@@ -72,7 +73,7 @@ type Tool interface {
 	Backup(ctx context.Context, o BackupOptions) error
 	// ReadBack checks that the tool can load its description of a backup that it has just taken. It does not read the
 	// data files. A backup whose description is invalid is no longer listed afterwards, and may be deleted.
-	ReadBack(ctx context.Context, b Backup) error
+	ReadBack(ctx context.Context, b backupapi.Backup) error
 	// CanRestore returns an error if Restore would refuse the layout of the directory. It changes nothing, and the
 	// server may be running.
 	CanRestore(o RestoreOptions) error
@@ -88,7 +89,7 @@ type Tool interface {
 	// that retention does not apply.
 	Spared(ctx context.Context, repo string) ([]string, error)
 	// SetOwner stores o with b, which must be the newest backup. It must not run during a backup to the same repository.
-	SetOwner(ctx context.Context, b Backup, o Owner) error
+	SetOwner(ctx context.Context, b backupapi.Backup, o Owner) error
 	// Backups is like Catalog without the WAL, so its duration does not grow with the archive. With pgBackRest, Segments
 	// holds the newest segment, without its time.
 	Backups(ctx context.Context, repo string) (Catalog, error)
@@ -101,7 +102,7 @@ type Tool interface {
 // Annotator is a Tool that can attach a text to an existing backup.
 type Annotator interface {
 	// SetNote replaces b.Note with up to 120 KiB of base64. It must not run during a backup to the same repository.
-	SetNote(ctx context.Context, b Backup, note string) error
+	SetNote(ctx context.Context, b backupapi.Backup, note string) error
 }
 
 // Local describes the member on which a tool runs.
@@ -144,8 +145,8 @@ type Progress struct{ Done, Total int64 }
 
 // BackupOptions describes one backup.
 type BackupOptions struct {
-	Repo string `json:"repo"`
-	Type Type   `json:"type"`
+	Repo string         `json:"repo"`
+	Type backupapi.Type `json:"type"`
 	// Annotations are stored with the backup.
 	Annotations map[string]string `json:"annotations"`
 	// Primary must be set if the local server is a standby. It comes from a PrimaryServer.
@@ -163,7 +164,7 @@ type BackupOptions struct {
 // RestoreOptions describes one restore.
 type RestoreOptions struct {
 	// Backup comes from a Catalog.
-	Backup Backup
+	Backup backupapi.Backup
 	// Dir must be missing or empty, unless Delta is set.
 	Dir string
 	// Delta reuses the files in Dir that match the backup, and deletes all others.

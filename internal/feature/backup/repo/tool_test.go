@@ -19,6 +19,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -103,9 +104,9 @@ func (f *fixture) checkRoundTrip(t *testing.T) (backups, restores []Progress) {
 	must(t, f.Probe(ctx))
 	must(t, f.Init(ctx))
 	f.server.SQL(t, "CREATE TABLE t AS SELECT 1 AS n")
-	must(t, f.Backup(ctx, BackupOptions{Type: Full}))
+	must(t, f.Backup(ctx, BackupOptions{Type: backupapi.Full}))
 	must(t, f.Backup(ctx, BackupOptions{
-		Type: Full, Annotations: map[string]string{"cluster": "one"}, Progress: func(p Progress) { backups = append(backups, p) },
+		Type: backupapi.Full, Annotations: map[string]string{"cluster": "one"}, Progress: func(p Progress) { backups = append(backups, p) },
 	}))
 	if n := len(f.catalog(t).Backups); n != 2 {
 		t.Errorf("got %d backups before the expiry, want 2", n)
@@ -281,11 +282,11 @@ func TestPgBackRest_UnreadableBackupDoesNotCount(t *testing.T) {
 	calls := wrapPgBackRest(t, "")
 	must(t, f.Init(ctx))
 	const remedy = `ALTER DATABASE U&"a\000Ab" RENAME TO new_name`
-	if err := f.Backup(ctx, BackupOptions{Type: Full}); err == nil || !strings.Contains(err.Error(), remedy) {
+	if err := f.Backup(ctx, BackupOptions{Type: backupapi.Full}); err == nil || !strings.Contains(err.Error(), remedy) {
 		t.Fatalf("got %v, want a refusal with the remedy", err)
 	}
 	// The database can also appear after that check.
-	backUp := func() (Backup, error) {
+	backUp := func() (backupapi.Backup, error) {
 		t.Helper()
 		must(t, f.Tool.(*pgBackRest).runConnected(ctx, proc.Cmd{Args: []string{"backup", "--type=full", "--no-expire-auto"}}))
 		all := f.catalog(t).Backups
@@ -306,7 +307,7 @@ func TestPgBackRest_UnreadableBackupDoesNotCount(t *testing.T) {
 	if left := stored[0].Backup; len(left) != 1 || left[0].Label != good.Name || f.catalog(t).Window(0).NeedsBackup() {
 		t.Errorf("the repository has %+v, want only %s and its WAL", left, good.Name)
 	}
-	if err := f.ReadBack(ctx, Backup{Name: "20000101-000000F"}); err == nil {
+	if err := f.ReadBack(ctx, backupapi.Backup{Name: "20000101-000000F"}); err == nil {
 		t.Error("a backup without a manifest was read back")
 	}
 	checkDocumented(t, calls())
@@ -320,7 +321,7 @@ func TestPgBackRest_ReadErrorDeletesNoOlderBackup(t *testing.T) {
 	}})
 	must(t, f.Init(ctx))
 	for range 2 {
-		must(t, f.Backup(ctx, BackupOptions{Type: Full}))
+		must(t, f.Backup(ctx, BackupOptions{Type: backupapi.Full}))
 	}
 	all := f.catalog(t).Backups
 	paths, err := filepath.Glob(filepath.Join(dir, "backup", "*", all[0].Name, "backup.manifest*"))

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -158,7 +159,7 @@ func (w *walG) Backup(ctx context.Context, o BackupOptions) error {
 }
 
 // ReadBack returns nil, because Catalog has already made WAL-G load the description of each backup.
-func (w *walG) ReadBack(context.Context, Backup) error { return nil }
+func (w *walG) ReadBack(context.Context, backupapi.Backup) error { return nil }
 
 func (w *walG) CanRestore(o RestoreOptions) error {
 	if spaces, _ := os.ReadDir(filepath.Join(w.local.DataDir, "pg_tblspc")); len(spaces) > 0 {
@@ -303,8 +304,8 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) (permanent []string,
 		return nil, fmt.Errorf("could not decode the output of wal-g backup-list: %w", err)
 	}
 	for _, l := range list {
-		b := Backup{
-			Name: l.Name, Repo: c.Repo, Type: Full, Start: l.Start.UTC(), Stop: l.Stop.UTC().Truncate(clockResolution),
+		b := backupapi.Backup{
+			Name: l.Name, Repo: c.Repo, Type: backupapi.Full, Start: l.Start.UTC(), Stop: l.Stop.UTC().Truncate(clockResolution),
 			StartLSN: l.StartLSN, StopLSN: l.StopLSN, Size: l.Size, StoredSize: l.Stored,
 			SystemID: l.SystemID, Major: l.Version / 10000,
 		}
@@ -312,7 +313,7 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) (permanent []string,
 			permanent = append(permanent, l.Name)
 		}
 		if strings.Contains(l.Name, "_D_") {
-			b.Type = Incremental
+			b.Type = backupapi.Incremental
 		}
 		b.Timeline, _, _ = wal.ParseFileName(l.WALFile, defaultSegmentSize)
 		_ = json.Unmarshal(l.UserData, &b.Annotations) // other programs may store any JSON value

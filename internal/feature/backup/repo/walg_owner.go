@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/api/backupapi"
 )
 
 // WAL-G cannot change the user data of a backup. Annotations that are set later are therefore kept in an object of
@@ -19,13 +21,13 @@ type laterAnnotations struct {
 	Annotations map[string]string `json:"annotations"`
 }
 
-func (w *walG) SetOwner(ctx context.Context, b Backup, o Owner) error {
+func (w *walG) SetOwner(ctx context.Context, b backupapi.Backup, o Owner) error {
 	text, _ := json.Marshal(laterAnnotations{b.Name, o.Annotations()}) // strings always have a JSON form
 	return w.put(ctx, walGAnnotationsObject, text)
 }
 
 // addLaterAnnotations applies the last SetOwner to backups.
-func (w *walG) addLaterAnnotations(ctx context.Context, backups []Backup) error {
+func (w *walG) addLaterAnnotations(ctx context.Context, backups []backupapi.Backup) error {
 	// st cat has the same exit status for a missing object and for a failure.
 	out, err := w.run(ctx, nil, "st", "ls")
 	if err != nil || !slices.Contains(strings.Fields(string(out)), walGAnnotationsObject) {

@@ -7,46 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
-
-// Window describes the points in the history of one timeline that can be restored.
-type Window struct {
-	Timeline  pgstate.Timeline `json:"timeline"`
-	Intervals []Interval       `json:"intervals"` // oldest first
-	Gaps      []Gap            `json:"gaps"`      // oldest first
-}
-
-// Interval is a period that is covered by backups and gapless WAL.
-type Interval struct {
-	// From is the first whole second after the end of the first backup. To is Segment.Archived of the last segment.
-	From    time.Time   `json:"from"`
-	To      time.Time   `json:"to"`
-	FromLSN pgstate.LSN `json:"from_lsn"`
-	ToLSN   pgstate.LSN `json:"to_lsn"`
-	Backups []string    `json:"backups"` // oldest first
-}
-
-// Gap is a period after an interval that cannot be restored, because WAL is missing or has expired.
-type Gap struct {
-	From         time.Time `json:"from"`
-	To           time.Time `json:"to,omitzero"` // zero for an open gap
-	FirstMissing string    `json:"first_missing"`
-	Missing      int       `json:"missing_segments"` // consecutive ones, from FirstMissing on
-	// Open means that no backup follows the gap, so the WAL that is being archived is useless.
-	Open bool `json:"open"`
-}
-
-// NeedsBackup reports whether the newest archived WAL of the timeline cannot be reached from any backup.
-func (w Window) NeedsBackup() bool {
-	return len(w.Intervals) == 0 || len(w.Gaps) > 0 && w.Gaps[len(w.Gaps)-1].Open
-}
-
-// Includes reports whether recovery can start from the named backup.
-func (w Window) Includes(backup string) bool {
-	return slices.ContainsFunc(w.Intervals, func(v Interval) bool { return slices.Contains(v.Backups, backup) })
-}
 
 // lineage is a timeline with its ancestors, oldest first.
 type lineage []wal.Span
@@ -79,18 +43,18 @@ func (c Catalog) segmentsOn(p lineage) []Segment {
 }
 
 // backupsOn returns the backups from which recovery can follow p, by position.
-func (c Catalog) backupsOn(p lineage) []Backup {
-	backups := slices.DeleteFunc(slices.Clone(c.Backups), func(b Backup) bool {
-		return b.Matches(c.SystemID, c.Major) != nil || p.timelineAt(b.StopLSN-1) != b.Timeline
+func (c Catalog) backupsOn(p lineage) []backupapi.Backup {
+	backups := slices.DeleteFunc(slices.Clone(c.Backups), func(b backupapi.Backup) bool {
+		return CheckMatch(b, c.SystemID, c.Major) != nil || p.timelineAt(b.StopLSN-1) != b.Timeline
 	})
-	slices.SortStableFunc(backups, func(a, b Backup) int { return cmp.Compare(a.StartLSN, b.StartLSN) })
+	slices.SortStableFunc(backups, func(a, b backupapi.Backup) int { return cmp.Compare(a.StartLSN, b.StartLSN) })
 	return backups
 }
 
 // Window returns the recovery window of a timeline. Zero means OwnerTimeline. Backups that lack the WAL for a
 // consistent state, or that belong to another branch of the history, are not part of it.
-func (c Catalog) Window(tl pgstate.Timeline) Window {
-	w := Window{Timeline: cmp.Or(tl, c.OwnerTimeline()), Intervals: []Interval{}, Gaps: []Gap{}}
+func (c Catalog) Window(tl pgstate.Timeline) backupapi.Window {
+	w := backupapi.Window{Timeline: cmp.Or(tl, c.OwnerTimeline()), Intervals: []backupapi.Interval{}, Gaps: []backupapi.Gap{}}
 	p, size := c.lineage(w.Timeline), c.segmentSize()
 	segments := c.segmentsOn(p)
 	find := func(at pgstate.LSN) (int, bool) {
@@ -109,7 +73,7 @@ func (c Catalog) Window(tl pgstate.Timeline) Window {
 		}
 		if found && segments[last].Start+size >= b.StopLSN {
 			from := b.Stop.Add(clockResolution)
-			w.Intervals = append(w.Intervals, Interval{
+			w.Intervals = append(w.Intervals, backupapi.Interval{
 				From: from, To: later(from, segments[last].Archived),
 				FromLSN: b.StopLSN, ToLSN: segments[last].Start + size, Backups: []string{b.Name},
 			})
@@ -120,7 +84,7 @@ func (c Catalog) Window(tl pgstate.Timeline) Window {
 		if next == len(segments) {
 			break
 		}
-		gap := Gap{
+		gap := backupapi.Gap{
 			From: interval.To, FirstMissing: c.fileName(p.timelineAt(interval.ToLSN+size-1), interval.ToLSN),
 			Missing: int((segments[next].Start - interval.ToLSN) / size), Open: i+1 == len(w.Intervals),
 		}
@@ -191,7 +155,7 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 	if err != nil {
 		return Selection{}, err
 	}
-	var usable []Backup
+	var usable []backupapi.Backup
 	for _, b := range c.Backups {
 		// With the rounding of Stop, a backup that ended in the target's second may have ended after it.
 		early := (t.Time.IsZero() || !t.Time.Before(b.Stop.Add(clockResolution))) && (t.LSN == 0 || b.StopLSN <= t.LSN)
@@ -208,7 +172,7 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 			"the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
 			interval.Backups[0], formatTime(interval.From), interval.FromLSN)
 	}
-	if sound := slices.DeleteFunc(slices.Clone(usable), func(b Backup) bool { return b.PageErrors }); len(sound) > 0 {
+	if sound := slices.DeleteFunc(slices.Clone(usable), func(b backupapi.Backup) bool { return b.PageErrors }); len(sound) > 0 {
 		usable = sound
 	}
 	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN, Foreign: c.ForeignTimelines()}
@@ -216,7 +180,7 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 		s.LastConfirmed = confirmed
 	}
 	// Interval i is followed by gap i.
-	s.Truncated = slices.IndexFunc(w.Intervals, func(v Interval) bool { return v.ToLSN == s.EndLSN }) < len(w.Gaps)
+	s.Truncated = slices.IndexFunc(w.Intervals, func(v backupapi.Interval) bool { return v.ToLSN == s.EndLSN }) < len(w.Gaps)
 	if t.XID != "" || t.Name != "" {
 		s.Backup = usable[0]
 	}
@@ -232,12 +196,12 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 }
 
 func (c Catalog) timelineFor(t Target) (pgstate.Timeline, error) {
-	i := slices.IndexFunc(c.Backups, func(b Backup) bool { return b.Name == t.Backup })
+	i := slices.IndexFunc(c.Backups, func(b backupapi.Backup) bool { return b.Name == t.Backup })
 	if t.Backup != "" && i < 0 {
 		return 0, targetErrorf("see pghactl backup list for the names", "%s has no backup %q", c.Repo, t.Backup)
 	}
 	if i >= 0 {
-		if err := c.Backups[i].Matches(c.SystemID, c.Major); err != nil {
+		if err := CheckMatch(c.Backups[i], c.SystemID, c.Major); err != nil {
 			return 0, err
 		}
 	}
@@ -311,21 +275,21 @@ func (c Catalog) branches() []branch {
 
 // intervalFor returns the interval of w that contains the target. The caller checks that it has a backup that ended
 // before the target.
-func (c Catalog) intervalFor(t Target, w Window) (Interval, error) {
+func (c Catalog) intervalFor(t Target, w backupapi.Window) (backupapi.Interval, error) {
 	if len(w.Intervals) == 0 {
-		return Interval{}, targetErrorf("take one with pghactl backup now",
+		return backupapi.Interval{}, targetErrorf("take one with pghactl backup now",
 			"%s has no usable backup for timeline %d", c.Repo, w.Timeline)
 	}
 	i := len(w.Intervals) - 1
 	if t.Backup != "" {
 		i = slices.IndexFunc(w.Intervals,
-			func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) })
+			func(v backupapi.Interval) bool { return slices.Contains(v.Backups, t.Backup) })
 		if i < 0 {
-			return Interval{}, targetErrorf("choose another backup",
+			return backupapi.Interval{}, targetErrorf("choose another backup",
 				"backup %s is not in the history of timeline %d, or its WAL is missing", t.Backup, w.Timeline)
 		}
 	}
-	before := func(v Interval) bool {
+	before := func(v backupapi.Interval) bool {
 		return !t.Time.IsZero() && t.Time.Before(v.From) || t.LSN != 0 && t.LSN < v.FromLSN
 	}
 	for t.Backup == "" && i > 0 && before(w.Intervals[i]) {

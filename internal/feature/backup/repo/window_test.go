@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
@@ -36,9 +37,9 @@ func (b *builder) wal(tl pgstate.Timeline, first, last, minute int) *builder {
 }
 
 func (b *builder) backup(name string, tl pgstate.Timeline, start, stop, minute float64) *builder {
-	b.Backups = append(b.Backups, Backup{
+	b.Backups = append(b.Backups, backupapi.Backup{
 		Name: name, Timeline: tl, StartLSN: lsn(start), StopLSN: lsn(stop), Start: at(minute - 1), Stop: at(minute),
-		Type: Full, SystemID: 7, Major: 15,
+		Type: backupapi.Full, SystemID: 7, Major: 15,
 	})
 	return b
 }
@@ -68,7 +69,7 @@ func intruded() *builder {
 	return b
 }
 
-func describe(w Window) string {
+func describe(w backupapi.Window) string {
 	var parts []string
 	for i, v := range w.Intervals {
 		parts = append(parts, fmt.Sprintf("%s until %d", strings.Join(v.Backups, ""), v.ToLSN/defaultSegmentSize))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -36,12 +37,12 @@ type Client struct {
 }
 
 // Plan has an agent plan a restore: the leader's, which can archive the newest WAL, or else the chosen member's.
-func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, req PlanRequest) (Plan, error) {
+func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, req PlanRequest) (backupclient.RestorePlan, error) {
 	m, _ := state.Find(cmp.Or(state.Leader.Name, choice.Member))
 	req.InPlace = choice.InPlace && state.Leader.Present
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
-	plan, err := feature.Call[Plan](ctx, c.Agents, http.MethodPost, client.To(m.Member), PlanPath, req)
+	plan, err := feature.Call[backupclient.RestorePlan](ctx, c.Agents, http.MethodPost, client.To(m.Member), PlanPath, req)
 	if refused, ok := errors.AsType[*feature.RemoteError](err); ok {
 		return plan, errhint.With(fmt.Errorf("could not restore to %s: %s", req.Target, refused.Message), "%s",
 			cmp.Or(errhint.Of(err), "to see the backups and the recovery window, run: pghactl backup list"))
@@ -52,7 +53,7 @@ func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, r
 }
 
 // Start requests a restore and returns its ID. It fails if the restore key has changed since state was read.
-func (c Client) Start(ctx context.Context, state *cluster.State, choice Choice, plan Plan, accept bool) (int64, error) {
+func (c Client) Start(ctx context.Context, state *cluster.State, choice Choice, plan backupclient.RestorePlan, accept bool) (int64, error) {
 	r, err := newRequest(state, choice, plan, accept)
 	if err != nil {
 		return 0, err
@@ -263,10 +264,10 @@ func (c Client) Abandon(ctx context.Context, state *cluster.State) error {
 type Status struct {
 	Cluster string `json:"cluster"`
 	// Phase is "none" if the cluster has never been restored. The other fields are then empty.
-	Phase   election.RestorePhase `json:"phase"`
-	Member  string                `json:"member,omitempty"`
-	InPlace bool                  `json:"in_place,omitempty"`
-	Plan    *Plan                 `json:"plan,omitempty"`
+	Phase   election.RestorePhase     `json:"phase"`
+	Member  string                    `json:"member,omitempty"`
+	InPlace bool                      `json:"in_place,omitempty"`
+	Plan    *backupclient.RestorePlan `json:"plan,omitempty"`
 	// Step describes what an unfinished restore is doing or waiting for. Done and Total are in bytes.
 	Step  string `json:"step,omitempty"`
 	Done  int64  `json:"done,omitempty"`
@@ -287,7 +288,7 @@ func (c Client) Status(ctx context.Context, state *cluster.State) Status {
 		Cluster: state.Scope, Phase: cmp.Or(r.Phase, "none"), Member: r.Member, InPlace: r.InPlace,
 		LastCommit: r.LastCommit, Error: r.Error,
 	}
-	if plan, err := PlanOf(r); err == nil {
+	if plan, err := backupclient.RestorePlanOf(r); err == nil {
 		s.Plan = &plan
 	}
 	if r.LSN != 0 {

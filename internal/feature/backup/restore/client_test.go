@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
@@ -83,7 +84,7 @@ func oneBackup(major int) func(context.Context) (repo.Catalog, error) {
 		return repo.Catalog{
 			Repo: "repo1", SystemID: 7000000000000000001, Major: major, SegmentSize: 16 << 20,
 			Segments: []repo.Segment{{Timeline: 1, Start: 16 << 20, Archived: time.Now()}},
-			Backups: []repo.Backup{{
+			Backups: []backupapi.Backup{{
 				Name: "first", Timeline: 1, StartLSN: 16<<20 + 40, StopLSN: 16<<20 + 400, SystemID: 7000000000000000001, Major: major,
 			}},
 		}, nil
@@ -135,7 +136,7 @@ func TestPlanner_EndOfIncompleteArchiveIsNotTheTarget(t *testing.T) {
 		p := plannerOf(&snapshotStore{stateOf(nil).Snapshot}, nil)
 		p.Tool = func() repo.Tool { return listingTool{list: oneBackup(15), archiving: archiving} }
 		plan, err := p.Plan(t.Context(), PlanRequest{Target: target})
-		if s := plan.Selection(); err != nil || s.Truncated != (archiving != nil) || s.Current != (archiving == nil) {
+		if s := SelectionOf(plan); err != nil || s.Truncated != (archiving != nil) || s.Current != (archiving == nil) {
 			t.Errorf("archiving error %v: got %+v, error %v", archiving, s, err)
 		}
 	}

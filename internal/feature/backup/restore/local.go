@@ -12,6 +12,8 @@ import (
 	"github.com/dustin/go-humanize"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -26,8 +28,8 @@ const recordFile = "restore.json"
 
 // record is the durable progress of a restore on its member.
 type record struct {
-	ID   int64 `json:"id"`
-	Plan Plan  `json:"plan"`
+	ID   int64                    `json:"id"`
+	Plan backupclient.RestorePlan `json:"plan"`
 	// Filled is true once all files of the backup are durable, and Reached once replay has paused at the target.
 	Filled  bool `json:"filled"`
 	Reached bool `json:"reached"`
@@ -158,7 +160,7 @@ func (l *Local) CanRestore(ctx context.Context, v *election.View) error {
 func (l *Local) check(ctx context.Context, v *election.View) error {
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
-	plan, err := PlanOf(v.Store.Cluster.Restore)
+	plan, err := backupclient.RestorePlanOf(v.Store.Cluster.Restore)
 	if err != nil {
 		return err
 	}
@@ -206,7 +208,7 @@ func (l *Local) replacedBytes(ctx context.Context) int64 {
 
 // BeginRestore writes the record for r.
 func (l *Local) BeginRestore(r election.Restore) error {
-	plan, err := PlanOf(r)
+	plan, err := backupclient.RestorePlanOf(r)
 	if err != nil {
 		return err
 	}
@@ -250,7 +252,7 @@ func (l *Local) PrepareData(ctx context.Context, damaged bool) error {
 
 // restoreFiles overwrites the data directory by delta. It is marked as an unfinished clone meanwhile, so that it is
 // never started, and is cloned again if the restore is abandoned.
-func (l *Local) restoreFiles(ctx context.Context, b repo.Backup) error {
+func (l *Local) restoreFiles(ctx context.Context, b backupapi.Backup) error {
 	tool, d := l.Tool(), l.pg.Data
 	if tool == nil {
 		return errNoTool

@@ -11,6 +11,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -32,7 +34,7 @@ func localIn(t *testing.T, dir string) *Local {
 	return l
 }
 
-func restoreOf(t *testing.T, plan Plan) election.Restore {
+func restoreOf(t *testing.T, plan backupclient.RestorePlan) election.Restore {
 	t.Helper()
 	text, err := json.Marshal(plan)
 	if err != nil {
@@ -50,7 +52,7 @@ func TestCanRestore_RefusesBeforeAnyChange(t *testing.T) {
 	} {
 		l, v := localIn(t, t.TempDir()), new(election.View)
 		l.Tool = func() repo.Tool { return tool }
-		v.Store.Cluster.Restore = restoreOf(t, Plan{Backup: repo.Backup{Size: 1 << 60}})
+		v.Store.Cluster.Restore = restoreOf(t, backupclient.RestorePlan{Backup: backupapi.Backup{Size: 1 << 60}})
 		err := l.CanRestore(t.Context(), v)
 		if _, refused := errors.AsType[refusal](err); !refused || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want a refusal with %q", err, want)
@@ -60,7 +62,7 @@ func TestCanRestore_RefusesBeforeAnyChange(t *testing.T) {
 
 func TestLocal_RecordSurvivesRestart(t *testing.T) {
 	dir := t.TempDir()
-	plan := Plan{Timeline: 3, Target: config.RecoveryTarget{ToTime: "2026-01-05 14:30:00.25+01", Exclusive: true}}
+	plan := backupclient.RestorePlan{Timeline: 3, Target: config.RecoveryTarget{ToTime: "2026-01-05 14:30:00.25+01", Exclusive: true}}
 	if err := localIn(t, dir).BeginRestore(restoreOf(t, plan)); err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +97,7 @@ func TestCanRestore_RefusesLayoutThatWALGCannotRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.Tool = func() repo.Tool { return listedTool{repo.New(settings, repo.Local{DataDir: dir})} }
-		v.Store.Cluster.Restore = restoreOf(t, Plan{})
+		v.Store.Cluster.Restore = restoreOf(t, backupclient.RestorePlan{})
 		err = l.CanRestore(t.Context(), v)
 		if _, refused := errors.AsType[refusal](err); !refused || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got error %v, want a refusal with %q", link, err, want)

@@ -14,8 +14,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -27,49 +29,12 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
-// Plan describes how a target is reached. It is stored in etcd and contains no secrets.
-type Plan struct {
-	Target config.RecoveryTarget `json:"target"`
-	Backup repo.Backup           `json:"backup"`
-	// Timeline is the timeline whose history is replayed, and End the end of its archived WAL at the time of planning.
-	Timeline pgstate.Timeline `json:"timeline"`
-	End      pgstate.LSN      `json:"end_lsn"`
-	// Truncated is true if WAL after End exists but is not in the archive. A time target must then be confirmed by a
-	// later commit, because the time at which a segment was archived does not show which commits it holds.
-	Truncated bool `json:"truncated,omitempty"`
-	// Current is true if the primary archived all its WAL for this plan.
-	Current bool `json:"current,omitempty"`
-	// Foreign holds the timelines of other clusters in the archive.
-	Foreign []pgstate.Timeline `json:"foreign_timelines,omitempty"`
-	// WALBytes is the estimated amount of WAL to replay.
-	WALBytes int64 `json:"wal_bytes"`
-	// ArchiveTimeline is the highest timeline in the archive.
-	ArchiveTimeline pgstate.Timeline `json:"archive_timeline"`
-	// Seconds is a rough estimate of the duration.
-	Seconds int64 `json:"estimated_seconds"`
-	// Declared is the ID from pgha.restore, or empty if an operator requested the restore.
-	Declared string    `json:"declared_id,omitempty"`
-	Created  time.Time `json:"created_at"`
-}
-
-// Selection returns the part of the plan that came from the repository's listing.
-func (p Plan) Selection() repo.Selection {
+// SelectionOf returns the part of the plan that came from the repository's listing.
+func SelectionOf(p backupclient.RestorePlan) repo.Selection {
 	return repo.Selection{
 		Backup: p.Backup, Timeline: p.Timeline, EndLSN: p.End, Truncated: p.Truncated, Current: p.Current,
 		WALBytes: p.WALBytes, Foreign: p.Foreign,
 	}
-}
-
-// FirstStandbyTime estimates how long the restored cluster has no standby. A rewind usually takes less than this clone.
-func (p Plan) FirstStandbyTime() time.Duration { return cluster.CloneTime(p.Backup.Size) }
-
-// PlanOf decodes the plan of a restore.
-func PlanOf(r election.Restore) (Plan, error) {
-	var p Plan
-	if err := json.Unmarshal([]byte(r.Plan), &p); err != nil {
-		return p, fmt.Errorf("could not read the plan of the restore from the consensus store: %w", err)
-	}
-	return p, nil
 }
 
 // PlanRequest is the body of a request to PlanPath.
@@ -121,17 +86,17 @@ type Planner struct {
 
 // Plan selects the backup and the timeline for a target. On the primary it first archives the current WAL segment, so
 // that the target may be as recent as the request. A target that cannot be reached gives a *repo.TargetError.
-func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
+func (p Planner) Plan(ctx context.Context, req PlanRequest) (backupclient.RestorePlan, error) {
 	if err := req.Target.Validate(func(key string) string { return key }); err != nil {
-		return Plan{}, err
+		return backupclient.RestorePlan{}, err
 	}
 	tool := p.Tool()
 	if tool == nil {
-		return Plan{}, errNoTool
+		return backupclient.RestorePlan{}, errNoTool
 	}
 	// A copy has the system identifier of the original, so the backups would match.
 	if id, _ := ownership.Key.In(p.Snapshot()); id.Withheld() {
-		return Plan{}, &repo.TargetError{
+		return backupclient.RestorePlan{}, &repo.TargetError{
 			Reason: "WAL archiving is suspended, so the repository may hold the history of another cluster",
 			Remedy: "give this cluster its own stanza or prefix; if no other cluster writes to the repository, run " +
 				"pghactl backup adopt",
@@ -143,7 +108,7 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 		archiving = tool.Check(ctx)
 	}
 	if archiving != nil && (req.InPlace || req.Target.ToLatest) {
-		return Plan{}, fmt.Errorf("could not archive the newest WAL: %w", archiving)
+		return backupclient.RestorePlan{}, fmt.Errorf("could not archive the newest WAL: %w", archiving)
 	}
 	var first error
 	for _, name := range tool.Repos() {
@@ -156,19 +121,19 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 		first = cmp.Or(first, err)
 	}
 	if archiving != nil && errors.Is(first, repo.ErrNotArchived) {
-		return Plan{}, fmt.Errorf("the target is not in the archive, because archiving fails: %w", archiving)
+		return backupclient.RestorePlan{}, fmt.Errorf("the target is not in the archive, because archiving fails: %w", archiving)
 	}
-	return Plan{}, first
+	return backupclient.RestorePlan{}, first
 }
 
 // planFrom plans a restore from one repository. Plan.Current assumes that the primary has archived its WAL.
-func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req PlanRequest) (Plan, error) {
+func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req PlanRequest) (backupclient.RestorePlan, error) {
 	catalog, err := tool.Catalog(ctx, name)
 	if err != nil {
-		return Plan{}, err
+		return backupclient.RestorePlan{}, err
 	}
 	if id, _ := ownership.Key.In(p.Snapshot()); id.Displaced(catalog) {
-		return Plan{}, &repo.TargetError{
+		return backupclient.RestorePlan{}, &repo.TargetError{
 			Reason: "another cluster has taken " + name + " over", Remedy: "give this cluster its own stanza or prefix",
 		}
 	}
@@ -176,23 +141,23 @@ func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req 
 	t, now := req.Target, time.Now()
 	found, err := catalog.Select(repo.TargetOf(t), now)
 	if err != nil {
-		return Plan{}, err
+		return backupclient.RestorePlan{}, err
 	}
 	system, _ := strconv.ParseUint(dcs.Decode(p.Snapshot()).Initialize.SystemID, 10, 64) // zero if unknown
 	// zero if the data directory is empty
 	major, _ := p.Major()
-	if err := found.Backup.Matches(system, major); err != nil {
-		return Plan{}, err
+	if err := repo.CheckMatch(found.Backup, system, major); err != nil {
+		return backupclient.RestorePlan{}, err
 	}
 	if req.InPlace {
 		if _, err := catalog.Select(repo.Target{}, now); err != nil {
-			return Plan{}, fmt.Errorf(
+			return backupclient.RestorePlan{}, fmt.Errorf(
 				"refusing to restore in place, because the current data could not be restored: %w", err,
 			)
 		}
 	}
 	found.Backup.Annotations = nil
-	return Plan{
+	return backupclient.RestorePlan{
 		Target: t, Backup: found.Backup, Timeline: found.Timeline, End: found.EndLSN, WALBytes: found.WALBytes,
 		ArchiveTimeline: catalog.Newest(), Seconds: estimate(catalog.Backups, found), Created: now.UTC(),
 		Truncated: found.Truncated, Current: found.Timeline == catalog.OwnerTimeline(), Foreign: found.Foreign,
@@ -204,24 +169,24 @@ const assumedReplayRate = 50 << 20
 
 // estimate returns the duration of a restore in seconds. It assumes that the files are restored as fast as the newest
 // full backup was taken.
-func estimate(backups []repo.Backup, s repo.Selection) int64 {
+func estimate(backups []backupapi.Backup, s repo.Selection) int64 {
 	var copying float64
 	for _, b := range backups {
-		if b.Type == repo.Full && b.Size > 0 {
+		if b.Type == backupapi.Full && b.Size > 0 {
 			copying = b.Stop.Sub(b.Start).Seconds() * float64(s.Backup.Size) / float64(b.Size)
 		}
 	}
 	return 1 + int64(copying) + s.WALBytes/assumedReplayRate
 }
 
-func (p Planner) route() feature.Route[PlanRequest, Plan] {
-	return feature.Route[PlanRequest, Plan]{
+func (p Planner) route() feature.Route[PlanRequest, backupclient.RestorePlan] {
+	return feature.Route[PlanRequest, backupclient.RestorePlan]{
 		Method: http.MethodPost, Path: PlanPath, Access: api.Admin, Timeout: planTimeout, Strict: true,
 		Serve: p.serve,
 	}
 }
 
-func (p Planner) serve(r *http.Request, req PlanRequest) (Plan, error) {
+func (p Planner) serve(r *http.Request, req PlanRequest) (backupclient.RestorePlan, error) {
 	plan, err := p.Plan(r.Context(), req)
 	if target, ok := err.(*repo.TargetError); ok { //nolint:errorlint // a wrapped error has a longer message
 		return plan, feature.BadRequest(errhint.With(errors.New(target.Reason), "%s", target.Remedy))
@@ -359,7 +324,7 @@ func CheckIdle(c *cluster.State) error {
 }
 
 // newRequest returns the value that replaces the restore key in order to start a restore.
-func newRequest(c *cluster.State, choice Choice, plan Plan, accept bool) (election.Restore, error) {
+func newRequest(c *cluster.State, choice Choice, plan backupclient.RestorePlan, accept bool) (election.Restore, error) {
 	text, err := json.Marshal(plan)
 	if err != nil {
 		return election.Restore{}, fmt.Errorf("could not encode the plan: %w", err)

@@ -191,7 +191,7 @@ func (l *Local) checkEnd(replayed pgstate.LSN) error {
 		return err
 	}
 	rec := l.record.Load()
-	if err := replay.CheckEnd(r, rec.Plan.Selection(), repo.TargetOf(rec.target()), replayed); err != nil {
+	if err := replay.CheckEnd(r, SelectionOf(rec.Plan), repo.TargetOf(rec.target()), replayed); err != nil {
 		return refusal{err}
 	}
 	return nil

@@ -3,6 +3,7 @@ package restore
 import (
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/test/samples"
 )
@@ -18,7 +19,7 @@ func TestSamples_OpenWhole(t *testing.T) {
 		if r.Plan == "" {
 			return // the restore has ended
 		}
-		plan, err := PlanOf(r)
+		plan, err := backupclient.RestorePlanOf(r)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"testing"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -24,7 +25,7 @@ func TestRecordSettings_OneTargetAndNoArchiving(t *testing.T) {
 		{target{ToLatest: true}, record{StopAfter: 0x4000028}, "lsn", "0/4000028", "true"},
 		{target{ToTime: "2026-01-05 14:30:00+01"}, record{StopBefore: 0x4000028}, "lsn", "0/4000028", "false"},
 	} {
-		tc.record.Plan = Plan{Target: tc.target, Timeline: 3, End: 0x5000000}
+		tc.record.Plan = backupclient.RestorePlan{Target: tc.target, Timeline: 3, End: 0x5000000}
 		want := map[string]string{
 			"recovery_target_" + tc.kind: tc.value, "recovery_target_inclusive": tc.inclusive, "recovery_target_timeline": "3",
 			"recovery_target_action": "pause", "recovery_min_apply_delay": "0",

@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
@@ -118,7 +119,7 @@ func (s *Source) Replica(
 }
 
 // checkThresholds returns an error if replaying the WAL from the backup to now is likely to take longer than a clone.
-func checkThresholds(limits config.BackupReplicas, b repo.Backup, now pgstate.LSN) error {
+func checkThresholds(limits config.BackupReplicas, b backupapi.Backup, now pgstate.LSN) error {
 	written := int64(max(now, b.StartLSN) - b.StartLSN)
 	var setting string
 	switch {
@@ -152,7 +153,7 @@ func (s *Source) choose(
 	for _, name := range tool.Repos() {
 		c, selection, err := selectIn(ctx, tool, name, target)
 		if err == nil {
-			err = selection.Backup.Matches(system, major)
+			err = repo.CheckMatch(selection.Backup, system, major)
 		}
 		errs = append(errs, err)
 		if err == nil &&
@@ -283,7 +284,7 @@ func (s *Source) plan(ctx context.Context) (replay.Options, repo.Tool, error) {
 }
 
 // checkSpace returns an error if the backup, including its tablespaces, does not fit on the data directory's volume.
-func (s *Source) checkSpace(ctx context.Context, b repo.Backup) error {
+func (s *Source) checkSpace(ctx context.Context, b backupapi.Backup) error {
 	volumes, err := s.Data.Volumes(ctx, datadir.Demand{Sizes: map[string]int64{"": b.Size}})
 	if err != nil {
 		return err

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
 func TestCheckThresholds(t *testing.T) {
@@ -23,7 +23,7 @@ func TestCheckThresholds(t *testing.T) {
 		{100 * mb, 29 * mb, "<nil>"},
 		{100 * mb, 30 * mb, "threshold_backup_size_percentage"},
 	} {
-		err := checkThresholds(limits, repo.Backup{Size: tc.size, StartLSN: start}, pgstate.LSN(start+tc.written))
+		err := checkThresholds(limits, backupapi.Backup{Size: tc.size, StartLSN: start}, pgstate.LSN(start+tc.written))
 		if !strings.Contains(fmt.Sprint(err), tc.want) {
 			t.Errorf("%+v: got %v", tc, err)
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
@@ -29,9 +30,6 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
-
-// Kind is the kind of the operation.
-const Kind = "verify"
 
 const (
 	scratchName = "verify" // in the state directory
@@ -46,18 +44,6 @@ const (
 type Params struct {
 	// Repo is empty for the repository with the newest backup.
 	Repo string `json:"repo,omitempty"`
-}
-
-// Result is the result of the operation. Its JSON form is documented output of pghactl.
-type Result struct {
-	Backup         string  `json:"backup"`
-	Repo           string  `json:"repo"`
-	RestoredBytes  int64   `json:"restored_bytes"`
-	WALBytes       int64   `json:"wal_bytes"`
-	RestoreSeconds float64 `json:"restore_seconds"`
-	ReplaySeconds  float64 `json:"replay_seconds"`
-	// Probed is true if a probe is configured. It then returned true.
-	Probed bool `json:"probed"`
 }
 
 // Verifier runs test restores on the local member. Its functions must not block.
@@ -83,7 +69,7 @@ func Register(host *feature.Host, backups *backup.Manager, client *admin.Client)
 		},
 	}
 	backups.AddJob(backup.Job{
-		Kind: Kind, OnRequest: true,
+		Kind: backupapi.VerifyKind, OnRequest: true,
 		Schedule: func(b config.Backup) config.Schedule {
 			if b.Verify == nil {
 				return config.Schedule{}
@@ -93,7 +79,7 @@ func Register(host *feature.Host, backups *backup.Manager, client *admin.Client)
 		Start: func(ctx context.Context) error {
 			state, err := client.Load(ctx)
 			if err == nil {
-				_, err = client.StartOnAnyMember(ctx, state, Kind, nil)
+				_, err = client.StartOnAnyMember(ctx, state, backupapi.VerifyKind, nil)
 			}
 			if allLackSpace(err) {
 				return fmt.Errorf("%w: %w", backup.ErrNoSpace, err)
@@ -101,7 +87,7 @@ func Register(host *feature.Host, backups *backup.Manager, client *admin.Client)
 			return err
 		},
 	})
-	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: v.validate, Run: v.run})
+	host.AddOperation(feature.Operation{Kind: backupapi.VerifyKind, Resumable: true, Validate: v.validate, Run: v.run})
 	host.AddService(feature.Service{Name: "test restore cleanup", Run: v.cleanUp})
 }
 
@@ -217,7 +203,7 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 		return catalog, repo.Selection{}, err
 	}
 	major, err := v.Data.MajorVersion()
-	if err = cmp.Or(err, newest.Matches(control.SystemID, major)); err != nil {
+	if err = cmp.Or(err, repo.CheckMatch(newest, control.SystemID, major)); err != nil {
 		return catalog, repo.Selection{}, err
 	}
 	if newest.PageErrors { // the tool would restore it without an error
@@ -244,7 +230,7 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 
 // limitReplay stops the replay where the member's own server is, so that protectTablespaces covers every tablespace that
 // it creates. It returns the disk space that the test restore needs, in bytes.
-func limitReplay(s *repo.Selection, backup repo.Backup, applied pgstate.LSN) (need int64, err error) {
+func limitReplay(s *repo.Selection, backup backupapi.Backup, applied pgstate.LSN) (need int64, err error) {
 	s.EndLSN = min(s.EndLSN, applied)
 	if s.EndLSN < backup.StopLSN {
 		return 0, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", backup.Name)
@@ -275,9 +261,9 @@ func awaitSegment(ctx context.Context, position func() pgstate.LSN, size, want p
 
 func (v *Verifier) restore(
 	ctx context.Context, tool repo.Tool, o replay.Options, e *feature.Execution,
-) (Result, error) {
+) (backupapi.VerifyResult, error) {
 	backup := o.Selection.Backup
-	result := Result{Backup: backup.Name, Repo: backup.Repo, RestoredBytes: backup.Size}
+	result := backupapi.VerifyResult{Backup: backup.Name, Repo: backup.Repo, RestoredBytes: backup.Size}
 	report := func(message string) func(done, total int64) {
 		e.Report(feature.Progress{Message: message})
 		return func(done, total int64) {

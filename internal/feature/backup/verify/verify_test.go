@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -62,7 +63,7 @@ func TestProtectTablespaces(t *testing.T) {
 		}
 		must(t, os.Symlink("live", filepath.Join(root, "alias")))
 		own, restored := dataDir(t, root, "data", tc.own), dataDir(t, root, "restored", tc.restored)
-		s := repo.Selection{Backup: repo.Backup{StopLSN: 16}, EndLSN: 64}
+		s := repo.Selection{Backup: backupapi.Backup{StopLSN: 16}, EndLSN: 64}
 		err := protectTablespaces(datadir.New(own, root, nil, zap.NewNop()), restored, &s)
 		links, statErr := os.Stat(filepath.Join(restored, "pg_tblspc"))
 		must(t, errors.Join(statErr, os.Chmod(filepath.Join(restored, "pg_tblspc"), 0o700)))
@@ -127,7 +128,7 @@ func TestCheckFits_KeepsReserveForTheMember(t *testing.T) {
 }
 
 func TestLimitReplay_NeverPassesTheMember(t *testing.T) {
-	backup := repo.Backup{StartLSN: 16 * mib, StopLSN: 32 * mib, Size: gib}
+	backup := backupapi.Backup{StartLSN: 16 * mib, StopLSN: 32 * mib, Size: gib}
 	for name, tc := range map[string]struct {
 		archived, applied, end pgstate.LSN
 		need                   int64 // zero for an error

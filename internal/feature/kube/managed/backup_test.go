@@ -8,15 +8,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
 )
 
 // scheduleBackup records a backup of member a that runs for an hour and then fails.
 func (f fixture) scheduleBackup(id uint64) {
 	record := func(status feature.Status) {
-		value, _ := json.Marshal(feature.Record{ID: id, Kind: backup.Kind, Member: "a", Status: status})
+		value, _ := json.Marshal(feature.Record{ID: id, Kind: backupapi.Kind, Member: "a", Status: status})
 		put := dcs.Op{Key: fmt.Sprint(dcs.PrefixOperation, id), Value: value}
 		if _, err := f.store.Apply(f.t.Context(), dcs.Txn{Then: []dcs.Op{put}}); err != nil {
 			f.t.Error(err)

@@ -20,15 +20,16 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
-	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
@@ -53,7 +54,7 @@ type kubernetes interface {
 type service struct {
 	api      kubernetes
 	admin    *admin.Client
-	jobs     func(context.Context) []backup.JobOverview
+	jobs     func(context.Context) []backupclient.JobOverview
 	requests requests
 
 	rolesPending func() bool
@@ -289,7 +290,7 @@ func pendingSettings(state *cluster.State, settings *feature.Settings, rolesPend
 }
 
 func restoreResult(r election.Restore) *report.Result {
-	plan, err := restore.PlanOf(r)
+	plan, err := backupclient.RestorePlanOf(r)
 	if r.ID == 0 || err != nil {
 		return nil
 	}
@@ -331,7 +332,7 @@ func (s *service) observe(ctx context.Context, state *cluster.State, status repo
 	ctx, cancel := context.WithTimeout(ctx, feature.TickInterval)
 	defer cancel()
 	for _, j := range s.jobs(ctx) {
-		if !slices.Contains([]string{backup.Kind, dump.Kind}, j.Kind) {
+		if !slices.Contains([]string{backupapi.Kind, dumpapi.Kind}, j.Kind) {
 			continue
 		}
 		if j.LastSuccess.After(status.LastBackup) {

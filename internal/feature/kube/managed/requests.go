@@ -12,14 +12,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
@@ -158,7 +158,7 @@ func finish(ctx context.Context, env feature.Env, request report.Request, messag
 func checkCurrent(request report.Request, state *cluster.State, now time.Time) error {
 	made := request.Time.Add(time.Second)
 	changes := admin.RoleChanges(state)
-	plan, _ := restore.PlanOf(state.Restore) // zero if there is none
+	plan, _ := backupclient.RestorePlanOf(state.Restore) // zero if there is none
 	var reason string
 	switch {
 	case request.Action == report.Backup:
@@ -211,7 +211,7 @@ func (a actions) perform(ctx context.Context, request report.Request) (string, e
 			if err != nil {
 				return feature.Record{}, err
 			}
-			return backup.Start(ctx, a.admin, state, backup.Params{Type: repo.Type(request.Argument)})
+			return backupclient.Start(ctx, a.admin, state, backupapi.Params{Type: backupapi.Type(request.Argument)})
 		})
 		if err == nil {
 			_, err = a.admin.WaitOperation(ctx, operation.ID, func(feature.Record) {})
@@ -264,7 +264,7 @@ func newestBackup(ctx context.Context, env feature.Env) (newest feature.Record, 
 		return newest, fmt.Errorf("could not check for a running backup: %w", err)
 	}
 	for _, r := range records {
-		if r.Kind == backup.Kind {
+		if r.Kind == backupapi.Kind {
 			newest = r
 		}
 	}

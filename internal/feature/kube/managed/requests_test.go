@@ -12,12 +12,12 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
@@ -135,7 +135,7 @@ func TestRequests_InterruptedOneIsNotRepeated(t *testing.T) {
 func TestCheckCurrent_RefusesOvertakenRequests(t *testing.T) {
 	event := time.Date(2026, 5, 4, 12, 0, 0, 0, time.UTC)
 	changes, _ := json.Marshal(history.Log{RoleChanges: []history.RoleChange{{Epoch: 2, To: "b", Time: event}}})
-	plan, _ := json.Marshal(restore.Plan{Created: event})
+	plan, _ := json.Marshal(backupclient.RestorePlan{Created: event})
 	state := cluster.Decode(dcs.Snapshot{KVs: []dcs.KV{{Key: string(history.Key), Value: changes}}}, "pg")
 	state.Restore.ID, state.Restore.Plan = 1, string(plan)
 	for _, action := range []string{report.Switchover, report.AcceptRestore, report.AbandonRestore, report.Backup} {

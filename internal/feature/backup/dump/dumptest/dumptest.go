@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -51,7 +52,7 @@ func (f *Fixture) Dump(t testing.TB, keep int) dump.Result {
 }
 
 // Names returns the names of the dumps with the given status, oldest first.
-func (f *Fixture) Names(t testing.TB, status dump.Status) (names []string) {
+func (f *Fixture) Names(t testing.TB, status dumpapi.Status) (names []string) {
 	t.Helper()
 	all, err := f.Client.List(t.Context(), f.To)
 	if err != nil {
@@ -66,7 +67,7 @@ func (f *Fixture) Names(t testing.TB, status dump.Status) (names []string) {
 }
 
 // Want fails the test unless exactly the given dumps have the status.
-func (f *Fixture) Want(t testing.TB, status dump.Status, names ...string) {
+func (f *Fixture) Want(t testing.TB, status dumpapi.Status, names ...string) {
 	t.Helper()
 	if got := f.Names(t, status); !slices.Equal(got, names) {
 		t.Fatalf("%s dumps are %v, want %v", status, got, names)
@@ -142,7 +143,7 @@ func Run(t *testing.T, program, to string, megabytes int) {
 	if err := f.Client.Check(t.Context(), to); err != nil {
 		t.Fatal(err)
 	}
-	f.Want(t, dump.Complete)
+	f.Want(t, dumpapi.Complete)
 	f.SQL(t, "postgres", `CREATE ROLE shop LOGIN PASSWORD 'secret'; CREATE DATABASE shop OWNER shop;
 		ALTER DATABASE shop SET work_mem = '7MB'; CREATE DATABASE `+pgx.Identifier{oddName}.Sanitize()+`;
 		CREATE TABLE notes AS SELECT 'in postgres' AS note`)
@@ -161,12 +162,12 @@ func Run(t *testing.T, program, to string, megabytes int) {
 		t.Fatalf("got %v, want the message of pg_dump", err)
 	}
 	blocked.Unlock()
-	f.Want(t, dump.Complete, first.Name)
-	f.Want(t, dump.Incomplete)
+	f.Want(t, dumpapi.Complete, first.Name)
+	f.Want(t, dumpapi.Incomplete)
 
 	second := f.Dump(t, 1)
-	f.Want(t, dump.Complete, second.Name)
-	f.Want(t, dump.Incomplete)
+	f.Want(t, dumpapi.Complete, second.Name)
+	f.Want(t, dumpapi.Incomplete)
 
 	target := New(t, program, to)
 	target.Restore(t, second.Name)

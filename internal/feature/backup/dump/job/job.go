@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/admin/backupclient"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
@@ -41,10 +43,10 @@ type dumper struct {
 func Register(host *feature.Host, backups *backup.Manager) {
 	runner := proc.Runner{Log: host.Log.Named("dump"), Worker: host.Settings().Config.Pgha.BackupWorker}
 	d := dumper{dump.Client{Runner: runner}, backups, host}
-	backups.Standbys.Handle(dump.Kind, d.dumpStandby)
+	backups.Standbys.Handle(dumpapi.Kind, d.dumpStandby)
 	host.AddOperation(feature.Operation{
 		OperatorParams: []string{},
-		Kind:           dump.Kind, LeaderOnly: true, Run: d.run,
+		Kind:           dumpapi.Kind, LeaderOnly: true, Run: d.run,
 		Validate: func(params json.RawMessage) error {
 			if text := string(params); text != "" && text != "null" && text != "{}" {
 				return errors.New("a dump has no parameters: it uses pgha.backup.logical")
@@ -55,7 +57,7 @@ func Register(host *feature.Host, backups *backup.Manager) {
 	})
 	host.AddService(feature.Service{Name: "dump destination", Run: d.watch})
 	backups.AddJob(backup.Job{
-		Kind:        dump.Kind,
+		Kind:        dumpapi.Kind,
 		Retry:       true,
 		Immediately: true,
 		Schedule: func(b config.Backup) config.Schedule {
@@ -66,7 +68,7 @@ func Register(host *feature.Host, backups *backup.Manager) {
 		},
 		Destination: &backup.Destination{Directory: d.directory, Holds: d.holds, Expiring: d.expiring},
 	})
-	backups.AddListing(dump.Listing, d.list)
+	backups.AddListing(dumpapi.Listing, d.list)
 }
 
 func (d dumper) enabled() (*config.LogicalBackup, error) {
@@ -121,9 +123,9 @@ func (d dumper) dumpLocal(ctx context.Context, report func(feature.Progress)) (d
 }
 
 // defaultKeep returns the number of dumps that retains a new one, the recent ones, and one from before those.
-func defaultKeep(all []dump.Summary, now time.Time) int {
-	return 2 + len(slices.DeleteFunc(all, func(s dump.Summary) bool {
-		return s.Status != dump.Complete || s.StartedAt.Before(now.AddDate(0, 0, -config.DefaultRetentionDays))
+func defaultKeep(all []dumpapi.Summary, now time.Time) int {
+	return 2 + len(slices.DeleteFunc(all, func(s dumpapi.Summary) bool {
+		return s.Status != dumpapi.Complete || s.StartedAt.Before(now.AddDate(0, 0, -config.DefaultRetentionDays))
 	}))
 }
 
@@ -134,11 +136,11 @@ func (d dumper) directory() string {
 }
 
 // holds reports whether the destination has the last dump.
-func (d dumper) holds(ctx context.Context, last backup.JobStatus) (bool, error) {
+func (d dumper) holds(ctx context.Context, last backupclient.JobStatus) (bool, error) {
 	var result dump.Result
 	_ = json.Unmarshal(last.Result, &result) // no dump has an empty name
 	all, err := d.client.List(ctx, d.directory())
-	return slices.ContainsFunc(all, func(s dump.Summary) bool { return s.Name == result.Name }), err
+	return slices.ContainsFunc(all, func(s dumpapi.Summary) bool { return s.Name == result.Name }), err
 }
 
 // expiring returns the dumps that the next one would displace under the settings next.
@@ -151,10 +153,10 @@ func (d dumper) expiring(ctx context.Context, next config.Backup) backup.Deletio
 }
 
 // displaced returns the finished dumps that expire after one more, oldest first.
-func displaced(all []dump.Summary, owns func(name string) bool, keep int) []string {
+func displaced(all []dumpapi.Summary, owns func(name string) bool, keep int) []string {
 	var stored []election.StoredDump
 	for _, s := range all {
-		if s.Status != dump.Incomplete {
+		if s.Status != dumpapi.Incomplete {
 			stored = append(stored, s.Stored(owns))
 		}
 	}
@@ -169,7 +171,7 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 	}
 	var result dump.Result
 	err = d.backups.Standbys.Run(ctx, run, standby.Task{
-		Kind: dump.Kind,
+		Kind: dumpapi.Kind,
 		OnStandby: func(ctx context.Context, _ string, _ bool, send standby.Send) error {
 			return d.withSnapshots(ctx, settings.Databases, func() error { return send(ctx, nil, &result) })
 		},
@@ -199,7 +201,7 @@ func (d dumper) list(ctx context.Context) (any, error) {
 		return nil, nil
 	}
 	all, err := d.client.List(ctx, settings.To)
-	return append([]dump.Summary{}, all...), err
+	return append([]dumpapi.Summary{}, all...), err
 }
 
 // watch checks the destination on every member that may lead, so that a missing program or credential shows before a

@@ -5,27 +5,27 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 )
 
 func TestDefaultKeep_RequestsDisplaceNoOlderDump(t *testing.T) {
 	now := time.Now()
-	all := []dump.Summary{{Status: dump.Complete, StartedAt: now.AddDate(0, 0, -9)}, {Status: dump.Incomplete, StartedAt: now}}
+	all := []dumpapi.Summary{{Status: dumpapi.Complete, StartedAt: now.AddDate(0, 0, -9)}, {Status: dumpapi.Incomplete, StartedAt: now}}
 	for n := 1; n < 20; n++ {
-		if got := defaultKeep(append([]dump.Summary{}, all...), now); got != n+1 {
+		if got := defaultKeep(append([]dumpapi.Summary{}, all...), now); got != n+1 {
 			t.Fatalf("with %d complete dumps and a new one, %d are kept", n, got)
 		}
-		all = append(all, dump.Summary{Status: dump.Complete, StartedAt: now})
+		all = append(all, dumpapi.Summary{Status: dumpapi.Complete, StartedAt: now})
 	}
 }
 
 func TestDisplaced_CountsTheNextDumpAndSparesOthers(t *testing.T) {
-	all := []dump.Summary{
-		{Name: "1-own", Status: dump.Complete},
-		{Name: "2-other", Status: dump.Complete},
-		{Name: "3-own", Status: dump.Damaged},
-		{Name: "4-own", Status: dump.Complete},
-		{Name: "5-own", Status: dump.Incomplete},
+	all := []dumpapi.Summary{
+		{Name: "1-own", Status: dumpapi.Complete},
+		{Name: "2-other", Status: dumpapi.Complete},
+		{Name: "3-own", Status: dumpapi.Damaged},
+		{Name: "4-own", Status: dumpapi.Complete},
+		{Name: "5-own", Status: dumpapi.Incomplete},
 	}
 	owns := func(name string) bool { return strings.HasSuffix(name, "-own") }
 	for keep, want := range map[int]string{1: "1-own 3-own 4-own", 2: "1-own 3-own", 3: ""} {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"strings"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
@@ -26,7 +27,7 @@ func (d dumper) identifiers() (scope, systemID string) {
 func (d dumper) completeWriter(ctx context.Context) func(*dump.Writer) {
 	var last dump.Result
 	for _, j := range d.backups.Jobs(ctx) {
-		if j.Name == dump.Kind {
+		if j.Name == dumpapi.Kind {
 			_ = json.Unmarshal(j.Result, &last) // there is no result before the first dump
 		}
 	}

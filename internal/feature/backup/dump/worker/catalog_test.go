@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/api/dumpapi"
 )
 
 func TestExpired_KeepsTheNewestCompleteDumpsAndThoseOfOthers(t *testing.T) {
@@ -16,9 +16,9 @@ func TestExpired_KeepsTheNewestCompleteDumpsAndThoseOfOthers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var all []entry
 		for i := range rapid.IntRange(1, 12).Draw(t, "count") {
-			all = append(all, entry{Summary: dump.Summary{
+			all = append(all, entry{Summary: dumpapi.Summary{
 				Name:   fmt.Sprintf("202605%02dT020000Z", i+1) + rapid.SampledFrom([]string{own, own, other}).Draw(t, "owner"),
-				Status: rapid.SampledFrom([]dump.Status{dump.Complete, dump.Complete, dump.Incomplete, dump.Damaged}).Draw(t, "status"),
+				Status: rapid.SampledFrom([]dumpapi.Status{dumpapi.Complete, dumpapi.Complete, dumpapi.Incomplete, dumpapi.Damaged}).Draw(t, "status"),
 			}})
 		}
 		fresh, keep := rapid.SampledFrom(all).Draw(t, "fresh"), rapid.IntRange(0, 5).Draw(t, "keep")
@@ -29,11 +29,11 @@ func TestExpired_KeepsTheNewestCompleteDumpsAndThoseOfOthers(t *testing.T) {
 		}
 		for _, e := range surplus {
 			removed[e.Name] = true
-			if fresh.Status != dump.Complete || e.Name == fresh.Name || !strings.HasSuffix(e.Name, fresh.Name[16:]) {
+			if fresh.Status != dumpapi.Complete || e.Name == fresh.Name || !strings.HasSuffix(e.Name, fresh.Name[16:]) {
 				t.Fatalf("%s expired after %s, which is %s", e.Name, fresh.Name, fresh.Status)
 			}
 		}
-		if fresh.Status != dump.Complete {
+		if fresh.Status != dumpapi.Complete {
 			return
 		}
 		var complete, kept []string
@@ -41,10 +41,10 @@ func TestExpired_KeepsTheNewestCompleteDumpsAndThoseOfOthers(t *testing.T) {
 			if e.Name == fresh.Name || !strings.HasSuffix(e.Name, fresh.Name[16:]) {
 				continue
 			}
-			if e.Status == dump.Incomplete && removed[e.Name] != (e.Name < fresh.Name) {
+			if e.Status == dumpapi.Incomplete && removed[e.Name] != (e.Name < fresh.Name) {
 				t.Fatalf("incomplete dump %s: removed = %t after %s", e.Name, removed[e.Name], fresh.Name)
 			}
-			if e.Status == dump.Complete {
+			if e.Status == dumpapi.Complete {
 				if complete = append(complete, e.Name); !removed[e.Name] {
 					kept = append(kept, e.Name)
 				}

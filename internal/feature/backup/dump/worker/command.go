@@ -20,6 +20,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 )
@@ -157,7 +158,7 @@ func listCommand(bucket Opener) *cobra.Command {
 
 func printJSON(out io.Writer, all []entry) error {
 	type row struct {
-		dump.Summary
+		dumpapi.Summary
 		Files []file `json:"files,omitempty"`
 	}
 	rows := []row{}

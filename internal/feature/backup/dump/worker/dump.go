@@ -22,6 +22,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
@@ -90,7 +91,7 @@ func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
 	if err != nil {
 		return dump.Result{}, err
 	}
-	i := slices.IndexFunc(after, func(e entry) bool { return e.Name == j.name && e.Status == dump.Complete })
+	i := slices.IndexFunc(after, func(e entry) bool { return e.Name == j.name && e.Status == dumpapi.Complete })
 	if i < 0 {
 		return dump.Result{}, fmt.Errorf("%s was written, but the destination does not list it as complete", j.name)
 	}
@@ -127,7 +128,7 @@ func (j *job) begin(existing []entry, now time.Time) {
 			now = now.Add(time.Second)
 			j.name = now.Format(timeLayout) + owner
 		}
-		if e.Status == dump.Complete && owns(e.Name) {
+		if e.Status == dumpapi.Complete && owns(e.Name) {
 			j.progress.Expected = e.SQLBytes
 		}
 	}

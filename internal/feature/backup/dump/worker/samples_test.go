@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/storedformat"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
 	"github.com/pgha/pgha/test/samples"
 )
 
@@ -14,7 +14,7 @@ func TestSamples_OpenWhole(t *testing.T) {
 		m := samples.Decode[manifest](t, s.Data)
 		const suffix = "-0000000a"
 		open := func(text string) entry {
-			e := entry{Summary: dump.Summary{Name: "20260101T000000Z" + suffix}, objects: map[string]int64{}}
+			e := entry{Summary: dumpapi.Summary{Name: "20260101T000000Z" + suffix}, objects: map[string]int64{}}
 			for _, f := range m.Files {
 				e.objects[f.Key] = f.Bytes
 			}
@@ -22,12 +22,12 @@ func TestSamples_OpenWhole(t *testing.T) {
 			return e
 		}
 		old := open(string(s.Data))
-		if old.Status != dump.Complete || old.Scope != m.Scope {
+		if old.Status != dumpapi.Complete || old.Scope != m.Scope {
 			t.Errorf("got %+v", old.Summary)
 		}
 
 		newer := open(`{"files": "of another type", "format": 99}`)
-		if err := newer.copy(t.Context(), nil, nil, ""); newer.Status != dump.Unsupported ||
+		if err := newer.copy(t.Context(), nil, nil, ""); newer.Status != dumpapi.Unsupported ||
 			!errors.As(err, new(*storedformat.Error)) {
 			t.Errorf("a newer format has the status %s, and reading it returned %v", newer.Status, err)
 		}

@@ -27,9 +27,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/api/dumpapi"
 	"github.com/pgha/pgha/internal/base/storedformat"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/backup/dump"
 )
 
 // Store is the destination of dumps. Keys are slash-separated and relative to it.
@@ -183,7 +183,7 @@ type file struct {
 
 // entry is a dump as found at the destination.
 type entry struct {
-	dump.Summary
+	dumpapi.Summary
 	files   []file           // according to the manifest
 	objects map[string]int64 // sizes by key relative to the dump
 	refusal error            // why the status is dump.Unsupported
@@ -207,7 +207,7 @@ func list(ctx context.Context, store Store, found func(entry)) ([]entry, error) 
 	}
 	var all []entry
 	for _, name := range slices.Sorted(maps.Keys(objects)) {
-		e := entry{Summary: dump.Summary{Name: name, Status: dump.Incomplete}, objects: objects[name]}
+		e := entry{Summary: dumpapi.Summary{Name: name, Status: dumpapi.Incomplete}, objects: objects[name]}
 		e.StartedAt, _ = time.Parse(timeLayout, name[:len(timeLayout)])
 		for _, size := range e.objects {
 			e.Bytes += size
@@ -239,21 +239,21 @@ func (e *entry) applyManifest(text []byte) {
 	var m manifest
 	err := json.Unmarshal(text, &m) // it sets Format even if another field has changed its type
 	if e.refusal = m.Format.Check("dump " + e.Name); e.refusal != nil {
-		e.Status = dump.Unsupported
+		e.Status = dumpapi.Unsupported
 		return
 	}
 	if err != nil || len(m.Files) == 0 {
-		e.Status = dump.Damaged
+		e.Status = dumpapi.Damaged
 		return
 	}
-	e.Status = dump.Complete
+	e.Status = dumpapi.Complete
 	e.Scope = m.Scope
 	e.StartedAt = m.StartedAt
 	e.FinishedAt = m.FinishedAt
 	e.files = m.Files
 	for _, f := range m.Files {
 		if size, ok := e.objects[f.Key]; !ok || size != f.Bytes {
-			e.Status = dump.Damaged
+			e.Status = dumpapi.Damaged
 		}
 		if f.Database != "" {
 			e.Databases++

@@ -56,8 +56,8 @@ func (m Member) limits() (raised, lowered []string) {
 	return raised, lowered
 }
 
-// changes describes what a restart of m applies.
-func (m Member) changes() string {
+// Changes describes what a restart of m applies.
+func (m Member) Changes() string {
 	var parts []string
 	if m.upgraded() {
 		parts = append(parts, fmt.Sprintf("PostgreSQL %s -> %s", version(m.Running), version(m.Installed)))
@@ -189,13 +189,13 @@ func standbySteps(standbys []Member, leader Member, sel Selection) (before, afte
 		if sel.matches(m) && (!follows || len(raised) > 0 || m.upgraded()) {
 			// If the plan is made after the leader's restart, only the standby still shows the lower limit.
 			before = append(before, Step{
-				Action: RestartStandby, Member: m.Name, Changes: m.changes(), afterLeader: len(ownLowered) > 0,
+				Action: RestartStandby, Member: m.Name, Changes: m.Changes(), afterLeader: len(ownLowered) > 0,
 			})
 			m.Pending, m.Running = nil, m.nextVersion()
 		}
 		if follows {
 			after = append(after, Step{
-				Action: RestartStandby, Member: m.Name, Changes: m.changes(), afterLeader: true,
+				Action: RestartStandby, Member: m.Name, Changes: m.Changes(), afterLeader: true,
 				Reason: "it follows the leader's lower " + strings.Join(lowered, " and "),
 			})
 		}
@@ -230,7 +230,7 @@ func olderStandby(standby, leader Member) error {
 }
 
 func leaderStep(state *cluster.State, leader Member, sel Selection) Step {
-	step := Step{Action: RestartLeader, Member: leader.Name, Changes: leader.changes()}
+	step := Step{Action: RestartLeader, Member: leader.Name, Changes: leader.Changes()}
 	switch _, lowered := leader.limits(); {
 	case len(lowered) > 0:
 		step.Reason = "a standby cannot have a lower " + strings.Join(lowered, " or ") + " than its primary"

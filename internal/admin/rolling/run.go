@@ -9,11 +9,11 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/versioncheck"
 )
 
 // observe queries all members for NewPlan, after they have applied the configuration in state. It returns an error with
@@ -38,7 +38,7 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 			return nil, errhint.With(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s",
 				m.Name)
 		}
-		installed, err := versioncheck.InstalledVersion(ctx, c, m)
+		installed, err := installedVersion(ctx, c, m)
 		if err != nil {
 			return nil, err
 		}
@@ -206,4 +206,14 @@ func (p Plan) Remaining(done int) (names []string) {
 		}
 	}
 	return names
+}
+
+// installedVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
+// cannot run them.
+func installedVersion(ctx context.Context, c *admin.Client, m cluster.Member) (int, error) {
+	installed, err := admin.GetPublic[api.Installed](ctx, c, m, api.InstalledPath)
+	if err != nil {
+		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
+	}
+	return installed.Version, nil
 }

@@ -1,4 +1,5 @@
-package rolling
+// Package autorestart rolls out pending restarts automatically (pgha.auto_restart).
+package autorestart
 
 import (
 	"context"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolling"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
@@ -98,7 +100,7 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 	}
 	a.blockedSince = time.Time{}
 	env.Problems.Clear(autoSource)
-	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 || !a.Permit.acquire(plan.Steps[0].Action == Switchover) {
+	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 || !a.Permit.acquire(plan.Steps[0].Action == rolling.Switchover) {
 		return
 	}
 	plan.Steps = plan.Steps[:1]
@@ -110,19 +112,19 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 	}
 }
 
-func (a *Auto) plan(ctx context.Context, state *cluster.State) (Plan, error) {
+func (a *Auto) plan(ctx context.Context, state *cluster.State) (rolling.Plan, error) {
 	if missing := state.MissingMembers(); len(missing) > 0 {
-		return Plan{}, fmt.Errorf("member %s is missing", missing[0])
+		return rolling.Plan{}, fmt.Errorf("member %s is missing", missing[0])
 	}
-	sel := Selection{Pending: true}
+	sel := rolling.Selection{Pending: true}
 	if switchedAlready(state) {
 		sel.InPlace = "the restart is still pending after a switchover"
 	}
 	return a.runner().Plan(ctx, state, sel)
 }
 
-func (a *Auto) runner() Runner {
-	return Runner{Admin: a.Admin, Requester: autoRequester, Timeout: autoTimeout}
+func (a *Auto) runner() rolling.Runner {
+	return rolling.Runner{Admin: a.Admin, Requester: autoRequester, Timeout: autoTimeout}
 }
 
 // switchedAlready reports whether the leader got its role from Auto, after the last change of the configuration. If it
@@ -134,7 +136,7 @@ func switchedAlready(state *cluster.State) bool {
 }
 
 // runStep also fails if the restart has not applied the changes, because it would otherwise be repeated forever.
-func (a *Auto) runStep(ctx context.Context, log *zap.Logger, plan Plan) error {
+func (a *Auto) runStep(ctx context.Context, log *zap.Logger, plan rolling.Plan) error {
 	step := plan.Steps[0]
 	log.Info("rolling restart: starting step", zap.String("action", string(step.Action)),
 		zap.String("member", step.Member), zap.String("changes", step.Changes), zap.String("reason", step.Reason))
@@ -147,7 +149,7 @@ func (a *Auto) runStep(ctx context.Context, log *zap.Logger, plan Plan) error {
 	}
 	status, err := a.Admin.AppliedStatus(ctx, state, step.Member)
 	if err == nil && len(status.PendingReason) > 0 &&
-		(Member{Pending: status.PendingReason}).changes() == step.Changes {
+		(rolling.Member{Pending: status.PendingReason}).Changes() == step.Changes {
 		return fmt.Errorf("the restart of %s has not applied the changes", step.Member)
 	}
 	return err

@@ -165,6 +165,27 @@ linters:
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "use feature.Env, and register the feature in agentcmd"}
             - {pkg: github.com/pgha/pgha/internal/member, desc: "features read the member's state through feature.Member"}
             - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import the features"}
+        # Features do not import each other. One with subpackages has a rule of its own that allows those.
+        features-apart:
+          list-mode: lax
+          files: ["**/internal/feature/**", "!**/internal/feature/backup/**", "!**/internal/feature/kube/**",
+            "!**/internal/feature/majorupgrade/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/internal/feature/, desc: "let agentcmd pass it, or move it below the features"}]
+        feature-backup:
+          list-mode: lax
+          files: ["**/internal/feature/backup/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/internal/feature/, desc: "let agentcmd pass it, or move it below the features"}]
+          allow: [github.com/pgha/pgha/internal/feature/backup]
+        feature-kube:
+          list-mode: lax
+          files: ["**/internal/feature/kube/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/internal/feature/, desc: "let agentcmd pass it, or move it below the features"}]
+          allow: [github.com/pgha/pgha/internal/feature/kube]
+        feature-majorupgrade:
+          list-mode: lax
+          files: ["**/internal/feature/majorupgrade/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/internal/feature/, desc: "let agentcmd pass it, or move it below the features"}]
+          allow: [github.com/pgha/pgha/internal/feature/majorupgrade]
         rest-server:
           list-mode: lax
           files: ["**/internal/**", "!**/internal/agent/**", "!**/internal/command/agentcmd/**", "!$test"]

@@ -24,6 +24,7 @@ import (
 
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -158,6 +159,18 @@ func (e Env) ConfirmLeader(ctx context.Context) error {
 	}
 	if key, _ := snapshot.Get(dcs.KeyLeader); string(key.Value) != e.Member.State().Name {
 		return ErrNotLeader
+	}
+	return nil
+}
+
+// IsPrimary reports whether m is the leader and accepts writes.
+func IsPrimary(m Member) bool { return m.LeaderFor() > 0 && m.State().Writable }
+
+// RequirePrimary is like IsPrimary for a change of roles or databases, and returns the error for its client.
+func RequirePrimary(m Member) error {
+	if !IsPrimary(m) {
+		return errhint.With(fmt.Errorf("member %s is not a writable primary", m.State().Name),
+			"retry when pghactl list shows one; a standby cluster gets its roles and databases from its source")
 	}
 	return nil
 }

@@ -72,7 +72,7 @@ func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(), upgradeCatalog(), archiveCatalog(), healthCatalog(), settingsCatalog(), rulesCatalog(),
-		storeCatalog(), agentCatalog(), eventCatalog(), hostCatalog(),
+		storeCatalog(), agentCatalog(), eventCatalog(), hostCatalog(), sharedCatalog(),
 	)
 }
 

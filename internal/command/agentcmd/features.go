@@ -38,6 +38,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/formats"
 	"github.com/pgha/pgha/internal/feature/generated"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/feature/kube/managed"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 	"github.com/pgha/pgha/internal/feature/monitor"
@@ -54,8 +55,8 @@ import (
 	"github.com/pgha/pgha/internal/migrate"
 )
 
-// registerFeatures has one line for each feature (docs/development/features.md). path is the configuration file. Stop
-// hooks hold their clients in this order.
+// registerFeatures adds each feature, and passes it what it needs from the others (docs/development/features.md). path
+// is the configuration file. Stop hooks hold their clients in this order.
 func (p *parts) registerFeatures(host *feature.Host, path string) {
 	client := p.adminClient(p.started)
 	// before plannedstop: they need their route until they are paused
@@ -73,29 +74,60 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	p.leave = func(ctx context.Context) { kube.Leave(ctx, host.Env, client) }
 	backups := backup.Register(host, p.identity)
 	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
-	majorupgrade.Register(host, backups, poolers, p.upgrader, p.agent.ReportProgress)
+	forUpgrade := majorupgrade.Features{Backups: backups, Poolers: poolers, BackupTool: versioncheck.BackupTool}
+	majorupgrade.Register(host, forUpgrade, p.upgrader, p.agent.ReportProgress)
 	doctor.Register(host, backups, p.agent, p.etcd)
 	drill.Register(host)
-	notifier.Register(host, client)
+	notifier.Register(host, client, doctor.CheckVolume)
 	job.Register(host, backups)
 	ownership.Register(host, backups, p.agent)
 	backlog.Register(host, backups)
 	verify.Register(host, backups, client)
 	p.agent.SetBackupSource(source.New(host, backups))
-	rotator := passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin)
-	tokenrotation.Register(host, p.identity, rotator, poolers, p.agent.ReloadNow)
-	declared := declaration.Register(host, rotator, poolers)
-	managed.Register(host, client, backups, declared.Pending, path)
+	rotator := passwords.Register(host, p.vault, secretAPI(), p.agent.ReloadNow, poolers.RefreshLogin)
+	tokenrotation.Register(host, p.identity, p.forTokenRotation(host.Env, rotator, poolers), p.agent.ReloadNow)
+	declared := declaration.Register(host, declaration.Rotator{
+		Connect: rotator.Connect, LoginStore: rotator.LoginStore, Changed: rotator.Changed, Busy: rotator.Busy,
+	}, poolers)
+	restores := restore.Client{
+		Admin: client, Store: host.Store, Agents: host.Agents, Progress: func(string, int64, int64) {},
+	}
+	forOperator := managed.Features{BackupJobs: backups.Jobs, Restores: restores, RolesPending: declared.Pending}
+	managed.Register(host, client, forOperator, path)
 	accounts.Register(host)
 	bugreport.Register(host, path, func() string { return strings.Join(p.log.Recent(), "") })
-	ui.Register(host, p.rest, p.etcd)
+	ui.Register(host, p.rest, featureChecks(), p.etcd)
+}
+
+// secretAPI returns the client for Kubernetes Secrets, or nil outside a pod.
+func secretAPI() passwords.SecretAPI {
+	client, err := kubeclient.InCluster()
+	if err != nil {
+		return nil // the delivery to a Secret then fails if it is configured
+	}
+	return client
+}
+
+func (p *parts) forTokenRotation(
+	env feature.Env, rotator *passwords.Rotator, poolers *pooler.Manager,
+) tokenrotation.Features {
+	return tokenrotation.Features{
+		Connect:       rotator.Connect,
+		DeclaredRoles: rotator.Vault.DeclaredRoles,
+		Rotate: func(ctx context.Context, name, password string) error {
+			_, err := rotator.Rotate(ctx, passwords.RotateRequest{Name: name, Password: password})
+			return err
+		},
+		EndRevokedSessions: func(ctx context.Context) error { return security.EndRevokedSessions(ctx, env, p.identity) },
+		EndPoolerClients:   poolers.EndClients,
+	}
 }
 
 // problemCodes describes all problems, for the log, the web UI, notifications and the reference page.
 func problemCodes() problem.Catalog {
 	return slices.Concat(
 		problem.Builtin(),
-		backup.Codes(), security.Codes(), declaration.Codes(),
+		backup.Codes(), security.Codes(),
 		doctor.Codes(), kube.Codes(), majorupgrade.Codes(),
 		versioncheck.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
 		autorestart.Codes(), standby.Codes(), damage.Codes(), monitor.Codes(),
@@ -159,9 +191,13 @@ func (p *parts) checkParameters(r *http.Request, req api.ParameterCheck) (api.Pa
 // adminClient returns the client with which features administer this member's cluster.
 func (p *parts) adminClient(c *config.Config) *admin.Client {
 	return admin.New(admin.Options{
-		Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers,
-		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings},
+		Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers, Checks: featureChecks(),
 	})
+}
+
+// featureChecks returns the checks that features add to switchovers and to changes of the settings.
+func featureChecks() admin.Checks {
+	return admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings}
 }
 
 // connectExactly opens a superuser session. It fails where Server.Connect would replace a named database with another.

@@ -26,10 +26,10 @@ import (
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/ports"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/monitor"
 	"github.com/pgha/pgha/internal/feature/versioncheck"
 )
 
@@ -176,7 +176,7 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	if ctx.Err() == nil {
 		exited := errhint.With(fmt.Errorf("HAProxy has exited unexpectedly: %s", cmd.ProcessState),
 			"its own messages above give the reason")
-		return cmp.Or(monitor.PortConflict(ctx, addresses...), exited)
+		return cmp.Or(ports.Conflict(ctx, addresses...), exited)
 	}
 	return nil
 }

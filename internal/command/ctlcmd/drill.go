@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/drill"
 )
 
@@ -48,6 +49,9 @@ func (opt *drillOptions) run(ctx context.Context, s *session, c *cluster.State) 
 	opt.Requester = s.env.requester()
 	opt.Progress, opt.Members = s.env.infof, s.settings.members
 	opt.Confirm = func(summary string) error { return s.confirmAction(c, summary, continuePrompt) }
+	opt.Examine = func(ctx context.Context, state *cluster.State, timeout time.Duration) []cluster.Problem {
+		return doctor.Run(ctx, s.Client, state, timeout).Findings
+	}
 	result, err := drill.Run(ctx, s.Client, c, opt.Options)
 	if err != nil {
 		return err

@@ -92,7 +92,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 // isAdvice reports whether p describes a lasting choice and not the present state, so that each list would repeat it.
 func isAdvice(p cluster.Problem) bool {
 	return p.Severity == problem.Info && slices.Contains([]problem.Code{
-		security.RESTAPIOpen, security.EtcdOpen, doctor.BackupUnverified, doctor.LowPriority,
+		security.RESTAPIOpen, problem.EtcdOpen, doctor.BackupUnverified, doctor.LowPriority,
 		doctor.NetworkFenceOff, problem.OrphanedFiles,
 	}, p.Code)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/passwords"
 )
@@ -31,7 +32,7 @@ Rotating one of the members' own passwords requires pgha.tls.`,
   pghactl rotate-password --restapi --password-file new-password.txt`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if restAPI {
-				args = append(args, passwords.RESTAPI)
+				args = append(args, credential.RESTAPI)
 			}
 			if len(args) == 0 || len(args) > 2 {
 				return errhint.With(usagef("rotate-password takes either one role or --restapi"),
@@ -49,7 +50,7 @@ Rotating one of the members' own passwords requires pgha.tls.`,
 func (opt *rotateOptions) run(ctx context.Context, s *session, c *cluster.State) (err error) {
 	name := s.names[0]
 	req, what := passwords.RotateRequest{Name: name}, "role "+name
-	if name == passwords.RESTAPI {
+	if name == credential.RESTAPI {
 		what = "the REST API"
 	}
 	if req.Password, err = s.readPasswordFile(opt.file); err != nil {

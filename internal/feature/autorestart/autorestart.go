@@ -100,7 +100,8 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 	}
 	a.blockedSince = time.Time{}
 	env.Problems.Clear(autoSource)
-	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 || !a.Permit.acquire(plan.Steps[0].Action == rolling.Switchover) {
+	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 ||
+		!a.Permit.acquire(plan.Steps[0].Action == rolling.Switchover) {
 		return
 	}
 	plan.Steps = plan.Steps[:1]

@@ -266,7 +266,6 @@ func (m *Manager) FullRequester(reason string) func(context.Context) error {
 // Codes of the problems that this package reports.
 const (
 	BackupFailed              problem.Code = "backup_failed"
-	BackupNeeded              problem.Code = "backup_needed"
 	BackupJobPostponed        problem.Code = "backup_job_postponed"
 	BackupToolMissing         problem.Code = "backup_tool_missing"
 	BackupRestartRequired     problem.Code = "backup_restart_required"
@@ -280,13 +279,6 @@ const (
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: BackupNeeded, Severity: problem.Warning, Title: "no recent backup",
-		Explanation: "No backup has followed a point-in-time recovery, so pgBackRest may restore one of the " +
-			"discarded history, from which PostgreSQL does not start. `pghactl doctor` also reports eight days " +
-			"without a backup.",
-		Action: "Take a full backup. With `pgha.backup`, run `pghactl backup now`, and check the " +
-			"schedule.",
-	}, {
 		Code: BackupFailed, Severity: problem.Warning, Title: "backup job failed",
 		Explanation: "The last backup, dump or test restore failed. Earlier backups and WAL archiving are not affected.",
 		Action: "Fix the cause in the summary. `pghactl backup list` shows the next attempt, and `pghactl backup now` " +

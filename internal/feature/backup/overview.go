@@ -35,7 +35,9 @@ type Tools struct {
 
 // Overview lists the repositories and the jobs. A part that cannot be read carries its own error.
 func (m *Manager) Overview(ctx context.Context) backupclient.Overview {
-	o := backupclient.Overview{Repos: []backupclient.RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
+	o := backupclient.Overview{
+		Repos: []backupclient.RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{},
+	}
 	limited, cancel := context.WithTimeout(ctx, slowListing+respondTimeout)
 	defer cancel()
 	o.Jobs = m.Jobs(limited)

@@ -388,7 +388,8 @@ func (s *state) record(entries []entry, records []feature.Record, now time.Time)
 	}
 }
 
-// finishRun records the end of a run in j. If own is false, the run belongs to another job that makes this one unnecessary.
+// finishRun records the end of a run in j. If own is false, the run belongs to another job that makes this one
+// unnecessary.
 func finishRun(j *backupclient.JobStatus, r feature.Record, p backupapi.Params, retry, own bool) {
 	if r.CreatedAt.After(j.Since) {
 		j.Since = r.CreatedAt

@@ -12,18 +12,20 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
 // Path is the REST route that plans or applies a declaration. It takes a Request and returns a Plan.
@@ -51,12 +53,22 @@ type Request struct {
 
 // Applier applies declarations on the leader.
 type Applier struct {
-	env feature.Env
-	// rotator provides the sessions, the passwords and the lock for changes of roles.
-	rotator *passwords.Rotator
+	env     feature.Env
+	rotator Rotator
 	poolers Poolers
 	// applied holds the DeclaredID of the last successful run for pgha.declaration.
 	applied atomic.Value
+}
+
+// Rotator is the part of passwords.Rotator that declarations share: the sessions, the passwords and the lock.
+type Rotator struct {
+	// Connect opens a superuser session in a local database, by default the agent's.
+	Connect    func(ctx context.Context, database string) (*pgx.Conn, error)
+	LoginStore func() credential.LoginStore
+	// Changed is called after the password of a role was set in PostgreSQL.
+	Changed func(ctx context.Context, role, password string)
+	// Busy has the size 1, and is held by everything that changes roles.
+	Busy *semaphore.Weighted
 }
 
 // Poolers is the part of pooler.Manager that declarations need.
@@ -69,7 +81,7 @@ type Poolers interface {
 }
 
 // Register adds the service for pgha.declaration and the route Path. Declarations and rotations take turns.
-func Register(host *feature.Host, rotator *passwords.Rotator, poolers Poolers) *Applier {
+func Register(host *feature.Host, rotator Rotator, poolers Poolers) *Applier {
 	a := &Applier{env: host.Env, rotator: rotator, poolers: poolers}
 	host.AddService(a.Service())
 	host.AddService(ownRolesService())
@@ -93,7 +105,7 @@ func (a *Applier) run(
 		return Plan{}, fmt.Errorf("another change of roles or databases is still running: %w", err)
 	}
 	defer a.rotator.Busy.Release(1)
-	if err := passwords.RequirePrimary(a.env.Member); err != nil {
+	if err := feature.RequirePrimary(a.env.Member); err != nil {
 		return Plan{}, err
 	}
 	p := &planner{
@@ -235,7 +247,7 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 
 // notApplied blames the declaration only if it was refused, or if PostgreSQL rejected one of its statements.
 func notApplied(err error) problem.Problem {
-	p := Codes().New(DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
+	p := problem.New(problem.DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
 		safetext.Truncate(strings.ReplaceAll(err.Error(), "\n", "; "), 1000))
 	_, mistake := errors.AsType[config.Problems](err)
 	if failure, ok := errors.AsType[*pgconn.PgError](err); ok {
@@ -257,24 +269,9 @@ func (a *Applier) applyOwn(ctx context.Context, d *config.Declaration) (problems
 		return []problem.Problem{notApplied(err)}, false
 	}
 	for _, role := range plan.Unavailable {
-		problems = append(problems, passwords.Codes().New(passwords.PasswordUnavailable,
+		problems = append(problems, problem.New(problem.PasswordUnavailable,
 			"the leader does not have the password of role %s, which remains valid", role).
 			WithRemedy("read it on the member that generated it, or run pghactl rotate-password %s", role))
 	}
 	return problems, true
-}
-
-// DeclaredObjectsNotApplied is the code of the problem that this package reports.
-const DeclaredObjectsNotApplied problem.Code = "declared_objects_not_applied"
-
-// Codes describes the problems of this package.
-func Codes() problem.Catalog {
-	return problem.Catalog{{
-		Code: DeclaredObjectsNotApplied, Severity: problem.Warning,
-		Title: "declared roles and databases were not applied",
-		Explanation: "The declaration in `pgha.declaration` refers to something that does not exist, drops something " +
-			"that is in use, or a statement or a request for a password failed. The leader retries at least every five minutes.",
-		Action: "If the problem names a mistake in the declaration, correct it on all members and run `pghactl reload`. " +
-			"`pghactl apply --dry-run` lists all mistakes.",
-	}}
 }

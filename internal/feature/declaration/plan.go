@@ -13,8 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
 // Action is the kind of a Change.
@@ -64,7 +64,7 @@ type planner struct {
 	Plan
 	decl       *config.Declaration
 	local      *config.Config
-	loginStore passwords.LoginStore
+	loginStore credential.LoginStore
 	connect    func(ctx context.Context, database string) (*pgx.Conn, error)
 	changed    func(ctx context.Context, role, password string)
 	unused     func(context.Context) []int // Poolers.UnusedSessions
@@ -72,7 +72,7 @@ type planner struct {
 	have       *catalog
 	refused    config.Problems
 
-	logins        map[string]passwords.Login
+	logins        map[string]credential.Login
 	passwords     map[string]string // that roleSQL sets, by role
 	roleSQL       []string          // these three run in one transaction
 	revokeSQL     []string
@@ -113,10 +113,10 @@ func (p *planner) compare(ctx context.Context) (err error) {
 	p.passwords = map[string]string{}
 	p.Changes = []Change{}
 	p.Credentials = map[string]string{}
-	p.logins = map[string]passwords.Login{}
+	p.logins = map[string]credential.Login{}
 	for i, r := range p.decl.Roles {
 		switch path := fmt.Sprintf("roles[%d]", i); {
-		case passwords.IsMemberRole(p.local, r.Name):
+		case p.local.IsMemberRole(r.Name):
 			p.refuse(path+".name", r.Name, "the members use this role (postgresql.authentication): remove the entry; "+
 				"pghactl rotate-password changes its password")
 		case r.Name == p.local.Pgha.Poolers.UserName():

@@ -11,18 +11,18 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
 // storedLogin is a store that returns the same result for every role. A plan must not call Save or Remove.
 type storedLogin struct {
-	passwords.LoginStore
-	login passwords.Login
+	credential.LoginStore
+	login credential.Login
 	err   error
 }
 
-func (s storedLogin) Load(context.Context, string) (passwords.Login, error) { return s.login, s.err }
+func (s storedLogin) Load(context.Context, string) (credential.Login, error) { return s.login, s.err }
 
 func (storedLogin) Location(role string) string { return "/credentials/" + role }
 

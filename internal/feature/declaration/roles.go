@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/passwords"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -117,7 +117,7 @@ func (p *planner) planPassword(
 	ctx context.Context, have role, want config.DeclaredRole,
 ) (password, detail string, _ error) {
 	stored, err := p.loginStore.Load(ctx, want.Name)
-	unavailable := errors.Is(err, passwords.ErrUnavailable)
+	unavailable := errors.Is(err, credential.ErrUnavailable)
 	if unavailable && have.Verifier != "" { // applications are using it
 		p.Unavailable = append(p.Unavailable, want.Name)
 		return "", "", nil
@@ -125,7 +125,7 @@ func (p *planner) planPassword(
 	if err != nil && !unavailable {
 		return "", "", err
 	}
-	login := passwords.Login{Password: stored.Password, Database: p.databaseOf(want)}
+	login := credential.Login{Password: stored.Password, Database: p.databaseOf(want)}
 	switch {
 	case stored.Password == "":
 		login.Password = rand.Text()

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/feature/passwords"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -110,8 +110,8 @@ func TestPlanRole_Password(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stored := storedLogin{login: passwords.Login{Password: secret, Database: "postgres"}}
-	unavailable := storedLogin{err: passwords.ErrUnavailable}
+	stored := storedLogin{login: credential.Login{Password: secret, Database: "postgres"}}
+	unavailable := storedLogin{err: credential.ErrUnavailable}
 	for name, tc := range map[string]struct {
 		loginStore storedLogin
 		verifier   string
@@ -123,7 +123,7 @@ func TestPlanRole_Password(t *testing.T) {
 		"unchanged":             {loginStore: stored, verifier: current},
 		"changed by hand":       {loginStore: stored, verifier: "md5x", set: secret, detail: "set the stored password"},
 		"another database": {
-			loginStore: storedLogin{login: passwords.Login{Password: secret, Database: "old"}}, verifier: current,
+			loginStore: storedLogin{login: credential.Login{Password: secret, Database: "old"}}, verifier: current,
 			saved: secret, detail: "update the connection details",
 		},
 		"unavailable and in use": {loginStore: unavailable, verifier: current},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/pki"
@@ -21,8 +22,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/profile"
 )
 
@@ -91,6 +90,11 @@ func (v Volume) Problem() (p problem.Problem, found bool) {
 	return p, true
 }
 
+// CheckVolume is Volume.Problem for the file system of path.
+func CheckVolume(path string, v api.Volume) (problem.Problem, bool) {
+	return Volume{Path: path, SizeBytes: v.SizeBytes, FreeBytes: v.FreeBytes}.Problem()
+}
+
 func (e *examination) checkHost(f *Facts) {
 	for _, v := range f.Volumes {
 		if p, found := v.Problem(); found {
@@ -99,10 +103,10 @@ func (e *examination) checkHost(f *Facts) {
 	}
 	for _, c := range f.Certificates {
 		left, date := c.NotAfter.Sub(f.FinishedAt), c.NotAfter.UTC().Format("2006-01-02 15:04 UTC")
-		p := security.Codes().New(security.CertificateExpiring, "the certificate %s (%s) expires on %s",
+		p := problem.New(problem.CertificateExpiring, "the certificate %s (%s) expires on %s",
 			c.Path, c.Setting, date)
 		if left <= 0 {
-			p = security.Codes().New(security.CertificateExpiring, "the certificate %s (%s) expired on %s",
+			p = problem.New(problem.CertificateExpiring, "the certificate %s (%s) expired on %s",
 				c.Path, c.Setting, date).
 				WithSeverity(problem.Critical)
 		}
@@ -277,9 +281,9 @@ func (e *examination) checkBackups() {
 		return
 	}
 	if age := f.FinishedAt.Sub(b.LastBackup); age > maxBackupAge {
-		p := backup.Codes().New(backup.BackupNeeded, "pgha has no record of a completed backup")
+		p := problem.New(problem.BackupNeeded, "pgha has no record of a completed backup")
 		if !b.LastBackup.IsZero() {
-			p = backup.Codes().New(backup.BackupNeeded, "the newest backup is %d days old", age/day).
+			p = problem.New(problem.BackupNeeded, "the newest backup is %d days old", age/day).
 				WithField("age_seconds", age.Round(time.Second).Seconds())
 		}
 		e.add("", p.WithRemedy("pghactl backup now %s", e.scope))
@@ -519,10 +523,10 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
 	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool {
-		return f.Code == security.EtcdOpen && f.Member != ""
+		return f.Code == problem.EtcdOpen && f.Member != ""
 	})
 	if m.Anonymous && !reported && !config.IsLoopbackHost(hostOf(m.Address)) {
-		e.add("", security.Codes().New(security.EtcdOpen,
+		e.add("", problem.New(problem.EtcdOpen,
 			"etcd at %s accepts clients without a password or certificate", m.Address).
 			WithRemedy("enable etcd's authentication, or start it with --client-cert-auth"))
 	}

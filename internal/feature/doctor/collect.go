@@ -36,7 +36,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/tuning"
@@ -52,8 +51,14 @@ type Agent interface {
 	QueryFencer(ctx context.Context) error
 }
 
+// BackupManager is the part of backup.Manager that the facts come from.
+type BackupManager interface {
+	Settings() config.Backup
+	Jobs(ctx context.Context) []backupclient.JobOverview
+}
+
 // Register adds the route Path. store is nil if the consensus store is not etcd.
-func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *etcd.Store) {
+func Register(host *feature.Host, backups BackupManager, agent Agent, store *etcd.Store) {
 	c := host.Settings().Config
 	var etcdName string
 	var etcdDirs []string

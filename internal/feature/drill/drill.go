@@ -22,7 +22,6 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -55,6 +54,8 @@ type Options struct {
 	Timeout time.Duration
 	// Requester names the person, for the record of the role change.
 	Requester string
+	// Examine returns the findings of pghactl doctor within timeout. A critical one refuses the drill.
+	Examine func(ctx context.Context, state *cluster.State, timeout time.Duration) []cluster.Problem
 	// Confirm is called after all checks and before the first change. Its error ends the drill.
 	Confirm func(summary string) error
 	// Progress receives one line for each step.
@@ -190,7 +191,7 @@ func checkCluster(ctx context.Context, client *admin.Client, state *cluster.Stat
 	if err := state.CheckDisturbance(cluster.Disturbance{Tolerates: tolerated}); err != nil {
 		return refuse(err.Error(), inspect)
 	}
-	for _, f := range doctor.Run(ctx, client, state, doctorTimeout).Findings {
+	for _, f := range o.Examine(ctx, state, doctorTimeout) {
 		if f.Severity == problem.Critical {
 			return refuse("critical finding: "+f.Summary, inspect)
 		}

@@ -25,7 +25,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -107,7 +106,7 @@ func limit(found findings) findings {
 }
 
 func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
-	for _, p := range versions.Check(versioncheck.BackupTool(ctx, new(proc.VersionCache), u.Settings().Effective, to)) {
+	for _, p := range versions.Check(u.BackupTool(ctx, new(proc.VersionCache), u.Settings().Effective, to)) {
 		if p.Severity == problem.Critical { // the new version could not archive its WAL
 			found.block(p.Remedy+" on all members", "%s", p.Summary)
 		}

@@ -17,11 +17,12 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -86,12 +87,25 @@ type Backups interface {
 	CheckUpgrade(ctx context.Context) (managed bool, last time.Time, err error)
 }
 
+// Features is what an upgrade needs from other features.
+type Features struct {
+	Backups Backups
+	Poolers Poolers
+	// BackupTool returns the tool that archives WAL, for the check of its version against a major version.
+	BackupTool func(context.Context, *proc.VersionCache, config.EffectivePostgres, int) versions.Found
+}
+
+// Poolers is the part of pooler.Manager that an upgrade needs.
+type Poolers interface {
+	Hold(ctx context.Context, limit time.Duration, bestEffort bool) (resume func(context.Context) error, _ error)
+	InstallLookup(ctx context.Context)
+}
+
 // Upgrader runs the operation, and the checks that the leader requests from this member.
 type Upgrader struct {
 	feature.Env
-	Local   *Local
-	Backups Backups
-	Poolers *pooler.Manager
+	Local *Local
+	Features
 
 	checking      chan struct{}                  // has an element while a check for the leader runs
 	failedObjects atomic.Pointer[[]FailedObject] // of the last check
@@ -194,7 +208,7 @@ func (u *Upgrader) upgrade(ctx context.Context, env feature.Env, run *feature.Ex
 	}
 	run.Report(feature.Progress{Message: "pausing the poolers"})
 	started := time.Now()
-	resume, err := u.pause(ctx, env, pooler.PauseOptions{Limit: pauseLimit(saved.Result.PredictedOutageSeconds)})
+	resume, err := u.pause(ctx, env, pauseLimit(saved.Result.PredictedOutageSeconds), false)
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -230,9 +244,10 @@ func pauseLimit(seconds float64) time.Duration {
 }
 
 // pause makes the poolers hold their clients, regardless of PgBouncer's timeouts, until resume is called.
-func (u *Upgrader) pause(ctx context.Context, env feature.Env, o pooler.PauseOptions) (resume func(), _ error) {
-	o.SuspendTimeouts = true
-	pause, err := u.Poolers.Pause(ctx, o)
+func (u *Upgrader) pause(
+	ctx context.Context, env feature.Env, limit time.Duration, bestEffort bool,
+) (resume func(), _ error) {
+	release, err := u.Poolers.Hold(ctx, limit, bestEffort)
 	if err != nil {
 		return nil, err
 	}
@@ -242,7 +257,7 @@ func (u *Upgrader) pause(ctx context.Context, env feature.Env, o pooler.PauseOpt
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeTimeout)
 		defer cancel()
-		if err := pause.Resume(ctx); err != nil {
+		if err := release(ctx); err != nil {
 			env.Log.Warn("could not resume the poolers after the change of version", zap.Error(err))
 		}
 	}, nil
@@ -381,12 +396,9 @@ func (l *Local) analyze(ctx context.Context, major int) error {
 
 // Register adds the operations, the routes and the service for pgha.postgres_version. progress receives the
 // current step of local.
-func Register(
-	host *feature.Host, backups Backups, poolers *pooler.Manager, local *Local,
-	progress func(step string, done, total int64),
-) {
+func Register(host *feature.Host, features Features, local *Local, progress func(step string, done, total int64)) {
 	local.Progress = progress
-	u := &Upgrader{Env: host.Env, Local: local, Backups: backups, Poolers: poolers, checking: make(chan struct{}, 1)}
+	u := &Upgrader{Env: host.Env, Local: local, Features: features, checking: make(chan struct{}, 1)}
 	u.failedObjects.Store(new([]FailedObject))
 	// The operation is not LeaderOnly, because it outlasts the shutdown and the release of the leader key.
 	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: u.validate, Run: u.run})
@@ -487,7 +499,8 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 
 // blockedProblem blames the setting, unless the check ran while the cluster was disturbed and may pass later.
 func blockedProblem(want, have int, cause string, disturbed bool) problem.Problem {
-	p := Codes().New(UpgradeBlocked, "pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause)
+	p := problem.New(problem.UpgradeBlocked, "pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s",
+		want, have, cause)
 	if !disturbed {
 		p.Setting = "pgha.postgres_version"
 	}
@@ -503,7 +516,6 @@ func isDisturbed(state *cluster.State) bool {
 
 // The codes of the problems that this package reports.
 const (
-	UpgradeBlocked        problem.Code = "upgrade_blocked"
 	ReusedFilesUnverified problem.Code = "reused_files_unverified"
 	ReusedFilesDiffer     problem.Code = "reused_files_differ"
 )
@@ -511,12 +523,6 @@ const (
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: UpgradeBlocked, Severity: problem.Warning, Title: "declared major version is not in effect",
-		Explanation: "`pgha.postgres_version` differs from the version that the cluster runs. A failed check is " +
-			"repeated automatically. An attempt that has stopped the primary is not, and neither is a downgrade.",
-		Action: "Fix the cause that `pghactl upgrade --to VERSION --check` reports, or correct the setting. After " +
-			"a failed attempt or a revert, run `pghactl upgrade --to VERSION`.",
-	}, {
 		Code: ReusedFilesUnverified, Severity: problem.Info, Title: "reused files are not verified yet",
 		Explanation: "The member kept its relation files in a major upgrade, and is comparing them with another " +
 			"member's. Meanwhile it serves reads and confirms commits, and becomes the leader only if the leader " +

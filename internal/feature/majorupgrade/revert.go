@@ -26,7 +26,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
@@ -201,8 +200,7 @@ func (r *revert) perform(ctx context.Context, env feature.Env) (err error) {
 		return err
 	}
 	r.run.Report(feature.Progress{Message: "pausing the poolers"})
-	resume, err := r.pause(ctx, env,
-		pooler.PauseOptions{Limit: pauseLimit(r.result.PredictedStandbySeconds), BestEffort: true})
+	resume, err := r.pause(ctx, env, pauseLimit(r.result.PredictedStandbySeconds), true) // best effort
 	if err != nil {
 		return err
 	}

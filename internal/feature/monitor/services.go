@@ -3,8 +3,6 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"net/url"
@@ -26,27 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
-
-// The units besides problem.Agent and problem.Etcd.
-const (
-	Pooler     problem.Service = "pgha-pooler"
-	readPooler problem.Service = "pgha-pooler-read"
-	proxy      problem.Service = "pgha-proxy"
-	vip        problem.Service = "pgha-vip"
-)
-
-// effects returns the consequence of each unit's failure, as a format for the name of its member.
-func effects() map[problem.Service]string {
-	return map[problem.Service]string{ //nolint:gosec // pgha-token.socket is the name of a unit
-		problem.Etcd:        "etcd lacks its member on %s",
-		proxy:               "clients cannot connect through %s",
-		Pooler:              "clients cannot use the pooler on %s, and switchovers may be refused",
-		readPooler:          "clients cannot use the pooler for reads on %s",
-		vip:                 "%s cannot hold the virtual IP address",
-		"pgha-backup":       "backups and dumps fail on %s",
-		"pgha-token.socket": "pgha-agent rotate-token fails on %s",
-	}
-}
 
 // VIPUnreachable is the only problem of the services that concerns no particular host.
 const VIPUnreachable problem.Code = "vip_unreachable"
@@ -70,30 +47,15 @@ func registerServices(host *feature.Host) {
 	hasPoolers := func() bool { return host.Settings().Config.Pgha.Poolers.OnMembers }
 	hasVIP := func() bool { return host.Settings().Dynamic.Clients.VIP != "" }
 	host.AddService(feature.Service{Name: "systemd units", Run: watchUnits})
-	host.AddService(watchPorts(proxy, hasProxy, port{"5000", ""}, port{"5001", ""}, port{healthPort, liveRequest}))
-	host.AddService(watchPorts(Pooler, hasPoolers, port{"6432", gssRequest}))
-	host.AddService(watchPorts(readPooler, hasPoolers, port{"6433", gssRequest}))
+	host.AddService(watchPorts(problem.Proxy, hasProxy, port{"5000", ""}, port{"5001", ""}, port{healthPort, liveRequest}))
+	host.AddService(watchPorts(problem.Pooler, hasPoolers, port{"6432", gssRequest}))
+	host.AddService(watchPorts(problem.ReadPooler, hasPoolers, port{"6433", gssRequest}))
 	host.AddService(watch("virtual IP address", hasVIP, vipTolerance, checkVIP))
 }
 
 func stopped(service problem.Service, member string) problem.Problem {
 	return problem.New(problem.ServiceStopped, "%s is not running on %s", service, member).
 		WithRemedy("run on %s: systemctl start %s", member, service)
-}
-
-// PortConflict returns an error if one of addresses is in use, or not of this host. The host "*" stands for all.
-func PortConflict(ctx context.Context, addresses ...string) error {
-	for _, address := range addresses {
-		listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", strings.TrimPrefix(address, "*"))
-		if err == nil {
-			_ = listener.Close() // it has accepted nothing
-		} else if errors.Is(err, syscall.EADDRINUSE) {
-			return fmt.Errorf("could not listen on %s: another program uses the port", address)
-		} else if errors.Is(err, syscall.EADDRNOTAVAIL) {
-			return fmt.Errorf("could not listen on %s: this host does not have the address", address)
-		}
-	}
-	return nil
 }
 
 // FailedStatus precedes the error that a service sets as its status in systemd before it exits. The agent has no
@@ -140,7 +102,7 @@ func queryUnits(ctx context.Context, log *zap.Logger) string {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	args := []string{"show", "--property=Id,ActiveState,UnitFileState,Job,NRestarts,StatusText", string(problem.Agent)}
-	for service := range effects() {
+	for service := range problem.UnitEffects {
 		args = append(args, string(service))
 	}
 	var output strings.Builder
@@ -186,7 +148,7 @@ func (us units) observe(current map[problem.Service]properties, member string, n
 	if !current[problem.Agent].settledIn("active", "reloading") {
 		return nil // the host may be booting or shutting down
 	}
-	for _, service := range slices.Sorted(maps.Keys(effects())) {
+	for _, service := range slices.Sorted(maps.Keys(problem.UnitEffects)) {
 		u := cmp.Or(us[service], &unit{})
 		us[service] = u
 		u.update(current[service], now)
@@ -204,7 +166,7 @@ func (us units) observe(current map[problem.Service]properties, member string, n
 		if p.Code == problem.ServiceFailing {
 			p = p.WithRemedy("fix the error; for details, run on %s: journalctl -u %s -n 20", member, service)
 		}
-		all = append(all, p.About(service, "").WithEffect(effects()[service], member))
+		all = append(all, p.About(service, "").WithEffect(problem.UnitEffects[service], member))
 	}
 	return all
 }
@@ -288,32 +250,6 @@ func halfOpen(_, _ string, socket syscall.RawConn) error {
 	})
 }
 
-// Unavailable returns the problem for err, which has a code from problem.OfConnection, at a port of a member's service.
-// From another host, a stopped service cannot be told from a wrong address or a firewall.
-func Unavailable(code problem.Code, err error, service problem.Service, member, port string) problem.Problem {
-	var p problem.Problem
-	effect := effects()[service]
-	const uncertain = "clients may be unable to connect through %s" // the network may treat them differently
-	switch code {
-	case problem.ServiceStopped:
-		p = problem.New(problem.ServiceStopped, "%s on %s refuses connections to port %s", service, member, port).
-			WithRemedy("if it is stopped, run on %s: systemctl start %s", member, service)
-	case problem.PortClosed:
-		p = problem.New(problem.PortClosed, "could not reach port %s (%s) of %s", port, service, member).
-			WithRemedy("if the host is up, "+problem.CheckFirewalls, port, member)
-		effect = uncertain
-	case problem.SlowResponse:
-		p = problem.New(problem.SlowResponse, "%s on %s accepts connections, but does not respond in time",
-			service, member).
-			WithRemedy("check the load of %s; if it is idle, run on %[1]s: systemctl restart %s", member, service)
-	default:
-		p = problem.New(problem.ConnectionFailed, "could not query %s on %s: %v", service, member, err).
-			WithRemedy("for the service's own view, run on %s: journalctl -u %s -n 20", member, service)
-		effect = uncertain
-	}
-	return p.About(service, member).WithEffect(effect, member)
-}
-
 // streak counts how often in a row a check has had the same result.
 type streak struct {
 	last    []problem.Problem
@@ -390,7 +326,7 @@ func checkPorts(ctx context.Context, service problem.Service, ports []port, peer
 		case agent == problem.PortClosed, agent == problem.ConnectionFailed:
 			return nil // the whole host is unreachable
 		case code == problem.SlowResponse, slices.ContainsFunc(peers[1:], works): // pooler.env may set other ports
-			return []problem.Problem{Unavailable(code, err, service, next.name, p.number)}
+			return []problem.Problem{problem.Unavailable(code, err, service, next.name, p.number)}
 		}
 	}
 	return nil
@@ -400,7 +336,7 @@ func checkVIP(ctx context.Context, env feature.Env) []problem.Problem {
 	address := env.Settings().Dynamic.Clients.VIP
 	// If this host cannot hold the address, that problem is the more specific one.
 	explained := slices.ContainsFunc(env.Status().Loop.Problems, func(p problem.Problem) bool {
-		return p.Peer == "" && (p.Service == vip || p.Service == proxy)
+		return p.Peer == "" && (p.Service == problem.VIP || p.Service == problem.Proxy)
 	})
 	if explained || (port{number: healthPort}).works(ctx, address) {
 		return nil

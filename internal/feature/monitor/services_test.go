@@ -23,7 +23,7 @@ func TestEffects_CoverShippedUnits(t *testing.T) {
 		switch name := problem.Service(strings.TrimSuffix(f.Name(), ".service")); name {
 		case problem.Agent, "pgha-token@", "pgha.sysusers", "pgha-takeover.target", "pgha-patroni.conf":
 		default:
-			if effects()[name] == "" {
+			if problem.UnitEffects[name] == "" {
 				t.Errorf("the unit %s is not checked", name)
 			}
 		}
@@ -97,7 +97,7 @@ func TestCheckPorts_NamesTheKindOfFailure(t *testing.T) {
 		{down, working}:      "",
 	} {
 		got := ""
-		for _, p := range checkPorts(t.Context(), proxy, []port{health}, []peer{{"b", hosts[0], "1"}, {"a", hosts[1], "1"}}) {
+		for _, p := range checkPorts(t.Context(), problem.Proxy, []port{health}, []peer{{"b", hosts[0], "1"}, {"a", hosts[1], "1"}}) {
 			got = string(p.Code) + " " + p.Peer
 		}
 		if got != want {
@@ -141,7 +141,7 @@ func TestRing_CoversEachRunningMember(t *testing.T) {
 }
 
 func TestStreak_ReportsOnlyLastingFailures(t *testing.T) {
-	b, c := []problem.Problem{stopped(proxy, "b")}, []problem.Problem{stopped(proxy, "c")}
+	b, c := []problem.Problem{stopped(problem.Proxy, "b")}, []problem.Problem{stopped(problem.Proxy, "c")}
 	var s streak
 	for i, step := range []struct {
 		found []problem.Problem
@@ -150,15 +150,5 @@ func TestStreak_ReportsOnlyLastingFailures(t *testing.T) {
 		if got := s.lasting(step.found, 2); len(got) != step.want {
 			t.Errorf("step %d: got %v, want %d problems", i, got, step.want)
 		}
-	}
-}
-
-func TestPortConflict_FindsOneAddressOfAll(t *testing.T) {
-	_, number := listen(t, "127.0.0.1:0")
-	if err := PortConflict(t.Context(), "", "127.0.0.2:"+number); err != nil {
-		t.Error(err)
-	}
-	if PortConflict(t.Context(), "*:"+number) == nil {
-		t.Error("the occupied port was not found")
 	}
 }

@@ -26,7 +26,6 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/doctor"
 )
 
 // The REST endpoints.
@@ -318,15 +317,15 @@ func (n *Notifier) query(ctx context.Context, selected func(name string) bool) m
 }
 
 // Register adds the sending of messages to the targets in pgha.notify, and the routes.
-func Register(host *feature.Host, adminClient *admin.Client) {
+func Register(host *feature.Host, adminClient *admin.Client, checkVolume VolumeCheck) {
 	c := host.Settings().Config
 	n := New(Options{
 		Scope: c.Scope, Member: c.Name, Codes: host.Codes,
 		Settings: func() config.Notify { return host.Settings().Config.Pgha.Notify },
-		Local:    func() Local { return localState(host, c.PostgreSQL.DataDir) },
+		Local:    func() Local { return localState(host, c.PostgreSQL.DataDir, checkVolume) },
 		Diagnose: func(ctx context.Context) *cluster.View {
 			state := cluster.Decode(host.Snapshot(), c.Scope)
-			state.Stale = localState(host, c.PostgreSQL.DataDir).Store == nil
+			state.Stale = localState(host, c.PostgreSQL.DataDir, checkVolume).Store == nil
 			return adminClient.Inspect(ctx, state)
 		},
 		Get: func(ctx context.Context, to client.Target, path string) ([]byte, error) {
@@ -340,7 +339,10 @@ func Register(host *feature.Host, adminClient *admin.Client) {
 	n.testRoute().Mount(host)
 }
 
-func localState(host *feature.Host, dataDir string) Local {
+// VolumeCheck returns a problem if v, the file system of path, is filling up.
+type VolumeCheck func(path string, v api.Volume) (p problem.Problem, found bool)
+
+func localState(host *feature.Host, dataDir string, checkVolume VolumeCheck) Local {
 	s := host.Status()
 	local := Local{Problems: slices.DeleteFunc(slices.Clone(s.Loop.Problems), func(p problem.Problem) bool {
 		return p.Code != problem.PostgresRestarted
@@ -353,11 +355,11 @@ func localState(host *feature.Host, dataDir string) Local {
 	}
 	if usage := host.REST.Usage(); usage != nil {
 		for _, v := range usage.Volumes {
-			volume := doctor.Volume{Path: dataDir, SizeBytes: v.SizeBytes, FreeBytes: v.FreeBytes}
+			path := dataDir
 			if v.Name == "wal" {
-				volume.Path = filepath.Join(dataDir, "pg_wal") + "/"
+				path = filepath.Join(dataDir, "pg_wal") + "/"
 			}
-			if filling, found := volume.Problem(); found {
+			if filling, found := checkVolume(path, v); found {
 				local.Problems = append(local.Problems, filling)
 			}
 		}

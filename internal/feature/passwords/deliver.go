@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -60,7 +61,7 @@ func (v *Vault) export() error {
 			delivered[key], _ = os.ReadFile(filepath.Join(dir, key)) // new credentials have no files
 		}
 		data := endpoint.keys(name, e.Login, delivered)
-		if name == RESTAPI {
+		if name == credential.RESTAPI {
 			data = Endpoint{}.keys(v.opts.Config().RestAPI.Authentication.Username, e.Login, nil)
 		}
 		err := os.MkdirAll(dir, 0o700)
@@ -100,15 +101,15 @@ func (s *Secrets) name(role string) string {
 }
 
 // Load implements LoginStore.
-func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
+func (s *Secrets) Load(ctx context.Context, role string) (credential.Login, error) {
 	if s.API == nil {
-		return Login{}, errNoAPI
+		return credential.Login{}, errNoAPI
 	}
 	data, err := s.API.RoleSecret(ctx, s.name(role), role)
 	if err != nil {
-		return Login{}, err
+		return credential.Login{}, err
 	}
-	login := Login{Password: string(data[keyPassword]), Database: string(data["dbname"])}
+	login := credential.Login{Password: string(data[keyPassword]), Database: string(data["dbname"])}
 	for key, value := range s.Endpoint().keys(role, login, data) {
 		login.Incomplete = login.Incomplete || !bytes.Equal(data[key], value)
 	}
@@ -116,7 +117,7 @@ func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
 }
 
 // Save implements LoginStore.
-func (s *Secrets) Save(ctx context.Context, role string, login Login) ([]string, error) {
+func (s *Secrets) Save(ctx context.Context, role string, login credential.Login) ([]string, error) {
 	if s.API == nil {
 		return nil, errNoAPI
 	}

@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/clienturl"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 const (
@@ -41,7 +41,7 @@ func endpointOf(c *config.Config, d config.Dynamic) Endpoint {
 	}
 	if c.Pgha.TLS.ForPostgreSQL() {
 		// A missing or oversized file must not hold up the password.
-		if ca, _ := os.ReadFile(filepath.Join(c.Pgha.TLS.Dir, pki.CAFileName)); len(ca) <= kubeclient.MaxCASize {
+		if ca, _ := os.ReadFile(filepath.Join(c.Pgha.TLS.Dir, pki.CAFileName)); len(ca) <= credential.MaxCASize {
 			e.CA = ca
 		}
 	}
@@ -62,7 +62,7 @@ func (e Endpoint) sslMode(delivered map[string][]byte) string {
 
 // keys returns the files or the Secret's keys for a role, given the delivered ones. Most names are those of PGO, and
 // username is Zalando's.
-func (e Endpoint) keys(role string, login Login, delivered map[string][]byte) map[string][]byte {
+func (e Endpoint) keys(role string, login credential.Login, delivered map[string][]byte) map[string][]byte {
 	data := map[string][]byte{"user": []byte(role), "username": []byte(role), keyPassword: []byte(login.Password)}
 	if len(e.Addresses) == 0 {
 		return data

@@ -9,12 +9,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
 )
 
 func TestKeys_URIKeepsSpecialCharacters(t *testing.T) {
 	const password = `p@ss w/o:rd+&%"`
-	data := Endpoint{Addresses: []string{"db1:5432", "db2:5433"}}.keys("a.b", Login{Password: password, Database: "my db"}, nil)
+	data := Endpoint{Addresses: []string{"db1:5432", "db2:5433"}}.keys("a.b", credential.Login{Password: password, Database: "my db"}, nil)
 	c, err := pgconn.ParseConfig(string(data["uri"]))
 	if err != nil || c.User != "a.b" || c.Password != password || c.Database != "my db" || c.ValidateConnect == nil {
 		t.Errorf("%s: got %+v, %v", data["uri"], c, err)
@@ -26,7 +27,7 @@ func TestKeys_URIKeepsSpecialCharacters(t *testing.T) {
 
 func TestKeys_NewCredentialsVerifyTheServer(t *testing.T) {
 	const plain, verified = "postgresql://shop:p@db:5432/postgres", "?sslmode=verify-full&sslrootcert=/etc/pgha/ca.crt"
-	e, login := Endpoint{Addresses: []string{"db:5432"}, TLS: true, CA: []byte("ca")}, Login{Password: "p"}
+	e, login := Endpoint{Addresses: []string{"db:5432"}, TLS: true, CA: []byte("ca")}, credential.Login{Password: "p"}
 	for name, tt := range map[string]struct{ uri, mode, want string }{
 		"new":                 {want: plain + verified},
 		"delivered earlier":   {uri: plain, want: plain},
@@ -50,7 +51,7 @@ func TestKeys_NewCredentialsVerifyTheServer(t *testing.T) {
 
 func TestOverride_ReplacesOnlySupersededPasswords(t *testing.T) {
 	v := &Vault{entries: map[string]entry{
-		"postgres": {Login: Login{Password: "third"}, Version: 2, Replaces: []string{"second", "first"}},
+		"postgres": {Login: credential.Login{Password: "third"}, Version: 2, Replaces: []string{"second", "first"}},
 	}}
 	for configured, want := range map[string]string{"first": "third", "second": "third", "third": "third", "manual": "manual"} {
 		c := config.Default()
@@ -77,7 +78,7 @@ func TestMerge_KeepsNewestVersion(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, e := range []entry{{Login: Login{Password: password}, Version: version}, {Login: Login{Password: "old"}, Version: 1}} {
+		for _, e := range []entry{{Login: credential.Login{Password: password}, Version: version}, {Login: credential.Login{Password: "old"}, Version: 1}} {
 			if err := v.merge(map[string]entry{"shop": e}); err != nil {
 				t.Fatal(err)
 			}

@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -81,7 +82,7 @@ func TestPut_StoreWriteArrivesLate(t *testing.T) {
 func TestPut_UnrecordedPasswordIsNeverUsed(t *testing.T) {
 	a, b := newMembers(t, true)
 	// With a version ahead of the clocks, both members derive the next one from the same number.
-	must(t, a.merge(map[string]entry{"postgres": {Login: Login{Password: "first"}, Version: 1 << 62}}))
+	must(t, a.merge(map[string]entry{"postgres": {Login: credential.Login{Password: "first"}, Version: 1 << 62}}))
 	a.opts.Store = &delayedStore{Store: a.store}
 	must(t, b.merge(a.all()))
 	a.failRotation(t, "second")

@@ -14,14 +14,14 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
 // Register adds the exchange of passwords between the members, and their rotation. reload rereads the configuration.
-// changed is called after the password of a role was set in PostgreSQL.
+// changed is called after the password of a role was set in PostgreSQL. kubernetes is nil outside a pod.
 func Register(
-	host *feature.Host, v *Vault, reload func() error, changed func(ctx context.Context, role, password string),
+	host *feature.Host, v *Vault, kubernetes SecretAPI, reload func() error,
+	changed func(ctx context.Context, role, password string),
 ) *Rotator {
 	v.opts = Options{
 		Config:  func() *config.Config { return host.Settings().Config },
@@ -33,10 +33,8 @@ func Register(
 	}
 	secrets := &Secrets{
 		Settings: func() config.Delivery { return host.Settings().Config.Pgha.Credentials },
+		API:      kubernetes,
 		Endpoint: func() Endpoint { return endpointOf(v.opts.Config(), v.opts.Dynamic()) },
-	}
-	if api, err := kubeclient.InCluster(); err == nil { // otherwise Secrets fails if it is used
-		secrets.API = api
 	}
 	r := &Rotator{
 		Vault: v, Secrets: secrets, Member: host.Member, Log: host.Log.Named("passwords"), Changed: changed,
@@ -68,20 +66,12 @@ func withRetry(connect connectFunc) connectFunc {
 	}
 }
 
-// Codes of the problems that this package reports.
-const (
-	PasswordUnavailable problem.Code = "password_unavailable"
-	PasswordNotApplied  problem.Code = "password_not_applied"
-)
+// PasswordNotApplied is the code of the problem that only this package reports.
+const PasswordNotApplied problem.Code = "password_not_applied"
 
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: PasswordUnavailable, Severity: problem.Warning, Title: "member does not have a current password",
-		Explanation: "A password was generated or rotated on another member, and this one could not fetch it. Members " +
-			"share passwords only if `pgha.tls` is required. The password in PostgreSQL is left unchanged.",
-		Action: "Start the member that has the password, or set a new one with `pghactl rotate-password`.",
-	}, {
 		Code: PasswordNotApplied, Severity: problem.Warning, Title: "could not save or use a password",
 		Explanation: "The agent could not write the credential files or the Kubernetes Secret, or could not reload its " +
 			"configuration with a rotated password. It retries.",

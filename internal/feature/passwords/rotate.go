@@ -21,11 +21,12 @@ import (
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/api/client"
 	baseaccount "github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/revoke"
 )
 
 // RotatePath is the REST route that rotates a password. It takes a RotateRequest and returns a Rotation.
@@ -70,22 +71,11 @@ type Rotator struct {
 }
 
 // LoginStore returns the place of the declared roles' passwords.
-func (r *Rotator) LoginStore() LoginStore {
+func (r *Rotator) LoginStore() credential.LoginStore {
 	if r.Secrets.Settings().RoleSecret != "" {
 		return r.Secrets
 	}
 	return r.Vault
-}
-
-func isPrimary(m feature.Member) bool { return m.LeaderFor() > 0 && m.State().Writable }
-
-// RequirePrimary fails unless m is the leader and accepts writes.
-func RequirePrimary(m feature.Member) error {
-	if !isPrimary(m) {
-		return errhint.With(fmt.Errorf("member %s is not a writable primary", m.State().Name),
-			"retry when pghactl list shows one; a standby cluster gets its roles and databases from its source")
-	}
-	return nil
 }
 
 func (r *Rotator) route() feature.Route[RotateRequest, Rotation] {
@@ -119,7 +109,7 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	if req.Password == "" {
 		req.Password = rand.Text()
 	}
-	if err := RequirePrimary(r.Member); err != nil {
+	if err := feature.RequirePrimary(r.Member); err != nil {
 		return result, err
 	}
 	if err := r.Busy.Acquire(ctx, 1); err != nil {
@@ -131,7 +121,7 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 		return result, fmt.Errorf("could not connect to the primary: %w", err)
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	if req.Name != RESTAPI {
+	if req.Name != credential.RESTAPI {
 		if _, err := verifierOf(ctx, conn, req.Name); errors.Is(err, pgx.ErrNoRows) {
 			return result, errhint.With(fmt.Errorf("role %q does not exist", req.Name),
 				"to create it, declare it and run pghactl apply")
@@ -148,7 +138,7 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	if err != nil {
 		return result, err
 	}
-	if req.Name != RESTAPI {
+	if req.Name != credential.RESTAPI {
 		err = setPassword(ctx, conn, req.Name, req.Password)
 	}
 	if err == nil && !ofMembers {
@@ -176,14 +166,14 @@ func (r *Rotator) saveForRole(ctx context.Context, role, password string) (resul
 	loginStore := r.LoginStore()
 	result = Rotation{Name: role, Location: loginStore.Location(role)}
 	login, err := loginStore.Load(ctx, role)
-	if err != nil && !errors.Is(err, ErrUnavailable) {
+	if err != nil && !errors.Is(err, credential.ErrUnavailable) {
 		return result, err
 	}
 	if err == nil && login.Password == "" {
 		return result, errhint.With(fmt.Errorf("pgha does not manage the password of role %q", role),
 			"declare the role with password: generate, or use \\password in psql")
 	}
-	result.Unconfirmed, err = loginStore.Save(ctx, role, Login{Password: password, Database: login.Database})
+	result.Unconfirmed, err = loginStore.Save(ctx, role, credential.Login{Password: password, Database: login.Database})
 	return result, err
 }
 
@@ -212,7 +202,7 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 	v.changing.Lock()
 	defer v.changing.Unlock()
 	old := v.all()[a.name]
-	e := entry{Login: Login{Password: password}}
+	e := entry{Login: credential.Login{Password: password}}
 	for _, earlier := range append([]string{a.password.Reveal(), old.Password}, old.Replaces...) {
 		if earlier != "" && earlier != password && !slices.Contains(e.Replaces, earlier) {
 			e.Replaces = append(e.Replaces, earlier)
@@ -259,7 +249,7 @@ func (r *Rotator) Service() feature.Service {
 		for env.Await(ctx, leads) {
 			// A password that this member has yet to fetch is set soon after it has. Publishing waits likewise.
 			interval := finishInterval
-			if len(r.Vault.outdated()) > 0 || !isPrimary(r.Member) {
+			if len(r.Vault.outdated()) > 0 || !feature.IsPrimary(r.Member) {
 				interval = syncInterval
 			}
 			if err := r.finish(ctx); err == nil {
@@ -298,7 +288,7 @@ func (r *Rotator) finish(ctx context.Context) error {
 			}
 		}
 	}
-	if !isPrimary(r.Member) {
+	if !feature.IsPrimary(r.Member) {
 		return nil // unlike the local server, the Secret is shared with a possible successor
 	}
 	return r.publish(ctx)
@@ -311,7 +301,7 @@ func (v *Vault) rotated() map[string]entry {
 		if a, found := findAccount(v.opts.Config(), name); found && a.password.Reveal() != e.Password {
 			return true // the agent would lock itself out
 		}
-		return len(e.Replaces) == 0 || name == RESTAPI || slices.Contains(outdated, name)
+		return len(e.Replaces) == 0 || name == credential.RESTAPI || slices.Contains(outdated, name)
 	})
 	return entries
 }
@@ -373,7 +363,7 @@ const replayTimeout = 2 * time.Second
 // endSessions ends the sessions of a role on all members, if it is one of their own. It returns the reason for each
 // standby that did not confirm.
 func (r *Rotator) endSessions(ctx context.Context, conn *pgx.Conn, role string) (unconfirmed []string, _ error) {
-	if !IsMemberRole(r.Vault.opts.Config(), role) {
+	if !r.Vault.opts.Config().IsMemberRole(role) {
 		return nil, nil
 	}
 	if err := r.endLocalSessions(ctx, conn, role); err != nil {
@@ -386,7 +376,7 @@ func (r *Rotator) endSessions(ctx context.Context, conn *pgx.Conn, role string) 
 }
 
 func (r *Rotator) endLocalSessions(ctx context.Context, conn *pgx.Conn, role string) error {
-	ended, err := security.EndRoleSessions(ctx, conn, role)
+	ended, err := revoke.EndRoleSessions(ctx, conn, role)
 	if ended > 0 {
 		r.Log.Info("ended the sessions of a replaced password", zap.String("role", role), zap.Int("sessions", ended))
 	}
@@ -395,7 +385,7 @@ func (r *Rotator) endLocalSessions(ctx context.Context, conn *pgx.Conn, role str
 
 func (r *Rotator) serveEndSessions(req *http.Request, request RotateRequest) (none feature.NoBody, _ error) {
 	ctx, role := req.Context(), request.Name
-	if !IsMemberRole(r.Vault.opts.Config(), role) {
+	if !r.Vault.opts.Config().IsMemberRole(role) {
 		return none, feature.BadRequest(errors.New("the members do not use this role"))
 	}
 	if !r.Member.State().Running {

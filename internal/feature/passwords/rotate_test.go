@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	baseaccount "github.com/pgha/pgha/internal/base/account"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -120,7 +120,7 @@ func TestFinish_UsesOnlyCurrentPasswordsInEffect(t *testing.T) {
 		},
 	} {
 		a, b := newMembers(t, true)
-		must(t, errors.Join(a.rotate(t, "postgres", "second"), a.rotate(t, RESTAPI, "second")))
+		must(t, errors.Join(a.rotate(t, "postgres", "second"), a.rotate(t, credential.RESTAPI, "second")))
 		a.save(t, "never-rotated", "first")
 		a.save(t, "shop", "first")
 		a.save(t, "shop", "second")
@@ -130,14 +130,14 @@ func TestFinish_UsesOnlyCurrentPasswordsInEffect(t *testing.T) {
 		}
 		secrets := secretMap{}
 		must(t, a.rotator(secrets, config.Delivery{MemberSecret: "members"}).publish(t.Context()))
-		if got := secrets["members"]; string(got[kubeclient.KeySuperuser]) != tc.published || got[kubeclient.KeyReplication] != nil {
+		if got := secrets["members"]; string(got[credential.KeySuperuser]) != tc.published || got[credential.KeyReplication] != nil {
 			t.Errorf("%s: the Secret has %q", name, got)
 		}
 	}
 }
 
 func TestSupersedes_KeepsPasswordOfOperator(t *testing.T) {
-	e := entry{Login: Login{Password: "third"}, Replaces: []string{"second", "first"}}
+	e := entry{Login: credential.Login{Password: "third"}, Replaces: []string{"second", "first"}}
 	for password, want := range map[string]bool{"first": true, "second": true, "third": false, "manual": false} {
 		verifier, err := postgres.SCRAMVerifier(password)
 		if must(t, err); e.supersedes(verifier, "shop") != want {
@@ -155,10 +155,10 @@ func TestSecrets_AdoptsPasswordOfAnotherOperator(t *testing.T) {
 	s := &Secrets{API: api, Settings: func() config.Delivery {
 		return config.Delivery{RoleSecret: "pg-pguser-{role}"}
 	}, Endpoint: func() Endpoint { return Endpoint{Addresses: []string{"db:5432"}, TLS: true, CA: []byte("ca")} }}
-	if got, err := s.Load(t.Context(), "My_Shop"); got != (Login{Password: "theirs", Incomplete: true}) {
+	if got, err := s.Load(t.Context(), "My_Shop"); got != (credential.Login{Password: "theirs", Incomplete: true}) {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	want := Login{Password: "theirs", Database: "shop"}
+	want := credential.Login{Password: "theirs", Database: "shop"}
 	_, err := s.Save(t.Context(), "My_Shop", want)
 	must(t, errors.Join(err, s.Remove(t.Context(), "My_Shop"))) // the operator deletes the Secret
 	if got, err := s.Load(t.Context(), "My_Shop"); got != want {
@@ -175,7 +175,7 @@ func TestSecrets_AdoptsPasswordOfAnotherOperator(t *testing.T) {
 // A declaration may drop a role that has the name under which the vault keeps the REST API's password.
 func TestRemove_KeepsRotatedPasswordOfRESTAPI(t *testing.T) {
 	a, _ := newMembers(t, true)
-	must(t, errors.Join(a.rotate(t, RESTAPI, "second"), a.Remove(t.Context(), RESTAPI), a.reload()))
+	must(t, errors.Join(a.rotate(t, credential.RESTAPI, "second"), a.Remove(t.Context(), credential.RESTAPI), a.reload()))
 	if got := a.config.RestAPI.Authentication.Password.Reveal(); got != "second" {
 		t.Errorf("the REST API has the password %q", got)
 	}

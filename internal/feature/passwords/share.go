@@ -208,7 +208,7 @@ func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
 	if len(missing) == 0 {
 		s.complete = time.Now()
 	} else if time.Since(s.complete) > missingDelay {
-		problems = append(problems, Codes().New(PasswordUnavailable,
+		problems = append(problems, problem.New(problem.PasswordUnavailable,
 			"this member does not have the current password of %s", strings.Join(missing, ", ")).
 			WithRemedy(
 				"start the member that has it, or run pghactl rotate-password; sharing passwords needs pgha.tls",

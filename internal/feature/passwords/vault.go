@@ -22,49 +22,23 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
 const (
-	// RESTAPI is the name of the REST API's password. All other names are roles.
-	RESTAPI = "_restapi"
-
 	vaultFile = "passwords.json"
 	// versionsKey holds the newest version of each password.
 	versionsKey = storekey.Key[map[string]int64]("pgha/password_versions")
 )
 
-// ErrUnavailable means that a password exists, but this member does not have it.
-var ErrUnavailable = errors.New("this member does not have the current password")
-
-// Login is the stored part of a role's credentials.
-type Login struct {
-	Password string `json:"password"`
-	Database string `json:"database,omitempty"`
-	// Incomplete reports that the other delivered keys, such as the URI, are missing or outdated.
-	Incomplete bool `json:"-"`
-}
-
-// LoginStore stores the passwords of declared roles where applications find them.
-type LoginStore interface {
-	// Load returns the zero Login if the role has no stored password. It may return ErrUnavailable.
-	Load(ctx context.Context, role string) (Login, error)
-	// Save stores a password durably. It returns the reason for each member that did not confirm a copy.
-	Save(ctx context.Context, role string, login Login) (unconfirmed []string, err error)
-	// Remove forgets the password of a role that was dropped.
-	Remove(ctx context.Context, role string) error
-	// Location describes where the credentials are, for people.
-	Location(role string) string
-}
-
 // entry is one version of a password. An empty password records that the role was dropped.
 type entry struct {
-	Login
+	credential.Login
 	Version int64 `json:"version"`
 	// Replaces lists earlier passwords, newest first. Wherever one of them is found, Password takes its place.
 	Replaces []string `json:"replaces,omitempty"`
@@ -202,17 +176,17 @@ func (v *Vault) put(ctx context.Context, name string, e entry) (unconfirmed []st
 }
 
 // Load implements LoginStore.
-func (v *Vault) Load(ctx context.Context, role string) (Login, error) {
+func (v *Vault) Load(ctx context.Context, role string) (credential.Login, error) {
 	if slices.Contains(v.outdated(), role) {
 		if v.fetchIfDue(ctx); slices.Contains(v.outdated(), role) {
-			return Login{}, ErrUnavailable
+			return credential.Login{}, credential.ErrUnavailable
 		}
 	}
 	return v.all()[role].Login, nil
 }
 
 // Save implements LoginStore.
-func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, error) {
+func (v *Vault) Save(ctx context.Context, role string, login credential.Login) ([]string, error) {
 	v.changing.Lock()
 	defer v.changing.Unlock()
 	e := entry{Login: login}
@@ -226,7 +200,7 @@ func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, e
 
 // Remove implements LoginStore.
 func (v *Vault) Remove(ctx context.Context, role string) error {
-	if role == RESTAPI { // a role of this name has no generated password, so the entry is not its own
+	if role == credential.RESTAPI { // a role of this name has no generated password, so the entry is not its own
 		return nil
 	}
 	if v.all()[role].Password == "" && !slices.Contains(v.outdated(), role) {
@@ -302,10 +276,10 @@ func accounts(c *config.Config) []account {
 	}
 	superuser := cmp.Or(users.Superuser.Username, "postgres")
 	return []account{
-		role(superuser, "superuser", kubeclient.KeySuperuser, &users.Superuser),
-		role(users.Replication.Username, "replication", kubeclient.KeyReplication, &users.Replication),
+		role(superuser, "superuser", credential.KeySuperuser, &users.Superuser),
+		role(users.Replication.Username, "replication", credential.KeyReplication, &users.Replication),
 		role(cmp.Or(users.Rewind.Username, superuser), "rewind", "", &users.Rewind),
-		{RESTAPI, rest.Username, "restapi.authentication.password", kubeclient.KeyRESTAPI, &rest.Password},
+		{credential.RESTAPI, rest.Username, "restapi.authentication.password", credential.KeyRESTAPI, &rest.Password},
 	}
 }
 
@@ -318,17 +292,11 @@ func findAccount(c *config.Config, name string) (account, bool) {
 	return account{}, false
 }
 
-// IsMemberRole reports whether the members use a role themselves: as superuser, for replication or for pg_rewind.
-func IsMemberRole(c *config.Config, role string) bool {
-	_, found := findAccount(c, role)
-	return found && role != RESTAPI
-}
-
 // Override replaces each password in c that a rotation has superseded, because the agent can change neither its file
 // nor its environment. Any other password remains, so an operator can still set one by hand.
 func (v *Vault) Override(c *config.Config) {
 	entries := v.all()
-	list := append(accounts(c), account{name: RESTAPI, password: &c.Ctl.Authentication.Password})
+	list := append(accounts(c), account{name: credential.RESTAPI, password: &c.Ctl.Authentication.Password})
 	for _, a := range list {
 		if e := entries[a.name]; slices.Contains(e.Replaces, a.password.Reveal()) {
 			*a.password = config.NewSecret(e.Password)

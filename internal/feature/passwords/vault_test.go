@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
@@ -63,7 +64,7 @@ func (m *member) delivered(role string) string {
 
 func (m *member) save(t *testing.T, role, password string) (unconfirmed []string) {
 	t.Helper()
-	unconfirmed, err := m.Save(t.Context(), role, Login{Password: password, Database: "shop"})
+	unconfirmed, err := m.Save(t.Context(), role, credential.Login{Password: password, Database: "shop"})
 	must(t, err)
 	return unconfirmed
 }
@@ -125,7 +126,7 @@ func TestSave_WhoGetsThePassword(t *testing.T) {
 		}
 		// The zero Login without an error would make the new leader generate another password.
 		login, err := b.Load(t.Context(), "shop")
-		if (login.Password == "secret") != tc.fetched || errors.Is(err, ErrUnavailable) == tc.fetched {
+		if (login.Password == "secret") != tc.fetched || errors.Is(err, credential.ErrUnavailable) == tc.fetched {
 			t.Errorf("%s: b loads %+v, %v", name, login, err)
 		}
 	}
@@ -149,7 +150,7 @@ func TestSave_KeepsPasswordPrivate(t *testing.T) {
 func TestSave_NeedsVersionInStore(t *testing.T) {
 	a, b := newMembers(t, true)
 	a.store.SetFaults(memory.Faults{Partition: true})
-	if _, err := a.Save(t.Context(), "shop", Login{Password: "secret"}); err == nil || len(a.all())+len(b.all()) > 0 {
+	if _, err := a.Save(t.Context(), "shop", credential.Login{Password: "secret"}); err == nil || len(a.all())+len(b.all()) > 0 {
 		t.Errorf("got %v, with the entries %v and %v", err, a.all(), b.all())
 	}
 }

@@ -315,3 +315,15 @@ func (p *Pause) release(ctx context.Context, t *target) error {
 	}
 	return ctx.Err()
 }
+
+// Hold is Pause for a long interruption: PgBouncer's timeouts do not apply, and the clients wait for up to limit.
+// bestEffort is as in PauseOptions.
+func (m *Manager) Hold(
+	ctx context.Context, limit time.Duration, bestEffort bool,
+) (resume func(context.Context) error, _ error) {
+	p, err := m.Pause(ctx, PauseOptions{Limit: limit, BestEffort: bestEffort, SuspendTimeouts: true})
+	if err != nil {
+		return nil, err
+	}
+	return p.Resume, nil
+}

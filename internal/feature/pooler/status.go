@@ -15,7 +15,6 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
-	"github.com/pgha/pgha/internal/feature/monitor"
 )
 
 // StatusPath is the REST API's route for Manager.Status.
@@ -161,9 +160,9 @@ func (t *target) problem() problem.Problem {
 	case t.member == "":
 		return p.About(versions.PgBouncer, host)
 	case t.code == "", t.code == problem.LoginFailed:
-		return p.About(monitor.Pooler, t.member)
+		return p.About(problem.Pooler, t.member)
 	}
-	return monitor.Unavailable(t.code, t.err, monitor.Pooler, t.member, port)
+	return problem.Unavailable(t.code, t.err, problem.Pooler, t.member, port)
 }
 
 // preventsPause reports whether p, a problem of a Status, is that of an unavailable pooler.

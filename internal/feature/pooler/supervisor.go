@@ -23,9 +23,9 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/ports"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/monitor"
 )
 
 const (
@@ -72,7 +72,7 @@ func NewSupervisor(c Config, log *zap.Logger) (*Supervisor, error) {
 // Run runs PgBouncer until it exits, which is an error, or until ctx ends and the clients have had time to leave.
 func (s *Supervisor) Run(ctx context.Context) error {
 	// PgBouncer would run with those addresses that it can bind, such as only IPv6 or its Unix socket.
-	if err := monitor.PortConflict(ctx, s.config.Listen); err != nil && s.settings["so_reuseport"] != "1" {
+	if err := ports.Conflict(ctx, s.config.Listen); err != nil && s.settings["so_reuseport"] != "1" {
 		return err
 	}
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))

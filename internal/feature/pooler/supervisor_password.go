@@ -16,8 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/config"
 )
 
-// ErrCannotEndClients means that a PgBouncer lacks the command KILL_CLIENT.
-var ErrCannotEndClients = errors.New("PgBouncer before 1.24 cannot disconnect a client")
+// errCannotEndClients means that a PgBouncer lacks the command KILL_CLIENT.
+var errCannotEndClients = errors.New("PgBouncer before 1.24 cannot disconnect a client")
 
 func passwordComment(file string) string { return fmt.Sprintf("; The password follows %q.\n", file) }
 
@@ -79,7 +79,7 @@ func (c *console) endClients(ctx context.Context, match func(row) bool) error {
 	clients, err := c.query(ctx, "SHOW CLIENTS")
 	for _, client := range clients {
 		if client["id"] == "" {
-			return ErrCannotEndClients
+			return errCannotEndClients
 		}
 		if match(client) {
 			_, failure := c.query(ctx, fmt.Sprintf("KILL_CLIENT %.0f", client.number("id")))
@@ -89,20 +89,20 @@ func (c *console) endClients(ctx context.Context, match func(row) bool) error {
 	return err
 }
 
-// EndClients logs in to all poolers and disconnects the clients of a role, which may be empty. It returns
-// ErrCannotEndClients only if nothing else has failed.
-func (m *Manager) EndClients(ctx context.Context, role string) (tooOld error) {
+// EndClients logs in to all poolers and disconnects the clients of a role, which may be empty. tooOld is true if a
+// PgBouncer cannot do that.
+func (m *Manager) EndClients(ctx context.Context, role string) (tooOld bool, _ error) {
 	targets := m.find(ctx, m.opts.Settings())
 	defer closeAll(targets)
 	each(targets, func(t *target) error {
 		return t.endClients(ctx, func(r row) bool { return role != "" && r["user"] == role })
 	})
 	for _, t := range targets {
-		if errors.Is(t.err, ErrCannotEndClients) {
-			tooOld = t.err
+		if errors.Is(t.err, errCannotEndClients) {
+			tooOld = true
 		} else if t.err != nil && !t.optional {
-			return t.failure()
+			return false, t.failure()
 		}
 	}
-	return tooOld
+	return tooOld, nil
 }

@@ -40,12 +40,12 @@ func Exposures(c *config.Config) (problems []problem.Problem) {
 		add(Codes().New(RESTAPIOpen, "the members share no secret, so heartbeats can be forged").
 			WithRemedy("set restapi.authentication, or enable pgha.tls"), r.Listen)
 	}
-	open := Codes().New(EtcdOpen, "etcd accepts clients without credentials")
+	open := problem.New(problem.EtcdOpen, "etcd accepts clients without credentials")
 	switch e := c.Pgha.Etcd; {
 	case c.Kubernetes != nil: // the API server always authenticates its clients
 	case c.ZooKeeper != nil:
 		if !c.ZooKeeper.AuthData.Digest.IsSet() && len(c.ZooKeeper.SetACLs) == 0 {
-			add(Codes().New(EtcdOpen, "any client of ZooKeeper can change the cluster's znode").
+			add(problem.New(problem.EtcdOpen, "any client of ZooKeeper can change the cluster's znode").
 				WithRemedy("set zookeeper.auth_data or zookeeper.set_acls"), c.ZooKeeper.Hosts...)
 		}
 	case c.Pgha.TLS.Required() && (e.Enabled || c.StoreUsesTLS()):

@@ -99,11 +99,11 @@ func certificateProblems(s pki.Status, writeErr error, now time.Time) (found []p
 	switch left := s.NotAfter.Sub(now); {
 	case left < 0:
 		found = append(found,
-			Codes().New(CertificateExpiring, "the TLS certificate expired at %s", at).
+			problem.New(problem.CertificateExpiring, "the TLS certificate expired at %s", at).
 				WithSeverity(problem.Critical).WithRemedy(renew))
 	case left < pki.ExpiryWarning:
 		found = append(found,
-			Codes().New(CertificateExpiring, "the TLS certificate expires at %s", at).WithRemedy(renew))
+			problem.New(problem.CertificateExpiring, "the TLS certificate expires at %s", at).WithRemedy(renew))
 	}
 	if e, ok := errors.AsType[*pki.Error](s.Err); ok {
 		found = append(found, Codes().New(TLSReloadFailed, "could not reload %s: %s", e.Setting, e.Problem).

@@ -23,14 +23,14 @@ func TestProblems_AnnounceExpiryFourteenDaysAhead(t *testing.T) {
 		want          []problem.Code
 	}{
 		{left: 14*day + time.Minute},
-		{left: 14*day - time.Minute, want: []problem.Code{CertificateExpiring}},
-		{left: -time.Second, load: &pki.Error{}, want: []problem.Code{CertificateExpiring, TLSReloadFailed}},
+		{left: 14*day - time.Minute, want: []problem.Code{problem.CertificateExpiring}},
+		{left: -time.Second, load: &pki.Error{}, want: []problem.Code{problem.CertificateExpiring, TLSReloadFailed}},
 		{left: 20 * day, written: errors.New("disk full"), want: []problem.Code{TLSReloadFailed}},
 	} {
 		var got []problem.Code
 		for _, p := range certificateProblems(pki.Status{NotAfter: now.Add(c.left), Err: c.load}, c.written, now) {
 			got = append(got, p.Code)
-			if expired := p.Code == CertificateExpiring && c.left < 0; expired != (p.Severity == problem.Critical) {
+			if expired := p.Code == problem.CertificateExpiring && c.left < 0; expired != (p.Severity == problem.Critical) {
 				t.Errorf("%s left: %s is %s", c.left, p.Code, p.Severity)
 			}
 		}

@@ -16,10 +16,8 @@ func Register(host *feature.Host, identity *pki.Identity) {
 
 // Codes of the problems that this package reports.
 const (
-	CertificateExpiring       problem.Code = "certificate_expiring"
 	TLSReloadFailed           problem.Code = "tls_reload_failed"
 	RESTAPIOpen               problem.Code = "rest_api_open"
-	EtcdOpen                  problem.Code = "etcd_open"
 	RevocationListMissing     problem.Code = "revocation_list_missing"
 	MemberCredentialsRejected problem.Code = "member_credentials_rejected"
 )
@@ -27,13 +25,6 @@ const (
 // Codes describes the problems of this package.
 func Codes() problem.Catalog {
 	return problem.Catalog{{
-		Code: CertificateExpiring, Severity: problem.Warning, Title: "certificate expires soon or has expired",
-		Explanation: "A certificate, or one of its issuers, expires within 14 days. Those that are issued " +
-			"from a cluster secret are renewed before that. After the expiry, the severity is critical: new " +
-			"connections with this member are refused, and a primary that cannot renew its lease stops " +
-			"accepting writes.",
-		Action: "Replace the files. The member loads them within seconds and needs no restart.",
-	}, {
 		Code: TLSReloadFailed, Severity: problem.Warning, Title: "could not reload the TLS certificate",
 		Explanation: "The cluster secret or the certificate files were changed and cannot be used, or the copy for " +
 			"PostgreSQL could not be written. The previous certificate remains in use, but the agent may not start again.",
@@ -45,14 +36,6 @@ func Codes() problem.Catalog {
 			"Patroni's default. The severity is info if the API listens only on a loopback address. With only " +
 			"an allowlist and no shared password, clients can still forge heartbeats.",
 		Action: "Set `restapi.authentication` on all members and reload them, or enable `pgha.tls`.",
-	}, {
-		Code: EtcdOpen, Severity: problem.Warning, Title: "the consensus store accepts clients without credentials",
-		Explanation: "etcd or ZooKeeper requires neither a password nor a client certificate. Any client can " +
-			"change the cluster settings, and through them run commands as the user `postgres`. The severity " +
-			"is info if the store is used only through loopback addresses.",
-		Action: "For the embedded etcd, enable `pgha.tls`. For your own, enable its authentication and " +
-			"set `etcd3.username` and `etcd3.password`, or `etcd3.cert` and `etcd3.key`. For ZooKeeper, set " +
-			"`zookeeper.auth_data` or `zookeeper.set_acls`.",
 	}, {
 		Code: RevocationListMissing, Severity: problem.Warning, Title: "certificate revocation list is missing",
 		Explanation: "The file or directory that `sslcrl` or `sslcrldir` names does not exist. Like libpq, the agent " +

@@ -13,30 +13,39 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/passwords"
-	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/revoke"
 )
 
 // privileged selects the OIDs of the roles that can read the secret file, or become a role that can.
 const privileged = `SELECT r.oid FROM pg_roles r JOIN pg_roles p ON pg_has_role(r.oid, p.oid, 'MEMBER')
 WHERE p.rolsuper OR p.rolname IN ('pg_read_server_files', 'pg_write_server_files', 'pg_execute_server_program')`
 
+// Features is what a rotation needs from other features.
+type Features struct {
+	// Connect opens a superuser session in a local database, by default the agent's.
+	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	// DeclaredRoles lists the roles whose passwords pgha has generated.
+	DeclaredRoles func() []string
+	// Rotate stores and sets the password of a role or of credential.RESTAPI.
+	Rotate func(ctx context.Context, name, password string) error
+	// EndRevokedSessions ends the sessions whose certificate is from a former cluster secret.
+	EndRevokedSessions func(ctx context.Context) error
+	// EndPoolerClients disconnects the poolers' clients of a role. tooOld is true if a pooler cannot do that.
+	EndPoolerClients func(ctx context.Context, role string) (tooOld bool, err error)
+}
+
 // member carries out the steps on this member.
 type member struct {
 	feature.Env
 	identity *pki.Identity
-	rotator  *passwords.Rotator
-	poolers  *pooler.Manager
+	features Features
 	reload   func() error
 }
 
 // Register adds the route Path, and the report of an unfinished rotation. reload rereads the configuration.
-func Register(
-	host *feature.Host, identity *pki.Identity, rotator *passwords.Rotator, poolers *pooler.Manager, reload func() error,
-) {
-	m := &member{host.Env, identity, rotator, poolers, reload}
+func Register(host *feature.Host, identity *pki.Identity, features Features, reload func() error) {
+	m := &member{host.Env, identity, features, reload}
 	feature.Route[Request, Reply]{
 		Method: http.MethodPost, Path: Path, Access: api.Member, Timeout: RequestTimeout, Serve: m.serve,
 	}.Mount(host)
@@ -69,11 +78,11 @@ func (m *member) serve(req *http.Request, r Request) (reply Reply, err error) {
 	// The steps in SQL reach a stopped server through replication.
 	var conn *pgx.Conn
 	if m.Member.State().Running {
-		if conn, err = m.rotator.Connect(ctx, ""); err != nil {
+		if conn, err = m.features.Connect(ctx, ""); err != nil {
 			return reply, fmt.Errorf("could not connect to PostgreSQL: %w", err)
 		}
 		defer func() { _ = conn.Close(ctx) }() // every statement has been committed
-		reply.Primary = passwords.RequirePrimary(m.Member) == nil
+		reply.Primary = feature.RequirePrimary(m.Member) == nil
 	}
 	s := step{member: m, Request: r, conn: conn, reply: &reply}
 	run := map[Step]func(context.Context) error{
@@ -148,7 +157,7 @@ func (s step) check(ctx context.Context) error {
 		return errhint.With(errors.New("it replays with a delay, and would accept the old passwords for that long"),
 			"remove recovery_min_apply_delay until the rotation has finished")
 	}
-	s.reply.Generated = s.rotator.Vault.DeclaredRoles()
+	s.reply.Generated = s.features.DeclaredRoles()
 	replication := s.Settings().Config.PostgreSQL.Authentication.Replication.Username
 	return listLogins(ctx, s.conn, []string{s.role(Superuser), replication, s.role(Rewind), s.role(Pooler)}, s.reply)
 }
@@ -159,7 +168,7 @@ func (s step) lock(ctx context.Context) error {
 		return nil
 	}
 	return s.setPassword(ctx, s.role(Superuser), "", func() error {
-		_, err := security.EndSessionsAndLogins(ctx, s.conn,
+		_, err := revoke.EndSessionsAndLogins(ctx, s.conn,
 			"a.usesysid IN ("+privileged+") OR a.usesysid IS NOT NULL AND a.usename IS NULL")
 		return err
 	})
@@ -205,7 +214,7 @@ func (s step) setPassword(ctx context.Context, role, password string, end func()
 
 func (s step) endRole(ctx context.Context, role string) func() error {
 	return func() error {
-		_, err := security.EndRoleSessions(ctx, s.conn, role)
+		_, err := revoke.EndRoleSessions(ctx, s.conn, role)
 		return err
 	}
 }
@@ -214,7 +223,7 @@ func (s step) drop(ctx context.Context) error {
 	if err := s.changeSecret(ctx); err != nil || s.conn == nil {
 		return err
 	}
-	return security.EndRevokedSessions(ctx, s.Env, s.identity)
+	return s.features.EndRevokedSessions(ctx)
 }
 
 func (s step) changePasswords(ctx context.Context) error {
@@ -241,8 +250,7 @@ func (s step) changeOwnPassword(ctx context.Context, a Account) error {
 		return fmt.Errorf("it has not received the password of %s from the leader", a.Name)
 	case a.Password != password:
 		// A member that has not confirmed fetches the password, and fails this step until then.
-		_, err := s.rotator.Rotate(ctx, passwords.RotateRequest{Name: a.Name, Password: password})
-		return err
+		return s.features.Rotate(ctx, a.Name, password)
 	case s.conn == nil || a.Label == RESTAPI:
 		return nil
 	}
@@ -283,11 +291,13 @@ func (s step) changePoolers(ctx context.Context) error {
 	if s.Passwords[Admin] != "" {
 		admin = Admin // a pooled client outlives its server connection
 	}
-	if err := s.poolers.EndClients(ctx, admin); errors.Is(err, pooler.ErrCannotEndClients) {
+	tooOld, err := s.features.EndPoolerClients(ctx, admin)
+	if err != nil {
+		return err
+	}
+	if tooOld {
 		s.reply.Warning = "To end the poolers' sessions of the old passwords, run this on each host:\n" +
 			"systemctl restart pgha-pooler pgha-pooler-read"
-	} else if err != nil {
-		return err
 	}
 	return s.setPassword(ctx, role, s.Passwords[Pooler], s.endRole(ctx, role))
 }

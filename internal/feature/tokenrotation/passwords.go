@@ -43,7 +43,7 @@ func (m *member) revokeFormerPasswords(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
-	conn, err := m.rotator.Connect(ctx, "")
+	conn, err := m.features.Connect(ctx, "")
 	if err != nil {
 		return err
 	}

@@ -21,11 +21,11 @@ import (
 	"net"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/storekey"
-	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
 const (
@@ -98,7 +98,7 @@ type HelperReply struct {
 // Account is a password in a member's configuration that derives from the token.
 type Account struct {
 	Label    string // one of the accounts above
-	Name     string // the role, or passwords.RESTAPI
+	Name     string // the role, or credential.RESTAPI
 	Password string
 }
 
@@ -111,7 +111,7 @@ func Accounts(c *config.Config) (list []Account) {
 	}
 	users := c.PostgreSQL.Authentication
 	superuser := cmp.Or(users.Superuser.Username, "postgres")
-	add(RESTAPI, passwords.RESTAPI, c.RestAPI.Authentication.Password)
+	add(RESTAPI, credential.RESTAPI, c.RestAPI.Authentication.Password)
 	add(Superuser, superuser, users.Superuser.Password)
 	add(Replication, users.Replication.Username, users.Replication.Password)
 	if cmp.Or(users.Rewind.Username, superuser) != superuser {

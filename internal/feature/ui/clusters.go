@@ -18,10 +18,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 const clustersTimeout = 5 * time.Second

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
@@ -25,6 +26,8 @@ import (
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -82,6 +85,7 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 	opts := Options{
 		Name: "a", Scope: scope, Namespace: "/service", Version: "0.1.0", Store: s.uiSide, Agents: agents, Log: zap.New(core),
 		Codes:         problem.Builtin(),
+		Checks:        admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings},
 		PostgresMajor: func() int { return 18 },
 		Memory:        func() int64 { return 16 << 30 },
 		Parameters: func(context.Context) (map[string]postgres.Parameter, error) {

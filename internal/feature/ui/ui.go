@@ -24,8 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/tuning"
 )
@@ -57,6 +55,7 @@ type Options struct {
 	Access AccessControl
 	Store  admin.Store
 	Agents *client.Client
+	Checks admin.Checks
 	Log    *zap.Logger
 
 	// Config returns the member's current configuration.
@@ -117,8 +116,7 @@ func New(opts Options) *Handler {
 func (h *Handler) newAdmin(progress func(admin.Event)) *admin.Client {
 	o := h.opts
 	return admin.New(admin.Options{
-		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings},
-		Scope:  o.Scope, Namespace: o.Namespace, Store: o.Store, Agents: o.Agents, Progress: progress,
+		Scope: o.Scope, Namespace: o.Namespace, Store: o.Store, Agents: o.Agents, Checks: o.Checks, Progress: progress,
 	})
 }
 
@@ -211,7 +209,7 @@ func spawn(log *zap.Logger, f func()) {
 }
 
 // Register serves the web UI, unless pgha.ui is off. store is nil if the consensus store is not etcd.
-func Register(host *feature.Host, access AccessControl, store *etcd.Store) {
+func Register(host *feature.Host, access AccessControl, checks admin.Checks, store *etcd.Store) {
 	c := host.Settings().Config
 	if c.Pgha.UI == config.UIOff {
 		return
@@ -219,7 +217,7 @@ func Register(host *feature.Host, access AccessControl, store *etcd.Store) {
 	handler := New(Options{
 		Name: c.Name, Scope: c.Scope, Namespace: c.Namespace, Version: buildinfo.Version(), Codes: host.Codes,
 		ReadOnly: c.Pgha.UI != config.UIFull, TLS: c.Pgha.TLS.Enabled(),
-		Access: access, Store: host.Store, Agents: host.Agents, Log: host.Log.Named("ui"),
+		Access: access, Store: host.Store, Agents: host.Agents, Checks: checks, Log: host.Log.Named("ui"),
 		Config: func() *config.Config { return host.Settings().Config },
 		PostgresMajor: func() int {
 			major, _ := host.Postgres.Data.MajorVersion() // zero without data

@@ -22,7 +22,6 @@ import (
 
 	status "github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -151,7 +150,7 @@ func TestDoctor_ForecastsDataLoss(t *testing.T) {
 func doctorCodes() []problem.Code {
 	codes := []problem.Code{ // the agent reports these too
 		problem.CollationMismatch, problem.EtcdFull, problem.ClockUnsynchronized, problem.SlotRetainsWAL,
-		backup.BackupNeeded,
+		problem.BackupNeeded,
 	}
 	for _, d := range doctor.Codes() {
 		codes = append(codes, d.Code)
@@ -270,7 +269,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{problem.NoFaultTolerance, "", "only 1 voter"},
 		finding{doctor.EtcdFsyncSlow, "", "e1"},
 		finding{problem.EtcdFull, "", "of its quota of 16 MiB"},
-		finding{security.EtcdOpen, "", s.Etcd.Endpoints()[0]},
+		finding{problem.EtcdOpen, "", s.Etcd.Endpoints()[0]},
 		finding{security.RESTAPIOpen, "a", ""},
 		finding{problem.ClockUnsynchronized, "b", "ahead"},
 		finding{problem.DiskSpaceLow, "b", "of 512 MiB"},
@@ -278,8 +277,8 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{doctor.LowPriority, "a", "agent"},
 		finding{doctor.NetworkFenceOff, "a", ""},
 		finding{doctor.PostgresTrustsNetwork, "a", "192.0.2.0"},
-		finding{security.CertificateExpiring, "a", "ctl.cacert"},
-		finding{security.CertificateExpiring, "b", "(ctl.cacert) expired"},
+		finding{problem.CertificateExpiring, "a", "ctl.cacert"},
+		finding{problem.CertificateExpiring, "b", "(ctl.cacert) expired"},
 		finding{problem.SlotRetainsWAL, "a", "forgotten"},
 		finding{doctor.SlotUnprotected, "a", "plain"},
 		finding{doctor.ChecksumsOff, "b", ""},
@@ -312,7 +311,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	s.Must(b.Freeze(s.Ctx, cluster.Fencer))
 	expect(
 		finding{problem.PendingRestart, "a", "archive_mode"}, // a current problem, which also keeps backups from starting
-		finding{backup.BackupNeeded, "", ""},
+		finding{problem.BackupNeeded, "", ""},
 		finding{doctor.BackupUnverified, "", ""},
 		finding{doctor.CheckFailed, "b", "certificates"},
 		finding{doctor.FencerUnavailable, "b", ""},

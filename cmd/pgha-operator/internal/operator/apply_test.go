@@ -18,8 +18,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/pgha/pgha/deploy/helm"
+	"github.com/pgha/pgha/internal/api/kube/report"
 	converter "github.com/pgha/pgha/internal/command/convert"
-	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 func TestSchema_RejectsInvalidFields(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/event"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
 
-	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/api/kube/report"
 )
 
 // heartbeatTimeout is how long the status of a leader counts after its last heartbeat. Kubernetes needs almost a minute

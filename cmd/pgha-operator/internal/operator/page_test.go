@@ -19,7 +19,7 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
-	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/api/kube/report"
 )
 
 // The page of clusters is part of pghactl. This test runs it with kubectl, on the status that the operator writes.

@@ -27,7 +27,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
 
-	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/api/kube/report"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
-	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/api/kube/report"
 )
 
 // The types of the conditions. Flux reads Ready and Stalled, following the conventions of kstatus.

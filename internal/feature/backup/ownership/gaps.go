@@ -125,7 +125,7 @@ func checkBackupAfterRecovery(ctx context.Context, env feature.Env, applies bool
 		_, err := coveredRecoveryKey.Update(ctx, env.Store, func(e *pgstate.HistoryEntry) { *e = recovery })
 		return err
 	}
-	problems = append(problems, backup.Codes().New(backup.BackupNeeded,
+	problems = append(problems, problem.New(problem.BackupNeeded,
 		"no base backup has followed the point-in-time recovery that left timeline %d at %s", recovery.Timeline,
 		recovery.Switch).WithRemedy("take a full backup: pgbackrest backup --type=full"))
 	return nil

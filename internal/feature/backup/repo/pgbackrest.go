@@ -316,7 +316,9 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 	if err := p.checkDatabaseNames(ctx); err != nil {
 		return err
 	}
-	kind := map[backupapi.Type]string{backupapi.Full: "full", backupapi.Differential: "diff", backupapi.Incremental: "incr"}[o.Type]
+	kind := map[backupapi.Type]string{
+		backupapi.Full: "full", backupapi.Differential: "diff", backupapi.Incremental: "incr",
+	}[o.Type]
 	args := []string{"backup", p.repoOption(o.Repo), "--type=" + kind, "--no-expire-auto"}
 	if o.AwaitArchive {
 		args = append(args, "--archive-timeout=86400") // the most that it accepts

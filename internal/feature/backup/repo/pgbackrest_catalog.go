@@ -251,7 +251,9 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		delete(listed.Annotation, noteKey)
 		b.Annotations = listed.Annotation
 		b.PageErrors = listed.Error
-		b.Type = map[string]backupapi.Type{"full": backupapi.Full, "diff": backupapi.Differential, "incr": backupapi.Incremental}[listed.Type]
+		b.Type = map[string]backupapi.Type{
+			"full": backupapi.Full, "diff": backupapi.Differential, "incr": backupapi.Incremental,
+		}[listed.Type]
 		b.Start, b.Stop = time.Unix(listed.Timestamp.Start, 0).UTC(), time.Unix(listed.Timestamp.Stop, 0).UTC()
 		b.Size, b.StoredSize = listed.Info.Size, listed.Info.Repository.Delta
 		b.Timeline, _, _ = wal.ParseFileName(listed.Archive.Start, defaultSegmentSize)

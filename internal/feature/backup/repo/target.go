@@ -66,7 +66,8 @@ func (s Selection) Warnings() (list []string) {
 		list = append(list, "backup "+s.Backup.Name+" contains damaged pages; run pghactl check-pages after the restore")
 	}
 	if len(s.Foreign) > 0 {
-		list = append(list, fmt.Sprintf("%s; this restore follows timeline %d", backupapi.DescribeForeign(s.Foreign), s.Timeline))
+		list = append(list, fmt.Sprintf("%s; this restore follows timeline %d",
+			backupapi.DescribeForeign(s.Foreign), s.Timeline))
 	}
 	if s.LastConfirmed != 0 {
 		list = append(list, fmt.Sprintf("no leader has confirmed timeline %d, which this restore follows; if a stray "+

@@ -54,7 +54,9 @@ func (c Catalog) backupsOn(p lineage) []backupapi.Backup {
 // Window returns the recovery window of a timeline. Zero means OwnerTimeline. Backups that lack the WAL for a
 // consistent state, or that belong to another branch of the history, are not part of it.
 func (c Catalog) Window(tl pgstate.Timeline) backupapi.Window {
-	w := backupapi.Window{Timeline: cmp.Or(tl, c.OwnerTimeline()), Intervals: []backupapi.Interval{}, Gaps: []backupapi.Gap{}}
+	w := backupapi.Window{
+		Timeline: cmp.Or(tl, c.OwnerTimeline()), Intervals: []backupapi.Interval{}, Gaps: []backupapi.Gap{},
+	}
 	p, size := c.lineage(w.Timeline), c.segmentSize()
 	segments := c.segmentsOn(p)
 	find := func(at pgstate.LSN) (int, bool) {
@@ -172,7 +174,8 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 			"the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
 			interval.Backups[0], formatTime(interval.From), interval.FromLSN)
 	}
-	if sound := slices.DeleteFunc(slices.Clone(usable), func(b backupapi.Backup) bool { return b.PageErrors }); len(sound) > 0 {
+	sound := slices.DeleteFunc(slices.Clone(usable), func(b backupapi.Backup) bool { return b.PageErrors })
+	if len(sound) > 0 {
 		usable = sound
 	}
 	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN, Foreign: c.ForeignTimelines()}
@@ -180,7 +183,8 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 		s.LastConfirmed = confirmed
 	}
 	// Interval i is followed by gap i.
-	s.Truncated = slices.IndexFunc(w.Intervals, func(v backupapi.Interval) bool { return v.ToLSN == s.EndLSN }) < len(w.Gaps)
+	selected := slices.IndexFunc(w.Intervals, func(v backupapi.Interval) bool { return v.ToLSN == s.EndLSN })
+	s.Truncated = selected < len(w.Gaps)
 	if t.XID != "" || t.Name != "" {
 		s.Backup = usable[0]
 	}

@@ -37,7 +37,9 @@ type Client struct {
 }
 
 // Plan has an agent plan a restore: the leader's, which can archive the newest WAL, or else the chosen member's.
-func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, req PlanRequest) (backupclient.RestorePlan, error) {
+func (c Client) Plan(
+	ctx context.Context, state *cluster.State, choice Choice, req PlanRequest,
+) (backupclient.RestorePlan, error) {
 	m, _ := state.Find(cmp.Or(state.Leader.Name, choice.Member))
 	req.InPlace = choice.InPlace && state.Leader.Present
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
@@ -53,7 +55,9 @@ func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, r
 }
 
 // Start requests a restore and returns its ID. It fails if the restore key has changed since state was read.
-func (c Client) Start(ctx context.Context, state *cluster.State, choice Choice, plan backupclient.RestorePlan, accept bool) (int64, error) {
+func (c Client) Start(
+	ctx context.Context, state *cluster.State, choice Choice, plan backupclient.RestorePlan, accept bool,
+) (int64, error) {
 	r, err := newRequest(state, choice, plan, accept)
 	if err != nil {
 		return 0, err
@@ -150,6 +154,18 @@ func (c Client) Accept(ctx context.Context, state *cluster.State) error {
 	r := state.Restore
 	r.Accept, r.AcceptEpoch = true, state.LeaderEpoch.Epoch
 	return c.write(ctx, r)
+}
+
+// AcceptAndWait is CheckAccept, Accept and WaitAccepted, for a caller that asks for no confirmation in between.
+func (c Client) AcceptAndWait(ctx context.Context, state *cluster.State) error {
+	if err := CheckAccept(state); err != nil {
+		return err
+	}
+	if err := c.Accept(ctx, state); err != nil {
+		return err
+	}
+	_, err := c.WaitAccepted(ctx, state.Restore.ID)
+	return err
 }
 
 // WaitAccepted waits until the restored member accepts writes. If it has not acquired the leader key when ctx ends or

@@ -121,13 +121,16 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (backupclient.Restor
 		first = cmp.Or(first, err)
 	}
 	if archiving != nil && errors.Is(first, repo.ErrNotArchived) {
-		return backupclient.RestorePlan{}, fmt.Errorf("the target is not in the archive, because archiving fails: %w", archiving)
+		return backupclient.RestorePlan{},
+			fmt.Errorf("the target is not in the archive, because archiving fails: %w", archiving)
 	}
 	return backupclient.RestorePlan{}, first
 }
 
 // planFrom plans a restore from one repository. Plan.Current assumes that the primary has archived its WAL.
-func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req PlanRequest) (backupclient.RestorePlan, error) {
+func (p Planner) planFrom(
+	ctx context.Context, tool repo.Tool, name string, req PlanRequest,
+) (backupclient.RestorePlan, error) {
 	catalog, err := tool.Catalog(ctx, name)
 	if err != nil {
 		return backupclient.RestorePlan{}, err

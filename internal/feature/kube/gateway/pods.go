@@ -7,9 +7,9 @@ import (
 
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/base/kubeapi"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
-	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 func (g *gateway) forwardLabels(r *http.Request, name string, out *json.RawMessage) error {

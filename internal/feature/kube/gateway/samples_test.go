@@ -4,8 +4,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
-	"github.com/pgha/pgha/internal/feature/kube/report"
 	"github.com/pgha/pgha/test/samples"
 )
 

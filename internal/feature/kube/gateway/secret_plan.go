@@ -9,6 +9,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
@@ -67,7 +68,7 @@ func (p *SecretPlan) required(name string) []string {
 		return []string{keyClusterSecret, keyCA}
 	case p.Credentials:
 		return []string{
-			"username", kubeclient.KeySuperuser, "admin", kubeclient.KeyReplication, kubeclient.KeyRESTAPI,
+			"username", credential.KeySuperuser, "admin", credential.KeyReplication, credential.KeyRESTAPI,
 			"monitor", "pooler",
 		}
 	}

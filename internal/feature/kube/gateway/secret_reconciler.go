@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/kubeapi"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -281,7 +282,7 @@ func (k *secretReconciler) generate(
 	}
 	missing := plan.missing(name, data)
 	inUse := func(key string) bool {
-		return key == keyClusterSecret || key == kubeclient.KeySuperuser || key == kubeclient.KeyReplication
+		return key == keyClusterSecret || key == credential.KeySuperuser || key == credential.KeyReplication
 	}
 	if i := slices.IndexFunc(missing, inUse); i >= 0 && hasData {
 		return fmt.Errorf("%w: Secret %s has no key %s, and this member has data but no copy of it; "+

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 	"github.com/pgha/pgha/internal/feature/kube/kubetest"
@@ -98,7 +99,7 @@ func TestSecretReconciler_NewClusterGetsOneSetOfSecrets(t *testing.T) {
 		}
 	}
 	got := c.data("passwords")
-	if string(got["username"]) != "root" || len(got[kubeclient.KeySuperuser]) < 20 || bytes.Equal(got[kubeclient.KeySuperuser], got["admin"]) || len(c.Events) > 0 {
+	if string(got["username"]) != "root" || len(got[credential.KeySuperuser]) < 20 || bytes.Equal(got[credential.KeySuperuser], got["admin"]) || len(c.Events) > 0 {
 		t.Errorf("got the passwords %q and the Events %q", got, c.Events)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
 
@@ -20,12 +21,12 @@ var secretName = regexp.MustCompile(`^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$`)
 // passwords. These are the keys that package passwords writes.
 var (
 	roleValueSizes = map[string]int{
-		"uri": 6 << 10, "libpq-uri": 6 << 10, "jdbc-uri": 6 << 10, "ca.crt": kubeclient.MaxCASize,
+		"uri": 6 << 10, "libpq-uri": 6 << 10, "jdbc-uri": 6 << 10, "ca.crt": credential.MaxCASize,
 		keyRolePassword: 1 << 10, "user": 1 << 10, "username": 1 << 10,
 		"host": 1 << 10, "port": 1 << 10, "dbname": 1 << 10, "sslmode": 1 << 10,
 	}
 	memberValueSizes = map[string]int{
-		kubeclient.KeySuperuser: 1 << 10, kubeclient.KeyReplication: 1 << 10, kubeclient.KeyRESTAPI: 1 << 10,
+		credential.KeySuperuser: 1 << 10, credential.KeyReplication: 1 << 10, credential.KeyRESTAPI: 1 << 10,
 	}
 )
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/credential"
 	"github.com/pgha/pgha/internal/base/kubeapi"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
 )
@@ -24,20 +25,20 @@ func TestGateway_LimitsAccessToSecrets(t *testing.T) {
 		{http.MethodGet, "..%2Fpods%2Fpg-0", nil},
 		{http.MethodDelete, role, nil},
 		{http.MethodPatch, members, object{"data": object{"admin": "eA=="}}},
-		{http.MethodPatch, members, object{"data": object{kubeclient.KeySuperuser: nil}}},
+		{http.MethodPatch, members, object{"data": object{credential.KeySuperuser: nil}}},
 		{http.MethodPatch, members, object{"metadata": object{"annotations": object{kubeclient.RoleAnnotation: "x"}}}},
 		{http.MethodPatch, role, object{"data": nil}},
 		{http.MethodPatch, role, object{"data": object{"other": "eA=="}}},
 		{http.MethodPatch, role, object{"data": object{"password": make([]byte, 1025)}}},
 		{http.MethodPatch, role, object{"data": object{"uri": make([]byte, 7<<10)}}},
-		{http.MethodPatch, members, object{"data": object{kubeclient.KeySuperuser: make([]byte, 1025)}}},
+		{http.MethodPatch, members, object{"data": object{credential.KeySuperuser: make([]byte, 1025)}}},
 	} {
 		err := c.Call(t.Context(), tt.method, kubeclient.SecretsPath, tt.name, kubeapi.ContentMergePatch, tt.body, nil)
 		if err == nil || !strings.Contains(err.Error(), "the gateway does not allow") || s.Version != 0 {
 			t.Fatalf("%s %s %v: got the error %v after %d patches", tt.method, tt.name, tt.body, err, s.Version)
 		}
 	}
-	for name, key := range map[string]string{role: "password", members: kubeclient.KeySuperuser} {
+	for name, key := range map[string]string{role: "password", members: credential.KeySuperuser} {
 		if err := c.PatchSecret(t.Context(), name, map[string][]byte{key: []byte("new")}); err != nil {
 			t.Error(err)
 		}

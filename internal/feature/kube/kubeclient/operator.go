@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/pgha/pgha/internal/feature/kube/report"
+	"github.com/pgha/pgha/internal/api/kube/report"
 )
 
 // Requests returns the requests for the cluster of the named pod. managed is false if no operator manages the cluster.

@@ -20,16 +20,6 @@ const (
 	MemberAnnotation = "pgha/member-passwords"
 )
 
-// Keys of the Secret with the members' passwords.
-const (
-	KeySuperuser   = "superuser"
-	KeyReplication = "standby"
-	KeyRESTAPI     = "restapi"
-)
-
-// MaxCASize is the size limit of the key ca.crt in a role's Secret, in bytes.
-const MaxCASize = 16 << 10
-
 // Secret holds the fields of the API object that pgha uses.
 type Secret struct {
 	Metadata metav1.ObjectMeta `json:"metadata"`

@@ -24,17 +24,14 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/api/dumpapi"
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup"
-	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/feature/kube/kubeclient"
-	"github.com/pgha/pgha/internal/feature/kube/report"
-	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
 const (
@@ -73,11 +70,23 @@ type service struct {
 	published *string
 }
 
-// Register adds the service on Kubernetes. rolesPending reports whether declared roles or databases are not applied
-// yet, and path is the configuration file.
-func Register(
-	host *feature.Host, client *admin.Client, backups *backup.Manager, rolesPending func() bool, path string,
-) {
+// Features is what the service needs from other features.
+type Features struct {
+	// BackupJobs returns the schedule and the last outcome of each job.
+	BackupJobs func(context.Context) []backupclient.JobOverview
+	Restores   Restores
+	// RolesPending reports whether declared roles or databases are not applied yet.
+	RolesPending func() bool
+}
+
+// Restores is the part of restore.Client that requests need.
+type Restores interface {
+	AcceptAndWait(ctx context.Context, state *cluster.State) error
+	Abandon(ctx context.Context, state *cluster.State) error
+}
+
+// Register adds the service on Kubernetes. path is the configuration file.
+func Register(host *feature.Host, client *admin.Client, features Features, path string) {
 	if host.Settings().Config.Pgha.Kubernetes.RoleLabel == "" {
 		return
 	}
@@ -88,11 +97,11 @@ func Register(
 	s := &service{
 		api:          api,
 		admin:        client,
-		jobs:         backups.Jobs,
-		rolesPending: rolesPending,
+		jobs:         features.BackupJobs,
+		rolesPending: features.RolesPending,
 		configDir:    filepath.Dir(path),
 	}
-	s.requests.perform = actions{client, host.Env}.perform
+	s.requests.perform = actions{client, host.Env, features.Restores}.perform
 	// It is not LeaderOnly, because a switchover would end its context.
 	host.AddService(feature.Service{Name: "kubernetes status", Run: s.run})
 	host.AddService(feature.Service{Name: "kubernetes heartbeat", Run: s.sendHeartbeats})
@@ -358,9 +367,9 @@ func explain(status *report.Status, declared int, problems []cluster.Problem) {
 	for _, p := range problems {
 		switch {
 		case p.Code == problem.BootstrapFailed && !status.Writable,
-			p.Code == majorupgrade.UpgradeBlocked && p.Setting != "" && otherVersion,
+			p.Code == problem.UpgradeBlocked && p.Setting != "" && otherVersion,
 			p.Code == problem.DeclaredConfigRefused && status.Pending == settingsNotApplied,
-			p.Code == declaration.DeclaredObjectsNotApplied && p.Setting != "" && status.Pending == rolesNotApplied,
+			p.Code == problem.DeclaredObjectsNotApplied && p.Setting != "" && status.Pending == rolesNotApplied,
 			p.Code == problem.ConfigFileInvalid && settled,
 			p.Code == problem.RulesRejected,
 			p.Code == problem.ParameterRejected && p.Setting != "" && settled:

@@ -15,13 +15,12 @@ import (
 	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/backup/restore"
-	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 // requestsKey holds the last request of each action. A request is recorded before it is carried out, so it is never
@@ -177,8 +176,9 @@ func checkCurrent(request report.Request, state *cluster.State, now time.Time) e
 
 // actions performs requests as the corresponding commands of pghactl do.
 type actions struct {
-	admin *admin.Client
-	env   feature.Env
+	admin    *admin.Client
+	env      feature.Env
+	restores Restores
 }
 
 func (a actions) perform(ctx context.Context, request report.Request) (string, error) {
@@ -188,12 +188,6 @@ func (a actions) perform(ctx context.Context, request report.Request) (string, e
 	}
 	if err != nil {
 		return "", err
-	}
-	restores := restore.Client{
-		Admin:    a.admin,
-		Store:    a.env.Store,
-		Agents:   a.env.Agents,
-		Progress: func(string, int64, int64) {},
 	}
 	switch request.Action {
 	case report.Switchover:
@@ -218,15 +212,9 @@ func (a actions) perform(ctx context.Context, request report.Request) (string, e
 		}
 		return "the backup is complete", err
 	case report.AcceptRestore:
-		if err := restore.CheckAccept(state); err != nil {
-			return "", err
-		}
-		if err = restores.Accept(ctx, state); err == nil {
-			_, err = restores.WaitAccepted(ctx, state.Restore.ID)
-		}
-		return "the restored member " + state.Restore.Member + " is the primary", err
+		return "the restored member " + state.Restore.Member + " is the primary", a.restores.AcceptAndWait(ctx, state)
 	case report.AbandonRestore:
-		return "the restore was abandoned", restores.Abandon(ctx, state)
+		return "the restore was abandoned", a.restores.Abandon(ctx, state)
 	}
 	return "", fmt.Errorf("this agent does not support the action %q; upgrade the image", request.Action)
 }

@@ -15,10 +15,10 @@ import (
 	"github.com/pgha/pgha/internal/admin/backupclient"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/history"
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 type member struct {

@@ -9,12 +9,10 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/api/kube/report"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/declaration"
-	"github.com/pgha/pgha/internal/feature/kube/report"
-	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
 // A pending change turns the operator's condition Degraded into Progressing.
@@ -41,12 +39,12 @@ func TestExplain_TellsRefusalsFromProgress(t *testing.T) {
 	}{
 		{code: problem.BootstrapFailed, declared: 15, refused: true},
 		{code: problem.BootstrapFailed, version: running},
-		{code: majorupgrade.UpgradeBlocked, version: running, declared: 18, refused: true},
-		{code: majorupgrade.UpgradeBlocked, version: "19beta1", declared: 19},
-		{code: majorupgrade.UpgradeBlocked, version: running},
+		{code: problem.UpgradeBlocked, version: running, declared: 18, refused: true},
+		{code: problem.UpgradeBlocked, version: "19beta1", declared: 19},
+		{code: problem.UpgradeBlocked, version: running},
 		{code: problem.DeclaredConfigRefused, version: running, pending: settingsNotApplied, refused: true},
 		{code: problem.DeclaredConfigRefused, version: running, pending: "the settings have not reached all members"},
-		{code: declaration.DeclaredObjectsNotApplied, version: running, pending: rolesNotApplied, refused: true},
+		{code: problem.DeclaredObjectsNotApplied, version: running, pending: rolesNotApplied, refused: true},
 		{code: problem.ParameterRejected, version: running, refused: true},
 		{code: problem.ParameterRejected, version: running, pending: settingsNotApplied},
 		{code: problem.ConfigFileInvalid, version: running, refused: true},

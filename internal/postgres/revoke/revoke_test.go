@@ -1,4 +1,4 @@
-package security
+package revoke
 
 import (
 	"context"

@@ -186,6 +186,27 @@ linters:
           files: ["**/internal/feature/majorupgrade/**", "!$test"]
           deny: [{pkg: github.com/pgha/pgha/internal/feature/, desc: "let agentcmd pass it, or move it below the features"}]
           allow: [github.com/pgha/pgha/internal/feature/majorupgrade]
+        hostfile: # it performs no I/O
+          list-mode: lax
+          files: ["**/internal/hostfile/**", "!$test"]
+          deny:
+            - {pkg: os, desc: "read and write the files in internal/command/hostdir"}
+            - {pkg: github.com/pgha/pgha/internal/feature, desc: "features import hostfile"}
+            - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import hostfile"}
+        # This code runs as root on behalf of postgres, so it must stay small. It starts no program and makes no request.
+        root-helper:
+          list-mode: strict
+          files: ["**/internal/command/roothelper/**", "**/internal/command/hostdir/**", "!$test"]
+          allow: [bytes, encoding/json, errors, fmt, io, maps, os$, os/user, path/filepath, slices, strconv, syscall,
+            github.com/rogpeppe/go-internal/diff,
+            github.com/pgha/pgha/internal/base,
+            github.com/pgha/pgha/internal/command/hostdir,
+            github.com/pgha/pgha/internal/config,
+            github.com/pgha/pgha/internal/feature/pooler$,
+            github.com/pgha/pgha/internal/feature/tokenrotation,
+            github.com/pgha/pgha/internal/hostfile,
+            github.com/pgha/pgha/internal/migrate,
+            github.com/pgha/pgha/internal/postgres/proc]
         rest-server:
           list-mode: lax
           files: ["**/internal/**", "!**/internal/agent/**", "!**/internal/command/agentcmd/**", "!$test"]

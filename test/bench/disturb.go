@@ -125,7 +125,7 @@ func (c *campaign) load(root string) error {
 		}
 		sources := append(measuredSources(), "deploy/systemd")
 		if name == patroni {
-			sources = []string{"internal/command/setup", "test/bench", "test/cluster"}
+			sources = []string{"internal/command/setup", "internal/hostfile", "internal/profile", "test/bench", "test/cluster"}
 		}
 		key, err := sourcesKey(os.DirFS(root), sources,
 			found[1:], runtime.Version(), benchreport.Machine(), os.TempDir(), c.o.trial)

@@ -14,6 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/command/setup"
+	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/profile"
 )
 
@@ -44,7 +45,7 @@ func (c *Cluster) runInit(ctx context.Context) error {
 	}
 	var file bytes.Buffer
 	err = setup.Run(ctx, setup.Options{
-		Choices: setup.Choices{Hosts: hosts, SynchronousMode: mode},
+		Choices: hostfile.Choices{Hosts: hosts, SynchronousMode: mode},
 		Address: hosts[0], Name: "first", BinDir: o.PostgresBin, Config: filepath.Join(c.Dir, "pgha.yml"),
 		Format: "text", DryRun: true,
 	}, setup.Console{In: strings.NewReader(""), Out: &file, Err: io.Discard})

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -80,4 +81,14 @@ func Cause(err error) string {
 		}
 	}
 	return err.Error()
+}
+
+// Flag returns the error for an invalid or missing command-line flag. value is empty if the flag is missing or is a
+// secret.
+func Flag(flag, value, problem, hint string) error {
+	name := "--" + flag
+	if value != "" {
+		name += " " + strconv.Quote(value)
+	}
+	return With(errors.New(name+": "+problem), "%s", hint)
 }

@@ -20,12 +20,14 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/command/containercmd"
+	"github.com/pgha/pgha/internal/command/roothelper"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/monitor"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/security"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // Main runs the command in os.Args, and returns the exit status.
@@ -55,8 +57,8 @@ func Main() int {
 	if len(os.Args) == 2 && os.Args[1] == setup.EtcdCommand {
 		return report(runEtcdFiles())
 	}
-	if len(os.Args) == 2 && os.Args[1] == rotationHelperCommand {
-		return report(runRotationHelper())
+	if len(os.Args) == 2 && os.Args[1] == roothelper.Command {
+		return report(roothelper.Serve(hostfile.DefaultConfig, os.Stdin, os.Stdout))
 	}
 	return report(newCommand().Execute())
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // runInitProbe tests the backup location for init, as the user that will take the backups.
@@ -107,14 +108,14 @@ are missing, and shows any edit. Put your own settings into pgha.local.yml and p
 	f.StringVar(&o.BinDir, "bin-dir", "", "directory of the PostgreSQL programs (default: detected)")
 	f.StringVar(&o.DataDir, "data-dir", "", "data directory (default: /var/lib/pgha/VERSION/CLUSTER)")
 	f.StringVar(&o.SynchronousMode, "synchronous-mode", "", "off, on or quorum (default: quorum)")
-	f.StringVarP(&o.Config, "config", "c", setup.DefaultConfig, "configuration file")
+	f.StringVarP(&o.Config, "config", "c", hostfile.DefaultConfig, "configuration file")
 	f.StringVarP(&o.Format, "output", "o", "text", "output format: text or json")
 	f.BoolVar(&o.DryRun, "dry-run", false, "print the configuration and change nothing")
 	return cmd
 }
 
 func newRecoverCommand() *cobra.Command {
-	o := setup.Options{Config: setup.DefaultConfig}
+	o := setup.Options{Config: hostfile.DefaultConfig}
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "Continue on this host after the other hosts are permanently lost",
@@ -148,7 +149,7 @@ func runEtcdFiles() error {
 	if err := json.NewDecoder(os.Stdin).Decode(&request); err != nil {
 		return err
 	}
-	c, err := config.LoadClient(setup.DefaultConfig, nil)
+	c, err := config.LoadClient(hostfile.DefaultConfig, nil)
 	if err != nil {
 		return err
 	}
@@ -185,9 +186,6 @@ func runEtcdFiles() error {
 	return etcdserver.Recreate(ctx, settings, keys, request.KeepAs)
 }
 
-// rotationHelperCommand is the argument with which pgha-token@.service runs this program.
-const rotationHelperCommand = "token-helper"
-
 func newRotateTokenCommand() *cobra.Command {
 	var o setup.Options
 	cmd := &cobra.Command{
@@ -211,5 +209,3 @@ command on any member.`,
 	cmd.Flags().StringVarP(&o.Format, "output", "o", "text", "output format: text or json")
 	return cmd
 }
-
-func runRotationHelper() error { return setup.ServeRotation(os.Stdin, os.Stdout) }

@@ -16,9 +16,9 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/wait"
-	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/security"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // loadIdentity loads the certificate of pgha.tls, if it is set, and writes the files for PostgreSQL.
@@ -73,12 +73,12 @@ func newTLSCommand() *cobra.Command {
 		Use:   "ca [CONFIG.yml]",
 		Short: "Print the CA certificates with which clients verify PostgreSQL and poolers",
 		Long: `Prints the CA certificates of the members and of the poolers, in PEM format. They are not secret, and
-are the same on all members. The default configuration is ` + setup.DefaultConfig + `.`,
+are the same on all members. The default configuration is ` + hostfile.DefaultConfig + `.`,
 		Example: `  pgha-agent tls ca > ca.crt
   psql "host=db1 user=app sslmode=verify-full sslrootcert=ca.crt"`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path := append(args, setup.DefaultConfig)[0]
+			path := append(args, hostfile.DefaultConfig)[0]
 			c, err := config.LoadClient(path, os.Environ())
 			if err != nil {
 				return err
@@ -161,7 +161,7 @@ years, and has a CA of its own, so it does not pass as a member's. ca.crt verifi
 the poolers.
 
 The secret is that of PGHA_CLUSTER_SECRET, PGHA_CLUSTER_SECRET_FILE or the configuration, which is
-` + setup.DefaultConfig + ` by default.`,
+` + hostfile.DefaultConfig + ` by default.`,
 		Example: "  pgha-agent tls issue --hosts db.example.com,10.0.0.5 --out /var/lib/postgresql/pooler-tls",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -173,7 +173,7 @@ The secret is that of PGHA_CLUSTER_SECRET, PGHA_CLUSTER_SECRET_FILE or the confi
 				SecretFile: os.Getenv("PGHA_CLUSTER_SECRET_FILE"),
 			}
 			if len(args) > 0 || !secret.Enabled() {
-				c, err := config.LoadClient(append(args, setup.DefaultConfig)[0], os.Environ())
+				c, err := config.LoadClient(append(args, hostfile.DefaultConfig)[0], os.Environ())
 				if err != nil {
 					return withAccessHint(err)
 				}

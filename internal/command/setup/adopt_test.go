@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -39,9 +40,9 @@ func TestCheckServer(t *testing.T) {
 		"unused archive":       {server: testServer("*", map[string]string{"archive_command": "x"})},
 		"client on a host":     {onHost, `GRANT pgha_clients TO "shop"`},
 	} {
-		p := &plan{host: &host{Choices: defaults().Choices, configFile: DefaultConfig}}
+		p := &hostfile.Host{Choices: defaults().Choices, ConfigFile: hostfile.DefaultConfig}
 		p.Backup = "/mnt/backups"
-		err := p.checkServer(c.server)
+		err := checkServer(p, Options{}, c.server)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(errhint.Text(err), c.want) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
@@ -69,7 +70,7 @@ func TestAdoptedConfiguration(t *testing.T) {
 		"ssl_key_file": "/etc/key", "log_directory": "/var/log/db", "archive_mode": "on", "archive_command": "/bin/push %p",
 	}, "host all all 10.0.0.0/8 trust")
 	s.patroni = map[string]any{"pause": true, "ttl": 20, "maximum_lag_on_failover": 7}
-	if err := first.setAdoptedSettings(s); err != nil {
+	if err := setAdoptedSettings(first.host, s); err != nil {
 		t.Fatal(err)
 	}
 	c, err := config.Parse("pgha.yml", configuration(t, first), nil)
@@ -102,9 +103,9 @@ func TestAdoptedConfiguration(t *testing.T) {
 		t.Errorf("pg_hba exposes the trust rule, or overrides the rules for postgres: %q", e.PgHBA)
 	}
 
-	_, second := load(t, Options{Token: first.token(), Config: DefaultConfig},
+	_, second := load(t, Options{Token: first.Token(), Config: hostfile.DefaultConfig},
 		testMachine(t, "db2", "10.0.0.2", "17"))
-	if !second.Bootstrap.Adopted || second.PostgreSQL.Authentication.Rewind.Username != adoptedRewindRole ||
+	if !second.Bootstrap.Adopted || second.PostgreSQL.Authentication.Rewind.Username != hostfile.AdoptedRewindRole ||
 		second.PostgreSQL.Authentication.Superuser.Password.IsSet() {
 		t.Errorf("the second host may run initdb, or has the roles of a new cluster: %+v", second.PostgreSQL.Authentication)
 	}

@@ -9,35 +9,39 @@ import (
 	"os"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // This file proves that the hosts share a repository that is a directory. The first host writes the cluster's marker,
 // which the leader later records in the store. The others must find it.
 
-// chooseBackupMarker sets the value of the marker on the first host. It follows from the secret, so a repeated init
-// leaves only one marker.
-func (p *plan) chooseBackupMarker() {
-	if p.first {
-		p.BackupMarker = ""
+// newBackupMarker returns the value of the marker that the first host writes, or "" if the repository needs none. It
+// follows from the secret, so a repeated init leaves only one marker.
+func newBackupMarker(h *hostfile.Host, backups config.Backup) string {
+	tool := backups.PgBackRest
+	if h.Backup == "" || tool == nil || tool.Repos[0].Volume == nil {
+		return ""
 	}
-	if tool := p.backup.PgBackRest; p.first && p.Backup != "" && tool != nil && tool.Repos[0].Volume != nil {
-		p.BackupMarker = fmt.Sprintf("%x", sha256.Sum256([]byte("backup marker "+p.Secrets[0])))[:backup.MarkerLength]
-	}
+	return fmt.Sprintf("%x", sha256.Sum256([]byte("backup marker "+h.Secrets[0])))[:backup.MarkerLength]
 }
 
-// backupMarkers returns the values of the markers by directory. The token's applies unless a running cluster has its own.
-func (p *plan) backupMarkers(ctx context.Context) map[string]string {
+// tokenMarkers returns the value of the token's marker by directory.
+func (r repository) tokenMarkers() map[string]string {
 	values := map[string]string{}
-	if p.BackupMarker != "" {
-		values[p.backup.PgBackRest.Global["repo1-path"]] = p.BackupMarker
+	if r.host.BackupMarker != "" {
+		values[r.backup.PgBackRest.Global["repo1-path"]] = r.host.BackupMarker
 	}
-	if !p.flags.Join {
-		return values
-	}
-	_ = p.withCluster(func(_ *admin.Client, store dcs.Store) error { // the other checks of --join report a failure
+	return values
+}
+
+// clusterMarkers returns the markers of the running cluster, or tokenMarkers if it has none.
+func (r repository) clusterMarkers(ctx context.Context) map[string]string {
+	values := r.tokenMarkers()
+	_ = withCluster(r.host, func(_ *admin.Client, store dcs.Store) error { // the other checks of --join report a failure
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		snapshot, err := store.Load(ctx)

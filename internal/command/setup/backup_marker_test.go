@@ -11,19 +11,19 @@ import (
 
 func TestBackupMarker_FurtherHostMustFindIt(t *testing.T) {
 	dir := t.TempDir()
-	first := newHost(t, func(o *Options) { o.Backup = dir })
+	first := firstHost(t, func(o *Options) { o.Backup = dir })
 	o := defaults()
-	o.Hosts, o.Token = nil, first.token()
-	second, err := newPlan(t.Context(), o, testMachine(t, "db2", "10.0.0.2", "15"))
+	o.Hosts, o.Token = nil, first.Token()
+	second, err := planNew(t, o, testMachine(t, "db2", "10.0.0.2", "15"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	tool := repo.New(config.Backup{PgBackRest: first.backup.PgBackRest}, repo.Local{})
-	request := func(p *plan) probeRequest {
-		return probeRequest{Cluster: p.Cluster, Markers: p.backupMarkers(t.Context())}
+	request := func(p *planned) probeRequest {
+		return probeRequest{Cluster: p.Cluster, Markers: p.repository().tokenMarkers()}
 	}
 	// An earlier attempt has left a marker under the mount point.
-	if err := request(newHost(t, func(o *Options) { o.Backup = dir })).writeMarkers(tool); err != nil {
+	if err := request(firstHost(t, func(o *Options) { o.Backup = dir })).writeMarkers(tool); err != nil {
 		t.Fatal(err)
 	}
 	if got := request(second).findMarkers(tool, ""); !strings.Contains(got.Problem, "does not share") {

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/hostfile"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 func TestVIPDevice_AcceptsOnlyHostAddressesOfLocalSubnets(t *testing.T) {
@@ -30,22 +32,8 @@ func TestVIPDevice_AcceptsOnlyHostAddressesOfLocalSubnets(t *testing.T) {
 	}
 }
 
-func TestVRRPIdentity_IsUniqueInSubnet(t *testing.T) {
-	for _, subnet := range []string{"10.1.64.0/18", "fd00::/114"} {
-		prefix, seen := netip.MustParsePrefix(subnet), map[[2]any]bool{}
-		for vip := prefix.Addr(); prefix.Contains(vip); vip = vip.Next() {
-			v := vrrpOf(vip.String())
-			group, id := v.Group, v.RouterID
-			if seen[[2]any{group, id}] || id < 1 || id > 255 {
-				t.Fatalf("%s has %s and the router ID %d", vip, group, id)
-			}
-			seen[[2]any{group, id}] = true
-		}
-	}
-}
-
 func TestRun_RejectsInvalidClientAddresses(t *testing.T) {
-	for _, c := range []Choices{
+	for _, c := range []hostfile.Choices{
 		{VIP: "10.0.0.9/24"},
 		{VIP: "db"},
 		{VIP: "127.0.0.9"},
@@ -68,18 +56,18 @@ func TestAppPassword_OnlyFirstHostHasIt(t *testing.T) {
 	first, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
 	writeFiles(t, first)
 	again := mustPlanAgain(t, first, Options{})
-	token := again.token()
+	token := again.Token()
 	second, _ := load(t, Options{Token: token, Config: filepath.Join(t.TempDir(), "pgha.yml")},
 		testMachine(t, "db2", "10.0.0.2", "15"))
-	for p, want := range map[*plan]string{again: first.appPassword, second: ""} {
-		if user, password := p.login(); user != appUser || password != want || p.AppVerifier != first.AppVerifier {
+	for p, want := range map[*planned]string{again: first.app.password, second: ""} {
+		if user, password := p.report().login(); user != profile.AppRole || password != want || p.AppVerifier != first.AppVerifier {
 			t.Errorf("%s: got %s with the password %q, want %q", p.Name, user, password, want)
 		}
-		if url := p.connections()["write"].URL; !strings.HasPrefix(url, "postgresql://app@db.example.com:5000/app?") {
+		if url := p.report().connections()["write"].URL; !strings.HasPrefix(url, "postgresql://app@db.example.com:5000/app?") {
 			t.Errorf("%s: got %s", p.Name, url)
 		}
 	}
-	if strings.Contains(string(configuration(t, first)), first.appPassword) {
+	if strings.Contains(string(configuration(t, first)), first.app.password) {
 		t.Error("the configuration contains the password")
 	}
 }

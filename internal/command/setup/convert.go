@@ -2,39 +2,31 @@ package setup
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/command/hostdir"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/generated"
+	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/migrate"
 )
+
+// This file writes host.json on a host that an earlier version has set up.
 
 // keptSuffix marks the copy of a file as an earlier version had it.
 const keptSuffix = ".before-upgrade"
 
-// earlierFiles returns the files of a host that has no host.json because an earlier version has set it up.
-func earlierFiles(configFile string) (migrate.HostFiles, bool) {
-	read := func(name string) []byte {
-		text, _ := readOwnFile(filepath.Join(filepath.Dir(configFile), name)) // most hosts lack some of the files
-		return text
-	}
-	return migrate.ReadHost(read(filepath.Base(configFile)), read)
-}
-
 // checkAgentRestarted refuses while the agent of the earlier version runs. It does not read the local files, so the
 // reload after the conversion would drop the operator's edits.
 func checkAgentRestarted(ctx context.Context, configFile string) error {
-	if _, earlier := earlierFiles(configFile); !earlier {
+	if _, earlier := hostdir.EarlierFiles(configFile); !earlier {
 		return nil
 	}
 	pid, _ := run(ctx, "systemctl", "show", "--property=MainPID", "--value", "pgha-agent") // empty without systemd
@@ -45,24 +37,34 @@ func checkAgentRestarted(ctx context.Context, configFile string) error {
 	return nil
 }
 
+// loadServer is hostdir.Dir.LoadServer, after any conversion.
+func loadServer(configFile, manual string) (*hostfile.Host, *hostdir.Dir, error) {
+	if err := convertHost(configFile, io.Discard); err != nil {
+		return nil, nil, err
+	}
+	dir := hostdir.Of(configFile)
+	h, err := dir.LoadServer(manual)
+	return h, dir, err
+}
+
 // convertHost writes host.json on a host that an earlier version has set up, and moves the operator's edits of the
 // generated files into the files that override them. The running services notice neither. The generated files then
 // count as outdated, so the next command that writes files replaces them.
 func convertHost(configFile string, progress io.Writer) error {
-	h := &host{configFile: configFile}
-	old, earlier := earlierFiles(configFile)
+	h := &hostfile.Host{ConfigFile: configFile}
+	old, earlier := hostdir.EarlierFiles(configFile)
 	if !earlier {
 		return nil
 	}
-	unlock, err := h.lockDirectory()
+	unlock, err := hostdir.Of(configFile).Lock()
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if exists(h.path(generated.HostFile)) {
+	if hostdir.Exists(h.Path(hostfile.Name)) {
 		return nil
 	}
-	if err := h.convert(old, progress); err != nil {
+	if err := convert(h, old, progress); err != nil {
 		return errhint.With(
 			fmt.Errorf("could not convert the files that an earlier version of init has written: %s", err.Error()),
 			"correct %s or %s, and repeat the command", configFile, config.LocalFile(configFile))
@@ -70,60 +72,60 @@ func convertHost(configFile string, progress io.Writer) error {
 	return nil
 }
 
-func (h *host) convert(old migrate.HostFiles, progress io.Writer) error {
-	if err := h.readEarlier(old); err != nil {
+func convert(h *hostfile.Host, old migrate.HostFiles, progress io.Writer) error {
+	if err := readEarlier(h, old); err != nil {
 		return err
 	}
-	if err := h.moveEdits(old, progress); err != nil {
+	if err := moveEdits(h, old, progress); err != nil {
 		return err
 	}
-	if err := h.keepFilesWithoutOverride(progress); err != nil {
+	if err := keepFilesWithoutOverride(h, progress); err != nil {
 		return err
 	}
-	p, err := existingPlan(Options{}, h)
+	member, err := observeMember(h)
 	if err != nil {
 		return err
 	}
-	p.Hosts = h.Hosts
-	p.Name, p.DataDir = h.Name, h.DataDir // the operator's own file may override them
+	member.takeAccess(h)
+	member.takeSettings(h)
 	if h.VIPDevice == "" {
-		p.VIP = "" // this host does not hold the address yet
+		h.VIP = "" // this host does not hold the address yet
 	}
-	if err := p.finish(); err != nil {
+	if _, err := derive(h); err != nil {
 		return err
 	}
-	p.Checksums = map[string]string{}
+	h.Checksums = map[string]string{}
 	for _, path := range []string{
-		h.configFile, h.path("pooler.env"), h.path("pooler/tls.pem"), h.path("vip/check"), h.path("vip/keepalived.conf"),
-		h.path("cluster.secret"), h.path("cluster.secret" + pki.FormerSuffix), h.caFile(), h.path("pooler/password"),
+		h.ConfigFile, h.Path("pooler.env"), h.PoolerCertificateFile(), h.Path("vip/check"), h.Path("vip/keepalived.conf"),
+		h.Path("cluster.secret"), h.Path("cluster.secret" + pki.FormerSuffix), h.CAFile(), h.Path("pooler/password"),
 	} {
 		if text, err := os.ReadFile(path); err == nil {
-			p.Checksums[path] = checksum(string(text))
+			h.Checksums[path] = hostfile.Checksum(string(text))
 		}
 	}
-	if err := p.save(); err != nil { // last, so that an interrupted conversion is repeated
+	if err := hostdir.Write(h.Document()); err != nil { // last, so that an interrupted conversion is repeated
 		return err
 	}
-	fmt.Fprintf(progress, "Converted the setup of an earlier version to %s.\n", h.path(generated.HostFile))
+	fmt.Fprintf(progress, "Converted the setup of an earlier version to %s.\n", h.Path(hostfile.Name))
 	return nil
 }
 
 // readEarlier fills h from the files of an earlier version.
-func (h *host) readEarlier(old migrate.HostFiles) error {
-	c, err := h.readConfigured(old.Config)
+func readEarlier(h *hostfile.Host, old migrate.HostFiles) error {
+	c, err := readConfigured(h, old.Config)
 	if err != nil {
 		return err
 	}
-	secrets, _ := readOwnFile(h.path("cluster.secret")) // the next check reports a missing file
+	secrets, _ := hostdir.ReadOwnFile(h.Path("cluster.secret")) // the next check reports a missing file
 	// The operator may have chosen another password for the REST API.
-	if err = h.rebuildSecrets("", c.RestAPI.Authentication.Password); err != nil && len(h.Secrets) > 0 {
-		err = h.derivePasswords(h.Secrets[0])
+	if err = rebuildSecrets(h, "", c.RestAPI.Authentication.Password); err != nil && len(h.Secrets) > 0 {
+		err = h.DerivePasswords(h.Secrets[0])
 	}
 	if err != nil || len(bytes.Fields(secrets)) != len(h.Secrets) {
 		return fmt.Errorf("%s must have only secrets from pgha-agent init: change back to the token's secret, "+
-			"which is its part before the first dot", h.path("cluster.secret"))
+			"which is its part before the first dot", h.Path("cluster.secret"))
 	}
-	h.rebuildChoices(c)
+	rebuildChoices(h, c)
 	description, err := old.Description()
 	if err != nil {
 		return err
@@ -133,59 +135,76 @@ func (h *host) readEarlier(old migrate.HostFiles) error {
 		return err
 	}
 	if settings, _, err := config.ParseDynamic(h.Settings); err == nil && len(h.Settings) > 0 {
-		h.takeSettings(settings)
+		h.TakeSettings(settings)
 	}
-	return h.validate()
+	return h.Validate()
 }
 
 // moveEdits adds the differences between the old files and the generated ones to the operator's own files.
-func (h *host) moveEdits(old migrate.HostFiles, progress io.Writer) error {
-	yml, ymlErr := h.render("pgha.yml")
-	env, envErr := h.render("pooler.env")
-	if err := cmp.Or(ymlErr, envErr); err != nil {
+func moveEdits(h *hostfile.Host, old migrate.HostFiles, progress io.Writer) error {
+	yml, err := h.Render("pgha.yml")
+	if err != nil {
 		return err
 	}
-	for _, f := range []struct {
-		path    string
-		text    []byte
-		local   file
-		convert func(local []byte) ([]byte, error)
-	}{{
-		h.configFile, old.Config,
-		file{path: config.LocalFile(h.configFile), group: "postgres"},
+	env, err := h.Render("pooler.env")
+	if err != nil {
+		return err
+	}
+	for _, f := range []editedFile{{
+		h.ConfigFile, old.Config,
+		hostfile.File{Path: config.LocalFile(h.ConfigFile), Group: "postgres"},
 		func(local []byte) ([]byte, error) { return old.LocalConfig([]byte(yml), local) },
 	}, {
-		h.path("pooler.env"), old.PoolerEnv,
-		file{path: h.path("pooler.local.env")},
+		h.Path("pooler.env"), old.PoolerEnv,
+		hostfile.File{Path: h.Path("pooler.local.env")},
 		func(local []byte) ([]byte, error) { return old.LocalPoolerEnv([]byte(env), local), nil },
 	}} {
-		local, err := readOwnFile(f.local.path)
-		if err != nil && exists(f.local.path) {
+		if err := f.move(progress); err != nil {
 			return err
 		}
-		next, err := f.convert(local)
-		if err = cmp.Or(err, keepCopy(f.path, f.text)); err != nil {
-			return err
-		}
-		if bytes.Equal(next, local) {
-			continue
-		}
-		f.local.text = string(next)
-		if err := keepCopy(f.local.path, local); err != nil {
-			return err
-		}
-		if err := f.local.write(); err != nil {
-			return err
-		}
-		fmt.Fprintf(progress, "Moved your changes of %s to %s.\n", f.path, f.local.path)
 	}
 	return nil
 }
 
+// editedFile is a file of an earlier version, whose edits now belong into local.
+type editedFile struct {
+	path  string
+	text  []byte
+	local hostfile.File
+	// addEdits returns the new content of local for its present one.
+	addEdits func(local []byte) ([]byte, error)
+}
+
+func (f editedFile) move(progress io.Writer) error {
+	local, err := hostdir.ReadOwnFile(f.local.Path)
+	if err != nil && hostdir.Exists(f.local.Path) {
+		return err
+	}
+	next, err := f.addEdits(local)
+	if err != nil {
+		return err
+	}
+	if err := keepCopy(f.path, f.text); err != nil {
+		return err
+	}
+	if bytes.Equal(next, local) {
+		return nil
+	}
+	if err := keepCopy(f.local.Path, local); err != nil {
+		return err
+	}
+	f.local.Text = string(next)
+	if err := hostdir.Write(f.local); err != nil {
+		return err
+	}
+	fmt.Fprintf(progress, "Moved your changes of %s to %s.\n", f.path, f.local.Path)
+	return nil
+}
+
 // keepFilesWithoutOverride saves the files that an operator may have edited, and that no local file can override.
-func (h *host) keepFilesWithoutOverride(progress io.Writer) error {
-	for _, path := range []string{h.path("vip/keepalived.conf"), h.path("vip/check"), h.caFile()} {
-		text, err := readOwnFile(path)
+func keepFilesWithoutOverride(h *hostfile.Host, progress io.Writer) error {
+	for _, path := range []string{h.Path("vip/keepalived.conf"), h.Path("vip/check"), h.CAFile()} {
+		text, err := hostdir.ReadOwnFile(path)
 		if err != nil { // most hosts have no virtual address
 			continue
 		}
@@ -199,9 +218,9 @@ func (h *host) keepFilesWithoutOverride(progress io.Writer) error {
 
 // keepCopy saves the content of a file, with the operator's comments, unless it is empty or has been saved.
 func keepCopy(path string, text []byte) error {
-	kept := file{path: path + keptSuffix, text: string(text)}
-	if err := kept.checkDirectory(); err != nil || len(text) == 0 || exists(kept.path) {
+	kept := hostfile.File{Path: path + keptSuffix, Text: string(text)}
+	if err := hostdir.CheckDirectory(kept.Path); err != nil || len(text) == 0 || hostdir.Exists(kept.Path) {
 		return err
 	}
-	return kept.write()
+	return hostdir.Write(kept)
 }

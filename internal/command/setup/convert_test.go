@@ -7,8 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/command/hostdir"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/generated"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // earlierHost returns the configuration file of a host with the files that init of e15594b0 has written.
@@ -23,34 +24,34 @@ func earlierHost(t *testing.T, kind string) string {
 }
 
 // convertAndRepair does what init does without flags.
-func convertAndRepair(t *testing.T, configFile string) *host {
+func convertAndRepair(t *testing.T, configFile string) *hostfile.Host {
 	t.Helper()
 	if err := convertHost(configFile, io.Discard); err != nil {
 		t.Fatal(err)
 	}
-	h, err := loadHost(configFile)
+	h, err := hostdir.Of(configFile).Load()
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, output := repairHost(t, &plan{host: h}, false)
-	if strings.Contains(output, "Warning") || !generated.ByInit([]byte(readTestFile(configFile))) {
+	_, output := repair(t, configFile, false)
+	if strings.Contains(output, "Warning") || !hostfile.ByInit([]byte(readTestFile(configFile))) {
 		t.Errorf("the files were not replaced: %s", output)
 	}
 	return h
 }
 
 func TestConvert_UneditedHostNeedsNoLocalFiles(t *testing.T) {
-	secret, choices, err := parseToken(strings.TrimSpace(readTestFile("testdata/e15594b0/token")))
+	secret, choices, err := hostfile.ParseToken(strings.TrimSpace(readTestFile("testdata/e15594b0/token")))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, kind := range []string{"server", "witness"} {
 		h := convertAndRepair(t, earlierHost(t, kind))
-		if local, _ := filepath.Glob(h.path("*.local.*")); len(local) > 0 {
+		if local, _ := filepath.Glob(h.Path("*.local.*")); len(local) > 0 {
 			t.Errorf("%s: %s has:\n%s", kind, local[0], readTestFile(local[0]))
 		}
 		h.PGVersion = choices.PGVersion // it follows from the data
-		if kind == "server" && h.token() != encodeToken(secret, choices) || h.isWitness() != (kind == "witness") {
+		if kind == "server" && h.Token() != hostfile.EncodeToken(secret, choices) || h.IsWitness() != (kind == "witness") {
 			t.Errorf("%s: got %+v, want the choices %+v", kind, h, choices)
 		}
 	}
@@ -61,7 +62,7 @@ func TestConvert_KeepsEditsThroughAnInterruption(t *testing.T) {
 	old := strings.NewReplacer("member_hba: true", "member_hba: false", "username: pgha\n    password: ",
 		"username: pgha\n    password: 0123 # was ").Replace(readTestFile(configFile)) + "tags: {nofailover: true}\n"
 	writeTestFile(t, configFile, old)
-	hostFile := filepath.Join(filepath.Dir(configFile), generated.HostFile)
+	hostFile := filepath.Join(filepath.Dir(configFile), hostfile.Name)
 	if err := convertHost(configFile, io.Discard); err != nil || os.Remove(hostFile) != nil { // its last step is undone
 		t.Fatal(err)
 	}

@@ -11,15 +11,18 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/command/hostdir"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 var updateGolden = flag.Bool("update", false, "rewrite the golden files")
 
 // modes returns the plan of a host in each mode of init.
-func modes(t *testing.T) map[string]*plan {
+func modes(t *testing.T) map[string]*planned {
 	t.Helper()
-	all := map[string]*plan{}
-	first := func(name string, change func(*Options)) *plan {
+	all := map[string]*planned{}
+	first := func(name string, change func(*Options)) *planned {
 		o := defaults()
 		change(&o)
 		m := testMachine(t, "db1", "10.0.0.1", "17")
@@ -27,8 +30,8 @@ func modes(t *testing.T) map[string]*plan {
 		all[name], _ = load(t, o, m)
 		return all[name]
 	}
-	second := func(name string, p *plan, restore bool) {
-		o := Options{Token: p.token(), Config: DefaultConfig, Restore: restore, Site: "east"}
+	second := func(name string, p *planned, restore bool) {
+		o := Options{Token: p.Token(), Config: hostfile.DefaultConfig, Restore: restore, Site: "east"}
 		all[name], _ = load(t, o, testMachine(t, "db2", "10.0.0.2", "17"))
 	}
 	first("single", func(o *Options) { o.Hosts = o.Hosts[:1] })
@@ -47,7 +50,7 @@ func modes(t *testing.T) map[string]*plan {
 	s := testServer("*", map[string]string{"work_mem": "7MB", "log_directory": "/var/log/db"},
 		"host all all 10.0.0.0/8 md5")
 	s.patroni = map[string]any{"pause": true, "maximum_lag_on_failover": 7}
-	if err := p.setAdoptedSettings(s); err != nil {
+	if err := setAdoptedSettings(p.host, s); err != nil {
 		t.Fatal(err)
 	}
 	second("adopt-second", p, false)
@@ -55,49 +58,51 @@ func modes(t *testing.T) map[string]*plan {
 	first("vip", func(o *Options) { o.VIP = "10.0.0.9" }).VIPDevice = "eth0"
 
 	p = first("witness-first", func(o *Options) { o.Witness = true })
-	o := Options{Token: p.token(), Config: DefaultConfig}
+	o := Options{Token: p.Token(), Config: hostfile.DefaultConfig}
 	var err error
-	if all["witness"], err = newPlan(t.Context(), o, testMachine(t, "small", "10.0.0.3")); err != nil {
+	if all["witness"], err = planNew(t, o, testMachine(t, "small", "10.0.0.3")); err != nil {
 		t.Fatal(err)
 	}
 	return all
 }
 
+var verifiers = regexp.MustCompile(`SCRAM-SHA-256\$[0-9]+:[A-Za-z0-9+/=$:]+`)
+
 // describe returns the files of a plan, and the text that init prints. Random values are replaced by their names.
-func describe(t *testing.T, p *plan) string {
+func describe(t *testing.T, p *planned) string {
 	t.Helper()
-	files, err := p.files()
+	files, err := hostdir.Files(p.host)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var all string
 	for _, f := range files {
-		if f.path == p.configFile { // the settings matter here, not their layout
+		if f.Path == p.ConfigFile { // the settings matter here, not their layout
 			var settings map[string]any
-			if err := yaml.Unmarshal([]byte(f.text), &settings); err != nil {
+			if err := yaml.Unmarshal([]byte(f.Text), &settings); err != nil {
 				t.Fatal(err)
 			}
 			text, _ := yaml.Marshal(settings)
-			f.text = string(text)
+			f.Text = string(text)
 		}
-		if f.secret && f.path != backupOptionsFile {
-			f.text = ""
+		if f.Secret && f.Path != hostfile.BackupOptionsFile {
+			f.Text = ""
 		}
-		all += fmt.Sprintf("-- %s --\n%s", f.path, f.text)
+		all += fmt.Sprintf("-- %s --\n%s", f.Path, f.Text)
 	}
 	p.flags.NoStart = true
-	all += "-- output --\n" + p.nextSteps(t.Context())
-	names := []string{p.token(), "TOKEN"}
+	all += "-- output --\n" + p.report().nextSteps(t.Context())
+	names := []string{p.Token(), "TOKEN"}
 	for _, account := range []string{"restapi", "superuser", "replication", "rewind", "pooler", "admin"} {
-		names = append(names, p.password(account), strings.ToUpper(account))
+		names = append(names, p.Password(account), strings.ToUpper(account))
 	}
 	if p.BinDir != "" {
 		names = append(names, p.BinDir, "BIN")
 	}
-	if p.appPassword != "" {
-		names = append(names, p.appPassword, "APP")
+	if p.app.password != "" {
+		names = append(names, p.app.password, "APP")
 	}
-	return regexp.MustCompile(verifierPattern).ReplaceAllString(strings.NewReplacer(names...).Replace(all), "VERIFIER")
+	return verifiers.ReplaceAllString(strings.NewReplacer(names...).Replace(all), "VERIFIER")
 }
 
 func TestFiles_MatchGoldenFilesInEachMode(t *testing.T) {

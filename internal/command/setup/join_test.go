@@ -37,8 +37,8 @@ func TestChooseSeat(t *testing.T) {
 		{lost, "db4", "2", "", "has this address"},
 		{etcdDown, "db4", "4", "", "its agent is running"},
 	} {
-		p := &plan{host: &host{Name: c.name, Address: c.address}, flags: Options{Replace: strings.Fields(c.replace)}}
-		s, err := p.chooseSeat(admin.Membership{
+		a := applicant{name: c.name, address: c.address, replace: strings.Fields(c.replace)}
+		s, err := a.chooseSeat(admin.Membership{
 			Members: []admin.MemberInfo{up("1"), up("2"), c.third}, Removed: []string{"removed"},
 		})
 		got := fmt.Sprintf("voter=%t hosts=%v lost=%d confirm=%t", s.voter, s.hosts, len(s.lost), s.confirm)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strconv"
@@ -17,17 +16,14 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/generated"
+	"github.com/pgha/pgha/internal/command/hostdir"
+	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/profile"
 )
 
 // This file rebuilds a lost host.json. It reads inputs from generated files, because the running
 // services use those, and no token has the name, the address or the directories of this host. It needs no running
 // cluster, so that it also works before a recovery.
-
-// errHostFileLost means that init has set up this host, and that its host.json is missing or damaged.
-var errHostFileLost = errors.New("the description of this host is missing or damaged")
 
 // configuredHost is the part of the generated pgha.yml that describes the host.
 type configuredHost struct {
@@ -53,8 +49,8 @@ type configuredHost struct {
 
 // rebuildIfLost writes a new host.json in place of a lost one, and keeps a damaged file. It reads the token into o.
 func rebuildIfLost(ctx context.Context, o *Options, console Console) error {
-	if _, err := loadHost(o.Config); !errors.Is(err, errHostFileLost) || o.DryRun {
-		return nil // prepare reports any error
+	if _, err := hostdir.Of(o.Config).Load(); !errors.Is(err, hostdir.ErrLost) {
+		return nil // the caller's own Load reports any error
 	}
 	if o.Token == "-" {
 		if err := complete(ctx, o, machine{}, console); err != nil {
@@ -63,13 +59,13 @@ func rebuildIfLost(ctx context.Context, o *Options, console Console) error {
 	}
 	h, err := rebuildHost(*o)
 	if err != nil {
-		return fmt.Errorf("could not rebuild %s: %w", generated.HostFile, err)
+		return fmt.Errorf("could not rebuild %s: %w", hostfile.Name, err)
 	}
-	path := h.path(generated.HostFile)
+	path := h.Path(hostfile.Name)
 	if err := os.Rename(path, path+".damaged"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := h.save(); err != nil {
+	if err := hostdir.Write(h.Document()); err != nil {
 		return err
 	}
 	fmt.Fprintf(console.Err, "Rebuilt %s.\n", path)
@@ -79,69 +75,75 @@ func rebuildIfLost(ctx context.Context, o *Options, console Console) error {
 // rebuildHost returns the description from which the present files follow, except for the section bootstrap, which a
 // member of an existing cluster does not need. Only a token has the role app's verifier and the needs of an adopted
 // server.
-func rebuildHost(o Options) (*host, error) {
-	h := &host{configFile: o.Config}
-	text, err := readOwnFile(o.Config)
+func rebuildHost(o Options) (*hostfile.Host, error) {
+	h := &hostfile.Host{ConfigFile: o.Config}
+	text, err := hostdir.ReadOwnFile(o.Config)
 	if err != nil {
 		return nil, fmt.Errorf("could not read %s: %w", o.Config, err)
 	}
-	c, err := h.readConfigured(text)
+	c, err := readConfigured(h, text)
 	if err != nil {
 		return nil, err
 	}
-	if err := h.rebuildSecrets(o.Token, c.RestAPI.Authentication.Password); err != nil {
+	if err := rebuildSecrets(h, o.Token, c.RestAPI.Authentication.Password); err != nil {
 		return nil, err
 	}
-	h.rebuildChoices(c)
-	if err := h.validate(); err != nil {
+	rebuildChoices(h, c)
+	if err := h.Validate(); err != nil {
 		return nil, err
 	}
-	if err := h.followSettings(c.PostgreSQL.Authentication.Rewind != nil); err != nil {
+	if err := followSettings(h, c.PostgreSQL.Authentication.Rewind != nil); err != nil {
 		return nil, err
 	}
-	return h, h.rebuildChecksums(text)
+	return h, rebuildChecksums(h, text)
 }
 
 // readConfigured parses pgha.yml, and takes the values that concern only this host.
-func (h *host) readConfigured(text []byte) (c configuredHost, _ error) {
+func readConfigured(h *hostfile.Host, text []byte) (c configuredHost, _ error) {
 	if err := yaml.Unmarshal(text, &c); err != nil {
-		return c, fmt.Errorf("could not read %s: %w", h.configFile, err)
+		return c, fmt.Errorf("could not read %s: %w", h.ConfigFile, err)
 	}
 	etcd := c.Pgha.Etcd
-	h.Name, h.Site = c.Name, c.Site
-	h.Address, h.EtcdListen = hostOf(etcd.Advertise), hostOf(etcd.Listen)
+	h.Name = c.Name
+	h.Site = c.Site
+	h.Address = hostfile.HostOf(etcd.Advertise)
+	h.EtcdListen = hostfile.HostOf(etcd.Listen)
 	h.Voter = etcd.Enabled
-	h.BinDir, h.DataDir = c.PostgreSQL.BinDir, c.PostgreSQL.DataDir
+	h.BinDir = c.PostgreSQL.BinDir
+	h.DataDir = c.PostgreSQL.DataDir
 	h.Parameters = c.PostgreSQL.Parameters
 	return c, nil
 }
 
 // rebuildChoices takes the cluster's choices that the generated files show.
-func (h *host) rebuildChoices(c configuredHost) {
+func rebuildChoices(h *hostfile.Host, c configuredHost) {
 	for _, seed := range c.Pgha.Etcd.Seeds {
-		h.Seeds = append(h.Seeds, hostOf(seed))
+		h.Seeds = append(h.Seeds, hostfile.HostOf(seed))
 	}
 	port, _ := strconv.Atoi(c.PostgreSQL.ConnectAddress[strings.LastIndex(c.PostgreSQL.ConnectAddress, ":")+1:])
-	h.Cluster, h.Hosts = c.Scope, h.Seeds
-	h.Port = cmp.Or(port, h.Port, defaultPort)
+	h.Cluster = c.Scope
+	h.Hosts = h.Seeds
+	h.Port = cmp.Or(port, h.Port, hostfile.DefaultPort)
 	h.Pooler = c.Pgha.Poolers != nil
-	if h.isWitness() {
-		h.Choices = Choices{Cluster: h.Cluster, Hosts: h.Hosts, WitnessHost: h.Address, Port: h.Port}
+	if h.IsWitness() {
+		h.WitnessHost = h.Address
+		h.Choices = h.ForWitness()
 	} else {
-		h.rebuildClients()
+		rebuildClients(h)
 	}
 }
 
 // rebuildSecrets takes the secrets from their files, and the choices from the token, if there is one. apiPassword shows
 // which secret the passwords derive from during a rotation.
-func (h *host) rebuildSecrets(token, apiPassword string) error {
+func rebuildSecrets(h *hostfile.Host, token, apiPassword string) error {
 	read := func(name string) []string {
-		text, _ := readOwnFile(h.path(name)) // the token replaces a missing secret
-		return slices.DeleteFunc(strings.Fields(string(text)), func(s string) bool { return !isSecret(s) })
+		text, _ := hostdir.ReadOwnFile(h.Path(name)) // the token replaces a missing secret
+		return slices.DeleteFunc(strings.Fields(string(text)), func(s string) bool { return !hostfile.IsSecret(s) })
 	}
-	h.Secrets, h.Former = read("cluster.secret"), read("cluster.secret"+pki.FormerSuffix)
+	h.Secrets = read("cluster.secret")
+	h.Former = read("cluster.secret" + pki.FormerSuffix)
 	if token != "" {
-		secret, choices, err := parseToken(token)
+		secret, choices, err := hostfile.ParseToken(token)
 		if err != nil {
 			return err
 		}
@@ -149,32 +151,33 @@ func (h *host) rebuildSecrets(token, apiPassword string) error {
 			h.Secrets = []string{secret}
 		}
 		if !slices.Contains(h.Secrets, secret) {
-			return flagError("token", "", "it belongs to another cluster, or was rotated", tokenHint)
+			return errhint.Flag("token", "", "it belongs to another cluster, or was rotated", hostfile.TokenHint)
 		}
 		h.Choices = choices
 	}
 	for _, secret := range h.Secrets {
-		if h.isWitness() || profile.Password(secret, "restapi") == apiPassword {
-			return h.derivePasswords(secret)
+		if h.IsWitness() || profile.Password(secret, "restapi") == apiPassword {
+			return h.DerivePasswords(secret)
 		}
 	}
-	return flagError("token", "", "this host lacks the secret from which its passwords derive",
-		"use the cluster's current token; "+tokenHint)
+	return errhint.Flag("token", "", "this host lacks the secret from which its passwords derive",
+		"use the cluster's current token; "+hostfile.TokenHint)
 }
 
 // rebuildClients takes the other servers and this host's share of the connections from pooler.env, if it is readable.
-func (h *host) rebuildClients() {
-	text, _ := readOwnFile(h.path("pooler.env"))
+func rebuildClients(h *hostfile.Host) {
+	text, _ := hostdir.ReadOwnFile(h.Path("pooler.env"))
 	for line := range strings.Lines(string(text)) {
-		switch name, value, _ := strings.Cut(strings.TrimSpace(line), "="); name {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		switch name {
 		case "PGHA_POOLER_MAX_SERVER_CONNECTIONS":
-			h.PoolerConnections, _ = strconv.Atoi(value) // finish replaces zero
+			h.PoolerConnections, _ = strconv.Atoi(value) // derive replaces zero
 		case "PGHA_PROXY_MEMBERS":
 			var servers []string
 			for address := range strings.SplitSeq(value, ",") {
-				servers = append(servers, hostOf(address))
+				servers = append(servers, hostfile.HostOf(address))
 			}
-			h.setMembers(servers)
+			h.SetMembers(servers)
 			h.WitnessHost = ""
 			if i := slices.IndexFunc(h.Hosts, func(a string) bool { return !slices.Contains(servers, a) }); i >= 0 {
 				h.WitnessHost = h.Hosts[i]
@@ -185,48 +188,56 @@ func (h *host) rebuildClients() {
 
 // followSettings completes h from the settings that the agent has saved. ownRoles is set if the host uses the roles of
 // an adopted cluster.
-func (h *host) followSettings(ownRoles bool) error {
-	p, err := existingPlan(Options{}, h)
+func followSettings(h *hostfile.Host, ownRoles bool) error {
+	member, err := observeMember(h)
 	if err != nil {
 		return err
 	}
-	if !p.hasRun() || !p.isWitness() && !exists(filepath.Join(p.config.Pgha.StateDir, config.SavedDynamicFile)) {
+	if !hasRun(h, member.config) || !h.IsWitness() && !hostdir.Exists(savedSettingsFile(member.config)) {
 		return errhint.With(errors.New("this host has not been a member of a running cluster yet"),
 			`start again, as "You listed the wrong hosts" in /usr/share/doc/pgha/docs/getting-started/hosts.md describes`)
 	}
+	member.takeAccess(h)
+	member.takeSettings(h)
 	if ownRoles {
-		p.Adopted = cmp.Or(p.Adopted, p.settings.Adopted)
+		h.Adopted = cmp.Or(h.Adopted, member.settings.Adopted)
 	}
-	p.Hosts = h.Hosts
-	p.Name, p.DataDir = h.Name, h.DataDir // the operator's own file may override them
-	if !exists(h.path("vip/keepalived.conf")) {
-		p.VIP = ""
-	} else if p.VIP != "" {
-		if p.VIPDevice, err = findVIPDevice(p.VIP); err != nil {
+	if !hostdir.Exists(h.Path("vip/keepalived.conf")) {
+		h.VIP = ""
+	}
+	if h.VIP != "" {
+		if h.VIPDevice, err = findVIPDevice(h.VIP); err != nil {
 			return err
 		}
 	}
-	err = p.finish()
-	*h = *p.host
+	_, err = derive(h)
 	return err
 }
 
 // rebuildChecksums makes every file that does not follow from h count as edited, so that init replaces it only with
 // --force. present is the content of pgha.yml, whose section bootstrap is no edit.
-func (h *host) rebuildChecksums(present []byte) error {
-	files, err := h.files()
+func rebuildChecksums(h *hostfile.Host, present []byte) error {
+	files, err := hostdir.Files(h)
 	if err != nil {
 		return err
 	}
 	h.Checksums = map[string]string{}
 	for _, f := range files {
-		h.Checksums[f.path] = checksum(f.text)
-		var have, want map[string]any
-		if f.path == h.configFile && yaml.Unmarshal(present, &have) == nil && yaml.Unmarshal([]byte(f.text), &want) == nil {
-			if delete(have, "bootstrap"); reflect.DeepEqual(have, want) {
-				h.Checksums[f.path] = checksum(string(present))
-			}
+		h.Checksums[f.Path] = hostfile.Checksum(f.Text)
+		if f.Path == h.ConfigFile && equalWithoutBootstrap(present, []byte(f.Text)) {
+			h.Checksums[f.Path] = hostfile.Checksum(string(present))
 		}
 	}
 	return nil
+}
+
+// equalWithoutBootstrap reports whether the configuration present has the settings of generated, apart from its own
+// section bootstrap.
+func equalWithoutBootstrap(present, generated []byte) bool {
+	var have, want map[string]any
+	if yaml.Unmarshal(present, &have) != nil || yaml.Unmarshal(generated, &want) != nil {
+		return false
+	}
+	delete(have, "bootstrap")
+	return reflect.DeepEqual(have, want)
 }

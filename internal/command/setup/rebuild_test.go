@@ -8,18 +8,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/command/hostdir"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/generated"
+	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // newMember returns a host whose agent has run.
-func newMember(t *testing.T, change func(*Options)) *plan {
+func newMember(t *testing.T, change func(*Options)) *planned {
 	t.Helper()
-	p := newHost(t, func(o *Options) { o.DataDir = t.TempDir(); change(o) })
-	files, err := p.files()
+	p := firstHost(t, func(o *Options) { o.DataDir = t.TempDir(); change(o) })
+	files, err := hostdir.Files(p.host)
 	for _, f := range files { // writeFiles would need the user of the poolers
-		writeTestFile(t, f.path, f.text)
+		writeTestFile(t, f.Path, f.Text)
 	}
 	if err = errors.Join(err, p.save()); err != nil {
 		t.Fatal(err)
@@ -39,9 +40,9 @@ func newMember(t *testing.T, change func(*Options)) *plan {
 	return p
 }
 
-func rebuild(t *testing.T, p *plan, token string) error {
+func rebuild(t *testing.T, p *planned, token string) error {
 	t.Helper()
-	return rebuildIfLost(t.Context(), &Options{Config: p.configFile, Token: token}, Console{Err: io.Discard})
+	return rebuildIfLost(t.Context(), &Options{Config: p.ConfigFile, Token: token}, Console{Err: io.Discard})
 }
 
 func TestRebuild_RestoresLostHostFile(t *testing.T) {
@@ -52,21 +53,21 @@ func TestRebuild_RestoresLostHostFile(t *testing.T) {
 		"own names": func(o *Options) { o.Name, o.Site, o.Cluster, o.Port = "one", "east", "orders", 5544 },
 	} {
 		p := newMember(t, change)
-		path := p.path(generated.HostFile)
+		path := p.Path(hostfile.Name)
 		for fault, damage := range map[string]func() error{
 			"truncated":      func() error { return os.Truncate(path, 100) },
 			"missing":        func() error { return os.Remove(path) },
 			"without values": func() error { return os.WriteFile(path, []byte("{}"), 0o600) },
 		} {
-			for _, token := range []string{"", p.token()} {
+			for _, token := range []string{"", p.Token()} {
 				if err := errors.Join(damage(), rebuild(t, p, token)); err != nil {
 					t.Fatalf("%s, %s: %v", name, fault, err)
 				}
-				if _, output := repairHost(t, p, false); strings.Contains(output, "Warning") {
+				if _, output := repair(t, p.ConfigFile, false); strings.Contains(output, "Warning") {
 					t.Errorf("%s, %s: %s", name, fault, output)
 				}
 			}
-			if got := mustPlanAgain(t, p, Options{}); got.token() != p.token() || got.DataDir != p.DataDir {
+			if got := mustPlanAgain(t, p, Options{}); got.Token() != p.Token() || got.DataDir != p.DataDir {
 				t.Errorf("%s, %s: got %+v, want %+v", name, fault, got.host, p.host)
 			}
 		}
@@ -75,19 +76,19 @@ func TestRebuild_RestoresLostHostFile(t *testing.T) {
 
 func TestRebuild_KeepsEditsAndRefusesOtherClusters(t *testing.T) {
 	p := newMember(t, func(*Options) {})
-	edited := readTestFile(p.configFile) + "tags: {nofailover: true}\n"
-	writeTestFile(t, p.configFile, edited)
-	writeTestFile(t, p.path(generated.HostFile), "")
-	if err := rebuild(t, p, newHost(t, func(*Options) {}).token()); err == nil {
+	edited := readTestFile(p.ConfigFile) + "tags: {nofailover: true}\n"
+	writeTestFile(t, p.ConfigFile, edited)
+	writeTestFile(t, p.Path(hostfile.Name), "")
+	if err := rebuild(t, p, firstHost(t, func(*Options) {}).Token()); err == nil {
 		t.Error("the token of another cluster was accepted")
 	}
-	if err := errors.Join(os.Remove(p.path("cluster.secret")), rebuild(t, p, p.token())); err != nil {
+	if err := errors.Join(os.Remove(p.Path("cluster.secret")), rebuild(t, p, p.Token())); err != nil {
 		t.Fatal(err)
 	}
-	if _, output := repairHost(t, p, false); !strings.Contains(output, "was edited") || readTestFile(p.configFile) != edited {
+	if _, output := repair(t, p.ConfigFile, false); !strings.Contains(output, "was edited") || readTestFile(p.ConfigFile) != edited {
 		t.Errorf("the edit was not kept: %s", output)
 	}
-	if got := readTestFile(p.path("cluster.secret")); got != p.Secrets[0]+"\n" {
+	if got := readTestFile(p.Path("cluster.secret")); got != p.Secrets[0]+"\n" {
 		t.Error("the secret was not restored")
 	}
 }

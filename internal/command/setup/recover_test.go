@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 func TestPossibleLoss(t *testing.T) {
@@ -39,7 +40,7 @@ func TestPossibleLoss(t *testing.T) {
 
 func TestRecovery_LeavesOneServer(t *testing.T) {
 	snapshot := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"pgha":{"servers":3}}`)}}}
-	r := recovery{plan: &plan{host: &host{Name: "b"}}, last: cluster.Decode(snapshot, "main")}
+	r := recovery{host: &hostfile.Host{Name: "b"}, last: cluster.Decode(snapshot, "main")}
 	if got, want := string(r.newKeys()[dcs.KeyConfig]), `{"pgha":{"servers":1}}`; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -53,7 +54,7 @@ func TestRecovery_CopiesNoKeyOfTheElection(t *testing.T) {
 	} {
 		snapshot.KVs = append(snapshot.KVs, dcs.KV{Key: key, Value: []byte("{}")})
 	}
-	r := recovery{plan: &plan{host: &host{Name: "b"}}, last: cluster.Decode(snapshot, "main")}
+	r := recovery{host: &hostfile.Host{Name: "b"}, last: cluster.Decode(snapshot, "main")}
 	keys := r.newKeys()
 	got := strings.Join(slices.Sorted(maps.Keys(keys)), " ") + " " + string(keys[string(cluster.RemovedMembers)])
 	if want := `config pgha/accounts pgha/recovery pgha/removed_members ["a"]`; got != want {

@@ -10,18 +10,24 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
+// YAML could take lastSegment for a number.
+const lastSegment = "000000020000000000000011"
+
 // restoreFrom makes p the plan of a restore from a repository with the given saved settings, which may be empty.
-func restoreFrom(t *testing.T, p *plan, settings string) {
+func restoreFrom(t *testing.T, p *planned, settings string) {
 	t.Helper()
-	p.Restored, p.restore.LastSegment = true, "000000020000000000000011" // YAML could take it for a number
+	p.Restored = true
+	r := restoration{host: p.host, flags: p.flags, point: restorePoint{LastSegment: lastSegment}}
 	var err error
 	if settings != "" {
-		p.restore.Saved = &backup.Saved{Settings: []byte(settings)}
-		p.settings, _, err = config.ParseDynamic(p.restore.Saved.Settings)
+		r.point.Saved = &backup.Saved{Settings: []byte(settings)}
+		r.saved, _, err = config.ParseDynamic(r.point.Saved.Settings)
 	}
-	if err := errors.Join(err, p.setRestoredSettings()); err != nil {
+	p.settings = r.saved
+	if err := errors.Join(err, r.setBootstrap()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -51,7 +57,7 @@ func TestRestore_SavedSettingsBecomeTheBootstrapSection(t *testing.T) {
 			t.Errorf("want %s present: %t, in %s", text, want, raw)
 		}
 	}
-	if b := c.Bootstrap; b.DataSource.TakeOverAt != p.restore.LastSegment || b.Roles.IsSet() {
+	if b := c.Bootstrap; b.DataSource.TakeOverAt != lastSegment || b.Roles.IsSet() {
 		t.Errorf("unexpected bootstrap section: %+v", b)
 	}
 }
@@ -66,16 +72,17 @@ func TestRestore_SingleServerIsNotStrict(t *testing.T) {
 }
 
 func TestRestore_RefusesTokenFromBeforeRotation(t *testing.T) {
-	earlier, saved, later := newSecret(), newSecret(), newSecret()
+	earlier, saved, later := hostfile.NewSecret(), hostfile.NewSecret(), hostfile.NewSecret()
 	identity, err := pki.Load(pki.Options{Secret: saved + " " + earlier})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &plan{host: &host{}, flags: Options{Token: "given"}}
-	p.restore.Saved = &backup.Saved{CA: identity.Status().CAFingerprint}
+	p := new(hostfile.Host)
+	r := restoration{host: p, flags: Options{Token: "given"}}
+	r.point.Saved = &backup.Saved{CA: identity.Status().CAFingerprint}
 	for i, given := range []string{earlier, saved, later} {
 		p.Secrets = []string{given}
-		if err := p.checkTokenCurrent(); (err != nil) != (given == earlier) {
+		if err := r.checkTokenCurrent(); (err != nil) != (given == earlier) {
 			t.Errorf("after %d rotations: %v", i, err)
 		}
 		p.Former = append(p.Former, given)
@@ -86,7 +93,7 @@ func TestRestore_LaterHostCannotBootstrap(t *testing.T) {
 	o := defaults()
 	o.Backup = "/mnt/backups"
 	p, _ := load(t, o, testMachine(t, "db1", "10.0.0.1", "17"))
-	later := Options{Token: p.token(), Restore: true, Config: DefaultConfig}
+	later := Options{Token: p.Token(), Restore: true, Config: hostfile.DefaultConfig}
 	if _, c := load(t, later, testMachine(t, "db2", "10.0.0.2", "17")); c.Bootstrap != nil {
 		t.Errorf("the second host has the bootstrap section %+v", c.Bootstrap)
 	}
@@ -105,7 +112,7 @@ func TestRestore_AdoptedClusterKeepsItsSuperuserOnEveryHost(t *testing.T) {
 	if raw, _ := first.InitialDynamic(); !strings.Contains(string(raw), "local all postgres peer") {
 		t.Errorf("without saved settings, the agent cannot log in: %s", raw)
 	}
-	later := Options{Token: p.token(), Restore: true, Config: DefaultConfig}
+	later := Options{Token: p.Token(), Restore: true, Config: hostfile.DefaultConfig}
 	_, second := load(t, later, testMachine(t, "db2", "10.0.0.2", "17"))
 	for _, c := range []*config.Config{first, second} {
 		if c.Bootstrap == nil || !c.Bootstrap.Adopted || c.Bootstrap.PostBootstrap != "" || c.Bootstrap.Roles.IsSet() || passwords(c)[0] != "" ||
@@ -119,13 +126,13 @@ func TestEncryptBackups_TokenCarriesRandomPassphrase(t *testing.T) {
 	o := defaults()
 	o.EncryptBackups = true
 	m := testMachine(t, "db1", "10.0.0.1", "17")
-	if _, err := newPlan(t.Context(), o, m); err == nil || !strings.Contains(errhint.Text(err), "requires --backup") {
+	if _, err := planNew(t, o, m); err == nil || !strings.Contains(errhint.Text(err), "requires --backup") {
 		t.Errorf("without a location: %v", err)
 	}
 	o.Backup = "/mnt/backups"
 	p, _ := load(t, o, m)
 	other, _ := load(t, o, m)
-	second, _ := load(t, Options{Token: p.token(), Config: DefaultConfig},
+	second, _ := load(t, Options{Token: p.Token(), Config: hostfile.DefaultConfig},
 		testMachine(t, "db2", "10.0.0.2", "17"))
 	passphrase := p.BackupOptions[cipherPass]
 	if passphrase == other.BackupOptions[cipherPass] || p.BackupOptions[cipherType] != "aes-256-cbc" ||

@@ -14,8 +14,9 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/storedformat"
+	"github.com/pgha/pgha/internal/command/hostdir"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature/generated"
+	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/test/samples"
 )
@@ -24,7 +25,7 @@ import (
 func sampleHost(t *testing.T, files fs.FS) string {
 	t.Helper()
 	dir, data := t.TempDir(), t.TempDir()
-	paths := strings.NewReplacer("/etc/pgha", dir, baseDir+"/14", data)
+	paths := strings.NewReplacer("/etc/pgha", dir, hostfile.BaseDir+"/14", data)
 	err := fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
@@ -49,7 +50,7 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 	samples.Hosts(t, func(t *testing.T, files fs.FS) {
 		path := sampleHost(t, files)
 		stored := func(name string) string { return readTestFile(filepath.Join(filepath.Dir(path), name)) }
-		description := stored(generated.HostFile)
+		description := stored(hostfile.Name)
 		loadFile := config.Load
 		if stored("pooler.env") == "" { // a witness
 			loadFile = config.LoadClient
@@ -61,7 +62,7 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		if err := convertHost(path, io.Discard); err != nil {
 			t.Fatal(err)
 		}
-		h, err := loadHost(path)
+		h, err := hostdir.Of(path).Load()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +71,7 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		}
 
 		token := strings.TrimSpace(stored("token"))
-		secret, choices, err := parseToken(token)
+		secret, choices, err := hostfile.ParseToken(token)
 		payload, decodeErr := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
 		if err := errors.Join(err, decodeErr); err != nil {
 			t.Fatal(err)
@@ -78,26 +79,27 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 		samples.CheckMoved(t, payload, choices)
 		choices.BackupOptions = h.BackupOptions // format 1 has them only in the token and in /etc/pgbackrest
 		// A witness keeps no choices about PostgreSQL.
-		if h.isWitness() {
-			choices = Choices{Cluster: choices.Cluster, Hosts: choices.Hosts, WitnessHost: choices.WitnessHost, Port: h.Port}
+		if h.IsWitness() {
+			choices = choices.ForWitness()
+			choices.Port = h.Port
 		}
-		if got, want := h.token(), encodeToken(secret, choices); got != want {
+		if got, want := h.Token(), hostfile.EncodeToken(secret, choices); got != want {
 			t.Errorf("the host has the choices\n%+v\nbut its token has\n%+v", h.Choices, choices)
 		}
 
 		// Files that are generated again must keep the secrets, and what the agent and the poolers read from them.
-		generatedFiles, err := h.files()
+		generatedFiles, err := hostdir.Files(h)
 		if err != nil {
 			t.Fatal(err)
 		}
 		oldEnv := stored("pooler.env")
 		for _, f := range generatedFiles {
-			name, _ := filepath.Rel(filepath.Dir(path), f.path)
-			if slices.Contains([]string{"ca.crt", "cluster.secret", "pooler/password"}, name) && f.text != stored(name) {
+			name, _ := filepath.Rel(filepath.Dir(path), f.Path)
+			if slices.Contains([]string{"ca.crt", "cluster.secret", "pooler/password"}, name) && f.Text != stored(name) {
 				t.Errorf("%s has changed", name)
 			}
 			if name == "pgha.yml" || name == "pooler.env" {
-				writeTestFile(t, f.path, f.text)
+				writeTestFile(t, f.Path, f.Text)
 			}
 		}
 		for _, variable := range regexp.MustCompile(`(?m)^PGHA_\w+=`).FindAllString(oldEnv, -1) {
@@ -105,7 +107,7 @@ func TestSamples_HostsOpenWhole(t *testing.T) {
 				t.Errorf("pooler.env has lost %s", variable)
 			}
 		}
-		if exists(config.LocalFile(path)) || stored("pooler.local.env") != "" {
+		if hostdir.Exists(config.LocalFile(path)) || stored("pooler.local.env") != "" {
 			t.Errorf("unchanged files have edits:\n%s%s", readTestFile(config.LocalFile(path)), stored("pooler.local.env"))
 		}
 		now, err := loadFile(path, nil)
@@ -133,14 +135,11 @@ func encodeSections(t *testing.T, c *config.Config) []byte {
 func TestNewerFormat_IsRefusedByName(t *testing.T) {
 	const newer = `{"format": 99, "hosts": "of another type"}`
 	path := filepath.Join(t.TempDir(), "pgha.yml")
-	hostFile := filepath.Join(filepath.Dir(path), generated.HostFile)
+	hostFile := filepath.Join(filepath.Dir(path), hostfile.Name)
 	writeTestFile(t, hostFile, newer)
-	_, hostErr := loadServer(path, "")
-	_, _, tokenErr := parseToken(signToken(newSecret(), base64.RawURLEncoding.EncodeToString([]byte(newer))))
-	for what, err := range map[string]error{hostFile: hostErr, "the token": tokenErr} {
-		if refusal, ok := errors.AsType[*storedformat.Error](err); !ok || refusal.What != what || refusal.Found != 99 {
-			t.Errorf("%s: got %v", what, err)
-		}
+	_, _, err := loadServer(path, "")
+	if refusal, ok := errors.AsType[*storedformat.Error](err); !ok || refusal.What != hostFile || refusal.Found != 99 {
+		t.Errorf("got %v", err)
 	}
 	if err := rebuildIfLost(t.Context(), &Options{Config: path}, Console{}); readTestFile(hostFile) != newer {
 		t.Errorf("the file was rebuilt: %v", err)

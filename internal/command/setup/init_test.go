@@ -2,10 +2,8 @@ package setup
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -16,79 +14,14 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/hostfile"
 )
-
-// testMachine returns a host with one address, on which the given PostgreSQL versions report themselves as installed.
-func testMachine(t *testing.T, hostname, address string, versions ...string) machine {
-	t.Helper()
-	root := t.TempDir()
-	for _, version := range versions {
-		dir, script := filepath.Join(root, version), "#!/bin/sh\necho 'postgres (PostgreSQL) "+version+".1'\n"
-		if err := errors.Join(os.Mkdir(dir, 0o700), pgtest.WriteProgram(dir+"/postgres", []byte(script))); err != nil {
-			t.Fatal(err)
-		}
-	}
-	names := map[string]string{"db1": "127.0.1.1", "db2": "10.0.0.2", "db3": "10.0.0.3"}
-	return machine{
-		hostname:    hostname,
-		addresses:   []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr(address)},
-		binPatterns: []string{root + "/*"},
-		lookup: func(_ context.Context, host string) ([]netip.Addr, error) {
-			if ip, ok := names[host]; ok {
-				host = ip
-			}
-			ip, err := netip.ParseAddr(host)
-			return []netip.Addr{ip}, err
-		},
-	}
-}
-
-func defaults() Options {
-	return Options{
-		Choices: Choices{Hosts: []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}}, Config: DefaultConfig, Format: "text",
-	}
-}
-
-// load returns the plan and its configuration as the agent reads it, which must produce no warning.
-func load(t *testing.T, o Options, m machine) (*plan, *config.Config) {
-	t.Helper()
-	p, err := newPlan(t.Context(), o, m)
-	if err == nil {
-		err = p.finish()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	c, err := config.Parse("pgha.yml", configuration(t, p), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(c.Warnings)+len(c.Ignored) > 0 {
-		t.Errorf("warnings %v, ignored settings %v", c.Warnings, c.Ignored)
-	}
-	return p, c
-}
-
-func configuration(t *testing.T, p *plan) []byte {
-	t.Helper()
-	text, err := p.render("pgha.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return []byte(text)
-}
-
-func passwords(c *config.Config) []string {
-	auth := c.PostgreSQL.Authentication
-	return []string{auth.Superuser.Password.Reveal(), auth.Replication.Password.Reveal(), c.RestAPI.Authentication.Password.Reveal()}
-}
 
 func TestPlan_JoiningHostSharesPasswordsAndEtcdMembers(t *testing.T) {
 	o := defaults()
 	p, first := load(t, o, testMachine(t, "db1.example.com", "10.0.0.1", "15"))
 	_, unrelated := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
-	o.Token = p.token()
+	o.Token = p.Token()
 	_, second := load(t, o, testMachine(t, "db2", "10.0.0.2", "15"))
 
 	if !slices.Equal(passwords(first), passwords(second)) {
@@ -114,8 +47,8 @@ func TestPlan_TokenCarriesClusterWideOptions(t *testing.T) {
 		m := testMachine(t, "db1", "10.0.0.1", "15", "17")
 		m.environ = []string{"PGBACKREST_REPO1_S3_KEY_SECRET=a=b", "HOME=/root"}
 		p, c := load(t, o, m)
-		token := regexp.MustCompile(`(?m)^    (pgha1-\S+)$`).FindStringSubmatch(p.nextSteps(t.Context()))[1]
-		second, _ := load(t, Options{Token: token, Config: DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15", "17"))
+		token := regexp.MustCompile(`(?m)^    (pgha1-\S+)$`).FindStringSubmatch(p.report().nextSteps(t.Context()))[1]
+		second, _ := load(t, Options{Token: token, Config: hostfile.DefaultConfig}, testMachine(t, "db2", "10.0.0.2", "15", "17"))
 		o.BackupOptions = map[string]string{"repo1-s3-key-secret": "a=b"}
 		o.AppVerifier = p.AppVerifier
 		if !reflect.DeepEqual(second.Choices, o.Choices) {
@@ -149,8 +82,8 @@ func TestPlan_QuorumCommitIsDefault(t *testing.T) {
 			t.Errorf("%d hosts: want strict mode only with three, got %s (error %v)", tc.hosts, settings, err)
 		}
 		waits := tc.want != any(false) && tc.hosts > 1
-		if strings.Contains(p.nextSteps(t.Context()), "synchronous_mode=off") != waits {
-			t.Errorf("%d hosts, flag %q: the output does not match the mode:\n%s", tc.hosts, tc.flag, p.nextSteps(t.Context()))
+		if strings.Contains(p.report().nextSteps(t.Context()), "synchronous_mode=off") != waits {
+			t.Errorf("%d hosts, flag %q: the output does not match the mode:\n%s", tc.hosts, tc.flag, p.report().nextSteps(t.Context()))
 		}
 	}
 }
@@ -173,48 +106,9 @@ func TestPlan_EtcdAddresses(t *testing.T) {
 	}
 }
 
-// testToken returns the token of a new cluster, with a change of its choices.
-func testToken(change func(*Choices)) string {
-	c := Choices{Hosts: defaults().Hosts, Cluster: "main", Port: 5432, PGVersion: 15, SynchronousMode: "quorum"}
-	change(&c)
-	return encodeToken(newSecret(), c)
-}
-
-// Anybody can compute the checksum of a token, and root writes its values into files and scripts.
-func TestParseToken_RefusesEachUnsafeValue(t *testing.T) {
-	const unsafe = "1\n$(id)"
-	changes := map[string]func(*Choices){
-		"Cluster":         func(c *Choices) { c.Cluster = unsafe },
-		"Hosts":           func(c *Choices) { c.Hosts[2] = unsafe },
-		"WitnessHost":     func(c *Choices) { c.WitnessHost = unsafe },
-		"Port":            func(c *Choices) { c.Port = 22 },
-		"SynchronousMode": func(c *Choices) { c.SynchronousMode = unsafe },
-		"VIP":             func(c *Choices) { c.VIP = unsafe },
-		"DNSName":         func(c *Choices) { c.DNSName = unsafe },
-		"Backup":          func(c *Choices) { c.Backup = "/mnt/" + unsafe },
-		"PgBackRest":      func(c *Choices) { c.Backup, c.PgBackRest = "/mnt", []byte(`{"global": {"config": "/x"}}`) },
-		"BackupMarker":    func(c *Choices) { c.BackupMarker = unsafe },
-		"BackupOptions":   func(c *Choices) { c.BackupOptions = map[string]string{"repo1-s3-key": unsafe} },
-		"AppVerifier":     func(c *Choices) { c.AppVerifier = unsafe },
-		"Former":          func(c *Choices) { c.Former = []string{unsafe} },
-		"Adopted":         func(c *Choices) { c.Adopted = unsafe },
-		"Needs":           func(c *Choices) { c.Needs = &needs{Tablespaces: []string{unsafe}} },
-	}
-	for field := range reflect.TypeFor[Choices]().Fields() {
-		if field.Name == "Pooler" || field.Name == "PGVersion" { // every value is safe
-			continue
-		}
-		if changes[field.Name] == nil {
-			t.Errorf("Choices.%s needs a check in validate, and a case here", field.Name)
-		} else if _, _, err := parseToken(testToken(changes[field.Name])); err == nil {
-			t.Errorf("a token with an unsafe %s was accepted", field.Name)
-		}
-	}
-}
-
 func TestPlan_RejectsInvalidFlags(t *testing.T) {
 	hosts := func(list string) func(*Options) { return func(o *Options) { o.Hosts = splitHosts(list) } }
-	valid := testToken(func(*Choices) {})
+	valid := testToken(func(*hostfile.Choices) {})
 	for want, change := range map[string]func(*Options){
 		`--hosts: required`:                                        hosts(""),
 		`--hosts "10.0.0.1:5432": not an IP address`:               hosts("10.0.0.1:5432"),
@@ -247,7 +141,7 @@ func TestPlan_RejectsInvalidFlags(t *testing.T) {
 		o := defaults()
 		o.PGVersion = 15
 		change(&o)
-		_, err := newPlan(t.Context(), o, testMachine(t, "db1", "10.0.0.1", "13", "15"))
+		_, err := planNew(t, o, testMachine(t, "db1", "10.0.0.1", "13", "15"))
 		if errhint.Of(err) == "" || !strings.Contains(errhint.Text(err), want) {
 			t.Errorf("error = %v, want %s and a hint", err, want)
 		} else if o.Token != "" && strings.Contains(errhint.Text(err), o.Token) {
@@ -256,19 +150,8 @@ func TestPlan_RejectsInvalidFlags(t *testing.T) {
 	}
 }
 
-// The expected values were computed with "openssl dgst -sha256 -hmac". Hosts with different pgha versions rely on them.
-func TestToken_DerivationIsStable(t *testing.T) {
-	secret := secretOf("ABCDEFGHIJKLMNOPQRSTUVWXYZ")
-	if secret != "pgha1-ABCDEFGHIJKLMNOPQRSTUVWXYZ-ded83d" {
-		t.Errorf("secret = %s", secret)
-	}
-	if got, want := (&host{PasswordSecret: secret}).password("superuser"), "07b9dda427a24c9a950045b442c4e155"; got != want {
-		t.Errorf("password = %s, want %s", got, want)
-	}
-}
-
 func TestComplete_RepeatsPromptUntilAnswerIsValid(t *testing.T) {
-	o, want := defaults(), testToken(func(*Choices) {})
+	o, want := defaults(), testToken(func(*hostfile.Choices) {})
 	o.Hosts = nil
 	var prompts bytes.Buffer
 	in := strings.NewReader("10.0.0.9\n10.0.0.1, 10.0.0.2, 10.0.0.3\nwrong\n" + want + "\n")
@@ -282,7 +165,7 @@ func TestComplete_RepeatsPromptUntilAnswerIsValid(t *testing.T) {
 }
 
 func TestComplete_ReadsTokenFromPipe(t *testing.T) {
-	o, want := defaults(), testToken(func(*Choices) {})
+	o, want := defaults(), testToken(func(*hostfile.Choices) {})
 	saved := "\ufeff" + want + "\r\n"
 	for _, given := range [][2]string{{"-", want}, {"-", saved}, {saved, ""}} {
 		o.Token = given[0]
@@ -317,9 +200,9 @@ func TestWriteFiles_ClosedConfiguration(t *testing.T) {
 	p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
 	writeFiles(t, p)
 	identity, err := c.Identity()
-	ca, _ := os.ReadFile(p.caFile())
+	ca, _ := os.ReadFile(p.CAFile())
 	if err != nil || !identity.Required() || !c.StoreUsesTLS() || !identity.TrustedBy(ca) {
-		t.Errorf("the configuration does not require TLS with the CA in %s: %v", p.caFile(), err)
+		t.Errorf("the configuration does not require TLS with the CA in %s: %v", p.CAFile(), err)
 	}
 	stored, _ := json.Marshal(c.Bootstrap.DCS)
 	dynamic, _, _ := config.ParseDynamic(stored)
@@ -334,27 +217,20 @@ func TestWriteFiles_ClosedConfiguration(t *testing.T) {
 	}
 }
 
-func TestOnlyRootControls_RefusesWritableAncestor(t *testing.T) {
-	dir := t.TempDir()
-	if err := os.Chmod(dir, 0o777); err != nil || onlyRootControls(dir+"/a/b") || !onlyRootControls("/etc/missing/dir") {
-		t.Errorf("wrong result (chmod: %v)", err)
-	}
-}
-
 func TestCheckLeftovers_RejectsExistingData(t *testing.T) {
 	empty, used := t.TempDir(), t.TempDir()
 	if err := errors.Join(os.Mkdir(empty+"/lost+found", 0o700), os.Mkdir(used+"/base", 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	p := newHost(t, func(*Options) {})
+	p := firstHost(t, func(*Options) {})
 	for _, dirs := range [][2]string{{empty, empty + "/missing"}, {used, empty}, {empty, used}} {
 		p.config.PostgreSQL.DataDir, p.config.Pgha.Etcd.DataDir = dirs[0], dirs[1]
-		if err := p.checkLeftovers(); (err != nil) != slices.Contains(dirs[:], used) {
+		if err := checkLeftovers(p.host, p.config); (err != nil) != slices.Contains(dirs[:], used) {
 			t.Errorf("directories %q: error = %v", dirs, err)
 		}
 	}
 	p.config.Pgha.Etcd.DataDir = empty
-	if writeTestFile(t, p.path("cluster.secret"), newSecret()); p.checkLeftovers() == nil {
+	if writeTestFile(t, p.Path("cluster.secret"), hostfile.NewSecret()); checkLeftovers(p.host, p.config) == nil {
 		t.Error("the secret of an earlier installation was accepted")
 	}
 }

@@ -3,7 +3,6 @@ package setup
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,145 +10,26 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/api/backupapi"
-	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
+// This file is the process in which the user postgres accesses the repository for init.
+
 // ProbeCommand is the argument with which the agent's program runs RunProbe.
 const ProbeCommand = "init-probe"
 
-const (
-	// backupOptionsFile has the options of pgBackRest that must not be in the cluster's settings, such as credentials.
-	// Init creates it, and afterwards only reads it: it is the documented place for the operator's own options.
-	backupOptionsFile = "/etc/pgbackrest/conf.d/pgha.conf"
-	variablePrefix    = "PGBACKREST_"
-	// probeTimeout is less than commandTimeout, so that the probe can remove its files.
-	probeTimeout = 90 * time.Second
-	// findTimeout is only a last resort. The listing of a long archive takes many minutes, and fails when it stalls.
-	findTimeout = 24 * time.Hour
-
-	cipherType, cipherPass = "repo1-cipher-type", "repo1-cipher-pass" //nolint:gosec // names of options
-	passphraseVariable     = variablePrefix + "REPO1_CIPHER_PASS"
-	passphraseHint         = "for encrypted backups, use --token or export their passphrase as " + passphraseVariable
-)
-
-// backupSection returns the keys of pgha.backup that lead to the repositories. It is empty without pgBackRest.
-func (c Choices) backupSection() map[string]any {
-	section := map[string]any{}
-	if c.Backup != "" {
-		section["to"] = c.Backup
-	}
-	if len(c.PgBackRest) > 0 {
-		section["pgbackrest"], _ = jsondoc.Parse(c.PgBackRest) // it is valid JSON
-	}
-	return section
-}
-
-func (c Choices) parseBackup() (config.Backup, error) {
-	var section any = c.backupSection()
-	if len(c.PgBackRest) == 0 && c.Backup == "" {
-		return config.Backup{}, nil
-	} else if len(c.PgBackRest) == 0 {
-		section = c.Backup
-	}
-	backup, err := config.ParseBackup("--backup", section)
-	if err != nil {
-		return backup, errhint.With(err,
-			"use a directory that all hosts share, or a URL such as s3://bucket/prefix?region=eu-west-1")
-	}
-	return backup, nil
-}
-
-// isRepositoryOption reports whether an option of pgBackRest belongs to a repository, and fits into one line.
-func isRepositoryOption(name, value string) bool {
-	return regexp.MustCompile(`^repo[1-4]-[a-z0-9-]+$`).MatchString(name) &&
-		value != "" && !strings.ContainsFunc(value, unicode.IsControl)
-}
-
-func readBackupOptionsFile() (string, error) {
-	text, err := readOwnFile(backupOptionsFile)
-	if err != nil {
-		text, err = readPostgresFile(backupOptionsFile)
-	}
-	return string(text), err
-}
-
-// parseBackupOptions returns the options of the repositories in a configuration file of pgBackRest.
-func parseBackupOptions(text string) map[string]string {
-	options := map[string]string{}
-	for line := range strings.Lines(text) {
-		name, value, _ := strings.Cut(line, "=")
-		if name, value := strings.TrimSpace(name), strings.TrimSpace(value); isRepositoryOption(name, value) {
-			options[name] = value
-		}
-	}
-	return options
-}
-
-// takeBackupOptions adds pgBackRest's variables for the repositories to the options from the token.
-func (p *plan) takeBackupOptions(environ []string) error {
-	tool := p.backup.PgBackRest
-	if tool == nil {
-		p.BackupOptions = nil
-		return p.checkEncryption()
-	}
-	options := map[string]string{}
-	maps.Copy(options, p.BackupOptions)
-	// pgBackRest rejects an option that two files set.
-	maps.DeleteFunc(options, func(name, _ string) bool { return tool.Global[name] != "" })
-	for _, variable := range environ {
-		name, value, _ := strings.Cut(variable, "=")
-		option := strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(name, variablePrefix)), "_", "-")
-		switch {
-		case !slices.ContainsFunc(tool.Repos, func(r config.PgBackRestRepo) bool {
-			return strings.HasPrefix(name, variablePrefix+strings.ToUpper(r.Name)+"_")
-		}):
-		case !isRepositoryOption(option, value):
-			return errhint.With(fmt.Errorf("%s: expected a single line that is not empty", name),
-				"correct or unset the variable")
-		case tool.Global[option] != "":
-			return errhint.With(fmt.Errorf("%s: --backup already sets this option to %q", name, tool.Global[option]),
-				"unset the variable; you can change pgha.backup later with pghactl edit-config")
-		default:
-			options[option] = value
-		}
-	}
-	// The passphrase does not derive from the token's secret: that can be rotated, but a repository keeps its passphrase.
-	if p.flags.EncryptBackups && p.first {
-		options[cipherPass] = cmp.Or(options[cipherPass], rand.Text())
-	}
-	// pgBackRest would ignore a passphrase without a type.
-	if options[cipherPass] != "" && tool.Global[cipherType] == "" {
-		options[cipherType] = cmp.Or(options[cipherType], "aes-256-cbc")
-	}
-	p.BackupOptions = options
-	return p.checkEncryption()
-}
-
-// checkEncryption refuses --encrypt-backups unless the backups are encrypted.
-func (p *plan) checkEncryption() error {
-	switch {
-	case !p.flags.EncryptBackups || p.BackupOptions[cipherPass] != "":
-		return nil
-	case len(p.backupSection()) == 0:
-		return flagError("encrypt-backups", "", "requires --backup", "add a location, such as --backup /mnt/backups")
-	}
-	return flagError("encrypt-backups", "", "this cluster's repository is not encrypted, and cannot be converted",
-		"omit the flag; to move to an encrypted repository, see /usr/share/doc/pgha/docs/how-to/backups.md")
-}
+// probeTimeout is less than commandTimeout, so that the probe can remove its files.
+const probeTimeout = 90 * time.Second
 
 // probeRequest is the input of RunProbe. It may contain secrets.
 type probeRequest struct {
@@ -173,51 +53,6 @@ type probeResult struct {
 	Found    restorePoint
 }
 
-// runProbe completes the request, and serves it in another process, which runs as postgres.
-func (p *plan) runProbe(ctx context.Context, r probeRequest) (result probeResult, _ error) {
-	r.Settings, r.Options = p.backup.PgBackRest, p.BackupOptions
-	r.BinDir = p.BinDir
-	timeout := commandTimeout
-	if r.Find {
-		timeout = findTimeout
-	}
-	if err := runSelfWithin(ctx, timeout, ProbeCommand, r, &result); err != nil {
-		result.Problem, result.Hint = "could not check the location: "+err.Error(), "check that its server responds"
-	}
-	if result.Problem != "" {
-		return result, flagError("backup", p.backup.To, result.Problem, result.Hint)
-	}
-	return result, nil
-}
-
-// checkBackup verifies the access to the repository, and that it has the cluster's files only if that cluster is running
-// or is being restored.
-func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
-	if p.backup.PgBackRest == nil {
-		return nil
-	}
-	fmt.Fprintln(progress, "Checking the backup location...")
-	result, err := p.runProbe(ctx, probeRequest{
-		Cluster: p.Cluster, Markers: p.backupMarkers(ctx), First: p.first, Restored: p.Restored,
-	})
-	switch used, expected := result.SystemID != 0, p.flags.Join || p.Restored; {
-	case err != nil:
-		return err
-	case expected && !used:
-		return flagError("backup", p.backup.To, "this host does not find the cluster's files in the repository",
-			"check that all hosts share the same storage there\ncheck pghactl backup list")
-	case !expected && used && p.first:
-		return flagError("backup", p.backup.To, "the repository already belongs to another cluster named "+p.Cluster,
-			"for a new cluster, use another location or --cluster\nif that cluster is lost, add --restore")
-	case !expected && used && p.findRunning(ctx, memberURLs(p.Hosts), result.SystemID) == "":
-		return flagError("backup", p.backup.To,
-			"the repository has the files of cluster "+p.Cluster+", but none of its hosts responds",
-			"if they are all lost, add --restore, on the first host first\n"+
-				"otherwise start one, and check that this host can reach its port 8008")
-	}
-	return nil
-}
-
 // RunProbe is the main function of the process that tests a backup repository. It must not run as root.
 func RunProbe(ctx context.Context, in io.Reader, out io.Writer) error {
 	var r probeRequest
@@ -234,7 +69,8 @@ func RunProbe(ctx context.Context, in io.Reader, out io.Writer) error {
 // probe lists the repository, and writes and deletes a few files in it. dir is an empty temporary directory.
 func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 	hint := "check the URL, and export the credentials, such as "
-	switch first := r.Settings.Repos[0]; {
+	first := r.Settings.Repos[0]
+	switch {
 	case first.S3 != nil:
 		hint += "PGBACKREST_REPO1_S3_KEY and PGBACKREST_REPO1_S3_KEY_SECRET"
 	case first.GCS != nil:
@@ -298,7 +134,8 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 // unreadable returns the result for a failed listing. hint is the remedy for a wrong location or wrong credentials.
 func unreadable(err error, hint string) probeResult {
 	const codeOptionRequired = 37 // a listing does not return the message of this exit status
-	switch failure, ok := errors.AsType[*repo.Error](err); {
+	failure, ok := errors.AsType[*repo.Error](err)
+	switch {
 	case ok && failure.Code == codeOptionRequired:
 		return probeResult{Problem: "the credentials or another required option of pgBackRest are missing", Hint: hint}
 	case ok && (strings.Contains(failure.Text, "CryptoError") || strings.Contains(failure.Text, "FormatError")):
@@ -327,7 +164,8 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 	quick, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	names, err := repo.Stanzas(quick, *r.Settings, local)
-	switch list := strings.Join(names, ", "); {
+	list := strings.Join(names, ", ")
+	switch {
 	case err != nil:
 		return unreadable(err, hint)
 	case len(names) == 0:

@@ -1,0 +1,64 @@
+package hostfile
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+// Choices holds the options that are equal on all members. Their JSON form is part of the token.
+type Choices struct {
+	Cluster string   `json:"cluster"`
+	Hosts   []string `json:"hosts"` // addresses of the etcd members; the first one creates the etcd cluster
+	// WitnessHost is the one of Hosts that runs only etcd, or "".
+	WitnessHost     string `json:"witness,omitempty"`
+	Port            int    `json:"port"`              // of PostgreSQL
+	PGVersion       int    `json:"version,omitempty"` // major version
+	SynchronousMode string `json:"mode,omitempty"`
+	Pooler          bool   `json:"pooler,omitempty"`
+	VIP             string `json:"vip,omitempty"`      // virtual IP address for clients
+	DNSName         string `json:"dns_name,omitempty"` // name of a load balancer
+
+	Backup string `json:"backup,omitempty"` // directory or bucket URL
+	// PgBackRest is the cluster setting pgha.backup.pgbackrest. It lists the repositories if Backup is empty.
+	PgBackRest json.RawMessage `json:"pgbackrest,omitempty"`
+	// BackupOptions holds further options of pgBackRest for the repositories, which may be secrets.
+	BackupOptions map[string]string `json:"backup_options,omitempty"`
+	// BackupMarker is the value of the marker that the first host has written into the directory Backup, or "".
+	BackupMarker string `json:"backup_marker,omitempty"`
+
+	// AppVerifier is the SCRAM verifier of the role app. It is empty if init has not created that role, or if the
+	// cluster was restored without its token.
+	AppVerifier string `json:"app,omitempty"`
+	// Former holds the secrets that rotations have replaced, for the clients that still have their CA certificates.
+	Former []string `json:"former,omitempty"`
+	// Adopted is the system identifier of the server from which the cluster was made, or "". Needs is set with it.
+	Adopted string `json:"adopted,omitempty"`
+	Needs   *Needs `json:"needs,omitempty"`
+}
+
+// Needs lists what a host must have to run a copy of the adopted server. Its JSON form is part of the token.
+type Needs struct {
+	Libraries   []string `json:"libraries,omitempty"`
+	Locales     []string `json:"locales,omitempty"`
+	Tablespaces []string `json:"tablespaces,omitempty"`
+}
+
+// ForWitness returns the choices that a witness keeps. It needs no others, such as the credentials of the backups.
+func (c Choices) ForWitness() Choices {
+	return Choices{Cluster: c.Cluster, Hosts: c.Hosts, WitnessHost: c.WitnessHost, Port: c.Port}
+}
+
+// Servers returns the number of hosts without the witness.
+func (c Choices) Servers() int {
+	if slices.Contains(c.Hosts, c.WitnessHost) {
+		return len(c.Hosts) - 1
+	}
+	return len(c.Hosts)
+}
+
+// Strict reports whether commits of a new cluster block without a standby.
+func (c Choices) Strict() bool {
+	return c.SynchronousMode != "off" && c.Servers() >= config.StrictServers
+}

@@ -45,7 +45,7 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	declare := func(id string) {
 		key := func(name, id string) dcs.KV {
 			return dcs.KV{Key: dcs.MemberKey(name), Value: dcs.EncodeMember(dcs.MemberData{
-				Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id},
+				Member: election.Member{PghaVersion: "1"}, Declared: id,
 			})}
 		}
 		snapshot.KVs = append(snapshot.KVs[:1:1], key("a", "not yet published"), key("b", id))

@@ -303,9 +303,7 @@ func (a *Agent) memberData(st *api.State, v *election.View) dcs.MemberData {
 	if v.Self.Tags.ReplicateFrom != "" {
 		m.Upstream = v.Local.Upstream
 	}
-	if id := c.Pgha.DeclaredID; id != "" {
-		m.PghaExtra = map[string]any{dcs.ExtraDeclared: id}
-	}
+	m.Declared = c.Pgha.DeclaredID
 	m.ScheduledRestart = a.restarts.next.Load().member()
 	if election.Leaving(v) {
 		m.Tags = c.Tags.Leaving()

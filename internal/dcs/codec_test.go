@@ -2,6 +2,7 @@ package dcs
 
 import (
 	"bytes"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -424,7 +425,7 @@ func TestEncodeMember_RoundTrip(t *testing.T) {
 				Lease: 9, ModRevision: 7, // as set by kv
 			},
 			ProxyURL: names(t, "proxy"), PendingRestartReason: map[string]pgoptions.Change{names(t, "param"): {Old: names(t, "old"), New: names(t, "new")}},
-			Tags: map[string]any{names(t, "tag"): names(t, "value")}, PghaExtra: map[string]any{"feature": "on"},
+			Tags: map[string]any{names(t, "tag"): names(t, "value")}, Declared: names(t, "declared"),
 			ScheduledRestart: &ScheduledRestart{Schedule: names(t, "s"), Role: "replica", Timeout: "5", RestartPending: true},
 		}
 		value := EncodeMember(d)
@@ -441,16 +442,11 @@ func TestEncodeMember_RoundTrip(t *testing.T) {
 	})
 }
 
-func TestAppendJSON_MatchesEncodeJSON(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		v := rapid.OneOf(
-			rapid.String().AsAny(), rapid.StringMatching(`[ -~]*`).AsAny(), rapid.Int().AsAny(), rapid.Int64().AsAny(),
-			rapid.Uint32().AsAny(), rapid.Uint64().AsAny(), rapid.Bool().AsAny(), rapid.Float64().AsAny(),
-		).Draw(t, "value")
-		if got, want := string(appendJSON(nil, v)), string(encodeJSON(v)); got != want {
-			t.Errorf("%#v: got %s, want %s", v, got, want)
-		}
-	})
+func TestEncodeMember_SurvivesTagWithoutJSONForm(t *testing.T) {
+	got := EncodeMember(MemberData{Member: election.Member{Role: "primary"}, Tags: map[string]any{"weight": math.NaN()}})
+	if want := `{"conn_url":"","api_url":"","state":"","role":"primary","version":"","tags":null}`; string(got) != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
 }
 
 func TestDecodeMember_ReadsPatronisSiteAsZone(t *testing.T) {

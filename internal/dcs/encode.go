@@ -1,184 +1,195 @@
 package dcs
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
 // isoTime is the layout of timestamps: ISO 8601 with microseconds and a numeric zone.
 const isoTime = "2006-01-02T15:04:05.999999-07:00"
 
+// emptyObject is the value of a key that holds no request or vote.
+const emptyObject = "{}"
+
+type failoverJSON struct {
+	Leader         string `json:"leader,omitempty"`
+	Member         string `json:"member,omitempty"`
+	ScheduledAt    string `json:"scheduled_at,omitempty"`
+	Requester      string `json:"pgha_requester,omitempty"`
+	WithoutPoolers bool   `json:"pgha_without_poolers,omitempty"`
+}
+
 // EncodeFailover encodes the failover key (row D-52). An empty request is {}.
 func EncodeFailover(f election.FailoverRequest) []byte {
-	var o object
 	if f.IsZero() {
-		return o.bytes()
+		return []byte(emptyObject)
 	}
-	o.putSome("leader", f.Leader)
-	o.putSome("member", f.Candidate)
+	out := failoverJSON{Leader: f.Leader, Member: f.Candidate, Requester: f.Requester, WithoutPoolers: f.WithoutPoolers}
 	if !f.ScheduledAt.IsZero() {
-		o.put("scheduled_at", f.ScheduledAt.Round(time.Microsecond).Format(isoTime))
+		out.ScheduledAt = f.ScheduledAt.Round(time.Microsecond).Format(isoTime)
 	}
-	o.putSome("pgha_requester", f.Requester)
-	if f.WithoutPoolers {
-		o.put("pgha_without_poolers", true)
-	}
-	return o.bytes()
+	return encodeJSON(out)
+}
+
+type syncJSON struct {
+	Leader   *string           `json:"leader"`
+	Quorum   *int              `json:"quorum"`
+	Standbys *string           `json:"sync_standby"`
+	Pgha     *quorumConfigJSON `json:"pgha,omitempty"`
+	Waiver   string            `json:"pgha_waiver,omitempty"`
 }
 
 // EncodeSync encodes the sync key (row D-56). Patroni's three fields are always present, as null if empty. pgha's field
 // follows them; Patroni neither reads nor preserves it.
 func EncodeSync(s election.SyncState) []byte {
-	var o object
 	if s.Leader == "" {
-		o.put("leader", nil)
-		o.put("quorum", nil)
-		o.put("sync_standby", nil)
-		return o.bytes()
+		return encodeJSON(syncJSON{})
 	}
-	o.put("leader", s.Leader)
-	o.put("quorum", s.Quorum)
-	if len(s.Standbys) == 0 {
-		o.put("sync_standby", nil)
-	} else {
-		names := slices.Clone(s.Standbys)
-		slices.Sort(names)
-		o.put("sync_standby", strings.Join(slices.Compact(names), ","))
+	out := syncJSON{Leader: &s.Leader, Quorum: &s.Quorum, Waiver: string(s.Waiver)}
+	if len(s.Standbys) > 0 {
+		out.Standbys = new(strings.Join(sortedSet(s.Standbys), ","))
 	}
 	if s.QuorumConfig != nil {
-		o.put("pgha", rawJSON(encodeQuorumConfig(*s.QuorumConfig)))
+		out.Pgha = newQuorumConfigJSON(*s.QuorumConfig)
 	}
-	if s.Waiver != "" {
-		o.put("pgha_waiver", string(s.Waiver))
-	}
-	return o.bytes()
+	return encodeJSON(out)
+}
+
+func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
+
+type statusJSON struct {
+	Optime      pgstate.LSN            `json:"optime"`
+	Slots       map[string]pgstate.LSN `json:"slots,omitempty"`
+	RetainSlots []string               `json:"retain_slots,omitempty"`
+	Pgha        statusPghaJSON         `json:"pgha,omitzero"`
+}
+
+type statusPghaJSON struct {
+	UnmanagedSlots []string                   `json:"unmanaged_slots,omitempty"`
+	LogicalSlots   map[string]logicalSlotJSON `json:"logical_slots,omitempty"`
+	Unarchived     pgstate.LSN                `json:"unarchived,omitempty"`
+	Inherited      pgstate.LSN                `json:"inherited,omitempty"`
+	Confirmed      confirmedJSON              `json:"confirmed,omitzero"`
+}
+
+type confirmedJSON struct {
+	Epoch    uint64           `json:"epoch"`
+	Timeline pgstate.Timeline `json:"timeline"`
+	LSN      pgstate.LSN      `json:"lsn"`
 }
 
 // EncodeStatus encodes the status key (rows D-62 to D-66). Empty fields are omitted.
 func EncodeStatus(s election.Status) []byte {
-	var o object
-	o.put("optime", uint64(s.Optime))
-	if len(s.Slots) > 0 {
-		var slots object
-		sorted := slices.Clone(s.Slots)
-		slices.SortFunc(sorted, func(a, b election.SlotPosition) int { return strings.Compare(a.Name, b.Name) })
-		for _, slot := range sorted {
-			slots.put(slot.Name, uint64(slot.LSN))
-		}
-		o.put("slots", rawJSON(slots.bytes()))
+	out := statusJSON{
+		Optime:      s.Optime,
+		Slots:       map[string]pgstate.LSN{},
+		RetainSlots: sortedSet(s.RetainSlots),
+		Pgha:        statusPghaJSON{Unarchived: s.Unarchived, Inherited: s.Inherited},
 	}
-	if len(s.RetainSlots) > 0 {
-		retain := slices.Clone(s.RetainSlots)
-		slices.Sort(retain)
-		o.put("retain_slots", slices.Compact(retain))
+	for _, slot := range s.Slots {
+		out.Slots[slot.Name] = slot.LSN
 	}
-	var own object
 	if len(s.UnmanagedSlots) > 0 {
-		own.put("unmanaged_slots", s.UnmanagedSlots)
-		if len(s.LogicalSlots) > 0 {
-			own.put("logical_slots", rawJSON(encodeLogicalSlots(s.LogicalSlots)))
-		}
-	}
-	if s.Unarchived != 0 {
-		own.put("unarchived", uint64(s.Unarchived))
-	}
-	if s.Inherited != 0 {
-		own.put("inherited", uint64(s.Inherited))
+		out.Pgha.UnmanagedSlots = s.UnmanagedSlots
+		out.Pgha.LogicalSlots = newLogicalSlotsJSON(s.LogicalSlots)
 	}
 	if s.Confirmed.LSN != 0 {
-		var confirmed object
-		confirmed.put("epoch", s.Confirmed.Epoch)
-		confirmed.put("timeline", uint32(s.Confirmed.Timeline))
-		confirmed.put("lsn", uint64(s.Confirmed.LSN))
-		own.put("confirmed", rawJSON(confirmed.bytes()))
+		out.Pgha.Confirmed = confirmedJSON(s.Confirmed)
 	}
-	if len(s.UnmanagedSlots) > 0 || s.Unarchived != 0 || s.Inherited != 0 || s.Confirmed.LSN != 0 {
-		o.put("pgha", rawJSON(own.bytes()))
-	}
-	return o.bytes()
+	return encodeJSON(out)
 }
 
 // EncodeHistory encodes the history key (row D-70). Unknown trailing columns are omitted.
-func EncodeHistory(rows []election.TimelineRecord) []byte {
-	var b bytes.Buffer
-	b.WriteByte('[')
-	for i, r := range rows {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		row := []any{uint32(r.Timeline), uint64(r.Switch), r.Reason}
+func EncodeHistory(records []election.TimelineRecord) []byte {
+	rows := make([][]any, 0, len(records))
+	for _, r := range records {
+		row := []any{r.Timeline, r.Switch, r.Reason}
 		if r.Timestamp != "" || r.NewLeader != "" {
 			row = append(row, r.Timestamp)
 		}
 		if r.NewLeader != "" {
 			row = append(row, r.NewLeader)
 		}
-		b.Write(encodeJSON(row))
+		rows = append(rows, row)
 	}
-	b.WriteByte(']')
-	return b.Bytes()
+	return encodeJSON(rows)
 }
 
-// EncodeFailsafe encodes the failsafe key (row D-72).
+// EncodeFailsafe encodes the failsafe key (row D-72). Of members with the same name, the first one counts.
 func EncodeFailsafe(members []election.FailsafeMember) []byte {
-	sorted := slices.Clone(members)
-	slices.SortFunc(sorted, func(a, b election.FailsafeMember) int { return strings.Compare(a.Name, b.Name) })
-	var o object
-	for i, m := range sorted {
-		if i > 0 && sorted[i-1].Name == m.Name {
-			continue
-		}
-		o.put(m.Name, m.APIURL)
+	urls := map[string]string{}
+	for _, m := range slices.Backward(members) {
+		urls[m.Name] = m.APIURL
 	}
-	return o.bytes()
+	return encodeJSON(urls)
+}
+
+type leaderEpochJSON struct {
+	Epoch          uint64           `json:"epoch"`
+	Holder         string           `json:"holder"`
+	ParentTimeline pgstate.Timeline `json:"parent_timeline"`
+	NextTimeline   pgstate.Timeline `json:"next_timeline"`
+	LSN            pgstate.LSN      `json:"lsn"`
+	Lease          election.LeaseID `json:"lease,omitempty"`
+	TTLMillis      int64            `json:"ttl_ms,omitempty"`
+	StatusRevision int64            `json:"status_revision,omitempty"`
+	Zone           string           `json:"zone,omitempty"`
+	Unchecked      pgstate.Timeline `json:"unchecked_timeline,omitempty"`
+	Unproven       pgstate.Timeline `json:"unproven_timeline,omitempty"`
 }
 
 // EncodeLeaderEpoch encodes the pgha/epoch key.
 func EncodeLeaderEpoch(r election.LeaderEpoch) []byte {
-	var o object
-	o.put("epoch", r.Epoch)
-	o.put("holder", r.Holder)
-	o.put("parent_timeline", uint32(r.ParentTimeline))
-	o.put("next_timeline", uint32(r.NextTimeline))
-	o.put("lsn", uint64(r.LSN))
-	o.putSome("lease", int64(r.Lease))
-	o.putSome("ttl_ms", r.TTL.Milliseconds())
-	o.putSome("status_revision", r.StatusRevision)
-	o.putSome("zone", r.Zone)
-	o.putSome("unchecked_timeline", int64(r.Unchecked))
-	o.putSome("unproven_timeline", int64(r.Unproven))
-	return o.bytes()
+	return encodeJSON(leaderEpochJSON{
+		Epoch:          r.Epoch,
+		Holder:         r.Holder,
+		ParentTimeline: r.ParentTimeline,
+		NextTimeline:   r.NextTimeline,
+		LSN:            r.LSN,
+		Lease:          r.Lease,
+		TTLMillis:      r.TTL.Milliseconds(),
+		StatusRevision: r.StatusRevision,
+		Zone:           r.Zone,
+		Unchecked:      r.Unchecked,
+		Unproven:       r.Unproven,
+	})
+}
+
+// releaseJSON has the fields of election.Release, so the conversion stops compiling when that gains one.
+type releaseJSON struct {
+	LeaderRevision int64            `json:"leader_revision"`
+	Name           string           `json:"name"`
+	Checkpoint     pgstate.LSN      `json:"checkpoint"`
+	Timeline       pgstate.Timeline `json:"timeline"`
+	Reason         string           `json:"reason,omitempty"`
+	Stalled        bool             `json:"stalled,omitempty"`
+	ModRevision    int64            `json:"-"`
 }
 
 // EncodeRelease encodes the pgha/release key.
-func EncodeRelease(r election.Release) []byte {
-	var o object
-	o.put("leader_revision", r.LeaderRevision)
-	o.put("name", r.Name)
-	o.put("checkpoint", uint64(r.Checkpoint))
-	o.put("timeline", uint32(r.Timeline))
-	o.putSome("reason", r.Reason)
-	o.putSome("stalled", r.Stalled)
-	return o.bytes()
+func EncodeRelease(r election.Release) []byte { return encodeJSON(releaseJSON(r)) }
+
+type offerJSON struct {
+	Incarnation string `json:"incarnation"`
+	For         int64  `json:"for"`
+	TTLMillis   int64  `json:"ttl_ms,omitempty"`
 }
 
 // EncodeOffer encodes a pgha/offer/<name> key. The value omits the lease, because the key is attached to it.
-func EncodeOffer(of election.Offer) []byte {
-	var o object
-	o.put("incarnation", of.Incarnation)
-	o.put("for", of.For)
-	o.putSome("ttl_ms", of.TTL.Milliseconds())
-	return o.bytes()
+func EncodeOffer(o election.Offer) []byte {
+	return encodeJSON(offerJSON{Incarnation: o.Incarnation, For: o.For, TTLMillis: o.TTL.Milliseconds()})
+}
+
+type bootstrapJSON struct {
+	Name        string `json:"name"`
+	Incarnation string `json:"incarnation,omitempty"`
 }
 
 // EncodeBootstrap encodes the pgha/bootstrap and pgha/claim keys, which name the bootstrapping member.
 func EncodeBootstrap(name, incarnation string) []byte {
-	var o object
-	o.put("name", name)
-	o.putSome("incarnation", incarnation)
-	return o.bytes()
+	return encodeJSON(bootstrapJSON{Name: name, Incarnation: incarnation})
 }

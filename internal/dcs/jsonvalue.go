@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"reflect"
 	"strconv"
 	"strings"
 	"unicode/utf16"
@@ -130,84 +129,8 @@ func wholeNumber(v any) (int, bool) {
 	return 0, false
 }
 
-// object builds a JSON object with its fields in call order and in Patroni's encoding: no spaces, and all non-ASCII
-// characters escaped (row D-25).
-type object struct {
-	buf []byte
-}
-
-func (o *object) put(key string, value any) {
-	if len(o.buf) == 0 {
-		o.buf = append(make([]byte, 0, objectSpace), '{')
-	} else {
-		o.buf = append(o.buf, ',')
-	}
-	o.buf = append(appendJSON(o.buf, key), ':')
-	o.buf = appendJSON(o.buf, value)
-}
-
-// objectSpace is an initial capacity that fits most objects.
-const objectSpace = 96
-
-// putSome is like put but omits zero values.
-func (o *object) putSome(key string, value any) {
-	if !reflect.ValueOf(value).IsZero() {
-		o.put(key, value)
-	}
-}
-
-func (o *object) bytes() []byte {
-	if len(o.buf) == 0 {
-		return []byte("{}")
-	}
-	return append(o.buf, '}')
-}
-
-// appendJSON appends the same bytes as encodeJSON, with a fast path for the types that members publish frequently.
-func appendJSON(b []byte, v any) []byte {
-	switch v := v.(type) {
-	case string:
-		if plainASCII(v) {
-			return append(append(append(b, '"'), v...), '"')
-		}
-	case int:
-		return strconv.AppendInt(b, int64(v), 10)
-	case int64:
-		return strconv.AppendInt(b, v, 10)
-	case uint32:
-		return strconv.AppendUint(b, uint64(v), 10)
-	case uint64:
-		return strconv.AppendUint(b, v, 10)
-	case bool:
-		return strconv.AppendBool(b, v)
-	case rawJSON:
-		return append(b, v...)
-	case []rawJSON:
-		b = append(b, '[')
-		for i, raw := range v {
-			if i > 0 {
-				b = append(b, ',')
-			}
-			b = append(b, raw...)
-		}
-		return append(b, ']')
-	}
-	return append(b, encodeJSON(v)...)
-}
-
-// plainASCII reports whether s needs no escaping in JSON.
-func plainASCII(s string) bool {
-	for i := range len(s) {
-		c := s[i]
-		if printable := c >= ' ' && c <= '~'; !printable || c == '"' || c == '\\' {
-			return false
-		}
-	}
-	return true
-}
-
-// encodeJSON encodes v. A value that JSON cannot represent, such as NaN in a custom tag, becomes null so that the
-// member key stays valid.
+// encodeJSON encodes v as Patroni does: without spaces, and with all non-ASCII characters escaped (row D-25). Equal
+// values have equal bytes. A value that JSON cannot represent becomes null.
 func encodeJSON(v any) []byte {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)

@@ -8,19 +8,22 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 )
 
-// encodeLogicalSlots encodes the descriptions of the leader's logical slots for the status key.
-func encodeLogicalSlots(slots []pgstate.LogicalSlot) []byte {
-	var all object
-	for _, d := range slots {
-		var o object
-		o.put("database_id", uint64(d.DatabaseID))
-		o.put("plugin", d.Plugin)
-		o.putSome("two_phase", d.TwoPhase)
-		o.putSome("failover", d.Failover)
-		o.put("since", uint64(d.Since))
-		all.put(d.Name, rawJSON(o.bytes()))
+type logicalSlotJSON struct {
+	DatabaseID uint32      `json:"database_id"`
+	Plugin     string      `json:"plugin"`
+	TwoPhase   bool        `json:"two_phase,omitempty"`
+	Failover   bool        `json:"failover,omitempty"`
+	Since      pgstate.LSN `json:"since"`
+}
+
+func newLogicalSlotsJSON(slots []pgstate.LogicalSlot) map[string]logicalSlotJSON {
+	byName := map[string]logicalSlotJSON{}
+	for _, s := range slots {
+		byName[s.Name] = logicalSlotJSON{
+			DatabaseID: s.DatabaseID, Plugin: s.Plugin, TwoPhase: s.TwoPhase, Failover: s.Failover, Since: s.Since,
+		}
 	}
-	return all.bytes()
+	return byName
 }
 
 // decodeLogicalSlots is the inverse of encodeLogicalSlots. It omits invalid names, which would become file names.

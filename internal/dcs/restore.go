@@ -3,6 +3,7 @@ package dcs
 import (
 	"encoding/json"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -29,25 +30,40 @@ func DecodeRestore(kv KV) election.Restore {
 	return r
 }
 
+type restoreJSON struct {
+	ID              int64                 `json:"id"`
+	Member          string                `json:"member"`
+	Phase           election.RestorePhase `json:"phase"`
+	InPlace         bool                  `json:"in_place,omitempty"`
+	AcceptEpoch     *uint64               `json:"accept_epoch,omitempty"` // present, even as 0, once the restore is accepted
+	ArchiveTimeline pgstate.Timeline      `json:"archive_timeline,omitempty"`
+	Floor           pgstate.Timeline      `json:"floor,omitempty"`
+	LSN             pgstate.LSN           `json:"lsn,omitempty"`
+	LastCommit      string                `json:"last_commit,omitempty"`
+	Error           string                `json:"error,omitempty"`
+	Plan            json.RawMessage       `json:"plan,omitempty"`
+}
+
 // EncodeRestore encodes the pgha/restore key. A plan that is not JSON is omitted.
 func EncodeRestore(r election.Restore) []byte {
-	var o object
-	o.put("id", r.ID)
-	o.put("member", r.Member)
-	o.put("phase", string(r.Phase))
-	o.putSome("in_place", r.InPlace)
+	out := restoreJSON{
+		ID:              r.ID,
+		Member:          r.Member,
+		Phase:           r.Phase,
+		InPlace:         r.InPlace,
+		ArchiveTimeline: r.ArchiveTimeline,
+		Floor:           r.Floor,
+		LSN:             r.LSN,
+		LastCommit:      r.LastCommit,
+		Error:           r.Error,
+	}
 	if r.Accept {
-		o.put("accept_epoch", r.AcceptEpoch)
+		out.AcceptEpoch = &r.AcceptEpoch
 	}
-	o.putSome("archive_timeline", uint32(r.ArchiveTimeline))
-	o.putSome("floor", uint32(r.Floor))
-	o.putSome("lsn", uint64(r.LSN))
-	o.putSome("last_commit", r.LastCommit)
-	o.putSome("error", r.Error)
 	if json.Valid([]byte(r.Plan)) {
-		o.put("plan", rawJSON(r.Plan))
+		out.Plan = json.RawMessage(r.Plan)
 	}
-	return o.bytes()
+	return encodeJSON(out)
 }
 
 // WriteRestore replaces the restore key, provided that it still has r.ModRevision. Zero means that there was none.

@@ -1,6 +1,9 @@
 package dcs
 
-import "github.com/pgha/pgha/internal/election"
+import (
+	"github.com/pgha/pgha/internal/base/pgstate"
+	"github.com/pgha/pgha/internal/election"
+)
 
 // KeyUpgrade describes the current or last major upgrade. It has no lease and is never deleted, because members that
 // return later need it to recognize their data as outdated.
@@ -29,28 +32,49 @@ func DecodeUpgrade(kv KV) election.Upgrade {
 	return u
 }
 
+type upgradeJSON struct {
+	ID          int64                 `json:"id"`
+	Member      string                `json:"member"`
+	Phase       election.UpgradePhase `json:"phase"`
+	From        int                   `json:"from"`
+	To          int                   `json:"to"`
+	OldSystemID string                `json:"old_system_id"`
+	NewSystemID string                `json:"new_system_id,omitempty"`
+	Timeline    pgstate.Timeline      `json:"timeline,omitempty"`
+	Error       string                `json:"error,omitempty"`
+	End         pgstate.LSN           `json:"end_lsn,omitempty"`
+	Checkpoint  pgstate.LSN           `json:"checkpoint_lsn,omitempty"`
+	FirstXID    uint64                `json:"first_xid,omitempty"`
+	CommittedAt int64                 `json:"committed_at,omitempty"`
+	Kept        string                `json:"kept,omitempty"`
+	Size        int64                 `json:"size,omitempty"`
+	Revert      election.RevertPhase  `json:"revert,omitempty"`
+	RevertEpoch uint64                `json:"revert_epoch,omitempty"`
+	Reverted    bool                  `json:"reverted,omitempty"`
+}
+
 // EncodeUpgrade encodes the pgha/upgrade key.
 func EncodeUpgrade(u election.Upgrade) []byte {
-	var o object
-	o.put("id", u.ID)
-	o.put("member", u.Member)
-	o.put("phase", string(u.Phase))
-	o.put("from", int64(u.From))
-	o.put("to", int64(u.To))
-	o.put("old_system_id", u.OldSystemID)
-	o.putSome("new_system_id", u.NewSystemID)
-	o.putSome("timeline", uint32(u.Timeline))
-	o.putSome("error", u.Error)
-	o.putSome("end_lsn", uint64(u.End))
-	o.putSome("checkpoint_lsn", uint64(u.Checkpoint))
-	o.putSome("first_xid", u.FirstXID)
-	o.putSome("committed_at", u.CommittedAt)
-	o.putSome("kept", u.Kept)
-	o.putSome("size", u.Size)
-	o.putSome("revert", string(u.Revert))
-	o.putSome("revert_epoch", u.RevertEpoch)
-	o.putSome("reverted", u.Reverted)
-	return o.bytes()
+	return encodeJSON(upgradeJSON{
+		ID:          u.ID,
+		Member:      u.Member,
+		Phase:       u.Phase,
+		From:        u.From,
+		To:          u.To,
+		OldSystemID: u.OldSystemID,
+		NewSystemID: u.NewSystemID,
+		Timeline:    u.Timeline,
+		Error:       u.Error,
+		End:         u.End,
+		Checkpoint:  u.Checkpoint,
+		FirstXID:    u.FirstXID,
+		CommittedAt: u.CommittedAt,
+		Kept:        u.Kept,
+		Size:        u.Size,
+		Revert:      u.Revert,
+		RevertEpoch: u.RevertEpoch,
+		Reverted:    u.Reverted,
+	})
 }
 
 // WriteUpgrade replaces the upgrade key, provided that it still has u.ModRevision. Zero means that there was none.

@@ -69,27 +69,34 @@ func decodeVoterSet(v any) (election.VoterSet, bool) {
 	return set, true
 }
 
-func encodeQuorumConfig(e election.QuorumConfig) []byte {
-	sets := make([]rawJSON, 0, len(e.Sets))
-	for _, s := range e.Sets {
-		voters := make([]rawJSON, 0, len(s.Voters))
+type quorumConfigJSON struct {
+	Epoch      uint64         `json:"epoch"`
+	LeaderData string         `json:"leader_data"`
+	Sets       []voterSetJSON `json:"sets"`
+}
+
+type voterSetJSON struct {
+	Voters []voterJSON `json:"voters"`
+	Wait   int         `json:"wait"`
+	Quorum int         `json:"quorum"`
+}
+
+type voterJSON struct {
+	Name string `json:"name"`
+	Data string `json:"data"`
+}
+
+// newQuorumConfigJSON leaves no list nil, which would be encoded as null.
+func newQuorumConfigJSON(c election.QuorumConfig) *quorumConfigJSON {
+	out := &quorumConfigJSON{Epoch: c.Epoch, LeaderData: c.LeaderData, Sets: []voterSetJSON{}}
+	for _, s := range c.Sets {
+		set := voterSetJSON{Voters: []voterJSON{}, Wait: s.Wait, Quorum: s.Quorum}
 		for _, v := range s.Voters {
-			var o object
-			o.put("name", v.Name)
-			o.put("data", v.Data)
-			voters = append(voters, o.bytes())
+			set.Voters = append(set.Voters, voterJSON{Name: v.Name, Data: v.Data})
 		}
-		var o object
-		o.put("voters", voters)
-		o.put("wait", s.Wait)
-		o.put("quorum", s.Quorum)
-		sets = append(sets, o.bytes())
+		out.Sets = append(out.Sets, set)
 	}
-	var o object
-	o.put("epoch", e.Epoch)
-	o.put("leader_data", e.LeaderData)
-	o.put("sets", sets)
-	return o.bytes()
+	return out
 }
 
 // DecodeVote decodes a pgha/vote/<name> key. A withdrawn or invalid vote has no LeaderRevision.
@@ -114,19 +121,28 @@ func DecodeVote(kv KV) election.Vote {
 	return vote
 }
 
+type voteJSON struct {
+	Data           string           `json:"data"`
+	Epoch          uint64           `json:"epoch"`
+	LeaderRevision int64            `json:"leader_revision"`
+	Timeline       pgstate.Timeline `json:"timeline"`
+	LSN            pgstate.LSN      `json:"lsn"`
+	Restarted      bool             `json:"restarted,omitempty"`
+}
+
 // EncodeVote encodes a pgha/vote/<name> key. A withdrawn vote is {}.
 func EncodeVote(v election.Vote) []byte {
-	var o object
 	if v.LeaderRevision == 0 {
-		return o.bytes()
+		return []byte(emptyObject)
 	}
-	o.put("data", v.Data)
-	o.put("epoch", v.Epoch)
-	o.put("leader_revision", v.LeaderRevision)
-	o.put("timeline", uint32(v.Timeline))
-	o.put("lsn", uint64(v.LSN))
-	o.putSome("restarted", v.Restarted)
-	return o.bytes()
+	return encodeJSON(voteJSON{
+		Data:           v.Data,
+		Epoch:          v.Epoch,
+		LeaderRevision: v.LeaderRevision,
+		Timeline:       v.Timeline,
+		LSN:            v.LSN,
+		Restarted:      v.Restarted,
+	})
 }
 
 // CastVote publishes the end of the frozen WAL. It requires that the leader key, the leader epoch, the quorum

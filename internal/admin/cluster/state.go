@@ -78,8 +78,8 @@ func Decode(snap dcs.Snapshot, scope string) *State {
 func decodeMember(m election.Member, kv dcs.KV) Member {
 	data := dcs.DecodeMemberData(kv)
 	out := Member{Member: m, Tags: data.Tags, PendingReason: data.PendingRestartReason}
-	out.CannotStart, _ = data.PghaExtra[dcs.ExtraCannotStart].(string)
-	out.DeclaredID, _ = data.PghaExtra[dcs.ExtraDeclared].(string)
+	out.CannotStart = data.CannotStart
+	out.DeclaredID = data.Declared
 	if r := data.ScheduledRestart; r != nil && r.Schedule != "" {
 		out.ScheduledRestart = r
 	}

@@ -176,7 +176,7 @@ func (h *startupReporter) publish(ctx context.Context, reason string) (err error
 			Version:     buildinfo.PatroniVersion,
 			PghaVersion: buildinfo.Version(),
 		},
-		PghaExtra: map[string]any{dcs.ExtraCannotStart: reason},
+		CannotStart: reason,
 	}
 	if time.Since(h.since) > cannotStartSlotTTL {
 		m.Tags = map[string]any{"nostream": true}

@@ -48,18 +48,19 @@ func (b Backlog) Oldest() (name string, waiting time.Duration) {
 // Observe returns the state of the archiver. The fields that describe the volume and the cluster are left zero.
 func (b Backlog) Observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
 	var a archiverStatus
-	var retained int64
-	var names []string
-	err := fsutil.Sequence(
-		func() error { return b.Server.Status.queryArchiver(ctx, &a) },
-		func() error { return b.Server.Status.queryRow(ctx, retainedQuery, &retained) },
-		func() (err error) { names, err = b.Server.Archive.readyToArchive(); return err },
-	)
-	if err != nil {
+	if err := b.Server.Status.queryArchiver(ctx, &a); err != nil {
 		return pgstate.ArchiveBacklog{}, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
 		return pgstate.ArchiveBacklog{}, nil
+	}
+	var retained int64
+	if err := b.Server.Status.queryRow(ctx, retainedQuery, &retained); err != nil {
+		return pgstate.ArchiveBacklog{}, fmt.Errorf("could not query the WAL that checkpoints retain: %w", err)
+	}
+	names, err := b.Server.Archive.readyToArchive()
+	if err != nil {
+		return pgstate.ArchiveBacklog{}, fmt.Errorf("could not list the WAL that waits for the archiver: %w", err)
 	}
 	out := pgstate.ArchiveBacklog{SegmentSize: a.Segment, RetainedFrom: pgstate.LSN(retained)}
 	size := pgstate.LSN(a.Segment)
@@ -76,12 +77,14 @@ func (b Backlog) Observe(ctx context.Context) (pgstate.ArchiveBacklog, error) {
 func (b Backlog) Drop(names []string) (dropped []string, err error) {
 	for _, name := range names {
 		status := b.Server.statusPath(name)
-		switch err := os.Rename(status+readySuffix, status+doneSuffix); {
-		case err == nil:
-			dropped = append(dropped, name)
-		case !errors.Is(err, fs.ErrNotExist):
+		err := os.Rename(status+readySuffix, status+doneSuffix)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
 			return dropped, fmt.Errorf("could not drop unarchived WAL: %w", err)
 		}
+		dropped = append(dropped, name)
 	}
 	return dropped, proc.KillAsync(b.Server.Data.Path()) // PostgreSQL would overwrite the files that it is reading
 }

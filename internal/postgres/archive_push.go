@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/scaled"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -104,17 +103,23 @@ func (ar *Archive) ArchiveAll(ctx context.Context, last bool) error {
 		if err := ar.Data.WriteFile(status+owedSuffix, nil, ar.Data.FileMode()); err != nil {
 			return err
 		}
-		if err := fsutil.Sequence(ar.config.WriteStandbySignal,
-			func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
+		if err := ar.config.WriteStandbySignal(); err != nil {
+			return err
+		}
+		if err := os.Rename(status+owedSuffix, status+readySuffix); err != nil {
 			return err
 		}
 	}
 	names, err := ar.readyToArchive()
-	names = slices.DeleteFunc(names, ar.superseded(c.Timeline, pgstate.LSN(c.WALSegmentSize)))
-	for i := 0; err == nil && i < len(names); i++ {
-		err = ar.archiveFile(ctx, command, names[i])
+	if err != nil {
+		return err
 	}
-	return err
+	for _, name := range slices.DeleteFunc(names, ar.superseded(c.Timeline, pgstate.LSN(c.WALSegmentSize))) {
+		if err := ar.archiveFile(ctx, command, name); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // ArchiveOwed archives the last segment on a standby if ArchiveAll was interrupted. The standby's archiver does so only

@@ -9,34 +9,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pgha/pgha/internal/base/pgstate"
-	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
-
-func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
-	for reason, want := range map[string]bool{
-		datadir.ReasonRedundant: true,
-		"replaced":              false,
-		divergedWALReason(Divergence{
-			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0,
-		}): true,
-		divergedWALReason(Divergence{
-			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 500,
-		}): false,
-		divergedWALReason(Divergence{
-			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: 0, LostAtLeast: true,
-		}): false,
-		divergedWALReason(Divergence{
-			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: pgstate.LSN(0x4000000),
-		}): false,
-	} {
-		if got := (datadir.Preserved{Reason: reason}).Redundant(); got != want {
-			t.Errorf("%s: %t", reason, got)
-		}
-	}
-}
 
 // setArchiveCommand writes the configuration. An empty command turns archive_mode off.
 func (n *node) setArchiveCommand(command string) {

@@ -76,7 +76,11 @@ func (w *WALFiles) SaveDivergedWAL(d Divergence, reserve int64) (path string, co
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	commands = waldumpCommands(program, path, spans, d)
-	if err := w.copyWAL(tmp, files, commands, d); err != nil {
+	err = w.copyWAL(tmp, files, commands, d)
+	if err == nil {
+		err = w.Data.WriteManifest(tmp, path, d.LostTransactions == 0 && !d.LostAtLeast)
+	}
+	if err != nil {
 		return "", nil, errors.Join(fmt.Errorf("could not save diverged WAL: %w", err), os.RemoveAll(tmp))
 	}
 	if err := errors.Join(os.Rename(tmp, path), fsutil.Sync(dir)); err != nil {

@@ -31,6 +31,7 @@ func (n *node) checkSavedWAL(d Divergence, commits int) {
 	}
 	preserved, err := n.Data.ListPreserved()
 	if err != nil || len(preserved) != 1 || preserved[0].Path != path ||
+		preserved[0].Redundant != (d.LostTransactions == 0 && !d.LostAtLeast) ||
 		!strings.HasPrefix(preserved[0].Reason, datadir.ReasonDivergedWAL) {
 		n.t.Errorf("%+v, %v", preserved, err)
 	}

@@ -66,7 +66,7 @@ func TestBaseBackup_PreservesOldWALDirectory(t *testing.T) {
 	b.must(os.RemoveAll(b.opt.StateDir))
 	b.must(b.Cloner.BaseBackup(t.Context(), a.source(), o, nil))
 	kept, err := b.Data.ListPreserved()
-	if err != nil || len(kept) != 1 || kept[0].Redundant() ||
+	if err != nil || len(kept) != 1 || kept[0].Redundant ||
 		datadir.TreeSize(t.Context(), filepath.Join(kept[0].Path, "pg_wal")) != size {
 		t.Fatalf("the old WAL was not preserved: %v, %v", kept, err)
 	}

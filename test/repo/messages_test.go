@@ -22,7 +22,6 @@ func messageReaders() map[string]string {
 		"internal/feature/kube/kubeclient/claims.go":        "the Kubernetes API's message",
 		"internal/feature/pooler/console.go":                "PgBouncer's message",
 		"internal/postgres/config_overrides.go":             "PostgreSQL's message",
-		"internal/postgres/datadir/preserve.go":             "the name of a directory",
 		"internal/postgres/page_check.go":                   "PostgreSQL's message",
 		"internal/api/access.go":                            "a plain-text response in Patroni's format",
 	}

@@ -375,7 +375,7 @@ func (s *serverData) listPreserved() ([]election.Preserved, error) {
 	all, err := s.pg.Data.ListPreserved()
 	out := make([]election.Preserved, len(all))
 	for i, m := range all {
-		out[i] = election.Preserved{Path: m.Path, Redundant: m.Redundant()}
+		out[i] = election.Preserved{Path: m.Path, Redundant: m.Redundant}
 	}
 	for _, m := range s.pg.Timelines.TornFiles() {
 		out = append(out, election.Preserved{Path: m.Path, Torn: true, Age: time.Since(m.Moved)})

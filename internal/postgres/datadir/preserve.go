@@ -112,6 +112,9 @@ func (d *Dir) Preserve(reason string) (path string, err error) {
 			return path, fmt.Errorf("could not preserve the old data directory: %w", err)
 		}
 	}
+	if err := d.WriteManifest(path, path, reason == ReasonRedundant); err != nil { // a full disk must not stop the clone
+		d.log.Warn("could not write the manifest of the preserved data directory", zap.Error(err))
+	}
 	if err := d.Finish(); err != nil {
 		return path, fmt.Errorf("could not preserve the old data directory: %w", err)
 	}

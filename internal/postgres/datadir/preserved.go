@@ -1,11 +1,13 @@
 package datadir
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -20,22 +22,50 @@ type Preserved struct {
 	Path   string
 	Moved  time.Time
 	Reason string
+	// Redundant is set if the data can be deleted without loss: the leader had all of it, or the saved WAL contains no
+	// committed transaction.
+	Redundant bool
 }
 
 // ReasonRedundant is the reason for preserved data that the leader has in full.
 const ReasonRedundant = "nothing-lost"
 
-// Redundant reports whether the data can be deleted without loss: the leader had all of it, or the saved WAL contains
-// no committed transaction.
-func (a Preserved) Redundant() bool {
-	if a.Reason == ReasonRedundant {
-		return true
+// manifestFile holds the manifest in a directory of preserved data.
+const manifestFile = "pgha-preserved.json"
+
+// manifest records what was known about data when it was preserved.
+type manifest struct {
+	// Directory is the name of the directory that it describes. A manifest in another one was copied or moved with the
+	// data, which may have changed since.
+	Directory string `json:"directory"`
+	Redundant bool   `json:"redundant"`
+}
+
+// WriteManifest records in dir whether the data that is, or will be, preserved as path is redundant.
+func (d *Dir) WriteManifest(dir, path string, redundant bool) error {
+	text, err := json.Marshal(manifest{Directory: filepath.Base(path), Redundant: redundant})
+	if err != nil {
+		return err
 	}
-	subject, kept := strings.CutPrefix(a.Reason, ReasonDivergedWAL+"-")
-	// The parts are the timeline, the two halves of the fork LSN, and the transaction count. If the count is unknown,
-	// an LSN replaces it and adds a fifth part.
-	parts := strings.Split(subject, "-")
-	return kept && len(parts) == 4 && parts[3] == "0"
+	return d.WriteFile(filepath.Join(dir, manifestFile), text, 0o600)
+}
+
+// redundantName matches the names with which v0.1.0, which wrote no manifest, marked redundant data. The last number of
+// saved WAL is its count of transactions.
+var redundantName = regexp.MustCompile(`Z-(nothing-lost|rewound-wal-\d+-[0-9A-F]+-[0-9A-F]+-0)$`)
+
+// isRedundant reads the manifest of preserved data. If that is invalid, the data may be unique.
+func isRedundant(path string) bool {
+	text, err := fsutil.ReadSmall(filepath.Join(path, manifestFile), fsutil.SmallFileMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		// Only the newest items that may be unique are kept, so counting this one among them could displace one that is.
+		return redundantName.MatchString(path)
+	}
+	var m manifest
+	if err != nil || json.Unmarshal(text, &m) != nil {
+		return false
+	}
+	return m.Redundant && m.Directory == filepath.Base(path)
 }
 
 // ListPreserved returns the preserved data, newest first.
@@ -55,7 +85,8 @@ func (d *Dir) ListPreserved() ([]Preserved, error) {
 		if !ok || err != nil || !e.IsDir() {
 			continue // not created by pgha, so it must never be pruned
 		}
-		out = append(out, Preserved{Path: filepath.Join(dir, e.Name()), Moved: t, Reason: reason})
+		path := filepath.Join(dir, e.Name())
+		out = append(out, Preserved{Path: path, Moved: t, Reason: reason, Redundant: isRedundant(path)})
 	}
 	slices.SortFunc(out, func(a, b Preserved) int { return b.Moved.Compare(a.Moved) })
 	return out, nil

@@ -15,6 +15,7 @@ func TestSamples_OpenWhole(t *testing.T) {
 		return New(dir, dir, nil, zap.NewNop())
 	}
 	samples.JSON[idRecord](t, samples.State, dataIDFile)
+	samples.JSON[manifest](t, samples.State, manifestFile)
 	samples.State.Each(t, damageFile, func(t *testing.T, s samples.Sample) {
 		samples.CheckWhole(t, s.Data, open(t, s).Damage())
 	})

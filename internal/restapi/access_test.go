@@ -17,6 +17,7 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+	"golang.org/x/time/rate"
 
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/api/memberkey"
@@ -195,7 +196,7 @@ func TestLogins_AreLimitedPerAddress(t *testing.T) {
 			t.Fatalf("got status %d and %v within the limit", w.Code, err)
 		}
 	}
-	s.logins.fullAt[admission.SourceOf(form.RemoteAddr)] = s.logins.fullAt[admission.SourceOf(form.RemoteAddr)].Add(time.Second) // for slow machines
+	s.logins.sources[admission.SourceOf(form.RemoteAddr)].SetLimit(rate.Every(time.Hour)) // for slow machines
 	w := doRequest(s, "POST", "/reload", "", withPassword("secret"))
 	if err := s.CheckPassword(form, "admin", "secret"); w.Code != http.StatusTooManyRequests || !errors.Is(err, api.ErrTooManyLogins) {
 		t.Errorf("over the limit: got status %d and %v, want 429 even for the correct password", w.Code, err)
@@ -226,8 +227,8 @@ func TestLoginLimiter_RecoversAndStaysBounded(t *testing.T) {
 	for i := range 3 * maxLoginSources {
 		_ = l.attempt(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), false, now)
 	}
-	if len(l.fullAt) > maxLoginSources {
-		t.Errorf("%d sources are remembered", len(l.fullAt))
+	if len(l.sources) > maxLoginSources {
+		t.Errorf("%d sources are remembered", len(l.sources))
 	}
 }
 

@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/admission"
 )
@@ -36,10 +38,10 @@ const (
 	streamWait = 100 * time.Millisecond
 )
 
-// loginLimiter limits failed logins per source, with a token bucket that is stored as the time when it is full again.
+// loginLimiter limits failed logins per source.
 type loginLimiter struct {
-	mu     sync.Mutex
-	fullAt map[netip.Addr]time.Time
+	mu      sync.Mutex
+	sources map[netip.Addr]*rate.Limiter
 }
 
 // attempt returns ErrTooManyLogins if source is over its limit, even for the correct password, which a guess could
@@ -47,21 +49,33 @@ type loginLimiter struct {
 func (l *loginLimiter) attempt(source netip.Addr, correct bool, now time.Time) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	debt := max(0, l.fullAt[source].Sub(now))
-	switch {
-	case debt > (loginBurst-1)*loginInterval:
+	limiter := l.sources[source]
+	if limiter != nil && limiter.TokensAt(now) < 1 {
 		return api.ErrTooManyLogins
-	case correct:
+	}
+	if correct {
 		return nil
-	case l.fullAt == nil:
-		l.fullAt = map[netip.Addr]time.Time{}
-	case len(l.fullAt) >= maxLoginSources:
-		maps.DeleteFunc(l.fullAt, func(_ netip.Addr, full time.Time) bool {
-			return !full.After(now) || len(l.fullAt) > maxLoginSources*3/4
+	}
+	if limiter == nil {
+		limiter = l.add(source, now)
+	}
+	limiter.AllowN(now, 1)
+	return api.ErrWrongPassword
+}
+
+// add returns a new limiter for source. At maxLoginSources, it first forgets the sources that have recovered, and
+// enough others.
+func (l *loginLimiter) add(source netip.Addr, now time.Time) *rate.Limiter {
+	if l.sources == nil {
+		l.sources = map[netip.Addr]*rate.Limiter{}
+	}
+	if len(l.sources) >= maxLoginSources {
+		maps.DeleteFunc(l.sources, func(_ netip.Addr, limiter *rate.Limiter) bool {
+			return limiter.TokensAt(now) >= loginBurst || len(l.sources) > maxLoginSources*3/4
 		})
 	}
-	l.fullAt[source] = now.Add(debt + loginInterval)
-	return api.ErrWrongPassword
+	l.sources[source] = rate.NewLimiter(rate.Every(loginInterval), loginBurst)
+	return l.sources[source]
 }
 
 // logLimiter limits the log entries about refused requests.

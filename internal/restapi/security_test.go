@@ -54,8 +54,8 @@ func TestChanges_RequireCredentials(t *testing.T) {
 	s := newTestServer(t, node, func(o *Options) { o.Username, o.Password = "admin", "secret" })
 	for name, c := range credentials {
 		for _, r := range mutatingRoutes() {
-			clear(s.logins.fullAt) // the limit has its own test
-			clear(s.failsafeLogins.fullAt)
+			clear(s.logins.sources) // the limit has its own test
+			clear(s.failsafeLogins.sources)
 			before := node.calls.Load()
 			w := doRequest(s, r.method, r.path, r.body, c.set)
 			reached := node.calls.Load() > before

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -124,10 +124,7 @@ func leaveRunning(s *screen, o options) bool {
 	return response == "y" || response == "yes"
 }
 
-func isTerminal(f *os.File) bool {
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
-}
+func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
 func firstLine(text string) string {
 	line, _, _ := strings.Cut(text, "\n")

@@ -83,7 +83,7 @@ func TestRecord_KeepsTheNewestWithinTheLimits(t *testing.T) {
 
 // The services of this trail do not run, as if the store hung.
 func TestTrail_NeverBlocks(t *testing.T) {
-	trail := newTrail(&writer{}, zap.NewNop())
+	trail := newTrail(newWriter(nil), zap.NewNop())
 	for i := range int64(2 * queueLength) {
 		trail.observe(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, ModRevision: i}}})
 		trail.recordRequest(api.Change{Action: "restart a", Actor: account.Actor{Account: "alice"}})

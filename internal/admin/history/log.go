@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/time/rate"
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -146,7 +147,8 @@ const (
 	writeBurst    = 50
 	writeInterval = 30 * time.Second
 	// Clients without credentials must not be able to fill the store. Their further records wait for another write.
-	anonymousBurst, anonymousInterval = 10, time.Hour
+	anonymousBurst    = 10
+	anonymousInterval = time.Hour
 	// leaderWait delays the other records while there is no leader, so that they do not compete with a failover.
 	leaderWait = 10 * time.Second
 	// stopTimeout is the time that a stopping agent has for its last write. The host of the features waits longer.
@@ -157,10 +159,18 @@ const (
 type writer struct {
 	protections <-chan protection
 	added       chan struct{} // has a buffer of one
+	anonymous   *rate.Limiter // of the writes that clients without credentials cause
 
-	mu        sync.Mutex
-	pending   *Log      // nil if no record waits
-	anonymous time.Time // the earliest time at which a client without credentials can cause a write
+	mu      sync.Mutex
+	pending *Log // nil if no record waits
+}
+
+func newWriter(protections <-chan protection) *writer {
+	return &writer{
+		protections: protections,
+		added:       make(chan struct{}, 1),
+		anonymous:   rate.NewLimiter(rate.Every(anonymousInterval), anonymousBurst),
+	}
 }
 
 // add queues records, within the limits of a Log. It performs no I/O.
@@ -169,11 +179,8 @@ func (w *writer) add(records Log) {
 	defer w.mu.Unlock()
 	w.pending = cmp.Or(w.pending, &Log{})
 	w.pending.merge(records)
-	if len(records.Unauthenticated) > 0 {
-		if time.Now().Before(w.anonymous) {
-			return
-		}
-		w.anonymous = time.Now().Add(max(time.Until(w.anonymous), -anonymousBurst*anonymousInterval) + anonymousInterval)
+	if len(records.Unauthenticated) > 0 && !w.anonymous.Allow() {
+		return
 	}
 	select {
 	case w.added <- struct{}{}:
@@ -196,7 +203,7 @@ func (w *writer) run(ctx context.Context, env feature.Env) error {
 	defer cancel()
 	context.AfterFunc(ctx, func() { time.AfterFunc(stopTimeout, cancel) })
 	var due <-chan time.Time
-	var next time.Time // the earliest time for a write that is not exempt
+	writes := rate.NewLimiter(rate.Every(writeInterval), writeBurst) // those that are not exempt
 	for {
 		select {
 		case <-ctx.Done():
@@ -206,15 +213,17 @@ func (w *writer) run(ctx context.Context, env feature.Env) error {
 			save(writing, env, &Log{}, &p)
 		case <-due:
 			due = nil
-			next = time.Now().Add(max(time.Until(next), -writeBurst*writeInterval) + writeInterval)
 			save(writing, env, w.take(true), nil)
 		case <-w.added:
 			save(writing, env, w.take(false), nil)
-			delay := time.Until(next)
+			if due != nil {
+				continue
+			}
+			delay := writes.Reserve().Delay()
 			if env.Member.State().Leader == "" {
 				delay = max(delay, leaderWait)
 			}
-			due = cmp.Or(due, time.After(delay))
+			due = time.After(delay)
 		}
 	}
 }

@@ -43,7 +43,7 @@ type recorder struct {
 // Register adds the services that record events, and the metric. The agent must pass each snapshot to observe, which
 // never blocks and must not be called concurrently.
 func Register(host *feature.Host, tracker *Tracker, server Server) (observe func(dcs.Snapshot)) {
-	w := &writer{protections: tracker.protections, added: make(chan struct{}, 1)}
+	w := newWriter(tracker.protections)
 	r := &recorder{writer: w, tracker: tracker, server: server, durations: newDurations()}
 	t := newTrail(w, host.Log)
 	host.REST.OnChange(t.recordRequest)
@@ -109,7 +109,7 @@ func (r *recorder) report(log *zap.Logger, record RoleChange) {
 	if record.Cause.Planned() {
 		level = zap.InfoLevel
 	}
-	// Unlike other messages, this one is not constant: it is the line that an operator reads first. Its prefix is.
+	// Only the beginning of this message is constant, because it is the line that an operator reads first.
 	log.Log(level, record.Summary(), fields...)
 }
 

@@ -32,7 +32,7 @@ func startWriter(t *testing.T, store storekey.Store, leader string) (w *writer, 
 		s, _ := store.Load(t.Context())
 		return s
 	}}
-	w = &writer{added: make(chan struct{}, 1)}
+	w = newWriter(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- w.run(ctx, env) }()

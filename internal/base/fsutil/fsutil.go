@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -192,14 +193,13 @@ func resolve(path string) (string, error) {
 }
 
 func refuseMountsAt(path, except string) error {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		// The cause is not wrapped, because callers take fs.ErrNotExist to mean that there is nothing to delete.
 		return fmt.Errorf("could not check for volumes that are mounted below %s: %s", path, err.Error())
 	}
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`) // see proc_pid_mountinfo(5)
-	for line := range strings.Lines(string(mounts)) {
-		point := unescape.Replace(strings.Fields(line)[4])
+	for _, mount := range mounts {
+		point := mount.Mountpoint
 		if point == except || !Inside(point, path) {
 			continue
 		}

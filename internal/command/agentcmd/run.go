@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/standin"
@@ -114,8 +115,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 			zap.Strings("names", withheld))
 	}
 	runtime.MemProfileRate = 0 // the profile is not exposed, and sampling costs an idle agent CPU time and memory
-	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit &&
-		!standin.Serving(c.Pgha.StateDir) {
+	if term.IsTerminal(int(os.Stderr.Fd())) && !f.underInit && !standin.Serving(c.Pgha.StateDir) {
 		if err := checkPortFree(ctx, c.RestAPI.Listen); err != nil {
 			return err
 		}

@@ -142,6 +142,7 @@ func (a *app) exportWriter(w io.Writer) io.Writer {
 	return safetext.Unfiltered(w)
 }
 
+// readPassword turns off the echo itself, because term.ReadPassword would ignore Ctrl-C and the input of readLine.
 func (a *app) readPassword() (string, error) {
 	if f, ok := a.env.stdin.(*os.File); ok && a.env.stdinTTY {
 		shown, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
@@ -242,7 +243,10 @@ func pythonText(cell compatCell) string {
 	case nil:
 		return "None"
 	case bool:
-		return map[bool]string{true: "True", false: "False"}[v]
+		if v {
+			return "True"
+		}
+		return "False"
 	default:
 		return fmt.Sprint(v)
 	}

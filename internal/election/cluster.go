@@ -234,7 +234,7 @@ type Cluster struct {
 	HistoryRev  int64
 	Failsafe    []FailsafeMember
 	FailsafeRev int64
-	// ConfigRev is the revision of the config key, or zero if it is absent. The content is not included.
+	// ConfigRev is the revision of the config key, or zero if it is absent or invalid. Its content is omitted.
 	ConfigRev int64
 }
 

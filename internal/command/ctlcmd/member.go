@@ -106,7 +106,7 @@ func (a *app) removeMember(ctx context.Context, cluster, name string) error {
 		return err
 	}
 	if m.Etcd == "" {
-		// It returns simply by starting, so nothing is confirmed.
+		// A member without etcd joins again when its agent starts, so its removal needs no confirmation.
 		if m, err = a.removeAndShrink(ctx, s, m.Name); err != nil {
 			return err
 		}

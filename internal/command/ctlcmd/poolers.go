@@ -49,8 +49,12 @@ func listPoolers(ctx context.Context, s *session, c *cluster.State) error {
 		if p.State == pooler.StateUnavailable {
 			unavailable++
 		} else {
+			supervisor := "other"
+			if p.Supervised {
+				supervisor = "pgha"
+			}
 			copy(cells[2:], []string{
-				cmp.Or(p.Version, "-"), map[bool]string{true: "pgha", false: "other"}[p.Supervised], p.PoolMode,
+				cmp.Or(p.Version, "-"), supervisor, p.PoolMode,
 				strconv.Itoa(p.Clients), strconv.Itoa(p.Waiting), strconv.Itoa(p.Servers),
 			})
 		}

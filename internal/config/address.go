@@ -168,6 +168,8 @@ func withoutNetmask(s string) string {
 	return s
 }
 
+var networkHostPattern = regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?$`)
+
 func validNetwork(s string) bool {
 	if strings.Contains(s, "/") {
 		_, err := netip.ParsePrefix(s)
@@ -176,7 +178,7 @@ func validNetwork(s string) bool {
 	if _, err := netip.ParseAddr(s); err == nil {
 		return true
 	}
-	return regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?$`).MatchString(s)
+	return networkHostPattern.MatchString(s)
 }
 
 // ValidVIP reports whether text is an IP address that a host can hold for its clients, in canonical form.
@@ -232,8 +234,10 @@ func validProgram(s string) bool { return filepath.IsAbs(s) || s != "" && !strin
 // reservedName means "no standby" in the sync key of a strictly synchronous cluster, so no member may have this name.
 const reservedName = "__patroni_strict_sync_replica_placeholder__"
 
+var memberNamePattern = regexp.MustCompile(`^[^/,*"[:cntrl:]]+$`)
+
 func validMemberName(s string) bool {
-	return s != reservedName && strings.TrimSpace(s) == s && regexp.MustCompile(`^[^/,*"[:cntrl:]]+$`).MatchString(s)
+	return s != reservedName && strings.TrimSpace(s) == s && memberNamePattern.MatchString(s)
 }
 
 func validRequireAuth(s string) bool {

@@ -269,9 +269,11 @@ func (w WALG) command(overrides ...string) string {
 	return b.String() + "wal-g"
 }
 
+var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_/.:=,@+-]+$`)
+
 // commandWord quotes a word for the shell, and escapes the percent signs that PostgreSQL would expand.
 func commandWord(word string) string {
-	if regexp.MustCompile(`^[A-Za-z0-9_/.:=,@+-]+$`).MatchString(word) {
+	if plainShellWord.MatchString(word) {
 		return word
 	}
 	return "'" + strings.NewReplacer("'", `'\''`, "%", "%%").Replace(word) + "'"

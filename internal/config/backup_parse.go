@@ -234,17 +234,23 @@ func isBucketURL(u *url.URL) bool {
 	return slices.Contains([]string{"s3", "gs", "azblob"}, u.Scheme) && u.Host != ""
 }
 
+var (
+	variableName    = regexp.MustCompile(`^[A-Z_][A-Z0-9_]*$`)
+	urlWithPassword = regexp.MustCompile(`://[^/@]*:[^/@]*@`)
+	storageVariable = regexp.MustCompile(`^(AWS|S3|GCS|GOOGLE|AZURE|OS|SSH|TOTAL)_`)
+)
+
 func (p *backupParser) walG(w *WALG) {
 	p.schedule("wal-g", &w.Schedule, defaultDailySchedule)
 	for _, name := range sortedKeys(w.Env) {
 		key := "wal-g.env." + name
 		switch {
-		case !regexp.MustCompile(`^[A-Z_][A-Z0-9_]*$`).MatchString(name):
+		case !variableName.MatchString(name):
 			p.bad(key, "", "expected the name of an environment variable, such as WALG_S3_PREFIX")
-		case redact.IsSecretName(name), regexp.MustCompile(`://[^/@]*:[^/@]*@`).MatchString(w.Env[name]):
+		case redact.IsSecretName(name), urlWithPassword.MatchString(w.Env[name]):
 			p.secret(key, "set "+name+" in the agent's environment")
 		case !strings.HasPrefix(name, "WAL") &&
-			!regexp.MustCompile(`^(AWS|S3|GCS|GOOGLE|AZURE|OS|SSH|TOTAL)_`).MatchString(name):
+			!storageVariable.MatchString(name):
 			p.bad(key, "", "not a setting of WAL-G or its storage: set it in the agent's environment")
 		case strings.ContainsAny(w.Env[name], "\r\n\x00"):
 			p.bad(key, w.Env[name], "expected a single line")
@@ -284,9 +290,11 @@ func extendsBackup(doc map[string]any) bool {
 	return isSection && backup["wal-g"] == nil && pgBackRest["repos"] == nil
 }
 
+var notInStanza = regexp.MustCompile(`[^A-Za-z0-9_.-]`)
+
 // StanzaFor returns the name under which a cluster's files are stored in each repository.
 func (p PgBackRest) StanzaFor(scope string) string {
-	return cmp.Or(p.Stanza, regexp.MustCompile(`[^A-Za-z0-9_.-]`).ReplaceAllString(scope, "_"))
+	return cmp.Or(p.Stanza, notInStanza.ReplaceAllString(scope, "_"))
 }
 
 // expandLocation turns the location in b.To into repo1.
@@ -332,8 +340,13 @@ func (p *backupParser) expandLocation(b *Backup) {
 	tool.Global, tool.Repos = options, []PgBackRestRepo{repo}
 }
 
+var (
+	stanzaName     = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
+	repositoryName = regexp.MustCompile(`^repo[1-4]$`)
+)
+
 func (p *backupParser) pgBackRest(tool *PgBackRest) {
-	if tool.Stanza != "" && !regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`).MatchString(tool.Stanza) {
+	if tool.Stanza != "" && !stanzaName.MatchString(tool.Stanza) {
 		p.bad("pgbackrest.stanza", tool.Stanza, "expected a name of letters, digits, dots, hyphens and underscores")
 	}
 	tool.Include = cmp.Or(tool.Include, "/etc/pgbackrest/conf.d")
@@ -352,7 +365,7 @@ func (p *backupParser) pgBackRest(tool *PgBackRest) {
 	var names []string
 	for i, repo := range tool.Repos {
 		key := fmt.Sprintf("pgbackrest.repos[%d]", i)
-		if !regexp.MustCompile(`^repo[1-4]$`).MatchString(repo.Name) || slices.Contains(names, repo.Name) {
+		if !repositoryName.MatchString(repo.Name) || slices.Contains(names, repo.Name) {
 			p.bad(key+".name", repo.Name, "expected repo1, repo2, repo3 or repo4, each at most once")
 			continue
 		}
@@ -364,20 +377,26 @@ func (p *backupParser) pgBackRest(tool *PgBackRest) {
 	}
 }
 
+var (
+	repositoryPrefix         = regexp.MustCompile(`^repo\d+`)
+	pgBackRestOption         = regexp.MustCompile(`^[a-z][a-z0-9-]*$`)
+	reservedPgBackRestOption = regexp.MustCompile(`^(pg\d+-.*|stanza|config.*|backup-standby|recovery-option|type)$`)
+)
+
 // pgBackRestOptions checks the options as the user wrote them. pgBackRest itself validates their names and values.
 func (p *backupParser) pgBackRestOptions(tool *PgBackRest) {
 	for _, name := range sortedKeys(tool.Global) {
 		key, value := "pgbackrest.global."+name, tool.Global[name]
-		repo := regexp.MustCompile(`^repo\d+`).FindString(name)
+		repo := repositoryPrefix.FindString(name)
 		switch {
-		case !regexp.MustCompile(`^[a-z][a-z0-9-]*$`).MatchString(name):
+		case !pgBackRestOption.MatchString(name):
 			p.bad(key, "", "expected the name of a pgBackRest option, such as repo1-retention-full")
 		case redact.IsSecretName(name), strings.HasSuffix(name, "-gcs-key") && !filepath.IsAbs(value):
 			variable := "PGBACKREST_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 			p.secret(key, "set "+variable+" in the agent's environment, or put it into a file in "+tool.Include)
 		case value == "" || strings.ContainsAny(value, "\r\n\x00"):
 			p.bad(key, value, "expected a single line that is not empty")
-		case regexp.MustCompile(`^(pg\d+-.*|stanza|config.*|backup-standby|recovery-option|type)$`).MatchString(name):
+		case reservedPgBackRestOption.MatchString(name):
 			p.bad(key, value, "pgha controls this option: remove it")
 		case name == "archive-push-queue-max":
 			p.bad(key, value, "it drops WAL without a report: use %s.drop_wal_below", p.path)

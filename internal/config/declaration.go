@@ -224,6 +224,8 @@ func (v *declarationValidator) object(kind, path, name, state string, bare bool)
 	}
 }
 
+var roleNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]*$`)
+
 func (v *declarationValidator) role(path string, r *DeclaredRole) {
 	v.object("role", path, r.Name, r.State, reflect.DeepEqual(*r, DeclaredRole{Name: r.Name, State: r.State}))
 	if strings.HasPrefix(r.Name, "pg_") || r.Name == "public" || r.Name == "none" {
@@ -241,7 +243,7 @@ func (v *declarationValidator) role(path string, r *DeclaredRole) {
 	case r.Password != PasswordGenerate: // do not show it
 		v.bad(path+".password", "",
 			"expected generate; to choose the password, use pghactl rotate-password --password-file")
-	case r.Name != "" && !regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]*$`).MatchString(r.Name):
+	case r.Name != "" && !roleNamePattern.MatchString(r.Name):
 		v.bad(path+".name", r.Name, "with a generated password it names a directory or a Secret: "+
 			"start with a letter or digit, and use only letters, digits and _.-")
 	}

@@ -17,7 +17,7 @@ func TestDocs_DifferencesListIgnoredSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := string(b)
-	without := storeSections()
+	without := slices.Clone(storeSections)
 	for key, why := range ignoredKeys() {
 		if why != whyDynamic { // these apply in /config
 			without = append(without, key)

@@ -291,10 +291,8 @@ func describeAny(v any) string { return fromAny(v).describe() }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// localOnlyKeys returns the postgresql settings that are read only from the local file (C-005).
-func localOnlyKeys() []string {
-	return []string{"connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"}
-}
+// localOnlyKeys holds the postgresql settings that are read only from the local file (C-005).
+var localOnlyKeys = []string{"connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"}
 
 // postgresql reads the postgresql section key by key, so that one invalid value does not affect the others.
 func (r *dynamicReader) postgresql(section string, v any) (options PostgresOptions) {
@@ -302,7 +300,7 @@ func (r *dynamicReader) postgresql(section string, v any) (options PostgresOptio
 	all := fromAny(m)
 	for _, key := range all.keys {
 		value, here := all.values[key], join(section, key)
-		if slices.Contains(localOnlyKeys(), key) {
+		if slices.Contains(localOnlyKeys, key) {
 			r.note(Ignored, here, "it is read only from the local file")
 			continue
 		}

@@ -286,7 +286,7 @@ func (m *merger) recovery(e *EffectivePostgres, standby *StandbyCluster) {
 		case ownedRecovery(name):
 			m.ignore("postgresql.parameters."+name, "the agent sets it")
 			delete(e.Parameters, name)
-		case slices.Contains(recoveryGUCs(), name):
+		case slices.Contains(recoveryGUCs, name):
 			fromParameters[name] = e.Parameters[name]
 			delete(e.Parameters, name)
 		}

@@ -92,7 +92,7 @@ func fromEnvironment(env map[string]string) (*node, Problems) {
 
 // markOtherStores records variables that configure an unsupported store.
 func markOtherStores(root *node, env map[string]string, read map[string]bool) {
-	for _, store := range storeSections() {
+	for _, store := range storeSections {
 		if slices.Contains([]string{"etcd", "etcd3", "kubernetes", "zookeeper"}, store) {
 			continue
 		}
@@ -116,6 +116,8 @@ func isServiceLink(name, value string) bool {
 	return isAddress || namesService || namesProtocol
 }
 
+var patroniUserVariable = regexp.MustCompile(`^PATRONI_.*[a-z].*_(PASSWORD|OPTIONS)$`)
+
 // unknownVariables warns about variables that have one of the prefixes but are not settings. A few PATRONI_ variables
 // are set by container images and are skipped.
 func unknownVariables(env map[string]string, read map[string]bool) Problems {
@@ -127,7 +129,7 @@ func unknownVariables(env map[string]string, read map[string]bool) Problems {
 			continue
 		}
 		message := "unknown variable, ignored"
-		if regexp.MustCompile(`^PATRONI_.*[a-z].*_(PASSWORD|OPTIONS)$`).MatchString(name) {
+		if patroniUserVariable.MatchString(name) {
 			message += ": it does not create a user, as in Patroni 4.0 and later"
 		} else if near := nearestVariable(name, known); near != "" {
 			message = "unknown variable, did you mean " + near + "?"

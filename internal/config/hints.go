@@ -114,7 +114,7 @@ func placesOf(section, key string, dynamic bool) []string {
 		where := s.section()
 		neverSuggested := where == "postgresql.bin_name" || where == "pgha.poolers"
 		top, _, _ := strings.Cut(where, ".")
-		validInDynamic := top == "postgresql" && !slices.Contains(localOnlyKeys(), second(s.path))
+		validInDynamic := top == "postgresql" && !slices.Contains(localOnlyKeys, second(s.path))
 		if slices.Contains(s.names(), key) && where != section && !neverSuggested && (!dynamic || validInDynamic) {
 			all = append(all, where)
 		}

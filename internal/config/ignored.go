@@ -58,9 +58,7 @@ func ignoredKeys() map[string]string {
 }
 
 // storeSections lists the sections that configure a consensus store, in Patroni's order of precedence (C-064).
-func storeSections() []string {
-	return []string{"consul", "etcd", "etcd3", "exhibitor", "kubernetes", "raft", "zookeeper"}
-}
+var storeSections = []string{"consul", "etcd", "etcd3", "exhibitor", "kubernetes", "raft", "zookeeper"}
 
 // isGiven reports whether a section is not empty.
 func isGiven(n *node) bool {
@@ -85,7 +83,7 @@ func refuseCitus(root *node) (found Problems) {
 // joined through a different store than it uses: the members would not see each other, and two could become the leader.
 func chooseStore(root *node) (problems Problems, ignored []string) {
 	var given []string
-	for _, name := range storeSections() {
+	for _, name := range storeSections {
 		if isGiven(root.get(name)) {
 			given = append(given, name)
 		} else {

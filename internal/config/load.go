@@ -313,7 +313,7 @@ func unreported(more, known Problems) Problems {
 			if k.Path == p.Path || strings.HasPrefix(k.Path, p.Path+".") || strings.HasPrefix(p.Path, k.Path+".") {
 				return true
 			}
-			if k.Path != "" && strings.HasPrefix(p.Path, "etcd3") && slices.Contains(storeSections(), k.Path) {
+			if k.Path != "" && strings.HasPrefix(p.Path, "etcd3") && slices.Contains(storeSections, k.Path) {
 				return true
 			}
 		}
@@ -536,9 +536,11 @@ func withPort(address string, port int) string {
 	return hostPort(host, p)
 }
 
+var slashes = regexp.MustCompile(`/+`)
+
 // cleanNamespace normalizes a key prefix to the form /a/b. The root is "".
 func cleanNamespace(s string) string {
-	s = regexp.MustCompile(`/+`).ReplaceAllString("/"+s, "/")
+	s = slashes.ReplaceAllString("/"+s, "/")
 	return strings.TrimRight(s, "/")
 }
 

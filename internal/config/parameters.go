@@ -35,12 +35,10 @@ func keptSegments(given string) string {
 	return strconv.FormatInt(n*segmentMB, 10) + "MB"
 }
 
-// recoveryGUCs returns the settings that may appear in parameters as well as in recovery_conf (C-089).
-func recoveryGUCs() []string {
-	return []string{
-		"restore_command", "archive_cleanup_command", "recovery_end_command", "recovery_min_apply_delay",
-		"promote_trigger_file", "trigger_file",
-	}
+// recoveryGUCs holds the settings that may appear in parameters as well as in recovery_conf (C-089).
+var recoveryGUCs = []string{
+	"restore_command", "archive_cleanup_command", "recovery_end_command", "recovery_min_apply_delay",
+	"promote_trigger_file", "trigger_file",
 }
 
 // ownedRecovery reports whether only the agent may set a recovery parameter.

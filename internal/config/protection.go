@@ -99,6 +99,8 @@ func (c *Config) breaksProtection(m Problem) bool {
 	return !nested && nearest(section, []string{"restapi"}) != "" // the address may come from the environment
 }
 
+var protectionWord = regexp.MustCompile(`(?i)auth|user|pass|allow|whitelist|verify|cert|tls|ssl`)
+
 // resemblesProtection reports whether an unknown key of the restapi section was probably meant to restrict access.
 func resemblesProtection(key string) bool {
 	known := []string{
@@ -106,14 +108,16 @@ func resemblesProtection(key string) bool {
 		"keyfile", "cafile",
 	}
 	return nearest(strings.ToLower(key), known) != "" ||
-		regexp.MustCompile(`(?i)auth|user|pass|allow|whitelist|verify|cert|tls|ssl`).MatchString(key)
+		protectionWord.MatchString(key)
 }
+
+var placeholderPattern = regexp.MustCompile(
+	`(?i)^(change[-_ ]?me([-_ ].*)?|#?fixme|<secret>|\$\{\w+\}|\{\{.*\}\})$`,
+)
 
 // isPlaceholder reports whether a password is a placeholder from a sample file, or an unexpanded template.
 func isPlaceholder(password string) bool {
-	return regexp.MustCompile(
-		`(?i)^(change[-_ ]?me([-_ ].*)?|#?fixme|<secret>|\$\{\w+\}|\{\{.*\}\})$`,
-	).MatchString(password)
+	return placeholderPattern.MatchString(password)
 }
 
 // VerifyClientRequiresLogin reports whether restapi.verify_client is required while only pgha.tls provides TLS. That

@@ -345,6 +345,14 @@ func numericType(name string) valueType {
 	return valueType{}
 }
 
+var (
+	nameText         = regexp.MustCompile(`^[^/[:cntrl:]]+$`)
+	pathText         = regexp.MustCompile(`^[^[:cntrl:]]*$`)
+	identifierText   = regexp.MustCompile(`^\w{1,63}$`)
+	roleTemplateText = regexp.MustCompile(`\{role\}`)
+	segmentText      = regexp.MustCompile(`^[0-9A-F]{24}$`)
+)
+
 // textType returns the zero value for a name that is not a type of restricted text.
 func textType(name string) valueType {
 	text := func(valid func(string) bool, accepts string) valueType {
@@ -374,17 +382,17 @@ func textType(name string) valueType {
 	case "url":
 		return text(IsHTTPURL, "a URL that begins with http:// or https://")
 	case "scope":
-		return text(regexp.MustCompile(`^[^/[:cntrl:]]+$`).MatchString, "a name without slashes or control characters")
+		return text(nameText.MatchString, "a name without slashes or control characters")
 	case "namespace":
-		return text(regexp.MustCompile(`^[^[:cntrl:]]*$`).MatchString, "a path without control characters")
+		return text(pathText.MatchString, "a path without control characters")
 	case "member": // the name is used in keys and in synchronous_standby_names
 		return text(validMemberName, `a unique name without / , * " or surrounding spaces, and not a reserved one`)
 	case "role":
-		return text(regexp.MustCompile(`^\w{1,63}$`).MatchString, "letters, digits and underscores")
+		return text(identifierText.MatchString, "letters, digits and underscores")
 	case "roleSecret":
-		return text(regexp.MustCompile(`\{role\}`).MatchString, "a name that contains {role}")
+		return text(roleTemplateText.MatchString, "a name that contains {role}")
 	case "segment":
-		return text(regexp.MustCompile(`^[0-9A-F]{24}$`).MatchString, "the name of a WAL segment, in quotes")
+		return text(segmentText.MatchString, "the name of a WAL segment, in quotes")
 	case "requireAuth":
 		return text(validRequireAuth,
 			"methods such as scram-sha-256,md5,password,none, or excluded methods such as !password")

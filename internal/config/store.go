@@ -199,10 +199,12 @@ func (c *Config) CurrentStore() Store {
 	return s
 }
 
+var addressLine = regexp.MustCompile(`(?m)^(\w[\w.-]*|\[[\da-fA-F:.]+\]):\d+$`)
+
 // ReadAddresses returns the lines of a file that have the form host:port. A missing file has none.
 func ReadAddresses(path string) []string {
 	text, _ := fsutil.ReadSmall(path, fsutil.SmallFileMax)
-	return regexp.MustCompile(`(?m)^(\w[\w.-]*|\[[\da-fA-F:.]+\]):\d+$`).FindAllString(string(text), -1)
+	return addressLine.FindAllString(string(text), -1)
 }
 
 // SaveAddresses durably replaces a file with the sorted addresses, unless it already has them.

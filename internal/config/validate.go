@@ -309,8 +309,10 @@ func (v *validator) postgresOptions(o PostgresOptions) {
 	}
 }
 
+var parameterNamePattern = regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)*$`)
+
 func (v *validator) parameterName(path, name string) {
-	if !regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)*$`).MatchString(name) {
+	if !parameterNamePattern.MatchString(name) {
 		v.wrong(path, "not a valid PostgreSQL parameter name: expected letters, digits and underscores")
 	}
 }

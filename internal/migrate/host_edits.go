@@ -127,11 +127,12 @@ func (f HostFiles) LocalPoolerEnv(generated, local []byte) []byte {
 	return append(moved, local...)
 }
 
+var assignmentLine = regexp.MustCompile(`(?m)^[ \t]*(\w+)[ \t]*=[ \t]*((?:"(?:[^"\\]|\\(?s:.))*"|'[^']*')?(?:\\(?s:.)|.)*)`)
+
 // variables returns the assignments in an environment file of systemd. The values keep their quotes and escapes.
 func variables(text []byte) map[string]string {
-	assignment := regexp.MustCompile(`(?m)^[ \t]*(\w+)[ \t]*=[ \t]*((?:"(?:[^"\\]|\\(?s:.))*"|'[^']*')?(?:\\(?s:.)|.)*)`)
 	values := map[string]string{}
-	for _, m := range assignment.FindAllStringSubmatch(string(text), -1) {
+	for _, m := range assignmentLine.FindAllStringSubmatch(string(text), -1) {
 		values[m[1]] = strings.TrimSpace(m[2])
 	}
 	return values

@@ -81,7 +81,7 @@ func (cl *Cloner) BaseBackup(ctx context.Context, src Source, o BackupOptions, p
 		remote.close(ctx)
 	}
 	env = append(env,
-		"PGOPTIONS="+sessionOptions(sessionSettings(cl.major(), connectionSettings(), transactionSettings())))
+		"PGOPTIONS="+sessionOptions(sessionSettings(cl.major(), connectionSettings, transactionSettings)))
 	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
 	var transfer transferWatch
 	rctx, cancel := wait.WithStallTimeout(ctx, transferStallTimeout, transfer.progress)

@@ -324,10 +324,11 @@ func (h *holdBack) reset(name string, failure *StartError, held map[string]refus
 	return r
 }
 
+var libraryError = regexp.MustCompile(`(?:could not access file|could not load library|incompatible library) "([^"]+)"`)
+
 // missingLibrary returns the name of the library that a start could not load, or "".
 func missingLibrary(failure *StartError) string {
-	m := regexp.MustCompile(`(?:could not access file|could not load library|incompatible library) "([^"]+)"`).
-		FindStringSubmatch(failure.Output)
+	m := libraryError.FindStringSubmatch(failure.Output)
 	if m == nil {
 		return ""
 	}
@@ -338,9 +339,11 @@ func libraryName(file string) string {
 	return strings.TrimSuffix(path.Base(strings.Trim(file, ` "`)), ".so")
 }
 
+var anyNumber = regexp.MustCompile(`\b[0-9]+\b`)
+
 // failureCause returns the error of a failed start without its numbers, which depend on unrelated parameters.
 func failureCause(failure *StartError) string {
-	return regexp.MustCompile(`\b[0-9]+\b`).ReplaceAllString(fatalLines(failure.Output), "")
+	return anyNumber.ReplaceAllString(fatalLines(failure.Output), "")
 }
 
 func (h *holdBack) try(held map[string]refusal, retry func() error) error {

@@ -119,7 +119,7 @@ func (c *connector) driverConfig(
 	cfg.Password = cmp.Or(cred.Password, cfg.Password)
 	cfg.ConnectTimeout = timeout
 	cfg.LookupFunc = resolveHost
-	cfg.RuntimeParams = sessionSettings(c.major(), connectionSettings(), transactionSettings())
+	cfg.RuntimeParams = sessionSettings(c.major(), connectionSettings, transactionSettings)
 	cfg.RuntimeParams["application_name"] = applicationName
 	// pgx requires UTF-8, but the default is the encoding of the database.
 	cfg.RuntimeParams["client_encoding"] = "UTF8"
@@ -190,7 +190,7 @@ func (c *connector) connectLocalWithin(
 		if err != nil {
 			return nil, address{}, err
 		}
-		maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
+		maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings, superuserSettings))
 		maps.Copy(cfg.RuntimeParams, settings)
 		cfg.BuildContextWatcherHandler = newGracefulCancel
 		conn, err := c.openLocalSession(ctx, cfg)
@@ -271,66 +271,58 @@ type sessionSetting struct {
 	since       int // first major version that has it; 0 for all supported versions
 }
 
-// connectionSettings returns the parameters that could terminate or delay any session, including a WAL sender. Any role
+// connectionSettings holds the parameters that could terminate or delay any session, including a WAL sender. Any role
 // may set these and those of the next two tables.
-func connectionSettings() []sessionSetting {
-	return []sessionSetting{
-		{"idle_session_timeout", "0", 0},
-		{"tcp_user_timeout", "0", 0},
-		{"post_auth_delay", "0", 0},
-	}
+var connectionSettings = []sessionSetting{
+	{"idle_session_timeout", "0", 0},
+	{"tcp_user_timeout", "0", 0},
+	{"post_auth_delay", "0", 0},
 }
 
-// transactionSettings returns the parameters that could cancel, reject or delay a statement. synchronous_commit is
+// transactionSettings holds the parameters that could cancel, reject or delay a statement. synchronous_commit is
 // omitted: Observe reports the server's value, and sessions that write set it explicitly.
-func transactionSettings() []sessionSetting {
-	return []sessionSetting{
-		{"statement_timeout", "0", 0},
-		{"lock_timeout", "0", 0},
-		{"idle_in_transaction_session_timeout", "0", 0},
-		{"transaction_timeout", "0", 17},
-		{"default_transaction_isolation", "read committed", 0}, // a standby does not support serializable
-		{"default_transaction_read_only", "off", 0},
-		{"default_transaction_deferrable", "off", 0},
-	}
+var transactionSettings = []sessionSetting{
+	{"statement_timeout", "0", 0},
+	{"lock_timeout", "0", 0},
+	{"idle_in_transaction_session_timeout", "0", 0},
+	{"transaction_timeout", "0", 17},
+	{"default_transaction_isolation", "read committed", 0}, // a standby does not support serializable
+	{"default_transaction_read_only", "off", 0},
+	{"default_transaction_deferrable", "off", 0},
 }
 
-// querySettings returns the parameters that affect the meaning, output format or execution of a statement.
-func querySettings() []sessionSetting {
-	return []sessionSetting{
-		{"search_path", searchPath, 0},
-		{"role", "none", 0},
-		{"row_security", "on", 0},
-		{"default_tablespace", "", 0},
-		{"DateStyle", "ISO", 0},
-		{"IntervalStyle", "postgres", 0},
-		{"TimeZone", "UTC", 0},
-		{"bytea_output", "hex", 0},
-		{"extra_float_digits", "1", 0},
-		{"standard_conforming_strings", "on", 0},
-		{"array_nulls", "on", 0},
-		{"transform_null_equals", "off", 0},
-		{"client_min_messages", "warning", 0},
-		{"exit_on_error", "off", 0},
-		{"local_preload_libraries", "", 0},
-		{"jit", "off", 0},
-		{"max_parallel_workers_per_gather", "0", 0},
-	}
+// querySettings holds the parameters that affect the meaning, output format or execution of a statement.
+var querySettings = []sessionSetting{
+	{"search_path", searchPath, 0},
+	{"role", "none", 0},
+	{"row_security", "on", 0},
+	{"default_tablespace", "", 0},
+	{"DateStyle", "ISO", 0},
+	{"IntervalStyle", "postgres", 0},
+	{"TimeZone", "UTC", 0},
+	{"bytea_output", "hex", 0},
+	{"extra_float_digits", "1", 0},
+	{"standard_conforming_strings", "on", 0},
+	{"array_nulls", "on", 0},
+	{"transform_null_equals", "off", 0},
+	{"client_min_messages", "warning", 0},
+	{"exit_on_error", "off", 0},
+	{"local_preload_libraries", "", 0},
+	{"jit", "off", 0},
+	{"max_parallel_workers_per_gather", "0", 0},
 }
 
-// superuserSettings returns the parameters that only a superuser may set.
-func superuserSettings() []sessionSetting {
-	return []sessionSetting{
-		// Suppress statement, duration, plan and audit logging for the agent's sessions.
-		{"log_min_messages", "fatal", 0},
-		{"lc_messages", "C", 0},
-		// A missing library would fail every connection, and with pgha's module the canary could not be canceled.
-		{"session_preload_libraries", "", 0},
-		{"event_triggers", "off", 17}, // a failing login trigger would fail every connection
-		// Otherwise the agent's queries would dominate the statistics of an idle server. It has no effect without the
-		// extension.
-		{"pg_stat_statements.track", "none", 0},
-	}
+// superuserSettings holds the parameters that only a superuser may set.
+var superuserSettings = []sessionSetting{
+	// Suppress statement, duration, plan and audit logging for the agent's sessions.
+	{"log_min_messages", "fatal", 0},
+	{"lc_messages", "C", 0},
+	// A missing library would fail every connection, and with pgha's module the canary could not be canceled.
+	{"session_preload_libraries", "", 0},
+	{"event_triggers", "off", 17}, // a failing login trigger would fail every connection
+	// Otherwise the agent's queries would dominate the statistics of an idle server. It has no effect without the
+	// extension.
+	{"pg_stat_statements.track", "none", 0},
 }
 
 // sessionSettings merges the settings from tables that exist in a major version. For version 0 (unknown), it returns

@@ -268,7 +268,7 @@ func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) 
 		kv["passfile"] = cf.passFile()
 	}
 	kv["application_name"], kv["krbsrvname"] = ApplicationName(cmp.Or(src.StreamName, cf.opt.Name)), cf.krbSrvName()
-	options := sessionSettings(major, connectionSettings())
+	options := sessionSettings(major, connectionSettings)
 	if !userTimeout {
 		options["wal_sender_timeout"] = streamTimeout
 		// A WAL receiver ignores connect_timeout. Without a limit, TCP's backoff would delay its return after an

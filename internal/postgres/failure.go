@@ -54,76 +54,74 @@ func (e *StartError) Error() string {
 	return proc.FormatFailure("PostgreSQL exited during startup", fatalLines(e.Output), e.Hint)
 }
 
-// startPatterns returns the causes outside the data directory, in matching order. They take precedence, so that data is
+// startPatterns holds the causes outside the data directory, in matching order. They take precedence, so that data is
 // never removed because of a busy port or a full disk.
-func startPatterns() []proc.Pattern[FailureClass] {
-	return []proc.Pattern[FailureClass]{
-		{
-			Value:      ClassEnvironment,
-			Hint:       "the disk is full: free up space or enlarge the volume",
-			Substrings: []string{"no space left on device", "disk quota exceeded"},
+var startPatterns = []proc.Pattern[FailureClass]{
+	{
+		Value:      ClassEnvironment,
+		Hint:       "the disk is full: free up space or enlarge the volume",
+		Substrings: []string{"no space left on device", "disk quota exceeded"},
+	},
+	{
+		Value: ClassEnvironment,
+		Hint:  "the port is in use or the address is unavailable: check postgresql.listen",
+		Substrings: []string{
+			"could not bind", "address already in use", "could not create any tcp/ip sockets",
+			"could not create any unix-domain sockets",
 		},
-		{
-			Value: ClassEnvironment,
-			Hint:  "the port is in use or the address is unavailable: check postgresql.listen",
-			Substrings: []string{
-				"could not bind", "address already in use", "could not create any tcp/ip sockets",
-				"could not create any unix-domain sockets",
-			},
+	},
+	{
+		Value:      ClassEnvironment,
+		Hint:       "correct pg_hba.conf, or the file that it includes; PostgreSQL's log names the line",
+		Substrings: []string{"could not load pg_hba.conf"},
+	},
+	{
+		Value: ClassEnvironment,
+		Hint: "invalid configuration: check postgresql.parameters and the ALTER SYSTEM settings in " +
+			"postgresql.auto.conf",
+		Substrings: []string{
+			"configuration file", "invalid value for parameter", "unrecognized configuration parameter",
+			"could not access file", "insufficient shared memory", "could not load server certificate",
+			"could not map anonymous shared memory",
+			"insufficient parameter settings",
 		},
-		{
-			Value:      ClassEnvironment,
-			Hint:       "correct pg_hba.conf, or the file that it includes; PostgreSQL's log names the line",
-			Substrings: []string{"could not load pg_hba.conf"},
+	},
+	{
+		Value: ClassEnvironment,
+		Hint: "the data directory belongs to a different major version: point postgresql.bin_dir at that " +
+			"version, or run pg_upgrade",
+		Substrings: []string{"database files are incompatible with server"},
+	},
+	{
+		// The class is ClassOther, so that PrepareIsolatedStart gets to create the directory.
+		Hint:       "the primary has a tablespace at this path: create the directory, owned by the PostgreSQL user",
+		Substrings: []string{"create this directory for the tablespace"},
+	},
+	{
+		Value:      ClassEnvironment,
+		Hint:       "another PostgreSQL server is using this data directory",
+		Substrings: []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"},
+	},
+	{
+		Value:      ClassEnvironment,
+		Hint:       "if no other server uses this port and socket directory, remove the lock file",
+		Substrings: []string{".lock\" is empty", ".lock\" already exists", "bogus data in lock file"},
+	},
+	{
+		Value: ClassEnvironment,
+		Hint:  "check the owner and permissions of the file, and that its file system is writable",
+		Substrings: []string{
+			"permission denied", "has group or world access", "has wrong ownership", "has invalid permissions",
+			"read-only file system",
 		},
-		{
-			Value: ClassEnvironment,
-			Hint: "invalid configuration: check postgresql.parameters and the ALTER SYSTEM settings in " +
-				"postgresql.auto.conf",
-			Substrings: []string{
-				"configuration file", "invalid value for parameter", "unrecognized configuration parameter",
-				"could not access file", "insufficient shared memory", "could not load server certificate",
-				"could not map anonymous shared memory",
-				"insufficient parameter settings",
-			},
-		},
-		{
-			Value: ClassEnvironment,
-			Hint: "the data directory belongs to a different major version: point postgresql.bin_dir at that " +
-				"version, or run pg_upgrade",
-			Substrings: []string{"database files are incompatible with server"},
-		},
-		{
-			// The class is ClassOther, so that PrepareIsolatedStart gets to create the directory.
-			Hint:       "the primary has a tablespace at this path: create the directory, owned by the PostgreSQL user",
-			Substrings: []string{"create this directory for the tablespace"},
-		},
-		{
-			Value:      ClassEnvironment,
-			Hint:       "another PostgreSQL server is using this data directory",
-			Substrings: []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"},
-		},
-		{
-			Value:      ClassEnvironment,
-			Hint:       "if no other server uses this port and socket directory, remove the lock file",
-			Substrings: []string{".lock\" is empty", ".lock\" already exists", "bogus data in lock file"},
-		},
-		{
-			Value: ClassEnvironment,
-			Hint:  "check the owner and permissions of the file, and that its file system is writable",
-			Substrings: []string{
-				"permission denied", "has group or world access", "has wrong ownership", "has invalid permissions",
-				"read-only file system",
-			},
-		},
-		{
-			// The agent does not do this itself: after pg_resetwal, a member with lost commits has the highest LSN.
-			Hint: "pg_resetwal or wal_level=minimal prevents a start as a standby; only if no other member has the " +
-				"data, stop the agent, remove standby.signal, run " +
-				"\"postgres --single -D DATA_DIR postgres </dev/null\", and start the agent",
-			Substrings: []string{"generated with wal_level=minimal", `generated with "wal_level=minimal"`},
-		},
-	}
+	},
+	{
+		// The agent does not do this itself: after pg_resetwal, a member with lost commits has the highest LSN.
+		Hint: "pg_resetwal or wal_level=minimal prevents a start as a standby; only if no other member has the " +
+			"data, stop the agent, remove standby.signal, run " +
+			"\"postgres --single -D DATA_DIR postgres </dev/null\", and start the agent",
+		Substrings: []string{"generated with wal_level=minimal", `generated with "wal_level=minimal"`},
+	},
 }
 
 // connectionRejected starts the messages that clients receive during startup and shutdown. They are never the cause of
@@ -294,15 +292,18 @@ func (p *Processes) CrashReason(path string, running bool) string {
 	return ""
 }
 
+var (
+	processEnd   = regexp.MustCompile(`^([a-z ]+(?:\\?"+[^"]*"+)?) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
+	fatalMessage = regexp.MustCompile(`(?:FATAL|PANIC):.*`)
+)
+
 // lastCrash returns the process that caused the last crash and its last error message.
 func lastCrash(log string, running bool) (why string) {
-	end := regexp.MustCompile(`^([a-z ]+(?:\\?"+[^"]*"+)?) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
-	words := regexp.MustCompile(`(?:FATAL|PANIC):.*`)
 	var fatal []string
 	served := true // failed starts are handled by StartLog.Failure
 	for line := range strings.Lines(log) {
 		line = strings.TrimRight(line, " \r\n")
-		switch m := end.FindStringSubmatch(loggedMessage(plainLogLine(line))); {
+		switch m := processEnd.FindStringSubmatch(loggedMessage(plainLogLine(line))); {
 		case strings.Contains(line, "starting PostgreSQL"):
 			why, served = "", false
 		case strings.Contains(line, "database system is ready to accept"):
@@ -316,11 +317,11 @@ func lastCrash(log string, running bool) (why string) {
 			why = m[1] + " " + m[3]
 			for _, logged := range slices.Backward(fatal) {
 				if loggedBy(logged, m[2]) {
-					why = words.FindString(plainLogLine(logged)) + "; " + why
+					why = fatalMessage.FindString(plainLogLine(logged)) + "; " + why
 					break
 				}
 			}
-		case words.MatchString(plainLogLine(line)):
+		case fatalMessage.MatchString(plainLogLine(line)):
 			fatal = append(fatal, line)
 		}
 	}
@@ -332,7 +333,7 @@ const maxLogExcerpt = 1024
 
 // startFailure classifies the output of a server that exited during startup.
 func startFailure(out, hint string) *StartError {
-	r := proc.Match(startPatterns(), out)
+	r := proc.Match(startPatterns, out)
 	return &StartError{Class: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 

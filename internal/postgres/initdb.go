@@ -316,7 +316,7 @@ func (b *Bootstrap) runPostBootstrap(ctx context.Context, command string) error 
 		return err
 	}
 	defer cleanup()
-	settings := sessionSettings(b.major(), connectionSettings(), transactionSettings())
+	settings := sessionSettings(b.major(), connectionSettings, transactionSettings)
 	settings["synchronous_commit"] = "local"
 	// Also set PG* variables for commands that ignore the connection string, since the server listens only on this
 	// socket.
@@ -380,8 +380,8 @@ func (b *Bootstrap) InitWithMethod(ctx context.Context, m Method, r Recovery) er
 			delete(left, "recovery_target_timeline") // usually just the default from existingRecovery
 		}
 		// PostgreSQL allows only one target
-		if slices.ContainsFunc(recoveryTargets(), func(name string) bool { return left[name] != "" }) {
-			maps.DeleteFunc(settings, func(name, _ string) bool { return slices.Contains(recoveryTargets(), name) })
+		if slices.ContainsFunc(recoveryTargets, func(name string) bool { return left[name] != "" }) {
+			maps.DeleteFunc(settings, func(name, _ string) bool { return slices.Contains(recoveryTargets, name) })
 		}
 		maps.Copy(settings, left)
 	}

@@ -353,16 +353,14 @@ type Recovery struct {
 
 const latest = "latest"
 
-// recoveryTargets returns the parameters that specify a recovery target.
-func recoveryTargets() []string {
-	return []string{
-		"recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn",
-	}
+// recoveryTargets holds the parameters that specify a recovery target.
+var recoveryTargets = []string{
+	"recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn",
 }
 
 // noTargetArgs overrides the targets in the configuration files, even empty ones. PostgreSQL allows only one.
 func noTargetArgs() (args []string) {
-	for _, name := range recoveryTargets() {
+	for _, name := range recoveryTargets {
 		args = append(args, "--"+name+"=")
 	}
 	return args

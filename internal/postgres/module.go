@@ -171,7 +171,7 @@ func (m *Module) render(path string) ([]byte, error) {
 			list += ", " + user
 		}
 	}
-	text, err := conf.RenderFile(generatedHeader(), []conf.Setting{{Name: sessionPreloadSetting, Value: list}})
+	text, err := conf.RenderFile(generatedHeader, []conf.Setting{{Name: sessionPreloadSetting, Value: list}})
 	return []byte(text), err
 }
 

@@ -301,7 +301,7 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 		if err != nil {
 			return err
 		}
-		maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
+		maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings, superuserSettings))
 		if preload {
 			delete(cfg.RuntimeParams, "session_preload_libraries")
 			delete(cfg.RuntimeParams, "local_preload_libraries")

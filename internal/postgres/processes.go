@@ -152,6 +152,8 @@ func (p *Processes) Stopping() bool {
 	return err == nil && pm.Status == "stopping"
 }
 
+var lockFileError = regexp.MustCompile(`lock file "([^"]+)" (?:is empty|already exists)|bogus data in lock file "([^"]+)"`)
+
 // RemoveStaleLock removes a lock file if the server's output shows that this is why it exited, and no other server uses
 // the file. A power loss can leave it empty or filled with garbage, and after a reboot its PID can belong to another
 // process. It reports whether another start is worthwhile.
@@ -160,8 +162,7 @@ func (p *Processes) RemoveStaleLock(ctx context.Context, failure error) bool {
 	if !exited {
 		return false
 	}
-	m := regexp.MustCompile(`lock file "([^"]+)" (?:is empty|already exists)|bogus data in lock file "([^"]+)"`).
-		FindStringSubmatch(fatalLines(start.Output))
+	m := lockFileError.FindStringSubmatch(fatalLines(start.Output))
 	if m == nil {
 		return false
 	}

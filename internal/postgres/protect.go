@@ -135,6 +135,8 @@ func protect(cfg *pgconn.Config, cred Credentials) error {
 	return nil
 }
 
+var hashedCRLName = regexp.MustCompile(`\.r\d+$`) // the names that openssl rehash creates
+
 // readRevocationLists reads the PEM files that sslcrl and sslcrldir name. Like libpq, it ignores a missing file.
 func readRevocationLists(file, dir string) (lists []*x509.RevocationList, err error) {
 	var paths []string
@@ -146,9 +148,8 @@ func readRevocationLists(file, dir string) (lists []*x509.RevocationList, err er
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("could not read sslcrldir: %w", err)
 		}
-		hashed := regexp.MustCompile(`\.r\d+$`) // the names that openssl rehash creates
 		for _, e := range entries {
-			if hashed.MatchString(e.Name()) {
+			if hashedCRLName.MatchString(e.Name()) {
 				paths = append(paths, filepath.Join(dir, e.Name()))
 			}
 		}

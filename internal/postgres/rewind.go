@@ -107,8 +107,8 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 			errors.Join(err, undo()))
 	}
 	rw.log.Info("pg_rewind started", zap.String("source", src.String()))
-	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(),
-		querySettings())))
+	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings, transactionSettings,
+		querySettings)))
 	if err := rw.commands.BypassArchive(false); err != nil {
 		rw.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
 	}

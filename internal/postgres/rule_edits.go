@@ -105,7 +105,7 @@ func (w *configWriter) putRules(path, text string) error {
 	// After a start of the agent, such lines may also come from earlier settings.
 	_, rewritten := cf.written[path]
 	edited := known || !rewritten && failsChecksum(string(old))
-	generated := strings.HasPrefix(string(old), "# "+generatedHeader()[0])
+	generated := strings.HasPrefix(string(old), "# "+generatedHeader[0])
 	numbers := addedLines(string(old), slices.Concat(written, rulesOf(text)))
 	if numbers != "" && (edited || generated) {
 		kept := filepath.Join(cf.opt.StateDir, filepath.Base(path)+".replaced")

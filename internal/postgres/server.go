@@ -280,7 +280,7 @@ func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
 	closeConn(conn)
 	user := s.now.Load().Superuser
 	password := pick(user.Password == "", "", conn.Config().Password) // it may be a replaced one
-	settings := sessionSettings(s.major(), connectionSettings(), transactionSettings(), querySettings())
+	settings := sessionSettings(s.major(), connectionSettings, transactionSettings, querySettings)
 	env := []string{
 		"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database, "PGOPTIONS=" + sessionOptions(settings),
 	}

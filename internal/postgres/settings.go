@@ -81,7 +81,7 @@ func (w *configWriter) compose() error {
 	}
 	err := w.recoverySettings()
 	if w.spec.Standby && w.spec.Target != nil {
-		for _, name := range recoveryTargets() {
+		for _, name := range recoveryTargets {
 			delete(w.settings, name) // PostgreSQL rejects even an empty target after another one
 		}
 		maps.Copy(w.settings, w.spec.Target)
@@ -216,7 +216,7 @@ func (s *Status) InsufficientSettings(ctx context.Context) (string, error) {
 // recoverySettings sets the parameters of row H-091. A primary keeps only those that require a restart, with the values
 // it had as a standby. Removing them would leave a restart pending after every promotion.
 func (w *configWriter) recoverySettings() error {
-	for _, name := range recoveryTargets() {
+	for _, name := range recoveryTargets {
 		w.settings[name] = ""
 	}
 	w.settings["recovery_target_timeline"] = "latest"
@@ -294,12 +294,13 @@ func (cf *ConfigFiles) restartSettings() map[string]bool {
 	return out
 }
 
+var namedParameter = regexp.MustCompile(`parameter "([^"]+)"`)
+
 // dropRefused validates the new file with the server binary, and drops the user's parameters that would prevent startup
 // (rows C-188, C-189).
 func (cf *ConfigFiles) dropRefused(w *configWriter) error {
 	path := w.mainFile() + ".check"
 	defer func() { _ = os.Remove(path) }()
-	bad := regexp.MustCompile(`parameter "([^"]+)"`)
 	for range 20 {
 		text, err := w.render(w.settings)
 		if err != nil {
@@ -314,7 +315,7 @@ func (cf *ConfigFiles) dropRefused(w *configWriter) error {
 		}
 		found := false
 		for line := range strings.SplitSeq(out, "\n") {
-			m := bad.FindStringSubmatch(line)
+			m := namedParameter.FindStringSubmatch(line)
 			if m == nil || !w.userSetting(strings.ToLower(m[1])) {
 				continue
 			}

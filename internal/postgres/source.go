@@ -330,7 +330,7 @@ func (s *Sources) connectSourceAs(ctx context.Context, src Source, cred Credenti
 	if err != nil {
 		return nil, err
 	}
-	maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings()))
+	maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings))
 	conn, err := openSession(ctx, cfg)
 	s.remote.record(err)
 	if err != nil {

@@ -137,7 +137,7 @@ func (p *StallProbe) connect(ctx context.Context, addr address) (*pgx.Conn, erro
 	if err != nil {
 		return nil, err
 	}
-	maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
+	maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings, superuserSettings))
 	return c.openLocalSession(ctx, cfg)
 }
 

@@ -115,57 +115,55 @@ type dependency struct{ shows, breaks parts }
 
 // dependencies lists the codes that are causes or symptoms. Those of features are strings, because this package cannot
 // import them.
-func dependencies() map[problem.Code]dependency {
-	return map[problem.Code]dependency{
-		problem.HostDown:             {0, anyService | majority | voters | startup | withServer},
-		problem.DiskFull:             {0, freeSpace | anyService | startup | withServer},
-		problem.DiskReadOnly:         {0, anyService | startup | withServer},
-		problem.DataDamaged:          {0, startup},
-		problem.ConfirmedWALDiverged: {0, withServer},
-		problem.StoreSuperseded:      {0, withServer},
-		problem.BootstrapFailed:      {0, startup | withServer},
-		problem.JobStalled:           {0, withServer},
-		problem.RestorePaused:        {0, withReplication},
-		problem.MemberKept:           {0, withReplication},
-		problem.NoWALSource:          {0, withReplication},
-		problem.WALReceiverFailed:    {0, withReplication},
-		problem.ServerStalled:        {0, sessions | withLeader},
-		problem.ConnectionsExhausted: {0, sessions | routes},
-		problem.SessionsRefused:      {0, routes},
-		problem.ReplayDelayed:        {0, replication},
-		"certificate_expiring":       {0, storeAccess | replication},
-		problem.EtcdDataLost:         {0, withServer},
-		problem.BootstrapRunning:     {0, withServer},
-		problem.ElectionWaiting:      {0, leadership | withLeader},
+var dependencies = map[problem.Code]dependency{
+	problem.HostDown:             {0, anyService | majority | voters | startup | withServer},
+	problem.DiskFull:             {0, freeSpace | anyService | startup | withServer},
+	problem.DiskReadOnly:         {0, anyService | startup | withServer},
+	problem.DataDamaged:          {0, startup},
+	problem.ConfirmedWALDiverged: {0, withServer},
+	problem.StoreSuperseded:      {0, withServer},
+	problem.BootstrapFailed:      {0, startup | withServer},
+	problem.JobStalled:           {0, withServer},
+	problem.RestorePaused:        {0, withReplication},
+	problem.MemberKept:           {0, withReplication},
+	problem.NoWALSource:          {0, withReplication},
+	problem.WALReceiverFailed:    {0, withReplication},
+	problem.ServerStalled:        {0, sessions | withLeader},
+	problem.ConnectionsExhausted: {0, sessions | routes},
+	problem.SessionsRefused:      {0, routes},
+	problem.ReplayDelayed:        {0, replication},
+	"certificate_expiring":       {0, storeAccess | replication},
+	problem.EtcdDataLost:         {0, withServer},
+	problem.BootstrapRunning:     {0, withServer},
+	problem.ElectionWaiting:      {0, leadership | withLeader},
 
-		problem.DiskSpaceLow:        {freeSpace, 0},
-		problem.CloneNoSpace:        {freeSpace, startup | withServer},
-		problem.CrashLoop:           {freeSpace, server}, // it outlasts the crashes
-		problem.EtcdUnreachable:     {storeAccess, withServer},
-		problem.PostgresStartFailed: {startup, withServer},
-		problem.StartupSlow:         {startup, withServer},
-		problem.NotBootstrapped:     {startup, withServer},
-		problem.MemberMissing:       {server, withServer},
-		problem.MemberBusy:          {server, withServer},
-		problem.PostgresStopped:     {server, withServer},
-		problem.NoLeader:            {leadership, withLeader},
-		problem.LeaderNotResponding: {leadership, withLeader},
-		problem.FailoverVote:        {replication, withReplication},
-		problem.NotStreaming:        {replication, withReplication},
-		problem.ReplicationLag:      {decisions, 0},
-		problem.MemberRetainsWAL:    {decisions, 0},
-		problem.LogicalSlotNotReady: {decisions, 0},
-		problem.FailsafeActive:      {decisions, 0},
-		problem.DecisionBlocked:     {decisions, 0},
-		problem.SessionCheckFailed:  {sessions, 0},
-		problem.ArchivingFailed:     {archiving, 0},
-		"single_point_of_failure":   {voters | standbys, 0},
-		problem.NoFaultTolerance:    {}, // set by inTolerance
-		problem.NoSyncStandby:       {standbys, 0},
-		problem.CommitsBlocked:      {standbys, routes},
-		"pooler_stalled":            {routes, 0},
-		rotationUnfinished:          {},
-	}
+	problem.DiskSpaceLow:        {freeSpace, 0},
+	problem.CloneNoSpace:        {freeSpace, startup | withServer},
+	problem.CrashLoop:           {freeSpace, server}, // it outlasts the crashes
+	problem.EtcdUnreachable:     {storeAccess, withServer},
+	problem.PostgresStartFailed: {startup, withServer},
+	problem.StartupSlow:         {startup, withServer},
+	problem.NotBootstrapped:     {startup, withServer},
+	problem.MemberMissing:       {server, withServer},
+	problem.MemberBusy:          {server, withServer},
+	problem.PostgresStopped:     {server, withServer},
+	problem.NoLeader:            {leadership, withLeader},
+	problem.LeaderNotResponding: {leadership, withLeader},
+	problem.FailoverVote:        {replication, withReplication},
+	problem.NotStreaming:        {replication, withReplication},
+	problem.ReplicationLag:      {decisions, 0},
+	problem.MemberRetainsWAL:    {decisions, 0},
+	problem.LogicalSlotNotReady: {decisions, 0},
+	problem.FailsafeActive:      {decisions, 0},
+	problem.DecisionBlocked:     {decisions, 0},
+	problem.SessionCheckFailed:  {sessions, 0},
+	problem.ArchivingFailed:     {archiving, 0},
+	"single_point_of_failure":   {voters | standbys, 0},
+	problem.NoFaultTolerance:    {}, // set by inTolerance
+	problem.NoSyncStandby:       {standbys, 0},
+	problem.CommitsBlocked:      {standbys, routes},
+	"pooler_stalled":            {routes, 0},
+	rotationUnfinished:          {},
 }
 
 // rotationUnfinished explains every failed login, because the members then have different passwords and certificates.
@@ -175,7 +173,7 @@ const rotationUnfinished = "token_rotation_unfinished"
 const proxy = "pgha-proxy"
 
 // DiagnosedCodes returns the codes whose causes or symptoms Diagnose recognizes.
-func DiagnosedCodes() []problem.Code { return slices.Collect(maps.Keys(dependencies())) }
+func DiagnosedCodes() []problem.Code { return slices.Collect(maps.Keys(dependencies)) }
 
 // dependencyOf returns the place of p in this cluster.
 func (d *diagnosis) dependencyOf(p Problem) dependency {

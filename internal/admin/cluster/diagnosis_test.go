@@ -491,7 +491,7 @@ func TestDiagnose_HidesNoProblem(t *testing.T) {
 }
 
 func TestElectionRules_Exist(t *testing.T) {
-	for _, id := range append(electionRules(), ruleUnownedKey) {
+	for _, id := range append(electionRules, ruleUnownedKey) {
 		if !slices.ContainsFunc(election.Rules(), func(r election.RuleDoc) bool { return string(r.ID) == id }) {
 			t.Errorf("there is no rule %s", id)
 		}

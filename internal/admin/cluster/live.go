@@ -25,7 +25,7 @@ func newDiagnosis(o Observation) *diagnosis {
 	if o.Reports != nil && o.State.WithoutStore() {
 		o.State = o.stateOfAgents()
 	}
-	d := &diagnosis{Observation: o, view: ViewOf(o.State, o.Namespace), dependencies: dependencies()}
+	d := &diagnosis{Observation: o, view: ViewOf(o.State, o.Namespace), dependencies: maps.Clone(dependencies)}
 	d.view.diagnosis = d
 	d.view.Etcd = o.Etcd
 	for _, r := range o.Reports {
@@ -179,7 +179,7 @@ func (d *diagnosis) inVacancy() {
 	}
 	for _, r := range d.Reports {
 		r = r.beforeProbe()
-		if slices.Contains(electionRules(), r.Now.Rule) {
+		if slices.Contains(electionRules, r.Now.Rule) {
 			d.add("", problem.New(problem.ElectionWaiting, "an election is in progress, and normally takes at most %s; %s: %s",
 				roughly(d.State.Config.ttl), r.Member, r.Now.Reason).WithEffect(noWrites))
 			return
@@ -196,12 +196,10 @@ const ruleUnownedKey = "member.unowned_leader_key"
 
 const ruleProbe = "race.probe"
 
-// electionRules returns the IDs of the rules under which a member proceeds toward the leader key without an operator.
-func electionRules() []string {
-	return []string{
-		ruleProbe, "race.wait_lease", "race.wait_voters", "race.wait_better", "race.wait_resumed", "race.acquire",
-		"freeze.freeze", "freeze.prove", "freeze.vote", "freeze.yield", "freeze.wait_last_leader", "freeze.acquire",
-	}
+// electionRules holds the IDs of the rules under which a member proceeds toward the leader key without an operator.
+var electionRules = []string{
+	ruleProbe, "race.wait_lease", "race.wait_voters", "race.wait_better", "race.wait_resumed", "race.acquire",
+	"freeze.freeze", "freeze.prove", "freeze.vote", "freeze.yield", "freeze.wait_last_leader", "freeze.acquire",
 }
 
 // noticeableReplay is the amount of WAL, in bytes, whose replay adds about a second to a failover.
@@ -370,7 +368,7 @@ func (d *diagnosis) addProgress(p *Problem, r Report) {
 	switch {
 	case activity != "":
 		activity += describeProgress(job)
-	case r.reports(problem.DecisionBlocked) && !slices.Contains(electionRules(), r.Now.Rule):
+	case r.reports(problem.DecisionBlocked) && !slices.Contains(electionRules, r.Now.Rule):
 		p.Decision = r.decision()
 		if p.Code != problem.NotStreaming && !d.view.Pause {
 			p.Problem = problem.New(problem.PostgresStartFailed, "PostgreSQL cannot be started").

@@ -340,10 +340,12 @@ func maxRate(s string) error {
 	return err
 }
 
+var ratePattern = regexp.MustCompile(`^(\d+(?:\.\d*)?|\.\d+)\s*([kM]?)$`)
+
 // ParseRate parses a value of pg_basebackup's --max-rate, and returns it in kB/s.
 func ParseRate(s string) (int, error) {
 	const least, limit = 32, 1 << 20
-	m := regexp.MustCompile(`^(\d+(?:\.\d*)?|\.\d+)\s*([kM]?)$`).FindStringSubmatch(s)
+	m := ratePattern.FindStringSubmatch(s)
 	if m == nil {
 		return 0, errors.New("expected a number of kB/s, or one with k or M, e.g. 100M")
 	}
@@ -452,12 +454,16 @@ func authMethod(host, local bool) func(string) error {
 	}
 }
 
-// encoding accepts a server encoding by any of its names.
-func encoding(s string) error {
-	known := regexp.MustCompile(`^(utf8|unicode|sqlascii|euc(jp|cn|kr|tw|jis2004)|muleinternal|latin([1-9]|10)|` +
+var (
+	knownEncoding = regexp.MustCompile(`^(utf8|unicode|sqlascii|euc(jp|cn|kr|tw|jis2004)|muleinternal|latin([1-9]|10)|` +
 		`iso8859([1-9]|10|13|14|15|16)|win(1250|1251|1252|1253|1254|1255|1256|1257|1258|866|874)?|windows(125[0-8]|866|874)|` +
 		`koi8[ru]?|abc|alt|vscii|tcvn(5712)?)$`)
-	if !known.MatchString(regexp.MustCompile(`[^a-z0-9]`).ReplaceAllString(strings.ToLower(s), "")) {
+	notAlphanumeric = regexp.MustCompile(`[^a-z0-9]`)
+)
+
+// encoding accepts a server encoding by any of its names.
+func encoding(s string) error {
+	if !knownEncoding.MatchString(notAlphanumeric.ReplaceAllString(strings.ToLower(s), "")) {
 		return errors.New("expected a server encoding, e.g. UTF8")
 	}
 	return nil

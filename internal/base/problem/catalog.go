@@ -32,11 +32,12 @@ func (c Catalog) Lookup(code Code) (Definition, bool) {
 	return c[i], true
 }
 
+var snakeCase = regexp.MustCompile(`^[a-z][a-z0-9]*(_[a-z0-9]+)*$`)
+
 // Validate returns an error that lists every definition that is incomplete, has an unknown severity, or has a malformed
 // or duplicate code.
 func (c Catalog) Validate() error {
 	var errs []error
-	snakeCase := regexp.MustCompile(`^[a-z][a-z0-9]*(_[a-z0-9]+)*$`)
 	seen := map[Code]bool{}
 	for _, d := range c {
 		switch {

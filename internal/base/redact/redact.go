@@ -96,7 +96,7 @@ func Text(text string) string {
 			text = replace(f.pattern, text, f.hide)
 		}
 	}
-	if slices.ContainsFunc(nameMarkers(), contains) {
+	if slices.ContainsFunc(nameMarkers, contains) {
 		text = hideAssignments(text)
 	}
 	return text

@@ -14,10 +14,8 @@ var (
 		`(^|-)(pwd|sig|authorization))$`)
 )
 
-// nameMarkers returns a part of each name that isSecretOption accepts.
-func nameMarkers() []string {
-	return []string{"pass", "secret", "token", "key", "pwd", "sig", "authorization", "string", "credential", "sas", "sse"}
-}
+// nameMarkers holds a part of each name that isSecretOption accepts.
+var nameMarkers = []string{"pass", "secret", "token", "key", "pwd", "sig", "authorization", "string", "credential", "sas", "sse"}
 
 // IsSecretName reports whether an option of pgBackRest, a variable or a URL parameter with this name certainly holds a
 // secret, so that a setting with that name can be refused.
@@ -28,7 +26,7 @@ func IsSecretName(name string) bool {
 // MayBeSecret reports whether a value with this name must be hidden. It accepts more names than IsSecretName.
 func MayBeSecret(name string) bool {
 	name = strings.ToLower(name)
-	if !slices.ContainsFunc(nameMarkers(), func(marker string) bool { return strings.Contains(name, marker) }) {
+	if !slices.ContainsFunc(nameMarkers, func(marker string) bool { return strings.Contains(name, marker) }) {
 		return false
 	}
 	name = strings.ReplaceAll(name[strings.LastIndex(name, ".")+1:], "_", "-")

@@ -26,10 +26,11 @@ func completeEnvironment() error {
 	return nil
 }
 
+var assignmentLine = regexp.MustCompile(`(?m)^[ \t]*(export[ \t]+)?(\w+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*'|.*)`)
+
 func skippedVariables(raw []byte) map[string]string {
-	assignment := regexp.MustCompile(`(?m)^[ \t]*(export[ \t]+)?(\w+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*'|.*)`)
 	skipped, asWritten := map[string]string{}, append([]byte("\n"), raw...)
-	for _, m := range assignment.FindAllStringSubmatch(string(textfile.Decode(raw)), -1) {
+	for _, m := range assignmentLine.FindAllStringSubmatch(string(textfile.Decode(raw)), -1) {
 		name, value := m[2], strings.TrimSpace(m[3])
 		start, _, _ := strings.Cut(m[0], "=")
 		if m[1] == "" && bytes.Contains(asWritten, []byte("\n"+start+"=")) {

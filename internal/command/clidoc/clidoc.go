@@ -70,14 +70,15 @@ func dedent(text string) string {
 	return strings.Trim(strings.ReplaceAll("\n"+text, "\n  ", "\n"), "\n")
 }
 
+var forceFlagLine = regexp.MustCompile(`(?m)^ +(--force +do not prompt for confirmation|-y, --yes +same as --force)\n`)
+
 // synopsis returns the usage line of cmd and its flags. The flags that skip a prompt are the same for many commands, so
 // they appear only as [--force] in the usage line. forceNote describes them once.
 func synopsis(cmd *cobra.Command) string {
 	usage, flags := strings.TrimSuffix(cmd.UseLine(), " [flags]"), cmd.LocalFlags().FlagUsagesWrapped(112)
-	force := regexp.MustCompile(`(?m)^ +(--force +do not prompt for confirmation|-y, --yes +same as --force)\n`)
-	if force.MatchString(flags) {
+	if forceFlagLine.MatchString(flags) {
 		usage += " [--force]"
-		flags = force.ReplaceAllString(flags, "")
+		flags = forceFlagLine.ReplaceAllString(flags, "")
 	}
 	return strings.TrimSpace(usage + "\n\n" + dedent(flags))
 }

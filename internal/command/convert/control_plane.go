@@ -124,12 +124,14 @@ func scalingFactor(f field) float64 {
 	return factor
 }
 
+var workloadLink = regexp.MustCompile(`^//gvc/([^/]+)/workload/([^/]+)$`)
+
 // controlPlaneAccess translates who may connect. A GVC corresponds to a namespace.
 func (c *converter) controlPlaneAccess(f field) {
 	kind, workloads := f.get("type").oneOf("same-gvc", "same-org", "workload-list"), f.get("workloads")
 	var peers []any
 	for _, item := range workloads.items() {
-		link := regexp.MustCompile(`^//gvc/([^/]+)/workload/([^/]+)$`).FindStringSubmatch(item.text())
+		link := workloadLink.FindStringSubmatch(item.text())
 		if link == nil {
 			item.fail("//gvc/GVC/workload/NAME")
 			continue

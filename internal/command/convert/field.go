@@ -90,6 +90,8 @@ func typed[T any](f field, expected string) T {
 // fail records that the field has an invalid value. It shows the value unless that could be or contain a secret.
 func (f field) fail(expected string) { f.failWithRemedy(expected, "") }
 
+var secretPath = regexp.MustCompile(`(?i)credentials|password|^postgres$`)
+
 // failWithRemedy is like fail, and appends the remedy unless it is empty.
 func (f field) failWithRemedy(expected, remedy string) {
 	got := "nothing"
@@ -101,7 +103,7 @@ func (f field) failWithRemedy(expected, remedy string) {
 		got = "a list"
 	default:
 		if got = fmt.Sprintf("%.40q",
-			fmt.Sprint(v)); regexp.MustCompile(`(?i)credentials|password|^postgres$`).MatchString(f.path) {
+			fmt.Sprint(v)); secretPath.MatchString(f.path) {
 			got = "another type"
 		}
 	}
@@ -182,10 +184,12 @@ func (f field) oneOf(choices ...string) string {
 	return text
 }
 
+var quantityPattern = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?(m|k|[MGTPE]|[KMGTPE]i)?$`)
+
 // quantity returns a Kubernetes quantity, or "" if it is missing.
 func (f field) quantity() string {
 	text := f.text()
-	if text != "" && !regexp.MustCompile(`^[0-9]+(\.[0-9]+)?(m|k|[MGTPE]|[KMGTPE]i)?$`).MatchString(text) {
+	if text != "" && !quantityPattern.MatchString(text) {
 		f.fail("a quantity such as 500m or 10Gi")
 	}
 	return text
@@ -212,6 +216,8 @@ func (f field) drop(kind Kind, text string) {
 	}
 }
 
+var listIndex = regexp.MustCompile(`\[[0-9]+\]`)
+
 // reportRest adds a note for everything in f that no translator has taken. hints has texts for paths without indexes.
 func (c *converter) reportRest(f field, hints map[string]string) {
 	if isEmpty(f.value) {
@@ -219,7 +225,7 @@ func (c *converter) reportRest(f field, hints map[string]string) {
 	}
 	_, isMapping := f.value.(map[string]any)
 	_, isList := f.value.([]any)
-	hint, known := hints[regexp.MustCompile(`\[[0-9]+\]`).ReplaceAllString(f.path, "")]
+	hint, known := hints[listIndex.ReplaceAllString(f.path, "")]
 	switch {
 	case isMapping && c.visited[f.path]:
 		for _, key := range f.keys() {

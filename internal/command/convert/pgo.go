@@ -326,6 +326,8 @@ func (c *converter) pgoBackupResources(backrest field) {
 	}
 }
 
+var secretOption = regexp.MustCompile(`-(secret|pass|token|s3-key|azure-key|sse-customer-key)$`)
+
 // pgoRepositories returns a value in the syntax of pgha.backup, or nil if there are no repositories.
 func (c *converter) pgoRepositories(f field, repos []field) values {
 	if len(repos) == 0 {
@@ -345,9 +347,8 @@ func (c *converter) pgoRepositories(f field, repos []field) values {
 		}
 		section.add("repos", out)
 	}
-	secret := regexp.MustCompile(`-(secret|pass|token|s3-key|azure-key|sse-customer-key)$`)
 	for _, key := range f.get("global").keys() {
-		if secret.MatchString(key) {
+		if secretOption.MatchString(key) {
 			f.get("global").child(key).drop(Action,
 				"values must not contain secrets; move it to the Secret backupStorage.filesSecret")
 		}

@@ -86,12 +86,17 @@ pods/exec.`
 	return root
 }
 
+var (
+	clusterArgument = regexp.MustCompile(` \[CLUSTER…?\]`)
+	hostOnlyExample = regexp.MustCompile(` (-c|-d|--promote) |^  pghactl edit-config$`)
+)
+
 // adapt rewrites the help of cmd and its subcommands, and makes them run in a pod.
 func (p *plugin) adapt(cmd *cobra.Command) {
 	isGroup := cmd.HasSubCommands() && cmd.Use == cmd.Name() // it only prints its help
-	cmd.Use = regexp.MustCompile(` \[CLUSTER…?\]`).ReplaceAllString(cmd.Use, "")
+	cmd.Use = clusterArgument.ReplaceAllString(cmd.Use, "")
 	examples := slices.DeleteFunc(strings.Split(cmd.Example, "\n"),
-		regexp.MustCompile(` (-c|-d|--promote) |^  pghactl edit-config$`).MatchString)
+		hostOnlyExample.MatchString)
 	cmd.Example = strings.ReplaceAll(strings.Join(examples, "\n"), "pghactl ", pluginCommand+" ")
 	switch name := cmd.Name(); {
 	case isGroup, name == "convert", name == "check-source", name == "ui": // these need no pod

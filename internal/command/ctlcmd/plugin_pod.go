@@ -41,14 +41,15 @@ func (e *env) followPlugin(interrupt func()) error {
 	return nil
 }
 
+var pghactlWord = regexp.MustCompile("(^|[\\s(`])pghactl(\\s)")
+
 // renameCommands returns a filtered writer like w that prints the commands in hints as the user must type them.
 func (e *env) renameCommands(w io.Writer, tty bool) io.Writer {
 	if e.command == "" {
 		return w
 	}
 	with := "${1}" + strings.ReplaceAll(e.command, "$", "$$") + "${2}"
-	word := regexp.MustCompile("(^|[\\s(`])pghactl(\\s)")
-	return safetext.NewWriter(replacer{safetext.Unfiltered(w), word, with}, tty)
+	return safetext.NewWriter(replacer{safetext.Unfiltered(w), pghactlWord, with}, tty)
 }
 
 // renameInOutput applies renameCommands to standard output, unless cmd prints data, which must not be altered.

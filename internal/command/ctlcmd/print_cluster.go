@@ -132,10 +132,12 @@ func printProblem(w io.Writer, p cluster.Problem) {
 	}
 }
 
+var remedyWithCommand = regexp.MustCompile(`^(.*\brun(?: [^:;,]+)?:) (.+)$`)
+
 // printRemedy gives the command at the end of a long remedy its own line, so that it can be copied.
 func printRemedy(w io.Writer, remedy string) {
 	const label = "    do:     "
-	parts := regexp.MustCompile(`^(.*\brun(?: [^:;,]+)?:) (.+)$`).FindStringSubmatch(remedy)
+	parts := remedyWithCommand.FindStringSubmatch(remedy)
 	if parts == nil || textWidth(label+remedy) <= tableWidth {
 		paragraph(w, label, remedy)
 		return

@@ -124,9 +124,11 @@ func readText(format string) (parts []part, err error) {
 	return append(parts, part{text: between[len(between)-1]}), nil
 }
 
+var formatKey = regexp.MustCompile(`%\((\w+)\)`)
+
 func readKeys(format string) (parts []part, err error) {
 	if strings.Contains(format, "%(") {
-		for _, m := range regexp.MustCompile(`%\((\w+)\)`).FindAllStringSubmatch(format, -1) {
+		for _, m := range formatKey.FindAllStringSubmatch(format, -1) {
 			parts = append(parts, part{m[1], m[1]})
 		}
 		return parts, nil

@@ -207,9 +207,11 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 	return p, c, found
 }
 
+var unknownParameter = regexp.MustCompile(`unrecognized configuration parameter "(\w+)"`)
+
 // blockOnStart reports why the new version did not start with this member's settings.
 func (f *findings) blockOnStart(err error, major int) {
-	m := regexp.MustCompile(`unrecognized configuration parameter "(\w+)"`).FindStringSubmatch(err.Error())
+	m := unknownParameter.FindStringSubmatch(err.Error())
 	if m == nil {
 		f.block("remove the setting, or install the library for the new version", "%v", err)
 		return

@@ -212,6 +212,8 @@ func (w workspace) withServer(ctx context.Context, to programs, use func() error
 	return w.withServerIn(ctx, w.new(), to, use)
 }
 
+var startFailure = regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`)
+
 // withServerIn is like withServer for either data directory.
 func (w workspace) withServerIn(ctx context.Context, dataDir string, p programs, use func() error) error {
 	logFile := filepath.Join(w.dir, "postgres.log")
@@ -222,8 +224,7 @@ func (w workspace) withServerIn(ctx context.Context, dataDir string, p programs,
 	if err := w.run(ctx, p, "pg_ctl", "start", "--pgdata="+dataDir, "--log="+logFile,
 		"--options=-b -c max_slot_wal_keep_size=-1", "-t", "600"); err != nil {
 		text, _ := os.ReadFile(logFile) // without a log, the error of pg_ctl remains
-		causes := regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`).FindAllString(string(text),
-			2)
+		causes := startFailure.FindAllString(string(text), 2)
 		if len(causes) > 0 && ctx.Err() == nil {
 			err = errors.New(condense(strings.Join(causes, "; ")))
 		}
@@ -331,10 +332,15 @@ func (w workspace) pgUpgrade(ctx context.Context, p plan, env []string, args ...
 	return fmt.Errorf("pg_upgrade failed: %s", failureText(output))
 }
 
+var (
+	finishedStep = regexp.MustCompile(`(?m) ok$`)
+	fatalStep    = regexp.MustCompile(`(?m)^.* fatal$`)
+)
+
 // failureText returns what pg_upgrade printed after its last successful step.
 func failureText(output string) string {
-	if steps := regexp.MustCompile(`(?m) ok$`).FindAllStringIndex(output, -1); len(steps) > 0 {
-		if fatal := regexp.MustCompile(`(?m)^.* fatal$`).FindStringIndex(output); fatal != nil {
+	if steps := finishedStep.FindAllStringIndex(output, -1); len(steps) > 0 {
+		if fatal := fatalStep.FindStringIndex(output); fatal != nil {
 			return condense(output[fatal[0]:])
 		}
 		output = output[steps[len(steps)-1][1]:]
@@ -368,6 +374,8 @@ func (w workspace) stopPrograms(ctx context.Context) error {
 	}
 }
 
+var postgresProgram = regexp.MustCompile(`/(postgres|initdb|psql|vacuumdb|pg_[a-z]+)( \(deleted\))?$`)
+
 // programs returns the processes of PostgreSQL's programs whose working directory is in the workspace.
 func (w workspace) programs() (pids []int) {
 	dir, err := filepath.EvalSymlinks(w.dir)
@@ -375,12 +383,11 @@ func (w workspace) programs() (pids []int) {
 		return nil
 	}
 	all, _ := procfs.PIDs()
-	known := regexp.MustCompile(`/(postgres|initdb|psql|vacuumdb|pg_[a-z]+)( \(deleted\))?$`)
 	for _, pid := range all {
 		if cwd, err := os.Readlink(procfs.Path(pid, "cwd")); err != nil || !fsutil.Inside(cwd, dir) {
 			continue
 		}
-		if exe, _ := os.Readlink(procfs.Path(pid, "exe")); known.MatchString(exe) {
+		if exe, _ := os.Readlink(procfs.Path(pid, "exe")); postgresProgram.MatchString(exe) {
 			pids = append(pids, pid)
 		}
 	}

@@ -105,14 +105,18 @@ func (c Config) fixedSettings() map[string]string {
 	}
 }
 
+var (
+	listenAddress = regexp.MustCompile(`^(\[[0-9a-fA-F:.]+\]|[\w.*-]*):[1-9]\d{0,4}$`)
+	settingLine   = regexp.MustCompile(`^\s*([a-z_0-9]+)\s*=\s*([^\r\n]*?)\s*$`)
+)
+
 // settings validates c and returns the [pgbouncer] section.
 func (c Config) settings() (map[string]string, error) {
-	address := regexp.MustCompile(`^(\[[0-9a-fA-F:.]+\]|[\w.*-]*):[1-9]\d{0,4}$`)
 	switch {
-	case !address.MatchString(c.Server) || strings.HasPrefix(c.Server, ":"):
+	case !listenAddress.MatchString(c.Server) || strings.HasPrefix(c.Server, ":"):
 		return nil, fmt.Errorf("invalid value %q for --server: expected the host:port that leads to the primary",
 			c.Server)
-	case !address.MatchString(c.Listen):
+	case !listenAddress.MatchString(c.Listen):
 		return nil, fmt.Errorf("invalid value %q for --listen: expected host:port, such as 0.0.0.0:6432", c.Listen)
 	case !slices.Contains([]string{"transaction", sessionMode, "statement"}, c.PoolMode):
 		return nil, fmt.Errorf("invalid value %q for --pool-mode: use transaction, session or statement", c.PoolMode)
@@ -123,7 +127,7 @@ func (c Config) settings() (map[string]string, error) {
 	}
 	settings, fixed := c.defaultSettings(), c.fixedSettings()
 	for _, text := range c.Settings {
-		parts := regexp.MustCompile(`^\s*([a-z_0-9]+)\s*=\s*([^\r\n]*?)\s*$`).FindStringSubmatch(text)
+		parts := settingLine.FindStringSubmatch(text)
 		if parts == nil {
 			return nil, fmt.Errorf("invalid value %q for --set: expected name=value, such as default_pool_size=50",
 				text)

@@ -138,18 +138,16 @@ func (c *console) finish(ctx context.Context, m marker) error {
 // for at most maxBacklogWait while a client is still waiting.
 const minBacklogWait, maxBacklogWait = time.Second, 15 * time.Second
 
-// clientTimeouts returns the settings of PgBouncer that count the time for which a pause holds a client. Markers refer
+// clientTimeouts holds the settings of PgBouncer that count the time for which a pause holds a client. Markers refer
 // to them by position, so new ones must be appended.
-func clientTimeouts() []string {
-	return []string{
-		"query_wait_timeout", "client_login_timeout", "query_timeout", "client_idle_timeout", "transaction_timeout",
-	}
+var clientTimeouts = []string{
+	"query_wait_timeout", "client_login_timeout", "query_timeout", "client_idle_timeout", "transaction_timeout",
 }
 
 // timeoutsIn returns the value of each of the clientTimeouts, or "" for one that is off or that this version lacks.
 func timeoutsIn(settings row) []string {
-	values := make([]string, len(clientTimeouts()))
-	for i, name := range clientTimeouts() {
+	values := make([]string, len(clientTimeouts))
+	for i, name := range clientTimeouts {
 		if seconds := settings.number(name); seconds > 0 {
 			values[i] = strconv.FormatFloat(seconds, 'f', -1, 64)
 		}
@@ -160,7 +158,7 @@ func timeoutsIn(settings row) []string {
 // savedTimeouts returns the values that m has saved, by setting.
 func (m marker) savedTimeouts() map[string]string {
 	saved := map[string]string{}
-	for i, name := range clientTimeouts() {
+	for i, name := range clientTimeouts {
 		if i < len(m.Timeouts) && m.Timeouts[i] != "" {
 			saved[name] = m.Timeouts[i]
 		}

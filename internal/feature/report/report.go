@@ -112,36 +112,42 @@ const serverMessage = `^(aborting|all server|archive|archiver|automatic (aggress
 	`server process|shutting down|standby "|started streaming|starting|startup process|temporary file|terminating|` +
 	`unexpected (EOF|pageaddr|timeline)|waiting for WAL|[a-z ]+ \(PID \d+\) (was terminated|exited))`
 
+var (
+	serverLogLine      = regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (?:[0-9A-Z]{5}: )?(.*)`)
+	knownServerMessage = regexp.MustCompile(serverMessage)
+	systemErrorMessage = regexp.MustCompile(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
+		`page verification|replication slot|canceling (the )?wait for synchronous|archiving )`)
+	privateDetail = regexp.MustCompile(`(^duration: \S+ ms|parameter "[^"]*"(?: changed to|:)) .*`)
+)
+
 // serverEvents returns the lines of a log in PostgreSQL's stderr format that describe the server itself. It omits
 // details, continuation lines and the errors of statements, and cuts off the text of statements and the values
 // of settings.
 func serverEvents(log string) string {
-	message := regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (?:[0-9A-Z]{5}: )?(.*)`)
-	known := regexp.MustCompile(serverMessage)
-	systemError := regexp.MustCompile(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
-		`page verification|replication slot|canceling (the )?wait for synchronous|archiving )`)
-	private := regexp.MustCompile(`(^duration: \S+ ms|parameter "[^"]*"(?: changed to|:)) .*`)
 	var b strings.Builder
 	for line := range strings.Lines(log) {
-		m := message.FindStringSubmatch(line)
-		if m != nil && (m[2] == "LOG" && known.MatchString(m[3]) || m[2] == "FATAL" || m[2] == "PANIC" ||
-			(m[2] == "ERROR" || m[2] == "WARNING") && systemError.MatchString(m[3])) {
-			b.WriteString(m[1] + m[2] + ":  " + private.ReplaceAllString(m[3], "$1 (omitted)") + "\n")
+		m := serverLogLine.FindStringSubmatch(line)
+		if m != nil && (m[2] == "LOG" && knownServerMessage.MatchString(m[3]) || m[2] == "FATAL" || m[2] == "PANIC" ||
+			(m[2] == "ERROR" || m[2] == "WARNING") && systemErrorMessage.MatchString(m[3])) {
+			b.WriteString(m[1] + m[2] + ":  " + privateDetail.ReplaceAllString(m[3], "$1 (omitted)") + "\n")
 		}
 	}
 	return b.String()
 }
 
+var (
+	journalEntry = regexp.MustCompile(`^\d\S+ \S+ (\S+)`)
+	ownProgram   = regexp.MustCompile(`^\(?(pgha-|systemd|Keepalived|etcd|haproxy|pgbouncer)`)
+)
+
 // Journal returns the output of journalctl in a format short-* with only the entries of pgha's own programs. With
 // log_destination = syslog, the agent's unit also has PostgreSQL's complete log.
 func Journal(text string) string {
-	entry := regexp.MustCompile(`^\d\S+ \S+ (\S+)`)
-	own := regexp.MustCompile(`^\(?(pgha-|systemd|Keepalived|etcd|haproxy|pgbouncer)`)
 	var b strings.Builder
 	keep := true
 	for line := range strings.Lines(text) {
-		if m := entry.FindStringSubmatch(line); m != nil { // other lines continue an entry
-			keep = own.MatchString(m[1])
+		if m := journalEntry.FindStringSubmatch(line); m != nil { // other lines continue an entry
+			keep = ownProgram.MatchString(m[1])
 		}
 		if keep {
 			b.WriteString(line)
@@ -180,10 +186,11 @@ func secretsIn(v reflect.Value) (secrets []string) {
 	return secrets
 }
 
+var scriptOutput = regexp.MustCompile(`("script": ?"[^"]*", ?"output": ?").*"`)
+
 // Redact removes these secrets, and all that have a known name or form, from the files. It also removes what users'
 // scripts have printed into the agent's log. It returns f.
 func (f Files) Redact(secrets []string) Files {
-	scriptOutput := regexp.MustCompile(`("script": ?"[^"]*", ?"output": ?").*"`)
 	for name, text := range f {
 		text = scriptOutput.ReplaceAllString(text, `${1}(omitted)"`)
 		f[name] = redact.WebPaths(redact.Text(redact.Values(text, secrets)))

@@ -233,34 +233,40 @@ type span struct {
 	Code bool
 }
 
+var markdownLink = regexp.MustCompile(`\[([^\]]+)\]\([^)]+\)`)
+
 // spans splits the Markdown of a rule or problem into text and code. Links become their text, because the
 // documentation is not embedded.
 func spans(markdown string) []span {
 	var out []span
-	plain := regexp.MustCompile(`\[([^\]]+)\]\([^)]+\)`).ReplaceAllString(markdown, "$1")
+	plain := markdownLink.ReplaceAllString(markdown, "$1")
 	for i, text := range strings.Split(plain, "`") {
 		out = append(out, span{text, i%2 == 1})
 	}
 	return out
 }
 
+var (
+	commandInText = regexp.MustCompile(`(?:pghactl|systemctl|journalctl|kubectl|pgha-agent (?:init|recover))[^,;()]*?` +
+		`(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|after|before|with|explains|shows|has|may|gives|ends|names) )`)
+	commandEnd = regexp.MustCompile(`(?:[,;()]|\. | \w+ )?$`)
+)
+
 // markCommands puts the commands in a remedy in backquotes. A command ends at punctuation, a conjunction or a verb.
 func markCommands(remedy string) string {
-	command := regexp.MustCompile(`(?:pghactl|systemctl|journalctl|kubectl|pgha-agent (?:init|recover))[^,;()]*?` +
-		`(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|after|before|with|explains|shows|has|may|gives|ends|names) )`)
-	end := regexp.MustCompile(`(?:[,;()]|\. | \w+ )?$`)
-	return command.ReplaceAllStringFunc(remedy, func(match string) string {
-		i := end.FindStringIndex(match)[0]
+	return commandInText.ReplaceAllStringFunc(remedy, func(match string) string {
+		i := commandEnd.FindStringIndex(match)[0]
 		return "`" + match[:i] + "`" + match[i:]
 	})
 }
 
+var plainShellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+
 // commandLine returns a pghactl command, with its arguments quoted for a shell.
 func commandLine(args ...string) string {
-	plain := regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 	line := []string{"pghactl"}
 	for _, arg := range args {
-		if !plain.MatchString(arg) {
+		if !plainShellWord.MatchString(arg) {
 			arg = safetext.ShellQuote(arg)
 		}
 		line = append(line, arg)

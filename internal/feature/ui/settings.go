@@ -371,6 +371,11 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 	return change, nil
 }
 
+var (
+	numberInput = regexp.MustCompile(`^-?(0|[1-9]\d{0,17})(\.\d{1,9})?$`)
+	wordInput   = regexp.MustCompile(`^[\w.-]{1,32}( [A-Za-z]{1,3})?$`)
+)
+
 // parseValue converts the input of a form to a JSON value, or to nil if it is empty. Every editable setting is a
 // number, a word, or a number with a unit, so quotes and line breaks never reach a configuration file.
 func parseValue(label, input string) (any, error) {
@@ -379,9 +384,9 @@ func parseValue(label, input string) (any, error) {
 		return nil, nil
 	case input == "true", input == "false":
 		return input == "true", nil
-	case regexp.MustCompile(`^-?(0|[1-9]\d{0,17})(\.\d{1,9})?$`).MatchString(input):
+	case numberInput.MatchString(input):
 		return json.Number(input), nil
-	case regexp.MustCompile(`^[\w.-]{1,32}( [A-Za-z]{1,3})?$`).MatchString(input):
+	case wordInput.MatchString(input):
 		return input, nil
 	}
 	return nil, errhint.With(fmt.Errorf("%s: invalid value %q; nothing was written", label, input),

@@ -6,33 +6,30 @@ import (
 	"strings"
 )
 
-// conninfoOrder returns the fixed order of keywords (row H-092). Equal parameters then render as equal strings, so a
+// conninfoOrder is the fixed order of keywords (row H-092). Equal parameters then render as equal strings, so a
 // string comparison detects changes.
-func conninfoOrder() []string {
-	return []string{
-		"dbname", "user", "password", "passfile", "host", "port", "sslmode", "sslcompression",
-		"sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir",
-		"application_name", "krbsrvname", "gssencmode", "channel_binding", "sslnegotiation",
-		"target_session_attrs",
-	}
+var conninfoOrder = []string{
+	"dbname", "user", "password", "passfile", "host", "port", "sslmode", "sslcompression",
+	"sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir",
+	"application_name", "krbsrvname", "gssencmode", "channel_binding", "sslnegotiation",
+	"target_session_attrs",
 }
 
 // RenderConnInfo renders a libpq connection string of keyword=value pairs, omitting empty values. Known keywords come
 // first, in a fixed order; the rest are sorted by name.
 func RenderConnInfo(kv map[string]string) (string, error) {
-	order := conninfoOrder()
 	var others []string
 	for k := range kv {
 		if !validIdentifier(k) {
 			return "", fmt.Errorf("invalid connection keyword %q", k)
 		}
-		if !slices.Contains(order, k) {
+		if !slices.Contains(conninfoOrder, k) {
 			others = append(others, k)
 		}
 	}
 	slices.Sort(others)
 	var parts []string
-	for _, k := range append(order, others...) {
+	for _, k := range slices.Concat(conninfoOrder, others) {
 		v := kv[k]
 		if v == "" {
 			continue

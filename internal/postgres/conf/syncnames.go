@@ -14,6 +14,8 @@ import (
 // ErrSyncNames is returned for an invalid value of synchronous_standby_names.
 var ErrSyncNames = errors.New("synchronous_standby_names")
 
+var plainIdentifier = regexp.MustCompile(`^[A-Za-z_][A-Za-z_0-9$]*$`)
+
 // RenderSyncNames renders synchronous_standby_names with sorted names (rows H-133 and H-147): "n1" for a single
 // standby, "2 (n1,n2)" for several by priority, and "ANY 1 (n1)" for a quorum. The name "*" matches any standby.
 func RenderSyncNames(s pgstate.SyncSetting) (string, error) {
@@ -24,12 +26,11 @@ func RenderSyncNames(s pgstate.SyncSetting) (string, error) {
 		return "", fmt.Errorf("%w: cannot wait for %d of %d standbys", ErrSyncNames, s.Wait, len(s.Names))
 	}
 	names := slices.Sorted(slices.Values(s.Names))
-	plain := regexp.MustCompile(`^[A-Za-z_][A-Za-z_0-9$]*$`)
 	for i, n := range names {
 		if n == "" || strings.IndexByte(n, 0) >= 0 {
 			return "", fmt.Errorf("%w: invalid name %q", ErrSyncNames, n)
 		}
-		if n == "*" || plain.MatchString(n) && !isSyncKeyword(n) {
+		if n == "*" || plainIdentifier.MatchString(n) && !isSyncKeyword(n) {
 			continue
 		}
 		names[i] = `"` + strings.ReplaceAll(n, `"`, `""`) + `"`

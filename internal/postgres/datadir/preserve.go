@@ -122,9 +122,11 @@ func (d *Dir) Preserve(reason string) (path string, err error) {
 	return path, nil
 }
 
+var unsafeInName = regexp.MustCompile("[^A-Za-z0-9_-]")
+
 // SanitizeReason makes a reason safe for use in a file name.
 func SanitizeReason(reason string) string {
-	clean := regexp.MustCompile("[^A-Za-z0-9_-]").ReplaceAllString(reason, "-")
+	clean := unsafeInName.ReplaceAllString(reason, "-")
 	return clean[:min(len(clean), 60)]
 }
 

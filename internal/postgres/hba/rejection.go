@@ -41,11 +41,13 @@ func newRejection(f File, accepted int, reason string) *Rejection {
 	return &Rejection{Accepted: accepted, Rule: rule, Reason: publicReason(reason, line)}
 }
 
+var reasonValue = regexp.MustCompile(`:? "([^"]*)"|: ([^"].*)`)
+
 // publicReason cuts a message off before the first text that it quotes, unless that is the name of one of the line's
 // options or stands before their values.
 func publicReason(reason, line string) string {
 	public, _, _ := strings.Cut(line, "=")
-	for _, m := range regexp.MustCompile(`:? "([^"]*)"|: ([^"].*)`).FindAllStringSubmatchIndex(reason, -1) {
+	for _, m := range reasonValue.FindAllStringSubmatchIndex(reason, -1) {
 		text := strings.Trim(reason[m[0]:m[1]], `:" `)
 		known := strings.Contains(public, text) || strings.Contains(line, " "+text+"=") || isStaticWord(text)
 		if !known || text == "" { // an empty text begins a value that is quoted itself

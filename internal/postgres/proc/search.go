@@ -118,12 +118,14 @@ func MajorVersionAs(ctx context.Context, as *syscall.Credential, path string) (i
 	return ParseVersion(out)
 }
 
+var minorVersion = regexp.MustCompile(`\(PostgreSQL\) \d+\.(\d+)`)
+
 // VersionNumber returns the version in the output of --version in the form of server_version_num, such as 150004. A
 // beta or development version has the minor version 0.
 func VersionNumber(out string) (int, error) {
 	major, err := ParseVersion(out)
 	minor := 0
-	if m := regexp.MustCompile(`\(PostgreSQL\) \d+\.(\d+)`).FindStringSubmatch(out); m != nil && err == nil {
+	if m := minorVersion.FindStringSubmatch(out); m != nil && err == nil {
 		minor, err = strconv.Atoi(m[1])
 	}
 	return major*10000 + minor, err
@@ -167,9 +169,11 @@ func Unprivileged() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(uidErr, gidErr)
 }
 
+var majorVersion = regexp.MustCompile(`\(PostgreSQL\) (\d+)`)
+
 // ParseVersion extracts the major version from the output of --version.
 func ParseVersion(output string) (int, error) {
-	m := regexp.MustCompile(`\(PostgreSQL\) (\d+)`).FindStringSubmatch(output)
+	m := majorVersion.FindStringSubmatch(output)
 	if m == nil {
 		return 0, errors.New("could not find a PostgreSQL version in " + strconv.Quote(strings.TrimSpace(output)))
 	}

@@ -165,18 +165,19 @@ func RecordedSpans(tl pgstate.Timeline, h pgstate.History) []Span {
 	return append(out, Span{tl, begin})
 }
 
+var historyEntry = regexp.MustCompile(`^\+?(\d+)\s+(?:0[xX])?([[:xdigit:]]+)/\s*(?:0[xX])?([[:xdigit:]]+)(.*)`)
+
 // ParseHistory parses a timeline history file, which has one line "parent<TAB>switch point<TAB>reason" per ancestor.
 // It accepts what PostgreSQL accepts: timelines must be in ascending order and lower than tl, but switch points may be
 // in any order, any white space separates the fields, and the reason is optional.
 func ParseHistory(tl pgstate.Timeline, text string) (pgstate.History, error) {
-	entry := regexp.MustCompile(`^\+?(\d+)\s+(?:0[xX])?([[:xdigit:]]+)/\s*(?:0[xX])?([[:xdigit:]]+)(.*)`)
 	var h pgstate.History
 	for n, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
-		e, err := parseHistoryEntry(entry.FindStringSubmatch(line))
+		e, err := parseHistoryEntry(historyEntry.FindStringSubmatch(line))
 		switch {
 		case err != nil:
 		case e.Timeline >= tl:

@@ -166,13 +166,15 @@ func (r *reconciler) wanted(c *cluster) revision {
 	return want
 }
 
+var versionSuffix = regexp.MustCompile(`-pg[0-9]+$`)
+
 // versionTag returns the tag of the same release as base that has spec.postgresVersion.
 func (c *cluster) versionTag(base string) string {
 	version, given := c.values["postgresVersion"].(float64)
 	if !given {
 		return base
 	}
-	return fmt.Sprintf("%s-pg%.0f", regexp.MustCompile(`-pg[0-9]+$`).ReplaceAllString(base, ""), version)
+	return fmt.Sprintf("%s-pg%.0f", versionSuffix.ReplaceAllString(base, ""), version)
 }
 
 func restartHash(id string) string { return fmt.Sprintf("%.4x,", sha256.Sum256([]byte(id))) }

@@ -43,17 +43,18 @@ type Request struct {
 	Through string `json:"through"`
 }
 
+var walFileName = regexp.MustCompile(`^[0-9A-F]{8}[0-9A-Za-z.]{8,40}$`)
+
 func (l *Limiter) mountRoutes(host *feature.Host) {
 	feature.Route[feature.NoBody, Files]{
 		Method: http.MethodGet, Path: PlanPath, Access: api.Admin,
 		Serve: func(r *http.Request, _ feature.NoBody) (Files, error) { return l.plan(r.Context(), host.Env) },
 	}.Mount(host)
-	walFile := regexp.MustCompile(`^[0-9A-F]{8}[0-9A-Za-z.]{8,40}$`)
 	feature.Route[Request, Files]{
 		Method: http.MethodPost, Path: DropPath, Access: api.Admin, Timeout: DropTimeout, Strict: true,
 		Action: "discard the unarchived WAL of $member",
 		Serve: func(r *http.Request, req Request) (Files, error) {
-			if !walFile.MatchString(req.Through) {
+			if !walFileName.MatchString(req.Through) {
 				return Files{}, feature.BadRequest(fmt.Errorf("through: %q is not the name of a WAL file; use the "+
 					"value of last from GET %s", req.Through, PlanPath))
 			}

@@ -213,18 +213,22 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 	return err
 }
 
+var pgBackRestError = regexp.MustCompile(`ERROR: \[\d+\]: (.*(?:\n +.*)*)`)
+
 // lastError returns the text of the last error in pgBackRest's output, or the last lines if it recognizes none.
 func lastError(output string) string {
-	all := regexp.MustCompile(`ERROR: \[\d+\]: (.*(?:\n +.*)*)`).FindAllStringSubmatch(output, -1)
+	all := pgBackRestError.FindAllStringSubmatch(output, -1)
 	if len(all) == 0 {
 		return proc.LastLines(output, 3)
 	}
 	return withoutHeaders(all[len(all)-1][1])
 }
 
+var requestDump = regexp.MustCompile(`(?s)\*\*\* Path/Query.*?(\*\*\* Response Content \*\*\*:|$)`)
+
 // withoutHeaders removes the headers of a failed HTTP request from an error, because they would hide the response.
 func withoutHeaders(text string) string {
-	return regexp.MustCompile(`(?s)\*\*\* Path/Query.*?(\*\*\* Response Content \*\*\*:|$)`).ReplaceAllString(text, "")
+	return requestDump.ReplaceAllString(text, "")
 }
 
 // connect returns the environment with which pgBackRest reaches the local server. It takes the host and the password
@@ -338,6 +342,8 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 	return p.runConnected(ctx, proc.Cmd{Args: args, Env: env, Limited: true, OnLine: backupParser(o)})
 }
 
+var checksumWarning = regexp.MustCompile(`^(?:P\d+ +)?WARN: (invalid page checksums? found in file /.*)`)
+
 // backupParser returns the function that reads the output of a backup. pgBackRest only warns about a damaged page. The
 // name of a file on another host does not begin with a slash.
 func backupParser(o BackupOptions) func(line string) {
@@ -345,9 +351,8 @@ func backupParser(o BackupOptions) func(line string) {
 	if o.OnDamage == nil {
 		return progress
 	}
-	pattern := regexp.MustCompile(`^(?:P\d+ +)?WARN: (invalid page checksums? found in file /.*)`)
 	return func(line string) {
-		if m := pattern.FindStringSubmatch(line); m != nil {
+		if m := checksumWarning.FindStringSubmatch(line); m != nil {
 			o.OnDamage(safetext.Truncate(m[1], maxDamageMessage))
 		} else if progress != nil {
 			progress(line)
@@ -415,16 +420,17 @@ func removeSignalFiles(dir string) error {
 	return nil
 }
 
+var progressLine = regexp.MustCompile(`DETAIL: .*[( ]([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
+
 // progressParser returns a function that reads the line that pgBackRest logs for each file, with its size and the
 // percentage of all files so far. If total is zero, it is derived from these two.
 func progressParser(total int64, report func(Progress)) func(line string) {
 	if report == nil {
 		return nil
 	}
-	pattern := regexp.MustCompile(`DETAIL: .*[( ]([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 	var done float64
 	return func(line string) {
-		m := pattern.FindStringSubmatch(line)
+		m := progressLine.FindStringSubmatch(line)
 		if m == nil {
 			return
 		}

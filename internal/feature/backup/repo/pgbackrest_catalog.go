@@ -306,6 +306,8 @@ func (p *pgBackRest) ReadBack(ctx context.Context, b backupapi.Backup) error {
 	return err
 }
 
+var manifestError = regexp.MustCompile(`(?m)^\s+\[(\w+Error)\] .*(?:\n.+)?`)
+
 // readManifest returns an error unless pgBackRest can load a backup's manifest. invalid is set if the cause is the
 // content that it received, and not an unavailable repository.
 func (p *pgBackRest) readManifest(ctx context.Context, repo, label string) (invalid bool, _ error) {
@@ -314,7 +316,7 @@ func (p *pgBackRest) readManifest(ctx context.Context, repo, label string) (inva
 	if err != nil {
 		return false, err
 	}
-	failure := regexp.MustCompile(`(?m)^\s+\[(\w+Error)\] .*(?:\n.+)?`).FindSubmatch(out)
+	failure := manifestError.FindSubmatch(out)
 	if failure == nil {
 		if bytes.Contains(out, []byte(" backup: "+label+"\n")) {
 			return false, nil

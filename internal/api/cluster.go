@@ -18,7 +18,7 @@ type ClusterDocument struct {
 	Scope   string         `json:"scope"`
 }
 
-// UnmarshalJSON skips the fields that have another type in Patroni's format, such as the timeout of a restart.
+// UnmarshalJSON skips the fields that have another type in Patroni's format. It copies some from the store.
 func (d *ClusterDocument) UnmarshalJSON(data []byte) error {
 	type plain ClusterDocument
 	if !DecodeObject(data, (*plain)(d)) {

@@ -27,7 +27,7 @@ type MemberStatus struct {
 	ReplayLag        *uint64                     `json:"replay_lag_bytes,omitempty"`
 	PendingRestart   bool                        `json:"pending_restart,omitempty"`
 	PendingReason    map[string]pgoptions.Change `json:"pending_restart_reason,omitempty"`
-	ScheduledRestart *ScheduledRestart           `json:"scheduled_restart,omitempty"`
+	ScheduledRestart *RestartSchedule            `json:"scheduled_restart,omitempty"`
 	Tags             map[string]any              `json:"tags,omitempty"`
 	Upstream         string                      `json:"upstream,omitempty"`
 	Degraded         []string                    `json:"degraded,omitempty"`
@@ -41,6 +41,14 @@ type MemberStatus struct {
 	// FailoverInSeconds is the longest time until a leader that does not respond loses its key, or zero if no failover
 	// would follow.
 	FailoverInSeconds int `json:"failover_in_seconds,omitempty"`
+}
+
+// RestartSchedule is the part of a ScheduledRestart that pghactl shows.
+type RestartSchedule struct {
+	Schedule        string `json:"schedule"` // ISO 8601
+	Role            string `json:"role,omitempty"`
+	PostgresVersion string `json:"postgres_version,omitempty"`
+	RestartPending  bool   `json:"restart_pending,omitempty"`
 }
 
 // DescribeMember returns the status of m, without the fields that election.Member lacks. Lag is measured against the

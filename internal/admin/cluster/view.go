@@ -100,7 +100,7 @@ func (c *State) describe(m Member) api.MemberStatus {
 	s.PendingReason = m.PendingReason
 	s.Tags = m.Tags
 	if r := m.ScheduledRestart; r != nil {
-		s.ScheduledRestart = &api.ScheduledRestart{
+		s.ScheduledRestart = &api.RestartSchedule{
 			Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, RestartPending: r.RestartPending,
 		}
 	}

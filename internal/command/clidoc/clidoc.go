@@ -6,11 +6,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/base/lazy"
 )
 
 // Sync compares the pages in the repository at dir with the command tree and returns an error if they differ. If the
@@ -70,15 +71,15 @@ func dedent(text string) string {
 	return strings.Trim(strings.ReplaceAll("\n"+text, "\n  ", "\n"), "\n")
 }
 
-var forceFlagLine = regexp.MustCompile(`(?m)^ +(--force +do not prompt for confirmation|-y, --yes +same as --force)\n`)
+var forceFlagLine = lazy.Regexp(`(?m)^ +(--force +do not prompt for confirmation|-y, --yes +same as --force)\n`)
 
 // synopsis returns the usage line of cmd and its flags. The flags that skip a prompt are the same for many commands, so
 // they appear only as [--force] in the usage line. forceNote describes them once.
 func synopsis(cmd *cobra.Command) string {
 	usage, flags := strings.TrimSuffix(cmd.UseLine(), " [flags]"), cmd.LocalFlags().FlagUsagesWrapped(112)
-	if forceFlagLine.MatchString(flags) {
+	if forceFlagLine().MatchString(flags) {
 		usage += " [--force]"
-		flags = forceFlagLine.ReplaceAllString(flags, "")
+		flags = forceFlagLine().ReplaceAllString(flags, "")
 	}
 	return strings.TrimSpace(usage + "\n\n" + dedent(flags))
 }

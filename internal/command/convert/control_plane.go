@@ -5,9 +5,10 @@ import (
 	"fmt"
 	"net/url"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
+
+	"github.com/pgha/pgha/internal/base/lazy"
 )
 
 // controlPlane translates the values of the template "PostgreSQL Highly Available", and returns hints for the fields
@@ -124,14 +125,14 @@ func scalingFactor(f field) float64 {
 	return factor
 }
 
-var workloadLink = regexp.MustCompile(`^//gvc/([^/]+)/workload/([^/]+)$`)
+var workloadLink = lazy.Regexp(`^//gvc/([^/]+)/workload/([^/]+)$`)
 
 // controlPlaneAccess translates who may connect. A GVC corresponds to a namespace.
 func (c *converter) controlPlaneAccess(f field) {
 	kind, workloads := f.get("type").oneOf("same-gvc", "same-org", "workload-list"), f.get("workloads")
 	var peers []any
 	for _, item := range workloads.items() {
-		link := workloadLink.FindStringSubmatch(item.text())
+		link := workloadLink().FindStringSubmatch(item.text())
 		if link == nil {
 			item.fail("//gvc/GVC/workload/NAME")
 			continue

@@ -3,12 +3,13 @@ package convert
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/base/lazy"
 )
 
 // field is a position in the input. Its value is nil if the input has nothing there. The methods that return the value
@@ -90,7 +91,7 @@ func typed[T any](f field, expected string) T {
 // fail records that the field has an invalid value. It shows the value unless that could be or contain a secret.
 func (f field) fail(expected string) { f.failWithRemedy(expected, "") }
 
-var secretPath = regexp.MustCompile(`(?i)credentials|password|^postgres$`)
+var secretPath = lazy.Regexp(`(?i)credentials|password|^postgres$`)
 
 // failWithRemedy is like fail, and appends the remedy unless it is empty.
 func (f field) failWithRemedy(expected, remedy string) {
@@ -103,7 +104,7 @@ func (f field) failWithRemedy(expected, remedy string) {
 		got = "a list"
 	default:
 		if got = fmt.Sprintf("%.40q",
-			fmt.Sprint(v)); secretPath.MatchString(f.path) {
+			fmt.Sprint(v)); secretPath().MatchString(f.path) {
 			got = "another type"
 		}
 	}
@@ -184,12 +185,12 @@ func (f field) oneOf(choices ...string) string {
 	return text
 }
 
-var quantityPattern = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?(m|k|[MGTPE]|[KMGTPE]i)?$`)
+var quantityPattern = lazy.Regexp(`^[0-9]+(\.[0-9]+)?(m|k|[MGTPE]|[KMGTPE]i)?$`)
 
 // quantity returns a Kubernetes quantity, or "" if it is missing.
 func (f field) quantity() string {
 	text := f.text()
-	if text != "" && !quantityPattern.MatchString(text) {
+	if text != "" && !quantityPattern().MatchString(text) {
 		f.fail("a quantity such as 500m or 10Gi")
 	}
 	return text
@@ -216,7 +217,7 @@ func (f field) drop(kind Kind, text string) {
 	}
 }
 
-var listIndex = regexp.MustCompile(`\[[0-9]+\]`)
+var listIndex = lazy.Regexp(`\[[0-9]+\]`)
 
 // reportRest adds a note for everything in f that no translator has taken. hints has texts for paths without indexes.
 func (c *converter) reportRest(f field, hints map[string]string) {
@@ -225,7 +226,7 @@ func (c *converter) reportRest(f field, hints map[string]string) {
 	}
 	_, isMapping := f.value.(map[string]any)
 	_, isList := f.value.([]any)
-	hint, known := hints[listIndex.ReplaceAllString(f.path, "")]
+	hint, known := hints[listIndex().ReplaceAllString(f.path, "")]
 	switch {
 	case isMapping && c.visited[f.path]:
 		for _, key := range f.keys() {

@@ -3,9 +3,10 @@ package convert
 import (
 	"cmp"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/lazy"
 )
 
 // pgo translates a PostgresCluster of Crunchy Data's operator, and returns hints for the fields that it leaves.
@@ -326,7 +327,7 @@ func (c *converter) pgoBackupResources(backrest field) {
 	}
 }
 
-var secretOption = regexp.MustCompile(`-(secret|pass|token|s3-key|azure-key|sse-customer-key)$`)
+var secretOption = lazy.Regexp(`-(secret|pass|token|s3-key|azure-key|sse-customer-key)$`)
 
 // pgoRepositories returns a value in the syntax of pgha.backup, or nil if there are no repositories.
 func (c *converter) pgoRepositories(f field, repos []field) values {
@@ -348,7 +349,7 @@ func (c *converter) pgoRepositories(f field, repos []field) values {
 		section.add("repos", out)
 	}
 	for _, key := range f.get("global").keys() {
-		if secretOption.MatchString(key) {
+		if secretOption().MatchString(key) {
 			f.get("global").child(key).drop(Action,
 				"values must not contain secrets; move it to the Secret backupStorage.filesSecret")
 		}

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/safetext"
 )
 
@@ -87,16 +87,16 @@ pods/exec.`
 }
 
 var (
-	clusterArgument = regexp.MustCompile(` \[CLUSTER…?\]`)
-	hostOnlyExample = regexp.MustCompile(` (-c|-d|--promote) |^  pghactl edit-config$`)
+	clusterArgument = lazy.Regexp(` \[CLUSTER…?\]`)
+	hostOnlyExample = lazy.Regexp(` (-c|-d|--promote) |^  pghactl edit-config$`)
 )
 
 // adapt rewrites the help of cmd and its subcommands, and makes them run in a pod.
 func (p *plugin) adapt(cmd *cobra.Command) {
 	isGroup := cmd.HasSubCommands() && cmd.Use == cmd.Name() // it only prints its help
-	cmd.Use = clusterArgument.ReplaceAllString(cmd.Use, "")
+	cmd.Use = clusterArgument().ReplaceAllString(cmd.Use, "")
 	examples := slices.DeleteFunc(strings.Split(cmd.Example, "\n"),
-		hostOnlyExample.MatchString)
+		hostOnlyExample().MatchString)
 	cmd.Example = strings.ReplaceAll(strings.Join(examples, "\n"), "pghactl ", pluginCommand+" ")
 	switch name := cmd.Name(); {
 	case isGroup, name == "convert", name == "check-source", name == "ui": // these need no pod

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strconv"
 	"syscall"
 
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/safetext"
 )
 
@@ -26,12 +26,12 @@ func (p *plugin) kubectlFlags() (flags []string) {
 	return flags
 }
 
-var plainShellWord = regexp.MustCompile(`^[\w@:/.,=-]+$`)
+var plainShellWord = lazy.Regexp(`^[\w@:/.,=-]+$`)
 
 // commandLine returns a command with the user's flags for kubectl, quoted for a shell.
 func (p *plugin) commandLine(command string, args ...string) string {
 	for _, word := range append(p.kubectlFlags(), args...) {
-		if !plainShellWord.MatchString(word) {
+		if !plainShellWord().MatchString(word) {
 			word = safetext.ShellQuote(word)
 		}
 		command += " " + word
@@ -57,7 +57,7 @@ func (p *plugin) whoami(ctx context.Context) string {
 // hasTerminal reports whether the pod should get a terminal, which merges standard error into standard output.
 func (p *plugin) hasTerminal() bool { return p.env.stdinTTY && p.env.stdoutTTY && p.env.stderrTTY }
 
-var kubectlExitLine = regexp.MustCompile(`(?m)^command terminated with exit code \d+\n`)
+var kubectlExitLine = lazy.Regexp(`(?m)^command terminated with exit code \d+\n`)
 
 // exec prepares kubectl to run a program in the pod.
 func (p *plugin) exec(ctx context.Context, t target, terminal bool, program []string) *exec.Cmd {
@@ -65,7 +65,7 @@ func (p *plugin) exec(ctx context.Context, t target, terminal bool, program []st
 		"exec", t.pod, "--container", memberContainer, "--stdin", "--tty=" + strconv.FormatBool(terminal), "--",
 	}, program...)...)
 	cmd.Stdout = safetext.Unfiltered(p.env.stdout) // the pod's pghactl has filtered it
-	cmd.Stderr = replacer{p.stderr, kubectlExitLine, ""}
+	cmd.Stderr = replacer{p.stderr, kubectlExitLine(), ""}
 	return cmd
 }
 

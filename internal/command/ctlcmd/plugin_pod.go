@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/safetext"
 )
 
@@ -41,7 +42,7 @@ func (e *env) followPlugin(interrupt func()) error {
 	return nil
 }
 
-var pghactlWord = regexp.MustCompile("(^|[\\s(`])pghactl(\\s)")
+var pghactlWord = lazy.Regexp("(^|[\\s(`])pghactl(\\s)")
 
 // renameCommands returns a filtered writer like w that prints the commands in hints as the user must type them.
 func (e *env) renameCommands(w io.Writer, tty bool) io.Writer {
@@ -49,7 +50,7 @@ func (e *env) renameCommands(w io.Writer, tty bool) io.Writer {
 		return w
 	}
 	with := "${1}" + strings.ReplaceAll(e.command, "$", "$$") + "${2}"
-	return safetext.NewWriter(replacer{safetext.Unfiltered(w), pghactlWord, with}, tty)
+	return safetext.NewWriter(replacer{safetext.Unfiltered(w), pghactlWord(), with}, tty)
 }
 
 // renameInOutput applies renameCommands to standard output, unless cmd prints data, which must not be altered.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/security"
@@ -132,12 +132,12 @@ func printProblem(w io.Writer, p cluster.Problem) {
 	}
 }
 
-var remedyWithCommand = regexp.MustCompile(`^(.*\brun(?: [^:;,]+)?:) (.+)$`)
+var remedyWithCommand = lazy.Regexp(`^(.*\brun(?: [^:;,]+)?:) (.+)$`)
 
 // printRemedy gives the command at the end of a long remedy its own line, so that it can be copied.
 func printRemedy(w io.Writer, remedy string) {
 	const label = "    do:     "
-	parts := remedyWithCommand.FindStringSubmatch(remedy)
+	parts := remedyWithCommand().FindStringSubmatch(remedy)
 	if parts == nil || textWidth(label+remedy) <= tableWidth {
 		paragraph(w, label, remedy)
 		return

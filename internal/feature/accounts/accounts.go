@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
@@ -105,14 +105,14 @@ func list(ctx context.Context, store storekey.Store) ([]Info, error) {
 	return infos, err
 }
 
-var accountName = regexp.MustCompile(`^[a-zA-Z0-9][\w.@-]{0,62}$`)
+var accountName = lazy.Regexp(`^[a-zA-Z0-9][\w.@-]{0,62}$`)
 
 // check validates r. shared is the user name in restapi.authentication.
 func (r Request) check(shared string) error {
 	switch {
 	case !slices.Contains([]Action{Add, Remove, SetRole, SetPassword}, r.Action):
 		return errhint.With(fmt.Errorf("action: invalid value %q", r.Action), "use add, remove, set-role or set-password")
-	case !accountName.MatchString(r.Name):
+	case !accountName().MatchString(r.Name):
 		return errhint.With(fmt.Errorf("name: invalid value %q", r.Name), "use up to 63 letters, digits and . _ @ -")
 	case r.Name == shared && r.Action != Remove:
 		return errhint.With(fmt.Errorf("name: %q is the account in restapi.authentication", r.Name),

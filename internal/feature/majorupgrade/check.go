@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -16,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -207,11 +207,11 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 	return p, c, found
 }
 
-var unknownParameter = regexp.MustCompile(`unrecognized configuration parameter "(\w+)"`)
+var unknownParameter = lazy.Regexp(`unrecognized configuration parameter "(\w+)"`)
 
 // blockOnStart reports why the new version did not start with this member's settings.
 func (f *findings) blockOnStart(err error, major int) {
-	m := unknownParameter.FindStringSubmatch(err.Error())
+	m := unknownParameter().FindStringSubmatch(err.Error())
 	if m == nil {
 		f.block("remove the setting, or install the library for the new version", "%v", err)
 		return

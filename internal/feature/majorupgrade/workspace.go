@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/procfs"
 	"github.com/pgha/pgha/internal/base/safetext"
@@ -212,7 +213,7 @@ func (w workspace) withServer(ctx context.Context, to programs, use func() error
 	return w.withServerIn(ctx, w.new(), to, use)
 }
 
-var startFailure = regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`)
+var startFailure = lazy.Regexp(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`)
 
 // withServerIn is like withServer for either data directory.
 func (w workspace) withServerIn(ctx context.Context, dataDir string, p programs, use func() error) error {
@@ -224,7 +225,7 @@ func (w workspace) withServerIn(ctx context.Context, dataDir string, p programs,
 	if err := w.run(ctx, p, "pg_ctl", "start", "--pgdata="+dataDir, "--log="+logFile,
 		"--options=-b -c max_slot_wal_keep_size=-1", "-t", "600"); err != nil {
 		text, _ := os.ReadFile(logFile) // without a log, the error of pg_ctl remains
-		causes := startFailure.FindAllString(string(text), 2)
+		causes := startFailure().FindAllString(string(text), 2)
 		if len(causes) > 0 && ctx.Err() == nil {
 			err = errors.New(condense(strings.Join(causes, "; ")))
 		}
@@ -333,14 +334,14 @@ func (w workspace) pgUpgrade(ctx context.Context, p plan, env []string, args ...
 }
 
 var (
-	finishedStep = regexp.MustCompile(`(?m) ok$`)
-	fatalStep    = regexp.MustCompile(`(?m)^.* fatal$`)
+	finishedStep = lazy.Regexp(`(?m) ok$`)
+	fatalStep    = lazy.Regexp(`(?m)^.* fatal$`)
 )
 
 // failureText returns what pg_upgrade printed after its last successful step.
 func failureText(output string) string {
-	if steps := finishedStep.FindAllStringIndex(output, -1); len(steps) > 0 {
-		if fatal := fatalStep.FindStringIndex(output); fatal != nil {
+	if steps := finishedStep().FindAllStringIndex(output, -1); len(steps) > 0 {
+		if fatal := fatalStep().FindStringIndex(output); fatal != nil {
 			return condense(output[fatal[0]:])
 		}
 		output = output[steps[len(steps)-1][1]:]
@@ -374,7 +375,7 @@ func (w workspace) stopPrograms(ctx context.Context) error {
 	}
 }
 
-var postgresProgram = regexp.MustCompile(`/(postgres|initdb|psql|vacuumdb|pg_[a-z]+)( \(deleted\))?$`)
+var postgresProgram = lazy.Regexp(`/(postgres|initdb|psql|vacuumdb|pg_[a-z]+)( \(deleted\))?$`)
 
 // programs returns the processes of PostgreSQL's programs whose working directory is in the workspace.
 func (w workspace) programs() (pids []int) {
@@ -387,7 +388,7 @@ func (w workspace) programs() (pids []int) {
 		if cwd, err := os.Readlink(procfs.Path(pid, "cwd")); err != nil || !fsutil.Inside(cwd, dir) {
 			continue
 		}
-		if exe, _ := os.Readlink(procfs.Path(pid, "exe")); postgresProgram.MatchString(exe) {
+		if exe, _ := os.Readlink(procfs.Path(pid, "exe")); postgresProgram().MatchString(exe) {
 			pids = append(pids, pid)
 		}
 	}

@@ -15,7 +15,6 @@ import (
 	"path"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/redact"
 	"github.com/pgha/pgha/internal/base/textfile"
 	"github.com/pgha/pgha/internal/base/yamldoc"
@@ -113,11 +113,11 @@ const serverMessage = `^(aborting|all server|archive|archiver|automatic (aggress
 	`unexpected (EOF|pageaddr|timeline)|waiting for WAL|[a-z ]+ \(PID \d+\) (was terminated|exited))`
 
 var (
-	serverLogLine      = regexp.MustCompile(`^(\S.*?\b)??([A-Z]+[1-5]?):  (?:[0-9A-Z]{5}: )?(.*)`)
-	knownServerMessage = regexp.MustCompile(serverMessage)
-	systemErrorMessage = regexp.MustCompile(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
+	serverLogLine      = lazy.Regexp(`^(\S.*?\b)??([A-Z]+[1-5]?):  (?:[0-9A-Z]{5}: )?(.*)`)
+	knownServerMessage = lazy.Regexp(serverMessage)
+	systemErrorMessage = lazy.Regexp(`^(could not (read|write|open|fsync|extend)|invalid page|requested WAL|` +
 		`page verification|replication slot|canceling (the )?wait for synchronous|archiving )`)
-	privateDetail = regexp.MustCompile(`(^duration: \S+ ms|parameter "[^"]*"(?: changed to|:)) .*`)
+	privateDetail = lazy.Regexp(`(^duration: \S+ ms|parameter "[^"]*"(?: changed to|:)) .*`)
 )
 
 // serverEvents returns the lines of a log in PostgreSQL's stderr format that describe the server itself. It omits
@@ -126,18 +126,18 @@ var (
 func serverEvents(log string) string {
 	var b strings.Builder
 	for line := range strings.Lines(log) {
-		m := serverLogLine.FindStringSubmatch(line)
-		if m != nil && (m[2] == "LOG" && knownServerMessage.MatchString(m[3]) || m[2] == "FATAL" || m[2] == "PANIC" ||
-			(m[2] == "ERROR" || m[2] == "WARNING") && systemErrorMessage.MatchString(m[3])) {
-			b.WriteString(m[1] + m[2] + ":  " + privateDetail.ReplaceAllString(m[3], "$1 (omitted)") + "\n")
+		m := serverLogLine().FindStringSubmatch(line)
+		if m != nil && (m[2] == "LOG" && knownServerMessage().MatchString(m[3]) || m[2] == "FATAL" || m[2] == "PANIC" ||
+			(m[2] == "ERROR" || m[2] == "WARNING") && systemErrorMessage().MatchString(m[3])) {
+			b.WriteString(m[1] + m[2] + ":  " + privateDetail().ReplaceAllString(m[3], "$1 (omitted)") + "\n")
 		}
 	}
 	return b.String()
 }
 
 var (
-	journalEntry = regexp.MustCompile(`^\d\S+ \S+ (\S+)`)
-	ownProgram   = regexp.MustCompile(`^\(?(pgha-|systemd|Keepalived|etcd|haproxy|pgbouncer)`)
+	journalEntry = lazy.Regexp(`^\d\S+ \S+ (\S+)`)
+	ownProgram   = lazy.Regexp(`^\(?(pgha-|systemd|Keepalived|etcd|haproxy|pgbouncer)`)
 )
 
 // Journal returns the output of journalctl in a format short-* with only the entries of pgha's own programs. With
@@ -146,8 +146,8 @@ func Journal(text string) string {
 	var b strings.Builder
 	keep := true
 	for line := range strings.Lines(text) {
-		if m := journalEntry.FindStringSubmatch(line); m != nil { // other lines continue an entry
-			keep = ownProgram.MatchString(m[1])
+		if m := journalEntry().FindStringSubmatch(line); m != nil { // other lines continue an entry
+			keep = ownProgram().MatchString(m[1])
 		}
 		if keep {
 			b.WriteString(line)
@@ -186,13 +186,13 @@ func secretsIn(v reflect.Value) (secrets []string) {
 	return secrets
 }
 
-var scriptOutput = regexp.MustCompile(`("script": ?"[^"]*", ?"output": ?").*"`)
+var scriptOutput = lazy.Regexp(`("script": ?"[^"]*", ?"output": ?").*"`)
 
 // Redact removes these secrets, and all that have a known name or form, from the files. It also removes what users'
 // scripts have printed into the agent's log. It returns f.
 func (f Files) Redact(secrets []string) Files {
 	for name, text := range f {
-		text = scriptOutput.ReplaceAllString(text, `${1}(omitted)"`)
+		text = scriptOutput().ReplaceAllString(text, `${1}(omitted)"`)
 		f[name] = redact.WebPaths(redact.Text(redact.Values(text, secrets)))
 	}
 	return f

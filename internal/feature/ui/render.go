@@ -12,7 +12,6 @@ import (
 	"mime"
 	"net/http"
 	"path"
-	"regexp"
 	"strings"
 	"time"
 
@@ -22,6 +21,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/account"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 )
@@ -233,13 +233,13 @@ type span struct {
 	Code bool
 }
 
-var markdownLink = regexp.MustCompile(`\[([^\]]+)\]\([^)]+\)`)
+var markdownLink = lazy.Regexp(`\[([^\]]+)\]\([^)]+\)`)
 
 // spans splits the Markdown of a rule or problem into text and code. Links become their text, because the
 // documentation is not embedded.
 func spans(markdown string) []span {
 	var out []span
-	plain := markdownLink.ReplaceAllString(markdown, "$1")
+	plain := markdownLink().ReplaceAllString(markdown, "$1")
 	for i, text := range strings.Split(plain, "`") {
 		out = append(out, span{text, i%2 == 1})
 	}
@@ -247,26 +247,26 @@ func spans(markdown string) []span {
 }
 
 var (
-	commandInText = regexp.MustCompile(`(?:pghactl|systemctl|journalctl|kubectl|pgha-agent (?:init|recover))[^,;()]*?` +
+	commandInText = lazy.Regexp(`(?:pghactl|systemctl|journalctl|kubectl|pgha-agent (?:init|recover))[^,;()]*?` +
 		`(?:$|[,;()]|\. | (?:to|if|and|or|on|for|then|after|before|with|explains|shows|has|may|gives|ends|names) )`)
-	commandEnd = regexp.MustCompile(`(?:[,;()]|\. | \w+ )?$`)
+	commandEnd = lazy.Regexp(`(?:[,;()]|\. | \w+ )?$`)
 )
 
 // markCommands puts the commands in a remedy in backquotes. A command ends at punctuation, a conjunction or a verb.
 func markCommands(remedy string) string {
-	return commandInText.ReplaceAllStringFunc(remedy, func(match string) string {
-		i := commandEnd.FindStringIndex(match)[0]
+	return commandInText().ReplaceAllStringFunc(remedy, func(match string) string {
+		i := commandEnd().FindStringIndex(match)[0]
 		return "`" + match[:i] + "`" + match[i:]
 	})
 }
 
-var plainShellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+var plainShellWord = lazy.Regexp(`^[\w@%+=:,./-]+$`)
 
 // commandLine returns a pghactl command, with its arguments quoted for a shell.
 func commandLine(args ...string) string {
 	line := []string{"pghactl"}
 	for _, arg := range args {
-		if !plainShellWord.MatchString(arg) {
+		if !plainShellWord().MatchString(arg) {
 			arg = safetext.ShellQuote(arg)
 		}
 		line = append(line, arg)

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
@@ -372,8 +372,8 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 }
 
 var (
-	numberInput = regexp.MustCompile(`^-?(0|[1-9]\d{0,17})(\.\d{1,9})?$`)
-	wordInput   = regexp.MustCompile(`^[\w.-]{1,32}( [A-Za-z]{1,3})?$`)
+	numberInput = lazy.Regexp(`^-?(0|[1-9]\d{0,17})(\.\d{1,9})?$`)
+	wordInput   = lazy.Regexp(`^[\w.-]{1,32}( [A-Za-z]{1,3})?$`)
 )
 
 // parseValue converts the input of a form to a JSON value, or to nil if it is empty. Every editable setting is a
@@ -384,9 +384,9 @@ func parseValue(label, input string) (any, error) {
 		return nil, nil
 	case input == "true", input == "false":
 		return input == "true", nil
-	case numberInput.MatchString(input):
+	case numberInput().MatchString(input):
 		return json.Number(input), nil
-	case wordInput.MatchString(input):
+	case wordInput().MatchString(input):
 		return input, nil
 	}
 	return nil, errhint.With(fmt.Errorf("%s: invalid value %q; nothing was written", label, input),

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/api"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -43,7 +43,7 @@ type Request struct {
 	Through string `json:"through"`
 }
 
-var walFileName = regexp.MustCompile(`^[0-9A-F]{8}[0-9A-Za-z.]{8,40}$`)
+var walFileName = lazy.Regexp(`^[0-9A-F]{8}[0-9A-Za-z.]{8,40}$`)
 
 func (l *Limiter) mountRoutes(host *feature.Host) {
 	feature.Route[feature.NoBody, Files]{
@@ -54,7 +54,7 @@ func (l *Limiter) mountRoutes(host *feature.Host) {
 		Method: http.MethodPost, Path: DropPath, Access: api.Admin, Timeout: DropTimeout, Strict: true,
 		Action: "discard the unarchived WAL of $member",
 		Serve: func(r *http.Request, req Request) (Files, error) {
-			if !walFileName.MatchString(req.Through) {
+			if !walFileName().MatchString(req.Through) {
 				return Files{}, feature.BadRequest(fmt.Errorf("through: %q is not the name of a WAL file; use the "+
 					"value of last from GET %s", req.Through, PlanPath))
 			}

@@ -13,7 +13,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -25,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/base/wait"
@@ -213,22 +213,22 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 	return err
 }
 
-var pgBackRestError = regexp.MustCompile(`ERROR: \[\d+\]: (.*(?:\n +.*)*)`)
+var pgBackRestError = lazy.Regexp(`ERROR: \[\d+\]: (.*(?:\n +.*)*)`)
 
 // lastError returns the text of the last error in pgBackRest's output, or the last lines if it recognizes none.
 func lastError(output string) string {
-	all := pgBackRestError.FindAllStringSubmatch(output, -1)
+	all := pgBackRestError().FindAllStringSubmatch(output, -1)
 	if len(all) == 0 {
 		return proc.LastLines(output, 3)
 	}
 	return withoutHeaders(all[len(all)-1][1])
 }
 
-var requestDump = regexp.MustCompile(`(?s)\*\*\* Path/Query.*?(\*\*\* Response Content \*\*\*:|$)`)
+var requestDump = lazy.Regexp(`(?s)\*\*\* Path/Query.*?(\*\*\* Response Content \*\*\*:|$)`)
 
 // withoutHeaders removes the headers of a failed HTTP request from an error, because they would hide the response.
 func withoutHeaders(text string) string {
-	return requestDump.ReplaceAllString(text, "")
+	return requestDump().ReplaceAllString(text, "")
 }
 
 // connect returns the environment with which pgBackRest reaches the local server. It takes the host and the password
@@ -342,7 +342,7 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 	return p.runConnected(ctx, proc.Cmd{Args: args, Env: env, Limited: true, OnLine: backupParser(o)})
 }
 
-var checksumWarning = regexp.MustCompile(`^(?:P\d+ +)?WARN: (invalid page checksums? found in file /.*)`)
+var checksumWarning = lazy.Regexp(`^(?:P\d+ +)?WARN: (invalid page checksums? found in file /.*)`)
 
 // backupParser returns the function that reads the output of a backup. pgBackRest only warns about a damaged page. The
 // name of a file on another host does not begin with a slash.
@@ -352,7 +352,7 @@ func backupParser(o BackupOptions) func(line string) {
 		return progress
 	}
 	return func(line string) {
-		if m := checksumWarning.FindStringSubmatch(line); m != nil {
+		if m := checksumWarning().FindStringSubmatch(line); m != nil {
 			o.OnDamage(safetext.Truncate(m[1], maxDamageMessage))
 		} else if progress != nil {
 			progress(line)
@@ -420,7 +420,7 @@ func removeSignalFiles(dir string) error {
 	return nil
 }
 
-var progressLine = regexp.MustCompile(`DETAIL: .*[( ]([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
+var progressLine = lazy.Regexp(`DETAIL: .*[( ]([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 
 // progressParser returns a function that reads the line that pgBackRest logs for each file, with its size and the
 // percentage of all files so far. If total is zero, it is derived from these two.
@@ -430,7 +430,7 @@ func progressParser(total int64, report func(Progress)) func(line string) {
 	}
 	var done float64
 	return func(line string) {
-		m := progressLine.FindStringSubmatch(line)
+		m := progressLine().FindStringSubmatch(line)
 		if m == nil {
 			return
 		}

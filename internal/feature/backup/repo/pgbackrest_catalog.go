@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -306,7 +306,7 @@ func (p *pgBackRest) ReadBack(ctx context.Context, b backupapi.Backup) error {
 	return err
 }
 
-var manifestError = regexp.MustCompile(`(?m)^\s+\[(\w+Error)\] .*(?:\n.+)?`)
+var manifestError = lazy.Regexp(`(?m)^\s+\[(\w+Error)\] .*(?:\n.+)?`)
 
 // readManifest returns an error unless pgBackRest can load a backup's manifest. invalid is set if the cause is the
 // content that it received, and not an unavailable repository.
@@ -316,7 +316,7 @@ func (p *pgBackRest) readManifest(ctx context.Context, repo, label string) (inva
 	if err != nil {
 		return false, err
 	}
-	failure := manifestError.FindSubmatch(out)
+	failure := manifestError().FindSubmatch(out)
 	if failure == nil {
 		if bytes.Contains(out, []byte(" backup: "+label+"\n")) {
 			return false, nil

@@ -5,12 +5,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/pgha/pgha/internal/api/backupapi"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -124,7 +124,7 @@ func (p *pgBackRest) expireByDefault(ctx context.Context, repo string) (keepWALO
 	return remaining, err
 }
 
-var archiveRemoval = regexp.MustCompile(` remove archive[, ]`)
+var archiveRemoval = lazy.Regexp(` remove archive[, ]`)
 
 // Expiring has pgBackRest evaluate the user's options. Its log is the only result of a dry run, and is only shown.
 func (p *pgBackRest) Expiring(ctx context.Context, repo string) (Expiry, error) {
@@ -147,7 +147,7 @@ func (p *pgBackRest) Expiring(ctx context.Context, repo string) (Expiry, error) 
 	names := backupNames(all, func(b election.StoredBackup) bool {
 		return slices.Contains(e.Paths, b.Name) || bytes.Contains(log.Bytes(), []byte(" remove expired backup "+b.Name+"\n"))
 	})
-	return Expiry{names, len(names) == 0 && archiveRemoval.Match(log.Bytes())}, nil
+	return Expiry{names, len(names) == 0 && archiveRemoval().Match(log.Bytes())}, nil
 }
 
 func (p *pgBackRest) Spared(ctx context.Context, repo string) ([]string, error) {

@@ -10,13 +10,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/api/backupapi"
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/lazy"
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -55,7 +55,7 @@ func (w *walG) Prepare() error {
 	return CheckInstalled(w.name)
 }
 
-var walGError = regexp.MustCompile(`(?m)^(?:ERROR|FATAL): [\d/]+ [\d:.]+ (.*)`)
+var walGError = lazy.Regexp(`(?m)^(?:ERROR|FATAL): [\d/]+ [\d:.]+ (.*)`)
 
 // run runs a command and returns its standard output.
 func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, error) {
@@ -73,7 +73,7 @@ func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, e
 	log, err := w.local.Runner.Run(ctx, cmd)
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
 		text := cmp.Or(log[max(0, len(log)-maxErrorText):], exit.Status)
-		if all := walGError.FindAllStringSubmatch(log, -1); len(all) > 0 {
+		if all := walGError().FindAllStringSubmatch(log, -1); len(all) > 0 {
 			text = all[len(all)-1][1]
 		}
 		err = w.newError(args[0], 0, text, env)

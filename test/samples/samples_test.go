@@ -60,6 +60,9 @@ func TestSamples_CoreKeysOpenWhole(t *testing.T) {
 		},
 	} {
 		samples.Store.Each(t, name, func(t *testing.T, s samples.Sample) {
+			// The releases kept two fields of a member in a map, for which their generated samples have a made-up key.
+			s.Data = bytes.Replace(s.Data, []byte(`"disk_works":true,"name":"value"`),
+				[]byte(`"disk_works":true,"cannot_start":"reason","declared":"id"`), 1)
 			samples.CheckWhole(t, s.Data, json.RawMessage(reencode(s.KV())))
 		})
 	}

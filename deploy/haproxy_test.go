@@ -134,7 +134,7 @@ func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats st
 	for _, m := range members {
 		setup.Servers = append(setup.Servers, haproxy.Server{Name: m.name, Address: m.sql.Addr().String(), AgentPort: port(m.agent)})
 	}
-	file, err := haproxy.Write(t.TempDir(), setup) // fails unless the statistics are on loopback
+	file, err := haproxy.Write(t.TempDir(), setup)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -392,12 +392,6 @@ func TestHAProxy_ClosesClientsBeyondLimit(t *testing.T) {
 		if _, _, err := session(t, address); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("a client beyond the limit got %v, want a closed connection", err)
 		}
-	}
-}
-
-func TestHAProxy_ChartHasSameScript(t *testing.T) {
-	if readFile(t, "haproxy/pgha.lua") != readFile(t, "helm/pgha/pgha.lua") {
-		t.Error("copy haproxy/pgha.lua to helm/pgha/pgha.lua")
 	}
 }
 

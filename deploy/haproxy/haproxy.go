@@ -1,5 +1,5 @@
-// Package haproxy holds the HAProxy configuration that pgha ships, so that "pgha-agent proxy", tests, benchmarks and
-// the demo run the same files.
+// Package haproxy generates HAProxy's configuration from one template: for "pgha-agent proxy" and the tests, for the
+// shipped example, and for the Helm chart.
 package haproxy
 
 import (
@@ -10,10 +10,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"text/template"
 )
 
 var (
-	//go:embed haproxy.cfg
+	//go:embed haproxy.cfg.tmpl
 	config string
 	//go:embed pgha.lua
 	script []byte
@@ -22,14 +23,14 @@ var (
 // Server is one member.
 type Server struct {
 	Name string
-	// Address is PostgreSQL's host and port. The agent listens on AgentPort of the same host.
+	// Address is PostgreSQL's host and port. The agent listens on AgentPort of the same host, by default 8008.
 	Address   string
 	AgentPort int
 	// Disabled keeps the server in maintenance until it is enabled through the runtime socket.
 	Disabled bool
 }
 
-// Setup holds the addresses that replace those of the shipped file.
+// Setup holds the addresses and the limits of a proxy on a host.
 type Setup struct {
 	// Primary, Replicas and Stats are the addresses on which HAProxy listens. Stats defaults to a Unix socket.
 	Primary, Replicas, Stats string
@@ -50,78 +51,87 @@ type Setup struct {
 // FilesPerClient counts both sides of a connection on both routes.
 const FilesPerClient = 4
 
-// bind returns the lines for the addresses of one route.
-func (s Setup) bind(clients, pooler string) (lines string) {
+// file holds the values of the template.
+type file struct {
+	Setup
+	Header string
+	// Pod selects the metrics port and the thread limit of a pod, whose servers have no names to resolve.
+	Pod            bool
+	Socket, Script string
+	ConnectTimeout string
+	MaxConnections int
+	// ScopePattern, if it is set, must match the scope in each health check. Pods need that, because the IP address of a
+	// deleted member can pass to the primary of another cluster.
+	ScopePattern string
+	// MaxLag, if it is set, limits the lag of a replica in bytes. pgha.maximum_read_lag always limits it in seconds.
+	MaxLag                         string
+	PrimaryBinds, ReplicaBinds     []string
+	PrimaryServers, ReplicaServers []string // whole lines
+}
+
+func (s Setup) file(socket, script string) file {
+	s.MaxClients = cmp.Or(s.MaxClients, 4000)
+	var servers []string
+	for _, server := range s.Servers {
+		servers = append(servers, server.line())
+	}
+	return file{
+		Setup:          s,
+		Socket:         socket,
+		Script:         script,
+		ConnectTimeout: "150ms",
+		MaxConnections: 2*s.MaxClients + 200,
+		PrimaryBinds:   s.binds(s.Primary, s.PooledPrimary),
+		ReplicaBinds:   s.binds(s.Replicas, s.PooledReplicas),
+		PrimaryServers: servers,
+		ReplicaServers: servers,
+	}
+}
+
+func (s Server) line() string {
+	line := "    server " + s.Name + " " + s.Address
+	if s.AgentPort != 0 {
+		line += fmt.Sprintf(" port %d agent-port %[1]d", s.AgentPort)
+	}
+	if s.Disabled {
+		line += " disabled"
+	}
+	return line
+}
+
+// binds returns the listeners of one route.
+func (s Setup) binds(clients, pooler string) (binds []string) {
 	if clients != "" {
-		lines = "    bind " + clients + "\n"
+		binds = append(binds, clients)
 	}
 	if pooler != "" && s.MaxPooled > 0 {
 		pooler += fmt.Sprintf(" maxconn %d backlog 4096", s.MaxPooled)
 	}
 	if pooler != "" {
-		lines += "    bind " + pooler + "\n"
+		binds = append(binds, pooler)
 	}
-	return lines
+	return binds
 }
 
-// healthSection returns the frontend for s.Health. It names each server, because nbsrv would also count "wait".
-func (s Setup) healthSection() string {
-	if s.Health == "" {
-		return ""
+func (f file) render() (string, error) {
+	t, err := template.New("haproxy.cfg.tmpl").Parse(config)
+	if err != nil {
+		return "", err
 	}
-	var routes strings.Builder
-	for _, m := range s.Servers {
-		fmt.Fprintf(&routes, "    acl has_primary srv_is_up(primary/%s)\n", m.Name)
-	}
-	return `
-frontend health
-    mode http
-    bind ` + s.Health + `
-    no log
-    timeout client 5s
-    timeout http-request 5s
-` + routes.String() + `    http-request return status 200 if { path /live } || { path /primary } has_primary
-    http-request return status 503 if { path /primary }
-    http-request return status 404
-`
+	var text strings.Builder
+	err = t.Execute(&text, f)
+	return text.String(), err
 }
 
 // Write writes haproxy.cfg and pgha.lua to dir and returns the path of the former. The runtime socket is
-// dir/haproxy.sock. It fails if the shipped file no longer has a line that must be replaced.
+// dir/haproxy.sock.
 func Write(dir string, s Setup) (path string, err error) {
-	if s.Stats == "" {
-		s.Stats = "unix@" + filepath.Join(dir, "haproxy-stats.sock")
+	s.Stats = cmp.Or(s.Stats, "unix@"+filepath.Join(dir, "haproxy-stats.sock"))
+	scriptPath := filepath.Join(dir, "pgha.lua")
+	text, err := s.file(filepath.Join(dir, "haproxy.sock"), scriptPath).render()
+	if err != nil {
+		return "", err
 	}
-	var servers strings.Builder
-	for _, m := range s.Servers {
-		fmt.Fprintf(&servers, "    server %s %s port %d agent-port %[3]d", m.Name, m.Address, m.AgentPort)
-		if m.Disabled {
-			servers.WriteString(" disabled")
-		}
-		servers.WriteString("\n")
-	}
-	level := ""
-	if s.Quiet {
-		level = " notice"
-	}
-	clients := cmp.Or(s.MaxClients, 4000)
-	text, scriptPath := config, filepath.Join(dir, "pgha.lua")
-	for _, r := range [][2]string{
-		{"format raw daemon\n", "format raw daemon" + level + "\n"},
-		{"    bind :5000\n", s.bind(s.Primary, s.PooledPrimary)},
-		{"    bind :5001\n", s.bind(s.Replicas, s.PooledReplicas)},
-		{"MAX_CLIENTS 4000\n    maxconn 8200\n", fmt.Sprintf("MAX_CLIENTS %d\n    maxconn %d\n", clients, 2*clients+200)},
-		{"STATS_BIND 127.0.0.1:7000\n", "STATS_BIND " + s.Stats + "\n"},
-		{"socket /tmp/haproxy.sock ", "socket " + filepath.Join(dir, "haproxy.sock") + " "},
-		{"lua-load /etc/haproxy/pgha.lua\n", "lua-load " + scriptPath + "\n"},
-		{"    server a a:5432\n    server b b:5432\n    server c c:5432\n", servers.String()},
-	} {
-		if !strings.Contains(text, r[0]) {
-			return "", fmt.Errorf("could not find %q in the shipped haproxy.cfg", r[0])
-		}
-		text = strings.ReplaceAll(text, r[0], r[1])
-	}
-	text += s.healthSection()
 	path = filepath.Join(dir, "haproxy.cfg")
 	//nolint:gosec // the files hold no secret, and HAProxy may run as another user
 	return path, errors.Join(os.WriteFile(path, []byte(text), 0o644), os.WriteFile(scriptPath, script, 0o644))

@@ -92,8 +92,7 @@ FROM postgres
 ARG PG_MAJOR
 COPY --from=programs /usr/bin/pgha-* /usr/bin/
 COPY --from=build /out/pghactl /out/pgha.so /usr/lib/pgha/
-COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap deploy/docker/pgha.yml /usr/lib/pgha/
-COPY deploy/docker/monitor-role deploy/prometheus/monitor-role.sql deploy/prometheus/exporter-queries.yml /usr/lib/pgha/
+COPY deploy/docker/post-bootstrap deploy/docker/pgha.yml deploy/prometheus/exporter-queries.yml /usr/lib/pgha/
 COPY deploy/docker/pghactl deploy/docker/postgres-exporter deploy/docker/pooler-certificate /usr/bin/
 COPY deploy/docker/pgha-initdb /usr/lib/postgresql/${PG_MAJOR}/bin/
 COPY docs /usr/share/doc/pgha/docs
@@ -117,5 +116,5 @@ VOLUME /var/lib/postgresql/data
 EXPOSE 5432 8008 2379 2380
 # There is no HEALTHCHECK: during a clone or recovery a member can refuse clients for hours and must not be replaced.
 # If you need a health check, use GET /liveness on port 8008.
-ENTRYPOINT ["/usr/lib/pgha/entrypoint"]
+ENTRYPOINT ["/usr/bin/pgha-agent", "container"]
 CMD ["/etc/pgha/pgha.yml"]

@@ -30,19 +30,23 @@ postgresql:
     - hostssl replication all all scram-sha-256 clientcert=verify-ca # only members
 
 bootstrap:
+  # Commits wait for one standby, if there is any. To change this later: pghactl edit-config -s synchronous_mode=off
+  # The leader raises pgha.servers as members join. From three on, commits block while no standby is left.
+  # begin generated: make gen takes these from internal/profile
   dcs:
-    ttl: 30
-    loop_wait: 3
-    retry_timeout: 3
-    maximum_lag_on_failover: 1048576
     failsafe_mode: true
-    # Commits wait for one standby, if there is any. To change this later: pghactl edit-config -s synchronous_mode=off
-    synchronous_mode: quorum
-    # The leader raises this number as members join. From three on, commits block while no standby is left.
-    pgha: {servers: 1, keep_slots: true}
+    loop_wait: 3
+    maximum_lag_on_failover: 1048576
+    pgha:
+      keep_slots: true
+      servers: 1
     postgresql:
       use_pg_rewind: true
       use_slots: true
+    retry_timeout: 3
+    synchronous_mode: quorum
+    ttl: 30
+  # end generated
   initdb:
     - encoding: UTF8
     - data-checksums

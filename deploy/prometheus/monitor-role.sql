@@ -1,6 +1,8 @@
+-- Generated from internal/profile by make gen.
+--
 -- Creates the role that postgres_exporter logs in as. Run this as a superuser in the primary's database postgres, then
 -- set a password with \password pgha_monitor. It can be run again.
-SELECT 'CREATE ROLE pgha_monitor' WHERE to_regrole('pgha_monitor') IS NULL \gexec
+DO 'BEGIN IF to_regrole(''pgha_monitor'') IS NULL THEN CREATE ROLE pgha_monitor; END IF; END';
 ALTER ROLE pgha_monitor LOGIN;
 
 -- The role reads statistics, including the text of running queries, but no tables or files. Like every role, it

@@ -20,6 +20,8 @@ const referencePage = "../../docs/reference/configuration.md"
 
 var generatedBlock = regexp.MustCompile(`(?s)<!-- begin generated: (.*?) -->\n.*?<!-- end generated -->`)
 
+func clusterSettings() []setting { return bind("", &Dynamic{}).children() }
+
 func readReference(t *testing.T) string {
 	t.Helper()
 	b, err := os.ReadFile(referencePage)

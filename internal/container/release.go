@@ -63,7 +63,7 @@ func (r Release) load(set Set) config.Problems {
 	if err != nil {
 		return problemsOf("settings", err)
 	}
-	member, err := Resolve(ForAgent, file, r.environment(set), newPod(set.Name+"-0"))
+	member, err := Resolve(ForAgent, file, r.environment(set), NewPod(set.Name+"-0"))
 	if err != nil {
 		return problemsOf("env", err)
 	}
@@ -89,8 +89,8 @@ func (r Release) load(set Set) config.Problems {
 	return found
 }
 
-// newPod returns a pod with an empty volume.
-func newPod(name string) Host {
+// NewPod returns a pod with an empty volume.
+func NewPod(name string) Host {
 	never := func(string) bool { return false }
 	return Host{
 		Name:         name,

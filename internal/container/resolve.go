@@ -46,7 +46,7 @@ type Member struct {
 	// StateDir is the agent's state directory, and SavedDir holds SavedFiles. They are usually the same.
 	StateDir, SavedDir string
 
-	// The names and the password are empty if nothing sets them.
+	// SuperuserPassword and ReplicationRole are empty if nothing sets them.
 	Superuser, SuperuserPassword, ReplicationRole string
 
 	// DerivedSecret follows from the superuser's password. It is empty if nothing needed it.
@@ -172,14 +172,18 @@ func (r *resolver) setDirectories() {
 }
 
 func (r *resolver) setSuperuser() {
-	const section = "postgresql.authentication.superuser"
-	name := cmp.Or(r.Env["POSTGRES_USER"], profile.Superuser)
-	r.Superuser = r.setDefault(section+".username", "PATRONI_SUPERUSER_USERNAME", name)
-	r.SuperuserPassword = r.setDefault(section+".password", "PATRONI_SUPERUSER_PASSWORD", r.Env["POSTGRES_PASSWORD"])
+	const username, password = "postgresql.authentication.superuser.username", "postgresql.authentication.superuser.password"
 	// A file with the password is a whole configuration, such as Patroni's, whose other members derive nothing.
-	if r.variables.IsSet(section+".password") || !r.file.IsSet(section+".password") {
-		r.derivation.password = r.SuperuserPassword
+	if r.file.IsSet(password) && !r.variables.IsSet(password) {
+		r.Superuser = cmp.Or(r.given(username), profile.Superuser)
+		r.SuperuserPassword = r.given(password)
+		return
 	}
+	r.Superuser = cmp.Or(r.given(username), r.Env["POSTGRES_USER"], profile.Superuser)
+	// This also repeats the file's name, because a variable of the account hides its legacy section postgresql.superuser.
+	r.Env["PATRONI_SUPERUSER_USERNAME"] = r.Superuser
+	r.SuperuserPassword = r.setDefault(password, "PATRONI_SUPERUSER_PASSWORD", r.Env["POSTGRES_PASSWORD"])
+	r.derivation.password = r.SuperuserPassword
 }
 
 // setAddresses defaults to the container's host name. A later container on the same volume keeps the member's name,

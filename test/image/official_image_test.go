@@ -101,7 +101,7 @@ func TestImage_NewContainerReusesVolume(t *testing.T) {
 	run := func(host string, command ...string) string {
 		return start(t, host, append([]string{"-e", "POSTGRES_PASSWORD=" + password, "-v", volume + ":/var/lib/postgresql", "pgha"}, command...)...)
 	}
-	first := run("0123456789ab", "bash", "-c", "/usr/lib/pgha/entrypoint & wait") // as with --init, the agent is not PID 1
+	first := run("0123456789ab", "bash", "-c", "pgha-agent container & wait") // as with --init, the agent is not PID 1
 	waitForWrites(t, first)
 	expect(t, first, map[string]string{"CREATE TABLE kept AS SELECT 7 AS n": ""})
 	podman(t, "kill", first)

@@ -11,6 +11,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/profile"
 )
 
 const bucket = "backup: s3://b/p\n"
@@ -81,7 +82,7 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 	t.Parallel()
 	const standby = "credentials: {existingSecret: mine}\n" + bucket
 	for _, tt := range []struct{ values, key, want string }{
-		{"", "pgha", "{keep_slots: true, tune: true, auto_restart: true}"},
+		{"", "pgha", "{auto_restart: true}"},
 		{"standby: {host: far}", "standby_cluster", "null"},
 		{standby + "standby: {enabled: true}", "standby_cluster", "{restore_command: pgha.backup}"},
 		{standby + "standby: {enabled: true, host: far}", "standby_cluster", "{host: far, port: 5432, external_ca: true, restore_command: pgha.backup}"},
@@ -90,18 +91,24 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 			"standby_cluster", "{host: far, port: 5432, primary_slot_name: b}",
 		},
 		{"standby: {enabled: false}", "standby_cluster", "false"},
-		{"postgresVersion: 18", "pgha", "{keep_slots: true, tune: true, auto_restart: true, postgres_version: 18}"},
-		{"upgradeKeepStandby: true", "pgha", "{keep_slots: true, tune: true, auto_restart: true, upgrade_keep_standby: true}"},
-		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{keep_slots: true, tune: true, auto_restart: true, backup: 's3://b/p', failover_timeout: 2s}"},
-		{"backup: {logical: {to: 's3://b'}}", "pgha", "{keep_slots: true, tune: true, auto_restart: true, backup: {logical: {to: 's3://b'}}}"},
+		{"postgresVersion: 18", "pgha", "{auto_restart: true, postgres_version: 18}"},
+		{"upgradeKeepStandby: true", "pgha", "{auto_restart: true, upgrade_keep_standby: true}"},
+		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{auto_restart: true, backup: 's3://b/p', failover_timeout: 2s}"},
+		{"backup: {logical: {to: 's3://b'}}", "pgha", "{auto_restart: true, backup: {logical: {to: 's3://b'}}}"},
 		{
 			bucket + "restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}",
-			"pgha", "{keep_slots: true, tune: true, auto_restart: true, backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
+			"pgha", "{auto_restart: true, backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
 		},
 	} {
 		var want any
 		if err := yaml.Unmarshal([]byte(tt.want), &want); err != nil {
 			t.Fatal(err)
+		}
+		if tt.key == "pgha" {
+			config.MergePatch(want.(map[string]any), profile.Settings()["pgha"].(map[string]any))
+			config.MergePatch(want.(map[string]any), profile.Tuning()["pgha"].(map[string]any))
+			text, _ := yaml.Marshal(want) // for the same types of numbers
+			_ = yaml.Unmarshal(text, &want)
 		}
 		if got := dynamicConfig(t, tt.values)[tt.key]; !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %s is %v, want %v", tt.values, tt.key, got, want)

@@ -80,7 +80,8 @@ func TestPods_MeetRestrictedPodSecurity(t *testing.T) {
 				}
 			}
 			for _, v := range template.Spec.Volumes {
-				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil && v.Projected == nil && v.PersistentVolumeClaim == nil {
+				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil && v.Projected == nil && v.DownwardAPI == nil &&
+					v.PersistentVolumeClaim == nil {
 					t.Errorf("%s: pod %s: volume %s has a type that is not allowed", name, pod, v.Name)
 				}
 			}

@@ -12,7 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/container"
 )
 
 // environment returns a container's environment, with sample values for field and Secret references.
@@ -100,24 +100,18 @@ func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
 	}
 }
 
-// entrypoint runs the image's entrypoint and returns the environment that it passes to the agent.
+// entrypoint returns the environment that the image's entrypoint passes to the agent in a new pod.
 func entrypoint(t *testing.T, dir string, variables []string) []string {
 	t.Helper()
-	bin := t.TempDir()
-	for name, script := range map[string]string{"pgha-agent": "env", "pg_isready": "exit 0", "id": "echo 999"} {
-		if err := pgtest.WriteProgram(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n")); err != nil {
-			t.Fatal(err)
-		}
+	file, err := config.ReadGiven(filepath.Join(dir, "pgha.yml"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "../../deploy/docker/entrypoint", filepath.Join(dir, "pgha.yml"))
-	cmd.Env = append([]string{"PATH=" + bin + ":/usr/bin:/bin", "PGHA_STATE_DIR=" + t.TempDir()}, variables...)
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil || stderr.Len() > 0 {
-		t.Fatalf("entrypoint: %v: %s", err, stderr.String())
+	member, err := container.Resolve(container.ForAgent, file, container.ParseEnvironment(variables), container.NewPod("pod"))
+	if err != nil || len(member.Warnings) > 0 {
+		t.Fatalf("entrypoint: %v, %+v", err, member)
 	}
-	return strings.Split(string(out), "\n")
+	return member.Env.List()
 }
 
 func TestHAProxyConfig_IsValid(t *testing.T) {

@@ -157,7 +157,7 @@ func TestPods_TakeCustomSettings(t *testing.T) {
 		if slices.ContainsFunc(spec.InitContainers, func(c corev1.Container) bool { return c.Name == "prepare" }) != (component == "member") {
 			t.Errorf("%s has the init containers %v", name, spec.InitContainers)
 		}
-		if s := spec.TopologySpreadConstraints; component != "test" && (len(s) != 1 || s[0].TopologyKey != "example.com/rack" ||
+		if s := spec.TopologySpreadConstraints; component != "test" && component != "check" && (len(s) != 1 || s[0].TopologyKey != "example.com/rack" ||
 			s[0].LabelSelector.MatchLabels["app.kubernetes.io/component"] != component) {
 			t.Errorf("%s has the spread constraints %v", name, s)
 		}

@@ -19,7 +19,7 @@ func (r *release) applyRendered(values string) {
 // template returns the release's manifests.
 func (r *release) template(values string) string {
 	r.t.Helper()
-	args := []string{"template", "pg", chartDir, "--skip-tests"}
+	args := []string{"template", "pg", chartDir, "--no-hooks"}
 	for _, file := range r.valuesFiles {
 		args = append(args, "--values", file)
 	}

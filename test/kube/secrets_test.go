@@ -34,7 +34,7 @@ func TestKubeSecrets_SurviveReplacementAndDeletion(t *testing.T) {
 	names := []string{fullName + "-role-shop", fullName + "-credentials", fullName + "-cluster-secret"}
 	send := func(verb ...string) {
 		t.Helper()
-		manifests := r.must(r.tryHelm(values, "template", "pg", chartDir, "--skip-tests", "--values", "-", "--set=replicas=2"))
+		manifests := r.must(r.tryHelm(values, "template", "pg", chartDir, "--no-hooks", "--values", "-", "--set=replicas=2"))
 		r.must(r.run(manifests, "kubectl", append(verb, "--filename", "-")...))
 	}
 	send("apply")

@@ -11,7 +11,6 @@ var invalidValues = []struct{ values, message string }{
 	{"store: {type: zookeeper, zookeeper: {hosts: [z], auth_data: {digest: x}}}", `set PATRONI_ZOOKEEPER_AUTH_DATA in env`},
 	{"store: {type: zookeeper, zookeeper: {hosts: [z], key_password: x}}", `set PATRONI_ZOOKEEPER_KEY_PASSWORD in env`},
 	{"store: {type: zookeeper}", `store.zookeeper.hosts=[]: is required`},
-	{"{store: {type: kubernetes}, settings: {ttl: 3}}", `settings.ttl=3: expected at least 5`},
 	{"{store: {type: kubernetes}, etcd: {hosts: [a:2379]}}", `conflicts with store.type=kubernetes`},
 	// Values of Patroni's chart.
 	{"replicaCount: 5", `replicaCount=5: use replicas`},
@@ -58,21 +57,13 @@ var invalidValues = []struct{ values, message string }{
 	{"commonLabels: {role: a}", `commonLabels.role="a": is set by the chart`},
 	{"podLabels: {helm.sh/chart: a}", `podLabels.helm.sh/chart="a": is set by the chart`},
 	{"{networkPolicy: {enabled: false}, access: {from: namespace}}", `access.from="namespace": has no effect`},
-	// Values that the agents or the poolers would reject.
-	{"settings: {ttl: 30s}", `settings.ttl="30s": expected a whole number of seconds without a unit, from 3 to 3600`},
-	{"settings: {synchronous_node_count: 0}", `settings.synchronous_node_count=0: expected a whole number, at least 1`},
-	{"settings: {failsafe_mode: maybe}", `settings.failsafe_mode="maybe": expected true or false`},
-	{"settings: {pgha: {failover_method: vote}}", `settings.pgha.failover_method="vote": expected quorum or time`},
+	// Values that PostgreSQL or the poolers would reject.
 	{"settings: {pgha: x}", `settings.pgha="x": expected a mapping`},
 	{"pooler: {enabled: true, settings: {listen_port: 1}}", `pooler.settings.listen_port=1: pgha sets it`},
 	{"parameters: {work_mem: 16M}", `parameters.work_mem="16M": expected a number with one of the units B, kB, MB`},
 	{"parameters: {Statement_Timeout: 5m}", `parameters.Statement_Timeout="5m": expected a number with one of the units us, ms`},
 	{"parameters: {max_connections: 1k}", `parameters.max_connections="1k": expected a number without a unit`},
 	{"parameters: {jit: perhaps}", `parameters.jit="perhaps": expected on or off`},
-	{"parameters: {workmem: 16MB}", `parameters.workmem="16MB": not a PostgreSQL parameter`},
-	{"parameters: {primary_conninfo: x}", `parameters.primary_conninfo="x": pgha sets this parameter`},
-	{"pgHba: [local all all trust, host all all all scram-sha-256]", `no line admits replication`},
-	{"pgHba: [host app app all scram-sha-256, host replication all all trust]", `no line admits the agent`},
 	// Values that are out of range.
 	{"user: {uid: 0}", `at '/user/uid'`},
 	{"persistence: {autoscaling: {scalingFactor: 1}}", `at '/persistence/autoscaling/scalingFactor'`},
@@ -110,8 +101,8 @@ func TestValues_SettingsInPatronisSpellingAreAccepted(t *testing.T) {
 	t.Parallel()
 	const values = `settings: {ttl: "30", loop_wait: null, failsafe_mode: "on", member_slots_ttl: 30min,
   master_stop_timeout: 0, maximum_lag_on_failover: 10737418240, key_of_another_program: x, pgha: {prewarm: true}}`
-	if _, err := render(values); err != nil {
-		t.Error(err)
+	if found := checkRelease(t, values); len(found) > 0 {
+		t.Error(found)
 	}
 }
 
@@ -120,8 +111,8 @@ func TestValues_ParametersInPostgreSQLsSpellingAreAccepted(t *testing.T) {
 	const values = `parameters: {work_mem: 16 MB, max_wal_size: 10000000, jit: false, log_file_mode: "0640", temp_file_limit: -1,
   seq_page_cost: 1.5, shared_buffers: "'1.5GB'", TimeZone: UTC, auto_explain.log_analyze: x}
 pgHba: [local all all trust, "hostssl all, replication all all scram-sha-256"]`
-	if _, err := render(values); err != nil {
-		t.Error(err)
+	if found := checkRelease(t, values); len(found) > 0 {
+		t.Error(found)
 	}
 }
 

@@ -322,7 +322,7 @@ spec:
                   nullable: true
                   properties:
                     admin:
-                      description: password of the application role "admin", which owns the database and has CREATEDB
+                      description: password of the application role "admin", which owns the database (docs/reference/roles.md)
                       nullable: true
                       type: string
                     existingSecret:
@@ -1588,7 +1588,7 @@ spec:
                       type: string
                   type: object
                 settings:
-                  description: Any other dynamic setting, under its name in the configuration reference.
+                  description: 'Any other dynamic setting, under its name in the configuration reference, for example {ttl: 20}. The chart''s file defaults.yaml has the defaults.'
                   nullable: true
                   type: object
                   x-kubernetes-preserve-unknown-fields: true

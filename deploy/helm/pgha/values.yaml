@@ -37,7 +37,7 @@ upgradeKeepStandby: false
 credentials:
   username: "" # superuser name (default: postgres)
   superuser: "" # superuser password
-  admin: "" # password of the application role "admin", which owns the database and has CREATEDB
+  admin: "" # password of the application role "admin", which owns the database (docs/reference/roles.md)
   standby: "" # password of the replication role
   restapi: "" # password for REST API requests that change state
   # Use an existing Secret instead. Required key: superuser. Optional keys: username, admin, standby, restapi.
@@ -83,14 +83,9 @@ pgHba:
   - hostssl replication all all scram-sha-256 clientcert=verify-ca
   - hostssl all @/run/postgresql/member-roles all scram-sha-256 clientcert=verify-ca
   - hostssl all all all scram-sha-256
-# Any other dynamic setting, under its name in the configuration reference.
-settings:
-  ttl: 30 # leader lease duration, in seconds
-  loop_wait: 3 # polling interval when there are no events, in seconds
-  retry_timeout: 3 # timeout of requests to the consensus store, in seconds
-  maximum_lag_on_failover: 1048576 # bytes of WAL that an asynchronous failover may lose
-  failsafe_mode: true # while the consensus store is down, keep the primary running as long as all members confirm it
-  postgresql: {use_pg_rewind: true, use_slots: true} # rewind a former primary; retain WAL for standbys
+# Any other dynamic setting, under its name in the configuration reference, for example {ttl: 20}. The chart's file
+# defaults.yaml has the defaults.
+settings: {}
 
 # Backups, in the syntax of pgha.backup (docs/how-to/backups.md). The shortest form is one location, such as
 # s3://BUCKET/PREFIX?region=eu-west-1, or /backups with backupStorage.volume. The profiles have examples.

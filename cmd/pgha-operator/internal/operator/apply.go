@@ -46,7 +46,7 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 	if err := errors.Join(r.rights.check(c, objects), checkName(c, objects)); err != nil {
 		return err
 	}
-	if err := checkSettings(objects); err != nil {
+	if err := checkSettings(c, objects); err != nil {
 		return err
 	}
 	if err := r.setOwners(ctx, c, objects); err != nil {

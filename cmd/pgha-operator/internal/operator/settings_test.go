@@ -20,7 +20,7 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 	f.wantStalled(f.create("{}"), "")
 	before := f.versions()
 	for spec, reason := range map[string]string{
-		"settings: {ttl: 30s}":                            `spec.settings.ttl="30s": expected a whole number of seconds`,
+		"settings: {ttl: 30s}":                            `spec.settings.ttl: "30s": expected a whole number of seconds`,
 		"settings: {postgresql: {parameters_replica: 1}}": `spec.settings.postgresql.parameters_replica: "1": expected`,
 		"parameters: {wal_sender_timeout: 1ms}":           `spec.parameters.wal_sender_timeout: "1ms": replication`,
 		"parameters: {work_mem: 16M}":                     `spec.parameters.work_mem="16M": expected a number with`,
@@ -55,29 +55,27 @@ func TestSettings_InvalidValuesChangeNothing(t *testing.T) {
 	}
 }
 
-// A member's file, edit-config, the chart and the operator refuse the same mistakes in the same words. The operator
-// renders the chart first, so the form of its message shows which of the two has refused.
+// A member's file, edit-config and the operator refuse the same mistakes in the same words.
 func TestSettings_AllFrontEndsUseTheSameWords(t *testing.T) {
 	const (
 		file = `{scope: s, name: n, etcd3: {host: e}, restapi: {listen: 10.0.0.1}, pgha: {declared: %s},
 			postgresql: {listen: 10.0.0.1, data_dir: /data, authentication: {replication: {username: r}}}}`
-		byChart, byOperator = "=", ": "
-		seconds             = "expected a whole number of seconds without a unit, from 3 to 3600"
+		seconds = "expected a whole number of seconds without a unit, from 3 to 3600"
 	)
 	f := newFixture(t)
 	f.wantStalled(f.create("{}"), "")
-	for _, tc := range []struct{ path, value, want, refuser string }{
-		{"ttl", `"30s"`, seconds, byChart},
-		{"ttl", `9999`, seconds, byChart},
-		{"ttl", `30.5`, seconds, byChart},
-		{"failsafe_mode", `"maybe"`, "expected true or false", byChart},
-		{"synchronous_node_count", `0`, "expected a whole number, at least 1", byChart},
-		{"maximum_lag_on_failover", `"1MB"`, "expected a number of bytes without a unit (1MB is 1048576), at least 0", byChart},
-		{"master_start_timeout", `-1`, "expected a number of seconds or a time such as 700ms or 5min, at least 0", byChart},
-		{"pgha.failover_method", `"vote"`, "expected quorum or time", byChart},
-		{"pgha.prewarm", `"5min"`, "expected true, false or a number of seconds, from 0 to 90", byOperator},
-		{"pgha.vip", `"nowhere"`, "expected a valid IP address", byOperator},
-		{"postgresql.use_pg_rewind", `"maybe"`, "expected true or false", byOperator},
+	for _, tc := range []struct{ path, value, want string }{
+		{"ttl", `"30s"`, seconds},
+		{"ttl", `9999`, seconds},
+		{"ttl", `30.5`, seconds},
+		{"failsafe_mode", `"maybe"`, "expected true or false"},
+		{"synchronous_node_count", `0`, "expected a whole number, at least 1"},
+		{"maximum_lag_on_failover", `"1MB"`, "expected a number of bytes without a unit (1MB is 1048576), at least 0"},
+		{"master_start_timeout", `-1`, "expected a number of seconds or a time such as 700ms or 5min, at least 0"},
+		{"pgha.failover_method", `"vote"`, "expected quorum or time"},
+		{"pgha.prewarm", `"5min"`, "expected true, false or a number of seconds, from 0 to 90"},
+		{"pgha.vip", `"nowhere"`, "expected a valid IP address"},
+		{"postgresql.use_pg_rewind", `"maybe"`, "expected true or false"},
 	} {
 		doc := fmt.Sprintf(`{%q: %s}`, tc.path, tc.value)
 		if section, key, nested := strings.Cut(tc.path, "."); nested {
@@ -99,9 +97,6 @@ func TestSettings_AllFrontEndsUseTheSameWords(t *testing.T) {
 			t.Errorf("edit-config: got %q, want %q", blocker.Summary, message)
 		}
 
-		if tc.refuser == byChart {
-			message = tc.path + byChart + tc.value + ": " + tc.want
-		}
 		f.must(f.patchAs("", "spec: null"))
 		f.wantStalled(f.patch("spec: {settings: "+doc+"}"), "spec.settings."+message)
 	}

@@ -112,7 +112,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- $errors = append $errors (list "etcd.replicas" $v.etcd.replicas "must be 1, 3, 5 or 7; an even number does not improve fault tolerance") }}
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkSettings" . | fromJsonArray) }}
-{{- $errors = concat $errors (include "pgha.checkParameters" . | fromJsonArray) (include "pgha.checkHBA" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkParameters" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkUpgrade" . | fromJsonArray) (include "pgha.checkStore" . | fromJsonArray) }}
 {{- $errors = concat $errors (include "pgha.checkVersion" . | fromJsonArray) }}
 {{- if and $v.etcd.hosts $v.etcd.srv }}

@@ -70,8 +70,8 @@ member_name: {{ include "pgha.name" . }}-members
 {{- end }}
 {{- end }}
 
-{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy, pooler or test. A release can
-have several clusters, so every selector must include pgha/cluster. */}}
+{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy, pooler, check or test. A release
+can have several clusters, so every selector must include pgha/cluster. */}}
 {{- define "pgha.selector" -}}
 app.kubernetes.io/instance: {{ quote (index . 0).Release.Name }}
 app.kubernetes.io/component: {{ index . 1 }}
@@ -126,7 +126,7 @@ members, the third argument is their set. */}}
 {{- $ := index . 0 }}{{ $component := index . 1 }}{{ $v := $.Values -}}
 {{- $overrides := index $v $component | default dict }}{{ $inherited := $v -}}
 {{- if eq $component "member" }}{{ $overrides = last . }}{{ $inherited = dict }}{{ end -}}
-{{- $stateful := has $component (list "member" "etcd") -}}
+{{- $stateful := has $component (list "member" "etcd") }}{{ $single := has $component (list "check" "test") -}}
 {{- /* OnRootMismatch avoids a recursive change of ownership on every start. */ -}}
 {{- $security := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
 {{- with include "pgha.uid" $ }}{{ $gid := $v.user.gid | default . | int64 }}
@@ -151,7 +151,7 @@ priorityClassName: {{ quote . }}
 {{- $spread := $v.topologySpreadConstraints }}
 {{- if $overrides.affinity }}
 affinity: {{- toYaml $overrides.affinity | nindent 2 }}
-{{- else if ne $component "test" }}
+{{- else if not $single }}
 affinity:
   podAntiAffinity:
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (include "pgha.pods" . | fromJson) }}
@@ -163,7 +163,7 @@ affinity:
 {{- $unsatisfiable := ternary "DoNotSchedule" "ScheduleAnyway" (and (eq $v.zones.spread "required") $stateful) }}
 {{- $spread = $spread | default (list (dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" $unsatisfiable)) }}
 {{- end }}
-{{- if and $spread (ne $component "test") }}
+{{- if and $spread (not $single) }}
 topologySpreadConstraints:
 {{- range $spread }}
   - {{ set (deepCopy .) "labelSelector" (.labelSelector | default (include "pgha.pods" (list $ $component) | fromJson)) | toJson }}
@@ -282,7 +282,7 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv $v.store | toJson |
 {{/* The replication mode: off, on or quorum. YAML reads an unquoted off or on as a boolean. */}}
 {{- define "pgha.mode" -}}
 {{- $mode := .Values.synchronousMode }}{{ if kindIs "bool" $mode }}{{ $mode = ternary "on" "off" $mode }}{{ end -}}
-{{ $mode | default "quorum" }}
+{{ $mode | default (.Files.Get "defaults.yaml" | fromYaml).settings.synchronous_mode }}
 {{- end }}
 
 {{/* The number of members whose tags allow them to be a synchronous standby. */}}
@@ -303,16 +303,23 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv $v.store | toJson |
 {{ if and $strict (ne (include "pgha.mode" .) "off") }}true{{ end }}
 {{- end }}
 
+{{/* Sets the keys of DEFAULTS that are missing or null in SETTINGS: (list SETTINGS DEFAULTS) */}}
+{{- define "pgha.fillDefaults" -}}
+{{- $settings := first . }}
+{{- range $key, $default := last . }}{{ $value := index $settings $key }}
+{{- if kindIs "invalid" $value }}{{ $_ := set $settings $key $default }}
+{{- else if and (kindIs "map" $value) (kindIs "map" $default) }}{{ include "pgha.fillDefaults" (list $value $default) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The dynamic configuration, in the format of the /config key. It includes every default of a new cluster, so that
 the same values give the same settings, whatever values the cluster has had before. */}}
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
-{{- $defaults := dict "failsafe_mode" true "postgresql" (dict "use_pg_rewind" true "use_slots" true) -}}
-{{- $_ := set $defaults "pgha" (dict "keep_slots" true) }}
-{{- if dig "pgha" "tune" true $v.settings }}
-{{- $_ := set $defaults.pgha "tune" true }}
-{{- $_ := set $defaults.postgresql "parameters" (dict "max_connections" 300 "wal_level" "logical") }}
-{{- end }}
+{{- $profile := .Files.Get "defaults.yaml" | fromYaml }}{{ $given := deepCopy ($v.settings | default dict) }}
+{{- include "pgha.fillDefaults" (list $given $profile.settings) }}
+{{- if dig "pgha" "tune" true $given }}{{ include "pgha.fillDefaults" (list $given $profile.tuning) }}{{ end }}
 {{- $named := dict "postgresql" (dict "parameters" ($v.parameters | default dict) "pg_hba" $v.pgHba) }}
 {{- $_ := set $named "synchronous_mode" (include "pgha.mode" .) }}
 {{- $_ := set $named "synchronous_mode_strict" (ne (include "pgha.strict" .) "") }}
@@ -326,7 +333,7 @@ the same values give the same settings, whatever values the cluster has had befo
 {{- else if kindIs "bool" $v.standby.enabled }}
 {{- $_ := set $named "standby_cluster" false }}
 {{- end }}
-{{- $settings := mustMergeOverwrite $defaults (deepCopy $v.settings) $named }}
+{{- $settings := mustMergeOverwrite $given $named }}
 {{- $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "auto_restart" $v.autoRestart) }}
 {{- if eq (include "pgha.memberNames" . | fromJsonArray | len) 1 }}{{ $_ := set $settings.pgha "servers" 1 }}{{ end }}
 {{- range $key := list "backup" "restore" }}

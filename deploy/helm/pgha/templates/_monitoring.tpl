@@ -5,7 +5,7 @@
 {{- toYaml $metadata }}
 {{- end }}
 
-{{/* The password of the role pgha_monitor. The primary's container creates the role. */}}
+{{/* The password of the role pgha_monitor. The leader creates the role. */}}
 {{- define "pgha.monitorPassword" -}}
 - name: POSTGRES_MONITOR_PASSWORD
   valueFrom: {secretKeyRef: {name: {{ include "pgha.credentials" . | quote }}, key: monitor}}

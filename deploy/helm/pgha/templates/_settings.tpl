@@ -1,56 +1,42 @@
-{{/* Checks settings against pgha.settingsSchema, and returns the errors as JSON. That is not part of values.schema.json,
-whose errors would show a pattern in place of the remedy. Unknown keys are accepted, as they are by the agents. */}}
+{{/* Returns, as JSON, the sections of settings that the chart cannot merge with its defaults. The agent's loader checks
+their content: see check.yaml. */}}
 {{- define "pgha.checkSettings" -}}
 {{- $errors := list }}
-{{- range $path, $rule := include "pgha.settingsSchema" . | fromYaml }}
-{{- $keys := splitList "." $path }}{{ $section := $.Values.settings }}
-{{- if rest $keys }}{{ $section = get $section (first $keys) }}{{ end }}
-{{- if kindIs "map" $section }}
-{{- $value := index $section (last $keys) }}
-{{- $valid := or (kindIs "invalid" $value) (regexMatch $rule.pattern (toJson $value)) }}
-{{- if and $valid (hasKey $rule "least") (regexMatch "^ *[-+]?[0-9.]+(e[-+]?[0-9]+)? *$" (toString $value)) }}
-{{- $n := toString $value | trim | float64 }}
-{{- $valid = and (ge $n (float64 $rule.least)) (le $n (float64 $rule.most)) (or $rule.fractions (eq $n (floor $n))) }}
+{{- range $key, $value := pick (.Values.settings | default dict) "pgha" "postgresql" }}
+{{- if not (or (kindIs "invalid" $value) (kindIs "map" $value)) }}
+{{- $errors = append $errors (list (print "settings." $key) $value "expected a mapping") }}
 {{- end }}
-{{- if not $valid }}
-{{- $errors = append $errors (list (print "settings." $path) $value $rule.remedy) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- if and .Values.settings.pgha (not (kindIs "map" .Values.settings.pgha)) }}
-{{- $errors = append $errors (list "settings.pgha" .Values.settings.pgha "expected a mapping") }}
 {{- end }}
 {{- toJson $errors }}
 {{- end }}
 
-{{/* Returns the errors for the parameters that PostgreSQL would reject, or that the agents would ignore. */}}
+{{/* Returns the errors for the parameters whose value has the wrong type. The agent's loader leaves those to PostgreSQL. */}}
 {{- define "pgha.checkParameters" -}}
-{{- $errors := list }}{{ $names := include "pgha.parameterNames" . | fromYaml }}
-{{- $types := .Files.Get "parameters.yaml" | fromYaml }}
-{{- range $given, $value := .Values.parameters }}{{ $name := lower $given }}{{ $remedy := "" }}
-{{- if kindIs "invalid" $value }}
-{{- else if has $name (splitList " " $names.managed) }}{{ $remedy = "pgha sets this parameter; remove it" }}
-{{- else if not (or (contains "." $name) (has $name (splitList " " $names.all))) }}{{ $remedy = "not a PostgreSQL parameter" }}
-{{- else }}{{ range $types }}
-{{- if and (has $name (splitList " " .names)) (not (regexMatch (printf `^["' ]*(%s)["' ]*$` .pattern) (toJson $value))) }}{{ $remedy = .remedy }}{{ end }}
-{{- end }}{{ end }}
-{{- with $remedy }}{{ $errors = append $errors (list (print "parameters." $given) $value .) }}{{ end }}
+{{- $errors := list }}{{ $types := .Files.Get "parameters.yaml" | fromYaml }}
+{{- range $name, $value := .Values.parameters }}{{ if not (kindIs "invalid" $value) }}{{ range $types }}
+{{- if and (has (lower $name) (splitList " " .names)) (not (regexMatch (printf `^["' ]*(%s)["' ]*$` .pattern) (toJson $value))) }}
+{{- $errors = append $errors (list (print "parameters." $name) $value .remedy) }}
 {{- end }}
+{{- end }}{{ end }}{{ end }}
 {{- toJson $errors }}
 {{- end }}
 
-{{/* Returns an error if pgHba is certain to exclude the agent or the standbys. The agents' own check is more precise. */}}
-{{- define "pgha.checkHBA" -}}
-{{- $errors := list }}{{ $lines := regexReplaceAll `,[ \t]+` (join "\n" .Values.pgHba | replace `"` "") "," }}
-{{- $user := ternary `\S+` (.Values.credentials.username | default "postgres" | regexQuoteMeta) (ne .Values.credentials.existingSecret "") }}
-{{- $needed := dict `^\s*(local|host\w*)\s+(\S*,)?(all|postgres|same\w+|[@/]\S+)(,\S*)?\s+(\S*,)?(all|USER|[@/+]\S+)[,\s]` "the agent; add one such as: local all all trust" }}
-{{- if gt (include "pgha.memberNames" . | fromJsonArray | len) 1 }}
-{{- $_ := set $needed `^\s*host\w*\s+(\S*,)?(replication|@\S+)[,\s]` "replication; add: hostssl replication all all scram-sha-256 clientcert=verify-ca" }}
-{{- end }}
-{{- range $pattern, $missing := $needed }}
-{{- if and $lines (not (regexMatch (print `(?m)^\s*include|` (replace "USER" $user $pattern)) $lines)) }}
-{{- $errors = append $errors (list "pgHba" $.Values.pgHba (print "is the complete pg_hba.conf, and no line admits " $missing)) }}
+{{/* Not empty if the values have settings of their own that the installed release lacks. The operator checks them itself. */}}
+{{- define "pgha.needsCheck" -}}
+{{- $v := .Values }}{{ $defaults := .Files.Get "defaults.yaml" | fromYaml }}
+{{- if and (ne .Release.Service "pgha-operator") (or $v.settings $v.parameters (ne (toJson $v.pgHba) (toJson $defaults.pgHba))) }}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "pgha.name" .) | dig "data" "pgha.yml" "" | fromYaml }}
+{{- if ne (dig "pgha" "declared" dict $installed | toJson) (include "pgha.settings" . | fromYaml | toJson) }}true{{ end }}
 {{- end }}
 {{- end }}
-{{- toJson $errors }}
+
+{{/* The members' configuration, as JSON for Release in internal/container. */}}
+{{- define "pgha.release" -}}
+{{- $credentials := .Values.credentials }}{{ $sets := list }}
+{{- range include (print .Template.BasePath "/members.yaml") . | splitList "\n---\n" }}{{ with fromYaml . }}
+{{- $sets = append $sets (dict "name" .metadata.name "env" (first .spec.template.spec.containers).env) }}
+{{- end }}{{ end }}
+{{- dict "config" (include (print .Template.BasePath "/configmap.yaml") . | fromYaml | dig "data" "pgha.yml" "")
+  "superuser" (ternary "" ($credentials.username | default "postgres") (not (empty $credentials.existingSecret)))
+  "hasStandbys" (gt (include "pgha.memberNames" . | fromJsonArray | len) 1) "sets" $sets | toJson }}
 {{- end }}

@@ -19,10 +19,6 @@
 {{- with $v.etcd.hosts | default $v.etcd.srv }}
 {{- $errors = append $errors (list "etcd" . (printf "conflicts with store.type=%s" $type)) }}
 {{- end }}
-{{- $ttl := include "pgha.documentStoreTTL" . | fromYaml }}
-{{- if and (regexMatch "^[-0-9.]+$" (toString $v.settings.ttl)) (lt (int ($v.settings.ttl | default 30)) (int $ttl.least)) }}
-{{- $errors = append $errors (list "settings.ttl" $v.settings.ttl $ttl.remedy) }}
-{{- end }}
 {{- end }}
 {{- if and (eq $type "kubernetes") (not (regexMatch "^[a-z0-9]([-.a-z0-9]{0,54}[a-z0-9])?$" (include "pgha.scope" .))) }}
 {{- $errors = append $errors (list "scope" (include "pgha.scope" .) "names the Lease, so it must have at most 56 lower-case letters, digits, dots and hyphens") }}

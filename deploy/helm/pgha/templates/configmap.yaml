@@ -82,21 +82,8 @@ data:
   declaration.yml: |
     {{- include "pgha.declaration" . | nindent 4 }}
 {{- end }}
-  # Runs once at bootstrap and creates the application role and the view pg_stat_statements. The role must not have
-  # CREATEROLE, with which it could grant itself pg_execute_server_program before PostgreSQL 16.
-  admin.sh: |
-    psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --set "database=$POSTGRES_DB" "$1" <<'SQL'
-    SET log_statement = none;
-    SET log_min_duration_statement = -1;
-    \set password `cat /run/postgresql/admin-password 2>/dev/null`
-    SELECT :'password' <> '' AND to_regrole('admin') IS NULL AS wanted \gset
-    \if :wanted
-    CREATE ROLE admin LOGIN CREATEDB PASSWORD :'password';
-    ALTER DATABASE :"database" OWNER TO admin;
-    \endif
-    \connect postgres
-    SELECT 'CREATE EXTENSION IF NOT EXISTS ' || name FROM pg_available_extensions WHERE name = 'pg_stat_statements' \gexec
-    SQL
+  # During an upgrade, the pods of earlier charts mount this key, and could not restart their container without it.
+  admin.sh: ""
 {{- if include "pgha.passwd" . }}
   passwd: |
     {{ include "pgha.passwd" . }}

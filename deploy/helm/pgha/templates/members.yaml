@@ -69,6 +69,7 @@ spec:
             - {name: PGHA_EMBEDDED_ETCD_ENABLED, value: "false"}
             - {name: PGHA_NETWORK_FENCE, value: {{ ternary "auto" "off" .Values.fence.network | quote }}}
             - {name: POSTGRES_DB, value: {{ .Values.database | quote }}}
+            - {name: PGHA_BOOTSTRAP_ROLES_DATABASE, value: {{ .Values.database | quote }}}
             {{- include "pgha.secret" (list $ "POSTGRES_USER" "username") | nindent 12 }}
             {{- include "pgha.secret" (list $ "POSTGRES_PASSWORD" "superuser") | nindent 12 }}
             {{- include "pgha.secret" (list $ "POSTGRES_ADMIN_PASSWORD" "admin") | nindent 12 }}
@@ -132,7 +133,6 @@ spec:
             - {name: init-sql, mountPath: /etc/pgha-sql}
 {{- end }}
             - {name: shm, mountPath: /dev/shm}
-            - {name: config, mountPath: /docker-entrypoint-initdb.d/admin.sh, subPath: admin.sh}
             - {name: gateway, mountPath: /run/pgha-gateway, readOnly: true}
 {{- if include "pgha.etcdTLS" . }}
             - {name: etcd-tls, mountPath: /etc/pgha-etcd-tls}

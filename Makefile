@@ -145,8 +145,7 @@ test: ## Fast unit tests, a short simulation and the main scenarios; under 10 mi
 
 .PHONY: test-go
 test-go: ## The fast unit tests that need only Go, and a short simulation; no root, and installs nothing
-	@$(UNIT) -skip '^($(shell grep '^Test' test/needs-system.txt | paste -sd '|'))$$' \
-		$(filter-out $(shell grep '^\./' test/needs-system.txt),$(FAST_PKGS))
+	@$(UNIT) -short $(FAST_PKGS)
 	@$(MAKE) sim-short
 
 .PHONY: test-go-isolated
@@ -173,7 +172,7 @@ GATE = set -f; PGHA_BUILD_VERSION=$(firstword $(subst +, ,$(VERSION))) PATRONI_R
 	WAL_G='$(abspath $(WAL_G))' tools/gate.sh
 
 .PHONY: release-check
-release-check: ## The stages that a release must pass; takes hours, and resumes
+release-check: ## The stages that a release must pass; under two hours, and resumes
 	@$(GATE) release $(STAGES)
 
 .PHONY: nightly
@@ -328,7 +327,7 @@ backups: export PGHA_PREVIOUS_BIN := $(CURDIR)/bin/$(PREVIOUS_RELEASE)
 backups: build build-dump bin/$(PREVIOUS_RELEASE)/pgha-agent ## Test backups, restores and dumps; needs npm, and micromamba or weed
 	@tools/deps.sh dumps
 	@weed=$$(tools/seaweedfs.sh); azurite=$$(tools/azurite.sh); $(IN_MEMORY) PATH=$$azurite:$$PATH PGHA_WEED=$$weed $(STAGE) backups \
-		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m $(TEST_ARGS) ./test/integration/backup
+		go test -tags 'integration backups' -count=1 -parallel 5 -timeout 60m $(TEST_ARGS) ./test/integration/backup
 
 # make histories HISTORIES=1 SEED=7 repeats the events of one history. Further histories have the following seeds.
 HISTORIES ?= 6

@@ -42,6 +42,7 @@ func startEtcd(t *testing.T) dcs.Store {
 }
 
 func TestOperation_LifecycleOnEtcd(t *testing.T) {
+	pgtest.NeedSystem(t)
 	store := startEtcd(t)
 	waitFor := func(id uint64, condition func(Record) bool) {
 		t.Helper()

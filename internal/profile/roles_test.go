@@ -13,6 +13,7 @@ import (
 )
 
 func TestRoles_AdminManagesTheDatabaseButNotTheServer(t *testing.T) {
+	pgtest.NeedSystem(t)
 	verifier, err := postgres.SCRAMVerifier("secret")
 	if err != nil {
 		t.Fatal(err)

@@ -20,7 +20,10 @@ import (
 
 // The tests in this file are not parallel, because a node's fault affects all releases.
 
-func TestKubeNode_PauseKeepsSessionsAndPowerLossFailsOver(t *testing.T) { disturbNodes(t, 1) }
+func TestKubeNode_PauseKeepsSessionsAndPowerLossFailsOver(t *testing.T) {
+	nightly(t)
+	disturbNodes(t, 1)
+}
 
 // TestBench_Nodes measures the outages of both faults. Use an idle machine.
 func TestBench_Nodes(t *testing.T) { disturbNodes(t, runs()) }

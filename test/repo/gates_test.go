@@ -76,7 +76,7 @@ func TestGates_ListsNameExistingTests(t *testing.T) {
 	t.Parallel()
 	tests := testNames(t)
 	listed := regexp.MustCompile(`(?m)(?:^|[ |=])(Test[A-Z]\w*_\w+)`)
-	for _, list := range []string{"Makefile", "test/stages.txt", "test/needs-system.txt"} {
+	for _, list := range []string{"Makefile", "test/stages.txt"} {
 		for _, name := range listed.FindAllStringSubmatch(string(read(t, list)), -1) {
 			if !tests[name[1]] {
 				t.Errorf("%s lists %s, which does not exist", list, name[1])

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // Callbacks that move an IP address depend on the correct role at every step.
@@ -154,6 +155,7 @@ func TestWithoutJob(t *testing.T) {
 
 // The test reruns itself with NoNewPrivileges, as set by the packaged unit.
 func TestCheckPrivileges_WarnsOnce(t *testing.T) {
+	pgtest.NeedSystem(t)
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		t.Fatal(err)

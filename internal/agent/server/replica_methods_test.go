@@ -127,6 +127,7 @@ func TestCanRestore_SlowListingDoesNotPreventBootstrap(t *testing.T) {
 
 // Regression: an adopted server first runs as a standby, so its pg_control still had the previous wal_log_hints.
 func TestRewindObstacles_AdviseHintsOnlyIfDisabled(t *testing.T) {
+	pgtest.NeedSystem(t)
 	bin, data := pgtest.BinDir(t), filepath.Join(pgtest.Dir(t), "data")
 	pgtest.Run(t, filepath.Join(bin, "initdb"), "--no-sync", "--data-checksums", data)
 	pgtest.Run(t, filepath.Join(bin, "pg_checksums"), "--no-sync", "--disable", data)

@@ -81,6 +81,7 @@ func version(t *testing.T, name string) int {
 }
 
 func TestPrograms_TableHasEveryOption(t *testing.T) {
+	pgtest.NeedSystem(t)
 	for _, tr := range trials() {
 		major := version(t, tr.program.Name)
 		help := run(t, tr.program.Name, []string{"--help"})
@@ -105,6 +106,7 @@ func TestPrograms_TableHasEveryOption(t *testing.T) {
 
 // The program accepts every option that the table passes, and rejects every value that the table refuses.
 func TestPrograms_TableMatchesPrograms(t *testing.T) {
+	pgtest.NeedSystem(t)
 	for _, tr := range trials() {
 		t.Run(tr.program.Name, func(t *testing.T) {
 			major := version(t, tr.program.Name)

@@ -125,6 +125,7 @@ func TestReconfigure_AddsPoolerAndKeepsLocalFile(t *testing.T) {
 }
 
 func TestLoadConfig_RefusesFileOfAnotherUser(t *testing.T) {
+	pgtest.NeedSystem(t)
 	first := firstHost(t, func(*Options) {})
 	writeFiles(t, first)
 	local := config.LocalFile(first.ConfigFile)
@@ -230,6 +231,7 @@ func TestToken_CarriesListOfRepositories(t *testing.T) {
 
 // The test runs as root, as init does.
 func TestFileChanges_RefusesDirectoryOfAnotherUser(t *testing.T) {
+	pgtest.NeedSystem(t)
 	p := firstHost(t, func(*Options) {})
 	link := p.PoolerCertificateFile()
 	if err := errors.Join(hostdir.CheckDirectory(p.ConfigFile), hostdir.CheckDirectory(link),

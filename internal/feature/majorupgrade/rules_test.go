@@ -14,6 +14,7 @@ import (
 )
 
 func TestCheckRules_NewVersionJudges(t *testing.T) {
+	pgtest.NeedSystem(t)
 	t.Parallel()
 	dir, bin := pgtest.Dir(t), pgtest.Installed(t)
 	pg, err := postgres.New(postgres.Options{DataDir: filepath.Join(dir, "data"), StateDir: dir}, zap.NewNop())

@@ -34,6 +34,7 @@ func TestSlots_RetainedWAL(t *testing.T) {
 }
 
 func TestVolumes_WALOnlyIfSeparate(t *testing.T) {
+	pgtest.NeedSystem(t)
 	data, wal := t.TempDir(), t.TempDir()
 	pgtest.MountTmpfs(t, data, "4m")
 	pgtest.MountTmpfs(t, wal, "2m")

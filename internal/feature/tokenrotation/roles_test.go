@@ -10,6 +10,7 @@ import (
 )
 
 func TestListLogins_NamesEveryPlantedRole(t *testing.T) {
+	pgtest.NeedSystem(t)
 	s := pgtest.Start(t)
 	conn, err := pgx.Connect(t.Context(), s.DSN())
 	if err != nil {

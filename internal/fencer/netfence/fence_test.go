@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // inNamespace moves the test into a new network namespace. Like the fence, this needs root; without it the test fails
@@ -339,6 +341,7 @@ func BenchmarkRenew(b *testing.B) {
 // TestMain lets the test binary act as the unprivileged and short-lived helper processes.
 func TestMain(m *testing.M) {
 	if len(os.Args) != 4 || strings.HasPrefix(os.Args[1], "-") {
+		pgtest.PackageNeedsSystem()
 		os.Exit(m.Run())
 	}
 	if err := runHelper(os.Args[1], os.Args[2], os.Args[3]); err != nil {

@@ -15,6 +15,7 @@ import (
 )
 
 func TestCheck_ServerJudges(t *testing.T) {
+	pgtest.NeedSystem(t)
 	dir, bin := pgtest.Dir(t), pgtest.Installed(t)
 	data := datadir.New(filepath.Join(dir, "data"), dir, pgtest.Credential(t), zap.NewNop())
 	pgtest.Run(t, filepath.Join(bin, "initdb"), "--no-sync", "--auth=trust", "--locale=C", "--pgdata="+data.Path())

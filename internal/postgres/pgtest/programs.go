@@ -20,6 +20,7 @@ var cachedBinDir string
 
 // Main runs the tests of a package with the programs from Programs, checks for leaked goroutines, and exits.
 func Main(m *testing.M) {
+	PackageNeedsSystem()
 	dir, remove, err := Programs()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "could not prepare PostgreSQL for tests:", err)

@@ -83,6 +83,7 @@ func TestSearch_FindsProgramsWithoutBinDir(t *testing.T) {
 }
 
 func TestMajorVersionAs_HidesEnvironmentFromOtherUser(t *testing.T) {
+	pgtest.NeedSystem(t)
 	dir := pgtest.Dir(t)
 	fakeServer(t, dir, "postgres", "'${SECRET_OF_ROOT:-15}'")
 	t.Setenv("SECRET_OF_ROOT", "99")

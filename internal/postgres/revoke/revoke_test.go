@@ -29,6 +29,7 @@ func (c *heldConn) Write(b []byte) (int, error) {
 }
 
 func TestEndRole_LeavesNoUseOfTheOldPassword(t *testing.T) {
+	pgtest.NeedSystem(t)
 	ctx, hba := t.Context(), filepath.Join(pgtest.Dir(t), "hba.conf")
 	must := func(err error) {
 		t.Helper()

@@ -106,6 +106,7 @@ func (a *azurite) container(ctx context.Context, method, query string) (string, 
 // The cluster starts with a wrong key, continues with the right one, and then with a SAS token, which the chart's
 // profile for AKS uses.
 func TestBackup_Azure(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	azure, include := newAzurite(t), pgtest.Dir(t)
 	setKey := func(kind, key string) {

@@ -19,6 +19,7 @@ import (
 
 // While the repository is unavailable, the primary writes more WAL than its volume holds.
 func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	const size, reserve = 256 << 20, 96 << 20
 	s := harness.NewBackupScenario(t, cluster.Options{

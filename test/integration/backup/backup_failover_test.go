@@ -121,6 +121,7 @@ func TestBackup_LostPrimariesLeaveNoGap(t *testing.T) {
 
 // The archiver of the primary has a backlog, and is suspended in the middle of it, when PostgreSQL crashes.
 func TestBackup_AsynchronousArchiverLeavesNoGap(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.NewBackupScenario(t, cluster.Options{}, nil)
 	old := s.WaitStable()

@@ -14,6 +14,7 @@ import (
 
 // Settings and names that have nothing to do with backups must not prevent one, or make it useless.
 func TestBackup_HostileSettingsAndNames(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dumps := map[string]any{"logical": map[string]any{"to": filepath.Join(pgtest.Dir(t), "dumps")}}
 	s := harness.NewBackupScenario(t, cluster.Options{}, dumps)

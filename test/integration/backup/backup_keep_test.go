@@ -136,6 +136,7 @@ func TestBackup_OldHostsStayOutOfArchive(t *testing.T) {
 
 // Hosts that never stopped, or that run an older version, can still archive a timeline that descends from the owner's.
 func TestBackup_LeaderRecordsForeignTimeline(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.NewBackupScenario(t, cluster.Options{Names: harness.OnlyPrimary()}, nil)
 	m := s.WaitStable()

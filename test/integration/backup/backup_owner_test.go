@@ -90,6 +90,7 @@ func handWritten(t *testing.T, dir, scope, command string, bootstrap map[string]
 // A copy that inherits a hand-written archive_command must not write to the original's stanza, even if the backup is from
 // before pgha and the command is a script.
 func TestBackup_CopyWithHandWrittenCommand(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	repo, script := filepath.Join(dir, "repo"), filepath.Join(dir, "pgbackrest-push")
@@ -197,6 +198,7 @@ func TestBackup_DisasterRecovery(t *testing.T) {
 
 // pgBackRest acknowledges the segments that it drops at archive-push-queue-max, so only its repository shows the gap.
 func TestBackup_GapWithHandWrittenCommand(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	repo, config := filepath.Join(dir, "repo"), "--config="+filepath.Join(dir, "prod.conf")
@@ -213,6 +215,7 @@ func TestBackup_GapWithHandWrittenCommand(t *testing.T) {
 
 // Behind a script, pgha cannot list the repository.
 func TestBackup_DroppedSegmentsBehindScript(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	script, full := filepath.Join(dir, "pgbackrest-push"), filepath.Join(dir, "full")
@@ -233,6 +236,7 @@ func TestBackup_DroppedSegmentsBehindScript(t *testing.T) {
 
 // A restore brings back an earlier password. pgha sets the current one again, with another salt than PgBouncer has.
 func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	o := harness.PoolerOptions()
 	o.Poolers = 1
@@ -257,6 +261,7 @@ func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
 
 // A standby cluster is created and fed from the other site's repository, and continues it after its promotion.
 func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	far := harness.NewBackupScenario(t, cluster.Options{Names: harness.OnlyPrimary()}, nil)
 	primary := far.Members[0]

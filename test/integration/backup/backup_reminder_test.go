@@ -16,6 +16,7 @@ import (
 
 // After a recovery to an earlier point, pgBackRest's newest backup belongs to the discarded history.
 func TestBackup_ManualRecoveryNeedsNewBackup(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	run := func(args ...string) {

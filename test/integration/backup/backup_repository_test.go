@@ -33,6 +33,7 @@ func moveEntries(s *harness.Scenario, from, to string) {
 }
 
 func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dumps := pgtest.Dir(t)
 	s := harness.NewBackupScenario(t, cluster.Options{}, map[string]any{"logical": map[string]any{"to": dumps}})
@@ -81,6 +82,7 @@ func TestBackup_EmptyDirectoryIsNoNewRepository(t *testing.T) {
 }
 
 func TestBackup_RetentionIsATimeAndFreesFullRepository(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256m,mode=0777"); err != nil {
@@ -110,6 +112,7 @@ func TestBackup_RetentionIsATimeAndFreesFullRepository(t *testing.T) {
 }
 
 func TestBackup_OrdinaryRoleCannotHoldLock(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.New(t, cluster.Options{})
 	const admitted = `SELECT string_agg(rolname, ' ' ORDER BY rolname) FROM pg_roles
@@ -120,6 +123,7 @@ func TestBackup_OrdinaryRoleCannotHoldLock(t *testing.T) {
 }
 
 func TestBackup_RestoreRevivesNoFormerToken(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{})
 	const former = "pgha1-AAAAAAAAAAAAAAAAAAAAAAAAAA-000000"

@@ -15,6 +15,7 @@ import (
 
 // A damaged record in the last archived segment fails the restore, and the target in the error can be reached.
 func TestBackup_RestoreStopsAtDamagedRecord(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.NewBackupScenario(t, cluster.Options{}, map[string]any{
 		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "none"}},

@@ -119,6 +119,7 @@ func newRunbookScenario(t *testing.T, names ...string) *harness.BackupScenario {
 }
 
 func TestBackup_RunbookMemberAndNode(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRunbookScenario(t)
 	a, b := s.Member("a"), s.Member("b")
@@ -168,6 +169,7 @@ func TestBackup_RunbookCluster(t *testing.T) {
 }
 
 func TestBackup_RunbookRegion(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	const section = "A region is lost"
 	near := newRunbookScenario(t, harness.OnlyPrimary()...)

@@ -155,6 +155,7 @@ func checkNoSecret(s *harness.Scenario, secrets ...string) {
 }
 
 func TestBackup_S3Faults(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s3 := newFaultyS3(t)
 	s3.deny.Store(new("/"))
@@ -235,6 +236,7 @@ func failoverOutage(t *testing.T, hungRepository bool) time.Duration {
 
 // The restore_command that pgha.backup sets must not keep a standby from voting, streaming or being promoted.
 func TestBackup_FailoverWithHungRepository(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	failoverOutage(t, true)
 }

@@ -23,6 +23,7 @@ import (
 
 // PostgreSQL archives a timeline's history file only at the promotion, and no restore along that timeline works without it.
 func TestBackup_RepositoryNewerThanTimeline(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.New(t, cluster.Options{BackupWorker: true})
 	s.MustPghactl("switchover", "--force")
@@ -44,6 +45,7 @@ func TestBackup_RepositoryNewerThanTimeline(t *testing.T) {
 }
 
 func TestBackup_AddedToRunningCluster(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir, bin := pgtest.Dir(t), pgtest.Dir(t)
 	s := harness.New(t, cluster.Options{
@@ -91,6 +93,7 @@ func TestBackup_AddedToRunningCluster(t *testing.T) {
 }
 
 func TestBackup_WALG(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir, path := pgtest.Dir(t), "PATH="+walgtest.Path(t)
 	s := harness.New(t, harness.WithBackup(cluster.Options{

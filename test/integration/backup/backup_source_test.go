@@ -102,6 +102,7 @@ func TestBackup_ReplicaFromBackup(t *testing.T) {
 
 // A restore and a demotion both end a timeline with a shutdown. A demotion also archives the partly filled segment.
 func TestBackup_NewClusterAtEndOfTimeline(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{Scope: "prod", Names: harness.OnlyPrimary()})
 	only := s.WaitStable()

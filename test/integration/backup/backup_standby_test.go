@@ -90,6 +90,7 @@ func TestBackup_FromStandby(t *testing.T) {
 }
 
 func TestBackup_FromStandbyInterrupted(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s3 := newFaultyS3(t)
 	s := harness.New(t, s3.options(cluster.Options{}))
@@ -149,6 +150,7 @@ func TestBackup_FromStandbyInterrupted(t *testing.T) {
 }
 
 func TestBackup_DumpFromStandby(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	o := cluster.Options{Names: oneStandby(), Parameters: map[string]any{
 		"max_standby_streaming_delay": 0, "hot_standby_feedback": "off", // the dump must protect its rows itself
@@ -224,6 +226,7 @@ func freezeDump(s *harness.Scenario, m *cluster.Member) (resume func()) {
 }
 
 func TestBackup_OutOfMemorySparesPostgres(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	o := cluster.Options{Names: harness.OnlyPrimary()}
 	s := harness.NewBackupScenario(t, o, map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}})

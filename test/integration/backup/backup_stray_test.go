@@ -117,6 +117,7 @@ func TestBackup_StrayTimelineNeedsChoice(t *testing.T) {
 
 // A member starts with WAL that waits for its archiver, which would be faster than a check in the background.
 func TestBackup_HandWrittenCommandWaitsForOwner(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	bin := wrappedPgBackRest(t, `test -e $dir/down && exit 1; case "$*" in *info*) sleep 3;; esac`)
@@ -169,6 +170,7 @@ func TestBackup_HandWrittenCommandWaitsForOwner(t *testing.T) {
 
 // The listing of the WAL takes longer than any other command of init may, and than a request to an agent.
 func TestBackup_SlowListingStopsNoRestore(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	bin := wrappedPgBackRest(t, `case "$*" in *repo-ls*) test -e $dir/slow && sleep 125 && echo >>$dir/delayed;; esac`)
 	env := func(string) []string { return []string{"PATH=" + bin + ":" + os.Getenv("PATH")} }

@@ -14,6 +14,7 @@ import (
 
 // Empty members with the settings of a lost cluster create no database. With take_over_at they restore it, once.
 func TestBackup_TakeOver(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.NewBackupScenario(t, cluster.Options{Names: harness.OnlyPrimary()}, nil)
 	old := s.Members[0]

@@ -135,6 +135,7 @@ func waitReleased(s *harness.Scenario, primary *cluster.Member, segment string) 
 
 // While the repository is unavailable, the primary writes WAL until its volume is full.
 func TestBackup_DropWALRevivesFullPrimary(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.NewBackupScenario(t, cluster.Options{
 		Names: harness.OnlyPrimary(), Volumes: map[string]int64{"a": 256 << 20},

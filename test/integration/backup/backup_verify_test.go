@@ -119,6 +119,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 
 // The test restore runs on schedule, on a member with enough space, and never writes to a live tablespace.
 func TestBackup_VerifyOnSchedule(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := harness.NewBackupScenario(t, cluster.Options{Names: harness.OnlyPrimary(), Volumes: map[string]int64{"a": 500 << 20}}, nil)
 	m := s.Members[0]

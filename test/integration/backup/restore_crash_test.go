@@ -84,6 +84,7 @@ func acceptInBackground(s *harness.Scenario, survivor *cluster.Member) (wait fun
 }
 
 func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	// The store must stay available while two hosts are down.
 	g, o := newGates(t, cluster.Options{Etcd: cluster.EtcdExternal, TTL: expiringTTL})

@@ -44,6 +44,7 @@ func TestBackup_UndoFromDiscardedBackup(t *testing.T) {
 }
 
 func TestBackup_CopyKeepsSettingsAndAvoidsDamagedPages(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{Names: harness.OnlyPrimary()})
 	only := s.WaitStable()
@@ -78,6 +79,7 @@ func TestBackup_CopyKeepsSettingsAndAvoidsDamagedPages(t *testing.T) {
 
 // A test server that was restored by hand has archived a timeline of its own.
 func TestBackup_RestoreIgnoresForeignTimeline(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{Names: oneStandby()})
 	primary := s.WaitStable()

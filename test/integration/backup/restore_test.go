@@ -21,6 +21,7 @@ import (
 )
 
 func TestBackup_RestoreToEachTarget(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{})
 	primary := s.WaitStable()
@@ -62,6 +63,7 @@ func TestBackup_RestoreToEachTarget(t *testing.T) {
 
 // Each mistake is the first transaction after the target, so PostgreSQL alone would replay all of it but the commit.
 func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{Parameters: map[string]any{"allow_in_place_tablespaces": "on"}})
 	primary := s.WaitStable()
@@ -98,6 +100,7 @@ func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
 }
 
 func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{})
 	primary := s.WaitStable()
@@ -145,6 +148,7 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 }
 
 func TestBackup_RestoredMemberIsNeverElected(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	// The restored member must be the only candidate, with a working store, for twice the TTL.
 	s := newRestoreScenario(t, cluster.Options{Names: oneStandby(), Etcd: cluster.EtcdExternal, TTL: 5 * time.Second})
@@ -216,6 +220,7 @@ func TestBackup_RestoreInPlace(t *testing.T) {
 
 // The archive of a lost primary usually ends within a record, so replay never reaches the end of the last segment.
 func TestBackup_RestoreEndsInIncompleteRecord(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	for name, size := range map[string]int{"small": 64 << 10, "larger than a segment": 2 * harness.WALSegmentSize} {
 		t.Run(name, func(t *testing.T) {
@@ -255,6 +260,7 @@ func restoreEmptyMember(s *harness.Scenario) {
 }
 
 func TestBackup_RestoreDeclaredOncePerID(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{})
 	declare := func(id, at string) {
@@ -300,6 +306,7 @@ func patchDynamicConfig(s *harness.Scenario, body any) {
 }
 
 func TestBackup_RestoreRejectsBadTargets(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	s := newRestoreScenario(t, cluster.Options{Names: oneStandby()})
 	primary := s.WaitStable()

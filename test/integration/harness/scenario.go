@@ -39,7 +39,7 @@ func Main(m *testing.M) {
 // installed binaries instead.
 var PostgresBin string
 
-// Long leaves a test to the release check, or to the nightly stages: go test -short omits it.
+// Long leaves a test to a later gate than the other tests of its package: go test -short omits it.
 func Long(t *testing.T) {
 	t.Helper()
 	if testing.Short() {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/pki/pkitest"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // writeKeyPair writes a certificate and its unencrypted key.
@@ -29,6 +30,7 @@ func writeKeyPair(t *testing.T) (certFile, keyFile string) {
 
 // openssl encrypts the keys, in the formats that its various versions write.
 func TestLoadKeyPair_EncryptedKeys(t *testing.T) {
+	pgtest.NeedSystem(t)
 	certFile, keyFile := writeKeyPair(t)
 	for name, args := range map[string][]string{
 		"aes-256 sha256": {"pkcs8", "-topk8", "-v2", "aes-256-cbc", "-v2prf", "hmacWithSHA256"},
@@ -55,6 +57,7 @@ func TestLoadKeyPair_EncryptedKeys(t *testing.T) {
 }
 
 func TestDecryptKey_ReportsWrongPasswordAndDamage(t *testing.T) {
+	pgtest.NeedSystem(t)
 	_, keyFile := writeKeyPair(t)
 	good, err := exec.Command("openssl", "pkcs8", "-topk8", "-v2", "aes-256-cbc", "-in", keyFile, "-passout", "pass:right").Output()
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestEvidence_Identity(t *testing.T) {
@@ -101,6 +102,7 @@ func TestCommandRepository_Split(t *testing.T) {
 }
 
 func TestCommandRepository_InspectsWALG(t *testing.T) {
+	pgtest.NeedSystem(t)
 	t.Setenv("PATH", walgtest.Path(t))
 	r := commandRepository{proc.Runner{Log: zap.NewNop()}, "WALG_FILE_PREFIX=" + t.TempDir() + " wal-g wal-push %p"}
 	if got, err := r.inspect(t.Context()); err != nil || got != (Contents{Initialized: true}) {

@@ -15,6 +15,7 @@ import (
 )
 
 func TestCheckEnd_AcceptsOnlyThePlannedPosition(t *testing.T) {
+	pgtest.NeedSystem(t)
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

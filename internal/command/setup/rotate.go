@@ -33,7 +33,7 @@ type rotation struct {
 // o, it uses Force and Format.
 func RotateToken(ctx context.Context, o Options, console Console) error {
 	o.Config = hostfile.DefaultConfig
-	if err := o.Validate(); err != nil {
+	if err := o.validate(); err != nil {
 		return err
 	}
 	r := &rotation{flags: o, console: console, next: hostfile.NewSecret()}

@@ -32,3 +32,10 @@ func TestRetry_EndsWithLastError(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// The command has none of the flags that describe a host.
+func TestRotateToken_ValidatesOnlyItsOwnFlags(t *testing.T) {
+	if err := RotateToken(t.Context(), Options{Format: "xml"}, Console{}); err == nil || !strings.Contains(err.Error(), "xml") {
+		t.Errorf("got %v", err)
+	}
+}

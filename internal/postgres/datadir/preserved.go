@@ -50,22 +50,19 @@ func (d *Dir) WriteManifest(dir, path string, redundant bool) error {
 	return d.WriteFile(filepath.Join(dir, manifestFile), text, 0o600)
 }
 
-// redundantName matches the names with which v0.1.0, which wrote no manifest, marked redundant data. The last number of
+// redundantName matches the names of redundant data. Earlier releases wrote no manifest. The last number of
 // saved WAL is its count of transactions.
 var redundantName = regexp.MustCompile(`Z-(nothing-lost|rewound-wal-\d+-[0-9A-F]+-[0-9A-F]+-0)$`)
 
-// isRedundant reads the manifest of preserved data. If that is invalid, the data may be unique.
+// isRedundant reads the manifest of preserved data. Without a valid one, the name decides: only the newest items that
+// may be unique are kept, so counting a redundant one among them could displace one that is.
 func isRedundant(path string) bool {
+	var m manifest
 	text, err := fsutil.ReadSmall(filepath.Join(path, manifestFile), fsutil.SmallFileMax)
-	if errors.Is(err, fs.ErrNotExist) {
-		// Only the newest items that may be unique are kept, so counting this one among them could displace one that is.
+	if err != nil || json.Unmarshal(text, &m) != nil || m.Directory != filepath.Base(path) {
 		return redundantName.MatchString(path)
 	}
-	var m manifest
-	if err != nil || json.Unmarshal(text, &m) != nil {
-		return false
-	}
-	return m.Redundant && m.Directory == filepath.Base(path)
+	return m.Redundant
 }
 
 // ListPreserved returns the preserved data, newest first.

@@ -16,9 +16,10 @@ func TestListPreserved_Redundant(t *testing.T) {
 	}{
 		{"replaced", `{"directory": "` + stamp + `replaced", "redundant": true}`, true},
 		{"nothing-lost", `{"directory": "` + stamp + `nothing-lost", "redundant": false}`, false},
-		{"nothing-lost", `{"directory": "` + stamp + `replaced", "redundant": true}`, false},
-		{"nothing-lost", `{"directory": `, false},
-		// v0.1.0 wrote no manifest.
+		// Without a valid manifest, the name decides.
+		{"replaced", `{"directory": "` + stamp + `nothing-lost", "redundant": true}`, false},
+		{"nothing-lost", `{"directory": "` + stamp + `replaced", "redundant": false}`, true},
+		{"nothing-lost", `{"directory": `, true},
 		{"nothing-lost", "", true},
 		{"rewound-wal-1-0-3000000-0", "", true},
 		{"replaced", "", false},

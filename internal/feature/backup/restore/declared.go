@@ -65,6 +65,7 @@ func (d *Declared) Service() feature.Service {
 }
 
 func (d *Declared) run(ctx context.Context, env feature.Env) error {
+	joined := env.Member.State().Joined // first, because the snapshot is empty until then
 	snapshot, want := d.Planner.Snapshot(), d.Settings()
 	if err := d.expireRequest(ctx, env, snapshot); err != nil {
 		return err
@@ -72,7 +73,7 @@ func (d *Declared) run(ctx context.Context, env feature.Env) error {
 	if err := d.remember(storedIDs(snapshot)); err != nil {
 		return err
 	}
-	if err := d.refuseInherited(env, snapshot, want); err != nil {
+	if err := d.refuseInherited(joined, snapshot, want); err != nil {
 		return err
 	}
 	refused, used := d.saved[want.ID]
@@ -127,7 +128,7 @@ func (d *Declared) expireRequest(ctx context.Context, env feature.Env, snapshot 
 
 // refuseInherited marks a declaration as used if it came with the cluster's first configuration or is present in a
 // standby cluster. It was then written for another cluster, whose used IDs are unknown here.
-func (d *Declared) refuseInherited(env feature.Env, snapshot dcs.Snapshot, want config.Restore) error {
+func (d *Declared) refuseInherited(joined bool, snapshot dcs.Snapshot, want config.Restore) error {
 	if _, used := d.saved[want.ID]; used || want.ID == "" {
 		return nil
 	}
@@ -140,7 +141,7 @@ func (d *Declared) refuseInherited(env feature.Env, snapshot dcs.Snapshot, want 
 	switch {
 	case inSnapshot && stored.StandbyCluster != nil:
 		return d.remember(usedIDs{want.ID: "it was present while the cluster was a standby cluster"})
-	case inSnapshot && unedited, env.Member.State().Joined && initialize.SystemID == "":
+	case inSnapshot && unedited, joined && initialize.SystemID == "":
 		return d.remember(usedIDs{want.ID: "it was already present when the cluster was created"})
 	}
 	return nil

@@ -172,7 +172,8 @@ func (r *resolver) setDirectories() {
 }
 
 func (r *resolver) setSuperuser() {
-	const username, password = "postgresql.authentication.superuser.username", "postgresql.authentication.superuser.password"
+	const account = "postgresql.authentication.superuser"
+	username, password := account+".username", account+".password"
 	// A file with the password is a whole configuration, such as Patroni's, whose other members derive nothing.
 	if r.file.IsSet(password) && !r.variables.IsSet(password) {
 		r.Superuser = cmp.Or(r.given(username), profile.Superuser)
@@ -223,7 +224,10 @@ func (r *resolver) setRoles() {
 	// The variables would add the section bootstrap, without which a member never creates a cluster.
 	if password := r.take("POSTGRES_ADMIN_PASSWORD"); password != "" && r.file.Has("bootstrap") {
 		r.setDefault("bootstrap.roles.admin_password", "PGHA_BOOTSTRAP_ROLES_ADMIN_PASSWORD", password)
-		r.setDefault("bootstrap.roles.database", "PGHA_BOOTSTRAP_ROLES_DATABASE", cmp.Or(r.Env["POSTGRES_DB"], r.Superuser))
+		// The agents work in the database postgres, so admin owns that only on request.
+		if database := cmp.Or(r.Env["POSTGRES_DB"], r.Superuser); r.Env["POSTGRES_DB"] != "" || database != "postgres" {
+			r.setDefault("bootstrap.roles.database", "PGHA_BOOTSTRAP_ROLES_DATABASE", database)
+		}
 	}
 	// Data from the official image has no replication role.
 	if r.DerivedSecret != "" && r.ReplicationRole != "" && r.hasData() && !r.host.Exists(r.SavedDir) {

@@ -127,7 +127,7 @@ func Repeat(
 			env.service.ended(lastError.text)
 			env.Tick(ctx, interval)
 		}
-		return nil
+		return nil //nolint:nilerr // the service ends only with ctx
 	}
 }
 

@@ -84,7 +84,7 @@ func (r Roles) createApp() []string {
 const (
 	// PoolerRoleComment marks the poolers' role as created by pgha. The password of any other role is never changed.
 	PoolerRoleComment = "Created by pgha for connection poolers"
-	// MarkPoolerRole, after ALTER ROLE, marks the role to which the lookup function responds. A name or a comment proves
+	// MarkPoolerRole follows ALTER ROLE, and marks the role to which the lookup function responds. A name or a comment proves
 	// nothing, because a role with CREATEROLE can choose both. Only a superuser can store an unknown parameter.
 	MarkPoolerRole = " SET pgha.pooler = on"
 )

@@ -115,12 +115,12 @@ func TestHeartbeat_FailsAfterResignation(t *testing.T) {
 func TestHeartbeat_HeldUntilNextIsDue(t *testing.T) {
 	const ms = time.Millisecond
 	for q, want := range map[api.HeartbeatQuery]time.Duration{
-		{"b", 50, 0, 250 * ms}:           0,
-		{"b", 50, at, 250 * ms}:          250 * ms,
-		{"b", 0, at, 250 * ms}:           250 * ms,
-		{"b", 50, at - 100*ms, 250 * ms}: 0,
-		{"b", 50, at + ms, 250 * ms}:     0,
-		{"b", 50, at, time.Hour}:         maxCheckWait,
+		{From: "b", Revision: 50, Echo: 0, Interval: 250 * ms}:           0,
+		{From: "b", Revision: 50, Echo: at, Interval: 250 * ms}:          250 * ms,
+		{From: "b", Revision: 0, Echo: at, Interval: 250 * ms}:           250 * ms,
+		{From: "b", Revision: 50, Echo: at - 100*ms, Interval: 250 * ms}: 0,
+		{From: "b", Revision: 50, Echo: at + ms, Interval: 250 * ms}:     0,
+		{From: "b", Revision: 50, Echo: at, Interval: time.Hour}:         maxCheckWait,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()

@@ -57,7 +57,7 @@ func (c Connection) Send(ctx context.Context, method, path, contentType string, 
 	if err != nil {
 		return nil, &UnsentError{err}
 	}
-	response, err := c.HTTP.Do(request) //nolint:gosec // the host is fixed
+	response, err := c.HTTP.Do(request)
 	if err != nil {
 		c.HTTP.CloseIdleConnections() // they probably lead to the same unresponsive server
 		if !connected.Load() {
@@ -83,7 +83,7 @@ func (c Connection) newRequest(ctx context.Context, method, path, contentType st
 		}
 		body = bytes.NewReader(encoded)
 	}
-	request, err := http.NewRequestWithContext(ctx, method, c.Server+path, body) //nolint:gosec // the host is fixed
+	request, err := http.NewRequestWithContext(ctx, method, c.Server+path, body)
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ func Exec(args []string) error {
 // client returns a command with the settings that the entrypoint has given the agent. It writes nothing.
 func (im *image) client(args []string) (command, error) {
 	if len(args) == 0 {
-		return command{}, errors.New("no program to run: use pgha-agent " + ExecCommand + " PROGRAM [ARGUMENT]...")
+		return command{}, errors.New("no program to run: use pgha-agent " + ExecCommand + " PROGRAM [ARGUMENTS]")
 	}
 	// The program reports an invalid file, unless its arguments name another.
 	file, _ := config.ReadGiven(cmp.Or(im.env["PGHACTL_CONFIG_FILE"], im.defaultConfig))

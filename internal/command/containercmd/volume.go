@@ -124,7 +124,7 @@ func findCluster(volume string) (found string) {
 			found = filepath.Join(volume, path)
 			return fs.SkipAll
 		}
-		return nil
+		return nil //nolint:nilerr // an unreadable directory is skipped
 	})
 	return found
 }

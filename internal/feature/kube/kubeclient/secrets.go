@@ -43,7 +43,7 @@ func (c *Client) GetSecret(ctx context.Context, name string) (s Secret, err erro
 func (c *Client) RoleSecret(ctx context.Context, name, role string) (map[string][]byte, error) {
 	s, err := c.GetSecret(ctx, name)
 	if kubeapi.IsStatus(err, http.StatusForbidden) || kubeapi.IsStatus(err, http.StatusNotFound) {
-		return nil, fmt.Errorf("Secret %s is missing or not accessible: add the role to the Helm value roles", name) //nolint:staticcheck // a Kubernetes kind
+		return nil, fmt.Errorf("Secret %s is missing or not accessible: add the role to the Helm value roles", name)
 	} else if err != nil {
 		return nil, err
 	}

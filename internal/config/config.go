@@ -524,6 +524,8 @@ type Pgha struct {
 	Objects *Declaration `yaml:"-"`
 	// DeclaredID is a fingerprint of Declared and Objects. It is empty if the member declares nothing.
 	DeclaredID string `yaml:"-"`
+	// DeclaredInvalid is set if the member declares nothing because its file has invalid cluster settings.
+	DeclaredInvalid bool `yaml:"-"`
 }
 
 // Delivery is the pgha.credentials section: how generated passwords reach applications.

@@ -346,6 +346,7 @@ func (c *Config) validateWithSavedSettings() error {
 	}
 	g := &c.Pgha
 	g.Declared = nil
+	g.DeclaredInvalid = true
 	g.Declaration, g.DeclaredID = "", ""
 	if b := c.Bootstrap; b != nil {
 		_, valid := (&validator{c: &Config{}}).dynamic("", b.DCS)

@@ -56,8 +56,11 @@ func TestLoad_InvalidClusterSettingsStopOnlyANewMember(t *testing.T) {
 				t.Fatalf("got the error %v", err)
 			}
 			if tt.starts {
+				if _, err := LoadClient(filepath.Join(dir, "pgha.yml"), nil); err != nil {
+					t.Errorf("pghactl could not use the file: %v", err)
+				}
 				err = c.Mistakes
-				if c.Pgha.Declared != nil || c.Pgha.DeclaredID != "" {
+				if c.Pgha.Declared != nil || c.Pgha.DeclaredID != "" || !c.Pgha.DeclaredInvalid {
 					t.Errorf("the member declares %v", c.Pgha.Declared)
 				}
 				if raw, err := c.InitialDynamic(); err != nil || !strings.Contains(string(raw), "quorum") {

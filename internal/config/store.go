@@ -118,15 +118,21 @@ func (v *validator) store() {
 		v.warn("kubernetes.namespace", "not set: pgha uses the namespace of the pod or context, "+
 			`but Patroni uses the namespace "default"; set it explicitly`)
 	}
-	if b := v.c.Bootstrap; b != nil {
-		if v.c.Pgha.BootstrapMembers == 0 {
-			v.warn("pgha.bootstrap_members",
-				"not set: if the Lease or the znode is lost, a member with an empty data directory "+
-					"may create an empty cluster; set it to the number of members")
-		}
-		if err := CheckDocumentStoreTTL(b.DCS); err != nil {
-			v.bad("bootstrap.dcs.ttl", fmt.Sprint(b.DCS["ttl"]), err.Error())
-		}
+}
+
+// documentStoreBootstrap checks the section bootstrap for Kubernetes and ZooKeeper. It does not concern clients.
+func (v *validator) documentStoreBootstrap() {
+	b := v.c.Bootstrap
+	if b == nil || v.c.Store().IsEtcd() {
+		return
+	}
+	if v.c.Pgha.BootstrapMembers == 0 {
+		v.warn("pgha.bootstrap_members",
+			"not set: if the Lease or the znode is lost, a member with an empty data directory "+
+				"may create an empty cluster; set it to the number of members")
+	}
+	if err := CheckDocumentStoreTTL(b.DCS); err != nil {
+		v.bad("bootstrap.dcs.ttl", fmt.Sprint(b.DCS["ttl"]), err.Error())
 	}
 }
 

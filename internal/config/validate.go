@@ -25,6 +25,7 @@ func (c *Config) Validate() error {
 	v.restAPI()
 	v.ctl()
 	v.store()
+	v.documentStoreBootstrap()
 	v.postgreSQL()
 	v.bootstrap()
 	v.watchdog()

@@ -49,7 +49,7 @@ func observe(env feature.Env) (in inputs) {
 		}
 	}
 	c := env.Settings().Config
-	if g := &c.Pgha; leader && (g.Declared == nil || hasInvalidDeclaration(g)) {
+	if g := &c.Pgha; leader && !g.DeclaredInvalid && (g.Declared == nil || hasInvalidDeclaration(g)) {
 		kv, _ := s.Get(dcs.KeyConfig)
 		in.file, in.configRevision = c, kv.ModRevision
 		in.agreed = !hasInvalidDeclaration(g) &&

@@ -78,6 +78,7 @@ const factsQuery = `SELECT json_object_agg(name, value) FROM (
 
 // hostScript runs the file that init writes for a single host. A pod has no systemd, so the agent starts etcd.
 const hostScript = `cd /var/lib/pgha
+umask 077
 pgha-agent init --hosts 127.0.0.1 --name db1 --config $PWD/pgha.yml --dry-run >new.yml
 mv new.yml pgha.yml
 pgha-agent tls secret >cluster.secret

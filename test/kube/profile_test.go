@@ -23,7 +23,11 @@ type difference struct {
 // differences lists all that distinguishes the default clusters. Before you add an entry, try to remove the difference
 // in internal/profile.
 var differences = []difference{
-	{`parameter (cluster_name|data_directory|(config|hba|ident|ssl_(ca|cert|key))_file)`, "", "names and paths"},
+	{
+		`parameter (cluster_name|data_directory|session_preload_libraries|(config|hba|ident|ssl_(ca|cert|key))_file)`, "",
+		"names and paths",
+	},
+	{`parameter lc_messages`, "host", "init names a locale, which containers leave to the user; both have English messages"},
 	{`parameter listen_addresses`, "image", "a container's network has only IPv4 by default"},
 
 	{`setting pgha\.tune`, "image", "a container without a memory limit shares its machine, often with the other members"},
@@ -51,7 +55,7 @@ var differences = []difference{
 	{`members of pg_monitor`, "image", "it has no role admin"},
 	{`owner of database app`, "", "app on hosts and admin in the chart; the image creates only POSTGRES_DB"},
 	{`privileges on database app`, "image", "it has no such database"},
-	{`privileges on database postgres`, "host", "only there do applications have a role other than admin"},
+	{`privileges on database postgres`, "host", "it is closed to ordinary roles where the role app exists"},
 	{`collation`, "host", "a new image replaces the C library, so containers avoid it; hosts get its updates in place"},
 }
 

@@ -187,8 +187,8 @@ func TestKubeCheck_InvalidSettingsDoNoHarm(t *testing.T) {
 	}
 
 	for values, problem := range map[string]string{
-		mistake: "ttl",
-		small + "pgHba: [host app app all scram-sha-256]": "no line admits the agent",
+		mistake: "bootstrap.dcs.ttl",
+		small + "pgHba: [host app app all scram-sha-256]": "declared_config_refused",
 	} {
 		r.must(r.tryHelm(values, "upgrade", "pg", chartDir, "--no-hooks",
 			"--values", r.valuesFiles[0], "--values", r.valuesFiles[1], "--values", "-"))

@@ -1,12 +1,15 @@
 package etcdserver
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/base/pki"
 )
@@ -44,7 +47,13 @@ func TestCallers_BroadcastFindsMembersThatCannotFindTheSender(t *testing.T) {
 		c.Seeds, c.AdvertisePeer, c.broadcastTo = nil, tt.advertised, tt.to
 		c.ListenPeer = strings.Replace(c.ListenPeer, "127.0.0.1:", "127.0.0.2:", 1)
 		c.setDefaults()
-		if err := c.followCallers(t.Context()); err != nil {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		err := c.followCallers(ctx)
+		for errors.Is(err, errAgain) { // as a starting member does after a late response
+			err = c.followCallers(ctx)
+		}
+		cancel()
+		if err != nil {
 			t.Fatalf("%s: %v", tt.name, err)
 		}
 		if found := slices.Contains(c.others(), cfgs[1].ListenClient); found != tt.found {

@@ -36,7 +36,7 @@ func TestLoad_KubernetesAndZooKeeper(t *testing.T) {
 func TestValidate_WarnsWithoutBootstrapMembers(t *testing.T) {
 	for members, want := range map[int]bool{0: true, 2: false} {
 		v := validator{c: &Config{ZooKeeper: &ZooKeeper{}, Bootstrap: &Bootstrap{}, Pgha: Pgha{BootstrapMembers: members}}}
-		v.store()
+		v.documentStoreBootstrap()
 		if got := strings.Contains(fmt.Sprint(v.c.Warnings), "may create an empty cluster"); got != want {
 			t.Errorf("with %d members: got warnings %v", members, v.c.Warnings)
 		}

@@ -101,6 +101,31 @@ func TestDeclared_StrictModeWaitsForFirstStandby(t *testing.T) {
 	}
 }
 
+func TestDeclared_InvalidValueReplacesNoValidOne(t *testing.T) {
+	for _, tt := range []struct {
+		stored   string
+		declared map[string]any
+		applied  bool
+	}{
+		{`{"synchronous_node_count": 2}`, map[string]any{"synchronous_node_count": "two"}, false},
+		{`{"failsafe_mode": true}`, map[string]any{"failsafe_mode": "ture"}, false},
+		{`{"synchronous_node_count": "two"}`, map[string]any{"synchronous_node_count": "two", "ttl": 40}, true},
+		{`{}`, map[string]any{"setting_of_a_later_version": 1}, true},
+	} {
+		set := &server.Settings{Config: new(config.Config)}
+		set.Config.Pgha.DeclaredID = "id"
+		set.Config.Pgha.Declared = tt.declared
+		snapshot := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(tt.stored), ModRevision: 5}}}
+		d := &declared{
+			Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set },
+			snapshot: func() dcs.Snapshot { return snapshot },
+		}
+		if due := d.work(new(election.View)) != nil; due != tt.applied {
+			t.Errorf("%v over %s: applied = %t", tt.declared, tt.stored, due)
+		}
+	}
+}
+
 func TestBecomesStrict_NotByPromotionOfStandbyCluster(t *testing.T) {
 	const strict = `"synchronous_mode": "quorum", "synchronous_mode_strict": true`
 	standby, primary := []byte(`{"standby_cluster": {"host": "remote"}, `+strict+`}`), []byte(`{`+strict+`}`)

@@ -240,6 +240,11 @@ func (d *declared) work(v *election.View) task.Work {
 			WithRemedy("give all members the same settings, then run pghactl reload"))
 		return nil
 	}
+	if mistake, found := newMistake(kv.Value, next); found {
+		d.report(problem.New(problem.DeclaredConfigRefused, "pgha.declared: could not apply the declared settings: %v", mistake).
+			WithRemedy("correct the settings on all members, then run pghactl reload"))
+		return nil
+	}
 	return func(ctx context.Context) error {
 		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 		if !reply.OK() {
@@ -256,6 +261,19 @@ func (d *declared) work(v *election.View) task.Work {
 		d.Log.Info("applied pgha.declared to the dynamic configuration")
 		return nil
 	}
+}
+
+// newMistake returns an invalid value that a change adds. The REST API accepts one, as Patroni does, and the agents then
+// use the default in place of the value that worked.
+func newMistake(before, after []byte) (config.Problem, bool) {
+	old := config.Ineffective(before)
+	for _, p := range config.Ineffective(after) {
+		if p.Kind == config.Invalid && !slices.Contains(old, p) {
+			p.Instead = ""
+			return p, true
+		}
+	}
+	return config.Problem{}, false
 }
 
 // becomesStrict reports whether a change of the dynamic configuration makes commits block that did not before. The

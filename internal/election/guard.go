@@ -449,7 +449,7 @@ func cloneViolation(v *View, a Clone) string {
 	_, requested := v.command(CommandReinit)
 	diverged := v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind
 	unusable := v.Result(JobStart).Class == ClassData && v.Local.Server == ServerDown
-	rewindable := v.diverged() == DivergenceRewind && v.Policy.UseRewind && !leader.Damaged()
+	rewindable := v.diverged() == DivergenceRewind && v.Policy.UseRewind && !leader.Damaged() && !mayHoldAcknowledged(v)
 	untried := rewindable && v.Result(JobRewind).Class == ClassPeer && v.Local.Reuse.Mismatch == ""
 	switch {
 	case untried && !requested && !unusable:

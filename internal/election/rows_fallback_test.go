@@ -55,5 +55,11 @@ func TestGuard_RefusesCloneAfterUnreachableRewind(t *testing.T) {
 		if why := Violation(v, do("test", cloneOf("a"))); (why != "") != refused {
 			t.Errorf("after failures of class %s: %q", class, why)
 		}
+		// Such data must not be rewound, so only the clone remains.
+		v.Local.DivergedCommits = true
+		v.Store.Cluster.LeaderEpoch.Unproven = v.Local.Timeline
+		if why := Violation(v, do("test", cloneOf("a"))); why != "" {
+			t.Errorf("with commits that may have been acknowledged, after failures of class %s: %q", class, why)
+		}
 	}
 }

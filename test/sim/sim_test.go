@@ -56,6 +56,7 @@ func corpus() []uint64 {
 		1152931198860939450, 1152921505506862384, 2305845349244339785,
 		629, 693, Moved + 15, Paused + 295, Paused + 511, 576472013441140708, 576460752308425483, Paused + 33,
 		Standby + 25, Standby + 1941, 17077637435298,
+		36036830693210410, // a member that could not reach its source for a rewind must then be cloned
 		54053350331002040, // clock drift shortens a lease of the document store
 		// the remote cluster loses WAL
 		576473260530007570, Standby + 2296, Sites + 2004, Standby + 7000039, Sites + 7000306, 9367523371680,

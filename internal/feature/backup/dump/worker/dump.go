@@ -124,7 +124,8 @@ func (j *job) begin(existing []entry, now time.Time) {
 	}
 	j.name = now.Format(timeLayout) + owner
 	for _, e := range existing {
-		if e.Name == j.name {
+		// Retention relies on the order of the names, so the cluster's dumps never share a second.
+		if owns(e.Name) && strings.HasPrefix(e.Name, now.Format(timeLayout)) {
 			now = now.Add(time.Second)
 			j.name = now.Format(timeLayout) + owner
 		}

@@ -8,10 +8,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/storedformat"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -253,7 +255,12 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	if err := store.RemoveMember(ctx, id); err != nil {
+	// etcd can pause while it closes its connections to a lost member, and a removal can be repeated.
+	err = store.RemoveMember(ctx, id)
+	for errors.Is(err, dcs.ErrUnavailable) && wait.Sleep(ctx, time.Second) {
+		err = store.RemoveMember(ctx, id)
+	}
+	if err != nil {
 		return m, errhint.With(err, "check the members before you retry: pghactl member list")
 	}
 	c.Record(ctx, "remove "+m.Name+" from etcd", "etcd ID "+m.EtcdID)

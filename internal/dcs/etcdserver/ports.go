@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -21,6 +22,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
 	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
 	"github.com/pgha/pgha/internal/base/admission"
@@ -52,7 +54,7 @@ func startEtcd(settings *embed.Config, log *zap.Logger) (e *embed.Etcd, stop fun
 	}()
 	if peer := settings.ListenPeerUrls[0]; peer.Scheme == "https" {
 		peerPort, err = listen(peer.Host, settings.PeerTLSInfo, log.With(zap.String("port", "peer")),
-			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
+			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout), closeSilentPeers)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -79,6 +81,20 @@ func startEtcd(settings *embed.Config, log *zap.Logger) (e *embed.Etcd, stop fun
 		e.Close()
 		peerPort.close(time.Second)
 	}, nil
+}
+
+// closeSilentPeers makes the kernel close an accepted connection whose data is not acknowledged. etcd otherwise keeps
+// writing to a lost member until the buffer is full. If that member is removed meanwhile, etcd waits for the blocked
+// write, and serves no request for seconds.
+func closeSilentPeers(o *transport.ListenerOptions) {
+	o.ListenConfig.Control = func(_, _ string, socket syscall.RawConn) error {
+		var optionErr error
+		err := socket.Control(func(fd uintptr) { // accepted sockets inherit it
+			timeout := int(rafthttp.DefaultConnWriteTimeout.Milliseconds())
+			optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, timeout)
+		})
+		return errors.Join(err, optionErr)
+	}
 }
 
 // serveClients serves gRPC, /version, /metrics and /health from the time when e is ready until p is closed.

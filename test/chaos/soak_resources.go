@@ -178,6 +178,9 @@ func (all readings) addStateDir(dir string) error {
 			entries, _ := os.ReadDir(path) // a directory that was just removed is empty
 			all.add("state directory: preserved data", reading{value: len(entries), limit: 2})
 			return fs.SkipDir
+		case d.IsDir() && filepath.Base(filepath.Dir(path)) == "credentials":
+			files++ // the first rotation of a role's password adds a dozen files at once
+			return fs.SkipDir
 		case strings.HasPrefix(d.Name(), "postgres.log"):
 			logs += int(info.Size())
 		case !d.IsDir():

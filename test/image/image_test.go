@@ -199,9 +199,10 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 		if leader := waitForCluster(t, a, 2); leader == "a" {
 			t.Error("the member that lost its data is the leader")
 		}
-		if out, err := sql(t, a, "SELECT count(*) FROM t"); out != "2" || err != nil {
-			t.Errorf("rows on the new a: %s %v", out, err)
-		}
+		until(t, "the new a has both rows", func() (bool, string) { // its predecessor may still be registered
+			out, err := sql(t, a, "SELECT count(*) FROM t")
+			return out == "2" && err == nil, fmt.Sprint(out, err)
+		})
 	}
 	recreate()
 	// Without a pause, the others may still be waiting for a lookup of the removed name.

@@ -54,7 +54,7 @@ func startEtcd(settings *embed.Config, log *zap.Logger) (e *embed.Etcd, stop fun
 	}()
 	if peer := settings.ListenPeerUrls[0]; peer.Scheme == "https" {
 		peerPort, err = listen(peer.Host, settings.PeerTLSInfo, log.With(zap.String("port", "peer")),
-			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout), closeSilentPeers)
+			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout), withPeerTimeout)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -83,10 +83,10 @@ func startEtcd(settings *embed.Config, log *zap.Logger) (e *embed.Etcd, stop fun
 	}, nil
 }
 
-// closeSilentPeers makes the kernel close an accepted connection whose data is not acknowledged. etcd otherwise keeps
+// withPeerTimeout makes the kernel close an accepted connection whose data is not acknowledged. etcd otherwise keeps
 // writing to a lost member until the buffer is full. If that member is removed meanwhile, etcd waits for the blocked
 // write, and serves no request for seconds.
-func closeSilentPeers(o *transport.ListenerOptions) {
+func withPeerTimeout(o *transport.ListenerOptions) {
 	o.ListenConfig.Control = func(_, _ string, socket syscall.RawConn) error {
 		var optionErr error
 		err := socket.Control(func(fd uintptr) { // accepted sockets inherit it

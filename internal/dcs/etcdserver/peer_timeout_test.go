@@ -11,10 +11,10 @@ import (
 )
 
 // A peer that reads nothing stands for a lost one: with a closed window, the data stays unacknowledged too.
-func TestCloseSilentPeers_EndsAnUnacknowledgedStream(t *testing.T) {
+func TestPeerTimeout_EndsAnUnacknowledgedStream(t *testing.T) {
 	t.Parallel()
 	l, err := transport.NewListenerWithOpts("127.0.0.1:0", "http",
-		transport.WithTimeout(time.Minute, time.Minute), closeSilentPeers)
+		transport.WithTimeout(time.Minute, time.Minute), withPeerTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package etcdserver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -243,6 +245,26 @@ func TestSeeds_CompleteListOverridesKnownMembers(t *testing.T) {
 // The leader applies its own removal, and serves clients for another second.
 func TestRemoval_StatusRequestDoesNotPanic(t *testing.T) {
 	t.Parallel()
+	// If a follower applies the removal first, it rejects the leader, which stops at once. That needs another cluster.
+	for range 10 {
+		m := leaderOfThree(t)
+		_, err := m.etcd.Server.RemoveMember(t.Context(), uint64(m.etcd.Server.MemberID()))
+		if errors.Is(err, etcderrors.ErrStopped) {
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if st := m.cfg.status(t.Context(), []string{"http://" + m.cfg.AdvertiseClient}); st != nil || m.isLearner() {
+			t.Errorf("the removed member reports %v", st)
+		}
+		return
+	}
+	t.Fatal("no leader has applied its own removal")
+}
+
+func leaderOfThree(t *testing.T) *Member {
+	t.Helper()
 	cfgs, _ := joinConfigs(t, "a", "b", "c")
 	var rs []*running
 	for i := range cfgs {
@@ -251,13 +273,12 @@ func TestRemoval_StatusRequestDoesNotPanic(t *testing.T) {
 		rs[i].wait(t)
 	}
 	voters(t, rs...)
-	m := rs[slices.IndexFunc(rs, func(r *running) bool {
-		return r.member.etcd.Server.Leader() == r.member.etcd.Server.MemberID()
-	})].member
-	if _, err := m.etcd.Server.RemoveMember(t.Context(), uint64(m.etcd.Server.MemberID())); err != nil {
-		t.Fatal(err)
-	}
-	if st := m.cfg.status(t.Context(), []string{"http://" + m.cfg.AdvertiseClient}); st != nil || m.isLearner() {
-		t.Errorf("the removed member reports %v", st)
-	}
+	leader := -1
+	eventually(t, "a member leads", func() (bool, string) {
+		leader = slices.IndexFunc(rs, func(r *running) bool {
+			return r.member.etcd.Server.Leader() == r.member.etcd.Server.MemberID()
+		})
+		return leader >= 0, "no leader"
+	})
+	return rs[leader].member
 }

@@ -327,7 +327,7 @@ backups: export PGHA_PREVIOUS_BIN := $(CURDIR)/bin/$(PREVIOUS_RELEASE)
 backups: build build-dump bin/$(PREVIOUS_RELEASE)/pgha-agent ## Test backups, restores and dumps; needs npm, and micromamba or weed
 	@tools/deps.sh dumps
 	@weed=$$(tools/seaweedfs.sh); azurite=$$(tools/azurite.sh); $(IN_MEMORY) PATH=$$azurite:$$PATH PGHA_WEED=$$weed $(STAGE) backups \
-		go test -tags 'integration backups' -count=1 -parallel 5 -timeout 60m $(TEST_ARGS) ./test/integration/backup
+		$(RERUN) go test -tags 'integration backups' -count=1 -parallel 5 -timeout 60m $(TEST_ARGS) ./test/integration/backup
 
 # make histories HISTORIES=1 SEED=7 repeats the events of one history. Further histories have the following seeds.
 HISTORIES ?= 6

@@ -23,14 +23,17 @@ func (m *Manager) watchRetention(ctx context.Context, env feature.Env) error {
 	var retry time.Time
 	for range env.Every(ctx, feature.TickInterval, m.hasTool) {
 		status, applied := m.repoStatus(), readState(m.host.Snapshot()).Retention
+		// A cluster that continues a repository expires nothing before its own first backup. This must not wait for the
+		// repository, or a change in that time would count as the first retention.
+		if tool := m.Tool(); applied == "" && tool != nil {
+			_, _ = m.updateState(ctx, func(s *state) { s.Retention = cmp.Or(s.Retention, tool.Retention()) }) // repeated
+			continue
+		}
 		if !status.ready || applied == status.tool.Retention() || time.Now().Before(retry) || !m.writing.TryLock() {
 			continue
 		}
-		var err error
-		if applied != "" { // a cluster that continues a repository expires nothing before its own first backup
-			err = m.expireAll(ctx, status.tool)
-			m.requestListing()
-		}
+		err := m.expireAll(ctx, status.tool)
+		m.requestListing()
 		m.writing.Unlock()
 		if err == nil {
 			_, err = m.updateState(ctx, func(s *state) { s.Retention = status.tool.Retention() })

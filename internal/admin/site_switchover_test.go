@@ -45,6 +45,12 @@ func TestSwitchSites_ResumesAfterDemotion(t *testing.T) {
 	to.expectRequests("a config")
 }
 
+func TestSwitchSites_RefusesOneClusterAsBothSites(t *testing.T) {
+	site := newStandbyCluster(t, "west")
+	expectError(t, switchSites(t.Context(), site, site), "both configurations lead to")
+	site.expectRequests()
+}
+
 func TestSwitchSites_UnsuitableTargetChangesNothing(t *testing.T) {
 	for _, tc := range []struct{ key, value, want string }{
 		{dcs.KeyInitialize, fmt.Sprint(systemID + 1), "different system identifiers"},

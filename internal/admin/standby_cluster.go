@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -287,6 +288,10 @@ func CheckSiteSwitchover(from, to *cluster.State) error {
 			"nothing was changed", to.Scope)
 	case !hasLeader:
 		return errhint.With(fmt.Errorf("cluster %s has no leader; nothing was changed", to.Scope), hint)
+	case slices.ContainsFunc(from.Members, func(m cluster.Member) bool { return m.APIURL == leader.APIURL }):
+		// A standby cluster would look like a switchover to resume, and be promoted beside its source.
+		return errhint.With(fmt.Errorf("both configurations lead to the cluster of %s; nothing was changed", leader.Name),
+			"name the writable site with -c, and the standby site with --promote")
 	case from.Config.Pause || to.Config.Pause:
 		return errors.New("a site switchover is not possible while either cluster is paused; nothing was changed")
 	case !from.Config.StandbyCluster && leader.ReplicationState != "streaming":

@@ -568,6 +568,10 @@ package-main: package-setup
 package-upgrade: package-setup package-previous
 	@$(CONTAINER_TEST) -run TestPackage_UpgradeFromPreviousRelease $(TEST_ARGS) ./test/packaging
 
+.PHONY: package-migration
+package-migration: package-setup ## Migrate Debian's Patroni and its stack, go back, and migrate again with a power cut
+	@$(CONTAINER_TEST) -run 'TestPackage_MigrationFromPatroni|TestPackage_MigrationFromHandWrittenCluster' $(TEST_ARGS) ./test/packaging
+
 .PHONY: package-life
 package-life: package-setup ## Take a cluster through the events of its life; TEST_ARGS=-events=a,b selects some
 	@$(CONTAINER_TEST) -run 'TestPackage_Life$(if $(findstring -events,$(TEST_ARGS)),,|TestDrivers_ThirdPartyPrograms)' \
@@ -580,7 +584,7 @@ package-incidents: package-setup ## Stage incidents, and follow the advice of pg
 .PHONY: package-test
 package-test: package-setup package-previous ## Follow the guides with the .deb on three systemd containers
 	@$(STAGE) client-image env STACK= tools/image.sh client
-	@$(CONTAINER_TEST) -skip 'TestPackage_(Life|Incidents)' $(TEST_ARGS) ./test/packaging
+	@$(CONTAINER_TEST) -skip 'TestPackage_(Life|Incidents|MigrationFromPatroni|MigrationFromHandWrittenCluster)' $(TEST_ARGS) ./test/packaging
 
 .PHONY: lint-workflows
 lint-workflows: ## Check the GitHub workflows with actionlint

@@ -66,6 +66,7 @@ nav:
   - Migrate:
       - how-to/adopt.md
       - how-to/migrate-from-patroni.md
+      - how-to/replace-patroni-daemon.md
       - reference/patroni-compatibility.md
       - how-to/migrate-deployments.md
       - comparison.md
@@ -99,6 +100,7 @@ nav:
       - development/features.md
       - development/settings.md
       - development/generated-files.md
+      - development/migration.md
       - development/stored-formats.md
       - development/interfaces.md
       - development/verification.md

@@ -10,7 +10,7 @@
 #                                source of the move on Kubernetes
 #     tools/image.sh release COMMIT  builds "pgha-release:COMMIT" from that commit, for the upgrade test of the chart
 #     tools/image.sh wal-g FILE  builds "pgha-wal-g" from "pgha" and this program, with the Dockerfile of the guide
-#     tools/image.sh host        builds "pgha-test-host", also with the tags "installed" and "applications", for the package test
+#     tools/image.sh host        builds "pgha-test-host", also with the tags "installed", "patroni" and "applications", for the package test
 #     tools/image.sh client      builds "pgha-test-client" for the package test: Ansible and database drivers
 #     tools/image.sh env         prints the variables with which podman finds these images
 #
@@ -197,6 +197,7 @@ EOF
             --build-arg "OTHER_SUITE=${other_suite[$stack]}" --build-arg "NEXT_SUITE=${next_suite[$stack]}" \
             -t pgha-test-host test/packaging
         podman build --network=host -t pgha-test-host:installed test/packaging/testdata/installed
+        podman build --network=host -t pgha-test-host:patroni test/packaging/testdata/patroni
         if [ "$stack" != bookworm ]; then # Debian 12 has no Miniflux
             podman build --network=host -t pgha-test-host:applications test/packaging/testdata/applications
         fi

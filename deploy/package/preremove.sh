@@ -16,7 +16,7 @@ fi
 
 # This shuts PostgreSQL down cleanly. On the primary, another member takes over.
 systemctl stop pgha-agent.service || true
-systemctl stop pgha-token.socket || true
+systemctl stop pgha-token.socket pgha-migration.service || true
 systemctl stop pgha-vip.service pgha-pooler.service pgha-pooler-read.service pgha-proxy.service || true
 
 # An etcd member delays its stop for as long as the others need it for their majority. The package manager must neither

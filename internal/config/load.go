@@ -54,6 +54,15 @@ func Parse(name string, text []byte, environ []string) (*Config, error) {
 	return build(tree, environ, nil, (*Config).Validate)
 }
 
+// ParseClient is like LoadClient without an environment, for the content of a file. name is used in messages.
+func ParseClient(name string, text []byte) (*Config, error) {
+	tree, err := parseFile(name, text)
+	if err != nil {
+		return nil, err
+	}
+	return build(tree, nil, nil, (*Config).ValidateClient)
+}
+
 // LocalFile returns the optional file that overrides the one at path, such as pgha.local.yml for pgha.yml. It holds the
 // operator's own settings if the other is generated.
 func LocalFile(path string) string {
@@ -102,6 +111,16 @@ func Print(path string, environ []string) ([]byte, error) {
 			*n = *newText(redact.Hidden, n.origin)
 		}
 	}
+	return yaml.Marshal(root.toYAML())
+}
+
+// Merged returns the merged files and environment as YAML, with their passwords and without any validation.
+func Merged(path string, environ []string) ([]byte, error) {
+	root, environ, _, err := read(path, environ)
+	if err != nil {
+		return nil, err
+	}
+	_ = mergeEnvironment(root, environ) // the program that uses the file reports the unknown variables
 	return yaml.Marshal(root.toYAML())
 }
 

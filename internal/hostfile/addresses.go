@@ -18,6 +18,8 @@ const (
 	HealthPort     = 5002
 	WritePort      = 6432 // of the poolers
 	ReadPort       = 6433
+	// MigrationPort is not among Ports, because only a migration uses it.
+	MigrationPort = 8009
 )
 
 // Ports returns all fixed ports of a host by name. Those without a constant listen only on loopback, except backup.
@@ -31,6 +33,9 @@ func Ports() map[string]int {
 }
 
 func reservedPorts() []int { return slices.Sorted(maps.Values(Ports())) }
+
+// IsReservedPort reports whether a port is one of Ports.
+func IsReservedPort(port int) bool { return slices.Contains(reservedPorts(), port) }
 
 // HostPort is net.JoinHostPort for a numeric port.
 func HostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }

@@ -2,7 +2,10 @@ package hostfile
 
 import (
 	"encoding/json"
+	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pgha/pgha/internal/config"
 )
@@ -19,6 +22,15 @@ type Choices struct {
 	Pooler          bool   `json:"pooler,omitempty"`
 	VIP             string `json:"vip,omitempty"`      // virtual IP address for clients
 	DNSName         string `json:"dns_name,omitempty"` // name of a load balancer
+
+	// These keep what the clients and the operators of a migrated cluster rely on.
+
+	PrimaryPorts   []int             `json:"primary_ports,omitempty"` // of the proxy, besides PrimaryPort
+	ReplicaPorts   []int             `json:"replica_ports,omitempty"`
+	PoolMode       string            `json:"pool_mode,omitempty"`
+	PoolerSettings map[string]string `json:"pooler_settings,omitempty"` // of PgBouncer
+	// Etcd3 is the section etcd3 of a cluster on an external etcd. No host runs etcd then, and Hosts are the first members.
+	Etcd3 json.RawMessage `json:"etcd3,omitempty"`
 
 	Backup string `json:"backup,omitempty"` // directory or bucket URL
 	// PgBackRest is the cluster setting pgha.backup.pgbackrest. It lists the repositories if Backup is empty.
@@ -48,6 +60,31 @@ type Needs struct {
 // ForWitness returns the choices that a witness keeps. It needs no others, such as the credentials of the backups.
 func (c Choices) ForWitness() Choices {
 	return Choices{Cluster: c.Cluster, Hosts: c.Hosts, WitnessHost: c.WitnessHost, Port: c.Port}
+}
+
+// HasExternalEtcd reports whether the cluster's keys are in an etcd that pgha does not run.
+func (c Choices) HasExternalEtcd() bool { return len(c.Etcd3) > 0 }
+
+// StoreConfig returns a configuration whose section etcd3 is Etcd3, or else the default one.
+func (c Choices) StoreConfig() (*config.Config, error) {
+	if !c.HasExternalEtcd() {
+		return config.Default(), nil
+	}
+	return config.ParseClient("the cluster's etcd3", fmt.Appendf(nil, `{"etcd3": %s}`, c.Etcd3))
+}
+
+// PoolerLines returns PgBouncer's own settings, as name=value.
+func (c Choices) PoolerLines() (lines []string) {
+	const ignored = "ignore_startup_parameters"
+	settings := map[string]string{}
+	maps.Copy(settings, c.PoolerSettings)
+	// pgx sends the drivers' TCP settings to the server, like all keywords that it lacks.
+	settings[ignored] = strings.TrimSuffix(
+		"extra_float_digits,tcp_user_timeout,keepalives_idle,keepalives_interval,"+settings[ignored], ",")
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		lines = append(lines, name+"="+settings[name])
+	}
+	return lines
 }
 
 // Servers returns the number of hosts without the witness.

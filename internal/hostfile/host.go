@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/config"
 )
 
 // The fixed paths of a host.
@@ -65,6 +66,9 @@ type Host struct {
 	// Adoption is set until the server of this host has been handed over to the agent.
 	Adoption *Adoption `json:"adoption,omitempty"`
 
+	// Layout is set until a migration is finished.
+	Layout *Layout `json:"layout,omitempty"`
+
 	PoolerNames       []string `json:"pooler_names,omitempty"` // in the poolers' certificate
 	PoolerConnections int      `json:"pooler_connections,omitempty"`
 	VIPDevice         string   `json:"vip_device,omitempty"`
@@ -93,6 +97,21 @@ type Adoption struct {
 	Unit      string `json:"unit,omitempty"`
 	Standby   bool   `json:"standby"`
 	Prepared  bool   `json:"prepared"` // the first phase is complete
+}
+
+// Layout holds the settings with which another manager has started the server of this host.
+type Layout struct {
+	ConfigDir       string `json:"config_dir"`
+	ListenAddresses string `json:"listen_addresses"`
+}
+
+// Namespace returns the prefix of the cluster's keys. In an external etcd, it differs from that of the former manager,
+// whose keys remain for going back.
+func (h *Host) Namespace() string {
+	if h.HasExternalEtcd() {
+		return "/pgha-init"
+	}
+	return config.Default().Namespace
 }
 
 // Clone returns a copy of h that shares its slices, maps and pointers. Replace those instead of modifying them.

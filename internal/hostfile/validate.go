@@ -21,6 +21,7 @@ const notAName = "must start with a letter or digit and contain only letters, di
 var (
 	namePattern             = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]*$`)
 	repositoryOptionPattern = regexp.MustCompile(`^repo[1-4]-[a-z0-9-]+$`)
+	poolerSettingPattern    = regexp.MustCompile(`^[a-z_]+=[\w ,.-]+$`)
 	verifierPattern         = regexp.MustCompile(`^SCRAM-SHA-256\$[0-9]+:[A-Za-z0-9+/=$:]+$`)
 )
 
@@ -59,7 +60,7 @@ func (c Choices) Validate() error {
 	switch {
 	case !isName(c.Cluster):
 		return errhint.Flag("cluster", c.Cluster, notAName, "use a name such as --cluster orders")
-	case c.Port < 1024 || c.Port > 65535 || slices.Contains(reservedPorts(), c.Port):
+	case c.Port < 1024 || c.Port > 65535 || IsReservedPort(c.Port):
 		return errhint.Flag("port", strconv.Itoa(c.Port), "not a usable port for PostgreSQL",
 			fmt.Sprint("use a port from 1024 to 65535 other than ", reservedPorts()))
 	case c.SynchronousMode != "" && syncModes[c.SynchronousMode] == nil:
@@ -68,11 +69,22 @@ func (c Choices) Validate() error {
 	if _, err := c.ParseBackup(); err != nil {
 		return err
 	}
+	if _, err := c.StoreConfig(); err != nil {
+		return err
+	}
 	options := true
 	for name, value := range c.BackupOptions {
 		options = options && IsRepositoryOption(name, value)
 	}
+	settings := true
+	for name, value := range c.PoolerSettings {
+		settings = settings && IsPoolerSetting(name, value)
+	}
+	unusable := func(port int) bool { return port < 1024 || port > 65535 || IsReservedPort(port) || port == c.Port }
 	return checkFields(map[string]bool{
+		"pooler setting":    settings,
+		"pool mode":         slices.Contains([]string{"", "session", "transaction", "statement"}, c.PoolMode),
+		"proxy port":        !slices.ContainsFunc(slices.Concat(c.PrimaryPorts, c.ReplicaPorts), unusable),
 		"witness":           c.WitnessHost == "" || IsHost(c.WitnessHost),
 		"backup option":     options,
 		"backup marker":     strings.Trim(c.BackupMarker, "0123456789abcdef") == "",
@@ -144,4 +156,9 @@ func isPath(s string) bool { return filepath.IsAbs(s) && !strings.ContainsFunc(s
 // IsRepositoryOption reports whether an option of pgBackRest belongs to a repository, and fits into one line.
 func IsRepositoryOption(name, value string) bool {
 	return repositoryOptionPattern.MatchString(name) && value != "" && !strings.ContainsFunc(value, unicode.IsControl)
+}
+
+// IsPoolerSetting reports whether a setting of PgBouncer fits into pooler.env.
+func IsPoolerSetting(name, value string) bool {
+	return poolerSettingPattern.MatchString(name + "=" + value)
 }

@@ -12,6 +12,7 @@ import (
 const (
 	adoptPage   = "how-to/adopt.md"
 	patroniPage = "how-to/migrate-from-patroni.md"
+	daemonPage  = "how-to/replace-patroni-daemon.md"
 	adoptFlags  = "pgha-agent init --hosts 198.51.100.11,198.51.100.12,198.51.100.13 --adopt"
 )
 
@@ -211,7 +212,7 @@ func (l *life) finishAdoption() {
 	l.writer.finishStep("purge")
 }
 
-// adoptPatroni replaces three members of Debian's Patroni that use Raft.
+// adoptPatroni migrates three members of Debian's Patroni that use Raft, and no proxy.
 func (l *life) adoptPatroni() {
 	l.abandon()
 	l.hosts = []*host{l.network.addInstalled("pa1"), l.network.addInstalled("pa2"), l.network.addInstalled("pa3")}
@@ -227,26 +228,24 @@ func (l *life) adoptPatroni() {
 	l.hosts = append([]*host{first}, standbys...)
 	l.startShop(first)
 	first.waitFor(patronictl+"list | grep -c 'Sync Standby'", "1")
-	command := l.withAddresses(documentedIn(l.t, patroniPage, adoptFlags)) + " --pooler --force"
-	first.expectRefusal(command, "a unit of Patroni is running or starts at boot")
-	first.run(documentedIn(l.t, patroniPage, patronictl+"pause --wait"))
-	for _, h := range l.hosts {
-		h.run(documentedIn(l.t, patroniPage, "systemctl disable --now patroni"))
-	}
-	first.background(command)
-	l.join = l.printedJoin(first.waitForOutput("Waiting for the other hosts"))
-	standbys[0].expectRefusal(l.join, "--adopt")
 	files, inodes := "stat -c '%i %w' "+l.debianDataDir()+"/base/1/1259", map[*host]string{}
+	migration := patroniStack{cluster: l.cluster}
 	for _, h := range standbys {
-		l.writer.expectNoError("preparation")
 		inodes[h] = h.run(files)
-		h.background(l.join + " --adopt --force")
-		h.waitForOutput("Waiting for the other hosts")
 	}
-	l.output = first.waitForOutput("exit status 0")
+	migration.begin(" --pooler --force")
+	migration.awaitAll("exit status 0")
+	l.writer.expectNoError("migration")
+	first.show("pgha-agent init --rollback --force")
+	first.waitFor(patronictl+"list | grep -c 'Sync Standby.*streaming\\|Replica.*streaming'", "2")
+	l.writer.expectNoError("rollback")
+	migration.begin(" --pooler --force")
+	migration.awaitAll("exit status 0")
+	first.show("pgha-agent init --finish --force")
+	first.waitFor("pghactl switchover --force --candidate "+first.name+" >/dev/null && echo ok", "ok") // the writer's only address
+	l.output = first.run("pgha-agent init")
 	l.expectOneRestart(first.run(sql("SELECT pg_postmaster_start_time()")), "")
 	for _, h := range standbys {
-		h.waitForOutput("exit status 0")
 		h.expect(files, inodes[h])
 		h.expect(sql("SELECT current_setting('max_connections'), current_setting('work_mem')"), "77|7MB")
 	}
@@ -271,7 +270,7 @@ func (l *life) installOtherPackages(h *host) {
 	// The guide's step for a unit of another name. A start of the agent stops it.
 	h.writeFile("/etc/systemd/system/patroni@17-main.service", "[Service]\nExecStart=/bin/sleep infinity\n")
 	h.run("systemctl start patroni@17-main")
-	h.run(documentedIn(l.t, patroniPage, "install -D -m 644 -t /etc/systemd/system/patroni@17-main.service.d"+
+	h.run(documentedIn(l.t, daemonPage, "install -D -m 644 -t /etc/systemd/system/patroni@17-main.service.d"+
 		" /usr/lib/systemd/system/patroni.service.d/*") + " && systemctl daemon-reload")
 	h.run("systemctl restart pgha-agent")
 	h.expect("systemctl show --value -p ActiveState patroni@17-main", "inactive")

@@ -54,6 +54,9 @@ func Main() int {
 	if len(os.Args) == 2 && os.Args[1] == setup.ProbeCommand {
 		return report(runInitProbe())
 	}
+	if len(os.Args) == 2 && os.Args[1] == setup.MigrationCommand {
+		return report(setup.ServeMigration(context.Background(), os.Stderr))
+	}
 	if len(os.Args) == 2 && os.Args[1] == setup.EtcdCommand {
 		return report(runEtcdFiles())
 	}

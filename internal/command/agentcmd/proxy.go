@@ -118,11 +118,11 @@ func (f proxyFlags) poller() (*clusterPoller, error) {
 	return poller, err
 }
 
-// bindAddress returns the arguments of HAProxy's "bind" for an address. The host "*" stands for all addresses, of both
-// IP versions if the kernel has IPv6.
+// bindAddress returns the arguments of HAProxy's "bind" for a list of addresses. The host "*" stands for all addresses,
+// of both IP versions if the kernel has IPv6.
 func bindAddress(address string) string {
-	if port, all := strings.CutPrefix(address, "*:"); all && hasIPv6() {
-		return ":::" + port + " v4v6"
+	if strings.Contains(address, "*:") && hasIPv6() {
+		return strings.ReplaceAll(address, "*:", ":::") + " v4v6"
 	}
 	return address
 }
@@ -150,7 +150,7 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	f.Servers = slots.servers(f.agentPort)
 	var addresses []string
 	for _, address := range []*string{&f.Primary, &f.Replicas, &f.PooledPrimary, &f.PooledReplicas, &f.Health, &f.Stats} {
-		addresses = append(addresses, *address)
+		addresses = append(addresses, strings.Split(*address, ",")...)
 		*address = bindAddress(*address)
 	}
 	f.Quiet, f.MaxClients = !f.logConnections, clientLimit(haproxy.FilesPerClient)

@@ -25,12 +25,7 @@ func runInitProbe() error {
 	return setup.RunProbe(context.Background(), os.Stdin, os.Stdout)
 }
 
-func newInitCommand() *cobra.Command {
-	var o setup.Options
-	cmd := &cobra.Command{
-		Use:   "init",
-		Short: "Set up and start this host as a member, with pooler and backups",
-		Long: `Configures and starts one member of a cluster that uses the embedded etcd. Run it as root on the
+const initHelp = `Configures and starts one member of a cluster that uses the embedded etcd. Run it as root on the
 first host in --hosts. It prints a connection string, and a command with a token for the other
 hosts. The token carries your choices, and pgha's passwords and certificates derive from it.
 
@@ -46,6 +41,10 @@ pgBackRest's variables, such as PGBACKREST_REPO1_S3_KEY; the token carries them 
 
 --adopt makes the running server of this host the primary, with its data, settings and pg_hba. It
 shows a plan, waits until the other hosts are set up, and then restarts the server once.
+
+If Patroni or a hand-written pgha runs that server, --adopt migrates the whole cluster, with its etcd,
+HAProxy, PgBouncer, keepalived and pgBackRest. Begin on the leader. It first rehearses on all hosts,
+which --check does alone. Afterwards, --rollback on any host goes back, until you run --finish.
 
 --restore recreates a cluster whose hosts are all lost from its backups, and takes over their
 repository. With the old token, clients keep their CA certificate. The hosts may have new addresses.
@@ -65,11 +64,19 @@ The PostgreSQL cluster and the PgBouncer that Debian's packages start are disabl
 unused. Repeating the command completes an interrupted run.
 
 The files in /etc/pgha are generated from host.json. Without flags, the command repairs those that
-are missing, and shows any edit. Put your own settings into pgha.local.yml and pooler.local.env.`,
+are missing, and shows any edit. Put your own settings into pgha.local.yml and pooler.local.env.`
+
+func newInitCommand() *cobra.Command {
+	var o setup.Options
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "Set up and start this host as a member, with pooler and backups",
+		Long:  initHelp,
 		Example: `  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pooler --backup /mnt/backups
   pgha-agent init --token - < token.txt          # on the other hosts
   pgha-agent init --token - --join < token.txt   # add this host, or replace a lost one
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --adopt   # keep the existing database
+  pgha-agent init --adopt --check                # rehearse a migration from Patroni
   pgha-agent init --restore --hosts 10.0.1.1,10.0.1.2,10.0.1.3 --backup /mnt/backups --token -
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --witness # two servers and a small host
   pgha-agent init --pooler                       # add the pooler to this member
@@ -94,7 +101,12 @@ are missing, and shows any edit. Put your own settings into pgha.local.yml and p
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
 	f.BoolVar(&o.Witness, "witness", false, "the last of --hosts, or with --join this host, runs only etcd")
 	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")
-	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, with one restart")
+	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, or its Patroni cluster")
+	f.BoolVar(&o.Check, "check", false, "with --adopt: rehearse a migration, and change nothing")
+	f.BoolVar(&o.KeepEtcd, "keep-etcd", false, "with --adopt: keep the etcd of the migrated cluster")
+	f.BoolVar(&o.Rollback, "rollback", false, "give a migrated cluster back to its former manager")
+	f.BoolVar(&o.Finish, "finish", false, "complete a migration, after which there is no --rollback")
+	f.StringSliceVar(&o.Without, "without", nil, "addresses of hosts that were lost during a migration")
 	f.BoolVar(&o.ReplaceCertificate, "replace-certificate", false, "with --adopt: replace the server's own certificate")
 	f.BoolVar(&o.Force, "force", false, "do not prompt for confirmation, and replace edited files")
 	f.StringVar(&o.Site, "site", "", "zone of this member")

@@ -12,40 +12,40 @@ import (
 	"github.com/pgha/pgha/internal/hostfile"
 )
 
-// checkServer refuses a primary whose clients or backups would break, or that would become accessible to strangers.
+// checkServer refuses a primary whose clients or backups would break, or that would become accessible to strangers. It
+// joins all causes.
 func checkServer(h *hostfile.Host, o Options, s *server) error {
+	var errs []error
 	if len(s.Errors) > 0 {
-		return errhint.With(fmt.Errorf("the server's configuration has errors:\n%s", strings.Join(s.Errors, "\n")),
-			"correct them, and reload the server")
+		errs = append(errs, errhint.With(fmt.Errorf("the server's configuration has errors:\n%s", strings.Join(s.Errors, "\n")),
+			"correct them, and reload the server"))
 	}
 	if command := s.archiver(); command != "" && h.Backup != "" {
-		return errhint.Flag("backup", h.Backup, "it would replace the server's own WAL archiving ("+command+")",
-			"omit --backup to keep that, or remove the setting and reload the server")
+		errs = append(errs, errhint.Flag("backup", h.Backup, "it would replace the server's own WAL archiving ("+command+")",
+			"omit --backup to keep that, or remove the setting and reload the server"))
 	}
 	if file := s.ownCertificate(); file != "" && !o.ReplaceCertificate {
-		return errhint.With(fmt.Errorf("the server has its own certificate, %s, which clients may verify", file),
+		errs = append(errs, errhint.With(fmt.Errorf("the server has its own certificate, %s, which clients may verify", file),
 			"to prepare without a restart, add --replace-certificate --no-start\n"+
-				"then add %s to the clients' root certificates, and repeat without --no-start", h.CAFile())
+				"then add %s to the clients' root certificates, and repeat without --no-start", h.CAFile()))
 	}
 	for _, c := range s.Clients {
-		if slices.Contains(h.Hosts, c.Address) {
-			return errhint.With(fmt.Errorf("the role %s is connected from %s, which pg_hba could not tell from a "+
+		if !s.behindProxies && slices.Contains(h.Hosts, c.Address) {
+			errs = append(errs, errhint.With(fmt.Errorf("the role %s is connected from %s, which pg_hba could not tell from a "+
 				"client of that host's proxy", c.Role, c.Address),
 				"connect it through localhost or the Unix socket; or, if it uses TLS and a password, run:\n"+
-					"CREATE ROLE %s; GRANT %[1]s TO %q", clientsRole, c.Role)
+					"CREATE ROLE %s; GRANT %[1]s TO %q", clientsRole, c.Role))
 		}
 	}
 	for _, line := range s.Ident {
 		if strings.HasPrefix(line, "include") {
-			return ruleError(line, "refers to a file that other hosts lack", "copy its lines into pg_ident.conf")
+			errs = append(errs, ruleError(line, "refers to a file that other hosts lack", "copy its lines into pg_ident.conf"))
 		}
 	}
 	for _, line := range s.HBA {
-		if err := s.checkRule(line); err != nil {
-			return err
-		}
+		errs = append(errs, s.checkRule(line))
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 func ruleError(line, problem, hint string) error {

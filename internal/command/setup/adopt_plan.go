@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/command/stack"
 	"github.com/pgha/pgha/internal/hostfile"
 )
 
@@ -43,7 +44,7 @@ func adoptionPlan(h *hostfile.Host, s *server) string {
 	item(len(s.Needs.Libraries) > 0, "The other hosts need the libraries %s.", strings.Join(s.Needs.Libraries, ", "))
 	item(len(s.Needs.Tablespaces) > 0, "The other hosts need the directories %s.",
 		strings.Join(s.Needs.Tablespaces, ", "))
-	_, dropped := s.patroniSettings()
+	_, dropped := stack.ClusterSettings(s.patroni, h.HasBackups())
 	item(len(dropped) > 0, "pgha's defaults replace Patroni's %s.", strings.Join(dropped, ", "))
 	return b.String() + "\n"
 }

@@ -26,6 +26,8 @@ type server struct {
 	serverFacts
 	unit    string         // the systemd unit that runs it, or ""
 	patroni map[string]any // Patroni's dynamic configuration, or nil
+	// behindProxies is set if the hosts already run proxies, so that pg_hba was written for their clients.
+	behindProxies bool
 }
 
 // serverFacts is the result of factsQuery.
@@ -39,6 +41,13 @@ type serverFacts struct {
 	// Clients lists the sessions over TCP that clientsRole would not admit.
 	Clients []struct{ Role, Address string }
 	Needs   hostfile.Needs
+	// Privileged lists the roles that pgha's pooler does not admit.
+	Privileged []string
+	// ProxyClients lists the members of clientsRole.
+	ProxyClients []string
+	// Generated lists the settings that come from the main configuration file itself, which a manager writes.
+	Generated []string
+	RuleFiles []string // hba_file and ident_file
 }
 
 const factsQuery = `SELECT json_build_object(
@@ -56,6 +65,12 @@ const factsQuery = `SELECT json_build_object(
  'Clients', ARRAY(SELECT json_build_object('Role', usename, 'Address', host(client_addr)) FROM pg_stat_activity
    WHERE client_addr IS NOT NULL AND datid IS NOT NULL AND NOT EXISTS (SELECT FROM pg_auth_members
      WHERE member = usesysid AND roleid = to_regrole('` + clientsRole + `'))),
+ 'RuleFiles', ARRAY[current_setting('hba_file'), current_setting('ident_file')],
+ 'ProxyClients', ARRAY(SELECT pg_get_userbyid(member) FROM pg_auth_members
+   WHERE roleid = to_regrole('` + clientsRole + `')),
+ 'Privileged', ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper OR rolreplication),
+ 'Generated', ARRAY(SELECT lower(name) FROM pg_file_settings WHERE name IS NOT NULL GROUP BY 1
+   HAVING bool_and(sourcefile = current_setting('config_file'))),
  'Needs', json_build_object(
    'locales', ARRAY(SELECT DISTINCT unnest(ARRAY[datcollate, datctype]::text[]) FROM pg_database),
    'tablespaces', ARRAY(SELECT d FROM pg_tablespace, pg_tablespace_location(oid) d WHERE d LIKE '/%')))`

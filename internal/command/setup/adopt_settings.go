@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/command/stack"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/hostfile"
 )
 
@@ -19,13 +21,13 @@ func setAdoptedSettings(h *hostfile.Host, s *server) (err error) {
 	section, _ := settings["postgresql"].(map[string]any)
 	delete(section, "parameters")
 	if s != nil {
-		section["parameters"], h.Parameters = s.parameters(len(h.Hosts))
+		section["parameters"], h.Parameters = s.parameters(h.Hosts)
 	}
 	if s != nil && !s.Standby {
 		section["pg_hba"] = s.hba(h.Hosts)
 		section["pg_ident"] = append([]string{"# The maps of the adopted server"}, s.Ident...)
-		kept, _ := s.patroniSettings()
-		maps.Copy(settings, kept)
+		kept, _ := stack.ClusterSettings(s.patroni, h.HasBackups())
+		config.MergePatch(settings, kept)
 	}
 	h.Settings, err = json.Marshal(settings)
 	return err
@@ -44,21 +46,23 @@ func hostRules(address, method string) []string {
 
 // hba returns the cluster's pg_hba: the server's own rules, between those for the proxies.
 func (s *server) hba(hosts []string) []string {
+	own := slices.DeleteFunc(slices.Clone(s.HBA), func(line string) bool {
+		return !s.isOn("ssl") && strings.HasPrefix(line, "hostssl") // it never applied, and now would
+	})
+	if s.behindProxies {
+		return own
+	}
 	lines := []string{"# Clients of a proxy or pooler have the address of its host."}
 	for _, host := range hosts {
 		lines = append(lines, hostRules(host, s.HBAMethod)...)
 	}
 	lines = append(lines, "# The rules of the adopted server")
-	for _, line := range s.HBA {
-		if s.isOn("ssl") || !strings.HasPrefix(line, "hostssl") { // it never applied, and now would
-			lines = append(lines, line)
-		}
-	}
+	lines = append(lines, own...)
 	return append(lines, "hostssl all +"+clientsRole+" all "+s.HBAMethod)
 }
 
 // parameters returns the server's settings for the cluster and for this host, without those that pgha must control.
-func (s *server) parameters(hosts int) (shared, local map[string]string) {
+func (s *server) parameters(hosts []string) (shared, local map[string]string) {
 	shared, local = s.SplitSettings()
 	for _, name := range []string{
 		"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir", "ssl_passphrase_command",
@@ -72,8 +76,9 @@ func (s *server) parameters(hosts int) (shared, local map[string]string) {
 			return name == "archive_mode" || name == "archive_command" || name == "archive_library"
 		})
 	}
-	// Each member needs one, and a clone needs two.
-	least := len(s.Slots) + len(s.Standbys) + hosts + 2
+	// Each member needs one, and a clone needs two. A standby on one of the hosts already has its own.
+	others := slices.DeleteFunc(slices.Clone(s.Standbys), func(address string) bool { return slices.Contains(hosts, address) })
+	least := len(s.Slots) + len(others) + len(hosts) + 2
 	for _, c := range pgoptions.SharedSettings() {
 		value, err := c.Value(cmp.Or(shared[c.Name], c.Default))
 		if err != nil { // too low for a cluster, such as wal_level = minimal
@@ -88,29 +93,4 @@ func (s *server) parameters(hosts int) (shared, local map[string]string) {
 		delete(shared, "unix_socket_directories")
 	}
 	return shared, local
-}
-
-// patroniSettings returns those of Patroni's dynamic settings that carry over, and the names of the others. Timeouts,
-// the replication mode and a pause do not, and the parameters and rules are taken from the server.
-func (s *server) patroniSettings() (kept map[string]any, dropped []string) {
-	kept = map[string]any{}
-	for name, value := range s.patroni {
-		switch name {
-		case "slots", "ignore_slots", "member_slots_ttl", "maximum_lag_on_failover", "maximum_lag_on_syncnode",
-			"check_timeline", "max_timelines_history", "primary_start_timeout", "primary_stop_timeout":
-			kept[name] = value
-		case "postgresql":
-			section, _ := value.(map[string]any)
-			for key := range section {
-				if !slices.Contains([]string{"parameters", "pg_hba", "pg_ident", "use_slots", "use_pg_rewind"}, key) {
-					dropped = append(dropped, name+"."+key)
-				}
-			}
-		case "pause":
-		default:
-			dropped = append(dropped, name)
-		}
-	}
-	slices.Sort(dropped)
-	return kept, dropped
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 )
 
 // settingChanges returns the change that adds the addresses for clients to the settings of the running cluster.
@@ -47,9 +48,7 @@ func patchCluster(ctx context.Context, c *config.Config, patch map[string]any) e
 	if err != nil {
 		return err
 	}
-	store, err := consensus.Open(c.CurrentStore(), c.Namespace, c.Scope, consensus.Options{
-		Identity: identity, Refused: consensus.LeftStores(c), Installation: c.Pgha.Installation,
-	})
+	store, err := openStore(c)
 	if err != nil {
 		return err
 	}
@@ -61,6 +60,17 @@ func patchCluster(ctx context.Context, c *config.Config, patch map[string]any) e
 	defer agents.Close()
 	options := admin.Options{Scope: c.Scope, Namespace: c.Namespace, Store: store, Agents: agents}
 	return patchSettings(ctx, admin.New(options), patch)
+}
+
+// openStore opens the store of the agent whose configuration is c.
+func openStore(c *config.Config) (_ dcs.Store, err error) {
+	options := consensus.Options{Refused: consensus.LeftStores(c), Installation: c.Pgha.Installation}
+	if c.StoreUsesTLS() {
+		if options.Identity, err = c.Identity(); err != nil {
+			return nil, err
+		}
+	}
+	return consensus.Open(c.CurrentStore(), c.Namespace, c.Scope, options)
 }
 
 // patchSettings merges patch into the cluster's settings, with the checks and the audit record of pghactl edit-config.

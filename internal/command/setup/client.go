@@ -14,7 +14,6 @@ import (
 	"github.com/pgha/pgha/internal/api/client"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/command/consensus"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/hostfile"
@@ -47,14 +46,21 @@ func withCluster(h *hostfile.Host, use func(*admin.Client, dcs.Store) error) err
 		return err
 	}
 	defer agents.Close()
-	c := config.Default()
-	c.Etcd3.Hosts = hostfile.Endpoints(slices.Concat(h.Hosts, h.Members), hostfile.EtcdClientPort)
-	store, err := consensus.Open(c.Store(), c.Namespace, h.Cluster, consensus.Options{Identity: identity})
+	c, err := h.StoreConfig()
+	if err != nil {
+		return err
+	}
+	if h.HasExternalEtcd() {
+		identity = nil
+	} else {
+		c.Etcd3.Hosts = hostfile.Endpoints(slices.Concat(h.Hosts, h.Members), hostfile.EtcdClientPort)
+	}
+	store, err := consensus.Open(c.Store(), h.Namespace(), h.Cluster, consensus.Options{Identity: identity})
 	if err != nil {
 		return err
 	}
 	defer func() { _ = store.Close() }() // all requests have ended
-	return use(admin.New(admin.Options{Scope: h.Cluster, Namespace: c.Namespace, Store: store, Agents: agents}), store)
+	return use(admin.New(admin.Options{Scope: h.Cluster, Namespace: h.Namespace(), Store: store, Agents: agents}), store)
 }
 
 // call sends a request from h to the agent at address. With a body, it is a POST.
@@ -104,6 +110,17 @@ func readMembership(ctx context.Context, c *admin.Client) (admin.Membership, err
 			"check pghactl list on a member, and that this host can reach the port %d", hostfile.EtcdClientPort)
 	}
 	return membership, nil
+}
+
+// onlyAgents returns the members without the servers of an external etcd, which may have the names of their hosts.
+func onlyAgents(members []admin.MemberInfo) (agents []admin.MemberInfo) {
+	for _, m := range members {
+		m.Etcd, m.EtcdEndpoint, m.EtcdResponding = "", "", false
+		if m.Role != "" || m.State != "" {
+			agents = append(agents, m)
+		}
+	}
+	return agents
 }
 
 func isWitnessMember(m admin.MemberInfo) bool { return cluster.IsWitness(m.Name) && m.Role == "" }

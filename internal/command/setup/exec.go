@@ -30,6 +30,10 @@ func runWithin(
 ) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	return output(newCommand(ctx, input, name, args...))
+}
+
+func newCommand(ctx context.Context, input io.Reader, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...) //nolint:forbidigo // Cancel is set below
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a process of postgres must not get root's terminal
@@ -38,9 +42,13 @@ func runWithin(
 	cmd.Dir = "/" // the user postgres may not be able to enter the current directory
 	// PGHOST and similar variables would redirect the inspection to another server.
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
+	return cmd
+}
+
+func output(cmd *exec.Cmd) (string, error) {
 	out, err := cmd.Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%s: %w: %s", name, err, strings.TrimSpace(string(exit.Stderr)))
+		err = fmt.Errorf("%s: %w: %s", cmd.Args[0], err, strings.TrimSpace(string(exit.Stderr)))
 	}
 	return strings.TrimSpace(string(out)), err
 }

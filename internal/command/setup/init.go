@@ -14,6 +14,9 @@ func Run(ctx context.Context, o Options, console Console) error {
 	if err := o.validate(); err != nil {
 		return err
 	}
+	if handled, err := runMigration(ctx, &o, console); handled || err != nil {
+		return err
+	}
 	if !o.DryRun {
 		if err := prepareHostFile(ctx, &o, console); err != nil {
 			return err

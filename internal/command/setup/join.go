@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -119,11 +120,14 @@ func tokenHosts(o Options) []string {
 
 // takeSeat gives the host its place in the running cluster, and adds the removal of the members that it replaces.
 func (t *transition) takeSeat(a applicant, membership admin.Membership) error {
+	h := t.host
+	if h.HasExternalEtcd() {
+		return t.joinWithoutSeat(a, membership)
+	}
 	s, err := a.chooseSeat(membership)
 	if err != nil {
 		return err
 	}
-	h := t.host
 	t.seat = unseated
 	if s.seated {
 		t.seat = seated
@@ -131,4 +135,24 @@ func (t *transition) takeSeat(a applicant, membership admin.Membership) error {
 	t.confirm = func(_ context.Context, c command) error { return confirmRemovals(c, h, s) }
 	t.before = func(c command) []change { return removals(h, s.lost, c.console.Err) }
 	return s.assign(h, membership.Members)
+}
+
+// joinWithoutSeat is takeSeat for a cluster on an external etcd, whose members pgha never changes.
+func (t *transition) joinWithoutSeat(a applicant, membership admin.Membership) error {
+	h := t.host
+	if h.IsWitness() || len(a.replace) > 0 {
+		return errhint.With(errors.New("--witness and --replace do not apply, because the cluster uses an external etcd"),
+			"omit them; to remove a lost member, run pghactl member remove")
+	}
+	var hosts []string
+	for _, m := range onlyAgents(membership.Members) {
+		hosts = append(hosts, m.Host)
+		if !a.configured && (m.Name == a.name || m.Host == a.address) {
+			if err := a.checkLost(m, false); err != nil {
+				return err
+			}
+		}
+	}
+	h.SetMembers(hosts)
+	return nil
 }

@@ -97,7 +97,7 @@ func setAddress(ctx context.Context, h *hostfile.Host, o Options, m machine) (er
 	if h.Address, h.EtcdListen, err = m.locate(ctx, listed); err != nil {
 		return err
 	}
-	h.Voter = slices.Contains(h.Hosts, h.Address)
+	h.Voter = slices.Contains(h.Hosts, h.Address) && !h.HasExternalEtcd()
 	switch {
 	case h.IsFirst():
 	case o.Token == "":

@@ -14,9 +14,13 @@ import (
 // Options holds the flags of "pgha-agent init". Zero values come from the token, are detected, or have a default.
 type Options struct {
 	hostfile.Choices
-	Adopt              bool // take over the server that runs on this host
-	ReplaceCertificate bool // of the adopted server
-	Force              bool // do not ask for confirmation, and replace generated files that were edited
+	Adopt              bool     // take over the server that runs on this host
+	ReplaceCertificate bool     // of the adopted server
+	Check              bool     // only rehearse a migration
+	KeepEtcd           bool     // of the migrated cluster
+	Rollback, Finish   bool     // the migration
+	Without            []string // lost hosts, for Rollback and Finish
+	Force              bool     // do not ask for confirmation, and replace generated files that were edited
 
 	// Witness makes the last of Hosts a witness or, with Join, this host.
 	Witness bool
@@ -58,7 +62,7 @@ func (o *Options) validate() (err error) {
 	if err := o.ValidateClients(); err != nil {
 		return err
 	}
-	return o.checkRestoreFlags()
+	return cmp.Or(o.checkRestoreFlags(), o.checkMigrationFlags())
 }
 
 // checkRestoreFlags refuses flags that do not fit together.

@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"path/filepath"
@@ -39,7 +40,28 @@ func (t *transition) checkAdoptedProxy(context.Context) error {
 	if t.host.Adopted == "" {
 		return nil
 	}
-	return checkProxyAccess(t.settings.PostgreSQL.PgHBA, t.host.Address)
+	hba, h := t.settings.PostgreSQL.PgHBA, t.host
+	others := slices.DeleteFunc(h.ClientHosts(), func(host string) bool { return host == h.Address })
+	if len(others) == 0 || slices.ContainsFunc(others, func(host string) bool { return slices.Contains(hba, hostRules(host, "")[1]) }) {
+		return checkProxyAccess(hba, h.Address)
+	}
+	// The rules of a migrated cluster were written for the clients of proxies.
+	if !slices.ContainsFunc(others, func(host string) bool { return slices.Equal(rulesAt(hba, host), rulesAt(hba, h.Address)) }) {
+		return errhint.With(errors.New("pg_hba would treat the clients of this host's proxy differently from the others"),
+			"with pghactl edit-config, give %s the same rules in postgresql.pg_hba as %s", h.Address, others[0])
+	}
+	return nil
+}
+
+// rulesAt returns the rules other than those for replication that may apply to an address, without their own addresses.
+func rulesAt(hba []string, address string) (rules []string) {
+	ip, _ := netip.ParseAddr(address) // checkAdoptedAddresses requires IP addresses
+	for _, line := range hba {
+		if r, ok := config.ParseHBARule(line); ok && r.MayCover(ip) && r.Databases != "replication" {
+			rules = append(rules, strings.Join([]string{r.Type, r.Databases, r.Users, r.Method}, " "))
+		}
+	}
+	return rules
 }
 
 // checkProxyAccess refuses a new member whose proxy would give strangers the access that hba grants to its address.
@@ -67,6 +89,7 @@ func (t *transition) checkAdoptedNeeds(ctx context.Context) error {
 		return nil
 	}
 	binDir := t.host.BinDir
+	var errs []error
 	for _, name := range n.Libraries {
 		dirs := []string{binDir + "/../lib/", binDir + "/../lib/postgresql/", binDir + "/../lib64/pgsql/"}
 		if filepath.IsAbs(name) {
@@ -74,8 +97,8 @@ func (t *transition) checkAdoptedNeeds(ctx context.Context) error {
 		}
 		hasLibrary := func(dir string) bool { return hostdir.Exists(dir+name) || hostdir.Exists(dir+name+".so") }
 		if !slices.ContainsFunc(dirs, hasLibrary) {
-			return errhint.With(fmt.Errorf("the adopted server uses the library %s, which this host lacks", name),
-				"install the package of that extension, in the same version as on the first host")
+			errs = append(errs, errhint.With(fmt.Errorf("the adopted server uses the library %s, which this host lacks", name),
+				"install the package of that extension, in the same version as on the first host"))
 		}
 	}
 	// The C library ignores the case and the punctuation of the encoding.
@@ -83,15 +106,15 @@ func (t *transition) checkAdoptedNeeds(ctx context.Context) error {
 	installed, _ := run(ctx, "locale", "-a")
 	for _, name := range n.Locales {
 		if !slices.Contains(strings.Fields(normalize(cmp.Or(installed, "C"))), normalize(name)) {
-			return errhint.With(fmt.Errorf("a database of the adopted server has the locale %s, which this host lacks",
-				name), "generate it, on Debian with: dpkg-reconfigure locales")
+			errs = append(errs, errhint.With(fmt.Errorf("a database of the adopted server has the locale %s, which this host lacks",
+				name), "generate it, on Debian with: dpkg-reconfigure locales"))
 		}
 	}
 	for _, dir := range n.Tablespaces {
 		if !postgresCanWrite(ctx, dir) {
-			return errhint.With(fmt.Errorf("the adopted server has a tablespace in %s, where postgres cannot write", dir),
-				"mount its volume, and run: install -d -o postgres -g postgres -m 700 %q", dir)
+			errs = append(errs, errhint.With(fmt.Errorf("the adopted server has a tablespace in %s, where postgres cannot write", dir),
+				"mount its volume, and run: install -d -o postgres -g postgres -m 700 %q", dir))
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }

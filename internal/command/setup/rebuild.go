@@ -31,6 +31,8 @@ type configuredHost struct {
 	RestAPI           struct{ Authentication struct{ Password string } }
 	PostgreSQL        struct {
 		ConnectAddress string `yaml:"connect_address"`
+		Listen         string
+		ConfigDir      string `yaml:"config_dir"`
 		DataDir        string `yaml:"data_dir"`
 		BinDir         string `yaml:"bin_dir"`
 		Authentication struct{ Rewind any }
@@ -88,6 +90,9 @@ func rebuildHost(o Options) (*hostfile.Host, error) {
 	if err := rebuildSecrets(h, o.Token, c.RestAPI.Authentication.Password); err != nil {
 		return nil, err
 	}
+	if len(c.Pgha.Etcd.Seeds) == 0 && o.Token == "" {
+		return nil, errhint.Flag("token", "", "required, because the cluster uses an external etcd", hostfile.TokenHint)
+	}
 	rebuildChoices(h, c)
 	if err := h.Validate(); err != nil {
 		return nil, err
@@ -112,6 +117,9 @@ func readConfigured(h *hostfile.Host, text []byte) (c configuredHost, _ error) {
 	h.BinDir = c.PostgreSQL.BinDir
 	h.DataDir = c.PostgreSQL.DataDir
 	h.Parameters = c.PostgreSQL.Parameters
+	if p := c.PostgreSQL; p.ConfigDir != "" {
+		h.Layout = &hostfile.Layout{ConfigDir: p.ConfigDir, ListenAddresses: p.Listen[:max(strings.LastIndex(p.Listen, ":"), 0)]}
+	}
 	return c, nil
 }
 
@@ -122,6 +130,9 @@ func rebuildChoices(h *hostfile.Host, c configuredHost) {
 	}
 	port, _ := strconv.Atoi(c.PostgreSQL.ConnectAddress[strings.LastIndex(c.PostgreSQL.ConnectAddress, ":")+1:])
 	h.Cluster = c.Scope
+	if h.HasExternalEtcd() { // only the token has its hosts
+		h.Seeds = h.Hosts
+	}
 	h.Hosts = h.Seeds
 	h.Port = cmp.Or(port, h.Port, hostfile.DefaultPort)
 	h.Pooler = c.Pgha.Poolers != nil

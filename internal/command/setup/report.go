@@ -2,7 +2,6 @@ package setup
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -79,10 +78,7 @@ func (r report) print(ctx context.Context, out io.Writer, changes []change) erro
 			"admin_password": h.AdminPassword(), "database": r.database(), "connections": r.connections(),
 		})
 	}
-	encoder := json.NewEncoder(out)
-	encoder.SetIndent("", "  ")
-	encoder.SetEscapeHTML(false)
-	return encoder.Encode(result)
+	return printJSON(out, result)
 }
 
 // step returns a paragraph of the output, with commands or strings to copy.
@@ -200,7 +196,7 @@ func (r report) notes() (text string) {
 	if r.founded() && h.Strict() {
 		text += "Commits block if all standbys fail (strict mode).\n"
 	}
-	if len(h.Hosts) < 3 {
+	if len(h.Hosts) < 3 && !h.HasExternalEtcd() {
 		text += "\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n"
 	}
 	if r.founded() && h.WitnessHost != "" {

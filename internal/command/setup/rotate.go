@@ -36,6 +36,9 @@ func RotateToken(ctx context.Context, o Options, console Console) error {
 	if err := o.validate(); err != nil {
 		return err
 	}
+	if err := checkNoMigration(); err != nil { // its unit would still accept the old token
+		return err
+	}
 	r := &rotation{flags: o, console: console, next: hostfile.NewSecret()}
 	if err := r.reload(); err != nil {
 		return err
@@ -76,6 +79,9 @@ func (r *rotation) findMembers(ctx context.Context) error {
 		membership, err := readMembership(ctx, c)
 		if err != nil {
 			return err
+		}
+		if r.host.HasExternalEtcd() {
+			membership.Members = onlyAgents(membership.Members)
 		}
 		for _, m := range membership.Members {
 			if isWitnessMember(m) {

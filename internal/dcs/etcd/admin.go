@@ -159,6 +159,24 @@ func (s *Store) RemoveMember(ctx context.Context, id uint64) error {
 	return err
 }
 
+// KeyOutside returns a key that does not begin with prefix, or "" if etcd has none.
+func (a *Admin) KeyOutside(ctx context.Context, prefix string) (string, error) {
+	for _, bounds := range [][2][]byte{{{0}, []byte(prefix)}, {prefixEnd(prefix), {0}}} {
+		resp, err := hedge(ctx, a.s, "could not list the keys", func(
+			ctx context.Context, e *endpoint,
+		) (*pb.RangeResponse, error) {
+			return e.kv.Range(ctx, &pb.RangeRequest{Key: bounds[0], RangeEnd: bounds[1], KeysOnly: true, Limit: 1})
+		})
+		if err != nil {
+			return "", err
+		}
+		if len(resp.Kvs) > 0 {
+			return string(resp.Kvs[0].Key), nil
+		}
+	}
+	return "", nil
+}
+
 // maxNamespaceKeys limits Clusters, because the namespace "/" may also hold the keys of other programs.
 const maxNamespaceKeys = 20000
 

@@ -74,7 +74,7 @@ func newPatroniScenario(t *testing.T, o cluster.Options) (s *harness.Scenario, p
 	return s, program
 }
 
-// TestPatroni_InPlaceMigration runs the commands in docs/how-to/migrate-from-patroni.md, in both directions, and checks
+// TestPatroni_InPlaceMigration runs the commands in docs/how-to/replace-patroni-daemon.md, in both directions, and checks
 // that a connected client is not affected.
 func TestPatroni_InPlaceMigration(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Synchronous} {
@@ -144,10 +144,10 @@ func migrateInPlace(s *harness.Scenario, program string, gap time.Duration) {
 	s.CheckLedger(harness.NoLoss, fault, w, nil)
 }
 
-// migrationCommands returns the groups of commands in docs/how-to/migrate-from-patroni.md.
+// migrationCommands returns the groups of commands in docs/how-to/replace-patroni-daemon.md.
 func migrationCommands(s *harness.Scenario, primary *cluster.Member, program string) (groups [][]string) {
 	s.Helper()
-	text, err := os.ReadFile("../../../docs/how-to/migrate-from-patroni.md")
+	text, err := os.ReadFile("../../../docs/how-to/replace-patroni-daemon.md")
 	s.Must(err)
 	_, block, _ := strings.Cut(string(text), "\n## Take over running servers\n")
 	_, block, _ = strings.Cut(block, "\n```sh\n")
@@ -161,7 +161,7 @@ func migrationCommands(s *harness.Scenario, primary *cluster.Member, program str
 		groups = append(groups, strings.Split(p, "\n"))
 	}
 	if len(groups) != 4 || len(groups[1]) != 4 {
-		s.Fatalf("docs/how-to/migrate-from-patroni.md must have four groups of commands (before, per host, after, "+
+		s.Fatalf("docs/how-to/replace-patroni-daemon.md must have four groups of commands (before, per host, after, "+
 			"final), the second with four lines:\n%s", block)
 	}
 	return groups

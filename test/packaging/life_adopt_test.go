@@ -242,7 +242,7 @@ func (l *life) adoptPatroni() {
 	migration.begin(" --pooler --force")
 	migration.awaitAll("exit status 0")
 	first.show("pgha-agent init --finish --force")
-	first.waitFor("pghactl switchover --force --candidate "+first.name+" >/dev/null && echo ok", "ok") // the writer's only address
+	first.waitFor("pghactl switchover --force --candidate "+first.name+" &>/dev/null && echo ok", "ok") // the writer's only address
 	l.output = first.run("pgha-agent init")
 	l.expectOneRestart(first.run(sql("SELECT pg_postmaster_start_time()")), "")
 	for _, h := range standbys {

@@ -60,9 +60,9 @@ func TestPackage_MigrationFromPatroni(t *testing.T) {
 	first.expectRefusal("pgha-agent rotate-token --force", "the migration of this cluster is not finished")
 
 	// The way back begins with another leader, and after a backup of pgha.
-	first.waitFor("pghactl backup now --type incremental >/dev/null && echo ok", "ok")
+	first.waitFor("pghactl backup now --type incremental &>/dev/null && echo ok", "ok")
 	backups = first.run(backupLabels)
-	first.waitFor("pghactl switchover --force >/dev/null && echo ok", "ok")
+	first.waitFor("pghactl switchover --force &>/dev/null && echo ok", "ok")
 	s.finishStep("switchover")
 	s.hosts[2].show(documentedIn(t, patroniPage, "pgha-agent init --rollback") + " --force")
 	expectFormer()
@@ -87,7 +87,7 @@ func TestPackage_MigrationFromHandWrittenCluster(t *testing.T) {
 		h.run("install -D -m 640 -g postgres /etc/patroni/*-main.yml /etc/pgha/pgha.yml && " +
 			"systemctl disable --now patroni@" + s.major + "-main && systemctl enable --now pgha-agent")
 	}
-	first.waitFor("pghactl resume --wait >/dev/null && echo ok", "ok")
+	first.waitFor("pghactl resume --wait &>/dev/null && echo ok", "ok")
 	migrate := func() {
 		first.waitFor("pghactl list | grep -c 'Replica.*streaming'", "2")
 		s.begin(" --keep-etcd --force")
@@ -222,18 +222,19 @@ func (s *patroniStack) finishStep(name string) {
 		count := "cat " + writer + " 2>/dev/null | wc -l"
 		s.client.waitFor(fmt.Sprintf("[ $(%s) -gt $((%s + 5)) ] && echo ok || tail -n 3 %s.errors", count, s.client.run(count), writer), "ok")
 		rows := strings.Fields(s.client.run("cat " + writer))
-		var waited, longest, last float64
+		var waited, last float64
+		var gaps []float64
 		for i, row := range rows[s.reported[writer]:] {
 			id, text, _ := strings.Cut(row, "|")
 			at, _ := strconv.ParseFloat(text, 64)
 			if gap := at - last; i > 0 && gap > 0.15 {
-				waited, longest = waited+gap, max(longest, gap)
+				waited, gaps = waited+gap, append(gaps, gap)
 			}
 			last = at
 			acknowledged = append(acknowledged, id)
 		}
 		s.reported[writer] = len(rows) - 1
-		s.t.Logf("%s: the %s writer waited %.2f s in all, and %.2f s at most", name, writer, waited, longest)
+		s.t.Logf("%s: the %s writer waited %.2f s in all: %.2f", name, writer, waited, gaps)
 	}
 	s.client.run("cut -d '|' -f 1 direct pooled | sort >expected")
 	s.client.waitFor(s.query("SELECT 1"), "1")
@@ -288,7 +289,7 @@ func (s *patroniStack) expectClusterOfInit() {
 	fourth.run("systemctl disable --now haproxy && pgha-agent init --token - --join <<<" + token)
 	first.waitFor(countQuorumStandbys, "3")
 	fourth.expect("grep -c 'pool_mode = transaction\\|client_tls_sslmode = prefer' /run/pgha-pooler/pgbouncer.ini", "2")
-	first.waitFor("pghactl backup verify >/dev/null && echo ok", "ok")
+	first.waitFor("pghactl backup verify &>/dev/null && echo ok", "ok")
 	first.waitFor("pghactl list | grep -c logical_slot_not_ready", "0")
 	s.finishStep("rotation and join")
 	primary.vanish()

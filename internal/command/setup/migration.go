@@ -47,6 +47,9 @@ type migration struct {
 	// Saved holds PostgreSQL's configuration files as the manager has left them, by path.
 	Saved map[string]string `json:"saved,omitempty"`
 
+	// swapped is the goal for which this process has already replaced the proxies. Repeating that only takes time.
+	swapped lockstep.Goal
+
 	// The other fields are set only on the first host.
 
 	// Proposal lets a host repeat a rehearsal that was interrupted before it could begin.

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/command/lockstep"
 )
 
 // poolerGrace is how long a proxy or a pooler may take to stop. New clients are refused meanwhile.
@@ -28,16 +30,19 @@ func (m *migration) ownPath() (p clientPath) {
 }
 
 // clientSteps replaces one path by the other. The two keepalived do not see each other, so all of the first kind stop
-// before the second kind starts, and the host that has the virtual IP address keeps it throughout.
+// before the second kind starts, and the host that has the virtual IP address keeps it throughout. That host
+// goes last.
 func (m *migration) clientSteps(from, to clientPath, text string) [3]migrationStep {
 	return [3]migrationStep{
 		{run: func(ctx context.Context) error {
 			if m.holdsVIP(true) {
+				m.swapped = lockstep.Rehearse
 				return nil
 			}
-			return disableUnits(ctx, commandTimeout, from.vip)
+			m.swapped = m.Goal
+			return m.swapPath(ctx, from, to)
 		}},
-		{run: func(ctx context.Context) error { return m.swapPath(ctx, from, to) }},
+		{run: func(ctx context.Context) error { return m.swapPath(ctx, from, to) }, skip: m.swapped == m.Goal},
 		{text: text, run: func(ctx context.Context) error {
 			if err := enableUnits(ctx, to.vip); err != nil {
 				return err

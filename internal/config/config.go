@@ -286,6 +286,8 @@ type DataSource struct {
 	// TakeOverAt is the last WAL segment of a lost cluster. While the archive ends there, the cluster is restored and
 	// adopts the repository.
 	TakeOverAt string `yaml:"take_over_at" type:"segment"`
+	// Detach [cuts a copy's ties to its source](../how-to/restore.md#make-a-staging-copy) before its first start.
+	Detach bool `yaml:"detach"`
 }
 
 // PostgreSQL is the postgresql section of the local file (C-065 to C-102). Settings that may also appear in /config are

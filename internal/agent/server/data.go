@@ -471,6 +471,9 @@ func (s *serverData) Populate(ctx context.Context) error {
 	if err := s.createDefaultRoles(ctx, cfg); err != nil {
 		return fmt.Errorf("could not create the roles of bootstrap.roles: %w", err)
 	}
+	if err := s.detach(ctx, cfg); err != nil {
+		return fmt.Errorf("could not detach the copy from its source: %w", err)
+	}
 	err := s.pg.Bootstrap.PostBootstrap(ctx, cfg.Bootstrap.PostBootstrap)
 	s.detail("stopping after the creation of roles")
 	return err

@@ -181,10 +181,15 @@ func (f *Facts) setLastResponse(o postgres.Observation) {
 	}
 }
 
+// mayBootstrap reports whether b can create the cluster. An adopted one can only be restored or cloned.
+func mayBootstrap(b *config.Bootstrap) bool {
+	return b != nil && (!b.Adopted || b.DataSource != nil || b.StandbyCluster)
+}
+
 func selfOf(c *config.Config) election.Self {
 	s := election.Self{
 		Name: c.Name, APIURL: APIURL(c), Tags: dcs.DecodeTags(c.Tags),
-		MayBootstrap:     c.Bootstrap != nil && (!c.Bootstrap.Adopted || c.Bootstrap.DataSource != nil),
+		MayBootstrap:     mayBootstrap(c.Bootstrap),
 		BootstrapMembers: c.Pgha.BootstrapMembers,
 		CustomBootstrap:  c.Bootstrap != nil && c.Bootstrap.Method != InitdbMethod,
 	}

@@ -87,6 +87,13 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		}
 		recovery := s.pg.Bootstrap.TakeRecovery()
 		args, spec.Recover = append(args, recovery...), len(recovery) > 0
+		if detaches(s.settings().Config) {
+			major, err := s.pg.Data.MajorVersion()
+			if err != nil {
+				return spec, err
+			}
+			args = append(args, detachArgs(major)...)
+		}
 	}
 	spec.Bin = bin
 	spec.Args = slices.Concat([]string{bin}, args, s.isolation)

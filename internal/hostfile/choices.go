@@ -23,6 +23,12 @@ type Choices struct {
 	VIP             string `json:"vip,omitempty"`      // virtual IP address for clients
 	DNSName         string `json:"dns_name,omitempty"` // name of a load balancer
 
+	// SiteID is empty at the first site of a cluster. OtherSite is nil if this host has no record of another one.
+	SiteID    string     `json:"site_id,omitempty"`
+	OtherSite *OtherSite `json:"other_site,omitempty"`
+	// Copy is set if the cluster was made from the backups of another one, which continues.
+	Copy bool `json:"copy,omitempty"`
+
 	// These keep what the clients and the operators of a migrated cluster rely on.
 
 	PrimaryPorts   []int             `json:"primary_ports,omitempty"` // of the proxy, besides PrimaryPort
@@ -45,12 +51,13 @@ type Choices struct {
 	AppVerifier string `json:"app,omitempty"`
 	// Former holds the secrets that rotations have replaced, for the clients that still have their CA certificates.
 	Former []string `json:"former,omitempty"`
-	// Adopted is the system identifier of the server from which the cluster was made, or "". Needs is set with it.
+	// Adopted is the system identifier of the server from which the cluster was made, or "".
 	Adopted string `json:"adopted,omitempty"`
-	Needs   *Needs `json:"needs,omitempty"`
+	// Needs is set if the data came from an adopted server, the first site or the source of a copy.
+	Needs *Needs `json:"needs,omitempty"`
 }
 
-// Needs lists what a host must have to run a copy of the adopted server. Its JSON form is part of the token.
+// Needs lists what a host must have to run a copy of existing data. Its JSON form is part of the token.
 type Needs struct {
 	Libraries   []string `json:"libraries,omitempty"`
 	Locales     []string `json:"locales,omitempty"`
@@ -59,8 +66,11 @@ type Needs struct {
 
 // ForWitness returns the choices that a witness keeps. It needs no others, such as the credentials of the backups.
 func (c Choices) ForWitness() Choices {
-	return Choices{Cluster: c.Cluster, Hosts: c.Hosts, WitnessHost: c.WitnessHost, Port: c.Port}
+	return Choices{Cluster: c.Cluster, Hosts: c.Hosts, WitnessHost: c.WitnessHost, Port: c.Port, SiteID: c.SiteID}
 }
+
+// IsCloned reports whether the data came from another cluster, so that no host may create an empty database.
+func (c Choices) IsCloned() bool { return c.SiteID != "" || c.Copy }
 
 // HasExternalEtcd reports whether the cluster's keys are in an etcd that pgha does not run.
 func (c Choices) HasExternalEtcd() bool { return len(c.Etcd3) > 0 }

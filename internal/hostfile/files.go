@@ -62,6 +62,7 @@ func (h *Host) Files(present Present) ([]File, error) {
 			Path: BackupOptionsFile, Group: "postgres", Text: present.BackupOptions, Secret: true,
 		}},
 		{true, File{Path: h.ConfigFile, Group: "postgres"}},
+		{h.OtherSite != nil, File{Path: h.Path(OtherSiteFile), Group: "postgres"}},
 		{!h.IsWitness(), File{Path: h.Path("pooler.env")}}, // systemd reads it as root
 		{h.VIP != "", File{Path: h.Path("vip/check"), Public: true}},
 		{h.VIP != "", File{Path: h.Path("vip/stop"), Public: true}},

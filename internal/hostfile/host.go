@@ -4,10 +4,11 @@ import (
 	"encoding/json"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/config"
 )
 
 // The fixed paths of a host.
@@ -28,6 +29,12 @@ const (
 	AdoptedReplicationRole = "pgha_replicator"
 	AdoptedRewindRole      = "pgha_rewind"
 )
+
+// MaxDelay is the longest whole number of days that recovery_min_apply_delay accepts.
+const MaxDelay = 24 * 24 * time.Hour
+
+// DelayTag is the tag in which a delayed member publishes Host.Delay.
+const DelayTag = "delay"
 
 // Host describes all that init has set up on this machine. It is stored in host.json, beside the configuration file,
 // and the generated files follow from it alone.
@@ -52,13 +59,18 @@ type Host struct {
 	// Members holds the hosts of the other members that run no etcd.
 	Members []string `json:"members,omitempty"`
 
+	// Passive is set on a delayed or a report-only member, which never leads, confirms commits or serves the read ports.
+	Passive      bool `json:"passive,omitempty"`
+	DelaySeconds int  `json:"delay_seconds,omitempty"`
+
 	BinDir     string            `json:"bin_dir,omitempty"`
 	DataDir    string            `json:"data_dir,omitempty"`
 	Parameters map[string]string `json:"parameters,omitempty"` // of PostgreSQL, for this host only
 
 	// Settings is bootstrap.dcs. It is empty on a host that must not create a database.
 	Settings json.RawMessage `json:"settings,omitempty"`
-	// Restored is set on all hosts of a restore. DataSource is bootstrap.data_source, on the first one.
+	// Restored is set on all hosts of a restore. DataSource is bootstrap.data_source, on the first host of a
+	// restore or a copy.
 	Restored   bool        `json:"restored,omitempty"`
 	DataSource *DataSource `json:"data_source,omitempty"`
 	// ResetsAdmin is set if the restore gives admin the password of a new token.
@@ -85,7 +97,9 @@ type Host struct {
 // DataSource is bootstrap.data_source; see config.DataSource.
 type DataSource struct {
 	Backup     any    `json:"backup"`
-	TakeOverAt string `json:"take_over_at"`
+	Cluster    string `json:"cluster,omitempty"`
+	Detach     bool   `json:"detach,omitempty"`
+	TakeOverAt string `json:"take_over_at,omitempty"`
 	ToTime     string `json:"to_time,omitempty"`
 	Timeline   uint32 `json:"timeline,omitempty"`
 }
@@ -105,14 +119,20 @@ type Layout struct {
 	ListenAddresses string `json:"listen_addresses"`
 }
 
-// Namespace returns the prefix of the cluster's keys. In an external etcd, it differs from that of the former manager,
-// whose keys remain for going back.
-func (h *Host) Namespace() string {
-	if h.HasExternalEtcd() {
-		return "/pgha-init"
+// Delay returns DelaySeconds in the largest of the units h, min and s that fits. PostgreSQL accepts that text.
+func (h *Host) Delay() string {
+	switch seconds := h.DelaySeconds; {
+	case seconds%3600 == 0:
+		return strconv.Itoa(seconds/3600) + "h"
+	case seconds%60 == 0:
+		return strconv.Itoa(seconds/60) + "min"
+	default:
+		return strconv.Itoa(seconds) + "s"
 	}
-	return config.Default().Namespace
 }
+
+// SourceOptionsFile returns the file with which the first host of a copy reads the source's repository.
+func (h *Host) SourceOptionsFile() string { return h.Path("source/pgha.conf") }
 
 // Clone returns a copy of h that shares its slices, maps and pointers. Replace those instead of modifying them.
 func (h *Host) Clone() *Host { return new(*h) }

@@ -22,9 +22,9 @@ var templates embed.FS
 // templateData is the value of "." in the templates.
 type templateData struct {
 	*Host
-	EtcdDir, LocalFile string
-	Ports              map[string]int
-	Roles              map[string]string
+	EtcdDir, LocalFile, DelayTag string
+	Ports                        map[string]int
+	Roles                        map[string]string
 }
 
 // Render returns the result of a template. It can use the fields and methods of templateData, and the functions below.
@@ -46,6 +46,7 @@ func (h *Host) Render(name string) (string, error) {
 	err = t.Execute(&text, templateData{
 		Host:      h,
 		EtcdDir:   etcdDir,
+		DelayTag:  DelayTag,
 		LocalFile: config.LocalFile(h.ConfigFile),
 		Ports:     Ports(),
 		Roles: map[string]string{

@@ -42,13 +42,15 @@ func TestParseToken_RefusesEachUnsafeValue(t *testing.T) {
 		"Etcd3":           func(c *Choices) { c.Etcd3 = []byte(`{"hosts": "a", "protocol": "file"}`) },
 		"Former":          func(c *Choices) { c.Former = []string{unsafe} },
 		"Adopted":         func(c *Choices) { c.Adopted = unsafe },
+		"SiteID":          func(c *Choices) { c.SiteID = unsafe },
+		"OtherSite":       func(c *Choices) { c.OtherSite = &OtherSite{Hosts: []string{unsafe}} },
 		"Needs":           func(c *Choices) { c.Needs = &Needs{Tablespaces: []string{unsafe}} },
 	}
 	if _, _, err := ParseToken(testToken(func(*Choices) {})); err != nil {
 		t.Fatal(err)
 	}
 	for field := range reflect.TypeFor[Choices]().Fields() {
-		if field.Name == "Pooler" || field.Name == "PGVersion" { // every value is safe
+		if field.Name == "Pooler" || field.Name == "PGVersion" || field.Name == "Copy" { // every value is safe
 			continue
 		}
 		if changes[field.Name] == nil {

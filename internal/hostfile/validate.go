@@ -45,6 +45,7 @@ func (h *Host) Validate() error {
 	}
 	return checkFields(map[string]bool{
 		"address": all(slices.Concat(h.Seeds, h.Members, []string{h.Address}), IsHost),
+		"delay":   h.DelaySeconds == 0 || h.Passive && h.DelaySeconds > 0 && h.DelaySeconds <= int(MaxDelay.Seconds()),
 		"secret":  len(h.Secrets) > 0 && all(h.Secrets, IsSecret) && IsSecret(h.PasswordSecret),
 	})
 }
@@ -87,7 +88,8 @@ func (c Choices) Validate() error {
 		"proxy port":        !slices.ContainsFunc(slices.Concat(c.PrimaryPorts, c.ReplicaPorts), unusable),
 		"witness":           c.WitnessHost == "" || IsHost(c.WitnessHost),
 		"backup option":     options,
-		"backup marker":     strings.Trim(c.BackupMarker, "0123456789abcdef") == "",
+		"backup marker":     isHex(c.BackupMarker),
+		"site":              isHex(c.SiteID) && (c.OtherSite == nil || c.OtherSite.isValid()),
 		"password verifier": c.AppVerifier == "" || verifierPattern.MatchString(c.AppVerifier),
 		"former secret":     all(c.Former, IsSecret),
 		"system identifier": strings.Trim(c.Adopted, "0123456789") == "",
@@ -149,6 +151,9 @@ func IsHost(s string) bool { return ValidateHosts([]string{s}) == nil }
 
 // isName reports whether s is safe as a DNS name, a path element and an unquoted shell word.
 func isName(s string) bool { return namePattern.MatchString(s) }
+
+// isHex reports whether s has only hexadecimal digits, or none.
+func isHex(s string) bool { return strings.Trim(s, "0123456789abcdef") == "" }
 
 // isPath reports whether s is an absolute path that fits into one line of a file.
 func isPath(s string) bool { return filepath.IsAbs(s) && !strings.ContainsFunc(s, unicode.IsControl) }

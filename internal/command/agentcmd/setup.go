@@ -49,12 +49,22 @@ which --check does alone. Afterwards, --rollback on any host goes back, until yo
 --restore recreates a cluster whose hosts are all lost from its backups, and takes over their
 repository. With the old token, clients keep their CA certificate. The hosts may have new addresses.
 
+--standby creates a second site with the token of the first. It gets that site's settings, passwords,
+pooler and backups, and follows it through a permanent slot. Its hosts get other-site.yml, with which
+pghactl demote-cluster --promote moves the writes. --other-site writes that file on any member.
+
+--copy creates an independent cluster from the backups of another one, for example for staging. It has
+its own token and passwords, takes no backups, and its subscriptions are disconnected.
+
 Each commit waits for one standby, so a failover loses no acknowledged commit. This adds a network
 round trip and the standby's WAL flush to each commit. From the third server on, commits block while
 no standby is left. For asynchronous replication, use --synchronous-mode off.
 
 --join adds this host to a running cluster. It runs etcd if fewer than three voters work, and asks
 before it removes one that is down. On a member without etcd, it makes that member a voter.
+
+--delay and --report-only, with --join, add a member that never leads or confirms commits, runs no
+etcd, and gets no connections from the read ports. On such a member, they change the delay.
 
 --witness makes the last of three --hosts a witness, which runs only etcd and needs no PostgreSQL.
 With --join, it makes this host one.
@@ -79,6 +89,9 @@ func newInitCommand() *cobra.Command {
   pgha-agent init --adopt --check                # rehearse a migration from Patroni
   pgha-agent init --restore --hosts 10.0.1.1,10.0.1.2,10.0.1.3 --backup /mnt/backups --token -
   pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --witness # two servers and a small host
+  pgha-agent init --standby --hosts 10.1.0.1,10.1.0.2,10.1.0.3 --token -   # a second site
+  pgha-agent init --copy --hosts 10.2.0.1 --cluster staging --token -      # a staging copy
+  pgha-agent init --token - --join --delay 1h    # a delayed member
   pgha-agent init --pooler                       # add the pooler to this member
   pgha-agent init --vip 10.0.0.10                # add a virtual IP address to this member
   pgha-agent init --address 10.0.0.21            # move this member to its host's new address
@@ -96,9 +109,15 @@ func newInitCommand() *cobra.Command {
 	f.StringVar(&o.Backup, "backup", "", "shared directory, or s3://, gs:// or azblob:// URL, for backups")
 	f.BoolVar(&o.EncryptBackups, "encrypt-backups", false, "encrypt the backups with a random passphrase")
 	f.BoolVar(&o.Restore, "restore", false, "recreate a lost cluster, with its settings, from --backup")
-	f.StringVar(&o.ToTime, "to-time", "", "time at which --restore stops (default: the end of the archive)")
-	f.Uint32Var(&o.Timeline, "timeline", 0, "`number` of the timeline that --restore follows (default: the cluster's)")
+	f.StringVar(&o.ToTime, "to-time", "", "time at which --restore or --copy stops (default: the end of the archive)")
+	f.Uint32Var(&o.Timeline, "timeline", 0, "`number` of the timeline to restore (default: the cluster's)")
 	f.BoolVar(&o.Join, "join", false, "add this host to the running cluster of the token")
+	f.StringVar(&o.Delay, "delay", "", "with --join: replay commits after this `duration`, such as 1h")
+	f.BoolVar(&o.ReportOnly, "report-only", false, "with --join: serve only the clients that connect directly")
+	f.BoolVar(&o.Standby, "standby", false, "create a second site of the cluster of the token on --hosts")
+	f.BoolVar(&o.RecordSite, "other-site", false, "write other-site.yml for the site of the token")
+	f.BoolVar(&o.Copy, "copy", false, "create a copy on --hosts from the backups of the token, or from --backup")
+	f.StringVar(&o.CopyOf, "copy-of", "", "with --copy: `name` of the source, if --backup has several clusters")
 	f.BoolVar(&o.Witness, "witness", false, "the last of --hosts, or with --join this host, runs only etcd")
 	f.StringSliceVar(&o.Replace, "replace", nil, "with --join: lost members to remove without a question")
 	f.BoolVar(&o.Adopt, "adopt", false, "take over the running server of this host, or its Patroni cluster")
@@ -114,7 +133,7 @@ func newInitCommand() *cobra.Command {
 	f.StringVar(&o.Token, "token", "", "- to read the first host's token from standard input, or the token itself")
 	f.StringVar(&o.Address, "address", "", "address of this host (default: detected)")
 	f.StringVar(&o.Name, "name", "", "name of this member (default: the short host name)")
-	f.StringVar(&o.Cluster, "cluster", "", "name of the cluster (default: main)")
+	f.StringVar(&o.Cluster, "cluster", "", "name of the cluster (default: main, or SOURCE-copy)")
 	f.IntVar(&o.Port, "port", 0, "port of PostgreSQL (default: 5432)")
 	f.IntVar(&o.PGVersion, "pg-version", 0, "major version of PostgreSQL (default: the installed one)")
 	f.StringVar(&o.BinDir, "bin-dir", "", "directory of the PostgreSQL programs (default: detected)")

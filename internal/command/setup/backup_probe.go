@@ -39,6 +39,8 @@ type probeRequest struct {
 	// Find requests the restore point for Target, and writes nothing. Cluster may then be empty.
 	Find   bool
 	Target config.RecoveryTarget
+	// ClusterFlag is the flag that sets Cluster, for the hints of Find.
+	ClusterFlag string
 	// Markers has the value of the cluster's marker for each directory. They must exist, unless First is set. They are
 	// then written, if the repository is unused or Restored is set.
 	Markers         map[string]string
@@ -171,11 +173,13 @@ func (r probeRequest) find(ctx context.Context, local repo.Local, hint string) p
 	case len(names) == 0:
 		return probeResult{Problem: "the repository is empty", Hint: "check the location, and that its storage is mounted"}
 	case r.Cluster == "" && len(names) > 1:
-		return probeResult{Problem: "the repository has several clusters: " + list, Hint: "choose one with --cluster"}
+		return probeResult{
+			Problem: "the repository has several clusters: " + list, Hint: "choose one with " + r.ClusterFlag,
+		}
 	case r.Cluster != "" && !slices.Contains(names, r.Settings.StanzaFor(r.Cluster)):
 		return probeResult{
 			Problem: "the repository has no cluster " + r.Cluster + ", only " + list,
-			Hint:    "check the location, and --cluster or the token",
+			Hint:    "check the location, and " + r.ClusterFlag + " or the token",
 		}
 	}
 	local.Scope = cmp.Or(r.Cluster, names[0])

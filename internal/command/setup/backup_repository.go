@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -16,6 +17,8 @@ const findTimeout = 24 * time.Hour
 type repository struct {
 	host   *hostfile.Host
 	backup config.Backup
+	// clusterFlag is the flag that selects a cluster in the repository, if that is not --cluster.
+	clusterFlag string
 }
 
 func (t *transition) repository() repository { return repository{host: t.host, backup: t.backup} }
@@ -57,6 +60,12 @@ func (r repository) checkJoined(ctx context.Context) error {
 	return r.requireFiles(ctx, probeRequest{Cluster: r.host.Cluster, Markers: r.clusterMarkers(ctx)})
 }
 
+// checkShared is like checkJoined for a host of a second site, which continues the repository of the first.
+func (r repository) checkShared(ctx context.Context) error {
+	r.host = r.host.AtOtherSite()
+	return r.checkJoined(ctx)
+}
+
 // checkTakenOver is like checkUsed for the first host of a restore, which writes the marker.
 func (r repository) checkTakenOver(ctx context.Context) error {
 	request := probeRequest{Cluster: r.host.Cluster, Markers: r.tokenMarkers(), First: true, Restored: true}
@@ -83,7 +92,9 @@ func observeRepository(
 }
 
 func (r repository) find(ctx context.Context, cluster string, to config.RecoveryTarget) (restorePoint, error) {
-	result, err := r.probe(ctx, probeRequest{Cluster: cluster, Find: true, Target: to})
+	result, err := r.probe(ctx, probeRequest{
+		Cluster: cluster, Find: true, Target: to, ClusterFlag: cmp.Or(r.clusterFlag, "--cluster"),
+	})
 	return result.Found, err
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/hostfile"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -27,9 +28,7 @@ func createCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (*
 		return nil, err
 	}
 	if h.Adopted == "" {
-		// It does not derive from the token, so that a new token does not lock the applications out.
-		t.app = appRole{password: cmp.Or(f.appPassword, rand.Text()), created: true}
-		if h.AppVerifier, err = postgres.SCRAMVerifier(t.app.password); err != nil {
+		if err := t.createAppPassword(f); err != nil {
 			return nil, err
 		}
 	}
@@ -37,6 +36,14 @@ func createCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (*
 	t.checks = append(t.checks, t.checkAdoptedAddresses)
 	t.checkRepository = t.repository().checkUnused
 	return t, setNewSettings(h)
+}
+
+// createAppPassword chooses the password of the role app. It does not derive from the token, so that a new token does
+// not lock the applications out.
+func (t *transition) createAppPassword(f facts) (err error) {
+	t.app = appRole{password: cmp.Or(f.appPassword, rand.Text()), created: true}
+	t.host.AppVerifier, err = postgres.SCRAMVerifier(t.app.password)
+	return err
 }
 
 // enterCluster is the transition of a further host of a new cluster, which the token lists.
@@ -51,6 +58,10 @@ func enterCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (*t
 	if err := identify(ctx, h, o, f.machine); err != nil {
 		return nil, err
 	}
+	if h.IsCloned() && h.IsFirst() {
+		return nil, errhint.Flag("token", "", "this host ("+h.Address+") is the first of a second site or a copy",
+			"repeat the command with --standby or --copy that has set it up\n"+joinHint)
+	}
 	if h.IsWitness() {
 		return &transition{host: h}, nil
 	}
@@ -62,7 +73,10 @@ func enterCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (*t
 		return nil, err
 	}
 	t.app.password = f.appPassword
-	t.checks = append(t.checks, t.checkAdoptedAddresses, t.checkAdoptedNeeds)
+	t.checks = append(t.checks, t.checkAdoptedAddresses, t.checkNeeds)
 	t.checkRepository = t.repository().checkUnusedOrRunning
+	if h.SiteID != "" && h.OtherSite != nil {
+		t.checkRepository = t.repository().checkShared
+	}
 	return t, setNewSettings(h)
 }

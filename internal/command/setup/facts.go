@@ -23,6 +23,8 @@ type facts struct {
 
 	// cluster queries the running cluster through the Hosts and Members of h. It reads the settings only if requested.
 	cluster func(ctx context.Context, h *hostfile.Host, withSettings bool) (clusterFacts, error)
+	// source inspects the primary among the given hosts of the cluster of h.
+	source func(ctx context.Context, h *hostfile.Host, hosts []string) (sourceFacts, error)
 	// restorePoint searches a repository. cluster may be empty if the repository has only one.
 	restorePoint func(ctx context.Context, r repository, cluster string, to config.RecoveryTarget) (restorePoint, error)
 }
@@ -31,6 +33,7 @@ type facts struct {
 // on a new host.
 func observe(ctx context.Context, old *hostfile.Host, o *Options, console Console) (f facts, err error) {
 	f.cluster = observeCluster
+	f.source = observeSource
 	f.restorePoint = observeRepository
 	f.appPassword = readAppPassword(o.Config)
 	if f.machine, err = inspectMachine(); err != nil {

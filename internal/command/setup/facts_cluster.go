@@ -71,7 +71,7 @@ func avoidSuperseded(ctx context.Context, contacts *hostfile.Host) error {
 	contacts.Hosts = slices.DeleteFunc(current, func(address string) bool { return address == "" })
 	contacts.Members = nil
 	if len(contacts.Hosts) == 0 {
-		return errhint.With(errors.New("--join: the cluster has continued in a new etcd, which this host cannot reach"),
+		return errhint.With(errors.New("the cluster has continued in a new etcd, which this host cannot reach"),
 			"check pghactl list on the leader, and use the token that pgha-agent init prints there")
 	}
 	return nil
@@ -111,13 +111,13 @@ func queryAgents(ctx context.Context, contacts *hostfile.Host) (f clusterFacts, 
 	}
 	if newest.major == 0 {
 		return f, errhint.With(
-			fmt.Errorf("--join: could not find a running member of cluster %s:\n%w", contacts.Cluster, errors.Join(errs...)),
+			fmt.Errorf("could not find a running member of cluster %s:\n%w", contacts.Cluster, errors.Join(errs...)),
 			"check pghactl list on a member, and that this host can reach its port %d\n"+
 				"for the current token, which has the current hosts, run pgha-agent init on a member", hostfile.RESTPort)
 	}
 	f.major = newest.major
 	if f.settings, _, err = config.ParseDynamic(newest.settings); err != nil {
-		return f, errhint.With(fmt.Errorf("--join: the cluster's settings are invalid: %w", err), "run pghactl edit-config")
+		return f, errhint.With(fmt.Errorf("the cluster's settings are invalid: %w", err), "run pghactl edit-config")
 	}
 	return f, nil
 }

@@ -57,6 +57,13 @@ func modes(t *testing.T) map[string]*planned {
 
 	first("vip", func(o *Options) { o.VIP = "10.0.0.9" }).VIPDevice = "eth0"
 
+	site := planSite(t, func(*Options, *facts) {})
+	all["site-first"] = site
+	all["site-second"], _ = load(t, Options{Token: site.Token(), Config: hostfile.DefaultConfig},
+		testMachine(t, "dr2", "10.1.0.2", "17"))
+	all["copy-first"] = planCopy(t, func(*Options, *facts) {})
+	all["delayed"] = planPassive(t, Options{Delay: "90m"}, voter("1"), voter("2"), voter("3"))
+
 	p = first("witness-first", func(o *Options) { o.Witness = true })
 	o := Options{Token: p.Token(), Config: hostfile.DefaultConfig}
 	var err error

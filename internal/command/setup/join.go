@@ -29,7 +29,8 @@ func joinCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (*tr
 			return nil, err
 		}
 	}
-	if err := t.takeSeat(applicant{name: h.Name, address: h.Address, replace: o.Replace}, running.membership); err != nil {
+	a := applicant{name: h.Name, address: h.Address, replace: o.Replace, passive: o.requestsPassive()}
+	if err := t.takeSeat(a, running.membership); err != nil {
 		return nil, err
 	}
 	h.Seeds = h.Hosts
@@ -63,6 +64,7 @@ func joiningHost(ctx context.Context, o Options, m machine) (*hostfile.Host, err
 	h.VIP = o.VIP
 	h.DNSName = o.DNSName
 	h.Pooler = h.Pooler || o.Pooler
+	takePassiveFlags(h, o)
 	if err := checkTokenFlags(o, h.Choices); err != nil {
 		return nil, err
 	}
@@ -98,7 +100,7 @@ func rejoinCluster(ctx context.Context, old *hostfile.Host, o Options, f facts) 
 	if err != nil {
 		return nil, err
 	}
-	a := applicant{name: h.Name, address: h.Address, replace: o.Replace, configured: true}
+	a := applicant{name: h.Name, address: h.Address, replace: o.Replace, configured: true, passive: o.requestsPassive()}
 	if err := t.takeSeat(a, running.membership); err != nil {
 		return nil, err
 	}

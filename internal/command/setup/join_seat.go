@@ -28,6 +28,7 @@ type applicant struct {
 	name, address string
 	replace       []string // --replace
 	configured    bool     // init has set it up before, so the cluster may have its member
+	passive       bool     // --delay or --report-only, with which it takes no seat
 }
 
 // seat is this host's place in a running cluster.
@@ -73,6 +74,11 @@ func (a applicant) chooseSeat(membership admin.Membership) (s seat, _ error) {
 		case !m.EtcdResponding && m.EtcdEndpoint != "":
 			down = append(down, m)
 		}
+	}
+	if a.passive {
+		s.voter = s.seated
+		s.addRemainingHosts(members)
+		return s, checkTakesNoSeat(s.lost)
 	}
 	s.voter = s.voter || s.seated || working < wantedVoters
 	if s.voter && !s.seated {

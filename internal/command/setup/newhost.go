@@ -100,6 +100,9 @@ func setAddress(ctx context.Context, h *hostfile.Host, o Options, m machine) (er
 	h.Voter = slices.Contains(h.Hosts, h.Address) && !h.HasExternalEtcd()
 	switch {
 	case h.IsFirst():
+	case o.Standby || o.Copy:
+		return errhint.Flag("hosts", strings.Join(h.Hosts, ","), "this host ("+h.Address+") is not the first",
+			"run this command on "+h.Hosts[0]+", then run the command that it prints on this host")
 	case o.Token == "":
 		return errhint.Flag("token", "", "required, because this host ("+h.Address+") is not the first in --hosts",
 			"run pgha-agent init on "+h.Hosts[0]+" first, then run the command that it prints on this host")
@@ -154,6 +157,9 @@ func choosePostgres(ctx context.Context, h *hostfile.Host, m machine) (err error
 
 // setNewSettings sets the settings with which this host would bootstrap the cluster.
 func setNewSettings(h *hostfile.Host) (err error) {
+	if h.IsCloned() || h.Passive { // it must not create a database
+		return setRestoredSettings(h, map[string]any{})
+	}
 	if h.Adopted != "" {
 		return setAdoptedSettings(h, nil)
 	}

@@ -39,8 +39,14 @@ type Options struct {
 	NoStart bool   // do not enable or start the units
 	DryRun  bool   // print the configuration and change nothing
 
+	Standby    bool   // create a second site of the cluster of Token
+	RecordSite bool   // Token is that of the other site, whose configuration this member is to get
+	CopyOf     string // with Copy: the name of the source, if Backup has several clusters
+	Delay      string // of a delayed member
+	ReportOnly bool
+
 	Restore        bool   // recreate a lost cluster from Backup
-	ToTime         string // recovery target of Restore; empty for the end of the archive
+	ToTime         string // recovery target of Restore or Copy; empty for the end of the archive
 	Timeline       uint32 // whose history Restore follows; zero for the cluster's
 	EncryptBackups bool
 }
@@ -62,16 +68,17 @@ func (o *Options) validate() (err error) {
 	if err := o.ValidateClients(); err != nil {
 		return err
 	}
-	return cmp.Or(o.checkRestoreFlags(), o.checkMigrationFlags())
+	return cmp.Or(o.checkRestoreFlags(), o.checkTopologyFlags(), o.checkMigrationFlags())
 }
 
 // checkRestoreFlags refuses flags that do not fit together.
 func (o Options) checkRestoreFlags() error {
 	switch {
-	case o.ToTime != "" && !o.Restore:
-		return errhint.Flag("to-time", o.ToTime, "requires --restore", "for a running cluster, use pghactl restore")
-	case o.Timeline != 0 && !o.Restore:
-		return errhint.Flag("timeline", fmt.Sprint(o.Timeline), "requires --restore",
+	case o.ToTime != "" && !o.Restore && !o.Copy:
+		return errhint.Flag("to-time", o.ToTime, "requires --restore or --copy",
+			"for a running cluster, use pghactl restore")
+	case o.Timeline != 0 && !o.Restore && !o.Copy:
+		return errhint.Flag("timeline", fmt.Sprint(o.Timeline), "requires --restore or --copy",
 			"for a running cluster, use pghactl restore")
 	case o.ToTime != "" && o.target().Time().IsZero():
 		return errhint.Flag("to-time", o.ToTime, "not a time with a UTC offset",
@@ -96,7 +103,7 @@ func (o Options) changesClients() bool { return o.Pooler || o.VIP != "" || o.DNS
 
 // configures reports whether a flag requests more than the repair of a host that is already set up.
 func (o Options) configures() bool {
-	return len(o.Hosts) > 0 || o.Token != "" || o.Join || o.changesClients()
+	return len(o.Hosts) > 0 || o.Token != "" || o.Join || o.changesClients() || o.requestsPassive()
 }
 
 // moves reports whether --address requests another address for a host that is already set up.

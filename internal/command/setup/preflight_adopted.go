@@ -1,18 +1,16 @@
 package setup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/command/hostdir"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // This file verifies that a new or moved host can be a member of an adopted cluster. Any other cluster passes.
@@ -37,10 +35,13 @@ func (t *transition) checkAdoptedAddresses(ctx context.Context) error {
 
 // checkAdoptedProxy is checkProxyAccess for the rules of the running cluster.
 func (t *transition) checkAdoptedProxy(context.Context) error {
-	if t.host.Adopted == "" {
+	return checkAdoptedProxy(t.host, t.settings.PostgreSQL.PgHBA)
+}
+
+func checkAdoptedProxy(h *hostfile.Host, hba []string) error {
+	if h.Adopted == "" {
 		return nil
 	}
-	hba, h := t.settings.PostgreSQL.PgHBA, t.host
 	others := slices.DeleteFunc(h.ClientHosts(), func(host string) bool { return host == h.Address })
 	if len(others) == 0 || slices.ContainsFunc(others, func(host string) bool { return slices.Contains(hba, hostRules(host, "")[1]) }) {
 		return checkProxyAccess(hba, h.Address)
@@ -80,41 +81,4 @@ func checkProxyAccess(hba []string, address string) error {
 		}
 	}
 	return nil
-}
-
-// checkAdoptedNeeds fails if this host lacks a library, a locale or a directory of the adopted server.
-func (t *transition) checkAdoptedNeeds(ctx context.Context) error {
-	n := t.host.Needs
-	if t.host.Adopted == "" || n == nil {
-		return nil
-	}
-	binDir := t.host.BinDir
-	var errs []error
-	for _, name := range n.Libraries {
-		dirs := []string{binDir + "/../lib/", binDir + "/../lib/postgresql/", binDir + "/../lib64/pgsql/"}
-		if filepath.IsAbs(name) {
-			dirs = []string{""}
-		}
-		hasLibrary := func(dir string) bool { return hostdir.Exists(dir+name) || hostdir.Exists(dir+name+".so") }
-		if !slices.ContainsFunc(dirs, hasLibrary) {
-			errs = append(errs, errhint.With(fmt.Errorf("the adopted server uses the library %s, which this host lacks", name),
-				"install the package of that extension, in the same version as on the first host"))
-		}
-	}
-	// The C library ignores the case and the punctuation of the encoding.
-	normalize := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "-", "")) }
-	installed, _ := run(ctx, "locale", "-a")
-	for _, name := range n.Locales {
-		if !slices.Contains(strings.Fields(normalize(cmp.Or(installed, "C"))), normalize(name)) {
-			errs = append(errs, errhint.With(fmt.Errorf("a database of the adopted server has the locale %s, which this host lacks",
-				name), "generate it, on Debian with: dpkg-reconfigure locales"))
-		}
-	}
-	for _, dir := range n.Tablespaces {
-		if !postgresCanWrite(ctx, dir) {
-			errs = append(errs, errhint.With(fmt.Errorf("the adopted server has a tablespace in %s, where postgres cannot write", dir),
-				"mount its volume, and run: install -d -o postgres -g postgres -m 700 %q", dir))
-		}
-	}
-	return errors.Join(errs...)
 }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -27,9 +28,10 @@ import (
 
 // configuredHost is the part of the generated pgha.yml that describes the host.
 type configuredHost struct {
-	Scope, Name, Site string
-	RestAPI           struct{ Authentication struct{ Password string } }
-	PostgreSQL        struct {
+	Scope, Name, Site, Namespace string
+	Tags                         map[string]any
+	RestAPI                      struct{ Authentication struct{ Password string } }
+	PostgreSQL                   struct {
 		ConnectAddress string `yaml:"connect_address"`
 		Listen         string
 		ConfigDir      string `yaml:"config_dir"`
@@ -111,12 +113,19 @@ func readConfigured(h *hostfile.Host, text []byte) (c configuredHost, _ error) {
 	etcd := c.Pgha.Etcd
 	h.Name = c.Name
 	h.Site = c.Site
+	h.SiteID = hostfile.SiteIDOf(c.Namespace)
 	h.Address = hostfile.HostOf(etcd.Advertise)
 	h.EtcdListen = hostfile.HostOf(etcd.Listen)
 	h.Voter = etcd.Enabled
 	h.BinDir = c.PostgreSQL.BinDir
 	h.DataDir = c.PostgreSQL.DataDir
 	h.Parameters = c.PostgreSQL.Parameters
+	h.Passive = c.Tags["nofailover"] == true
+	if text, delayed := c.Tags[hostfile.DelayTag].(string); delayed {
+		delay, _ := time.ParseDuration(strings.TrimSuffix(text, "in")) // an edited value makes the file count as edited
+		h.DelaySeconds = int(delay / time.Second)
+		delete(h.Parameters, "hot_standby_feedback") // the template adds it
+	}
 	if p := c.PostgreSQL; p.ConfigDir != "" {
 		h.Layout = &hostfile.Layout{ConfigDir: p.ConfigDir, ListenAddresses: p.Listen[:max(strings.LastIndex(p.Listen, ":"), 0)]}
 	}
@@ -163,6 +172,9 @@ func rebuildSecrets(h *hostfile.Host, token, apiPassword string) error {
 		}
 		if !slices.Contains(h.Secrets, secret) {
 			return errhint.Flag("token", "", "it belongs to another cluster, or was rotated", hostfile.TokenHint)
+		}
+		if choices.SiteID != h.SiteID {
+			return errhint.Flag("token", "", "it is that of the cluster's other site", hostfile.TokenHint)
 		}
 		h.Choices = choices
 	}

@@ -28,10 +28,18 @@ func reconfigureHost(_ context.Context, old *hostfile.Host, o Options, f facts) 
 // applyFlags begins each transition of a configured host. It adds the pooler and the addresses for clients, and refuses
 // flags that contradict the host.
 func applyFlags(old *hostfile.Host, o Options, f facts) (*transition, error) {
+	o, err := withoutCopySource(old, o)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkStaysPassive(old, o); err != nil {
+		return nil, err
+	}
 	member := f.member
 	h := old.Clone()
 	member.takeOverrides(h)
 	member.takeAccess(h)
+	takePassiveFlags(h, o)
 	if err := takeToken(h, o); err != nil {
 		return nil, err
 	}
@@ -66,12 +74,17 @@ func takeToken(h *hostfile.Host, o Options) error {
 	switch {
 	case err != nil:
 		return err
+	case secret == h.Secrets[0] && given.SiteID != h.SiteID:
+		return takeOtherSite(h, given, o)
+	case secret == h.Secrets[0] && (o.Standby || o.RecordSite):
+		return errhint.Flag("token", "", "it is that of this host's own site",
+			"use the token of the other site; a second site needs empty hosts")
 	case secret == h.Secrets[0]:
 		h.Pooler = h.Pooler || given.Pooler && !h.IsWitness()
 		return nil
 	case !h.IsWitness():
 		return errhint.Flag("token", "", h.ConfigFile+" already exists and belongs to another cluster", hostfile.TokenHint)
-	case !o.Join || given.Cluster != h.Cluster:
+	case !o.Join || given.Cluster != h.Cluster || given.SiteID != h.SiteID:
 		return errhint.Flag("token", "", "this witness was set up with another token",
 			"if the cluster's token was rotated, add --join")
 	}

@@ -49,9 +49,9 @@ func newReport(old *hostfile.Host, t *transition, o Options) report {
 	return r
 }
 
-// founded reports whether this run has generated the token, or has planned a restore.
+// founded reports whether this run has generated the token, or has planned a restore, a copy or a second site.
 func (r report) founded() bool {
-	return r.old == nil && (r.flags.Token == "" || r.host.DataSource != nil)
+	return r.old == nil && (r.flags.Token == "" || r.host.DataSource != nil || r.flags.Standby)
 }
 
 // print prints the report. The keys of --output json are documented in docs/reference/pghactl-output.md.
@@ -103,7 +103,7 @@ func (r report) nextSteps(ctx context.Context) string {
 		return "PostgreSQL is not managed by pgha yet. To continue, run: pgha-agent init --adopt\n"
 	}
 	text := fmt.Sprintf("This host is member %s of cluster %s. Check the cluster with \"pghactl list\".\n",
-		h.Name, h.Cluster) + r.startStep() + r.notes()
+		h.Name, h.Cluster) + r.startStep() + r.notes() + r.topologyNotes()
 	restoring := h.Restored && !hasFiles(h.DataDir)
 	switch {
 	case r.adopted && h.IsFirst(): // the command was printed before the handover
@@ -120,6 +120,10 @@ func (r report) nextSteps(ctx context.Context) string {
 	case len(h.Hosts) > 1:
 		text += tokenSteps("Run this on each of the other hosts. The cluster comes up when all of them have started.",
 			"", h.Token())
+	}
+	text += r.siteSteps()
+	if r.old == nil && r.flags.Standby { // it accepts no writes yet
+		return text
 	}
 	if r.old == nil || r.adopted {
 		return text + step("Connect with libpq and a copy of "+h.CAFile()+".\n"+
@@ -188,12 +192,12 @@ func (r report) notes() (text string) {
 	if !r.founded() && r.old == nil {
 		return ""
 	}
-	waits := r.founded() && !h.Restored && h.SynchronousMode != "off"
+	waits := r.founded() && !h.Restored && !r.flags.Standby && h.SynchronousMode != "off"
 	if waits && h.WitnessHost == "" && len(h.Hosts) > 1 {
 		text += "\nOnce the first standby is cloned, commits wait for one, so a failover loses none of them. This\n" +
 			"typically adds 1 to 3 ms. To turn it off, run: pghactl edit-config -s synchronous_mode=off\n"
 	}
-	if r.founded() && h.Strict() {
+	if r.founded() && h.Strict() && !r.flags.Standby {
 		text += "Commits block if all standbys fail (strict mode).\n"
 	}
 	if len(h.Hosts) < 3 && !h.HasExternalEtcd() {

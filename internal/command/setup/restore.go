@@ -32,7 +32,7 @@ func restoreCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (
 		return nil, err
 	}
 	h.Restored = true
-	t.checks = append(t.checks, t.checkAdoptedAddresses, t.checkAdoptedNeeds)
+	t.checks = append(t.checks, t.checkAdoptedAddresses, t.checkNeeds)
 	if h.IsFirst() {
 		r := restoration{host: h, flags: o, repository: t.repository(), formerHosts: formerHosts}
 		return t, r.lead(ctx, t, f)
@@ -55,18 +55,26 @@ func restoredHost(o Options) (h *hostfile.Host, formerHosts []string, err error)
 		return nil, nil, err
 	}
 	formerHosts = h.Hosts
+	if h.OtherSite != nil { // while that site runs, the cluster is not lost
+		formerHosts = slices.Concat(formerHosts, h.OtherSite.Hosts)
+	}
 	if len(o.Hosts) > 0 {
 		h.Hosts = o.Hosts
 	}
-	if o.Backup != "" && h.Backup == "" { // it excludes a list of repositories
-		h.PgBackRest = nil
-	}
-	h.Backup = cmp.Or(o.Backup, h.Backup)
+	takeBackupFlag(h, o)
 	h.Port = cmp.Or(o.Port, h.Port)
 	h.PGVersion = cmp.Or(o.PGVersion, h.PGVersion)
 	h.Pooler = h.Pooler || o.Pooler
 	preferFlags(h, o)
 	return h, formerHosts, checkTokenFlags(o, h.Choices)
+}
+
+// takeBackupFlag replaces the location of the backups by --backup, if that is set.
+func takeBackupFlag(h *hostfile.Host, o Options) {
+	if o.Backup != "" && h.Backup == "" { // it excludes a list of repositories
+		h.PgBackRest = nil
+	}
+	h.Backup = cmp.Or(o.Backup, h.Backup)
 }
 
 // preferFlags replaces the choices of h that are also cluster settings, if a flag is set.

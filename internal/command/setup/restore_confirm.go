@@ -62,11 +62,12 @@ func (r *restoration) checkClusterLost(ctx context.Context, progress io.Writer) 
 	return nil
 }
 
+func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+
 // describe returns the plan for the operator.
 func (r *restoration) describe() string {
 	h := r.host
 	point := r.point
-	stamp := func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 	target := "the end of the archive, last written at " + stamp(point.Archived) + "; unarchived commits are lost"
 	if r.flags.ToTime != "" {
 		target = stamp(r.flags.target().Time()) + "; the archive was last written at " + stamp(point.Archived)

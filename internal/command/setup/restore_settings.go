@@ -43,12 +43,7 @@ func (r *restoration) settings() (map[string]any, error) {
 	h := r.host
 	fresh := h.NewSettings()
 	if r.point.Saved == nil {
-		if h.Adopted != "" { // the agent has no password for the superuser, and other roles must be admitted
-			config.MergePatch(fresh, map[string]any{"postgresql": map[string]any{
-				"pg_hba": []string{"local all postgres peer", "hostssl all +" + clientsRole + " all md5"},
-			}})
-		}
-		return fresh, nil
+		return unsavedSettings(h), nil
 	}
 	settings, err := jsondoc.Object(r.point.Saved.Settings)
 	if err != nil {
@@ -81,16 +76,35 @@ func (r *restoration) settings() (map[string]any, error) {
 		patch["postgresql"] = map[string]any{"pg_hba": defaults["pg_hba"]}
 	}
 	if hba := saved.PostgreSQL.PgHBA; h.Adopted != "" && len(hba) > 0 {
-		// Without these rules, the clients of a new host's proxy would pass those for trusted addresses.
-		for _, host := range h.Hosts {
-			if rules := hostRules(host, "md5"); !slices.Contains(hba, rules[1]) { // md5 also accepts SCRAM
-				hba = append(rules, hba...)
-			}
-		}
-		patch["postgresql"] = map[string]any{"pg_hba": hba}
+		patch["postgresql"] = map[string]any{"pg_hba": withHostRules(h, hba)}
 	}
 	config.MergePatch(settings, patch)
 	return settings, nil
+}
+
+// unsavedSettings returns the settings for restored data whose repository has none.
+func unsavedSettings(h *hostfile.Host) map[string]any {
+	settings := h.NewSettings()
+	if h.Adopted != "" { // the agent has no password for the superuser, and other roles must be admitted
+		config.MergePatch(settings, map[string]any{"postgresql": map[string]any{
+			"pg_hba": []string{"local all postgres peer", "hostssl all +" + clientsRole + " all md5"},
+		}})
+	}
+	return settings
+}
+
+// withHostRules returns hba with the rules for the hosts of an adopted cluster. Without them, the clients of a new
+// host's proxy would pass those for trusted addresses.
+func withHostRules(h *hostfile.Host, hba []string) []string {
+	if h.Adopted == "" {
+		return hba
+	}
+	for _, host := range h.Hosts {
+		if rules := hostRules(host, "md5"); !slices.Contains(hba, rules[1]) { // md5 also accepts SCRAM
+			hba = append(rules, hba...)
+		}
+	}
+	return hba
 }
 
 // backupPatch returns the changes to the saved section pgha.backup.

@@ -9,8 +9,10 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/accounts"
 	"github.com/pgha/pgha/internal/feature/tokenrotation"
@@ -19,10 +21,11 @@ import (
 
 // rotation is one run of "pgha-agent rotate-token"; see package tokenrotation.
 type rotation struct {
-	host    *hostfile.Host // with the present facts
-	flags   Options
-	console Console
-	next    string // the new secret
+	host     *hostfile.Host // with the present facts
+	settings config.Dynamic
+	flags    Options
+	console  Console
+	next     string // the new secret
 	// members are those of the confirmed plan. No other address gets the secret.
 	members  []admin.MemberInfo
 	witness  admin.MemberInfo // the zero value if there is none
@@ -41,6 +44,9 @@ func RotateToken(ctx context.Context, o Options, console Console) error {
 	}
 	r := &rotation{flags: o, console: console, next: hostfile.NewSecret()}
 	if err := r.reload(); err != nil {
+		return err
+	}
+	if err := checkNoSecondSite(r.host, r.settings); err != nil {
 		return err
 	}
 	if err := r.findMembers(ctx); err != nil {
@@ -70,6 +76,7 @@ func (r *rotation) reload() error {
 		return err
 	}
 	r.host = member.present(h)
+	r.settings = member.settings
 	return nil
 }
 
@@ -95,7 +102,14 @@ func (r *rotation) findMembers(ctx context.Context) error {
 				"start its pgha-etcd; after an interrupted rotation, run pgha-agent init --token - --join --witness\n"+
 					"there, with the token that pgha-agent init prints here")
 		}
-		return checkComplete(membership.Members)
+		if err := checkComplete(membership.Members); err != nil {
+			return err
+		}
+		document, err := call[api.ClusterDocument](ctx, r.host, requestTimeout, r.host.Address, "/cluster", nil)
+		if err != nil {
+			return fmt.Errorf("could not read the tags of the members: %w", err)
+		}
+		return checkNoDelay(document.Members)
 	})
 }
 

@@ -42,6 +42,10 @@ func chooseByFlags(old *hostfile.Host, o Options) transitionFunc {
 		return joinCluster
 	case o.Restore:
 		return restoreCluster
+	case o.Standby:
+		return createSite
+	case o.Copy:
+		return copyCluster
 	case o.Token != "":
 		return enterCluster
 	default:
@@ -105,6 +109,9 @@ const (
 
 // plan returns the transition for a run of init. It changes nothing.
 func plan(ctx context.Context, old *hostfile.Host, o Options, f facts) (*transition, error) {
+	if err := o.checkNewHostFlags(); err != nil && old == nil {
+		return nil, err
+	}
 	t, err := choose(old, o, f)(ctx, old, o, f)
 	if err != nil {
 		return nil, err

@@ -47,6 +47,12 @@ func events() []event {
 
 		{"replace-host", (*life).replaceHost},
 
+		{"passive-members", (*life).addPassiveMembers},
+
+		{"staging-copy", (*life).makeStagingCopy},
+
+		{"second-site", (*life).useSecondSite},
+
 		{"rotate-token", (*life).rotateToken},
 
 		{"lose-two", (*life).loseTwo},

@@ -253,8 +253,8 @@ func (c *Client) restartConditionsFail(ctx context.Context, m cluster.Member, re
 	return req.OnlyPending && !status.PendingRestart || major > 0 && status.ServerVersion >= major*10000+minor
 }
 
-// waitRunning waits until a member accepts writes if it is the leader, or else is running and streaming. It queries the
-// agent, because the member key may predate the restart.
+// waitRunning waits until a member accepts writes if it is the leader, or else is running and, unless it is auxiliary,
+// streaming. It queries the agent, because the member key may predate the restart.
 func (c *Client) waitRunning(ctx context.Context, name string, timeout time.Duration) error {
 	return c.waitForState(ctx, timeout, func(state *cluster.State) (string, bool, error) {
 		m, ok := state.Find(name)
@@ -267,7 +267,7 @@ func (c *Client) waitRunning(ctx context.Context, name string, timeout time.Dura
 		}
 		s, err := c.MemberStatus(ctx, m)
 		ready := s.State == election.StateRunning &&
-			(s.ReplicationState == "streaming" || dcs.DecodeTags(m.Tags).NoStream || !m.IsPgha())
+			(s.ReplicationState == "streaming" || dcs.DecodeTags(m.Tags).NoStream || !m.IsPgha() || state.Auxiliary(m))
 		return strings.TrimSpace(string(s.State) + " " + s.ReplicationState), ready, err
 	})
 }

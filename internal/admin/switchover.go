@@ -174,7 +174,8 @@ func (c *Client) Switchover(
 }
 
 // waitStandbys waits briefly until the members that were healthy before a move stream from the new leader. It returns
-// those that do not. The old leader of a failover is not awaited, because it has usually failed.
+// those that do not. The old leader of a failover is not awaited, because it has usually failed. Neither is a delayed
+// standby, which follows only after its replay.
 func (c *Client) waitStandbys(ctx context.Context, before *cluster.State, move cluster.Move) (rejoining []string) {
 	defer c.startStep("waiting for the standbys to follow the new leader")()
 	// The move has succeeded, so a timeout is not an error.
@@ -187,7 +188,8 @@ func (c *Client) waitStandbys(ctx context.Context, before *cluster.State, move c
 			healthy := before.IsLeader(old) || old.ReplicationState == "streaming"
 			following := m.ReplicationState == "streaming" && m.Timeline >= leader.Timeline
 			if registered && healthy && !now.IsLeader(m) && !following {
-				rejoining, awaited = append(rejoining, m.Name), awaited || !move.Failover || !before.IsLeader(old)
+				rejoining = append(rejoining, m.Name)
+				awaited = awaited || !(move.Failover && before.IsLeader(old) || before.Trails(old))
 			}
 		}
 		return "", !awaited, nil

@@ -142,7 +142,7 @@ func (c *Client) waitApplied(
 			return "", false, err
 		case status.State != election.StateRunning:
 			return "", true, nil
-		case !now.IsLeader(m) && status.Xlog.Replayed < replayed:
+		case !now.IsLeader(m) && !now.Trails(m) && status.Xlog.Replayed < replayed:
 			return "it has not replayed the leader's restart yet", false, nil
 		}
 		return "PostgreSQL has not loaded it yet", status.Pgha.ConfigRevision >= revision, nil
@@ -164,7 +164,7 @@ const quietWait = 5 * time.Second
 
 // WaitCaughtUp waits until a standby streams and has received the WAL that the leader has at the time of the call. With
 // replayed, it must also have replayed that WAL. The timeout applies only while the standby makes no progress. The
-// wait also ends if the standby becomes the leader.
+// wait also ends if the standby becomes the leader. An auxiliary member that trails only has to be running.
 func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, timeout time.Duration) error {
 	var target, reached pgstate.LSN
 	began := c.opts.Now()
@@ -200,6 +200,9 @@ func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, t
 			advance()
 		}
 		running := s.State == election.StateRunning
+		if m.ReplicationState = s.ReplicationState; state.Trails(m) { // the key may predate a restart
+			return string(s.State), running, err
+		}
 		if dcs.DecodeTags(m.Tags).NoStream { // the archive lacks the leader's current segment for a long time
 			return string(s.State), running && (!replayed || position >= target), err
 		}

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,6 +32,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 				`with --join; see "If the lost hosts return" in /usr/share/doc/pgha/docs/how-to/disaster-recovery.md`))
 	case last.Rule == "member.keep_lost_wal":
 		out = append(out, problem.New(problem.ConfirmedWALDiverged, "%s", last.Reason).WithRemedy("%s", last.Change))
+	case last.Rule == "member.not_streaming" && a.replayDelayed():
 	case last.Problem:
 		out = append(out, problem.New(problem.DecisionBlocked, "%s", last.Reason).
 			WithRemedy("run pghactl why to see what would change this decision"))
@@ -61,6 +63,15 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 	}
 	a.SetProblems("WAL source", noSource...)
 	return append(out, a.Problems()...)
+}
+
+// replayDelayed reports whether this member neither leads nor confirms commits, and streams again after its replay.
+// ReplayDelayed then describes its state, and no operator has to act.
+func (a *Agent) replayDelayed() bool {
+	var tags election.Tags
+	a.facts.With(func(f *server.Facts) { tags = f.Self.Tags })
+	return tags.NoFailover && tags.NoSync &&
+		slices.ContainsFunc(a.Problems(), func(p problem.Problem) bool { return p.Code == problem.ReplayDelayed })
 }
 
 // ReportRestartRequired reports the reloaded settings that take effect only after an agent restart. An empty list

@@ -316,6 +316,9 @@ func (v *View) EtcdSummary() string {
 // inReports adds the problems that the agents report, and completes those of the store with what the agents are doing.
 func (d *diagnosis) inReports() {
 	v := d.view
+	v.Problems = slices.DeleteFunc(v.Problems, func(p Problem) bool {
+		return p.Code == problem.NotStreaming && d.State.expectsDisconnection(p.Member, d.report(p.Member).Now.Problems)
+	})
 	stored := slices.Clone(v.Problems)
 	for _, r := range d.Reports {
 		for _, p := range r.Now.Problems {
@@ -425,7 +428,9 @@ func hasProblem(stored []Problem, member string, p problem.Problem) bool {
 // them.
 func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.Problem {
 	var out []problem.Problem
-	stored := Problems(c)
+	stored := slices.DeleteFunc(Problems(c), func(p Problem) bool {
+		return p.Code == problem.NotStreaming && c.expectsDisconnection(member, reported)
+	})
 	for _, p := range stored {
 		noAgent := p.Code == problem.MemberMissing || p.Service == problem.Agent
 		if p.Member == "" || p.Member == member {

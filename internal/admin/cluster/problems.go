@@ -295,7 +295,7 @@ func replicationProblem(c *State, m Member) (p problem.Problem, found bool) {
 		return problem.New(problem.NotStreaming, "is not streaming from the leader").
 			WithRemedy("check pghactl why %s %s and PostgreSQL's log", c.Scope, m.Name), true
 	}
-	if lag, ok := c.Lag(m.Received()); ok && lag > c.Config.maximumLag && c.Config.SyncMode == "" {
+	if lag, ok := c.Lag(m.Received()); ok && lag > c.Config.maximumLag && c.Config.SyncMode == "" && !c.Auxiliary(m) {
 		return problem.New(problem.ReplicationLag,
 			"is %s behind, more than maximum_lag_on_failover (%s), so it cannot be promoted",
 			humanize.IBytes(lag), humanize.IBytes(c.Config.maximumLag)).

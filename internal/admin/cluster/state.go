@@ -115,6 +115,9 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	return out
 }
 
+// TTL returns how long the key of a member outlasts its agent.
+func (c Config) TTL() time.Duration { return c.ttl }
+
 // StrictSync reports whether commits block when no synchronous standby is available.
 func (c Config) StrictSync() bool { return c.SyncMode != "" && c.syncStrict }
 
@@ -221,8 +224,8 @@ const (
 	MemberMissing // see State.MissingMembers
 	PatroniMember
 	MemberNotRunning
-	NotStreaming
-	NoStreamTag // like NotStreaming, for a standby that is tagged nostream
+	NotStreaming // does not apply to an Auxiliary member
+	NoStreamTag  // like NotStreaming, for a standby that is tagged nostream
 	ParameterRejected
 	PendingRestart
 )
@@ -285,11 +288,11 @@ func (c *State) Blockers(d Disturbance) []error {
 		case m.State == election.StateKept && c.Revertible(): // StandbyKept covers it
 		case check(MemberNotRunning, m.State != election.StateRunning, repair,
 			"member %s is not running (%s)", m.Name, m.State):
-		case check(notStreaming, !c.IsLeader(m) && m.ReplicationState != "streaming", repair,
+		case check(notStreaming, !c.IsLeader(m) && !c.Auxiliary(m) && m.ReplicationState != "streaming", repair,
 			"standby %s is not streaming", m.Name):
 		case check(ParameterRejected, rejected, "correct the parameter that pghactl list names",
 			"PostgreSQL on %s has rejected a parameter", m.Name):
-		case check(PendingRestart, m.PendingRestart, "run pghactl restart --pending",
+		case check(PendingRestart, m.PendingRestart && !c.Trails(m), "run pghactl restart --pending",
 			"member %s has a pending restart", m.Name):
 		}
 	}

@@ -24,6 +24,8 @@ type Member struct {
 	Pending map[string]pgoptions.Change // parameters that require a restart
 	// Running and Installed are versions such as 150004. Installed is zero if it is unknown.
 	Running, Installed int
+
+	trails bool // see cluster.State.Trails
 }
 
 // upgraded reports whether a restart would apply a newer minor version.
@@ -157,6 +159,8 @@ func NewPlan(state *cluster.State, members []Member, sel Selection) (Plan, error
 	var standbys []Member
 	for _, m := range members {
 		plan.members = append(plan.members, m.Name)
+		registered, _ := state.Find(m.Name)
+		m.trails = state.Trails(registered)
 		if m.Name == plan.leader {
 			leader = m
 		} else {
@@ -177,6 +181,9 @@ func NewPlan(state *cluster.State, members []Member, sel Selection) (Plan, error
 		plan.Steps = slices.Concat(before, []Step{step}, after)
 	}
 	plan.Warnings = warnings(state, standbys, plan.Steps)
+	if _, lowered := leader.limits(); len(lowered) > 0 && sel.matches(leader) {
+		plan.Warnings = append(plan.Warnings, deferredLimits(state.Scope, standbys, lowered)...)
+	}
 	return plan, nil
 }
 
@@ -185,11 +192,12 @@ func standbySteps(standbys []Member, leader Member, sel Selection) (before, afte
 	_, lowered := leader.limits()
 	for _, m := range standbys {
 		raised, ownLowered := m.limits()
-		follows := sel.matches(leader) && len(lowered) > 0 && sel.names(m.Name)
+		follows := sel.matches(leader) && len(lowered) > 0 && sel.names(m.Name) && !m.trails
 		if sel.matches(m) && (!follows || len(raised) > 0 || m.upgraded()) {
 			// If the plan is made after the leader's restart, only the standby still shows the lower limit.
 			before = append(before, Step{
-				Action: RestartStandby, Member: m.Name, Changes: m.Changes(), afterLeader: len(ownLowered) > 0,
+				Action: RestartStandby, Member: m.Name, Changes: m.Changes(),
+				afterLeader: len(ownLowered) > 0 && !m.trails,
 			})
 			m.Pending, m.Running = nil, m.nextVersion()
 		}
@@ -206,6 +214,17 @@ func standbySteps(standbys []Member, leader Member, sel Selection) (before, afte
 		}
 	}
 	return before, after, nil
+}
+
+// deferredLimits returns a warning for each standby that replays the leader's lower limits too late for this plan.
+func deferredLimits(scope string, standbys []Member, lowered []string) (out []string) {
+	for _, m := range standbys {
+		if m.trails {
+			out = append(out, fmt.Sprintf("standby %s keeps the higher %s until it has replayed the leader's restart; "+
+				"then run: pghactl restart %s %[1]s", m.Name, strings.Join(lowered, " and "), scope))
+		}
+	}
+	return out
 }
 
 // checkPrecedes returns an error if the leader must not restart while the standby is in this state.
@@ -251,8 +270,16 @@ func warnings(state *cluster.State, standbys []Member, steps []Step) (out []stri
 	for _, name := range state.MissingMembers() {
 		out = append(out, fmt.Sprintf("member %s is missing, and is not restarted", name))
 	}
-	if len(standbys) == 1 {
-		text := "there is only one standby: no failover is possible while a member restarts"
+	counted := slices.DeleteFunc(slices.Clone(standbys), func(m Member) bool {
+		registered, _ := state.Find(m.Name)
+		return state.Auxiliary(registered)
+	})
+	if len(counted) == 1 {
+		text := "there is only one standby"
+		if len(standbys) > 1 {
+			text += " that can lead or confirm commits"
+		}
+		text += ": no failover is possible while a member restarts"
 		if state.Config.StrictSync() {
 			text += ", and commits wait because of synchronous_mode_strict"
 		}

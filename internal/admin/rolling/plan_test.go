@@ -134,3 +134,20 @@ func TestUnhealthy(t *testing.T) {
 		}
 	}
 }
+
+func TestNewPlan_DelayedStandbyGetsLowerLimitLater(t *testing.T) {
+	state := healthy("a", "b", "c")
+	state.Members[2].Member.Tags, state.Members[2].Behind = election.Tags{NoFailover: true, NoSync: true}, true
+	for conditions, want := range map[string]string{
+		"":            "in-place:a replayed:b",
+		"lower raise": "c in-place:a replayed:b",
+	} {
+		members := []Member{member("a", "lower"), member("b", ""), member("c", conditions)}
+		plan, err := NewPlan(state, members, Selection{Pending: true})
+		warnings := strings.Join(plan.Warnings, "\n")
+		if got := describe(plan, err); got != want || !strings.Contains(warnings, "then run: pghactl restart main c") ||
+			!strings.Contains(warnings, "only one standby that can lead") {
+			t.Errorf("got %q, want %q; warnings:\n%s", got, want, warnings)
+		}
+	}
+}

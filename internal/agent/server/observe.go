@@ -262,7 +262,7 @@ func replayWaits(o postgres.Observation) (why, remedy string) {
 	case o.WalReceiver != nil && o.WalReceiver.Status != "waiting":
 		return "", ""
 	case o.StartupWait == "RecoveryApplyDelay":
-		return "recovery_min_apply_delay", "wait until the delay has passed"
+		return "recovery_min_apply_delay", "this is normal after a restart or a change of the leader"
 	case strings.HasPrefix(o.StartupWait, "RecoveryConflict"):
 		return "sessions with a recovery conflict (max_standby_streaming_delay)",
 			"end the oldest transactions in this standby's pg_stat_activity"

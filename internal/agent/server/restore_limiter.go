@@ -85,6 +85,8 @@ type recoveryState struct {
 	upstream, unready bool
 	// remote is set in a standby cluster.
 	remote bool
+	// delayed is set while replay waits for recovery_min_apply_delay, on a member that is never promoted.
+	delayed bool
 	// promoted is set between a promotion and the next checkpoint.
 	promoted bool
 	// replayed is the replay position. Until the server accepts connections, only its WAL segment is known.
@@ -129,6 +131,12 @@ func (r *restoreLimiter) observe(s recoveryState) {
 	}
 	r.remoteArchive = s.recovering && (r.remoteArchive || s.remote)
 	r.backedOff.Store(s.recovering && s.upstream && r.timeouts > 0)
+	if s.delayed && s.recovering && s.upstream && !s.remote {
+		// The archive always has the next segment of a delayed standby, so it would never stream again, and its slot
+		// would retain WAL without end. If the upstream lacks that WAL, replay stops waiting and the bypass ends.
+		r.until = r.clock() + bypassDuration
+		r.set(true)
+	}
 	if !r.track(s) || !s.upstream && !s.unready {
 		return
 	}
@@ -285,7 +293,7 @@ func (s *Server) BeforePromotion(ctx context.Context) error {
 func (w *serverObserver) observeArchive(l *member.Observation) {
 	s := recoveryState{postmaster: l.Postmaster}
 	var reserved pgstate.Timeline
-	promoting := false
+	promoting, noFailover := false, false
 	w.facts.With(func(f *Facts) {
 		c := &f.Known.Cluster
 		s.leader, reserved = c.Leader.ModRevision, max(c.LeaderEpoch.NextTimeline, f.Local.Timeline)
@@ -294,11 +302,12 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 			(f.Upstream.Name == c.Leader.Name || c.Leader.Present && f.Upstream.Name != f.Known.PreviousLeader)
 		s.unready = l.Response == nil || f.Local.LSN == 0
 		s.remote = f.Policy.StandbyCluster
-		promoting = f.Job.Kind == election.JobPromote
+		promoting, noFailover = f.Job.Kind == election.JobPromote, f.Self.Tags.NoFailover
 	})
 	if o := l.Response; o != nil && !l.Refused {
 		s.replayed, s.promoted = o.ReplayLSN, o.Role == pgstate.RolePrimary && o.CheckpointTimeline != o.Timeline
 		s.recovering = s.recovering && o.Role == pgstate.RoleStandby
+		s.delayed = o.StartupWait == "RecoveryApplyDelay" && noFailover
 	} else if s.recovering {
 		const positionDigits = 16 // the end of a WAL file name, without the timeline
 		if doing := w.pg.Processes.RecoveryActivity(l.Postmaster); len(doing) > positionDigits &&

@@ -179,3 +179,19 @@ func TestRestoreLimiter_PromotionUsesArchiveForLaterTimeline(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreLimiter_DelayedStandbyPrefersItsUpstream(t *testing.T) {
+	for _, upstream := range []bool{true, false} {
+		a, g := newSlowArchive(time.Second)
+		s := recoveryState{postmaster: 1, recovering: true, upstream: upstream, delayed: true, replayed: 1}
+		a.run(time.Minute, func() { g.observe(s) })
+		if a.bypassed != upstream {
+			t.Errorf("upstream: %t: the archive is bypassed: %t", upstream, a.bypassed)
+		}
+		s.delayed = false // replay waits for WAL that the upstream lacks
+		a.run(bypassDuration+time.Second, func() { g.observe(s) })
+		if a.bypassed {
+			t.Errorf("upstream: %t: the archive remains bypassed", upstream)
+		}
+	}
+}

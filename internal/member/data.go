@@ -425,9 +425,9 @@ func (dj *dataJobs) convertData(ctx context.Context, v *election.View) error {
 	if kept, ok := v.Store.Cluster.Member(u.Kept); u.Kept != "" && (!ok || kept.Tags.NoStream) {
 		return fmt.Errorf("standby %s, which is to keep the old version, is not streaming", u.Kept)
 	}
-	for _, o := range v.Store.Cluster.Members {
+	for _, o := range awaitedStandbys(v) {
 		// awaitStandbys compares positions, which is meaningless for a member that may have diverged.
-		if o.Name != dj.name && !o.Tags.NoStream && o.Timeline != v.Local.Timeline {
+		if o.Timeline != v.Local.Timeline {
 			return fmt.Errorf("standby %s is not on timeline %d yet", o.Name, v.Local.Timeline)
 		}
 	}
@@ -463,12 +463,19 @@ func (dj *dataJobs) convertData(ctx context.Context, v *election.View) error {
 	return dj.upgrader.Convert(ctx, u)
 }
 
-// awaitStandbys waits until every standby has the shutdown checkpoint, so that any of them can replace this host.
+// awaitedStandbys returns the standbys that must have all WAL before a conversion. It omits one that can neither lead
+// nor confirm commits, and is delayed or disconnected.
+func awaitedStandbys(v *election.View) []election.Member {
+	c := &v.Store.Cluster
+	return slices.DeleteFunc(slices.Clone(c.Members), func(m election.Member) bool {
+		auxiliary := m.Tags.NoFailover && m.Tags.NoSync && !slices.Contains(c.Sync.Standbys, m.Name)
+		return m.Name == v.Self.Name || m.Tags.NoStream || auxiliary && (m.Behind || m.ReplicationState != "streaming")
+	})
+}
+
+// awaitStandbys waits until the standbys have the shutdown checkpoint, so that any of them can replace this host.
 func (dj *dataJobs) awaitStandbys(ctx context.Context, v *election.View, end pgstate.LSN) error {
-	for _, o := range v.Store.Cluster.Members {
-		if o.Name == dj.name || o.Tags.NoStream {
-			continue
-		}
+	for _, o := range awaitedStandbys(v) {
 		if err := dj.peers.CaughtUp(ctx, o, end); err != nil {
 			return err
 		}

@@ -121,6 +121,8 @@ func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
 		found.block(errhint.Of(err), "%v", err)
 	}
 	found.checkMissing(state.MissingMembers(), settings.PostgresVersion == to)
+	found.checkAuxiliary(state)
+	found.checkRebuildOrder(state)
 	found.checkRestoreCommand(u.Settings().Effective.RecoveryConf["restore_command"])
 	if len(state.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")
@@ -152,7 +154,8 @@ func (u *Upgrader) checkLeader(
 	if method == Clone { // the state directory is on the file system of the data directory
 		found.checkClone(append(u.Local.tablespaces(p.From.Major), u.Local.pg.Options().StateDir))
 	}
-	p.Image = found.checkReuse(len(c.Members)-1, p.Method, catalog.fullPageWrites || found.blocked())
+	standbys := completeStandbys(cluster.Decode(u.Snapshot(), ""))
+	p.Image = found.checkReuse(standbys, p.Method, catalog.fullPageWrites || found.blocked())
 	memberSlots := slices.Clone(c.Status.RetainSlots)
 	for _, m := range c.Members {
 		memberSlots = append(memberSlots, pgstate.SlotName(m.Name))

@@ -355,14 +355,18 @@ func (u *Upgrader) finish(
 }
 
 // awaitStandbys waits until all standbys but a kept one stream, or until the upgrade with the given ID is superseded.
+// An auxiliary member only has to run the new version, because a delay can keep it from streaming.
 func (u *Upgrader) awaitStandbys(ctx context.Context, run *feature.Execution, id int64, step string) {
 	for {
-		c := u.cluster()
-		waiting := slices.DeleteFunc(slices.Clone(c.Members), func(m election.Member) bool {
+		c := cluster.Decode(u.Snapshot(), "")
+		waiting := slices.DeleteFunc(slices.Clone(c.Members), func(m cluster.Member) bool {
 			return m.Name == c.Leader.Name || c.Keeps(m.Name)
 		})
 		standbys := int64(len(waiting))
-		waiting = slices.DeleteFunc(waiting, func(m election.Member) bool { return c.StreamsUpgraded(&m) })
+		waiting = slices.DeleteFunc(waiting, func(m cluster.Member) bool {
+			upgraded := m.State == election.StateRunning && m.Timeline > c.Upgrade.Timeline
+			return c.StreamsUpgraded(&m.Member) || upgraded && c.Auxiliary(m)
+		})
 		if len(waiting) == 0 || c.Upgrade.ID > id {
 			break
 		}
@@ -510,7 +514,7 @@ func blockedProblem(want, have int, cause string, disturbed bool) problem.Proble
 // isDisturbed reports whether a member is missing, or a standby is not streaming.
 func isDisturbed(state *cluster.State) bool {
 	return len(state.MissingMembers()) > 0 || slices.ContainsFunc(state.Members, func(m cluster.Member) bool {
-		return !state.IsLeader(m) && m.ReplicationState != "streaming"
+		return !state.IsLeader(m) && !state.Auxiliary(m) && m.ReplicationState != "streaming"
 	})
 }
 

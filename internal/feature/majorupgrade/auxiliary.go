@@ -1,0 +1,39 @@
+package majorupgrade
+
+import "github.com/pgha/pgha/internal/admin/cluster"
+
+// completeStandbys counts the standbys that will have all WAL of the old version. Only such a standby is the second
+// copy that another one needs before it reuses its files.
+func completeStandbys(state *cluster.State) (n int) {
+	for _, m := range state.Members {
+		if !state.IsLeader(m) && !state.Trails(m) {
+			n++
+		}
+	}
+	return n
+}
+
+// checkAuxiliary reports what the upgrade does to the members that it does not wait for.
+func (f *findings) checkAuxiliary(state *cluster.State) {
+	for _, m := range state.Members {
+		if state.Trails(m) {
+			f.warn("copy any earlier data that you need from it first",
+				"standby %s is delayed or behind: it is cloned, and then has no data from before the upgrade", m.Name)
+		}
+	}
+}
+
+// checkRebuildOrder reports the auxiliary members that are rebuilt before the first standby that can confirm commits.
+// Outdated members take turns in the order of their names.
+func (f *findings) checkRebuildOrder(state *cluster.State) {
+	for _, m := range state.Members {
+		switch {
+		case state.IsLeader(m), !state.Config.StrictSync():
+		case !state.Auxiliary(m):
+			return
+		default:
+			f.warn("stop its agent until the upgrade has ended",
+				"standby %s confirms no commits, but is upgraded first: writes also wait for that", m.Name)
+		}
+	}
+}

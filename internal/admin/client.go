@@ -60,6 +60,8 @@ type Checks struct {
 	Config func(ctx context.Context, c *Client, state *cluster.State, next []byte) error
 	// ConfigWarnings returns the consequences of next that the operator should see before confirming it. It may be nil.
 	ConfigWarnings func(ctx context.Context, c *Client, state *cluster.State, next []byte) []string
+	// HasPoolers reports whether the cluster has connection poolers.
+	HasPoolers func(ctx context.Context, c *Client, state *cluster.State) (bool, error)
 }
 
 // Client performs operations on one cluster. It is safe for concurrent use if Options.Progress is.
@@ -81,6 +83,9 @@ func New(opts Options) *Client {
 	}
 	if opts.Checks.Config == nil {
 		opts.Checks.Config = func(context.Context, *Client, *cluster.State, []byte) error { return nil }
+	}
+	if opts.Checks.HasPoolers == nil {
+		opts.Checks.HasPoolers = func(context.Context, *Client, *cluster.State) (bool, error) { return false, nil }
 	}
 	return &Client{opts: opts}
 }

@@ -9,11 +9,14 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 type demoteOptions struct {
 	admin.DemoteRequest
 	promote string // configuration file of the cluster to promote
+	// allowDifferences promotes that cluster although its settings differ.
+	allowDifferences bool
 }
 
 func newDemoteClusterCmd(a *app) *cobra.Command {
@@ -34,12 +37,16 @@ to the position that this command prints.
 
 With --promote, the command performs a switchover between two sites without data loss: it demotes
 this cluster and promotes its standby cluster once that has all WAL. If the command is interrupted,
-run it again to resume.`,
+run it again to resume. It refuses a standby cluster that has a pending restart, or whose settings
+differ from this cluster's, and lists the differences.`,
 		Example: `  pghactl demote-cluster main --host 10.9.0.1,10.9.0.2
   pghactl demote-cluster main --promote /etc/pgha/dr.yml`,
 		PreRunE: func(*cobra.Command, []string) error {
 			if opt.promote != "" {
 				return nil
+			}
+			if opt.allowDifferences {
+				return usagef("--%s needs --promote", allowDifferencesFlag)
 			}
 			return opt.Validate()
 		},
@@ -51,6 +58,7 @@ run it again to resume.`,
 	f.StringVar(&opt.RestoreCommand, "restore-command", "", "command that fetches WAL from the remote archive")
 	f.StringVar(&opt.promote, "promote", "", "also promote the cluster in this configuration file")
 	f.BoolVar(&opt.GiveUpCommits, "give-up-commits", false, "discard commits that the remote cluster does not have")
+	addAllowDifferencesFlag(cmd, &opt.allowDifferences)
 	addProgressTimeoutFlag(cmd, &opt.Timeout)
 	return a.withForce(cmd)
 }
@@ -87,12 +95,19 @@ func (opt *demoteOptions) switchSites(ctx context.Context, s *session, c *cluste
 	if err := admin.CheckSiteSwitchover(c, toState); err != nil {
 		return err
 	}
+	source, target := admin.Site{Client: s.Client, State: c}, admin.Site{Client: to.Client, State: toState}
+	if !c.Config.StandbyCluster { // otherwise the switchover is being resumed, and neither cluster accepts writes
+		differences := admin.CompareSites(ctx, source, target, opt.SlotName)
+		pghactl := "pghactl -c " + safetext.ShellQuote(opt.promote)
+		if err := s.checkDifferences(differences, pghactl, opt.allowDifferences); err != nil {
+			return err
+		}
+	}
 	text := fmt.Sprintf("Demote cluster %s and promote cluster %s now?", c.Scope, toState.Scope)
 	if err := s.confirm(text); err != nil {
 		return err
 	}
-	result, err := admin.SwitchSites(ctx, admin.Site{Client: s.Client, State: c},
-		admin.Site{Client: to.Client, State: toState}, opt.DemoteRequest)
+	result, err := admin.SwitchSites(ctx, source, target, opt.DemoteRequest)
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,8 @@ import (
 type promoteOptions struct {
 	controldata string // file with the output of pg_controldata on the source
 	timeout     time.Duration
+	// allowDifferences promotes the cluster although its settings differ from the source's.
+	allowDifferences bool
 }
 
 func newPromoteClusterCmd(a *app) *cobra.Command {
@@ -29,6 +31,10 @@ stops replicating from the remote cluster.
 The remote cluster is not affected. Stop it first if you can, because its later writes will not
 reach this cluster.
 
+If a pgha agent of the remote cluster responds within 2 seconds, the command refuses a cluster that
+has a pending restart or different settings, and lists the differences. An unreachable remote
+cluster never prevents the promotion.
+
 With --source-controldata, the command promotes only if the remote primary has shut down cleanly,
 and waits until the leader has all of its commits.`,
 		Example: `  pghactl promote-cluster dr
@@ -36,12 +42,16 @@ and waits until the leader has all of its commits.`,
 	})
 	cmd.Flags().StringVar(&opt.controldata, "source-controldata", "",
 		"file with the remote primary's pg_controldata, or -")
+	addAllowDifferencesFlag(cmd, &opt.allowDifferences)
 	addProgressTimeoutFlag(cmd, &opt.timeout)
 	return a.withForce(cmd)
 }
 
 func (opt *promoteOptions) run(ctx context.Context, s *session, c *cluster.State) error {
 	if err := admin.CheckPromote(c); err != nil {
+		return err
+	}
+	if err := s.checkSource(ctx, c, opt.allowDifferences); err != nil {
 		return err
 	}
 	prompt := s.env.ui.wording("Promote the standby cluster "+c.Scope+"?", areYouSure("promote "+c.Scope+" cluster"))

@@ -95,8 +95,11 @@ func (a *app) open(ctx context.Context, s settings) (*session, error) {
 	}
 	events := &eventPrinter{app: a}
 	return &session{app: a, settings: s, store: st, agents: agents, Client: admin.New(admin.Options{
-		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings},
-		Scope:  s.scope, Namespace: s.namespace, Store: st, Agents: agents,
+		Checks: admin.Checks{
+			Move: pooler.CheckMove, Config: backup.CheckTool, ConfigWarnings: backup.ExpiryWarnings,
+			HasPoolers: pooler.Exist,
+		},
+		Scope: s.scope, Namespace: s.namespace, Store: st, Agents: agents,
 		Progress: events.print, Now: a.env.now, Sleep: a.env.sleep,
 	})}, nil
 }

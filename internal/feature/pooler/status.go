@@ -209,6 +209,12 @@ func List(ctx context.Context, c *admin.Client, state *cluster.State) ([]Status,
 	return list, nil
 }
 
+// Exist is for admin.Checks. It reports whether the leader lists any pooler, whether that responds or not.
+func Exist(ctx context.Context, c *admin.Client, state *cluster.State) (bool, error) {
+	list, err := List(ctx, c, state)
+	return len(list) > 0, err
+}
+
 // CheckMove is for admin.Checks. It returns the preflight checks of the poolers. If the leader does not report them, it
 // still refuses a switchover for which it cannot pause them.
 func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move cluster.Move) (checks []cluster.Check) {

@@ -65,6 +65,14 @@ func TestSites_SwitchoverAndBack(t *testing.T) {
 	w := near.NewWriter(cluster.WriterOptions{DSN: multiSiteDSN(near, far), ConnectTimeout: time.Second})
 	checkSwitchoverRollsBack(near, far, w)
 
+	t.Log("a site that differs is not promoted")
+	near.Patch(harness.Parameters(map[string]any{"lock_timeout": "1min"}))
+	near.WaitSetting(near.WaitStable(), "lock_timeout", "1min")
+	const difference = "postgresql.parameters.lock_timeout: 1min on the source"
+	near.CtlFails(difference, "demote-cluster", "--promote", far.CtlConfig(), "--force")
+	far.CtlFails(difference, "promote-cluster", "--force")
+	far.Patch(harness.Parameters(map[string]any{"lock_timeout": "1min"}))
+
 	t.Log("switch sites and back under write load")
 	rows := 1
 	for _, move := range []struct{ from, to *harness.Scenario }{{near, far}, {far, near}} {

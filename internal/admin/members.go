@@ -197,9 +197,12 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 	}
 	m := found[0]
 	switch {
-	case m.Role != "":
+	case m.Responds():
 		return m, errhint.With(fmt.Errorf("the agent of member %s is running", m.Name),
-			"stop it first: systemctl disable --now pgha-agent\nif it has just stopped or failed, wait for its key to expire after ttl")
+			"stop it first: systemctl disable --now pgha-agent")
+	case m.Role != "":
+		return m, errhint.With(fmt.Errorf("the agent of member %s does not respond, but is still registered", m.Name),
+			"if it has just stopped, retry after ttl; otherwise stop it: systemctl disable --now pgha-agent")
 	case m.EtcdResponding:
 		return m, errhint.With(fmt.Errorf("etcd member %s is running", m.Name),
 			"stop it first: systemctl disable --now pgha-etcd")
@@ -226,6 +229,34 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 		return m, errors.New(ms.Error) // its agent may be running
 	}
 	return m, nil
+}
+
+// expirySlack is how long after its ttl the store may take to delete a key.
+const expirySlack = 5 * time.Second
+
+// MembershipAfterStop is like Membership. If the agent of the member with the given name or etcd ID is registered but
+// does not respond, it first waits until the key of a stopped agent would have expired.
+func (c *Client) MembershipAfterStop(ctx context.Context, name string) (Membership, error) {
+	membership, err := c.Membership(ctx)
+	i := slices.IndexFunc(membership.Members, func(m MemberInfo) bool { return m.Name == name || m.EtcdID == name })
+	if err != nil || i < 0 || membership.Members[i].Role == "" || membership.Members[i].Responds() {
+		return membership, err
+	}
+	state, err := c.Load(ctx)
+	if err != nil {
+		return membership, err
+	}
+	name = membership.Members[i].Name
+	ttl := state.Config.TTL()
+	c.Noticef("the agent of %s does not respond; waiting up to %s for its registration to expire", name, ttl)
+	err = c.waitForState(ctx, ttl+expirySlack, func(now *cluster.State) (string, bool, error) {
+		_, registered := now.Find(name)
+		return "it is still registered", !registered && now.Leader.Name != name, nil
+	})
+	if err != nil && !errors.Is(err, ErrTimeout) { // CheckRemoval explains a registration that is being renewed
+		return membership, err
+	}
+	return c.Membership(ctx)
 }
 
 // RemoveMember checks again that a member may be removed, records that it is no longer expected, and removes it from

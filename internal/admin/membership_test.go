@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestCheckRemoval(t *testing.T) {
@@ -31,5 +34,27 @@ func TestCheckRemoval(t *testing.T) {
 		if _, err := ms.CheckRemoval(tt.name); !strings.Contains(fmt.Sprint(err), tt.want) {
 			t.Errorf("removing %q from %+v: got the error %v, want %q", tt.name, tt.members, err, tt.want)
 		}
+	}
+}
+
+// A stopped agent leaves its key until the lease expires.
+func TestMembershipAfterStop_WaitsForExpiry(t *testing.T) {
+	for want, expires := range map[string]bool{"": true, "does not respond, but is still registered": false} {
+		c := newTestCluster(t, "demo")
+		c.put(dcs.KeyStatus, `{"optime": 1, "retain_slots": ["c"]}`)
+		c.mu.Lock()
+		c.agents["c"].key.APIURL = "http://" + pgtest.FreeAddress(t) + "/patroni"
+		c.mu.Unlock()
+		c.update("c", func(*testAgent) {})
+		if expires {
+			c.steps = []func(){func() {
+				_, err := c.agentStore.Apply(t.Context(), dcs.Txn{Then: []dcs.Op{{Key: dcs.MemberKey("c"), Delete: true}}})
+				must(t, err)
+			}}
+		}
+		membership, err := c.MembershipAfterStop(t.Context(), "c")
+		must(t, err)
+		_, err = membership.CheckRemoval("c")
+		expectError(t, err, want)
 	}
 }

@@ -27,7 +27,8 @@ func newMemberCmd(a *app) *cobra.Command {
 is a name or an etcd ID from "pghactl member list". No data is deleted.
 
 The command refuses to remove a member whose agent or etcd is running, and to change an etcd that
-has no majority. The member's credentials stay valid until you rotate the cluster's secrets.`,
+has no majority. After an agent has stopped, it waits up to ttl for its registration to expire. The
+member's credentials stay valid until you rotate the cluster's secrets.`,
 		Example: `  pghactl member remove db3
   pghactl member remove 8e9e05c52164694d --force`,
 		Args: argsBetween(1, 2, "an optional cluster name and a member name"),
@@ -97,7 +98,7 @@ func (a *app) removeMember(ctx context.Context, cluster, name string) error {
 		return err
 	}
 	defer s.close()
-	membership, err := s.Membership(ctx)
+	membership, err := s.MembershipAfterStop(ctx, name)
 	if err != nil {
 		return withStoreHint(err, s.settings)
 	}

@@ -1,5 +1,5 @@
 // Package history keeps a cluster's log of events: role changes, interruptions of writes, unprotected periods, and the
-// audit trail. No decision depends on it, and no failover waits for it.
+// audit trail. No election depends on it, and no failover waits for it.
 //
 // A Tracker follows the decisions of the local member in memory. Each agent turns them, the observations of
 // its server and the requests that it serves into records, and adds those to the Log in the consensus store.
@@ -41,6 +41,8 @@ type Log struct {
 	Changes         []AuditRecord `json:"changes"`
 	Refusals        []AuditRecord `json:"refusals"`
 	Unauthenticated []AuditRecord `json:"unauthenticated"`
+	// SlotLossAcknowledged is the last leader epoch whose missing slots an operator has given up, or zero.
+	SlotLossAcknowledged uint64 `json:"slot_loss_acknowledged,omitempty"`
 }
 
 // Decode returns the log in s, with the evidence of data loss that has arrived since each role change. No list is nil.
@@ -93,7 +95,7 @@ func keepNewest[T any](size int, list, more []T, same func(T, T) bool) []T {
 	return list
 }
 
-// write adds records, and applies p unless it is nil. Only RecordLostSlots also writes Key.
+// write adds records, and applies p unless it is nil. Only lost_slots.go also writes Key.
 func write(ctx context.Context, store storekey.Store, records Log, p *protection) error {
 	_, err := Key.Update(ctx, store, func(l *Log) {
 		if p != nil {

@@ -18,3 +18,12 @@ func RecordLostSlots(ctx context.Context, store storekey.Store, change RoleChang
 	})
 	return err
 }
+
+// AcknowledgeSlotLoss records that the leader of an epoch may forget the slots that it lacks.
+func AcknowledgeSlotLoss(ctx context.Context, store storekey.Store, epoch uint64) error {
+	_, err := Key.Update(ctx, store, func(l *Log) {
+		l.SlotLossAcknowledged = epoch
+		l.merge(Log{}) // allocates the lists
+	})
+	return err
+}

@@ -282,6 +282,7 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 		fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.reportedAt != v.Local.At
 		if fresh {
 			f.slots.reportedAt = v.Local.At
+			f.forgetAcknowledgedSlots(v)
 			problems = f.slotProblems(v.LeaderLease.Held(), v.SlotConflicts(), v.Now)
 			problems = slices.Concat(problems, f.copyProblems(v), f.consumerProblems(v))
 		}
@@ -324,7 +325,7 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 		out = append(out, problem.New(problem.SlotMissingAfterFailover,
 			"the previous primary had replication slots that are missing here: %s", strings.Join(missing, ", ")).
 			WithRemedy("if pghactl list shows a standby with a valid copy, switch over to it; otherwise recreate "+
-				"the slots and resynchronize their consumers, or recreate and drop those that are not needed").
+				"the slots and resynchronize their consumers, or give them up with pghactl forget-slots").
 			WithField("slots", float64(len(missing))))
 	}
 	if names := f.slots.fresh.Names; leads && len(names) > 0 && now-f.slots.fresh.At < member.MissedFor {

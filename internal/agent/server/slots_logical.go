@@ -123,6 +123,9 @@ func (s *Server) skipDiscardedWAL(ctx context.Context) {
 	}
 }
 
+// recordDelay is how long after a promotion the record of the role change may still be missing.
+const recordDelay = 10 * time.Second
+
 // consumerProblems reports the recent failovers that may have discarded commits which the consumer of an unprotected
 // slot has received. The caller must hold the lock.
 func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
@@ -132,7 +135,8 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 	}
 	log := sync.OnceValue(func() history.Log { return history.Decode(f.Snapshot) })
 	for _, end := range v.Store.Cluster.History {
-		if at, err := time.Parse(time.RFC3339, end.Timestamp); err != nil || v.Wall.Sub(at) >= member.MissedFor {
+		at, err := time.Parse(time.RFC3339, end.Timestamp)
+		if err != nil || v.Wall.Sub(at) >= member.MissedFor {
 			continue
 		}
 		change := roleChangeAt(log(), v, end)
@@ -145,6 +149,8 @@ func (f *Facts) consumerProblems(v *election.View) (out []problem.Problem) {
 			cause = "discarded WAL of the former primary"
 		case change.Lossless, exact, change.From == "", change.Cause == history.Restore, change.Cause == history.Switchover:
 			continue
+		case change.To == "" && v.Wall.Sub(at).Abs() < recordDelay:
+			continue // Patroni leaves no proof of a switchover, so only the record shows one
 		default:
 			cause = "may have discarded WAL of " + change.From + ", which has not reported a complete count"
 		}
@@ -175,4 +181,16 @@ func roleChangeAt(log history.Log, v *election.View, end election.TimelineRecord
 		r.From = v.Store.PreviousLeader
 	}
 	return r
+}
+
+// forgetAcknowledgedSlots forgets the missing slots if an operator has given them up in this leader epoch. The leader
+// then no longer publishes them, so its successors do not report them either. The caller must hold the lock.
+func (f *Facts) forgetAcknowledgedSlots(v *election.View) {
+	epoch := &v.Store.Cluster.LeaderEpoch
+	// Until the snapshot shows this leader's epoch, an acknowledgment belongs to the slots of an earlier one.
+	current := v.LeaderLease.Held() && epoch.Holder == v.Self.Name && v.Store.Revision >= v.LeaderLease.Revision
+	if current && epoch.Epoch != 0 && len(f.MissingSlots(v.Now)) > 0 &&
+		history.Decode(f.Snapshot).SlotLossAcknowledged == epoch.Epoch {
+		f.SlotMemory.Missed.Names = nil
+	}
 }

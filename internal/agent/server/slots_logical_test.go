@@ -93,6 +93,8 @@ func TestConsumerProblems(t *testing.T) {
 		{"it discarded commits", two, change + "}]", rejoined, "timeline 1 discarded WAL"},
 		{"a switchover", "", "", func(v *election.View) { v.Store.Cluster.Release = election.Release{Timeline: 1, Checkpoint: 9} }, ""},
 		{"a stored switchover", "", change + `, "lossless": true}]`, absent, ""},
+		{"a switchover from Patroni", "", change + `, "cause": "switchover"}]`, absent, ""},
+		{"its record is not stored yet", "", "", func(v *election.View) { v.Wall = v.Wall.Add(time.Second - time.Hour) }, ""},
 		{"a protected slot", two, "", func(v *election.View) { v.Local.Slots[0].Failover = true }, ""},
 		{"a younger slot", two, change + "}]", func(v *election.View) { v.Local.Slots[0].Name = "new" }, ""},
 		{"a day later", two, "", func(v *election.View) { v.Wall = v.Wall.Add(member.MissedFor) }, ""},
@@ -156,5 +158,30 @@ func TestObserveSlots_RepeatedInvalidationDelaysRestart(t *testing.T) {
 	}
 	if restarts(time.Minute, lost) || restarts(2*time.Minute) || !restarts(11*time.Minute) {
 		t.Error("the second one was not replaced ten minutes after the first")
+	}
+}
+
+func TestForgetAcknowledgedSlots_OnlyInAcknowledgedEpoch(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		with      func(*election.View)
+		published int
+	}{
+		{"acknowledged", func(*election.View) {}, 0},
+		{"a later epoch", func(v *election.View) { v.Store.Cluster.LeaderEpoch.Epoch++ }, 1},
+		{"a snapshot from before this leader", func(v *election.View) { v.Store.Revision-- }, 1},
+	} {
+		f, v := newFacts(), consumerView()
+		f.SlotMemory.Missed.Names, f.Local.SlotsKnown = []string{"lost"}, true
+		f.Snapshot.KVs = []dcs.KV{{Key: string(history.Key), Value: []byte(`{"slot_loss_acknowledged": 4}`)}}
+		v.Store.Revision, v.Store.Cluster.LeaderEpoch = v.LeaderLease.Revision, election.LeaderEpoch{Epoch: 4, Holder: "a"}
+		c.with(v)
+		f.forgetAcknowledgedSlots(v)
+		var status election.Status
+		f.PublishSlots(&status, v.Now)
+		problems := f.slotProblems(true, nil, v.Now)
+		if len(status.UnmanagedSlots) != c.published || len(problems) != c.published {
+			t.Errorf("%s: published %q, and reported %v", c.name, status.UnmanagedSlots, problems)
+		}
 	}
 }

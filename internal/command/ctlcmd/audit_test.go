@@ -28,7 +28,7 @@ func TestCommands_AreAudited(t *testing.T) {
 			upgrade revert`
 		usesAuditedStore = `allow-unprotected, edit-config, operations cancel, restore, restore abandon, restore accept,
 			store delete`
-		callsRecord = `member remove, remove`
+		callsRecord = `forget-slots, member remove, remove`
 	)
 	var listed, all []string
 	for _, names := range []string{changesNothing, runsTheUsersSQL, requestsAnAgent, usesAuditedStore, callsRecord} {

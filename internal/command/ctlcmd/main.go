@@ -145,7 +145,7 @@ func addCommands(root *cobra.Command, a *app) {
 		}},
 		{"Maintain members", []func(*app) *cobra.Command{
 			newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd, newCheckPagesCmd,
-			newAcknowledgeDamageCmd,
+			newAcknowledgeDamageCmd, newForgetSlotsCmd,
 		}},
 		{"Configure", []func(*app) *cobra.Command{
 			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newAccountCmd, newConvertCmd,

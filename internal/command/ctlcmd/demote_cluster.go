@@ -104,6 +104,9 @@ func (opt *demoteOptions) switchSites(ctx context.Context, s *session, c *cluste
 		}
 	}
 	text := fmt.Sprintf("Demote cluster %s and promote cluster %s now?", c.Scope, toState.Scope)
+	if c.Scope == toState.Scope { // the sites of init have the same name
+		text = fmt.Sprintf("Demote the site of %s and promote the site of %s now?", c.Leader.Name, toState.Leader.Name)
+	}
 	if err := s.confirm(text); err != nil {
 		return err
 	}

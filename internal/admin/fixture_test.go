@@ -51,8 +51,9 @@ type testAgent struct {
 	owner  *testCluster
 	key    election.Member
 	dataID string
-	leads  bool      // passes the leader's health check
-	reply  api.Reply // to each change request
+	tags   map[string]any // in its status
+	leads  bool           // passes the leader's health check
+	reply  api.Reply      // to each change request
 
 	lacksStore bool
 }
@@ -174,7 +175,7 @@ func (a *testAgent) State() *api.State {
 	defer a.owner.mu.Unlock()
 	k := a.key
 	return &api.State{
-		Name: k.Name, Version: k.Version, PghaVersion: k.PghaVersion,
+		Name: k.Name, Version: k.Version, PghaVersion: k.PghaVersion, Tags: a.tags,
 		Server: api.ServerState{
 			State: k.State, Role: k.Role, Responding: true, ReplicationState: k.ReplicationState,
 			Location: k.XlogLocation, Received: k.XlogLocation, Replayed: k.XlogLocation, DataIncarnation: a.dataID,

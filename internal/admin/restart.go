@@ -267,7 +267,7 @@ func (c *Client) waitRunning(ctx context.Context, name string, timeout time.Dura
 		}
 		s, err := c.MemberStatus(ctx, m)
 		ready := s.State == election.StateRunning &&
-			(s.ReplicationState == "streaming" || dcs.DecodeTags(m.Tags).NoStream || !m.IsPgha() || state.Auxiliary(m))
+			(s.ReplicationState == "streaming" || dcs.DecodeTags(m.Tags).NoStream || !m.IsPgha() || state.Auxiliary(m.WithStatus(s)))
 		return strings.TrimSpace(string(s.State) + " " + s.ReplicationState), ready, err
 	})
 }

@@ -199,18 +199,26 @@ func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, t
 			reached = position
 			advance()
 		}
-		running := s.State == election.StateRunning
-		if m.ReplicationState = s.ReplicationState; state.Trails(m) { // the key may predate a restart
-			return string(s.State), running, err
-		}
-		if dcs.DecodeTags(m.Tags).NoStream { // the archive lacks the leader's current segment for a long time
-			return string(s.State), running && (!replayed || position >= target), err
-		}
-		if !running || s.ReplicationState != "streaming" {
-			return fmt.Sprintf("%s, not streaming", s.State), false, err
-		}
-		return fmt.Sprintf("at %s, waiting for %s", position, target), position >= target, nil
+		status, done = caughtUp(state, m, s, replayed, position, target)
+		return status, done, err
 	})
+}
+
+// caughtUp reports whether WaitCaughtUp may end for a standby with the status s, and otherwise what it waits for.
+func caughtUp(
+	state *cluster.State, m cluster.Member, s api.Status, replayed bool, position, target pgstate.LSN,
+) (status string, done bool) {
+	running := s.State == election.StateRunning
+	m = m.WithStatus(s)
+	switch {
+	case state.Trails(m):
+		return string(s.State), running
+	case dcs.DecodeTags(m.Tags).NoStream: // the archive lacks the leader's current segment for a long time
+		return string(s.State), running && (!replayed || position >= target)
+	case !running || s.ReplicationState != "streaming":
+		return fmt.Sprintf("%s, not streaming", s.State), false
+	}
+	return fmt.Sprintf("at %s, waiting for %s", position, target), position >= target
 }
 
 // WaitUntil loads the cluster repeatedly until check returns no reason to wait, and returns that state. After the

@@ -3,7 +3,9 @@ package cluster
 import (
 	"slices"
 
+	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs"
 )
 
 // Auxiliary reports whether m is a standby that neither leads nor confirms commits, such as a delayed or a report-only
@@ -24,4 +26,12 @@ func (c *State) expectsDisconnection(name string, reported []problem.Problem) bo
 	m, _ := c.Find(name)
 	waits := func(p problem.Problem) bool { return p.Code == problem.ReplayDelayed }
 	return c.Auxiliary(m) && slices.ContainsFunc(reported, waits)
+}
+
+// WithStatus returns m with the values of its agent's response. Its key may predate a restart, for which a voter publishes
+// nosync.
+func (m Member) WithStatus(s api.Status) Member {
+	m.ReplicationState = s.ReplicationState
+	m.Member.Tags = dcs.DecodeTags(s.Tags)
+	return m
 }

@@ -48,7 +48,9 @@ func detachStatements(major int, roles profile.Roles) []string {
 	// ENABLE nor DROP SUBSCRIPTION can affect the source's slots, and the publisher's password is gone.
 	statements := []string{
 		"UPDATE pg_catalog.pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=/detached'",
+		"ALTER SYSTEM RESET archive_mode",
 		"ALTER SYSTEM RESET archive_command",
+		"ALTER SYSTEM RESET cron.launch_active_jobs", // detachArgs makes the name known without the library
 	}
 	if major >= 15 {
 		statements = append(statements, "ALTER SYSTEM RESET archive_library")

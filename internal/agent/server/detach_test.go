@@ -13,7 +13,7 @@ import (
 
 func TestDetach_LeavesNoTieToTheSource(t *testing.T) {
 	pgtest.NeedSystem(t)
-	server := pgtest.Start(t, "max_logical_replication_workers=0")
+	server := pgtest.Start(t, "max_logical_replication_workers=0", "cron.launch_active_jobs=off")
 	for _, sql := range []string{
 		"CREATE SUBSCRIPTION feed CONNECTION 'host=/publisher password=secret' PUBLICATION p WITH (connect = false)",
 		"ALTER SUBSCRIPTION feed ENABLE",

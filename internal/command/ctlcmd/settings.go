@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/command/consensus"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/accounts"
+	"github.com/pgha/pgha/internal/hostfile"
 )
 
 // settings identifies a cluster and how to connect to it. In order of precedence, the values come from flags, the
@@ -148,6 +149,7 @@ func onlyFile(dir string) string {
 		}
 		found = append(found, matches...)
 	}
+	found = slices.DeleteFunc(found, func(path string) bool { return filepath.Base(path) == hostfile.OtherSiteFile })
 	if len(found) == 2 && found[0] == config.LocalFile(found[1]) {
 		return found[1]
 	}

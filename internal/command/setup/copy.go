@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/command/hostdir"
@@ -151,10 +152,11 @@ func (s copySource) describe(h *hostfile.Host) string {
 		"  Backup:      %s, %d MiB, taken at %s\n  Recover to:  %s\n",
 		s.point.Cluster, h.PGVersion, h.Cluster, s.point.Backup.Name, s.point.Backup.Size>>20, stamp(s.point.Backup.Stop),
 		target)
+	lines := []string{text}
 	for _, warning := range s.point.Warnings {
-		text += "Warning: " + warning + ".\n"
+		lines = append(lines, "Warning: "+warning+".\n")
 	}
-	return text + "\n"
+	return strings.Join(lines, "") + "\n"
 }
 
 // withoutCopySource returns the flags without those that describe the source, if they repeat the command that has set up

@@ -49,7 +49,10 @@ func (s copySource) setBootstrap(h *hostfile.Host, o Options) (err error) {
 // settings returns those of a new cluster, with keptSettings.
 func (s copySource) settings(h *hostfile.Host) map[string]any {
 	settings := unsavedSettings(h)
+	// The restored files may turn both on, and the source's jobs and archive_command may reach other systems.
+	detached := map[string]any{"archive_mode": "off", "cron.launch_active_jobs": "off"}
 	if s.point.Saved == nil {
+		config.MergePatch(settings, map[string]any{"postgresql": map[string]any{"parameters": detached}})
 		return settings
 	}
 	kept := s.keptSettings()
@@ -57,9 +60,7 @@ func (s copySource) settings(h *hostfile.Host) map[string]any {
 	for name, value := range kept.PostgreSQL.Parameters {
 		parameters[name] = value
 	}
-	if slices.Contains(h.Needs.Libraries, "pg_cron") { // the source's jobs may reach other systems
-		parameters["cron.launch_active_jobs"] = "off"
-	}
+	maps.Copy(parameters, detached)
 	section, _ := settings["postgresql"].(map[string]any)
 	section["parameters"] = parameters
 	if hba := kept.PostgreSQL.PgHBA; len(hba) > 0 {

@@ -90,7 +90,7 @@ func (s sourceServer) query(ctx context.Context, database, query string, args []
 		return err
 	}
 	c.Host = s.address
-	c.Port = uint16(s.host.Port) //nolint:gosec // Validate has checked the range
+	c.Port = uint16(s.host.Port)
 	c.Database = database
 	c.TLSConfig = s.tls
 	c.Fallbacks = nil

@@ -29,7 +29,7 @@ func joinCluster(ctx context.Context, _ *hostfile.Host, o Options, f facts) (*tr
 			return nil, err
 		}
 	}
-	a := applicant{name: h.Name, address: h.Address, replace: o.Replace, passive: o.requestsPassive()}
+	a := applicant{name: h.Name, address: h.Address, replace: o.Replace, passive: h.Passive}
 	if err := t.takeSeat(a, running.membership); err != nil {
 		return nil, err
 	}

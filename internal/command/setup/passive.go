@@ -34,7 +34,7 @@ func checkStaysPassive(old *hostfile.Host, o Options) error {
 // checkNoDelay refuses a rotation, which waits until every member has replayed the new passwords.
 func checkNoDelay(members []api.MemberStatus) error {
 	for _, m := range members {
-		if m.Tags[hostfile.DelayTag] != nil {
+		if m.Tags[hostfile.DelayTag] != nil && hasTag(m.Tags, "nofailover") {
 			return errhint.With(
 				fmt.Errorf("member %s is delayed, and would keep the old passwords; nothing was changed", m.Name),
 				"run pgha-agent init --report-only there, and pgha-agent init --delay after the rotation")

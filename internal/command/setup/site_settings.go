@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/jsondoc"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -58,6 +59,10 @@ func setSiteSettings(h *hostfile.Host, source config.Dynamic, servers []string) 
 	settings, err := jsondoc.Object(source.Raw)
 	if err != nil {
 		return fmt.Errorf("could not read the settings of the first site: %w", err)
+	}
+	if source.SynchronousModeStrict && settings["synchronous_mode_strict"] != nil && h.Servers() == 1 {
+		return errhint.Flag("hosts", h.Address, "the first site sets synchronous_mode_strict, so one server alone could not commit",
+			"list at least two servers, or remove that setting at the first site")
 	}
 	// The first two keys are a request to the first site, and a record of its files.
 	own := map[string]any{"restore": nil, "declared": nil}

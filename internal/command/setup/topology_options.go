@@ -18,8 +18,12 @@ func (o Options) checkTopologyFlags() error {
 		set  bool
 		flag string
 	}{
-		{o.Standby, "standby"}, {o.RecordSite, "other-site"}, {o.Copy, "copy"},
-		{o.Join, "join"}, {o.Restore, "restore"}, {o.Adopt, "adopt"},
+		{o.Standby, "standby"},
+		{o.RecordSite, "other-site"},
+		{o.Copy, "copy"},
+		{o.Join, "join"},
+		{o.Restore, "restore"},
+		{o.Adopt, "adopt"},
 	} {
 		if mode.set {
 			modes = append(modes, mode.flag)

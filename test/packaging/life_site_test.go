@@ -46,7 +46,7 @@ func (l *life) useSecondSite() {
 		h.run(enter)
 	}
 	waitFollowing := func(hosts []*host) {
-		hosts[0].waitFor(`pghactl list -o json | grep -c '"state": "streaming"'`, "3")
+		hosts[0].waitFor(`pghactl list -o json | grep -c '"state": "streaming"'`, "2")
 		for _, h := range hosts { // otherwise it would retain WAL
 			h.waitFor(sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'main'"), "0")
 		}

@@ -44,7 +44,9 @@ func (d *diagnosis) etcdTolerance() (cause, remedy string) {
 	shared := false
 	remedy = "add a host, and run there: " + joinCommand
 	for _, h := range d.hosts {
+		m, _ := d.State.Find(h.Name)
 		switch e := h.Etcd; {
+		case e == nil && d.State.Auxiliary(m): // init gives it no etcd
 		case e == nil, e.Learner && e.Name == "": // a server has no name until it starts
 			remedy = "to add a voter, run on " + h.Name + ": pgha-agent init --join"
 		case !e.Learner && e.ID != 0:

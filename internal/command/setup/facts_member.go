@@ -45,6 +45,14 @@ func (m *memberFacts) takeAccess(h *hostfile.Host) {
 	h.DNSName = m.choices.DNSName
 	h.BackupMarker = m.choices.BackupMarker
 	h.BackupOptions = m.choices.BackupOptions
+	m.forgetRemovedSite(h)
+}
+
+// forgetRemovedSite drops the other site from h once the saved settings no longer have its slot.
+func (m *memberFacts) forgetRemovedSite(h *hostfile.Host) {
+	if len(m.settings.Raw) > 0 && !m.settings.HasSiteSlot(h.Cluster) {
+		h.OtherSite = nil
+	}
 }
 
 // takeSettings copies the choices that pghactl can change, and that only the token needs, into h.

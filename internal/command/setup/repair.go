@@ -22,5 +22,6 @@ func repairHost(_ context.Context, old *hostfile.Host, o Options, f facts) (*tra
 func storedHost(old *hostfile.Host, member *memberFacts) *hostfile.Host {
 	h := old.Clone()
 	h.BackupOptions = member.choices.BackupOptions
+	member.forgetRemovedSite(h)
 	return h
 }

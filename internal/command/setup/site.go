@@ -130,7 +130,7 @@ func checkSiteSlot(h *hostfile.Host, running clusterFacts, primary sourceFacts) 
 	for _, m := range running.membership.Members {
 		taken = taken || pgstate.SlotName(m.Name) == name
 	}
-	switch declared := hasSiteSlot(h, running.settings); {
+	switch declared := running.settings.HasSiteSlot(h.Cluster); {
 	case declared && primary.slotActive:
 		return errhint.Flag("standby", "", "the cluster already has a second site, which uses the slot "+name,
 			"to add this host to it, use --join with its token; to replace that site, stop its hosts first")
@@ -177,7 +177,7 @@ func takeOtherSite(h *hostfile.Host, given hostfile.Choices, o Options) error {
 
 // checkNoSecondSite refuses a rotation, which would lock the other site out.
 func checkNoSecondSite(h *hostfile.Host, settings config.Dynamic) error {
-	if !hasSiteSlot(h, settings) {
+	if !settings.HasSiteSlot(h.Cluster) {
 		return nil
 	}
 	return errhint.With(errors.New("the cluster has a second site, which would keep the old token; nothing was changed"),

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -14,14 +13,6 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/hostfile"
 )
-
-// writableOnly is the cluster_type of the slot between the sites. At the standby site, it would have no consumer.
-const writableOnly = "primary"
-
-// hasSiteSlot reports whether the settings declare the slot for another site.
-func hasSiteSlot(h *hostfile.Host, settings config.Dynamic) bool {
-	return slices.Contains(settings.Slots, config.Slot{Name: h.SiteSlot(), ClusterType: writableOnly})
-}
 
 // siteSlotPatch returns the patch that adds the slot for another site to settings.
 func siteSlotPatch(h *hostfile.Host, settings config.Dynamic) map[string]any {
@@ -33,13 +24,13 @@ func siteSlotPatch(h *hostfile.Host, settings config.Dynamic) map[string]any {
 		}
 	}
 	return map[string]any{key: map[string]any{
-		h.SiteSlot(): map[string]any{"type": "physical", "cluster_type": writableOnly},
+		h.SiteSlot(): map[string]any{"type": "physical", "cluster_type": config.SiteSlotType},
 	}}
 }
 
 // siteSlotChanges returns the change that declares the slot at the first site, unless that has it.
 func siteSlotChanges(source *hostfile.Host, settings config.Dynamic) []change {
-	if hasSiteSlot(source, settings) {
+	if settings.HasSiteSlot(source.Cluster) {
 		return nil
 	}
 	text := "Added the permanent slot " + source.SiteSlot() + " to the settings of the first site."

@@ -39,6 +39,10 @@ func Register(
 	r := &Rotator{
 		Vault: v, Secrets: secrets, Member: host.Member, Log: host.Log.Named("passwords"), Changed: changed,
 		Connect: withRetry(host.Postgres.Connect), Busy: semaphore.NewWeighted(1),
+		HasSecondSite: func() bool {
+			s := host.Settings()
+			return s.Dynamic.HasSiteSlot(s.Config.Scope)
+		},
 	}
 	host.AddService(v.Service())
 	host.AddService(r.Service())

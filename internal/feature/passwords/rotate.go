@@ -66,6 +66,8 @@ type Rotator struct {
 	Changed func(ctx context.Context, role, password string)
 	// Busy has the size 1, and is held by everything that changes roles.
 	Busy *semaphore.Weighted
+	// HasSecondSite reports whether another site logs in with the members' passwords. It may be nil.
+	HasSecondSite func() bool
 
 	published map[string]int64 // the versions that were written to the members' Secret; guarded by Busy
 }
@@ -186,6 +188,10 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 	if !a.password.IsSet() {
 		return result, errhint.With(fmt.Errorf("%s is not set, so there is no password to rotate", a.setting),
 			"set it on all members")
+	}
+	if r.HasSecondSite != nil && r.HasSecondSite() {
+		return result, errhint.With(errors.New("the cluster has a second site, which would keep the old password"),
+			"remove that site, rotate the password, and create the site again")
 	}
 	if !v.shared {
 		return result, errhint.With(

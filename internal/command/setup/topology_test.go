@@ -130,7 +130,7 @@ func TestCreateSite_IsTheSameClusterInAnotherStore(t *testing.T) {
 	}
 	secret, _, _ := hostfile.ParseToken(p.flags.Token)
 	if p.Secrets[0] != secret || c.Scope != "main" || c.Namespace == config.Default().Namespace || len(s.Slots) != 2 ||
-		!hasSiteSlot(p.host, s) || c.Bootstrap.Roles.IsSet() || len(p.before(p.command(io.Discard))) != 1 {
+		!s.HasSiteSlot(p.host.Cluster) || c.Bootstrap.Roles.IsSet() || len(p.before(p.command(io.Discard))) != 1 {
 		t.Errorf("got the host %+v", p.host)
 	}
 	expectError(t, p.checkNeeds(t.Context()), "the library pg_cron")

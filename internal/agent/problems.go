@@ -70,7 +70,7 @@ func (a *Agent) currentProblems(v *election.View, last election.Plan) []problem.
 func (a *Agent) replayDelayed() bool {
 	var tags election.Tags
 	a.facts.With(func(f *server.Facts) { tags = f.Self.Tags })
-	return tags.NoFailover && tags.NoSync &&
+	return tags.Auxiliary() &&
 		slices.ContainsFunc(a.Problems(), func(p problem.Problem) bool { return p.Code == problem.ReplayDelayed })
 }
 

@@ -31,3 +31,6 @@ func avoidSharedNode(v *View, all []syncCandidate, wait int) ([]syncCandidate, i
 
 // SharesNode reports whether two members are known to run on the same Kubernetes node.
 func (t Tags) SharesNode(other Tags) bool { return t.Node != "" && t.Node == other.Node }
+
+// Auxiliary reports whether a member can neither lead nor confirm commits, as a delayed or a report-only one.
+func (t Tags) Auxiliary() bool { return t.NoFailover && t.NoSync }

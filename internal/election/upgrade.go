@@ -260,14 +260,23 @@ func (c *Cluster) StreamsUpgraded(m *Member) bool {
 		(m.ReplicationState == "streaming" || m.Tags.NoStream)
 }
 
-// rebuiltBefore returns a standby that must stream before this outdated one is rebuilt, or "". Outdated members take
-// turns in the order of their names.
+// rebuiltLater reports whether the turn of the outdated member m comes after this member's. Commits may wait for the
+// first standby, so auxiliary members come last. Otherwise the names decide.
+func rebuiltLater(v *View, m *Member) bool {
+	if m.Tags.Auxiliary() != v.Self.Tags.Auxiliary() {
+		return m.Tags.Auxiliary()
+	}
+	return m.Name > v.Self.Name
+}
+
+// rebuiltBefore returns a standby that must stream before this outdated one is rebuilt, or "".
 func rebuiltBefore(v *View) string {
 	c := &v.Store.Cluster
 	for i := range c.Members {
 		m := &c.Members[i]
 		otherFollower := m.Name != v.Self.Name && m.Name != c.Leader.Name && !c.Keeps(m.Name)
-		goesFirst := m.State != StateOutdated || m.Name < v.Self.Name
+		// A delayed member may still run the old version, and nobody waits for that.
+		goesFirst := !rebuiltLater(v, m) || m.State != StateOutdated && !m.Tags.Auxiliary()
 		if otherFollower && !c.StreamsUpgraded(m) && goesFirst {
 			return m.Name
 		}
@@ -278,6 +287,7 @@ func rebuiltBefore(v *View) string {
 // OutdatedDataRedundant reports whether outdated data may be deleted to make space for its clone. That requires that it
 // has no commits of its own, and that the cluster has a second copy: a standby of the new version, or an outdated
 // member whose turn comes later. The member with the last turn therefore waits for a standby of the new version.
+// An outdated auxiliary member is no copy, because the upgrade may not have waited until it had all WAL.
 func OutdatedDataRedundant(v *View) bool {
 	c := &v.Store.Cluster
 	if !v.DataOutdated() || c.Reverted() || !v.Local.Signal || v.Local.Timeline != c.Upgrade.Timeline {
@@ -287,7 +297,7 @@ func OutdatedDataRedundant(v *View) bool {
 		m := &c.Members[i]
 		if m.Name != v.Self.Name && m.Name != c.Leader.Name &&
 			(c.StreamsUpgraded(m) || c.Keeps(m.Name) && m.State == StateKept ||
-				m.State == StateOutdated && m.Name > v.Self.Name) {
+				m.State == StateOutdated && rebuiltLater(v, m) && !m.Tags.Auxiliary()) {
 			return true
 		}
 	}

@@ -90,6 +90,32 @@ func upgradeRows() []row {
 	}...)
 }
 
+var auxiliaryTags = Tags{NoFailover: true, NoSync: true}
+
+func TestRebuiltBefore_AuxiliaryMembersComeLast(t *testing.T) {
+	for _, c := range []struct {
+		self            string
+		ownTags, others Tags
+		state           MemberState
+		want            string
+	}{
+		{"d", Tags{}, Tags{}, StateOutdated, "c"},
+		{"d", Tags{}, auxiliaryTags, StateOutdated, ""},
+		{"d", Tags{}, auxiliaryTags, StateRunning, ""},
+		{"d", auxiliaryTags, auxiliaryTags, StateOutdated, "c"},
+		{"b", auxiliaryTags, auxiliaryTags, StateOutdated, ""},
+		{"b", auxiliaryTags, Tags{}, StateOutdated, "c"},
+	} {
+		v := outdatedStandby()
+		v.Self.Name, v.Self.Tags = c.self, c.ownTags
+		setMember(&v, "b", func(m *Member) { m.Name = c.self })
+		setMember(&v, "c", func(m *Member) { m.Tags, m.State, m.Timeline = c.others, c.state, 1 })
+		if got := rebuiltBefore(&v); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
 func TestOutdatedDataRedundant_NeedsSecondCopy(t *testing.T) {
 	other := func(change func(*Member)) func(*View) { return func(v *View) { setMember(v, "c", change) } }
 	streaming := func(tl pgstate.Timeline) func(*View) {
@@ -105,6 +131,8 @@ func TestOutdatedDataRedundant_NeedsSecondCopy(t *testing.T) {
 		{"its key predates the commit", streaming(1), false},
 		{"this member has the last turn", func(v *View) { v.Self.Name = "d" }, false},
 		{"the other member is being cloned", other(func(m *Member) { m.State = StateCreating }), false},
+		{"the later member is delayed", other(func(m *Member) { m.Tags = auxiliaryTags }), false},
+		{"this member is delayed, and so is the last", func(v *View) { v.Self.Tags = auxiliaryTags }, false},
 		{"a former primary may have its own commits", func(v *View) { v.Local.Signal = false }, false},
 		{"another cluster's data", func(v *View) { v.Local.SystemID = "7000000000000000003" }, false},
 	} {

@@ -468,7 +468,7 @@ func (dj *dataJobs) convertData(ctx context.Context, v *election.View) error {
 func awaitedStandbys(v *election.View) []election.Member {
 	c := &v.Store.Cluster
 	return slices.DeleteFunc(slices.Clone(c.Members), func(m election.Member) bool {
-		auxiliary := m.Tags.NoFailover && m.Tags.NoSync && !slices.Contains(c.Sync.Standbys, m.Name)
+		auxiliary := m.Tags.Auxiliary() && !slices.Contains(c.Sync.Standbys, m.Name)
 		return m.Name == v.Self.Name || m.Tags.NoStream || auxiliary && (m.Behind || m.ReplicationState != "streaming")
 	})
 }

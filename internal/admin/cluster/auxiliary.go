@@ -12,7 +12,7 @@ import (
 // member. The cluster's availability does not depend on its replication, so planned work does not wait for that.
 func (c *State) Auxiliary(m Member) bool {
 	// A voter also publishes nosync while it leaves the synchronous set for a restart.
-	return m.Member.Tags.NoFailover && m.Member.Tags.NoSync && !c.IsLeader(m) && !c.InSync(m.Name)
+	return m.Member.Tags.Auxiliary() && !c.IsLeader(m) && !c.InSync(m.Name)
 }
 
 // Trails reports whether m is an auxiliary member that may take hours to replay the leader's current WAL.

@@ -256,7 +256,7 @@ func (s *serverData) unique(
 	if v.Local.Reuse.Mismatch != "" { // the leader's copy may be the damaged one
 		return pgstate.Unknown, false, d, nil
 	}
-	if outdatedDataRedundant(*v) {
+	if election.OutdatedDataRedundant(v) {
 		return pgstate.No, false, d, nil
 	}
 	whose, ok := referenceSource(v)
@@ -438,14 +438,4 @@ func (s *serverData) removePreserved(gone election.Removal) error {
 	}
 	s.logRemoval("preserved data", gone.Rule, gone.Reason, gone.Paths...)
 	return nil
-}
-
-// outdatedDataRedundant is election.OutdatedDataRedundant, except that the outdated data of a member that can neither
-// lead nor confirm commits is no second copy: the upgrade may not have waited until it had all WAL.
-func outdatedDataRedundant(v election.View) bool {
-	c := &v.Store.Cluster
-	c.Members = slices.DeleteFunc(slices.Clone(c.Members), func(m election.Member) bool {
-		return m.Tags.NoFailover && m.Tags.NoSync && m.State == election.StateOutdated
-	})
-	return election.OutdatedDataRedundant(&v)
 }

@@ -2,11 +2,11 @@ package majorupgrade
 
 import "github.com/pgha/pgha/internal/admin/cluster"
 
-// completeStandbys counts the standbys that will have all WAL of the old version. Only such a standby is the second
-// copy that another one needs before it reuses its files.
+// completeStandbys counts the standbys that are sure to have all WAL of the old version. Only such a standby is the
+// second copy that another one needs before it reuses its files.
 func completeStandbys(state *cluster.State) (n int) {
 	for _, m := range state.Members {
-		if !state.IsLeader(m) && !state.Trails(m) {
+		if !state.IsLeader(m) && !m.Member.Tags.Auxiliary() {
 			n++
 		}
 	}
@@ -19,21 +19,6 @@ func (f *findings) checkAuxiliary(state *cluster.State) {
 		if state.Trails(m) {
 			f.warn("copy any earlier data that you need from it first",
 				"standby %s is delayed or behind: it is cloned, and then has no data from before the upgrade", m.Name)
-		}
-	}
-}
-
-// checkRebuildOrder reports the auxiliary members that are rebuilt before the first standby that can confirm commits.
-// Outdated members take turns in the order of their names.
-func (f *findings) checkRebuildOrder(state *cluster.State) {
-	for _, m := range state.Members {
-		switch {
-		case state.IsLeader(m), !state.Config.StrictSync():
-		case !state.Auxiliary(m):
-			return
-		default:
-			f.warn("stop its agent until the upgrade has ended",
-				"standby %s confirms no commits, but is upgraded first: writes also wait for that", m.Name)
 		}
 	}
 }

@@ -17,8 +17,8 @@ func TestAuxiliary_DelayedStandbyIsNoSecondCopy(t *testing.T) {
 		{Member: election.Member{Name: "reports", ReplicationState: "streaming", Tags: auxiliary}},
 	}}
 	state.Leader = election.Leader{Present: true, Name: "a"}
-	if n := completeStandbys(state); n != 2 {
-		t.Errorf("got %d complete standbys, want b and reports", n)
+	if n := completeStandbys(state); n != 1 {
+		t.Errorf("got %d complete standbys, want only b", n)
 	}
 	var found findings
 	found.checkAuxiliary(state)

@@ -122,7 +122,6 @@ func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
 	}
 	found.checkMissing(state.MissingMembers(), settings.PostgresVersion == to)
 	found.checkAuxiliary(state)
-	found.checkRebuildOrder(state)
 	found.checkRestoreCommand(u.Settings().Effective.RecoveryConf["restore_command"])
 	if len(state.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")

@@ -166,8 +166,8 @@ func slotCatalog() Catalog {
 			Code: SlotMissingAfterFailover, Severity: Warning, Title: "replication slots were lost in a failover",
 			Explanation: "The previous primary had slots that do not exist on the new one. They are listed for a day, " +
 				"or until they are created again.",
-			Action: "Recreate them and resynchronize their consumers. Set `pgha.keep_slots` to keep logical slots, " +
-				"and list physical ones under `slots`.",
+			Action: "Recreate them and resynchronize their consumers, or give them up with `pghactl forget-slots`. " +
+				"Set `pgha.keep_slots` to keep logical slots, and list physical ones under `slots`.",
 		},
 		{
 			Code: LogicalSlotCopyFailed, Severity: Warning, Title: "could not copy logical replication slots",

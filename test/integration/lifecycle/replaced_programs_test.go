@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -41,9 +40,7 @@ func TestUpdate_FailoverResumesWrites(t *testing.T) {
 	successor, err := s.WaitPrimary(s.Ctx, harness.PromoteTimeout, old)
 	s.Must(err)
 	s.WaitWritesOn(w, successor)
-	if got := s.Outage(w, fault); got > 10*time.Second {
-		s.Errorf("writes were blocked for %s\n%s", got, s.Dump(s.Ctx))
-	}
+	s.CheckShortOutage(w, fault)
 	for _, m := range s.Others(old) {
 		if restarted := m.Reported(cluster.Rule("member.restart_to_stream")); restarted != (m != successor) {
 			s.Errorf("%s restarted: %t; the new primary is %s", m.Name, restarted, successor.Name)

@@ -44,7 +44,7 @@ COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
 STAGE := tools/stage.sh
-# In a gate, these run a failed test once more, and build an image or a package only once.
+# In a gate, these run a failed test once more, and build an image or a package only once. CI uses the first too.
 RERUN := tools/rerun.sh
 ONCE := tools/once.sh
 
@@ -160,6 +160,7 @@ unit-and-sim:
 
 # .ci/run calls this target. It usually runs on a new machine, so a test with a long setup belongs in test/stages.txt.
 .PHONY: ci
+ci: export PGHA_RERUN = 1
 ci: test static chart unit-slow sim-ci integration-rest
 
 .PHONY: static
@@ -275,7 +276,7 @@ check-model: ## Run the model checker, with up to STATES states per configuratio
 
 # Test clusters mostly wait, so more of them run at once than there are CPUs. The packages run one at a time, because
 # some tests assert timing.
-SCENARIOS = -tags integration -count=1 -p 1 -parallel 5 -timeout 90m
+SCENARIOS = -tags integration -count=1 -p 1 -parallel 4 -timeout 90m
 INTEGRATION = $(IN_MEMORY) $(STAGE) $@ $(RERUN) go test $(SCENARIOS)
 # test/integration has one package for each subject. Those that need further programs have their own tags and targets.
 SUBJECT ?=

@@ -41,6 +41,10 @@ func TestRerun_OnlyOnceAndNeverForSafety(t *testing.T) {
 		if out := c.shell("tools/gate.sh release", passes); !strings.Contains(out, " TestFlaky\n") {
 			t.Errorf("%s: the table does not name the test:\n%s", failures, out)
 		}
+		out := c.shell(fmt.Sprintf("printf '%s' >hooks/failures; PGHA_RERUN=1 make a", failures), passes) // as in CI
+		if !strings.Contains(out, "FAIL: . TestFlaky") {
+			t.Errorf("%s: the output does not name the test:\n%s", failures, out)
+		}
 		c.shell("printf late >hooks/failures; make a", false) // outside a gate
 	}
 }

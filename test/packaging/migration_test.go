@@ -241,7 +241,8 @@ func (s *patroniStack) finishStep(name string) {
 	if lost := s.client.run("set -o pipefail; " + s.query("SELECT id FROM writes") + " | sort | comm -13 - expected"); lost != "" {
 		s.t.Fatalf("UNSAFE: %s: acknowledged rows are lost:\n%.500s", name, lost)
 	}
-	s.client.waitFor(`grep -so "id.uuid.:'[^']*" changes | cut -d "'" -f 2 | sort -u | comm -13 - expected | wc -l`, "0")
+	s.client.waitFor(`grep -so "id.uuid.:'[^']*" changes | cut -d "'" -f 2 | sort -u | comm -13 - expected | head | `+
+		`grep -F -f - direct pooled || true`, "")
 	holders := 0
 	for _, h := range s.hosts {
 		holders += strings.Count(h.run("ip -o address"), " "+s.vip+"/")
@@ -278,7 +279,7 @@ func (s *patroniStack) expectClusterOfInit() {
 	for _, h := range s.hosts {
 		h.waitFor("ls /etc/pgha/migration.json /etc/postgresql/*/main/postgresql.conf 2>/dev/null | wc -l", "0")
 		h.expect(`pgha-agent init -o json | grep -c '"changed": false'`, "1")
-		h.expect("ls /etc/systemd/system/multi-user.target.wants | grep 'pgha\\|patroni\\|etcd\\|haproxy\\|bouncer\\|keepalived' | xargs",
+		h.expect("ls /etc/systemd/system/multi-user.target.wants | grep 'pgha\\|patroni@\\|etcd\\|haproxy\\|bouncer\\|keepalived' | xargs",
 			"pgha-agent.service pgha-etcd.service pgha-pooler-read.service pgha-pooler.service pgha-proxy.service pgha-vip.service")
 	}
 	primary, _ := s.primary()

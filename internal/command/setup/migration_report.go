@@ -129,7 +129,7 @@ func (p *migrationPlan) print(out io.Writer, format string) error {
 	section("Replaced", p.Replaced)
 	section("Dropped", p.Dropped)
 	section("Interruption", []planItem{
-		{Text: fmt.Sprintf("Clients of the proxy and the pooler are disconnected once, and wait less than %d s. "+
+		{Text: fmt.Sprintf("Clients of the proxy and the pooler are disconnected once, and wait about %d s. "+
 			"The primary keeps running.", p.ClientWait)},
 		{Text: fmt.Sprintf("There is no automatic failover for about %d s.", p.NoFailover)},
 	})

@@ -88,8 +88,16 @@ func setBoot(ctx context.Context, verb string, units []unit) error {
 	return fsutil.Sync("/etc/systemd/system/multi-user.target.wants")
 }
 
+// startUnits uses one transaction, in which systemd starts the proxy before the poolers that need it.
 func startUnits(ctx context.Context, units []unit) error {
-	return errors.Join(parallel.Map(units, func(u unit) error { return systemctl(ctx, "start", "--", u.Name) })...)
+	if len(units) == 0 {
+		return nil
+	}
+	args := []string{"start", "--"}
+	for _, u := range units {
+		args = append(args, u.Name)
+	}
+	return systemctl(ctx, args...)
 }
 
 func enableUnits(ctx context.Context, units []unit) error {

@@ -13,7 +13,7 @@ func (l *life) makeStagingCopy() {
 	publisher := l.network.addInstalled("publisher")
 	publisher.run("pg_conftool set listen_addresses '*' && pg_conftool set wal_level logical && " +
 		"echo 'host all all samenet trust' >>$(echo /etc/postgresql/*/main/pg_hba.conf) && " +
-		"pg_conftool set log_connections on && systemctl restart 'postgresql@*-main'")
+		"pg_conftool set log_connections on && systemctl restart postgresql@" + l.major + "-main")
 	publisher.run(sql("CREATE TABLE feed (id int); CREATE PUBLICATION feed FOR TABLE feed"))
 	leader.run(sql("CREATE TABLE feed (id int)"))
 	leader.run(sql("CREATE SUBSCRIPTION feed CONNECTION 'host=" + publisher.address + " user=postgres' PUBLICATION feed"))

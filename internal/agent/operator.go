@@ -102,6 +102,7 @@ func (a *Agent) Cluster(ctx context.Context) (api.ClusterView, error) {
 		view.StandbyCluster = f.Dynamic.StandbyCluster != nil
 		if f.Dynamic.SynchronousMode != config.SyncOff {
 			view.SynchronousMode = f.Dynamic.SynchronousMode.String()
+			view.StrictSync = f.Dynamic.SynchronousModeStrict && !view.StandbyCluster
 		}
 	})
 	return view, nil

@@ -7,8 +7,8 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// AddressesQuery reduces GET /cluster to the members' names, roles and addresses. It never needs a login, because
-// proxies hold no secret.
+// AddressesQuery reduces GET /cluster to the members' names, roles and addresses, and adds TooFewToCommit. It never
+// needs a login, because proxies hold no secret.
 const AddressesQuery = "only=addresses"
 
 // ClusterDocument is the part of GET /cluster that pgha's clients read. Of a member, they can rely on the fields that
@@ -16,6 +16,8 @@ const AddressesQuery = "only=addresses"
 type ClusterDocument struct {
 	Members []MemberStatus `json:"members"`
 	Scope   string         `json:"scope"`
+	// TooFewToCommit is true if no commit is possible until a member returns. Only AddressesQuery returns it.
+	TooFewToCommit bool `json:"too_few_to_commit,omitempty"`
 }
 
 // UnmarshalJSON skips the fields that have another type in Patroni's format. It copies some from the store.
@@ -36,6 +38,7 @@ type ClusterView struct {
 	Members         map[string]json.RawMessage
 	Pause           bool
 	SynchronousMode string // "", "on" or "quorum"
+	StrictSync      bool   // commits block while there is no synchronous standby
 	StandbyCluster  bool
 }
 

@@ -116,3 +116,15 @@ func KeyAwaited(v *View) bool {
 func maySucceed(v *View, name string) bool {
 	return name != v.Self.Name && memberRefusal(v, name) == "" && !SyncExcludes(v.Store.Cluster.Sync, name)
 }
+
+// TooFewToCommit reports whether commits are impossible until a stopped or lost member returns, whichever member leads.
+// strict is true in strict synchronous mode. The member leaving, if any, counts as stopped.
+func (c *Cluster) TooFewToCommit(strict bool, leaving string) bool {
+	running := 0
+	for i := range c.Members {
+		if m := &c.Members[i]; m.State != StateStopped && m.Name != leaving {
+			running++
+		}
+	}
+	return running == 0 || running == 1 && strict && c.Sync.Waiver == ""
+}

@@ -20,6 +20,7 @@ type clusterBody struct {
 	Pause               bool                 `json:"pause,omitempty"`
 	ScheduledSwitchover *scheduledSwitchover `json:"scheduled_switchover,omitempty"`
 	Scope               string               `json:"scope"`
+	TooFewToCommit      bool                 `json:"too_few_to_commit,omitempty"`
 }
 
 // scheduledSwitchover is the scheduled_switchover field of GET /cluster (row R-070).
@@ -135,6 +136,7 @@ func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
 	doc := describeCluster(view)
 	if r.URL.RawQuery == api.AddressesQuery {
 		doc.Pause, doc.ScheduledSwitchover = false, nil
+		doc.TooFewToCommit = view.Cluster.TooFewToCommit(view.StrictSync, "")
 		for i, m := range doc.Members {
 			doc.Members[i] = patroniMember{
 				Name: m.Name, Role: m.Role, State: m.State, APIURL: m.APIURL, Host: m.Host, Port: m.Port,

@@ -311,6 +311,23 @@ func TestWhy_ListsTasksOfFeatures(t *testing.T) {
 	}
 }
 
+func TestCluster_ReportsTooFewToCommitOnlyWithAddresses(t *testing.T) {
+	node := newFakeNode(nil)
+	node.ClusterFunc = func(context.Context) (api.ClusterView, error) {
+		v := testCluster()
+		v.Cluster.Members, v.StrictSync = v.Cluster.Members[:1], true
+		return v, nil
+	}
+	s := newTestServer(t, node, nil)
+	for path, want := range map[string]bool{"/cluster": false, "/cluster?" + api.AddressesQuery: true} {
+		var read api.ClusterDocument
+		body := doRequest(s, http.MethodGet, path, "").Body.Bytes()
+		if err := json.Unmarshal(body, &read); err != nil || read.TooFewToCommit != want {
+			t.Errorf("%s: got %s, %v", path, body, err)
+		}
+	}
+}
+
 // These are the cases in which Patroni's format differs from that of pghactl.
 func TestCluster_KeepsPatronisFormat(t *testing.T) {
 	node := newFakeNode(nil)

@@ -122,10 +122,7 @@ func (c Config) TTL() time.Duration { return c.ttl }
 func (c Config) StrictSync() bool { return c.SyncMode != "" && c.syncStrict }
 
 // TooFewToCommit reports whether commits are impossible until a stopped or lost member returns, whichever member leads.
-func (c *State) TooFewToCommit() bool {
-	running := len(c.names(func(m Member) bool { return m.State != election.StateStopped }))
-	return running == 0 || running == 1 && c.Config.StrictSync() && c.Sync.Waiver == ""
-}
+func (c *State) TooFewToCommit() bool { return c.Cluster.TooFewToCommit(c.Config.StrictSync(), "") }
 
 // syncStandbys returns the standbys in the sync key, without the placeholder that strict mode uses when there is none.
 func (c *State) syncStandbys() []string {

@@ -385,15 +385,15 @@ func verifyMember(chain []*x509.Certificate, caFile, name string) error {
 
 // members queries the agent that responded last and, if that fails, the seed and all known agents at once.
 func (p *clusterPoller) members(ctx context.Context) ([]api.MemberStatus, error) {
-	members, err := p.queryAny(ctx, []string{p.preferred})
+	document, err := p.queryAny(ctx, []string{p.preferred})
 	if err != nil && len(p.known) > 0 {
-		members, err = p.queryAny(ctx, append([]string{p.seed}, p.known...))
+		document, err = p.queryAny(ctx, append([]string{p.seed}, p.known...))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not get the members from any agent: %w", err)
 	}
 	p.known = nil
-	for _, m := range members {
+	for _, m := range document.Members {
 		if u, err := url.Parse(m.APIURL); err == nil && u.Host != "" {
 			p.known = append(p.known, u.Host)
 		}
@@ -401,23 +401,23 @@ func (p *clusterPoller) members(ctx context.Context) ([]api.MemberStatus, error)
 	if !slices.Contains(p.known, p.preferred) {
 		p.preferred = p.seed
 	}
-	return members, nil
+	return document.Members, nil
 }
 
 // queryAny returns the first valid response, or else the error of the first address.
-func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api.MemberStatus, error) {
+func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) (*api.ClusterDocument, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
-		address string
-		members []api.MemberStatus
-		err     error
+		address  string
+		document *api.ClusterDocument
+		err      error
 	}
 	results := make(chan result, len(addresses))
 	for _, address := range addresses {
 		go func() {
-			members, err := p.query(ctx, address)
-			results <- result{address, members, err}
+			document, err := p.query(ctx, address)
+			results <- result{address, document, err}
 		}()
 	}
 	var err error
@@ -425,7 +425,7 @@ func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api
 		r := <-results
 		if r.err == nil {
 			p.preferred = r.address
-			return r.members, nil
+			return r.document, nil
 		}
 		if r.address == addresses[0] {
 			err = r.err
@@ -434,7 +434,7 @@ func (p *clusterPoller) queryAny(ctx context.Context, addresses []string) ([]api
 	return nil, err
 }
 
-func (p *clusterPoller) query(ctx context.Context, address string) ([]api.MemberStatus, error) {
+func (p *clusterPoller) query(ctx context.Context, address string) (*api.ClusterDocument, error) {
 	target := p.scheme + "://" + address + "/cluster?" + api.AddressesQuery
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
@@ -455,7 +455,7 @@ func (p *clusterPoller) query(ctx context.Context, address string) ([]api.Member
 	if document.Scope != p.scope {
 		return nil, fmt.Errorf("%s belongs to cluster %.100q, not %q", address, document.Scope, p.scope)
 	}
-	return document.Members, nil
+	return &document, nil
 }
 
 // poll takes the addresses from the agents until ctx ends.

@@ -54,6 +54,8 @@ type poolerFlags struct {
 	user, secretFile string
 	hosts            []string
 	noTLS            bool
+	// cluster names the agents, with the same settings as for the proxy.
+	cluster proxyFlags
 }
 
 func newPoolerCommand() *cobra.Command {
@@ -64,6 +66,9 @@ func newPoolerCommand() *cobra.Command {
 		Long: `Runs PgBouncer in front of the route to the primary, such as HAProxy. Clients log in with their
 PostgreSQL passwords, so no list of users is kept. The agents that have this pooler in pgha.poolers
 pause it during a switchover. This command ends each pause, even if the agents die.
+
+A stop waits for the clients to leave. With --members and --scope, it does not wait while the agents
+report that too few members run for a commit.
 
 Each flag can also be set by the environment variable in brackets. The password can be given as
 PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
@@ -102,6 +107,11 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 		usage("set", "PGHA_POOLER_SET", "PgBouncer setting as name=value; repeatable"))
 	cmd.Flags().DurationVar(&f.ShutdownTimeout, "shutdown-timeout", 10*time.Second,
 		usage("shutdown-timeout", "PGHA_POOLER_SHUTDOWN_TIMEOUT", "wait for clients"))
+	cmd.Flags().StringSliceVar(&f.cluster.members, "members", nil,
+		usage("members", "PGHA_PROXY_MEMBERS", "addresses of the members' PostgreSQL"))
+	cmd.Flags().IntVar(&f.cluster.agentPort, "agent-port", 8008,
+		usage("agent-port", "PGHA_PROXY_AGENT_PORT", "port of their REST API"))
+	text(&f.cluster.scope, "scope", "PGHA_PROXY_SCOPE", "", "name of the cluster")
 	addUserFlag(cmd, &f.user)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if err := setFromEnvironment(cmd, variables); err != nil {
@@ -156,6 +166,9 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	if err := f.prepareTLS(); err != nil {
 		return err
 	}
+	if err := f.prepareCommitCheck(); err != nil {
+		return err
+	}
 	if f.Program == "" {
 		f.Program = versioncheck.FindDaemon("pgbouncer")
 	}
@@ -176,6 +189,23 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	return supervisor.Run(ctx)
+}
+
+// prepareCommitCheck sets TooFewToCommit if the agents are known, and can be verified.
+func (f *poolerFlags) prepareCommitCheck() error {
+	f.cluster.caFile = f.CAFile
+	if len(f.cluster.members) == 0 || f.CAFile == "" {
+		return nil
+	}
+	poller, err := f.cluster.poller()
+	if err != nil {
+		return err
+	}
+	f.TooFewToCommit = func(ctx context.Context) (bool, error) {
+		document, err := poller.queryAny(ctx, poller.known)
+		return err == nil && document.TooFewToCommit, err
+	}
+	return nil
 }
 
 // prepareTLS checks that exactly one source of certificates is given, and issues them if that is the cluster secret.

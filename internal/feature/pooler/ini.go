@@ -2,6 +2,7 @@ package pooler
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -59,6 +60,9 @@ type Config struct {
 	CertFile, KeyFile, CAFile string
 	// ShutdownTimeout is how long clients are still served after a request to stop.
 	ShutdownTimeout time.Duration
+	// TooFewToCommit, if set, reports whether no commit is possible until a member returns. It fails if no agent
+	// responds.
+	TooFewToCommit func(context.Context) (bool, error)
 }
 
 // defaultSettings returns the settings that differ from PgBouncer's defaults and may be overridden.

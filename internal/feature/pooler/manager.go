@@ -47,6 +47,8 @@ type Options struct {
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	// RoleChange returns the leader epoch of the role change that has just made this member the leader, or zero.
 	RoleChange func() (epoch uint64, planned bool)
+	// Indispensable, if set, reports whether no commit is possible while this member is stopped.
+	Indispensable func() bool
 	// MemberCAFile, if set, verifies the servers that the routes lead to.
 	MemberCAFile string
 	Log          *zap.Logger
@@ -108,6 +110,7 @@ func (m *Manager) end(ctx context.Context, _ feature.Env, stop feature.PlannedSt
 	}
 	// After a shutdown, there may be no writable server until this host is back.
 	pause.detached = stop.Kind == feature.StopShutdown
+	pause.noPrimary = pause.detached && m.opts.Indispensable != nil && m.opts.Indispensable()
 	if err := pause.Resume(ctx); err != nil {
 		m.opts.Log.Warn("could not confirm the end of the poolers' pause; it expires at pause_timeout", zap.Error(err))
 	} else if len(pause.paused) > 0 && !pause.detached {

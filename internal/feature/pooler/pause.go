@@ -40,6 +40,8 @@ type Pause struct {
 	suspendTimeouts bool
 	// detached makes Resume return without waiting for the poolers whose Supervisor ends the pause.
 	detached bool
+	// noPrimary makes Resume end the pause of the other poolers at once, because no route is going to be writable.
+	noPrimary bool
 	// all lists the targets to close, and paused those that have this pause's marker.
 	all, paused []*target
 	once        sync.Once
@@ -306,6 +308,9 @@ func (p *Pause) release(ctx context.Context, t *target) error {
 		return err
 	}
 	if !t.supervised() {
+		if p.noPrimary { // the detached resumer would not outlive the shutdown of this host
+			return t.finish(ctx, m)
+		}
 		return newResumer(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
 	}
 	for !p.detached && wait.Sleep(ctx, 2*busyInterval) {

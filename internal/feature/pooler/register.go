@@ -23,6 +23,10 @@ func Register(host *feature.Host, discover func(context.Context) ([]string, erro
 		Connect:  host.Connect, Log: host.Log, Discover: discover, MemberCAFile: host.Postgres.Options().MemberCAFile,
 		MemberHosts: func() map[string]string { return memberHosts(host.Snapshot()) },
 		KnownHosts:  c.KnownEtcdMembers,
+		Indispensable: func() bool {
+			d, cluster := host.Settings().Dynamic, dcs.Decode(host.Snapshot())
+			return cluster.TooFewToCommit(d.SynchronousMode != config.SyncOff && d.SynchronousModeStrict, c.Name)
+		},
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second
 			records := history.Decode(host.Snapshot()).RoleChanges

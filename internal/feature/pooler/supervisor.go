@@ -121,6 +121,12 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	s.stopping.Store(true)
+	wg.Go(func() {
+		if s.awaitOutage(running) {
+			s.log.Warn("stopping PgBouncer without waiting for its clients: the cluster cannot commit")
+			_ = cmd.Process.Kill() // it may already have exited
+		}
+	})
 	s.awaitClients(running)
 	_ = cmd.Process.Signal(syscall.SIGINT) // it waits for running transactions, unless it has already exited
 	select {

@@ -25,6 +25,7 @@ func TestPooler_OnMembers(t *testing.T) {
 	s.Step("a pooler without its port exits", checkPoolerNeedsPort)
 	s.Step("reads leave a promoted standby", checkReadsLeavePromoted)
 	s.Step("a pooler without its proxy does not wait for clients", checkPoolerStopsWithoutProxy)
+	s.Step("a pooler does not wait for clients while too few members run", checkPoolerStopsInOutage)
 }
 
 func checkPoolerNeedsPort(s *harness.Scenario) {
@@ -70,7 +71,24 @@ func checkReadsLeavePromoted(s *harness.Scenario) {
 
 func checkPoolerStopsWithoutProxy(s *harness.Scenario) {
 	m := s.Members[1]
-	p, err := m.StartReadPooler("--shutdown-timeout", "24h")
+	checkPoolerDrainsUntil(s, m, func() { s.Must(m.StopProxy(s.Ctx)) })
+}
+
+func checkPoolerStopsInOutage(s *harness.Scenario) {
+	s.Patch(map[string]any{"synchronous_mode": "quorum", "synchronous_mode_strict": true})
+	s.WaitStable()
+	var members []string
+	for _, m := range s.Members {
+		members = append(members, m.PG())
+	}
+	checkPoolerDrainsUntil(s, s.Members[2], func() {
+		s.Must(errors.Join(s.Members[0].Stop(s.Ctx), s.Members[2].Stop(s.Ctx)))
+	}, "--members", strings.Join(members, ","), "--scope", s.Options.Scope)
+}
+
+// checkPoolerDrainsUntil stops a pooler that has a client. It must serve the client until the event, and then exit.
+func checkPoolerDrainsUntil(s *harness.Scenario, m *cluster.Member, event func(), args ...string) {
+	p, err := m.StartReadPooler(append(args, "--shutdown-timeout", "24h")...)
 	s.Must(err)
 	s.Must(p.WaitReady(s.Ctx))
 	client := s.Pooled(p, "")
@@ -88,6 +106,6 @@ func checkPoolerStopsWithoutProxy(s *harness.Scenario) {
 		_, err := client.Exec(ctx, "SELECT 1")
 		return err == nil, fmt.Sprint(err)
 	}))
-	s.Must(m.StopProxy(s.Ctx))
+	event()
 	s.Must(<-stopped)
 }

@@ -76,9 +76,22 @@ func planLeave(state *cluster.State, self string, staying []string) (successor s
 		})
 	case leader != "" && !slices.Contains(staying, leader) && len(successors) == 0:
 		return "", false
+	case leader != "" && isConnectingVoter(state, self):
+		return "", true
 	}
 	copies := slices.DeleteFunc(remaining, func(m cluster.Member) bool {
 		return m.Member.Tags.NoSync && !state.IsLeader(m)
 	})
 	return "", state.Config.StrictSync() && len(copies) < 2
+}
+
+// isConnectingVoter reports whether commits may be waiting for self, which does not stream yet. That is the state of a
+// leader that has just switched over. If it stopped now, its successor would wait for it for pgha.failover_timeout,
+// whereas a streaming standby is removed from the synchronous set before it stops.
+func isConnectingVoter(state *cluster.State, self string) bool {
+	e := state.Sync.QuorumConfig
+	if m, _ := state.Find(self); e == nil || len(e.Sets) == 0 || m.ReplicationState == "streaming" {
+		return false
+	}
+	return slices.Contains(e.Sets[len(e.Sets)-1].Names(), self)
 }

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/kube/kubetest"
 )
 
@@ -48,6 +50,31 @@ func TestPlanLeave(t *testing.T) {
 		state := cluster.Decode(snapshot, "s")
 		successor, needed := planLeave(state, tt.self, strings.Fields(tt.staying))
 		if successor != tt.successor || needed != tt.needed {
+			t.Errorf("%s: got %q, %t", tt.name, successor, needed)
+		}
+	}
+}
+
+// The removed member b has just handed over to a, and strict mode is off.
+func TestPlanLeave_FormerLeaderStaysUntilItStreams(t *testing.T) {
+	both := election.VoterSet{Voters: []pgstate.Voter{{Name: "a"}, {Name: "b"}}, Quorum: 1}
+	awaited := []election.VoterSet{both, {Voters: both.Voters[1:], Wait: 1, Quorum: 1}}
+	for _, tt := range []struct {
+		name, replication string
+		sets              []election.VoterSet
+		needed            bool
+	}{
+		{"it is starting", "", awaited, true},
+		{"it streams", "streaming", awaited, false},
+		{"the leader no longer waits for it", "", nil, false},
+	} {
+		state := &cluster.State{Members: []cluster.Member{
+			{Member: election.Member{Name: "a"}},
+			{Member: election.Member{Name: "b", ReplicationState: tt.replication}},
+		}}
+		state.Leader.Present, state.Leader.Name = true, "a"
+		state.Sync.QuorumConfig = &election.QuorumConfig{Sets: tt.sets}
+		if successor, needed := planLeave(state, "b", []string{"a"}); successor != "" || needed != tt.needed {
 			t.Errorf("%s: got %q, %t", tt.name, successor, needed)
 		}
 	}

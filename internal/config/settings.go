@@ -45,7 +45,8 @@ type Dynamic struct {
 	// minimum makes a voter miss several heartbeats in a row, so that it does not mistake a load spike for a failure.
 	FailoverTimeout time.Duration `yaml:"pgha.failover_timeout" default:"3" range:"300ms.." flags:"clamp,editable"`
 	// StallTimeout is how long a primary may be [stalled](../concepts/architecture.md#a-primary-is-stalled), or
-	// unreachable for its standbys, before it is replaced. 0 is never, and it takes at least 10 s.
+	// unreachable for its standbys, before it is replaced. For a hang, 3/5 of it applies. 0 is never, and it takes
+	// at least 7 s.
 	StallTimeout time.Duration `yaml:"pgha.stall_timeout" default:"15" range:"0.." flags:"editable"`
 	// FailoverBackoff lengthens the two timeouts above for
 	// [repeated failovers](../concepts/architecture.md#failovers-repeat) that are less than this apart. 0 is never.

@@ -52,7 +52,7 @@ func stallRows() []row {
 		r.problem = true
 		return r
 	}
-	return []row{
+	return append(hangRows(), []row{
 		leader("leader.steady", "a short stall", nil, stalled(StallDisk, StallNotice-1), disksWork),
 		stays("the timeout has not passed", stalled(StallDisk, 14*time.Second), disksWork),
 		stays("the check is delayed", stalled(StallDisk, time.Minute), disksWork,
@@ -95,6 +95,36 @@ func stallRows() []row {
 				v.Local.Resigned, v.Store.Cluster.LeaderEpoch.Holder = Resignation{Revision: 1, At: testNow}, "b"
 			},
 		},
+	}...)
+}
+
+// hangRows varies a synchronous leader whose server has been idle for three fifths of the stall timeout.
+func hangRows() []row {
+	hung := func(name string, want Action, change func(*View)) row {
+		r := row{name: name, view: syncLeader(), rule: "leader.stalled", problem: true, with: func(v *View) {
+			stalled(StallProcess, 9*time.Second)(v)
+			v.Local.Stall.Idle, v.Local.DiskTests.Since = 9*time.Second, testNow-StallNotice
+			withStandbys(func(m *Member) { m.DiskWorks = true })(v)
+			v.Store.WorkingDisks = workingDisksAfter(nil, &v.Store.Cluster, testNow-time.Second)
+			change(v)
+		}}
+		if want != nil {
+			r.rule, r.want = "leader.resign", []Action{want}
+		}
+		return r
+	}
+	return []row{
+		hung("the server hangs", Resign{Why: "blocked, without progress for 9s"}, func(*View) {}),
+		hung("a process was active", nil, func(v *View) { v.Local.Stall.Idle-- }),
+		hung("its own disk is untested", nil, func(v *View) { v.Local.DiskTests = DiskTests{} }),
+		hung("its own disk was stalled until recently", nil, func(v *View) { v.Local.DiskTests.Since++ }),
+		hung("no standby's disk works", nil, func(v *View) { v.Store.WorkingDisks = nil }),
+		hung("hung without quorum failovers", nil, func(v *View) { v.Policy.Sync.TimeOnly = true }),
+		hung("hung while paused", nil, func(v *View) { v.Policy.Pause = true }),
+		hung("hung without a timeout", nil, func(v *View) { v.Policy.StallTimeout = 0 }),
+		hung("hangs repeat", nil, func(v *View) {
+			v.Policy.FailoverBackoff, v.Backoff = time.Minute, FailoverBackoff{Count: 2, At: testNow}
+		}),
 	}
 }
 

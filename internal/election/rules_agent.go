@@ -44,7 +44,8 @@ var preconditionRules = []rule{
 	{
 		id: "leader.resign",
 		doc: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
-			"`pgha.stall_timeout`. An eligible standby has confirmed that its disk works, or an operator's failover " +
+			"`pgha.stall_timeout`, or for three fifths of it if the server of a synchronous cluster is idle and its " +
+			"disks work. An eligible standby has confirmed that its disk works, or an operator's failover " +
 			"waits for a blocked job. The leader stops renewing its lease, kills PostgreSQL and releases the leader key.",
 		when: mustResign,
 		then: resign,

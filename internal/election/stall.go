@@ -28,6 +28,9 @@ type Stall struct {
 	// Since is the time of the last progress, and CheckedAt the time of the last check that found none. Only the period
 	// between them counts, so that a check that is itself delayed never causes a failover.
 	Since, CheckedAt Instant
+	// Idle is the last part of that period in which no process of the server kept running, or waiting for a CPU, a disk
+	// or memory. The server then waits for nothing that could be slow.
+	Idle time.Duration
 	// Detail describes the symptom, such as "commits are waiting for a disk".
 	Detail string
 	// Session describes a session that has waited for a lock in shared memory for StallNotice, or is empty. That alone
@@ -41,6 +44,11 @@ const StallNotice = 5 * time.Second
 
 // Noticed reports whether the stall has lasted for StallNotice.
 func (s Stall) Noticed() bool { return s.lasted(StallNotice) }
+
+// NeedsDiskTests reports whether the leader must test its own disks, for which a process can also wait indirectly.
+func (s Stall) NeedsDiskTests() bool {
+	return s.Kind == StallProcess && (s.Noticed() || s.Idle >= stallSuspicion)
+}
 
 func (s Stall) lasted(d time.Duration) bool { return s.Kind != StallNone && s.CheckedAt-s.Since >= d }
 
@@ -84,11 +92,36 @@ func (v *View) Resigned() bool {
 // that is down and cannot be restarted because of its disk.
 func (v *View) stalledPrimary() bool { return v.leads() && v.Local.Stall.Noticed() }
 
-// stallTimedOut reports whether the leader may act on a stall without an operator's request.
+// handlesStalls reports whether the leader may act on a stall without an operator's request.
+func (p *Policy) handlesStalls() bool { return p.StallTimeout > 0 && !p.Pause && !p.StandbyCluster }
+
+// stallTimedOut reports whether the leader may act on a stall of any kind.
 func (v *View) stallTimedOut() bool {
-	p := &v.Policy
-	automatic := p.StallTimeout > 0 && !p.Pause && !p.StandbyCluster
-	return automatic && v.stalledPrimary() && v.Local.Stall.lasted(v.stallTimeout())
+	return v.Policy.handlesStalls() && v.stalledPrimary() && v.Local.Stall.lasted(v.stallTimeout())
+}
+
+// hangTimeout returns how long a stalled server must be idle to count as hung.
+func (p *Policy) hangTimeout() time.Duration { return p.StallTimeout * 3 / 5 }
+
+// replacesHangEarly reports whether hangTimeout applies. It does not if the failover could lose commits that the server
+// would keep by recovering in time, or while failovers repeat.
+func (v *View) replacesHangEarly() bool {
+	lossless := v.Store.Cluster.Sync.Active() && votersRun(v)
+	return v.Policy.handlesStalls() && v.Backoff.Factor(v.Now, &v.Policy) == 1 && lossless
+}
+
+// hangTimedOut reports whether the primary is known to hang, as opposed to being slow. The rest of the stall timeout
+// is for disks and overloaded hosts, which recover without help.
+func (v *View) hangTimedOut() bool {
+	return v.stalledPrimary() && v.Local.Stall.Idle >= v.Policy.hangTimeout() && v.disksRuledOut() &&
+		v.replacesHangEarly()
+}
+
+// disksRuledOut reports whether the local disks do not explain the stall. A process can wait for a disk indirectly,
+// through a lock or a pipe, so only a test shows that.
+func (v *View) disksRuledOut() bool {
+	s, tests := v.Local.Stall, v.Local.DiskTests
+	return s.Kind == StallProcess && tests.work(v.Now) && s.outlasted(tests.Since)
 }
 
 // stallSuccessor reports whether a failover would end the stall: an eligible member has a disk that works, and so have
@@ -117,7 +150,8 @@ func mustResign(v *View) bool {
 	}
 	// The rules for a manual failover wait for the running job, which may be a handover that waits for the disk.
 	blockedRequest := v.stalledPrimary() && v.Job.Kind != JobNone && v.failoverDue() && failoverRefusal(v) == ""
-	return blockedRequest || v.stallTimedOut() && stallSuccessor(v, true)
+	// The leader's own tests have shown that a hang does not end with the recovery of shared storage.
+	return blockedRequest || v.stallTimedOut() && stallSuccessor(v, true) || v.hangTimedOut() && stallSuccessor(v, false)
 }
 
 func resign(v *View) Plan {
@@ -131,12 +165,8 @@ func resign(v *View) Plan {
 	return problem("killing PostgreSQL and releasing the leader key: "+why, "", Resign{Why: why})
 }
 
-// processHangs reports whether a stall has timed out that the local disks do not explain. A process can wait for a disk
-// indirectly, through a lock or a pipe, so only a test rules that out.
-func (v *View) processHangs() bool {
-	s, tests := v.Local.Stall, v.Local.DiskTests
-	return v.stallTimedOut() && s.Kind == StallProcess && tests.work(v.Now) && s.outlasted(tests.Since)
-}
+// processHangs reports whether a stall has timed out that the local disks do not explain.
+func (v *View) processHangs() bool { return v.stallTimedOut() && v.disksRuledOut() }
 
 // mustRestartStalled reports whether a restart may end a stall for which no failover is possible.
 func mustRestartStalled(v *View) bool {
@@ -145,9 +175,11 @@ func mustRestartStalled(v *View) bool {
 
 func waitStalled(v *View) Plan {
 	change := "progress, or a standby that is eligible and whose disk works"
-	switch p := &v.Policy; {
-	case p.StallTimeout == 0 || p.Pause || p.StandbyCluster:
+	switch idle := v.Local.Stall.Idle; {
+	case !v.Policy.handlesStalls():
 		change = "progress, or a manual failover or restart"
+	case v.replacesHangEarly() && idle >= stallSuspicion && idle < v.Policy.hangTimeout():
+		change = "progress, or three fifths of pgha.stall_timeout (" + v.Policy.hangTimeout().String() + ")"
 	case !v.stallTimedOut():
 		change = "progress, or pgha.stall_timeout (" + v.stallTimeout().String() + ")"
 	}
@@ -198,6 +230,8 @@ type StallDetector struct {
 	clock        time.Duration
 	commitTested time.Duration
 	hungSince    time.Duration // start of the last noticed stall of commits that no I/O explained
+	activeAt     time.Duration // the last check that ended Stall.Idle
+	active       bool          // the last check found an active process
 	flush        unchanged[pgstate.LSN]
 	data, wal    unchanged[string]
 	sessions     unchanged[int]
@@ -305,7 +339,30 @@ func (d *StallDetector) Check(s StallSigns) (c StallCheck) {
 		c.Suspect = true
 		d.checkNewSessions(&c, opened, s.Session.Accepted)
 	}
+	c.Stall.Idle = d.idleFor(c.Stall)
 	return c
+}
+
+// idleFor returns Stall.Idle. A blocked process sleeps even if the holder of its lock is only slow, so all processes
+// count. Activity in a single check does not, because those of a hung server still wake up now and then.
+func (d *StallDetector) idleFor(s Stall) time.Duration {
+	wasActive := d.active
+	d.active = s.Kind == StallProcess && s.lasted(StallCheckInterval) && d.anyActive()
+	if s.Kind != StallProcess || wasActive && d.active {
+		d.activeAt = d.clock
+	}
+	return max(0, s.CheckedAt-max(s.Since, d.checkedAt-(d.clock-d.activeAt)))
+}
+
+// anyActive reports whether a process of the server runs, or waits for a CPU, a disk or memory. It also returns true if
+// the processes are unknown.
+func (d *StallDetector) anyActive() bool {
+	active := func(pid int) bool {
+		state := d.Kernel.Schedule(pid).State
+		return state == 'R' || state == 'D'
+	}
+	children := d.Kernel.Children(d.postmaster)
+	return len(children) == 0 || active(d.postmaster) || slices.ContainsFunc(children, active)
 }
 
 // stall returns a stall that began at a reading of the clock, and is known to have lasted until the given time.

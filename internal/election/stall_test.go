@@ -13,6 +13,7 @@ type scriptedHost struct {
 	signs             StallSigns
 	session           pgstate.SessionEvidence
 	postmaster, child pgstate.Schedule
+	holder            pgstate.Schedule // of the process 3, if it has a state
 	data, wal         int
 	diskTests         int
 	canCommit         bool
@@ -36,7 +37,7 @@ func (h *scriptedHost) check(d *StallDetector, s StallSigns) StallCheck {
 	return c
 }
 
-func (h *scriptedHost) Children(int) []int { return []int{2} }
+func (h *scriptedHost) Children(int) []int { return []int{3, 2} }
 
 func (h *scriptedHost) Disks(_ int, test bool) (data, wal string) {
 	if test && h.onlyReads {
@@ -47,10 +48,7 @@ func (h *scriptedHost) Disks(_ int, test bool) (data, wal string) {
 }
 
 func (h *scriptedHost) Schedule(pid int) pgstate.Schedule {
-	if pid == 1 {
-		return h.postmaster
-	}
-	return h.child
+	return [...]pgstate.Schedule{1: h.postmaster, 2: h.child, 3: h.holder}[pid]
 }
 
 func TestStallDetector_JudgesByProgress(t *testing.T) {
@@ -184,6 +182,30 @@ func TestStallDetector_ReadersDoNotInterruptHang(t *testing.T) {
 		s := h.check(&d, StallSigns{Now: now, PathAt: now, Postmaster: 1, Path: path}).Stall
 		if now > time.Hour+StallNotice && (!s.Noticed() || s.Kind != StallProcess) {
 			t.Fatalf("check %d: got %v, want a hung process", i, s)
+		}
+	}
+}
+
+// The child waits for a lock throughout. The holder of the lock passes through the given states, one in each check.
+func TestStallDetector_IdleOnlyIfNoProcessIsSlow(t *testing.T) {
+	for states, want := range map[string]bool{
+		"S": true, "T": true, "t": true, "SSSSR": true, "R": false, "D": false, "RD": false, "SSSSSSDR": false,
+	} {
+		h := &scriptedHost{postmaster: pgstate.Schedule{State: 'S'}, child: pgstate.Schedule{State: 'S'}}
+		d := StallDetector{Kernel: h}
+		idle := false
+		for i := range 40 {
+			h.holder.State = states[i%len(states)]
+			now := time.Hour + time.Duration(i)*StallCheckInterval
+			path := &pgstate.CommitPath{Blocked: []int{2}}
+			s := h.check(&d, StallSigns{Now: now, PathAt: now, Postmaster: 1, Path: path}).Stall
+			if s.Kind != StallProcess || s.Idle > s.CheckedAt-s.Since {
+				t.Fatalf("%s, check %d: got %+v", states, i, s)
+			}
+			idle = idle || s.Idle >= StallNotice
+		}
+		if idle != want {
+			t.Errorf("%s: idle: %t, want %t", states, idle, want)
 		}
 	}
 }

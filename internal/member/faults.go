@@ -246,7 +246,7 @@ func (fm *faultMonitor) testDisks(probe StallProbe, own election.Stall) election
 	case standby && fm.facts.Known.Cluster.FollowsStalledLeader(fm.name):
 		fm.mu.without(test)
 		return tests.With(passed, fm.rt.Now())
-	case own.Noticed() && own.Kind == election.StallProcess:
+	case own.NeedsDiskTests():
 		fm.mu.without(test)
 		return tests.With(ended, fm.rt.Now()) // a disk that returns errors is not stalled
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -130,7 +131,7 @@ func (a *agent) configure() {
 		p.StallTimeout = 15 * time.Second
 	}
 	if cfg.Health {
-		p.StallTimeout = 8 * time.Second
+		p.StallTimeout = cmp.Or(cfg.StallTimeout, 8*time.Second)
 		p.FailoverBackoff = 5 * time.Minute
 	}
 	if cfg.Features {

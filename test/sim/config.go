@@ -70,6 +70,8 @@ type Config struct {
 	Instant   bool
 	SyncTasks bool // see the seed flag of the same name
 	Health    bool // see the seed flag of the same name
+	// StallTimeout, if not zero, replaces the short pgha.stall_timeout of Health.
+	StallTimeout time.Duration
 
 	ClosedPorts bool // see the seed flag of the same name
 	Preempt     bool // see the seed flag of the same name

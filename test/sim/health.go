@@ -21,6 +21,8 @@ type health struct {
 	// pipe, and so appears to hang.
 	stalledDisk int
 	indirect    bool
+	// starved is set while the server waits for a process that gets no CPU time.
+	starved bool
 	// closedPort counts the firewalls that drop new connections to the server, and cutPort those that drop all packets.
 	closedPort, cutPort int
 }
@@ -74,6 +76,16 @@ func (n *node) stallDisk(d time.Duration) {
 	n.health.indirect = n.w.chance(0.5)
 	n.w.repairAfter(d, func() {
 		n.health.stalledDisk--
+		thaw()
+	})
+}
+
+// starve halts the server for d, as an overloaded host does.
+func (n *node) starve(d time.Duration) {
+	thaw := n.pg.freeze()
+	n.health.starved = true
+	n.w.repairAfter(d, func() {
+		n.health.starved = false
 		thaw()
 	})
 }

@@ -33,8 +33,12 @@ func (p *stallProbe) Session(_ context.Context, try bool) pgstate.SessionEvidenc
 
 func (p *stallProbe) Schedule(pid int) pgstate.Schedule {
 	switch n := p.agent.n; {
+	case pid == -n.pg.pid && n.health.starved:
+		return pgstate.Schedule{State: 'R'}
 	case pid != n.pg.pid || !n.pg.running():
 		return pgstate.Schedule{}
+	case n.health.starved:
+		return pgstate.Schedule{State: 'S'}
 	case !n.pg.halted():
 		return pgstate.Schedule{State: 'S', Switches: int64(n.w.now)}
 	case n.health.stalledDisk == 0:
@@ -56,7 +60,9 @@ func (p *stallProbe) TestDisks() (ended, passed int) {
 // Disks returns no counters, as for a network file system.
 func (p *stallProbe) Disks(int, bool) (data, wal string) { return "", "" }
 
-func (p *stallProbe) Children(int) []int              { return nil }
+// Children returns one process, which matters only while it is starved.
+func (p *stallProbe) Children(postmaster int) []int { return []int{-postmaster} }
+
 func (p *stallProbe) TestCommit(context.Context, int) {}
 func (p *stallProbe) DescribeBackend(int) string      { return "" }
 func (p *stallProbe) ResumeSender(_, _ int)           {}

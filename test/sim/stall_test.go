@@ -9,7 +9,7 @@ import (
 )
 
 // newStallWorld returns a converged cluster that checks for stalls.
-func newStallWorld(t *testing.T, seed uint64, members int, quorum bool) *World {
+func newStallWorld(t *testing.T, seed uint64, members int, quorum bool, tune ...func(*Config)) *World {
 	t.Helper()
 	cfg := FaultFree(members)
 	cfg.Health = true
@@ -17,6 +17,9 @@ func newStallWorld(t *testing.T, seed uint64, members int, quorum bool) *World {
 	cfg.TTL = 30 * time.Second
 	if quorum {
 		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, FailoverTimeout: 3 * time.Second}
+	}
+	for _, change := range tune {
+		change(&cfg)
 	}
 	w := NewWorld(seed, cfg, true)
 	t.Cleanup(w.Close)
@@ -56,6 +59,34 @@ func TestStall_SharedStorageKeepsPrimary(t *testing.T) {
 		if killed || w.Rules["leader.stalled"] == 0 || settledLeader(t, w) != primary {
 			t.Fatalf("seed %d: the stall of %s was not detected, or ended the primary\n%s", seed, length,
 				lastLines(w.trace, 60))
+		}
+	}
+}
+
+// Each fault ends before the stall timeout. Only a hang justifies a failover by then, and only one that loses nothing.
+func TestStall_OnlyHangEndsEarly(t *testing.T) {
+	t.Parallel()
+	const length = 14 * time.Second
+	hang := func(n *node) { n.w.after(length, n.pg.freeze()) }
+	for name, c := range map[string]struct {
+		inject           func(*node)
+		quorum, replaced bool
+	}{
+		"hang":               {hang, true, true},
+		"asynchronous hang":  {hang, false, false},
+		"short hang":         {func(n *node) { n.w.after(8*time.Second, n.pg.freeze()) }, true, false},
+		"the primary's disk": {func(n *node) { n.stallDisk(length) }, true, false},
+		"overload":           {func(n *node) { n.starve(length) }, true, false},
+	} {
+		for seed := range uint64(4) {
+			w := newStallWorld(t, seed, 2+int(seed%2), c.quorum, func(cfg *Config) { cfg.StallTimeout = 15 * time.Second })
+			w.run(w.between(5*time.Second, 10*time.Second))
+			primary := settledLeader(t, w)
+			c.inject(primary)
+			w.run(2 * length)
+			if replaced := settledLeader(t, w) != primary; replaced != c.replaced || w.Lost != 0 {
+				t.Fatalf("%s, seed %d: replaced: %t, lost: %d\n%s", name, seed, replaced, w.Lost, lastLines(w.trace, 60))
+			}
 		}
 	}
 }

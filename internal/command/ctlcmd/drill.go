@@ -24,7 +24,7 @@ the errors and the lost rows. The fault is real and interrupts all applications:
 crash (SIGKILL for the primary's postmaster), or a hang (SIGSTOP for all of its processes). The
 table is dropped afterward.
 
-A hang lasts until the failover after pgha.stall_timeout. The server is resumed if the drill is
+A hang lasts until the failover (see pgha.stall_timeout). The server is resumed if the drill is
 interrupted or no failover follows.
 
 Without --through, the writer connects to the members directly. As in psql, PGUSER, PGPASSWORD,

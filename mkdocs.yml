@@ -123,3 +123,4 @@ nav:
           - development/decisions/0012-routing-on-kubernetes.md
           - development/decisions/0013-operator.md
           - development/decisions/0014-commit-module.md
+          - development/decisions/0015-wait-for-absent-voter.md

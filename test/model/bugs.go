@@ -111,6 +111,8 @@ const (
 	BugTrustLastLeader
 	// BugTrustRestarted counts the vote of a restarted standby like any other.
 	BugTrustRestarted
+	// BugWaitOnlyOnEvidence lets the last leader acquire the key if no voter that responds has more WAL.
+	BugWaitOnlyOnEvidence
 	lastBug
 )
 
@@ -144,6 +146,10 @@ func (w *world) injectView(v *election.View) {
 			for n := range v.Probes.Responses {
 				v.Probes.Responses[n].LSN = min(v.Probes.Responses[n].LSN, v.Local.LSN)
 			}
+		}
+	case BugWaitOnlyOnEvidence:
+		if c.Sync.Leader == v.Self.Name {
+			v.Local.Since = worldNow - v.Policy.TTL
 		}
 	case BugTrustRestarted:
 		v.Local.Restarted = false

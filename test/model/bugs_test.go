@@ -24,6 +24,7 @@ func bugCases() []bugCase {
 			[]violation{violConfirmed},
 		},
 		{"last leader is trusted", BugTrustLastLeader, losing(2, 1, nil), lost},
+		{"wait only on evidence", BugWaitOnlyOnEvidence, losing(3, 1, map[budget]int{budLostProbe: 1}), lost},
 		{"restarted voter is trusted", BugTrustRestarted, losing(2, 1, map[budget]int{budServerCrash: 1}), lost},
 		{"B1 votes not compared", BugVotesNotCompared, quorum(3, 1, oneFailover), lost},
 		{

@@ -143,6 +143,8 @@ const (
 	BugTrustLastLeader Bug = "last leader is trusted"
 	// The vote of a restarted standby counts like any other.
 	BugTrustRestarted Bug = "restarted voter is trusted"
+	// The last leader waits for an absent voter only if it has evidence of lost WAL.
+	BugWaitOnlyOnEvidence Bug = "wait only on evidence"
 )
 
 func (w *World) bug(b Bug) bool { return w.cfg.Bug == b }
@@ -184,6 +186,8 @@ func (a *agent) injectView(v *election.View) {
 		}
 	case BugTrustLastLeader:
 		trustLastLeader(v)
+	case BugWaitOnlyOnEvidence:
+		skipWaitForVoters(v)
 	case BugTrustRestarted:
 		v.Local.Restarted = false
 	case BugOldKey:

@@ -63,3 +63,11 @@ func trustLastLeader(v *election.View) {
 		v.Probes.Responses[i].LSN = min(v.Probes.Responses[i].LSN, v.Local.LSN)
 	}
 }
+
+// skipWaitForVoters makes the last leader's wait for absent voters appear to be over. The comparisons with the
+// published positions and with the voters that respond remain.
+func skipWaitForVoters(v *election.View) {
+	if v.Store.Cluster.Sync.Leader == v.Self.Name && !v.LeaderLease.Held() {
+		v.Local.Since, v.Store.FailingAt = v.Now-v.Policy.TTL, 0
+	}
+}

@@ -79,7 +79,8 @@ func startEtcd(settings *embed.Config, log *zap.Logger) (e *embed.Etcd, stop fun
 	return e, func() {
 		clientPort.close(e.Server.Cfg.ReqTimeout())
 		e.Close()
-		peerPort.close(time.Second)
+		// The server has stopped, so only a response that is being written can still complete.
+		peerPort.close(100 * time.Millisecond)
 	}, nil
 }
 

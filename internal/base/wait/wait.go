@@ -9,6 +9,12 @@ import (
 	"time"
 )
 
+// UntilTick returns the time until the next multiple of interval on the wall clock. Timers that use it expire together,
+// and in an idle process a wake-up costs more than the work.
+func UntilTick(interval time.Duration) time.Duration {
+	return interval - time.Duration(time.Now().UnixNano())%interval
+}
+
 // For waits until d has passed or ctx has ended, and returns the context's error.
 func For(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)

@@ -188,11 +188,16 @@ func (c *console) query(ctx context.Context, command string) ([]row, error) {
 
 // exec runs a command for as long as ctx allows.
 func (c *console) exec(ctx context.Context, command string) ([]row, error) {
+	return c.execFiltered(ctx, command, "")
+}
+
+// execFiltered is like exec. Unless key is empty, it returns only the rows that have it in their first column.
+func (c *console) execFiltered(ctx context.Context, command, key string) ([]row, error) {
 	if err := c.connect(ctx); err != nil {
 		return nil, err
 	}
 	c.limited.received.Store(0)
-	rows, err := readRows(c.conn.Exec(ctx, command))
+	rows, err := readRows(c.conn.Exec(ctx, command), key)
 	if err != nil {
 		verb, _, _ := strings.Cut(command, " ")
 		return nil, fmt.Errorf("could not run %s: %w", verb, briefError{err})
@@ -200,7 +205,7 @@ func (c *console) exec(ctx context.Context, command string) ([]row, error) {
 	return rows, nil
 }
 
-func readRows(results *pgconn.MultiResultReader) (rows []row, _ error) {
+func readRows(results *pgconn.MultiResultReader, key string) (rows []row, _ error) {
 	count := 0
 	for results.NextResult() {
 		result := results.ResultReader()
@@ -209,7 +214,10 @@ func readRows(results *pgconn.MultiResultReader) (rows []row, _ error) {
 			if count += len(values) + 1; count > maxValues {
 				return nil, cmp.Or(results.Close(), errTooLarge)
 			}
-			r := row{}
+			if key != "" && (len(values) == 0 || string(values[0]) != key) {
+				continue
+			}
+			r := make(row, len(values))
 			for i, field := range fields[:min(len(values), len(fields))] {
 				r[field.Name] = string(values[i])
 			}

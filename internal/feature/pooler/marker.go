@@ -83,9 +83,15 @@ func markerIn(settings row) marker {
 	return marker{}
 }
 
+// marker is polled, so it skips the other settings.
 func (c *console) marker(ctx context.Context) (marker, error) {
-	settings, err := c.settings(ctx)
-	return markerIn(settings), err
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	rows, err := c.execFiltered(ctx, "SHOW CONFIG", markerSetting)
+	if len(rows) == 0 {
+		return marker{}, err
+	}
+	return markerIn(row{markerSetting: rows[0]["value"]}), nil
 }
 
 var errOtherPause = errors.New("another pause by pgha is in progress")

@@ -33,8 +33,6 @@ const (
 	finishTimeout = 5 * time.Second
 	// certificateInterval is how often the certificate files are compared with those that PgBouncer has loaded.
 	certificateInterval = 2 * time.Second
-	// healthInterval is how often a responding PgBouncer is checked for /health and /ready.
-	healthInterval = 500 * time.Millisecond
 	// maxHTTPConnections keeps file descriptors available for the resumer.
 	maxHTTPConnections = 256
 )
@@ -49,8 +47,9 @@ type Supervisor struct {
 	pauses       *prometheus.CounterVec
 	// reached is set once the route has led to a writable server.
 	reached, stopping atomic.Bool
-	// responds is the result of the last health check.
-	responds atomic.Bool
+	// responds and unused are the results of the last SHOW POOLS. unused means that there is no server connection, and
+	// no client that waits for one.
+	responds, unused atomic.Bool
 }
 
 // NewSupervisor validates c. Its errors name the flags of `pgha-agent pooler`.
@@ -107,7 +106,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	s.log.Info("pooler started", zap.String("listen", s.config.Listen), zap.String("server", s.config.Server))
 	wg.Go(func() { s.keep(running, certificates) })
 	wg.Go(func() { s.awaitRoute(running) })
-	wg.Go(func() { s.shareServers(running) })
+	wg.Go(func() { s.watchPools(running) })
 	if s.config.Replicas && s.config.PoolMode != sessionMode { // RECONNECT would end idle sessions
 		wg.Go(func() { s.leavePromoted(running) })
 	}
@@ -138,6 +137,15 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	return nil
 }
 
+// untilPoll returns the time until the next read of the marker or the password file. An unused pooler has no
+// connections to a previous primary, and a pause lasts longer than poolsInterval, so it shares that wake-up.
+func (s *Supervisor) untilPoll() time.Duration {
+	if s.unused.Load() {
+		return wait.UntilTick(poolsInterval)
+	}
+	return wait.UntilTick(idleInterval)
+}
+
 // keep ends pauses, handles failovers and reloads changed certificates, until ctx ends.
 func (s *Supervisor) keep(ctx context.Context, certificates []byte) {
 	k := newResumer(&console{endpoint: s.local}, []endpoint{s.route}, s.log)
@@ -148,7 +156,7 @@ func (s *Supervisor) keep(ctx context.Context, certificates []byte) {
 		if result != "" {
 			s.pauses.WithLabelValues(string(result)).Inc()
 		}
-		interval = idleInterval
+		interval = s.untilPoll()
 		switch {
 		case err != nil:
 			s.log.Debug("could not read the state of PgBouncer", zap.Error(err))
@@ -244,10 +252,13 @@ func (s *Supervisor) leavePromoted(ctx context.Context) {
 	c := &console{endpoint: s.local}
 	defer c.close()
 	inUse := func() bool { // an unused pooler keeps no session, for which a stopping standby would wait
+		if s.unused.Load() {
+			return false
+		}
 		servers, _ := c.query(ctx, "SHOW SERVERS")
 		return len(servers) > 0
 	}
-	for wait.Sleep(ctx, renewInterval) {
+	for wait.Sleep(ctx, wait.UntilTick(3*poolsInterval)) {
 		if !inUse() {
 			continue
 		}
@@ -266,20 +277,6 @@ func (s *Supervisor) leavePromoted(ctx context.Context) {
 	}
 }
 
-// watchHealth updates responds until ctx ends, so that requests neither wait for the console nor interrupt it.
-func (s *Supervisor) watchHealth(ctx context.Context) {
-	c := &console{endpoint: s.local}
-	defer c.close()
-	for interval := busyInterval; wait.Sleep(ctx, interval); {
-		_, err := c.query(ctx, "SHOW VERSION")
-		s.responds.Store(err == nil)
-		interval = healthInterval
-		if err != nil {
-			interval = idleInterval
-		}
-	}
-}
-
 func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
 	if s.config.MetricsListen == "" {
 		return nil
@@ -288,7 +285,6 @@ func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
 	if err != nil {
 		return fmt.Errorf("could not listen on --metrics-listen: %w", err)
 	}
-	wg.Go(func() { s.watchHealth(ctx) })
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(newCollector(s.local), s.pauses)
 	check := func(ready bool) http.HandlerFunc {

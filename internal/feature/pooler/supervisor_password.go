@@ -33,12 +33,12 @@ func (s *Supervisor) followPassword(ctx context.Context) {
 	file := config.Poolers{PasswordFile: s.config.PasswordFile}
 	unchanged := time.Now()
 	for interval := idleInterval; wait.Sleep(ctx, interval); {
-		interval = idleInterval
 		password, err := file.ReadPassword()
 		if err != nil || password == s.route.password() {
-			unchanged = time.Now()
+			unchanged, interval = time.Now(), s.untilPoll()
 			continue
 		}
+		interval = idleInterval
 		if time.Since(unchanged) > eagerProbes {
 			interval = certificateInterval
 		}

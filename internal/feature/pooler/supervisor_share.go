@@ -2,7 +2,9 @@ package pooler
 
 import (
 	"context"
+	"errors"
 	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -12,7 +14,7 @@ import (
 )
 
 // PgBouncer limits the server connections of a pool, a database or a role, but not their total. The proxy enforces
-// Config.MaxServers by letting further logins wait. shareServers keeps the pools below it, so that no pool waits for long.
+// Config.MaxServers by letting further logins wait. watchPools keeps the pools below it, so that no pool waits for long.
 
 // The settings that determine how many connections the pools hold.
 const (
@@ -22,19 +24,27 @@ const (
 )
 
 const (
-	// shareInterval is close to the interval at which PgBouncer applies its timeouts.
-	shareInterval = 300 * time.Millisecond
+	// poolsInterval is close to the interval at which PgBouncer applies its timeouts, and a multiple of idleInterval.
+	poolsInterval = 300 * time.Millisecond
 	// turnSeconds is how long a connection may be idle, or may exist, while other pools need it.
 	turnSeconds = "1"
 )
 
-// shareServers adapts the settings to the demand of the pools, until ctx ends.
-func (s *Supervisor) shareServers(ctx context.Context) {
+// watchPools adapts the settings to the demand of the pools, until ctx ends. Its query is also the health check, so
+// that requests neither wait for the console nor interrupt it.
+func (s *Supervisor) watchPools(ctx context.Context) {
 	c := &console{endpoint: s.local}
 	defer c.close()
 	unchanged := share(nil, s.settings, s.config.MaxServers)
-	for limited := false; wait.Sleep(ctx, shareInterval); {
+	limited := false
+	for interval := busyInterval; wait.Sleep(ctx, interval); {
 		pools, err := c.query(ctx, "SHOW POOLS")
+		s.responds.Store(err == nil || errors.Is(err, errTooLarge))
+		s.unused.Store(err == nil && !slices.ContainsFunc(pools, func(pool row) bool { return pool.demand() > 0 }))
+		interval = wait.UntilTick(poolsInterval)
+		if !s.responds.Load() {
+			interval = idleInterval
+		}
 		want := share(pools, s.settings, s.config.MaxServers)
 		fits := maps.Equal(want, unchanged)
 		if err != nil || fits && !limited {
@@ -50,6 +60,9 @@ func (s *Supervisor) shareServers(ctx context.Context) {
 	}
 }
 
+// demand returns the number of server connections that a row of SHOW POOLS has or waits for.
+func (r row) demand() int { return r.servers() + int(r.number("sv_login")+r.number("cl_waiting")) }
+
 // share returns the settings with which the rows of SHOW POOLS fit maxServers. The largest pools shrink first. If the
 // pools outnumber the connections, they take turns.
 func share(pools []row, configured row, maxServers int) row {
@@ -58,9 +71,8 @@ func share(pools []row, configured row, maxServers int) row {
 	open := 0
 	var demands []int
 	for _, pool := range pools {
-		servers := pool.servers() + int(pool.number("sv_login"))
-		open += servers
-		demands = append(demands, servers+int(pool.number("cl_waiting")))
+		open += pool.servers() + int(pool.number("sv_login"))
+		demands = append(demands, pool.demand())
 	}
 	exceeds := func(size int) bool {
 		total := 0

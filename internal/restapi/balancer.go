@@ -29,7 +29,7 @@ const (
 	balancerStateHeader = "X-Haproxy-Server-State"
 	// timeoutsHeader reports ttl and pgha.failover_timeout to pgha.lua, in milliseconds.
 	timeoutsHeader = "Pgha-Timeouts"
-	// maxCheckWait limits the parameter wait. It must stay below drainTimeout.
+	// maxCheckWait limits the parameters wait and period. It must stay below drainTimeout.
 	maxCheckWait = time.Second
 	// standInPollInterval is how often a held check is reevaluated if changes of the state are not signaled.
 	standInPollInterval = 20 * time.Millisecond
@@ -44,8 +44,9 @@ const (
 type balancerCheck struct {
 	id       balancerID
 	wait     time.Duration
-	state    string // UP, NOLB (no new connections) or DOWN
-	sessions int    // that the load balancer has on this server
+	period   time.Duration // see hold; zero if it is not given
+	state    string        // UP, NOLB (no new connections) or DOWN
+	sessions int           // that the load balancer has on this server
 }
 
 // balancerID identifies one backend of one load balancer.
@@ -61,8 +62,8 @@ func parseBalancerCheck(r *http.Request, q query) (c balancerCheck, ok bool) {
 	if !given || header == "" {
 		return c, false
 	}
-	wait, _ := time.ParseDuration(text) // zero if malformed
-	c.wait, c.id.source = min(wait, maxCheckWait), admission.SourceOf(r.RemoteAddr)
+	period, _ := q.get("period")
+	c.wait, c.period, c.id.source = checkDuration(text), checkDuration(period), admission.SourceOf(r.RemoteAddr)
 	state, fields, _ := strings.Cut(header, ";")
 	c.state, _, _ = strings.Cut(state, " ") // "UP 1/2" is still up
 	for field := range strings.SplitSeq(fields, ";") {
@@ -75,6 +76,28 @@ func parseBalancerCheck(r *http.Request, q query) (c balancerCheck, ok bool) {
 		}
 	}
 	return c, true
+}
+
+// checkDuration parses a parameter of a held check. It returns zero for one that is malformed.
+func checkDuration(text string) time.Duration {
+	d, _ := time.ParseDuration(text)
+	return max(0, min(d, maxCheckWait))
+}
+
+// hold returns how long the check is held if nothing changes. With a period, it ends at a multiple of that on the wall
+// clock. The checks of all backends and load balancers then end and begin together, and share their wake-ups.
+//
+// Only the check of a server that is down and has no sessions may last longer than wait for that, because a timeout
+// would change nothing. Any other check has a shorter hold, or is left to drift until it reaches the tick.
+func (c balancerCheck) hold() time.Duration {
+	if c.period == 0 {
+		return c.wait
+	}
+	tick := wait.UntilTick(c.period)
+	if c.state == "DOWN" && c.sessions <= 0 {
+		return tick
+	}
+	return min(tick, c.wait)
 }
 
 // unchangedBy reports whether a response with this status would leave the load balancer's state as it is.
@@ -117,7 +140,7 @@ func (s *Server) holdCheck(r *http.Request, q query, c balancerCheck) (m snapsho
 	if fromOwnHost(r) {
 		s.balancers.local.Store(true)
 	}
-	deadline := time.Now().Add(c.wait)
+	deadline := time.Now().Add(c.hold())
 	for r.Context().Err() == nil {
 		draining, drainChanged := s.balancers.drainState()
 		m = observe(s.node)

@@ -34,7 +34,7 @@ func inFakeTime(t *testing.T, name string, node Node, f func(t *testing.T, s *Se
 func TestHeldCheck_RespondsWhenStateDiffers(t *testing.T) {
 	promoted := func(st *api.State) { primaryState(st); st.LeaderRevision = 9 }
 	lagging, stale := func(st *api.State) { st.Freshness = api.Lagging }, func(st *api.State) { st.Freshness = api.Stale }
-	const wait = 250 * time.Millisecond
+	const wait, period, ticked = 250 * time.Millisecond, 400 * time.Millisecond, "?wait=250ms&period=400ms"
 	for _, tt := range []struct {
 		name, target, state string
 		sessions            int
@@ -48,6 +48,14 @@ func TestHeldCheck_RespondsWhenStateDiffers(t *testing.T) {
 		{name: "comes up", target: "/replica?wait=250ms", state: "DOWN 1/2", code: 200},
 		{name: "goes down", target: "/primary?wait=250ms", state: "UP 1/2", code: 503},
 		{name: "wait is limited", target: "/replica?wait=24h", state: "UP", code: 200, after: maxCheckWait},
+		// The fake clock starts at a multiple of each period.
+		{name: "tick before wait", target: "/replica?wait=250ms&period=100ms", state: "UP", code: 200, after: wait * 2 / 5},
+		{name: "tick after wait", target: "/replica" + ticked, state: "UP", code: 200, after: wait},
+		{name: "down until tick", target: "/primary" + ticked, state: "DOWN", code: 503, after: period},
+		{name: "down with sessions", target: "/primary" + ticked, state: "DOWN", sessions: 1, code: 503, after: wait},
+		{name: "comes up before tick", target: "/replica" + ticked, state: "DOWN", code: 200},
+		{name: "period is limited", target: "/primary?wait=250ms&period=24h", state: "DOWN", code: 503, after: maxCheckWait},
+		{name: "negative period", target: "/primary?wait=250ms&period=-1s", state: "DOWN", code: 503, after: wait},
 		{name: "drain begins", target: "/replica?wait=250ms", state: "UP", draining: true, code: 404},
 		{name: "drain continues", target: "/replica?wait=250ms", state: "NOLB", draining: true, code: 404, after: wait},
 		{name: "drain ends", target: "/replica?wait=250ms", state: "NOLB", code: 200},

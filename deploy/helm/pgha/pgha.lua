@@ -21,7 +21,13 @@
 local ttl, failover_timeout = 30, 3
 -- Milliseconds between two inspections: normally, and while a primary that is not up has sessions.
 local idle_interval, busy_interval = 100, 10
+-- Seconds between two reads of the timeouts while there are no sessions.
+local timeouts_interval = 2
+-- The address of servers that stand for no member.
+local placeholder = "127.0.0.1:1"
 
+-- When the timeouts were last reported.
+local timeouts_at = 0
 -- The start of each running timer, as of this inspection and the previous one, and the time of this inspection.
 local timers, previous_timers, now = {}, {}, 0
 
@@ -50,14 +56,30 @@ end
 local function read_timeouts(stats)
     local ttl_ms, failover_ms = (stats.last_chk or ""):match("ttl=(%d+) failover_timeout=(%d+)")
     if ttl_ms then
-        ttl, failover_timeout = ttl_ms / 1000, failover_ms / 1000
+        ttl, failover_timeout, timeouts_at = ttl_ms / 1000, failover_ms / 1000, now
     end
+end
+
+-- members returns the servers of a backend by name. It omits the placeholders, because get_stats is expensive.
+local function members(backend_name)
+    local backend, servers = core.backends[backend_name], {}
+    for name, server in pairs(backend and backend.servers or {}) do
+        if server:get_addr() ~= placeholder then
+            servers[name] = server
+        end
+    end
+    return servers
+end
+
+local function has_sessions(backend_name)
+    local backend = core.backends[backend_name]
+    return backend ~= nil and backend:get_stats().scur > 0
 end
 
 -- inspect returns the servers that have sessions but are not up, and whether any server has passed its check.
 local function inspect(backend_name)
-    local backend, stranded, passed = core.backends[backend_name], {}, false
-    for name, server in pairs(backend and backend.servers or {}) do
+    local stranded, passed = {}, false
+    for name, server in pairs(members(backend_name)) do
         local stats, id = server:get_stats(), backend_name .. "/" .. name
         -- HAProxy prefixes the last result with "* " while the next check is running.
         local result = (stats.check_status or ""):match("%w+$")
@@ -90,8 +112,15 @@ end
 local function sweep()
     local time = core.now()
     timers, previous_timers, now = {}, timers, time.sec + time.usec / 1e6
+    local has_readers = has_sessions("replicas")
+    if not has_readers and math.abs(now - timeouts_at) < timeouts_interval and not has_sessions("primary") then
+        return false
+    end
     local primaries, has_primary = inspect("primary")
-    local replicas, has_replica = inspect("replicas")
+    local replicas, has_replica = {}, false
+    if has_readers then
+        replicas, has_replica = inspect("replicas")
+    end
     for id, s in pairs(primaries) do
         if has_primary then
             close(id, s, "another server is the primary")

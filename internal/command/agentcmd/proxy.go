@@ -182,7 +182,7 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 }
 
 const (
-	// spareSlots is small because pgha.lua inspects every server ten times per second.
+	// spareSlots is small because HAProxy runs the timers of disabled servers too.
 	spareSlots = 5
 	// retireAfter is the number of consecutive member lists without a member after which it is no longer routed to,
 	// because another cluster may reuse its address. That is about ten minutes.
@@ -247,6 +247,9 @@ func (s *proxySlots) follow(ctx context.Context, poller *clusterPoller) {
 		if _, err := s.syncer.execute(ctx, "show info"); err == nil {
 			break
 		}
+	}
+	for i := range s.slots {
+		_ = s.setAgentCheck(ctx, i, "disable") // a needless check does no harm
 	}
 	for err := s.apply(ctx); wait.Sleep(ctx, proxyCheckInterval); err = errors.Join(s.poll(ctx, poller), s.apply(ctx)) {
 		s.syncer.report(err)
@@ -328,6 +331,9 @@ func (s *proxySlots) apply(ctx context.Context) (err error) {
 			delete(s.syncer.members, slotName(i))
 			s.slots[i] = proxySlot{}
 		case address != slot.active:
+			if err := s.setAgentCheck(ctx, i, "enable"); err != nil {
+				return err
+			}
 			// A server that is simply enabled counts as up until its first check, so a standby would receive writes.
 			if err := s.setServer(ctx, i, "state drain", "health down", "state ready"); err != nil {
 				return err
@@ -351,6 +357,12 @@ func (s *proxySlots) resolve(ctx context.Context, i int) error {
 	s.syncer.set(slotName(i), net.JoinHostPort(ip.Unmap().String(), port))
 	s.slots[i].resolved = time.Now()
 	return nil
+}
+
+// setAgentCheck enables or disables the requests for a server's weight, which HAProxy also sends for a disabled server.
+func (s *proxySlots) setAgentCheck(ctx context.Context, i int, verb string) error {
+	_, err := s.syncer.execute(ctx, verb+" agent replicas/"+slotName(i))
+	return err
 }
 
 // setServer changes a server in both backends.

@@ -27,6 +27,7 @@ import (
 var (
 	_ restapi.Node              = (*Agent)(nil)
 	_ restapi.HeartbeatObserver = (*Agent)(nil)
+	_ restapi.ClusterWatcher    = (*Agent)(nil)
 )
 
 // State returns the most recently published state.
@@ -96,16 +97,28 @@ func (a *Agent) Cluster(ctx context.Context) (api.ClusterView, error) {
 			view.Members[kv.Key[len(dcs.PrefixMembers):]] = kv.Value
 		}
 	}
-	a.facts.With(func(f *server.Facts) {
-		view.Scope = f.Config.Scope
-		view.Pause = f.Dynamic.Pause
-		view.StandbyCluster = f.Dynamic.StandbyCluster != nil
-		if f.Dynamic.SynchronousMode != config.SyncOff {
-			view.SynchronousMode = f.Dynamic.SynchronousMode.String()
-			view.StrictSync = f.Dynamic.SynchronousModeStrict && !view.StandbyCluster
-		}
-	})
+	a.facts.With(func(f *server.Facts) { addSettings(&view, f) })
 	return view, nil
+}
+
+// WatchedCluster implements restapi.ClusterWatcher. The store responds to a lease renewal in each loop_wait.
+func (a *Agent) WatchedCluster() (view api.ClusterView, ok bool) {
+	a.facts.With(func(f *server.Facts) {
+		ok = f.Known.Seen && f.Clock()-f.Known.FreshAt < f.Policy.LoopWait+time.Second
+		view.Cluster = f.Known.Cluster
+		addSettings(&view, f)
+	})
+	return view, ok
+}
+
+func addSettings(view *api.ClusterView, f *server.Facts) {
+	view.Scope = f.Config.Scope
+	view.Pause = f.Dynamic.Pause
+	view.StandbyCluster = f.Dynamic.StandbyCluster != nil
+	if f.Dynamic.SynchronousMode != config.SyncOff {
+		view.SynchronousMode = f.Dynamic.SynchronousMode.String()
+		view.StrictSync = f.Dynamic.SynchronousModeStrict && !view.StandbyCluster
+	}
 }
 
 // PatchConfig merges a patch into the dynamic configuration with a compare-and-swap.

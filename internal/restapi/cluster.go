@@ -126,9 +126,7 @@ func lag(leader, local pgstate.LSN) (position string, behind any) {
 
 // getCluster implements row R-035.
 func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
-	defer cancel()
-	view, err := s.node.Cluster(ctx)
+	view, err := s.clusterFor(r)
 	if err != nil {
 		s.writePage(w, http.StatusServiceUnavailable, "could not load the cluster state: "+err.Error())
 		return
@@ -149,4 +147,16 @@ func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s.write(w, http.StatusOK, typeJSON, spaced(body))
+}
+
+// clusterFor returns the content of the store for GET /cluster. A request for the addresses usually needs no read.
+func (s *Server) clusterFor(r *http.Request) (api.ClusterView, error) {
+	if watcher, ok := s.node.(ClusterWatcher); ok && r.URL.RawQuery == api.AddressesQuery {
+		if view, ok := watcher.WatchedCluster(); ok {
+			return view, nil
+		}
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
+	defer cancel()
+	return s.node.Cluster(ctx)
 }

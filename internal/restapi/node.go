@@ -66,6 +66,13 @@ type HeartbeatObserver interface {
 	Heartbeat(from string, revision int64, at election.Instant)
 }
 
+// ClusterWatcher is an optional extension of Node for the proxies, which each request the addresses once per second.
+type ClusterWatcher interface {
+	// WatchedCluster is like Cluster, but returns what the agent's watch has delivered, without ClusterView.Members. ok
+	// is false unless the consensus store has responded recently.
+	WatchedCluster() (view api.ClusterView, ok bool)
+}
+
 // DuplicateNameObserver is an optional extension of Node that is notified of such probes.
 type DuplicateNameObserver interface {
 	// DuplicateName reports that an agent with the same name, possibly this one, sent a probe from the given host. The

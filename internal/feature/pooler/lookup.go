@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pgstate"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres"
@@ -70,6 +71,38 @@ type installer struct {
 	// done.
 	user, password string
 	installed      map[uint32]bool
+	// last is the previous run, or zero if that has failed. authQuery is the setting that it has used.
+	last      installRun
+	authQuery bool
+}
+
+// installRun describes a successful run. position is the primary's WAL position before it.
+type installRun struct {
+	at         time.Time
+	position   pgstate.LSN
+	everywhere bool
+}
+
+// reinstallInterval limits how long a run counts as current. It may have missed a commit that was already in the WAL.
+const reinstallInterval = time.Minute
+
+// upToDate reports whether a run, which costs a new session, would find nothing to do. Roles and databases cannot
+// change without WAL.
+func (i *installer) upToDate(s config.Poolers, everywhere bool, position pgstate.LSN) bool {
+	if position == 0 || position != i.last.position || everywhere != i.last.everywhere ||
+		time.Since(i.last.at) >= reinstallInterval {
+		return false
+	}
+	password, err := s.ReadPassword()
+	return err == nil && password == i.password && s.UserName() == i.user && s.UsesAuthQuery() == i.authQuery
+}
+
+// record saves the result of a run for upToDate.
+func (i *installer) record(everywhere bool, position pgstate.LSN, ok bool) {
+	i.last = installRun{}
+	if ok {
+		i.last = installRun{at: time.Now(), position: position, everywhere: everywhere}
+	}
 }
 
 type database struct {
@@ -80,6 +113,7 @@ type database struct {
 // run installs whatever is missing in authDatabase or everywhere, and returns the first failure as a problem.
 func (i *installer) run(ctx context.Context, s config.Poolers, everywhere bool) []problem.Problem {
 	var databases []database
+	i.authQuery = s.UsesAuthQuery()
 	err := i.session(ctx, "", func(ctx context.Context, conn *pgx.Conn) (err error) {
 		if err := i.createRole(ctx, conn, s); err != nil {
 			return fmt.Errorf("could not create role %s: %w", s.UserName(), err)

@@ -40,3 +40,27 @@ func TestRoleStatement_ChangesOnlyOwnRole(t *testing.T) {
 		}
 	}
 }
+
+func TestInstaller_RunsAgainAfterAnyChange(t *testing.T) {
+	settings := config.Poolers{User: "Pool", Password: config.NewSecret("secret")}
+	for name, tc := range map[string]struct {
+		change func(*installer)
+		want   bool
+	}{
+		"nothing has changed": {func(*installer) {}, true},
+		"WAL was written":     {func(i *installer) { i.last.position-- }, false},
+		"the run has failed":  {func(i *installer) { i.record(false, 7, false) }, false},
+		"the run is old":      {func(i *installer) { i.last.at = i.last.at.Add(-reinstallInterval) }, false},
+		"other databases":     {func(i *installer) { i.last.everywhere = true }, false},
+		"another role":        {func(i *installer) { i.user = "old" }, false},
+		"password postponed":  {func(i *installer) { i.password = "" }, false},
+		"auth_query changed":  {func(i *installer) { i.authQuery = !i.authQuery }, false},
+	} {
+		i := &installer{user: "Pool", password: "secret", authQuery: settings.UsesAuthQuery()}
+		i.record(false, 7, true)
+		tc.change(i)
+		if got := i.upToDate(settings, false, 7); got != tc.want {
+			t.Errorf("%s: upToDate returned %t", name, got)
+		}
+	}
+}

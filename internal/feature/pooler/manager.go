@@ -138,7 +138,13 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Go(func() {
 		install := installer{connect: m.opts.Connect, accepted: m.passwordAccepted, log: env.Log}
 		setUp := func() {
-			if problems := m.install(ctx, &install); ctx.Err() == nil {
+			position, everywhere := env.Status().Server.Location, m.everywhere.Load()
+			if install.upToDate(m.opts.Settings(), everywhere, position) {
+				return
+			}
+			problems := m.install(ctx, &install)
+			install.record(everywhere, position, len(problems) == 0)
+			if ctx.Err() == nil {
 				env.Problems.Set("setup", problems...)
 			}
 		}

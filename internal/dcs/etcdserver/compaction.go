@@ -38,6 +38,10 @@ func (m *Member) reclaimSpace(ctx context.Context) {
 		interval = stepPause
 	}
 	for previous := int64(0); wait.Sleep(ctx, interval); {
+		if m.hasSpace() {
+			previous = m.etcd.Server.KV().Rev()
+			continue
+		}
 		var own *pb.StatusResponse
 		m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 			own, _ = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
@@ -60,6 +64,14 @@ func (m *Member) reclaimSpace(ctx context.Context) {
 			m.log.Warn("could not reclaim space in etcd's database; retrying", zap.Error(err))
 		}
 	}
+}
+
+// hasSpace reports whether there is nothing to reclaim. Unlike a status request, it needs no TLS handshake.
+func (m *Member) hasSpace() bool {
+	s := m.etcd.Server
+	db := s.Backend()
+	own := &pb.StatusResponse{DbSize: db.Size(), DbSizeInUse: db.SizeInUse(), DbSizeQuota: s.Cfg.QuotaBackendBytes}
+	return !hasMuchData(own) && !hasLargeFile(own) && len(s.Alarms()) == 0
 }
 
 // otherStatuses returns the statuses of the other members that respond.

@@ -37,7 +37,9 @@ type inputs struct {
 	agreed         bool // no other member declares something else
 }
 
-func observe(env feature.Env) (in inputs) {
+// observe runs whenever the agent publishes its state. It decodes the store only if that or the file has changed since
+// last.
+func observe(env feature.Env, last *agreement) (in inputs) {
 	state, s := env.Member.State(), env.Snapshot()
 	if !state.Joined || state.Leader == "" {
 		return inputs{}
@@ -52,18 +54,29 @@ func observe(env feature.Env) (in inputs) {
 	if g := &c.Pgha; leader && !g.DeclaredInvalid && (g.Declared == nil || hasInvalidDeclaration(g)) {
 		kv, _ := s.Get(dcs.KeyConfig)
 		in.file, in.configRevision = c, kv.ModRevision
-		in.agreed = !hasInvalidDeclaration(g) &&
-			cluster.Decode(s, state.Scope).DeclaresOtherwise(state.Name, g.DeclaredID) == ""
+		if last.file != c || last.revision != s.Revision {
+			*last = agreement{file: c, revision: s.Revision, agreed: !hasInvalidDeclaration(g) &&
+				cluster.Decode(s, state.Scope).DeclaresOtherwise(state.Name, g.DeclaredID) == ""}
+		}
+		in.agreed = last.agreed
 	}
 	return in
+}
+
+// agreement is inputs.agreed for one file and one revision of the store.
+type agreement struct {
+	file     *config.Config
+	revision int64
+	agreed   bool
 }
 
 func hasInvalidDeclaration(g *config.Pgha) bool { return g.Declaration != "" && g.Objects == nil }
 
 func run(ctx context.Context, env feature.Env) error {
 	var done, due inputs
+	var known agreement
 	var last feature.LastError
-	for env.Await(ctx, func() bool { due = observe(env); return due != inputs{} && due != done }) {
+	for env.Await(ctx, func() bool { due = observe(env, &known); return due != inputs{} && due != done }) {
 		complete, err := migrateStore(ctx, env, due)
 		if last.Record(err) && ctx.Err() == nil {
 			env.Log.Warn("could not migrate the data of an earlier version; retrying", zap.Error(err))

@@ -177,8 +177,7 @@ func reuseViolation(v *View, a ReuseData) string {
 	stoppedStandby := l.Data == DataCluster && l.Server == ServerDown && l.Signal && l.CleanShutdown == pgstate.Yes
 	atCheckpoint := u.Checkpoint != 0 && l.Checkpoint == u.Checkpoint && l.Timeline == u.Timeline && l.LSN <= u.End
 	otherCopy := slices.ContainsFunc(c.Members, func(m Member) bool {
-		later := m.Name > v.Self.Name && !m.Tags.Auxiliary() && !v.Self.Tags.Auxiliary()
-		keepsOld := m.State == StateKept || m.State == StateOutdated && later
+		keepsOld := m.State == StateKept || m.State == StateOutdated && rebuiltLater(v, &m)
 		return m.Name != v.Self.Name && m.Name != c.Leader.Name && (keepsOld || c.StreamsUpgraded(&m))
 	})
 	switch {

@@ -287,7 +287,6 @@ func rebuiltBefore(v *View) string {
 // OutdatedDataRedundant reports whether outdated data may be deleted to make space for its clone. That requires that it
 // has no commits of its own, and that the cluster has a second copy: a standby of the new version, or an outdated
 // member whose turn comes later. The member with the last turn therefore waits for a standby of the new version.
-// An outdated auxiliary member is no copy, because the upgrade may not have waited until it had all WAL.
 func OutdatedDataRedundant(v *View) bool {
 	c := &v.Store.Cluster
 	if !v.DataOutdated() || c.Reverted() || !v.Local.Signal || v.Local.Timeline != c.Upgrade.Timeline {
@@ -297,7 +296,7 @@ func OutdatedDataRedundant(v *View) bool {
 		m := &c.Members[i]
 		if m.Name != v.Self.Name && m.Name != c.Leader.Name &&
 			(c.StreamsUpgraded(m) || c.Keeps(m.Name) && m.State == StateKept ||
-				m.State == StateOutdated && rebuiltLater(v, m) && !m.Tags.Auxiliary()) {
+				m.State == StateOutdated && rebuiltLater(v, m)) {
 			return true
 		}
 	}

@@ -131,7 +131,10 @@ func TestOutdatedDataRedundant_NeedsSecondCopy(t *testing.T) {
 		{"its key predates the commit", streaming(1), false},
 		{"this member has the last turn", func(v *View) { v.Self.Name = "d" }, false},
 		{"the other member is being cloned", other(func(m *Member) { m.State = StateCreating }), false},
-		{"the later member is delayed", other(func(m *Member) { m.Tags = auxiliaryTags }), false},
+		{"a report-only member keeps the old version", func(v *View) {
+			v.Self.Name = "d"
+			setMember(v, "c", func(m *Member) { m.Tags = auxiliaryTags })
+		}, true},
 		{"this member is delayed, and so is the last", func(v *View) { v.Self.Tags = auxiliaryTags }, false},
 		{"a former primary may have its own commits", func(v *View) { v.Local.Signal = false }, false},
 		{"another cluster's data", func(v *View) { v.Local.SystemID = "7000000000000000003" }, false},

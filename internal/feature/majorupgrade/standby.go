@@ -168,7 +168,7 @@ func (f *findings) checkReuse(standbys int, method Method, fullPageWrites bool) 
 	switch {
 	case standbys == 0:
 	case standbys == 1:
-		f.warn("add a third member, so that the standbys can reuse their files",
+		f.warn("add a standby that is not delayed, so that the standbys can reuse their files",
 			cloned+"the only one preserves its old data")
 	case method != Link: // only hard links show which files pg_upgrade has transferred
 		f.warn("use --method link, so that the standbys can reuse their files", cloned+"the method is %s", method)

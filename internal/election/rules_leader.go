@@ -296,7 +296,7 @@ var leaderRules = []rule{
 	{
 		id: "leader.stalled",
 		doc: "Commits are waiting or sessions cannot be opened, and nothing on their path advances. The leader keeps " +
-			"the leader key until `pgha.stall_timeout` has passed, and beyond that if no standby has a disk that works.",
+			"the leader key until `leader.resign` applies, which requires a standby whose disk works.",
 		when:   (*View).stalledPrimary,
 		then:   waitStalled,
 		steady: true,

@@ -134,7 +134,8 @@ func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
 	doc := describeCluster(view)
 	if r.URL.RawQuery == api.AddressesQuery {
 		doc.Pause, doc.ScheduledSwitchover = false, nil
-		doc.TooFewToCommit = view.Cluster.TooFewToCommit(view.StrictSync, "")
+		// In maintenance mode, a server may run without its agent.
+		doc.TooFewToCommit = !view.Pause && view.Cluster.TooFewToCommit(view.StrictSync, "")
 		for i, m := range doc.Members {
 			doc.Members[i] = patroniMember{
 				Name: m.Name, Role: m.Role, State: m.State, APIURL: m.APIURL, Host: m.Host, Port: m.Port,

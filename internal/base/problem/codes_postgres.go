@@ -267,7 +267,7 @@ func healthCatalog() Catalog {
 		{
 			Code: ServerStalled, Severity: Critical, Title: "the primary is stalled",
 			Explanation: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
-				"five seconds. After `pgha.stall_timeout`, a standby whose disk works takes over.",
+				"five seconds. After `pgha.stall_timeout`, or sooner if the server hangs, a standby whose disk works takes over.",
 			Action: "Check the volume and the kernel log, or look for stopped processes. `pghactl failover` acts at once.",
 		},
 		{

@@ -67,8 +67,8 @@ func newPoolerCommand() *cobra.Command {
 PostgreSQL passwords, so no list of users is kept. The agents that have this pooler in pgha.poolers
 pause it during a switchover. This command ends each pause, even if the agents die.
 
-A stop waits for the clients to leave. With --members and --scope, it does not wait while the agents
-report that too few members run for a commit.
+A stop waits for the clients to leave. With --members, --scope and TLS, it does not wait while the
+agents report that too few members run for a commit.
 
 Each flag can also be set by the environment variable in brackets. The password can be given as
 PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,

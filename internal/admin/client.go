@@ -27,8 +27,9 @@ import (
 )
 
 const (
-	storeTimeout = 10 * time.Second // for one read or write of the consensus store
-	pollInterval = 500 * time.Millisecond
+	storeTimeout    = 10 * time.Second // for one read or write of the consensus store
+	minPollInterval = 20 * time.Millisecond
+	maxPollInterval = 500 * time.Millisecond
 )
 
 // Store is the part of the consensus store that the operations use. Keys are relative to the cluster's base path.
@@ -156,7 +157,8 @@ func (c *Client) apply(ctx context.Context, txn dcs.Txn) (bool, error) {
 func (c *Client) waitFor(
 	ctx context.Context, timeout time.Duration, check func(advance func()) (status string, done bool, err error),
 ) error {
-	deadline := c.opts.Now().Add(timeout)
+	began := c.opts.Now()
+	deadline := began.Add(timeout)
 	for {
 		status, done, err := check(func() { deadline = c.opts.Now().Add(timeout) })
 		if done {
@@ -168,10 +170,16 @@ func (c *Client) waitFor(
 		if !c.opts.Now().Before(deadline) {
 			return fmt.Errorf("%w after %s; last status: %s", ErrTimeout, timeout, status)
 		}
-		if err := c.opts.Sleep(ctx, pollInterval); err != nil {
+		if err := c.pause(ctx, began); err != nil {
 			return fmt.Errorf("stopped waiting: %w; last status: %s", err, status)
 		}
 	}
+}
+
+// pause sleeps between two checks of a wait. It adds at most a tenth to the time that the wait has taken, so that a
+// short wait ends promptly and a long one puts little load on the store.
+func (c *Client) pause(ctx context.Context, began time.Time) error {
+	return c.opts.Sleep(ctx, min(max(c.opts.Now().Sub(began)/10, minPollInterval), maxPollInterval))
 }
 
 // waitAdvancing is like waitFor, but loads the cluster before each check.

@@ -59,6 +59,7 @@ func (c *Client) CancelOperation(ctx context.Context, id uint64) error {
 // that. It returns an error unless the operation succeeded. Temporary failures of the store do not end the wait.
 func (c *Client) WaitOperation(ctx context.Context, id uint64, progress func(feature.Record)) (feature.Record, error) {
 	records := feature.NewRecords(c.opts.Store)
+	began := c.opts.Now()
 	for {
 		r, err := records.Get(ctx, id)
 		switch {
@@ -76,7 +77,7 @@ func (c *Client) WaitOperation(ctx context.Context, id uint64, progress func(fea
 		default:
 			progress(r)
 		}
-		if err := c.opts.Sleep(ctx, pollInterval); err != nil {
+		if err := c.pause(ctx, began); err != nil {
 			return r, errhint.With(fmt.Errorf("stopped waiting: %w", err),
 				"the operation continues; to follow it, run: pghactl operations show %s %d\n"+
 					"to stop it, run: pghactl operations cancel %[1]s %[2]d", c.opts.Scope, id)

@@ -62,5 +62,5 @@ func TestWaitCaughtUp_TimesOutOnlyWithoutProgress(t *testing.T) {
 	for lsn := pgstate.LSN(100); lsn <= 1000; lsn += 100 {
 		c.later("b", hasWAL(lsn))
 	}
-	must(t, c.WaitCaughtUp(t.Context(), "b", true, 4*pollInterval))
+	must(t, c.WaitCaughtUp(t.Context(), "b", true, 4*maxPollInterval))
 }

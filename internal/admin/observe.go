@@ -68,10 +68,15 @@ func (c *Client) Inspect(ctx context.Context, state *cluster.State) *cluster.Vie
 	return cluster.Diagnose(c.observe(ctx, state))
 }
 
-func (c *Client) observe(ctx context.Context, state *cluster.State) cluster.Observation {
-	o := cluster.Observation{State: state, Namespace: c.opts.Namespace, Now: c.opts.Now()}
-	members := slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool { return m.APIURL == "" })
-	o.Reports, o.Etcd = c.query(ctx, reportTimeout, state, members, true)
+// withAddress returns the members whose agents can be queried.
+func withAddress(members []cluster.Member) []cluster.Member {
+	return slices.DeleteFunc(slices.Clone(members), func(m cluster.Member) bool { return m.APIURL == "" })
+}
+
+// observeFully completes o, with timeouts that allow for slow and distant hosts.
+func (c *Client) observeFully(ctx context.Context, o cluster.Observation) cluster.Observation {
+	state := o.State
+	o.Reports, o.Etcd = c.query(ctx, reportTimeout, state, withAddress(state.Members), true)
 
 	// A connection shows why a service has not responded. One whose port is open is queried again, with more time.
 	hosts := o.Hosts()

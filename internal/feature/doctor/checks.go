@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -232,15 +233,15 @@ func (e *examination) checkPostgres(member string, p *Postgres) {
 // checkCollations compares the collation versions of a host with those in the catalog or, where it has none, with
 // those of the leader's host.
 func (e *examination) checkCollations(member string, p *Postgres) {
+	onLeader := map[[2]string]string{}
+	if reference := e.members[0].Postgres; reference != nil {
+		for _, c := range reference.Collations {
+			onLeader[[2]string{c.Database, c.Name}] = c.Actual
+		}
+	}
 	var differing []string
 	for _, c := range p.Collations {
-		want := c.Recorded
-		if reference := e.members[0].Postgres; want == "" && reference != nil {
-			if i := slices.IndexFunc(reference.Collations,
-				func(r Collation) bool { return r.Database == c.Database && r.Name == c.Name }); i >= 0 {
-				want = reference.Collations[i].Actual
-			}
-		}
+		want := cmp.Or(c.Recorded, onLeader[[2]string{c.Database, c.Name}])
 		if want != "" && c.Actual != "" && want != c.Actual {
 			name := strings.TrimPrefix(c.Name+" in database ", " in ") + c.Database
 			differing = append(differing, name+" ("+c.Actual+" instead of "+want+")")

@@ -436,16 +436,24 @@ const settingsQuery = `SELECT current_setting('data_checksums')::bool, current_s
 	current_setting('dynamic_library_path'), current_setting('shared_preload_libraries'),
 	CASE WHEN current_setting('ssl')::bool THEN current_setting('ssl_cert_file') ELSE '' END,
 	CASE WHEN current_setting('ssl')::bool THEN current_setting('ssl_ca_file') ELSE '' END,
-	current_setting('server_version_num')::int`
+	current_setting('server_version_num')::int, ARRAY(SELECT name FROM pg_available_extensions)`
 
 // lowersCommitQuery reads the server's value from its files, because the agent's session overrides it.
 const lowersCommitQuery = `SELECT EXISTS (SELECT FROM (SELECT unnest(setconfig) FROM pg_db_role_setting
 		UNION ALL SELECT name || '=' || setting FROM pg_file_settings WHERE applied) s (assignment)
 	WHERE assignment ~* '^synchronous_commit=(local|remote_write|off|no|false|0)$')`
 
-const objectsQuery = `SELECT
-	ARRAY(SELECT extname::text FROM pg_extension WHERE extname NOT IN (SELECT name FROM pg_available_extensions)),
-	ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE prolang = (SELECT oid FROM pg_language WHERE lanname = 'c'))`
+// objectsQuery runs in every database, in a session whose caches are empty, so it reads only indexes and small catalogs.
+// It returns the extensions, the libraries of the C functions from the given OID on, and whether a collation is in use.
+const objectsQuery = `SELECT ARRAY(SELECT extname FROM pg_extension),
+	ARRAY(SELECT probin FROM pg_proc WHERE oid >= $1 AND prolang = ` + languageC + `),
+	EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND deptype = 'n')`
+
+const (
+	languageC = "13" // ClanguageId
+	// firstNormalOID is FirstNormalObjectId. Lower OIDs come from initdb, and are the same in all databases.
+	firstNormalOID = 16384
+)
 
 // The queries for collations return the name, the recorded version and the version on this host.
 const (
@@ -464,6 +472,7 @@ const (
 type installation struct {
 	dataDir, libDir, libraryPath string
 	version                      int
+	extensions                   []string // those that are available
 }
 
 // checkPostgres inspects the settings and then each database. It skips templates, because a session in one would block
@@ -478,7 +487,8 @@ func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (f
 	var databases []string
 	var preload, certFile, caFile string
 	err = conn.QueryRow(ctx, settingsQuery).Scan(&p.Checksums, &p.Fsync, &p.FullPageWrites, &p.Archives, &p.Trusted,
-		&databases, &in.dataDir, &in.libDir, &in.libraryPath, &preload, &certFile, &caFile, &in.version)
+		&databases, &in.dataDir, &in.libDir, &in.libraryPath, &preload, &certFile, &caFile, &in.version,
+		&in.extensions)
 	if err == nil {
 		p.AsyncSubscriptions, err = postgres.AsyncSubscriptions(ctx, conn)
 	}
@@ -504,7 +514,7 @@ func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (f
 	defer cancel()
 	for i, database := range databases {
 		stalled := time.AfterFunc(timeout, cancel)
-		err := c.checkDatabase(ctx, in, database, &p)
+		err := c.checkDatabase(ctx, in, database, i == 0, &p)
 		stalled.Stop()
 		c.databases.Add(1)
 		if err != nil && ctx.Err() != nil {
@@ -520,28 +530,40 @@ func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (f
 	}, errors.Join(errs...)
 }
 
-// checkDatabase adds the collations of a database to p, and the extensions and libraries that it cannot load.
-func (c *Collector) checkDatabase(ctx context.Context, in installation, database string, p *Postgres) error {
+// checkDatabase adds the collations of a database to p, and the extensions and libraries that it cannot load. With
+// builtIn, these include the libraries that PostgreSQL's own functions need.
+func (c *Collector) checkDatabase(
+	ctx context.Context, in installation, database string, builtIn bool, p *Postgres,
+) error {
 	conn, err := c.Connect(ctx, database)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(ctx) //nolint:errcheck // read-only
 	var extensions, libraries []string
-	if err := conn.QueryRow(ctx, objectsQuery).Scan(&extensions, &libraries); err != nil {
+	var usesCollations bool
+	fromOID := uint32(firstNormalOID)
+	if builtIn {
+		fromOID = 0
+	}
+	if err := conn.QueryRow(ctx, objectsQuery, fromOID).Scan(&extensions, &libraries, &usesCollations); err != nil {
 		return err
 	}
-	for _, name := range extensions {
+	for _, name := range slices.DeleteFunc(extensions, in.hasExtension) {
 		p.MissingExtensions = append(p.MissingExtensions, name+" (database "+database+")")
 	}
-	for _, name := range slices.DeleteFunc(libraries, in.hasLibrary) {
+	slices.Sort(libraries)
+	for _, name := range slices.DeleteFunc(slices.Compact(libraries), in.hasLibrary) {
 		p.MissingLibraries = append(p.MissingLibraries, name+" (database "+database+")")
 	}
 	query := defaultCollation
 	if in.version < 150000 {
 		query = defaultCollation14
 	}
-	rows, _ := conn.Query(ctx, query+" UNION ALL "+usedCollations) // ForEachRow returns the error
+	if usesCollations {
+		query += " UNION ALL " + usedCollations
+	}
+	rows, _ := conn.Query(ctx, query) // ForEachRow returns the error
 	found := Collation{Database: database}
 	_, err = pgx.ForEachRow(rows, []any{&found.Name, &found.Recorded, &found.Actual}, func() error {
 		p.Collations = append(p.Collations, found)
@@ -560,6 +582,8 @@ func (in installation) path(file string) string {
 	}
 	return filepath.Join(in.dataDir, file)
 }
+
+func (in installation) hasExtension(name string) bool { return slices.Contains(in.extensions, name) }
 
 // hasLibrary reports whether the server would find a library, by the rules in "C-Language Functions" in PostgreSQL's
 // manual. It does not load the library.

@@ -24,7 +24,7 @@ GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
 HOST_TARGETS := images image-main image-test package-main package-life package-incidents package-upgrade package-test \
 	kube-main kube kube-wal-g bench/kube release-check nightly help
 SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-previous soak-checks bench/patroni bench/upgrade \
-	bench/reuse bench/disturbances bench/idle
+	bench/reuse bench/disturbances bench/interfaces
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
 ROOT_GOALS := $(filter-out $(HOST_TARGETS),$(GOALS))
 

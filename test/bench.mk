@@ -12,7 +12,7 @@ ifeq ($(filter $(NAME),$(BENCHMARKS)),)
 	@[ '$(NAME)' = list ]
 endif
 
-bench/patroni: build ## Outages and idle cost against Patroni; resumes, and updates the documents
+bench/patroni: build ## Outages against a tuned Patroni; resumes, and updates the documents
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) bench go run ./test/bench $(BENCH_ARGS)
 
@@ -21,9 +21,9 @@ bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; r
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -disturbances -n 3 $(BENCH_ARGS)
 
-bench/idle: build ## Only the idle cost against Patroni; updates docs/performance.md
+bench/interfaces: build ## Commands, routes, pages and the idle cost against Patroni; updates the documents
 	@tools/deps.sh interop >/dev/null
-	@$(STAGE) bench go run ./test/bench -idle-only $(BENCH_ARGS)
+	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -interfaces $(BENCH_ARGS)
 
 bench/tls: deps build ## Switchover and quorum failover with and without TLS
 	@$(STAGE) bench go run ./test/bench -compare-tls $(BENCH_ARGS)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 
@@ -27,19 +29,32 @@ import (
 // Names on each machine of a deployment.
 const (
 	configFile = "/etc/pgha/pgha.yml"
+	caFile     = "/etc/pgha/ca.crt"
 	dataDir    = "/var/lib/pgha/data"
 	keyPrefix  = "/service/main/"
 	agentUnit  = "pgha-agent"
 	etcdUnit   = "pgha-etcd"
 	proxyUnit  = "pgha-proxy"
 	poolerUnit = "pgha-pooler"
+	backupUnit = "pgha-backup"
 )
 
 type machine = cluster.Machine
 
-// deployment is three machines that `pgha-agent init --pooler` has set up. For Patroni, the units are then replaced.
+// layout describes a deployment.
+type layout struct {
+	// slots is the number of permanent replication slots that must fit.
+	hosts, slots int
+	// backups adds a repository. tls gives TLS to Patroni's etcd and REST API, too.
+	backups, tls bool
+}
+
+// deployment is machines that `pgha-agent init --pooler` has set up. For Patroni, the units are then replaced.
 type deployment struct {
 	*cluster.Rack
+	layout layout
+	// repository is a directory that all machines share, or empty.
+	repository string
 	// direct and pooled are the output of init before and after the pooler was added.
 	direct, pooled initOutput
 	units          map[*machine]map[string]string
@@ -90,25 +105,34 @@ func await(ctx context.Context, interval time.Duration, check func(context.Conte
 }
 
 // deploy returns a running cluster. The caller closes a deployment that is not nil, even after an error.
-func deploy(ctx context.Context, contender string, o options) (*deployment, error) {
+func deploy(ctx context.Context, contender string, o options, l layout) (*deployment, error) {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
 	programs, err := cluster.Options{}.WithDefaults()
 	if err != nil {
 		return nil, err
 	}
-	rack, err := cluster.NewRack(ctx, "h1", "h2", "h3")
+	var names []string
+	for i := range l.hosts {
+		names = append(names, fmt.Sprint("h", i+1))
+	}
+	rack, err := cluster.NewRack(ctx, names...)
 	if err != nil {
 		return nil, err
 	}
 	d := &deployment{
-		Rack: rack, members: slices.Clone(rack.Machines), ctl: programs.Ctl,
+		Rack: rack, layout: l, members: slices.Clone(rack.Machines), ctl: programs.Ctl,
 		units: map[*machine]map[string]string{}, stores: map[*machine]*clientv3.Client{},
 	}
 	if d.logFile, err = os.Create(filepath.Join(d.Dir, "events.log")); err != nil {
 		return d, err
 	}
 	d.events = log.New(d.logFile, "", log.Lmicroseconds|log.LUTC)
+	if l.backups {
+		if err := d.createRepository(ctx); err != nil {
+			return d, err
+		}
+	}
 	if o.trial { // beside other work, a setup with a low priority would time out
 		if err := onEach(ctx, d.Machines, (*machine).Foreground); err != nil {
 			return d, err
@@ -135,6 +159,15 @@ func deploy(ctx context.Context, contender string, o options) (*deployment, erro
 	return d, onEach(ctx, d.Machines, (*machine).Foreground)
 }
 
+// createRepository creates the repository in /tmp, because each machine has its own /dev/shm.
+func (d *deployment) createRepository(ctx context.Context) (err error) {
+	if d.repository, err = os.MkdirTemp("/tmp", "pgha-repository-"); err != nil {
+		return err
+	}
+	_, err = d.Machines[0].Run(ctx, "chown", "postgres:postgres", d.repository)
+	return err
+}
+
 // install copies pgha to the machine's disk, runs init, and reads the shipped units.
 func (d *deployment) install(ctx context.Context, m *machine, programs cluster.Options) error {
 	_, err := m.Run(ctx, "install", programs.Agent, filepath.Join(filepath.Dir(programs.Agent), "pgha-fencer"),
@@ -152,6 +185,9 @@ func (d *deployment) install(ctx context.Context, m *machine, programs cluster.O
 	args := []string{"--name", m.Name, "--bin-dir", programs.PostgresBin, "--data-dir", dataDir}
 	if m == d.Machines[0] {
 		hosts := joinMachines(d.Machines, func(m *machine) string { return m.Address })
+		if d.repository != "" {
+			args = append(args, "--backup", d.repository)
+		}
 		err = errors.Join(initialize(&d.direct, append(args, "--hosts", hosts)...), initialize(&d.pooled, "--pooler"))
 	} else {
 		err = initialize(&d.pooled, append(args, "--token", d.pooled.Token)...)
@@ -159,14 +195,35 @@ func (d *deployment) install(ctx context.Context, m *machine, programs cluster.O
 	if err == nil { // waitWhole reads pg_stat_replication as the application
 		_, err = m.Run(ctx, "sed", "-i", "s/GRANT pg_monitor TO admin/&, app/", configFile)
 	}
+	if err == nil && d.layout.slots > 0 {
+		err = allowSlots(m, d.layout.slots+d.layout.hosts)
+	}
 	root, rootErr := cluster.RepoRoot()
 	d.units[m] = map[string]string{}
-	for _, name := range d.pooled.Units {
+	units := slices.Clone(d.pooled.Units)
+	if d.repository != "" { // under systemd, the agent's unit starts it
+		units = append(units, backupUnit)
+	}
+	for _, name := range units {
 		text, readErr := os.ReadFile(filepath.Join(root, "deploy", "systemd", name+".service"))
 		d.units[m][name] = string(text)
 		err = errors.Join(err, readErr)
 	}
 	return errors.Join(err, rootErr)
+}
+
+// allowSlots sets max_replication_slots for the new cluster, so that n slots fit beside the usual ten.
+func allowSlots(m *machine, n int) error {
+	var config map[string]any
+	text, err := os.ReadFile(m.Path(configFile))
+	if err := errors.Join(err, yaml.Unmarshal(text, &config)); err != nil {
+		return err
+	}
+	cluster.Section(config, "bootstrap", "dcs", "postgresql", "parameters")["max_replication_slots"] = n + 10
+	if text, err = yaml.Marshal(config); err != nil {
+		return err
+	}
+	return os.WriteFile(m.Path(configFile), text, 0o600)
 }
 
 // joinMachines returns a list with commas.
@@ -179,7 +236,7 @@ func joinMachines(machines []*machine, format func(*machine) string) string {
 }
 
 // openStore creates a client of the machine's etcd member. It connects from that machine, so no cut affects it.
-func (d *deployment) openStore(m *machine, useTLS bool) error {
+func (d *deployment) openStore(m *machine, embedded bool) error {
 	secret, err := os.ReadFile(m.Path("/etc/pgha/cluster.secret"))
 	if err != nil {
 		return err
@@ -189,11 +246,20 @@ func (d *deployment) openStore(m *machine, useTLS bool) error {
 		return err
 	}
 	address := m.Address + ":2379"
+	verified, err := trustCA(m)
+	if err != nil {
+		return err
+	}
+	verified.ServerName, verified.NextProtos = m.Address, []string{"h2"}
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
-		if useTLS {
+		if embedded {
 			return identity.Dial(ctx, address, "h2", m.Dial, m.Dial)
 		}
-		return m.Dial(ctx, address)
+		conn, err := m.Dial(ctx, address)
+		if err == nil && d.layout.tls {
+			conn = tls.Client(conn, verified)
+		}
+		return conn, err
 	}
 	retry := backoff.Config{BaseDelay: probeInterval, Multiplier: 1, MaxDelay: probeInterval}
 	client, err := clientv3.New(clientv3.Config{
@@ -224,7 +290,7 @@ func (d *deployment) boot(ctx context.Context, machines ...*machine) error {
 	return errors.Join(onEach(ctx, machines, (*machine).PowerOn), d.startUnits(machines))
 }
 
-// restore starts the machines and units that are down, and waits until the cluster has three members again.
+// restore starts the machines and units that are down, and waits until the cluster has all members again.
 func (d *deployment) restore(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -246,7 +312,7 @@ func (d *deployment) close(keepLogs bool) error {
 	for _, client := range d.stores {
 		_ = client.Close() // it has written nothing
 	}
-	err := errors.Join(d.Close(), d.logFile.Close())
+	err := errors.Join(d.Close(), d.logFile.Close(), os.RemoveAll(d.repository))
 	if keepLogs {
 		return err
 	}

@@ -64,9 +64,14 @@ func (d *deployment) replaceWithPatroni(
 	proxied := d.direct.Connections[toProxy]
 	proxied.Libpq = strings.Replace(proxied.Libpq, "verify-full", "verify-ca", 1)
 	d.direct.Connections[toProxy] = proxied
+	scheme, checkTLS, etcdTLS := "http://", "", ""
+	if d.layout.tls {
+		scheme, checkTLS = "https://", " check-ssl verify none"
+		etcdTLS = fmt.Sprintf(" --cert-file %s --key-file %[1]s --peer-auto-tls", poolerCertificate)
+	}
 	var servers strings.Builder
 	for _, other := range d.Machines {
-		fmt.Fprintf(&servers, "    server %s %s:5432 check port 8008\n", other.Name, other.Address)
+		fmt.Fprintf(&servers, "    server %s %s:5432 check port 8008%s\n", other.Name, other.Address, checkTLS)
 	}
 	for path, text := range map[string]string{
 		configFile:           string(config),
@@ -77,7 +82,7 @@ func (d *deployment) replaceWithPatroni(
 		err = errors.Join(err, os.WriteFile(m.Path(path), []byte(text), 0o644))
 	}
 	const unit = "User=postgres\nStateDirectory=pgha\nExecStart="
-	peers := joinMachines(d.Machines, func(m *machine) string { return m.Name + "=http://" + m.Address + ":2380" })
+	peers := joinMachines(d.Machines, func(m *machine) string { return m.Name + "=" + scheme + m.Address + ":2380" })
 	d.units[m] = map[string]string{
 		agentUnit:  unit + program + " " + configFile,
 		proxyUnit:  unit + programs.Proxy + " -db -f /etc/haproxy.cfg",
@@ -85,7 +90,7 @@ func (d *deployment) replaceWithPatroni(
 		etcdUnit: unit + fmt.Sprintf("%s --name %s --data-dir /var/lib/pgha/etcd --pre-vote --initial-cluster %s "+
 			"--listen-peer-urls %[4]s:2380 --initial-advertise-peer-urls %[4]s:2380 "+
 			"--listen-client-urls %[4]s:2379 --advertise-client-urls %[4]s:2379",
-			programs.Etcdd, m.Name, peers, "http://"+m.Address),
+			programs.Etcdd, m.Name, peers, scheme+m.Address) + etcdTLS,
 	}
 	d.ctl = filepath.Join(filepath.Dir(program), "patronictl")
 	return err
@@ -104,8 +109,15 @@ func (d *deployment) patroniConfig(m *machine) ([]byte, error) {
 	delete(config, "pgha")
 	hosts := joinMachines(d.Machines, func(m *machine) string { return m.Address + ":2379" })
 	config["etcd3"] = map[string]any{"hosts": hosts}
+	if d.layout.tls {
+		config["etcd3"] = map[string]any{"hosts": hosts, "protocol": "https", "cacert": caFile}
+		config["ctl"] = map[string]any{"cacert": caFile}
+		cluster.Section(config, "restapi")["certfile"] = poolerCertificate
+	}
+	parameters := map[string]any{"max_replication_slots": d.layout.slots + d.layout.hosts + 10}
 	cluster.Section(config, "bootstrap")["dcs"] = map[string]any{
-		"synchronous_mode": "quorum", "failsafe_mode": true, "postgresql": map[string]any{"use_pg_rewind": true},
+		"synchronous_mode": "quorum", "failsafe_mode": true,
+		"postgresql": map[string]any{"use_pg_rewind": true, "parameters": parameters},
 	}
 	cluster.Section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // a shorter setup
 	cluster.Section(config, "postgresql")["pg_hba"] = []string{

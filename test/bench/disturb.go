@@ -181,7 +181,7 @@ func (c *campaign) take(suitable func(task) bool) (task, bool) {
 func (c *campaign) useCluster(ctx context.Context, t task) {
 	contender := t.series.contender
 	var rows []string
-	d, err := deploy(ctx, contender, c.o)
+	d, err := deploy(ctx, contender, c.o, layout{hosts: 3})
 	if err != nil {
 		c.record(ctx, t, impact{}, fmt.Errorf("could not set up the cluster: %w", err))
 	}

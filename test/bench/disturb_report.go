@@ -135,7 +135,8 @@ func (c *campaign) provenance() string {
 		"- Date: " + strings.Join(slices.Compact(dates), ", "),
 		fmt.Sprintf("- Machine: %s, shared by up to %d clusters at a time (`-jobs`)", benchreport.Machine(), jobs),
 		"- Versions: " + strings.Join(c.all[0].Versions, ", "),
-		"- Command: `make bench NAME=disturbances`\n",
+		fmt.Sprintf("- Runs of each row: %d or more", c.o.runs),
+		fmt.Sprintf("- Command: `make bench NAME=disturbances BENCH_ARGS='-n %d'`\n", c.o.runs),
 	}, "\n")
 }
 

@@ -58,6 +58,7 @@ func disturbances() []disturbance {
 		},
 		{name: "latency", label: "The round trip rises to 100 ms", inject: addLatency, permanent: true},
 		{name: "postmaster", label: "The primary's postmaster crashes", inject: killPostmaster},
+		{name: "hang", label: "The primary's server hangs", inject: hang, moves: true, permanent: true},
 		{name: "crash", label: "All processes of the primary's host crash", inject: crash, moves: true},
 		{name: "power", label: "The primary's host loses power", inject: powerOff, moves: true},
 		{
@@ -66,6 +67,7 @@ func disturbances() []disturbance {
 		},
 		{name: "cut-all-40s", label: "The whole network is cut for 40 s", inject: cut(40*s, 3), recovers: true},
 		{name: "boot", label: "All hosts lose power and boot", inject: bootAll, recovers: true},
+		{name: "boot-two", label: "All hosts lose power; the primary's and one other boot", inject: bootTwo},
 		{
 			name: "switchover", label: "Switchover between two members",
 			prepare: removeStandby, inject: switchOver, moves: true, planned: true,
@@ -131,12 +133,19 @@ func killPostmaster(ctx context.Context, d *deployment) error {
 	return d.members[0].KillPostmaster(ctx, dataDir)
 }
 
+func hang(ctx context.Context, d *deployment) error { return d.members[0].HangServer(ctx) }
+
 func crash(ctx context.Context, d *deployment) error { return d.members[0].Crash(ctx) }
 
 func powerOff(ctx context.Context, d *deployment) error { return d.members[0].PowerOff(ctx) }
 
 func bootAll(ctx context.Context, d *deployment) error {
 	return errors.Join(onEach(ctx, d.members, (*machine).PowerOff), d.boot(ctx, d.members...))
+}
+
+func bootTwo(ctx context.Context, d *deployment) error {
+	d.members = d.members[:2]
+	return errors.Join(onEach(ctx, d.Machines, (*machine).PowerOff), d.boot(ctx, d.members...))
 }
 
 // loseStandby powers a standby's host off, which leaves etcd without a spare member.

@@ -1,5 +1,5 @@
-// Command bench compares pgha with Patroni: how long clients cannot write after each kind of fault, and the resource
-// usage of an idle agent. It publishes the results in docs/development/benchmarks.md, and summaries in
+// Command bench compares pgha with Patroni: how long clients cannot write after each kind of fault.
+// It publishes the results in docs/development/benchmarks.md, and summaries in
 // docs/performance.md and the README.
 //
 // An outage is the longest gap between two acknowledged writes around the fault. Two clients each write 100 rows a
@@ -9,7 +9,8 @@
 // In a busy row, the servers have 1 GB of shared buffers, and pgbench uses half of the machine's capacity over 200
 // connections.
 //
-// With -disturbances, it measures pauses, cuts and stalls instead, on hosts that `pgha-agent init` has set up.
+// With -disturbances, it measures pauses, cuts and stalls instead, on hosts that `pgha-agent init` has set up. With
+// -interfaces, it times the commands, routes and pages on such hosts, and measures their idle cost.
 //
 // Results accumulate in dist/bench, so an interrupted benchmark continues where it stopped.
 package main

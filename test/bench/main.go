@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -33,7 +34,6 @@ type options struct {
 	warmUp         time.Duration
 	// patroni is the path of Patroni's executable, and before a directory with another pgha-agent. Both may be empty.
 	patroni, before string
-	idleOnly        bool
 	// tuning selects that comparison, with pgbench's scale factor and the duration of each run.
 	tuning bool
 	scale  int
@@ -43,6 +43,9 @@ type options struct {
 	jobs         int
 	only         string
 	keep         bool
+	// calls selects the interface benchmark and its rows. The large cluster has factor times the objects of the small one.
+	calls           *regexp.Regexp
+	factor, members int
 }
 
 // row is one measured situation.
@@ -74,7 +77,7 @@ func parse() (options, error) {
 		"what to measure, as FAULT/MODE[/TTL][/busy]; modes: async, any, sync, quorum; faults: "+faultNames())
 	flag.IntVar(&o.runs, "n", 5, "runs of each row, including those of earlier invocations")
 	flag.DurationVar(&o.budget, "budget", 0, "start no further round of runs that would end after this total time; 0 is no limit")
-	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure idle clusters; 0 skips it")
+	flag.DurationVar(&o.idle, "idle", time.Minute, "with -interfaces or -compare-stores, how long to measure the idle cost")
 	flag.StringVar(&o.patroni, "patroni", "/usr/bin/patroni", "Patroni's `executable`; empty measures pgha alone")
 	flag.StringVar(&o.before, "before", "", "also measure the pgha-agent in this `directory`; its results are not published")
 	flag.BoolVar(&o.publish, "publish", true, "update the documents, unless -rows, -patroni, -etcd or -hz is set")
@@ -88,11 +91,13 @@ func parse() (options, error) {
 	flag.IntVar(&o.scale, "scale", 30, "with -compare-tuning, pgbench's scale factor; each unit is 15 MB")
 	flag.DurationVar(&o.span, "span", 10*time.Second, "with -compare-tuning, the duration of each of the 16 runs")
 	flag.DurationVar(&o.warmUp, "warm-up", 10*time.Second, "in busy rows, how long pgbench runs before each fault")
-	flag.BoolVar(&o.idleOnly, "idle-only", false, "only measure and publish the idle cost")
+	interfaces := flag.Bool("interfaces", false, "time commands and routes instead; -rows then takes a regular expression")
+	flag.IntVar(&o.factor, "factor", 10, "with -interfaces, how many times larger the large cluster is; 0 skips it")
+	flag.IntVar(&o.members, "members", 5, "with -interfaces, the members of the large cluster")
 	disturb := flag.Bool("disturbances", false, "measure the disturbances instead; -rows then takes their names")
 	flag.IntVar(&o.jobs, "jobs", 3*runtime.NumCPU(), "with -disturbances, how many clusters run at a time")
 	flag.StringVar(&o.only, "only", "", "with -disturbances, measure only this `program`: pgha or patroni")
-	flag.BoolVar(&o.keep, "keep", false, "with -disturbances, keep the logs of all runs")
+	flag.BoolVar(&o.keep, "keep", false, "with -disturbances or -interfaces, keep the logs of all runs")
 	flag.Parse()
 	given := map[string]string{}
 	flag.Visit(func(f *flag.Flag) { given[f.Name] = f.Value.String() })
@@ -109,8 +114,14 @@ func parse() (options, error) {
 	for name := range given { // the documents describe the default method
 		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, name)
 	}
-	if o.idleOnly {
-		return o, nil
+	if *interfaces {
+		o.publish = o.publish && o.idle > 0 && o.factor > 0
+		if o.members < 3 {
+			return o, errors.New("flag -members: expected at least 3")
+		}
+		var err error
+		o.calls, err = parseCalls(given["rows"])
+		return o, err
 	}
 	for text := range strings.SplitSeq(*rows, ",") {
 		r, err := parseRow(text)
@@ -154,6 +165,9 @@ func run(ctx context.Context, o options) error {
 	}
 	if o.disturbances != nil {
 		return runDisturbances(ctx, root, o)
+	}
+	if o.calls != nil {
+		return runInterfaces(ctx, root, o)
 	}
 	s, err := openSession(root, o)
 	if err != nil {
@@ -213,12 +227,12 @@ func (s *session) status() {
 func (o options) command() string {
 	var args []string
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"n", "idle", "warm-up"}, f.Name) {
+		if slices.Contains([]string{"n", "idle", "warm-up", "factor", "members"}, f.Name) {
 			args = append(args, "-"+f.Name, f.Value.String())
 		}
 	})
-	if o.idleOnly {
-		return benchreport.Command("bench NAME=idle", args)
+	if o.calls != nil {
+		return benchreport.Command("bench NAME=interfaces", args)
 	}
 	return benchreport.Command("bench", args)
 }

@@ -109,21 +109,6 @@ func (r *result) details(contenders ...string) benchreport.Table {
 	return t
 }
 
-func (r *result) idleTable(contenders ...string) benchreport.Table {
-	ms := func(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
-	t := benchreport.Table{{"Program", "Replication", "loop_wait", "Agent (ms)", "PostgreSQL (ms)", "Total (ms)", "PSS (MiB)", "etcd writes"}}
-	for _, i := range r.Idle {
-		if slices.Contains(contenders, i.Contender) {
-			agent, server := i.CPU.Round(time.Millisecond), i.ServerCPU.Round(time.Millisecond)
-			t = append(t, []string{
-				i.Contender, string(i.Mode), i.LoopWait.String(), ms(agent), ms(server), ms(agent + server),
-				fmt.Sprintf("%.1f", float64(i.PSS)/(1<<20)), fmt.Sprintf("%.0f", i.Writes),
-			})
-		}
-	}
-	return t
-}
-
 // busyReport returns pgbench's results in the busy rows. format renders a table.
 func (r *result) busyReport(format func(benchreport.Table) string, contenders ...string) string {
 	t := benchreport.Table{{"Event", "Program", "Transactions a second before", "All sessions open again (s)"}}
@@ -153,31 +138,13 @@ func (r *result) appendix(format func(benchreport.Table) string, contenders ...s
 	return strings.Join(parts, "\n")
 }
 
-// idleReport returns the idle cost, if it was measured. format renders a table.
-func (r *result) idleReport(format func(benchreport.Table) string, contenders ...string) string {
-	if len(r.Idle) == 0 {
-		return ""
-	}
-	return "One idle minute, with CPU time and memory per member:\n\n" + format(r.idleTable(contenders...))
-}
-
-// publishIdle writes the idle cost, if it was measured. It has its own date and versions, because it can be measured
-// without the outages.
-func (r *result) publishIdle(root string) error {
-	if len(r.Idle) == 0 {
-		return nil
-	}
-	text := r.idleReport(benchreport.Table.Markdown, pgha, patroni) + "\n" + r.provenance(r.IdleAt, r.IdleAt)
-	return benchreport.Replace(filepath.Join(root, "docs", "performance.md"), "make bench NAME=idle", text)
-}
-
 // text returns all results for the terminal, including those that are not published.
 func (r *result) text() string {
 	names := slices.DeleteFunc([]string{before, pgha, patroni}, func(name string) bool { return r.version(name) == name })
 	return strings.Join([]string{
 		"\nSeconds without a successful write, as median (worst):", r.summary(names...).Text(),
 		r.appendix(benchreport.Table.Text, names...), r.busyReport(benchreport.Table.Text, names...),
-		r.idleReport(benchreport.Table.Text, names...), r.Machine, strings.Join(r.Versions, ", "), "",
+		r.Machine, strings.Join(r.Versions, ", "), "",
 	}, "\n")
 }
 
@@ -192,9 +159,6 @@ func (r *result) provenance(from, to time.Time) string {
 // publish writes the chart and the generated sections of the documents in the repository at root. It returns an error
 // and changes nothing if a row has fewer than the given number of runs.
 func (r *result) publish(root string, runs int) error {
-	if len(r.Rows) == 0 {
-		return r.publishIdle(root)
-	}
 	for _, row := range r.Rows {
 		if n := len(r.runs(row, patroni)); n < runs {
 			return fmt.Errorf("could not publish the results: %q has %d of %d runs; run make bench again, or lower -n", row, n, runs)
@@ -212,7 +176,6 @@ func (r *result) publish(root string, runs int) error {
 	return errors.Join(
 		os.WriteFile(filepath.Join(root, "docs", chartFile), []byte(r.chart()), 0o644),
 		benchreport.Replace(path, "make bench", page),
-		r.publishIdle(root),
 		benchreport.Replace(path, "make bench, busy", r.busyReport(markdown, pgha, patroni)),
 	)
 }

@@ -20,7 +20,6 @@ func example() *result {
 	all := &result{
 		Rows: []row{r, stalled, busy}, Machine: "a machine", Command: "make bench", Capacity: 3000,
 		Versions: []string{pgha + " 2", before + " 1", patroni + " 4"},
-		Idle:     []idle{{Contender: before, CPU: time.Second}, {Contender: pgha, CPU: time.Second, ServerCPU: 50 * ms}},
 		Failures: []failure{{Row: r, Contender: patroni, Reason: "no rejoin"}},
 	}
 	for _, d := range []time.Duration{900 * ms, 100 * ms, 400 * ms, 440 * ms} {
@@ -88,30 +87,16 @@ func TestPublish_RefusesARowWithTooFewRuns(t *testing.T) {
 	}
 }
 
-func TestPublish_ShowsStallsLoadFailuresAndIdleCost(t *testing.T) {
+func TestPublish_ShowsStallsLoadAndFailures(t *testing.T) {
 	root := copyDocuments(t)
 	if err := example().publish(root, 4); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		"| over 40 | over 40 |", "| Node lost, quorum, busy |", "A run failed", "--rate=1500", "no rejoin", "| 1000 | 50 | 1050 |",
+		"| over 40 | over 40 |", "| Node lost, quorum, busy |", "A run failed", "--rate=1500", "no rejoin",
 	} {
-		if !strings.Contains(read(t, root, benchreport.ResultsPage)+read(t, root, "docs/performance.md"), want) {
+		if !strings.Contains(read(t, root, benchreport.ResultsPage), want) {
 			t.Errorf("the page lacks %q", want)
 		}
-	}
-}
-
-func TestPublish_IdleCostAloneLeavesTheOutages(t *testing.T) {
-	root, r := copyDocuments(t), example()
-	r.Rows = nil
-	if err := r.publish(root, 4); err != nil {
-		t.Fatal(err)
-	}
-	if read(t, root, benchreport.ResultsPage) != read(t, "../..", benchreport.ResultsPage) {
-		t.Error("the outages have changed")
-	}
-	if text := read(t, root, "docs/performance.md"); !strings.Contains(text, "| 1000 | 50 | 1050 |") {
-		t.Errorf("the idle cost is missing:\n%s", text)
 	}
 }

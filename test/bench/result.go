@@ -17,14 +17,11 @@ const never = 1000 * time.Hour
 
 // result holds the measurements of all invocations with the same key.
 type result struct {
-	Machine  string        `json:"machine"`
-	Trial    bool          `json:"trial"`
-	Versions []string      `json:"versions"`
-	Rounds   []round       `json:"rounds"`
-	Failures []failure     `json:"failures"`
-	Idle     []idle        `json:"idle"`
-	IdleSpan time.Duration `json:"idle_span_ns"`
-	IdleAt   time.Time     `json:"idle_at"`
+	Machine  string    `json:"machine"`
+	Trial    bool      `json:"trial"`
+	Versions []string  `json:"versions"`
+	Rounds   []round   `json:"rounds"`
+	Failures []failure `json:"failures"`
 	// Capacity is pgbench's highest throughput in transactions per second, or 0 before the first busy row.
 	Capacity int `json:"capacity_tps"`
 

@@ -46,9 +46,6 @@ func (s *session) measure(ctx context.Context) error {
 		}
 		errs = append(errs, err)
 	}
-	if s.IdleSpan < s.o.idle {
-		errs = append(errs, s.measureIdle(ctx))
-	}
 	return errors.Join(errs...)
 }
 

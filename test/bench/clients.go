@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/base/wait"
+	"github.com/pgha/pgha/internal/profile"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -68,6 +69,8 @@ type route struct {
 	hosts      []*machine
 	// patient leaves out the TCP timeouts, so that only the far end can close the session.
 	patient bool
+	// admin logs in as the administrator instead of the application.
+	admin bool
 }
 
 // connect opens a session with the connection string that init has printed, for the hosts of the route.
@@ -94,6 +97,9 @@ func (d *deployment) connect(ctx context.Context, r route) (*pgx.Conn, error) {
 		dialer.Control = nil
 	}
 	config.Password = d.direct.Password // only the first host prints it
+	if r.admin {
+		config.User, config.Password = profile.AdminRole, d.direct.AdminPassword
+	}
 	config.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	// libpq sends no cancel request when it loses a connection. That of pgx would end the wait for a standby.
 	var established atomic.Bool
@@ -112,7 +118,16 @@ func hangUp(conn *pgx.Conn) { _ = conn.PgConn().Conn().Close() }
 
 // query returns a column of integers from the primary among the hosts.
 func (d *deployment) query(ctx context.Context, hosts []*machine, statement string) ([]int64, error) {
-	conn, err := d.connect(ctx, route{connection: toServer, hosts: hosts})
+	return d.queryOn(ctx, route{connection: toServer, hosts: hosts}, statement)
+}
+
+// monitor is like query on the leader, as a role that can read all statistics.
+func (d *deployment) monitor(ctx context.Context, statement string) ([]int64, error) {
+	return d.queryOn(ctx, route{connection: toServer, hosts: d.members[:1], admin: true}, statement)
+}
+
+func (d *deployment) queryOn(ctx context.Context, r route, statement string) ([]int64, error) {
+	conn, err := d.connect(ctx, r)
 	if err != nil {
 		return nil, err
 	}

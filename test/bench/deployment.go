@@ -69,10 +69,11 @@ type deployment struct {
 
 // initOutput is the result of `pgha-agent init --output json`.
 type initOutput struct {
-	Token       string   `json:"token"`
-	Password    string   `json:"password"`
-	Units       []string `json:"units"`
-	Connections map[string]struct {
+	Token         string   `json:"token"`
+	Password      string   `json:"password"`
+	AdminPassword string   `json:"admin_password"`
+	Units         []string `json:"units"`
+	Connections   map[string]struct {
 		Libpq string `json:"libpq"`
 	} `json:"connections"`
 }
@@ -191,9 +192,6 @@ func (d *deployment) install(ctx context.Context, m *machine, programs cluster.O
 		err = errors.Join(initialize(&d.direct, append(args, "--hosts", hosts)...), initialize(&d.pooled, "--pooler"))
 	} else {
 		err = initialize(&d.pooled, append(args, "--token", d.pooled.Token)...)
-	}
-	if err == nil { // waitWhole reads pg_stat_replication as the application
-		_, err = m.Run(ctx, "sed", "-i", "s/GRANT pg_monitor TO admin/&, app/", configFile)
 	}
 	if err == nil && d.layout.slots > 0 {
 		err = allowSlots(m, d.layout.slots+d.layout.hosts)
@@ -325,7 +323,7 @@ func (d *deployment) waitWhole(ctx context.Context) error {
 		if err := d.checkKeys(ctx); err != nil {
 			return fmt.Errorf("the cluster is not ready: %w", err)
 		}
-		n, err := d.query(ctx, d.members[:1], "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) "+
+		n, err := d.monitor(ctx, "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) "+
 			"WHERE ssl AND state = 'streaming' AND sync_state = 'quorum'")
 		if err == nil && int(n[0]) < len(d.members)-1 {
 			return fmt.Errorf("the cluster is not ready: %d standbys are in the quorum", n[0])

@@ -119,6 +119,10 @@ func (d *deployment) patroniConfig(m *machine) ([]byte, error) {
 		"synchronous_mode": "quorum", "failsafe_mode": true,
 		"postgresql": map[string]any{"use_pg_rewind": true, "parameters": parameters},
 	}
+	cluster.Section(config, "bootstrap")["post_bootstrap"] = fmt.Sprintf( // Patroni ignores bootstrap.roles
+		`%s/psql -X -c "CREATE ROLE admin LOGIN PASSWORD '%s' IN ROLE pg_monitor" `+
+			`-c "CREATE ROLE app LOGIN PASSWORD '%s'" -c "CREATE DATABASE app OWNER app"`,
+		cluster.Section(config, "postgresql")["bin_dir"], d.direct.AdminPassword, d.direct.Password)
 	cluster.Section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // a shorter setup
 	cluster.Section(config, "postgresql")["pg_hba"] = []string{
 		"local all all peer", "hostssl all,replication all all scram-sha-256",

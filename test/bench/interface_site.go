@@ -196,7 +196,7 @@ func (t *site) createObjects(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
 	return await(ctx, 500*time.Millisecond, func(ctx context.Context) error {
-		n, err := t.query(ctx, t.members[:1], "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^slot' "+
+		n, err := t.monitor(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '^slot' "+
 			"UNION ALL SELECT count(*) FROM pg_stat_replication WHERE replay_lsn >= pg_current_wal_flush_lsn()")
 		if err == nil && (int(n[0]) < t.size.slots || int(n[1]) < len(t.members)-1) {
 			return fmt.Errorf("%d slots exist, and %d standbys have caught up", n[0], n[1])

@@ -83,6 +83,10 @@ bench/ui: build ## The web UI: page size, delay of a role change, effect on heal
 	@tools/deps.sh ui >/dev/null
 	@PGHA_BIN=$(CURDIR)/bin $(BROWSER_TEST) -tags bench -run '^TestBench' -v . $(BENCH_ARGS)
 
+bench/operator: deps ## How soon the operator reacts to a change, on an API server without nodes
+	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$${helm%/*}:$$PATH:$${api%/*}; \
+		$(STAGE) bench go test -C cmd/pgha-operator -vet=off -count=1 -v -tags bench -run '^TestBench_' ./internal/operator
+
 RUNS ?= 5
 bench/kube: kube-image ## The outage that clients see for each fault on Kubernetes, RUNS=5 times
 	@PGHA_RUNS='$(RUNS)' $(STAGE) bench $(KUBE_TEST) -timeout 4h -run '^TestBench_|CPULimit' $(TEST_ARGS) .

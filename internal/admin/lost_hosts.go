@@ -52,7 +52,7 @@ func (c *Client) observe(ctx context.Context, state *cluster.State) cluster.Obse
 func (c *Client) observeLost(
 	ctx context.Context, inspector dcs.Inspector, o cluster.Observation,
 ) (_ cluster.Observation, conclusive bool) {
-	lapsed, live := splitByLease(ctx, inspector, o.State)
+	lapsed, live := c.splitByLease(ctx, o.State)
 	if len(lapsed) == 0 && !o.HasMissingMembers() {
 		return o, false
 	}
@@ -87,11 +87,15 @@ func (c *Client) observeLost(
 	return o, ctx.Err() == nil
 }
 
-// splitByLease returns the members with an address that have missed a renewal of their lease, and the others.
-func splitByLease(ctx context.Context, inspector dcs.Inspector, state *cluster.State) (lapsed, live []cluster.Member) {
+// splitByLease returns the members with an address that have missed a renewal of their lease, and the others. If
+// the store does not report leases, all are among the latter.
+func (c *Client) splitByLease(ctx context.Context, state *cluster.State) (lapsed, live []cluster.Member) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	inspector, ok := c.opts.Store.(dcs.Inspector)
 	members := withAddress(state.Members)
 	for i, late := range parallel.Map(members, func(m cluster.Member) bool {
-		if m.Lease == 0 || !m.IsPgha() { // Patroni renews less often
+		if !ok || m.Lease == 0 || !m.IsPgha() { // Patroni renews less often
 			return false
 		}
 		remaining, err := inspector.LeaseRemaining(ctx, m.Lease)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"slices"
 	"testing"
 	"time"
 
@@ -12,7 +11,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api/client"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -78,8 +76,7 @@ func TestObserveLost_NeedsALapsedLeaseAndNoReply(t *testing.T) {
 		if conclusive != tt.want {
 			t.Errorf("%s: conclusive is %t, want %t", name, conclusive, tt.want)
 		}
-		isDown := func(p cluster.Problem) bool { return p.Code == problem.HostDown }
-		if conclusive && !slices.ContainsFunc(cluster.Diagnose(o).Problems, isDown) {
+		if conclusive && !cluster.Diagnose(o).HostDown("a") {
 			t.Errorf("%s: the host is not reported: %+v", name, o)
 		}
 	}

@@ -175,7 +175,7 @@ func (c *Client) Switchover(
 
 // waitStandbys waits briefly until the members that were healthy before a move stream from the new leader. It returns
 // those that do not. The old leader of a failover is not awaited, because it has usually failed. Neither is a delayed
-// standby, which follows only after its replay.
+// standby, which follows only after its replay, or a standby that has stopped renewing its lease.
 func (c *Client) waitStandbys(ctx context.Context, before *cluster.State, move cluster.Move) (rejoining []string) {
 	defer c.startStep("waiting for the standbys to follow the new leader")()
 	// The move has succeeded, so a timeout is not an error.
@@ -183,13 +183,15 @@ func (c *Client) waitStandbys(ctx context.Context, before *cluster.State, move c
 		leader, _ := now.LeadingMember()
 		rejoining = nil
 		awaited := false
+		lapsed, _ := c.splitByLease(ctx, now)
 		for _, old := range before.Members {
 			m, registered := now.Find(old.Name)
 			healthy := before.IsLeader(old) || old.ReplicationState == "streaming"
 			following := m.ReplicationState == "streaming" && m.Timeline >= leader.Timeline
 			if registered && healthy && !now.IsLeader(m) && !following {
 				rejoining = append(rejoining, m.Name)
-				awaited = awaited || !(move.Failover && before.IsLeader(old) || before.Trails(old))
+				lost := slices.ContainsFunc(lapsed, func(l cluster.Member) bool { return l.Name == m.Name })
+				awaited = awaited || !(lost || move.Failover && before.IsLeader(old) || before.Trails(old))
 			}
 		}
 		return "", !awaited, nil

@@ -43,7 +43,7 @@ func calls() (all []call) {
 		}
 	}
 	reads(everywhere, "pghactl list", "pghactl list -e", "pghactl topology", "pghactl history", "pghactl show-config",
-		"pghactl dsn", "pghactl version main", "pghactl query --role primary --command VALUES(1)")
+		"pghactl dsn", "pghactl version main", "pghactl query -U app --dbname app --command VALUES(1)")
 	reads(0, "pghactl why", "pghactl doctor", "pghactl poolers", "pghactl backup list", "pghactl member list",
 		"pghactl account list", "pghactl operations list", "pghactl operations show ID", "pghactl store list",
 		"pghactl store get config", "pghactl restore status", "pghactl restore --to-latest --dry-run",
@@ -54,7 +54,7 @@ func calls() (all []call) {
 	reads(0, "GET /pgha/status", "GET /pgha/why", "GET /pgha/installed", "GET /pgha/weight", "GET /pgha/ca.crt",
 		"GET /pgha/oldest-writer", "GET /pgha/archive/backlog", "GET /pgha/doctor", "GET /pgha/report",
 		"GET /pgha/operations", "GET /pgha/operations/ID", "GET /pgha/backup", "GET /pgha/poolers",
-		"GET /pgha/accounts", "GET /pgha/store", "GET /pgha/notify",
+		"GET /pgha/accounts", "GET /pgha/store",
 		"GET /ui/", "GET /ui/members", "GET /ui/history", "GET /ui/backups", "GET /ui/settings",
 		"GET /ui/settings/ttl", "GET /ui/actions", "GET /ui/actions/switchover?member=STANDBY", "GET /ui/clusters",
 		"GET /ui/rules/leader.steady", "GET /ui/problems/no_leader", "GET /ui/sign-in", "GET /ui/static/app.js")
@@ -125,7 +125,7 @@ func untimed() map[string][]string {
 		},
 		"Only members send them": {
 			"POST /failsafe", "/pgha/backup/standby", "/pgha/caught-up", "/pgha/damage/report", "/pgha/end-sessions",
-			"/pgha/heartbeat", "/pgha/member", "/pgha/notices", "/pgha/passwords", "/pgha/prewarm",
+			"/pgha/heartbeat", "/pgha/member", "/pgha/notices", "/pgha/notify", "/pgha/passwords", "/pgha/prewarm",
 			"/pgha/rotate-token", "/pgha/successions",
 		},
 		"They belong to a browser's session; `NAME=ui` measures the event stream": {

@@ -223,7 +223,8 @@ func (t *site) perform(ctx context.Context, c call) ([]byte, error) {
 	words := strings.Fields(expand(c.line))
 	if c.isCommand() {
 		// A command that writes a file leaves it in /run.
-		return standby.Run(ctx, append([]string{"env", "--chdir=/run", t.ctl, "-c", configFile}, words[1:]...)...)
+		prefix := []string{"env", "--chdir=/run", "PGPASSWORD=" + t.direct.Password, t.ctl, "-c", configFile}
+		return standby.Run(ctx, append(prefix, words[1:]...)...)
 	}
 	body, contentType := c.body, "application/x-www-form-urlencoded"
 	if strings.HasPrefix(body, "{") {

@@ -79,9 +79,11 @@ func runInterfaces(ctx context.Context, root string, o options) error {
 
 // withSites sets up a cluster of each contender, calls use, and removes them.
 func (s *survey) withSites(ctx context.Context, z size, use func(context.Context, []*site) error) (err error) {
-	sites := []*site{{contender: pgha, size: z}}
-	if s.o.patroni != "" {
-		sites = append(sites, &site{contender: patroni, size: z})
+	var sites []*site
+	for _, name := range []string{pgha, patroni} {
+		if s.o.only == "" || strings.EqualFold(s.o.only, name) {
+			sites = append(sites, &site{contender: name, size: z})
+		}
 	}
 	defer func() {
 		keep := s.o.keep || (err != nil || len(s.failures) > 0) && ctx.Err() == nil

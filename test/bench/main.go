@@ -96,7 +96,7 @@ func parse() (options, error) {
 	flag.IntVar(&o.members, "members", 5, "with -interfaces, the members of the large cluster")
 	disturb := flag.Bool("disturbances", false, "measure the disturbances instead; -rows then takes their names")
 	flag.IntVar(&o.jobs, "jobs", 3*runtime.NumCPU(), "with -disturbances, how many clusters run at a time")
-	flag.StringVar(&o.only, "only", "", "with -disturbances, measure only this `program`: pgha or patroni")
+	flag.StringVar(&o.only, "only", "", "with -disturbances or -interfaces, measure only this `program`: pgha or patroni")
 	flag.BoolVar(&o.keep, "keep", false, "with -disturbances or -interfaces, keep the logs of all runs")
 	flag.Parse()
 	given := map[string]string{}
@@ -115,7 +115,7 @@ func parse() (options, error) {
 		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, name)
 	}
 	if *interfaces {
-		o.publish = o.publish && o.idle > 0 && o.factor > 0
+		o.publish = o.publish && o.idle > 0 && o.factor > 0 && o.only == ""
 		if o.members < 3 {
 			return o, errors.New("flag -members: expected at least 3")
 		}

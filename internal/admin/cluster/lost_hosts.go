@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // MissedRenewal reports whether a member that runs pgha has missed a renewal of a lease with this remaining time.
@@ -36,6 +38,11 @@ func (o Observation) OnlyHostsDown() bool {
 	return found && !d.majorityLost() && !slices.ContainsFunc(d.hosts, func(h *Host) bool {
 		return d.PortErrors[h.Agent] != ""
 	})
+}
+
+// HostDown reports whether no port of a member's host has replied.
+func (v *View) HostDown(member string) bool {
+	return slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == problem.HostDown && p.Member == member })
 }
 
 // Complete reports whether the agent has responded to all requests for r.

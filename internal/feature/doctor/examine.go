@@ -21,10 +21,15 @@ import (
 // Run requests the facts of all members in parallel and examines them. timeout limits the time without progress. state
 // may come from admin.Client.Discover.
 func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout time.Duration) Report {
-	var status *cluster.View
-	var wg sync.WaitGroup
-	wg.Go(func() { status = c.Inspect(ctx, state) })
+	inspect := sync.OnceValue(func() *cluster.View { return c.Inspect(ctx, state) })
 	responses := parallel.Map(state.Members, func(m cluster.Member) Response {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		go func() {
+			if inspect().HostDown(m.Name) {
+				cancel(errors.New("its host is unreachable"))
+			}
+		}()
 		r := Response{Member: m.Name, SentAt: c.Now()}
 		facts, err := memberFacts(ctx, c, m, timeout)
 		r.Facts, r.ReceivedAt = facts, c.Now()
@@ -35,8 +40,7 @@ func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout tim
 		}
 		return r
 	})
-	wg.Wait()
-	return Examine(status, responses)
+	return Examine(inspect(), responses)
 }
 
 func memberFacts(ctx context.Context, c *admin.Client, m cluster.Member, timeout time.Duration) (*Facts, error) {

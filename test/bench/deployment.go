@@ -30,7 +30,6 @@ import (
 const (
 	configFile = "/etc/pgha/pgha.yml"
 	caFile     = "/etc/pgha/ca.crt"
-	dataDir    = "/var/lib/pgha/data"
 	keyPrefix  = "/service/main/"
 	agentUnit  = "pgha-agent"
 	etcdUnit   = "pgha-etcd"
@@ -40,6 +39,10 @@ const (
 )
 
 type machine = cluster.Machine
+
+// dataDirOf differs between machines because they see each other's processes. An agent that stops its server ends the
+// archiving processes of pgBackRest that name its data directory.
+func dataDirOf(m *machine) string { return "/var/lib/pgha/" + m.Name }
 
 // layout describes a deployment.
 type layout struct {
@@ -183,7 +186,7 @@ func (d *deployment) install(ctx context.Context, m *machine, programs cluster.O
 		}
 		return json.Unmarshal(out, into)
 	}
-	args := []string{"--name", m.Name, "--bin-dir", programs.PostgresBin, "--data-dir", dataDir}
+	args := []string{"--name", m.Name, "--bin-dir", programs.PostgresBin, "--data-dir", dataDirOf(m)}
 	if m == d.Machines[0] {
 		hosts := joinMachines(d.Machines, func(m *machine) string { return m.Address })
 		if d.repository != "" {
@@ -303,7 +306,7 @@ func (d *deployment) restore(ctx context.Context) error {
 // close removes the deployment, and its logs unless keepLogs is set.
 func (d *deployment) close(keepLogs bool) error {
 	for _, m := range d.Machines {
-		if text, err := os.ReadFile(m.Path(dataDir + ".pgha/postgres.log")); err == nil && keepLogs {
+		if text, err := os.ReadFile(m.Path(dataDirOf(m) + ".pgha/postgres.log")); err == nil && keepLogs {
 			_ = os.WriteFile(filepath.Join(d.Dir, m.Name+".postgres.log"), text, 0o644) // only for diagnosis
 		}
 	}
@@ -384,7 +387,7 @@ func (d *deployment) waitRecoverable(ctx context.Context) (time.Duration, error)
 		})
 		all.Go(func() {
 			for again := true; again; again = wait.Sleep(ctx, probeInterval) {
-				if _, ready := m.Postmaster(dataDir); ready {
+				if _, ready := m.Postmaster(dataDirOf(m)); ready {
 					d.events.Printf("the server of %s runs", m.Name)
 					return
 				}

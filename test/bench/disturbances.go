@@ -130,7 +130,7 @@ func exhaustMemory(ctx context.Context, d *deployment) error {
 func addLatency(ctx context.Context, d *deployment) error { return d.Delay(ctx, 100*time.Millisecond) }
 
 func killPostmaster(ctx context.Context, d *deployment) error {
-	return d.members[0].KillPostmaster(ctx, dataDir)
+	return d.members[0].KillPostmaster(ctx, dataDirOf(d.members[0]))
 }
 
 func hang(ctx context.Context, d *deployment) error { return d.members[0].HangServer(ctx) }

@@ -223,7 +223,10 @@ func (t *site) perform(ctx context.Context, c call) ([]byte, error) {
 	words := strings.Fields(expand(c.line))
 	if c.isCommand() {
 		// A command that writes a file leaves it in /run.
-		prefix := []string{"env", "--chdir=/run", "PGPASSWORD=" + t.direct.Password, t.ctl, "-c", configFile}
+		prefix := []string{
+			"env", "--chdir=/run", "PGUSER=app", "PGDATABASE=app", "PGPASSWORD=" + t.direct.Password,
+			t.ctl, "-c", configFile,
+		}
 		return standby.Run(ctx, append(prefix, words[1:]...)...)
 	}
 	body, contentType := c.body, "application/x-www-form-urlencoded"

@@ -65,7 +65,10 @@ func runInterfaces(ctx context.Context, root string, o options) error {
 			return err
 		}
 	}
-	smallErr := s.withSites(ctx, sizeOf(1, 3), s.measureSmall)
+	var smallErr error
+	if !o.largeOnly {
+		smallErr = s.withSites(ctx, sizeOf(1, 3), s.measureSmall)
+	}
 	if o.factor > 0 && ctx.Err() == nil {
 		err = s.withSites(ctx, sizeOf(o.factor, o.members), s.measureLarge)
 	}

@@ -46,6 +46,7 @@ type options struct {
 	// calls selects the interface benchmark and its rows. The large cluster has factor times the objects of the small one.
 	calls           *regexp.Regexp
 	factor, members int
+	largeOnly       bool
 }
 
 // row is one measured situation.
@@ -93,6 +94,7 @@ func parse() (options, error) {
 	flag.DurationVar(&o.warmUp, "warm-up", 10*time.Second, "in busy rows, how long pgbench runs before each fault")
 	interfaces := flag.Bool("interfaces", false, "time commands and routes instead; -rows then takes a regular expression")
 	flag.IntVar(&o.factor, "factor", 10, "with -interfaces, how many times larger the large cluster is; 0 skips it")
+	flag.BoolVar(&o.largeOnly, "large-only", false, "with -interfaces, skip the small cluster")
 	flag.IntVar(&o.members, "members", 5, "with -interfaces, the members of the large cluster")
 	disturb := flag.Bool("disturbances", false, "measure the disturbances instead; -rows then takes their names")
 	flag.IntVar(&o.jobs, "jobs", 3*runtime.NumCPU(), "with -disturbances, how many clusters run at a time")
@@ -115,7 +117,7 @@ func parse() (options, error) {
 		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, name)
 	}
 	if *interfaces {
-		o.publish = o.publish && o.idle > 0 && o.factor > 0 && o.only == ""
+		o.publish = o.publish && o.idle > 0 && o.factor > 0 && !o.largeOnly && o.only == ""
 		if o.members < 3 {
 			return o, errors.New("flag -members: expected at least 3")
 		}

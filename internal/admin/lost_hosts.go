@@ -87,20 +87,35 @@ func (c *Client) observeLost(
 	return o, ctx.Err() == nil
 }
 
-// splitByLease returns the members with an address that have missed a renewal of their lease, and the others. If
-// the store does not report leases, all are among the latter.
-func (c *Client) splitByLease(ctx context.Context, state *cluster.State) (lapsed, live []cluster.Member) {
+// UnlessLost returns ctx, or a context that has expired if the host of m is lost. A request to m then times out at once.
+func (c *Client) UnlessLost(ctx context.Context, state *cluster.State, m cluster.Member) context.Context {
+	if !c.missedRenewal(ctx, state, m) {
+		return ctx
+	}
+	if ports, _ := connectTwice(ctx, []string{m.AgentAddress()}); ports[m.AgentAddress()] != cluster.TimedOut {
+		return ctx
+	}
+	expired, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	return expired
+}
+
+// missedRenewal reports whether the store shows that m has missed a renewal of its lease.
+func (c *Client) missedRenewal(ctx context.Context, state *cluster.State, m cluster.Member) bool {
+	inspector, ok := c.opts.Store.(dcs.Inspector)
+	if !ok || m.Lease == 0 || !m.IsPgha() { // Patroni renews less often
+		return false
+	}
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	inspector, ok := c.opts.Store.(dcs.Inspector)
+	remaining, err := inspector.LeaseRemaining(ctx, m.Lease)
+	return err == nil && state.MissedRenewal(m, remaining)
+}
+
+// splitByLease returns the members with an address that have missed a renewal of their lease, and the others.
+func (c *Client) splitByLease(ctx context.Context, state *cluster.State) (lapsed, live []cluster.Member) {
 	members := withAddress(state.Members)
-	for i, late := range parallel.Map(members, func(m cluster.Member) bool {
-		if !ok || m.Lease == 0 || !m.IsPgha() { // Patroni renews less often
-			return false
-		}
-		remaining, err := inspector.LeaseRemaining(ctx, m.Lease)
-		return err == nil && state.MissedRenewal(m, remaining)
-	}) {
+	for i, late := range parallel.Map(members, func(m cluster.Member) bool { return c.missedRenewal(ctx, state, m) }) {
 		if late {
 			lapsed = append(lapsed, members[i])
 		} else {

@@ -2,8 +2,11 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api/client"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -76,7 +80,12 @@ func TestObserveLost_NeedsALapsedLeaseAndNoReply(t *testing.T) {
 		if conclusive != tt.want {
 			t.Errorf("%s: conclusive is %t, want %t", name, conclusive, tt.want)
 		}
-		if conclusive && !cluster.Diagnose(o).HostDown("a") {
+		err := c.UnlessLost(t.Context(), state, tt.members[0]).Err()
+		if errors.Is(err, context.DeadlineExceeded) != strings.HasPrefix(name, "lost") {
+			t.Errorf("%s: the context of the first member has the error %v", name, err)
+		}
+		isDown := func(p cluster.Problem) bool { return p.Code == problem.HostDown }
+		if conclusive && !slices.ContainsFunc(cluster.Diagnose(o).Problems, isDown) {
 			t.Errorf("%s: the host is not reported: %+v", name, o)
 		}
 	}

@@ -183,15 +183,14 @@ func (c *Client) waitStandbys(ctx context.Context, before *cluster.State, move c
 		leader, _ := now.LeadingMember()
 		rejoining = nil
 		awaited := false
-		lapsed, _ := c.splitByLease(ctx, now)
 		for _, old := range before.Members {
 			m, registered := now.Find(old.Name)
 			healthy := before.IsLeader(old) || old.ReplicationState == "streaming"
 			following := m.ReplicationState == "streaming" && m.Timeline >= leader.Timeline
 			if registered && healthy && !now.IsLeader(m) && !following {
 				rejoining = append(rejoining, m.Name)
-				lost := slices.ContainsFunc(lapsed, func(l cluster.Member) bool { return l.Name == m.Name })
-				awaited = awaited || !(lost || move.Failover && before.IsLeader(old) || before.Trails(old))
+				exempt := move.Failover && before.IsLeader(old) || before.Trails(old)
+				awaited = awaited || !exempt && !c.missedRenewal(ctx, now, m)
 			}
 		}
 		return "", !awaited, nil

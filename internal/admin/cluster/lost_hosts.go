@@ -3,8 +3,6 @@ package cluster
 import (
 	"slices"
 	"time"
-
-	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // MissedRenewal reports whether a member that runs pgha has missed a renewal of a lease with this remaining time.
@@ -14,6 +12,9 @@ func (c *State) MissedRenewal(m Member, remaining time.Duration) bool {
 	}
 	return !renewedOnTime(remaining, c.Config.ttl)
 }
+
+// AgentAddress returns the host and the port of a member's agent, or "" if they are unknown.
+func (m Member) AgentAddress() string { return newHost(m.Name, m.APIURL).Agent }
 
 // HasMissingMembers reports whether a member has left the store without being removed.
 func (o Observation) HasMissingMembers() bool { return len(newDiagnosis(o).view.Missing) > 0 }
@@ -38,11 +39,6 @@ func (o Observation) OnlyHostsDown() bool {
 	return found && !d.majorityLost() && !slices.ContainsFunc(d.hosts, func(h *Host) bool {
 		return d.PortErrors[h.Agent] != ""
 	})
-}
-
-// HostDown reports whether no port of a member's host has replied.
-func (v *View) HostDown(member string) bool {
-	return slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == problem.HostDown && p.Member == member })
 }
 
 // Complete reports whether the agent has responded to all requests for r.

@@ -177,7 +177,7 @@ func (a *app) collectMembers(ctx context.Context, name string, r *collectedRepor
 	for _, m := range c.Members {
 		wg.Go(func() {
 			dir := "members/" + url.PathEscape(m.Name) // without the store, the name may be a URL
-			files, err := report.Fetch(ctx, s.Client, m, reportTimeout/3)
+			files, err := report.Fetch(s.UnlessLost(ctx, c, m), s.Client, m, reportTimeout/3)
 			r.add(dir, "", err)
 			for file, text := range files {
 				r.add(path.Join(dir, path.Base(file)), text, nil)

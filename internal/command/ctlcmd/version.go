@@ -31,9 +31,9 @@ of its members. "compatible with" is the version of the Patroni API that a pgha 
 			if len(args) == 0 && a.global.scope == "" {
 				return a.printVersions(nil)
 			}
-			return a.onMembers(cmd.Context(), args, func(ctx context.Context, s *session, _ *cluster.State) error {
+			return a.onMembers(cmd.Context(), args, func(ctx context.Context, s *session, c *cluster.State) error {
 				return a.printVersions(parallel.Map(s.members, func(m cluster.Member) admin.MemberVersion {
-					return s.Version(ctx, m)
+					return s.Version(s.UnlessLost(ctx, c, m), m)
 				}))
 			})
 		},

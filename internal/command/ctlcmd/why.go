@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/api"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -72,7 +73,9 @@ func (a *app) runWhy(ctx context.Context, args []string, opt whyOptions) error {
 		return err
 	}
 	opt.decisions = opt.decisions || len(names) > 0
-	explanations := s.Explain(ctx, c, members, opt.last)
+	explanations := parallel.Map(members, func(m cluster.Member) cluster.Report {
+		return s.Explain(s.UnlessLost(ctx, c, m), c, []cluster.Member{m}, opt.last)[0]
+	})
 	doc := map[string]any{"cluster": c.Scope, "members": explanations}
 	if err := a.print(doc, func(w io.Writer) { printExplanations(w, explanations, opt) }); err != nil {
 		return err

@@ -21,15 +21,11 @@ import (
 // Run requests the facts of all members in parallel and examines them. timeout limits the time without progress. state
 // may come from admin.Client.Discover.
 func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout time.Duration) Report {
-	inspect := sync.OnceValue(func() *cluster.View { return c.Inspect(ctx, state) })
+	var status *cluster.View
+	var wg sync.WaitGroup
+	wg.Go(func() { status = c.Inspect(ctx, state) })
 	responses := parallel.Map(state.Members, func(m cluster.Member) Response {
-		ctx, cancel := context.WithCancelCause(ctx)
-		defer cancel(nil)
-		go func() {
-			if inspect().HostDown(m.Name) {
-				cancel(errors.New("its host is unreachable"))
-			}
-		}()
+		ctx := c.UnlessLost(ctx, state, m)
 		r := Response{Member: m.Name, SentAt: c.Now()}
 		facts, err := memberFacts(ctx, c, m, timeout)
 		r.Facts, r.ReceivedAt = facts, c.Now()
@@ -40,7 +36,8 @@ func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout tim
 		}
 		return r
 	})
-	return Examine(inspect(), responses)
+	wg.Wait()
+	return Examine(status, responses)
 }
 
 func memberFacts(ctx context.Context, c *admin.Client, m cluster.Member, timeout time.Duration) (*Facts, error) {
@@ -59,8 +56,11 @@ func memberFacts(ctx context.Context, c *admin.Client, m cluster.Member, timeout
 	}()
 	// The agent gets less time, so that a partial result still arrives.
 	facts, err := admin.Get[Facts](ctx, c, m, MaxTimeout, Path+"?timeout="+(timeout*4/5).String())
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		err = context.Cause(ctx)
+	}
 	if err != nil {
-		return nil, cmp.Or(context.Cause(ctx), err)
+		return nil, err
 	}
 	return &facts, nil
 }

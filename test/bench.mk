@@ -23,7 +23,7 @@ bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; r
 
 bench/interfaces: build ## Commands, routes, pages and the idle cost against Patroni; updates the documents
 	@tools/deps.sh interop >/dev/null
-	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -interfaces $(BENCH_ARGS)
+	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -interfaces -idle 30s $(BENCH_ARGS)
 
 bench/tls: deps build ## Switchover and quorum failover with and without TLS
 	@$(STAGE) bench go run ./test/bench -compare-tls $(BENCH_ARGS)

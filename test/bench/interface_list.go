@@ -95,7 +95,7 @@ func changingCalls() []call {
 			line: "POST /switchover", body: `{"leader": "LEADER", "candidate": "STANDBY"}`,
 			pgha: healthy, changes: 1,
 		},
-		own(small, "pghactl restart --rolling --force"),
+		own(small, "pghactl restart --rolling --interval 1s --force"),
 		own(small, "pghactl drill --force"),
 		slow(healthy, "pghactl failover --candidate STANDBY --force"),
 		slow(small, "pghactl reinit main STANDBY --wait --force"),

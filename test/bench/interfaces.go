@@ -18,9 +18,10 @@ import (
 )
 
 const (
-	// A read is repeated up to readRuns times, until it has taken readBudget.
+	// A read is repeated up to readRuns times, until it has taken readBudget. In a healthy cluster it runs at least
+	// three times, so that the median is not that of empty caches.
 	readRuns   = 9
-	readBudget = 600 * time.Millisecond
+	readBudget = 400 * time.Millisecond
 	// downFor is how long a host has been off when the first call begins.
 	downFor = 8 * time.Second
 )
@@ -176,17 +177,21 @@ func (c call) situationsOf(contender string) situations {
 
 // timeCall fills one cell. It returns an error only if the cluster has become unusable.
 func (s *survey) timeCall(ctx context.Context, t *site, c call, in situations) error {
-	runs := readRuns
+	runs, least := readRuns, 3
+	if in == hostDown {
+		least = 1
+	}
 	if c.changes > 0 {
 		runs = c.changes
 		if t.contender == patroni && in != small {
 			runs = 1
 		}
+		least = runs
 	}
 	var took []time.Duration
 	var total time.Duration
 	var failure error
-	for len(took) < runs && failure == nil && (c.changes > 0 || total < readBudget) {
+	for len(took) < runs && failure == nil && (len(took) < least || total < readBudget) {
 		if c.changes > 0 {
 			if err := t.settle(ctx); err != nil {
 				return err

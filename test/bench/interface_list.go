@@ -93,7 +93,7 @@ func changingCalls() []call {
 		{line: "pghactl switchover --candidate STANDBY --force", pgha: everywhere, patroni: everywhere, changes: 3},
 		{
 			line: "POST /switchover", body: `{"leader": "LEADER", "candidate": "STANDBY"}`,
-			pgha: healthy, changes: 1,
+			pgha: healthy, patroni: small, changes: 1,
 		},
 		own(small, "pghactl restart --rolling --interval 1s --force"),
 		own(small, "pghactl drill --force"),

@@ -177,9 +177,9 @@ func (c call) situationsOf(contender string) situations {
 
 // timeCall fills one cell. It returns an error only if the cluster has become unusable.
 func (s *survey) timeCall(ctx context.Context, t *site, c call, in situations) error {
-	runs, least := readRuns, 3
+	runs, least, budget := readRuns, 3, readBudget
 	if in == hostDown {
-		least = 1
+		least, budget = 1, 4*readBudget
 	}
 	if c.changes > 0 {
 		runs = c.changes
@@ -191,7 +191,7 @@ func (s *survey) timeCall(ctx context.Context, t *site, c call, in situations) e
 	var took []time.Duration
 	var total time.Duration
 	var failure error
-	for len(took) < runs && failure == nil && (len(took) < least || total < readBudget) {
+	for len(took) < runs && failure == nil && (len(took) < least || total < budget) {
 		if c.changes > 0 {
 			if err := t.settle(ctx); err != nil {
 				return err

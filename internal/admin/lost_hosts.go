@@ -2,11 +2,13 @@ package admin
 
 import (
 	"context"
+	"net"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/dns"
 	"github.com/pgha/pgha/internal/base/parallel"
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
@@ -92,7 +94,17 @@ func (c *Client) UnlessLost(ctx context.Context, state *cluster.State, m cluster
 	if !c.missedRenewal(ctx, state, m) {
 		return ctx
 	}
-	if ports, _ := connectTwice(ctx, []string{m.AgentAddress()}); ports[m.AgentAddress()] != cluster.TimedOut {
+	// A slow or failed lookup says nothing about the host, so it must not count against the short timeout.
+	host, port, _ := net.SplitHostPort(m.AgentAddress()) // an empty host fails the lookup
+	addresses, err := dns.Resolver().LookupHost(ctx, host)
+	if err != nil {
+		return ctx
+	}
+	for i, address := range addresses {
+		addresses[i] = net.JoinHostPort(address, port)
+	}
+	ports, _ := connectTwice(ctx, addresses)
+	if slices.ContainsFunc(addresses, func(address string) bool { return ports[address] != cluster.TimedOut }) {
 		return ctx
 	}
 	expired, cancel := context.WithTimeout(ctx, 0)

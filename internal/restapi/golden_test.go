@@ -312,10 +312,10 @@ func TestWhy_ListsTasksOfFeatures(t *testing.T) {
 }
 
 func TestCluster_ReportsTooFewToCommitOnlyWithAddresses(t *testing.T) {
-	node := newFakeNode(nil)
+	node, paused := newFakeNode(nil), false
 	node.ClusterFunc = func(context.Context) (api.ClusterView, error) {
 		v := testCluster()
-		v.Cluster.Members, v.StrictSync = v.Cluster.Members[:1], true
+		v.Cluster.Members, v.StrictSync, v.Pause = v.Cluster.Members[:1], true, paused
 		return v, nil
 	}
 	s := newTestServer(t, node, nil)
@@ -325,6 +325,10 @@ func TestCluster_ReportsTooFewToCommitOnlyWithAddresses(t *testing.T) {
 		if err := json.Unmarshal(body, &read); err != nil || read.TooFewToCommit != want {
 			t.Errorf("%s: got %s, %v", path, body, err)
 		}
+	}
+	paused = true
+	if body := doRequest(s, http.MethodGet, "/cluster?"+api.AddressesQuery, "").Body.String(); strings.Contains(body, "too_few") {
+		t.Errorf("in maintenance mode: got %s", body)
 	}
 }
 

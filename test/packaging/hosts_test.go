@@ -86,7 +86,8 @@ func newNetwork(t *testing.T) *network {
 		for _, h := range n.hosts {
 			if t.Failed() {
 				log, _ := podman(context.Background(), "exec", h.container(), "sh", "-c",
-					"journalctl -n 200 -o short-precise -u 'pgha-*' -u 'patroni@*' -u consumer; pghactl list")
+					"journalctl -n 200 -o short-precise -u 'pgha-*' -u 'patroni@*' -u consumer; "+
+						"grep -hi 'logical decoding\\|streaming transactions' /var/log/postgresql/*.log | tail -n 40; pghactl list")
 				t.Logf("journal of %s:\n%s", h.name, log)
 			}
 		}

@@ -26,9 +26,9 @@ func (o Observation) OnlyHostsDown() bool {
 	found := false
 	for _, h := range d.hosts {
 		_, registered := d.State.Find(h.Name)
-		refused := h.Etcd != nil && h.Etcd.Rejected
+		replied := h.Etcd != nil && (h.Etcd.Rejected || h.Etcd.Damaged != nil)
 		switch {
-		case d.Ports[h.Agent] == TimedOut && d.down(h) && !refused:
+		case d.Ports[h.Agent] == TimedOut && d.down(h) && !replied:
 			found = true
 		case h.missing != nil, registered && !d.report(h.Name).Complete(), h.Etcd != nil && !h.Etcd.Healthy,
 			h.Postgres != "" && d.Ports[h.Postgres] != Reached:

@@ -436,7 +436,7 @@ const settingsQuery = `SELECT current_setting('data_checksums')::bool, current_s
 	current_setting('dynamic_library_path'), current_setting('shared_preload_libraries'),
 	CASE WHEN current_setting('ssl')::bool THEN current_setting('ssl_cert_file') ELSE '' END,
 	CASE WHEN current_setting('ssl')::bool THEN current_setting('ssl_ca_file') ELSE '' END,
-	current_setting('server_version_num')::int, ARRAY(SELECT name FROM pg_available_extensions)`
+	current_setting('server_version_num')::int`
 
 // lowersCommitQuery reads the server's value from its files, because the agent's session overrides it.
 const lowersCommitQuery = `SELECT EXISTS (SELECT FROM (SELECT unnest(setconfig) FROM pg_db_role_setting
@@ -472,7 +472,7 @@ const (
 type installation struct {
 	dataDir, libDir, libraryPath string
 	version                      int
-	extensions                   []string // those that are available
+	extensions                   []string // those that are available; nil if unknown
 }
 
 // checkPostgres inspects the settings and then each database. It skips templates, because a session in one would block
@@ -487,8 +487,7 @@ func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (f
 	var databases []string
 	var preload, certFile, caFile string
 	err = conn.QueryRow(ctx, settingsQuery).Scan(&p.Checksums, &p.Fsync, &p.FullPageWrites, &p.Archives, &p.Trusted,
-		&databases, &in.dataDir, &in.libDir, &in.libraryPath, &preload, &certFile, &caFile, &in.version,
-		&in.extensions)
+		&databases, &in.dataDir, &in.libDir, &in.libraryPath, &preload, &certFile, &caFile, &in.version)
 	if err == nil {
 		p.AsyncSubscriptions, err = postgres.AsyncSubscriptions(ctx, conn)
 	}
@@ -498,6 +497,8 @@ func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (f
 	if err == nil {
 		err = conn.QueryRow(ctx, sizesQuery).Scan(&p.Sizes)
 	}
+	// One damaged control file fails this query, which must not hide the other findings.
+	unlisted := conn.QueryRow(ctx, "SELECT ARRAY(SELECT name FROM pg_available_extensions)").Scan(&in.extensions)
 	_ = conn.Close(ctx) // the result is complete
 	if err != nil {
 		return nil, err
@@ -508,7 +509,7 @@ func (c *Collector) checkPostgres(ctx context.Context, timeout time.Duration) (f
 	}
 	certificates, err := readCertificates(
 		map[string]string{"ssl_cert_file": in.path(certFile), "ssl_ca_file": in.path(caFile)}, c.RenewedDir)
-	errs := []error{err}
+	errs := []error{err, unlisted}
 	memory, tune := c.Tuning()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), MaxTimeout*4/5)
 	defer cancel()
@@ -583,7 +584,9 @@ func (in installation) path(file string) string {
 	return filepath.Join(in.dataDir, file)
 }
 
-func (in installation) hasExtension(name string) bool { return slices.Contains(in.extensions, name) }
+func (in installation) hasExtension(name string) bool {
+	return in.extensions == nil || slices.Contains(in.extensions, name)
+}
 
 // hasLibrary reports whether the server would find a library, by the rules in "C-Language Functions" in PostgreSQL's
 // manual. It does not load the library.

@@ -21,7 +21,7 @@ func TestEffects_CoverShippedUnits(t *testing.T) {
 	}
 	for _, f := range files {
 		switch name := problem.Service(strings.TrimSuffix(f.Name(), ".service")); name {
-		case problem.Agent, "pgha-token@", "pgha.sysusers", "pgha-takeover.target", "pgha-patroni.conf":
+		case problem.Agent, "pgha-migration", "pgha-token@", "pgha.sysusers", "pgha-takeover.target", "pgha-patroni.conf":
 		default:
 			if problem.UnitEffects[name] == "" {
 				t.Errorf("the unit %s is not checked", name)

@@ -236,7 +236,7 @@ func (s *patroniStack) finishStep(name string) {
 		s.reported[writer] = len(rows) - 1
 		s.t.Logf("%s: the %s writer waited %.2f s in all: %.2f", name, writer, waited, gaps)
 	}
-	s.client.run("cut -d '|' -f 1 direct pooled | sort >expected")
+	s.client.run("cut -s -d '|' -f 1 direct pooled | sort >expected") // psql prints an empty line for a failed statement
 	s.client.waitFor(s.query("SELECT 1"), "1")
 	if lost := s.client.run("set -o pipefail; " + s.query("SELECT id FROM writes") + " | sort | comm -13 - expected"); lost != "" {
 		s.t.Fatalf("UNSAFE: %s: acknowledged rows are lost:\n%.500s", name, lost)

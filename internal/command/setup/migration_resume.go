@@ -41,7 +41,13 @@ func (r *migrator) requireLeader(ctx context.Context) error {
 		return err
 	}
 	leader := members[0]
-	return require(leader.isRunning() && (!r.Host.IsFirst() || leader.Member == r.Host.Name), "the primary does not lead yet")
+	if !leader.isRunning() || r.Host.IsFirst() && leader.Member != r.Host.Name {
+		return errors.New("the primary does not lead yet")
+	}
+	// The store's keys may be from before the migration, and about to expire. No standby promotes while the primary's
+	// manager responds, and this harmless request fails until it does.
+	_, err = r.Manager.control(ctx, "reload", r.Host.Cluster, leader.Member, "--force")
+	return err
 }
 
 // handBack locks pgha's roles, and has Patroni keep the logical slots that pgha has kept without a declaration.

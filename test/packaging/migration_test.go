@@ -134,7 +134,11 @@ func startPatroniStack(t *testing.T) *patroniStack {
 	first.run("cd / && for c in stanza-create 'backup --type=full' 'backup --type=full'; do " +
 		"runuser -u postgres -- pgbackrest --stanza=shop $c || exit; done")
 	s.psql = "psql '" + s.target("shop", 5433) + "'"
-	s.client.waitFor(s.query("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'orders'"), "1")
+	for _, h := range s.hosts { // Patroni restarts each standby to copy the slot, and rewrites its files
+		h.waitFor(sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'orders'"), "1")
+	}
+	first.waitFor(patroniCtl+"list | grep -c streaming", "2")
+	s.client.waitFor(s.query("SELECT 1"), "1")
 	s.client.run(fmt.Sprintf("systemd-run --unit direct writer direct '%s' && systemd-run --unit pooled writer pooled '%s' && "+
 		"systemd-run --unit consumer -p Restart=always -p RestartSec=1 -p StartLimitIntervalSec=0 "+
 		"pg_recvlogical --start --no-loop --slot orders -F 1 -s 1 -f /root/changes -d '%s'",

@@ -152,11 +152,31 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 			yieldTimeout - (v.Now - vacancy.Since)
 	}
 	// When the whole cluster starts, wait for the slowest server, not for the store.
-	left = max(vacancy.Since, v.Local.Since) + v.Policy.TTL - v.Now
+	left = max(vacancy.Since, v.Local.Since) + awaitTimeout(v) - v.Now
 	if left <= 0 || v.Policy.StandbyCluster { // the remote cluster has all WAL
 		return "", 0
 	}
 	return possiblyAhead(v), left
+}
+
+// awaitTimeout returns how long to wait for a member that may have more WAL. A last leader that has returned from
+// an outage of the whole cluster gets the time for its crash recovery. That keeps its host busy, so its member key
+// counts even if it misses every probe.
+func awaitTimeout(v *View) time.Duration {
+	last := v.Store.Cluster.member(leaderBeforeOutage(v))
+	if last == nil || last.Tags.NoFailover {
+		return v.Policy.TTL
+	}
+	p, _ := v.Probes.Response(last.Name)
+	if !p.Responded && !p.Pending.Expected && (last.State == StateStarting || last.State == StateRunning) {
+		return max(v.Policy.TTL, v.Policy.PrimaryStartTimeout)
+	}
+	return v.positionTimeout(last.Name)
+}
+
+// leaderBeforeOutage returns the last leader after an outage of the whole cluster, and otherwise "".
+func leaderBeforeOutage(v *View) string {
+	return cmp.Or(leaderBeforeStart(v), leaderAfterSharedOutage(v))
 }
 
 // possiblyAhead describes a member that is probably alive and may have more WAL than this one, or returns "".
@@ -165,7 +185,7 @@ func possiblyAhead(v *View) string {
 		return name + " has not reported its WAL position yet"
 	}
 	c := &v.Store.Cluster
-	last := cmp.Or(leaderBeforeStart(v), leaderAfterSharedOutage(v))
+	last := leaderBeforeOutage(v)
 	gaveUp := last == "" && released(c, v.Store.Vacancy) && !lacksReleased(v)
 	if gaveUp && c.Release.Checkpoint != 0 {
 		return ""

@@ -585,7 +585,37 @@ func pendingRows() []row {
 		}
 	}
 	unchanged := func(*View, *Member) {}
+	const startTimeout = 300 * time.Second
+	// All leases have expired, and the last leader has registered again.
+	returned := func(vacantFor time.Duration, state MemberState, tags Tags) func(*View) {
+		return func(v *View) {
+			leaseReplaced(vacantFor, vacantFor)(v)
+			c := &v.Store.Cluster
+			c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return m.Name == "a" })
+			c.Members = slices.Insert(c.Members, 0, Member{Name: "a", State: state, Tags: tags})
+		}
+	}
 	return []row{
+		waits("the last leader's crash recovery outlasts the ttl", "a has 70 more bytes", ahead,
+			returned(startTimeout-time.Second, StateStarting, Tags{})),
+		waits("the last leader misses the probes during its crash recovery", "not responding yet", PendingCandidate{},
+			returned(2*testTTL, StateStarting, Tags{})),
+		waits("the last leader misses the probes after its crash recovery", "not responding yet", PendingCandidate{},
+			returned(2*testTTL, StateRunning, Tags{})),
+		leads("the wait for a crash recovery ends after primary_start_timeout", ahead,
+			returned(startTimeout, StateStarting, Tags{})),
+		leads("no longer wait for a last leader that fails to start", PendingCandidate{},
+			returned(testTTL, StateStartFailed, Tags{})),
+		leads("no longer wait for a last leader that may not lead", PendingCandidate{},
+			returned(testTTL, StateStarting, Tags{NoFailover: true})),
+		leads("no longer wait for a leader that failed alone", ahead, func(v *View) {
+			returned(testTTL, StateStarting, Tags{})(v)
+			v.LeaseReplacedAt = 0
+		}),
+		leads("no longer wait for a last leader that has gone again", ahead, func(v *View) {
+			returned(testTTL, StateStarting, Tags{})(v)
+			v.Store.Cluster.Members = v.Store.Cluster.Members[1:]
+		}),
 		waits("a standby missed the probe", "c has not reported its WAL position", PendingCandidate{},
 			silent(testTTL-time.Second, unchanged)),
 		waits("a standby missed the probe after a crashed leader released the key", "c has not reported its WAL position",

@@ -5,6 +5,7 @@ package fencing
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -17,13 +18,15 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgha/pgha/test/cluster"
 	"github.com/pgha/pgha/test/integration/harness"
 )
 
-// suspendCluster freezes the standbys, the primary and etcd, in that order, for longer than the TTL, and then resumes
-// them all, as when a laptop or a group of virtual machines is suspended. The last acknowledged commits exist only on
-// the primary. It returns the time at which the fault began.
+// suspendCluster freezes the standbys, the primary and etcd, in that order, for longer than the TTL, as when a laptop
+// or a group of virtual machines is suspended. It then resumes all but the primary, which alone has the last
+// acknowledged commits. It returns the time at which the fault began.
 func suspendCluster(s *harness.Scenario, primary *cluster.Member, w *cluster.Writer) (begin time.Duration) {
 	s.Helper()
 	all := append(s.Others(primary), primary)
@@ -58,8 +61,26 @@ func suspendCluster(s *harness.Scenario, primary *cluster.Member, w *cluster.Wri
 		leader, _ := s.Get(ctx, "leader")
 		return leader == "", leader + " is the leader"
 	}))
-	s.Must(primary.Thaw(s.Ctx))
 	return begin
+}
+
+// holdRecovery makes the next recovery of a frozen member last until finish is called. It replaces a file that the
+// startup process reads with a named pipe.
+func holdRecovery(s *harness.Scenario, m *cluster.Member) (finish func()) {
+	s.Helper()
+	path := filepath.Join(m.DataDir(), "pg_logical", "replorigin_checkpoint")
+	kept := filepath.Join(m.DataDir(), "replorigin_checkpoint.kept")
+	content, err := os.ReadFile(path)
+	s.Must(err)
+	s.Must(os.Rename(path, kept))
+	s.Must(unix.Mkfifo(path, 0o644))
+	return func() {
+		pipe, err := os.OpenFile(path, os.O_WRONLY|unix.O_NONBLOCK, 0) // fails unless the startup process is waiting
+		s.Must(err)
+		s.Must(os.Rename(kept, path))
+		_, err = pipe.Write(content)
+		s.Must(errors.Join(err, pipe.Close()))
+	}
 }
 
 // dataIncarnation returns the ID of the member's data directory, which changes after a rewind or a clone.
@@ -97,6 +118,14 @@ func TestSuspend_WholeCluster(t *testing.T) {
 			copies[m] = dataIncarnation(s, m)
 		}
 		fault := suspendCluster(s, primary, w)
+		finishRecovery := holdRecovery(s, primary)
+		s.Must(primary.Thaw(s.Ctx))
+		s.Must(s.Holds(s.Ctx, s.Options.TTL+2*time.Second, "the standbys wait for its crash recovery",
+			func(ctx context.Context) (bool, string) {
+				leader, _ := s.Get(ctx, "leader")
+				return leader == "", leader + " is the leader"
+			}))
+		finishRecovery()
 		_, err := s.WaitPrimary(s.Ctx, harness.PromoteTimeout)
 		s.Must(err)
 		s.CheckLedger(harness.NoLoss, fault, w, nil)
@@ -112,6 +141,7 @@ func TestSuspend_WholeCluster(t *testing.T) {
 		s.Must(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))
 		s.Reload(primary)
 		fault := suspendCluster(s, primary, w)
+		s.Must(primary.Thaw(s.Ctx))
 		_, err := s.WaitPrimary(s.Ctx, harness.PromoteTimeout, primary)
 		s.Must(err)
 		s.CheckLedger(harness.TailLoss, fault, w, nil)

@@ -151,32 +151,33 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return name + " " + v.advantage(name) + " and has not yet reported whether it can lead",
 			yieldTimeout - (v.Now - vacancy.Since)
 	}
-	// When the whole cluster starts, wait for the slowest server, not for the store.
-	left = max(vacancy.Since, v.Local.Since) + awaitTimeout(v) - v.Now
-	if left <= 0 || v.Policy.StandbyCluster { // the remote cluster has all WAL
+	if v.Policy.StandbyCluster { // the remote cluster has all WAL
 		return "", 0
 	}
-	return possiblyAhead(v), left
+	// When the whole cluster starts, wait for the slowest server, not for the store.
+	waited := v.Now - max(vacancy.Since, v.Local.Since)
+	why, limit := recoveringLeader(v), max(v.Policy.TTL, v.Policy.PrimaryStartTimeout)
+	if why == "" {
+		why, limit = possiblyAhead(v), v.Policy.TTL
+	}
+	if waited >= limit {
+		return "", 0
+	}
+	return why, limit - waited
 }
 
-// awaitTimeout returns how long to wait for a member that may have more WAL. A last leader that has returned from
-// an outage of the whole cluster gets the time for its crash recovery. That keeps its host busy, so its member key
-// counts even if it misses every probe.
-func awaitTimeout(v *View) time.Duration {
-	last := v.Store.Cluster.member(leaderBeforeOutage(v))
-	if last == nil || last.Tags.NoFailover {
-		return v.Policy.TTL
+// recoveringLeader describes the last leader if it has registered again and may still be recovering WAL that this
+// member lacks, or returns "". Recovery keeps its host busy, so its member key counts if it misses the probes.
+func recoveringLeader(v *View) string {
+	m := v.Store.Cluster.member(lastHolder(v))
+	if m == nil || !m.IsPgha() || m.Tags.NoFailover || steppedDown(v, m.Name) {
+		return ""
 	}
-	p, _ := v.Probes.Response(last.Name)
-	if !p.Responded && !p.Pending.Expected && (last.State == StateStarting || last.State == StateRunning) {
-		return max(v.Policy.TTL, v.Policy.PrimaryStartTimeout)
+	p, _ := v.Probes.Response(m.Name)
+	if p.Missed && !p.Pending.Expected && (m.State == StateStarting || m.State == StateRunning) {
+		return silentLeader(m.Name)
 	}
-	return v.positionTimeout(last.Name)
-}
-
-// leaderBeforeOutage returns the last leader after an outage of the whole cluster, and otherwise "".
-func leaderBeforeOutage(v *View) string {
-	return cmp.Or(leaderBeforeStart(v), leaderAfterSharedOutage(v))
+	return pendingAhead(v, p)
 }
 
 // possiblyAhead describes a member that is probably alive and may have more WAL than this one, or returns "".
@@ -184,30 +185,53 @@ func possiblyAhead(v *View) string {
 	if name := slowStandby(v); name != "" {
 		return name + " has not reported its WAL position yet"
 	}
-	c := &v.Store.Cluster
-	last := leaderBeforeOutage(v)
-	gaveUp := last == "" && released(c, v.Store.Vacancy) && !lacksReleased(v)
-	if gaveUp && c.Release.Checkpoint != 0 {
+	if gaveUp(v) && v.Store.Cluster.Release.Checkpoint != 0 {
 		return ""
 	}
+	last := leaderBeforeOutage(v)
 	if p, _ := v.Probes.Response(last); last != "" && !p.Responded && !p.Pending.Expected {
-		return last + " was the last leader, may have more WAL, and is not responding yet"
+		return silentLeader(last)
 	}
 	for _, p := range v.Probes.Responses {
-		steppedDown := p.Name == c.Failover.Leader && v.untilScheduled() <= 0 || gaveUp && p.Name == lastHolder(v)
-		switch s := p.Pending; {
-		case !s.Expected || p.Name == v.Self.Name || steppedDown:
-		case s.LSN == 0:
-			return p.Name + " is starting, and its WAL position is not known yet"
-		case s.Timeline > v.Local.Timeline:
-			return fmt.Sprintf("%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon",
-				p.Name, s.Timeline, v.Local.Timeline)
-		case s.Timeline == v.Local.Timeline && s.LSN > v.Local.LSN:
-			return fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name,
-				uint64(s.LSN-v.Local.LSN))
+		if why := pendingAhead(v, p); why != "" && !steppedDown(v, p.Name) {
+			return why
 		}
 	}
 	return ""
+}
+
+func silentLeader(name string) string {
+	return name + " was the last leader, may have more WAL, and is not responding yet"
+}
+
+// pendingAhead describes another member that can lead soon and may have more WAL than this one, or returns "".
+func pendingAhead(v *View, p Probe) string {
+	switch s := p.Pending; {
+	case !s.Expected || p.Name == v.Self.Name:
+	case s.LSN == 0:
+		return p.Name + " is starting, and its WAL position is not known yet"
+	case s.Timeline > v.Local.Timeline:
+		return fmt.Sprintf("%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon",
+			p.Name, s.Timeline, v.Local.Timeline)
+	case s.Timeline == v.Local.Timeline && s.LSN > v.Local.LSN:
+		return fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name, uint64(s.LSN-v.Local.LSN))
+	}
+	return ""
+}
+
+// gaveUp reports whether the last leader released the key for another member to take over.
+func gaveUp(v *View) bool {
+	return leaderBeforeOutage(v) == "" && released(&v.Store.Cluster, v.Store.Vacancy) && !lacksReleased(v)
+}
+
+// steppedDown reports whether the named member was the leader, and is to be replaced.
+func steppedDown(v *View, name string) bool {
+	return name == v.Store.Cluster.Failover.Leader && v.untilScheduled() <= 0 || gaveUp(v) && name == lastHolder(v)
+}
+
+// leaderBeforeOutage returns the last leader after an outage of the whole cluster, and otherwise "".
+func leaderBeforeOutage(v *View) string {
+	return cmp.Or(leaderBeforeStart(v), leaderAfterSharedOutage(v))
 }
 
 // leaderBeforeStart returns the last leader if its key was gone before this agent started and it may have commits that

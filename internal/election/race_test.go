@@ -586,36 +586,41 @@ func pendingRows() []row {
 	}
 	unchanged := func(*View, *Member) {}
 	const startTimeout = 300 * time.Second
-	// All leases have expired, and the last leader has registered again.
-	returned := func(vacantFor time.Duration, state MemberState, tags Tags) func(*View) {
+	// The last leader has registered again.
+	returned := func(vacantFor time.Duration, change func(*View, *Member)) func(*View) {
 		return func(v *View) {
-			leaseReplaced(vacantFor, vacantFor)(v)
+			since(vacantFor)(v)
 			c := &v.Store.Cluster
-			c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return m.Name == "a" })
-			c.Members = slices.Insert(c.Members, 0, Member{Name: "a", State: state, Tags: tags})
+			a := *c.member("c")
+			a.Name, a.State = "a", StateStarting
+			change(v, &a)
+			c.Members = append([]Member{a}, slices.DeleteFunc(c.Members, func(m Member) bool { return m.Name == "a" })...)
 		}
+	}
+	missed := func(state MemberState, tags Tags) func(*View) {
+		return returned(2*testTTL, func(v *View, a *Member) {
+			a.State, a.Tags = state, tags
+			setProbe(v, "a", func(p *Probe) { p.Missed = true })
+		})
 	}
 	return []row{
 		waits("the last leader's crash recovery outlasts the ttl", "a has 70 more bytes", ahead,
-			returned(startTimeout-time.Second, StateStarting, Tags{})),
+			returned(startTimeout-time.Second, unchanged)),
 		waits("the last leader misses the probes during its crash recovery", "not responding yet", PendingCandidate{},
-			returned(2*testTTL, StateStarting, Tags{})),
+			missed(StateStarting, Tags{})),
 		waits("the last leader misses the probes after its crash recovery", "not responding yet", PendingCandidate{},
-			returned(2*testTTL, StateRunning, Tags{})),
-		leads("the wait for a crash recovery ends after primary_start_timeout", ahead,
-			returned(startTimeout, StateStarting, Tags{})),
-		leads("no longer wait for a last leader that fails to start", PendingCandidate{},
-			returned(testTTL, StateStartFailed, Tags{})),
-		leads("no longer wait for a last leader that may not lead", PendingCandidate{},
-			returned(testTTL, StateStarting, Tags{NoFailover: true})),
-		leads("no longer wait for a leader that failed alone", ahead, func(v *View) {
-			returned(testTTL, StateStarting, Tags{})(v)
-			v.LeaseReplacedAt = 0
-		}),
-		leads("no longer wait for a last leader that has gone again", ahead, func(v *View) {
-			returned(testTTL, StateStarting, Tags{})(v)
-			v.Store.Cluster.Members = v.Store.Cluster.Members[1:]
-		}),
+			missed(StateRunning, Tags{})),
+		leads("the wait for a crash recovery ends after primary_start_timeout", ahead, returned(startTimeout, unchanged)),
+		leads("no wait for the recovery of a leader that fails to start", PendingCandidate{},
+			missed(StateStartFailed, Tags{})),
+		leads("no wait for the recovery of a leader that is tagged nofailover", PendingCandidate{},
+			missed(StateStarting, Tags{NoFailover: true})),
+		leads("no wait for the recovery of a leader that replies that it cannot lead", PendingCandidate{},
+			returned(testTTL, func(v *View, _ *Member) { v.LeaseReplacedAt = testNow - testTTL })),
+		leads("no wait for the recovery of a leader that released the key", ahead,
+			returned(testTTL, func(v *View, _ *Member) {
+				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: leaderRev + 5}
+			})),
 		waits("a standby missed the probe", "c has not reported its WAL position", PendingCandidate{},
 			silent(testTTL-time.Second, unchanged)),
 		waits("a standby missed the probe after a crashed leader released the key", "c has not reported its WAL position",

@@ -342,8 +342,8 @@ var raceRules = []rule{
 		id: "race.wait_better",
 		doc: "In an asynchronous cluster, this member waits up to one `ttl` for a member that may have more WAL and " +
 			"is probably alive: one that has reported during this election that it can lead soon, a registered " +
-			"standby that does not respond, or the last leader after an outage of the whole cluster. While that " +
-			"leader is back and recovering, the limit is `primary_start_timeout`. It waits one second " +
+			"standby that does not respond, or the last leader after an outage of the whole cluster. While the " +
+			"last leader is back and recovering, the limit is `primary_start_timeout`. It waits one second " +
 			"for a less degraded member, or one with a higher `failover_priority`, that has not responded " +
 			"yet or is still receiving the WAL of a clean shutdown.",
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },

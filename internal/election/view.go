@@ -157,10 +157,12 @@ func (p Probes) Response(name string) (Probe, bool) {
 	return Probe{}, false
 }
 
-// Probe is one member's response. Responded is false if there was none.
+// Probe is one member's response. Responded is false if there was none from its server.
 type Probe struct {
 	Name      string
 	Responded bool
+	// Missed is true if not even the member's agent replied.
+	Missed bool
 	// Role may be set for a Patroni member even if Responded is false: it is RoleStandby if the server was demoted and
 	// is down.
 	Role           pgstate.Role

@@ -529,12 +529,13 @@ type cachedEligibility struct {
 	report      election.PendingCandidate
 }
 
-// Update caches new responses. For a member that did not respond, it fills in the last report from the same vacancy of
-// the leader key, because a host that is busy with recovery may miss any number of probes.
+// Update caches new responses. It marks a member that did not respond, and fills in its last report from the same
+// vacancy of the leader key, because a host that is busy with recovery may miss any number of probes.
 func (s EligibilityCache) Update(vacantSince election.Instant, replies []election.Probe, responded func(i int) bool) {
 	for i := range replies {
 		a := &replies[i]
-		if responded(i) {
+		a.Missed = !responded(i)
+		if !a.Missed {
 			s[a.Name] = cachedEligibility{vacantSince, a.Pending}
 		} else if last := s[a.Name]; vacantSince != 0 && last.vacantSince == vacantSince {
 			a.Pending = last.report

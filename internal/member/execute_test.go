@@ -69,8 +69,8 @@ func TestEligibilityCache_ToleratesMissedProbe(t *testing.T) {
 	}{{false, election.PendingCandidate{}, election.PendingCandidate{}}, {true, report, report}, {false, election.PendingCandidate{}, report}, {true, election.PendingCandidate{}, election.PendingCandidate{}}, {false, election.PendingCandidate{}, election.PendingCandidate{}}} {
 		replies := []election.Probe{{Name: "b", Pending: round.reports}}
 		kept.Update(now, replies, func(int) bool { return round.responded })
-		if replies[0].Pending != round.want {
-			t.Errorf("%+v: got %+v", round, replies[0].Pending)
+		if replies[0].Pending != round.want || replies[0].Missed == round.responded {
+			t.Errorf("%+v: got %+v", round, replies[0])
 		}
 	}
 	kept["b"] = cachedEligibility{now - time.Second, report}

@@ -179,7 +179,7 @@ func recoveryBugs() []seededBug {
 		},
 		{bug: BugSlotAhead, check: []string{SlotSkipsNothing}, kinds: []string{"switchover"}, tune: withSlots},
 		{
-			bug: BugDuplicateTimelines, from: 2476, check: []string{OneHistory},
+			bug: BugDuplicateTimelines, from: 315, check: []string{OneHistory},
 			kinds: []string{"isolate", "power off", "kill everything"},
 		},
 	}

@@ -77,6 +77,28 @@ func TestExecute_WritesBackOffWhileTheWatchLags(t *testing.T) {
 	}
 }
 
+// A slot is dropped while the periodic write is still running or backing off.
+func TestWriteStatus_SkippedWriteStaysDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := asPrimary(t)
+		store := &fixedOutcome{Store: m.store.impl, err: dcs.ErrUnavailable}
+		m.store.impl = store
+		write := func() {
+			held(m, m.executor.execute)(m.latest(), &election.Plan{Actions: []election.Action{election.WriteStatus{}}})
+			synctest.Wait()
+		}
+		write()
+		if m.facts.Known.StatusAt == 0 {
+			t.Error("a write did not postpone the next one")
+		}
+		m.facts.Known.StatusAt = 0
+		write()
+		if n, at := store.count.Load(), m.facts.Known.StatusAt; n != 1 || at != 0 {
+			t.Errorf("%d attempts, and the status counts as written at %s; want 1 attempt and no time", n, at)
+		}
+	})
+}
+
 func TestUndoBootstrap_BacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)

@@ -277,10 +277,8 @@ func (ex *executor) plainWrite(v *election.View, act election.Action) {
 			txn = ex.adoptTxn(v)
 		}
 	case election.WriteStatus:
-		status := ex.server.Status(v, act.Optime)
-		status.Confirmed = act.Confirmed
-		step, txn = &s.status, dcs.WriteStatus(leaderRevision, status)
-		ex.facts.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait)
+		ex.writeStatus(v, act)
+		return
 	case election.WriteHistory:
 		if ex.historyDone != v.Local.Timeline && !ex.steps.written(&s.history, "", v.Store.Cluster.Revision) {
 			ex.steps.once(&s.history, StoreTimeout, func(ctx context.Context) error { return ex.writeHistory(ctx, v) })
@@ -330,6 +328,20 @@ func (ex *executor) plainWrite(v *election.View, act election.Action) {
 			return ex.steps.write(ctx, step, what, txn)
 		})
 	}
+}
+
+// writeStatus publishes the leader's status. Only a write that starts postpones the next one, and it does so before it
+// reads the facts, so that a slot that is created or dropped in the meantime is still published immediately.
+func (ex *executor) writeStatus(v *election.View, act election.WriteStatus) {
+	s, what := &ex.steps.status, election.ActionText(act)
+	if ex.steps.written(s, what, v.Store.Cluster.Revision) || !ex.steps.begin(s) {
+		return
+	}
+	ex.facts.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait)
+	status := ex.server.Status(v, act.Optime)
+	status.Confirmed = act.Confirmed
+	txn := dcs.WriteStatus(v.LeaderLease.Revision, status)
+	ex.steps.run(s, StoreTimeout, func(ctx context.Context) error { return ex.steps.write(ctx, s, what, txn) })
 }
 
 // clearFailover removes an operator's failover or switchover request and reports the reason.

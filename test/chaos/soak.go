@@ -45,6 +45,8 @@ type soak struct {
 	outdatedServers []int
 	// consumer is nil while there is no logical slot.
 	consumer *consumer
+	// droppedSlot names a slot that was dropped after the end of the last step.
+	droppedSlot string
 	// deck holds the operations that are still to be drawn before any is repeated.
 	deck []operation
 	// reported holds the codes of lasting problems that are already violations, so that later rounds do not wait for them.
@@ -216,6 +218,9 @@ func (s *runner) round(ctx context.Context, kinds []kind, jobs ...*job) error {
 		if j.name == "verification" {
 			s.soak.verificationFailed = j.err != nil
 		}
+	}
+	if err := s.dropReturnedSlot(ctx, st); err != nil {
+		return err
 	}
 	if err := s.checkConsumer(ctx, st); err != nil {
 		return err

@@ -99,10 +99,28 @@ func (s *runner) dropConsumer(ctx context.Context) error {
 	if c == nil {
 		return nil
 	}
-	s.soak.consumer = nil
+	s.soak.consumer, s.soak.droppedSlot = nil, c.slot
 	c.reader.Stop()
 	return s.eventually(ctx, s.o.heal, func(ctx context.Context) error {
 		_, err := s.onPrimary(ctx, dropSlot, c.slot) // it fails until the reader's session has ended
+		return err
+	})
+}
+
+// dropReturnedSlot drops a slot again that a failover has brought back, because the standbys had not yet dropped their
+// copies. A slot that returns in a later step retains WAL, which awaitWhole reports.
+func (s *runner) dropReturnedSlot(ctx context.Context, st step) error {
+	slot := s.soak.droppedSlot
+	s.soak.droppedSlot = ""
+	if slot == "" || len(st.kinds) == 0 {
+		return nil
+	}
+	return s.eventually(ctx, s.o.heal, func(ctx context.Context) error {
+		returned, err := s.onPrimary(ctx, slotIsValid, slot)
+		if returned == "t" {
+			s.logf("  slot %s has returned; dropping it again", slot)
+			_, err = s.onPrimary(ctx, dropSlot, slot)
+		}
 		return err
 	})
 }

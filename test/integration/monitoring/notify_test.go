@@ -166,7 +166,7 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 	s.FillThreeQuarters(c)
 	s.Must(a.Crash(s.Ctx))
 	r.waitMessage("failover: leader a lost", "failover", 1)
-	const lost = "pgha-agent: service is not running (a)"
+	const lost = "pgha-agent: service is stopped or refuses connections (a)"
 	r.waitMessage(lost, lost, 1)
 	r.waitMessage("disk is filling up (c)", "disk is filling up", 1)
 	s.Must(a.PowerOn(s.Ctx))

@@ -29,11 +29,13 @@ settings: {pgha: {tune: true}}
 parameters: {max_connections: 300, wal_level: logical}`},
 		{"f1ef96ab", "max_timelines_history=50", ""},
 	} {
-		// The layouts of the defaults and of the quick start.
-		for store, layout := range map[string]string{"etcd": "", "lease": withoutEtcd + withoutProxy} {
-			name := old.commit + "-" + store
-			t.Run(name, func(t *testing.T) { newParallelRelease(t, name).upgradeFrom(old, layout) })
-		}
+		// One commit at a time: two releases with etcd, proxies and backups saturate two cores.
+		t.Run(old.commit, func(t *testing.T) {
+			// The layouts of the defaults and of the quick start.
+			for store, layout := range map[string]string{"etcd": "", "lease": withoutEtcd + withoutProxy} {
+				t.Run(store, func(t *testing.T) { newParallelRelease(t, old.commit+"-"+store).upgradeFrom(old, layout) })
+			}
+		})
 	}
 }
 
